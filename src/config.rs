@@ -10,8 +10,8 @@ mod units;
 pub use environment::unknown_variables;
 
 use clap::Args;
-use eddyline_connect::access::Access;
-use eddyline_protocol::node::Role;
+use eddyline_connect::access::AccessPolicy;
+use eddyline_protocol::node::NodeRole;
 use eddyline_session::tls::ClientTls;
 use figment::providers::{Format, Serialized, Toml};
 use figment::{Figment, Profile};
@@ -178,7 +178,7 @@ pub struct Config {
     /// Allowed CORS origins.
     pub http_origins: Vec<String>,
     /// Files, endpoints and credentials that sources may use.
-    pub access: Access,
+    pub access: AccessPolicy,
     /// TLS for clients; `None` disables it.
     pub tls: Option<ClientTls>,
     /// Initial password of root, used only if it has none.
@@ -216,7 +216,7 @@ pub struct Config {
 /// Settings of a cluster node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterConfig {
-    pub roles: Vec<Role>,
+    pub roles: Vec<NodeRole>,
     /// Addresses of meta nodes; the first one bootstraps the cluster.
     pub meta: Vec<String>,
     /// Listen address for other nodes.
@@ -271,7 +271,10 @@ impl Config {
             ("time_travel_retention", millis(self.time_travel_retention)),
             ("error_retention", millis(self.error_retention)),
             ("backfill_rows", self.backfill_rows.to_string()),
-            ("roles", self.cluster.as_ref().map(|c| c.roles.iter().map(Role::to_string).collect::<Vec<_>>().join(",")).unwrap_or_default()),
+            (
+                "roles",
+                self.cluster.as_ref().map(|c| c.roles.iter().map(NodeRole::to_string).collect::<Vec<_>>().join(",")).unwrap_or_default(),
+            ),
             ("meta", self.cluster.as_ref().map(|c| c.meta.join(",")).unwrap_or_default()),
             ("listen", self.cluster.as_ref().map(|c| c.listen.to_string()).unwrap_or_default()),
             ("advertise", self.cluster.as_ref().map(|c| c.advertise.clone()).unwrap_or_default()),
@@ -352,7 +355,7 @@ impl Flags {
     }
 
     /// Sets the cluster role unless `--roles` did.
-    pub fn with_role(mut self, role: Role) -> Self {
+    pub fn with_role(mut self, role: NodeRole) -> Self {
         self.roles.get_or_insert(role.to_string());
         self
     }
@@ -371,7 +374,7 @@ impl Flags {
             }
             figment = figment.merge(Toml::file_exact(file));
         }
-        Ok(figment.merge(environment::Variables).merge(Serialized::from(self, Profile::Default)))
+        Ok(figment.merge(environment::EnvironmentProvider).merge(Serialized::from(self, Profile::Default)))
     }
 
     /// Merges and validates the settings.

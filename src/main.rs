@@ -3,7 +3,7 @@
 use clap::{CommandFactory, Parser, Subcommand};
 use eddyline::config::Flags;
 use eddyline::{Node, bench, demo, shell};
-use eddyline_protocol::node::Role;
+use eddyline_protocol::node::NodeRole;
 use std::io::Write;
 use std::process::ExitCode;
 
@@ -77,10 +77,10 @@ fn main() -> ExitCode {
     match cli.command {
         None => serve(&cli.flags),
         Some(Command::Standalone(flags)) => serve(&flags),
-        Some(Command::Meta(flags)) => serve(&flags.with_role(Role::Meta)),
-        Some(Command::Compute(flags)) => serve(&flags.with_role(Role::Compute)),
-        Some(Command::Compactor(flags)) => serve(&flags.with_role(Role::Compactor)),
-        Some(Command::Frontend(flags)) => serve(&flags.with_role(Role::Frontend)),
+        Some(Command::Meta(flags)) => serve(&flags.with_role(NodeRole::Meta)),
+        Some(Command::Compute(flags)) => serve(&flags.with_role(NodeRole::Compute)),
+        Some(Command::Compactor(flags)) => serve(&flags.with_role(NodeRole::Compactor)),
+        Some(Command::Frontend(flags)) => serve(&flags.with_role(NodeRole::Frontend)),
         Some(Command::Demo(args)) => demo::run(args),
         Some(Command::Sql(args)) => shell::run(args),
         Some(Command::Ctl(args)) => shell::ctl(args),
@@ -88,14 +88,14 @@ fn main() -> ExitCode {
         Some(Command::Completions { shell }) => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "eddyline", &mut script);
-            std::io::stdout().write_all(&script).map_or_else(|error| wrong(&error), |()| ExitCode::SUCCESS)
+            std::io::stdout().write_all(&script).map_or_else(|error| report_usage_error(&error), |()| ExitCode::SUCCESS)
         }
         Some(Command::Config(flags)) => match flags.explain() {
             Ok(lines) => {
                 lines.iter().for_each(|l| println!("{l}"));
                 ExitCode::SUCCESS
             }
-            Err(error) => wrong(&error),
+            Err(error) => report_usage_error(&error),
         },
     }
 }
@@ -108,12 +108,12 @@ fn usage(error: &clap::Error) -> ExitCode {
     }
     let text = error.render().to_string();
     let first = text.lines().next().unwrap_or("wrong arguments").trim_start_matches("error: ");
-    eprintln!("eddyline: {first} (see {} --help)", asked(std::env::args().skip(1)));
+    eprintln!("eddyline: {first} (see {} --help)", invoked_command(std::env::args().skip(1)));
     ExitCode::from(EXIT_USAGE)
 }
 
 /// The subcommand path in the arguments, such as `eddyline ctl store`.
-fn asked(arguments: impl Iterator<Item = String>) -> String {
+fn invoked_command(arguments: impl Iterator<Item = String>) -> String {
     let (mut command, mut name) = (Cli::command(), "eddyline".to_owned());
     for argument in arguments {
         if let Some(inner) = command.find_subcommand(&argument).cloned() {
@@ -124,7 +124,7 @@ fn asked(arguments: impl Iterator<Item = String>) -> String {
     name
 }
 
-fn wrong(error: &dyn std::fmt::Display) -> ExitCode {
+fn report_usage_error(error: &dyn std::fmt::Display) -> ExitCode {
     eprintln!("eddyline: {error}");
     ExitCode::from(EXIT_USAGE)
 }
@@ -132,14 +132,14 @@ fn wrong(error: &dyn std::fmt::Display) -> ExitCode {
 fn serve(flags: &Flags) -> ExitCode {
     let config = match flags.resolve() {
         Ok(config) => config,
-        Err(error) => return wrong(&error),
+        Err(error) => return report_usage_error(&error),
     };
     if let Err(error) = eddyline::logging::install(&config.log) {
-        return wrong(&error);
+        return report_usage_error(&error);
     }
     let runtime = match eddyline::runtime() {
         Ok(runtime) => runtime,
-        Err(error) => return wrong(&error),
+        Err(error) => return report_usage_error(&error),
     };
     runtime.block_on(async {
         let node = match Node::start(config).await {

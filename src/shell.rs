@@ -1,14 +1,15 @@
 //! `eddyline sql` and `eddyline ctl`: clients of a running server, for machines without psql.
 
-mod answer;
 mod backslash;
 mod diagnose;
-mod typing;
+mod line_editor;
+mod output;
 
 use crate::trust::Trust;
-use answer::{answer, describe, json};
-use backslash::{Next, Shell};
+use backslash::{CommandOutcome, ShellState};
 use clap::{Parser, Subcommand};
+use line_editor::{InputLine, LineEditor};
+use output::{answer, describe, json};
 use std::future::Future;
 use std::io::{BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -16,7 +17,6 @@ use std::process::ExitCode;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_postgres::config::SslMode;
 use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
-use typing::{Line, Typing};
 
 // The public name in earlier releases.
 pub use self::SqlArgs as Args;
@@ -36,7 +36,7 @@ pub struct SqlArgs {
 #[derive(Parser)]
 pub struct CtlArgs {
     #[command(subcommand)]
-    command: Ctl,
+    command: CtlCommand,
     /// Print JSON: one array of objects per line and result
     #[arg(long, global = true)]
     json: bool,
@@ -46,7 +46,7 @@ pub struct CtlArgs {
 }
 
 #[derive(Subcommand)]
-enum Ctl {
+enum CtlCommand {
     /// Show jobs, their freshness, and nodes
     Status,
     /// List the cluster's nodes
@@ -124,35 +124,35 @@ pub fn ctl(args: CtlArgs) -> ExitCode {
     let quoted = |text: &str| format!("'{}'", text.replace('\'', "''"));
     let order;
     let queries: &[&str] = match args.command {
-        Ctl::Drain { node } => {
+        CtlCommand::Drain { node } => {
             order = format!("ALTER SYSTEM DRAIN NODE {node}");
             &[&order]
         }
-        Ctl::TransferLeader { node } => {
+        CtlCommand::TransferLeader { node } => {
             order = format!("ALTER SYSTEM PROMOTE NODE {node}");
             &[&order]
         }
-        Ctl::Remove { node } => {
+        CtlCommand::Remove { node } => {
             order = format!("ALTER SYSTEM REMOVE NODE {node}");
             &[&order]
         }
-        Ctl::Rescale { relation, shards } => {
+        CtlCommand::Rescale { relation, shards } => {
             let shards = if shards == 0 { "DEFAULT".to_owned() } else { shards.to_string() };
             order = format!("ALTER TABLE {relation} SET PARALLELISM = {shards}");
             &[&order]
         }
-        Ctl::Backup { name, drop } => {
+        CtlCommand::Backup { name, drop } => {
             let what = if drop { "DROP BACKUP" } else { "BACKUP" };
             order = format!("ALTER SYSTEM {what} {}", name.map(|n| quoted(&n)).unwrap_or_default());
             &[&order]
         }
-        Ctl::Store(StoreCommand::Verify) => {
+        CtlCommand::Store(StoreCommand::Verify) => {
             return with_client(&args.url, async |client| match answer(client, "VERIFY STORE").await {
                 Some(0) => ExitCode::SUCCESS,
                 _ => ExitCode::FAILURE,
             });
         }
-        Ctl::Diagnose { file, http } => {
+        CtlCommand::Diagnose { file, http } => {
             let config = args.url.parse::<tokio_postgres::Config>().ok();
             let host = config.as_ref().and_then(|c| c.get_hosts().first());
             let host = if let Some(tokio_postgres::config::Host::Tcp(name)) = host { name.clone() } else { "127.0.0.1".into() };
@@ -167,15 +167,17 @@ pub fn ctl(args: CtlArgs) -> ExitCode {
                 }
             });
         }
-        Ctl::Compact => &["VACUUM FULL"],
-        Ctl::Status => &["SELECT * FROM eddy_catalog.nodes", "SELECT * FROM eddy_catalog.jobs", "SELECT * FROM eddy_catalog.freshness"],
-        Ctl::Members => &["SELECT * FROM eddy_catalog.nodes"],
-        Ctl::Store(StoreCommand::List) => &["SELECT * FROM eddy_catalog.sst_files"],
+        CtlCommand::Compact => &["VACUUM FULL"],
+        CtlCommand::Status => {
+            &["SELECT * FROM eddy_catalog.nodes", "SELECT * FROM eddy_catalog.jobs", "SELECT * FROM eddy_catalog.freshness"]
+        }
+        CtlCommand::Members => &["SELECT * FROM eddy_catalog.nodes"],
+        CtlCommand::Store(StoreCommand::List) => &["SELECT * FROM eddy_catalog.sst_files"],
     };
     with_client(&args.url, async |client| {
         for sql in queries {
-            let is_well = if args.json { json(client, sql).await } else { answer(client, sql).await.is_some() };
-            if !is_well {
+            let succeeded = if args.json { json(client, sql).await } else { answer(client, sql).await.is_some() };
+            if !succeeded {
                 return ExitCode::FAILURE;
             }
         }
@@ -268,35 +270,35 @@ async fn names(client: &Client) -> Vec<String> {
 }
 
 async fn interactive(client: &Client) -> ExitCode {
-    let is_typed = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
-    let mut typing = if is_typed { Typing::new().ok() } else { None };
-    if is_typed {
+    let is_interactive = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
+    let mut typing = if is_interactive { LineEditor::new().ok() } else { None };
+    if is_interactive {
         println!("Type \\? for help, \\q to quit.");
     }
-    let (mut shell, mut pending, mut all_well) = (Shell::new(is_typed), String::new(), true);
+    let (mut shell, mut pending, mut all_succeeded) = (ShellState::new(is_interactive), String::new(), true);
     loop {
         let line = match &mut typing {
             Some(typing) => {
                 if pending.is_empty() {
-                    typing.know(names(client).await);
+                    typing.set_names(names(client).await);
                 }
                 typing.read(if pending.is_empty() { "eddyline=> " } else { "eddyline-> " })
             }
             None => {
                 let mut line = String::new();
                 match std::io::stdin().lock().read_line(&mut line) {
-                    Ok(0) | Err(_) => Line::End,
-                    Ok(_) => Line::Text(line),
+                    Ok(0) | Err(_) => InputLine::End,
+                    Ok(_) => InputLine::Text(line),
                 }
             }
         };
         let line = match line {
-            Line::Text(line) => line,
-            Line::Interrupted => {
+            InputLine::Text(line) => line,
+            InputLine::Interrupted => {
                 pending.clear();
                 continue;
             }
-            Line::End => break,
+            InputLine::End => break,
         };
         if pending.trim().is_empty() && matches!(line.trim(), "quit" | "exit") {
             break;
@@ -305,8 +307,8 @@ async fn interactive(client: &Client) -> ExitCode {
         if line.trim_start().starts_with('\\') {
             typing.iter_mut().for_each(|typing| typing.remember(&line));
             match shell.command(client, &line).await {
-                Next::Ends => break,
-                Next::GoesOn { is_well } => all_well &= is_well,
+                CommandOutcome::Ends => break,
+                CommandOutcome::Continue { succeeded } => all_succeeded &= succeeded,
             }
             continue;
         }
@@ -314,19 +316,19 @@ async fn interactive(client: &Client) -> ExitCode {
         if pending.trim_end().ends_with(';') {
             let text = std::mem::take(&mut pending);
             typing.iter_mut().for_each(|typing| typing.remember(&text));
-            all_well &= shell.statement(client, &text).await;
+            all_succeeded &= shell.statement(client, &text).await;
         }
     }
     if !pending.trim().is_empty() {
-        all_well &= shell.statement(client, &pending).await;
+        all_succeeded &= shell.statement(client, &pending).await;
     }
     // As in psql, errors affect the exit code only for scripts.
-    if is_typed || all_well { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if is_interactive || all_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Runs `work` to completion. In an interactive shell, Ctrl-C sends a cancel request.
-async fn until_interrupted<T>(client: &Client, is_typed: bool, work: impl Future<Output = T>) -> (T, bool) {
-    if !is_typed {
+async fn until_interrupted<T>(client: &Client, is_interactive: bool, work: impl Future<Output = T>) -> (T, bool) {
+    if !is_interactive {
         return (work.await, false);
     }
     let mut work = std::pin::pin!(work);

@@ -3,8 +3,8 @@
 //! Does no I/O. A channel that has delivered the barrier is blocked until all channels have; its later messages are buffered, bounded by
 //! the channel's credits. Invariant: between two barriers, `next` returns exactly what all channels carried between them.
 
-use crate::credit::Permit;
-use crate::message::{Issued, Message};
+use crate::credit::CreditPermit;
+use crate::message::{ChannelMessage, InjectedBarrier};
 use eddyline_protocol::watermark::{Watermark, merge_into};
 use eddyline_types::{Chunk, Error, Result};
 use std::collections::VecDeque;
@@ -12,32 +12,32 @@ use std::sync::Arc;
 
 /// What the shard may process next.
 #[derive(Debug)]
-pub enum Aligned {
+pub enum AlignedInput {
     /// A chunk of the current epoch, on a port of the head.
     Chunk {
         /// Input port of the head operator.
         port: usize,
         chunk: Chunk,
         /// To be dropped when the chunk was consumed.
-        permit: Permit,
+        permit: CreditPermit,
     },
     /// All channels have delivered it. It comes with the minimum of their watermarks.
-    Barrier(Arc<Issued>, Vec<Watermark>),
+    Barrier(Arc<InjectedBarrier>, Vec<Watermark>),
 }
 
-struct Channel {
+struct AlignedChannel {
     port: usize,
     past_barrier: bool,
-    waiting: VecDeque<Message>,
+    waiting: VecDeque<ChannelMessage>,
 }
 
 /// Aligns the barriers of a shard's input channels.
-pub struct Aligner {
-    channels: Vec<Channel>,
-    ready: VecDeque<Aligned>,
+pub struct BarrierAligner {
+    channels: Vec<AlignedChannel>,
+    ready: VecDeque<AlignedInput>,
     /// Channels past the barrier that is being aligned.
     arrived: usize,
-    current: Option<Arc<Issued>>,
+    current: Option<Arc<InjectedBarrier>>,
     watermarks: Vec<Watermark>,
     /// When the first channel delivered the barrier that is being aligned (monotonic nanoseconds, as the caller gave them).
     first_arrival: Option<u64>,
@@ -45,11 +45,11 @@ pub struct Aligner {
     alignment_nanos: u64,
 }
 
-impl Aligner {
+impl BarrierAligner {
     /// An aligner for channels with the given ports.
     pub fn new(ports: impl IntoIterator<Item = usize>) -> Self {
-        let channels = ports.into_iter().map(|port| Channel { port, past_barrier: false, waiting: VecDeque::new() }).collect();
-        Aligner {
+        let channels = ports.into_iter().map(|port| AlignedChannel { port, past_barrier: false, waiting: VecDeque::new() }).collect();
+        BarrierAligner {
             channels,
             ready: VecDeque::new(),
             arrived: 0,
@@ -61,7 +61,7 @@ impl Aligner {
     }
 
     /// Accepts a message from a channel. Fails if the channels deliver barriers of different epochs.
-    pub fn push(&mut self, channel: u32, message: Message, now_nanos: u64) -> Result<()> {
+    pub fn push(&mut self, channel: u32, message: ChannelMessage, now_nanos: u64) -> Result<()> {
         let slot =
             self.channels.get_mut(channel as usize).ok_or_else(|| Error::internal(format!("message on unknown channel {channel}")))?;
         if slot.past_barrier {
@@ -72,7 +72,7 @@ impl Aligner {
     }
 
     /// The next thing to process, if there is one.
-    pub fn next(&mut self) -> Option<Aligned> {
+    pub fn next(&mut self) -> Option<AlignedInput> {
         self.ready.pop_front()
     }
 
@@ -95,33 +95,33 @@ impl Aligner {
         std::mem::take(&mut self.alignment_nanos)
     }
 
-    fn admit(&mut self, channel: usize, message: Message, now_nanos: u64) -> Result<()> {
-        let issued = match message {
-            Message::Chunk(chunk, permit) => {
-                self.ready.push_back(Aligned::Chunk { port: self.channels[channel].port, chunk, permit });
+    fn admit(&mut self, channel: usize, message: ChannelMessage, now_nanos: u64) -> Result<()> {
+        let injected = match message {
+            ChannelMessage::Chunk(chunk, permit) => {
+                self.ready.push_back(AlignedInput::Chunk { port: self.channels[channel].port, chunk, permit });
                 return Ok(());
             }
-            Message::Watermarks(watermarks) => {
+            ChannelMessage::Watermarks(watermarks) => {
                 merge_into(&mut self.watermarks, &watermarks);
                 return Ok(());
             }
-            Message::Barrier(issued) => issued,
+            ChannelMessage::Barrier(injected) => injected,
         };
         if let Some(current) = &self.current
-            && current.barrier.epoch != issued.barrier.epoch
+            && current.barrier.epoch != injected.barrier.epoch
         {
-            let text = format!("barriers {} and {} meet in one alignment", current.barrier.epoch, issued.barrier.epoch);
+            let text = format!("barriers {} and {} meet in one alignment", current.barrier.epoch, injected.barrier.epoch);
             return Err(Error::internal(text));
         }
         self.channels[channel].past_barrier = true;
         self.arrived += 1;
         self.first_arrival.get_or_insert(now_nanos);
         if self.arrived < self.channels.len() {
-            self.current = Some(issued);
+            self.current = Some(injected);
             return Ok(());
         }
         self.alignment_nanos += now_nanos.saturating_sub(self.first_arrival.take().unwrap_or(now_nanos));
-        self.ready.push_back(Aligned::Barrier(issued, std::mem::take(&mut self.watermarks)));
+        self.ready.push_back(AlignedInput::Barrier(injected, std::mem::take(&mut self.watermarks)));
         self.current = None;
         self.arrived = 0;
         self.release(now_nanos)
@@ -144,22 +144,22 @@ impl Aligner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::credit::{Budget, Credits};
+    use crate::credit::{ChannelBudget, ChannelCredits};
     use arrow::array::{ArrayRef, Int64Array, RecordBatch};
     use eddyline_protocol::{Barrier, BarrierKind};
     use eddyline_types::{DomainId, Epoch};
     use rand::RngExt;
 
-    fn barrier(epoch: u64) -> Message {
+    fn barrier(epoch: u64) -> ChannelMessage {
         let barrier =
             Barrier { domain: DomainId(1), epoch: Epoch(epoch), prev: Epoch(epoch - 1), term: 1, kind: BarrierKind::Plain, mutation: None };
-        Message::Barrier(Arc::new(Issued { attempt: 1, barrier, issued_nanos: 0 }))
+        ChannelMessage::Barrier(Arc::new(InjectedBarrier { attempt: 1, barrier, injected_nanos: 0 }))
     }
 
-    fn chunk(value: i64) -> Message {
+    fn chunk(value: i64) -> ChannelMessage {
         let column = Arc::new(Int64Array::from(vec![value])) as ArrayRef;
         let chunk = Chunk::append_only(RecordBatch::try_from_iter([("v", column)]).unwrap());
-        Message::Chunk(chunk, Credits::new(Budget::default()).try_take(1, 8).unwrap())
+        ChannelMessage::Chunk(chunk, ChannelCredits::new(ChannelBudget::default()).try_take(1, 8).unwrap())
     }
 
     /// Epochs of random lengths on random channels, interleaved at random: every chunk comes out in its epoch, and each channel in order.
@@ -169,7 +169,7 @@ mod tests {
             let mut random = eddyline_env::random::seeded(seed);
             let channels = random.random_range(1..5usize);
             // A chunk's value encodes channel, epoch and position.
-            let mut streams: Vec<VecDeque<Message>> = Vec::new();
+            let mut streams: Vec<VecDeque<ChannelMessage>> = Vec::new();
             let mut expected = 0;
             for channel in 0..channels {
                 let mut stream = VecDeque::new();
@@ -182,7 +182,7 @@ mod tests {
                 }
                 streams.push(stream);
             }
-            let mut aligner = Aligner::new(0..channels);
+            let mut aligner = BarrierAligner::new(0..channels);
             let (mut epoch, mut seen, mut last) = (1, 0, vec![-1; channels]);
             while streams.iter().any(|s| !s.is_empty()) || aligner.is_ready() {
                 let channel = random.random_range(0..channels);
@@ -194,11 +194,11 @@ mod tests {
                 }
                 match aligner.next() {
                     None => {}
-                    Some(Aligned::Barrier(b, _)) => {
+                    Some(AlignedInput::Barrier(b, _)) => {
                         assert_eq!(b.barrier.epoch.0, epoch, "seed {seed}");
                         epoch += 1;
                     }
-                    Some(Aligned::Chunk { port, chunk, .. }) => {
+                    Some(AlignedInput::Chunk { port, chunk, .. }) => {
                         let value = chunk.column(0).as_any().downcast_ref::<Int64Array>().unwrap().value(0);
                         assert_eq!(value / 1000, port as i64, "seed {seed}");
                         assert_eq!(value / 100 % 10, epoch as i64, "seed {seed}: chunk {value} in epoch {epoch}");
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn barriers_of_different_epochs_are_refused() {
-        let mut aligner = Aligner::new([0, 0]);
+        let mut aligner = BarrierAligner::new([0, 0]);
         aligner.push(0, barrier(1), 0).unwrap();
         assert!(aligner.push(1, barrier(2), 0).is_err());
         assert!(aligner.push(7, barrier(1), 0).is_err());

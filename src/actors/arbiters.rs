@@ -1,7 +1,7 @@
 //! The arbiters: one thread for each core, under an actix system on a thread of its own. Joined at shutdown.
 
-use crate::host::Host;
-use crate::message::{Input, Post};
+use crate::host::TaskHost;
+use crate::message::{MailboxMessage, ShardAddress};
 use crate::shard::ShardActor;
 use actix_rt::{Arbiter, ArbiterHandle, System};
 use eddyline_env::spawn;
@@ -12,12 +12,12 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 /// The threads that run shards.
-pub struct Arbiters {
+pub struct ArbiterPool {
     handles: Vec<ArbiterHandle>,
     system: Mutex<Option<(oneshot::Sender<()>, std::thread::JoinHandle<()>)>>,
 }
 
-impl Arbiters {
+impl ArbiterPool {
     pub fn start(count: usize) -> Result<Self> {
         let (tx, rx) = std::sync::mpsc::channel();
         let (stop, stopped) = oneshot::channel::<()>();
@@ -39,7 +39,7 @@ impl Arbiters {
         })
         .map_err(|e| Error::internal(format!("could not start the actor system thread: {e}")))?;
         let handles = rx.recv().map_err(|_| Error::internal("the actor system thread exited during startup"))?;
-        Ok(Arbiters { handles, system: Mutex::new(Some((stop, thread))) })
+        Ok(ArbiterPool { handles, system: Mutex::new(Some((stop, thread))) })
     }
 
     /// The arbiter of a placement.
@@ -57,8 +57,8 @@ impl Arbiters {
     }
 }
 
-impl Host for Arc<Arbiters> {
-    fn start(&self, placement: u32, inbox: mpsc::UnboundedSender<Input>, task: BoxFuture<'static, ()>) -> Arc<dyn Post> {
+impl TaskHost for Arc<ArbiterPool> {
+    fn start(&self, placement: u32, inbox: mpsc::UnboundedSender<MailboxMessage>, task: BoxFuture<'static, ()>) -> Arc<dyn ShardAddress> {
         ShardActor::start(self.arbiter(placement), inbox, task)
     }
 

@@ -3,23 +3,23 @@
 //! For each local shard it numbers the input channels, creates the operators and starts the task, then waits until all have loaded their
 //! state. Remote shards get only a route. Tasks connect their output edges at their first barrier, when all receivers are registered.
 
-use crate::aligner::Aligner;
-use crate::chain::{Chain, Failure, Surroundings};
-use crate::collector::Collector;
-use crate::delivery::{Delivery, SinkFigures};
-use crate::dispatch::{Outputs, is_connected};
-use crate::embedder::Embedder;
-use crate::exchange::Address;
-use crate::figures::{JobMetrics, ShardFigures};
-use crate::hub::{DomainEntry, FragmentEntry, Hub, JobEntry, Seat, ShardEntry};
-use crate::inlet::{DmlInlet, DmlPort, Inlet, SourceInlet, SourceOpening};
-use crate::records::ErrorLog;
+use crate::aligner::BarrierAligner;
+use crate::chain::{OperatorChain, ShardContext, ShardFailure};
+use crate::collector::BarrierCollector;
+use crate::dispatch::{ShardOutputs, is_connected};
+use crate::embedder::EmbeddingWorker;
+use crate::error_log::ErrorLog;
+use crate::exchange::RemoteShardId;
+use crate::input::{DmlInput, DmlSender, ShardInput, SourceInput, SourceOpenParams};
+use crate::shard_registry::{DomainEntry, FragmentEntry, JobEntry, ShardEntry, ShardRegistry, ShardRoute};
+use crate::sink_delivery::{SinkDelivery, SinkStats};
 use crate::state::StateReader;
-use crate::task::{Identity, Task};
-use eddyline_operators::{Handover, ShardSpec, chain_operator, head_operator};
-use eddyline_protocol::control::{Build, BuildJob, Places};
-use eddyline_protocol::plan::NodeKind;
-use eddyline_protocol::{ConnectorSpec, Edge, EdgeFrom, Fragment, FragmentGraph, Head, TableDesc};
+use crate::stats::{JobMetrics, ShardStats};
+use crate::task::{ShardIdentity, ShardTask};
+use eddyline_operators::{ShardSpec, SinkLogProgress, chain_operator, head_operator};
+use eddyline_protocol::control::{BuildJob, BuildRequest, ShardPlacement};
+use eddyline_protocol::plan::OperatorKind;
+use eddyline_protocol::{ConnectorSpec, Edge, EdgeFrom, Fragment, FragmentGraph, FragmentHead, TableDesc};
 use eddyline_types::{DomainId, EdgeId, Epoch, Error, FragmentId, JobId, NodeId, Result, ShardId, TableId, vnode};
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -34,11 +34,11 @@ use tokio_util::sync::CancellationToken;
 const SEGMENT_SHARE: u64 = 4;
 
 /// What the shards of one build share.
-struct Plan {
+struct BuildPlan {
     jobs: Vec<BuildJob>,
     attempt: u64,
     /// Shard placement, including that of running upstream jobs.
-    places: Places,
+    places: ShardPlacement,
     /// Edges that leave each fragment and whose both ends are being built.
     edges: BTreeMap<FragmentId, Vec<Edge>>,
     /// Tables that backfills read.
@@ -47,7 +47,7 @@ struct Plan {
     backfill_rows: usize,
 }
 
-impl Plan {
+impl BuildPlan {
     /// The node of each shard of a fragment.
     fn places(&self, fragment: FragmentId) -> Result<&[NodeId]> {
         let places = self.places.get(&fragment).filter(|places| !places.is_empty());
@@ -55,19 +55,19 @@ impl Plan {
     }
 }
 
-struct Started {
+struct StartedShard {
     entry: Arc<ShardEntry>,
     ready: oneshot::Receiver<()>,
 }
 
-fn reset_meanwhile() -> Error {
+fn reset_during_build() -> Error {
     Error::cancelled("the job was reset while it was built")
 }
 
-impl Hub {
+impl ShardRegistry {
     /// Creates those shards of jobs that are placed here; returns when all have loaded their state. An error leaves none of them behind.
-    pub async fn build(self: &Arc<Self>, build: Build) -> Result<()> {
-        let Build { domain, attempt, jobs, places, version } = build;
+    pub async fn build(self: &Arc<Self>, build: BuildRequest) -> Result<()> {
+        let BuildRequest { domain, attempt, jobs, places, version } = build;
         let ids: Vec<JobId> = jobs.iter().map(|j| j.job.id).collect();
         let plan = self.plan(attempt, jobs, places)?;
         self.register(&plan, domain, attempt)?;
@@ -76,23 +76,23 @@ impl Hub {
         let started = match self.start(&plan) {
             Ok(started) => started,
             Err(error) => {
-                self.give_up(&ids, attempt).await;
+                self.abort_build(&ids, attempt).await;
                 return Err(error);
             }
         };
-        for Started { entry, ready } in started {
+        for StartedShard { entry, ready } in started {
             if ready.await.is_err() {
                 entry.ended.cancelled().await;
                 let error = match entry.failure.lock().take() {
-                    Some(Failure { operator, error }) => error.context(operator),
-                    None => reset_meanwhile(),
+                    Some(ShardFailure { operator, error }) => error.context(operator),
+                    None => reset_during_build(),
                 };
-                self.give_up(&ids, attempt).await;
+                self.abort_build(&ids, attempt).await;
                 return Err(error);
             }
         }
         let failed = {
-            let mut registry = self.registry();
+            let mut registry = self.entries();
             // A job may have failed or been reset while the other shards were starting.
             let is_gone = ids.iter().any(|id| !registry.is_built_by(*id, attempt));
             let failure =
@@ -103,10 +103,12 @@ impl Hub {
                         entry.is_built = true;
                     }
                 }
-                let entry =
-                    registry.domains.entry(domain).or_insert_with(|| DomainEntry { collector: Collector::new(attempt), uploads: None });
+                let entry = registry
+                    .domains
+                    .entry(domain)
+                    .or_insert_with(|| DomainEntry { collector: BarrierCollector::new(attempt), uploads: None });
                 if entry.collector.attempt != attempt {
-                    *entry = DomainEntry { collector: Collector::new(attempt), uploads: None };
+                    *entry = DomainEntry { collector: BarrierCollector::new(attempt), uploads: None };
                 }
                 None
             } else {
@@ -119,16 +121,16 @@ impl Hub {
                 Ok(())
             }
             Some(error) => {
-                self.give_up(&ids, attempt).await;
+                self.abort_build(&ids, attempt).await;
                 Err(error)
             }
         }
     }
 
     /// Stops the shards of this attempt only: its jobs may have been reset and rebuilt by another attempt.
-    async fn give_up(&self, jobs: &[JobId], attempt: u64) {
+    async fn abort_build(&self, jobs: &[JobId], attempt: u64) {
         let own: Vec<JobId> = {
-            let registry = self.registry();
+            let registry = self.entries();
             jobs.iter().copied().filter(|job| registry.is_built_by(*job, attempt)).collect()
         };
         self.abandon(&own).await;
@@ -137,7 +139,7 @@ impl Hub {
     /// Stops the jobs' shards and unregisters the jobs.
     pub(crate) async fn abandon(&self, jobs: &[JobId]) {
         let shards: Vec<_> = {
-            let mut registry = self.registry();
+            let mut registry = self.entries();
             jobs.iter().flat_map(|job| registry.remove(*job)).collect()
         };
         shards.iter().for_each(|s| s.stop.cancel());
@@ -148,8 +150,8 @@ impl Hub {
     }
 
     /// Registers the jobs early, so that a reset finds them during the build.
-    fn register(&self, plan: &Plan, domain: DomainId, attempt: u64) -> Result<()> {
-        let mut registry = self.registry();
+    fn register(&self, plan: &BuildPlan, domain: DomainId, attempt: u64) -> Result<()> {
+        let mut registry = self.entries();
         if let Some(twice) = plan.jobs.iter().find(|b| registry.jobs.contains_key(&b.job.id)) {
             return Err(Error::internal(format!("job {} is built already", twice.job.id)));
         }
@@ -176,26 +178,26 @@ impl Hub {
     }
 
     /// Starts the shards of registered jobs.
-    fn start(self: &Arc<Self>, plan: &Plan) -> Result<Vec<Started>> {
+    fn start(self: &Arc<Self>, plan: &BuildPlan) -> Result<Vec<StartedShard>> {
         let mut started = Vec::new();
         for build in &plan.jobs {
             for fragment in &build.job.graph.fragments {
                 let shards = self.start_fragment(plan, build, fragment)?;
-                let seats = self.seats(plan, build, fragment, &shards)?;
+                let routes = self.routes(plan, build, fragment, &shards)?;
                 let entry = FragmentEntry {
                     job: build.job.id,
                     schema: fragment.output_schema(),
                     operators: operators(fragment),
-                    is_backfill: matches!(fragment.head, Head::Backfill { .. }),
+                    is_backfill: matches!(fragment.head, FragmentHead::Backfill { .. }),
                     is_entry: is_entry(&build.job.graph, fragment),
                     is_output: is_output(&build.job.graph, fragment),
                     shards: shards.iter().map(|s| s.entry.clone()).collect(),
-                    seats,
+                    routes,
                 };
-                let mut registry = self.registry();
+                let mut registry = self.entries();
                 if !registry.is_built_by(build.job.id, plan.attempt) {
                     shards.iter().for_each(|s| s.entry.stop.cancel());
-                    return Err(reset_meanwhile());
+                    return Err(reset_during_build());
                 }
                 registry.fragments.insert(fragment.id, entry);
                 started.extend(shards);
@@ -204,9 +206,9 @@ impl Hub {
         Ok(started)
     }
 
-    fn plan(&self, attempt: u64, jobs: Vec<BuildJob>, places: Places) -> Result<Plan> {
+    fn plan(&self, attempt: u64, jobs: Vec<BuildJob>, places: ShardPlacement) -> Result<BuildPlan> {
         let mut tables: BTreeMap<TableId, Arc<TableDesc>> = BTreeMap::new();
-        for graph in self.registry().jobs.values().map(|e| &e.job.graph).chain(jobs.iter().map(|j| &j.job.graph)) {
+        for graph in self.entries().jobs.values().map(|e| &e.job.graph).chain(jobs.iter().map(|j| &j.job.graph)) {
             tables.extend(graph.tables.iter().map(|t| (t.id, Arc::new(t.clone()))));
         }
         let mut edges: BTreeMap<FragmentId, Vec<Edge>> = BTreeMap::new();
@@ -217,10 +219,10 @@ impl Hub {
                 edges.entry(from).or_default().push(edge.clone());
             }
         }
-        Ok(Plan { jobs, attempt, places, edges, upstream: tables, backfill_rows: self.config().backfill_rows })
+        Ok(BuildPlan { jobs, attempt, places, edges, upstream: tables, backfill_rows: self.config().backfill_rows })
     }
 
-    fn start_fragment(self: &Arc<Self>, plan: &Plan, build: &BuildJob, fragment: &Fragment) -> Result<Vec<Started>> {
+    fn start_fragment(self: &Arc<Self>, plan: &BuildPlan, build: &BuildJob, fragment: &Fragment) -> Result<Vec<StartedShard>> {
         let places = plan.places(fragment.id)?;
         let own = places.iter().enumerate().filter(|(_, node)| **node == self.config().node);
         own.map(|(index, _)| {
@@ -231,46 +233,59 @@ impl Hub {
     }
 
     /// Routes to all shards of a fragment.
-    fn seats(self: &Arc<Self>, plan: &Plan, build: &BuildJob, fragment: &Fragment, started: &[Started]) -> Result<Vec<Seat>> {
+    fn routes(
+        self: &Arc<Self>,
+        plan: &BuildPlan,
+        build: &BuildJob,
+        fragment: &Fragment,
+        started: &[StartedShard],
+    ) -> Result<Vec<ShardRoute>> {
         let places = plan.places(fragment.id)?;
-        let seat = |(index, node): (usize, &NodeId)| {
+        let route = |(index, node): (usize, &NodeId)| {
             let shard = ShardId { fragment: fragment.id, index: index as u32 };
             let (_, channels) = channels(plan, &build.job.graph, fragment, shard.index, places.len() as u32)?;
             let here = started.iter().find(|s| s.entry.shard == shard).map(|s| s.entry.post.clone());
             let post = match here {
                 Some(post) => post,
-                None => self.exchange.post(self, *node, build.job.id, Address { built_by: plan.attempt, shard })?,
+                None => self.exchange.post(self, *node, build.job.id, RemoteShardId { built_by: plan.attempt, shard })?,
             };
-            Ok(Seat { index: shard.index, post, channels })
+            Ok(ShardRoute { index: shard.index, post, channels })
         };
-        places.iter().enumerate().map(seat).collect()
+        places.iter().enumerate().map(route).collect()
     }
 
-    fn start_shard(self: &Arc<Self>, plan: &Plan, build: &BuildJob, fragment: &Fragment, shard: ShardId, count: u32) -> Result<Started> {
+    fn start_shard(
+        self: &Arc<Self>,
+        plan: &BuildPlan,
+        build: &BuildJob,
+        fragment: &Fragment,
+        shard: ShardId,
+        count: u32,
+    ) -> Result<StartedShard> {
         let (job, graph) = (&build.job, &build.job.graph);
         let (aligner, channels) = channels(plan, graph, fragment, shard.index, count)?;
         let is_root = channels.is_empty();
-        let identity = Identity {
+        let identity = ShardIdentity {
             job: job.id,
             shard,
             shards: count,
             head: format!("{} {}", fragment.head.name(), fragment.head_id).into(),
-            is_backfill: matches!(fragment.head, Head::Backfill { .. }),
+            is_backfill: matches!(fragment.head, FragmentHead::Backfill { .. }),
         };
         let (options, new_options) = watch::channel(connector(fragment).cloned().unwrap_or_default());
         let (sink, handover) = self.sink(graph, fragment, &new_options)?;
-        let (embeddings, embedders) = Embedder::of_fragment(self, job.id, fragment);
+        let (embeddings, embedders) = EmbeddingWorker::of_fragment(self, job.id, fragment);
         let upstream = fragment.head.upstream_table().and_then(|table| plan.upstream.get(&table)).map(Arc::as_ref);
         let (backfill_rows, segment_bytes) = (plan.backfill_rows, self.config().state_bytes / SEGMENT_SHARE);
         let spec = ShardSpec { graph, shard, shards: count, upstream, backfill_rows, handover, embeddings: &embeddings, segment_bytes };
         let (chain, changes_level) = chain(&spec, fragment, job.id)?;
-        let (inlet, dml) = self.inlet(job.id, fragment, shard.index, count, build.generation, new_options);
-        let source = match (&inlet, &fragment.head) {
-            (Inlet::Source(inlet), Head::Source { relation, .. }) => Some((*relation, inlet.figures.clone())),
+        let (input, dml) = self.input(job.id, fragment, shard.index, count, build.generation, new_options);
+        let source = match (&input, &fragment.head) {
+            (ShardInput::Source(input), FragmentHead::Source { relation, .. }) => Some((*relation, input.stats.clone())),
             _ => None,
         };
         if let Some(port) = dml
-            && let Some(entry) = self.registry().jobs.get_mut(&job.id)
+            && let Some(entry) = self.entries().jobs.get_mut(&job.id)
         {
             // All statements of a table go through its first shard: that keeps their order, and routing is cheap.
             entry.dml.get_or_insert(port);
@@ -280,35 +295,35 @@ impl Hub {
             tables.extend(plan.upstream.get(&table).map(|t| (table, t.clone())));
         }
         let embeddings = embeddings.into_values().collect();
-        let figures = Arc::new(ShardFigures { operators: chain.figures(), embeddings, ..ShardFigures::default() });
+        let stats = Arc::new(ShardStats { operators: chain.stats(), embeddings, ..ShardStats::default() });
         let vnodes = vnode::range_of_shard(shard.index, count);
-        let forsaken = Arc::new(AtomicBool::new(false));
-        let around = Surroundings {
-            outputs: Outputs::default(),
+        let is_cancelled = Arc::new(AtomicBool::new(false));
+        let ctx = ShardContext {
+            outputs: ShardOutputs::default(),
             reader: StateReader::new(self.store().clone(), tables, vnodes, self.host().is_inline(), build.state_epoch),
             errors: ErrorLog::new(job.id, shard.index, graph.table(graph.errors_table).cloned()),
-            figures: figures.clone(),
-            turn_started: 0,
-            away_nanos: 0,
-            forsaken: forsaken.clone(),
+            stats: stats.clone(),
+            slice_started: 0,
+            yielded_nanos: 0,
+            is_cancelled: is_cancelled.clone(),
             memory: self.memory.clone(),
         };
         let (inbox, messages) = mpsc::unbounded_channel();
         let edges = plan.edges.get(&fragment.id).cloned().unwrap_or_default();
-        let hub = self.clone();
+        let shard_registry = self.clone();
         let metrics = JobMetrics::new(&job.id.to_string());
         let (started, entered, woke) = (false, 0, false);
         let memory = self.memory.share();
-        let task = Task {
+        let task = ShardTask {
             identity,
             inbox: messages,
             aligner,
-            inlet,
+            input,
             changes_level,
             chain,
-            around,
+            ctx,
             edges,
-            hub,
+            shard_registry,
             started,
             entered,
             woke,
@@ -320,8 +335,9 @@ impl Hub {
         let arbiter = if count >= threads { shard.index } else { shard.index + fragment.id.0 } % threads.max(1);
         let (ready, readiness) = oneshot::channel();
         let (stop, ended, failure) = (CancellationToken::new(), CancellationToken::new(), Arc::new(Mutex::new(None)));
-        let guard = Guard { hub: self.clone(), job: job.id, ended: ended.clone(), failure: failure.clone(), is_over: false };
-        let post = self.host().start(arbiter, inbox, Box::pin(guarded(task, ready, stop.clone(), guard)));
+        let guard =
+            TaskExitGuard { shard_registry: self.clone(), job: job.id, ended: ended.clone(), failure: failure.clone(), is_over: false };
+        let post = self.host().start(arbiter, inbox, Box::pin(run_guarded(task, ready, stop.clone(), guard)));
         let (sink, delivery) = sink.unzip();
         let delivery = delivery.map(|delivery| ("delivery", delivery.run().boxed()));
         for (name, work) in embedders.into_iter().map(|embedder| ("embedder", embedder.run().boxed())).chain(delivery) {
@@ -330,8 +346,8 @@ impl Hub {
         }
         let backfilled_at = AtomicU64::new(0);
         let entry =
-            ShardEntry { shard, post, is_root, stop, forsaken, ended, figures, arbiter, backfilled_at, failure, options, source, sink };
-        Ok(Started { entry: Arc::new(entry), ready: readiness })
+            ShardEntry { shard, post, is_root, stop, is_cancelled, ended, stats, arbiter, backfilled_at, failure, options, source, sink };
+        Ok(StartedShard { entry: Arc::new(entry), ready: readiness })
     }
 
     /// The delivery of a sink that has a target, and what it shares with the sink's operator.
@@ -340,15 +356,15 @@ impl Hub {
         graph: &FragmentGraph,
         fragment: &Fragment,
         options: &watch::Receiver<ConnectorSpec>,
-    ) -> Result<(Option<(Arc<SinkFigures>, Delivery)>, Arc<Handover>)> {
-        let figures = Arc::new(SinkFigures::default());
-        let handover = figures.handover.clone();
-        let Some(NodeKind::Sink(node)) = fragment.chain.last().map(|n| &n.kind) else { return Ok((None, handover)) };
-        let delivery = Delivery::new(self.clone(), graph, node, options.clone(), figures.clone())?;
-        Ok((delivery.map(|d| (figures, d)), handover))
+    ) -> Result<(Option<(Arc<SinkStats>, SinkDelivery)>, Arc<SinkLogProgress>)> {
+        let stats = Arc::new(SinkStats::default());
+        let handover = stats.handover.clone();
+        let Some(OperatorKind::Sink(node)) = fragment.chain.last().map(|n| &n.kind) else { return Ok((None, handover)) };
+        let delivery = SinkDelivery::new(self.clone(), graph, node, options.clone(), stats.clone())?;
+        Ok((delivery.map(|d| (stats, d)), handover))
     }
 
-    fn inlet(
+    fn input(
         &self,
         job: JobId,
         fragment: &Fragment,
@@ -356,26 +372,26 @@ impl Hub {
         count: u32,
         generation: u64,
         options: watch::Receiver<ConnectorSpec>,
-    ) -> (Inlet, Option<DmlPort>) {
+    ) -> (ShardInput, Option<DmlSender>) {
         match &fragment.head {
-            Head::Source { relation, spec, offsets } => {
-                let opening = SourceOpening { relation: *relation, spec: spec.clone(), index, count, offsets: BTreeMap::new() };
+            FragmentHead::Source { relation, spec, offsets } => {
+                let opening = SourceOpenParams { relation: *relation, spec: spec.clone(), index, count, offsets: BTreeMap::new() };
                 let (open, rows) = (self.config().open_source.clone(), self.config().source_rows);
-                (Inlet::Source(Box::new(SourceInlet::new(job, opening, open, *offsets, rows, self.host().is_inline(), options))), None)
+                (ShardInput::Source(Box::new(SourceInput::new(job, opening, open, *offsets, rows, self.host().is_inline(), options))), None)
             }
-            Head::Dml { .. } => {
+            FragmentHead::Dml { .. } => {
                 // The output adds the row id, if there is one.
                 let widths = (fragment.head_schema.fields().len(), fragment.output_schema().fields().len());
-                let (port, inlet): (DmlPort, DmlInlet) = DmlPort::new(self.config().dml_queue_bytes, widths, generation);
-                (Inlet::Dml(inlet), Some(port))
+                let (port, input): (DmlSender, DmlInput) = DmlSender::new(self.config().dml_queue_bytes, widths, generation);
+                (ShardInput::Dml(input), Some(port))
             }
-            _ => (Inlet::Channels, None),
+            _ => (ShardInput::Channels, None),
         }
     }
 }
 
 /// Runs a task until it exits or is stopped, and reports a failure or panic to the registry.
-async fn guarded(task: Task, ready: oneshot::Sender<()>, stop: CancellationToken, mut guard: Guard) {
+async fn run_guarded(task: ShardTask, ready: oneshot::Sender<()>, stop: CancellationToken, mut guard: TaskExitGuard) {
     let run = AssertUnwindSafe(task.run(ready)).catch_unwind();
     // The task is dropped at the end of this statement, before the guard signals its exit.
     let result = stop.run_until_cancelled(run).await;
@@ -383,31 +399,31 @@ async fn guarded(task: Task, ready: oneshot::Sender<()>, stop: CancellationToken
     let failure = match result {
         None | Some(Ok(Ok(()))) => return,
         Some(Ok(Err(failure))) => failure,
-        Some(Err(panic)) => Failure { operator: "Task".into(), error: Error::from_panic(panic) },
+        Some(Err(panic)) => ShardFailure { operator: "Task".into(), error: Error::from_panic(panic) },
     };
     guard.fail(failure);
 }
 
 /// Signals a task's exit on drop, so also when its arbiter shuts down.
-struct Guard {
-    hub: Arc<Hub>,
+struct TaskExitGuard {
+    shard_registry: Arc<ShardRegistry>,
     job: JobId,
     ended: CancellationToken,
-    failure: Arc<Mutex<Option<Failure>>>,
+    failure: Arc<Mutex<Option<ShardFailure>>>,
     is_over: bool,
 }
 
-impl Guard {
-    fn fail(&self, failure: Failure) {
-        self.hub.failed(self.job, &failure);
+impl TaskExitGuard {
+    fn fail(&self, failure: ShardFailure) {
+        self.shard_registry.failed(self.job, &failure);
         *self.failure.lock() = Some(failure);
     }
 }
 
-impl Drop for Guard {
+impl Drop for TaskExitGuard {
     fn drop(&mut self) {
         if !self.is_over {
-            self.fail(Failure { operator: "Task".into(), error: Error::internal("the shard's thread exited") });
+            self.fail(ShardFailure { operator: "Task".into(), error: Error::internal("the shard's thread exited") });
         }
         self.ended.cancel();
     }
@@ -425,23 +441,29 @@ fn edge_of(graph: &FragmentGraph, id: EdgeId) -> Result<&Edge> {
 }
 
 /// Input edges of a fragment with the port of each.
-fn ports(head: &Head) -> Vec<(EdgeId, usize)> {
+fn ports(head: &FragmentHead) -> Vec<(EdgeId, usize)> {
     match head {
-        Head::Source { .. } | Head::Dml { .. } => Vec::new(),
-        Head::Receive { edges } => edges.iter().map(|e| (*e, 0)).collect(),
-        Head::Join(join) => vec![(join.left.edge, 0), (join.right.edge, 1)],
-        Head::Recursion(recursion) => recursion.edges().into_iter().enumerate().map(|(port, edge)| (edge, port)).collect(),
-        Head::Backfill { edge, .. } => vec![(*edge, 0)],
-        Head::DynamicFilter(filter) => filter.edges().iter().copied().zip(0..).collect(),
-        Head::Capture(capture) => capture.edges.iter().copied().zip(0..).collect(),
-        Head::IndexJoin(join) => join.edges.into_iter().zip(0..).collect(),
-        Head::TemporalJoin(join) => join.edges.into_iter().zip(0..).collect(),
+        FragmentHead::Source { .. } | FragmentHead::Dml { .. } => Vec::new(),
+        FragmentHead::Receive { edges } => edges.iter().map(|e| (*e, 0)).collect(),
+        FragmentHead::Join(join) => vec![(join.left.edge, 0), (join.right.edge, 1)],
+        FragmentHead::Recursion(recursion) => recursion.edges().into_iter().enumerate().map(|(port, edge)| (edge, port)).collect(),
+        FragmentHead::Backfill { edge, .. } => vec![(*edge, 0)],
+        FragmentHead::DynamicFilter(filter) => filter.edges().iter().copied().zip(0..).collect(),
+        FragmentHead::Cdc(capture) => capture.edges.iter().copied().zip(0..).collect(),
+        FragmentHead::IndexJoin(join) => join.edges.into_iter().zip(0..).collect(),
+        FragmentHead::TemporalJoin(join) => join.edges.into_iter().zip(0..).collect(),
     }
 }
 
 type ChannelNumbers = BTreeMap<(EdgeId, u32), u32>;
 
-fn channels(plan: &Plan, graph: &FragmentGraph, fragment: &Fragment, index: u32, count: u32) -> Result<(Aligner, ChannelNumbers)> {
+fn channels(
+    plan: &BuildPlan,
+    graph: &FragmentGraph,
+    fragment: &Fragment,
+    index: u32,
+    count: u32,
+) -> Result<(BarrierAligner, ChannelNumbers)> {
     let (mut numbers, mut port_of) = (BTreeMap::new(), Vec::new());
     for (id, port) in ports(&fragment.head) {
         let edge = edge_of(graph, id)?;
@@ -455,13 +477,13 @@ fn channels(plan: &Plan, graph: &FragmentGraph, fragment: &Fragment, index: u32,
     if port_of.is_empty() && !ports(&fragment.head).is_empty() {
         return Err(Error::internal(format!("shard {index} of fragment {} has no input", fragment.id)));
     }
-    Ok((Aligner::new(port_of), numbers))
+    Ok((BarrierAligner::new(port_of), numbers))
 }
 
 /// The operators of a shard, and the level that takes DML changes with all stored columns.
-fn chain(spec: &ShardSpec<'_>, fragment: &Fragment, job: JobId) -> Result<(Chain, usize)> {
+fn chain(spec: &ShardSpec<'_>, fragment: &Fragment, job: JobId) -> Result<(OperatorChain, usize)> {
     let label = job.to_string();
-    let (mut chain, mut changes_level) = (Chain::default(), 0);
+    let (mut chain, mut changes_level) = (OperatorChain::default(), 0);
     if let Some(operator) = head_operator(spec, fragment)? {
         chain.add(operator, fragment.head.name(), fragment.head_id, &label);
     }
@@ -469,7 +491,7 @@ fn chain(spec: &ShardSpec<'_>, fragment: &Fragment, job: JobId) -> Result<(Chain
     for node in &fragment.chain {
         chain.add(chain_operator(spec, node, &input)?, node.kind.name(), node.id, &label);
         input = node.schema.clone();
-        if matches!(node.kind, NodeKind::RowId) {
+        if matches!(node.kind, OperatorKind::RowId) {
             changes_level = chain.len();
         }
     }
@@ -479,8 +501,8 @@ fn chain(spec: &ShardSpec<'_>, fragment: &Fragment, job: JobId) -> Result<(Chain
 /// The source or sink connector of a fragment.
 pub(crate) fn connector(fragment: &Fragment) -> Option<&ConnectorSpec> {
     match (&fragment.head, fragment.chain.last().map(|n| &n.kind)) {
-        (Head::Source { spec, .. }, _) => Some(spec),
-        (_, Some(NodeKind::Sink(sink))) => Some(&sink.spec),
+        (FragmentHead::Source { spec, .. }, _) => Some(spec),
+        (_, Some(OperatorKind::Sink(sink))) => Some(&sink.spec),
         _ => None,
     }
 }
@@ -496,5 +518,5 @@ fn is_entry(graph: &FragmentGraph, fragment: &Fragment) -> bool {
 }
 
 fn is_output(graph: &FragmentGraph, fragment: &Fragment) -> bool {
-    graph.output == Some(fragment.id) || fragment.chain.last().is_some_and(|n| matches!(n.kind, NodeKind::Sink(_)))
+    graph.output == Some(fragment.id) || fragment.chain.last().is_some_and(|n| matches!(n.kind, OperatorKind::Sink(_)))
 }

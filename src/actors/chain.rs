@@ -3,14 +3,14 @@
 //! Level 0 is the head operator, if any (join, backfill). An emitted chunk is fully processed by the next level before its producer is
 //! stepped again; the chain is linear, so one position tracks this. Errors and panics are attributed to their level, with an input sample.
 
-use crate::dispatch::Outputs;
-use crate::expansion::Expansion;
-use crate::figures::{OperatorFigures, ShardFigures, add, get};
+use crate::dispatch::ShardOutputs;
+use crate::error_log::ErrorLog;
+use crate::expansion::ShardExpansion;
 use crate::memory::StateMemory;
-use crate::records::ErrorLog;
 use crate::state::StateReader;
+use crate::stats::{OperatorStats, ShardStats, add, get};
 use eddyline_env::clock;
-use eddyline_operators::{InletEvent, OpContext, Operator, Step};
+use eddyline_operators::{IngestEvent, OpContext, Operator, OperatorStep};
 use eddyline_protocol::Barrier;
 use eddyline_protocol::TableWrite;
 use eddyline_protocol::watermark::Watermark;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// How long a task may run before it yields to other tasks of its arbiter.
-const TURN_NANOS: u64 = 1_000_000;
+const TIME_SLICE_NANOS: u64 = 1_000_000;
 /// Input rows included in a failure report.
 const SAMPLE_ROWS: usize = 3;
 /// A larger sample is left out.
@@ -29,25 +29,25 @@ const SAMPLE_BYTES: usize = 1 << 20;
 
 /// An error and the operator that caused it.
 #[derive(Debug)]
-pub struct Failure {
+pub struct ShardFailure {
     /// Operator, with a sample of its input.
     pub operator: String,
     pub error: Error,
 }
 
-impl Failure {
+impl ShardFailure {
     /// A failure outside any operator.
-    pub fn of_shard(part: &str) -> impl FnOnce(Error) -> Failure {
+    pub fn of_shard(part: &str) -> impl FnOnce(Error) -> ShardFailure {
         let operator = part.to_owned();
-        move |error| Failure { operator, error }
+        move |error| ShardFailure { operator, error }
     }
 }
 
 /// One operator with its context and counters.
-struct Level {
+struct ChainLevel {
     operator: Box<dyn Operator>,
     name: Arc<str>,
-    figures: Arc<OperatorFigures>,
+    stats: Arc<OperatorStats>,
     cx: OpContext,
     /// The input chunk being processed.
     sample: Option<Chunk>,
@@ -60,41 +60,41 @@ struct Level {
     has_emitted: bool,
 }
 
-impl Level {
-    fn gave(&self, rows: usize) {
+impl ChainLevel {
+    fn count_output(&self, rows: usize) {
         self.rows_out.increment(rows as u64);
-        add(&self.figures.rows_out, rows as u64);
+        add(&self.stats.rows_out, rows as u64);
     }
 }
 
 /// The outputs, state reader and counters that a shard's operators share.
-pub struct Surroundings {
-    pub outputs: Outputs,
+pub struct ShardContext {
+    pub outputs: ShardOutputs,
     pub reader: StateReader,
     pub errors: ErrorLog,
-    pub figures: Arc<ShardFigures>,
+    pub stats: Arc<ShardStats>,
     /// Start of the current time slice.
-    pub turn_started: u64,
+    pub slice_started: u64,
     /// Time spent yielded in the middle of an event.
-    pub away_nanos: u64,
+    pub yielded_nanos: u64,
     /// The job was dropped or has failed: results are discarded, but barriers must still pass.
-    pub forsaken: Arc<AtomicBool>,
+    pub is_cancelled: Arc<AtomicBool>,
     /// Shared by all shards of the node.
     pub memory: Arc<StateMemory>,
 }
 
-impl Surroundings {
-    pub fn is_forsaken(&self) -> bool {
-        self.forsaken.load(Ordering::Relaxed)
+impl ShardContext {
+    pub fn is_cancelled(&self) -> bool {
+        self.is_cancelled.load(Ordering::Relaxed)
     }
 
     /// Yields to other tasks of the arbiter if the time slice is used up.
-    pub async fn breathe(&mut self) {
+    pub async fn yield_if_due(&mut self) {
         let now = clock::monotonic_nanos();
-        if now - self.turn_started > TURN_NANOS {
+        if now - self.slice_started > TIME_SLICE_NANOS {
             yield_once().await;
-            self.turn_started = clock::monotonic_nanos();
-            self.away_nanos += self.turn_started - now;
+            self.slice_started = clock::monotonic_nanos();
+            self.yielded_nanos += self.slice_started - now;
         }
     }
 }
@@ -114,17 +114,17 @@ pub async fn yield_once() {
 
 /// The operators of one shard, in dataflow order.
 #[derive(Default)]
-pub struct Chain {
-    levels: Vec<Level>,
+pub struct OperatorChain {
+    levels: Vec<ChainLevel>,
     /// The job id, for fail points.
     job: String,
     /// An operator itself has failed, as opposed to a read or a send on its behalf.
     is_broken: bool,
     /// Set when the state is loaded.
-    expansion: Option<Expansion>,
+    expansion: Option<ShardExpansion>,
 }
 
-impl Chain {
+impl OperatorChain {
     /// Adds an operator at the end. `job` labels its metrics.
     pub fn add(&mut self, operator: Box<dyn Operator>, name: &'static str, id: OperatorId, job: &str) {
         job.clone_into(&mut self.job);
@@ -134,11 +134,11 @@ impl Chain {
         let is_sink = operator.is_sink();
         let expands = matches!(name, "Project" | "Expand" | "Unnest");
         let name: Arc<str> = label.into();
-        let figures = Arc::new(OperatorFigures { name: name.clone(), ..OperatorFigures::default() });
-        self.levels.push(Level {
+        let stats = Arc::new(OperatorStats { name: name.clone(), ..OperatorStats::default() });
+        self.levels.push(ChainLevel {
             operator,
             name,
-            figures,
+            stats,
             cx: OpContext::default(),
             sample: None,
             rows_in,
@@ -164,15 +164,17 @@ impl Chain {
     }
 
     /// Loads the state of all operators.
-    pub async fn load(&mut self, around: &mut Surroundings) -> Result<(), Failure> {
-        self.expansion = Some(around.memory.expansion(&self.job));
+    pub async fn load(&mut self, ctx: &mut ShardContext) -> Result<(), ShardFailure> {
+        self.expansion = Some(ctx.memory.expansion(&self.job));
         for level in 0..self.levels.len() {
             loop {
-                match self.call(level, around, |operator, cx| operator.step(cx))? {
-                    Step::Done => break,
-                    Step::Again => around.breathe().await,
-                    Step::Need(requests) => self.supply(level, requests, around).await?,
-                    Step::Emit(_) => return Err(self.failure(level, Error::internal("an operator emitted before it was given anything"))),
+                match self.call(level, ctx, |operator, cx| operator.step(cx))? {
+                    OperatorStep::Done => break,
+                    OperatorStep::Again => ctx.yield_if_due().await,
+                    OperatorStep::Need(requests) => self.supply(level, requests, ctx).await?,
+                    OperatorStep::Emit(_) => {
+                        return Err(self.failure(level, Error::internal("an operator emitted before it was given anything")));
+                    }
                 }
             }
         }
@@ -180,16 +182,16 @@ impl Chain {
     }
 
     /// Pushes a chunk into a level and processes it to the end of the chain.
-    pub async fn push(&mut self, level: usize, port: usize, chunk: Chunk, around: &mut Surroundings) -> Result<(), Failure> {
-        if around.is_forsaken() {
+    pub async fn push(&mut self, level: usize, port: usize, chunk: Chunk, ctx: &mut ShardContext) -> Result<(), ShardFailure> {
+        if ctx.is_cancelled() {
             return Ok(());
         }
         if level >= self.levels.len() {
-            return emit(chunk, around).await;
+            return emit(chunk, ctx).await;
         }
-        self.expansion.iter_mut().for_each(Expansion::begin_chunk);
-        self.enter(level, port, chunk, around)?;
-        self.drain(level, around).await
+        self.expansion.iter_mut().for_each(ShardExpansion::begin_chunk);
+        self.enter(level, port, chunk, ctx)?;
+        self.drain(level, ctx).await
     }
 
     /// Closes the epoch in every operator, first to last. An operator's output is processed downstream before the next one is closed.
@@ -198,21 +200,21 @@ impl Chain {
         &mut self,
         barrier: &Barrier,
         mut watermarks: Vec<Watermark>,
-        around: &mut Surroundings,
-    ) -> Result<Vec<Watermark>, Failure> {
+        ctx: &mut ShardContext,
+    ) -> Result<Vec<Watermark>, ShardFailure> {
         for level in 0..self.levels.len() {
-            if around.is_forsaken() {
+            if ctx.is_cancelled() {
                 return Ok(Vec::new());
             }
             self.levels[level].cx.watermarks = watermarks;
             self.levels[level].cx.now_micros = clock::unix_micros();
-            self.call(level, around, |operator, cx| operator.barrier(barrier, cx))?;
-            self.drain(level, around).await?;
+            self.call(level, ctx, |operator, cx| operator.barrier(barrier, cx))?;
+            self.drain(level, ctx).await?;
             let level = &mut self.levels[level];
             watermarks = std::mem::take(&mut level.cx.watermarks);
-            level.figures.tell_watermarks(level.operator.watermarks(), &self.job);
+            level.stats.report_watermarks(level.operator.watermarks(), &self.job);
         }
-        self.expansion.iter_mut().for_each(Expansion::close_epoch);
+        self.expansion.iter_mut().for_each(ShardExpansion::close_epoch);
         Ok(watermarks)
     }
 
@@ -222,13 +224,13 @@ impl Chain {
     }
 
     /// Notifies the operators of an event at the shard's input.
-    pub fn observe(&mut self, event: InletEvent<'_>) {
+    pub fn observe(&mut self, event: IngestEvent<'_>) {
         self.levels.iter_mut().for_each(|level| level.operator.observe(event));
     }
 
     /// The next time at which an operator needs a barrier even without input.
-    pub fn wake_at(&self) -> Option<u64> {
-        self.levels.iter().filter_map(|level| level.operator.wake_at()).min()
+    pub fn next_timer(&self) -> Option<u64> {
+        self.levels.iter().filter_map(|level| level.operator.next_timer()).min()
     }
 
     /// What the operators wrote in the epoch.
@@ -247,16 +249,16 @@ impl Chain {
     }
 
     /// Runs one step of the head operator's background work; returns the number of rows emitted.
-    pub async fn background(&mut self, around: &mut Surroundings) -> Result<usize, Failure> {
+    pub async fn background(&mut self, ctx: &mut ShardContext) -> Result<usize, ShardFailure> {
         loop {
-            match self.call(0, around, |operator, cx| operator.step(cx))? {
-                Step::Done => return Ok(0),
-                Step::Again => around.breathe().await,
-                Step::Need(requests) => self.supply(0, requests, around).await?,
-                Step::Emit(chunk) => {
+            match self.call(0, ctx, |operator, cx| operator.step(cx))? {
+                OperatorStep::Done => return Ok(0),
+                OperatorStep::Again => ctx.yield_if_due().await,
+                OperatorStep::Need(requests) => self.supply(0, requests, ctx).await?,
+                OperatorStep::Emit(chunk) => {
                     let rows = chunk.num_rows();
-                    self.levels[0].gave(rows);
-                    self.push(1, 0, chunk, around).await?;
+                    self.levels[0].count_output(rows);
+                    self.push(1, 0, chunk, ctx).await?;
                     return Ok(rows);
                 }
             }
@@ -264,40 +266,40 @@ impl Chain {
     }
 
     /// Statistics of the operators, in order.
-    pub fn figures(&self) -> Vec<Arc<OperatorFigures>> {
-        self.levels.iter().map(|l| l.figures.clone()).collect()
+    pub fn stats(&self) -> Vec<Arc<OperatorStats>> {
+        self.levels.iter().map(|l| l.stats.clone()).collect()
     }
 
     /// Records the state size of every operator; returns the total in bytes.
     pub fn measure_state(&self) -> u64 {
-        let measure = |level: &Level| {
+        let measure = |level: &ChainLevel| {
             let bytes = level.operator.memory_bytes() as u64;
-            level.figures.state_bytes.store(bytes, Ordering::Relaxed);
-            level.figures.state_rows.store(level.operator.state_rows() as u64, Ordering::Relaxed);
+            level.stats.state_bytes.store(bytes, Ordering::Relaxed);
+            level.stats.state_rows.store(level.operator.state_rows() as u64, Ordering::Relaxed);
             bytes
         };
         self.levels.iter().map(measure).sum()
     }
 
     /// Evicts each operator's cached state down to the fraction `share`. Valid only after a checkpoint was written.
-    pub fn evict(&mut self, share: f64, around: &mut Surroundings) -> Result<(), Failure> {
+    pub fn evict(&mut self, share: f64, ctx: &mut ShardContext) -> Result<(), ShardFailure> {
         for level in 0..self.levels.len() {
-            self.call(level, around, |operator, _| operator.evict((operator.memory_bytes() as f64 * share) as usize))?;
+            self.call(level, ctx, |operator, _| operator.evict((operator.memory_bytes() as f64 * share) as usize))?;
         }
         Ok(())
     }
 
-    fn enter(&mut self, level: usize, port: usize, chunk: Chunk, around: &mut Surroundings) -> Result<(), Failure> {
+    fn enter(&mut self, level: usize, port: usize, chunk: Chunk, ctx: &mut ShardContext) -> Result<(), ShardFailure> {
         let slot = &mut self.levels[level];
         slot.rows_in.increment(chunk.num_rows() as u64);
-        add(&slot.figures.rows_in, chunk.num_rows() as u64);
+        add(&slot.stats.rows_in, chunk.num_rows() as u64);
         if slot.is_sink {
-            add(&around.figures.rows_out, chunk.num_rows() as u64);
+            add(&ctx.stats.rows_out, chunk.num_rows() as u64);
         }
         slot.sample = Some(chunk.clone());
         slot.has_emitted = false;
         if let Some(expansion) = self.expansion.as_mut().filter(|expansion| expansion.is_watched()) {
-            let growth = |level: &Level| (level.operator.memory_bytes() as u64).saturating_sub(get(&level.figures.state_bytes));
+            let growth = |level: &ChainLevel| (level.operator.memory_bytes() as u64).saturating_sub(get(&level.stats.state_bytes));
             if let Err(error) = expansion.note_input(chunk.size_bytes(), chunk.num_rows(), || self.levels.iter().map(growth).sum()) {
                 self.is_broken = true;
                 self.levels[level].sample = None;
@@ -307,37 +309,37 @@ impl Chain {
         let fails = eddyline_env::failpoint::hit_labelled("actors_operator", &self.job);
         self.call(
             level,
-            around,
+            ctx,
             |operator, cx| if fails { Err(Error::internal("fail point actors_operator")) } else { operator.push(port, chunk, cx) },
         )
     }
 
-    async fn drain(&mut self, from: usize, around: &mut Surroundings) -> Result<(), Failure> {
+    async fn drain(&mut self, from: usize, ctx: &mut ShardContext) -> Result<(), ShardFailure> {
         let mut level = from;
-        while !around.is_forsaken() {
-            match self.call(level, around, |operator, cx| operator.step(cx))? {
-                Step::Again => around.breathe().await,
-                Step::Need(requests) => self.supply(level, requests, around).await?,
-                Step::Emit(chunk) => {
+        while !ctx.is_cancelled() {
+            match self.call(level, ctx, |operator, cx| operator.step(cx))? {
+                OperatorStep::Again => ctx.yield_if_due().await,
+                OperatorStep::Need(requests) => self.supply(level, requests, ctx).await?,
+                OperatorStep::Emit(chunk) => {
                     let slot = &mut self.levels[level];
-                    slot.gave(chunk.num_rows());
+                    slot.count_output(chunk.num_rows());
                     if let (true, Some(expansion)) = (slot.expands, &mut self.expansion)
                         && std::mem::replace(&mut slot.has_emitted, true)
                     {
                         expansion.note_output(chunk.size_bytes());
                     }
                     if level + 1 == self.levels.len() {
-                        emit(chunk, around).await?;
+                        emit(chunk, ctx).await?;
                     } else {
                         // One chunk may become millions of rows that never leave the chain.
                         if self.levels[level].expands {
-                            around.breathe().await;
+                            ctx.yield_if_due().await;
                         }
                         level += 1;
-                        self.enter(level, 0, chunk, around)?;
+                        self.enter(level, 0, chunk, ctx)?;
                     }
                 }
-                Step::Done => {
+                OperatorStep::Done => {
                     self.levels[level].sample = None;
                     if level == from {
                         return Ok(());
@@ -353,14 +355,14 @@ impl Chain {
         &mut self,
         level: usize,
         requests: Vec<eddyline_operators::StateRequest>,
-        around: &mut Surroundings,
-    ) -> Result<(), Failure> {
+        ctx: &mut ShardContext,
+    ) -> Result<(), ShardFailure> {
         for request in requests {
-            let mut parts = around.reader.answer(request).await.map_err(|e| self.failure(level, e))?;
+            let mut parts = ctx.reader.answer(request).await.map_err(|e| self.failure(level, e))?;
             while let Some(rows) = parts.next().await {
                 let rows = rows.map_err(|e| self.failure(level, e))?;
-                self.call(level, around, |operator, cx| operator.supply(rows, cx))?;
-                around.breathe().await;
+                self.call(level, ctx, |operator, cx| operator.supply(rows, cx))?;
+                ctx.yield_if_due().await;
             }
         }
         Ok(())
@@ -370,16 +372,16 @@ impl Chain {
     fn call<T>(
         &mut self,
         level: usize,
-        around: &mut Surroundings,
+        ctx: &mut ShardContext,
         call: impl FnOnce(&mut dyn Operator, &mut OpContext) -> Result<T>,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, ShardFailure> {
         let slot = &mut self.levels[level];
-        slot.cx.exceeded_memory_limit = around.memory.exceeded();
+        slot.cx.exceeded_memory_limit = ctx.memory.exceeded();
         let start = clock::monotonic_nanos();
         let result = catch_unwind(AssertUnwindSafe(|| call(slot.operator.as_mut(), &mut slot.cx)));
-        add(&slot.figures.busy_nanos, clock::monotonic_nanos() - start);
+        add(&slot.stats.busy_nanos, clock::monotonic_nanos() - start);
         if !slot.cx.errors.is_empty() {
-            around.errors.take(&slot.name, &mut slot.cx.errors);
+            ctx.errors.take(&slot.name, &mut slot.cx.errors);
         }
         self.is_broken |= !matches!(result, Ok(Ok(_)));
         match result {
@@ -389,7 +391,7 @@ impl Chain {
         }
     }
 
-    fn failure(&self, level: usize, error: Error) -> Failure {
+    fn failure(&self, level: usize, error: Error) -> ShardFailure {
         let slot = &self.levels[level];
         let sample = match &slot.sample {
             Some(chunk) if chunk.slice(0, chunk.num_rows().min(SAMPLE_ROWS)).size_bytes() > SAMPLE_BYTES => {
@@ -404,14 +406,14 @@ impl Chain {
             }
             None => String::new(),
         };
-        Failure { operator: format!("{}{sample}", slot.name), error }
+        ShardFailure { operator: format!("{}{sample}", slot.name), error }
     }
 }
 
 /// Dispatches an output chunk.
-async fn emit(chunk: Chunk, around: &mut Surroundings) -> Result<(), Failure> {
-    add(&around.figures.rows_out, chunk.num_rows() as u64);
-    around.outputs.send(chunk).await.map_err(Failure::of_shard("Dispatch"))?;
-    around.breathe().await;
+async fn emit(chunk: Chunk, ctx: &mut ShardContext) -> Result<(), ShardFailure> {
+    add(&ctx.stats.rows_out, chunk.num_rows() as u64);
+    ctx.outputs.send(chunk).await.map_err(ShardFailure::of_shard("Dispatch"))?;
+    ctx.yield_if_due().await;
     Ok(())
 }

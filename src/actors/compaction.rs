@@ -4,11 +4,11 @@
 //! a pause proportional to its duration, which bounds its CPU share. Results are committed through meta.
 
 use crate::shard::post_tick;
-use crate::worker::Worker;
+use crate::worker::StreamWorker;
 use actix::{Actor, Addr, Context, Handler, Message};
 use eddyline_env::{clock, simulation, spawn};
 use eddyline_protocol::VersionDelta;
-use eddyline_store::{DeletionAuthority, GARBAGE_AT_ONCE, Store};
+use eddyline_store::{DeletionAuthority, MAX_DELETES_PER_PASS, Store};
 use eddyline_types::{Epoch, ErrorKind, Result};
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -45,19 +45,19 @@ impl Default for CompactionConfig {
 }
 
 /// The pause after a garbage collection, as a multiple of its duration.
-const GARBAGE_REST: u32 = 20;
+const GC_PAUSE_FACTOR: u32 = 20;
 /// Caps that pause, during which unreferenced files take up space.
-const GARBAGE_REST_MOST: Duration = Duration::from_secs(30);
+const MAX_GC_PAUSE: Duration = Duration::from_secs(30);
 /// Without a backoff, pending files would trigger immediate retries while the object store is unavailable or full.
-const FAILED_PAUSE: Duration = Duration::from_secs(1);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
 /// Applies however fast new files arrive.
-const LEAST_GAP: Duration = Duration::from_millis(20);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-struct Tick {
+struct CompactionTick {
     collect_garbage: bool,
 }
 
-impl Message for Tick {
+impl Message for CompactionTick {
     type Result = ();
 }
 
@@ -70,9 +70,9 @@ struct CompactionActor {
 }
 
 /// Clears the flag on drop, also after a panic.
-struct Running(Arc<AtomicBool>);
+struct RunningFlagGuard(Arc<AtomicBool>);
 
-impl Drop for Running {
+impl Drop for RunningFlagGuard {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
@@ -82,23 +82,23 @@ impl Actor for CompactionActor {
     type Context = Context<Self>;
 }
 
-impl Handler<Tick> for CompactionActor {
+impl Handler<CompactionTick> for CompactionActor {
     type Result = ();
 
-    fn handle(&mut self, tick: Tick, _: &mut Self::Context) {
+    fn handle(&mut self, tick: CompactionTick, _: &mut Self::Context) {
         self.tick(&tick);
     }
 }
 
 impl CompactionActor {
-    fn tick(&self, tick: &Tick) {
+    fn tick(&self, tick: &CompactionTick) {
         // A simulation also collects without the lease, as a process does that freezes right after this check.
         if self.lease.held().is_none() && simulation::fail("lease.check").is_ok() {
             return;
         }
         // Runs concurrently: under steady load, compaction may continue for hours and leave much garbage.
         if tick.collect_garbage && !self.is_collecting.swap(true, Ordering::AcqRel) {
-            let (store, lease, running) = (self.store.clone(), self.lease.clone(), Running(self.is_collecting.clone()));
+            let (store, lease, running) = (self.store.clone(), self.lease.clone(), RunningFlagGuard(self.is_collecting.clone()));
             spawn::task("garbage", async move {
                 let _running = running;
                 collect_garbage(&store, lease.as_ref()).await;
@@ -107,7 +107,7 @@ impl CompactionActor {
         if self.is_running.swap(true, Ordering::AcqRel) {
             return;
         }
-        let (store, share, running) = (self.store.clone(), self.cpu_share, Running(self.is_running.clone()));
+        let (store, share, running) = (self.store.clone(), self.cpu_share, RunningFlagGuard(self.is_running.clone()));
         let lease = self.lease.clone();
         spawn::task("compaction", async move {
             let _running = running;
@@ -121,7 +121,7 @@ async fn collect_garbage(store: &Store, lease: &dyn CompactorLease) {
     let start = clock::now();
     loop {
         match store.collect_garbage(lease).await {
-            Ok(GARBAGE_AT_ONCE) => {}
+            Ok(MAX_DELETES_PER_PASS) => {}
             Ok(_) => break,
             Err(error) => {
                 tracing::warn!(%error, "garbage collection failed; will retry");
@@ -129,7 +129,7 @@ async fn collect_garbage(store: &Store, lease: &dyn CompactorLease) {
             }
         }
     }
-    clock::sleep((start.elapsed() * GARBAGE_REST).min(GARBAGE_REST_MOST)).await;
+    clock::sleep((start.elapsed() * GC_PAUSE_FACTOR).min(MAX_GC_PAUSE)).await;
 }
 
 /// Compacts until there is nothing to do or something fails.
@@ -150,14 +150,14 @@ async fn compact(store: &Store, lease: &dyn CompactorLease, cpu_share: f64) {
             Err(error) => Err(error),
         };
         if matches!(result, Ok(false)) {
-            return clock::sleep(FAILED_PAUSE).await;
+            return clock::sleep(FAILURE_BACKOFF).await;
         }
         if let Err(error) = result {
             if error.kind() == ErrorKind::Cancelled {
                 return;
             }
             tracing::warn!(%error, "a compaction failed; will retry");
-            return clock::sleep(FAILED_PAUSE).await;
+            return clock::sleep(FAILURE_BACKOFF).await;
         }
         let took = start.elapsed();
         metrics::counter!("eddyline_compactions_total").increment(1);
@@ -168,20 +168,20 @@ async fn compact(store: &Store, lease: &dyn CompactorLease, cpu_share: f64) {
 }
 
 /// Commits of single rows fill level 0 much faster than the interval.
-async fn next_look(store: &Store, interval: Duration) {
+async fn wait_for_next_poll(store: &Store, interval: Duration) {
     clock::timeout(interval, async {
-        clock::sleep(LEAST_GAP).await;
-        store.crowded().await;
+        clock::sleep(MIN_POLL_INTERVAL).await;
+        store.wait_for_backlog().await;
     })
     .await;
 }
 
-impl Worker {
+impl StreamWorker {
     /// Starts compactions in the background, until the returned token is cancelled.
     pub fn start_compaction(&self, config: CompactionConfig, lease: Arc<dyn CompactorLease>) -> CancellationToken {
-        let (store, is_running, is_collecting) = (self.hub().store().clone(), Arc::default(), Arc::default());
+        let (store, is_running, is_collecting) = (self.shard_registry().store().clone(), Arc::default(), Arc::default());
         let actor = CompactionActor { store, lease, cpu_share: config.cpu_share, is_running, is_collecting };
-        let deliver: Box<dyn Fn(Tick) + Send> = match self.arbiters() {
+        let deliver: Box<dyn Fn(CompactionTick) + Send> = match self.arbiters() {
             Some(arbiters) => {
                 let address: Addr<CompactionActor> = Actor::start_in_arbiter(arbiters.arbiter(u32::MAX), move |_| actor);
                 Box::new(move |tick| post_tick(&address, tick))
@@ -189,12 +189,12 @@ impl Worker {
             // A simulated node has no arbiters.
             None => Box::new(move |tick| actor.tick(&tick)),
         };
-        let forgetting = self.hub().store().clone();
+        let forgetting = self.shard_registry().store().clone();
         let stop = CancellationToken::new();
         let stopped = stop.clone();
         spawn::task("compaction-ticks", async move {
             let mut last_garbage = clock::now();
-            while stopped.run_until_cancelled(next_look(&forgetting, config.interval)).await.is_some() {
+            while stopped.run_until_cancelled(wait_for_next_poll(&forgetting, config.interval)).await.is_some() {
                 let collect_garbage = last_garbage.elapsed() >= config.garbage_interval;
                 if collect_garbage {
                     last_garbage = clock::now();
@@ -202,7 +202,7 @@ impl Worker {
                 if let Some(retention) = config.retention {
                     forgetting.forget_before(Epoch::from_millis(clock::unix_millis().saturating_sub(retention.as_millis() as u64)));
                 }
-                deliver(Tick { collect_garbage });
+                deliver(CompactionTick { collect_garbage });
             }
         });
         stop

@@ -14,22 +14,22 @@ use tokio::sync::mpsc;
 
 /// How much may be in flight on one channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Budget {
+pub struct ChannelBudget {
     pub rows: usize,
     /// Bytes of memory.
     pub bytes: usize,
 }
 
-impl Default for Budget {
+impl Default for ChannelBudget {
     fn default() -> Self {
-        Budget { rows: 16 * 1024, bytes: 4 << 20 }
+        ChannelBudget { rows: 16 * 1024, bytes: 4 << 20 }
     }
 }
 
 /// Flow control state of one channel.
 #[derive(Debug)]
-pub struct Credits {
-    budget: Budget,
+pub struct ChannelCredits {
+    budget: ChannelBudget,
     rows: AtomicUsize,
     bytes: AtomicUsize,
     sender: AtomicWaker,
@@ -37,44 +37,44 @@ pub struct Credits {
 
 /// Rows and bytes in flight; returned on drop.
 #[derive(Debug)]
-pub struct Permit {
-    lender: Lender,
+pub struct CreditPermit {
+    origin: PermitOrigin,
     rows: usize,
     bytes: usize,
 }
 
 #[derive(Debug)]
-enum Lender {
-    Here(Arc<Credits>),
+enum PermitOrigin {
+    Local(Arc<ChannelCredits>),
     /// The sending node holds the permit under this number until it is acknowledged.
-    Elsewhere(mpsc::UnboundedSender<u64>, u64),
+    Remote(mpsc::UnboundedSender<u64>, u64),
 }
 
-impl Permit {
-    /// A proxy for another node's permit. Dropping it sends `number` to `receipts`, so the permits bound that queue.
-    pub fn of_elsewhere(receipts: mpsc::UnboundedSender<u64>, number: u64) -> Self {
-        Permit { lender: Lender::Elsewhere(receipts, number), rows: 0, bytes: 0 }
+impl CreditPermit {
+    /// A proxy for another node's permit. Dropping it sends `number` to `acks`, so the permits bound that queue.
+    pub fn remote(acks: mpsc::UnboundedSender<u64>, number: u64) -> Self {
+        CreditPermit { origin: PermitOrigin::Remote(acks, number), rows: 0, bytes: 0 }
     }
 }
 
-impl Credits {
-    pub fn new(budget: Budget) -> Arc<Self> {
-        Arc::new(Credits { budget, rows: AtomicUsize::new(0), bytes: AtomicUsize::new(0), sender: AtomicWaker::new() })
+impl ChannelCredits {
+    pub fn new(budget: ChannelBudget) -> Arc<Self> {
+        Arc::new(ChannelCredits { budget, rows: AtomicUsize::new(0), bytes: AtomicUsize::new(0), sender: AtomicWaker::new() })
     }
 
     /// A permit, if less than the budget is in flight. Only the channel's sender may call it.
-    pub fn try_take(self: &Arc<Self>, rows: usize, bytes: usize) -> Option<Permit> {
+    pub fn try_take(self: &Arc<Self>, rows: usize, bytes: usize) -> Option<CreditPermit> {
         if self.rows.load(Ordering::Acquire) >= self.budget.rows || self.bytes.load(Ordering::Acquire) >= self.budget.bytes {
             return None;
         }
         // Others only subtract, so the check above still holds.
         self.rows.fetch_add(rows, Ordering::AcqRel);
         self.bytes.fetch_add(bytes, Ordering::AcqRel);
-        Some(Permit { lender: Lender::Here(self.clone()), rows, bytes })
+        Some(CreditPermit { origin: PermitOrigin::Local(self.clone()), rows, bytes })
     }
 
     /// Waits for a permit: until the receiver has consumed enough. Ends at the latest when the receiver does, since that drops its messages.
-    pub async fn take(self: &Arc<Self>, rows: usize, bytes: usize) -> Permit {
+    pub async fn take(self: &Arc<Self>, rows: usize, bytes: usize) -> CreditPermit {
         poll_fn(|cx| {
             if let Some(permit) = self.try_take(rows, bytes) {
                 return Poll::Ready(permit);
@@ -92,16 +92,16 @@ impl Credits {
     }
 }
 
-impl Drop for Permit {
+impl Drop for CreditPermit {
     fn drop(&mut self) {
-        match &self.lender {
-            Lender::Here(credits) => {
+        match &self.origin {
+            PermitOrigin::Local(credits) => {
                 credits.rows.fetch_sub(self.rows, Ordering::AcqRel);
                 credits.bytes.fetch_sub(self.bytes, Ordering::AcqRel);
                 credits.sender.wake();
             }
             // A link that broke has returned all its permits.
-            Lender::Elsewhere(receipts, number) => drop(receipts.send(*number)),
+            PermitOrigin::Remote(acks, number) => drop(acks.send(*number)),
         }
     }
 }
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn a_permit_is_refused_at_the_budget_and_granted_after_a_return() {
-        let credits = Credits::new(Budget { rows: 10, bytes: 100 });
+        let credits = ChannelCredits::new(ChannelBudget { rows: 10, bytes: 100 });
         let first = credits.try_take(8, 10).expect("nothing is in flight");
         let second = credits.try_take(8, 10).expect("8 of 10 rows are in flight");
         assert!(credits.try_take(1, 1).is_none(), "16 of 10 rows are in flight");
@@ -129,8 +129,8 @@ mod tests {
     #[test]
     #[allow(clippy::disallowed_methods)]
     fn waiting_senders_are_woken_across_threads() {
-        let credits = Credits::new(Budget { rows: 4, bytes: 1000 });
-        let (tx, rx) = std::sync::mpsc::channel::<Permit>();
+        let credits = ChannelCredits::new(ChannelBudget { rows: 4, bytes: 1000 });
+        let (tx, rx) = std::sync::mpsc::channel::<CreditPermit>();
         let receiver = std::thread::spawn(move || rx.iter().map(|p| p.rows).sum::<usize>());
         futures::executor::block_on(async {
             for _ in 0..20_000 {

@@ -5,15 +5,15 @@
 //! nothing else to do and before every barrier, so waiting never delays a result.
 //! Invariant: nothing is pending when a barrier is posted, and each chunk that is posted holds a permit of its channel.
 
-use crate::credit::Credits;
-use crate::message::{Input, Issued, Message, Post};
+use crate::credit::ChannelCredits;
+use crate::message::{ChannelMessage, InjectedBarrier, MailboxMessage, ShardAddress};
 use arrow::array::UInt32Array;
 use arrow::buffer::ScalarBuffer;
 use arrow::datatypes::SchemaRef;
 use eddyline_env::clock;
 use eddyline_protocol::connector::action;
 use eddyline_protocol::watermark::Watermark;
-use eddyline_protocol::{Dispatch, Edge, Mutation};
+use eddyline_protocol::{BarrierMutation, Dispatch, Edge};
 use eddyline_types::{Chunk, Error, JobId, Result, vnode};
 use std::sync::Arc;
 
@@ -33,22 +33,22 @@ pub fn is_connected(dispatch: &Dispatch, from: u32, senders: u32, to: u32, recei
 }
 
 /// The sending end of a channel.
-pub struct Outlet {
+pub struct ChannelSender {
     /// The receiver's position among its fragment's shards.
     pub shard: u32,
     /// The receiver's number of the channel.
     pub channel: u32,
-    pub to: Arc<dyn Post>,
-    pub credits: Arc<Credits>,
+    pub to: Arc<dyn ShardAddress>,
+    pub credits: Arc<ChannelCredits>,
     pending: Vec<Chunk>,
     pending_rows: usize,
     pending_bytes: usize,
 }
 
-impl Outlet {
+impl ChannelSender {
     /// A channel with nothing pending.
-    pub fn new(shard: u32, channel: u32, to: Arc<dyn Post>, credits: Arc<Credits>) -> Self {
-        Outlet { shard, channel, to, credits, pending: Vec::new(), pending_rows: 0, pending_bytes: 0 }
+    pub fn new(shard: u32, channel: u32, to: Arc<dyn ShardAddress>, credits: Arc<ChannelCredits>) -> Self {
+        ChannelSender { shard, channel, to, credits, pending: Vec::new(), pending_rows: 0, pending_bytes: 0 }
     }
 
     fn add(&mut self, chunk: Chunk) {
@@ -62,35 +62,42 @@ impl Outlet {
 }
 
 /// Routes a shard's output over one edge.
-pub struct EdgeOut {
+pub struct EdgeDispatcher {
     edge: Edge,
     /// The receiving job.
     job: JobId,
     /// Column projection; `None`: all columns in order.
     columns: Option<Vec<usize>>,
     schema: SchemaRef,
-    outlets: Vec<Outlet>,
-    /// Receiving shard of each vnode, as a position in `outlets`.
-    outlet_of_vnode: Vec<u16>,
+    channel_senders: Vec<ChannelSender>,
+    /// Receiving shard of each vnode, as a position in `channel_senders`.
+    sender_of_vnode: Vec<u16>,
 }
 
-impl EdgeOut {
-    /// An edge whose sender emits `schema`; `outlets` are ordered by the receiver's shard. For `Forward`, the first is where the rows go.
-    pub fn new(edge: Edge, job: JobId, schema: &SchemaRef, mut outlets: Vec<Outlet>, from: u32, receivers: u32) -> Result<Self> {
-        if outlets.is_empty() {
+impl EdgeDispatcher {
+    /// An edge whose sender emits `schema`; `channel_senders` are ordered by the receiver's shard. For `Forward`, the first is where the rows go.
+    pub fn new(
+        edge: Edge,
+        job: JobId,
+        schema: &SchemaRef,
+        mut channel_senders: Vec<ChannelSender>,
+        from: u32,
+        receivers: u32,
+    ) -> Result<Self> {
+        if channel_senders.is_empty() {
             return Err(Error::internal(format!("edge {} has no receiver", edge.id)));
         }
         if matches!(edge.dispatch, Dispatch::Forward | Dispatch::Local) {
-            outlets.sort_by_key(|o| o.shard != from % receivers);
+            channel_senders.sort_by_key(|o| o.shard != from % receivers);
         }
         let columns = (!edge.columns.iter().copied().eq(0..schema.fields().len())).then(|| edge.columns.clone());
         let schema = match &columns {
             Some(columns) => Arc::new(schema.project(columns)?),
             None => schema.clone(),
         };
-        let shards = outlets.len() as u32;
-        let outlet_of_vnode = (0..vnode::VNODE_COUNT).map(|v| vnode::shard_of(v as u16, shards) as u16).collect();
-        Ok(EdgeOut { edge, job, columns, schema, outlets, outlet_of_vnode })
+        let shards = channel_senders.len() as u32;
+        let sender_of_vnode = (0..vnode::VNODE_COUNT).map(|v| vnode::shard_of(v as u16, shards) as u16).collect();
+        Ok(EdgeDispatcher { edge, job, columns, schema, channel_senders, sender_of_vnode })
     }
 
     /// Puts a chunk into the channels' pending lists.
@@ -103,30 +110,30 @@ impl EdgeOut {
             None => chunk.clone(),
         };
         match &self.edge.dispatch {
-            Dispatch::Hash(columns) if self.outlets.len() > 1 => {
+            Dispatch::Hash(columns) if self.channel_senders.len() > 1 => {
                 let rows = chunk.num_rows() - usize::from(chunk.weights().and_then(<[i64]>::last) == Some(&action::TRUNCATE));
                 let truncate = (rows < chunk.num_rows()).then(|| chunk.slice(rows, 1));
                 let chunk = if truncate.is_some() { chunk.slice(0, rows) } else { chunk };
                 let columns: Vec<_> = columns.iter().map(|c| chunk.column(*c).clone()).collect();
                 self.scatter(&chunk, &vnode::of_columns(&columns, rows)?)?;
                 if let Some(truncate) = truncate {
-                    self.outlets.iter_mut().for_each(|o| o.add(truncate.clone()));
+                    self.channel_senders.iter_mut().for_each(|o| o.add(truncate.clone()));
                 }
                 Ok(())
             }
             Dispatch::Addressed => {
                 let own = arrow::compute::kernels::cmp::eq(chunk.column(0), &arrow::array::Int64Array::new_scalar(self.job.0.into()))?;
                 if own.true_count() > 0 {
-                    self.outlets[0].add(chunk.filter(&own)?);
+                    self.channel_senders[0].add(chunk.filter(&own)?);
                 }
                 Ok(())
             }
             Dispatch::Broadcast => {
-                self.outlets.iter_mut().for_each(|o| o.add(chunk.clone()));
+                self.channel_senders.iter_mut().for_each(|o| o.add(chunk.clone()));
                 Ok(())
             }
             _ => {
-                self.outlets[0].add(chunk);
+                self.channel_senders[0].add(chunk);
                 Ok(())
             }
         }
@@ -134,12 +141,12 @@ impl EdgeOut {
 
     /// Counting sort of the rows by receiver, then one `take` for each.
     fn scatter(&mut self, chunk: &Chunk, vnodes: &[u16]) -> Result<()> {
-        let mut ends = vec![0u32; self.outlets.len() + 1];
+        let mut ends = vec![0u32; self.channel_senders.len() + 1];
         for v in vnodes {
-            ends[self.outlet_of_vnode[*v as usize] as usize + 1] += 1;
+            ends[self.sender_of_vnode[*v as usize] as usize + 1] += 1;
         }
         if let Some(only) = ends[1..].iter().position(|n| *n as usize == vnodes.len()) {
-            self.outlets[only].add(chunk.clone());
+            self.channel_senders[only].add(chunk.clone());
             return Ok(());
         }
         for i in 1..ends.len() {
@@ -148,15 +155,15 @@ impl EdgeOut {
         let starts = ends.clone();
         let mut rows = vec![0u32; vnodes.len()];
         for (row, v) in vnodes.iter().enumerate() {
-            let end = &mut ends[self.outlet_of_vnode[*v as usize] as usize];
+            let end = &mut ends[self.sender_of_vnode[*v as usize] as usize];
             rows[*end as usize] = row as u32;
             *end += 1;
         }
         let rows = ScalarBuffer::from(rows);
-        for (i, outlet) in self.outlets.iter_mut().enumerate() {
+        for (i, channel_sender) in self.channel_senders.iter_mut().enumerate() {
             let (start, count) = (starts[i] as usize, (starts[i + 1] - starts[i]) as usize);
             if count > 0 {
-                outlet.add(chunk.take(&UInt32Array::new(rows.slice(start, count), None))?);
+                channel_sender.add(chunk.take(&UInt32Array::new(rows.slice(start, count), None))?);
             }
         }
         Ok(())
@@ -165,22 +172,22 @@ impl EdgeOut {
 
 /// All edges that leave a shard.
 #[derive(Default)]
-pub struct Outputs {
-    edges: Vec<EdgeOut>,
+pub struct ShardOutputs {
+    edges: Vec<EdgeDispatcher>,
     /// Nanoseconds spent waiting for credits.
     pub blocked_nanos: u64,
     /// Rows posted, counted once for each edge.
     pub rows: u64,
 }
 
-impl Outputs {
-    pub fn attach(&mut self, edge: EdgeOut) {
+impl ShardOutputs {
+    pub fn attach(&mut self, edge: EdgeDispatcher) {
         self.edges.push(edge);
     }
 
     /// Removes the edges to jobs that a barrier drops; to be called after that barrier was sent.
-    pub fn detach(&mut self, mutation: &Mutation) {
-        if let Mutation::Drop { jobs } = mutation {
+    pub fn detach(&mut self, mutation: &BarrierMutation) {
+        if let BarrierMutation::Drop { jobs } = mutation {
             self.edges.retain(|e| !jobs.contains(&e.job));
         }
     }
@@ -196,7 +203,7 @@ impl Outputs {
 
     /// Whether any rows are buffered.
     pub fn has_pending(&self) -> bool {
-        self.edges.iter().any(|e| e.outlets.iter().any(|o| o.pending_rows > 0))
+        self.edges.iter().any(|e| e.channel_senders.iter().any(|o| o.pending_rows > 0))
     }
 
     /// Sends all buffered rows.
@@ -206,26 +213,28 @@ impl Outputs {
 
     async fn post_pending(&mut self, at_least: usize) -> Result<()> {
         for edge in &mut self.edges {
-            for outlet in &mut edge.outlets {
-                if outlet.pending_rows < at_least.max(1) && outlet.pending_bytes < TARGET_BYTES {
+            for channel_sender in &mut edge.channel_senders {
+                if channel_sender.pending_rows < at_least.max(1) && channel_sender.pending_bytes < TARGET_BYTES {
                     continue;
                 }
-                let chunk = Chunk::concat(&edge.schema, &outlet.pending)?;
-                outlet.pending.clear();
-                outlet.pending_rows = 0;
-                outlet.pending_bytes = 0;
+                let chunk = Chunk::concat(&edge.schema, &channel_sender.pending)?;
+                channel_sender.pending.clear();
+                channel_sender.pending_rows = 0;
+                channel_sender.pending_bytes = 0;
                 let (rows, bytes) = (chunk.num_rows(), chunk.size_bytes());
-                let permit = match outlet.credits.try_take(rows, bytes) {
+                let permit = match channel_sender.credits.try_take(rows, bytes) {
                     Some(permit) => permit,
                     None => {
                         let start = clock::monotonic_nanos();
-                        let permit = outlet.credits.take(rows, bytes).await;
+                        let permit = channel_sender.credits.take(rows, bytes).await;
                         self.blocked_nanos += clock::monotonic_nanos() - start;
                         permit
                     }
                 };
                 self.rows += rows as u64;
-                outlet.to.post(Input::Deliver { channel: outlet.channel, message: Message::Chunk(chunk, permit) });
+                channel_sender
+                    .to
+                    .post(MailboxMessage::Deliver { channel: channel_sender.channel, message: ChannelMessage::Chunk(chunk, permit) });
             }
         }
         Ok(())
@@ -237,16 +246,20 @@ impl Outputs {
             return;
         }
         let watermarks: Arc<[Watermark]> = watermarks.into();
-        for outlet in self.edges.iter().filter(|e| e.edge.dispatch != Dispatch::Barriers).flat_map(|e| &e.outlets) {
-            outlet.to.post(Input::Deliver { channel: outlet.channel, message: Message::Watermarks(watermarks.clone()) });
+        for channel_sender in self.edges.iter().filter(|e| e.edge.dispatch != Dispatch::Barriers).flat_map(|e| &e.channel_senders) {
+            channel_sender
+                .to
+                .post(MailboxMessage::Deliver { channel: channel_sender.channel, message: ChannelMessage::Watermarks(watermarks.clone()) });
         }
     }
 
     /// Sends a barrier over every channel. Everything must have been flushed.
-    pub fn barrier(&self, issued: &Arc<Issued>) {
+    pub fn barrier(&self, injected: &Arc<InjectedBarrier>) {
         assert!(!self.has_pending(), "rows of an epoch must leave before its barrier");
-        for outlet in self.edges.iter().flat_map(|e| &e.outlets) {
-            outlet.to.post(Input::Deliver { channel: outlet.channel, message: Message::Barrier(issued.clone()) });
+        for channel_sender in self.edges.iter().flat_map(|e| &e.channel_senders) {
+            channel_sender
+                .to
+                .post(MailboxMessage::Deliver { channel: channel_sender.channel, message: ChannelMessage::Barrier(injected.clone()) });
         }
     }
 }

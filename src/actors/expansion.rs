@@ -27,7 +27,7 @@ pub struct JobExpansion {
 }
 
 /// Tracks the expansion of input chunks in one shard.
-pub struct Expansion {
+pub struct ShardExpansion {
     job: Arc<JobExpansion>,
     limit: u64,
     /// Bytes produced from the current input chunk.
@@ -37,10 +37,10 @@ pub struct Expansion {
     grown: u64,
 }
 
-impl Expansion {
+impl ShardExpansion {
     /// For a shard of a process with that memory limit.
     pub fn new(job: Arc<JobExpansion>, limit: u64) -> Self {
-        Expansion { job, limit, made: 0, is_expanding: false, unmeasured: 0, grown: 0 }
+        ShardExpansion { job, limit, made: 0, is_expanding: false, unmeasured: 0, grown: 0 }
     }
 
     /// The shard takes its next input chunk.
@@ -94,7 +94,7 @@ impl Expansion {
     }
 }
 
-impl Drop for Expansion {
+impl Drop for ShardExpansion {
     fn drop(&mut self) {
         self.close_epoch();
     }

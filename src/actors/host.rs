@@ -1,15 +1,15 @@
 //! Where tasks run: on actix arbiters in the node, in a seeded loop in tests, on the only thread of a simulated cluster.
 
-use crate::message::{Input, Post};
+use crate::message::{MailboxMessage, ShardAddress};
 use eddyline_env::spawn;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// Runs the tasks of shards and the I/O of the worker.
-pub trait Host: Send + Sync {
+pub trait TaskHost: Send + Sync {
     /// Starts the task of a shard; what is posted to the result must appear in `inbox`, in order. `placement` is any number; equal ones run on one thread.
-    fn start(&self, placement: u32, inbox: mpsc::UnboundedSender<Input>, task: BoxFuture<'static, ()>) -> Arc<dyn Post>;
+    fn start(&self, placement: u32, inbox: mpsc::UnboundedSender<MailboxMessage>, task: BoxFuture<'static, ()>) -> Arc<dyn ShardAddress>;
 
     /// Runs I/O away from the shards.
     fn io(&self, name: &'static str, work: BoxFuture<'static, ()>);
@@ -22,22 +22,22 @@ pub trait Host: Send + Sync {
 }
 
 /// Sends straight to the task's inbox, without an actor.
-pub struct Direct(pub mpsc::UnboundedSender<Input>);
+pub struct DirectAddress(pub mpsc::UnboundedSender<MailboxMessage>);
 
-impl Post for Direct {
-    fn post(&self, input: Input) {
+impl ShardAddress for DirectAddress {
+    fn post(&self, input: MailboxMessage) {
         // If the task has exited, dropping the message releases its credit.
         let _ = self.0.send(input);
     }
 }
 
 /// Everything runs in the caller's runtime: a node of a simulated cluster has no threads.
-pub struct OneThread;
+pub struct SingleThreadHost;
 
-impl Host for OneThread {
-    fn start(&self, _: u32, inbox: mpsc::UnboundedSender<Input>, task: BoxFuture<'static, ()>) -> Arc<dyn Post> {
+impl TaskHost for SingleThreadHost {
+    fn start(&self, _: u32, inbox: mpsc::UnboundedSender<MailboxMessage>, task: BoxFuture<'static, ()>) -> Arc<dyn ShardAddress> {
         spawn::task("shard", task);
-        Arc::new(Direct(inbox))
+        Arc::new(DirectAddress(inbox))
     }
 
     fn io(&self, name: &'static str, work: BoxFuture<'static, ()>) {

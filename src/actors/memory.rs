@@ -3,14 +3,14 @@
 //! Each shard reports its usage at every barrier. Above the limit, each evicts proportionally at its next checkpoint, when its state
 //! tables hold everything evicted. Cache misses are read back from them.
 
-use crate::expansion::{Expansion, JobExpansion};
+use crate::expansion::{JobExpansion, ShardExpansion};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 /// Fraction of the limit to evict down to. Eviction copies the retained state, so it should not run at every checkpoint.
-const LEFT: f64 = 0.75;
+const EVICTION_TARGET: f64 = 0.75;
 
 /// State memory accounting for all shards of a node.
 pub struct StateMemory {
@@ -23,7 +23,7 @@ pub struct StateMemory {
 }
 
 /// One shard's usage.
-pub struct Share {
+pub struct ShardMemory {
     all: Arc<StateMemory>,
     held: u64,
 }
@@ -65,31 +65,31 @@ impl StateMemory {
     }
 
     /// Creates the expansion tracker for a new shard of a job.
-    pub fn expansion(&self, job: &str) -> Expansion {
+    pub fn expansion(&self, job: &str) -> ShardExpansion {
         let mut all = self.expansions.lock();
         all.retain(|_, shared| shared.strong_count() > 0);
         let shared = all.get(job).and_then(Weak::upgrade).unwrap_or_default();
         all.insert(job.to_owned(), Arc::downgrade(&shared));
-        Expansion::new(shared, eddyline_operators::process_memory_limit() as u64)
+        ShardExpansion::new(shared, eddyline_operators::process_memory_limit() as u64)
     }
 
     /// Registers a new shard.
-    pub fn share(self: &Arc<Self>) -> Share {
-        Share { all: self.clone(), held: 0 }
+    pub fn share(self: &Arc<Self>) -> ShardMemory {
+        ShardMemory { all: self.clone(), held: 0 }
     }
 }
 
-impl Share {
+impl ShardMemory {
     /// Records the shard's usage. Returns the fraction to retain; `None`: no eviction is needed.
-    pub fn tell(&mut self, bytes: u64) -> Option<f64> {
+    pub fn report(&mut self, bytes: u64) -> Option<f64> {
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.held, bytes));
         let all = self.all.held.fetch_add(change, Ordering::Relaxed).wrapping_add(change);
         let limit = self.all.limit();
-        (all > limit).then(|| limit as f64 / all as f64 * LEFT)
+        (all > limit).then(|| limit as f64 / all as f64 * EVICTION_TARGET)
     }
 }
 
-impl Drop for Share {
+impl Drop for ShardMemory {
     fn drop(&mut self) {
         self.all.held.fetch_sub(self.held, Ordering::Relaxed);
     }
@@ -103,13 +103,13 @@ mod tests {
     fn shards_give_back_in_proportion_to_what_all_hold() {
         let memory = StateMemory::new(1000);
         let (mut a, mut b) = (memory.share(), memory.share());
-        assert_eq!((a.tell(600), b.tell(400)), (None, None));
-        assert_eq!(b.tell(1400), Some(0.375));
-        assert_eq!(a.tell(600), Some(0.375));
+        assert_eq!((a.report(600), b.report(400)), (None, None));
+        assert_eq!(b.report(1400), Some(0.375));
+        assert_eq!(a.report(600), Some(0.375));
         drop(b);
-        assert_eq!(a.tell(1000), None);
+        assert_eq!(a.report(1000), None);
         memory.set_limit(500);
-        assert_eq!(a.tell(1000), Some(0.375));
+        assert_eq!(a.report(1000), Some(0.375));
         drop(a);
         assert_eq!(memory.held(), 0);
     }

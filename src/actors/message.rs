@@ -3,7 +3,7 @@
 //! A channel is one (edge, sending shard) pair as one receiving shard sees it; it is numbered when the receiver is built.
 //! Invariant: what was posted on a channel arrives in the order of posting, and chunks never arrive without a credit.
 
-use crate::credit::Permit;
+use crate::credit::CreditPermit;
 use eddyline_protocol::Barrier;
 use eddyline_protocol::watermark::Watermark;
 use eddyline_types::Chunk;
@@ -11,39 +11,39 @@ use std::sync::Arc;
 
 /// A barrier with the build attempt that its acknowledgements must carry.
 #[derive(Debug)]
-pub struct Issued {
+pub struct InjectedBarrier {
     /// The build of the domain that it was injected into.
     pub attempt: u64,
     pub barrier: Barrier,
     /// When it was injected, by the monotonic clock.
-    pub issued_nanos: u64,
+    pub injected_nanos: u64,
 }
 
 /// One message of a channel.
 #[derive(Debug)]
-pub enum Message {
+pub enum ChannelMessage {
     /// Rows. The permit returns to the sender when the chunk was consumed.
-    Chunk(Chunk, Permit),
+    Chunk(Chunk, CreditPermit),
     /// The watermarks of the barrier that follows. They need no credit either.
     Watermarks(Arc<[Watermark]>),
     /// The end of an epoch. Needs no credit, stays behind the chunks before it.
-    Barrier(Arc<Issued>),
+    Barrier(Arc<InjectedBarrier>),
 }
 
 #[derive(Debug)]
-pub enum Input {
+pub enum MailboxMessage {
     /// From another shard.
     Deliver {
         /// The receiver's number of the channel.
         channel: u32,
-        message: Message,
+        message: ChannelMessage,
     },
     /// A barrier for a shard without input channels, from the worker.
-    Inject(Arc<Issued>),
+    Inject(Arc<InjectedBarrier>),
 }
 
 /// The address of a shard. Posting never waits; a message to a shard that ended is dropped (its permit returns).
-pub trait Post: Send + Sync {
+pub trait ShardAddress: Send + Sync {
     /// Puts a message into the shard's mailbox.
-    fn post(&self, input: Input);
+    fn post(&self, input: MailboxMessage);
 }

@@ -3,33 +3,37 @@
 //! The only file that calls `do_send`, which is unbounded and never waits: credits bound the chunks, and barriers are few.
 //! `send` is never used: parked senders reorder, and awaiting the answer is stop-and-wait.
 
-use crate::message::{Input, Post};
+use crate::message::{MailboxMessage, ShardAddress};
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler, Message};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-impl Message for Input {
+impl Message for MailboxMessage {
     type Result = ();
 }
 
 /// Stops the actor when its task has exited.
-struct Finished;
+struct TaskFinished;
 
-impl Message for Finished {
+impl Message for TaskFinished {
     type Result = ();
 }
 
 /// Forwards mailbox messages to the shard's task.
 pub struct ShardActor {
-    inbox: mpsc::UnboundedSender<Input>,
+    inbox: mpsc::UnboundedSender<MailboxMessage>,
     task: Option<BoxFuture<'static, ()>>,
 }
 
 impl ShardActor {
     /// Starts a task with its mailbox on an arbiter.
-    pub fn start(arbiter: &actix_rt::ArbiterHandle, inbox: mpsc::UnboundedSender<Input>, task: BoxFuture<'static, ()>) -> Arc<dyn Post> {
-        Arc::new(Mailbox(Actor::start_in_arbiter(arbiter, move |_| ShardActor { inbox, task: Some(task) })))
+    pub fn start(
+        arbiter: &actix_rt::ArbiterHandle,
+        inbox: mpsc::UnboundedSender<MailboxMessage>,
+        task: BoxFuture<'static, ()>,
+    ) -> Arc<dyn ShardAddress> {
+        Arc::new(ActorMailbox(Actor::start_in_arbiter(arbiter, move |_| ShardActor { inbox, task: Some(task) })))
     }
 }
 
@@ -42,34 +46,34 @@ impl Actor for ShardActor {
             // Not `ctx.spawn`: a future of the context would be starved by waits of the same context.
             actix_rt::spawn(async move {
                 task.await;
-                own.do_send(Finished);
+                own.do_send(TaskFinished);
             });
         }
     }
 }
 
-impl Handler<Input> for ShardActor {
+impl Handler<MailboxMessage> for ShardActor {
     type Result = ();
 
-    fn handle(&mut self, input: Input, _: &mut Self::Context) {
+    fn handle(&mut self, input: MailboxMessage, _: &mut Self::Context) {
         // If the task has exited, dropping the message releases its credit.
         let _ = self.inbox.send(input);
     }
 }
 
-impl Handler<Finished> for ShardActor {
+impl Handler<TaskFinished> for ShardActor {
     type Result = ();
 
-    fn handle(&mut self, _: Finished, ctx: &mut Self::Context) {
+    fn handle(&mut self, _: TaskFinished, ctx: &mut Self::Context) {
         ctx.stop();
     }
 }
 
 /// The address of a shard's mailbox.
-struct Mailbox(Addr<ShardActor>);
+struct ActorMailbox(Addr<ShardActor>);
 
-impl Post for Mailbox {
-    fn post(&self, input: Input) {
+impl ShardAddress for ActorMailbox {
+    fn post(&self, input: MailboxMessage) {
         self.0.do_send(input);
     }
 }

@@ -27,13 +27,13 @@ const PAGE_BYTES: usize = 16 << 20;
 
 /// Applies the store's write backpressure to a job's input.
 #[derive(Clone)]
-pub struct Gate {
+pub struct WriteAdmission {
     store: Store,
     /// The job's tables.
     tables: Arc<[TableId]>,
 }
 
-impl Gate {
+impl WriteAdmission {
     /// See [`Store::admit`].
     pub async fn admit(&self, since: clock::Instant) {
         self.store.admit(&self.tables, since).await;
@@ -43,7 +43,7 @@ impl Gate {
 /// Reads the state of one shard.
 pub struct StateReader {
     store: Store,
-    gate: Gate,
+    gate: WriteAdmission,
     tables: BTreeMap<TableId, Arc<TableDesc>>,
     vnodes: Range<VNode>,
     inline: bool,
@@ -56,7 +56,7 @@ pub struct StateReader {
 impl StateReader {
     /// A reader of `tables` for the shard that owns `vnodes`, starting from `base`. `inline`: no I/O on the shared runtime.
     pub fn new(store: Store, tables: BTreeMap<TableId, Arc<TableDesc>>, vnodes: Range<VNode>, inline: bool, base: Epoch) -> Self {
-        let gate = Gate { store: store.clone(), tables: tables.keys().copied().collect() };
+        let gate = WriteAdmission { store: store.clone(), tables: tables.keys().copied().collect() };
         StateReader { store, gate, tables, vnodes, inline, base, last_barrier: base }
     }
 
@@ -64,7 +64,7 @@ impl StateReader {
         &self.store
     }
 
-    pub fn gate(&self) -> &Gate {
+    pub fn gate(&self) -> &WriteAdmission {
         &self.gate
     }
 

@@ -4,7 +4,7 @@
 //! The task exits when its queue closes or it is stopped. A failed upload fails the domain, unless the object store is unavailable or
 //! full: that is no job's fault and is retried.
 
-use crate::hub::Hub;
+use crate::shard_registry::ShardRegistry;
 use eddyline_env::{clock, failpoint};
 use eddyline_types::{DomainId, Epoch, Error, ErrorKind, JobId, Result, TableId};
 use futures::StreamExt;
@@ -15,13 +15,13 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 /// Doubles after each failure.
-const FIRST_WAIT: Duration = Duration::from_millis(100);
-const LONGEST_WAIT: Duration = Duration::from_secs(5);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// A longer upload is reported as stalled, so that meta pauses the sources and waits instead of rolling back.
-const SLOW: Duration = Duration::from_secs(60);
+const STALL_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// A checkpoint that all shards have passed.
-pub struct Checkpoint {
+pub struct CheckpointUpload {
     pub epoch: Epoch,
     /// All tables of the domain's jobs.
     pub tables: Vec<TableId>,
@@ -30,28 +30,28 @@ pub struct Checkpoint {
 }
 
 /// Handle of the upload task.
-pub struct Uploads {
-    queue: mpsc::UnboundedSender<Checkpoint>,
+pub struct CheckpointUploader {
+    queue: mpsc::UnboundedSender<CheckpointUpload>,
     stop: CancellationToken,
     ended: CancellationToken,
 }
 
-impl Uploads {
-    pub fn start(hub: &Arc<Hub>, domain: DomainId, attempt: u64) -> Self {
+impl CheckpointUploader {
+    pub fn start(shard_registry: &Arc<ShardRegistry>, domain: DomainId, attempt: u64) -> Self {
         let (queue, checkpoints) = mpsc::unbounded_channel();
         let (stop, ended) = (CancellationToken::new(), CancellationToken::new());
-        let (stopped, guard, owner) = (stop.clone(), ended.clone().drop_guard(), hub.clone());
+        let (stopped, guard, owner) = (stop.clone(), ended.clone().drop_guard(), shard_registry.clone());
         let work = async move {
             let _ended = guard;
             // Cancellation may leave unreferenced files, which garbage collection deletes.
             stopped.run_until_cancelled(run(&owner, domain, attempt, checkpoints)).await;
         };
-        hub.host().io("uploads", Box::pin(work));
-        Uploads { queue, stop, ended }
+        shard_registry.host().io("uploads", Box::pin(work));
+        CheckpointUploader { queue, stop, ended }
     }
 
     /// Queues a checkpoint. Meta bounds the number in flight.
-    pub fn push(&self, checkpoint: Checkpoint) {
+    pub fn push(&self, checkpoint: CheckpointUpload) {
         // A failed task has already reported its error.
         let _ = self.queue.send(checkpoint);
     }
@@ -63,25 +63,30 @@ impl Uploads {
     }
 }
 
-async fn run(hub: &Arc<Hub>, domain: DomainId, attempt: u64, mut checkpoints: mpsc::UnboundedReceiver<Checkpoint>) {
+async fn run(
+    shard_registry: &Arc<ShardRegistry>,
+    domain: DomainId,
+    attempt: u64,
+    mut checkpoints: mpsc::UnboundedReceiver<CheckpointUpload>,
+) {
     let mut running = FuturesOrdered::new();
     loop {
         tokio::select! {
             biased;
             Some((checkpoint, result)) = running.next(), if !running.is_empty() => {
-                let (checkpoint, result): (Checkpoint, Result<_>) = (checkpoint, result);
+                let (checkpoint, result): (CheckpointUpload, Result<_>) = (checkpoint, result);
                 match result {
-                    Ok(delta) => hub.uploaded(domain, attempt, checkpoint.epoch, delta),
-                    Err(error) => return hub.fail_domain(domain, attempt, checkpoint.job, "Upload".into(), error),
+                    Ok(delta) => shard_registry.uploaded(domain, attempt, checkpoint.epoch, delta),
+                    Err(error) => return shard_registry.fail_domain(domain, attempt, checkpoint.job, "Upload".into(), error),
                 }
             }
-            next = checkpoints.recv(), if running.len() < hub.config().uploads_in_flight => match next {
-                Some(checkpoint) => running.push_back(upload(hub, domain, attempt, checkpoint)),
+            next = checkpoints.recv(), if running.len() < shard_registry.config().uploads_in_flight => match next {
+                Some(checkpoint) => running.push_back(upload(shard_registry, domain, attempt, checkpoint)),
                 None if running.is_empty() => return,
                 None => while let Some((checkpoint, result)) = running.next().await {
                     match result {
-                        Ok(delta) => hub.uploaded(domain, attempt, checkpoint.epoch, delta),
-                        Err(error) => return hub.fail_domain(domain, attempt, checkpoint.job, "Upload".into(), error),
+                        Ok(delta) => shard_registry.uploaded(domain, attempt, checkpoint.epoch, delta),
+                        Err(error) => return shard_registry.fail_domain(domain, attempt, checkpoint.job, "Upload".into(), error),
                     }
                 },
             }
@@ -90,30 +95,32 @@ async fn run(hub: &Arc<Hub>, domain: DomainId, attempt: u64, mut checkpoints: mp
 }
 
 async fn upload(
-    hub: &Arc<Hub>,
+    shard_registry: &Arc<ShardRegistry>,
     domain: DomainId,
     attempt: u64,
-    checkpoint: Checkpoint,
-) -> (Checkpoint, Result<eddyline_protocol::VersionDelta>) {
+    checkpoint: CheckpointUpload,
+) -> (CheckpointUpload, Result<eddyline_protocol::VersionDelta>) {
     if failpoint::hit("actors_upload") {
         return (checkpoint, Err(Error::unavailable("fail point actors_upload")));
     }
     let last_error = parking_lot::Mutex::new(None);
-    let patience = |error: &Error, failures: u32| {
+    let retry_delay = |error: &Error, failures: u32| {
         (error.kind() == ErrorKind::Unavailable).then(|| {
-            hub.stalled(domain, attempt, error.clone());
+            shard_registry.stalled(domain, attempt, error.clone());
             *last_error.lock() = Some(error.clone());
-            (FIRST_WAIT * 2u32.saturating_pow(failures - 1)).min(LONGEST_WAIT)
+            (INITIAL_BACKOFF * 2u32.saturating_pow(failures - 1)).min(MAX_BACKOFF)
         })
     };
     let result = {
-        let mut upload = std::pin::pin!(hub.store().upload_patiently(&checkpoint.tables, checkpoint.epoch, patience));
+        let mut upload = std::pin::pin!(shard_registry.store().upload_with_retries(&checkpoint.tables, checkpoint.epoch, retry_delay));
         loop {
-            match clock::timeout(SLOW, &mut upload).await {
+            match clock::timeout(STALL_THRESHOLD, &mut upload).await {
                 Some(result) => break result,
-                None => {
-                    hub.stalled(domain, attempt, last_error.lock().take().unwrap_or_else(|| Error::unavailable("the object store is slow")))
-                }
+                None => shard_registry.stalled(
+                    domain,
+                    attempt,
+                    last_error.lock().take().unwrap_or_else(|| Error::unavailable("the object store is slow")),
+                ),
             }
         }
     };

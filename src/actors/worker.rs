@@ -1,21 +1,21 @@
-//! The worker: the handle of a node's stream engine. Meta commands it as an `Executor`, statements enter it as a `DmlSink`.
+//! The worker: the handle of a node's stream engine. Meta commands it as an `ShardExecutor`, statements enter it as a `DmlSink`.
 
-use crate::arbiters::Arbiters;
+use crate::arbiters::ArbiterPool;
 use crate::builder::connector;
-use crate::credit::Budget;
-use crate::delivery::{OpenSink, SinkDetail, targets};
-use crate::exchange::{Directory, Nobody};
-use crate::figures::{ShardDetail, add_to_job, get};
-use crate::host::OneThread;
-use crate::hub::Hub;
-use crate::inlet::{DmlPort, OpenSource, connectors, restarted};
+use crate::credit::ChannelBudget;
+use crate::exchange::{NoPeers, PeerDirectory};
+use crate::host::SingleThreadHost;
+use crate::input::{DmlSender, OpenSource, default_source_opener, restarted};
 use crate::memory::StateMemory;
+use crate::shard_registry::ShardRegistry;
+use crate::sink_delivery::{OpenSink, SinkDetail, default_sink_opener};
+use crate::stats::{ShardDetail, add_to_job, get};
 use async_trait::async_trait;
 use eddyline_env::{clock, simulation, spawn};
 use eddyline_protocol::codec::{added_in, since};
-use eddyline_protocol::control::{Build, DmlChanges, DmlSink, Executor, ExecutorEvent, JobFigures, Written};
+use eddyline_protocol::control::{BuildRequest, DmlChanges, DmlSink, ExecutorEvent, ShardExecutor, StatsByJob, WriteReceipt};
 use eddyline_protocol::{Barrier, Catalog};
-use eddyline_rpc::Stream;
+use eddyline_rpc::RpcStream;
 use eddyline_store::Store;
 use eddyline_types::{DomainId, Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState, TableId};
 use serde::{Deserialize, Serialize};
@@ -28,11 +28,11 @@ use tokio::sync::mpsc;
 pub struct WorkerConfig {
     /// This node.
     pub node: NodeId,
-    pub directory: Arc<dyn Directory>,
+    pub directory: Arc<dyn PeerDirectory>,
     /// Threads that run shards: one for each core.
     pub arbiters: usize,
     /// Flow control limit per channel.
-    pub budget: Budget,
+    pub budget: ChannelBudget,
     /// Rows per source batch.
     pub source_rows: usize,
     /// Rows that a backfill reads at a time.
@@ -61,9 +61,9 @@ impl Default for WorkerConfig {
     fn default() -> Self {
         WorkerConfig {
             node: NodeId(1),
-            directory: Arc::new(Nobody),
+            directory: Arc::new(NoPeers),
             arbiters: std::thread::available_parallelism().map_or(2, |n| n.get()),
-            budget: Budget::default(),
+            budget: ChannelBudget::default(),
             source_rows: 4096,
             backfill_rows: 4096,
             dml_queue_bytes: 16 << 20,
@@ -72,9 +72,9 @@ impl Default for WorkerConfig {
             keeps_past: false,
             catalog: tokio::sync::watch::channel(Arc::default()).1,
             uploads_in_flight: 4,
-            open_source: connectors(),
-            open_sink: targets(),
-            open_endpoint: Arc::new(|_, spec| eddyline_connect::Endpoint::open(spec, spec)),
+            open_source: default_source_opener(),
+            open_sink: default_sink_opener(),
+            open_endpoint: Arc::new(|_, spec| eddyline_connect::EmbeddingEndpoint::open(spec, spec)),
         }
     }
 }
@@ -98,29 +98,32 @@ pub struct SourceDetail {
 
 /// Handle of a node's stream engine. Cheap to clone.
 #[derive(Clone)]
-pub struct Worker {
-    hub: Arc<Hub>,
+pub struct StreamWorker {
+    shard_registry: Arc<ShardRegistry>,
     /// `None`: this is a simulation, and all runs on one thread.
-    arbiters: Option<Arc<Arbiters>>,
+    arbiters: Option<Arc<ArbiterPool>>,
 }
 
-impl Worker {
+impl StreamWorker {
     /// Starts the threads. Reports to meta through `events`. Must be called where `eddyline_env::spawn` finds a runtime.
-    pub fn start(config: WorkerConfig, store: Store, events: mpsc::UnboundedSender<ExecutorEvent>) -> Result<Worker> {
+    pub fn start(config: WorkerConfig, store: Store, events: mpsc::UnboundedSender<ExecutorEvent>) -> Result<StreamWorker> {
         if simulation::is_on() {
-            return Ok(Worker { hub: Hub::new(store, config, events, Box::new(OneThread)), arbiters: None });
+            return Ok(StreamWorker {
+                shard_registry: ShardRegistry::new(store, config, events, Box::new(SingleThreadHost)),
+                arbiters: None,
+            });
         }
         // Arbiters have no runtime for I/O of their own: they use the caller's.
         spawn::install(spawn::handle());
-        let arbiters = Arc::new(Arbiters::start(config.arbiters)?);
-        let hub = Hub::new(store, config, events, Box::new(arbiters.clone()));
-        Ok(Worker { hub, arbiters: Some(arbiters) })
+        let arbiters = Arc::new(ArbiterPool::start(config.arbiters)?);
+        let shard_registry = ShardRegistry::new(store, config, events, Box::new(arbiters.clone()));
+        Ok(StreamWorker { shard_registry, arbiters: Some(arbiters) })
     }
 
     /// Ends all shards, then the threads. What is not committed is lost, as in a crash.
     pub async fn shutdown(&self) {
-        let jobs: Vec<JobId> = self.hub.registry().jobs.keys().copied().collect();
-        self.hub.reset(jobs).await;
+        let jobs: Vec<JobId> = self.shard_registry.entries().jobs.keys().copied().collect();
+        self.shard_registry.reset(jobs).await;
         let Some(arbiters) = self.arbiters.clone() else { return };
         if spawn::blocking(move || arbiters.join()).await.is_err() {
             tracing::error!("the arbiters could not be joined");
@@ -128,34 +131,34 @@ impl Worker {
     }
 
     /// Serves a stream of [`crate::exchange::EXCHANGE`]: messages of another node's shards for those here.
-    pub async fn serve_exchange(&self, stream: &mut Stream) -> Result<()> {
-        crate::exchange::serve(&self.hub, stream).await
+    pub async fn serve_exchange(&self, stream: &mut RpcStream) -> Result<()> {
+        crate::exchange::serve(&self.shard_registry, stream).await
     }
 
     /// Whether the DML queues of all these tables are currently on this node.
     pub fn has_queues(&self, tables: &[ObjectId]) -> bool {
-        let registry = self.hub.registry();
+        let registry = self.shard_registry.entries();
         tables.iter().all(|table| registry.jobs.get(&JobId::from(*table)).is_some_and(|e| e.is_built && e.dml.is_some()))
     }
 
     /// Statistics by job.
-    pub fn figures(&self) -> JobFigures {
-        self.hub.figures()
+    pub fn stats(&self) -> StatsByJob {
+        self.shard_registry.stats()
     }
 
     /// Memory of all operators' state.
     pub fn state_memory(&self) -> &StateMemory {
-        &self.hub.memory
+        &self.shard_registry.memory
     }
 
     /// All shards, for the system catalog.
     pub fn shards(&self) -> Vec<ShardDetail> {
-        self.hub.shards()
+        self.shard_registry.shards()
     }
 
     /// Passes the catalog's current options to running connectors.
     pub fn configure(&self, catalog: &Catalog) {
-        let mut registry = self.hub.registry();
+        let mut registry = self.shard_registry.entries();
         let mut specs = BTreeMap::new();
         for (id, entry) in &mut registry.jobs {
             let Some(job) = catalog.jobs.get(id).filter(|job| !Arc::ptr_eq(&job.graph, &entry.job.graph)) else { continue };
@@ -173,11 +176,11 @@ impl Worker {
 
     /// Progress of every job in its source splits.
     pub fn sources(&self) -> Vec<SourceDetail> {
-        let registry = self.hub.registry();
+        let registry = self.shard_registry.entries();
         let mut details = Vec::new();
         for fragment in registry.fragments.values() {
-            for (source, figures) in fragment.shards.iter().filter_map(|s| s.source.as_ref()) {
-                let (mut splits, outage) = (figures.splits(), figures.outage());
+            for (source, stats) in fragment.shards.iter().filter_map(|s| s.source.as_ref()) {
+                let (mut splits, outage) = (stats.splits(), stats.outage());
                 if splits.is_empty() && outage.is_some() {
                     splits.insert(String::new(), Default::default());
                 }
@@ -196,52 +199,53 @@ impl Worker {
 
     /// All sinks that have a target.
     pub fn sinks(&self) -> Vec<SinkDetail> {
-        let registry = self.hub.registry();
-        let of =
-            |f: &crate::hub::FragmentEntry| f.shards.iter().filter_map(|s| s.sink.as_ref().map(|k| k.detail(f.job))).collect::<Vec<_>>();
+        let registry = self.shard_registry.entries();
+        let of = |f: &crate::shard_registry::FragmentEntry| {
+            f.shards.iter().filter_map(|s| s.sink.as_ref().map(|k| k.detail(f.job))).collect::<Vec<_>>()
+        };
         registry.fragments.values().flat_map(of).collect()
     }
 
-    pub(crate) fn hub(&self) -> &Arc<Hub> {
-        &self.hub
+    pub(crate) fn shard_registry(&self) -> &Arc<ShardRegistry> {
+        &self.shard_registry
     }
 
-    pub(crate) fn arbiters(&self) -> Option<&Arbiters> {
+    pub(crate) fn arbiters(&self) -> Option<&ArbiterPool> {
         self.arbiters.as_deref()
     }
 }
 
 #[async_trait]
-impl Executor for Worker {
-    async fn build(&self, build: Build) -> Result<()> {
-        self.hub.build(build).await
+impl ShardExecutor for StreamWorker {
+    async fn build(&self, build: BuildRequest) -> Result<()> {
+        self.shard_registry.build(build).await
     }
 
     fn inject(&self, attempt: u64, jobs: Arc<[JobId]>, barrier: Barrier) {
-        self.hub.inject(attempt, jobs, barrier);
+        self.shard_registry.inject(attempt, jobs, barrier);
     }
 
-    fn forsake(&self, jobs: &[JobId]) {
-        self.hub.forsake(jobs);
+    fn cancel_jobs(&self, jobs: &[JobId]) {
+        self.shard_registry.cancel_jobs(jobs);
     }
 
     async fn reset(&self, jobs: Vec<JobId>) {
-        self.hub.reset(jobs).await;
+        self.shard_registry.reset(jobs).await;
     }
 }
 
 #[async_trait]
-impl DmlSink for Worker {
-    async fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> Result<Written> {
-        self.hub.write(changes).await
+impl DmlSink for StreamWorker {
+    async fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> Result<WriteReceipt> {
+        self.shard_registry.write(changes).await
     }
 }
 
-impl Hub {
+impl ShardRegistry {
     /// Ends all shards of jobs and drops their uncommitted writes. Idempotent.
     pub async fn reset(&self, jobs: Vec<JobId>) {
         let (tables, uploads) = {
-            let mut registry = self.registry();
+            let mut registry = self.entries();
             let tables: Vec<TableId> =
                 jobs.iter().filter_map(|j| registry.jobs.get(j)).flat_map(|e| e.job.graph.tables.iter().map(|t| t.id)).collect();
             let domains: Vec<DomainId> = jobs.iter().filter_map(|j| registry.jobs.get(j)).map(|e| e.domain).collect();
@@ -261,20 +265,20 @@ impl Hub {
     }
 
     /// Puts changes into the jobs of tables, all into one epoch.
-    pub async fn write(&self, mut changes: Vec<(ObjectId, DmlChanges)>) -> Result<Written> {
+    pub async fn write(&self, mut changes: Vec<(ObjectId, DmlChanges)>) -> Result<WriteReceipt> {
         // Reserve queue capacity in a fixed order to avoid deadlocks.
         changes.sort_by_key(|(relation, _)| *relation);
         let mut requests = Vec::new();
         for (relation, changes) in changes {
             let port = self.port(relation).await?;
             port.check(&changes)?;
-            let room = port.room(&changes).await?;
-            requests.push((relation, port, changes, room));
+            let capacity = port.capacity(&changes).await?;
+            requests.push((relation, port, changes, capacity));
         }
         let (mut answers, mut jobs) = (Vec::new(), Vec::new());
         {
             // Barriers are injected under this lock: all tables see the next one after these changes, or none does.
-            let registry = self.registry();
+            let registry = self.entries();
             let domains: BTreeSet<Option<(DomainId, Epoch)>> = requests
                 .iter()
                 .map(|(relation, ..)| registry.jobs.get(&JobId::from(*relation)).map(|j| (j.domain, j.last_barrier)))
@@ -288,9 +292,9 @@ impl Hub {
                 .with_hint("Run the transaction again."));
             }
             let after = domains.into_iter().flatten().next().map_or(Epoch::ZERO, |(_, last_barrier)| last_barrier);
-            for (relation, port, changes, room) in requests {
+            for (relation, port, changes, capacity) in requests {
                 jobs.push((JobId::from(relation), port.generation));
-                answers.push(port.send(changes, room, after)?);
+                answers.push(port.send(changes, capacity, after)?);
             }
         }
         let mut epochs = BTreeSet::new();
@@ -298,17 +302,17 @@ impl Hub {
             epochs.insert(answer.await.unwrap_or_else(|_| Err(restarted()))?);
         }
         match (epochs.len(), epochs.pop_last()) {
-            (1, Some(epoch)) => Ok(Written { epoch, jobs }),
+            (1, Some(epoch)) => Ok(WriteReceipt { epoch, jobs }),
             _ => Err(Error::internal("the changes of a transaction are in several epochs")),
         }
     }
 
     /// The queue of a table, waiting for its job while it is being rebuilt.
-    async fn port(&self, relation: ObjectId) -> Result<DmlPort> {
+    async fn port(&self, relation: ObjectId) -> Result<DmlSender> {
         let mut built = self.built.subscribe();
         let find = async {
             loop {
-                let port = self.registry().jobs.get(&relation.into()).filter(|e| e.is_built).and_then(|e| e.dml.clone());
+                let port = self.entries().jobs.get(&relation.into()).filter(|e| e.is_built).and_then(|e| e.dml.clone());
                 match port {
                     Some(port) => return Some(port),
                     None => built.changed().await.ok()?,
@@ -323,18 +327,18 @@ impl Hub {
     }
 
     /// Statistics by job.
-    pub fn figures(&self) -> JobFigures {
-        let registry = self.registry();
-        let mut figures = JobFigures::new();
+    pub fn stats(&self) -> StatsByJob {
+        let registry = self.entries();
+        let mut stats = StatsByJob::new();
         for fragment in registry.fragments.values() {
-            let job = figures.entry(fragment.job).or_default();
-            fragment.shards.iter().for_each(|s| add_to_job(job, &s.figures, fragment.is_entry, fragment.is_output));
+            let job = stats.entry(fragment.job).or_default();
+            fragment.shards.iter().for_each(|s| add_to_job(job, &s.stats, fragment.is_entry, fragment.is_output));
         }
-        figures
+        stats
     }
 
     pub fn shards(&self) -> Vec<ShardDetail> {
-        let registry = self.registry();
+        let registry = self.entries();
         let mut details = Vec::new();
         for fragment in registry.fragments.values() {
             details.extend(fragment.shards.iter().map(|s| ShardDetail {
@@ -343,14 +347,14 @@ impl Hub {
                 shard: s.shard,
                 operators: fragment.operators.clone(),
                 arbiter: s.arbiter,
-                rows_in: get(&s.figures.rows_in),
-                rows_out: get(&s.figures.rows_out),
-                busy_micros: get(&s.figures.busy_nanos) / 1000,
-                blocked_micros: get(&s.figures.blocked_nanos) / 1000,
-                queued: get(&s.figures.queued),
-                state_bytes: get(&s.figures.state_bytes),
-                epoch: Epoch(get(&s.figures.epoch)),
-                parts: s.figures.operators.iter().map(|o| o.detail()).collect(),
+                rows_in: get(&s.stats.rows_in),
+                rows_out: get(&s.stats.rows_out),
+                busy_micros: get(&s.stats.busy_nanos) / 1000,
+                blocked_micros: get(&s.stats.blocked_nanos) / 1000,
+                queued: get(&s.stats.queued),
+                state_bytes: get(&s.stats.state_bytes),
+                epoch: Epoch(get(&s.stats.epoch)),
+                parts: s.stats.operators.iter().map(|o| o.detail()).collect(),
             }));
         }
         details

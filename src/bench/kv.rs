@@ -8,9 +8,9 @@ use anyhow::{Context, Result};
 use arrow::array::{ArrayRef, BinaryArray, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema};
 use clap::Parser;
-use eddyline_objects::Objects;
-use eddyline_protocol::{TableDesc, TableWrite, Version, VersionDelta};
-use eddyline_store::{ScanOptions, Snapshot, Store, StoreConfig};
+use eddyline_objects::ObjectStorage;
+use eddyline_protocol::{StoreVersion, TableDesc, TableWrite, VersionDelta};
+use eddyline_store::{ScanOptions, Store, StoreConfig, StoreSnapshot};
 use eddyline_types::{Epoch, JobId, TableId};
 use futures::StreamExt;
 use rand::RngExt;
@@ -24,11 +24,11 @@ const KEY_BYTES: usize = 16;
 const VALUE_BYTES: usize = 100;
 const TABLE: TableId = TableId(1);
 const EPOCH_ROWS: usize = 200_000;
-const SHORT: usize = 100;
+const SHORT_SCAN_ROWS: usize = 100;
 
 /// Arguments of `eddyline bench kv`.
 #[derive(Parser)]
-pub struct Args {
+pub struct KvArgs {
     /// Number of keys
     #[arg(long, default_value_t = 5_000_000)]
     keys: u64,
@@ -43,7 +43,7 @@ pub struct Args {
     json: bool,
 }
 
-pub fn run(args: &Args) -> Result<()> {
+pub fn run(args: &KvArgs) -> Result<()> {
     let directory = tempfile::Builder::new().prefix("eddyline-bench-").tempdir()?;
     runtime()?.block_on(async {
         for (order, name) in [(false, "sequential load"), (true, "random load")] {
@@ -51,7 +51,7 @@ pub fn run(args: &Args) -> Result<()> {
                 Some(url) => url.clone(),
                 None => directory.path().join(name.replace(' ', "-")).display().to_string(),
             };
-            let mut bench = Bench::open(&url).await?;
+            let mut bench = KvBench::open(&url).await?;
             bench.load(args, name, order).await?;
             if order {
                 bench.read(args).await?;
@@ -61,15 +61,15 @@ pub fn run(args: &Args) -> Result<()> {
     })
 }
 
-struct Bench {
+struct KvBench {
     store: Store,
-    version: Arc<Version>,
+    version: Arc<StoreVersion>,
     written_bytes: u64,
     random: SmallRng,
 }
 
 /// Prints one result with its CPU time.
-fn report(args: &Args, what: &str, count: usize, cpu: f64, more: serde_json::Value) {
+fn report(args: &KvArgs, what: &str, count: usize, cpu: f64, more: serde_json::Value) {
     let rate = count as f64 / cpu.max(0.01) / 1000.0;
     if args.json {
         let mut line = json!({"bench": "kv", "what": what, "count": count, "cpu_s": cpu, "k_per_cpu_s": rate});
@@ -89,13 +89,13 @@ fn key(id: u64) -> [u8; KEY_BYTES] {
     key
 }
 
-impl Bench {
+impl KvBench {
     async fn open(url: &str) -> Result<Self> {
-        let version = Arc::new(Version::newest_format());
-        let store = Store::open(Objects::open(url)?, StoreConfig::default(), version.clone()).await?;
+        let version = Arc::new(StoreVersion::newest_format());
+        let store = Store::open(ObjectStorage::open(url)?, StoreConfig::default(), version.clone()).await?;
         let schema = Arc::new(Schema::new(vec![Field::new("value", DataType::Binary, false)]));
         store.register(&TableDesc { id: TABLE, job: JobId(1), name: "kv".into(), schema, key: vec![], distribution: 0 });
-        Ok(Bench { store, version, written_bytes: 0, random: eddyline_env::random::seeded(1) })
+        Ok(KvBench { store, version, written_bytes: 0, random: eddyline_env::random::seeded(1) })
     }
 
     fn install(&mut self, delta: &VersionDelta) -> Result<()> {
@@ -121,7 +121,7 @@ impl Bench {
         Ok(TableWrite { table: TABLE, keys, rows: RecordBatch::try_new(schema, vec![rows])?, tombstones: None })
     }
 
-    async fn load(&mut self, args: &Args, name: &str, shuffled: bool) -> Result<()> {
+    async fn load(&mut self, args: &KvArgs, name: &str, shuffled: bool) -> Result<()> {
         let mut ids: Vec<u64> = (0..args.keys).collect();
         if shuffled {
             ids.shuffle(&mut self.random);
@@ -152,7 +152,7 @@ impl Bench {
         Ok(())
     }
 
-    async fn read(&mut self, args: &Args) -> Result<()> {
+    async fn read(&mut self, args: &KvArgs) -> Result<()> {
         let snapshot = self.store.snapshot();
         for (what, batch, miss) in [
             ("get, one by one, hit", 1, false),
@@ -178,7 +178,7 @@ impl Bench {
         let start = process::cpu_seconds();
         for id in &starts {
             let range = (Bound::Included(key(*id).to_vec()), Bound::Unbounded);
-            scan(&snapshot, ScanOptions { range, limit: Some(SHORT), ..ScanOptions::default() }).await?;
+            scan(&snapshot, ScanOptions { range, limit: Some(SHORT_SCAN_ROWS), ..ScanOptions::default() }).await?;
         }
         report(args, "scan of 100", starts.len(), process::cpu_seconds() - start, serde_json::Value::Null);
         let start = process::cpu_seconds();
@@ -189,7 +189,7 @@ impl Bench {
     }
 }
 
-async fn scan(snapshot: &Snapshot, options: ScanOptions) -> Result<usize> {
+async fn scan(snapshot: &StoreSnapshot, options: ScanOptions) -> Result<usize> {
     let (mut batches, mut rows) = (snapshot.scan(TABLE, Epoch::MAX, options), 0);
     while let Some(batch) = batches.next().await {
         rows += batch?.num_rows();

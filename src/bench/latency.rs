@@ -13,7 +13,7 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
 /// Arguments of `eddyline bench latency`.
 #[derive(Parser)]
-pub struct Args {
+pub struct LatencyArgs {
     /// Statements of each kind
     #[arg(long, default_value_t = 500)]
     statements: usize,
@@ -27,7 +27,7 @@ pub struct Args {
     flags: Flags,
 }
 
-pub fn run(args: &Args) -> Result<()> {
+pub fn run(args: &LatencyArgs) -> Result<()> {
     let directory = args.flags.scratch("eddyline-bench-")?;
     let config = args.flags.clone().with_log("warn").with_free_ports().with_data_dir(directory.path()).resolve()?;
     logging::install(&config.log)?;
@@ -50,7 +50,7 @@ async fn connect(url: &str) -> Result<Client> {
     Ok(client)
 }
 
-async fn measure(args: &Args, writer: &Client, reader: &Client) -> Result<()> {
+async fn measure(args: &LatencyArgs, writer: &Client, reader: &Client) -> Result<()> {
     let mut times = Vec::new();
     for n in 0..args.statements.div_ceil(10) {
         writer.batch_execute(&format!("CREATE TABLE empty{n} (k BIGINT PRIMARY KEY, v BIGINT)")).await?;
@@ -104,7 +104,7 @@ async fn measure(args: &Args, writer: &Client, reader: &Client) -> Result<()> {
     Ok(())
 }
 
-fn report(args: &Args, what: &str, mut times: Vec<Duration>) {
+fn report(args: &LatencyArgs, what: &str, mut times: Vec<Duration>) {
     times.sort_unstable();
     let at = |share: f64| times[((times.len() - 1) as f64 * share) as usize].as_secs_f64() * 1000.0;
     let (p50, p99, max) = (at(0.5), at(0.99), at(1.0));

@@ -15,25 +15,25 @@ pub use self::BenchArgs as Args;
 #[derive(Parser)]
 pub struct BenchArgs {
     #[command(subcommand)]
-    bench: Bench,
+    bench: BenchCommand,
 }
 
 #[derive(Subcommand)]
-enum Bench {
+enum BenchCommand {
     /// Nexmark throughput, end to end with checkpoints
-    Nexmark(nexmark::Args),
+    Nexmark(nexmark::NexmarkArgs),
     /// Latency of INSERT, CREATE MATERIALIZED VIEW and SELECT, and idle CPU usage
-    Latency(latency::Args),
+    Latency(latency::LatencyArgs),
     /// The state store alone: loads, point reads, scans
-    Kv(kv::Args),
+    Kv(kv::KvArgs),
 }
 
 /// Runs a benchmark.
 pub fn run(args: BenchArgs) -> ExitCode {
     let done = match args.bench {
-        Bench::Nexmark(args) => nexmark::run(args),
-        Bench::Latency(args) => latency::run(&args),
-        Bench::Kv(args) => kv::run(&args),
+        BenchCommand::Nexmark(args) => nexmark::run(args),
+        BenchCommand::Latency(args) => latency::run(&args),
+        BenchCommand::Kv(args) => kv::run(&args),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

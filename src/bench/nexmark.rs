@@ -10,7 +10,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema};
 use clap::{Parser, ValueEnum};
-use eddyline_connect::nexmark::Kind;
+use eddyline_connect::nexmark::NexmarkEventKind;
 use rand::RngExt;
 use serde_json::json;
 use std::process::Command;
@@ -19,15 +19,15 @@ use std::time::Duration;
 use tokio_postgres::{Client, NoTls};
 
 /// A run without progress for this long fails.
-const STALL: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Rows of a preloaded chunk.
 const CHUNK_ROWS: usize = 4096;
 
 /// Name, scanned tables (one entry per scan), and SQL.
-type Query = (&'static str, &'static [&'static str], &'static str);
+type NexmarkQuery = (&'static str, &'static [&'static str], &'static str);
 
-const QUERIES: &[Query] = &[
+const QUERIES: &[NexmarkQuery] = &[
     ("q0", &["bid"], include_str!("../../benches/nexmark/q0.sql")),
     ("q1", &["bid"], include_str!("../../benches/nexmark/q1.sql")),
     ("q2", &["bid"], include_str!("../../benches/nexmark/q2.sql")),
@@ -73,7 +73,7 @@ pub const TABLES: [(&str, &str); 3] = [
 
 /// What the query's result goes into.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Sink {
+enum BenchSink {
     /// Count and discard the rows
     Blackhole,
     /// A materialized view
@@ -82,7 +82,7 @@ enum Sink {
 
 /// Arguments of `eddyline bench nexmark`.
 #[derive(Parser)]
-pub struct Args {
+pub struct NexmarkArgs {
     /// Queries, separated by commas
     #[arg(long, value_delimiter = ',', default_value = "q0,q1,q2,q3,q4,q8")]
     queries: Vec<String>,
@@ -91,7 +91,7 @@ pub struct Args {
     events: u64,
     /// Where the result goes
     #[arg(long, value_enum, default_value = "blackhole")]
-    sink: Sink,
+    sink: BenchSink,
     /// A folder with person.parquet, auction.parquet and bid.parquet instead of the generator
     #[arg(long, value_name = "DIR")]
     input: Option<String>,
@@ -111,7 +111,7 @@ pub struct Args {
     flags: Flags,
 }
 
-pub fn run(args: Args) -> Result<()> {
+pub fn run(args: NexmarkArgs) -> Result<()> {
     for name in &args.queries {
         if !QUERIES.iter().any(|(known, ..)| known == name) {
             let known: Vec<&str> = QUERIES.iter().map(|(n, ..)| *n).collect();
@@ -120,7 +120,7 @@ pub fn run(args: Args) -> Result<()> {
     }
     if let [only] = args.queries.as_slice() {
         let query = QUERIES.iter().find(|(name, ..)| name == only).expect("checked above");
-        return one(&args, query);
+        return run_query(&args, query);
     }
     // The same command line once for each query: CPU time and peak memory are then that query's.
     let program = std::env::current_exe()?;
@@ -139,7 +139,7 @@ pub fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
-fn one(args: &Args, query: &Query) -> Result<()> {
+fn run_query(args: &NexmarkArgs, query: &NexmarkQuery) -> Result<()> {
     let directory = args.flags.scratch("eddyline-bench-")?;
     let config = args.flags.clone().with_log("warn").with_free_ports().with_data_dir(directory.path()).resolve()?;
     logging::install(&config.log)?;
@@ -159,7 +159,7 @@ fn one(args: &Args, query: &Query) -> Result<()> {
     })
 }
 
-fn report(args: &Args, line: &serde_json::Value) {
+fn report(args: &NexmarkArgs, line: &serde_json::Value) {
     if args.json {
         println!("{line}");
         return;
@@ -177,16 +177,16 @@ fn report(args: &Args, line: &serde_json::Value) {
     );
 }
 
-fn kind(table: &str) -> Kind {
+fn kind(table: &str) -> NexmarkEventKind {
     match table {
-        "person" => Kind::Person,
-        "auction" => Kind::Auction,
-        _ => Kind::Bid,
+        "person" => NexmarkEventKind::Person,
+        "auction" => NexmarkEventKind::Auction,
+        _ => NexmarkEventKind::Bid,
     }
 }
 
 /// Creates the sources and returns the number of rows that the query will read.
-async fn sources(args: &Args, query: &Query, client: &Client) -> Result<u64> {
+async fn sources(args: &NexmarkArgs, query: &NexmarkQuery, client: &Client) -> Result<u64> {
     let mut rows = 0;
     let splits = args.flags.resolve()?.parallelism;
     if query.1 == [PAIRS] {
@@ -239,7 +239,7 @@ fn pairs(rows: u64, keys: u64) -> Vec<RecordBatch> {
     chunks
 }
 
-async fn measure(args: &Args, query: &Query, node: &Node, client: &Client) -> Result<serde_json::Value> {
+async fn measure(args: &NexmarkArgs, query: &NexmarkQuery, node: &Node, client: &Client) -> Result<serde_json::Value> {
     let (name, _, text) = query;
     let mut wanted = sources(args, query, client).await?;
     if args.input.is_some() {
@@ -253,8 +253,8 @@ async fn measure(args: &Args, query: &Query, node: &Node, client: &Client) -> Re
     let started = eddyline_env::clock::now();
     let text = format!("{text}{}", if args.closing { " EMIT ON WINDOW CLOSE" } else { "" });
     let create = match args.sink {
-        Sink::Blackhole => format!("CREATE SINK result AS {text} WITH (connector = 'blackhole')"),
-        Sink::View => format!("CREATE MATERIALIZED VIEW result AS {text}"),
+        BenchSink::Blackhole => format!("CREATE SINK result AS {text} WITH (connector = 'blackhole')"),
+        BenchSink::View => format!("CREATE MATERIALIZED VIEW result AS {text}"),
     };
     client.batch_execute(&create).await.with_context(|| format!("{name}: {create}"))?;
     let rows = until_read(node, wanted.saturating_add(before)).await? - before;
@@ -289,8 +289,8 @@ async fn until_read(node: &Node, wanted: u64) -> Result<u64> {
             last = (read, eddyline_env::clock::now());
         } else if wanted == u64::MAX && read > 0 && last.1.elapsed() > Duration::from_secs(2) {
             return Ok(read);
-        } else if last.1.elapsed() > STALL {
-            bail!("no row was read for {} s: {read} of {wanted}", STALL.as_secs());
+        } else if last.1.elapsed() > STALL_TIMEOUT {
+            bail!("no row was read for {} s: {read} of {wanted}", STALL_TIMEOUT.as_secs());
         }
         eddyline_env::clock::sleep(Duration::from_millis(5)).await;
     }

@@ -27,9 +27,9 @@ pub fn unknown_variables() -> Vec<String> {
 }
 
 /// The variables that name a setting.
-pub(super) struct Variables;
+pub(super) struct EnvironmentProvider;
 
-impl Provider for Variables {
+impl Provider for EnvironmentProvider {
     fn metadata(&self) -> Metadata {
         Env::prefixed(PREFIX).metadata()
     }

@@ -2,7 +2,7 @@
 
 use super::units::{address, duration, number, size, time};
 use super::{ClusterConfig, Config, ConfigError, TlsFiles, machine};
-use eddyline_connect::access::Access;
+use eddyline_connect::access::AccessPolicy;
 use eddyline_session::tls::ClientTls;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -162,7 +162,7 @@ impl RawSettings {
             http_listen: address("http_listen", &self.http_listen)?,
             http_hosts: list(&self.http_hosts),
             http_origins: list(&self.http_origins),
-            access: Access {
+            access: AccessPolicy {
                 file_roots: list(&self.file_roots).into_iter().map(PathBuf::from).collect(),
                 store_endpoints: list(&self.store_endpoints),
                 cloud_identity: self.cloud_identity,

@@ -1,7 +1,7 @@
 //! Access control for the local files and object stores that sources and sinks open with the server's identity.
 
-use crate::file::Place;
-use crate::grants::Owner;
+use crate::file::FileLocation;
+use crate::grants::ConnectorOwner;
 use eddyline_objects::{check_store_host, url_options};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::connector::options::{self, OptionType};
@@ -9,7 +9,7 @@ use eddyline_types::{Error, Result, SqlState};
 use std::path::{Component, Path, PathBuf};
 
 /// System directories, denied unless `--file-roots` includes them.
-const SYSTEM: &[&str] = &["/boot", "/dev", "/etc", "/proc", "/run", "/sys", "/var/log", "/var/run"];
+const SYSTEM_DIRECTORIES: &[&str] = &["/boot", "/dev", "/etc", "/proc", "/run", "/sys", "/var/log", "/var/run"];
 
 /// The system's public certificate authorities, which any connector may trust.
 const TRUST_STORES: &[&str] = &["/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/pki/tls/certs", "/etc/pki/ca-trust/extracted"];
@@ -19,7 +19,7 @@ pub(crate) const MAX_WHOLE_BYTES: u64 = 16 << 20;
 
 /// The files and object stores that the server's settings allow connectors to use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Access {
+pub struct AccessPolicy {
     /// Readable directories. If empty, everything except system directories and hidden files outside the temporary directory.
     pub file_roots: Vec<PathBuf>,
     /// Object store endpoints that non-superusers may use, in addition to Amazon S3.
@@ -28,21 +28,23 @@ pub struct Access {
     pub cloud_identity: bool,
 }
 
-impl Access {
+impl AccessPolicy {
     /// Rejects a connector that names a file or store that its owner may not access. `revealed` is `declared` with its secrets decrypted.
-    pub fn authorize(&self, declared: &ConnectorSpec, revealed: &ConnectorSpec, owner: Owner<'_>) -> Result<()> {
+    pub fn authorize(&self, declared: &ConnectorSpec, revealed: &ConnectorSpec, owner: ConnectorOwner<'_>) -> Result<()> {
         if !owner.is_superuser() {
-            check_own_key(revealed)?;
+            check_own_credentials(revealed)?;
         }
         self.check(revealed, owner.is_superuser())?;
         for (option, path) in named_files(revealed) {
-            let is_authority = options::find(option).is_some_and(|declared| declared.routing != options::Routing::None);
+            let is_authority = options::find(option).is_some_and(|declared| declared.routing != options::CredentialRouting::None);
             if is_authority && is_trust_store(&path) {
                 continue;
             }
-            if !owner.is_superuser() && !owner.borrows_file(declared, option) {
-                return Err(refused(&format!("permission denied to read the file of option \"{option}\" with the server's own access"))
-                    .with_hint("Use a superuser, or a connection that a superuser owns."));
+            if !owner.is_superuser() && !owner.is_file_granted(declared, option) {
+                return Err(permission_denied(&format!(
+                    "permission denied to read the file of option \"{option}\" with the server's own access"
+                ))
+                .with_hint("Use a superuser, or a connection that a superuser owns."));
             }
             self.check_whole_file(&path)?;
         }
@@ -64,8 +66,8 @@ impl Access {
         check_store_host(&place.store_url)?;
         let options = url_options(&place.store_url)?;
         let option = |name: &str| options.get(name).filter(|value| !value.is_empty());
-        if place.store_url.starts_with("s3:") && !brings_own_key(&place)? && !self.cloud_identity {
-            return Err(refused("a path without credentials would use the server's own identity in the cloud").with_hint(
+        if place.store_url.starts_with("s3:") && !has_own_credentials(&place)? && !self.cloud_identity {
+            return Err(permission_denied("a path without credentials would use the server's own identity in the cloud").with_hint(
                 "Give access_key_id and secret_access_key, or anonymous=true for a public bucket; --cloud-identity allows it.",
             ));
         }
@@ -75,22 +77,22 @@ impl Access {
         match option("endpoint") {
             Some(endpoint) if !is_superuser && !is_known(endpoint) => {
                 let endpoint = options::redacted("s3.endpoint_url", endpoint);
-                Err(refused(&format!("the object store {endpoint} is not among those that users may read"))
+                Err(permission_denied(&format!("the object store {endpoint} is not among those that users may read"))
                     .with_hint("Add it to --store-endpoints to allow it for non-superusers."))
             }
             _ => Ok(()),
         }
     }
 
-    fn check_files(&self, place: &Place) -> Result<()> {
+    fn check_files(&self, place: &FileLocation) -> Result<()> {
         let pattern = &place.pattern;
         let reached = resolved(&Path::new("/").join(pattern.exact.as_ref().unwrap_or(&pattern.folder)));
         self.check_resolved(&reached)?;
         if !self.file_roots.is_empty() {
             return Ok(());
         }
-        if let Some(system) = SYSTEM.iter().find(|system| pattern.recursive && Path::new(system).starts_with(&reached)) {
-            return Err(of_system(system));
+        if let Some(system) = SYSTEM_DIRECTORIES.iter().find(|system| pattern.recursive && Path::new(system).starts_with(&reached)) {
+            return Err(system_file_error(system));
         }
         if pattern.exact.is_none() && pattern.names_hidden() { Err(hidden()) } else { Ok(()) }
     }
@@ -117,11 +119,11 @@ impl Access {
             if self.file_roots.iter().any(|root| reached.starts_with(resolved(root))) {
                 return Ok(());
             }
-            return Err(refused(&format!("{} is in none of the folders that sources may read", reached.display()))
+            return Err(permission_denied(&format!("{} is in none of the folders that sources may read", reached.display()))
                 .with_hint("The server's --file-roots names them."));
         }
-        if let Some(system) = SYSTEM.iter().find(|system| reached.starts_with(system)) {
-            return Err(of_system(system));
+        if let Some(system) = SYSTEM_DIRECTORIES.iter().find(|system| reached.starts_with(system)) {
+            return Err(system_file_error(system));
         }
         let is_hidden = reached.components().any(|c| matches!(c, Component::Normal(n) if n.as_encoded_bytes().starts_with(b".")));
         if is_hidden && !reached.starts_with(resolved(&std::env::temp_dir())) { Err(hidden()) } else { Ok(()) }
@@ -130,12 +132,12 @@ impl Access {
 
 const ROOTS_HINT: &str = "Start the server with --file-roots and the folders that sources may read.";
 
-fn of_system(folder: &str) -> Error {
-    refused(&format!("sources may not read files of the system, such as those in {folder}")).with_hint(ROOTS_HINT)
+fn system_file_error(folder: &str) -> Error {
+    permission_denied(&format!("sources may not read files of the system, such as those in {folder}")).with_hint(ROOTS_HINT)
 }
 
 fn hidden() -> Error {
-    refused("sources may not read hidden files").with_hint(ROOTS_HINT)
+    permission_denied("sources may not read hidden files").with_hint(ROOTS_HINT)
 }
 
 /// The error for an input above [`MAX_WHOLE_BYTES`].
@@ -162,23 +164,24 @@ fn named_files(spec: &ConnectorSpec) -> Vec<(&str, PathBuf)> {
 }
 
 /// Requires explicit credentials: only superusers may use local files or the server's cloud identity.
-fn check_own_key(spec: &ConnectorSpec) -> Result<()> {
+fn check_own_credentials(spec: &ConnectorSpec) -> Result<()> {
     match crate::connectors::place(spec)? {
-        Some(place) if !brings_own_key(&place)? => {
-            Err(refused("permission denied to read or write files with the server's own access").with_hint("Only superusers may."))
+        Some(place) if !has_own_credentials(&place)? => {
+            Err(permission_denied("permission denied to read or write files with the server's own access")
+                .with_hint("Only superusers may."))
         }
         _ => Ok(()),
     }
 }
 
-fn brings_own_key(place: &Place) -> Result<bool> {
+fn has_own_credentials(place: &FileLocation) -> Result<bool> {
     let options = url_options(&place.store_url)?;
     let has = |name: &str| options.get(name).is_some_and(|value| !value.is_empty());
     let is_anonymous = options.get("anonymous").is_some_and(|value| value == "true");
     Ok(place.store_url.starts_with("s3:") && (has("access_key_id") && has("secret_access_key") || is_anonymous))
 }
 
-pub(crate) fn refused(message: &str) -> Error {
+pub(crate) fn permission_denied(message: &str) -> Error {
     Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message)
 }
 
@@ -204,13 +207,13 @@ mod tests {
         ConnectorSpec { connector: "file".into(), options: [("path".to_owned(), path.to_owned())].into(), ..ConnectorSpec::default() }
     }
 
-    fn may(access: &Access, path: &str) -> bool {
+    fn may(access: &AccessPolicy, path: &str) -> bool {
         access.check(&source(path), true).is_ok()
     }
 
     #[test]
     fn what_is_the_systems_is_not_for_sql() {
-        let access = Access::default();
+        let access = AccessPolicy::default();
         let dir = tempfile::tempdir().expect("a directory");
         std::os::unix::fs::symlink("/etc", dir.path().join("link")).expect("a link");
         let below = |name: &str| dir.path().join(name).display().to_string();
@@ -242,7 +245,7 @@ mod tests {
         let below = |name: &str| dir.path().join(name).display().to_string();
         std::fs::create_dir(below("in")).expect("a folder");
         std::os::unix::fs::symlink("/etc", below("in/link")).expect("a link");
-        let access = Access { file_roots: vec![below("in").into(), "/etc/ssl".into()], ..Access::default() };
+        let access = AccessPolicy { file_roots: vec![below("in").into(), "/etc/ssl".into()], ..AccessPolicy::default() };
         for path in [&below("in/a.csv"), &below("in/**/*.csv"), &below("in/"), "/etc/ssl/x.csv"] {
             assert!(may(&access, path), "{path}");
         }
@@ -255,11 +258,12 @@ mod tests {
     #[test]
     fn object_stores_need_a_key_and_others_a_known_endpoint() {
         let own = "access_key_id=a&secret_access_key=b";
-        let access = Access { store_endpoints: vec!["http://minio:9000/".into()], ..Access::default() };
-        let may =
-            |access: &Access, options: &str, is_superuser| access.check(&source(&format!("s3://b/x.csv?{options}")), is_superuser).is_ok();
+        let access = AccessPolicy { store_endpoints: vec!["http://minio:9000/".into()], ..AccessPolicy::default() };
+        let may = |access: &AccessPolicy, options: &str, is_superuser| {
+            access.check(&source(&format!("s3://b/x.csv?{options}")), is_superuser).is_ok()
+        };
         assert!(!may(&access, "region=a", true) && !may(&access, "access_key_id=&secret_access_key=", true));
-        assert!(may(&Access { cloud_identity: true, ..Access::default() }, "region=a", true));
+        assert!(may(&AccessPolicy { cloud_identity: true, ..AccessPolicy::default() }, "region=a", true));
         assert!(may(&access, "anonymous=true", false) && may(&access, own, false));
         assert!(may(&access, &format!("{own}&endpoint=http%3A%2F%2Fminio:9000"), false));
         assert!(!may(&access, &format!("{own}&endpoint=http://169.254.169.254"), false));

@@ -1,8 +1,8 @@
 //! Options that all connectors have: `source_rate_limit` and `sink_rate_limit` (rows per second; 0 is a pause), `paused`, `on_error`.
 
 use crate::options::invalid;
-use crate::pace::Pace;
-use crate::{Batching, Changes, SinkWriter, SourceBatch, SourceReader, Written};
+use crate::rate_limit::RowRateLimiter;
+use crate::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SourceBatch, SourceReader};
 use async_trait::async_trait;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
@@ -31,24 +31,24 @@ impl OnError {
 }
 
 /// The common options, and the spec without them.
-pub(crate) struct Common {
+pub(crate) struct CommonOptions {
     /// Rows per second; 0 if it is paused.
     pub(crate) limit: Option<u64>,
     pub(crate) on_error: OnError,
     pub(crate) own: ConnectorSpec,
 }
 
-pub(crate) fn of_source(spec: &ConnectorSpec) -> Result<Common> {
+pub(crate) fn of_source(spec: &ConnectorSpec) -> Result<CommonOptions> {
     let mut own = spec.clone();
     let on_error = match own.options.remove("on_error").as_deref() {
         None | Some("record") => OnError::Record,
         Some("stop") => OnError::Stop,
         Some(other) => return Err(invalid("on_error", other, "'record', or 'stop' to stop the source at a bad record")),
     };
-    Ok(Common { limit: take_limit(&mut own, SOURCE_LIMIT)?, on_error, own })
+    Ok(CommonOptions { limit: take_limit(&mut own, SOURCE_LIMIT)?, on_error, own })
 }
 
-pub(crate) fn of_sink(spec: &ConnectorSpec) -> Result<Common> {
+pub(crate) fn of_sink(spec: &ConnectorSpec) -> Result<CommonOptions> {
     let mut own = spec.clone();
     let on_error = match own.options.remove("on_error").as_deref() {
         None | Some("retry") => OnError::Retry,
@@ -58,7 +58,7 @@ pub(crate) fn of_sink(spec: &ConnectorSpec) -> Result<Common> {
             return Err(invalid("on_error", other, "'retry', 'stop', or 'record' to skip a rejected row and keep it as an error"));
         }
     };
-    Ok(Common { limit: take_limit(&mut own, SINK_LIMIT)?, on_error, own })
+    Ok(CommonOptions { limit: take_limit(&mut own, SINK_LIMIT)?, on_error, own })
 }
 
 fn take_limit(spec: &mut ConnectorSpec, name: &str) -> Result<Option<u64>> {
@@ -79,7 +79,7 @@ pub(crate) fn changed<'a>(old: &'a BTreeMap<String, String>, new: &'a BTreeMap<S
 }
 
 /// Whether changing the options requires a new connection check.
-pub fn needs_reach(old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> bool {
+pub fn needs_connection_check(old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> bool {
     changed(old, new).next().is_some()
 }
 
@@ -111,13 +111,13 @@ impl SourceReader for PausedReader {
 /// A rate-limited reader.
 pub(crate) struct ThrottledReader {
     reader: Box<dyn SourceReader>,
-    pace: Pace,
+    pace: RowRateLimiter,
 }
 
 impl ThrottledReader {
     /// One of `count` readers that share a limit.
     pub(crate) fn new(reader: Box<dyn SourceReader>, limit: u64, count: u32) -> Self {
-        let pace = Pace::new(Some(limit as f64 / f64::from(count.max(1))));
+        let pace = RowRateLimiter::new(Some(limit as f64 / f64::from(count.max(1))));
         ThrottledReader { reader, pace }
     }
 }
@@ -137,7 +137,7 @@ impl SourceReader for ThrottledReader {
 /// Wraps a writer with its sink's rate limit, if any.
 pub fn throttled(spec: &ConnectorSpec, writer: Box<dyn SinkWriter>) -> Result<Box<dyn SinkWriter>> {
     Ok(match of_sink(spec)?.limit {
-        Some(limit) => Box::new(ThrottledWriter { writer, limit, pace: Pace::new(Some(limit as f64)) }),
+        Some(limit) => Box::new(ThrottledWriter { writer, limit, pace: RowRateLimiter::new(Some(limit as f64)) }),
         None => writer,
     })
 }
@@ -147,7 +147,7 @@ struct ThrottledWriter {
     writer: Box<dyn SinkWriter>,
     /// Rows per second; 0 means paused.
     limit: u64,
-    pace: Pace,
+    pace: RowRateLimiter,
 }
 
 #[async_trait]
@@ -156,14 +156,14 @@ impl SinkWriter for ThrottledWriter {
         self.writer.position(first).await
     }
 
-    fn batching(&self) -> Batching {
+    fn batching(&self) -> SinkBatching {
         let own = self.writer.batching();
         // The rows allowed during the linger time, or during 100 ms if that is longer.
         let due = (self.limit as f64 * own.linger.as_secs_f64().max(0.1)) as usize;
-        Batching { rows: own.rows.min(due.max(1)), ..own }
+        SinkBatching { rows: own.rows.min(due.max(1)), ..own }
     }
 
-    async fn write(&mut self, changes: Changes) -> Result<Written> {
+    async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
         if self.limit == 0 {
             return std::future::pending().await;
         }

@@ -1,27 +1,32 @@
 //! The connector registry, and dispatch by connector name.
 
-use crate::access::Access;
+use crate::access::AccessPolicy;
 use crate::common::{self, PausedReader, StrictReader, ThrottledReader};
-use crate::database::{capture, sink as database_sink};
-use crate::file::Place;
-use crate::messages::{self, Undecoded};
-use crate::options::Options;
-use crate::sink::{SinkOpening, SinkWriter, planner_options};
-use crate::{Defaults, ReaderStart, SourceReader, datagen, file, http, kafka, nexmark, preload, redis, webhook};
+use crate::database::{cdc, sink as database_sink};
+use crate::file::FileLocation;
+use crate::messages::{self, UndecodedRecord};
+use crate::options::OptionReader;
+use crate::sink::{SinkWriter, SinkWriterParams, planner_options};
+use crate::{ColumnDefaults, ReaderStart, SourceReader, datagen, file, http, kafka, nexmark, preload, redis, webhook};
 use arrow::array::RecordBatch;
 use eddyline_protocol::ConnectorSpec;
-use eddyline_protocol::capture::{AUTO_SCHEMA_CHANGE, CAPTURED_TABLE, MYSQL_CDC, POSTGRES_CDC};
+use eddyline_protocol::cdc::{AUTO_SCHEMA_CHANGE, CDC_TABLE, MYSQL_CDC, POSTGRES_CDC};
 use eddyline_protocol::connector::TABLE_SINK;
 use eddyline_types::{Error, Result, SqlState};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 
 /// Checks options and columns; its errors name option and value, with SQLSTATE 22023.
-type Validate = fn(&ConnectorSpec) -> Result<()>;
+type ValidateFn = fn(&ConnectorSpec) -> Result<()>;
 /// Checks that the external system is reachable. Takes a few seconds at most.
-type Reach = fn(ConnectorSpec) -> BoxFuture<'static, Result<()>>;
+type CheckConnectionFn = fn(ConnectorSpec) -> BoxFuture<'static, Result<()>>;
 /// Decodes error records again. Returns the decoded rows and the remaining errors.
-type Replay = for<'a> fn(&'a ConnectorSpec, &'a Defaults, &'a [Undecoded], &'a Access) -> BoxFuture<'a, Result<(RecordBatch, Vec<Error>)>>;
+type ReplayFn = for<'a> fn(
+    &'a ConnectorSpec,
+    &'a ColumnDefaults,
+    &'a [UndecodedRecord],
+    &'a AccessPolicy,
+) -> BoxFuture<'a, Result<(RecordBatch, Vec<Error>)>>;
 
 /// One entry of the registry.
 struct Connector {
@@ -31,50 +36,50 @@ struct Connector {
     /// Options that ALTER may change, besides the common ones. A name with a trailing dot is a prefix.
     alterable: &'static [&'static str],
     /// The location of its files, for [`crate::access`] to authorize.
-    place: Option<fn(&ConnectorSpec) -> Result<Place>>,
+    place: Option<fn(&ConnectorSpec) -> Result<FileLocation>>,
 }
 
 struct SourceConnector {
-    validate: Validate,
-    reach: Option<Reach>,
+    validate: ValidateFn,
+    check_connection: Option<CheckConnectionFn>,
     /// `None`: rows arrive as requests.
     open: Option<fn(&ConnectorSpec, ReaderStart) -> Result<Box<dyn SourceReader>>>,
-    replay: Replay,
+    replay: ReplayFn,
     /// A new view over this source is expected to have rows immediately.
     gives_rows_at_once: bool,
 }
 
 struct SinkConnector {
-    validate: Validate,
-    reach: Option<Reach>,
+    validate: ValidateFn,
+    check_connection: Option<CheckConnectionFn>,
     /// `None`: the engine is the target.
-    open: Option<fn(SinkOpening) -> BoxFuture<'static, Result<Box<dyn SinkWriter>>>>,
+    open: Option<fn(SinkWriterParams) -> BoxFuture<'static, Result<Box<dyn SinkWriter>>>>,
 }
 
-const NEITHER: Connector = Connector { name: "", source: None, sink: None, alterable: &[], place: None };
+const EMPTY_CONNECTOR: Connector = Connector { name: "", source: None, sink: None, alterable: &[], place: None };
 
 const SOURCE: SourceConnector = SourceConnector {
     validate: |_| Ok(()),
-    reach: None,
+    check_connection: None,
     open: None,
     replay: |spec, defaults, records, _| Box::pin(messages::replay(spec, defaults, records)),
     gives_rows_at_once: false,
 };
 
-const INTERNAL_SINK: SinkConnector = SinkConnector { validate: |_| Ok(()), reach: None, open: None };
+const INTERNAL_SINK: SinkConnector = SinkConnector { validate: |_| Ok(()), check_connection: None, open: None };
 
 const FILE_SINK: Connector = Connector {
     sink: Some(SinkConnector {
         validate: |spec| file::FileSinkSpec::parse(spec).map(drop),
-        reach: Some(|spec| Box::pin(async move { file::FileSinkSpec::parse(&spec)?.reach().await })),
-        open: Some(|opening| Box::pin(async move { Ok(Box::new(file::FileWriter::open(opening)?) as _) })),
+        check_connection: Some(|spec| Box::pin(async move { file::FileSinkSpec::parse(&spec)?.check_connection().await })),
+        open: Some(|opening| Box::pin(async move { Ok(Box::new(file::FileSinkWriter::open(opening)?) as _) })),
     }),
     alterable: &["s3.credentials.", "rollover_seconds"],
     place: Some(file::file_location),
-    ..NEITHER
+    ..EMPTY_CONNECTOR
 };
 
-const CAPTURE_SOURCE: SourceConnector = SourceConnector {
+const CDC_SOURCE: SourceConnector = SourceConnector {
     replay: |_, _, _, _| {
         let error = Error::unsupported("REPLAY ERRORS is not supported for change data capture: later changes may have followed");
         Box::pin(std::future::ready(Err(error.with_hint("Use ALTER TABLE ... RESNAPSHOT."))))
@@ -82,36 +87,36 @@ const CAPTURE_SOURCE: SourceConnector = SourceConnector {
     ..SOURCE
 };
 
-const CAPTURE: Connector = Connector {
-    source: Some(SourceConnector { validate: capture::validate, reach: Some(|spec| Box::pin(capture::set_up(spec))), ..CAPTURE_SOURCE }),
+const CDC: Connector = Connector {
+    source: Some(SourceConnector { validate: cdc::validate, check_connection: Some(|spec| Box::pin(cdc::set_up(spec))), ..CDC_SOURCE }),
     alterable: &["hostname", "port", "username", "password", "ssl.", "ssl_mode", "timeout", "server.id", AUTO_SCHEMA_CHANGE],
-    ..NEITHER
+    ..EMPTY_CONNECTOR
 };
 
 const DATABASE_SINK: Connector = Connector {
     sink: Some(SinkConnector {
         validate: database_sink::validate,
-        reach: Some(|spec| Box::pin(database_sink::reach(spec))),
+        check_connection: Some(|spec| Box::pin(database_sink::check_connection(spec))),
         open: Some(|opening| Box::pin(async move { Ok(Box::new(database_sink::DatabaseWriter::open(opening).await?) as _) })),
     }),
     alterable: &["host", "port", "user", "password", "ssl.", "ssl_mode", "timeout", "jdbc.url"],
-    ..NEITHER
+    ..EMPTY_CONNECTOR
 };
 
 static CONNECTORS: [Connector; 18] = [
-    Connector { name: CAPTURED_TABLE, source: Some(CAPTURE_SOURCE), alterable: &["snapshot.batch_size", AUTO_SCHEMA_CHANGE], ..NEITHER },
-    Connector { name: "blackhole", sink: Some(SinkConnector { validate: validate_blackhole, ..INTERNAL_SINK }), ..NEITHER },
+    Connector { name: CDC_TABLE, source: Some(CDC_SOURCE), alterable: &["snapshot.batch_size", AUTO_SCHEMA_CHANGE], ..EMPTY_CONNECTOR },
+    Connector { name: "blackhole", sink: Some(SinkConnector { validate: validate_blackhole, ..INTERNAL_SINK }), ..EMPTY_CONNECTOR },
     Connector {
         name: "datagen",
         source: Some(SourceConnector {
-            validate: |spec| datagen::Datagen::parse(spec).map(drop),
+            validate: |spec| datagen::DatagenSpec::parse(spec).map(drop),
             open: Some(|spec, at| {
-                Ok(Box::new(datagen::DatagenReader::new(datagen::Datagen::parse(spec)?, at.index, at.count, &at.offsets)?))
+                Ok(Box::new(datagen::DatagenReader::new(datagen::DatagenSpec::parse(spec)?, at.index, at.count, &at.offsets)?))
             }),
             gives_rows_at_once: true,
             ..SOURCE
         }),
-        ..NEITHER
+        ..EMPTY_CONNECTOR
     },
     Connector {
         name: "file",
@@ -128,44 +133,44 @@ static CONNECTORS: [Connector; 18] = [
         name: "http",
         sink: Some(SinkConnector {
             validate: |spec| http::HttpSinkSpec::parse(spec).map(drop),
-            reach: None,
+            check_connection: None,
             open: Some(|opening| Box::pin(async move { Ok(Box::new(http::HttpWriter::open(opening)?) as _) })),
         }),
         alterable: &["http.", "signature."],
-        ..NEITHER
+        ..EMPTY_CONNECTOR
     },
     Connector { name: "jdbc", ..DATABASE_SINK },
     Connector {
         name: "kafka",
         source: Some(SourceConnector {
             validate: |spec| kafka::KafkaSpec::parse(spec).map(drop),
-            reach: Some(|spec| Box::pin(kafka::reach(spec))),
+            check_connection: Some(|spec| Box::pin(kafka::check_connection(spec))),
             open: Some(|spec, at| Ok(Box::new(kafka::shared(spec, at)?))),
             ..SOURCE
         }),
         sink: Some(SinkConnector {
             validate: |spec| kafka::KafkaSinkSpec::parse(spec).map(drop),
-            reach: Some(|spec| Box::pin(kafka::reach_sink(spec))),
+            check_connection: Some(|spec| Box::pin(kafka::check_sink_connection(spec))),
             open: Some(|opening| Box::pin(async move { Ok(Box::new(kafka::KafkaWriter::open(opening).await?) as _) })),
         }),
         alterable: &["properties."],
         place: None,
     },
     Connector { name: "mysql", ..DATABASE_SINK },
-    Connector { name: MYSQL_CDC, ..CAPTURE },
+    Connector { name: MYSQL_CDC, ..CDC },
     Connector {
         name: "nexmark",
         source: Some(SourceConnector {
-            validate: |spec| nexmark::Nexmark::parse(spec).map(drop),
+            validate: |spec| nexmark::NexmarkSpec::parse(spec).map(drop),
             open: Some(|spec, at| {
-                Ok(Box::new(nexmark::NexmarkReader::new(nexmark::Nexmark::parse(spec)?, at.index, at.count, &at.offsets)?))
+                Ok(Box::new(nexmark::NexmarkReader::new(nexmark::NexmarkSpec::parse(spec)?, at.index, at.count, &at.offsets)?))
             }),
             ..SOURCE
         }),
-        ..NEITHER
+        ..EMPTY_CONNECTOR
     },
     Connector { name: "postgres", ..DATABASE_SINK },
-    Connector { name: POSTGRES_CDC, ..CAPTURE },
+    Connector { name: POSTGRES_CDC, ..CDC },
     Connector {
         name: PRELOAD,
         source: Some(SourceConnector {
@@ -173,33 +178,33 @@ static CONNECTORS: [Connector; 18] = [
             open: Some(|spec, at| Ok(Box::new(preload::PreloadReader::new(spec, at.index, at.count, &at.offsets)?))),
             ..SOURCE
         }),
-        ..NEITHER
+        ..EMPTY_CONNECTOR
     },
     Connector {
         name: "redis",
         sink: Some(SinkConnector {
             validate: |spec| redis::RedisSpec::parse(spec).map(drop),
-            reach: Some(|spec| Box::pin(async move { redis::RedisWriter::open(&spec, "").await.map(drop) })),
+            check_connection: Some(|spec| Box::pin(async move { redis::RedisWriter::open(&spec, "").await.map(drop) })),
             open: Some(|opening| Box::pin(async move { Ok(Box::new(redis::RedisWriter::open(&opening.spec, &opening.name).await?) as _) })),
         }),
         alterable: &["redis.url", "redis.password", "timeout", "ttl"],
-        ..NEITHER
+        ..EMPTY_CONNECTOR
     },
     Connector { name: "s3", ..FILE_SINK },
     // The planner has checked the options of CREATE SINK .. INTO.
-    Connector { name: TABLE_SINK, sink: Some(INTERNAL_SINK), ..NEITHER },
+    Connector { name: TABLE_SINK, sink: Some(INTERNAL_SINK), ..EMPTY_CONNECTOR },
     Connector {
         name: "webhook",
         source: Some(SourceConnector { validate: |spec| webhook::WebhookSpec::parse(spec).map(drop), ..SOURCE }),
         alterable: &["signature."],
-        ..NEITHER
+        ..EMPTY_CONNECTOR
     },
 ];
 
 const PRELOAD: &str = "preload";
 
 fn validate_blackhole(spec: &ConnectorSpec) -> Result<()> {
-    let mut options = Options::new(&spec.options);
+    let mut options = OptionReader::new(&spec.options);
     planner_options(&mut options);
     options.finish("connector \"blackhole\"")
 }
@@ -209,8 +214,7 @@ fn find(spec: &ConnectorSpec) -> Option<&'static Connector> {
 }
 
 fn unknown(spec: &ConnectorSpec, kind: &str, is_of_kind: fn(&Connector) -> bool) -> Error {
-    let known =
-        CONNECTORS.iter().filter(|connector| is_of_kind(connector) && ![PRELOAD, TABLE_SINK, CAPTURED_TABLE].contains(&connector.name));
+    let known = CONNECTORS.iter().filter(|connector| is_of_kind(connector) && ![PRELOAD, TABLE_SINK, CDC_TABLE].contains(&connector.name));
     Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("connector \"{}\" cannot be a {kind}", spec.connector))
         .with_hint(format!("Known connectors of {kind}s: {}.", known.map(|connector| connector.name).collect::<Vec<_>>().join(", ")))
 }
@@ -230,28 +234,28 @@ pub fn validate(spec: &ConnectorSpec) -> Result<()> {
     if spec.columns.is_empty() {
         return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "a source needs at least one column"));
     }
-    if spec.connector == CAPTURED_TABLE {
+    if spec.connector == CDC_TABLE {
         // The common options belong to its source.
-        return capture::validate_table(spec);
+        return cdc::validate_table(spec);
     }
     let common = common::of_source(spec)?;
-    if spec.is_capture() && common.on_error == common::OnError::Stop {
+    if spec.is_cdc() && common.on_error == common::OnError::Stop {
         return Err(Error::unsupported("on_error = 'stop' is not supported for change data capture"));
     }
     (source(spec)?.validate)(&common.own)
 }
 
 /// Checks that a source's external system is reachable. Takes a few seconds at most.
-pub async fn reach(spec: &ConnectorSpec) -> Result<()> {
-    let Some(reach) = source(spec)?.reach else { return Ok(()) };
-    reach(common::of_source(spec)?.own).await
+pub async fn check_connection(spec: &ConnectorSpec) -> Result<()> {
+    let Some(check_connection) = source(spec)?.check_connection else { return Ok(()) };
+    check_connection(common::of_source(spec)?.own).await
 }
 
 /// Opens the reader of one shard.
 pub fn open(spec: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn SourceReader>> {
     let (common, count) = (common::of_source(spec)?, start.count);
-    if spec.is_capture() {
-        return capture::open(&common.own, start, common.limit);
+    if spec.is_cdc() {
+        return cdc::open(&common.own, start, common.limit);
     }
     let open = source(spec)?.open.ok_or_else(|| Error::internal(format!("connector \"{}\" has no reader", spec.connector)))?;
     if common.limit == Some(0) {
@@ -267,11 +271,11 @@ pub fn open(spec: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn SourceRe
 }
 
 /// Decodes error records with the current columns. Returns the decoded rows and the remaining errors.
-pub async fn decode_again(
+pub async fn replay_records(
     spec: &ConnectorSpec,
-    defaults: &Defaults,
-    records: &[Undecoded],
-    access: &Access,
+    defaults: &ColumnDefaults,
+    records: &[UndecodedRecord],
+    access: &AccessPolicy,
 ) -> Result<(RecordBatch, Vec<Error>)> {
     (source(spec)?.replay)(&common::of_source(spec)?.own, defaults, records, access).await
 }
@@ -292,27 +296,27 @@ pub fn validate_sink(spec: &ConnectorSpec) -> Result<()> {
 }
 
 /// Checks that a sink's target is reachable and accepts its rows. Takes a few seconds at most.
-pub async fn reach_sink(spec: &ConnectorSpec) -> Result<()> {
-    let Some(reach) = sink(spec)?.reach else { return Ok(()) };
-    reach(common::of_sink(spec)?.own).await
+pub async fn check_sink_connection(spec: &ConnectorSpec) -> Result<()> {
+    let Some(check_connection) = sink(spec)?.check_connection else { return Ok(()) };
+    check_connection(common::of_sink(spec)?.own).await
 }
 
 /// Opens the writer of a sink.
-pub async fn open_sink(opening: SinkOpening) -> Result<Box<dyn SinkWriter>> {
+pub async fn open_sink(opening: SinkWriterParams) -> Result<Box<dyn SinkWriter>> {
     let spec = opening.spec.clone();
     let open = sink(&spec)?.open.ok_or_else(|| Error::internal(format!("connector \"{}\" has no writer", spec.connector)))?;
-    common::throttled(&spec, open(SinkOpening { spec: common::of_sink(&spec)?.own, ..opening }).await?)
+    common::throttled(&spec, open(SinkWriterParams { spec: common::of_sink(&spec)?.own, ..opening }).await?)
 }
 
 /// An option that differs in `new` although ALTER may not change it.
-pub fn fixed_option<'a>(spec: &'a ConnectorSpec, new: &'a BTreeMap<String, String>) -> Option<&'a str> {
+pub fn changed_immutable_option<'a>(spec: &'a ConnectorSpec, new: &'a BTreeMap<String, String>) -> Option<&'a str> {
     let alterable = find(spec).map_or(&[][..], |connector| connector.alterable);
     let is_listed = |name: &str| alterable.iter().any(|free| name == *free || free.ends_with('.') && name.starts_with(free));
-    let is_free = |name: &str| is_listed(name) || name == eddyline_protocol::capture::SNAPSHOT_REQUEST;
+    let is_free = |name: &str| is_listed(name) || name == eddyline_protocol::cdc::SNAPSHOT_REQUEST;
     common::changed(&spec.options, new).find(|name| !is_free(name))
 }
 
 /// The location of a source's or sink's files.
-pub(crate) fn place(spec: &ConnectorSpec) -> Result<Option<Place>> {
+pub(crate) fn place(spec: &ConnectorSpec) -> Result<Option<FileLocation>> {
     find(spec).and_then(|connector| connector.place).map(|place| place(spec)).transpose()
 }

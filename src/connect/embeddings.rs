@@ -1,7 +1,7 @@
 //! A client of OpenAI's `POST /embeddings`, which most model servers also speak.
 
 use crate::http::{LONGEST_PAUSE, retry_after};
-use crate::options::{Options, invalid};
+use crate::options::{OptionReader, invalid};
 use crate::redact::Redactor;
 use crate::schema_registry::root_cause;
 use eddyline_env::clock;
@@ -24,17 +24,17 @@ const BYTES_PER_TEXT: usize = 48 * vector::MAX_DIMENSIONS;
 
 /// The result of an embedding request.
 #[derive(Debug)]
-pub enum Answer {
+pub enum EmbeddingOutcome {
     /// One vector per text, in order.
     Vectors(Vec<Vec<f32>>),
     /// The request was rejected permanently.
     Rejected(Error),
     /// Retry after at least this long.
-    Later(Duration, Error),
+    RetryAfter(Duration, Error),
 }
 
 /// An embedding model and the URL that serves it.
-pub struct Endpoint {
+pub struct EmbeddingEndpoint {
     url: Url,
     headers: HeaderMap,
     /// The request body without the texts.
@@ -46,7 +46,7 @@ pub struct Endpoint {
 }
 
 #[derive(Deserialize)]
-struct Response {
+struct EmbeddingResponse {
     data: Vec<Embedding>,
 }
 
@@ -67,7 +67,7 @@ fn client() -> Result<&'static reqwest::Client> {
     client.as_ref().map_err(|error| Error::internal(format!("no HTTP client: {error}")))
 }
 
-fn headers(options: &mut Options<'_>) -> Result<HeaderMap> {
+fn headers(options: &mut OptionReader<'_>) -> Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (option, header, prefix) in
         [("api_key", "authorization", "Bearer "), ("org_id", "openai-organization", ""), ("project_id", "openai-project", "")]
@@ -79,7 +79,7 @@ fn headers(options: &mut Options<'_>) -> Result<HeaderMap> {
     Ok(headers)
 }
 
-impl Endpoint {
+impl EmbeddingEndpoint {
     /// Validates the options without connecting. `revealed` is `declared` with its secrets decrypted.
     pub fn open(declared: &ConnectorSpec, revealed: &ConnectorSpec) -> Result<Self> {
         let redactor = Redactor::new(declared, revealed);
@@ -87,7 +87,7 @@ impl Endpoint {
     }
 
     fn parse(spec: &ConnectorSpec, redactor: Redactor) -> Result<Self> {
-        let mut options = Options::new(&spec.options);
+        let mut options = OptionReader::new(&spec.options);
         let base = options.text("api_base").unwrap_or(DEFAULT_BASE);
         let url = Url::parse(base).ok().filter(|url| matches!(url.scheme(), "http" | "https") && url.has_host());
         let mut url = url.ok_or_else(|| invalid("api_base", base, "a URL such as 'https://host/v1'"))?;
@@ -106,12 +106,12 @@ impl Endpoint {
         }
         let (headers, timeout) = (headers(&mut options)?, options.duration("timeout", Duration::from_secs(60))?);
         options.finish("openai_embedding()")?;
-        Ok(Endpoint { url, headers, body, dimensions, interval, timeout, redactor })
+        Ok(EmbeddingEndpoint { url, headers, body, dimensions, interval, timeout, redactor })
     }
 
-    /// Texts per request, given options that [`Endpoint::open`] has accepted.
+    /// Texts per request, given options that [`EmbeddingEndpoint::open`] has accepted.
     pub fn batch_size(spec: &ConnectorSpec) -> usize {
-        Options::new(&spec.options).number("batch_size", 1, DEFAULT_BATCH).unwrap_or(DEFAULT_BATCH) as usize
+        OptionReader::new(&spec.options).number("batch_size", 1, DEFAULT_BATCH).unwrap_or(DEFAULT_BATCH) as usize
     }
 
     /// The minimum interval between requests.
@@ -130,7 +130,7 @@ impl Endpoint {
     }
 
     /// Sends one request. `Err` means a failure unrelated to the texts.
-    pub async fn embed(&self, texts: &[&str]) -> Result<Answer> {
+    pub async fn embed(&self, texts: &[&str]) -> Result<EmbeddingOutcome> {
         let mut body = self.body.clone();
         body["input"] = json!(texts);
         let lost = |error: reqwest::Error| self.unavailable(&format!("does not answer: {}", root_cause(&error.without_url())));
@@ -144,7 +144,7 @@ impl Endpoint {
             }
         }
         if response.status().is_success() {
-            return self.vectors(&bytes, texts.len()).map(Answer::Vectors);
+            return self.vectors(&bytes, texts.len()).map(EmbeddingOutcome::Vectors);
         }
         let explained = serde_json::from_slice::<Value>(&bytes).ok().and_then(|body| Some(body["error"]["message"].as_str()?.to_owned()));
         // Redact before truncating, which could leave part of a secret.
@@ -154,14 +154,14 @@ impl Endpoint {
             response.status().as_u16(),
             response.headers().get("retry-after").and_then(|v| retry_after(v.to_str().ok()?, clock::unix_millis())),
         ) {
-            (400 | 413 | 422, _) => Ok(Answer::Rejected(self.failure(ErrorKind::User, SqlState::DATA_EXCEPTION, &why))),
-            (_, Some(pause)) => Ok(Answer::Later(pause.min(LONGEST_PAUSE), self.unavailable(&why))),
+            (400 | 413 | 422, _) => Ok(EmbeddingOutcome::Rejected(self.failure(ErrorKind::User, SqlState::DATA_EXCEPTION, &why))),
+            (_, Some(pause)) => Ok(EmbeddingOutcome::RetryAfter(pause.min(LONGEST_PAUSE), self.unavailable(&why))),
             (_, None) => Err(self.unavailable(&why)),
         }
     }
 
     fn vectors(&self, body: &[u8], count: usize) -> Result<Vec<Vec<f32>>> {
-        let Response { mut data } =
+        let EmbeddingResponse { mut data } =
             serde_json::from_slice(body).map_err(|error| self.unavailable(&format!("sends no embeddings: {error}")))?;
         if data.len() != count {
             return Err(self.unavailable(&format!("sends {} embeddings for {count} texts", data.len())));

@@ -1,43 +1,43 @@
 //! The registry of encodings: for each name after ENCODE, how its options are read and what it can be used for.
 
 use crate::file::{FileEncoding, FileOutput};
-use crate::options::{Options, invalid};
+use crate::options::{OptionReader, invalid};
 use crate::schema_registry::SchemaRegistry;
-use eddyline_formats::convert::Ticks;
+use eddyline_formats::convert::TickUnit;
 use eddyline_formats::csv::{CsvFormat, CsvOptions, CsvWriter};
 use eddyline_formats::decoder::MessageEncoding;
 use eddyline_formats::json::{BinaryMode, DecimalMode, JsonOptions};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
 
-type Parse<T> = Option<fn(&mut Options<'_>) -> Result<T>>;
+type ParseOptionsFn<T> = Option<fn(&mut OptionReader<'_>) -> Result<T>>;
 
 /// A registry entry. A use without a function is unsupported.
-pub(crate) struct Encoding {
+pub(crate) struct EncodingEntry {
     names: &'static [&'static str],
     /// The schema type in a schema registry; `None` if the encoding needs no schema.
     pub(crate) schema_kind: Option<&'static str>,
-    pub(crate) read_messages: Parse<MessageEncoding>,
-    pub(crate) read_files: Parse<FileEncoding>,
+    pub(crate) read_messages: ParseOptionsFn<MessageEncoding>,
+    pub(crate) read_files: ParseOptionsFn<FileEncoding>,
     /// Gives the name of the Protobuf message, if one is given.
-    pub(crate) write_messages: Parse<Option<String>>,
-    pub(crate) write_files: Parse<FileOutput>,
+    pub(crate) write_messages: ParseOptionsFn<Option<String>>,
+    pub(crate) write_files: ParseOptionsFn<FileOutput>,
 }
 
-const NOTHING: Encoding =
-    Encoding { names: &[], schema_kind: None, read_messages: None, read_files: None, write_messages: None, write_files: None };
+const EMPTY_ENCODING: EncodingEntry =
+    EncodingEntry { names: &[], schema_kind: None, read_messages: None, read_files: None, write_messages: None, write_files: None };
 
-static ENCODINGS: [Encoding; 6] = [
-    Encoding {
+static ENCODINGS: [EncodingEntry; 6] = [
+    EncodingEntry {
         names: &["avro"],
         schema_kind: Some("AVRO"),
         read_messages: Some(|_| Ok(MessageEncoding::Schema { message: None })),
         read_files: Some(|_| Ok(FileEncoding::Avro)),
         write_messages: Some(|_| Ok(None)),
-        ..NOTHING
+        ..EMPTY_ENCODING
     },
-    Encoding { names: &["bytes", "text"], read_messages: Some(|_| Ok(MessageEncoding::Bytes)), ..NOTHING },
-    Encoding {
+    EncodingEntry { names: &["bytes", "text"], read_messages: Some(|_| Ok(MessageEncoding::Bytes)), ..EMPTY_ENCODING },
+    EncodingEntry {
         names: &["csv"],
         read_messages: Some(|options| options.flag("without_header", true).and_then(|_| csv_format(options)).map(MessageEncoding::Csv)),
         read_files: Some(|options| {
@@ -49,9 +49,9 @@ static ENCODINGS: [Encoding; 6] = [
             let writer = CsvWriter { delimiter: csv_delimiter(options, b'"')?, escapes_formulas: options.flag("escape_formulas", false)? };
             Ok(FileOutput::Csv(writer, has_header(options)?))
         }),
-        ..NOTHING
+        ..EMPTY_ENCODING
     },
-    Encoding {
+    EncodingEntry {
         names: &["json", "ndjson"],
         schema_kind: None,
         read_messages: Some(|options| json_options(options).map(MessageEncoding::Json)),
@@ -59,28 +59,28 @@ static ENCODINGS: [Encoding; 6] = [
         write_messages: Some(|_| Ok(None)),
         write_files: Some(|_| Ok(FileOutput::Json)),
     },
-    Encoding {
+    EncodingEntry {
         names: &["parquet"],
         read_files: Some(|_| Ok(FileEncoding::Parquet)),
         write_files: Some(|_| Ok(FileOutput::Parquet)),
-        ..NOTHING
+        ..EMPTY_ENCODING
     },
-    Encoding {
+    EncodingEntry {
         names: &["protobuf"],
         schema_kind: Some("PROTOBUF"),
         read_messages: Some(|options| Ok(MessageEncoding::Schema { message: options.text("message").map(str::to_owned) })),
         write_messages: Some(|options| Ok(options.text("message").map(str::to_owned))),
-        ..NOTHING
+        ..EMPTY_ENCODING
     },
 ];
 
 /// Looks up the encoding and parses its options for one use. `verb` is `read` or `write`.
 pub(crate) fn parse<T>(
     spec: &ConnectorSpec,
-    options: &mut Options<'_>,
+    options: &mut OptionReader<'_>,
     verb: &str,
-    usage: fn(&Encoding) -> Parse<T>,
-) -> Result<(&'static Encoding, T)> {
+    usage: fn(&EncodingEntry) -> ParseOptionsFn<T>,
+) -> Result<(&'static EncodingEntry, T)> {
     let found = ENCODINGS.iter().find(|encoding| encoding.names.contains(&spec.encode.as_str()));
     if let Some((encoding, parse)) = found.and_then(|encoding| Some((encoding, usage(encoding)?))) {
         return Ok((encoding, parse(options)?));
@@ -94,7 +94,7 @@ pub(crate) fn parse<T>(
 }
 
 /// Rejects unknown ENCODE options.
-pub(crate) fn finish(spec: &ConnectorSpec, options: Options<'_>) -> Result<()> {
+pub(crate) fn finish(spec: &ConnectorSpec, options: OptionReader<'_>) -> Result<()> {
     options.finish(&format!("ENCODE {}", spec.encode.to_uppercase()))
 }
 
@@ -109,7 +109,7 @@ pub(crate) struct SchemaOrigin {
 
 impl SchemaOrigin {
     /// Reads `schema.registry` and `schema.location`.
-    pub(crate) fn parse(spec: &ConnectorSpec, encoding: &Encoding, options: &mut Options<'_>) -> Result<Self> {
+    pub(crate) fn parse(spec: &ConnectorSpec, encoding: &EncodingEntry, options: &mut OptionReader<'_>) -> Result<Self> {
         let (registry, location) = (SchemaRegistry::parse(options)?, options.text("schema.location").map(str::to_owned));
         let name = spec.encode.to_uppercase();
         let (message, hint) = match (encoding.schema_kind, &registry, &location) {
@@ -124,25 +124,29 @@ impl SchemaOrigin {
     }
 }
 
-fn has_header(options: &mut Options<'_>) -> Result<bool> {
+fn has_header(options: &mut OptionReader<'_>) -> Result<bool> {
     let without = options.flag("without_header", false)?;
     options.flag("header", !without)
 }
 
-fn csv_delimiter(options: &mut Options<'_>, quote: u8) -> Result<u8> {
+fn csv_delimiter(options: &mut OptionReader<'_>, quote: u8) -> Result<u8> {
     let delimiter = Some(options.character("delimiter", b',')?).filter(|delimiter| *delimiter != quote);
     delimiter.ok_or_else(|| Error::user(SqlState::INVALID_PARAMETER_VALUE, "options \"delimiter\" and \"quote\" must be different"))
 }
 
-fn csv_format(options: &mut Options<'_>) -> Result<CsvFormat> {
+fn csv_format(options: &mut OptionReader<'_>) -> Result<CsvFormat> {
     let quote = options.character("quote", b'"')?;
     let null = options.text("null").unwrap_or_default().into();
     Ok(CsvFormat { delimiter: csv_delimiter(options, quote)?, quote, null, ..CsvFormat::default() })
 }
 
-pub(crate) fn json_options(options: &mut Options<'_>) -> Result<JsonOptions> {
-    let units =
-        [("seconds", Ticks::Seconds), ("milliseconds", Ticks::Millis), ("microseconds", Ticks::Micros), ("nanoseconds", Ticks::Nanos)];
+pub(crate) fn json_options(options: &mut OptionReader<'_>) -> Result<JsonOptions> {
+    let units = [
+        ("seconds", TickUnit::Seconds),
+        ("milliseconds", TickUnit::Millis),
+        ("microseconds", TickUnit::Micros),
+        ("nanoseconds", TickUnit::Nanos),
+    ];
     let decimals = [("precise", DecimalMode::Precise), ("string", DecimalMode::Digits), ("double", DecimalMode::Digits)];
     let binary = ["bytes", "base64", "base64-url-safe"].map(|name| (name, BinaryMode::Base64));
     Ok(JsonOptions {
@@ -154,7 +158,7 @@ pub(crate) fn json_options(options: &mut Options<'_>) -> Result<JsonOptions> {
 }
 
 /// The option `encoding` of a text file.
-pub(crate) fn charset(options: &mut Options<'_>) -> Result<Option<&'static eddyline_formats::transcode::Charset>> {
+pub(crate) fn charset(options: &mut OptionReader<'_>) -> Result<Option<&'static eddyline_formats::transcode::Charset>> {
     let Some(name) = options.text("encoding") else { return Ok(None) };
     eddyline_formats::transcode::charset(name)
         .map(Some)

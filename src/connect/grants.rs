@@ -2,49 +2,51 @@
 //!
 //! USAGE on a connection grants its credentials and files, but only for the connection's own address.
 
-use crate::access::refused;
-use eddyline_protocol::catalog::{Connection, secret_name};
-use eddyline_protocol::connector::options::{self, Routing};
-use eddyline_protocol::rights::{Object, Right};
+use crate::access::permission_denied;
+use eddyline_protocol::catalog::{ConnectionDef, secret_name};
+use eddyline_protocol::connector::options::{self, CredentialRouting};
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::{Catalog, ConnectorSpec};
 use eddyline_types::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
-type Values = BTreeMap<String, String>;
+type OptionValues = BTreeMap<String, String>;
 
 /// A role whose privileges a connector runs with.
 #[derive(Clone, Copy)]
-pub struct Owner<'a> {
+pub struct ConnectorOwner<'a> {
     catalog: &'a Catalog,
     name: &'a str,
 }
 
-fn routing(name: &str) -> Routing {
-    options::find(name).map_or(Routing::None, |option| option.routing)
+fn routing(name: &str) -> CredentialRouting {
+    options::find(name).map_or(CredentialRouting::None, |option| option.routing)
 }
 
 /// An option with which `new` would send credentials to another address than `old`, or less securely.
 /// Options without an address match any address.
-fn rerouted<'a>(old: &'a Values, new: &'a Values) -> Option<&'a str> {
-    let has_address = old.keys().any(|name| routing(name) == Routing::Address);
+fn rerouted<'a>(old: &'a OptionValues, new: &'a OptionValues) -> Option<&'a str> {
+    let has_address = old.keys().any(|name| routing(name) == CredentialRouting::Address);
     let changed = old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name));
     changed.map(String::as_str).find(|name| match routing(name) {
-        Routing::None => false,
-        Routing::Address | Routing::Trust => has_address || old.contains_key(*name),
-        Routing::Transport => old.contains_key(*name),
+        CredentialRouting::None => false,
+        CredentialRouting::Address | CredentialRouting::Trust => has_address || old.contains_key(*name),
+        CredentialRouting::Transport => old.contains_key(*name),
     })
 }
 
-fn stays(credential: &str, connection: &str, option: &str) -> Error {
-    refused(&format!("permission denied to set \"{option}\": option \"{credential}\" of connection {connection} stays with its address"))
-        .with_hint(format!("Leave \"{option}\" as the connection has it, or give \"{credential}\" too."))
+fn credential_rerouted_error(credential: &str, connection: &str, option: &str) -> Error {
+    permission_denied(&format!(
+        "permission denied to set \"{option}\": option \"{credential}\" of connection {connection} stays with its address"
+    ))
+    .with_hint(format!("Leave \"{option}\" as the connection has it, or give \"{credential}\" too."))
 }
 
-impl<'a> Owner<'a> {
+impl<'a> ConnectorOwner<'a> {
     /// An owner that is not a role in the catalog was a superuser while authentication was off.
     pub fn new(catalog: &'a Catalog, name: &'a str) -> Self {
-        Owner { catalog, name: if catalog.roles.contains_key(name) { name } else { ROOT } }
+        ConnectorOwner { catalog, name: if catalog.roles.contains_key(name) { name } else { ROOT } }
     }
 
     /// Whether it bypasses privileges.
@@ -52,23 +54,27 @@ impl<'a> Owner<'a> {
         self.catalog.is_superuser(self.name)
     }
 
-    fn may_use(&self, object: &Object) -> bool {
-        self.catalog.may(self.name, Right::Usage, object)
+    fn may_use(&self, object: &PrivilegeObject) -> bool {
+        self.catalog.has_privilege(self.name, Privilege::Usage, object)
     }
 
     /// The usable connections that set an option to its value in `spec`.
-    fn lenders<'s>(&'s self, spec: &'s ConnectorSpec, option: &'s str) -> impl Iterator<Item = (&'s String, &'s Connection)> {
+    fn granting_connections<'s>(
+        &'s self,
+        spec: &'s ConnectorSpec,
+        option: &'s str,
+    ) -> impl Iterator<Item = (&'s String, &'s ConnectionDef)> {
         let given = spec.options.get(option).filter(|_| !spec.encode_options.contains_key(option));
         self.catalog.connections.iter().filter(move |(name, connection)| {
-            given.is_some() && connection.options.get(option) == given && self.may_use(&Object::Connection((*name).clone()))
+            given.is_some() && connection.options.get(option) == given && self.may_use(&PrivilegeObject::Connection((*name).clone()))
         })
     }
 
     /// Whether a superuser's connection grants access to the file that an option names.
-    pub(crate) fn borrows_file(&self, spec: &ConnectorSpec, option: &str) -> bool {
-        let mut lenders = self.lenders(spec, option);
-        lenders.any(|(_, connection)| {
-            Owner::new(self.catalog, &connection.owner).is_superuser() && rerouted(&connection.options, &spec.options).is_none()
+    pub(crate) fn is_file_granted(&self, spec: &ConnectorSpec, option: &str) -> bool {
+        let mut granting_connections = self.granting_connections(spec, option);
+        granting_connections.any(|(_, connection)| {
+            ConnectorOwner::new(self.catalog, &connection.owner).is_superuser() && rerouted(&connection.options, &spec.options).is_none()
         })
     }
 
@@ -76,15 +82,19 @@ impl<'a> Owner<'a> {
     pub fn check_secrets(&self, spec: &ConnectorSpec) -> Result<()> {
         for (option, value) in spec.options.iter().chain(&spec.encode_options) {
             let Some(name) = secret_name(value) else { continue };
-            let secret = Object::Secret(name.to_owned());
-            let lenders = || self.lenders(spec, option).filter(|(_, lender)| Owner::new(self.catalog, &lender.owner).may_use(&secret));
-            if self.may_use(&secret) || lenders().any(|(_, lender)| rerouted(&lender.options, &spec.options).is_none()) {
+            let secret = PrivilegeObject::Secret(name.to_owned());
+            let granting_connections = || {
+                self.granting_connections(spec, option)
+                    .filter(|(_, lender)| ConnectorOwner::new(self.catalog, &lender.owner).may_use(&secret))
+            };
+            if self.may_use(&secret) || granting_connections().any(|(_, lender)| rerouted(&lender.options, &spec.options).is_none()) {
                 continue;
             }
-            let moved =
-                lenders().find_map(|(connection, lender)| Some(stays(option, connection, rerouted(&lender.options, &spec.options)?)));
+            let moved = granting_connections().find_map(|(connection, lender)| {
+                Some(credential_rerouted_error(option, connection, rerouted(&lender.options, &spec.options)?))
+            });
             return Err(moved.unwrap_or_else(|| {
-                refused(&format!("permission denied for secret {name}"))
+                permission_denied(&format!("permission denied for secret {name}"))
                     .with_hint(format!("Role {} needs USAGE on it, or on a connection that has it.", self.name))
             }));
         }
@@ -93,13 +103,12 @@ impl<'a> Owner<'a> {
 
     /// The connection that a definition names needs USAGE, and its inline credentials stay with its address. `own`: the options that the
     /// definition gives itself. `before`: the options before an ALTER.
-    pub fn check_connection(&self, spec: &ConnectorSpec, name: &str, own: &BTreeSet<String>, before: Option<&Values>) -> Result<()> {
-        let object = Object::Connection(name.to_owned());
+    pub fn check_connection(&self, spec: &ConnectorSpec, name: &str, own: &BTreeSet<String>, before: Option<&OptionValues>) -> Result<()> {
+        let object = PrivilegeObject::Connection(name.to_owned());
         let connection = self.catalog.connections.get(name);
         if connection.is_some() && !self.may_use(&object) {
-            return Err(
-                refused(&format!("permission denied for connection {name}")).with_hint(format!("Role {} needs USAGE on it.", self.name))
-            );
+            return Err(permission_denied(&format!("permission denied for connection {name}"))
+                .with_hint(format!("Role {} needs USAGE on it.", self.name)));
         }
         let is_borrowed = |(option, value): &(&String, &String)| !own.contains(*option) && !options::credentials(option, value).is_empty();
         for (credential, value) in spec.options.iter().filter(is_borrowed) {
@@ -110,7 +119,7 @@ impl<'a> Owner<'a> {
                 None => before,
             };
             if let Some(option) = home.and_then(|home| rerouted(home, &spec.options)) {
-                return Err(stays(credential, name, option));
+                return Err(credential_rerouted_error(credential, name, option));
             }
         }
         Ok(())
@@ -118,8 +127,8 @@ impl<'a> Owner<'a> {
 
     /// The options of `openai_embedding()`. Only a superuser or a connection sets `api_base`.
     pub fn check_endpoint(&self, spec: &ConnectorSpec) -> Result<()> {
-        if spec.options.contains_key("api_base") && !self.is_superuser() && self.lenders(spec, "api_base").next().is_none() {
-            return Err(refused("permission denied to set api_base")
+        if spec.options.contains_key("api_base") && !self.is_superuser() && self.granting_connections(spec, "api_base").next().is_none() {
+            return Err(permission_denied("permission denied to set api_base")
                 .with_hint(format!("Role {} needs USAGE on a connection that has it.", self.name)));
         }
         self.check_secrets(spec)

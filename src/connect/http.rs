@@ -2,12 +2,12 @@
 //!
 //! Follows Standard Webhooks: `webhook-id`, `webhook-timestamp`, and `webhook-signature`, an HMAC-SHA256 of ID, timestamp and body.
 
-use crate::options::{Options, invalid};
-use crate::sink::{Batching, Changes, SinkOpening, SinkWriter, Written, planner_options};
+use crate::options::{OptionReader, invalid};
+use crate::sink::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options};
 use crate::sink_format::SinkFormat;
 use async_trait::async_trait;
 use eddyline_env::clock;
-use eddyline_formats::decoder::Format;
+use eddyline_formats::decoder::ChangeFormat;
 use eddyline_formats::message::{MessageEncoder, RowEncoder};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::connector::options::redacted;
@@ -32,8 +32,8 @@ pub(crate) struct HttpSinkSpec {
     /// The keys that requests are signed with.
     secrets: Vec<Vec<u8>>,
     /// Messages per request. Above 1, the body is an array.
-    together: usize,
-    format: Format,
+    batch_size: usize,
+    format: ChangeFormat,
 }
 
 impl HttpSinkSpec {
@@ -43,21 +43,21 @@ impl HttpSinkSpec {
             return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "connector \"http\" writes ENCODE JSON only"));
         }
         let format = SinkFormat::parse(spec)?.format;
-        if format == Format::Upsert {
+        if format == ChangeFormat::Upsert {
             return Err(Error::user(
                 SqlState::INVALID_PARAMETER_VALUE,
                 "connector \"http\" cannot write FORMAT UPSERT: a request without a body says nothing",
             )
             .with_hint("Use FORMAT PLAIN for new rows, or DEBEZIUM for changes."));
         }
-        let mut options = Options::new(&spec.options);
+        let mut options = OptionReader::new(&spec.options);
         planner_options(&mut options);
         let url = options.required("url", "where requests are sent")?.to_owned();
         if !reqwest::Url::parse(&url).is_ok_and(|u| matches!(u.scheme(), "http" | "https") && u.has_host()) {
             return Err(invalid("url", &url, "a URL such as 'https://host/path'"));
         }
         let secrets = options.text("signature.secret").map(crate::webhook::standard_keys).unwrap_or_default();
-        let together = options.number("batch.rows", 1, 1)? as usize;
+        let batch_size = options.number("batch.rows", 1, 1)? as usize;
         let mut headers = Vec::new();
         for (name, value) in spec.options.iter().filter_map(|(n, v)| Some((n.strip_prefix("http.header.")?, v))) {
             options.text(&format!("http.header.{name}"));
@@ -69,7 +69,7 @@ impl HttpSinkSpec {
             headers.push((name.to_owned(), value.clone()));
         }
         options.finish("connector \"http\"")?;
-        Ok(HttpSinkSpec { url, headers, secrets, together, format })
+        Ok(HttpSinkSpec { url, headers, secrets, batch_size, format })
     }
 }
 
@@ -81,7 +81,7 @@ pub(crate) struct HttpWriter {
 }
 
 impl HttpWriter {
-    pub(crate) fn open(opening: SinkOpening) -> Result<Self> {
+    pub(crate) fn open(opening: SinkWriterParams) -> Result<Self> {
         eddyline_objects::install_tls();
         // A redirected POST would become a GET, whose success would look like a delivery.
         let client = reqwest::Client::builder()
@@ -95,7 +95,7 @@ impl HttpWriter {
         Ok(HttpWriter { spec, encoder, client })
     }
 
-    async fn post(&self, id: String, body: Vec<u8>) -> Result<Written> {
+    async fn post(&self, id: String, body: Vec<u8>) -> Result<SinkWriteOutcome> {
         let seconds = clock::unix_millis() / 1000;
         let mut request = self.client.post(&self.spec.url).header("content-type", "application/json");
         for (name, value) in &self.spec.headers {
@@ -115,12 +115,12 @@ impl HttpWriter {
         let error = failed(format!("it answers {}", answer.status()));
         let pause = answer.headers().get("retry-after").and_then(|value| retry_after(value.to_str().ok()?, clock::unix_millis()));
         match (answer.status().as_u16(), pause) {
-            (200..300, _) => Ok(Written::All),
-            (410, _) => Ok(Written::Stopped(error)),
-            (_, Some(pause)) => Ok(Written::Later(pause.min(LONGEST_PAUSE), error)),
-            (429 | 502 | 504, None) => Ok(Written::Later(OVERLOAD_PAUSE, error)),
+            (200..300, _) => Ok(SinkWriteOutcome::All),
+            (410, _) => Ok(SinkWriteOutcome::Stopped(error)),
+            (_, Some(pause)) => Ok(SinkWriteOutcome::RetryAfter(pause.min(LONGEST_PAUSE), error)),
+            (429 | 502 | 504, None) => Ok(SinkWriteOutcome::RetryAfter(OVERLOAD_PAUSE, error)),
             // These statuses concern the body. Others, such as 401 and 404, would affect every row.
-            (400 | 409 | 413 | 422, None) => Ok(Written::RejectedBatch(Error::user(SqlState::DATA_EXCEPTION, error.message()))),
+            (400 | 409 | 413 | 422, None) => Ok(SinkWriteOutcome::RejectedBatch(Error::user(SqlState::DATA_EXCEPTION, error.message()))),
             (_, None) => Err(error),
         }
     }
@@ -138,11 +138,11 @@ impl SinkWriter for HttpWriter {
         Ok(None)
     }
 
-    fn batching(&self) -> Batching {
-        Batching { rows: self.spec.together, ..Batching::default() }
+    fn batching(&self) -> SinkBatching {
+        SinkBatching { rows: self.spec.batch_size, ..SinkBatching::default() }
     }
 
-    async fn write(&mut self, changes: Changes) -> Result<Written> {
+    async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
         let first = changes.end - changes.kinds.len() as i64;
         let mut bodies = Vec::new();
         self.encoder.each(&changes.kinds, &changes.rows, clock::unix_millis(), |message| {
@@ -151,12 +151,12 @@ impl SinkWriter for HttpWriter {
         })?;
         // A single change always has the same ID. A batch may be regrouped after a restart, and then gets a new ID.
         let body = match bodies.as_slice() {
-            [] => return Ok(Written::All),
-            [one] if self.spec.together == 1 => one.clone(),
+            [] => return Ok(SinkWriteOutcome::All),
+            [one] if self.spec.batch_size == 1 => one.clone(),
             many => [b"[", many.join(&b","[..]).as_slice(), b"]"].concat(),
         };
         let name = &self.encoder.sink;
-        let id = if self.spec.together == 1 { format!("{name}-{first}") } else { format!("{name}-{first}-{}", changes.end) };
+        let id = if self.spec.batch_size == 1 { format!("{name}-{first}") } else { format!("{name}-{first}-{}", changes.end) };
         self.post(id, body).await
     }
 }

@@ -1,16 +1,16 @@
 //! Options that are accepted for backward compatibility but have no effect in their context. Each raises a warning.
 
 use crate::encodings::json_options;
-use crate::options::Options;
+use crate::options::OptionReader;
 use eddyline_protocol::ConnectorSpec;
 
 /// The options of a connector that have no effect, each with the reason.
-struct Ignored<'a> {
+struct IgnoredOptions<'a> {
     spec: &'a ConnectorSpec,
     found: Vec<(&'a str, &'static str)>,
 }
 
-impl<'a> Ignored<'a> {
+impl<'a> IgnoredOptions<'a> {
     fn get(&self, name: &str) -> Option<&'a str> {
         self.spec.encode_options.get(name).or(self.spec.options.get(name)).map(String::as_str)
     }
@@ -57,7 +57,7 @@ impl<'a> Ignored<'a> {
     fn webhook(&mut self) {
         self.when(true, &["source_rate_limit", "on_error"], "each request is stored or refused at once");
         self.when(!self.has("signature.secret"), &["signature."], "there is no signature.secret");
-        let mut options = Options::new(&self.spec.encode_options);
+        let mut options = OptionReader::new(&self.spec.encode_options);
         if self.spec.encode == "bytes" {
             self.encoding("the body is not decoded");
         } else if json_options(&mut options).is_ok() {
@@ -98,7 +98,7 @@ impl<'a> Ignored<'a> {
 
 /// The options of a valid connector that have no effect, each with its warning.
 pub fn ignored_options(spec: &ConnectorSpec, is_sink: bool) -> Vec<(String, String)> {
-    let mut ignored = Ignored { spec, found: Vec::new() };
+    let mut ignored = IgnoredOptions { spec, found: Vec::new() };
     match spec.connector.as_str() {
         "kafka" => ignored.kafka(),
         "webhook" => ignored.webhook(),

@@ -12,45 +12,46 @@ mod common;
 mod connectors;
 mod database;
 pub mod datagen;
+mod deferred_open;
 mod embeddings;
 mod encodings;
 mod file;
 mod grants;
 mod http;
 mod ignored;
+mod in_flight;
 pub mod kafka;
 mod messages;
 pub mod nexmark;
 mod options;
-mod pace;
-mod pending;
 pub mod preload;
+mod rate_limit;
 mod redact;
 mod redis;
 mod schema_registry;
 mod secrets;
-mod shared;
+mod shared_reader;
 mod sink;
 mod sink_format;
-mod waiting;
 mod webhook;
 
-pub use common::{OnError, needs_reach, throttled};
+pub use common::{OnError, needs_connection_check, throttled};
 pub use connectors::{
-    check_sink_connector, decode_again, fixed_option, gives_rows_at_once, open, open_sink, reach, reach_sink, validate, validate_sink,
+    changed_immutable_option, check_connection, check_sink_connection, check_sink_connector, gives_rows_at_once, open, open_sink,
+    replay_records, validate, validate_sink,
 };
-pub use database::capture;
-pub use eddyline_formats::Defaults;
+pub use database::cdc;
+pub use deferred_open::open_when_allowed;
+pub use eddyline_formats::ColumnDefaults;
 pub use eddyline_formats::convert::DefaultValues;
-pub use embeddings::{Answer, Endpoint};
-pub use grants::Owner;
+pub use embeddings::{EmbeddingEndpoint, EmbeddingOutcome};
+pub use grants::ConnectorOwner;
 pub use ignored::ignored_options;
-pub use messages::Undecoded;
+pub use messages::UndecodedRecord;
 pub use redact::Redactor;
 pub use schema_registry::registered_columns;
-pub use secrets::Vault;
-pub use sink::{Batching, Changes, SinkOpening, SinkWriter, Written};
-pub use waiting::open_when_allowed;
+pub use secrets::SecretVault;
+pub use sink::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams};
 pub use webhook::{is_signed_webhook, webhook_rows};
 
 use arrow::array::RecordBatch;
@@ -79,18 +80,18 @@ pub struct ReaderStart {
     /// The offsets of all splits in the job's last committed epoch.
     pub offsets: Offsets,
     /// For columns that a record has no field for.
-    pub defaults: Defaults,
+    pub defaults: ColumnDefaults,
     /// For change data capture.
-    pub capture: Option<capture::CaptureContext>,
+    pub capture: Option<cdc::CdcContext>,
     /// The files that it may read.
-    pub access: access::Access,
+    pub access: access::AccessPolicy,
 }
 
 impl ReaderStart {
     /// Without defaults, and with access to all files: for tests and benchmarks.
     pub fn new(index: u32, count: u32, offsets: Offsets) -> Self {
-        let access = access::Access { file_roots: vec!["/".into()], ..access::Access::default() };
-        ReaderStart { index, count, offsets, defaults: Defaults::new(), capture: None, access }
+        let access = access::AccessPolicy { file_roots: vec!["/".into()], ..access::AccessPolicy::default() };
+        ReaderStart { index, count, offsets, defaults: ColumnDefaults::new(), capture: None, access }
     }
 }
 

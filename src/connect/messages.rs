@@ -1,12 +1,12 @@
 //! FORMAT and ENCODE of connectors that read messages.
 
-use crate::Defaults;
+use crate::ColumnDefaults;
 use crate::access::{MAX_WHOLE_BYTES, too_large};
 use crate::encodings::{self, SchemaOrigin};
-use crate::options::Options;
+use crate::options::OptionReader;
 use arrow::array::{BooleanArray, RecordBatch};
-use eddyline_formats::decoder::{DecodeFailure, Decoder, DecoderSettings, Format, KeyFormat, Message, MessageEncoding};
-use eddyline_formats::{Columns, SchemaSource};
+use eddyline_formats::decoder::{ChangeFormat, DecodeFailure, DecoderSettings, KeyFormat, MessageDecoder, MessageEncoding, SourceMessage};
+use eddyline_formats::{RowBatchBuilder, SchemaSource};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::connector::action;
 use eddyline_types::{Error, Result, SqlState};
@@ -27,19 +27,19 @@ impl MessageFormat {
     /// Reads and checks the clause; `filled`: how many columns the values of messages fill.
     pub(crate) fn parse(spec: &ConnectorSpec, filled: usize) -> Result<Self> {
         let refuse = |what: String, hint: &str| Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, what).with_hint(hint));
-        let (format, name) = (Format::of(&spec.format)?, spec.encode.to_uppercase());
-        let mut options = Options::new(&spec.encode_options);
+        let (format, name) = (ChangeFormat::of(&spec.format)?, spec.encode.to_uppercase());
+        let mut options = OptionReader::new(&spec.encode_options);
         let (entry, encoding) = encodings::parse(spec, &mut options, "read", |encoding| encoding.read_messages)?;
         let schemas = SchemaOrigin::parse(spec, entry, &mut options)?;
         if encoding == MessageEncoding::Bytes && filled != 1 {
             return refuse(format!("ENCODE {name} fills one column, not {filled}"), "Give one column of type BYTEA or VARCHAR.");
         }
         let mut settings = DecoderSettings { has_registry: schemas.registry.is_some(), ..DecoderSettings::new(format, encoding) };
-        if format != Format::Plain {
+        if format != ChangeFormat::Plain {
             let formats = [("auto", KeyFormat::Auto), ("text", KeyFormat::Text), ("integer", KeyFormat::Integer)];
             settings.key = options.choice("key.format", &formats)?.unwrap_or_default();
         }
-        if format == Format::Debezium {
+        if format == ChangeFormat::Debezium {
             if !matches!(settings.encoding, MessageEncoding::Json(_)) && schemas.kind != Some("AVRO") {
                 return refuse(format!("FORMAT DEBEZIUM cannot be read as ENCODE {name}"), "Use ENCODE JSON or AVRO.");
             }
@@ -50,8 +50,8 @@ impl MessageFormat {
     }
 
     /// A decoder into these columns.
-    pub(crate) fn decoder(&self, columns: Columns) -> Result<Decoder> {
-        let mut decoder = Decoder::new(self.settings.clone(), columns);
+    pub(crate) fn decoder(&self, columns: RowBatchBuilder) -> Result<MessageDecoder> {
+        let mut decoder = MessageDecoder::new(self.settings.clone(), columns);
         if let Some(schema) = self.schemas.read_location()? {
             decoder.set_schema(&schema)?;
         }
@@ -101,14 +101,14 @@ pub(crate) fn read_schema(kind: &str, location: &str, allow: &dyn Fn(&Path) -> R
 }
 
 /// The raw message or file record kept in an error record.
-pub struct Undecoded {
+pub struct UndecodedRecord {
     /// The source position, as JSON.
     pub position: Option<String>,
     /// The bytes, possibly truncated.
     pub payload: Vec<u8>,
 }
 
-impl Undecoded {
+impl UndecodedRecord {
     /// Its bytes, if all were kept.
     pub(crate) fn whole(&self) -> Result<&[u8]> {
         if self.payload.len() >= crate::MAX_PAYLOAD_BYTES {
@@ -119,18 +119,22 @@ impl Undecoded {
 }
 
 /// Decodes error records with the current columns. Returns the decoded rows and the remaining errors.
-pub(crate) async fn replay(spec: &ConnectorSpec, defaults: &Defaults, records: &[Undecoded]) -> Result<(RecordBatch, Vec<Error>)> {
+pub(crate) async fn replay(
+    spec: &ConnectorSpec,
+    defaults: &ColumnDefaults,
+    records: &[UndecodedRecord],
+) -> Result<(RecordBatch, Vec<Error>)> {
     let format = MessageFormat::parse(spec, spec.columns.len())?;
-    let (mut decoder, mut refused) = (format.decoder(Columns::of_source(spec, defaults, &[]))?, Vec::new());
+    let (mut decoder, mut refused) = (format.decoder(RowBatchBuilder::of_source(spec, defaults, &[]))?, Vec::new());
     for record in records {
         loop {
             let decoded = record.whole().map_err(DecodeFailure::from);
             match (
-                decoded.and_then(|value| decoder.decode(&Message { value: Some(value), ..Message::default() })),
+                decoded.and_then(|value| decoder.decode(&SourceMessage { value: Some(value), ..SourceMessage::default() })),
                 &format.schemas.registry,
             ) {
                 (Err(DecodeFailure::UnknownSchema(id)), Some(registry)) => {
-                    decoder.learn(id, registry.schema(id, format.schemas.kind).await?)
+                    decoder.load_schema(id, registry.schema(id, format.schemas.kind).await?)
                 }
                 (Err(DecodeFailure::Rejected((error, _))), _) => break refused.push(error),
                 (Ok(_) | Err(DecodeFailure::UnknownSchema(_)), _) => break,

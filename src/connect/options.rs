@@ -7,7 +7,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 /// The options of one clause, and which of them have been read.
-pub(crate) struct Options<'a> {
+pub(crate) struct OptionReader<'a> {
     values: &'a BTreeMap<String, String>,
     known: BTreeSet<String>,
 }
@@ -19,10 +19,10 @@ pub(crate) fn invalid(name: &str, value: &str, wanted: &str) -> Error {
         .with_hint(format!("Use {wanted}."))
 }
 
-impl<'a> Options<'a> {
+impl<'a> OptionReader<'a> {
     /// Reads from a clause; `connector` is always known.
     pub(crate) fn new(values: &'a BTreeMap<String, String>) -> Self {
-        Options { values, known: BTreeSet::from(["connector".to_owned()]) }
+        OptionReader { values, known: BTreeSet::from(["connector".to_owned()]) }
     }
 
     /// The text of an option.
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn unknown_options_are_named() {
         let values = BTreeMap::from([("connector".to_owned(), "file".to_owned()), ("pth".to_owned(), "x".to_owned())]);
-        let mut options = Options::new(&values);
+        let mut options = OptionReader::new(&values);
         assert_eq!(options.text("path"), None);
         let error = options.finish("connector \"file\"").unwrap_err();
         assert_eq!(error.message(), "unknown option \"pth\" of connector \"file\"");

@@ -2,7 +2,7 @@
 //!
 //! It is not meant for SQL users: nothing survives the process. Offsets are the number of chunks given.
 
-use crate::options::Options;
+use crate::options::OptionReader;
 use crate::{Offsets, SourceBatch, SourceReader, is_split_of};
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
@@ -13,10 +13,10 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-type Registry = Mutex<BTreeMap<String, Arc<Vec<RecordBatch>>>>;
+type PreloadRegistry = Mutex<BTreeMap<String, Arc<Vec<RecordBatch>>>>;
 
-fn registry() -> &'static Registry {
-    static CHUNKS: OnceLock<Registry> = OnceLock::new();
+fn registry() -> &'static PreloadRegistry {
+    static CHUNKS: OnceLock<PreloadRegistry> = OnceLock::new();
     CHUNKS.get_or_init(Mutex::default)
 }
 
@@ -32,7 +32,7 @@ pub fn remove(name: &str) {
 
 /// Name and number of splits.
 fn settings(spec: &ConnectorSpec) -> Result<(String, u64)> {
-    let mut options = Options::new(&spec.options);
+    let mut options = OptionReader::new(&spec.options);
     let name = options.required("preload.name", "the name that the chunks were put under")?.to_owned();
     let splits = options.number("preload.split.num", 1, 1)?;
     options.finish("connector \"preload\"")?;
@@ -109,16 +109,16 @@ impl SourceReader for PreloadReader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nexmark::{Kind, chunks};
+    use crate::nexmark::{NexmarkEventKind, chunks};
 
     #[tokio::test]
     async fn chunks_come_back_by_split_and_offset() {
-        put("preload-test", chunks(Kind::Person, 1000, 4).unwrap());
+        put("preload-test", chunks(NexmarkEventKind::Person, 1000, 4).unwrap());
         let options = [("connector", "preload"), ("preload.name", "preload-test"), ("preload.split.num", "2")];
         let spec = ConnectorSpec {
             connector: "preload".into(),
             options: options.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect(),
-            columns: Kind::Person.column_defs()[..2].to_vec(),
+            columns: NexmarkEventKind::Person.column_defs()[..2].to_vec(),
             ..ConnectorSpec::default()
         };
         crate::validate(&spec).unwrap();

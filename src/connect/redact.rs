@@ -1,6 +1,6 @@
 //! Keeps secrets and other credentials out of a connector's errors, which reach clients, the catalog and the log.
 
-use crate::{Batching, Changes, SinkWriter, SourceBatch, SourceReader, Written};
+use crate::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SourceBatch, SourceReader};
 use async_trait::async_trait;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::catalog::secret_name;
@@ -15,15 +15,15 @@ use std::sync::{Mutex, PoisonError};
 static IN_USE: Mutex<Redactor> = Mutex::new(Redactor { values: BTreeSet::new() });
 
 /// Shorter inline credentials are not redacted from external messages: they would match ordinary words. Our own messages omit them.
-const SHORTEST_ECHO: usize = 6;
+const MIN_REDACTED_BYTES: usize = 6;
 
 /// The forms in which another system may repeat a credential: as given, percent-decoded, or without a scheme such as `Bearer`.
-fn echoes(credential: &str) -> Vec<String> {
+fn credential_forms(credential: &str) -> Vec<String> {
     let decoded = crate::redis::percent_decoded(credential);
     let mut forms = vec![credential.trim().to_owned(), credential.split_whitespace().last().unwrap_or_default().to_owned()];
     forms.extend(credentials("url", &decoded).into_iter().map(|range| decoded[range].to_owned()));
     forms.push(decoded);
-    forms.retain(|form| form.len() >= SHORTEST_ECHO);
+    forms.retain(|form| form.len() >= MIN_REDACTED_BYTES);
     forms
 }
 
@@ -46,7 +46,7 @@ impl Redactor {
                 let forms = [value.as_str(), &redacted(name, value)].map(|form| form.trim().trim_end_matches('/').to_owned());
                 secrets.extend(forms.into_iter().filter(|form| !form.is_empty()));
             }
-            inline.extend(credentials(name, value).into_iter().flat_map(|range| echoes(&value[range])));
+            inline.extend(credentials(name, value).into_iter().flat_map(|range| credential_forms(&value[range])));
         }
         let mut redactor = Redactor { values: secrets.into_iter().map(|value| (Reverse(value.len()), value)).collect() };
         // Inline values are registered only when a connector opens; those of rejected statements would grow without bound.
@@ -122,16 +122,18 @@ impl SinkWriter for Redacted<Box<dyn SinkWriter>> {
         self.redactor.result(self.inner.position(first).await)
     }
 
-    fn batching(&self) -> Batching {
+    fn batching(&self) -> SinkBatching {
         self.inner.batching()
     }
 
-    async fn write(&mut self, changes: Changes) -> Result<Written> {
+    async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
         let mut written = self.redactor.result(self.inner.write(changes).await)?;
         match &mut written {
-            Written::All => {}
-            Written::RejectedRows(rows) => rows.iter_mut().for_each(|(_, error)| *error = self.redactor.error(error)),
-            Written::RejectedBatch(error) | Written::Later(_, error) | Written::Stopped(error) => *error = self.redactor.error(error),
+            SinkWriteOutcome::All => {}
+            SinkWriteOutcome::RejectedRows(rows) => rows.iter_mut().for_each(|(_, error)| *error = self.redactor.error(error)),
+            SinkWriteOutcome::RejectedBatch(error) | SinkWriteOutcome::RetryAfter(_, error) | SinkWriteOutcome::Stopped(error) => {
+                *error = self.redactor.error(error)
+            }
         }
         Ok(written)
     }

@@ -1,7 +1,7 @@
 //! Schema registries that speak Confluent's HTTP protocol.
 
 use crate::access::{MAX_WHOLE_BYTES, too_large};
-use crate::options::{Options, invalid};
+use crate::options::{OptionReader, invalid};
 use eddyline_formats::SchemaSource;
 use eddyline_formats::avro::AvroSchema;
 use eddyline_formats::protobuf::ProtobufSchema;
@@ -38,7 +38,7 @@ fn missing(what: impl std::fmt::Display) -> Error {
 
 impl SchemaRegistry {
     /// Parses the `schema.registry` options.
-    pub(crate) fn parse(options: &mut Options<'_>) -> Result<Option<Self>> {
+    pub(crate) fn parse(options: &mut OptionReader<'_>) -> Result<Option<Self>> {
         let (user, password) = (options.text("schema.registry.username"), options.text("schema.registry.password"));
         let Some(url) = options.text("schema.registry") else { return Ok(None) };
         if !url.starts_with("http://") && !url.starts_with("https://") {
@@ -156,7 +156,7 @@ pub async fn registered_columns(spec: &ConnectorSpec) -> Result<Vec<(String, Str
     let schema = match (schemas.read_location()?, &schemas.registry) {
         (Some(schema), _) => schema,
         (None, Some(registry)) => {
-            let subject = format!("{}-value", Options::new(&spec.options).required("topic", "the topic's name")?);
+            let subject = format!("{}-value", OptionReader::new(&spec.options).required("topic", "the topic's name")?);
             let found = registry.latest(&subject, schemas.kind).await?;
             let hint = "Give the columns of the relation, or register a schema.";
             found.ok_or_else(|| missing(format_args!("subject \"{subject}\"")).with_hint(hint))?.1

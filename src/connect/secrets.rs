@@ -3,7 +3,7 @@
 //! AES-256-GCM, with the key in an owner-readable file in the data directory. The stored form is a random nonce and the ciphertext.
 
 use eddyline_protocol::ConnectorSpec;
-use eddyline_protocol::catalog::{Secret, secret_name};
+use eddyline_protocol::catalog::{SecretDef, secret_name};
 use eddyline_types::{Error, Result, SqlState};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
@@ -16,7 +16,7 @@ use std::path::Path;
 const KEY_BYTES: usize = 32;
 
 /// Encrypts and decrypts secrets.
-pub struct Vault {
+pub struct SecretVault {
     key: LessSafeKey,
     signing: hmac::Key,
 }
@@ -29,7 +29,7 @@ fn random(bytes: &mut [u8]) -> Result<()> {
     SystemRandom::new().fill(bytes).map_err(|_| failed("reading random numbers"))
 }
 
-impl Vault {
+impl SecretVault {
     /// Uses a random key that is not persisted.
     pub fn temporary() -> Result<Self> {
         Self::of_key(&Self::new_key()?)
@@ -43,10 +43,11 @@ impl Vault {
 
     /// Uses the given key.
     pub fn of_key(key: &[u8]) -> Result<Self> {
-        let sealing = UnboundKey::new(&AES_256_GCM, key).map_err(|_| Error::corruption("the encryption key for secrets must be 32 bytes long"))?;
+        let sealing =
+            UnboundKey::new(&AES_256_GCM, key).map_err(|_| Error::corruption("the encryption key for secrets must be 32 bytes long"))?;
         // Each purpose has a key of its own.
         let signing = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), b"signing");
-        Ok(Vault { key: LessSafeKey::new(sealing), signing: hmac::Key::new(hmac::HMAC_SHA256, signing.as_ref()) })
+        Ok(SecretVault { key: LessSafeKey::new(sealing), signing: hmac::Key::new(hmac::HMAC_SHA256, signing.as_ref()) })
     }
 
     /// Uses the key in a file, which is created if missing.
@@ -56,7 +57,8 @@ impl Vault {
 
     /// Reads a key file, creating it if missing.
     pub fn key_of(path: &Path) -> Result<Vec<u8>> {
-        let io = |e: std::io::Error| Error::user(SqlState::IO_ERROR, format!("could not access the secrets key file {}: {e}", path.display()));
+        let io =
+            |e: std::io::Error| Error::user(SqlState::IO_ERROR, format!("could not access the secrets key file {}: {e}", path.display()));
         match std::fs::read(path) {
             Err(e) if e.kind() == ErrorKind::NotFound => {
                 let key = Self::new_key()?;
@@ -91,7 +93,7 @@ impl Vault {
     }
 
     /// A connector's options with their secrets decrypted. Use the result only to connect.
-    pub fn reveal(&self, spec: &ConnectorSpec, secrets: &BTreeMap<String, Secret>) -> Result<ConnectorSpec> {
+    pub fn reveal(&self, spec: &ConnectorSpec, secrets: &BTreeMap<String, SecretDef>) -> Result<ConnectorSpec> {
         let mut spec = spec.clone();
         for value in spec.options.values_mut().chain(spec.encode_options.values_mut()) {
             let Some(name) = secret_name(value) else { continue };
@@ -114,18 +116,18 @@ mod tests {
     fn only_the_key_opens_what_was_sealed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secret.key");
-        let vault = Vault::open(&path).unwrap();
+        let vault = SecretVault::open(&path).unwrap();
         let sealed = vault.seal("it's 1 secret").unwrap();
         assert!(sealed != vault.seal("it's 1 secret").unwrap() && !sealed.windows(6).any(|w| w == b"secret"));
-        let secrets = BTreeMap::from([("s".to_owned(), Secret { sealed, owner: "root".into() })]);
+        let secrets = BTreeMap::from([("s".to_owned(), SecretDef { sealed, owner: "root".into() })]);
         let options = [("a", secret_reference("s")), ("b", "plain".to_owned())].map(|(n, v)| (n.to_owned(), v));
         let spec = ConnectorSpec { options: options.into(), ..ConnectorSpec::default() };
-        let open = Vault::open(&path).unwrap().reveal(&spec, &secrets).unwrap();
+        let open = SecretVault::open(&path).unwrap().reveal(&spec, &secrets).unwrap();
         assert_eq!(open.options.into_values().collect::<Vec<_>>(), ["it's 1 secret", "plain"]);
-        let error = Vault::temporary().unwrap().reveal(&spec, &secrets).unwrap_err();
+        let error = SecretVault::temporary().unwrap().reveal(&spec, &secrets).unwrap_err();
         assert!(error.to_string().contains("another key"), "{error}");
         assert!(vault.reveal(&spec, &BTreeMap::new()).unwrap_err().to_string().contains("does not exist"));
         std::fs::write(&path, b"short").unwrap();
-        assert!(Vault::open(&path).is_err());
+        assert!(SecretVault::open(&path).is_err());
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// What is needed to open a writer.
 #[derive(Clone, Debug)]
-pub struct SinkOpening {
+pub struct SinkWriterParams {
     /// The sink.
     pub relation: ObjectId,
     /// The sink's name at its target, unique across clusters.
@@ -27,7 +27,7 @@ pub struct SinkOpening {
 
 /// Changes in the order of the log.
 #[derive(Clone, Debug)]
-pub struct Changes {
+pub struct SinkChanges {
     /// What happened to each row, one of [`eddyline_protocol::plan::change`]. A new version follows its old one.
     pub kinds: Int16Array,
     /// The rows.
@@ -36,7 +36,7 @@ pub struct Changes {
     pub end: i64,
 }
 
-impl Changes {
+impl SinkChanges {
     /// A row as a JSON object.
     pub fn row_json(&self, row: usize) -> String {
         let mut json = Vec::new();
@@ -45,19 +45,19 @@ impl Changes {
     }
 
     /// A slice of about `rows` changes. The old and new version of an update stay together.
-    pub fn part(&self, from: usize, rows: usize) -> Changes {
+    pub fn part(&self, from: usize, rows: usize) -> SinkChanges {
         let mut to = from.saturating_add(rows.max(1)).min(self.kinds.len());
         if self.kinds.value(to - 1) == change::BEFORE && to < self.kinds.len() {
             to += 1;
         }
         let end = self.end - (self.kinds.len() - to) as i64;
-        Changes { kinds: self.kinds.slice(from, to - from), rows: self.rows.slice(from, to - from), end }
+        SinkChanges { kinds: self.kinds.slice(from, to - from), rows: self.rows.slice(from, to - from), end }
     }
 }
 
 /// A writer's batching requirements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Batching {
+pub struct SinkBatching {
     /// The maximum batch size.
     pub rows: usize,
     /// How long a partial batch waits for more changes.
@@ -68,15 +68,15 @@ pub struct Batching {
     pub is_transactional: bool,
 }
 
-impl Default for Batching {
+impl Default for SinkBatching {
     fn default() -> Self {
-        Batching { rows: 100_000, linger: Duration::ZERO, exact_end: None, is_transactional: false }
+        SinkBatching { rows: 100_000, linger: Duration::ZERO, exact_end: None, is_transactional: false }
     }
 }
 
 /// The result of a write. Unless it is `All`, the target has applied no change or tolerates duplicates.
 #[derive(Debug)]
-pub enum Written {
+pub enum SinkWriteOutcome {
     /// All changes were accepted, with their end position if the target stores one.
     All,
     /// These rows were rejected permanently, by ascending index in the batch.
@@ -84,7 +84,7 @@ pub enum Written {
     /// At least one unidentified row was rejected permanently.
     RejectedBatch(Error),
     /// Retry after at least this long.
-    Later(Duration, Error),
+    RetryAfter(Duration, Error),
     /// Delivery must stop until the user intervenes.
     Stopped(Error),
 }
@@ -97,13 +97,13 @@ pub trait SinkWriter: Send {
     async fn position(&mut self, first: i64) -> Result<Option<i64>>;
 
     /// The requirements for the next batch.
-    fn batching(&self) -> Batching {
-        Batching::default()
+    fn batching(&self) -> SinkBatching {
+        SinkBatching::default()
     }
 
     /// Writes all changes but those that are [`change::SKIPPED`]. After an error the outcome is unknown: the writer is dropped, and another
     /// one is asked for its position.
-    async fn write(&mut self, changes: Changes) -> Result<Written>;
+    async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome>;
 
     /// For a sink into a table: the watermarks of some columns as of the next commit, which may have no changes.
     fn set_event_times(&mut self, _times: &[(usize, i64)]) {}
@@ -118,7 +118,7 @@ pub trait SinkWriter: Send {
 }
 
 /// Marks the options that the planner reads as known.
-pub(crate) fn planner_options(options: &mut crate::options::Options<'_>) {
+pub(crate) fn planner_options(options: &mut crate::options::OptionReader<'_>) {
     for name in ["primary_key", "force_append_only", "type"] {
         options.text(name);
     }

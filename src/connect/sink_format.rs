@@ -3,11 +3,11 @@
 //! A subject's newest schema is used if it can hold the sink's columns. Otherwise one is derived from them and registered.
 
 use crate::encodings::{self, SchemaOrigin};
-use crate::options::Options;
+use crate::options::OptionReader;
 use arrow::datatypes::Fields;
 use eddyline_formats::SchemaSource;
 use eddyline_formats::avro::{AvroSchema, envelope_schema, record_schema};
-use eddyline_formats::decoder::Format;
+use eddyline_formats::decoder::ChangeFormat;
 use eddyline_formats::message::{MessageEncoder, RowEncoder, schema_prefix};
 use eddyline_formats::protobuf::{ProtobufSchema, message_schema};
 use eddyline_protocol::ConnectorSpec;
@@ -17,7 +17,7 @@ use eddyline_types::{Error, Result, SqlState};
 /// How messages are written.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SinkFormat {
-    pub(crate) format: Format,
+    pub(crate) format: ChangeFormat,
     pub(crate) schemas: SchemaOrigin,
     /// The Protobuf type of values.
     message: Option<String>,
@@ -39,8 +39,8 @@ impl SinkFormat {
     /// Reads and checks the clause. Without ENCODE it is JSON.
     pub(crate) fn parse(spec: &ConnectorSpec) -> Result<Self> {
         let spec = &ConnectorSpec { encode: if spec.encode.is_empty() { "json".to_owned() } else { spec.encode.clone() }, ..spec.clone() };
-        let format = Format::of(&spec.format)?;
-        let mut options = Options::new(&spec.encode_options);
+        let format = ChangeFormat::of(&spec.format)?;
+        let mut options = OptionReader::new(&spec.encode_options);
         options.text("force_append_only");
         let (entry, message) = encodings::parse(spec, &mut options, "write", |encoding| encoding.write_messages)?;
         let (schemas, auto_register) = match entry.schema_kind {
@@ -48,7 +48,7 @@ impl SinkFormat {
             None => (SchemaOrigin { kind: None, registry: None, location: None }, false),
         };
         encodings::finish(spec, options)?;
-        if format == Format::Debezium && schemas.kind == Some("PROTOBUF") {
+        if format == ChangeFormat::Debezium && schemas.kind == Some("PROTOBUF") {
             return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "FORMAT DEBEZIUM cannot be written as ENCODE PROTOBUF")
                 .with_hint("Use ENCODE JSON or AVRO."));
         }
@@ -58,7 +58,7 @@ impl SinkFormat {
     /// The encoder for a topic. Registers the schemas that are missing.
     pub(crate) async fn encoder(&self, topic: &str, key_columns: &[usize], sink: &str) -> Result<MessageEncoder> {
         let key_fields: Fields = key_columns.iter().map(|at| self.fields[*at].clone()).collect();
-        let (message, is_event) = (self.message.as_deref(), self.format == Format::Debezium);
+        let (message, is_event) = (self.message.as_deref(), self.format == ChangeFormat::Debezium);
         let value =
             self.part(MessagePart { subject: format!("{topic}-value"), name: "Value", fields: &self.fields, message, is_event }).await?;
         // Without a registry a key has no schema.

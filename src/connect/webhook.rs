@@ -3,12 +3,12 @@
 //! The connector has no reader; the HTTP server passes requests to it.
 
 use crate::messages::MessageFormat;
-use crate::options::{Options, invalid};
+use crate::options::{OptionReader, invalid};
 use arrow::array::RecordBatch;
 use eddyline_env::clock;
-use eddyline_formats::convert::Binding;
+use eddyline_formats::convert::FieldMapping;
 use eddyline_formats::json::{self, JsonOptions, JsonReader, JsonRecord};
-use eddyline_formats::{Columns, Datum, Defaults, base64, hexadecimal};
+use eddyline_formats::{ColumnDefaults, Datum, RowBatchBuilder, base64, hexadecimal};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::sql_types::JSONB;
 use eddyline_types::{Error, Result, SqlState};
@@ -16,24 +16,24 @@ use ring::hmac;
 use std::collections::BTreeSet;
 
 /// The maximum age of a signed request, against replay attacks.
-const OLDEST_SECONDS: u64 = 300;
+const MAX_AGE_SECONDS: u64 = 300;
 
 /// The minimum key length for a secret without the `whsec_` prefix to be decoded as Base64.
-const SHORTEST_KEY: usize = 12;
+const MIN_KEY_BYTES: usize = 12;
 
 /// How requests are authenticated.
 #[derive(Clone, Debug, PartialEq)]
-struct Signature {
+struct WebhookSignature {
     /// In lower case.
     header: String,
     /// Before the signature itself, such as `sha256=`.
     prefix: String,
     secret: String,
-    scheme: Scheme,
+    scheme: WebhookSignatureScheme,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Scheme {
+enum WebhookSignatureScheme {
     /// The header holds the secret.
     Plain,
     /// HMAC of the body, as hexadecimal digits or Base64.
@@ -46,7 +46,7 @@ enum Scheme {
 /// The settings of a table that takes webhooks.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct WebhookSpec {
-    signature: Option<Signature>,
+    signature: Option<WebhookSignature>,
     json: JsonOptions,
 }
 
@@ -62,15 +62,15 @@ impl WebhookSpec {
         if spec.encode == "bytes" {
             MessageFormat::parse(spec, spec.columns.len())?;
         }
-        let json = crate::encodings::json_options(&mut Options::new(&spec.encode_options))?;
-        let mut options = Options::new(&spec.options);
+        let json = crate::encodings::json_options(&mut OptionReader::new(&spec.encode_options))?;
+        let mut options = OptionReader::new(&spec.options);
         let header = options.text("signature.header");
         let prefix = options.text("signature.prefix").unwrap_or_default().to_owned();
         let scheme = match options.text("signature.algorithm") {
-            None | Some("hmac-sha256") => Scheme::Sha256,
-            Some("hmac-sha1") => Scheme::Sha1,
-            Some("standard-webhooks") => Scheme::Standard,
-            Some("none") => Scheme::Plain,
+            None | Some("hmac-sha256") => WebhookSignatureScheme::Sha256,
+            Some("hmac-sha1") => WebhookSignatureScheme::Sha1,
+            Some("standard-webhooks") => WebhookSignatureScheme::Standard,
+            Some("none") => WebhookSignatureScheme::Plain,
             Some(other) => {
                 return Err(invalid(
                     "signature.algorithm",
@@ -81,10 +81,10 @@ impl WebhookSpec {
         };
         let secret = options.text("signature.secret").map(str::to_owned);
         options.finish("connector \"webhook\"")?;
-        let header = if scheme == Scheme::Standard { Some(header.unwrap_or("webhook-signature")) } else { header };
+        let header = if scheme == WebhookSignatureScheme::Standard { Some(header.unwrap_or("webhook-signature")) } else { header };
         let signature = match (header, secret) {
             (None, None) => None,
-            (Some(header), Some(secret)) => Some(Signature { header: header.to_lowercase(), prefix, secret, scheme }),
+            (Some(header), Some(secret)) => Some(WebhookSignature { header: header.to_lowercase(), prefix, secret, scheme }),
             _ => {
                 return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "signature.header and signature.secret must be set together"));
             }
@@ -101,14 +101,16 @@ impl WebhookSpec {
             .ok_or_else(|| refused(&format!("header {} does not begin with \"{}\"", wanted.header, wanted.prefix)))?;
         let is_right = match wanted.scheme {
             // Comparing digests keeps timing from leaking the secret.
-            Scheme::Plain => {
+            WebhookSignatureScheme::Plain => {
                 let key = hmac::Key::new(hmac::HMAC_SHA256, b"compare");
                 hmac::verify(&key, given.as_bytes(), hmac::sign(&key, wanted.secret.as_bytes()).as_ref()).is_ok()
             }
-            Scheme::Standard => {
-                let (id, seconds) = header("webhook-id").zip(header("webhook-timestamp")).ok_or_else(|| refused("header webhook-id or webhook-timestamp is missing"))?;
+            WebhookSignatureScheme::Standard => {
+                let (id, seconds) = header("webhook-id")
+                    .zip(header("webhook-timestamp"))
+                    .ok_or_else(|| refused("header webhook-id or webhook-timestamp is missing"))?;
                 let now = clock::unix_millis() / 1000;
-                if !seconds.parse::<u64>().is_ok_and(|s| s.abs_diff(now) <= OLDEST_SECONDS) {
+                if !seconds.parse::<u64>().is_ok_and(|s| s.abs_diff(now) <= MAX_AGE_SECONDS) {
                     return Err(refused("it is too old, or from the future"));
                 }
                 let keys: Vec<_> = standard_keys(&wanted.secret).iter().map(|key| hmac::Key::new(hmac::HMAC_SHA256, key)).collect();
@@ -116,8 +118,9 @@ impl WebhookSpec {
                 let tags = given.split(' ').filter_map(|s| s.strip_prefix("v1,")).filter_map(base64);
                 tags.into_iter().any(|tag| keys.iter().any(|key| hmac::verify(key, &signed, &tag).is_ok()))
             }
-            Scheme::Sha256 | Scheme::Sha1 => {
-                let algorithm = if wanted.scheme == Scheme::Sha1 { hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY } else { hmac::HMAC_SHA256 };
+            WebhookSignatureScheme::Sha256 | WebhookSignatureScheme::Sha1 => {
+                let algorithm =
+                    if wanted.scheme == WebhookSignatureScheme::Sha1 { hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY } else { hmac::HMAC_SHA256 };
                 let key = hmac::Key::new(algorithm, wanted.secret.as_bytes());
                 let tags = [hexadecimal(given), base64(given)];
                 tags.into_iter().flatten().any(|tag| hmac::verify(&key, body, &tag).is_ok())
@@ -132,7 +135,7 @@ impl WebhookSpec {
 pub(crate) fn standard_keys(secret: &str) -> Vec<Vec<u8>> {
     match secret.strip_prefix("whsec_").and_then(base64) {
         Some(key) => vec![key],
-        None => [secret.as_bytes().to_vec()].into_iter().chain(base64(secret).filter(|key| key.len() >= SHORTEST_KEY)).collect(),
+        None => [secret.as_bytes().to_vec()].into_iter().chain(base64(secret).filter(|key| key.len() >= MIN_KEY_BYTES)).collect(),
     }
 }
 
@@ -145,15 +148,15 @@ pub fn is_signed_webhook(spec: &ConnectorSpec) -> bool {
 /// object are omitted. An error rejects the whole request.
 pub fn webhook_rows<'h>(
     spec: &ConnectorSpec,
-    defaults: &Defaults,
+    defaults: &ColumnDefaults,
     header: impl Fn(&str) -> Option<&'h str>,
     body: &[u8],
-    observe: impl FnOnce(&mut Columns),
+    observe: impl FnOnce(&mut RowBatchBuilder),
 ) -> Result<RecordBatch> {
     let webhook = WebhookSpec::parse(&crate::common::of_source(spec)?.own)?;
     webhook.check(&header, body)?;
     if spec.encode == "bytes" {
-        let mut columns = Columns::new(&spec.columns, defaults);
+        let mut columns = RowBatchBuilder::new(&spec.columns, defaults);
         columns.append(|row| row.set(0, &Datum::Bytes(body.into()))).map_err(|(error, _)| error)?;
         return columns.finish();
     }
@@ -161,7 +164,7 @@ pub fn webhook_rows<'h>(
     let is_json = matches!(json::text(body)?.trim_start().as_bytes().first(), Some(b'{' | b'['));
     let is_form = !is_json && header("content-type").is_some_and(|kind| kind.starts_with("application/x-www-form-urlencoded"));
     let form = is_form.then(|| form_as_json(body));
-    let (mut reader, names) = (JsonReader::new(webhook.json), Columns::new(&spec.columns, defaults).names().to_vec());
+    let (mut reader, names) = (JsonReader::new(webhook.json), RowBatchBuilder::new(&spec.columns, defaults).names().to_vec());
     let text = form.as_deref().map_or_else(|| json::text(body), Ok)?;
     let body_column = body_column(spec);
     // Each element with its record, and whether that lacks a field for the column of the body.
@@ -170,13 +173,13 @@ pub fn webhook_rows<'h>(
     for element in json::elements(text)? {
         let record = reader.open(element.as_bytes(), &names)?;
         let own = record.as_ref().map(JsonRecord::keys).unwrap_or_default();
-        let is_body = body_column.is_some_and(|at| Binding::new(&own, &[], &names).source_of(at).is_none());
+        let is_body = body_column.is_some_and(|at| FieldMapping::new(&own, &[], &names).source_of(at).is_none());
         keys.extend(own);
         if record.is_some() || is_body {
             records.push((element, record.filter(|_| !is_body || element.trim_start().starts_with('{')), is_body));
         }
     }
-    let binding = Binding::new(&Vec::from_iter(keys), &[], &names);
+    let binding = FieldMapping::new(&Vec::from_iter(keys), &[], &names);
     if body_column.is_some() && binding.matched() == 0 && !records.is_empty() {
         records = vec![(text, None, true)];
     }
@@ -184,7 +187,7 @@ pub fn webhook_rows<'h>(
     let is_wanted = |at: &usize| spec.columns[*at].default.is_none() || binding.source_of(*at).is_some() || is_only(*at);
     let wanted: Vec<_> = (0..names.len()).filter(is_wanted).map(|at| spec.columns[at].clone()).collect();
     let body_column = body_column.map(|column| (0..column).filter(is_wanted).count());
-    let mut columns = Columns::new(&wanted, defaults);
+    let mut columns = RowBatchBuilder::new(&wanted, defaults);
     for (at, (element, record, is_body)) in records.iter().enumerate() {
         let appended = columns.append(|row| {
             record.iter().try_for_each(|record| record.fill(row))?;
@@ -219,7 +222,7 @@ mod tests {
     use eddyline_protocol::ColumnDef;
 
     fn webhook_rows<'h>(spec: &ConnectorSpec, header: impl Fn(&str) -> Option<&'h str>, body: &[u8]) -> Result<RecordBatch> {
-        super::webhook_rows(spec, &Defaults::new(), header, body, |_| {})
+        super::webhook_rows(spec, &ColumnDefaults::new(), header, body, |_| {})
     }
 
     fn spec(options: &[(&str, &str)]) -> ConnectorSpec {

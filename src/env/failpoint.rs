@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// What happens at a fail point.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum FailpointAction {
     /// The caller returns an error, the first `n` times (`u32::MAX`: always).
     Error(u32),
     /// The process ends at once, as with kill -9, at the `n`-th hit (1 = the first).
@@ -22,13 +22,13 @@ pub enum Action {
 
 static ACTIVE: AtomicBool = AtomicBool::new(false);
 
-fn points() -> &'static Mutex<BTreeMap<String, Action>> {
-    static POINTS: OnceLock<Mutex<BTreeMap<String, Action>>> = OnceLock::new();
+fn points() -> &'static Mutex<BTreeMap<String, FailpointAction>> {
+    static POINTS: OnceLock<Mutex<BTreeMap<String, FailpointAction>>> = OnceLock::new();
     POINTS.get_or_init(Mutex::default)
 }
 
 /// Sets or clears a fail point.
-pub fn set(name: &str, action: Option<Action>) {
+pub fn set(name: &str, action: Option<FailpointAction>) {
     let mut points = points().lock();
     match action {
         Some(action) => points.insert(name.to_owned(), action),
@@ -47,16 +47,16 @@ pub fn install_from_env() -> Result<(), String> {
     Ok(())
 }
 
-fn parse(action: &str) -> Option<Action> {
+fn parse(action: &str) -> Option<FailpointAction> {
     let (word, number) = match action.split_once('(') {
         Some((word, rest)) => (word, Some(rest.strip_suffix(')')?.parse::<u64>().ok()?)),
         None => (action, None),
     };
     match word {
-        "error" => Some(Action::Error(number.map_or(u32::MAX, |n| n as u32))),
-        "exit" => Some(Action::Exit(number.map_or(1, |n| n as u32))),
-        "sleep" => Some(Action::Sleep(number?)),
-        "panic" => Some(Action::Panic(number.map_or(u32::MAX, |n| n as u32))),
+        "error" => Some(FailpointAction::Error(number.map_or(u32::MAX, |n| n as u32))),
+        "exit" => Some(FailpointAction::Exit(number.map_or(1, |n| n as u32))),
+        "sleep" => Some(FailpointAction::Sleep(number?)),
+        "panic" => Some(FailpointAction::Panic(number.map_or(u32::MAX, |n| n as u32))),
         _ => None,
     }
 }
@@ -75,30 +75,30 @@ pub fn hit(name: &str) -> bool {
         let mut points = points().lock();
         match points.get_mut(name) {
             None => return false,
-            Some(Action::Error(0) | Action::Panic(0)) => return false,
-            Some(Action::Error(n)) => {
+            Some(FailpointAction::Error(0) | FailpointAction::Panic(0)) => return false,
+            Some(FailpointAction::Error(n)) => {
                 *n = if *n == u32::MAX { *n } else { *n - 1 };
-                Action::Error(1)
+                FailpointAction::Error(1)
             }
-            Some(Action::Panic(n)) => {
+            Some(FailpointAction::Panic(n)) => {
                 *n = if *n == u32::MAX { *n } else { *n - 1 };
-                Action::Panic(1)
+                FailpointAction::Panic(1)
             }
-            Some(Action::Exit(n)) => {
+            Some(FailpointAction::Exit(n)) => {
                 *n -= 1;
                 if *n > 0 {
                     return false;
                 }
-                Action::Exit(0)
+                FailpointAction::Exit(0)
             }
             Some(other) => other.clone(),
         }
     };
     match action {
-        Action::Error(_) => true,
-        Action::Exit(_) => std::process::abort(),
-        Action::Panic(_) => panic!("fail point {name}"),
-        Action::Sleep(millis) => {
+        FailpointAction::Error(_) => true,
+        FailpointAction::Exit(_) => std::process::abort(),
+        FailpointAction::Panic(_) => panic!("fail point {name}"),
+        FailpointAction::Sleep(millis) => {
             std::thread::sleep(std::time::Duration::from_millis(millis));
             false
         }
@@ -111,10 +111,10 @@ mod tests {
 
     #[test]
     fn actions_parse_and_count_down() {
-        assert_eq!(parse("error"), Some(Action::Error(u32::MAX)));
-        assert_eq!(parse("exit(3)"), Some(Action::Exit(3)));
+        assert_eq!(parse("error"), Some(FailpointAction::Error(u32::MAX)));
+        assert_eq!(parse("exit(3)"), Some(FailpointAction::Exit(3)));
         assert_eq!(parse("sleep"), None);
-        set("here", Some(Action::Error(2)));
+        set("here", Some(FailpointAction::Error(2)));
         assert_eq!([hit("here"), hit("here"), hit("here")], [true, true, false]);
         set("here", None);
         assert!(!hit("here"));

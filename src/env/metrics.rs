@@ -8,10 +8,10 @@ use std::sync::OnceLock;
 static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
 
 /// Buckets of all histograms whose name ends in `_seconds`.
-const SECONDS: &[f64] = &[0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
+const DURATION_BUCKETS: &[f64] = &[0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
 
 /// Buckets of Raft commit latency, with a boundary at the p99 target of 20 ms.
-const COMMIT: &[f64] = &[0.0025, 0.005, 0.0075, 0.01, 0.015, 0.02, 0.025, 0.05, 0.1, 0.25, 1.0, 10.0];
+const RAFT_COMMIT_BUCKETS: &[f64] = &[0.0025, 0.005, 0.0075, 0.01, 0.015, 0.02, 0.025, 0.05, 0.1, 0.25, 1.0, 10.0];
 
 /// The help text of each metric. `xtask tidy` fails if one is missing.
 const HELP: &[(&str, &str)] = &[
@@ -81,8 +81,8 @@ const HELP: &[(&str, &str)] = &[
 pub fn install() -> &'static PrometheusHandle {
     HANDLE.get_or_init(|| {
         let builder = PrometheusBuilder::new()
-            .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), SECONDS)
-            .and_then(|builder| builder.set_buckets_for_metric(Matcher::Full("eddyline_raft_commit_seconds".into()), COMMIT))
+            .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), DURATION_BUCKETS)
+            .and_then(|builder| builder.set_buckets_for_metric(Matcher::Full("eddyline_raft_commit_seconds".into()), RAFT_COMMIT_BUCKETS))
             .expect("the bucket list is not empty");
         let handle = builder.install_recorder().expect("only this function installs a recorder");
         metrics::counter!("eddyline_panics_total").increment(0);

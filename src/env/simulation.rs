@@ -2,7 +2,7 @@
 
 mod process;
 
-pub use process::{Disturbance, Process, ProcessStatus, disturb, fail};
+pub use process::{InjectedFault, ProcessStatus, SimulatedProcess, fail, fault_point};
 pub(crate) use process::{clock_offset_micros, inherit};
 
 use std::cell::Cell;

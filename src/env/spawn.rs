@@ -17,7 +17,7 @@ pub use tokio::task::JoinHandle;
 static RUNTIME: OnceLock<Handle> = OnceLock::new();
 
 /// A lazily started runtime for CPU-bound tasks.
-struct Apart {
+struct DedicatedRuntime {
     runtime: OnceLock<Runtime>,
     name: &'static str,
     /// `None`: one for each core.
@@ -34,19 +34,20 @@ const QUERY_THREADS: usize = 64;
 pub const DEEP_STACK_BYTES: usize = 256 << 20;
 
 /// With a niceness of 10.
-static QUERIES: Apart =
-    Apart { runtime: OnceLock::new(), name: "query", threads: Some(QUERY_THREADS), priority: 25, stack_bytes: 16 << 20 };
+static QUERIES: DedicatedRuntime =
+    DedicatedRuntime { runtime: OnceLock::new(), name: "query", threads: Some(QUERY_THREADS), priority: 25, stack_bytes: 16 << 20 };
 /// The same for deep plans, which are walked by recursion.
-static DEEP_QUERIES: Apart =
-    Apart { runtime: OnceLock::new(), name: "deep-query", threads: Some(4), priority: 25, stack_bytes: DEEP_STACK_BYTES };
+static DEEP_QUERIES: DedicatedRuntime =
+    DedicatedRuntime { runtime: OnceLock::new(), name: "deep-query", threads: Some(4), priority: 25, stack_bytes: DEEP_STACK_BYTES };
 /// With a niceness of 5, so that shards process rows before sources read more.
-static SOURCES: Apart = Apart { runtime: OnceLock::new(), name: "source", threads: None, priority: 37, stack_bytes: 8 << 20 };
+static SOURCES: DedicatedRuntime =
+    DedicatedRuntime { runtime: OnceLock::new(), name: "source", threads: None, priority: 37, stack_bytes: 8 << 20 };
 
 thread_local! {
-    static IS_APART: Cell<bool> = const { Cell::new(false) };
+    static IS_DEDICATED_THREAD: Cell<bool> = const { Cell::new(false) };
 }
 
-impl Apart {
+impl DedicatedRuntime {
     fn spawn<F>(&'static self, future: F) -> JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
@@ -89,7 +90,7 @@ pub fn install(handle: Handle) {
 /// The shared runtime: the installed one, else the caller's.
 pub fn handle() -> Handle {
     if simulation::is_on() {
-        return Handle::try_current().unwrap_or_else(|_| nowhere());
+        return Handle::try_current().unwrap_or_else(|_| stopped_runtime());
     }
     if IS_APART.get()
         && let Some(shared) = RUNTIME.get()
@@ -104,7 +105,7 @@ pub fn handle() -> Handle {
 }
 
 /// A runtime that has ended: it drops what a simulated node still wants to start while it is being killed.
-fn nowhere() -> Handle {
+fn stopped_runtime() -> Handle {
     static NOWHERE: OnceLock<Handle> = OnceLock::new();
     let ended = || {
         let runtime = Builder::new_current_thread().build().expect("a runtime without threads");
@@ -165,15 +166,15 @@ pub fn waiting<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// Threads for work that a statement waits for. They start on demand and are reused, because mapping a deep stack stalls the other threads.
-struct Heavy {
-    threads: Mutex<HeavyThreads>,
+struct ComputePool {
+    threads: Mutex<ComputeThreads>,
     returned: Condvar,
     name: &'static str,
     /// `None`: one for each core.
     limit: Option<usize>,
 }
 
-struct HeavyThreads {
+struct ComputeThreads {
     /// Pools of one thread, which can run borrowed work, with the time of their last use; oldest first.
     idle: Vec<(ThreadPool, clock::Instant)>,
     started: usize,
@@ -182,13 +183,13 @@ struct HeavyThreads {
 /// A heavy thread ends after being idle for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-static LONG: Heavy = Heavy::new("heavy", Some(16));
+static LONG_WORK_POOL: ComputePool = ComputePool::new("heavy", Some(16));
 /// Limited to one thread per core, so that other work is not starved.
-static LARGE: Heavy = Heavy::new("large", None);
+static LARGE_WORK_POOL: ComputePool = ComputePool::new("large", None);
 
-impl Heavy {
+impl ComputePool {
     const fn new(name: &'static str, limit: Option<usize>) -> Self {
-        Heavy { threads: Mutex::new(HeavyThreads { idle: Vec::new(), started: 0 }), returned: Condvar::new(), name, limit }
+        ComputePool { threads: Mutex::new(ComputeThreads { idle: Vec::new(), started: 0 }), returned: Condvar::new(), name, limit }
     }
 
     fn run<T: Send>(&'static self, work: impl FnOnce() -> T + Send) -> T {
@@ -236,7 +237,7 @@ impl Heavy {
 pub fn heavy<T: Send>(large: bool, work: impl FnOnce() -> T + Send) -> T {
     match Handle::try_current() {
         Ok(current) if current.runtime_flavor() == RuntimeFlavor::MultiThread && !IS_APART.get() && !simulation::is_on() => {
-            tokio::task::block_in_place(|| if large { LARGE.run(work) } else { LONG.run(work) })
+            tokio::task::block_in_place(|| if large { LARGE_WORK_POOL.run(work) } else { LONG_WORK_POOL.run(work) })
         }
         _ => work(),
     }

@@ -14,9 +14,9 @@ use arrow::datatypes::{
     DataType, Date32Type, Decimal256Type, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, Time64MicrosecondType,
     TimeUnit, TimestampMicrosecondType,
 };
-use eddyline_types::json::{Json, Kind};
+use eddyline_types::json::{Json, JsonKind};
 use eddyline_types::map;
-use eddyline_types::network::{self, Network};
+use eddyline_types::network::{self, InetValue};
 use eddyline_types::sql_types::JSONB;
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::value_text::TextColumn;
@@ -98,7 +98,7 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
             if map::parts(to).is_some() { map::sorted(&lists, false) } else { Ok(Arc::new(lists)) }
         }
         _ if network::is_network(from) && network::is_network(to) => {
-            Ok(network::column(array.as_fixed_size_binary().iter().map(|value| value.map(Network::decode)).collect(), to))
+            Ok(network::column(array.as_fixed_size_binary().iter().map(|value| value.map(InetValue::decode)).collect(), to))
         }
         (DataType::Struct(given), DataType::Struct(fields)) if given.len() == fields.len() => {
             let columns = array.as_struct().columns().iter().zip(fields).map(|(column, field)| assign(column, field.data_type()));
@@ -169,22 +169,22 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
 /// Casts JSON to a number or boolean. JSON null is an error, as in PostgreSQL.
 fn from_json(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     let values = array.as_binary::<i64>();
-    let wanted = if *to == DataType::Boolean { Kind::True } else { Kind::Number };
+    let wanted = if *to == DataType::Boolean { JsonKind::True } else { JsonKind::Number };
     let texts = (0..values.len()).map(|row| {
         let json = Json(values.value(row));
         match json.kind() {
             _ if values.is_null(row) => Ok(None),
-            Kind::True | Kind::False if wanted == Kind::True => Ok(Some(if json.kind() == Kind::True { "t" } else { "f" })),
-            Kind::Number if wanted == Kind::Number => Ok(Some(json.text())),
+            JsonKind::True | JsonKind::False if wanted == JsonKind::True => Ok(Some(if json.kind() == JsonKind::True { "t" } else { "f" })),
+            JsonKind::Number if wanted == JsonKind::Number => Ok(Some(json.text())),
             other => {
-                let kind = if other == Kind::Number { "numeric" } else { other.name() };
+                let kind = if other == JsonKind::Number { "numeric" } else { other.name() };
                 let message = format!("cannot cast jsonb {kind} to type {}", crate::functions::type_name(to));
                 Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message))
             }
         }
     });
     let texts = texts.collect::<Result<Vec<_>>>()?;
-    if wanted == Kind::True { parse_column(to, &texts) } else { assign(&parse_column(&NUMERIC, &texts)?, to) }
+    if wanted == JsonKind::True { parse_column(to, &texts) } else { assign(&parse_column(&NUMERIC, &texts)?, to) }
 }
 
 /// 15 digits of a DOUBLE PRECISION, 6 of a REAL, as Postgres takes them into NUMERIC.
@@ -199,7 +199,7 @@ fn digits_of_floats(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
 fn spelling(texts: &TextColumn<'_>, row: usize) -> String {
     match texts {
         TextColumn::Bool(values) => values.value(row).to_string(),
-        TextColumn::Network(values) => Network::decode(values.value(row)).text(true),
+        TextColumn::Network(values) => InetValue::decode(values.value(row)).text(true),
         _ => texts.text(row),
     }
 }

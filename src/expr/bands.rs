@@ -3,7 +3,7 @@
 use crate::CompiledExpr;
 use crate::encode::{column_name, decode};
 use crate::errors::from_datafusion;
-use crate::walk::Walk;
+use crate::walk::WalkTree;
 use arrow::datatypes::{DataType, Schema};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, ScalarValue};
@@ -12,7 +12,7 @@ use datafusion::logical_expr::{Between, BinaryExpr, Expr, Operator};
 use eddyline_types::Result;
 
 /// `lower <= upper`, each over the columns of its own side. Both have one type: a number or a time.
-pub struct Comparison {
+pub struct BandComparison {
     /// The side of `lower`: 0 for left, 1 for right.
     pub lower_side: usize,
     #[allow(missing_docs)]
@@ -54,8 +54,8 @@ fn of_one_side(expr: &Expr, sides: [&Schema; 2]) -> Result<Option<(usize, Compil
 }
 
 /// At most one comparison in each direction, both over values of one type. `condition` is encoded over the left columns followed by the right ones.
-pub fn comparisons(condition: &[u8], left: &Schema, right: &Schema) -> Result<Vec<Comparison>> {
-    let (condition, mut pairs, mut found) = (decode(condition)?, Vec::new(), Vec::<Comparison>::new());
+pub fn comparisons(condition: &[u8], left: &Schema, right: &Schema) -> Result<Vec<BandComparison>> {
+    let (condition, mut pairs, mut found) = (decode(condition)?, Vec::new(), Vec::<BandComparison>::new());
     implied(&condition, &mut pairs);
     for (lower, upper) in pairs {
         let (Some((lower_side, lower)), Some((upper_side, upper))) =
@@ -68,7 +68,7 @@ pub fn comparisons(condition: &[u8], left: &Schema, right: &Schema) -> Result<Ve
             of.is_signed_integer() || of.is_floating() || of.is_decimal() || matches!(of, DataType::Timestamp(..) | DataType::Date32);
         let is_new = found.iter().all(|other| other.lower_side != lower_side && other.lower.data_type() == of);
         if is_ordered && is_new && lower_side != upper_side && of == upper.data_type() {
-            found.push(Comparison { lower_side, lower, upper });
+            found.push(BandComparison { lower_side, lower, upper });
         }
     }
     Ok(found)

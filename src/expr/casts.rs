@@ -5,7 +5,7 @@
 
 use crate::assignment::{assign, is_assignable};
 use crate::functions::type_name;
-use crate::functions::types::Type;
+use crate::functions::types::ArgType;
 use crate::operators::types::common_type;
 use arrow::array::new_empty_array;
 use arrow::datatypes::{DataType, FieldRef};
@@ -20,7 +20,7 @@ use eddyline_types::{Error, SqlState};
 use std::sync::{Arc, LazyLock};
 
 static CAST: LazyLock<Arc<ScalarUDF>> =
-    LazyLock::new(|| Arc::new(ScalarUDF::from(Convert { signature: Signature::any(2, Volatility::Immutable) })));
+    LazyLock::new(|| Arc::new(ScalarUDF::from(CastFunction { signature: Signature::any(2, Volatility::Immutable) })));
 
 /// The function `eddy_cast`.
 pub fn function() -> Arc<ScalarUDF> {
@@ -39,7 +39,7 @@ pub fn cast(expr: Expr, from: &DataType, to: &DataType) -> Result<Expr> {
     if let Expr::Literal(value, metadata) = &expr {
         return Ok(Expr::Literal(constant(value, to)?, metadata.clone()));
     }
-    if keeps_values_apart(from, to) {
+    if is_lossless(from, to) {
         return Ok(Expr::Cast(Cast::new(Box::new(expr), to.clone())));
     }
     Ok(CAST.call(vec![expr, Expr::Literal(ScalarValue::try_from(to)?, None)]))
@@ -56,20 +56,26 @@ fn is_castable(from: &DataType, to: &DataType) -> bool {
     if [from, to].into_iter().any(is_vector) && [from, to].into_iter().any(|of| matches!(of, DataType::List(_))) {
         return is_assignable(from, to, false);
     }
-    let (a, b) = match (Type::of(from), Type::of(to)) {
+    let (a, b) = match (ArgType::of(from), ArgType::of(to)) {
         (Some(a), Some(b)) => (a, b),
-        (Some(scalar), None) | (None, Some(scalar)) => return scalar == Type::Text || !(from.is_nested() || to.is_nested()),
+        (Some(scalar), None) | (None, Some(scalar)) => return scalar == ArgType::Text || !(from.is_nested() || to.is_nested()),
         (None, None) => return true,
     };
-    let is_number = |t: Type| matches!(t, Type::Int2 | Type::Int4 | Type::Int8 | Type::Float4 | Type::Float8 | Type::Numeric);
+    let is_number =
+        |t: ArgType| matches!(t, ArgType::Int2 | ArgType::Int4 | ArgType::Int8 | ArgType::Float4 | ArgType::Float8 | ArgType::Numeric);
     match (a, b) {
-        _ if a == b || a == Type::Text || b == Type::Text => true,
-        (Type::Int4, Type::Bool) | (Type::Bool, Type::Int4) | (Type::Inet, Type::Cidr) | (Type::Cidr, Type::Inet) => true,
-        (Type::Jsonb, to) => is_number(to) || to == Type::Bool,
-        (Type::Date, to) => matches!(to, Type::Timestamp | Type::Timestamptz),
-        (Type::Timestamp | Type::Timestamptz, to) => matches!(to, Type::Date | Type::Time | Type::Timestamp | Type::Timestamptz),
-        (Type::Time, to) => to == Type::Interval,
-        (Type::Interval, to) => to == Type::Time,
+        _ if a == b || a == ArgType::Text || b == ArgType::Text => true,
+        (ArgType::Int4, ArgType::Bool)
+        | (ArgType::Bool, ArgType::Int4)
+        | (ArgType::Inet, ArgType::Cidr)
+        | (ArgType::Cidr, ArgType::Inet) => true,
+        (ArgType::Jsonb, to) => is_number(to) || to == ArgType::Bool,
+        (ArgType::Date, to) => matches!(to, ArgType::Timestamp | ArgType::Timestamptz),
+        (ArgType::Timestamp | ArgType::Timestamptz, to) => {
+            matches!(to, ArgType::Date | ArgType::Time | ArgType::Timestamp | ArgType::Timestamptz)
+        }
+        (ArgType::Time, to) => to == ArgType::Interval,
+        (ArgType::Interval, to) => to == ArgType::Time,
         (from, to) => is_number(from) && is_number(to),
     }
 }
@@ -100,7 +106,7 @@ pub fn as_cast(expr: &Expr) -> Option<(&Expr, DataType)> {
 }
 
 /// Whether `to` holds every value of the exact numeric type `from`.
-fn keeps_values_apart(from: &DataType, to: &DataType) -> bool {
+fn is_lossless(from: &DataType, to: &DataType) -> bool {
     let is_exact = |t: &DataType| t.is_integer() || matches!(t, DataType::Decimal128(..));
     *from == DataType::Null
         || (is_exact(from) && is_exact(to) && common_type(from, to).as_ref() == Some(to))
@@ -109,7 +115,7 @@ fn keeps_values_apart(from: &DataType, to: &DataType) -> bool {
 
 /// `eddy_cast(value, sample)`: the value in the sample's type.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Convert {
+struct CastFunction {
     signature: Signature,
 }
 
@@ -117,7 +123,7 @@ fn wrong_call() -> DataFusionError {
     DataFusionError::Internal("eddy_cast takes a value and a sample".into())
 }
 
-impl ScalarUDFImpl for Convert {
+impl ScalarUDFImpl for CastFunction {
     fn name(&self) -> &str {
         "eddy_cast"
     }

@@ -8,7 +8,7 @@
 use crate::encode::{decode, positional_schema};
 use crate::errors::{from_datafusion, is_row_error};
 use crate::memory;
-use crate::walk::Walk;
+use crate::walk::WalkTree;
 use crate::windows::narrowed;
 use arrow::array::{Array, ArrayRef, RecordBatch, new_null_array};
 use arrow::datatypes::{DataType, Schema};
@@ -38,7 +38,7 @@ pub struct RowError {
 /// An expression ready to run over batches of one schema.
 #[derive(Clone, Debug)]
 pub struct CompiledExpr {
-    kind: Kind,
+    kind: CompiledForm,
     data_type: DataType,
     /// See [`memory::repeated_constant_bytes`].
     constant_bytes: usize,
@@ -46,7 +46,7 @@ pub struct CompiledExpr {
 }
 
 #[derive(Clone, Debug)]
-enum Kind {
+enum CompiledForm {
     /// The column itself: nothing to compute.
     Column(usize),
     /// The same for every row.
@@ -93,9 +93,9 @@ impl CompiledExpr {
     pub fn from_logical(expr: &Expr, input: &Schema) -> Result<Self> {
         let schema = positional_schema(input)?;
         let kind = match expr {
-            Expr::Column(c) => Kind::Column(schema.index_of_column(c).map_err(from_datafusion)?),
-            Expr::Literal(value, _) => Kind::Constant(value.clone()),
-            other => Kind::Physical(
+            Expr::Column(c) => CompiledForm::Column(schema.index_of_column(c).map_err(from_datafusion)?),
+            Expr::Literal(value, _) => CompiledForm::Constant(value.clone()),
+            other => CompiledForm::Physical(
                 create_physical_expr(
                     &executable(other.clone()).map_err(from_datafusion)?,
                     &schema,
@@ -106,14 +106,14 @@ impl CompiledExpr {
             ),
         };
         let data_type = match &kind {
-            Kind::Column(i) => input.field(*i).data_type().clone(),
-            Kind::Constant(value) => value.data_type(),
-            Kind::Physical(p) => p.data_type(schema.as_arrow()).map_err(from_datafusion)?,
+            CompiledForm::Column(i) => input.field(*i).data_type().clone(),
+            CompiledForm::Constant(value) => value.data_type(),
+            CompiledForm::Physical(p) => p.data_type(schema.as_arrow()).map_err(from_datafusion)?,
         };
         let (constant_bytes, has_side_effects) = match &kind {
-            Kind::Column(_) => (0, false),
-            Kind::Constant(value) => (value.size().saturating_sub(size_of::<ScalarValue>()), false),
-            Kind::Physical(p) => (memory::repeated_constant_bytes(p.as_ref()), memory::has_side_effects(p.as_ref())),
+            CompiledForm::Column(_) => (0, false),
+            CompiledForm::Constant(value) => (value.size().saturating_sub(size_of::<ScalarValue>()), false),
+            CompiledForm::Physical(p) => (memory::repeated_constant_bytes(p.as_ref()), memory::has_side_effects(p.as_ref())),
         };
         Ok(CompiledExpr { kind, data_type, constant_bytes, has_side_effects })
     }
@@ -127,10 +127,10 @@ impl CompiledExpr {
     }
 
     /// Casts the result to a type. A stored plan keeps its column types even if a function's return type has changed.
-    pub fn giving(self, data_type: &DataType) -> Self {
+    pub fn with_result_type(self, data_type: &DataType) -> Self {
         match self.kind {
-            Kind::Physical(_) => CompiledExpr { data_type: data_type.clone(), ..self },
-            Kind::Column(_) | Kind::Constant(_) => self,
+            CompiledForm::Physical(_) => CompiledExpr { data_type: data_type.clone(), ..self },
+            CompiledForm::Column(_) | CompiledForm::Constant(_) => self,
         }
     }
 
@@ -142,8 +142,8 @@ impl CompiledExpr {
     /// The input column, if the expression is a plain column reference.
     pub fn as_column(&self) -> Option<usize> {
         match &self.kind {
-            Kind::Column(i) => Some(*i),
-            Kind::Constant(_) | Kind::Physical(_) => None,
+            CompiledForm::Column(i) => Some(*i),
+            CompiledForm::Constant(_) | CompiledForm::Physical(_) => None,
         }
     }
 
@@ -173,9 +173,9 @@ impl CompiledExpr {
         let rows = batch.num_rows();
         memory::reserve(self.constant_bytes.saturating_mul(rows))?;
         let physical = match &self.kind {
-            Kind::Column(i) => return Ok(batch.column(*i).clone()),
-            Kind::Constant(value) => return value.to_array_of_size(rows).map_err(from_datafusion),
-            Kind::Physical(physical) => physical,
+            CompiledForm::Column(i) => return Ok(batch.column(*i).clone()),
+            CompiledForm::Constant(value) => return value.to_array_of_size(rows).map_err(from_datafusion),
+            CompiledForm::Physical(physical) => physical,
         };
         if rows == 0 {
             return Ok(arrow::array::new_empty_array(&self.data_type));
@@ -244,7 +244,7 @@ mod tests {
     fn results_keep_the_type_that_a_plan_was_made_with() {
         let batch = batch(vec![Some(1), None], vec![Some(2), Some(3)], vec![None, None]);
         for data_type in [DataType::Utf8View, DataType::Utf8] {
-            let expr = compile(cast(col("a") + lit(1i64), DataType::Utf8), &batch).giving(&data_type);
+            let expr = compile(cast(col("a") + lit(1i64), DataType::Utf8), &batch).with_result_type(&data_type);
             assert_eq!(expr.evaluate_strict(&batch).unwrap().data_type(), &data_type);
             assert_eq!(expr.evaluate_strict(&batch.slice(0, 0)).unwrap().data_type(), &data_type);
         }

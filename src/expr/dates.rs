@@ -19,12 +19,12 @@ const DAY: i64 = 86_400 * SECOND;
 
 /// All functions of this module.
 pub fn all() -> Vec<Arc<ScalarUDF>> {
-    let function = |name, kind| Arc::new(ScalarUDF::from(Function { name, kind, signature: Signature::any(2, Volatility::Immutable) }));
+    let function = |name, kind| Arc::new(ScalarUDF::from(DateFunction { name, kind, signature: Signature::any(2, Volatility::Immutable) }));
     vec![
-        function("eddy_extract", Kind::Extract),
-        function("date_part", Kind::Part),
-        function("date_trunc", Kind::Trunc),
-        function("timezone", Kind::Zone),
+        function("eddy_extract", DateFunctionKind::Extract),
+        function("date_part", DateFunctionKind::Part),
+        function("date_trunc", DateFunctionKind::Trunc),
+        function("timezone", DateFunctionKind::Zone),
     ]
 }
 
@@ -34,7 +34,7 @@ pub fn extract() -> Arc<ScalarUDF> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Kind {
+enum DateFunctionKind {
     Extract,
     Part,
     Trunc,
@@ -42,9 +42,9 @@ enum Kind {
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Function {
+struct DateFunction {
     name: &'static str,
-    kind: Kind,
+    kind: DateFunctionKind,
     signature: Signature,
 }
 
@@ -61,7 +61,7 @@ fn text(value: &ScalarValue) -> Option<String> {
     value.try_as_str().flatten().map(lower_unit)
 }
 
-impl Function {
+impl DateFunction {
     fn unknown(&self, types: &[DataType]) -> DataFusionError {
         let types: Vec<String> = types.iter().map(pg_types::name).collect();
         let name = self.name.trim_start_matches("eddy_");
@@ -73,24 +73,24 @@ impl Function {
         let is_time =
             matches!(of, DataType::Date32 | DataType::Timestamp(..) | DataType::Interval(_) | DataType::Time64(_) | DataType::Null);
         match self.kind {
-            Kind::Zone => match of {
+            DateFunctionKind::Zone => match of {
                 DataType::Timestamp(_, Some(_)) | DataType::Date32 => Ok(TIMESTAMP),
                 DataType::Timestamp(_, None) | DataType::Null => Ok(timestamptz()),
                 _ => Err(self.unknown(types)),
             },
-            Kind::Trunc => match of {
+            DateFunctionKind::Trunc => match of {
                 DataType::Date32 | DataType::Null => Ok(timestamptz()),
                 DataType::Timestamp(_, None) => Ok(TIMESTAMP),
                 DataType::Timestamp(_, Some(_)) => Ok(timestamptz()),
                 DataType::Interval(_) => Ok(of.clone()),
                 _ => Err(self.unknown(types)),
             },
-            Kind::Part if is_time => Ok(DataType::Float64),
-            Kind::Extract if is_time => {
+            DateFunctionKind::Part if is_time => Ok(DataType::Float64),
+            DateFunctionKind::Extract if is_time => {
                 let field = first.and_then(text).unwrap_or_default();
                 Ok(DataType::Decimal128(38, extracted_scale(&field, of)))
             }
-            Kind::Part | Kind::Extract => Err(self.unknown(types)),
+            DateFunctionKind::Part | DateFunctionKind::Extract => Err(self.unknown(types)),
         }
     }
 }
@@ -105,7 +105,7 @@ fn extracted_scale(field: &str, of: &DataType) -> i8 {
     }
 }
 
-impl ScalarUDFImpl for Function {
+impl ScalarUDFImpl for DateFunction {
     fn name(&self) -> &str {
         self.name
     }
@@ -143,7 +143,7 @@ impl ScalarUDFImpl for Function {
     }
 }
 
-impl Function {
+impl DateFunction {
     fn compute<'n>(
         &self,
         of: &DataType,
@@ -157,7 +157,7 @@ impl Function {
             let values = assign(values, &DataType::Interval(arrow::datatypes::IntervalUnit::MonthDayNano))?;
             let values = values.as_primitive::<IntervalMonthDayNanoType>();
             let each = |row: usize| name(row).filter(|_| values.is_valid(row)).map(|n| (n, values.value(row)));
-            if self.kind == Kind::Trunc {
+            if self.kind == DateFunctionKind::Trunc {
                 let cut = (0..rows).map(|row| each(row).map(|(n, v)| trunc_interval(n, v)).transpose());
                 return Ok(Arc::new(cut.collect::<Result<IntervalMonthDayNanoArray, Error>>()?));
             }
@@ -167,15 +167,15 @@ impl Function {
         let values = values.as_primitive::<TimestampMicrosecondType>();
         let each = |row: usize| name(row).filter(|_| values.is_valid(row)).map(|n| (n, values.value(row)));
         match self.kind {
-            Kind::Part | Kind::Extract => {
+            DateFunctionKind::Part | DateFunctionKind::Extract => {
                 let zone = if let DataType::Timestamp(_, Some(name)) = of { Zone::named(name)? } else { Zone::UTC };
                 self.numbers(rows, to, |row| each(row).map_or(Ok(None), |(field, instant)| part_in(zone, field, instant)))
             }
-            Kind::Trunc => {
+            DateFunctionKind::Trunc => {
                 let cut = (0..rows).map(|row| each(row).map(|(n, v)| trunc(n, v)).transpose());
                 Ok(Arc::new(cut.collect::<Result<TimestampMicrosecondArray, Error>>()?.with_data_type(to.clone())))
             }
-            Kind::Zone => {
+            DateFunctionKind::Zone => {
                 let to_local = matches!(of, DataType::Timestamp(_, Some(_)) | DataType::Date32);
                 let moved = (0..rows).map(|row| each(row).map(|(zone, v)| change_zone(zone, v, to_local)).transpose());
                 Ok(Arc::new(moved.collect::<Result<TimestampMicrosecondArray, Error>>()?.with_data_type(to.clone())))

@@ -6,7 +6,7 @@ use crate::CompiledExpr;
 use crate::encode::column_name;
 use crate::errors::from_datafusion;
 use crate::guard::guarded;
-use crate::walk::Walk;
+use crate::walk::WalkTree;
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute::{SortOptions, take};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
@@ -22,21 +22,21 @@ pub struct DirectPlan {
     /// The driving relation.
     pub first: DirectRead,
     /// Its access path.
-    pub access: Access,
+    pub access: DirectAccess,
     /// Filters on the driving relation alone.
-    pub first_filters: Vec<Formula>,
+    pub first_filters: Vec<DirectExpr>,
     /// Lookup joins, in execution order.
     pub joins: Vec<KeyJoin>,
     /// Conditions on the joined rows.
-    pub filters: Vec<Formula>,
+    pub filters: Vec<DirectExpr>,
     /// Empty if the rows come in the wanted order.
-    pub sort: Vec<(Formula, SortOptions)>,
+    pub sort: Vec<(DirectExpr, SortOptions)>,
     /// OFFSET.
-    pub skip: Option<Formula>,
+    pub skip: Option<DirectExpr>,
     /// LIMIT.
-    pub fetch: Option<Formula>,
+    pub fetch: Option<DirectExpr>,
     /// The result's columns.
-    pub output: Vec<Formula>,
+    pub output: Vec<DirectExpr>,
     /// For EXPLAIN.
     pub lines: Vec<String>,
 }
@@ -52,9 +52,9 @@ pub struct DirectRead {
 
 /// The access path of the driving relation.
 #[derive(Debug)]
-pub enum Access {
+pub enum DirectAccess {
     /// By values of a key prefix that covers the distribution key. At most one column has several values.
-    Keys(Vec<KeyValues>),
+    Keys(Vec<DirectKeyValues>),
     /// In key order.
     Range(KeyRangeRead),
     /// By their distance from a vector.
@@ -67,25 +67,25 @@ pub struct NearestRead {
     /// The index.
     pub index: ObjectId,
     /// The vector.
-    pub query: Formula,
+    pub query: DirectExpr,
 }
 
 /// The values of a key column.
 #[derive(Debug)]
-pub enum KeyValues {
+pub enum DirectKeyValues {
     /// `=` and IN.
-    Listed(Vec<Formula>),
+    Listed(Vec<DirectExpr>),
     /// `= ANY`.
-    Array(Formula),
+    Array(DirectExpr),
 }
 
 /// A scan with a fixed key prefix and a range on the next key column.
 #[derive(Debug)]
 pub struct KeyRangeRead {
     /// One value per prefix column.
-    pub prefix: Vec<Formula>,
+    pub prefix: Vec<DirectExpr>,
     /// The lower and the upper bound, each with whether it is included.
-    pub bounds: [Option<(Formula, bool)>; 2],
+    pub bounds: [Option<(DirectExpr, bool)>; 2],
     /// Scans in descending key order.
     pub is_reversed: bool,
 }
@@ -96,36 +96,36 @@ pub struct KeyJoin {
     /// The inner relation.
     pub read: DirectRead,
     /// Values of a key prefix that covers the distribution key.
-    pub key: Vec<Formula>,
+    pub key: Vec<DirectExpr>,
     /// For a LEFT JOIN, the rest of its condition.
-    pub outer: Option<Vec<Formula>>,
+    pub outer: Option<Vec<DirectExpr>>,
 }
 
 /// An input of an expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Operand {
+enum DirectOperand {
     Column(usize),
     Parameter(usize),
 }
 
 /// An expression over the columns read so far and the statement's parameters.
 #[derive(Debug)]
-pub struct Formula {
+pub struct DirectExpr {
     expr: CompiledExpr,
-    operands: Vec<Operand>,
+    operands: Vec<DirectOperand>,
     schema: SchemaRef,
 }
 
-impl Formula {
+impl DirectExpr {
     /// `locate` gives the position and type of a column.
     pub fn new(expr: &Expr, parameters: &[DataType], locate: &dyn Fn(&Column) -> Option<(usize, DataType)>) -> Result<Self> {
         let (mut operands, mut fields) = (Vec::new(), Vec::new());
         let numbered = expr.clone().map_up(|part| {
             let found = match &part {
-                Expr::Column(column) => locate(column).map(|(at, of)| (Operand::Column(at), of)),
+                Expr::Column(column) => locate(column).map(|(at, of)| (DirectOperand::Column(at), of)),
                 Expr::Placeholder(parameter) => {
                     let at = parameter.id[1..].parse::<usize>().ok().and_then(|number| number.checked_sub(1));
-                    at.and_then(|at| Some((Operand::Parameter(at), parameters.get(at)?.clone())))
+                    at.and_then(|at| Some((DirectOperand::Parameter(at), parameters.get(at)?.clone())))
                 }
                 _ => return Ok(Transformed::no(part)),
             };
@@ -138,7 +138,7 @@ impl Formula {
             Ok(Transformed::yes(Expr::Column(Column::new_unqualified(column_name(at)))))
         });
         let (expr, schema) = (numbered.and_then(|done| guarded(done.data)).map_err(from_datafusion)?, Schema::new(fields));
-        Ok(Formula { expr: CompiledExpr::from_logical(&expr, &schema)?, operands, schema: Arc::new(schema) })
+        Ok(DirectExpr { expr: CompiledExpr::from_logical(&expr, &schema)?, operands, schema: Arc::new(schema) })
     }
 
     /// The result type.
@@ -148,9 +148,9 @@ impl Formula {
 
     /// One value for each row.
     pub fn evaluate(&self, columns: &[ArrayRef], rows: usize, parameters: &[ArrayRef]) -> Result<ArrayRef> {
-        let value = |operand: &Operand| match *operand {
-            Operand::Column(at) => Ok(columns[at].clone()),
-            Operand::Parameter(at) => match parameters.get(at) {
+        let value = |operand: &DirectOperand| match *operand {
+            DirectOperand::Column(at) => Ok(columns[at].clone()),
+            DirectOperand::Parameter(at) => match parameters.get(at) {
                 Some(given) if rows == 1 => Ok(given.clone()),
                 Some(given) => {
                     crate::memory::reserve_copies(given, rows)?;

@@ -6,7 +6,7 @@
 
 use crate::errors::from_datafusion;
 use crate::registry;
-use crate::walk::Walk;
+use crate::walk::WalkTree;
 use arrow::datatypes::{Field, Schema};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema};

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 /// The window function `eddy_frame`, whose arguments [`FrameCall::into_arguments`] lays out.
 pub fn function() -> Arc<WindowUDF> {
-    Arc::new(WindowUDF::from(Framed { signature: Signature::variadic_any(Volatility::Immutable) }))
+    Arc::new(WindowUDF::from(FrameFunction { signature: Signature::variadic_any(Volatility::Immutable) }))
 }
 
 /// A call of `eddy_frame`. Its keywords and argument order are part of stored plans.
@@ -55,11 +55,11 @@ impl FrameCall<'_> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Framed {
+struct FrameFunction {
     signature: Signature,
 }
 
-impl WindowUDFImpl for Framed {
+impl WindowUDFImpl for FrameFunction {
     fn name(&self) -> &str {
         "eddy_frame"
     }
@@ -90,7 +90,7 @@ fn integer(values: &ArrayRef, row: usize) -> Option<i64> {
 }
 
 /// The rows of a frame: before the excluded ones, the current row if it stays, and after them.
-type Frame = [Range<usize>; 3];
+type FrameRanges = [Range<usize>; 3];
 
 struct SortedPartition<'a> {
     key: &'a ArrayRef,
@@ -125,7 +125,7 @@ impl SortedPartition<'_> {
         Ok(self.rows().map(|(row, group)| if units == "rows" { moved(row).min(size) } else { start_of(moved(group)) }).collect())
     }
 
-    fn frames(&self, starts: &[usize], ends: &[usize], exclude: &str) -> Vec<Frame> {
+    fn frames(&self, starts: &[usize], ends: &[usize], exclude: &str) -> Vec<FrameRanges> {
         let frame = |(row, group): (usize, usize)| {
             let (start, end) = (starts[row], ends[row].max(starts[row]));
             let gap = match exclude {
@@ -140,7 +140,7 @@ impl SortedPartition<'_> {
     }
 }
 
-impl PartitionEvaluator for Framed {
+impl PartitionEvaluator for FrameFunction {
     fn evaluate_all(&mut self, values: &[ArrayRef], rows: usize) -> Result<ArrayRef> {
         let [result, words, from, to, key, mask, args @ ..] = values else { return Err(malformed()) };
         if rows == 0 {
@@ -171,9 +171,9 @@ fn tiles(count: Option<i64>, rows: usize) -> Result<ArrayRef> {
 }
 
 /// The functions that return the value of another row.
-fn pick(function: &str, args: &[ArrayRef], nulls: &ArrayRef, frames: &[Frame]) -> Result<ArrayRef> {
+fn pick(function: &str, args: &[ArrayRef], nulls: &ArrayRef, frames: &[FrameRanges]) -> Result<ArrayRef> {
     let sources: [&dyn Array; 3] = [&args[0], args.get(2).unwrap_or(nulls), nulls];
-    let source = |(row, frame): (usize, &Frame)| {
+    let source = |(row, frame): (usize, &FrameRanges)| {
         let Some(number) = args.get(1).map_or(Some(1), |numbers| integer(numbers, row)) else { return Ok((2, row)) };
         let mut inside = frame.iter().cloned().flatten();
         let found = match function {
@@ -188,7 +188,7 @@ fn pick(function: &str, args: &[ArrayRef], nulls: &ArrayRef, frames: &[Frame]) -
     Ok(arrow::compute::interleave(&sources, &frames.iter().enumerate().map(source).collect::<Result<Vec<_>>>()?)?)
 }
 
-fn aggregate(name: &str, args: &[ArrayRef], mask: &ArrayRef, frames: &[Frame]) -> Result<ArrayRef> {
+fn aggregate(name: &str, args: &[ArrayRef], mask: &ArrayRef, frames: &[FrameRanges]) -> Result<ArrayRef> {
     let schema = Schema::new(args.iter().map(|arg| Field::new("value", arg.data_type().clone(), true)).collect::<Vec<_>>());
     let columns = (0..args.len()).map(|at| Arc::new(Column::new("value", at)) as Arc<dyn PhysicalExpr>).collect();
     let call = AggregateExprBuilder::new(registry::aggregate(name).ok_or_else(malformed)?, columns);

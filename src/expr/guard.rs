@@ -5,7 +5,7 @@
 
 use crate::casts::as_cast;
 use crate::operators::Arithmetic;
-use crate::walk::{Walk, WalkPlan};
+use crate::walk::{WalkPlan, WalkTree};
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
@@ -35,7 +35,7 @@ fn guard(expr: Expr) -> Result<Transformed<Expr>> {
         Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) if may_fail(&left) || may_fail(&right) => {
             let chain = split_binary_owned(Expr::BinaryExpr(BinaryExpr::new(left, op, right)), op);
             let chain = chain.into_iter().map(guarded).collect::<Result<Vec<_>>>()?;
-            let whole = apart(op, chain);
+            let whole = guard_chain(op, chain);
             Ok(Transformed::new(whole, true, TreeNodeRecursion::Jump))
         }
         other => Ok(Transformed::no(other)),
@@ -43,7 +43,7 @@ fn guard(expr: Expr) -> Result<Transformed<Expr>> {
 }
 
 /// `safe AND CASE WHEN (safe) IS FALSE THEN false ELSE risky END`; for OR with true.
-fn apart(op: Operator, chain: Vec<Expr>) -> Expr {
+fn guard_chain(op: Operator, chain: Vec<Expr>) -> Expr {
     let (risky, safe): (Vec<Expr>, Vec<Expr>) = chain.into_iter().partition(may_fail);
     let columns = risky.iter().flat_map(Expr::column_refs).cloned().collect::<std::collections::HashSet<_>>();
     let decisive: Vec<Expr> = safe.iter().filter(|e| e.column_refs().iter().any(|c| columns.contains(*c))).cloned().collect();

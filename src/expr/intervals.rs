@@ -12,12 +12,12 @@ const SPAN: DataType = DataType::Decimal128(38, 0);
 
 static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     let signature = Signature::exact(vec![DataType::Interval(IntervalUnit::MonthDayNano)], Volatility::Immutable);
-    Arc::new(ScalarUDF::from(Span { signature }))
+    Arc::new(ScalarUDF::from(SpanFunction { signature }))
 });
 
 static JUSTIFY: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     let signature = Signature::exact(vec![DataType::Interval(IntervalUnit::MonthDayNano)], Volatility::Immutable);
-    Arc::new(ScalarUDF::from(Justify { signature }))
+    Arc::new(ScalarUDF::from(JustifyFunction { signature }))
 });
 
 /// The functions of this module.
@@ -52,11 +52,11 @@ pub fn span_micros(value: &ScalarValue) -> Option<i64> {
 
 /// `eddy_span(interval)`.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Span {
+struct SpanFunction {
     signature: Signature,
 }
 
-impl ScalarUDFImpl for Span {
+impl ScalarUDFImpl for SpanFunction {
     fn name(&self) -> &str {
         "eddy_span"
     }
@@ -81,11 +81,11 @@ impl ScalarUDFImpl for Span {
 
 /// `justify_interval(interval)`.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Justify {
+struct JustifyFunction {
     signature: Signature,
 }
 
-impl ScalarUDFImpl for Justify {
+impl ScalarUDFImpl for JustifyFunction {
     fn name(&self) -> &str {
         "justify_interval"
     }

@@ -1,7 +1,7 @@
 //! Bounds on the memory that evaluating expressions over one batch allocates.
 //!
 //! An evaluation runs [`within`] an allowance. Functions call [`reserve`] as their result grows, and fail with 53200 when the thread has allocated
-//! more. A [`Splitter`] then retries with fewer rows, so only a single row that is too large fails its statement or job.
+//! more. A [`BatchSplitter`] then retries with fewer rows, so only a single row that is too large fails its statement or job.
 //! The allocator's own per-thread counter is the measure, so intermediate values count too. Without [`install_meter`] only announced sizes do.
 
 use arrow::array::{Array, ArrayRef, AsArray, OffsetSizeTrait, RecordBatch};
@@ -105,26 +105,26 @@ pub fn is_exceeded(error: &Error) -> bool {
 
 /// Chooses how many rows are evaluated at a time, and remembers it from one batch to the next.
 #[derive(Clone, Debug)]
-pub struct Splitter {
+pub struct BatchSplitter {
     rows: usize,
     /// Full parts that have fitted since `rows` last changed.
     fitted: usize,
     may_retry: bool,
 }
 
-impl Default for Splitter {
+impl Default for BatchSplitter {
     fn default() -> Self {
-        Splitter { rows: usize::MAX, fitted: 0, may_retry: true }
+        BatchSplitter { rows: usize::MAX, fitted: 0, may_retry: true }
     }
 }
 
-impl Splitter {
+impl BatchSplitter {
     /// Parts that must fit before twice as many rows are tried.
     const PARTS_BEFORE_GROWTH: usize = 16;
 
     /// For expressions with side effects: small parts, each evaluated once.
     pub fn without_retry() -> Self {
-        Splitter { rows: 256, fitted: 0, may_retry: false }
+        BatchSplitter { rows: 256, fitted: 0, may_retry: false }
     }
 
     /// Calls `work` with a number of rows, at most `available`, for which it stays within [`batch_bytes`]. Returns that number and the result.
@@ -160,7 +160,7 @@ pub fn evaluate_in_parts(
     if all <= 1 || has_side_effects || has_allowance() {
         return within(row_allowance(), || evaluate(batch));
     }
-    let mut splitter = Splitter::default();
+    let mut splitter = BatchSplitter::default();
     let mut parts = Vec::new();
     let mut done = 0;
     let mut bytes = 0;
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn parts_shrink_until_they_fit_and_grow_again() {
-        let mut splitter = Splitter::default();
+        let mut splitter = BatchSplitter::default();
         let mut next = |row_bytes: usize| splitter.next(4096, |rows| reserve(rows * row_bytes)).unwrap().0;
         assert_eq!(next(8), 4096);
         assert!((4..=16).contains(&next(1 << 20)));

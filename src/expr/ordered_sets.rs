@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 /// These, and `percentile_cont` of doubles as `eddy_interpolated`. Stored plans name DataFusion's, which keeps six digits of the weight.
 pub fn all() -> Vec<Arc<AggregateUDF>> {
-    let function = |name, arguments| OrderedSet { name, signature: Signature::any(arguments, Volatility::Immutable) };
+    let function = |name, arguments| OrderedSetUdaf { name, signature: Signature::any(arguments, Volatility::Immutable) };
     [function("mode", 1), function("percentile_disc", 2), function("eddy_interpolated", 2)]
         .into_iter()
         .map(|f| Arc::new(AggregateUDF::from(f)))
@@ -26,13 +26,13 @@ pub fn all() -> Vec<Arc<AggregateUDF>> {
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct OrderedSet {
+struct OrderedSetUdaf {
     name: &'static str,
     signature: Signature,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Pick {
+enum OrderedSetSelector {
     /// The most frequent value; the first one on ties.
     Mode,
     /// The first value whose cumulative fraction is at least this; `None` gives NULL.
@@ -41,7 +41,7 @@ enum Pick {
     Interpolated(f64),
 }
 
-impl AggregateUDFImpl for OrderedSet {
+impl AggregateUDFImpl for OrderedSetUdaf {
     fn name(&self) -> &str {
         self.name
     }
@@ -71,7 +71,7 @@ impl AggregateUDFImpl for OrderedSet {
         let of = args.expr_fields[0].data_type().clone();
         let options = args.order_bys.first().map_or(SortOptions::default(), |s| s.options);
         let pick = match args.exprs.get(1) {
-            None => Pick::Mode,
+            None => OrderedSetSelector::Mode,
             Some(fraction) => {
                 let value = match fraction.evaluate(&RecordBatch::new_empty(Arc::new(Schema::empty())))? {
                     ColumnarValue::Scalar(value) => value,
@@ -83,10 +83,12 @@ impl AggregateUDFImpl for OrderedSet {
                 if let Some(f) = fraction.filter(|f| !(0.0..=1.0).contains(f)) {
                     return Err(failure(&format!("percentile value {f} is not between 0 and 1")));
                 }
-                fraction.filter(|_| self.name == "eddy_interpolated").map_or(Pick::Fraction(fraction), Pick::Interpolated)
+                fraction
+                    .filter(|_| self.name == "eddy_interpolated")
+                    .map_or(OrderedSetSelector::Fraction(fraction), OrderedSetSelector::Interpolated)
             }
         };
-        Ok(Box::new(Values { of, options, pick, parts: Vec::new() }))
+        Ok(Box::new(OrderedSetAccumulator { of, options, pick, parts: Vec::new() }))
     }
 }
 
@@ -95,22 +97,22 @@ fn failure(message: &str) -> DataFusionError {
 }
 
 #[derive(Debug)]
-struct Values {
+struct OrderedSetAccumulator {
     of: DataType,
     options: SortOptions,
-    pick: Pick,
+    pick: OrderedSetSelector,
     /// The non-NULL input values.
     parts: Vec<ArrayRef>,
 }
 
-impl Values {
+impl OrderedSetAccumulator {
     fn all(&self) -> Result<ArrayRef> {
         let parts: Vec<&dyn Array> = self.parts.iter().map(|p| p.as_ref()).collect();
         Ok(if parts.is_empty() { new_empty_array(&self.of) } else { concat(&parts)? })
     }
 }
 
-impl Accumulator for Values {
+impl Accumulator for OrderedSetAccumulator {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         self.parts.push(if values[0].null_count() == 0 { values[0].clone() } else { filter(&values[0], &is_not_null(&values[0])?)? });
         Ok(())
@@ -134,14 +136,14 @@ impl Accumulator for Values {
         }
         let order: UInt32Array = sort_to_indices(&all, Some(self.options), None)?;
         let at = match self.pick {
-            Pick::Fraction(None) => return ScalarValue::try_from(&self.of),
-            Pick::Fraction(Some(fraction)) => ((fraction * all.len() as f64).ceil() as usize).clamp(1, all.len()) - 1,
-            Pick::Interpolated(fraction) => {
+            OrderedSetSelector::Fraction(None) => return ScalarValue::try_from(&self.of),
+            OrderedSetSelector::Fraction(Some(fraction)) => ((fraction * all.len() as f64).ceil() as usize).clamp(1, all.len()) - 1,
+            OrderedSetSelector::Interpolated(fraction) => {
                 let (numbers, rank) = (datafusion::common::cast::as_float64_array(&all)?, fraction * (all.len() - 1) as f64);
                 let [low, high] = [rank.floor(), rank.ceil()].map(|at| numbers.value(order.value(at as usize) as usize));
                 return Ok(ScalarValue::from(if rank.fract() == 0.0 { low } else { low + rank.fract() * (high - low) }));
             }
-            Pick::Mode => {
+            OrderedSetSelector::Mode => {
                 let converter = RowConverter::new(vec![SortField::new(self.of.clone())])?;
                 let rows = converter.convert_columns(&[take(&all, &order, None)?])?;
                 let (mut start, mut best) = (0, (0, 0));
@@ -166,27 +168,27 @@ impl Accumulator for Values {
 
 /// DataFusion aggregates with their input order requirement relaxed. Otherwise two calls with different orders would be rejected.
 pub fn relaxed() -> Vec<Arc<AggregateUDF>> {
-    let relax = |inner, sensitivity| Arc::new(AggregateUDF::from(Relaxed { inner, sensitivity }));
+    let relax = |inner, sensitivity| Arc::new(AggregateUDF::from(RelaxedOrderAggregate { inner, sensitivity }));
     vec![
         // It sorts what it has collected.
-        relax(string_agg_udaf(), Sensitivity::Soft),
-        relax(percentile_cont_udaf(), Sensitivity::None),
+        relax(string_agg_udaf(), OrderSensitivity::Soft),
+        relax(percentile_cont_udaf(), OrderSensitivity::None),
     ]
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Sensitivity {
+enum OrderSensitivity {
     None,
     Soft,
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Relaxed {
+struct RelaxedOrderAggregate {
     inner: Arc<AggregateUDF>,
-    sensitivity: Sensitivity,
+    sensitivity: OrderSensitivity,
 }
 
-impl AggregateUDFImpl for Relaxed {
+impl AggregateUDFImpl for RelaxedOrderAggregate {
     fn name(&self) -> &str {
         self.inner.name()
     }
@@ -221,8 +223,8 @@ impl AggregateUDFImpl for Relaxed {
 
     fn order_sensitivity(&self) -> AggregateOrderSensitivity {
         match self.sensitivity {
-            Sensitivity::None => AggregateOrderSensitivity::Insensitive,
-            Sensitivity::Soft => AggregateOrderSensitivity::SoftRequirement,
+            OrderSensitivity::None => AggregateOrderSensitivity::Insensitive,
+            OrderSensitivity::Soft => AggregateOrderSensitivity::SoftRequirement,
         }
     }
 

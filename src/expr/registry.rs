@@ -3,7 +3,7 @@
 //! One registry for planning, for decoding stored expressions and for batch execution, so that a view and its batch oracle call the same code.
 
 use crate::operators::Arithmetic;
-use crate::{casts, dates, extremes, functions, intervals, ordered_sets, patterns, rounding, single, statistics, time_windows};
+use crate::{casts, dates, extremes, functions, intervals, like_escape, ordered_sets, rounding, scalar_subquery, statistics, time_windows};
 use arrow::datatypes::DataType;
 use datafusion::config::ConfigOptions;
 use datafusion::execution::TaskContext;
@@ -20,14 +20,14 @@ static STATE: LazyLock<SessionState> = LazyLock::new(|| {
     let mut state = SessionStateBuilder::new().with_config(session_config()).with_default_features().build();
     // Deregistering a function removes all its aliases, so remove every replaced function before registering any. A state derived from
     // this one registers each function under all its aliases, in arbitrary order.
-    for function in our_functions() {
+    for function in native_functions() {
         // The name may be an alias of the old function.
         let old = state.scalar_functions().get(function.name()).map(|old| old.name().to_owned());
         for name in old.iter().map(String::as_str).chain([function.name()]) {
             state.deregister_udf(name).expect("the registry forgets every function");
         }
     }
-    for function in our_functions() {
+    for function in native_functions() {
         state.register_udf(function).expect("the registry takes every function");
     }
     for function in extremes::all() {
@@ -75,15 +75,15 @@ pub const CELL: &str = "eddy_cell";
 
 fn cell() -> Arc<ScalarUDF> {
     let signature = Signature::one_of(vec![TypeSignature::Any(1), TypeSignature::Any(2)], Volatility::Immutable);
-    Arc::new(ScalarUDF::from(Cell { signature }))
+    Arc::new(ScalarUDF::from(IdentityFunction { signature }))
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Cell {
+struct IdentityFunction {
     signature: Signature,
 }
 
-impl ScalarUDFImpl for Cell {
+impl ScalarUDFImpl for IdentityFunction {
     fn name(&self) -> &str {
         CELL
     }
@@ -102,11 +102,11 @@ impl ScalarUDFImpl for Cell {
 }
 
 /// The functions that DataFusion lacks or implements differently.
-pub fn our_functions() -> Vec<Arc<ScalarUDF>> {
+pub fn native_functions() -> Vec<Arc<ScalarUDF>> {
     let mut all: Vec<_> = Arithmetic::ALL.into_iter().map(Arithmetic::function).collect();
-    all.extend([casts::function(), cell(), single::function()]);
+    all.extend([casts::function(), cell(), scalar_subquery::function()]);
     all.extend(intervals::all());
-    all.extend(patterns::all());
+    all.extend(like_escape::all());
     all.extend(rounding::all());
     all.extend(dates::all());
     all.extend(functions::all());
@@ -116,15 +116,15 @@ pub fn our_functions() -> Vec<Arc<ScalarUDF>> {
     all
 }
 
-/// Looks up one of [`our_functions`], never a DataFusion function of the same name.
-pub fn our_own(name: &str) -> Option<Arc<ScalarUDF>> {
+/// Looks up one of [`native_functions`], never a DataFusion function of the same name.
+pub fn native_function(name: &str) -> Option<Arc<ScalarUDF>> {
     static ALL: LazyLock<HashMap<String, Arc<ScalarUDF>>> =
-        LazyLock::new(|| our_functions().into_iter().map(|f| (f.name().to_owned(), f)).collect());
+        LazyLock::new(|| native_functions().into_iter().map(|f| (f.name().to_owned(), f)).collect());
     ALL.get(name).cloned()
 }
 
 /// DataFusion functions that match PostgreSQL, or that the planner generates for SQL syntax.
-const OF_THE_ENGINE: [&str; 15] = [
+const EXPOSED_DATAFUSION_FUNCTIONS: [&str; 15] = [
     "array_element",
     "array_has",
     "array_slice",
@@ -143,13 +143,13 @@ const OF_THE_ENGINE: [&str; 15] = [
 ];
 
 /// A scalar function that statements may call. DataFusion has many more, some with PostgreSQL's names but other semantics.
-pub fn offered(name: &str) -> Option<Arc<ScalarUDF>> {
-    OF_THE_ENGINE.contains(&name).then(|| scalar(name)).flatten().or_else(|| our_own(name))
+pub fn callable(name: &str) -> Option<Arc<ScalarUDF>> {
+    EXPOSED_DATAFUSION_FUNCTIONS.contains(&name).then(|| scalar(name)).flatten().or_else(|| native_function(name))
 }
 
 /// The names of functions that statements may call, for hints.
-pub fn offered_names() -> Vec<String> {
-    let ours = our_functions().into_iter().map(|f| f.name().to_owned());
+pub fn callable_names() -> Vec<String> {
+    let ours = native_functions().into_iter().map(|f| f.name().to_owned());
     ours.filter(|name| name.starts_with(|c: char| c.is_alphabetic()) && !name.starts_with("eddy_")).collect()
 }
 
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn a_state_built_from_this_one_has_the_same_functions() {
         let built = SessionStateBuilder::new_from_existing(session_state().clone()).build();
-        for function in our_functions() {
+        for function in native_functions() {
             assert!(Arc::ptr_eq(&scalar(function.name()).unwrap(), &built.scalar_functions()[function.name()]), "{}", function.name());
         }
         for function in extremes::all() {

@@ -19,21 +19,22 @@ use std::sync::Arc;
 /// All functions of this module.
 pub fn all() -> Vec<Arc<ScalarUDF>> {
     let forms = vec![TypeSignature::Any(1), TypeSignature::Any(2)];
-    let function =
-        |name, mode| Arc::new(ScalarUDF::from(Round { name, mode, signature: Signature::one_of(forms.clone(), Volatility::Immutable) }));
+    let function = |name, mode| {
+        Arc::new(ScalarUDF::from(RoundFunction { name, mode, signature: Signature::one_of(forms.clone(), Volatility::Immutable) }))
+    };
     vec![
-        function("round", Mode::Round),
+        function("round", RoundingMode::Round),
         // In plans of release 7d7718c.
-        function("eddy_rint", Mode::Round),
-        function("trunc", Mode::Trunc),
-        function("ceil", Mode::Ceil),
-        function("ceiling", Mode::Ceil),
-        function("floor", Mode::Floor),
+        function("eddy_rint", RoundingMode::Round),
+        function("trunc", RoundingMode::Trunc),
+        function("ceil", RoundingMode::Ceil),
+        function("ceiling", RoundingMode::Ceil),
+        function("floor", RoundingMode::Floor),
     ]
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Mode {
+enum RoundingMode {
     Round,
     Trunc,
     Ceil,
@@ -41,22 +42,22 @@ enum Mode {
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Round {
+struct RoundFunction {
     name: &'static str,
-    mode: Mode,
+    mode: RoundingMode,
     signature: Signature,
 }
 
 /// The scale to round to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Digits {
+enum RoundingScale {
     /// A constant. A negative scale rounds to the left of the point.
     Known(i64),
     /// Varies by row.
     ByRow,
 }
 
-impl Round {
+impl RoundFunction {
     fn unknown(&self, types: &[DataType]) -> DataFusionError {
         let types: Vec<String> = types.iter().map(pg_types::name).collect();
         let error = Error::user(SqlState::UNDEFINED_FUNCTION, format!("function {}({}) does not exist", self.name, types.join(", ")));
@@ -64,8 +65,8 @@ impl Round {
         DataFusionError::External(Box::new(error.with_hint(hint)))
     }
 
-    fn result(&self, types: &[DataType], digits: Digits) -> Result<DataType> {
-        let (Some(of), true) = (types.first(), types.len() == 1 || matches!(self.mode, Mode::Round | Mode::Trunc)) else {
+    fn result(&self, types: &[DataType], digits: RoundingScale) -> Result<DataType> {
+        let (Some(of), true) = (types.first(), types.len() == 1 || matches!(self.mode, RoundingMode::Round | RoundingMode::Trunc)) else {
             return Err(self.unknown(types));
         };
         let before = match of {
@@ -79,13 +80,13 @@ impl Round {
         };
         Ok(match digits {
             // Rounding up may need one digit more.
-            Digits::Known(n) if before + 1 + n.max(0) <= 38 => DataType::Decimal128((before + 1 + n.max(0)) as u8, n.max(0) as i8),
-            Digits::Known(_) | Digits::ByRow => NUMERIC,
+            RoundingScale::Known(n) if before + 1 + n.max(0) <= 38 => DataType::Decimal128((before + 1 + n.max(0)) as u8, n.max(0) as i8),
+            RoundingScale::Known(_) | RoundingScale::ByRow => NUMERIC,
         })
     }
 }
 
-impl ScalarUDFImpl for Round {
+impl ScalarUDFImpl for RoundFunction {
     fn name(&self) -> &str {
         self.name
     }
@@ -95,18 +96,18 @@ impl ScalarUDFImpl for Round {
     }
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        self.result(types, if types.len() == 1 { Digits::Known(0) } else { Digits::ByRow })
+        self.result(types, if types.len() == 1 { RoundingScale::Known(0) } else { RoundingScale::ByRow })
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<arrow::datatypes::FieldRef> {
         let types: Vec<DataType> = args.arg_fields.iter().map(|f| f.data_type().clone()).collect();
         let digits = match args.scalar_arguments {
-            [_] => Digits::Known(0),
+            [_] => RoundingScale::Known(0),
             [_, Some(digits)] => match digits.cast_to(&DataType::Int64)? {
-                ScalarValue::Int64(Some(n)) => Digits::Known(n),
-                _ => Digits::ByRow,
+                ScalarValue::Int64(Some(n)) => RoundingScale::Known(n),
+                _ => RoundingScale::ByRow,
             },
-            _ => Digits::ByRow,
+            _ => RoundingScale::ByRow,
         };
         Ok(Arc::new(arrow::datatypes::Field::new(self.name, self.result(&types, digits)?, true)))
     }
@@ -121,10 +122,10 @@ impl ScalarUDFImpl for Round {
             let values = assign(&arrays[0], &DataType::Float64).map_err(external)?;
             let rounded: Float64Array = values.as_primitive::<Float64Type>().unary(|v| {
                 0.0 + match self.mode {
-                    Mode::Round => v.round_ties_even(),
-                    Mode::Trunc => v.trunc(),
-                    Mode::Ceil => v.ceil(),
-                    Mode::Floor => v.floor(),
+                    RoundingMode::Round => v.round_ties_even(),
+                    RoundingMode::Trunc => v.trunc(),
+                    RoundingMode::Ceil => v.ceil(),
+                    RoundingMode::Floor => v.floor(),
                 }
             });
             Arc::new(rounded) as ArrayRef
@@ -138,7 +139,7 @@ impl ScalarUDFImpl for Round {
     }
 }
 
-impl Round {
+impl RoundFunction {
     fn decimals(&self, values: &Decimal256Array, digits: Option<&PrimitiveArray<Int64Type>>) -> Decimal256Array {
         let value = |row: usize| {
             let digits = match digits {
@@ -163,10 +164,10 @@ impl Round {
         let rest = value.wrapping_rem(unit);
         let down = value.wrapping_sub(rest);
         let away = match self.mode {
-            Mode::Trunc => false,
-            Mode::Round => rest.wrapping_abs() >= unit.wrapping_sub(rest.wrapping_abs()),
-            Mode::Ceil => rest > i256::ZERO,
-            Mode::Floor => rest < i256::ZERO,
+            RoundingMode::Trunc => false,
+            RoundingMode::Round => rest.wrapping_abs() >= unit.wrapping_sub(rest.wrapping_abs()),
+            RoundingMode::Ceil => rest > i256::ZERO,
+            RoundingMode::Floor => rest < i256::ZERO,
         };
         match (away, value < i256::ZERO) {
             (false, _) => down,
@@ -182,19 +183,19 @@ mod tests {
 
     #[test]
     fn halves_go_where_postgres_sends_them() {
-        let round = |mode| Round { name: "round", mode, signature: Signature::any(1, Volatility::Immutable) };
+        let round = |mode| RoundFunction { name: "round", mode, signature: Signature::any(1, Volatility::Immutable) };
         let n = |text: &str| match crate::casts::constant(&ScalarValue::Utf8(Some(text.into())), &NUMERIC).unwrap() {
             ScalarValue::Decimal256(Some(v), ..) => v,
             other => panic!("{other}"),
         };
         for (mode, value, digits, expected) in [
-            (Mode::Round, "2.345", 2, "2.35"),
-            (Mode::Round, "-2.5", 0, "-3"),
-            (Mode::Round, "1250", -2, "1300"),
-            (Mode::Trunc, "-2.567", 1, "-2.5"),
-            (Mode::Ceil, "99.9", 0, "100"),
-            (Mode::Floor, "-99.9", 0, "-100"),
-            (Mode::Ceil, "-0.5", 0, "0"),
+            (RoundingMode::Round, "2.345", 2, "2.35"),
+            (RoundingMode::Round, "-2.5", 0, "-3"),
+            (RoundingMode::Round, "1250", -2, "1300"),
+            (RoundingMode::Trunc, "-2.567", 1, "-2.5"),
+            (RoundingMode::Ceil, "99.9", 0, "100"),
+            (RoundingMode::Floor, "-99.9", 0, "-100"),
+            (RoundingMode::Ceil, "-0.5", 0, "0"),
         ] {
             assert_eq!(round(mode).decimal(n(value), digits), n(expected), "{value}");
         }

@@ -2,9 +2,9 @@
 //!
 //! `tests/it/conformance.rs` compares the results of queries with and without each optional rule.
 
-mod barrier;
+mod security_barrier;
 
-use crate::walk::Walk;
+use crate::walk::WalkTree;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, FunctionalDependencies, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -41,7 +41,7 @@ pub const PHYSICAL: [&str; 2] = ["ProjectionPushdown", "CombinePartialFinalAggre
 pub fn logical(is_chosen: &dyn Fn(&str) -> bool) -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     let mut rules = Optimizer::new().rules;
     rules.retain(|rule| REQUIRED.contains(&rule.name()) || (LOGICAL.contains(&rule.name()) && is_chosen(rule.name())));
-    rules.into_iter().map(|rule| Arc::new(Guarded(rule)) as _).collect()
+    rules.into_iter().map(|rule| Arc::new(GuardedRule(rule)) as _).collect()
 }
 
 /// The same for physical rules. `enforcement` places sorts and exchanges instead of `EnsureRequirements`, which trusts unproven sort orders.
@@ -60,9 +60,9 @@ pub type PhysicalRule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
 
 /// A DataFusion rule that skips the plans that it would rewrite incorrectly.
 #[derive(Debug)]
-struct Guarded(Arc<dyn OptimizerRule + Send + Sync>);
+struct GuardedRule(Arc<dyn OptimizerRule + Send + Sync>);
 
-impl OptimizerRule for Guarded {
+impl OptimizerRule for GuardedRule {
     fn name(&self) -> &str {
         self.0.name()
     }
@@ -73,7 +73,9 @@ impl OptimizerRule for Guarded {
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         match (self.name(), plan) {
-            ("push_down_filter", plan) if barrier::is_filtered(&plan) => barrier::push_leakproof(plan, |plan| self.0.rewrite(plan, config)),
+            ("push_down_filter", plan) if security_barrier::is_filtered(&plan) => {
+                security_barrier::push_leakproof(plan, |plan| self.0.rewrite(plan, config))
+            }
             // It would move a constant condition below the aggregate.
             ("push_down_filter", plan) if filters_total(&plan) => Ok(Transformed::no(plan)),
             // These two trust functional dependencies, which DataFusion keeps through Unnest and outer joins.

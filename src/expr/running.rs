@@ -7,17 +7,17 @@ use datafusion::logical_expr::{Expr, WindowFrameBound, WindowFrameUnits};
 
 /// A cumulative window function call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Running {
+pub struct CumulativeWindow {
     /// The function.
-    pub what: Fold,
+    pub what: CumulativeFunction,
     /// The end of its frame.
-    pub until: Until,
+    pub until: CumulativeFrameEnd,
 }
 
 /// The function of a cumulative call. Column indexes refer to the columns that the call reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Fold {
+pub enum CumulativeFunction {
     RowNumber,
     Rank,
     DenseRank,
@@ -30,7 +30,7 @@ pub enum Fold {
 
 /// Where a frame that begins with its partition ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Until {
+pub enum CumulativeFrameEnd {
     /// At the current row.
     Row,
     /// At the current row's last peer.
@@ -50,14 +50,14 @@ fn is_number(data_type: &DataType, sum: &DataType) -> bool {
 }
 
 /// Recognizes a cumulative call. `input` holds the columns that it reads, and `output` is its result type.
-pub(crate) fn running(expr: &Expr, input: &Schema, output: &DataType) -> Option<Running> {
+pub(crate) fn running(expr: &Expr, input: &Schema, output: &DataType) -> Option<CumulativeWindow> {
     let Expr::WindowFunction(function) = expr else { return None };
     let params = &function.params;
-    let of = |what| Some(Running { what, until: Until::Row });
+    let of = |what| Some(CumulativeWindow { what, until: CumulativeFrameEnd::Row });
     match function.fun.name() {
-        "row_number" => return of(Fold::RowNumber),
-        "rank" => return of(Fold::Rank),
-        "dense_rank" => return of(Fold::DenseRank),
+        "row_number" => return of(CumulativeFunction::RowNumber),
+        "rank" => return of(CumulativeFunction::Rank),
+        "dense_rank" => return of(CumulativeFunction::DenseRank),
         _ => {}
     }
     if params.filter.is_some() || params.distinct || params.null_treatment.is_some() {
@@ -69,22 +69,22 @@ pub(crate) fn running(expr: &Expr, input: &Schema, output: &DataType) -> Option<
     };
     let number = || column().filter(|c| is_number(input.field(*c).data_type(), output));
     let what = match function.fun.name() {
-        "count" if matches!(params.args.as_slice(), [Expr::Literal(value, _)] if !value.is_null()) => Fold::Count(None),
-        "count" => Fold::Count(Some(column()?)),
-        "sum" => Fold::Sum(number()?),
-        "min" => Fold::Min(number()?),
-        "max" => Fold::Max(number()?),
+        "count" if matches!(params.args.as_slice(), [Expr::Literal(value, _)] if !value.is_null()) => CumulativeFunction::Count(None),
+        "count" => CumulativeFunction::Count(Some(column()?)),
+        "sum" => CumulativeFunction::Sum(number()?),
+        "min" => CumulativeFunction::Min(number()?),
+        "max" => CumulativeFunction::Max(number()?),
         _ => return None,
     };
     let unbounded = |value: &ScalarValue| value.is_null();
     let frame = &params.window_frame;
     let until = match (&frame.start_bound, &frame.end_bound) {
         (WindowFrameBound::Preceding(n), WindowFrameBound::CurrentRow) if unbounded(n) => match frame.units {
-            WindowFrameUnits::Rows => Until::Row,
-            WindowFrameUnits::Range | WindowFrameUnits::Groups => Until::Peers,
+            WindowFrameUnits::Rows => CumulativeFrameEnd::Row,
+            WindowFrameUnits::Range | WindowFrameUnits::Groups => CumulativeFrameEnd::Peers,
         },
-        (WindowFrameBound::Preceding(n), WindowFrameBound::Following(m)) if unbounded(n) && unbounded(m) => Until::End,
+        (WindowFrameBound::Preceding(n), WindowFrameBound::Following(m)) if unbounded(n) && unbounded(m) => CumulativeFrameEnd::End,
         _ => return None,
     };
-    Some(Running { what, until })
+    Some(CumulativeWindow { what, until })
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, LazyLock};
 
 /// A variance or standard deviation aggregate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Statistic {
+pub enum VarianceKind {
     /// `var_samp`, `variance`.
     Variance,
     /// `var_pop`.
@@ -22,16 +22,17 @@ pub enum Statistic {
     PopulationDeviation,
 }
 
-impl Statistic {
-    const ALL: [Statistic; 4] = [Statistic::Variance, Statistic::PopulationVariance, Statistic::Deviation, Statistic::PopulationDeviation];
+impl VarianceKind {
+    const ALL: [VarianceKind; 4] =
+        [VarianceKind::Variance, VarianceKind::PopulationVariance, VarianceKind::Deviation, VarianceKind::PopulationDeviation];
 
     /// The statistic that an aggregate function gives.
-    pub fn of(aggregate: &str) -> Option<Statistic> {
+    pub fn of(aggregate: &str) -> Option<VarianceKind> {
         match aggregate {
-            "var" | "var_samp" | "var_sample" => Some(Statistic::Variance),
-            "var_pop" => Some(Statistic::PopulationVariance),
-            "stddev" | "stddev_samp" => Some(Statistic::Deviation),
-            "stddev_pop" => Some(Statistic::PopulationDeviation),
+            "var" | "var_samp" | "var_sample" => Some(VarianceKind::Variance),
+            "var_pop" => Some(VarianceKind::PopulationVariance),
+            "stddev" | "stddev_samp" => Some(VarianceKind::Deviation),
+            "stddev_pop" => Some(VarianceKind::PopulationDeviation),
             _ => None,
         }
     }
@@ -39,14 +40,14 @@ impl Statistic {
     /// `function(count, sum, squares)`: a bigint and two of type NUMERIC.
     pub fn function(self) -> Arc<ScalarUDF> {
         static FUNCTIONS: LazyLock<Vec<Arc<ScalarUDF>>> = LazyLock::new(|| {
-            let function = |statistic| FromSums { statistic, signature: Signature::any(3, Volatility::Immutable) };
-            Statistic::ALL.into_iter().map(|s| Arc::new(ScalarUDF::from(function(s)))).collect()
+            let function = |statistic| VarianceFunction { statistic, signature: Signature::any(3, Volatility::Immutable) };
+            VarianceKind::ALL.into_iter().map(|s| Arc::new(ScalarUDF::from(function(s)))).collect()
         });
-        FUNCTIONS[Statistic::ALL.iter().position(|s| *s == self).unwrap_or(0)].clone()
+        FUNCTIONS[VarianceKind::ALL.iter().position(|s| *s == self).unwrap_or(0)].clone()
     }
 
     fn compute(self, count: i64, sum: i256, squares: i256) -> std::result::Result<Option<i256>, ArrowError> {
-        let sample = matches!(self, Statistic::Variance | Statistic::Deviation);
+        let sample = matches!(self, VarianceKind::Variance | VarianceKind::Deviation);
         if count < if sample { 2 } else { 1 } {
             return Ok(None);
         }
@@ -56,30 +57,30 @@ impl Statistic {
             return Ok(Some(i256::ZERO));
         }
         match self {
-            Statistic::Variance | Statistic::PopulationVariance => divide(spread, divisor).map(Some),
-            Statistic::Deviation | Statistic::PopulationDeviation => root(spread, divisor).map(Some),
+            VarianceKind::Variance | VarianceKind::PopulationVariance => divide(spread, divisor).map(Some),
+            VarianceKind::Deviation | VarianceKind::PopulationDeviation => root(spread, divisor).map(Some),
         }
     }
 }
 
 /// All functions of this module.
 pub fn all() -> Vec<Arc<ScalarUDF>> {
-    Statistic::ALL.into_iter().map(Statistic::function).collect()
+    VarianceKind::ALL.into_iter().map(VarianceKind::function).collect()
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct FromSums {
-    statistic: Statistic,
+struct VarianceFunction {
+    statistic: VarianceKind,
     signature: Signature,
 }
 
-impl ScalarUDFImpl for FromSums {
+impl ScalarUDFImpl for VarianceFunction {
     fn name(&self) -> &str {
         match self.statistic {
-            Statistic::Variance => "eddy_variance",
-            Statistic::PopulationVariance => "eddy_variance_pop",
-            Statistic::Deviation => "eddy_deviation",
-            Statistic::PopulationDeviation => "eddy_deviation_pop",
+            VarianceKind::Variance => "eddy_variance",
+            VarianceKind::PopulationVariance => "eddy_variance_pop",
+            VarianceKind::Deviation => "eddy_deviation",
+            VarianceKind::PopulationDeviation => "eddy_deviation_pop",
         }
     }
 

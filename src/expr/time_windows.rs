@@ -67,17 +67,17 @@ fn external(error: Error) -> DataFusionError {
 
 /// A window's size or slide.
 #[derive(Clone, Copy)]
-enum Span {
+enum WindowSpan {
     Months(i64),
     Micros(i64),
 }
 
-impl Span {
+impl WindowSpan {
     fn of(value: IntervalMonthDayNano) -> Result<Self> {
         let micros = fixed_micros(value)?;
         match (i64::from(value.months), micros) {
-            (0, micros) if micros > 0 => Ok(Span::Micros(micros)),
-            (months, 0) if months > 0 => Ok(Span::Months(months)),
+            (0, micros) if micros > 0 => Ok(WindowSpan::Micros(micros)),
+            (months, 0) if months > 0 => Ok(WindowSpan::Months(months)),
             _ => {
                 let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, "the size of a window must be positive");
                 Err(external(error.with_hint("Write months, or days and smaller units, not both.")))
@@ -88,8 +88,8 @@ impl Span {
     /// The last window's start that is not after `at`.
     fn start(self, at: i64) -> Option<i64> {
         match self {
-            Span::Micros(size) => at.div_euclid(size).checked_mul(size),
-            Span::Months(size) => {
+            WindowSpan::Micros(size) => at.div_euclid(size).checked_mul(size),
+            WindowSpan::Months(size) => {
                 let date = time(at)?;
                 let month = i64::from(date.year()) * 12 + i64::from(date.month0()) - 1970 * 12;
                 let first = month.div_euclid(size) * size + 1970 * 12;
@@ -101,15 +101,15 @@ impl Span {
 
     fn add(self, at: i64) -> Option<i64> {
         match self {
-            Span::Micros(size) => at.checked_add(size),
-            Span::Months(size) => Some(time(at)?.checked_add_months(Months::new(size as u32))?.and_utc().timestamp_micros()),
+            WindowSpan::Micros(size) => at.checked_add(size),
+            WindowSpan::Months(size) => Some(time(at)?.checked_add_months(Months::new(size as u32))?.and_utc().timestamp_micros()),
         }
     }
 
     fn subtract(self, at: i64) -> Option<i64> {
         match self {
-            Span::Micros(size) => at.checked_sub(size),
-            Span::Months(size) => Some(time(at)?.checked_sub_months(Months::new(size as u32))?.and_utc().timestamp_micros()),
+            WindowSpan::Micros(size) => at.checked_sub(size),
+            WindowSpan::Months(size) => Some(time(at)?.checked_sub_months(Months::new(size as u32))?.and_utc().timestamp_micros()),
         }
     }
 }
@@ -135,14 +135,14 @@ fn out_of_range() -> DataFusionError {
 /// The windows of one call. A *bound* is a multiple of the slide: the wall-clock time of a window's start, less the offset.
 #[derive(Clone, Copy)]
 struct WindowGrid {
-    slide: Span,
-    size: Span,
+    slide: WindowSpan,
+    size: WindowSpan,
     offset: i64,
     zone: Option<Zone>,
 }
 
 impl WindowGrid {
-    fn new(slide: Span, size: Span, offset: IntervalMonthDayNano, zone: Option<Zone>) -> Result<Self> {
+    fn new(slide: WindowSpan, size: WindowSpan, offset: IntervalMonthDayNano, zone: Option<Zone>) -> Result<Self> {
         /// 2025-01-01.
         const ALIGNED_AT: i64 = 1_735_689_600_000_000;
         if offset.months != 0 {
@@ -151,7 +151,7 @@ impl WindowGrid {
         let offset = fixed_micros(offset)?;
         Ok(match (zone, slide) {
             // Short windows keep their length when clocks change, and a repeated hour gets its own.
-            (Some(zone), Span::Micros(..=HOUR)) => {
+            (Some(zone), WindowSpan::Micros(..=HOUR)) => {
                 let offset = offset.checked_sub(zone.to_local(ALIGNED_AT) - ALIGNED_AT).ok_or_else(out_of_range)?;
                 WindowGrid { slide, size, offset, zone: None }
             }
@@ -220,7 +220,7 @@ impl TimeWindow {
         let of_row = move |row: usize| {
             let size = spans.len() - 1 - usize::from(has_offset);
             let offset = if has_offset { spans[size + 1].value(row) } else { IntervalMonthDayNano::ZERO };
-            let grid = || WindowGrid::new(Span::of(spans[0].value(row))?, Span::of(spans[size].value(row))?, offset, zone);
+            let grid = || WindowGrid::new(WindowSpan::of(spans[0].value(row))?, WindowSpan::of(spans[size].value(row))?, offset, zone);
             spans.iter().all(|span| span.is_valid(row)).then(grid).transpose()
         };
         let constant = is_constant.then(|| of_row(0).ok()).flatten();
@@ -292,7 +292,7 @@ mod tests {
     #[test]
     fn a_time_is_in_the_windows_that_begin_before_and_end_after_it() {
         let micros = |text: &str| text.parse::<NaiveDateTime>().expect("a time").and_utc().timestamp_micros();
-        let (month, ten, five) = (Span::Months(1), Span::Micros(10), Span::Micros(5));
+        let (month, ten, five) = (WindowSpan::Months(1), WindowSpan::Micros(10), WindowSpan::Micros(5));
         let mut found = Vec::new();
         for (at, slide, size, expected) in [
             (12, five, ten, vec![5, 10]),
@@ -303,16 +303,16 @@ mod tests {
             (
                 micros("2024-02-29T23:59:59"),
                 month,
-                Span::Months(3),
+                WindowSpan::Months(3),
                 vec![micros("2023-12-01T00:00:00"), micros("2024-01-01T00:00:00"), micros("2024-02-01T00:00:00")],
             ),
-            (micros("1969-12-31T00:00:00"), Span::Months(12), Span::Months(12), vec![micros("1969-01-01T00:00:00")]),
+            (micros("1969-12-31T00:00:00"), WindowSpan::Months(12), WindowSpan::Months(12), vec![micros("1969-01-01T00:00:00")]),
         ] {
             WindowGrid { slide, size, offset: 0, zone: None }.starts(at, &mut found).expect("in range");
             assert_eq!(found, expected, "{at}");
         }
         assert!(
-            WindowGrid { slide: Span::Micros(1), size: month, offset: 0, zone: None }.starts(0, &mut found).is_err(),
+            WindowGrid { slide: WindowSpan::Micros(1), size: month, offset: 0, zone: None }.starts(0, &mut found).is_err(),
             "too many windows"
         );
     }

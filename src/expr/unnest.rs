@@ -6,7 +6,7 @@ use arrow::compute::take;
 use eddyline_types::{Error, Result};
 
 /// The iteration state over one input batch.
-pub struct Unnesting {
+pub struct UnnestCursor {
     /// Each column, and whether it is unnested. Lists are zipped; shorter ones are padded with NULL.
     columns: Vec<(ArrayRef, bool)>,
     lists: Vec<ListArray>,
@@ -26,12 +26,12 @@ pub struct UnnestedPart {
     pub columns: Vec<ArrayRef>,
 }
 
-impl Unnesting {
+impl UnnestCursor {
     /// Starts on `rows` rows. Each column comes with whether it is unnested.
     pub fn new(columns: Vec<(ArrayRef, bool)>, rows: usize) -> Result<Self> {
         let lists = columns.iter().filter(|(_, is_list)| *is_list).map(|(column, _)| column.as_list_opt::<i32>().cloned());
         let lists = lists.collect::<Option<_>>().ok_or_else(|| Error::internal("cannot unnest a column that is not a list"))?;
-        Ok(Unnesting { columns, lists, rows, row: 0, element: 0 })
+        Ok(UnnestCursor { columns, lists, rows, row: 0, element: 0 })
     }
 
     /// The next part: at most `max_rows` rows, and about [`batch_bytes`] of repeated values.

@@ -6,7 +6,7 @@ use datafusion::common::Result;
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::{Accumulator, AggregateUDF, Volatility, create_udaf};
 use datafusion::scalar::ScalarValue;
-use eddyline_types::vector::{self, Vectors};
+use eddyline_types::vector::{self, VectorColumn};
 use eddyline_types::{Error, SqlState};
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ impl VectorTotal {
 
 impl Accumulator for VectorTotal {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        Vectors::new(&values[0]).iter().flatten().try_for_each(|vector| self.add(vector.iter().map(|value| f64::from(*value)), 1))
+        VectorColumn::new(&values[0]).iter().flatten().try_for_each(|vector| self.add(vector.iter().map(|value| f64::from(*value)), 1))
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {

@@ -4,13 +4,13 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
-type Made<T> = Result<Transformed<T>>;
+type RewriteResult<T> = Result<Transformed<T>>;
 
 /// Methods of `TreeNode`, compiled once for all closures.
-pub trait Walk: TreeNode {
+pub trait WalkTree: TreeNode {
     /// Replaces nodes, children first: `transform_up`.
-    fn map_up(self, mut f: impl FnMut(Self) -> Made<Self>) -> Made<Self> {
-        let f: &mut dyn FnMut(Self) -> Made<Self> = &mut f;
+    fn map_up(self, mut f: impl FnMut(Self) -> RewriteResult<Self>) -> RewriteResult<Self> {
+        let f: &mut dyn FnMut(Self) -> RewriteResult<Self> = &mut f;
         self.transform_up(f)
     }
 
@@ -32,25 +32,25 @@ pub trait Walk: TreeNode {
     }
 }
 
-impl<T: TreeNode> Walk for T {}
+impl<T: TreeNode> WalkTree for T {}
 
 /// Traversals specific to plans.
 pub trait WalkPlan: Sized {
     /// Replaces plans, children and plans of subqueries first: `transform_up_with_subqueries`.
-    fn map_all_up(self, f: impl FnMut(Self) -> Made<Self>) -> Made<Self>;
+    fn map_all_up(self, f: impl FnMut(Self) -> RewriteResult<Self>) -> RewriteResult<Self>;
 
     /// Replaces the expressions of this node: `map_expressions`.
-    fn map_own(self, f: impl FnMut(Expr) -> Made<Expr>) -> Made<Self>;
+    fn map_own(self, f: impl FnMut(Expr) -> RewriteResult<Expr>) -> RewriteResult<Self>;
 }
 
 impl WalkPlan for LogicalPlan {
-    fn map_all_up(self, mut f: impl FnMut(Self) -> Made<Self>) -> Made<Self> {
-        let f: &mut dyn FnMut(Self) -> Made<Self> = &mut f;
+    fn map_all_up(self, mut f: impl FnMut(Self) -> RewriteResult<Self>) -> RewriteResult<Self> {
+        let f: &mut dyn FnMut(Self) -> RewriteResult<Self> = &mut f;
         self.transform_up_with_subqueries(f)
     }
 
-    fn map_own(self, mut f: impl FnMut(Expr) -> Made<Expr>) -> Made<Self> {
-        let f: &mut dyn FnMut(Expr) -> Made<Expr> = &mut f;
+    fn map_own(self, mut f: impl FnMut(Expr) -> RewriteResult<Expr>) -> RewriteResult<Self> {
+        let f: &mut dyn FnMut(Expr) -> RewriteResult<Expr> = &mut f;
         self.map_expressions(f)
     }
 }

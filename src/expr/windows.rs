@@ -3,8 +3,8 @@
 use crate::encode::{column_name, decode, positional_schema};
 use crate::errors::from_datafusion;
 use crate::range_frames::RangeFrame;
-use crate::running::{Running, running};
-use crate::walk::Walk;
+use crate::running::{CumulativeWindow, running};
+use crate::walk::WalkTree;
 use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, new_empty_array};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::common::Column;
@@ -28,7 +28,7 @@ pub struct CompiledWindow {
     schema: SchemaRef,
     reach: Option<(usize, usize)>,
     range: Option<RangeFrame>,
-    running: Option<Running>,
+    running: Option<CumulativeWindow>,
     session: Option<(usize, i64)>,
 }
 
@@ -92,7 +92,7 @@ impl CompiledWindow {
     }
 
     /// The call as a cumulative window function, if it is one.
-    pub fn running(&self) -> Option<Running> {
+    pub fn running(&self) -> Option<CumulativeWindow> {
         self.running
     }
 

@@ -3,10 +3,10 @@
 //! A packet is a value with the column names, each followed by a zero byte, then records. A record is one of [`record`], then a value for each
 //! column (none after TRUNCATE). A value is its length as a big-endian `i32`, then its bytes, as in PostgreSQL's DataRow.
 
-use crate::convert::{Columns, Datum, Problem, Row, shown};
+use crate::convert::{Datum, RecordError, RowBatchBuilder, RowBuilder, shown};
 use arrow::array::RecordBatch;
 use eddyline_protocol::connector::action;
-use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
+use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_protocol::{ConnectorSpec, ErrorRecord};
 use eddyline_types::{Error, Result};
 
@@ -27,7 +27,7 @@ const UNCHANGED: i32 = -2;
 
 /// One value of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Value<'a> {
+pub enum CdcValue<'a> {
     /// NULL.
     Null,
     /// As it was before this change.
@@ -36,10 +36,10 @@ pub enum Value<'a> {
     Text(&'a [u8]),
 }
 
-impl<'a> Value<'a> {
+impl<'a> CdcValue<'a> {
     /// Its text, if it has one.
     pub fn text(&self) -> Option<&'a [u8]> {
-        if let Value::Text(text) = self { Some(text) } else { None }
+        if let CdcValue::Text(text) = self { Some(text) } else { None }
     }
 }
 
@@ -57,21 +57,21 @@ pub fn push_value(out: &mut Vec<u8>, text: Option<&[u8]>) {
     out.extend_from_slice(text.unwrap_or_default());
 }
 
-/// Appends [`Value::Unchanged`].
+/// Appends [`CdcValue::Unchanged`].
 pub fn push_unchanged(out: &mut Vec<u8>) {
     out.extend_from_slice(&UNCHANGED.to_be_bytes());
 }
 
 /// Takes the first value.
 #[inline]
-pub fn next_value<'a>(bytes: &mut &'a [u8]) -> Result<Value<'a>> {
+pub fn next_value<'a>(bytes: &mut &'a [u8]) -> Result<CdcValue<'a>> {
     let cut = || Error::internal("a packet of changes ends inside a value");
     let (length, rest) = bytes.split_first_chunk().ok_or_else(cut)?;
     *bytes = rest;
     Ok(match i32::from_be_bytes(*length) {
-        NULL => Value::Null,
-        UNCHANGED => Value::Unchanged,
-        length => Value::Text(bytes.split_off(..length as usize).ok_or_else(cut)?),
+        NULL => CdcValue::Null,
+        UNCHANGED => CdcValue::Unchanged,
+        length => CdcValue::Text(bytes.split_off(..length as usize).ok_or_else(cut)?),
     })
 }
 
@@ -82,7 +82,7 @@ pub fn find_column<'a>(names: impl Iterator<Item = &'a str> + Clone, ours: &str)
 
 /// Turns packets into the rows of one table, each with its [`action`].
 pub struct ChangeDecoder {
-    columns: Columns,
+    columns: RowBatchBuilder,
     ours: Vec<String>,
     key: Vec<usize>,
     /// The last packet's raw header; `names` is its parsed form.
@@ -96,7 +96,7 @@ impl ChangeDecoder {
     /// For a table with this connector.
     pub fn new(spec: &ConnectorSpec) -> Self {
         let ours: Vec<String> = spec.columns.iter().map(|column| column.name.clone()).collect();
-        let (columns, sources) = (Columns::of_source(spec, &Default::default(), &[]), vec![None; ours.len()]);
+        let (columns, sources) = (RowBatchBuilder::of_source(spec, &Default::default(), &[]), vec![None; ours.len()]);
         ChangeDecoder { columns, ours, key: spec.key.clone(), header: Vec::new(), names: Vec::new(), sources }
     }
 
@@ -128,7 +128,7 @@ impl ChangeDecoder {
                     let is_same = |at: &usize| self.sources[*at].is_none_or(|source| before[source] == values[source]);
                     let is_replaced = !before.is_empty() && (self.key.is_empty() || !self.key.iter().all(is_same));
                     let is_deleted = is_replaced && self.append(&before, action::DELETE, is_copying, errors);
-                    if self.append(&values, action::PUT, is_copying, errors) && is_deleted && values.contains(&Value::Unchanged) {
+                    if self.append(&values, action::PUT, is_copying, errors) && is_deleted && values.contains(&CdcValue::Unchanged) {
                         self.columns.set_action(self.columns.rows() - 2, action::MOVE);
                     }
                     before.clear();
@@ -139,27 +139,27 @@ impl ChangeDecoder {
     }
 
     /// Returns whether the row was accepted.
-    fn append(&mut self, values: &[Value<'_>], what: i64, is_copying: bool, errors: &mut Vec<ErrorRecord>) -> bool {
+    fn append(&mut self, values: &[CdcValue<'_>], what: i64, is_copying: bool, errors: &mut Vec<ErrorRecord>) -> bool {
         let (sources, key) = (&self.sources, &self.key);
-        let fill = |row: &mut Row<'_>| {
+        let fill = |row: &mut RowBuilder<'_>| {
             row.set_action(what);
             for (at, source) in sources.iter().enumerate() {
                 match source.and_then(|source| values.get(source)) {
                     Some(_) if what == action::DELETE && !key.is_empty() && !key.contains(&at) => {}
-                    Some(Value::Text(text)) => row.set_text(at, text)?,
-                    Some(Value::Null) => row.set(at, &Datum::Null)?,
-                    Some(Value::Unchanged) => row.keep(at)?,
+                    Some(CdcValue::Text(text)) => row.set_text(at, text)?,
+                    Some(CdcValue::Null) => row.set(at, &Datum::Null)?,
+                    Some(CdcValue::Unchanged) => row.keep(at)?,
                     None => {}
                 }
             }
             if is_copying {
                 row.set_action(action::optional(row.action()));
             }
-            Ok::<(), Problem>(())
+            Ok::<(), RecordError>(())
         };
         let Err((error, column)) = self.columns.append(fill) else { return true };
         if errors.len() <= MAX_RECORDS_PER_EPOCH {
-            let known = self.names.iter().zip(values).filter(|(_, value)| **value != Value::Unchanged);
+            let known = self.names.iter().zip(values).filter(|(_, value)| **value != CdcValue::Unchanged);
             let row: serde_json::Map<_, _> = known.map(|(name, value)| (name.clone(), value.text().map(shown).into())).collect();
             errors.push(ErrorRecord {
                 kind: "decode".into(),

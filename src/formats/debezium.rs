@@ -1,7 +1,7 @@
 //! Debezium's change events: the envelope, and the placeholder for large values that an UPDATE did not change.
 
 use crate::convert::Datum;
-use crate::json::{JsonReader, JsonRecord, Producer, raw_fields};
+use crate::json::{JsonProducer, JsonReader, JsonRecord, raw_fields};
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ const UNAVAILABLE_UUID: &str = "b68a35a7-17ad-35b3-af2a-ae46edb4545a";
 
 /// The `op` of a change event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Operation {
+pub(crate) enum DebeziumOperation {
     /// An insert, or a row of a snapshot.
     Create,
     Update,
@@ -22,14 +22,14 @@ pub(crate) enum Operation {
     Message,
 }
 
-impl Operation {
+impl DebeziumOperation {
     pub(crate) fn of(op: Option<&[u8]>) -> Result<Self> {
         match op {
-            Some(b"c" | b"r") => Ok(Operation::Create),
-            Some(b"u") => Ok(Operation::Update),
-            Some(b"d") => Ok(Operation::Delete),
-            Some(b"t") => Ok(Operation::Truncate),
-            Some(b"m") => Ok(Operation::Message),
+            Some(b"c" | b"r") => Ok(DebeziumOperation::Create),
+            Some(b"u") => Ok(DebeziumOperation::Update),
+            Some(b"d") => Ok(DebeziumOperation::Delete),
+            Some(b"t") => Ok(DebeziumOperation::Truncate),
+            Some(b"m") => Ok(DebeziumOperation::Message),
             Some(other) => {
                 Err(Error::unsupported(format!("operation \"{}\" of a change event is not known", crate::convert::shown(other))))
             }
@@ -41,7 +41,7 @@ impl Operation {
 
 /// An event with its rows, in some encoding.
 pub(crate) struct ChangeEvent<R> {
-    pub(crate) operation: Operation,
+    pub(crate) operation: DebeziumOperation,
     pub(crate) before: Option<R>,
     pub(crate) after: Option<R>,
 }
@@ -58,27 +58,27 @@ pub(crate) fn json_event<'a>(reader: &mut JsonReader, record: &mut JsonRecord<'a
     let row_type = |name: &str| record.schema.as_ref()?.field(name, 0).filter(|of| of.is_struct()).cloned();
     let row = |text: &'a str| record.member(text, row_type("after").or_else(|| row_type("before")));
     Ok(ChangeEvent {
-        operation: Operation::of(op.map(|op| op.trim_matches('"').as_bytes()))?,
+        operation: DebeziumOperation::of(op.map(|op| op.trim_matches('"').as_bytes()))?,
         before: before.map(row),
         after: after.map(row),
     })
 }
 
-fn producer(source: &str) -> Producer {
+fn producer(source: &str) -> JsonProducer {
     match source.split_once("\"connector\"").and_then(|(_, rest)| rest.split('"').nth(1)) {
-        None => Producer::Debezium,
-        Some("postgresql") => Producer::Postgres,
+        None => JsonProducer::Debezium,
+        Some("postgresql") => JsonProducer::Postgres,
         // Our own sinks write values as their text.
-        Some("eddyline") => Producer::Any,
-        Some(_) => Producer::OtherDatabase,
+        Some("eddyline") => JsonProducer::Any,
+        Some(_) => JsonProducer::OtherDatabase,
     }
 }
 
 /// The text that Debezium sends for an unchanged value that the upstream log omits.
 #[derive(Clone, Debug)]
-pub(crate) struct Placeholder(pub(crate) Arc<str>);
+pub(crate) struct ToastPlaceholder(pub(crate) Arc<str>);
 
-impl Placeholder {
+impl ToastPlaceholder {
     fn bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }

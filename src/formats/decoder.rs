@@ -7,10 +7,10 @@ pub use crate::debezium::UNAVAILABLE;
 pub use crate::key::KeyFormat;
 
 use crate::avro::{AvroReader, AvroRecord, AvroSchema};
-use crate::convert::{Columns, Datum, Problem, Row, of_record};
+use crate::convert::{Datum, RecordError, RowBatchBuilder, RowBuilder, record_error};
 use crate::csv::{CsvDecoder, CsvFormat};
-use crate::debezium::{self, ChangeEvent, Operation, Placeholder};
-use crate::json::{JsonOptions, JsonReader, JsonRecord, Producer};
+use crate::debezium::{self, ChangeEvent, DebeziumOperation, ToastPlaceholder};
+use crate::json::{JsonOptions, JsonProducer, JsonReader, JsonRecord};
 use crate::protobuf::{ProtobufReader, ProtobufSchema};
 use crate::{SchemaSource, key};
 use eddyline_types::{Error, Result, SqlState};
@@ -19,20 +19,20 @@ use std::collections::BTreeMap;
 /// The FORMAT clause: how messages represent changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Format {
+pub enum ChangeFormat {
     #[default]
     Plain,
     Upsert,
     Debezium,
 }
 
-impl Format {
+impl ChangeFormat {
     /// By the name after FORMAT.
     pub fn of(name: &str) -> Result<Self> {
         match name {
-            "" | "plain" => Ok(Format::Plain),
-            "upsert" => Ok(Format::Upsert),
-            "debezium" => Ok(Format::Debezium),
+            "" | "plain" => Ok(ChangeFormat::Plain),
+            "upsert" => Ok(ChangeFormat::Upsert),
+            "debezium" => Ok(ChangeFormat::Debezium),
             other => Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("FORMAT {} is not known", other.to_uppercase()))
                 .with_hint("Use FORMAT PLAIN, UPSERT or DEBEZIUM.")),
         }
@@ -59,10 +59,10 @@ pub enum MessageEncoding {
 #[derive(Clone, Debug, PartialEq)]
 pub struct DecoderSettings {
     /// FORMAT.
-    pub format: Format,
+    pub format: ChangeFormat,
     /// ENCODE.
     pub encoding: MessageEncoding,
-    /// Messages start with a schema ID; [`Decoder::learn`] supplies the schemas.
+    /// Messages start with a schema ID; [`MessageDecoder::load_schema`] supplies the schemas.
     pub has_registry: bool,
     /// How keys are written.
     pub key: KeyFormat,
@@ -72,20 +72,20 @@ pub struct DecoderSettings {
 
 impl DecoderSettings {
     /// With the defaults.
-    pub fn new(format: Format, encoding: MessageEncoding) -> Self {
+    pub fn new(format: ChangeFormat, encoding: MessageEncoding) -> Self {
         DecoderSettings { format, encoding, has_registry: false, key: KeyFormat::Auto, placeholder: UNAVAILABLE.to_owned() }
     }
 }
 
 /// One message.
 #[derive(Clone, Copy, Default)]
-pub struct Message<'a> {
+pub struct SourceMessage<'a> {
     /// Its key.
     pub key: Option<&'a [u8]>,
     /// Its value; none in a tombstone.
     pub value: Option<&'a [u8]>,
     /// Fills the columns of INCLUDE.
-    pub metadata: Option<&'a dyn Fn(&mut Row<'_>) -> Result<(), Problem>>,
+    pub metadata: Option<&'a dyn Fn(&mut RowBuilder<'_>) -> Result<(), RecordError>>,
     /// The source's messages are totally ordered, so a TRUNCATE can be applied.
     pub is_ordered: bool,
 }
@@ -94,20 +94,20 @@ pub struct Message<'a> {
 #[derive(Debug)]
 pub enum DecodeFailure {
     /// The message is invalid.
-    Rejected(Problem),
+    Rejected(RecordError),
     /// This schema must be loaded first.
     UnknownSchema(u32),
 }
 
-impl From<Problem> for DecodeFailure {
-    fn from(problem: Problem) -> Self {
+impl From<RecordError> for DecodeFailure {
+    fn from(problem: RecordError) -> Self {
         DecodeFailure::Rejected(problem)
     }
 }
 
 impl From<Error> for DecodeFailure {
     fn from(error: Error) -> Self {
-        DecodeFailure::Rejected(of_record(error))
+        DecodeFailure::Rejected(record_error(error))
     }
 }
 
@@ -118,7 +118,7 @@ enum WriterSchema {
 }
 
 /// An undecoded row within a message.
-enum Record<'a> {
+enum EncodedRecord<'a> {
     Json(JsonRecord<'a>),
     Avro(AvroRecord<'a>),
     Protobuf(&'a ProtobufReader, usize, &'a [u8]),
@@ -127,23 +127,23 @@ enum Record<'a> {
 }
 
 /// Decodes the messages of one source.
-pub struct Decoder {
+pub struct MessageDecoder {
     /// The rows so far.
-    pub columns: Columns,
-    known: Known,
-    scratch: Scratch,
+    pub columns: RowBatchBuilder,
+    context: DecoderContext,
+    scratch: DecoderScratch,
 }
 
 /// State that is immutable while a message is decoded.
-struct Known {
+struct DecoderContext {
     settings: DecoderSettings,
-    placeholder: Placeholder,
+    placeholder: ToastPlaceholder,
     schemas: BTreeMap<u32, Result<WriterSchema>>,
     /// The schema from `schema.location`.
     only_schema: Option<WriterSchema>,
 }
 
-struct Scratch {
+struct DecoderScratch {
     json: JsonReader,
     csv: Option<CsvDecoder>,
 }
@@ -155,41 +155,41 @@ fn unframed(message: &[u8]) -> Option<(u32, &[u8])> {
     Some((u32::from_be_bytes(*id), rest))
 }
 
-impl Decoder {
+impl MessageDecoder {
     /// A decoder into these columns.
-    pub fn new(settings: DecoderSettings, columns: Columns) -> Self {
+    pub fn new(settings: DecoderSettings, columns: RowBatchBuilder) -> Self {
         let csv = if let MessageEncoding::Csv(format) = &settings.encoding {
             Some(CsvDecoder::new(format.clone(), columns.names()))
         } else {
             None
         };
         let json = JsonReader::new(if let MessageEncoding::Json(options) = settings.encoding { options } else { JsonOptions::default() });
-        let placeholder = Placeholder(settings.placeholder.as_str().into());
-        Decoder {
+        let placeholder = ToastPlaceholder(settings.placeholder.as_str().into());
+        MessageDecoder {
             columns,
-            known: Known { settings, placeholder, schemas: BTreeMap::new(), only_schema: None },
-            scratch: Scratch { json, csv },
+            context: DecoderContext { settings, placeholder, schemas: BTreeMap::new(), only_schema: None },
+            scratch: DecoderScratch { json, csv },
         }
     }
 
     /// Caches the schema of an ID, or the error from fetching it.
-    pub fn learn(&mut self, id: u32, source: Result<SchemaSource>) {
+    pub fn load_schema(&mut self, id: u32, source: Result<SchemaSource>) {
         let schema = source.and_then(|source| self.prepare(&source));
-        self.known.schemas.insert(id, schema);
+        self.context.schemas.insert(id, schema);
     }
 
     /// Drops a cached miss, so that the schema is requested again.
     pub fn forget(&mut self, id: u32) {
-        self.known.schemas.remove(&id);
+        self.context.schemas.remove(&id);
     }
 
     /// Sets a fixed schema for all messages.
     pub fn set_schema(&mut self, source: &SchemaSource) -> Result<()> {
         let schema = self.prepare(source)?;
         if let WriterSchema::Protobuf(reader) = &schema {
-            reader.schema().find(self.known.message_name())?;
+            reader.schema().find(self.context.message_name())?;
         }
-        self.known.only_schema = Some(schema);
+        self.context.only_schema = Some(schema);
         Ok(())
     }
 
@@ -202,27 +202,27 @@ impl Decoder {
     }
 
     /// Appends the changes of a message: all of them or none. `true`: the last one is a TRUNCATE, which must end its batch.
-    pub fn decode(&mut self, message: &Message<'_>) -> Result<bool, DecodeFailure> {
-        let Decoder { columns, known, scratch } = self;
+    pub fn decode(&mut self, message: &SourceMessage<'_>) -> Result<bool, DecodeFailure> {
+        let MessageDecoder { columns, context, scratch } = self;
         let record = match message.value {
-            Some(value) => known.value(value, columns.names(), scratch)?,
+            Some(value) => context.value(value, columns.names(), scratch)?,
             None => None,
         };
-        match (known.settings.format, record) {
-            (Format::Plain | Format::Debezium, None) => {}
-            (Format::Debezium, Some(event)) => return known.change(event, message, columns, scratch),
-            (Format::Plain | Format::Upsert, record) => columns.append(|row| {
+        match (context.settings.format, record) {
+            (ChangeFormat::Plain | ChangeFormat::Debezium, None) => {}
+            (ChangeFormat::Debezium, Some(event)) => return context.change(event, message, columns, scratch),
+            (ChangeFormat::Plain | ChangeFormat::Upsert, record) => columns.append(|row| {
                 if record.is_none() {
                     row.delete();
                 }
-                known.fill(record.as_ref(), message, Producer::Any, row, scratch)
+                context.fill(record.as_ref(), message, JsonProducer::Any, row, scratch)
             })?,
         }
         Ok(false)
     }
 }
 
-impl Known {
+impl DecoderContext {
     fn message_name(&self) -> Option<&str> {
         if let MessageEncoding::Schema { message } = &self.settings.encoding { message.as_deref() } else { None }
     }
@@ -234,18 +234,23 @@ impl Known {
 
     /// Returns `None` for a tombstone.
     #[inline]
-    fn value<'a>(&'a self, bytes: &'a [u8], names: &[Option<String>], scratch: &mut Scratch) -> Result<Option<Record<'a>>, DecodeFailure> {
-        let names = if self.settings.format == Format::Debezium { &[] } else { names };
+    fn value<'a>(
+        &'a self,
+        bytes: &'a [u8],
+        names: &[Option<String>],
+        scratch: &mut DecoderScratch,
+    ) -> Result<Option<EncodedRecord<'a>>, DecodeFailure> {
+        let names = if self.settings.format == ChangeFormat::Debezium { &[] } else { names };
         let (schema, body) = match (&self.settings.encoding, &self.only_schema) {
-            (MessageEncoding::Csv(_), _) => return Ok(Some(Record::Csv(bytes))),
-            (MessageEncoding::Bytes, _) => return Ok(Some(Record::Bytes(bytes))),
+            (MessageEncoding::Csv(_), _) => return Ok(Some(EncodedRecord::Csv(bytes))),
+            (MessageEncoding::Bytes, _) => return Ok(Some(EncodedRecord::Bytes(bytes))),
             // No JSON text starts with a zero byte.
             (MessageEncoding::Json(_), _) => (&WriterSchema::Json, unframed(bytes).map_or(bytes, |(_, body)| body)),
             (MessageEncoding::Schema { .. }, Some(schema @ WriterSchema::Avro(reader))) => (schema, reader.single_object(bytes)?),
             // Nor does a Protobuf message.
             (MessageEncoding::Schema { .. }, Some(schema @ WriterSchema::Protobuf(reader))) => match unframed(bytes) {
                 Some((_, body)) => (schema, body),
-                None => return Ok(Some(Record::Protobuf(reader, reader.default_message(self.message_name())?, bytes))),
+                None => return Ok(Some(EncodedRecord::Protobuf(reader, reader.default_message(self.message_name())?, bytes))),
             },
             (MessageEncoding::Schema { .. }, _) => {
                 let missing = "the message does not begin with the ID of a schema (schema registry wire format)";
@@ -260,15 +265,15 @@ impl Known {
     #[inline]
     fn fill(
         &self,
-        record: Option<&Record<'_>>,
-        message: &Message<'_>,
-        producer: Producer,
-        row: &mut Row<'_>,
-        scratch: &mut Scratch,
+        record: Option<&EncodedRecord<'_>>,
+        message: &SourceMessage<'_>,
+        producer: JsonProducer,
+        row: &mut RowBuilder<'_>,
+        scratch: &mut DecoderScratch,
     ) -> Result<(), DecodeFailure> {
         message.metadata.map_or(Ok(()), |metadata| metadata(row))?;
         record.map_or(Ok(()), |record| record.fill(row, scratch))?;
-        if self.settings.format == Format::Plain || row.missing_key().next().is_none() {
+        if self.settings.format == ChangeFormat::Plain || row.missing_key().next().is_none() {
             return Ok(());
         }
         let missing = || Error::user(SqlState::NOT_NULL_VIOLATION, "the message has no key to identify its row");
@@ -276,7 +281,7 @@ impl Known {
         self.key(message.key.ok_or_else(missing)?, producer, row, scratch)
     }
 
-    fn key(&self, key: &[u8], producer: Producer, row: &mut Row<'_>, scratch: &mut Scratch) -> Result<(), DecodeFailure> {
+    fn key(&self, key: &[u8], producer: JsonProducer, row: &mut RowBuilder<'_>, scratch: &mut DecoderScratch) -> Result<(), DecodeFailure> {
         let is_integer = key::as_integer(key, row).is_some();
         let framed = unframed(key).filter(|(id, _)| self.settings.key == KeyFormat::Auto && !(is_integer && *id == 0));
         let is_json = matches!(self.settings.encoding, MessageEncoding::Json(_));
@@ -288,7 +293,7 @@ impl Known {
         };
         let body = &key[5..];
         let filled = schema.and_then(|schema| match schema.record(body, None, &[], scratch)? {
-            Some(Record::Json(_)) | None => Ok(key::fill(body, KeyFormat::Auto, &mut scratch.json, producer, row)?),
+            Some(EncodedRecord::Json(_)) | None => Ok(key::fill(body, KeyFormat::Auto, &mut scratch.json, producer, row)?),
             Some(record) => Ok(record.fill(row, scratch)?),
         });
         match filled {
@@ -303,55 +308,55 @@ impl Known {
 
     fn change(
         &self,
-        event: Record<'_>,
-        message: &Message<'_>,
-        columns: &mut Columns,
-        scratch: &mut Scratch,
+        event: EncodedRecord<'_>,
+        message: &SourceMessage<'_>,
+        columns: &mut RowBatchBuilder,
+        scratch: &mut DecoderScratch,
     ) -> Result<bool, DecodeFailure> {
         let (operation, before, after, producer) = match event {
-            Record::Json(mut record) => {
+            EncodedRecord::Json(mut record) => {
                 let ChangeEvent { operation, before, after } = debezium::json_event(&mut scratch.json, &mut record)?;
-                (operation, before.map(Record::Json), after.map(Record::Json), record.producer)
+                (operation, before.map(EncodedRecord::Json), after.map(EncodedRecord::Json), record.producer)
             }
-            Record::Avro(record) => {
+            EncodedRecord::Avro(record) => {
                 let ChangeEvent { operation, before, after } = record.event()?;
-                (operation, before.map(Record::Avro), after.map(Record::Avro), Producer::Debezium)
+                (operation, before.map(EncodedRecord::Avro), after.map(EncodedRecord::Avro), JsonProducer::Debezium)
             }
-            Record::Protobuf(..) | Record::Csv(_) | Record::Bytes(_) => {
+            EncodedRecord::Protobuf(..) | EncodedRecord::Csv(_) | EncodedRecord::Bytes(_) => {
                 return Err(Error::unsupported("FORMAT DEBEZIUM needs messages in JSON or Avro").into());
             }
         };
         match operation {
-            Operation::Message => {}
-            Operation::Truncate if !message.is_ordered => {
+            DebeziumOperation::Message => {}
+            DebeziumOperation::Truncate if !message.is_ordered => {
                 let error = Error::unsupported("TRUNCATE was not applied: it cannot be ordered against the events of other partitions");
                 return Err(error.with_hint("Delete the old rows by hand, or use a topic with one partition.").into());
             }
-            Operation::Truncate => columns.append(|row| {
+            DebeziumOperation::Truncate => columns.append(|row| {
                 row.truncate_table();
-                Ok::<_, Problem>(())
+                Ok::<_, RecordError>(())
             })?,
-            Operation::Delete => columns.append(|row| {
+            DebeziumOperation::Delete => columns.append(|row| {
                 row.delete();
                 self.fill(before.as_ref(), message, producer, row, scratch)
             })?,
-            Operation::Create | Operation::Update => {
+            DebeziumOperation::Create | DebeziumOperation::Update => {
                 let after = after.ok_or_else(|| Error::user(SqlState::INVALID_TEXT, "the change event has no \"after\""))?;
                 columns.append(|row| {
                     row.expect_placeholder(self.placeholder.clone());
                     self.fill(Some(&after), message, producer, row, scratch)
                 })?;
-                if let Some(before) = before.filter(|_| operation == Operation::Update) {
+                if let Some(before) = before.filter(|_| operation == DebeziumOperation::Update) {
                     delete_old_key(&before, columns, scratch);
                 }
             }
         }
-        Ok(operation == Operation::Truncate)
+        Ok(operation == DebeziumOperation::Truncate)
     }
 }
 
 /// Debezium sends a change of its own key as a delete and an insert. The table may have another key, which changes in an update.
-fn delete_old_key(before: &Record<'_>, columns: &mut Columns, scratch: &mut Scratch) {
+fn delete_old_key(before: &EncodedRecord<'_>, columns: &mut RowBatchBuilder, scratch: &mut DecoderScratch) {
     let deleted = columns.append(|row| {
         row.delete();
         before.fill(row, scratch)
@@ -369,28 +374,28 @@ impl WriterSchema {
         body: &'a [u8],
         message: Option<&str>,
         names: &[Option<String>],
-        scratch: &mut Scratch,
-    ) -> Result<Option<Record<'a>>> {
+        scratch: &mut DecoderScratch,
+    ) -> Result<Option<EncodedRecord<'a>>> {
         Ok(match self {
-            WriterSchema::Json => scratch.json.open(body, names)?.map(Record::Json),
-            WriterSchema::Avro(reader) => reader.record(body)?.map(Record::Avro),
+            WriterSchema::Json => scratch.json.open(body, names)?.map(EncodedRecord::Json),
+            WriterSchema::Avro(reader) => reader.record(body)?.map(EncodedRecord::Avro),
             WriterSchema::Protobuf(reader) => {
                 let (of, body) = reader.indexed_message(body, message)?;
-                Some(Record::Protobuf(reader, of, body))
+                Some(EncodedRecord::Protobuf(reader, of, body))
             }
         })
     }
 }
 
-impl Record<'_> {
+impl EncodedRecord<'_> {
     #[inline]
-    fn fill(&self, row: &mut Row<'_>, scratch: &mut Scratch) -> Result<(), Problem> {
+    fn fill(&self, row: &mut RowBuilder<'_>, scratch: &mut DecoderScratch) -> Result<(), RecordError> {
         match (self, &mut scratch.csv) {
-            (Record::Json(record), _) => record.fill(row),
-            (Record::Avro(record), _) => record.fill_whole(row),
-            (Record::Protobuf(reader, of, body), _) => reader.fill(*of, body, row),
-            (Record::Csv(text), Some(csv)) => csv.fill_message(text, row),
-            (Record::Bytes(bytes) | Record::Csv(bytes), _) => {
+            (EncodedRecord::Json(record), _) => record.fill(row),
+            (EncodedRecord::Avro(record), _) => record.fill_whole(row),
+            (EncodedRecord::Protobuf(reader, of, body), _) => reader.fill(*of, body, row),
+            (EncodedRecord::Csv(text), Some(csv)) => csv.fill_message(text, row),
+            (EncodedRecord::Bytes(bytes) | EncodedRecord::Csv(bytes), _) => {
                 let at = row.names().iter().position(Option::is_some).unwrap_or(0);
                 row.set(at, &Datum::Bytes((*bytes).into()))
             }
@@ -399,9 +404,9 @@ impl Record<'_> {
 }
 
 /// A record whose schema has no field for any column would be a row of NULLs.
-pub(crate) fn no_column(schema: &str, fields: &[&str]) -> Problem {
+pub(crate) fn no_column(schema: &str, fields: &[&str]) -> RecordError {
     let error = Error::user(SqlState::UNDEFINED_COLUMN, format!("{schema} has none of the columns"))
         .with_detail(format!("Its fields are: {}.", fields[..fields.len().min(20)].join(", ")));
     let is_event = ["before", "after", "op"].iter().all(|name| fields.contains(name));
-    of_record(if is_event { error.with_hint("Use FORMAT DEBEZIUM.") } else { error })
+    record_error(if is_event { error.with_hint("Use FORMAT DEBEZIUM.") } else { error })
 }

@@ -1,9 +1,9 @@
 //! Tests decoders on hand-encoded messages and on malformed bytes.
 
 use crate::csv::CsvFormat;
-use crate::decoder::{DecodeFailure, Decoder, DecoderSettings, Format, Message, MessageEncoding};
+use crate::decoder::{ChangeFormat, DecodeFailure, DecoderSettings, MessageDecoder, MessageEncoding, SourceMessage};
 use crate::json::JsonOptions;
-use crate::{Columns, SchemaSource};
+use crate::{RowBatchBuilder, SchemaSource};
 use arrow::array::{Array, RecordBatch};
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use eddyline_protocol::ColumnDef;
@@ -25,27 +25,27 @@ fn columns() -> Vec<ColumnDef> {
     ]
 }
 
-struct Bench {
-    decoder: Decoder,
+struct DecoderFixture {
+    decoder: MessageDecoder,
 }
 
-fn decoder(format: Format, encoding: MessageEncoding, columns: Vec<ColumnDef>) -> Decoder {
+fn decoder(format: ChangeFormat, encoding: MessageEncoding, columns: Vec<ColumnDef>) -> MessageDecoder {
     let spec = eddyline_protocol::ConnectorSpec { columns, key: vec![0], ..Default::default() };
     let settings = DecoderSettings { has_registry: encoding != JSON, ..DecoderSettings::new(format, encoding) };
-    Decoder::new(settings, Columns::of_source(&spec, &Default::default(), &[]))
+    MessageDecoder::new(settings, RowBatchBuilder::of_source(&spec, &Default::default(), &[]))
 }
 
 fn avro(text: &str) -> eddyline_types::Result<SchemaSource> {
     Ok(SchemaSource::new("AVRO", text))
 }
 
-impl Bench {
-    fn new(format: Format, encoding: MessageEncoding) -> Self {
-        Bench { decoder: decoder(format, encoding, columns()) }
+impl DecoderFixture {
+    fn new(format: ChangeFormat, encoding: MessageEncoding) -> Self {
+        DecoderFixture { decoder: decoder(format, encoding, columns()) }
     }
 
     fn take(&mut self, key: Option<&[u8]>, value: Option<&[u8]>) -> Result<(), String> {
-        match self.decoder.decode(&Message { key, value, ..Message::default() }) {
+        match self.decoder.decode(&SourceMessage { key, value, ..SourceMessage::default() }) {
             Ok(_) => Ok(()),
             Err(DecodeFailure::Rejected((error, column))) => Err(format!("{column:?}: {error}")),
             Err(DecodeFailure::UnknownSchema(id)) => Err(format!("schema {id}?")),
@@ -79,7 +79,7 @@ const SCHEMA: MessageEncoding = MessageEncoding::Schema { message: None };
 
 #[test]
 fn json_reaches_into_records_lists_and_times() {
-    let mut bench = Bench::new(Format::Plain, JSON);
+    let mut bench = DecoderFixture::new(ChangeFormat::Plain, JSON);
     let value = br#"{"place":{"city":"Ulm","zip":1},"tags":["a",null,"b c"],"at":1704326400500,"price":"1.5","name":"x","id":7,"more":[]}"#;
     assert_eq!(bench.row(None, Some(value)), "Put 7|x|1.50|2024-01-04 00:00:00.5|{a,NULL,\"b c\"}|Ulm");
     assert_eq!(bench.row(None, Some(br#"{"id":7,"at":1704326400}"#)), "Put 7|-|-|2024-01-04 00:00:00|-|-");
@@ -90,7 +90,7 @@ fn json_reaches_into_records_lists_and_times() {
 
 #[test]
 fn keys_say_what_values_do_not() {
-    let mut bench = Bench::new(Format::Upsert, JSON);
+    let mut bench = DecoderFixture::new(ChangeFormat::Upsert, JSON);
     assert_eq!(bench.row(Some(r#"{"id":3}"#), Some(br#"{"name":"x"}"#)), "Put 3|x|-|-|-|-");
     assert_eq!(bench.row(Some("4"), None), "Delete 4|-|-|-|-|-");
     assert_eq!(bench.row(Some(r#"{"schema":{},"payload":{"id":5}}"#), None), "Delete 5|-|-|-|-|-");
@@ -104,7 +104,7 @@ fn keys_say_what_values_do_not() {
 
 #[test]
 fn changes_of_debezium_are_followed() {
-    let mut bench = Bench::new(Format::Debezium, JSON);
+    let mut bench = DecoderFixture::new(ChangeFormat::Debezium, JSON);
     let put = br#"{"before":null,"after":{"id":1,"name":"a","price":"2"},"op":"c","ts_ms":1}"#;
     assert_eq!(bench.row(None, Some(put)), "Put 1|a|2.00|-|-|-");
     // As Kafka Connect writes it with schemas: decimals are bytes, times are numbers.
@@ -142,9 +142,9 @@ const AVRO: &str = r#"{"type":"record","name":"Row","namespace":"a.b","fields":[
 
 /// Writes Avro's binary encoding.
 #[derive(Default)]
-struct Avro(Vec<u8>);
+struct AvroBytes(Vec<u8>);
 
-impl Avro {
+impl AvroBytes {
     fn long(mut self, value: i64) -> Self {
         let mut rest = (value << 1 ^ value >> 63) as u64;
         while rest >= 0x80 {
@@ -178,14 +178,14 @@ fn framed(id: u32, message: Vec<u8>) -> Vec<u8> {
 
 #[test]
 fn avro_goes_straight_into_columns() {
-    let mut bench = Bench::new(Format::Plain, SCHEMA);
-    let message = framed(7, Avro::default().row(-3, Some("x")).0);
+    let mut bench = DecoderFixture::new(ChangeFormat::Plain, SCHEMA);
+    let message = framed(7, AvroBytes::default().row(-3, Some("x")).0);
     assert_eq!(bench.row(None, Some(&message)), "schema 7?");
-    bench.decoder.learn(7, avro(AVRO));
+    bench.decoder.load_schema(7, avro(AVRO));
     assert_eq!(bench.row(None, Some(&message)), "Put -3|x|123.45|1970-01-01 00:00:01|{a,NULL}|Ulm");
     assert!(bench.row(None, Some(&message[..message.len() - 1])).contains("ends inside"));
     assert!(bench.row(None, Some(b"{}")).contains("ID of a schema"));
-    bench.decoder.learn(8, Err(eddyline_types::Error::internal("gone")));
+    bench.decoder.load_schema(8, Err(eddyline_types::Error::internal("gone")));
     assert!(bench.row(None, Some(&framed(8, vec![]))).contains("gone"));
     let columns: Vec<String> =
         crate::avro::AvroSchema::parse(&avro(AVRO).unwrap()).unwrap().columns().into_iter().map(|(n, t)| format!("{n} {t}")).collect();
@@ -196,21 +196,21 @@ fn avro_goes_straight_into_columns() {
 
 #[test]
 fn avro_changes_have_two_rows_and_keys_their_own_schema() {
-    let mut bench = Bench::new(Format::Debezium, SCHEMA);
+    let mut bench = DecoderFixture::new(ChangeFormat::Debezium, SCHEMA);
     let envelope = format!(
         r#"{{"type":"record","name":"Envelope","fields":[{{"name":"before","type":["null",{AVRO}]}},{{"name":"after","type":["null","a.b.Row"]}},{{"name":"op","type":"string"}}]}}"#
     );
-    bench.decoder.learn(1, avro(&envelope));
-    bench.decoder.learn(2, avro(r#"{"type":"record","name":"Key","fields":[{"name":"id","type":"long"}]}"#));
-    let update = Avro::default().long(1).row(5, None).long(1).row(5, Some("new")).bytes(b"u");
+    bench.decoder.load_schema(1, avro(&envelope));
+    bench.decoder.load_schema(2, avro(r#"{"type":"record","name":"Key","fields":[{"name":"id","type":"long"}]}"#));
+    let update = AvroBytes::default().long(1).row(5, None).long(1).row(5, Some("new")).bytes(b"u");
     assert_eq!(bench.row(None, Some(&framed(1, update.0))), "Put 5|new|123.45|1970-01-01 00:00:01|{a,NULL}|Ulm");
-    let delete = Avro::default().long(1).row(6, None).long(0).bytes(b"d");
+    let delete = AvroBytes::default().long(1).row(6, None).long(0).bytes(b"d");
     assert_eq!(bench.row(None, Some(&framed(1, delete.0))), "Delete 6|-|-|-|-|-");
-    let delete = framed(1, Avro::default().long(0).long(0).bytes(b"d").0);
-    assert_eq!(bench.take(Some(&framed(2, Avro::default().long(8).0)), Some(&delete)), Ok(()));
+    let delete = framed(1, AvroBytes::default().long(0).long(0).bytes(b"d").0);
+    assert_eq!(bench.take(Some(&framed(2, AvroBytes::default().long(8).0)), Some(&delete)), Ok(()));
     assert_eq!(bench.rows(), "Delete 8|-|-|-|-|-");
-    bench.decoder.learn(3, avro(AVRO));
-    assert!(bench.row(None, Some(&framed(3, Avro::default().row(5, None).0))).contains("no \"op\""));
+    bench.decoder.load_schema(3, avro(AVRO));
+    assert!(bench.row(None, Some(&framed(3, AvroBytes::default().row(5, None).0))).contains("no \"op\""));
 }
 
 /// A descriptor: `message Row { int64 id = 1; string name = 2; repeated string tags = 3; Place place = 4; }`, `message Place { string city = 1; }`.
@@ -246,13 +246,13 @@ fn flat_descriptor(fields: &[(&str, u8)]) -> Vec<u8> {
 
 #[test]
 fn protobuf_fields_come_in_any_order_and_have_defaults() {
-    let mut bench = Bench::new(Format::Plain, MessageEncoding::Schema { message: Some("p.Row".into()) });
+    let mut bench = DecoderFixture::new(ChangeFormat::Plain, MessageEncoding::Schema { message: Some("p.Row".into()) });
     bench.decoder.set_schema(&SchemaSource::new("PROTOBUF", descriptor())).unwrap();
     let message = b"\x1a\x01a\x22\x05\x0a\x03Ulm\x1a\x01b\x08\x01\x08\x05\x7a\x01?";
     assert_eq!(bench.row(None, Some(message)), "Put 5||-|-|{a,b}|Ulm");
     assert_eq!(bench.row(None, Some(b"")), "Put 0||-|-|{}|-");
     assert!(bench.row(None, Some(b"\x12\x05a")).contains("ends inside"));
-    let mut bench = Bench::new(Format::Plain, MessageEncoding::Schema { message: Some("p.Nothing".into()) });
+    let mut bench = DecoderFixture::new(ChangeFormat::Plain, MessageEncoding::Schema { message: Some("p.Nothing".into()) });
     let error = bench.decoder.set_schema(&SchemaSource::new("PROTOBUF", descriptor())).unwrap_err();
     assert!(error.message().contains("no message \"p.Nothing\""));
 }
@@ -272,12 +272,12 @@ const INDEXED: &[u8] = b"\x02\x02\x08\x05\x22\x05\x0a\x03Ulm\x12\x01a\x22\x02\x1
 
 #[test]
 fn protobuf_from_a_registry_has_indexes_and_references() {
-    let mut bench = Bench::new(Format::Plain, SCHEMA);
-    bench.decoder.learn(4, proto());
+    let mut bench = DecoderFixture::new(ChangeFormat::Plain, SCHEMA);
+    bench.decoder.load_schema(4, proto());
     assert_eq!(bench.row(None, Some(&framed(4, INDEXED.to_vec()))), "Put 5|-|12.30|1970-01-01 00:01:00|{}|Ulm");
     assert!(bench.row(None, Some(&framed(4, b"\0\x08\x01".to_vec()))).contains("Other has none of the columns"));
     assert!(bench.row(None, Some(&framed(4, b"\x02\x08".to_vec()))).contains("indexes"));
-    bench.decoder.learn(5, Ok(SchemaSource::new("PROTOBUF", "message A {".repeat(10_000))));
+    bench.decoder.load_schema(5, Ok(SchemaSource::new("PROTOBUF", "message A {".repeat(10_000))));
     assert!(bench.row(None, Some(&framed(5, vec![0]))).contains("nested deeper"));
 }
 
@@ -285,33 +285,33 @@ fn protobuf_from_a_registry_has_indexes_and_references() {
 fn no_bytes_break_a_decoder() {
     let csv = CsvFormat::default();
     let json = br#"{"schema":{"fields":[]},"payload":{"before":null,"after":{"id":1,"tags":["a"],"place":{"city":"x"},"at":5},"op":"c"},"id":1,"tags":[1,[2]]}"#;
-    let record = framed(1, Avro::default().row(5, Some("new")).0);
-    let change = framed(2, Avro::default().long(1).row(5, None).long(1).row(5, Some("new")).bytes(b"u").0);
+    let record = framed(1, AvroBytes::default().row(5, Some("new")).0);
+    let change = framed(2, AvroBytes::default().long(1).row(5, None).long(1).row(5, Some("new")).bytes(b"u").0);
     let envelope = format!(
         r#"{{"type":"record","name":"E","fields":[{{"name":"before","type":["null",{AVRO}]}},{{"name":"after","type":["null","a.b.Row"]}},{{"name":"op","type":"string"}}]}}"#
     );
     let protobuf = b"\x1a\x01a\x22\x05\x0a\x03Ulm\x1a\x01b\x08\x01\x08\x05".to_vec();
     let named = MessageEncoding::Schema { message: Some("p.Row".into()) };
-    let cases: Vec<(Format, MessageEncoding, Vec<u8>)> = vec![
-        (Format::Plain, JSON, json.to_vec()),
-        (Format::Upsert, JSON, json.to_vec()),
-        (Format::Debezium, JSON, json.to_vec()),
-        (Format::Plain, MessageEncoding::Csv(csv), b"1,\"a\"\"b\",2.5,2024-01-01,,x".to_vec()),
-        (Format::Plain, SCHEMA, record.clone()),
-        (Format::Upsert, SCHEMA, record),
-        (Format::Debezium, SCHEMA, change),
-        (Format::Plain, named.clone(), protobuf),
-        (Format::Upsert, SCHEMA, framed(4, INDEXED.to_vec())),
+    let cases: Vec<(ChangeFormat, MessageEncoding, Vec<u8>)> = vec![
+        (ChangeFormat::Plain, JSON, json.to_vec()),
+        (ChangeFormat::Upsert, JSON, json.to_vec()),
+        (ChangeFormat::Debezium, JSON, json.to_vec()),
+        (ChangeFormat::Plain, MessageEncoding::Csv(csv), b"1,\"a\"\"b\",2.5,2024-01-01,,x".to_vec()),
+        (ChangeFormat::Plain, SCHEMA, record.clone()),
+        (ChangeFormat::Upsert, SCHEMA, record),
+        (ChangeFormat::Debezium, SCHEMA, change),
+        (ChangeFormat::Plain, named.clone(), protobuf),
+        (ChangeFormat::Upsert, SCHEMA, framed(4, INDEXED.to_vec())),
     ];
     let mut random = SmallRng::seed_from_u64(11);
     for (format, encoding, good) in cases {
-        let mut bench = Bench::new(format, encoding.clone());
-        bench.decoder.learn(4, proto());
+        let mut bench = DecoderFixture::new(format, encoding.clone());
+        bench.decoder.load_schema(4, proto());
         if encoding == named {
             bench.decoder.set_schema(&SchemaSource::new("PROTOBUF", descriptor())).unwrap();
         }
-        bench.decoder.learn(1, avro(AVRO));
-        bench.decoder.learn(2, avro(&envelope));
+        bench.decoder.load_schema(1, avro(AVRO));
+        bench.decoder.load_schema(2, avro(&envelope));
         let mut taken = 0;
         for round in 0..20_000 {
             let mut bytes = good.clone();
@@ -367,7 +367,7 @@ fn rates_of_decoders() {
     let records: Vec<Vec<u8>> = (0..EVENTS as i64)
         .map(|n| {
             let row =
-                Avro::default().long(n * 7).long(n * 13 % 9973).long(n * 31 % 100_000).bytes(format!("channel-{}", n % 50).as_bytes());
+                AvroBytes::default().long(n * 7).long(n * 13 % 9973).long(n * 31 % 100_000).bytes(format!("channel-{}", n % 50).as_bytes());
             framed(
                 1,
                 row.bytes(format!("https://auction.example/item/{n}").as_bytes()).long(1_767_261_600_000_000 + n).bytes(extra.as_bytes()).0,
@@ -391,12 +391,12 @@ fn rates_of_decoders() {
     let schema = r#"{"type":"record","name":"Bid","fields":[{"name":"auction","type":"long"},{"name":"bidder","type":"long"},{"name":"price","type":"long"},
         {"name":"channel","type":"string"},{"name":"url","type":"string"},{"name":"date_time","type":{"type":"long","logicalType":"timestamp-micros"}},{"name":"extra","type":"string"}]}"#;
     for (what, encoding, messages) in [("JSON", JSON, &json), ("Avro", SCHEMA, &records)] {
-        let mut decoder = decoder(Format::Plain, encoding, columns());
-        decoder.learn(1, avro(schema));
+        let mut decoder = decoder(ChangeFormat::Plain, encoding, columns());
+        decoder.load_schema(1, avro(schema));
         measure(what, messages.iter().map(Vec::len).sum(), &mut || {
             for part in messages.chunks(4096) {
                 for message in part {
-                    decoder.decode(&Message { value: Some(message), ..Message::default() }).unwrap();
+                    decoder.decode(&SourceMessage { value: Some(message), ..SourceMessage::default() }).unwrap();
                 }
                 assert_eq!(decoder.columns.finish().unwrap().num_rows(), part.len());
             }
@@ -428,12 +428,12 @@ fn rates_of_decoders() {
             .concat()
         })
         .collect();
-    let mut decoder = self::decoder(Format::Plain, SCHEMA, columns());
+    let mut decoder = self::decoder(ChangeFormat::Plain, SCHEMA, columns());
     decoder.set_schema(&SchemaSource::new("PROTOBUF", flat_descriptor(&names))).unwrap();
     measure("Protobuf", protobuf.iter().map(Vec::len).sum(), &mut || {
         for part in protobuf.chunks(4096) {
             for message in part {
-                decoder.decode(&Message { value: Some(message), ..Message::default() }).unwrap();
+                decoder.decode(&SourceMessage { value: Some(message), ..SourceMessage::default() }).unwrap();
             }
             assert_eq!(decoder.columns.finish().unwrap().num_rows(), part.len());
         }

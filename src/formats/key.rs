@@ -1,7 +1,7 @@
 //! Message keys without a schema, as the usual serializers write them: JSON, text, big-endian integers and raw bytes.
 
-use crate::convert::{Datum, Problem, Row, of_record};
-use crate::json::{JsonReader, Producer};
+use crate::convert::{Datum, RecordError, RowBuilder, record_error};
+use crate::json::{JsonProducer, JsonReader};
 use arrow::datatypes::DataType;
 use eddyline_types::sql_types::UUID;
 use eddyline_types::{Error, SqlState};
@@ -19,10 +19,10 @@ pub enum KeyFormat {
 }
 
 /// The only key column without a value.
-pub(crate) fn only_column(row: &Row<'_>) -> Result<usize, Problem> {
+pub(crate) fn only_column(row: &RowBuilder<'_>) -> Result<usize, RecordError> {
     let mut missing = row.missing_key();
     missing.next().filter(|_| missing.next().is_none()).ok_or_else(|| {
-        of_record(Error::user(SqlState::INVALID_TEXT, "the message key is a single value, and the primary key has several columns"))
+        record_error(Error::user(SqlState::INVALID_TEXT, "the message key is a single value, and the primary key has several columns"))
     })
 }
 
@@ -36,15 +36,21 @@ fn is_binary(key: &[u8]) -> bool {
 }
 
 /// For an integer column, decodes a binary key that has the size of an integer.
-pub(crate) fn as_integer(key: &[u8], row: &Row<'_>) -> Option<i64> {
+pub(crate) fn as_integer(key: &[u8], row: &RowBuilder<'_>) -> Option<i64> {
     big_endian(key).filter(|_| is_binary(key) && only_column(row).is_ok_and(|at| row.column(at).data_type().is_integer()))
 }
 
 /// Gives the row its missing key columns.
-pub(crate) fn fill(key: &[u8], format: KeyFormat, json: &mut JsonReader, producer: Producer, row: &mut Row<'_>) -> Result<(), Problem> {
+pub(crate) fn fill(
+    key: &[u8],
+    format: KeyFormat,
+    json: &mut JsonReader,
+    producer: JsonProducer,
+    row: &mut RowBuilder<'_>,
+) -> Result<(), RecordError> {
     let integer = match format {
         KeyFormat::Text => return row.set_text(only_column(row)?, key),
-        KeyFormat::Integer => Some(big_endian(key).ok_or_else(|| of_record(Datum::Bytes(key.into()).mismatch("big-endian integer")))?),
+        KeyFormat::Integer => Some(big_endian(key).ok_or_else(|| record_error(Datum::Bytes(key.into()).mismatch("big-endian integer")))?),
         KeyFormat::Auto => as_integer(key, row),
     };
     if let Some(integer) = integer {
@@ -54,7 +60,7 @@ pub(crate) fn fill(key: &[u8], format: KeyFormat, json: &mut JsonReader, produce
         return fill_struct(fields, row);
     }
     let is_json = crate::json::text(key).is_ok_and(|text| matches!(Datum::parse_json(text), Ok(Datum::Quoted(_) | Datum::Json(_))));
-    if is_json && let Some(mut record) = json.open(key, &[]).map_err(of_record)? {
+    if is_json && let Some(mut record) = json.open(key, &[]).map_err(record_error)? {
         record.producer = producer;
         return if record.text.trim_start().starts_with('{') { record.fill(row) } else { record.fill_column(row, only_column(row)?) };
     }
@@ -71,10 +77,10 @@ pub(crate) fn fill(key: &[u8], format: KeyFormat, json: &mut JsonReader, produce
 }
 
 /// `id=1,region=eu`: what Kafka Connect's `StringConverter` makes of a struct. It escapes nothing.
-fn fill_struct(fields: &str, row: &mut Row<'_>) -> Result<(), Problem> {
+fn fill_struct(fields: &str, row: &mut RowBuilder<'_>) -> Result<(), RecordError> {
     let is_single = only_column(row).is_ok_and(|at| *row.column(at).data_type() == DataType::Utf8) && fields.matches('=').count() == 1;
     for field in fields.splitn(if is_single { 1 } else { usize::MAX }, ',') {
-        let (name, value) = field.split_once('=').ok_or_else(|| of_record(Datum::text(fields).mismatch("Struct{name=value}")))?;
+        let (name, value) = field.split_once('=').ok_or_else(|| record_error(Datum::text(fields).mismatch("Struct{name=value}")))?;
         if let Some((at, _)) = row.find(name, 0).filter(|(at, _)| row.wants(*at)) {
             row.set_text(at, value.as_bytes())?;
         }

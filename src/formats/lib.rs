@@ -25,7 +25,7 @@ pub mod testing;
 pub mod transcode;
 
 pub use binary::{base64, hexadecimal, to_base64};
-pub use convert::{Columns, Datum, Defaults, MissingColumns, Problem};
+pub use convert::{ColumnDefaults, Datum, MissingColumns, RecordError, RowBatchBuilder};
 
 /// A schema as a registry or a file has it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Logical types, from Avro's `logicalType` and the schema names of Kafka Connect and Debezium.
 
 use crate::binary;
-use crate::convert::{Datum, Ticks};
+use crate::convert::{Datum, TickUnit};
 use arrow::datatypes::IntervalMonthDayNano;
 use eddyline_types::{Error, Result, SqlState};
 use std::borrow::Cow;
@@ -13,16 +13,16 @@ const INFINITE_DATES: [i64; 4] = [-622_191_234, -625_821_272, -2_147_472_692, -2
 
 /// A logical type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Logical {
+pub(crate) enum LogicalAnnotation {
     #[default]
     Plain,
     SmallInt,
     Date,
-    Time(Ticks),
+    Time(TickUnit),
     /// `true`: in UTC.
-    Timestamp(Ticks, bool),
+    Timestamp(TickUnit, bool),
     /// Debezium's intervals, as elapsed time.
-    Duration(Ticks),
+    Duration(TickUnit),
     /// Avro's `duration`: months, days and milliseconds.
     Interval,
     /// Bytes of the unscaled number. A precision of 0 is unknown.
@@ -40,76 +40,81 @@ pub(crate) enum Logical {
     Iso(&'static str),
 }
 
-impl Logical {
+impl LogicalAnnotation {
     /// By the name of a Kafka Connect schema. `decimal` is what the parameters say.
-    pub(crate) fn of_connect(name: &str, decimal: Logical) -> Self {
+    pub(crate) fn of_connect(name: &str, decimal: LogicalAnnotation) -> Self {
         let families = ["org.apache.kafka.connect.data.", "io.debezium.time.", "io.debezium.data."];
         match families.iter().find_map(|family| name.strip_prefix(family)).unwrap_or_default() {
             "Decimal" => decimal,
-            "VariableScaleDecimal" => Logical::VariableDecimal,
-            "Date" => Logical::Date,
-            "Time" => Logical::Time(Ticks::Millis),
-            "MicroTime" => Logical::Time(Ticks::Micros),
-            "NanoTime" => Logical::Time(Ticks::Nanos),
-            "Timestamp" => Logical::Timestamp(Ticks::Millis, false),
-            "MicroTimestamp" => Logical::Timestamp(Ticks::Micros, false),
-            "NanoTimestamp" => Logical::Timestamp(Ticks::Nanos, false),
-            "MicroDuration" => Logical::Duration(Ticks::Micros),
-            "NanoDuration" => Logical::Duration(Ticks::Nanos),
-            "ZonedTimestamp" => Logical::Iso("TIMESTAMPTZ"),
-            "IsoTimestamp" => Logical::Iso("TIMESTAMP"),
-            "IsoDate" => Logical::Iso("DATE"),
-            "ZonedTime" | "IsoTime" => Logical::Iso("TIME"),
-            "Interval" => Logical::Iso("INTERVAL"),
-            "Uuid" => Logical::Uuid,
-            "Json" => Logical::Json,
-            _ => Logical::Plain,
+            "VariableScaleDecimal" => LogicalAnnotation::VariableDecimal,
+            "Date" => LogicalAnnotation::Date,
+            "Time" => LogicalAnnotation::Time(TickUnit::Millis),
+            "MicroTime" => LogicalAnnotation::Time(TickUnit::Micros),
+            "NanoTime" => LogicalAnnotation::Time(TickUnit::Nanos),
+            "Timestamp" => LogicalAnnotation::Timestamp(TickUnit::Millis, false),
+            "MicroTimestamp" => LogicalAnnotation::Timestamp(TickUnit::Micros, false),
+            "NanoTimestamp" => LogicalAnnotation::Timestamp(TickUnit::Nanos, false),
+            "MicroDuration" => LogicalAnnotation::Duration(TickUnit::Micros),
+            "NanoDuration" => LogicalAnnotation::Duration(TickUnit::Nanos),
+            "ZonedTimestamp" => LogicalAnnotation::Iso("TIMESTAMPTZ"),
+            "IsoTimestamp" => LogicalAnnotation::Iso("TIMESTAMP"),
+            "IsoDate" => LogicalAnnotation::Iso("DATE"),
+            "ZonedTime" | "IsoTime" => LogicalAnnotation::Iso("TIME"),
+            "Interval" => LogicalAnnotation::Iso("INTERVAL"),
+            "Uuid" => LogicalAnnotation::Uuid,
+            "Json" => LogicalAnnotation::Json,
+            _ => LogicalAnnotation::Plain,
         }
     }
 
     /// By Avro's `logicalType`.
-    pub(crate) fn of_avro(name: &str, decimal: Logical) -> Self {
+    pub(crate) fn of_avro(name: &str, decimal: LogicalAnnotation) -> Self {
         let (is_local, name) = name.strip_prefix("local-").map_or((false, name), |rest| (true, rest));
         match name {
             "decimal" => decimal,
-            "big-decimal" => Logical::BigDecimal,
-            "uuid" => Logical::Uuid,
-            "date" => Logical::Date,
-            "time-millis" => Logical::Time(Ticks::Millis),
-            "time-micros" => Logical::Time(Ticks::Micros),
-            "timestamp-millis" => Logical::Timestamp(Ticks::Millis, !is_local),
-            "timestamp-micros" => Logical::Timestamp(Ticks::Micros, !is_local),
-            "timestamp-nanos" => Logical::Timestamp(Ticks::Nanos, !is_local),
-            "duration" => Logical::Interval,
-            _ => Logical::Plain,
+            "big-decimal" => LogicalAnnotation::BigDecimal,
+            "uuid" => LogicalAnnotation::Uuid,
+            "date" => LogicalAnnotation::Date,
+            "time-millis" => LogicalAnnotation::Time(TickUnit::Millis),
+            "time-micros" => LogicalAnnotation::Time(TickUnit::Micros),
+            "timestamp-millis" => LogicalAnnotation::Timestamp(TickUnit::Millis, !is_local),
+            "timestamp-micros" => LogicalAnnotation::Timestamp(TickUnit::Micros, !is_local),
+            "timestamp-nanos" => LogicalAnnotation::Timestamp(TickUnit::Nanos, !is_local),
+            "duration" => LogicalAnnotation::Interval,
+            _ => LogicalAnnotation::Plain,
         }
     }
 
     /// Interprets a physical value. A value of an unexpected physical type is unchanged, as Avro's specification requires.
     pub(crate) fn apply(self, datum: Datum<'_>) -> Result<Datum<'_>> {
         Ok(match (self, datum) {
-            (Logical::Plain, datum) => datum,
-            (Logical::Date | Logical::Time(_) | Logical::Timestamp(..) | Logical::Duration(_), Datum::Number(text)) => {
+            (LogicalAnnotation::Plain, datum) => datum,
+            (
+                LogicalAnnotation::Date | LogicalAnnotation::Time(_) | LogicalAnnotation::Timestamp(..) | LogicalAnnotation::Duration(_),
+                Datum::Number(text),
+            ) => {
                 return text.parse().map_or(Ok(Datum::Number(text)), |count| self.apply(Datum::Integer(count)));
             }
-            (Logical::Date, Datum::Integer(days)) => Datum::Date(infinity(days, INFINITE_DATES, [i32::MAX.into(), i32::MIN.into()])),
-            (Logical::Time(ticks), Datum::Integer(count)) => Datum::Time(count, ticks),
-            (Logical::Timestamp(ticks, is_utc), Datum::Integer(count)) => {
-                let marks = INFINITE_TIMESTAMPS.map(|mark| if ticks == Ticks::Millis && count != mark { mark / 1000 } else { mark });
+            (LogicalAnnotation::Date, Datum::Integer(days)) => {
+                Datum::Date(infinity(days, INFINITE_DATES, [i32::MAX.into(), i32::MIN.into()]))
+            }
+            (LogicalAnnotation::Time(ticks), Datum::Integer(count)) => Datum::Time(count, ticks),
+            (LogicalAnnotation::Timestamp(ticks, is_utc), Datum::Integer(count)) => {
+                let marks = INFINITE_TIMESTAMPS.map(|mark| if ticks == TickUnit::Millis && count != mark { mark / 1000 } else { mark });
                 Datum::Timestamp(infinity(count, marks, [i64::MAX, i64::MIN]), ticks, is_utc)
             }
-            (Logical::Duration(ticks), Datum::Integer(count)) => Datum::Duration(count, ticks, true),
-            (Logical::Interval, Datum::Bytes(bytes)) => months_days_millis(&bytes).unwrap_or(Datum::Bytes(bytes)),
-            (Logical::Decimal { scale, .. }, Datum::Bytes(bytes)) => decimal(&bytes, scale.into())?,
-            (Logical::BigDecimal, Datum::Bytes(bytes)) => {
+            (LogicalAnnotation::Duration(ticks), Datum::Integer(count)) => Datum::Duration(count, ticks, true),
+            (LogicalAnnotation::Interval, Datum::Bytes(bytes)) => months_days_millis(&bytes).unwrap_or(Datum::Bytes(bytes)),
+            (LogicalAnnotation::Decimal { scale, .. }, Datum::Bytes(bytes)) => decimal(&bytes, scale.into())?,
+            (LogicalAnnotation::BigDecimal, Datum::Bytes(bytes)) => {
                 let (unscaled, scale) = crate::avro::bytes_and_integer(&bytes)?;
                 decimal(unscaled, scale)?
             }
-            (Logical::VariableDecimal, record) => variable_decimal(&record)?.unwrap_or(record),
-            (Logical::Uuid, Datum::Bytes(bytes)) => <[u8; 16]>::try_from(bytes.as_ref()).map_or(Datum::Bytes(bytes), Datum::Uuid),
-            (Logical::Json, Datum::Text(text)) => Datum::Document(text),
-            (Logical::Json, Datum::Quoted(text)) => Datum::Document(into_bytes(text)),
-            (Logical::Iso("TIMESTAMPTZ" | "TIMESTAMP" | "DATE"), text @ (Datum::Text(_) | Datum::Quoted(_))) => {
+            (LogicalAnnotation::VariableDecimal, record) => variable_decimal(&record)?.unwrap_or(record),
+            (LogicalAnnotation::Uuid, Datum::Bytes(bytes)) => <[u8; 16]>::try_from(bytes.as_ref()).map_or(Datum::Bytes(bytes), Datum::Uuid),
+            (LogicalAnnotation::Json, Datum::Text(text)) => Datum::Document(text),
+            (LogicalAnnotation::Json, Datum::Quoted(text)) => Datum::Document(into_bytes(text)),
+            (LogicalAnnotation::Iso("TIMESTAMPTZ" | "TIMESTAMP" | "DATE"), text @ (Datum::Text(_) | Datum::Quoted(_))) => {
                 let changed = without_signed_year(&text.to_text()?);
                 changed.map_or(text, |changed| Datum::Quoted(changed.into()))
             }
@@ -163,6 +168,6 @@ fn variable_decimal(record: &Datum<'_>) -> Result<Option<Datum<'static>>> {
 /// Three unsigned little-endian numbers, as Avro and Parquet store intervals.
 pub(crate) fn months_days_millis(bytes: &[u8]) -> Option<Datum<'static>> {
     let ([months, days, millis], []) = bytes.as_chunks::<4>() else { return None };
-    let nanos = i64::from(u32::from_le_bytes(*millis)) * Ticks::Millis.nanos();
+    let nanos = i64::from(u32::from_le_bytes(*millis)) * TickUnit::Millis.nanos();
     Some(Datum::Interval(IntervalMonthDayNano::new(i32::from_le_bytes(*months), i32::from_le_bytes(*days), nanos)))
 }

@@ -2,8 +2,8 @@
 
 use crate::avro::AvroSchema;
 use crate::convert::Datum;
-use crate::convert::from_arrow::{self, Origin, Reader};
-use crate::decoder::Format;
+use crate::convert::from_arrow::{self, ArrayOrigin, DatumReader};
+use crate::decoder::ChangeFormat;
 use crate::json_rows::JsonRows;
 use crate::protobuf::ProtobufSchema;
 use arrow::array::{Int16Array, RecordBatch};
@@ -35,31 +35,31 @@ pub(crate) fn check_field_name<'a>(name: &'a str, encoding: &str) -> Result<&'a 
 }
 
 /// An encoder and the rows that it writes.
-enum Prepared<'a> {
+enum PreparedEncoder<'a> {
     Json(JsonRows<'a>),
-    Binary(&'a RowEncoder, Vec<(&'a str, Reader<'a>)>),
+    Binary(&'a RowEncoder, Vec<(&'a str, DatumReader<'a>)>),
 }
 
-impl<'a> Prepared<'a> {
+impl<'a> PreparedEncoder<'a> {
     fn new(encoder: &'a RowEncoder, rows: &'a RecordBatch) -> Result<Self> {
         if let RowEncoder::Json = encoder {
-            return Ok(Prepared::Json(JsonRows::new(rows)));
+            return Ok(PreparedEncoder::Json(JsonRows::new(rows)));
         }
         let columns = rows.schema_ref().fields().iter().zip(rows.columns());
-        let readers = columns.map(|(field, array)| Ok((field.name().as_str(), from_arrow::reader(array, Origin::Own)?)));
-        Ok(Prepared::Binary(encoder, readers.collect::<Result<_>>()?))
+        let readers = columns.map(|(field, array)| Ok((field.name().as_str(), from_arrow::reader(array, ArrayOrigin::Own)?)));
+        Ok(PreparedEncoder::Binary(encoder, readers.collect::<Result<_>>()?))
     }
 
     fn row(&self, row: usize, out: &mut Vec<u8>) -> Result<()> {
         match self {
-            Prepared::Json(rows) => rows.write_object(row, out),
-            Prepared::Binary(encoder, columns) => encoder.write(&record(columns, row), out)?,
+            PreparedEncoder::Json(rows) => rows.write_object(row, out),
+            PreparedEncoder::Binary(encoder, columns) => encoder.write(&record(columns, row), out)?,
         }
         Ok(())
     }
 }
 
-fn record<'a>(columns: &[(&'a str, Reader<'a>)], row: usize) -> Datum<'a> {
+fn record<'a>(columns: &[(&'a str, DatumReader<'a>)], row: usize) -> Datum<'a> {
     Datum::Record(columns.iter().map(|(name, read)| ((*name).into(), read(row))).collect())
 }
 
@@ -83,7 +83,7 @@ impl RowEncoder {
 /// How a sink writes its messages.
 pub struct MessageEncoder {
     /// FORMAT.
-    pub format: Format,
+    pub format: ChangeFormat,
     /// Encodes values.
     pub value: RowEncoder,
     /// Encodes keys.
@@ -96,7 +96,7 @@ pub struct MessageEncoder {
 
 /// A message, and the position of its change.
 #[derive(Clone, Copy, Debug)]
-pub struct Encoded<'a> {
+pub struct EncodedMessage<'a> {
     /// The index of the change in its batch.
     pub row: usize,
     /// Its key.
@@ -112,10 +112,10 @@ impl MessageEncoder {
         kinds: &Int16Array,
         rows: &RecordBatch,
         millis: u64,
-        mut send: impl FnMut(Encoded<'_>) -> Result<()>,
+        mut send: impl FnMut(EncodedMessage<'_>) -> Result<()>,
     ) -> Result<Vec<(usize, Error)>> {
         let key_rows = rows.project(&self.key_columns)?;
-        let (keys, values) = (Prepared::new(&self.key, &key_rows)?, Prepared::new(&self.value, rows)?);
+        let (keys, values) = (PreparedEncoder::new(&self.key, &key_rows)?, PreparedEncoder::new(&self.value, rows)?);
         let source = serde_json::json!({ "connector": "eddyline", "name": self.sink, "ts_ms": millis }).to_string();
         let (mut key, mut value, mut rejected) = (Vec::new(), Vec::new(), Vec::new());
         for (row, kind) in kinds.values().iter().copied().enumerate().filter(|(_, kind)| !matches!(*kind, change::BEFORE | change::SKIPPED))
@@ -124,7 +124,7 @@ impl MessageEncoder {
             value.clear();
             let has_key = !self.key_columns.is_empty();
             let written = if has_key { keys.row(row, &mut key) } else { Ok(()) }.and_then(|()| match (self.format, kind) {
-                (Format::Debezium, _) => event(&values, row, kind, &source, millis, &mut value),
+                (ChangeFormat::Debezium, _) => event(&values, row, kind, &source, millis, &mut value),
                 (_, change::DELETE) => Ok(()),
                 _ => values.row(row, &mut value),
             });
@@ -132,26 +132,26 @@ impl MessageEncoder {
                 rejected.push((row, error));
                 continue;
             }
-            let message = Encoded { row, key: has_key.then_some(&key), value: Some(&value) };
-            if kind != change::DELETE || self.format == Format::Debezium {
+            let message = EncodedMessage { row, key: has_key.then_some(&key), value: Some(&value) };
+            if kind != change::DELETE || self.format == ChangeFormat::Debezium {
                 send(message)?;
             }
             if kind == change::DELETE {
                 // A tombstone lets log compaction remove the key.
-                send(Encoded { value: None, ..message })?;
+                send(EncodedMessage { value: None, ..message })?;
             }
         }
         Ok(rejected)
     }
 }
 
-fn event(values: &Prepared<'_>, row: usize, kind: i16, source: &str, millis: u64, out: &mut Vec<u8>) -> Result<()> {
+fn event(values: &PreparedEncoder<'_>, row: usize, kind: i16, source: &str, millis: u64, out: &mut Vec<u8>) -> Result<()> {
     let (before, after, op) = match kind {
         change::DELETE => (Some(row), None, "d"),
         change::AFTER => (row.checked_sub(1), Some(row), "u"),
         _ => (None, Some(row), "c"),
     };
-    if let Prepared::Binary(encoder, columns) = values {
+    if let PreparedEncoder::Binary(encoder, columns) = values {
         let [before, after] = [before, after].map(|row| row.map_or(Datum::Null, |row| record(columns, row)));
         let time = Datum::Integer(millis as i64);
         let fields = [("before", before), ("after", after), ("op", Datum::text(op)), ("source", Datum::Json(source)), ("ts_ms", time)];
@@ -174,7 +174,7 @@ mod tests {
     use arrow::array::{ArrayRef, Int32Array, StringArray};
     use std::sync::Arc;
 
-    fn messages(format: Format) -> Vec<String> {
+    fn messages(format: ChangeFormat) -> Vec<String> {
         let kinds = Int16Array::from(vec![change::PUT, change::BEFORE, change::AFTER, change::DELETE]);
         let id = Arc::new(Int32Array::from(vec![1, 2, 2, 3])) as ArrayRef;
         let name = Arc::new(StringArray::from(vec![Some("a"), Some("b"), None, Some("d")])) as ArrayRef;
@@ -183,7 +183,7 @@ mod tests {
         let mut told = Vec::new();
         let messages = MessageEncoder { format, value: RowEncoder::Json, key: RowEncoder::Json, key_columns: vec![0], sink: "s".into() };
         messages
-            .each(&kinds, &rows, 5, |Encoded { key, value, .. }| {
+            .each(&kinds, &rows, 5, |EncodedMessage { key, value, .. }| {
                 told.push(format!("{} {}", text(key), text(value)));
                 Ok(())
             })
@@ -194,7 +194,7 @@ mod tests {
     #[test]
     fn changes_become_messages() {
         let upserts = [r#"{"id":1} {"id":1,"name":"a"}"#, r#"{"id":2} {"id":2,"name":null}"#, r#"{"id":3} -"#];
-        assert_eq!(messages(Format::Upsert), upserts);
+        assert_eq!(messages(ChangeFormat::Upsert), upserts);
         let source = r#""source":{"connector":"eddyline","name":"s","ts_ms":5},"ts_ms":5}"#;
         let debezium = [
             format!(r#"{{"id":1}} {{"before":null,"after":{{"id":1,"name":"a"}},"op":"c",{source}"#),
@@ -202,8 +202,8 @@ mod tests {
             format!(r#"{{"id":3}} {{"before":{{"id":3,"name":"d"}},"after":null,"op":"d",{source}"#),
             r#"{"id":3} -"#.to_owned(),
         ];
-        assert_eq!(messages(Format::Debezium), debezium);
-        for message in messages(Format::Debezium).iter().take(3) {
+        assert_eq!(messages(ChangeFormat::Debezium), debezium);
+        for message in messages(ChangeFormat::Debezium).iter().take(3) {
             let value = message.split_once(' ').unwrap().1;
             serde_json::from_str::<serde_json::Value>(value).unwrap();
         }

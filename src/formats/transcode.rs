@@ -66,19 +66,19 @@ fn charset_of(head: &[u8], stated: Option<&'static Charset>) -> Option<&'static 
     Charset::for_bom(head).map(|(charset, _)| charset).or(stated).or(unmarked).filter(|charset| *charset != UTF_8)
 }
 
-enum Inflater {
+enum Decompressor {
     Gzip(Box<MultiGzDecoder<Vec<u8>>>),
     /// `true`: between two frames.
     Zstd(zstd::stream::raw::Decoder<'static>, bool),
 }
 
-impl Inflater {
+impl Decompressor {
     fn of(head: &[u8]) -> Result<Option<Self>> {
         Ok(match head {
-            [0x1f, 0x8b, ..] => Some(Inflater::Gzip(Box::new(MultiGzDecoder::new(Vec::new())))),
+            [0x1f, 0x8b, ..] => Some(Decompressor::Gzip(Box::new(MultiGzDecoder::new(Vec::new())))),
             // A frame, or a skippable one.
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
-                Some(Inflater::Zstd(zstd::stream::raw::Decoder::new().map_err(damaged)?, false))
+                Some(Decompressor::Zstd(zstd::stream::raw::Decoder::new().map_err(damaged)?, false))
             }
             _ => None,
         })
@@ -87,12 +87,12 @@ impl Inflater {
     /// Consumes some input, and returns how much.
     fn step(&mut self, input: &[u8], out: &mut Vec<u8>) -> std::io::Result<usize> {
         match self {
-            Inflater::Gzip(decoder) => {
+            Decompressor::Gzip(decoder) => {
                 let read = if input.is_empty() { decoder.flush().map(|()| 0) } else { decoder.write(input) }?;
                 out.append(decoder.get_mut());
                 Ok(read)
             }
-            Inflater::Zstd(decoder, is_complete) => {
+            Decompressor::Zstd(decoder, is_complete) => {
                 let start = out.len();
                 out.resize(start + STEP_BYTES, 0);
                 let status = decoder.run_on_buffers(input, &mut out[start..]);
@@ -108,15 +108,15 @@ impl Inflater {
 
     fn is_complete(&mut self) -> bool {
         match self {
-            Inflater::Gzip(decoder) => decoder.try_finish().is_ok(),
-            Inflater::Zstd(_, is_complete) => *is_complete,
+            Decompressor::Gzip(decoder) => decoder.try_finish().is_ok(),
+            Decompressor::Zstd(_, is_complete) => *is_complete,
         }
     }
 }
 
 /// Whether a file that starts with these bytes is gzip or zstd.
 pub fn is_compressed(head: &[u8]) -> bool {
-    matches!(Inflater::of(head), Ok(Some(_)))
+    matches!(Decompressor::of(head), Ok(Some(_)))
 }
 
 fn damaged(why: impl std::fmt::Display) -> Error {
@@ -130,7 +130,7 @@ pub fn too_large(limit: u64) -> Error {
 
 /// Turns the bytes of a file into UTF-8, a bounded piece at a time.
 pub struct Transcoder {
-    inflater: Option<Inflater>,
+    inflater: Option<Decompressor>,
     stated: Option<&'static Charset>,
     /// `None` until the first bytes are known; then `Some(None)` for UTF-8.
     decoder: Option<Option<encoding_rs::Decoder>>,
@@ -141,7 +141,7 @@ impl Transcoder {
     /// For a file that starts with `head`. `None`: it is UTF-8 already.
     pub fn new(head: &[u8], stated: Option<&'static Charset>) -> Result<Option<Self>> {
         check_is_text(head)?;
-        let inflater = Inflater::of(head)?;
+        let inflater = Decompressor::of(head)?;
         let is_needed = inflater.is_some() || charset_of(head, stated).is_some();
         Ok(is_needed.then_some(Transcoder { inflater, stated, decoder: None, inflated: Vec::new() }))
     }
@@ -174,7 +174,7 @@ impl Transcoder {
             }
         }
         self.decode(true, out);
-        Ok(self.inflater.as_mut().is_none_or(Inflater::is_complete))
+        Ok(self.inflater.as_mut().is_none_or(Decompressor::is_complete))
     }
 
     fn decode(&mut self, last: bool, out: &mut Vec<u8>) {

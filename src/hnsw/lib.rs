@@ -1,6 +1,6 @@
 //! Approximate nearest neighbours: hierarchical navigable small world graphs (Malkov and Yashunin, 2016) with a redo log.
 //!
-//! A [`Segment`] is one graph. Its writer logs every change, and a reader that replays the log has the same graph without computing a
+//! A [`HnswSegment`] is one graph. Its writer logs every change, and a reader that replays the log has the same graph without computing a
 //! distance. Nodes are never removed: a node whose entries are gone still connects others, until its segment is rebuilt.
 //!
 //! Reading order: `log` (the stored form), `segment` (the graph in memory), `search`, `insert`. This crate does no I/O.
@@ -13,16 +13,16 @@ mod segment;
 mod tests;
 
 pub use insert::{SegmentWriter, vector_hash};
-pub use log::{Log, stamp};
-pub use segment::{LATEST, Segment};
+pub use log::{RedoLog, stamp};
+pub use segment::{HnswSegment, LATEST};
 
-use eddyline_types::vector::Distance;
+use eddyline_types::vector::DistanceMetric;
 use serde::{Deserialize, Serialize};
 
 /// The parameters of an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Shape {
-    pub distance: Distance,
+pub struct HnswParams {
+    pub distance: DistanceMetric,
     pub dimensions: usize,
     /// Links of a node on an upper layer, at most 100. The bottom layer has twice as many.
     pub m: usize,
@@ -30,7 +30,7 @@ pub struct Shape {
     pub ef_construction: usize,
 }
 
-impl Shape {
+impl HnswParams {
     fn links_on(&self, layer: u8) -> usize {
         if layer == 0 { 2 * self.m } else { self.m }
     }

@@ -1,6 +1,6 @@
 //! Best-first search through the layers of a segment.
 
-use crate::segment::Segment;
+use crate::segment::HnswSegment;
 use eddyline_types::vector::prefetch;
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -8,12 +8,12 @@ use std::collections::BinaryHeap;
 
 /// A node and its distance, in one number that orders by the distance.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Candidate(u64);
+pub(crate) struct SearchCandidate(u64);
 
-impl Candidate {
+impl SearchCandidate {
     pub fn new(distance: f32, node: u32) -> Self {
         let bits = distance.to_bits();
-        Candidate(u64::from(if bits >> 31 == 0 { bits | 1 << 31 } else { !bits }) << 32 | u64::from(node))
+        SearchCandidate(u64::from(if bits >> 31 == 0 { bits | 1 << 31 } else { !bits }) << 32 | u64::from(node))
     }
 
     pub fn node(self) -> u32 {
@@ -28,16 +28,16 @@ impl Candidate {
 
 /// The nodes that one search has seen: those marked with its round.
 #[derive(Default)]
-struct Visited {
+struct VisitedSet {
     marks: Vec<u8>,
     round: u8,
 }
 
 thread_local! {
-    static VISITED: RefCell<Visited> = RefCell::default();
+    static VISITED: RefCell<VisitedSet> = RefCell::default();
 }
 
-impl Visited {
+impl VisitedSet {
     fn begin(&mut self, nodes: usize) {
         if self.round == u8::MAX {
             self.marks.clear();
@@ -52,17 +52,17 @@ impl Visited {
     }
 }
 
-impl Segment {
-    pub(crate) fn candidate(&self, query: &[f32], node: u32) -> Candidate {
-        Candidate::new(self.shape.distance.rank(query, self.vector(node)), node)
+impl HnswSegment {
+    pub(crate) fn candidate(&self, query: &[f32], node: u32) -> SearchCandidate {
+        SearchCandidate::new(self.shape.distance.rank(query, self.vector(node)), node)
     }
 
     /// The nearest node on the layer above `level`, or the start if there is no such layer.
-    pub(crate) fn descend(&self, query: &[f32], level: u8) -> Option<Candidate> {
+    pub(crate) fn descend(&self, query: &[f32], level: u8) -> Option<SearchCandidate> {
         let (start, top) = self.start?;
         let mut best = self.candidate(query, start);
         for layer in (level + 1..=top).rev() {
-            let nearest = |from: Candidate| self.neighbours(from.node(), layer).iter().map(|node| self.candidate(query, *node)).min();
+            let nearest = |from: SearchCandidate| self.neighbours(from.node(), layer).iter().map(|node| self.candidate(query, *node)).min();
             while let Some(nearer) = nearest(best).filter(|nearer| *nearer < best) {
                 best = nearer;
             }
@@ -74,17 +74,18 @@ impl Segment {
     pub(crate) fn search_layer(
         &self,
         query: &[f32],
-        starts: &[Candidate],
+        starts: &[SearchCandidate],
         layer: u8,
         ef: usize,
         counts: impl Fn(u32) -> bool,
-    ) -> Vec<Candidate> {
+    ) -> Vec<SearchCandidate> {
         VISITED.with_borrow_mut(|visited| {
             visited.begin(self.node_count());
             let mut open: BinaryHeap<_> = starts.iter().filter(|start| visited.is_new(start.node())).map(|start| Reverse(*start)).collect();
-            let mut found: BinaryHeap<Candidate> = starts.iter().copied().filter(|start| counts(start.node())).collect();
-            let is_beyond =
-                |found: &BinaryHeap<Candidate>, next: Candidate| found.len() >= ef && found.peek().is_some_and(|last| next > *last);
+            let mut found: BinaryHeap<SearchCandidate> = starts.iter().copied().filter(|start| counts(start.node())).collect();
+            let is_beyond = |found: &BinaryHeap<SearchCandidate>, next: SearchCandidate| {
+                found.len() >= ef && found.peek().is_some_and(|last| next > *last)
+            };
             let mut fresh = Vec::with_capacity(self.shape.links_on(0));
             while let Some(Reverse(nearest)) = open.pop().filter(|Reverse(nearest)| !is_beyond(&found, *nearest)) {
                 fresh.extend(self.neighbours(nearest.node(), layer).iter().filter(|node| visited.is_new(**node)));

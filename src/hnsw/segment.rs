@@ -2,8 +2,8 @@
 //!
 //! An entry knows the pages that added and removed it, so a newer graph answers for an older epoch.
 
-use crate::Shape;
-use crate::log::{Record, damaged};
+use crate::HnswParams;
+use crate::log::{RedoRecord, damaged};
 use eddyline_types::Result;
 
 /// A page count that selects the latest state.
@@ -13,7 +13,7 @@ const NONE: u32 = u32::MAX;
 const BLOCK_NODES: usize = 128;
 
 #[derive(Clone, Copy)]
-struct Node {
+struct HnswNode {
     newest_entry: u32,
     /// The number of its first list of links on upper layers.
     upper: u32,
@@ -21,7 +21,7 @@ struct Node {
 }
 
 #[derive(Clone, Copy)]
-struct Entry {
+struct HnswEntry {
     node: u32,
     /// The entry before it with the same vector.
     older: u32,
@@ -31,49 +31,49 @@ struct Entry {
 }
 
 /// One HNSW graph with its vectors and row keys.
-pub struct Segment {
-    pub(crate) shape: Shape,
+pub struct HnswSegment {
+    pub(crate) shape: HnswParams,
     vectors: Vec<Vec<f32>>,
-    nodes: Vec<Node>,
+    nodes: Vec<HnswNode>,
     /// Lists of the bottom layer and of the upper ones. Each has a count, then room for all links.
     pub(crate) links: [Vec<u32>; 2],
-    entries: Vec<Entry>,
+    entries: Vec<HnswEntry>,
     keys: Vec<u8>,
     /// The node where searches start, and its level.
     pub(crate) start: Option<(u32, u8)>,
     pages: u32,
 }
 
-impl Segment {
+impl HnswSegment {
     /// An empty graph.
-    pub fn new(shape: Shape) -> Self {
+    pub fn new(shape: HnswParams) -> Self {
         let (vectors, nodes, links, entries, keys) = Default::default();
-        Segment { shape, vectors, nodes, links, entries, keys, start: None, pages: 0 }
+        HnswSegment { shape, vectors, nodes, links, entries, keys, start: None, pages: 0 }
     }
 
     /// Applies the next page of the log. After an error the segment must be dropped.
     pub fn replay(&mut self, mut page: &[u8]) -> Result<()> {
         while !page.is_empty() {
-            Record::take(&mut page, self.shape.dimensions).and_then(|record| self.apply(record)).ok_or_else(damaged)?;
+            RedoRecord::take(&mut page, self.shape.dimensions).and_then(|record| self.apply(record)).ok_or_else(damaged)?;
         }
         self.pages += 1;
         Ok(())
     }
 
     /// `None`: the record does not fit the graph.
-    pub(crate) fn apply(&mut self, record: Record<'_>) -> Option<()> {
+    pub(crate) fn apply(&mut self, record: RedoRecord<'_>) -> Option<()> {
         match record {
-            Record::Node { level, vector } => self.add_node(level, vector),
-            Record::Links { node, layer, targets } => {
+            RedoRecord::Node { level, vector } => self.add_node(level, vector),
+            RedoRecord::Links { node, layer, targets } => {
                 targets.iter().enumerate().try_for_each(|(slot, target)| self.set_link(node, layer, slot, u32::from_le_bytes(*target)))?;
             }
-            Record::Link { node, layer, slot, target } => self.set_link(node, layer, slot.into(), target)?,
-            Record::Entry { node, key } => {
+            RedoRecord::Link { node, layer, slot, target } => self.set_link(node, layer, slot.into(), target)?,
+            RedoRecord::Entry { node, key } => {
                 let older = std::mem::replace(&mut self.nodes.get_mut(node as usize)?.newest_entry, self.entries.len() as u32);
                 self.keys.extend_from_slice(key);
-                self.entries.push(Entry { node, older, added: self.pages, removed: NONE, key_end: self.keys.len() });
+                self.entries.push(HnswEntry { node, older, added: self.pages, removed: NONE, key_end: self.keys.len() });
             }
-            Record::Remove { entry } => self.entries.get_mut(entry as usize)?.removed = self.pages,
+            RedoRecord::Remove { entry } => self.entries.get_mut(entry as usize)?.removed = self.pages,
         }
         Some(())
     }
@@ -84,7 +84,7 @@ impl Segment {
             self.vectors.push(Vec::with_capacity(BLOCK_NODES * vector.len()));
         }
         self.vectors[node / BLOCK_NODES].extend(vector.iter().map(|bytes| f32::from_le_bytes(*bytes)));
-        self.nodes.push(Node { newest_entry: NONE, upper: (self.links[1].len() / (m + 1)) as u32, level });
+        self.nodes.push(HnswNode { newest_entry: NONE, upper: (self.links[1].len() / (m + 1)) as u32, level });
         for (lists, room) in self.links.iter_mut().zip([2 * m + 1, usize::from(level) * (m + 1)]) {
             lists.resize(lists.len() + room, 0);
         }
@@ -104,7 +104,7 @@ impl Segment {
         Some(())
     }
 
-    /// Where in [`Segment::links`] a node's list is.
+    /// Where in [`HnswSegment::links`] a node's list is.
     #[inline]
     pub(crate) fn list_of(&self, node: u32, layer: u8) -> (usize, usize) {
         match layer {

@@ -2,15 +2,15 @@
 //!
 //! A request's work runs as a task of the shared runtime and ends when the client goes away; the server's own threads only move bytes.
 
-use crate::failure::Failure;
-use crate::server::Options;
-use crate::users::user;
+use crate::auth::user;
+use crate::failure::HttpError;
+use crate::server::HttpServerOptions;
 use actix_web::{HttpRequest, web};
 use bytes::{Bytes, BytesMut};
 use eddyline_env::{clock, spawn};
-use eddyline_formats::{Columns, MissingColumns};
+use eddyline_formats::{MissingColumns, RowBatchBuilder};
 use eddyline_protocol::ErrorRecord;
-use eddyline_session::{Charge, Frontend, Protocol, Session, SessionOptions};
+use eddyline_session::{ClientProtocol, Frontend, MemoryCharge, Session, SessionOptions};
 use eddyline_types::{Error, ErrorKind, ObjectId, SqlState};
 use futures::StreamExt;
 use parking_lot::Mutex;
@@ -24,25 +24,25 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const BODY_FACTOR: usize = 4;
 
 /// Shared by all handlers.
-pub(crate) struct App {
+pub(crate) struct HttpState {
     pub(crate) frontend: Frontend,
-    pub(crate) options: Options,
+    pub(crate) options: HttpServerOptions,
     slots: Arc<Semaphore>,
     /// By webhook table.
     missing_columns: Mutex<BTreeMap<ObjectId, MissingColumns>>,
 }
 
 /// An admission permit, held until the response is sent.
-pub(crate) type Slot = OwnedSemaphorePermit;
+pub(crate) type RequestPermit = OwnedSemaphorePermit;
 
-impl App {
-    pub(crate) fn new(frontend: Frontend, options: Options) -> Self {
+impl HttpState {
+    pub(crate) fn new(frontend: Frontend, options: HttpServerOptions) -> Self {
         let slots = Arc::new(Semaphore::new(options.max_requests.max(1)));
-        App { frontend, options, slots, missing_columns: Mutex::default() }
+        HttpState { frontend, options, slots, missing_columns: Mutex::default() }
     }
 
     /// The warnings about columns of a webhook table that no field of its requests fills.
-    pub(crate) fn missing_columns(&self, table: ObjectId, columns: &mut Columns) -> Vec<ErrorRecord> {
+    pub(crate) fn missing_columns(&self, table: ObjectId, columns: &mut RowBatchBuilder) -> Vec<ErrorRecord> {
         let mut tables = self.missing_columns.lock();
         if !tables.contains_key(&table) {
             let catalog = self.frontend.catalog();
@@ -52,7 +52,7 @@ impl App {
     }
 
     /// Waits for a slot.
-    pub(crate) async fn admit(&self) -> Result<Slot, Failure> {
+    pub(crate) async fn admit(&self) -> Result<RequestPermit, HttpError> {
         match clock::timeout(self.options.admission_wait, self.slots.clone().acquire_owned()).await {
             Some(Ok(slot)) => Ok(slot),
             Some(Err(_)) | None => {
@@ -68,9 +68,9 @@ impl App {
         request: &HttpRequest,
         database: Option<String>,
         settings: Vec<(String, String)>,
-    ) -> Result<Session, Failure> {
+    ) -> Result<Session, HttpError> {
         let options = SessionOptions {
-            protocol: Protocol::Http,
+            protocol: ClientProtocol::Http,
             user: user(request),
             database: database.unwrap_or_else(|| "dev".into()),
             peer: request.peer_addr().map_or_else(String::new, |a| a.to_string()),
@@ -80,10 +80,10 @@ impl App {
     }
 
     /// Runs a request's work on the shared runtime, until the deadline. Dropping the call ends the work.
-    pub(crate) async fn work<T, F>(&self, future: F) -> Result<T, Failure>
+    pub(crate) async fn work<T, F>(&self, future: F) -> Result<T, HttpError>
     where
         T: Send + 'static,
-        F: Future<Output = Result<T, Failure>> + Send + 'static,
+        F: Future<Output = Result<T, HttpError>> + Send + 'static,
     {
         let mut task = AbortOnDrop(spawn::task("http request", future));
         match clock::timeout(self.options.deadline, &mut task.0).await {
@@ -95,12 +95,12 @@ impl App {
     }
 
     /// The whole body, up to the limit.
-    pub(crate) async fn body(&self, request: &HttpRequest, payload: web::Payload) -> Result<Body, Failure> {
+    pub(crate) async fn body(&self, request: &HttpRequest, payload: web::Payload) -> Result<RequestBody, HttpError> {
         let is_known = |value: &[u8]| ["identity", "gzip", "deflate"].iter().any(|known| value.eq_ignore_ascii_case(known.as_bytes()));
         let codings = || request.headers().get_all(actix_web::http::header::CONTENT_ENCODING);
         if codings().count() > 1 || !codings().all(|value| is_known(value.as_bytes())) {
-            let refusal = Failure::bad_request("the request's Content-Encoding is not supported").with_hint("Use gzip or deflate.");
-            return Err(Failure { status: Some(actix_web::http::StatusCode::UNSUPPORTED_MEDIA_TYPE), ..refusal });
+            let refusal = HttpError::bad_request("the request's Content-Encoding is not supported").with_hint("Use gzip or deflate.");
+            return Err(HttpError { status: Some(actix_web::http::StatusCode::UNSUPPORTED_MEDIA_TYPE), ..refusal });
         }
         // The limit applies to the decompressed size.
         let mut payload = actix_web::dev::Decompress::from_headers(payload, request.headers());
@@ -112,11 +112,11 @@ impl App {
                     part.map_err(|e| Error::user(SqlState::PROTOCOL_VIOLATION, format!("the request's body cannot be read: {e}")))?;
                 if body.len() + part.len() > self.options.max_body_bytes {
                     let message = format!("the request's body is larger than {} bytes", self.options.max_body_bytes);
-                    return Err(Failure::from(Error::user(SqlState::LIMIT_EXCEEDED, message)));
+                    return Err(HttpError::from(Error::user(SqlState::LIMIT_EXCEEDED, message)));
                 }
                 let bytes = BODY_FACTOR * (body.len() + part.len());
                 if bytes > held.bytes() {
-                    held.resize_soon(bytes.next_power_of_two()).await?;
+                    held.resize_or_wait(bytes.next_power_of_two()).await?;
                 }
                 body.extend_from_slice(&part);
             }
@@ -126,17 +126,17 @@ impl App {
             Some(done) => done?,
             None => return Err(Error::cancelled("timed out reading the request body").into()),
         }
-        Ok(Body { bytes: body.freeze(), _held: held })
+        Ok(RequestBody { bytes: body.freeze(), _held: held })
     }
 }
 
 /// A request body with its memory charge.
-pub(crate) struct Body {
+pub(crate) struct RequestBody {
     bytes: Bytes,
-    _held: Charge,
+    _held: MemoryCharge,
 }
 
-impl Deref for Body {
+impl Deref for RequestBody {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {

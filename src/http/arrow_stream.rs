@@ -10,13 +10,13 @@ use std::panic::catch_unwind;
 /// Maximum decompressed size of a stream's buffers.
 const MAX_DECODED_BYTES: u64 = 1 << 30;
 /// Maximum rows of a batch whose columns occupy no bytes.
-const FREE_ROWS: u64 = 1 << 16;
+const MAX_ZERO_WIDTH_ROWS: u64 = 1 << 16;
 
 /// All rows of a stream.
 pub(crate) fn read(body: &[u8]) -> Result<RecordBatch, ArrowError> {
     check(body)?;
     // Where lengths and offsets of buffers do not fit together, the library panics.
-    catch_unwind(|| decode(body)).unwrap_or_else(|_| Err(wrong("a buffer is too short for its rows")))
+    catch_unwind(|| decode(body)).unwrap_or_else(|_| Err(invalid_stream("a buffer is too short for its rows")))
 }
 
 fn decode(body: &[u8]) -> Result<RecordBatch, ArrowError> {
@@ -26,7 +26,7 @@ fn decode(body: &[u8]) -> Result<RecordBatch, ArrowError> {
     concat_batches(&schema, &batches)
 }
 
-fn wrong(what: &str) -> ArrowError {
+fn invalid_stream(what: &str) -> ArrowError {
     ArrowError::IpcError(what.to_owned())
 }
 
@@ -34,7 +34,7 @@ fn take<'a>(rest: &mut &'a [u8], length: i64) -> Result<&'a [u8], ArrowError> {
     let (taken, left) = usize::try_from(length)
         .ok()
         .and_then(|n| rest.split_at_checked(n))
-        .ok_or_else(|| wrong("a message is longer than the rest of the stream"))?;
+        .ok_or_else(|| invalid_stream("a message is longer than the rest of the stream"))?;
     *rest = left;
     Ok(taken)
 }
@@ -50,19 +50,20 @@ fn check(mut rest: &[u8]) -> Result<(), ArrowError> {
         if length == 0 {
             return Ok(());
         }
-        let message = root_as_message(take(&mut rest, length.into())?).map_err(|e| wrong(&format!("a message cannot be read: {e}")))?;
+        let message =
+            root_as_message(take(&mut rest, length.into())?).map_err(|e| invalid_stream(&format!("a message cannot be read: {e}")))?;
         let body = take(&mut rest, message.bodyLength())?;
         message.header_as_schema().map_or(Ok(()), crate::arrow_schema::check)?;
         let batch = message.header_as_record_batch().or_else(|| message.header_as_dictionary_batch()?.data());
         let Some(batch) = batch else { continue };
         let rows = batch.nodes().into_iter().flatten().map(|n| n.length()).chain([batch.length()]).max().unwrap_or(0);
-        if rows < 0 || rows as u64 > body.len() as u64 * 8 * 256 + FREE_ROWS {
-            return Err(wrong("a batch has more rows than its bytes can hold"));
+        if rows < 0 || rows as u64 > body.len() as u64 * 8 * 256 + MAX_ZERO_WIDTH_ROWS {
+            return Err(invalid_stream("a batch has more rows than its bytes can hold"));
         }
         let is_inside =
             |b: &Buffer| b.offset() >= 0 && b.length() >= 0 && b.offset().saturating_add(b.length()) as u64 <= body.len() as u64;
         if !batch.buffers().into_iter().flatten().all(is_inside) {
-            return Err(wrong("a buffer lies outside of its message"));
+            return Err(invalid_stream("a buffer lies outside of its message"));
         }
         for buffer in batch.buffers().into_iter().flatten().filter(|b| batch.compression().is_some() && b.length() > 0) {
             let at = usize::try_from(buffer.offset()).unwrap_or(usize::MAX);
@@ -71,11 +72,11 @@ fn check(mut rest: &[u8]) -> Result<(), ArrowError> {
             decoded = match length {
                 Some(-1) => decoded,
                 Some(length) if length >= 0 => decoded.saturating_add(length as u64),
-                _ => return Err(wrong("a buffer lies outside of its message")),
+                _ => return Err(invalid_stream("a buffer lies outside of its message")),
             };
         }
         if decoded > MAX_DECODED_BYTES {
-            return Err(wrong("the stream is larger than 1 GiB when it is decompressed"));
+            return Err(invalid_stream("the stream is larger than 1 GiB when it is decompressed"));
         }
     }
     Ok(())

@@ -2,16 +2,16 @@
 //!
 //! Unlike a source, it refuses a field that no column reads, and it gives only the columns that the body names: the table fills the others.
 
-use crate::failure::Failure;
+use crate::failure::HttpError;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field};
-use eddyline_formats::convert::from_arrow::{BatchConverter, Origin};
-use eddyline_formats::convert::{Row, match_name, of_record};
-use eddyline_formats::csv::{CsvOptions, CsvStart, Split};
+use eddyline_formats::convert::from_arrow::{ArrayOrigin, BatchConverter};
+use eddyline_formats::convert::{RowBuilder, match_name, record_error};
+use eddyline_formats::csv::{CsvOptions, CsvSplit, CsvStart};
 use eddyline_formats::json::{self, each_item};
-use eddyline_formats::{Columns, Datum, Defaults, Problem, transcode};
+use eddyline_formats::{ColumnDefaults, Datum, RecordError, RowBatchBuilder, transcode};
 use eddyline_protocol::{ColumnDef, Relation};
-use eddyline_types::json::scan::{Scanner, Value};
+use eddyline_types::json::scan::{JsonScanner, RawJson};
 use eddyline_types::sql_types::JSONB;
 use eddyline_types::{Error, Result, SqlState};
 use serde::Deserialize;
@@ -21,63 +21,63 @@ use std::collections::{BTreeSet, HashMap};
 const MAX_GROWTH: u64 = 2;
 
 /// Rows from a body of some media type.
-pub(crate) fn decode(kind: &str, body: &[u8], relation: &Relation, defaults: &Defaults) -> Result<RecordBatch, Failure> {
-    let table = Table::new(relation, defaults);
+pub(crate) fn decode(kind: &str, body: &[u8], relation: &Relation, defaults: &ColumnDefaults) -> Result<RecordBatch, HttpError> {
+    let table = BodyDecoder::new(relation, defaults);
     let text = || {
         if transcode::is_compressed(body) {
-            return Err(Failure::bad_request("compressed request body requires a Content-Encoding header"));
+            return Err(HttpError::bad_request("compressed request body requires a Content-Encoding header"));
         }
         Ok(transcode::to_utf8(body, None, body.len() as u64 * MAX_GROWTH)?)
     };
-    fn utf8(text: &[u8]) -> Result<&str, Failure> {
-        json::text(text).map_err(|_| Failure::bad_request("the request's body is not UTF-8"))
+    fn utf8(text: &[u8]) -> Result<&str, HttpError> {
+        json::text(text).map_err(|_| HttpError::bad_request("the request's body is not UTF-8"))
     }
     match kind {
         // curl's default content type is read as JSON too.
         "" | "application/json" | "application/x-www-form-urlencoded" => Ok(table.json(utf8(&text()?)?)?),
-        "application/x-ndjson" | "application/ndjson" | "application/jsonl" => Ok(table.objects(Objects::Lines(utf8(&text()?)?))?),
+        "application/x-ndjson" | "application/ndjson" | "application/jsonl" => Ok(table.objects(JsonObjects::Lines(utf8(&text()?)?))?),
         "text/csv" => Ok(table.csv(utf8(&text()?)?.as_bytes())?),
         "application/vnd.apache.arrow.stream" => {
             let read = crate::arrow_stream::read(body);
-            Ok(table.arrow(&read.map_err(|e| Failure::bad_request(format!("invalid Arrow stream in request body: {e}")))?)?)
+            Ok(table.arrow(&read.map_err(|e| HttpError::bad_request(format!("invalid Arrow stream in request body: {e}")))?)?)
         }
         other => {
             let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("rows cannot be read as \"{other}\""))
                 .with_hint("Use application/json, application/x-ndjson, text/csv or application/vnd.apache.arrow.stream.");
-            Err(Failure { status: Some(actix_web::http::StatusCode::UNSUPPORTED_MEDIA_TYPE), ..error.into() })
+            Err(HttpError { status: Some(actix_web::http::StatusCode::UNSUPPORTED_MEDIA_TYPE), ..error.into() })
         }
     }
 }
 
 /// JSON objects, one for each row.
 #[derive(Clone, Copy)]
-enum Objects<'a> {
+enum JsonObjects<'a> {
     Array(&'a str),
     Lines(&'a str),
 }
 
-impl<'a> Objects<'a> {
+impl<'a> JsonObjects<'a> {
     /// Calls `take` with each object, after checking its syntax.
     fn each(self, mut take: impl FnMut(&'a str) -> Result<()>) -> Result<()> {
         match self {
-            Objects::Array(text) => {
-                let mut scanner = Scanner::new(text);
+            JsonObjects::Array(text) => {
+                let mut scanner = JsonScanner::new(text);
                 each_item(&mut scanner, |value, _| match value {
-                    Value::Object(object) => take(object),
+                    RawJson::Object(object) => take(object),
                     _ => Err(malformed("expected an object for each row")),
                 })?;
                 scanner.end()
             }
-            Objects::Lines(text) if text.trim_start().starts_with('[') => Objects::Array(text).each(take),
-            Objects::Lines(text) => text
+            JsonObjects::Lines(text) if text.trim_start().starts_with('[') => JsonObjects::Array(text).each(take),
+            JsonObjects::Lines(text) => text
                 .split(char::from(transcode::newline(text.as_bytes(), None)))
                 .enumerate()
                 .filter(|(_, line)| !line.trim().is_empty())
                 .try_for_each(|(n, line)| {
-                    let mut scanner = Scanner::new(line);
+                    let mut scanner = JsonScanner::new(line);
                     let no_object = |why: String| Error::user(SqlState::INVALID_TEXT, format!("line {} is no JSON object{why}", n + 1));
                     match scanner.value(0).and_then(|value| scanner.end().map(|()| value)).map_err(|e| no_object(format!(": {e}")))? {
-                        Value::Object(object) => take(object),
+                        RawJson::Object(object) => take(object),
                         _ => Err(no_object(String::new())),
                     }
                 }),
@@ -93,19 +93,19 @@ enum Named {
     Column { name: String },
 }
 
-struct Table<'a> {
+struct BodyDecoder<'a> {
     relation: &'a Relation,
     visible: Vec<&'a ColumnDef>,
     names: Vec<&'a str>,
     by_name: HashMap<&'a str, usize>,
-    defaults: &'a Defaults,
+    defaults: &'a ColumnDefaults,
 }
 
-impl<'a> Table<'a> {
-    fn new(relation: &'a Relation, defaults: &'a Defaults) -> Self {
+impl<'a> BodyDecoder<'a> {
+    fn new(relation: &'a Relation, defaults: &'a ColumnDefaults) -> Self {
         let visible: Vec<&ColumnDef> = relation.columns.iter().filter(|c| !c.hidden).collect();
         let names: Vec<&str> = visible.iter().map(|c| c.name.as_str()).collect();
-        Table { relation, by_name: names.iter().copied().zip(0..).collect(), visible, names, defaults }
+        BodyDecoder { relation, by_name: names.iter().copied().zip(0..).collect(), visible, names, defaults }
     }
 
     /// The visible column that a field names.
@@ -125,23 +125,23 @@ impl<'a> Table<'a> {
 
     /// Decodes `[{..}, ..]`, or the response format `{"columns":[..],"rows":[[..], ..]}`.
     fn json(&self, text: &str) -> Result<RecordBatch> {
-        let mut scanner = Scanner::new(text);
+        let mut scanner = JsonScanner::new(text);
         if scanner.peek() == Some(b'[') {
-            return self.objects(Objects::Array(text));
+            return self.objects(JsonObjects::Array(text));
         }
         let expected = || malformed("expected an array of objects, or \"columns\" and \"rows\"");
-        let Value::Object(_) = scanner.value(0)? else { return Err(expected()) };
+        let RawJson::Object(_) = scanner.value(0)? else { return Err(expected()) };
         let [Some(names), Some(rows)] = json::raw_fields(text, ["columns", "rows"])? else { return Err(expected()) };
         let names: Vec<Named> = serde_json::from_str(names).map_err(|_| malformed("expected names in \"columns\""))?;
         let definitions = self.columns(names.into_iter().map(|(Named::Name(name) | Named::Column { name })| name))?;
-        let mut columns = Columns::new(&definitions, self.defaults);
+        let mut columns = RowBatchBuilder::new(&definitions, self.defaults);
         if !rows.starts_with('[') {
             return Err(malformed("expected an array in \"rows\""));
         }
-        each_item(&mut Scanner::new(rows), |row, _| {
-            let Value::Array(row) = row else { return Err(malformed("expected an array for each row")) };
+        each_item(&mut JsonScanner::new(rows), |row, _| {
+            let RawJson::Array(row) = row else { return Err(malformed("expected an array for each row")) };
             let mut values = Vec::with_capacity(definitions.len());
-            each_item(&mut Scanner::new(row), |value, _| {
+            each_item(&mut JsonScanner::new(row), |value, _| {
                 values.push(value);
                 Ok(())
             })?;
@@ -153,11 +153,11 @@ impl<'a> Table<'a> {
         columns.finish()
     }
 
-    fn objects(&self, objects: Objects<'_>) -> Result<RecordBatch> {
+    fn objects(&self, objects: JsonObjects<'_>) -> Result<RecordBatch> {
         // By visible column, its position among those that any row names.
         let (mut places, mut definitions) = (vec![None; self.visible.len()], Vec::new());
         objects.each(|object| {
-            Scanner::new(object).each_field(
+            JsonScanner::new(object).each_field(
                 |e| e,
                 |key, _, _| {
                     let at = self.column(&key)?;
@@ -169,10 +169,10 @@ impl<'a> Table<'a> {
                 },
             )
         })?;
-        let mut columns = Columns::new(&definitions, self.defaults);
+        let mut columns = RowBatchBuilder::new(&definitions, self.defaults);
         objects.each(|object| {
             append(&mut columns, |row| {
-                Scanner::new(object).each_field(of_record, |key, value, _| {
+                JsonScanner::new(object).each_field(of_record, |key, value, _| {
                     let column = self.column(&key).map_err(of_record)?;
                     // The exact name wins over one in another case.
                     places[column].filter(|at| self.names[column] == key || !row.has(*at)).map_or(Ok(()), |at| set(row, at, value))
@@ -196,14 +196,14 @@ impl<'a> Table<'a> {
             CsvStart::Incomplete => return Err(Error::internal("the header of a whole body does not end")),
         };
         // Spreadsheets add columns without a name.
-        let mut columns = Columns::new(&self.columns(decoder.header().iter().filter(|name| !name.is_empty()))?, self.defaults);
+        let mut columns = RowBatchBuilder::new(&self.columns(decoder.header().iter().filter(|name| !name.is_empty()))?, self.defaults);
         decoder.bind(columns.names());
         while !rest.is_empty() {
             let bad = |why: &str| Error::user(SqlState::BAD_COPY_FORMAT, format!("row {}: {why}", columns.rows() + 1));
             let len = match decoder.split(rest, true) {
-                Split::Record { len, .. } => len,
-                Split::Malformed { why, .. } => return Err(bad(why)),
-                Split::Incomplete => return Err(bad("it does not end")),
+                CsvSplit::Record { len, .. } => len,
+                CsvSplit::Malformed { why, .. } => return Err(bad(why)),
+                CsvSplit::Incomplete => return Err(bad("it does not end")),
             };
             if !decoder.is_blank() && !decoder.is_skipped(rest, 0) {
                 append(&mut columns, |row| decoder.fill(rest, row))?;
@@ -217,18 +217,18 @@ impl<'a> Table<'a> {
         let definitions = self.columns(batch.schema_ref().fields().iter().map(|field| field.name()))?;
         // Our own responses use the column's exact type.
         let is_own = |field: &Field| self.column(field.name()).is_ok_and(|at| self.visible[at].data_type == *field.data_type());
-        let origin = |field: &Field| if is_own(field) { Origin::Own } else { Origin::Foreign };
+        let origin = |field: &Field| if is_own(field) { ArrayOrigin::Own } else { ArrayOrigin::Foreign };
         let (rows, rejected) = BatchConverter::new(&definitions, self.defaults).convert(batch.schema_ref(), batch, origin)?;
         rejected.into_iter().next().map_or(Ok(rows), |(at, problem)| Err(in_row(at, problem)))
     }
 }
 
-fn append(columns: &mut Columns, fill: impl FnOnce(&mut Row<'_>) -> Result<(), Problem>) -> Result<()> {
+fn append(columns: &mut RowBatchBuilder, fill: impl FnOnce(&mut RowBuilder<'_>) -> Result<(), RecordError>) -> Result<()> {
     columns.append(fill).map_err(|problem| in_row(columns.rows(), problem))
 }
 
 /// The message of a problem with a column starts with that column.
-fn in_row(row: usize, (error, column): Problem) -> Error {
+fn in_row(row: usize, (error, column): RecordError) -> Error {
     let place = format!("row {}{}", row + 1, if column.is_some() { "," } else { ":" });
     let mut placed = Error::new(error.kind(), error.sqlstate(), format!("{place} {}", error.message()));
     placed = error.detail().into_iter().fold(placed, Error::with_detail);
@@ -236,7 +236,7 @@ fn in_row(row: usize, (error, column): Problem) -> Error {
 }
 
 /// Clients send documents as text, and text as documents: a text column takes the JSON of an array or object, and a JSONB column a string that holds one.
-fn set(row: &mut Row<'_>, at: usize, value: Value<'_>) -> Result<(), Problem> {
+fn set(row: &mut RowBuilder<'_>, at: usize, value: RawJson<'_>) -> Result<(), RecordError> {
     let column = row.column(at);
     let datum = match (Datum::of_json(value).map_err(|error| column.problem(error))?, column.data_type()) {
         (Datum::Json(text), DataType::Utf8) => Datum::text(text),
@@ -295,7 +295,7 @@ mod tests {
     #[test]
     fn rows_are_read_in_every_format() {
         let check = |kind: &str, body: &str| {
-            let batch = decode(kind, body.as_bytes(), &table(), &Defaults::new()).unwrap();
+            let batch = decode(kind, body.as_bytes(), &table(), &ColumnDefaults::new()).unwrap();
             assert_eq!(batch.column(0).as_primitive::<Int64Type>().values(), &[1, 2], "{kind}");
             let names = batch.column(1).as_string::<i32>();
             assert!(names.value(0) == "a, b" && names.is_null(1), "{kind}");
@@ -327,7 +327,7 @@ mod tests {
             ("application/vnd.apache.arrow.stream", "garbage", "22023", "Arrow"),
             ("image/png", "", "22023", "image/png"),
         ] {
-            let failure = decode(kind, body.as_bytes(), &table(), &Defaults::new()).unwrap_err();
+            let failure = decode(kind, body.as_bytes(), &table(), &ColumnDefaults::new()).unwrap_err();
             assert_eq!(failure.error.sqlstate().0, code, "{body}: {failure}");
             assert!(failure.to_string().contains(part), "{body}: {failure}");
         }

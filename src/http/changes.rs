@@ -3,8 +3,8 @@
 //! Each event is one JSON object with its type in `event`. An event with an ID ends a commit, and a client can resume from that ID after a
 //! disconnect. A commit's changes are serialized once for all subscribers.
 
-use crate::app::App;
-use crate::failure::Failure;
+use crate::app::HttpState;
+use crate::failure::HttpError;
 use crate::query;
 use crate::rows::find;
 use actix_web::http::header::{ACCEPT, CACHE_CONTROL, ContentEncoding, HeaderName, HeaderValue, SEC_WEBSOCKET_VERSION, UPGRADE};
@@ -15,22 +15,22 @@ use bytes::Bytes;
 use eddyline_env::{clock, spawn};
 use eddyline_formats::json_rows::{self, JsonRows};
 use eddyline_protocol::plan::change;
-use eddyline_session::{Feed, FeedFrom, News, Part};
+use eddyline_session::{ChangeBatch, ChangeFeed, FeedEvent, FeedFrom};
 use eddyline_types::{Epoch, Error, SqlState};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-const WAITING: usize = 4;
+const EVENT_QUEUE_LEN: usize = 4;
 /// A client that reads nothing for this long is disconnected. It can resume from its last event.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time between two events.
-const PROGRESS: Duration = Duration::from_secs(10);
-const ROWS: usize = 1000;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+const ROWS_PER_EVENT: usize = 1000;
 /// Sent by a browser when it reconnects.
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-const DATA: &[u8] = b"data: ";
+const DATA_PREFIX: &[u8] = b"data: ";
 
 /// `GET /v1/views/{name}/changes?from=snapshot|now|<epoch>`.
 #[utoipa::path(get, path = "/v1/{views|tables|subscriptions}/{name}/changes", operation_id = "follow*", summary = "Stream a snapshot and later changes as server-sent events or WebSocket messages", description = "", params(
@@ -42,8 +42,8 @@ pub(crate) async fn get(
     request: HttpRequest,
     path: web::Path<String>,
     payload: web::Payload,
-    app: web::Data<App>,
-) -> Result<HttpResponse, Failure> {
+    app: web::Data<HttpState>,
+) -> Result<HttpResponse, HttpError> {
     let mut pairs = query::pairs(request.query_string())?;
     let asked = query::take(&mut pairs, "from")?;
     let last = query::take(&mut pairs, "last_event_id")?;
@@ -54,7 +54,7 @@ pub(crate) async fn get(
     let session = app.session(&request, None, vec![])?;
     let (mut from, mut begins_again) = (from(asked.as_deref())?, false);
     if let Some(id) = &last {
-        from = FeedFrom::After(epoch(id).ok_or_else(|| Failure::bad_request(format!("\"{id}\" is not a valid event ID")))?);
+        from = FeedFrom::After(epoch(id).ok_or_else(|| HttpError::bad_request(format!("\"{id}\" is not a valid event ID")))?);
         begins_again = true;
     }
     let feed = app
@@ -62,12 +62,12 @@ pub(crate) async fn get(
             let _slot = slot;
             match session.follow(&relation, from).await {
                 // The client's only remedy is a new snapshot, so send one.
-                Err(e) if begins_again && is_unknown_place(&e) => Ok((session.follow(&relation, FeedFrom::Snapshot).await?, true)),
+                Err(e) if begins_again && is_unknown_position(&e) => Ok((session.follow(&relation, FeedFrom::Snapshot).await?, true)),
                 feed => Ok((feed?, from == FeedFrom::Snapshot)),
             }
         })
         .await?;
-    let (sender, receiver) = mpsc::channel(WAITING);
+    let (sender, receiver) = mpsc::channel(EVENT_QUEUE_LEN);
     let task = AbortOnDrop(spawn::task("http changes", events(feed.0, feed.1, sender)));
     // Other upgrades, such as h2c, may be ignored.
     if request.headers().get_all(UPGRADE).any(|to| to.to_str().is_ok_and(|to| to.to_lowercase().contains("websocket"))) {
@@ -77,7 +77,7 @@ pub(crate) async fn get(
         && !["text/event-stream", "text/*", "*/*"].iter().any(|known| accept.contains(known))
     {
         let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("changes are not offered as \"{accept}\""));
-        let failure = Failure { status: Some(actix_web::http::StatusCode::NOT_ACCEPTABLE), ..error.into() };
+        let failure = HttpError { status: Some(actix_web::http::StatusCode::NOT_ACCEPTABLE), ..error.into() };
         return Err(failure.with_hint("Use text/event-stream, or a WebSocket."));
     }
     Ok(HttpResponse::Ok()
@@ -91,12 +91,13 @@ pub(crate) async fn get(
         })))
 }
 
-fn from(asked: Option<&str>) -> Result<FeedFrom, Failure> {
+fn from(asked: Option<&str>) -> Result<FeedFrom, HttpError> {
     Ok(match asked {
         None | Some("snapshot") => FeedFrom::Snapshot,
         Some("now") => FeedFrom::Now,
         Some(text) => FeedFrom::After(
-            epoch(text).ok_or_else(|| Failure::bad_request(format!("parameter \"from\" must be snapshot, now or an epoch: \"{text}\"")))?,
+            epoch(text)
+                .ok_or_else(|| HttpError::bad_request(format!("parameter \"from\" must be snapshot, now or an epoch: \"{text}\"")))?,
         ),
     })
 }
@@ -106,7 +107,7 @@ fn epoch(text: &str) -> Option<Epoch> {
 }
 
 /// Whether a resume position has expired or never existed, for example because it comes from another server.
-fn is_unknown_place(error: &Error) -> bool {
+fn is_unknown_position(error: &Error) -> bool {
     [SqlState("72000"), SqlState::INVALID_PARAMETER_VALUE].contains(&error.sqlstate())
 }
 
@@ -119,36 +120,36 @@ impl Drop for AbortOnDrop {
 }
 
 /// Sends events until the client leaves, or does not read.
-async fn events(mut feed: Feed, from_rows: bool, client: mpsc::Sender<Bytes>) {
-    let send = async |event: Bytes| clock::timeout(PATIENCE, client.send(event)).await.is_some_and(|sent| sent.is_ok());
+async fn events(mut feed: ChangeFeed, from_rows: bool, client: mpsc::Sender<Bytes>) {
+    let send = async |event: Bytes| clock::timeout(SEND_TIMEOUT, client.send(event)).await.is_some_and(|sent| sent.is_ok());
     if from_rows && !send(event("reset", None, json!({ "columns": json_rows::columns(feed.schema()) }))).await {
         return;
     }
     let mut told = clock::now();
-    let progress = |feed: &Feed| event("progress", Some(feed.position()), json!({ "epoch": feed.position().0 }));
+    let progress = |feed: &ChangeFeed| event("progress", Some(feed.position()), json!({ "epoch": feed.position().0 }));
     if !from_rows && !send(progress(&feed)).await {
         return;
     }
     loop {
-        let next = match clock::timeout(PROGRESS.saturating_sub(told.elapsed()), feed.next()).await {
+        let next = match clock::timeout(PROGRESS_INTERVAL.saturating_sub(told.elapsed()), feed.next()).await {
             // Its id would make a client that reconnects skip the rest of the snapshot.
-            None if !feed.has_told(feed.position()) => {
+            None if !feed.has_delivered(feed.position()) => {
                 told = clock::now();
                 continue;
             }
-            None | Some(Ok(News::Begun)) => progress(&feed),
-            Some(Ok(News::Nothing)) => continue,
-            Some(Ok(News::Changes(part))) => Bytes::from_owner(part.text.get_or_init(|| changed(&part)).clone()),
-            Some(Ok(News::Rows(batch))) => {
-                for start in (0..batch.num_rows()).step_by(ROWS) {
-                    if !send(rows(&batch.slice(start, ROWS.min(batch.num_rows() - start)))).await {
+            None | Some(Ok(FeedEvent::SnapshotEnd)) => progress(&feed),
+            Some(Ok(FeedEvent::Progress)) => continue,
+            Some(Ok(FeedEvent::Changes(part))) => Bytes::from_owner(part.text.get_or_init(|| changed(&part)).clone()),
+            Some(Ok(FeedEvent::Rows(batch))) => {
+                for start in (0..batch.num_rows()).step_by(ROWS_PER_EVENT) {
+                    if !send(rows(&batch.slice(start, ROWS_PER_EVENT.min(batch.num_rows() - start)))).await {
                         return;
                     }
                 }
                 continue;
             }
             Some(Err(error)) => {
-                send(event("end", None, Failure::from(error).to_json())).await;
+                send(event("end", None, HttpError::from(error).to_json())).await;
                 return;
             }
         };
@@ -163,7 +164,7 @@ async fn events(mut feed: Feed, from_rows: bool, client: mpsc::Sender<Bytes>) {
 fn head(name: &str, id: Option<Epoch>) -> Vec<u8> {
     let id = id.map_or_else(String::new, |id| format!("id: {id}\n"));
     let mut text = format!("{id}event: {name}\n").into_bytes();
-    text.extend_from_slice(DATA);
+    text.extend_from_slice(DATA_PREFIX);
     text.extend_from_slice(format!("{{\"event\":\"{name}\"").as_bytes());
     text
 }
@@ -192,7 +193,7 @@ fn rows(batch: &RecordBatch) -> Bytes {
 }
 
 /// `{"event":"changes","epoch":..,"time":..,"changes":[{"op":"insert","row":{..}},{"op":"update","old":{..},"row":{..}},{"op":"delete","row":{..}}]}`
-fn changed(part: &Part) -> Arc<[u8]> {
+fn changed(part: &ChangeBatch) -> Arc<[u8]> {
     let mut text = head("changes", part.is_last.then_some(part.epoch));
     let time = timestamp_ms_to_datetime(part.epoch.millis() as i64).map_or_else(String::new, |t| t.format("%FT%T%.3fZ").to_string());
     text.extend_from_slice(format!(",\"epoch\":{},\"time\":\"{time}\",\"changes\":[", part.epoch).as_bytes());
@@ -222,15 +223,15 @@ fn socket(
     payload: web::Payload,
     mut events: mpsc::Receiver<Bytes>,
     task: AbortOnDrop,
-) -> Result<HttpResponse, Failure> {
+) -> Result<HttpResponse, HttpError> {
     if request.headers().get(SEC_WEBSOCKET_VERSION).is_some_and(|version| version != "13") {
-        let mut refusal = Failure::bad_request("only version 13 of WebSockets is spoken").error_response();
+        let mut refusal = HttpError::bad_request("only version 13 of WebSockets is spoken").error_response();
         *refusal.status_mut() = actix_web::http::StatusCode::UPGRADE_REQUIRED;
         refusal.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
         return Ok(refusal);
     }
     let (response, mut session, mut said) =
-        actix_ws::handle(request, payload).map_err(|e| Failure::bad_request(format!("invalid WebSocket handshake: {e}")))?;
+        actix_ws::handle(request, payload).map_err(|e| HttpError::bad_request(format!("invalid WebSocket handshake: {e}")))?;
     actix_web::rt::spawn(async move {
         let _task = task;
         loop {
@@ -256,7 +257,7 @@ fn socket(
 }
 
 fn message(event: &[u8]) -> Option<String> {
-    let start = event.windows(DATA.len()).position(|w| w == DATA)? + DATA.len();
+    let start = event.windows(DATA_PREFIX.len()).position(|w| w == DATA_PREFIX)? + DATA_PREFIX.len();
     String::from_utf8(event[start..].trim_ascii_end().to_vec()).ok()
 }
 
@@ -274,7 +275,8 @@ mod tests {
     fn a_commit_is_one_event_with_an_id() {
         let epoch = Epoch::from_millis(1_766_000_000_123);
         let kinds = vec![change::PUT, change::BEFORE, change::AFTER, change::DELETE];
-        let part = Part { epoch, is_last: true, kinds, rows: batch(vec![1, 2, 3, 4]), columns: vec![0, 1], text: Default::default() };
+        let part =
+            ChangeBatch { epoch, is_last: true, kinds, rows: batch(vec![1, 2, 3, 4]), columns: vec![0, 1], text: Default::default() };
         let text = String::from_utf8(changed(&part).to_vec()).unwrap();
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 4, "{text}");
@@ -284,7 +286,7 @@ mod tests {
         let changes =
             json!([{"op": "insert", "row": row(1)}, {"op": "update", "old": row(2), "row": row(3)}, {"op": "delete", "row": row(4)}]);
         assert_eq!(json, json!({"event": "changes", "epoch": epoch.0, "time": "2025-12-17T19:33:20.123Z", "changes": changes}));
-        let text = changed(&Part { is_last: false, text: Default::default(), ..part });
+        let text = changed(&ChangeBatch { is_last: false, text: Default::default(), ..part });
         assert!(text.starts_with(b"event: "), "the rest of the commit comes later");
     }
 

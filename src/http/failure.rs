@@ -10,17 +10,17 @@ use std::fmt;
 
 /// An error and the statement that it belongs to.
 #[derive(Debug)]
-pub(crate) struct Failure {
+pub(crate) struct HttpError {
     pub(crate) error: Error,
     pub(crate) statement: Option<String>,
     /// Overrides the status derived from the error.
     pub(crate) status: Option<StatusCode>,
 }
 
-impl Failure {
+impl HttpError {
     /// Adds the statement.
     pub(crate) fn of(error: Error, statement: &str) -> Self {
-        Failure { error, statement: Some(statement.to_owned()), status: None }
+        HttpError { error, statement: Some(statement.to_owned()), status: None }
     }
 
     pub(crate) fn bad_request(message: impl Into<String>) -> Self {
@@ -28,7 +28,7 @@ impl Failure {
     }
 
     pub(crate) fn not_found(message: impl Into<String>) -> Self {
-        Failure { status: Some(StatusCode::NOT_FOUND), ..Error::user(SqlState::UNDEFINED_OBJECT, message).into() }
+        HttpError { status: Some(StatusCode::NOT_FOUND), ..Error::user(SqlState::UNDEFINED_OBJECT, message).into() }
     }
 
     pub(crate) fn with_hint(mut self, hint: &str) -> Self {
@@ -54,19 +54,19 @@ impl Failure {
     }
 }
 
-impl From<Error> for Failure {
+impl From<Error> for HttpError {
     fn from(error: Error) -> Self {
-        Failure { error, statement: None, status: None }
+        HttpError { error, statement: None, status: None }
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for HttpError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.error.fmt(f)
     }
 }
 
-impl ResponseError for Failure {
+impl ResponseError for HttpError {
     fn status_code(&self) -> StatusCode {
         self.status.unwrap_or_else(|| status(&self.error))
     }
@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn bodies_hold_what_the_wire_would_say() {
         let error = Error::user(SqlState::UNDEFINED_TABLE, "relation \"t\" does not exist").with_hint("Create it.").with_position(15);
-        let failure = Failure::of(error, "SELECT * FROM t");
+        let failure = HttpError::of(error, "SELECT * FROM t");
         assert_eq!(failure.status_code(), StatusCode::NOT_FOUND);
         let wanted = json!({"error": {"code": "42P01", "message": "relation \"t\" does not exist", "hint": "Create it.",
             "position": 15, "statement": "SELECT * FROM t"}});
@@ -139,7 +139,7 @@ mod tests {
             (Error::user(SqlState::DUPLICATE_TABLE, "x"), 409),
             (Error::user(SqlState::LIMIT_EXCEEDED, "x"), 413),
         ] {
-            assert_eq!(Failure::from(error).status_code().as_u16(), code);
+            assert_eq!(HttpError::from(error).status_code().as_u16(), code);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Response formats for rows. JSON is buffered in memory; NDJSON, CSV and Arrow are streamed.
 
-use crate::app::Slot;
-use crate::failure::Failure;
+use crate::app::RequestPermit;
+use crate::failure::HttpError;
 use actix_web::http::header::ACCEPT;
 use actix_web::{HttpRequest, HttpResponse};
 use arrow::array::RecordBatch;
@@ -11,71 +11,71 @@ use bytes::Bytes;
 use eddyline_env::spawn;
 use eddyline_formats::csv::CsvWriter;
 use eddyline_formats::json_rows::{self, JsonRows};
-use eddyline_session::{Account, Charge, Notice, Outcome, Session, Severity};
+use eddyline_session::{ClientMemoryAccount, MemoryCharge, Notice, NoticeSeverity, Session, StatementOutcome};
 use eddyline_types::{Epoch, Error, SqlState};
 use futures::StreamExt;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::mpsc;
 
-const PARTS: usize = 4;
+const RESPONSE_QUEUE_LEN: usize = 4;
 
 /// How rows are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
+pub(crate) enum ResponseFormat {
     Json,
     Ndjson,
     Csv(CsvWriter),
     Arrow,
 }
 
-impl Format {
+impl ResponseFormat {
     /// The first supported format in `Accept`; JSON by default.
-    pub(crate) fn of(request: &HttpRequest) -> Result<Self, Failure> {
+    pub(crate) fn of(request: &HttpRequest) -> Result<Self, HttpError> {
         match request.headers().get(ACCEPT) {
-            None => Ok(Format::Json),
+            None => Ok(ResponseFormat::Json),
             Some(accept) => Self::parse(accept.to_str().unwrap_or_default()),
         }
     }
 
-    fn parse(accept: &str) -> Result<Self, Failure> {
+    fn parse(accept: &str) -> Result<Self, HttpError> {
         let weight =
             |part: &str| part.split(';').find_map(|parameter| parameter.trim().strip_prefix("q=")?.parse::<f32>().ok()).unwrap_or(1.0);
         let mut parts: Vec<&str> = accept.split(',').filter(|part| weight(part) > 0.0).collect();
         parts.sort_by(|a, b| weight(b).total_cmp(&weight(a)));
         for part in parts {
             match part.split(';').next().unwrap_or_default().trim().to_ascii_lowercase().as_str() {
-                "" | "*/*" | "application/*" | "application/json" | "text/html" => return Ok(Format::Json),
-                "application/x-ndjson" | "application/ndjson" | "application/jsonl" => return Ok(Format::Ndjson),
-                "text/csv" | "text/*" => return csv_options(part).map(Format::Csv),
-                "application/vnd.apache.arrow.stream" => return Ok(Format::Arrow),
+                "" | "*/*" | "application/*" | "application/json" | "text/html" => return Ok(ResponseFormat::Json),
+                "application/x-ndjson" | "application/ndjson" | "application/jsonl" => return Ok(ResponseFormat::Ndjson),
+                "text/csv" | "text/*" => return csv_options(part).map(ResponseFormat::Csv),
+                "application/vnd.apache.arrow.stream" => return Ok(ResponseFormat::Arrow),
                 _ => {}
             }
         }
         let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("none of the formats in \"Accept: {accept}\" is offered"))
             .with_hint("Use application/json, application/x-ndjson, text/csv or application/vnd.apache.arrow.stream.");
-        Err(Failure { status: Some(actix_web::http::StatusCode::NOT_ACCEPTABLE), ..error.into() })
+        Err(HttpError { status: Some(actix_web::http::StatusCode::NOT_ACCEPTABLE), ..error.into() })
     }
 
     fn content_type(self) -> &'static str {
         match self {
-            Format::Json => "application/json",
-            Format::Ndjson => "application/x-ndjson",
-            Format::Csv(_) => "text/csv; charset=utf-8",
-            Format::Arrow => "application/vnd.apache.arrow.stream",
+            ResponseFormat::Json => "application/json",
+            ResponseFormat::Ndjson => "application/x-ndjson",
+            ResponseFormat::Csv(_) => "text/csv; charset=utf-8",
+            ResponseFormat::Arrow => "application/vnd.apache.arrow.stream",
         }
     }
 }
 
 /// What the parameters of `text/csv` ask for.
-fn csv_options(media_type: &str) -> Result<CsvWriter, Failure> {
+fn csv_options(media_type: &str) -> Result<CsvWriter, HttpError> {
     let mut parameters = media_type.split(';').filter_map(|parameter| parameter.split_once('='));
     let value =
         parameters.find(|(name, _)| name.trim().eq_ignore_ascii_case("escape_formulas")).map(|(_, value)| value.trim().trim_matches('"'));
     match value {
         None | Some("false") => Ok(CsvWriter::default()),
         Some("true") => Ok(CsvWriter { escapes_formulas: true, ..CsvWriter::default() }),
-        Some(other) => Err(Failure::bad_request(format!("escape_formulas is true or false, not \"{other}\""))),
+        Some(other) => Err(HttpError::bad_request(format!("escape_formulas is true or false, not \"{other}\""))),
     }
 }
 
@@ -83,21 +83,21 @@ fn csv_options(media_type: &str) -> Result<CsvWriter, Failure> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = Shape)]
-pub(crate) enum Shape {
+pub(crate) enum JsonRowLayout {
     #[default]
     Arrays,
     Objects,
 }
 
 /// A JSON response, charged to the client's memory until it is sent.
-pub(crate) struct Answer {
+pub(crate) struct JsonResponse {
     pub(crate) json: Vec<u8>,
-    held: Charge,
+    held: MemoryCharge,
 }
 
-impl Answer {
-    pub(crate) fn new(account: &Account) -> Self {
-        Answer { json: vec![], held: account.charge() }
+impl JsonResponse {
+    pub(crate) fn new(account: &ClientMemoryAccount) -> Self {
+        JsonResponse { json: vec![], held: account.charge() }
     }
 
     /// Appends a field.
@@ -111,15 +111,20 @@ impl Answer {
     }
 }
 
-impl AsRef<[u8]> for Answer {
+impl AsRef<[u8]> for JsonResponse {
     fn as_ref(&self) -> &[u8] {
         &self.json
     }
 }
 
 /// Serializes a result as `{"tag","columns","rows","epoch"}`, plus any notices. Fails above `max_bytes`.
-pub(crate) async fn result_json(outcome: Outcome, shape: Shape, max_bytes: usize, answer: &mut Answer) -> Result<(), Failure> {
-    let Outcome { tag, schema, mut rows, epoch, notices, .. } = outcome;
+pub(crate) async fn result_json(
+    outcome: StatementOutcome,
+    shape: JsonRowLayout,
+    max_bytes: usize,
+    answer: &mut JsonResponse,
+) -> Result<(), HttpError> {
+    let StatementOutcome { tag, schema, mut rows, epoch, notices, .. } = outcome;
     let mut body = vec![];
     let mut sent = 0;
     while let Some(batch) = rows.next().await {
@@ -130,8 +135,8 @@ pub(crate) async fn result_json(outcome: Outcome, shape: Shape, max_bytes: usize
                 body.push(b',');
             }
             match shape {
-                Shape::Arrays => writer.write_array(row, &mut body),
-                Shape::Objects => writer.write_object(row, &mut body),
+                JsonRowLayout::Arrays => writer.write_array(row, &mut body),
+                JsonRowLayout::Objects => writer.write_object(row, &mut body),
             }
             sent += 1;
         }
@@ -177,43 +182,48 @@ fn header_text(message: &str) -> String {
 
 /// Starts a streamed response. The first batch is awaited here, so that an early error sets the status. A later error adds a final
 /// `{"error":..}` line in NDJSON and aborts the connection in CSV and Arrow. The session lives as long as the stream.
-pub(crate) async fn stream(format: Format, outcome: Outcome, session: Session, slot: Slot) -> Result<Streamed, Failure> {
-    let Outcome { schema, mut rows, epoch, notices, .. } = outcome;
+pub(crate) async fn stream(
+    format: ResponseFormat,
+    outcome: StatementOutcome,
+    session: Session,
+    slot: RequestPermit,
+) -> Result<StreamedResponse, HttpError> {
+    let StatementOutcome { schema, mut rows, epoch, notices, .. } = outcome;
     let schema = schema.unwrap_or_else(|| std::sync::Arc::new(arrow::datatypes::Schema::empty()));
     let first = rows.next().await.transpose()?;
-    let (sender, parts) = mpsc::channel(PARTS);
+    let (sender, parts) = mpsc::channel(RESPONSE_QUEUE_LEN);
     let task = spawn::task("http rows", async move {
         let _held = (session, slot);
         if let Err(e) = send_rows(format, schema, first, rows, &sender).await {
             tracing::debug!(error = %e, "streamed response ended early");
             let last = match format {
-                Format::Ndjson => Ok(Bytes::from(format!("{}\n", Failure::from(e).to_json()))),
+                ResponseFormat::Ndjson => Ok(Bytes::from(format!("{}\n", HttpError::from(e).to_json()))),
                 _ => Err(e),
             };
             let _ = sender.send(last).await;
         }
     });
-    Ok(Streamed { format, epoch, notices, parts, task })
+    Ok(StreamedResponse { format, epoch, notices, parts, task })
 }
 
-pub(crate) struct Streamed {
-    format: Format,
+pub(crate) struct StreamedResponse {
+    format: ResponseFormat,
     pub(crate) epoch: Option<Epoch>,
     notices: Vec<Notice>,
     parts: mpsc::Receiver<Result<Bytes, Error>>,
     task: spawn::JoinHandle<()>,
 }
 
-impl Streamed {
+impl StreamedResponse {
     /// The response. When the client goes away, the query ends with it.
     pub(crate) fn response(self) -> HttpResponse {
-        let Streamed { format, epoch, notices, parts, task } = self;
+        let StreamedResponse { format, epoch, notices, parts, task } = self;
         let mut response = HttpResponse::Ok();
         response.content_type(format.content_type());
         if let Some(epoch) = epoch {
             response.insert_header(("x-epoch", epoch.to_string()));
         }
-        for warning in notices.iter().filter(|notice| notice.severity == Severity::Warning) {
+        for warning in notices.iter().filter(|notice| notice.severity == NoticeSeverity::Warning) {
             response.append_header(("x-warning", header_text(&warning.message)));
         }
         let guard = AbortOnDrop(task);
@@ -232,13 +242,13 @@ impl Drop for AbortOnDrop {
 }
 
 async fn send_rows(
-    format: Format,
+    format: ResponseFormat,
     schema: SchemaRef,
     first: Option<RecordBatch>,
     mut rows: eddyline_session::RowStream,
     parts: &mpsc::Sender<Result<Bytes, Error>>,
 ) -> Result<(), Error> {
-    let mut encoder = Encoder::new(format, &schema)?;
+    let mut encoder = ResponseEncoder::new(format, &schema)?;
     let mut next = first;
     loop {
         match next {
@@ -255,27 +265,31 @@ async fn send_rows(
 }
 
 /// Writes batches into a buffer that is taken after each.
-struct Encoder {
-    format: Format,
+struct ResponseEncoder {
+    format: ResponseFormat,
     out: Vec<u8>,
     arrow: Option<StreamWriter<Vec<u8>>>,
     finished: bool,
 }
 
-impl Encoder {
-    fn new(format: Format, schema: &SchemaRef) -> Result<Self, Error> {
+impl ResponseEncoder {
+    fn new(format: ResponseFormat, schema: &SchemaRef) -> Result<Self, Error> {
         let mut out = vec![];
-        if let Format::Csv(writer) = format {
+        if let ResponseFormat::Csv(writer) = format {
             writer.header(schema.fields().iter().map(|f| f.name()), &mut out);
         }
-        let arrow = if format == Format::Arrow { Some(StreamWriter::try_new(vec![], &crate::arrow_answer::schema(schema))?) } else { None };
-        Ok(Encoder { format, out, arrow, finished: false })
+        let arrow = if format == ResponseFormat::Arrow {
+            Some(StreamWriter::try_new(vec![], &crate::arrow_response::schema(schema))?)
+        } else {
+            None
+        };
+        Ok(ResponseEncoder { format, out, arrow, finished: false })
     }
 
     fn write(&mut self, batch: &RecordBatch) -> Result<(), Error> {
         match (self.format, &mut self.arrow) {
-            (_, Some(writer)) => writer.write(&crate::arrow_answer::batch(batch)?)?,
-            (Format::Csv(writer), None) => writer.rows(batch, &mut self.out),
+            (_, Some(writer)) => writer.write(&crate::arrow_response::batch(batch)?)?,
+            (ResponseFormat::Csv(writer), None) => writer.rows(batch, &mut self.out),
             (_, None) => {
                 let rows = JsonRows::new(batch);
                 for row in 0..batch.num_rows() {
@@ -311,23 +325,23 @@ mod tests {
     #[test]
     fn the_first_known_format_wins() {
         for (accept, format) in [
-            ("*/*", Format::Json),
-            ("image/png, text/csv;q=0.5", Format::Csv(CsvWriter::default())),
-            ("text/csv; escape_formulas=true", Format::Csv(CsvWriter { escapes_formulas: true, ..CsvWriter::default() })),
-            ("application/x-ndjson", Format::Ndjson),
-            ("text/csv;q=0, application/json", Format::Json),
-            ("text/csv;q=0.1, application/x-ndjson", Format::Ndjson),
-            ("application/vnd.apache.arrow.stream, */*", Format::Arrow),
+            ("*/*", ResponseFormat::Json),
+            ("image/png, text/csv;q=0.5", ResponseFormat::Csv(CsvWriter::default())),
+            ("text/csv; escape_formulas=true", ResponseFormat::Csv(CsvWriter { escapes_formulas: true, ..CsvWriter::default() })),
+            ("application/x-ndjson", ResponseFormat::Ndjson),
+            ("text/csv;q=0, application/json", ResponseFormat::Json),
+            ("text/csv;q=0.1, application/x-ndjson", ResponseFormat::Ndjson),
+            ("application/vnd.apache.arrow.stream, */*", ResponseFormat::Arrow),
         ] {
-            assert_eq!(Format::parse(accept).unwrap(), format, "{accept}");
+            assert_eq!(ResponseFormat::parse(accept).unwrap(), format, "{accept}");
         }
-        assert_eq!(Format::parse("image/png").unwrap_err().status.unwrap().as_u16(), 406);
+        assert_eq!(ResponseFormat::parse("image/png").unwrap_err().status.unwrap().as_u16(), 406);
     }
 
     #[test]
     fn arrow_streams_read_back() {
         let batch = eddyline_formats::testing::sample();
-        let mut encoder = Encoder::new(Format::Arrow, &batch.schema()).unwrap();
+        let mut encoder = ResponseEncoder::new(ResponseFormat::Arrow, &batch.schema()).unwrap();
         let mut bytes = vec![];
         for _ in 0..2 {
             encoder.write(&batch).unwrap();

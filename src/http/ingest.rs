@@ -1,14 +1,14 @@
 //! `POST /v1/tables/{name}/rows`: inserts rows atomically and responds when they are durable.
 
-use crate::app::App;
-use crate::description::Inserted;
-use crate::failure::Failure;
+use crate::app::HttpState;
+use crate::failure::HttpError;
+use crate::openapi::Inserted;
 use crate::query::RelationName;
 use crate::rows::find;
 use actix_web::http::header::CONTENT_TYPE;
 use actix_web::{HttpRequest, HttpResponse, web};
 use eddyline_protocol::RelationKind;
-use eddyline_session::{Request, column_defaults};
+use eddyline_session::{IdempotentRequest, column_defaults};
 use eddyline_types::{Error, SqlState};
 use serde_json::json;
 
@@ -20,8 +20,8 @@ pub(crate) async fn post(
     request: HttpRequest,
     path: web::Path<String>,
     payload: web::Payload,
-    app: web::Data<App>,
-) -> Result<HttpResponse, Failure> {
+    app: web::Data<HttpState>,
+) -> Result<HttpResponse, HttpError> {
     let key = key(&request)?;
     let kind = request.headers().get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or("application/json");
     let kind = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
@@ -42,13 +42,13 @@ pub(crate) async fn post(
             return Ok((json!({ "rows": 0 }), false));
         }
         if columns.is_empty() {
-            return Err(Failure::bad_request("the rows have no columns"));
+            return Err(HttpError::bad_request("the rows have no columns"));
         }
         let Some(key) = key else {
             let (count, epoch) = session.insert(&name.quoted(), &columns, rows).await?;
             return Ok((json!({ "rows": count, "epoch": epoch.0 }), false));
         };
-        let done = session.insert_once(&relation, &columns, rows, Request { key: &key, body: &body }).await?;
+        let done = session.insert_once(&relation, &columns, rows, IdempotentRequest { key: &key, body: &body }).await?;
         Ok((json!({ "rows": done.rows, "epoch": done.epoch.0 }), done.again))
     });
     let (told, again) = done.await?;
@@ -60,8 +60,8 @@ pub(crate) async fn post(
 }
 
 /// The `Idempotency-Key` header. Some clients quote it, as the IETF draft does.
-fn key(request: &HttpRequest) -> Result<Option<String>, Failure> {
+fn key(request: &HttpRequest) -> Result<Option<String>, HttpError> {
     let Some(value) = request.headers().get("idempotency-key") else { return Ok(None) };
-    let key = value.to_str().map_err(|_| Failure::bad_request("the Idempotency-Key is not ASCII"))?;
+    let key = value.to_str().map_err(|_| HttpError::bad_request("the Idempotency-Key is not ASCII"))?;
     Ok(Some(key.trim().trim_matches('"').to_owned()))
 }

@@ -6,19 +6,21 @@
 //! Requests reach the engines through a session, as on the PostgreSQL protocol. Only this crate depends on actix-web.
 
 mod app;
-mod arrow_answer;
+mod arrow_response;
 mod arrow_schema;
 mod arrow_stream;
+mod auth;
 mod body;
 mod changes;
-mod description;
+mod etag;
 mod failure;
-mod figures;
 mod format;
 mod ingest;
+mod openapi;
 mod origin;
 mod page;
 mod prefer;
+mod prometheus;
 mod query;
 mod resources;
 mod routes;
@@ -27,8 +29,6 @@ mod run;
 pub mod server;
 mod sql;
 mod status;
-mod users;
-mod versions;
 mod webhooks;
 
-pub use server::{Options, Server, serve, serve_with};
+pub use server::{HttpServerOptions, RestServer, serve, serve_with};

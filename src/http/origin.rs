@@ -3,8 +3,8 @@
 //! A foreign page can send requests from its visitor's machine, embed the responses, or point its own domain at this server to appear
 //! same-origin. So the origin that a browser reports is checked, and public host names are rejected unless they are configured.
 
-use crate::app::App;
-use crate::failure::Failure;
+use crate::app::HttpState;
+use crate::failure::HttpError;
 use actix_web::body::MessageBody;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::Method;
@@ -18,19 +18,19 @@ use eddyline_types::{Error, SqlState};
 use std::net::IpAddr;
 
 /// Exempt from the host check: monitors may use any host name, and these paths return no table data.
-pub(crate) const FOR_MACHINES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
+pub(crate) const MONITORING_PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 
 /// Rejects cross-site requests.
 pub(crate) async fn guard(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<impl MessageBody>, actix_web::Error> {
-    let options = request.app_data::<web::Data<App>>().map(|app| (app.options.hosts.clone(), app.options.origins.clone()));
+    let options = request.app_data::<web::Data<HttpState>>().map(|app| (app.options.hosts.clone(), app.options.origins.clone()));
     let (hosts, origins) = options.unwrap_or_default();
     let origin = request.headers().get(ORIGIN).filter(|origin| origins.iter().any(|known| *known == **origin)).cloned();
     let is_preflight = request.method() == Method::OPTIONS && request.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD);
     let mut response = match check(&request, &hosts, origin.is_some()) {
-        Err(error) => request.into_response(Failure::from(error).error_response()),
+        Err(error) => request.into_response(HttpError::from(error).error_response()),
         Ok(()) if is_preflight && origin.is_some() => request.into_response(HttpResponse::NoContent().finish()),
         Ok(()) => next.call(request).await?.map_into_boxed_body(),
     };
@@ -38,7 +38,7 @@ pub(crate) async fn guard(
         response.headers_mut().append(VARY, HeaderValue::from_static("Origin"));
     }
     if let Some(origin) = origin {
-        for (name, value) in FOR_OTHER_SITES {
+        for (name, value) in CORS_HEADERS {
             response.headers_mut().insert(name, HeaderValue::from_static(value));
         }
         response.headers_mut().insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
@@ -47,7 +47,7 @@ pub(crate) async fn guard(
 }
 
 /// Sent to allowed origins, which authenticate with a header like any other client.
-const FOR_OTHER_SITES: [(HeaderName, &str); 5] = [
+const CORS_HEADERS: [(HeaderName, &str); 5] = [
     (ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, POST, DELETE"),
     (ACCESS_CONTROL_ALLOW_HEADERS, "authorization, content-type, accept, idempotency-key, if-none-match, last-event-id, prefer"),
     (ACCESS_CONTROL_EXPOSE_HEADERS, "etag, idempotency-replayed, link, location, preference-applied, x-epoch, x-warning"),
@@ -68,11 +68,11 @@ pub(crate) fn headers() -> DefaultHeaders {
 fn check(request: &ServiceRequest, hosts: &[String], is_known_site: bool) -> Result<(), Error> {
     let text = |name| request.headers().get(name).and_then(|v| v.to_str().ok());
     let host = text("host");
-    if FOR_MACHINES.contains(&request.path()) && request.method().is_safe() {
+    if MONITORING_PATHS.contains(&request.path()) && request.method().is_safe() {
         return Ok(());
     }
     if let Some(host) = host
-        && !is_ours(host, hosts)
+        && !is_allowed_host(host, hosts)
     {
         let error = Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("\"{}\" is not an allowed host name", without_port(host)));
         return Err(error.with_hint("Name it with --http-hosts, or use the server's address."));
@@ -93,7 +93,7 @@ fn check(request: &ServiceRequest, hosts: &[String], is_known_site: bool) -> Res
 }
 
 /// Whether a host is safe from DNS rebinding, such as a configured name, an IP address or a local name without a dot.
-fn is_ours(host: &str, hosts: &[String]) -> bool {
+fn is_allowed_host(host: &str, hosts: &[String]) -> bool {
     let name = without_port(host);
     let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     let is_local = !name.contains('.') || name.to_ascii_lowercase().ends_with(".localhost");
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_anybody_can_point_here_are_refused() {
+    fn dns_rebinding_is_rejected() {
         for host in [
             "localhost:4567",
             "127.0.0.1:4567",

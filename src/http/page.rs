@@ -3,15 +3,15 @@
 //! A page token holds the sort key of the last row, so concurrent inserts and deletes do not shift pages. If the sort key is not unique,
 //! the token also counts the returned rows with that key.
 
-use crate::failure::Failure;
-use crate::format::Shape;
+use crate::failure::HttpError;
+use crate::format::JsonRowLayout;
 use crate::query::{self, RelationName, ident};
 use arrow::array::RecordBatch;
 use arrow::datatypes::Schema;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use eddyline_protocol::{ColumnDef, Relation};
-use eddyline_session::Outcome;
+use eddyline_session::StatementOutcome;
 use eddyline_types::Error;
 use eddyline_types::key::is_supported;
 use eddyline_types::value_text::TextColumn;
@@ -28,31 +28,31 @@ const COMPARISONS: [(&str, &str); 8] =
 
 /// A parsed query string.
 #[derive(Debug)]
-pub(crate) struct Page {
-    pub(crate) shape: Shape,
+pub(crate) struct PageRequest {
+    pub(crate) shape: JsonRowLayout,
     /// `None`: all.
     limit: Option<u64>,
     columns: Vec<String>,
     /// Conditions, with `$1`, `$2`, ... for the parameters.
     filters: Vec<String>,
     parameters: Vec<Option<String>>,
-    order: Vec<Order>,
+    order: Vec<PageSortKey>,
     /// The sort key is unique.
     is_unique: bool,
     /// Sorting is needed: the client asked for it, or the rows exceed one page.
     is_ordered: bool,
-    after: Option<Place>,
+    after: Option<PageToken>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-struct Order {
+struct PageSortKey {
     column: String,
     descending: bool,
 }
 
 /// The position after a page's last row.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Place {
+pub(crate) struct PageToken {
     /// In the syntax of the `order` parameter.
     order: String,
     /// The sort key of the last row.
@@ -63,13 +63,13 @@ pub(crate) struct Place {
 
 /// Filled in while a page's rows are read.
 #[derive(Default)]
-struct End {
+struct PageEnd {
     given: u64,
     has_more: bool,
-    place: Place,
+    place: PageToken,
 }
 
-impl Place {
+impl PageToken {
     /// Encodes the token for clients.
     pub(crate) fn text(&self) -> String {
         BASE64.encode(serde_json::to_vec(self).unwrap_or_default())
@@ -80,9 +80,9 @@ impl Place {
     }
 }
 
-impl Page {
+impl PageRequest {
     /// `limited`: the response is buffered in memory.
-    pub(crate) fn new(relation: &Relation, query: &str, limited: bool) -> Result<Self, Failure> {
+    pub(crate) fn new(relation: &Relation, query: &str, limited: bool) -> Result<Self, HttpError> {
         let mut pairs = query::pairs(query)?;
         if query::take(&mut pairs, "as_of")?.is_some() {
             return Err(Error::unsupported("parameter \"as_of\" is not supported yet").into());
@@ -97,26 +97,26 @@ impl Page {
         }
         let limit = query::take_number(&mut pairs, "limit")?.or(limited.then_some(DEFAULT_LIMIT));
         let shape = match query::take(&mut pairs, "shape")?.as_deref() {
-            None | Some("arrays") => Shape::Arrays,
-            Some("objects") => Shape::Objects,
-            Some(other) => return Err(Failure::bad_request(format!("parameter \"shape\" must be arrays or objects: \"{other}\""))),
+            None | Some("arrays") => JsonRowLayout::Arrays,
+            Some("objects") => JsonRowLayout::Objects,
+            Some(other) => return Err(HttpError::bad_request(format!("parameter \"shape\" must be arrays or objects: \"{other}\""))),
         };
         let after = query::take(&mut pairs, "after")?;
-        let after =
-            after.map(|text| Place::parse(&text).ok_or_else(|| Failure::bad_request("parameter \"after\" is not a valid page token")));
+        let after = after
+            .map(|text| PageToken::parse(&text).ok_or_else(|| HttpError::bad_request("parameter \"after\" is not a valid page token")));
         let after = after.transpose()?;
         let asked = query::take(&mut pairs, "order")?;
         if let (Some(asked), Some(place)) = (&asked, &after)
             && *asked != place.order
         {
-            return Err(Failure::bad_request("parameter \"after\" was issued for another order"));
+            return Err(HttpError::bad_request("parameter \"after\" was issued for another order"));
         }
         let asked = asked.or_else(|| after.as_ref().map(|place| place.order.clone())).unwrap_or_default();
         let (order, is_unique) = order(relation, &names(Some(asked.clone())));
         if after.as_ref().is_some_and(|place| place.values.len() != order.len()) {
-            return Err(Failure::bad_request("parameter \"after\" was issued for another relation"));
+            return Err(HttpError::bad_request("parameter \"after\" was issued for another relation"));
         }
-        let mut page = Page {
+        let mut page = PageRequest {
             shape,
             limit,
             columns,
@@ -128,12 +128,12 @@ impl Page {
             after: None,
         };
         pairs.into_iter().try_for_each(|(name, value)| page.filter(relation, &name, value))?;
-        page.after = Some(after.unwrap_or(Place { order: asked, ..Place::default() }));
+        page.after = Some(after.unwrap_or(PageToken { order: asked, ..PageToken::default() }));
         Ok(page)
     }
 
     /// `column=value`, `column[gt]=value`, `column[in]=a,b`, `column[is]=null`.
-    fn filter(&mut self, relation: &Relation, name: &str, value: String) -> Result<(), Failure> {
+    fn filter(&mut self, relation: &Relation, name: &str, value: String) -> Result<(), HttpError> {
         let is_column = relation.columns.iter().any(|c| c.name == name && !c.hidden);
         let (column, comparison) = match name.strip_suffix(']').and_then(|rest| rest.rsplit_once('[')) {
             Some(parts) if !is_column => parts,
@@ -145,7 +145,7 @@ impl Page {
                 "null" | "true" | "false" => format!("{quoted} IS {value}"),
                 "not_null" => format!("{quoted} IS NOT NULL"),
                 _ => {
-                    return Err(Failure::bad_request(format!(
+                    return Err(HttpError::bad_request(format!(
                         "parameter \"{name}\" must be one of null, not_null, true, false: \"{value}\""
                     )));
                 }
@@ -162,7 +162,7 @@ impl Page {
             other => {
                 let Some((_, operator)) = COMPARISONS.iter().find(|(name, _)| *name == other) else {
                     let all: Vec<&str> = COMPARISONS.iter().map(|(name, _)| *name).collect();
-                    let error = Failure::bad_request(format!("\"{other}\" in parameter \"{name}\" is no comparison"));
+                    let error = HttpError::bad_request(format!("\"{other}\" in parameter \"{name}\" is no comparison"));
                     return Err(error.with_hint(&format!("There are {}, in and is.", all.join(", "))));
                 };
                 format!("{quoted} {operator} {}", self.parameter(Some(value)))
@@ -202,7 +202,7 @@ impl Page {
     }
 
     /// The predicate for rows after a token, including ties if the sort key is not unique. NULL sorts last, as in PostgreSQL.
-    fn behind(&self, place: &Place, parameters: &mut Vec<Option<String>>) -> String {
+    fn behind(&self, place: &PageToken, parameters: &mut Vec<Option<String>>) -> String {
         let mut same: Vec<String> = vec![];
         let mut ways: Vec<String> = vec![];
         for (order, value) in self.order.iter().zip(&place.values) {
@@ -229,7 +229,7 @@ impl Page {
     }
 
     /// Removes the look-ahead row and the extra columns, and records the page's end.
-    fn cut(&self, outcome: Outcome, end: &Arc<Mutex<End>>) -> Result<Outcome, Error> {
+    fn cut(&self, outcome: StatementOutcome, end: &Arc<Mutex<PageEnd>>) -> Result<StatementOutcome, Error> {
         let (width, limit, end) = (self.columns.len(), self.limit.unwrap_or(u64::MAX), end.clone());
         let shown: Vec<usize> = (0..width).collect();
         let schema = outcome.schema.as_ref().map(|schema| schema.project(&shown).map(Arc::new)).transpose()?;
@@ -250,21 +250,21 @@ impl Page {
             }
             Ok(batch.project(&shown)?)
         };
-        Ok(Outcome { schema: schema.or_else(|| Some(Arc::new(Schema::empty()))), rows: outcome.rows.map(cut).boxed(), ..outcome })
+        Ok(StatementOutcome { schema: schema.or_else(|| Some(Arc::new(Schema::empty()))), rows: outcome.rows.map(cut).boxed(), ..outcome })
     }
 
     /// Trims a result to the page. Call the returned function after reading the rows to get the next page.
-    pub(crate) fn take(&self, outcome: Outcome) -> Result<(Outcome, impl FnOnce() -> Next + use<>), Error> {
+    pub(crate) fn take(&self, outcome: StatementOutcome) -> Result<(StatementOutcome, impl FnOnce() -> NextPage + use<>), Error> {
         let place = self.after.clone().unwrap_or_default();
-        let end = Arc::new(Mutex::new(End { place, ..End::default() }));
+        let end = Arc::new(Mutex::new(PageEnd { place, ..PageEnd::default() }));
         let outcome = self.cut(outcome, &end)?;
         let (is_ordered, is_empty) = (self.is_ordered, self.limit == Some(0));
         let next = move || {
             let end = std::mem::take(&mut *end.lock());
             match end.has_more && !is_empty {
-                false => Next::Nothing,
-                true if !is_ordered => Next::InOrder,
-                true => Next::At(end.place),
+                false => NextPage::Nothing,
+                true if !is_ordered => NextPage::InOrder,
+                true => NextPage::At(end.place),
             }
         };
         Ok((outcome, next))
@@ -277,19 +277,19 @@ impl Page {
 }
 
 /// What follows a page.
-pub(crate) enum Next {
+pub(crate) enum NextPage {
     Nothing,
     /// There are more rows, so the query must be repeated with sorting to get a token.
     InOrder,
-    At(Place),
+    At(PageToken),
 }
 
 /// The sort key, and whether it is unique: the requested columns, then the primary key or else all sortable columns.
-fn order(relation: &Relation, asked: &[String]) -> (Vec<Order>, bool) {
-    let mut all: Vec<Order> = vec![];
+fn order(relation: &Relation, asked: &[String]) -> (Vec<PageSortKey>, bool) {
+    let mut all: Vec<PageSortKey> = vec![];
     let mut add = |column: &str, descending| {
         if all.iter().all(|order| order.column != column) {
-            all.push(Order { column: column.to_owned(), descending });
+            all.push(PageSortKey { column: column.to_owned(), descending });
         }
     };
     for name in asked {
@@ -314,7 +314,7 @@ mod tests {
     use crate::rows::tests::relation;
 
     fn sql(query: &str) -> Result<(String, Vec<Option<String>>), String> {
-        let page = Page::new(&relation(), query, true).map_err(|e| e.to_string())?;
+        let page = PageRequest::new(&relation(), query, true).map_err(|e| e.to_string())?;
         Ok(page.statement(&RelationName::parse("v")))
     }
 
@@ -346,8 +346,8 @@ mod tests {
 
     #[test]
     fn a_page_begins_behind_the_one_before() {
-        let place = Place { order: "-n".into(), values: vec![None, text("5"), text("x")], same: 1 };
-        assert_eq!(Place::parse(&place.text()), Some(place.clone()));
+        let place = PageToken { order: "-n".into(), values: vec![None, text("5"), text("x")], same: 1 };
+        assert_eq!(PageToken::parse(&place.text()), Some(place.clone()));
         let (query, parameters) = sql(&format!("after={}", place.text())).unwrap();
         let behind = [
             r#""n" IS NOT NULL"#,
@@ -357,7 +357,7 @@ mod tests {
         assert!(query.contains(&format!("WHERE ({}) ORDER BY \"n\" DESC, \"a\", \"b\"", behind.join(" OR "))), "{query}");
         assert_eq!(parameters, [text("5"), text("x")]);
         assert!(sql(&format!("order=n&after={}", place.text())).unwrap_err().contains("another order"));
-        let other = Place { values: vec![None], ..place };
+        let other = PageToken { values: vec![None], ..place };
         assert!(sql(&format!("after={}", other.text())).unwrap_err().contains("another relation"));
     }
 
@@ -365,8 +365,8 @@ mod tests {
     fn without_a_key_rows_are_counted() {
         let mut relation = relation();
         relation.columns[0].hidden = true;
-        let place = Place { order: String::new(), values: vec![text("x"), None], same: 3 };
-        let page = Page::new(&relation, &format!("after={}", place.text()), true).unwrap();
+        let place = PageToken { order: String::new(), values: vec![text("x"), None], same: 3 };
+        let page = PageRequest::new(&relation, &format!("after={}", place.text()), true).unwrap();
         let (query, _) = page.statement(&RelationName::parse("v"));
         assert!(query.contains(r#"OR "b" = $1 AND "n" IS NULL)"#) && query.ends_with("LIMIT 1001 OFFSET 3"), "{query}");
     }

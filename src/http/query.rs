@@ -1,6 +1,6 @@
 //! Helpers that parse query strings and JSON bodies, and quote SQL.
 
-use crate::failure::Failure;
+use crate::failure::HttpError;
 use actix_web::web;
 use arrow::datatypes::DataType;
 use eddyline_types::{Error, SqlState};
@@ -9,61 +9,61 @@ use serde_json::Value;
 use std::borrow::Cow;
 
 /// Name and value pairs of the query string, decoded, in order.
-pub(crate) fn pairs(query: &str) -> Result<Vec<(String, String)>, Failure> {
+pub(crate) fn pairs(query: &str) -> Result<Vec<(String, String)>, HttpError> {
     // The decoder would silently replace invalid UTF-8.
     let byte = |part: &str| part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
     let decoded = query.split('%').skip(1).flat_map(|part| byte(part).into_iter().chain(part.bytes().skip(2)));
     if String::from_utf8(decoded.collect()).is_err() {
-        return Err(Failure::bad_request("the query string is not UTF-8"));
+        return Err(HttpError::bad_request("the query string is not UTF-8"));
     }
     web::Query::<Vec<(String, String)>>::from_query(query)
         .map(web::Query::into_inner)
-        .map_err(|e| Failure::bad_request(format!("the query string cannot be read: {e}")))
+        .map_err(|e| HttpError::bad_request(format!("the query string cannot be read: {e}")))
 }
 
 /// Removes and returns a parameter. A duplicate is an error.
-pub(crate) fn take(pairs: &mut Vec<(String, String)>, name: &str) -> Result<Option<String>, Failure> {
+pub(crate) fn take(pairs: &mut Vec<(String, String)>, name: &str) -> Result<Option<String>, HttpError> {
     let Some(at) = pairs.iter().position(|(n, _)| n == name) else { return Ok(None) };
     let (_, value) = pairs.remove(at);
     if pairs.iter().any(|(n, _)| n == name) {
-        return Err(Failure::bad_request(format!("parameter \"{name}\" is given twice")));
+        return Err(HttpError::bad_request(format!("parameter \"{name}\" is given twice")));
     }
     Ok(Some(value))
 }
 
 /// Removes and parses an integer parameter.
-pub(crate) fn take_number(pairs: &mut Vec<(String, String)>, name: &str) -> Result<Option<u64>, Failure> {
+pub(crate) fn take_number(pairs: &mut Vec<(String, String)>, name: &str) -> Result<Option<u64>, HttpError> {
     take(pairs, name)?
         .map(|text| {
-            text.parse().map_err(|_| Failure::bad_request(format!("parameter \"{name}\" must be a non-negative integer: \"{text}\"")))
+            text.parse().map_err(|_| HttpError::bad_request(format!("parameter \"{name}\" must be a non-negative integer: \"{text}\"")))
         })
         .transpose()
 }
 
 /// Removes and parses a boolean parameter.
-pub(crate) fn take_flag(pairs: &mut Vec<(String, String)>, name: &str) -> Result<bool, Failure> {
+pub(crate) fn take_flag(pairs: &mut Vec<(String, String)>, name: &str) -> Result<bool, HttpError> {
     match take(pairs, name)?.as_deref() {
         None | Some("false") => Ok(false),
         Some("true" | "") => Ok(true),
-        Some(text) => Err(Failure::bad_request(format!("parameter \"{name}\" must be true or false: \"{text}\""))),
+        Some(text) => Err(HttpError::bad_request(format!("parameter \"{name}\" must be true or false: \"{text}\""))),
     }
 }
 
 /// Rejects the remaining, unknown parameters.
-pub(crate) fn none_left(pairs: &[(String, String)]) -> Result<(), Failure> {
+pub(crate) fn none_left(pairs: &[(String, String)]) -> Result<(), HttpError> {
     match pairs.first() {
         None => Ok(()),
-        Some((name, _)) => Err(Failure::bad_request(format!("unknown parameter \"{name}\""))),
+        Some((name, _)) => Err(HttpError::bad_request(format!("unknown parameter \"{name}\""))),
     }
 }
 
 /// A JSON body as a struct.
-pub(crate) fn body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
+pub(crate) fn body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, HttpError> {
     serde_json::from_slice(bytes).map_err(|e| unreadable(&e))
 }
 
 /// The error for an invalid JSON body.
-pub(crate) fn unreadable(error: &serde_json::Error) -> Failure {
+pub(crate) fn unreadable(error: &serde_json::Error) -> HttpError {
     let state = if error.is_data() { SqlState::INVALID_PARAMETER_VALUE } else { SqlState::INVALID_TEXT };
     Error::user(state, format!("invalid JSON in request body: {error}")).into()
 }

@@ -2,13 +2,13 @@
 //!
 //! A creation becomes one SQL statement, so whatever SQL refuses is refused here with the same code, message and hint.
 
-use crate::app::App;
-use crate::failure::Failure;
+use crate::app::HttpState;
+use crate::auth::user;
+use crate::failure::HttpError;
 use crate::prefer;
 use crate::query::{self, RelationName, ident, literal};
 use crate::rows::find;
 use crate::run;
-use crate::users::user;
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
 use eddyline_protocol::visibility::HIDDEN;
@@ -21,7 +21,7 @@ use utoipa::ToSchema;
 
 /// The collection that a path segment under `/v1` names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Family {
+pub(crate) enum ResourceKind {
     Sources,
     Tables,
     /// Materialized views and plain views.
@@ -29,34 +29,34 @@ pub(crate) enum Family {
     Sinks,
 }
 
-impl Family {
-    pub(crate) fn parse(segment: &str) -> Result<Self, Failure> {
+impl ResourceKind {
+    pub(crate) fn parse(segment: &str) -> Result<Self, HttpError> {
         Ok(match segment {
-            "sources" => Family::Sources,
-            "tables" => Family::Tables,
-            "views" => Family::Views,
-            "sinks" => Family::Sinks,
+            "sources" => ResourceKind::Sources,
+            "tables" => ResourceKind::Tables,
+            "views" => ResourceKind::Views,
+            "sinks" => ResourceKind::Sinks,
             "indexes" | "subscriptions" => return Err(Error::unsupported(format!("{segment} are not supported yet")).into()),
-            _ => return Err(Failure::not_found(format!("there is no resource \"{segment}\""))),
+            _ => return Err(HttpError::not_found(format!("there is no resource \"{segment}\""))),
         })
     }
 
     fn holds(self, kind: RelationKind) -> bool {
         matches!(
             (self, kind),
-            (Family::Sources, RelationKind::Source)
-                | (Family::Tables, RelationKind::Table)
-                | (Family::Views, RelationKind::MaterializedView | RelationKind::View)
-                | (Family::Sinks, RelationKind::Sink)
+            (ResourceKind::Sources, RelationKind::Source)
+                | (ResourceKind::Tables, RelationKind::Table)
+                | (ResourceKind::Views, RelationKind::MaterializedView | RelationKind::View)
+                | (ResourceKind::Sinks, RelationKind::Sink)
         )
     }
 
     fn singular(self) -> &'static str {
         match self {
-            Family::Sources => "source",
-            Family::Tables => "table",
-            Family::Views => "view",
-            Family::Sinks => "sink",
+            ResourceKind::Sources => "source",
+            ResourceKind::Tables => "table",
+            ResourceKind::Views => "view",
+            ResourceKind::Sinks => "sink",
         }
     }
 }
@@ -64,7 +64,7 @@ impl Family {
 /// A relation as a resource.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Description)]
-pub(crate) struct Description {
+pub(crate) struct RelationResource {
     id: u32,
     schema: String,
     name: String,
@@ -99,7 +99,7 @@ struct DescribedColumn {
     nullable: bool,
 }
 
-fn describe(app: &App, request: &HttpRequest, catalog: &Catalog, relation: &Relation) -> Description {
+fn describe(app: &HttpState, request: &HttpRequest, catalog: &Catalog, relation: &Relation) -> RelationResource {
     let seen = relation.columns.iter().filter(|c| !c.hidden);
     let key = relation.key.iter().map(|&i| &relation.columns[i]).filter(|c| !c.hidden);
     let job = catalog.jobs.get(&relation.id.into());
@@ -113,7 +113,7 @@ fn describe(app: &App, request: &HttpRequest, catalog: &Catalog, relation: &Rela
         }
     };
     let frontier = job.and_then(|job| app.frontend.frontiers().jobs.get(&job.id).copied());
-    Description {
+    RelationResource {
         id: relation.id.0,
         schema: relation.schema_name.clone(),
         name: relation.name.clone(),
@@ -132,11 +132,11 @@ fn describe(app: &App, request: &HttpRequest, catalog: &Catalog, relation: &Rela
 }
 
 /// `GET /v1/{family}`
-#[utoipa::path(get, path = "/v1/{views|tables|sources|sinks}", operation_id = "list*s", summary = "List *s", description = "", responses((status = 200, description = "The relations, keyed by the collection name", body = HashMap<String, Vec<Description>>)))]
-pub(crate) async fn list(request: HttpRequest, path: web::Path<String>, app: web::Data<App>) -> Result<HttpResponse, Failure> {
-    let family = Family::parse(&path)?;
+#[utoipa::path(get, path = "/v1/{views|tables|sources|sinks}", operation_id = "list*s", summary = "List *s", description = "", responses((status = 200, description = "The relations, keyed by the collection name", body = HashMap<String, Vec<RelationResource>>)))]
+pub(crate) async fn list(request: HttpRequest, path: web::Path<String>, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
+    let family = ResourceKind::parse(&path)?;
     let catalog = app.frontend.default_catalog();
-    let all: Vec<Description> =
+    let all: Vec<RelationResource> =
         catalog.relations.values().filter(|r| family.holds(r.kind)).map(|r| describe(&app, &request, &catalog, r)).collect();
     Ok(HttpResponse::Ok().json(json!({ path.as_str(): all })))
 }
@@ -148,20 +148,24 @@ fn find_any<'c>(catalog: &'c Catalog, name: &str) -> Option<&'c std::sync::Arc<R
 }
 
 /// The relation of `/v1/{family}/{name}`.
-fn find_in(catalog: &Catalog, family: Family, name: &str) -> Result<std::sync::Arc<Relation>, Failure> {
+fn find_in(catalog: &Catalog, family: ResourceKind, name: &str) -> Result<std::sync::Arc<Relation>, HttpError> {
     let relation = find(catalog, name)?;
     if family.holds(relation.kind) {
         return Ok(relation);
     }
     let error = Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{name}\" is not a {}", family.singular()));
-    Err(Failure { status: Some(StatusCode::NOT_FOUND), ..error.with_detail(format!("It is a {}.", relation.kind.name())).into() })
+    Err(HttpError { status: Some(StatusCode::NOT_FOUND), ..error.with_detail(format!("It is a {}.", relation.kind.name())).into() })
 }
 
 /// `GET /v1/{family}/{name}`
-#[utoipa::path(get, path = "/v1/{views|tables|sources|sinks}/{name}", operation_id = "get*", summary = "Describe a *", description = "", responses((status = 200, description = "Definition and status", body = Description)))]
-pub(crate) async fn get(request: HttpRequest, path: web::Path<(String, String)>, app: web::Data<App>) -> Result<HttpResponse, Failure> {
+#[utoipa::path(get, path = "/v1/{views|tables|sources|sinks}/{name}", operation_id = "get*", summary = "Describe a *", description = "", responses((status = 200, description = "Definition and status", body = RelationResource)))]
+pub(crate) async fn get(
+    request: HttpRequest,
+    path: web::Path<(String, String)>,
+    app: web::Data<HttpState>,
+) -> Result<HttpResponse, HttpError> {
     let catalog = app.frontend.default_catalog();
-    let family = Family::parse(&path.0)?;
+    let family = ResourceKind::parse(&path.0)?;
     let relation = match find_any(&catalog, &path.1) {
         Some(relation) if family.holds(relation.kind) => relation.clone(),
         _ => find_in(&catalog, family, &path.1)?,
@@ -171,8 +175,12 @@ pub(crate) async fn get(request: HttpRequest, path: web::Path<(String, String)>,
 
 /// `DELETE /v1/{family}/{name}?cascade=true`
 #[utoipa::path(delete, path = "/v1/{views|tables|sources|sinks}/{name}", operation_id = "drop*", summary = "Drop a *", description = "", params(("cascade" = Option<bool>, Query, description = "Also drop dependent objects")), responses((status = 204, description = "Dropped")))]
-pub(crate) async fn delete(request: HttpRequest, path: web::Path<(String, String)>, app: web::Data<App>) -> Result<HttpResponse, Failure> {
-    let family = Family::parse(&path.0)?;
+pub(crate) async fn delete(
+    request: HttpRequest,
+    path: web::Path<(String, String)>,
+    app: web::Data<HttpState>,
+) -> Result<HttpResponse, HttpError> {
+    let family = ResourceKind::parse(&path.0)?;
     let mut parameters = query::pairs(request.query_string())?;
     let cascade = query::take_flag(&mut parameters, "cascade")?;
     query::none_left(&parameters)?;
@@ -180,8 +188,8 @@ pub(crate) async fn delete(request: HttpRequest, path: web::Path<(String, String
     // A definition has no `ETag`, so only `*` matches one that exists.
     let is_any = |header| request.headers().get(header).map(|tags| tags == "*");
     if is_any(actix_web::http::header::IF_MATCH) == Some(false) || is_any(actix_web::http::header::IF_NONE_MATCH) == Some(true) {
-        let refusal = Failure::bad_request("the request's precondition does not hold");
-        return Err(Failure { status: Some(actix_web::http::StatusCode::PRECONDITION_FAILED), ..refusal });
+        let refusal = HttpError::bad_request("the request's precondition does not hold");
+        return Err(HttpError { status: Some(actix_web::http::StatusCode::PRECONDITION_FAILED), ..refusal });
     }
     let name = RelationName::parse(&path.1).quoted();
     let sql = format!("DROP {} {name}{}", relation.kind.name().to_uppercase(), if cascade { " CASCADE" } else { "" });
@@ -233,28 +241,28 @@ struct Column {
 
 impl Creation {
     /// The statement, and where in it the user's query begins.
-    fn sql(&self, family: Family) -> Result<(String, usize), Failure> {
+    fn sql(&self, family: ResourceKind) -> Result<(String, usize), HttpError> {
         let unwanted = match family {
-            Family::Views => self.columns.is_some() || self.from.is_some() || !self.with.is_empty(),
-            Family::Sinks => self.columns.is_some() || self.primary_key.is_some(),
-            Family::Sources | Family::Tables => self.query.is_some() || self.from.is_some(),
+            ResourceKind::Views => self.columns.is_some() || self.from.is_some() || !self.with.is_empty(),
+            ResourceKind::Sinks => self.columns.is_some() || self.primary_key.is_some(),
+            ResourceKind::Sources | ResourceKind::Tables => self.query.is_some() || self.from.is_some(),
         };
         if unwanted {
-            return Err(Failure::bad_request(format!("the body has fields that a {} does not have", family.singular())).with_hint(
+            return Err(HttpError::bad_request(format!("the body has fields that a {} does not have", family.singular())).with_hint(
                 "Views have name, query, options; sinks name, query or from, with; tables and sources name, columns, primary_key, with.",
             ));
         }
         let kind = match (family, self.options.materialized) {
-            (Family::Views, None | Some(true)) => "MATERIALIZED VIEW",
-            (Family::Views, Some(false)) => "VIEW",
-            (Family::Tables, _) => "TABLE",
-            (Family::Sources, _) => "SOURCE",
-            (Family::Sinks, _) => "SINK",
+            (ResourceKind::Views, None | Some(true)) => "MATERIALIZED VIEW",
+            (ResourceKind::Views, Some(false)) => "VIEW",
+            (ResourceKind::Tables, _) => "TABLE",
+            (ResourceKind::Sources, _) => "SOURCE",
+            (ResourceKind::Sinks, _) => "SINK",
         };
         let exists = if self.options.if_not_exists { "IF NOT EXISTS " } else { "" };
         let mut sql = format!("CREATE {kind} {exists}{}", RelationName::parse(&self.name).quoted());
         let mut begins = 0;
-        if matches!(family, Family::Sources | Family::Tables) {
+        if matches!(family, ResourceKind::Sources | ResourceKind::Tables) {
             sql += &self.column_list()?;
             if self.options.append_only {
                 sql += " APPEND ONLY";
@@ -267,19 +275,19 @@ impl Creation {
                 sql += query;
             }
             (None, Some(from)) => sql += &format!(" FROM {}", RelationName::parse(from).quoted()),
-            (None, None) if matches!(family, Family::Sources | Family::Tables) => {}
-            _ => return Err(Failure::bad_request(format!("a {} needs \"query\"", family.singular()))),
+            (None, None) if matches!(family, ResourceKind::Sources | ResourceKind::Tables) => {}
+            _ => return Err(HttpError::bad_request(format!("a {} needs \"query\"", family.singular()))),
         }
         sql += &self.connector()?;
         Ok((sql, begins))
     }
 
-    fn column_list(&self) -> Result<String, Failure> {
+    fn column_list(&self) -> Result<String, HttpError> {
         let mut parts = vec![];
         for column in self.columns.as_deref().unwrap_or_default() {
             if parse_name(&column.type_name).is_none() {
                 let error = Error::user(SqlState::UNDEFINED_OBJECT, format!("type \"{}\" does not exist", column.type_name));
-                return Err(Failure { status: Some(StatusCode::BAD_REQUEST), ..error.into() });
+                return Err(HttpError { status: Some(StatusCode::BAD_REQUEST), ..error.into() });
             }
             let null = if column.nullable == Some(false) { " NOT NULL" } else { "" };
             let default = column.default.as_ref().map_or(String::new(), |d| format!(" DEFAULT {d}"));
@@ -291,12 +299,12 @@ impl Creation {
         Ok(format!(" ({})", parts.join(", ")))
     }
 
-    fn connector(&self) -> Result<String, Failure> {
+    fn connector(&self) -> Result<String, HttpError> {
         let options = |map: &Map<String, Value>| {
             let pairs = map.iter().map(|(name, value)| {
                 // Option names are dotted words, not identifiers.
                 if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '.')) {
-                    return Err(Failure::bad_request(format!("\"{name}\" is not a valid option name")));
+                    return Err(HttpError::bad_request(format!("\"{name}\" is not a valid option name")));
                 }
                 Ok(format!("{name} = {}", literal(&query::scalar_text(value).unwrap_or_default())))
             });
@@ -304,7 +312,7 @@ impl Creation {
         };
         let word = |what: &str, text: &str| {
             if text.is_empty() || !text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
-                return Err(Failure::bad_request(format!("\"{text}\" is no {what}")));
+                return Err(HttpError::bad_request(format!("\"{text}\" is no {what}")));
             }
             Ok(text.to_uppercase())
         };
@@ -326,17 +334,17 @@ impl Creation {
 
 /// `POST /v1/{family}`
 #[utoipa::path(post, path = "/v1/{views|tables|sources|sinks}", operation_id = "create*", summary = "Create a *", description = "", params(("Prefer" = Option<String>, Header, description = "`return=minimal`: no body; for views `respond-async`: respond before the backfill ends")),
-    request_body = Creation, responses((status = 201, description = "Created", body = Description), (status = 202, description = "Backfill in progress", body = Description)))]
+    request_body = Creation, responses((status = 201, description = "Created", body = RelationResource), (status = 202, description = "Backfill in progress", body = RelationResource)))]
 pub(crate) async fn create(
     request: HttpRequest,
     path: web::Path<String>,
     payload: web::Payload,
-    app: web::Data<App>,
-) -> Result<HttpResponse, Failure> {
-    let family = Family::parse(&path)?;
+    app: web::Data<HttpState>,
+) -> Result<HttpResponse, HttpError> {
+    let family = ResourceKind::parse(&path)?;
     let creation: Creation = query::body(&app.body(&request, payload).await?)?;
     let (sql, begins) = creation.sql(family)?;
-    let in_background = family == Family::Views && prefer::has(&request, prefer::ASYNC);
+    let in_background = family == ResourceKind::Views && prefer::has(&request, prefer::ASYNC);
     let settings = if in_background { vec![("background_ddl".to_owned(), "on".to_owned())] } else { vec![] };
     execute(&app, &request, sql, begins, settings).await?;
     let catalog = app.frontend.default_catalog();
@@ -359,7 +367,13 @@ pub(crate) async fn create(
 }
 
 /// Runs a generated statement. Error positions are made relative to the user's query, which starts at character `begins`.
-async fn execute(app: &App, request: &HttpRequest, sql: String, begins: usize, settings: Vec<(String, String)>) -> Result<(), Failure> {
+async fn execute(
+    app: &HttpState,
+    request: &HttpRequest,
+    sql: String,
+    begins: usize,
+    settings: Vec<(String, String)>,
+) -> Result<(), HttpError> {
     let slot = app.admit().await?;
     let mut session = app.session(request, None, settings)?;
     let told = sql.clone();
@@ -368,7 +382,7 @@ async fn execute(app: &App, request: &HttpRequest, sql: String, begins: usize, s
         run::one(&mut session, &sql, &[]).await.map(drop)
     });
     done.await.map_err(|failure| match failure.error.position() {
-        Some(position) if begins > 0 && position as usize > begins => Failure {
+        Some(position) if begins > 0 && position as usize > begins => HttpError {
             error: failure.error.with_position(position - begins as u32),
             statement: Some(told.chars().skip(begins).collect()),
             status: failure.status,
@@ -381,7 +395,7 @@ async fn execute(app: &App, request: &HttpRequest, sql: String, begins: usize, s
 mod tests {
     use super::*;
 
-    fn sql(family: Family, body: Value) -> Result<String, String> {
+    fn sql(family: ResourceKind, body: Value) -> Result<String, String> {
         let creation: Creation = query::body(body.to_string().as_bytes()).map_err(|e| e.to_string())?;
         creation.sql(family).map(|(sql, _)| sql).map_err(|e| e.to_string())
     }
@@ -389,23 +403,23 @@ mod tests {
     #[test]
     fn creations_become_statements() {
         assert_eq!(
-            sql(Family::Views, json!({"name": "v", "query": "SELECT 1", "options": {"if_not_exists": true}})).unwrap(),
+            sql(ResourceKind::Views, json!({"name": "v", "query": "SELECT 1", "options": {"if_not_exists": true}})).unwrap(),
             "CREATE MATERIALIZED VIEW IF NOT EXISTS \"public\".\"v\" AS SELECT 1"
         );
         let table = json!({"name": "t", "columns": [{"name": "id", "type": "bigint", "nullable": false}, {"name": "x y", "type": "numeric(10,2)"}],
             "primary_key": ["id"]});
         assert_eq!(
-            sql(Family::Tables, table).unwrap(),
+            sql(ResourceKind::Tables, table).unwrap(),
             "CREATE TABLE \"public\".\"t\" (\"id\" bigint NOT NULL, \"x y\" numeric(10,2), PRIMARY KEY (\"id\"))"
         );
         let source = json!({"name": "s", "columns": [{"name": "id", "type": "int"}], "with": {"connector": "datagen", "fields.id.max": 5},
             "format": "plain", "encode": "json"});
         assert_eq!(
-            sql(Family::Sources, source).unwrap(),
+            sql(ResourceKind::Sources, source).unwrap(),
             "CREATE SOURCE \"public\".\"s\" (\"id\" int) WITH (connector = 'datagen', fields.id.max = '5') FORMAT PLAIN ENCODE JSON"
         );
         assert_eq!(
-            sql(Family::Sinks, json!({"name": "k", "from": "v", "with": {"connector": "blackhole"}})).unwrap(),
+            sql(ResourceKind::Sinks, json!({"name": "k", "from": "v", "with": {"connector": "blackhole"}})).unwrap(),
             "CREATE SINK \"public\".\"k\" FROM \"public\".\"v\" WITH (connector = 'blackhole')"
         );
     }
@@ -413,17 +427,17 @@ mod tests {
     #[test]
     fn wrong_bodies_are_refused() {
         for (family, body, part) in [
-            (Family::Views, json!({"name": "v"}), "\"query\""),
-            (Family::Views, json!({"query": "SELECT 1"}), "name"),
-            (Family::Views, json!({"name": "v", "query": "SELECT 1", "columns": []}), "does not have"),
-            (Family::Tables, json!({"name": "t", "columns": [{"name": "a", "type": "int); DROP TABLE x"}]}), "does not exist"),
-            (Family::Sources, json!({"name": "s", "with": {"a = 'b') --": 1}}), "not a valid option name"),
-            (Family::Sources, json!({"name": "s", "encode": "json ()"}), "no encoding"),
+            (ResourceKind::Views, json!({"name": "v"}), "\"query\""),
+            (ResourceKind::Views, json!({"query": "SELECT 1"}), "name"),
+            (ResourceKind::Views, json!({"name": "v", "query": "SELECT 1", "columns": []}), "does not have"),
+            (ResourceKind::Tables, json!({"name": "t", "columns": [{"name": "a", "type": "int); DROP TABLE x"}]}), "does not exist"),
+            (ResourceKind::Sources, json!({"name": "s", "with": {"a = 'b') --": 1}}), "not a valid option name"),
+            (ResourceKind::Sources, json!({"name": "s", "encode": "json ()"}), "no encoding"),
         ] {
             let error = sql(family, body).unwrap_err();
             assert!(error.contains(part), "{error}");
         }
-        assert_eq!(Family::parse("indexes").unwrap_err().error.sqlstate(), SqlState::FEATURE_NOT_SUPPORTED);
-        assert_eq!(Family::parse("nothing").unwrap_err().status.unwrap(), StatusCode::NOT_FOUND);
+        assert_eq!(ResourceKind::parse("indexes").unwrap_err().error.sqlstate(), SqlState::FEATURE_NOT_SUPPORTED);
+        assert_eq!(ResourceKind::parse("nothing").unwrap_err().status.unwrap(), StatusCode::NOT_FOUND);
     }
 }

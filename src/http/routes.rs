@@ -1,7 +1,7 @@
 //! The route table and request metrics.
 
-use crate::failure::Failure;
-use crate::{changes, description, figures, ingest, resources, rows, sql, status, webhooks};
+use crate::failure::HttpError;
+use crate::{changes, ingest, openapi, prometheus, resources, rows, sql, status, webhooks};
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{ALLOW, HeaderValue, UPGRADE, VARY};
@@ -19,8 +19,8 @@ pub(crate) fn configure(config: &mut web::ServiceConfig) {
         .service(read("/cluster", status::cluster_page))
         .service(read("/healthz", status::healthz))
         .service(read("/readyz", status::readyz))
-        .service(read("/metrics", figures::metrics))
-        .service(read("/openapi.json", description::get))
+        .service(read("/metrics", prometheus::metrics))
+        .service(read("/openapi.json", openapi::get))
         .service(post("/v1/sql", sql::post))
         .service(read("/v1/jobs", status::jobs))
         .service(read("/v1/jobs/{id}", status::job))
@@ -71,7 +71,7 @@ fn others(allowed: &'static str) -> Route {
             Method::OPTIONS => HttpResponse::NoContent().finish(),
             _ => {
                 let error = Error::unsupported(format!("{} does not take {}", request.path(), request.method()));
-                Failure { status: Some(StatusCode::METHOD_NOT_ALLOWED), ..error.into() }.error_response()
+                HttpError { status: Some(StatusCode::METHOD_NOT_ALLOWED), ..error.into() }.error_response()
             }
         };
         response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
@@ -80,8 +80,8 @@ fn others(allowed: &'static str) -> Route {
 }
 
 /// No such path.
-pub(crate) async fn unknown(request: HttpRequest) -> Result<HttpResponse, Failure> {
-    Err(Failure::not_found(format!("there is nothing at {}; see /openapi.json", request.path())))
+pub(crate) async fn unknown(request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    Err(HttpError::not_found(format!("there is nothing at {}; see /openapi.json", request.path())))
 }
 
 /// Fixes response framing: no body for HEAD, no chunked encoding for HTTP/1.0, and `Vary` for compression.

@@ -1,20 +1,20 @@
 //! Rows of a relation: filtered by equality, or looked up by key.
 
-use crate::app::App;
+use crate::app::HttpState;
 use crate::body::undefined;
-use crate::description::StatementResult;
-use crate::failure::Failure;
-use crate::format::{Answer, Format, Shape, notices_member, result_json, stream};
-use crate::page::{Next, Page};
+use crate::etag::RelationEtag;
+use crate::failure::HttpError;
+use crate::format::{JsonResponse, JsonRowLayout, ResponseFormat, notices_member, result_json, stream};
+use crate::openapi::StatementResult;
+use crate::page::{NextPage, PageRequest};
 use crate::query::{self, RelationName, ident};
 use crate::run;
-use crate::versions::Versions;
 use actix_web::http::header::{HeaderValue, LINK};
 use actix_web::{HttpRequest, HttpResponse, web};
 use arrow::array::ArrayRef;
 use eddyline_formats::json_rows::{self, JsonRows};
 use eddyline_protocol::{Catalog, Relation};
-use eddyline_session::{Outcome, Tag, has_lookup};
+use eddyline_session::{CommandTag, StatementOutcome, has_lookup};
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, SqlState};
@@ -28,7 +28,7 @@ use std::sync::Arc;
 const MAX_KEYS: usize = 1000;
 
 /// The relation of a path.
-pub(crate) fn find(catalog: &Catalog, name: &str) -> Result<Arc<Relation>, Failure> {
+pub(crate) fn find(catalog: &Catalog, name: &str) -> Result<Arc<Relation>, HttpError> {
     let RelationName { schema, name: relation } = RelationName::parse(name);
     catalog
         .find(&schema, &relation)
@@ -42,27 +42,27 @@ pub(crate) fn find(catalog: &Catalog, name: &str) -> Result<Arc<Relation>, Failu
     ("order" = Option<String>, Query, description = "Comma-separated sort columns; -name sorts descending"),
     ("limit" = Option<u32>, Query, description = "Maximum rows; default: 1000 for JSON, unlimited for other formats"),
     ("after" = Option<String>, Query, description = "The `next` token of the previous page"),
-    ("shape" = Option<Shape>, Query, description = "Layout of rows in JSON"),
+    ("shape" = Option<JsonRowLayout>, Query, description = "Layout of rows in JSON"),
     ("filter" = Option<HashMap<String, String>>, Query, description = "column=value, or column[comparison]=value with eq, ne, lt, lte, gt, gte, like, ilike, in (a,b), is (null, not_null, true, false)"),
     ("If-None-Match" = Option<String>, Header, description = "`ETag` of the rows that the client has")
 ), responses((status = 200, description = "The rows", content((StatementResult = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (String = "application/vnd.apache.arrow.stream"))), (status = 304, description = "Not modified")))]
-pub(crate) async fn get(request: HttpRequest, path: web::Path<String>, app: web::Data<App>) -> Result<HttpResponse, Failure> {
-    let format = Format::of(&request)?;
+pub(crate) async fn get(request: HttpRequest, path: web::Path<String>, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
+    let format = ResponseFormat::of(&request)?;
     let name = RelationName::parse(&path);
     let relation = find(&app.frontend.default_catalog(), &path)?;
-    let versions = Versions::of(&app, &relation);
+    let versions = RelationEtag::of(&app, &relation);
     if let Some(answer) = versions.known(&app, &request, &relation).await? {
         return Ok(answer);
     }
-    if format == Format::Json
+    if format == ResponseFormat::Json
         && let Some(answer) = find_one(&app, &request, &relation, &versions).await?
     {
         return Ok(answer);
     }
-    let mut page = Page::new(&relation, request.query_string(), format == Format::Json)?;
+    let mut page = PageRequest::new(&relation, request.query_string(), format == ResponseFormat::Json)?;
     let slot = app.admit().await?;
     let mut session = app.session(&request, None, vec![])?;
-    if format == Format::Json {
+    if format == ResponseFormat::Json {
         let max_bytes = app.options.max_json_bytes;
         let answer = app.work(async move {
             let _slot = slot;
@@ -70,12 +70,12 @@ pub(crate) async fn get(request: HttpRequest, path: web::Path<String>, app: web:
                 let (sql, parameters) = page.statement(&name);
                 let (outcome, next) = page.take(run::one(&mut session, &sql, &parameters).await?)?;
                 let epoch = outcome.epoch;
-                let mut answer = Answer::new(session.account());
+                let mut answer = JsonResponse::new(session.account());
                 result_json(outcome, page.shape, max_bytes, &mut answer).await?;
                 match next() {
-                    Next::Nothing => return Ok((answer, None, epoch)),
-                    Next::InOrder => page.put_in_order(),
-                    Next::At(place) => {
+                    NextPage::Nothing => return Ok((answer, None, epoch)),
+                    NextPage::InOrder => page.put_in_order(),
+                    NextPage::At(place) => {
                         let next = place.text();
                         answer.add("next", &next);
                         return Ok((answer, Some(next), epoch));
@@ -125,14 +125,14 @@ pub(crate) async fn lookup(
     request: HttpRequest,
     path: web::Path<String>,
     payload: web::Payload,
-    app: web::Data<App>,
-) -> Result<HttpResponse, Failure> {
+    app: web::Data<HttpState>,
+) -> Result<HttpResponse, HttpError> {
     let asked: LookupRequest = query::body(&app.body(&request, payload).await?)?;
     let relation = find(&app.frontend.default_catalog(), &path)?;
     if has_lookup(&relation) {
         return find_all(&app, &request, relation, asked).await;
     }
-    let lookup = Lookup::new(&relation, &asked)?;
+    let lookup = LookupQuery::new(&relation, &asked)?;
     let sql = lookup.sql(&RelationName::parse(&path), asked.columns.as_deref());
     let slot = app.admit().await?;
     let mut session = app.session(&request, None, vec![])?;
@@ -171,7 +171,7 @@ pub(crate) async fn lookup(
 }
 
 /// Resolves column names; `None` means all visible columns.
-fn positions(relation: &Relation, names: Option<&[String]>) -> Result<Vec<usize>, Failure> {
+fn positions(relation: &Relation, names: Option<&[String]>) -> Result<Vec<usize>, HttpError> {
     let seen = relation.columns.iter().enumerate().filter(|(_, column)| !column.hidden);
     let seen: Vec<(usize, &str)> = seen.map(|(i, column)| (i, column.name.as_str())).collect();
     let Some(names) = names else { return Ok(seen.into_iter().map(|(i, _)| i).collect()) };
@@ -180,13 +180,18 @@ fn positions(relation: &Relation, names: Option<&[String]>) -> Result<Vec<usize>
 }
 
 /// A key column's values in its type.
-fn key_values(relation: &Relation, at: usize, texts: &[Option<&str>]) -> Result<ArrayRef, Failure> {
+fn key_values(relation: &Relation, at: usize, texts: &[Option<&str>]) -> Result<ArrayRef, HttpError> {
     let column = &relation.columns[relation.key[at]];
     Ok(parse_column(&column.data_type, texts).map_err(|e| e.context(format_args!("key column \"{}\"", column.name)))?)
 }
 
 /// Looks up all keys in one read. The relation must be stored by its key.
-async fn find_all(app: &App, request: &HttpRequest, relation: Arc<Relation>, asked: LookupRequest) -> Result<HttpResponse, Failure> {
+async fn find_all(
+    app: &HttpState,
+    request: &HttpRequest,
+    relation: Arc<Relation>,
+    asked: LookupRequest,
+) -> Result<HttpResponse, HttpError> {
     check_keys(&relation, &asked)?;
     let columns = positions(&relation, asked.columns.as_deref())?;
     let mut key = vec![];
@@ -222,11 +227,11 @@ async fn find_all(app: &App, request: &HttpRequest, relation: Arc<Relation>, ask
 
 /// Fast path for a page request that selects a single key.
 async fn find_one(
-    app: &App,
+    app: &HttpState,
     request: &HttpRequest,
     relation: &Arc<Relation>,
-    versions: &Versions,
-) -> Result<Option<HttpResponse>, Failure> {
+    versions: &RelationEtag,
+) -> Result<Option<HttpResponse>, HttpError> {
     if !has_lookup(relation) {
         return Ok(None);
     }
@@ -248,10 +253,10 @@ async fn find_one(
     let answer = app.work(async move {
         let _slot = slot;
         let Some(found) = session.lookup(&relation, &key, &columns).await? else { return Ok(None) };
-        let mut answer = Answer::new(session.account());
+        let mut answer = JsonResponse::new(session.account());
         result_json(
-            Outcome::batch(Tag::Rows("SELECT"), found.rows).at(found.epoch).with_notices(found.notices),
-            Shape::Arrays,
+            StatementOutcome::batch(CommandTag::Rows("SELECT"), found.rows).at(found.epoch).with_notices(found.notices),
+            JsonRowLayout::Arrays,
             max_bytes,
             &mut answer,
         )
@@ -265,14 +270,14 @@ async fn find_one(
     }))
 }
 
-fn check_keys(relation: &Relation, asked: &LookupRequest) -> Result<(), Failure> {
+fn check_keys(relation: &Relation, asked: &LookupRequest) -> Result<(), HttpError> {
     if asked.keys.len() > MAX_KEYS {
         return Err(Error::user(SqlState::LIMIT_EXCEEDED, format!("more than {MAX_KEYS} keys in one lookup")).into());
     }
     let names: Vec<&str> = relation.key.iter().map(|c| relation.columns[*c].name.as_str()).collect();
     match asked.keys.iter().position(|given| given.len() != names.len()) {
         None => Ok(()),
-        Some(n) => Err(Failure::bad_request(format!(
+        Some(n) => Err(HttpError::bad_request(format!(
             "key {} has {} values; the key of \"{}\" is ({})",
             n + 1,
             asked.keys[n].len(),
@@ -283,7 +288,7 @@ fn check_keys(relation: &Relation, asked: &LookupRequest) -> Result<(), Failure>
 }
 
 /// The keys of a lookup, in canonical text form.
-struct Lookup {
+struct LookupQuery {
     key_columns: Vec<String>,
     width: usize,
     keys: Vec<Vec<Vec<u8>>>,
@@ -292,8 +297,8 @@ struct Lookup {
     parameters: Vec<Option<String>>,
 }
 
-impl Lookup {
-    fn new(relation: &Relation, asked: &LookupRequest) -> Result<Self, Failure> {
+impl LookupQuery {
+    fn new(relation: &Relation, asked: &LookupRequest) -> Result<Self, HttpError> {
         let key: Vec<_> = relation.key.iter().map(|&i| &relation.columns[i]).collect();
         if key.is_empty() || key.iter().any(|c| c.hidden) {
             let error = Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" has no key of its own columns to look up", relation.name));
@@ -323,7 +328,7 @@ impl Lookup {
             values.push(distinct.len());
             parameters.extend(distinct.into_iter().map(Some));
         }
-        Ok(Lookup { key_columns: key.iter().map(|c| c.name.clone()).collect(), width, keys, values, parameters })
+        Ok(LookupQuery { key_columns: key.iter().map(|c| c.name.clone()).collect(), width, keys, values, parameters })
     }
 
     /// A query with one list of values per key column. For a composite key it returns a superset, which is filtered afterwards.
@@ -349,7 +354,12 @@ impl Lookup {
 }
 
 /// A list of objects from a query over the system catalog.
-pub(crate) async fn objects(app: &App, request: &HttpRequest, sql: String, parameters: Vec<Option<String>>) -> Result<Vec<Value>, Failure> {
+pub(crate) async fn objects(
+    app: &HttpState,
+    request: &HttpRequest,
+    sql: String,
+    parameters: Vec<Option<String>>,
+) -> Result<Vec<Value>, HttpError> {
     let slot = app.admit().await?;
     let mut session = app.session(request, None, vec![])?;
     let max_bytes = app.options.max_json_bytes;
@@ -357,8 +367,8 @@ pub(crate) async fn objects(app: &App, request: &HttpRequest, sql: String, param
         .work(async move {
             let _slot = slot;
             let outcome = run::one(&mut session, &sql, &parameters).await?;
-            let mut answer = Answer::new(session.account());
-            result_json(outcome, Shape::Objects, max_bytes, &mut answer).await?;
+            let mut answer = JsonResponse::new(session.account());
+            result_json(outcome, JsonRowLayout::Objects, max_bytes, &mut answer).await?;
             Ok(answer)
         })
         .await?;
@@ -406,17 +416,17 @@ pub(crate) mod tests {
     fn lookups_become_one_query() {
         let asked =
             LookupRequest { keys: vec![vec![json!("01"), json!("x")], vec![json!(2), json!(null)]], columns: Some(vec!["n".into()]) };
-        let lookup = Lookup::new(&relation(), &asked).unwrap();
+        let lookup = LookupQuery::new(&relation(), &asked).unwrap();
         assert_eq!(lookup.keys[0], [b"1".to_vec(), b"x".to_vec()]);
         assert_eq!(lookup.parameters, [Some("1".into()), Some("2".into()), Some("x".into())]);
         let wanted = "SELECT \"a\" AS \"key 0\", \"b\" AS \"key 1\", \"n\" FROM \"public\".\"v\" WHERE \"a\" IN ($1, $2) AND \"b\" IN ($3)";
         assert_eq!(lookup.sql(&RelationName::parse("v"), asked.columns.as_deref()), wanted);
         let short = LookupRequest { keys: vec![vec![json!(1)]], columns: None };
-        assert!(Lookup::new(&relation(), &short).err().unwrap().to_string().contains("(a, b)"));
+        assert!(LookupQuery::new(&relation(), &short).err().unwrap().to_string().contains("(a, b)"));
         let wrong = LookupRequest { keys: vec![vec![json!("one"), json!("x")]], columns: None };
-        assert!(Lookup::new(&relation(), &wrong).err().unwrap().to_string().contains("key column \"a\""));
+        assert!(LookupQuery::new(&relation(), &wrong).err().unwrap().to_string().contains("key column \"a\""));
         let mut hidden = relation();
         hidden.columns[0].hidden = true;
-        assert_eq!(Lookup::new(&hidden, &short).err().unwrap().error.sqlstate(), SqlState::WRONG_OBJECT_TYPE);
+        assert_eq!(LookupQuery::new(&hidden, &short).err().unwrap().error.sqlstate(), SqlState::WRONG_OBJECT_TYPE);
     }
 }

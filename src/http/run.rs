@@ -1,28 +1,28 @@
 //! Runs SQL with text parameters on behalf of handlers.
 
-use crate::failure::Failure;
+use crate::failure::HttpError;
 use crate::query::for_type;
 use arrow::array::ArrayRef;
-use eddyline_session::{Outcome, Prepared, Session, Statement, unparsed_without_secrets};
+use eddyline_session::{PreparedStatement, Session, SessionStatement, StatementOutcome, unparsed_without_secrets};
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::{Error, SqlState};
 
 /// The statements of a text; a syntax error names it.
-pub(crate) fn parse(session: &Session, sql: &str) -> Result<Vec<Statement>, Failure> {
-    session.parse(sql).map_err(|e| Failure::of(e, &unparsed_without_secrets(sql)))
+pub(crate) fn parse(session: &Session, sql: &str) -> Result<Vec<SessionStatement>, HttpError> {
+    session.parse(sql).map_err(|e| HttpError::of(e, &unparsed_without_secrets(sql)))
 }
 
 /// The one statement of a text.
-pub(crate) fn parse_one(session: &Session, sql: &str) -> Result<Statement, Failure> {
+pub(crate) fn parse_one(session: &Session, sql: &str) -> Result<SessionStatement, HttpError> {
     let mut statements = parse(session, sql)?;
     match statements.len() {
         1 => Ok(statements.remove(0)),
-        n => Err(Failure::of(Error::user(SqlState::SYNTAX_ERROR, format!("expected one statement, found {n}")), sql)),
+        n => Err(HttpError::of(Error::user(SqlState::SYNTAX_ERROR, format!("expected one statement, found {n}")), sql)),
     }
 }
 
 /// Runs the one statement of a text.
-pub(crate) async fn one(session: &mut Session, sql: &str, parameters: &[Option<String>]) -> Result<Outcome, Failure> {
+pub(crate) async fn one(session: &mut Session, sql: &str, parameters: &[Option<String>]) -> Result<StatementOutcome, HttpError> {
     let statement = parse_one(session, sql)?;
     statement_with(session, &statement, parameters).await
 }
@@ -30,10 +30,10 @@ pub(crate) async fn one(session: &mut Session, sql: &str, parameters: &[Option<S
 /// Runs a statement.
 pub(crate) async fn statement_with(
     session: &mut Session,
-    statement: &Statement,
+    statement: &SessionStatement,
     parameters: &[Option<String>],
-) -> Result<Outcome, Failure> {
-    let of = |e: Error| Failure::of(e, statement.text());
+) -> Result<StatementOutcome, HttpError> {
+    let of = |e: Error| HttpError::of(e, statement.text());
     let prepared = session.prepare(statement, &[]).await.map_err(of)?;
     let arrays = bind(session, &prepared, parameters).map_err(of)?;
     let outcome = session.execute(&prepared, &arrays).await.map_err(of)?;
@@ -45,7 +45,7 @@ pub(crate) async fn statement_with(
 }
 
 /// Parses parameters into the statement's types.
-fn bind(session: &Session, prepared: &Prepared, parameters: &[Option<String>]) -> Result<Vec<ArrayRef>, Error> {
+fn bind(session: &Session, prepared: &PreparedStatement, parameters: &[Option<String>]) -> Result<Vec<ArrayRef>, Error> {
     let wanted = prepared.parameters.len();
     if wanted != parameters.len() {
         return Err(Error::user(

@@ -1,8 +1,8 @@
 //! The server: its own threads, its limits, how it starts and stops.
 
-use crate::app::App;
-use crate::failure::Failure;
-use crate::{origin, routes, users};
+use crate::app::HttpState;
+use crate::failure::HttpError;
+use crate::{auth, origin, routes};
 use actix_web::dev::ServerHandle;
 use actix_web::{App as WebApp, HttpServer, middleware, web};
 use eddyline_env::{clock, spawn};
@@ -17,7 +17,7 @@ const STOP_SECONDS: u64 = 5;
 
 /// Limits and allowed hosts of the HTTP server.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct HttpServerOptions {
     /// Maximum concurrent requests. Further ones wait for `admission_wait` and then fail with 53300.
     pub max_requests: usize,
     /// How long a request waits for admission.
@@ -28,7 +28,7 @@ pub struct Options {
     pub deadline: Duration,
     /// Maximum size of a request body.
     pub max_body_bytes: usize,
-    /// Public host names that are accepted in `Host`.
+    /// Public host names that are accepted in `TaskHost`.
     pub hosts: Vec<String>,
     /// Allowed CORS origins, such as `https://app.example.com`.
     pub origins: Vec<String>,
@@ -36,9 +36,9 @@ pub struct Options {
     pub max_json_bytes: usize,
 }
 
-impl Default for Options {
+impl Default for HttpServerOptions {
     fn default() -> Self {
-        Options {
+        HttpServerOptions {
             max_requests: 256,
             admission_wait: Duration::from_secs(5),
             max_connections: 2000,
@@ -52,19 +52,20 @@ impl Default for Options {
 }
 
 /// A running server.
-pub struct Server {
+pub struct RestServer {
     address: SocketAddr,
     handle: ServerHandle,
     ended: oneshot::Receiver<()>,
 }
 
-/// Starts a server with the usual limits. `hosts` and `origins`: see [`Options`]. Errors name the address.
-pub async fn serve(address: SocketAddr, frontend: Frontend, hosts: &[String], origins: &[String]) -> Result<Server> {
-    serve_with(address, frontend, Options { hosts: hosts.to_vec(), origins: origins.to_vec(), ..Options::default() }).await
+/// Starts a server with the usual limits. `hosts` and `origins`: see [`HttpServerOptions`]. Errors name the address.
+pub async fn serve(address: SocketAddr, frontend: Frontend, hosts: &[String], origins: &[String]) -> Result<RestServer> {
+    serve_with(address, frontend, HttpServerOptions { hosts: hosts.to_vec(), origins: origins.to_vec(), ..HttpServerOptions::default() })
+        .await
 }
 
 /// Starts a server on threads of its own.
-pub async fn serve_with(address: SocketAddr, frontend: Frontend, options: Options) -> Result<Server> {
+pub async fn serve_with(address: SocketAddr, frontend: Frontend, options: HttpServerOptions) -> Result<RestServer> {
     let failed = |e: std::io::Error| {
         Error::new(ErrorKind::User, SqlState::IO_ERROR, format!("cannot listen for HTTP on {address}: {e}"))
             .with_hint("Choose another address with --http-listen.")
@@ -90,17 +91,19 @@ pub async fn serve_with(address: SocketAddr, frontend: Frontend, options: Option
     })
     .map_err(failed)?;
     let handle = start.await.map_err(|_| Error::internal("the HTTP server's thread ended at its start"))?.map_err(failed)?;
-    Ok(Server { address, handle, ended })
+    Ok(RestServer { address, handle, ended })
 }
 
-fn listen(listener: TcpListener, frontend: Frontend, options: Options) -> std::io::Result<actix_web::dev::Server> {
+fn listen(listener: TcpListener, frontend: Frontend, options: HttpServerOptions) -> std::io::Result<actix_web::dev::Server> {
     let tls = frontend.tls().map(|tls| tls.http_config()).transpose().map_err(std::io::Error::other)?;
-    let app = web::Data::new(App::new(frontend, options.clone()));
+    let app = web::Data::new(HttpState::new(frontend, options.clone()));
     let factory = move || {
         WebApp::new()
             .app_data(app.clone())
-            .app_data(web::PathConfig::default().error_handler(|e, _| Failure::bad_request(format!("the path cannot be read: {e}")).into()))
-            .wrap(middleware::from_fn(users::guard))
+            .app_data(
+                web::PathConfig::default().error_handler(|e, _| HttpError::bad_request(format!("the path cannot be read: {e}")).into()),
+            )
+            .wrap(middleware::from_fn(auth::guard))
             .wrap(middleware::from_fn(origin::guard))
             .wrap(middleware::Compress::default())
             .wrap(middleware::from_fn(routes::frame))
@@ -125,7 +128,7 @@ fn listen(listener: TcpListener, frontend: Frontend, options: Options) -> std::i
     Ok(server.run())
 }
 
-impl Server {
+impl RestServer {
     /// The bound address, with the assigned port if 0 was requested.
     pub fn address(&self) -> SocketAddr {
         self.address

@@ -1,9 +1,9 @@
 //! `POST /v1/sql`: runs statements.
 
-use crate::app::App;
-use crate::description::StatementResult;
-use crate::failure::Failure;
-use crate::format::{Answer, Format, Shape, result_json, stream};
+use crate::app::HttpState;
+use crate::failure::HttpError;
+use crate::format::{JsonResponse, JsonRowLayout, ResponseFormat, result_json, stream};
+use crate::openapi::StatementResult;
 use crate::query;
 use crate::run;
 use actix_web::http::header::CONTENT_TYPE;
@@ -24,7 +24,7 @@ pub(crate) struct SqlRequest {
     #[serde(default)]
     settings: Map<String, Value>,
     #[serde(default)]
-    shape: Shape,
+    shape: JsonRowLayout,
 }
 
 /// One result per statement.
@@ -36,8 +36,8 @@ struct Results {
 
 /// Runs the statements in order and stops at the first error. Earlier statements are not rolled back.
 #[utoipa::path(post, path = "/v1/sql", operation_id = "runSql", summary = "Run statements", description = "", request_body(content((SqlRequest = "application/json"), (String = "text/plain"))), responses((status = 200, description = "A result for each statement; in the streamed formats the rows of the last one", content((Results = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (String = "application/vnd.apache.arrow.stream")))))]
-pub(crate) async fn post(request: HttpRequest, payload: web::Payload, app: web::Data<App>) -> Result<HttpResponse, Failure> {
-    let format = Format::of(&request)?;
+pub(crate) async fn post(request: HttpRequest, payload: web::Payload, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
+    let format = ResponseFormat::of(&request)?;
     let body = app.body(&request, payload).await?;
     let asked = read(&request, &body)?;
     let slot = app.admit().await?;
@@ -46,10 +46,10 @@ pub(crate) async fn post(request: HttpRequest, payload: web::Payload, app: web::
     let parameters: Vec<Option<String>> = asked.params.iter().map(query::scalar_text).collect();
     let max_bytes = app.options.max_json_bytes;
     let sql = asked.sql;
-    if format == Format::Json {
+    if format == ResponseFormat::Json {
         let answer = app.work(async move {
             let statements = statements(&session, &sql, &parameters)?;
-            let mut answer = Answer::new(session.account());
+            let mut answer = JsonResponse::new(session.account());
             answer.json.extend_from_slice(b"{\"results\":[");
             for (i, statement) in statements.iter().enumerate() {
                 if i > 0 {
@@ -57,7 +57,7 @@ pub(crate) async fn post(request: HttpRequest, payload: web::Payload, app: web::
                 }
                 let outcome = run::statement_with(&mut session, statement, &parameters).await?;
                 let result = result_json(outcome, asked.shape, max_bytes, &mut answer).await;
-                result.map_err(|f| Failure::of(f.error, statement.text()))?;
+                result.map_err(|f| HttpError::of(f.error, statement.text()))?;
             }
             answer.json.extend_from_slice(b"]}");
             drop(slot);
@@ -68,14 +68,14 @@ pub(crate) async fn post(request: HttpRequest, payload: web::Payload, app: web::
     let streamed = app.work(async move {
         let statements = statements(&session, &sql, &parameters)?;
         let Some((last, before)) = statements.split_last() else {
-            return Err(Failure::of(Error::user(SqlState::SYNTAX_ERROR, "there is no statement"), &sql));
+            return Err(HttpError::of(Error::user(SqlState::SYNTAX_ERROR, "there is no statement"), &sql));
         };
         for statement in before {
             let outcome = run::statement_with(&mut session, statement, &parameters).await?;
-            result_json(outcome, Shape::Arrays, max_bytes, &mut Answer::new(session.account())).await?;
+            result_json(outcome, JsonRowLayout::Arrays, max_bytes, &mut JsonResponse::new(session.account())).await?;
         }
         let outcome = run::statement_with(&mut session, last, &parameters).await?;
-        stream(format, outcome, session, slot).await.map_err(|f| Failure::of(f.error, last.text()))
+        stream(format, outcome, session, slot).await.map_err(|f| HttpError::of(f.error, last.text()))
     });
     Ok(streamed.await?.response())
 }
@@ -84,22 +84,22 @@ fn statements(
     session: &eddyline_session::Session,
     sql: &str,
     parameters: &[Option<String>],
-) -> Result<Vec<eddyline_session::Statement>, Failure> {
+) -> Result<Vec<eddyline_session::SessionStatement>, HttpError> {
     let statements = run::parse(session, sql)?;
     if !parameters.is_empty() && statements.len() != 1 {
         let message = format!("parameters need exactly one statement, found {}", statements.len());
-        return Err(Failure::of(Error::user(SqlState::SYNTAX_ERROR, message), sql));
+        return Err(HttpError::of(Error::user(SqlState::SYNTAX_ERROR, message), sql));
     }
     Ok(statements)
 }
 
 /// JSON, or the statements themselves as `text/plain` or `application/sql`.
-fn read(request: &HttpRequest, body: &[u8]) -> Result<SqlRequest, Failure> {
+fn read(request: &HttpRequest, body: &[u8]) -> Result<SqlRequest, HttpError> {
     let content_type = request.headers().get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let kind = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     if kind == "text/plain" || kind == "application/sql" {
-        let sql = std::str::from_utf8(body).map_err(|_| Failure::bad_request("the request's body is not UTF-8"))?;
-        return Ok(SqlRequest { sql: sql.to_owned(), params: vec![], database: None, settings: Map::new(), shape: Shape::Arrays });
+        let sql = std::str::from_utf8(body).map_err(|_| HttpError::bad_request("the request's body is not UTF-8"))?;
+        return Ok(SqlRequest { sql: sql.to_owned(), params: vec![], database: None, settings: Map::new(), shape: JsonRowLayout::Arrays });
     }
     query::body(body)
 }

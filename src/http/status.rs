@@ -1,7 +1,7 @@
 //! Status endpoints (jobs, graph, cluster, errors, freshness), health checks and the console's files.
 
-use crate::app::App;
-use crate::failure::Failure;
+use crate::app::HttpState;
+use crate::failure::HttpError;
 use crate::query;
 use crate::rows::{find, objects};
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -20,7 +20,7 @@ pub(crate) async fn healthz() -> HttpResponse {
 
 /// `GET /readyz`: statements can be run, and every job that should run does; if not, 503 and the reason.
 #[utoipa::path(get, path = "/readyz", operation_id = "isReady", summary = "Readiness probe: statements are accepted and all jobs are running", description = "", responses((status = 200, description = "Ready", body = Object), (status = 503, description = "Not ready", body = Object)))]
-pub(crate) async fn readyz(request: HttpRequest, app: web::Data<App>) -> HttpResponse {
+pub(crate) async fn readyz(request: HttpRequest, app: web::Data<HttpState>) -> HttpResponse {
     let (catalog, frontiers) = (app.frontend.default_catalog(), app.frontend.frontiers());
     let name = |id: eddyline_types::JobId| catalog.relations.get(&id.into()).map_or_else(|| id.to_string(), |r| r.name.clone());
     let mut waiting: Vec<String> = vec![];
@@ -62,18 +62,18 @@ const CONSOLE: [(&str, &str); 11] = [
 ];
 
 /// `GET /`
-pub(crate) async fn console() -> Result<HttpResponse, Failure> {
+pub(crate) async fn console() -> Result<HttpResponse, HttpError> {
     console_file("index.html")
 }
 
 /// `GET /console/{file}`
-pub(crate) async fn console_part(path: web::Path<String>) -> Result<HttpResponse, Failure> {
+pub(crate) async fn console_part(path: web::Path<String>) -> Result<HttpResponse, HttpError> {
     console_file(&path)
 }
 
-fn console_file(name: &str) -> Result<HttpResponse, Failure> {
+fn console_file(name: &str) -> Result<HttpResponse, HttpError> {
     let (_, text) =
-        CONSOLE.iter().find(|(known, _)| *known == name).ok_or_else(|| Failure::not_found(format!("the console has no {name}")))?;
+        CONSOLE.iter().find(|(known, _)| *known == name).ok_or_else(|| HttpError::not_found(format!("the console has no {name}")))?;
     let kind = match name.rsplit('.').next() {
         Some("js") => "text/javascript; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
@@ -92,43 +92,43 @@ pub(crate) async fn cluster_page() -> HttpResponse {
     HttpResponse::Found().insert_header(("location", "/#/cluster")).finish()
 }
 
-async fn table(app: &App, request: &HttpRequest, key: &str, sql: &str) -> Result<HttpResponse, Failure> {
+async fn table(app: &HttpState, request: &HttpRequest, key: &str, sql: &str) -> Result<HttpResponse, HttpError> {
     let rows = objects(app, request, sql.to_owned(), vec![]).await?;
     Ok(HttpResponse::Ok().json(json!({ key: rows })))
 }
 
 /// `GET /v1/jobs`
 #[utoipa::path(get, path = "/v1/jobs", operation_id = "listJobs", summary = "List jobs", description = "", responses((status = 200, description = "Rows of eddy_catalog.jobs", body = Object)))]
-pub(crate) async fn jobs(request: HttpRequest, app: web::Data<App>) -> Result<HttpResponse, Failure> {
+pub(crate) async fn jobs(request: HttpRequest, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
     table(&app, &request, "jobs", "SELECT * FROM eddy_catalog.jobs ORDER BY id").await
 }
 
 /// `GET /v1/jobs/{id}`
 #[utoipa::path(get, path = "/v1/jobs/{id}", operation_id = "getJob", summary = "Get a job", description = "", responses((status = 200, description = "A row of eddy_catalog.jobs", body = Object)))]
-pub(crate) async fn job(request: HttpRequest, path: web::Path<String>, app: web::Data<App>) -> Result<HttpResponse, Failure> {
-    let id: i32 = path.parse().map_err(|_| Failure::bad_request(format!("\"{path}\" is not a valid job ID")))?;
+pub(crate) async fn job(request: HttpRequest, path: web::Path<String>, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
+    let id: i32 = path.parse().map_err(|_| HttpError::bad_request(format!("\"{path}\" is not a valid job ID")))?;
     let mut rows = objects(&app, &request, format!("SELECT * FROM eddy_catalog.jobs WHERE id = {id}"), vec![]).await?;
     match rows.pop() {
         Some(job) => Ok(HttpResponse::Ok().json(job)),
-        None => Err(Failure::not_found(format!("there is no job {id}"))),
+        None => Err(HttpError::not_found(format!("there is no job {id}"))),
     }
 }
 
 /// `GET /v1/freshness`
 #[utoipa::path(get, path = "/v1/freshness", operation_id = "getFreshness", summary = "Get the freshness of each job", description = "", responses((status = 200, description = "Rows of eddy_catalog.freshness", body = Object)))]
-pub(crate) async fn freshness(request: HttpRequest, app: web::Data<App>) -> Result<HttpResponse, Failure> {
+pub(crate) async fn freshness(request: HttpRequest, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
     table(&app, &request, "freshness", "SELECT * FROM eddy_catalog.freshness ORDER BY job").await
 }
 
 /// `GET /v1/cluster`
 #[utoipa::path(get, path = "/v1/cluster", operation_id = "listNodes", summary = "Nodes of the cluster", description = "", responses((status = 200, description = "Rows of eddy_catalog.nodes", body = Object)))]
-pub(crate) async fn cluster(request: HttpRequest, app: web::Data<App>) -> Result<HttpResponse, Failure> {
+pub(crate) async fn cluster(request: HttpRequest, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
     table(&app, &request, "nodes", "SELECT * FROM eddy_catalog.nodes").await
 }
 
 /// `GET /v1/errors?job=..&limit=..`, the newest first.
 #[utoipa::path(get, path = "/v1/errors", operation_id = "listErrors", summary = "Rows that could not be read or computed, the newest first", description = "", params(("job" = Option<String>, Query, description = "Job ID or relation name"), ("limit" = Option<u32>, Query, description = "Maximum rows; default: 100")), responses((status = 200, description = "Rows of eddy_catalog.errors", body = Object)))]
-pub(crate) async fn errors(request: HttpRequest, app: web::Data<App>) -> Result<HttpResponse, Failure> {
+pub(crate) async fn errors(request: HttpRequest, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
     let mut parameters = query::pairs(request.query_string())?;
     let limit = query::take_number(&mut parameters, "limit")?.unwrap_or(DEFAULT_ERRORS);
     let job = match query::take(&mut parameters, "job")? {
@@ -143,7 +143,7 @@ pub(crate) async fn errors(request: HttpRequest, app: web::Data<App>) -> Result<
 
 /// `GET /v1/graph`: relations and what they read, jobs and their fragments.
 #[utoipa::path(get, path = "/v1/graph", operation_id = "getGraph", summary = "Get the dependency graph and each job's fragments", description = "", responses((status = 200, description = "The graph", body = Object)))]
-pub(crate) async fn graph(app: web::Data<App>) -> HttpResponse {
+pub(crate) async fn graph(app: web::Data<HttpState>) -> HttpResponse {
     let catalog = app.frontend.default_catalog();
     let relations: Vec<Value> = catalog
         .relations

@@ -1,8 +1,8 @@
 //! `POST /v1/webhooks/{table}`: inserts webhook payloads and responds when they are durable.
 
-use crate::app::App;
-use crate::description::Inserted;
-use crate::failure::Failure;
+use crate::app::HttpState;
+use crate::failure::HttpError;
+use crate::openapi::Inserted;
 use crate::query::RelationName;
 use crate::rows::find;
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -14,8 +14,8 @@ pub(crate) async fn post(
     request: HttpRequest,
     path: web::Path<String>,
     payload: web::Payload,
-    app: web::Data<App>,
-) -> Result<HttpResponse, Failure> {
+    app: web::Data<HttpState>,
+) -> Result<HttpResponse, HttpError> {
     let relation = find(&app.frontend.default_catalog(), &path)?;
     let spec = relation.spec.as_ref().filter(|s| s.is_pushed()).ok_or_else(|| {
         Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" takes no webhooks", relation.name))
@@ -29,9 +29,9 @@ pub(crate) async fn post(
     let body = app.body(&request, payload).await?;
     let defaults = eddyline_session::column_defaults(&app.frontend.default_catalog(), &spec.columns);
     let mut warnings = Vec::new();
-    let observe = |columns: &mut eddyline_formats::Columns| warnings = app.missing_columns(relation.id, columns);
+    let observe = |columns: &mut eddyline_formats::RowBatchBuilder| warnings = app.missing_columns(relation.id, columns);
     let rows = eddyline_connect::webhook_rows(&spec, &defaults, |name| request.headers().get(name)?.to_str().ok(), &body, observe)
-        .map_err(|e| Failure { status: (e.sqlstate().0 == "28000").then_some(actix_web::http::StatusCode::UNAUTHORIZED), ..e.into() })?;
+        .map_err(|e| HttpError { status: (e.sqlstate().0 == "28000").then_some(actix_web::http::StatusCode::UNAUTHORIZED), ..e.into() })?;
     if rows.num_rows() == 0 {
         return Ok(HttpResponse::Ok().json(json!({ "rows": 0 })));
     }

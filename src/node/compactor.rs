@@ -1,10 +1,10 @@
 //! The compactor's lease, which one node holds at a time, and its calls to meta.
 
-use super::ownership::Ownership;
+use super::ownership::StoreOwnership;
 use eddyline_actors::CompactorLease;
 use eddyline_env::clock;
 use eddyline_protocol::VersionDelta;
-use eddyline_raft_meta::Meta;
+use eddyline_raft_meta::MetaHandle;
 use eddyline_store::DeletionAuthority;
 use eddyline_types::{NodeId, Result};
 use futures::future::BoxFuture;
@@ -13,19 +13,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Well below the lease duration.
-const INTERVAL: Duration = Duration::from_secs(5);
+const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Acquires and renews the compactor lease for this node.
 pub(super) struct LeaseHolder {
-    meta: Meta,
+    meta: MetaHandle,
     node: NodeId,
-    ownership: Arc<Ownership>,
+    ownership: Arc<StoreOwnership>,
     /// 0: none.
     lease: AtomicU64,
 }
 
 impl LeaseHolder {
-    pub(super) fn new(meta: Meta, node: NodeId, ownership: Arc<Ownership>) -> Self {
+    pub(super) fn new(meta: MetaHandle, node: NodeId, ownership: Arc<StoreOwnership>) -> Self {
         LeaseHolder { meta, node, ownership, lease: AtomicU64::new(0) }
     }
 
@@ -36,7 +36,7 @@ impl LeaseHolder {
                 tracing::info!(%error, "could not renew the compactor lease; retrying");
                 self.lease.store(0, Ordering::Release);
             }
-            clock::sleep(INTERVAL).await;
+            clock::sleep(RENEW_INTERVAL).await;
         }
     }
 

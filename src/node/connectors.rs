@@ -1,14 +1,14 @@
 //! Authorizes the worker's connectors, and gives them their secrets, their column defaults and their changed options.
 
 use crate::config::Config;
-use eddyline_actors::{OpenEndpoint, OpenSink, OpenSource, SourceOpening, Worker};
-use eddyline_connect::access::Access;
-use eddyline_connect::capture::CaptureContext;
-use eddyline_connect::{ReaderStart, SinkOpening, Vault, open_when_allowed};
+use eddyline_actors::{OpenEndpoint, OpenSink, OpenSource, SourceOpenParams, StreamWorker};
+use eddyline_connect::access::AccessPolicy;
+use eddyline_connect::cdc::CdcContext;
+use eddyline_connect::{ReaderStart, SecretVault, SinkWriterParams, open_when_allowed};
 use eddyline_env::clock;
 use eddyline_protocol::{Catalog, Relation};
-use eddyline_raft_meta::Meta;
-use eddyline_session::{Authorized, Authorizer, Frontend, capture_host, column_defaults, open_table_sink};
+use eddyline_raft_meta::MetaHandle;
+use eddyline_session::{AuthorizedConnector, ConnectorAuthorizer, Frontend, cdc_host, column_defaults, open_table_sink};
 use eddyline_types::{Error, ObjectId, Result};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,26 +26,31 @@ fn relation_of(catalog: &Catalog, id: ObjectId) -> Result<&Relation> {
 }
 
 /// A job may reach a compute node before its catalog entry does.
-async fn wait_for_relation(meta: &Meta, id: ObjectId) {
+async fn wait_for_relation(meta: &MetaHandle, id: ObjectId) {
     let mut catalog = meta.watch_catalog();
     let is_there = async { catalog.wait_for(|catalog| catalog.relations.contains_key(&id)).await.is_ok() };
     clock::timeout(CATALOG_WAIT, is_there).await;
 }
 
 /// Opens readers once they are authorized.
-pub(super) fn open_source(vault: &Arc<Vault>, meta: &Meta, config: &Config, frontend: watch::Receiver<Option<Frontend>>) -> OpenSource {
+pub(super) fn open_source(
+    vault: &Arc<SecretVault>,
+    meta: &MetaHandle,
+    config: &Config,
+    frontend: watch::Receiver<Option<Frontend>>,
+) -> OpenSource {
     let (vault, meta) = (vault.clone(), meta.clone());
     let (spool_dir, limit) = (config.data_dir.clone(), config.memory_limit_bytes);
     let access = config.access.clone();
-    Arc::new(move |opening: SourceOpening| {
-        let SourceOpening { relation, spec, index, count, offsets } = opening;
-        let capture = spec.is_capture().then(|| CaptureContext {
+    Arc::new(move |opening: SourceOpenParams| {
+        let SourceOpenParams { relation, spec, index, count, offsets } = opening;
+        let capture = spec.is_cdc().then(|| CdcContext {
             source: relation,
             catalog: meta.watch_catalog(),
             transaction_bytes: (limit / TRANSACTION_SHARE) as usize,
-            is_memory_short: Arc::new(move || super::memory::is_short(limit)),
+            is_memory_short: Arc::new(move || super::memory::is_under_pressure(limit)),
             spool_dir: spool_dir.clone(),
-            host: capture_host(frontend.clone(), relation),
+            host: cdc_host(frontend.clone(), relation),
         });
         let defaults = column_defaults(&meta.catalog(), &spec.columns);
         let start = ReaderStart { index, count, offsets, defaults, capture, access: access.clone() };
@@ -55,8 +60,8 @@ pub(super) fn open_source(vault: &Arc<Vault>, meta: &Meta, config: &Config, fron
             wait_for_relation(&meta, relation).await;
             open_when_allowed(&spec.clone(), move || {
                 let catalog = meta.catalog();
-                let authorizer = Authorizer { vault: &vault, access: &start.access, catalog: &catalog };
-                let Authorized { spec, redactor } = authorizer.connector(relation_of(&catalog, relation)?, &spec)?;
+                let authorizer = ConnectorAuthorizer { vault: &vault, access: &start.access, catalog: &catalog };
+                let AuthorizedConnector { spec, redactor } = authorizer.connector(relation_of(&catalog, relation)?, &spec)?;
                 Ok(redactor.reader(eddyline_connect::open(&spec, start.clone())))
             })
         })
@@ -64,9 +69,9 @@ pub(super) fn open_source(vault: &Arc<Vault>, meta: &Meta, config: &Config, fron
 }
 
 /// Opens writers that are authorized. That needs the node's frontend, which starts later.
-pub(super) fn open_sink(vault: &Arc<Vault>, meta: &Meta, frontend: watch::Receiver<Option<Frontend>>) -> OpenSink {
+pub(super) fn open_sink(vault: &Arc<SecretVault>, meta: &MetaHandle, frontend: watch::Receiver<Option<Frontend>>) -> OpenSink {
     let (vault, meta) = (vault.clone(), meta.clone());
-    Arc::new(move |opening: SinkOpening| {
+    Arc::new(move |opening: SinkWriterParams| {
         let vault = vault.clone();
         let meta = meta.clone();
         let mut frontend = frontend.clone();
@@ -78,29 +83,30 @@ pub(super) fn open_sink(vault: &Arc<Vault>, meta: &Meta, frontend: watch::Receiv
             }
             wait_for_relation(&meta, opening.relation).await;
             let catalog = meta.catalog();
-            let authorizer = Authorizer { vault: &vault, access: &frontend.limits().access, catalog: &catalog };
-            let Authorized { spec, redactor } = authorizer.connector(relation_of(&catalog, opening.relation)?, &opening.spec)?;
-            redactor.writer(eddyline_connect::open_sink(SinkOpening { spec, ..opening }).await)
+            let authorizer = ConnectorAuthorizer { vault: &vault, access: &frontend.limits().access, catalog: &catalog };
+            let AuthorizedConnector { spec, redactor } = authorizer.connector(relation_of(&catalog, opening.relation)?, &opening.spec)?;
+            redactor.writer(eddyline_connect::open_sink(SinkWriterParams { spec, ..opening }).await)
         })
     })
 }
 
 /// Opens endpoints for embeddings that are authorized. They name no files.
-pub(super) fn open_endpoint(vault: &Arc<Vault>, meta: &Meta) -> OpenEndpoint {
+pub(super) fn open_endpoint(vault: &Arc<SecretVault>, meta: &MetaHandle) -> OpenEndpoint {
     let (vault, meta) = (vault.clone(), meta.clone());
     Arc::new(move |relation, spec| {
         let catalog = meta.catalog();
-        Authorizer { vault: &vault, access: &Access::default(), catalog: &catalog }.endpoint(relation_of(&catalog, relation)?, spec)
+        ConnectorAuthorizer { vault: &vault, access: &AccessPolicy::default(), catalog: &catalog }
+            .endpoint(relation_of(&catalog, relation)?, spec)
     })
 }
 
 /// Shares the frontend with the worker's sinks. The frontend holds the worker, so dropping the guard breaks the reference cycle.
-pub(super) struct Lent(watch::Sender<Option<Frontend>>);
+pub(super) struct FrontendGuard(watch::Sender<Option<Frontend>>);
 
-impl Lent {
+impl FrontendGuard {
     pub(super) fn new(to: watch::Sender<Option<Frontend>>, frontend: Frontend) -> Self {
         to.send_replace(Some(frontend));
-        Lent(to)
+        FrontendGuard(to)
     }
 
     /// Holds the guard until the task is cancelled.
@@ -109,14 +115,14 @@ impl Lent {
     }
 }
 
-impl Drop for Lent {
+impl Drop for FrontendGuard {
     fn drop(&mut self) {
         self.0.send_replace(None);
     }
 }
 
 /// Passes options changed by ALTER .. SET to running connectors.
-pub(super) async fn tell_options(worker: Worker, meta: Meta) {
+pub(super) async fn propagate_options(worker: StreamWorker, meta: MetaHandle) {
     let mut catalog = meta.watch_catalog();
     while catalog.changed().await.is_ok() {
         let now = catalog.borrow_and_update().clone();

@@ -4,26 +4,26 @@
 //! reaches the object store and other nodes through what it is given, so a simulation runs many on one thread.
 
 use super::compactor::LeaseHolder;
-use super::connectors::{Lent, open_endpoint, open_sink, open_source, tell_options};
+use super::connectors::{FrontendGuard, open_endpoint, open_sink, open_source, propagate_options};
+use super::dml_router::DmlRouter;
 use super::locks::LockService;
-use super::ownership::Ownership;
-use super::queues::Queues;
-use super::startup::{Foundation, Peers};
-use super::system::NodeSystem;
+use super::ownership::StoreOwnership;
+use super::startup::{ClusterConnections, NodeContext};
+use super::system::NodeSystemState;
 use super::{COMMIT_WAIT, memory, plain, retention};
 use crate::config::Config;
 use anyhow::{Context, Result};
-use eddyline_actors::{CompactionConfig, Worker, WorkerConfig};
+use eddyline_actors::{CompactionConfig, StreamWorker, WorkerConfig};
 use eddyline_env::spawn;
-use eddyline_objects::Objects;
-use eddyline_protocol::Version;
+use eddyline_objects::ObjectStorage;
+use eddyline_protocol::StoreVersion;
 use eddyline_protocol::control::DmlSink;
-use eddyline_protocol::node::Role;
-use eddyline_raft_meta::Meta;
-use eddyline_raft_meta::cluster::attend::attend;
-use eddyline_rpc::Transport;
+use eddyline_protocol::node::NodeRole;
+use eddyline_raft_meta::MetaHandle;
+use eddyline_raft_meta::cluster::control_stream::follow_leader;
+use eddyline_rpc::RpcTransport;
 use eddyline_session::tls::ServerTls;
-use eddyline_session::{Frontend, FrontendParts, Limits, MetaCoordinator};
+use eddyline_session::{Frontend, FrontendLimits, FrontendParts, RaftMetaClient};
 use eddyline_store::{Store, StoreConfig};
 use eddyline_types::{Error, NodeId};
 use futures::future::BoxFuture;
@@ -42,9 +42,9 @@ const DRAIN_WAIT: Duration = Duration::from_secs(10);
 /// What a node runs on. A simulation replaces all of it.
 pub struct Infrastructure {
     /// The object store.
-    pub objects: Objects,
+    pub objects: ObjectStorage,
     /// The network between nodes.
-    pub transport: Transport,
+    pub transport: RpcTransport,
     /// Interval between garbage collections.
     pub garbage_interval: Duration,
     /// In a cluster: see [`StoreConfig::reader_grace`].
@@ -53,7 +53,7 @@ pub struct Infrastructure {
 
 impl Infrastructure {
     /// With the intervals of a real server.
-    pub fn new(objects: Objects, transport: Transport) -> Self {
+    pub fn new(objects: ObjectStorage, transport: RpcTransport) -> Self {
         let garbage_interval = CompactionConfig::default().garbage_interval;
         Infrastructure { objects, transport, garbage_interval, reader_grace: Duration::from_secs(600) }
     }
@@ -62,29 +62,29 @@ impl Infrastructure {
 /// The running engines of a node, without client listeners.
 pub struct Core {
     pub(super) node: NodeId,
-    pub(super) roles: Vec<Role>,
-    pub(super) meta: Meta,
-    ownership: Arc<Ownership>,
+    pub(super) roles: Vec<NodeRole>,
+    pub(super) meta: MetaHandle,
+    ownership: Arc<StoreOwnership>,
     store: Store,
-    pub(super) worker: Option<Worker>,
+    pub(super) worker: Option<StreamWorker>,
     frontend: Frontend,
-    system: Arc<NodeSystem>,
+    system: Arc<NodeSystemState>,
     compaction: Option<CancellationToken>,
     /// Ends the tasks of this node.
     pub(super) stop: CancellationToken,
-    peers: Option<Peers>,
+    peers: Option<ClusterConnections>,
 }
 
 /// State shared by the startup steps.
-struct Assembly<'a> {
+struct CoreBuilder<'a> {
     config: &'a Config,
-    base: Foundation,
+    base: NodeContext,
     store: Store,
     stop: CancellationToken,
 }
 
-impl Assembly<'_> {
-    fn has(&self, role: Role) -> bool {
+impl CoreBuilder<'_> {
+    fn has(&self, role: NodeRole) -> bool {
         self.base.roles.contains(&role)
     }
 
@@ -98,12 +98,12 @@ impl Assembly<'_> {
         self.background("ownership", Box::pin(self.base.ownership.clone().watch()));
         // A coordinator in this process installs versions itself.
         if self.base.peers.is_some() {
-            self.background("show", Box::pin(async move { meta.show(store).await }));
+            self.background("show", Box::pin(async move { meta.apply_versions(store).await }));
         }
     }
 
-    async fn start_worker(&self, frontend: watch::Receiver<Option<Frontend>>) -> Result<Worker> {
-        let (config, store, Foundation { node, meta, vault, peers, .. }) = (self.config, &self.store, &self.base);
+    async fn start_worker(&self, frontend: watch::Receiver<Option<Frontend>>) -> Result<StreamWorker> {
+        let (config, store, NodeContext { node, meta, vault, peers, .. }) = (self.config, &self.store, &self.base);
         let mut settings = WorkerConfig {
             backfill_rows: config.backfill_rows,
             keeps_past: !config.time_travel_retention.is_zero(),
@@ -120,24 +120,24 @@ impl Assembly<'_> {
         }
         // The worker never waits for meta; what is in flight is bounded by the barriers in flight.
         let (events, for_meta) = mpsc::unbounded_channel();
-        if !self.has(Role::Compute) {
-            return Worker::start(WorkerConfig { arbiters: 1, ..settings }, store.clone(), events).map_err(plain);
+        if !self.has(NodeRole::Compute) {
+            return StreamWorker::start(WorkerConfig { arbiters: 1, ..settings }, store.clone(), events).map_err(plain);
         }
-        let worker = Worker::start(settings, store.clone(), events).map_err(plain)?;
+        let worker = StreamWorker::start(settings, store.clone(), events).map_err(plain)?;
         match peers {
             Some(peers) => {
                 peers.services.set_worker(worker.clone(), LockService::new(worker.clone(), meta.clone(), store.clone()));
-                self.background("attend", Box::pin(attend(peers.leader.clone(), *node, Arc::new(worker.clone()), for_meta)));
+                self.background("attend", Box::pin(follow_leader(peers.leader.clone(), *node, Arc::new(worker.clone()), for_meta)));
             }
             None => meta.start(Arc::new(worker.clone()), for_meta, store.clone()).await.map_err(plain)?,
         }
-        self.background("connector-options", Box::pin(tell_options(worker.clone(), meta.clone())));
+        self.background("connector-options", Box::pin(propagate_options(worker.clone(), meta.clone())));
         self.background("memory", Box::pin(memory::watch(worker.clone(), store.clone(), config.memory_limit_bytes)));
         Ok(worker)
     }
 
-    fn start_compaction(&self, worker: &Worker, garbage_interval: Duration) -> CancellationToken {
-        let Foundation { node, meta, ownership, .. } = &self.base;
+    fn start_compaction(&self, worker: &StreamWorker, garbage_interval: Duration) -> CancellationToken {
+        let NodeContext { node, meta, ownership, .. } = &self.base;
         let lease = Arc::new(LeaseHolder::new(meta.clone(), *node, ownership.clone()));
         self.background("compactor-lease", Box::pin(lease.clone().keep()));
         self.background(
@@ -148,25 +148,25 @@ impl Assembly<'_> {
         worker.start_compaction(CompactionConfig { retention, garbage_interval, ..CompactionConfig::default() }, lease)
     }
 
-    fn start_sessions(&self, worker: Option<&Worker>) -> Result<(Frontend, Arc<NodeSystem>)> {
-        let (config, store, Foundation { node, meta, vault, peers, .. }) = (self.config, &self.store, &self.base);
-        let others = peers.as_ref().filter(|_| self.has(Role::Frontend)).map(|peers| peers.nodes.clone());
-        let system = Arc::new(NodeSystem::new(config, meta.clone(), worker.cloned(), store.clone(), others));
+    fn start_sessions(&self, worker: Option<&StreamWorker>) -> Result<(Frontend, Arc<NodeSystemState>)> {
+        let (config, store, NodeContext { node, meta, vault, peers, .. }) = (self.config, &self.store, &self.base);
+        let others = peers.as_ref().filter(|_| self.has(NodeRole::Frontend)).map(|peers| peers.nodes.clone());
+        let system = Arc::new(NodeSystemState::new(config, meta.clone(), worker.cloned(), store.clone(), others));
         let dml: Arc<dyn DmlSink> = match peers {
-            Some(peers) => Arc::new(Queues::new(*node, meta.clone(), store.clone(), peers.nodes.clone())),
+            Some(peers) => Arc::new(DmlRouter::new(*node, meta.clone(), store.clone(), peers.nodes.clone())),
             None => Arc::new(worker.context("a standalone server has a worker")?.clone()),
         };
-        let limits = Limits {
+        let limits = FrontendLimits {
             query_memory_bytes: (config.memory_limit_bytes / 4) as usize,
             client_memory_bytes: (config.memory_limit_bytes / 4) as usize,
             session_defaults: config.session_defaults.clone(),
             access: config.access.clone(),
-            ..Limits::default()
+            ..FrontendLimits::default()
         };
         let parts = FrontendParts {
             node: *node,
             limits,
-            coordinator: Arc::new(MetaCoordinator::new(meta.clone(), COMMIT_WAIT)),
+            coordinator: Arc::new(RaftMetaClient::new(meta.clone(), COMMIT_WAIT)),
             store: store.clone(),
             dml,
             system: system.clone(),
@@ -180,7 +180,7 @@ impl Assembly<'_> {
 impl Core {
     /// Starts the node's roles and returns once it has joined. The error is one line for the user.
     pub async fn start(config: &Config, infrastructure: Infrastructure) -> Result<Core> {
-        let base = Foundation::open(config, &infrastructure).await?;
+        let base = NodeContext::open(config, &infrastructure).await?;
         let mut objects = infrastructure.objects;
         if config.disk_cache_bytes > 0 {
             objects = objects.with_disk_cache(&config.data_dir.join("cache"), config.disk_cache_bytes).await.map_err(plain)?;
@@ -190,20 +190,20 @@ impl Core {
         let reader_grace = if base.peers.is_some() { infrastructure.reader_grace } else { Duration::ZERO };
         let settings = StoreConfig { block_cache_bytes: eighth, shared_buffer_bytes: eighth, reader_grace, ..StoreConfig::default() };
         let store = Store::open(objects, settings, base.meta.version()).await.map_err(plain)?;
-        let assembly = Assembly { config, base, store, stop: CancellationToken::new() };
+        let assembly = CoreBuilder { config, base, store, stop: CancellationToken::new() };
         assembly.follow_meta();
-        let compacts = assembly.has(Role::Compactor);
+        let compacts = assembly.has(NodeRole::Compactor);
         let (lent, for_sinks) = watch::channel(None);
-        let worker = if compacts || assembly.has(Role::Compute) { Some(assembly.start_worker(for_sinks).await?) } else { None };
+        let worker = if compacts || assembly.has(NodeRole::Compute) { Some(assembly.start_worker(for_sinks).await?) } else { None };
         let compaction =
             worker.as_ref().filter(|_| compacts).map(|worker| assembly.start_compaction(worker, infrastructure.garbage_interval));
         let (frontend, system) = assembly.start_sessions(worker.as_ref())?;
-        assembly.background("lend-frontend", Box::pin(Lent::new(lent, frontend.clone()).keep()));
+        assembly.background("lend-frontend", Box::pin(FrontendGuard::new(lent, frontend.clone()).keep()));
         frontend.drop_temporary(None);
-        if assembly.has(Role::Frontend) {
+        if assembly.has(NodeRole::Frontend) {
             frontend.finish_upgrade().await.map_err(plain)?;
         }
-        let Assembly { base: Foundation { node, roles, meta, ownership, peers, .. }, store, stop, .. } = assembly;
+        let CoreBuilder { base: NodeContext { node, roles, meta, ownership, peers, .. }, store, stop, .. } = assembly;
         Ok(Core { node, roles, meta, ownership, store, worker, frontend, system, compaction, stop, peers })
     }
 
@@ -216,7 +216,7 @@ impl Core {
     }
 
     /// The newest committed version that this node knows.
-    pub fn version(&self) -> Arc<Version> {
+    pub fn version(&self) -> Arc<StoreVersion> {
         self.meta.version()
     }
 
@@ -230,12 +230,12 @@ impl Core {
         if self.peers.is_none() {
             return;
         }
-        if self.roles.contains(&Role::Compute)
+        if self.roles.contains(&NodeRole::Compute)
             && let Err(error) = self.meta.drain(self.node, DRAIN_WAIT).await
         {
             tracing::warn!(%error, "could not drain this node; its shards will recover on other nodes");
         }
-        if self.roles.contains(&Role::Meta)
+        if self.roles.contains(&NodeRole::Meta)
             && let Err(error) = self.meta.step_down().await
         {
             tracing::warn!(%error, "could not transfer leadership; the other meta nodes will hold an election");

@@ -6,13 +6,13 @@
 use super::ownership::{mark, marks, restorable, restore, take_over};
 use crate::config::{ClusterConfig, Config};
 use anyhow::{Context, Result, anyhow, bail};
-use eddyline_connect::Vault;
+use eddyline_connect::SecretVault;
 use eddyline_env::{clock, random};
-use eddyline_objects::Objects;
-use eddyline_protocol::node::{NodeInfo, Role};
-use eddyline_raft_meta::Meta;
-use eddyline_raft_meta::cluster::leader::Leader;
-use eddyline_rpc::{Hello, Local, Transport};
+use eddyline_objects::ObjectStorage;
+use eddyline_protocol::node::{NodeInfo, NodeRole};
+use eddyline_raft_meta::MetaHandle;
+use eddyline_raft_meta::cluster::leader::LeaderClient;
+use eddyline_rpc::{Hello, LocalEndpoint, RpcTransport};
 use eddyline_types::NodeId;
 use serde::{Deserialize, Serialize};
 use std::io::Write;
@@ -22,10 +22,10 @@ use std::time::Duration;
 /// The file in the data directory.
 const FILE: &str = "node.toml";
 /// Interval between checks for the store's owner mark.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct IdentityFile {
     /// Hexadecimal, because TOML integers cannot hold every `u64`.
     cluster: String,
     node: u32,
@@ -35,18 +35,18 @@ struct Stored {
 }
 
 /// The cluster and node IDs of this process.
-pub struct Identity {
+pub struct NodeIdentity {
     pub cluster: u64,
     pub node: NodeId,
     /// The cluster does not exist yet, and this node bootstraps it.
-    pub is_founding: bool,
+    pub is_bootstrapping: bool,
     /// The backup to bootstrap from.
     restores: Option<String>,
     file: PathBuf,
     key: PathBuf,
 }
 
-impl Identity {
+impl NodeIdentity {
     /// Name of the cluster in handshakes.
     pub fn name(&self) -> String {
         format!("{:016x}", self.cluster)
@@ -55,9 +55,9 @@ impl Identity {
     /// Loads the identity, or obtains one by bootstrapping or joining.
     pub async fn find(
         all: &Config,
-        objects: &Objects,
+        objects: &ObjectStorage,
         config: &ClusterConfig,
-        transport: &Transport,
+        transport: &RpcTransport,
         info: &NodeInfo,
         wait: Duration,
     ) -> Result<Self> {
@@ -65,25 +65,28 @@ impl Identity {
         let marked = marks(objects).await.map_err(super::plain)?;
         if let Ok(text) = std::fs::read_to_string(&file) {
             let damaged = || anyhow!("{} is damaged; with an empty data directory the node joins as a new one", file.display());
-            let stored: Stored = toml::from_str(&text).map_err(|_| damaged())?;
+            let stored: IdentityFile = toml::from_str(&text).map_err(|_| damaged())?;
             let cluster = u64::from_str_radix(&stored.cluster, 16).map_err(|_| damaged())?;
             let node = NodeId(stored.node);
-            let is_founding = stored.restores.is_some() || (marked.is_empty() && node == NodeId(1));
-            if !is_founding && marked != [cluster] {
+            let is_bootstrapping = stored.restores.is_some() || (marked.is_empty() && node == NodeId(1));
+            if !is_bootstrapping && marked != [cluster] {
                 bail!("the object store does not belong to cluster {}, which owns this data directory", stored.cluster);
             }
-            return Ok(Identity { cluster, node, is_founding, restores: stored.restores, file, key });
+            return Ok(NodeIdentity { cluster, node, is_bootstrapping, restores: stored.restores, file, key });
         }
-        let is_first = info.does(Role::Meta) && config.meta.first() == Some(&config.advertise);
+        let is_first = info.has_role(NodeRole::Meta) && config.meta.first() == Some(&config.advertise);
         let restores = all.restore.clone().filter(|_| is_first);
         if let Some(backup) = &restores {
             // A mistake must not fence the running owner.
             restorable(objects, backup).await.map_err(super::plain)?;
         }
-        let is_founding = is_first && (marked.is_empty() || restores.is_some());
-        let (cluster, node) =
-            if is_founding { (random::next_u64().max(1), NodeId(1)) } else { Self::join(objects, config, transport, info, wait).await? };
-        let identity = Identity { cluster, node, is_founding, restores, file, key };
+        let is_bootstrapping = is_first && (marked.is_empty() || restores.is_some());
+        let (cluster, node) = if is_bootstrapping {
+            (random::next_u64().max(1), NodeId(1))
+        } else {
+            Self::join(objects, config, transport, info, wait).await?
+        };
+        let identity = NodeIdentity { cluster, node, is_bootstrapping, restores, file, key };
         identity.store()?;
         if identity.restores.is_some() {
             // Joining nodes must not find the old cluster's mark.
@@ -93,9 +96,9 @@ impl Identity {
     }
 
     async fn join(
-        objects: &Objects,
+        objects: &ObjectStorage,
         config: &ClusterConfig,
-        transport: &Transport,
+        transport: &RpcTransport,
         info: &NodeInfo,
         wait: Duration,
     ) -> Result<(u64, NodeId)> {
@@ -103,21 +106,22 @@ impl Identity {
         let cluster = loop {
             match marks(objects).await.map_err(super::plain)?.as_slice() {
                 [cluster] => break *cluster,
-                [] if clock::now() < deadline => clock::sleep(PAUSE).await,
+                [] if clock::now() < deadline => clock::sleep(POLL_INTERVAL).await,
                 [] => bail!(
                     "no cluster was created in this object store within {wait:?}: start the first --meta node with the same --store-url"
                 ),
                 _ => bail!("the object store is marked by several clusters; it cannot be used"),
             }
         };
-        let leader = Leader::new(Local::new(Hello::new(format!("{cluster:016x}"), 0), transport.clone()), config.meta.clone());
-        let left = deadline.saturating_duration_since(clock::now()).max(PAUSE);
-        let node = Meta::register(&leader, None, info.clone(), left).await.map_err(super::plain)?;
+        let leader =
+            LeaderClient::new(LocalEndpoint::new(Hello::new(format!("{cluster:016x}"), 0), transport.clone()), config.meta.clone());
+        let left = deadline.saturating_duration_since(clock::now()).max(POLL_INTERVAL);
+        let node = MetaHandle::register(&leader, None, info.clone(), left).await.map_err(super::plain)?;
         Ok((cluster, node))
     }
 
     fn store(&self) -> Result<()> {
-        let text = toml::to_string(&Stored { cluster: self.name(), node: self.node.0, restores: self.restores.clone() })?;
+        let text = toml::to_string(&IdentityFile { cluster: self.name(), node: self.node.0, restores: self.restores.clone() })?;
         let (temporary, directory) = (self.file.with_extension("new"), self.file.with_file_name("."));
         let written = std::fs::File::create(&temporary)
             .and_then(|mut f| f.write_all(text.as_bytes()).and_then(|()| f.sync_all()))
@@ -127,22 +131,29 @@ impl Identity {
     }
 
     /// Bootstraps the cluster if necessary, and registers this node's current address and roles.
-    pub async fn establish(&mut self, meta: &Meta, leader: &Leader, objects: &Objects, info: NodeInfo, wait: Duration) -> Result<()> {
-        if !self.is_founding {
+    pub async fn establish(
+        &mut self,
+        meta: &MetaHandle,
+        leader: &LeaderClient,
+        objects: &ObjectStorage,
+        info: NodeInfo,
+        wait: Duration,
+    ) -> Result<()> {
+        if !self.is_bootstrapping {
             // A restarted node may have a new address.
-            return Meta::register(leader, Some(self.node), info, wait).await.map(drop).map_err(super::plain);
+            return MetaHandle::register(leader, Some(self.node), info, wait).await.map(drop).map_err(super::plain);
         }
         if meta.cluster() == 0 {
             // Kept in a file too: a backup does not have it.
-            let key = Vault::key_of(&self.key).map_err(super::plain)?;
+            let key = SecretVault::key_of(&self.key).map_err(super::plain)?;
             match &self.restores {
                 Some(backup) => restore(objects, meta, backup, self.cluster, key).await,
-                None => meta.found(self.cluster, key).await,
+                None => meta.bootstrap(self.cluster, key).await,
             }
             .map_err(super::plain)?;
         }
         let known = meta.nodes().contains_key(&self.node).then_some(self.node);
-        let node = Meta::register(leader, known, info, wait).await.map_err(super::plain)?;
+        let node = MetaHandle::register(leader, known, info, wait).await.map_err(super::plain)?;
         if node != self.node {
             bail!("the first node of a cluster is number 1, not {node}");
         }

@@ -3,15 +3,15 @@
 //! Each lock guard of a session is one RPC stream, so its locks are released soon after the session is lost. Writes use the same stream,
 //! so nothing is written under released locks. After a write, the locks are held until it commits, even if the session ends.
 
-use super::services::NOT_HERE;
+use super::services::WRONG_NODE;
 use arrow::array::BinaryArray;
-use eddyline_actors::Worker;
+use eddyline_actors::StreamWorker;
 use eddyline_env::spawn;
-use eddyline_protocol::control::{DmlChanges, DmlSink, LockTarget, Written};
+use eddyline_protocol::control::{DmlChanges, DmlSink, LockTarget, WriteReceipt};
 use eddyline_protocol::{chunk_bytes, codec};
-use eddyline_raft_meta::Meta;
-use eddyline_rpc::{Receiving, Sending, Stream};
-use eddyline_serving::{HeldHere, Owner, RowLocks};
+use eddyline_raft_meta::MetaHandle;
+use eddyline_rpc::{ReceiveHalf, RpcStream, SendHalf};
+use eddyline_serving::{LocalLockGuard, LockOwner, RowLocks};
 use eddyline_store::Store;
 use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
@@ -23,23 +23,23 @@ use std::time::Duration;
 /// RPC method of the lock stream.
 pub const LOCKS: u32 = 0x202;
 /// Timeout for sending a response to a frontend.
-const ANSWER_WAIT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longer than any statement waits for its commit.
 const COMMIT_WAIT: Duration = Duration::from_secs(600);
 
 /// The first message of a lock stream, which identifies its locks.
 #[derive(Serialize, Deserialize)]
-pub struct Opening {
+pub struct LockStreamHeader {
     /// The node ID in the high bits and the session ID in the low bits.
-    pub owner: Owner,
+    pub owner: LockOwner,
     /// Unique on the owner's node until it restarts.
     pub number: u64,
 }
 
 /// A request on a lock stream.
 #[derive(Serialize, Deserialize)]
-pub enum Request {
-    /// Answered by [`Locked`].
+pub enum RemoteLockRequest {
+    /// Answered by [`RemoteLockResponse`].
     Lock {
         table: ObjectId,
         /// Keys of its rows; `None`: all.
@@ -52,7 +52,7 @@ pub enum Request {
         /// Other lock sets of the same session that protect the write.
         others: Vec<u64>,
     },
-    /// Answered by [`Locked`]. Needs codec version 15.
+    /// Answered by [`RemoteLockResponse`]. Needs codec version 15.
     LockNames {
         table: ObjectId,
         /// See [`LockTarget::Shared`].
@@ -65,39 +65,39 @@ pub enum Request {
 
 /// The result of a lock request.
 #[derive(Serialize, Deserialize)]
-pub struct Locked {
+pub struct RemoteLockResponse {
     pub is_locked: bool,
     /// A store version that includes all writes of earlier lock holders.
     pub version: u64,
 }
 
 /// The locks were lost, and nothing was written.
-pub fn lost() -> Error {
+pub fn locks_lost() -> Error {
     let message = "could not serialize access: row locks were lost because their node failed or the table moved";
     Error::new(ErrorKind::Unavailable, SqlState::SERIALIZATION_FAILURE, message).with_hint("Run the transaction again.")
 }
 
-type Slot = Arc<Mutex<Option<HeldHere>>>;
+type LockSlot = Arc<Mutex<Option<LocalLockGuard>>>;
 
 /// The locks of the tables of this node.
 pub struct LockService {
-    worker: Worker,
-    meta: Meta,
+    worker: StreamWorker,
+    meta: MetaHandle,
     store: Store,
     locks: RowLocks,
     /// Lock sets that no write has taken over yet, by owner and number.
-    held: Mutex<HashMap<(Owner, u64), Slot>>,
+    held: Mutex<HashMap<(LockOwner, u64), LockSlot>>,
 }
 
 impl LockService {
-    pub fn new(worker: Worker, meta: Meta, store: Store) -> Arc<Self> {
+    pub fn new(worker: StreamWorker, meta: MetaHandle, store: Store) -> Arc<Self> {
         Arc::new(LockService { worker, meta, store, locks: RowLocks::default(), held: Mutex::default() })
     }
 
     /// Serves the locks of one statement, or of a part of a transaction, until the session ends them.
-    pub async fn serve(self: &Arc<Self>, opening: &[u8], stream: &mut Stream) -> Result<()> {
-        let Opening { owner, number } = codec::decode(opening)?;
-        let slot: Slot = Arc::new(Mutex::new(Some(self.locks.none(owner))));
+    pub async fn serve(self: &Arc<Self>, opening: &[u8], stream: &mut RpcStream) -> Result<()> {
+        let LockStreamHeader { owner, number } = codec::decode(opening)?;
+        let slot: LockSlot = Arc::new(Mutex::new(Some(self.locks.none(owner))));
         self.held.lock().insert((owner, number), slot.clone());
         let (sending, mut receiving) = stream.split();
         let ended = self.answer(owner, &slot, &sending, &mut receiving).await;
@@ -105,22 +105,28 @@ impl LockService {
         ended
     }
 
-    async fn answer(self: &Arc<Self>, owner: Owner, slot: &Slot, sending: &Sending<'_>, receiving: &mut Receiving<'_>) -> Result<()> {
+    async fn answer(
+        self: &Arc<Self>,
+        owner: LockOwner,
+        slot: &LockSlot,
+        sending: &SendHalf<'_>,
+        receiving: &mut ReceiveHalf<'_>,
+    ) -> Result<()> {
         while let Some(message) = receiving.next_long().await? {
             let (table, keys, is_exclusive, waits) = match codec::decode(&message)? {
-                Request::Lock { table, keys, waits } => (table, keys, None, waits),
-                Request::LockNames { table, names, is_exclusive, waits } => (table, Some(names), Some(is_exclusive), waits),
-                Request::Write { others } => {
+                RemoteLockRequest::Lock { table, keys, waits } => (table, keys, None, waits),
+                RemoteLockRequest::LockNames { table, names, is_exclusive, waits } => (table, Some(names), Some(is_exclusive), waits),
+                RemoteLockRequest::Write { others } => {
                     let changes = receiving.next_long().await?.ok_or_else(|| Error::internal("a write without changes"))?;
                     let written = self.write(owner, slot, &others, chunk_bytes::decode_changes(&changes)?).await;
-                    sending.send_long(&[&codec::encode(&written)?], ANSWER_WAIT).await?;
+                    sending.send_long(&[&codec::encode(&written)?], RESPONSE_TIMEOUT).await?;
                     continue;
                 }
             };
             if !self.worker.has_queues(&[table]) {
-                return Err(Error::new(ErrorKind::Unavailable, NOT_HERE, "the table is on another node"));
+                return Err(Error::new(ErrorKind::Unavailable, WRONG_NODE, "the table is on another node"));
             }
-            let mut held = slot.lock().take().ok_or_else(lost)?;
+            let mut held = slot.lock().take().ok_or_else(locks_lost)?;
             let keys = keys.map(BinaryArray::from_iter_values);
             let target = match (&keys, is_exclusive) {
                 (Some(names), Some(true)) => LockTarget::Exclusive(names),
@@ -137,21 +143,27 @@ impl LockService {
                 is_locked = true;
             }
             *slot.lock() = Some(held);
-            let answer = Locked { is_locked, version: *self.store.versions().borrow() };
-            sending.send_long(&[&codec::encode(&answer)?], ANSWER_WAIT).await?;
+            let answer = RemoteLockResponse { is_locked, version: *self.store.versions().borrow() };
+            sending.send_long(&[&codec::encode(&answer)?], RESPONSE_TIMEOUT).await?;
         }
         Ok(())
     }
 
-    async fn write(self: &Arc<Self>, owner: Owner, slot: &Slot, others: &[u64], changes: Vec<(ObjectId, DmlChanges)>) -> Result<Written> {
-        let mut held = slot.lock().take().ok_or_else(lost)?;
+    async fn write(
+        self: &Arc<Self>,
+        owner: LockOwner,
+        slot: &LockSlot,
+        others: &[u64],
+        changes: Vec<(ObjectId, DmlChanges)>,
+    ) -> Result<WriteReceipt> {
+        let mut held = slot.lock().take().ok_or_else(locks_lost)?;
         for number in others {
             let other = self.held.lock().get(&(owner, *number)).and_then(|slot| slot.lock().take());
-            held.merge(other.ok_or_else(lost)?);
+            held.merge(other.ok_or_else(locks_lost)?);
         }
         let tables: Vec<ObjectId> = changes.iter().map(|(table, _)| *table).collect();
         if !self.worker.has_queues(&tables) {
-            return Err(lost());
+            return Err(locks_lost());
         }
         let written = match self.worker.write(changes).await {
             Ok(written) => written,

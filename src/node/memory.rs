@@ -2,7 +2,7 @@
 //!
 //! Caches and buffers have fixed shares. Memory of queries, connections and the allocator is measured only through the resident set size.
 
-use eddyline_actors::Worker;
+use eddyline_actors::StreamWorker;
 use eddyline_env::clock;
 use eddyline_store::Store;
 use std::time::Duration;
@@ -12,7 +12,7 @@ const TICK: Duration = Duration::from_millis(500);
 /// Samples per tick while the resident size changes.
 const BURST_SAMPLES: u32 = 10;
 /// Target resident size, as a fraction of the limit.
-const AIM: f64 = 0.94;
+const TARGET_FRACTION: f64 = 0.94;
 
 /// The initial and maximum budget of operator state.
 pub(crate) fn state_share(limit: u64) -> u64 {
@@ -20,7 +20,7 @@ pub(crate) fn state_share(limit: u64) -> u64 {
 }
 
 /// Adjusts the budget until the future is dropped.
-pub(crate) async fn watch(worker: Worker, store: Store, limit: u64) {
+pub(crate) async fn watch(worker: StreamWorker, store: Store, limit: u64) {
     metrics::gauge!("eddyline_memory_limit_bytes").set(limit as f64);
     let mut before = 0;
     loop {
@@ -54,14 +54,14 @@ pub(crate) async fn watch(worker: Worker, store: Store, limit: u64) {
 
 /// The next budget of operator state. It shrinks at once and grows slowly, because evicted state must be read again.
 fn next_share(limit: u64, resident: u64, share: u64) -> u64 {
-    let room = limit as f64 * AIM - resident as f64;
+    let room = limit as f64 * TARGET_FRACTION - resident as f64;
     let change = if room < 0.0 { room / 4.0 } else { (room / 32.0).min(limit as f64 / 256.0) };
     let most = state_share(limit);
     ((share as f64 + change).max(0.0) as u64).clamp(most / 4, most)
 }
 
 /// Whether the process has no room for a burst of work.
-pub(crate) fn is_short(limit: u64) -> bool {
+pub(crate) fn is_under_pressure(limit: u64) -> bool {
     resident_bytes().is_some_and(|resident| resident > limit / 4 * 3)
 }
 
@@ -87,7 +87,7 @@ mod tests {
         let most = state_share(limit);
         let crowded = settle(800 << 20, most);
         let held = (800u64 << 20) + crowded;
-        assert!(held.abs_diff((limit as f64 * AIM) as u64) < 8 << 20, "{held}");
+        assert!(held.abs_diff((limit as f64 * TARGET_FRACTION) as u64) < 8 << 20, "{held}");
         assert_eq!(settle(100 << 20, crowded), most);
         assert_eq!(settle(5 << 30, most), most / 4);
         assert!(resident_bytes().is_none_or(|bytes| bytes > 1 << 20));

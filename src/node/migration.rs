@@ -6,9 +6,9 @@
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::compute::{CastOptions, cast_with_options, concat_batches, sort_to_indices, take, take_record_batch};
 use arrow::datatypes::FieldRef;
-use eddyline_objects::Objects;
+use eddyline_objects::ObjectStorage;
 use eddyline_protocol::{SstInfo, TableDesc, TableWrite};
-use eddyline_raft_meta::Meta;
+use eddyline_raft_meta::MetaHandle;
 use eddyline_store::{ScanOptions, Store, StoreConfig};
 use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Epoch, Result};
@@ -19,7 +19,7 @@ use std::sync::Arc;
 const RUN_BYTES: usize = 64 << 20;
 
 /// Does nothing unless that release wrote the state.
-pub(super) async fn migrate(meta: &Meta, objects: &Objects) -> Result<()> {
+pub(super) async fn migrate(meta: &MetaHandle, objects: &ObjectStorage) -> Result<()> {
     let Some(mut state) = meta.unmigrated() else { return Ok(()) };
     tracing::warn!("migrating the data of release 7d7718c");
     let catalog = eddyline_session::migrated_catalog(&state.catalog);
@@ -33,7 +33,7 @@ pub(super) async fn migrate(meta: &Meta, objects: &Objects) -> Result<()> {
     meta.migrate(state).await
 }
 
-async fn rewrite(source: &Store, objects: &Objects, old: &TableDesc, new: &TableDesc) -> Result<Vec<SstInfo>> {
+async fn rewrite(source: &Store, objects: &ObjectStorage, old: &TableDesc, new: &TableDesc) -> Result<Vec<SstInfo>> {
     source.register(old);
     let epoch = source.snapshot().committed(old.id);
     let mut rows = source.snapshot().scan(old.id, epoch, ScanOptions::default());
@@ -67,7 +67,7 @@ fn converted(rows: &RecordBatch, table: &TableDesc) -> Result<RecordBatch> {
 }
 
 /// Keys are encoded again, because the type of a key column may have changed.
-async fn write_run(objects: &Objects, table: &TableDesc, epoch: Epoch, rows: &RecordBatch) -> Result<Vec<SstInfo>> {
+async fn write_run(objects: &ObjectStorage, table: &TableDesc, epoch: Epoch, rows: &RecordBatch) -> Result<Vec<SstInfo>> {
     let keys = table.key_codec()?.encode(rows.project(&table.key_columns())?.columns(), rows.num_rows())?;
     let order = sort_to_indices(&keys, None, None)?;
     let (keys, rows) = (take(&keys, &order, None)?.as_binary().clone(), take_record_batch(rows, &order)?);

@@ -7,28 +7,28 @@
 mod compactor;
 mod connectors;
 mod core;
-mod figures;
+mod dml_router;
 mod identity;
 mod locks;
 mod memory;
 mod migration;
 mod ownership;
-mod queues;
 mod retention;
 mod services;
 mod startup;
+mod stats;
 mod system;
 
 pub use self::core::{Core, Infrastructure};
 
 use crate::config::Config;
 use anyhow::{Context, Result, anyhow};
-use eddyline_actors::Worker;
+use eddyline_actors::StreamWorker;
 use eddyline_env::{clock, spawn};
-use eddyline_objects::Objects;
-use eddyline_protocol::control::JobFigures;
-use eddyline_protocol::node::Role;
-use eddyline_rpc::{Tls, Transport};
+use eddyline_objects::ObjectStorage;
+use eddyline_protocol::control::StatsByJob;
+use eddyline_protocol::node::NodeRole;
+use eddyline_rpc::{ClusterTls, RpcTransport};
 use eddyline_session::Frontend;
 use eddyline_types::SqlState;
 use std::fs::DirBuilder;
@@ -49,8 +49,8 @@ pub struct Node {
     config: Config,
     core: Core,
     /// Only frontends have one.
-    pgwire: Option<eddyline_pgwire::Server>,
-    http: eddyline_http::Server,
+    pgwire: Option<eddyline_pgwire::PgwireServer>,
+    http: eddyline_http::RestServer,
 }
 
 /// Statistics of recent barriers, for benchmarks.
@@ -97,12 +97,12 @@ impl Node {
         eddyline_session::budget::set_process_limit(config.memory_limit_bytes as usize);
         create_data_dir(&config.data_dir)?;
         let tls = config.cluster.as_ref().and_then(|cluster| cluster.tls.as_ref());
-        let tls = tls.map(|files| Tls::load(&files.certificate, &files.key, &files.authority)).transpose().map_err(plain)?;
-        let objects = Objects::open(&config.store_url).map_err(plain)?;
+        let tls = tls.map(|files| ClusterTls::load(&files.certificate, &files.key, &files.authority)).transpose().map_err(plain)?;
+        let objects = ObjectStorage::open(&config.store_url).map_err(plain)?;
         probe(&objects).await?;
-        let core = Core::start(&config, Infrastructure::new(objects, Transport::tcp(tls))).await?;
-        let pg_listen = core.roles.contains(&Role::Frontend).then_some(config.pg_listen);
-        guard(&config, core.frontend(), &pg_listen.into_iter().chain([config.http_listen]).collect::<Vec<_>>()).await?;
+        let core = Core::start(&config, Infrastructure::new(objects, RpcTransport::tcp(tls))).await?;
+        let pg_listen = core.roles.contains(&NodeRole::Frontend).then_some(config.pg_listen);
+        require_authentication(&config, core.frontend(), &pg_listen.into_iter().chain([config.http_listen]).collect::<Vec<_>>()).await?;
         let mut pgwire = None;
         if let Some(address) = pg_listen {
             let stopped = core.stop.clone().cancelled_owned();
@@ -124,7 +124,7 @@ impl Node {
 
     /// The bound Postgres address, or the configured one if the node is not a frontend.
     pub fn pg_address(&self) -> SocketAddr {
-        self.pgwire.as_ref().map_or(self.config.pg_listen, eddyline_pgwire::Server::address)
+        self.pgwire.as_ref().map_or(self.config.pg_listen, eddyline_pgwire::PgwireServer::address)
     }
 
     /// The bound HTTP address.
@@ -138,8 +138,8 @@ impl Node {
     }
 
     /// Statistics by job.
-    pub fn figures(&self) -> JobFigures {
-        self.core.worker.as_ref().map(Worker::figures).unwrap_or_default()
+    pub fn figures(&self) -> StatsByJob {
+        self.core.worker.as_ref().map(StreamWorker::stats).unwrap_or_default()
     }
 
     /// Statistics of recent barriers.
@@ -197,9 +197,9 @@ fn create_data_dir(path: &Path) -> Result<()> {
 }
 
 /// Sets the initial password of `root`, and rejects non-loopback listeners without authentication, where every client would be a superuser.
-async fn guard(config: &Config, frontend: &Frontend, addresses: &[SocketAddr]) -> Result<()> {
+async fn require_authentication(config: &Config, frontend: &Frontend, addresses: &[SocketAddr]) -> Result<()> {
     // A restarted cluster already has its users, and needs no Raft write here.
-    if let Some(password) = config.root_password.as_ref().filter(|_| !frontend.catalog().asks_for_passwords()) {
+    if let Some(password) = config.root_password.as_ref().filter(|_| !frontend.catalog().requires_authentication()) {
         frontend.set_first_password(password).await.map_err(|e| anyhow!("could not set the password of root: {e}"))?;
     }
     let Some(open) = addresses.iter().find(|address| !address.ip().is_loopback()) else { return Ok(()) };
@@ -214,7 +214,7 @@ async fn guard(config: &Config, frontend: &Frontend, addresses: &[SocketAddr]) -
 }
 
 /// Fails if the store rejects requests. If it is only unavailable, the node starts and its jobs wait.
-async fn probe(objects: &Objects) -> Result<()> {
+async fn probe(objects: &ObjectStorage) -> Result<()> {
     match clock::timeout(STORE_PROBE, objects.probe()).await {
         Some(Ok(())) => Ok(()),
         Some(Err(error)) if ![SqlState::IO_ERROR, SqlState::DISK_FULL, SqlState::CANNOT_CONNECT_NOW].contains(&error.sqlstate()) => {

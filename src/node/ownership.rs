@@ -5,9 +5,9 @@
 
 use crate::config::Config;
 use eddyline_env::{clock, random};
-use eddyline_objects::Objects;
+use eddyline_objects::ObjectStorage;
 use eddyline_protocol::fence::SST_FOLDER;
-use eddyline_raft_meta::Meta;
+use eddyline_raft_meta::MetaHandle;
 use eddyline_store::backup;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use std::path::PathBuf;
@@ -17,13 +17,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// The folder of the mark: an object with the owner's name.
-const MARK: &str = "cluster/";
+const OWNER_FOLDER: &str = "cluster/";
 /// The folder of starts: an object with the number of the owner's newest one.
-const STARTS: &str = "starts/";
+const STARTS_FOLDER: &str = "starts/";
 /// In a data directory that was refused as an old copy: the number of that start.
 const REFUSED_START: &str = "refused-start";
 /// Interval between ownership checks and between retries.
-const PAUSE: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Attempts at a required startup step.
 const ATTEMPTS: usize = 5;
 
@@ -31,13 +31,13 @@ fn object(folder: &str, number: u64) -> String {
     format!("{folder}{number:016x}")
 }
 
-async fn numbers(objects: &Objects, folder: &str) -> Result<Vec<u64>> {
+async fn numbers(objects: &ObjectStorage, folder: &str) -> Result<Vec<u64>> {
     let listed = objects.list(folder).await?;
     Ok(listed.iter().filter_map(|o| u64::from_str_radix(o.name.strip_prefix(folder)?, 16).ok()).collect())
 }
 
 /// Writes `number`, then deletes `earlier`. Those are listed before the write, so a delayed caller never deletes a successor's object.
-async fn replace(objects: &Objects, folder: &str, number: u64, earlier: &[u64]) -> Result<()> {
+async fn replace(objects: &ObjectStorage, folder: &str, number: u64, earlier: &[u64]) -> Result<()> {
     objects.put(&object(folder, number), format!("{number:016x}").into()).await?;
     for other in earlier.iter().filter(|other| **other != number) {
         objects.delete(&object(folder, *other)).await?;
@@ -49,7 +49,7 @@ async fn replace(objects: &Objects, folder: &str, number: u64, earlier: &[u64]) 
 async fn with_retries<T, F: Future<Output = Result<T>>>(step: impl Fn() -> F) -> Result<T> {
     for _ in 1..ATTEMPTS {
         match step().await {
-            Err(error) if error.kind() == ErrorKind::Unavailable => clock::sleep(PAUSE / 10).await,
+            Err(error) if error.kind() == ErrorKind::Unavailable => clock::sleep(CHECK_INTERVAL / 10).await,
             done => return done,
         }
     }
@@ -65,43 +65,43 @@ fn foreign() -> Error {
 }
 
 /// The owners that have marked a store: one, or none.
-pub(super) async fn marks(objects: &Objects) -> Result<Vec<u64>> {
-    with_retries(|| numbers(objects, MARK)).await
+pub(super) async fn marks(objects: &ObjectStorage) -> Result<Vec<u64>> {
+    with_retries(|| numbers(objects, OWNER_FOLDER)).await
 }
 
 /// Marks a store in place of `predecessors`.
-pub(super) async fn mark(objects: &Objects, owner: u64, predecessors: &[u64]) -> Result<()> {
-    with_retries(|| replace(objects, MARK, owner, predecessors)).await?;
+pub(super) async fn mark(objects: &ObjectStorage, owner: u64, predecessors: &[u64]) -> Result<()> {
+    with_retries(|| replace(objects, OWNER_FOLDER, owner, predecessors)).await?;
     if marks(objects).await?.iter().all(|marked| *marked == owner) {
         return Ok(());
     }
-    objects.delete(&object(MARK, owner)).await?;
+    objects.delete(&object(OWNER_FOLDER, owner)).await?;
     Err(refused("another database was created in this object store at the same time"))
 }
 
 /// The state in a backup whose files all exist, and the version id to continue from.
-pub(super) async fn restorable(objects: &Objects, name: &str) -> Result<(Vec<u8>, u64)> {
+pub(super) async fn restorable(objects: &ObjectStorage, name: &str) -> Result<(Vec<u8>, u64)> {
     let found = with_retries(|| backup::read(objects, name)).await?;
     let first_version = with_retries(|| backup::check_restorable(objects, &found)).await?;
     Ok((found.state, first_version))
 }
 
 /// Fences the store's previous owner.
-pub(super) async fn take_over(objects: &Objects, owner: u64) -> Result<()> {
+pub(super) async fn take_over(objects: &ObjectStorage, owner: u64) -> Result<()> {
     mark(objects, owner, &marks(objects).await?).await
 }
 
 /// Takes over the store and continues from a backup. Until the takeover the previous owner may change backups, so it is read afterwards.
-pub(super) async fn restore(objects: &Objects, meta: &Meta, name: &str, owner: u64, key: Vec<u8>) -> Result<()> {
+pub(super) async fn restore(objects: &ObjectStorage, meta: &MetaHandle, name: &str, owner: u64, key: Vec<u8>) -> Result<()> {
     take_over(objects, owner).await?;
     let (state, first_version) = restorable(objects, name).await?;
     // Well above any start that the previous owner may be about to record.
-    let first_lead = with_retries(|| numbers(objects, STARTS)).await?.into_iter().max().unwrap_or(0) + 1000;
+    let first_lead = with_retries(|| numbers(objects, STARTS_FOLDER)).await?.into_iter().max().unwrap_or(0) + 1000;
     meta.restore(&state, first_version, first_lead, owner, key).await
 }
 
 #[derive(Clone)]
-enum Standing {
+enum OwnershipStatus {
     /// The store has been unavailable since the start.
     Unknown,
     Held,
@@ -109,29 +109,29 @@ enum Standing {
 }
 
 /// Tracks whether this node still owns its object store.
-pub(super) struct Ownership {
-    objects: Objects,
-    meta: Meta,
+pub(super) struct StoreOwnership {
+    objects: ObjectStorage,
+    meta: MetaHandle,
     /// Set only for a standalone server.
     data_dir: Option<PathBuf>,
     /// This process has tried to record its start: finding that number later means that only the reply was lost.
     has_tried: AtomicBool,
-    standing: watch::Sender<Standing>,
+    status: watch::Sender<OwnershipStatus>,
 }
 
-impl Ownership {
-    fn new(objects: &Objects, meta: &Meta, data_dir: Option<PathBuf>, standing: Standing) -> Arc<Self> {
-        let (has_tried, standing) = (AtomicBool::new(false), watch::channel(standing).0);
-        Arc::new(Ownership { objects: objects.clone(), meta: meta.clone(), data_dir, has_tried, standing })
+impl StoreOwnership {
+    fn new(objects: &ObjectStorage, meta: &MetaHandle, data_dir: Option<PathBuf>, status: OwnershipStatus) -> Arc<Self> {
+        let (has_tried, status) = (AtomicBool::new(false), watch::channel(status).0);
+        Arc::new(StoreOwnership { objects: objects.clone(), meta: meta.clone(), data_dir, has_tried, status })
     }
 
     /// For a node that has found its cluster's mark.
-    pub(super) fn of_cluster(objects: &Objects, meta: &Meta) -> Arc<Self> {
-        Self::new(objects, meta, None, Standing::Held)
+    pub(super) fn of_cluster(objects: &ObjectStorage, meta: &MetaHandle) -> Arc<Self> {
+        Self::new(objects, meta, None, OwnershipStatus::Held)
     }
 
-    /// For a standalone server. An error: the store is not ours. An unavailable one is claimed later, by [`Ownership::watch`].
-    pub(super) async fn claim(objects: &Objects, meta: &Meta, config: &Config) -> Result<Arc<Self>> {
+    /// For a standalone server. An error: the store is not ours. An unavailable one is claimed later, by [`StoreOwnership::watch`].
+    pub(super) async fn claim(objects: &ObjectStorage, meta: &MetaHandle, config: &Config) -> Result<Arc<Self>> {
         if let Some(name) = config.restore.as_deref().filter(|_| meta.cluster() == 0) {
             // A mistake must not fence the running owner.
             if !meta.catalog().relations.is_empty() {
@@ -140,7 +140,7 @@ impl Ownership {
             restorable(objects, name).await?;
             restore(objects, meta, name, random::next_u64().max(1), Vec::new()).await?;
         }
-        let this = Self::new(objects, meta, Some(config.data_dir.clone()), Standing::Unknown);
+        let this = Self::new(objects, meta, Some(config.data_dir.clone()), OwnershipStatus::Unknown);
         match this.try_claim().await {
             Err(error) if error.kind() != ErrorKind::Unavailable => Err(error),
             _ => Ok(this),
@@ -148,16 +148,16 @@ impl Ownership {
     }
 
     async fn try_claim(&self) -> Result<()> {
-        let Ownership { objects, meta, .. } = self;
+        let StoreOwnership { objects, meta, .. } = self;
         // Listed before the mark is checked, so none of them is a successor's.
-        let starts = numbers(objects, STARTS).await?;
-        let marked = numbers(objects, MARK).await?;
+        let starts = numbers(objects, STARTS_FOLDER).await?;
+        let marked = numbers(objects, OWNER_FOLDER).await?;
         if meta.cluster() == 0 {
             let is_new = meta.version().files().next().is_none();
             if !marked.is_empty() || (is_new && !objects.list(SST_FOLDER).await?.is_empty()) {
                 return Err(foreign());
             }
-            meta.found(random::next_u64().max(1), Vec::new()).await?;
+            meta.bootstrap(random::next_u64().max(1), Vec::new()).await?;
         }
         match marked.as_slice() {
             [] => mark(objects, meta.cluster(), &[]).await?,
@@ -166,8 +166,8 @@ impl Ownership {
         }
         self.refuse_old_copy(&starts)?;
         self.has_tried.store(true, Ordering::Relaxed);
-        replace(objects, STARTS, meta.leads(), &starts).await?;
-        self.standing.send_replace(Standing::Held);
+        replace(objects, STARTS_FOLDER, meta.leads(), &starts).await?;
+        self.status.send_replace(OwnershipStatus::Held);
         Ok(())
     }
 
@@ -188,8 +188,8 @@ impl Ownership {
 
     /// Asks the store whether it is still ours. An error of kind `Unavailable` leaves that open.
     pub(super) async fn verify(&self) -> Result<()> {
-        let start = self.data_dir.as_ref().map(|_| (STARTS, self.meta.leads()));
-        for (folder, own) in [(MARK, self.meta.cluster())].into_iter().chain(start) {
+        let start = self.data_dir.as_ref().map(|_| (STARTS_FOLDER, self.meta.leads()));
+        for (folder, own) in [(OWNER_FOLDER, self.meta.cluster())].into_iter().chain(start) {
             if self.objects.stat(&object(folder, own)).await?.is_some() {
                 continue;
             }
@@ -204,11 +204,11 @@ impl Ownership {
     /// Completes a claim, then checks it until it is lost.
     pub(super) async fn watch(self: Arc<Self>) {
         loop {
-            clock::sleep(PAUSE).await;
+            clock::sleep(CHECK_INTERVAL).await;
             let checked = if self.is_held() { self.verify().await } else { self.try_claim().await };
             match checked {
                 Err(error) if error.sqlstate() == SqlState::OBJECT_IN_USE => {
-                    return drop(self.standing.send_replace(Standing::Lost(error)));
+                    return drop(self.status.send_replace(OwnershipStatus::Lost(error)));
                 }
                 Err(error) => tracing::debug!(%error, "could not verify ownership of the object store; retrying"),
                 Ok(()) => {}
@@ -218,15 +218,15 @@ impl Ownership {
 
     /// Whether the store was ours at the last check.
     pub(super) fn is_held(&self) -> bool {
-        matches!(*self.standing.borrow(), Standing::Held)
+        matches!(*self.status.borrow(), OwnershipStatus::Held)
     }
 
     /// Returns when another server owns the store.
     pub(super) async fn wait_lost(&self) -> Error {
-        match self.standing.subscribe().wait_for(|standing| matches!(standing, Standing::Lost(_))).await.as_deref() {
-            Ok(Standing::Lost(error)) => error.clone(),
+        match self.status.subscribe().wait_for(|status| matches!(status, OwnershipStatus::Lost(_))).await.as_deref() {
+            Ok(OwnershipStatus::Lost(error)) => error.clone(),
             // The sender lives as long as we do.
-            Ok(Standing::Unknown | Standing::Held) | Err(_) => foreign(),
+            Ok(OwnershipStatus::Unknown | OwnershipStatus::Held) | Err(_) => foreign(),
         }
     }
 }

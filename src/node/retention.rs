@@ -3,7 +3,7 @@
 use arrow::array::{ArrayRef, Int64Array};
 use eddyline_env::clock;
 use eddyline_protocol::Catalog;
-use eddyline_raft_meta::Meta;
+use eddyline_raft_meta::MetaHandle;
 use eddyline_store::Store;
 use eddyline_types::{Epoch, Result, TableId};
 use std::collections::BTreeMap;
@@ -14,13 +14,13 @@ use std::time::Duration;
 const TICK: Duration = Duration::from_secs(60);
 
 /// Retains changes for change feeds. The store calls back each time, because a cached result could be older than the version that it compacts.
-pub(crate) fn keep_changes(store: &Store, meta: &Meta) {
+pub(crate) fn keep_changes(store: &Store, meta: &MetaHandle) {
     let catalog = meta.weak_catalog();
     store.keep_changes(move || catalog().map(|catalog| catalog.kept_changes(clock::unix_millis())).unwrap_or_default());
 }
 
 /// Expires error records until the future is dropped. Runs on compactors.
-pub(crate) async fn limit_errors(store: Store, meta: Meta, retention: Duration) {
+pub(crate) async fn limit_errors(store: Store, meta: MetaHandle, retention: Duration) {
     loop {
         let oldest = Epoch::from_millis(clock::unix_millis().saturating_sub(retention.as_millis() as u64));
         match first_keys(&meta.catalog(), oldest) {

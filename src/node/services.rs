@@ -1,15 +1,15 @@
 //! A node's RPC handlers, and its connections to other nodes.
 
-use super::figures::Figures;
 use super::locks::{LOCKS, LockService};
+use super::stats::ComputeStats;
 use async_trait::async_trait;
 use bytes::Bytes;
-use eddyline_actors::{Directory, EXCHANGE, Worker};
+use eddyline_actors::{EXCHANGE, PeerDirectory, StreamWorker};
 use eddyline_protocol::control::DmlSink;
 use eddyline_protocol::{chunk_bytes, codec};
-use eddyline_raft_meta::Meta;
+use eddyline_raft_meta::MetaHandle;
 use eddyline_raft_meta::cluster::member::MemberService;
-use eddyline_rpc::{Handler, Hello, Local, Peer, Stream};
+use eddyline_rpc::{Hello, LocalEndpoint, RpcHandler, RpcPeer, RpcStream};
 use eddyline_types::{Error, ErrorKind, NodeId, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -18,36 +18,36 @@ use std::sync::{Arc, OnceLock};
 /// RPC method that writes a statement's changes to a table.
 pub const WRITE: u32 = 0x201;
 /// RPC method that returns a node's shard statistics.
-pub const FIGURES: u32 = 0x203;
+pub const STATS: u32 = 0x203;
 /// The table's queue has moved to another node. Internal: clients never see it.
-pub const NOT_HERE: SqlState = SqlState("ED003");
+pub const WRONG_NODE: SqlState = SqlState("ED003");
 
 /// Dispatches incoming RPCs to the node's engines.
-pub struct Services {
+pub struct NodeServices {
     member: Option<MemberService>,
-    worker: OnceLock<Worker>,
+    worker: OnceLock<StreamWorker>,
     locks: OnceLock<Arc<LockService>>,
 }
 
-impl Services {
+impl NodeServices {
     /// `member`: if the node is a member of the meta group.
     pub fn new(member: Option<MemberService>) -> Self {
-        Services { member, worker: OnceLock::new(), locks: OnceLock::new() }
+        NodeServices { member, worker: OnceLock::new(), locks: OnceLock::new() }
     }
 
     /// Enables the RPCs of a compute node. Called once, at startup.
-    pub fn set_worker(&self, worker: Worker, locks: Arc<LockService>) {
+    pub fn set_worker(&self, worker: StreamWorker, locks: Arc<LockService>) {
         let _ = self.locks.set(locks);
         let _ = self.worker.set(worker);
     }
 
-    fn worker(&self) -> Result<&Worker> {
-        self.worker.get().ok_or_else(|| Error::new(ErrorKind::Unavailable, NOT_HERE, "this node runs no shards"))
+    fn worker(&self) -> Result<&StreamWorker> {
+        self.worker.get().ok_or_else(|| Error::new(ErrorKind::Unavailable, WRONG_NODE, "this node runs no shards"))
     }
 }
 
 #[async_trait]
-impl Handler for Services {
+impl RpcHandler for NodeServices {
     fn admit(&self, other: &Hello) -> Result<()> {
         self.member.as_ref().map_or(Ok(()), |member| member.admit(other))
     }
@@ -57,12 +57,12 @@ impl Handler for Services {
             let (worker, changes) = (self.worker()?, chunk_bytes::decode_changes(&payload)?);
             let tables: Vec<ObjectId> = changes.iter().map(|(table, _)| *table).collect();
             if !worker.has_queues(&tables) {
-                return Err(Error::new(ErrorKind::Unavailable, NOT_HERE, "the table is on another node"));
+                return Err(Error::new(ErrorKind::Unavailable, WRONG_NODE, "the table is on another node"));
             }
             return Ok(codec::encode(&worker.write(changes).await?)?.into());
         }
-        if method == FIGURES {
-            return Ok(codec::encode(&Figures::of(self.worker()?))?.into());
+        if method == STATS {
+            return Ok(codec::encode(&ComputeStats::of(self.worker()?))?.into());
         }
         match &self.member {
             Some(member) => member.call(method, payload).await,
@@ -70,12 +70,12 @@ impl Handler for Services {
         }
     }
 
-    async fn stream(&self, method: u32, opening: Bytes, stream: &mut Stream) -> Result<()> {
+    async fn stream(&self, method: u32, opening: Bytes, stream: &mut RpcStream) -> Result<()> {
         if method == EXCHANGE {
             return self.worker()?.serve_exchange(stream).await;
         }
         if method == LOCKS {
-            let locks = self.locks.get().ok_or_else(|| Error::new(ErrorKind::Unavailable, NOT_HERE, "this node runs no shards"))?;
+            let locks = self.locks.get().ok_or_else(|| Error::new(ErrorKind::Unavailable, WRONG_NODE, "this node runs no shards"))?;
             return locks.serve(&opening, stream).await;
         }
         match &self.member {
@@ -86,35 +86,35 @@ impl Handler for Services {
 }
 
 /// Connections to the cluster's nodes, opened on demand.
-pub struct Nodes {
-    meta: Meta,
-    own: Local,
-    peers: Mutex<BTreeMap<NodeId, Peer>>,
+pub struct PeerPool {
+    meta: MetaHandle,
+    own: LocalEndpoint,
+    peers: Mutex<BTreeMap<NodeId, RpcPeer>>,
 }
 
-struct NothingServed;
+struct RejectingHandler;
 
 #[async_trait]
-impl Handler for NothingServed {
+impl RpcHandler for RejectingHandler {
     async fn call(&self, method: u32, _: Bytes) -> Result<Bytes> {
         Err(Error::internal(format!("method {method} is not served over this connection")))
     }
 }
 
-impl Nodes {
+impl PeerPool {
     /// Addresses come from `meta`; `own` identifies this node in handshakes.
-    pub fn new(meta: Meta, own: Local) -> Self {
-        Nodes { meta, own, peers: Mutex::default() }
+    pub fn new(meta: MetaHandle, own: LocalEndpoint) -> Self {
+        PeerPool { meta, own, peers: Mutex::default() }
     }
 }
 
-impl Directory for Nodes {
-    fn peer(&self, node: NodeId) -> Option<Peer> {
+impl PeerDirectory for PeerPool {
+    fn peer(&self, node: NodeId) -> Option<RpcPeer> {
         let address = self.meta.nodes().get(&node)?.address.clone();
         let mut peers = self.peers.lock();
         let known = peers.get(&node).filter(|peer| peer.address() == address).cloned();
         Some(known.unwrap_or_else(|| {
-            let peer = Peer::new(address, self.own.clone().to(node.0.into()), Arc::new(NothingServed));
+            let peer = RpcPeer::new(address, self.own.clone().to(node.0.into()), Arc::new(RejectingHandler));
             peers.insert(node, peer.clone());
             peer
         }))

@@ -1,17 +1,17 @@
 //! The first step of startup: opens meta and claims the object store. A standalone server needs no network for that.
 
-use super::identity::Identity;
-use super::ownership::Ownership;
-use super::services::{Nodes, Services};
+use super::identity::NodeIdentity;
+use super::ownership::StoreOwnership;
+use super::services::{NodeServices, PeerPool};
 use super::{Infrastructure, migration, plain};
 use crate::config::{ClusterConfig, Config};
 use anyhow::Result;
-use eddyline_connect::Vault;
+use eddyline_connect::SecretVault;
 use eddyline_env::clock;
-use eddyline_protocol::node::{NodeInfo, Role};
-use eddyline_raft_meta::cluster::leader::Leader;
-use eddyline_raft_meta::{CoordinatorConfig, Membership, Meta, MetaConfig};
-use eddyline_rpc::{Hello, Local, Server};
+use eddyline_protocol::node::{NodeInfo, NodeRole};
+use eddyline_raft_meta::cluster::leader::LeaderClient;
+use eddyline_raft_meta::{ClusterMembership, CoordinatorConfig, MetaConfig, MetaHandle};
+use eddyline_rpc::{Hello, LocalEndpoint, RpcServer};
 use eddyline_types::NodeId;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,35 +20,35 @@ use std::time::Duration;
 const JOIN_WAIT: Duration = Duration::from_secs(60);
 
 /// The identity and services that all engines of a node depend on.
-pub(super) struct Foundation {
+pub(super) struct NodeContext {
     /// 0 for a standalone server.
     pub node: NodeId,
-    pub roles: Vec<Role>,
-    pub meta: Meta,
-    pub ownership: Arc<Ownership>,
-    pub vault: Arc<Vault>,
+    pub roles: Vec<NodeRole>,
+    pub meta: MetaHandle,
+    pub ownership: Arc<StoreOwnership>,
+    pub vault: Arc<SecretVault>,
     /// `None` for a standalone server, whose engines call each other directly.
-    pub peers: Option<Peers>,
+    pub peers: Option<ClusterConnections>,
 }
 
 /// The connections to and from the other nodes.
-pub(super) struct Peers {
-    pub leader: Arc<Leader>,
-    pub nodes: Arc<Nodes>,
-    pub services: Arc<Services>,
-    _server: Server,
+pub(super) struct ClusterConnections {
+    pub leader: Arc<LeaderClient>,
+    pub nodes: Arc<PeerPool>,
+    pub services: Arc<NodeServices>,
+    _server: RpcServer,
 }
 
-impl Foundation {
+impl NodeContext {
     pub(super) async fn open(config: &Config, infrastructure: &Infrastructure) -> Result<Self> {
         if let Some(cluster) = &config.cluster {
             return Self::join(config, cluster, infrastructure).await;
         }
-        let meta = Meta::open(&config.data_dir, meta_config(config)).await.map_err(plain)?;
-        let ownership = Ownership::claim(&infrastructure.objects, &meta, config).await.map_err(plain)?;
+        let meta = MetaHandle::open(&config.data_dir, meta_config(config)).await.map_err(plain)?;
+        let ownership = StoreOwnership::claim(&infrastructure.objects, &meta, config).await.map_err(plain)?;
         migration::migrate(&meta, &infrastructure.objects).await.map_err(plain)?;
-        let vault = Arc::new(Vault::open(&config.data_dir.join("secret.key")).map_err(plain)?);
-        Ok(Foundation { node: NodeId::default(), roles: Role::ALL.into(), meta, ownership, vault, peers: None })
+        let vault = Arc::new(SecretVault::open(&config.data_dir.join("secret.key")).map_err(plain)?);
+        Ok(NodeContext { node: NodeId::default(), roles: NodeRole::ALL.into(), meta, ownership, vault, peers: None })
     }
 
     async fn join(config: &Config, cluster: &ClusterConfig, infrastructure: &Infrastructure) -> Result<Self> {
@@ -59,31 +59,32 @@ impl Foundation {
             version: env!("CARGO_PKG_VERSION").into(),
             started_ms: clock::unix_millis(),
             is_drained: false,
-            client_address: cluster.roles.contains(&Role::Frontend).then(|| config.pg_listen.to_string()),
+            client_address: cluster.roles.contains(&NodeRole::Frontend).then(|| config.pg_listen.to_string()),
         };
-        let mut identity = Identity::find(config, objects, cluster, transport, &info, JOIN_WAIT).await?;
-        let local = Local::new(Hello::new(identity.name(), identity.node.0.into()), transport.clone());
-        let leader = Leader::new(local.clone(), cluster.meta.clone());
-        let membership = Membership {
+        let mut identity = NodeIdentity::find(config, objects, cluster, transport, &info, JOIN_WAIT).await?;
+        let local = LocalEndpoint::new(Hello::new(identity.name(), identity.node.0.into()), transport.clone());
+        let leader = LeaderClient::new(local.clone(), cluster.meta.clone());
+        let membership = ClusterMembership {
             cluster: identity.name(),
             node: identity.node,
-            is_member: cluster.roles.contains(&Role::Meta),
-            founds: identity.is_founding,
+            is_member: cluster.roles.contains(&NodeRole::Meta),
+            founds: identity.is_bootstrapping,
             address: cluster.advertise.clone(),
             transport: transport.clone(),
         };
-        let (meta, member) = Meta::in_cluster(&config.data_dir, meta_config(config), leader.clone(), membership).await.map_err(plain)?;
-        let services = Arc::new(Services::new(member));
-        let server = Server::start(&cluster.listen.to_string(), local.clone(), services.clone()).await.map_err(plain)?;
+        let (meta, member) =
+            MetaHandle::in_cluster(&config.data_dir, meta_config(config), leader.clone(), membership).await.map_err(plain)?;
+        let services = Arc::new(NodeServices::new(member));
+        let server = RpcServer::start(&cluster.listen.to_string(), local.clone(), services.clone()).await.map_err(plain)?;
         tokio::select! {
             established = identity.establish(&meta, &leader, objects, info, JOIN_WAIT) => established?,
             error = meta.wait_halted() => return Err(plain(error)),
         }
         meta.wait_known(JOIN_WAIT).await.map_err(plain)?;
-        let vault = Arc::new(Vault::of_key(&meta.key()).map_err(plain)?);
-        let ownership = Ownership::of_cluster(objects, &meta);
-        let peers = Peers { leader, nodes: Arc::new(Nodes::new(meta.clone(), local)), services, _server: server };
-        Ok(Foundation { node: identity.node, roles: cluster.roles.clone(), meta, ownership, vault, peers: Some(peers) })
+        let vault = Arc::new(SecretVault::of_key(&meta.key()).map_err(plain)?);
+        let ownership = StoreOwnership::of_cluster(objects, &meta);
+        let peers = ClusterConnections { leader, nodes: Arc::new(PeerPool::new(meta.clone(), local)), services, _server: server };
+        Ok(NodeContext { node: identity.node, roles: cluster.roles.clone(), meta, ownership, vault, peers: Some(peers) })
     }
 }
 

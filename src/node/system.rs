@@ -2,18 +2,18 @@
 //!
 //! Catalog tables are read synchronously but meta responds asynchronously, so a task refreshes a cache every second. A query fetches shard statistics itself.
 
-use super::figures::Figures;
-use super::services::Nodes;
+use super::services::PeerPool;
+use super::stats::ComputeStats;
 use crate::config::Config;
-use eddyline_actors::{OperatorDetail, ShardDetail, SinkDetail, SourceDetail, Worker};
+use eddyline_actors::{OperatorDetail, ShardDetail, SinkDetail, SourceDetail, StreamWorker};
 use eddyline_env::{clock, spawn};
-use eddyline_protocol::control::JobFigures;
-use eddyline_protocol::node::{NodeInfo, Role};
-use eddyline_protocol::{BarrierKind, Version};
-use eddyline_raft_meta::{BarrierRecord, Meta, MetaStatus};
+use eddyline_protocol::control::StatsByJob;
+use eddyline_protocol::node::{NodeInfo, NodeRole};
+use eddyline_protocol::{BarrierKind, StoreVersion};
+use eddyline_raft_meta::{BarrierRecord, MetaHandle, MetaStatus};
 use eddyline_serving::system::{BarrierRow, DomainRow, NodeRow, OperatorRow, SettingRow, ShardRow, SinkRow, SourceRow, SystemState};
 use eddyline_store::Store;
-use eddyline_store::compactions::Compaction;
+use eddyline_store::compaction_tracker::CompactionRecord;
 use eddyline_types::NodeId;
 use futures::future::BoxFuture;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,45 +25,45 @@ const REFRESH: Duration = Duration::from_secs(1);
 /// How long a query waits for fresh statistics before it uses the cache.
 const QUERY_WAIT: Duration = Duration::from_millis(500);
 /// A node counts as unreachable after this long without contact with the leader.
-const AWAY_MS: u64 = 5_000;
+const UNREACHABLE_AFTER_MS: u64 = 5_000;
 
 #[derive(Default)]
-struct Copy {
+struct StatusCache {
     status: Option<MetaStatus>,
     barriers: Vec<BarrierRecord>,
     /// Merged over all compute nodes.
-    figures: Figures,
-    figures_asked: Option<clock::Instant>,
+    stats: ComputeStats,
+    stats_requested_at: Option<clock::Instant>,
 }
 
 /// The `SystemState` of a running node.
-pub struct NodeSystem {
-    meta: Meta,
+pub struct NodeSystemState {
+    meta: MetaHandle,
     /// `None`: this node runs no shards.
-    worker: Option<Worker>,
+    worker: Option<StreamWorker>,
     /// Connections to the cluster's nodes.
-    others: Option<Arc<Nodes>>,
+    others: Option<Arc<PeerPool>>,
     store: Store,
-    copy: Arc<Mutex<Copy>>,
+    cache: Arc<Mutex<StatusCache>>,
     settings: Vec<SettingRow>,
     address: String,
     started_ms: u64,
     stop: CancellationToken,
 }
 
-impl NodeSystem {
+impl NodeSystemState {
     /// Starts the refresh task. With `others`, statistics cover the whole cluster.
-    pub fn new(config: &Config, meta: Meta, worker: Option<Worker>, store: Store, others: Option<Arc<Nodes>>) -> Self {
-        let copy = Arc::new(Mutex::new(Copy::default()));
+    pub fn new(config: &Config, meta: MetaHandle, worker: Option<StreamWorker>, store: Store, others: Option<Arc<PeerPool>>) -> Self {
+        let cache = Arc::new(Mutex::new(StatusCache::default()));
         let stop = CancellationToken::new();
-        spawn::task("system-state", refresh(meta.clone(), others.clone(), copy.clone(), stop.clone()));
+        spawn::task("system-state", refresh(meta.clone(), others.clone(), cache.clone(), stop.clone()));
         let settings = config.rows().into_iter().map(|(name, value)| SettingRow { name, value, source: String::new() }).collect();
-        NodeSystem {
+        NodeSystemState {
             meta,
             worker,
             others,
             store,
-            copy,
+            cache,
             settings,
             address: config.pg_listen.to_string(),
             started_ms: clock::unix_millis(),
@@ -77,37 +77,37 @@ impl NodeSystem {
     }
 
     /// Reads statistics from the local worker or from the cluster-wide cache.
-    fn figures<T>(&self, own: impl FnOnce(&Worker) -> T, of_all: impl FnOnce(&Figures) -> T) -> T {
+    fn stats<T>(&self, own: impl FnOnce(&StreamWorker) -> T, of_all: impl FnOnce(&ComputeStats) -> T) -> T {
         match &self.worker {
             Some(worker) if self.others.is_none() => own(worker),
-            _ => self.with(|copy| of_all(&copy.figures)),
+            _ => self.with(|cache| of_all(&cache.stats)),
         }
     }
 
-    fn with<T>(&self, read: impl FnOnce(&Copy) -> T) -> T {
-        read(&self.copy.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<T>(&self, read: impl FnOnce(&StatusCache) -> T) -> T {
+        read(&self.cache.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-async fn fetch_figures(meta: &Meta, others: Option<&Nodes>, copy: &Mutex<Copy>) {
+async fn fetch_stats(meta: &MetaHandle, others: Option<&PeerPool>, cache: &Mutex<StatusCache>) {
     let Some(nodes) = others else { return };
     let asked = Some(clock::now());
-    let figures = Figures::of_all(meta, nodes).await;
-    let mut copy = copy.lock().unwrap_or_else(PoisonError::into_inner);
-    if copy.figures_asked <= asked {
-        copy.figures = figures;
-        copy.figures_asked = asked;
+    let stats = ComputeStats::of_all(meta, nodes).await;
+    let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+    if cache.stats_requested_at <= asked {
+        cache.stats = stats;
+        cache.stats_requested_at = asked;
     }
 }
 
-async fn refresh(meta: Meta, others: Option<Arc<Nodes>>, copy: Arc<Mutex<Copy>>, stop: CancellationToken) {
+async fn refresh(meta: MetaHandle, others: Option<Arc<PeerPool>>, cache: Arc<Mutex<StatusCache>>, stop: CancellationToken) {
     loop {
-        fetch_figures(&meta, others.as_deref(), &copy).await;
+        fetch_stats(&meta, others.as_deref(), &cache).await;
         let (status, barriers) = (meta.status().await, meta.barriers().await);
         {
-            let mut copy = copy.lock().unwrap_or_else(PoisonError::into_inner);
-            copy.status = status.ok();
-            copy.barriers = barriers.unwrap_or_default();
+            let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+            cache.status = status.ok();
+            cache.barriers = barriers.unwrap_or_default();
         }
         if stop.run_until_cancelled(clock::sleep(REFRESH)).await.is_none() {
             return;
@@ -115,15 +115,15 @@ async fn refresh(meta: Meta, others: Option<Arc<Nodes>>, copy: Arc<Mutex<Copy>>,
     }
 }
 
-impl SystemState for NodeSystem {
+impl SystemState for NodeSystemState {
     fn refresh(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            clock::timeout(QUERY_WAIT, fetch_figures(&self.meta, self.others.as_deref(), &self.copy)).await;
+            clock::timeout(QUERY_WAIT, fetch_stats(&self.meta, self.others.as_deref(), &self.cache)).await;
         })
     }
 
-    fn job_figures(&self) -> JobFigures {
-        self.figures(Worker::figures, |f| f.jobs.clone())
+    fn job_stats(&self) -> StatsByJob {
+        self.stats(StreamWorker::stats, |f| f.jobs.clone())
     }
 
     fn shards(&self) -> Vec<ShardRow> {
@@ -149,13 +149,13 @@ impl SystemState for NodeSystem {
             queued: s.queued,
             state_bytes: s.state_bytes,
         };
-        self.figures(Worker::shards, |f| f.shards.clone()).into_iter().map(row).collect()
+        self.stats(StreamWorker::shards, |f| f.shards.clone()).into_iter().map(row).collect()
     }
 
     fn sources(&self) -> Vec<SourceRow> {
         let row =
             |s: SourceDetail| SourceRow { source: s.source, job: s.job, split: s.split, offset: s.offset, end: s.end, outage: s.outage };
-        self.figures(Worker::sources, |f| f.sources.clone()).into_iter().map(row).collect()
+        self.stats(StreamWorker::sources, |f| f.sources.clone()).into_iter().map(row).collect()
     }
 
     fn sinks(&self) -> Vec<SinkRow> {
@@ -167,12 +167,12 @@ impl SystemState for NodeSystem {
             error: s.error,
             is_stopped: s.is_stopped,
         };
-        self.figures(Worker::sinks, |f| f.sinks.clone()).into_iter().map(row).collect()
+        self.stats(StreamWorker::sinks, |f| f.sinks.clone()).into_iter().map(row).collect()
     }
 
     fn domains(&self) -> Vec<DomainRow> {
-        self.with(|copy| {
-            let domains = copy.status.iter().flat_map(|s| &s.domains);
+        self.with(|cache| {
+            let domains = cache.status.iter().flat_map(|s| &s.domains);
             domains
                 .map(|d| DomainRow {
                     id: d.id,
@@ -192,8 +192,9 @@ impl SystemState for NodeSystem {
             BarrierKind::Plain => "plain",
             BarrierKind::Checkpoint => "checkpoint",
         };
-        self.with(|copy| {
-            copy.barriers
+        self.with(|cache| {
+            cache
+                .barriers
                 .iter()
                 .map(|b| BarrierRow {
                     domain: b.domain,
@@ -209,27 +210,27 @@ impl SystemState for NodeSystem {
         })
     }
 
-    fn version(&self) -> Arc<Version> {
+    fn version(&self) -> Arc<StoreVersion> {
         self.meta.version()
     }
 
-    fn compactions(&self) -> Vec<Compaction> {
+    fn compactions(&self) -> Vec<CompactionRecord> {
         self.store.compactions()
     }
 
     fn nodes(&self) -> Vec<NodeRow> {
         let nodes = self.meta.nodes();
         if !nodes.is_empty() {
-            let (leader, heard_ms) = self.with(|copy| copy.status.as_ref().map(|s| (s.leader, s.heard_ms.clone()))).unwrap_or_default();
+            let (leader, heard_ms) = self.with(|cache| cache.status.as_ref().map(|s| (s.leader, s.heard_ms.clone()))).unwrap_or_default();
             let row = |(id, node): (NodeId, NodeInfo)| NodeRow {
                 id: id.0.into(),
                 roles: node.roles.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
                 state: match leader {
                     None => "unknown".into(),
-                    _ if heard_ms.get(&id).is_none_or(|ago| *ago > AWAY_MS) => "away".into(),
+                    _ if heard_ms.get(&id).is_none_or(|ago| *ago > UNREACHABLE_AFTER_MS) => "away".into(),
                     Some(leader) if leader == u64::from(id.0) => "leader".into(),
                     Some(_) if node.is_drained => "drained".into(),
-                    Some(_) if node.does(Role::Meta) => "follower".into(),
+                    Some(_) if node.has_role(NodeRole::Meta) => "follower".into(),
                     Some(_) => "running".into(),
                 },
                 address: node.address,
@@ -238,7 +239,7 @@ impl SystemState for NodeSystem {
             };
             return nodes.into_iter().map(row).collect();
         }
-        let (id, state) = self.with(|copy| match &copy.status {
+        let (id, state) = self.with(|cache| match &cache.status {
             Some(status) if status.leader == Some(status.node) => (status.node, "leader"),
             Some(status) => (status.node, "follower"),
             None => (0, "starting"),

@@ -3,7 +3,7 @@
 //! Objects are immutable, so a cached page is never stale. The disk may lose or corrupt pages: foyer checksums every entry, and drops
 //! those that it cannot write fast enough.
 
-use crate::Objects;
+use crate::ObjectStorage;
 use bytes::{Bytes, BytesMut};
 use eddyline_types::{Error, Result};
 use foyer::{BlockEngineConfig, DeviceBuilder, FsDeviceBuilder, HybridCache, HybridCacheBuilder, HybridCachePolicy};
@@ -13,12 +13,12 @@ use std::ops::Range;
 use std::path::Path;
 
 /// The unit of caching. A block read also fetches its neighbours, which adds little to a remote request.
-const PAGE: u64 = 128 << 10;
+const PAGE_BYTES: u64 = 128 << 10;
 /// The unit of eviction.
-const EVICTED: usize = 16 << 20;
-pub(crate) const LEAST: u64 = 16 * EVICTED as u64;
+const EVICTION_BYTES: usize = 16 << 20;
+pub(crate) const MIN_CACHE_BYTES: u64 = 16 * EVICTION_BYTES as u64;
 /// Capacity of the queue of pending disk writes.
-const WAITING: usize = 16 << 20;
+const WRITE_QUEUE_BYTES: usize = 16 << 20;
 
 /// Pages of remote objects, keyed by store, object and page number.
 pub(crate) struct DiskCache {
@@ -42,47 +42,47 @@ impl DiskCache {
         let folder = folder.join(name);
         std::fs::create_dir_all(&folder).map_err(|e| failed(&e))?;
         let device = FsDeviceBuilder::new(&folder).with_capacity(bytes as usize).build().map_err(|e| failed(&e))?;
-        let engine = BlockEngineConfig::new(device).with_block_size(EVICTED).with_buffer_pool_size(WAITING);
+        let engine = BlockEngineConfig::new(device).with_block_size(EVICTION_BYTES).with_buffer_pool_size(WRITE_QUEUE_BYTES);
         let builder =
             HybridCacheBuilder::new().with_name("eddyline").with_policy(HybridCachePolicy::WriteOnInsertion).with_flush_on_close(false);
-        let memory = builder.memory(PAGE as usize).with_shards(1).with_weighter(|_: &String, page: &Bytes| page.len());
+        let memory = builder.memory(PAGE_BYTES as usize).with_shards(1).with_weighter(|_: &String, page: &Bytes| page.len());
         let pages = memory.storage().with_engine_config(engine).build().await.map_err(|e| failed(&e))?;
         let lookups = |outcome: &'static str| counter!("eddyline_store_cache_lookups_total", "kind" => "disk", "outcome" => outcome);
         Ok(DiskCache { pages, place, hits: lookups("hit"), misses: lookups("miss") })
     }
 
     /// Reads a range, with one store request per gap in the cache. `again` bypasses the cache.
-    pub(crate) async fn read(&self, objects: &Objects, name: &str, size: u64, range: Range<u64>, again: bool) -> Result<Bytes> {
-        let numbers = range.start / PAGE..range.end.div_ceil(PAGE);
+    pub(crate) async fn read(&self, objects: &ObjectStorage, name: &str, size: u64, range: Range<u64>, again: bool) -> Result<Bytes> {
+        let numbers = range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES);
         let mut pages = match again {
             true => vec![None; numbers.clone().count()],
             false => join_all(numbers.clone().map(|page| self.page(name, size, page))).await,
         };
         let gaps = try_join_all(gaps(&pages).into_iter().map(|gap| async {
             let bytes = numbers.start + gap.start as u64..numbers.start + gap.end as u64;
-            let bytes = objects.get_range(name, bytes.start * PAGE..(bytes.end * PAGE).min(size)).await?;
+            let bytes = objects.get_range(name, bytes.start * PAGE_BYTES..(bytes.end * PAGE_BYTES).min(size)).await?;
             Ok::<_, Error>((gap, bytes))
         }));
         for (gap, bytes) in gaps.await? {
             for (at, n) in gap.enumerate() {
-                let page = bytes.slice(at * PAGE as usize..bytes.len().min((at + 1) * PAGE as usize));
+                let page = bytes.slice(at * PAGE_BYTES as usize..bytes.len().min((at + 1) * PAGE_BYTES as usize));
                 self.keep(name, numbers.start + n as u64, &page);
                 pages[n] = Some(page);
             }
         }
-        let skipped = (range.start - numbers.start * PAGE) as usize;
+        let skipped = (range.start - numbers.start * PAGE_BYTES) as usize;
         let wanted = skipped..skipped + (range.end - range.start) as usize;
         if let [Some(page)] = &pages[..] {
             return Ok(page.slice(wanted));
         }
-        let mut whole = BytesMut::with_capacity(pages.len() * PAGE as usize);
+        let mut whole = BytesMut::with_capacity(pages.len() * PAGE_BYTES as usize);
         pages.iter().flatten().for_each(|page| whole.extend_from_slice(page));
         Ok(whole.freeze().slice(wanted))
     }
 
     /// Caches an object that was just written, because new objects are read most.
     pub(crate) fn written(&self, name: &str, bytes: &Bytes) {
-        for (number, page) in bytes.chunks(PAGE as usize).enumerate() {
+        for (number, page) in bytes.chunks(PAGE_BYTES as usize).enumerate() {
             self.keep(name, number as u64, page);
         }
     }
@@ -99,7 +99,7 @@ impl DiskCache {
     /// A read error counts as a miss.
     async fn page(&self, name: &str, size: u64, page: u64) -> Option<Bytes> {
         let found = self.pages.get(&self.key(name, page)).await.ok().flatten().map(|entry| entry.value().clone());
-        let found = found.filter(|bytes| bytes.len() as u64 == PAGE.min(size - page * PAGE));
+        let found = found.filter(|bytes| bytes.len() as u64 == PAGE_BYTES.min(size - page * PAGE_BYTES));
         if found.is_some() { &self.hits } else { &self.misses }.increment(1);
         found
     }
@@ -123,15 +123,23 @@ mod tests {
     use eddyline_env::clock;
     use std::time::Duration;
 
-    const SIZE: u64 = PAGE * 5 + 1000;
+    const SIZE: u64 = PAGE_BYTES * 5 + 1000;
 
     fn object() -> Bytes {
         (0..SIZE).map(|n| (n / 7) as u8).collect()
     }
 
-    async fn check(cache: &DiskCache, objects: &Objects, name: &str) {
+    async fn check(cache: &DiskCache, objects: &ObjectStorage, name: &str) {
         let whole = object();
-        for range in [0..1, 0..SIZE, PAGE - 1..PAGE + 1, PAGE..PAGE * 2, SIZE - 5..SIZE, PAGE * 3 + 7..SIZE - 900, 9..9] {
+        for range in [
+            0..1,
+            0..SIZE,
+            PAGE_BYTES - 1..PAGE_BYTES + 1,
+            PAGE_BYTES..PAGE_BYTES * 2,
+            SIZE - 5..SIZE,
+            PAGE_BYTES * 3 + 7..SIZE - 900,
+            9..9,
+        ] {
             let bytes = cache.read(objects, name, SIZE, range.clone(), false).await.unwrap();
             assert!(bytes == whole[range.start as usize..range.end as usize], "{range:?}");
         }
@@ -140,9 +148,9 @@ mod tests {
     #[tokio::test]
     async fn pages_outlive_their_store_and_the_process() {
         let folder = tempfile::tempdir().unwrap();
-        let objects = Objects::open("memory://").unwrap();
+        let objects = ObjectStorage::open("memory://").unwrap();
         let open = |bytes: u64| DiskCache::open(folder.path(), bytes, "a/".into());
-        let cache = open(LEAST).await.unwrap();
+        let cache = open(MIN_CACHE_BYTES).await.unwrap();
         objects.put("read", object()).await.unwrap();
         check(&cache, &objects, "read").await;
         cache.written("written", &object());
@@ -153,7 +161,7 @@ mod tests {
         cache.pages.close().await.unwrap();
         drop(cache);
 
-        let cache = open(LEAST).await.unwrap();
+        let cache = open(MIN_CACHE_BYTES).await.unwrap();
         check(&cache, &objects, "read").await;
         check(&cache, &objects, "written").await;
         assert!(cache.read(&objects, "read", SIZE, 0..10, true).await.is_err(), "it is not in the store");
@@ -168,12 +176,12 @@ mod tests {
             std::fs::write(&file, bytes).unwrap();
         }
         objects.put("read", object()).await.unwrap();
-        let cache = open(LEAST).await.unwrap();
+        let cache = open(MIN_CACHE_BYTES).await.unwrap();
         check(&cache, &objects, "read").await;
         cache.pages.close().await.unwrap();
         drop(cache);
 
-        let cache = open(LEAST * 2).await.unwrap();
+        let cache = open(MIN_CACHE_BYTES * 2).await.unwrap();
         check(&cache, &objects, "read").await;
         assert_eq!(folder.path().read_dir().unwrap().count(), 1);
         clock::timeout(Duration::from_secs(10), cache.pages.close()).await.unwrap().unwrap();

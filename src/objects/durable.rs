@@ -4,7 +4,7 @@
 //! Linux marks pages clean when their write fails, so a second fsync succeeds without the data. Here a failed file is discarded.
 
 use crate::failure::map_io;
-use crate::faults::Faults;
+use crate::faults::FaultInjector;
 use bytes::Bytes;
 use eddyline_env::{clock, random, simulation, spawn};
 use eddyline_types::{Error, Result};
@@ -20,15 +20,15 @@ pub(crate) const TEMPORARY: &str = ".tmp/";
 const TEMPORARY_AGE_MS: u64 = 60 * 60 * 1000;
 
 /// A local root.
-pub(crate) struct Directory {
+pub(crate) struct DurableDirectory {
     root: PathBuf,
     /// Directories whose own entry in their parent is known to be durable.
     anchored: Mutex<BTreeSet<PathBuf>>,
     /// Lets tests track which names are durable.
-    watched: OnceLock<Arc<Faults>>,
+    watched: OnceLock<Arc<FaultInjector>>,
 }
 
-impl Directory {
+impl DurableDirectory {
     /// Creates the root durably and removes what earlier processes left half-written.
     pub(crate) fn create(root: &Path) -> Result<Self> {
         let temporary = root.join(TEMPORARY);
@@ -46,14 +46,14 @@ impl Directory {
         if let Some(parent) = root.parent() {
             let _ = sync(parent);
         }
-        Ok(Directory { root: root.to_owned(), anchored: Mutex::default(), watched: OnceLock::new() })
+        Ok(DurableDirectory { root: root.to_owned(), anchored: Mutex::default(), watched: OnceLock::new() })
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.root.join(name)
     }
 
-    /// Writes and fsyncs a file and gives it its name. The name is durable after [`Directory::sync_parents`].
+    /// Writes and fsyncs a file and gives it its name. The name is durable after [`DurableDirectory::sync_parents`].
     pub(crate) async fn write(&self, name: &str, bytes: Bytes) -> Result<()> {
         let (path, temporary) = (self.path(name), self.root.join(format!("{TEMPORARY}{:016x}", random::next_u64())));
         let written = spawn::blocking(move || {
@@ -105,7 +105,7 @@ impl Directory {
     }
 
     /// Reports renames and directory syncs to the fault injector.
-    pub(crate) fn watch(&self, faults: Arc<Faults>) {
+    pub(crate) fn watch(&self, faults: Arc<FaultInjector>) {
         let _ = self.watched.set(faults);
     }
 }

@@ -12,18 +12,18 @@ use std::time::Duration;
 
 /// What happens to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub(crate) enum RequestFault {
     /// The request fails and has no effect.
     Refused,
     /// The request takes effect but returns an error.
-    Unanswered,
+    ResponseLost,
     /// Only part of the data or listing is returned.
-    Cut,
-    Flipped,
+    Truncated,
+    BitFlip,
 }
 
 /// Injects faults into a fraction of requests, deterministically by seed.
-pub(crate) struct Faults {
+pub(crate) struct FaultInjector {
     random: Mutex<SmallRng>,
     /// Faults per 1,000 requests.
     share: u32,
@@ -31,16 +31,17 @@ pub(crate) struct Faults {
     volatile: Mutex<BTreeSet<String>>,
 }
 
-impl Faults {
+impl FaultInjector {
     pub(crate) fn new(seed: u64, share: u32) -> Self {
-        Faults { random: Mutex::new(random::seeded(seed)), share, volatile: Mutex::default() }
+        FaultInjector { random: Mutex::new(random::seeded(seed)), share, volatile: Mutex::default() }
     }
 
     /// Picks the fault of the next request. Always yields, so that a test can cancel the caller at any request.
-    pub(crate) async fn next(&self) -> Option<Fault> {
+    pub(crate) async fn next(&self) -> Option<RequestFault> {
         let (pause, fault) = {
             let mut random = self.random.lock();
-            let fault = [Fault::Refused, Fault::Unanswered, Fault::Cut, Fault::Flipped][random.random_range(0..4)];
+            let fault = [RequestFault::Refused, RequestFault::ResponseLost, RequestFault::Truncated, RequestFault::BitFlip]
+                [random.random_range(0..4)];
             (random.random_range(0..1000) < self.share, (random.random_range(0..1000) < self.share).then_some(fault))
         };
         let mut gave_way = false;
@@ -59,18 +60,18 @@ impl Faults {
     }
 
     /// Truncates a response or flips one of its bits.
-    pub(crate) fn spoil(&self, fault: Fault, bytes: Bytes) -> Bytes {
+    pub(crate) fn corrupt_response(&self, fault: RequestFault, bytes: Bytes) -> Bytes {
         let mut random = self.random.lock();
         match fault {
             _ if bytes.is_empty() => bytes,
-            Fault::Cut => bytes.slice(..random.random_range(0..bytes.len())),
-            Fault::Flipped => {
+            RequestFault::Truncated => bytes.slice(..random.random_range(0..bytes.len())),
+            RequestFault::BitFlip => {
                 let mut other = bytes.to_vec();
                 let at = random.random_range(0..other.len());
                 other[at] ^= 1 << random.random_range(0..8);
                 other.into()
             }
-            Fault::Refused | Fault::Unanswered => bytes,
+            RequestFault::Refused | RequestFault::ResponseLost => bytes,
         }
     }
 
@@ -95,10 +96,10 @@ pub(crate) fn failed(what: &str, name: &str) -> Error {
     Error::unavailable(format!("object \"{name}\": the {what} failed (injected fault)"))
 }
 
-impl super::Objects {
+impl super::ObjectStorage {
     /// Injects faults into `share` of every 1,000 requests, for tests. The same seed and requests give the same faults.
     pub fn with_faults(mut self, seed: u64, share: u32) -> Self {
-        let faults = std::sync::Arc::new(Faults::new(seed, share));
+        let faults = std::sync::Arc::new(FaultInjector::new(seed, share));
         if let Some(directory) = &self.directory {
             directory.watch(faults.clone());
         }

@@ -10,28 +10,28 @@ use std::pin::pin;
 use std::time::Duration;
 
 /// Bounds of what counts as slow; the second request is made after twice that time.
-const SHORTEST: Duration = Duration::from_millis(5);
-const LONGEST: Duration = Duration::from_secs(10);
+const MIN_THRESHOLD: Duration = Duration::from_millis(5);
+const MAX_THRESHOLD: Duration = Duration::from_secs(10);
 /// At most one hedge per this many reads, so that a store that is generally slow gets little extra load.
 const READS_PER_HEDGE: u32 = 20;
 
 /// Estimates read latency and decides when to hedge.
-pub(crate) struct Hedge(Mutex<State>);
+pub(crate) struct ReadHedger(Mutex<HedgeState>);
 
-struct State {
+struct HedgeState {
     /// Estimated p95 read latency.
     slow: Duration,
     /// Reads since the last hedge.
     reads: u32,
 }
 
-impl Default for Hedge {
+impl Default for ReadHedger {
     fn default() -> Self {
-        Hedge(Mutex::new(State { slow: Duration::from_millis(200), reads: 0 }))
+        ReadHedger(Mutex::new(HedgeState { slow: Duration::from_millis(200), reads: 0 }))
     }
 }
 
-impl Hedge {
+impl ReadHedger {
     /// Runs a read and hedges it if it is slow. Returns the first success, or the last error.
     pub(crate) async fn read<T, F: Future<Output = Result<T>>>(&self, request: impl Fn() -> F) -> Result<T> {
         let started = clock::now();
@@ -65,7 +65,7 @@ impl Hedge {
         state.reads = state.reads.saturating_add(1);
         let step = state.slow / 200;
         let slow = if took > state.slow { state.slow + step * 19 } else { state.slow - step };
-        state.slow = slow.clamp(SHORTEST, LONGEST);
+        state.slow = slow.clamp(MIN_THRESHOLD, MAX_THRESHOLD);
     }
 }
 
@@ -75,8 +75,8 @@ mod tests {
     use eddyline_types::Error;
     use std::sync::atomic::{AtomicU32, Ordering};
 
-    fn learnt() -> Hedge {
-        Hedge(Mutex::new(State { slow: SHORTEST, reads: READS_PER_HEDGE }))
+    fn learnt() -> ReadHedger {
+        ReadHedger(Mutex::new(HedgeState { slow: MIN_THRESHOLD, reads: READS_PER_HEDGE }))
     }
 
     #[tokio::test]

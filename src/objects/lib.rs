@@ -10,7 +10,7 @@ mod failure;
 mod faults;
 mod hedge;
 mod local;
-mod reading;
+mod read_only;
 mod remote;
 mod url;
 
@@ -20,7 +20,7 @@ pub use url::{check_store_host, install_tls, url_options};
 use bytes::Bytes;
 use eddyline_env::{failpoint, simulation};
 use eddyline_types::{Error, Result};
-use faults::{Fault, Faults, failed};
+use faults::{FaultInjector, RequestFault, failed};
 use futures::FutureExt;
 use futures::future::try_join_all;
 use std::fmt;
@@ -29,19 +29,19 @@ use std::sync::Arc;
 
 /// An object store below a root. Cheap to clone.
 #[derive(Clone)]
-pub struct Objects {
+pub struct ObjectStorage {
     operator: opendal::Operator,
     /// The local directory, if the store is one: what was written must be made durable by us.
-    directory: Option<Arc<durable::Directory>>,
+    directory: Option<Arc<durable::DurableDirectory>>,
     /// Only for stores behind a network.
-    remote: Option<Arc<remote::Remote>>,
+    remote: Option<Arc<remote::RemoteStorage>>,
     /// Names this store in fail points (`objects.put@label`), so that a test can make one of several stores fail.
     label: Arc<str>,
     /// Only in tests.
-    faults: Option<Arc<Faults>>,
+    faults: Option<Arc<FaultInjector>>,
 }
 
-impl fmt::Debug for Objects {
+impl fmt::Debug for ObjectStorage {
     // The operator's own output may hold credentials one day; the label never does.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Objects({})", self.label)
@@ -58,7 +58,7 @@ pub struct ObjectInfo {
     pub modified_ms: u64,
 }
 
-impl Objects {
+impl ObjectStorage {
     /// Opens `fs:///dir`, a plain path, `memory://label` or `s3://bucket/prefix?region=..&endpoint=..&access_key_id=..&secret_access_key=..`.
     /// A local directory is created if it is missing; each `memory://` is a store of its own. Nothing is requested from a remote store.
     pub fn open(url: &str) -> Result<Self> {
@@ -90,8 +90,8 @@ impl Objects {
         self.fail("objects.put", name)?;
         let fault = self.fault().await;
         let written = match (fault, &self.faults) {
-            (Some(Fault::Refused), _) => return Err(failed("put", name)),
-            (Some(Fault::Cut), Some(faults)) => faults.spoil(Fault::Cut, bytes),
+            (Some(RequestFault::Refused), _) => return Err(failed("put", name)),
+            (Some(RequestFault::Truncated), Some(faults)) => faults.corrupt_response(RequestFault::Truncated, bytes),
             _ => bytes,
         };
         match (&self.directory, &self.remote) {
@@ -102,7 +102,7 @@ impl Objects {
         if let (Some(faults), Some(_)) = (&self.faults, &self.directory) {
             faults.renamed(name);
         }
-        if let Some(Fault::Unanswered | Fault::Cut) = fault {
+        if let Some(RequestFault::ResponseLost | RequestFault::Truncated) = fault {
             return Err(failed("put", name));
         }
         self.fail("objects.put.sync", name)?;
@@ -133,7 +133,7 @@ impl Objects {
             Some(directory) => local::read(directory.path(name), name, vec![range]).await?.pop().unwrap_or_default(),
             None => self.operator.read_with(name).range(range).await.map_err(|e| failure::map("read", name, e))?.to_bytes(),
         };
-        let bytes = self.spoil(fault, name, bytes)?;
+        let bytes = self.corrupt_response(fault, name, bytes)?;
         if bytes.len() as u64 != wanted {
             return Err(Error::unavailable(format!("object \"{name}\": asked for {wanted} bytes, got {}", bytes.len())));
         }
@@ -154,7 +154,7 @@ impl Objects {
         }
     }
 
-    /// Opens an object for [`Objects::get_resident`]. `None`: the store is not local, or too many files are open.
+    /// Opens an object for [`ObjectStorage::get_resident`]. `None`: the store is not local, or too many files are open.
     pub async fn open_local(&self, name: &str) -> Option<LocalFile> {
         let directory = self.directory.as_ref().filter(|_| self.faults.is_none() && !simulation::is_on())?;
         LocalFile::open(directory.path(name)).await
@@ -174,7 +174,7 @@ impl Objects {
             self.fail("objects.get", name)?;
             let fault = self.fault().await;
             let bytes = self.operator.read(name).await.map_err(|e| failure::map("read", name, e))?.to_bytes();
-            self.spoil(fault, name, bytes)
+            self.corrupt_response(fault, name, bytes)
         };
         let result = request("read", name, result.boxed()).await;
         observe("get", result.as_ref().map_or(0, |b| b.len() as u64), &result);
@@ -225,7 +225,7 @@ impl Objects {
         }
         found.sort_by(|a, b| a.name.cmp(&b.name));
         match (self.fault().await, &self.faults) {
-            (Some(Fault::Refused | Fault::Unanswered), _) => Err(failed("listing", prefix)),
+            (Some(RequestFault::Refused | RequestFault::ResponseLost), _) => Err(failed("listing", prefix)),
             (Some(_), Some(faults)) => Ok(found.into_iter().filter(|_| faults.keeps()).collect()),
             _ => Ok(found),
         }
@@ -236,7 +236,7 @@ impl Objects {
         let result = async {
             self.fail("objects.delete", name)?;
             let fault = self.fault().await;
-            if fault == Some(Fault::Refused) {
+            if fault == Some(RequestFault::Refused) {
                 return Err(failed("deletion", name));
             }
             self.operator.delete(name).await.map_err(|e| failure::map("delete", name, e))?;
@@ -260,7 +260,7 @@ impl Objects {
         Ok(())
     }
 
-    async fn fault(&self) -> Option<Fault> {
+    async fn fault(&self) -> Option<RequestFault> {
         match &self.faults {
             Some(faults) => faults.next().await,
             None => None,
@@ -268,10 +268,10 @@ impl Objects {
     }
 
     /// Applies an injected fault to a response.
-    fn spoil(&self, fault: Option<Fault>, name: &str, bytes: Bytes) -> Result<Bytes> {
+    fn corrupt_response(&self, fault: Option<RequestFault>, name: &str, bytes: Bytes) -> Result<Bytes> {
         match (fault, &self.faults) {
-            (Some(Fault::Refused | Fault::Unanswered), _) => Err(failed("reading", name)),
-            (Some(fault), Some(faults)) => Ok(faults.spoil(fault, bytes)),
+            (Some(RequestFault::Refused | RequestFault::ResponseLost), _) => Err(failed("reading", name)),
+            (Some(fault), Some(faults)) => Ok(faults.corrupt_response(fault, bytes)),
             _ => Ok(bytes),
         }
     }
@@ -288,9 +288,9 @@ impl Objects {
 /// In a simulation, a request and its reply may each be delayed or lost.
 async fn request<T>(operation: &str, name: &str, work: futures::future::BoxFuture<'_, Result<T>>) -> Result<T> {
     let lost = |error| failure::map_io(operation, name.as_ref(), error);
-    simulation::disturb("store.request").await.map_err(lost)?;
+    simulation::fault_point("store.request").await.map_err(lost)?;
     let result = work.await;
-    simulation::disturb("store.reply").await.map_err(lost)?;
+    simulation::fault_point("store.reply").await.map_err(lost)?;
     result
 }
 

@@ -1,9 +1,9 @@
 //! Remote stores: multipart uploads, hedged reads and the disk cache.
 
-use crate::disk_cache::{DiskCache, LEAST};
-use crate::hedge::Hedge;
+use crate::disk_cache::{DiskCache, MIN_CACHE_BYTES};
+use crate::hedge::ReadHedger;
 use crate::url::{TIMEOUT, with_retries};
-use crate::{Objects, failure};
+use crate::{ObjectStorage, failure};
 use bytes::Bytes;
 use eddyline_types::{Error, Result, SqlState};
 use futures::FutureExt;
@@ -14,17 +14,17 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 /// Larger objects are written in parts of this size, so that a broken connection costs one part and not all.
-const PART: usize = 8 << 20;
+const PART_BYTES: usize = 8 << 20;
 /// Parts of one object in flight.
-const PARTS: usize = 4;
+const CONCURRENT_PARTS: usize = 4;
 /// The bandwidth that the timeout of an upload assumes: 1 Mbit/s.
 const SLOW_BYTES_PER_SECOND: usize = 125_000;
 /// Limit on doublings of the upload timeout.
 const MAX_DOUBLINGS: u32 = 6;
 
 /// State that only remote stores have.
-pub(crate) struct Remote {
-    pub hedge: Hedge,
+pub(crate) struct RemoteStorage {
+    pub hedge: ReadHedger,
     cache: Option<DiskCache>,
     /// Without timeout and retry: each upload adds its own.
     operator: opendal::Operator,
@@ -32,37 +32,37 @@ pub(crate) struct Remote {
     timeouts: AtomicU32,
 }
 
-impl Remote {
+impl RemoteStorage {
     pub(crate) fn new(operator: opendal::Operator, cache: Option<DiskCache>) -> Self {
-        Remote { hedge: Hedge::default(), cache, operator, timeouts: AtomicU32::new(0) }
+        RemoteStorage { hedge: ReadHedger::default(), cache, operator, timeouts: AtomicU32::new(0) }
     }
 
     /// The timeout of each request of an upload. Its parts share the link.
     fn upload_timeout(&self, bytes: usize) -> Duration {
-        let seconds = (bytes.min(PART * PARTS) / SLOW_BYTES_PER_SECOND) as u64;
+        let seconds = (bytes.min(PART_BYTES * CONCURRENT_PARTS) / SLOW_BYTES_PER_SECOND) as u64;
         TIMEOUT + Duration::from_secs(seconds << self.timeouts.load(Ordering::Relaxed).min(MAX_DOUBLINGS))
     }
 }
 
-impl Objects {
+impl ObjectStorage {
     /// Adds a persistent cache of up to `bytes` in a local folder. Fails if the store is local or the folder is unusable.
     pub async fn with_disk_cache(mut self, folder: &Path, bytes: u64) -> Result<Self> {
         let wrong = |what: String| Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("the disk cache {what}"));
         if self.remote.is_none() {
             return Err(wrong("requires a remote object store".into()));
         }
-        if bytes < LEAST {
-            return Err(wrong(format!("must have at least {} MiB", LEAST >> 20)));
+        if bytes < MIN_CACHE_BYTES {
+            return Err(wrong(format!("must have at least {} MiB", MIN_CACHE_BYTES >> 20)));
         }
         let info = self.operator.info();
         let cache = DiskCache::open(folder, bytes, format!("{}{}", info.name(), info.root())).await?;
-        self.remote = self.remote.map(|remote| Arc::new(Remote::new(remote.operator.clone(), Some(cache))));
+        self.remote = self.remote.map(|remote| Arc::new(RemoteStorage::new(remote.operator.clone(), Some(cache))));
         Ok(self)
     }
 
     /// The same store without its disk cache.
     pub fn without_disk_cache(mut self) -> Self {
-        self.remote = self.remote.map(|remote| Arc::new(Remote::new(remote.operator.clone(), None)));
+        self.remote = self.remote.map(|remote| Arc::new(RemoteStorage::new(remote.operator.clone(), None)));
         self
     }
 
@@ -79,7 +79,7 @@ impl Objects {
             opendal::ErrorKind::NotFound => Error::unavailable(format!("the multipart upload of object \"{name}\" no longer exists")),
             _ => failure::map("write", name, error),
         };
-        let mut writer = operator.writer_with(name).chunk(PART).concurrent(PARTS).await.map_err(failed)?;
+        let mut writer = operator.writer_with(name).chunk(PART_BYTES).concurrent(CONCURRENT_PARTS).await.map_err(failed)?;
         let written = match writer.write(bytes.clone()).await {
             Ok(()) => writer.close().await.map(drop),
             failed => failed,
@@ -101,17 +101,17 @@ impl Objects {
             && self.get_range(name, 0..head.len() as u64).await.is_ok_and(|stored| stored == head)
     }
 
-    pub(crate) async fn upload(&self, remote: &Remote, name: &str, bytes: Bytes) -> Result<()> {
+    pub(crate) async fn upload(&self, remote: &RemoteStorage, name: &str, bytes: Bytes) -> Result<()> {
         let (timeout, start) = (remote.upload_timeout(bytes.len()), eddyline_env::clock::now());
         let operator = with_retries(remote.operator.clone(), timeout);
-        let written = if bytes.len() <= PART {
+        let written = if bytes.len() <= PART_BYTES {
             operator.write(name, bytes.clone()).await.map(drop).map_err(|e| failure::map("write", name, e))
         } else {
             self.upload_parts(&operator, name, &bytes).await
         };
         match &written {
             Err(_) if timeout > TIMEOUT && start.elapsed() >= timeout => drop(remote.timeouts.fetch_add(1, Ordering::Relaxed)),
-            Ok(()) if bytes.len() > PART && start.elapsed() < TIMEOUT => remote.timeouts.store(0, Ordering::Relaxed),
+            Ok(()) if bytes.len() > PART_BYTES && start.elapsed() < TIMEOUT => remote.timeouts.store(0, Ordering::Relaxed),
             _ => {}
         }
         written?;

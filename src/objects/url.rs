@@ -1,8 +1,8 @@
 //! Which store a URL names, and the layers around its operator.
 
-use crate::durable::Directory;
-use crate::remote::Remote;
-use crate::{Objects, failure};
+use crate::durable::DurableDirectory;
+use crate::remote::RemoteStorage;
+use crate::{ObjectStorage, failure};
 use eddyline_types::{Error, Result, SqlState};
 use opendal::layers::{ConcurrentLimitLayer, RetryLayer, TimeoutLayer};
 use opendal::{Operator, services};
@@ -16,13 +16,13 @@ const CONCURRENT_REQUESTS: usize = 64;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Opens the store that a URL names.
-pub(crate) fn open(url: &str) -> Result<Objects> {
+pub(crate) fn open(url: &str) -> Result<ObjectStorage> {
     match url.split_once("://") {
         None => open_directory(url),
         Some(("fs" | "file", path)) => open_directory(path),
         Some(("memory", label)) => {
             let operator = Operator::new(services::Memory::default()).map_err(|e| failure::map("open", url, e))?;
-            Ok(Objects { operator, directory: None, remote: None, label: label.trim_matches('/').into(), faults: None })
+            Ok(ObjectStorage { operator, directory: None, remote: None, label: label.trim_matches('/').into(), faults: None })
         }
         Some(("s3", rest)) => open_s3(rest),
         Some((scheme, _)) => Err(invalid(format!("unknown object store scheme \"{scheme}\""))
@@ -30,30 +30,30 @@ pub(crate) fn open(url: &str) -> Result<Objects> {
     }
 }
 
-fn open_directory(path: &str) -> Result<Objects> {
+fn open_directory(path: &str) -> Result<ObjectStorage> {
     if path.is_empty() {
         return Err(invalid("the object store's path is empty"));
     }
     let root = std::path::absolute(path).map_err(|e| failure::map_io("resolve", path.as_ref(), e))?;
-    let directory = Directory::create(&root)?;
+    let directory = DurableDirectory::create(&root)?;
     let text = root.to_str().ok_or_else(|| invalid("the object store's path is not valid UTF-8"))?;
     let builder = services::Fs::default().root(text);
     let operator = Operator::new(builder).map_err(|e| failure::map("open", text, e))?;
-    Ok(Objects { operator: layered(operator), directory: Some(Arc::new(directory)), remote: None, label: "".into(), faults: None })
+    Ok(ObjectStorage { operator: layered(operator), directory: Some(Arc::new(directory)), remote: None, label: "".into(), faults: None })
 }
 
 /// Opens the store that a URL names without preparing a local directory for writes.
-pub(crate) fn open_to_read(url: &str) -> Result<Objects> {
+pub(crate) fn open_to_read(url: &str) -> Result<ObjectStorage> {
     let path = match url.split_once("://") {
         None => url,
         Some(("fs" | "file", path)) => path,
         Some(_) => return open(url),
     };
     let operator = Operator::new(services::Fs::default().root(path)).map_err(|e| failure::map("open", path, e))?;
-    Ok(Objects { operator: layered(operator), directory: None, remote: None, label: "".into(), faults: None })
+    Ok(ObjectStorage { operator: layered(operator), directory: None, remote: None, label: "".into(), faults: None })
 }
 
-fn open_s3(rest: &str) -> Result<Objects> {
+fn open_s3(rest: &str) -> Result<ObjectStorage> {
     install_transport();
     let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
@@ -88,8 +88,8 @@ fn open_s3(rest: &str) -> Result<Objects> {
     }
     let operator = Operator::new(builder).map_err(|e| failure::map("open", bucket, e))?;
     let operator = operator.layer(ConcurrentLimitLayer::new(CONCURRENT_REQUESTS));
-    let remote = Some(Arc::new(Remote::new(operator.clone(), None)));
-    Ok(Objects { operator: with_retries(operator, TIMEOUT), directory: None, remote, label: bucket.into(), faults: None })
+    let remote = Some(Arc::new(RemoteStorage::new(operator.clone(), None)));
+    Ok(ObjectStorage { operator: with_retries(operator, TIMEOUT), directory: None, remote, label: bucket.into(), faults: None })
 }
 
 fn layered(operator: Operator) -> Operator {
@@ -195,11 +195,11 @@ mod tests {
             ("s3://b/p?regoin=x", "unknown option"),
             ("fs://", "empty"),
         ] {
-            let error = Objects::open(url).unwrap_err();
+            let error = ObjectStorage::open(url).unwrap_err();
             assert!(error.message().contains(part), "{url}: {error}");
             assert_eq!(error.sqlstate(), SqlState::INVALID_PARAMETER_VALUE);
         }
-        assert!(Objects::open("s3://bucket/prefix?region=eu-west-1&access_key_id=a&secret_access_key=b").is_ok());
-        assert!(!format!("{:?}", Objects::open("s3://bucket/?secret_access_key=hush").unwrap()).contains("hush"));
+        assert!(ObjectStorage::open("s3://bucket/prefix?region=eu-west-1&access_key_id=a&secret_access_key=b").is_ok());
+        assert!(!format!("{:?}", ObjectStorage::open("s3://bucket/?secret_access_key=hush").unwrap()).contains("hush"));
     }
 }

@@ -11,7 +11,7 @@
 
 use super::state::arena::split_weights;
 use super::state::write::StateTable;
-use super::{OpContext, Operator, StateRequest, StateRows, Step};
+use super::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Int32Array, Int64Array};
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::TableWrite;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 /// The state of the snapshot scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum BackfillPhase {
     /// The progress table is to be loaded.
     Start,
     /// The progress table was requested.
@@ -34,13 +34,13 @@ enum Phase {
     /// Reads pages.
     Reading,
     /// A page was requested.
-    Asked,
+    AwaitingPage,
     /// All rows were read.
     Finished,
 }
 
 /// Merges a paged snapshot of an upstream table with its change stream.
-pub struct Backfill {
+pub struct BackfillOperator {
     upstream: StateTable,
     /// The upstream keeps multiplicities in a last column that chunks do not have.
     weighted: bool,
@@ -51,7 +51,7 @@ pub struct Backfill {
     progress_schema: SchemaRef,
     vnodes: Range<VNode>,
     page_rows: usize,
-    phase: Phase,
+    phase: BackfillPhase,
     position: Option<Vec<u8>>,
     /// The epoch's changes, until its barrier.
     held: Vec<Chunk>,
@@ -82,11 +82,11 @@ pub struct BackfillSpec {
     pub page_rows: usize,
 }
 
-impl Backfill {
+impl BackfillOperator {
     /// A reader that has done nothing yet.
     pub fn new(spec: BackfillSpec) -> Result<Self> {
         let weighted = spec.edge_columns < spec.upstream.schema.fields().len();
-        Ok(Backfill {
+        Ok(BackfillOperator {
             weighted,
             progress: spec.progress.id,
             progress_codec: spec.progress.key_codec()?.codec().clone(),
@@ -96,7 +96,7 @@ impl Backfill {
             schema: spec.schema,
             vnodes: spec.vnodes,
             page_rows: spec.page_rows.max(1),
-            phase: Phase::Start,
+            phase: BackfillPhase::Start,
             position: None,
             held: Vec::new(),
             output: VecDeque::new(),
@@ -122,7 +122,7 @@ impl Backfill {
     /// Forwards buffered changes at or below the position and drops the others.
     fn release(&mut self) -> Result<()> {
         for chunk in std::mem::take(&mut self.held) {
-            if self.phase == Phase::Finished {
+            if self.phase == BackfillPhase::Finished {
                 self.emit(&chunk)?;
             } else if let Some(position) = self.position.as_deref() {
                 let keys = self.upstream.keys(chunk.batch().columns(), chunk.num_rows())?;
@@ -149,9 +149,9 @@ impl Backfill {
             Chunk::append_only(rows.rows)
         };
         self.emit(&chunk)?;
-        self.phase = Phase::Reading;
+        self.phase = BackfillPhase::Reading;
         if rows.last {
-            self.phase = Phase::Finished;
+            self.phase = BackfillPhase::Finished;
             self.unsaved = true;
             // All keys are now at or below the position.
             self.release()?;
@@ -165,15 +165,15 @@ impl Backfill {
         for row in 0..rows.rows.num_rows() {
             // Ignore the position of finished vnodes: it differs between them after shards are merged.
             let position = (positions.is_valid(row) && !done.value(row)).then(|| positions.value(row).to_vec());
-            let phase = if done.value(row) { Phase::Finished } else { Phase::Waiting };
-            if self.phase == Phase::Loading {
+            let phase = if done.value(row) { BackfillPhase::Finished } else { BackfillPhase::Waiting };
+            if self.phase == BackfillPhase::Loading {
                 (self.phase, self.position) = (phase, position);
             } else if (self.phase, &self.position) != (phase, &position) {
                 return Err(Error::internal("the vnodes of a backfilling shard are at different positions"));
             }
         }
-        if rows.last && self.phase == Phase::Loading {
-            self.phase = Phase::Waiting;
+        if rows.last && self.phase == BackfillPhase::Loading {
+            self.phase = BackfillPhase::Waiting;
         }
         Ok(())
     }
@@ -193,16 +193,16 @@ impl Backfill {
             bytes
         }));
         let positions: BinaryArray = vnodes.iter().map(|_| self.position.as_deref()).collect();
-        let done = BooleanArray::from(vec![self.phase == Phase::Finished; vnodes.len()]);
+        let done = BooleanArray::from(vec![self.phase == BackfillPhase::Finished; vnodes.len()]);
         let rows = arrow::array::RecordBatch::try_new(self.progress_schema.clone(), vec![column, Arc::new(positions), Arc::new(done)])?;
         cx.writes.push(TableWrite { table: self.progress, keys, rows, tombstones: None });
         Ok(())
     }
 }
 
-impl Operator for Backfill {
+impl Operator for BackfillOperator {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
-        if self.phase == Phase::Finished {
+        if self.phase == BackfillPhase::Finished {
             return self.emit(&chunk);
         }
         self.held.push(chunk);
@@ -211,33 +211,37 @@ impl Operator for Backfill {
         Ok(())
     }
 
-    fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
+    fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
         if let Some(chunk) = self.output.pop_front() {
-            return Ok(Step::Emit(chunk));
+            return Ok(OperatorStep::Emit(chunk));
         }
         match self.phase {
-            Phase::Start => {
-                self.phase = Phase::Loading;
-                Ok(Step::Need(vec![StateRequest::Load(self.progress)]))
+            BackfillPhase::Start => {
+                self.phase = BackfillPhase::Loading;
+                Ok(OperatorStep::Need(vec![StateRequest::Load(self.progress)]))
             }
-            Phase::Reading if self.may_read => {
+            BackfillPhase::Reading if self.may_read => {
                 self.may_read = false;
-                self.phase = Phase::Asked;
+                self.phase = BackfillPhase::AwaitingPage;
                 let request = StateRequest::Read { table: self.upstream.desc.id, position: self.position.clone(), limit: self.page_rows };
-                Ok(Step::Need(vec![request]))
+                Ok(OperatorStep::Need(vec![request]))
             }
-            Phase::Reading | Phase::Loading | Phase::Waiting | Phase::Asked | Phase::Finished => {
+            BackfillPhase::Reading
+            | BackfillPhase::Loading
+            | BackfillPhase::Waiting
+            | BackfillPhase::AwaitingPage
+            | BackfillPhase::Finished => {
                 // A `step` without a preceding message is background work, so the next one may read.
                 self.may_read = true;
                 if std::mem::take(&mut self.save_due) {
                     self.save(cx)?;
                 }
-                if self.phase != Phase::Finished {
+                if self.phase != BackfillPhase::Finished {
                     // Rows are read in key order, so any event time may still arrive.
                     let holder = WatermarkHolder { relation: self.upstream.desc.job.into(), split: "backfill".into() };
                     cx.watermarks.iter_mut().for_each(|watermark| watermark.withhold(&holder));
                 }
-                Ok(Step::Done)
+                Ok(OperatorStep::Done)
             }
         }
     }
@@ -249,8 +253,8 @@ impl Operator for Backfill {
     fn barrier(&mut self, barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {
         // Pages are read between barriers, except at the first barrier of a new job.
         self.may_read = false;
-        if self.phase == Phase::Waiting {
-            self.phase = Phase::Reading;
+        if self.phase == BackfillPhase::Waiting {
+            self.phase = BackfillPhase::Reading;
             self.may_read = barrier.kind != BarrierKind::Initial;
         } else {
             self.release()?;
@@ -260,10 +264,10 @@ impl Operator for Backfill {
     }
 
     fn has_background_work(&self) -> bool {
-        self.phase == Phase::Reading
+        self.phase == BackfillPhase::Reading
     }
 
     fn is_backfilled(&self) -> bool {
-        self.phase == Phase::Finished
+        self.phase == BackfillPhase::Finished
     }
 }

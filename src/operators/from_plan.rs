@@ -2,27 +2,27 @@
 
 use super::Operator;
 use super::agg::{HashAgg, PartialAgg};
-use super::backfill::{Backfill, BackfillSpec};
-use super::expand::{Expand, Unnest};
+use super::backfill::{BackfillOperator, BackfillSpec};
+use super::expand::{ExpandOperator, UnnestOperator};
 use super::join::{HashJoin, IndexJoin};
-use super::linear::{Blackhole, Filter, Project, RowId};
-use super::materialize::{Keyed, Multiset, Overwrite, PartialRows};
-use super::models::embed::Embed;
+use super::linear::{BlackholeOperator, FilterOperator, ProjectOperator, RowIdGenerator};
+use super::materialize::{KeyedMaterializer, MultisetMaterializer, OverwriteMaterializer, PartialRows};
+use super::models::embed::EmbedOperator;
 use super::models::embedding_queue::EmbeddingQueue;
-use super::models::history::History;
-use super::models::vector_index::VectorIndex;
-use super::ordered::Ordered;
-use super::recursion::{Recursion, Term, TermStep, rounds_behind};
-use super::sink::{Handover, LogWriter};
+use super::models::history::HistoryOperator;
+use super::models::vector_index::VectorIndexWriter;
+use super::ordered::OrderedOperator;
+use super::recursion::{RecursionOperator, RecursiveTerm, TermStep, with_round_column};
+use super::sink::{SinkLogProgress, SinkLogWriter};
 use super::time::derive::DeriveWatermarks;
-use super::time::expiry::Expiring;
+use super::time::expiry::ExpiringOperator;
 use super::time::filter::DynamicFilter;
-use super::time::late::LateRows;
+use super::time::late::LateRowFilter;
 use super::time::splits::SplitWatermarks;
 use super::time::temporal::TemporalJoin;
 use arrow::datatypes::SchemaRef;
-use eddyline_protocol::plan::{DynamicFilterNode, MaterializeMode, RecursionNode, StepKind};
-use eddyline_protocol::{Fragment, FragmentGraph, Head, Node, NodeKind, TableDesc};
+use eddyline_protocol::plan::{DynamicFilterNode, MaterializeMode, RecursionNode, RecursionStepKind};
+use eddyline_protocol::{Fragment, FragmentGraph, FragmentHead, OperatorKind, OperatorNode, TableDesc};
 use eddyline_types::{Error, OperatorId, Result, ShardId, TableId, vnode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub struct ShardSpec<'a> {
     /// Rows that a backfill, or any other scan of a table, reads at a time.
     pub backfill_rows: usize,
     /// For a sink: state shared with the delivery task.
-    pub handover: Arc<Handover>,
+    pub handover: Arc<SinkLogProgress>,
     /// For each embedding operator: the queue shared with the task that calls the endpoint.
     pub embeddings: &'a BTreeMap<OperatorId, Arc<EmbeddingQueue>>,
     /// The size of a full segment of a vector index.
@@ -56,7 +56,7 @@ impl ShardSpec<'_> {
     fn expiring(&self, operator: Box<dyn Operator>, tables: &[TableId]) -> Result<Box<dyn Operator>> {
         let expiries = self.graph.expiries.iter().filter(|expiry| tables.contains(&expiry.table));
         let expiries: Vec<_> = expiries.map(|expiry| Ok((expiry.clone(), self.table(expiry.table)?))).collect::<Result<_>>()?;
-        Ok(if expiries.is_empty() { operator } else { Box::new(Expiring::new(operator, expiries, self.backfill_rows)?) })
+        Ok(if expiries.is_empty() { operator } else { Box::new(ExpiringOperator::new(operator, expiries, self.backfill_rows)?) })
     }
 
     fn dynamic_filter(&self, node: &DynamicFilterNode, schema: &SchemaRef) -> Result<Box<dyn Operator>> {
@@ -66,45 +66,47 @@ impl ShardSpec<'_> {
 }
 
 /// The operator of a chain node; `input` is the schema of the chunks that enter it (on port 0).
-pub fn chain_operator(spec: &ShardSpec<'_>, node: &Node, input: &SchemaRef) -> Result<Box<dyn Operator>> {
+pub fn chain_operator(spec: &ShardSpec<'_>, node: &OperatorNode, input: &SchemaRef) -> Result<Box<dyn Operator>> {
     let operator: Box<dyn Operator> = match &node.kind {
-        NodeKind::RowId => Box::new(RowId::new(node.schema.clone(), spec.shard.index, spec.shards)),
-        NodeKind::Filter { predicate } => Box::new(Filter::new(predicate, input)?),
-        NodeKind::Project { exprs } => Box::new(Project::new(exprs, input, node.schema.clone())?),
-        NodeKind::HashAgg(agg) => Box::new(HashAgg::new(agg, input, node.schema.clone(), &|id| spec.table(id))?),
-        NodeKind::PartialAgg(agg) => Box::new(PartialAgg::new(agg, input, &node.schema)?),
-        NodeKind::Expand(expand) => Box::new(Expand::new(expand, input, &node.schema)?),
-        NodeKind::Unnest(unnest) => Box::new(Unnest::new(unnest, node.schema.clone())),
-        NodeKind::GroupAgg(agg) => Box::new(Ordered::groups(agg, input, &node.schema, &|id| spec.table(id))?),
-        NodeKind::Top(top) => Box::new(Ordered::top(top, input, &node.schema, spec.table(top.rows.state)?)?),
-        NodeKind::Window(window) => Box::new(Ordered::window(window, input, &node.schema, spec.table(window.rows.state)?)?),
-        NodeKind::Materialize(m) => match m.mode {
-            MaterializeMode::Keyed => Box::new(Keyed::new(spec.table(m.table)?)?),
+        OperatorKind::RowId => Box::new(RowIdGenerator::new(node.schema.clone(), spec.shard.index, spec.shards)),
+        OperatorKind::Filter { predicate } => Box::new(FilterOperator::new(predicate, input)?),
+        OperatorKind::Project { exprs } => Box::new(ProjectOperator::new(exprs, input, node.schema.clone())?),
+        OperatorKind::HashAgg(agg) => Box::new(HashAgg::new(agg, input, node.schema.clone(), &|id| spec.table(id))?),
+        OperatorKind::PartialAgg(agg) => Box::new(PartialAgg::new(agg, input, &node.schema)?),
+        OperatorKind::Expand(expand) => Box::new(ExpandOperator::new(expand, input, &node.schema)?),
+        OperatorKind::Unnest(unnest) => Box::new(UnnestOperator::new(unnest, node.schema.clone())),
+        OperatorKind::GroupAgg(agg) => Box::new(OrderedOperator::groups(agg, input, &node.schema, &|id| spec.table(id))?),
+        OperatorKind::Top(top) => Box::new(OrderedOperator::top(top, input, &node.schema, spec.table(top.rows.state)?)?),
+        OperatorKind::Window(window) => Box::new(OrderedOperator::window(window, input, &node.schema, spec.table(window.rows.state)?)?),
+        OperatorKind::Materialize(m) => match m.mode {
+            MaterializeMode::Keyed => Box::new(KeyedMaterializer::new(spec.table(m.table)?)?),
             MaterializeMode::Overwrite => {
                 let table = spec.table(m.table)?;
                 let partial = PartialRows::of(spec.graph, &table)?;
-                Box::new(Overwrite::new(table)?.completing(partial))
+                Box::new(OverwriteMaterializer::new(table)?.completing(partial))
             }
-            MaterializeMode::Multiset => Box::new(Multiset::new(spec.table(m.table)?)?),
+            MaterializeMode::Multiset => Box::new(MultisetMaterializer::new(spec.table(m.table)?)?),
         },
-        NodeKind::Sink(sink) => match &sink.log {
-            None => Box::new(Blackhole::new(sink.relation)),
-            Some(log) => Box::new(LogWriter::new(log, input.clone(), &|id| spec.table(id), spec.handover.clone())?),
+        OperatorKind::Sink(sink) => match &sink.log {
+            None => Box::new(BlackholeOperator::new(sink.relation)),
+            Some(log) => Box::new(SinkLogWriter::new(log, input.clone(), &|id| spec.table(id), spec.handover.clone())?),
         },
-        NodeKind::Watermark(node) => Box::new(SplitWatermarks::new(node, input, &|id| spec.table(id))?),
-        NodeKind::LateRows(node) => Box::new(LateRows::new(node, input, spec.graph, spec.table(node.state)?, spec.shard.index == 0)?),
-        NodeKind::DeriveWatermarks(all) => Box::new(DeriveWatermarks::new(all)?),
-        NodeKind::DynamicFilter(filter) => spec.dynamic_filter(filter, input)?,
-        NodeKind::AsOfJoin(join) => Box::new(Ordered::as_of(join, input, &node.schema, spec.table(join.rows.state)?)?),
-        NodeKind::VectorIndex(index) => {
+        OperatorKind::Watermark(node) => Box::new(SplitWatermarks::new(node, input, &|id| spec.table(id))?),
+        OperatorKind::LateRows(node) => {
+            Box::new(LateRowFilter::new(node, input, spec.graph, spec.table(node.state)?, spec.shard.index == 0)?)
+        }
+        OperatorKind::DeriveWatermarks(all) => Box::new(DeriveWatermarks::new(all)?),
+        OperatorKind::DynamicFilter(filter) => spec.dynamic_filter(filter, input)?,
+        OperatorKind::AsOfJoin(join) => Box::new(OrderedOperator::as_of(join, input, &node.schema, spec.table(join.rows.state)?)?),
+        OperatorKind::VectorIndex(index) => {
             let heads = spec.table(spec.graph.materialized().ok_or_else(|| Error::internal("a vector index without a table"))?)?;
-            Box::new(VectorIndex::new(index, input, heads, &|id| spec.table(id), spec.segment_bytes)?)
+            Box::new(VectorIndexWriter::new(index, input, heads, &|id| spec.table(id), spec.segment_bytes)?)
         }
-        NodeKind::Embed(embed) => {
+        OperatorKind::Embed(embed) => {
             let queue = spec.embeddings.get(&node.id).cloned().ok_or_else(|| Error::internal("an embedding operator has no queue"))?;
-            Box::new(Embed::new(embed, [input, &node.schema], &|id| spec.table(id), queue)?)
+            Box::new(EmbedOperator::new(embed, [input, &node.schema], &|id| spec.table(id), queue)?)
         }
-        NodeKind::History(history) => Box::new(History::new(history, input, &node.schema, spec.table(history.state)?)?),
+        OperatorKind::History(history) => Box::new(HistoryOperator::new(history, input, &node.schema, spec.table(history.state)?)?),
     };
     spec.expiring(operator, &node.kind.tables())
 }
@@ -112,24 +114,24 @@ pub fn chain_operator(spec: &ShardSpec<'_>, node: &Node, input: &SchemaRef) -> R
 /// The operator of a fragment's head (join, backfill). `None` for source, DML and receive heads, which the task implements itself.
 pub fn head_operator(spec: &ShardSpec<'_>, fragment: &Fragment) -> Result<Option<Box<dyn Operator>>> {
     Ok(match &fragment.head {
-        Head::Source { .. } | Head::Dml { .. } | Head::Receive { .. } => None,
-        Head::Join(join) => {
+        FragmentHead::Source { .. } | FragmentHead::Dml { .. } | FragmentHead::Receive { .. } => None,
+        FragmentHead::Join(join) => {
             let operator = Box::new(HashJoin::new(join, fragment.head_schema.clone(), &|id| spec.table(id))?);
             Some(spec.expiring(operator, &fragment.head.tables())?)
         }
-        Head::DynamicFilter(filter) => Some(spec.dynamic_filter(filter, &fragment.head_schema)?),
-        Head::TemporalJoin(join) => {
+        FragmentHead::DynamicFilter(filter) => Some(spec.dynamic_filter(filter, &fragment.head_schema)?),
+        FragmentHead::TemporalJoin(join) => {
             let upstream =
                 spec.upstream.cloned().ok_or_else(|| Error::internal(format!("the joined table {} is not known", join.table)))?;
             Some(Box::new(TemporalJoin::new(join, upstream, &fragment.head_schema, &|id| spec.table(id))?))
         }
-        Head::IndexJoin(join) => Some(Box::new(IndexJoin::new(join, spec.upstream, &fragment.head_schema, &|id| spec.table(id))?)),
-        Head::Capture(node) => Some(Box::new(crate::capture::Capture::new(node, spec.table(node.table)?, spec.table(node.marks)?)?)),
-        Head::Recursion(node) => Some(Box::new(recursion(spec, fragment, node)?)),
-        Head::Backfill { edge, table, columns, progress, .. } => {
+        FragmentHead::IndexJoin(join) => Some(Box::new(IndexJoin::new(join, spec.upstream, &fragment.head_schema, &|id| spec.table(id))?)),
+        FragmentHead::Cdc(node) => Some(Box::new(crate::cdc::CdcOperator::new(node, spec.table(node.table)?, spec.table(node.marks)?)?)),
+        FragmentHead::Recursion(node) => Some(Box::new(recursion(spec, fragment, node)?)),
+        FragmentHead::Backfill { edge, table, columns, progress, .. } => {
             let edge_columns = spec.graph.edges.iter().find(|e| e.id == *edge).map(|e| e.columns.len());
             let upstream = spec.upstream.filter(|t| t.id == *table).cloned();
-            Some(Box::new(Backfill::new(BackfillSpec {
+            Some(Box::new(BackfillOperator::new(BackfillSpec {
                 upstream: upstream.ok_or_else(|| Error::internal(format!("the backfilled table {table} is not known")))?,
                 edge_columns: edge_columns.ok_or_else(|| Error::internal(format!("the plan has no edge {edge}")))?,
                 columns: columns.clone(),
@@ -142,22 +144,22 @@ pub fn head_operator(spec: &ShardSpec<'_>, fragment: &Fragment) -> Result<Option
     })
 }
 
-fn recursion(spec: &ShardSpec<'_>, fragment: &Fragment, node: &RecursionNode) -> Result<Recursion> {
-    let mut input = rounds_behind(&fragment.head_schema);
+fn recursion(spec: &ShardSpec<'_>, fragment: &Fragment, node: &RecursionNode) -> Result<RecursionOperator> {
+    let mut input = with_round_column(&fragment.head_schema);
     let (mut steps, mut joins) = (Vec::new(), 0);
     for step in &node.steps {
         steps.push(match &step.kind {
-            StepKind::Linear(kind) => {
-                let node = Node { id: fragment.head_id, kind: kind.clone(), schema: step.schema.clone() };
+            RecursionStepKind::Linear(kind) => {
+                let node = OperatorNode { id: fragment.head_id, kind: kind.clone(), schema: step.schema.clone() };
                 TermStep { port: 0, other: None, tables: Vec::new(), operator: chain_operator(spec, &node, &input)? }
             }
-            StepKind::Join { join, port } => {
+            RecursionStepKind::Join { join, port } => {
                 joins += 1;
-                let operator = Box::new(HashJoin::new(join, step.schema.clone(), &|id| spec.table(id))?.whole());
+                let operator = Box::new(HashJoin::new(join, step.schema.clone(), &|id| spec.table(id))?.fully_resident());
                 TermStep { port: *port, other: Some(joins), tables: vec![join.left.state, join.right.state], operator }
             }
         });
         input = step.schema.clone();
     }
-    Recursion::new(node, &fragment.head_schema, Term::new(steps), &|id| spec.table(id))
+    RecursionOperator::new(node, &fragment.head_schema, RecursiveTerm::new(steps), &|id| spec.table(id))
 }

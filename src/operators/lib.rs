@@ -5,9 +5,10 @@
 
 pub mod agg;
 pub mod backfill;
-mod capture;
+mod cdc;
 pub mod expand;
 
+pub mod equality;
 pub mod from_plan;
 pub mod join;
 pub mod linear;
@@ -17,7 +18,6 @@ pub mod operator;
 pub mod ordered;
 pub mod recursion;
 pub mod row_errors;
-pub mod same;
 pub mod sink;
 pub mod state;
 #[cfg(test)]
@@ -27,5 +27,5 @@ pub mod time;
 pub use eddyline_expr::memory::limit as process_memory_limit;
 pub use from_plan::{ShardSpec, chain_operator, head_operator};
 pub use models::embedding_queue::EmbeddingQueue;
-pub use operator::{InletEvent, OpContext, Operator, StateRequest, StateRows, Step};
-pub use sink::Handover;
+pub use operator::{IngestEvent, OpContext, Operator, OperatorStep, StateRequest, StateRows};
+pub use sink::SinkLogProgress;

@@ -1,42 +1,42 @@
 //! Stateless operators: filter, project, row ID and the blackhole sink. They are linear, so they apply to deltas as they do to rows.
 
-use super::{OpContext, Operator, StateRows, Step, row_errors};
+use super::{OpContext, Operator, OperatorStep, StateRows, row_errors};
 use arrow::array::{Array, AsArray, Int64Array};
 use arrow::datatypes::{FieldRef, Schema, SchemaRef};
 use eddyline_expr::CompiledExpr;
-use eddyline_expr::memory::Splitter;
+use eddyline_expr::memory::BatchSplitter;
 use eddyline_protocol::catalog::ROW_ID;
 use eddyline_protocol::{Barrier, Expr};
 use eddyline_types::{Chunk, Epoch, Error, Result};
 use std::sync::Arc;
 
 /// Emits the pending chunk of an operator that buffers at most one.
-pub(super) fn give(pending: &mut Option<Chunk>) -> Step {
+pub(super) fn emit_pending(pending: &mut Option<Chunk>) -> OperatorStep {
     match pending.take() {
-        Some(chunk) if !chunk.is_empty() => Step::Emit(chunk),
-        Some(_) | None => Step::Done,
+        Some(chunk) if !chunk.is_empty() => OperatorStep::Emit(chunk),
+        Some(_) | None => OperatorStep::Done,
     }
 }
 
-pub(super) fn stateless(rows: &StateRows) -> Error {
+pub(super) fn unexpected_state(rows: &StateRows) -> Error {
     Error::internal(format!("table {} was loaded for an operator without state", rows.table))
 }
 
 /// Keeps rows whose predicate is true.
-pub struct Filter {
+pub struct FilterOperator {
     predicate: CompiledExpr,
     text: String,
     pending: Option<Chunk>,
 }
 
-impl Filter {
+impl FilterOperator {
     /// A filter over chunks of the given schema.
     pub fn new(predicate: &Expr, input: &Schema) -> Result<Self> {
-        Ok(Filter { predicate: CompiledExpr::compile(&predicate.bytes, input)?, text: predicate.text.clone(), pending: None })
+        Ok(FilterOperator { predicate: CompiledExpr::compile(&predicate.bytes, input)?, text: predicate.text.clone(), pending: None })
     }
 }
 
-impl Operator for Filter {
+impl Operator for FilterOperator {
     fn push(&mut self, _port: usize, chunk: Chunk, cx: &mut OpContext) -> Result<()> {
         let mut errors = Vec::new();
         let mask = self.predicate.evaluate(chunk.batch(), &mut errors)?;
@@ -47,12 +47,12 @@ impl Operator for Filter {
         Ok(())
     }
 
-    fn step(&mut self, _cx: &mut OpContext) -> Result<Step> {
-        Ok(give(&mut self.pending))
+    fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
+        Ok(emit_pending(&mut self.pending))
     }
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
-        Err(stateless(&rows))
+        Err(unexpected_state(&rows))
     }
 
     fn barrier(&mut self, _barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {
@@ -61,32 +61,33 @@ impl Operator for Filter {
 }
 
 /// Computes columns. A chunk whose values are large comes out in several parts.
-pub struct Project {
+pub struct ProjectOperator {
     exprs: Vec<(CompiledExpr, String)>,
     schema: SchemaRef,
-    splitter: Splitter,
+    splitter: BatchSplitter,
     /// Input rows that are not computed yet.
     pending: Option<Chunk>,
 }
 
-impl Project {
+impl ProjectOperator {
     /// A projection from chunks of schema `input` to chunks of schema `output`.
     pub fn new(exprs: &[Expr], input: &Schema, output: SchemaRef) -> Result<Self> {
-        let compile =
-            |(e, field): (&Expr, &FieldRef)| Ok((CompiledExpr::compile(&e.bytes, input)?.giving(field.data_type()), e.text.clone()));
+        let compile = |(e, field): (&Expr, &FieldRef)| {
+            Ok((CompiledExpr::compile(&e.bytes, input)?.with_result_type(field.data_type()), e.text.clone()))
+        };
         let exprs = exprs.iter().zip(output.fields()).map(compile).collect::<Result<_>>()?;
-        Ok(Project { exprs, schema: row_errors::nullable(&output), splitter: Splitter::default(), pending: None })
+        Ok(ProjectOperator { exprs, schema: row_errors::nullable(&output), splitter: BatchSplitter::default(), pending: None })
     }
 }
 
-impl Operator for Project {
+impl Operator for ProjectOperator {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
         self.pending = Some(chunk);
         Ok(())
     }
 
-    fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
-        let Some(chunk) = self.pending.take().filter(|chunk| !chunk.is_empty()) else { return Ok(Step::Done) };
+    fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
+        let Some(chunk) = self.pending.take().filter(|chunk| !chunk.is_empty()) else { return Ok(OperatorStep::Done) };
         let available = chunk.num_rows();
         let (rows, (part, results)) = self.splitter.next(available, |rows| {
             let part = if rows == available { chunk.clone() } else { chunk.slice(0, rows) };
@@ -103,11 +104,11 @@ impl Operator for Project {
             row_errors::record(cx, text, &part, &errors);
             columns.push(column);
         }
-        Ok(Step::Emit(part.with_columns(self.schema.clone(), columns)?))
+        Ok(OperatorStep::Emit(part.with_columns(self.schema.clone(), columns)?))
     }
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
-        Err(stateless(&rows))
+        Err(unexpected_state(&rows))
     }
 
     fn barrier(&mut self, _barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {
@@ -122,7 +123,7 @@ const BITS_PER_MILLI: u32 = 22;
 ///
 /// Shard `i` of `n` takes every n-th number, starting from the time of its first barrier. Epochs are monotonic, so a restarted shard
 /// starts above all earlier IDs and no counter is stored.
-pub struct RowId {
+pub struct RowIdGenerator {
     schema: SchemaRef,
     /// Position of the ID column.
     position: usize,
@@ -132,11 +133,11 @@ pub struct RowId {
     pending: Option<Chunk>,
 }
 
-impl RowId {
+impl RowIdGenerator {
     /// Emits chunks of schema `output`: the input's columns and an int64, which is last unless the table was altered.
     pub fn new(output: SchemaRef, shard: u32, shards: u32) -> Self {
         let position = output.index_of(ROW_ID).unwrap_or(output.fields().len().saturating_sub(1));
-        RowId { schema: output, position, next: None, shard, shards, pending: None }
+        RowIdGenerator { schema: output, position, next: None, shard, shards, pending: None }
     }
 
     fn first_id(epoch: Epoch) -> u64 {
@@ -144,7 +145,7 @@ impl RowId {
     }
 }
 
-impl Operator for RowId {
+impl Operator for RowIdGenerator {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
         if chunk.weights().is_some() {
             return Err(Error::internal("row ids are given to new rows only, and a row of a chunk has a weight that is not 1"));
@@ -160,12 +161,12 @@ impl Operator for RowId {
         Ok(())
     }
 
-    fn step(&mut self, _cx: &mut OpContext) -> Result<Step> {
-        Ok(give(&mut self.pending))
+    fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
+        Ok(emit_pending(&mut self.pending))
     }
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
-        Err(stateless(&rows))
+        Err(unexpected_state(&rows))
     }
 
     fn barrier(&mut self, barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {
@@ -178,18 +179,18 @@ impl Operator for RowId {
 }
 
 /// A sink that counts rows and discards them.
-pub struct Blackhole {
+pub struct BlackholeOperator {
     rows: metrics::Counter,
 }
 
-impl Blackhole {
+impl BlackholeOperator {
     /// A sink; `relation` labels its counter.
     pub fn new(relation: eddyline_types::ObjectId) -> Self {
-        Blackhole { rows: metrics::counter!("eddyline_sink_rows_total", "relation" => relation.to_string()) }
+        BlackholeOperator { rows: metrics::counter!("eddyline_sink_rows_total", "relation" => relation.to_string()) }
     }
 }
 
-impl Operator for Blackhole {
+impl Operator for BlackholeOperator {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
         self.rows.increment(chunk.num_rows() as u64);
         Ok(())
@@ -199,12 +200,12 @@ impl Operator for Blackhole {
         true
     }
 
-    fn step(&mut self, _cx: &mut OpContext) -> Result<Step> {
-        Ok(Step::Done)
+    fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
+        Ok(OperatorStep::Done)
     }
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
-        Err(stateless(&rows))
+        Err(unexpected_state(&rows))
     }
 
     fn barrier(&mut self, _barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {

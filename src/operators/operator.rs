@@ -10,7 +10,7 @@ use eddyline_types::{Chunk, Result, TableId};
 
 /// The result of one call of `step`.
 #[derive(Debug)]
-pub enum Step {
+pub enum OperatorStep {
     /// All pushed input is processed.
     Done,
     /// One output chunk (not empty); call `step` again.
@@ -98,7 +98,7 @@ pub struct OpContext {
 
 /// An event of a shard's source reader or DML input.
 #[derive(Clone, Copy, Debug)]
-pub enum InletEvent<'a> {
+pub enum IngestEvent<'a> {
     /// The reader's state at a time, in microseconds since 1970. The batch's rows are pushed next, if it has any.
     Batch(u64, &'a ReadProgress),
     /// The effect of the next DML rows on the watermark.
@@ -129,7 +129,7 @@ pub trait Operator: Send {
     fn push(&mut self, port: usize, chunk: Chunk, cx: &mut OpContext) -> Result<()>;
 
     /// Does a bounded piece of work.
-    fn step(&mut self, cx: &mut OpContext) -> Result<Step>;
+    fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep>;
 
     /// Delivers requested state.
     fn supply(&mut self, rows: StateRows, cx: &mut OpContext) -> Result<()>;
@@ -150,10 +150,10 @@ pub trait Operator: Send {
     }
 
     /// Observes an event of the shard's input.
-    fn observe(&mut self, _event: InletEvent<'_>) {}
+    fn observe(&mut self, _event: IngestEvent<'_>) {}
 
     /// When it needs a barrier even if no row comes, in microseconds since 1970.
-    fn wake_at(&self) -> Option<u64> {
+    fn next_timer(&self) -> Option<u64> {
         None
     }
 

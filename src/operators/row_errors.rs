@@ -5,7 +5,7 @@ use arrow::array::{ArrayRef, RecordBatch, StringArray};
 use arrow::datatypes::{Schema, SchemaRef};
 use eddyline_expr::RowError;
 use eddyline_protocol::ErrorRecord;
-use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
+use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Chunk, SqlState};
 use std::sync::Arc;

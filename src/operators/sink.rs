@@ -4,15 +4,15 @@
 //! committed changes, each logged once, and a slow target does not delay barriers. Delivered rows are deleted at the next checkpoint.
 //! The log is a singleton, so positions are totally ordered.
 
-use crate::state::net::{Left, Net};
+use crate::state::consolidation::{ConsolidatedChunk, ConsolidatedRow};
 use crate::state::write::StateTable;
 use crate::time::derive::CompiledBound;
-use crate::{OpContext, Operator, StateRequest, StateRows, Step};
+use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{ArrayRef, AsArray, Int16Array, Int64Array, UInt32Array, new_null_array};
 use arrow::compute;
 use arrow::datatypes::{Int64Type, SchemaRef};
+use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_protocol::plan::{SinkLog, SinkMode, change};
-use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{Barrier, BarrierKind, ErrorRecord, TableDesc, TableWrite};
 use eddyline_types::{Chunk, Epoch, Error, Result};
@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Rows of one write.
-const PIECE: usize = 1 << 15;
+const WRITE_BATCH_ROWS: usize = 1 << 15;
 /// Positions whose event times are kept while the target is behind.
 const MAX_EVENT_TIMES: usize = 1024;
 
@@ -31,27 +31,27 @@ pub type EventTimes = Vec<(usize, i64)>;
 
 /// A sink's log positions and rejected rows, shared by the log writer and the delivery task.
 #[derive(Debug, Default)]
-pub struct Handover {
+pub struct SinkLogProgress {
     /// The next position of the log, checkpoints under way included.
     pub written: AtomicI64,
     /// All changes before this position are delivered.
     pub delivered: AtomicI64,
-    rejected: Mutex<Rejected>,
+    rejected: Mutex<PendingRejections>,
     /// By the position that the log had reached, ascending.
     event_times: Mutex<VecDeque<(i64, EventTimes)>>,
 }
 
 /// Rows that the target has rejected, on their way to the errors table.
 #[derive(Debug, Default)]
-struct Rejected {
+struct PendingRejections {
     /// By position.
     waiting: BTreeMap<i64, ErrorRecord>,
     /// The last checkpoint that recorded any.
     recorded_in: Epoch,
 }
 
-impl Handover {
-    fn rejected(&self) -> MutexGuard<'_, Rejected> {
+impl SinkLogProgress {
+    fn rejected(&self) -> MutexGuard<'_, PendingRejections> {
         self.rejected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -102,36 +102,36 @@ impl Handover {
 }
 
 /// Appends to and truncates a sink's log.
-pub struct LogWriter {
+pub struct SinkLogWriter {
     log: StateTable,
     progress: StateTable,
     /// Gives the keys by which changes are summed.
     rows: StateTable,
     schema: SchemaRef,
     mode: SinkMode,
-    handover: Arc<Handover>,
+    handover: Arc<SinkLogProgress>,
     watermarks: Vec<(usize, CompiledBound)>,
     /// Changes since the last checkpoint.
     changes: Vec<Chunk>,
     next: i64,
     /// The first position that is still in the log.
     first: i64,
-    born: Option<i64>,
+    first_epoch: Option<i64>,
     loaded: bool,
 }
 
-impl LogWriter {
+impl SinkLogWriter {
     /// A writer of a sink whose rows have the given schema.
     pub fn new(
         node: &SinkLog,
         schema: SchemaRef,
         table: &dyn Fn(eddyline_types::TableId) -> Result<TableDesc>,
-        handover: Arc<Handover>,
+        handover: Arc<SinkLogProgress>,
     ) -> Result<Self> {
         let log = table(node.changes)?;
         let key = node.key.iter().map(|c| KeyColumn::ascending(*c)).collect();
         let rows = TableDesc { schema: schema.clone(), key, distribution: 0, ..log.clone() };
-        Ok(LogWriter {
+        Ok(SinkLogWriter {
             log: StateTable::new(log)?,
             progress: StateTable::new(table(node.progress)?)?,
             rows: StateTable::new(rows)?,
@@ -142,7 +142,7 @@ impl LogWriter {
             changes: Vec::new(),
             next: 0,
             first: 0,
-            born: None,
+            first_epoch: None,
             loaded: false,
         })
     }
@@ -172,7 +172,7 @@ impl LogWriter {
     }
 
     fn append_picked(&mut self, rows: &Chunk, picks: &[u32], changes: Vec<i16>, cx: &mut OpContext) -> Result<()> {
-        for (picks, changes) in picks.chunks(PIECE).zip(changes.chunks(PIECE)) {
+        for (picks, changes) in picks.chunks(WRITE_BATCH_ROWS).zip(changes.chunks(WRITE_BATCH_ROWS)) {
             let taken = compute::take_record_batch(rows.batch(), &UInt32Array::from(picks.to_vec()))?;
             self.append(taken.columns(), changes.to_vec(), cx)?;
         }
@@ -180,10 +180,10 @@ impl LogWriter {
     }
 
     /// One change per key.
-    fn append_net(&mut self, net: &Net, cx: &mut OpContext) -> Result<()> {
+    fn append_net(&mut self, net: &ConsolidatedChunk, cx: &mut OpContext) -> Result<()> {
         let (mut picks, mut changes) = (Vec::new(), Vec::new());
         for group in net.order.chunk_by(|_, next| next.repeats) {
-            let (new, old): (Vec<&Left>, Vec<&Left>) = group.iter().partition(|l| l.weight > 0);
+            let (new, old): (Vec<&ConsolidatedRow>, Vec<&ConsolidatedRow>) = group.iter().partition(|l| l.weight > 0);
             if self.mode == SinkMode::Puts {
                 for row in new {
                     picks.extend(std::iter::repeat_n(row.row, row.weight as usize));
@@ -229,7 +229,7 @@ impl LogWriter {
     fn drop_positions(&mut self, gone: Range<i64>, cx: &mut OpContext) -> Result<()> {
         let mut start = gone.start;
         while start < gone.end {
-            let end = gone.end.min(start + PIECE as i64);
+            let end = gone.end.min(start + WRITE_BATCH_ROWS as i64);
             let rows = (end - start) as usize;
             let mut columns: Vec<ArrayRef> =
                 vec![Arc::new(Int64Array::from_iter_values(start..end)), Arc::new(Int16Array::from(vec![0; rows]))];
@@ -244,23 +244,23 @@ impl LogWriter {
     }
 }
 
-impl Operator for LogWriter {
+impl Operator for SinkLogWriter {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
         self.changes.push(chunk);
         Ok(())
     }
 
-    fn step(&mut self, _cx: &mut OpContext) -> Result<Step> {
+    fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
         if !std::mem::replace(&mut self.loaded, true) {
-            return Ok(Step::Need(vec![StateRequest::Load(self.progress.desc.id)]));
+            return Ok(OperatorStep::Need(vec![StateRequest::Load(self.progress.desc.id)]));
         }
-        Ok(Step::Done)
+        Ok(OperatorStep::Done)
     }
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
         if rows.rows.num_rows() > 0 {
             let value = |column: usize| rows.rows.column(column).as_primitive::<Int64Type>().value(0);
-            (self.next, self.first, self.born) = (value(0), value(1), Some(value(2)));
+            (self.next, self.first, self.first_epoch) = (value(0), value(1), Some(value(2)));
             self.handover.written.store(self.next, Ordering::Relaxed);
             self.handover.delivered.fetch_max(self.first, Ordering::Relaxed);
         }
@@ -273,7 +273,7 @@ impl Operator for LogWriter {
         }
         // Delivered rows are committed, so they precede this checkpoint's rows in the log.
         let delivered = self.handover.take_records(barrier.epoch, &mut cx.errors).min(self.next);
-        let before = (self.next, self.first, self.born);
+        let before = (self.next, self.first, self.first_epoch);
         if delivered > self.first {
             self.drop_positions(self.first..delivered, cx)?;
         }
@@ -283,13 +283,13 @@ impl Operator for LogWriter {
                 self.append_new_rows(chunk, cx)?;
             }
         } else if !changes.is_empty() {
-            let net = Net::of(&self.rows, &self.schema, changes)?;
+            let net = ConsolidatedChunk::of(&self.rows, &self.schema, changes)?;
             self.append_net(&net, cx)?;
         }
         self.handover.written.store(self.next, Ordering::Relaxed);
-        let born = *self.born.get_or_insert(barrier.epoch.0 as i64);
-        if before != (self.next, self.first, Some(born)) {
-            let row = [self.next, self.first, born].map(|n| Arc::new(Int64Array::from(vec![n])) as ArrayRef);
+        let first_epoch = *self.first_epoch.get_or_insert(barrier.epoch.0 as i64);
+        if before != (self.next, self.first, Some(first_epoch)) {
+            let row = [self.next, self.first, first_epoch].map(|n| Arc::new(Int64Array::from(vec![n])) as ArrayRef);
             cx.writes.extend(self.progress.write(row.into(), &[false])?);
         }
         self.note_event_times(cx)

@@ -3,18 +3,18 @@
 //! Invariant: after an error in the extended protocol everything up to Sync is skipped; every Query and every Sync is answered with exactly one
 //! ReadyForQuery.
 
-use crate::client::{Bound, Client, Engine};
 use crate::copy;
-use crate::encode::Format;
-use crate::extended::Extended;
-use crate::message::{self, Message, Startup};
-use crate::reply::Replies;
-use crate::wire::{End, Rows, Wire};
+use crate::encode::WireFormat;
+use crate::extended::ExtendedQueryState;
+use crate::message::{self, FrontendMessage, StartupPacket};
+use crate::reply::ReplyBuffer;
+use crate::session::{SessionFactory, StatementSignature, WireSession};
+use crate::wire::{Disconnect, PortalRows, WireStream};
 use bytes::Bytes;
 use eddyline_env::{clock, spawn};
-use eddyline_session::scram::Exchange;
-use eddyline_session::tls::Identity;
-use eddyline_session::{CancelKey, Charge, CopyIn, Outcome, Protocol, SessionOptions, Tag, TransactionStatus};
+use eddyline_session::scram::ScramExchange;
+use eddyline_session::tls::TlsIdentity;
+use eddyline_session::{CancelKey, ClientProtocol, CommandTag, CopyIn, MemoryCharge, SessionOptions, StatementOutcome, TransactionStatus};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::FutureExt;
 use socket2::{SockRef, TcpKeepalive};
@@ -42,61 +42,68 @@ const COPY_BLOCK: (usize, usize) = (64 << 10, 4 << 20);
 /// Delay before reading from a client after an out-of-memory error.
 const OUT_OF_MEMORY_PAUSE: Duration = Duration::from_millis(100);
 /// Throttles the reading of COPY data that is discarded.
-const UNWANTED_MEGABYTE: Duration = Duration::from_millis(4);
+const DISCARD_DELAY_PER_MIB: Duration = Duration::from_millis(4);
 /// Shorter delays accumulate.
-const LEAST_PAUSE: Duration = Duration::from_millis(4);
+const MIN_PAUSE: Duration = Duration::from_millis(4);
 
 /// Serves one connection to its end.
-pub(crate) async fn serve<E: Engine>(stream: TcpStream, peer: SocketAddr, engine: E, shutdown: watch::Receiver<bool>) {
+pub(crate) async fn serve<E: SessionFactory>(stream: TcpStream, peer: SocketAddr, engine: E, shutdown: watch::Receiver<bool>) {
     // Without it a reply may wait for the acknowledgement of the one before.
     let _ = stream.set_nodelay(true);
     // Detects dead hosts, whose sessions would otherwise keep their locks.
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL).with_retries(KEEPALIVE_RETRIES);
     let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
-    let mut wire = Wire::new(stream, shutdown);
-    if let Err(End::Fatal(error)) = run(&mut wire, peer, engine).await {
+    let mut wire = WireStream::new(stream, shutdown);
+    if let Err(Disconnect::Fatal(error)) = run(&mut wire, peer, engine).await {
         tracing::debug!(%peer, %error, "connection ends");
-        wire.say_goodbye(&error).await;
+        wire.send_fatal(&error).await;
     }
 }
 
 /// Rejects a connection over the limit without reading its start-up packet.
 pub(crate) async fn refuse(mut stream: TcpStream) {
-    let mut replies = Replies::default();
+    let mut replies = ReplyBuffer::default();
     replies.error("FATAL", &Error::new(ErrorKind::Unavailable, SqlState::TOO_MANY_CONNECTIONS, "sorry, too many clients already"));
     let _ = clock::timeout(Duration::from_secs(5), stream.write_all(replies.bytes())).await;
 }
 
-async fn run<E: Engine>(wire: &mut Wire, peer: SocketAddr, engine: E) -> Result<(), End> {
+async fn run<E: SessionFactory>(wire: &mut WireStream, peer: SocketAddr, engine: E) -> Result<(), Disconnect> {
     let startup = clock::timeout(STARTUP_TIMEOUT, start(wire, peer, &engine)).await;
-    let (startup, identity) = startup.unwrap_or_else(|| Err(too_late()))?;
+    let (startup, identity) = startup.unwrap_or_else(|| Err(authentication_timeout()))?;
     let (minor, parameters) = match startup {
-        Startup::Session { minor, parameters } => (minor, parameters),
-        Startup::Cancel { process_id, secret } => {
+        StartupPacket::Session { minor, parameters } => (minor, parameters),
+        StartupPacket::Cancel { process_id, secret } => {
             engine.cancel(CancelKey { process_id, secret });
             wire.close().await;
             return Ok(());
         }
-        Startup::Encryption { .. } => return Ok(()),
+        StartupPacket::Encryption { .. } => return Ok(()),
     };
     let unknown: Vec<String> = parameters.iter().filter(|(name, _)| name.starts_with("_pq_.")).map(|(name, _)| name.clone()).collect();
     if minor > 0 || !unknown.is_empty() {
         wire.replies.negotiate_version(&unknown);
     }
     let options = options(peer, parameters);
-    if let Some(exchange) = engine.challenge(&options.user).map_err(End::Fatal)? {
-        let _turn = clock::timeout(STARTUP_TIMEOUT, engine.login_turn(peer.ip())).await.ok_or_else(too_late)?;
+    if let Some(exchange) = engine.challenge(&options.user).map_err(Disconnect::Fatal)? {
+        let _turn = clock::timeout(STARTUP_TIMEOUT, engine.login_permit(peer.ip())).await.ok_or_else(authentication_timeout)?;
         let exchange = exchange.over(identity.and_then(|identity| identity.end_point.clone()));
-        let proved = clock::timeout(STARTUP_TIMEOUT, prove(wire, exchange)).await.unwrap_or_else(|| Err(too_late()))?;
+        let proved =
+            clock::timeout(STARTUP_TIMEOUT, authenticate_scram(wire, exchange)).await.unwrap_or_else(|| Err(authentication_timeout()))?;
         if !proved {
-            return Err(End::Fatal(engine.refuse_login(&options.user, peer.ip()).await));
+            return Err(Disconnect::Fatal(engine.refuse_login(&options.user, peer.ip()).await));
         }
     }
-    let client = engine.open(options).map_err(End::Fatal)?;
+    let client = engine.open(options).map_err(Disconnect::Fatal)?;
     wire.admit(&client.account());
     wire.inbox = client.inbox();
-    let mut connection =
-        Connection { wire, client, extended: Extended::default(), skipping: false, is_in_pipeline: false, pause: Duration::ZERO };
+    let mut connection = WireConnection {
+        wire,
+        client,
+        extended: ExtendedQueryState::default(),
+        skipping: false,
+        is_in_pipeline: false,
+        pause: Duration::ZERO,
+    };
     connection.wire.replies.authentication_ok();
     connection.report_variables();
     let key = connection.client.cancel_key();
@@ -105,41 +112,45 @@ async fn run<E: Engine>(wire: &mut Wire, peer: SocketAddr, engine: E) -> Result<
     connection.messages().await
 }
 
-fn too_late() -> End {
-    End::Fatal(message::violation("canceling authentication due to timeout"))
+fn authentication_timeout() -> Disconnect {
+    Disconnect::Fatal(message::violation("canceling authentication due to timeout"))
 }
 
 /// Runs the SCRAM exchange; returns whether the password is correct.
-async fn prove(wire: &mut Wire, mut exchange: Exchange) -> Result<bool, End> {
+async fn authenticate_scram(wire: &mut WireStream, mut exchange: ScramExchange) -> Result<bool, Disconnect> {
     let names: String = exchange.mechanisms().iter().map(|name| format!("{name}\0")).collect();
     wire.replies.sasl(10, &format!("{names}\0"));
-    let (mechanism, first) = message::first_proof(proof(wire).await?).map_err(End::Fatal)?;
-    exchange.choose(&mechanism).map_err(End::Fatal)?;
-    wire.replies.sasl(11, &exchange.first(&first).map_err(End::Fatal)?);
-    let last = proof(wire).await?;
-    let Some(answer) = exchange.last(&last).map_err(End::Fatal)? else { return Ok(false) };
+    let (mechanism, first) = message::sasl_initial_response(read_sasl_response(wire).await?).map_err(Disconnect::Fatal)?;
+    exchange.choose(&mechanism).map_err(Disconnect::Fatal)?;
+    wire.replies.sasl(11, &exchange.first(&first).map_err(Disconnect::Fatal)?);
+    let last = read_sasl_response(wire).await?;
+    let Some(answer) = exchange.last(&last).map_err(Disconnect::Fatal)? else { return Ok(false) };
     wire.replies.sasl(12, &answer);
     Ok(true)
 }
 
-async fn proof(wire: &mut Wire) -> Result<Bytes, End> {
+async fn read_sasl_response(wire: &mut WireStream) -> Result<Bytes, Disconnect> {
     match wire.next(None).await? {
-        Ok(Message::Proof(content)) => Ok(content),
+        Ok(FrontendMessage::SaslResponse(content)) => Ok(content),
         // psql disconnects to prompt for the password, then reconnects.
-        Ok(Message::Terminate) => Err(End::Gone),
-        Ok(_) => Err(End::Fatal(message::violation("expected SASL response"))),
-        Err((_, e)) => Err(End::Fatal(e)),
+        Ok(FrontendMessage::Terminate) => Err(Disconnect::Closed),
+        Ok(_) => Err(Disconnect::Fatal(message::violation("expected SASL response"))),
+        Err((_, e)) => Err(Disconnect::Fatal(e)),
     }
 }
 
 /// Negotiates encryption and reads the start-up packet. Also returns the server certificate in use.
-async fn start<E: Engine>(wire: &mut Wire, peer: SocketAddr, engine: &E) -> Result<(Startup, Option<Arc<Identity>>), End> {
+async fn start<E: SessionFactory>(
+    wire: &mut WireStream,
+    peer: SocketAddr,
+    engine: &E,
+) -> Result<(StartupPacket, Option<Arc<TlsIdentity>>), Disconnect> {
     let mut identity = None;
     // Newer clients may start TLS directly, without SSLRequest.
     if wire.begins_with(TLS_HANDSHAKE).await? {
         let Some(tls) = engine.tls() else {
             tracing::info!(%peer, "closing Postgres connection: client requested TLS, but the server has no certificate (tls_cert)");
-            return Err(End::Gone);
+            return Err(Disconnect::Closed);
         };
         let current = tls.identity();
         wire.secure(current.config.clone()).await?;
@@ -147,7 +158,7 @@ async fn start<E: Engine>(wire: &mut Wire, peer: SocketAddr, engine: &E) -> Resu
     }
     loop {
         match wire.startup().await? {
-            Startup::Encryption { tls } => match engine.tls().filter(|_| tls && identity.is_none()) {
+            StartupPacket::Encryption { tls } => match engine.tls().filter(|_| tls && identity.is_none()) {
                 Some(tls) => {
                     let current = tls.identity();
                     wire.replies.accept_encryption();
@@ -160,9 +171,10 @@ async fn start<E: Engine>(wire: &mut Wire, peer: SocketAddr, engine: &E) -> Resu
                     wire.flush().await?;
                 }
             },
-            Startup::Session { .. } if identity.is_none() && engine.tls().is_some_and(|tls| tls.is_required()) => {
-                let error = Error::user(SqlState("28000"), "the server accepts encrypted connections only").with_hint("Use sslmode=require.");
-                return Err(End::Fatal(error));
+            StartupPacket::Session { .. } if identity.is_none() && engine.tls().is_some_and(|tls| tls.is_required()) => {
+                let error =
+                    Error::user(SqlState("28000"), "the server accepts encrypted connections only").with_hint("Use sslmode=require.");
+                return Err(Disconnect::Fatal(error));
             }
             other => return Ok((other, identity)),
         }
@@ -172,7 +184,7 @@ async fn start<E: Engine>(wire: &mut Wire, peer: SocketAddr, engine: &E) -> Resu
 /// Session options from the start-up parameters.
 fn options(peer: SocketAddr, parameters: Vec<(String, String)>) -> SessionOptions {
     let mut options = SessionOptions {
-        protocol: Protocol::Postgres,
+        protocol: ClientProtocol::Postgres,
         user: "root".into(),
         database: "dev".into(),
         peer: peer.to_string(),
@@ -220,10 +232,10 @@ fn command_line_settings(options: &str) -> Vec<(String, String)> {
 }
 
 /// A connection with its session.
-pub(crate) struct Connection<'a, C: Client> {
-    pub wire: &'a mut Wire,
+pub(crate) struct WireConnection<'a, C: WireSession> {
+    pub wire: &'a mut WireStream,
     pub client: C,
-    pub extended: Extended<C>,
+    pub extended: ExtendedQueryState<C>,
     /// After an error in the extended protocol, up to Sync.
     skipping: bool,
     /// An implicit transaction is open until the next Sync or the end of the text.
@@ -232,10 +244,10 @@ pub(crate) struct Connection<'a, C: Client> {
     pause: Duration,
 }
 
-impl<C: Client> Connection<'_, C> {
-    async fn messages(&mut self) -> Result<(), End> {
+impl<C: WireSession> WireConnection<'_, C> {
+    async fn messages(&mut self) -> Result<(), Disconnect> {
         loop {
-            let message = match self.wire.next(self.client.silence_limit()).await? {
+            let message = match self.wire.next(self.client.idle_timeout()).await? {
                 Ok(message) => message,
                 // A malformed body fails only its statement, by the rules of the simple or extended protocol.
                 Err((b'Q', e)) => {
@@ -250,56 +262,56 @@ impl<C: Client> Connection<'_, C> {
                     continue;
                 }
             };
-            if matches!(message, Message::Terminate) {
+            if matches!(message, FrontendMessage::Terminate) {
                 return Ok(());
             }
             // Sessions catch their own panics; this catches those in result encoding.
-            let is_query = matches!(message, Message::Query(_));
+            let is_query = matches!(message, FrontendMessage::Query(_));
             self.wire.is_idle = false;
             match AssertUnwindSafe(self.message(message)).catch_unwind().await {
                 Ok(done) => done?,
                 Err(panic) => self.panicked(panic, is_query).await?,
             }
             self.wire.flush_if_full().await?;
-            if self.pause >= LEAST_PAUSE {
+            if self.pause >= MIN_PAUSE {
                 self.wire.flush().await?;
                 clock::sleep(std::mem::take(&mut self.pause)).await;
             }
         }
     }
 
-    async fn message(&mut self, message: Message) -> Result<(), End> {
+    async fn message(&mut self, message: FrontendMessage) -> Result<(), Disconnect> {
         match message {
-            Message::Sync => self.finish().await?,
-            Message::Query(sql) => {
+            FrontendMessage::Sync => self.finish().await?,
+            FrontendMessage::Query(sql) => {
                 Box::pin(self.simple(&sql)).await?;
                 self.finish().await?;
             }
             // Remaining data of a failed COPY, possibly gigabytes.
-            Message::CopyData(bytes) => self.pause += UNWANTED_MEGABYTE.mul_f64(bytes.len() as f64 / f64::from(1 << 20)),
+            FrontendMessage::CopyData(bytes) => self.pause += DISCARD_DELAY_PER_MIB.mul_f64(bytes.len() as f64 / f64::from(1 << 20)),
             _ if self.skipping => {}
-            Message::Flush => self.wire.flush().await?,
-            Message::CopyDone | Message::CopyFail(_) => {}
-            Message::Unsupported(b'F') => {
+            FrontendMessage::Flush => self.wire.flush().await?,
+            FrontendMessage::CopyDone | FrontendMessage::CopyFail(_) => {}
+            FrontendMessage::Unsupported(b'F') => {
                 self.fail(&Error::unsupported("fastpath function calls are not supported"));
                 self.finish().await?;
             }
-            Message::Terminate | Message::Proof(_) | Message::Unsupported(_) => {
-                return Err(End::Fatal(message::violation("unexpected message")));
+            FrontendMessage::Terminate | FrontendMessage::SaslResponse(_) | FrontendMessage::Unsupported(_) => {
+                return Err(Disconnect::Fatal(message::violation("unexpected message")));
             }
-            Message::Parse { name, sql, types } => {
+            FrontendMessage::Parse { name, sql, types } => {
                 let result = Box::pin(self.parse(name, &sql, types)).await?;
                 self.note(result);
             }
-            Message::Bind(bind) => {
+            FrontendMessage::Bind(bind) => {
                 let result = self.bind(bind);
                 self.note(result);
             }
-            Message::Describe(target) => {
+            FrontendMessage::Describe(target) => {
                 let result = self.describe(&target);
                 self.note(result);
             }
-            Message::Execute { portal, max_rows } => {
+            FrontendMessage::Execute { portal, max_rows } => {
                 // A single statement before Sync uses the cheaper autocommit path.
                 if !self.wire.is_before_sync() {
                     self.begin_pipeline();
@@ -307,7 +319,7 @@ impl<C: Client> Connection<'_, C> {
                 let result = self.execute(&portal, max_rows).await?;
                 self.note(result);
             }
-            Message::Close(target) => self.close(&target),
+            FrontendMessage::Close(target) => self.close(&target),
         }
         Ok(())
     }
@@ -318,7 +330,7 @@ impl<C: Client> Connection<'_, C> {
     }
 
     /// At Sync and after a simple query: commits the implicit transaction and sends ReadyForQuery.
-    async fn finish(&mut self) -> Result<(), End> {
+    async fn finish(&mut self) -> Result<(), Disconnect> {
         self.skipping = false;
         self.extended.end_of_pipeline(self.client.transaction_status());
         if std::mem::take(&mut self.is_in_pipeline)
@@ -334,7 +346,7 @@ impl<C: Client> Connection<'_, C> {
     }
 
     /// Reports a panic during result encoding as a statement error.
-    async fn panicked(&mut self, panic: Box<dyn Any + Send>, is_query: bool) -> Result<(), End> {
+    async fn panicked(&mut self, panic: Box<dyn Any + Send>, is_query: bool) -> Result<(), Disconnect> {
         self.wire.replies.drop_partial();
         let error = Error::from_panic(panic).with_hint("This is a bug. Please report it with the statement and the server's log.");
         if is_query {
@@ -374,14 +386,14 @@ impl<C: Client> Connection<'_, C> {
     }
 
     fn report_variables(&mut self) {
-        self.wire.replies.shown = self.client.presentation();
+        self.wire.replies.text_settings = self.client.presentation();
         for (name, value) in self.client.reported_variables() {
             self.wire.replies.parameter_status(name, &value);
         }
     }
 
     /// The simple protocol: all statements of a text, up to the first error.
-    async fn simple(&mut self, sql: &str) -> Result<(), End> {
+    async fn simple(&mut self, sql: &str) -> Result<(), Disconnect> {
         // As in Postgres, a simple query replaces the unnamed statement and ends the unnamed portal.
         self.extended.drop_unnamed();
         let statements = match self.client.parse(sql) {
@@ -412,7 +424,7 @@ impl<C: Client> Connection<'_, C> {
         Ok(())
     }
 
-    async fn simple_statement(&mut self, statement: &C::Statement) -> Result<Result<()>, End> {
+    async fn simple_statement(&mut self, statement: &C::Statement) -> Result<Result<()>, Disconnect> {
         if let Err(e) = self.share_portal(statement).await? {
             return Ok(Err(e));
         }
@@ -427,15 +439,15 @@ impl<C: Client> Connection<'_, C> {
             Ok(outcome) => outcome,
             Err(e) => return Ok(Err(e)),
         };
-        let outcome = match self.special(outcome).await? {
+        let outcome = match self.handle_notices_and_copy(outcome).await? {
             Ok(Some(outcome)) => outcome,
             Ok(None) => return Ok(Ok(())),
             Err(e) => return Ok(Err(e)),
         };
-        let mut rows = Rows::new(outcome.rows);
+        let mut rows = PortalRows::new(outcome.rows);
         if let Some(schema) = &outcome.schema {
-            self.wire.replies.row_description(schema, |_| Format::Text);
-            if let Err(e) = self.wire.send_rows(&mut rows, None, |_| Format::Text).await? {
+            self.wire.replies.row_description(schema, |_| WireFormat::Text);
+            if let Err(e) = self.wire.send_rows(&mut rows, None, |_| WireFormat::Text).await? {
                 return Ok(Err(e));
             }
         }
@@ -444,13 +456,13 @@ impl<C: Client> Connection<'_, C> {
     }
 
     /// Sends a statement's notices and runs a COPY. Returns any other outcome to the caller.
-    pub async fn special(&mut self, outcome: Outcome) -> Result<Result<Option<Outcome>>, End> {
-        self.wire.replies.shown = self.client.presentation();
+    pub async fn handle_notices_and_copy(&mut self, outcome: StatementOutcome) -> Result<Result<Option<StatementOutcome>>, Disconnect> {
+        self.wire.replies.text_settings = self.client.presentation();
         outcome.notices.iter().for_each(|n| self.wire.replies.notice(n));
         let copied = if let Some(copy) = &outcome.copy_in {
-            Box::pin(self.copy_in(copy)).await?.map(|rows| Tag::Affected("COPY", rows).text(rows))
+            Box::pin(self.copy_in(copy)).await?.map(|rows| CommandTag::Affected("COPY", rows).text(rows))
         } else if let Some(options) = &outcome.copy_out {
-            let mut rows = Rows::new(outcome.rows);
+            let mut rows = PortalRows::new(outcome.rows);
             match &outcome.schema {
                 Some(schema) => Box::pin(self.wire.copy_out(options, schema, &mut rows)).await?.map(|()| outcome.tag.text(rows.sent)),
                 None => Err(Error::internal("COPY TO without columns")),
@@ -465,7 +477,7 @@ impl<C: Client> Connection<'_, C> {
     }
 
     /// Takes the rows of a COPY FROM STDIN and writes them as one change.
-    async fn copy_in(&mut self, copy: &CopyIn) -> Result<Result<u64>, End> {
+    async fn copy_in(&mut self, copy: &CopyIn) -> Result<Result<u64>, Disconnect> {
         let columns = match self.client.copy_columns(copy) {
             Ok(columns) => columns.into_iter().map(|(name, data_type)| (name, self.client.client_type(&data_type))).collect::<Vec<_>>(),
             Err(e) => return Ok(Err(e)),
@@ -479,7 +491,7 @@ impl<C: Client> Connection<'_, C> {
             Ok(received) => received,
             Err(e) => return Ok(Err(e)),
         };
-        let encoding = self.wire.replies.shown.encoding;
+        let encoding = self.wire.replies.text_settings.encoding;
         let rows = match spawn::heavy(false, move || copy::read(&copy.options, encoding, &columns, &data.whole())) {
             Ok(rows) => rows,
             Err(e) => return Ok(Err(e)),
@@ -488,43 +500,42 @@ impl<C: Client> Connection<'_, C> {
     }
 
     /// Receives the data of a COPY FROM STDIN, with the memory charge for it and its decoded form.
-    async fn copied(&mut self) -> Result<Result<(Copied, Charge)>, End> {
-        let mut data = Copied::default();
+    async fn copied(&mut self) -> Result<Result<(CopyInBuffer, MemoryCharge)>, Disconnect> {
+        let mut data = CopyInBuffer::default();
         let mut held = self.client.account().charge();
         loop {
             match self.wire.next(None).await? {
-                Ok(Message::CopyData(bytes)) => data.add(&bytes),
-                Ok(Message::CopyDone) => return Ok(Ok((data, held))),
-                Ok(Message::CopyFail(reason)) => return Ok(Err(Error::cancelled(format!("COPY from stdin failed: {reason}")))),
+                Ok(FrontendMessage::CopyData(bytes)) => data.add(&bytes),
+                Ok(FrontendMessage::CopyDone) => return Ok(Ok((data, held))),
+                Ok(FrontendMessage::CopyFail(reason)) => return Ok(Err(Error::cancelled(format!("COPY from stdin failed: {reason}")))),
                 // Ignored as in Postgres: clients send them unaware that a COPY has begun.
-                Ok(Message::Flush | Message::Sync) => {}
-                Ok(Message::Terminate) => return Err(End::Gone),
+                Ok(FrontendMessage::Flush | FrontendMessage::Sync) => {}
+                Ok(FrontendMessage::Terminate) => return Err(Disconnect::Closed),
                 Ok(_) => return Ok(Err(message::violation("unexpected message type during COPY from stdin"))),
                 Err((_, e)) => return Ok(Err(e)),
             }
             if 2 * data.len > held.bytes()
-                && let Err(e) = held.resize_soon((2 * data.len).next_multiple_of(4 << 20)).await
+                && let Err(e) = held.resize_or_wait((2 * data.len).next_multiple_of(4 << 20)).await
             {
                 return Ok(Err(e.with_hint("Send the rows with several COPY statements, or raise memory_limit.")));
             }
             if data.len > MAX_COPY_BYTES {
-                let error =
-                    Error::user(SqlState::LIMIT_EXCEEDED, format!("COPY data exceeds the limit of {} MiB", MAX_COPY_BYTES >> 20));
+                let error = Error::user(SqlState::LIMIT_EXCEEDED, format!("COPY data exceeds the limit of {} MiB", MAX_COPY_BYTES >> 20));
                 return Ok(Err(error.with_hint("Send the rows with several COPY statements.")));
             }
         }
     }
 
-    pub fn complete(&mut self, tag: &Tag, sent: u64) {
+    pub fn complete(&mut self, tag: &CommandTag, sent: u64) {
         // DEALLOCATE and DISCARD also apply to protocol-level statements.
         for name in self.client.take_deallocated() {
             self.extended.close_statement(&name);
         }
-        if matches!(tag, Tag::Plain(command) if command == "COMMIT" || command == "ROLLBACK") {
+        if matches!(tag, CommandTag::Plain(command) if command == "COMMIT" || command == "ROLLBACK") {
             self.extended.end_of_pipeline(self.client.transaction_status());
         }
         match tag {
-            Tag::Empty => self.wire.replies.bare(b'I'),
+            CommandTag::Empty => self.wire.replies.bare(b'I'),
             tag => self.wire.replies.command_complete(&tag.text(sent)),
         }
     }
@@ -532,12 +543,12 @@ impl<C: Client> Connection<'_, C> {
 
 /// Received COPY data. Kept in blocks: regrowing one buffer would stall the thread's other connections.
 #[derive(Default)]
-struct Copied {
+struct CopyInBuffer {
     blocks: Vec<Vec<u8>>,
     len: usize,
 }
 
-impl Copied {
+impl CopyInBuffer {
     fn add(&mut self, bytes: &[u8]) {
         match self.blocks.last_mut() {
             Some(last) if last.capacity() - last.len() >= bytes.len() => last.extend_from_slice(bytes),

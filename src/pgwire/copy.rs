@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// Records that are parsed into columns at a time.
 const BLOCK_RECORDS: usize = 8192;
 
-fn bad(message: impl Into<String>) -> Error {
+fn bad_copy_format(message: impl Into<String>) -> Error {
     Error::user(SqlState::BAD_COPY_FORMAT, message)
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn read(format: &CopyOptions, client: ClientEncoding, columns: &[(Str
     let forced = format.force_null.among(&names)?.into_iter().zip(format.force_not_null.among(&names)?).collect();
     // A carriage return ends lines only in data without any line feed (classic Mac OS).
     let newline = if text.contains('\n') || !text.contains('\r') { '\n' } else { '\r' };
-    let mut records = Records { format, forced, newline, rest: &text, line: 0 };
+    let mut records = CopyRecordReader { format, forced, newline, rest: &text, line: 0 };
     if format.header {
         let names = records.next_record()?.unwrap_or_default();
         if format.header_match {
@@ -39,7 +39,7 @@ pub(crate) fn read(format: &CopyOptions, client: ClientEncoding, columns: &[(Str
         }
     }
     let mut batches = Vec::new();
-    let mut block = Block::new(columns.len());
+    let mut block = CopyRecordBlock::new(columns.len());
     while let Some(fields) = records.next_record()? {
         block.push(fields, columns, records.line)?;
         if block.lines.len() == BLOCK_RECORDS {
@@ -53,27 +53,30 @@ pub(crate) fn read(format: &CopyOptions, client: ClientEncoding, columns: &[(Str
 /// HEADER MATCH.
 fn check_header(names: &[Option<Cow<'_, str>>], columns: &[(String, DataType)]) -> Result<()> {
     if names.len() != columns.len() {
-        return Err(bad(format!("wrong number of fields in header line: got {}, expected {}", names.len(), columns.len())));
+        return Err(bad_copy_format(format!("wrong number of fields in header line: got {}, expected {}", names.len(), columns.len())));
     }
     for (number, (name, (expected, _))) in names.iter().zip(columns).enumerate() {
         let got = name.as_deref().map_or("null value".to_owned(), |n| format!("\"{n}\""));
         if name.as_deref() != Some(expected) {
-            return Err(bad(format!("column name mismatch in header line field {}: got {got}, expected \"{expected}\"", number + 1)));
+            return Err(bad_copy_format(format!(
+                "column name mismatch in header line field {}: got {got}, expected \"{expected}\"",
+                number + 1
+            )));
         }
     }
     Ok(())
 }
 
 /// Records buffered for conversion to columns.
-struct Block<'a> {
+struct CopyRecordBlock<'a> {
     fields: Vec<Vec<Option<Cow<'a, str>>>>,
     /// The line on which each record ended.
     lines: Vec<usize>,
 }
 
-impl<'a> Block<'a> {
+impl<'a> CopyRecordBlock<'a> {
     fn new(columns: usize) -> Self {
-        Block { fields: vec![Vec::new(); columns], lines: Vec::new() }
+        CopyRecordBlock { fields: vec![Vec::new(); columns], lines: Vec::new() }
     }
 
     fn push(&mut self, fields: Vec<Option<Cow<'a, str>>>, columns: &[(String, DataType)], line: usize) -> Result<()> {
@@ -83,10 +86,10 @@ impl<'a> Block<'a> {
             return Ok(());
         }
         if fields.len() > columns.len() {
-            return Err(bad("extra data after last expected column").with_detail(format!("COPY, line {line}")));
+            return Err(bad_copy_format("extra data after last expected column").with_detail(format!("COPY, line {line}")));
         }
         if let Some((name, _)) = columns.get(fields.len()) {
-            return Err(bad(format!("missing data for column \"{name}\"")).with_detail(format!("COPY, line {line}")));
+            return Err(bad_copy_format(format!("missing data for column \"{name}\"")).with_detail(format!("COPY, line {line}")));
         }
         self.fields.iter_mut().zip(fields).for_each(|(column, field)| column.push(field));
         self.lines.push(line);
@@ -105,13 +108,13 @@ impl<'a> Block<'a> {
         }
         let options = RecordBatchOptions::new().with_row_count(Some(self.lines.len()));
         let batch = RecordBatch::try_new_with_options(schema.clone(), arrays, &options)?;
-        *self = Block::new(columns.len());
+        *self = CopyRecordBlock::new(columns.len());
         Ok(batch)
     }
 }
 
 /// Splits text into records and fields.
-struct Records<'a, 'f> {
+struct CopyRecordReader<'a, 'f> {
     format: &'f CopyOptions,
     /// FORCE_NULL and FORCE_NOT_NULL of each column.
     forced: Vec<(bool, bool)>,
@@ -121,7 +124,7 @@ struct Records<'a, 'f> {
     line: usize,
 }
 
-impl<'a> Records<'a, '_> {
+impl<'a> CopyRecordReader<'a, '_> {
     fn next_record(&mut self) -> Result<Option<Vec<Option<Cow<'a, str>>>>> {
         if self.rest.is_empty() {
             return Ok(None);
@@ -228,7 +231,7 @@ impl<'a> Records<'a, '_> {
             }
         }
         if in_quotes {
-            return Err(bad("unterminated CSV quoted field").with_detail(format!("COPY, line {}", self.line + 1)));
+            return Err(bad_copy_format("unterminated CSV quoted field").with_detail(format!("COPY, line {}", self.line + 1)));
         }
         self.line += 1;
         fields.push(self.csv_field(fields.len(), &mut current, &mut quoted));
@@ -255,17 +258,17 @@ fn number(bytes: &mut std::iter::Peekable<std::str::Bytes<'_>>, base: u32, digit
 }
 
 /// Writes lines for rows.
-pub(crate) struct LineWriter<'a> {
+pub(crate) struct CopyLineWriter<'a> {
     format: &'a CopyOptions,
     /// FORCE_QUOTE of each column.
     quoted: Vec<bool>,
     field: Vec<u8>,
 }
 
-impl<'a> LineWriter<'a> {
+impl<'a> CopyLineWriter<'a> {
     pub fn new(format: &'a CopyOptions, schema: &Schema) -> Result<Self> {
         let names: Vec<&str> = schema.fields().iter().map(|field| field.name().as_str()).collect();
-        Ok(LineWriter { format, quoted: format.force_quote.among(&names)?, field: Vec::new() })
+        Ok(CopyLineWriter { format, quoted: format.force_quote.among(&names)?, field: Vec::new() })
     }
 
     /// The header line.
@@ -424,7 +427,7 @@ mod tests {
             let shown: Vec<TextColumn<'_>> = arrays.iter().map(|a| TextColumn::new(a.as_ref())).collect();
             let mut out = Vec::new();
             let mut writer =
-                LineWriter::new(&format, &Schema::new(["n", "t"].map(|name| Field::new(name, DataType::Null, true)).to_vec())).unwrap();
+                CopyLineWriter::new(&format, &Schema::new(["n", "t"].map(|name| Field::new(name, DataType::Null, true)).to_vec())).unwrap();
             (0..values.len()).for_each(|row| writer.row(&arrays, &shown, row, &mut out));
             let out = String::from_utf8(out).unwrap();
             let back: Vec<Option<String>> = rows(&format, &out).into_iter().map(|r| r.1).collect();

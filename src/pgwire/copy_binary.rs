@@ -1,7 +1,7 @@
 //! COPY in Postgres' binary format: a signature, then for each row the count of its fields and each field with its length, as on the wire.
 
-use crate::encode::{Column, Format, Presentation};
-use crate::parameters::{Wrong, binary, convert};
+use crate::encode::{ColumnEncoder, TextSettings, WireFormat};
+use crate::parameters::{BinaryDecodeError, binary, convert};
 use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, new_empty_array, new_null_array};
 use arrow::compute::concat;
 use arrow::datatypes::{DataType, Field, Schema};
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 const SIGNATURE: &[u8; 11] = b"PGCOPY\n\xff\r\n\0";
 
-fn bad(message: impl Into<String>) -> Error {
+fn bad_copy_format(message: impl Into<String>) -> Error {
     Error::user(SqlState::BAD_COPY_FORMAT, message)
 }
 
@@ -21,7 +21,7 @@ pub(crate) fn write_header(out: &mut Vec<u8>) {
     out.extend_from_slice(&[0; 8]);
 }
 
-pub(crate) fn write_row(columns: &[Column<'_>], row: usize, out: &mut Vec<u8>) -> Result<()> {
+pub(crate) fn write_row(columns: &[ColumnEncoder<'_>], row: usize, out: &mut Vec<u8>) -> Result<()> {
     out.extend_from_slice(&(columns.len() as i16).to_be_bytes());
     columns.iter().try_for_each(|c| c.write(row, out))
 }
@@ -31,40 +31,42 @@ pub(crate) fn write_trailer(out: &mut Vec<u8>) {
 }
 
 /// Columns as they are sent.
-pub(crate) fn columns(arrays: &[ArrayRef], shown: Presentation) -> Vec<Column<'_>> {
-    arrays.iter().map(|a| Column::new(a.as_ref(), Format::Binary, shown)).collect()
+pub(crate) fn columns(arrays: &[ArrayRef], text_settings: TextSettings) -> Vec<ColumnEncoder<'_>> {
+    arrays.iter().map(|a| ColumnEncoder::new(a.as_ref(), WireFormat::Binary, text_settings)).collect()
 }
 
 fn take<'a>(rest: &mut &'a [u8], count: usize) -> Result<&'a [u8]> {
-    let (head, tail) = rest.split_at_checked(count).ok_or_else(|| bad("unexpected EOF in COPY data"))?;
+    let (head, tail) = rest.split_at_checked(count).ok_or_else(|| bad_copy_format("unexpected EOF in COPY data"))?;
     *rest = tail;
     Ok(head)
 }
 
 fn word(rest: &mut &[u8]) -> Result<i32> {
-    Ok(i32::from_be_bytes(take(rest, 4)?.try_into().map_err(|_| bad("unexpected EOF in COPY data"))?))
+    Ok(i32::from_be_bytes(take(rest, 4)?.try_into().map_err(|_| bad_copy_format("unexpected EOF in COPY data"))?))
 }
 
 /// Reads all rows of a COPY. `sent`: name and type of each column.
 pub(crate) fn read(sent: &[(String, DataType)], encoding: ClientEncoding, data: &[u8]) -> Result<RecordBatch> {
-    let mut rest = data.strip_prefix(SIGNATURE).ok_or_else(|| bad("COPY file signature not recognized"))?;
+    let mut rest = data.strip_prefix(SIGNATURE).ok_or_else(|| bad_copy_format("COPY file signature not recognized"))?;
     let flags = word(&mut rest)?;
     if flags as u32 >> 16 != 0 {
-        return Err(bad("unrecognized critical flags in COPY file header"));
+        return Err(bad_copy_format("unrecognized critical flags in COPY file header"));
     }
-    let extension = usize::try_from(word(&mut rest)?).map_err(|_| bad("invalid COPY file header (missing length)"))?;
+    let extension = usize::try_from(word(&mut rest)?).map_err(|_| bad_copy_format("invalid COPY file header (missing length)"))?;
     take(&mut rest, extension)?;
     let mut values: Vec<Vec<ArrayRef>> = vec![Vec::new(); sent.len()];
     let mut rows = 0;
     // The trailer is optional.
     while !rest.is_empty() {
-        let count = i16::from_be_bytes(take(&mut rest, 2)?.try_into().map_err(|_| bad("unexpected EOF in COPY data"))?);
+        let count = i16::from_be_bytes(take(&mut rest, 2)?.try_into().map_err(|_| bad_copy_format("unexpected EOF in COPY data"))?);
         if count == -1 {
             break;
         }
         rows += 1;
         if count as usize != sent.len() {
-            return Err(bad(format!("row field count is {count}, expected {}", sent.len())).with_detail(format!("COPY, line {rows}")));
+            return Err(
+                bad_copy_format(format!("row field count is {count}, expected {}", sent.len())).with_detail(format!("COPY, line {rows}"))
+            );
         }
         for ((name, of), column) in sent.iter().zip(&mut values) {
             let length = word(&mut rest)?;
@@ -72,17 +74,17 @@ pub(crate) fn read(sent: &[(String, DataType)], encoding: ClientEncoding, data: 
                 column.push(new_null_array(of, 1));
                 continue;
             }
-            let field = take(&mut rest, usize::try_from(length).map_err(|_| bad("invalid field size"))?)?;
+            let field = take(&mut rest, usize::try_from(length).map_err(|_| bad_copy_format("invalid field size"))?)?;
             let read = binary(field, sql_types::oid(of), encoding).and_then(|array| Ok(convert(array, of)?));
             let place = || format!("COPY, line {rows}, column {name}");
             column.push(read.map_err(|e| match e {
-                Wrong::Format => Error::user(SqlState::INVALID_BINARY, "incorrect binary data format").with_detail(place()),
-                Wrong::Value(e) => e.with_detail(place()),
+                BinaryDecodeError::Format => Error::user(SqlState::INVALID_BINARY, "incorrect binary data format").with_detail(place()),
+                BinaryDecodeError::Value(e) => e.with_detail(place()),
             })?);
         }
     }
     if !rest.is_empty() {
-        return Err(bad("received copy data after EOF marker"));
+        return Err(bad_copy_format("received copy data after EOF marker"));
     }
     let arrays = sent.iter().zip(&values).map(|((_, of), column)| {
         let parts: Vec<&dyn Array> = column.iter().map(AsRef::as_ref).collect();

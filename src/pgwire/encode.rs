@@ -6,11 +6,11 @@ use arrow::array::*;
 use arrow::compute::cast;
 use arrow::datatypes::*;
 use eddyline_types::client_encoding::ClientEncoding;
-use eddyline_types::network::{self, Network};
+use eddyline_types::network::{self, InetValue};
 use eddyline_types::sql_types::NUMERIC;
 use eddyline_types::text_style::TextStyle;
 use eddyline_types::value_text::TextColumn;
-use eddyline_types::vector::{self, Vectors};
+use eddyline_types::vector::{self, VectorColumn};
 use eddyline_types::{Error, Result, SqlState, sql_types};
 
 /// Days from the Unix epoch to 2000-01-01, where Postgres counts from.
@@ -21,14 +21,14 @@ pub(crate) const EPOCH_MICROS: i64 = EPOCH_DAYS * 86_400_000_000;
 /// Text or binary format code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub(crate) enum Format {
+pub(crate) enum WireFormat {
     Text = 0,
     Binary = 1,
 }
 
 /// Session settings that affect text values.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Presentation {
+pub struct TextSettings {
     /// `client_encoding`.
     pub encoding: ClientEncoding,
     /// Output styles of intervals, bytea and floats.
@@ -36,13 +36,13 @@ pub struct Presentation {
 }
 
 /// The format of column `index`, as Bind gives them: none = text, one = for all.
-pub(crate) fn format_of(formats: &[i16], index: usize) -> Format {
+pub(crate) fn format_of(formats: &[i16], index: usize) -> WireFormat {
     let code = match formats {
         [] => 0,
         [one] => *one,
         many => many.get(index).copied().unwrap_or(0),
     };
-    if code == 1 { Format::Binary } else { Format::Text }
+    if code == 1 { WireFormat::Binary } else { WireFormat::Text }
 }
 
 /// Brings a column into a type that has a wire form: dictionaries and the like become plain.
@@ -57,17 +57,17 @@ pub(crate) fn plain(column: &ArrayRef) -> Result<ArrayRef> {
 }
 
 /// A column of a result, ready to be sent.
-pub(crate) struct Column<'a> {
+pub(crate) struct ColumnEncoder<'a> {
     array: &'a dyn Array,
     text: TextColumn<'a>,
-    format: Format,
-    shown: Presentation,
+    format: WireFormat,
+    text_settings: TextSettings,
 }
 
-impl<'a> Column<'a> {
+impl<'a> ColumnEncoder<'a> {
     /// `array` must have passed [`plain`].
-    pub fn new(array: &'a dyn Array, format: Format, shown: Presentation) -> Self {
-        Column { array, text: TextColumn::new(array).styled(shown.style), format, shown }
+    pub fn new(array: &'a dyn Array, format: WireFormat, text_settings: TextSettings) -> Self {
+        ColumnEncoder { array, text: TextColumn::new(array).styled(text_settings.style), format, text_settings }
     }
 
     /// Appends length and value, or -1 for NULL.
@@ -79,11 +79,11 @@ impl<'a> Column<'a> {
         let start = out.len();
         out.extend_from_slice(&[0; 4]);
         match self.format {
-            Format::Text => self.text.write(row, out),
-            Format::Binary => write_binary(self.array, row, self.shown, out)?,
+            WireFormat::Text => self.text.write(row, out),
+            WireFormat::Binary => write_binary(self.array, row, self.text_settings, out)?,
         }
-        if self.format == Format::Text || self.array.data_type().is_string() || matches!(self.text, TextColumn::Json(_)) {
-            self.shown.encoding.encode_from(out, start + 4)?;
+        if self.format == WireFormat::Text || self.array.data_type().is_string() || matches!(self.text, TextColumn::Json(_)) {
+            self.text_settings.encoding.encode_from(out, start + 4)?;
         }
         let length = i32::try_from(out.len() - start - 4).map_err(|_| Error::user(SqlState::LIMIT_EXCEEDED, "a value exceeds 2 GiB"))?;
         out[start..start + 4].copy_from_slice(&length.to_be_bytes());
@@ -92,7 +92,7 @@ impl<'a> Column<'a> {
 }
 
 /// The value of a row in Postgres' binary form, without its length.
-fn write_binary(array: &dyn Array, row: usize, shown: Presentation, out: &mut Vec<u8>) -> Result<()> {
+fn write_binary(array: &dyn Array, row: usize, text_settings: TextSettings, out: &mut Vec<u8>) -> Result<()> {
     use DataType as T;
     macro_rules! value {
         ($t:ty) => {
@@ -131,7 +131,7 @@ fn write_binary(array: &dyn Array, row: usize, shown: Presentation, out: &mut Ve
             TextColumn::new(array).write(row, out);
         }
         T::BinaryView => out.extend_from_slice(array.as_binary_view().value(row)),
-        of if network::is_network(of) => Network::decode(array.as_fixed_size_binary().value(row)).write_wire(*of == network::CIDR, out),
+        of if network::is_network(of) => InetValue::decode(array.as_fixed_size_binary().value(row)).write_wire(*of == network::CIDR, out),
         T::FixedSizeBinary(_) => out.extend_from_slice(array.as_fixed_size_binary().value(row)),
         T::Date32 => match value!(Date32Type) {
             infinite @ (i32::MIN | i32::MAX) => put!(infinite),
@@ -170,15 +170,15 @@ fn write_binary(array: &dyn Array, row: usize, shown: Presentation, out: &mut Ve
             put!(micros.ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, "interval out of range"))?);
             put!(0i64);
         }
-        T::List(_) if eddyline_types::map::parts(array.data_type()).is_none() => write_list(array, row, shown, out)?,
-        of if vector::is_vector(of) => vector::write_wire(Vectors::new(array).value(row), out),
+        T::List(_) if eddyline_types::map::parts(array.data_type()).is_none() => write_list(array, row, text_settings, out)?,
+        of if vector::is_vector(of) => vector::write_wire(VectorColumn::new(array).value(row), out),
         T::Struct(_) => {
             let fields = array.as_struct();
             put!(fields.num_columns() as i32);
             for field in fields.columns() {
                 put!(sql_types::oid(field.data_type()));
                 let field = plain(field)?;
-                Column::new(field.as_ref(), Format::Binary, shown).write(row, out)?;
+                ColumnEncoder::new(field.as_ref(), WireFormat::Binary, text_settings).write(row, out)?;
             }
         }
         // Types without an SQL form go as text.
@@ -222,7 +222,7 @@ fn write_numeric(text: &str, scale: u16, out: &mut Vec<u8>) {
 }
 
 /// Dimensions, whether NULLs occur, element type, then the elements. Lists of lists must be rectangular, as in Postgres.
-fn write_list(array: &dyn Array, row: usize, shown: Presentation, out: &mut Vec<u8>) -> Result<()> {
+fn write_list(array: &dyn Array, row: usize, text_settings: TextSettings, out: &mut Vec<u8>) -> Result<()> {
     let mut level = array.as_list::<i32>().value(row);
     let mut dimensions = vec![level.len()];
     while let DataType::List(_) = level.data_type() {
@@ -248,7 +248,7 @@ fn write_list(array: &dyn Array, row: usize, shown: Presentation, out: &mut Vec<
         out.extend_from_slice(&(length as i32).to_be_bytes());
         out.extend_from_slice(&1i32.to_be_bytes());
     }
-    let column = Column::new(level.as_ref(), Format::Binary, shown);
+    let column = ColumnEncoder::new(level.as_ref(), WireFormat::Binary, text_settings);
     (0..level.len()).try_for_each(|i| column.write(i, out))
 }
 
@@ -273,6 +273,9 @@ mod tests {
 
     #[test]
     fn formats_follow_bind() {
-        assert_eq!([format_of(&[], 3), format_of(&[1], 3), format_of(&[0, 1], 1)], [Format::Text, Format::Binary, Format::Binary]);
+        assert_eq!(
+            [format_of(&[], 3), format_of(&[1], 3), format_of(&[0, 1], 1)],
+            [WireFormat::Text, WireFormat::Binary, WireFormat::Binary]
+        );
     }
 }

@@ -3,14 +3,14 @@
 //! A portal keeps the rows of its statement between Executes. Portals end with their transaction: outside a block at Sync. Both are bounded
 //! per connection.
 
-use crate::client::{Bound, Client};
-use crate::connection::Connection;
-use crate::encode::{Format, format_of};
-use crate::message::{Bind, Target, violation};
+use crate::connection::WireConnection;
+use crate::encode::{WireFormat, format_of};
+use crate::message::{BindMessage, StatementOrPortal, violation};
 use crate::parameters;
-use crate::wire::{End, Rows};
+use crate::session::{StatementSignature, WireSession};
+use crate::wire::{Disconnect, PortalRows};
 use arrow::array::ArrayRef;
-use eddyline_session::{Charge, Outcome, Tag, TransactionStatus};
+use eddyline_session::{CommandTag, MemoryCharge, StatementOutcome, TransactionStatus};
 use eddyline_types::identifier::quote_ident;
 use eddyline_types::{Error, Result, SqlState, sql_types};
 use futures::StreamExt;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 const MAX_NAMES: usize = 10_000;
 
 /// A prepared statement.
-struct Statement<C: Client> {
+struct WireStatement<C: WireSession> {
     /// `None`: the text was empty.
     prepared: Option<Arc<C::Prepared>>,
     /// Types of the parameters on the wire.
@@ -29,37 +29,37 @@ struct Statement<C: Client> {
 }
 
 /// A bound statement, before, while or after it runs.
-struct Portal<C: Client> {
-    statement: Arc<Statement<C>>,
+struct Portal<C: WireSession> {
+    statement: Arc<WireStatement<C>>,
     formats: Vec<i16>,
-    state: State,
+    state: PortalState,
     /// Memory of its parameters.
-    _held: Charge,
+    _held: MemoryCharge,
 }
 
-enum State {
+enum PortalState {
     Bound(Vec<ArrayRef>),
-    Running(Tag, Rows),
+    Running(CommandTag, PortalRows),
     /// A COPY that has completed.
     Copied,
     /// FETCH or MOVE has named it: its rows are a cursor of the session.
     Cursor,
-    Done(Tag),
+    Done(CommandTag),
 }
 
 /// A connection's prepared statements and portals.
-pub(crate) struct Extended<C: Client> {
-    statements: HashMap<String, Arc<Statement<C>>>,
+pub(crate) struct ExtendedQueryState<C: WireSession> {
+    statements: HashMap<String, Arc<WireStatement<C>>>,
     portals: HashMap<String, Portal<C>>,
 }
 
-impl<C: Client> Default for Extended<C> {
+impl<C: WireSession> Default for ExtendedQueryState<C> {
     fn default() -> Self {
-        Extended { statements: HashMap::new(), portals: HashMap::new() }
+        ExtendedQueryState { statements: HashMap::new(), portals: HashMap::new() }
     }
 }
 
-impl<C: Client> Extended<C> {
+impl<C: WireSession> ExtendedQueryState<C> {
     /// At Sync: closes all portals unless a transaction block is open.
     pub fn end_of_pipeline(&mut self, status: TransactionStatus) {
         if status == TransactionStatus::Idle {
@@ -77,7 +77,7 @@ impl<C: Client> Extended<C> {
         self.statements.remove(name);
     }
 
-    fn statement(&self, name: &str) -> Result<&Arc<Statement<C>>> {
+    fn statement(&self, name: &str) -> Result<&Arc<WireStatement<C>>> {
         self.statements.get(name).ok_or_else(|| {
             let message = match name {
                 "" => "unnamed prepared statement does not exist".to_owned(),
@@ -92,8 +92,8 @@ fn no_portal(name: &str) -> Error {
     Error::user(SqlState::INVALID_CURSOR_NAME, format!("portal \"{name}\" does not exist"))
 }
 
-impl<C: Client> Connection<'_, C> {
-    pub async fn parse(&mut self, name: String, sql: &str, types: Vec<u32>) -> Result<Result<()>, End> {
+impl<C: WireSession> WireConnection<'_, C> {
+    pub async fn parse(&mut self, name: String, sql: &str, types: Vec<u32>) -> Result<Result<()>, Disconnect> {
         if !name.is_empty() && self.extended.statements.contains_key(&name) {
             return Ok(Err(Error::user(SqlState::DUPLICATE_PREPARED, format!("prepared statement \"{name}\" already exists"))));
         }
@@ -109,7 +109,7 @@ impl<C: Client> Connection<'_, C> {
             Ok((statement, true)) => statement,
         };
         let statement = match statement {
-            None => Statement { prepared: None, oids: Vec::new() },
+            None => WireStatement { prepared: None, oids: Vec::new() },
             Some(parsed) => {
                 if let Err(e) = self.share_portal(&parsed).await? {
                     return Ok(Err(e));
@@ -119,7 +119,7 @@ impl<C: Client> Connection<'_, C> {
                     Err(e) => return Ok(Err(e)),
                     Ok(prepared) => {
                         let oids = parameters::wire_oids(&types, prepared.parameters());
-                        Statement { prepared: Some(prepared), oids }
+                        WireStatement { prepared: Some(prepared), oids }
                     }
                 }
             }
@@ -132,11 +132,11 @@ impl<C: Client> Connection<'_, C> {
         Ok(Ok(()))
     }
 
-    pub fn bind(&mut self, bind: Bind) -> Result<()> {
+    pub fn bind(&mut self, bind: BindMessage) -> Result<()> {
         let statement = self.extended.statement(&bind.statement)?.clone();
         let wanted = statement.prepared.as_ref().map_or(&[][..], |p| p.parameters());
         let wanted: Vec<_> = wanted.iter().map(|data_type| self.client.client_type(data_type)).collect();
-        let values = parameters::decode(&bind, &statement.oids, &wanted, self.wire.replies.shown.encoding)?;
+        let values = parameters::decode(&bind, &statement.oids, &wanted, self.wire.replies.text_settings.encoding)?;
         let columns = statement.prepared.as_ref().and_then(|p| p.result()).map_or(0, |s| s.fields().len());
         if bind.result_formats.len() > 1 && bind.result_formats.len() != columns {
             let message = format!("bind message has {} result formats but query has {columns} columns", bind.result_formats.len());
@@ -152,26 +152,26 @@ impl<C: Client> Connection<'_, C> {
         }
         let bytes = values.iter().map(|value| value.get_array_memory_size()).sum();
         let held = self.client.account().hold(bytes)?;
-        let portal = Portal { statement, formats: bind.result_formats, state: State::Bound(values), _held: held };
+        let portal = Portal { statement, formats: bind.result_formats, state: PortalState::Bound(values), _held: held };
         self.extended.portals.insert(bind.portal, portal);
         self.wire.replies.bare(b'2');
         Ok(())
     }
 
-    pub fn describe(&mut self, target: &Target) -> Result<()> {
+    pub fn describe(&mut self, target: &StatementOrPortal) -> Result<()> {
         let (statement, formats) = match target {
-            Target::Portal(name) if !self.extended.portals.contains_key(name) => {
+            StatementOrPortal::Portal(name) if !self.extended.portals.contains_key(name) => {
                 // A DECLARE cursor can be described like a portal.
                 let schema = self.client.cursor_schema(name).ok_or_else(|| no_portal(name))?;
-                self.wire.replies.row_description(&schema, |_| Format::Text);
+                self.wire.replies.row_description(&schema, |_| WireFormat::Text);
                 return Ok(());
             }
-            Target::Statement(name) => {
+            StatementOrPortal::Statement(name) => {
                 let statement = self.extended.statement(name)?;
                 self.wire.replies.parameter_description(&statement.oids);
                 (statement, &[][..])
             }
-            Target::Portal(name) => {
+            StatementOrPortal::Portal(name) => {
                 let portal = self.extended.portals.get(name).ok_or_else(|| no_portal(name))?;
                 (&portal.statement, &portal.formats[..])
             }
@@ -184,13 +184,13 @@ impl<C: Client> Connection<'_, C> {
     }
 
     /// Closing an unknown name is not an error.
-    pub fn close(&mut self, target: &Target) {
+    pub fn close(&mut self, target: &StatementOrPortal) {
         match target {
-            Target::Statement(name) => {
+            StatementOrPortal::Statement(name) => {
                 self.extended.close_statement(name);
                 self.client.note_wire_statement(name, None);
             }
-            Target::Portal(name) => {
+            StatementOrPortal::Portal(name) => {
                 self.extended.portals.remove(name);
                 self.client.close_cursor(name);
             }
@@ -198,12 +198,12 @@ impl<C: Client> Connection<'_, C> {
         self.wire.replies.bare(b'3');
     }
 
-    pub async fn execute(&mut self, name: &str, max_rows: u32) -> Result<Result<()>, End> {
+    pub async fn execute(&mut self, name: &str, max_rows: u32) -> Result<Result<()>, Disconnect> {
         // The portal is taken out while it runs: an error or a lost client drops it, and with it the query.
         let Some(mut portal) = self.extended.portals.remove(name) else { return Box::pin(self.fetch(name, max_rows, &[])).await };
-        let state = std::mem::replace(&mut portal.state, State::Done(Tag::Empty));
+        let state = std::mem::replace(&mut portal.state, PortalState::Done(CommandTag::Empty));
         portal.state = match state {
-            State::Bound(values) => match self.begin(portal.statement.clone(), &values).await? {
+            PortalState::Bound(values) => match self.begin(portal.statement.clone(), &values).await? {
                 Ok(state) => state,
                 Err(e) => return Ok(Err(e)),
             },
@@ -211,14 +211,14 @@ impl<C: Client> Connection<'_, C> {
         };
         let limit = (max_rows > 0).then_some(u64::from(max_rows));
         portal.state = match portal.state {
-            State::Cursor => match Box::pin(self.fetch(name, max_rows, &portal.formats)).await? {
-                Ok(()) => State::Cursor,
+            PortalState::Cursor => match Box::pin(self.fetch(name, max_rows, &portal.formats)).await? {
+                Ok(()) => PortalState::Cursor,
                 Err(e) => return Ok(Err(e)),
             },
-            State::Running(tag, mut rows) => {
+            PortalState::Running(tag, mut rows) => {
                 rows.sent = 0;
                 let formats = std::mem::take(&mut portal.formats);
-                let format = |i: usize| -> Format { format_of(&formats, i) };
+                let format = |i: usize| -> WireFormat { format_of(&formats, i) };
                 let ended = match self.wire.send_rows(&mut rows, limit, format).await? {
                     Ok(ended) => ended,
                     Err(e) => return Ok(Err(e)),
@@ -226,22 +226,22 @@ impl<C: Client> Connection<'_, C> {
                 portal.formats = formats;
                 if ended {
                     self.complete(&tag, rows.sent);
-                    State::Done(tag)
+                    PortalState::Done(tag)
                 } else {
                     self.wire.replies.bare(b's');
-                    State::Running(tag, rows)
+                    PortalState::Running(tag, rows)
                 }
             }
-            State::Copied => State::Done(Tag::Plain("COPY".into())),
-            State::Done(Tag::Rows(command)) => {
-                self.complete(&Tag::Rows(command), 0);
-                State::Done(Tag::Rows(command))
+            PortalState::Copied => PortalState::Done(CommandTag::Plain("COPY".into())),
+            PortalState::Done(CommandTag::Rows(command)) => {
+                self.complete(&CommandTag::Rows(command), 0);
+                PortalState::Done(CommandTag::Rows(command))
             }
-            State::Done(Tag::Empty) => {
-                self.complete(&Tag::Empty, 0);
-                State::Done(Tag::Empty)
+            PortalState::Done(CommandTag::Empty) => {
+                self.complete(&CommandTag::Empty, 0);
+                PortalState::Done(CommandTag::Empty)
             }
-            State::Done(_) | State::Bound(_) => {
+            PortalState::Done(_) | PortalState::Bound(_) => {
                 let message = format!("portal \"{name}\" cannot be run");
                 return Ok(Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message)));
             }
@@ -251,7 +251,7 @@ impl<C: Client> Connection<'_, C> {
     }
 
     /// Execute for a cursor of the session.
-    async fn fetch(&mut self, name: &str, max_rows: u32, formats: &[i16]) -> Result<Result<()>, End> {
+    async fn fetch(&mut self, name: &str, max_rows: u32, formats: &[i16]) -> Result<Result<()>, Disconnect> {
         if self.client.cursor_schema(name).is_none() {
             return Ok(Err(no_portal(name)));
         }
@@ -263,31 +263,31 @@ impl<C: Client> Connection<'_, C> {
             client.execute(&prepared, &[]).await
         };
         let mut rows = match self.wire.watch(fetch).await? {
-            Ok(outcome) => Rows::new(outcome.rows),
+            Ok(outcome) => PortalRows::new(outcome.rows),
             Err(e) => return Ok(Err(e)),
         };
         let sent = self.wire.send_rows(&mut rows, None, |column| format_of(formats, column)).await?;
         Ok(sent.map(|_| match max_rows > 0 && rows.sent == u64::from(max_rows) {
             true => self.wire.replies.bare(b's'),
-            false => self.complete(&Tag::Rows("SELECT"), rows.sent),
+            false => self.complete(&CommandTag::Rows("SELECT"), rows.sent),
         }))
     }
 
     /// SQL and the protocol share the names of cursors: a portal that a statement names is handed to the session.
-    pub async fn share_portal(&mut self, statement: &C::Statement) -> Result<Result<()>, End> {
+    pub async fn share_portal(&mut self, statement: &C::Statement) -> Result<Result<()>, Disconnect> {
         let Some((name, mut portal)) = C::cursor_of(statement).and_then(|name| self.extended.portals.remove_entry(name)) else {
             return Ok(Ok(()));
         };
-        if let State::Bound(values) = &portal.state {
+        if let PortalState::Bound(values) = &portal.state {
             portal.state = match Box::pin(self.begin(portal.statement.clone(), values)).await? {
                 Ok(state) => state,
                 Err(e) => return Ok(Err(e)),
             };
         }
         let schema = portal.statement.prepared.as_ref().and_then(|prepared| prepared.result());
-        if let Some(schema) = schema.filter(|_| !matches!(portal.state, State::Cursor)) {
-            let rows = match std::mem::replace(&mut portal.state, State::Cursor) {
-                State::Running(_, rows) => futures::stream::iter(rows.rest.map(Ok)).chain(rows.stream).boxed(),
+        if let Some(schema) = schema.filter(|_| !matches!(portal.state, PortalState::Cursor)) {
+            let rows = match std::mem::replace(&mut portal.state, PortalState::Cursor) {
+                PortalState::Running(_, rows) => futures::stream::iter(rows.rest.map(Ok)).chain(rows.stream).boxed(),
                 _ => futures::stream::empty().boxed(),
             };
             self.client.adopt_cursor(&name, schema, rows);
@@ -296,15 +296,15 @@ impl<C: Client> Connection<'_, C> {
         Ok(Ok(()))
     }
 
-    async fn begin(&mut self, statement: Arc<Statement<C>>, values: &[ArrayRef]) -> Result<Result<State>, End> {
-        let Some(prepared) = statement.prepared.clone() else { return Ok(Ok(State::Done(Tag::Empty))) };
+    async fn begin(&mut self, statement: Arc<WireStatement<C>>, values: &[ArrayRef]) -> Result<Result<PortalState>, Disconnect> {
+        let Some(prepared) = statement.prepared.clone() else { return Ok(Ok(PortalState::Done(CommandTag::Empty))) };
         let outcome = match self.wire.watch(self.client.execute(&prepared, values)).await? {
             Ok(outcome) => outcome,
             Err(e) => return Ok(Err(e)),
         };
-        let Outcome { tag, schema, rows, .. } = match self.special(outcome).await? {
+        let StatementOutcome { tag, schema, rows, .. } = match self.handle_notices_and_copy(outcome).await? {
             Ok(Some(outcome)) => outcome,
-            Ok(None) => return Ok(Ok(State::Copied)),
+            Ok(None) => return Ok(Ok(PortalState::Copied)),
             Err(e) => return Ok(Err(e)),
         };
         if let (Some(told), Some(got)) = (prepared.result(), &schema)
@@ -316,6 +316,6 @@ impl<C: Client> Connection<'_, C> {
         {
             return Ok(Err(Error::unsupported("cached plan must not change result type")));
         }
-        Ok(Ok(State::Running(tag, Rows::new(rows))))
+        Ok(Ok(PortalState::Running(tag, PortalRows::new(rows))))
     }
 }

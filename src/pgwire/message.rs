@@ -14,7 +14,7 @@ pub const MAX_STARTUP_BYTES: usize = 10_000;
 
 /// The first packet of a connection.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Startup {
+pub enum StartupPacket {
     /// SSLRequest or GSSENCRequest, answered with one byte.
     Encryption {
         /// TLS; else GSS.
@@ -38,7 +38,7 @@ pub enum Startup {
 
 /// A message after start-up.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Message {
+pub enum FrontendMessage {
     /// Simple query.
     Query(String),
     /// Prepare a statement.
@@ -50,9 +50,9 @@ pub enum Message {
         types: Vec<u32>,
     },
     /// Make a portal of a statement and parameters.
-    Bind(Bind),
+    Bind(BindMessage),
     /// Describe a statement or a portal.
-    Describe(Target),
+    Describe(StatementOrPortal),
     /// Run a portal.
     Execute {
         portal: String,
@@ -60,7 +60,7 @@ pub enum Message {
         max_rows: u32,
     },
     /// Close a statement or a portal.
-    Close(Target),
+    Close(StatementOrPortal),
     /// End of a pipeline: ReadyForQuery is wanted.
     Sync,
     /// Send buffered replies.
@@ -73,14 +73,14 @@ pub enum Message {
     /// The client aborts a COPY with this message.
     CopyFail(String),
     /// SASLInitialResponse or SASLResponse.
-    Proof(Bytes),
+    SaslResponse(Bytes),
     /// A valid message type that is not supported.
     Unsupported(u8),
 }
 
-/// See [`Message::Bind`].
+/// See [`FrontendMessage::Bind`].
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Bind {
+pub struct BindMessage {
     /// Empty: the unnamed one.
     pub portal: String,
     /// Empty: the unnamed one.
@@ -95,7 +95,7 @@ pub struct Bind {
 
 /// The target of Describe and Close.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum StatementOrPortal {
     /// A prepared statement.
     Statement(String),
     /// A portal.
@@ -108,7 +108,7 @@ pub fn violation(message: impl Into<String>) -> Error {
 }
 
 /// Takes the start-up packet from the buffer; `None`: it is not complete.
-pub fn take_startup(buffer: &mut BytesMut) -> Result<Option<Startup>> {
+pub fn take_startup(buffer: &mut BytesMut) -> Result<Option<StartupPacket>> {
     let Some(head) = buffer.first_chunk::<4>() else { return Ok(None) };
     let length = u32::from_be_bytes(*head) as usize;
     if !(8..=MAX_STARTUP_BYTES).contains(&length) {
@@ -117,11 +117,11 @@ pub fn take_startup(buffer: &mut BytesMut) -> Result<Option<Startup>> {
     if buffer.len() < length {
         return Ok(None);
     }
-    let mut body = Body(buffer.split_to(length).freeze(), ClientEncoding::default());
+    let mut body = MessageBodyReader(buffer.split_to(length).freeze(), ClientEncoding::default());
     body.0.advance(4);
     match body.u32()? {
-        code @ (80_877_103 | 80_877_104) => Ok(Some(Startup::Encryption { tls: code == 80_877_103 })),
-        80_877_102 => Ok(Some(Startup::Cancel { process_id: body.u32()? as i32, secret: body.u32()? as i32 })),
+        code @ (80_877_103 | 80_877_104) => Ok(Some(StartupPacket::Encryption { tls: code == 80_877_103 })),
+        80_877_102 => Ok(Some(StartupPacket::Cancel { process_id: body.u32()? as i32, secret: body.u32()? as i32 })),
         version if version >> 16 == 3 => {
             let mut parameters = Vec::new();
             loop {
@@ -131,7 +131,7 @@ pub fn take_startup(buffer: &mut BytesMut) -> Result<Option<Startup>> {
                 }
                 parameters.push((name.to_lowercase(), body.text()?));
             }
-            Ok(Some(Startup::Session { minor: version as u16, parameters }))
+            Ok(Some(StartupPacket::Session { minor: version as u16, parameters }))
         }
         version => Err(Error::unsupported(format!(
             "unsupported frontend protocol {}.{}: server supports 3.0 to 3.0",
@@ -148,7 +148,7 @@ fn frame_length(buffer: &BytesMut) -> Option<usize> {
 }
 
 #[derive(Debug)]
-pub enum Malformed {
+pub enum MalformedMessage {
     /// Invalid framing: the next message cannot be located, so the connection closes.
     Frame(Error),
     /// Invalid body in a message of this type; the next message can be read.
@@ -156,41 +156,41 @@ pub enum Malformed {
 }
 
 /// Takes the next message from the buffer; `None`: it is not complete.
-pub fn take(buffer: &mut BytesMut, encoding: ClientEncoding) -> Result<Option<Message>, Malformed> {
+pub fn take(buffer: &mut BytesMut, encoding: ClientEncoding) -> Result<Option<FrontendMessage>, MalformedMessage> {
     let Some(length) = frame_length(buffer) else { return Ok(None) };
     let kind = buffer[0];
     if !(4..=MAX_MESSAGE_BYTES).contains(&length) || !is_known(kind) {
         let message = if is_known(kind) { "invalid message length".into() } else { format!("invalid frontend message type {kind}") };
-        return Err(Malformed::Frame(violation(message)));
+        return Err(MalformedMessage::Frame(violation(message)));
     }
     if buffer.len() <= length {
         return Ok(None);
     }
-    let mut body = Body(buffer.split_to(length + 1).freeze(), encoding);
+    let mut body = MessageBodyReader(buffer.split_to(length + 1).freeze(), encoding);
     body.0.advance(5);
-    parse(kind, body).map(Some).map_err(|e| Malformed::Body(kind, e))
+    parse(kind, body).map(Some).map_err(|e| MalformedMessage::Body(kind, e))
 }
 
-fn parse(kind: u8, mut body: Body) -> Result<Message> {
+fn parse(kind: u8, mut body: MessageBodyReader) -> Result<FrontendMessage> {
     let message = match kind {
-        b'Q' => Message::Query(body.text()?),
+        b'Q' => FrontendMessage::Query(body.text()?),
         b'P' => {
             let (name, sql) = (body.text()?, body.text()?);
             let count = body.u16()?;
-            Message::Parse { name, sql, types: (0..count).map(|_| body.u32()).collect::<Result<_>>()? }
+            FrontendMessage::Parse { name, sql, types: (0..count).map(|_| body.u32()).collect::<Result<_>>()? }
         }
-        b'B' => Message::Bind(body.bind()?),
-        b'D' => Message::Describe(body.target()?),
-        b'C' => Message::Close(body.target()?),
-        b'E' => Message::Execute { portal: body.text()?, max_rows: body.u32()? },
-        b'S' => Message::Sync,
-        b'H' => Message::Flush,
-        b'X' => Message::Terminate,
-        b'd' => return Ok(Message::CopyData(body.0)),
-        b'p' => return Ok(Message::Proof(body.0)),
-        b'c' => Message::CopyDone,
-        b'f' => Message::CopyFail(body.text()?),
-        other => return Ok(Message::Unsupported(other)),
+        b'B' => FrontendMessage::Bind(body.bind()?),
+        b'D' => FrontendMessage::Describe(body.target()?),
+        b'C' => FrontendMessage::Close(body.target()?),
+        b'E' => FrontendMessage::Execute { portal: body.text()?, max_rows: body.u32()? },
+        b'S' => FrontendMessage::Sync,
+        b'H' => FrontendMessage::Flush,
+        b'X' => FrontendMessage::Terminate,
+        b'd' => return Ok(FrontendMessage::CopyData(body.0)),
+        b'p' => return Ok(FrontendMessage::SaslResponse(body.0)),
+        b'c' => FrontendMessage::CopyDone,
+        b'f' => FrontendMessage::CopyFail(body.text()?),
+        other => return Ok(FrontendMessage::Unsupported(other)),
     };
     if !body.0.is_empty() {
         return Err(violation("invalid message format"));
@@ -199,8 +199,8 @@ fn parse(kind: u8, mut body: Body) -> Result<Message> {
 }
 
 /// Parses SASLInitialResponse into mechanism and data.
-pub fn first_proof(body: Bytes) -> Result<(String, Bytes)> {
-    let mut body = Body(body, ClientEncoding::default());
+pub fn sasl_initial_response(body: Bytes) -> Result<(String, Bytes)> {
+    let mut body = MessageBodyReader(body, ClientEncoding::default());
     let (mechanism, length) = (body.text()?, body.u32()?);
     Ok((mechanism, body.take(length as usize)?))
 }
@@ -210,9 +210,9 @@ fn is_known(kind: u8) -> bool {
 }
 
 /// The rest of a message's body.
-struct Body(Bytes, ClientEncoding);
+struct MessageBodyReader(Bytes, ClientEncoding);
 
-impl Body {
+impl MessageBodyReader {
     fn take(&mut self, count: usize) -> Result<Bytes> {
         if count > self.0.len() {
             return Err(violation("insufficient data left in message"));
@@ -236,10 +236,10 @@ impl Body {
         Ok(self.1.decode(&bytes)?.into_owned())
     }
 
-    fn target(&mut self) -> Result<Target> {
+    fn target(&mut self) -> Result<StatementOrPortal> {
         match self.take(1)?[0] {
-            b'S' => Ok(Target::Statement(self.text()?)),
-            b'P' => Ok(Target::Portal(self.text()?)),
+            b'S' => Ok(StatementOrPortal::Statement(self.text()?)),
+            b'P' => Ok(StatementOrPortal::Portal(self.text()?)),
             other => Err(violation(format!("invalid DESCRIBE or CLOSE message subtype {other}"))),
         }
     }
@@ -253,7 +253,7 @@ impl Body {
         }
     }
 
-    fn bind(&mut self) -> Result<Bind> {
+    fn bind(&mut self) -> Result<BindMessage> {
         let (portal, statement, parameter_formats) = (self.text()?, self.text()?, self.formats()?);
         let count = self.u16()?;
         let mut parameters = Vec::new();
@@ -263,7 +263,7 @@ impl Body {
                 length => Some(self.take(usize::try_from(length).map_err(|_| violation("invalid parameter length"))?)?),
             });
         }
-        Ok(Bind { portal, statement, parameter_formats, parameters, result_formats: self.formats()? })
+        Ok(BindMessage { portal, statement, parameter_formats, parameters, result_formats: self.formats()? })
     }
 }
 
@@ -290,8 +290,8 @@ mod tests {
         }
         let mut twice = whole.clone();
         twice.extend_from_slice(&frame(b'S', b""));
-        assert_eq!(take(&mut twice, Default::default()).unwrap(), Some(Message::Query("select 1".into())));
-        assert_eq!(take(&mut twice, Default::default()).unwrap(), Some(Message::Sync));
+        assert_eq!(take(&mut twice, Default::default()).unwrap(), Some(FrontendMessage::Query("select 1".into())));
+        assert_eq!(take(&mut twice, Default::default()).unwrap(), Some(FrontendMessage::Sync));
         assert!(twice.is_empty());
     }
 
@@ -300,21 +300,21 @@ mod tests {
         let mut buffer = frame(b'P', b"\0select\0\xff\xff\0\0\0\x17");
         buffer.extend_from_slice(&frame(b'S', b""));
         let error = take(&mut buffer, Default::default()).unwrap_err();
-        assert!(matches!(&error, Malformed::Body(b'P', e) if e.message() == "insufficient data left in message"), "{error:?}");
-        assert_eq!(take(&mut buffer, Default::default()).unwrap(), Some(Message::Sync));
+        assert!(matches!(&error, MalformedMessage::Body(b'P', e) if e.message() == "insufficient data left in message"), "{error:?}");
+        assert_eq!(take(&mut buffer, Default::default()).unwrap(), Some(FrontendMessage::Sync));
     }
 
     #[test]
     fn bind_has_formats_and_nulls() {
         let mut buffer = frame(b'B', b"p\0s\0\0\x01\0\x01\0\x02\xff\xff\xff\xff\0\0\0\x02ab\0\x00");
-        let expected = Bind {
+        let expected = BindMessage {
             portal: "p".into(),
             statement: "s".into(),
             parameter_formats: vec![1],
             parameters: vec![None, Some(Bytes::from_static(b"ab"))],
             result_formats: vec![],
         };
-        assert_eq!(take(&mut buffer, Default::default()).unwrap(), Some(Message::Bind(expected)));
+        assert_eq!(take(&mut buffer, Default::default()).unwrap(), Some(FrontendMessage::Bind(expected)));
     }
 
     #[test]
@@ -322,14 +322,14 @@ mod tests {
         let mut buffer = BytesMut::new();
         buffer.put_u32(8);
         buffer.put_u32(80_877_103);
-        assert_eq!(take_startup(&mut buffer).unwrap(), Some(Startup::Encryption { tls: true }));
+        assert_eq!(take_startup(&mut buffer).unwrap(), Some(StartupPacket::Encryption { tls: true }));
         buffer.put_u32(4 + 4 + 15);
         buffer.put_u32(196_608);
         buffer.put_slice(b"USER\0root\0\0");
         assert_eq!(take_startup(&mut buffer).unwrap(), None);
         buffer.put_slice(b"\0\0\0\0");
         let parameters = vec![("user".to_owned(), "root".to_owned())];
-        assert_eq!(take_startup(&mut buffer).unwrap(), Some(Startup::Session { minor: 0, parameters }));
+        assert_eq!(take_startup(&mut buffer).unwrap(), Some(StartupPacket::Session { minor: 0, parameters }));
         let mut http = BytesMut::from(&b"GET / HTTP/1.1\r\n"[..]);
         assert!(take_startup(&mut http).is_err());
     }

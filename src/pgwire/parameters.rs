@@ -2,13 +2,13 @@
 //!
 //! A value is read as the type that the client was told or has declared, then cast to the type that the statement wants.
 
-use crate::encode::{EPOCH_DAYS, EPOCH_MICROS, Format, format_of};
-use crate::message::{Bind, violation};
+use crate::encode::{EPOCH_DAYS, EPOCH_MICROS, WireFormat, format_of};
+use crate::message::{BindMessage, violation};
 use arrow::array::*;
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::*;
 use eddyline_types::client_encoding::ClientEncoding;
-use eddyline_types::network::{self, Network};
+use eddyline_types::network::{self, InetValue};
 use eddyline_types::sql_types::{self, *};
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::{Error, Result, SqlState, vector};
@@ -21,7 +21,7 @@ pub(crate) fn wire_oids(declared: &[u32], wanted: &[DataType]) -> Vec<u32> {
 }
 
 /// One array of one row for each parameter.
-pub(crate) fn decode(bind: &Bind, oids: &[u32], wanted: &[DataType], encoding: ClientEncoding) -> Result<Vec<ArrayRef>> {
+pub(crate) fn decode(bind: &BindMessage, oids: &[u32], wanted: &[DataType], encoding: ClientEncoding) -> Result<Vec<ArrayRef>> {
     let count = bind.parameters.len();
     if count != wanted.len() {
         return Err(violation(format!(
@@ -40,13 +40,13 @@ pub(crate) fn decode(bind: &Bind, oids: &[u32], wanted: &[DataType], encoding: C
             continue;
         };
         values.push(match format_of(&bind.parameter_formats, i) {
-            Format::Text => text(&encoding.decode(value)?, *oid, wanted)?,
-            Format::Binary => {
+            WireFormat::Text => text(&encoding.decode(value)?, *oid, wanted)?,
+            WireFormat::Binary => {
                 let array = binary(value, *oid, encoding).map_err(|e| match e {
-                    Wrong::Format => {
+                    BinaryDecodeError::Format => {
                         Error::user(SqlState::INVALID_BINARY, format!("incorrect binary data format in bind parameter {}", i + 1))
                     }
-                    Wrong::Value(e) => e,
+                    BinaryDecodeError::Value(e) => e,
                 })?;
                 convert(array, wanted)?
             }
@@ -91,33 +91,33 @@ pub(crate) fn convert(array: ArrayRef, wanted: &DataType) -> Result<ArrayRef> {
 }
 
 /// Why a binary value could not be decoded.
-pub(crate) enum Wrong {
+pub(crate) enum BinaryDecodeError {
     Format,
     Value(Error),
 }
 
-impl From<Error> for Wrong {
+impl From<Error> for BinaryDecodeError {
     fn from(e: Error) -> Self {
-        Wrong::Value(e)
+        BinaryDecodeError::Value(e)
     }
 }
 
-impl From<arrow::error::ArrowError> for Wrong {
+impl From<arrow::error::ArrowError> for BinaryDecodeError {
     fn from(e: arrow::error::ArrowError) -> Self {
-        Wrong::Value(e.into())
+        BinaryDecodeError::Value(e.into())
     }
 }
 
-fn fixed<const N: usize>(value: &[u8]) -> Result<[u8; N], Wrong> {
-    value.try_into().map_err(|_| Wrong::Format)
+fn fixed<const N: usize>(value: &[u8]) -> Result<[u8; N], BinaryDecodeError> {
+    value.try_into().map_err(|_| BinaryDecodeError::Format)
 }
 
-fn string(value: &[u8], encoding: ClientEncoding) -> Result<ArrayRef, Wrong> {
+fn string(value: &[u8], encoding: ClientEncoding) -> Result<ArrayRef, BinaryDecodeError> {
     Ok(Arc::new(StringArray::from(vec![&*encoding.decode(value)?])))
 }
 
 /// A value as Postgres' receive functions read it.
-pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result<ArrayRef, Wrong> {
+pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result<ArrayRef, BinaryDecodeError> {
     macro_rules! array {
         ($array:ident, $value:expr) => {
             Arc::new($array::from(vec![$value])) as ArrayRef
@@ -167,18 +167,18 @@ pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result
         PG_NUMERIC => numeric(value)?,
         PG_INET | PG_CIDR => {
             let of = if *known == PG_INET { network::INET } else { network::CIDR };
-            parse_column(&of, &[Some(&Network::from_wire(value).ok_or(Wrong::Format)?.text(true))])?
+            parse_column(&of, &[Some(&InetValue::from_wire(value).ok_or(BinaryDecodeError::Format)?.text(true))])?
         }
         PG_UUID => {
             let bytes: [u8; 16] = fixed(value)?;
             Arc::new(FixedSizeBinaryArray::try_from_iter(std::iter::once(bytes))?)
         }
         PG_JSONB | PG_JSON => {
-            let text = if *known == PG_JSONB { value.strip_prefix(&[1]).ok_or(Wrong::Format)? } else { value };
+            let text = if *known == PG_JSONB { value.strip_prefix(&[1]).ok_or(BinaryDecodeError::Format)? } else { value };
             parse_column(&JSONB, &[Some(&encoding.decode(text)?)])?
         }
         PG_VECTOR => {
-            let elements = vector::from_wire(value).ok_or(Wrong::Format)?;
+            let elements = vector::from_wire(value).ok_or(BinaryDecodeError::Format)?;
             vector::check(&elements).map(|()| vector::column([Some(elements)]))?
         }
         PG_RECORD => return Err(Error::unsupported("input of anonymous composite types is not implemented").into()),
@@ -187,16 +187,16 @@ pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result
 }
 
 /// A numeric with exactly its digits as precision and scale, so that nothing is rounded before the cast to the wanted type.
-fn numeric(value: &[u8]) -> Result<ArrayRef, Wrong> {
-    let words: Vec<u16> = value.chunks(2).map(|w| Ok(u16::from_be_bytes(fixed(w)?))).collect::<Result<_, Wrong>>()?;
-    let [count, weight, sign, scale, groups @ ..] = &words[..] else { return Err(Wrong::Format) };
+fn numeric(value: &[u8]) -> Result<ArrayRef, BinaryDecodeError> {
+    let words: Vec<u16> = value.chunks(2).map(|w| Ok(u16::from_be_bytes(fixed(w)?))).collect::<Result<_, BinaryDecodeError>>()?;
+    let [count, weight, sign, scale, groups @ ..] = &words[..] else { return Err(BinaryDecodeError::Format) };
     if groups.len() != usize::from(*count) || groups.iter().any(|g| *g > 9999) {
-        return Err(Wrong::Format);
+        return Err(BinaryDecodeError::Format);
     }
     match sign {
         0 | 0x4000 => {}
         0xC000 | 0xD000 | 0xF000 => return Err(Error::unsupported("numeric NaN and infinity are not supported").into()),
-        _ => return Err(Wrong::Format),
+        _ => return Err(BinaryDecodeError::Format),
     }
     let overflow = || Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "value overflows numeric format");
     let (weight, scale) = (i32::from(*weight as i16), i32::from(*scale));
@@ -216,43 +216,44 @@ fn numeric(value: &[u8]) -> Result<ArrayRef, Wrong> {
 }
 
 /// An array of one or no dimension; more dimensions nest.
-fn list(value: &[u8], element: u32, encoding: ClientEncoding) -> Result<ArrayRef, Wrong> {
+fn list(value: &[u8], element: u32, encoding: ClientEncoding) -> Result<ArrayRef, BinaryDecodeError> {
     let mut rest = value;
-    let mut word = || -> Result<i32, Wrong> {
-        let (head, tail) = rest.split_first_chunk::<4>().ok_or(Wrong::Format)?;
+    let mut word = || -> Result<i32, BinaryDecodeError> {
+        let (head, tail) = rest.split_first_chunk::<4>().ok_or(BinaryDecodeError::Format)?;
         rest = tail;
         Ok(i32::from_be_bytes(*head))
     };
     let (dimensions, _nulls, sent) = (word()?, word()?, word()? as u32);
     if !(0..=6).contains(&dimensions) || sent != element {
-        return Err(Wrong::Format);
+        return Err(BinaryDecodeError::Format);
     }
     let mut lengths = Vec::new();
     for _ in 0..dimensions {
-        lengths.push(usize::try_from(word()?).map_err(|_| Wrong::Format)?);
+        lengths.push(usize::try_from(word()?).map_err(|_| BinaryDecodeError::Format)?);
         word()?;
     }
-    let total = lengths.iter().try_fold(usize::from(dimensions > 0), |n, l| n.checked_mul(*l)).ok_or(Wrong::Format)?;
+    let total = lengths.iter().try_fold(usize::from(dimensions > 0), |n, l| n.checked_mul(*l)).ok_or(BinaryDecodeError::Format)?;
     // Each element takes at least four bytes, so a false count is rejected before allocating.
     if total > rest.len() / 4 {
-        return Err(Wrong::Format);
+        return Err(BinaryDecodeError::Format);
     }
     let data_type = sql_types::from_oid(element).unwrap_or(DataType::Utf8);
     let mut elements = Vec::with_capacity(total);
     for _ in 0..total {
-        let (head, tail) = rest.split_first_chunk::<4>().ok_or(Wrong::Format)?;
+        let (head, tail) = rest.split_first_chunk::<4>().ok_or(BinaryDecodeError::Format)?;
         let length = i32::from_be_bytes(*head);
         if length == -1 {
             rest = tail;
             elements.push(new_null_array(&data_type, 1));
             continue;
         }
-        let (bytes, after) = tail.split_at_checked(usize::try_from(length).map_err(|_| Wrong::Format)?).ok_or(Wrong::Format)?;
+        let (bytes, after) =
+            tail.split_at_checked(usize::try_from(length).map_err(|_| BinaryDecodeError::Format)?).ok_or(BinaryDecodeError::Format)?;
         rest = after;
         elements.push(convert(binary(bytes, element, encoding)?, &data_type)?);
     }
     if !rest.is_empty() {
-        return Err(Wrong::Format);
+        return Err(BinaryDecodeError::Format);
     }
     let parts: Vec<&dyn Array> = elements.iter().map(|e| e.as_ref()).collect();
     let mut values = if parts.is_empty() { new_empty_array(&data_type) } else { arrow::compute::concat(&parts)? };
@@ -273,7 +274,7 @@ fn nest(values: ArrayRef, lengths: impl Iterator<Item = usize>) -> Result<ArrayR
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::encode::Column;
+    use crate::encode::ColumnEncoder;
     use bytes::Bytes;
     use eddyline_types::value_text::TextColumn;
 
@@ -305,16 +306,23 @@ mod tests {
             let data_type = parse_name(type_name).unwrap();
             let array = parse_column(&data_type, &[Some(text)]).unwrap();
             let mut bytes = Vec::new();
-            Column::new(array.as_ref(), Format::Binary, Default::default()).write(0, &mut bytes).unwrap();
+            ColumnEncoder::new(array.as_ref(), WireFormat::Binary, Default::default()).write(0, &mut bytes).unwrap();
             let oid = sql_types::oid(&data_type);
-            let bind = Bind { parameter_formats: vec![1], parameters: vec![Some(Bytes::from(bytes[4..].to_vec()))], ..Bind::default() };
+            let bind = BindMessage {
+                parameter_formats: vec![1],
+                parameters: vec![Some(Bytes::from(bytes[4..].to_vec()))],
+                ..BindMessage::default()
+            };
             let back = decode(&bind, &[oid], std::slice::from_ref(&data_type), Default::default())
                 .unwrap_or_else(|e| panic!("{type_name} {text}: {e:?}"));
             assert_eq!(TextColumn::new(back[0].as_ref()).text(0), text, "{type_name}");
             // Truncated input must fail without a panic.
             for cut in 0..bytes.len() - 4 {
-                let bind =
-                    Bind { parameter_formats: vec![1], parameters: vec![Some(Bytes::from(bytes[4..4 + cut].to_vec()))], ..Bind::default() };
+                let bind = BindMessage {
+                    parameter_formats: vec![1],
+                    parameters: vec![Some(Bytes::from(bytes[4..4 + cut].to_vec()))],
+                    ..BindMessage::default()
+                };
                 let result = decode(&bind, &[oid], std::slice::from_ref(&data_type), Default::default());
                 assert!(result.is_err() || matches!(type_name, "text" | "bytea" | "numeric(38,6)"), "{type_name} cut at {cut}");
             }
@@ -323,10 +331,10 @@ mod tests {
 
     #[test]
     fn declared_types_are_cast_to_the_wanted_ones() {
-        let bind = |format, value: &'static [u8]| Bind {
+        let bind = |format, value: &'static [u8]| BindMessage {
             parameter_formats: vec![format],
             parameters: vec![Some(Bytes::from_static(value))],
-            ..Bind::default()
+            ..BindMessage::default()
         };
         let oids = wire_oids(&[23], &[DataType::Int64]);
         assert_eq!(oids, [23]);

@@ -2,23 +2,23 @@
 //!
 //! Every message is written whole; lengths are filled in at its end.
 
-use crate::encode::{Column, Format, Presentation};
+use crate::encode::{ColumnEncoder, TextSettings, WireFormat};
 use arrow::datatypes::{DataType, Schema};
-use eddyline_session::{Notice, Severity, TransactionStatus};
+use eddyline_session::{Notice, NoticeSeverity, TransactionStatus};
 use eddyline_types::client_encoding::ClientEncoding;
-use eddyline_types::origin::WireColumn;
+use eddyline_types::wire_column::WireColumn;
 use eddyline_types::{Error, Result, SqlState, sql_types};
 
 /// Bytes that wait to be written to the socket.
 #[derive(Default)]
-pub(crate) struct Replies {
+pub(crate) struct ReplyBuffer {
     bytes: Vec<u8>,
     /// Where the last whole message ends.
     whole: usize,
-    pub shown: Presentation,
+    pub text_settings: TextSettings,
 }
 
-impl Replies {
+impl ReplyBuffer {
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -89,7 +89,7 @@ impl Replies {
     }
 
     pub fn parameter_status(&mut self, name: &str, value: &str) {
-        let encoding = self.shown.encoding;
+        let encoding = self.text_settings.encoding;
         self.message(b'S', |b| {
             text(b, name);
             users_text(b, value, encoding);
@@ -97,7 +97,7 @@ impl Replies {
     }
 
     pub fn notification(&mut self, sender: i32, channel: &str, payload: &str) {
-        let encoding = self.shown.encoding;
+        let encoding = self.text_settings.encoding;
         self.message(b'A', |b| {
             b.extend_from_slice(&sender.to_be_bytes());
             users_text(b, channel, encoding);
@@ -138,8 +138,8 @@ impl Replies {
     }
 
     /// `format` returns the format of each column.
-    pub fn row_description(&mut self, schema: &Schema, format: impl Fn(usize) -> Format) {
-        let encoding = self.shown.encoding;
+    pub fn row_description(&mut self, schema: &Schema, format: impl Fn(usize) -> WireFormat) {
+        let encoding = self.text_settings.encoding;
         self.message(b'T', |b| {
             b.extend_from_slice(&(schema.fields().len() as u16).to_be_bytes());
             for (i, field) in schema.fields().iter().enumerate() {
@@ -180,7 +180,7 @@ impl Replies {
     }
 
     /// One DataRow. On error the buffer is unchanged.
-    pub fn data_row(&mut self, columns: &[Column<'_>], row: usize) -> Result<()> {
+    pub fn data_row(&mut self, columns: &[ColumnEncoder<'_>], row: usize) -> Result<()> {
         let begin = self.bytes.len();
         self.bytes.push(b'D');
         self.bytes.extend_from_slice(&[0; 4]);
@@ -220,15 +220,15 @@ impl Replies {
 
     pub fn notice(&mut self, notice: &Notice) {
         let severity = match notice.severity {
-            Severity::Notice => "NOTICE",
-            Severity::Warning => "WARNING",
+            NoticeSeverity::Notice => "NOTICE",
+            NoticeSeverity::Warning => "WARNING",
         };
         let fields = [(b'S', Some(severity)), (b'V', Some(severity)), (b'C', Some(notice.sqlstate)), (b'M', Some(&*notice.message))];
         self.fields(b'N', &fields);
     }
 
     fn fields(&mut self, kind: u8, fields: &[(u8, Option<&str>)]) {
-        let encoding = self.shown.encoding;
+        let encoding = self.text_settings.encoding;
         self.message(kind, |b| {
             for (field, value) in fields {
                 if let Some(value) = value {

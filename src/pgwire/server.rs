@@ -1,7 +1,7 @@
 //! Accepts connections up to a limit, and closes them at shutdown.
 
-use crate::client::Engine;
 use crate::connection;
+use crate::session::SessionFactory;
 use eddyline_env::{clock, spawn};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use std::future::Future;
@@ -19,12 +19,12 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A listening server.
-pub struct Server {
+pub struct PgwireServer {
     address: SocketAddr,
     task: spawn::JoinHandle<()>,
 }
 
-impl Server {
+impl PgwireServer {
     /// Where it listens, with the port that was chosen if 0 was asked for.
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -38,17 +38,21 @@ impl Server {
 
 /// Listens on an address (`127.0.0.1:4566`) and serves Postgres clients until `shutdown` completes; then idle clients are told (57P01), statements end,
 /// and after some seconds the rest is cut off. Error: the address cannot be listened on.
-pub async fn serve<E: Engine>(address: &str, engine: E, shutdown: impl Future<Output = ()> + Send + 'static) -> Result<Server> {
+pub async fn serve<E: SessionFactory>(
+    address: &str,
+    engine: E,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> Result<PgwireServer> {
     let listener = TcpListener::bind(address).await.and_then(|l| Ok((l.local_addr()?, l)));
     let (address, listener) = listener.map_err(|e| {
         Error::new(ErrorKind::Unavailable, SqlState::IO_ERROR, format!("cannot listen on {address} for Postgres clients: {e}"))
             .with_hint("Is another server running? Choose another address with --pg-listen.")
     })?;
     let task = spawn::task("pgwire accept", accept(listener, engine, shutdown));
-    Ok(Server { address, task })
+    Ok(PgwireServer { address, task })
 }
 
-async fn accept<E: Engine>(listener: TcpListener, engine: E, shutdown: impl Future<Output = ()> + Send + 'static) {
+async fn accept<E: SessionFactory>(listener: TcpListener, engine: E, shutdown: impl Future<Output = ()> + Send + 'static) {
     let (stop, stopped) = watch::channel(false);
     let capacity = engine.max_sessions() + SPARE_CONNECTIONS;
     let room = Arc::new(Semaphore::new(capacity));
@@ -74,7 +78,7 @@ async fn accept<E: Engine>(listener: TcpListener, engine: E, shutdown: impl Futu
         };
         let (engine, stopped) = (engine.clone(), stopped.clone());
         spawn::task("pgwire connection", async move {
-            let open = Open::new();
+            let open = ConnectionGauge::new();
             connection::serve(stream, peer, engine, stopped).await;
             drop((open, permit));
         });
@@ -89,16 +93,16 @@ async fn accept<E: Engine>(listener: TcpListener, engine: E, shutdown: impl Futu
 }
 
 /// Counts an open connection until dropped.
-struct Open;
+struct ConnectionGauge;
 
-impl Open {
+impl ConnectionGauge {
     fn new() -> Self {
         metrics::gauge!("eddyline_connections", "protocol" => "pg").increment(1.0);
-        Open
+        ConnectionGauge
     }
 }
 
-impl Drop for Open {
+impl Drop for ConnectionGauge {
     fn drop(&mut self) {
         metrics::gauge!("eddyline_connections", "protocol" => "pg").decrement(1.0);
     }

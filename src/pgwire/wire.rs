@@ -1,16 +1,16 @@
 //! Buffered message I/O of a connection, with its timeouts.
 
-use crate::copy::LineWriter;
+use crate::copy::CopyLineWriter;
 use crate::copy_binary;
-use crate::encode::{Column, Format, plain};
-use crate::message::{self, Malformed, Message, Startup};
-use crate::reply::Replies;
-use crate::socket::{self, Reader, Writer};
+use crate::encode::{ColumnEncoder, WireFormat, plain};
+use crate::message::{self, FrontendMessage, MalformedMessage, StartupPacket};
+use crate::reply::ReplyBuffer;
+use crate::socket::{self, SocketReader, SocketWriter};
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use bytes::BytesMut;
 use eddyline_env::clock;
-use eddyline_session::{Account, Charge, CopyOptions, Inbox, RowStream, TimeLimit};
+use eddyline_session::{ClientMemoryAccount, CopyOptions, MemoryCharge, RowStream, SessionInbox, TimeLimit};
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::{FutureExt, StreamExt};
@@ -26,42 +26,42 @@ use tokio_rustls::rustls::ServerConfig;
 /// Buffered replies are flushed at this size.
 const FLUSH_BYTES: usize = 64 << 10;
 /// Message size limit before authentication, as in Postgres.
-const MAX_PROOF_BYTES: usize = 64 << 10;
+const MAX_AUTH_BYTES: usize = 64 << 10;
 /// Messages up to this size are not charged to the memory account.
-const SMALL_BYTES: usize = 32 << 10;
+const UNCHARGED_BYTES: usize = 32 << 10;
 /// Limit of pipelined input that is buffered while a statement runs.
 const READ_AHEAD_BYTES: usize = 1 << 20;
 /// Time allowed for sending the final error.
-const GOODBYE: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A client that reads nothing for this long is disconnected: it keeps a query running and pins old rows in the store.
-const STALL: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 300 });
+const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 300 });
 
 /// Why a connection ends.
-pub(crate) enum End {
+pub(crate) enum Disconnect {
     /// The client disconnected or the network failed; no error is sent.
-    Gone,
+    Closed,
     /// The error is sent with severity FATAL.
     Fatal(Error),
 }
 
-impl From<io::Error> for End {
+impl From<io::Error> for Disconnect {
     fn from(_: io::Error) -> Self {
-        End::Gone
+        Disconnect::Closed
     }
 }
 
-struct Input {
-    half: Reader,
+struct ReceiveBuffer {
+    half: SocketReader,
     buffer: BytesMut,
     /// Memory charge for large messages; `None` before authentication.
-    held: Option<Charge>,
+    held: Option<MemoryCharge>,
 }
 
-impl Input {
+impl ReceiveBuffer {
     /// Waits for more bytes.
-    async fn fill(&mut self) -> Result<(), End> {
+    async fn fill(&mut self) -> Result<(), Disconnect> {
         if self.half.read_buf(&mut self.buffer).await? == 0 {
-            return Err(End::Gone);
+            return Err(Disconnect::Closed);
         }
         Ok(())
     }
@@ -69,7 +69,7 @@ impl Input {
     /// Releases the memory of the previous message.
     fn next_message(&mut self) {
         // A large pipelined remainder stays in place and charged, to avoid copying it for each message.
-        let is_little = self.buffer.len() <= SMALL_BYTES;
+        let is_little = self.buffer.len() <= UNCHARGED_BYTES;
         if let Some(held) = self.held.as_mut().filter(|held| is_little && held.bytes() > 0) {
             // Otherwise the remainder would pin the large message's allocation.
             self.buffer = BytesMut::from(&self.buffer[..]);
@@ -78,24 +78,24 @@ impl Input {
     }
 
     /// Charges twice the received bytes: for the buffer and for its decoded form.
-    async fn pay(&mut self) -> Result<(), End> {
+    async fn charge_memory(&mut self) -> Result<(), Disconnect> {
         let bytes = self.buffer.len();
         match &mut self.held {
-            Some(held) if bytes > SMALL_BYTES && 2 * bytes > held.bytes() => {
-                held.resize_soon((2 * bytes).next_power_of_two()).await.map_err(End::Fatal)
+            Some(held) if bytes > UNCHARGED_BYTES && 2 * bytes > held.bytes() => {
+                held.resize_or_wait((2 * bytes).next_power_of_two()).await.map_err(Disconnect::Fatal)
             }
-            None if bytes > MAX_PROOF_BYTES => Err(End::Fatal(message::violation("invalid message length"))),
+            None if bytes > MAX_AUTH_BYTES => Err(Disconnect::Fatal(message::violation("invalid message length"))),
             _ => Ok(()),
         }
     }
 
     fn may_read_ahead(&mut self) -> bool {
         let bytes = self.buffer.len();
-        bytes <= SMALL_BYTES || self.held.as_mut().is_some_and(|held| held.resize(held.bytes().max(2 * bytes)).is_ok())
+        bytes <= UNCHARGED_BYTES || self.held.as_mut().is_some_and(|held| held.resize(held.bytes().max(2 * bytes)).is_ok())
     }
 
     /// Waits until the client disconnects, buffering pipelined input up to a limit.
-    async fn gone(&mut self) {
+    async fn wait_disconnected(&mut self) {
         while self.buffer.len() < READ_AHEAD_BYTES && self.may_read_ahead() {
             if self.fill().await.is_err() {
                 return;
@@ -107,85 +107,94 @@ impl Input {
 }
 
 /// A connection's socket with its input and output buffers.
-pub(crate) struct Wire {
-    input: Input,
-    output: Writer,
-    pub replies: Replies,
+pub(crate) struct WireStream {
+    input: ReceiveBuffer,
+    output: SocketWriter,
+    pub replies: ReplyBuffer,
     shutdown: watch::Receiver<bool>,
     /// Notifications and termination requests for the session.
-    pub inbox: Arc<Inbox>,
+    pub inbox: Arc<SessionInbox>,
     /// Between transactions, where a client is sent notifications.
     pub is_idle: bool,
 }
 
-impl Wire {
+impl WireStream {
     pub fn new(stream: TcpStream, shutdown: watch::Receiver<bool>) -> Self {
         let (half, output) = stream.into_split();
-        let input = Input { half: Reader::Plain(half), buffer: BytesMut::with_capacity(8 << 10), held: None };
-        Wire { input, output: Writer::Plain(output), replies: Replies::default(), shutdown, inbox: Arc::default(), is_idle: false }
+        let input = ReceiveBuffer { half: SocketReader::Plain(half), buffer: BytesMut::with_capacity(8 << 10), held: None };
+        WireStream {
+            input,
+            output: SocketWriter::Plain(output),
+            replies: ReplyBuffer::default(),
+            shutdown,
+            inbox: Arc::default(),
+            is_idle: false,
+        }
     }
 
     /// After authentication: charges further input to `account`.
-    pub fn admit(&mut self, account: &Account) {
+    pub fn admit(&mut self, account: &ClientMemoryAccount) {
         self.input.held = Some(account.charge());
     }
 
     /// Whether the first byte of the connection is this one.
-    pub async fn begins_with(&mut self, first: u8) -> Result<bool, End> {
+    pub async fn begins_with(&mut self, first: u8) -> Result<bool, Disconnect> {
         let mut seen = [0];
         match &mut self.input.half {
-            Reader::Plain(half) => Ok(half.peek(&mut seen).await? == 1 && seen[0] == first),
-            Reader::Tls(_) | Reader::None => Ok(false),
+            SocketReader::Plain(half) => Ok(half.peek(&mut seen).await? == 1 && seen[0] == first),
+            SocketReader::Tls(_) | SocketReader::None => Ok(false),
         }
     }
 
     /// Upgrades the connection to TLS.
-    pub async fn secure(&mut self, config: Arc<ServerConfig>) -> Result<(), End> {
+    pub async fn secure(&mut self, config: Arc<ServerConfig>) -> Result<(), Disconnect> {
         if !self.input.buffer.is_empty() {
             // A man in the middle may have injected these bytes.
-            return Err(End::Fatal(message::violation("received unencrypted data after SSL request")));
+            return Err(Disconnect::Fatal(message::violation("received unencrypted data after SSL request")));
         }
         socket::secure(&mut self.input.half, &mut self.output, config).await.map_err(|error| {
             tracing::info!(%error, "closing Postgres connection: TLS handshake failed");
-            End::Gone
+            Disconnect::Closed
         })
     }
 
     /// Writes the buffered replies.
-    pub async fn flush(&mut self) -> Result<(), End> {
+    pub async fn flush(&mut self) -> Result<(), Disconnect> {
         let mut sent = 0;
         while sent < self.replies.len() {
             sent += tokio::select! {
                 biased;
-                written = clock::timeout(STALL, self.output.write(&self.replies.bytes()[sent..])) => match written {
-                    Some(Ok(0) | Err(_)) => return Err(End::Gone),
+                written = clock::timeout(WRITE_STALL_TIMEOUT, self.output.write(&self.replies.bytes()[sent..])) => match written {
+                    Some(Ok(0) | Err(_)) => return Err(Disconnect::Closed),
                     Some(Ok(written)) => written,
                     None => {
-                        tracing::info!("closing connection: client has not read results for {STALL:?}");
-                        return Err(End::Gone);
+                        tracing::info!("closing connection: client has not read results for {WRITE_STALL_TIMEOUT:?}");
+                        return Err(Disconnect::Closed);
                     }
                 },
-                () = stopped(&mut self.shutdown) => return Err(End::Gone),
+                () = stopped(&mut self.shutdown) => return Err(Disconnect::Closed),
             };
         }
         self.replies.clear();
         // TLS may hold the last bytes back.
-        if matches!(self.output, Writer::Tls(_)) && !matches!(clock::timeout(STALL, self.output.flush()).await, Some(Ok(()))) {
-            return Err(End::Gone);
+        if matches!(self.output, SocketWriter::Tls(_))
+            && !matches!(clock::timeout(WRITE_STALL_TIMEOUT, self.output.flush()).await, Some(Ok(())))
+        {
+            return Err(Disconnect::Closed);
         }
         Ok(())
     }
 
     /// Sends a FATAL error, with a short timeout.
-    pub async fn say_goodbye(&mut self, error: &Error) {
+    pub async fn send_fatal(&mut self, error: &Error) {
         self.replies.error("FATAL", error);
-        let _ = clock::timeout(GOODBYE, self.output.write_all(self.replies.bytes())).await;
+        let _ = clock::timeout(CLOSE_TIMEOUT, self.output.write_all(self.replies.bytes())).await;
         self.close().await;
     }
 
     /// Shuts down cleanly: TLS clients treat a missing close_notify as an error.
     pub async fn close(&mut self) {
-        let _ = clock::timeout(GOODBYE, self.output.shutdown()).await;
+        let _ = clock::timeout(CLOSE_TIMEOUT, self.output.shutdown()).await;
     }
 
     /// Whether the next message has arrived, and is a Sync.
@@ -194,31 +203,31 @@ impl Wire {
     }
 
     /// Passes notifications on, or ends a connection that was terminated.
-    pub fn read_inbox(&mut self) -> Result<(), End> {
-        for notification in self.inbox.take(self.is_idle).map_err(End::Fatal)? {
+    pub fn read_inbox(&mut self) -> Result<(), Disconnect> {
+        for notification in self.inbox.take(self.is_idle).map_err(Disconnect::Fatal)? {
             self.replies.notification(notification.sender, &notification.channel, &notification.payload);
         }
         Ok(())
     }
 
     /// Flushes once `FLUSH_BYTES` are buffered.
-    pub async fn flush_if_full(&mut self) -> Result<(), End> {
+    pub async fn flush_if_full(&mut self) -> Result<(), Disconnect> {
         if self.replies.len() >= FLUSH_BYTES { self.flush().await } else { Ok(()) }
     }
 
     /// Runs a statement's future, and drops it if the client disconnects.
-    pub async fn watch<T>(&mut self, work: impl Future<Output = T>) -> Result<T, End> {
+    pub async fn watch<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Disconnect> {
         tokio::select! {
             biased;
             result = work => Ok(result),
-            () = self.input.gone() => Err(End::Gone),
+            () = self.input.wait_disconnected() => Err(Disconnect::Closed),
         }
     }
 
     /// Reads the start-up packet.
-    pub async fn startup(&mut self) -> Result<Startup, End> {
+    pub async fn startup(&mut self) -> Result<StartupPacket, Disconnect> {
         loop {
-            match message::take_startup(&mut self.input.buffer).map_err(End::Fatal)? {
+            match message::take_startup(&mut self.input.buffer).map_err(Disconnect::Fatal)? {
                 Some(packet) => return Ok(packet),
                 None => self.input.fill().await?,
             }
@@ -226,14 +235,14 @@ impl Wire {
     }
 
     /// Reads the next message. `limit` is the idle timeout; shutdown also ends the wait.
-    pub async fn next(&mut self, limit: Option<TimeLimit>) -> Result<Result<Message, (u8, Error)>, End> {
+    pub async fn next(&mut self, limit: Option<TimeLimit>) -> Result<Result<FrontendMessage, (u8, Error)>, Disconnect> {
         let mut passed = std::pin::pin!(limit_passed(limit));
         self.input.next_message();
         loop {
-            match message::take(&mut self.input.buffer, self.replies.shown.encoding) {
+            match message::take(&mut self.input.buffer, self.replies.text_settings.encoding) {
                 Ok(Some(message)) => return Ok(Ok(message)),
-                Err(Malformed::Frame(e)) => return Err(End::Fatal(e)),
-                Err(Malformed::Body(kind, e)) => return Ok(Err((kind, e))),
+                Err(MalformedMessage::Frame(e)) => return Err(Disconnect::Fatal(e)),
+                Err(MalformedMessage::Body(kind, e)) => return Ok(Err((kind, e))),
                 Ok(None) => {}
             }
             self.read_inbox()?;
@@ -241,15 +250,20 @@ impl Wire {
             tokio::select! {
                 filled = self.input.fill() => filled?,
                 () = self.inbox.arrival() => {}
-                () = stopped(&mut self.shutdown) => return Err(End::Fatal(shutting_down())),
-                error = &mut passed => return Err(End::Fatal(error)),
+                () = stopped(&mut self.shutdown) => return Err(Disconnect::Fatal(shutting_down())),
+                error = &mut passed => return Err(Disconnect::Fatal(error)),
             }
-            self.input.pay().await?;
+            self.input.charge_memory().await?;
         }
     }
 
     /// Sends rows of a stream until it ends or `limit` rows were sent; `rest` keeps what is left of a batch. `true`: the stream has ended.
-    pub async fn send_rows(&mut self, rows: &mut Rows, limit: Option<u64>, format: impl Fn(usize) -> Format) -> Result<Result<bool>, End> {
+    pub async fn send_rows(
+        &mut self,
+        rows: &mut PortalRows,
+        limit: Option<u64>,
+        format: impl Fn(usize) -> WireFormat,
+    ) -> Result<Result<bool>, Disconnect> {
         let mut left = limit.unwrap_or(u64::MAX);
         loop {
             // A change feed signals with an empty batch that it has caught up.
@@ -289,12 +303,12 @@ impl Wire {
     }
 
     /// Sends the rows of a COPY TO STDOUT.
-    pub async fn copy_out(&mut self, options: &CopyOptions, schema: &SchemaRef, rows: &mut Rows) -> Result<Result<()>, End> {
-        let mut writer = match LineWriter::new(options, schema) {
+    pub async fn copy_out(&mut self, options: &CopyOptions, schema: &SchemaRef, rows: &mut PortalRows) -> Result<Result<()>, Disconnect> {
+        let mut writer = match CopyLineWriter::new(options, schema) {
             Ok(writer) => writer,
             Err(e) => return Ok(Err(e)),
         };
-        let (shown, encoding) = (self.replies.shown, options.encoding.unwrap_or(self.replies.shown.encoding));
+        let (text_settings, encoding) = (self.replies.text_settings, options.encoding.unwrap_or(self.replies.text_settings.encoding));
         self.replies.copy_response(b'H', schema.fields().len(), options.binary);
         // The signature comes with the first row, as clients expect it.
         let mut signed = !options.binary;
@@ -317,8 +331,8 @@ impl Wire {
                 Ok(arrays) => arrays,
                 Err(e) => return Ok(Err(e)),
             };
-            let columns: Vec<TextColumn<'_>> = arrays.iter().map(|a| TextColumn::new(a.as_ref()).styled(shown.style)).collect();
-            let sent = copy_binary::columns(&arrays, shown);
+            let columns: Vec<TextColumn<'_>> = arrays.iter().map(|a| TextColumn::new(a.as_ref()).styled(text_settings.style)).collect();
+            let sent = copy_binary::columns(&arrays, text_settings);
             let count = arrays.first().map_or(0, |a| a.len());
             for row in 0..count {
                 let written = self.replies.copy_data(|out| {
@@ -347,13 +361,13 @@ impl Wire {
         Ok(if options.binary { self.replies.copy_data(trailer) } else { Ok(()) }.map(|()| self.replies.bare(b'c')))
     }
 
-    async fn send_batch(&mut self, batch: &RecordBatch, format: impl Fn(usize) -> Format) -> Result<Result<()>, End> {
+    async fn send_batch(&mut self, batch: &RecordBatch, format: impl Fn(usize) -> WireFormat) -> Result<Result<()>, Disconnect> {
         let arrays = match batch.columns().iter().map(plain).collect::<Result<Vec<_>>>() {
             Ok(arrays) => arrays,
             Err(e) => return Ok(Err(e)),
         };
-        let columns: Vec<Column<'_>> =
-            arrays.iter().enumerate().map(|(i, a)| Column::new(a.as_ref(), format(i), self.replies.shown)).collect();
+        let columns: Vec<ColumnEncoder<'_>> =
+            arrays.iter().enumerate().map(|(i, a)| ColumnEncoder::new(a.as_ref(), format(i), self.replies.text_settings)).collect();
         for row in 0..batch.num_rows() {
             if let Err(e) = self.replies.data_row(&columns, row) {
                 return Ok(Err(e));
@@ -376,15 +390,15 @@ async fn limit_passed(limit: Option<TimeLimit>) -> Error {
 }
 
 /// The rows of a statement and how many were sent.
-pub(crate) struct Rows {
+pub(crate) struct PortalRows {
     pub stream: RowStream,
     pub rest: Option<RecordBatch>,
     pub sent: u64,
 }
 
-impl Rows {
+impl PortalRows {
     pub fn new(stream: RowStream) -> Self {
-        Rows { stream, rest: None, sent: 0 }
+        PortalRows { stream, rest: None, sent: 0 }
     }
 }
 

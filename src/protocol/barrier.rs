@@ -19,7 +19,7 @@ pub enum BarrierKind {
 
 /// A change of the graph that takes effect at a barrier, everywhere at the same epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Mutation {
+pub enum BarrierMutation {
     /// Attach edges to running fragments. The sender adds the edge first and then sends this barrier over it too, so
     /// the barrier is the first message on a new edge.
     Attach {
@@ -49,7 +49,7 @@ pub struct Barrier {
     pub term: u64,
     pub kind: BarrierKind,
     /// Change of the graph, if any.
-    pub mutation: Option<Arc<Mutation>>,
+    pub mutation: Option<Arc<BarrierMutation>>,
 }
 
 impl Barrier {
@@ -60,6 +60,6 @@ impl Barrier {
 
     /// Whether shards of the job stop after this barrier.
     pub fn drops(&self, job: JobId) -> bool {
-        matches!(self.mutation.as_deref(), Some(Mutation::Drop { jobs }) if jobs.contains(&job))
+        matches!(self.mutation.as_deref(), Some(BarrierMutation::Drop { jobs }) if jobs.contains(&job))
     }
 }

@@ -56,7 +56,7 @@ pub fn decode(bytes: impl Into<Buffer>) -> Result<Chunk> {
 }
 
 #[derive(serde::Serialize, serde::Deserialize)]
-struct Parts {
+struct EncodedChanges {
     inserts: Vec<Vec<u8>>,
     changes: Vec<Vec<u8>>,
     #[serde(deserialize_with = "crate::codec::since::<15, _, _>", serialize_with = "crate::codec::added_in::<15, _, _>")]
@@ -79,7 +79,7 @@ pub fn encode_changes(changes: &[(ObjectId, DmlChanges)]) -> Result<Vec<u8>> {
     let parts = changes.iter().map(|(id, c)| {
         Ok((
             *id,
-            Parts {
+            EncodedChanges {
                 inserts: all(&c.inserts)?,
                 changes: all(&c.changes)?,
                 generation: c.generation,
@@ -93,9 +93,9 @@ pub fn encode_changes(changes: &[(ObjectId, DmlChanges)]) -> Result<Vec<u8>> {
 
 /// Reads what [`encode_changes`] wrote.
 pub fn decode_changes(bytes: &[u8]) -> Result<Vec<(ObjectId, DmlChanges)>> {
-    let parts: Vec<(ObjectId, Parts)> = codec::decode(bytes)?;
+    let parts: Vec<(ObjectId, EncodedChanges)> = codec::decode(bytes)?;
     let all = |chunks: Vec<Vec<u8>>| chunks.into_iter().map(decode).collect::<Result<Vec<_>>>();
-    let whole = |parts: Parts| {
+    let whole = |parts: EncodedChanges| {
         Ok::<_, Error>(DmlChanges {
             inserts: all(parts.inserts)?,
             changes: all(parts.changes)?,

@@ -133,11 +133,11 @@ mod tests {
 
     #[test]
     fn a_value_is_written_in_the_oldest_version_that_holds_it() {
-        let plain = crate::Version::default();
+        let plain = crate::StoreVersion::default();
         assert_eq!(encode(&plain).unwrap(), [10, 0, 0, 0, 0, 0], "as b363a0d writes it");
-        let both = vec![plain.clone(), plain.fenced(&crate::fence::Fence::default())];
+        let both = vec![plain.clone(), plain.fenced(&crate::fence::CommitFence::default())];
         let bytes = encode(&both).unwrap();
-        assert_eq!((bytes[0], decode::<Vec<crate::Version>>(&bytes).unwrap()), (11, both));
+        assert_eq!((bytes[0], decode::<Vec<crate::StoreVersion>>(&bytes).unwrap()), (11, both));
     }
 
     #[test]

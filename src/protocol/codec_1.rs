@@ -2,12 +2,12 @@
 
 use crate::codec::{reading, since};
 use crate::plan::{AggNode, JoinNode, MaterializeNode, SinkNode};
-use crate::{ConnectorSpec, Expr, Head, NodeKind};
+use crate::{ConnectorSpec, Expr, FragmentHead, OperatorKind};
 use eddyline_types::{EdgeId, ObjectId, TableId};
 use serde::{Deserialize, Deserializer};
 
 #[derive(Deserialize)]
-enum OldHead {
+enum HeadV1 {
     Source(ObjectId, ConnectorSpec, TableId),
     Dml(ObjectId),
     Receive(Vec<EdgeId>),
@@ -16,7 +16,7 @@ enum OldHead {
 }
 
 #[derive(Deserialize)]
-enum OldNodeKind {
+enum OperatorKindV1 {
     RowId,
     Filter(Expr),
     Project(Vec<Expr>),
@@ -25,32 +25,32 @@ enum OldNodeKind {
     Sink(ObjectId, String),
 }
 
-pub(crate) fn head<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Head, D::Error> {
+pub(crate) fn head<'de, D: Deserializer<'de>>(deserializer: D) -> Result<FragmentHead, D::Error> {
     if reading() > 1 {
-        return Head::deserialize(deserializer);
+        return FragmentHead::deserialize(deserializer);
     }
-    Ok(match OldHead::deserialize(deserializer)? {
-        OldHead::Source(relation, spec, offsets) => Head::Source { relation, spec, offsets },
-        OldHead::Dml(relation) => Head::Dml { relation },
-        OldHead::Receive(edges) => Head::Receive { edges },
-        OldHead::Join(join) => Head::Join(join),
-        OldHead::Backfill(edge, upstream, table, columns, progress) => Head::Backfill { edge, upstream, table, columns, progress },
+    Ok(match HeadV1::deserialize(deserializer)? {
+        HeadV1::Source(relation, spec, offsets) => FragmentHead::Source { relation, spec, offsets },
+        HeadV1::Dml(relation) => FragmentHead::Dml { relation },
+        HeadV1::Receive(edges) => FragmentHead::Receive { edges },
+        HeadV1::Join(join) => FragmentHead::Join(join),
+        HeadV1::Backfill(edge, upstream, table, columns, progress) => FragmentHead::Backfill { edge, upstream, table, columns, progress },
     })
 }
 
-pub(crate) fn node_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<NodeKind, D::Error> {
+pub(crate) fn node_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<OperatorKind, D::Error> {
     if reading() > 1 {
-        return NodeKind::deserialize(deserializer);
+        return OperatorKind::deserialize(deserializer);
     }
-    Ok(match OldNodeKind::deserialize(deserializer)? {
-        OldNodeKind::RowId => NodeKind::RowId,
-        OldNodeKind::Filter(predicate) => NodeKind::Filter { predicate },
-        OldNodeKind::Project(exprs) => NodeKind::Project { exprs },
-        OldNodeKind::HashAgg(agg) => NodeKind::HashAgg(agg),
-        OldNodeKind::Materialize(node) => NodeKind::Materialize(node),
-        OldNodeKind::Sink(relation, connector) => {
+    Ok(match OperatorKindV1::deserialize(deserializer)? {
+        OperatorKindV1::RowId => OperatorKind::RowId,
+        OperatorKindV1::Filter(predicate) => OperatorKind::Filter { predicate },
+        OperatorKindV1::Project(exprs) => OperatorKind::Project { exprs },
+        OperatorKindV1::HashAgg(agg) => OperatorKind::HashAgg(agg),
+        OperatorKindV1::Materialize(node) => OperatorKind::Materialize(node),
+        OperatorKindV1::Sink(relation, connector) => {
             let spec = ConnectorSpec { connector, ..ConnectorSpec::default() };
-            NodeKind::Sink(Box::new(SinkNode { relation, spec, key: Vec::new(), log: None }))
+            OperatorKind::Sink(Box::new(SinkNode { relation, spec, key: Vec::new(), log: None }))
         }
     })
 }

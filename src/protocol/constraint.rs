@@ -1,16 +1,16 @@
 //! Constraints of tables, and the keys of indexes. Sessions enforce them: no job knows of them.
 
-use crate::catalog::{Catalog, Index, Relation, RelationKind};
+use crate::catalog::{Catalog, IndexDef, Relation, RelationKind};
 use crate::codec::{added_in, since};
 use crate::plan::Expr;
 use eddyline_types::ObjectId;
-use eddyline_types::vector::Distance;
+use eddyline_types::vector::DistanceMetric;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// A table's constraints other than NOT NULL. UNIQUE is a property of an index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TableRules {
+pub struct TableConstraints {
     /// The primary key's name; `None`: `<table>_pkey`.
     pub key_name: Option<String>,
     /// What an INSERT does with an existing primary key; `None`: what the setting `on_duplicate_key` says.
@@ -101,7 +101,7 @@ pub struct ForeignKey {
 /// What an index has beyond a list of columns.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexDetails {
-    /// Its keys as declared; empty: [`Index::columns`], ascending.
+    /// Its keys as declared; empty: [`IndexDef::columns`], ascending.
     pub keys: Vec<IndexKey>,
     /// INCLUDE.
     pub included: Vec<usize>,
@@ -126,7 +126,7 @@ pub enum IndexMethod {
     Btree,
     /// A graph of the vectors in one column.
     #[allow(missing_docs)]
-    Hnsw { distance: Distance, m: usize, ef_construction: usize },
+    Hnsw { distance: DistanceMetric, m: usize, ef_construction: usize },
     /// A method of this name whose queries are answered by a scan. The index has no rows.
     Scan(String),
 }
@@ -177,7 +177,7 @@ impl KeyPart {
     }
 }
 
-impl Index {
+impl IndexDef {
     pub fn keys(&self) -> Vec<IndexKey> {
         if self.details.keys.is_empty() {
             self.columns.iter().copied().map(IndexKey::of_column).collect()
@@ -267,13 +267,13 @@ impl Catalog {
     }
 
     /// All indexes of a relation, with expression and partial ones.
-    pub fn all_indexes(&self, of: ObjectId) -> impl Iterator<Item = (&Arc<Relation>, &Index)> {
+    pub fn all_indexes(&self, of: ObjectId) -> impl Iterator<Item = (&Arc<Relation>, &IndexDef)> {
         let own = self.relations.range(of..).filter_map(move |(_, r)| Some((r, r.index.as_ref().filter(|index| index.table == of)?)));
         own.filter(|(r, _)| self.is_visible(r.id) && !r.is_retired() && !self.staged.contains_key(&r.id))
     }
 
     /// The unique indexes of a table.
-    pub fn unique_indexes(&self, of: ObjectId) -> impl Iterator<Item = (&Arc<Relation>, &Index)> {
+    pub fn unique_indexes(&self, of: ObjectId) -> impl Iterator<Item = (&Arc<Relation>, &IndexDef)> {
         self.all_indexes(of).filter(|(_, index)| index.details.is_unique)
     }
 

@@ -9,8 +9,8 @@
 //! 4. On any failure of a shard the executor answers `Failed` once per build and sends nothing more for that domain's attempt; meta then calls
 //!    `reset` for all its jobs (which ends their shards and forgets their uncommitted writes) and starts at 1.
 //!
-//! New jobs join a running domain with `build` (their shards wait), then a barrier with `Mutation::Attach`, which reaches them over
-//! the new edges or, for shards without an attached input, by injection. Jobs leave with `Mutation::Drop`.
+//! New jobs join a running domain with `build` (their shards wait), then a barrier with `BarrierMutation::Attach`, which reaches them over
+//! the new edges or, for shards without an attached input, by injection. Jobs leave with `BarrierMutation::Drop`.
 //! `attempt` numbers the builds (unique over all domains and leaders: its upper half is the leader's term): events of an earlier attempt are ignored.
 //!
 //! In a cluster every node has an executor. Meta tells each what concerns its shards; a barrier is collected, and a checkpoint uploaded, when all have said so.
@@ -30,17 +30,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Where shards run: the node of each, by fragment and position.
-pub type Places = BTreeMap<FragmentId, Vec<NodeId>>;
+pub type ShardPlacement = BTreeMap<FragmentId, Vec<NodeId>>;
 
 /// Jobs whose shards are to be created together.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Build {
+pub struct BuildRequest {
     pub domain: DomainId,
     /// Identifies this build in later events.
     pub attempt: u64,
     pub jobs: Vec<BuildJob>,
     /// All shards of these jobs, those of other nodes included, and of the fragments that feed them.
-    pub places: Places,
+    pub places: ShardPlacement,
     /// State is in this version of the store and later ones.
     pub version: u64,
 }
@@ -138,16 +138,16 @@ impl ExecutorEvent {
 
 /// The node's actors, as meta sees them.
 #[async_trait]
-pub trait Executor: Send + Sync + 'static {
+pub trait ShardExecutor: Send + Sync + 'static {
     /// Creates those shards of jobs that are placed here; returns when all have loaded their state. An error leaves none of them behind.
-    async fn build(&self, build: Build) -> Result<()>;
+    async fn build(&self, build: BuildRequest) -> Result<()>;
 
     /// Sends a barrier into the jobs of a domain: to every source and DML shard, and (for `Initial` and `Attach`) it reaches the rest over edges.
     /// Never waits; answered by events.
     fn inject(&self, attempt: u64, jobs: Arc<[JobId]>, barrier: Barrier);
 
     /// Cancels the work of dropped jobs, whose shards only wait for their final barrier.
-    fn forsake(&self, jobs: &[JobId]);
+    fn cancel_jobs(&self, jobs: &[JobId]);
 
     /// Ends all shards of the jobs (whatever they are doing) and drops their uncommitted writes. Idempotent.
     async fn reset(&self, jobs: Vec<JobId>);
@@ -159,10 +159,10 @@ pub trait DmlSink: Send + Sync + 'static {
     /// Puts changes into tables, each named once; all end up in one epoch, which is returned. The caller waits for its commit. Several tables must be in one
     /// domain: else nothing is written and the error is of kind `Conflict`.
     /// Chunks have the relation's columns without the hidden row id for inserts into tables without a key; deletes carry the stored row, hidden columns included.
-    async fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> Result<Written>;
+    async fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> Result<WriteReceipt>;
 
     /// An empty lock set for a session, held on the tables' node; `None` if this process manages locks locally.
-    fn keeper(&self, _session: i32) -> Option<Box<dyn Keeper>> {
+    fn remote_locks(&self, _session: i32) -> Option<Box<dyn RemoteLocks>> {
         None
     }
 }
@@ -170,7 +170,7 @@ pub trait DmlSink: Send + Sync + 'static {
 /// Row locks held on another node. They are released on drop, or when that node or its connection is lost; later writes under them
 /// fail with SQLSTATE 40001.
 #[async_trait]
-pub trait Keeper: Send + Sync + 'static {
+pub trait RemoteLocks: Send + Sync + 'static {
     /// Identifies this lock set on its node; `None` until a lock is held.
     fn number(&self) -> Option<u64>;
 
@@ -179,7 +179,7 @@ pub trait Keeper: Send + Sync + 'static {
     async fn lock(&mut self, table: ObjectId, lock: LockTarget<'_>, waits: bool) -> Result<bool>;
 
     /// As [`DmlSink::write`], under these locks and others of the same session. Their node holds them until the changes are visible.
-    async fn write(&mut self, changes: Vec<(ObjectId, DmlChanges)>, others: Vec<u64>) -> Result<Written>;
+    async fn write(&mut self, changes: Vec<(ObjectId, DmlChanges)>, others: Vec<u64>) -> Result<WriteReceipt>;
 }
 
 /// What is locked of a table.
@@ -218,7 +218,7 @@ impl DmlKind {
 
 /// The epoch that holds a write. It is not committed yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Written {
+pub struct WriteReceipt {
     pub epoch: Epoch,
     /// The tables' jobs, with the generation that the epoch belongs to.
     pub jobs: Vec<(JobId, u64)>,
@@ -251,11 +251,11 @@ impl DmlChanges {
 }
 
 /// Statistics of running jobs, for the system catalog and the metrics.
-pub type JobFigures = BTreeMap<JobId, JobFigure>;
+pub type StatsByJob = BTreeMap<JobId, JobStats>;
 
 /// Runtime statistics of one job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobFigure {
+pub struct JobStats {
     /// Rows that entered it.
     pub rows_in: u64,
     /// Rows that its output emitted.

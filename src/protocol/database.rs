@@ -3,7 +3,7 @@
 //! A session sees a projection of the catalog, and its changes are mapped back. Roles, secrets and connections belong to the server.
 
 use crate::catalog::{Catalog, CatalogChange, Relation, TEMPORARY};
-use crate::rights::{Later, Object};
+use crate::privileges::{DefaultPrivilege, PrivilegeObject};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ const SEPARATOR: char = '\0';
 
 /// CREATE DATABASE.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Database {
+pub struct DatabaseDef {
     /// Its object id for clients.
     pub oid: u32,
     pub owner: String,
@@ -63,15 +63,17 @@ impl Catalog {
         seen.comments.retain(|(id, _), _| seen.relations.contains_key(id));
         seen.schemas = self.schemas.iter().filter_map(|schema| own(schema)).collect();
         seen.schema_owners = self.schema_owners.iter().filter_map(|(schema, owner)| Some((own(schema)?, owner.clone()))).collect();
-        let object =
-            |object: &Object| if let Object::Schema(schema) = object { own(schema).map(Object::Schema) } else { Some(object.clone()) };
-        seen.grants = self.grants.iter().filter_map(|(on, rights)| Some((object(on)?, rights.clone()))).collect();
+        let object = |object: &PrivilegeObject| {
+            if let PrivilegeObject::Schema(schema) = object { own(schema).map(PrivilegeObject::Schema) } else { Some(object.clone()) }
+        };
+        seen.grants = self.grants.iter().filter_map(|(on, privileges)| Some((object(on)?, privileges.clone()))).collect();
         let scope = self.privilege_scope(database);
-        let project = |entry: &Later| match &entry.schema {
-            Some(schema) => Some(Later { schema: Some(own(schema)?), ..entry.clone() }),
+        let project = |entry: &DefaultPrivilege| match &entry.schema {
+            Some(schema) => Some(DefaultPrivilege { schema: Some(own(schema)?), ..entry.clone() }),
             None => Some(entry.clone()).filter(|entry| entry.database == scope),
         };
-        seen.later = self.later.iter().filter_map(|(on, rights)| Some((project(on)?, rights.clone()))).collect();
+        seen.default_privileges =
+            self.default_privileges.iter().filter_map(|(on, privileges)| Some((project(on)?, privileges.clone()))).collect();
         Arc::new(seen)
     }
 }
@@ -80,16 +82,16 @@ impl CatalogChange {
     /// A change of a session in a database, with the stored names of its schemas.
     pub fn stored_for(mut self, database: &str) -> Self {
         let store = |schema: &mut String| *schema = stored_schema(database, schema);
-        let store_object = |object: &mut Object| {
-            if let Object::Schema(schema) = object {
+        let store_object = |object: &mut PrivilegeObject| {
+            if let PrivilegeObject::Schema(schema) = object {
                 store(schema);
             }
         };
         match &mut self {
             CatalogChange::CreateSchema(schema) | CatalogChange::DropSchema(schema) => store(schema),
-            CatalogChange::Grant { rights, .. } => rights.iter_mut().for_each(|(object, _)| store_object(object)),
+            CatalogChange::Grant { privileges, .. } => privileges.iter_mut().for_each(|(object, _)| store_object(object)),
             CatalogChange::SetOwner { object, .. } => store_object(object),
-            CatalogChange::GrantLater { on, .. } => on.iter_mut().flat_map(|entry| &mut entry.schema).for_each(store),
+            CatalogChange::GrantDefault { on, .. } => on.iter_mut().flat_map(|entry| &mut entry.schema).for_each(store),
             // The others name no schema.
             _ => {}
         }

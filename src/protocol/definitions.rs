@@ -1,6 +1,6 @@
 //! Indexes and constraints as SQL, in the form that PostgreSQL's `pg_get_indexdef` and `pg_get_constraintdef` give.
 
-use crate::catalog::{Index, Relation};
+use crate::catalog::{IndexDef, Relation};
 use crate::constraint::{CheckConstraint, Deferral, ForeignKey, IndexKey, KeyPart, ReferentialAction};
 use eddyline_types::identifier::quote_ident;
 
@@ -16,9 +16,9 @@ impl Relation {
     }
 
     /// Its primary key as the index that clients expect.
-    pub fn key_index(&self) -> Index {
+    pub fn key_index(&self) -> IndexDef {
         let details = crate::constraint::IndexDetails { is_unique: true, constraint: Some(Deferral::NotDeferrable), ..Default::default() };
-        Index { table: self.id, columns: self.key.clone(), details }
+        IndexDef { table: self.id, columns: self.key.clone(), details }
     }
 }
 
@@ -59,7 +59,7 @@ fn clause(is_there: bool, text: &str) -> &str {
     if is_there { text } else { "" }
 }
 
-impl Index {
+impl IndexDef {
     fn include_clause(&self, table: &Relation) -> String {
         clause(!self.details.included.is_empty(), &format!(" INCLUDE ({})", table.column_list(&self.details.included))).to_owned()
     }

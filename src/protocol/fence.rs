@@ -12,19 +12,19 @@ pub const SST_FOLDER: &str = "sst/";
 
 /// What wrote a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FileWriter {
+pub enum SstOrigin {
     /// The checkpoint of this epoch.
     Checkpoint(Epoch),
     /// A compaction that read the version with this id.
     Compaction(u64),
 }
 
-impl FileWriter {
+impl SstOrigin {
     /// A name for one of its files; `unique` is a random number.
     pub fn object_name(self, unique: u64) -> String {
         let (kind, number) = match self {
-            FileWriter::Checkpoint(epoch) => ('e', epoch.0),
-            FileWriter::Compaction(version) => ('v', version),
+            SstOrigin::Checkpoint(epoch) => ('e', epoch.0),
+            SstOrigin::Compaction(version) => ('v', version),
         };
         format!("{SST_FOLDER}{kind}{number:016x}-{unique:016x}.sst")
     }
@@ -34,8 +34,8 @@ impl FileWriter {
         let (kind, rest) = object.strip_prefix(SST_FOLDER)?.split_at_checked(1)?;
         let number = u64::from_str_radix(rest.get(..16)?, 16).ok()?;
         match kind {
-            "e" => Some(FileWriter::Checkpoint(Epoch(number))),
-            "v" => Some(FileWriter::Compaction(number)),
+            "e" => Some(SstOrigin::Checkpoint(Epoch(number))),
+            "v" => Some(SstOrigin::Compaction(number)),
             _ => None,
         }
     }
@@ -43,7 +43,7 @@ impl FileWriter {
 
 /// The set of checkpoints and compactions that may still commit files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fence {
+pub struct CommitFence {
     /// How often it was advanced.
     pub advances: u64,
     /// Checkpoints up to this epoch are closed, except those in `open_checkpoints`.
@@ -54,12 +54,12 @@ pub struct Fence {
     pub compactions_below: u64,
 }
 
-impl Fence {
+impl CommitFence {
     /// Whether the writer of an object may still commit it.
     pub fn admits(&self, object: &str) -> bool {
-        match FileWriter::of(object) {
-            Some(FileWriter::Checkpoint(epoch)) => self.is_open(epoch),
-            Some(FileWriter::Compaction(version)) => version >= self.compactions_below,
+        match SstOrigin::of(object) {
+            Some(SstOrigin::Checkpoint(epoch)) => self.is_open(epoch),
+            Some(SstOrigin::Compaction(version)) => version >= self.compactions_below,
             None => self.advances == 0,
         }
     }
@@ -69,9 +69,9 @@ impl Fence {
     }
 
     /// The fence that closes all that either of the two closes.
-    pub(crate) fn advanced(&self, by: &Fence) -> Fence {
+    pub(crate) fn advanced(&self, by: &CommitFence) -> CommitFence {
         let listed = self.open_checkpoints.union(&by.open_checkpoints).copied();
-        Fence {
+        CommitFence {
             advances: self.advances + 1,
             checkpoints_upto: self.checkpoints_upto.max(by.checkpoints_upto),
             open_checkpoints: listed.filter(|epoch| self.is_open(*epoch) && by.is_open(*epoch)).collect(),
@@ -84,19 +84,25 @@ impl Fence {
 mod tests {
     use super::*;
 
-    fn fence(upto: u64, open: &[u64], compactions_below: u64) -> Fence {
-        Fence { advances: 0, checkpoints_upto: Epoch(upto), open_checkpoints: open.iter().copied().map(Epoch).collect(), compactions_below }
+    fn fence(upto: u64, open: &[u64], compactions_below: u64) -> CommitFence {
+        CommitFence {
+            advances: 0,
+            checkpoints_upto: Epoch(upto),
+            open_checkpoints: open.iter().copied().map(Epoch).collect(),
+            compactions_below,
+        }
     }
 
     #[test]
     fn a_closed_writer_never_reopens() {
-        let open = |fence: &Fence| (1..9).filter(|e| fence.admits(&FileWriter::Checkpoint(Epoch(*e)).object_name(7))).collect::<Vec<_>>();
-        let first = Fence::default().advanced(&fence(6, &[2, 5], 9));
+        let open =
+            |fence: &CommitFence| (1..9).filter(|e| fence.admits(&SstOrigin::Checkpoint(Epoch(*e)).object_name(7))).collect::<Vec<_>>();
+        let first = CommitFence::default().advanced(&fence(6, &[2, 5], 9));
         assert_eq!(open(&first), [2, 5, 7, 8]);
         let late = first.advanced(&fence(4, &[3], 1));
         assert_eq!(open(&late), [5, 7, 8]);
-        assert_eq!([8, 9].map(|v| late.admits(&FileWriter::Compaction(v).object_name(7))), [false, true]);
+        assert_eq!([8, 9].map(|v| late.admits(&SstOrigin::Compaction(v).object_name(7))), [false, true]);
         let of_b363a0d = "sst/01a2ac5fa6d1-14fdd77c9995f415.sst";
-        assert!(Fence::default().admits(of_b363a0d) && !first.admits(of_b363a0d));
+        assert!(CommitFence::default().admits(of_b363a0d) && !first.admits(of_b363a0d));
     }
 }

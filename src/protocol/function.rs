@@ -5,11 +5,11 @@ use serde::{Deserialize, Serialize};
 
 /// `CREATE FUNCTION .. LANGUAGE SQL`. The name of its relation is its signature, as errors say it: `total(integer, text)`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Function {
+pub struct FunctionDef {
     /// The name without the arguments.
     pub name: String,
-    pub arguments: Vec<Argument>,
-    pub returns: Returns,
+    pub arguments: Vec<ArgumentDef>,
+    pub returns: FunctionReturns,
     /// A query; `$1` or the name of an argument stands for its value.
     pub body: String,
     /// A NULL among the arguments gives NULL, or no rows.
@@ -18,7 +18,7 @@ pub struct Function {
 
 /// An argument of a function.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Argument {
+pub struct ArgumentDef {
     pub name: Option<String>,
     pub data_type: DataType,
     /// The default value, as SQL.
@@ -27,14 +27,14 @@ pub struct Argument {
 
 /// The RETURNS clause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Returns {
+pub enum FunctionReturns {
     /// One value: the first column of the first row, or NULL.
     Value(DataType),
     /// Rows with these columns: SETOF and TABLE.
     Rows(Vec<(String, DataType)>),
 }
 
-impl Function {
+impl FunctionDef {
     /// Whether it accepts `count` arguments.
     pub fn takes(&self, count: usize) -> bool {
         let least = self.arguments.iter().take_while(|a| a.default.is_none()).count();

@@ -2,12 +2,12 @@
 //!
 //! Reading order: [`catalog`] with [`constraint`], [`database`] and [`staging`]; [`plan`] (fragments and operators); [`table`] (state tables);
 //! [`barrier`]; [`version`] (committed files); [`frontier`] (readable epochs); [`control`] (between meta and executors); [`node`];
-//! [`role`], [`rights`] and [`visibility`] (access control); [`report`] (rows in error); [`codec`] and [`chunk_bytes`] (serialization).
+//! [`role`], [`privileges`] and [`visibility`] (access control); [`error_record`] (rows in error); [`codec`] and [`chunk_bytes`] (serialization).
 //! This crate does no I/O and knows no planner: scalar expressions are opaque bytes here.
 
 pub mod barrier;
-pub mod capture;
 pub mod catalog;
+pub mod cdc;
 pub mod chunk_bytes;
 pub mod codec;
 mod codec_1;
@@ -15,15 +15,15 @@ pub mod connector;
 pub mod constraint;
 pub mod control;
 pub mod database;
-pub mod declared;
+pub mod declared_type;
 mod definitions;
+pub mod error_record;
 pub mod fence;
 pub mod frontier;
 pub mod function;
 pub mod node;
 pub mod plan;
-pub mod report;
-pub mod rights;
+pub mod privileges;
 pub mod role;
 pub mod sequence;
 pub mod staging;
@@ -33,10 +33,10 @@ pub mod version;
 pub mod visibility;
 pub mod watermark;
 
-pub use barrier::{Barrier, BarrierKind, Mutation};
+pub use barrier::{Barrier, BarrierKind, BarrierMutation};
 pub use catalog::{Catalog, ColumnDef, ConnectorSpec, Job, JobStatus, Relation, RelationKind, TextLength};
+pub use error_record::ErrorRecord;
 pub use frontier::{Frontier, Frontiers};
-pub use plan::{Dispatch, Edge, EdgeFrom, Expr, Fragment, FragmentGraph, Head, Node, NodeKind};
-pub use report::ErrorRecord;
+pub use plan::{Dispatch, Edge, EdgeFrom, Expr, Fragment, FragmentGraph, FragmentHead, OperatorKind, OperatorNode};
 pub use table::{TableDesc, TableWrite};
-pub use version::{SstInfo, Version, VersionDelta};
+pub use version::{SstInfo, StoreVersion, VersionDelta};

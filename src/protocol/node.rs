@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 /// A role of a process, which may have several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Role {
+pub enum NodeRole {
     /// A member of the Raft group.
     Meta,
     /// Runs shards.
@@ -18,26 +18,26 @@ pub enum Role {
     Frontend,
 }
 
-impl Role {
-    pub const ALL: [Role; 4] = [Role::Meta, Role::Compute, Role::Compactor, Role::Frontend];
+impl NodeRole {
+    pub const ALL: [NodeRole; 4] = [NodeRole::Meta, NodeRole::Compute, NodeRole::Compactor, NodeRole::Frontend];
 }
 
-impl fmt::Display for Role {
+impl fmt::Display for NodeRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Role::Meta => "meta",
-            Role::Compute => "compute",
-            Role::Compactor => "compactor",
-            Role::Frontend => "frontend",
+            NodeRole::Meta => "meta",
+            NodeRole::Compute => "compute",
+            NodeRole::Compactor => "compactor",
+            NodeRole::Frontend => "frontend",
         })
     }
 }
 
-impl FromStr for Role {
+impl FromStr for NodeRole {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = Role::ALL.into_iter().find(|role| role.to_string() == text.trim());
+        let found = NodeRole::ALL.into_iter().find(|role| role.to_string() == text.trim());
         found.ok_or_else(|| format!("unknown role \"{text}\"; the roles are meta, compute, compactor and frontend"))
     }
 }
@@ -47,7 +47,7 @@ impl FromStr for Role {
 pub struct NodeInfo {
     /// Where other nodes reach it.
     pub address: String,
-    pub roles: Vec<Role>,
+    pub roles: Vec<NodeRole>,
     /// Program version.
     pub version: String,
     /// Its address for clients, if it serves any.
@@ -60,7 +60,7 @@ pub struct NodeInfo {
 
 /// An administrator's command for one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum NodeOrder {
+pub enum NodeAdminCommand {
     /// Moves its shards to other nodes; it gets none until it restarts.
     Drain(NodeId),
     /// Removes it from the cluster.
@@ -70,7 +70,7 @@ pub enum NodeOrder {
 }
 
 impl NodeInfo {
-    pub fn does(&self, role: Role) -> bool {
+    pub fn has_role(&self, role: NodeRole) -> bool {
         self.roles.contains(&role)
     }
 }

@@ -11,7 +11,7 @@ pub const ROOT_OID: u32 = 10;
 
 /// A user or group: CREATE USER, CREATE ROLE.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Role {
+pub struct RoleDef {
     /// For `pg_roles`.
     pub oid: u32,
     /// A SCRAM-SHA-256 verifier in PostgreSQL's format. With `None`, no password matches.
@@ -35,7 +35,7 @@ pub struct Role {
 
 /// A bearer token that authenticates a user over HTTP: CREATE TOKEN.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Token {
+pub struct AccessToken {
     pub user: String,
     /// SHA-256 of the token.
     pub digest: [u8; 32],
@@ -45,7 +45,7 @@ pub struct Token {
     pub expires_ms: Option<u64>,
 }
 
-impl Token {
+impl AccessToken {
     /// Whether it has not expired.
     pub fn is_valid(&self, now_ms: u64) -> bool {
         self.expires_ms.is_none_or(|end| now_ms < end)

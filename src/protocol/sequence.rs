@@ -28,14 +28,14 @@ pub struct Sequence {
 
 /// An allocated range of values: `first`, `first + increment`, and so on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Block {
+pub struct SequenceAllocation {
     pub first: i64,
     pub count: u64,
 }
 
 impl Sequence {
     /// Allocates up to `count` values; `None` if the sequence is exhausted.
-    pub fn take(&mut self, count: u64) -> Option<Block> {
+    pub fn take(&mut self, count: u64) -> Option<SequenceAllocation> {
         let first = self.next?;
         let (from, step) = (i128::from(first), i128::from(self.increment));
         let room = if step > 0 { i128::from(self.max) - from } else { from - i128::from(self.min) };
@@ -47,7 +47,7 @@ impl Sequence {
             _ => None,
         };
         self.is_called = true;
-        Some(Block { first, count: count as u64 })
+        Some(SequenceAllocation { first, count: count as u64 })
     }
 
     /// As `setval`: the next value is `value` or, if `is_called`, the one after it.
@@ -97,7 +97,7 @@ mod tests {
         s.set(5, true);
         assert_eq!((s.take(1).map(|b| b.first), s.next), (Some(6), Some(7)));
         s.set(10, false);
-        assert_eq!((s.is_called, s.take(5)), (false, Some(Block { first: 10, count: 1 })));
+        assert_eq!((s.is_called, s.take(5)), (false, Some(SequenceAllocation { first: 10, count: 1 })));
         assert_eq!(s.take(1), None);
     }
 }

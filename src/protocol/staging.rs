@@ -1,6 +1,6 @@
 //! What a transaction has built and not committed: staged relations, and reserved columns. Both are stored and neither has a name.
 
-use crate::catalog::{Catalog, ColumnDef, Relation, Secret};
+use crate::catalog::{Catalog, ColumnDef, Relation, SecretDef};
 use eddyline_types::{NodeId, ObjectId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -10,13 +10,13 @@ const RESERVED: &str = "........reserved.";
 
 /// The transaction that owns a staged relation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Staging {
+pub struct StagingOwner {
     /// The session's node, which discards it at its next start.
     pub node: NodeId,
     /// A random ID.
     pub transaction: u64,
     /// Uncommitted secrets that its connector needs.
-    pub secrets: BTreeMap<String, Secret>,
+    pub secrets: BTreeMap<String, SecretDef>,
 }
 
 impl ColumnDef {
@@ -47,7 +47,7 @@ impl Relation {
 
 impl Catalog {
     /// The secrets that a relation's connector can name.
-    pub fn secrets_of(&self, relation: ObjectId) -> BTreeMap<String, Secret> {
+    pub fn secrets_of(&self, relation: ObjectId) -> BTreeMap<String, SecretDef> {
         let staged = self.staged.get(&relation).into_iter().flat_map(|staging| &staging.secrets);
         self.secrets.iter().chain(staged).map(|(name, secret)| (name.clone(), secret.clone())).collect()
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// How long changes are retained after a feed was last read. A client that reconnects within this time resumes at its position.
-pub const FOLLOWED_MS: u64 = 10 * 60 * 1000;
+pub const FEED_RETENTION_MS: u64 = 10 * 60 * 1000;
 
 /// From this codec version on, a subscription retains changes from the command that creates it, and its cursors can stop inside a commit.
 pub const EXACT_POSITIONS: u8 = 17;
@@ -24,31 +24,31 @@ pub struct Subscription {
     /// The relation's newest commit when the subscription was created; zero if an earlier release created it.
     #[serde(deserialize_with = "since::<17, _, _>", serialize_with = "added_in::<17, _, _>")]
     pub start: Epoch,
-    /// [`Position::rows`] of the cursors that are inside a commit.
+    /// [`FeedPosition::rows`] of the cursors that are inside a commit.
     #[serde(deserialize_with = "since::<17, _, _>", serialize_with = "added_in::<17, _, _>")]
     pub offsets: BTreeMap<String, u64>,
 }
 
 /// A place in a relation's changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
+pub struct FeedPosition {
     /// All commits up to this epoch come before it.
     pub epoch: Epoch,
     /// Number of rows of the next commit that come before it.
     pub rows: u64,
 }
 
-impl Position {
+impl FeedPosition {
     /// The place after a commit.
     pub fn after(epoch: Epoch) -> Self {
-        Position { epoch, rows: 0 }
+        FeedPosition { epoch, rows: 0 }
     }
 }
 
 impl Subscription {
     /// The stored position of a cursor.
-    pub fn position(&self, cursor: &str) -> Option<Position> {
-        Some(Position { epoch: *self.cursors.get(cursor)?, rows: self.offsets.get(cursor).copied().unwrap_or(0) })
+    pub fn position(&self, cursor: &str) -> Option<FeedPosition> {
+        Some(FeedPosition { epoch: *self.cursors.get(cursor)?, rows: self.offsets.get(cursor).copied().unwrap_or(0) })
     }
 }
 
@@ -56,7 +56,7 @@ impl Catalog {
     /// The tables whose changes are retained for feeds, each with the epoch up to which they may be discarded.
     pub fn kept_changes(&self, now_ms: u64) -> BTreeMap<TableId, Epoch> {
         let subscriptions = self.relations.values().filter_map(|r| r.subscription.as_ref()).map(|s| (s.of, s.retention_ms));
-        let followed = self.followed.iter().filter(|(_, until_ms)| **until_ms > now_ms).map(|(of, _)| (*of, FOLLOWED_MS));
+        let followed = self.followed.iter().filter(|(_, until_ms)| **until_ms > now_ms).map(|(of, _)| (*of, FEED_RETENTION_MS));
         let mut kept: BTreeMap<TableId, Epoch> = BTreeMap::new();
         for (of, retention_ms) in subscriptions.chain(followed) {
             if let Some(table) = self.relations.get(&of).and_then(|r| r.table) {

@@ -1,6 +1,6 @@
 //! Versions: the immutable set of SSTs that committed epochs read.
 
-use crate::fence::Fence;
+use crate::fence::CommitFence;
 use eddyline_types::{Epoch, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -49,7 +49,7 @@ pub struct VersionDelta {
 
 /// The files and committed epochs at one point of the log. Applying the same deltas gives the same version everywhere.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Version {
+pub struct StoreVersion {
     /// Grows with every delta.
     pub id: u64,
     /// `levels[0]` is newest last and may overlap; higher levels are sorted and disjoint per table.
@@ -63,7 +63,7 @@ pub struct Version {
     pub history: BTreeMap<TableId, Epoch>,
     /// Which files commits may still add.
     #[serde(deserialize_with = "crate::codec::since::<11, _, _>", serialize_with = "crate::codec::added_in::<11, _, _>")]
-    pub fence: Fence,
+    pub fence: CommitFence,
     /// The codec version that all nodes read, which decides the format of new files. 0 before version 16.
     #[serde(deserialize_with = "crate::codec::since::<16, _, _>", serialize_with = "crate::codec::added_in::<16, _, _>")]
     pub codec: u8,
@@ -87,10 +87,10 @@ impl VersionDelta {
     }
 }
 
-impl Version {
+impl StoreVersion {
     /// Without files, for a store whose readers all run this release.
     pub fn newest_format() -> Self {
-        Version { codec: crate::codec::VERSION, ..Version::default() }
+        StoreVersion { codec: crate::codec::VERSION, ..StoreVersion::default() }
     }
 
     /// For migrations: the rows of a table are in these files from now on, and in no others.
@@ -102,8 +102,8 @@ impl Version {
     }
 
     /// The next version, in which the writers that `fence` closes are closed too.
-    pub fn fenced(&self, fence: &Fence) -> Version {
-        Version { id: self.id + 1, fence: self.fence.advanced(fence), ..self.clone() }
+    pub fn fenced(&self, fence: &CommitFence) -> StoreVersion {
+        StoreVersion { id: self.id + 1, fence: self.fence.advanced(fence), ..self.clone() }
     }
 
     /// A new file of the delta that the fence does not admit: it may have been deleted. Files that only change their level are not new.
@@ -113,7 +113,7 @@ impl Version {
 
     /// The version after a delta. Files named in `removed` that are not there are an error of the caller (a compaction
     /// that lost a race): `None`, and nothing changes.
-    pub fn apply(&self, delta: &VersionDelta) -> Option<Version> {
+    pub fn apply(&self, delta: &VersionDelta) -> Option<StoreVersion> {
         let mut next = self.clone();
         next.id += 1;
         for name in &delta.removed {

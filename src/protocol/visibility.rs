@@ -3,7 +3,7 @@
 //! A job evaluates the rows of the relations behind its views, so these values can hold columns that a view hides from the job's owner.
 
 use crate::catalog::{Catalog, Relation, RelationKind};
-use crate::rights::{Object, Right};
+use crate::privileges::{Privilege, PrivilegeObject};
 use eddyline_types::ObjectId;
 use std::collections::BTreeSet;
 
@@ -13,8 +13,8 @@ pub const HIDDEN: &str = "<insufficient privilege>";
 impl Catalog {
     /// Whether a user may read the rows of a relation: SELECT on it, and USAGE on its schema.
     pub fn may_select(&self, user: &str, relation: &Relation) -> bool {
-        self.may(user, Right::Select, &Object::Relation(relation.id))
-            && self.may(user, Right::Usage, &Object::Schema(relation.schema_name.clone()))
+        self.has_privilege(user, Privilege::Select, &PrivilegeObject::Relation(relation.id))
+            && self.has_privilege(user, Privilege::Usage, &PrivilegeObject::Schema(relation.schema_name.clone()))
     }
 
     /// Whether a user may read a job's output and every row that enters the job.

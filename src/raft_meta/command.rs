@@ -1,14 +1,14 @@
 //! Commands of the Raft log and their outcomes.
 //!
-//! One log entry is one [`Command`]: a batch of independent [`Change`]s, because the Raft library writes one entry at a time.
+//! One log entry is one [`MetaCommand`]: a batch of independent [`MetaChange`]s, because the Raft library writes one entry at a time.
 //! On disk it is a prost envelope `{format, term, items: [{kind, payload}]}`; payloads are encoded by `protocol::codec`. A kind or
 //! format that this program does not know is an error, never skipped: skipping would make replicas differ.
 
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::fence::Fence;
+use eddyline_protocol::fence::CommitFence;
 use eddyline_protocol::node::NodeInfo;
-use eddyline_protocol::staging::Staging;
-use eddyline_protocol::{Catalog, FragmentGraph, JobStatus, Relation, Version, VersionDelta, codec};
+use eddyline_protocol::staging::StagingOwner;
+use eddyline_protocol::{Catalog, FragmentGraph, JobStatus, Relation, StoreVersion, VersionDelta, codec};
 use eddyline_types::{DomainId, Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState};
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -18,27 +18,22 @@ const FORMAT: u32 = 1;
 
 /// One entry of the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Command {
+pub struct MetaCommand {
     /// Raft term of the proposing coordinator; a deposed leader's command is rejected.
     pub term: u64,
     /// Applied in order, each on its own: a refused one does not stop the rest.
-    pub changes: Vec<Change>,
+    pub changes: Vec<MetaChange>,
 }
 
 /// One change of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum MetaChange {
     /// Allocates ids, checks the name, and adds the relation and its job (status `Creating`; without a graph it is visible at once).
     CreateRelation(Box<NewRelation>),
     /// Sets the status of jobs; those that are gone are skipped.
-    SetJobStatus {
-        jobs: Vec<JobId>,
-        status: JobStatus,
-    },
+    SetJobStatus { jobs: Vec<JobId>, status: JobStatus },
     /// Removes relations and their jobs and tables, all or none. Refused while others that are not listed depend on them.
-    DropRelations {
-        ids: Vec<ObjectId>,
-    },
+    DropRelations { ids: Vec<ObjectId> },
     /// Makes a domain's checkpoint the committed one.
     CommitEpoch(Box<EpochCommit>),
     /// Replaces files by their compaction; refused if an input is gone.
@@ -65,7 +60,7 @@ pub enum Change {
         node: NodeId,
     },
     /// Sets the cluster's permanent identity.
-    Found {
+    Bootstrap {
         /// It is also written into the object store.
         cluster: u64,
         /// Encrypts the catalog's secrets.
@@ -86,19 +81,19 @@ pub enum Change {
         upto: Epoch,
     },
     /// Closes writers: their files can no longer be committed, and may be deleted.
-    AdvanceFence(Fence),
+    AdvanceFence(CommitFence),
     /// Every node reads this codec version: what needs it may be written from now on.
     EnableCodec(u8),
     /// Replaces what an earlier release stored, in one step, before the coordinator starts.
-    Migrate(Box<Migration>),
+    Migrate(Box<MetaMigration>),
 }
 
 /// The parts of the state that a migration rewrites.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Migration {
+pub struct MetaMigration {
     pub catalog: Catalog,
     /// Files and committed epochs.
-    pub version: Version,
+    pub version: StoreVersion,
 }
 
 /// A relation to be created.
@@ -118,7 +113,7 @@ pub struct NewRelation {
         deserialize_with = "eddyline_protocol::codec::since::<15, _, _>",
         serialize_with = "eddyline_protocol::codec::added_in::<15, _, _>"
     )]
-    pub staging: Option<Staging>,
+    pub staging: Option<StagingOwner>,
 }
 
 impl NewRelation {
@@ -152,21 +147,21 @@ pub struct EpochCommit {
 
 /// The result of applying a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum ChangeOutcome {
     /// It was applied.
     Done,
     /// The relation's number.
     Created(ObjectId),
     /// It was not applied.
-    Refused(Refusal),
+    Rejected(ChangeRejection),
     /// The node's number.
     Registered(NodeId),
 }
 
 /// Why a change was not applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refusal {
-    pub code: RefusalCode,
+pub struct ChangeRejection {
+    pub code: RejectionCode,
     /// Primary message.
     pub message: String,
     pub detail: Option<String>,
@@ -176,7 +171,7 @@ pub struct Refusal {
 /// Kinds of refusals; each has one SQLSTATE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
-pub enum RefusalCode {
+pub enum RejectionCode {
     DuplicateTable,
     UndefinedTable,
     UndefinedSchema,
@@ -194,28 +189,28 @@ pub enum RefusalCode {
     UndefinedDatabase,
 }
 
-impl Refusal {
+impl ChangeRejection {
     /// A refusal without detail and hint.
-    pub fn new(code: RefusalCode, message: impl Into<String>) -> Self {
-        Refusal { code, message: message.into(), detail: None, hint: None }
+    pub fn new(code: RejectionCode, message: impl Into<String>) -> Self {
+        ChangeRejection { code, message: message.into(), detail: None, hint: None }
     }
 
     /// Converts it to the user-facing error.
     pub fn to_error(&self) -> Error {
         let mut error = match self.code {
-            RefusalCode::DuplicateTable => Error::user(SqlState::DUPLICATE_TABLE, &self.message),
-            RefusalCode::UndefinedTable => Error::user(SqlState::UNDEFINED_TABLE, &self.message),
-            RefusalCode::UndefinedSchema => Error::user(SqlState::INVALID_SCHEMA_NAME, &self.message),
-            RefusalCode::DependentObjects => Error::user(SqlState::DEPENDENT_OBJECTS, &self.message),
-            RefusalCode::DuplicateObject => Error::user(SqlState("42710"), &self.message),
-            RefusalCode::UndefinedObject => Error::user(SqlState("42704"), &self.message),
-            RefusalCode::NotReady => Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, &self.message),
-            RefusalCode::Changed => Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, &self.message),
-            RefusalCode::Deposed | RefusalCode::Fenced => Error::unavailable(&self.message),
-            RefusalCode::DuplicateDatabase => Error::user(SqlState("42P04"), &self.message),
-            RefusalCode::UndefinedDatabase => Error::user(SqlState::INVALID_CATALOG_NAME, &self.message),
-            RefusalCode::InvalidGrant => Error::user(SqlState("0LP01"), &self.message),
-            RefusalCode::Stale | RefusalCode::BrokenGraph => Error::internal(&self.message),
+            RejectionCode::DuplicateTable => Error::user(SqlState::DUPLICATE_TABLE, &self.message),
+            RejectionCode::UndefinedTable => Error::user(SqlState::UNDEFINED_TABLE, &self.message),
+            RejectionCode::UndefinedSchema => Error::user(SqlState::INVALID_SCHEMA_NAME, &self.message),
+            RejectionCode::DependentObjects => Error::user(SqlState::DEPENDENT_OBJECTS, &self.message),
+            RejectionCode::DuplicateObject => Error::user(SqlState("42710"), &self.message),
+            RejectionCode::UndefinedObject => Error::user(SqlState("42704"), &self.message),
+            RejectionCode::NotReady => Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, &self.message),
+            RejectionCode::Changed => Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, &self.message),
+            RejectionCode::Deposed | RejectionCode::Fenced => Error::unavailable(&self.message),
+            RejectionCode::DuplicateDatabase => Error::user(SqlState("42P04"), &self.message),
+            RejectionCode::UndefinedDatabase => Error::user(SqlState::INVALID_CATALOG_NAME, &self.message),
+            RejectionCode::InvalidGrant => Error::user(SqlState("0LP01"), &self.message),
+            RejectionCode::Stale | RejectionCode::BrokenGraph => Error::internal(&self.message),
         };
         if let Some(detail) = &self.detail {
             error = error.with_detail(detail);
@@ -228,17 +223,17 @@ impl Refusal {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Envelope {
+struct CommandEnvelope {
     #[prost(uint32, tag = "1")]
     format: u32,
     #[prost(uint64, tag = "2")]
     term: u64,
     #[prost(message, repeated, tag = "3")]
-    items: Vec<Item>,
+    items: Vec<EncodedChange>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Item {
+struct EncodedChange {
     #[prost(uint32, tag = "1")]
     kind: u32,
     #[prost(bytes = "vec", tag = "2")]
@@ -255,7 +250,7 @@ mod kind {
     pub const RESERVE_EPOCHS: u32 = 6;
     pub const CATALOG: u32 = 7;
     pub const REGISTER: u32 = 8;
-    pub const FOUND: u32 = 9;
+    pub const BOOTSTRAP: u32 = 9;
     pub const LEAD: u32 = 10;
     pub const REMOVE: u32 = 11;
     pub const RESTORE: u32 = 12;
@@ -264,16 +259,16 @@ mod kind {
     pub const MIGRATE: u32 = 15;
 }
 
-impl Command {
+impl MetaCommand {
     /// Bytes for the log.
     pub fn encode(&self) -> Result<Vec<u8>> {
         let items = self.changes.iter().map(encode_change).collect::<Result<_>>()?;
-        Ok(Envelope { format: FORMAT, term: self.term, items }.encode_to_vec())
+        Ok(CommandEnvelope { format: FORMAT, term: self.term, items }.encode_to_vec())
     }
 
     /// Reads bytes of the log; anything unexpected is an error of kind `Corruption`.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
-        let envelope = Envelope::decode(bytes).map_err(|e| Error::corruption(format!("meta command cannot be decoded: {e}")))?;
+        let envelope = CommandEnvelope::decode(bytes).map_err(|e| Error::corruption(format!("meta command cannot be decoded: {e}")))?;
         if envelope.format > FORMAT {
             return Err(Error::corruption(format!("a meta command {} (format {})", codec::NEWER, envelope.format)));
         }
@@ -281,61 +276,61 @@ impl Command {
             return Err(Error::corruption(format!("meta command has format {}, this program reads {FORMAT}", envelope.format)));
         }
         let changes = envelope.items.iter().map(decode_change).collect::<Result<_>>()?;
-        Ok(Command { term: envelope.term, changes })
+        Ok(MetaCommand { term: envelope.term, changes })
     }
 }
 
-fn encode_change(change: &Change) -> Result<Item> {
+fn encode_change(change: &MetaChange) -> Result<EncodedChange> {
     let (kind, payload) = match change {
-        Change::CreateRelation(new) => (kind::CREATE_RELATION, codec::encode(new)?),
-        Change::SetJobStatus { jobs, status } => (kind::SET_JOB_STATUS, codec::encode(&(jobs, status))?),
-        Change::DropRelations { ids } => (kind::DROP_RELATIONS, codec::encode(ids)?),
-        Change::CommitEpoch(commit) => (kind::COMMIT_EPOCH, codec::encode(commit)?),
-        Change::CommitCompaction { delta } => (kind::COMMIT_COMPACTION, codec::encode(delta)?),
-        Change::Catalog(change) => (kind::CATALOG, codec::encode(change)?),
-        Change::Register { node, info } => (kind::REGISTER, codec::encode(&(node, info))?),
-        Change::Found { cluster, key } => (kind::FOUND, codec::encode(&(cluster, key))?),
-        Change::Remove { node } => (kind::REMOVE, codec::encode(node)?),
-        Change::Restore { state, cluster, key } => (kind::RESTORE, codec::encode(&(state, cluster, key))?),
-        Change::AdvanceFence(fence) => (kind::ADVANCE_FENCE, codec::encode(fence)?),
-        Change::EnableCodec(version) => (kind::ENABLE_CODEC, codec::encode(version)?),
-        Change::Migrate(migration) => (kind::MIGRATE, codec::encode(migration)?),
-        Change::Lead { node } => (kind::LEAD, codec::encode(node)?),
-        Change::ReserveEpochs { upto } => (kind::RESERVE_EPOCHS, codec::encode(upto)?),
+        MetaChange::CreateRelation(new) => (kind::CREATE_RELATION, codec::encode(new)?),
+        MetaChange::SetJobStatus { jobs, status } => (kind::SET_JOB_STATUS, codec::encode(&(jobs, status))?),
+        MetaChange::DropRelations { ids } => (kind::DROP_RELATIONS, codec::encode(ids)?),
+        MetaChange::CommitEpoch(commit) => (kind::COMMIT_EPOCH, codec::encode(commit)?),
+        MetaChange::CommitCompaction { delta } => (kind::COMMIT_COMPACTION, codec::encode(delta)?),
+        MetaChange::Catalog(change) => (kind::CATALOG, codec::encode(change)?),
+        MetaChange::Register { node, info } => (kind::REGISTER, codec::encode(&(node, info))?),
+        MetaChange::Bootstrap { cluster, key } => (kind::BOOTSTRAP, codec::encode(&(cluster, key))?),
+        MetaChange::Remove { node } => (kind::REMOVE, codec::encode(node)?),
+        MetaChange::Restore { state, cluster, key } => (kind::RESTORE, codec::encode(&(state, cluster, key))?),
+        MetaChange::AdvanceFence(fence) => (kind::ADVANCE_FENCE, codec::encode(fence)?),
+        MetaChange::EnableCodec(version) => (kind::ENABLE_CODEC, codec::encode(version)?),
+        MetaChange::Migrate(migration) => (kind::MIGRATE, codec::encode(migration)?),
+        MetaChange::Lead { node } => (kind::LEAD, codec::encode(node)?),
+        MetaChange::ReserveEpochs { upto } => (kind::RESERVE_EPOCHS, codec::encode(upto)?),
     };
-    Ok(Item { kind, payload })
+    Ok(EncodedChange { kind, payload })
 }
 
-fn decode_change(item: &Item) -> Result<Change> {
+fn decode_change(item: &EncodedChange) -> Result<MetaChange> {
     let bytes = &item.payload;
     Ok(match item.kind {
-        kind::CREATE_RELATION => Change::CreateRelation(codec::decode(bytes)?),
+        kind::CREATE_RELATION => MetaChange::CreateRelation(codec::decode(bytes)?),
         kind::SET_JOB_STATUS => {
             let (jobs, status) = codec::decode(bytes)?;
-            Change::SetJobStatus { jobs, status }
+            MetaChange::SetJobStatus { jobs, status }
         }
-        kind::DROP_RELATIONS => Change::DropRelations { ids: codec::decode(bytes)? },
-        kind::COMMIT_EPOCH => Change::CommitEpoch(codec::decode(bytes)?),
-        kind::COMMIT_COMPACTION => Change::CommitCompaction { delta: codec::decode(bytes)? },
-        kind::CATALOG => Change::Catalog(codec::decode(bytes)?),
+        kind::DROP_RELATIONS => MetaChange::DropRelations { ids: codec::decode(bytes)? },
+        kind::COMMIT_EPOCH => MetaChange::CommitEpoch(codec::decode(bytes)?),
+        kind::COMMIT_COMPACTION => MetaChange::CommitCompaction { delta: codec::decode(bytes)? },
+        kind::CATALOG => MetaChange::Catalog(codec::decode(bytes)?),
         kind::REGISTER => {
             let (node, info) = codec::decode(bytes)?;
-            Change::Register { node, info }
+            MetaChange::Register { node, info }
         }
-        kind::FOUND => {
+        kind::BOOTSTRAP => {
             let (cluster, key) = codec::decode(bytes)?;
-            Change::Found { cluster, key }
+            MetaChange::Bootstrap { cluster, key }
         }
-        kind::REMOVE => Change::Remove { node: codec::decode(bytes)? },
+        kind::REMOVE => MetaChange::Remove { node: codec::decode(bytes)? },
         kind::RESTORE => {
             let (state, cluster, key) = codec::decode(bytes)?;
-            Change::Restore { state, cluster, key }
+            MetaChange::Restore { state, cluster, key }
         }
-        kind::ADVANCE_FENCE => Change::AdvanceFence(codec::decode(bytes)?),
-        kind::ENABLE_CODEC => Change::EnableCodec(codec::decode(bytes)?),
-        kind::MIGRATE => Change::Migrate(codec::decode(bytes)?),
-        kind::LEAD => Change::Lead { node: codec::decode(bytes)? },
-        kind::RESERVE_EPOCHS => Change::ReserveEpochs { upto: codec::decode(bytes)? },
+        kind::ADVANCE_FENCE => MetaChange::AdvanceFence(codec::decode(bytes)?),
+        kind::ENABLE_CODEC => MetaChange::EnableCodec(codec::decode(bytes)?),
+        kind::MIGRATE => MetaChange::Migrate(codec::decode(bytes)?),
+        kind::LEAD => MetaChange::Lead { node: codec::decode(bytes)? },
+        kind::RESERVE_EPOCHS => MetaChange::ReserveEpochs { upto: codec::decode(bytes)? },
         other => {
             return Err(Error::corruption(format!("a meta command {} (kind {other})", codec::NEWER)));
         }
@@ -348,27 +343,27 @@ mod tests {
 
     #[test]
     fn commands_survive_their_bytes() {
-        let command = Command {
+        let command = MetaCommand {
             term: 7,
             changes: vec![
-                Change::ReserveEpochs { upto: Epoch(9) },
-                Change::SetJobStatus { jobs: vec![JobId(3)], status: JobStatus::Quarantined { reason: "no".into() } },
-                Change::DropRelations { ids: vec![ObjectId(1), ObjectId(2)] },
-                Change::CommitCompaction { delta: VersionDelta { removed: vec!["a".into()], ..Default::default() } },
+                MetaChange::ReserveEpochs { upto: Epoch(9) },
+                MetaChange::SetJobStatus { jobs: vec![JobId(3)], status: JobStatus::Quarantined { reason: "no".into() } },
+                MetaChange::DropRelations { ids: vec![ObjectId(1), ObjectId(2)] },
+                MetaChange::CommitCompaction { delta: VersionDelta { removed: vec!["a".into()], ..Default::default() } },
             ],
         };
-        assert_eq!(Command::decode(&command.encode().unwrap()).unwrap(), command);
+        assert_eq!(MetaCommand::decode(&command.encode().unwrap()).unwrap(), command);
     }
 
     #[test]
     fn garbage_newer_kinds_and_truncation_are_corruption() {
-        let bytes = Command { term: 1, changes: vec![Change::ReserveEpochs { upto: Epoch(9) }] }.encode().unwrap();
+        let bytes = MetaCommand { term: 1, changes: vec![MetaChange::ReserveEpochs { upto: Epoch(9) }] }.encode().unwrap();
         for bad in [&bytes[..bytes.len() - 1], b"\xff\xff\xff", &[]] {
-            assert!(Command::decode(bad).is_err(), "{bad:?}");
+            assert!(MetaCommand::decode(bad).is_err(), "{bad:?}");
         }
-        let newer = Envelope { format: FORMAT, term: 1, items: vec![Item { kind: 99, payload: vec![] }] }.encode_to_vec();
-        assert!(Command::decode(&newer).unwrap_err().message().contains("newer release"));
-        let newer = Envelope { format: 2, term: 1, items: vec![] }.encode_to_vec();
-        assert!(Command::decode(&newer).unwrap_err().message().contains("format 2"));
+        let newer = CommandEnvelope { format: FORMAT, term: 1, items: vec![EncodedChange { kind: 99, payload: vec![] }] }.encode_to_vec();
+        assert!(MetaCommand::decode(&newer).unwrap_err().message().contains("newer release"));
+        let newer = CommandEnvelope { format: 2, term: 1, items: vec![] }.encode_to_vec();
+        assert!(MetaCommand::decode(&newer).unwrap_err().message().contains("format 2"));
     }
 }

@@ -3,14 +3,16 @@
 //! Decides nothing. Order that others rely on: a version is installed in the store before the frontiers that need it are
 //! published, and frontiers are published before a statement is answered.
 
-use crate::ask::{Answer, Ask};
-use crate::command::Command;
-use crate::coordinator::{BuildTarget, Coordinator, Effect, Event, Now, Observation, Reply, Ticket};
+use crate::command::MetaCommand;
+use crate::coordinator::{
+    BarrierCoordinator, BuildTarget, ClockReading, CoordinatorEffect, CoordinatorEvent, MetaReply, MetricSample, ReplyTicket,
+};
 use crate::raft::RaftNode;
+use crate::request::{MetaRequest, MetaResponse};
 use crate::status::MetaStatus;
 use eddyline_env::{clock, spawn};
-use eddyline_protocol::control::{Build, Executor, ExecutorEvent};
-use eddyline_protocol::{Frontiers, TableDesc, Version};
+use eddyline_protocol::control::{BuildRequest, ExecutorEvent, ShardExecutor};
+use eddyline_protocol::{Frontiers, StoreVersion, TableDesc};
 use eddyline_types::{Error, JobId, NodeId, Result};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -35,7 +37,7 @@ pub trait VersionSink: Send + Sync + 'static {
     /// Makes a table known; comes before writes to it and reads of it.
     fn register(&self, table: &TableDesc);
     /// Makes a committed version readable; versions come in increasing ids.
-    fn install(&self, version: Arc<Version>);
+    fn install(&self, version: Arc<StoreVersion>);
 }
 
 impl VersionSink for eddyline_store::Store {
@@ -43,7 +45,7 @@ impl VersionSink for eddyline_store::Store {
         eddyline_store::Store::register(self, table);
     }
 
-    fn install(&self, version: Arc<Version>) {
+    fn install(&self, version: Arc<StoreVersion>) {
         eddyline_store::Store::install(self, version);
     }
 }
@@ -54,55 +56,64 @@ pub(crate) struct NoStore;
 impl VersionSink for NoStore {
     fn register(&self, _: &TableDesc) {}
 
-    fn install(&self, _: Arc<Version>) {}
+    fn install(&self, _: Arc<StoreVersion>) {}
 }
 
 /// How often the lag of stuck jobs is measured.
-const LOOK: Duration = Duration::from_secs(1);
+const LAG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request with its response channel.
-pub(crate) struct Request {
-    pub ask: Ask,
-    pub answer: oneshot::Sender<Result<Answer>>,
+pub(crate) struct QueuedMetaRequest {
+    pub ask: MetaRequest,
+    pub answer: oneshot::Sender<Result<MetaResponse>>,
 }
 
 /// Events of remote compute nodes.
 pub(crate) enum NodeEvent {
     /// A node connected; it has no shards.
-    Up { node: NodeId, executor: Arc<dyn Executor> },
-    Down { node: NodeId, error: Error },
-    Said { node: NodeId, event: ExecutorEvent },
+    Up {
+        node: NodeId,
+        executor: Arc<dyn ShardExecutor>,
+    },
+    Down {
+        node: NodeId,
+        error: Error,
+    },
+    Reported {
+        node: NodeId,
+        event: ExecutorEvent,
+    },
 }
 
 /// Runs the coordinator and performs its effects.
-pub(crate) struct Driver {
-    pub coordinator: Coordinator,
+pub(crate) struct CoordinatorDriver {
+    pub coordinator: BarrierCoordinator,
     pub term: u64,
     pub raft: Arc<RaftNode>,
     /// Compute nodes.
-    pub executors: BTreeMap<NodeId, Arc<dyn Executor>>,
+    pub executors: BTreeMap<NodeId, Arc<dyn ShardExecutor>>,
     pub store: Arc<dyn VersionSink>,
     /// Events of the local compute node.
     pub events: mpsc::UnboundedReceiver<ExecutorEvent>,
     /// Events of remote compute nodes.
     pub nodes: mpsc::UnboundedReceiver<NodeEvent>,
-    pub requests: mpsc::Receiver<Request>,
+    pub requests: mpsc::Receiver<QueuedMetaRequest>,
     pub frontiers: watch::Sender<Arc<Frontiers>>,
     pub ready: watch::Sender<bool>,
     pub halted: watch::Sender<Option<Error>>,
-    pub answers: BTreeMap<Ticket, oneshot::Sender<Result<Answer>>>,
-    pub next_ticket: Ticket,
+    pub answers: BTreeMap<ReplyTicket, oneshot::Sender<Result<MetaResponse>>>,
+    pub next_ticket: ReplyTicket,
     /// Each node's last status request, which serves as its heartbeat.
     pub heard: BTreeMap<NodeId, Instant>,
     /// Builds, resets and Raft writes in flight; the coordinator bounds their number.
-    pub work: FuturesUnordered<BoxFuture<'static, Event>>,
+    pub work: FuturesUnordered<BoxFuture<'static, CoordinatorEvent>>,
 }
 
-pub(crate) fn now() -> Now {
-    Now { mono_us: clock::monotonic_nanos() / 1000, unix_ms: clock::unix_millis() }
+pub(crate) fn now() -> ClockReading {
+    ClockReading { mono_us: clock::monotonic_nanos() / 1000, unix_ms: clock::unix_millis() }
 }
 
-impl Driver {
+impl CoordinatorDriver {
     /// Runs until the coordinator has stopped, every handle is gone, or another node leads.
     pub async fn run(mut self, deposed: impl Future<Output = ()>) {
         tokio::pin!(deposed);
@@ -110,9 +121,9 @@ impl Driver {
         metrics::counter!("eddyline_domain_rollbacks_total").increment(0);
         metrics::counter!("eddyline_domain_quarantines_total").increment(0);
         for node in self.executors.keys().copied().collect::<Vec<_>>() {
-            self.step(Event::NodeUp { node });
+            self.step(CoordinatorEvent::NodeUp { node });
         }
-        let mut look = clock::now() + LOOK;
+        let mut look = clock::now() + LAG_CHECK_INTERVAL;
         while !self.coordinator.is_stopped() {
             let sleep = self.coordinator.next_deadline_us().map(|due| {
                 let wait = due.saturating_sub(now().mono_us).max(SHORTEST_SLEEP_US);
@@ -120,7 +131,7 @@ impl Driver {
             });
             tokio::select! {
                 Some(event) = self.work.next(), if !self.work.is_empty() => self.step(event),
-                Some(event) = self.events.recv() => self.step(Event::Executor { node: OWN_NODE, event }),
+                Some(event) = self.events.recv() => self.step(CoordinatorEvent::Executor { node: OWN_NODE, event }),
                 Some(event) = self.nodes.recv() => self.node(event),
                 () = &mut deposed => {
                     for effect in self.coordinator.depose() {
@@ -133,13 +144,13 @@ impl Driver {
                     None => break,
                 },
                 () = clock::sleep_until(look) => {
-                    look = clock::now() + LOOK;
+                    look = clock::now() + LAG_CHECK_INTERVAL;
                     // A stuck job publishes no frontier, so its freshness is recorded here.
-                    for (job, seconds) in self.coordinator.behind(clock::unix_millis()).filter(|(_, seconds)| *seconds >= LOOK.as_secs_f64()) {
+                    for (job, seconds) in self.coordinator.lag_seconds(clock::unix_millis()).filter(|(_, seconds)| *seconds >= LAG_CHECK_INTERVAL.as_secs_f64()) {
                         metrics::gauge!("eddyline_freshness_seconds", "job" => job.to_string()).set(seconds);
                     }
                 }
-                () = clock::sleep_until(sleep.unwrap_or_else(clock::now)), if sleep.is_some() => self.step(Event::Tick),
+                () = clock::sleep_until(sleep.unwrap_or_else(clock::now)), if sleep.is_some() => self.step(CoordinatorEvent::Tick),
             }
         }
         self.ready.send_replace(false);
@@ -151,33 +162,33 @@ impl Driver {
             NodeEvent::Up { node, executor } => {
                 // Discard the effects meant for the node's previous connection.
                 self.executors.remove(&node);
-                self.step(Event::NodeDown { node, error: Error::unavailable(format!("compute node {node} restarted")) });
+                self.step(CoordinatorEvent::NodeDown { node, error: Error::unavailable(format!("compute node {node} restarted")) });
                 self.executors.insert(node, executor);
-                self.step(Event::NodeUp { node });
+                self.step(CoordinatorEvent::NodeUp { node });
             }
             NodeEvent::Down { node, error } => {
                 self.executors.remove(&node);
-                self.step(Event::NodeDown { node, error: error.context(format!("compute node {node} is unavailable")) });
+                self.step(CoordinatorEvent::NodeDown { node, error: error.context(format!("compute node {node} is unavailable")) });
             }
-            NodeEvent::Said { node, event } => self.step(Event::Executor { node, event }),
+            NodeEvent::Reported { node, event } => self.step(CoordinatorEvent::Executor { node, event }),
         }
     }
 
-    fn request(&mut self, Request { ask, answer }: Request) {
+    fn request(&mut self, QueuedMetaRequest { ask, answer }: QueuedMetaRequest) {
         let status = match ask {
-            Ask::Status { node } => {
+            MetaRequest::Status { node } => {
                 self.heard.insert(node, clock::now());
-                Answer::Status(Box::new(self.status()))
+                MetaResponse::Status(Box::new(self.status()))
             }
-            Ask::Barriers => Answer::Barriers(self.coordinator.history()),
-            Ask::QueueOf { job } => Answer::Queue(self.coordinator.queue_of(job)),
+            MetaRequest::Barriers => MetaResponse::Barriers(self.coordinator.history()),
+            MetaRequest::DmlNodeOf { job } => MetaResponse::Queue(self.coordinator.dml_node_of(job)),
             ask => {
                 self.next_ticket += 1;
                 let Some((event, is_answered)) = ask.event(self.next_ticket) else { return };
                 if is_answered {
                     self.answers.insert(self.next_ticket, answer);
                 } else {
-                    let _ = answer.send(Ok(Answer::Plain(Reply::Done)));
+                    let _ = answer.send(Ok(MetaResponse::Plain(MetaReply::Done)));
                 }
                 return self.step(event);
             }
@@ -187,13 +198,13 @@ impl Driver {
     }
 
     fn status(&self) -> MetaStatus {
-        let figures = self.raft.figures();
+        let stats = self.raft.stats();
         MetaStatus {
             node: self.raft.node(),
-            term: figures.term,
-            leader: figures.leader,
-            last_log: figures.last_log,
-            last_applied: figures.last_applied,
+            term: stats.term,
+            leader: stats.leader,
+            last_log: stats.last_log,
+            last_applied: stats.last_applied,
             domains: self.coordinator.domains(),
             ready: self.coordinator.is_ready(),
             halted: self.coordinator.halted().map(Error::to_string),
@@ -201,10 +212,11 @@ impl Driver {
         }
     }
 
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, event: CoordinatorEvent) {
         let effects = self.coordinator.step(event, now());
         // Reply last, so that callers see the matching frontiers and readiness.
-        let (answers, rest): (Vec<Effect>, Vec<Effect>) = effects.into_iter().partition(|e| matches!(e, Effect::Reply { .. }));
+        let (answers, rest): (Vec<CoordinatorEffect>, Vec<CoordinatorEffect>) =
+            effects.into_iter().partition(|e| matches!(e, CoordinatorEffect::Reply { .. }));
         rest.into_iter().for_each(|effect| self.perform(effect));
         let ready = self.coordinator.is_ready();
         self.ready.send_if_modified(|old| std::mem::replace(old, ready) != ready);
@@ -216,35 +228,35 @@ impl Driver {
         self.answers.retain(|_, answer| !answer.is_closed());
     }
 
-    fn perform(&mut self, effect: Effect) {
+    fn perform(&mut self, effect: CoordinatorEffect) {
         match effect {
-            Effect::Build { node, target, build } => self.build(node, target, build),
-            Effect::Inject { node, attempt, jobs, barrier } => {
+            CoordinatorEffect::Build { node, target, build } => self.build(node, target, build),
+            CoordinatorEffect::Inject { node, attempt, jobs, barrier } => {
                 if let Some(executor) = self.executors.get(&node) {
                     executor.inject(attempt, jobs, barrier);
                 }
             }
-            Effect::Forsake { node, jobs } => {
+            CoordinatorEffect::CancelJobs { node, jobs } => {
                 if let Some(executor) = self.executors.get(&node) {
-                    executor.forsake(&jobs);
+                    executor.cancel_jobs(&jobs);
                 }
             }
-            Effect::Reset { node, target, jobs } => self.reset(node, target, jobs),
-            Effect::Propose { changes } => self.propose(changes),
-            Effect::Publish(frontiers) => {
+            CoordinatorEffect::Reset { node, target, jobs } => self.reset(node, target, jobs),
+            CoordinatorEffect::Propose { changes } => self.propose(changes),
+            CoordinatorEffect::Publish(frontiers) => {
                 record_freshness(&self.frontiers.borrow(), &frontiers);
                 self.frontiers.send_replace(frontiers);
             }
-            Effect::Reply { ticket, result } => {
+            CoordinatorEffect::Reply { ticket, result } => {
                 if let Some(answer) = self.answers.remove(&ticket) {
-                    let _ = answer.send(result.map(Answer::Plain));
+                    let _ = answer.send(result.map(MetaResponse::Plain));
                 }
             }
-            Effect::Observe(observation) => observe(observation),
+            CoordinatorEffect::Observe(observation) => observe(observation),
         }
     }
 
-    fn build(&mut self, node: NodeId, target: BuildTarget, build: Build) {
+    fn build(&mut self, node: NodeId, target: BuildTarget, build: BuildRequest) {
         for table in build.jobs.iter().flat_map(|j| &j.job.graph.tables) {
             self.store.register(table);
         }
@@ -257,7 +269,7 @@ impl Driver {
         });
         self.work.push(Box::pin(async move {
             let result = task.await.unwrap_or_else(|e| Err(Error::internal(format!("building shards failed: {e}"))));
-            Event::BuildDone { node, target, result }
+            CoordinatorEvent::BuildDone { node, target, result }
         }));
     }
 
@@ -272,12 +284,12 @@ impl Driver {
             if let Err(e) = task.await {
                 tracing::error!(error = %e, "ending shards failed");
             }
-            Event::ResetDone { node, target }
+            CoordinatorEvent::ResetDone { node, target }
         }));
     }
 
-    fn propose(&mut self, changes: Vec<crate::command::Change>) {
-        let command = Command { term: self.term, changes };
+    fn propose(&mut self, changes: Vec<crate::command::MetaChange>) {
+        let command = MetaCommand { term: self.term, changes };
         let (raft, store) = (self.raft.clone(), self.store.clone());
         let task = spawn::task("propose", async move {
             let started = clock::monotonic_nanos();
@@ -288,17 +300,17 @@ impl Driver {
                 store.install(state.version.clone());
             }
             metrics::histogram!("eddyline_raft_commit_seconds").record((clock::monotonic_nanos() - started) as f64 / 1e9);
-            let figures = raft.figures();
-            metrics::gauge!("eddyline_raft_term").set(figures.term as f64);
-            metrics::gauge!("eddyline_raft_log_index").set(figures.last_log.unwrap_or(0) as f64);
-            metrics::gauge!("eddyline_raft_applied_index").set(figures.last_applied.unwrap_or(0) as f64);
+            let stats = raft.stats();
+            metrics::gauge!("eddyline_raft_term").set(stats.term as f64);
+            metrics::gauge!("eddyline_raft_log_index").set(stats.last_log.unwrap_or(0) as f64);
+            metrics::gauge!("eddyline_raft_applied_index").set(stats.last_applied.unwrap_or(0) as f64);
             (result, state)
         });
         let raft = self.raft.clone();
         self.work.push(Box::pin(async move {
             match task.await {
-                Ok((result, state)) => Event::Proposed { result, state },
-                Err(e) => Event::Proposed {
+                Ok((result, state)) => CoordinatorEvent::Proposed { result, state },
+                Err(e) => CoordinatorEvent::Proposed {
                     result: Err(Error::internal(format!("writing the meta log failed: {e}"))),
                     state: raft.state().borrow().clone(),
                 },
@@ -307,11 +319,11 @@ impl Driver {
     }
 }
 
-fn observe(observation: Observation) {
+fn observe(observation: MetricSample) {
     match observation {
-        Observation::Checkpoint { micros } => metrics::histogram!("eddyline_checkpoint_duration_seconds").record(micros as f64 / 1e6),
-        Observation::Rollback => metrics::counter!("eddyline_domain_rollbacks_total").increment(1),
-        Observation::Quarantine => metrics::counter!("eddyline_domain_quarantines_total").increment(1),
+        MetricSample::Checkpoint { micros } => metrics::histogram!("eddyline_checkpoint_duration_seconds").record(micros as f64 / 1e6),
+        MetricSample::Rollback => metrics::counter!("eddyline_domain_rollbacks_total").increment(1),
+        MetricSample::Quarantine => metrics::counter!("eddyline_domain_quarantines_total").increment(1),
     }
 }
 

@@ -7,7 +7,6 @@
 //! Invariants: plain barriers cost no Raft write; one Raft command packs everything that waits; no I/O and no clock in a decision;
 //! what was acknowledged survives a crash at any moment.
 
-pub mod ask;
 pub mod cluster;
 pub mod command;
 pub mod coordinator;
@@ -20,6 +19,7 @@ mod objects;
 pub mod placement;
 mod raft;
 mod replace;
+pub mod request;
 mod roles;
 pub mod state;
 pub mod status;
@@ -31,7 +31,7 @@ mod types;
 
 pub use coordinator::CoordinatorConfig;
 pub use driver::VersionSink;
-pub use meta::{Membership, Meta, MetaConfig};
+pub use meta::{ClusterMembership, MetaConfig, MetaHandle};
 pub use raft::{RaftService, RaftSettings};
 pub use status::{BarrierRecord, DomainStatus, MetaStatus};
-pub use transactions::draft;
+pub use transactions::preview_catalog;

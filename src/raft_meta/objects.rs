@@ -1,33 +1,33 @@
 //! Catalog changes in the replicated state: each is checked and applied in one place.
 
-use crate::command::{Outcome, Refusal, RefusalCode};
+use crate::command::{ChangeOutcome, ChangeRejection, RejectionCode};
 use crate::state::MetaState;
-use eddyline_protocol::catalog::{CatalogChange, Secret, secret_reference};
+use eddyline_protocol::catalog::{CatalogChange, SecretDef, secret_reference};
 use eddyline_protocol::sequence::Sequence;
 use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Relation};
 use eddyline_types::{JobId, ObjectId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-fn duplicate(kind: &str, name: &str) -> Refusal {
-    Refusal::new(RefusalCode::DuplicateObject, format!("{kind} \"{name}\" already exists"))
+fn duplicate(kind: &str, name: &str) -> ChangeRejection {
+    ChangeRejection::new(RejectionCode::DuplicateObject, format!("{kind} \"{name}\" already exists"))
 }
 
-fn undefined(kind: &str, name: &str) -> Refusal {
-    Refusal::new(RefusalCode::UndefinedObject, format!("{kind} \"{name}\" does not exist"))
+fn undefined(kind: &str, name: &str) -> ChangeRejection {
+    ChangeRejection::new(RejectionCode::UndefinedObject, format!("{kind} \"{name}\" does not exist"))
 }
 
-fn missing(id: ObjectId) -> Refusal {
-    Refusal::new(RefusalCode::UndefinedTable, format!("relation with ID {id} does not exist"))
+fn missing(id: ObjectId) -> ChangeRejection {
+    ChangeRejection::new(RejectionCode::UndefinedTable, format!("relation with ID {id} does not exist"))
 }
 
-fn in_use(what: String, detail: String) -> Refusal {
+fn in_use(what: String, detail: String) -> ChangeRejection {
     let message = format!("cannot drop {what} because other objects depend on it");
-    Refusal { detail: Some(detail), ..Refusal::new(RefusalCode::DependentObjects, message) }
+    ChangeRejection { detail: Some(detail), ..ChangeRejection::new(RejectionCode::DependentObjects, message) }
 }
 
 impl MetaState {
-    pub(crate) fn change_objects(&mut self, change: &CatalogChange) -> Result<Outcome, Refusal> {
+    pub(crate) fn change_objects(&mut self, change: &CatalogChange) -> Result<ChangeOutcome, ChangeRejection> {
         use CatalogChange as C;
         let catalog = &self.catalog;
         match change {
@@ -64,12 +64,12 @@ impl MetaState {
             }
             C::SetRole { name, verifier, replace, options } => self.set_role(name, verifier.as_deref(), *replace, *options),
             C::DropRoles(names) => self.drop_roles(names),
-            C::Grant { is_given, rights, roles } => self.grant(*is_given, rights, roles),
-            C::SetMembers { is_given, roles, members } => self.set_members(*is_given, roles, members),
+            C::Grant { is_grant, privileges, roles } => self.grant(*is_grant, privileges, roles),
+            C::SetMembers { is_grant, roles, members } => self.set_members(*is_grant, roles, members),
             C::SetOwner { object, owner } => self.set_owner(object, owner),
             C::CreateToken(name, token) => self.create_token(name, token),
             C::DropToken(name) => self.drop_token(name),
-            C::GrantLater { is_given, on, rights, roles } => self.grant_later(*is_given, on, rights, roles),
+            C::GrantDefault { is_grant, on, privileges, roles } => self.alter_default_privileges(*is_grant, on, privileges, roles),
             C::SetSequence { relation, from, to } => self.set_sequence(*relation, from, to),
             C::AlterTable { relation, graph, from } => self.alter_table(relation, graph.as_deref(), from),
             C::Follow { relation, now_ms, until_ms } => self.follow(*relation, *now_ms, *until_ms),
@@ -89,17 +89,17 @@ impl MetaState {
     }
 
     /// Applies a change that has passed its checks.
-    fn edit<T>(&mut self, change: impl FnOnce(&mut Catalog) -> T) -> Result<Outcome, Refusal> {
+    fn edit<T>(&mut self, change: impl FnOnce(&mut Catalog) -> T) -> Result<ChangeOutcome, ChangeRejection> {
         let catalog = self.change_catalog();
         change(catalog);
-        catalog.forget_rights();
-        Ok(Outcome::Done)
+        catalog.remove_orphaned_acls();
+        Ok(ChangeOutcome::Done)
     }
 
-    fn drop_schema(&mut self, name: &String) -> Result<Outcome, Refusal> {
+    fn drop_schema(&mut self, name: &String) -> Result<ChangeOutcome, ChangeRejection> {
         let catalog = &self.catalog;
         if !catalog.schemas.contains(name) {
-            return Err(Refusal::new(RefusalCode::UndefinedSchema, format!("schema \"{name}\" does not exist")));
+            return Err(ChangeRejection::new(RejectionCode::UndefinedSchema, format!("schema \"{name}\" does not exist")));
         }
         if let Some(relation) = catalog.relations.values().find(|r| r.schema_name == *name && !catalog.staged.contains_key(&r.id)) {
             return Err(in_use(format!("schema {name}"), format!("{} {} is in it", relation.kind.name(), relation.name)));
@@ -107,21 +107,21 @@ impl MetaState {
         self.edit(|catalog| {
             catalog.schemas.retain(|s| s != name);
             catalog.schema_owners.remove(name);
-            catalog.later.retain(|later, _| later.schema.as_ref() != Some(name));
+            catalog.default_privileges.retain(|default_privileges, _| default_privileges.schema.as_ref() != Some(name));
         })
     }
 
-    fn set_secret(&mut self, name: &str, secret: &Secret, replace: bool) -> Result<Outcome, Refusal> {
+    fn set_secret(&mut self, name: &str, secret: &SecretDef, replace: bool) -> Result<ChangeOutcome, ChangeRejection> {
         let owner = match (self.catalog.secrets.get(name), replace) {
             (Some(_), false) => return Err(duplicate("secret", name)),
             (None, true) => return Err(undefined("secret", name)),
             // Altering a secret does not change its owner.
             (known, _) => known.unwrap_or(secret).owner.clone(),
         };
-        self.edit(|catalog| catalog.secrets.insert(name.to_owned(), Secret { owner, ..secret.clone() }))
+        self.edit(|catalog| catalog.secrets.insert(name.to_owned(), SecretDef { owner, ..secret.clone() }))
     }
 
-    fn drop_secret(&mut self, name: &str) -> Result<Outcome, Refusal> {
+    fn drop_secret(&mut self, name: &str) -> Result<ChangeOutcome, ChangeRejection> {
         let catalog = &self.catalog;
         if !catalog.secrets.contains_key(name) {
             return Err(undefined("secret", name));
@@ -140,10 +140,10 @@ impl MetaState {
         self.edit(|catalog| catalog.secrets.remove(name))
     }
 
-    fn rename(&mut self, id: ObjectId, name: &str, texts: &[(ObjectId, Option<String>, String)]) -> Result<Outcome, Refusal> {
+    fn rename(&mut self, id: ObjectId, name: &str, texts: &[(ObjectId, Option<String>, String)]) -> Result<ChangeOutcome, ChangeRejection> {
         let known = self.catalog.relations.get(&id).ok_or_else(|| missing(id))?;
         if self.catalog.find_any(&known.schema_name, name).is_some() {
-            return Err(Refusal::new(RefusalCode::DuplicateTable, format!("relation \"{name}\" already exists")));
+            return Err(ChangeRejection::new(RejectionCode::DuplicateTable, format!("relation \"{name}\" already exists")));
         }
         self.edit(|catalog| {
             if let Some(relation) = catalog.relations.get_mut(&id) {
@@ -158,23 +158,23 @@ impl MetaState {
     }
 
     /// Plans refer to a sequence only by id, so the catalog version is unchanged.
-    fn set_sequence(&mut self, id: ObjectId, from: &Sequence, to: &Sequence) -> Result<Outcome, Refusal> {
+    fn set_sequence(&mut self, id: ObjectId, from: &Sequence, to: &Sequence) -> Result<ChangeOutcome, ChangeRejection> {
         let known = self.catalog.relations.get(&id).and_then(|r| r.sequence.as_ref());
         let Some(known) = known else {
-            return Err(Refusal::new(RefusalCode::UndefinedTable, "the sequence does not exist any more"));
+            return Err(ChangeRejection::new(RejectionCode::UndefinedTable, "the sequence does not exist any more"));
         };
         if known != from {
-            return Err(Refusal::new(RefusalCode::Changed, "the sequence was changed concurrently"));
+            return Err(ChangeRejection::new(RejectionCode::Changed, "the sequence was changed concurrently"));
         }
         if let Some(relation) = Arc::make_mut(&mut self.catalog).relations.get_mut(&id) {
             Arc::make_mut(relation).sequence = Some(to.clone());
         }
-        Ok(Outcome::Done)
+        Ok(ChangeOutcome::Done)
     }
 
     /// Changes a table's columns. Relations with ids from `next_object` on are planned against the new columns.
-    fn alter_table(&mut self, new: &Relation, graph: Option<&FragmentGraph>, from: &[ColumnDef]) -> Result<Outcome, Refusal> {
-        let changed = || Refusal::new(RefusalCode::Changed, format!("table \"{}\" was altered concurrently", new.name));
+    fn alter_table(&mut self, new: &Relation, graph: Option<&FragmentGraph>, from: &[ColumnDef]) -> Result<ChangeOutcome, ChangeRejection> {
+        let changed = || ChangeRejection::new(RejectionCode::Changed, format!("table \"{}\" was altered concurrently", new.name));
         let known = self.catalog.relations.get(&new.id).filter(|r| r.has_columns(from) && !self.catalog.staged.contains_key(&r.id));
         let known = known.ok_or_else(changed)?;
         self.check_references(new)?;
@@ -196,10 +196,10 @@ impl MetaState {
             Some(graph) => {
                 let (mut graph, job) = (graph.clone(), job.ok_or_else(changed)?);
                 if !graph.take_over(job.id, &job.graph, |upstream| self.catalog.output_of(upstream)) {
-                    let mut refusal = Refusal::new(RefusalCode::NotReady, format!("table \"{}\" cannot be altered", new.name));
-                    refusal.detail = Some("Its plan was created by an older release and has a different structure.".into());
-                    refusal.hint = Some("Create another table with these columns, and INSERT INTO .. SELECT.".into());
-                    return Err(refusal);
+                    let mut rejection = ChangeRejection::new(RejectionCode::NotReady, format!("table \"{}\" cannot be altered", new.name));
+                    rejection.detail = Some("Its plan was created by an older release and has a different structure.".into());
+                    rejection.hint = Some("Create another table with these columns, and INSERT INTO .. SELECT.".into());
+                    return Err(rejection);
                 }
                 Some(Arc::new(graph))
             }
@@ -247,7 +247,7 @@ impl MetaState {
         if let (Some(graph), Some(job)) = (graph, catalog.jobs.get_mut(&new.id.into())) {
             Arc::make_mut(job).graph = graph;
         }
-        Ok(Outcome::Done)
+        Ok(ChangeOutcome::Done)
     }
 }
 

@@ -1,8 +1,8 @@
 //! Job dependencies and shard placement. Pure functions of the catalog, and the only place that decides shard counts.
 
-use eddyline_protocol::control::{BuildJob, Places};
+use eddyline_protocol::control::{BuildJob, ShardPlacement};
 use eddyline_protocol::plan::Parallelism;
-use eddyline_protocol::{Catalog, Edge, EdgeFrom, Fragment, Head, Job, Mutation};
+use eddyline_protocol::{BarrierMutation, Catalog, Edge, EdgeFrom, Fragment, FragmentHead, Job};
 use eddyline_types::{FragmentId, JobId, NodeId, vnode};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,23 +19,23 @@ pub fn upstream_jobs(catalog: &Catalog, job: &Job) -> BTreeSet<JobId> {
 }
 
 /// The mutation that connects a new job to running fragments; `None` if it reads no other job.
-pub fn attachment(job: &Job) -> Option<Mutation> {
+pub fn attachment(job: &Job) -> Option<BarrierMutation> {
     let edges: Vec<Edge> = outside_edges(job).cloned().collect();
-    (!edges.is_empty()).then_some(Mutation::Attach { edges })
+    (!edges.is_empty()).then_some(BarrierMutation::Attach { edges })
 }
 
 /// Chooses a node for every shard of jobs that are built together. The result includes their upstream fragments.
 ///
 /// Shards are spread starting at the least loaded node. A fragment that reads another's table is colocated with it, because it reads rows
 /// that are not uploaded yet. All DML queues are on one node, so that a transaction's changes share an epoch.
-pub fn place(catalog: &Catalog, jobs: &[BuildJob], running: &Places, nodes: &BTreeSet<NodeId>) -> Places {
+pub fn place(catalog: &Catalog, jobs: &[BuildJob], running: &ShardPlacement, nodes: &BTreeSet<NodeId>) -> ShardPlacement {
     let mut load: BTreeMap<NodeId, usize> = nodes.iter().map(|n| (*n, 0)).collect();
     for node in running.values().flatten() {
         load.entry(*node).and_modify(|shards| *shards += 1);
     }
-    let mut places = Places::new();
+    let mut places = ShardPlacement::new();
     let Some(mut entry) = nodes.first().copied() else { return places };
-    let queues = catalog.jobs.values().flat_map(|j| &j.graph.fragments).filter(|f| matches!(f.head, Head::Dml { .. }));
+    let queues = catalog.jobs.values().flat_map(|j| &j.graph.fragments).filter(|f| matches!(f.head, FragmentHead::Dml { .. }));
     let standing = queues.filter_map(|f| running.get(&f.id)).flatten().find(|n| nodes.contains(n));
     entry = standing.copied().unwrap_or(entry);
     for BuildJob { job, .. } in jobs {
@@ -43,7 +43,7 @@ pub fn place(catalog: &Catalog, jobs: &[BuildJob], running: &Places, nodes: &BTr
         order.sort_by_key(|node| (load[node], *node));
         for fragment in &job.graph.fragments {
             let chosen: Vec<NodeId> = match fragment.parallelism {
-                Parallelism::Single if matches!(fragment.head, Head::Dml { .. }) => vec![entry],
+                Parallelism::Single if matches!(fragment.head, FragmentHead::Dml { .. }) => vec![entry],
                 Parallelism::Single => vec![order[0]],
                 Parallelism::Default => {
                     let shards = job.parallelism.clamp(1, vnode::VNODE_COUNT as u32);
@@ -58,7 +58,7 @@ pub fn place(catalog: &Catalog, jobs: &[BuildJob], running: &Places, nodes: &BTr
             places.insert(fragment.id, chosen);
         }
     }
-    let followers = |places: &Places| -> Places {
+    let followers = |places: &ShardPlacement| -> ShardPlacement {
         let open = jobs.iter().flat_map(|j| j.job.graph.fragments.iter().map(move |f| (j, f))).filter(|(_, f)| !places.contains_key(&f.id));
         open.filter_map(|(build, fragment)| {
             let Parallelism::SameAs(edge) = fragment.parallelism else { return None };
@@ -75,19 +75,20 @@ pub fn place(catalog: &Catalog, jobs: &[BuildJob], running: &Places, nodes: &BTr
         places.extend(more);
     }
     let feeding = jobs.iter().flat_map(|j| &j.job.graph.edges).filter_map(sender);
-    let feeding: Places = feeding.filter(|id| !places.contains_key(id)).filter_map(|id| Some((id, running.get(&id)?.clone()))).collect();
+    let feeding: ShardPlacement =
+        feeding.filter(|id| !places.contains_key(id)).filter_map(|id| Some((id, running.get(&id)?.clone()))).collect();
     places.extend(feeding);
     places
 }
 
 /// The nodes with shards of a job, and those with upstream shards, which need routes to it.
-pub fn hosts(job: &Job, places: &Places) -> BTreeSet<NodeId> {
+pub fn hosts(job: &Job, places: &ShardPlacement) -> BTreeSet<NodeId> {
     let fragments = job.graph.fragments.iter().map(|f| f.id).chain(job.graph.edges.iter().filter_map(sender));
     fragments.filter_map(|id| places.get(&id)).flatten().copied().collect()
 }
 
 /// Whether a new placement would put fewer shards on unusable nodes, or spread them more evenly.
-pub fn would_gain(catalog: &Catalog, jobs: &[BuildJob], running: &Places, nodes: &BTreeSet<NodeId>) -> bool {
+pub fn would_improve(catalog: &Catalog, jobs: &[BuildJob], running: &ShardPlacement, nodes: &BTreeSet<NodeId>) -> bool {
     let own: BTreeSet<FragmentId> = jobs.iter().flat_map(|j| &j.job.graph.fragments).map(|f| f.id).collect();
     let mut others = running.clone();
     others.retain(|fragment, _| !own.contains(fragment));
@@ -97,7 +98,7 @@ pub fn would_gain(catalog: &Catalog, jobs: &[BuildJob], running: &Places, nodes:
 }
 
 /// The number of shards on unusable nodes, and the imbalance of the rest.
-fn cost(places: &Places, nodes: &BTreeSet<NodeId>) -> (usize, usize) {
+fn cost(places: &ShardPlacement, nodes: &BTreeSet<NodeId>) -> (usize, usize) {
     let mut load: BTreeMap<NodeId, usize> = BTreeMap::new();
     places.values().flatten().for_each(|node| *load.entry(*node).or_default() += 1);
     let outside = load.iter().filter(|(node, _)| !nodes.contains(node)).map(|(_, shards)| shards).sum();

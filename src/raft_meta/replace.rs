@@ -1,8 +1,8 @@
 //! Relations that take the place of others, in the replicated state.
 
-use crate::command::{Outcome, Refusal, RefusalCode};
+use crate::command::{ChangeOutcome, ChangeRejection, RejectionCode};
 use crate::state::MetaState;
-use eddyline_protocol::rights::Object;
+use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::ObjectId;
 use std::sync::Arc;
@@ -10,39 +10,39 @@ use std::sync::Arc;
 impl MetaState {
     /// Atomically swaps the names of each pair; the new relation inherits the owner, privileges and comments. Rejected while an old
     /// relation has a dependent that is not replaced with it.
-    pub(crate) fn swap(&mut self, pairs: &[(ObjectId, ObjectId)]) -> Result<Outcome, Refusal> {
+    pub(crate) fn swap(&mut self, pairs: &[(ObjectId, ObjectId)]) -> Result<ChangeOutcome, ChangeRejection> {
         for (old, new) in pairs {
             if let Some(gone) = [old, new].into_iter().find(|id| !self.catalog.relations.contains_key(id)) {
-                return Err(Refusal::new(RefusalCode::Changed, format!("relation with ID {gone} was dropped concurrently")));
+                return Err(ChangeRejection::new(RejectionCode::Changed, format!("relation with ID {gone} was dropped concurrently")));
             }
             if let Some(reader) = self.catalog.dependents(*old).find(|r| pairs.iter().all(|(old, _)| *old != r.id)) {
                 let message =
                     format!("{} {} was created concurrently and depends on the relation being replaced", reader.kind.name(), reader.name);
-                return Err(Refusal::new(RefusalCode::Changed, message));
+                return Err(ChangeRejection::new(RejectionCode::Changed, message));
             }
         }
         let catalog = self.change_catalog();
         for (old_id, new_id) in pairs {
             let (Some(old), Some(new)) = (catalog.relations.get(old_id).cloned(), catalog.relations.get(new_id).cloned()) else { continue };
-            hand_over(catalog, *old_id, *new_id);
+            inherit_from_predecessor(catalog, *old_id, *new_id);
             for (id, other) in [(old_id, &new), (new_id, &old)] {
                 if let Some(relation) = catalog.relations.get_mut(id).map(Arc::make_mut) {
                     (relation.schema_name, relation.name) = (other.schema_name.clone(), other.name.clone());
                 }
             }
         }
-        Ok(Outcome::Done)
+        Ok(ChangeOutcome::Done)
     }
 }
 
 /// Gives a relation the owner, privileges, comments, sequences and referencing foreign keys of its predecessor.
-pub(crate) fn hand_over(catalog: &mut Catalog, old: ObjectId, new: ObjectId) {
+pub(crate) fn inherit_from_predecessor(catalog: &mut Catalog, old: ObjectId, new: ObjectId) {
     let Some((owner, heir)) = catalog.relations.get(&old).map(|r| r.owner.clone()).zip(catalog.relations.get_mut(&new)) else { return };
     Arc::make_mut(heir).owner = owner;
     let heir = heir.clone();
-    match catalog.grants.remove(&Object::Relation(old)) {
-        Some(rights) => drop(catalog.grants.insert(Object::Relation(new), rights)),
-        None => drop(catalog.grants.remove(&Object::Relation(new))),
+    match catalog.grants.remove(&PrivilegeObject::Relation(old)) {
+        Some(privileges) => drop(catalog.grants.insert(PrivilegeObject::Relation(new), privileges)),
+        None => drop(catalog.grants.remove(&PrivilegeObject::Relation(new))),
     }
     let is_there = |column: &Option<String>| column.as_ref().is_none_or(|name| heir.has_commented(name));
     let comments = catalog.comments.iter().filter(|((of, column), _)| *of == old && is_there(column));

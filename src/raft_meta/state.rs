@@ -3,11 +3,13 @@
 //! `apply` is a pure function of state and command: no I/O, no clock, no randomness, ordered maps only. Replicas that
 //! applied the same log are equal byte by byte. Every refusal leaves the state as it was.
 
-use crate::command::{Change, Command, EpochCommit, NewRelation, Outcome, Refusal, RefusalCode};
-use eddyline_protocol::node::{NodeInfo, Role};
+use crate::command::{ChangeOutcome, ChangeRejection, EpochCommit, MetaChange, MetaCommand, NewRelation, RejectionCode};
+use eddyline_protocol::node::{NodeInfo, NodeRole};
 use eddyline_protocol::plan::NextIds;
-use eddyline_protocol::rights::Object;
-use eddyline_protocol::{Catalog, Frontier, Frontiers, Job, JobStatus, Relation, Version, VersionDelta, catalog::DEFAULT_SCHEMA, codec};
+use eddyline_protocol::privileges::PrivilegeObject;
+use eddyline_protocol::{
+    Catalog, Frontier, Frontiers, Job, JobStatus, Relation, StoreVersion, VersionDelta, catalog::DEFAULT_SCHEMA, codec,
+};
 use eddyline_types::{Epoch, JobId, NodeId, ObjectId, Result, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +20,7 @@ use std::sync::Arc;
 pub struct MetaState {
     pub catalog: Arc<Catalog>,
     /// Files and committed epochs.
-    pub version: Arc<Version>,
+    pub version: Arc<StoreVersion>,
     /// First free numbers of fragments, edges, operators and tables.
     pub next: NextIds,
     /// First free number of relations.
@@ -108,35 +110,35 @@ impl MetaState {
 
     /// Applies a command; `term` is that of its log entry. Returns one outcome per change. A command proposed in another term is rejected
     /// as a whole, since it was based on stale state.
-    pub fn apply(&mut self, command: &Command, term: u64) -> Vec<Outcome> {
+    pub fn apply(&mut self, command: &MetaCommand, term: u64) -> Vec<ChangeOutcome> {
         self.commands += 1;
         if command.term != term {
-            let refusal = Refusal::new(RefusalCode::Deposed, "the change was decided by a deposed leader");
-            return vec![Outcome::Refused(refusal); command.changes.len()];
+            let rejection = ChangeRejection::new(RejectionCode::Deposed, "the change was decided by a deposed leader");
+            return vec![ChangeOutcome::Rejected(rejection); command.changes.len()];
         }
-        command.changes.iter().map(|change| self.apply_change(change).unwrap_or_else(Outcome::Refused)).collect()
+        command.changes.iter().map(|change| self.apply_change(change).unwrap_or_else(ChangeOutcome::Rejected)).collect()
     }
 
-    fn apply_change(&mut self, change: &Change) -> Result<Outcome, Refusal> {
+    fn apply_change(&mut self, change: &MetaChange) -> Result<ChangeOutcome, ChangeRejection> {
         match change {
-            Change::CreateRelation(new) => self.create(new),
-            Change::SetJobStatus { jobs, status } => {
+            MetaChange::CreateRelation(new) => self.create(new),
+            MetaChange::SetJobStatus { jobs, status } => {
                 self.set_status(jobs, status);
-                Ok(Outcome::Done)
+                Ok(ChangeOutcome::Done)
             }
-            Change::DropRelations { ids } => self.drop_relations(ids),
-            Change::CommitEpoch(commit) if commit.changes.is_empty() => self.commit_epoch(commit),
-            Change::CommitEpoch(commit) => {
+            MetaChange::DropRelations { ids } => self.drop_relations(ids),
+            MetaChange::CommitEpoch(commit) if commit.changes.is_empty() => self.commit_epoch(commit),
+            MetaChange::CommitEpoch(commit) => {
                 let mut next = self.clone();
                 next.commit_epoch(commit)?;
                 next.apply_all(&commit.changes).inspect(|_| *self = next)
             }
-            Change::CommitCompaction { delta } => self.commit_compaction(delta),
-            Change::AdvanceFence(fence) => {
+            MetaChange::CommitCompaction { delta } => self.commit_compaction(delta),
+            MetaChange::AdvanceFence(fence) => {
                 self.version = Arc::new(self.version.fenced(fence));
-                Ok(Outcome::Done)
+                Ok(ChangeOutcome::Done)
             }
-            Change::EnableCodec(version) => {
+            MetaChange::EnableCodec(version) => {
                 if self.codec < codec::DATABASE_PRIVILEGES && *version >= codec::DATABASE_PRIVILEGES && !self.catalog.databases.is_empty() {
                     self.change_catalog().separate_database_privileges();
                 }
@@ -146,38 +148,40 @@ impl MetaState {
                     Arc::make_mut(&mut self.version).codec = self.codec;
                 }
                 self.retain_changes_of_all_subscriptions();
-                Ok(Outcome::Done)
+                Ok(ChangeOutcome::Done)
             }
-            Change::Migrate(new) => {
+            MetaChange::Migrate(new) => {
                 (self.catalog, self.version) = (Arc::new(new.catalog.clone()), Arc::new(new.version.clone()));
-                Ok(Outcome::Done)
+                Ok(ChangeOutcome::Done)
             }
-            Change::Catalog(change) => self.change_objects(change),
-            Change::Register { node, info } => self.register(*node, info),
-            Change::Restore { state, cluster, key } => self.restore(state, *cluster, key),
-            Change::Remove { node } => match self.nodes.remove(node) {
+            MetaChange::Catalog(change) => self.change_objects(change),
+            MetaChange::Register { node, info } => self.register(*node, info),
+            MetaChange::Restore { state, cluster, key } => self.restore(state, *cluster, key),
+            MetaChange::Remove { node } => match self.nodes.remove(node) {
                 Some(_) => self.discard(|staging| staging.node == *node),
-                None => Err(Refusal::new(RefusalCode::UndefinedObject, format!("node {node} does not exist"))),
+                None => Err(ChangeRejection::new(RejectionCode::UndefinedObject, format!("node {node} does not exist"))),
             },
-            Change::Lead { node } => {
+            MetaChange::Lead { node } => {
                 (self.leads, self.leader) = (self.leads + 1, *node);
-                Ok(Outcome::Done)
+                Ok(ChangeOutcome::Done)
             }
-            Change::Found { cluster, key } if self.cluster == 0 => {
+            MetaChange::Bootstrap { cluster, key } if self.cluster == 0 => {
                 (self.cluster, self.key) = (*cluster, key.clone());
-                Ok(Outcome::Done)
+                Ok(ChangeOutcome::Done)
             }
-            Change::Found { .. } => Err(Refusal::new(RefusalCode::DuplicateObject, "the cluster has an identity already")),
-            Change::ReserveEpochs { upto } => {
+            MetaChange::Bootstrap { .. } => {
+                Err(ChangeRejection::new(RejectionCode::DuplicateObject, "the cluster has an identity already"))
+            }
+            MetaChange::ReserveEpochs { upto } => {
                 self.reserved = self.reserved.max(*upto);
-                Ok(Outcome::Done)
+                Ok(ChangeOutcome::Done)
             }
         }
     }
 
     /// Nodes that run shards.
     pub fn compute_nodes(&self) -> BTreeSet<NodeId> {
-        self.nodes.iter().filter(|(_, node)| node.does(Role::Compute)).map(|(id, _)| *id).collect()
+        self.nodes.iter().filter(|(_, node)| node.has_role(NodeRole::Compute)).map(|(id, _)| *id).collect()
     }
 
     /// The committed frontiers of all jobs.
@@ -190,11 +194,12 @@ impl MetaState {
         Frontiers { jobs: self.catalog.jobs.values().map(frontier).collect() }
     }
 
-    fn restore(&mut self, backup: &[u8], cluster: u64, key: &[u8]) -> Result<Outcome, Refusal> {
+    fn restore(&mut self, backup: &[u8], cluster: u64, key: &[u8]) -> Result<ChangeOutcome, ChangeRejection> {
         if self.cluster != 0 || !self.catalog.relations.is_empty() {
-            return Err(Refusal::new(RefusalCode::DuplicateObject, "a backup can be restored only into a new cluster"));
+            return Err(ChangeRejection::new(RejectionCode::DuplicateObject, "a backup can be restored only into a new cluster"));
         }
-        let old = Self::decode(backup).map_err(|e| Refusal::new(RefusalCode::Stale, format!("the backup cannot be read: {e}")))?;
+        let old =
+            Self::decode(backup).map_err(|e| ChangeRejection::new(RejectionCode::Stale, format!("the backup cannot be read: {e}")))?;
         // Coordinator numbers are part of generations and must never be reused.
         let (commands, leads, leader) = (self.commands.max(old.commands), self.leads.max(old.leads) + 1, self.leader);
         // The backup's nodes are not part of the new cluster.
@@ -202,25 +207,25 @@ impl MetaState {
         self.discard(|_| true)
     }
 
-    fn register(&mut self, node: Option<NodeId>, info: &NodeInfo) -> Result<Outcome, Refusal> {
+    fn register(&mut self, node: Option<NodeId>, info: &NodeInfo) -> Result<ChangeOutcome, ChangeRejection> {
         if let Some(id) = node {
             if !self.nodes.contains_key(&id) {
                 let message = format!("node {id} does not belong to the cluster any more");
-                let mut refusal = Refusal::new(RefusalCode::UndefinedObject, message);
-                refusal.hint = Some("Start it with an empty data directory: it joins as a new node.".into());
-                return Err(refusal);
+                let mut rejection = ChangeRejection::new(RejectionCode::UndefinedObject, message);
+                rejection.hint = Some("Start it with an empty data directory: it joins as a new node.".into());
+                return Err(rejection);
             }
             self.nodes.insert(id, info.clone());
-            return Ok(Outcome::Registered(id));
+            return Ok(ChangeOutcome::Registered(id));
         }
         // An earlier node at this address has lost its data directory.
         self.nodes.retain(|_, known| known.address != info.address);
         self.last_node += 1;
         self.nodes.insert(NodeId(self.last_node), info.clone());
-        Ok(Outcome::Registered(NodeId(self.last_node)))
+        Ok(ChangeOutcome::Registered(NodeId(self.last_node)))
     }
 
-    fn create(&mut self, new: &NewRelation) -> Result<Outcome, Refusal> {
+    fn create(&mut self, new: &NewRelation) -> Result<ChangeOutcome, ChangeRejection> {
         let mut relation = new.relation.clone();
         for id in &relation.depends_on {
             self.check_readable(*id)?;
@@ -237,7 +242,7 @@ impl MetaState {
             let mut next = self.next;
             let mut graph = graph.clone();
             if !graph.renumber(id.into(), &mut next, |upstream| self.catalog.output_of(upstream)) {
-                return Err(Refusal::new(RefusalCode::BrokenGraph, "the plan reads a relation that does not exist"));
+                return Err(ChangeRejection::new(RejectionCode::BrokenGraph, "the plan reads a relation that does not exist"));
             }
             if let Some(table) = &mut relation.table {
                 table.0 += first_table - 1;
@@ -251,8 +256,8 @@ impl MetaState {
         let catalog = self.change_catalog();
         if let Some(staging) = &new.staging {
             catalog.staged.extend(ids.map(|id| (id, staging.clone())));
-        } else if let Some(rights) = catalog.rights_of_new(&relation) {
-            catalog.grants.insert(Object::Relation(id), rights);
+        } else if let Some(privileges) = catalog.initial_acl(&relation) {
+            catalog.grants.insert(PrivilegeObject::Relation(id), privileges);
         }
         catalog.relations.insert(id, Arc::new(relation));
         for (number, new) in new.sequences.iter().enumerate() {
@@ -267,24 +272,24 @@ impl MetaState {
             catalog.jobs.insert(job.id, Arc::new(job));
         }
         self.start_subscription(id);
-        Ok(Outcome::Created(id))
+        Ok(ChangeOutcome::Created(id))
     }
 
     /// Whether a new relation may read this one.
-    fn check_readable(&self, id: ObjectId) -> Result<(), Refusal> {
+    fn check_readable(&self, id: ObjectId) -> Result<(), ChangeRejection> {
         let Some(relation) = self.catalog.relations.get(&id).filter(|r| self.catalog.is_visible(r.id)) else {
             let message = format!("relation with ID {id} does not exist");
-            let mut refusal = Refusal::new(RefusalCode::UndefinedTable, message);
-            refusal.detail = Some("It was dropped while the statement was being planned.".into());
-            return Err(refusal);
+            let mut rejection = ChangeRejection::new(RejectionCode::UndefinedTable, message);
+            rejection.detail = Some("It was dropped while the statement was being planned.".into());
+            return Err(rejection);
         };
         match self.catalog.jobs.get(&id.into()).map(|j| &j.status) {
             Some(JobStatus::Quarantined { reason }) => {
                 let message = format!("{} \"{}\" is quarantined", relation.kind.name(), relation.name);
-                let mut refusal = Refusal::new(RefusalCode::NotReady, message);
-                refusal.detail = Some(reason.clone());
-                refusal.hint = Some("Fix the cause, then run RECOVER.".into());
-                Err(refusal)
+                let mut rejection = ChangeRejection::new(RejectionCode::NotReady, message);
+                rejection.detail = Some(reason.clone());
+                rejection.hint = Some("Fix the cause, then run RECOVER.".into());
+                Err(rejection)
             }
             Some(JobStatus::Running | JobStatus::Creating) | None => Ok(()),
         }
@@ -305,7 +310,7 @@ impl MetaState {
     }
 
     /// Also drops staged relations that depend on them, whose transactions will fail.
-    pub(crate) fn drop_relations(&mut self, ids: &[ObjectId]) -> Result<Outcome, Refusal> {
+    pub(crate) fn drop_relations(&mut self, ids: &[ObjectId]) -> Result<ChangeOutcome, ChangeRejection> {
         let mut ids: BTreeSet<ObjectId> = ids.iter().copied().collect();
         // One pass suffices: a dependent has a greater id than its dependencies.
         for staged in self.catalog.staged.keys().filter_map(|id| self.catalog.relations.get(id)) {
@@ -315,12 +320,12 @@ impl MetaState {
         }
         for id in &ids {
             let Some(relation) = self.catalog.relations.get(id) else {
-                return Err(Refusal::new(RefusalCode::UndefinedTable, format!("relation with ID {id} does not exist")));
+                return Err(ChangeRejection::new(RejectionCode::UndefinedTable, format!("relation with ID {id} does not exist")));
             };
             let all = self.catalog.dependents(*id).chain(self.catalog.referencing(*id).map(|(child, _)| child));
             let dependents: Vec<&Arc<Relation>> = all.filter(|d| !ids.contains(&d.id)).collect();
             if !dependents.is_empty() {
-                return Err(dependents_refusal(relation, &dependents));
+                return Err(dependents_rejection(relation, &dependents));
             }
         }
         let is_owned = |r: &&Arc<Relation>| r.owning_table().is_some_and(|table| ids.contains(&table));
@@ -338,23 +343,25 @@ impl MetaState {
                 tables.extend(job.graph.tables.iter().map(|t| t.id));
             }
         }
-        catalog.forget_rights();
+        catalog.remove_orphaned_acls();
         self.generations.retain(|job, _| !ids.contains(&ObjectId::from(*job)));
         if !tables.is_empty() {
             self.change_version(&VersionDelta { dropped: tables, ..VersionDelta::default() });
         }
-        Ok(Outcome::Done)
+        Ok(ChangeOutcome::Done)
     }
 
     /// Rejects a commit that names a file which garbage collection may have deleted.
-    fn check_fence(&self, delta: &VersionDelta) -> Result<(), Refusal> {
+    fn check_fence(&self, delta: &VersionDelta) -> Result<(), ChangeRejection> {
         match self.version.fenced_file(delta) {
-            Some(file) => Err(Refusal::new(RefusalCode::Fenced, format!("the commit is too late: {file} was released for deletion"))),
+            Some(file) => {
+                Err(ChangeRejection::new(RejectionCode::Fenced, format!("the commit is too late: {file} was released for deletion")))
+            }
             None => Ok(()),
         }
     }
 
-    fn commit_epoch(&mut self, commit: &EpochCommit) -> Result<Outcome, Refusal> {
+    fn commit_epoch(&mut self, commit: &EpochCommit) -> Result<ChangeOutcome, ChangeRejection> {
         self.check_fence(&commit.delta)?;
         let live = self.live_tables();
         let mut delta = commit.delta.clone();
@@ -369,8 +376,8 @@ impl MetaState {
             .into_iter()
             .collect();
         if let Some((table, _)) = delta.committed.iter().find(|(table, epoch)| *epoch <= self.committed(*table)) {
-            return Err(Refusal::new(
-                RefusalCode::Stale,
+            return Err(ChangeRejection::new(
+                RejectionCode::Stale,
                 format!(
                     "epoch {} of domain {} is not after the committed epoch {} of table {table}",
                     commit.epoch,
@@ -380,7 +387,7 @@ impl MetaState {
             ));
         }
         if !self.change_version(&delta) {
-            return Err(Refusal::new(RefusalCode::Stale, "the checkpoint removes files that are not there"));
+            return Err(ChangeRejection::new(RejectionCode::Stale, "the checkpoint removes files that are not there"));
         }
         let ready: Vec<JobId> =
             commit.ready.iter().copied().filter(|id| self.catalog.jobs.get(id).is_some_and(|j| j.status == JobStatus::Creating)).collect();
@@ -388,10 +395,10 @@ impl MetaState {
         for (job, generation) in commit.generations.iter().filter(|(job, _)| self.catalog.jobs.contains_key(job)) {
             note_end(self.generations.entry(*job).or_default(), *generation, commit.epoch);
         }
-        Ok(Outcome::Done)
+        Ok(ChangeOutcome::Done)
     }
 
-    fn commit_compaction(&mut self, delta: &VersionDelta) -> Result<Outcome, Refusal> {
+    fn commit_compaction(&mut self, delta: &VersionDelta) -> Result<ChangeOutcome, ChangeRejection> {
         self.check_fence(delta)?;
         let live = self.live_tables();
         let mut delta = delta.clone();
@@ -399,9 +406,9 @@ impl MetaState {
         delta.dropped =
             delta.added.iter().flat_map(|(_, sst)| sst.tables.iter().map(|t| t.table)).filter(|table| !live.contains(table)).collect();
         if self.change_version(&delta) {
-            Ok(Outcome::Done)
+            Ok(ChangeOutcome::Done)
         } else {
-            Err(Refusal::new(RefusalCode::Stale, "an input of the compaction is gone"))
+            Err(ChangeRejection::new(RejectionCode::Stale, "an input of the compaction is gone"))
         }
     }
 
@@ -430,11 +437,12 @@ impl MetaState {
     }
 }
 
-fn dependents_refusal(relation: &Relation, dependents: &[&Arc<Relation>]) -> Refusal {
+fn dependents_rejection(relation: &Relation, dependents: &[&Arc<Relation>]) -> ChangeRejection {
     let what = format!("{} {}", relation.kind.name(), relation.name);
-    let mut refusal = Refusal::new(RefusalCode::DependentObjects, format!("cannot drop {what} because other objects depend on it"));
+    let mut rejection =
+        ChangeRejection::new(RejectionCode::DependentObjects, format!("cannot drop {what} because other objects depend on it"));
     let lines: Vec<String> = dependents.iter().map(|d| format!("{} {} depends on {what}", d.kind.name(), d.name)).collect();
-    refusal.detail = Some(lines.join("\n"));
-    refusal.hint = Some("Use DROP ... CASCADE to drop the dependent objects too.".into());
-    refusal
+    rejection.detail = Some(lines.join("\n"));
+    rejection.hint = Some("Use DROP ... CASCADE to drop the dependent objects too.".into());
+    rejection
 }

@@ -1,9 +1,9 @@
 //! Subscriptions, their cursors and change feed retention in the replicated state.
 
-use crate::command::{Outcome, Refusal, RefusalCode};
+use crate::command::{ChangeOutcome, ChangeRejection, RejectionCode};
 use crate::state::MetaState;
 use eddyline_protocol::VersionDelta;
-use eddyline_protocol::subscription::{EXACT_POSITIONS, Position, Subscription};
+use eddyline_protocol::subscription::{EXACT_POSITIONS, FeedPosition, Subscription};
 use eddyline_types::{Epoch, ObjectId, TableId};
 use std::sync::Arc;
 
@@ -17,15 +17,15 @@ fn role_of(cursor: &str) -> Option<&str> {
 
 impl MetaState {
     /// Records that a relation has a change feed reader, and removes expired entries.
-    pub(crate) fn follow(&mut self, relation: ObjectId, now_ms: u64, until_ms: u64) -> Result<Outcome, Refusal> {
+    pub(crate) fn follow(&mut self, relation: ObjectId, now_ms: u64, until_ms: u64) -> Result<ChangeOutcome, ChangeRejection> {
         if self.catalog.relations.get(&relation).is_none_or(|r| r.table.is_none()) {
-            return Err(Refusal::new(RefusalCode::UndefinedTable, format!("relation with ID {relation} does not exist")));
+            return Err(ChangeRejection::new(RejectionCode::UndefinedTable, format!("relation with ID {relation} does not exist")));
         }
         // Plans do not depend on this, so the catalog version is unchanged.
         let followed = &mut Arc::make_mut(&mut self.catalog).followed;
         followed.retain(|_, until| *until > now_ms);
         followed.insert(relation, until_ms);
-        Ok(Outcome::Done)
+        Ok(ChangeOutcome::Done)
     }
 
     fn subscription_mut(&mut self, id: ObjectId) -> Option<&mut Subscription> {
@@ -69,30 +69,33 @@ impl MetaState {
     }
 
     /// Never moves a cursor back: the request of a cancelled statement may arrive after a later one.
-    pub(crate) fn advance_cursor(&mut self, id: ObjectId, cursor: &str, epoch: Epoch, rows: u64) -> Result<Outcome, Refusal> {
-        if self.subscription_mut(id).and_then(|s| s.position(cursor)) < Some(Position { epoch, rows }) {
+    pub(crate) fn advance_cursor(&mut self, id: ObjectId, cursor: &str, epoch: Epoch, rows: u64) -> Result<ChangeOutcome, ChangeRejection> {
+        if self.subscription_mut(id).and_then(|s| s.position(cursor)) < Some(FeedPosition { epoch, rows }) {
             self.set_cursor(id, cursor, Some(epoch))?;
             if let Some(subscription) = self.subscription_mut(id).filter(|_| rows > 0) {
                 subscription.offsets.insert(cursor.to_owned(), rows);
             }
         }
-        Ok(Outcome::Done)
+        Ok(ChangeOutcome::Done)
     }
 
     /// Sets the position of a subscription's cursor.
-    pub(crate) fn set_cursor(&mut self, id: ObjectId, cursor: &str, epoch: Option<Epoch>) -> Result<Outcome, Refusal> {
+    pub(crate) fn set_cursor(&mut self, id: ObjectId, cursor: &str, epoch: Option<Epoch>) -> Result<ChangeOutcome, ChangeRejection> {
         let Some(subscription) = self.subscription_mut(id) else {
-            return Err(Refusal::new(RefusalCode::UndefinedTable, "the subscription does not exist any more"));
+            return Err(ChangeRejection::new(RejectionCode::UndefinedTable, "the subscription does not exist any more"));
         };
         let of_role = subscription.cursors.keys().filter(|other| role_of(other) == role_of(cursor));
         match epoch {
             Some(_) if !subscription.cursors.contains_key(cursor) && of_role.count() >= MAX_CURSORS => {
-                return Err(Refusal::new(RefusalCode::NotReady, format!("a subscription has at most {MAX_CURSORS} cursors for each role")));
+                return Err(ChangeRejection::new(
+                    RejectionCode::NotReady,
+                    format!("a subscription has at most {MAX_CURSORS} cursors for each role"),
+                ));
             }
             Some(epoch) => drop(subscription.cursors.insert(cursor.to_owned(), epoch)),
             None => drop(subscription.cursors.remove(cursor)),
         }
         subscription.offsets.remove(cursor);
-        Ok(Outcome::Done)
+        Ok(ChangeOutcome::Done)
     }
 }

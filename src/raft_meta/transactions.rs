@@ -1,12 +1,12 @@
 //! Transactional DDL in the replicated state: a list of changes is applied whole or not at all.
 //!
-//! A session applies the same list to its own copy of the catalog ([`draft`]), so it sees exactly what its commit will produce.
+//! A session applies the same list to its own copy of the catalog ([`preview_catalog`]), so it sees exactly what its commit will produce.
 
-use crate::command::{Outcome, Refusal, RefusalCode};
+use crate::command::{ChangeOutcome, ChangeRejection, RejectionCode};
 use crate::state::MetaState;
 use eddyline_protocol::catalog::{CatalogChange, Notification};
-use eddyline_protocol::rights::Object;
-use eddyline_protocol::staging::Staging;
+use eddyline_protocol::privileges::PrivilegeObject;
+use eddyline_protocol::staging::StagingOwner;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::{ObjectId, Result};
 use std::sync::Arc;
@@ -15,42 +15,45 @@ use std::sync::Arc;
 const NOTIFICATION_BYTES: usize = 1 << 20;
 
 /// A catalog after some changes, or the reason why meta would refuse them.
-pub fn draft(catalog: &Arc<Catalog>, changes: &[CatalogChange]) -> Result<Arc<Catalog>> {
+pub fn preview_catalog(catalog: &Arc<Catalog>, changes: &[CatalogChange]) -> Result<Arc<Catalog>> {
     let next_object = catalog.relations.keys().next_back().map_or(1, |id| id.0 + 1);
     let mut state = MetaState { catalog: catalog.clone(), next_object, ..MetaState::default() };
-    state.apply_all(changes).map_err(|refusal| refusal.to_error())?;
+    state.apply_all(changes).map_err(|rejection| rejection.to_error())?;
     Ok(state.catalog)
 }
 
-fn concurrent(what: String) -> Refusal {
+fn concurrent(what: String) -> ChangeRejection {
     let hint = Some("Run the transaction again.".to_owned());
-    Refusal { hint, ..Refusal::new(RefusalCode::Changed, format!("could not serialize access: {what}")) }
+    ChangeRejection { hint, ..ChangeRejection::new(RejectionCode::Changed, format!("could not serialize access: {what}")) }
 }
 
-fn dropped() -> Refusal {
+fn dropped() -> ChangeRejection {
     concurrent("a relation of the transaction was dropped concurrently".into())
 }
 
 impl MetaState {
-    pub(crate) fn apply_all(&mut self, changes: &[CatalogChange]) -> Result<Outcome, Refusal> {
+    pub(crate) fn apply_all(&mut self, changes: &[CatalogChange]) -> Result<ChangeOutcome, ChangeRejection> {
         let mut next = self.clone();
         changes.iter().try_for_each(|change| next.change_objects(change).map(drop))?;
         *self = next;
-        Ok(Outcome::Done)
+        Ok(ChangeOutcome::Done)
     }
 
     /// Rejects a new relation whose name is taken or that refers to a missing object.
-    pub(crate) fn check_place(&self, relation: &Relation) -> Result<(), Refusal> {
+    pub(crate) fn check_place(&self, relation: &Relation) -> Result<(), ChangeRejection> {
         if !self.catalog.schemas.contains(&relation.schema_name) {
-            return Err(Refusal::new(RefusalCode::UndefinedSchema, format!("schema \"{}\" does not exist", relation.schema_name)));
+            return Err(ChangeRejection::new(
+                RejectionCode::UndefinedSchema,
+                format!("schema \"{}\" does not exist", relation.schema_name),
+            ));
         }
         if self.catalog.find_any(&relation.schema_name, &relation.name).is_some() {
-            return Err(Refusal::new(RefusalCode::DuplicateTable, format!("relation \"{}\" already exists", relation.name)));
+            return Err(ChangeRejection::new(RejectionCode::DuplicateTable, format!("relation \"{}\" already exists", relation.name)));
         }
         self.check_references(relation)
     }
 
-    pub(crate) fn check_references(&self, relation: &Relation) -> Result<(), Refusal> {
+    pub(crate) fn check_references(&self, relation: &Relation) -> Result<(), ChangeRejection> {
         let parents = relation.rules.foreign_keys.iter().map(|key| &key.parent).filter(|id| **id != relation.id);
         let is_gone = |id: &ObjectId| !self.catalog.relations.contains_key(id) || self.catalog.staged.contains_key(id);
         if parents.chain(&relation.depends_on).any(is_gone) {
@@ -59,39 +62,39 @@ impl MetaState {
         crate::types::check_columns(&self.catalog, relation)
     }
 
-    pub(crate) fn publish(&mut self, ids: &[ObjectId]) -> Result<Outcome, Refusal> {
+    pub(crate) fn publish(&mut self, ids: &[ObjectId]) -> Result<ChangeOutcome, ChangeRejection> {
         for id in ids {
             let relation = self.catalog.relations.get(id).filter(|_| self.catalog.staged.contains_key(id)).cloned().ok_or_else(dropped)?;
             self.check_place(&relation)?;
             let catalog = self.change_catalog();
             catalog.staged.remove(id);
-            if let Some(rights) = catalog.rights_of_new(&relation) {
-                catalog.grants.insert(Object::Relation(*id), rights);
+            if let Some(privileges) = catalog.initial_acl(&relation) {
+                catalog.grants.insert(PrivilegeObject::Relation(*id), privileges);
             }
         }
-        Ok(Outcome::Done)
+        Ok(ChangeOutcome::Done)
     }
 
-    fn published(&self, id: ObjectId) -> Result<&Arc<Relation>, Refusal> {
+    fn published(&self, id: ObjectId) -> Result<&Arc<Relation>, ChangeRejection> {
         self.catalog.relations.get(&id).filter(|_| !self.catalog.staged.contains_key(&id)).ok_or_else(dropped)
     }
 
-    fn check_readers(&self, relation: &Relation, known: impl Fn(ObjectId) -> bool) -> Result<(), Refusal> {
+    fn check_readers(&self, relation: &Relation, known: impl Fn(ObjectId) -> bool) -> Result<(), ChangeRejection> {
         let Some(new) = self.catalog.dependents(relation.id).find(|r| !known(r.id) && !self.catalog.staged.contains_key(&r.id)) else {
             return Ok(());
         };
         Err(concurrent(format!("{} \"{}\" was created concurrently and reads \"{}\"", new.kind.name(), new.name, relation.name)))
     }
 
-    pub(crate) fn expect(&self, seen: &Relation, readers: Option<&[ObjectId]>) -> Result<Outcome, Refusal> {
+    pub(crate) fn expect(&self, seen: &Relation, readers: Option<&[ObjectId]>) -> Result<ChangeOutcome, ChangeRejection> {
         let known = self.published(seen.id)?;
         if known.name != seen.name || known.rules != seen.rules || !known.has_columns(&seen.columns) {
             return Err(concurrent(format!("{} \"{}\" was altered concurrently", seen.kind.name(), seen.name)));
         }
-        self.check_readers(known, |id| readers.is_none_or(|readers| readers.contains(&id))).map(|()| Outcome::Done)
+        self.check_readers(known, |id| readers.is_none_or(|readers| readers.contains(&id))).map(|()| ChangeOutcome::Done)
     }
 
-    pub(crate) fn supersede(&mut self, pairs: &[(ObjectId, ObjectId)]) -> Result<Outcome, Refusal> {
+    pub(crate) fn supersede(&mut self, pairs: &[(ObjectId, ObjectId)]) -> Result<ChangeOutcome, ChangeRejection> {
         // An index that is rebuilt alone stays for the joins that read it.
         let is_joined = |old: ObjectId| {
             self.catalog.relations.get(&old).is_some_and(|r| r.index.is_some()) && self.catalog.dependents(old).next().is_some()
@@ -103,23 +106,23 @@ impl MetaState {
         for (old, new) in pairs {
             let catalog = self.change_catalog();
             let staging = catalog.staged.remove(new).ok_or_else(dropped)?;
-            crate::replace::hand_over(catalog, *old, *new);
+            crate::replace::inherit_from_predecessor(catalog, *old, *new);
             match catalog.relations.get_mut(old).filter(|_| retires).map(Arc::make_mut) {
                 Some(index) => index.name = index.retired_name(),
                 None => drop(catalog.staged.insert(*old, staging)),
             }
             self.restart_subscription(*new);
         }
-        pairs.iter().try_for_each(|(_, new)| self.check_references(self.published(*new)?)).map(|()| Outcome::Done)
+        pairs.iter().try_for_each(|(_, new)| self.check_references(self.published(*new)?)).map(|()| ChangeOutcome::Done)
     }
 
-    pub(crate) fn discard(&mut self, is_meant: impl Fn(&Staging) -> bool) -> Result<Outcome, Refusal> {
+    pub(crate) fn discard(&mut self, is_meant: impl Fn(&StagingOwner) -> bool) -> Result<ChangeOutcome, ChangeRejection> {
         let ids: Vec<ObjectId> = self.catalog.staged.iter().filter(|(_, staging)| is_meant(staging)).map(|(id, _)| *id).collect();
-        if ids.is_empty() { Ok(Outcome::Done) } else { self.drop_relations(&ids) }
+        if ids.is_empty() { Ok(ChangeOutcome::Done) } else { self.drop_relations(&ids) }
     }
 
     /// No statement depends on notifications: the catalog keeps its version.
-    pub(crate) fn notify(&mut self, notifications: &[Notification]) -> Outcome {
+    pub(crate) fn notify(&mut self, notifications: &[Notification]) -> ChangeOutcome {
         let log = &mut Arc::make_mut(&mut self.catalog).notifications;
         let mut bytes = 0;
         let fits = |old: &&Arc<Notification>| {
@@ -130,6 +133,6 @@ impl MetaState {
         log.newest.drain(..log.newest.len() - kept);
         log.newest.extend(notifications.iter().cloned().map(Arc::new));
         log.count += notifications.len() as u64;
-        Outcome::Done
+        ChangeOutcome::Done
     }
 }

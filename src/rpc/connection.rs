@@ -1,11 +1,11 @@
 //! One connection: a task that reads frames, a task that writes them, calls and streams in between.
 //!
 //! The reader blocks only on the socket, so credits and responses always get through. The writer fails if the peer accepts no bytes for
-//! [`WRITE_TIMEOUT`]. Each side sends a frame at least every [`ALIVE_INTERVAL`], and closes the connection after [`SILENCE`] without one.
+//! [`WRITE_TIMEOUT`]. Each side sends a frame at least every [`HEARTBEAT_INTERVAL`], and closes the connection after [`HEARTBEAT_TIMEOUT`] without one.
 
-use crate::frame::{Frame, FrameKind, MAX_FRAME_BYTES, protocol_error};
-use crate::handshake::{HANDSHAKE_TIMEOUT, Hello, greet};
-use crate::stream::{Shared, Stream, gone};
+use crate::frame::{FrameKind, MAX_FRAME_BYTES, RpcFrame, protocol_error};
+use crate::handshake::{HANDSHAKE_TIMEOUT, Hello, exchange_hello};
+use crate::stream::{FlowControl, RpcStream, connection_lost};
 use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_env::{clock, spawn};
@@ -23,27 +23,27 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 /// Capacity of the send queue.
-const QUEUE: usize = 256;
+const SEND_QUEUE_FRAMES: usize = 256;
 /// Limit on concurrent incoming calls; more are rejected.
 pub const MAX_CALLS: usize = 4096;
 /// A larger frame would close the connection for all its users.
-const MOST_IN_CALL: usize = MAX_FRAME_BYTES - 4096;
+const MAX_CALL_BYTES: usize = MAX_FRAME_BYTES - 4096;
 /// Streams that the other side may have open.
 pub const MAX_STREAMS: usize = 16_384;
 /// The connection fails if a write blocks for this long.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
 
 /// An idle side sends a heartbeat at this interval.
-pub const ALIVE_INTERVAL: Duration = Duration::from_millis(400);
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 /// The connection fails if nothing is received for this long.
-pub const SILENCE: Duration = Duration::from_secs(2);
+pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves incoming calls and streams.
 ///
 /// # Contract
 /// Calls and streams run concurrently and in any order. Handlers have no timeout; the caller has a deadline.
 #[async_trait]
-pub trait Handler: Send + Sync + 'static {
+pub trait RpcHandler: Send + Sync + 'static {
     /// Called after the handshake; an error ends the connection.
     fn admit(&self, _other: &Hello) -> Result<()> {
         Ok(())
@@ -53,53 +53,53 @@ pub trait Handler: Send + Sync + 'static {
     async fn call(&self, method: u32, payload: Bytes) -> Result<Bytes>;
 
     /// Serves a stream until it returns; an error is sent to the other side.
-    async fn stream(&self, method: u32, _opening: Bytes, _stream: &mut Stream) -> Result<()> {
+    async fn stream(&self, method: u32, _opening: Bytes, _stream: &mut RpcStream) -> Result<()> {
         Err(Error::internal(format!("no stream {method} is served here")))
     }
 }
 
-/// A live connection. Cheap to clone; it ends when the socket breaks or by [`Connection::close`].
+/// A live connection. Cheap to clone; it ends when the socket breaks or by [`RpcConnection::close`].
 #[derive(Clone)]
-pub struct Connection {
-    inner: Arc<Inner>,
+pub struct RpcConnection {
+    inner: Arc<ConnectionInner>,
 }
 
-struct Inner {
+struct ConnectionInner {
     other: Hello,
-    out: mpsc::Sender<Frame>,
-    table: Mutex<Table>,
+    out: mpsc::Sender<RpcFrame>,
+    table: Mutex<MultiplexTable>,
     calls: Arc<Semaphore>,
-    handler: Arc<dyn Handler>,
+    handler: Arc<dyn RpcHandler>,
     /// Why it ended.
     end: watch::Sender<Option<Error>>,
     accepts: u64,
 }
 
 #[derive(Default)]
-struct Table {
+struct MultiplexTable {
     next: u64,
     calls: BTreeMap<u64, oneshot::Sender<Result<Bytes>>>,
-    streams: BTreeMap<u64, Entry>,
+    streams: BTreeMap<u64, StreamEntry>,
     over: bool,
 }
 
-struct Entry {
-    shared: Arc<Shared>,
+struct StreamEntry {
+    shared: Arc<FlowControl>,
     inbox: Option<mpsc::UnboundedSender<Result<Bytes>>>,
 }
 
-impl Connection {
+impl RpcConnection {
     /// Performs the handshake and starts the reader and writer tasks. `connected`: this side opened the socket.
-    pub async fn start<T>(socket: T, own: &Hello, connected: bool, handler: Arc<dyn Handler>) -> Result<Self>
+    pub async fn start<T>(socket: T, own: &Hello, connected: bool, handler: Arc<dyn RpcHandler>) -> Result<Self>
     where
         T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let (framed, other) = greet(socket, own, HANDSHAKE_TIMEOUT).await?;
+        let (framed, other) = exchange_hello(socket, own, HANDSHAKE_TIMEOUT).await?;
         handler.admit(&other)?;
         let (sink, source) = framed.split();
-        let (out, queue) = mpsc::channel(QUEUE);
-        let table = Table { next: if connected { 1 } else { 2 }, ..Table::default() };
-        let inner = Arc::new(Inner {
+        let (out, queue) = mpsc::channel(SEND_QUEUE_FRAMES);
+        let table = MultiplexTable { next: if connected { 1 } else { 2 }, ..MultiplexTable::default() };
+        let inner = Arc::new(ConnectionInner {
             other,
             out,
             table: Mutex::new(table),
@@ -108,7 +108,7 @@ impl Connection {
             end: watch::channel(None).0,
             accepts: if connected { 0 } else { 1 },
         });
-        let this = Connection { inner };
+        let this = RpcConnection { inner };
         spawn::task("rpc-writer", this.clone().write_loop(sink, queue));
         spawn::task("rpc-reader", this.clone().read_loop(source));
         Ok(this)
@@ -129,25 +129,25 @@ impl Connection {
         let mut end = self.inner.end.subscribe();
         // Lives as long as we do: the sender is in `inner`.
         match end.wait_for(Option::is_some).await {
-            Ok(error) => error.clone().unwrap_or_else(gone),
-            Err(_) => gone(),
+            Ok(error) => error.clone().unwrap_or_else(connection_lost),
+            Err(_) => connection_lost(),
         }
     }
 
     /// Sends a request and waits at most `wait` for the response. After an `Unavailable` error the request may still have been executed.
     pub async fn call(&self, method: u32, payload: Bytes, wait: Duration) -> Result<Bytes> {
-        if payload.len() > MOST_IN_CALL {
+        if payload.len() > MAX_CALL_BYTES {
             return Err(Error::internal(format!("RPC request of {} bytes is too large", payload.len())));
         }
         let (sender, answer) = oneshot::channel();
         let id = self.register(|table, id| {
             table.calls.insert(id, sender);
         })?;
-        let mut frame = Frame::new(FrameKind::Call, id, payload);
+        let mut frame = RpcFrame::new(FrameKind::Call, id, payload);
         frame.method = method;
         let work = async {
-            self.inner.out.send(frame).await.map_err(|_| gone())?;
-            answer.await.map_err(|_| gone())?
+            self.inner.out.send(frame).await.map_err(|_| connection_lost())?;
+            answer.await.map_err(|_| connection_lost())?
         };
         let result = clock::timeout(wait, work).await;
         self.inner.table.lock().calls.remove(&id);
@@ -157,29 +157,29 @@ impl Connection {
     }
 
     /// Opens a stream.
-    pub async fn open(&self, method: u32, opening: Bytes, wait: Duration) -> Result<Stream> {
-        let shared = Shared::new();
+    pub async fn open(&self, method: u32, opening: Bytes, wait: Duration) -> Result<RpcStream> {
+        let shared = FlowControl::new();
         let (sender, inbox) = mpsc::unbounded_channel();
-        let entry = Entry { shared: shared.clone(), inbox: Some(sender) };
+        let entry = StreamEntry { shared: shared.clone(), inbox: Some(sender) };
         let id = self.register(|table, id| {
             table.streams.insert(id, entry);
         })?;
-        let mut frame = Frame::new(FrameKind::Open, id, opening);
+        let mut frame = RpcFrame::new(FrameKind::Open, id, opening);
         frame.method = method;
         let sent = clock::timeout(wait, self.inner.out.send(frame)).await;
-        sent.ok_or_else(|| Error::unavailable("timed out opening a stream to a node"))?.map_err(|_| gone())?;
-        Ok(Stream { id, shared, out: self.inner.out.clone(), inbox, closed: false, codec: self.inner.other.common_codec() })
+        sent.ok_or_else(|| Error::unavailable("timed out opening a stream to a node"))?.map_err(|_| connection_lost())?;
+        Ok(RpcStream { id, shared, out: self.inner.out.clone(), inbox, closed: false, codec: self.inner.other.common_codec() })
     }
 
     /// Closes the connection and fails all pending calls and streams.
     pub fn close(&self) {
-        self.finish(gone());
+        self.finish(connection_lost());
     }
 
-    fn register(&self, enter: impl FnOnce(&mut Table, u64)) -> Result<u64> {
+    fn register(&self, enter: impl FnOnce(&mut MultiplexTable, u64)) -> Result<u64> {
         let mut table = self.inner.table.lock();
         if table.over {
-            return Err(self.ended().unwrap_or_else(gone));
+            return Err(self.ended().unwrap_or_else(connection_lost));
         }
         let id = table.next;
         table.next += 2;
@@ -207,7 +207,7 @@ impl Connection {
         self.inner.end.send_replace(Some(error));
     }
 
-    async fn write_loop<T>(self, mut sink: SplitSink<Framed<T, LengthDelimitedCodec>, Bytes>, mut queue: mpsc::Receiver<Frame>)
+    async fn write_loop<T>(self, mut sink: SplitSink<Framed<T, LengthDelimitedCodec>, Bytes>, mut queue: mpsc::Receiver<RpcFrame>)
     where
         T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -215,7 +215,7 @@ impl Connection {
         loop {
             let frame = tokio::select! {
                 frame = queue.recv() => frame,
-                () = clock::sleep(ALIVE_INTERVAL) => Some(Frame::new(FrameKind::Alive, 0, Bytes::new())),
+                () = clock::sleep(HEARTBEAT_INTERVAL) => Some(RpcFrame::new(FrameKind::Heartbeat, 0, Bytes::new())),
                 _ = end.wait_for(Option::is_some) => None,
             };
             let Some(frame) = frame else { break };
@@ -249,17 +249,17 @@ impl Connection {
         let mut end = self.inner.end.subscribe();
         loop {
             let next = tokio::select! {
-                next = clock::timeout(SILENCE, source.next()) => next,
+                next = clock::timeout(HEARTBEAT_TIMEOUT, source.next()) => next,
                 _ = end.wait_for(Option::is_some) => return,
             };
             let Some(next) = next else {
                 return self.finish(Error::unavailable(format!("node {} is silent", self.inner.other.node)));
             };
             let taken = match next {
-                Some(Ok(bytes)) => Frame::read(bytes.freeze()).and_then(|frame| self.take(frame)),
-                Some(Err(e)) if e.kind() == ErrorKind::UnexpectedEof => Err(hung_up(self.inner.other.node)),
+                Some(Ok(bytes)) => RpcFrame::read(bytes.freeze()).and_then(|frame| self.take(frame)),
+                Some(Err(e)) if e.kind() == ErrorKind::UnexpectedEof => Err(closed_by_peer(self.inner.other.node)),
                 Some(Err(e)) => Err(Error::unavailable(format!("the connection to node {} broke: {e}", self.inner.other.node))),
-                None => Err(hung_up(self.inner.other.node)),
+                None => Err(closed_by_peer(self.inner.other.node)),
             };
             if let Err(error) = taken {
                 return self.finish(error);
@@ -268,13 +268,13 @@ impl Connection {
     }
 
     /// Deals with one frame without waiting; an error ends the connection.
-    fn take(&self, frame: Frame) -> Result<()> {
+    fn take(&self, frame: RpcFrame) -> Result<()> {
         let kind = FrameKind::try_from(frame.kind).unwrap_or(FrameKind::Unknown);
         match kind {
             FrameKind::Unknown => Err(protocol_error(format!("a frame of kind {}", frame.kind))),
-            FrameKind::Alive => Ok(()),
+            FrameKind::Heartbeat => Ok(()),
             FrameKind::Call => self.serve_call(frame),
-            FrameKind::Answer => {
+            FrameKind::Response => {
                 // A response that arrives after its call timed out is dropped.
                 if let Some(call) = self.inner.table.lock().calls.remove(&frame.stream) {
                     let _ = call.send(Ok(frame.payload));
@@ -328,25 +328,25 @@ impl Connection {
         }
     }
 
-    fn check_number(&self, frame: &Frame) -> Result<()> {
+    fn check_number(&self, frame: &RpcFrame) -> Result<()> {
         if frame.stream % 2 == self.inner.accepts { Ok(()) } else { Err(protocol_error("a stream number of the wrong side")) }
     }
 
-    fn serve_call(&self, frame: Frame) -> Result<()> {
+    fn serve_call(&self, frame: RpcFrame) -> Result<()> {
         self.check_number(&frame)?;
         let id = frame.stream;
         let Ok(permit) = self.inner.calls.clone().try_acquire_owned() else {
-            let busy = Frame::failure(id, &Error::unavailable("the node is busy"));
+            let busy = RpcFrame::failure(id, &Error::unavailable("the node is busy"));
             return self.inner.out.try_send(busy).map_err(|_| Error::unavailable("a node is not reading its responses"));
         };
         let this = self.clone();
         spawn::task("rpc-call", async move {
             let answer = match this.inner.handler.call(frame.method, frame.payload).await {
-                Ok(payload) if payload.len() > MOST_IN_CALL => {
-                    Frame::failure(id, &Error::internal(format!("RPC response of {} bytes is too large", payload.len())))
+                Ok(payload) if payload.len() > MAX_CALL_BYTES => {
+                    RpcFrame::failure(id, &Error::internal(format!("RPC response of {} bytes is too large", payload.len())))
                 }
-                Ok(payload) => Frame::new(FrameKind::Answer, id, payload),
-                Err(error) => Frame::failure(id, &error),
+                Ok(payload) => RpcFrame::new(FrameKind::Response, id, payload),
+                Err(error) => RpcFrame::failure(id, &error),
             };
             let _ = this.inner.out.send(answer).await;
             drop(permit);
@@ -354,22 +354,23 @@ impl Connection {
         Ok(())
     }
 
-    fn serve_stream(&self, frame: Frame) -> Result<()> {
+    fn serve_stream(&self, frame: RpcFrame) -> Result<()> {
         self.check_number(&frame)?;
         let id = frame.stream;
-        let shared = Shared::new();
+        let shared = FlowControl::new();
         let (sender, inbox) = mpsc::unbounded_channel();
         {
             let mut table = self.inner.table.lock();
             if table.streams.len() >= MAX_STREAMS {
-                let busy = Frame::failure(id, &Error::unavailable("the node has too many open streams"));
+                let busy = RpcFrame::failure(id, &Error::unavailable("the node has too many open streams"));
                 return self.inner.out.try_send(busy).map_err(|_| Error::unavailable("a node is not reading its responses"));
             }
-            if table.streams.insert(id, Entry { shared: shared.clone(), inbox: Some(sender) }).is_some() {
+            if table.streams.insert(id, StreamEntry { shared: shared.clone(), inbox: Some(sender) }).is_some() {
                 return Err(protocol_error("a stream number twice"));
             }
         }
-        let mut stream = Stream { id, shared, out: self.inner.out.clone(), inbox, closed: false, codec: self.inner.other.common_codec() };
+        let mut stream =
+            RpcStream { id, shared, out: self.inner.out.clone(), inbox, closed: false, codec: self.inner.other.common_codec() };
         let this = self.clone();
         spawn::task("rpc-stream", async move {
             match this.inner.handler.stream(frame.method, frame.payload, &mut stream).await {
@@ -382,6 +383,6 @@ impl Connection {
     }
 }
 
-fn hung_up(node: u64) -> Error {
+fn closed_by_peer(node: u64) -> Error {
     Error::unavailable(format!("node {node} hung up"))
 }

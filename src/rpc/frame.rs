@@ -16,7 +16,7 @@ pub enum FrameKind {
     /// A request; answered by `Answer` or `Failure` with the same stream number.
     Call = 1,
     /// The response to a call.
-    Answer = 2,
+    Response = 2,
     /// The error of a call, or the abnormal end of a stream.
     Failure = 3,
     /// Opens a stream; the payload goes to the handler.
@@ -28,11 +28,11 @@ pub enum FrameKind {
     /// The sender has closed its direction of a stream.
     Close = 7,
     /// Sent on an idle connection.
-    Alive = 8,
+    Heartbeat = 8,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Frame {
+pub struct RpcFrame {
     /// Number of the call or stream; odd ones are opened by the side that connected, even ones by the other.
     #[prost(uint64, tag = "1")]
     pub stream: u64,
@@ -49,10 +49,10 @@ pub struct Frame {
     pub payload: Bytes,
 }
 
-impl Frame {
+impl RpcFrame {
     /// A frame without method and credit.
     pub fn new(kind: FrameKind, stream: u64, payload: Bytes) -> Self {
-        Frame { stream, kind: kind as i32, method: 0, credit: 0, payload }
+        RpcFrame { stream, kind: kind as i32, method: 0, credit: 0, payload }
     }
 
     /// A frame that carries an error.
@@ -65,7 +65,7 @@ impl Frame {
             sqlstate: error.sqlstate().0.to_owned(),
             position: error.position(),
         };
-        Frame::new(FrameKind::Failure, stream, wire.encode_to_vec().into())
+        RpcFrame::new(FrameKind::Failure, stream, wire.encode_to_vec().into())
     }
 
     /// The error of a `Failure`.
@@ -78,7 +78,7 @@ impl Frame {
 
     /// Reads a frame's bytes.
     pub fn read(bytes: Bytes) -> Result<Self> {
-        Frame::decode(bytes).map_err(|e| protocol_error(format!("a frame that cannot be decoded: {e}")))
+        RpcFrame::decode(bytes).map_err(|e| protocol_error(format!("a frame that cannot be decoded: {e}")))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The first frame of each side: magic, protocol versions, cluster, node. Anything else ends the connection.
 
 use crate::frame::{codec, protocol_error};
-use crate::transport::Transport;
+use crate::transport::RpcTransport;
 use bytes::Bytes;
 use eddyline_env::clock;
 use eddyline_types::{Error, Result};
@@ -76,31 +76,31 @@ impl Hello {
 
 /// This node's handshake message and transport.
 #[derive(Clone, Debug)]
-pub struct Local {
+pub struct LocalEndpoint {
     pub(crate) hello: Hello,
-    pub(crate) transport: Transport,
+    pub(crate) transport: RpcTransport,
 }
 
-impl Local {
+impl LocalEndpoint {
     /// A node that reaches others by `transport`.
-    pub fn new(hello: Hello, transport: Transport) -> Self {
-        Local { hello, transport }
+    pub fn new(hello: Hello, transport: RpcTransport) -> Self {
+        LocalEndpoint { hello, transport }
     }
 
     /// Accepts only the node `wanted` as the peer.
     pub fn to(self, wanted: u64) -> Self {
-        Local { hello: self.hello.to(wanted), ..self }
+        LocalEndpoint { hello: self.hello.to(wanted), ..self }
     }
 }
 
-impl From<Hello> for Local {
+impl From<Hello> for LocalEndpoint {
     fn from(hello: Hello) -> Self {
-        Local::new(hello, Transport::tcp(None))
+        LocalEndpoint::new(hello, RpcTransport::tcp(None))
     }
 }
 
 /// Performs the handshake. Returns the framed socket and the peer's message.
-pub async fn greet<T>(socket: T, own: &Hello, timeout: Duration) -> Result<(Framed<T, LengthDelimitedCodec>, Hello)>
+pub async fn exchange_hello<T>(socket: T, own: &Hello, timeout: Duration) -> Result<(Framed<T, LengthDelimitedCodec>, Hello)>
 where
     T: AsyncRead + AsyncWrite + Unpin,
 {

@@ -20,10 +20,10 @@ pub mod tls;
 mod tls_test;
 pub mod transport;
 
-pub use connection::{Connection, Handler};
-pub use handshake::{CODEC_VERSION, Hello, Local};
-pub use peer::Peer;
-pub use server::Server;
-pub use stream::{Receiving, Sending, Stream};
-pub use tls::Tls;
-pub use transport::Transport;
+pub use connection::{RpcConnection, RpcHandler};
+pub use handshake::{CODEC_VERSION, Hello, LocalEndpoint};
+pub use peer::RpcPeer;
+pub use server::RpcServer;
+pub use stream::{ReceiveHalf, RpcStream, SendHalf};
+pub use tls::ClusterTls;
+pub use transport::RpcTransport;

@@ -1,7 +1,7 @@
 //! A client for one node: connects on demand, reuses the connection, and reconnects after a failure.
 
-use crate::connection::{Connection, Handler};
-use crate::handshake::{HANDSHAKE_TIMEOUT, Local};
+use crate::connection::{RpcConnection, RpcHandler};
+use crate::handshake::{HANDSHAKE_TIMEOUT, LocalEndpoint};
 use bytes::Bytes;
 use eddyline_env::clock;
 use eddyline_types::{Error, ErrorKind, Result};
@@ -14,40 +14,40 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Cheap to clone; clones share the connection.
 #[derive(Clone)]
-pub struct Peer {
-    inner: Arc<Inner>,
+pub struct RpcPeer {
+    inner: Arc<PeerInner>,
 }
 
-struct Inner {
+struct PeerInner {
     address: String,
-    own: Local,
-    handler: Arc<dyn Handler>,
-    connection: Mutex<Option<Connection>>,
+    own: LocalEndpoint,
+    handler: Arc<dyn RpcHandler>,
+    connection: Mutex<Option<RpcConnection>>,
 }
 
-impl Peer {
+impl RpcPeer {
     /// Does not connect yet. `handler` serves the peer's calls on this connection.
-    pub fn new(address: impl Into<String>, own: impl Into<Local>, handler: Arc<dyn Handler>) -> Self {
-        Peer { inner: Arc::new(Inner { address: address.into(), own: own.into(), handler, connection: Mutex::new(None) }) }
+    pub fn new(address: impl Into<String>, own: impl Into<LocalEndpoint>, handler: Arc<dyn RpcHandler>) -> Self {
+        RpcPeer { inner: Arc::new(PeerInner { address: address.into(), own: own.into(), handler, connection: Mutex::new(None) }) }
     }
 
     /// The connection, made if there is none. At most one attempt is under way; others wait for it.
-    pub async fn connection(&self) -> Result<Connection> {
+    pub async fn connection(&self) -> Result<RpcConnection> {
         let mut slot = self.inner.connection.lock().await;
         if let Some(connection) = slot.as_ref().filter(|c| c.ended().is_none()) {
             return Ok(connection.clone());
         }
         let away = |why: &dyn std::fmt::Display| Error::unavailable(format!("cannot connect to node at {}: {why}", self.inner.address));
-        let (Local { hello, transport }, handler) = (&self.inner.own, self.inner.handler.clone());
+        let (LocalEndpoint { hello, transport }, handler) = (&self.inner.own, self.inner.handler.clone());
         let socket = clock::timeout(CONNECT_TIMEOUT, transport.network.connect(&self.inner.address))
             .await
             .ok_or_else(|| away(&"timed out"))?
             .map_err(|e| away(&e))?;
         let connection = match &transport.tls {
-            None => Connection::start(socket, hello, true, handler).await?,
+            None => RpcConnection::start(socket, hello, true, handler).await?,
             Some(tls) => {
                 let secured = clock::timeout(HANDSHAKE_TIMEOUT, tls.connect(&self.inner.address, socket)).await;
-                Connection::start(secured.unwrap_or_else(|| Err(away(&"no TLS handshake in time")))?, hello, true, handler).await?
+                RpcConnection::start(secured.unwrap_or_else(|| Err(away(&"no TLS handshake in time")))?, hello, true, handler).await?
             }
         };
         *slot = Some(connection.clone());

@@ -1,8 +1,8 @@
 //! Accepts connections of other nodes.
 
-use crate::connection::{Connection, Handler};
-use crate::handshake::{HANDSHAKE_TIMEOUT, Local};
-use crate::transport::{Listener, Socket};
+use crate::connection::{RpcConnection, RpcHandler};
+use crate::handshake::{HANDSHAKE_TIMEOUT, LocalEndpoint};
+use crate::transport::{Socket, SocketListener};
 use eddyline_env::{clock, spawn};
 use eddyline_types::{Error, Result};
 use std::net::SocketAddr;
@@ -13,21 +13,21 @@ use tokio::sync::{Semaphore, watch};
 pub const MAX_CONNECTIONS: usize = 256;
 
 /// A listening server. Dropping it stops accepting and ends its connections.
-pub struct Server {
+pub struct RpcServer {
     address: SocketAddr,
     stop: watch::Sender<bool>,
 }
 
-impl Server {
+impl RpcServer {
     /// Listens and serves with `handler`.
-    pub async fn start(address: &str, own: impl Into<Local>, handler: Arc<dyn Handler>) -> Result<Self> {
+    pub async fn start(address: &str, own: impl Into<LocalEndpoint>, handler: Arc<dyn RpcHandler>) -> Result<Self> {
         let failed = |e: std::io::Error| Error::unavailable(format!("cannot listen on {address}: {e}"));
-        let own: Local = own.into();
+        let own: LocalEndpoint = own.into();
         let listener = own.transport.network.listen(address).await.map_err(failed)?;
         let bound = listener.address().map_err(failed)?;
         let (stop, stopped) = watch::channel(false);
         spawn::task("rpc-server", accept_loop(listener, own, handler, stopped));
-        Ok(Server { address: bound, stop })
+        Ok(RpcServer { address: bound, stop })
     }
 
     /// The bound address.
@@ -36,13 +36,18 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for RpcServer {
     fn drop(&mut self) {
         self.stop.send_replace(true);
     }
 }
 
-async fn accept_loop(listener: Box<dyn Listener>, own: Local, handler: Arc<dyn Handler>, mut stopped: watch::Receiver<bool>) {
+async fn accept_loop(
+    listener: Box<dyn SocketListener>,
+    own: LocalEndpoint,
+    handler: Arc<dyn RpcHandler>,
+    mut stopped: watch::Receiver<bool>,
+) {
     let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let Ok(slot) = slots.clone().acquire_owned().await else { return };
@@ -75,9 +80,9 @@ async fn accept_loop(listener: Box<dyn Listener>, own: Local, handler: Arc<dyn H
     }
 }
 
-async fn start(socket: Socket, own: &Local, handler: Arc<dyn Handler>) -> Result<Connection> {
-    let Some(tls) = &own.transport.tls else { return Connection::start(socket, &own.hello, false, handler).await };
+async fn start(socket: Socket, own: &LocalEndpoint, handler: Arc<dyn RpcHandler>) -> Result<RpcConnection> {
+    let Some(tls) = &own.transport.tls else { return RpcConnection::start(socket, &own.hello, false, handler).await };
     let secured = clock::timeout(HANDSHAKE_TIMEOUT, tls.accept(socket)).await;
     let secured = secured.unwrap_or_else(|| Err(Error::unavailable("no TLS handshake in time")))?;
-    Connection::start(secured, &own.hello, false, handler).await
+    RpcConnection::start(secured, &own.hello, false, handler).await
 }

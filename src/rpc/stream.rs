@@ -1,7 +1,7 @@
 //! Streams inside a connection: each direction has a window of bytes; the sender waits for credit, the receiver gives it back as it
 //! consumes. So a slow receiver stops its sender and nobody else, and what is buffered is bounded by the window.
 
-use crate::frame::{Frame, FrameKind, protocol_error};
+use crate::frame::{FrameKind, RpcFrame, protocol_error};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use eddyline_env::clock;
 use eddyline_types::{Error, Result};
@@ -16,16 +16,16 @@ pub const WINDOW_BYTES: usize = 8 << 20;
 pub const MAX_MESSAGE_BYTES: usize = WINDOW_BYTES / 2;
 
 /// Flow-control state that a stream shares with its connection.
-pub(crate) struct Shared {
+pub(crate) struct FlowControl {
     /// Bytes that we may send.
     pub credit: Semaphore,
     /// Bytes received whose credit is not returned yet.
     pub received: Mutex<usize>,
 }
 
-impl Shared {
+impl FlowControl {
     pub fn new() -> Arc<Self> {
-        Arc::new(Shared { credit: Semaphore::new(WINDOW_BYTES), received: Mutex::new(0) })
+        Arc::new(FlowControl { credit: Semaphore::new(WINDOW_BYTES), received: Mutex::new(0) })
     }
 
     /// Accounts for received bytes. Returns `false` if the peer exceeded its window.
@@ -46,10 +46,10 @@ impl Shared {
 }
 
 /// One end of a stream. Dropping it ends our direction.
-pub struct Stream {
+pub struct RpcStream {
     pub(crate) id: u64,
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) out: mpsc::Sender<Frame>,
+    pub(crate) shared: Arc<FlowControl>,
+    pub(crate) out: mpsc::Sender<RpcFrame>,
     /// Bounded by the flow-control window.
     pub(crate) inbox: mpsc::UnboundedReceiver<Result<Bytes>>,
     pub(crate) closed: bool,
@@ -58,37 +58,37 @@ pub struct Stream {
 }
 
 /// The sending direction of a stream.
-pub struct Sending<'s> {
+pub struct SendHalf<'s> {
     id: u64,
-    shared: &'s Shared,
-    out: &'s mpsc::Sender<Frame>,
+    shared: &'s FlowControl,
+    out: &'s mpsc::Sender<RpcFrame>,
 }
 
 /// The receiving direction of a stream.
-pub struct Receiving<'s> {
+pub struct ReceiveHalf<'s> {
     id: u64,
-    shared: &'s Shared,
-    out: &'s mpsc::Sender<Frame>,
+    shared: &'s FlowControl,
+    out: &'s mpsc::Sender<RpcFrame>,
     inbox: &'s mut mpsc::UnboundedReceiver<Result<Bytes>>,
 }
 
-impl Sending<'_> {
+impl SendHalf<'_> {
     /// Sends a message of at most [`MAX_MESSAGE_BYTES`]; waits for credit, at most `wait`.
     pub async fn send(&self, message: Bytes, wait: Duration) -> Result<()> {
         if message.len() > MAX_MESSAGE_BYTES {
             return Err(Error::internal(format!("stream message of {} bytes is too large", message.len())));
         }
         let work = async {
-            let permit = self.shared.credit.acquire_many(message.len() as u32).await.map_err(|_| gone())?;
+            let permit = self.shared.credit.acquire_many(message.len() as u32).await.map_err(|_| connection_lost())?;
             permit.forget();
-            self.out.send(Frame::new(FrameKind::Data, self.id, message)).await.map_err(|_| gone())
+            self.out.send(RpcFrame::new(FrameKind::Data, self.id, message)).await.map_err(|_| connection_lost())
         };
         clock::timeout(wait, work).await.unwrap_or_else(|| Err(Error::unavailable("timed out sending to a stream")))
     }
 }
 
-impl Sending<'_> {
-    /// Sends a message of any length in fragments, each with a leading continuation flag. Read by [`Receiving::next_long`].
+impl SendHalf<'_> {
+    /// Sends a message of any length in fragments, each with a leading continuation flag. Read by [`ReceiveHalf::next_long`].
     pub async fn send_long(&self, pieces: &[&[u8]], wait: Duration) -> Result<()> {
         let length: usize = pieces.iter().map(|p| p.len()).sum();
         let mut whole = BytesMut::with_capacity(1 + length);
@@ -108,8 +108,8 @@ impl Sending<'_> {
     }
 }
 
-impl Receiving<'_> {
-    /// The next message that [`Sending::send_long`] sent; `None` at the end of the stream.
+impl ReceiveHalf<'_> {
+    /// The next message that [`SendHalf::send_long`] sent; `None` at the end of the stream.
     pub async fn next_long(&mut self) -> Result<Option<Bytes>> {
         let Some(mut bytes) = self.next().await? else { return Ok(None) };
         let cut = || protocol_error("half a message");
@@ -130,7 +130,7 @@ impl Receiving<'_> {
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         let Some(message) = self.inbox.recv().await.transpose()? else { return Ok(None) };
         *self.shared.received.lock() -= message.len();
-        let mut credit = Frame::new(FrameKind::Credit, self.id, Bytes::new());
+        let mut credit = RpcFrame::new(FrameKind::Credit, self.id, Bytes::new());
         credit.credit = message.len() as u32;
         // The connection may be gone already; what was received still counts.
         let _ = self.out.send(credit).await;
@@ -138,11 +138,11 @@ impl Receiving<'_> {
     }
 }
 
-impl Stream {
+impl RpcStream {
     /// Borrows both directions for concurrent use.
-    pub fn split(&mut self) -> (Sending<'_>, Receiving<'_>) {
+    pub fn split(&mut self) -> (SendHalf<'_>, ReceiveHalf<'_>) {
         let (id, shared, out) = (self.id, &*self.shared, &self.out);
-        (Sending { id, shared, out }, Receiving { id, shared, out, inbox: &mut self.inbox })
+        (SendHalf { id, shared, out }, ReceiveHalf { id, shared, out, inbox: &mut self.inbox })
     }
 
     /// Sends a message of at most [`MAX_MESSAGE_BYTES`]; waits for credit, at most `wait`.
@@ -159,28 +159,28 @@ impl Stream {
     pub async fn close(&mut self) {
         if !self.closed {
             self.closed = true;
-            let _ = self.out.send(Frame::new(FrameKind::Close, self.id, Bytes::new())).await;
+            let _ = self.out.send(RpcFrame::new(FrameKind::Close, self.id, Bytes::new())).await;
         }
     }
 }
 
-impl Stream {
+impl RpcStream {
     /// Ends both directions with an error.
     pub(crate) async fn fail(&mut self, error: &Error) {
         self.closed = true;
-        let _ = self.out.send(Frame::failure(self.id, error)).await;
+        let _ = self.out.send(RpcFrame::failure(self.id, error)).await;
     }
 }
 
-impl Drop for Stream {
+impl Drop for RpcStream {
     fn drop(&mut self) {
         if !self.closed {
-            let frame = Frame::failure(self.id, &Error::cancelled("the stream was dropped"));
+            let frame = RpcFrame::failure(self.id, &Error::cancelled("the stream was dropped"));
             let _ = self.out.try_send(frame);
         }
     }
 }
 
-pub(crate) fn gone() -> Error {
+pub(crate) fn connection_lost() -> Error {
     Error::unavailable("the connection to a node was lost")
 }

@@ -1,9 +1,9 @@
 //! Calls and streams over real sockets and in-memory pipes; garbage, wrong versions and peers that do not read.
 
-use crate::frame::{Frame, FrameKind, codec};
-use crate::handshake::{Hello, greet};
+use crate::frame::{FrameKind, RpcFrame, codec};
+use crate::handshake::{Hello, exchange_hello};
 use crate::stream::{MAX_MESSAGE_BYTES, WINDOW_BYTES};
-use crate::{Connection, Handler, Peer, Server, Stream};
+use crate::{RpcConnection, RpcHandler, RpcPeer, RpcServer, RpcStream};
 use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_types::{Error, ErrorKind, Result};
@@ -24,7 +24,7 @@ const DOUBLE: u32 = 4;
 struct Echo;
 
 #[async_trait]
-impl Handler for Echo {
+impl RpcHandler for Echo {
     async fn call(&self, method: u32, payload: Bytes) -> Result<Bytes> {
         match method {
             ECHO => Ok(payload),
@@ -36,7 +36,7 @@ impl Handler for Echo {
         }
     }
 
-    async fn stream(&self, method: u32, opening: Bytes, stream: &mut Stream) -> Result<()> {
+    async fn stream(&self, method: u32, opening: Bytes, stream: &mut RpcStream) -> Result<()> {
         if method != DOUBLE {
             return Err(Error::internal("no such stream"));
         }
@@ -53,21 +53,21 @@ fn hello(node: u64) -> Hello {
     Hello::new("test", node)
 }
 
-async fn server() -> (Server, Peer) {
-    let server = Server::start("127.0.0.1:0", hello(1), Arc::new(Echo)).await.unwrap();
-    let peer = Peer::new(server.address().to_string(), hello(2), Arc::new(Echo));
+async fn server() -> (RpcServer, RpcPeer) {
+    let server = RpcServer::start("127.0.0.1:0", hello(1), Arc::new(Echo)).await.unwrap();
+    let peer = RpcPeer::new(server.address().to_string(), hello(2), Arc::new(Echo));
     (server, peer)
 }
 
 /// A connection on one side, and the bare frames of the other.
-async fn bare() -> (Connection, Framed<DuplexStream, LengthDelimitedCodec>) {
+async fn bare() -> (RpcConnection, Framed<DuplexStream, LengthDelimitedCodec>) {
     let (ours, theirs) = tokio::io::duplex(1 << 16);
     let (own, other) = (hello(1), hello(2));
-    let (connection, framed) = tokio::join!(Connection::start(ours, &own, false, Arc::new(Echo)), greet(theirs, &other, WAIT));
+    let (connection, framed) = tokio::join!(RpcConnection::start(ours, &own, false, Arc::new(Echo)), exchange_hello(theirs, &other, WAIT));
     (connection.unwrap(), framed.unwrap().0)
 }
 
-async fn ended(connection: &Connection) -> Error {
+async fn ended(connection: &RpcConnection) -> Error {
     tokio::time::timeout(WAIT, connection.wait_ended()).await.unwrap()
 }
 
@@ -94,7 +94,7 @@ async fn a_peer_reconnects_after_the_server_was_away() {
     drop(server);
     ended(&old).await;
     assert_eq!(peer.call(ECHO, Bytes::new(), WAIT).await.unwrap_err().kind(), ErrorKind::Unavailable);
-    let _server = Server::start(&address, hello(1), Arc::new(Echo)).await.unwrap();
+    let _server = RpcServer::start(&address, hello(1), Arc::new(Echo)).await.unwrap();
     peer.call(ECHO, Bytes::new(), WAIT).await.unwrap();
 }
 
@@ -146,7 +146,7 @@ async fn garbage_wrong_versions_and_foreign_clusters_are_refused() {
         tokio::time::timeout(WAIT, socket.read_to_end(&mut rest)).await.unwrap().ok();
         assert!(rest.len() < 200, "{garbage:?}");
     }
-    let foreign = Peer::new(server.address().to_string(), Hello::new("other", 3), Arc::new(Echo));
+    let foreign = RpcPeer::new(server.address().to_string(), Hello::new("other", 3), Arc::new(Echo));
     let error = foreign.call(ECHO, Bytes::new(), WAIT).await.unwrap_err();
     assert!(error.message().contains("belongs to cluster"), "{error}");
     let (ours, theirs) = tokio::io::duplex(1 << 16);
@@ -158,10 +158,10 @@ async fn garbage_wrong_versions_and_foreign_clusters_are_refused() {
     }
     let mut framed = Framed::new(theirs, codec());
     framed.send(Bytes::from(newer)).await.unwrap();
-    let error = greet(ours, &hello(1), WAIT).await.map(|_| ()).unwrap_err();
+    let error = exchange_hello(ours, &hello(1), WAIT).await.map(|_| ()).unwrap_err();
     assert!(error.message().contains("speaks version 2"), "{error}");
     // An address that went to another node.
-    let lost = Peer::new(server.address().to_string(), hello(3).to(7), Arc::new(Echo));
+    let lost = RpcPeer::new(server.address().to_string(), hello(3).to(7), Arc::new(Echo));
     let error = lost.call(ECHO, Bytes::new(), WAIT).await.unwrap_err();
     assert!(error.message().contains("expected node 7, but node 1 is at its address"), "{error}");
     // Nobody else noticed.
@@ -171,21 +171,21 @@ async fn garbage_wrong_versions_and_foreign_clusters_are_refused() {
 #[tokio::test]
 async fn a_silent_peer_is_given_up() {
     let (ours, _theirs) = tokio::io::duplex(1 << 16);
-    let error = greet(ours, &hello(1), Duration::from_millis(50)).await.map(|_| ()).unwrap_err();
+    let error = exchange_hello(ours, &hello(1), Duration::from_millis(50)).await.map(|_| ()).unwrap_err();
     assert!(error.message().contains("handshake with a node timed out"), "{error}");
 }
 
 #[tokio::test]
 async fn frames_that_break_the_protocol_end_the_connection() {
-    let data = |stream, bytes| Frame::new(FrameKind::Data, stream, Bytes::from(vec![0; bytes]));
-    let mut open = Frame::new(FrameKind::Open, 3, Bytes::new());
+    let data = |stream, bytes| RpcFrame::new(FrameKind::Data, stream, Bytes::from(vec![0; bytes]));
+    let mut open = RpcFrame::new(FrameKind::Open, 3, Bytes::new());
     open.method = DOUBLE;
-    let mut credit = Frame::new(FrameKind::Credit, 3, Bytes::new());
+    let mut credit = RpcFrame::new(FrameKind::Credit, 3, Bytes::new());
     credit.credit = u32::MAX;
     let cases: Vec<(&str, Vec<Bytes>)> = vec![
         ("cannot be decoded", vec![Bytes::from_static(b"\xff\xff\xff\xff")]),
-        ("kind 42", vec![Frame { kind: 42, ..data(1, 0) }.encode_to_vec().into()]),
-        ("wrong side", vec![Frame::new(FrameKind::Call, 2, Bytes::new()).encode_to_vec().into()]),
+        ("kind 42", vec![RpcFrame { kind: 42, ..data(1, 0) }.encode_to_vec().into()]),
+        ("wrong side", vec![RpcFrame::new(FrameKind::Call, 2, Bytes::new()).encode_to_vec().into()]),
         ("more credit", vec![open.encode_to_vec().into(), credit.encode_to_vec().into()]),
         ("stream number twice", vec![open.encode_to_vec().into(), open.encode_to_vec().into()]),
         (

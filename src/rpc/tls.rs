@@ -13,12 +13,12 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 /// A node's TLS server and client configuration. Cheap to clone.
 #[derive(Clone)]
-pub struct Tls {
+pub struct ClusterTls {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
 }
 
-impl Tls {
+impl ClusterTls {
     /// Reads the node's certificate chain, its key and the trusted CA certificates from PEM files.
     pub fn load(certificate: &Path, key: &Path, authority: &Path) -> Result<Self> {
         let (own, private) = (pem::certificates(certificate)?, pem::private_key(key)?);
@@ -35,7 +35,7 @@ impl Tls {
             .with_protocol_versions(&[&rustls::version::TLS13])
             .and_then(|b| b.with_root_certificates(roots).with_client_auth_cert(own, private))
             .map_err(|e| pem::unusable(certificate, &e))?;
-        Ok(Tls { acceptor: TlsAcceptor::from(Arc::new(server)), connector: TlsConnector::from(Arc::new(client)) })
+        Ok(ClusterTls { acceptor: TlsAcceptor::from(Arc::new(server)), connector: TlsConnector::from(Arc::new(client)) })
     }
 
     /// The server side of the handshake.
@@ -52,7 +52,7 @@ impl Tls {
     }
 }
 
-impl std::fmt::Debug for Tls {
+impl std::fmt::Debug for ClusterTls {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
         f.write_str("Tls")
     }

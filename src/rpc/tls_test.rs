@@ -1,6 +1,6 @@
 //! Certificate checks of mutual TLS between nodes.
 
-use crate::{Handler, Hello, Local, Peer, Server, Tls, Transport};
+use crate::{ClusterTls, Hello, LocalEndpoint, RpcHandler, RpcPeer, RpcServer, RpcTransport};
 use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_types::Result;
@@ -14,7 +14,7 @@ const WAIT: Duration = Duration::from_secs(10);
 struct Echo;
 
 #[async_trait]
-impl Handler for Echo {
+impl RpcHandler for Echo {
     async fn call(&self, _: u32, payload: Bytes) -> Result<Bytes> {
         Ok(payload)
     }
@@ -37,18 +37,19 @@ impl Authority {
     }
 
     /// A configuration with a certificate for `host` that trusts the CA `trusted`.
-    fn node(&self, host: &str, trusted: &Authority) -> Tls {
+    fn node(&self, host: &str, trusted: &Authority) -> ClusterTls {
         let key = KeyPair::generate().unwrap();
         let signed = CertificateParams::new(vec![host.to_owned()]).unwrap().signed_by(&key, &self.issuer).unwrap();
         let (certificate, private) = (self.dir.join("node.pem"), self.dir.join("node.key"));
         std::fs::write(&certificate, signed.pem()).unwrap();
         std::fs::write(&private, key.serialize_pem()).unwrap();
-        Tls::load(&certificate, &private, &trusted.certificate).unwrap()
+        ClusterTls::load(&certificate, &private, &trusted.certificate).unwrap()
     }
 }
 
-async fn call(server: &Server, tls: Option<Tls>) -> Result<Bytes> {
-    let peer = Peer::new(server.address().to_string(), Local::new(Hello::new("test", 2), Transport::tcp(tls)), Arc::new(Echo));
+async fn call(server: &RpcServer, tls: Option<ClusterTls>) -> Result<Bytes> {
+    let peer =
+        RpcPeer::new(server.address().to_string(), LocalEndpoint::new(Hello::new("test", 2), RpcTransport::tcp(tls)), Arc::new(Echo));
     peer.call(1, Bytes::from_static(b"hello"), WAIT).await
 }
 
@@ -56,7 +57,8 @@ async fn call(server: &Server, tls: Option<Tls>) -> Result<Bytes> {
 async fn only_nodes_with_a_certificate_of_the_cluster_are_let_in() {
     let dir = tempfile::tempdir().unwrap();
     let (ours, theirs) = (Authority::new(dir.path(), "ours"), Authority::new(dir.path(), "theirs"));
-    let start = |tls| Server::start("127.0.0.1:0", Local::new(Hello::new("test", 1), Transport::tcp(Some(tls))), Arc::new(Echo));
+    let start =
+        |tls| RpcServer::start("127.0.0.1:0", LocalEndpoint::new(Hello::new("test", 1), RpcTransport::tcp(Some(tls))), Arc::new(Echo));
     let server = start(ours.node("127.0.0.1", &ours)).await.unwrap();
 
     assert_eq!(call(&server, Some(ours.node("elsewhere", &ours))).await.unwrap(), "hello", "a caller has no address to prove");
@@ -67,7 +69,7 @@ async fn only_nodes_with_a_certificate_of_the_cluster_are_let_in() {
 
     let stolen = start(ours.node("elsewhere", &ours)).await.unwrap();
     call(&stolen, Some(ours.node("127.0.0.1", &ours))).await.expect_err("a certificate for another address");
-    let plain = Server::start("127.0.0.1:0", Hello::new("test", 1), Arc::new(Echo)).await.unwrap();
+    let plain = RpcServer::start("127.0.0.1:0", Hello::new("test", 1), Arc::new(Echo)).await.unwrap();
     call(&plain, Some(ours.node("127.0.0.1", &ours))).await.expect_err("a server without TLS");
 }
 
@@ -85,7 +87,7 @@ fn files_that_are_no_use_are_named() {
         (&ours.certificate, &key, &ours.certificate, &ours.certificate),
         (&certificate, &key, &dir.path().join("missing"), &dir.path().join("missing")),
     ] {
-        let error = Tls::load(certificate, key, authority).expect_err("useless files").to_string();
+        let error = ClusterTls::load(certificate, key, authority).expect_err("useless files").to_string();
         assert!(error.contains(culprit.to_str().unwrap()), "{error}");
     }
 }

@@ -1,6 +1,6 @@
 //! The transport between nodes: TCP or a simulated network, with optional TLS.
 
-use crate::tls::Tls;
+use crate::tls::ClusterTls;
 use async_trait::async_trait;
 use std::fmt::{Debug, Formatter};
 use std::io::Result;
@@ -19,17 +19,17 @@ pub type Socket = Box<dyn Duplex>;
 
 /// Makes sockets.
 #[async_trait]
-pub trait Network: Send + Sync + 'static {
+pub trait SocketFactory: Send + Sync + 'static {
     /// Connects to a host and port.
     async fn connect(&self, address: &str) -> Result<Socket>;
 
     /// Listens at an address.
-    async fn listen(&self, address: &str) -> Result<Box<dyn Listener>>;
+    async fn listen(&self, address: &str) -> Result<Box<dyn SocketListener>>;
 }
 
 /// Accepts connections.
 #[async_trait]
-pub trait Listener: Send + Sync + 'static {
+pub trait SocketListener: Send + Sync + 'static {
     /// The next connection and its remote address. Cancel-safe.
     async fn accept(&self) -> Result<(Socket, SocketAddr)>;
 
@@ -37,23 +37,23 @@ pub trait Listener: Send + Sync + 'static {
     fn address(&self) -> Result<SocketAddr>;
 }
 
-struct Tcp;
+struct TcpSockets;
 
 #[async_trait]
-impl Network for Tcp {
+impl SocketFactory for TcpSockets {
     async fn connect(&self, address: &str) -> Result<Socket> {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
         Ok(Box::new(socket))
     }
 
-    async fn listen(&self, address: &str) -> Result<Box<dyn Listener>> {
+    async fn listen(&self, address: &str) -> Result<Box<dyn SocketListener>> {
         Ok(Box::new(TcpListener::bind(address).await?))
     }
 }
 
 #[async_trait]
-impl Listener for TcpListener {
+impl SocketListener for TcpListener {
     async fn accept(&self) -> Result<(Socket, SocketAddr)> {
         let (socket, from) = TcpListener::accept(self).await?;
         // If the socket is already broken, the first read reports it.
@@ -68,24 +68,24 @@ impl Listener for TcpListener {
 
 /// How nodes reach each other. Cheap to clone.
 #[derive(Clone)]
-pub struct Transport {
-    pub(crate) network: Arc<dyn Network>,
-    pub(crate) tls: Option<Tls>,
+pub struct RpcTransport {
+    pub(crate) network: Arc<dyn SocketFactory>,
+    pub(crate) tls: Option<ClusterTls>,
 }
 
-impl Transport {
+impl RpcTransport {
     /// Over TCP. Without `tls`, peers are not authenticated.
-    pub fn tcp(tls: Option<Tls>) -> Self {
-        Transport { network: Arc::new(Tcp), tls }
+    pub fn tcp(tls: Option<ClusterTls>) -> Self {
+        RpcTransport { network: Arc::new(TcpSockets), tls }
     }
 
     /// Over another network, without TLS.
-    pub fn over(network: Arc<dyn Network>) -> Self {
-        Transport { network, tls: None }
+    pub fn over(network: Arc<dyn SocketFactory>) -> Self {
+        RpcTransport { network, tls: None }
     }
 }
 
-impl Debug for Transport {
+impl Debug for RpcTransport {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
         f.write_str(if self.tls.is_some() { "Transport(TLS)" } else { "Transport" })
     }

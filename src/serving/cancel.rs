@@ -1,6 +1,6 @@
 //! Cancellation of one statement: by the client, by its deadline, or by shutdown.
 //!
-//! A [`Cancel`] is set once and stays set; the session makes a new one for every statement.
+//! A [`CancelToken`] is set once and stays set; the session makes a new one for every statement.
 
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use std::future::Future;
@@ -33,15 +33,15 @@ impl CancelReason {
 
 /// Cancels a statement. Clones share their state.
 #[derive(Clone, Debug)]
-pub struct Cancel(Arc<watch::Sender<Option<CancelReason>>>);
+pub struct CancelToken(Arc<watch::Sender<Option<CancelReason>>>);
 
-impl Default for Cancel {
+impl Default for CancelToken {
     fn default() -> Self {
-        Cancel(Arc::new(watch::channel(None).0))
+        CancelToken(Arc::new(watch::channel(None).0))
     }
 }
 
-impl Cancel {
+impl CancelToken {
     /// Cancels the statement. The first reason wins.
     pub fn cancel(&self, reason: CancelReason) {
         self.0.send_if_modified(|slot| {
@@ -93,7 +93,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_first_reason_ends_the_work() {
-        let cancel = Cancel::default();
+        let cancel = CancelToken::default();
         assert_eq!(cancel.race(async { Ok(1) }).await.ok(), Some(1));
         cancel.cancel(CancelReason::Timeout);
         cancel.cancel(CancelReason::User);

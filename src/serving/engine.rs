@@ -1,13 +1,13 @@
 //! The serving engine's handle.
 
-use crate::feed::Feeds;
+use crate::feed::FeedRegistry;
 use crate::lookup::{self, PointRead};
-use crate::pin::{ClusterView, Freshness, ReadPoint};
-use crate::query::{self, QueryRows, QueryRun, States};
-use crate::replicas::Replicas;
+use crate::pin::{ClusterView, ReadFreshness, ReadPoint};
+use crate::query::{self, PlannerStates, QueryRows, QueryRun};
 use crate::system::{SystemSchemas, SystemState};
+use crate::vector_index_cache::VectorIndexCache;
 use crate::write::locks::RowLocks;
-use crate::write::rows::{DmlRequest, DmlRows};
+use crate::write::rows::{DmlExecution, DmlRows};
 use arrow::array::RecordBatch;
 use datafusion::execution::memory_pool::{FairSpillPool, MemoryConsumer, MemoryReservation, TrackConsumersPool};
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
@@ -36,22 +36,22 @@ impl Default for ServingConfig {
 
 /// Runs batch queries and computes DML over store snapshots. Cheap to clone.
 #[derive(Clone)]
-pub struct Serving {
-    inner: Arc<Inner>,
+pub struct ServingEngine {
+    inner: Arc<ServingEngineInner>,
 }
 
-struct Inner {
+struct ServingEngineInner {
     store: Store,
     view: Arc<dyn ClusterView>,
-    states: States,
+    states: PlannerStates,
     locks: RowLocks,
-    feeds: Feeds,
-    replicas: Arc<Replicas>,
+    feeds: FeedRegistry,
+    replicas: Arc<VectorIndexCache>,
     config: ServingConfig,
     system: SystemSchemas,
 }
 
-impl Serving {
+impl ServingEngine {
     /// A serving engine over a store.
     pub fn new(store: Store, view: Arc<dyn ClusterView>, system: Arc<dyn SystemState>, config: ServingConfig) -> Result<Self> {
         let runtime = runtime(&config)?;
@@ -63,19 +63,21 @@ impl Serving {
         let options = options.set_bool("datafusion.execution.skip_physical_aggregate_schema_check", true);
         let state = SessionStateBuilder::new_from_existing(base).with_config(options).with_runtime_env(runtime).build();
         let system = SystemSchemas::new(store.clone(), view.clone(), system);
-        let feeds = Feeds::new(store.clone(), view.clone());
-        let states = States::new(state);
-        let replicas = Arc::new(Replicas::new(states.memory(), config.memory_bytes / 2));
-        Ok(Serving { inner: Arc::new(Inner { store, view, states, locks: RowLocks::default(), feeds, replicas, config, system }) })
+        let feeds = FeedRegistry::new(store.clone(), view.clone());
+        let states = PlannerStates::new(state);
+        let replicas = Arc::new(VectorIndexCache::new(states.memory(), config.memory_bytes / 2));
+        Ok(ServingEngine {
+            inner: Arc::new(ServingEngineInner { store, view, states, locks: RowLocks::default(), feeds, replicas, config, system }),
+        })
     }
 
     /// Pins a read point for the given relations.
-    pub fn pin(&self, relations: &[ObjectId], freshness: Freshness) -> Result<ReadPoint> {
+    pub fn pin(&self, relations: &[ObjectId], freshness: ReadFreshness) -> Result<ReadPoint> {
         ReadPoint::pin(self.inner.view.as_ref(), &self.inner.store, relations, freshness)
     }
 
     /// Like `pin`, with a transaction's catalog.
-    pub fn pin_in(&self, view: &dyn ClusterView, relations: &[ObjectId], freshness: Freshness) -> Result<ReadPoint> {
+    pub fn pin_in(&self, view: &dyn ClusterView, relations: &[ObjectId], freshness: ReadFreshness) -> Result<ReadPoint> {
         ReadPoint::pin(view, &self.inner.store, relations, freshness)
     }
 
@@ -91,12 +93,12 @@ impl Serving {
     }
 
     /// Computes the rows that a DML statement writes.
-    pub async fn compute_dml(&self, point: &ReadPoint, request: DmlRequest<'_>) -> Result<DmlRows> {
+    pub async fn compute_dml(&self, point: &ReadPoint, request: DmlExecution<'_>) -> Result<DmlRows> {
         crate::write::rows::compute(self, point, request, self.inner.config.dml_bytes).await
     }
 
     /// The rows of a statement's query, as their columns store them.
-    pub async fn new_rows(&self, point: &ReadPoint, request: &DmlRequest<'_>) -> Result<RecordBatch> {
+    pub async fn new_rows(&self, point: &ReadPoint, request: &DmlExecution<'_>) -> Result<RecordBatch> {
         Ok(crate::write::rows::all_rows(self, point, request, self.inner.config.dml_bytes).await?.0)
     }
 
@@ -116,12 +118,12 @@ impl Serving {
     }
 
     /// The graphs of vector indexes.
-    pub fn replicas(&self) -> &Arc<Replicas> {
+    pub fn replicas(&self) -> &Arc<VectorIndexCache> {
         &self.inner.replicas
     }
 
     /// The node's change feeds.
-    pub fn feeds(&self) -> &Feeds {
+    pub fn feeds(&self) -> &FeedRegistry {
         &self.inner.feeds
     }
 

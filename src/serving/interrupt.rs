@@ -3,7 +3,7 @@
 //! A join's output passes through an operator that yields periodically, and its condition checks for cancellation.
 //! The conditions of joins and filters are also evaluated in parts where their intermediate values are large.
 
-use crate::cancel::Cancel;
+use crate::cancel::CancelToken;
 use crate::failure::{from_datafusion, into_datafusion};
 use arrow::array::RecordBatch;
 use arrow::datatypes::{FieldRef, Schema};
@@ -18,20 +18,20 @@ use datafusion::physical_plan::joins::utils::JoinFilter;
 use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, NestedLoopJoinExecBuilder, SortMergeJoinExec};
 use eddyline_expr::compiled::into_column;
 use eddyline_expr::memory;
-use eddyline_expr::walk::Walk;
+use eddyline_expr::walk::WalkTree;
 use std::fmt::{Display, Formatter};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 /// Adds yield points and cancellation checks to a plan.
-pub fn interruptible(plan: Arc<dyn ExecutionPlan>, cancel: &Cancel) -> Result<Arc<dyn ExecutionPlan>> {
+pub fn interruptible(plan: Arc<dyn ExecutionPlan>, cancel: &CancelToken) -> Result<Arc<dyn ExecutionPlan>> {
     let watched = |filter: &JoinFilter| {
-        let expr = Watched::new(filter.expression().clone(), cancel);
+        let expr = CancellableExpr::new(filter.expression().clone(), cancel);
         JoinFilter::new(Arc::new(expr), filter.column_indices().to_vec(), filter.schema().clone())
     };
     let done = plan.map_up(|node| {
         if let Some(filter) = node.downcast_ref::<FilterExec>() {
-            let predicate = Arc::new(Watched::new(filter.predicate().clone(), cancel));
+            let predicate = Arc::new(CancellableExpr::new(filter.predicate().clone(), cancel));
             return Ok(Transformed::yes(
                 Arc::new(FilterExecBuilder::from(filter).with_predicate(predicate).build()?) as Arc<dyn ExecutionPlan>
             ));
@@ -60,39 +60,39 @@ pub fn interruptible(plan: Arc<dyn ExecutionPlan>, cancel: &Cancel) -> Result<Ar
 
 /// An expression that fails once the statement is cancelled.
 #[derive(Debug)]
-struct Watched {
+struct CancellableExpr {
     inner: Arc<dyn PhysicalExpr>,
-    cancel: Cancel,
+    cancel: CancelToken,
     has_side_effects: bool,
 }
 
-impl Watched {
-    fn new(inner: Arc<dyn PhysicalExpr>, cancel: &Cancel) -> Self {
-        Watched { has_side_effects: memory::has_side_effects(inner.as_ref()), inner, cancel: cancel.clone() }
+impl CancellableExpr {
+    fn new(inner: Arc<dyn PhysicalExpr>, cancel: &CancelToken) -> Self {
+        CancellableExpr { has_side_effects: memory::has_side_effects(inner.as_ref()), inner, cancel: cancel.clone() }
     }
 }
 
-impl PartialEq for Watched {
+impl PartialEq for CancellableExpr {
     fn eq(&self, other: &Self) -> bool {
         self.inner.eq(&other.inner)
     }
 }
 
-impl Eq for Watched {}
+impl Eq for CancellableExpr {}
 
-impl Hash for Watched {
+impl Hash for CancellableExpr {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.inner.hash(state);
     }
 }
 
-impl Display for Watched {
+impl Display for CancellableExpr {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
         self.inner.fmt(f)
     }
 }
 
-impl PhysicalExpr for Watched {
+impl PhysicalExpr for CancellableExpr {
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
         let evaluate = |part: &RecordBatch| {
             self.cancel.check()?;
@@ -111,7 +111,7 @@ impl PhysicalExpr for Watched {
 
     fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn PhysicalExpr>>) -> Result<Arc<dyn PhysicalExpr>> {
         let inner = children.pop().unwrap_or_else(|| self.inner.clone());
-        Ok(Arc::new(Watched::new(inner, &self.cancel)))
+        Ok(Arc::new(CancellableExpr::new(inner, &self.cancel)))
     }
 
     fn fmt_sql(&self, f: &mut Formatter<'_>) -> std::fmt::Result {

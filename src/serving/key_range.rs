@@ -2,7 +2,7 @@
 //!
 //! The ranges may hold more rows than the predicate wants, never fewer: the predicate itself is still evaluated afterwards.
 
-use crate::reader::KeyRange;
+use crate::reader::TableKeyRange;
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
@@ -16,32 +16,32 @@ const MAX_POINTS: usize = 1024;
 
 /// What the predicate says about one column.
 #[derive(Clone, Debug, Default)]
-struct Constraint {
+struct KeyColumnConstraint {
     /// The column is one of these.
     values: Option<Vec<ScalarValue>>,
-    lower: Option<Edge>,
-    upper: Option<Edge>,
+    lower: Option<KeyColumnBound>,
+    upper: Option<KeyColumnBound>,
     /// No value can satisfy the predicate.
     empty: bool,
 }
 
 #[derive(Clone, Debug)]
-struct Edge {
+struct KeyColumnBound {
     value: ScalarValue,
     inclusive: bool,
 }
 
 /// Length of the key prefix that the predicate fixes.
 pub fn fixed(desc: &TableDesc, filters: &[Expr]) -> usize {
-    let mut constraints: Vec<Constraint> = vec![Constraint::default(); desc.key.len()];
+    let mut constraints: Vec<KeyColumnConstraint> = vec![KeyColumnConstraint::default(); desc.key.len()];
     filters.iter().for_each(|filter| collect(desc, filter, &mut constraints));
     constraints.iter().take_while(|c| c.values.is_some()).count()
 }
 
 /// The key ranges that hold all rows of `vnodes` that satisfy `filters`, in key order; an empty list: no row can satisfy them.
 /// Filters refer to columns by name.
-pub fn ranges(desc: &TableDesc, filters: &[Expr], vnodes: std::ops::Range<VNode>) -> Result<Vec<KeyRange>> {
-    let mut constraints: Vec<Constraint> = vec![Constraint::default(); desc.key.len()];
+pub fn ranges(desc: &TableDesc, filters: &[Expr], vnodes: std::ops::Range<VNode>) -> Result<Vec<TableKeyRange>> {
+    let mut constraints: Vec<KeyColumnConstraint> = vec![KeyColumnConstraint::default(); desc.key.len()];
     for filter in filters {
         collect(desc, filter, &mut constraints);
     }
@@ -76,13 +76,13 @@ pub fn ranges(desc: &TableDesc, filters: &[Expr], vnodes: std::ops::Range<VNode>
 }
 
 /// All keys of a range of vnodes.
-pub fn vnode_range(vnodes: std::ops::Range<VNode>) -> KeyRange {
+pub fn vnode_range(vnodes: std::ops::Range<VNode>) -> TableKeyRange {
     let end = if vnodes.end as usize >= VNODE_COUNT { Bound::Unbounded } else { Bound::Excluded(vnodes.end.to_be_bytes().to_vec()) };
     (Bound::Included(vnodes.start.to_be_bytes().to_vec()), end)
 }
 
 /// The keys that start with the given values of the first key columns, which must cover the distribution.
-pub fn prefix_range(desc: &TableDesc, values: &[ScalarValue]) -> Result<KeyRange> {
+pub fn prefix_range(desc: &TableDesc, values: &[ScalarValue]) -> Result<TableKeyRange> {
     let owner = owner(desc, values)?.ok_or_else(|| eddyline_types::Error::internal("a key prefix must cover the distribution"))?;
     let (low, high) = key_bounds(desc, values, None)?;
     Ok(in_vnode(owner, &low, &high))
@@ -93,14 +93,14 @@ pub fn whole_key(desc: &TableDesc, values: &[ScalarValue]) -> Result<arrow::arra
     desc.key_codec()?.encode(&arrays(values)?, 1)
 }
 
-fn start(range: &KeyRange) -> &[u8] {
+fn start(range: &TableKeyRange) -> &[u8] {
     match &range.0 {
         Bound::Included(key) | Bound::Excluded(key) => key,
         Bound::Unbounded => &[],
     }
 }
 
-fn in_vnode(vnode: VNode, low: &[u8], high: &Option<Vec<u8>>) -> KeyRange {
+fn in_vnode(vnode: VNode, low: &[u8], high: &Option<Vec<u8>>) -> TableKeyRange {
     let with = |key: &[u8]| [&vnode.to_be_bytes()[..], key].concat();
     let end = match high {
         Some(high) => Bound::Excluded(with(high)),
@@ -113,13 +113,13 @@ fn in_vnode(vnode: VNode, low: &[u8], high: &Option<Vec<u8>>) -> KeyRange {
 fn key_bounds(
     desc: &TableDesc,
     point: &[ScalarValue],
-    bounds: Option<&(Option<Edge>, Option<Edge>)>,
+    bounds: Option<&(Option<KeyColumnBound>, Option<KeyColumnBound>)>,
 ) -> Result<(Vec<u8>, Option<Vec<u8>>)> {
     let prefix = encode(desc, point)?;
     let mut low = prefix.clone();
     let mut high = successor(prefix);
     if let Some((lower, upper)) = bounds {
-        let with = |edge: &Edge| encode(desc, &[point, std::slice::from_ref(&edge.value)].concat());
+        let with = |edge: &KeyColumnBound| encode(desc, &[point, std::slice::from_ref(&edge.value)].concat());
         if let Some(edge) = lower {
             let key = with(edge)?;
             low = if edge.inclusive { key } else { successor(key).unwrap_or_default() };
@@ -164,7 +164,7 @@ fn owner(desc: &TableDesc, values: &[ScalarValue]) -> Result<Option<VNode>> {
 }
 
 /// All combinations of the values of the leading key columns that are fixed to a few values each.
-fn points(constraints: &[Constraint]) -> Vec<Vec<ScalarValue>> {
+fn points(constraints: &[KeyColumnConstraint]) -> Vec<Vec<ScalarValue>> {
     let mut points: Vec<Vec<ScalarValue>> = vec![Vec::new()];
     for constraint in constraints {
         let Some(values) = &constraint.values else { break };
@@ -177,7 +177,7 @@ fn points(constraints: &[Constraint]) -> Vec<Vec<ScalarValue>> {
 }
 
 /// Adds the constraints of one conjunct. Unsupported expressions are ignored.
-fn collect(desc: &TableDesc, filter: &Expr, constraints: &mut [Constraint]) {
+fn collect(desc: &TableDesc, filter: &Expr, constraints: &mut [KeyColumnConstraint]) {
     match filter {
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, right }) => {
             collect(desc, left, constraints);
@@ -221,7 +221,7 @@ fn collect(desc: &TableDesc, filter: &Expr, constraints: &mut [Constraint]) {
     }
 }
 
-impl Constraint {
+impl KeyColumnConstraint {
     fn set(&mut self, values: Vec<ScalarValue>) {
         let values: Vec<ScalarValue> = match self.values.take() {
             Some(before) => before.into_iter().filter(|v| values.contains(v)).collect(),
@@ -232,7 +232,7 @@ impl Constraint {
     }
 }
 
-fn narrow(constraint: &mut Constraint, data_type: &DataType, op: Operator, value: &ScalarValue) {
+fn narrow(constraint: &mut KeyColumnConstraint, data_type: &DataType, op: Operator, value: &ScalarValue) {
     if value.is_null() {
         constraint.empty |= matches!(op, Operator::Eq | Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq);
         return;
@@ -241,13 +241,13 @@ fn narrow(constraint: &mut Constraint, data_type: &DataType, op: Operator, value
     match op {
         Operator::Eq | Operator::IsNotDistinctFrom => constraint.set(vec![value]),
         Operator::Gt | Operator::GtEq => {
-            let edge = Edge { inclusive: op == Operator::GtEq, value };
+            let edge = KeyColumnBound { inclusive: op == Operator::GtEq, value };
             if constraint.lower.as_ref().is_none_or(|old| old.value.partial_cmp(&edge.value).is_some_and(|o| o.is_lt())) {
                 constraint.lower = Some(edge);
             }
         }
         Operator::Lt | Operator::LtEq => {
-            let edge = Edge { inclusive: op == Operator::LtEq, value };
+            let edge = KeyColumnBound { inclusive: op == Operator::LtEq, value };
             if constraint.upper.as_ref().is_none_or(|old| old.value.partial_cmp(&edge.value).is_some_and(|o| o.is_gt())) {
                 constraint.upper = Some(edge);
             }
@@ -320,7 +320,7 @@ mod tests {
         }
     }
 
-    fn contains(ranges: &[KeyRange], key: &[u8]) -> bool {
+    fn contains(ranges: &[TableKeyRange], key: &[u8]) -> bool {
         ranges.iter().any(|(low, high)| {
             let above = match low {
                 Bound::Included(k) => key >= k.as_slice(),

@@ -4,10 +4,10 @@
 //! domain is rolled back, and superseded rows when a version is installed; in both cases the frontiers change too. So a pin reads the frontiers before
 //! and after it takes the snapshot, and starts again if those of the relations that it is for are not the same.
 
-use crate::write::changes::Changes;
+use crate::write::changes::WriteSet;
 use crate::write::reads::ReadLog;
 use eddyline_protocol::{Catalog, Frontier, Frontiers, Relation, TableDesc};
-use eddyline_store::{Snapshot, Store};
+use eddyline_store::{Store, StoreSnapshot};
 use eddyline_types::{Epoch, Error, JobId, ObjectId, Result};
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ pub trait ClusterView: Send + Sync {
 
 /// `read_freshness`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Freshness {
+pub enum ReadFreshness {
     /// The collected frontier: whole epochs, some of them not yet durable.
     #[default]
     Latest,
@@ -47,19 +47,19 @@ pub enum Freshness {
 pub struct ReadPoint {
     catalog: Arc<Catalog>,
     frontiers: Arc<Frontiers>,
-    snapshot: Snapshot,
-    freshness: Freshness,
-    changes: Changes,
+    snapshot: StoreSnapshot,
+    freshness: ReadFreshness,
+    changes: WriteSet,
     /// For a transaction's snapshot: the relations that it has created since, and where they are read.
     newer: Option<Arc<(Vec<ObjectId>, ReadPoint)>>,
     log: Option<Arc<ReadLog>>,
     /// The changes, and the deletion of rows that others have locked.
-    unlocked: Option<Changes>,
+    unlocked: Option<WriteSet>,
 }
 
 impl ReadPoint {
     /// Pins a point that is consistent for the given relations. Others are readable without that guarantee, which suffices for system tables.
-    pub fn pin(view: &dyn ClusterView, store: &Store, relations: &[ObjectId], freshness: Freshness) -> Result<Self> {
+    pub fn pin(view: &dyn ClusterView, store: &Store, relations: &[ObjectId], freshness: ReadFreshness) -> Result<Self> {
         for _ in 0..ATTEMPTS {
             let before = view.frontiers();
             let snapshot = store.snapshot();
@@ -73,7 +73,7 @@ impl ReadPoint {
                     frontiers: after,
                     snapshot,
                     freshness,
-                    changes: Changes::default(),
+                    changes: WriteSet::default(),
                     newer: None,
                     log: None,
                     unlocked: None,
@@ -84,7 +84,7 @@ impl ReadPoint {
     }
 
     /// Overlays a transaction's uncommitted changes.
-    pub fn with_changes(self, changes: Changes) -> Self {
+    pub fn with_changes(self, changes: WriteSet) -> Self {
         ReadPoint { changes, ..self }
     }
 
@@ -127,7 +127,7 @@ impl ReadPoint {
     }
 
     /// The uncommitted changes that overlay the snapshot.
-    pub fn changes(&self) -> &Changes {
+    pub fn changes(&self) -> &WriteSet {
         &self.changes
     }
 
@@ -142,7 +142,7 @@ impl ReadPoint {
     }
 
     /// The store's snapshot.
-    pub fn snapshot(&self) -> &Snapshot {
+    pub fn snapshot(&self) -> &StoreSnapshot {
         &self.snapshot
     }
 
@@ -164,8 +164,8 @@ impl ReadPoint {
         // The snapshot keeps only the newest row of what is committed in it, so nothing below that can be read.
         let committed = self.committed(relation);
         Ok(match self.freshness {
-            Freshness::Latest => frontier.collected.max(committed),
-            Freshness::Committed => committed,
+            ReadFreshness::Latest => frontier.collected.max(committed),
+            ReadFreshness::Committed => committed,
         })
     }
 
@@ -176,11 +176,11 @@ impl ReadPoint {
 
     /// The usable indexes of a relation: those that are up to date, and none if the transaction has changed it.
     pub fn indexes(&self, of: ObjectId) -> impl Iterator<Item = ObjectId> {
-        self.catalog.indexes(of).map(|r| r.id).filter(move |index| self.changes.of(of).is_none() && self.is_level(*index, of))
+        self.catalog.indexes(of).map(|r| r.id).filter(move |index| self.changes.of(of).is_none() && self.is_index_current(*index, of))
     }
 
     /// Whether an index has the stored rows of its table.
-    pub(crate) fn is_level(&self, index: ObjectId, table: ObjectId) -> bool {
+    pub(crate) fn is_index_current(&self, index: ObjectId, table: ObjectId) -> bool {
         self.epoch(index).is_ok_and(|epoch| self.epoch(table).ok() == Some(epoch))
     }
 

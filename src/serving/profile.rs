@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 /// Holds a running query's plan, whose operators record metrics.
 #[derive(Clone, Debug, Default)]
-pub struct Profile(Arc<Mutex<Option<Arc<dyn ExecutionPlan>>>>);
+pub struct QueryProfile(Arc<Mutex<Option<Arc<dyn ExecutionPlan>>>>);
 
-impl Profile {
+impl QueryProfile {
     pub(crate) fn keep(&self, plan: &Arc<dyn ExecutionPlan>) {
         *self.0.lock() = Some(plan.clone());
     }

@@ -2,7 +2,7 @@
 
 use crate::failure::into_datafusion;
 use crate::key_range;
-use crate::reader::{KeyRange, RelationReader};
+use crate::reader::{RelationReader, TableKeyRange};
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
@@ -78,7 +78,13 @@ impl TableProvider for RelationTable {
         for vnodes in shares(reader.desc().distribution, state.config().target_partitions()) {
             let ranges = key_range::ranges(reader.desc(), filters, vnodes).map_err(into_datafusion)?;
             if !ranges.is_empty() {
-                partitions.push(Arc::new(Part { reader: reader.clone(), ranges, columns: columns.clone(), schema: schema.clone(), limit }));
+                partitions.push(Arc::new(ScanPartition {
+                    reader: reader.clone(),
+                    ranges,
+                    columns: columns.clone(),
+                    schema: schema.clone(),
+                    limit,
+                }));
             }
         }
         if partitions.is_empty() {
@@ -99,15 +105,15 @@ fn shares(distribution: usize, partitions: usize) -> Vec<std::ops::Range<VNode>>
 
 /// One partition of a scan.
 #[derive(Debug)]
-struct Part {
+struct ScanPartition {
     reader: RelationReader,
-    ranges: Vec<KeyRange>,
+    ranges: Vec<TableKeyRange>,
     columns: Vec<usize>,
     schema: SchemaRef,
     limit: Option<usize>,
 }
 
-impl PartitionStream for Part {
+impl PartitionStream for ScanPartition {
     fn schema(&self) -> &SchemaRef {
         &self.schema
     }

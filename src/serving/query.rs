@@ -1,14 +1,14 @@
 //! Batch execution of a bound query with DataFusion over one read point.
 
-use crate::cancel::Cancel;
+use crate::cancel::CancelToken;
 use crate::failure::{from_datafusion, into_datafusion};
 use crate::interrupt::interruptible;
-use crate::past::Moments;
 use crate::physical::{self, BatchSizes};
 use crate::pin::ReadPoint;
-use crate::profile::Profile;
+use crate::profile::QueryProfile;
 use crate::provider::RelationTable;
 use crate::reader::RelationReader;
+use crate::time_travel::AsOfResolver;
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use datafusion::common::ParamValues;
@@ -24,7 +24,7 @@ use eddyline_env::spawn;
 use eddyline_expr::bound::{BoundQuery, RelationSource, StepSource};
 use eddyline_expr::guard::guard_plan;
 use eddyline_expr::rules;
-use eddyline_expr::walk::{Walk, WalkPlan};
+use eddyline_expr::walk::{WalkPlan, WalkTree};
 use eddyline_types::{Error, Result, SqlState};
 use futures::stream::{BoxStream, StreamExt};
 use std::cell::LazyCell;
@@ -52,13 +52,13 @@ pub struct QueryRun<'a> {
     /// Values of `$1`, `$2`, ...: arrays of one row.
     pub parameters: &'a [ArrayRef],
     /// Cancels the query.
-    pub cancel: &'a Cancel,
+    pub cancel: &'a CancelToken,
     /// Whether optional optimizer rules run.
     pub optimize: bool,
     /// An optional rule that is left out.
     pub without_rule: &'a str,
     /// Receives the operator metrics.
-    pub profile: Option<&'a Profile>,
+    pub profile: Option<&'a QueryProfile>,
 }
 
 /// One-row arrays as scalar values.
@@ -73,7 +73,8 @@ pub fn scalars(parameters: &[ArrayRef]) -> Result<Vec<ScalarValue>> {
 }
 
 /// The logical rules that benefit a plan for which [`is_simple`] holds.
-const SIMPLE: [&str; 5] = ["simplify_expressions", "eliminate_filter", "push_down_limit", "push_down_filter", "optimize_projections"];
+const SIMPLE_PLAN_RULES: [&str; 5] =
+    ["simplify_expressions", "eliminate_filter", "push_down_limit", "push_down_filter", "optimize_projections"];
 
 /// The state with only some of its rules.
 fn with_rules(state: &SessionState, is_chosen: &dyn Fn(&str) -> bool) -> SessionState {
@@ -82,17 +83,17 @@ fn with_rules(state: &SessionState, is_chosen: &dyn Fn(&str) -> bool) -> Session
 }
 
 /// The states that queries are planned with.
-pub struct States {
+pub struct PlannerStates {
     /// For any plan.
     all: SessionState,
     /// For plans that are planned many times a second.
     simple: SessionState,
 }
 
-impl States {
+impl PlannerStates {
     /// States with the settings of this one.
     pub fn new(all: SessionState) -> Self {
-        States { simple: with_rules(&all, &|rule| SIMPLE.contains(&rule)), all: with_rules(&all, &|_| true) }
+        PlannerStates { simple: with_rules(&all, &|rule| SIMPLE_PLAN_RULES.contains(&rule)), all: with_rules(&all, &|_| true) }
     }
 
     /// The memory pool of all queries.
@@ -164,7 +165,7 @@ fn is_deep(plan: &LogicalPlan) -> bool {
 const BATCHES_AHEAD: usize = 2;
 
 /// Starts a query. It is planned and computed on threads of its own.
-pub async fn run(states: &States, point: &ReadPoint, run: QueryRun<'_>) -> Result<QueryRows> {
+pub async fn run(states: &PlannerStates, point: &ReadPoint, run: QueryRun<'_>) -> Result<QueryRows> {
     let plan = resolve(run.query.plan.clone(), point)?;
     let plan = bind_parameters(plan, run.parameters)?;
     let state = states.for_plan(&plan, &run);
@@ -213,7 +214,7 @@ pub async fn run(states: &States, point: &ReadPoint, run: QueryRun<'_>) -> Resul
             next = rows.next().await;
         }
     });
-    let mut task = Computing(Some(task));
+    let mut task = QueryTask(Some(task));
     let started = run.cancel.race(async { Ok(started.await) }).await?;
     match started {
         Ok(result) => result?,
@@ -231,9 +232,9 @@ pub async fn run(states: &States, point: &ReadPoint, run: QueryRun<'_>) -> Resul
 }
 
 /// A query's task, aborted on drop.
-struct Computing(Option<spawn::JoinHandle<()>>);
+struct QueryTask(Option<spawn::JoinHandle<()>>);
 
-impl Computing {
+impl QueryTask {
     /// Joins the task and propagates its panic.
     async fn end(&mut self) -> Result<()> {
         match self.0.take() {
@@ -247,7 +248,7 @@ impl Computing {
     }
 }
 
-impl Drop for Computing {
+impl Drop for QueryTask {
     fn drop(&mut self) {
         if let Some(task) = &self.0 {
             task.abort();
@@ -259,7 +260,7 @@ impl Drop for Computing {
 pub fn guarded(
     rows: BoxStream<'static, Result<RecordBatch>>,
     schema: SchemaRef,
-    cancel: Cancel,
+    cancel: CancelToken,
 ) -> BoxStream<'static, Result<RecordBatch>> {
     let state = (rows, schema, cancel, false);
     let guarded = futures::stream::unfold(state, |(mut rows, schema, cancel, ended)| async move {
@@ -343,7 +344,7 @@ pub fn bind_parameters(plan: LogicalPlan, parameters: &[ArrayRef]) -> Result<Log
 
 /// Replaces the relations of a plan by scans at the point's epochs, or at those that the query names, in subqueries too.
 pub fn resolve(plan: LogicalPlan, point: &ReadPoint) -> Result<LogicalPlan> {
-    let moments = LazyCell::new(Moments::now);
+    let moments = LazyCell::new(AsOfResolver::now);
     let resolved = plan.map_all_up(|node| {
         let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
         let Some(source) = scan.source.downcast_ref::<RelationSource>() else { return Ok(Transformed::no(node)) };

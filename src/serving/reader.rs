@@ -3,13 +3,13 @@
 //! A table without a key (`MaterializeMode::Multiset`) stores each row's multiplicity in an extra last column, `_weight`.
 
 use crate::pin::ReadPoint;
-use crate::write::changes::{Changes, TableChanges};
+use crate::write::changes::{TableWriteSet, WriteSet};
 use crate::write::reads::ReadLog;
 use arrow::array::{Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute::take;
 use arrow::datatypes::{FieldRef, SchemaRef};
 use eddyline_protocol::{ColumnDef, Relation, TableDesc};
-use eddyline_store::{ScanOptions, Snapshot};
+use eddyline_store::{ScanOptions, StoreSnapshot};
 use eddyline_types::{Epoch, Error, ObjectId, Result};
 use futures::stream::{BoxStream, StreamExt};
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// A range of table keys.
-pub type KeyRange = (Bound<Vec<u8>>, Bound<Vec<u8>>);
+pub type TableKeyRange = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 
 /// Rows of an expanded batch at most, so that one row with a huge multiplicity does not fill the memory.
 const EXPANDED_ROWS: usize = 8192;
@@ -25,14 +25,14 @@ const EXPANDED_ROWS: usize = 8192;
 /// Scans and point reads of one relation at one epoch. Cheap to clone.
 #[derive(Clone)]
 pub struct RelationReader {
-    snapshot: Snapshot,
+    snapshot: StoreSnapshot,
     epoch: Epoch,
     relation: Arc<Relation>,
     desc: Arc<TableDesc>,
     schema: SchemaRef,
     weighted: bool,
     /// What the reading transaction has changed.
-    changes: Option<Arc<TableChanges>>,
+    changes: Option<Arc<TableWriteSet>>,
     /// Where a serializable transaction records its reads.
     log: Option<Arc<ReadLog>>,
 }
@@ -61,9 +61,9 @@ impl RelationReader {
             return Err(Error::internal(format!("\"{}\" has {} columns, its table {stored}", relation.name, relation.columns.len())));
         }
         let mut changes = point.changes().of(id).cloned();
-        changes.iter_mut().try_for_each(|changes| TableChanges::fit(changes, &relation))?;
+        changes.iter_mut().try_for_each(|changes| TableWriteSet::fit(changes, &relation))?;
         let mut snapshot = point.holding(id).snapshot().clone();
-        snapshot.know(&desc);
+        snapshot.register(&desc);
         // Filters name columns, and a table's plan keeps the names from before a RENAME.
         if !weighted {
             desc.schema = schema.clone();
@@ -73,10 +73,10 @@ impl RelationReader {
 
     /// A reader of what a relation had at its last checkpoint at or before an epoch.
     pub fn at(point: &ReadPoint, id: ObjectId, epoch: Epoch) -> Result<Self> {
-        let now = Self::new(&point.clone().with_changes(Changes::default()), id)?;
+        let now = Self::new(&point.clone().with_changes(WriteSet::default()), id)?;
         match now.snapshot.clone().at(now.desc.id, epoch) {
             Some((snapshot, epoch)) => Ok(RelationReader { snapshot, epoch, ..now }),
-            None => Err(crate::past::forgotten(&now.relation.name, epoch, now.snapshot.first_epoch(now.desc.id))),
+            None => Err(crate::time_travel::snapshot_too_old(&now.relation.name, epoch, now.snapshot.first_epoch(now.desc.id))),
         }
     }
 
@@ -95,7 +95,7 @@ impl RelationReader {
         &self.desc
     }
 
-    pub(crate) fn snapshot(&self) -> &Snapshot {
+    pub(crate) fn snapshot(&self) -> &StoreSnapshot {
         &self.snapshot
     }
 
@@ -107,7 +107,7 @@ impl RelationReader {
     /// Rows of some key ranges, one range after the other: the given columns of the relation, in order; `limit` is a hint to stop early.
     pub fn scan(
         &self,
-        ranges: Vec<KeyRange>,
+        ranges: Vec<TableKeyRange>,
         columns: Vec<usize>,
         limit: Option<usize>,
     ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
@@ -117,7 +117,7 @@ impl RelationReader {
         if let Some(changes) = &self.changes {
             return self.scan_changed(changes, ranges, columns);
         }
-        let shape = Arc::new(Shape::new(self, &columns)?);
+        let shape = Arc::new(ScanProjection::new(self, &columns)?);
         let reader = self.clone();
         let stored = shape.stored.clone();
         let batches = futures::stream::iter(ranges)
@@ -132,8 +132,8 @@ impl RelationReader {
     /// Scans the stored rows that the transaction has not changed, then the rows that it has written.
     fn scan_changed(
         &self,
-        changes: &Arc<TableChanges>,
-        ranges: Vec<KeyRange>,
+        changes: &Arc<TableWriteSet>,
+        ranges: Vec<TableKeyRange>,
         columns: Vec<usize>,
     ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
         let schema = Arc::new(self.schema.project(&columns)?);
@@ -168,7 +168,7 @@ impl RelationReader {
         if let Some(log) = &self.log {
             log.record(self.relation.id, keys.iter().flatten().map(|key| (Bound::Included(key.to_vec()), Bound::Included(key.to_vec()))));
         }
-        let shape = Shape::new(self, columns)?;
+        let shape = ScanProjection::new(self, columns)?;
         let (positions, batch) = self.snapshot.get(self.desc.id, self.epoch, keys, Some(&shape.stored)).await?;
         if self.weighted {
             return Err(Error::internal("a multiset has no keys to look up"));
@@ -176,7 +176,7 @@ impl RelationReader {
         Ok((positions, shape.rows(&batch, None)?))
     }
 
-    async fn get_changed(&self, changes: &TableChanges, keys: &BinaryArray, columns: &[usize]) -> Result<(Vec<usize>, RecordBatch)> {
+    async fn get_changed(&self, changes: &TableWriteSet, keys: &BinaryArray, columns: &[usize]) -> Result<(Vec<usize>, RecordBatch)> {
         let stored = RelationReader { changes: None, ..self.clone() };
         let (positions, batch) = Box::pin(stored.get(keys, columns)).await?;
         let mut found: BTreeMap<usize, RecordBatch> = positions.into_iter().enumerate().map(|(i, at)| (at, batch.slice(i, 1))).collect();
@@ -198,7 +198,7 @@ impl RelationReader {
         self.changes.is_none() && self.log.is_none()
     }
 
-    /// See [`Snapshot::next_keys`].
+    /// See [`StoreSnapshot::next_keys`].
     pub(crate) async fn next_keys(&self, window: &eddyline_store::KeyWindow, count: usize) -> Result<Vec<Vec<u8>>> {
         self.snapshot.next_keys(self.desc.id, self.epoch, window, count).await
     }
@@ -216,7 +216,7 @@ impl RelationReader {
 }
 
 /// Maps stored columns to output columns.
-struct Shape {
+struct ScanProjection {
     /// Stored columns to read; the weight, if any, is last.
     stored: Vec<usize>,
     /// Number of leading output columns. The others only supply the row count or the weight.
@@ -225,7 +225,7 @@ struct Shape {
     schema: SchemaRef,
 }
 
-impl Shape {
+impl ScanProjection {
     fn new(reader: &RelationReader, columns: &[usize]) -> Result<Self> {
         let schema = Arc::new(reader.schema.project(columns)?);
         let mut stored = columns.to_vec();
@@ -234,7 +234,7 @@ impl Shape {
         } else if stored.is_empty() && !reader.relation.columns.is_empty() {
             stored.push(narrowest(&reader.schema));
         }
-        Ok(Shape { stored, wanted: columns.len(), weighted: reader.weighted, schema })
+        Ok(ScanProjection { stored, wanted: columns.len(), weighted: reader.weighted, schema })
     }
 
     /// A stored batch as rows of the relation; `indices`: which stored rows, with repetitions.
@@ -272,7 +272,7 @@ fn narrowest(schema: &SchemaRef) -> usize {
 }
 
 fn expand_all(
-    shape: Arc<Shape>,
+    shape: Arc<ScanProjection>,
     batches: impl futures::Stream<Item = Result<RecordBatch>> + Send + 'static,
 ) -> BoxStream<'static, Result<RecordBatch>> {
     let expanded = batches.flat_map(move |batch| {
@@ -283,7 +283,7 @@ fn expand_all(
                 Err(e) => Box::new(std::iter::once(Err(e))),
                 Ok(None) => Box::new(std::iter::once(shape.rows(&batch, None))),
                 Ok(Some(weights)) => {
-                    let repeats = Repeats { weights: weights.clone(), row: 0, given: 0 };
+                    let repeats = RepeatedRowIndices { weights: weights.clone(), row: 0, given: 0 };
                     Box::new(repeats.map(move |indices| shape.rows(&batch, Some(&indices))))
                 }
             },
@@ -294,13 +294,13 @@ fn expand_all(
 }
 
 /// Row numbers, each as often as its weight says, in portions of at most `EXPANDED_ROWS`.
-struct Repeats {
+struct RepeatedRowIndices {
     weights: Int64Array,
     row: usize,
     given: i64,
 }
 
-impl Iterator for Repeats {
+impl Iterator for RepeatedRowIndices {
     type Item = UInt32Array;
 
     fn next(&mut self) -> Option<UInt32Array> {
@@ -327,7 +327,7 @@ mod tests {
     #[test]
     fn rows_repeat_as_often_as_their_weight_says() {
         let weights = vec![2i64, 0, 20_000, 1];
-        let repeats = Repeats { weights: weights.clone().into(), row: 0, given: 0 };
+        let repeats = RepeatedRowIndices { weights: weights.clone().into(), row: 0, given: 0 };
         let mut seen = vec![0i64; 4];
         for part in repeats {
             assert!(part.len() <= EXPANDED_ROWS);

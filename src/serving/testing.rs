@@ -1,9 +1,9 @@
 //! Tests of the serving engine over an in-memory store, with a fake catalog and frontiers and plans built without SQL.
 
-use crate::cancel::Cancel;
-use crate::engine::{Serving, ServingConfig};
+use crate::cancel::CancelToken;
+use crate::engine::{ServingConfig, ServingEngine};
 use crate::lookup::PointRead;
-use crate::pin::{ClusterView, Freshness, ReadPoint};
+use crate::pin::{ClusterView, ReadFreshness, ReadPoint};
 use crate::query::QueryRun;
 use crate::system::SystemState;
 use arrow::array::{ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, StringArray};
@@ -27,12 +27,12 @@ use std::sync::Arc;
 
 /// What meta would publish.
 #[derive(Default)]
-struct View {
+struct FakeClusterView {
     catalog: Mutex<Arc<Catalog>>,
     frontiers: Mutex<Arc<Frontiers>>,
 }
 
-impl ClusterView for View {
+impl ClusterView for FakeClusterView {
     fn catalog(&self) -> Arc<Catalog> {
         self.catalog.lock().clone()
     }
@@ -42,14 +42,14 @@ impl ClusterView for View {
     }
 }
 
-struct Nobody;
+struct EmptySystemState;
 
-impl SystemState for Nobody {}
+impl SystemState for EmptySystemState {}
 
-struct World {
+struct ServingFixture {
     store: Store,
-    view: Arc<View>,
-    serving: Serving,
+    view: Arc<FakeClusterView>,
+    serving: ServingEngine,
 }
 
 /// `t (k bigint, s varchar, v bigint)` with key (k, s), distributed by k; or without a key, with weights.
@@ -97,15 +97,16 @@ fn relation(id: u32, name: &str, kind: RelationKind, keyed: bool) -> (Relation, 
     (relation, desc)
 }
 
-impl World {
-    async fn new() -> World {
-        let objects = eddyline_objects::Objects::open("memory://").expect("memory");
+impl ServingFixture {
+    async fn new() -> ServingFixture {
+        let objects = eddyline_objects::ObjectStorage::open("memory://").expect("memory");
         let config =
             StoreConfig { block_size_bytes: 4096, block_cache_bytes: 1 << 20, shared_buffer_bytes: 64 << 20, ..StoreConfig::default() };
         let store = Store::open(objects, config, Arc::default()).await.expect("a store");
-        let view = Arc::new(View::default());
-        let serving = Serving::new(store.clone(), view.clone(), Arc::new(Nobody), ServingConfig::default()).expect("an engine");
-        let world = World { store, view, serving };
+        let view = Arc::new(FakeClusterView::default());
+        let serving =
+            ServingEngine::new(store.clone(), view.clone(), Arc::new(EmptySystemState), ServingConfig::default()).expect("an engine");
+        let world = ServingFixture { store, view, serving };
         world.create(relation(1, "t", RelationKind::Table, true));
         world.create(relation(2, "bag", RelationKind::MaterializedView, false));
         world
@@ -127,8 +128,8 @@ impl World {
             id: graph.errors_table,
             job: relation.id.into(),
             name: "errors".into(),
-            schema: eddyline_protocol::report::errors_schema(),
-            key: eddyline_protocol::report::ERRORS_KEY.iter().map(|c| KeyColumn::ascending(*c)).collect(),
+            schema: eddyline_protocol::error_record::errors_schema(),
+            key: eddyline_protocol::error_record::ERRORS_KEY.iter().map(|c| KeyColumn::ascending(*c)).collect(),
             distribution: 0,
         };
         self.store.register(&errors);
@@ -167,13 +168,14 @@ impl World {
     }
 
     fn pin(&self) -> ReadPoint {
-        self.serving.pin(&[ObjectId(1), ObjectId(2)], Freshness::Latest).expect("a read point")
+        self.serving.pin(&[ObjectId(1), ObjectId(2)], ReadFreshness::Latest).expect("a read point")
     }
 
     async fn rows(&self, plan: LogicalPlan) -> Result<Vec<RecordBatch>> {
         let output = Arc::new(plan.schema().as_arrow().clone());
         let query = BoundQuery { plan, output };
-        let run = QueryRun { query: &query, parameters: &[], cancel: &Cancel::default(), optimize: true, without_rule: "", profile: None };
+        let run =
+            QueryRun { query: &query, parameters: &[], cancel: &CancelToken::default(), optimize: true, without_rule: "", profile: None };
         self.serving.query(&self.pin(), run).await?.rows.try_collect().await
     }
 
@@ -212,7 +214,7 @@ fn squeezed(text: &str) -> String {
 
 #[tokio::test]
 async fn a_query_reads_whole_epochs_up_to_the_frontier() {
-    let world = World::new().await;
+    let world = ServingFixture::new().await;
     world.set(1, &[(1, "a", 10), (2, "b", 20)], 5);
     world.set(1, &[(2, "b", 21), (3, "c", 30)], 6);
     world.frontier(5, 0, 0);
@@ -228,19 +230,19 @@ async fn a_query_reads_whole_epochs_up_to_the_frontier() {
 
 #[tokio::test]
 async fn committed_reads_see_only_what_was_installed() {
-    let world = World::new().await;
+    let world = ServingFixture::new().await;
     world.set(1, &[(1, "a", 1)], 5);
     let delta = world.store.upload(&[TableId(1)], Epoch(5)).await.expect("an upload");
-    world.store.install(Arc::new(eddyline_protocol::Version::default().apply(&delta).expect("a version")));
+    world.store.install(Arc::new(eddyline_protocol::StoreVersion::default().apply(&delta).expect("a version")));
     world.set(1, &[(2, "b", 2)], 6);
     world.frontier(6, 5, 0);
     let read = |freshness| world.serving.pin(&[ObjectId(1)], freshness).and_then(|p| p.epoch(ObjectId(1))).expect("an epoch");
-    assert_eq!((read(Freshness::Committed), read(Freshness::Latest)), (Epoch(5), Epoch(6)));
+    assert_eq!((read(ReadFreshness::Committed), read(ReadFreshness::Latest)), (Epoch(5), Epoch(6)));
 }
 
 #[tokio::test]
 async fn point_reads_find_keys_and_prefixes() {
-    let world = World::new().await;
+    let world = ServingFixture::new().await;
     world.set(1, &[(1, "a", 10), (1, "b", 11), (2, "a", 20), (i64::MAX, "z", 9)], 5);
     world.write(1, 6, columns(&[(2, "a", 0)]), &[true]);
     world.frontier(6, 0, 0);
@@ -263,7 +265,7 @@ async fn point_reads_find_keys_and_prefixes() {
 
 #[tokio::test]
 async fn rows_without_a_key_come_as_often_as_they_are_there() {
-    let world = World::new().await;
+    let world = ServingFixture::new().await;
     let mut all = columns(&[(1, "a", 1), (2, "b", 5)]);
     all.push(Arc::new(Int64Array::from(vec![3, 1])));
     world.write(2, 5, all, &[]);
@@ -281,7 +283,7 @@ async fn rows_without_a_key_come_as_often_as_they_are_there() {
 async fn pushed_predicates_find_what_filters_find() {
     let seed = eddyline_env::random::next_u64();
     let mut rng = eddyline_env::random::seeded(seed);
-    let world = World::new().await;
+    let world = ServingFixture::new().await;
     let mut model: BTreeMap<(i64, String), i64> = BTreeMap::new();
     for epoch in 1..20u64 {
         let mut changes: BTreeMap<(i64, String), Option<i64>> = BTreeMap::new();
@@ -330,7 +332,7 @@ async fn pushed_predicates_find_what_filters_find() {
 
 #[tokio::test]
 async fn a_rolled_back_frontier_is_never_pinned_with_newer_rows() {
-    let world = World::new().await;
+    let world = ServingFixture::new().await;
     world.set(1, &[(1, "a", 1)], 5);
     world.frontier(5, 0, 0);
     let point = world.pin();
@@ -344,16 +346,16 @@ async fn a_rolled_back_frontier_is_never_pinned_with_newer_rows() {
 
 #[tokio::test]
 async fn a_query_beyond_its_memory_is_refused_by_name() {
-    let world = World::new().await;
+    let world = ServingFixture::new().await;
     let rows: Vec<(i64, String, i64)> = (0..20_000).map(|i| (i, format!("{i:0200}"), i)).collect();
     let rows: Vec<(i64, &str, i64)> = rows.iter().map(|r| (r.0, r.1.as_str(), r.2)).collect();
     world.set(1, &rows, 5);
     world.frontier(5, 0, 0);
     let config = ServingConfig { memory_bytes: 200_000, ..ServingConfig::default() };
-    let small = Serving::new(world.store.clone(), world.view.clone(), Arc::new(Nobody), config).expect("an engine");
+    let small = ServingEngine::new(world.store.clone(), world.view.clone(), Arc::new(EmptySystemState), config).expect("an engine");
     let plan = scan(1).aggregate(vec![col("s")], vec![count(lit(1i64))]).and_then(|b| b.build()).expect("a plan");
     let query = BoundQuery { output: Arc::new(plan.schema().as_arrow().clone()), plan };
-    let run = QueryRun { query: &query, parameters: &[], cancel: &Cancel::default(), optimize: true, without_rule: "", profile: None };
+    let run = QueryRun { query: &query, parameters: &[], cancel: &CancelToken::default(), optimize: true, without_rule: "", profile: None };
     let rows = small.query(&world.pin(), run).await.expect("a start");
     match rows.rows.try_collect::<Vec<_>>().await {
         Err(e) => assert_eq!(e.sqlstate(), SqlState::OUT_OF_MEMORY, "{e}"),

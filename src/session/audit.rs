@@ -7,14 +7,14 @@ use eddyline_types::Error;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 
-const KEPT: usize = 10_000;
-const SHOWN_STATEMENT: usize = 1024;
+const MAX_EVENTS: usize = 10_000;
+const MAX_STATEMENT_BYTES: usize = 1024;
 
 /// The newest events of a node.
 #[derive(Default)]
-pub(crate) struct Audit(Mutex<VecDeque<AuditRow>>);
+pub(crate) struct AuditLog(Mutex<VecDeque<AuditRow>>);
 
-impl Audit {
+impl AuditLog {
     /// Records a successful or failed login.
     pub fn login(&self, user: &str, peer: &str, protocol: &'static str, error: Option<&Error>) {
         self.note("login", user, peer, protocol, None, error);
@@ -23,7 +23,7 @@ impl Audit {
     /// Records DDL, a privilege change, or a statement that was denied.
     pub fn statement(&self, by: &SessionOptions, statement: &str, error: Option<&Error>) {
         let shown = eddyline_sql::without_secrets(statement);
-        let shown = &shown[..shown.floor_char_boundary(SHOWN_STATEMENT)];
+        let shown = &shown[..shown.floor_char_boundary(MAX_STATEMENT_BYTES)];
         self.note("statement", &by.user, &by.peer, by.protocol.name(), Some(shown), error);
     }
 
@@ -40,7 +40,7 @@ impl Audit {
             sqlstate: sqlstate.to_owned(),
         };
         let mut kept = self.0.lock();
-        if kept.len() >= KEPT {
+        if kept.len() >= MAX_EVENTS {
             kept.pop_front();
         }
         kept.push_back(row);

@@ -16,15 +16,15 @@ use tokio::sync::Notify;
 pub use eddyline_expr::memory::{install_meter, set_limit as set_process_limit};
 
 /// Granted to every client regardless of the budget.
-const FREE: usize = 64 << 10;
+const GUARANTEED_BYTES: usize = 64 << 10;
 /// How long a client waits for memory to be released.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The budget of all clients. Cheap to clone.
 #[derive(Clone)]
-pub struct Budget(Arc<Total>);
+pub struct ClientMemoryBudget(Arc<BudgetState>);
 
-struct Total {
+struct BudgetState {
     limit: usize,
     held: AtomicUsize,
     returned: Notify,
@@ -35,30 +35,36 @@ struct Total {
 
 /// One client's usage of the budget. Cheap to clone.
 #[derive(Clone)]
-pub struct Account(Arc<Client>);
+pub struct ClientMemoryAccount(Arc<AccountState>);
 
-struct Client {
-    budget: Budget,
+struct AccountState {
+    budget: ClientMemoryBudget,
     held: AtomicUsize,
     /// What all clients of its user hold.
     of_user: Arc<AtomicUsize>,
 }
 
 /// One reservation, released on drop.
-pub struct Charge {
-    account: Account,
+pub struct MemoryCharge {
+    account: ClientMemoryAccount,
     bytes: usize,
 }
 
-impl Budget {
+impl ClientMemoryBudget {
     /// A budget of `limit` bytes.
     pub fn new(limit: usize) -> Self {
         let shown = metrics::gauge!("eddyline_memory_bytes", "component" => "clients");
-        Budget(Arc::new(Total { limit, held: AtomicUsize::new(0), returned: Notify::new(), shown, users: Mutex::default() }))
+        ClientMemoryBudget(Arc::new(BudgetState {
+            limit,
+            held: AtomicUsize::new(0),
+            returned: Notify::new(),
+            shown,
+            users: Mutex::default(),
+        }))
     }
 
     /// Opens an account for a new client.
-    pub fn account(&self, user: &str) -> Account {
+    pub fn account(&self, user: &str) -> ClientMemoryAccount {
         let mut users = self.0.users.lock();
         let of_user = users.get(user).and_then(Weak::upgrade).unwrap_or_else(|| {
             users.retain(|_, held| held.strong_count() > 0);
@@ -66,7 +72,7 @@ impl Budget {
             users.insert(user.to_owned(), Arc::downgrade(&held));
             held
         });
-        Account(Arc::new(Client { budget: self.clone(), held: AtomicUsize::new(0), of_user }))
+        ClientMemoryAccount(Arc::new(AccountState { budget: self.clone(), held: AtomicUsize::new(0), of_user }))
     }
 
     /// Total bytes reserved.
@@ -75,24 +81,24 @@ impl Budget {
     }
 }
 
-impl Account {
+impl ClientMemoryAccount {
     /// An empty reservation.
-    pub fn charge(&self) -> Charge {
-        Charge { account: self.clone(), bytes: 0 }
+    pub fn charge(&self) -> MemoryCharge {
+        MemoryCharge { account: self.clone(), bytes: 0 }
     }
 
     /// Reserves `bytes`.
-    pub fn hold(&self, bytes: usize) -> Result<Charge> {
+    pub fn hold(&self, bytes: usize) -> Result<MemoryCharge> {
         let mut charge = self.charge();
         charge.resize(bytes)?;
         Ok(charge)
     }
 
     fn take(&self, more: usize) -> bool {
-        let Client { budget: Budget(total), held, of_user } = &*self.0;
+        let AccountState { budget: ClientMemoryBudget(total), held, of_user } = &*self.0;
         let add = |to: &AtomicUsize| to.fetch_add(more, Ordering::Relaxed).saturating_add(more);
         let (own, of_user_now, all) = (add(held), add(of_user), add(&total.held));
-        let fits = own <= FREE || all.saturating_add(own.max(of_user_now / 3)) <= total.limit;
+        let fits = own <= GUARANTEED_BYTES || all.saturating_add(own.max(of_user_now / 3)) <= total.limit;
         if fits {
             total.shown.set(all as f64);
         } else {
@@ -105,7 +111,7 @@ impl Account {
     }
 
     fn give(&self, bytes: usize) {
-        let Client { budget: Budget(total), held, of_user } = &*self.0;
+        let AccountState { budget: ClientMemoryBudget(total), held, of_user } = &*self.0;
         held.fetch_sub(bytes, Ordering::Relaxed);
         of_user.fetch_sub(bytes, Ordering::Relaxed);
         let all = total.held.fetch_sub(bytes, Ordering::Relaxed) - bytes;
@@ -114,7 +120,7 @@ impl Account {
     }
 }
 
-impl Charge {
+impl MemoryCharge {
     /// The reserved size.
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -133,7 +139,7 @@ impl Charge {
     }
 
     /// Like `resize`, but waits briefly for memory.
-    pub async fn resize_soon(&mut self, bytes: usize) -> Result<()> {
+    pub async fn resize_or_wait(&mut self, bytes: usize) -> Result<()> {
         let budget = self.account.0.budget.clone();
         let tries = async {
             loop {
@@ -144,7 +150,7 @@ impl Charge {
                 returned.await;
             }
         };
-        if clock::timeout(PATIENCE, tries).await.is_some() { Ok(()) } else { Err(self.refused(bytes)) }
+        if clock::timeout(RESERVE_TIMEOUT, tries).await.is_some() { Ok(()) } else { Err(self.refused(bytes)) }
     }
 
     fn refused(&self, bytes: usize) -> Error {
@@ -158,13 +164,13 @@ impl Charge {
     }
 }
 
-impl std::fmt::Debug for Charge {
+impl std::fmt::Debug for MemoryCharge {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} bytes", self.bytes)
     }
 }
 
-impl Drop for Charge {
+impl Drop for MemoryCharge {
     fn drop(&mut self) {
         if self.bytes > 0 {
             self.account.give(self.bytes);
@@ -185,9 +191,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_greedy_leaves_as_much_as_he_has() {
-        let budget = Budget::new(100 << 20);
-        let greedy: Vec<(Account, Charge)> = (0..10)
+    fn a_client_leaves_as_much_free_as_it_holds() {
+        let budget = ClientMemoryBudget::new(100 << 20);
+        let greedy: Vec<(ClientMemoryAccount, MemoryCharge)> = (0..10)
             .map(|number| {
                 let account = budget.account(&number.to_string());
                 let mut charge = account.charge();
@@ -199,7 +205,7 @@ mod tests {
         assert!(budget.held() <= 100 << 20);
         // Others get a little all the same, but not much.
         let small = budget.account("small");
-        let held = small.hold(FREE).expect("a little");
+        let held = small.hold(GUARANTEED_BYTES).expect("a little");
         let error = small.hold(10 << 20).expect_err("too much");
         assert_eq!(error.sqlstate(), SqlState::OUT_OF_MEMORY);
         drop((greedy, held));
@@ -209,7 +215,7 @@ mod tests {
 
     #[test]
     fn clients_of_one_user_leave_something_to_others() {
-        let budget = Budget::new(120 << 20);
+        let budget = ClientMemoryBudget::new(120 << 20);
         let mut all = Vec::new();
         for _ in 0..20 {
             let mut charge = budget.account("ann").charge();
@@ -225,16 +231,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_waits_gets_what_others_give_back() {
-        let budget = Budget::new(10 << 20);
+    async fn a_waiter_gets_released_memory() {
+        let budget = ClientMemoryBudget::new(10 << 20);
         let first = budget.account("ann").hold(5 << 20).expect("half");
         let mut second = budget.account("ann").charge();
-        assert!(second.resize_soon(5 << 20).await.is_err());
+        assert!(second.resize_or_wait(5 << 20).await.is_err());
         let returned = async {
             tokio::task::yield_now().await;
             drop(first);
         };
-        let (got, ()) = futures::join!(second.resize_soon(5 << 20), returned);
+        let (got, ()) = futures::join!(second.resize_or_wait(5 << 20), returned);
         got.expect("room");
         drop(second);
         assert_eq!(budget.held(), 0);

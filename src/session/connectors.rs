@@ -2,10 +2,10 @@
 //!
 //! The checks are made on the resolved options, with the privileges that the relation's owner has at that moment.
 
-use crate::draft::SessionCatalog;
 use crate::frontend::Frontend;
-use eddyline_connect::access::Access;
-use eddyline_connect::{Endpoint, Owner, Redactor, Vault};
+use crate::session_catalog::SessionCatalog;
+use eddyline_connect::access::AccessPolicy;
+use eddyline_connect::{ConnectorOwner, EmbeddingEndpoint, Redactor, SecretVault};
 use eddyline_protocol::{Catalog, ConnectorSpec, Frontiers, Relation, RelationKind};
 use eddyline_serving::ClusterView;
 use eddyline_types::{ObjectId, Result};
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A connector that may be opened.
-pub struct Authorized {
+pub struct AuthorizedConnector {
     /// With the values of its secrets.
     pub spec: ConnectorSpec,
     /// Keeps its credentials out of errors.
@@ -22,18 +22,18 @@ pub struct Authorized {
 }
 
 /// Resolves a connector's secrets and checks its owner's privileges.
-pub struct Authorizer<'a> {
+pub struct ConnectorAuthorizer<'a> {
     /// Decrypts secrets.
-    pub vault: &'a Vault,
+    pub vault: &'a SecretVault,
     /// What the server's settings allow.
-    pub access: &'a Access,
+    pub access: &'a AccessPolicy,
     /// Has the secrets and the privileges.
     pub catalog: &'a Catalog,
 }
 
-impl Authorizer<'_> {
+impl ConnectorAuthorizer<'_> {
     /// The connector of a relation.
-    pub fn connector(&self, relation: &Relation, spec: &ConnectorSpec) -> Result<Authorized> {
+    pub fn connector(&self, relation: &Relation, spec: &ConnectorSpec) -> Result<AuthorizedConnector> {
         self.altered(relation, spec, None)
     }
 
@@ -43,8 +43,8 @@ impl Authorizer<'_> {
         relation: &Relation,
         spec: &ConnectorSpec,
         before: Option<&BTreeMap<String, String>>,
-    ) -> Result<Authorized> {
-        let owner = Owner::new(self.catalog, &relation.owner);
+    ) -> Result<AuthorizedConnector> {
+        let owner = ConnectorOwner::new(self.catalog, &relation.owner);
         // The transaction that stages a relation has checked it, perhaps against objects that are not committed yet.
         if !owner.is_superuser() && !self.catalog.staged.contains_key(&relation.id) {
             if let Some((connection, own)) = eddyline_sql::connection_of(&relation.definition) {
@@ -56,20 +56,20 @@ impl Authorizer<'_> {
     }
 
     /// Reveals the secrets of a connector whose owner may use them, and checks the files and stores that it then names.
-    pub(crate) fn resolve(&self, owner: &str, relation: ObjectId, spec: &ConnectorSpec) -> Result<Authorized> {
+    pub(crate) fn resolve(&self, owner: &str, relation: ObjectId, spec: &ConnectorSpec) -> Result<AuthorizedConnector> {
         let revealed = self.vault.reveal(spec, &self.catalog.secrets_of(relation))?;
         let redactor = Redactor::new(spec, &revealed);
-        redactor.result(self.access.authorize(spec, &revealed, Owner::new(self.catalog, owner)))?;
-        Ok(Authorized { spec: revealed, redactor })
+        redactor.result(self.access.authorize(spec, &revealed, ConnectorOwner::new(self.catalog, owner)))?;
+        Ok(AuthorizedConnector { spec: revealed, redactor })
     }
 
     /// An endpoint for the embeddings of a view or sink. The call may stand in a view that it reads, which has its own owner's privileges.
-    pub fn endpoint(&self, relation: &Relation, spec: &ConnectorSpec) -> Result<Endpoint> {
-        let check = |of: &Relation| Owner::new(self.catalog, &of.owner).check_endpoint(spec);
+    pub fn endpoint(&self, relation: &Relation, spec: &ConnectorSpec) -> Result<EmbeddingEndpoint> {
+        let check = |of: &Relation| ConnectorOwner::new(self.catalog, &of.owner).check_endpoint(spec);
         if !self.catalog.staged.contains_key(&relation.id) && !self.calling_views(relation).into_iter().any(|view| check(view).is_ok()) {
             check(relation)?;
         }
-        Endpoint::open(spec, &self.vault.reveal(spec, &self.catalog.secrets_of(relation.id))?)
+        EmbeddingEndpoint::open(spec, &self.vault.reveal(spec, &self.catalog.secrets_of(relation.id))?)
     }
 
     /// The views in a relation's query that may call `openai_embedding()`, themselves or through a function.
@@ -93,8 +93,8 @@ impl Authorizer<'_> {
 
 impl Frontend {
     /// Authorizes connectors by the privileges in a catalog.
-    pub fn authorizer<'a>(&'a self, catalog: &'a Catalog) -> Authorizer<'a> {
-        Authorizer { vault: self.vault(), access: &self.limits().access, catalog }
+    pub fn authorizer<'a>(&'a self, catalog: &'a Catalog) -> ConnectorAuthorizer<'a> {
+        ConnectorAuthorizer { vault: self.vault(), access: &self.limits().access, catalog }
     }
 }
 

@@ -3,17 +3,17 @@
 use crate::session::Session;
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::Schema;
-use eddyline_connect::{DefaultValues, Defaults};
+use eddyline_connect::{ColumnDefaults, DefaultValues};
 use eddyline_expr::CompiledExpr;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::plan::EVENT_TIME_CODEC;
 use eddyline_protocol::{Catalog, ColumnDef, ErrorRecord};
-use eddyline_serving::Cancel;
+use eddyline_serving::CancelToken;
 use eddyline_types::ObjectId;
 use std::sync::Arc;
 
 /// The defaults of those columns that have one. Each is planned when it is needed, so `now()` is the time of the batch.
-pub fn column_defaults(catalog: &Arc<Catalog>, columns: &[ColumnDef]) -> Defaults {
+pub fn column_defaults(catalog: &Arc<Catalog>, columns: &[ColumnDef]) -> ColumnDefaults {
     let values = |column: &ColumnDef| -> DefaultValues {
         let (catalog, column) = (catalog.clone(), column.clone());
         Arc::new(move |count| {
@@ -31,9 +31,12 @@ impl Session {
         if warnings.is_empty() || self.frontend.catalog().codec < EVENT_TIME_CODEC {
             return;
         }
-        if let Err(error) =
-            crate::write::commit::write_staged(self, vec![(table, DmlChanges { warnings, ..DmlChanges::default() })], &Cancel::default())
-                .await
+        if let Err(error) = crate::write::commit::write_staged(
+            self,
+            vec![(table, DmlChanges { warnings, ..DmlChanges::default() })],
+            &CancelToken::default(),
+        )
+        .await
         {
             tracing::warn!(%table, %error, "cannot record warnings about missing fields");
         }

@@ -1,23 +1,23 @@
 //! Protocol-independent change feeds, with privilege checks and retention.
 
-use crate::coordinator::Coordinator;
 use crate::frontend::Frontend;
+use crate::meta_client::MetaClient;
 use crate::session::Session;
 use arrow::datatypes::SchemaRef;
 use eddyline_env::clock;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::database::split_schema;
-use eddyline_protocol::rights::{Object, Right};
-use eddyline_protocol::subscription::FOLLOWED_MS;
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
+use eddyline_protocol::subscription::FEED_RETENTION_MS;
 use eddyline_protocol::{Relation, RelationKind};
-use eddyline_serving::feed::{Follower, From, Keeper, News};
+use eddyline_serving::feed::{FeedEvent, FeedMetaClient, FeedStart, FeedSubscriber};
 use eddyline_types::{Epoch, Error, JobId, ObjectId, Result, SqlState};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
 /// A change feed that ends when its user loses access.
-pub struct Feed {
-    follower: Follower,
+pub struct ChangeFeed {
+    follower: FeedSubscriber,
     frontend: Frontend,
     relation: ObjectId,
     user: String,
@@ -25,16 +25,16 @@ pub struct Feed {
     checked: u64,
 }
 
-struct Kept(Arc<dyn Coordinator>);
+struct FeedMetaAdapter(Arc<dyn MetaClient>);
 
-impl Keeper for Kept {
+impl FeedMetaClient for FeedMetaAdapter {
     fn keep(&self, relation: ObjectId) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let now_ms = clock::unix_millis();
-            let until_ms = now_ms + FOLLOWED_MS;
+            let until_ms = now_ms + FEED_RETENTION_MS;
             // Skip the update if it would barely extend the retention.
             let known = self.0.catalog().followed.get(&relation).copied().unwrap_or_default();
-            if known + FOLLOWED_MS / 10 > until_ms {
+            if known + FEED_RETENTION_MS / 10 > until_ms {
                 return Ok(());
             }
             self.0.change_catalog(CatalogChange::Follow { relation, now_ms, until_ms }).await
@@ -48,11 +48,11 @@ impl Keeper for Kept {
 
 impl Session {
     /// Subscribes to a table, a materialized view, or the relation of a subscription.
-    pub async fn follow(&self, relation: &Relation, from: From) -> Result<Feed> {
+    pub async fn follow(&self, relation: &Relation, from: FeedStart) -> Result<ChangeFeed> {
         // The client may resume from a position that another frontend gave it.
         self.frontend.coordinator().catch_up().await;
         let catalog = self.frontend.catalog();
-        if !catalog.may(self.user(), Right::Usage, &Object::Schema(relation.schema_name.clone())) {
+        if !catalog.has_privilege(self.user(), Privilege::Usage, &PrivilegeObject::Schema(relation.schema_name.clone())) {
             let message = format!("permission denied for schema {}", split_schema(&relation.schema_name).1);
             return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message));
         }
@@ -64,14 +64,14 @@ impl Session {
         }
         let user = self.user().to_owned();
         check(&self.frontend, &user, relation.id, &relation.name)?;
-        let keeper = Arc::new(Kept(self.frontend.coordinator().clone()));
+        let keeper = Arc::new(FeedMetaAdapter(self.frontend.coordinator().clone()));
         let follower = self.frontend.serving().feeds().follow(relation.id, from, keeper).await?;
-        Ok(Feed { follower, frontend: self.frontend.clone(), relation: relation.id, user, checked: catalog.version })
+        Ok(ChangeFeed { follower, frontend: self.frontend.clone(), relation: relation.id, user, checked: catalog.version })
     }
 
     /// The name under which a subscription keeps this user's cursor. A role that does not own the subscription has cursors of its own.
     pub(crate) fn stored_cursor_name(&self, subscription: ObjectId, name: &str) -> String {
-        if self.frontend.catalog().owns(self.user(), &Object::Relation(subscription)) {
+        if self.frontend.catalog().owns(self.user(), &PrivilegeObject::Relation(subscription)) {
             return name.to_owned();
         }
         // No identifier contains the separator.
@@ -87,7 +87,7 @@ fn check(frontend: &Frontend, user: &str, relation: ObjectId, name: &str) -> Res
     Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for relation {name}")))
 }
 
-impl Feed {
+impl ChangeFeed {
     /// Visible columns of the relation when the feed began.
     pub fn schema(&self) -> &SchemaRef {
         self.follower.schema()
@@ -104,12 +104,12 @@ impl Feed {
     }
 
     /// Whether all commits up to an epoch were delivered.
-    pub fn has_told(&self, upto: Epoch) -> bool {
-        self.follower.has_told(upto)
+    pub fn has_delivered(&self, upto: Epoch) -> bool {
+        self.follower.has_delivered(upto)
     }
 
     /// Waits for the next event. Cancel-safe.
-    pub async fn next(&mut self) -> Result<News> {
+    pub async fn next(&mut self) -> Result<FeedEvent> {
         let news = self.follower.next().await?;
         let catalog = self.frontend.catalog();
         if catalog.version != self.checked {

@@ -1,25 +1,25 @@
 //! State shared by all sessions of a node: engine handles, limits and the session registry.
 
-use crate::audit::Audit;
-use crate::budget::Budget;
-use crate::control::Relay;
-use crate::coordinator::Coordinator;
-use crate::draft::Projections;
-use crate::login::Logins;
-use crate::numbers::Blocks;
-use crate::registry::Registry;
-use crate::run::once::Sweeps;
+use crate::audit::AuditLog;
+use crate::budget::ClientMemoryBudget;
+use crate::control::NotificationRelay;
+use crate::login::LoginState;
+use crate::meta_client::MetaClient;
+use crate::registry::SessionRegistry;
+use crate::run::idempotency::IdempotencySweeps;
+use crate::sequences::SequenceCache;
 use crate::session::{CancelKey, Session};
+use crate::session_catalog::DatabaseCatalogs;
 use crate::tls::ServerTls;
-use crate::variables::Variables;
-use eddyline_connect::Vault;
-use eddyline_connect::access::Access;
-use eddyline_protocol::control::{DmlSink, JobFigures};
+use crate::variables::SessionVariables;
+use eddyline_connect::SecretVault;
+use eddyline_connect::access::AccessPolicy;
+use eddyline_protocol::control::{DmlSink, StatsByJob};
 use eddyline_protocol::{Catalog, Frontiers};
-use eddyline_serving::system::capture;
+use eddyline_serving::system::cdc;
 use eddyline_serving::system::watermarks::{WatermarkRow, watermark_rows};
 use eddyline_serving::system::{AuditRow, SessionRow, SystemState};
-use eddyline_serving::{CancelReason, ClusterView, Held, Serving, ServingConfig};
+use eddyline_serving::{CancelReason, ClusterView, LockGuard, ServingConfig, ServingEngine};
 use eddyline_store::Store;
 use eddyline_types::{JobId, NodeId, ObjectId, Result};
 use std::sync::Arc;
@@ -31,24 +31,24 @@ pub const DATABASE: &str = eddyline_protocol::database::DEFAULT_DATABASE;
 /// How a client is connected: a label of metrics and of `eddy_catalog.sessions`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Protocol {
+pub enum ClientProtocol {
     Postgres,
     Http,
 }
 
-impl Protocol {
+impl ClientProtocol {
     /// The metric label.
     pub fn name(self) -> &'static str {
         match self {
-            Protocol::Postgres => "pg",
-            Protocol::Http => "http",
+            ClientProtocol::Postgres => "pg",
+            ClientProtocol::Http => "http",
         }
     }
 }
 
 /// Resource limits and defaults for sessions.
 #[derive(Clone, Debug)]
-pub struct Limits {
+pub struct FrontendLimits {
     /// Maximum concurrent sessions. Further ones fail with 53300.
     pub max_sessions: usize,
     /// Memory of all running queries together, in bytes; a query that needs more gets 53200.
@@ -62,19 +62,19 @@ pub struct Limits {
     /// Server-wide defaults of session variables.
     pub session_defaults: Vec<(String, String)>,
     /// The local resources that connectors may access.
-    pub access: Access,
+    pub access: AccessPolicy,
 }
 
-impl Default for Limits {
+impl Default for FrontendLimits {
     fn default() -> Self {
-        Limits {
+        FrontendLimits {
             max_sessions: 1000,
             query_memory_bytes: 512 << 20,
             client_memory_bytes: 512 << 20,
             query_threads: 2,
             commit_timeout: Duration::from_secs(60),
             session_defaults: Vec::new(),
-            access: Access::default(),
+            access: AccessPolicy::default(),
         }
     }
 }
@@ -84,9 +84,9 @@ pub struct FrontendParts {
     /// The node ID; 0 on a single node.
     pub node: NodeId,
     /// Resource limits.
-    pub limits: Limits,
-    /// Meta: a [`crate::MetaCoordinator`] around `eddyline_raft_meta::Meta`.
-    pub coordinator: Arc<dyn Coordinator>,
+    pub limits: FrontendLimits,
+    /// Meta: a [`crate::RaftMetaClient`] around `eddyline_raft_meta::MetaHandle`.
+    pub coordinator: Arc<dyn MetaClient>,
     /// The state store.
     pub store: Store,
     /// Where INSERT, UPDATE and DELETE go.
@@ -94,7 +94,7 @@ pub struct FrontendParts {
     /// What `eddy_catalog` shows of the node; its `sessions` are taken from the frontend itself.
     pub system: Arc<dyn SystemState>,
     /// Encrypts and decrypts secrets.
-    pub vault: Arc<Vault>,
+    pub vault: Arc<SecretVault>,
     /// The server certificate; `None` disables TLS.
     pub tls: Option<Arc<ServerTls>>,
 }
@@ -103,7 +103,7 @@ pub struct FrontendParts {
 #[derive(Clone, Debug)]
 pub struct SessionOptions {
     /// How it is connected.
-    pub protocol: Protocol,
+    pub protocol: ClientProtocol,
     /// The user, already authenticated if that is required. The default is `root`.
     pub user: String,
     /// Database; one that does not exist gets 3D000.
@@ -138,46 +138,46 @@ pub struct SessionInfo {
 /// Shared by all sessions. Cheap to clone.
 #[derive(Clone)]
 pub struct Frontend {
-    inner: Arc<Inner>,
+    inner: Arc<FrontendInner>,
 }
 
-struct Inner {
+struct FrontendInner {
     node: NodeId,
-    limits: Limits,
-    coordinator: Arc<dyn Coordinator>,
-    serving: Serving,
+    limits: FrontendLimits,
+    coordinator: Arc<dyn MetaClient>,
+    serving: ServingEngine,
     system: Arc<dyn SystemState>,
     dml: Arc<dyn DmlSink>,
-    registry: Arc<Registry>,
-    vault: Arc<Vault>,
-    blocks: Arc<Blocks>,
-    logins: Logins,
-    audit: Arc<Audit>,
-    budget: Budget,
+    registry: Arc<SessionRegistry>,
+    vault: Arc<SecretVault>,
+    sequence_cache: Arc<SequenceCache>,
+    logins: LoginState,
+    audit: Arc<AuditLog>,
+    budget: ClientMemoryBudget,
     tls: Option<Arc<ServerTls>>,
-    sweeps: Sweeps,
-    projections: Arc<Projections>,
-    relay: Relay,
+    sweeps: IdempotencySweeps,
+    projections: Arc<DatabaseCatalogs>,
+    relay: NotificationRelay,
 }
 
 impl Frontend {
     /// Creates a frontend. Fails if a session default is invalid.
     pub fn new(parts: FrontendParts) -> Result<Self> {
-        Variables::new("", &parts.limits.session_defaults, &[])?;
+        SessionVariables::new("", &parts.limits.session_defaults, &[])?;
         let config = ServingConfig {
             memory_bytes: parts.limits.query_memory_bytes,
             threads: parts.limits.query_threads,
             ..ServingConfig::default()
         };
-        let registry = Arc::new(Registry::default());
-        let view = Arc::new(View(parts.coordinator.clone()));
-        let audit = Arc::new(Audit::default());
-        let system = Arc::new(WithSessions { system: parts.system, registry: registry.clone(), audit: audit.clone() });
-        let serving = Serving::new(parts.store, view, system.clone(), config)?;
+        let registry = Arc::new(SessionRegistry::default());
+        let view = Arc::new(MetaClusterView(parts.coordinator.clone()));
+        let audit = Arc::new(AuditLog::default());
+        let system = Arc::new(FrontendSystemState { system: parts.system, registry: registry.clone(), audit: audit.clone() });
+        let serving = ServingEngine::new(parts.store, view, system.clone(), config)?;
         let (limits, coordinator, dml, vault) = (parts.limits, parts.coordinator, parts.dml, parts.vault);
-        let blocks = Arc::new(Blocks::new(coordinator.clone()));
-        let budget = Budget::new(limits.client_memory_bytes);
-        let inner = Inner {
+        let sequence_cache = Arc::new(SequenceCache::new(coordinator.clone()));
+        let budget = ClientMemoryBudget::new(limits.client_memory_bytes);
+        let inner = FrontendInner {
             budget,
             audit,
             node: parts.node,
@@ -188,12 +188,12 @@ impl Frontend {
             dml,
             registry,
             vault,
-            blocks,
-            logins: Logins::new()?,
+            sequence_cache,
+            logins: LoginState::new()?,
             tls: parts.tls,
-            sweeps: Sweeps::default(),
+            sweeps: IdempotencySweeps::default(),
             projections: Arc::default(),
-            relay: Relay::default(),
+            relay: NotificationRelay::default(),
         };
         Ok(Frontend { inner: Arc::new(inner) })
     }
@@ -204,7 +204,7 @@ impl Frontend {
     }
 
     /// The client memory budget.
-    pub fn budget(&self) -> &Budget {
+    pub fn budget(&self) -> &ClientMemoryBudget {
         &self.inner.budget
     }
 
@@ -244,19 +244,19 @@ impl Frontend {
         self.inner.projections.of(self.catalog(), DATABASE)
     }
 
-    pub(crate) fn projections(&self) -> &Arc<Projections> {
+    pub(crate) fn projections(&self) -> &Arc<DatabaseCatalogs> {
         &self.inner.projections
     }
 
-    pub(crate) fn relay(&self) -> &Relay {
+    pub(crate) fn relay(&self) -> &NotificationRelay {
         &self.inner.relay
     }
 
     /// An empty lock guard for a session.
-    pub(crate) fn no_locks(&self, session: i32) -> Held {
-        match self.inner.dml.keeper(session) {
-            Some(keeper) => Held::There(keeper, Vec::new()),
-            None => Held::Here(self.inner.serving.locks().none(session.into())),
+    pub(crate) fn no_locks(&self, session: i32) -> LockGuard {
+        match self.inner.dml.remote_locks(session) {
+            Some(keeper) => LockGuard::Remote(keeper, Vec::new()),
+            None => LockGuard::Local(self.inner.serving.locks().none(session.into())),
         }
     }
 
@@ -266,12 +266,12 @@ impl Frontend {
     }
 
     /// The resource limits.
-    pub fn limits(&self) -> &Limits {
+    pub fn limits(&self) -> &FrontendLimits {
         &self.inner.limits
     }
 
     /// The serving engine.
-    pub fn serving(&self) -> &Serving {
+    pub fn serving(&self) -> &ServingEngine {
         &self.inner.serving
     }
 
@@ -281,22 +281,22 @@ impl Frontend {
     }
 
     /// The status of a CDC source.
-    pub(crate) fn capture_row(&self, source: &eddyline_protocol::Relation) -> capture::CaptureRow {
-        capture::capture_row(&self.catalog(), &self.inner.system.sources(), source)
+    pub(crate) fn capture_row(&self, source: &eddyline_protocol::Relation) -> cdc::CdcSourceRow {
+        cdc::cdc_source_row(&self.catalog(), &self.inner.system.sources(), source)
     }
 
     /// The status of a CDC table.
-    pub(crate) fn table_status(&self, table: &eddyline_protocol::Relation) -> eddyline_protocol::capture::TableStatus {
-        capture::table_status(&self.catalog(), &self.inner.system.sources(), table)
+    pub(crate) fn table_status(&self, table: &eddyline_protocol::Relation) -> eddyline_protocol::cdc::CdcTableStatus {
+        cdc::table_status(&self.catalog(), &self.inner.system.sources(), table)
     }
 
     /// A job's output row count, as last reported to this node.
     pub(crate) fn rows_out(&self, job: JobId) -> u64 {
-        self.inner.system.job_figures().get(&job).map_or(0, |figures| figures.rows_out)
+        self.inner.system.job_stats().get(&job).map_or(0, |figures| figures.rows_out)
     }
 
     /// The known reason, if any, why a job is not running or not committing.
-    pub(crate) fn trouble(&self, job: JobId, user: &str) -> Option<String> {
+    pub(crate) fn last_error(&self, job: JobId, user: &str) -> Option<String> {
         let domain = self.inner.system.domains().into_iter().find(|d| d.jobs.contains(&job))?;
         domain.last_error_for(&self.catalog(), user).filter(|_| domain.phase != "running").map(str::to_owned)
     }
@@ -313,19 +313,19 @@ impl Frontend {
         domains.flat_map(|domain| domain.jobs).chain(own.iter().copied()).all(|job| catalog.may_see_failure(user, job.into()))
     }
 
-    pub(crate) fn coordinator(&self) -> &Arc<dyn Coordinator> {
+    pub(crate) fn coordinator(&self) -> &Arc<dyn MetaClient> {
         &self.inner.coordinator
     }
 
-    pub(crate) fn blocks(&self) -> &Arc<Blocks> {
-        &self.inner.blocks
+    pub(crate) fn sequence_cache(&self) -> &Arc<SequenceCache> {
+        &self.inner.sequence_cache
     }
 
-    pub(crate) fn audit(&self) -> &Audit {
+    pub(crate) fn audit(&self) -> &AuditLog {
         &self.inner.audit
     }
 
-    pub(crate) fn logins(&self) -> &Logins {
+    pub(crate) fn logins(&self) -> &LoginState {
         &self.inner.logins
     }
 
@@ -333,23 +333,23 @@ impl Frontend {
         &self.inner.dml
     }
 
-    pub(crate) fn sweeps(&self) -> &Sweeps {
+    pub(crate) fn sweeps(&self) -> &IdempotencySweeps {
         &self.inner.sweeps
     }
 
-    pub(crate) fn vault(&self) -> &Vault {
+    pub(crate) fn vault(&self) -> &SecretVault {
         &self.inner.vault
     }
 
-    pub(crate) fn registry(&self) -> &Arc<Registry> {
+    pub(crate) fn registry(&self) -> &Arc<SessionRegistry> {
         &self.inner.registry
     }
 }
 
 /// The coordinator as the serving engine sees it.
-struct View(Arc<dyn Coordinator>);
+struct MetaClusterView(Arc<dyn MetaClient>);
 
-impl ClusterView for View {
+impl ClusterView for MetaClusterView {
     fn catalog(&self) -> Arc<Catalog> {
         self.0.catalog()
     }
@@ -360,19 +360,19 @@ impl ClusterView for View {
 }
 
 /// The node's state with this frontend's sessions.
-struct WithSessions {
+struct FrontendSystemState {
     system: Arc<dyn SystemState>,
-    registry: Arc<Registry>,
-    audit: Arc<Audit>,
+    registry: Arc<SessionRegistry>,
+    audit: Arc<AuditLog>,
 }
 
-impl SystemState for WithSessions {
+impl SystemState for FrontendSystemState {
     fn refresh(&self) -> futures::future::BoxFuture<'_, ()> {
         self.system.refresh()
     }
 
-    fn job_figures(&self) -> JobFigures {
-        self.system.job_figures()
+    fn job_stats(&self) -> StatsByJob {
+        self.system.job_stats()
     }
 
     fn shards(&self) -> Vec<eddyline_serving::system::ShardRow> {
@@ -395,11 +395,11 @@ impl SystemState for WithSessions {
         self.system.barriers()
     }
 
-    fn version(&self) -> Arc<eddyline_protocol::Version> {
+    fn version(&self) -> Arc<eddyline_protocol::StoreVersion> {
         self.system.version()
     }
 
-    fn compactions(&self) -> Vec<eddyline_store::compactions::Compaction> {
+    fn compactions(&self) -> Vec<eddyline_store::compaction_tracker::CompactionRecord> {
         self.system.compactions()
     }
 

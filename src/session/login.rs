@@ -1,14 +1,14 @@
 //! Authentication. It is off until the first user gets a password, and then required of every user.
 
-use crate::frontend::{Frontend, Protocol};
-use crate::guessing::{Guesses, Turn};
-use crate::scram::{Exchange, Verifier};
+use crate::frontend::{ClientProtocol, Frontend};
+use crate::login_throttle::{LoginPermit, LoginThrottle};
+use crate::scram::{ScramExchange, ScramVerifier};
 use crate::tokens;
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::Catalog;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::rights::Right;
-use eddyline_protocol::role::{ROOT, Role, RoleOptions};
+use eddyline_protocol::privileges::Privilege;
+use eddyline_protocol::role::{ROOT, RoleDef, RoleOptions};
 use eddyline_types::{Error, Result, SqlState};
 use parking_lot::Mutex;
 use ring::hmac;
@@ -17,11 +17,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// Verified passwords are cached for clients that send one with every request.
-const REMEMBERED: usize = 1000;
+const MAX_CACHED_PASSWORDS: usize = 1000;
 
 /// Credentials sent without a challenge.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Credentials {
+pub enum LoginCredentials {
     /// A user name and a password.
     Password(String, String),
     /// A token from CREATE TOKEN.
@@ -29,18 +29,18 @@ pub enum Credentials {
 }
 
 /// A node's password cache and login throttle.
-pub(crate) struct Logins {
+pub(crate) struct LoginState {
     key: hmac::Key,
     /// By user: the verifier that matched, and an HMAC of the password.
-    right: Mutex<BTreeMap<String, (String, hmac::Tag)>>,
-    wrong: Guesses,
+    verified: Mutex<BTreeMap<String, (String, hmac::Tag)>>,
+    throttle: LoginThrottle,
 }
 
-impl Logins {
+impl LoginState {
     pub fn new() -> Result<Self> {
         let key =
             hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new()).map_err(|_| Error::internal("reading random numbers failed"))?;
-        Ok(Logins { key, right: Mutex::default(), wrong: Guesses::default() })
+        Ok(LoginState { key, verified: Mutex::default(), throttle: LoginThrottle::default() })
     }
 }
 
@@ -52,7 +52,7 @@ fn refused(user: &str) -> Error {
 impl Frontend {
     /// Sets the initial password of `root` at startup, unless it has one.
     pub async fn set_first_password(&self, password: &str) -> Result<()> {
-        let verifier = Some(Verifier::of(password)?.to_string());
+        let verifier = Some(ScramVerifier::of(password)?.to_string());
         let options = RoleOptions { only_first: true, ..RoleOptions::default() };
         let change = CatalogChange::SetRole { name: ROOT.to_owned(), verifier, replace: true, options };
         self.coordinator().change_catalog(change).await
@@ -60,35 +60,35 @@ impl Frontend {
 
     /// Whether authentication is off, according to the cluster's latest catalog.
     pub async fn is_open(&self) -> bool {
-        if !self.catalog().asks_for_passwords() {
+        if !self.catalog().requires_authentication() {
             self.coordinator().catch_up().await;
         }
-        !self.catalog().asks_for_passwords()
+        !self.catalog().requires_authentication()
     }
 
     /// Starts a SCRAM exchange; `None` if authentication is off.
-    pub fn challenge(&self, user: &str) -> Result<Option<Exchange>> {
+    pub fn challenge(&self, user: &str) -> Result<Option<ScramExchange>> {
         let catalog = self.catalog();
-        if !catalog.asks_for_passwords() {
+        if !catalog.requires_authentication() {
             return Ok(None);
         }
-        Exchange::new(self.verifier(&catalog, user)).map(Some)
+        ScramExchange::new(self.verifier(&catalog, user)).map(Some)
     }
 
     /// A user's verifier, or an indistinguishable mock that matches no password.
-    fn verifier(&self, catalog: &Catalog, user: &str) -> Verifier {
-        let valid = |role: &&Role| role.valid_until_ms.is_none_or(|end| clock::unix_millis() < end);
-        let known = catalog.roles.get(user).filter(valid).and_then(|role| Verifier::parse(role.verifier.as_deref()?));
-        known.unwrap_or_else(|| Verifier::of_nobody(user, &self.vault().sign("users who do not exist")))
+    fn verifier(&self, catalog: &Catalog, user: &str) -> ScramVerifier {
+        let valid = |role: &&RoleDef| role.valid_until_ms.is_none_or(|end| clock::unix_millis() < end);
+        let known = catalog.roles.get(user).filter(valid).and_then(|role| ScramVerifier::parse(role.verifier.as_deref()?));
+        known.unwrap_or_else(|| ScramVerifier::mock(user, &self.vault().sign("users who do not exist")))
     }
 
     /// Whether a user may log in and connect to a database.
-    pub fn check_entry(&self, user: &str, database: &str) -> Result<()> {
+    pub fn check_login(&self, user: &str, database: &str) -> Result<()> {
         let catalog = self.catalog();
         if catalog.roles.get(user).is_some_and(|role| role.cannot_login) {
             return Err(Error::user(SqlState("28000"), format!("role \"{user}\" is not permitted to log in")));
         }
-        if catalog.may(user, Right::Connect, &catalog.database_object(database)) {
+        if catalog.has_privilege(user, Privilege::Connect, &catalog.database_object(database)) {
             return Ok(());
         }
         Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for database \"{database}\""))
@@ -96,55 +96,55 @@ impl Frontend {
     }
 
     /// Waits until the throttle allows an attempt from this address.
-    pub async fn login_turn(&self, peer: IpAddr) -> Turn {
-        self.logins().wrong.turn(peer).await
+    pub async fn login_permit(&self, peer: IpAddr) -> LoginPermit {
+        self.logins().throttle.turn(peer).await
     }
 
     /// Records a failed login and returns its error.
-    pub async fn refuse_login(&self, user: &str, peer: IpAddr, protocol: Protocol) -> Error {
+    pub async fn refuse_login(&self, user: &str, peer: IpAddr, protocol: ClientProtocol) -> Error {
         metrics::counter!("eddyline_logins_refused_total").increment(1);
         tracing::warn!(user, %peer, "a login was refused");
-        self.logins().wrong.failed(peer).await;
+        self.logins().throttle.failed(peer).await;
         let error = refused(user);
         self.audit().login(user, &peer.to_string(), protocol.name(), Some(&error));
         error
     }
 
     /// Authenticates a request and returns the user name.
-    pub async fn user_of(&self, credentials: Option<Credentials>, peer: IpAddr) -> Result<String> {
+    pub async fn user_of(&self, credentials: Option<LoginCredentials>, peer: IpAddr) -> Result<String> {
         let catalog = self.catalog();
-        if !catalog.asks_for_passwords() {
+        if !catalog.requires_authentication() {
             return Ok(ROOT.to_owned());
         }
         let (user, password) = match credentials {
             None => return Err(Error::user(SqlState("28000"), "authentication required: send a user name and password, or a token")),
-            Some(Credentials::Password(user, password)) => (user, password),
-            Some(Credentials::Token(token)) => {
+            Some(LoginCredentials::Password(user, password)) => (user, password),
+            Some(LoginCredentials::Token(token)) => {
                 if let Some(user) = tokens::user_of(&catalog, &token) {
                     return Ok(user.to_owned());
                 }
-                let _turn = self.login_turn(peer).await;
-                self.refuse_login("", peer, Protocol::Http).await;
+                let _turn = self.login_permit(peer).await;
+                self.refuse_login("", peer, ClientProtocol::Http).await;
                 return Err(Error::user(SqlState("28000"), "invalid or expired token"));
             }
         };
         let (logins, verifier) = (self.logins(), self.verifier(&catalog, &user));
         let fitted = verifier.to_string();
-        let known = logins.right.lock().get(&user).cloned();
+        let known = logins.verified.lock().get(&user).cloned();
         if known.is_some_and(|(of, tag)| of == fitted && hmac::verify(&logins.key, password.as_bytes(), tag.as_ref()).is_ok()) {
             return Ok(user);
         }
-        let _turn = self.login_turn(peer).await;
+        let _turn = self.login_permit(peer).await;
         let tag = hmac::sign(&logins.key, password.as_bytes());
         let fits = spawn::blocking(move || verifier.fits(&password)).await;
         if !fits.map_err(|e| Error::internal(format!("a password could not be checked: {e}")))? {
-            return Err(self.refuse_login(&user, peer, Protocol::Http).await);
+            return Err(self.refuse_login(&user, peer, ClientProtocol::Http).await);
         }
-        let mut right = logins.right.lock();
-        if right.len() >= REMEMBERED {
-            right.clear();
+        let mut verified = logins.verified.lock();
+        if verified.len() >= MAX_CACHED_PASSWORDS {
+            verified.clear();
         }
-        right.insert(user.clone(), (fitted, tag));
+        verified.insert(user.clone(), (fitted, tag));
         Ok(user)
     }
 }

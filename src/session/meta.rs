@@ -1,12 +1,12 @@
-//! The sessions' meta client, implemented over `eddyline_raft_meta::Meta`.
+//! The sessions' meta client, implemented over `eddyline_raft_meta::MetaHandle`.
 
-use crate::coordinator::Coordinator;
+use crate::meta_client::MetaClient;
 use async_trait::async_trait;
 use eddyline_env::clock;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::node::NodeOrder;
-use eddyline_protocol::{Catalog, Frontiers, Version};
-use eddyline_raft_meta::Meta;
+use eddyline_protocol::node::NodeAdminCommand;
+use eddyline_protocol::{Catalog, Frontiers, StoreVersion};
+use eddyline_raft_meta::MetaHandle;
 use eddyline_raft_meta::command::NewRelation;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState};
 use std::collections::BTreeSet;
@@ -14,26 +14,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long to wait for the local catalog to catch up with the leader's.
-const CATCH_UP: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Attempts of DROP .. CASCADE while dependents are created concurrently.
 const CASCADE_ATTEMPTS: usize = 10;
 
 /// Meta's handle with the deadline of its waits.
-pub struct MetaCoordinator {
-    meta: Meta,
+pub struct RaftMetaClient {
+    meta: MetaHandle,
     /// Sessions time out earlier; this bounds the waits that they abandon.
     wait: Duration,
 }
 
-impl MetaCoordinator {
+impl RaftMetaClient {
     /// `wait`: the longest wait for a commit.
-    pub fn new(meta: Meta, wait: Duration) -> Self {
-        MetaCoordinator { meta, wait }
+    pub fn new(meta: MetaHandle, wait: Duration) -> Self {
+        RaftMetaClient { meta, wait }
     }
 }
 
 #[async_trait]
-impl Coordinator for MetaCoordinator {
+impl MetaClient for RaftMetaClient {
     fn catalog(&self) -> Arc<Catalog> {
         self.meta.catalog()
     }
@@ -59,11 +59,11 @@ impl Coordinator for MetaCoordinator {
     }
 
     async fn catch_up(&self) -> bool {
-        if self.meta.is_alone() {
+        if self.meta.is_standalone() {
             return false;
         }
         // The call returns only once this node has caught up with the leader's state.
-        let _ = clock::timeout(CATCH_UP, self.meta.status()).await;
+        let _ = clock::timeout(CATCH_UP_TIMEOUT, self.meta.status()).await;
         true
     }
 
@@ -100,12 +100,12 @@ impl Coordinator for MetaCoordinator {
         self.meta.request_checkpoint(job).await
     }
 
-    async fn hasten(&self, job: JobId) -> Result<()> {
-        self.meta.hasten(job).await
+    async fn request_barrier(&self, job: JobId) -> Result<()> {
+        self.meta.request_barrier(job).await
     }
 
     async fn wait_collected(&self, job: JobId, generation: u64, epoch: Epoch) -> Result<()> {
-        if !self.meta.is_alone() {
+        if !self.meta.is_standalone() {
             // Uncommitted epochs are not visible on this node, and only the leader knows whether they were rolled back.
             return self.wait_committed(job, generation, epoch).await;
         }
@@ -130,15 +130,15 @@ impl Coordinator for MetaCoordinator {
         self.meta.wait_committed(job, generation, epoch, self.wait).await
     }
 
-    async fn backup(&self) -> Result<(Arc<Version>, Vec<u8>)> {
+    async fn backup(&self) -> Result<(Arc<StoreVersion>, Vec<u8>)> {
         self.meta.backup().await
     }
 
-    async fn order(&self, order: NodeOrder) -> Result<()> {
+    async fn order(&self, order: NodeAdminCommand) -> Result<()> {
         match order {
-            NodeOrder::Drain(node) => self.meta.drain(node, self.wait).await,
-            NodeOrder::Remove(node) => self.meta.remove(node).await,
-            NodeOrder::Promote(node) => self.meta.promote(node).await,
+            NodeAdminCommand::Drain(node) => self.meta.drain(node, self.wait).await,
+            NodeAdminCommand::Remove(node) => self.meta.remove(node).await,
+            NodeAdminCommand::Promote(node) => self.meta.promote(node).await,
         }
     }
 

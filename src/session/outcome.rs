@@ -1,11 +1,11 @@
 //! The protocol-independent result of a statement.
 
-use crate::contained::contained_rows;
+use crate::panic_guard::contained_rows;
 use arrow::array::{Int32Array, RecordBatch};
 use arrow::datatypes::{Field, SchemaRef};
 use eddyline_expr::functions;
 use eddyline_sql::statement::{CopyIn, CopyOptions};
-use eddyline_types::origin::WireColumn;
+use eddyline_types::wire_column::WireColumn;
 use eddyline_types::{Epoch, Result};
 use futures::stream::{BoxStream, StreamExt};
 use std::sync::Arc;
@@ -29,9 +29,9 @@ fn padded(batch: RecordBatch) -> Result<RecordBatch> {
 }
 
 /// The result of one statement.
-pub struct Outcome {
+pub struct StatementOutcome {
     /// The command tag.
-    pub tag: Tag,
+    pub tag: CommandTag,
     /// Columns of the result; `None`: the statement returns no rows (and `rows` is empty).
     pub schema: Option<SchemaRef>,
     /// The rows, every batch with exactly `schema`.
@@ -46,10 +46,10 @@ pub struct Outcome {
     pub copy_out: Option<CopyOptions>,
 }
 
-impl Outcome {
+impl StatementOutcome {
     /// A statement without rows.
-    pub fn done(tag: Tag) -> Self {
-        Outcome {
+    pub fn done(tag: CommandTag) -> Self {
+        StatementOutcome {
             tag,
             schema: None,
             rows: Box::pin(futures::stream::empty()),
@@ -61,15 +61,15 @@ impl Outcome {
     }
 
     /// A statement with rows.
-    pub fn rows(tag: Tag, schema: SchemaRef, rows: RowStream) -> Self {
+    pub fn rows(tag: CommandTag, schema: SchemaRef, rows: RowStream) -> Self {
         let is_padded = schema.fields().iter().any(|field| padded_width(field).is_some());
         let rows = if is_padded { rows.map(|batch| batch.and_then(padded)).boxed() } else { rows };
-        Outcome { schema: Some(schema), rows, ..Outcome::done(tag) }
+        StatementOutcome { schema: Some(schema), rows, ..StatementOutcome::done(tag) }
     }
 
     /// A result of one batch.
-    pub fn batch(tag: Tag, batch: RecordBatch) -> Self {
-        Outcome::rows(tag, batch.schema(), futures::stream::once(async move { Ok(batch) }).boxed())
+    pub fn batch(tag: CommandTag, batch: RecordBatch) -> Self {
+        StatementOutcome::rows(tag, batch.schema(), futures::stream::once(async move { Ok(batch) }).boxed())
     }
 
     /// With notices.
@@ -108,7 +108,7 @@ impl Outcome {
 
 /// The command tag, as in Postgres' CommandComplete.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Tag {
+pub enum CommandTag {
     /// The text is complete: `CREATE TABLE`, `SET`, `BEGIN`.
     Plain(String),
     /// `SELECT n`, `FETCH n`, `SHOW`: n is the number of rows that were sent, known when the stream has ended.
@@ -119,25 +119,25 @@ pub enum Tag {
     Empty,
 }
 
-impl Tag {
+impl CommandTag {
     /// The tag's text after `sent` rows were sent.
     pub fn text(&self, sent: u64) -> String {
         match self {
-            Tag::Plain(text) => text.clone(),
-            Tag::Rows(command @ ("SELECT" | "FETCH" | "COPY")) => format!("{command} {sent}"),
-            Tag::Rows(command) => (*command).to_owned(),
-            Tag::Affected("INSERT", rows) => format!("INSERT 0 {rows}"),
-            Tag::Affected(command, rows) => format!("{command} {rows}"),
-            Tag::Empty => String::new(),
+            CommandTag::Plain(text) => text.clone(),
+            CommandTag::Rows(command @ ("SELECT" | "FETCH" | "COPY")) => format!("{command} {sent}"),
+            CommandTag::Rows(command) => (*command).to_owned(),
+            CommandTag::Affected("INSERT", rows) => format!("INSERT 0 {rows}"),
+            CommandTag::Affected(command, rows) => format!("{command} {rows}"),
+            CommandTag::Empty => String::new(),
         }
     }
 
     /// The number of rows that the statement changed, or that were sent.
     pub fn count(&self, sent: u64) -> u64 {
         match self {
-            Tag::Affected(_, rows) => *rows,
-            Tag::Rows(_) => sent,
-            Tag::Plain(_) | Tag::Empty => 0,
+            CommandTag::Affected(_, rows) => *rows,
+            CommandTag::Rows(_) => sent,
+            CommandTag::Plain(_) | CommandTag::Empty => 0,
         }
     }
 }
@@ -145,7 +145,7 @@ impl Tag {
 /// How serious a notice is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Severity {
+pub enum NoticeSeverity {
     Notice,
     Warning,
 }
@@ -154,7 +154,7 @@ pub enum Severity {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
     /// NOTICE or WARNING.
-    pub severity: Severity,
+    pub severity: NoticeSeverity,
     /// SQLSTATE; `00000` for plain notices.
     pub sqlstate: &'static str,
     /// The message text.
@@ -164,12 +164,12 @@ pub struct Notice {
 impl Notice {
     /// A NOTICE.
     pub fn notice(message: impl Into<String>) -> Self {
-        Notice { severity: Severity::Notice, sqlstate: "00000", message: message.into() }
+        Notice { severity: NoticeSeverity::Notice, sqlstate: "00000", message: message.into() }
     }
 
     /// A WARNING with its SQLSTATE.
     pub fn warning(sqlstate: &'static str, message: impl Into<String>) -> Self {
-        Notice { severity: Severity::Warning, sqlstate, message: message.into() }
+        Notice { severity: NoticeSeverity::Warning, sqlstate, message: message.into() }
     }
 }
 
@@ -179,18 +179,18 @@ mod tests {
 
     #[test]
     fn tags_read_as_postgres_writes_them() {
-        assert_eq!(Tag::Affected("INSERT", 3).text(0), "INSERT 0 3");
-        assert_eq!(Tag::Affected("DELETE", 3).text(9), "DELETE 3");
-        assert_eq!(Tag::Rows("SELECT").text(7), "SELECT 7");
-        assert_eq!(Tag::Rows("SHOW").text(7), "SHOW");
-        assert_eq!(Tag::Plain("CREATE TABLE".into()).text(1), "CREATE TABLE");
+        assert_eq!(CommandTag::Affected("INSERT", 3).text(0), "INSERT 0 3");
+        assert_eq!(CommandTag::Affected("DELETE", 3).text(9), "DELETE 3");
+        assert_eq!(CommandTag::Rows("SELECT").text(7), "SELECT 7");
+        assert_eq!(CommandTag::Rows("SHOW").text(7), "SHOW");
+        assert_eq!(CommandTag::Plain("CREATE TABLE".into()).text(1), "CREATE TABLE");
     }
 
     #[tokio::test]
     async fn a_guard_lives_as_long_as_the_rows() {
         let guard = std::sync::Arc::new(());
         let batch = RecordBatch::new_empty(std::sync::Arc::new(arrow::datatypes::Schema::empty()));
-        let outcome = Outcome::batch(Tag::Rows("SELECT"), batch).guarded_by(guard.clone());
+        let outcome = StatementOutcome::batch(CommandTag::Rows("SELECT"), batch).guarded_by(guard.clone());
         assert_eq!(std::sync::Arc::strong_count(&guard), 2);
         let mut rows = outcome.rows;
         while rows.next().await.is_some() {}

@@ -2,50 +2,50 @@
 //!
 //! `eddyline_sql` does the binding; this module supplies the session's context.
 
-use crate::budget::Charge;
+use crate::budget::MemoryCharge;
 use crate::frontend::Frontend;
-use crate::session::{Session, Statement};
+use crate::session::{Session, SessionStatement};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
-use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Catalog, Relation};
-use eddyline_serving::system::{CatalogReader, ScalarUDF, SessionFacts, SystemSchemas, TableFunction, TableSource};
-use eddyline_sql::statement::{BindContext, Bound, DdlStep, DmlKind, FeedTo, Parsed, SystemTables};
+use eddyline_serving::system::{CatalogReader, ScalarUDF, SessionFunctionContext, SystemSchemas, TableFunction, TableSource};
+use eddyline_sql::statement::{BindContext, BoundStatement, DdlStep, DmlKind, FeedDestination, ParsedStatement, SystemTables};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 /// A bound statement. It may be executed any number of times; when the catalog has changed since, `execute` binds it again.
 #[derive(Debug)]
-pub struct Prepared {
+pub struct PreparedStatement {
     /// Types of `$1`, `$2`, ...
     pub parameters: Vec<DataType>,
     /// Columns of the result; `None`: it returns no rows.
     pub result: Option<SchemaRef>,
     /// The parsed statement.
-    pub statement: Statement,
+    pub statement: SessionStatement,
     hints: Vec<Option<DataType>>,
-    plan: Arc<Bound>,
+    plan: Arc<BoundStatement>,
     catalog_version: (u64, u64),
     settings: Arc<BTreeMap<String, String>>,
-    _held: Option<Charge>,
+    _held: Option<MemoryCharge>,
 }
 
 /// A statement that PREPARE has named.
 #[derive(Clone, Debug)]
-pub struct Named {
-    pub(crate) statement: Statement,
+pub struct NamedStatement {
+    pub(crate) statement: SessionStatement,
     pub(crate) hints: Vec<Option<DataType>>,
 }
 
-impl Prepared {
+impl PreparedStatement {
     /// As PREPARE would keep it.
-    pub(crate) fn named(&self) -> Named {
-        Named { statement: self.statement.clone(), hints: self.hints.clone() }
+    pub(crate) fn named(&self) -> NamedStatement {
+        NamedStatement { statement: self.statement.clone(), hints: self.hints.clone() }
     }
 
-    pub(crate) fn held(self, charge: Charge) -> Self {
-        Prepared { _held: Some(charge), ..self }
+    pub(crate) fn held(self, charge: MemoryCharge) -> Self {
+        PreparedStatement { _held: Some(charge), ..self }
     }
 
     /// Statement kind, a label of the metrics.
@@ -55,18 +55,18 @@ impl Prepared {
 
     /// Whether it may run in a transaction that has failed.
     pub(crate) fn ends_failure(&self) -> bool {
-        matches!(&*self.plan, Bound::Transaction(statement) if crate::run::control::ends_failure(statement))
+        matches!(&*self.plan, BoundStatement::Transaction(statement) if crate::run::control::ends_failure(statement))
     }
 
     /// The cached plan, or a new one if the catalog or the settings have changed.
-    pub(crate) fn current_plan(&self, session: &Session) -> Result<Arc<Bound>> {
+    pub(crate) fn current_plan(&self, session: &Session) -> Result<Arc<BoundStatement>> {
         let unchanged = session.view.version() == self.catalog_version && Arc::ptr_eq(session.variables.all(), &self.settings);
         // Advancing a sequence does not change the catalog version.
         let has_position = |step: &DdlStep| matches!(step, DdlStep::Change(CatalogChange::SetSequence { .. }));
-        if unchanged && !matches!(&*self.plan, Bound::Ddl(ddl) if ddl.steps.iter().any(has_position)) {
+        if unchanged && !matches!(&*self.plan, BoundStatement::Ddl(ddl) if ddl.steps.iter().any(has_position)) {
             return Ok(self.plan.clone());
         }
-        let binder = Binder::of(session);
+        let binder = BindEnvironment::of(session);
         let again = binder.prepare(&self.statement, &self.hints)?;
         let same_result = match (&self.result, &again.result) {
             (Some(a), Some(b)) => a.fields().iter().map(|f| f.data_type()).eq(b.fields().iter().map(|f| f.data_type())),
@@ -80,39 +80,53 @@ impl Prepared {
     }
 }
 
-fn kind(bound: &Bound) -> &'static str {
+fn kind(bound: &BoundStatement) -> &'static str {
     match bound {
-        Bound::Query(query) if query.lookup.is_some() => "lookup",
-        Bound::Query(_) | Bound::Follow(_) | Bound::Declare { .. } | Bound::Fetch { .. } | Bound::Close { .. } => "select",
-        Bound::Dml(dml) => match dml.kind {
+        BoundStatement::Query(query) if query.lookup.is_some() => "lookup",
+        BoundStatement::Query(_)
+        | BoundStatement::Subscribe(_)
+        | BoundStatement::Declare { .. }
+        | BoundStatement::Fetch { .. }
+        | BoundStatement::Close { .. } => "select",
+        BoundStatement::Dml(dml) => match dml.kind {
             DmlKind::Insert => "insert",
             DmlKind::Update => "update",
             DmlKind::Delete => "delete",
         },
-        Bound::InsertRows { .. } => "insert",
-        Bound::Compound(_) => "update",
-        Bound::Ddl(ddl) if ddl.tag.starts_with("DROP") => "drop",
-        Bound::CreateRelation(_)
-        | Bound::Ddl(_)
-        | Bound::FindColumns { .. }
-        | Bound::RefreshSchema(_)
-        | Bound::Capture(_)
-        | Bound::SetRole(_)
-        | Bound::CreateToken(_)
-        | Bound::SetSecret { .. } => "create",
-        Bound::DropDatabase { .. } | Bound::CancelJobs(_) => "drop",
-        Bound::CopyIn(_) | Bound::CopyOut { .. } | Bound::Replay { .. } => "copy",
-        Bound::Explain { .. } | Bound::ExplainExecute { .. } | Bound::Analyze { .. } => "explain",
-        Bound::SetVariable { .. } | Bound::ResetVariable { .. } | Bound::ShowVariable { .. } | Bound::Discard(_) => "set",
-        Bound::Flush | Bound::Wait | Bound::Recover => "flush",
-        Bound::VerifyStore | Bound::Compact | Bound::Node(_) | Bound::BackUp { .. } | Bound::DropBackup { .. } => "store",
-        Bound::Transaction(_) => "transaction",
-        Bound::Prepare { .. } | Bound::Execute { .. } | Bound::Deallocate { .. } | Bound::Nothing { .. } => "other",
+        BoundStatement::InsertRows { .. } => "insert",
+        BoundStatement::Compound(_) => "update",
+        BoundStatement::Ddl(ddl) if ddl.tag.starts_with("DROP") => "drop",
+        BoundStatement::CreateRelation(_)
+        | BoundStatement::Ddl(_)
+        | BoundStatement::FindColumns { .. }
+        | BoundStatement::RefreshSchema(_)
+        | BoundStatement::Cdc(_)
+        | BoundStatement::SetRole(_)
+        | BoundStatement::CreateToken(_)
+        | BoundStatement::SetSecret { .. } => "create",
+        BoundStatement::DropDatabase { .. } | BoundStatement::CancelJobs(_) => "drop",
+        BoundStatement::CopyIn(_) | BoundStatement::CopyOut { .. } | BoundStatement::Replay { .. } => "copy",
+        BoundStatement::Explain { .. } | BoundStatement::ExplainExecute { .. } | BoundStatement::Analyze { .. } => "explain",
+        BoundStatement::SetVariable { .. }
+        | BoundStatement::ResetVariable { .. }
+        | BoundStatement::ShowVariable { .. }
+        | BoundStatement::Discard(_) => "set",
+        BoundStatement::Flush | BoundStatement::Wait | BoundStatement::Recover => "flush",
+        BoundStatement::VerifyStore
+        | BoundStatement::Compact
+        | BoundStatement::Node(_)
+        | BoundStatement::BackUp { .. }
+        | BoundStatement::DropBackup { .. } => "store",
+        BoundStatement::Transaction(_) => "transaction",
+        BoundStatement::Prepare { .. }
+        | BoundStatement::Execute { .. }
+        | BoundStatement::Deallocate { .. }
+        | BoundStatement::Nothing { .. } => "other",
     }
 }
 
 /// The catalog, settings and user that a statement is bound with.
-pub(crate) struct Binder<'a> {
+pub(crate) struct BindEnvironment<'a> {
     session: &'a Session,
     frontend: Frontend,
     catalog: Arc<Catalog>,
@@ -124,7 +138,7 @@ pub(crate) struct Binder<'a> {
     rebuilt: Option<&'a Relation>,
 }
 
-impl<'a> Binder<'a> {
+impl<'a> BindEnvironment<'a> {
     /// Captures a session's current state.
     pub fn of(session: &'a Session) -> Self {
         let frontend = session.frontend.clone();
@@ -139,12 +153,12 @@ impl<'a> Binder<'a> {
             search_path.insert(0, session.temporary.clone());
         }
         let (settings, user) = (session.variables.all().clone(), session.user().to_owned());
-        Binder { session, frontend, settings, catalog, version, search_path, user, rebuilt: None }
+        BindEnvironment { session, frontend, settings, catalog, version, search_path, user, rebuilt: None }
     }
 
     /// Like `of`, with a different catalog.
     pub fn in_catalog(session: &'a Session, catalog: Catalog) -> Self {
-        Binder { catalog: Arc::new(catalog), ..Binder::of(session) }
+        BindEnvironment { catalog: Arc::new(catalog), ..BindEnvironment::of(session) }
     }
 
     /// For rebuilding a relation. Binds with its owner's privileges, not the current user's.
@@ -152,11 +166,11 @@ impl<'a> Binder<'a> {
         let search_path = vec![relation.schema_name.clone(), DEFAULT_SCHEMA.to_owned()];
         let user = catalog.acting_owner(relation).to_owned();
         // CREATE on the schema was checked when the relation was first created.
-        let schema = Object::Schema(relation.schema_name.clone());
-        let mut rights = catalog.rights(&schema).into_owned();
-        rights.change(&user, &[Right::Create], true);
-        catalog.grants.insert(schema, rights);
-        let mut binder = Binder { search_path, user, rebuilt: Some(relation), ..Binder::in_catalog(session, catalog) };
+        let schema = PrivilegeObject::Schema(relation.schema_name.clone());
+        let mut privileges = catalog.privileges(&schema).into_owned();
+        privileges.change(&user, &[Privilege::Create], true);
+        catalog.grants.insert(schema, privileges);
+        let mut binder = BindEnvironment { search_path, user, rebuilt: Some(relation), ..BindEnvironment::in_catalog(session, catalog) };
         // A definition names its zone unless that is UTC.
         Arc::make_mut(&mut binder.settings).remove("timezone");
         binder
@@ -167,9 +181,9 @@ impl<'a> Binder<'a> {
     }
 
     /// Binds a statement.
-    pub fn prepare(&self, statement: &Statement, hints: &[Option<DataType>]) -> Result<Prepared> {
+    pub fn prepare(&self, statement: &SessionStatement, hints: &[Option<DataType>]) -> Result<PreparedStatement> {
         let (plan, parameters, result) = self.bound(statement.parsed(), hints)?;
-        Ok(Prepared {
+        Ok(PreparedStatement {
             parameters,
             result,
             statement: statement.clone(),
@@ -181,8 +195,12 @@ impl<'a> Binder<'a> {
         })
     }
 
-    fn bound(&self, parsed: &Parsed, hints: &[Option<DataType>]) -> Result<(Arc<Bound>, Vec<DataType>, Option<SchemaRef>)> {
-        let facts = SessionFacts {
+    fn bound(
+        &self,
+        parsed: &ParsedStatement,
+        hints: &[Option<DataType>],
+    ) -> Result<(Arc<BoundStatement>, Vec<DataType>, Option<SchemaRef>)> {
+        let facts = SessionFunctionContext {
             user: self.session.user(),
             login: self.session.login(),
             session_id: self.session.cancel_key().process_id,
@@ -194,9 +212,10 @@ impl<'a> Binder<'a> {
             qualify: eddyline_sql::qualified,
             database: self.session.database(),
         };
-        let reader = CatalogReader { database: self.session.database(), user: self.session.user(), view_options: Parsed::view_options };
+        let reader =
+            CatalogReader { database: self.session.database(), user: self.session.user(), view_options: ParsedStatement::view_options };
         let schemas = self.frontend.serving().system().seen_through(crate::connectors::RedactedView::of(&self.session.view), reader);
-        let system = Hook { schemas, facts, session: self.session, functions: OnceLock::new() };
+        let system = SessionSystemTables { schemas, facts, session: self.session, functions: OnceLock::new() };
         let context = BindContext {
             catalog: &self.catalog,
             search_path: &self.search_path,
@@ -219,63 +238,67 @@ impl<'a> Binder<'a> {
     }
 
     /// Binds a statement that has no parameters.
-    pub fn bind(&self, statement: &Statement) -> Result<Arc<Bound>> {
+    pub fn bind(&self, statement: &SessionStatement) -> Result<Arc<BoundStatement>> {
         Ok(self.bound(statement.parsed(), &[])?.0)
     }
 
     /// Types of the parameters and columns of the result.
-    fn describe(&self, bound: &Bound) -> Result<(Vec<DataType>, Option<SchemaRef>)> {
+    fn describe(&self, bound: &BoundStatement) -> Result<(Vec<DataType>, Option<SchemaRef>)> {
         Ok(match bound {
-            Bound::Query(query) => (query.parameters.clone(), Some(query.query.output.clone())),
-            Bound::Declare { query, .. } => (query.parameters.clone(), None),
-            Bound::Ddl(ddl) => (ddl.parameters.clone(), None),
-            Bound::Compound(steps) => (steps.parameters.clone(), steps.result.as_ref().map(|query| query.output.clone())),
-            Bound::Follow(feed) => (Vec::new(), Some(feed.output.clone()).filter(|_| !matches!(feed.to, FeedTo::Cursor(_)))),
-            Bound::Dml(dml) => (dml.parameters.clone(), dml.returning.as_ref().map(|r| r.output.clone())),
-            Bound::Explain { json: true, .. } | Bound::ExplainExecute { json: true, .. } => (Vec::new(), Some(json_plan())),
-            Bound::Explain { .. } | Bound::ExplainExecute { .. } | Bound::Analyze { .. } => {
+            BoundStatement::Query(query) => (query.parameters.clone(), Some(query.query.output.clone())),
+            BoundStatement::Declare { query, .. } => (query.parameters.clone(), None),
+            BoundStatement::Ddl(ddl) => (ddl.parameters.clone(), None),
+            BoundStatement::Compound(steps) => (steps.parameters.clone(), steps.result.as_ref().map(|query| query.output.clone())),
+            BoundStatement::Subscribe(feed) => {
+                (Vec::new(), Some(feed.output.clone()).filter(|_| !matches!(feed.to, FeedDestination::Cursor(_))))
+            }
+            BoundStatement::Dml(dml) => (dml.parameters.clone(), dml.returning.as_ref().map(|r| r.output.clone())),
+            BoundStatement::Explain { json: true, .. } | BoundStatement::ExplainExecute { json: true, .. } => {
+                (Vec::new(), Some(json_plan()))
+            }
+            BoundStatement::Explain { .. } | BoundStatement::ExplainExecute { .. } | BoundStatement::Analyze { .. } => {
                 (Vec::new(), Some(text_columns(&["QUERY PLAN"])))
             }
-            Bound::ShowVariable { name } if name == "all" => (Vec::new(), Some(text_columns(&["name", "setting", "description"]))),
-            Bound::ShowVariable { name } => (Vec::new(), Some(text_columns(&[name]))),
-            Bound::BackUp { .. } => (Vec::new(), Some(text_columns(&crate::run::store::BACKUP))),
-            Bound::CreateToken(_) => (Vec::new(), Some(text_columns(&crate::tokens::COLUMNS))),
-            Bound::VerifyStore => (Vec::new(), Some(text_columns(&crate::run::store::PROBLEM))),
-            Bound::Capture(statement) => {
-                let is_verify = matches!(**statement, eddyline_sql::statement::CaptureStatement::Verify { .. });
-                (Vec::new(), is_verify.then(|| text_columns(&crate::run::capture::DIFFERENCE)))
+            BoundStatement::ShowVariable { name } if name == "all" => (Vec::new(), Some(text_columns(&["name", "setting", "description"]))),
+            BoundStatement::ShowVariable { name } => (Vec::new(), Some(text_columns(&[name]))),
+            BoundStatement::BackUp { .. } => (Vec::new(), Some(text_columns(&crate::run::store::BACKUP_COLUMNS))),
+            BoundStatement::CreateToken(_) => (Vec::new(), Some(text_columns(&crate::tokens::COLUMNS))),
+            BoundStatement::VerifyStore => (Vec::new(), Some(text_columns(&crate::run::store::VERIFY_STORE_COLUMNS))),
+            BoundStatement::Cdc(statement) => {
+                let is_verify = matches!(**statement, eddyline_sql::statement::CdcStatement::Verify { .. });
+                (Vec::new(), is_verify.then(|| text_columns(&crate::run::cdc::VERIFY_TABLE_COLUMNS)))
             }
-            Bound::Execute { name, .. } => {
+            BoundStatement::Execute { name, .. } => {
                 let named = self.session.prepared_as(name)?;
                 (Vec::new(), self.bound(named.statement.parsed(), &named.hints)?.2)
             }
-            Bound::Fetch { only_moves: true, .. } => (Vec::new(), None),
-            Bound::Fetch { name, .. } => (Vec::new(), self.session.cursor_schema(name)),
-            Bound::CreateRelation(_)
-            | Bound::FindColumns { .. }
-            | Bound::RefreshSchema(_)
-            | Bound::SetRole(_)
-            | Bound::Replay { .. }
-            | Bound::SetSecret { .. }
-            | Bound::DropDatabase { .. }
-            | Bound::CopyIn(_)
-            | Bound::InsertRows { .. }
-            | Bound::CopyOut { .. }
-            | Bound::SetVariable { .. }
-            | Bound::ResetVariable { .. }
-            | Bound::Flush
-            | Bound::CancelJobs(_)
-            | Bound::Wait
-            | Bound::Recover
-            | Bound::Compact
-            | Bound::Node(_)
-            | Bound::DropBackup { .. }
-            | Bound::Transaction(_)
-            | Bound::Prepare { .. }
-            | Bound::Deallocate { .. }
-            | Bound::Close { .. }
-            | Bound::Discard(_)
-            | Bound::Nothing { .. } => (Vec::new(), None),
+            BoundStatement::Fetch { only_moves: true, .. } => (Vec::new(), None),
+            BoundStatement::Fetch { name, .. } => (Vec::new(), self.session.cursor_schema(name)),
+            BoundStatement::CreateRelation(_)
+            | BoundStatement::FindColumns { .. }
+            | BoundStatement::RefreshSchema(_)
+            | BoundStatement::SetRole(_)
+            | BoundStatement::Replay { .. }
+            | BoundStatement::SetSecret { .. }
+            | BoundStatement::DropDatabase { .. }
+            | BoundStatement::CopyIn(_)
+            | BoundStatement::InsertRows { .. }
+            | BoundStatement::CopyOut { .. }
+            | BoundStatement::SetVariable { .. }
+            | BoundStatement::ResetVariable { .. }
+            | BoundStatement::Flush
+            | BoundStatement::CancelJobs(_)
+            | BoundStatement::Wait
+            | BoundStatement::Recover
+            | BoundStatement::Compact
+            | BoundStatement::Node(_)
+            | BoundStatement::DropBackup { .. }
+            | BoundStatement::Transaction(_)
+            | BoundStatement::Prepare { .. }
+            | BoundStatement::Deallocate { .. }
+            | BoundStatement::Close { .. }
+            | BoundStatement::Discard(_)
+            | BoundStatement::Nothing { .. } => (Vec::new(), None),
         })
     }
 }
@@ -296,21 +319,21 @@ pub(crate) fn unknown_statement(name: &str) -> Error {
 }
 
 /// Provides system tables and functions to the binder.
-struct Hook<'a> {
+struct SessionSystemTables<'a> {
     schemas: SystemSchemas,
-    facts: SessionFacts<'a>,
+    facts: SessionFunctionContext<'a>,
     session: &'a Session,
     /// The session's functions, built on first use.
     functions: OnceLock<Vec<Arc<ScalarUDF>>>,
 }
 
-impl SystemTables for Hook<'_> {
+impl SystemTables for SessionSystemTables<'_> {
     fn check_sink_connector(&self, name: &str) -> Result<()> {
         eddyline_connect::check_sink_connector(name)
     }
 
     fn check_endpoint(&self, spec: &eddyline_protocol::ConnectorSpec) -> Result<()> {
-        eddyline_connect::Endpoint::open(spec, &self.session.with_secrets(spec)?).map(drop)
+        eddyline_connect::EmbeddingEndpoint::open(spec, &self.session.with_secrets(spec)?).map(drop)
     }
 
     fn table(&self, schema: &str, name: &str) -> Option<Arc<dyn TableSource>> {
@@ -322,8 +345,8 @@ impl SystemTables for Hook<'_> {
     }
 
     fn sequence(&self, sequence: eddyline_types::ObjectId) -> Option<Arc<dyn TableSource>> {
-        let (view, blocks) = (self.session.view.clone(), self.session.frontend.blocks().clone());
-        Some(SystemSchemas::sequence(move || blocks.position(&eddyline_serving::ClusterView::catalog(&*view), sequence)))
+        let (view, sequence_cache) = (self.session.view.clone(), self.session.frontend.sequence_cache().clone());
+        Some(SystemSchemas::sequence(move || sequence_cache.position(&eddyline_serving::ClusterView::catalog(&*view), sequence)))
     }
 
     fn table_names(&self, schema: &str) -> Vec<String> {

@@ -4,7 +4,7 @@ use crate::frontend::{SessionInfo, SessionOptions};
 use crate::session::{CancelKey, TransactionStatus};
 use eddyline_env::{clock, random};
 use eddyline_protocol::catalog::Notification;
-use eddyline_serving::{Cancel, CancelReason};
+use eddyline_serving::{CancelReason, CancelToken};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,34 +12,34 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 
 /// Bytes of a statement that are kept for `eddy_catalog.sessions`.
-const SHOWN_STATEMENT: usize = 1024;
+const MAX_STATEMENT_BYTES: usize = 1024;
 
 /// Bytes of notifications that wait for one session.
 const INBOX_BYTES: usize = 16 << 20;
 
 /// All sessions of a node.
 #[derive(Default)]
-pub struct Registry(Mutex<Sessions>);
+pub struct SessionRegistry(Mutex<SessionRegistryState>);
 
 #[derive(Default)]
-struct Sessions {
+struct SessionRegistryState {
     last_id: i32,
-    by_id: BTreeMap<i32, Arc<Entry>>,
+    by_id: BTreeMap<i32, Arc<SessionEntry>>,
     closed: bool,
 }
 
 /// The part of a session that other sessions can access.
-pub struct Entry {
+pub struct SessionEntry {
     key: CancelKey,
     options: SessionOptions,
     started_ms: u64,
-    activity: Mutex<Activity>,
-    inbox: Arc<Inbox>,
+    activity: Mutex<SessionActivity>,
+    inbox: Arc<SessionInbox>,
 }
 
 /// A session's incoming notifications and termination request.
 #[derive(Default)]
-pub struct Inbox {
+pub struct SessionInbox {
     state: Mutex<InboxState>,
     arrived: Notify,
 }
@@ -53,7 +53,7 @@ struct InboxState {
     end: Option<Error>,
 }
 
-impl Inbox {
+impl SessionInbox {
     /// Takes the pending notifications. An error means that the connection must close.
     pub fn take(&self, with_notifications: bool) -> Result<Vec<Arc<Notification>>> {
         let mut state = self.state.lock();
@@ -100,16 +100,16 @@ impl Inbox {
     }
 }
 
-struct Activity {
-    cancel: Cancel,
+struct SessionActivity {
+    cancel: CancelToken,
     running: bool,
     status: TransactionStatus,
     statement: String,
 }
 
-impl Registry {
+impl SessionRegistry {
     /// Registers a session, subject to the server's and the user's connection limits.
-    pub fn open(&self, options: SessionOptions, limit: usize, of_user: Option<u32>) -> Result<Arc<Entry>> {
+    pub fn open(&self, options: SessionOptions, limit: usize, of_user: Option<u32>) -> Result<Arc<SessionEntry>> {
         let mut sessions = self.0.lock();
         if sessions.closed {
             return Err(CancelReason::Shutdown.error());
@@ -129,9 +129,15 @@ impl Registry {
             }
         };
         let key = CancelKey { process_id: id, secret: random::next_u64() as i32 };
-        let activity = Activity { cancel: Cancel::default(), running: false, status: TransactionStatus::Idle, statement: String::new() };
-        let entry =
-            Arc::new(Entry { key, options, started_ms: clock::unix_millis(), activity: Mutex::new(activity), inbox: Arc::default() });
+        let activity =
+            SessionActivity { cancel: CancelToken::default(), running: false, status: TransactionStatus::Idle, statement: String::new() };
+        let entry = Arc::new(SessionEntry {
+            key,
+            options,
+            started_ms: clock::unix_millis(),
+            activity: Mutex::new(activity),
+            inbox: Arc::default(),
+        });
         sessions.by_id.insert(id, entry.clone());
         metrics::gauge!("eddyline_sessions").set(sessions.by_id.len() as f64);
         Ok(entry)
@@ -158,7 +164,7 @@ impl Registry {
 
     /// Cancels everything and takes no new sessions.
     pub fn shutdown(&self) {
-        let entries: Vec<Arc<Entry>> = {
+        let entries: Vec<Arc<SessionEntry>> = {
             let mut sessions = self.0.lock();
             sessions.closed = true;
             sessions.by_id.values().cloned().collect()
@@ -172,12 +178,12 @@ impl Registry {
     }
 
     /// Handles of all sessions.
-    pub fn entries(&self) -> Vec<Arc<Entry>> {
+    pub fn entries(&self) -> Vec<Arc<SessionEntry>> {
         self.0.lock().by_id.values().cloned().collect()
     }
 }
 
-impl Entry {
+impl SessionEntry {
     pub fn key(&self) -> CancelKey {
         self.key
     }
@@ -187,12 +193,12 @@ impl Entry {
         &self.options
     }
 
-    pub fn inbox(&self) -> &Arc<Inbox> {
+    pub fn inbox(&self) -> &Arc<SessionInbox> {
         &self.inbox
     }
 
     /// The cancel token of the running statement.
-    pub fn cancel(&self) -> Cancel {
+    pub fn cancel(&self) -> CancelToken {
         self.activity.lock().cancel.clone()
     }
 
@@ -203,15 +209,15 @@ impl Entry {
     }
 
     /// Records the start of a statement and returns its cancel token.
-    pub fn start(&self, statement: &str) -> Cancel {
+    pub fn start(&self, statement: &str) -> CancelToken {
         let mut activity = self.activity.lock();
         // A shutdown outlives the statement; a cancel request that came too late does not hit the next one.
         if activity.cancel.reason() != Some(CancelReason::Shutdown) {
-            activity.cancel = Cancel::default();
+            activity.cancel = CancelToken::default();
         }
         activity.running = true;
-        let shown = eddyline_sql::without_secrets(&statement[..statement.floor_char_boundary(2 * SHOWN_STATEMENT)]);
-        let end = if shown.len() <= SHOWN_STATEMENT { shown.len() } else { shown.floor_char_boundary(SHOWN_STATEMENT) };
+        let shown = eddyline_sql::without_secrets(&statement[..statement.floor_char_boundary(2 * MAX_STATEMENT_BYTES)]);
+        let end = if shown.len() <= MAX_STATEMENT_BYTES { shown.len() } else { shown.floor_char_boundary(MAX_STATEMENT_BYTES) };
         activity.statement.clear();
         activity.statement.push_str(&shown[..end]);
         activity.cancel.clone()

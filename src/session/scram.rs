@@ -13,7 +13,7 @@ use subtle::ConstantTimeEq;
 /// The mechanism's name.
 pub const MECHANISM: &str = "SCRAM-SHA-256";
 /// The mechanism with channel binding, which stops a man in the middle from relaying the login.
-const BOUND: &str = "SCRAM-SHA-256-PLUS";
+const MECHANISM_PLUS: &str = "SCRAM-SHA-256-PLUS";
 /// The channel binding type: a hash of the server's certificate.
 const END_POINT: &str = "p=tls-server-end-point";
 const KEY_BYTES: usize = 32;
@@ -24,7 +24,7 @@ const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("it is not zero");
 
 /// The salted keys that are stored in place of a password.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verifier {
+pub struct ScramVerifier {
     iterations: NonZeroU32,
     salt: Vec<u8>,
     stored_key: [u8; KEY_BYTES],
@@ -46,7 +46,7 @@ fn hash(bytes: &[u8]) -> [u8; KEY_BYTES] {
     digest::digest(&digest::SHA256, bytes).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-impl Verifier {
+impl ScramVerifier {
     /// Derives a verifier with a random salt.
     pub fn of(password: &str) -> Result<Self> {
         Ok(Self::with(password, random::<SALT_BYTES>()?.to_vec(), ITERATIONS))
@@ -58,13 +58,13 @@ impl Verifier {
         let mut salted = [0; KEY_BYTES];
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, &salt, normal.as_bytes(), &mut salted);
         let stored_key = hash(&sign(&salted, b"Client Key"));
-        Verifier { iterations, salt, stored_key, server_key: sign(&salted, b"Server Key") }
+        ScramVerifier { iterations, salt, stored_key, server_key: sign(&salted, b"Server Key") }
     }
 
     /// A deterministic mock for an unknown user. It looks real to a client and matches no password.
-    pub fn of_nobody(user: &str, secret: &[u8]) -> Self {
+    pub fn mock(user: &str, secret: &[u8]) -> Self {
         let salt = sign(secret, user.as_bytes())[..SALT_BYTES].to_vec();
-        Verifier { iterations: ITERATIONS, salt, stored_key: [0; KEY_BYTES], server_key: [0; KEY_BYTES] }
+        ScramVerifier { iterations: ITERATIONS, salt, stored_key: [0; KEY_BYTES], server_key: [0; KEY_BYTES] }
     }
 
     /// Parses PostgreSQL's format; `None` for other text, such as a plain password.
@@ -73,7 +73,7 @@ impl Verifier {
         let (iterations, salt) = head.split_once(':')?;
         let (stored, server) = keys.split_once(':')?;
         let key = |text: &str| BASE64.decode(text).ok()?.try_into().ok();
-        Some(Verifier {
+        Some(ScramVerifier {
             iterations: iterations.parse().ok()?,
             salt: BASE64.decode(salt).ok()?,
             stored_key: key(stored)?,
@@ -88,7 +88,7 @@ impl Verifier {
     }
 }
 
-impl Display for Verifier {
+impl Display for ScramVerifier {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
         let [salt, stored, server] = [&self.salt[..], &self.stored_key, &self.server_key].map(|bytes| BASE64.encode(bytes));
         write!(f, "{MECHANISM}${}:{salt}${stored}:{server}", self.iterations)
@@ -96,8 +96,8 @@ impl Display for Verifier {
 }
 
 /// One attempt to log in.
-pub struct Exchange {
-    verifier: Verifier,
+pub struct ScramExchange {
+    verifier: ScramVerifier,
     nonce: String,
     /// Channel binding data, if the connection uses TLS.
     end_point: Option<Vec<u8>>,
@@ -117,25 +117,25 @@ fn text(message: &[u8]) -> Result<&str> {
     std::str::from_utf8(message).map_err(|_| malformed("It is not UTF-8."))
 }
 
-impl Exchange {
+impl ScramExchange {
     /// Starts an exchange with a random nonce.
-    pub fn new(verifier: Verifier) -> Result<Self> {
+    pub fn new(verifier: ScramVerifier) -> Result<Self> {
         Ok(Self::with_nonce(verifier, BASE64.encode(random::<NONCE_BYTES>()?)))
     }
 
-    fn with_nonce(verifier: Verifier, nonce: String) -> Self {
+    fn with_nonce(verifier: ScramVerifier, nonce: String) -> Self {
         let (first_bare, server_first) = (String::new(), String::new());
-        Exchange { verifier, nonce, end_point: None, is_bound: false, binding: Vec::new(), first_bare, server_first }
+        ScramExchange { verifier, nonce, end_point: None, is_bound: false, binding: Vec::new(), first_bare, server_first }
     }
 
     /// Offers channel binding with this certificate hash.
     pub fn over(self, end_point: Option<Vec<u8>>) -> Self {
-        Exchange { end_point, ..self }
+        ScramExchange { end_point, ..self }
     }
 
     /// Names of mechanisms, the best one first.
     pub fn mechanisms(&self) -> &'static [&'static str] {
-        if self.end_point.is_some() { &[BOUND, MECHANISM] } else { &[MECHANISM] }
+        if self.end_point.is_some() { &[MECHANISM_PLUS, MECHANISM] } else { &[MECHANISM] }
     }
 
     /// Accepts the mechanism that the client selected.
@@ -143,7 +143,7 @@ impl Exchange {
         if !self.mechanisms().contains(&mechanism) {
             return Err(Error::user(SqlState::PROTOCOL_VIOLATION, "client selected an invalid SASL authentication mechanism"));
         }
-        self.is_bound = mechanism == BOUND;
+        self.is_bound = mechanism == MECHANISM_PLUS;
         Ok(())
     }
 
@@ -201,10 +201,10 @@ mod tests {
     use super::*;
 
     /// The example of RFC 7677.
-    fn example() -> Exchange {
+    fn example() -> ScramExchange {
         let salt = BASE64.decode("W22ZaJ0SNY7soEsUEjb6gQ==").expect("base64");
-        let verifier = Verifier::with("pencil", salt, ITERATIONS);
-        Exchange::with_nonce(verifier, "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0".into())
+        let verifier = ScramVerifier::with("pencil", salt, ITERATIONS);
+        ScramExchange::with_nonce(verifier, "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0".into())
     }
 
     const FIRST: &[u8] = b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO";
@@ -238,7 +238,7 @@ mod tests {
     }
 
     /// What a client that knows the password answers.
-    fn proof(exchange: &Exchange, binding: &[u8]) -> String {
+    fn proof(exchange: &ScramExchange, binding: &[u8]) -> String {
         let mut salted = [0; KEY_BYTES];
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, &exchange.verifier.salt, b"pencil", &mut salted);
         let key = sign(&salted, b"Client Key");
@@ -256,29 +256,29 @@ mod tests {
             exchange.first(first.as_bytes()).map(|_| exchange)
         };
         let bound = "p=tls-server-end-point,,n=,r=abc";
-        let exchange = with(BOUND, bound).expect("offered");
+        let exchange = with(MECHANISM_PLUS, bound).expect("offered");
         let right = proof(&exchange, b"p=tls-server-end-point,,hash");
         assert!(exchange.last(right.as_bytes()).expect("well-formed").is_some());
         // Relayed by a man in the middle with a different certificate.
         assert!(exchange.last(proof(&exchange, b"p=tls-server-end-point,,other").as_bytes()).is_err());
         assert!(with(MECHANISM, "n,,n=,r=abc").is_ok(), "clients need not");
         assert!(with(MECHANISM, "y,,n=,r=abc").is_err(), "the offer was taken out");
-        assert!(with(MECHANISM, bound).is_err() && with(BOUND, "n,,n=,r=abc").is_err() && with("PLAIN", "").is_err());
-        assert!(example().choose(BOUND).is_err(), "without TLS there is nothing to bind to");
+        assert!(with(MECHANISM, bound).is_err() && with(MECHANISM_PLUS, "n,,n=,r=abc").is_err() && with("PLAIN", "").is_err());
+        assert!(example().choose(MECHANISM_PLUS).is_err(), "without TLS there is nothing to bind to");
     }
 
     #[test]
     fn verifiers_are_those_of_postgres() {
         let text = "SCRAM-SHA-256$4096:W22ZaJ0SNY7soEsUEjb6gQ==$WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=:wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU=";
-        let verifier = Verifier::parse(text).expect("a verifier");
+        let verifier = ScramVerifier::parse(text).expect("a verifier");
         assert_eq!(verifier.to_string(), text);
         assert_eq!(verifier, example().verifier);
         assert!(verifier.fits("pencil") && !verifier.fits("Pencil") && !verifier.fits(""));
-        let other = Verifier::of("pencil").expect("random numbers");
+        let other = ScramVerifier::of("pencil").expect("random numbers");
         assert!(other.fits("pencil") && other != verifier, "each has a salt of its own");
         for wrong in ["pencil", "SCRAM-SHA-256$", "SCRAM-SHA-256$0:AA==$AA==:AA=="] {
-            assert_eq!(Verifier::parse(wrong), None, "{wrong}");
+            assert_eq!(ScramVerifier::parse(wrong), None, "{wrong}");
         }
-        assert!(!Verifier::of_nobody("x", b"s").fits("") && Verifier::of_nobody("x", b"s") == Verifier::of_nobody("x", b"s"));
+        assert!(!ScramVerifier::mock("x", b"s").fits("") && ScramVerifier::mock("x", b"s") == ScramVerifier::mock("x", b"s"));
     }
 }

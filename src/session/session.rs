@@ -1,25 +1,25 @@
 //! One client: its variables, its transaction, and the statements that it runs.
 //!
 //! A protocol calls [`Session::parse`], then for each statement [`Session::prepare`] and [`Session::execute`], or [`Session::run`] for text without parameters.
-//! Calls take `&mut self`: a session runs one statement at a time. The rows of an [`Outcome`] do not borrow the session, so a portal may
+//! Calls take `&mut self`: a session runs one statement at a time. The rows of an [`StatementOutcome`] do not borrow the session, so a portal may
 //! keep them while others run; dropping them ends the query.
 
-use crate::budget::{self, Account, Charge};
-use crate::contained::{contained, contained_future};
+use crate::budget::{self, ClientMemoryAccount, MemoryCharge};
 use crate::control::SessionControl;
-use crate::draft::SessionCatalog;
-use crate::frontend::{DATABASE, Frontend, Protocol, SessionOptions};
-use crate::numbers::OwnNumbers;
-use crate::outcome::{Notice, Outcome};
-use crate::prepared::{Binder, Named};
-use crate::registry::{Entry, Inbox};
-use crate::run::cursor::Cursor;
-use crate::run::follow::FeedCursor;
-use crate::run::lookup::Found;
-use crate::run::named::WireStatements;
-use crate::run::once::{self, Done, Request};
-use crate::transaction::Transaction;
-use crate::variables::{NO_ROLE, Variables};
+use crate::frontend::{ClientProtocol, DATABASE, Frontend, SessionOptions};
+use crate::outcome::{Notice, StatementOutcome};
+use crate::panic_guard::{contained, contained_future};
+use crate::prepared::{BindEnvironment, NamedStatement};
+use crate::registry::{SessionEntry, SessionInbox};
+use crate::run::cursor::QueryCursor;
+use crate::run::idempotency::{self, IdempotentInsert, IdempotentRequest};
+use crate::run::lookup::KeyLookupRows;
+use crate::run::named_statements::WireStatements;
+use crate::run::subscribe::FeedCursor;
+use crate::sequences::SessionSequenceAllocator;
+use crate::session_catalog::SessionCatalog;
+use crate::transaction::SessionTransaction;
+use crate::variables::{NO_ROLE, SessionVariables};
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_env::{clock, failpoint, spawn};
@@ -27,8 +27,8 @@ use eddyline_protocol::frontier::Frontier;
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
 use eddyline_serving::system::SettingChanges;
-use eddyline_serving::{Cancel, CancelReason, ClusterView, SessionNumbers};
-use eddyline_sql::statement::Parsed;
+use eddyline_serving::{CancelReason, CancelToken, ClusterView, SessionSequences};
+use eddyline_sql::statement::ParsedStatement;
 use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::text_style::{self, TextStyle};
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, Result, SqlState};
@@ -36,7 +36,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use crate::prepared::Prepared;
+pub use crate::prepared::PreparedStatement;
 
 /// Tools connect to it to create other databases. Unless it was created, it is another name for the default one.
 const MAINTENANCE_DATABASE: &str = "postgres";
@@ -78,13 +78,13 @@ pub enum TransactionStatus {
 
 /// One statement of a text, parsed but not bound.
 #[derive(Clone, Debug)]
-pub struct Statement {
-    parsed: Arc<Parsed>,
+pub struct SessionStatement {
+    parsed: Arc<ParsedStatement>,
     /// Memory of all statements of the text.
-    _held: Option<Arc<Charge>>,
+    _held: Option<Arc<MemoryCharge>>,
 }
 
-impl Statement {
+impl SessionStatement {
     /// Its text, without the semicolon.
     pub fn text(&self) -> &str {
         &self.parsed.text
@@ -95,32 +95,32 @@ impl Statement {
         self.parsed.cursor()
     }
 
-    pub(crate) fn parsed(&self) -> &Parsed {
+    pub(crate) fn parsed(&self) -> &ParsedStatement {
         &self.parsed
     }
 
-    pub(crate) fn of(parsed: Parsed) -> Self {
-        Statement { parsed: Arc::new(parsed), _held: None }
+    pub(crate) fn of(parsed: ParsedStatement) -> Self {
+        SessionStatement { parsed: Arc::new(parsed), _held: None }
     }
 
-    fn held(parsed: Parsed, charge: &Arc<Charge>) -> Self {
-        Statement { _held: Some(charge.clone()), ..Statement::of(parsed) }
+    fn held(parsed: ParsedStatement, charge: &Arc<MemoryCharge>) -> Self {
+        SessionStatement { _held: Some(charge.clone()), ..SessionStatement::of(parsed) }
     }
 }
 
 /// The state of one client connection or HTTP request.
 pub struct Session {
     pub(crate) frontend: Frontend,
-    pub(crate) entry: Arc<Entry>,
-    pub(crate) account: Account,
-    pub(crate) variables: Variables,
+    pub(crate) entry: Arc<SessionEntry>,
+    pub(crate) account: ClientMemoryAccount,
+    pub(crate) variables: SessionVariables,
     /// The schema of its temporary tables, if it has any.
     pub(crate) temporary: String,
     /// Pending `set_config` calls, applied before the next statement.
     pub(crate) setting_changes: SettingChanges,
     /// The state of `currval` and `lastval`.
-    pub(crate) numbers: Arc<SessionNumbers>,
-    pub(crate) transaction: Transaction,
+    pub(crate) numbers: Arc<SessionSequences>,
+    pub(crate) transaction: SessionTransaction,
     /// The catalog, including uncommitted DDL.
     pub(crate) view: Arc<SessionCatalog>,
     /// Advisory locks and notifications.
@@ -128,8 +128,8 @@ pub struct Session {
     /// Notices from implicit commits, sent with the next result.
     pub(crate) notices: Vec<Notice>,
     /// PREPARE name AS ...
-    pub(crate) named: BTreeMap<String, Named>,
-    pub(crate) cursors: BTreeMap<String, Cursor>,
+    pub(crate) named: BTreeMap<String, NamedStatement>,
+    pub(crate) cursors: BTreeMap<String, QueryCursor>,
     /// Cursors over changes.
     pub(crate) feeds: BTreeMap<String, FeedCursor>,
     pub(crate) wire_statements: WireStatements,
@@ -162,13 +162,13 @@ impl Session {
             }
             DATABASE.clone_into(&mut options.database);
         }
-        frontend.check_entry(&options.user, &options.database)?;
-        let variables = Variables::new(&options.user, &frontend.limits().session_defaults, &options.settings)?;
+        frontend.check_login(&options.user, &options.database)?;
+        let variables = SessionVariables::new(&options.user, &frontend.limits().session_defaults, &options.settings)?;
         let of_user = frontend.catalog().roles.get(&options.user).and_then(|role| role.max_sessions);
         let entry = frontend.registry().open(options, frontend.limits().max_sessions, of_user)?;
         // Each HTTP request is a session, so only its failed logins are audited.
-        if entry.options().protocol == Protocol::Postgres {
-            frontend.audit().login(&entry.options().user, &entry.options().peer, Protocol::Postgres.name(), None);
+        if entry.options().protocol == ClientProtocol::Postgres {
+            frontend.audit().login(&entry.options().user, &entry.options().peer, ClientProtocol::Postgres.name(), None);
         }
         let database = entry.options().database.clone();
         let view = Arc::new(SessionCatalog::new(frontend.coordinator().clone(), frontend.projections().clone(), database));
@@ -176,14 +176,14 @@ impl Session {
             control: Arc::new(SessionControl::new(frontend.clone(), entry.clone())),
             notices: Vec::new(),
             account: frontend.budget().account(&entry.options().user),
-            numbers: Session::new_numbers(&frontend, &view),
+            numbers: Session::new_sequences(&frontend, &view),
             view,
             temporary: crate::temporary::schema_name(frontend.node()),
             frontend,
             entry,
             variables,
             setting_changes: SettingChanges::default(),
-            transaction: Transaction::default(),
+            transaction: SessionTransaction::default(),
             named: BTreeMap::new(),
             cursors: BTreeMap::new(),
             feeds: BTreeMap::new(),
@@ -194,8 +194,11 @@ impl Session {
         })
     }
 
-    pub(crate) fn new_numbers(frontend: &Frontend, catalog: &Arc<SessionCatalog>) -> Arc<SessionNumbers> {
-        Arc::new(SessionNumbers::new(Arc::new(OwnNumbers { catalog: catalog.clone(), blocks: frontend.blocks().clone() })))
+    pub(crate) fn new_sequences(frontend: &Frontend, catalog: &Arc<SessionCatalog>) -> Arc<SessionSequences> {
+        Arc::new(SessionSequences::new(Arc::new(SessionSequenceAllocator {
+            catalog: catalog.clone(),
+            sequence_cache: frontend.sequence_cache().clone(),
+        })))
     }
 
     /// The database that it is connected to.
@@ -218,7 +221,7 @@ impl Session {
     }
 
     /// Incoming notifications and termination requests.
-    pub fn inbox(&self) -> Arc<Inbox> {
+    pub fn inbox(&self) -> Arc<SessionInbox> {
         self.entry.inbox().clone()
     }
 
@@ -228,7 +231,7 @@ impl Session {
     }
 
     /// The client's memory account.
-    pub fn account(&self) -> &Account {
+    pub fn account(&self) -> &ClientMemoryAccount {
         &self.account
     }
 
@@ -243,7 +246,7 @@ impl Session {
     }
 
     /// The idle timeout that applies now, if any. An idle client can hold locks and pin old row versions.
-    pub fn silence_limit(&self) -> Option<TimeLimit> {
+    pub fn idle_timeout(&self) -> Option<TimeLimit> {
         let (variable, sqlstate, what) = match self.transaction_status() {
             TransactionStatus::Idle => ("idle_session_timeout", "57P05", "idle-session"),
             TransactionStatus::Open | TransactionStatus::Failed => ("idle_in_transaction_session_timeout", "25P03", "idle-in-transaction"),
@@ -292,14 +295,14 @@ impl Session {
     }
 
     /// Measures a statement of a kind.
-    fn timer(&mut self, kind: &'static str) -> Timer {
+    fn timer(&mut self, kind: &'static str) -> StatementTimer {
         let known = self.times.iter().position(|(name, _)| *name == kind);
         let at = known.unwrap_or_else(|| {
             let histogram = metrics::histogram!("eddyline_sql_seconds", "protocol" => self.protocol(), "kind" => kind);
             self.times.push((kind, histogram));
             self.times.len() - 1
         });
-        Timer { start: clock::now(), histogram: self.times[at].1.clone() }
+        StatementTimer { start: clock::now(), histogram: self.times[at].1.clone() }
     }
 
     /// Records a failure by SQLSTATE class, which has low cardinality and separates user errors from server errors.
@@ -333,11 +336,11 @@ impl Session {
 
     /// Columns of a cursor that DECLARE opened: to the protocol it is a portal too.
     pub fn cursor_schema(&self, name: &str) -> Option<SchemaRef> {
-        self.cursors.get(name).map(Cursor::schema).or_else(|| self.feeds.get(name).map(FeedCursor::schema)).cloned()
+        self.cursors.get(name).map(QueryCursor::schema).or_else(|| self.feeds.get(name).map(FeedCursor::schema)).cloned()
     }
 
     /// Registers or removes a protocol-level prepared statement, for EXECUTE and DEALLOCATE.
-    pub fn note_wire_statement(&mut self, name: &str, prepared: Option<Arc<Prepared>>) {
+    pub fn note_wire_statement(&mut self, name: &str, prepared: Option<Arc<PreparedStatement>>) {
         self.wire_statements.set(name, prepared);
     }
 
@@ -348,7 +351,7 @@ impl Session {
 
     /// Splits a text into statements. A syntax error (42601, with the position in `sql`) refuses the whole text. Empty statements
     /// between semicolons are left out; a text without any statement gives none. An error inside a transaction block fails the block.
-    pub fn parse(&self, sql: &str) -> Result<Vec<Statement>> {
+    pub fn parse(&self, sql: &str) -> Result<Vec<SessionStatement>> {
         let mut room = self.account.charge();
         let work = || eddyline_sql::parse_within(sql, |bytes| if sql.len() > LONG_TEXT { room.resize(bytes) } else { Ok(()) });
         let parse = || budget::measured(|| contained(self.protocol(), work));
@@ -356,7 +359,7 @@ impl Session {
         let held = room.resize(bytes.max(sql.len())).map(|()| Arc::new(room));
         let statements = parsed.and_then(|parsed| {
             let held = held?;
-            Ok(parsed.into_iter().map(|parsed| Statement::held(parsed, &held)).collect())
+            Ok(parsed.into_iter().map(|parsed| SessionStatement::held(parsed, &held)).collect())
         });
         if let Err(error) = &statements {
             self.failed(error);
@@ -366,12 +369,12 @@ impl Session {
 
     /// Binds a statement: types of its parameters and of its result. `hints`: types that the client declared for `$1`, `$2`, ... (`None`: not told).
     /// An error inside a transaction block fails the block.
-    pub async fn prepare(&mut self, statement: &Statement, hints: &[Option<DataType>]) -> Result<Arc<Prepared>> {
+    pub async fn prepare(&mut self, statement: &SessionStatement, hints: &[Option<DataType>]) -> Result<Arc<PreparedStatement>> {
         let is_long = statement.text().len() > LONG_TEXT;
         let bind = || {
             let mut room = self.account.charge();
             room.resize(if is_long { eddyline_sql::weight(statement.parsed()) } else { 0 })?;
-            let (prepared, bytes) = budget::measured(|| contained(self.protocol(), || Binder::of(self).prepare(statement, hints)));
+            let (prepared, bytes) = budget::measured(|| contained(self.protocol(), || BindEnvironment::of(self).prepare(statement, hints)));
             room.resize(bytes)?;
             prepared.map(|prepared| prepared.held(room))
         };
@@ -383,7 +386,7 @@ impl Session {
         {
             prepared = bind();
         }
-        if !prepared.as_ref().is_ok_and(Prepared::ends_failure) {
+        if !prepared.as_ref().is_ok_and(PreparedStatement::ends_failure) {
             self.transaction.check_alive()?;
         }
         if let Err(e) = &prepared {
@@ -397,10 +400,10 @@ impl Session {
 
     /// Runs a prepared statement. `parameters`: one array of one row for each of `prepared.parameters`, of that type (a NULL array for NULL).
     /// An error inside a transaction block puts it into the failed state.
-    pub async fn execute(&mut self, prepared: &Prepared, parameters: &[ArrayRef]) -> Result<Outcome> {
+    pub async fn execute(&mut self, prepared: &PreparedStatement, parameters: &[ArrayRef]) -> Result<StatementOutcome> {
         let timer = self.timer(prepared.kind());
         let cancel = self.entry.start(prepared.statement.text());
-        let deadline = Deadline::start(self.variables.millis("statement_timeout"), &cancel);
+        let deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
         let outcome = match cancel.check() {
             Ok(()) => {
                 let protocol = self.protocol();
@@ -408,7 +411,7 @@ impl Session {
                     if failpoint::hit_labelled("session.execute", prepared.kind()) {
                         return Err(Error::internal("fail point"));
                     }
-                    crate::run::run(self, prepared, &crate::zone::from_client(parameters, &prepared.parameters)?, &cancel).await
+                    crate::run::run(self, prepared, &crate::time_zone::from_client(parameters, &prepared.parameters)?, &cancel).await
                 };
                 contained_future(protocol, work).await
             }
@@ -427,11 +430,11 @@ impl Session {
 
     /// Begins the implicit transaction of a multi-statement query, or of the messages up to a Sync.
     pub fn begin_text(&mut self) {
-        self.begin_own();
+        self.begin_autocommit();
     }
 
     /// Begins an implicit transaction unless one is open, and says whether it did.
-    pub(crate) fn begin_own(&mut self) -> bool {
+    pub(crate) fn begin_autocommit(&mut self) -> bool {
         let is_new = !self.transaction.is_open();
         if is_new {
             self.transaction.begin_implicit(self.is_read_only(), self.isolation());
@@ -446,7 +449,7 @@ impl Session {
             return Ok(());
         }
         let cancel = self.entry.start("COMMIT");
-        let _deadline = Deadline::start(self.variables.millis("statement_timeout"), &cancel);
+        let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
         let protocol = self.protocol();
         let ended = contained_future(protocol, crate::write::commit::end_block(self, &cancel)).await;
         self.entry.finish(self.transaction.status());
@@ -454,16 +457,16 @@ impl Session {
     }
 
     /// Prepares and runs a statement without parameters: the simple query protocol, statement by statement.
-    pub async fn run(&mut self, statement: &Statement) -> Result<Outcome> {
+    pub async fn run(&mut self, statement: &SessionStatement) -> Result<StatementOutcome> {
         let prepared = self.prepare(statement, &[]).await?;
         self.execute(&prepared, &[]).await
     }
 
     /// Finds rows by their whole keys: see [`crate::run::lookup`].
-    pub async fn lookup(&mut self, relation: &Relation, key: &[ArrayRef], columns: &[usize]) -> Result<Option<Found>> {
+    pub async fn lookup(&mut self, relation: &Relation, key: &[ArrayRef], columns: &[usize]) -> Result<Option<KeyLookupRows>> {
         let cancel = self.entry.start(&format!("lookup in {}", relation.name));
         let _timer = self.timer("lookup");
-        let _deadline = Deadline::start(self.variables.millis("statement_timeout"), &cancel);
+        let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
         let result = contained_future(self.protocol(), crate::run::lookup::lookup(self, relation, key, columns, &cancel)).await;
         self.entry.finish(self.transaction.status());
         result
@@ -474,18 +477,24 @@ impl Session {
     pub async fn insert(&mut self, table: &str, columns: &[String], rows: RecordBatch) -> Result<(u64, Epoch)> {
         let cancel = self.entry.start(&format!("INSERT INTO {table}"));
         let _timer = self.timer("insert");
-        let _deadline = Deadline::start(self.variables.millis("statement_timeout"), &cancel);
+        let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
         let result = contained_future(self.protocol(), crate::run::copy::insert(self, table, columns, rows, &cancel)).await;
         self.entry.finish(self.transaction.status());
         result
     }
 
     /// Like `insert`, but idempotent: a retried request inserts nothing.
-    pub async fn insert_once(&mut self, table: &Relation, columns: &[String], rows: RecordBatch, request: Request<'_>) -> Result<Done> {
+    pub async fn insert_once(
+        &mut self,
+        table: &Relation,
+        columns: &[String],
+        rows: RecordBatch,
+        request: IdempotentRequest<'_>,
+    ) -> Result<IdempotentInsert> {
         let cancel = self.entry.start(&format!("INSERT INTO {}", table.name));
         let _timer = self.timer("insert");
-        let _deadline = Deadline::start(self.variables.millis("statement_timeout"), &cancel);
-        let result = contained_future(self.protocol(), once::insert(self, table, columns, rows, request, &cancel)).await;
+        let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
+        let result = contained_future(self.protocol(), idempotency::insert(self, table, columns, rows, request, &cancel)).await;
         self.entry.finish(self.transaction.status());
         result
     }
@@ -498,11 +507,11 @@ impl Session {
         epoch
     }
 
-    /// Takes rows of a COPY FROM STDIN ([`Outcome::copy_in`]), one array for each of the columns that are sent. All rows of the COPY are to be given in one call.
+    /// Takes rows of a COPY FROM STDIN ([`StatementOutcome::copy_in`]), one array for each of the columns that are sent. All rows of the COPY are to be given in one call.
     /// An error inside a transaction block fails the block.
     pub async fn copy_in(&mut self, copy: &eddyline_sql::statement::CopyIn, rows: RecordBatch) -> Result<(u64, Epoch)> {
         let cancel = self.entry.start("COPY");
-        let _deadline = Deadline::start(self.variables.millis("statement_timeout"), &cancel);
+        let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
         let result = contained_future(self.protocol(), crate::run::copy::copy_in(self, copy, rows, &cancel)).await;
         if result.is_err() {
             self.transaction.fail();
@@ -513,34 +522,34 @@ impl Session {
 }
 
 /// Measures a statement until its last row is sent.
-pub(crate) struct Timer {
+pub(crate) struct StatementTimer {
     start: clock::Instant,
     histogram: metrics::Histogram,
 }
 
-impl Drop for Timer {
+impl Drop for StatementTimer {
     fn drop(&mut self) {
         self.histogram.record(self.start.elapsed().as_secs_f64());
     }
 }
 
 /// Cancels a statement that runs too long, its rows included.
-pub(crate) struct Deadline(Option<eddyline_env::spawn::JoinHandle<()>>);
+pub(crate) struct StatementDeadline(Option<eddyline_env::spawn::JoinHandle<()>>);
 
-impl Deadline {
-    fn start(millis: u64, cancel: &Cancel) -> Self {
+impl StatementDeadline {
+    fn start(millis: u64, cancel: &CancelToken) -> Self {
         if millis == 0 {
-            return Deadline(None);
+            return StatementDeadline(None);
         }
         let cancel = cancel.clone();
-        Deadline(Some(eddyline_env::spawn::task("statement deadline", async move {
+        StatementDeadline(Some(eddyline_env::spawn::task("statement deadline", async move {
             clock::sleep(Duration::from_millis(millis)).await;
             cancel.cancel(CancelReason::Timeout);
         })))
     }
 }
 
-impl Drop for Deadline {
+impl Drop for StatementDeadline {
     fn drop(&mut self) {
         if let Some(task) = &self.0 {
             task.abort();

@@ -7,26 +7,26 @@
 //! therefore advance the watermark only with the last one, and no further than event time has come in the sink's query.
 
 use crate::frontend::Frontend;
-use crate::run::{copy, once};
+use crate::run::{copy, idempotency};
 use crate::session::Session;
 use crate::write::{commit, constraints, locks, statement};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, Int64Array, RecordBatch, StringArray, UInt32Array};
 use arrow::compute::take_record_batch;
 use arrow::datatypes::Int64Type;
 use async_trait::async_trait;
-use eddyline_connect::{Batching, Changes, SinkOpening, SinkWriter, Written};
+use eddyline_connect::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams};
 use eddyline_env::clock;
 use eddyline_expr::assignment::assign;
 use eddyline_expr::time_frames::integers;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::database::split_schema;
 use eddyline_protocol::plan::{EVENT_TIME_CODEC, SinkMode, change};
-use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::watermark::{ENDED, UNKNOWN, WatermarkEffect};
 use eddyline_protocol::{JobStatus, Relation, TableDesc};
 use eddyline_serving::reader::RelationReader;
 use eddyline_serving::write::rows::{from_given, with_row_id};
-use eddyline_serving::{Cancel, Freshness};
+use eddyline_serving::{CancelToken, ReadFreshness};
 use eddyline_sql::statement::CopyIn;
 use eddyline_types::{Chunk, Error, ObjectId, Result, SqlState};
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ const BATCH_ROWS: usize = 1 << 15;
 const BACKFILL_POLL: Duration = Duration::from_millis(50);
 
 /// Opens the writer of a sink whose target is a table.
-pub fn open_table_sink(frontend: &Frontend, opening: SinkOpening) -> Result<Box<dyn SinkWriter>> {
+pub fn open_table_sink(frontend: &Frontend, opening: SinkWriterParams) -> Result<Box<dyn SinkWriter>> {
     let (table, columns) = opening.spec.target_table().ok_or_else(|| Error::internal("the sink has no table"))?;
     let spec = opening.spec.clone();
     let catalog = frontend.catalog();
@@ -48,15 +48,15 @@ pub fn open_table_sink(frontend: &Frontend, opening: SinkOpening) -> Result<Box<
         let at = columns.iter().position(|target| *target == column)?;
         (spec.columns.get(at)?.data_type == table.columns[column].data_type).then_some(at)
     });
-    let progress = Progress { time_column, event_time: ENDED, highest: UNKNOWN, released: UNKNOWN };
+    let progress = WatermarkProgress { time_column, event_time: ENDED, highest: UNKNOWN, released: UNKNOWN };
     let defers = watermarked.is_some() && catalog.codec >= EVENT_TIME_CODEC;
-    let writer = TableWriter { frontend: frontend.clone(), opening, table, columns, stored: None, defers, latest: None, progress };
+    let writer = TableSinkWriter { frontend: frontend.clone(), opening, table, columns, stored: None, defers, latest: None, progress };
     eddyline_connect::throttled(&spec, Box::new(writer))
 }
 
-struct TableWriter {
+struct TableSinkWriter {
     frontend: Frontend,
-    opening: SinkOpening,
+    opening: SinkWriterParams,
     table: ObjectId,
     /// The table's column for each of the sink's.
     columns: Vec<usize>,
@@ -65,12 +65,12 @@ struct TableWriter {
     /// Whether the table's watermark waits for the end of a checkpoint.
     defers: bool,
     /// The batch that is written once it is known whether it is the last of its checkpoint.
-    latest: Option<Batch>,
-    progress: Progress,
+    latest: Option<TableSinkBatch>,
+    progress: WatermarkProgress,
 }
 
 /// How far the table's watermark may go.
-struct Progress {
+struct WatermarkProgress {
     /// The sink's column that fills the table's watermarked one without a conversion.
     time_column: Option<usize>,
     /// The watermark of that column. [`ENDED`] if it has none, which sets no limit.
@@ -82,56 +82,58 @@ struct Progress {
 }
 
 /// Changes that are ready to be written.
-struct Batch {
-    target: Target,
-    prepared: Prepared,
+struct TableSinkBatch {
+    target: TargetTable,
+    prepared: PreparedChanges,
     end: i64,
 }
 
 /// What a batch does to the table.
-struct Prepared {
+struct PreparedChanges {
     inserts: RecordBatch,
     /// Table keys, ascending.
     deletes: BinaryArray,
 }
 
 /// What is needed to prepare changes.
-struct Target {
+struct TargetTable {
     session: Session,
     table: Arc<Relation>,
     desc: TableDesc,
     copy: CopyIn,
-    cancel: Cancel,
+    cancel: CancelToken,
     /// Whether a new row may replace one with its key.
     may_replace: bool,
 }
 
-impl TableWriter {
+impl TableSinkWriter {
     /// The table as it is now, if the sink's owner may still write it.
-    fn target(&self) -> Result<Target> {
-        let (table, desc) = self.frontend.serving().pin(&[self.table], Freshness::Latest)?.relation(self.table)?;
+    fn target(&self) -> Result<TargetTable> {
+        let (table, desc) = self.frontend.serving().pin(&[self.table], ReadFreshness::Latest)?.relation(self.table)?;
         let catalog = self.frontend.catalog();
         let sink = catalog.relations.get(&self.opening.relation).ok_or_else(|| Error::unavailable("the sink is not in the catalog"))?;
         let owner = catalog.acting_owner(sink);
-        let may = |right: Right| catalog.may(owner, right, &Object::Relation(self.table));
-        if !may(Right::Insert) || self.opening.mode == SinkMode::Upserts && !may(Right::Delete) {
+        let may = |right: Privilege| catalog.has_privilege(owner, right, &PrivilegeObject::Relation(self.table));
+        if !may(Privilege::Insert) || self.opening.mode == SinkMode::Upserts && !may(Privilege::Delete) {
             return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for table {}", table.name)));
         }
         let (database, schema) = split_schema(&table.schema_name);
-        let mut session = once::own_session(&self.frontend, database)?;
+        let mut session = idempotency::internal_session(&self.frontend, database)?;
         session.variables.set("on_duplicate_key", "overwrite")?;
         let names: Vec<String> = self.columns.iter().map(|at| table.columns[*at].name.clone()).collect();
         let copy = copy::bind_columns(&session, &format!("{}.{}", copy::quoted(schema), copy::quoted(&table.name)), &names)?;
-        if let Some((_, sequence)) = copy.numbered.iter().find(|(_, sequence)| !catalog.may_number(owner, self.table, *sequence)) {
+        if let Some((_, sequence)) =
+            copy.numbered.iter().find(|(_, sequence)| !catalog.may_use_default_sequence(owner, self.table, *sequence))
+        {
             let name = catalog.relations.get(sequence).map_or("", |sequence| sequence.name.as_str());
             return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for sequence {name}")));
         }
-        let may_replace = may(Right::Update) || self.opening.mode == SinkMode::Upserts;
-        Ok(Target { session, table, desc, copy, cancel: Cancel::default(), may_replace })
+        let may_replace = may(Privilege::Update) || self.opening.mode == SinkMode::Upserts;
+        Ok(TargetTable { session, table, desc, copy, cancel: CancelToken::default(), may_replace })
     }
 
     /// The last change of each key, checked against the table's constraints.
-    async fn prepare(&self, target: &Target, changes: &Changes) -> Result<Prepared> {
+    async fn prepare(&self, target: &TargetTable, changes: &SinkChanges) -> Result<PreparedChanges> {
         let take = |rows: Vec<u32>| take_record_batch(&changes.rows, &UInt32Array::from(rows));
         let mut puts: Vec<u32> =
             (0..changes.kinds.len() as u32).filter(|row| changes.kinds.value(*row as usize) != change::SKIPPED).collect();
@@ -150,16 +152,16 @@ impl TableWriter {
         from_given(&target.table, inserts.clone(), &target.cancel)?;
         let (table, rows) = (&target.table, with_row_id(&target.table, &inserts)?);
         table.rules.checks.iter().try_for_each(|check| eddyline_serving::write::constraints::check_rows(table, check, &rows))?;
-        Ok(Prepared { inserts, deletes })
+        Ok(PreparedChanges { inserts, deletes })
     }
 
     /// Finds the rows that the table rejects, by bisection.
-    async fn rejected(&self, target: &Target, changes: &Changes) -> Result<Vec<(usize, Error)>> {
+    async fn rejected(&self, target: &TargetTable, changes: &SinkChanges) -> Result<Vec<(usize, Error)>> {
         let (mut open, mut rejected) = (vec![(0, changes.kinds.len())], Vec::new());
         while let Some((from, count)) = open.pop() {
             match self.prepare(target, &changes.part(from, count)).await {
                 Ok(_) => {}
-                Err(error) if !is_about_a_row(&error) => return Err(error),
+                Err(error) if !is_row_error(&error) => return Err(error),
                 Err(error) if count == 1 => rejected.push((from, error)),
                 Err(_) => open.extend([(from + count / 2, count - count / 2), (from, count / 2)]),
             }
@@ -168,16 +170,16 @@ impl TableWriter {
     }
 
     /// Locks a row among the table's request keys and adds its new value to the transaction. Returns the value that it had.
-    async fn exchange(&self, target: &mut Target, name: &str, value: impl FnOnce(Option<i64>) -> Option<i64>) -> Result<Option<i64>> {
-        let keys = once::keys_of(&self.frontend, &target.table).await?;
+    async fn exchange(&self, target: &mut TargetTable, name: &str, value: impl FnOnce(Option<i64>) -> Option<i64>) -> Result<Option<i64>> {
+        let keys = idempotency::keys_of(&self.frontend, &target.table).await?;
         let serving = self.frontend.serving();
-        let desc = serving.pin(&[keys.id], Freshness::Latest)?.relation(keys.id)?.1;
+        let desc = serving.pin(&[keys.id], ReadFreshness::Latest)?.relation(keys.id)?.1;
         // The keys of clients start with a user's name.
         let key: ArrayRef = Arc::new(StringArray::from(vec![format!("\n{name}")]));
         let stored = desc.key_codec()?.encode(std::slice::from_ref(&key), 1)?;
         let mut held = locks::none(&target.session);
         locks::rows(&target.session, &mut held, keys.id, Some(&stored), &target.cancel).await?;
-        let (_, found) = RelationReader::new(&serving.pin(&[keys.id], Freshness::Latest)?, keys.id)?.get(&stored, &[2]).await?;
+        let (_, found) = RelationReader::new(&serving.pin(&[keys.id], ReadFreshness::Latest)?, keys.id)?.get(&stored, &[2]).await?;
         let before = found.column(0).as_primitive::<Int64Type>().iter().next().flatten();
         let number = |n: Option<i64>| Arc::new(Int64Array::from(vec![n])) as ArrayRef;
         // The maximum timestamp keeps the row from expiring.
@@ -189,12 +191,12 @@ impl TableWriter {
     }
 
     /// Adds a batch to the transaction.
-    async fn collect(&self, target: &mut Target, prepared: Prepared) -> Result<()> {
-        let Target { session, table, cancel, may_replace, .. } = target;
+    async fn collect(&self, target: &mut TargetTable, prepared: PreparedChanges) -> Result<()> {
+        let TargetTable { session, table, cancel, may_replace, .. } = target;
         if !prepared.deletes.is_empty() {
             let mut held = locks::none(session);
             locks::rows(session, &mut held, table.id, Some(&prepared.deletes), cancel).await?;
-            let reader = RelationReader::new(&self.frontend.serving().pin(&[table.id], Freshness::Latest)?, table.id)?;
+            let reader = RelationReader::new(&self.frontend.serving().pin(&[table.id], ReadFreshness::Latest)?, table.id)?;
             let (found, rows) = reader.get(&prepared.deletes, &(0..table.columns.len()).collect::<Vec<_>>()).await?;
             let changes = DmlChanges::new(Vec::new(), vec![Chunk::new(rows, vec![-1; found.len()].into())?]);
             session.transaction.keep(held);
@@ -204,7 +206,7 @@ impl TableWriter {
     }
 
     /// Writes a batch and its position in one transaction.
-    async fn apply(&mut self, Batch { mut target, prepared, end }: Batch, watermark: WatermarkEffect) -> Result<()> {
+    async fn apply(&mut self, TableSinkBatch { mut target, prepared, end }: TableSinkBatch, watermark: WatermarkEffect) -> Result<()> {
         target.session.begin_text();
         if self.exchange(&mut target, &self.opening.name, |_| Some(end)).await? != self.stored {
             return Err(Error::unavailable("another writer of this sink has written to the table"));
@@ -222,12 +224,12 @@ impl TableWriter {
 }
 
 /// Data exceptions and violations of constraints.
-fn is_about_a_row(error: &Error) -> bool {
+fn is_row_error(error: &Error) -> bool {
     ["22", "23"].iter().any(|class| error.sqlstate().0.starts_with(class))
 }
 
 #[async_trait]
-impl SinkWriter for TableWriter {
+impl SinkWriter for TableSinkWriter {
     async fn position(&mut self, first: i64) -> Result<Option<i64>> {
         // No deadline: the writer is dropped with its sink.
         while self.defers && self.is_backfilling() {
@@ -244,19 +246,19 @@ impl SinkWriter for TableWriter {
         Ok(Some(self.stored.unwrap_or(first)))
     }
 
-    fn batching(&self) -> Batching {
-        Batching { rows: BATCH_ROWS, is_transactional: self.defers, ..Batching::default() }
+    fn batching(&self) -> SinkBatching {
+        SinkBatching { rows: BATCH_ROWS, is_transactional: self.defers, ..SinkBatching::default() }
     }
 
-    async fn write(&mut self, changes: Changes) -> Result<Written> {
+    async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
         if let Some(batch) = self.latest.take() {
             self.apply(batch, WatermarkEffect::Defer).await?;
         }
         let target = self.target()?;
         let prepared = match self.prepare(&target, &changes).await {
-            Err(error) if is_about_a_row(&error) => {
+            Err(error) if is_row_error(&error) => {
                 let rejected = self.rejected(&target, &changes).await?;
-                return if rejected.is_empty() { Err(error) } else { Ok(Written::RejectedRows(rejected)) };
+                return if rejected.is_empty() { Err(error) } else { Ok(SinkWriteOutcome::RejectedRows(rejected)) };
             }
             prepared => prepared?,
         };
@@ -264,13 +266,13 @@ impl SinkWriter for TableWriter {
             self.progress.highest =
                 self.progress.highest.max(arrow::compute::max(&integers(changes.rows.column(column))?).unwrap_or(UNKNOWN));
         }
-        let batch = Batch { target, prepared, end: changes.end };
+        let batch = TableSinkBatch { target, prepared, end: changes.end };
         if self.defers {
             self.latest = Some(batch);
         } else {
             self.apply(batch, WatermarkEffect::Advance).await?;
         }
-        Ok(Written::All)
+        Ok(SinkWriteOutcome::All)
     }
 
     fn set_event_times(&mut self, times: &[(usize, i64)]) {
@@ -279,13 +281,13 @@ impl SinkWriter for TableWriter {
     }
 
     async fn commit(&mut self, _end: i64) -> Result<()> {
-        let Progress { event_time, highest, released, .. } = self.progress;
+        let WatermarkProgress { event_time, highest, released, .. } = self.progress;
         let watermark = WatermarkEffect::Release(event_time);
         if let Some(batch) = self.latest.take() {
             self.apply(batch, watermark).await?;
         } else if self.defers && released < highest.min(event_time) {
             let changes = vec![(self.table, DmlChanges { watermark, ..DmlChanges::default() })];
-            commit::write_staged(&self.target()?.session, changes, &Cancel::default()).await?;
+            commit::write_staged(&self.target()?.session, changes, &CancelToken::default()).await?;
         }
         self.progress.released = event_time;
         Ok(())

@@ -1,7 +1,7 @@
 //! Temporary tables are dropped when their session ends, or at the next start after a crash.
 
-use crate::coordinator::Coordinator;
 use crate::frontend::Frontend;
+use crate::meta_client::MetaClient;
 use eddyline_env::{random, spawn};
 use eddyline_protocol::catalog::{CatalogChange, TEMPORARY};
 use eddyline_types::{NodeId, ObjectId, Result};
@@ -17,7 +17,7 @@ pub(crate) fn schema_name(node: NodeId) -> String {
 }
 
 /// Drops a schema and its contents, if it exists.
-pub(crate) async fn drop_schema(coordinator: &dyn Coordinator, schema: &str) -> Result<()> {
+pub(crate) async fn drop_schema(coordinator: &dyn MetaClient, schema: &str) -> Result<()> {
     let catalog = coordinator.catalog();
     if !catalog.schemas.iter().any(|s| s == schema) {
         return Ok(());

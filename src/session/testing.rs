@@ -1,8 +1,8 @@
 //! Session tests over an in-memory store. A fake replaces meta and the actors, and applies DML immediately.
 
-use crate::coordinator::Coordinator;
-use crate::frontend::{Frontend, FrontendParts, Limits, Protocol, SessionOptions};
-use crate::outcome::{Outcome, Severity};
+use crate::frontend::{ClientProtocol, Frontend, FrontendLimits, FrontendParts, SessionOptions};
+use crate::meta_client::MetaClient;
+use crate::outcome::{NoticeSeverity, StatementOutcome};
 use crate::session::{Session, TransactionStatus};
 use arrow::array::{ArrayRef, BinaryArray, BooleanArray, Int64Array, RecordBatch, StringArray};
 use arrow::compute::concat_batches;
@@ -12,10 +12,10 @@ use async_trait::async_trait;
 use eddyline_protocol::TableWrite;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::catalog::JobStatus;
-use eddyline_protocol::control::{DmlChanges, DmlSink, Written};
-use eddyline_protocol::node::NodeOrder;
-use eddyline_protocol::{Catalog, Frontier, Frontiers, Version, VersionDelta};
-use eddyline_raft_meta::command::{Change, Command, NewRelation, Outcome as MetaOutcome};
+use eddyline_protocol::control::{DmlChanges, DmlSink, WriteReceipt};
+use eddyline_protocol::node::NodeAdminCommand;
+use eddyline_protocol::{Catalog, Frontier, Frontiers, StoreVersion, VersionDelta};
+use eddyline_raft_meta::command::{ChangeOutcome as MetaOutcome, MetaChange, MetaCommand, NewRelation};
 use eddyline_raft_meta::state::MetaState;
 use eddyline_serving::system::SystemState;
 use eddyline_store::{Store, StoreConfig};
@@ -26,13 +26,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Meta, actors and their clock in one.
-struct Cluster {
+struct FakeCluster {
     store: Store,
-    state: Mutex<State>,
+    state: Mutex<FakeClusterState>,
 }
 
 #[derive(Default)]
-struct State {
+struct FakeClusterState {
     catalog: Arc<Catalog>,
     frontiers: Arc<Frontiers>,
     meta: MetaState,
@@ -40,7 +40,7 @@ struct State {
     row_id: i64,
 }
 
-impl State {
+impl FakeClusterState {
     fn advance(&mut self) -> Epoch {
         self.epoch += 1;
         let (epoch, catalog) = (Epoch(self.epoch), self.catalog.clone());
@@ -54,7 +54,7 @@ impl State {
 }
 
 #[async_trait]
-impl Coordinator for Cluster {
+impl MetaClient for FakeCluster {
     fn catalog(&self) -> Arc<Catalog> {
         self.state.lock().catalog.clone()
     }
@@ -69,16 +69,16 @@ impl Coordinator for Cluster {
 
     async fn create(&self, _: u64, new: NewRelation) -> Result<ObjectId> {
         let id = self.state.lock().meta.next_object;
-        self.apply(Change::CreateRelation(Box::new(new)))?;
-        self.apply(Change::SetJobStatus { jobs: vec![JobId(id)], status: JobStatus::Running }).map(|()| ObjectId(id))
+        self.apply(MetaChange::CreateRelation(Box::new(new)))?;
+        self.apply(MetaChange::SetJobStatus { jobs: vec![JobId(id)], status: JobStatus::Running }).map(|()| ObjectId(id))
     }
 
     async fn drop_relations(&self, ids: Vec<ObjectId>, _: bool) -> Result<()> {
-        self.apply(Change::DropRelations { ids })
+        self.apply(MetaChange::DropRelations { ids })
     }
 
     async fn change_catalog(&self, change: CatalogChange) -> Result<()> {
-        self.apply(Change::Catalog(Box::new(change)))
+        self.apply(MetaChange::Catalog(Box::new(change)))
     }
 
     fn parallelism(&self) -> u32 {
@@ -101,7 +101,7 @@ impl Coordinator for Cluster {
         Ok(())
     }
 
-    async fn hasten(&self, _: JobId) -> Result<()> {
+    async fn request_barrier(&self, _: JobId) -> Result<()> {
         Ok(())
     }
 
@@ -113,11 +113,11 @@ impl Coordinator for Cluster {
         Ok(())
     }
 
-    async fn backup(&self) -> Result<(Arc<Version>, Vec<u8>)> {
+    async fn backup(&self) -> Result<(Arc<StoreVersion>, Vec<u8>)> {
         Err(Error::unsupported("there is no meta"))
     }
 
-    async fn order(&self, _: NodeOrder) -> Result<()> {
+    async fn order(&self, _: NodeAdminCommand) -> Result<()> {
         Err(Error::unsupported("there is one node"))
     }
 
@@ -131,22 +131,22 @@ impl Coordinator for Cluster {
 }
 
 #[async_trait]
-impl DmlSink for Cluster {
-    async fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> Result<Written> {
+impl DmlSink for FakeCluster {
+    async fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> Result<WriteReceipt> {
         let mut state = self.state.lock();
         let jobs = changes.iter().map(|(relation, _)| (JobId::from(*relation), 0)).collect();
         for (relation, changes) in changes {
             self.put(&mut state, relation, &changes)?;
         }
         state.epoch += 1;
-        Ok(Written { epoch: state.advance(), jobs })
+        Ok(WriteReceipt { epoch: state.advance(), jobs })
     }
 }
 
-impl Cluster {
-    fn apply(&self, change: Change) -> Result<()> {
+impl FakeCluster {
+    fn apply(&self, change: MetaChange) -> Result<()> {
         let mut state = self.state.lock();
-        if let Some(MetaOutcome::Refused(refusal)) = state.meta.apply(&Command { term: 0, changes: vec![change] }, 0).pop() {
+        if let Some(MetaOutcome::Rejected(refusal)) = state.meta.apply(&MetaCommand { term: 0, changes: vec![change] }, 0).pop() {
             return Err(refusal.to_error());
         }
         state.catalog = state.meta.catalog.clone();
@@ -155,7 +155,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn put(&self, state: &mut State, relation: ObjectId, changes: &DmlChanges) -> Result<()> {
+    fn put(&self, state: &mut FakeClusterState, relation: ObjectId, changes: &DmlChanges) -> Result<()> {
         let catalog = state.catalog.clone();
         let relation = &catalog.relations[&relation];
         let desc = catalog.table(relation.table.expect("a table has rows")).expect("its description");
@@ -187,40 +187,46 @@ impl Cluster {
     }
 }
 
-struct Nothing;
+struct EmptySystemState;
 
-impl SystemState for Nothing {}
+impl SystemState for EmptySystemState {}
 
-async fn frontend() -> (Frontend, Arc<Cluster>) {
-    let objects = eddyline_objects::Objects::open("memory://").expect("memory");
+async fn frontend() -> (Frontend, Arc<FakeCluster>) {
+    let objects = eddyline_objects::ObjectStorage::open("memory://").expect("memory");
     let config =
         StoreConfig { block_size_bytes: 4096, block_cache_bytes: 1 << 20, shared_buffer_bytes: 64 << 20, ..StoreConfig::default() };
     let store = Store::open(objects, config, Arc::default()).await.expect("a store");
-    let cluster = Arc::new(Cluster { store: store.clone(), state: Mutex::default() });
+    let cluster = Arc::new(FakeCluster { store: store.clone(), state: Mutex::default() });
     let parts = FrontendParts {
         node: NodeId::default(),
-        limits: Limits { max_sessions: 3, ..Limits::default() },
+        limits: FrontendLimits { max_sessions: 3, ..FrontendLimits::default() },
         coordinator: cluster.clone(),
         store,
         dml: cluster.clone(),
-        system: Arc::new(Nothing),
-        vault: Arc::new(eddyline_connect::Vault::temporary().expect("a key")),
+        system: Arc::new(EmptySystemState),
+        vault: Arc::new(eddyline_connect::SecretVault::temporary().expect("a key")),
         tls: None,
     };
     (Frontend::new(parts).expect("a frontend"), cluster)
 }
 
 fn options() -> SessionOptions {
-    SessionOptions { protocol: Protocol::Postgres, user: "root".into(), database: "dev".into(), peer: "here".into(), settings: Vec::new() }
+    SessionOptions {
+        protocol: ClientProtocol::Postgres,
+        user: "root".into(),
+        database: "dev".into(),
+        peer: "here".into(),
+        settings: Vec::new(),
+    }
 }
 
-async fn session() -> (Session, Arc<Cluster>) {
+async fn session() -> (Session, Arc<FakeCluster>) {
     let (frontend, cluster) = frontend().await;
     (frontend.open(options()).expect("a session"), cluster)
 }
 
 /// The rows as text: columns by `|`, rows by lines.
-async fn shown(outcome: Outcome) -> Result<String> {
+async fn shown(outcome: StatementOutcome) -> Result<String> {
     let batches: Vec<RecordBatch> = outcome.rows.try_collect().await?;
     let options = FormatOptions::new().with_null("NULL");
     let mut lines = Vec::new();
@@ -366,7 +372,7 @@ async fn variables_are_set_shown_and_reset() {
     assert!(rows(&mut s, "SHOW ALL").await.lines().any(|l| l.starts_with("search_path|\"$user\", public|")));
     let statement = s.parse("COMMIT").expect("a statement").remove(0);
     let outcome = s.run(&statement).await.expect("a warning only");
-    assert_eq!((outcome.notices[0].severity, outcome.notices[0].sqlstate), (Severity::Warning, "25P01"));
+    assert_eq!((outcome.notices[0].severity, outcome.notices[0].sqlstate), (NoticeSeverity::Warning, "25P01"));
     assert!(s.reported_variables().iter().any(|(name, value)| *name == "session_authorization" && value == "root"));
     assert!(rows(&mut s, "EXPLAIN SELECT 1").await.lines().count() > 0);
 }
@@ -423,7 +429,7 @@ async fn a_reader_is_told_once_when_what_it_saw_was_rolled_back() {
         let tables = state.catalog.jobs.values().flat_map(|job| &job.graph.tables);
         VersionDelta { committed: tables.map(|table| (table.id, Epoch(state.epoch))).collect(), ..VersionDelta::default() }
     };
-    cluster.store.install(Arc::new(Version::default().apply(&delta).expect("a version")));
+    cluster.store.install(Arc::new(StoreVersion::default().apply(&delta).expect("a version")));
     for generation in 1..3 {
         set(1, generation);
         run(&mut s, "SELECT * FROM t").await.expect("nothing was rolled back");

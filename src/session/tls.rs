@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 /// Minimum time between checks of the files.
-const LOOK: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The ALPN protocol of direct TLS connections.
-const POSTGRES: &[u8] = b"postgresql";
+const POSTGRES_ALPN: &[u8] = b"postgresql";
 
 /// PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,19 +32,19 @@ pub struct ClientTls {
 /// The server's certificate, with automatic reloading.
 pub struct ServerTls {
     files: ClientTls,
-    current: Mutex<Current>,
+    current: Mutex<CurrentCertificate>,
 }
 
-struct Current {
-    identity: Arc<Identity>,
+struct CurrentCertificate {
+    identity: Arc<TlsIdentity>,
     looked: clock::Instant,
-    changed: Changed,
+    changed: ModificationTimes,
 }
 
-type Changed = [Option<SystemTime>; 2];
+type ModificationTimes = [Option<SystemTime>; 2];
 
 /// A certificate, ready for use.
-pub struct Identity {
+pub struct TlsIdentity {
     /// For the Postgres wire.
     pub config: Arc<ServerConfig>,
     /// The certificate hash for channel binding (`tls-server-end-point`); `None` for an unsupported signature algorithm.
@@ -56,7 +56,7 @@ impl ServerTls {
     /// Reads the files.
     pub fn load(files: ClientTls) -> Result<Arc<Self>> {
         let changed = written(&files);
-        let current = Current { identity: Arc::new(identity(&files)?), looked: clock::now(), changed };
+        let current = CurrentCertificate { identity: Arc::new(identity(&files)?), looked: clock::now(), changed };
         Ok(Arc::new(ServerTls { files, current: Mutex::new(current) }))
     }
 
@@ -66,9 +66,9 @@ impl ServerTls {
     }
 
     /// The current certificate.
-    pub fn identity(&self) -> Arc<Identity> {
+    pub fn identity(&self) -> Arc<TlsIdentity> {
         let mut current = self.current.lock();
-        if current.looked.elapsed() >= LOOK {
+        if current.looked.elapsed() >= RELOAD_INTERVAL {
             current.looked = clock::now();
             let changed = written(&self.files);
             if changed != current.changed {
@@ -87,23 +87,23 @@ impl ServerTls {
 
     /// For HTTP.
     pub fn http_config(self: &Arc<Self>) -> Result<ServerConfig> {
-        config(&self.files, Arc::new(Newest(self.clone())))
+        config(&self.files, Arc::new(ReloadingCertResolver(self.clone())))
     }
 }
 
-fn written(files: &ClientTls) -> Changed {
+fn written(files: &ClientTls) -> ModificationTimes {
     [&files.certificate, &files.key].map(|file| std::fs::metadata(file).and_then(|m| m.modified()).ok())
 }
 
-fn identity(files: &ClientTls) -> Result<Identity> {
+fn identity(files: &ClientTls) -> Result<TlsIdentity> {
     let chain = pem::certificates(&files.certificate)?;
     let end_point = chain.first().and_then(|certificate| end_point(certificate));
     let provider = rustls::crypto::ring::default_provider();
     let certified = CertifiedKey::from_der(chain, pem::private_key(&files.key)?, &provider);
     let certified = Arc::new(certified.map_err(|e| pem::unusable(&files.certificate, &e))?);
     let mut config = config(files, Arc::new(SingleCertAndKey::from(certified.clone())))?;
-    config.alpn_protocols = vec![POSTGRES.to_vec()];
-    Ok(Identity { config: Arc::new(config), end_point, certified })
+    config.alpn_protocols = vec![POSTGRES_ALPN.to_vec()];
+    Ok(TlsIdentity { config: Arc::new(config), end_point, certified })
 }
 
 fn config(files: &ClientTls, certificate: Arc<dyn ResolvesServerCert>) -> Result<ServerConfig> {
@@ -159,15 +159,15 @@ pub fn end_point(certificate: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Resolves the current certificate for each new connection.
-struct Newest(Arc<ServerTls>);
+struct ReloadingCertResolver(Arc<ServerTls>);
 
-impl Debug for Newest {
+impl Debug for ReloadingCertResolver {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
         f.write_str("Newest")
     }
 }
 
-impl ResolvesServerCert for Newest {
+impl ResolvesServerCert for ReloadingCertResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.0.identity().certified.clone())
     }

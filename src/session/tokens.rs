@@ -1,6 +1,6 @@
 //! Bearer tokens for HTTP. Only their digests are stored.
 
-use crate::outcome::Outcome;
+use crate::outcome::StatementOutcome;
 use crate::run::settings::texts;
 use crate::scram::random;
 use crate::session::Session;
@@ -9,8 +9,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use eddyline_env::clock;
 use eddyline_protocol::Catalog;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::role::Token;
-use eddyline_serving::Cancel;
+use eddyline_protocol::role::AccessToken;
+use eddyline_serving::CancelToken;
 use eddyline_sql::statement::CreateToken;
 use eddyline_types::Result;
 use ring::digest::{SHA256, digest};
@@ -34,12 +34,12 @@ pub(crate) fn user_of<'a>(catalog: &'a Catalog, text: &str) -> Option<&'a str> {
 }
 
 /// CREATE TOKEN. The token is returned once and cannot be retrieved later.
-pub(crate) async fn create(session: &mut Session, new: &CreateToken, cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn create(session: &mut Session, new: &CreateToken, cancel: &CancelToken) -> Result<StatementOutcome> {
     const TAG: &str = "CREATE TOKEN";
     let text = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(random::<32>()?));
     let created_ms = clock::unix_millis();
     let expires_ms = new.expires_ms.unwrap_or(Some(created_ms + LIFETIME_MS));
-    let token = Token { user: new.user.clone(), digest: digest_of(&text), created_ms, expires_ms };
+    let token = AccessToken { user: new.user.clone(), digest: digest_of(&text), created_ms, expires_ms };
     crate::ddl::change_one(session, CatalogChange::CreateToken(new.name.clone(), token), TAG, false, cancel).await?;
     texts(TAG, &COLUMNS, vec![vec![text]])
 }

@@ -3,14 +3,14 @@
 //! Row changes are buffered and overlay its own reads; catalog changes are in `session_catalog`. COMMIT applies both atomically for every
 //! reader and view, and locks are held until then. Materialized views show its rows only after COMMIT.
 
-use crate::budget::Charge;
+use crate::budget::MemoryCharge;
 use crate::session::TransactionStatus;
-use crate::write::constraints::Deferred;
+use crate::write::constraints::DeferredConstraints;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::{Relation, TableDesc};
 use eddyline_serving::write::reads::ReadLog;
-use eddyline_serving::{Changes, Held, ReadPoint};
-use eddyline_sql::statement::Isolation;
+use eddyline_serving::{LockGuard, ReadPoint, WriteSet};
+use eddyline_sql::statement::IsolationLevel;
 use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,7 @@ const MAX_BYTES: usize = 512 << 20;
 
 /// The state of a session's transaction.
 #[derive(Default)]
-pub struct Transaction {
+pub struct SessionTransaction {
     open: bool,
     /// Started without BEGIN, for one statement, one query string, or the messages up to a Sync.
     implicit: bool,
@@ -30,22 +30,22 @@ pub struct Transaction {
     /// `None` outside a block: the session's default applies.
     read_only: Option<bool>,
     has_queried: bool,
-    changes: Changes,
+    changes: WriteSet,
     /// Number of buffered writes.
     writes: u64,
     /// Each guard with the savepoint depth at which it was acquired.
-    locks: Mutex<Vec<(usize, Held)>>,
+    locks: Mutex<Vec<(usize, LockGuard)>>,
     savepoints: Vec<Savepoint>,
     /// Memory of the changes.
-    held: Vec<Charge>,
-    pub(crate) isolation: Isolation,
+    held: Vec<MemoryCharge>,
+    pub(crate) isolation: IsolationLevel,
     /// The snapshot for REPEATABLE READ and SERIALIZABLE.
     pub(crate) snapshot: Option<ReadPoint>,
     /// The read set for SERIALIZABLE.
     pub(crate) read_log: Option<Arc<ReadLog>>,
     /// Tables that it has read ahead of their last checkpoint.
     pub(crate) read_early: BTreeSet<ObjectId>,
-    pub(crate) deferred: Deferred,
+    pub(crate) deferred: DeferredConstraints,
     /// The ID under which it stages relations, assigned on first use.
     pub(crate) staging: Option<u64>,
     /// Its staged relations, which no other session can write.
@@ -61,23 +61,23 @@ pub struct Transaction {
 /// What ROLLBACK TO goes back to.
 struct Savepoint {
     name: String,
-    changes: Changes,
+    changes: WriteSet,
     read_only: Option<bool>,
-    deferred: Deferred,
+    deferred: DeferredConstraints,
     exclusive: BTreeSet<ObjectId>,
-    session: SessionMark,
+    session: SessionSavepoint,
 }
 
 /// What a savepoint restores outside the transaction itself.
 #[derive(Clone, Default)]
-pub(crate) struct SessionMark {
+pub(crate) struct SessionSavepoint {
     pub catalog_changes: usize,
     pub messages: usize,
     pub cursors: Vec<String>,
     pub variables: Arc<BTreeMap<String, String>>,
 }
 
-impl Transaction {
+impl SessionTransaction {
     /// The status for ReadyForQuery.
     pub fn status(&self) -> TransactionStatus {
         match (self.open && !self.implicit, self.has_failed()) {
@@ -93,7 +93,7 @@ impl Transaction {
     }
 
     /// Begins an implicit transaction.
-    pub fn begin_implicit(&mut self, read_only: bool, isolation: Isolation) {
+    pub fn begin_implicit(&mut self, read_only: bool, isolation: IsolationLevel) {
         if !self.open {
             (self.open, self.implicit, self.read_only, self.isolation) = (true, true, Some(read_only), isolation);
         }
@@ -154,12 +154,12 @@ impl Transaction {
     }
 
     /// What the block has changed so far.
-    pub fn changes(&self) -> &Changes {
+    pub fn changes(&self) -> &WriteSet {
         &self.changes
     }
 
     /// Keeps locks until the block ends.
-    pub fn keep(&mut self, locks: Held) {
+    pub fn keep(&mut self, locks: LockGuard) {
         let savepoints = self.savepoints.len();
         let all = self.locks.get_mut();
         match all.last_mut() {
@@ -169,7 +169,7 @@ impl Transaction {
     }
 
     /// Collects a statement's changes.
-    pub fn collect(&mut self, relation: &Arc<Relation>, desc: &TableDesc, changes: &DmlChanges, held: Charge) -> Result<()> {
+    pub fn collect(&mut self, relation: &Arc<Relation>, desc: &TableDesc, changes: &DmlChanges, held: MemoryCharge) -> Result<()> {
         self.held.push(held);
         self.writes += 1;
         self.changes.add(relation, desc, changes)?;
@@ -190,7 +190,7 @@ impl Transaction {
     }
 
     /// The write set and the locks.
-    pub fn into_writes(self) -> (Changes, Option<Held>) {
+    pub fn into_writes(self) -> (WriteSet, Option<LockGuard>) {
         let locks = self.locks.into_inner().into_iter().map(|(_, held)| held).reduce(|mut all, held| {
             all.merge(held);
             all
@@ -204,7 +204,7 @@ impl Transaction {
     }
 
     /// SAVEPOINT. Names may repeat: the newest counts.
-    pub(crate) fn savepoint(&mut self, name: &str, session: SessionMark) {
+    pub(crate) fn savepoint(&mut self, name: &str, session: SessionSavepoint) {
         let (changes, deferred, exclusive) = (self.changes.clone(), self.deferred.clone(), self.exclusive.clone());
         self.savepoints.push(Savepoint { name: name.to_owned(), changes, read_only: self.read_only, deferred, exclusive, session });
     }
@@ -215,7 +215,7 @@ impl Transaction {
     }
 
     /// ROLLBACK TO SAVEPOINT: keeps the savepoint, clears the failed state and releases later locks.
-    pub(crate) fn rollback_to(&mut self, name: &str) -> Result<SessionMark> {
+    pub(crate) fn rollback_to(&mut self, name: &str) -> Result<SessionSavepoint> {
         let at = self.find(name)?;
         self.savepoints.truncate(at + 1);
         let Savepoint { changes, read_only, deferred, exclusive, session, .. } = &self.savepoints[at];
@@ -241,15 +241,15 @@ mod tests {
 
     #[test]
     fn a_failed_block_is_over_until_it_ends_or_goes_back() {
-        let mut block = Transaction::default();
+        let mut block = SessionTransaction::default();
         block.fail();
         assert_eq!(block.status(), TransactionStatus::Idle, "a statement outside a block fails alone");
-        block.begin_implicit(true, Isolation::default());
+        block.begin_implicit(true, IsolationLevel::default());
         assert_eq!((block.status(), block.is_open()), (TransactionStatus::Idle, true));
         assert!(block.make_explicit() && !block.make_explicit());
         assert_eq!((block.status(), block.read_only()), (TransactionStatus::Open, Some(true)));
-        block.savepoint("a", SessionMark::default());
-        block.savepoint("b", SessionMark::default());
+        block.savepoint("a", SessionSavepoint::default());
+        block.savepoint("b", SessionSavepoint::default());
         block.fail();
         assert_eq!(block.check_alive().expect_err("failed").sqlstate(), SqlState::IN_FAILED_TRANSACTION);
         block.rollback_to("a").expect("it is there");

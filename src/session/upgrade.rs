@@ -1,12 +1,12 @@
 //! The steps of an upgrade that need a running database. A frontend runs them at every start, before it accepts clients.
 
 use crate::ddl::replace;
-use crate::frontend::{DATABASE, Frontend, Protocol, SessionOptions};
+use crate::frontend::{ClientProtocol, DATABASE, Frontend, SessionOptions};
 use crate::run::recover;
 use eddyline_protocol::JobStatus;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::plan::EVENT_TIME_CODEC;
-use eddyline_serving::Cancel;
+use eddyline_serving::CancelToken;
 use eddyline_sql::upgrade::{AWAITS_REBUILD, mark_processing_time, repaired_defaults};
 use eddyline_types::{ErrorKind, ObjectId, Result};
 
@@ -29,10 +29,15 @@ impl Frontend {
 
     async fn rebuild(&self, relations: Vec<ObjectId>) -> Result<()> {
         let settings = vec![("default_transaction_read_only".to_owned(), "off".to_owned())];
-        let options =
-            SessionOptions { protocol: Protocol::Http, user: "root".into(), database: DATABASE.into(), peer: "upgrade".into(), settings };
+        let options = SessionOptions {
+            protocol: ClientProtocol::Http,
+            user: "root".into(),
+            database: DATABASE.into(),
+            peer: "upgrade".into(),
+            settings,
+        };
         // Sinks are rebuilt too: that release had only `blackhole`, so nothing is delivered twice.
-        replace::rebuild(&mut self.open(options)?, relations, &Cancel::default()).await.map(drop)
+        replace::rebuild(&mut self.open(options)?, relations, &CancelToken::default()).await.map(drop)
     }
 
     /// What fails is tried again at the next start.

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 /// What values a variable takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum VariableKind {
     Text,
     Bool,
     Integer,
@@ -21,21 +21,21 @@ enum Kind {
     ReadOnly,
 }
 
-struct Spec {
+struct VariableSpec {
     name: &'static str,
     default: &'static str,
-    kind: Kind,
+    kind: VariableKind,
     /// Sent to Postgres clients when it changes.
     reported: bool,
     description: &'static str,
 }
 
-const fn spec(name: &'static str, default: &'static str, kind: Kind, description: &'static str) -> Spec {
-    Spec { name, default, kind, reported: false, description }
+const fn spec(name: &'static str, default: &'static str, kind: VariableKind, description: &'static str) -> VariableSpec {
+    VariableSpec { name, default, kind, reported: false, description }
 }
 
-const fn reported(name: &'static str, default: &'static str, kind: Kind, description: &'static str) -> Spec {
-    Spec { name, default, kind, reported: true, description }
+const fn reported(name: &'static str, default: &'static str, kind: VariableKind, description: &'static str) -> VariableSpec {
+    VariableSpec { name, default, kind, reported: true, description }
 }
 
 /// The version of Postgres whose catalog and behaviour clients may expect.
@@ -44,150 +44,165 @@ pub const SERVER_VERSION: &str = "15.0";
 /// The description of settings that only tune PostgreSQL's planner, storage or log.
 const NO_EFFECT: &str = "Accepted; it cannot change a result.";
 
-const ISOLATION: Kind = Kind::Choice(&["read committed", "read uncommitted", "repeatable read", "serializable"]);
+const ISOLATION: VariableKind = VariableKind::Choice(&["read committed", "read uncommitted", "repeatable read", "serializable"]);
 
 /// By lower-case name.
-const SPECS: &[Spec] = &[
-    reported("application_name", "", Kind::Text, "Name of the client application."),
-    spec("background_ddl", "off", Kind::Bool, "CREATE MATERIALIZED VIEW returns when its job has begun."),
-    spec("batch_parallelism", "default", Kind::Text, "Accepted for compatibility; has no effect."),
-    spec("bytea_output", "hex", Kind::Choice(&["hex", "escape"]), "Text form of bytea."),
-    spec("check_function_bodies", "on", Kind::Bool, "Accepted without effect."),
-    reported("client_encoding", "UTF8", Kind::Text, "Encoding of the client."),
-    spec("client_min_messages", "notice", Kind::Text, "Accepted; all notices are sent."),
-    reported("datestyle", "ISO, MDY", Kind::Text, "Text form of dates; only ISO, MDY."),
+const SPECS: &[VariableSpec] = &[
+    reported("application_name", "", VariableKind::Text, "Name of the client application."),
+    spec("background_ddl", "off", VariableKind::Bool, "CREATE MATERIALIZED VIEW returns when its job has begun."),
+    spec("batch_parallelism", "default", VariableKind::Text, "Accepted for compatibility; has no effect."),
+    spec("bytea_output", "hex", VariableKind::Choice(&["hex", "escape"]), "Text form of bytea."),
+    spec("check_function_bodies", "on", VariableKind::Bool, "Accepted without effect."),
+    reported("client_encoding", "UTF8", VariableKind::Text, "Encoding of the client."),
+    spec("client_min_messages", "notice", VariableKind::Text, "Accepted; all notices are sent."),
+    reported("datestyle", "ISO, MDY", VariableKind::Text, "Text form of dates; only ISO, MDY."),
     spec("default_transaction_isolation", "read committed", ISOLATION, "The isolation level that transactions start with."),
-    reported("default_transaction_read_only", "off", Kind::Bool, "Transactions start read only."),
-    spec("enable_share_plan", "on", Kind::Bool, "Accepted without effect."),
-    spec("escape_string_warning", "on", Kind::Bool, "Accepted without effect."),
-    spec("extra_float_digits", "1", Kind::Integer, "Text form of floats; above 0 the shortest that reads back the same."),
+    reported("default_transaction_read_only", "off", VariableKind::Bool, "Transactions start read only."),
+    spec("enable_share_plan", "on", VariableKind::Bool, "Accepted without effect."),
+    spec("escape_string_warning", "on", VariableKind::Bool, "Accepted without effect."),
+    spec("extra_float_digits", "1", VariableKind::Integer, "Text form of floats; above 0 the shortest that reads back the same."),
     spec(
         "idle_in_transaction_session_timeout",
         "5min",
-        Kind::Millis,
+        VariableKind::Millis,
         "Disconnects a client that is idle this long inside a transaction; 0 disables.",
     ),
-    spec("idle_session_timeout", "0", Kind::Millis, "Disconnects a client that is idle this long outside a transaction; 0 disables."),
+    spec(
+        "idle_session_timeout",
+        "0",
+        VariableKind::Millis,
+        "Disconnects a client that is idle this long outside a transaction; 0 disables.",
+    ),
     spec(
         "implicit_flush",
         "off",
-        Kind::Bool,
+        VariableKind::Bool,
         "INSERT, UPDATE and DELETE return after their change is visible even if synchronous_commit is off.",
     ),
-    reported("in_hot_standby", "off", Kind::ReadOnly, "Whether the server only reads."),
-    reported("integer_datetimes", "on", Kind::ReadOnly, "Timestamps are integers on the wire."),
+    reported("in_hot_standby", "off", VariableKind::ReadOnly, "Whether the server only reads."),
+    reported("integer_datetimes", "on", VariableKind::ReadOnly, "Timestamps are integers on the wire."),
     reported(
         "intervalstyle",
         "postgres",
-        Kind::Choice(&["postgres", "iso_8601", "postgres_verbose", "sql_standard"]),
+        VariableKind::Choice(&["postgres", "iso_8601", "postgres_verbose", "sql_standard"]),
         "Text form of intervals.",
     ),
-    spec("jit", "off", Kind::Bool, "Accepted without effect."),
-    spec("lc_collate", "C", Kind::ReadOnly, "Order of text: by code point."),
-    spec("lc_ctype", "C.UTF-8", Kind::ReadOnly, "Classes of characters."),
-    spec("lc_messages", "C", Kind::Text, "Language of messages."),
-    spec("lc_monetary", "C", Kind::Text, "Accepted without effect."),
-    spec("lc_numeric", "C", Kind::Text, "Accepted without effect."),
-    spec("lc_time", "C", Kind::Text, "Accepted without effect."),
-    spec("eddy_disabled_rule", "", Kind::Text, "An optimizer rule that SELECT leaves out."),
-    spec("eddy_optimizer", "on", Kind::Bool, "Enables the optional optimizer rules for SELECT."),
-    spec("lock_timeout", "0", Kind::Millis, "Maximum wait for a lock; 0 disables."),
-    spec("max_identifier_length", "63", Kind::ReadOnly, "Longest name in bytes."),
-    spec("max_index_keys", "32", Kind::ReadOnly, "Most columns of a key that drivers may expect."),
+    spec("jit", "off", VariableKind::Bool, "Accepted without effect."),
+    spec("lc_collate", "C", VariableKind::ReadOnly, "Order of text: by code point."),
+    spec("lc_ctype", "C.UTF-8", VariableKind::ReadOnly, "Classes of characters."),
+    spec("lc_messages", "C", VariableKind::Text, "Language of messages."),
+    spec("lc_monetary", "C", VariableKind::Text, "Accepted without effect."),
+    spec("lc_numeric", "C", VariableKind::Text, "Accepted without effect."),
+    spec("lc_time", "C", VariableKind::Text, "Accepted without effect."),
+    spec("eddy_disabled_rule", "", VariableKind::Text, "An optimizer rule that SELECT leaves out."),
+    spec("eddy_optimizer", "on", VariableKind::Bool, "Enables the optional optimizer rules for SELECT."),
+    spec("lock_timeout", "0", VariableKind::Millis, "Maximum wait for a lock; 0 disables."),
+    spec("max_identifier_length", "63", VariableKind::ReadOnly, "Longest name in bytes."),
+    spec("max_index_keys", "32", VariableKind::ReadOnly, "Most columns of a key that drivers may expect."),
     spec(
         "on_duplicate_key",
         "overwrite",
-        Kind::Choice(&["overwrite", "error"]),
+        VariableKind::Choice(&["overwrite", "error"]),
         "What INSERT does with an existing primary key, unless the table has an ON CONFLICT policy.",
     ),
-    spec("query_mode", "auto", Kind::Choice(&["auto", "local", "distributed"]), "Accepted without effect."),
+    spec("query_mode", "auto", VariableKind::Choice(&["auto", "local", "distributed"]), "Accepted without effect."),
     spec(
         "read_freshness",
         "latest",
-        Kind::Choice(&["latest", "committed"]),
+        VariableKind::Choice(&["latest", "committed"]),
         "Which epoch SELECT reads: the newest, or the newest that survives a crash.",
     ),
-    spec("role", NO_ROLE, Kind::Text, "The current role; none means the session user."),
-    spec("row_security", "on", Kind::Bool, "Accepted without effect."),
-    spec("rw_implicit_flush", "off", Kind::Bool, "The same as implicit_flush."),
-    spec("search_path", "\"$user\", public", Kind::Text, "Schemas in which names are looked up."),
-    reported("server_encoding", "UTF8", Kind::ReadOnly, "Encoding of stored text."),
-    reported("server_version", SERVER_VERSION, Kind::ReadOnly, "The version of Postgres that clients may expect."),
-    spec("server_version_num", "150000", Kind::ReadOnly, "server_version as an integer."),
-    reported("session_authorization", "", Kind::ReadOnly, "The user."),
-    reported("is_superuser", "on", Kind::ReadOnly, "Whether the user is a superuser."),
-    spec("sink_decouple", "default", Kind::Text, "Accepted without effect."),
-    reported("standard_conforming_strings", "on", Kind::Choice(&["on"]), "Backslashes in '...' are characters."),
-    spec("statement_timeout", "0", Kind::Millis, "A statement that runs longer is cancelled; 0: never."),
-    spec("streaming_enable_delta_join", "on", Kind::Bool, "Joins in new jobs read existing indexes instead of copying their inputs."),
-    spec("streaming_max_parallelism", "256", Kind::Integer, NO_EFFECT),
-    spec("streaming_parallelism", "default", Kind::Text, "Shards of the parallel fragments of new jobs; default: --parallelism."),
-    spec("streaming_rate_limit", "default", Kind::Text, "Accepted without effect."),
-    spec("streaming_use_arrangement_backfill", "on", Kind::Bool, "Accepted without effect."),
-    spec("streaming_use_snapshot_backfill", "on", Kind::Bool, "Accepted without effect."),
+    spec("role", NO_ROLE, VariableKind::Text, "The current role; none means the session user."),
+    spec("row_security", "on", VariableKind::Bool, "Accepted without effect."),
+    spec("rw_implicit_flush", "off", VariableKind::Bool, "The same as implicit_flush."),
+    spec("search_path", "\"$user\", public", VariableKind::Text, "Schemas in which names are looked up."),
+    reported("server_encoding", "UTF8", VariableKind::ReadOnly, "Encoding of stored text."),
+    reported("server_version", SERVER_VERSION, VariableKind::ReadOnly, "The version of Postgres that clients may expect."),
+    spec("server_version_num", "150000", VariableKind::ReadOnly, "server_version as an integer."),
+    reported("session_authorization", "", VariableKind::ReadOnly, "The user."),
+    reported("is_superuser", "on", VariableKind::ReadOnly, "Whether the user is a superuser."),
+    spec("sink_decouple", "default", VariableKind::Text, "Accepted without effect."),
+    reported("standard_conforming_strings", "on", VariableKind::Choice(&["on"]), "Backslashes in '...' are characters."),
+    spec("statement_timeout", "0", VariableKind::Millis, "A statement that runs longer is cancelled; 0: never."),
+    spec(
+        "streaming_enable_delta_join",
+        "on",
+        VariableKind::Bool,
+        "Joins in new jobs read existing indexes instead of copying their inputs.",
+    ),
+    spec("streaming_max_parallelism", "256", VariableKind::Integer, NO_EFFECT),
+    spec("streaming_parallelism", "default", VariableKind::Text, "Shards of the parallel fragments of new jobs; default: --parallelism."),
+    spec("streaming_rate_limit", "default", VariableKind::Text, "Accepted without effect."),
+    spec("streaming_use_arrangement_backfill", "on", VariableKind::Bool, "Accepted without effect."),
+    spec("streaming_use_snapshot_backfill", "on", VariableKind::Bool, "Accepted without effect."),
     spec(
         "synchronous_commit",
         "on",
-        Kind::Choice(&["on", "off", "local", "remote_write", "remote_apply"]),
+        VariableKind::Choice(&["on", "off", "local", "remote_write", "remote_apply"]),
         "INSERT, UPDATE and DELETE return after their change is durable.",
     ),
-    spec("synchronize_seqscans", "on", Kind::Bool, "Accepted without effect."),
-    spec("tcp_keepalives_idle", "0", Kind::Integer, "Accepted without effect."),
-    reported("timezone", "UTC", Kind::Text, "Time zone of timestamps with time zone."),
+    spec("synchronize_seqscans", "on", VariableKind::Bool, "Accepted without effect."),
+    spec("tcp_keepalives_idle", "0", VariableKind::Integer, "Accepted without effect."),
+    reported("timezone", "UTC", VariableKind::Text, "Time zone of timestamps with time zone."),
     spec("transaction_isolation", "read committed", ISOLATION, "Isolation of the transaction."),
-    spec("transaction_read_only", "off", Kind::Bool, "The transaction only reads."),
+    spec("transaction_read_only", "off", VariableKind::Bool, "The transaction only reads."),
     spec(
         "visibility_mode",
         "default",
-        Kind::Choice(&["default", "all", "checkpoint"]),
+        VariableKind::Choice(&["default", "all", "checkpoint"]),
         "checkpoint: the same as read_freshness = committed.",
     ),
-    spec("xmloption", "content", Kind::Text, "Accepted without effect."),
-    spec("default_table_access_method", "heap", Kind::Choice(&["heap"]), NO_EFFECT),
-    spec("default_tablespace", "", Kind::Choice(&["", "pg_default"]), NO_EFFECT),
-    spec("default_transaction_deferrable", "off", Kind::Bool, NO_EFFECT),
-    spec("default_with_oids", "off", Kind::Choice(&["off"]), NO_EFFECT),
-    spec("transaction_timeout", "0", Kind::Choice(&["0"]), "Only 0; see idle_in_transaction_session_timeout."),
-    spec("default_statistics_target", "100", Kind::Text, NO_EFFECT),
-    spec("default_toast_compression", "pglz", Kind::Text, NO_EFFECT),
-    spec("deadlock_timeout", "1s", Kind::Text, NO_EFFECT),
-    spec("effective_cache_size", "4GB", Kind::Text, NO_EFFECT),
-    spec("effective_io_concurrency", "1", Kind::Text, NO_EFFECT),
-    spec("enable_bitmapscan", "on", Kind::Bool, NO_EFFECT),
-    spec("enable_hashagg", "on", Kind::Bool, NO_EFFECT),
-    spec("enable_hashjoin", "on", Kind::Bool, NO_EFFECT),
-    spec("enable_indexonlyscan", "on", Kind::Bool, NO_EFFECT),
-    spec("enable_indexscan", "on", Kind::Bool, "Off: searches for the nearest vectors are exact."),
-    spec("hnsw.ef_search", "40", Kind::Range(1, 1000), "Candidates of a search in a vector index. More give a higher recall."),
-    spec("batch_hnsw_ef_search", "0", Kind::Range(0, 1000), "Replaces hnsw.ef_search, unless it is 0."),
+    spec("xmloption", "content", VariableKind::Text, "Accepted without effect."),
+    spec("default_table_access_method", "heap", VariableKind::Choice(&["heap"]), NO_EFFECT),
+    spec("default_tablespace", "", VariableKind::Choice(&["", "pg_default"]), NO_EFFECT),
+    spec("default_transaction_deferrable", "off", VariableKind::Bool, NO_EFFECT),
+    spec("default_with_oids", "off", VariableKind::Choice(&["off"]), NO_EFFECT),
+    spec("transaction_timeout", "0", VariableKind::Choice(&["0"]), "Only 0; see idle_in_transaction_session_timeout."),
+    spec("default_statistics_target", "100", VariableKind::Text, NO_EFFECT),
+    spec("default_toast_compression", "pglz", VariableKind::Text, NO_EFFECT),
+    spec("deadlock_timeout", "1s", VariableKind::Text, NO_EFFECT),
+    spec("effective_cache_size", "4GB", VariableKind::Text, NO_EFFECT),
+    spec("effective_io_concurrency", "1", VariableKind::Text, NO_EFFECT),
+    spec("enable_bitmapscan", "on", VariableKind::Bool, NO_EFFECT),
+    spec("enable_hashagg", "on", VariableKind::Bool, NO_EFFECT),
+    spec("enable_hashjoin", "on", VariableKind::Bool, NO_EFFECT),
+    spec("enable_indexonlyscan", "on", VariableKind::Bool, NO_EFFECT),
+    spec("enable_indexscan", "on", VariableKind::Bool, "Off: searches for the nearest vectors are exact."),
+    spec("hnsw.ef_search", "40", VariableKind::Range(1, 1000), "Candidates of a search in a vector index. More give a higher recall."),
+    spec("batch_hnsw_ef_search", "0", VariableKind::Range(0, 1000), "Replaces hnsw.ef_search, unless it is 0."),
     spec(
         "hnsw.iterative_scan",
         "strict_order",
-        Kind::Choice(&["strict_order", "relaxed_order", "off"]),
+        VariableKind::Choice(&["strict_order", "relaxed_order", "off"]),
         "Accepted; a search always goes on until it has its rows, and sorts them.",
     ),
-    spec("hnsw.max_scan_tuples", "20000", Kind::Range(1, i32::MAX as i64), "Candidates after which a search becomes an exact scan."),
-    spec("max_parallel_maintenance_workers", "2", Kind::Text, NO_EFFECT),
-    spec("enable_material", "on", Kind::Bool, NO_EFFECT),
-    spec("enable_mergejoin", "on", Kind::Bool, NO_EFFECT),
-    spec("enable_nestloop", "on", Kind::Bool, NO_EFFECT),
-    spec("enable_seqscan", "on", Kind::Bool, NO_EFFECT),
-    spec("enable_sort", "on", Kind::Bool, NO_EFFECT),
-    spec("from_collapse_limit", "8", Kind::Text, NO_EFFECT),
-    spec("geqo", "on", Kind::Bool, NO_EFFECT),
-    spec("join_collapse_limit", "8", Kind::Text, NO_EFFECT),
-    spec("log_min_duration_statement", "-1", Kind::Text, NO_EFFECT),
-    spec("log_min_messages", "warning", Kind::Text, NO_EFFECT),
-    spec("log_statement", "none", Kind::Text, NO_EFFECT),
-    spec("maintenance_work_mem", "64MB", Kind::Text, NO_EFFECT),
-    spec("max_parallel_workers_per_gather", "2", Kind::Text, NO_EFFECT),
-    spec("plan_cache_mode", "auto", Kind::Text, NO_EFFECT),
-    spec("random_page_cost", "4", Kind::Text, NO_EFFECT),
-    spec("seq_page_cost", "1", Kind::Text, NO_EFFECT),
-    spec("tcp_keepalives_count", "0", Kind::Text, NO_EFFECT),
-    spec("tcp_keepalives_interval", "0", Kind::Text, NO_EFFECT),
-    spec("temp_buffers", "8MB", Kind::Text, NO_EFFECT),
-    spec("work_mem", "4MB", Kind::Text, NO_EFFECT),
+    spec(
+        "hnsw.max_scan_tuples",
+        "20000",
+        VariableKind::Range(1, i32::MAX as i64),
+        "Candidates after which a search becomes an exact scan.",
+    ),
+    spec("max_parallel_maintenance_workers", "2", VariableKind::Text, NO_EFFECT),
+    spec("enable_material", "on", VariableKind::Bool, NO_EFFECT),
+    spec("enable_mergejoin", "on", VariableKind::Bool, NO_EFFECT),
+    spec("enable_nestloop", "on", VariableKind::Bool, NO_EFFECT),
+    spec("enable_seqscan", "on", VariableKind::Bool, NO_EFFECT),
+    spec("enable_sort", "on", VariableKind::Bool, NO_EFFECT),
+    spec("from_collapse_limit", "8", VariableKind::Text, NO_EFFECT),
+    spec("geqo", "on", VariableKind::Bool, NO_EFFECT),
+    spec("join_collapse_limit", "8", VariableKind::Text, NO_EFFECT),
+    spec("log_min_duration_statement", "-1", VariableKind::Text, NO_EFFECT),
+    spec("log_min_messages", "warning", VariableKind::Text, NO_EFFECT),
+    spec("log_statement", "none", VariableKind::Text, NO_EFFECT),
+    spec("maintenance_work_mem", "64MB", VariableKind::Text, NO_EFFECT),
+    spec("max_parallel_workers_per_gather", "2", VariableKind::Text, NO_EFFECT),
+    spec("plan_cache_mode", "auto", VariableKind::Text, NO_EFFECT),
+    spec("random_page_cost", "4", VariableKind::Text, NO_EFFECT),
+    spec("seq_page_cost", "1", VariableKind::Text, NO_EFFECT),
+    spec("tcp_keepalives_count", "0", VariableKind::Text, NO_EFFECT),
+    spec("tcp_keepalives_interval", "0", VariableKind::Text, NO_EFFECT),
+    spec("temp_buffers", "8MB", VariableKind::Text, NO_EFFECT),
+    spec("work_mem", "4MB", VariableKind::Text, NO_EFFECT),
 ];
 
 /// The value of `role` before SET ROLE.
@@ -205,7 +220,7 @@ fn spelling(name: &'static str) -> &'static str {
 
 /// The variables of one session.
 #[derive(Clone, Debug)]
-pub struct Variables {
+pub struct SessionVariables {
     /// Effective values by lower-case name; shared with statements that were bound with them.
     values: Arc<BTreeMap<String, String>>,
     /// A hash index of `values` with parsed durations. Every statement reads a dozen of them.
@@ -217,24 +232,24 @@ pub struct Variables {
     /// Values at the start of the transaction, for ROLLBACK.
     saved: Option<Arc<BTreeMap<String, String>>>,
     /// The values last sent in ParameterStatus.
-    told: BTreeMap<&'static str, String>,
+    last_reported: BTreeMap<&'static str, String>,
     /// `values` at that time. While the pointer is the same, the comparison is skipped.
-    told_of: Option<Arc<BTreeMap<String, String>>>,
+    reported_values: Option<Arc<BTreeMap<String, String>>>,
 }
 
-impl Variables {
+impl SessionVariables {
     /// Applies built-in defaults, server defaults, then startup parameters. Errors: 42704 for an unknown name, 22023 for a bad value.
     pub fn new(user: &str, defaults: &[(String, String)], given: &[(String, String)]) -> Result<Self> {
         let mut values: BTreeMap<String, String> = SPECS.iter().map(|s| (s.name.to_owned(), s.default.to_owned())).collect();
         values.insert("session_authorization".into(), user.to_owned());
-        let mut variables = Variables {
+        let mut variables = SessionVariables {
             values: Arc::new(values),
             hashed: OnceLock::new(),
             initial: Arc::default(),
             local: BTreeMap::new(),
             saved: None,
-            told: BTreeMap::new(),
-            told_of: None,
+            last_reported: BTreeMap::new(),
+            reported_values: None,
         };
         for (name, value) in defaults.iter().chain(given) {
             variables.set(name, value)?;
@@ -376,14 +391,14 @@ impl Variables {
     /// The reported variables that changed since the last call.
     pub fn take_reported(&mut self) -> Vec<(&'static str, String)> {
         let mut changed = Vec::new();
-        if self.told_of.as_ref().is_some_and(|told| Arc::ptr_eq(told, &self.values)) {
+        if self.reported_values.as_ref().is_some_and(|last_reported| Arc::ptr_eq(last_reported, &self.values)) {
             return changed;
         }
-        self.told_of = Some(self.values.clone());
+        self.reported_values = Some(self.values.clone());
         for spec in SPECS.iter().filter(|s| s.reported) {
             let value = self.values.get(spec.name).cloned().unwrap_or_default();
-            if self.told.get(spec.name) != Some(&value) {
-                self.told.insert(spec.name, value.clone());
+            if self.last_reported.get(spec.name) != Some(&value) {
+                self.last_reported.insert(spec.name, value.clone());
                 changed.push((spelling(spec.name), value));
             }
         }
@@ -415,33 +430,37 @@ pub(crate) fn checked(name: &str, value: &str) -> Result<String> {
     };
     let invalid = || Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid value for parameter \"{name}\": \"{value}\""));
     match spec.kind {
-        Kind::Text if name == "timezone" => eddyline_types::time_zone::setting(value).ok_or_else(invalid),
-        Kind::Text if name == "client_encoding" => Ok(eddyline_types::client_encoding::ClientEncoding::named(value)?.name().to_owned()),
-        Kind::Text if name == "datestyle" => date_style(value).ok_or_else(invalid)?,
-        Kind::Integer if name == "extra_float_digits" && !value.trim().parse().is_ok_and(|digits: i8| (-15..=3).contains(&digits)) => {
+        VariableKind::Text if name == "timezone" => eddyline_types::time_zone::setting(value).ok_or_else(invalid),
+        VariableKind::Text if name == "client_encoding" => {
+            Ok(eddyline_types::client_encoding::ClientEncoding::named(value)?.name().to_owned())
+        }
+        VariableKind::Text if name == "datestyle" => date_style(value).ok_or_else(invalid)?,
+        VariableKind::Integer
+            if name == "extra_float_digits" && !value.trim().parse().is_ok_and(|digits: i8| (-15..=3).contains(&digits)) =>
+        {
             Err(invalid())
         }
-        Kind::Text if name == "eddy_disabled_rule" => {
+        VariableKind::Text if name == "eddy_disabled_rule" => {
             let mut known = eddyline_expr::rules::LOGICAL.into_iter().chain(eddyline_expr::rules::PHYSICAL).chain([""]);
             known.find(|rule| rule.eq_ignore_ascii_case(value)).map(str::to_owned).ok_or_else(invalid)
         }
-        Kind::Text => Ok(value.to_owned()),
-        Kind::ReadOnly => Err(Error::user(SqlState::CANT_CHANGE_PARAM, format!("parameter \"{name}\" cannot be changed"))),
-        Kind::Integer => value.trim().parse::<i64>().map(|v| v.to_string()).map_err(|_| invalid()),
-        Kind::Range(least, most) => match value.trim().parse::<i64>().map_err(|_| invalid())? {
+        VariableKind::Text => Ok(value.to_owned()),
+        VariableKind::ReadOnly => Err(Error::user(SqlState::CANT_CHANGE_PARAM, format!("parameter \"{name}\" cannot be changed"))),
+        VariableKind::Integer => value.trim().parse::<i64>().map(|v| v.to_string()).map_err(|_| invalid()),
+        VariableKind::Range(least, most) => match value.trim().parse::<i64>().map_err(|_| invalid())? {
             number if (least..=most).contains(&number) => Ok(number.to_string()),
             number => {
                 let message = format!("{number} is outside the valid range for parameter \"{name}\" ({least} .. {most})");
                 Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message))
             }
         },
-        Kind::Bool => match value.to_lowercase().as_str() {
+        VariableKind::Bool => match value.to_lowercase().as_str() {
             "on" | "true" | "t" | "yes" | "y" | "1" => Ok("on".into()),
             "off" | "false" | "f" | "no" | "n" | "0" => Ok("off".into()),
             _ => Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("parameter \"{name}\" requires a Boolean value"))),
         },
-        Kind::Millis => parse_millis(value).map(show_millis).ok_or_else(invalid),
-        Kind::Choice(choices) => {
+        VariableKind::Millis => parse_millis(value).map(show_millis).ok_or_else(invalid),
+        VariableKind::Choice(choices) => {
             let lower = value.to_lowercase();
             let lower = match lower.as_str() {
                 "true" | "yes" | "1" if choices.contains(&"on") => "on",
@@ -499,8 +518,8 @@ fn show_millis(millis: u64) -> String {
 mod tests {
     use super::*;
 
-    fn variables() -> Variables {
-        Variables::new("root", &[], &[]).expect("defaults are valid")
+    fn variables() -> SessionVariables {
+        SessionVariables::new("root", &[], &[]).expect("defaults are valid")
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! psql-style backslash commands.
 
-use super::answer::answer;
+use super::output::answer;
 use super::until_interrupted;
 use eddyline_env::clock;
 use std::time::Duration;
@@ -18,24 +18,24 @@ Statements end with a semicolon.";
 
 /// State that persists between commands.
 #[derive(Default)]
-pub(super) struct Shell {
+pub(super) struct ShellState {
     /// Whether `\timing` is on.
     timing: bool,
     /// The last statements.
     last: String,
     /// Input comes from a terminal.
-    is_typed: bool,
+    is_interactive: bool,
 }
 
 /// Whether the shell continues after a command.
-pub(super) enum Next {
-    GoesOn { is_well: bool },
+pub(super) enum CommandOutcome {
+    Continue { succeeded: bool },
     Ends,
 }
 
-impl Shell {
-    pub(super) fn new(is_typed: bool) -> Self {
-        Shell { is_typed, ..Shell::default() }
+impl ShellState {
+    pub(super) fn new(is_interactive: bool) -> Self {
+        ShellState { is_interactive, ..ShellState::default() }
     }
 
     /// Runs statements.
@@ -46,7 +46,7 @@ impl Shell {
     /// Returns whether the statements succeeded, and whether Ctrl-C was pressed.
     async fn interruptible(&mut self, client: &Client, sql: &str) -> (bool, bool) {
         let start = clock::now();
-        let (rows, is_interrupted) = until_interrupted(client, self.is_typed, answer(client, sql)).await;
+        let (rows, is_interrupted) = until_interrupted(client, self.is_interactive, answer(client, sql)).await;
         if self.timing {
             println!("Time: {:.3} ms", start.elapsed().as_secs_f64() * 1e3);
         }
@@ -55,7 +55,7 @@ impl Shell {
     }
 
     /// Runs a line that begins with a backslash.
-    pub(super) async fn command(&mut self, client: &Client, line: &str) -> Next {
+    pub(super) async fn command(&mut self, client: &Client, line: &str) -> CommandOutcome {
         let line = line.trim().trim_end_matches(';');
         let (name, argument) = line.split_once(char::is_whitespace).map_or((line, ""), |(name, rest)| (name, rest.trim()));
         let relations = |kinds: &str| {
@@ -68,22 +68,22 @@ impl Shell {
             )
         };
         let sql = match name.trim_end_matches('+') {
-            "\\q" => return Next::Ends,
+            "\\q" => return CommandOutcome::Ends,
             "\\?" | "\\h" => {
                 println!("{HELP}");
-                return Next::GoesOn { is_well: true };
+                return CommandOutcome::Continue { succeeded: true };
             }
             "\\timing" => {
                 self.timing = !self.timing;
                 println!("Timing is {}.", if self.timing { "on" } else { "off" });
-                return Next::GoesOn { is_well: true };
+                return CommandOutcome::Continue { succeeded: true };
             }
             "\\watch" => return self.watch(client, argument).await,
             "\\i" => match std::fs::read_to_string(argument) {
                 Ok(text) => text,
                 Err(error) => {
                     eprintln!("{argument}: {error}");
-                    return Next::GoesOn { is_well: false };
+                    return CommandOutcome::Continue { succeeded: false };
                 }
             },
             "\\d" if !argument.is_empty() => format!("DESCRIBE {argument}"),
@@ -98,31 +98,31 @@ impl Shell {
             "\\l" => "SHOW DATABASES".to_owned(),
             other => {
                 eprintln!("Invalid command {other}. Try \\? for help.");
-                return Next::GoesOn { is_well: false };
+                return CommandOutcome::Continue { succeeded: false };
             }
         };
-        Next::GoesOn { is_well: answer(client, &sql).await.is_some() }
+        CommandOutcome::Continue { succeeded: answer(client, &sql).await.is_some() }
     }
 
     /// Repeats the last statement until it fails or Ctrl-C is pressed.
-    async fn watch(&mut self, client: &Client, seconds: &str) -> Next {
+    async fn watch(&mut self, client: &Client, seconds: &str) -> CommandOutcome {
         let pause = match seconds {
             "" => Some(2.0),
             text => text.parse::<f64>().ok().filter(|s| *s >= 0.1 && *s < 1e6),
         };
         let (Some(pause), false) = (pause, self.last.is_empty()) else {
             eprintln!("\\watch needs a previous statement and an interval of at least 0.1 seconds, e.g. \\watch 5");
-            return Next::GoesOn { is_well: false };
+            return CommandOutcome::Continue { succeeded: false };
         };
         let last = self.last.clone();
         loop {
-            let (is_well, is_enough) = self.interruptible(client, &last).await;
-            if !is_well || is_enough {
-                return Next::GoesOn { is_well };
+            let (succeeded, is_enough) = self.interruptible(client, &last).await;
+            if !succeeded || is_enough {
+                return CommandOutcome::Continue { succeeded };
             }
             let pause = clock::sleep(Duration::from_secs_f64(pause));
-            if until_interrupted(client, self.is_typed, pause).await.1 {
-                return Next::GoesOn { is_well: true };
+            if until_interrupted(client, self.is_interactive, pause).await.1 {
+                return CommandOutcome::Continue { succeeded: true };
             }
         }
     }

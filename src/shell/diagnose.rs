@@ -1,6 +1,6 @@
 //! `eddyline ctl diagnose`: writes a diagnostic report without user rows or secrets.
 
-use super::answer::{describe, objects};
+use super::output::{describe, objects};
 use eddyline_env::clock;
 use eddyline_session::without_secrets;
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_postgres::Client;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Columns with user data, which are redacted entirely. In the `QUOTING` columns only quoted text is.
 const PRIVATE: [&str; 2] = ["payload", "row"];
 const QUOTING: [(&str, char); 4] = [("message", '"'), ("last_error", '"'), ("reason", '"'), ("statement", '\'')];
@@ -26,7 +26,7 @@ pub(super) async fn diagnose(client: &Client, http: Option<String>, host: &str, 
     let mut tables = serde_json::Map::new();
     for name in objects(client, names).await.map_err(of)?.iter().filter_map(|row| row["table_name"].as_str()) {
         let rows = match objects(client, &format!("SELECT * FROM eddy_catalog.{name} LIMIT {ROWS}")).await {
-            Ok(rows) => rows.into_iter().map(discreet).collect(),
+            Ok(rows) => rows.into_iter().map(redact_row).collect(),
             // A failing table must not abort the report.
             Err(error) => json!({ "error": describe(&error) }),
         };
@@ -35,7 +35,7 @@ pub(super) async fn diagnose(client: &Client, http: Option<String>, host: &str, 
     let address = tables["settings"].as_array().into_iter().flatten().find(|row| row["name"] == "http_listen");
     let port = address.and_then(|row| row["value"].as_str()?.rsplit_once(':')).map(|(_, port)| port.to_owned());
     let metrics = match http.or_else(|| port.map(|port| format!("{host}:{port}"))) {
-        Some(address) => clock::timeout(PATIENCE, metrics(&address)).await.unwrap_or_else(|| Err("timed out".into())),
+        Some(address) => clock::timeout(METRICS_TIMEOUT, metrics(&address)).await.unwrap_or_else(|| Err("timed out".into())),
         None => Err("the server's HTTP address is unknown".into()),
     };
     let metrics = metrics.unwrap_or_else(|why| format!("# {why}"));
@@ -50,7 +50,7 @@ fn write(file: &Path, told: &Value) -> std::io::Result<()> {
 }
 
 /// Removes user data and credentials from a row.
-fn discreet(mut row: Value) -> Value {
+fn redact_row(mut row: Value) -> Value {
     for (name, value) in row.as_object_mut().into_iter().flatten() {
         if PRIVATE.contains(&name.as_str()) && !value.is_null() {
             *value = "left out".into();
@@ -93,11 +93,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_and_passwords_of_the_user_stay_with_him() {
-        let told = discreet(json!({"payload": "abc", "row": null, "n": 1, "statement": "ALTER USER u PASSWORD 'hidden'"}));
+    fn user_rows_and_passwords_are_redacted() {
+        let told = redact_row(json!({"payload": "abc", "row": null, "n": 1, "statement": "ALTER USER u PASSWORD 'hidden'"}));
         assert_eq!((&told["payload"], &told["row"], &told["n"]), (&json!("left out"), &Value::Null, &json!(1)));
         assert!(!told.to_string().contains("hidden"), "{told}");
-        let told = discreet(json!({"message": "column \"n\": \"many\" is no number", "definition": "SELECT 'a'"}));
+        let told = redact_row(json!({"message": "column \"n\": \"many\" is no number", "definition": "SELECT 'a'"}));
         assert_eq!(told, json!({"message": "column \"...\": \"...\" is no number", "definition": "SELECT 'a'"}));
     }
 }

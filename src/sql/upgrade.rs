@@ -1,12 +1,12 @@
 //! Migrates catalog entries stored by earlier releases.
 
-use crate::bind::{Binder, without};
-use crate::parse::{AlterAction, ColumnTree, ObjectTree, Tree, on_big_stack, parse};
-use crate::statement::{BindContext, Bound, NoSystemTables};
+use crate::bind::{Binder, catalog_without};
+use crate::parse::{AlterAction, ColumnTree, ObjectTree, StatementTree, on_big_stack, parse};
+use crate::statement::{BindContext, BoundStatement, NoSystemTables};
 use crate::stream::table::{is_processing_time, plan_table, table_graph};
 use arrow::datatypes::{DataType, Field, Schema};
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::{Catalog, Expr, FragmentGraph, Head, JobStatus, NodeKind, Relation, RelationKind};
+use eddyline_protocol::{Catalog, Expr, FragmentGraph, FragmentHead, JobStatus, OperatorKind, Relation, RelationKind};
 use eddyline_types::{Error, ObjectId, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,9 +52,9 @@ pub fn mark_processing_time(old: &Relation) -> Result<Option<CatalogChange>> {
 fn declared_columns(definition: &str) -> Vec<ColumnTree> {
     let mut columns = Vec::new();
     for statement in parse(definition).unwrap_or_default() {
-        if let Tree::Create(create) = &statement.tree {
+        if let StatementTree::Create(create) = &statement.tree {
             columns.extend(create.columns.iter().cloned());
-        } else if let Tree::Object(object) = &statement.tree
+        } else if let StatementTree::Object(object) = &statement.tree
             && let ObjectTree::AlterTable(alter) = object.as_ref()
         {
             let added =
@@ -107,7 +107,7 @@ pub fn migrated_catalog(old: &Catalog) -> Catalog {
 fn retyped(catalog: &Catalog, old: &Relation) -> Result<(Relation, Option<FragmentGraph>)> {
     let parsed = parse(&old.definition)?.pop().ok_or_else(|| Error::internal("an empty definition"))?;
     let context = BindContext {
-        catalog: &without(catalog, &[old.id]),
+        catalog: &catalog_without(catalog, &[old.id]),
         search_path: std::slice::from_ref(&old.schema_name),
         temporary: "",
         user: "root",
@@ -116,7 +116,9 @@ fn retyped(catalog: &Catalog, old: &Relation) -> Result<(Relation, Option<Fragme
         system: &NoSystemTables,
     };
     let binder = Binder::new(&parsed, &context, &[], false);
-    let Bound::CreateRelation(today) = binder.bind()? else { return Err(Error::internal("a definition does not create a relation")) };
+    let BoundStatement::CreateRelation(today) = binder.bind()? else {
+        return Err(Error::internal("a definition does not create a relation"));
+    };
     let mut new = old.clone();
     for column in new.columns.iter_mut().chain(new.spec.iter_mut().flat_map(|spec| &mut spec.columns)) {
         if let Some(declared) = today.relation.columns.iter().find(|c| c.name == column.name) {
@@ -134,25 +136,26 @@ fn retyped(catalog: &Catalog, old: &Relation) -> Result<(Relation, Option<Fragme
 fn keeps_plan(graph: &FragmentGraph) -> bool {
     let mut expressions: Vec<&Expr> = Vec::new();
     for fragment in &graph.fragments {
-        if let Head::Join(join) = &fragment.head {
+        if let FragmentHead::Join(join) = &fragment.head {
             expressions.extend(&join.residual);
         }
         for node in &fragment.chain {
-            if let NodeKind::Filter { predicate } = &node.kind {
+            if let OperatorKind::Filter { predicate } = &node.kind {
                 expressions.push(predicate);
-            } else if let NodeKind::Project { exprs } = &node.kind {
+            } else if let OperatorKind::Project { exprs } = &node.kind {
                 expressions.extend(exprs);
             }
         }
     }
-    graph.fragments.iter().any(|f| matches!(f.head, Head::Source { .. }))
+    graph.fragments.iter().any(|f| matches!(f.head, FragmentHead::Source { .. }))
         && expressions.iter().all(|expression| eddyline_expr::encode::decode(&expression.bytes).is_ok())
 }
 
 /// The state of a float sum ended with `_N_neg_inf, _N_count`; now `_N_carry` follows.
 fn add_carry_columns(graph: &mut FragmentGraph) {
     let nodes = graph.fragments.iter().flat_map(|f| &f.chain);
-    let states: Vec<_> = nodes.filter_map(|node| if let NodeKind::HashAgg(agg) = &node.kind { Some(agg.state) } else { None }).collect();
+    let states: Vec<_> =
+        nodes.filter_map(|node| if let OperatorKind::HashAgg(agg) = &node.kind { Some(agg.state) } else { None }).collect();
     for table in graph.tables.iter_mut().filter(|table| states.contains(&table.id)) {
         let mut fields = table.schema.fields().to_vec();
         for (at, field) in table.schema.fields().iter().enumerate().skip(table.key.len()).rev() {

@@ -1,10 +1,10 @@
 //! Backups: a snapshot of meta's state in the object store. SSTs are not copied; a backup only protects them from garbage collection.
 
-use crate::store::{Inner, Store};
+use crate::store::{Store, StoreInner};
 use bytes::{BufMut, BytesMut};
-use eddyline_objects::Objects;
-use eddyline_protocol::fence::{FileWriter, SST_FOLDER};
-use eddyline_protocol::{Version, codec};
+use eddyline_objects::ObjectStorage;
+use eddyline_protocol::fence::{SST_FOLDER, SstOrigin};
+use eddyline_protocol::{StoreVersion, codec};
 use eddyline_types::{Error, Result, SqlState};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -30,7 +30,7 @@ pub struct Backup {
 
 /// The files that backups need, by the backup's object.
 #[derive(Default)]
-pub(crate) struct Needed(Mutex<BTreeMap<String, BTreeSet<String>>>);
+pub(crate) struct BackupFileCache(Mutex<BTreeMap<String, BTreeSet<String>>>);
 
 fn object(name: &str) -> Result<String> {
     let is_good =
@@ -41,7 +41,7 @@ fn object(name: &str) -> Result<String> {
     Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "a backup name may contain only letters, digits, - and _"))
 }
 
-async fn load(objects: &Objects, object: &str) -> Result<Backup> {
+async fn load(objects: &ObjectStorage, object: &str) -> Result<Backup> {
     let bytes = objects.get(object).await?;
     let damaged = || Error::corruption(format!("{object} is damaged"));
     let (sum, body) = bytes.split_first_chunk::<4>().ok_or_else(damaged)?;
@@ -52,7 +52,7 @@ async fn load(objects: &Objects, object: &str) -> Result<Backup> {
 }
 
 /// Reads a backup, or the [`LATEST`].
-pub async fn read(objects: &Objects, name: &str) -> Result<Backup> {
+pub async fn read(objects: &ObjectStorage, name: &str) -> Result<Backup> {
     let listed = objects.list(FOLDER).await?;
     let found = if name == LATEST {
         listed.into_iter().max_by_key(|o| (o.modified_ms, o.name.clone()))
@@ -68,12 +68,12 @@ pub async fn read(objects: &Objects, name: &str) -> Result<Backup> {
 
 /// Checks that all files of a backup exist. Returns the version id to continue from, which is above that of every compaction in the store:
 /// the fence could not close the writers of a predecessor's files otherwise.
-pub async fn check_restorable(objects: &Objects, backup: &Backup) -> Result<u64> {
+pub async fn check_restorable(objects: &ObjectStorage, backup: &Backup) -> Result<u64> {
     let listed: BTreeSet<String> = objects.list(SST_FOLDER).await?.into_iter().map(|o| o.name).collect();
     if let Some(missing) = backup.objects.difference(&listed).next() {
         return Err(Error::corruption(format!("the backup is incomplete: {missing} does not exist")));
     }
-    let base = |name: &String| if let Some(FileWriter::Compaction(version)) = FileWriter::of(name) { version } else { 0 };
+    let base = |name: &String| if let Some(SstOrigin::Compaction(version)) = SstOrigin::of(name) { version } else { 0 };
     Ok(listed.iter().map(base).max().unwrap_or(0).saturating_add(1))
 }
 
@@ -82,7 +82,7 @@ impl Store {
     /// `snapshot` returns the version and the state, with all that was decided before the call.
     pub async fn back_up<F>(&self, name: &str, snapshot: impl Fn() -> F) -> Result<Backup>
     where
-        F: Future<Output = Result<(Arc<Version>, Vec<u8>)>>,
+        F: Future<Output = Result<(Arc<StoreVersion>, Vec<u8>)>>,
     {
         let object = object(name)?;
         let mut next = snapshot().await?;
@@ -100,7 +100,7 @@ impl Store {
         Err(Error::unavailable("garbage collection ran during each attempt to write the backup").with_hint("Run it again."))
     }
 
-    async fn put_backup(&self, object: &str, version: &Version, state: Vec<u8>) -> Result<Backup> {
+    async fn put_backup(&self, object: &str, version: &StoreVersion, state: Vec<u8>) -> Result<Backup> {
         let backup = Backup {
             objects: version.files().map(|f| f.object.clone()).collect(),
             bytes: version.files().map(|f| f.size_bytes).sum(),
@@ -125,7 +125,7 @@ impl Store {
 }
 
 /// Files that backups need. One that cannot be read is an error: nothing may be deleted then.
-pub(crate) async fn needed(inner: &Inner) -> Result<BTreeSet<String>> {
+pub(crate) async fn needed(inner: &StoreInner) -> Result<BTreeSet<String>> {
     let listed = inner.objects.list(FOLDER).await?;
     let mut known = std::mem::take(&mut *inner.backups.0.lock());
     let mut all = BTreeMap::new();

@@ -10,7 +10,7 @@ use std::ops::Bound;
 
 /// The epochs of a block's rows.
 #[derive(Clone, Debug)]
-pub(crate) enum Epochs {
+pub(crate) enum BlockEpochs {
     /// All rows are of one epoch, so no key occurs twice.
     Same(Epoch),
     /// One epoch per row.
@@ -19,17 +19,17 @@ pub(crate) enum Epochs {
 
 /// Sorted rows of one table.
 #[derive(Clone, Debug)]
-pub(crate) struct Block {
+pub(crate) struct SortedBlock {
     /// Table keys. No nulls.
     pub keys: BinaryArray,
-    pub epochs: Epochs,
+    pub epochs: BlockEpochs,
     /// Set where the row is deleted.
     pub tombstones: Option<BooleanBuffer>,
     /// The row columns (perhaps only some of the table's).
     pub rows: RecordBatch,
 }
 
-impl Block {
+impl SortedBlock {
     pub(crate) fn len(&self) -> usize {
         self.keys.len()
     }
@@ -40,8 +40,8 @@ impl Block {
 
     pub(crate) fn epoch(&self, row: usize) -> Epoch {
         match &self.epochs {
-            Epochs::Same(epoch) => *epoch,
-            Epochs::Each(epochs) => Epoch(epochs[row]),
+            BlockEpochs::Same(epoch) => *epoch,
+            BlockEpochs::Each(epochs) => Epoch(epochs[row]),
         }
     }
 
@@ -52,8 +52,8 @@ impl Block {
     /// Smallest and largest epoch; the block is not empty.
     pub(crate) fn epoch_range(&self) -> (Epoch, Epoch) {
         match &self.epochs {
-            Epochs::Same(epoch) => (*epoch, *epoch),
-            Epochs::Each(epochs) => {
+            BlockEpochs::Same(epoch) => (*epoch, *epoch),
+            BlockEpochs::Each(epochs) => {
                 let low = epochs.iter().copied().min().unwrap_or_default();
                 let high = epochs.iter().copied().max().unwrap_or_default();
                 (Epoch(low), Epoch(high))
@@ -62,12 +62,12 @@ impl Block {
     }
 
     /// A part, without copying rows.
-    pub(crate) fn slice(&self, start: usize, len: usize) -> Block {
-        Block {
+    pub(crate) fn slice(&self, start: usize, len: usize) -> SortedBlock {
+        SortedBlock {
             keys: self.keys.slice(start, len),
             epochs: match &self.epochs {
-                Epochs::Same(epoch) => Epochs::Same(*epoch),
-                Epochs::Each(epochs) => Epochs::Each(epochs.slice(start, len)),
+                BlockEpochs::Same(epoch) => BlockEpochs::Same(*epoch),
+                BlockEpochs::Each(epochs) => BlockEpochs::Each(epochs.slice(start, len)),
             },
             tombstones: self.tombstones.as_ref().map(|t| t.slice(start, len)).filter(|t| t.count_set_bits() > 0),
             rows: self.rows.slice(start, len),
@@ -77,8 +77,8 @@ impl Block {
     /// Bytes of memory that the block holds, near enough for budgets.
     pub(crate) fn memory_bytes(&self) -> usize {
         let epochs = match &self.epochs {
-            Epochs::Same(_) => 0,
-            Epochs::Each(epochs) => epochs.len() * 8,
+            BlockEpochs::Same(_) => 0,
+            BlockEpochs::Each(epochs) => epochs.len() * 8,
         };
         let tombstones = self.tombstones.as_ref().map_or(0, |t| t.len() / 8);
         data_bytes(&self.keys) + self.rows.columns().iter().map(|c| data_bytes(c.as_ref())).sum::<usize>() + epochs + tombstones + 256
@@ -100,7 +100,7 @@ impl Block {
         low
     }
 
-    /// [`Block::seek`] for a key that is probably close to `from`.
+    /// [`SortedBlock::seek`] for a key that is probably close to `from`.
     pub(crate) fn gallop(&self, mut from: usize, key: &[u8]) -> usize {
         let (mut step, wanted) = (2, key_prefix(key));
         while from + step < self.len() && prefix(&self.keys, from + step).cmp(&wanted).then_with(|| self.key(from + step).cmp(key)).is_lt()

@@ -3,7 +3,7 @@
 //! Pure bookkeeping, driven under the store's lock: which epochs of a table wait, which are being uploaded, which uploads succeeded.
 //! Invariant: uploads of a table cover disjoint, increasing spans of epochs, and one that fails takes all later ones of the table with it.
 
-use crate::block::Block;
+use crate::block::SortedBlock;
 use eddyline_types::{Epoch, Error, ErrorKind, Result, SqlState, TableId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use std::sync::Arc;
 /// The buffered blocks of one table, by epoch. Blocks of one epoch have disjoint keys.
 #[derive(Clone, Default)]
 pub(crate) struct TableBuffer {
-    pub epochs: BTreeMap<Epoch, Vec<Arc<Block>>>,
+    pub epochs: BTreeMap<Epoch, Vec<Arc<SortedBlock>>>,
 }
 
 impl TableBuffer {
     /// Blocks at or below an epoch, newest first.
-    pub(crate) fn newest_first(&self, epoch: Epoch) -> impl Iterator<Item = &Arc<Block>> {
+    pub(crate) fn newest_first(&self, epoch: Epoch) -> impl Iterator<Item = &Arc<SortedBlock>> {
         self.epochs.range(..=epoch).rev().flat_map(|(_, blocks)| blocks)
     }
 
@@ -26,11 +26,11 @@ impl TableBuffer {
 }
 
 /// All tables' buffers; shared with snapshots and copied when one is alive.
-pub(crate) type Buffers = Arc<BTreeMap<TableId, Arc<TableBuffer>>>;
+pub(crate) type TableBuffers = Arc<BTreeMap<TableId, Arc<TableBuffer>>>;
 
 /// How far the uploads of one table are.
 #[derive(Clone, Debug, Default)]
-struct Progress {
+struct UploadProgress {
     /// Covered by the installed version.
     committed: Epoch,
     /// Covered by uploads that succeeded.
@@ -46,16 +46,16 @@ struct Progress {
 /// Uncommitted writes and upload progress of all tables.
 #[derive(Default)]
 pub(crate) struct SharedBuffer {
-    pub buffers: Buffers,
-    progress: BTreeMap<TableId, Progress>,
+    pub buffers: TableBuffers,
+    progress: BTreeMap<TableId, UploadProgress>,
     pub bytes: usize,
 }
 
 /// A table's share of an upload.
-pub(crate) struct Sealed {
+pub(crate) struct SealedTable {
     pub table: TableId,
     /// Oldest epoch first.
-    pub blocks: Vec<Arc<Block>>,
+    pub blocks: Vec<Arc<SortedBlock>>,
     /// An earlier upload of the table has not been installed yet.
     pub behind: bool,
     generation: u64,
@@ -63,7 +63,7 @@ pub(crate) struct Sealed {
 
 impl SharedBuffer {
     /// Takes a write. Its epoch must be above what is committed or being uploaded.
-    pub(crate) fn write(&mut self, table: TableId, epoch: Epoch, block: Block) -> Result<()> {
+    pub(crate) fn write(&mut self, table: TableId, epoch: Epoch, block: SortedBlock) -> Result<()> {
         let progress = self.progress.entry(table).or_default();
         if epoch <= progress.committed || epoch <= progress.sealed {
             let closed = progress.committed.max(progress.sealed);
@@ -77,7 +77,7 @@ impl SharedBuffer {
     }
 
     /// Seals the tables' unsealed writes up to `epoch` for an upload. Table IDs are ascending and distinct.
-    pub(crate) fn seal(&mut self, tables: &[TableId], epoch: Epoch) -> Result<Vec<Sealed>> {
+    pub(crate) fn seal(&mut self, tables: &[TableId], epoch: Epoch) -> Result<Vec<SealedTable>> {
         let mut tables = tables.to_vec();
         tables.sort_unstable();
         tables.dedup();
@@ -90,7 +90,7 @@ impl SharedBuffer {
         Ok(tables.into_iter().map(|table| self.seal_table(table, epoch)).collect())
     }
 
-    fn seal_table(&mut self, table: TableId, epoch: Epoch) -> Sealed {
+    fn seal_table(&mut self, table: TableId, epoch: Epoch) -> SealedTable {
         let progress = self.progress.entry(table).or_default();
         let from = progress.sealed.max(progress.committed);
         let behind = from > progress.committed;
@@ -98,7 +98,7 @@ impl SharedBuffer {
         progress.running.push((epoch, false));
         let range = (std::ops::Bound::Excluded(from), std::ops::Bound::Included(epoch));
         let blocks = self.buffers.get(&table).map(|b| b.epochs.range(range).flat_map(|(_, blocks)| blocks.clone()).collect());
-        Sealed { table, blocks: blocks.unwrap_or_default(), behind, generation: progress.generation }
+        SealedTable { table, blocks: blocks.unwrap_or_default(), behind, generation: progress.generation }
     }
 
     /// An upload succeeded. An error if it was made void meanwhile.
@@ -178,7 +178,7 @@ impl SharedBuffer {
     }
 }
 
-impl Sealed {
+impl SealedTable {
     /// Identifies this table's part when the upload ends.
     pub(crate) fn ticket(&self) -> (TableId, u64) {
         (self.table, self.generation)

@@ -3,20 +3,20 @@
 //! Runs on a blocking thread, with a few blocks per input and one output file in memory. It is throttled to a fraction of one core
 //! unless there are many sorted runs, when read amplification costs more than throttling saves.
 
-use crate::block::Block;
-use crate::compactions::{Compaction, Size};
-use crate::levels::Levels;
+use crate::block::SortedBlock;
+use crate::compaction_tracker::{CompactionRecord, FileSetSize};
+use crate::levels::OpenVersion;
 use crate::merge::MergeOptions;
-use crate::picker::Task;
-use crate::source::{FileChain, MergeReader, Source};
+use crate::picker::CompactionTask;
+use crate::source::{BlockSource, FileChain, MergeReader};
 use crate::sst::read::SstFile;
 use crate::sst::write::SstBuilder;
-use crate::store::Inner;
-use crate::upload::Sizes;
+use crate::store::StoreInner;
+use crate::upload::SstOptions;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_env::clock;
-use eddyline_protocol::fence::FileWriter;
+use eddyline_protocol::fence::SstOrigin;
 use eddyline_protocol::{SstInfo, VersionDelta};
 use eddyline_types::{Epoch, Error, Result, TableId};
 use std::collections::{BTreeMap, VecDeque};
@@ -33,24 +33,24 @@ const READ_BLOCKS: usize = 16;
 /// Blocks that all inputs together read ahead.
 const AHEAD_BLOCKS: usize = 256;
 /// The fraction of one core that a throttled compaction uses.
-const SHARE: f64 = 0.5;
+const CPU_SHARE: f64 = 0.5;
 /// With more sorted runs than this, compaction is not throttled.
 const URGENT_RUNS: usize = 24;
 
 /// Runs a task; the delta is to be committed.
-pub(crate) async fn run(inner: &Inner, levels: Arc<Levels>, task: Task) -> Result<VersionDelta> {
+pub(crate) async fn run(inner: &StoreInner, levels: Arc<OpenVersion>, task: CompactionTask) -> Result<VersionDelta> {
     let start = clock::now();
-    let (level, input) = (task.level, Size::of(task.merged.iter().flatten().map(AsRef::as_ref)));
+    let (level, input) = (task.level, FileSetSize::of(task.merged.iter().flatten().map(AsRef::as_ref)));
     let removed = task.deleted.iter().chain(&task.moved).chain(task.merged.iter().flatten());
     let mut delta = VersionDelta { removed: removed.map(|f| f.object.clone()).collect(), ..VersionDelta::default() };
     let history = inner.history.left(&task, &levels.version);
     delta.history = history.iter().map(|(table, first)| (*table, *first)).collect();
     delta.added.extend(task.moved.iter().map(|f| (task.level, f.as_ref().clone())));
     if !task.merged.is_empty() {
-        let writer = FileWriter::Compaction(levels.version.id);
+        let writer = SstOrigin::Compaction(levels.version.id);
         // Compacted files take most point reads, each of which decodes a whole block.
-        let sizes = crate::upload::Sizes { block_bytes: inner.sizes().block_bytes / 2, ..inner.sizes() };
-        let (closing, hurry) = (inner.closing.clone(), inner.compactions.all_wanted());
+        let sizes = crate::upload::SstOptions { block_bytes: inner.sizes().block_bytes / 2, ..inner.sizes() };
+        let (closing, hurry) = (inner.closing.clone(), inner.compactions.is_full_requested());
         let first_keys = inner.history.first_keys();
         let files = inner
             .put_files(
@@ -58,16 +58,16 @@ pub(crate) async fn run(inner: &Inner, levels: Arc<Levels>, task: Task) -> Resul
                 |_, _| None,
                 move |files| async move {
                     {
-                        let merge = Merge::new(&levels, task, history, sizes, hurry, closing)?;
-                        Merge { first_keys, ..merge }.run(&files).await
+                        let merge = CompactionJob::new(&levels, task, history, sizes, hurry, closing)?;
+                        CompactionJob { first_keys, ..merge }.run(&files).await
                     }
                 },
             )
             .await?;
-        let (output, duration) = (Size::of(&files), clock::now().duration_since(start));
+        let (output, duration) = (FileSetSize::of(&files), clock::now().duration_since(start));
         metrics::counter!("eddyline_store_compaction_read_bytes_total").increment(input.bytes);
         metrics::counter!("eddyline_store_compaction_written_bytes_total").increment(output.bytes);
-        inner.compactions.record(Compaction { finished_ms: clock::unix_millis(), duration, level, input, output });
+        inner.compactions.record(CompactionRecord { finished_ms: clock::unix_millis(), duration, level, input, output });
         delta.added.extend(files.into_iter().map(|f| (level, f)));
     }
     metrics::histogram!("eddyline_store_compaction_seconds").record(clock::now().duration_since(start).as_secs_f64());
@@ -75,25 +75,25 @@ pub(crate) async fn run(inner: &Inner, levels: Arc<Levels>, task: Task) -> Resul
 }
 
 /// A task with its files open.
-struct Merge {
+struct CompactionJob {
     /// Files of each table, by run from the newest to the oldest.
     tables: BTreeMap<TableId, Vec<VecDeque<Arc<SstFile>>>>,
-    task: Task,
+    task: CompactionTask,
     /// The oldest readable epoch after this compaction, for tables that retain history.
     history: BTreeMap<TableId, Epoch>,
     /// The first retained key of tables whose old rows expire.
     first_keys: Arc<BTreeMap<TableId, Vec<u8>>>,
-    sizes: Sizes,
+    sizes: SstOptions,
     urgent: bool,
     closing: Arc<AtomicBool>,
 }
 
-impl Merge {
+impl CompactionJob {
     fn new(
-        levels: &Levels,
-        task: Task,
+        levels: &OpenVersion,
+        task: CompactionTask,
         history: BTreeMap<TableId, Epoch>,
-        sizes: Sizes,
+        sizes: SstOptions,
         hurry: bool,
         closing: Arc<AtomicBool>,
     ) -> Result<Self> {
@@ -118,31 +118,39 @@ impl Merge {
         }
         let runs =
             levels.version.levels.iter().enumerate().map(|(l, files)| if l == 0 { files.len() } else { usize::from(!files.is_empty()) });
-        Ok(Merge { tables, urgent: hurry || runs.sum::<usize>() > URGENT_RUNS, task, history, first_keys: Arc::default(), sizes, closing })
+        Ok(CompactionJob {
+            tables,
+            urgent: hurry || runs.sum::<usize>() > URGENT_RUNS,
+            task,
+            history,
+            first_keys: Arc::default(),
+            sizes,
+            closing,
+        })
     }
 
     async fn run(self, files: &mpsc::Sender<(Bytes, SstInfo)>) -> Result<()> {
-        let mut output = Output { builder: SstBuilder::new(self.sizes)?, sizes: self.sizes, files, table: None };
+        let mut output = CompactionOutput { builder: SstBuilder::new(self.sizes)?, sizes: self.sizes, files, table: None };
         for (table, chains) in &self.tables {
             self.table(*table, chains, &mut output).await?;
         }
         output.end().await
     }
 
-    async fn table(&self, table: TableId, chains: &[VecDeque<Arc<SstFile>>], output: &mut Output<'_>) -> Result<()> {
+    async fn table(&self, table: TableId, chains: &[VecDeque<Arc<SstFile>>], output: &mut CompactionOutput<'_>) -> Result<()> {
         let (schema, epoch, prefix) = self.shape(table, chains).await?;
         let range = (self.first_keys.get(&table).map_or(Bound::Unbounded, |key| Bound::Included(key.clone())), Bound::Unbounded);
-        let most_ahead = (AHEAD_BLOCKS / chains.len().max(1)).max(2);
+        let max_ahead = (AHEAD_BLOCKS / chains.len().max(1)).max(2);
         let source = |files: &VecDeque<Arc<SstFile>>| {
-            Source::Files(Box::new(FileChain {
+            BlockSource::Files(Box::new(FileChain {
                 table,
                 files: files.clone(),
                 range: range.clone(),
                 columns: None,
                 schema: Some(schema.clone()),
                 reverse: false,
-                ahead: READ_BLOCKS.min(most_ahead),
-                most_ahead,
+                ahead: READ_BLOCKS.min(max_ahead),
+                max_ahead,
                 keep: 0,
                 ready: VecDeque::new(),
                 current: None,
@@ -170,7 +178,7 @@ impl Merge {
             }
             output.add(block, &mut cuts).await?;
             if !self.urgent {
-                let rest = clock::now().duration_since(worked).mul_f64(1.0 / SHARE - 1.0);
+                let rest = clock::now().duration_since(worked).mul_f64(1.0 / CPU_SHARE - 1.0);
                 if rest > Duration::from_millis(2) {
                     clock::sleep_blocking(rest);
                     worked = clock::now();
@@ -218,15 +226,15 @@ impl Merge {
 }
 
 /// The files being written.
-struct Output<'a> {
+struct CompactionOutput<'a> {
     builder: SstBuilder,
-    sizes: Sizes,
+    sizes: SstOptions,
     files: &'a mpsc::Sender<(Bytes, SstInfo)>,
     /// The table being written.
     table: Option<(TableId, SchemaRef, Option<usize>)>,
 }
 
-impl Output<'_> {
+impl CompactionOutput<'_> {
     fn start(&mut self, table: TableId, schema: &SchemaRef, prefix: Option<usize>) -> Result<()> {
         // An output file may span a neighbouring file in table order, but not within one table's keys.
         self.table = Some((table, schema.clone(), prefix));
@@ -234,7 +242,7 @@ impl Output<'_> {
     }
 
     /// Adds rows; a file ends at each cut that they pass, and when it is large enough.
-    async fn add(&mut self, mut block: Block, cuts: &mut VecDeque<Vec<u8>>) -> Result<()> {
+    async fn add(&mut self, mut block: SortedBlock, cuts: &mut VecDeque<Vec<u8>>) -> Result<()> {
         while let Some(cut) = cuts.front() {
             let before = block.seek(0, cut, false);
             if before == block.len() {

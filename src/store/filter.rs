@@ -20,11 +20,11 @@ pub(crate) fn prefix(key: &[u8], bytes: usize) -> &[u8] {
 
 /// A filter of a whole section.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Filter {
+pub(crate) struct BloomFilter {
     blocks: Vec<[u32; 8]>,
 }
 
-impl Filter {
+impl BloomFilter {
     /// Builds from the hashes of all keys.
     pub(crate) fn build(hashes: &[u64]) -> Self {
         let count = (hashes.len() * BITS_PER_KEY).div_ceil(256);
@@ -35,7 +35,7 @@ impl Filter {
                 *word |= bit(*hash, salt);
             }
         }
-        Filter { blocks }
+        BloomFilter { blocks }
     }
 
     /// False: the key is not there.
@@ -69,7 +69,7 @@ impl Filter {
             return None;
         }
         let block = |bytes: &[u8]| std::array::from_fn(|i| u32::from_le_bytes(bytes[i * 4..i * 4 + 4].try_into().expect("four bytes")));
-        Some(Filter { blocks: bytes.chunks_exact(32).map(block).collect() })
+        Some(BloomFilter { blocks: bytes.chunks_exact(32).map(block).collect() })
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -93,12 +93,12 @@ mod tests {
     #[test]
     fn holds_all_keys_and_few_others() {
         let hashes: Vec<u64> = (0..20_000u64).map(|i| hash(&i.to_be_bytes())).collect();
-        let filter = Filter::build(&hashes);
+        let filter = BloomFilter::build(&hashes);
         assert!(hashes.iter().all(|h| filter.may_contain(*h)));
         let wrong = (20_000..120_000u64).filter(|i| filter.may_contain(hash(&i.to_be_bytes()))).count();
         assert!(wrong < 1_500, "{wrong} of 100,000 absent keys pass");
-        assert_eq!(Filter::from_bytes(&filter.to_bytes()).unwrap(), filter);
-        assert!(!Filter::build(&[]).may_contain(7));
-        assert!(Filter::from_bytes(&[0; 31]).is_none());
+        assert_eq!(BloomFilter::from_bytes(&filter.to_bytes()).unwrap(), filter);
+        assert!(!BloomFilter::build(&[]).may_contain(7));
+        assert!(BloomFilter::from_bytes(&[0; 31]).is_none());
     }
 }

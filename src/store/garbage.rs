@@ -9,7 +9,7 @@
 //! 4. Delete.
 
 use crate::backup;
-use crate::store::Inner;
+use crate::store::StoreInner;
 use eddyline_env::clock;
 use eddyline_protocol::fence::SST_FOLDER;
 use eddyline_types::Result;
@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The next pass deletes the rest.
-pub const GARBAGE_AT_ONCE: usize = 10_000;
+pub const MAX_DELETES_PER_PASS: usize = 10_000;
 
 /// Decides what garbage collection may delete.
 ///
@@ -35,7 +35,7 @@ pub trait DeletionAuthority: Send + Sync {
 }
 
 /// Runs one garbage collection pass and returns the number of deleted files.
-pub(crate) async fn collect(inner: &Inner, authority: &dyn DeletionAuthority) -> Result<usize> {
+pub(crate) async fn collect(inner: &StoreInner, authority: &dyn DeletionAuthority) -> Result<usize> {
     let advance_fence = || authority.advance_fence(inner.pending.oldest_base(&inner.levels().version));
     let mut files: BTreeSet<String> = inner.objects.list(SST_FOLDER).await?.into_iter().map(|object| object.name).collect();
     remove_readable(inner, &mut files);
@@ -56,7 +56,7 @@ pub(crate) async fn collect(inner: &Inner, authority: &dyn DeletionAuthority) ->
     let backed_up = backup::needed(inner).await?;
     authority.verify_ownership().await?;
     let mut deleted = 0;
-    for file in due.difference(&backed_up).take(GARBAGE_AT_ONCE) {
+    for file in due.difference(&backed_up).take(MAX_DELETES_PER_PASS) {
         inner.objects.delete(file).await?;
         deleted += 1;
         metrics::counter!("eddyline_store_garbage_deleted_total").increment(1);
@@ -65,7 +65,7 @@ pub(crate) async fn collect(inner: &Inner, authority: &dyn DeletionAuthority) ->
 }
 
 /// Removes the files of the current version and of pinned ones.
-fn remove_readable(inner: &Inner, files: &mut BTreeSet<String>) {
+fn remove_readable(inner: &StoreInner, files: &mut BTreeSet<String>) {
     for levels in inner.live_levels() {
         files.retain(|file| levels.file(file).is_none());
     }

@@ -1,11 +1,11 @@
 //! Point reads: many keys at once, newest source first, filters before blocks, each block loaded once.
 
-use crate::block::{self, Block};
+use crate::block::{self, SortedBlock};
 use crate::filter;
 use crate::levels::FilePart;
 use crate::source::check_schema;
-use crate::sst::read::{Section, SstFile};
-use crate::store::Snapshot;
+use crate::sst::read::{SstFile, SstSection};
+use crate::store::StoreSnapshot;
 use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatch, new_null_array};
 use arrow::compute::interleave;
 use arrow::datatypes::SchemaRef;
@@ -15,42 +15,42 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Concurrent load tasks per call.
-const LOADS: usize = 4;
-const RUNS: usize = 16;
-const NEIGHBOURS: usize = 16;
+const CONCURRENT_LOADS: usize = 4;
+const REQUESTS_PER_LOAD: usize = 16;
+const BLOCKS_PER_REQUEST: usize = 16;
 
 /// The lookup result of a key so far.
 #[derive(Clone, Copy, PartialEq)]
-enum Found {
+enum KeyStatus {
     Open,
     Absent,
     At { block: u32, row: u32 },
 }
 
 /// The state of one call.
-struct Lookup<'a> {
+struct MultiGet<'a> {
     keys: &'a BinaryArray,
     epoch: Epoch,
     /// Positions of distinct keys, ascending by key.
     order: Vec<u32>,
     /// By position in `order`.
-    found: Vec<Found>,
+    found: Vec<KeyStatus>,
     /// Positions in `order` that are unresolved, ascending.
     open: Vec<u32>,
     hashes: Vec<u64>,
-    blocks: Vec<Arc<Block>>,
+    blocks: Vec<Arc<SortedBlock>>,
 }
 
-/// See [`Snapshot::get`].
+/// See [`StoreSnapshot::get`].
 pub(crate) async fn get(
-    snapshot: &Snapshot,
+    snapshot: &StoreSnapshot,
     table: TableId,
     epoch: Epoch,
     keys: &BinaryArray,
     columns: Option<&[usize]>,
 ) -> Result<(Vec<usize>, RecordBatch)> {
     let stored = snapshot.check(table, epoch)?;
-    let (mut lookup, duplicates) = Lookup::new(keys, epoch);
+    let (mut lookup, duplicates) = MultiGet::new(keys, epoch);
     if let Some(buffer) = snapshot.buffer(table) {
         for block in buffer.newest_first(epoch) {
             lookup.search_open(block);
@@ -67,8 +67,8 @@ pub(crate) async fn get(
         }
     }
     let mut positions: Vec<(usize, (usize, usize))> = vec![];
-    let mut put = |position: usize, found: Found| {
-        if let Found::At { block, row } = found {
+    let mut put = |position: usize, found: KeyStatus| {
+        if let KeyStatus::At { block, row } = found {
             positions.push((position, (block as usize, row as usize)));
         }
     };
@@ -85,7 +85,12 @@ pub(crate) async fn get(
 }
 
 /// Gathers rows given as (block, row). `columns` are positions in the table's schema `stored`; `None` selects all.
-pub(crate) fn gather(blocks: &[Arc<Block>], rows: &[(usize, usize)], stored: &SchemaRef, columns: Option<&[usize]>) -> Result<RecordBatch> {
+pub(crate) fn gather(
+    blocks: &[Arc<SortedBlock>],
+    rows: &[(usize, usize)],
+    stored: &SchemaRef,
+    columns: Option<&[usize]>,
+) -> Result<RecordBatch> {
     let shown = match columns {
         None => stored.clone(),
         Some(columns) => Arc::new(stored.project(columns)?),
@@ -94,7 +99,7 @@ pub(crate) fn gather(blocks: &[Arc<Block>], rows: &[(usize, usize)], stored: &Sc
     let mut arrays = Vec::with_capacity(wanted.len());
     for column in wanted {
         // Rows written before the column was added read as NULL.
-        let missing = |b: &Arc<Block>| new_null_array(stored.field(column).data_type(), b.len());
+        let missing = |b: &Arc<SortedBlock>| new_null_array(stored.field(column).data_type(), b.len());
         let sources: Vec<ArrayRef> = blocks.iter().map(|b| b.rows.columns().get(column).cloned().unwrap_or_else(|| missing(b))).collect();
         let sources: Vec<&dyn Array> = sources.iter().map(AsRef::as_ref).collect();
         arrays.push(match sources.is_empty() {
@@ -105,7 +110,7 @@ pub(crate) fn gather(blocks: &[Arc<Block>], rows: &[(usize, usize)], stored: &Sc
     block::batch(shown, arrays, rows.len())
 }
 
-impl<'a> Lookup<'a> {
+impl<'a> MultiGet<'a> {
     /// Also gives the positions of repeated keys, each with the place in `order` of its first.
     fn new(keys: &'a BinaryArray, epoch: Epoch) -> (Self, Vec<(u32, u32)>) {
         let mut order: Vec<u32> = (0..keys.len() as u32).collect();
@@ -123,11 +128,11 @@ impl<'a> Lookup<'a> {
             }
         }
         let count = distinct.len();
-        let lookup = Lookup {
+        let lookup = MultiGet {
             keys,
             epoch,
             order: distinct,
-            found: vec![Found::Open; count],
+            found: vec![KeyStatus::Open; count],
             open: (0..count as u32).collect(),
             hashes: vec![],
             blocks: vec![],
@@ -140,7 +145,7 @@ impl<'a> Lookup<'a> {
     }
 
     /// Looks for all open keys in a block of the buffer.
-    fn search_open(&mut self, block: &Arc<Block>) {
+    fn search_open(&mut self, block: &Arc<SortedBlock>) {
         if block.len() == 0 || self.open.is_empty() {
             return;
         }
@@ -151,7 +156,7 @@ impl<'a> Lookup<'a> {
     }
 
     /// Looks for the keys at the given places (ascending) in a block.
-    fn search(&mut self, block: &Arc<Block>, places: &[u32]) {
+    fn search(&mut self, block: &Arc<SortedBlock>, places: &[u32]) {
         let mut from = places.first().map_or(0, |first| block.near(self.key(*first)));
         let mut number = None;
         for place in places {
@@ -171,20 +176,20 @@ impl<'a> Lookup<'a> {
                 continue;
             }
             self.found[*place as usize] = if block.is_tombstone(row) {
-                Found::Absent
+                KeyStatus::Absent
             } else {
                 let block = *number.get_or_insert_with(|| {
                     self.blocks.push(block.clone());
                     self.blocks.len() as u32 - 1
                 });
-                Found::At { block, row: row as u32 }
+                KeyStatus::At { block, row: row as u32 }
             };
         }
     }
 
     fn close(&mut self) {
         let found = &self.found;
-        self.open.retain(|place| found[*place as usize] == Found::Open);
+        self.open.retain(|place| found[*place as usize] == KeyStatus::Open);
     }
 
     /// Looks for all open keys in one table's part of a file.
@@ -218,19 +223,19 @@ impl<'a> Lookup<'a> {
 }
 
 /// Loads blocks by ascending number. Cache misses are read concurrently, adjacent blocks in one request.
-pub(crate) async fn load(table: TableId, file: &Arc<SstFile>, section: &Section, wanted: &[usize]) -> Result<Vec<Arc<Block>>> {
-    let mut blocks: Vec<Option<Arc<Block>>> = wanted.iter().map(|number| file.cached_block(section, *number)).collect();
+pub(crate) async fn load(table: TableId, file: &Arc<SstFile>, section: &SstSection, wanted: &[usize]) -> Result<Vec<Arc<SortedBlock>>> {
+    let mut blocks: Vec<Option<Arc<SortedBlock>>> = wanted.iter().map(|number| file.cached_block(section, *number)).collect();
     let mut missing: Vec<Range<usize>> = vec![];
     for (number, _) in wanted.iter().zip(&blocks).filter(|(_, block)| block.is_none()) {
         match missing.last_mut() {
-            Some(run) if run.end == *number && run.len() < NEIGHBOURS => run.end += 1,
+            Some(run) if run.end == *number && run.len() < BLOCKS_PER_REQUEST => run.end += 1,
             _ => missing.push(*number..number + 1),
         }
     }
     if !missing.is_empty() {
-        let tasks: Vec<Vec<Range<usize>>> = missing.chunks(RUNS).map(<[_]>::to_vec).collect();
+        let tasks: Vec<Vec<Range<usize>>> = missing.chunks(REQUESTS_PER_LOAD).map(<[_]>::to_vec).collect();
         let loads = tasks.into_iter().map(|runs| file.blocks_to_keep(table, section, runs));
-        let loaded: Vec<Vec<Arc<Block>>> = futures::stream::iter(loads).buffered(LOADS).try_collect().await?;
+        let loaded: Vec<Vec<Arc<SortedBlock>>> = futures::stream::iter(loads).buffered(CONCURRENT_LOADS).try_collect().await?;
         let mut loaded = loaded.into_iter().flatten();
         blocks.iter_mut().filter(|block| block.is_none()).for_each(|block| *block = loaded.next());
     }

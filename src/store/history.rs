@@ -3,9 +3,9 @@
 //! Uploads write one version of a row per commit, with that commit's epoch, so history exists until compaction removes it. For tables that
 //! retain history, compaction keeps versions newer than the horizon, and the store version records the oldest readable epoch.
 
-use crate::picker::Task;
-use crate::store::{Snapshot, Store};
-use eddyline_protocol::Version;
+use crate::picker::CompactionTask;
+use crate::store::{Store, StoreSnapshot};
+use eddyline_protocol::StoreVersion;
 use eddyline_types::{Epoch, TableId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,20 +13,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Returns the tables that have change feeds, each with its own horizon.
-type Followed = Arc<dyn Fn() -> BTreeMap<TableId, Epoch> + Send + Sync>;
+type FeedHorizons = Arc<dyn Fn() -> BTreeMap<TableId, Epoch> + Send + Sync>;
 
 /// Which row versions compaction must keep.
-pub(crate) struct History {
+pub(crate) struct HistoryRetention {
     tables: Mutex<Arc<BTreeSet<TableId>>>,
     horizon: AtomicU64,
-    followed: Mutex<Followed>,
+    followed: Mutex<FeedHorizons>,
     /// The first retained key of each table; rows below it have expired.
     first_keys: Mutex<Arc<BTreeMap<TableId, Vec<u8>>>>,
 }
 
-impl Default for History {
+impl Default for HistoryRetention {
     fn default() -> Self {
-        History {
+        HistoryRetention {
             tables: Mutex::default(),
             horizon: AtomicU64::new(Epoch::MAX.0),
             followed: Mutex::new(Arc::new(BTreeMap::new)),
@@ -35,14 +35,14 @@ impl Default for History {
     }
 }
 
-impl History {
+impl HistoryRetention {
     fn followed(&self) -> BTreeMap<TableId, Epoch> {
         let followed = self.followed.lock().clone();
         followed()
     }
 
     /// The tables whose history starts with this commit.
-    pub(crate) fn begins(&self, committed: &[(TableId, Epoch)], version: &Version) -> Vec<(TableId, Epoch)> {
+    pub(crate) fn begins(&self, committed: &[(TableId, Epoch)], version: &StoreVersion) -> Vec<(TableId, Epoch)> {
         let kept = self.tables.lock().clone();
         let followed = self.followed();
         let is_kept = |table| kept.contains(table) || followed.contains_key(table);
@@ -54,7 +54,7 @@ impl History {
     }
 
     /// The oldest readable epoch of each table after a compaction.
-    pub(crate) fn left(&self, task: &Task, version: &Version) -> BTreeMap<TableId, Epoch> {
+    pub(crate) fn left(&self, task: &CompactionTask, version: &StoreVersion) -> BTreeMap<TableId, Epoch> {
         let followed = self.followed();
         let of_all = Epoch(self.horizon.load(Ordering::Relaxed));
         let mut left = BTreeMap::new();
@@ -93,14 +93,14 @@ impl Store {
     }
 }
 
-impl Snapshot {
+impl StoreSnapshot {
     /// The oldest readable epoch of a table; `None` if it retains no history.
     pub fn first_epoch(&self, table: TableId) -> Option<Epoch> {
         self.version().history.get(&table).copied()
     }
 
     /// A snapshot that shows what the table had at its last commit at or before `epoch`, and the epoch to read it at; `None`: that is not kept.
-    pub fn at(mut self, table: TableId, epoch: Epoch) -> Option<(Snapshot, Epoch)> {
+    pub fn at(mut self, table: TableId, epoch: Epoch) -> Option<(StoreSnapshot, Epoch)> {
         let committed = self.committed(table);
         if epoch >= committed {
             return Some((self, committed));

@@ -3,10 +3,10 @@
 //! Invariant: for one key, a lower level has newer data than a higher one, and in level 0 later files are newer.
 //! In every other level, the files of one table are sorted and disjoint.
 
-use crate::cache::Cache;
+use crate::cache::BlockCache;
 use crate::sst::read::SstFile;
-use eddyline_objects::Objects;
-use eddyline_protocol::Version;
+use eddyline_objects::ObjectStorage;
+use eddyline_protocol::StoreVersion;
 use eddyline_protocol::version::SstTable;
 use eddyline_types::{Epoch, TableId};
 use std::collections::BTreeMap;
@@ -55,15 +55,15 @@ pub(crate) struct TableFiles {
 }
 
 /// A store version with open file handles, indexed by table.
-pub(crate) struct Levels {
-    pub version: Arc<Version>,
+pub(crate) struct OpenVersion {
+    pub version: Arc<StoreVersion>,
     files: BTreeMap<String, Arc<SstFile>>,
     tables: BTreeMap<TableId, TableFiles>,
 }
 
-impl Levels {
+impl OpenVersion {
     /// Opens a version; files that the previous one has are kept open.
-    pub(crate) fn open(version: Arc<Version>, previous: Option<&Levels>, objects: &Objects, cache: &Cache) -> Self {
+    pub(crate) fn open(version: Arc<StoreVersion>, previous: Option<&OpenVersion>, objects: &ObjectStorage, cache: &BlockCache) -> Self {
         let mut files = BTreeMap::new();
         let mut tables: BTreeMap<TableId, TableFiles> = BTreeMap::new();
         for (level, ssts) in version.levels.iter().enumerate() {
@@ -87,7 +87,7 @@ impl Levels {
                 tables.entry(table).or_default().chains.push(chain);
             }
         }
-        Levels { version, files, tables }
+        OpenVersion { version, files, tables }
     }
 
     pub(crate) fn table(&self, table: TableId) -> Option<&TableFiles> {

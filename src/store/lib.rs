@@ -5,7 +5,7 @@
 //!
 //! Reading order: [`store`] (the handle), `block` (sorted rows in memory), `buffer` (what is not committed), `upload` (buffer to files),
 //! `sst` (the file format), `levels` (a version, opened), `merge` and `source` (the k-way merge), `scan`, `get`, `prefixes`, `cache`, `filter`,
-//! `picker` and `compact` (choosing and running compactions), [`compactions`], `history` (retention), `row_versions` (changes by commit),
+//! `picker` and `compact` (choosing and running compactions), [`compaction_tracker`], `history` (retention), `row_versions` (changes by commit),
 //! [`verify`], `pending` (the compaction in flight), `garbage` (unreferenced files).
 
 pub mod backup;
@@ -13,7 +13,7 @@ mod block;
 mod buffer;
 mod cache;
 mod compact;
-pub mod compactions;
+pub mod compaction_tracker;
 mod filter;
 mod garbage;
 mod get;
@@ -24,15 +24,15 @@ mod ordered_keys;
 mod pending;
 mod picker;
 mod prefixes;
+mod row_versions;
 mod scan;
 mod source;
 mod sst;
 pub mod store;
 mod upload;
 pub mod verify;
-mod written;
 
-pub use garbage::{DeletionAuthority, GARBAGE_AT_ONCE};
+pub use garbage::{DeletionAuthority, MAX_DELETES_PER_PASS};
 pub use ordered_keys::KeyWindow;
-pub use store::{ScanOptions, Snapshot, Store, StoreConfig};
-pub use written::{Written, WrittenBlocks};
+pub use row_versions::{RowVersionBlocks, RowVersions};
+pub use store::{ScanOptions, Store, StoreConfig, StoreSnapshot};

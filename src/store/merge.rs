@@ -4,7 +4,7 @@
 //! It compares 16-byte key prefixes held as integers, picks by a tournament tree, and gathers rows columnwise; a stretch of rows that
 //! meets no competitor is passed on as a slice. No allocation per row.
 
-use crate::block::{self, Block, Epochs, prefix};
+use crate::block::{self, BlockEpochs, SortedBlock, prefix};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray};
 use arrow::compute::{concat, interleave};
 use eddyline_types::{Epoch, Error, Result};
@@ -35,18 +35,18 @@ pub(crate) struct MergeOptions {
 }
 
 /// The result of one merge step.
-pub(crate) enum Step {
-    /// Some inputs have no block: feed those of [`Merge::take_needed`].
+pub(crate) enum MergeStep {
+    /// Some inputs have no block: feed those of [`BlockMerger::take_needed`].
     Need,
     /// The next rows.
-    Out(Block),
+    Out(SortedBlock),
     /// All inputs are at their end.
     Done,
 }
 
 /// One sorted input. At most one of its blocks is current.
-struct Input {
-    block: Option<Arc<Block>>,
+struct MergeCursor {
+    block: Option<Arc<SortedBlock>>,
     /// Position of the current block among those of the pending output, if it is there.
     slot: Option<u32>,
     /// The rows that are left: `start..end`.
@@ -63,7 +63,7 @@ struct Input {
 }
 
 /// Consecutive rows of one block in the output.
-struct Stretch {
+struct RowSpan {
     slot: u32,
     start: u32,
     len: u32,
@@ -71,7 +71,7 @@ struct Stretch {
 
 /// The last key that was emitted or found deleted. Its older versions are skipped.
 #[derive(Default)]
-struct Last {
+struct LastKey {
     prefix: u128,
     epoch: Epoch,
     /// Where the key is, or the key itself after its block left.
@@ -80,18 +80,18 @@ struct Last {
 }
 
 /// A tournament tree over sorted inputs.
-pub(crate) struct Merge {
+pub(crate) struct BlockMerger {
     options: MergeOptions,
-    inputs: Vec<Input>,
+    inputs: Vec<MergeCursor>,
     /// Tournament: node 1 is the winner, leaf `leaves + i` is input `i`.
     tree: Vec<u32>,
     leaves: usize,
     needed: Vec<usize>,
     /// Blocks of the pending output.
-    held: Vec<Arc<Block>>,
-    stretches: Vec<Stretch>,
+    held: Vec<Arc<SortedBlock>>,
+    stretches: Vec<RowSpan>,
     pending: usize,
-    last: Last,
+    last: LastKey,
     /// How often the same input won in a row.
     streak: (usize, u32),
 }
@@ -101,7 +101,7 @@ const STREAK: u32 = 3;
 /// Blocks held at most by pending output, beside the current one of each input.
 const HELD_BLOCKS: usize = 128;
 
-impl Merge {
+impl BlockMerger {
     /// No two inputs may have the same key at the same epoch.
     pub(crate) fn new(inputs: usize, options: MergeOptions) -> Self {
         let leaves = inputs.next_power_of_two().max(1);
@@ -113,8 +113,8 @@ impl Merge {
         for node in (1..leaves).rev() {
             tree[node] = tree[node * 2];
         }
-        let empty = || Input { block: None, slot: None, start: 0, end: 0, row: 0, group: 0, prefix: 0, epoch: Epoch::ZERO };
-        Merge {
+        let empty = || MergeCursor { block: None, slot: None, start: 0, end: 0, row: 0, group: 0, prefix: 0, epoch: Epoch::ZERO };
+        BlockMerger {
             options,
             inputs: (0..inputs).map(|_| empty()).collect(),
             tree,
@@ -123,7 +123,7 @@ impl Merge {
             held: vec![],
             stretches: vec![],
             pending: 0,
-            last: Last::default(),
+            last: LastKey::default(),
             streak: (usize::MAX, 0),
         }
     }
@@ -134,7 +134,7 @@ impl Merge {
     }
 
     /// Gives an input its next block (the one before in reverse).
-    pub(crate) fn feed(&mut self, input: usize, block: Option<Arc<Block>>) {
+    pub(crate) fn feed(&mut self, input: usize, block: Option<Arc<SortedBlock>>) {
         if let Some(block) = block {
             let rows = block.range(&self.options.range.0, &self.options.range.1);
             let slot = &mut self.inputs[input];
@@ -146,18 +146,18 @@ impl Merge {
     }
 
     /// Advances until output is ready or an input needs a block.
-    pub(crate) fn step(&mut self) -> Result<Step> {
+    pub(crate) fn step(&mut self) -> Result<MergeStep> {
         loop {
             let is_full = self.pending >= self.options.batch_rows || self.held.len() >= HELD_BLOCKS + self.inputs.len();
             if is_full && self.options.history.is_none() {
                 return self.flush();
             }
             if !self.needed.is_empty() {
-                return Ok(Step::Need);
+                return Ok(MergeStep::Need);
             }
             let winner = self.tree[1] as usize;
             if self.inputs.get(winner).is_none_or(|i| i.block.is_none()) {
-                return if self.pending > 0 { self.flush() } else { Ok(Step::Done) };
+                return if self.pending > 0 { self.flush() } else { Ok(MergeStep::Done) };
             }
             if self.is_last_key(winner) {
                 if self.inputs[winner].epoch == self.last.epoch {
@@ -193,15 +193,15 @@ impl Merge {
         let slot = &mut self.inputs[input];
         let Some(block) = &slot.block else { return };
         let found = match &block.epochs {
-            Epochs::Same(epoch) if *epoch > visible => None,
-            Epochs::Same(_) if slot.start == slot.end => None,
-            Epochs::Same(_) => Some(if self.options.reverse { (slot.end - 1, slot.end - 1) } else { (slot.start, slot.start) }),
-            Epochs::Each(epochs) if !self.options.reverse => {
+            BlockEpochs::Same(epoch) if *epoch > visible => None,
+            BlockEpochs::Same(_) if slot.start == slot.end => None,
+            BlockEpochs::Same(_) => Some(if self.options.reverse { (slot.end - 1, slot.end - 1) } else { (slot.start, slot.start) }),
+            BlockEpochs::Each(epochs) if !self.options.reverse => {
                 let row = (slot.start..slot.end).find(|row| epochs[*row] <= visible.0);
                 slot.start = row.unwrap_or(slot.end);
                 row.map(|row| (row, row))
             }
-            Epochs::Each(epochs) => loop {
+            BlockEpochs::Each(epochs) => loop {
                 if slot.start == slot.end {
                     break None;
                 }
@@ -267,7 +267,7 @@ impl Merge {
     fn stretch(&self, winner: usize) -> usize {
         let slot = &self.inputs[winner];
         let Some(block) = slot.block.as_deref() else { return 1 };
-        let plain = matches!(block.epochs, Epochs::Same(_)) && (block.tombstones.is_none() || self.options.keep_tombstones);
+        let plain = matches!(block.epochs, BlockEpochs::Same(_)) && (block.tombstones.is_none() || self.options.keep_tombstones);
         if !plain {
             return 1;
         }
@@ -332,7 +332,7 @@ impl Merge {
                 Some(last) if !self.options.reverse && last.slot == held && (last.start + last.len) as usize == start => {
                     last.len += rows as u32
                 }
-                _ => self.stretches.push(Stretch { slot: held, start: start as u32, len: rows as u32 }),
+                _ => self.stretches.push(RowSpan { slot: held, start: start as u32, len: rows as u32 }),
             }
         }
         self.last.place = Some((held, end_row as u32));
@@ -354,7 +354,7 @@ impl Merge {
         self.replay(input);
     }
 
-    fn flush(&mut self) -> Result<Step> {
+    fn flush(&mut self) -> Result<MergeStep> {
         if let Some((held, row)) = self.last.place.take() {
             self.last.owned = Some(self.held[held as usize].key(row as usize).to_vec());
         }
@@ -366,15 +366,15 @@ impl Merge {
             input.slot = None;
         }
         match out {
-            Some(block) => Ok(Step::Out(block)),
+            Some(block) => Ok(MergeStep::Out(block)),
             None => self.step(),
         }
     }
 
     /// The pending rows as one block.
-    fn gather(&self) -> Result<Option<Block>> {
+    fn gather(&self) -> Result<Option<SortedBlock>> {
         let Some(first) = self.stretches.first() else { return Ok(None) };
-        let slot = |s: &Stretch| &self.held[s.slot as usize];
+        let slot = |s: &RowSpan| &self.held[s.slot as usize];
         let forward = !self.options.reverse || self.stretches.iter().all(|s| s.len == 1);
         let keeps_tombstones = self.options.keep_tombstones || self.options.history.is_some();
         let any_tombstone = keeps_tombstones && self.stretches.iter().any(|s| slot(s).tombstones.is_some());
@@ -387,12 +387,16 @@ impl Merge {
             }
             return Ok(Some(block));
         }
-        let gatherer = if forward && self.pending >= self.stretches.len() * 16 { Gatherer::Slices } else { Gatherer::Rows(self.indices()) };
-        let column = |get: &dyn Fn(&Block) -> &dyn Array| -> Result<ArrayRef> {
+        let gatherer = if forward && self.pending >= self.stretches.len() * 16 {
+            GatherStrategy::Slices
+        } else {
+            GatherStrategy::Rows(self.indices())
+        };
+        let column = |get: &dyn Fn(&SortedBlock) -> &dyn Array| -> Result<ArrayRef> {
             let arrays: Vec<&dyn Array> = self.held.iter().map(|b| get(b)).collect();
             Ok(match &gatherer {
-                Gatherer::Rows(indices) => interleave(&arrays, indices)?,
-                Gatherer::Slices => {
+                GatherStrategy::Rows(indices) => interleave(&arrays, indices)?,
+                GatherStrategy::Slices => {
                     let slices: Vec<ArrayRef> =
                         self.stretches.iter().map(|s| arrays[s.slot as usize].slice(s.start as usize, s.len as usize)).collect();
                     concat(&slices.iter().map(|a| a.as_ref()).collect::<Vec<_>>())?
@@ -404,12 +408,12 @@ impl Merge {
         let columns = (0..schema.fields().len()).map(|c| column(&|b| b.rows.column(c).as_ref())).collect::<Result<_>>()?;
         let rows = block::batch(schema, columns, self.pending)?;
         let tombstones = any_tombstone.then(|| self.indices().into_iter().map(|(held, row)| self.held[held].is_tombstone(row)).collect());
-        Ok(Some(Block { keys, epochs, tombstones, rows }))
+        Ok(Some(SortedBlock { keys, epochs, tombstones, rows }))
     }
 
     /// The epochs of the pending rows. Those at or before the horizon are indistinguishable to readers, so they share one.
-    fn epochs(&self) -> Epochs {
-        let Some(horizon) = self.options.history else { return Epochs::Same(self.options.epoch) };
+    fn epochs(&self) -> BlockEpochs {
+        let Some(horizon) = self.options.history else { return BlockEpochs::Same(self.options.epoch) };
         let oldest = self.options.epoch.min(horizon);
         let of = |epoch: Epoch| if epoch > horizon { epoch.0 } else { oldest.0 };
         let mut epochs = Vec::with_capacity(self.pending);
@@ -418,8 +422,8 @@ impl Merge {
             epochs.extend((s.start as usize..(s.start + s.len) as usize).map(|row| of(block.epoch(row))));
         }
         match epochs.first() {
-            Some(first) if epochs.iter().all(|e| e == first) => Epochs::Same(Epoch(*first)),
-            _ => Epochs::Each(epochs.into()),
+            Some(first) if epochs.iter().all(|e| e == first) => BlockEpochs::Same(Epoch(*first)),
+            _ => BlockEpochs::Each(epochs.into()),
         }
     }
 
@@ -438,7 +442,7 @@ impl Merge {
     }
 }
 
-enum Gatherer {
+enum GatherStrategy {
     /// Copy whole stretches.
     Slices,
     /// Copy row by row.

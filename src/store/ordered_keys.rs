@@ -1,9 +1,9 @@
 //! Finds the next keys in key order across vnodes: one seek per vnode and source, keeping only the top candidates.
 
-use crate::block::Block;
+use crate::block::SortedBlock;
 use crate::get::load;
 use crate::levels::FilePart;
-use crate::store::Snapshot;
+use crate::store::StoreSnapshot;
 use eddyline_types::{Epoch, Result, TableId, TableKeyCodec, VNode};
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -22,7 +22,7 @@ pub struct KeyWindow {
     pub is_reversed: bool,
 }
 
-struct Selection<'w> {
+struct KeySelection<'w> {
     window: &'w KeyWindow,
     count: usize,
     /// The best keys so far, with their vnodes.
@@ -32,10 +32,16 @@ struct Selection<'w> {
     high: Bound<Vec<u8>>,
 }
 
-/// See [`Snapshot::next_keys`].
-pub(crate) async fn next_keys(snapshot: &Snapshot, table: TableId, epoch: Epoch, window: &KeyWindow, count: usize) -> Result<Vec<Vec<u8>>> {
+/// See [`StoreSnapshot::next_keys`].
+pub(crate) async fn next_keys(
+    snapshot: &StoreSnapshot,
+    table: TableId,
+    epoch: Epoch,
+    window: &KeyWindow,
+    count: usize,
+) -> Result<Vec<Vec<u8>>> {
     snapshot.check(table, epoch)?;
-    let mut selection = Selection { window, count, best: BTreeMap::new(), low: Bound::Unbounded, high: Bound::Unbounded };
+    let mut selection = KeySelection { window, count, best: BTreeMap::new(), low: Bound::Unbounded, high: Bound::Unbounded };
     // The oldest files are the largest, so searching them first prunes most other keys.
     for part in snapshot.levels().table(table).iter().flat_map(|files| files.chains.iter().rev().flatten()) {
         selection.search_file(table, part).await?;
@@ -53,7 +59,7 @@ pub(crate) async fn next_keys(snapshot: &Snapshot, table: TableId, epoch: Epoch,
     Ok(keys)
 }
 
-impl Selection<'_> {
+impl KeySelection<'_> {
     /// The window's vnodes between two table keys.
     fn vnodes(&self, first: &[u8], last: &[u8]) -> Range<VNode> {
         let (own, vnode) = (&self.window.vnodes, TableKeyCodec::vnode_of_key);
@@ -81,7 +87,7 @@ impl Selection<'_> {
     }
 
     /// Takes a block's keys in the vnode that was entered. `false`: the next block has no better one.
-    fn search(&mut self, block: &Block, vnode: VNode) -> bool {
+    fn search(&mut self, block: &SortedBlock, vnode: VNode) -> bool {
         let mut rows = block.range(&self.low, &self.high);
         while let Some(row) = if self.window.is_reversed { rows.next_back() } else { rows.next() } {
             let key = &block.key(row)[VNODE_BYTES..];

@@ -5,7 +5,7 @@
 //! the bottom: when all younger runs together outgrow the oldest one, everything merges, which bounds dead bytes to about the live ones.
 //! A large file that overlaps no other input is moved without a rewrite, so cold tables add no write amplification.
 
-use eddyline_protocol::{SstInfo, Version};
+use eddyline_protocol::{SstInfo, StoreVersion};
 use eddyline_types::{Epoch, TableId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ const SMALL_FAN_IN: usize = 8;
 const FAN_IN: usize = 4;
 
 /// Runs that one compaction merges: each costs memory and comparisons.
-const MOST_RUNS: usize = 64;
+const MAX_RUNS: usize = 64;
 
 /// One compaction.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Task {
+pub(crate) struct CompactionTask {
     /// Input runs, newest first. Within a run, each table's files are sorted and disjoint.
     pub merged: Vec<Vec<Arc<SstInfo>>>,
     /// Files that only change their level.
@@ -39,24 +39,24 @@ pub(crate) struct Task {
     pub beside: Vec<Arc<SstInfo>>,
 }
 
-struct Run {
+struct SortedRun {
     level: usize,
     files: Vec<Arc<SstInfo>>,
     bytes: u64,
 }
 
-impl Run {
+impl SortedRun {
     fn newest(&self) -> Option<Epoch> {
         self.files.iter().map(|f| f.epochs.1).max()
     }
 }
 
 /// The most useful task, or `None` if none is needed. `file_bytes` is the target file size; `all` compacts until one run is left.
-pub(crate) fn pick(version: &Version, file_bytes: u64, all: bool) -> Option<Task> {
+pub(crate) fn pick(version: &StoreVersion, file_bytes: u64, all: bool) -> Option<CompactionTask> {
     let dropped: BTreeSet<TableId> = version.dropped.iter().copied().collect();
     let deleted: Vec<_> = version.files().filter(|f| f.tables.iter().all(|t| dropped.contains(&t.table))).cloned().collect();
     if !deleted.is_empty() {
-        return Some(Task { deleted, ..Task::default() });
+        return Some(CompactionTask { deleted, ..CompactionTask::default() });
     }
     let runs = runs(version);
     let smallest = (file_bytes / SMALLEST_CLASS).max(1);
@@ -68,12 +68,12 @@ pub(crate) fn pick(version: &Version, file_bytes: u64, all: bool) -> Option<Task
 }
 
 /// Whether all that is not newer than `epoch` is in the oldest run.
-pub(crate) fn is_one_run(version: &Version, epoch: Epoch) -> bool {
+pub(crate) fn is_one_run(version: &StoreVersion, epoch: Epoch) -> bool {
     runs(version).split_last().is_none_or(|(_, young)| young.iter().flat_map(|r| &r.files).all(|f| f.epochs.0 > epoch))
 }
 
-fn runs(version: &Version) -> Vec<Run> {
-    let run = |level, files: Vec<Arc<SstInfo>>| Run { level, bytes: files.iter().map(|f| f.size_bytes).sum(), files };
+fn runs(version: &StoreVersion) -> Vec<SortedRun> {
+    let run = |level, files: Vec<Arc<SstInfo>>| SortedRun { level, bytes: files.iter().map(|f| f.size_bytes).sum(), files };
     let mut runs = vec![];
     for (level, files) in version.levels.iter().enumerate().filter(|(_, files)| !files.is_empty()) {
         if level == 0 {
@@ -91,8 +91,8 @@ fn class(bytes: u64, smallest: u64) -> u32 {
 }
 
 /// How many runs from the young end to merge because one class is full.
-fn young_runs(runs: &[Run], smallest: u64) -> Option<usize> {
-    let class = |run: &Run| class(run.bytes, smallest);
+fn young_runs(runs: &[SortedRun], smallest: u64) -> Option<usize> {
+    let class = |run: &SortedRun| class(run.bytes, smallest);
     let highest = runs.iter().map(class).max()?;
     (0..=highest).find_map(|limit| {
         let window = runs.iter().take_while(|r| class(r) <= limit).count();
@@ -102,7 +102,7 @@ fn young_runs(runs: &[Run], smallest: u64) -> Option<usize> {
 }
 
 /// All runs, when the younger ones together are larger than the oldest.
-fn all_runs(runs: &[Run], smallest: u64) -> Option<usize> {
+fn all_runs(runs: &[SortedRun], smallest: u64) -> Option<usize> {
     let (oldest, young) = runs.split_last()?;
     let bytes: u64 = young.iter().map(|r| r.bytes).sum();
     let fan_in = if oldest.bytes < smallest { SMALL_FAN_IN } else { FAN_IN };
@@ -110,12 +110,12 @@ fn all_runs(runs: &[Run], smallest: u64) -> Option<usize> {
 }
 
 /// Merges levels 0 and 1 when level 0 needs compaction and no level is free, which the size classes make very unlikely.
-fn no_slot(runs: &[Run]) -> Option<usize> {
+fn no_slot(runs: &[SortedRun]) -> Option<usize> {
     let young = runs.iter().take_while(|r| r.level <= 1).count();
     (young > SMALL_FAN_IN && runs[young - 1].level == 1).then_some(young)
 }
 
-fn task(version: &Version, runs: &[Run], mut count: usize, file_bytes: u64) -> Task {
+fn task(version: &StoreVersion, runs: &[SortedRun], mut count: usize, file_bytes: u64) -> CompactionTask {
     // Level 0 merges into the free level above the next run; if there is none, that run joins.
     let level = loop {
         let oldest = &runs[count - 1];
@@ -130,7 +130,7 @@ fn task(version: &Version, runs: &[Run], mut count: usize, file_bytes: u64) -> T
     };
     let (young, rest) = runs.split_at(count);
     // What is newest stays in level 0, above the output.
-    let mut waiting = young.iter().take_while(|r| r.level == 0).count().min(count.saturating_sub(MOST_RUNS));
+    let mut waiting = young.iter().take_while(|r| r.level == 0).count().min(count.saturating_sub(MAX_RUNS));
     // Merged rows all get the newest epoch among them, also those that another node's file of this epoch supersedes.
     while waiting > 0 && young[waiting - 1].newest() == young[waiting].newest() {
         waiting -= 1;
@@ -142,7 +142,8 @@ fn task(version: &Version, runs: &[Run], mut count: usize, file_bytes: u64) -> T
             && file.tables.iter().all(|t| !version.dropped.contains(&t.table))
             && files.iter().all(|other| other.object == file.object || !overlap(file, other))
     };
-    let mut task = Task { level: level as u32, older: rest.iter().flat_map(|r| r.files.clone()).collect(), ..Task::default() };
+    let mut task =
+        CompactionTask { level: level as u32, older: rest.iter().flat_map(|r| r.files.clone()).collect(), ..CompactionTask::default() };
     for run in inputs {
         let (kept, merged): (Vec<_>, Vec<_>) = run.files.iter().cloned().partition(|f| alone(f));
         if !merged.is_empty() {
@@ -162,18 +163,18 @@ fn task(version: &Version, runs: &[Run], mut count: usize, file_bytes: u64) -> T
 }
 
 /// Rewrites, in the same level, a file whose rows mostly belong to dropped tables.
-fn mostly_dropped(version: &Version, dropped: &BTreeSet<TableId>) -> Option<Task> {
+fn mostly_dropped(version: &StoreVersion, dropped: &BTreeSet<TableId>) -> Option<CompactionTask> {
     let dead = |f: &SstInfo| f.tables.iter().filter(|t| dropped.contains(&t.table)).map(|t| t.rows).sum::<u64>() * 2 > f.rows;
     let (level, file) =
         version.levels.iter().enumerate().skip(1).flat_map(|(l, files)| files.iter().map(move |f| (l, f))).find(|(_, f)| dead(f))?;
     let others =
         |range: std::ops::Range<usize>| version.levels[range].iter().flatten().filter(|f| f.object != file.object).cloned().collect();
-    Some(Task {
+    Some(CompactionTask {
         merged: vec![vec![file.clone()]],
         level: level as u32,
         older: others(level + 1..version.levels.len()),
         beside: others(level..level + 1),
-        ..Task::default()
+        ..CompactionTask::default()
     })
 }
 
@@ -195,11 +196,11 @@ mod tests {
         SstInfo { object: name.into(), size_bytes: size, rows: 10, tombstones: 0, tables, epochs: (Epoch(1), Epoch(1)) }
     }
 
-    fn version(files: Vec<(u32, SstInfo)>) -> Version {
-        Version::default().apply(&VersionDelta { added: files, ..Default::default() }).unwrap()
+    fn version(files: Vec<(u32, SstInfo)>) -> StoreVersion {
+        StoreVersion::default().apply(&VersionDelta { added: files, ..Default::default() }).unwrap()
     }
 
-    fn names(task: &Task) -> Vec<Vec<&str>> {
+    fn names(task: &CompactionTask) -> Vec<Vec<&str>> {
         task.merged.iter().map(|run| run.iter().map(|f| f.object.as_str()).collect()).collect()
     }
 
@@ -219,8 +220,8 @@ mod tests {
         let mut files: Vec<_> = (0..200).map(|i| (0, at(i, 2 + i))).collect();
         files.push((30, file("old", MB, 1, (0, 9))));
         let task = pick(&version(files.clone()), 64 * MB, false).unwrap();
-        assert_eq!((task.level, task.merged.len()), (30, MOST_RUNS));
-        assert_eq!((names(&task)[0][0], names(&task)[MOST_RUNS - 2][0], names(&task)[MOST_RUNS - 1][0]), ("f62", "f0", "old"));
+        assert_eq!((task.level, task.merged.len()), (30, MAX_RUNS));
+        assert_eq!((names(&task)[0][0], names(&task)[MAX_RUNS - 2][0], names(&task)[MAX_RUNS - 1][0]), ("f62", "f0", "old"));
         // What several nodes have written in one epoch stays together.
         files[63].1 = at(63, 64);
         files[64].1 = at(64, 64);
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn all_means_all() {
+    fn full_compaction_takes_every_run() {
         let v = version(vec![(0, file("a", MB, 1, (0, 9))), (30, file("b", 900 * MB, 1, (0, 9)))]);
         assert_eq!(pick(&v, 64 * MB, false), None);
         assert_eq!(names(&pick(&v, 64 * MB, true).unwrap()), [["a"], ["b"]]);

@@ -1,11 +1,11 @@
 //! Reads by the first columns of keys: all rows of many prefixes at once, each block loaded once.
 
-use crate::block::Block;
+use crate::block::SortedBlock;
 use crate::filter;
 use crate::get::{gather, load};
 use crate::levels::FilePart;
 use crate::source::check_schema;
-use crate::store::Snapshot;
+use crate::store::StoreSnapshot;
 use arrow::array::{Array, BinaryArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use eddyline_types::{Epoch, Result, TableId};
@@ -13,26 +13,26 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// The versions of rows that were found, from the newest source to the oldest.
-struct Candidates<'a> {
+struct PrefixMatches<'a> {
     prefixes: &'a BinaryArray,
     epoch: Epoch,
-    blocks: Vec<Arc<Block>>,
+    blocks: Vec<Arc<SortedBlock>>,
     /// Block and row.
     rows: Vec<(usize, usize)>,
     /// Further blocks that may be read; `None`: there were too many.
     room: Option<usize>,
 }
 
-/// See [`Snapshot::get_prefixes`].
+/// See [`StoreSnapshot::get_prefixes`].
 pub(crate) async fn prefixes(
-    snapshot: &Snapshot,
+    snapshot: &StoreSnapshot,
     table: TableId,
     epoch: Epoch,
     prefixes: &BinaryArray,
     max_blocks: usize,
 ) -> Result<Option<RecordBatch>> {
     let stored = snapshot.check(table, epoch)?;
-    let mut found = Candidates { prefixes, epoch, blocks: vec![], rows: vec![], room: Some(max_blocks) };
+    let mut found = PrefixMatches { prefixes, epoch, blocks: vec![], rows: vec![], room: Some(max_blocks) };
     if let Some(buffer) = snapshot.buffer(table) {
         buffer.newest_first(epoch).for_each(|block| found.search(block, 0..prefixes.len()));
     }
@@ -48,9 +48,9 @@ pub(crate) async fn prefixes(
     gather(&found.blocks, &rows, &stored, None).map(Some)
 }
 
-impl Candidates<'_> {
+impl PrefixMatches<'_> {
     /// Finds the rows of some of the prefixes in a block.
-    fn search(&mut self, block: &Arc<Block>, prefixes: Range<usize>) {
+    fn search(&mut self, block: &Arc<SortedBlock>, prefixes: Range<usize>) {
         let (before, number) = (self.rows.len(), self.blocks.len());
         let mut row = 0;
         for prefix in prefixes {

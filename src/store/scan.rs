@@ -1,9 +1,9 @@
 //! Range scans of a snapshot: which blocks take part, and the merge over them as a stream of batches.
 
-use crate::block::Block;
+use crate::block::SortedBlock;
 use crate::merge::MergeOptions;
-use crate::source::{FileChain, KEEP_BLOCKS, MergeReader, Source, shown};
-use crate::store::{ScanOptions, Snapshot};
+use crate::source::{BlockSource, FileChain, KEEP_BLOCKS, MergeReader, project_block};
+use crate::store::{ScanOptions, StoreSnapshot};
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_types::{Epoch, Error, Result, TableId};
@@ -16,9 +16,9 @@ use std::sync::Arc;
 /// Approximate number of rows per batch.
 const BATCH_ROWS: usize = 4096;
 
-/// See [`Snapshot::scan`].
-pub(crate) fn scan(snapshot: Snapshot, table: TableId, epoch: Epoch, options: ScanOptions) -> BoxStream<'static, Result<RecordBatch>> {
-    let scan = match Scan::start(&snapshot, table, epoch, options) {
+/// See [`StoreSnapshot::scan`].
+pub(crate) fn scan(snapshot: StoreSnapshot, table: TableId, epoch: Epoch, options: ScanOptions) -> BoxStream<'static, Result<RecordBatch>> {
+    let scan = match RangeScan::start(&snapshot, table, epoch, options) {
         Ok(Some(scan)) => scan,
         Ok(None) => return Box::pin(futures::stream::empty()),
         Err(error) => return Box::pin(futures::stream::once(std::future::ready(Err(error)))),
@@ -35,16 +35,16 @@ pub(crate) fn scan(snapshot: Snapshot, table: TableId, epoch: Epoch, options: Sc
     stream.boxed()
 }
 
-struct Scan {
+struct RangeScan {
     reader: MergeReader,
     schema: SchemaRef,
     with_keys: bool,
     left: usize,
 }
 
-impl Scan {
+impl RangeScan {
     /// `None` if the result is known to be empty.
-    fn start(snapshot: &Snapshot, table: TableId, epoch: Epoch, options: ScanOptions) -> Result<Option<Scan>> {
+    fn start(snapshot: &StoreSnapshot, table: TableId, epoch: Epoch, options: ScanOptions) -> Result<Option<RangeScan>> {
         let stored = snapshot.check(table, epoch)?;
         let mut schema = match &options.columns {
             None => stored.clone(),
@@ -71,7 +71,7 @@ impl Scan {
             epoch,
             history: None,
         };
-        Ok(Some(Scan { reader: MergeReader::new(sources, merge), schema, with_keys: options.with_keys, left }))
+        Ok(Some(RangeScan { reader: MergeReader::new(sources, merge), schema, with_keys: options.with_keys, left }))
     }
 
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
@@ -90,7 +90,13 @@ impl Scan {
     }
 }
 
-fn memory_sources(snapshot: &Snapshot, table: TableId, stored: &SchemaRef, epoch: Epoch, options: &ScanOptions) -> Result<Vec<Source>> {
+fn memory_sources(
+    snapshot: &StoreSnapshot,
+    table: TableId,
+    stored: &SchemaRef,
+    epoch: Epoch,
+    options: &ScanOptions,
+) -> Result<Vec<BlockSource>> {
     let Some(buffer) = snapshot.buffer(table) else { return Ok(vec![]) };
     let mut sources = vec![];
     for (_, blocks) in buffer.epochs.range(..=epoch).rev() {
@@ -104,10 +110,10 @@ fn memory_sources(snapshot: &Snapshot, table: TableId, stored: &SchemaRef, epoch
                 if rows.is_empty() {
                     continue;
                 }
-                ready.push_back(shown(block, options.columns.as_deref(), stored)?);
+                ready.push_back(project_block(block, options.columns.as_deref(), stored)?);
             }
             if !ready.is_empty() {
-                sources.push(Source::Memory(ready));
+                sources.push(BlockSource::Memory(ready));
             }
         }
     }
@@ -115,10 +121,10 @@ fn memory_sources(snapshot: &Snapshot, table: TableId, stored: &SchemaRef, epoch
 }
 
 /// Chains the disjoint blocks of one epoch (shards own vnode ranges), so that the merge has fewer inputs.
-pub(crate) fn chains(blocks: &[Arc<Block>]) -> Vec<Vec<Arc<Block>>> {
-    let mut sorted: Vec<&Arc<Block>> = blocks.iter().filter(|b| b.len() > 0).collect();
+pub(crate) fn chains(blocks: &[Arc<SortedBlock>]) -> Vec<Vec<Arc<SortedBlock>>> {
+    let mut sorted: Vec<&Arc<SortedBlock>> = blocks.iter().filter(|b| b.len() > 0).collect();
     sorted.sort_by(|a, b| a.key(0).cmp(b.key(0)));
-    let mut chains: Vec<Vec<Arc<Block>>> = vec![];
+    let mut chains: Vec<Vec<Arc<SortedBlock>>> = vec![];
     for block in sorted {
         let fits = chains.iter_mut().find(|chain| chain.last().is_some_and(|last| last.key(last.len() - 1) < block.key(0)));
         match fits {
@@ -129,7 +135,7 @@ pub(crate) fn chains(blocks: &[Arc<Block>]) -> Vec<Vec<Arc<Block>>> {
     chains
 }
 
-fn file_sources(snapshot: &Snapshot, table: TableId, stored: &SchemaRef, options: &ScanOptions) -> Vec<Source> {
+fn file_sources(snapshot: &StoreSnapshot, table: TableId, stored: &SchemaRef, options: &ScanOptions) -> Vec<BlockSource> {
     let Some(files) = snapshot.levels().table(table) else { return vec![] };
     let columns: Option<Arc<[usize]>> = options.columns.as_deref().map(Arc::from);
     let mut sources = vec![];
@@ -141,7 +147,7 @@ fn file_sources(snapshot: &Snapshot, table: TableId, stored: &SchemaRef, options
         if options.reverse {
             files.make_contiguous().reverse();
         }
-        sources.push(Source::Files(Box::new(FileChain {
+        sources.push(BlockSource::Files(Box::new(FileChain {
             table,
             files,
             range: options.range.clone(),
@@ -149,7 +155,7 @@ fn file_sources(snapshot: &Snapshot, table: TableId, stored: &SchemaRef, options
             schema: Some(stored.clone()),
             reverse: options.reverse,
             ahead: 1,
-            most_ahead: crate::source::MOST_BLOCKS,
+            max_ahead: crate::source::MAX_REQUEST_BLOCKS,
             keep: KEEP_BLOCKS,
             ready: VecDeque::new(),
             current: None,

@@ -1,8 +1,8 @@
 //! Where a merge's blocks come from: the shared buffer or a chain of files; and the loop that feeds the merge.
 
-use crate::block::{self, Block};
-use crate::merge::{Merge, MergeOptions, Step};
-use crate::sst::read::{Section, SstFile};
+use crate::block::{self, SortedBlock};
+use crate::merge::{BlockMerger, MergeOptions, MergeStep};
+use crate::sst::read::{SstFile, SstSection};
 use arrow::array::{RecordBatch, new_null_array};
 use arrow::datatypes::{FieldRef, SchemaRef};
 use eddyline_types::{Error, Result, TableId};
@@ -12,23 +12,23 @@ use std::sync::Arc;
 
 /// Bytes that one request of a long scan reads.
 const READ_BYTES: u64 = 1 << 20;
-pub(crate) const MOST_BLOCKS: usize = 256;
+pub(crate) const MAX_REQUEST_BLOCKS: usize = 256;
 /// Blocks of one chain that a scan puts into the cache.
 pub(crate) const KEEP_BLOCKS: usize = 16;
 
 /// One sorted input of a merge.
-pub(crate) enum Source {
+pub(crate) enum BlockSource {
     /// Blocks in memory, in order of reading.
-    Memory(VecDeque<Arc<Block>>),
+    Memory(VecDeque<Arc<SortedBlock>>),
     /// Sorted, disjoint files of one table.
     Files(Box<FileChain>),
 }
 
-impl Source {
-    async fn next(&mut self) -> Result<Option<Arc<Block>>> {
+impl BlockSource {
+    async fn next(&mut self) -> Result<Option<Arc<SortedBlock>>> {
         match self {
-            Source::Memory(blocks) => Ok(blocks.pop_front()),
-            Source::Files(chain) => chain.next().await,
+            BlockSource::Memory(blocks) => Ok(blocks.pop_front()),
+            BlockSource::Files(chain) => chain.next().await,
         }
     }
 }
@@ -47,15 +47,15 @@ pub(crate) struct FileChain {
     /// Blocks of the next request, doubled each time.
     pub ahead: usize,
     /// Limit of `ahead`. It counts blocks, because they are held decoded.
-    pub most_ahead: usize,
+    pub max_ahead: usize,
     /// Number of blocks to cache. The rest of a long scan decodes only the wanted columns and bypasses the cache.
     pub keep: usize,
-    pub ready: VecDeque<Arc<Block>>,
-    pub current: Option<(Arc<SstFile>, Arc<Section>, Range<usize>)>,
+    pub ready: VecDeque<Arc<SortedBlock>>,
+    pub current: Option<(Arc<SstFile>, Arc<SstSection>, Range<usize>)>,
 }
 
 impl FileChain {
-    async fn next(&mut self) -> Result<Option<Arc<Block>>> {
+    async fn next(&mut self) -> Result<Option<Arc<SortedBlock>>> {
         loop {
             if let Some(block) = self.ready.pop_front() {
                 return Ok(Some(block));
@@ -69,7 +69,7 @@ impl FileChain {
         }
     }
 
-    async fn open(&self, file: Arc<SstFile>) -> Result<Option<(Arc<SstFile>, Arc<Section>, Range<usize>)>> {
+    async fn open(&self, file: Arc<SstFile>) -> Result<Option<(Arc<SstFile>, Arc<SstSection>, Range<usize>)>> {
         let Some(section) = file.section(self.table).await? else { return Ok(None) };
         if let Some(schema) = &self.schema {
             check_schema(self.table, &file, &section, schema)?;
@@ -82,7 +82,7 @@ impl FileChain {
     async fn fill(&mut self) -> Result<()> {
         let Some((file, section, left)) = &mut self.current else { return Ok(()) };
         let schema = self.schema.as_ref().unwrap_or(&section.schema);
-        let wanted = |block: Arc<Block>| shown(block, self.columns.as_deref(), schema);
+        let wanted = |block: Arc<SortedBlock>| project_block(block, self.columns.as_deref(), schema);
         let first = if self.reverse { left.end - 1 } else { left.start };
         if let Some(block) = file.cached_block(section, first) {
             *left = if self.reverse { left.start..first } else { first + 1..left.end };
@@ -102,7 +102,7 @@ impl FileChain {
         };
         let numbers = if self.reverse { left.end - count..left.end } else { left.start..left.start + count };
         *left = if self.reverse { left.start..numbers.start } else { numbers.end..left.end };
-        self.ahead = (self.ahead * 2).min(self.most_ahead);
+        self.ahead = (self.ahead * 2).min(self.max_ahead);
         let mut blocks = vec![];
         if self.keep > 0 {
             self.keep = self.keep.saturating_sub(count);
@@ -121,9 +121,9 @@ impl FileChain {
                 blocks.push(match (&self.columns, &places) {
                     (Some(columns), Some(places)) if places.contains(&usize::MAX) => {
                         let rows = spread(&block.rows, places, &Arc::new(schema.project(columns)?))?;
-                        Arc::new(Block { rows, ..block })
+                        Arc::new(SortedBlock { rows, ..block })
                     }
-                    (None, _) => shown(Arc::new(block), None, schema)?,
+                    (None, _) => project_block(Arc::new(block), None, schema)?,
                     _ => Arc::new(block),
                 });
             }
@@ -137,7 +137,7 @@ impl FileChain {
 }
 
 /// The wanted columns of a block (`None`: all) of a table with the given schema.
-pub(crate) fn shown(block: Arc<Block>, columns: Option<&[usize]>, schema: &SchemaRef) -> Result<Arc<Block>> {
+pub(crate) fn project_block(block: Arc<SortedBlock>, columns: Option<&[usize]>, schema: &SchemaRef) -> Result<Arc<SortedBlock>> {
     let there = block.rows.num_columns();
     let rows = match columns {
         None if there == schema.fields().len() => return Ok(block),
@@ -145,7 +145,7 @@ pub(crate) fn shown(block: Arc<Block>, columns: Option<&[usize]>, schema: &Schem
         Some(columns) if columns.iter().all(|c| *c < there) => block.rows.project(columns)?,
         Some(columns) => spread(&block.rows, columns, &Arc::new(schema.project(columns)?))?,
     };
-    Ok(Arc::new(Block { keys: block.keys.clone(), epochs: block.epochs.clone(), tombstones: block.tombstones.clone(), rows }))
+    Ok(Arc::new(SortedBlock { keys: block.keys.clone(), epochs: block.epochs.clone(), tombstones: block.tombstones.clone(), rows }))
 }
 
 /// Selects columns by position. Columns that were added later are NULL.
@@ -158,7 +158,7 @@ fn spread(rows: &RecordBatch, places: &[usize], schema: &SchemaRef) -> Result<Re
 }
 
 /// A file's schema must be a prefix of its table's schema.
-pub(crate) fn check_schema(table: TableId, file: &SstFile, section: &Section, schema: &SchemaRef) -> Result<()> {
+pub(crate) fn check_schema(table: TableId, file: &SstFile, section: &SstSection, schema: &SchemaRef) -> Result<()> {
     let types = |s: &SchemaRef| s.fields().iter().map(|f| f.data_type().clone()).collect::<Vec<_>>();
     if section.schema.fields() != schema.fields() && !types(schema).starts_with(&types(&section.schema)) {
         return Err(Error::corruption(format!("object \"{}\" has other columns for table {table} than its definition", file.info.object)));
@@ -168,22 +168,22 @@ pub(crate) fn check_schema(table: TableId, file: &SstFile, section: &Section, sc
 
 /// A merge with its sources.
 pub(crate) struct MergeReader {
-    merge: Merge,
-    sources: Vec<Source>,
+    merge: BlockMerger,
+    sources: Vec<BlockSource>,
 }
 
 impl MergeReader {
-    pub(crate) fn new(sources: Vec<Source>, options: MergeOptions) -> Self {
-        MergeReader { merge: Merge::new(sources.len(), options), sources }
+    pub(crate) fn new(sources: Vec<BlockSource>, options: MergeOptions) -> Self {
+        MergeReader { merge: BlockMerger::new(sources.len(), options), sources }
     }
 
     /// The next rows, not empty; `None` at the end.
-    pub(crate) async fn next(&mut self) -> Result<Option<Block>> {
+    pub(crate) async fn next(&mut self) -> Result<Option<SortedBlock>> {
         loop {
             match self.merge.step()? {
-                Step::Out(block) => return Ok(Some(block)),
-                Step::Done => return Ok(None),
-                Step::Need => self.feed().await?,
+                MergeStep::Out(block) => return Ok(Some(block)),
+                MergeStep::Done => return Ok(None),
+                MergeStep::Need => self.feed().await?,
             }
         }
     }
@@ -196,7 +196,7 @@ impl MergeReader {
             return Ok(());
         }
         // At the start every input needs a block: read them concurrently.
-        let mut wanted: Vec<(usize, &mut Source)> = self.sources.iter_mut().enumerate().filter(|(i, _)| needed.contains(i)).collect();
+        let mut wanted: Vec<(usize, &mut BlockSource)> = self.sources.iter_mut().enumerate().filter(|(i, _)| needed.contains(i)).collect();
         let blocks = futures::future::join_all(wanted.iter_mut().map(|(_, source)| source.next())).await;
         let inputs: Vec<usize> = wanted.iter().map(|(i, _)| *i).collect();
         for (input, block) in inputs.into_iter().zip(blocks) {

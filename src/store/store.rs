@@ -1,24 +1,24 @@
 //! The store's handle: what operators, readers and meta call.
 //!
-//! One lock guards the current version and the shared buffer; it is never held over I/O. Readers take both at once as a [`Snapshot`]
+//! One lock guards the current version and the shared buffer; it is never held over I/O. Readers take both at once as a [`StoreSnapshot`]
 //! and then need no lock. The store decides nothing about commits: whoever calls it does.
 
-use crate::block::{self, Block, Epochs};
-use crate::buffer::{Buffers, SharedBuffer, TableBuffer};
-use crate::cache::Cache;
-use crate::compactions::Compactions;
-use crate::history::History;
-use crate::levels::Levels;
-use crate::pending::Pending;
-use crate::upload::{self, Sizes, UploadTable};
+use crate::block::{self, BlockEpochs, SortedBlock};
+use crate::buffer::{SharedBuffer, TableBuffer, TableBuffers};
+use crate::cache::BlockCache;
+use crate::compaction_tracker::CompactionTracker;
+use crate::history::HistoryRetention;
+use crate::levels::OpenVersion;
+use crate::pending::PendingCompaction;
+use crate::upload::{self, SstOptions, UploadTable};
 use crate::{backup, compact, garbage, picker};
 use arrow::array::{BinaryArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_env::{clock, random, spawn};
-use eddyline_objects::Objects;
-use eddyline_protocol::fence::FileWriter;
-use eddyline_protocol::{SstInfo, TableDesc, TableWrite, Version, VersionDelta};
+use eddyline_objects::ObjectStorage;
+use eddyline_protocol::fence::SstOrigin;
+use eddyline_protocol::{SstInfo, StoreVersion, TableDesc, TableWrite, VersionDelta};
 use eddyline_types::{Epoch, Error, Result, TableId};
 use futures::stream::BoxStream;
 use parking_lot::Mutex;
@@ -79,22 +79,22 @@ impl Default for StoreConfig {
 const ADMIT_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Sorted runs that a table may have before its writers are throttled.
-const FREE_FILES: usize = 32;
+const UNTHROTTLED_RUNS: usize = 32;
 /// The write delay per excess run, and its maximum.
 const DELAY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(500));
 
 /// A handle to the LSM state store. Cheap to clone.
 #[derive(Clone)]
 pub struct Store {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) inner: Arc<StoreInner>,
 }
 
-pub(crate) struct Inner {
-    pub objects: Objects,
+pub(crate) struct StoreInner {
+    pub objects: ObjectStorage,
     pub config: StoreConfig,
-    pub cache: Cache,
-    pub pending: Pending,
-    state: Mutex<State>,
+    pub cache: BlockCache,
+    pub pending: PendingCompaction,
+    state: Mutex<StoreState>,
     /// Notified when the buffer shrinks.
     admitted: Notify,
     /// The newest version.
@@ -103,59 +103,59 @@ pub(crate) struct Inner {
     pub closing: Arc<AtomicBool>,
     /// Held by every encoder on a blocking thread.
     encoders: Arc<()>,
-    pub compactions: Compactions,
-    pub history: History,
+    pub compactions: CompactionTracker,
+    pub history: HistoryRetention,
     /// Files that other nodes may still read.
     pub dead: garbage::DeadFiles,
-    pub backups: backup::Needed,
+    pub backups: backup::BackupFileCache,
 }
 
-struct State {
-    levels: Arc<Levels>,
+struct StoreState {
+    levels: Arc<OpenVersion>,
     tables: Arc<BTreeMap<TableId, SchemaRef>>,
     /// Prefix filter lengths of tables that are read by key prefix.
     prefixes: Arc<BTreeMap<TableId, usize>>,
     buffer: SharedBuffer,
     /// Versions that readers may still hold.
-    pins: Vec<Weak<Levels>>,
+    pins: Vec<Weak<OpenVersion>>,
 }
 
 /// A pinned view of the store: a version and the shared buffer at one moment. Files of the version are not deleted while it lives.
 #[derive(Clone)]
-pub struct Snapshot {
-    levels: Arc<Levels>,
+pub struct StoreSnapshot {
+    levels: Arc<OpenVersion>,
     tables: Arc<BTreeMap<TableId, SchemaRef>>,
-    buffers: Buffers,
-    /// It is read below the committed epoch: see [`Snapshot::at`].
+    buffers: TableBuffers,
+    /// It is read below the committed epoch: see [`StoreSnapshot::at`].
     pub(crate) is_past: bool,
 }
 
 impl Store {
     /// Opens a store over an object store, reading `version` (from meta's state). Does no I/O beyond what is needed to use it.
-    pub async fn open(objects: Objects, config: StoreConfig, version: Arc<Version>) -> Result<Self> {
+    pub async fn open(objects: ObjectStorage, config: StoreConfig, version: Arc<StoreVersion>) -> Result<Self> {
         // Export the counter at 0, so that alerts see its first increase.
         metrics::counter!("eddyline_store_write_stalls_total").increment(0);
-        let cache = Cache::new(config.block_cache_bytes);
-        let levels = Arc::new(Levels::open(version, None, &objects, &cache));
+        let cache = BlockCache::new(config.block_cache_bytes);
+        let levels = Arc::new(OpenVersion::open(version, None, &objects, &cache));
         let mut buffer = SharedBuffer::default();
         for (table, epoch) in &levels.version.committed {
             buffer.committed(*table, *epoch);
         }
-        let state = State { levels, tables: Arc::default(), prefixes: Arc::default(), buffer, pins: vec![] };
-        let inner = Inner {
+        let state = StoreState { levels, tables: Arc::default(), prefixes: Arc::default(), buffer, pins: vec![] };
+        let inner = StoreInner {
             objects,
             config,
             cache,
-            pending: Pending::default(),
+            pending: PendingCompaction::default(),
             state: Mutex::new(state),
             admitted: Notify::new(),
             installed: watch::channel(0).0,
             closing: Arc::default(),
             encoders: Arc::default(),
-            compactions: Compactions::default(),
-            history: History::default(),
+            compactions: CompactionTracker::default(),
+            history: HistoryRetention::default(),
             dead: garbage::DeadFiles::default(),
-            backups: backup::Needed::default(),
+            backups: backup::BackupFileCache::default(),
         };
         Ok(Store { inner: Arc::new(inner) })
     }
@@ -182,7 +182,7 @@ impl Store {
             return Ok(());
         }
         let tombstones = write.tombstones.map(|t| t.values().clone()).filter(|t| t.count_set_bits() > 0);
-        let block = Block { keys: write.keys, epochs: Epochs::Same(epoch), tombstones, rows: write.rows };
+        let block = SortedBlock { keys: write.keys, epochs: BlockEpochs::Same(epoch), tombstones, rows: write.rows };
         let mut state = self.inner.state.lock();
         let schema = state.tables.get(&write.table).ok_or_else(|| unknown(write.table))?;
         if schema.fields() != block.rows.schema().fields() {
@@ -209,13 +209,13 @@ impl Store {
     /// Whether compaction should run without pauses: there is a backlog, or a full compaction was requested.
     pub fn is_behind(&self) -> bool {
         let waiting = self.inner.state.lock().levels.version.levels.first().map_or(0, Vec::len);
-        waiting > FREE_FILES || self.inner.compactions.all_wanted()
+        waiting > UNTHROTTLED_RUNS || self.inner.compactions.is_full_requested()
     }
 
     /// Waits until the compaction backlog is close to throttling writers.
-    pub async fn crowded(&self) {
+    pub async fn wait_for_backlog(&self) {
         let mut versions = self.versions();
-        while self.inner.state.lock().levels.version.levels.first().map_or(0, Vec::len) <= FREE_FILES / 2 {
+        while self.inner.state.lock().levels.version.levels.first().map_or(0, Vec::len) <= UNTHROTTLED_RUNS / 2 {
             if versions.changed().await.is_err() {
                 return std::future::pending().await;
             }
@@ -226,7 +226,7 @@ impl Store {
     fn debt(&self, tables: &[TableId]) -> usize {
         let levels = self.inner.state.lock().levels.clone();
         let runs = tables.iter().filter_map(|t| levels.table(*t)).map(|files| files.chains.len()).max();
-        runs.unwrap_or(0).saturating_sub(FREE_FILES)
+        runs.unwrap_or(0).saturating_sub(UNTHROTTLED_RUNS)
     }
 
     /// Throttles a writer between epochs. Waits up to a deadline while the shared buffer is over its limit, and in proportion to the compaction
@@ -264,15 +264,15 @@ impl Store {
     /// Several uploads of a table may run at once, in increasing epochs; their deltas must be committed in that order. When one fails,
     /// those after it fail too, and a later one takes the rows of all of them.
     pub async fn upload(&self, tables: &[TableId], epoch: Epoch) -> Result<VersionDelta> {
-        self.upload_patiently(tables, epoch, |_, _| None).await
+        self.upload_with_retries(tables, epoch, |_, _| None).await
     }
 
     /// [`Store::upload`] that retries failed puts. The callback gets the error and the failure count, and returns a delay or `None` to give up.
-    pub async fn upload_patiently(
+    pub async fn upload_with_retries(
         &self,
         tables: &[TableId],
         epoch: Epoch,
-        patience: impl Fn(&Error, u32) -> Option<Duration>,
+        retry_delay: impl Fn(&Error, u32) -> Option<Duration>,
     ) -> Result<VersionDelta> {
         let start = clock::now();
         let (shares, levels, prefixes) = {
@@ -294,8 +294,10 @@ impl Store {
         let mut files = vec![];
         if !shares.is_empty() {
             let sizes = self.inner.sizes();
-            files =
-                self.inner.put_files(FileWriter::Checkpoint(epoch), patience, |files| upload::encode(shares, epoch, sizes, files)).await?;
+            files = self
+                .inner
+                .put_files(SstOrigin::Checkpoint(epoch), retry_delay, |files| upload::encode(shares, epoch, sizes, files))
+                .await?;
         }
         guard.tickets = None;
         self.inner.state.lock().buffer.uploaded(&tickets, epoch)?;
@@ -304,12 +306,12 @@ impl Store {
     }
 
     /// Makes a committed version readable and forgets buffered writes that it covers. Versions come in increasing ids.
-    pub fn install(&self, version: Arc<Version>) {
+    pub fn install(&self, version: Arc<StoreVersion>) {
         let previous = self.inner.state.lock().levels.clone();
         if version.id <= previous.version.id && version.id != 0 {
             return;
         }
-        let levels = Arc::new(Levels::open(version.clone(), Some(&previous), &self.inner.objects, &self.inner.cache));
+        let levels = Arc::new(OpenVersion::open(version.clone(), Some(&previous), &self.inner.objects, &self.inner.cache));
         let mut state = self.inner.state.lock();
         // Another install may have come in between.
         if version.id <= state.levels.version.id && version.id != 0 {
@@ -364,9 +366,9 @@ impl Store {
     }
 
     /// Pins the current version and buffer.
-    pub fn snapshot(&self) -> Snapshot {
+    pub fn snapshot(&self) -> StoreSnapshot {
         let state = self.inner.state.lock();
-        Snapshot { levels: state.levels.clone(), tables: state.tables.clone(), buffers: state.buffer.buffers.clone(), is_past: false }
+        StoreSnapshot { levels: state.levels.clone(), tables: state.tables.clone(), buffers: state.buffer.buffers.clone(), is_past: false }
     }
 
     /// Bytes in the shared buffer.
@@ -385,7 +387,7 @@ impl Store {
     /// One compaction runs at a time, and the next starts when its delta was installed or [`abandoned`](Store::abandon).
     pub async fn compact_once(&self) -> Result<Option<VersionDelta>> {
         let Some((started, levels)) = self.inner.pending.start(|| self.inner.levels()) else { return Ok(None) };
-        let task = picker::pick(&levels.version, self.inner.config.file_size_bytes as u64, self.inner.compactions.all_wanted());
+        let task = picker::pick(&levels.version, self.inner.config.file_size_bytes as u64, self.inner.compactions.is_full_requested());
         let Some(task) = task else { return Ok(None) };
         let delta = compact::run(&self.inner, levels, task).await?;
         started.await_commit(&delta);
@@ -417,23 +419,23 @@ impl Drop for UploadGuard<'_> {
     }
 }
 
-impl Inner {
+impl StoreInner {
     /// The current version.
-    pub(crate) fn levels(&self) -> Arc<Levels> {
+    pub(crate) fn levels(&self) -> Arc<OpenVersion> {
         self.state.lock().levels.clone()
     }
 
-    pub(crate) fn sizes(&self) -> Sizes {
+    pub(crate) fn sizes(&self) -> SstOptions {
         let packs = self.levels().version.codec >= eddyline_protocol::codec::PACKED;
-        Sizes { block_bytes: self.config.block_size_bytes, file_bytes: self.config.file_size_bytes, packs }
+        SstOptions { block_bytes: self.config.block_size_bytes, file_bytes: self.config.file_size_bytes, packs }
     }
 
     /// Runs an encoder on the blocking pool and puts its files as they come. Few are in memory at once.
-    /// `patience`: as for [`Store::upload_patiently`].
+    /// `retry_delay`: as for [`Store::upload_with_retries`].
     pub(crate) async fn put_files<E>(
         &self,
-        writer: FileWriter,
-        patience: impl Fn(&Error, u32) -> Option<Duration>,
+        writer: SstOrigin,
+        retry_delay: impl Fn(&Error, u32) -> Option<Duration>,
         encode: impl FnOnce(mpsc::Sender<(Bytes, SstInfo)>) -> E,
     ) -> Result<Vec<SstInfo>>
     where
@@ -455,7 +457,7 @@ impl Inner {
                 let mut failures = 0;
                 while let Err(error) = self.objects.put(&info.object, bytes.clone()).await {
                     failures += 1;
-                    let Some(wait) = patience(&error, failures) else { return Err(error) };
+                    let Some(wait) = retry_delay(&error, failures) else { return Err(error) };
                     clock::sleep(wait).await;
                 }
                 written.push(info);
@@ -470,13 +472,13 @@ impl Inner {
     }
 
     /// The current version, and those that readers hold.
-    pub(crate) fn live_levels(&self) -> Vec<Arc<Levels>> {
+    pub(crate) fn live_levels(&self) -> Vec<Arc<OpenVersion>> {
         let state = self.state.lock();
         state.pins.iter().filter_map(Weak::upgrade).chain([state.levels.clone()]).collect()
     }
 }
 
-impl Snapshot {
+impl StoreSnapshot {
     /// Rows of a table at an epoch, in key order, as batches of up to a few thousand rows. Tombstones and newer rows are not shown.
     /// An epoch below the table's committed one (a commit came in between) is an error of kind `Conflict`: read the frontier again.
     pub fn scan(&self, table: TableId, epoch: Epoch, options: ScanOptions) -> BoxStream<'static, Result<RecordBatch>> {
@@ -506,13 +508,13 @@ impl Snapshot {
         crate::prefixes::prefixes(self, table, epoch, prefixes, max_blocks).await
     }
 
-    /// The first table keys of a window, in its order across vnodes. A key may be that of a deleted row: [`Snapshot::get`] tells.
+    /// The first table keys of a window, in its order across vnodes. A key may be that of a deleted row: [`StoreSnapshot::get`] tells.
     pub async fn next_keys(&self, table: TableId, epoch: Epoch, window: &crate::KeyWindow, count: usize) -> Result<Vec<Vec<u8>>> {
         crate::ordered_keys::next_keys(self, table, epoch, window, count).await
     }
 
     /// The version that is pinned.
-    pub fn version(&self) -> &Arc<Version> {
+    pub fn version(&self) -> &Arc<StoreVersion> {
         &self.levels.version
     }
 
@@ -521,7 +523,7 @@ impl Snapshot {
         self.levels.committed(table)
     }
 
-    pub(crate) fn levels(&self) -> &Levels {
+    pub(crate) fn levels(&self) -> &OpenVersion {
         &self.levels
     }
 
@@ -530,7 +532,7 @@ impl Snapshot {
     }
 
     /// Reads a table with these columns: the catalog may know an altered table before its shards do.
-    pub fn know(&mut self, table: &TableDesc) {
+    pub fn register(&mut self, table: &TableDesc) {
         if self.tables.get(&table.id).is_some_and(|schema| *schema != table.schema) {
             Arc::make_mut(&mut self.tables).insert(table.id, table.schema.clone());
         }
@@ -550,7 +552,7 @@ fn unknown(table: TableId) -> Error {
     Error::internal(format!("table {table} was not registered with the store"))
 }
 
-fn observe_version(version: &Version) {
+fn observe_version(version: &StoreVersion) {
     for (level, files) in version.levels.iter().enumerate() {
         let bytes: u64 = files.iter().map(|f| f.size_bytes).sum();
         metrics::gauge!("eddyline_store_files", "level" => level.to_string()).set(files.len() as f64);

@@ -1,8 +1,8 @@
 //! The write path from the shared buffer into files: merge, encode on the blocking pool, put, report.
 
-use crate::block::{Block, Epochs};
-use crate::buffer::Sealed;
-use crate::merge::{Merge, MergeOptions, Step};
+use crate::block::{BlockEpochs, SortedBlock};
+use crate::buffer::SealedTable;
+use crate::merge::{BlockMerger, MergeOptions, MergeStep};
 use crate::scan::chains;
 use crate::sst::write::SstBuilder;
 use bytes::Bytes;
@@ -21,7 +21,7 @@ const MERGE_ROWS: usize = 4096;
 pub(crate) struct UploadTable {
     pub table: TableId,
     /// Oldest epoch first.
-    pub blocks: Vec<Arc<Block>>,
+    pub blocks: Vec<Arc<SortedBlock>>,
     /// Deleted keys may have rows in older files.
     pub keep_tombstones: bool,
     /// See [`SstBuilder::start_table`].
@@ -29,14 +29,14 @@ pub(crate) struct UploadTable {
 }
 
 impl UploadTable {
-    pub(crate) fn new(sealed: Sealed, has_files: bool, prefix: Option<usize>) -> Self {
+    pub(crate) fn new(sealed: SealedTable, has_files: bool, prefix: Option<usize>) -> Self {
         UploadTable { table: sealed.table, keep_tombstones: sealed.behind || has_files, blocks: sealed.blocks, prefix }
     }
 }
 
 /// Sizes and format of what is written.
 #[derive(Clone, Copy)]
-pub(crate) struct Sizes {
+pub(crate) struct SstOptions {
     pub block_bytes: usize,
     pub file_bytes: usize,
     /// All nodes read format 2.
@@ -45,7 +45,7 @@ pub(crate) struct Sizes {
 
 /// Merges and encodes the tables (ascending ids) into files, which go out one by one. Runs on a blocking thread.
 /// Every row gets `epoch`: nobody reads below an epoch that is committed, and one epoch per file lets readers pass blocks through.
-pub(crate) async fn encode(tables: Vec<UploadTable>, epoch: Epoch, sizes: Sizes, files: mpsc::Sender<(Bytes, SstInfo)>) -> Result<()> {
+pub(crate) async fn encode(tables: Vec<UploadTable>, epoch: Epoch, sizes: SstOptions, files: mpsc::Sender<(Bytes, SstInfo)>) -> Result<()> {
     let mut left: usize = tables.iter().flat_map(|t| &t.blocks).map(|b| b.memory_bytes()).sum();
     // An upper bound: compression shrinks the data, but a file may overshoot its target by a block.
     let room = |left: usize| left.min(sizes.file_bytes + sizes.file_bytes / 8);
@@ -56,12 +56,12 @@ pub(crate) async fn encode(tables: Vec<UploadTable>, epoch: Epoch, sizes: Sizes,
         let mut merge = merge(&table, epoch);
         loop {
             match merge.0.step()? {
-                Step::Need => {
+                MergeStep::Need => {
                     for input in merge.0.take_needed() {
                         merge.0.feed(input, merge.1[input].pop_front());
                     }
                 }
-                Step::Out(block) => {
+                MergeStep::Out(block) => {
                     builder.add(block)?;
                     if builder.size() >= sizes.file_bytes {
                         left = left.saturating_sub(builder.size());
@@ -69,7 +69,7 @@ pub(crate) async fn encode(tables: Vec<UploadTable>, epoch: Epoch, sizes: Sizes,
                         builder.start_table(table.table, &schema, table.prefix)?;
                     }
                 }
-                Step::Done => break,
+                MergeStep::Done => break,
             }
         }
     }
@@ -77,16 +77,16 @@ pub(crate) async fn encode(tables: Vec<UploadTable>, epoch: Epoch, sizes: Sizes,
 }
 
 /// The merge of a table's buffered blocks and the inputs that feed it.
-fn merge(table: &UploadTable, epoch: Epoch) -> (Merge, Vec<VecDeque<Arc<Block>>>) {
-    let mut epochs: Vec<Vec<Arc<Block>>> = vec![];
+fn merge(table: &UploadTable, epoch: Epoch) -> (BlockMerger, Vec<VecDeque<Arc<SortedBlock>>>) {
+    let mut epochs: Vec<Vec<Arc<SortedBlock>>> = vec![];
     for block in &table.blocks {
-        let same = |other: &Vec<Arc<Block>>| matches!((&other[0].epochs, &block.epochs), (Epochs::Same(a), Epochs::Same(b)) if a == b);
+        let same = |other: &Vec<Arc<SortedBlock>>| matches!((&other[0].epochs, &block.epochs), (BlockEpochs::Same(a), BlockEpochs::Same(b)) if a == b);
         match epochs.last_mut() {
             Some(last) if same(last) => last.push(block.clone()),
             _ => epochs.push(vec![block.clone()]),
         }
     }
-    let inputs: Vec<VecDeque<Arc<Block>>> = epochs.iter().flat_map(|blocks| chains(blocks)).map(VecDeque::from).collect();
+    let inputs: Vec<VecDeque<Arc<SortedBlock>>> = epochs.iter().flat_map(|blocks| chains(blocks)).map(VecDeque::from).collect();
     let options = MergeOptions {
         visible: epoch,
         range: (Bound::Unbounded, Bound::Unbounded),
@@ -98,7 +98,7 @@ fn merge(table: &UploadTable, epoch: Epoch) -> (Merge, Vec<VecDeque<Arc<Block>>>
         epoch,
         history: None,
     };
-    (Merge::new(inputs.len(), options), inputs)
+    (BlockMerger::new(inputs.len(), options), inputs)
 }
 
 /// Sends a finished file to the uploader. Backpressure bounds the number of files in memory.

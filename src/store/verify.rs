@@ -2,11 +2,11 @@
 //!
 //! This finds corruption before queries do, while a copy to restore from may still exist.
 
-use crate::block::Block;
-use crate::cache::Cache;
+use crate::block::SortedBlock;
+use crate::cache::BlockCache;
 use crate::filter::hash;
-use crate::levels::Levels;
-use crate::sst::read::{Section, SstFile};
+use crate::levels::OpenVersion;
+use crate::sst::read::{SstFile, SstSection};
 use crate::store::Store;
 use eddyline_protocol::SstInfo;
 use eddyline_protocol::fence::SST_FOLDER;
@@ -20,7 +20,7 @@ const BLOCKS: usize = 16;
 
 /// One finding of a verification.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
+pub struct CorruptObject {
     /// Its name below the store's root.
     pub object: String,
     /// The affected table; `None` if the whole object is affected.
@@ -30,7 +30,7 @@ pub struct Problem {
 
 /// The result of a verification.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verified {
+pub struct VerifyReport {
     /// Objects of the version.
     pub files: u64,
     /// Their bytes.
@@ -39,25 +39,25 @@ pub struct Verified {
     pub rows: u64,
     /// Objects that no version names: uploads that are not committed, and garbage that will be deleted.
     pub unnamed: u64,
-    pub problems: Vec<Problem>,
+    pub problems: Vec<CorruptObject>,
 }
 
 impl Store {
-    /// Verifies the current version. Errors: the object store cannot be read; damage is a [`Problem`], and the rest is verified all the same.
-    pub async fn verify(&self) -> Result<Verified> {
+    /// Verifies the current version. Errors: the object store cannot be read; damage is a [`CorruptObject`], and the rest is verified all the same.
+    pub async fn verify(&self) -> Result<VerifyReport> {
         // Pins the version's files until the end.
         let snapshot = self.snapshot();
         let levels = snapshot.levels();
         let listed = self.inner.objects.list(SST_FOLDER).await?;
         let sizes: BTreeMap<&str, u64> = listed.iter().map(|o| (o.name.as_str(), o.size_bytes)).collect();
         let unnamed = listed.iter().filter(|o| levels.file(&o.name).is_none()).count() as u64;
-        let mut verified = Verified { unnamed, ..Verified::default() };
+        let mut verified = VerifyReport { unnamed, ..VerifyReport::default() };
         overlaps(levels, &mut verified.problems);
         for info in levels.version.files() {
             verified.files += 1;
             verified.bytes += info.size_bytes;
             verified.rows += info.rows;
-            let mut found = |table, problem| verified.problems.push(Problem { object: info.object.clone(), table, problem });
+            let mut found = |table, problem| verified.problems.push(CorruptObject { object: info.object.clone(), table, problem });
             match sizes.get(info.object.as_str()) {
                 Some(size) if *size != info.size_bytes => found(None, format!("it has {size} bytes instead of {}", info.size_bytes)),
                 // A listing can miss an existing object, so try to read it.
@@ -69,7 +69,7 @@ impl Store {
 
     async fn verify_file(&self, info: &Arc<SstInfo>, found: &mut impl FnMut(Option<TableId>, String)) -> Result<()> {
         // Bypass the caches.
-        let file = SstFile::new(info.clone(), self.inner.objects.clone().without_disk_cache(), Cache::new(0));
+        let file = SstFile::new(info.clone(), self.inner.objects.clone().without_disk_cache(), BlockCache::new(0));
         let sections = match damage(file.footer().await)? {
             Ok(sections) => sections,
             Err(problem) => {
@@ -120,7 +120,7 @@ async fn verify_table(file: &SstFile, table: &SstTable) -> Result<()> {
 }
 
 /// Checks a block against its index entry and filters. `last` is the preceding key.
-fn check(section: &Section, number: usize, block: &Block, last: Option<&[u8]>) -> Result<(), &'static str> {
+fn check(section: &SstSection, number: usize, block: &SortedBlock, last: Option<&[u8]>) -> Result<(), &'static str> {
     let Some(end) = block.len().checked_sub(1) else { return Err("it is empty") };
     if last.is_some_and(|last| last >= block.key(0)) {
         return Err("it overlaps the previous block");
@@ -142,7 +142,7 @@ fn check(section: &Section, number: usize, block: &Block, last: Option<&[u8]>) -
 }
 
 /// Beyond level 0, the files of a table must be disjoint within each level.
-fn overlaps(levels: &Levels, problems: &mut Vec<Problem>) {
+fn overlaps(levels: &OpenVersion, problems: &mut Vec<CorruptObject>) {
     for (level, files) in levels.version.levels.iter().enumerate().skip(1) {
         let mut parts: Vec<(&SstTable, &str)> = files.iter().flat_map(|f| f.tables.iter().map(|t| (t, f.object.as_str()))).collect();
         parts.sort_by(|a, b| (a.0.table, &a.0.first_key).cmp(&(b.0.table, &b.0.first_key)));
@@ -150,7 +150,7 @@ fn overlaps(levels: &Levels, problems: &mut Vec<Problem>) {
             let ((before, other), (after, object)) = (pair[0], pair[1]);
             if before.table == after.table && before.last_key >= after.first_key {
                 let problem = format!("its key range overlaps object \"{other}\" in level {level}");
-                problems.push(Problem { object: object.to_owned(), table: Some(after.table), problem });
+                problems.push(CorruptObject { object: object.to_owned(), table: Some(after.table), problem });
             }
         }
     }

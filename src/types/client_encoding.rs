@@ -8,11 +8,11 @@ use std::borrow::Cow;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientEncoding {
     name: &'static str,
-    mapping: Mapping,
+    mapping: CharsetMapping,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mapping {
+enum CharsetMapping {
     Utf8,
     /// Each byte is its code point. `encoding_rs` takes the name for Windows-1252.
     Latin1,
@@ -20,29 +20,29 @@ enum Mapping {
 }
 
 /// PostgreSQL's name, another spelling, and the mapping.
-const KNOWN: [(&str, &str, Mapping); 17] = [
-    ("UTF8", "UNICODE", Mapping::Utf8),
-    ("SQL_ASCII", "SQL_ASCII", Mapping::Utf8),
-    ("LATIN1", "ISO88591", Mapping::Latin1),
-    ("LATIN2", "ISO88592", Mapping::Table(encoding_rs::ISO_8859_2)),
-    ("LATIN9", "ISO885915", Mapping::Table(encoding_rs::ISO_8859_15)),
-    ("ISO_8859_5", "ISO88595", Mapping::Table(encoding_rs::ISO_8859_5)),
-    ("ISO_8859_7", "ISO88597", Mapping::Table(encoding_rs::ISO_8859_7)),
-    ("KOI8R", "KOI8", Mapping::Table(encoding_rs::KOI8_R)),
-    ("WIN866", "WINDOWS866", Mapping::Table(encoding_rs::IBM866)),
-    ("WIN1250", "WINDOWS1250", Mapping::Table(encoding_rs::WINDOWS_1250)),
-    ("WIN1251", "WINDOWS1251", Mapping::Table(encoding_rs::WINDOWS_1251)),
-    ("WIN1252", "WINDOWS1252", Mapping::Table(encoding_rs::WINDOWS_1252)),
-    ("WIN1253", "WINDOWS1253", Mapping::Table(encoding_rs::WINDOWS_1253)),
-    ("WIN1254", "WINDOWS1254", Mapping::Table(encoding_rs::WINDOWS_1254)),
-    ("WIN1255", "WINDOWS1255", Mapping::Table(encoding_rs::WINDOWS_1255)),
-    ("WIN1256", "WINDOWS1256", Mapping::Table(encoding_rs::WINDOWS_1256)),
-    ("WIN1257", "WINDOWS1257", Mapping::Table(encoding_rs::WINDOWS_1257)),
+const ENCODINGS: [(&str, &str, CharsetMapping); 17] = [
+    ("UTF8", "UNICODE", CharsetMapping::Utf8),
+    ("SQL_ASCII", "SQL_ASCII", CharsetMapping::Utf8),
+    ("LATIN1", "ISO88591", CharsetMapping::Latin1),
+    ("LATIN2", "ISO88592", CharsetMapping::Table(encoding_rs::ISO_8859_2)),
+    ("LATIN9", "ISO885915", CharsetMapping::Table(encoding_rs::ISO_8859_15)),
+    ("ISO_8859_5", "ISO88595", CharsetMapping::Table(encoding_rs::ISO_8859_5)),
+    ("ISO_8859_7", "ISO88597", CharsetMapping::Table(encoding_rs::ISO_8859_7)),
+    ("KOI8R", "KOI8", CharsetMapping::Table(encoding_rs::KOI8_R)),
+    ("WIN866", "WINDOWS866", CharsetMapping::Table(encoding_rs::IBM866)),
+    ("WIN1250", "WINDOWS1250", CharsetMapping::Table(encoding_rs::WINDOWS_1250)),
+    ("WIN1251", "WINDOWS1251", CharsetMapping::Table(encoding_rs::WINDOWS_1251)),
+    ("WIN1252", "WINDOWS1252", CharsetMapping::Table(encoding_rs::WINDOWS_1252)),
+    ("WIN1253", "WINDOWS1253", CharsetMapping::Table(encoding_rs::WINDOWS_1253)),
+    ("WIN1254", "WINDOWS1254", CharsetMapping::Table(encoding_rs::WINDOWS_1254)),
+    ("WIN1255", "WINDOWS1255", CharsetMapping::Table(encoding_rs::WINDOWS_1255)),
+    ("WIN1256", "WINDOWS1256", CharsetMapping::Table(encoding_rs::WINDOWS_1256)),
+    ("WIN1257", "WINDOWS1257", CharsetMapping::Table(encoding_rs::WINDOWS_1257)),
 ];
 
 impl Default for ClientEncoding {
     fn default() -> Self {
-        ClientEncoding { name: "UTF8", mapping: Mapping::Utf8 }
+        ClientEncoding { name: "UTF8", mapping: CharsetMapping::Utf8 }
     }
 }
 
@@ -51,10 +51,10 @@ impl ClientEncoding {
     pub fn named(wanted: &str) -> Result<Self> {
         let letters = |name: &'static str| name.bytes().filter(u8::is_ascii_alphanumeric);
         let given = || wanted.bytes().filter(u8::is_ascii_alphanumeric).map(|byte| byte.to_ascii_uppercase());
-        let found = KNOWN.iter().find(|(name, other, _)| given().eq(letters(name)) || given().eq(letters(other)));
+        let found = ENCODINGS.iter().find(|(name, other, _)| given().eq(letters(name)) || given().eq(letters(other)));
         found.map(|&(name, _, mapping)| ClientEncoding { name, mapping }).ok_or_else(|| {
             Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("encoding \"{wanted}\" is not supported"))
-                .with_hint(format!("Available values: {}.", KNOWN.map(|(name, ..)| name).join(", ")))
+                .with_hint(format!("Available values: {}.", ENCODINGS.map(|(name, ..)| name).join(", ")))
         })
     }
 
@@ -65,7 +65,7 @@ impl ClientEncoding {
 
     /// Whether text passes unchanged.
     pub fn is_utf8(self) -> bool {
-        self.mapping == Mapping::Utf8
+        self.mapping == CharsetMapping::Utf8
     }
 
     /// Decodes a client's bytes. NUL is rejected.
@@ -76,9 +76,9 @@ impl ClientEncoding {
             return Err(invalid(0));
         }
         match self.mapping {
-            Mapping::Utf8 => std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|e| invalid(bytes[e.valid_up_to()])),
-            Mapping::Latin1 => Ok(encoding_rs::mem::decode_latin1(bytes)),
-            Mapping::Table(table) => table.decode_without_bom_handling_and_without_replacement(bytes).ok_or_else(|| {
+            CharsetMapping::Utf8 => std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|e| invalid(bytes[e.valid_up_to()])),
+            CharsetMapping::Latin1 => Ok(encoding_rs::mem::decode_latin1(bytes)),
+            CharsetMapping::Table(table) => table.decode_without_bom_handling_and_without_replacement(bytes).ok_or_else(|| {
                 let is_unmapped = |byte: &&u8| table.decode_without_bom_handling_and_without_replacement(&[**byte]).is_none();
                 invalid(bytes.iter().find(is_unmapped).copied().unwrap_or_default())
             }),
@@ -87,7 +87,7 @@ impl ClientEncoding {
 
     fn byte_of(self, character: char) -> Option<u8> {
         match self.mapping {
-            Mapping::Table(table) if !character.is_ascii() => {
+            CharsetMapping::Table(table) if !character.is_ascii() => {
                 let mut buffer = [0; 4];
                 let (bytes, _, is_lossy) = table.encode(character.encode_utf8(&mut buffer));
                 bytes.first().copied().filter(|_| !is_lossy)

@@ -34,18 +34,18 @@ pub enum ErrorKind {
 pub struct SqlState(pub &'static str);
 
 /// Interned codes received from other nodes. The limit is well above the number of standard codes.
-static FOREIGN: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
-const MOST_FOREIGN: usize = 1000;
+static INTERNED_CODES: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
+const MAX_INTERNED_CODES: usize = 1000;
 
 impl SqlState {
     /// Interns a code from another node. An invalid code becomes an internal error.
     pub fn of_code(code: &str) -> Self {
-        let mut known = FOREIGN.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = INTERNED_CODES.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(code) = known.get(code) {
             return SqlState(code);
         }
         let is_code = code.len() == 5 && code.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_uppercase());
-        if !is_code || known.len() == MOST_FOREIGN {
+        if !is_code || known.len() == MAX_INTERNED_CODES {
             return SqlState::INTERNAL_ERROR;
         }
         let code: &'static str = Box::leak(code.into());
@@ -86,10 +86,10 @@ states! {
 
 /// An error for a user or a caller. Boxed inside, so that a `Result` stays small.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Error(Box<Inner>);
+pub struct Error(Box<ErrorInner>);
 
 #[derive(Clone, PartialEq, Eq)]
-struct Inner {
+struct ErrorInner {
     kind: ErrorKind,
     sqlstate: SqlState,
     message: String,
@@ -112,7 +112,7 @@ pub struct ErrorObject {
 impl Error {
     /// An error of the given kind and SQLSTATE.
     pub fn new(kind: ErrorKind, sqlstate: SqlState, message: impl Into<String>) -> Self {
-        Error(Box::new(Inner { kind, sqlstate, message: message.into(), detail: None, hint: None, position: None, object: None }))
+        Error(Box::new(ErrorInner { kind, sqlstate, message: message.into(), detail: None, hint: None, position: None, object: None }))
     }
 
     /// The user's statement or data are wrong.
@@ -237,11 +237,11 @@ impl fmt::Debug for Error {
 impl std::error::Error for Error {}
 
 /// An error's parts, as they travel between nodes.
-type Parts<'a> = (ErrorKind, &'a str, &'a str, Option<&'a str>, Option<&'a str>, Option<u32>);
+type SerializedError<'a> = (ErrorKind, &'a str, &'a str, Option<&'a str>, Option<&'a str>, Option<u32>);
 
 impl Serialize for Error {
     fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-        let parts: Parts<'_> = (self.kind(), self.sqlstate().0, self.message(), self.detail(), self.hint(), self.position());
+        let parts: SerializedError<'_> = (self.kind(), self.sqlstate().0, self.message(), self.detail(), self.hint(), self.position());
         parts.serialize(serializer)
     }
 }
@@ -250,7 +250,7 @@ impl<'de> Deserialize<'de> for Error {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
         let (kind, code, message, detail, hint, position) = Deserialize::deserialize(deserializer)?;
         let code: String = code;
-        Ok(Error(Box::new(Inner { kind, sqlstate: SqlState::of_code(&code), message, detail, hint, position, object: None })))
+        Ok(Error(Box::new(ErrorInner { kind, sqlstate: SqlState::of_code(&code), message, detail, hint, position, object: None })))
     }
 }
 

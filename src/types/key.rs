@@ -41,8 +41,8 @@ impl KeyField {
         KeyField { data_type, descending: false, nulls_first: false }
     }
 
-    fn order(&self) -> encode::Order {
-        encode::Order::new(self.descending, self.nulls_first)
+    fn order(&self) -> encode::KeyColumnOrder {
+        encode::KeyColumnOrder::new(self.descending, self.nulls_first)
     }
 }
 
@@ -92,7 +92,7 @@ impl KeyCodec {
         columns.iter().zip(&self.fields).map(|(column, field)| Ok(arrow::compute::cast(column, &field.data_type)?)).collect()
     }
 
-    fn orders(&self) -> Vec<encode::Order> {
+    fn orders(&self) -> Vec<encode::KeyColumnOrder> {
         self.fields.iter().map(KeyField::order).collect()
     }
 

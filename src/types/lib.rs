@@ -17,7 +17,6 @@ pub mod json;
 pub mod key;
 pub mod map;
 pub mod network;
-pub mod origin;
 pub mod sql_types;
 pub mod text_style;
 pub mod time_parse;
@@ -26,6 +25,7 @@ pub mod value_parse;
 pub mod value_text;
 pub mod vector;
 pub mod vnode;
+pub mod wire_column;
 
 pub use chunk::Chunk;
 pub use epoch::Epoch;

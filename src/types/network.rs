@@ -26,7 +26,7 @@ pub fn is_network(data_type: &DataType) -> bool {
 
 /// A value of either type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Network {
+pub struct InetValue {
     /// Bits of an address of its family: 32 or 128.
     pub width: u8,
     /// The address as a number.
@@ -35,11 +35,11 @@ pub struct Network {
     pub prefix: u8,
 }
 
-impl Network {
+impl InetValue {
     /// Reads stored bytes.
-    pub fn decode(bytes: &[u8]) -> Network {
+    pub fn decode(bytes: &[u8]) -> InetValue {
         let address = if bytes.len() == INET_BYTES as usize { &bytes[18..] } else { &bytes[1..17] };
-        Network { width: if bytes[0] == 4 { 32 } else { 128 }, address: number(address), prefix: bytes[17] }
+        InetValue { width: if bytes[0] == 4 { 32 } else { 128 }, address: number(address), prefix: bytes[17] }
     }
 
     /// The stored bytes of an `inet`, which start with those of its `cidr`.
@@ -52,10 +52,10 @@ impl Network {
     }
 
     /// Reads PostgreSQL's binary format.
-    pub fn from_wire(bytes: &[u8]) -> Option<Network> {
+    pub fn from_wire(bytes: &[u8]) -> Option<InetValue> {
         let ([2, prefix, _, length @ 4, address @ ..] | [3, prefix, _, length @ 16, address @ ..]) = bytes else { return None };
         let is_valid = address.len() == usize::from(*length) && *prefix <= length * 8;
-        is_valid.then(|| Network { width: length * 8, address: number(address), prefix: *prefix })
+        is_valid.then(|| InetValue { width: length * 8, address: number(address), prefix: *prefix })
     }
 
     /// Appends PostgreSQL's binary format.
@@ -75,8 +75,8 @@ impl Network {
     }
 
     /// With the bits behind the prefix cleared.
-    pub fn network(self) -> Network {
-        Network { address: self.address & !self.host_mask(), ..self }
+    pub fn network(self) -> InetValue {
+        InetValue { address: self.address & !self.host_mask(), ..self }
     }
 
     /// The address alone.
@@ -95,7 +95,7 @@ impl Network {
     }
 
     /// Parses a value of one of the two types.
-    pub fn parse(text: &str, data_type: &DataType) -> Result<Network> {
+    pub fn parse(text: &str, data_type: &DataType) -> Result<InetValue> {
         let value = parse(text, *data_type == CIDR).ok_or_else(|| invalid(data_type, text))?;
         if *data_type == CIDR && value != value.network() {
             let error = Error::user(SqlState::INVALID_TEXT, format!("invalid cidr value: \"{text}\""));
@@ -109,11 +109,11 @@ fn number(bytes: &[u8]) -> u128 {
     bytes.iter().fold(0, |number, byte| number << 8 | u128::from(*byte))
 }
 
-fn parse(text: &str, is_cidr: bool) -> Option<Network> {
+fn parse(text: &str, is_cidr: bool) -> Option<InetValue> {
     let byte = |digits: &str| digits.parse::<u8>().ok().filter(|_| !digits.starts_with('+'));
     let (address, prefix) = text.split_once('/').map_or(Some((text, None)), |(address, prefix)| Some((address, Some(byte(prefix)?))))?;
     if let Ok(address) = address.parse::<Ipv6Addr>() {
-        return (prefix <= Some(128)).then(|| Network { width: 128, address: address.into(), prefix: prefix.unwrap_or(128) });
+        return (prefix <= Some(128)).then(|| InetValue { width: 128, address: address.into(), prefix: prefix.unwrap_or(128) });
     }
     let octets = address.splitn(4, '.').map(byte).collect::<Option<Vec<u8>>>()?;
     let given = 8 * octets.len() as u8;
@@ -126,13 +126,13 @@ fn parse(text: &str, is_cidr: bool) -> Option<Network> {
         240.. => 32,
         _ => given,
     });
-    (prefix <= 32 && (is_cidr || prefix < given + 8)).then(|| Network { width: 32, address: number(&octets) << (32 - given), prefix })
+    (prefix <= 32 && (is_cidr || prefix < given + 8)).then(|| InetValue { width: 32, address: number(&octets) << (32 - given), prefix })
 }
 
 /// A column of one of the two types.
-pub fn column(values: Vec<Option<Network>>, data_type: &DataType) -> ArrayRef {
+pub fn column(values: Vec<Option<InetValue>>, data_type: &DataType) -> ArrayRef {
     let width = if *data_type == CIDR { CIDR_BYTES } else { INET_BYTES };
-    let stored = |value: &Option<Network>| value.map_or([0; INET_BYTES as usize], Network::encode).into_iter().take(width as usize);
+    let stored = |value: &Option<InetValue>| value.map_or([0; INET_BYTES as usize], InetValue::encode).into_iter().take(width as usize);
     let bytes: Vec<u8> = values.iter().flat_map(stored).collect();
     Arc::new(FixedSizeBinaryArray::new(width, bytes.into(), Some(values.iter().map(Option::is_some).collect())))
 }

@@ -57,9 +57,9 @@ impl TextStyle {
             write_float(value, &format!("{mantissa}e{exponent}"), digits as i32, out);
         };
         match column {
-            TextColumn::Interval(values) if self.interval == IntervalStyle::Iso8601 => Fields::of(values.value(row)).iso_8601(out),
-            TextColumn::Interval(values) if self.interval == IntervalStyle::Standard => Fields::of(values.value(row)).standard(out),
-            TextColumn::Interval(values) if self.interval == IntervalStyle::Verbose => Fields::of(values.value(row)).verbose(out),
+            TextColumn::Interval(values) if self.interval == IntervalStyle::Iso8601 => IntervalFields::of(values.value(row)).iso_8601(out),
+            TextColumn::Interval(values) if self.interval == IntervalStyle::Standard => IntervalFields::of(values.value(row)).standard(out),
+            TextColumn::Interval(values) if self.interval == IntervalStyle::Verbose => IntervalFields::of(values.value(row)).verbose(out),
             TextColumn::Bytes(values) if self.escapes_bytes => values.get(row).iter().for_each(|byte| match byte {
                 b'\\' => out.extend_from_slice(b"\\\\"),
                 b' '..=b'~' => out.push(*byte),
@@ -90,7 +90,7 @@ impl TextColumn<'_> {
 }
 
 /// Years, months, days, hours, minutes and microseconds, each with its sign.
-struct Fields([i64; 6]);
+struct IntervalFields([i64; 6]);
 
 /// Without a sign, and with at least `width` digits before the point.
 fn seconds(micros: i64, width: usize) -> String {
@@ -102,10 +102,10 @@ fn minus(value: i64) -> &'static str {
     if value < 0 { "-" } else { "" }
 }
 
-impl Fields {
+impl IntervalFields {
     fn of(value: IntervalMonthDayNano) -> Self {
         let (months, micros) = (i64::from(value.months), value.nanoseconds / 1000);
-        Fields([months / 12, months % 12, value.days.into(), micros / 3_600_000_000, micros / 60_000_000 % 60, micros % 60_000_000])
+        IntervalFields([months / 12, months % 12, value.days.into(), micros / 3_600_000_000, micros / 60_000_000 % 60, micros % 60_000_000])
     }
 
     /// `P1Y2M3DT4H5M6S`.

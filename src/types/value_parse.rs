@@ -3,7 +3,7 @@
 //! The inverse of [`crate::value_text`], and wider: what Postgres reads and people write is read too (`yes`, `1e3`, `2013-1-31 5pm` is not).
 
 use crate::map;
-use crate::network::{self, Network};
+use crate::network::{self, InetValue};
 use crate::time_parse::{parse_date, parse_interval, parse_time, parse_timestamp};
 use crate::{Error, Result, SqlState, sql_types, vector};
 use arrow::array::*;
@@ -56,7 +56,7 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
             Arc::new(LargeBinaryArray::from_iter(values))
         }
         _ if network::is_network(data_type) => {
-            let values = texts.iter().map(|t| t.map(|t| Network::parse(t, data_type)).transpose());
+            let values = texts.iter().map(|t| t.map(|t| InetValue::parse(t, data_type)).transpose());
             network::column(values.collect::<Result<_>>()?, data_type)
         }
         T::FixedSizeBinary(16) => {

@@ -3,9 +3,9 @@
 //! [`TextColumn`] resolves a column's type once; each value is then appended without allocating. [`crate::value_parse`] reads the
 //! text back.
 
-use crate::network::{CIDR_BYTES, INET_BYTES, Network};
+use crate::network::{CIDR_BYTES, INET_BYTES, InetValue};
 use crate::time_zone::{Zone, offset_text};
-use crate::vector::{self, Vectors};
+use crate::vector::{self, VectorColumn};
 use arrow::array::*;
 use arrow::datatypes::*;
 use std::io::Write;
@@ -53,7 +53,7 @@ pub enum TextColumn<'a> {
     /// `{a:1,b:2}`: the keys and the values.
     Map(&'a ListArray, Vec<TextColumn<'a>>),
     /// `[1,2.5]`.
-    Vector(Vectors<'a>),
+    Vector(VectorColumn<'a>),
     /// `10.0.0.0/8`.
     Network(&'a FixedSizeBinaryArray),
     /// `(1,a,)`.
@@ -204,7 +204,7 @@ impl<'a> TextColumn<'a> {
                 unit_nanos(*unit),
             ),
             T::Interval(IntervalUnit::MonthDayNano) => TextColumn::Interval(column.as_primitive()),
-            of if vector::is_vector(of) => TextColumn::Vector(Vectors::new(column)),
+            of if vector::is_vector(of) => TextColumn::Vector(VectorColumn::new(column)),
             list if crate::map::parts(list).is_some() => {
                 let maps = column.as_list::<i32>();
                 TextColumn::Map(maps, maps.values().as_struct().columns().iter().map(|part| TextColumn::new(part.as_ref())).collect())
@@ -264,7 +264,7 @@ impl<'a> TextColumn<'a> {
             TextColumn::List(a, element) => write_list(a, element, row, out),
             TextColumn::Vector(a) => vector::write_text(a.value(row), out),
             TextColumn::Map(a, parts) => write_map(a, parts, row, out),
-            TextColumn::Network(a) => out.extend(Network::decode(a.value(row)).text(a.value_length() == CIDR_BYTES).bytes()),
+            TextColumn::Network(a) => out.extend(InetValue::decode(a.value(row)).text(a.value_length() == CIDR_BYTES).bytes()),
             TextColumn::Struct(a, fields) => write_struct(a, fields, row, out),
             TextColumn::Styled(column, style) => style.write(column, row, out),
             TextColumn::Other(a) => match arrow::util::display::array_value_to_string(*a, row) {

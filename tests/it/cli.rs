@@ -140,7 +140,10 @@ async fn the_shell_runs_meta_commands() {
         assert!(shown.contains(part), "{part} in {shown}");
     }
     let (is_well, _, errors) = told(&["sql"], "SELECT 1;\nSELECT id,\n  nope FROM orders;\n\\nope\n");
-    assert!(!is_well && errors.contains("LINE 2:   nope FROM orders;\n          ^") && errors.contains("no command \\nope"), "{errors}");
+    assert!(
+        !is_well && errors.contains("LINE 2:   nope FROM orders;\n          ^") && errors.contains("Invalid command \\nope"),
+        "{errors}"
+    );
     let (_, _, notices) = told(&["sql"], "CREATE TABLE IF NOT EXISTS orders (id INT);\nCREATE SCHEMA IF NOT EXISTS public;\n");
     assert_eq!(
         notices.lines().collect::<Vec<_>>(),

@@ -4,7 +4,7 @@
 
 use crate::harness::postgres::PostgresServer;
 use crate::harness::{TestServer, nightly};
-use eddyline_expr::functions::types::Type;
+use eddyline_expr::functions::types::ArgType;
 use eddyline_expr::functions::{Overload, chapters};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -58,14 +58,14 @@ const KNOWN_SIGNATURES: [&str; 6] = [
 ];
 
 /// Constants of a type, edges first.
-fn samples(of: Type) -> &'static [&'static str] {
+fn samples(of: ArgType) -> &'static [&'static str] {
     match of {
-        Type::Bool => &["true", "false"],
-        Type::Int2 => &["0::int2", "1::int2", "(-1)::int2", "7::int2", "32767::int2", "(-32768)::int2"],
-        Type::Int4 => &["0", "1", "-1", "2", "3", "-3", "5", "10", "64", "100", "2147483647", "(-2147483648)"],
-        Type::Int8 => &["0::int8", "1::int8", "(-1)::int8", "3::int8", "12::int8", "9223372036854775807", "(-9223372036854775808)"],
-        Type::Float4 => &["0::float4", "1.5::float4", "(-2.25)::float4", "1e6::float4", "'NaN'::float4", "'Infinity'::float4"],
-        Type::Float8 => &[
+        ArgType::Bool => &["true", "false"],
+        ArgType::Int2 => &["0::int2", "1::int2", "(-1)::int2", "7::int2", "32767::int2", "(-32768)::int2"],
+        ArgType::Int4 => &["0", "1", "-1", "2", "3", "-3", "5", "10", "64", "100", "2147483647", "(-2147483648)"],
+        ArgType::Int8 => &["0::int8", "1::int8", "(-1)::int8", "3::int8", "12::int8", "9223372036854775807", "(-9223372036854775808)"],
+        ArgType::Float4 => &["0::float4", "1.5::float4", "(-2.25)::float4", "1e6::float4", "'NaN'::float4", "'Infinity'::float4"],
+        ArgType::Float8 => &[
             "0::float8",
             "1::float8",
             "(-1)::float8",
@@ -81,7 +81,7 @@ fn samples(of: Type) -> &'static [&'static str] {
             "45::float8",
             "60::float8",
         ],
-        Type::Numeric | Type::Decimal => &[
+        ArgType::Numeric | ArgType::Decimal => &[
             "0.0",
             "1.0",
             "-1.0",
@@ -96,7 +96,7 @@ fn samples(of: Type) -> &'static [&'static str] {
             "2::numeric",
             "7::numeric",
         ],
-        Type::Text => &[
+        ArgType::Text => &[
             "''",
             "'a'",
             "'abc'",
@@ -116,19 +116,19 @@ fn samples(of: Type) -> &'static [&'static str] {
             "'0'",
             "'hex'",
         ],
-        Type::Bytea => &["'\\x'::bytea", "'\\x00ff10'::bytea", "'abc'::bytea", "'\\x61'::bytea"],
-        Type::Date => &["date '2024-02-29'", "date '1999-12-31'", "date '0044-03-15 BC'", "date 'infinity'"],
-        Type::Time => &["time '00:00'", "time '13:45:30.5'", "time '23:59:59.999999'"],
-        Type::Timestamp => &[
+        ArgType::Bytea => &["'\\x'::bytea", "'\\x00ff10'::bytea", "'abc'::bytea", "'\\x61'::bytea"],
+        ArgType::Date => &["date '2024-02-29'", "date '1999-12-31'", "date '0044-03-15 BC'", "date 'infinity'"],
+        ArgType::Time => &["time '00:00'", "time '13:45:30.5'", "time '23:59:59.999999'"],
+        ArgType::Timestamp => &[
             "timestamp '2024-02-29 13:45:30.123456'",
             "timestamp '1999-12-31 23:59:59'",
             "timestamp '0044-03-15 BC'",
             "timestamp '2024-07-01'",
         ],
-        Type::Timestamptz => {
+        ArgType::Timestamptz => {
             &["timestamptz '2024-02-29 13:45:30.123456+00'", "timestamptz '1970-01-01 00:00+00'", "timestamptz '2024-07-01 12:00+02'"]
         }
-        Type::Interval => &[
+        ArgType::Interval => &[
             "interval '0'",
             "interval '1 day'",
             "interval '1 year 2 mons 3 days 04:05:06.789'",
@@ -136,12 +136,12 @@ fn samples(of: Type) -> &'static [&'static str] {
             "interval '15 minutes'",
             "interval '-1 mons +3 days'",
         ],
-        Type::Inet => {
+        ArgType::Inet => {
             &["'10.1.2.3'::inet", "'10.1.2.3/12'::inet", "'0.0.0.0/0'::inet", "'255.255.255.255'::inet", "'2001:db8::7/64'::inet"]
         }
-        Type::Cidr => &["'10/8'::cidr", "'192.168.1.128/25'::cidr", "'0/0'::cidr", "'2001:db8::/32'::cidr"],
-        Type::Uuid => &["'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'::uuid", "'00000000-0000-0000-0000-000000000000'::uuid"],
-        Type::Jsonb => &[
+        ArgType::Cidr => &["'10/8'::cidr", "'192.168.1.128/25'::cidr", "'0/0'::cidr", "'2001:db8::/32'::cidr"],
+        ArgType::Uuid => &["'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'::uuid", "'00000000-0000-0000-0000-000000000000'::uuid"],
+        ArgType::Jsonb => &[
             "'{\"a\": 1, \"b\": [1, 2.50, {\"c\": null}], \"x\": \"y\"}'::jsonb",
             "'[1, \"a\", null, [2]]'::jsonb",
             "'{}'::jsonb",
@@ -151,13 +151,13 @@ fn samples(of: Type) -> &'static [&'static str] {
             "'12.50'::jsonb",
             "'true'::jsonb",
         ],
-        Type::List(Type::Text) => &["array['a', 'b']", "'{}'::text[]", "array['b', NULL, 'c']", "array['0', '-1']", "array['a']"],
-        Type::List(_) => &["array[1, 2]", "array[3]", "'{}'::int[]"],
-        Type::Vector => unreachable!("tests/models compares vectors with pgvector"),
-        Type::AnyArray => &["array[1, 2, 3]", "array[2, NULL]", "'{}'::int[]", "array[3, 3]"],
-        Type::AnyElement => &["1", "2", "3", "NULL::int"],
-        Type::AnyNonArray => &["1", "true", "1.5", "date '2024-02-29'"],
-        Type::Any => &["1", "'x'::text", "true", "1.5", "date '2024-02-29'", "NULL::int"],
+        ArgType::List(ArgType::Text) => &["array['a', 'b']", "'{}'::text[]", "array['b', NULL, 'c']", "array['0', '-1']", "array['a']"],
+        ArgType::List(_) => &["array[1, 2]", "array[3]", "'{}'::int[]"],
+        ArgType::Vector => unreachable!("tests/models compares vectors with pgvector"),
+        ArgType::AnyArray => &["array[1, 2, 3]", "array[2, NULL]", "'{}'::int[]", "array[3, 3]"],
+        ArgType::AnyElement => &["1", "2", "3", "NULL::int"],
+        ArgType::AnyNonArray => &["1", "true", "1.5", "date '2024-02-29'"],
+        ArgType::Any => &["1", "'x'::text", "true", "1.5", "date '2024-02-29'", "NULL::int"],
     }
 }
 
@@ -166,8 +166,8 @@ fn argument(overload: &Overload, position: usize) -> &'static [&'static str] {
     let of = overload.args[position.min(overload.args.len() - 1)];
     match (overload.name, position, of) {
         ("to_char", 1, _) => match overload.args[0] {
-            Type::Interval => &["'HH24:MI:SS'", "'DD HH12 MM YYYY'", "'FMDD \"days\"'"],
-            Type::Timestamp | Type::Timestamptz => &[
+            ArgType::Interval => &["'HH24:MI:SS'", "'DD HH12 MM YYYY'", "'FMDD \"days\"'"],
+            ArgType::Timestamp | ArgType::Timestamptz => &[
                 "'YYYY-MM-DD HH24:MI:SS.US'",
                 "'FMDay, FMDD FMMonth YYYY'",
                 "'HH12 AM MS'",
@@ -189,7 +189,7 @@ fn argument(overload: &Overload, position: usize) -> &'static [&'static str] {
                 "'99.9S'",
             ],
         },
-        ("to_date" | "to_timestamp", 0, Type::Text) => {
+        ("to_date" | "to_timestamp", 0, ArgType::Text) => {
             &["'2024-02-29 13:45:30'", "'29 Feb 2024'", "'20240229'", "'2024-13-01'", "'12/31/99'", "'nonsense'"]
         }
         ("to_date" | "to_timestamp", 1, _) => &["'YYYY-MM-DD HH24:MI:SS'", "'DD Mon YYYY'", "'YYYYMMDD'", "'MM/DD/YY'", "'YYYY-MM-DD'"],
@@ -197,28 +197,28 @@ fn argument(overload: &Overload, position: usize) -> &'static [&'static str] {
         ("to_number", 1, _) => &["'9,999.99'", "'99.9'", "'9999'", "'9PR'", "'99S'"],
         ("encode" | "decode", 1, _) => &["'hex'", "'base64'", "'escape'", "'none'"],
         ("decode", 0, _) => &["'00ff'", "'YWJj'", "'a\\000'", "'xyz'"],
-        ("convert_from" | "convert_to" | "length", 1, Type::Text) => &["'UTF8'", "'utf-8'", "'nothing'"],
-        ("make_interval", _, Type::Int4) => &["0", "1", "-3", "15", "100"],
-        ("make_date" | "make_timestamp" | "make_timestamptz" | "make_time", _, Type::Int4) => {
+        ("convert_from" | "convert_to" | "length", 1, ArgType::Text) => &["'UTF8'", "'utf-8'", "'nothing'"],
+        ("make_interval", _, ArgType::Int4) => &["0", "1", "-3", "15", "100"],
+        ("make_date" | "make_timestamp" | "make_timestamptz" | "make_time", _, ArgType::Int4) => {
             &["1", "2", "12", "2024", "0", "29", "23", "-5"]
         }
         ("make_timestamptz", 6, _) => &["'UTC'", "'Europe/Berlin'", "'+03'"],
-        (name, 1, Type::Text) if name.starts_with("regexp") || matches!(name, "~" | "~*" | "!~" | "!~*") => {
+        (name, 1, ArgType::Text) if name.starts_with("regexp") || matches!(name, "~" | "~*" | "!~" | "!~*") => {
             &["'a'", "'[a-z]+'", "'(l+)(o)'", "'\\s'", "'^x?'", "'('", "'b|c'", "''"]
         }
-        (name, _, Type::Text) if name.starts_with("regexp") && position > 1 && !(name == "regexp_replace" && position == 2) => {
+        (name, _, ArgType::Text) if name.starts_with("regexp") && position > 1 && !(name == "regexp_replace" && position == 2) => {
             &["'g'", "'i'", "''", "'z'"]
         }
         _ => samples(of),
     }
 }
 
-fn typed_null(of: Type) -> String {
+fn typed_null(of: ArgType) -> String {
     match of {
-        Type::AnyArray => "NULL::int[]".into(),
+        ArgType::AnyArray => "NULL::int[]".into(),
         // Constants in quotes have no type of their own here, with a cast or without.
-        Type::Text => "NULL".into(),
-        Type::AnyElement | Type::AnyNonArray | Type::Any => "NULL::int".into(),
+        ArgType::Text => "NULL".into(),
+        ArgType::AnyElement | ArgType::AnyNonArray | ArgType::Any => "NULL::int".into(),
         other => format!("NULL::{}", other.name()),
     }
 }
@@ -259,14 +259,14 @@ fn calls(overload: &Overload, random: &mut SmallRng, count: usize) -> BTreeSet<S
 
 /// Arithmetic, comparisons and casts, which are not in the registry.
 fn operators(random: &mut SmallRng, count: usize) -> Vec<(String, BTreeSet<String>)> {
-    use Type::*;
+    use ArgType::*;
     let all = [Bool, Int2, Int4, Int8, Float4, Float8, Numeric, Text, Bytea, Date, Time, Timestamp, Timestamptz, Interval, Uuid, Jsonb];
     let mut found = Vec::new();
-    let mut pick = |of: Type| {
+    let mut pick = |of: ArgType| {
         if random.random_range(0..8) == 0 { typed_null(of) } else { samples(of)[random.random_range(0..samples(of).len())].to_owned() }
     };
-    let number = |t: Type| matches!(t, Int2 | Int4 | Int8 | Float4 | Float8 | Numeric);
-    let time = |t: Type| matches!(t, Date | Time | Timestamp | Timestamptz | Interval);
+    let number = |t: ArgType| matches!(t, Int2 | Int4 | Int8 | Float4 | Float8 | Numeric);
+    let time = |t: ArgType| matches!(t, Date | Time | Timestamp | Timestamptz | Interval);
     for left in all {
         for right in all {
             for op in ["+", "-", "*", "/", "%", "=", "<", ">=", "IS DISTINCT FROM"] {

@@ -5,14 +5,14 @@
 use crate::harness::{TestServer, error_text, refused, rows, run, value};
 use crate::passwords::{login, post};
 use eddyline_protocol::RelationKind;
-use eddyline_protocol::rights::Right::{self, Create, Delete, Execute, Insert, Select, Temporary, Update, Usage};
+use eddyline_protocol::privileges::Privilege::{self, Create, Delete, Execute, Insert, Select, Temporary, Update, Usage};
 use tokio_postgres::Client;
 
 /// What an action requires.
 #[derive(Clone, Copy)]
 enum Need {
     /// These privileges on the object.
-    Rights(&'static [Right]),
+    Rights(&'static [Privilege]),
     /// To own it.
     Owner,
     /// To be a superuser.

@@ -16,7 +16,7 @@ mod storage;
 use crate::harness::nightly;
 use eddyline_env::random::seeded;
 use eddyline_env::simulation::ProcessStatus;
-use eddyline_objects::Objects;
+use eddyline_objects::ObjectStorage;
 use history::{SimulationHistory, SimulationPhase};
 use io_faults::IoFaults;
 use nodes::NODES;
@@ -105,7 +105,7 @@ fn world(seed: u64) -> Arc<SimulationHistory> {
     let (mut random, history) = (seeded(seed), Arc::new(SimulationHistory::default()));
     // Prefer tmpfs: power loss is not simulated.
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a folder");
-    let objects = Objects::open("memory://bucket").expect("a store");
+    let objects = ObjectStorage::open("memory://bucket").expect("a store");
     let mut builder = turmoil::Builder::new();
     builder.rng_seed(seed).enable_random_order().simulation_duration(Duration::from_secs(3600)).tick_duration(Duration::from_millis(2));
     builder.min_message_latency(Duration::ZERO).max_message_latency(Duration::from_millis(4)).tcp_capacity(4096);

@@ -48,7 +48,8 @@ struct Dependency {
 }
 
 /// Declared only to enable a feature.
-const FEATURE_ONLY: [(&str, &str); 3] = [("eddyline-expr", "datafusion-common"), ("eddyline-types", "arrow-schema"), ("eddyline-protocol", "arrow-schema")];
+const FEATURE_ONLY: [(&str, &str); 3] =
+    [("eddyline-expr", "datafusion-common"), ("eddyline-types", "arrow-schema"), ("eddyline-protocol", "arrow-schema")];
 
 fn metadata(root: &Path) -> Result<Metadata> {
     let json = crate::output(Command::new(crate::program()).args(["metadata", "--format-version", "1", "--locked"]).current_dir(root))?;

@@ -49,7 +49,7 @@ fn main() {
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     let done = match words.as_slice() {
         ["check"] => reported(check),
-["quick", target, rest @ ..] => quick::run(target, rest),
+        ["quick", target, rest @ ..] => quick::run(target, rest),
         ["fix"] => fix(),
         ["tidy"] => tidy::check(&root()).and_then(|()| deps::check(&root())),
         ["bless"] => reported(|report| suite::run(report, &[("BLESS", "1")])),

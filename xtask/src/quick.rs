@@ -12,7 +12,9 @@ pub(crate) fn run(target: &str, arguments: &[&str]) -> Result<()> {
         "build" => unoptimised(&["build", "-p", "eddyline"], arguments),
         "it" => unoptimised(&["test", "-p", "eddyline", "--test", "it"], arguments),
         "py" => run("build", &[]).and_then(|()| suite::pytest(&built("eddyline")?, arguments, &[])),
-        _ if tidy::LAYERS.iter().any(|(folder, _)| *folder == target) => unoptimised(&["test", "-p", &package(target), "--tests"], arguments),
+        _ if tidy::LAYERS.iter().any(|(folder, _)| *folder == target) => {
+            unoptimised(&["test", "-p", &package(target), "--tests"], arguments)
+        }
         _ => bail!("unknown target {target}: expected a crate's folder such as sql, or it, py or build"),
     }
 }

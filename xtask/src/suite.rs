@@ -6,8 +6,8 @@ use crate::report::RunReport;
 use crate::{built, cargo, cargo_command, dist, lint, previous, program, root, target_directory, tidy};
 use anyhow::{Context, Result, bail, ensure};
 use std::io::{BufRead, BufReader};
-use std::path::Path;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 const NIGHTLY: &str = "nightly";
@@ -44,7 +44,7 @@ const PREREQUISITES: &[(&[&str], &str)] = &[
 ];
 
 fn works(words: &[&str]) -> bool {
-Command::new(words[0]).args(&words[1..]).output().is_ok_and(|output| output.status.success())
+    Command::new(words[0]).args(&words[1..]).output().is_ok_and(|output| output.status.success())
 }
 
 /// Names what is missing before the long build starts.
@@ -85,7 +85,8 @@ fn holds(condition: &str, nightly: bool) -> bool {
         NIGHTLY => nightly,
         SHARED => root().with_file_name("shared").join("data/flights").is_dir(),
         POSTGRES => {
-            std::env::var_os("CI").is_some() || works(&["sh", "-c", "ls /usr/lib/postgresql/*/bin/initdb || command -v initdb || command -v micromamba"])
+            std::env::var_os("CI").is_some()
+                || works(&["sh", "-c", "ls /usr/lib/postgresql/*/bin/initdb || command -v initdb || command -v micromamba"])
         }
         _ => false,
     }
@@ -96,7 +97,8 @@ pub(crate) fn run(report: &mut RunReport, variables: &[(&str, &str)]) -> Result<
     let nightly = variables.iter().any(|(name, _)| *name == "EDDYLINE_NIGHTLY");
     let sources = tidy::files(&root(), &["tests/it"], "rs")?.iter().map(std::fs::read_to_string).collect::<Result<Vec<_>, _>>()?;
     let conditional = sources.iter().flat_map(|source| ignored(source));
-    let (enabled, skipped): (Vec<_>, Vec<_>) = conditional.partition(|(_, reason)| reason.split(", ").all(|condition| holds(condition, nightly)));
+    let (enabled, skipped): (Vec<_>, Vec<_>) =
+        conditional.partition(|(_, reason)| reason.split(", ").all(|condition| holds(condition, nightly)));
     report.skipped = skipped.iter().map(|(name, reason)| format!("{name} ({reason})")).collect();
 
     let this = std::env::current_exe()?.display().to_string();

@@ -235,7 +235,8 @@ pub(crate) fn files(root: &Path, folders: &[&str], extension: &str) -> Result<Ve
 mod tests {
     #[test]
     fn types_of_every_public_visibility_are_found() {
-        let source = "pub struct A<T>(T);\nstruct B;\n  pub(in crate::x) enum C {\npub(super) type D = A;\npub struct $name;\npub fn e() {}";
+        let source =
+            "pub struct A<T>(T);\nstruct B;\n  pub(in crate::x) enum C {\npub(super) type D = A;\npub struct $name;\npub fn e() {}";
         assert_eq!(super::exported_types(source).collect::<Vec<_>>(), ["A", "C", "D"]);
     }
 }

@@ -2,17 +2,17 @@
 #![allow(clippy::disallowed_methods, reason = "the test starts tasks on its own runtime")]
 
 use super::graphs::{self, AGG_ROWS, AGG_VIEW, JOIN_ROWS, JOIN_VIEW, SOURCE_ROWS, SOURCE_VIEW, TABLE, TABLE_ROWS, kv};
-use super::harness::{self, Committed, NODE, agg_view, barrier, join_view, read, read_offsets, source_view};
-use crate::credit::{Budget, Credits};
-use crate::inlet::{OpenSource, SourceOpening};
-use crate::message::{Input, Message, Post};
+use super::harness::{self, CommittedVersion, NODE, agg_view, barrier, join_view, read, read_offsets, source_view};
+use crate::credit::{ChannelBudget, ChannelCredits};
+use crate::input::{OpenSource, SourceOpenParams};
+use crate::message::{ChannelMessage, MailboxMessage, ShardAddress};
 use crate::shard::ShardActor;
-use crate::worker::Worker;
+use crate::worker::StreamWorker;
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use async_trait::async_trait;
 use eddyline_connect::{SourceBatch, SourceReader};
 use eddyline_env::{clock, spawn};
-use eddyline_protocol::control::{BuildJob, DmlChanges, DmlSink, Executor, ExecutorEvent, Places};
+use eddyline_protocol::control::{BuildJob, DmlChanges, DmlSink, ExecutorEvent, ShardExecutor, ShardPlacement};
 use eddyline_protocol::{BarrierKind, Job};
 use eddyline_store::Store;
 use eddyline_types::{Chunk, Epoch, Error, JobId, Result};
@@ -23,24 +23,24 @@ use tokio::sync::{Semaphore, mpsc};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-struct Node {
-    worker: Worker,
+struct ArbiterNode {
+    worker: StreamWorker,
     store: Store,
     events: mpsc::UnboundedReceiver<ExecutorEvent>,
     jobs: Vec<Arc<Job>>,
-    committed: Committed,
+    committed: CommittedVersion,
     last: Epoch,
     attempt: u64,
 }
 
-impl Node {
-    async fn start(open: OpenSource, budget: Budget, rows: usize, jobs: Vec<Arc<Job>>) -> Node {
+impl ArbiterNode {
+    async fn start(open: OpenSource, budget: ChannelBudget, rows: usize, jobs: Vec<Arc<Job>>) -> ArbiterNode {
         let store = harness::open_store().await;
         let (tx, events) = mpsc::unbounded_channel();
         let mut config = harness::config(open);
         (config.budget, config.source_rows) = (budget, rows);
-        let worker = Worker::start(config, store.clone(), tx).unwrap();
-        let mut node = Node { worker, store, events, jobs, committed: Committed::default(), last: Epoch(0), attempt: 0 };
+        let worker = StreamWorker::start(config, store.clone(), tx).unwrap();
+        let mut node = ArbiterNode { worker, store, events, jobs, committed: CommittedVersion::default(), last: Epoch(0), attempt: 0 };
         node.build().await.unwrap();
         node
     }
@@ -48,7 +48,7 @@ impl Node {
     async fn build(&mut self) -> Result<()> {
         self.attempt += 1;
         let jobs = self.jobs.iter().map(|j| BuildJob { job: j.clone(), state_epoch: self.committed.epoch, generation: 0 }).collect();
-        self.worker.build(harness::build(self.attempt, jobs, &mut Places::new(), &[NODE])).await?;
+        self.worker.build(harness::build(self.attempt, jobs, &mut ShardPlacement::new(), &[NODE])).await?;
         self.barrier(BarrierKind::Initial).await;
         Ok(())
     }
@@ -116,8 +116,8 @@ pub(super) fn insert(rows: &[(i64, i64)]) -> DmlChanges {
 #[test]
 fn views_follow_and_survive_a_restart() {
     super::runtime().block_on(async {
-        let budget = Budget { rows: 64, bytes: 1 << 20 };
-        let mut node = Node::start(harness::repeating(2000, 3), budget, 4, all_jobs(2)).await;
+        let budget = ChannelBudget { rows: 64, bytes: 1 << 20 };
+        let mut node = ArbiterNode::start(harness::repeating(2000, 3), budget, 4, all_jobs(2)).await;
         let mut read_before_restart = 0;
         for round in 0..6i64 {
             let writer = node.worker.clone();
@@ -148,25 +148,25 @@ fn views_follow_and_survive_a_restart() {
             }
         };
         assert_eq!(read(&node.store, SOURCE_ROWS, node.last).await, source_view(&offsets));
-        let figures = node.worker.figures();
-        assert_eq!(figures[&TABLE].shards, 3);
+        let stats = node.worker.stats();
+        assert_eq!(stats[&TABLE].shards, 3);
         // The counters start again with the restart, and a fast source has reached its end by then.
-        assert_eq!(figures[&SOURCE_VIEW].rows_in > 0, read_before_restart < 4000);
-        assert_eq!(figures[&SOURCE_VIEW].errors, 0);
+        assert_eq!(stats[&SOURCE_VIEW].rows_in > 0, read_before_restart < 4000);
+        assert_eq!(stats[&SOURCE_VIEW].errors, 0);
         assert_eq!(node.worker.shards().len(), 3 + 4 + 2 + 2);
         node.stop().await;
     });
 }
 
 /// Gives `good` batches, then waits for its permit and fails, or panics.
-struct Failing {
+struct FailingSource {
     good: u32,
     panics: bool,
     permit: Arc<Semaphore>,
 }
 
 #[async_trait]
-impl SourceReader for Failing {
+impl SourceReader for FailingSource {
     async fn next(&mut self, _: usize) -> Result<Option<SourceBatch>> {
         if self.good == 0 {
             self.permit.acquire().await.expect("nobody closes it").forget();
@@ -186,20 +186,20 @@ fn a_failure_is_told_once_and_a_restart_helps() {
             // The readers must fail after the first barrier; otherwise the build itself would fail.
             let permit = Arc::new(Semaphore::new(0));
             let reader = permit.clone();
-            let open: OpenSource = Arc::new(move |_: SourceOpening| {
-                let reader = Failing { good: 3, panics, permit: reader.clone() };
+            let open: OpenSource = Arc::new(move |_: SourceOpenParams| {
+                let reader = FailingSource { good: 3, panics, permit: reader.clone() };
                 async move { Ok(Box::new(reader) as Box<dyn SourceReader>) }.boxed()
             });
-            let mut node = Node::start(open, Budget::default(), 4096, all_jobs(2)).await;
+            let mut node = ArbiterNode::start(open, ChannelBudget::default(), 4096, all_jobs(2)).await;
             permit.add_permits(2);
             let (mut failures, mut last) = (0, None);
             // The first report may take long: a panic writes its backtrace first. A second one would follow at once.
-            let mut patience = Duration::from_secs(60);
-            while let Some(Some(event)) = clock::timeout(patience, node.events.recv()).await {
+            let mut timeout = Duration::from_secs(60);
+            while let Some(Some(event)) = clock::timeout(timeout, node.events.recv()).await {
                 if let ExecutorEvent::Failed { job, operator, attempt, .. } = event {
                     failures += 1;
                     last = Some((job, operator, attempt));
-                    patience = Duration::from_millis(300);
+                    timeout = Duration::from_millis(300);
                 }
             }
             assert_eq!(failures, 1, "two shards failed, one report");
@@ -225,11 +225,11 @@ fn a_failure_is_told_once_and_a_restart_helps() {
 #[test]
 fn a_job_whose_build_fails_leaves_nothing() {
     super::runtime().block_on(async {
-        let mut node = Node::start(harness::repeating(0, 1), Budget::default(), 4096, all_jobs(2)).await;
+        let mut node = ArbiterNode::start(harness::repeating(0, 1), ChannelBudget::default(), 4096, all_jobs(2)).await;
         let twice = vec![BuildJob { job: graphs::join_job(2), state_epoch: Epoch::ZERO, generation: 0 }];
         let shards = node.worker.shards().len();
         // The join is there already; its running shards must not be touched by the failed build.
-        assert!(node.worker.build(harness::build(1, twice, &mut Places::new(), &[NODE])).await.is_err());
+        assert!(node.worker.build(harness::build(1, twice, &mut ShardPlacement::new(), &[NODE])).await.is_err());
         assert_eq!(node.worker.shards().len(), shards);
         node.barrier(BarrierKind::Checkpoint).await;
         node.worker.reset(vec![JOIN_VIEW]).await;
@@ -239,13 +239,13 @@ fn a_job_whose_build_fails_leaves_nothing() {
 }
 
 /// Produces rows without delay.
-struct Flood {
+struct UnthrottledSource {
     rows: u64,
     chunk: RecordBatch,
 }
 
 #[async_trait]
-impl SourceReader for Flood {
+impl SourceReader for UnthrottledSource {
     async fn next(&mut self, _: usize) -> Result<Option<SourceBatch>> {
         if self.rows == 0 {
             return Ok(None);
@@ -259,9 +259,9 @@ fn flood(rows: u64, keys: i64) -> OpenSource {
     let k = Arc::new(Int64Array::from_iter_values((0..4096).map(|i| i * 7919 % keys))) as ArrayRef;
     let v = Arc::new(Int64Array::from_iter_values(0..4096)) as ArrayRef;
     let chunk = RecordBatch::try_new(kv(), vec![k, v]).unwrap();
-    Arc::new(move |_: SourceOpening| {
+    Arc::new(move |_: SourceOpenParams| {
         let chunk = chunk.clone();
-        async move { Ok(Box::new(Flood { rows, chunk }) as Box<dyn SourceReader>) }.boxed()
+        async move { Ok(Box::new(UnthrottledSource { rows, chunk }) as Box<dyn SourceReader>) }.boxed()
     })
 }
 
@@ -271,7 +271,7 @@ fn barriers_pass_under_load() {
         const ROWS: u64 = 4_000_000;
         let jobs = vec![graphs::table_job(2), graphs::source_job(2)];
         let start = clock::monotonic_nanos();
-        let mut node = Node::start(flood(ROWS / 2, 4096), Budget::default(), 4096, jobs).await;
+        let mut node = ArbiterNode::start(flood(ROWS / 2, 4096), ChannelBudget::default(), 4096, jobs).await;
         let (mut rows, mut latencies) = (0, Vec::new());
         while rows < ROWS {
             clock::sleep(Duration::from_millis(20)).await;
@@ -298,26 +298,28 @@ fn barriers_pass_under_load() {
 #[test]
 fn a_hop_with_credits_is_cheap() {
     super::runtime().block_on(async {
-        let arbiters = Arc::new(crate::arbiters::Arbiters::start(2).unwrap());
+        let arbiters = Arc::new(crate::arbiters::ArbiterPool::start(2).unwrap());
         const MESSAGES: u64 = 200_000;
-        let (inbox, mut messages) = mpsc::unbounded_channel::<Input>();
+        let (inbox, mut messages) = mpsc::unbounded_channel::<MailboxMessage>();
         let (done, finished) = tokio::sync::oneshot::channel();
         let receiver = async move {
             let mut rows = 0;
             for _ in 0..MESSAGES {
-                let Some(Input::Deliver { message: Message::Chunk(chunk, permit), .. }) = messages.recv().await else { break };
+                let Some(MailboxMessage::Deliver { message: ChannelMessage::Chunk(chunk, permit), .. }) = messages.recv().await else {
+                    break;
+                };
                 rows += chunk.num_rows() as u64;
                 drop(permit);
             }
             let _ = done.send(rows);
         };
-        let to: Arc<dyn Post> = ShardActor::start(arbiters.arbiter(0), inbox, receiver.boxed());
+        let to: Arc<dyn ShardAddress> = ShardActor::start(arbiters.arbiter(0), inbox, receiver.boxed());
         let batch = RecordBatch::try_from_iter([("k", Arc::new(Int64Array::from_iter_values(0..1024)) as ArrayRef)]).unwrap();
-        let (chunk, credits) = (Chunk::append_only(batch), Credits::new(Budget::default()));
+        let (chunk, credits) = (Chunk::append_only(batch), ChannelCredits::new(ChannelBudget::default()));
         let sender = async move {
             for _ in 0..MESSAGES {
                 let permit = credits.take(chunk.num_rows(), 8192).await;
-                to.post(Input::Deliver { channel: 0, message: Message::Chunk(chunk.clone(), permit) });
+                to.post(MailboxMessage::Deliver { channel: 0, message: ChannelMessage::Chunk(chunk.clone(), permit) });
             }
         };
         let (nothing, _keep) = mpsc::unbounded_channel();

@@ -1,9 +1,9 @@
 //! Dispatch: every row reaches the shard that owns it, once, and no more is in flight than the budget allows.
 
 use super::graphs::kv;
-use crate::credit::{Budget, Credits};
-use crate::dispatch::{EdgeOut, Outlet, Outputs, TARGET_ROWS, is_connected};
-use crate::message::{Input, Message, Post};
+use crate::credit::{ChannelBudget, ChannelCredits};
+use crate::dispatch::{ChannelSender, EdgeDispatcher, ShardOutputs, TARGET_ROWS, is_connected};
+use crate::message::{ChannelMessage, MailboxMessage, ShardAddress};
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use eddyline_protocol::{Dispatch, Edge, EdgeFrom};
 use eddyline_types::{Chunk, EdgeId, FragmentId, JobId, vnode};
@@ -14,24 +14,29 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[derive(Default)]
-struct Kept(Mutex<Vec<Input>>);
+struct RecordingAddress(Mutex<Vec<MailboxMessage>>);
 
-impl Post for Kept {
-    fn post(&self, input: Input) {
+impl ShardAddress for RecordingAddress {
+    fn post(&self, input: MailboxMessage) {
         self.0.lock().push(input);
     }
 }
 
-fn outputs(dispatch: Dispatch, columns: Vec<usize>, receivers: u32, budget: Budget) -> (Outputs, Vec<Arc<Kept>>, Vec<Arc<Credits>>) {
+fn outputs(
+    dispatch: Dispatch,
+    columns: Vec<usize>,
+    receivers: u32,
+    budget: ChannelBudget,
+) -> (ShardOutputs, Vec<Arc<RecordingAddress>>, Vec<Arc<ChannelCredits>>) {
     let edge = Edge { id: EdgeId(1), from: EdgeFrom::Fragment(FragmentId(1)), to: FragmentId(2), columns, dispatch };
-    let kept: Vec<Arc<Kept>> = (0..receivers).map(|_| Arc::default()).collect();
-    let credits: Vec<_> = (0..receivers).map(|_| Credits::new(budget)).collect();
-    let outlets = (0..receivers)
+    let kept: Vec<Arc<RecordingAddress>> = (0..receivers).map(|_| Arc::default()).collect();
+    let credits: Vec<_> = (0..receivers).map(|_| ChannelCredits::new(budget)).collect();
+    let channel_senders = (0..receivers)
         .filter(|r| is_connected(&edge.dispatch, 0, 1, *r, receivers))
-        .map(|r| Outlet::new(r, 0, kept[r as usize].clone(), credits[r as usize].clone()))
+        .map(|r| ChannelSender::new(r, 0, kept[r as usize].clone(), credits[r as usize].clone()))
         .collect();
-    let mut outputs = Outputs::default();
-    outputs.attach(EdgeOut::new(edge, JobId(1), &kv(), outlets, 0, receivers).unwrap());
+    let mut outputs = ShardOutputs::default();
+    outputs.attach(EdgeDispatcher::new(edge, JobId(1), &kv(), channel_senders, 0, receivers).unwrap());
     (outputs, kept, credits)
 }
 
@@ -42,10 +47,10 @@ fn chunk(rows: &[(i64, i64)], weights: &[i64]) -> Chunk {
 }
 
 /// Weighted rows that a receiver got; the messages are consumed.
-fn received(kept: &Kept) -> (BTreeMap<Vec<i64>, i64>, usize) {
+fn received(kept: &RecordingAddress) -> (BTreeMap<Vec<i64>, i64>, usize) {
     let (mut rows, mut messages) = (BTreeMap::new(), 0);
     for input in kept.0.lock().drain(..) {
-        let Input::Deliver { message: Message::Chunk(chunk, _permit), .. } = input else { panic!("only chunks were sent") };
+        let MailboxMessage::Deliver { message: ChannelMessage::Chunk(chunk, _permit), .. } = input else { panic!("only chunks were sent") };
         messages += 1;
         for row in 0..chunk.num_rows() {
             let values = chunk.batch().columns().iter().map(|c| c.as_any().downcast_ref::<Int64Array>().unwrap().value(row)).collect();
@@ -57,7 +62,7 @@ fn received(kept: &Kept) -> (BTreeMap<Vec<i64>, i64>, usize) {
 
 #[test]
 fn hashed_rows_reach_their_owner_once() {
-    let big = Budget { rows: usize::MAX, bytes: usize::MAX };
+    let big = ChannelBudget { rows: usize::MAX, bytes: usize::MAX };
     for seed in 0..50 {
         let mut random = eddyline_env::random::seeded(seed);
         let receivers = random.random_range(1..7);
@@ -86,7 +91,7 @@ fn hashed_rows_reach_their_owner_once() {
 
 #[test]
 fn broadcast_reaches_all_and_forward_one() {
-    let big = Budget { rows: usize::MAX, bytes: usize::MAX };
+    let big = ChannelBudget { rows: usize::MAX, bytes: usize::MAX };
     let rows: Vec<(i64, i64)> = (0..TARGET_ROWS as i64).map(|i| (i, i)).collect();
     let whole = chunk(&rows, &vec![1; rows.len()]);
     for (dispatch, reached) in [(Dispatch::Broadcast, 3), (Dispatch::Forward, 1), (Dispatch::NoShuffle, 1)] {
@@ -101,7 +106,7 @@ fn broadcast_reaches_all_and_forward_one() {
 
 #[test]
 fn a_receiver_that_takes_nothing_stops_the_sender() {
-    let budget = Budget { rows: 3 * TARGET_ROWS, bytes: usize::MAX };
+    let budget = ChannelBudget { rows: 3 * TARGET_ROWS, bytes: usize::MAX };
     let (mut outputs, kept, credits) = outputs(Dispatch::Single, vec![0, 1], 1, budget);
     let rows: Vec<(i64, i64)> = (0..TARGET_ROWS as i64).map(|i| (i, i)).collect();
     let whole = chunk(&rows, &vec![1; rows.len()]);

@@ -4,7 +4,8 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_protocol::plan::{AggCall, AggFunction, AggNode, JoinKind, JoinNode, JoinSide, MaterializeMode, MaterializeNode, Parallelism};
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{
-    ConnectorSpec, Dispatch, Edge, EdgeFrom, Fragment, FragmentGraph, Head, Job, JobStatus, Node, NodeKind, TableDesc, report,
+    ConnectorSpec, Dispatch, Edge, EdgeFrom, Fragment, FragmentGraph, FragmentHead, Job, JobStatus, OperatorKind, OperatorNode, TableDesc,
+    error_record,
 };
 use eddyline_types::{EdgeId, FragmentId, JobId, ObjectId, OperatorId, TableId};
 use std::sync::Arc;
@@ -35,7 +36,7 @@ fn table(id: TableId, job: JobId, schema: SchemaRef, key: &[usize], distribution
 }
 
 fn errors(id: u32, job: JobId) -> TableDesc {
-    table(TableId(id), job, report::errors_schema(), &report::ERRORS_KEY, 0)
+    table(TableId(id), job, error_record::errors_schema(), &error_record::ERRORS_KEY, 0)
 }
 
 fn edge(id: u32, from: u32, to: u32, columns: usize, dispatch: Dispatch) -> Edge {
@@ -43,13 +44,13 @@ fn edge(id: u32, from: u32, to: u32, columns: usize, dispatch: Dispatch) -> Edge
     Edge { id: EdgeId(id), from: EdgeFrom::Fragment(FragmentId(from)), to: FragmentId(to), columns, dispatch }
 }
 
-fn fragment(id: u32, head: Head, head_schema: SchemaRef, chain: Vec<Node>, parallelism: Parallelism) -> Fragment {
+fn fragment(id: u32, head: FragmentHead, head_schema: SchemaRef, chain: Vec<OperatorNode>, parallelism: Parallelism) -> Fragment {
     Fragment { id: FragmentId(id), head, head_id: OperatorId(id * 10), head_schema, chain, parallelism }
 }
 
-fn materialize(id: u32, relation: JobId, table: TableId, mode: MaterializeMode, schema: &SchemaRef) -> Node {
+fn materialize(id: u32, relation: JobId, table: TableId, mode: MaterializeMode, schema: &SchemaRef) -> OperatorNode {
     let node = MaterializeNode { relation: relation.into(), table, mode };
-    Node { id: OperatorId(id), kind: NodeKind::Materialize(node), schema: schema.clone() }
+    OperatorNode { id: OperatorId(id), kind: OperatorKind::Materialize(node), schema: schema.clone() }
 }
 
 fn job(id: JobId, parallelism: u32, graph: FragmentGraph) -> Arc<Job> {
@@ -58,9 +59,9 @@ fn job(id: JobId, parallelism: u32, graph: FragmentGraph) -> Arc<Job> {
 
 /// `CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT)`
 pub fn table_job(parallelism: u32) -> Arc<Job> {
-    let head = fragment(1, Head::Dml { relation: TABLE.into() }, kv(), vec![], Parallelism::Single);
+    let head = fragment(1, FragmentHead::Dml { relation: TABLE.into() }, kv(), vec![], Parallelism::Single);
     let writer = vec![materialize(11, TABLE, TABLE_ROWS, MaterializeMode::Overwrite, &kv())];
-    let body = fragment(2, Head::Receive { edges: vec![EdgeId(1)] }, kv(), writer, Parallelism::Default);
+    let body = fragment(2, FragmentHead::Receive { edges: vec![EdgeId(1)] }, kv(), writer, Parallelism::Default);
     let graph = FragmentGraph {
         fragments: vec![head, body],
         edges: vec![edge(1, 1, 2, 2, Dispatch::Hash(vec![0]))],
@@ -77,7 +78,7 @@ fn call(function: AggFunction, argument: Option<usize>, output: DataType) -> Agg
 }
 
 /// `count(*)` and `sum(other)` by one of two columns; the node, its state table and its output schema.
-fn count_and_sum(operator: u32, state: u32, job: JobId, group: usize, append_only: bool) -> (Node, TableDesc, SchemaRef) {
+fn count_and_sum(operator: u32, state: u32, job: JobId, group: usize, append_only: bool) -> (OperatorNode, TableDesc, SchemaRef) {
     let sum = DataType::Decimal128(38, 0);
     let calls = vec![call(AggFunction::Count, None, DataType::Int64), call(AggFunction::Sum, Some(1 - group), sum.clone())];
     let output = schema(&[("g", DataType::Int64), ("count", DataType::Int64), ("sum", sum)]);
@@ -87,18 +88,18 @@ fn count_and_sum(operator: u32, state: u32, job: JobId, group: usize, append_onl
     }
     let desc = table(TableId(state), job, Arc::new(Schema::new(fields)), &[0], 1);
     let node = AggNode { group: vec![group], calls, append_only, state: desc.id, closes: None, partial_input: None };
-    (Node { id: OperatorId(operator), kind: NodeKind::HashAgg(Box::new(node)), schema: output.clone() }, desc, output)
+    (OperatorNode { id: OperatorId(operator), kind: OperatorKind::HashAgg(Box::new(node)), schema: output.clone() }, desc, output)
 }
 
 /// `SELECT k, count(*), sum(v) FROM source GROUP BY k`
 pub fn source_job(parallelism: u32) -> Arc<Job> {
     let text = schema(&[("split", DataType::Utf8), ("offset", DataType::Utf8)]);
     let (agg, state, output) = count_and_sum(25, 22, SOURCE_VIEW, 0, true);
-    let head = Head::Source { relation: ObjectId(9), spec: ConnectorSpec::default(), offsets: SOURCE_OFFSETS };
+    let head = FragmentHead::Source { relation: ObjectId(9), spec: ConnectorSpec::default(), offsets: SOURCE_OFFSETS };
     let writer = materialize(26, SOURCE_VIEW, SOURCE_ROWS, MaterializeMode::Keyed, &output);
     let fragments = vec![
         fragment(3, head, kv(), vec![], Parallelism::Default),
-        fragment(4, Head::Receive { edges: vec![EdgeId(2)] }, kv(), vec![agg, writer], Parallelism::Default),
+        fragment(4, FragmentHead::Receive { edges: vec![EdgeId(2)] }, kv(), vec![agg, writer], Parallelism::Default),
     ];
     let graph = FragmentGraph {
         fragments,
@@ -125,15 +126,20 @@ pub fn agg_job(parallelism: u32, backfill: bool) -> Arc<Job> {
     if backfill {
         let progress = schema(&[("vnode", DataType::Int32), ("position", DataType::Binary), ("done", DataType::Boolean)]);
         tables.push(table(TableId(33), AGG_VIEW, progress, &[0], 1));
-        let head =
-            Head::Backfill { edge: EdgeId(3), upstream: TABLE.into(), table: TABLE_ROWS, columns: vec![0, 1], progress: TableId(33) };
+        let head = FragmentHead::Backfill {
+            edge: EdgeId(3),
+            upstream: TABLE.into(),
+            table: TABLE_ROWS,
+            columns: vec![0, 1],
+            progress: TableId(33),
+        };
         fragments.push(fragment(5, head, kv(), vec![], Parallelism::SameAs(EdgeId(3))));
         edges.push(edge(3, 2, 5, 2, Dispatch::NoShuffle));
         edges.push(edge(4, 5, 6, 2, Dispatch::Hash(vec![1])));
     } else {
         edges.push(edge(4, 2, 6, 2, Dispatch::Hash(vec![1])));
     }
-    fragments.push(fragment(6, Head::Receive { edges: vec![EdgeId(4)] }, kv(), vec![agg, writer], Parallelism::Default));
+    fragments.push(fragment(6, FragmentHead::Receive { edges: vec![EdgeId(4)] }, kv(), vec![agg, writer], Parallelism::Default));
     job(
         AGG_VIEW,
         parallelism,
@@ -168,7 +174,7 @@ pub fn join_job(parallelism: u32) -> Arc<Job> {
     let output = schema(&[("k", DataType::Int64), ("v", DataType::Int64), ("count", DataType::Int64)]);
     let writer = materialize(46, JOIN_VIEW, JOIN_ROWS, MaterializeMode::Keyed, &output);
     let graph = FragmentGraph {
-        fragments: vec![fragment(7, Head::Join(Box::new(node)), output.clone(), vec![writer], Parallelism::Default)],
+        fragments: vec![fragment(7, FragmentHead::Join(Box::new(node)), output.clone(), vec![writer], Parallelism::Default)],
         edges: vec![edge(5, 2, 7, 2, Dispatch::Hash(vec![0])), edge(6, 4, 7, 3, Dispatch::Hash(vec![0]))],
         tables: vec![table(JOIN_ROWS, JOIN_VIEW, output, &[0], 1), state(41, &kv()), state(42, &right), errors(43, JOIN_VIEW)],
         output: Some(FragmentId(7)),

@@ -1,15 +1,15 @@
 //! A small meta: commits uploads, restarts domains; and a source that repeats itself.
 
 use super::graphs::{self, SOURCE_OFFSETS};
-use crate::credit::Budget;
-use crate::inlet::{OpenSource, SourceOpening};
+use crate::credit::ChannelBudget;
+use crate::input::{OpenSource, SourceOpenParams};
 use crate::worker::WorkerConfig;
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::datatypes::{Decimal128Type, Int64Type};
 use async_trait::async_trait;
 use eddyline_connect::{SourceBatch, SourceReader};
-use eddyline_protocol::control::{Build, BuildJob, Places};
-use eddyline_protocol::{Barrier, BarrierKind, Catalog, Mutation, Version, VersionDelta};
+use eddyline_protocol::control::{BuildJob, BuildRequest, ShardPlacement};
+use eddyline_protocol::{Barrier, BarrierKind, BarrierMutation, Catalog, StoreVersion, VersionDelta};
 use eddyline_store::{ScanOptions, Store, StoreConfig};
 use eddyline_types::{DomainId, Epoch, NodeId, Result, TableId};
 use futures::{FutureExt, StreamExt};
@@ -28,7 +28,7 @@ pub fn source_row(i: u64) -> (i64, i64) {
 }
 
 /// One split for each shard; batches of three rows; ends after `limit` rows of each split.
-struct Repeating {
+struct RepeatingSource {
     split: String,
     next: u64,
     limit: u64,
@@ -36,7 +36,7 @@ struct Repeating {
 }
 
 #[async_trait]
-impl SourceReader for Repeating {
+impl SourceReader for RepeatingSource {
     async fn next(&mut self, _max_rows: usize) -> Result<Option<SourceBatch>> {
         let end = (self.next + self.batch).min(self.limit);
         if self.next == end {
@@ -52,11 +52,11 @@ impl SourceReader for Repeating {
 
 /// Opens the source above. There are always two splits, whatever the number of shards: shard `i` reads `i` and, alone, both in turn.
 pub fn repeating(limit: u64, batch: u64) -> OpenSource {
-    Arc::new(move |o: SourceOpening| {
+    Arc::new(move |o: SourceOpenParams| {
         async move {
             let split = format!("split-{}", o.index);
             let next = o.offsets.get(&split).map_or(0, |o| o.parse().unwrap());
-            Ok(Box::new(Repeating { split, next, limit, batch }) as Box<dyn SourceReader>)
+            Ok(Box::new(RepeatingSource { split, next, limit, batch }) as Box<dyn SourceReader>)
         }
         .boxed()
     })
@@ -65,11 +65,11 @@ pub fn repeating(limit: u64, batch: u64) -> OpenSource {
 pub fn config(open_source: OpenSource) -> WorkerConfig {
     WorkerConfig {
         node: NODE,
-        directory: Arc::new(crate::exchange::Nobody),
+        directory: Arc::new(crate::exchange::NoPeers),
         // Small enough to force evictions and cache misses.
         state_bytes: 20_000,
         arbiters: 2,
-        budget: Budget { rows: 8, bytes: 1 << 20 },
+        budget: ChannelBudget { rows: 8, bytes: 1 << 20 },
         source_rows: 4,
         dml_queue_bytes: 1 << 20,
         dml_wait: Duration::from_secs(5),
@@ -77,35 +77,35 @@ pub fn config(open_source: OpenSource) -> WorkerConfig {
         backfill_rows: 4,
         keeps_past: false,
         catalog: WorkerConfig::default().catalog,
-        open_sink: crate::delivery::targets(),
+        open_sink: crate::sink_delivery::default_sink_opener(),
         open_endpoint: WorkerConfig::default().open_endpoint,
         open_source,
     }
 }
 
 /// The build that meta would request: all shards on this node, or spread over several.
-pub fn build(attempt: u64, jobs: Vec<BuildJob>, running: &mut Places, nodes: &[NodeId]) -> Build {
+pub fn build(attempt: u64, jobs: Vec<BuildJob>, running: &mut ShardPlacement, nodes: &[NodeId]) -> BuildRequest {
     let nodes = nodes.iter().copied().collect();
     let places = eddyline_raft_meta::placement::place(&Catalog::default(), &jobs, running, &nodes);
     running.extend(places.clone());
-    Build { domain: DOMAIN, attempt, jobs, places, version: 0 }
+    BuildRequest { domain: DOMAIN, attempt, jobs, places, version: 0 }
 }
 
 pub async fn open_store() -> Store {
-    let objects = eddyline_objects::Objects::open("memory://").unwrap();
+    let objects = eddyline_objects::ObjectStorage::open("memory://").unwrap();
     let config =
         StoreConfig { block_size_bytes: 4096, block_cache_bytes: 8 << 20, shared_buffer_bytes: 256 << 20, ..StoreConfig::default() };
-    Store::open(objects, config, Arc::new(Version::newest_format())).await.unwrap()
+    Store::open(objects, config, Arc::new(StoreVersion::newest_format())).await.unwrap()
 }
 
 /// The versions that meta would keep.
 #[derive(Default)]
-pub struct Committed {
-    version: Arc<Version>,
+pub struct CommittedVersion {
+    version: Arc<StoreVersion>,
     pub epoch: Epoch,
 }
 
-impl Committed {
+impl CommittedVersion {
     pub fn commit(&mut self, store: &Store, epoch: Epoch, delta: &VersionDelta) {
         assert!(epoch > self.epoch, "commits come in order");
         self.epoch = epoch;
@@ -114,7 +114,7 @@ impl Committed {
     }
 }
 
-pub fn barrier(prev: Epoch, epoch: Epoch, kind: BarrierKind, mutation: Option<Mutation>) -> Barrier {
+pub fn barrier(prev: Epoch, epoch: Epoch, kind: BarrierKind, mutation: Option<BarrierMutation>) -> Barrier {
     Barrier { domain: DOMAIN, epoch, prev, term: 1, kind, mutation: mutation.map(Arc::new) }
 }
 

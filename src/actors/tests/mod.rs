@@ -4,8 +4,8 @@ mod arbiters;
 mod dispatching;
 mod graphs;
 mod harness;
+mod multi_node;
 mod operators;
-mod several;
 mod sim;
 mod simulated;
 

@@ -1,7 +1,7 @@
 //! The deterministic loop: one thread, and a seed that chooses which task runs next.
 
-use crate::host::{Direct, Host};
-use crate::message::{Input, Post};
+use crate::host::{DirectAddress, TaskHost};
+use crate::message::{MailboxMessage, ShardAddress};
 use futures::future::BoxFuture;
 use futures::task::{ArcWake, waker};
 use parking_lot::Mutex;
@@ -13,26 +13,26 @@ use std::task::Context;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-struct Wakeup {
+struct SimWaker {
     is_woken: AtomicBool,
     thread: std::thread::Thread,
 }
 
-impl ArcWake for Wakeup {
+impl ArcWake for SimWaker {
     fn wake_by_ref(this: &Arc<Self>) {
         this.is_woken.store(true, Ordering::Release);
         this.thread.unpark();
     }
 }
 
-struct Running {
-    wakeup: Arc<Wakeup>,
+struct SimTask {
+    wakeup: Arc<SimWaker>,
     future: BoxFuture<'static, ()>,
 }
 
 /// The scheduler. The registry adds tasks through [`SimHost`].
-pub struct Sim {
-    tasks: Vec<Running>,
+pub struct SimScheduler {
+    tasks: Vec<SimTask>,
     added: Arc<Mutex<Vec<BoxFuture<'static, ()>>>>,
     random: SmallRng,
 }
@@ -41,10 +41,10 @@ pub struct SimHost {
     added: Arc<Mutex<Vec<BoxFuture<'static, ()>>>>,
 }
 
-impl Host for SimHost {
-    fn start(&self, _: u32, inbox: mpsc::UnboundedSender<Input>, task: BoxFuture<'static, ()>) -> Arc<dyn Post> {
+impl TaskHost for SimHost {
+    fn start(&self, _: u32, inbox: mpsc::UnboundedSender<MailboxMessage>, task: BoxFuture<'static, ()>) -> Arc<dyn ShardAddress> {
         self.added.lock().push(task);
-        Arc::new(Direct(inbox))
+        Arc::new(DirectAddress(inbox))
     }
 
     fn io(&self, _: &'static str, work: BoxFuture<'static, ()>) {
@@ -60,10 +60,10 @@ impl Host for SimHost {
     }
 }
 
-impl Sim {
-    pub fn new(seed: u64) -> (Sim, SimHost) {
+impl SimScheduler {
+    pub fn new(seed: u64) -> (SimScheduler, SimHost) {
         let added = Arc::new(Mutex::new(Vec::new()));
-        (Sim { tasks: Vec::new(), added: added.clone(), random: eddyline_env::random::seeded(seed) }, SimHost { added })
+        (SimScheduler { tasks: Vec::new(), added: added.clone(), random: eddyline_env::random::seeded(seed) }, SimHost { added })
     }
 
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
@@ -75,8 +75,8 @@ impl Sim {
         for _ in 0..2000 {
             let added: Vec<_> = std::mem::take(&mut *self.added.lock());
             for future in added {
-                let wakeup = Arc::new(Wakeup { is_woken: AtomicBool::new(true), thread: std::thread::current() });
-                self.tasks.push(Running { wakeup, future });
+                let wakeup = Arc::new(SimWaker { is_woken: AtomicBool::new(true), thread: std::thread::current() });
+                self.tasks.push(SimTask { wakeup, future });
             }
             let woken: Vec<usize> = (0..self.tasks.len()).filter(|i| self.tasks[*i].wakeup.is_woken.load(Ordering::Acquire)).collect();
             if woken.is_empty() {

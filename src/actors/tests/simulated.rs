@@ -2,12 +2,12 @@
 //! At every collected barrier all views equal what a naive model computes.
 
 use super::graphs::{self, AGG_ROWS, AGG_VIEW, JOIN_ROWS, JOIN_VIEW, SOURCE_ROWS, SOURCE_VIEW, TABLE, TABLE_ROWS};
-use super::harness::{self, Committed, DOMAIN, KEYS, NODE, agg_view, barrier, join_view, read, read_offsets, source_view};
-use super::sim::Sim;
-use crate::hub::Hub;
+use super::harness::{self, CommittedVersion, DOMAIN, KEYS, NODE, agg_view, barrier, join_view, read, read_offsets, source_view};
+use super::sim::SimScheduler;
+use crate::shard_registry::ShardRegistry;
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
-use eddyline_protocol::control::{BuildJob, DmlChanges, ExecutorEvent, Places, Written};
-use eddyline_protocol::{BarrierKind, Mutation};
+use eddyline_protocol::control::{BuildJob, DmlChanges, ExecutorEvent, ShardPlacement, WriteReceipt};
+use eddyline_protocol::{BarrierKind, BarrierMutation};
 use eddyline_store::Store;
 use eddyline_types::{Chunk, Epoch, JobId, Result};
 use futures::FutureExt;
@@ -23,18 +23,18 @@ const CLIENTS: usize = 3;
 const SOURCE_LIMIT: u64 = 60;
 
 /// What one statement does: `Some(v)` puts the key's row, `None` removes it.
-type Statement = Vec<(i64, Option<i64>)>;
+type KeyChanges = Vec<(i64, Option<i64>)>;
 
-struct World {
+struct EngineSimulation {
     seed: u64,
     random: SmallRng,
-    sim: Sim,
-    hub: Arc<Hub>,
+    sim: SimScheduler,
+    shard_registry: Arc<ShardRegistry>,
     store: Store,
     events: mpsc::UnboundedReceiver<ExecutorEvent>,
-    committed: Committed,
+    committed: CommittedVersion,
     attempt: u64,
-    places: Places,
+    places: ShardPlacement,
     last_epoch: Epoch,
     /// Injected and not collected.
     in_flight: Vec<(Epoch, BarrierKind)>,
@@ -45,29 +45,29 @@ struct World {
     agg_complete: bool,
     parallelism: u32,
     /// Statement in flight of each client, and what succeeded in which epoch. Clients use keys of their own.
-    clients: Vec<Option<(Statement, BoxFuture<'static, Result<Written>>)>>,
-    history: Vec<(Epoch, Statement)>,
+    clients: Vec<Option<(KeyChanges, BoxFuture<'static, Result<WriteReceipt>>)>>,
+    history: Vec<(Epoch, KeyChanges)>,
     collected: usize,
 }
 
-impl World {
-    fn new(seed: u64) -> World {
+impl EngineSimulation {
+    fn new(seed: u64) -> EngineSimulation {
         let mut random = eddyline_env::random::seeded(seed);
-        let (sim, host) = Sim::new(random.random());
+        let (sim, host) = SimScheduler::new(random.random());
         let store = block_on(harness::open_store());
         let (tx, events) = mpsc::unbounded_channel();
         let config = harness::config(harness::repeating(SOURCE_LIMIT, 3));
-        let hub = Hub::new(store.clone(), config, tx, Box::new(host));
-        World {
+        let shard_registry = ShardRegistry::new(store.clone(), config, tx, Box::new(host));
+        EngineSimulation {
             seed,
             random,
             sim,
-            hub,
+            shard_registry,
             store,
             events,
-            committed: Committed::default(),
+            committed: CommittedVersion::default(),
             attempt: 0,
-            places: Places::new(),
+            places: ShardPlacement::new(),
             last_epoch: Epoch(0),
             in_flight: vec![],
             uploading: vec![],
@@ -99,21 +99,21 @@ impl World {
         }
         let jobs = self.jobs.iter().map(|j| self.job(*j)).collect();
         self.places.clear();
-        let (hub, build) = (self.hub.clone(), harness::build(self.attempt, jobs, &mut self.places, &[NODE]));
-        self.sim.block_on(async move { hub.build(build).await }).unwrap();
+        let (shard_registry, build) = (self.shard_registry.clone(), harness::build(self.attempt, jobs, &mut self.places, &[NODE]));
+        self.sim.block_on(async move { shard_registry.build(build).await }).unwrap();
         self.inject(BarrierKind::Initial, None);
     }
 
-    fn inject(&mut self, kind: BarrierKind, mutation: Option<Mutation>) {
+    fn inject(&mut self, kind: BarrierKind, mutation: Option<BarrierMutation>) {
         let epoch = Epoch(self.last_epoch.0 + self.random.random_range(1..4));
         self.in_flight.push((epoch, kind));
-        self.hub.inject(self.attempt, self.jobs.clone().into(), barrier(self.last_epoch, epoch, kind, mutation));
+        self.shard_registry.inject(self.attempt, self.jobs.clone().into(), barrier(self.last_epoch, epoch, kind, mutation));
         self.last_epoch = epoch;
     }
 
     fn rollback(&mut self) {
-        let (hub, jobs) = (self.hub.clone(), self.jobs.clone());
-        self.sim.block_on(async move { hub.reset(jobs).await });
+        let (shard_registry, jobs) = (self.shard_registry.clone(), self.jobs.clone());
+        self.sim.block_on(async move { shard_registry.reset(jobs).await });
         // Replies that were sent before the end count, as do their epochs if they were committed.
         self.poll_clients();
         assert!(self.clients.iter().all(Option::is_none), "seed {}: a statement outlived its table's shards", self.seed);
@@ -133,24 +133,24 @@ impl World {
     fn attach(&mut self) {
         let job = self.job(AGG_VIEW);
         let edge = job.job.graph.edges[0].clone();
-        let (hub, build) = (self.hub.clone(), harness::build(self.attempt, vec![job], &mut self.places, &[NODE]));
-        self.sim.block_on(async move { hub.build(build).await }).unwrap();
+        let (shard_registry, build) = (self.shard_registry.clone(), harness::build(self.attempt, vec![job], &mut self.places, &[NODE]));
+        self.sim.block_on(async move { shard_registry.build(build).await }).unwrap();
         self.jobs.push(AGG_VIEW);
         let kind = if self.random.random() { BarrierKind::Plain } else { BarrierKind::Checkpoint };
-        self.inject(kind, Some(Mutation::Attach { edges: vec![edge] }));
+        self.inject(kind, Some(BarrierMutation::Attach { edges: vec![edge] }));
         self.agg_since = Some(self.last_epoch);
     }
 
     fn statement(&mut self, client: usize) {
-        let mut statement = Statement::new();
+        let mut statement = KeyChanges::new();
         for _ in 0..self.random.random_range(1..6) {
             let key = self.random.random_range(0..KEYS) / CLIENTS as i64 * CLIENTS as i64 + client as i64;
             if !statement.iter().any(|(k, _)| *k == key) {
                 statement.push((key, self.random.random_bool(0.7).then(|| self.random.random_range(0..4))));
             }
         }
-        let (puts, removals): (Statement, Statement) = statement.iter().partition(|(_, v)| v.is_some());
-        let chunk = |rows: &Statement, weight: i64| {
+        let (puts, removals): (KeyChanges, KeyChanges) = statement.iter().partition(|(_, v)| v.is_some());
+        let chunk = |rows: &KeyChanges, weight: i64| {
             let k = Arc::new(Int64Array::from_iter_values(rows.iter().map(|r| r.0))) as ArrayRef;
             let v = Arc::new(Int64Array::from_iter_values(rows.iter().map(|r| r.1.unwrap_or(0)))) as ArrayRef;
             let batch = RecordBatch::try_new(graphs::kv(), vec![k, v]).unwrap();
@@ -163,8 +163,8 @@ impl World {
         if !removals.is_empty() {
             changes.changes.push(chunk(&removals, -1));
         }
-        let hub = self.hub.clone();
-        self.clients[client] = Some((statement, async move { hub.write(vec![(TABLE.into(), changes)]).await }.boxed()));
+        let shard_registry = self.shard_registry.clone();
+        self.clients[client] = Some((statement, async move { shard_registry.write(vec![(TABLE.into(), changes)]).await }.boxed()));
     }
 
     fn poll_clients(&mut self) {
@@ -274,21 +274,21 @@ impl World {
         let rows: u64 = block_on(read_offsets(&self.store, self.last_epoch)).values().sum();
         assert!(rows >= SOURCE_LIMIT, "seed {}: the source was read to its end, not {rows} rows", self.seed);
         // The join leaves; the others go on.
-        self.settle(Some(Mutation::Drop { jobs: vec![JOIN_VIEW] }));
-        assert!(!self.hub.figures().contains_key(&JOIN_VIEW));
+        self.settle(Some(BarrierMutation::Drop { jobs: vec![JOIN_VIEW] }));
+        assert!(!self.shard_registry.stats().contains_key(&JOIN_VIEW));
         self.settle(None);
-        let (hub, jobs) = (self.hub.clone(), self.jobs.clone());
-        self.sim.block_on(async move { hub.reset(jobs).await });
-        assert!(self.hub.figures().is_empty());
+        let (shard_registry, jobs) = (self.shard_registry.clone(), self.jobs.clone());
+        self.sim.block_on(async move { shard_registry.reset(jobs).await });
+        assert!(self.shard_registry.stats().is_empty());
     }
 
     /// Waits until nothing moves, then for a checkpoint and its commit.
-    fn settle(&mut self, mutation: Option<Mutation>) {
+    fn settle(&mut self, mutation: Option<BarrierMutation>) {
         while !self.sim.is_idle() {
             self.sim.step();
             self.handle_events();
         }
-        let dropped = matches!(mutation, Some(Mutation::Drop { .. }));
+        let dropped = matches!(mutation, Some(BarrierMutation::Drop { .. }));
         self.inject(BarrierKind::Checkpoint, mutation);
         if dropped {
             self.jobs.retain(|j| *j != JOIN_VIEW);
@@ -308,7 +308,7 @@ fn views_equal_the_model_at_every_barrier_for_random_schedules() {
     let count: u64 = std::env::var("SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(40);
     let mut collected = 0;
     for seed in first..first + count {
-        let mut world = World::new(seed);
+        let mut world = EngineSimulation::new(seed);
         world.run(3000);
         collected += world.collected;
     }

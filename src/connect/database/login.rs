@@ -1,6 +1,6 @@
 //! The address, credentials and TLS settings of a database server.
 
-use crate::options::{Options, invalid};
+use crate::options::{OptionReader, invalid};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use std::fmt::Display;
 use std::time::Duration;
@@ -13,7 +13,7 @@ const MAX_PEM_BYTES: u64 = 4 << 20;
 
 /// The database product.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Dialect {
+pub(crate) enum DatabaseDialect {
     Postgres,
     MySql,
 }
@@ -44,7 +44,7 @@ const TLS_MODES: [(&str, TlsMode); 10] = [
 
 /// Connection parameters.
 #[derive(Clone)]
-pub(crate) struct Login {
+pub(crate) struct DatabaseLogin {
     pub host: String,
     pub port: u16,
     pub user: String,
@@ -57,11 +57,11 @@ pub(crate) struct Login {
     pub timeout: Duration,
 }
 
-impl Login {
+impl DatabaseLogin {
     /// Parses the options. The option names for host, user and database differ between sources and sinks.
-    pub fn parse(options: &mut Options<'_>, dialect: Dialect, [host, user, database]: [&str; 3]) -> Result<Self> {
-        let default_port = if dialect == Dialect::Postgres { 5432 } else { 3306 };
-        let login = Login {
+    pub fn parse(options: &mut OptionReader<'_>, dialect: DatabaseDialect, [host, user, database]: [&str; 3]) -> Result<Self> {
+        let default_port = if dialect == DatabaseDialect::Postgres { 5432 } else { 3306 };
+        let login = DatabaseLogin {
             host: options.required(host, "the server's name or address")?.to_owned(),
             port: options.parse("port", "a port number")?.unwrap_or(default_port),
             user: options.required(user, "the user to log in as")?.to_owned(),
@@ -78,7 +78,7 @@ impl Login {
             let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, "option \"ssl.root.cert\" has no effect without verification");
             return Err(error.with_hint("Set ssl.mode = 'verify-full' or 'verify-ca'."));
         }
-        if login.tls == TlsMode::VerifyCa && dialect == Dialect::MySql {
+        if login.tls == TlsMode::VerifyCa && dialect == DatabaseDialect::MySql {
             // mysql_async 0.37 checks the name whenever it checks the chain.
             return Err(
                 Error::unsupported("ssl.mode = 'verify-ca' is not supported for MySQL").with_hint("Use 'verify-full' or 'required'.")
@@ -114,12 +114,12 @@ pub(super) fn connection_failed(message: String) -> Error {
     Error::new(ErrorKind::Unavailable, SqlState("08006"), message)
 }
 
-impl Dialect {
+impl DatabaseDialect {
     /// A quoted identifier.
     pub fn identifier(self, name: &str) -> String {
         match self {
-            Dialect::Postgres => eddyline_formats::quoted(name),
-            Dialect::MySql => format!("`{}`", name.replace('`', "``")),
+            DatabaseDialect::Postgres => eddyline_formats::quoted(name),
+            DatabaseDialect::MySql => format!("`{}`", name.replace('`', "``")),
         }
     }
 

@@ -1,9 +1,9 @@
 //! CDC sources and sinks for PostgreSQL and MySQL.
 //!
-//! Reading order: `login` (how a server is reached), [`capture`] (what both sources share), `sink` (what both sinks share), then `postgres`
+//! Reading order: `login` (how a server is reached), [`cdc`] (what both sources share), `sink` (what both sinks share), then `postgres`
 //! and `mysql`.
 
-pub mod capture;
+pub mod cdc;
 mod login;
 mod mysql;
 mod postgres;

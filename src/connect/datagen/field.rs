@@ -1,7 +1,7 @@
 //! One generated column: its options and its values.
 
-use crate::datagen::Rows;
-use crate::options::{Options, invalid};
+use crate::datagen::GeneratedRowRange;
+use crate::options::{OptionReader, invalid};
 use arrow::array::{
     ArrayRef, BinaryBuilder, BooleanArray, Date32Array, Decimal128Array, Float32Array, Float64Array, Int16Array, Int32Array, Int64Array,
     IntervalMonthDayNanoArray, StringBuilder, Time64MicrosecondArray,
@@ -27,16 +27,16 @@ const MAX_LENGTH: u64 = 1 << 20;
 
 /// A column to generate.
 #[derive(Clone, Debug)]
-pub(crate) struct Field {
+pub(crate) struct FieldGenerator {
     /// The type of the generated values, before the cast to `column_type`.
     data_type: DataType,
     column_type: DataType,
     seed: u64,
-    kind: Kind,
+    kind: GeneratorKind,
 }
 
 #[derive(Clone, Debug)]
-enum Kind {
+enum GeneratorKind {
     Boolean,
     /// Whole numbers of `min..=max`; numerics in units of their last decimal.
     Random {
@@ -58,12 +58,12 @@ enum Kind {
     /// Up to `max_past` before a base time.
     Past {
         max_past_us: i64,
-        base: Base,
+        base: BaseTime,
     },
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Base {
+enum BaseTime {
     /// When the source was created.
     Start,
     /// When the row is made.
@@ -72,9 +72,9 @@ enum Base {
     Fixed(i64),
 }
 
-impl Field {
+impl FieldGenerator {
     /// Reads the options `fields.<name>.*` of a column.
-    pub(crate) fn parse(column: &ColumnDef, options: &mut Options) -> Result<Self> {
+    pub(crate) fn parse(column: &ColumnDef, options: &mut OptionReader) -> Result<Self> {
         // Option names are folded to lower case.
         let folded = column.name.to_lowercase();
         let name = |part: &str| format!("fields.{folded}.{part}");
@@ -89,10 +89,10 @@ impl Field {
             generated.data_type = NUMBERS;
         }
         let kind = if sequence { Self::sequence(&generated, options, &name)? } else { Self::random(&generated, options, &name)? };
-        Ok(Field { data_type: generated.data_type, column_type: column.data_type.clone(), seed, kind })
+        Ok(FieldGenerator { data_type: generated.data_type, column_type: column.data_type.clone(), seed, kind })
     }
 
-    fn sequence(column: &ColumnDef, options: &mut Options, name: &dyn Fn(&str) -> String) -> Result<Kind> {
+    fn sequence(column: &ColumnDef, options: &mut OptionReader, name: &dyn Fn(&str) -> String) -> Result<GeneratorKind> {
         let numeric = matches!(
             column.data_type,
             DataType::Int16 | DataType::Int32 | DataType::Int64 | DataType::Float32 | DataType::Float64 | DataType::Decimal128(..)
@@ -116,12 +116,12 @@ impl Field {
             return Err(invalid(&name("end"), &end.to_string(), "a value that is not below start"));
         }
         // Without an end the type's largest value is the last.
-        Ok(Kind::Sequence { start, end: end.or(integer_range(&column.data_type).map(|_| most)) })
+        Ok(GeneratorKind::Sequence { start, end: end.or(integer_range(&column.data_type).map(|_| most)) })
     }
 
-    fn random(column: &ColumnDef, options: &mut Options, name: &dyn Fn(&str) -> String) -> Result<Kind> {
+    fn random(column: &ColumnDef, options: &mut OptionReader, name: &dyn Fn(&str) -> String) -> Result<GeneratorKind> {
         Ok(match &column.data_type {
-            DataType::Boolean => Kind::Boolean,
+            DataType::Boolean => GeneratorKind::Boolean,
             DataType::Int16 | DataType::Int32 | DataType::Int64 => {
                 let (least, most) = integer_range(&column.data_type).expect("an integer type has a range");
                 let wanted = "a whole number of the column's type";
@@ -133,7 +133,7 @@ impl Field {
                     }
                 }
                 ordered(name, min <= max)?;
-                Kind::Random { min: i128::from(min), max: i128::from(max) }
+                GeneratorKind::Random { min: i128::from(min), max: i128::from(max) }
             }
             DataType::Decimal128(precision, scale) => {
                 let mut bound = |part: &str, default: &str| {
@@ -144,83 +144,83 @@ impl Field {
                 let default = if highest.len() < 5 { highest.as_str() } else { "32767" };
                 let (min, max) = (bound("min", "0")?, bound("max", default)?);
                 ordered(name, min <= max)?;
-                Kind::Random { min, max }
+                GeneratorKind::Random { min, max }
             }
             DataType::Float32 | DataType::Float64 => {
                 let min = options.parse::<f64>(&name("min"), "a number")?.unwrap_or(0.0);
                 let max = options.parse::<f64>(&name("max"), "a number")?.unwrap_or(DEFAULT_MAX as f64);
                 ordered(name, min <= max && min.is_finite() && max.is_finite() && (max - min).is_finite())?;
-                Kind::RandomFloat { min, max }
+                GeneratorKind::RandomFloat { min, max }
             }
             DataType::Utf8 | DataType::Binary => {
                 let length = options.number(&name("length"), 0, 10)?;
                 if length > MAX_LENGTH {
                     return Err(invalid(&name("length"), &length.to_string(), &format!("at most {MAX_LENGTH}")));
                 }
-                Kind::Text { length: length as usize }
+                GeneratorKind::Text { length: length as usize }
             }
-            DataType::Time64(_) => Kind::Random { min: 0, max: i128::from(MICROS_PER_DAY - 1) },
-            DataType::Interval(_) => Kind::Random { min: 0, max: i128::from(MICROS_PER_DAY - 1) },
+            DataType::Time64(_) => GeneratorKind::Random { min: 0, max: i128::from(MICROS_PER_DAY - 1) },
+            DataType::Interval(_) => GeneratorKind::Random { min: 0, max: i128::from(MICROS_PER_DAY - 1) },
             // Dates and timestamps; other types were refused before.
             _ => Self::past(options, name)?,
         })
     }
 
-    fn past(options: &mut Options, name: &dyn Fn(&str) -> String) -> Result<Kind> {
+    fn past(options: &mut OptionReader, name: &dyn Fn(&str) -> String) -> Result<GeneratorKind> {
         let max_past = options.duration(&name("max_past"), Duration::ZERO)?;
         let max_past_us = i64::try_from(max_past.as_micros()).map_err(|_| invalid(&name("max_past"), "", "a shorter duration"))?;
         let mut base = match options.text(&name("max_past_mode")).unwrap_or("relative") {
-            "absolute" => Base::Start,
-            "relative" => Base::Row,
+            "absolute" => BaseTime::Start,
+            "relative" => BaseTime::Row,
             other => return Err(invalid(&name("max_past_mode"), other, "'absolute' or 'relative'")),
         };
         if let Some(text) = options.text(&name("basetime")) {
             let at = parse_timestamp(&eddyline_types::sql_types::timestamptz(), text, Some(Zone::UTC))
                 .map_err(|_| invalid(&name("basetime"), text, "an ISO 8601 timestamp"))?;
-            base = Base::Fixed(at);
+            base = BaseTime::Fixed(at);
         }
-        Ok(Kind::Past { max_past_us, base })
+        Ok(GeneratorKind::Past { max_past_us, base })
     }
 
     /// How many rows there are, if the sequence has an end.
     pub(crate) fn rows(&self) -> Option<u64> {
         match self.kind {
-            Kind::Sequence { start, end: Some(end) } => Some(end.abs_diff(start).saturating_add(1)),
+            GeneratorKind::Sequence { start, end: Some(end) } => Some(end.abs_diff(start).saturating_add(1)),
             _ => None,
         }
     }
 
     /// The values of some rows.
-    pub(crate) fn array(&self, rows: Rows) -> Result<ArrayRef> {
+    pub(crate) fn array(&self, rows: GeneratedRowRange) -> Result<ArrayRef> {
         let values = self.generated(rows)?;
         Ok(if self.column_type == self.data_type { values } else { arrow::compute::cast(&values, &self.column_type)? })
     }
 
-    fn generated(&self, rows: Rows) -> Result<ArrayRef> {
+    fn generated(&self, rows: GeneratedRowRange) -> Result<ArrayRef> {
         match &self.kind {
-            Kind::Boolean => Ok(Arc::new(BooleanArray::from(rows.numbers().map(|n| self.hash(n) & 1 == 1).collect::<Vec<_>>()))),
-            Kind::Random { min, max } => self.numbers(rows, |n| min + self.below(n, (max - min) as u128) as i128),
-            Kind::Sequence { start, .. } => {
+            GeneratorKind::Boolean => Ok(Arc::new(BooleanArray::from(rows.numbers().map(|n| self.hash(n) & 1 == 1).collect::<Vec<_>>()))),
+            GeneratorKind::Random { min, max } => self.numbers(rows, |n| min + self.below(n, (max - min) as u128) as i128),
+            GeneratorKind::Sequence { start, .. } => {
                 let scale = match self.data_type {
                     DataType::Decimal128(_, scale) => 10i128.checked_pow(scale.max(0) as u32).unwrap_or(1),
                     _ => 1,
                 };
                 self.numbers(rows, |n| (i128::from(*start) + i128::from(n)).saturating_mul(scale))
             }
-            Kind::RandomFloat { min, max } => {
+            GeneratorKind::RandomFloat { min, max } => {
                 let value = |n: u64| min + (max - min) * ((self.hash(n) >> 11) as f64 / (1u64 << 53) as f64);
                 Ok(match self.data_type {
                     DataType::Float32 => Arc::new(Float32Array::from_iter_values(rows.numbers().map(|n| value(n) as f32))),
                     _ => Arc::new(Float64Array::from_iter_values(rows.numbers().map(value))),
                 })
             }
-            Kind::Text { length } => Ok(self.texts(rows, *length)),
-            Kind::Past { max_past_us, base } => {
+            GeneratorKind::Text { length } => Ok(self.texts(rows, *length)),
+            GeneratorKind::Past { max_past_us, base } => {
                 let micros = |n: u64| {
                     let base_us = match base {
-                        Base::Start => rows.base_us,
-                        Base::Row => rows.base_us.saturating_add((n as f64 / rows.per_second * 1e6) as i64),
-                        Base::Fixed(at) => *at,
+                        BaseTime::Start => rows.base_us,
+                        BaseTime::Row => rows.base_us.saturating_add((n as f64 / rows.per_second * 1e6) as i64),
+                        BaseTime::Fixed(at) => *at,
                     };
                     base_us.saturating_sub(self.below(n, *max_past_us as u128) as i64)
                 };
@@ -229,7 +229,7 @@ impl Field {
         }
     }
 
-    fn numbers(&self, rows: Rows, value: impl Fn(u64) -> i128) -> Result<ArrayRef> {
+    fn numbers(&self, rows: GeneratedRowRange, value: impl Fn(u64) -> i128) -> Result<ArrayRef> {
         // Bounds were checked against the type when the options were read.
         let values = rows.numbers().map(value);
         Ok(match &self.data_type {
@@ -247,7 +247,7 @@ impl Field {
         })
     }
 
-    fn texts(&self, rows: Rows, length: usize) -> ArrayRef {
+    fn texts(&self, rows: GeneratedRowRange, length: usize) -> ArrayRef {
         let mut one = Vec::with_capacity(length + 8);
         if self.data_type == DataType::Binary {
             let mut out = BinaryBuilder::with_capacity(rows.count, rows.count * length);
@@ -277,7 +277,7 @@ impl Field {
         out.truncate(length);
     }
 
-    fn times(&self, rows: Rows, micros: impl Fn(u64) -> i64) -> Result<ArrayRef> {
+    fn times(&self, rows: GeneratedRowRange, micros: impl Fn(u64) -> i64) -> Result<ArrayRef> {
         match &self.data_type {
             DataType::Date32 => {
                 let days = rows.numbers().map(|n| micros(n).div_euclid(MICROS_PER_DAY) as i32);
@@ -339,14 +339,14 @@ mod tests {
     use arrow::datatypes::Int64Type;
     use std::collections::BTreeMap;
 
-    fn rows(count: usize) -> Rows {
-        Rows { first: 0, step: 1, count, base_us: 0, per_second: 10.0 }
+    fn rows(count: usize) -> GeneratedRowRange {
+        GeneratedRowRange { first: 0, step: 1, count, base_us: 0, per_second: 10.0 }
     }
 
     #[test]
     fn random_numbers_cover_their_range_evenly() {
         let options = BTreeMap::from([("fields.a.min".to_owned(), "-3".to_owned()), ("fields.a.max".to_owned(), "6".to_owned())]);
-        let field = Field::parse(&ColumnDef::new("a", DataType::Int64), &mut Options::new(&options)).unwrap();
+        let field = FieldGenerator::parse(&ColumnDef::new("a", DataType::Int64), &mut OptionReader::new(&options)).unwrap();
         let array = field.array(rows(100_000)).unwrap();
         let mut counts = [0u32; 10];
         array.as_primitive::<Int64Type>().values().iter().for_each(|v| counts[(v + 3) as usize] += 1);
@@ -357,7 +357,7 @@ mod tests {
     fn the_whole_range_of_bigint_is_allowed() {
         let options =
             BTreeMap::from([("fields.a.min".to_owned(), i64::MIN.to_string()), ("fields.a.max".to_owned(), i64::MAX.to_string())]);
-        let field = Field::parse(&ColumnDef::new("a", DataType::Int64), &mut Options::new(&options)).unwrap();
+        let field = FieldGenerator::parse(&ColumnDef::new("a", DataType::Int64), &mut OptionReader::new(&options)).unwrap();
         let array = field.array(rows(1000)).unwrap();
         let values = array.as_primitive::<Int64Type>().values();
         assert!(values.iter().any(|v| *v < i64::MIN / 2) && values.iter().any(|v| *v > i64::MAX / 2));

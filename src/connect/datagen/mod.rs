@@ -5,8 +5,8 @@
 
 mod field;
 
-use crate::options::Options;
-use crate::pace::Pace;
+use crate::options::OptionReader;
+use crate::rate_limit::RowRateLimiter;
 use crate::{Offsets, SourceBatch, SourceReader, is_split_of};
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::SchemaRef;
@@ -15,14 +15,14 @@ use eddyline_env::clock;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::catalog::schema_of;
 use eddyline_types::{Error, Result, SqlState};
-use field::Field;
+use field::FieldGenerator;
 use serde::{Deserialize, Serialize};
 
 /// Checked settings of a generator.
 #[derive(Clone, Debug)]
-pub struct Datagen {
+pub struct DatagenSpec {
     schema: SchemaRef,
-    fields: Vec<Field>,
+    fields: Vec<FieldGenerator>,
     per_second: f64,
     splits: u64,
     /// The total row count, if a sequence is bounded.
@@ -31,7 +31,7 @@ pub struct Datagen {
 
 /// The row numbers `first`, `first + step`, ... to generate, and the time of row 0.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Rows {
+pub(crate) struct GeneratedRowRange {
     pub(crate) first: u64,
     pub(crate) step: u64,
     pub(crate) count: usize,
@@ -41,32 +41,35 @@ pub(crate) struct Rows {
     pub(crate) per_second: f64,
 }
 
-impl Rows {
+impl GeneratedRowRange {
     /// The row numbers.
     pub(crate) fn numbers(self) -> impl Iterator<Item = u64> {
         (0..self.count as u64).map(move |i| self.first + i * self.step)
     }
 }
 
-impl Datagen {
+impl DatagenSpec {
     /// Reads and checks the options.
     pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
         check_types(&spec.columns)?;
         if !matches!(spec.format.as_str(), "" | "plain" | "native") || !matches!(spec.encode.as_str(), "" | "json" | "native") {
-            return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "connector \"datagen\" generates rows and does not support this format")
-                .with_hint("Use FORMAT PLAIN ENCODE JSON, or leave the clause out."));
+            return Err(Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                "connector \"datagen\" generates rows and does not support this format",
+            )
+            .with_hint("Use FORMAT PLAIN ENCODE JSON, or leave the clause out."));
         }
-        Options::new(&spec.encode_options).finish("ENCODE of connector \"datagen\"")?;
-        let mut options = Options::new(&spec.options);
+        OptionReader::new(&spec.encode_options).finish("ENCODE of connector \"datagen\"")?;
+        let mut options = OptionReader::new(&spec.options);
         let per_second = options.number("datagen.rows.per.second", 1, 5000)? as f64;
         let splits = options.number("datagen.split.num", 1, 1)?;
-        let fields = spec.columns.iter().map(|c| Field::parse(c, &mut options)).collect::<Result<Vec<_>>>()?;
+        let fields = spec.columns.iter().map(|c| FieldGenerator::parse(c, &mut options)).collect::<Result<Vec<_>>>()?;
         options.finish("connector \"datagen\"")?;
-        let rows = fields.iter().filter_map(Field::rows).min();
-        Ok(Datagen { schema: schema_of(&spec.columns), fields, per_second, splits, rows })
+        let rows = fields.iter().filter_map(FieldGenerator::rows).min();
+        Ok(DatagenSpec { schema: schema_of(&spec.columns), fields, per_second, splits, rows })
     }
 
-    fn make(&self, rows: Rows) -> Result<RecordBatch> {
+    fn make(&self, rows: GeneratedRowRange) -> Result<RecordBatch> {
         let arrays = self.fields.iter().map(|f| f.array(rows)).collect::<Result<Vec<_>>>()?;
         let options = RecordBatchOptions::new().with_row_count(Some(rows.count));
         Ok(RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options)?)
@@ -82,15 +85,15 @@ struct SplitOffset {
 
 /// Generates the rows of one shard's splits.
 pub struct DatagenReader {
-    datagen: Datagen,
-    pace: Pace,
+    datagen: DatagenSpec,
+    pace: RowRateLimiter,
     /// Split numbers and offsets. Split s of n generates rows s, s + n, ...
     splits: Vec<(u64, SplitOffset)>,
 }
 
 impl DatagenReader {
     /// Resumes at the saved offsets. A split without one starts at row 0, with the current time.
-    pub fn new(datagen: Datagen, index: u32, count: u32, offsets: &Offsets) -> Result<Self> {
+    pub fn new(datagen: DatagenSpec, index: u32, count: u32, offsets: &Offsets) -> Result<Self> {
         let now = clock::unix_micros() as i64;
         let mut splits = vec![];
         for split in (0..datagen.splits).filter(|s| is_split_of(&s.to_string(), index, count)) {
@@ -102,7 +105,7 @@ impl DatagenReader {
             splits.push((split, offset));
         }
         let share = splits.len() as f64 / datagen.splits as f64;
-        let pace = Pace::new(Some((datagen.per_second * share).max(f64::MIN_POSITIVE)));
+        let pace = RowRateLimiter::new(Some((datagen.per_second * share).max(f64::MIN_POSITIVE)));
         Ok(DatagenReader { datagen, pace, splits })
     }
 
@@ -124,7 +127,7 @@ impl SourceReader for DatagenReader {
         let (split, offset) = self.splits[at];
         let share = due.div_ceil(self.splits.len()).max(1);
         let count = (share as u64).min(left(self, self.splits[at])) as usize;
-        let rows = self.datagen.make(Rows {
+        let rows = self.datagen.make(GeneratedRowRange {
             first: split + offset.next * self.datagen.splits,
             step: self.datagen.splits,
             count,

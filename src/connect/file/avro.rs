@@ -2,36 +2,36 @@
 
 use super::content::RANGE_BYTES;
 use super::offset::FileOffset;
-use super::open::Opener;
-use super::spec::{Mode, with_limit_hint};
-use crate::pending::Pending;
+use super::open::FileOpener;
+use super::spec::{FileReadMode, with_limit_hint};
+use crate::in_flight::InFlightRequest;
 use crate::{Offsets, SourceBatch, error_at};
 use bytes::{Buf, Bytes};
-use eddyline_formats::Columns;
-use eddyline_formats::avro::container::{BLOCK_HEAD_BYTES, Container};
-use eddyline_formats::convert::of_record;
+use eddyline_formats::RowBatchBuilder;
+use eddyline_formats::avro::container::{AvroContainer, BLOCK_HEAD_BYTES};
+use eddyline_formats::convert::record_error;
 use eddyline_formats::transcode::too_large;
 use eddyline_protocol::ErrorRecord;
-use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
+use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_types::{Error, Result, SqlState};
 
 /// A file being read.
 pub(crate) struct AvroFile {
-    opener: Opener,
-    container: Container,
-    columns: Columns,
+    opener: FileOpener,
+    container: AvroContainer,
+    columns: RowBatchBuilder,
     errors: Vec<ErrorRecord>,
     state: FileOffset,
     /// The file from `state.at` on, as far as it is fetched.
     buffer: Bytes,
-    block: Option<Block>,
+    block: Option<AvroBlock>,
     /// The remaining decompression budget, in bytes.
     budget: u64,
-    pending: Pending<Result<Option<Bytes>>>,
+    pending: InFlightRequest<Result<Option<Bytes>>>,
 }
 
 /// The block at `state.at`.
-struct Block {
+struct AvroBlock {
     /// The block's size in the file.
     size: u64,
     count: u64,
@@ -45,13 +45,13 @@ fn cut() -> Error {
 
 impl AvroFile {
     /// The inner error means that the file is not an Avro container for these columns. `None` means that its header is incomplete.
-    pub(super) async fn open(opener: &Opener, mut state: FileOffset, mut head: Bytes) -> Result<Result<Option<Self>>> {
-        let columns = Columns::new(&opener.columns, &opener.defaults);
+    pub(super) async fn open(opener: &FileOpener, mut state: FileOffset, mut head: Bytes) -> Result<Result<Option<Self>>> {
+        let columns = RowBatchBuilder::new(&opener.columns, &opener.defaults);
         let container = loop {
-            match Container::open(&head, columns.names()) {
+            match AvroContainer::open(&head, columns.names()) {
                 Ok(Some(container)) => break container,
                 Ok(None) if head.len() as u64 >= state.size.min(opener.spec.max_record_bytes as u64) => {
-                    return Ok(if opener.spec.mode == Mode::Append { Ok(None) } else { Err(cut()) });
+                    return Ok(if opener.spec.mode == FileReadMode::Append { Ok(None) } else { Err(cut()) });
                 }
                 Ok(None) => match opener.read(0..state.size.min(head.len() as u64 * 4)).await? {
                     Some(more) => head = more,
@@ -79,7 +79,7 @@ impl AvroFile {
             buffer,
             block: None,
             budget,
-            pending: Pending::idle(),
+            pending: InFlightRequest::idle(),
         })))
     }
 
@@ -106,7 +106,7 @@ impl AvroFile {
             };
             match step {
                 Ok(()) => {}
-                Err(error) if self.opener.spec.mode == Mode::Append && error.message() == cut().message() => self.state.done = true,
+                Err(error) if self.opener.spec.mode == FileReadMode::Append && error.message() == cut().message() => self.state.done = true,
                 Err(error) => {
                     // A truncated file may still be being written; reading resumes when it grows.
                     (self.state.done, self.state.abandoned) = (true, error.message() != cut().message());
@@ -127,7 +127,7 @@ impl AvroFile {
         if known < left.min(BLOCK_HEAD_BYTES as u64) {
             return Ok(Some(self.state.at + left.min(RANGE_BYTES)));
         }
-        match Container::block_bytes(&self.buffer) {
+        match AvroContainer::block_bytes(&self.buffer) {
             Ok(size) if size <= known => Ok(None),
             Ok(size) if size <= left && size > self.budget => Err(too_large(self.budget)),
             Ok(size) if size <= left => Ok(Some(self.state.at + left.min(size.max(RANGE_BYTES)))),
@@ -144,7 +144,7 @@ impl AvroFile {
     }
 
     fn open_block(&mut self) -> Result<()> {
-        let size = Container::block_bytes(&self.buffer)?;
+        let size = AvroContainer::block_bytes(&self.buffer)?;
         let limit = self.opener.spec.decompression_limit(0).min(self.budget);
         let (count, records) = self.container.records(&self.buffer[..size as usize], limit)?;
         self.budget -= records.len() as u64;
@@ -152,7 +152,7 @@ impl AvroFile {
         for _ in 1..self.state.line.min(count + 1) {
             records.advance(self.container.reader.length(&records)?);
         }
-        self.block = Some(Block { size, count, records });
+        self.block = Some(AvroBlock { size, count, records });
         Ok(())
     }
 
@@ -165,7 +165,7 @@ impl AvroFile {
             return Ok(());
         }
         let (reader, mut left) = (&self.container.reader, None);
-        let decoded = reader.record(&block.records).map_err(of_record).and_then(|record| match record {
+        let decoded = reader.record(&block.records).map_err(record_error).and_then(|record| match record {
             Some(record) => self.columns.append(|row| record.fill(row).map(|rest| left = Some(rest))),
             None => Ok(()),
         });

@@ -1,6 +1,6 @@
 //! Streams a file's content, decompressed and transcoded to UTF-8.
 
-use super::fetch::{Fetched, SourceStore, fetch};
+use super::fetch::{FetchedRange, SourceStore, fetch};
 use bytes::{Buf, Bytes};
 use eddyline_formats::transcode::{Transcoder, truncated};
 use eddyline_types::{Error, Result, SqlState};
@@ -9,7 +9,7 @@ use eddyline_types::{Error, Result, SqlState};
 pub(super) const RANGE_BYTES: u64 = 4 << 20;
 
 /// A file being fetched.
-pub(super) struct Content {
+pub(super) struct FileContent {
     pub(super) store: SourceStore,
     pub(super) name: String,
     /// The bytes of the file that are still to be fetched.
@@ -23,7 +23,7 @@ pub(super) struct Content {
     pub(super) is_growing: bool,
 }
 
-impl Content {
+impl FileContent {
     /// The next piece, or an empty one at the end. The inner error says why the rest of the file is unreadable.
     pub(super) async fn next(&mut self) -> Result<Result<Bytes>> {
         loop {
@@ -31,8 +31,8 @@ impl Content {
                 let range = self.unfetched.start..self.unfetched.end.min(self.unfetched.start + RANGE_BYTES);
                 self.unfetched.start = range.end;
                 self.input = match fetch(&self.store, &self.name, range).await? {
-                    Fetched::Bytes(bytes) => bytes,
-                    Fetched::Gone(why) => return Ok(Err(Error::user(SqlState::IO_ERROR, why))),
+                    FetchedRange::Bytes(bytes) => bytes,
+                    FetchedRange::Gone(why) => return Ok(Err(Error::user(SqlState::IO_ERROR, why))),
                 };
             }
             let mut piece = match self.transcode() {

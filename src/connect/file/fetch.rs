@@ -1,9 +1,9 @@
 //! Object store requests that retry through outages.
 
-use crate::access::Access;
+use crate::access::AccessPolicy;
 use bytes::Bytes;
 use eddyline_env::clock;
-use eddyline_objects::Objects;
+use eddyline_objects::ObjectStorage;
 use eddyline_types::{ErrorKind, Result};
 use std::future::Future;
 use std::ops::Range;
@@ -11,22 +11,22 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-const FIRST_PAUSE: Duration = Duration::from_millis(200);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const MIN_BACKOFF: Duration = Duration::from_millis(200);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// A source's object store and its current outage, if any.
 #[derive(Clone)]
 pub(crate) struct SourceStore {
-    pub(crate) objects: Objects,
+    pub(crate) objects: ObjectStorage,
     pub(crate) outage: Arc<parking_lot::Mutex<Option<String>>>,
     /// The access policy, for the local filesystem.
-    access: Option<Arc<Access>>,
+    access: Option<Arc<AccessPolicy>>,
 }
 
 impl SourceStore {
-    pub(crate) fn open(url: &str, access: &Access) -> Result<Self> {
+    pub(crate) fn open(url: &str, access: &AccessPolicy) -> Result<Self> {
         let access = url.starts_with("fs:").then(|| Arc::new(access.clone()));
-        Ok(SourceStore { objects: Objects::open_to_read(url)?, outage: Default::default(), access })
+        Ok(SourceStore { objects: ObjectStorage::open_to_read(url)?, outage: Default::default(), access })
     }
 
     /// Rejects a link to a file that sources may not read.
@@ -36,12 +36,12 @@ impl SourceStore {
 }
 
 /// Retries a request indefinitely while the store is unavailable.
-pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(
+pub(crate) async fn retry_while_unavailable<T, F: Future<Output = Result<T>>>(
     store: &SourceStore,
     what: &str,
     mut request: impl FnMut() -> F,
 ) -> Result<T> {
-    let mut pause = FIRST_PAUSE;
+    let mut pause = MIN_BACKOFF;
     loop {
         let answer = request().await;
         *store.outage.lock() = answer.as_ref().err().map(|error| format!("{what}: {error}"));
@@ -49,7 +49,7 @@ pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(
             Err(e) if e.kind() == ErrorKind::Unavailable => {
                 tracing::warn!(error = crate::redact::for_log(&e), "{what}: object store unavailable; retrying");
                 clock::sleep(pause).await;
-                pause = (pause * 2).min(LONGEST_PAUSE);
+                pause = (pause * 2).min(MAX_BACKOFF);
             }
             answer => return answer,
         }
@@ -57,26 +57,26 @@ pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(
 }
 
 /// A byte range of an object, or why it is no longer available.
-pub(crate) enum Fetched {
+pub(crate) enum FetchedRange {
     Bytes(Bytes),
     Gone(&'static str),
 }
 
 /// Reads a range that existed when the object was listed.
-pub(crate) async fn fetch(store: &SourceStore, name: &str, range: Range<u64>) -> Result<Fetched> {
+pub(crate) async fn fetch(store: &SourceStore, name: &str, range: Range<u64>) -> Result<FetchedRange> {
     if range.is_empty() {
-        return Ok(Fetched::Bytes(Bytes::new()));
+        return Ok(FetchedRange::Bytes(Bytes::new()));
     }
     let objects = &store.objects;
-    patiently(store, "reading a file", || async {
+    retry_while_unavailable(store, "reading a file", || async {
         if store.check(name).is_err() {
-            return Ok(Fetched::Gone("the file became a link to one that sources may not read"));
+            return Ok(FetchedRange::Gone("the file became a link to one that sources may not read"));
         }
         match objects.get_range(name, range.clone()).await {
-            Ok(bytes) => Ok(Fetched::Bytes(bytes)),
+            Ok(bytes) => Ok(FetchedRange::Bytes(bytes)),
             Err(e) => match objects.stat(name).await? {
-                None => Ok(Fetched::Gone("the file vanished while it was read")),
-                Some(info) if info.size_bytes < range.end => Ok(Fetched::Gone("the file became shorter while it was read")),
+                None => Ok(FetchedRange::Gone("the file vanished while it was read")),
+                Some(info) if info.size_bytes < range.end => Ok(FetchedRange::Gone("the file became shorter while it was read")),
                 Some(_) => Err(e),
             },
         }

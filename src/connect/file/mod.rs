@@ -4,18 +4,18 @@
 //! [`content`] (decompression), [`text`], [`avro`] and [`parquet`] with the decoders of `eddyline_formats`, [`offset`] (saved state),
 //! [`fetch`] (store requests), `replay` (REPLAY ERRORS); for sinks [`sink`], [`partition`] and [`output`].
 
-mod again;
 mod avro;
 mod content;
 mod fetch;
+mod location;
 mod offset;
 mod open;
 mod output;
 mod parquet;
 mod parquet_footer;
 mod partition;
-mod place;
 mod reader;
+mod replay;
 mod sink;
 mod sink_spec;
 mod spec;
@@ -29,10 +29,10 @@ mod resume_test;
 #[cfg(test)]
 mod sink_test;
 
-pub(crate) use again::replay;
+pub(crate) use location::FileLocation;
 pub(crate) use output::FileOutput;
-pub(crate) use place::Place;
 pub(crate) use reader::FileReader;
-pub(crate) use sink::FileWriter;
+pub(crate) use replay::replay;
+pub(crate) use sink::FileSinkWriter;
 pub(crate) use sink_spec::{FileSinkSpec, file_location};
 pub(crate) use spec::{FileEncoding, FileSpec};

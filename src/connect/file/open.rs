@@ -1,18 +1,18 @@
 //! Opens a file: verifies its fingerprint, detects its format, and seeks to the saved position.
 
 use super::avro::AvroFile;
-use super::content::Content;
-use super::fetch::{Fetched, SourceStore, fetch, patiently};
+use super::content::FileContent;
+use super::fetch::{FetchedRange, SourceStore, fetch, retry_while_unavailable};
 use super::offset::{FileOffset, HEAD_BYTES, hash};
 use super::parquet::ParquetFile;
-use super::spec::{FileEncoding, FileSpec, Mode, with_limit_hint};
-use super::text::{Lines, Opening, Tail, TextFile};
-use crate::{Defaults, SourceBatch, decode_error};
+use super::spec::{FileEncoding, FileReadMode, FileSpec, with_limit_hint};
+use super::text::{LastLinePolicy, TextDecoder, TextFile, TextFileParams};
+use crate::{ColumnDefaults, SourceBatch, decode_error};
 use bytes::Bytes;
-use eddyline_formats::Columns;
+use eddyline_formats::RowBatchBuilder;
 use eddyline_formats::csv::CsvStart;
 use eddyline_formats::json::JsonReader;
-use eddyline_formats::json::split::Layout;
+use eddyline_formats::json::split::JsonLayout;
 use eddyline_formats::transcode::{BYTE_ORDER_MARK, Transcoder, check_is_text, too_large};
 use eddyline_objects::ObjectInfo;
 use eddyline_protocol::{ColumnDef, ErrorRecord};
@@ -39,7 +39,7 @@ impl OpenFile {
     }
 }
 
-pub(crate) enum Opened {
+pub(crate) enum FileOpenOutcome {
     File(OpenFile),
     /// The file is unreadable: its final offset, and the error to record.
     Abandoned(FileOffset, ErrorRecord),
@@ -49,12 +49,12 @@ pub(crate) enum Opened {
 
 /// Everything that opening a file needs; owned, since it runs as a task.
 #[derive(Clone)]
-pub(crate) struct Opener {
+pub(crate) struct FileOpener {
     pub(crate) store: SourceStore,
     pub(crate) spec: Arc<FileSpec>,
     pub(crate) columns: Arc<Vec<ColumnDef>>,
     /// Includes the values of Hive-style partition directories.
-    pub(crate) defaults: Defaults,
+    pub(crate) defaults: ColumnDefaults,
     pub(crate) name: String,
     /// The saved offset.
     pub(crate) saved: Option<FileOffset>,
@@ -71,12 +71,12 @@ pub(super) struct TextHead {
 /// Where the records of a text begin.
 pub(super) enum TextStart {
     /// The decoder, the first record's byte and line, and the text read so far.
-    Found(Lines, u64, u64, TextHead),
+    Found(TextDecoder, u64, u64, TextHead),
     Bad(Box<ErrorRecord>),
     Incomplete,
 }
 
-impl Opener {
+impl FileOpener {
     /// The file's name in offsets and error records.
     pub(super) fn split(&self) -> String {
         self.spec.place.shown(&self.name)
@@ -105,20 +105,22 @@ impl Opener {
 
     /// A range of the file; `None` if it went away.
     pub(super) async fn read(&self, range: std::ops::Range<u64>) -> Result<Option<Bytes>> {
-        Ok(if let Fetched::Bytes(bytes) = fetch(&self.store, &self.name, range).await? { Some(bytes) } else { None })
+        Ok(if let FetchedRange::Bytes(bytes) = fetch(&self.store, &self.name, range).await? { Some(bytes) } else { None })
     }
 
     /// The file and its first bytes; `None` if it is not there.
     pub(super) async fn find(&self) -> Result<Option<(ObjectInfo, Bytes)>> {
-        let Some(info) = patiently(&self.store, "opening a file", || self.store.objects.stat(&self.name)).await? else { return Ok(None) };
+        let Some(info) = retry_while_unavailable(&self.store, "opening a file", || self.store.objects.stat(&self.name)).await? else {
+            return Ok(None);
+        };
         let bytes = if self.spec.encoding == FileEncoding::Parquet { HEAD_BYTES } else { FIRST_BYTES };
         Ok(self.read(0..bytes.min(info.size_bytes)).await?.map(|head| (info, head)))
     }
 
     /// Opens the file.
-    pub(crate) async fn open(self) -> Result<Opened> {
+    pub(crate) async fn open(self) -> Result<FileOpenOutcome> {
         let Some((info, head)) = self.find().await?.filter(|(info, _)| info.size_bytes > 0 || self.saved.is_some()) else {
-            return Ok(Opened::Nothing);
+            return Ok(FileOpenOutcome::Nothing);
         };
         let mut state = FileOffset::start(&info, &head);
         if let Some(saved) = self.saved.as_ref().filter(|saved| saved.at > 0) {
@@ -126,11 +128,11 @@ impl Opener {
                 let error = Error::user(SqlState::DATA_EXCEPTION, "the file was rewritten after it was read; its new content is not read")
                     .with_detail(format!("size {} then, {} now; {} bytes or rows were read", saved.size, info.size_bytes, saved.at))
                     .with_hint("Write new data to a file with a new name.");
-                return Ok(Opened::Abandoned(saved.clone().seen(&info).abandon(), self.record(&error)));
+                return Ok(FileOpenOutcome::Abandoned(saved.clone().seen(&info).abandon(), self.record(&error)));
             }
             (state.at, state.line) = (saved.at, saved.line);
         }
-        if self.spec.mode == Mode::Immutable && self.spec.encoding != FileEncoding::Parquet {
+        if self.spec.mode == FileReadMode::Immutable && self.spec.encoding != FileEncoding::Parquet {
             state.tail = self.tail(info.size_bytes, &head).await?.map(|tail| hash(&tail)).unwrap_or_default();
         }
         let opened = match self.spec.encoding {
@@ -141,8 +143,8 @@ impl Opener {
             }
         };
         Ok(match opened {
-            Ok(file) => file.map_or(Opened::Nothing, Opened::File),
-            Err(error) => Opened::Abandoned(state.abandon(), self.record(&with_limit_hint(error))),
+            Ok(file) => file.map_or(FileOpenOutcome::Nothing, FileOpenOutcome::File),
+            Err(error) => FileOpenOutcome::Abandoned(state.abandon(), self.record(&with_limit_hint(error))),
         })
     }
 
@@ -154,7 +156,7 @@ impl Opener {
 
     /// Whether what was read is still the start of the file, and ended with a whole record.
     async fn continues(&self, saved: &FileOffset, info: &ObjectInfo, head: &Bytes) -> Result<bool> {
-        if !saved.has_head(head) || self.spec.mode == Mode::Append || saved.is_same(info) {
+        if !saved.has_head(head) || self.spec.mode == FileReadMode::Append || saved.is_same(info) {
             return Ok(saved.has_head(head) && info.size_bytes >= saved.at.min(saved.size));
         }
         let Some(tail) = self.tail(saved.size, head).await?.filter(|_| info.size_bytes > saved.size) else { return Ok(false) };
@@ -163,12 +165,12 @@ impl Opener {
     }
 
     /// The content from a position on. Fails if the file is not text.
-    fn content(&self, size: u64, head: &Bytes, from: u64) -> Result<Content> {
+    fn content(&self, size: u64, head: &Bytes, from: u64) -> Result<FileContent> {
         let transcoder = Transcoder::new(head, self.spec.charset)?;
         let (first, skip) = if transcoder.is_some() { (0, from) } else { (from, 0) };
         let input = head.slice((first as usize).min(head.len())..);
-        let (store, name, is_growing) = (self.store.clone(), self.name.clone(), self.spec.mode == Mode::Append);
-        Ok(Content { store, name, unfetched: first + input.len() as u64..size, transcoder, input, skip, is_growing })
+        let (store, name, is_growing) = (self.store.clone(), self.name.clone(), self.spec.mode == FileReadMode::Append);
+        Ok(FileContent { store, name, unfetched: first + input.len() as u64..size, transcoder, input, skip, is_growing })
     }
 
     /// At least `wanted` bytes of text. A compressed file is read to its end, to detect corruption or a decompression bomb before any row.
@@ -194,7 +196,7 @@ impl Opener {
     }
 
     /// Finds the header or the layout; reads more of the file while the header is longer than what is known.
-    pub(super) async fn text_start(&self, size: u64, head: &Bytes, is_final: bool, columns: &Columns) -> Result<TextStart> {
+    pub(super) async fn text_start(&self, size: u64, head: &Bytes, is_final: bool, columns: &RowBatchBuilder) -> Result<TextStart> {
         let mut wanted = FIRST_BYTES as usize;
         loop {
             let known = match self.text_head(size, head, wanted).await? {
@@ -206,7 +208,7 @@ impl Opener {
             let options = match &self.spec.encoding {
                 FileEncoding::Csv(options) => options,
                 FileEncoding::Json(options) => {
-                    return Ok(TextStart::Found(Lines::Json(JsonReader::new(*options), Layout::of(text)), mark as u64, 1, known));
+                    return Ok(TextStart::Found(TextDecoder::Json(JsonReader::new(*options), JsonLayout::of(text)), mark as u64, 1, known));
                 }
                 FileEncoding::Avro | FileEncoding::Parquet => return Err(Error::internal("a binary file is read as text")),
             };
@@ -215,7 +217,7 @@ impl Opener {
             };
             match options.open(text, is_whole && is_final, columns.names()) {
                 CsvStart::Found { decoder, bytes, lines } => {
-                    return Ok(TextStart::Found(Lines::Csv(decoder), (mark + bytes) as u64, lines + 1, known));
+                    return Ok(TextStart::Found(TextDecoder::Csv(decoder), (mark + bytes) as u64, lines + 1, known));
                 }
                 CsvStart::Bad(error, at, lines) => return bad(&error, at, lines),
                 CsvStart::Incomplete if text.len() > self.spec.max_record_bytes => {
@@ -227,22 +229,24 @@ impl Opener {
         }
     }
 
-    async fn open_text(self, info: &ObjectInfo, mut state: FileOffset, head: Bytes) -> Result<Opened> {
+    async fn open_text(self, info: &ObjectInfo, mut state: FileOffset, head: Bytes) -> Result<FileOpenOutcome> {
         let tail = match self.spec.mode {
-            Mode::Append => Tail::Growing,
-            Mode::Immutable if self.quiet.as_ref() == Some(info) || eddyline_formats::transcode::is_compressed(&head) => Tail::Final,
-            Mode::Immutable => Tail::Doubtful,
+            FileReadMode::Append => LastLinePolicy::Growing,
+            FileReadMode::Immutable if self.quiet.as_ref() == Some(info) || eddyline_formats::transcode::is_compressed(&head) => {
+                LastLinePolicy::Final
+            }
+            FileReadMode::Immutable => LastLinePolicy::Doubtful,
         };
-        let columns = Columns::new(&self.columns, &self.defaults);
-        let (lines, at, line, known) = match self.text_start(info.size_bytes, &head, tail == Tail::Final, &columns).await? {
+        let columns = RowBatchBuilder::new(&self.columns, &self.defaults);
+        let (lines, at, line, known) = match self.text_start(info.size_bytes, &head, tail == LastLinePolicy::Final, &columns).await? {
             TextStart::Found(lines, at, line, known) => (lines, at, line, known),
-            TextStart::Bad(record) => return Ok(Opened::Abandoned(state.abandon(), *record)),
-            TextStart::Incomplete => return Ok(Opened::Nothing),
+            TextStart::Bad(record) => return Ok(FileOpenOutcome::Abandoned(state.abandon(), *record)),
+            TextStart::Incomplete => return Ok(FileOpenOutcome::Nothing),
         };
         let mut errors = Vec::new();
         if state.at < at {
             (state.at, state.line) = (at, line);
-            if let Lines::Csv(decoder) = &lines
+            if let TextDecoder::Csv(decoder) = &lines
                 && !decoder.header().is_empty()
             {
                 let fields: Vec<&str> = decoder.header().iter().map(String::as_str).collect();
@@ -253,7 +257,7 @@ impl Opener {
         let (size, known) = (known.size, known.bytes.get(state.at as usize..).unwrap_or_default().to_vec());
         let content = self.content(info.size_bytes, &head, state.at + known.len() as u64)?;
         let (split, max_record_bytes) = (self.split(), self.spec.max_record_bytes);
-        let opening = Opening { content, size, split, lines, columns, errors, tail, max_record_bytes, state, known };
-        Ok(Opened::File(OpenFile::Text(Box::new(TextFile::new(opening)))))
+        let opening = TextFileParams { content, size, split, lines, columns, errors, tail, max_record_bytes, state, known };
+        Ok(FileOpenOutcome::File(OpenFile::Text(Box::new(TextFile::new(opening)))))
     }
 }

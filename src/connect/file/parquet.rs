@@ -2,21 +2,21 @@
 //!
 //! The offset is the number of rows read. A value that does not fit its column makes an error record of its row.
 
-use super::fetch::{Fetched, SourceStore, fetch};
+use super::fetch::{FetchedRange, SourceStore, fetch};
 use super::offset::FileOffset;
-use super::open::Opener;
+use super::open::FileOpener;
 use super::parquet_footer::reader_metadata;
 use crate::{Offsets, SourceBatch, decode_error, error_at};
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_env::spawn;
-use eddyline_formats::convert::Binding;
-use eddyline_formats::convert::from_arrow::{BatchConverter, Origin};
+use eddyline_formats::convert::FieldMapping;
+use eddyline_formats::convert::from_arrow::{ArrayOrigin, BatchConverter};
 use eddyline_formats::transcode::too_large;
 use eddyline_protocol::ErrorRecord;
 use eddyline_protocol::catalog::schema_of;
-use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
+use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_types::{Error, Result, SqlState};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
@@ -46,8 +46,8 @@ impl AsyncFileReader for ObjectReader {
         async move {
             let request = spawn::task("read a file", async move { fetch(&store, &name, range).await });
             match request.await.map_err(|e| ParquetError::General(e.to_string()))? {
-                Ok(Fetched::Bytes(bytes)) => Ok(bytes),
-                Ok(Fetched::Gone(why)) => Err(ParquetError::General(why.to_owned())),
+                Ok(FetchedRange::Bytes(bytes)) => Ok(bytes),
+                Ok(FetchedRange::Gone(why)) => Err(ParquetError::General(why.to_owned())),
                 Err(e) => Err(ParquetError::External(Box::new(e))),
             }
         }
@@ -60,7 +60,7 @@ impl AsyncFileReader for ObjectReader {
             match ParquetMetaDataReader::new().load_and_finish(&mut *self, size).await {
                 Ok(footer) => Ok(Arc::new(footer)),
                 Err(error @ ParquetError::External(_)) => Err(error),
-                Err(error) => self.mended_footer().await.map(Arc::new).ok_or(error),
+                Err(error) => self.repaired_footer().await.map(Arc::new).ok_or(error),
             }
         }
         .boxed()
@@ -69,7 +69,7 @@ impl AsyncFileReader for ObjectReader {
 
 impl ObjectReader {
     /// See [`super::thrift`].
-    async fn mended_footer(&mut self) -> Option<ParquetMetaData> {
+    async fn repaired_footer(&mut self) -> Option<ParquetMetaData> {
         let end = self.size.checked_sub(8)?;
         let tail = self.get_bytes(end..self.size).await.ok()?;
         let length = u32::from_le_bytes(tail.strip_suffix(b"PAR1")?.try_into().ok()?);
@@ -99,12 +99,12 @@ fn unreadable(why: impl std::fmt::Display) -> Error {
 
 impl ParquetFile {
     /// Opens the file and skips `state.at` rows. Fails if it is not a Parquet file with these columns.
-    pub(super) async fn open(opener: &Opener, state: FileOffset) -> Result<Self> {
+    pub(super) async fn open(opener: &FileOpener, state: FileOffset) -> Result<Self> {
         let mut reader = ObjectReader { store: opener.store.clone(), name: opener.name.clone(), size: state.size };
         let footer = AssertUnwindSafe(async { reader_metadata(&*reader.get_metadata(None).await?) }).catch_unwind().await;
         let (metadata, fields) = footer.map_err(|_| unreadable("its footer is damaged"))?.map_err(unreadable)?;
         let names: Vec<&str> = fields.fields().iter().map(|field| field.name().as_str()).collect();
-        let binding = Binding::new(&names, &[], &opener.columns.iter().map(|column| Some(column.name.clone())).collect::<Vec<_>>());
+        let binding = FieldMapping::new(&names, &[], &opener.columns.iter().map(|column| Some(column.name.clone())).collect::<Vec<_>>());
         if binding.matched() == 0 {
             let error = Error::user(SqlState::DATA_EXCEPTION, "the file has none of the columns");
             return Err(error.with_detail(format!("It has {}.", names[..names.len().min(20)].join(", "))));
@@ -167,7 +167,7 @@ impl ParquetFile {
             };
         };
         let mut count = batch.num_rows().min(max_rows);
-        let (mut rows, mut rejected) = self.converter.convert(&self.fields, &batch.slice(0, count), |_| Origin::Foreign)?;
+        let (mut rows, mut rejected) = self.converter.convert(&self.fields, &batch.slice(0, count), |_| ArrayOrigin::Foreign)?;
         if let Some((first_left, _)) = rejected.get(MAX_RECORDS_PER_EPOCH) {
             (count, rows) = (*first_left, rows.slice(0, first_left - MAX_RECORDS_PER_EPOCH));
             rejected.truncate(MAX_RECORDS_PER_EPOCH);
@@ -187,6 +187,6 @@ impl ParquetFile {
 fn has_path(of: &arrow::datatypes::DataType, path: &str) -> bool {
     let arrow::datatypes::DataType::Struct(fields) = of else { return path.is_empty() || of.is_nested() };
     let names: Vec<&str> = fields.iter().map(|field| field.name().as_str()).collect();
-    let binding = Binding::new(&names, &[], &[Some(path.to_owned())]);
+    let binding = FieldMapping::new(&names, &[], &[Some(path.to_owned())]);
     path.is_empty() || binding.source_of(0).is_some_and(|(field, rest)| has_path(fields[field].data_type(), rest))
 }

@@ -1,6 +1,6 @@
 //! Hive-style partitions: folders named `column=value`.
 
-use crate::Defaults;
+use crate::ColumnDefaults;
 use crate::options::invalid;
 use arrow::array::{Array, RecordBatch, StringArray};
 use arrow::datatypes::DataType;
@@ -84,7 +84,7 @@ pub(super) fn folders<'a>(levels: &'a [PartitionLevel], rows: &'a RecordBatch) -
 }
 
 /// Adds a file's partition values as defaults for the columns that it lacks.
-pub(super) fn with_folder_values(file: &str, columns: &[ColumnDef], defaults: &Defaults) -> Defaults {
+pub(super) fn with_folder_values(file: &str, columns: &[ColumnDef], defaults: &ColumnDefaults) -> ColumnDefaults {
     let mut all = defaults.clone();
     for folder in file.rsplit_once('/').map_or("", |(folders, _)| folders).split('/').filter(|folder| folder.contains('=')) {
         // A plus sign is literal in a path.

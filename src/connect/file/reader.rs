@@ -1,17 +1,17 @@
 //! File discovery: lists the directory, and reads new and grown files one at a time in name order.
 
-use super::fetch::{SourceStore, patiently};
+use super::fetch::{SourceStore, retry_while_unavailable};
+use super::location::FileLocation;
 use super::offset::FileOffset;
-use super::open::{OpenFile, Opened, Opener};
-use super::place::Place;
-use super::spec::{FileSpec, Mode};
-use crate::pending::Pending;
-use crate::{Defaults, Offsets, ReaderStart, SourceBatch, SourceReader, decode_error, is_split_of};
+use super::open::{FileOpenOutcome, FileOpener, OpenFile};
+use super::spec::{FileReadMode, FileSpec};
+use crate::in_flight::InFlightRequest;
+use crate::{ColumnDefaults, Offsets, ReaderStart, SourceBatch, SourceReader, decode_error, is_split_of};
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use eddyline_env::clock::{self, Instant};
 use eddyline_formats::MissingColumns;
-use eddyline_objects::{ObjectInfo, Objects};
+use eddyline_objects::{ObjectInfo, ObjectStorage};
 use eddyline_protocol::catalog::schema_of;
 use eddyline_protocol::{ColumnDef, ConnectorSpec};
 use eddyline_types::Result;
@@ -27,9 +27,9 @@ const OUTAGE_CHECK: Duration = Duration::from_secs(1);
 /// Reads the files that belong to one shard.
 pub(crate) struct FileReader {
     store: SourceStore,
-    defaults: Defaults,
+    defaults: ColumnDefaults,
     /// Whether the last batch reported an outage.
-    is_out: bool,
+    has_outage: bool,
     spec: Arc<FileSpec>,
     columns: Arc<Vec<ColumnDef>>,
     index: u32,
@@ -41,9 +41,9 @@ pub(crate) struct FileReader {
     /// Links to forbidden files that have been reported. They are read once their target changes.
     refused: BTreeSet<String>,
     queue: VecDeque<ObjectInfo>,
-    opening: Pending<Result<Opened>>,
+    opening: InFlightRequest<Result<FileOpenOutcome>>,
     current: Option<OpenFile>,
-    listing: Pending<Result<Vec<ObjectInfo>>>,
+    listing: InFlightRequest<Result<Vec<ObjectInfo>>>,
     next_listing: Option<Instant>,
     /// Some listed files were modified too recently to be read.
     unsettled: bool,
@@ -68,7 +68,7 @@ impl FileReader {
         Ok(FileReader {
             store,
             defaults,
-            is_out: false,
+            has_outage: false,
             spec: Arc::new(spec),
             columns: Arc::new(source.columns.clone()),
             index,
@@ -77,9 +77,9 @@ impl FileReader {
             seen: BTreeMap::new(),
             refused: BTreeSet::new(),
             queue: VecDeque::new(),
-            opening: Pending::idle(),
+            opening: InFlightRequest::idle(),
             current: None,
-            listing: Pending::idle(),
+            listing: InFlightRequest::idle(),
             next_listing: None,
             unsettled: false,
             is_unfinished: false,
@@ -90,7 +90,7 @@ impl FileReader {
     }
 
     /// Queues the files of a listing that have something to read.
-    fn consider(&mut self, listing: Vec<ObjectInfo>) {
+    fn enqueue_listing(&mut self, listing: Vec<ObjectInfo>) {
         self.unsettled = false;
         let settling = std::mem::take(&mut self.settling);
         for info in listing {
@@ -104,12 +104,12 @@ impl FileReader {
             }
             let wanted = match (self.states.get(&split), self.spec.mode) {
                 (Some(state), _) if state.abandoned && (state.at > 0 || state.is_same(&info)) => false,
-                (Some(state), Mode::Append) => !unchanged && !(state.is_same(&info) && state.done),
-                (None, Mode::Append) => !unchanged,
-                (Some(state), Mode::Immutable) if state.is_same(&info) => !state.done,
+                (Some(state), FileReadMode::Append) => !unchanged && !(state.is_same(&info) && state.done),
+                (None, FileReadMode::Append) => !unchanged,
+                (Some(state), FileReadMode::Immutable) if state.is_same(&info) => !state.done,
                 // An empty file has not been written yet.
-                (None, Mode::Immutable) if info.size_bytes == 0 => false,
-                (_, Mode::Immutable) => {
+                (None, FileReadMode::Immutable) if info.size_bytes == 0 => false,
+                (_, FileReadMode::Immutable) => {
                     let settled = self.is_unchanged_for(&info, self.spec.settle);
                     self.unsettled |= !settled;
                     if !settled && self.has_watermark && (self.next_listing.is_none() || settling.contains(&split)) {
@@ -163,7 +163,7 @@ impl FileReader {
         // An object store shows only whole files.
         let quiet =
             !self.spec.place.store_url.starts_with("fs:") || self.is_unchanged_for(info, self.spec.settle.saturating_mul(TAIL_SETTLES));
-        let opener = || Opener {
+        let opener = || FileOpener {
             store: self.store.clone(),
             defaults: super::partition::with_folder_values(&info.name, &self.columns, &self.defaults),
             quiet: quiet.then(|| info.clone()),
@@ -176,15 +176,15 @@ impl FileReader {
         let opened = self.opening.wait().await??;
         self.queue.pop_front();
         match opened {
-            Opened::Nothing => {
-                self.unsettled |= !quiet && self.spec.mode == Mode::Immutable;
+            FileOpenOutcome::Nothing => {
+                self.unsettled |= !quiet && self.spec.mode == FileReadMode::Immutable;
                 Ok(None)
             }
-            Opened::File(file) => {
+            FileOpenOutcome::File(file) => {
                 self.current = Some(file);
                 Ok(None)
             }
-            Opened::Abandoned(state, error) => {
+            FileOpenOutcome::Abandoned(state, error) => {
                 let offsets = Offsets::from([(split.clone(), state.to_text())]);
                 self.states.insert(split, state);
                 let rows = RecordBatch::new_empty(schema_of(&self.columns));
@@ -194,14 +194,16 @@ impl FileReader {
     }
 
     /// Awaits and processes the next listing. Unsettled files shorten the poll interval.
-    async fn look_again(&mut self) -> Result<()> {
+    async fn refresh_listing(&mut self) -> Result<()> {
         if let Some(at) = self.next_listing {
             clock::sleep_until(at).await;
         }
         let (store, spec) = (self.store.clone(), self.spec.clone());
-        self.listing.start("list files", || async move { patiently(&store, "listing files", || list(&store.objects, &spec.place)).await });
+        self.listing.start("list files", || async move {
+            retry_while_unavailable(&store, "listing files", || list(&store.objects, &spec.place)).await
+        });
         let listing = self.listing.wait().await??;
-        self.consider(listing);
+        self.enqueue_listing(listing);
         let pause = if self.unsettled {
             self.spec.poll_interval.min(self.spec.settle.max(Duration::from_millis(1)))
         } else {
@@ -213,7 +215,7 @@ impl FileReader {
 }
 
 /// The matching objects, sorted by name.
-async fn list(objects: &Objects, place: &Place) -> Result<Vec<ObjectInfo>> {
+async fn list(objects: &ObjectStorage, place: &FileLocation) -> Result<Vec<ObjectInfo>> {
     let pattern = &place.pattern;
     if let Some(name) = &pattern.exact {
         return Ok(objects.stat(name).await?.into_iter().collect());
@@ -228,11 +230,11 @@ impl SourceReader for FileReader {
     async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
         loop {
             if let Some(batch) = clock::timeout(OUTAGE_CHECK, self.read(max_rows)).await {
-                self.is_out = false;
+                self.has_outage = false;
                 return Ok(batch?.map(|batch| self.with_backlog(batch)));
             }
             let outage = self.store.outage.lock().clone();
-            if std::mem::replace(&mut self.is_out, outage.is_some()) != self.is_out {
+            if std::mem::replace(&mut self.has_outage, outage.is_some()) != self.has_outage {
                 let nothing = SourceBatch::new(RecordBatch::new_empty(schema_of(&self.columns)), Vec::new(), Offsets::new());
                 return Ok(Some(SourceBatch { outage, ..nothing }));
             }
@@ -256,7 +258,7 @@ impl FileReader {
             if self.spec.bounded && self.next_listing.is_some() && !self.unsettled {
                 return Ok(None);
             }
-            self.look_again().await?;
+            self.refresh_listing().await?;
             if self.has_watermark && self.queue.is_empty() {
                 return Ok(Some(SourceBatch::new(RecordBatch::new_empty(schema_of(&self.columns)), Vec::new(), Offsets::new())));
             }

@@ -7,12 +7,12 @@
 use super::partition;
 use super::sink_spec::FileSinkSpec;
 use crate::access::{MAX_WHOLE_BYTES, too_large};
-use crate::sink::{Batching, Changes, SinkOpening, SinkWriter, Written};
+use crate::sink::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams};
 use arrow::array::{RecordBatch, UInt32Array};
 use async_trait::async_trait;
 use eddyline_env::{clock, failpoint, spawn};
 use eddyline_formats::json_rows::JsonRows;
-use eddyline_objects::Objects;
+use eddyline_objects::ObjectStorage;
 use eddyline_protocol::plan::change;
 use eddyline_types::{Error, Result, SqlState};
 use futures::{StreamExt, TryStreamExt};
@@ -28,7 +28,7 @@ const UPLOADS: usize = 4;
 
 /// Stored as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Manifest {
+struct BatchManifest {
     start: i64,
     end: i64,
     /// Milliseconds since 1970.
@@ -38,22 +38,22 @@ struct Manifest {
 }
 
 /// Writes each batch as a manifest, data files and a completion marker.
-pub(crate) struct FileWriter {
+pub(crate) struct FileSinkWriter {
     spec: FileSinkSpec,
     name: String,
-    objects: Objects,
+    objects: ObjectStorage,
     /// The newest batch, if it has to be repeated, and whether it is complete.
-    repeated: Option<(Manifest, bool)>,
+    repeated: Option<(BatchManifest, bool)>,
 }
 
-fn overtaken() -> Error {
+fn fenced_error() -> Error {
     Error::unavailable("the sink writer was fenced by another writer")
 }
 
-impl FileWriter {
-    pub(crate) fn open(opening: SinkOpening) -> Result<Self> {
+impl FileSinkWriter {
+    pub(crate) fn open(opening: SinkWriterParams) -> Result<Self> {
         let spec = FileSinkSpec::parse(&opening.spec)?;
-        Ok(FileWriter { objects: Objects::open(&spec.url)?, spec, name: opening.name, repeated: None })
+        Ok(FileSinkWriter { objects: ObjectStorage::open(&spec.url)?, spec, name: opening.name, repeated: None })
     }
 
     fn folder(&self) -> String {
@@ -70,21 +70,21 @@ impl FileWriter {
     }
 
     /// Claims a range for this batch. Returns the manifests and markers of older batches.
-    async fn claim(&self, manifest: &Manifest) -> Result<Vec<String>> {
+    async fn claim(&self, manifest: &BatchManifest) -> Result<Vec<String>> {
         let name = self.manifest_name(manifest.start);
         let text = serde_json::to_vec(manifest).map_err(|error| Error::internal(format!("a manifest cannot be written: {error}")))?;
         if !self.objects.put_if_absent(&name, text.into()).await? {
-            return Err(overtaken());
+            return Err(fenced_error());
         }
         // Old manifests are deleted, so one can be created again by a writer that is far behind.
         let mut others = self.list().await?;
         others.retain(|other| *other != name);
-        if others.iter().any(|other| *other > name) { Err(overtaken()) } else { Ok(others) }
+        if others.iter().any(|other| *other > name) { Err(fenced_error()) } else { Ok(others) }
     }
 
     async fn put_files(
         &self,
-        manifest: &Manifest,
+        manifest: &BatchManifest,
         rows: &RecordBatch,
         folders: BTreeMap<String, Vec<u32>>,
         is_repeated: bool,
@@ -117,14 +117,14 @@ fn digest(rows: &RecordBatch) -> u64 {
 }
 
 #[async_trait]
-impl SinkWriter for FileWriter {
+impl SinkWriter for FileSinkWriter {
     async fn position(&mut self, first: i64) -> Result<Option<i64>> {
         let names = self.list().await?;
         let Some(newest) = names.iter().rfind(|name| !name.ends_with(DONE)) else { return Ok(Some(first)) };
         if self.objects.stat(newest).await?.is_some_and(|info| info.size_bytes > MAX_WHOLE_BYTES) {
             return Err(too_large(format_args!("the manifest {newest}")));
         }
-        let manifest: Manifest = serde_json::from_slice(&self.objects.get(newest).await?)
+        let manifest: BatchManifest = serde_json::from_slice(&self.objects.get(newest).await?)
             .map_err(|error| Error::corruption(format!("the manifest {newest} cannot be read: {error}")))?;
         if manifest.start < first {
             return Ok(Some(manifest.end));
@@ -135,8 +135,8 @@ impl SinkWriter for FileWriter {
         Ok(Some(start))
     }
 
-    fn batching(&self) -> Batching {
-        Batching {
+    fn batching(&self) -> SinkBatching {
+        SinkBatching {
             rows: self.spec.max_rows,
             linger: self.spec.rollover,
             exact_end: self.repeated.as_ref().map(|(manifest, _)| manifest.end),
@@ -144,17 +144,17 @@ impl SinkWriter for FileWriter {
         }
     }
 
-    async fn write(&mut self, changes: Changes) -> Result<Written> {
+    async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
         let (start, digest) = (changes.end - changes.kinds.len() as i64, digest(&changes.rows));
         match &self.repeated {
             Some((manifest, _)) if (manifest.start, manifest.end, manifest.digest) != (start, changes.end, digest) => {
                 let error =
                     Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, "the folder holds other rows of this sink, as after a restore");
-                return Ok(Written::Stopped(error.with_hint("Drop the sink, and create it with another path.")));
+                return Ok(SinkWriteOutcome::Stopped(error.with_hint("Drop the sink, and create it with another path.")));
             }
             Some((_, true)) => {
                 self.repeated = None;
-                return Ok(Written::All);
+                return Ok(SinkWriteOutcome::All);
             }
             Some((_, false)) | None => {}
         }
@@ -167,10 +167,10 @@ impl SinkWriter for FileWriter {
             }
         }
         if !rejected.is_empty() {
-            return Ok(Written::RejectedRows(rejected));
+            return Ok(SinkWriteOutcome::RejectedRows(rejected));
         }
         let repeated = self.repeated.take().map(|(manifest, _)| manifest);
-        let new = Manifest { start, end: changes.end, created_ms: clock::unix_millis() as i64, digest };
+        let new = BatchManifest { start, end: changes.end, created_ms: clock::unix_millis() as i64, digest };
         let older = if repeated.is_some() { Vec::new() } else { self.claim(&new).await? };
         self.put_files(repeated.as_ref().unwrap_or(&new), &changes.rows, folders, repeated.is_some()).await?;
         self.objects.put(&format!("{}{DONE}", self.manifest_name(start)), "done".into()).await?;
@@ -178,6 +178,6 @@ impl SinkWriter for FileWriter {
             // A failure only wastes space, and the next batch retries.
             self.objects.delete(&name).await.ok();
         }
-        Ok(Written::All)
+        Ok(SinkWriteOutcome::All)
     }
 }

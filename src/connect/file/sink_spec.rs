@@ -1,13 +1,13 @@
 //! The options of a file sink, in our spelling (`file`) and in RisingWave's (`fs`, `s3`).
 
+use super::location::FileLocation;
 use super::output::FileOutput;
 use super::partition::{self, PartitionLevel};
-use super::place::Place;
 use crate::encodings;
-use crate::options::{Options, invalid};
+use crate::options::{OptionReader, invalid};
 use crate::sink::planner_options;
 use chrono::format::{Item, StrftimeItems};
-use eddyline_objects::Objects;
+use eddyline_objects::ObjectStorage;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(crate) struct FileSinkSpec {
 }
 
 /// The path or URL of a source or sink.
-fn path(spec: &ConnectorSpec, options: &mut Options<'_>) -> Result<String> {
+fn path(spec: &ConnectorSpec, options: &mut OptionReader<'_>) -> Result<String> {
     Ok(match spec.connector.as_str() {
         "fs" => options.required("fs.path", "the folder")?.to_owned(),
         "s3" => {
@@ -52,8 +52,8 @@ fn path(spec: &ConnectorSpec, options: &mut Options<'_>) -> Result<String> {
 }
 
 /// The location of a source's or sink's files.
-pub(crate) fn file_location(spec: &ConnectorSpec) -> Result<Place> {
-    Place::parse(&path(spec, &mut Options::new(&spec.options))?)
+pub(crate) fn file_location(spec: &ConnectorSpec) -> Result<FileLocation> {
+    FileLocation::parse(&path(spec, &mut OptionReader::new(&spec.options))?)
 }
 
 impl FileSinkSpec {
@@ -63,18 +63,18 @@ impl FileSinkSpec {
             let message = format!("connector \"{}\" cannot write FORMAT {}", spec.connector, spec.format.to_uppercase());
             return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message).with_hint("Use FORMAT PLAIN: files are only added."));
         }
-        let mut encode = Options::new(&spec.encode_options);
+        let mut encode = OptionReader::new(&spec.encode_options);
         encode.text("force_append_only");
         let (_, output) = encodings::parse(spec, &mut encode, "write", |encoding| encoding.write_files)?;
         encodings::finish(spec, encode)?;
-        let mut options = Options::new(&spec.options);
+        let mut options = OptionReader::new(&spec.options);
         planner_options(&mut options);
         let url = path(spec, &mut options)?;
         let folder = if url.starts_with("s3://") { url.split('?').next().unwrap_or_default() } else { &url };
         if folder.contains(['*', '?', '[', '{', '\\']) || url.starts_with("memory:") {
             return Err(invalid("path", folder, "a folder, without wildcards"));
         }
-        Place::parse(&url)?;
+        FileLocation::parse(&url)?;
         let levels = options.text("partition_by").map(|text| partition::parse(text, &spec.columns)).transpose()?.unwrap_or_default();
         if (0..spec.columns.len()).all(|column| levels.iter().any(|level| level.column == column && level.dropped.is_none())) {
             return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "option \"partition_by\" leaves no column for the files"));
@@ -87,9 +87,9 @@ impl FileSinkSpec {
     }
 
     /// Checks that the directory is writable.
-    pub(crate) async fn reach(&self) -> Result<()> {
+    pub(crate) async fn check_connection(&self) -> Result<()> {
         let (objects, name) =
-            (Objects::open(&self.url)?, format!("{}probe-{:016x}", super::sink::MANIFESTS, eddyline_env::random::next_u64()));
+            (ObjectStorage::open(&self.url)?, format!("{}probe-{:016x}", super::sink::MANIFESTS, eddyline_env::random::next_u64()));
         objects.put_if_absent(&name, "eddyline".into()).await?;
         objects.delete(&name).await
     }

@@ -1,8 +1,8 @@
 //! The `file` connector's options, checked.
 
-use super::place::Place;
+use super::location::FileLocation;
 use crate::encodings;
-use crate::options::{Options, invalid};
+use crate::options::{OptionReader, invalid};
 use eddyline_formats::csv::CsvOptions;
 use eddyline_formats::json::JsonOptions;
 use eddyline_formats::transcode::Charset;
@@ -11,7 +11,7 @@ use eddyline_types::{Error, Result, SqlState};
 use std::time::Duration;
 
 /// The decompressed size allowed for any file.
-const LEAST_LIMIT_BYTES: u64 = 256 << 20;
+const MIN_DECOMPRESSION_LIMIT: u64 = 256 << 20;
 /// The maximum compression ratio above that size.
 const LIMIT_RATIO: u64 = 200;
 
@@ -26,7 +26,7 @@ pub(crate) enum FileEncoding {
 
 /// Whether files change after they are listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub(crate) enum FileReadMode {
     /// A file is final when it is listed; an unterminated last line is a row.
     Immutable,
     /// Files grow; only terminated lines count.
@@ -36,11 +36,11 @@ pub(crate) enum Mode {
 /// The connector's settings.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct FileSpec {
-    pub(crate) place: Place,
+    pub(crate) place: FileLocation,
     pub(crate) encoding: FileEncoding,
     /// The character set of text files without a byte order mark.
     pub(crate) charset: Option<&'static Charset>,
-    pub(crate) mode: Mode,
+    pub(crate) mode: FileReadMode,
     /// Time between two listings.
     pub(crate) poll_interval: Duration,
     /// A file that was modified less than this ago may still be being written, and waits (immutable mode).
@@ -62,22 +62,22 @@ impl FileSpec {
             )
             .with_hint("Use FORMAT PLAIN."));
         }
-        let mut encode = Options::new(&spec.encode_options);
+        let mut encode = OptionReader::new(&spec.encode_options);
         let (_, encoding) = encodings::parse(spec, &mut encode, "read", |encoding| encoding.read_files)?;
         let is_text = matches!(encoding, FileEncoding::Csv(_) | FileEncoding::Json(_));
         let charset = if is_text { encodings::charset(&mut encode)? } else { None };
         encodings::finish(spec, encode)?;
-        let mut options = Options::new(&spec.options);
-        let place = Place::parse(
+        let mut options = OptionReader::new(&spec.options);
+        let place = FileLocation::parse(
             options.required("path", "a path or URL such as '/dir/flights-*.csv' or 's3://bucket/prefix/*.parquet?region=..'")?,
         )?;
         let mode = match options.text("mode").unwrap_or("immutable") {
-            "immutable" => Mode::Immutable,
+            "immutable" => FileReadMode::Immutable,
             "append" if encoding == FileEncoding::Parquet => {
                 return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "option \"mode\" cannot be \"append\" for Parquet files")
                     .with_hint("A Parquet file ends with its index and cannot grow: use mode = 'immutable'."));
             }
-            "append" => Mode::Append,
+            "append" => FileReadMode::Append,
             other => return Err(invalid("mode", other, "'immutable' or 'append'")),
         };
         let poll_interval = options.duration("poll_interval", Duration::from_secs(1))?;
@@ -94,7 +94,7 @@ impl FileSpec {
 
     /// The maximum decompressed size for a compressed size.
     pub(crate) fn decompression_limit(&self, bytes: u64) -> u64 {
-        self.max_decompressed_bytes.unwrap_or(bytes.saturating_mul(LIMIT_RATIO).max(LEAST_LIMIT_BYTES)).min(u64::MAX - 1)
+        self.max_decompressed_bytes.unwrap_or(bytes.saturating_mul(LIMIT_RATIO).max(MIN_DECOMPRESSION_LIMIT)).min(u64::MAX - 1)
     }
 }
 

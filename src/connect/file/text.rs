@@ -3,32 +3,32 @@
 //! Invariant: which rows and errors a record gives depends only on the bytes from its start, never on how the bytes were
 //! cut into ranges or batches; so a reader that resumes at a saved offset gives what the first one would have given.
 
-use super::content::Content;
+use super::content::FileContent;
 use super::offset::FileOffset;
-use crate::pending::Pending;
+use crate::in_flight::InFlightRequest;
 use crate::{Offsets, SourceBatch, decode_error, error_at};
 use bytes::Bytes;
-use eddyline_formats::convert::of_record;
-use eddyline_formats::csv::{CsvDecoder, Split};
-use eddyline_formats::json::split::{Layout, separators, value_end};
+use eddyline_formats::convert::record_error;
+use eddyline_formats::csv::{CsvDecoder, CsvSplit};
+use eddyline_formats::json::split::{JsonLayout, separators, value_end};
 use eddyline_formats::json::{self, JsonReader};
-use eddyline_formats::{Columns, Datum, MissingColumns, Problem};
+use eddyline_formats::{Datum, MissingColumns, RecordError, RowBatchBuilder};
 use eddyline_protocol::ErrorRecord;
-use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
+use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_types::{Error, Result, SqlState};
 
 /// Maximum input bytes per batch.
 const BATCH_BYTES: usize = 8 << 20;
 
 /// How records are found and decoded.
-pub(crate) enum Lines {
+pub(crate) enum TextDecoder {
     Csv(CsvDecoder),
-    Json(JsonReader, Layout),
+    Json(JsonReader, JsonLayout),
 }
 
 /// How an unterminated last line is treated.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tail {
+pub(crate) enum LastLinePolicy {
     /// As a record.
     Final,
     /// As incomplete, in a file that is tailed.
@@ -40,14 +40,14 @@ pub(crate) enum Tail {
 /// A file being read.
 pub(crate) struct TextFile {
     /// `None` while a running request owns it.
-    content: Option<Content>,
+    content: Option<FileContent>,
     /// The size of the whole text.
     size: u64,
     split: String,
-    lines: Lines,
-    columns: Columns,
+    lines: TextDecoder,
+    columns: RowBatchBuilder,
     errors: Vec<ErrorRecord>,
-    tail: Tail,
+    tail: LastLinePolicy,
     max_record_bytes: usize,
     state: FileOffset,
     is_over: bool,
@@ -56,31 +56,31 @@ pub(crate) struct TextFile {
     buffer_at: u64,
     position: usize,
     fetched: u64,
-    pending: Pending<(Content, Result<Result<Bytes>>)>,
+    pending: InFlightRequest<(FileContent, Result<Result<Bytes>>)>,
     /// The first bytes of an oversized record that is being skipped.
     skipping: Option<Vec<u8>>,
 }
 
 /// Why decoding stopped.
 #[derive(PartialEq)]
-enum Stop {
+enum DecodeStop {
     /// The batch is full.
     Full,
     /// The buffer holds no further complete record.
-    Starved,
+    NeedsInput,
 }
 
 /// What [`TextFile::new`] needs.
-pub(super) struct Opening {
+pub(super) struct TextFileParams {
     /// The text after `known`.
-    pub(super) content: Content,
+    pub(super) content: FileContent,
     pub(super) size: u64,
     pub(super) split: String,
-    pub(super) lines: Lines,
-    pub(super) columns: Columns,
+    pub(super) lines: TextDecoder,
+    pub(super) columns: RowBatchBuilder,
     /// Errors about the header, given with the first batch.
     pub(super) errors: Vec<ErrorRecord>,
-    pub(super) tail: Tail,
+    pub(super) tail: LastLinePolicy,
     pub(super) max_record_bytes: usize,
     pub(super) state: FileOffset,
     /// The text from `state.at` on that is already fetched.
@@ -88,16 +88,16 @@ pub(super) struct Opening {
 }
 
 /// Appends the row of one JSON record.
-pub(super) fn append_json(reader: &mut JsonReader, text: &[u8], columns: &mut Columns) -> Result<(), Problem> {
-    match reader.open(text, columns.names()).map_err(of_record)? {
+pub(super) fn append_json(reader: &mut JsonReader, text: &[u8], columns: &mut RowBatchBuilder) -> Result<(), RecordError> {
+    match reader.open(text, columns.names()).map_err(record_error)? {
         Some(record) => columns.append(|row| record.fill(row)),
         None => Ok(()),
     }
 }
 
 impl TextFile {
-    pub(super) fn new(opening: Opening) -> Self {
-        let Opening { content, size, split, lines, columns, errors, tail, max_record_bytes, state, known } = opening;
+    pub(super) fn new(opening: TextFileParams) -> Self {
+        let TextFileParams { content, size, split, lines, columns, errors, tail, max_record_bytes, state, known } = opening;
         let mut file = TextFile {
             content: Some(content),
             size,
@@ -113,7 +113,7 @@ impl TextFile {
             state,
             buffer: known,
             position: 0,
-            pending: Pending::idle(),
+            pending: InFlightRequest::idle(),
             skipping: None,
         };
         file.fetch_ahead();
@@ -124,9 +124,9 @@ impl TextFile {
     pub(crate) async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
         while !self.is_over {
             let stop = self.decode(max_rows.max(1));
-            self.is_over = stop == Stop::Starved && self.fetched >= self.size;
-            self.state.done = self.is_over && (self.tail != Tail::Doubtful || self.state.at >= self.size);
-            if self.is_over || stop == Stop::Full || self.columns.rows() > 0 || !self.errors.is_empty() {
+            self.is_over = stop == DecodeStop::NeedsInput && self.fetched >= self.size;
+            self.state.done = self.is_over && (self.tail != LastLinePolicy::Doubtful || self.state.at >= self.size);
+            if self.is_over || stop == DecodeStop::Full || self.columns.rows() > 0 || !self.errors.is_empty() {
                 return self.emit().map(Some);
             }
             let (content, piece) = self.pending.wait().await?;
@@ -153,8 +153,8 @@ impl TextFile {
     /// Warnings for columns that no field of the last batch fills. For CSV they were already raised from the header.
     pub(super) fn missing_columns(&mut self, missing: &mut MissingColumns) -> Vec<ErrorRecord> {
         match self.lines {
-            Lines::Json(..) => missing.observe(&mut self.columns, || Some(serde_json::json!({ "file": self.split }).to_string())),
-            Lines::Csv(_) => Vec::new(),
+            TextDecoder::Json(..) => missing.observe(&mut self.columns, || Some(serde_json::json!({ "file": self.split }).to_string())),
+            TextDecoder::Csv(_) => Vec::new(),
         }
     }
 
@@ -173,28 +173,28 @@ impl TextFile {
     }
 
     /// Decodes records of the buffer until the batch is full or the buffer has no further whole one.
-    fn decode(&mut self, max_rows: usize) -> Stop {
-        let last = self.tail == Tail::Final && self.fetched >= self.size;
+    fn decode(&mut self, max_rows: usize) -> DecodeStop {
+        let last = self.tail == LastLinePolicy::Final && self.fetched >= self.size;
         let start = self.position;
         loop {
             if self.columns.rows() >= max_rows || self.errors.len() >= MAX_RECORDS_PER_EPOCH || self.position - start >= BATCH_BYTES {
-                return Stop::Full;
+                return DecodeStop::Full;
             }
             if self.position == self.buffer.len() && self.skipping.is_none() {
-                return Stop::Starved;
+                return DecodeStop::NeedsInput;
             }
             let whole = if self.skipping.is_some() { self.skip(last) } else { self.record(last) };
             if !whole {
-                return Stop::Starved;
+                return DecodeStop::NeedsInput;
             }
         }
     }
 
     fn newline(&self) -> u8 {
         match &self.lines {
-            Lines::Csv(decoder) => decoder.newline(),
-            Lines::Json(_, Layout::Lines(newline)) => *newline,
-            Lines::Json(_, Layout::Values) => b'\n',
+            TextDecoder::Csv(decoder) => decoder.newline(),
+            TextDecoder::Json(_, JsonLayout::Lines(newline)) => *newline,
+            TextDecoder::Json(_, JsonLayout::Values) => b'\n',
         }
     }
 
@@ -205,9 +205,9 @@ impl TextFile {
         self.state.line += lines;
     }
 
-    fn reject(&mut self, (error, column): Problem, bytes: usize) {
+    fn reject(&mut self, (error, column): RecordError, bytes: usize) {
         let mut position = serde_json::json!({ "file": self.split, "line": self.state.line });
-        if let Lines::Json(_, Layout::Values) = self.lines {
+        if let TextDecoder::Json(_, JsonLayout::Values) = self.lines {
             // All records may be on one line.
             position["byte"] = self.state.at.into();
         }
@@ -228,15 +228,17 @@ impl TextFile {
         let (last, at_limit) = (last && window == room, window == self.max_record_bytes);
         let text = &self.buffer[self.position..self.position + window];
         let found = match &mut self.lines {
-            Lines::Csv(decoder) => match decoder.split(text, last) {
-                Split::Incomplete => None,
-                Split::Malformed { len, lines, why } => Some((len, lines, Err(of_record(Error::user(SqlState::BAD_COPY_FORMAT, why))))),
-                Split::Record { len, lines } if decoder.is_skipped(text, self.columns.names().len()) => Some((len, lines, Ok(()))),
-                Split::Record { len, lines } => Some((len, lines, self.columns.append(|row| decoder.fill(text, row)))),
+            TextDecoder::Csv(decoder) => match decoder.split(text, last) {
+                CsvSplit::Incomplete => None,
+                CsvSplit::Malformed { len, lines, why } => {
+                    Some((len, lines, Err(record_error(Error::user(SqlState::BAD_COPY_FORMAT, why)))))
+                }
+                CsvSplit::Record { len, lines } if decoder.is_skipped(text, self.columns.names().len()) => Some((len, lines, Ok(()))),
+                CsvSplit::Record { len, lines } => Some((len, lines, self.columns.append(|row| decoder.fill(text, row)))),
             },
-            Lines::Json(reader, Layout::Lines(newline)) => {
+            TextDecoder::Json(reader, JsonLayout::Lines(newline)) => {
                 // A complete object cannot be truncated.
-                let is_at_end = self.tail == Tail::Doubtful && self.fetched >= self.size && window == room;
+                let is_at_end = self.tail == LastLinePolicy::Doubtful && self.fetched >= self.size && window == room;
                 let is_complete = || is_at_end && json::text(text).is_ok_and(|text| matches!(Datum::parse_json(text), Ok(Datum::Json(_))));
                 let len = memchr::memchr(*newline, text).map(|end| end + 1).or_else(|| (last || is_complete()).then_some(window));
                 len.map(|len| match text[..len].trim_ascii_end() {
@@ -244,7 +246,7 @@ impl TextFile {
                     line => (len, 1, append_json(reader, line, &mut self.columns)),
                 })
             }
-            Lines::Json(reader, Layout::Values) => {
+            TextDecoder::Json(reader, JsonLayout::Values) => {
                 let lines = |len: usize| memchr::memchr_iter(b'\n', &text[..len]).count() as u64;
                 match separators(text) {
                     0 => value_end(text)
@@ -268,16 +270,16 @@ impl TextFile {
     /// Skips only the first line of an oversized record: an unclosed quote may span valid lines.
     fn overlong(&mut self, window: usize) {
         let text = &self.buffer[self.position..self.position + window];
-        if let Lines::Json(_, Layout::Values) = self.lines {
+        if let TextDecoder::Json(_, JsonLayout::Values) = self.lines {
             // Nested values could be mistaken for records.
-            self.reject(of_record(self.too_long().context("the rest of the file is not read")), window);
+            self.reject(record_error(self.too_long().context("the rest of the file is not read")), window);
             (self.state, self.fetched, self.position) = (std::mem::take(&mut self.state).abandon(), self.size, self.buffer.len());
-            self.tail = Tail::Final;
+            self.tail = LastLinePolicy::Final;
             return;
         }
         match memchr::memchr(self.newline(), text) {
             Some(end) => {
-                self.reject(of_record(self.too_long()), end + 1);
+                self.reject(record_error(self.too_long()), end + 1);
                 self.consume(end + 1, 1);
             }
             None => {

@@ -14,7 +14,7 @@ const MAX_DEPTH: usize = 32;
 
 /// The footer without those fields; `None` if it is not in Thrift's compact protocol.
 pub(super) fn without_optional_fields(footer: &[u8]) -> Option<Vec<u8>> {
-    let mut walk = Walk { bytes: footer, at: 0, path: Vec::new(), cuts: Vec::new() };
+    let mut walk = ThriftWalker { bytes: footer, at: 0, path: Vec::new(), cuts: Vec::new() };
     walk.fields(0)?;
     let (mut kept, mut from) = (Vec::with_capacity(footer.len()), 0);
     for cut in walk.cuts {
@@ -25,14 +25,14 @@ pub(super) fn without_optional_fields(footer: &[u8]) -> Option<Vec<u8>> {
     Some(kept)
 }
 
-struct Walk<'a> {
+struct ThriftWalker<'a> {
     bytes: &'a [u8],
     at: usize,
     path: Vec<u64>,
     cuts: Vec<Range<usize>>,
 }
 
-impl Walk<'_> {
+impl ThriftWalker<'_> {
     fn byte(&mut self) -> Option<u8> {
         self.at += 1;
         self.bytes.get(self.at - 1).copied()

@@ -1,6 +1,6 @@
 //! librdkafka clients and their settings. They reconnect indefinitely and report errors to a context.
 
-use super::Connection;
+use super::KafkaConnection;
 use crate::Offsets;
 use eddyline_env::clock::{self, Instant};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
@@ -17,10 +17,10 @@ use std::time::Duration;
 
 /// Collects a client's errors, end offsets and delivery failures.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Reasons(Arc<Mutex<Last>>);
+pub(crate) struct KafkaClientContext(Arc<Mutex<ClientStatus>>);
 
 #[derive(Debug, Default)]
-struct Last {
+struct ClientStatus {
     reason: Option<String>,
     /// The number of errors so far.
     count: u64,
@@ -35,7 +35,7 @@ struct Last {
 /// Limits logging: the client reports every retry, many times a second.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
-impl ClientContext for Reasons {
+impl ClientContext for KafkaClientContext {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
         tracing::debug!(?level, facility, "kafka: {}", crate::redact::for_log(&message));
     }
@@ -60,7 +60,7 @@ impl ClientContext for Reasons {
     }
 }
 
-impl Reasons {
+impl KafkaClientContext {
     /// The last error.
     pub(crate) fn last(&self) -> Option<String> {
         self.0.lock().reason.clone()
@@ -91,9 +91,9 @@ impl Reasons {
     }
 }
 
-impl ConsumerContext for Reasons {}
+impl ConsumerContext for KafkaClientContext {}
 
-impl ProducerContext for Reasons {
+impl ProducerContext for KafkaClientContext {
     type DeliveryOpaque = ();
 
     fn delivery(&self, result: &DeliveryResult<'_>, _: ()) {
@@ -104,11 +104,11 @@ impl ProducerContext for Reasons {
 }
 
 /// A consumer with manually assigned partitions.
-pub(crate) type Consumer = StreamConsumer<Reasons>;
+pub(crate) type Consumer = StreamConsumer<KafkaClientContext>;
 
 /// Returns the client's error once it has lasted for the given time. The client reports errors only while it is polled.
-pub(crate) async fn trouble(consumer: &Consumer, patience: Duration) -> Error {
-    let deadline = clock::now() + patience;
+pub(crate) async fn wait_for_persistent_error(consumer: &Consumer, grace_period: Duration) -> Error {
+    let deadline = clock::now() + grace_period;
     loop {
         let _ = clock::timeout(Duration::from_millis(100), consumer.recv()).await;
         let reason = rdkafka::consumer::Consumer::context(consumer).last();
@@ -119,7 +119,7 @@ pub(crate) async fn trouble(consumer: &Consumer, patience: Duration) -> Error {
 }
 
 /// Builds and validates a client configuration. The connection's settings override `ours`.
-pub(crate) fn settings(connection: &Connection, ours: &[(&str, &str)]) -> Result<ClientConfig> {
+pub(crate) fn settings(connection: &KafkaConnection, ours: &[(&str, &str)]) -> Result<ClientConfig> {
     let mut config = ClientConfig::new();
     config
         .set("socket.connection.setup.timeout.ms", "5000")
@@ -159,11 +159,11 @@ pub(crate) fn refused(error: KafkaError) -> Error {
 }
 
 /// A consumer without partitions. Requires a Tokio runtime.
-pub(crate) fn consumer(connection: &Connection, group: Option<&str>) -> Result<Consumer> {
+pub(crate) fn consumer(connection: &KafkaConnection, group: Option<&str>) -> Result<Consumer> {
     let mut config = settings(connection, &CONSUMER)?;
     config.set("statistics.interval.ms", "2000");
     if let Some(group) = group {
         config.set("group.id", group);
     }
-    config.create_with_context(Reasons::default()).map_err(refused)
+    config.create_with_context(KafkaClientContext::default()).map_err(refused)
 }

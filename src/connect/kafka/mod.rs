@@ -7,18 +7,18 @@
 //! [`rows`] (decoding), [`reader`], [`sink`].
 
 mod client;
-mod marks;
+mod fingerprints;
 mod partitions;
 mod reader;
 mod rows;
 mod sink;
 
 use reader::KafkaReader;
-pub(crate) use sink::{KafkaSinkSpec, KafkaWriter, reach_sink};
+pub(crate) use sink::{KafkaSinkSpec, KafkaWriter, check_sink_connection};
 
 use crate::messages::MessageFormat;
-use crate::options::{Options, invalid};
-use crate::shared::{Bounded, SharedReader};
+use crate::options::{OptionReader, invalid};
+use crate::shared_reader::{BoundedReader, SharedReader};
 use crate::{Offsets, ReaderStart};
 use eddyline_env::spawn;
 use eddyline_protocol::ConnectorSpec;
@@ -32,17 +32,17 @@ pub(crate) fn shared(spec: &ConnectorSpec, start: ReaderStart) -> Result<SharedR
     let (source, index, count) = (spec.clone(), start.index, start.count);
     // Offsets of other shards show that the source has already started.
     let has_begun = !start.offsets.is_empty();
-    let own = start.offsets.clone().into_iter().filter(|(split, _)| marks::is_own(split, index, count)).collect();
+    let own = start.offsets.clone().into_iter().filter(|(split, _)| fingerprints::is_own(split, index, count)).collect();
     let open = move |offsets: &Offsets| {
         let start = ReaderStart { offsets: offsets.clone(), ..start.clone() };
-        Ok(Box::new(KafkaReader::new(&source, &start, has_begun || !offsets.is_empty())?) as Box<dyn Bounded>)
+        Ok(Box::new(KafkaReader::new(&source, &start, has_begun || !offsets.is_empty())?) as Box<dyn BoundedReader>)
     };
     SharedReader::new(spec, index, count, own, Arc::new(open))
 }
 
 /// Where partitions are read from when the source is new.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Start {
+pub(crate) enum StartupMode {
     Earliest,
     Latest,
     /// The first message of this time (milliseconds since 1970) or later.
@@ -53,7 +53,7 @@ pub(crate) enum Start {
 
 /// What a message carries besides its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum MessageMetadata {
     Key,
     Partition,
     Offset,
@@ -66,18 +66,18 @@ pub(crate) enum Part {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct KafkaSpec {
     pub(crate) topic: String,
-    pub(crate) start: Start,
+    pub(crate) start: StartupMode,
     /// The INCLUDE columns.
-    pub(crate) include: Vec<(usize, Part)>,
+    pub(crate) include: Vec<(usize, MessageMetadata)>,
     pub(crate) format: MessageFormat,
     /// The consumer group that offsets are committed to, for monitoring.
     pub(crate) group: Option<String>,
-    pub(crate) connection: Connection,
+    pub(crate) connection: KafkaConnection,
 }
 
 /// Broker connection settings, by librdkafka's names.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Connection(BTreeMap<String, String>);
+pub(crate) struct KafkaConnection(BTreeMap<String, String>);
 
 /// Settings that are passed on as they are.
 const CLIENT_SETTINGS: [&str; 10] = [
@@ -93,8 +93,8 @@ const CLIENT_SETTINGS: [&str; 10] = [
     "client.id",
 ];
 
-impl Connection {
-    fn parse(options: &mut Options<'_>) -> Result<Self> {
+impl KafkaConnection {
+    fn parse(options: &mut OptionReader<'_>) -> Result<Self> {
         let servers = options.required("properties.bootstrap.server", "addresses such as 'host:9092,other:9092'")?;
         let mut client = BTreeMap::from([("bootstrap.servers".to_owned(), servers.to_owned())]);
         for name in CLIENT_SETTINGS {
@@ -102,27 +102,27 @@ impl Connection {
                 client.insert(name.to_owned(), value.to_owned());
             }
         }
-        Ok(Connection(client))
+        Ok(KafkaConnection(client))
     }
 }
 
 impl KafkaSpec {
     /// Reads and checks the options.
     pub(crate) fn parse(spec: &ConnectorSpec) -> Result<Self> {
-        let mut options = Options::new(&spec.options);
+        let mut options = OptionReader::new(&spec.options);
         let topic = options.required("topic", "the topic's name")?.to_owned();
-        let connection = Connection::parse(&mut options)?;
+        let connection = KafkaConnection::parse(&mut options)?;
         let group = options.text("properties.group.id").map(str::to_owned);
         let start = start(&mut options)?;
         let mut include = Vec::new();
         for (name, column) in spec.options.iter().filter_map(|(n, column)| Some((n.strip_prefix("include.")?, column))) {
             options.text(&format!("include.{name}"));
             let part = match name {
-                "key" => Part::Key,
-                "partition" => Part::Partition,
-                "offset" => Part::Offset,
-                "timestamp" => Part::Timestamp,
-                other => Part::Header(other.strip_prefix("header.").unwrap_or(other).to_owned()),
+                "key" => MessageMetadata::Key,
+                "partition" => MessageMetadata::Partition,
+                "offset" => MessageMetadata::Offset,
+                "timestamp" => MessageMetadata::Timestamp,
+                other => MessageMetadata::Header(other.strip_prefix("header.").unwrap_or(other).to_owned()),
             };
             let place = spec.columns.iter().position(|c| c.name == *column);
             include.push((place.ok_or_else(|| Error::internal(format!("column \"{column}\" of INCLUDE is not there")))?, part));
@@ -137,13 +137,13 @@ impl KafkaSpec {
 }
 
 /// `scan.startup.mode` and what belongs to it.
-fn start(options: &mut Options<'_>) -> Result<Start> {
+fn start(options: &mut OptionReader<'_>) -> Result<StartupMode> {
     let time = options.parse::<i64>("scan.startup.timestamp.millis", "milliseconds since 1970-01-01")?;
     let offsets = options.text("scan.startup.offsets");
     match (options.text("scan.startup.mode"), time, offsets) {
-        (None | Some("earliest"), None, None) => Ok(Start::Earliest),
-        (Some("latest"), None, None) => Ok(Start::Latest),
-        (None | Some("timestamp"), Some(time), None) => Ok(Start::Time(time)),
+        (None | Some("earliest"), None, None) => Ok(StartupMode::Earliest),
+        (Some("latest"), None, None) => Ok(StartupMode::Latest),
+        (None | Some("timestamp"), Some(time), None) => Ok(StartupMode::Time(time)),
         (None | Some("offsets"), None, Some(text)) => {
             let pair = |part: &str| {
                 let (partition, offset) = part.split_once(':')?;
@@ -151,7 +151,7 @@ fn start(options: &mut Options<'_>) -> Result<Start> {
             };
             let offsets: Option<BTreeMap<i32, i64>> = text.split(',').map(pair).collect();
             offsets
-                .map(Start::Offsets)
+                .map(StartupMode::Offsets)
                 .ok_or_else(|| invalid("scan.startup.offsets", text, "partitions with their offsets, such as '0:1500,1:1498'"))
         }
         (other, ..) => Err(invalid(
@@ -163,18 +163,18 @@ fn start(options: &mut Options<'_>) -> Result<Start> {
 }
 
 /// Checks that the brokers respond and the topic exists.
-pub(crate) async fn reach(source: ConnectorSpec) -> Result<()> {
+pub(crate) async fn check_connection(source: ConnectorSpec) -> Result<()> {
     let spec = KafkaSpec::parse(&source)?;
     // An invalid schema file must fail the statement.
-    spec.format.decoder(eddyline_formats::Columns::new(&source.columns, &Default::default()))?;
+    spec.format.decoder(eddyline_formats::RowBatchBuilder::new(&source.columns, &Default::default()))?;
     let consumer = Arc::new(client::consumer(&spec.connection, None)?);
     let asking = consumer.clone();
     let asked = spawn::blocking(move || partitions::list(&asking, &spec.topic).map(drop));
     tokio::select! {
         answer = asked => answer.map_err(|e| Error::internal(format!("a question to Kafka ended: {e}")))?,
-        error = client::trouble(&consumer, PATIENCE) => Err(error),
+        error = client::wait_for_persistent_error(&consumer, CONNECT_TIMEOUT) => Err(error),
     }
 }
 
 /// How long a connection check tolerates client errors.
-const PATIENCE: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,8 +1,8 @@
 //! Partition discovery and start offsets. These calls block.
 
-use super::client::{CONSUMER, Consumer, Reasons, refused, settings};
-use super::marks::{Mark, Marks};
-use super::{KafkaSpec, Start};
+use super::client::{CONSUMER, Consumer, KafkaClientContext, refused, settings};
+use super::fingerprints::{LogFingerprint, MessageFingerprint};
+use super::{KafkaSpec, StartupMode};
 use eddyline_types::{Error, Result, SqlState};
 use rdkafka::Message;
 use rdkafka::consumer::BaseConsumer;
@@ -17,13 +17,13 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Where a partition is read from.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct StartOffset {
     pub(crate) partition: i32,
     pub(crate) offset: i64,
     /// Why the offset differs from the saved one.
     pub(crate) gap: Option<String>,
     /// The fingerprints that are still valid.
-    pub(super) marks: Marks,
+    pub(super) fingerprints: LogFingerprint,
 }
 
 /// The partitions of a topic.
@@ -42,14 +42,14 @@ pub(crate) fn list(consumer: &Consumer, topic: &str) -> Result<Vec<i32>> {
 
 /// A partition that was read before.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Saved {
+pub(super) struct SavedOffset {
     pub(super) offset: i64,
-    pub(super) marks: Marks,
+    pub(super) fingerprints: LogFingerprint,
 }
 
 /// The brokers' current state of a previously read partition.
 #[derive(Clone, Copy, Debug)]
-struct Evidence {
+struct PartitionProbe {
     low: i64,
     high: i64,
     /// Whether the fingerprinted messages are unchanged; `None` if unknown.
@@ -58,7 +58,7 @@ struct Evidence {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum LogContinuity {
     Intact,
     /// Retention has removed messages that were not read.
     Expired,
@@ -68,78 +68,92 @@ enum Verdict {
     Replaced,
 }
 
-fn verdict(saved: i64, Evidence { low, high, first, last }: Evidence) -> Verdict {
+fn verdict(saved: i64, PartitionProbe { low, high, first, last }: PartitionProbe) -> LogContinuity {
     match (saved > high || last == Some(false), first) {
-        (false, _) if saved < low => Verdict::Expired,
-        (false, _) => Verdict::Intact,
-        (true, Some(true)) => Verdict::Truncated,
+        (false, _) if saved < low => LogContinuity::Expired,
+        (false, _) => LogContinuity::Intact,
+        (true, Some(true)) => LogContinuity::Truncated,
         // A new log starts at 0.
-        (true, None) if low > 0 => Verdict::Truncated,
-        (true, _) => Verdict::Replaced,
+        (true, None) if low > 0 => LogContinuity::Truncated,
+        (true, _) => LogContinuity::Replaced,
     }
 }
 
 /// Chooses start offsets. A partition resumes at its saved offset if its log is unchanged.
-pub(super) fn places(consumer: &Consumer, spec: &KafkaSpec, wanted: &[(i32, Option<Saved>)], start: &Start) -> Result<Vec<Place>> {
+pub(super) fn start_offsets(
+    consumer: &Consumer,
+    spec: &KafkaSpec,
+    wanted: &[(i32, Option<SavedOffset>)],
+    start: &StartupMode,
+) -> Result<Vec<StartOffset>> {
     let failed = |e| consumer.context().unavailable("could not fetch offsets from Kafka", &e);
     let ends =
         wanted.iter().map(|(partition, _)| Ok((*partition, consumer.fetch_watermarks(&spec.topic, *partition, TIMEOUT).map_err(failed)?)));
     let ends: BTreeMap<i32, (i64, i64)> = ends.collect::<Result<_>>()?;
     let saved = || wanted.iter().filter_map(|(partition, saved)| Some((*partition, (*saved)?)));
-    let last = compare(spec, &ends, saved().filter_map(|(partition, at)| Some((partition, at.offset, at.marks.last?.0))))?;
-    let is_suspect = |(partition, at): &(i32, Saved)| at.offset > ends[partition].1 || last.get(partition) == Some(&false);
-    let first =
-        compare(spec, &ends, saved().filter(is_suspect).filter_map(|(partition, at)| Some((partition, at.offset, at.marks.first?))))?;
+    let last = compare(spec, &ends, saved().filter_map(|(partition, at)| Some((partition, at.offset, at.fingerprints.last?.0))))?;
+    let is_suspect = |(partition, at): &(i32, SavedOffset)| at.offset > ends[partition].1 || last.get(partition) == Some(&false);
+    let first = compare(
+        spec,
+        &ends,
+        saved().filter(is_suspect).filter_map(|(partition, at)| Some((partition, at.offset, at.fingerprints.first?))),
+    )?;
     let from_time = |partition: i32, millis: i64| {
         let mut asked = TopicPartitionList::new();
         asked.add_partition_offset(&spec.topic, partition, Offset::Offset(millis)).map_err(failed)?;
         let found = consumer.offsets_for_times(asked, TIMEOUT).map_err(failed)?.find_partition(&spec.topic, partition).map(|p| p.offset());
         Ok::<_, Error>(if let Some(Offset::Offset(offset)) = found { offset } else { ends[&partition].1 })
     };
-    let mut places = Vec::new();
+    let mut start_offsets = Vec::new();
     for (partition, saved) in wanted.iter().copied() {
         let (low, high) = ends[&partition];
-        let place = |offset, gap| Place { partition, offset, gap, marks: Marks::default() };
-        places.push(match (saved, start) {
-            (Some(Saved { offset, marks }), _) => {
-                match verdict(offset, Evidence { low, high, first: first.get(&partition).copied(), last: last.get(&partition).copied() }) {
-                    Verdict::Intact => Place { marks, ..place(offset, None) },
-                    Verdict::Expired => place(low, Some(format!("messages {offset} to {} are no longer kept", low - 1))),
-                    Verdict::Replaced => {
+        let place = |offset, gap| StartOffset { partition, offset, gap, fingerprints: LogFingerprint::default() };
+        start_offsets.push(match (saved, start) {
+            (Some(SavedOffset { offset, fingerprints }), _) => {
+                match verdict(
+                    offset,
+                    PartitionProbe { low, high, first: first.get(&partition).copied(), last: last.get(&partition).copied() },
+                ) {
+                    LogContinuity::Intact => StartOffset { fingerprints, ..place(offset, None) },
+                    LogContinuity::Expired => place(low, Some(format!("messages {offset} to {} are no longer kept", low - 1))),
+                    LogContinuity::Replaced => {
                         place(low, Some(format!("the topic was recreated after offset {offset} was reached: it is read from the start")))
                     }
-                    Verdict::Truncated => {
+                    LogContinuity::Truncated => {
                         // Messages newer than the last consumed one were written after the truncation.
-                        let next =
-                            marks.last.map_or(Ok(high), |(_, millis)| from_time(partition, millis.max(0) + 1))?.min(offset).min(high);
+                        let next = fingerprints
+                            .last
+                            .map_or(Ok(high), |(_, millis)| from_time(partition, millis.max(0) + 1))?
+                            .min(offset)
+                            .min(high);
                         let gap =
                             format!("the partition lost messages before offset {offset} that were already read: it is read from {next}");
-                        Place { marks: Marks { last: None, ..marks }, ..place(next, Some(gap)) }
+                        StartOffset { fingerprints: LogFingerprint { last: None, ..fingerprints }, ..place(next, Some(gap)) }
                     }
                 }
             }
-            (None, Start::Earliest) => place(low, None),
-            (None, Start::Latest) => place(high, None),
-            (None, Start::Offsets(given)) => match given.get(&partition) {
+            (None, StartupMode::Earliest) => place(low, None),
+            (None, StartupMode::Latest) => place(high, None),
+            (None, StartupMode::Offsets(given)) => match given.get(&partition) {
                 Some(offset) if (low..=high).contains(offset) => place(*offset, None),
                 Some(offset) => place(low, Some(format!("offset {offset} is out of range: the partition has {low} to {high}"))),
                 None => place(low, None),
             },
-            (None, Start::Time(time)) => place(from_time(partition, *time)?, None),
+            (None, StartupMode::Time(time)) => place(from_time(partition, *time)?, None),
         });
     }
-    Ok(places)
+    Ok(start_offsets)
 }
 
 /// Whether the fingerprinted messages are unchanged, by partition. Omits messages removed by retention or compaction.
 fn compare(
     spec: &KafkaSpec,
     ends: &BTreeMap<i32, (i64, i64)>,
-    marks: impl Iterator<Item = (i32, i64, Mark)>,
+    fingerprints: impl Iterator<Item = (i32, i64, MessageFingerprint)>,
 ) -> Result<BTreeMap<i32, bool>> {
-    let marks = marks.map(|(partition, position, mark)| (partition, (mark.offset(position), mark)));
-    let mut open: BTreeMap<i32, (i64, Mark)> =
-        marks.filter(|(partition, (at, _))| (ends[partition].0..ends[partition].1).contains(at)).collect();
+    let fingerprints = fingerprints.map(|(partition, position, mark)| (partition, (mark.offset(position), mark)));
+    let mut open: BTreeMap<i32, (i64, MessageFingerprint)> =
+        fingerprints.filter(|(partition, (at, _))| (ends[partition].0..ends[partition].1).contains(at)).collect();
     let mut found = BTreeMap::new();
     if open.is_empty() {
         return Ok(found);
@@ -150,8 +164,8 @@ fn compare(
         .set("fetch.wait.max.ms", "10")
         .set("queued.min.messages", "1")
         .set("fetch.queue.backoff.ms", "10");
-    let probe: BaseConsumer<Reasons> =
-        config.set("max.partition.fetch.bytes", "65536").create_with_context(Reasons::default()).map_err(refused)?;
+    let probe: BaseConsumer<KafkaClientContext> =
+        config.set("max.partition.fetch.bytes", "65536").create_with_context(KafkaClientContext::default()).map_err(refused)?;
     let failed = |e| probe.context().unavailable("could not fetch a previously read message from Kafka", &e);
     let mut list = TopicPartitionList::new();
     for (partition, (offset, _)) in &open {
@@ -160,7 +174,7 @@ fn compare(
     probe.assign(&list).map_err(failed)?;
     while !open.is_empty() {
         let (partition, seen) = match probe.poll(TIMEOUT).ok_or(KafkaError::NoMessageReceived).map_err(failed)? {
-            Ok(message) => (message.partition(), Some((message.offset(), Mark::of(&message)))),
+            Ok(message) => (message.partition(), Some((message.offset(), MessageFingerprint::of(&message)))),
             Err(KafkaError::PartitionEOF(partition)) => (partition, None),
             Err(error) => return Err(failed(error)),
         };
@@ -181,17 +195,17 @@ mod tests {
     #[test]
     fn marks_tell_a_lost_tail_from_another_log() {
         for (low, high, first, last, wanted) in [
-            (0, 40, None, Some(true), Verdict::Intact),
-            (0, 40, None, None, Verdict::Intact),
-            (30, 40, None, None, Verdict::Expired),
-            (0, 40, Some(false), Some(false), Verdict::Replaced),
-            (0, 10, Some(false), None, Verdict::Replaced),
-            (0, 10, None, None, Verdict::Replaced),
-            (0, 10, Some(true), None, Verdict::Truncated),
-            (0, 40, Some(true), Some(false), Verdict::Truncated),
-            (5, 10, None, None, Verdict::Truncated),
+            (0, 40, None, Some(true), LogContinuity::Intact),
+            (0, 40, None, None, LogContinuity::Intact),
+            (30, 40, None, None, LogContinuity::Expired),
+            (0, 40, Some(false), Some(false), LogContinuity::Replaced),
+            (0, 10, Some(false), None, LogContinuity::Replaced),
+            (0, 10, None, None, LogContinuity::Replaced),
+            (0, 10, Some(true), None, LogContinuity::Truncated),
+            (0, 40, Some(true), Some(false), LogContinuity::Truncated),
+            (5, 10, None, None, LogContinuity::Truncated),
         ] {
-            assert_eq!(verdict(20, Evidence { low, high, first, last }), wanted, "{low} {high} {first:?} {last:?}");
+            assert_eq!(verdict(20, PartitionProbe { low, high, first, last }), wanted, "{low} {high} {first:?} {last:?}");
         }
     }
 }

@@ -4,18 +4,18 @@
 //! seconds, and after a client error. Each resumes at its offset, or at the log's current start with an error record for the gap.
 
 use super::client::{Consumer, consumer};
-use super::marks::{self, Mark, Marks};
-use super::partitions::{Place, Saved, list, places};
-use super::rows::{MessageRows, Taken, position};
-use super::{KafkaSpec, Start};
-use crate::pending::Pending;
-use crate::shared::Bounded;
+use super::fingerprints::{self, LogFingerprint, MessageFingerprint};
+use super::partitions::{SavedOffset, StartOffset, list, start_offsets};
+use super::rows::{MessageOutcome, MessageRows, position};
+use super::{KafkaSpec, StartupMode};
+use crate::in_flight::InFlightRequest;
+use crate::shared_reader::BoundedReader;
 use crate::{Offsets, ReaderStart, SourceBatch, SourceReader, error_at, is_note, is_split_of};
 use async_trait::async_trait;
 use eddyline_env::clock::{self, Instant};
 use eddyline_env::spawn;
 use eddyline_protocol::ConnectorSpec;
-use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
+use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_protocol::watermark::ReadProgress;
 use eddyline_types::{Error, Result, SqlState};
 use futures::{FutureExt, StreamExt};
@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 /// The retry delay while brokers are unavailable, and the interval between an idle reader's reports.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Maximum message bytes per batch.
@@ -45,15 +45,15 @@ pub(crate) struct KafkaReader {
     rows: MessageRows,
     consumer: Option<Arc<Consumer>>,
     /// The next offset of each partition.
-    positions: BTreeMap<i32, Saved>,
+    positions: BTreeMap<i32, SavedOffset>,
     /// The assigned partitions, with their last emitted offsets.
     assigned: BTreeMap<i32, i64>,
     changed: Offsets,
     /// Returns the topic's partition count and the start offsets.
-    looking: Pending<Result<(usize, Vec<Place>)>>,
-    is_looking: bool,
-    has_looked: bool,
-    look_at: Instant,
+    discovery: InFlightRequest<Result<(usize, Vec<StartOffset>)>>,
+    is_discovering: bool,
+    has_discovered: bool,
+    discover_at: Instant,
     /// The source has run before: a partition without an offset is new and is read from its beginning.
     has_begun: bool,
     /// Exclusive stop offsets.
@@ -62,7 +62,7 @@ pub(crate) struct KafkaReader {
     held: Option<(OwnedMessage, u32)>,
     outage: Option<String>,
     /// The end offsets and outage reported in the last batch.
-    told: (Offsets, Option<String>),
+    reported: (Offsets, Option<String>),
     /// For a source with a watermark: the partitions of the buffered rows.
     runs: Option<Vec<(i32, usize)>>,
     /// Rows since the client's queue was last empty; `None` if it was just drained.
@@ -77,7 +77,10 @@ impl KafkaReader {
         for (split, offset) in start.offsets.iter().filter(|(split, _)| !is_note(split)) {
             let bad = |_| Error::corruption(format!("the saved offset \"{offset}\" of partition \"{split}\" is no number"));
             let partition = split.parse::<i32>().map_err(bad)?;
-            positions.insert(partition, Saved { offset: offset.parse().map_err(bad)?, marks: Marks::read(&start.offsets, partition) });
+            positions.insert(
+                partition,
+                SavedOffset { offset: offset.parse().map_err(bad)?, fingerprints: LogFingerprint::read(&start.offsets, partition) },
+            );
         }
         Ok(KafkaReader {
             rows: MessageRows::new(source, spec.clone(), &start.defaults)?,
@@ -88,15 +91,15 @@ impl KafkaReader {
             positions,
             assigned: BTreeMap::new(),
             changed: Offsets::new(),
-            looking: Pending::idle(),
-            is_looking: false,
-            has_looked: false,
-            look_at: clock::now(),
+            discovery: InFlightRequest::idle(),
+            is_discovering: false,
+            has_discovered: false,
+            discover_at: clock::now(),
             has_begun,
             bound: BTreeMap::new(),
             held: None,
             outage: None,
-            told: Default::default(),
+            reported: Default::default(),
             runs: source.has_watermark.then(Vec::new),
             undrained: Some(0),
         })
@@ -112,59 +115,59 @@ impl KafkaReader {
     }
 
     /// Starts discovering unassigned partitions and their start offsets.
-    fn look(&mut self) -> Result<()> {
+    fn discover(&mut self) -> Result<()> {
         let (consumer, spec, index, count) = (self.consumer()?, self.spec.clone(), self.index, self.count);
         let (positions, assigned) = (self.positions.clone(), self.assigned.clone());
-        let start = if self.has_begun { Start::Earliest } else { spec.start.clone() };
+        let start = if self.has_begun { StartupMode::Earliest } else { spec.start.clone() };
         let ask = move || {
             if spec.group.is_some() {
-                report(&consumer, &spec.topic, &positions);
+                commit_group_offsets(&consumer, &spec.topic, &positions);
             }
             let all = list(&consumer, &spec.topic)?;
             let own = all.iter().filter(|p| is_split_of(&p.to_string(), index, count) && !assigned.contains_key(p));
-            Ok((all.len(), places(&consumer, &spec, &own.map(|p| (*p, positions.get(p).copied())).collect::<Vec<_>>(), &start)?))
+            Ok((all.len(), start_offsets(&consumer, &spec, &own.map(|p| (*p, positions.get(p).copied())).collect::<Vec<_>>(), &start)?))
         };
-        self.is_looking = true;
-        self.looking.start("look for partitions", || async move {
+        self.is_discovering = true;
+        self.discovery.start("look for partitions", || async move {
             spawn::blocking(ask).await.unwrap_or_else(|e| Err(Error::internal(format!("a question to Kafka ended: {e}"))))
         });
         Ok(())
     }
 
     /// Assigns discovered partitions. Their offsets are emitted in a batch, so that a restart does not choose them again.
-    fn take_up(&mut self, found: Result<(usize, Vec<Place>)>) -> Result<()> {
-        self.is_looking = false;
+    fn assign_partitions(&mut self, found: Result<(usize, Vec<StartOffset>)>) -> Result<()> {
+        self.is_discovering = false;
         self.outage = found.as_ref().err().map(Error::to_string);
-        self.look_at = clock::now() + if found.is_ok() { LOOK_EVERY } else { RETRY_AFTER };
+        self.discover_at = clock::now() + if found.is_ok() { DISCOVERY_INTERVAL } else { RETRY_AFTER };
         let Ok((partitions, found)) = found else {
             tracing::warn!(topic = self.spec.topic, error = self.outage.as_ref().map(|e| crate::redact::for_log(e)), "kafka: trying again");
             // A deleted topic may be recreated with a different log.
-            return self.start_over();
+            return self.reset_assignment();
         };
-        (self.rows.is_ordered, self.has_looked) = (partitions == 1, true);
+        (self.rows.is_ordered, self.has_discovered) = (partitions == 1, true);
         let failed = |e| Error::internal(format!("could not assign a Kafka partition: {e}"));
         let mut list = TopicPartitionList::new();
-        for Place { partition, offset, gap, marks } in found {
+        for StartOffset { partition, offset, gap, fingerprints } in found {
             list.add_partition_offset(&self.spec.topic, partition, Offset::Offset(offset)).map_err(failed)?;
             if let Some(gap) = gap {
                 let error = Error::user(SqlState::IO_ERROR, gap);
                 self.rows.errors.push(error_at(&position(&self.spec.topic, partition, offset), "source", &error, None, None));
             }
-            self.positions.insert(partition, Saved { offset, marks });
+            self.positions.insert(partition, SavedOffset { offset, fingerprints });
             self.assigned.insert(partition, -1);
         }
         if list.count() > 0 {
             self.consumer()?.incremental_assign(&list).map_err(failed)?;
         }
-        if !std::mem::replace(&mut self.has_begun, true) && self.positions.is_empty() && self.spec.start != Start::Earliest {
-            self.changed.extend([marks::begun(self.index)]);
+        if !std::mem::replace(&mut self.has_begun, true) && self.positions.is_empty() && self.spec.start != StartupMode::Earliest {
+            self.changed.extend([fingerprints::started_note(self.index)]);
         }
         self.note_progress();
         Ok(())
     }
 
     /// Unassigns all partitions, so that their start offsets are chosen again.
-    fn start_over(&mut self) -> Result<()> {
+    fn reset_assignment(&mut self) -> Result<()> {
         // Keep the progress so far, wherever reading resumes.
         self.note_progress();
         let mut list = TopicPartitionList::new();
@@ -175,12 +178,12 @@ impl KafkaReader {
         if list.count() > 0 {
             self.consumer()?.incremental_unassign(&list).map_err(failed)?;
         }
-        self.look_at = clock::now() + RETRY_AFTER;
+        self.discover_at = clock::now() + RETRY_AFTER;
         Ok(())
     }
 
     /// Decodes a message and records the partition of its rows.
-    fn take(&mut self, message: &impl Message) -> Taken {
+    fn take(&mut self, message: &impl Message) -> MessageOutcome {
         let before = self.rows.decoder.columns.rows();
         let taken = self.rows.take(message);
         let rows = self.rows.decoder.columns.rows() - before;
@@ -200,7 +203,7 @@ impl KafkaReader {
         let is_recent = self.undrained.is_none_or(|rows| rows >= TURNOVER_ROWS);
         self.undrained = self.undrained.map(|rows| if is_recent { 0 } else { rows });
         let is_caught_up = |partition: &i32| {
-            let end = self.told.0.get(&partition.to_string()).and_then(|end| end.parse::<i64>().ok());
+            let end = self.reported.0.get(&partition.to_string()).and_then(|end| end.parse::<i64>().ok());
             is_recent && self.positions.get(partition).zip(end).is_some_and(|(saved, end)| saved.offset >= end)
         };
         let own = self.positions.keys().filter(|partition| is_split_of(&partition.to_string(), self.index, self.count));
@@ -211,10 +214,12 @@ impl KafkaReader {
     /// Advances a partition past a consumed message.
     fn pass(&mut self, message: &impl Message) {
         if let Some(saved) = self.positions.get_mut(&message.partition()) {
-            let mark = Mark::of(message);
+            let mark = MessageFingerprint::of(message);
             saved.offset = message.offset() + 1;
-            saved.marks =
-                Marks { first: saved.marks.first.or(Some(mark)), last: Some((mark, message.timestamp().to_millis().unwrap_or(0))) };
+            saved.fingerprints = LogFingerprint {
+                first: saved.fingerprints.first.or(Some(mark)),
+                last: Some((mark, message.timestamp().to_millis().unwrap_or(0))),
+            };
         }
     }
 
@@ -222,7 +227,7 @@ impl KafkaReader {
     fn take_all<'c>(
         &mut self,
         first: KafkaResult<BorrowedMessage<'c>>,
-        messages: &mut MessageStream<'c, super::client::Reasons>,
+        messages: &mut MessageStream<'c, super::client::KafkaClientContext>,
         max_rows: usize,
     ) -> Result<()> {
         self.rows.forget_missing();
@@ -234,18 +239,19 @@ impl KafkaReader {
                 Ok(message) if self.bound.get(&message.partition()).is_some_and(|end| message.offset() >= *end) => {}
                 Ok(message) => {
                     let taken = self.take(&message);
-                    if let Taken::NeedsSchema(id) = taken {
+                    if let MessageOutcome::NeedsSchema(id) = taken {
                         self.held = Some((message.detach(), id));
                         break;
                     }
-                    (self.outage, is_full, bytes) = (None, taken == Taken::Last, bytes + message.payload_len() + message.key_len());
+                    (self.outage, is_full, bytes) =
+                        (None, taken == MessageOutcome::Last, bytes + message.payload_len() + message.key_len());
                     if newest.as_ref().is_none_or(|newest| newest.partition() != message.partition()) {
                         newest.iter().chain([&message]).for_each(|message| self.pass(message));
                     }
                     newest = Some(message);
                 }
                 // The client reconnects automatically and keeps its position.
-                Err(error) if is_passing(&error) => self.note_outage(&error),
+                Err(error) if is_transient(&error) => self.note_outage(&error),
                 Err(error) => (failure, is_full) = (Some(error), true),
             }
             is_full |=
@@ -258,7 +264,7 @@ impl KafkaReader {
         let Some(error) = failure else { return Ok(()) };
         tracing::warn!(topic = self.spec.topic, error = crate::redact::for_log(&error), "kafka: reading starts over");
         self.outage = Some(format!("Kafka cannot be read: {error}"));
-        self.start_over()
+        self.reset_assignment()
     }
 
     fn note_outage(&mut self, error: &KafkaError) {
@@ -266,13 +272,13 @@ impl KafkaReader {
             self.outage =
                 self.consumer.as_ref().map(|consumer| consumer.context().unavailable("Kafka cannot be reached", error).to_string());
             // A successful discovery ends the outage.
-            self.look_at = clock::now();
+            self.discover_at = clock::now();
         }
     }
 
     /// Fetches the schema of the held message, then decodes it.
-    async fn learn(&mut self, id: u32) {
-        if let Err(error) = self.rows.learn(id, self.outage.is_some()).await {
+    async fn load_schema(&mut self, id: u32) {
+        if let Err(error) = self.rows.load_schema(id, self.outage.is_some()).await {
             tracing::warn!(topic = self.spec.topic, error = crate::redact::for_log(&error), "kafka: could not fetch a schema; retrying");
             self.outage = Some(error.to_string());
             return;
@@ -280,20 +286,22 @@ impl KafkaReader {
         self.outage = None;
         let Some((message, _)) = self.held.take() else { return };
         match self.take(&message) {
-            Taken::NeedsSchema(id) => self.held = Some((message, id)),
-            Taken::Done | Taken::Last => self.pass(&message),
+            MessageOutcome::NeedsSchema(id) => self.held = Some((message, id)),
+            MessageOutcome::Done | MessageOutcome::Last => self.pass(&message),
         }
         self.note_progress();
     }
 
     /// Advances past transaction markers, which the client skips silently. All delivered messages must have been consumed.
-    fn pass_markers(&mut self, consumer: &Consumer) {
+    fn skip_transaction_markers(&mut self, consumer: &Consumer) {
         for found in consumer.position().iter().flat_map(TopicPartitionList::elements) {
             let partition = found.partition();
-            let is_known = self.assigned.contains_key(&partition) && self.told.0.contains_key(&partition.to_string());
+            let is_known = self.assigned.contains_key(&partition) && self.reported.0.contains_key(&partition.to_string());
             if let (Offset::Offset(offset), Some(saved)) = (found.offset(), self.positions.get_mut(&partition).filter(|_| is_known)) {
-                let end =
-                    self.told.0[&partition.to_string()].parse().unwrap_or(0).min(self.bound.get(&partition).copied().unwrap_or(i64::MAX));
+                let end = self.reported.0[&partition.to_string()]
+                    .parse()
+                    .unwrap_or(0)
+                    .min(self.bound.get(&partition).copied().unwrap_or(i64::MAX));
                 // Only up to the end offset: a position from before a reassignment may be stale.
                 if offset == end || self.bound.get(&partition) == Some(&end) && offset > end {
                     saved.offset = saved.offset.max(end);
@@ -308,7 +316,7 @@ impl KafkaReader {
             if let Some(given) = self.assigned.get_mut(partition).filter(|given| **given != saved.offset) {
                 *given = saved.offset;
                 self.changed.insert(partition.to_string(), saved.offset.to_string());
-                saved.marks.write(*partition, &mut self.changed);
+                saved.fingerprints.write(*partition, &mut self.changed);
             }
         }
     }
@@ -320,27 +328,27 @@ impl KafkaReader {
     fn emit(&mut self) -> Result<Option<SourceBatch>> {
         let (errors, offsets) = (self.rows.take_errors(), std::mem::take(&mut self.changed));
         let (rows, weights) = self.rows.decoder.columns.finish_changes()?;
-        self.told = (self.ends(), self.outage.clone());
-        let (progress, ends) = (self.progress(), self.told.0.clone());
+        self.reported = (self.ends(), self.outage.clone());
+        let (progress, ends) = (self.progress(), self.reported.0.clone());
         Ok(Some(SourceBatch { weights, ends, progress, outage: self.outage.clone(), ..SourceBatch::new(rows, errors, offsets) }))
     }
 }
 
 /// Whether an error concerns the connection rather than the data.
-fn is_passing(error: &KafkaError) -> bool {
+fn is_transient(error: &KafkaError) -> bool {
     use RDKafkaErrorCode::{AllBrokersDown, BrokerTransportFailure, NetworkException, OperationTimedOut, RequestTimedOut, Resolve};
     let passing = [AllBrokersDown, BrokerTransportFailure, NetworkException, OperationTimedOut, RequestTimedOut, Resolve];
     error.rdkafka_error_code().is_some_and(|code| passing.contains(&code))
 }
 
-impl Bounded for KafkaReader {
+impl BoundedReader for KafkaReader {
     fn stop_at(&mut self, bound: &Offsets) {
         self.bound = bound.iter().filter_map(|(split, end)| Some((split.parse().ok()?, end.parse().ok()?))).collect();
     }
 }
 
 /// Commits offsets to the consumer group for monitoring tools. They are never read back.
-fn report(consumer: &Consumer, topic: &str, positions: &BTreeMap<i32, Saved>) {
+fn commit_group_offsets(consumer: &Consumer, topic: &str, positions: &BTreeMap<i32, SavedOffset>) {
     let mut list = TopicPartitionList::new();
     for (partition, saved) in positions {
         if let Err(error) = list.add_partition_offset(topic, *partition, Offset::Offset(saved.offset)) {
@@ -358,32 +366,32 @@ fn report(consumer: &Consumer, topic: &str, positions: &BTreeMap<i32, Saved>) {
 impl SourceReader for KafkaReader {
     async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
         loop {
-            if !self.changed.is_empty() || !self.rows.errors.is_empty() || self.outage != self.told.1 {
+            if !self.changed.is_empty() || !self.rows.errors.is_empty() || self.outage != self.reported.1 {
                 return self.emit();
             }
             if let Some((_, id)) = self.held {
-                self.learn(id).await;
+                self.load_schema(id).await;
                 continue;
             }
-            if !self.is_looking && clock::now() >= self.look_at {
-                self.look()?;
+            if !self.is_discovering && clock::now() >= self.discover_at {
+                self.discover()?;
             }
             let consumer = self.consumer()?;
             // Reuse the stream, since creating one takes locks. It is polled even without partitions, to receive errors.
             let mut messages = consumer.stream();
             tokio::select! {
                 biased;
-                found = self.looking.wait(), if self.is_looking => self.take_up(found?)?,
+                found = self.discovery.wait(), if self.is_discovering => self.assign_partitions(found?)?,
                 Some(first) = messages.next() => self.take_all(first, &mut messages, max_rows)?,
                 () = clock::sleep(RETRY_AFTER) => {
-                    self.pass_markers(&consumer);
+                    self.skip_transaction_markers(&consumer);
                     self.undrained = None;
                     // The backlog is unknown before the first discovery.
-                    if self.runs.is_some() && !self.has_looked && self.outage.is_none() {
+                    if self.runs.is_some() && !self.has_discovered && self.outage.is_none() {
                         continue;
                     }
                     // Repeat the outage for views that have joined a shared reader since.
-                    if self.ends() != self.told.0 || self.outage.is_some() || self.runs.is_some() {
+                    if self.ends() != self.reported.0 || self.outage.is_some() || self.runs.is_some() {
                         return self.emit();
                     }
                 }

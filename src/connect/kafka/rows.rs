@@ -1,12 +1,12 @@
 //! Decodes messages into rows and error records, fetching their schemas from a registry.
 
-use super::{KafkaSpec, Part};
-use crate::pending::Pending;
-use crate::{Defaults, error_at};
+use super::{KafkaSpec, MessageMetadata};
+use crate::in_flight::InFlightRequest;
+use crate::{ColumnDefaults, error_at};
 use eddyline_env::clock::{self, Instant};
-use eddyline_formats::convert::{Row, Ticks};
-use eddyline_formats::decoder::{self, DecodeFailure, Decoder};
-use eddyline_formats::{Columns, Datum, MissingColumns, SchemaSource};
+use eddyline_formats::convert::{RowBuilder, TickUnit};
+use eddyline_formats::decoder::{self, DecodeFailure, MessageDecoder};
+use eddyline_formats::{Datum, MissingColumns, RowBatchBuilder, SchemaSource};
 use eddyline_protocol::{ConnectorSpec, ErrorRecord};
 use eddyline_types::{Error, Result};
 use rdkafka::Message;
@@ -15,13 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long to wait for an unknown schema before rejecting its messages: a new one takes time to reach all registry replicas.
-const SCHEMA_PATIENCE: Duration = Duration::from_secs(10);
+const SCHEMA_WAIT: Duration = Duration::from_secs(10);
 /// The minimum time between such waits, so that messages with random IDs cannot stall the source.
-const IMPATIENCE: Duration = Duration::from_secs(60);
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const SCHEMA_WAIT_COOLDOWN: Duration = Duration::from_secs(60);
+const SCHEMA_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Taken {
+pub(super) enum MessageOutcome {
     Done,
     /// The message was consumed and must end its batch.
     Last,
@@ -31,14 +31,14 @@ pub(super) enum Taken {
 
 pub(super) struct MessageRows {
     spec: Arc<KafkaSpec>,
-    pub(super) decoder: Decoder,
+    pub(super) decoder: MessageDecoder,
     pub(super) errors: Vec<ErrorRecord>,
     /// The topic has one partition.
     pub(super) is_ordered: bool,
-    asking: Pending<Result<Result<SchemaSource>>>,
+    schema_request: InFlightRequest<Result<Result<SchemaSource>>>,
     /// When the registry first reported the current schema as unknown.
     unknown_since: Option<Instant>,
-    impatient_until: Option<Instant>,
+    cooldown_until: Option<Instant>,
     /// Schemas that the registry does not have, and when they are asked for again.
     missing: Vec<(u32, Instant)>,
     missing_columns: MissingColumns,
@@ -49,35 +49,35 @@ pub(super) fn position(topic: &str, partition: i32, offset: i64) -> serde_json::
 }
 
 impl MessageRows {
-    pub(super) fn new(source: &ConnectorSpec, spec: Arc<KafkaSpec>, defaults: &Defaults) -> Result<Self> {
+    pub(super) fn new(source: &ConnectorSpec, spec: Arc<KafkaSpec>, defaults: &ColumnDefaults) -> Result<Self> {
         let included: Vec<usize> = spec.include.iter().map(|(column, _)| *column).collect();
-        let decoder = spec.format.decoder(Columns::of_source(source, defaults, &included))?;
-        let (errors, asking, missing) = (Vec::new(), Pending::idle(), Vec::new());
+        let decoder = spec.format.decoder(RowBatchBuilder::of_source(source, defaults, &included))?;
+        let (errors, schema_request, missing) = (Vec::new(), InFlightRequest::idle(), Vec::new());
         Ok(MessageRows {
             spec,
             decoder,
             errors,
             is_ordered: false,
-            asking,
+            schema_request,
             unknown_since: None,
-            impatient_until: None,
+            cooldown_until: None,
             missing,
             missing_columns: MissingColumns::default(),
         })
     }
 
-    pub(super) fn take(&mut self, message: &impl Message) -> Taken {
+    pub(super) fn take(&mut self, message: &impl Message) -> MessageOutcome {
         let metadata =
-            |row: &mut Row<'_>| self.spec.include.iter().try_for_each(|(column, part)| row.set(*column, &part_of(message, part)));
+            |row: &mut RowBuilder<'_>| self.spec.include.iter().try_for_each(|(column, part)| row.set(*column, &part_of(message, part)));
         let (key, value) = (message.key(), message.payload());
-        match self.decoder.decode(&decoder::Message { key, value, metadata: Some(&metadata), is_ordered: self.is_ordered }) {
-            Ok(true) => Taken::Last,
-            Ok(false) => Taken::Done,
-            Err(DecodeFailure::UnknownSchema(id)) => Taken::NeedsSchema(id),
+        match self.decoder.decode(&decoder::SourceMessage { key, value, metadata: Some(&metadata), is_ordered: self.is_ordered }) {
+            Ok(true) => MessageOutcome::Last,
+            Ok(false) => MessageOutcome::Done,
+            Err(DecodeFailure::UnknownSchema(id)) => MessageOutcome::NeedsSchema(id),
             Err(DecodeFailure::Rejected((error, column))) => {
                 let at = position(message.topic(), message.partition(), message.offset());
                 self.errors.push(error_at(&at, "decode", &error, column, value.or(key)));
-                Taken::Done
+                MessageOutcome::Done
             }
         }
     }
@@ -97,40 +97,40 @@ impl MessageRows {
     }
 
     /// Makes one attempt to fetch a schema. The error says why the message must keep waiting. Cancel-safe.
-    pub(super) async fn learn(&mut self, id: u32, is_repeated: bool) -> Result<()> {
+    pub(super) async fn load_schema(&mut self, id: u32, is_repeated: bool) -> Result<()> {
         let schemas = self.spec.format.schemas.clone();
         let registry = schemas.registry.ok_or_else(|| Error::internal("a schema is required, but no registry is configured"))?;
-        self.asking.start("ask for a schema", || async move {
-            clock::sleep(if is_repeated { ASK_EVERY } else { Duration::ZERO }).await;
+        self.schema_request.start("ask for a schema", || async move {
+            clock::sleep(if is_repeated { SCHEMA_RETRY_INTERVAL } else { Duration::ZERO }).await;
             registry.schema(id, schemas.kind).await
         });
-        let schema = self.asking.wait().await??;
+        let schema = self.schema_request.wait().await??;
         if let Err(error) = &schema {
             let now = clock::now();
-            if self.impatient_until.is_none_or(|until| until <= now) {
-                if now < *self.unknown_since.get_or_insert(now) + SCHEMA_PATIENCE {
+            if self.cooldown_until.is_none_or(|until| until <= now) {
+                if now < *self.unknown_since.get_or_insert(now) + SCHEMA_WAIT {
                     return Err(error.clone());
                 }
-                self.impatient_until = Some(now + IMPATIENCE);
+                self.cooldown_until = Some(now + SCHEMA_WAIT_COOLDOWN);
             }
-            self.missing.push((id, now + ASK_EVERY));
+            self.missing.push((id, now + SCHEMA_RETRY_INTERVAL));
         }
         self.unknown_since = None;
-        self.decoder.learn(id, schema);
+        self.decoder.load_schema(id, schema);
         Ok(())
     }
 }
 
-fn part_of<'a>(message: &'a impl Message, part: &Part) -> Datum<'a> {
+fn part_of<'a>(message: &'a impl Message, part: &MessageMetadata) -> Datum<'a> {
     let bytes = |bytes: Option<&'a [u8]>| bytes.map_or(Datum::Null, |bytes| Datum::Bytes(bytes.into()));
     match part {
-        Part::Key => bytes(message.key()),
-        Part::Partition => Datum::Integer(message.partition().into()),
-        Part::Offset => Datum::Integer(message.offset()),
-        Part::Timestamp => {
-            message.timestamp().to_millis().filter(|t| *t >= 0).map_or(Datum::Null, |t| Datum::Timestamp(t, Ticks::Millis, true))
+        MessageMetadata::Key => bytes(message.key()),
+        MessageMetadata::Partition => Datum::Integer(message.partition().into()),
+        MessageMetadata::Offset => Datum::Integer(message.offset()),
+        MessageMetadata::Timestamp => {
+            message.timestamp().to_millis().filter(|t| *t >= 0).map_or(Datum::Null, |t| Datum::Timestamp(t, TickUnit::Millis, true))
         }
-        Part::Header(name) => bytes(message.headers().and_then(|headers| {
+        MessageMetadata::Header(name) => bytes(message.headers().and_then(|headers| {
             (0..headers.count()).filter_map(|at| headers.try_get(at)).filter(|header| header.key == name).find_map(|header| header.value)
         })),
     }

@@ -3,14 +3,14 @@
 //! Changes and the sink's position are committed in one transaction. The position is stored as the offset of a consumer group private
 //! to the sink. A new writer aborts its predecessor's open transaction, fences it, and reads the position.
 
-use super::client::{CONSUMER, Reasons, refused, settings, trouble};
-use super::{Connection, PATIENCE, partitions};
-use crate::options::Options;
-use crate::sink::{Changes, SinkOpening, SinkWriter, Written, planner_options};
+use super::client::{CONSUMER, KafkaClientContext, refused, settings, wait_for_persistent_error};
+use super::{CONNECT_TIMEOUT, KafkaConnection, partitions};
+use crate::options::OptionReader;
+use crate::sink::{SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options};
 use crate::sink_format::SinkFormat;
 use async_trait::async_trait;
 use eddyline_env::{clock, spawn};
-use eddyline_formats::message::{Encoded, MessageEncoder};
+use eddyline_formats::message::{EncodedMessage, MessageEncoder};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
@@ -40,7 +40,7 @@ pub(crate) struct KafkaSinkSpec {
     exactly_once: bool,
     /// The partition count and replication factor, if the topic is to be created.
     create: Option<(i32, i32)>,
-    connection: Connection,
+    connection: KafkaConnection,
 }
 
 /// Settings of a producer.
@@ -57,11 +57,11 @@ impl KafkaSinkSpec {
     /// Reads and checks the options.
     pub(crate) fn parse(spec: &ConnectorSpec) -> Result<Self> {
         let format = SinkFormat::parse(spec)?;
-        let mut options = Options::new(&spec.options);
+        let mut options = OptionReader::new(&spec.options);
         planner_options(&mut options);
         let max_message_bytes = options.parse("properties.message.max.bytes", "a number of bytes")?;
         let topic = options.required("topic", "the topic's name")?.to_owned();
-        let connection = Connection::parse(&mut options)?;
+        let connection = KafkaConnection::parse(&mut options)?;
         let exactly_once = options.flag("exactly_once", true)?;
         let create = options.flag("topic.create", false)?;
         let partitions = options.number("topic.partitions", 1, 1)?;
@@ -76,25 +76,26 @@ impl KafkaSinkSpec {
 
     /// The topic's `max.message.bytes`; `None` if the brokers do not tell.
     async fn topic_limit(&self) -> Option<usize> {
-        let admin: AdminClient<Reasons> = settings(&self.connection, &[]).ok()?.create_with_context(Reasons::default()).ok()?;
-        let options = AdminOptions::new().request_timeout(Some(PATIENCE));
+        let admin: AdminClient<KafkaClientContext> =
+            settings(&self.connection, &[]).ok()?.create_with_context(KafkaClientContext::default()).ok()?;
+        let options = AdminOptions::new().request_timeout(Some(CONNECT_TIMEOUT));
         let described = admin.describe_configs([&ResourceSpecifier::Topic(&self.topic)], &options).await.ok()?.pop()?.ok()?;
         described.get("max.message.bytes")?.value.as_ref()?.parse().ok()
     }
 
     /// Without a known limit the brokers decide what is too large.
-    fn producer(&self, name: &str, limit: Option<usize>) -> Result<BaseProducer<Reasons>> {
+    fn producer(&self, name: &str, limit: Option<usize>) -> Result<BaseProducer<KafkaClientContext>> {
         let mut config = settings(&self.connection, &PRODUCER)?;
         config.set("message.max.bytes", limit.unwrap_or(QUEUE_BYTES).clamp(1000, QUEUE_BYTES).to_string());
         if self.exactly_once {
             config.set("transactional.id", name);
         }
-        config.create_with_context(Reasons::default()).map_err(refused)
+        config.create_with_context(KafkaClientContext::default()).map_err(refused)
     }
 }
 
 /// Checks that the brokers respond, have the topic and allow transactions. Creates the topic if requested.
-pub(crate) async fn reach_sink(sink: ConnectorSpec) -> Result<()> {
+pub(crate) async fn check_sink_connection(sink: ConnectorSpec) -> Result<()> {
     let spec = KafkaSinkSpec::parse(&sink)?;
     let (format, topic) = (spec.format.clone(), spec.topic.clone());
     let consumer = Arc::new(super::client::consumer(&spec.connection, None)?);
@@ -107,7 +108,7 @@ pub(crate) async fn reach_sink(sink: ConnectorSpec) -> Result<()> {
             partitions::list(&asking, &spec.topic)?;
             if spec.exactly_once {
                 let producer = spec.producer("eddyline-check", None)?;
-                let answer = producer.init_transactions(PATIENCE);
+                let answer = producer.init_transactions(CONNECT_TIMEOUT);
                 answer.map_err(|e| producer.context().unavailable("could not initialize Kafka transactions", &e))?;
             }
             Ok::<_, Error>(())
@@ -116,14 +117,15 @@ pub(crate) async fn reach_sink(sink: ConnectorSpec) -> Result<()> {
     };
     tokio::select! {
         answer = ask => answer?,
-        error = trouble(&consumer, PATIENCE) => return Err(error),
+        error = wait_for_persistent_error(&consumer, CONNECT_TIMEOUT) => return Err(error),
     }
     format.encoder(&topic, &[], "").await.map(drop)
 }
 
 async fn create_topic(spec: &KafkaSinkSpec, partitions: i32, copies: i32) -> Result<()> {
     let failed = |why: String| Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("topic \"{}\" cannot be created: {why}", spec.topic));
-    let admin: AdminClient<Reasons> = settings(&spec.connection, &[])?.create_with_context(Reasons::default()).map_err(refused)?;
+    let admin: AdminClient<KafkaClientContext> =
+        settings(&spec.connection, &[])?.create_with_context(KafkaClientContext::default()).map_err(refused)?;
     let topic = NewTopic::new(&spec.topic, partitions, TopicReplication::Fixed(copies));
     let options = AdminOptions::new().request_timeout(Some(TIMEOUT));
     let answers = admin.create_topics([&topic], &options).await.map_err(|e| failed(e.to_string()))?;
@@ -134,21 +136,21 @@ async fn create_topic(spec: &KafkaSinkSpec, partitions: i32, copies: i32) -> Res
 }
 
 /// Runs the producer's blocking calls off the async runtime.
-pub(crate) struct KafkaWriter(Arc<Writer>);
+pub(crate) struct KafkaWriter(Arc<BlockingKafkaWriter>);
 
-struct Writer {
+struct BlockingKafkaWriter {
     spec: KafkaSinkSpec,
     encoder: MessageEncoder,
     /// Bytes of the largest message.
     limit: usize,
-    producer: BaseProducer<Reasons>,
+    producer: BaseProducer<KafkaClientContext>,
     /// Only reads the group's offset; `None` if positions are not stored.
-    group: Option<BaseConsumer<Reasons>>,
+    group: Option<BaseConsumer<KafkaClientContext>>,
 }
 
 impl KafkaWriter {
     /// Connects and fences earlier writers of the sink.
-    pub(crate) async fn open(opening: SinkOpening) -> Result<Self> {
+    pub(crate) async fn open(opening: SinkWriterParams) -> Result<Self> {
         let spec = KafkaSinkSpec::parse(&opening.spec)?;
         let encoder = spec.format.encoder(&spec.topic, &opening.key, &opening.name).await?;
         let limit = if spec.max_message_bytes.is_some() { spec.max_message_bytes } else { spec.topic_limit().await };
@@ -160,10 +162,16 @@ impl KafkaWriter {
                 let answer = producer.init_transactions(TIMEOUT);
                 answer.map_err(|e| producer.context().unavailable("could not initialize Kafka transactions", &e))?;
                 let mut config = settings(&spec.connection, &CONSUMER)?;
-                let consumer = config.set("group.id", &opening.name).create_with_context(Reasons::default());
+                let consumer = config.set("group.id", &opening.name).create_with_context(KafkaClientContext::default());
                 group = Some(consumer.map_err(refused)?);
             }
-            Ok(KafkaWriter(Arc::new(Writer { spec, encoder, limit: limit.unwrap_or(QUEUE_BYTES).min(QUEUE_BYTES), producer, group })))
+            Ok(KafkaWriter(Arc::new(BlockingKafkaWriter {
+                spec,
+                encoder,
+                limit: limit.unwrap_or(QUEUE_BYTES).min(QUEUE_BYTES),
+                producer,
+                group,
+            })))
         })
         .await
     }
@@ -173,7 +181,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + '
     spawn::blocking(work).await.map_err(|e| Error::internal(format!("a call to Kafka ended: {e}")))?
 }
 
-impl Writer {
+impl BlockingKafkaWriter {
     fn failed(&self, what: &str) -> impl Fn(KafkaError) -> Error {
         let reasons = self.producer.context().clone();
         let what = what.to_owned();
@@ -203,13 +211,13 @@ impl Writer {
         }
     }
 
-    fn write(&self, changes: &Changes) -> Result<Written> {
+    fn write(&self, changes: &SinkChanges) -> Result<SinkWriteOutcome> {
         let Some(group) = &self.group else { return self.send(changes) };
         self.check_connection()?;
         self.producer.begin_transaction().map_err(self.failed("could not begin a Kafka transaction"))?;
         let failed = self.failed("could not commit a Kafka transaction");
         let done = self.send(changes).and_then(|written| {
-            if !matches!(written, Written::All) {
+            if !matches!(written, SinkWriteOutcome::All) {
                 return self.producer.abort_transaction(TIMEOUT).map(|()| written).map_err(&failed);
             }
             let mut position = TopicPartitionList::new();
@@ -221,30 +229,31 @@ impl Writer {
         });
         if done.is_err() {
             // If the abort fails, the next writer aborts the transaction when it starts.
-            let _ = self.producer.abort_transaction(PATIENCE);
+            let _ = self.producer.abort_transaction(CONNECT_TIMEOUT);
         }
         done
     }
 
     /// Returns once every message has a delivery report. Sends nothing if a message is known to be rejected.
-    fn send(&self, changes: &Changes) -> Result<Written> {
+    fn send(&self, changes: &SinkChanges) -> Result<SinkWriteOutcome> {
         let (mut messages, mut bytes, mut too_large) = (Vec::new(), Vec::new(), Vec::new());
-        let mut rejected = self.encoder.each(&changes.kinds, &changes.rows, clock::unix_millis(), |Encoded { row, key, value }| {
-            let start = bytes.len();
-            messages.push([key, value].map(|part| {
+        let mut rejected =
+            self.encoder.each(&changes.kinds, &changes.rows, clock::unix_millis(), |EncodedMessage { row, key, value }| {
                 let start = bytes.len();
-                part.map(|part| bytes.extend_from_slice(part)).map(|()| start..bytes.len())
-            }));
-            if bytes.len() - start + RECORD_OVERHEAD > self.limit && too_large.last().is_none_or(|(last, _)| *last != row) {
-                let message = format!("the message has {} bytes, but the topic's limit is {}", bytes.len() - start, self.limit);
-                too_large.push((row, Error::user(SqlState::LIMIT_EXCEEDED, message)));
-            }
-            Ok(())
-        })?;
+                messages.push([key, value].map(|part| {
+                    let start = bytes.len();
+                    part.map(|part| bytes.extend_from_slice(part)).map(|()| start..bytes.len())
+                }));
+                if bytes.len() - start + RECORD_OVERHEAD > self.limit && too_large.last().is_none_or(|(last, _)| *last != row) {
+                    let message = format!("the message has {} bytes, but the topic's limit is {}", bytes.len() - start, self.limit);
+                    too_large.push((row, Error::user(SqlState::LIMIT_EXCEEDED, message)));
+                }
+                Ok(())
+            })?;
         rejected.append(&mut too_large);
         if !rejected.is_empty() {
             rejected.sort_by_key(|(row, _)| *row);
-            return Ok(Written::RejectedRows(rejected));
+            return Ok(SinkWriteOutcome::RejectedRows(rejected));
         }
         let deadline = clock::now() + TIMEOUT;
         let failed = self.failed("could not send messages to Kafka");
@@ -262,11 +271,11 @@ impl Writer {
         });
         self.producer.flush(TIMEOUT).map_err(&failed)?;
         // After the first message that fails, the producer refuses the others for that reason.
-        let Some(error) = self.producer.context().undelivered().or(sent.err()) else { return Ok(Written::All) };
+        let Some(error) = self.producer.context().undelivered().or(sent.err()) else { return Ok(SinkWriteOutcome::All) };
         use RDKafkaErrorCode::{InvalidRecord, MessageBatchTooLarge, MessageSizeTooLarge};
         match error.rdkafka_error_code() {
             Some(code @ (InvalidRecord | MessageBatchTooLarge | MessageSizeTooLarge)) => {
-                Ok(Written::RejectedBatch(Error::user(SqlState::DATA_EXCEPTION, format!("Kafka rejects the message: {code}"))))
+                Ok(SinkWriteOutcome::RejectedBatch(Error::user(SqlState::DATA_EXCEPTION, format!("Kafka rejects the message: {code}"))))
             }
             _ => Err(failed(error)),
         }
@@ -280,7 +289,7 @@ impl SinkWriter for KafkaWriter {
         blocking(move || writer.position(first)).await
     }
 
-    async fn write(&mut self, changes: Changes) -> Result<Written> {
+    async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
         let writer = self.0.clone();
         blocking(move || writer.write(&changes)).await
     }

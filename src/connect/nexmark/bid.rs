@@ -4,7 +4,7 @@
 //! The table of the 10,000 cold channels is private to the crate: its entries are learnt from the crate's own events when they
 //! first come up. A test compares every column with the crate's events.
 
-use super::{BASE_TIME_MS, EVENTS_PER_SECOND, Kind, config};
+use super::{BASE_TIME_MS, EVENTS_PER_SECOND, NexmarkEventKind, config};
 use ::nexmark::EventGenerator;
 use ::nexmark::config::NexmarkConfig;
 use ::nexmark::event::{Event, EventType};
@@ -32,7 +32,7 @@ const CHANNELS: u32 = 10_000;
 const FIXED_BYTES: usize = 32;
 
 /// Generates the requested columns of bids.
-pub(crate) struct Bids {
+pub(crate) struct BidGenerator {
     config: NexmarkConfig,
     wanted: [bool; 7],
     /// Channel and URL by number, once known.
@@ -40,16 +40,16 @@ pub(crate) struct Bids {
 }
 
 /// A text column being filled.
-struct Texts {
+struct TextColumnBuffer {
     ends: Vec<i32>,
     bytes: Vec<u8>,
 }
 
-impl Texts {
+impl TextColumnBuffer {
     fn new(rows: usize, bytes: usize) -> Self {
         let mut ends = Vec::with_capacity(rows + 1);
         ends.push(0);
-        Texts { ends, bytes: Vec::with_capacity(rows * bytes) }
+        TextColumnBuffer { ends, bytes: Vec::with_capacity(rows * bytes) }
     }
 
     fn push(&mut self, text: &str) {
@@ -66,21 +66,21 @@ impl Texts {
     }
 }
 
-impl Bids {
+impl BidGenerator {
     /// For the columns at these positions.
     pub(crate) fn new(fields: &[usize]) -> Self {
         let mut wanted = [false; 7];
         fields.iter().for_each(|&f| wanted[f] = true);
-        Bids { config: config(), wanted, cold: vec![None; CHANNELS as usize] }
+        BidGenerator { config: config(), wanted, cold: vec![None; CHANNELS as usize] }
     }
 
     /// `count` bids from the `at`-th on, every `step`-th: an array for each column (times in milliseconds), empty where it is not wanted.
     pub(crate) fn make(&mut self, at: u64, step: u64, count: usize) -> Result<[ArrayRef; 7]> {
         let rows = |wanted: bool| if wanted { count } else { 0 };
         let mut numbers: [Vec<i64>; 7] = std::array::from_fn(|i| Vec::with_capacity(rows(self.wanted[i] && i <= PRICE || i == DATE_TIME)));
-        let mut channel = Texts::new(rows(self.wanted[CHANNEL]), 12);
-        let mut url = Texts::new(rows(self.wanted[URL]), 64);
-        let mut extra = Texts::new(rows(self.wanted[EXTRA]), 72);
+        let mut channel = TextColumnBuffer::new(rows(self.wanted[CHANNEL]), 12);
+        let mut url = TextColumnBuffer::new(rows(self.wanted[URL]), 64);
+        let mut extra = TextColumnBuffer::new(rows(self.wanted[EXTRA]), 72);
         let wanted = self.wanted;
         for i in 0..count as u64 {
             let nth = at + i * step;
@@ -156,7 +156,7 @@ impl Bids {
 
 /// The number among all events of the `nth` bid.
 fn event_number(nth: u64) -> u64 {
-    let (first, share) = Kind::Bid.share();
+    let (first, share) = NexmarkEventKind::Bid.share();
     nth / share * 50 + first + nth % share
 }
 

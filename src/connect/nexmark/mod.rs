@@ -7,8 +7,8 @@
 mod bid;
 
 use crate::datagen::check_types;
-use crate::options::{Options, invalid};
-use crate::pace::Pace;
+use crate::options::{OptionReader, invalid};
+use crate::rate_limit::RowRateLimiter;
 use crate::{Offsets, SourceBatch, SourceReader, is_split_of};
 use ::nexmark::EventGenerator;
 use ::nexmark::config::NexmarkConfig;
@@ -16,7 +16,7 @@ use ::nexmark::event::{Event, EventType};
 use arrow::array::{ArrayRef, AsArray, Int32Array, Int64Array, RecordBatch, RecordBatchOptions, StringBuilder};
 use arrow::datatypes::{DataType, Int64Type, SchemaRef, TimeUnit};
 use async_trait::async_trait;
-use bid::Bids;
+use bid::BidGenerator;
 use eddyline_formats::convert::{of_micros, timestamps};
 use eddyline_protocol::catalog::schema_of;
 use eddyline_protocol::{ColumnDef, ConnectorSpec};
@@ -33,66 +33,66 @@ const DEFAULT_GAP_NS: u64 = 100_000;
 /// Which events a source gives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Kind {
+pub enum NexmarkEventKind {
     Person,
     Auction,
     Bid,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Value {
+enum EventColumnType {
     Number,
     Text,
     Time,
 }
 
-const PERSON: &[(&str, Value)] = &[
-    ("id", Value::Number),
-    ("name", Value::Text),
-    ("email_address", Value::Text),
-    ("credit_card", Value::Text),
-    ("city", Value::Text),
-    ("state", Value::Text),
-    ("date_time", Value::Time),
-    ("extra", Value::Text),
+const PERSON: &[(&str, EventColumnType)] = &[
+    ("id", EventColumnType::Number),
+    ("name", EventColumnType::Text),
+    ("email_address", EventColumnType::Text),
+    ("credit_card", EventColumnType::Text),
+    ("city", EventColumnType::Text),
+    ("state", EventColumnType::Text),
+    ("date_time", EventColumnType::Time),
+    ("extra", EventColumnType::Text),
 ];
-const AUCTION: &[(&str, Value)] = &[
-    ("id", Value::Number),
-    ("item_name", Value::Text),
-    ("description", Value::Text),
-    ("initial_bid", Value::Number),
-    ("reserve", Value::Number),
-    ("date_time", Value::Time),
-    ("expires", Value::Time),
-    ("seller", Value::Number),
-    ("category", Value::Number),
-    ("extra", Value::Text),
+const AUCTION: &[(&str, EventColumnType)] = &[
+    ("id", EventColumnType::Number),
+    ("item_name", EventColumnType::Text),
+    ("description", EventColumnType::Text),
+    ("initial_bid", EventColumnType::Number),
+    ("reserve", EventColumnType::Number),
+    ("date_time", EventColumnType::Time),
+    ("expires", EventColumnType::Time),
+    ("seller", EventColumnType::Number),
+    ("category", EventColumnType::Number),
+    ("extra", EventColumnType::Text),
 ];
-const BID: &[(&str, Value)] = &[
-    ("auction", Value::Number),
-    ("bidder", Value::Number),
-    ("price", Value::Number),
-    ("channel", Value::Text),
-    ("url", Value::Text),
-    ("date_time", Value::Time),
-    ("extra", Value::Text),
+const BID: &[(&str, EventColumnType)] = &[
+    ("auction", EventColumnType::Number),
+    ("bidder", EventColumnType::Number),
+    ("price", EventColumnType::Number),
+    ("channel", EventColumnType::Text),
+    ("url", EventColumnType::Text),
+    ("date_time", EventColumnType::Time),
+    ("extra", EventColumnType::Text),
 ];
 
-impl Kind {
-    fn columns(self) -> &'static [(&'static str, Value)] {
+impl NexmarkEventKind {
+    fn columns(self) -> &'static [(&'static str, EventColumnType)] {
         match self {
-            Kind::Person => PERSON,
-            Kind::Auction => AUCTION,
-            Kind::Bid => BID,
+            NexmarkEventKind::Person => PERSON,
+            NexmarkEventKind::Auction => AUCTION,
+            NexmarkEventKind::Bid => BID,
         }
     }
 
     /// The kind's first position and count within each group of 50 events.
     fn share(self) -> (u64, u64) {
         match self {
-            Kind::Person => (0, 1),
-            Kind::Auction => (1, 3),
-            Kind::Bid => (4, 46),
+            NexmarkEventKind::Person => (0, 1),
+            NexmarkEventKind::Auction => (1, 3),
+            NexmarkEventKind::Bid => (4, 46),
         }
     }
 
@@ -105,9 +105,9 @@ impl Kind {
     /// The columns in their usual order and types.
     pub fn column_defs(self) -> Vec<ColumnDef> {
         let data_type = |value| match value {
-            Value::Number => DataType::Int64,
-            Value::Text => DataType::Utf8,
-            Value::Time => DataType::Timestamp(TimeUnit::Microsecond, None),
+            EventColumnType::Number => DataType::Int64,
+            EventColumnType::Text => DataType::Utf8,
+            EventColumnType::Time => DataType::Timestamp(TimeUnit::Microsecond, None),
         };
         self.columns().iter().map(|(name, value)| ColumnDef::new(*name, data_type(*value))).collect()
     }
@@ -115,8 +115,8 @@ impl Kind {
 
 /// Checked settings.
 #[derive(Clone, Debug)]
-pub struct Nexmark {
-    kind: Kind,
+pub struct NexmarkSpec {
+    kind: NexmarkEventKind,
     schema: SchemaRef,
     /// For each column of the relation: its position among the kind's columns.
     fields: Vec<usize>,
@@ -126,16 +126,16 @@ pub struct Nexmark {
     gap_ns: u64,
 }
 
-impl Nexmark {
+impl NexmarkSpec {
     /// Reads and checks the options.
     pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
         check_types(&spec.columns)?;
-        let mut options = Options::new(&spec.options);
+        let mut options = OptionReader::new(&spec.options);
         let wanted = "'person', 'auction' or 'bid'";
         let kind = match options.required("nexmark.table.type", wanted)? {
-            text if text.eq_ignore_ascii_case("person") => Kind::Person,
-            text if text.eq_ignore_ascii_case("auction") => Kind::Auction,
-            text if text.eq_ignore_ascii_case("bid") => Kind::Bid,
+            text if text.eq_ignore_ascii_case("person") => NexmarkEventKind::Person,
+            text if text.eq_ignore_ascii_case("auction") => NexmarkEventKind::Auction,
+            text if text.eq_ignore_ascii_case("bid") => NexmarkEventKind::Bid,
             other => return Err(invalid("nexmark.table.type", other, wanted)),
         };
         let splits = options.number("nexmark.split.num", 1, 1)?;
@@ -150,7 +150,7 @@ impl Nexmark {
         Self::new(kind, &spec.columns, splits, events, gap_ns)
     }
 
-    fn new(kind: Kind, columns: &[ColumnDef], splits: u64, events: Option<u64>, gap_ns: u64) -> Result<Self> {
+    fn new(kind: NexmarkEventKind, columns: &[ColumnDef], splits: u64, events: Option<u64>, gap_ns: u64) -> Result<Self> {
         let mut fields = vec![];
         for column in columns {
             let Some(at) = kind.columns().iter().position(|(name, _)| *name == column.name) else {
@@ -159,9 +159,9 @@ impl Nexmark {
                     .with_hint(format!("The columns of this table type are: {}.", known.join(", "))));
             };
             let (good, wanted) = match kind.columns()[at].1 {
-                Value::Number => (matches!(column.data_type, DataType::Int64 | DataType::Int32), "BIGINT"),
-                Value::Text => (column.data_type == DataType::Utf8, "VARCHAR"),
-                Value::Time => (matches!(column.data_type, DataType::Timestamp(..)), "TIMESTAMP"),
+                EventColumnType::Number => (matches!(column.data_type, DataType::Int64 | DataType::Int32), "BIGINT"),
+                EventColumnType::Text => (column.data_type == DataType::Utf8, "VARCHAR"),
+                EventColumnType::Time => (matches!(column.data_type, DataType::Timestamp(..)), "TIMESTAMP"),
             };
             if !good {
                 let is = column.type_name();
@@ -170,32 +170,33 @@ impl Nexmark {
             }
             fields.push(at);
         }
-        Ok(Nexmark { kind, schema: schema_of(columns), fields, splits, events, gap_ns })
+        Ok(NexmarkSpec { kind, schema: schema_of(columns), fields, splits, events, gap_ns })
     }
 
     /// A generator whose next event is the `at`-th (0-based) of the kind, and then every `step`-th.
-    fn generator(&self, at: u64, step: u64) -> Generator {
+    fn generator(&self, at: u64, step: u64) -> SplitGenerator {
         let events = |filter| EventGenerator::new(config()).with_type_filter(filter).with_offset(at).with_step(step);
         match self.kind {
-            Kind::Person => Generator::Events(Box::new(events(EventType::Person))),
-            Kind::Auction => Generator::Events(Box::new(events(EventType::Auction))),
-            Kind::Bid => Generator::Bids { bids: Bids::new(&self.fields), at, step },
+            NexmarkEventKind::Person => SplitGenerator::Events(Box::new(events(EventType::Person))),
+            NexmarkEventKind::Auction => SplitGenerator::Events(Box::new(events(EventType::Auction))),
+            NexmarkEventKind::Bid => SplitGenerator::Bids { bids: BidGenerator::new(&self.fields), at, step },
         }
     }
 
-    fn make(&self, generator: &mut Generator, count: usize) -> Result<RecordBatch> {
+    fn make(&self, generator: &mut SplitGenerator, count: usize) -> Result<RecordBatch> {
         let columns: Vec<ArrayRef> = match generator {
-            Generator::Bids { bids, at, step } => {
+            SplitGenerator::Bids { bids, at, step } => {
                 let columns = bids.make(*at, *step, count)?;
                 *at += *step * count as u64;
                 columns.to_vec()
             }
-            Generator::Events(events) => {
-                let mut columns: Vec<Builder> = self.kind.columns().iter().map(|(_, value)| Builder::new(*value, count)).collect();
+            SplitGenerator::Events(events) => {
+                let mut columns: Vec<EventColumnBuilder> =
+                    self.kind.columns().iter().map(|(_, value)| EventColumnBuilder::new(*value, count)).collect();
                 for event in events.take(count) {
                     append(&mut columns, &event);
                 }
-                columns.iter_mut().map(Builder::array).collect()
+                columns.iter_mut().map(EventColumnBuilder::array).collect()
             }
         };
         let mut arrays = Vec::with_capacity(self.fields.len());
@@ -213,11 +214,11 @@ fn config() -> NexmarkConfig {
 }
 
 /// Where a split's rows come from.
-enum Generator {
+enum SplitGenerator {
     Events(Box<EventGenerator>),
     /// The `at`-th bid is the next, then every `step`-th.
     Bids {
-        bids: Bids,
+        bids: BidGenerator,
         at: u64,
         step: u64,
     },
@@ -243,8 +244,8 @@ fn of_type(column: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
 }
 
 /// All rows of a kind among the first `events` events, in chunks of `chunk_rows`, with the kind's usual columns.
-pub fn chunks(kind: Kind, events: u64, chunk_rows: usize) -> Result<Vec<RecordBatch>> {
-    let nexmark = Nexmark::new(kind, &kind.column_defs(), 1, Some(events), 0)?;
+pub fn chunks(kind: NexmarkEventKind, events: u64, chunk_rows: usize) -> Result<Vec<RecordBatch>> {
+    let nexmark = NexmarkSpec::new(kind, &kind.column_defs(), 1, Some(events), 0)?;
     let mut generator = nexmark.generator(0, 1);
     let mut left = kind.count_in(events) as usize;
     let mut out = vec![];
@@ -257,49 +258,49 @@ pub fn chunks(kind: Kind, events: u64, chunk_rows: usize) -> Result<Vec<RecordBa
 }
 
 /// A column being filled.
-enum Builder {
+enum EventColumnBuilder {
     Number(Vec<i64>),
     Text(StringBuilder),
     /// Milliseconds.
     Time(Vec<i64>),
 }
 
-impl Builder {
-    fn new(value: Value, rows: usize) -> Self {
+impl EventColumnBuilder {
+    fn new(value: EventColumnType, rows: usize) -> Self {
         match value {
-            Value::Number => Builder::Number(Vec::with_capacity(rows)),
-            Value::Text => Builder::Text(StringBuilder::with_capacity(rows, rows * 16)),
-            Value::Time => Builder::Time(Vec::with_capacity(rows)),
+            EventColumnType::Number => EventColumnBuilder::Number(Vec::with_capacity(rows)),
+            EventColumnType::Text => EventColumnBuilder::Text(StringBuilder::with_capacity(rows, rows * 16)),
+            EventColumnType::Time => EventColumnBuilder::Time(Vec::with_capacity(rows)),
         }
     }
 
     fn number(&mut self, value: usize) {
-        if let Builder::Number(out) = self {
+        if let EventColumnBuilder::Number(out) = self {
             out.push(value as i64);
         }
     }
 
     fn text(&mut self, value: &str) {
-        if let Builder::Text(out) = self {
+        if let EventColumnBuilder::Text(out) = self {
             out.append_value(value);
         }
     }
 
     fn time(&mut self, millis: u64) {
-        if let Builder::Time(out) = self {
+        if let EventColumnBuilder::Time(out) = self {
             out.push(millis as i64);
         }
     }
 
     fn array(&mut self) -> ArrayRef {
         match self {
-            Builder::Number(v) | Builder::Time(v) => Arc::new(Int64Array::from(std::mem::take(v))),
-            Builder::Text(out) => Arc::new(out.finish()),
+            EventColumnBuilder::Number(v) | EventColumnBuilder::Time(v) => Arc::new(Int64Array::from(std::mem::take(v))),
+            EventColumnBuilder::Text(out) => Arc::new(out.finish()),
         }
     }
 }
 
-fn append(columns: &mut [Builder], event: &Event) {
+fn append(columns: &mut [EventColumnBuilder], event: &Event) {
     match event {
         Event::Person(p) => {
             columns[0].number(p.id);
@@ -327,23 +328,23 @@ fn append(columns: &mut [Builder], event: &Event) {
 }
 
 /// A split's progress. Split s of n gives the kind's events s, s + n, ...
-struct Split {
+struct NexmarkSplit {
     number: u64,
     /// Rows given so far: the offset.
     next: u64,
-    generator: Generator,
+    generator: SplitGenerator,
 }
 
 /// Gives the events of one shard's splits.
 pub struct NexmarkReader {
-    nexmark: Nexmark,
-    pace: Pace,
-    splits: Vec<Split>,
+    nexmark: NexmarkSpec,
+    pace: RowRateLimiter,
+    splits: Vec<NexmarkSplit>,
 }
 
 impl NexmarkReader {
     /// Resumes at the saved offsets.
-    pub fn new(nexmark: Nexmark, index: u32, count: u32, offsets: &Offsets) -> Result<Self> {
+    pub fn new(nexmark: NexmarkSpec, index: u32, count: u32, offsets: &Offsets) -> Result<Self> {
         let mut splits = vec![];
         for number in (0..nexmark.splits).filter(|s| is_split_of(&s.to_string(), index, count)) {
             let next = match offsets.get(&number.to_string()) {
@@ -353,15 +354,15 @@ impl NexmarkReader {
                 }
             };
             let generator = nexmark.generator(number + next * nexmark.splits, nexmark.splits);
-            splits.push(Split { number, next, generator });
+            splits.push(NexmarkSplit { number, next, generator });
         }
         let (_, share) = nexmark.kind.share();
         let share = share as f64 / 50.0 * splits.len() as f64 / nexmark.splits as f64;
         let per_second = (nexmark.gap_ns > 0).then(|| (1e9 / nexmark.gap_ns as f64 * share).max(f64::MIN_POSITIVE));
-        Ok(NexmarkReader { nexmark, pace: Pace::new(per_second), splits })
+        Ok(NexmarkReader { nexmark, pace: RowRateLimiter::new(per_second), splits })
     }
 
-    fn left(&self, split: &Split) -> u64 {
+    fn left(&self, split: &NexmarkSplit) -> u64 {
         let rows = self.nexmark.events.map_or(u64::MAX, |e| self.nexmark.kind.count_in(e));
         rows.saturating_sub(split.number).div_ceil(self.nexmark.splits).saturating_sub(split.next)
     }
@@ -404,7 +405,11 @@ mod tests {
     #[test]
     fn kinds_share_one_history() {
         let whole: Vec<Event> = EventGenerator::new(config()).take(1037).collect();
-        for (kind, filter) in [(Kind::Person, EventType::Person), (Kind::Auction, EventType::Auction), (Kind::Bid, EventType::Bid)] {
+        for (kind, filter) in [
+            (NexmarkEventKind::Person, EventType::Person),
+            (NexmarkEventKind::Auction, EventType::Auction),
+            (NexmarkEventKind::Bid, EventType::Bid),
+        ] {
             let wanted: Vec<&Event> = whole.iter().filter(|e| e.event_type() == filter).collect();
             assert_eq!(kind.count_in(1037) as usize, wanted.len());
             let parts = chunks(kind, 1037, 100).unwrap();
@@ -427,8 +432,8 @@ mod tests {
     /// Includes large event numbers, where times are rounded in single precision, and column subsets.
     #[test]
     fn bids_are_those_of_the_crate() {
-        let all = Nexmark::new(Kind::Bid, &Kind::Bid.column_defs(), 1, None, 0).unwrap();
-        let numbers = Nexmark::new(Kind::Bid, &Kind::Bid.column_defs()[..3], 1, None, 0).unwrap();
+        let all = NexmarkSpec::new(NexmarkEventKind::Bid, &NexmarkEventKind::Bid.column_defs(), 1, None, 0).unwrap();
+        let numbers = NexmarkSpec::new(NexmarkEventKind::Bid, &NexmarkEventKind::Bid.column_defs()[..3], 1, None, 0).unwrap();
         for (start, step) in [(0, 1), (45, 3), (1_000_003, 1), (987_654_321, 2)] {
             let events = EventGenerator::new(config()).with_type_filter(EventType::Bid).with_offset(start).with_step(step);
             let rows = all.make(&mut all.generator(start, step), 5000).unwrap();
@@ -454,8 +459,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn a_bounded_source_ends_and_goes_on_after_a_restart() {
-        let spec = spec("Bid", Kind::Bid.column_defs(), &[("nexmark.event.num", "1000")]);
-        let all = chunks(Kind::Bid, 1000, usize::MAX).unwrap().remove(0);
+        let spec = spec("Bid", NexmarkEventKind::Bid.column_defs(), &[("nexmark.event.num", "1000")]);
+        let all = chunks(NexmarkEventKind::Bid, 1000, usize::MAX).unwrap().remove(0);
         let mut reader = crate::open(&spec, crate::ReaderStart::new(0, 1, Offsets::new())).unwrap();
         let first = reader.next(300).await.unwrap().unwrap();
         assert_eq!(first.rows, all.slice(0, 300));
@@ -467,7 +472,7 @@ mod tests {
 
     #[test]
     fn wrong_options_and_columns_are_named() {
-        let bid = Kind::Bid.column_defs();
+        let bid = NexmarkEventKind::Bid.column_defs();
         let message = |spec: ConnectorSpec| crate::validate(&spec).unwrap_err().message().to_owned();
         assert!(message(spec("bids", bid.clone(), &[])).contains("\"bids\""));
         assert!(message(spec("bid", bid.clone(), &[("nexmark.splitnum", "1")])).contains("\"nexmark.splitnum\""));

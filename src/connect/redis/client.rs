@@ -1,6 +1,6 @@
 //! A connection to one Redis server: pipelined commands in RESP2.
 
-use crate::options::{Options, invalid};
+use crate::options::{OptionReader, invalid};
 use eddyline_env::clock;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use std::io;
@@ -17,7 +17,7 @@ const MAX_REPLY_BYTES: u64 = 64 << 10;
 
 /// The server address and credentials.
 #[derive(Clone)]
-pub(super) struct Address {
+pub(super) struct RedisAddress {
     host: String,
     port: u16,
     has_tls: bool,
@@ -32,8 +32,8 @@ pub(crate) fn percent_decoded(text: &str) -> String {
     form_urlencoded::parse(escaped.as_bytes()).map(|(text, _)| text).collect()
 }
 
-impl Address {
-    pub fn parse(options: &mut Options<'_>) -> Result<Self> {
+impl RedisAddress {
+    pub fn parse(options: &mut OptionReader<'_>) -> Result<Self> {
         let wanted = "a URL such as 'redis://user:password@host:6379/0', or 'rediss://...' for TLS";
         let given = options.required("redis.url", wanted)?;
         if given.trim_start().starts_with('[') {
@@ -45,7 +45,7 @@ impl Address {
             .ok()
             .filter(|url| matches!(url.scheme(), "redis" | "rediss") && url.query().is_none())
             .ok_or_else(wrong)?;
-        Ok(Address {
+        Ok(RedisAddress {
             host: url.host_str().ok_or_else(wrong)?.trim_matches(['[', ']']).to_owned(),
             port: url.port().unwrap_or(6379),
             has_tls: url.scheme() == "rediss",
@@ -60,7 +60,7 @@ impl Address {
         Error::new(ErrorKind::Unavailable, SqlState("08006"), format!("Redis at {}:{}: {reason}", self.host, self.port))
     }
 
-    async fn connect(&self) -> io::Result<Box<dyn Stream>> {
+    async fn connect(&self) -> io::Result<Box<dyn RedisSocket>> {
         let socket = TcpStream::connect((self.host.as_str(), self.port)).await?;
         socket.set_nodelay(true)?;
         if !self.has_tls {
@@ -77,12 +77,12 @@ impl Address {
 
 /// Commands that are sent together.
 #[derive(Default)]
-pub(super) struct Pipeline {
+pub(super) struct RedisPipeline {
     bytes: Vec<u8>,
     count: usize,
 }
 
-impl Pipeline {
+impl RedisPipeline {
     pub fn push(&mut self, words: &[&[u8]]) {
         self.bytes.extend(format!("*{}\r\n", words.len()).bytes());
         for word in words {
@@ -92,21 +92,21 @@ impl Pipeline {
     }
 }
 
-trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+trait RedisSocket: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> RedisSocket for T {}
 
 /// A Redis connection. It must be dropped after an error.
-pub(super) struct Client {
-    address: Address,
-    stream: BufReader<Box<dyn Stream>>,
+pub(super) struct RedisClient {
+    address: RedisAddress,
+    stream: BufReader<Box<dyn RedisSocket>>,
 }
 
-impl Client {
-    pub async fn connect(address: &Address) -> Result<Self> {
+impl RedisClient {
+    pub async fn connect(address: &RedisAddress) -> Result<Self> {
         let stream = clock::timeout(CONNECT_TIMEOUT, address.connect()).await.ok_or_else(|| address.failure("timeout while connecting"))?;
-        let mut client = Client { address: address.clone(), stream: BufReader::new(stream.map_err(|error| address.failure(error))?) };
-        let mut login = Pipeline::default();
+        let mut client = RedisClient { address: address.clone(), stream: BufReader::new(stream.map_err(|error| address.failure(error))?) };
+        let mut login = RedisPipeline::default();
         match address.password.as_deref() {
             Some(password) if address.user.is_empty() => login.push(&[b"AUTH", password.as_bytes()]),
             Some(password) => login.push(&[b"AUTH", address.user.as_bytes(), password.as_bytes()]),
@@ -120,12 +120,12 @@ impl Client {
     }
 
     /// The text of each reply, or `None` for nil. An array yields its length. Any error reply fails the whole pipeline.
-    pub async fn send(&mut self, commands: &Pipeline) -> Result<Vec<Option<String>>> {
+    pub async fn send(&mut self, commands: &RedisPipeline) -> Result<Vec<Option<String>>> {
         let replies = clock::timeout(self.address.timeout, self.exchange(commands)).await;
         replies.ok_or_else(|| self.address.failure("timeout while waiting for a reply"))?.map_err(|error| self.address.failure(error))
     }
 
-    async fn exchange(&mut self, commands: &Pipeline) -> io::Result<Vec<Option<String>>> {
+    async fn exchange(&mut self, commands: &RedisPipeline) -> io::Result<Vec<Option<String>>> {
         self.stream.write_all(&commands.bytes).await?;
         self.stream.flush().await?;
         let mut replies = Vec::with_capacity(commands.count);

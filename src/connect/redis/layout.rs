@@ -1,6 +1,6 @@
 //! How a row becomes a key, a value and the fields of a hash.
 
-use crate::options::{Options, invalid};
+use crate::options::{OptionReader, invalid};
 use arrow::array::{Array, RecordBatch};
 use eddyline_formats::json_rows::JsonRows;
 use eddyline_protocol::ConnectorSpec;
@@ -9,7 +9,7 @@ use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeSet;
 
 /// Renders a row as bytes.
-pub(super) enum Template {
+pub(super) enum RedisTemplate {
     /// An object of these columns.
     Json(Vec<usize>),
     /// Literal segments, each with the column that follows it.
@@ -17,20 +17,20 @@ pub(super) enum Template {
 }
 
 /// How a row is stored in Redis.
-pub(super) enum Value {
+pub(super) enum RedisValueLayout {
     /// A string.
-    String(Template),
+    String(RedisTemplate),
     /// A hash with a field for every column that is not NULL.
     Hash,
     /// One field of a hash: its name and its value.
-    Field(Template, Template),
+    Field(RedisTemplate, RedisTemplate),
 }
 
 fn wrong(message: impl Into<String>) -> Error {
     Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
 }
 
-impl Template {
+impl RedisTemplate {
     /// `{name}` is a column placeholder. Other braces and escaped braces are literal.
     fn parse(option: &str, mut text: &str, spec: &ConnectorSpec) -> Result<Self> {
         let (mut pieces, mut literal, whole) = (Vec::new(), String::new(), text);
@@ -58,13 +58,13 @@ impl Template {
             };
         }
         pieces.push((literal + text, None));
-        Ok(Template::Text(pieces))
+        Ok(RedisTemplate::Text(pieces))
     }
 
     fn columns(&self) -> Vec<usize> {
         match self {
-            Template::Json(columns) => columns.clone(),
-            Template::Text(pieces) => pieces.iter().filter_map(|(_, column)| *column).collect(),
+            RedisTemplate::Json(columns) => columns.clone(),
+            RedisTemplate::Text(pieces) => pieces.iter().filter_map(|(_, column)| *column).collect(),
         }
     }
 
@@ -72,12 +72,12 @@ impl Template {
     pub fn render(&self, rows: &RecordBatch) -> Result<Vec<Vec<u8>>> {
         let mut all = vec![Vec::new(); rows.num_rows()];
         match self {
-            Template::Json(columns) => {
+            RedisTemplate::Json(columns) => {
                 let chosen = rows.project(columns)?;
                 let objects = JsonRows::new(&chosen);
                 all.iter_mut().enumerate().for_each(|(row, out)| objects.write_object(row, out));
             }
-            Template::Text(pieces) => {
+            RedisTemplate::Text(pieces) => {
                 for (literal, column) in pieces {
                     all.iter_mut().for_each(|out| out.extend_from_slice(literal.as_bytes()));
                     let Some(values) = column.map(|column| rows.column(column)) else { continue };
@@ -93,16 +93,16 @@ impl Template {
 }
 
 /// Parses a sink's key template and value layout.
-pub(super) fn parse(spec: &ConnectorSpec, primary_key: &str) -> Result<(Template, Value)> {
+pub(super) fn parse(spec: &ConnectorSpec, primary_key: &str) -> Result<(RedisTemplate, RedisValueLayout)> {
     if !matches!(spec.format.as_str(), "" | "plain" | "upsert") || !matches!(spec.encode.as_str(), "" | "json" | "template") {
         return Err(wrong("connector \"redis\" writes FORMAT PLAIN or UPSERT, and ENCODE JSON or TEMPLATE"));
     }
     let position = |name: &str| spec.columns.iter().position(|column| column.name == name.trim());
     let key_columns: Vec<usize> = primary_key.split(',').filter_map(position).collect();
-    let mut options = Options::new(&spec.encode_options);
+    let mut options = OptionReader::new(&spec.encode_options);
     options.text("force_append_only");
     let is_hash = options.choice("redis_value_type", &[("string", false), ("hash", true)])?.unwrap_or(false);
-    let mut template = |name: &str| options.text(name).map(|text| Template::parse(name, text, spec)).transpose();
+    let mut template = |name: &str| options.text(name).map(|text| RedisTemplate::parse(name, text, spec)).transpose();
     let (key, field, value) = (template("key_format")?, template("field_format")?, template("value_format")?);
     options.finish("ENCODE of connector \"redis\"")?;
     let has_one_value = !is_hash || field.is_some();
@@ -114,15 +114,19 @@ pub(super) fn parse(spec: &ConnectorSpec, primary_key: &str) -> Result<(Template
         _ if field.is_some() && !is_hash => return Err(wrong("field_format needs redis_value_type = 'hash'")),
         _ => {}
     }
-    let key = key.unwrap_or_else(|| Template::Json(key_columns.clone()));
-    let named: BTreeSet<usize> = field.iter().chain([&key]).flat_map(Template::columns).collect();
+    let key = key.unwrap_or_else(|| RedisTemplate::Json(key_columns.clone()));
+    let named: BTreeSet<usize> = field.iter().chain([&key]).flat_map(RedisTemplate::columns).collect();
     if named != key_columns.iter().copied().collect() {
         return Err(wrong("key_format and field_format together must name exactly the columns of primary_key")
             .with_detail("Otherwise rows would overwrite each other, or leave old keys behind."));
     }
-    let value = value.unwrap_or_else(|| Template::Json((0..spec.columns.len()).collect()));
+    let value = value.unwrap_or_else(|| RedisTemplate::Json((0..spec.columns.len()).collect()));
     Ok((
         key,
-        if has_one_value { if let Some(field) = field { Value::Field(field, value) } else { Value::String(value) } } else { Value::Hash },
+        if has_one_value {
+            if let Some(field) = field { RedisValueLayout::Field(field, value) } else { RedisValueLayout::String(value) }
+        } else {
+            RedisValueLayout::Hash
+        },
     ))
 }

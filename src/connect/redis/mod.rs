@@ -8,16 +8,16 @@ mod layout;
 
 pub(crate) use client::percent_decoded;
 
-use crate::options::{Options, invalid};
-use crate::sink::{Batching, Changes, SinkWriter, Written, planner_options};
+use crate::options::{OptionReader, invalid};
+use crate::sink::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, planner_options};
 use arrow::array::Array;
 use async_trait::async_trait;
-use client::{Address, Client, Pipeline};
+use client::{RedisAddress, RedisClient, RedisPipeline};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::plan::change;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState};
-use layout::{Template, Value};
+use layout::{RedisTemplate, RedisValueLayout};
 use std::time::Duration;
 
 /// Batches are small because MULTI blocks all other clients.
@@ -27,9 +27,9 @@ const MAX_TTL: Duration = Duration::from_secs(100 * 366 * 86_400);
 
 /// The settings of a sink.
 pub(crate) struct RedisSpec {
-    address: Address,
-    key: Template,
-    value: Value,
+    address: RedisAddress,
+    key: RedisTemplate,
+    value: RedisValueLayout,
     /// Milliseconds from a key's last change to its expiry.
     ttl: Option<String>,
     columns: Vec<String>,
@@ -38,9 +38,9 @@ pub(crate) struct RedisSpec {
 impl RedisSpec {
     /// Reads and checks the options.
     pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
-        let mut options = Options::new(&spec.options);
+        let mut options = OptionReader::new(&spec.options);
         planner_options(&mut options);
-        let address = Address::parse(&mut options)?;
+        let address = RedisAddress::parse(&mut options)?;
         let (key, value) = layout::parse(spec, options.required("primary_key", "the columns that make the key of a row")?)?;
         let ttl = match (options.text("ttl"), options.duration("ttl", Duration::ZERO)?) {
             (Some(given), ttl) if ttl.as_millis() == 0 || ttl > MAX_TTL => {
@@ -53,22 +53,22 @@ impl RedisSpec {
     }
 
     /// Appends the commands for some changes, whose keys are given.
-    fn push_changes(&self, changes: &Changes, keys: &[Vec<u8>], commands: &mut Pipeline) -> Result<()> {
+    fn push_changes(&self, changes: &SinkChanges, keys: &[Vec<u8>], commands: &mut RedisPipeline) -> Result<()> {
         let (rows, ttl) = (&changes.rows, self.ttl.as_ref().map(String::as_bytes));
         let (fields, values) = match &self.value {
-            Value::String(value) => (Vec::new(), value.render(rows)?),
-            Value::Field(field, value) => (field.render(rows)?, value.render(rows)?),
-            Value::Hash => Default::default(),
+            RedisValueLayout::String(value) => (Vec::new(), value.render(rows)?),
+            RedisValueLayout::Field(field, value) => (field.render(rows)?, value.render(rows)?),
+            RedisValueLayout::Hash => Default::default(),
         };
         let texts: Vec<TextColumn<'_>> = rows.columns().iter().map(|column| TextColumn::new(column)).collect();
         for (row, (kind, key)) in changes.kinds.values().iter().zip(keys).enumerate() {
             match (&self.value, *kind) {
                 (_, change::SKIPPED | change::BEFORE) => continue,
-                (Value::Field(..), change::DELETE) => commands.push(&[b"HDEL", key, &fields[row]]),
+                (RedisValueLayout::Field(..), change::DELETE) => commands.push(&[b"HDEL", key, &fields[row]]),
                 (_, change::DELETE) => commands.push(&[b"DEL", key]),
-                (Value::String(_), _) => commands.push(&[b"SET", key, &values[row]]),
-                (Value::Field(..), _) => commands.push(&[b"HSET", key, &fields[row], &values[row]]),
-                (Value::Hash, _) => {
+                (RedisValueLayout::String(_), _) => commands.push(&[b"SET", key, &values[row]]),
+                (RedisValueLayout::Field(..), _) => commands.push(&[b"HSET", key, &fields[row], &values[row]]),
+                (RedisValueLayout::Hash, _) => {
                     let present = (0..texts.len()).filter(|column| rows.column(*column).is_valid(row));
                     let pairs: Vec<String> = present.flat_map(|column| [self.columns[column].clone(), texts[column].text(row)]).collect();
                     commands.push(&[b"DEL", key]);
@@ -86,7 +86,7 @@ impl RedisSpec {
 /// A connection to a sink's target.
 pub(crate) struct RedisWriter {
     spec: RedisSpec,
-    client: Client,
+    client: RedisClient,
     position_key: Vec<u8>,
     /// The value of `position_key`.
     position: i64,
@@ -101,7 +101,7 @@ impl RedisWriter {
     pub async fn open(spec: &ConnectorSpec, name: &str) -> Result<Self> {
         let spec = RedisSpec::parse(spec)?;
         Ok(RedisWriter {
-            client: Client::connect(&spec.address).await?,
+            client: RedisClient::connect(&spec.address).await?,
             spec,
             position_key: format!("eddyline:sink:{name}").into(),
             position: 0,
@@ -112,7 +112,7 @@ impl RedisWriter {
 #[async_trait]
 impl SinkWriter for RedisWriter {
     async fn position(&mut self, first: i64) -> Result<Option<i64>> {
-        let mut commands = Pipeline::default();
+        let mut commands = RedisPipeline::default();
         commands.push(&[b"GET", &self.position_key]);
         self.position = position_of(self.client.send(&commands).await?.first());
         if self.position < first {
@@ -123,16 +123,16 @@ impl SinkWriter for RedisWriter {
         Ok(Some(self.position))
     }
 
-    fn batching(&self) -> Batching {
-        Batching { rows: BATCH_ROWS, ..Batching::default() }
+    fn batching(&self) -> SinkBatching {
+        SinkBatching { rows: BATCH_ROWS, ..SinkBatching::default() }
     }
 
-    async fn write(&mut self, changes: Changes) -> Result<Written> {
-        let (keys, mut checks) = (self.spec.key.render(&changes.rows)?, Pipeline::default());
+    async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
+        let (keys, mut checks) = (self.spec.key.render(&changes.rows)?, RedisPipeline::default());
         checks.push(&[b"WATCH", &self.position_key]);
         checks.push(&[b"GET", &self.position_key]);
         // MULTI does not roll back on errors. Only field commands can fail, when the key is not a hash.
-        keys.iter().filter(|_| matches!(self.spec.value, Value::Field(..))).for_each(|key| checks.push(&[b"TYPE", key]));
+        keys.iter().filter(|_| matches!(self.spec.value, RedisValueLayout::Field(..))).for_each(|key| checks.push(&[b"TYPE", key]));
         let (replies, replaced) = (self.client.send(&checks).await?, || Error::unavailable("the sink's position in Redis has changed"));
         if position_of(replies.get(1)) != self.position {
             return Err(replaced());
@@ -142,15 +142,15 @@ impl SinkWriter for RedisWriter {
         let refusal = |row: usize, of: &str| format!("the key \"{}\" holds a {of}, not a hash", String::from_utf8_lossy(&keys[row]));
         let rejected: Vec<_> = taken.map(|(row, of)| (row, Error::user(SqlState::DATA_EXCEPTION, refusal(row, of)))).collect();
         if !rejected.is_empty() {
-            return Ok(Written::RejectedRows(rejected));
+            return Ok(SinkWriteOutcome::RejectedRows(rejected));
         }
-        let mut commands = Pipeline::default();
+        let mut commands = RedisPipeline::default();
         commands.push(&[b"MULTI"]);
         self.spec.push_changes(&changes, &keys, &mut commands)?;
         commands.push(&[b"SET", &self.position_key, changes.end.to_string().as_bytes()]);
         commands.push(&[b"EXEC"]);
         self.client.send(&commands).await?.pop().flatten().ok_or_else(replaced)?;
         self.position = changes.end;
-        Ok(Written::All)
+        Ok(SinkWriteOutcome::All)
     }
 }

@@ -11,12 +11,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 thread_local! {
-    static CURRENT: RefCell<Option<Arc<Process>>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<Arc<SimulatedProcess>>> = const { RefCell::new(None) };
 }
 
 /// What happens at one fault point.
 #[derive(Debug, Default)]
-pub struct Disturbance {
+pub struct InjectedFault {
     /// How long the operation is delayed.
     pub delay: Duration,
     /// How it fails after the delay.
@@ -34,17 +34,17 @@ pub enum ProcessStatus {
 }
 
 /// A group of tasks with a shared status, clock offset and fault source.
-pub struct Process {
+pub struct SimulatedProcess {
     status: watch::Sender<ProcessStatus>,
     clock_offset_micros: AtomicI64,
-    faults: Box<dyn Fn(&str) -> Disturbance + Send + Sync>,
+    faults: Box<dyn Fn(&str) -> InjectedFault + Send + Sync>,
 }
 
-impl Process {
+impl SimulatedProcess {
     /// A running process. `faults` is called with the name of every fault point that its tasks pass.
-    pub fn new(faults: impl Fn(&str) -> Disturbance + Send + Sync + 'static) -> Arc<Self> {
+    pub fn new(faults: impl Fn(&str) -> InjectedFault + Send + Sync + 'static) -> Arc<Self> {
         let status = watch::channel(ProcessStatus::Running).0;
-        Arc::new(Process { status, clock_offset_micros: AtomicI64::new(0), faults: Box::new(faults) })
+        Arc::new(SimulatedProcess { status, clock_offset_micros: AtomicI64::new(0), faults: Box::new(faults) })
     }
 
     /// Freezes, resumes or kills it. A killed process stays killed.
@@ -86,7 +86,7 @@ impl Process {
     }
 }
 
-fn current() -> Option<Arc<Process>> {
+fn current() -> Option<Arc<SimulatedProcess>> {
     if super::is_on() { CURRENT.with_borrow(Clone::clone) } else { None }
 }
 
@@ -103,8 +103,8 @@ pub(crate) fn clock_offset_micros() -> i64 {
 }
 
 /// A fault point that may delay and fail. Does nothing outside a simulation.
-pub async fn disturb(point: &str) -> io::Result<()> {
-    let Some(Disturbance { delay, error }) = current().map(|process| (process.faults)(point)) else { return Ok(()) };
+pub async fn fault_point(point: &str) -> io::Result<()> {
+    let Some(InjectedFault { delay, error }) = current().map(|process| (process.faults)(point)) else { return Ok(()) };
     if !delay.is_zero() {
         clock::sleep(delay).await;
     }

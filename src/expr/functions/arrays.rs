@@ -1,8 +1,8 @@
 //! Functions of arrays (Postgres' chapter 9.19). Elements are equal as in `IS NOT DISTINCT FROM`, but for `@>`, `<@` and `&&`, where NULL equals nothing.
 
-use super::kernel::Call;
-use super::types::Type;
-use super::{Overload, Returns};
+use super::kernel::KernelCall;
+use super::types::ArgType;
+use super::{Overload, ResultType};
 use crate::memory;
 use crate::ordering::comparable;
 use arrow::array::{
@@ -17,13 +17,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// The range of a list's elements in the child array; `None` for NULL.
-pub(super) fn range(call: &Call<'_>, argument: usize, row: usize) -> Option<Range<usize>> {
+pub(super) fn range(call: &KernelCall<'_>, argument: usize, row: usize) -> Option<Range<usize>> {
     let lists = call.args[argument].as_list::<i32>();
     let at = call.at(argument, row);
     lists.is_valid(at).then(|| lists.value_offsets()[at] as usize..lists.value_offsets()[at + 1] as usize)
 }
 
-pub(super) fn elements(call: &Call<'_>, argument: usize) -> ArrayRef {
+pub(super) fn elements(call: &KernelCall<'_>, argument: usize) -> ArrayRef {
     call.args[argument].as_list::<i32>().values().clone()
 }
 
@@ -32,7 +32,7 @@ fn comparator(left: &ArrayRef, right: &ArrayRef) -> Result<DynComparator> {
 }
 
 /// Builds lists by gathering elements from other arrays.
-pub(super) struct Lists {
+pub(super) struct ListGatherer {
     sources: Vec<ArrayRef>,
     picked: Vec<(usize, usize)>,
     ends: Vec<usize>,
@@ -43,9 +43,9 @@ pub(super) struct Lists {
     is_too_large: bool,
 }
 
-impl Lists {
+impl ListGatherer {
     pub(super) fn new(sources: Vec<ArrayRef>) -> Self {
-        Lists { sources, picked: Vec::new(), ends: Vec::new(), valid: Vec::new(), bytes: 0, is_too_large: false }
+        ListGatherer { sources, picked: Vec::new(), ends: Vec::new(), valid: Vec::new(), bytes: 0, is_too_large: false }
     }
 
     pub(super) fn take(&mut self, source: usize, elements: Range<usize>) {
@@ -80,8 +80,8 @@ impl Lists {
 }
 
 /// Appends or prepends an element. The array may be NULL.
-fn add(call: &Call<'_>, list: usize, element: usize) -> Result<ArrayRef> {
-    let mut out = Lists::new(vec![elements(call, list), call.args[element].clone()]);
+fn add(call: &KernelCall<'_>, list: usize, element: usize) -> Result<ArrayRef> {
+    let mut out = ListGatherer::new(vec![elements(call, list), call.args[element].clone()]);
     for row in 0..call.rows {
         let at = call.at(element, row);
         if element < list {
@@ -96,8 +96,8 @@ fn add(call: &Call<'_>, list: usize, element: usize) -> Result<ArrayRef> {
     out.finish()
 }
 
-fn concat(call: &Call<'_>) -> Result<ArrayRef> {
-    let mut out = Lists::new(vec![elements(call, 0), elements(call, 1)]);
+fn concat(call: &KernelCall<'_>) -> Result<ArrayRef> {
+    let mut out = ListGatherer::new(vec![elements(call, 0), elements(call, 1)]);
     for row in 0..call.rows {
         let (left, right) = (range(call, 0, row), range(call, 1, row));
         let is_valid = left.is_some() || right.is_some();
@@ -117,7 +117,7 @@ fn dimensions(list: &ArrayRef) -> Vec<usize> {
     if found.contains(&0) { Vec::new() } else { found }
 }
 
-fn numbers(call: &Call<'_>, value: impl Fn(usize, &[usize]) -> Option<i32>) -> Result<ArrayRef> {
+fn numbers(call: &KernelCall<'_>, value: impl Fn(usize, &[usize]) -> Option<i32>) -> Result<ArrayRef> {
     let lists = call.args[0].as_list::<i32>();
     let each = |row: usize| {
         let is_null = (0..call.args.len()).any(|i| call.is_null(i, row));
@@ -126,11 +126,11 @@ fn numbers(call: &Call<'_>, value: impl Fn(usize, &[usize]) -> Option<i32>) -> R
     Ok(Arc::new((0..call.rows).map(each).collect::<Int32Array>()))
 }
 
-pub(super) fn number(call: &Call<'_>, argument: usize, row: usize) -> i32 {
+pub(super) fn number(call: &KernelCall<'_>, argument: usize, row: usize) -> i32 {
     call.args[argument].as_primitive::<Int32Type>().value(call.at(argument, row))
 }
 
-fn dimension(call: &Call<'_>, of: impl Fn(usize) -> usize) -> Result<ArrayRef> {
+fn dimension(call: &KernelCall<'_>, of: impl Fn(usize) -> usize) -> Result<ArrayRef> {
     numbers(call, |row, lengths| {
         let wanted = usize::try_from(number(call, 1, row)).ok()?.checked_sub(1)?;
         lengths.get(wanted).map(|length| of(*length) as i32)
@@ -138,14 +138,14 @@ fn dimension(call: &Call<'_>, of: impl Fn(usize) -> usize) -> Result<ArrayRef> {
 }
 
 /// Positions, counted from 1, of an element.
-fn positions(call: &Call<'_>, row: usize, same: &DynComparator) -> Option<impl Iterator<Item = i32>> {
+fn positions(call: &KernelCall<'_>, row: usize, same: &DynComparator) -> Option<impl Iterator<Item = i32>> {
     let list = range(call, 0, row)?;
     let element = call.at(1, row);
     let start = list.start;
     Some(list.filter(move |at| same(*at, element).is_eq()).map(move |at| (at - start) as i32 + 1))
 }
 
-fn position(call: &Call<'_>) -> Result<ArrayRef> {
+fn position(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let same = comparator(&elements(call, 0), &call.args[1])?;
     let first = |row: usize| -> Result<Option<i32>> {
         let Some(list) = range(call, 0, row) else { return Ok(None) };
@@ -158,17 +158,17 @@ fn position(call: &Call<'_>) -> Result<ArrayRef> {
     Ok(Arc::new((0..call.rows).map(first).collect::<Result<Int32Array>>()?))
 }
 
-fn all_positions(call: &Call<'_>) -> Result<ArrayRef> {
+fn all_positions(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let same = comparator(&elements(call, 0), &call.args[1])?;
     let lists = (0..call.rows).map(|row| positions(call, row, &same).map(|all| all.map(Some).collect::<Vec<_>>()));
     Ok(Arc::new(ListArray::from_iter_primitive::<Int32Type, _, _>(lists)))
 }
 
-fn replace(call: &Call<'_>) -> Result<ArrayRef> {
+fn replace(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let same = comparator(&elements(call, 0), &call.args[1])?;
     // Without a new value the old one is left out.
     let new = call.args.get(2);
-    let mut out = Lists::new(std::iter::once(elements(call, 0)).chain(new.cloned()).collect());
+    let mut out = ListGatherer::new(std::iter::once(elements(call, 0)).chain(new.cloned()).collect());
     for row in 0..call.rows {
         let list = range(call, 0, row);
         let is_valid = list.is_some();
@@ -184,8 +184,8 @@ fn replace(call: &Call<'_>) -> Result<ArrayRef> {
     out.finish()
 }
 
-fn trim(call: &Call<'_>) -> Result<ArrayRef> {
-    let mut out = Lists::new(vec![elements(call, 0)]);
+fn trim(call: &KernelCall<'_>) -> Result<ArrayRef> {
+    let mut out = ListGatherer::new(vec![elements(call, 0)]);
     for row in 0..call.rows {
         let list = range(call, 0, row).filter(|_| !call.is_null(1, row));
         let is_valid = list.is_some();
@@ -200,7 +200,7 @@ fn trim(call: &Call<'_>) -> Result<ArrayRef> {
     out.finish()
 }
 
-fn fill(call: &Call<'_>) -> Result<ArrayRef> {
+fn fill(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let mut picked: Vec<u32> = Vec::new();
     let mut counts = Vec::with_capacity(call.rows);
     let mut bytes = 0;
@@ -226,7 +226,7 @@ fn fill(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 /// Whether all (or any) elements of one list are in the other.
-fn compare(call: &Call<'_>, part: usize, whole: usize, all: bool) -> Result<ArrayRef> {
+fn compare(call: &KernelCall<'_>, part: usize, whole: usize, all: bool) -> Result<ArrayRef> {
     let (parts, wholes) = (elements(call, part), elements(call, whole));
     let same = comparator(&parts, &wholes)?;
     let each = |row: usize| {
@@ -238,7 +238,7 @@ fn compare(call: &Call<'_>, part: usize, whole: usize, all: bool) -> Result<Arra
 }
 
 /// The elements with their ordinals.
-fn numbered(call: &Call<'_>) -> Result<ArrayRef> {
+fn numbered(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let lists = call.args[0].as_list::<i32>();
     let places: Int32Array = (0..lists.len()).flat_map(|row| 1..=lists.value_length(row)).collect();
     let (from, to) = (lists.value_offsets()[0] as usize, lists.value_offsets()[lists.len()] as usize);
@@ -255,14 +255,14 @@ fn numbered(call: &Call<'_>) -> Result<ArrayRef> {
     Ok(arrow::compute::take(&all, &rows, None)?)
 }
 
-fn subscripts(call: &Call<'_>) -> Result<ArrayRef> {
+fn subscripts(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let lengths = dimension(call, |length| length)?;
     let lists = lengths.as_primitive::<Int32Type>().iter().map(|length| Some((1..=length.unwrap_or(0)).map(Some).collect::<Vec<_>>()));
     Ok(Arc::new(ListArray::from_iter_primitive::<Int32Type, _, _>(lists)))
 }
 
 /// The number of sorted thresholds that are not above a value.
-fn bucket(call: &Call<'_>) -> Result<ArrayRef> {
+fn bucket(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let thresholds = elements(call, 1);
     let compare = comparator(&comparable(thresholds.clone())?, &comparable(call.args[0].clone())?)?;
     let each = |row: usize| {
@@ -275,7 +275,7 @@ fn bucket(call: &Call<'_>) -> Result<ArrayRef> {
     Ok(Arc::new((0..call.rows).map(each).collect::<Result<Int32Array>>()?))
 }
 
-fn shown_dimensions(call: &Call<'_>) -> Result<ArrayRef> {
+fn shown_dimensions(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let lists = call.args[0].as_list::<i32>();
     let each = |row: usize| {
         let lengths = dimensions(&lists.value(call.at(0, row)));
@@ -285,9 +285,9 @@ fn shown_dimensions(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 pub(super) fn all() -> Vec<Overload> {
-    use Type::{AnyArray as Array, AnyElement as Element, Int4};
+    use ArgType::{AnyArray as Array, AnyElement as Element, Int4};
     let new = |name, args, returns, kernel| Overload { name, args, variadic: false, returns, kernel };
-    let (list, int, truth) = (Returns::List, Returns::Type(Int4), Returns::Type(Type::Bool));
+    let (list, int, truth) = (ResultType::List, ResultType::Type(Int4), ResultType::Type(ArgType::Bool));
     vec![
         new("array_append", &[Array, Element], list, |call| add(call, 0, 1)),
         new("array_prepend", &[Element, Array], list, |call| add(call, 1, 0)),
@@ -299,18 +299,18 @@ pub(super) fn all() -> Vec<Overload> {
         new("array_upper", &[Array, Int4], int, |call| dimension(call, |length| length)),
         new("array_lower", &[Array, Int4], int, |call| dimension(call, |_| 1)),
         new("array_ndims", &[Array], int, |call| numbers(call, |_, lengths| (!lengths.is_empty()).then_some(lengths.len() as i32))),
-        new("array_dims", &[Array], Returns::Type(Type::Text), shown_dimensions),
+        new("array_dims", &[Array], ResultType::Type(ArgType::Text), shown_dimensions),
         new("cardinality", &[Array], int, |call| {
             numbers(call, |_, lengths| Some(if lengths.is_empty() { 0 } else { lengths.iter().product::<usize>() as i32 }))
         }),
         new("array_position", &[Array, Element], int, position),
         new("array_position", &[Array, Element, Int4], int, position),
-        new("array_positions", &[Array, Element], Returns::Type(Type::List(&Int4)), all_positions),
+        new("array_positions", &[Array, Element], ResultType::Type(ArgType::List(&Int4)), all_positions),
         new("array_remove", &[Array, Element], list, replace),
         new("array_replace", &[Array, Element, Element], list, replace),
-        new("array_fill", &[Element, Type::List(&Int4)], list, fill),
-        new("eddy_expandarray", &[Array], Returns::Numbered, numbered),
-        new("eddy_subscripts", &[Array, Int4], Returns::Type(Type::List(&Int4)), subscripts),
+        new("array_fill", &[Element, ArgType::List(&Int4)], list, fill),
+        new("eddy_expandarray", &[Array], ResultType::Numbered, numbered),
+        new("eddy_subscripts", &[Array, Int4], ResultType::Type(ArgType::List(&Int4)), subscripts),
         new("width_bucket", &[Element, Array], int, bucket),
         new("trim_array", &[Array, Int4], list, trim),
         new("@>", &[Array, Array], truth, |call| compare(call, 1, 0, true)),

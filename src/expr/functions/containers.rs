@@ -2,10 +2,10 @@
 //!
 //! Where the arguments do not determine the result type, the first argument is a NULL of that type.
 
-use super::arrays::{Lists, elements, number, range};
-use super::kernel::Call;
-use super::types::Type;
-use super::{Overload, Returns};
+use super::arrays::{ListGatherer, elements, number, range};
+use super::kernel::KernelCall;
+use super::types::ArgType;
+use super::{Overload, ResultType};
 use crate::assignment::assign;
 use crate::pg_types::TIMESTAMP;
 use crate::{memory, ordering};
@@ -30,7 +30,7 @@ pub(super) fn too_large() -> Error {
 }
 
 /// An argument with one value per row.
-pub(super) fn column(call: &Call<'_>, argument: usize) -> Result<ArrayRef> {
+pub(super) fn column(call: &KernelCall<'_>, argument: usize) -> Result<ArrayRef> {
     let array = &call.args[argument];
     if array.len() == call.rows {
         return Ok(array.clone());
@@ -46,8 +46,8 @@ pub(super) fn lists(values: ArrayRef, lengths: &[Option<usize>]) -> Result<Array
     Ok(Arc::new(ListArray::try_new(field, offsets, values, Some(lengths.iter().map(Option::is_some).collect()))?))
 }
 
-fn array(call: &Call<'_>) -> Result<ArrayRef> {
-    let mut out = Lists::new(call.args.clone());
+fn array(call: &KernelCall<'_>) -> Result<ArrayRef> {
+    let mut out = ListGatherer::new(call.args.clone());
     for row in 0..call.rows {
         (0..call.args.len()).for_each(|argument| out.take(argument, call.at(argument, row)..call.at(argument, row) + 1));
         out.end(true);
@@ -55,7 +55,7 @@ fn array(call: &Call<'_>) -> Result<ArrayRef> {
     out.finish()
 }
 
-fn element(call: &Call<'_>) -> Result<ArrayRef> {
+fn element(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let position = |row: usize| {
         let index = usize::try_from(number(call, 1, row)).ok().filter(|_| !call.is_null(1, row))?;
         range(call, 0, row)?.nth(index.checked_sub(1)?).map(|at| at as u32)
@@ -64,7 +64,7 @@ fn element(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 /// Elements of the first argument. Those of a constant array may be repeated in every row.
-fn elements_at(call: &Call<'_>, positions: &UInt32Array) -> Result<ArrayRef> {
+fn elements_at(call: &KernelCall<'_>, positions: &UInt32Array) -> Result<ArrayRef> {
     let values = elements(call, 0);
     if call.args[0].len() < call.rows {
         memory::reserve(positions.iter().flatten().map(|at| memory::value_bytes(&values, at as usize..at as usize + 1)).sum())?;
@@ -73,7 +73,7 @@ fn elements_at(call: &Call<'_>, positions: &UInt32Array) -> Result<ArrayRef> {
 }
 
 /// The arguments are the array, then two bounds per dimension.
-fn slice(call: &Call<'_>) -> Result<ArrayRef> {
+fn slice(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let (mut picked, mut owners, mut lengths) = (Vec::new(), Vec::new(), Vec::new());
     for row in 0..call.rows {
         let list = range(call, 0, row).filter(|_| (1..call.args.len()).all(|bound| !call.is_null(bound, row)));
@@ -90,15 +90,15 @@ fn slice(call: &Call<'_>) -> Result<ArrayRef> {
         for bound in 3..call.args.len() {
             args.push(take(&column(call, bound)?, &owners, None)?);
         }
-        values = slice(&Call { args, rows: owners.len(), result: call.result })?;
+        values = slice(&KernelCall { args, rows: owners.len(), result: call.result })?;
     }
     lists(values, &lengths)
 }
 
 /// `array[first:last] = source`. A gap is filled with NULLs.
-fn assign_slice(call: &Call<'_>) -> Result<ArrayRef> {
+fn assign_slice(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let old = elements(call, 0);
-    let mut out = Lists::new(vec![old.clone(), elements(call, 3), new_null_array(old.data_type(), 1)]);
+    let mut out = ListGatherer::new(vec![old.clone(), elements(call, 3), new_null_array(old.data_type(), 1)]);
     for row in 0..call.rows {
         if call.is_null(1, row) || call.is_null(2, row) {
             return Err(Error::user(SqlState::NULL_NOT_ALLOWED, "array subscript in assignment must not be null"));
@@ -147,7 +147,7 @@ fn compare(operator: &str, left: ArrayRef, right: ArrayRef) -> Result<BooleanArr
 }
 
 /// `value operator ANY (array)`; ALL if `decisive` is false.
-fn quantified(call: &Call<'_>, decisive: bool) -> Result<ArrayRef> {
+fn quantified(call: &KernelCall<'_>, decisive: bool) -> Result<ArrayRef> {
     /// Bounds the memory for a long constant array.
     const PAIRS_PER_STEP: usize = 1 << 16;
     let operator = call.args[1].as_string::<i32>().iter().flatten().next().unwrap_or_default();
@@ -179,13 +179,13 @@ pub(super) fn as_in_list(function: &str, args: &[Expr]) -> Option<Expr> {
     Some(value.clone().in_list(list.collect::<Option<_>>()?, negated))
 }
 
-fn row(call: &Call<'_>) -> Result<ArrayRef> {
+fn row(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let DataType::Struct(fields) = call.result else { return Err(Error::internal("a row constructor without a row type")) };
     let columns = (1..call.args.len()).map(|argument| column(call, argument)).collect::<Result<_>>()?;
     Ok(Arc::new(StructArray::try_new_with_length(fields.clone(), columns, None, call.rows)?))
 }
 
-fn field(call: &Call<'_>) -> Result<ArrayRef> {
+fn field(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let rows = column(call, 1)?;
     let values = rows.as_struct_opt().and_then(|rows| rows.columns().get(number(call, 2, 0) as usize));
     Ok(nullif(values.ok_or_else(|| Error::internal("a row lacks a field"))?, &is_null(&rows)?)?)
@@ -217,31 +217,31 @@ fn cast_in_zone(values: &ArrayRef, to: &DataType, zone: Zone) -> Result<ArrayRef
 }
 
 /// The texts in an array, cut to a number of characters.
-fn truncated(call: &Call<'_>) -> Result<ArrayRef> {
+fn truncated(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let left = |texts: &ArrayRef| super::evaluate("left", vec![texts.clone(), call.args[1].slice(0, 1)]);
     super::enums::map_elements(&column(call, 0)?, &left)
 }
 
 pub(super) fn all() -> Vec<Overload> {
-    use Type::{Any, AnyArray, AnyElement, Bool, Bytea, Int4, Text};
+    use ArgType::{Any, AnyArray, AnyElement, Bool, Bytea, Int4, Text};
     let new = |name, args, variadic, returns, kernel| Overload { name, args, variadic, returns, kernel };
     vec![
-        new("eddy_array", &[AnyElement], true, Returns::List, array),
-        new("eddy_element", &[AnyArray, Int4], false, Returns::Element, element),
-        new("eddy_slice", &[AnyArray, Int4, Int4], true, Returns::List, slice),
-        new("eddy_assign_slice", &[AnyArray, Int4, Int4, AnyArray], false, Returns::List, assign_slice),
-        new("eddy_any", &[AnyElement, Text, AnyArray], false, Returns::Type(Bool), |call| quantified(call, true)),
-        new("eddy_all", &[AnyElement, Text, AnyArray], false, Returns::Type(Bool), |call| quantified(call, false)),
-        new("eddy_length", &[AnyArray], false, Returns::Type(Int4), |call| Ok(arrow::compute::kernels::length::length(&call.args[0])?)),
-        new("eddy_row", &[Any], true, Returns::Like, row),
-        new("eddy_field", &[Any, Any, Int4], false, Returns::Like, field),
-        new("eddy_cast_in_zone", &[Any, Any, Text], false, Returns::Like, |call| {
+        new("eddy_array", &[AnyElement], true, ResultType::List, array),
+        new("eddy_element", &[AnyArray, Int4], false, ResultType::Element, element),
+        new("eddy_slice", &[AnyArray, Int4, Int4], true, ResultType::List, slice),
+        new("eddy_assign_slice", &[AnyArray, Int4, Int4, AnyArray], false, ResultType::List, assign_slice),
+        new("eddy_any", &[AnyElement, Text, AnyArray], false, ResultType::Type(Bool), |call| quantified(call, true)),
+        new("eddy_all", &[AnyElement, Text, AnyArray], false, ResultType::Type(Bool), |call| quantified(call, false)),
+        new("eddy_length", &[AnyArray], false, ResultType::Type(Int4), |call| Ok(arrow::compute::kernels::length::length(&call.args[0])?)),
+        new("eddy_row", &[Any], true, ResultType::Like, row),
+        new("eddy_field", &[Any, Any, Int4], false, ResultType::Like, field),
+        new("eddy_cast_in_zone", &[Any, Any, Text], false, ResultType::Like, |call| {
             cast_in_zone(&column(call, 1)?, call.result, Zone::named(call.args[2].as_string::<i32>().value(0))?)
         }),
-        new("eddy_truncated", &[AnyArray, Int4], false, Returns::List, truncated),
-        new("eddy_sort_key", &[Any], false, Returns::Type(Bytea), |call| Ok(Arc::new(ordering::sort_keys(&call.args[0])?))),
-        new("eddy_pack", &[Any], false, Returns::Type(Bytea), |call| ordering::pack(&call.args[0])),
-        new("eddy_pack_by", &[Any], true, Returns::Type(Bytea), |call| ordering::pack_by(&call.args[0], &call.args[1..])),
-        new("eddy_unpack", &[Any, Bytea], false, Returns::Like, |call| ordering::unpack(call.args[1].as_binary(), call.result)),
+        new("eddy_truncated", &[AnyArray, Int4], false, ResultType::List, truncated),
+        new("eddy_sort_key", &[Any], false, ResultType::Type(Bytea), |call| Ok(Arc::new(ordering::sort_keys(&call.args[0])?))),
+        new("eddy_pack", &[Any], false, ResultType::Type(Bytea), |call| ordering::pack(&call.args[0])),
+        new("eddy_pack_by", &[Any], true, ResultType::Type(Bytea), |call| ordering::pack_by(&call.args[0], &call.args[1..])),
+        new("eddy_unpack", &[Any, Bytea], false, ResultType::Like, |call| ordering::unpack(call.args[1].as_binary(), call.result)),
     ]
 }

@@ -3,9 +3,9 @@
 //! The arguments are a NULL of the result type, the value, all labels in order, and the type's name and catalog id.
 
 use super::containers::column;
-use super::kernel::Call;
-use super::types::Type;
-use super::{Overload, Returns};
+use super::kernel::KernelCall;
+use super::types::ArgType;
+use super::{Overload, ResultType};
 use arrow::array::{Array, ArrayRef, AsArray, Int32Array, ListArray, UInt32Array};
 use arrow::compute::{TakeOptions, take};
 use arrow::datatypes::Field;
@@ -35,7 +35,7 @@ pub fn map_elements(values: &ArrayRef, convert: &dyn Fn(&ArrayRef) -> Result<Arr
     Ok(Arc::new(ListArray::try_new(Arc::new(Field::new_list_field(elements.data_type().clone(), true)), offsets, elements, nulls)?))
 }
 
-fn rank(call: &Call<'_>) -> Result<ArrayRef> {
+fn rank(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let (labels, name) = (call.args[2].as_list::<i32>().value(0), call.args[3].as_string::<i32>().value(0));
     let ranks: HashMap<&str, i32> = labels.as_string::<i32>().iter().flatten().zip(0..).collect();
     let one = |label: &str| ranks.get(label).copied().ok_or_else(|| unknown_label(name, label));
@@ -44,13 +44,13 @@ fn rank(call: &Call<'_>) -> Result<ArrayRef> {
     })
 }
 
-fn label(call: &Call<'_>) -> Result<ArrayRef> {
+fn label(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let labels = call.args[2].as_list::<i32>().value(0);
     map_elements(&column(call, 1)?, &|ranks| Ok(take(&labels, ranks, Some(TakeOptions { check_bounds: true }))?))
 }
 
 pub(super) fn all() -> Vec<Overload> {
-    let args = &[Type::Any, Type::Any, Type::List(&Type::Text), Type::Text, Type::Int8];
-    let new = |name, kernel| Overload { name, args, variadic: false, returns: Returns::Like, kernel };
+    let args = &[ArgType::Any, ArgType::Any, ArgType::List(&ArgType::Text), ArgType::Text, ArgType::Int8];
+    let new = |name, kernel| Overload { name, args, variadic: false, returns: ResultType::Like, kernel };
     vec![new(RANK, rank), new(LABEL, label)]
 }

@@ -1,11 +1,11 @@
 //! The last step of aggregates that collect their input in an array.
 
-use super::arrays::{Lists, elements, range};
+use super::arrays::{ListGatherer, elements, range};
 use super::containers::{column, lists};
 use super::enums::map_elements;
-use super::kernel::Call;
-use super::types::Type;
-use super::{Overload, Returns};
+use super::kernel::KernelCall;
+use super::types::ArgType;
+use super::{Overload, ResultType};
 use crate::assignment::strict;
 use crate::errors::from_arrow;
 use crate::operators::time::scale;
@@ -17,11 +17,11 @@ use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
 /// The arguments are the array, `descending`, `nulls_first` and `distinct`.
-fn sorted(call: &Call<'_>) -> Result<ArrayRef> {
+fn sorted(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let flag = |argument: usize| call.args[argument].as_boolean().true_count() > 0;
     let keys = comparable(elements(call, 0))?;
     let compare = make_comparator(&keys, &keys, SortOptions { descending: flag(1), nulls_first: flag(2) })?;
-    let mut out = Lists::new(vec![elements(call, 0)]);
+    let mut out = ListGatherer::new(vec![elements(call, 0)]);
     for row in 0..call.rows {
         let mut order: Vec<usize> = range(call, 0, row).into_iter().flatten().collect();
         order.sort_by(|a, b| compare(*a, *b));
@@ -35,7 +35,7 @@ fn sorted(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 /// `string_agg` of values and their delimiters. The last delimiter repeats if there are too few.
-fn joined(call: &Call<'_>) -> Result<ArrayRef> {
+fn joined(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let (values, delimiters) = (strict(&elements(call, 0), &DataType::Binary)?, strict(&elements(call, 1), &DataType::Binary)?);
     let (values, delimiters) = (values.as_binary::<i32>(), delimiters.as_binary::<i32>());
     let join = |row: usize| {
@@ -53,7 +53,7 @@ fn joined(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 /// Percentiles of sorted arrays whose NULLs come last, one per fraction.
-fn percentiles(call: &Call<'_>, interpolate: bool) -> Result<ArrayRef> {
+fn percentiles(call: &KernelCall<'_>, interpolate: bool) -> Result<ArrayRef> {
     let (values, fractions) = (elements(call, 0), elements(call, 1));
     // Fractional positions among all elements.
     let (mut positions, mut lengths): (Vec<Option<(usize, f64)>>, _) = (Vec::new(), Vec::new());
@@ -87,12 +87,12 @@ fn percentiles(call: &Call<'_>, interpolate: bool) -> Result<ArrayRef> {
 }
 
 /// The second field of each row in an array. The first argument is a NULL of the result type.
-fn second_fields(call: &Call<'_>) -> Result<ArrayRef> {
+fn second_fields(call: &KernelCall<'_>) -> Result<ArrayRef> {
     map_elements(&column(call, 1)?, &|rows| Ok(rows.as_struct().column(1).clone()))
 }
 
 /// The sum of an array of intervals, or their mean if the second argument is set.
-fn interval_total(call: &Call<'_>) -> Result<ArrayRef> {
+fn interval_total(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let values = elements(call, 0);
     let total = |row: usize| {
         let (mut sums, mut count) = ([0i64; 3], 0);
@@ -108,7 +108,7 @@ fn interval_total(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 /// Fails if several source rows affect one target row. Otherwise returns false for each count.
-fn merge_repeats(call: &Call<'_>) -> Result<ArrayRef> {
+fn merge_repeats(call: &KernelCall<'_>) -> Result<ArrayRef> {
     if arrow::compute::max(call.args[0].as_primitive::<arrow::datatypes::Int64Type>()) > Some(1) {
         let command = call.args[1].as_string::<i32>().value(0);
         return Err(Error::user(SqlState::CARDINALITY_VIOLATION, format!("{command} command cannot affect row a second time")));
@@ -117,15 +117,15 @@ fn merge_repeats(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 pub(super) fn all() -> Vec<Overload> {
-    use Type::{AnyArray, Bool, Float8, List};
+    use ArgType::{AnyArray, Bool, Float8, List};
     let new = |name, args, returns, kernel| Overload { name, args, variadic: false, returns, kernel };
     vec![
-        new("eddy_merge_repeats", &[Type::Int8, Type::Text], Returns::Type(Bool), merge_repeats),
-        new("eddy_second_fields", &[Type::Any, Type::Any], Returns::Like, second_fields),
-        new("eddy_interval_total", &[List(&Type::Interval), Bool], Returns::Type(Type::Interval), interval_total),
-        new("eddy_sorted", &[AnyArray, Bool, Bool, Bool], Returns::List, sorted),
-        new("eddy_joined", &[AnyArray, AnyArray], Returns::Element, joined),
-        new("eddy_percentile_cont", &[AnyArray, List(&Float8)], Returns::List, |call| percentiles(call, true)),
-        new("eddy_percentile_disc", &[AnyArray, List(&Float8)], Returns::List, |call| percentiles(call, false)),
+        new("eddy_merge_repeats", &[ArgType::Int8, ArgType::Text], ResultType::Type(Bool), merge_repeats),
+        new("eddy_second_fields", &[ArgType::Any, ArgType::Any], ResultType::Like, second_fields),
+        new("eddy_interval_total", &[List(&ArgType::Interval), Bool], ResultType::Type(ArgType::Interval), interval_total),
+        new("eddy_sorted", &[AnyArray, Bool, Bool, Bool], ResultType::List, sorted),
+        new("eddy_joined", &[AnyArray, AnyArray], ResultType::Element, joined),
+        new("eddy_percentile_cont", &[AnyArray, List(&Float8)], ResultType::List, |call| percentiles(call, true)),
+        new("eddy_percentile_disc", &[AnyArray, List(&Float8)], ResultType::List, |call| percentiles(call, false)),
     ]
 }

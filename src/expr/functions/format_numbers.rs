@@ -11,7 +11,7 @@ use eddyline_types::{Error, Result, SqlState};
 
 /// A piece of a template.
 #[derive(Clone, Debug, PartialEq)]
-enum Item {
+enum NumberToken {
     /// `9`, or `0`: filled with zeros from there on.
     Digit {
         zero: bool,
@@ -26,8 +26,8 @@ enum Item {
 }
 
 #[derive(Debug, Default)]
-struct Template {
-    items: Vec<Item>,
+struct NumberTemplate {
+    items: Vec<NumberToken>,
     plain: bool,
     brackets: bool,
     /// `true`: in capitals.
@@ -43,8 +43,8 @@ fn wrong(message: &str) -> Error {
     Error::user(SqlState::SYNTAX_ERROR, message)
 }
 
-fn parse(pattern: &str) -> Result<Template> {
-    let mut t = Template::default();
+fn parse(pattern: &str) -> Result<NumberTemplate> {
+    let mut t = NumberTemplate::default();
     let (mut rest, mut behind_point) = (pattern, false);
     while let Some(first) = rest.chars().next() {
         if let Some(quoted) = rest.strip_prefix('"') {
@@ -52,12 +52,12 @@ fn parse(pattern: &str) -> Result<Template> {
             while let Some(letter) = letters.next().filter(|letter| *letter != '"') {
                 text.extend(if letter == '\\' { letters.next() } else { Some(letter) });
             }
-            t.items.push(Item::Text(text));
+            t.items.push(NumberToken::Text(text));
             rest = letters.as_str();
             continue;
         }
         if let Some(after) = rest.strip_prefix("\\\"") {
-            t.items.push(Item::Text("\"".into()));
+            t.items.push(NumberToken::Text("\"".into()));
             rest = after;
             continue;
         }
@@ -73,33 +73,33 @@ fn parse(pattern: &str) -> Result<Template> {
             Some("PR") => t.brackets = true,
             Some("RN") => t.roman = Some(!small),
             Some("EEEE") => t.scientific = true,
-            Some("TH") => t.items.push(Item::Ordinal(!small)),
+            Some("TH") => t.items.push(NumberToken::Ordinal(!small)),
             Some("V") => t.shift = Some(0),
-            Some("L") => t.items.push(Item::Text(" ".into())),
-            Some("G") => t.items.push(Item::Comma),
+            Some("L") => t.items.push(NumberToken::Text(" ".into())),
+            Some("G") => t.items.push(NumberToken::Comma),
             Some("D") if behind_point => return Err(wrong("multiple decimal points")),
-            Some("S") if t.items.contains(&Item::Sign("S")) => return Err(wrong("cannot use \"S\" twice")),
+            Some("S") if t.items.contains(&NumberToken::Sign("S")) => return Err(wrong("cannot use \"S\" twice")),
             Some("D") => {
-                t.items.push(Item::Point);
+                t.items.push(NumberToken::Point);
                 behind_point = true;
             }
-            Some(sign) => t.items.push(Item::Sign(sign)),
+            Some(sign) => t.items.push(NumberToken::Sign(sign)),
             None if first == '.' => {
                 if behind_point {
                     return Err(wrong("multiple decimal points"));
                 }
-                t.items.push(Item::Point);
+                t.items.push(NumberToken::Point);
                 behind_point = true;
             }
-            None if first == ',' => t.items.push(Item::Comma),
+            None if first == ',' => t.items.push(NumberToken::Comma),
             None if matches!(first, '0' | '9') => {
-                t.items.push(Item::Digit { zero: first == '0' });
+                t.items.push(NumberToken::Digit { zero: first == '0' });
                 if let Some(shift) = &mut t.shift {
                     *shift += 1;
                 }
                 if behind_point { t.after += 1 } else { t.before += 1 }
             }
-            None => t.items.push(Item::Text(first.to_string())),
+            None => t.items.push(NumberToken::Text(first.to_string())),
         }
     }
     if t.shift.is_some() && behind_point {
@@ -160,40 +160,44 @@ fn format(pattern: &str, number: &dyn Fn(usize) -> String, as_double: f64) -> Re
     let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
     let whole = whole.trim_start_matches('0');
     let negative = negative && (!whole.is_empty() || fraction.bytes().any(|d| d != b'0'));
-    Ok(Writer { t: &t, negative, whole, fraction }.write())
+    Ok(NumberWriter { t: &t, negative, whole, fraction }.write())
 }
 
-struct Writer<'a> {
-    t: &'a Template,
+struct NumberWriter<'a> {
+    t: &'a NumberTemplate,
     negative: bool,
     whole: &'a str,
     fraction: &'a str,
 }
 
-impl Writer<'_> {
+impl NumberWriter<'_> {
     fn write(&self) -> String {
         let t = self.t;
         let is_overflow = self.whole.len() > t.before;
-        let zeros_from =
-            t.items.iter().filter(|i| matches!(i, Item::Digit { .. })).take(t.before).position(|i| *i == Item::Digit { zero: true });
+        let zeros_from = t
+            .items
+            .iter()
+            .filter(|i| matches!(i, NumberToken::Digit { .. }))
+            .take(t.before)
+            .position(|i| *i == NumberToken::Digit { zero: true });
         // A zero before the point is written where nothing follows it.
-        let mut after_point = t.items.iter().skip_while(|i| **i != Item::Point);
-        let is_bare = t.plain && self.fraction.bytes().all(|d| d == b'0') && after_point.all(|i| *i != Item::Digit { zero: true });
+        let mut after_point = t.items.iter().skip_while(|i| **i != NumberToken::Point);
+        let is_bare = t.plain && self.fraction.bytes().all(|d| d == b'0') && after_point.all(|i| *i != NumberToken::Digit { zero: true });
         let needed = if self.whole.is_empty() && (t.after == 0 || is_bare) { 1 } else { self.whole.len() };
         let first = t.before.saturating_sub(needed).min(zeros_from.unwrap_or(usize::MAX));
-        let own_sign = t.items.iter().any(|i| matches!(i, Item::Sign(s) if *s != "S")) || t.brackets;
-        let place_of_s = t.items.iter().position(|i| *i == Item::Sign("S"));
-        let first_digit = t.items.iter().position(|i| matches!(i, Item::Digit { .. } | Item::Point)).unwrap_or(0);
+        let own_sign = t.items.iter().any(|i| matches!(i, NumberToken::Sign(s) if *s != "S")) || t.brackets;
+        let place_of_s = t.items.iter().position(|i| *i == NumberToken::Sign("S"));
+        let first_digit = t.items.iter().position(|i| matches!(i, NumberToken::Digit { .. } | NumberToken::Point)).unwrap_or(0);
         let s_behind = place_of_s.is_some_and(|at| at > first_digit);
         // The fractional digits that FM keeps.
         let kept = {
             let forced = t
                 .items
                 .iter()
-                .filter(|i| matches!(i, Item::Digit { .. }))
+                .filter(|i| matches!(i, NumberToken::Digit { .. }))
                 .skip(t.before)
                 .enumerate()
-                .filter(|(_, i)| **i == Item::Digit { zero: true })
+                .filter(|(_, i)| **i == NumberToken::Digit { zero: true })
                 .map(|(at, _)| at + 1)
                 .last();
             self.fraction.trim_end_matches('0').len().max(forced.unwrap_or(0))
@@ -221,27 +225,27 @@ impl Writer<'_> {
         };
         for item in &t.items {
             match item {
-                Item::Text(text) => out.push_str(text),
-                Item::Sign("S") if s_behind => out.push(if self.negative { '-' } else { '+' }),
-                Item::Sign("SG") => out.push(if self.negative { '-' } else { '+' }),
-                Item::Sign("MI") if self.negative => out.push('-'),
-                Item::Sign("PL") if !self.negative => out.push('+'),
-                Item::Sign("MI" | "PL") if !t.plain => out.push(' '),
-                Item::Sign(_) => {}
-                Item::Ordinal(large) => {
+                NumberToken::Text(text) => out.push_str(text),
+                NumberToken::Sign("S") if s_behind => out.push(if self.negative { '-' } else { '+' }),
+                NumberToken::Sign("SG") => out.push(if self.negative { '-' } else { '+' }),
+                NumberToken::Sign("MI") if self.negative => out.push('-'),
+                NumberToken::Sign("PL") if !self.negative => out.push('+'),
+                NumberToken::Sign("MI" | "PL") if !t.plain => out.push(' '),
+                NumberToken::Sign(_) => {}
+                NumberToken::Ordinal(large) => {
                     if !self.negative && t.after == 0 {
                         out.push_str(super::format_times::ordinal(if self.whole.is_empty() { "0" } else { self.whole }, *large));
                     }
                 }
-                Item::Comma if begun => out.push(','),
-                Item::Comma if !t.plain => out.push(' '),
-                Item::Comma => {}
-                Item::Point if t.after == 0 && !is_overflow && t.plain => {}
-                Item::Point => {
+                NumberToken::Comma if begun => out.push(','),
+                NumberToken::Comma if !t.plain => out.push(' '),
+                NumberToken::Comma => {}
+                NumberToken::Point if t.after == 0 && !is_overflow && t.plain => {}
+                NumberToken::Point => {
                     begin(&mut out, &mut begun);
                     out.push('.');
                 }
-                Item::Digit { .. } if place < t.before => {
+                NumberToken::Digit { .. } if place < t.before => {
                     if is_overflow {
                         begin(&mut out, &mut begun);
                         out.push('#');
@@ -256,7 +260,7 @@ impl Writer<'_> {
                     }
                     place += 1;
                 }
-                Item::Digit { .. } => {
+                NumberToken::Digit { .. } => {
                     let at = place - t.before;
                     if is_overflow {
                         out.push('#');
@@ -314,15 +318,16 @@ fn to_number(text: &str, pattern: &str) -> Result<i256> {
     for item in &t.items {
         // A sign may stand before any digit.
         let trimmed = rest.trim_start();
-        if let (false, Some(sign)) =
-            (!number.is_empty() || matches!(item, Item::Text(_) | Item::Comma | Item::Ordinal(_)), trimmed.strip_prefix(['-', '+', '<']))
-        {
+        if let (false, Some(sign)) = (
+            !number.is_empty() || matches!(item, NumberToken::Text(_) | NumberToken::Comma | NumberToken::Ordinal(_)),
+            trimmed.strip_prefix(['-', '+', '<']),
+        ) {
             negative |= trimmed.starts_with(['-', '<']);
             rest = sign;
         }
         let Some(next) = rest.chars().next() else { break };
         match item {
-            Item::Digit { .. } => {
+            NumberToken::Digit { .. } => {
                 rest = rest.trim_start();
                 if next == '.' && !number.contains('.') && t.after == 0 {
                     break;
@@ -335,22 +340,22 @@ fn to_number(text: &str, pattern: &str) -> Result<i256> {
                 }
                 rest = &rest[1..];
             }
-            Item::Point => {
+            NumberToken::Point => {
                 if let Some(after) = rest.strip_prefix('.') {
                     number.push('.');
                     rest = after;
                 }
             }
-            Item::Comma => rest = rest.strip_prefix(',').unwrap_or(rest),
+            NumberToken::Comma => rest = rest.strip_prefix(',').unwrap_or(rest),
             // Each character skips one that is not part of the number.
-            Item::Text(literal) => {
+            NumberToken::Text(literal) => {
                 literal.chars().for_each(|_| rest = rest.strip_prefix(|c: char| !c.is_ascii_digit() && !".,+-".contains(c)).unwrap_or(rest))
             }
-            Item::Sign(_) => {}
-            Item::Ordinal(_) => rest = rest.get(2..).unwrap_or(""),
+            NumberToken::Sign(_) => {}
+            NumberToken::Ordinal(_) => rest = rest.get(2..).unwrap_or(""),
         }
     }
-    let has_sign = t.brackets || t.items.iter().any(|i| matches!(i, Item::Sign(_)));
+    let has_sign = t.brackets || t.items.iter().any(|i| matches!(i, NumberToken::Sign(_)));
     negative |= has_sign && rest.trim_start().starts_with('-');
     if !number.bytes().any(|b| b.is_ascii_digit()) {
         return Err(Error::user(

@@ -2,7 +2,7 @@
 
 use super::Overload;
 use super::kernel::{Interval, Text, Timestamp, Timestamptz, functions};
-use super::time_template::{DAY, DAYS, Item, MONTHS, ROMAN, SECOND, first_day, template};
+use super::time_template::{DAY, DAYS, MONTHS, ROMAN, SECOND, TimeToken, first_day, template};
 use arrow::datatypes::IntervalMonthDayNano;
 use eddyline_types::time_zone::{Zone, offset_text};
 use eddyline_types::value_text::civil_from_days;
@@ -10,7 +10,7 @@ use eddyline_types::{Error, Result, SqlState};
 use std::borrow::Cow;
 
 /// The fields of a timestamp or interval.
-struct Fields {
+struct TimeFields {
     year: i64,
     month: i64,
     day: i64,
@@ -21,12 +21,12 @@ struct Fields {
     zone: Option<(Zone, i64)>,
 }
 
-impl Fields {
+impl TimeFields {
     fn of_moment(time: i64, zone: Option<Zone>) -> Self {
         let (time, zone) = (zone.map_or(time, |zone| zone.to_local(time)), zone.map(|zone| (zone, time)));
         let days = time.div_euclid(DAY);
         let (year, month, day) = civil_from_days(days);
-        Fields { year, month: month.into(), day: day.into(), micros: time.rem_euclid(DAY), date: Some(days), zone }
+        TimeFields { year, month: month.into(), day: day.into(), micros: time.rem_euclid(DAY), date: Some(days), zone }
     }
 
     fn offset(&self) -> i32 {
@@ -35,7 +35,14 @@ impl Fields {
 
     fn of_interval(value: IntervalMonthDayNano) -> Self {
         let months = i64::from(value.months);
-        Fields { year: months / 12, month: months % 12, day: value.days.into(), micros: value.nanoseconds / 1000, date: None, zone: None }
+        TimeFields {
+            year: months / 12,
+            month: months % 12,
+            day: value.days.into(),
+            micros: value.nanoseconds / 1000,
+            date: None,
+            zone: None,
+        }
     }
 
     /// Monday is 1.
@@ -75,12 +82,12 @@ pub(super) fn ordinal(number: &str, large: bool) -> &'static str {
     }
 }
 
-fn format(fields: &Fields, items: &[Item]) -> Result<String> {
+fn format(fields: &TimeFields, items: &[TimeToken]) -> Result<String> {
     let mut out = String::with_capacity(items.len() * 4);
     for item in items {
         match item {
-            Item::Text(text) => out.push_str(text),
-            Item::Field { name, small, plain, ordinal: th } => {
+            TimeToken::Text(text) => out.push_str(text),
+            TimeToken::Field { name, small, plain, ordinal: th } => {
                 let text = field(fields, name, *plain)?;
                 let text = if *small { Cow::Owned(text.to_lowercase()) } else { text };
                 out.push_str(&text);
@@ -93,7 +100,7 @@ fn format(fields: &Fields, items: &[Item]) -> Result<String> {
     Ok(out)
 }
 
-fn field(f: &Fields, name: &str, plain: bool) -> Result<Cow<'static, str>> {
+fn field(f: &TimeFields, name: &str, plain: bool) -> Result<Cow<'static, str>> {
     let time = f.micros;
     let (hour, minute, second) = (time / SECOND / 3600, time / SECOND / 60 % 60, time / SECOND % 60);
     let number = |value: i64, width: usize| {
@@ -210,11 +217,11 @@ fn moment_text(time: i64, zone: Option<Zone>, pattern: &str) -> Result<Option<St
             return Ok(Some(last.2.clone()));
         }
         let items = template(pattern);
-        let text = format(&Fields::of_moment(time, zone), &items)?;
+        let text = format(&TimeFields::of_moment(time, zone), &items)?;
         let is_of_date = |name: &str| {
             name.starts_with(['Y', 'D', 'I', 'W', 'Q', 'J', 'C', 'R']) || ["MM", "MON", "Mon", "MONTH", "Month"].contains(&name)
         };
-        if items.iter().all(|item| !matches!(item, Item::Field { name, .. } if !is_of_date(name))) {
+        if items.iter().all(|item| !matches!(item, TimeToken::Field { name, .. } if !is_of_date(name))) {
             *last = (pattern.to_owned(), day, text.clone());
         }
         Ok(Some(text))
@@ -226,7 +233,7 @@ pub(super) fn all() -> Vec<Overload> {
         "to_char"(time: Timestamp, pattern: Text) -> Text { moment_text(time, None, pattern)? }
         "to_char"(time: Timestamptz, pattern: Text) -> Text { moment_text(time, Some(Zone::UTC), pattern)? }
         "to_char"(value: Interval, pattern: Text) -> Text {
-            if pattern.is_empty() { None } else { Some(format(&Fields::of_interval(value), &template(pattern))?) }
+            if pattern.is_empty() { None } else { Some(format(&TimeFields::of_interval(value), &template(pattern))?) }
         }
         "eddy_to_char"(time: Timestamptz, pattern: Text, zone: Text) -> Text { moment_text(time, Some(Zone::named(zone)?), pattern)? }
     }
@@ -243,7 +250,7 @@ mod tests {
     }
 
     fn text(time: &str, pattern: &str) -> String {
-        format(&Fields::of_moment(at(time), None), &template(pattern)).unwrap()
+        format(&TimeFields::of_moment(at(time), None), &template(pattern)).unwrap()
     }
 
     #[test]

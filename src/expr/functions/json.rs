@@ -1,9 +1,9 @@
 //! Functions of JSONB (Postgres' chapter 9.16). `json_...` are the same functions: JSON is kept as JSONB.
 
-use super::json_modify::{Change, changed, concat, invalid, padded, strings, without_element, without_keys, without_nulls};
-use super::kernel::{Bool, Bytea, Call, Emit, Int4, Jsonb, JsonbList, Kind, Text, TextList, functions};
-use super::types::Type;
-use super::{Overload, Returns};
+use super::json_modify::{PathEdit, concat, edit_at_path, invalid, padded, strings, without_element, without_keys, without_nulls};
+use super::kernel::{Bool, Bytea, Emit, Int4, Jsonb, JsonbList, KernelCall, KernelType, Text, TextList, functions};
+use super::types::ArgType;
+use super::{Overload, ResultType};
 use arrow::array::{Array, ArrayRef, AsArray, LargeBinaryBuilder};
 use eddyline_types::json::build::{boolean, number, string};
 use eddyline_types::json::{self, ArrayBuilder, Json, ObjectBuilder, print};
@@ -88,8 +88,8 @@ fn write(column: &TextColumn<'_>, array: &dyn Array, row: usize, out: &mut Vec<u
 /// As `->>` gives it: strings without quotes, and NULL for null.
 pub fn to_text(json: Json<'_>) -> Option<String> {
     match json.kind() {
-        json::Kind::Null => None,
-        json::Kind::String => Some(json.text().to_owned()),
+        json::JsonKind::Null => None,
+        json::JsonKind::String => Some(json.text().to_owned()),
         _ => Some(print::text(json)),
     }
 }
@@ -102,31 +102,31 @@ fn at_path<'a>(json: Json<'a>, path: &ArrayRef) -> Option<Json<'a>> {
 /// A scalar at the top is its own first element, as in Postgres.
 fn element(json: Json<'_>, at: i32) -> Option<Json<'_>> {
     match json.kind() {
-        json::Kind::Array => json.element(at.into()),
-        json::Kind::Object => None,
+        json::JsonKind::Array => json.element(at.into()),
+        json::JsonKind::Object => None,
         _ => matches!(at, 0 | -1).then_some(json),
     }
 }
 
 fn has(json: Json<'_>, key: &str) -> bool {
     match json.kind() {
-        json::Kind::Object => json.get(key).is_some(),
-        json::Kind::Array => json.elements().any(|e| e.kind() == json::Kind::String && e.text() == key),
-        json::Kind::String => json.text() == key,
+        json::JsonKind::Object => json.get(key).is_some(),
+        json::JsonKind::Array => json.elements().any(|e| e.kind() == json::JsonKind::String && e.text() == key),
+        json::JsonKind::String => json.text() == key,
         _ => false,
     }
 }
 
 fn elements<'a>(json: Json<'a>, name: &str) -> Result<Vec<Json<'a>>> {
     match json.kind() {
-        json::Kind::Array => Ok(json.elements().collect()),
-        json::Kind::Object => Err(invalid(format!("cannot {name} from an object"))),
+        json::JsonKind::Array => Ok(json.elements().collect()),
+        json::JsonKind::Object => Err(invalid(format!("cannot {name} from an object"))),
         _ => Err(invalid(format!("cannot {name} from a scalar"))),
     }
 }
 
 /// A value for each row, written by a function that may also be given NULLs.
-fn each_row(call: &Call<'_>, value: impl Fn(&[JsonColumn<'_>], usize, &mut Vec<u8>) -> Result<()>) -> Result<ArrayRef> {
+fn each_row(call: &KernelCall<'_>, value: impl Fn(&[JsonColumn<'_>], usize, &mut Vec<u8>) -> Result<()>) -> Result<ArrayRef> {
     let columns: Vec<JsonColumn<'_>> = call.args.iter().map(|a| JsonColumn::new(a.as_ref())).collect();
     let mut out = LargeBinaryBuilder::with_capacity(call.rows, call.rows * 16);
     let mut bytes = Vec::new();
@@ -139,7 +139,7 @@ fn each_row(call: &Call<'_>, value: impl Fn(&[JsonColumn<'_>], usize, &mut Vec<u
     Ok(Arc::new(out.finish()))
 }
 
-fn build_array(call: &Call<'_>) -> Result<ArrayRef> {
+fn build_array(call: &KernelCall<'_>) -> Result<ArrayRef> {
     each_row(call, |columns, row, out| {
         let mut array = ArrayBuilder::default();
         for (i, column) in columns.iter().enumerate() {
@@ -150,7 +150,7 @@ fn build_array(call: &Call<'_>) -> Result<ArrayRef> {
     })
 }
 
-fn build_object(call: &Call<'_>) -> Result<ArrayRef> {
+fn build_object(call: &KernelCall<'_>) -> Result<ArrayRef> {
     if call.args.len() % 2 == 1 {
         return Err(invalid("argument list must have even number of elements")
             .with_hint("The arguments of jsonb_build_object() must consist of alternating keys and values."));
@@ -169,7 +169,7 @@ fn build_object(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 /// An object of keys and values that were collected by an aggregate.
-fn object_of_lists(call: &Call<'_>) -> Result<ArrayRef> {
+fn object_of_lists(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let (keys, values) = (call.args[0].as_list::<i32>(), call.args[1].as_list::<i32>());
     let mut out = Jsonb::builder(call.rows);
     for row in 0..call.rows {
@@ -193,7 +193,7 @@ fn object_of_lists(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 /// `to_jsonb`, which is strict.
-fn to_jsonb(call: &Call<'_>) -> Result<ArrayRef> {
+fn to_jsonb(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let column = JsonColumn::new(call.args[0].as_ref());
     let mut out = Jsonb::builder(call.rows);
     for row in 0..call.rows {
@@ -207,7 +207,7 @@ fn to_jsonb(call: &Call<'_>) -> Result<ArrayRef> {
     Ok(Jsonb::finish(out))
 }
 
-fn extract_path<'a>(call: &'a Call<'_>) -> Result<Vec<Option<Json<'a>>>> {
+fn extract_path<'a>(call: &'a KernelCall<'_>) -> Result<Vec<Option<Json<'a>>>> {
     let values = call.args[0].as_binary::<i64>();
     let found = (0..call.rows).map(|row| {
         if (0..call.args.len()).any(|i| call.is_null(i, row)) {
@@ -257,11 +257,11 @@ pub(super) fn all() -> Vec<Overload> {
         "-"(json: Jsonb, key: Text) -> Jsonb { without_keys(json, &[key]) }
         "-"(json: Jsonb, keys: TextList) -> Jsonb { without_keys(json, &strings(&keys).flatten().collect::<Vec<_>>()) }
         "-"(json: Jsonb, at: Int4) -> Jsonb { without_element(json, at) }
-        "#-"(json: Jsonb, path: TextList) -> Jsonb { changed(json, &path, Change::Delete) }
+        "#-"(json: Jsonb, path: TextList) -> Jsonb { edit_at_path(json, &path, PathEdit::Delete) }
         "jsonb_array_length"(json: Jsonb) -> Int4 {
             match json.kind() {
-                json::Kind::Array => json.len() as i32,
-                json::Kind::Object => return Err(invalid("cannot get array length of a non-array")),
+                json::JsonKind::Array => json.len() as i32,
+                json::JsonKind::Object => return Err(invalid("cannot get array length of a non-array")),
                 _ => return Err(invalid("cannot get array length of a scalar")),
             }
         }
@@ -277,19 +277,19 @@ pub(super) fn all() -> Vec<Overload> {
             out
         }
         "eddy_jsonb_padded"(json: Jsonb, path: TextList) -> Jsonb { padded(json, &path) }
-        "jsonb_set"(json: Jsonb, path: TextList, value: Jsonb) -> Jsonb { changed(json, &path, Change::Set { value, create: true }) }
-        "jsonb_set"(json: Jsonb, path: TextList, value: Jsonb, create: Bool) -> Jsonb { changed(json, &path, Change::Set { value, create }) }
+        "jsonb_set"(json: Jsonb, path: TextList, value: Jsonb) -> Jsonb { edit_at_path(json, &path, PathEdit::Set { value, create: true }) }
+        "jsonb_set"(json: Jsonb, path: TextList, value: Jsonb, create: Bool) -> Jsonb { edit_at_path(json, &path, PathEdit::Set { value, create }) }
         "eddy_jsonb_set_null"(json: Jsonb, path: TextList, create: Bool, treatment: Text) -> Jsonb {
             match treatment {
-                "use_json_null" => changed(json, &path, Change::Set { value: json::NULL, create }),
-                "delete_key" => changed(json, &path, Change::Delete),
+                "use_json_null" => edit_at_path(json, &path, PathEdit::Set { value: json::NULL, create }),
+                "delete_key" => edit_at_path(json, &path, PathEdit::Delete),
                 "return_target" => Ok(json.0.to_vec()),
                 "raise_exception" => Err(Error::user(SqlState::NULL_NOT_ALLOWED, "JSON value must not be null")),
                 _ => Err(invalid("null_value_treatment must be \"delete_key\", \"return_target\", \"use_json_null\", or \"raise_exception\"")),
             }
         }
-        "jsonb_insert"(json: Jsonb, path: TextList, value: Jsonb) -> Jsonb { changed(json, &path, Change::Insert { value, after: false }) }
-        "jsonb_insert"(json: Jsonb, path: TextList, value: Jsonb, after: Bool) -> Jsonb { changed(json, &path, Change::Insert { value, after }) }
+        "jsonb_insert"(json: Jsonb, path: TextList, value: Jsonb) -> Jsonb { edit_at_path(json, &path, PathEdit::Insert { value, after: false }) }
+        "jsonb_insert"(json: Jsonb, path: TextList, value: Jsonb, after: Bool) -> Jsonb { edit_at_path(json, &path, PathEdit::Insert { value, after }) }
         "jsonb_object"(pairs: TextList) -> Jsonb { object_of_pairs(&pairs) }
         "jsonb_object"(keys: TextList, values: TextList) -> Jsonb {
             if keys.len() != values.len() {
@@ -306,35 +306,35 @@ pub(super) fn all() -> Vec<Overload> {
         "eddy_jsonb_object_values_text"(json: Jsonb) -> TextList { json.fields().map(|(_, value)| to_text(value)).collect::<Vec<_>>() }
         "eddy_jsonb_object_keys"(json: Jsonb) -> TextList {
             match json.kind() {
-                json::Kind::Object => json.fields().map(|(key, _)| Some(key.to_owned())).collect::<Vec<_>>(),
-                json::Kind::Array => return Err(invalid("cannot call jsonb_object_keys on an array")),
+                json::JsonKind::Object => json.fields().map(|(key, _)| Some(key.to_owned())).collect::<Vec<_>>(),
+                json::JsonKind::Array => return Err(invalid("cannot call jsonb_object_keys on an array")),
                 _ => return Err(invalid("cannot call jsonb_object_keys on a scalar")),
             }
         }
     };
-    let jsonb = Returns::Type(Type::Jsonb);
+    let jsonb = ResultType::Type(ArgType::Jsonb);
     let new = |name, args, variadic, returns, kernel| Overload { name, args, variadic, returns, kernel };
     all.extend([
-        new("eddy_jsonb_object", &[Type::Any, Type::Any], false, jsonb, object_of_lists),
-        new("jsonb_build_array", &[Type::Any], true, jsonb, build_array),
+        new("eddy_jsonb_object", &[ArgType::Any, ArgType::Any], false, jsonb, object_of_lists),
+        new("jsonb_build_array", &[ArgType::Any], true, jsonb, build_array),
         new("jsonb_build_array", &[], false, jsonb, build_array),
-        new("jsonb_build_object", &[Type::Any], true, jsonb, build_object),
+        new("jsonb_build_object", &[ArgType::Any], true, jsonb, build_object),
         new("jsonb_build_object", &[], false, jsonb, build_object),
-        new("to_jsonb", &[Type::AnyElement], false, jsonb, to_jsonb),
-        new("array_to_json", &[Type::AnyArray], false, jsonb, to_jsonb),
-        new("row_to_json", &[Type::Any], false, jsonb, to_jsonb),
-        new("jsonb_extract_path", &[Type::Jsonb, Type::Text], true, jsonb, |call| {
+        new("to_jsonb", &[ArgType::AnyElement], false, jsonb, to_jsonb),
+        new("array_to_json", &[ArgType::AnyArray], false, jsonb, to_jsonb),
+        new("row_to_json", &[ArgType::Any], false, jsonb, to_jsonb),
+        new("jsonb_extract_path", &[ArgType::Jsonb, ArgType::Text], true, jsonb, |call| {
             let mut out = Jsonb::builder(call.rows);
             extract_path(call)?.into_iter().try_for_each(|found| Emit::<Jsonb>::emit(found, &mut out))?;
             Ok(Jsonb::finish(out))
         }),
-        new("jsonb_extract_path_text", &[Type::Jsonb, Type::Text], true, Returns::Type(Type::Text), |call| {
+        new("jsonb_extract_path_text", &[ArgType::Jsonb, ArgType::Text], true, ResultType::Type(ArgType::Text), |call| {
             let mut out = Text::builder(call.rows);
             extract_path(call)?.into_iter().try_for_each(|found| Emit::<Text>::emit(found.and_then(to_text), &mut out))?;
             Ok(Text::finish(out))
         }),
     ]);
-    let twins = TWINS
+    let twins = JSON_ALIASES
         .iter()
         .flat_map(|(jsonb, json)| all.iter().filter(|o| o.name == *jsonb).map(|o| Overload { name: json, ..*o }).collect::<Vec<_>>());
     let twins: Vec<Overload> = twins.collect();
@@ -343,7 +343,7 @@ pub(super) fn all() -> Vec<Overload> {
 }
 
 /// The `json_*` aliases of functions.
-const TWINS: [(&str, &str); 9] = [
+const JSON_ALIASES: [(&str, &str); 9] = [
     ("jsonb_array_length", "json_array_length"),
     ("jsonb_typeof", "json_typeof"),
     ("jsonb_strip_nulls", "json_strip_nulls"),

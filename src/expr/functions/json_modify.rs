@@ -15,11 +15,11 @@ pub(super) fn strings(list: &ArrayRef) -> impl Iterator<Item = Option<&str>> {
 /// An array filled with nulls up to the subscript that is about to be assigned.
 pub(super) fn padded(json: Json<'_>, path: &ArrayRef) -> Result<Vec<u8>> {
     let index = strings(path).next().flatten().and_then(|step| step.parse::<i64>().ok());
-    if let Some(index) = index.filter(|index| json.kind() == json::Kind::Array && *index < -(json.len() as i64)) {
+    if let Some(index) = index.filter(|index| json.kind() == json::JsonKind::Array && *index < -(json.len() as i64)) {
         return Err(invalid(format!("path element at position 1 is out of range: {index}")));
     }
     let index = index.and_then(|index| usize::try_from(index).ok());
-    let Some(index) = index.filter(|index| json.kind() == json::Kind::Array && *index > json.len()) else { return Ok(json.0.to_vec()) };
+    let Some(index) = index.filter(|index| json.kind() == json::JsonKind::Array && *index > json.len()) else { return Ok(json.0.to_vec()) };
     if index > super::containers::MAX_ELEMENTS {
         return Err(super::containers::too_large());
     }
@@ -30,28 +30,28 @@ pub(super) fn padded(json: Json<'_>, path: &ArrayRef) -> Result<Vec<u8>> {
 }
 
 pub(super) fn concat(left: Json<'_>, right: Json<'_>) -> Result<Vec<u8>> {
-    if left.kind() == json::Kind::Object && right.kind() == json::Kind::Object {
+    if left.kind() == json::JsonKind::Object && right.kind() == json::JsonKind::Object {
         let mut object = ObjectBuilder::default();
         left.fields().chain(right.fields()).for_each(|(key, value)| object.push(key, value));
         return object.finish();
     }
     let mut array = ArrayBuilder::default();
     for side in [left, right] {
-        if side.kind() == json::Kind::Array { side.elements().for_each(|e| array.push(e)) } else { array.push(side) }
+        if side.kind() == json::JsonKind::Array { side.elements().for_each(|e| array.push(e)) } else { array.push(side) }
     }
     array.finish()
 }
 
 pub(super) fn without_keys(json: Json<'_>, keys: &[&str]) -> Result<Vec<u8>> {
     match json.kind() {
-        json::Kind::Object => {
+        json::JsonKind::Object => {
             let mut object = ObjectBuilder::default();
             json.fields().filter(|(key, _)| !keys.contains(key)).for_each(|(key, value)| object.push(key, value));
             object.finish()
         }
-        json::Kind::Array => {
+        json::JsonKind::Array => {
             let mut array = ArrayBuilder::default();
-            json.elements().filter(|e| e.kind() != json::Kind::String || !keys.contains(&e.text())).for_each(|e| array.push(e));
+            json.elements().filter(|e| e.kind() != json::JsonKind::String || !keys.contains(&e.text())).for_each(|e| array.push(e));
             array.finish()
         }
         _ => Err(invalid("cannot delete from scalar")),
@@ -60,44 +60,44 @@ pub(super) fn without_keys(json: Json<'_>, keys: &[&str]) -> Result<Vec<u8>> {
 
 pub(super) fn without_element(json: Json<'_>, at: i32) -> Result<Vec<u8>> {
     match json.kind() {
-        json::Kind::Array => {
+        json::JsonKind::Array => {
             let at = if at < 0 { i64::from(at) + json.len() as i64 } else { at.into() };
             let mut array = ArrayBuilder::default();
             json.elements().enumerate().filter(|(i, _)| *i as i64 != at).for_each(|(_, e)| array.push(e));
             array.finish()
         }
-        json::Kind::Object => Err(invalid("cannot delete from object using integer index")),
+        json::JsonKind::Object => Err(invalid("cannot delete from object using integer index")),
         _ => Err(invalid("cannot delete from scalar")),
     }
 }
 
 /// The edit to apply at the end of a path.
 #[derive(Clone, Copy)]
-pub(super) enum Change<'a> {
+pub(super) enum PathEdit<'a> {
     Set { value: Json<'a>, create: bool },
     Insert { value: Json<'a>, after: bool },
     Delete,
 }
 
-pub(super) fn changed(json: Json<'_>, path: &ArrayRef, change: Change<'_>) -> Result<Vec<u8>> {
+pub(super) fn edit_at_path(json: Json<'_>, path: &ArrayRef, change: PathEdit<'_>) -> Result<Vec<u8>> {
     let steps: Vec<Option<&str>> = strings(path).collect();
-    if !matches!(json.kind(), json::Kind::Array | json::Kind::Object) {
-        return Err(invalid(if matches!(change, Change::Delete) { "cannot delete path in scalar" } else { "cannot set path in scalar" }));
+    if !matches!(json.kind(), json::JsonKind::Array | json::JsonKind::Object) {
+        return Err(invalid(if matches!(change, PathEdit::Delete) { "cannot delete path in scalar" } else { "cannot set path in scalar" }));
     }
-    let adds = matches!(change, Change::Set { create: true, .. } | Change::Insert { .. });
+    let adds = matches!(change, PathEdit::Set { create: true, .. } | PathEdit::Insert { .. });
     if steps.is_empty() || (json.is_empty() && !adds) {
         return Ok(json.0.to_vec());
     }
     let mut out = Vec::with_capacity(json.0.len() + 32);
-    follow(json, &steps, 1, change, &mut out)?;
+    apply_edit(json, &steps, 1, change, &mut out)?;
     Ok(out)
 }
 
-fn follow(json: Json<'_>, steps: &[Option<&str>], level: usize, change: Change<'_>, out: &mut Vec<u8>) -> Result<()> {
+fn apply_edit(json: Json<'_>, steps: &[Option<&str>], level: usize, change: PathEdit<'_>, out: &mut Vec<u8>) -> Result<()> {
     let is_last = steps.len() == 1;
     let step = steps[0].ok_or_else(|| Error::user(SqlState::NULL_NOT_ALLOWED, format!("path element at position {level} is null")))?;
     match json.kind() {
-        json::Kind::Object => {
+        json::JsonKind::Object => {
             let mut object = ObjectBuilder::default();
             let mut found = false;
             for (key, value) in json.fields() {
@@ -107,29 +107,29 @@ fn follow(json: Json<'_>, steps: &[Option<&str>], level: usize, change: Change<'
                 }
                 found = true;
                 match change {
-                    _ if !is_last => follow(value, &steps[1..], level + 1, change, object.value(key))?,
-                    Change::Set { value, .. } => object.push(key, value),
-                    Change::Insert { .. } => {
+                    _ if !is_last => apply_edit(value, &steps[1..], level + 1, change, object.value(key))?,
+                    PathEdit::Set { value, .. } => object.push(key, value),
+                    PathEdit::Insert { .. } => {
                         return Err(
                             invalid("cannot replace existing key").with_hint("Try using the function jsonb_set to replace key value.")
                         );
                     }
-                    Change::Delete => {}
+                    PathEdit::Delete => {}
                 }
             }
-            if let (false, true, Change::Set { value, create: true } | Change::Insert { value, .. }) = (found, is_last, change) {
+            if let (false, true, PathEdit::Set { value, create: true } | PathEdit::Insert { value, .. }) = (found, is_last, change) {
                 object.push(step, value);
             }
             object.write(out)
         }
-        json::Kind::Array => {
+        json::JsonKind::Array => {
             let count = json.len() as i64;
             let wrong = || Error::user(SqlState::INVALID_TEXT, format!("path element at position {level} is not an integer: \"{step}\""));
             let wanted: i64 = step.trim().parse().map_err(|_| wrong())?;
             let at = if wanted < 0 { wanted + count } else { wanted };
             let mut array = ArrayBuilder::default();
             let adds = match change {
-                Change::Set { value, create: true } | Change::Insert { value, .. } if is_last => Some(value),
+                PathEdit::Set { value, create: true } | PathEdit::Insert { value, .. } if is_last => Some(value),
                 _ => None,
             };
             if at < 0
@@ -144,15 +144,15 @@ fn follow(json: Json<'_>, steps: &[Option<&str>], level: usize, change: Change<'
                 }
                 match change {
                     _ if !is_last => {
-                        follow(element, &steps[1..], level + 1, change, array.entry())?;
+                        apply_edit(element, &steps[1..], level + 1, change, array.entry())?;
                         array.end_entry();
                     }
-                    Change::Set { value, .. } => array.push(value),
-                    Change::Insert { value, after } => {
+                    PathEdit::Set { value, .. } => array.push(value),
+                    PathEdit::Insert { value, after } => {
                         let both = if after { [element, value] } else { [value, element] };
                         both.into_iter().for_each(|e| array.push(e));
                     }
-                    Change::Delete => {}
+                    PathEdit::Delete => {}
                 }
             }
             if at >= count
@@ -171,14 +171,14 @@ fn follow(json: Json<'_>, steps: &[Option<&str>], level: usize, change: Change<'
 
 pub(super) fn without_nulls(json: Json<'_>, out: &mut Vec<u8>) -> Result<()> {
     match json.kind() {
-        json::Kind::Object => {
+        json::JsonKind::Object => {
             let mut object = ObjectBuilder::default();
-            for (key, value) in json.fields().filter(|(_, v)| v.kind() != json::Kind::Null) {
+            for (key, value) in json.fields().filter(|(_, v)| v.kind() != json::JsonKind::Null) {
                 without_nulls(value, object.value(key))?;
             }
             object.write(out)
         }
-        json::Kind::Array => {
+        json::JsonKind::Array => {
             let mut array = ArrayBuilder::default();
             for element in json.elements() {
                 without_nulls(element, array.entry())?;
@@ -200,22 +200,22 @@ mod tests {
     use eddyline_types::json::print;
     use std::sync::Arc;
 
-    fn apply(text: &str, path: &[&str], change: impl Fn(Json<'static>) -> Change<'static>) -> Result<String> {
+    fn apply(text: &str, path: &[&str], change: impl Fn(Json<'static>) -> PathEdit<'static>) -> Result<String> {
         let new: &'static [u8] = json::parse("9").unwrap().leak();
         let path: ArrayRef = Arc::new(StringArray::from(path.to_vec()));
-        changed(Json(&json::parse(text).unwrap()), &path, change(Json(new))).map(|bytes| print::text(Json(&bytes)))
+        edit_at_path(Json(&json::parse(text).unwrap()), &path, change(Json(new))).map(|bytes| print::text(Json(&bytes)))
     }
 
     #[test]
     fn paths_are_changed_as_in_postgres() {
-        let set = |value| Change::Set { value, create: true };
-        let insert = |value| Change::Insert { value, after: true };
+        let set = |value| PathEdit::Set { value, create: true };
+        let insert = |value| PathEdit::Insert { value, after: true };
         assert_eq!(apply("{\"a\": [1, 2]}", &["a", "-1"], set).unwrap(), "{\"a\": [1, 9]}");
         assert_eq!(apply("{\"a\": [1, 2]}", &["a", "7"], set).unwrap(), "{\"a\": [1, 2, 9]}");
         assert_eq!(apply("{\"a\": 1}", &["b"], set).unwrap(), "{\"a\": 1, \"b\": 9}");
         assert_eq!(apply("{\"a\": 1}", &["b", "c"], set).unwrap(), "{\"a\": 1}");
         assert_eq!(apply("[1, 2]", &["0"], insert).unwrap(), "[1, 9, 2]");
-        assert_eq!(apply("{\"a\": [1, {\"b\": 2}]}", &["a", "1", "b"], |_| Change::Delete).unwrap(), "{\"a\": [1, {}]}");
+        assert_eq!(apply("{\"a\": [1, {\"b\": 2}]}", &["a", "1", "b"], |_| PathEdit::Delete).unwrap(), "{\"a\": [1, {}]}");
         assert!(apply("{\"a\": 1}", &["a"], insert).is_err() && apply("1", &["a"], set).is_err() && apply("[1]", &["x"], set).is_err());
     }
 

@@ -1,6 +1,6 @@
 //! Vectorizes scalar functions: typed column readers and builders, and the macro that generates the row loop.
 
-use super::types::Type;
+use super::types::ArgType;
 use arrow::array::*;
 use arrow::datatypes::*;
 use eddyline_types::json::Json;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// Arguments of a call, all of the types that the signature names.
 #[derive(Debug)]
-pub struct Call<'a> {
+pub struct KernelCall<'a> {
     /// One array per argument. A constant has length 1.
     pub args: Vec<ArrayRef>,
     /// Rows of the result.
@@ -19,7 +19,7 @@ pub struct Call<'a> {
     pub result: &'a DataType,
 }
 
-impl Call<'_> {
+impl KernelCall<'_> {
     /// The row of an argument that belongs to a row of the result.
     pub fn at(&self, argument: usize, row: usize) -> usize {
         if self.args[argument].len() == 1 { 0 } else { row }
@@ -32,9 +32,9 @@ impl Call<'_> {
 }
 
 /// A SQL type that kernels read and write.
-pub trait Kind {
+pub trait KernelType {
     /// The corresponding signature type.
-    const TYPE: Type;
+    const TYPE: ArgType;
     /// Whether a value can have any size.
     const IS_VARIABLE: bool = false;
     /// A value.
@@ -56,12 +56,12 @@ pub trait Kind {
 }
 
 /// A return value of a function body: a plain value, an `Option` or a `Result`.
-pub trait Emit<K: Kind> {
+pub trait Emit<K: KernelType> {
     /// Appends it.
     fn emit(self, out: &mut K::Builder) -> Result<()>;
 }
 
-impl<K: Kind, T: Emit<K>> Emit<K> for Option<T> {
+impl<K: KernelType, T: Emit<K>> Emit<K> for Option<T> {
     fn emit(self, out: &mut K::Builder) -> Result<()> {
         match self {
             Some(value) => value.emit(out),
@@ -73,7 +73,7 @@ impl<K: Kind, T: Emit<K>> Emit<K> for Option<T> {
     }
 }
 
-impl<K: Kind, T: Emit<K>> Emit<K> for Result<T, Error> {
+impl<K: KernelType, T: Emit<K>> Emit<K> for Result<T, Error> {
     fn emit(self, out: &mut K::Builder) -> Result<()> {
         self?.emit(out)
     }
@@ -85,8 +85,8 @@ macro_rules! primitives {
             #[derive(Debug)]
             pub struct $kind;
 
-            impl Kind for $kind {
-                const TYPE: Type = Type::$kind;
+            impl KernelType for $kind {
+                const TYPE: ArgType = ArgType::$kind;
                 type Item<'a> = $native;
                 type Column<'a> = &'a [$native];
                 type Builder = PrimitiveBuilder<$arrow>;
@@ -142,8 +142,8 @@ macro_rules! variable {
             #[derive(Debug)]
             pub struct $kind;
 
-            impl Kind for $kind {
-                const TYPE: Type = Type::$kind;
+            impl KernelType for $kind {
+                const TYPE: ArgType = ArgType::$kind;
                 const IS_VARIABLE: bool = true;
                 type Item<'a> = $item;
                 type Column<'a> = &'a $array;
@@ -198,8 +198,8 @@ impl Emit<Jsonb> for Json<'_> {
 #[derive(Debug)]
 pub struct Bool;
 
-impl Kind for Bool {
-    const TYPE: Type = Type::Bool;
+impl KernelType for Bool {
+    const TYPE: ArgType = ArgType::Bool;
     type Item<'a> = bool;
     type Column<'a> = &'a BooleanArray;
     type Builder = BooleanBuilder;
@@ -236,8 +236,8 @@ impl Emit<Bool> for bool {
 #[derive(Debug)]
 pub struct Uuid;
 
-impl Kind for Uuid {
-    const TYPE: Type = Type::Uuid;
+impl KernelType for Uuid {
+    const TYPE: ArgType = ArgType::Uuid;
     type Item<'a> = &'a [u8];
     type Column<'a> = &'a FixedSizeBinaryArray;
     type Builder = FixedSizeBinaryBuilder;
@@ -276,12 +276,12 @@ macro_rules! lists {
             #[derive(Debug)]
             pub struct $kind;
 
-            impl Kind for $kind {
-                const TYPE: Type = Type::List(&Type::$element);
+            impl KernelType for $kind {
+                const TYPE: ArgType = ArgType::List(&ArgType::$element);
                 const IS_VARIABLE: bool = true;
                 type Item<'a> = ArrayRef;
                 type Column<'a> = &'a ListArray;
-                type Builder = ListBuilder<<$element as Kind>::Builder>;
+                type Builder = ListBuilder<<$element as KernelType>::Builder>;
 
                 fn column(array: &ArrayRef) -> &ListArray {
                     array.as_list()
@@ -292,7 +292,7 @@ macro_rules! lists {
                 }
 
                 fn builder(rows: usize) -> Self::Builder {
-                    ListBuilder::new(<$element as Kind>::builder(rows))
+                    ListBuilder::new(<$element as KernelType>::builder(rows))
                 }
 
                 fn null(builder: &mut Self::Builder) {
@@ -305,7 +305,7 @@ macro_rules! lists {
             }
 
             impl Emit<$kind> for Vec<$item> {
-                fn emit(self, out: &mut <$kind as Kind>::Builder) -> Result<()> {
+                fn emit(self, out: &mut <$kind as KernelType>::Builder) -> Result<()> {
                     for value in self {
                         Emit::<$element>::emit(value, out.values())?;
                     }
@@ -329,34 +329,34 @@ macro_rules! functions {
         vec![$(
             $crate::functions::Overload {
                 name: $name,
-                args: &[$(<$kind as $crate::functions::kernel::Kind>::TYPE),*],
+                args: &[$(<$kind as $crate::functions::kernel::KernelType>::TYPE),*],
                 variadic: false,
-                returns: $crate::functions::Returns::Type(<$out as $crate::functions::kernel::Kind>::TYPE),
+                returns: $crate::functions::ResultType::Type(<$out as $crate::functions::kernel::KernelType>::TYPE),
                 kernel: |call| {
                     #[allow(unused_imports)]
-                    use $crate::functions::kernel::{Emit, Kind};
+                    use $crate::functions::kernel::{Emit, KernelType};
                     let rows = call.rows;
                     #[allow(unused_mut)]
                     let mut arguments = call.args.iter();
                     $(let $arg = {
                         let array = arguments.next().expect("as many arguments as the signature has");
-                        (<$kind as Kind>::column(array), array, array.len() == 1)
+                        (<$kind as KernelType>::column(array), array, array.len() == 1)
                     };)*
                     let _ = arguments;
-                    let mut out = <$out as Kind>::builder(rows);
+                    let mut out = <$out as KernelType>::builder(rows);
                     for _row in 0..rows {
                         if false $(|| $arg.1.is_null(if $arg.2 { 0 } else { _row }))* {
-                            <$out as Kind>::null(&mut out);
+                            <$out as KernelType>::null(&mut out);
                             continue;
                         }
-                        $(let $arg = <$kind as Kind>::get(&$arg.0, if $arg.2 { 0 } else { _row });)*
+                        $(let $arg = <$kind as KernelType>::get(&$arg.0, if $arg.2 { 0 } else { _row });)*
                         let body = || -> eddyline_types::Result<_> { Ok($body) };
                         Emit::<$out>::emit(body(), &mut out)?;
-                        if <$out as Kind>::IS_VARIABLE {
+                        if <$out as KernelType>::IS_VARIABLE {
                             $crate::memory::check()?;
                         }
                     }
-                    Ok(<$out as Kind>::finish(out))
+                    Ok(<$out as KernelType>::finish(out))
                 },
             }
         ),*]

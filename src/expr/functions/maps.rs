@@ -4,9 +4,9 @@
 
 use super::arrays::{elements, number, range};
 use super::containers::{column, lists};
-use super::kernel::Call;
-use super::types::Type;
-use super::{Overload, Returns};
+use super::kernel::KernelCall;
+use super::types::ArgType;
+use super::{Overload, ResultType};
 use arrow::array::{ArrayRef, AsArray, ListArray, StructArray, UInt32Array};
 use arrow::compute::take;
 use arrow::datatypes::Field;
@@ -14,7 +14,7 @@ use eddyline_types::{Error, Result, SqlState, map};
 use std::sync::Arc;
 
 /// Builds maps. The arguments are the keys, the values, and whether a duplicate key replaces the earlier one.
-fn build(call: &Call<'_>) -> Result<ArrayRef> {
+fn build(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let (mut keys, mut values, mut lengths) = (Vec::new(), Vec::new(), Vec::new());
     for row in 0..call.rows {
         crate::memory::check()?;
@@ -34,16 +34,16 @@ fn build(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 /// The keys (0) or values (1) of a map, as an array.
-fn part(call: &Call<'_>) -> Result<ArrayRef> {
+fn part(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let (_, offsets, pairs, nulls) = column(call, 1)?.as_list::<i32>().clone().into_parts();
     let part = pairs.as_struct().column(number(call, 2, 0) as usize).clone();
     Ok(Arc::new(ListArray::try_new(Arc::new(Field::new_list_field(part.data_type().clone(), true)), offsets, part, nulls)?))
 }
 
 pub(super) fn all() -> Vec<Overload> {
-    use Type::{Any, Bool, Int4};
+    use ArgType::{Any, Bool, Int4};
     vec![
-        Overload { name: "eddy_map", args: &[Any, Any, Any, Bool], variadic: false, returns: Returns::Like, kernel: build },
-        Overload { name: "eddy_map_part", args: &[Any, Any, Int4], variadic: false, returns: Returns::Like, kernel: part },
+        Overload { name: "eddy_map", args: &[Any, Any, Any, Bool], variadic: false, returns: ResultType::Like, kernel: build },
+        Overload { name: "eddy_map_part", args: &[Any, Any, Int4], variadic: false, returns: ResultType::Like, kernel: part },
     ]
 }

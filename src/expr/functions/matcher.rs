@@ -11,7 +11,7 @@ const MAX_BYTES: usize = 16 << 20;
 
 pub(super) type Captures<'t> = fancy_regex::Captures<'t, str>;
 
-pub(super) struct Matcher {
+pub(super) struct RegexMatcher {
     /// Takes the first alternative that matches.
     first: Regex,
     /// Takes the longest, as PostgreSQL does. Only for greedy patterns with alternatives.
@@ -27,11 +27,11 @@ fn failure(error: fancy_regex::Error) -> Error {
     Error::user(SqlState("2201B"), message)
 }
 
-impl Matcher {
-    pub fn new(pattern: &str, options: &mut RegexBuilder) -> Result<Matcher> {
+impl RegexMatcher {
+    pub fn new(pattern: &str, options: &mut RegexBuilder) -> Result<RegexMatcher> {
         let first = options.backtrack_limit(MAX_STEPS).delegate_size_limit(MAX_BYTES).build().map_err(failure)?;
         let prefers_longest = pattern.contains('|') && !["*?", "+?", "??", "}?"].iter().any(|lazy| pattern.contains(lazy));
-        Ok(Matcher { first, longest: prefers_longest.then(|| options.leftmost_longest(true).build()).transpose().map_err(failure)? })
+        Ok(RegexMatcher { first, longest: prefers_longest.then(|| options.leftmost_longest(true).build()).transpose().map_err(failure)? })
     }
 
     pub fn is_match(&self, text: &str) -> Result<bool> {

@@ -26,6 +26,8 @@ mod math;
 mod networks;
 mod numerics;
 mod parse_times;
+#[cfg(test)]
+mod reference;
 mod regexes;
 mod series;
 mod text;
@@ -51,18 +53,18 @@ use datafusion::logical_expr::{
 };
 use datafusion::scalar::ScalarValue;
 use eddyline_types::{Error, Result};
-use kernel::Call;
-use resolve::{Choice, resolve};
+use kernel::KernelCall;
+use resolve::{ResolvedCall, resolve};
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
-use types::Type;
+use types::ArgType;
 
 /// The type of a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Returns {
+pub enum ResultType {
     /// A fixed type.
-    Type(Type),
+    Type(ArgType),
     /// That of the call's `anyelement`.
     Element,
     /// That of the call's `anyarray`.
@@ -79,13 +81,13 @@ pub struct Overload {
     /// The function name or operator symbol.
     pub name: &'static str,
     /// Types of the parameters.
-    pub args: &'static [Type],
+    pub args: &'static [ArgType],
     /// The last parameter may be repeated.
     pub variadic: bool,
     /// The result's type.
-    pub returns: Returns,
+    pub returns: ResultType,
     /// The function over columns.
-    pub kernel: fn(&Call<'_>) -> Result<ArrayRef>,
+    pub kernel: fn(&KernelCall<'_>) -> Result<ArrayRef>,
 }
 
 impl std::fmt::Debug for Overload {
@@ -102,11 +104,11 @@ impl Overload {
             last.push_str(", ...");
         }
         let result = match self.returns {
-            Returns::Type(of) => of.name(),
-            Returns::Element => Type::AnyElement.name(),
-            Returns::List => Type::AnyArray.name(),
-            Returns::Numbered => "record[]".into(),
-            Returns::Like => args.first().cloned().unwrap_or_default(),
+            ResultType::Type(of) => of.name(),
+            ResultType::Element => ArgType::AnyElement.name(),
+            ResultType::List => ArgType::AnyArray.name(),
+            ResultType::Numbered => "record[]".into(),
+            ResultType::Like => args.first().cloned().unwrap_or_default(),
         };
         match (self.name.starts_with(|c: char| c.is_alphabetic()), args.as_slice()) {
             (false, [left, right]) => format!("{left} {} {right} -> {result}", self.name),
@@ -137,7 +139,7 @@ static BY_NAME: LazyLock<BTreeMap<&'static str, Arc<ScalarUDF>>> = LazyLock::new
     for overload in chapters().into_iter().flat_map(|(_, all)| all) {
         found.entry(overload.name).or_default().push(overload);
     }
-    found.into_iter().map(|(name, overloads)| (name, Arc::new(ScalarUDF::from(Function::new(name, overloads))))).collect()
+    found.into_iter().map(|(name, overloads)| (name, Arc::new(ScalarUDF::from(OverloadedFunction::new(name, overloads))))).collect()
 });
 
 /// All functions.
@@ -152,12 +154,12 @@ pub fn find(name: &str) -> Option<Arc<ScalarUDF>> {
 
 /// Whether a function is one of the registry.
 pub fn is_registered(function: &ScalarUDF) -> bool {
-    function.inner().downcast_ref::<Function>().is_some()
+    function.inner().downcast_ref::<OverloadedFunction>().is_some()
 }
 
 /// Resolves a call; `None`: the function is not in this registry. An argument of type `Null` is an untyped literal or parameter.
-pub fn resolve_call<'f>(function: &'f ScalarUDF, args: &[DataType]) -> Option<Result<Choice<'f>>> {
-    let function = function.inner().downcast_ref::<Function>()?;
+pub fn resolve_call<'f>(function: &'f ScalarUDF, args: &[DataType]) -> Option<Result<ResolvedCall<'f>>> {
+    let function = function.inner().downcast_ref::<OverloadedFunction>()?;
     Some(resolve(function.name.trim_start_matches("eddy_"), &function.overloads, args))
 }
 
@@ -165,26 +167,26 @@ pub fn resolve_call<'f>(function: &'f ScalarUDF, args: &[DataType]) -> Option<Re
 pub fn evaluate(name: &str, args: Vec<ArrayRef>) -> Result<ArrayRef> {
     let rows = args.first().map_or(0, |first| first.len());
     let args: Vec<ColumnarValue> = args.into_iter().map(ColumnarValue::Array).collect();
-    Function::named(name)?.call(&args, rows)
+    OverloadedFunction::named(name)?.call(&args, rows)
 }
 
 /// One name, with all its signatures.
 #[derive(Debug)]
-struct Function {
+struct OverloadedFunction {
     name: &'static str,
     overloads: Vec<Overload>,
     signature: Signature,
 }
 
-impl PartialEq for Function {
+impl PartialEq for OverloadedFunction {
     fn eq(&self, other: &Self) -> bool {
         self.name == other.name
     }
 }
 
-impl Eq for Function {}
+impl Eq for OverloadedFunction {}
 
-impl Hash for Function {
+impl Hash for OverloadedFunction {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.name.hash(state);
     }
@@ -197,15 +199,15 @@ fn external(error: Error) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
-impl Function {
+impl OverloadedFunction {
     fn new(name: &'static str, overloads: Vec<Overload>) -> Self {
         let volatility = if VOLATILE.contains(&name) { Volatility::Volatile } else { Volatility::Immutable };
         let forms = vec![TypeSignature::VariadicAny, TypeSignature::Nullary];
-        Function { name, overloads, signature: Signature::one_of(forms, volatility) }
+        OverloadedFunction { name, overloads, signature: Signature::one_of(forms, volatility) }
     }
 
     /// In plans of older versions a call may have wider types than the signature.
-    fn choose(&self, args: &[DataType]) -> Result<Choice<'_>> {
+    fn choose(&self, args: &[DataType]) -> Result<ResolvedCall<'_>> {
         fn narrow(of: &DataType) -> DataType {
             match of {
                 DataType::Int64 => DataType::Int32,
@@ -218,7 +220,7 @@ impl Function {
     }
 }
 
-impl ScalarUDFImpl for Function {
+impl ScalarUDFImpl for OverloadedFunction {
     fn name(&self) -> &str {
         self.name
     }
@@ -256,13 +258,16 @@ impl ScalarUDFImpl for Function {
     }
 }
 
-impl Function {
-    fn named(name: &str) -> Result<&'static Function> {
-        BY_NAME.get(name).and_then(|function| function.inner().downcast_ref::<Function>()).ok_or_else(|| resolve::unknown(name, &[]))
+impl OverloadedFunction {
+    fn named(name: &str) -> Result<&'static OverloadedFunction> {
+        BY_NAME
+            .get(name)
+            .and_then(|function| function.inner().downcast_ref::<OverloadedFunction>())
+            .ok_or_else(|| resolve::unknown(name, &[]))
     }
 
     /// Resolves the overload and casts the arguments to its types. A constant has one row.
-    fn arguments(&self, args: &[ColumnarValue]) -> Result<(Choice<'_>, Vec<ArrayRef>)> {
+    fn arguments(&self, args: &[ColumnarValue]) -> Result<(ResolvedCall<'_>, Vec<ArrayRef>)> {
         let types: Vec<DataType> = args.iter().map(ColumnarValue::data_type).collect();
         let choice = self.choose(&types)?;
         let arrays = args.iter().zip(&choice.args).map(|(value, to)| {
@@ -278,7 +283,7 @@ impl Function {
 
     fn call(&self, args: &[ColumnarValue], rows: usize) -> Result<ArrayRef> {
         let (choice, args) = self.arguments(args)?;
-        let call = Call { args, rows, result: &choice.result };
+        let call = KernelCall { args, rows, result: &choice.result };
         let array = memory::within(memory::allowance(rows), || (choice.overload.kernel)(&call))?;
         memory::check()?;
         debug_assert_eq!(array.len(), rows, "{}", self.name);

@@ -1,8 +1,8 @@
 //! NUMERIC functions. As in PostgreSQL, roots, exponentials and logarithms have 16 significant digits, or the scale of their arguments.
 
-use super::kernel::{Call, Int4, Int8, Numeric, functions};
-use super::types::Type;
-use super::{Overload, Returns};
+use super::kernel::{Int4, Int8, KernelCall, Numeric, functions};
+use super::types::ArgType;
+use super::{Overload, ResultType};
 use crate::assignment::assign;
 use crate::operators::numeric::{
     SCALE, checked, divide, divide_rounded, first_group, multiply, overflow, pow10, power, rounded, to_double, trimmed, whole_root,
@@ -15,7 +15,7 @@ use arrow::error::ArrowError;
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
-fn ours(error: ArrowError) -> Error {
+fn numeric_error(error: ArrowError) -> Error {
     match error {
         ArrowError::ArithmeticOverflow(_) => Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "value overflows numeric format"),
         other => crate::errors::from_arrow(other),
@@ -112,13 +112,13 @@ fn sqrt(value: i256) -> Result<i256> {
 
 fn natural(value: i256) -> Result<i256> {
     let value = positive(value)?;
-    Ok(rounded(ln(value).map_err(ours)?, digits(16 - logarithm_weight(value), &[value])))
+    Ok(rounded(ln(value).map_err(numeric_error)?, digits(16 - logarithm_weight(value), &[value])))
 }
 
 fn log(base: i256, value: i256) -> Result<i256> {
     let (base, value) = (positive(base)?, positive(value)?);
     let wanted = digits(16 - logarithm_weight(value) + logarithm_weight(base), &[base, value]);
-    let (above, below) = (ln(value).map_err(ours)?, ln(base).map_err(ours)?);
+    let (above, below) = (ln(value).map_err(numeric_error)?, ln(base).map_err(numeric_error)?);
     if below == i256::ZERO {
         return Err(Error::user(SqlState::DIVISION_BY_ZERO, "division by zero"));
     }
@@ -137,14 +137,14 @@ fn raised(base: i256, exponent: i256) -> Result<i256> {
     if base == i256::ZERO && exponent > i256::ZERO {
         return Ok(base);
     }
-    power(base, exponent).map_err(ours)
+    power(base, exponent).map_err(numeric_error)
 }
 
 fn whole_quotient(a: i256, b: i256) -> Result<i256> {
     if b == i256::ZERO {
         return Err(Error::user(SqlState::DIVISION_BY_ZERO, "division by zero"));
     }
-    a.wrapping_div(b).checked_mul(one()).and_then(|v| checked(v).ok()).ok_or_else(|| ours(overflow()))
+    a.wrapping_div(b).checked_mul(one()).and_then(|v| checked(v).ok()).ok_or_else(|| numeric_error(overflow()))
 }
 
 fn gcd(a: i256, b: i256) -> i256 {
@@ -160,10 +160,10 @@ fn factorial(of: i64) -> Result<i256> {
         return Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "factorial of a negative number is undefined"));
     }
     if of > 33 {
-        return Err(ours(overflow()));
+        return Err(numeric_error(overflow()));
     }
     let value = (2..=i128::from(of)).fold(i256::ONE, |value, n| value.wrapping_mul(i256::from_i128(n)));
-    value.checked_mul(one()).ok_or_else(|| ours(overflow())).and_then(|v| checked(v).map_err(ours))
+    value.checked_mul(one()).ok_or_else(|| numeric_error(overflow())).and_then(|v| checked(v).map_err(numeric_error))
 }
 
 fn width_bucket(value: i256, low: i256, high: i256, count: i32) -> Result<i32> {
@@ -182,19 +182,19 @@ fn width_bucket(value: i256, low: i256, high: i256, count: i32) -> Result<i32> {
     if distance >= span {
         return count.checked_add(1).ok_or_else(|| Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "integer out of range"));
     }
-    let place = distance.checked_mul(i256::from_i128(count.into())).ok_or_else(|| ours(overflow()))?.wrapping_div(span);
+    let place = distance.checked_mul(i256::from_i128(count.into())).ok_or_else(|| numeric_error(overflow()))?.wrapping_div(span);
     Ok(place.to_i128().unwrap_or_default() as i32 + 1)
 }
 
 /// Applies a function that preserves its argument's type.
-fn like(call: &Call<'_>, value: impl Fn(i256) -> i256) -> Result<ArrayRef> {
+fn like(call: &KernelCall<'_>, value: impl Fn(i256) -> i256) -> Result<ArrayRef> {
     let values = assign(&call.args[0], &NUMERIC)?;
     let changed: Decimal256Array = values.as_primitive::<Decimal256Type>().unary(value);
     assign(&(Arc::new(changed.with_data_type(NUMERIC)) as ArrayRef), call.result)
 }
 
 /// The display scale of the argument.
-fn shown_digits(call: &Call<'_>) -> Result<ArrayRef> {
+fn shown_digits(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let digits = |row: usize| -> Result<Option<i32>> {
         if call.is_null(0, row) {
             return Ok(None);
@@ -213,7 +213,7 @@ pub(super) fn all() -> Vec<Overload> {
         "sqrt"(a: Numeric) -> Numeric { sqrt(a) }
         "exp"(a: Numeric) -> Numeric {
             let before = (to_double(a) / std::f64::consts::LN_10).clamp(-60.0, 60.0) as i32;
-            rounded(exp(a).map_err(ours)?, digits(16 - before, &[a]))
+            rounded(exp(a).map_err(numeric_error)?, digits(16 - before, &[a]))
         }
         "ln"(a: Numeric) -> Numeric { natural(a) }
         "log"(a: Numeric) -> Numeric { log(one().wrapping_mul(i256::from_i128(10)), a) }
@@ -228,16 +228,16 @@ pub(super) fn all() -> Vec<Overload> {
                 return Ok(i256::ZERO);
             }
             let parts = a.wrapping_abs().wrapping_div(gcd(a, b));
-            parts.checked_mul(b.wrapping_abs()).and_then(|v| checked(v).ok()).ok_or_else(|| ours(overflow()))?
+            parts.checked_mul(b.wrapping_abs()).and_then(|v| checked(v).ok()).ok_or_else(|| numeric_error(overflow()))?
         }
         "factorial"(of: Int8) -> Numeric { factorial(of) }
         "min_scale"(a: Numeric) -> Int4 { trimmed(a).1 as i32 }
         "trim_scale"(a: Numeric) -> Numeric { a }
         "width_bucket"(value: Numeric, low: Numeric, high: Numeric, count: Int4) -> Int4 { width_bucket(value, low, high, count) }
     };
-    let shaped = |name, returns, kernel| Overload { name, args: &[Type::Decimal], variadic: false, returns, kernel };
-    all.push(shaped("abs", Returns::Like, |call| like(call, i256::wrapping_abs)));
-    all.push(shaped("scale", Returns::Type(Type::Int4), shown_digits));
+    let shaped = |name, returns, kernel| Overload { name, args: &[ArgType::Decimal], variadic: false, returns, kernel };
+    all.push(shaped("abs", ResultType::Like, |call| like(call, i256::wrapping_abs)));
+    all.push(shaped("scale", ResultType::Type(ArgType::Int4), shown_digits));
     all
 }
 

@@ -2,14 +2,14 @@
 
 use super::Overload;
 use super::kernel::{Date, Text, Timestamptz, functions};
-use super::time_template::{DAY, DAYS, Item, MONTHS, ROMAN, SECOND, first_day, template};
+use super::time_template::{DAY, DAYS, MONTHS, ROMAN, SECOND, TimeToken, first_day, template};
 use eddyline_types::time_parse::days_from_civil;
 use eddyline_types::time_zone::Zone;
 use eddyline_types::{Error, Result, SqlState};
 
 /// The fields found in an input string.
 #[derive(Default)]
-struct Found {
+struct ParsedTimeFields {
     year: Option<i64>,
     iso_year: Option<i64>,
     century: Option<i64>,
@@ -54,9 +54,9 @@ fn width(name: &str) -> usize {
     }
 }
 
-fn is_number(item: Option<&Item>) -> bool {
+fn is_number(item: Option<&TimeToken>) -> bool {
     match item {
-        Some(Item::Field { name, .. }) => {
+        Some(TimeToken::Field { name, .. }) => {
             !name.contains('.')
                 && !matches!(
                     *name,
@@ -77,7 +77,7 @@ fn is_number(item: Option<&Item>) -> bool {
                         | "OF"
                 )
         }
-        Some(Item::Text(text)) => text.starts_with(|c: char| c.is_ascii_digit()),
+        Some(TimeToken::Text(text)) => text.starts_with(|c: char| c.is_ascii_digit()),
         None => false,
     }
 }
@@ -95,12 +95,12 @@ fn one_of(rest: &mut &str, words: &[&str], letters: Option<usize>, name: &str) -
         .with_detail("The given value did not match any of the allowed values for this field."))
 }
 
-fn read(text: &str, items: &[Item]) -> Result<Found> {
-    let mut found = Found::default();
+fn read(text: &str, items: &[TimeToken]) -> Result<ParsedTimeFields> {
+    let mut found = ParsedTimeFields::default();
     let mut rest = text.trim_start();
     for (i, item) in items.iter().enumerate() {
         let (name, plain, th) = match item {
-            Item::Text(text) => {
+            TimeToken::Text(text) => {
                 for c in text.chars() {
                     if c.is_whitespace() || c.is_ascii_punctuation() {
                         // Any separator or white space matches a separator of the template.
@@ -115,7 +115,7 @@ fn read(text: &str, items: &[Item]) -> Result<Found> {
                 }
                 continue;
             }
-            Item::Field { name, plain, ordinal, .. } => (*name, *plain, ordinal.is_some()),
+            TimeToken::Field { name, plain, ordinal, .. } => (*name, *plain, ordinal.is_some()),
         };
         rest = rest.trim_start();
         if rest.is_empty() {
@@ -215,7 +215,7 @@ pub(super) fn read_whole(text: &str, pattern: &str) -> Result<TemplateValue> {
     if found.is_partial {
         return Err(invalid(format!("input string \"{text}\" does not match the datetime format")));
     }
-    let has = |test: &dyn Fn(&str) -> bool| items.iter().any(|item| matches!(item, Item::Field { name, .. } if test(name)));
+    let has = |test: &dyn Fn(&str) -> bool| items.iter().any(|item| matches!(item, TimeToken::Field { name, .. } if test(name)));
     let is_time = |name: &str| ["HH", "MI", "SS", "MS", "US", "FF", "AM", "PM", "A.M", "P.M"].iter().any(|start| name.starts_with(start));
     Ok(TemplateValue {
         has_date: has(&|name| !is_time(name) && !name.starts_with("TZ")),
@@ -225,11 +225,11 @@ pub(super) fn read_whole(text: &str, pattern: &str) -> Result<TemplateValue> {
     })
 }
 
-fn is_signed(item: Option<&Item>) -> bool {
-    matches!(item, Some(Item::Field { name: "TZH", .. }))
+fn is_signed(item: Option<&TimeToken>) -> bool {
+    matches!(item, Some(TimeToken::Field { name: "TZH", .. }))
 }
 
-impl Found {
+impl ParsedTimeFields {
     fn take(&mut self, name: &str, value: i64, digits: usize) {
         // A short year means the one nearest to 2020.
         let full = |value: i64, digits: usize| match digits {
@@ -355,7 +355,7 @@ pub(super) fn all() -> Vec<Overload> {
         "eddy_to_timestamp"(text: Text, pattern: Text, zone: Text) -> Timestamptz {
             let items = template(pattern);
             let time = read(text, &items)?.moment(text)?;
-            if items.iter().any(|item| matches!(item, Item::Field { name: "TZH", .. })) { time } else { Zone::named(zone)?.to_instant(time) }
+            if items.iter().any(|item| matches!(item, TimeToken::Field { name: "TZH", .. })) { time } else { Zone::named(zone)?.to_instant(time) }
         }
         "to_date"(text: Text, pattern: Text) -> Date {
             i32::try_from(read(text, &template(pattern))?.days(text)?).map_err(|_| super::dates::out_of_range("date"))

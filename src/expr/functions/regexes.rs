@@ -2,10 +2,10 @@
 //!
 //! Postgres' advanced expressions are translated into the syntax of [`fancy_regex`].
 
-use super::kernel::{Bool, Call, Int4, Text, TextList, functions};
-use super::matcher::{Captures, Matcher};
-use super::types::Type;
-use super::{Overload, Returns};
+use super::kernel::{Bool, Int4, KernelCall, Text, TextList, functions};
+use super::matcher::{Captures, RegexMatcher};
+use super::types::ArgType;
+use super::{Overload, ResultType};
 use arrow::array::{ArrayRef, AsArray, ListBuilder, StringBuilder};
 use eddyline_types::{Error, Result, SqlState};
 use fancy_regex::RegexBuilder;
@@ -15,11 +15,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 /// Compiled patterns cached per thread.
-const KEPT: usize = 64;
+const CACHE_CAPACITY: usize = 64;
 
 /// A parsed flags argument.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Flags {
+struct RegexFlags {
     all: bool,
     any_case: bool,
     /// Newline-sensitive matching for `.`, `^` and `$`.
@@ -32,8 +32,8 @@ struct Flags {
     literal: bool,
 }
 
-fn flags(letters: &str) -> Result<Flags> {
-    let mut found = Flags::default();
+fn flags(letters: &str) -> Result<RegexFlags> {
+    let mut found = RegexFlags::default();
     for letter in letters.chars() {
         match letter {
             'g' => found.all = true,
@@ -153,18 +153,18 @@ fn bracket(text: &str, out: &mut String) {
 }
 
 #[derive(Default)]
-struct Compiled {
+struct RegexCache {
     /// Most calls have one pattern for all rows.
-    last: Option<(String, Flags, Rc<Matcher>)>,
-    all: HashMap<(String, Flags), Rc<Matcher>>,
+    last: Option<(String, RegexFlags, Rc<RegexMatcher>)>,
+    all: HashMap<(String, RegexFlags), Rc<RegexMatcher>>,
 }
 
 thread_local! {
-    static COMPILED: RefCell<Compiled> = RefCell::default();
+    static COMPILED: RefCell<RegexCache> = RefCell::default();
 }
 
-fn compiled(pattern: &str, flags: Flags) -> Result<Rc<Matcher>> {
-    let flags = Flags { all: false, ..flags };
+fn compiled(pattern: &str, flags: RegexFlags) -> Result<Rc<RegexMatcher>> {
+    let flags = RegexFlags { all: false, ..flags };
     COMPILED.with_borrow_mut(|kept| {
         if let Some((last, of, regex)) = &kept.last
             && last == pattern
@@ -177,7 +177,7 @@ fn compiled(pattern: &str, flags: Flags) -> Result<Rc<Matcher>> {
             Some(found) => found.clone(),
             None => {
                 let built = Rc::new(compile(pattern, flags)?);
-                if kept.all.len() >= KEPT {
+                if kept.all.len() >= CACHE_CAPACITY {
                     kept.all.clear();
                 }
                 kept.all.insert(key.clone(), built.clone());
@@ -189,7 +189,7 @@ fn compiled(pattern: &str, flags: Flags) -> Result<Rc<Matcher>> {
     })
 }
 
-fn compile(pattern: &str, flags: Flags) -> Result<Matcher> {
+fn compile(pattern: &str, flags: RegexFlags) -> Result<RegexMatcher> {
     let text = match pattern.strip_prefix("***=") {
         Some(literal) => regex::escape(literal),
         None if flags.literal => regex::escape(pattern),
@@ -201,7 +201,7 @@ fn compile(pattern: &str, flags: Flags) -> Result<Matcher> {
         .dot_matches_new_line(!flags.lines && !flags.dots)
         .multi_line(flags.lines || flags.anchors)
         .ignore_whitespace(flags.expanded);
-    Matcher::new(&text, &mut options)
+    RegexMatcher::new(&text, &mut options)
 }
 
 /// Translates a SIMILAR TO pattern to an anchored regular expression.
@@ -265,7 +265,7 @@ fn replace(text: &str, pattern: &str, new: &str, letters: &str) -> Result<String
 }
 
 /// Replaces the `number`-th match from character `start` on, or all matches if `number` is 0.
-fn replace_from(text: &str, pattern: &str, new: &str, start: i32, number: i32, flags: Flags) -> Result<String> {
+fn replace_from(text: &str, pattern: &str, new: &str, start: i32, number: i32, flags: RegexFlags) -> Result<String> {
     start_at(text, start)?;
     if number < 0 {
         return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid value for parameter \"n\": {number}")));
@@ -317,7 +317,7 @@ fn groups(found: &Captures<'_>) -> Vec<Option<String>> {
     found.iter().skip(skip).map(|m| m.map(|m| m.as_str().to_owned())).collect()
 }
 
-fn only_one(letters: &str, name: &str) -> Result<Flags> {
+fn only_one(letters: &str, name: &str) -> Result<RegexFlags> {
     let flags = flags(letters)?;
     if flags.all {
         return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("{name}() does not support the \"global\" option")));
@@ -343,11 +343,11 @@ fn split(text: &str, pattern: &str, letters: &str, name: &str) -> Result<Vec<Opt
 
 /// The first group if there is one, else the whole match.
 fn substring(text: &str, pattern: &str) -> Result<Option<String>> {
-    let regex = compiled(pattern, Flags::default())?;
+    let regex = compiled(pattern, RegexFlags::default())?;
     Ok(regex.captures(text, 0)?.and_then(|found| found.get(usize::from(found.len() > 1)).map(|m| m.as_str().to_owned())))
 }
 
-fn nth<'t>(pattern: &str, flags: Flags, text: &'t str, start: i32, number: i32) -> Result<Option<Captures<'t>>> {
+fn nth<'t>(pattern: &str, flags: RegexFlags, text: &'t str, start: i32, number: i32) -> Result<Option<Captures<'t>>> {
     start_at(text, start)?;
     if number <= 0 {
         return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid value for parameter \"n\": {number}")));
@@ -403,17 +403,17 @@ pub(super) fn all() -> Vec<Overload> {
             only_one(flags, "regexp_like")?;
             is_match(text, pattern, flags)
         }
-        "regexp_match"(text: Text, pattern: Text) -> TextList { compiled(pattern, Flags::default())?.captures(text, 0)?.map(|f| groups(&f)) }
+        "regexp_match"(text: Text, pattern: Text) -> TextList { compiled(pattern, RegexFlags::default())?.captures(text, 0)?.map(|f| groups(&f)) }
         "regexp_match"(text: Text, pattern: Text, flags: Text) -> TextList {
             compiled(pattern, only_one(flags, "regexp_match")?)?.captures(text, 0)?.map(|f| groups(&f))
         }
         "regexp_replace"(text: Text, pattern: Text, new: Text) -> Text { replace(text, pattern, new, "") }
         "regexp_replace"(text: Text, pattern: Text, new: Text, flags: Text) -> Text { replace(text, pattern, new, flags) }
         "regexp_replace"(text: Text, pattern: Text, new: Text, start: Int4) -> Text {
-            replace_from(text, pattern, new, start, 1, Flags::default())
+            replace_from(text, pattern, new, start, 1, RegexFlags::default())
         }
         "regexp_replace"(text: Text, pattern: Text, new: Text, start: Int4, number: Int4) -> Text {
-            replace_from(text, pattern, new, start, number, Flags::default())
+            replace_from(text, pattern, new, start, number, RegexFlags::default())
         }
         "regexp_replace"(text: Text, pattern: Text, new: Text, start: Int4, number: Int4, letters: Text) -> Text {
             replace_from(text, pattern, new, start, number, flags(letters)?)
@@ -445,15 +445,15 @@ pub(super) fn all() -> Vec<Overload> {
         name: "eddy_regexp_matches",
         args,
         variadic: false,
-        returns: Returns::Type(Type::List(&Type::List(&Type::Text))),
+        returns: ResultType::Type(ArgType::List(&ArgType::List(&ArgType::Text))),
         kernel: matches,
     };
-    all.extend([lists(&[Type::Text, Type::Text]), lists(&[Type::Text, Type::Text, Type::Text])]);
+    all.extend([lists(&[ArgType::Text, ArgType::Text]), lists(&[ArgType::Text, ArgType::Text, ArgType::Text])]);
     all
 }
 
 /// The groups of every match, or of the first match without `g`.
-fn matches(call: &Call<'_>) -> Result<ArrayRef> {
+fn matches(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let column = |i: usize| call.args[i].as_string::<i32>();
     let mut out = ListBuilder::new(ListBuilder::new(StringBuilder::new()));
     for row in 0..call.rows {

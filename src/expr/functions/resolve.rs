@@ -1,14 +1,14 @@
 //! Overload resolution by PostgreSQL's rules (the "Type Conversion" chapter of its manual).
 
-use super::types::{Category, Type, common_element, list_of, numbered_fields};
-use super::{Overload, Returns};
+use super::types::{ArgType, TypeCategory, common_element, list_of, numbered_fields};
+use super::{Overload, ResultType};
 use crate::pg_types;
 use arrow::datatypes::DataType;
 use eddyline_types::{Error, Result, SqlState};
 
 /// The chosen overload, with its argument and result types.
 #[derive(Clone, Debug)]
-pub struct Choice<'a> {
+pub struct ResolvedCall<'a> {
     pub(super) overload: &'a Overload,
     /// The type that each argument is cast to.
     pub args: Vec<DataType>,
@@ -17,7 +17,7 @@ pub struct Choice<'a> {
 }
 
 /// Chooses an overload. An argument of type `Null` is untyped: a string literal, NULL or a parameter.
-pub fn resolve<'a>(name: &str, overloads: &'a [Overload], args: &[DataType]) -> Result<Choice<'a>> {
+pub fn resolve<'a>(name: &str, overloads: &'a [Overload], args: &[DataType]) -> Result<ResolvedCall<'a>> {
     let is_operator = !name.starts_with(|c: char| c.is_alphabetic());
     let candidates: Vec<&Overload> = overloads.iter().filter(|o| o.accepts(args)).collect();
     let found = match candidates.as_slice() {
@@ -29,7 +29,7 @@ pub fn resolve<'a>(name: &str, overloads: &'a [Overload], args: &[DataType]) -> 
     found.settle(args).ok_or_else(|| unknown(name, args))
 }
 
-fn is_open(of: &DataType) -> bool {
+fn is_untyped(of: &DataType) -> bool {
     *of == DataType::Null
 }
 
@@ -38,16 +38,16 @@ fn select<'a>(candidates: &[&'a Overload], args: &[DataType], is_operator: bool)
         let most = from.iter().map(|o| score(o)).max().unwrap_or(0);
         from.into_iter().filter(|o| score(o) == most).collect::<Vec<_>>()
     };
-    let exact = |o: &Overload| args.iter().enumerate().filter(|(i, a)| !is_open(a) && o.parameter(*i).is(a)).count();
+    let exact = |o: &Overload| args.iter().enumerate().filter(|(i, a)| !is_untyped(a) && o.parameter(*i).is(a)).count();
     if let Some(same) = candidates.iter().find(|o| exact(o) == args.len()) {
         return Some(same);
     }
     // An untyped operand is first assumed to have the other operand's type.
     if is_operator
         && let [left, right] = args
-        && is_open(left) != is_open(right)
+        && is_untyped(left) != is_untyped(right)
     {
-        let known = if is_open(left) { right } else { left };
+        let known = if is_untyped(left) { right } else { left };
         if let Some(same) = candidates.iter().find(|o| o.parameter(0).is(known) && o.parameter(1).is(known)) {
             return Some(same);
         }
@@ -56,8 +56,8 @@ fn select<'a>(candidates: &[&'a Overload], args: &[DataType], is_operator: bool)
     let preferred = |o: &Overload| {
         let fits = |(i, a): (usize, &DataType)| {
             let wanted = o.parameter(i);
-            let category = Type::of(a).map(Type::category);
-            !is_open(a) && (wanted.is(a) || (wanted.is_preferred() && category == Some(wanted.category())))
+            let category = ArgType::of(a).map(ArgType::category);
+            !is_untyped(a) && (wanted.is(a) || (wanted.is_preferred() && category == Some(wanted.category())))
         };
         args.iter().enumerate().filter(|a| fits(*a)).count()
     };
@@ -75,13 +75,13 @@ fn select<'a>(candidates: &[&'a Overload], args: &[DataType], is_operator: bool)
 
 /// Untyped arguments are text if any candidate accepts text there; otherwise they take the category that all candidates share.
 fn by_category<'a>(mut left: Vec<&'a Overload>, args: &[DataType]) -> Option<Vec<&'a Overload>> {
-    let open: Vec<usize> = (0..args.len()).filter(|i| is_open(&args[*i])).collect();
+    let open: Vec<usize> = (0..args.len()).filter(|i| is_untyped(&args[*i])).collect();
     if open.is_empty() {
         return None;
     }
     for i in open {
-        let categories: Vec<Category> = left.iter().map(|o| o.parameter(i).category()).collect();
-        let wanted = match categories.iter().find(|c| **c == Category::String) {
+        let categories: Vec<TypeCategory> = left.iter().map(|o| o.parameter(i).category()).collect();
+        let wanted = match categories.iter().find(|c| **c == TypeCategory::String) {
             Some(string) => *string,
             None if categories.iter().all(|c| *c == categories[0]) => categories[0],
             None => continue,
@@ -95,8 +95,8 @@ fn by_category<'a>(mut left: Vec<&'a Overload>, args: &[DataType]) -> Option<Vec
 
 /// If all typed arguments have one type, assumes it for the untyped ones.
 fn by_known_type<'a>(left: &[&'a Overload], args: &[DataType]) -> Option<&'a Overload> {
-    let known = args.iter().find(|a| !is_open(a))?;
-    if args.iter().any(|a| !is_open(a) && a != known) {
+    let known = args.iter().find(|a| !is_untyped(a))?;
+    if args.iter().any(|a| !is_untyped(a) && a != known) {
         return None;
     }
     let mut fits = left.iter().filter(|o| (0..args.len()).all(|i| o.parameter(i).takes(known)));
@@ -107,45 +107,45 @@ fn by_known_type<'a>(left: &[&'a Overload], args: &[DataType]) -> Option<&'a Ove
 }
 
 impl Overload {
-    pub(super) fn parameter(&self, index: usize) -> Type {
+    pub(super) fn parameter(&self, index: usize) -> ArgType {
         let last = self.args.len().saturating_sub(1);
-        self.args.get(if self.variadic { index.min(last) } else { index }).copied().unwrap_or(Type::Any)
+        self.args.get(if self.variadic { index.min(last) } else { index }).copied().unwrap_or(ArgType::Any)
     }
 
     fn accepts(&self, args: &[DataType]) -> bool {
         let fits = if self.variadic { args.len() >= self.args.len() } else { args.len() == self.args.len() };
-        fits && args.iter().enumerate().all(|(i, a)| is_open(a) || self.parameter(i).takes(a)) && self.settle(args).is_some()
+        fits && args.iter().enumerate().all(|(i, a)| is_untyped(a) || self.parameter(i).takes(a)) && self.settle(args).is_some()
     }
 
     /// The types of a call of this function.
-    fn settle(&self, args: &[DataType]) -> Option<Choice<'_>> {
+    fn settle(&self, args: &[DataType]) -> Option<ResolvedCall<'_>> {
         let mut element = None;
-        for (i, of) in args.iter().enumerate().filter(|(_, a)| !is_open(a)) {
+        for (i, of) in args.iter().enumerate().filter(|(_, a)| !is_untyped(a)) {
             match (self.parameter(i), of) {
-                (Type::AnyArray, DataType::List(f)) => element = Some(common_element(element, f.data_type())?),
-                (Type::AnyElement, other) => element = Some(common_element(element, other)?),
+                (ArgType::AnyArray, DataType::List(f)) => element = Some(common_element(element, f.data_type())?),
+                (ArgType::AnyElement, other) => element = Some(common_element(element, other)?),
                 _ => {}
             }
         }
         let element = element.unwrap_or(DataType::Utf8);
         let types = args.iter().enumerate().map(|(i, of)| match self.parameter(i) {
-            Type::AnyArray => list_of(element.clone()),
-            Type::AnyElement => element.clone(),
+            ArgType::AnyArray => list_of(element.clone()),
+            ArgType::AnyElement => element.clone(),
             // Arguments that remain untyped become text.
-            Type::Any | Type::AnyNonArray if is_open(of) => DataType::Utf8,
-            Type::Any | Type::AnyNonArray => of.clone(),
-            Type::Decimal if of.is_decimal() => of.clone(),
+            ArgType::Any | ArgType::AnyNonArray if is_untyped(of) => DataType::Utf8,
+            ArgType::Any | ArgType::AnyNonArray => of.clone(),
+            ArgType::Decimal if of.is_decimal() => of.clone(),
             other => other.arrow(),
         });
         let args: Vec<DataType> = types.collect();
         let result = match self.returns {
-            Returns::Type(of) => of.arrow(),
-            Returns::Element => element,
-            Returns::List => list_of(element),
-            Returns::Numbered => list_of(DataType::Struct(numbered_fields(&element))),
-            Returns::Like => args.first()?.clone(),
+            ResultType::Type(of) => of.arrow(),
+            ResultType::Element => element,
+            ResultType::List => list_of(element),
+            ResultType::Numbered => list_of(DataType::Struct(numbered_fields(&element))),
+            ResultType::Like => args.first()?.clone(),
         };
-        Some(Choice { overload: self, args, result })
+        Some(ResolvedCall { overload: self, args, result })
     }
 }
 

@@ -2,9 +2,9 @@
 
 use super::containers::{MAX_ELEMENTS, lists, too_large};
 use super::dates::add_in;
-use super::kernel::Call;
-use super::types::Type;
-use super::{Function, Overload, Returns};
+use super::kernel::KernelCall;
+use super::types::ArgType;
+use super::{Overload, OverloadedFunction, ResultType};
 use crate::memory;
 use crate::operators::time::span;
 use arrow::array::{Array, ArrayRef, ArrowNativeTypeOp, ArrowPrimitiveType, AsArray, PrimitiveArray};
@@ -22,7 +22,7 @@ pub const SERIES: &str = "eddy_generate_series";
 const STEP: usize = 1 << 16;
 
 /// The iteration state over the series of all rows of a call.
-struct Cursor<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A> {
+struct SeriesCursor<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A> {
     start: PrimitiveArray<T>,
     stop: PrimitiveArray<T>,
     step: PrimitiveArray<S>,
@@ -40,10 +40,10 @@ fn argument<T: ArrowPrimitiveType>(values: &PrimitiveArray<T>, row: usize) -> Op
     values.is_valid(at).then(|| values.value(at))
 }
 
-impl<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A: Fn(T::Native, S::Native) -> Option<T::Native>> Cursor<T, S, A> {
+impl<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A: Fn(T::Native, S::Native) -> Option<T::Native>> SeriesCursor<T, S, A> {
     fn new(args: &[ArrayRef], rows: usize, sign: fn(S::Native) -> Ordering, advance: A) -> Self {
         let bound = |at: usize| args[at].as_primitive::<T>().clone();
-        Cursor { start: bound(0), stop: bound(1), step: args[2].as_primitive().clone(), rows, sign, advance, row: 0, resume: None }
+        SeriesCursor { start: bound(0), stop: bound(1), step: args[2].as_primitive().clone(), rows, sign, advance, row: 0, resume: None }
     }
 
     /// Appends the current row's values until its series ends or there are `most`. Returns `false` if the series is NULL.
@@ -96,7 +96,9 @@ pub trait SeriesRows: Send {
     fn arrays(&mut self) -> Result<ArrayRef>;
 }
 
-impl<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A: Fn(T::Native, S::Native) -> Option<T::Native> + Send> SeriesRows for Cursor<T, S, A> {
+impl<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A: Fn(T::Native, S::Native) -> Option<T::Native> + Send> SeriesRows
+    for SeriesCursor<T, S, A>
+{
     fn next_part(&mut self, most: usize) -> Result<(Vec<u32>, ArrayRef)> {
         let mut owners = Vec::new();
         let mut values = Vec::new();
@@ -134,13 +136,13 @@ impl<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A: Fn(T::Native, S::Native) -
 impl dyn SeriesRows {
     /// For the arguments of a call of [`SERIES`] over `rows` rows.
     pub fn of(args: &[ColumnarValue], rows: usize) -> Result<Box<dyn SeriesRows>> {
-        cursor(&Function::named(SERIES)?.arguments(args)?.1, rows)
+        cursor(&OverloadedFunction::named(SERIES)?.arguments(args)?.1, rows)
     }
 }
 
 fn numbers<T: ArrowPrimitiveType>(args: &[ArrayRef], rows: usize) -> Box<dyn SeriesRows> {
     let advance = |value: T::Native, step: T::Native| value.add_checked(step).ok();
-    Box::new(Cursor::<T, T, _>::new(args, rows, |step| step.compare(T::Native::ZERO), advance))
+    Box::new(SeriesCursor::<T, T, _>::new(args, rows, |step| step.compare(T::Native::ZERO), advance))
 }
 
 fn cursor(args: &[ArrayRef], rows: usize) -> Result<Box<dyn SeriesRows>> {
@@ -151,19 +153,24 @@ fn cursor(args: &[ArrayRef], rows: usize) -> Result<Box<dyn SeriesRows>> {
         _ => {
             let zone = args.get(3).and_then(|zone| zone.as_string::<i32>().iter().next()?).map_or(Ok(Zone::UTC), Zone::named)?;
             let advance = move |at, step| add_in(zone, at, step).ok();
-            Box::new(Cursor::<TimestampMicrosecondType, IntervalMonthDayNanoType, _>::new(args, rows, |step| span(step).cmp(&0), advance))
+            Box::new(SeriesCursor::<TimestampMicrosecondType, IntervalMonthDayNanoType, _>::new(
+                args,
+                rows,
+                |step| span(step).cmp(&0),
+                advance,
+            ))
         }
     })
 }
 
-fn series(call: &Call<'_>) -> Result<ArrayRef> {
+fn series(call: &KernelCall<'_>) -> Result<ArrayRef> {
     cursor(&call.args, call.rows)?.arrays()
 }
 
 pub(super) fn all() -> Vec<Overload> {
-    use Type::{Int4, Int8, Interval, Numeric, Text, Timestamp, Timestamptz};
-    let new = |args: &'static [Type]| {
-        let returns = Returns::Type(Type::List(&args[0]));
+    use ArgType::{Int4, Int8, Interval, Numeric, Text, Timestamp, Timestamptz};
+    let new = |args: &'static [ArgType]| {
+        let returns = ResultType::Type(ArgType::List(&args[0]));
         Overload { name: SERIES, args, variadic: false, returns, kernel: series }
     };
     vec![

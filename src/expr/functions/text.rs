@@ -301,21 +301,21 @@ pub(super) fn all() -> Vec<Overload> {
         "||"(left: Text, right: Text) -> Text { [left, right].concat() }
     };
     // These functions are not strict.
-    use super::types::Type;
+    use super::types::ArgType;
     let list = |args, kernel| Overload {
         name: "string_to_array",
         args,
         variadic: false,
-        returns: super::Returns::Type(Type::List(&Type::Text)),
+        returns: super::ResultType::Type(ArgType::List(&ArgType::Text)),
         kernel,
     };
-    all.push(list(&[Type::Text, Type::Text], to_arrays));
-    all.push(list(&[Type::Text, Type::Text, Type::Text], to_arrays));
+    all.push(list(&[ArgType::Text, ArgType::Text], to_arrays));
+    all.push(list(&[ArgType::Text, ArgType::Text, ArgType::Text], to_arrays));
     all
 }
 
-fn to_arrays(call: &super::kernel::Call<'_>) -> Result<ArrayRef> {
-    use super::kernel::{Emit, Kind};
+fn to_arrays(call: &super::kernel::KernelCall<'_>) -> Result<ArrayRef> {
+    use super::kernel::{Emit, KernelType};
     let column = |i: usize| call.args.get(i).map(|a| a.as_string::<i32>());
     let text = |i: usize, row: usize| column(i).map(|c| (c, call.at(i, row))).filter(|(c, at)| c.is_valid(*at)).map(|(c, at)| c.value(at));
     let mut out = TextList::builder(call.rows);

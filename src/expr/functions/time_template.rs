@@ -19,7 +19,7 @@ const FIELDS: [&str; 57] = [
 
 /// A piece of a template.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Item {
+pub(super) enum TimeToken {
     Text(String),
     /// A pattern: its canonical name, whether it was lower case, whether FM applies, and a `TH` (true) or `th` (false) suffix.
     Field {
@@ -30,7 +30,7 @@ pub(super) enum Item {
     },
 }
 
-fn parse(template: &str) -> Vec<Item> {
+fn parse(template: &str) -> Vec<TimeToken> {
     let (mut items, mut text, mut rest) = (Vec::new(), String::new(), template);
     'next: while let Some(first) = rest.chars().next() {
         if first == '"' {
@@ -61,14 +61,14 @@ fn parse(template: &str) -> Vec<Item> {
                 continue;
             }
             if !text.is_empty() {
-                items.push(Item::Text(std::mem::take(&mut text)));
+                items.push(TimeToken::Text(std::mem::take(&mut text)));
             }
             rest = &after[name.len()..];
             let ordinal = [("TH", true), ("th", false)].iter().find_map(|(th, large)| Some((rest.strip_prefix(th)?, *large)));
             if let Some((behind, _)) = ordinal {
                 rest = behind;
             }
-            items.push(Item::Field { name, small, plain, ordinal: ordinal.map(|(_, large)| large) });
+            items.push(TimeToken::Field { name, small, plain, ordinal: ordinal.map(|(_, large)| large) });
             continue 'next;
         }
         if after.len() < rest.len() {
@@ -80,20 +80,20 @@ fn parse(template: &str) -> Vec<Item> {
         rest = &rest[first.len_utf8() + usize::from(letter != first)..];
     }
     if !text.is_empty() {
-        items.push(Item::Text(text));
+        items.push(TimeToken::Text(text));
     }
     items
 }
 
 /// The last parsed template. Most calls use one for all rows.
 #[derive(Default)]
-struct Templates(std::cell::RefCell<(String, std::rc::Rc<Vec<Item>>)>);
+struct TemplateCache(std::cell::RefCell<(String, std::rc::Rc<Vec<TimeToken>>)>);
 
 thread_local! {
-    static LAST: Templates = Templates::default();
+    static LAST: TemplateCache = TemplateCache::default();
 }
 
-pub(super) fn template(text: &str) -> std::rc::Rc<Vec<Item>> {
+pub(super) fn template(text: &str) -> std::rc::Rc<Vec<TimeToken>> {
     LAST.with(|last| {
         let mut last = last.0.borrow_mut();
         if last.0 != text || last.1.is_empty() {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// The type of a parameter or result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs)]
-pub enum Type {
+pub enum ArgType {
     Bool,
     Int2,
     Int4,
@@ -34,7 +34,7 @@ pub enum Type {
     Cidr,
     Jsonb,
     Vector,
-    List(&'static Type),
+    List(&'static ArgType),
     /// `anyarray`.
     AnyArray,
     /// `anyelement`.
@@ -47,7 +47,7 @@ pub enum Type {
 
 /// A type category for overload resolution (`pg_type.typcategory`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Category {
+pub(crate) enum TypeCategory {
     Boolean,
     Number,
     String,
@@ -58,30 +58,30 @@ pub(crate) enum Category {
     Other,
 }
 
-impl Type {
+impl ArgType {
     /// `None` for lists and for types that signatures cannot name.
-    pub(crate) fn of(data_type: &DataType) -> Option<Type> {
+    pub(crate) fn of(data_type: &DataType) -> Option<ArgType> {
         Some(match data_type {
-            DataType::Boolean => Type::Bool,
-            DataType::Int8 | DataType::UInt8 | DataType::Int16 => Type::Int2,
-            DataType::UInt16 | DataType::Int32 => Type::Int4,
-            DataType::UInt32 | DataType::Int64 => Type::Int8,
-            DataType::Float16 | DataType::Float32 => Type::Float4,
-            DataType::Float64 => Type::Float8,
-            DataType::UInt64 => Type::Numeric,
-            t if t.is_decimal() => Type::Numeric,
-            DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View => Type::Text,
-            DataType::Binary => Type::Bytea,
-            DataType::Date32 => Type::Date,
-            DataType::Time32(_) | DataType::Time64(_) => Type::Time,
-            DataType::Timestamp(_, None) => Type::Timestamp,
-            DataType::Timestamp(_, Some(_)) => Type::Timestamptz,
-            DataType::Interval(_) | DataType::Duration(_) => Type::Interval,
-            t if *t == INET => Type::Inet,
-            t if *t == CIDR => Type::Cidr,
-            t if *t == UUID => Type::Uuid,
-            t if *t == JSONB => Type::Jsonb,
-            t if vector::is_vector(t) => Type::Vector,
+            DataType::Boolean => ArgType::Bool,
+            DataType::Int8 | DataType::UInt8 | DataType::Int16 => ArgType::Int2,
+            DataType::UInt16 | DataType::Int32 => ArgType::Int4,
+            DataType::UInt32 | DataType::Int64 => ArgType::Int8,
+            DataType::Float16 | DataType::Float32 => ArgType::Float4,
+            DataType::Float64 => ArgType::Float8,
+            DataType::UInt64 => ArgType::Numeric,
+            t if t.is_decimal() => ArgType::Numeric,
+            DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View => ArgType::Text,
+            DataType::Binary => ArgType::Bytea,
+            DataType::Date32 => ArgType::Date,
+            DataType::Time32(_) | DataType::Time64(_) => ArgType::Time,
+            DataType::Timestamp(_, None) => ArgType::Timestamp,
+            DataType::Timestamp(_, Some(_)) => ArgType::Timestamptz,
+            DataType::Interval(_) | DataType::Duration(_) => ArgType::Interval,
+            t if *t == INET => ArgType::Inet,
+            t if *t == CIDR => ArgType::Cidr,
+            t if *t == UUID => ArgType::Uuid,
+            t if *t == JSONB => ArgType::Jsonb,
+            t if vector::is_vector(t) => ArgType::Vector,
             _ => return None,
         })
     }
@@ -89,61 +89,69 @@ impl Type {
     /// The Arrow type of values; that of polymorphic ones is found by [`mod@super::resolve`].
     pub fn arrow(self) -> DataType {
         match self {
-            Type::Bool => DataType::Boolean,
-            Type::Int2 => DataType::Int16,
-            Type::Int4 => DataType::Int32,
-            Type::Int8 => DataType::Int64,
-            Type::Float4 => DataType::Float32,
-            Type::Float8 => DataType::Float64,
-            Type::Numeric | Type::Decimal => NUMERIC,
-            Type::Text => DataType::Utf8,
-            Type::Bytea => DataType::Binary,
-            Type::Date => DataType::Date32,
-            Type::Time => DataType::Time64(TimeUnit::Microsecond),
-            Type::Timestamp => TIMESTAMP,
-            Type::Timestamptz => timestamptz(),
-            Type::Interval => DataType::Interval(IntervalUnit::MonthDayNano),
-            Type::Uuid => UUID,
-            Type::Inet => INET,
-            Type::Cidr => CIDR,
-            Type::Jsonb => JSONB,
-            Type::Vector => vector::data_type(),
-            Type::List(element) => list_of(element.arrow()),
-            Type::AnyArray | Type::AnyElement | Type::AnyNonArray | Type::Any => DataType::Null,
+            ArgType::Bool => DataType::Boolean,
+            ArgType::Int2 => DataType::Int16,
+            ArgType::Int4 => DataType::Int32,
+            ArgType::Int8 => DataType::Int64,
+            ArgType::Float4 => DataType::Float32,
+            ArgType::Float8 => DataType::Float64,
+            ArgType::Numeric | ArgType::Decimal => NUMERIC,
+            ArgType::Text => DataType::Utf8,
+            ArgType::Bytea => DataType::Binary,
+            ArgType::Date => DataType::Date32,
+            ArgType::Time => DataType::Time64(TimeUnit::Microsecond),
+            ArgType::Timestamp => TIMESTAMP,
+            ArgType::Timestamptz => timestamptz(),
+            ArgType::Interval => DataType::Interval(IntervalUnit::MonthDayNano),
+            ArgType::Uuid => UUID,
+            ArgType::Inet => INET,
+            ArgType::Cidr => CIDR,
+            ArgType::Jsonb => JSONB,
+            ArgType::Vector => vector::data_type(),
+            ArgType::List(element) => list_of(element.arrow()),
+            ArgType::AnyArray | ArgType::AnyElement | ArgType::AnyNonArray | ArgType::Any => DataType::Null,
         }
     }
 
     /// The name used in the documentation.
     pub fn name(self) -> String {
         match self {
-            Type::AnyArray => "anyarray".into(),
-            Type::AnyElement => "anyelement".into(),
-            Type::AnyNonArray => "anynonarray".into(),
-            Type::Any => "\"any\"".into(),
+            ArgType::AnyArray => "anyarray".into(),
+            ArgType::AnyElement => "anyelement".into(),
+            ArgType::AnyNonArray => "anynonarray".into(),
+            ArgType::Any => "\"any\"".into(),
             other => eddyline_types::sql_types::short_name(&other.arrow()),
         }
     }
 
-    pub(crate) fn category(self) -> Category {
+    pub(crate) fn category(self) -> TypeCategory {
         match self {
-            Type::Bool => Category::Boolean,
-            Type::Int2 | Type::Int4 | Type::Int8 | Type::Float4 | Type::Float8 | Type::Numeric | Type::Decimal => Category::Number,
-            Type::Text => Category::String,
-            Type::Date | Type::Time | Type::Timestamp | Type::Timestamptz => Category::Time,
-            Type::Interval => Category::Span,
-            Type::Inet | Type::Cidr => Category::Network,
-            Type::List(_) | Type::AnyArray => Category::Array,
-            Type::Bytea | Type::Uuid | Type::Jsonb | Type::Vector | Type::AnyElement | Type::AnyNonArray | Type::Any => Category::Other,
+            ArgType::Bool => TypeCategory::Boolean,
+            ArgType::Int2 | ArgType::Int4 | ArgType::Int8 | ArgType::Float4 | ArgType::Float8 | ArgType::Numeric | ArgType::Decimal => {
+                TypeCategory::Number
+            }
+            ArgType::Text => TypeCategory::String,
+            ArgType::Date | ArgType::Time | ArgType::Timestamp | ArgType::Timestamptz => TypeCategory::Time,
+            ArgType::Interval => TypeCategory::Span,
+            ArgType::Inet | ArgType::Cidr => TypeCategory::Network,
+            ArgType::List(_) | ArgType::AnyArray => TypeCategory::Array,
+            ArgType::Bytea
+            | ArgType::Uuid
+            | ArgType::Jsonb
+            | ArgType::Vector
+            | ArgType::AnyElement
+            | ArgType::AnyNonArray
+            | ArgType::Any => TypeCategory::Other,
         }
     }
 
     pub(crate) fn is_preferred(self) -> bool {
-        matches!(self, Type::Bool | Type::Float8 | Type::Text | Type::Timestamptz | Type::Interval | Type::Inet)
+        matches!(self, ArgType::Bool | ArgType::Float8 | ArgType::Text | ArgType::Timestamptz | ArgType::Interval | ArgType::Inet)
     }
 
     /// Whether `from` casts implicitly to this type.
     pub(crate) fn takes(self, from: &DataType) -> bool {
-        use Type as T;
+        use ArgType as T;
         match self {
             T::Any | T::AnyElement => return true,
             T::AnyArray => return matches!(from, DataType::List(_)) && eddyline_types::map::parts(from).is_none(),
@@ -151,7 +159,7 @@ impl Type {
             T::List(element) => return matches!(from, DataType::List(f) if element.takes(f.data_type())),
             _ => {}
         }
-        let Some(from) = Type::of(from) else { return false };
+        let Some(from) = ArgType::of(from) else { return false };
         if self == T::Decimal {
             return T::Numeric.takes(&from.arrow());
         }
@@ -173,9 +181,9 @@ impl Type {
     /// Whether the types match exactly.
     pub(crate) fn is(self, data_type: &DataType) -> bool {
         match (self, data_type) {
-            (Type::List(element), DataType::List(f)) => element.is(f.data_type()),
-            (Type::Decimal, _) => Type::Numeric.is(data_type),
-            _ => Type::of(data_type) == Some(self),
+            (ArgType::List(element), DataType::List(f)) => element.is(f.data_type()),
+            (ArgType::Decimal, _) => ArgType::Numeric.is(data_type),
+            _ => ArgType::of(data_type) == Some(self),
         }
     }
 }

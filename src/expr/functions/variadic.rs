@@ -1,10 +1,10 @@
 //! Functions of arguments of any type and number: `concat`, `format`, `||` with text on one side, counts of NULLs.
 
 use super::arrays::{elements, range};
-use super::kernel::Call;
+use super::kernel::KernelCall;
 use super::text::{quote_ident, quote_literal};
-use super::types::Type;
-use super::{Overload, Returns};
+use super::types::ArgType;
+use super::{Overload, ResultType};
 use arrow::array::{Array, ArrayRef, AsArray, Int32Array, StringBuilder};
 use arrow::datatypes::DataType;
 use eddyline_types::text_style::TextStyle;
@@ -13,14 +13,14 @@ use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
 /// The texts of all arguments.
-struct Texts<'a> {
-    call: &'a Call<'a>,
+struct ArgumentTexts<'a> {
+    call: &'a KernelCall<'a>,
     columns: Vec<TextColumn<'a>>,
 }
 
-impl<'a> Texts<'a> {
-    fn new(call: &'a Call<'a>) -> Self {
-        Texts { call, columns: call.args.iter().map(|a| TextColumn::new(a.as_ref())).collect() }
+impl<'a> ArgumentTexts<'a> {
+    fn new(call: &'a KernelCall<'a>) -> Self {
+        ArgumentTexts { call, columns: call.args.iter().map(|a| TextColumn::new(a.as_ref())).collect() }
     }
 
     /// `None`: NULL.
@@ -35,15 +35,15 @@ impl<'a> Texts<'a> {
             (TextColumn::Bool(_), "t") => "true".into(),
             (TextColumn::Bool(_), _) => "false".into(),
             (TextColumn::Network(values), _) => {
-                eddyline_types::network::Network::decode(values.value(self.call.at(argument, row))).text(true)
+                eddyline_types::network::InetValue::decode(values.value(self.call.at(argument, row))).text(true)
             }
             _ => text,
         })
     }
 }
 
-fn texts(call: &Call<'_>, value: impl Fn(&Texts<'_>, usize) -> Result<Option<String>>) -> Result<ArrayRef> {
-    let texts = Texts::new(call);
+fn texts(call: &KernelCall<'_>, value: impl Fn(&ArgumentTexts<'_>, usize) -> Result<Option<String>>) -> Result<ArrayRef> {
+    let texts = ArgumentTexts::new(call);
     let mut out = StringBuilder::with_capacity(call.rows, call.rows * 16);
     for row in 0..call.rows {
         crate::memory::check()?;
@@ -52,15 +52,15 @@ fn texts(call: &Call<'_>, value: impl Fn(&Texts<'_>, usize) -> Result<Option<Str
     Ok(Arc::new(out.finish()))
 }
 
-fn concat(call: &Call<'_>) -> Result<ArrayRef> {
+fn concat(call: &KernelCall<'_>) -> Result<ArrayRef> {
     texts(call, |t, row| Ok(Some((0..call.args.len()).filter_map(|i| t.get(i, row)).collect())))
 }
 
-fn concat_ws(call: &Call<'_>) -> Result<ArrayRef> {
+fn concat_ws(call: &KernelCall<'_>) -> Result<ArrayRef> {
     texts(call, |t, row| Ok(t.get(0, row).map(|by| (1..call.args.len()).filter_map(|i| t.get(i, row)).collect::<Vec<_>>().join(&by))))
 }
 
-fn join(call: &Call<'_>) -> Result<ArrayRef> {
+fn join(call: &KernelCall<'_>) -> Result<ArrayRef> {
     texts(call, |t, row| Ok(t.cast(0, row).zip(t.cast(1, row)).map(|(left, right)| left + &right)))
 }
 
@@ -69,7 +69,7 @@ fn invalid(message: impl Into<String>) -> Error {
 }
 
 /// `%[position$][-][width]type`.
-fn format(template: &str, t: &Texts<'_>, row: usize) -> Result<String> {
+fn format(template: &str, t: &ArgumentTexts<'_>, row: usize) -> Result<String> {
     let mut out = String::with_capacity(template.len() + 16);
     let mut next = 1;
     let mut rest = template;
@@ -152,22 +152,22 @@ fn format(template: &str, t: &Texts<'_>, row: usize) -> Result<String> {
 }
 
 /// `format(template, VARIADIC array)`.
-fn format_array(call: &Call<'_>) -> Result<ArrayRef> {
+fn format_array(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let values = elements(call, 1);
     texts(call, |t, row| {
         let listed = range(call, 1, row).into_iter().flatten().map(|at| values.slice(at, 1));
-        let spread = Call { args: [call.args[0].slice(0, 1)].into_iter().chain(listed).collect(), rows: 1, result: call.result };
-        t.get(0, row).map(|template| format(&template, &Texts::new(&spread), 0)).transpose()
+        let spread = KernelCall { args: [call.args[0].slice(0, 1)].into_iter().chain(listed).collect(), rows: 1, result: call.result };
+        t.get(0, row).map(|template| format(&template, &ArgumentTexts::new(&spread), 0)).transpose()
     })
 }
 
-fn count(call: &Call<'_>, of_null: bool) -> Result<ArrayRef> {
+fn count(call: &KernelCall<'_>, of_null: bool) -> Result<ArrayRef> {
     let counted = (0..call.rows).map(|row| (0..call.args.len()).filter(|i| call.is_null(*i, row) == of_null).count() as i32);
     Ok(Arc::new(Int32Array::from_iter_values(counted)))
 }
 
 /// Joins elements. NULLs are omitted unless a null string is given.
-fn array_to_string(call: &Call<'_>) -> Result<ArrayRef> {
+fn array_to_string(call: &KernelCall<'_>) -> Result<ArrayRef> {
     fn write(elements: &ArrayRef, by: &str, null: Option<&str>, first: &mut bool, out: &mut String) {
         if let DataType::List(_) = elements.data_type() {
             let lists = elements.as_list::<i32>();
@@ -196,33 +196,35 @@ fn array_to_string(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 pub(super) fn all() -> Vec<Overload> {
-    let text = Returns::Type(Type::Text);
+    let text = ResultType::Type(ArgType::Text);
     let new = |name, args, variadic, returns, kernel| Overload { name, args, variadic, returns, kernel };
     vec![
-        new("concat", &[Type::Any], true, text, concat),
-        new("concat_ws", &[Type::Text, Type::Any], true, text, concat_ws),
-        new("format", &[Type::Text], false, text, |call| {
+        new("concat", &[ArgType::Any], true, text, concat),
+        new("concat_ws", &[ArgType::Text, ArgType::Any], true, text, concat_ws),
+        new("format", &[ArgType::Text], false, text, |call| {
             texts(call, |t, row| t.get(0, row).map(|template| format(&template, t, row)).transpose())
         }),
-        new("format", &[Type::Text, Type::Any], true, text, |call| {
+        new("format", &[ArgType::Text, ArgType::Any], true, text, |call| {
             texts(call, |t, row| t.get(0, row).map(|template| format(&template, t, row)).transpose())
         }),
-        new("eddy_format", &[Type::Text, Type::AnyArray], false, text, format_array),
-        new("eddy_styled", &[Type::Any, Type::Text, Type::Text, Type::Text], false, text, |call| {
+        new("eddy_format", &[ArgType::Text, ArgType::AnyArray], false, text, format_array),
+        new("eddy_styled", &[ArgType::Any, ArgType::Text, ArgType::Text, ArgType::Text], false, text, |call| {
             let style = TextStyle::parse([1, 2, 3].map(|at| call.args[at].as_string::<i32>().value(0)));
             let column = TextColumn::new(call.args[0].as_ref()).styled(style);
             texts(call, |_, row| Ok((!call.is_null(0, row)).then(|| column.text(call.at(0, row)))))
         }),
-        new("||", &[Type::Text, Type::AnyNonArray], false, text, join),
-        new("||", &[Type::AnyNonArray, Type::Text], false, text, join),
-        new("quote_literal", &[Type::AnyElement], false, text, |call| texts(call, |t, row| Ok(t.cast(0, row).map(|v| quote_literal(&v))))),
-        new("quote_nullable", &[Type::AnyElement], false, text, |call| {
+        new("||", &[ArgType::Text, ArgType::AnyNonArray], false, text, join),
+        new("||", &[ArgType::AnyNonArray, ArgType::Text], false, text, join),
+        new("quote_literal", &[ArgType::AnyElement], false, text, |call| {
+            texts(call, |t, row| Ok(t.cast(0, row).map(|v| quote_literal(&v))))
+        }),
+        new("quote_nullable", &[ArgType::AnyElement], false, text, |call| {
             texts(call, |t, row| Ok(Some(t.cast(0, row).map_or("NULL".into(), |v| quote_literal(&v)))))
         }),
-        new("num_nulls", &[Type::Any], true, Returns::Type(Type::Int4), |call| count(call, true)),
-        new("num_nonnulls", &[Type::Any], true, Returns::Type(Type::Int4), |call| count(call, false)),
-        new("array_to_string", &[Type::AnyArray, Type::Text], false, text, array_to_string),
-        new("array_to_string", &[Type::AnyArray, Type::Text, Type::Text], false, text, array_to_string),
+        new("num_nulls", &[ArgType::Any], true, ResultType::Type(ArgType::Int4), |call| count(call, true)),
+        new("num_nonnulls", &[ArgType::Any], true, ResultType::Type(ArgType::Int4), |call| count(call, false)),
+        new("array_to_string", &[ArgType::AnyArray, ArgType::Text], false, text, array_to_string),
+        new("array_to_string", &[ArgType::AnyArray, ArgType::Text, ArgType::Text], false, text, array_to_string),
     ]
 }
 
@@ -240,8 +242,8 @@ mod tests {
             Arc::new(Int32Array::from(vec![-6])),
             Arc::new(BooleanArray::from(vec![true])),
         ];
-        let call = Call { args, rows: 1, result: &DataType::Utf8 };
-        let t = Texts::new(&call);
+        let call = KernelCall { args, rows: 1, result: &DataType::Utf8 };
+        let t = ArgumentTexts::new(&call);
         for (template, expected) in [
             ("%s-%s|%1$I|%1$L|%2$L", "a b-|\"a b\"|'a b'|NULL"),
             ("%-5s|%5s|", "a b  |     |"),

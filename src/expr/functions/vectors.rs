@@ -1,12 +1,12 @@
 //! pgvector's functions and operators of `vector`.
 
 use super::enums::map_elements;
-use super::kernel::{Call, Emit, Float8, Int4, Jsonb, Kind, Text, functions};
-use super::types::Type;
-use super::{Overload, Returns};
+use super::kernel::{Emit, Float8, Int4, Jsonb, KernelCall, KernelType, Text, functions};
+use super::types::ArgType;
+use super::{Overload, ResultType};
 use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::Int32Type;
-use eddyline_types::vector::{self, Distance, VectorBuilder, Vectors, check_operands};
+use eddyline_types::vector::{self, DistanceMetric, VectorBuilder, VectorColumn, check_operands};
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
@@ -15,15 +15,15 @@ pub const EMBEDDING: &str = "openai_embedding";
 
 struct Vector;
 
-impl Kind for Vector {
-    const TYPE: Type = Type::Vector;
+impl KernelType for Vector {
+    const TYPE: ArgType = ArgType::Vector;
     const IS_VARIABLE: bool = true;
     type Item<'a> = &'a [f32];
-    type Column<'a> = Vectors<'a>;
+    type Column<'a> = VectorColumn<'a>;
     type Builder = VectorBuilder;
 
-    fn column(array: &ArrayRef) -> Vectors<'_> {
-        Vectors::new(array)
+    fn column(array: &ArrayRef) -> VectorColumn<'_> {
+        VectorColumn::new(array)
     }
 
     fn get<'a>(column: &Self::Column<'a>, row: usize) -> Self::Item<'a> {
@@ -56,7 +56,7 @@ fn out_of_range(how: &str) -> Error {
     Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("value out of range: {how}"))
 }
 
-fn distance(kind: Distance, a: &[f32], b: &[f32]) -> Result<f64> {
+fn distance(kind: DistanceMetric, a: &[f32], b: &[f32]) -> Result<f64> {
     check_operands(a, b).map(|()| kind.between(a, b))
 }
 
@@ -80,40 +80,40 @@ fn misplaced_embedding(_options: eddyline_types::json::Json<'_>, _text: &str) ->
 }
 
 /// The cast to `vector(n)`, also of the elements of an array.
-fn of_length(call: &Call<'_>) -> Result<ArrayRef> {
+fn of_length(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let dimensions = call.args[1].as_primitive::<Int32Type>().value(0) as usize;
     map_elements(&call.args[0], &|values| {
-        Vectors::new(values).iter().flatten().try_for_each(|value| vector::check_length(value, dimensions)).map(|()| values.clone())
+        VectorColumn::new(values).iter().flatten().try_for_each(|value| vector::check_length(value, dimensions)).map(|()| values.clone())
     })
 }
 
 pub(super) fn all() -> Vec<Overload> {
     let mut all = functions! {
-        "<->"(a: Vector, b: Vector) -> Float8 { distance(Distance::L2, a, b) }
-        "<#>"(a: Vector, b: Vector) -> Float8 { distance(Distance::InnerProduct, a, b) }
-        "<=>"(a: Vector, b: Vector) -> Float8 { distance(Distance::Cosine, a, b) }
-        "<+>"(a: Vector, b: Vector) -> Float8 { distance(Distance::L1, a, b) }
+        "<->"(a: Vector, b: Vector) -> Float8 { distance(DistanceMetric::L2, a, b) }
+        "<#>"(a: Vector, b: Vector) -> Float8 { distance(DistanceMetric::InnerProduct, a, b) }
+        "<=>"(a: Vector, b: Vector) -> Float8 { distance(DistanceMetric::Cosine, a, b) }
+        "<+>"(a: Vector, b: Vector) -> Float8 { distance(DistanceMetric::L1, a, b) }
         "+"(a: Vector, b: Vector) -> Vector { paired(a, b, |a, b| a + b) }
         "-"(a: Vector, b: Vector) -> Vector { paired(a, b, |a, b| a - b) }
         "*"(a: Vector, b: Vector) -> Vector { product(a, b) }
         "||"(a: Vector, b: Vector) -> Vector { [a, b].concat() }
-        "cosine_distance"(a: Vector, b: Vector) -> Float8 { distance(Distance::Cosine, a, b) }
-        "inner_product"(a: Vector, b: Vector) -> Float8 { 0.0 - distance(Distance::InnerProduct, a, b)? }
-        "l1_distance"(a: Vector, b: Vector) -> Float8 { distance(Distance::L1, a, b) }
-        "l2_distance"(a: Vector, b: Vector) -> Float8 { distance(Distance::L2, a, b) }
-        "l2_normalize"(a: Vector) -> Vector { Distance::Cosine.prepared(a).unwrap_or_else(|| a.to_vec()) }
+        "cosine_distance"(a: Vector, b: Vector) -> Float8 { distance(DistanceMetric::Cosine, a, b) }
+        "inner_product"(a: Vector, b: Vector) -> Float8 { 0.0 - distance(DistanceMetric::InnerProduct, a, b)? }
+        "l1_distance"(a: Vector, b: Vector) -> Float8 { distance(DistanceMetric::L1, a, b) }
+        "l2_distance"(a: Vector, b: Vector) -> Float8 { distance(DistanceMetric::L2, a, b) }
+        "l2_normalize"(a: Vector) -> Vector { DistanceMetric::Cosine.prepared(a).unwrap_or_else(|| a.to_vec()) }
         "openai_embedding"(options: Jsonb, text: Text) -> Vector { misplaced_embedding(options, text) }
         "subvector"(a: Vector, start: Int4, count: Int4) -> Vector { subvector(a, start, count) }
         "vector_dims"(a: Vector) -> Int4 { a.len() as i32 }
         "vector_l2_squared_distance"(a: Vector, b: Vector) -> Float8 { check_operands(a, b).map(|()| f64::from(vector::squared_l2(a, b))) }
-        "vector_negative_inner_product"(a: Vector, b: Vector) -> Float8 { distance(Distance::InnerProduct, a, b) }
+        "vector_negative_inner_product"(a: Vector, b: Vector) -> Float8 { distance(DistanceMetric::InnerProduct, a, b) }
         "vector_norm"(a: Vector) -> Float8 { vector::norm(a) }
     };
     all.push(Overload {
         name: "eddy_vector_of",
-        args: &[Type::Any, Type::Int4],
+        args: &[ArgType::Any, ArgType::Int4],
         variadic: false,
-        returns: Returns::Like,
+        returns: ResultType::Like,
         kernel: of_length,
     });
     all

@@ -25,7 +25,7 @@ use datafusion::scalar::ScalarValue;
 use eddyline_types::{Error, SqlState};
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
-use types::{Resolved, resolve};
+use types::{OperatorTypes, resolve};
 
 /// An arithmetic operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -80,7 +80,7 @@ impl Arithmetic {
     /// The function that implements the operator.
     pub fn function(self) -> Arc<ScalarUDF> {
         static ALL: LazyLock<Vec<Arc<ScalarUDF>>> = LazyLock::new(|| {
-            let function = |op| Arc::new(ScalarUDF::from(Function { op, signature: Signature::any(2, Volatility::Immutable) }));
+            let function = |op| Arc::new(ScalarUDF::from(ArithmeticFunction { op, signature: Signature::any(2, Volatility::Immutable) }));
             Arithmetic::ALL.into_iter().map(function).collect()
         });
         ALL[self as usize].clone()
@@ -91,13 +91,13 @@ impl Arithmetic {
 const WHOLE: DataType = DataType::Decimal128(38, 0);
 
 #[derive(Debug, PartialEq, Eq)]
-struct Function {
+struct ArithmeticFunction {
     op: Arithmetic,
     signature: Signature,
 }
 
 /// Skips the signature: it is the same for all operators, and long chains are hashed repeatedly.
-impl Hash for Function {
+impl Hash for ArithmeticFunction {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.op.hash(state);
     }
@@ -130,14 +130,14 @@ pub fn no_operator(left: &DataType, symbol: &str, right: &DataType) -> Error {
         .with_hint("No operator matches the given name and argument types. You might need to add explicit type casts.")
 }
 
-impl Function {
-    fn resolve(&self, types: &[DataType]) -> Result<Resolved> {
+impl ArithmeticFunction {
+    fn resolve(&self, types: &[DataType]) -> Result<OperatorTypes> {
         let [left, right] = types else { return Err(DataFusionError::Internal("an operator needs two operands".into())) };
         resolve(self.op, left, right).ok_or_else(|| external(no_operator(left, self.op.symbol(), right)))
     }
 }
 
-impl ScalarUDFImpl for Function {
+impl ScalarUDFImpl for ArithmeticFunction {
     fn name(&self) -> &str {
         self.op.name()
     }

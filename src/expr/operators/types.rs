@@ -10,15 +10,15 @@ const TIME: DataType = DataType::Time64(TimeUnit::Microsecond);
 
 /// The types that the operands are cast to, and the result type.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Resolved {
+pub struct OperatorTypes {
     pub left: DataType,
     pub right: DataType,
     pub result: DataType,
 }
 
-impl Resolved {
+impl OperatorTypes {
     fn new(left: DataType, right: DataType, result: DataType) -> Option<Self> {
-        Some(Resolved { left, right, result })
+        Some(OperatorTypes { left, right, result })
     }
 }
 
@@ -93,7 +93,7 @@ pub fn common_type(left: &DataType, right: &DataType) -> Option<DataType> {
 }
 
 /// The type of a string literal whose other operand has type `of`. An exact number keeps its own precision and scale.
-pub fn beside(text: &str, of: &DataType) -> DataType {
+pub fn literal_type_for(text: &str, of: &DataType) -> DataType {
     let DataType::Decimal128(..) = of else { return of.clone() };
     let number = text.trim().trim_start_matches(['-', '+']);
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -105,10 +105,10 @@ pub fn beside(text: &str, of: &DataType) -> DataType {
 }
 
 /// Resolves an operator for two operand types; `None` if it does not exist.
-pub fn resolve(op: Arithmetic, left: &DataType, right: &DataType) -> Option<Resolved> {
+pub fn resolve(op: Arithmetic, left: &DataType, right: &DataType) -> Option<OperatorTypes> {
     use DataType as T;
     let (left, right) = match (left, right) {
-        (T::Null, T::Null) => return Resolved::new(T::Int32, T::Int32, T::Int32),
+        (T::Null, T::Null) => return OperatorTypes::new(T::Int32, T::Int32, T::Int32),
         // An interval is multiplied and divided by numbers only.
         (T::Null, T::Interval(_)) if op == Arithmetic::Multiply => (&T::Float64, right),
         (T::Interval(_), T::Null) if matches!(op, Arithmetic::Multiply | Arithmetic::Divide) => (left, &T::Float64),
@@ -122,23 +122,23 @@ pub fn resolve(op: Arithmetic, left: &DataType, right: &DataType) -> Option<Reso
     times(op, left, right).or_else(|| match op {
         // Commutative: try the operands swapped.
         Arithmetic::Add | Arithmetic::Multiply => {
-            times(op, right, left).map(|r| Resolved { left: r.right, right: r.left, result: r.result })
+            times(op, right, left).map(|r| OperatorTypes { left: r.right, right: r.left, result: r.result })
         }
         _ => None,
     })
 }
 
-fn numbers(op: Arithmetic, left: &DataType, right: &DataType) -> Option<Resolved> {
+fn numbers(op: Arithmetic, left: &DataType, right: &DataType) -> Option<OperatorTypes> {
     let common = common_type(left, right)?;
     if op == Arithmetic::Power {
         let of = if matches!(common, DataType::Decimal128(..) | DataType::Decimal256(..)) { NUMERIC } else { DataType::Float64 };
-        return Resolved::new(of.clone(), of.clone(), of);
+        return OperatorTypes::new(of.clone(), of.clone(), of);
     }
     if common.is_floating() && op == Arithmetic::Modulo {
         return None;
     }
     if common.is_integer() || common.is_floating() {
-        return Resolved::new(common.clone(), common.clone(), common);
+        return OperatorTypes::new(common.clone(), common.clone(), common);
     }
     let (l, r) = (as_decimal(left)?, as_decimal(right)?);
     let ((lb, la), (rb, ra)) = (digits(&l)?, digits(&r)?);
@@ -150,33 +150,39 @@ fn numbers(op: Arithmetic, left: &DataType, right: &DataType) -> Option<Resolved
         Arithmetic::Modulo => decimal(lb.max(rb), la.max(ra)),
     };
     if result == NUMERIC {
-        return Resolved::new(NUMERIC, NUMERIC, NUMERIC);
+        return OperatorTypes::new(NUMERIC, NUMERIC, NUMERIC);
     }
-    Resolved::new(l, r, result)
+    OperatorTypes::new(l, r, result)
 }
 
-fn times(op: Arithmetic, left: &DataType, right: &DataType) -> Option<Resolved> {
+fn times(op: Arithmetic, left: &DataType, right: &DataType) -> Option<OperatorTypes> {
     use DataType as T;
     let zoned = |t: &T| matches!(t, T::Timestamp(_, Some(_)));
     match (op, left, right) {
-        (Arithmetic::Add | Arithmetic::Subtract, T::Date32, T::Int8 | T::Int16 | T::Int32) => Resolved::new(T::Date32, T::Int32, T::Date32),
-        (Arithmetic::Add | Arithmetic::Subtract, T::Date32, T::Interval(_)) => Resolved::new(TIMESTAMP, INTERVAL, TIMESTAMP),
-        (Arithmetic::Add | Arithmetic::Subtract, T::Timestamp(..), T::Interval(_)) => Resolved::new(left.clone(), INTERVAL, left.clone()),
-        (Arithmetic::Add | Arithmetic::Subtract, T::Time64(_), T::Interval(_)) => Resolved::new(TIME, INTERVAL, TIME),
-        (Arithmetic::Add | Arithmetic::Subtract, T::Interval(_), T::Interval(_)) => Resolved::new(INTERVAL, INTERVAL, INTERVAL),
-        (Arithmetic::Add | Arithmetic::Subtract, T::Date32, T::Time64(_)) => Resolved::new(TIMESTAMP, INTERVAL, TIMESTAMP),
-        (Arithmetic::Add | Arithmetic::Subtract, T::Timestamp(..), T::Time64(_)) => Resolved::new(left.clone(), INTERVAL, left.clone()),
-        (Arithmetic::Add | Arithmetic::Subtract, T::Interval(_), T::Time64(_)) if op == Arithmetic::Subtract => {
-            Resolved::new(INTERVAL, INTERVAL, INTERVAL)
+        (Arithmetic::Add | Arithmetic::Subtract, T::Date32, T::Int8 | T::Int16 | T::Int32) => {
+            OperatorTypes::new(T::Date32, T::Int32, T::Date32)
         }
-        (Arithmetic::Subtract, T::Date32, T::Date32) => Resolved::new(T::Date32, T::Date32, T::Int32),
+        (Arithmetic::Add | Arithmetic::Subtract, T::Date32, T::Interval(_)) => OperatorTypes::new(TIMESTAMP, INTERVAL, TIMESTAMP),
+        (Arithmetic::Add | Arithmetic::Subtract, T::Timestamp(..), T::Interval(_)) => {
+            OperatorTypes::new(left.clone(), INTERVAL, left.clone())
+        }
+        (Arithmetic::Add | Arithmetic::Subtract, T::Time64(_), T::Interval(_)) => OperatorTypes::new(TIME, INTERVAL, TIME),
+        (Arithmetic::Add | Arithmetic::Subtract, T::Interval(_), T::Interval(_)) => OperatorTypes::new(INTERVAL, INTERVAL, INTERVAL),
+        (Arithmetic::Add | Arithmetic::Subtract, T::Date32, T::Time64(_)) => OperatorTypes::new(TIMESTAMP, INTERVAL, TIMESTAMP),
+        (Arithmetic::Add | Arithmetic::Subtract, T::Timestamp(..), T::Time64(_)) => {
+            OperatorTypes::new(left.clone(), INTERVAL, left.clone())
+        }
+        (Arithmetic::Add | Arithmetic::Subtract, T::Interval(_), T::Time64(_)) if op == Arithmetic::Subtract => {
+            OperatorTypes::new(INTERVAL, INTERVAL, INTERVAL)
+        }
+        (Arithmetic::Subtract, T::Date32, T::Date32) => OperatorTypes::new(T::Date32, T::Date32, T::Int32),
         (Arithmetic::Subtract, T::Date32 | T::Timestamp(..), T::Date32 | T::Timestamp(..)) => {
             let common = if zoned(left) || zoned(right) { crate::pg_types::timestamptz() } else { TIMESTAMP };
-            Resolved::new(common.clone(), common, INTERVAL)
+            OperatorTypes::new(common.clone(), common, INTERVAL)
         }
-        (Arithmetic::Subtract, T::Time64(_), T::Time64(_)) => Resolved::new(TIME, TIME, INTERVAL),
+        (Arithmetic::Subtract, T::Time64(_), T::Time64(_)) => OperatorTypes::new(TIME, TIME, INTERVAL),
         (Arithmetic::Multiply | Arithmetic::Divide, T::Interval(_) | T::Time64(_), r) if r.is_numeric() => {
-            Resolved::new(INTERVAL, T::Float64, INTERVAL)
+            OperatorTypes::new(INTERVAL, T::Float64, INTERVAL)
         }
         _ => None,
     }

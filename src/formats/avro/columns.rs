@@ -1,8 +1,8 @@
 //! The columns that hold the records of a schema, for `CREATE TABLE t (*)`.
 
 use super::AvroSchema;
-use super::schema::{AvroType, Kind};
-use crate::logical::Logical;
+use super::schema::{AvroKind, AvroType};
+use crate::logical::LogicalAnnotation;
 
 /// Records below this depth become JSONB, which also terminates recursive types.
 const STRUCT_DEPTH: usize = 3;
@@ -30,38 +30,40 @@ impl AvroSchema {
     fn sql_type(&self, of: &AvroType, is_exact: bool, depth: usize) -> Option<String> {
         let of = of.only_branch()?;
         let name = match (&of.kind, of.logical) {
-            (Kind::Bytes | Kind::Fixed(..), Logical::Decimal { precision: precision @ 1..=38, scale })
+            (AvroKind::Bytes | AvroKind::Fixed(..), LogicalAnnotation::Decimal { precision: precision @ 1..=38, scale })
                 if is_exact && (0..=precision as i32).contains(&scale) =>
             {
                 return Some(format!("NUMERIC({precision}, {scale})"));
             }
-            (Kind::Bytes | Kind::Fixed(..), Logical::Decimal { .. } | Logical::BigDecimal)
-            | (Kind::Record(_), Logical::VariableDecimal) => "NUMERIC",
-            (Kind::Int | Kind::Long, Logical::Date) => "DATE",
-            (Kind::Int | Kind::Long, Logical::Time(_)) => "TIME",
-            (Kind::Int | Kind::Long, Logical::Timestamp(..)) => "TIMESTAMP",
-            (Kind::Int | Kind::Long, Logical::Duration(_)) | (Kind::Fixed(..), Logical::Interval) => "INTERVAL",
-            (Kind::Text, Logical::Iso(name)) => name,
-            (Kind::Text, Logical::Json) => "JSONB",
-            (Kind::Fixed(..), Logical::Uuid) => "UUID",
-            (Kind::Text, Logical::Uuid) if is_exact => "UUID",
-            (Kind::Int, Logical::SmallInt) if is_exact => "SMALLINT",
-            (Kind::Int, _) if is_exact => "INTEGER",
-            (Kind::Int | Kind::Long, _) => "BIGINT",
-            (Kind::Boolean, _) => "BOOLEAN",
-            (Kind::Float, _) => "REAL",
-            (Kind::Double, _) => "DOUBLE PRECISION",
-            (Kind::Bytes | Kind::Fixed(..), _) => "BYTEA",
-            (Kind::Text | Kind::Enum(..), _) => "VARCHAR",
-            (Kind::Array(item), _) => return Some(self.sql_type(item, is_exact, depth + 1)? + "[]"),
-            (Kind::Record(at), _) if depth < STRUCT_DEPTH && !self.records[*at].fields.is_empty() => {
+            (AvroKind::Bytes | AvroKind::Fixed(..), LogicalAnnotation::Decimal { .. } | LogicalAnnotation::BigDecimal)
+            | (AvroKind::Record(_), LogicalAnnotation::VariableDecimal) => "NUMERIC",
+            (AvroKind::Int | AvroKind::Long, LogicalAnnotation::Date) => "DATE",
+            (AvroKind::Int | AvroKind::Long, LogicalAnnotation::Time(_)) => "TIME",
+            (AvroKind::Int | AvroKind::Long, LogicalAnnotation::Timestamp(..)) => "TIMESTAMP",
+            (AvroKind::Int | AvroKind::Long, LogicalAnnotation::Duration(_)) | (AvroKind::Fixed(..), LogicalAnnotation::Interval) => {
+                "INTERVAL"
+            }
+            (AvroKind::Text, LogicalAnnotation::Iso(name)) => name,
+            (AvroKind::Text, LogicalAnnotation::Json) => "JSONB",
+            (AvroKind::Fixed(..), LogicalAnnotation::Uuid) => "UUID",
+            (AvroKind::Text, LogicalAnnotation::Uuid) if is_exact => "UUID",
+            (AvroKind::Int, LogicalAnnotation::SmallInt) if is_exact => "SMALLINT",
+            (AvroKind::Int, _) if is_exact => "INTEGER",
+            (AvroKind::Int | AvroKind::Long, _) => "BIGINT",
+            (AvroKind::Boolean, _) => "BOOLEAN",
+            (AvroKind::Float, _) => "REAL",
+            (AvroKind::Double, _) => "DOUBLE PRECISION",
+            (AvroKind::Bytes | AvroKind::Fixed(..), _) => "BYTEA",
+            (AvroKind::Text | AvroKind::Enum(..), _) => "VARCHAR",
+            (AvroKind::Array(item), _) => return Some(self.sql_type(item, is_exact, depth + 1)? + "[]"),
+            (AvroKind::Record(at), _) if depth < STRUCT_DEPTH && !self.records[*at].fields.is_empty() => {
                 let field = |field: &super::schema::AvroField| {
                     let of = self.sql_type(&field.of, is_exact, depth + 1);
                     format!("{} {}", crate::quoted(&field.name), of.as_deref().unwrap_or("JSONB"))
                 };
                 return Some(format!("STRUCT<{} >", self.records[*at].fields.iter().map(field).collect::<Vec<_>>().join(", ")));
             }
-            (Kind::Null | Kind::Map(_) | Kind::Record(_) | Kind::Union(_), _) => return None,
+            (AvroKind::Null | AvroKind::Map(_) | AvroKind::Record(_) | AvroKind::Union(_), _) => return None,
         };
         Some(name.to_owned())
     }

@@ -14,7 +14,7 @@ pub const BLOCK_HEAD_BYTES: usize = 20;
 const CODECS: [&str; 4] = ["null", "deflate", "snappy", "zstandard"];
 
 /// A parsed container header.
-pub struct Container {
+pub struct AvroContainer {
     /// Reads the records.
     pub reader: AvroReader,
     /// The header's length.
@@ -23,7 +23,7 @@ pub struct Container {
     marker: Vec<u8>,
 }
 
-impl Container {
+impl AvroContainer {
     /// Reads the start of a file. `None`: the header is longer than `head`.
     pub fn open(head: &[u8], columns: &[Option<String>]) -> Result<Option<Self>> {
         let Some(mut rest) = head.strip_prefix(MAGIC) else {
@@ -39,7 +39,7 @@ impl Container {
                 .with_hint("Use deflate, snappy or zstandard.")
         })?;
         let reader = AvroReader::new(AvroSchema::parse(&SchemaSource::new("AVRO", schema))?, columns);
-        Ok(Some(Container { reader, header_bytes: head.len() - rest.len(), codec, marker: marker.to_vec() }))
+        Ok(Some(AvroContainer { reader, header_bytes: head.len() - rest.len(), codec, marker: marker.to_vec() }))
     }
 
     /// The length of the block that starts with these bytes.

@@ -1,10 +1,10 @@
 //! Decodes Avro's binary encoding into rows. Fields match columns by name, so no reader schema is needed; other fields are skipped.
 
 use super::AvroSchema;
-use super::schema::{AvroType, Kind, MAX_DEPTH};
-use crate::convert::{Binding, Datum, Problem, Row, of_record};
-use crate::debezium::{ChangeEvent, Operation};
-use crate::logical::Logical;
+use super::schema::{AvroKind, AvroType, MAX_DEPTH};
+use crate::convert::{Datum, FieldMapping, RecordError, RowBuilder, record_error};
+use crate::debezium::{ChangeEvent, DebeziumOperation};
+use crate::logical::LogicalAnnotation;
 use eddyline_types::{Error, Result, SqlState};
 use std::borrow::Cow;
 
@@ -16,7 +16,7 @@ const FREE_VALUES: usize = 100_000;
 pub struct AvroReader {
     schema: AvroSchema,
     /// For each record type: its mapping, and whether it fills any column.
-    bindings: Vec<(Binding, bool)>,
+    bindings: Vec<(FieldMapping, bool)>,
     fingerprint: std::sync::OnceLock<u64>,
 }
 
@@ -39,7 +39,7 @@ impl AvroReader {
             let names: Vec<&str> = record.fields.iter().map(|field| field.name.as_str()).collect();
             let fields = record.fields.iter().enumerate();
             let aliases: Vec<(usize, &str)> = fields.flat_map(|(at, field)| field.aliases.iter().map(move |a| (at, a.as_str()))).collect();
-            let binding = Binding::new(&names, &aliases, columns);
+            let binding = FieldMapping::new(&names, &aliases, columns);
             let is_used = binding.matched() > 0;
             (binding, is_used)
         };
@@ -75,29 +75,29 @@ impl AvroReader {
     /// The value at the start of some bytes. `None`: it is null.
     #[inline]
     pub fn record<'a>(&'a self, bytes: &'a [u8]) -> Result<Option<AvroRecord<'a>>> {
-        let mut cursor = Cursor::new(&self.schema, bytes);
+        let mut cursor = AvroCursor::new(&self.schema, bytes);
         let of = cursor.branch(&self.schema.root)?;
-        Ok((!matches!(of.kind, Kind::Null)).then_some(AvroRecord { reader: self, of, bytes: cursor.rest }))
+        Ok((!matches!(of.kind, AvroKind::Null)).then_some(AvroRecord { reader: self, of, bytes: cursor.rest }))
     }
 
     /// The length of that value.
     pub fn length(&self, bytes: &[u8]) -> Result<usize> {
-        let mut cursor = Cursor::new(&self.schema, bytes);
+        let mut cursor = AvroCursor::new(&self.schema, bytes);
         cursor.skip(&self.schema.root, 0).map(|()| bytes.len() - cursor.rest.len())
     }
 }
 
 impl<'a> AvroRecord<'a> {
     /// Fills a row from the record. Returns the number of trailing bytes.
-    pub fn fill(&self, row: &mut Row<'_>) -> Result<usize, Problem> {
+    pub fn fill(&self, row: &mut RowBuilder<'_>) -> Result<usize, RecordError> {
         let schema = &self.reader.schema;
-        let mut cursor = Cursor::new(schema, self.bytes);
-        let Kind::Record(record) = self.of.kind else {
+        let mut cursor = AvroCursor::new(schema, self.bytes);
+        let AvroKind::Record(record) = self.of.kind else {
             // A bare value is a message key, or the row of a relation with one column.
             let mut columns = row.names().iter().enumerate().filter(|(_, name)| name.is_some()).map(|(at, _)| at);
             let at =
                 if row.is_only_key() { Some(crate::key::only_column(row)?) } else { columns.next().filter(|_| columns.next().is_none()) };
-            cursor.set(self.of, at.ok_or_else(|| of_record(malformed("it is not a record")))?, row)?;
+            cursor.set(self.of, at.ok_or_else(|| record_error(malformed("it is not a record")))?, row)?;
             return Ok(cursor.rest.len());
         };
         let (record, (binding, is_used)) = (&schema.records[record], &self.reader.bindings[record]);
@@ -113,7 +113,7 @@ impl<'a> AvroRecord<'a> {
                     let datum = cursor.datum(&field.of, 0).map_err(|error| row.column(all[0].column).problem(error))?;
                     row.assign(all, &datum)?;
                 }
-                _ => cursor.skip(&field.of, 0).map_err(of_record)?,
+                _ => cursor.skip(&field.of, 0).map_err(record_error)?,
             }
         }
         Ok(cursor.rest.len())
@@ -121,14 +121,14 @@ impl<'a> AvroRecord<'a> {
 
     /// Fills a row and rejects trailing bytes.
     #[inline]
-    pub(crate) fn fill_whole(&self, row: &mut Row<'_>) -> Result<(), Problem> {
-        if self.fill(row)? == 0 { Ok(()) } else { Err(of_record(malformed("bytes follow the record"))) }
+    pub(crate) fn fill_whole(&self, row: &mut RowBuilder<'_>) -> Result<(), RecordError> {
+        if self.fill(row)? == 0 { Ok(()) } else { Err(record_error(malformed("bytes follow the record"))) }
     }
 
     /// The record as a change event of Debezium.
     pub(crate) fn event(&self) -> Result<ChangeEvent<AvroRecord<'a>>> {
         let schema = &self.reader.schema;
-        let mut cursor = Cursor::new(schema, self.bytes);
+        let mut cursor = AvroCursor::new(schema, self.bytes);
         let (mut before, mut after, mut op) = (None, None, None);
         for field in self.of.records().flat_map(|record| &schema.records[record].fields) {
             let of = cursor.branch(&field.of)?;
@@ -140,12 +140,12 @@ impl<'a> AvroRecord<'a> {
             cursor.skip(of, 0)?;
             let row = AvroRecord { reader: self.reader, of, bytes: &start[..start.len() - cursor.rest.len()] };
             match (field.name.as_str(), &of.kind) {
-                ("before", Kind::Record(_)) => before = Some(row),
-                ("after", Kind::Record(_)) => after = Some(row),
+                ("before", AvroKind::Record(_)) => before = Some(row),
+                ("after", AvroKind::Record(_)) => after = Some(row),
                 _ => {}
             }
         }
-        let operation = Operation::of(op.as_ref().map(String::as_bytes))?;
+        let operation = DebeziumOperation::of(op.as_ref().map(String::as_bytes))?;
         if cursor.rest.is_empty() { Ok(ChangeEvent { operation, before, after }) } else { Err(malformed("bytes follow the record")) }
     }
 }
@@ -185,23 +185,23 @@ pub(crate) fn bytes_and_integer(mut rest: &[u8]) -> Result<(&[u8], i64)> {
     Ok((bytes(&mut rest)?, integer(&mut rest)?))
 }
 
-struct Cursor<'a> {
+struct AvroCursor<'a> {
     schema: &'a AvroSchema,
     rest: &'a [u8],
     /// The remaining budget of array, map and record members.
     budget: usize,
 }
 
-impl<'a> Cursor<'a> {
+impl<'a> AvroCursor<'a> {
     #[inline]
     fn new(schema: &'a AvroSchema, rest: &'a [u8]) -> Self {
-        Cursor { schema, rest, budget: rest.len().saturating_mul(4).saturating_add(FREE_VALUES) }
+        AvroCursor { schema, rest, budget: rest.len().saturating_mul(4).saturating_add(FREE_VALUES) }
     }
 
     /// The type of the next value, with its union branch resolved.
     #[inline]
     fn branch(&mut self, of: &'a AvroType) -> Result<&'a AvroType> {
-        let Kind::Union(branches) = &of.kind else { return Ok(of) };
+        let AvroKind::Union(branches) = &of.kind else { return Ok(of) };
         let at = integer(&mut self.rest)?;
         usize::try_from(at).ok().and_then(|at| branches.get(at)).ok_or_else(|| malformed("a union has no such type"))
     }
@@ -229,16 +229,16 @@ impl<'a> Cursor<'a> {
 
     fn skip(&mut self, of: &'a AvroType, depth: usize) -> Result<()> {
         match &self.branch(of)?.kind {
-            Kind::Null | Kind::Union(_) => {}
-            Kind::Boolean => drop(take(&mut self.rest, 1)?),
-            Kind::Int | Kind::Long | Kind::Enum(..) => drop(integer(&mut self.rest)?),
-            Kind::Float => drop(take(&mut self.rest, 4)?),
-            Kind::Double => drop(take(&mut self.rest, 8)?),
-            Kind::Bytes | Kind::Text => drop(bytes(&mut self.rest)?),
-            Kind::Fixed(_, size) => drop(take(&mut self.rest, *size)?),
-            Kind::Array(item) => self.members(depth, |cursor| cursor.skip(item, depth + 1))?,
-            Kind::Map(value) => self.members(depth, |cursor| bytes(&mut cursor.rest).and_then(|_| cursor.skip(value, depth + 1)))?,
-            Kind::Record(at) => {
+            AvroKind::Null | AvroKind::Union(_) => {}
+            AvroKind::Boolean => drop(take(&mut self.rest, 1)?),
+            AvroKind::Int | AvroKind::Long | AvroKind::Enum(..) => drop(integer(&mut self.rest)?),
+            AvroKind::Float => drop(take(&mut self.rest, 4)?),
+            AvroKind::Double => drop(take(&mut self.rest, 8)?),
+            AvroKind::Bytes | AvroKind::Text => drop(bytes(&mut self.rest)?),
+            AvroKind::Fixed(_, size) => drop(take(&mut self.rest, *size)?),
+            AvroKind::Array(item) => self.members(depth, |cursor| cursor.skip(item, depth + 1))?,
+            AvroKind::Map(value) => self.members(depth, |cursor| bytes(&mut cursor.rest).and_then(|_| cursor.skip(value, depth + 1)))?,
+            AvroKind::Record(at) => {
                 let fields = &self.schema.records[*at].fields;
                 self.spend(fields.len(), depth)?;
                 fields.iter().try_for_each(|field| self.skip(&field.of, depth + 1))?;
@@ -249,11 +249,13 @@ impl<'a> Cursor<'a> {
 
     /// Decodes the next value into a column. The most common types bypass [`Datum`].
     #[inline]
-    fn set(&mut self, of: &'a AvroType, at: usize, row: &mut Row<'_>) -> Result<(), Problem> {
-        let of = self.branch(of).map_err(of_record)?;
+    fn set(&mut self, of: &'a AvroType, at: usize, row: &mut RowBuilder<'_>) -> Result<(), RecordError> {
+        let of = self.branch(of).map_err(record_error)?;
         match (&of.kind, of.logical) {
-            (Kind::Int | Kind::Long, Logical::Plain) => row.set_by(at, |column| column.push_integer(integer(&mut self.rest)?)),
-            (Kind::Text, Logical::Plain) => row.set_text(at, bytes(&mut self.rest).map_err(of_record)?),
+            (AvroKind::Int | AvroKind::Long, LogicalAnnotation::Plain) => {
+                row.set_by(at, |column| column.push_integer(integer(&mut self.rest)?))
+            }
+            (AvroKind::Text, LogicalAnnotation::Plain) => row.set_text(at, bytes(&mut self.rest).map_err(record_error)?),
             _ => {
                 let datum = self.datum(of, 0).map_err(|error| row.column(at).problem(error))?;
                 row.set(at, &datum)
@@ -265,30 +267,30 @@ impl<'a> Cursor<'a> {
         let of = self.branch(of)?;
         let rest = &mut self.rest;
         let physical = match &of.kind {
-            Kind::Null | Kind::Union(_) => Datum::Null,
-            Kind::Boolean => match take(rest, 1)? {
+            AvroKind::Null | AvroKind::Union(_) => Datum::Null,
+            AvroKind::Boolean => match take(rest, 1)? {
                 [byte @ (0 | 1)] => Datum::Boolean(*byte == 1),
                 _ => return Err(malformed("a boolean is neither 0 nor 1")),
             },
-            Kind::Int | Kind::Long => Datum::Integer(integer(rest)?),
-            Kind::Float => Datum::Real(f32::from_le_bytes(take(rest, 4)?.try_into().map_err(|_| cut())?)),
-            Kind::Double => Datum::Double(f64::from_le_bytes(take(rest, 8)?.try_into().map_err(|_| cut())?)),
-            Kind::Bytes => Datum::Bytes(bytes(rest)?.into()),
-            Kind::Fixed(_, size) => Datum::Bytes(take(rest, *size)?.into()),
-            Kind::Text => Datum::Text(bytes(rest)?.into()),
-            Kind::Enum(_, symbols) => {
+            AvroKind::Int | AvroKind::Long => Datum::Integer(integer(rest)?),
+            AvroKind::Float => Datum::Real(f32::from_le_bytes(take(rest, 4)?.try_into().map_err(|_| cut())?)),
+            AvroKind::Double => Datum::Double(f64::from_le_bytes(take(rest, 8)?.try_into().map_err(|_| cut())?)),
+            AvroKind::Bytes => Datum::Bytes(bytes(rest)?.into()),
+            AvroKind::Fixed(_, size) => Datum::Bytes(take(rest, *size)?.into()),
+            AvroKind::Text => Datum::Text(bytes(rest)?.into()),
+            AvroKind::Enum(_, symbols) => {
                 let at = integer(rest)?;
                 Datum::Symbol(
                     usize::try_from(at).ok().and_then(|at| symbols.get(at)).ok_or_else(|| malformed("an enum has no such symbol"))?,
                     at,
                 )
             }
-            Kind::Array(item) => {
+            AvroKind::Array(item) => {
                 let mut items = Vec::new();
                 self.members(depth, |cursor| cursor.datum(item, depth + 1).map(|item| items.push(item)))?;
                 Datum::List(items)
             }
-            Kind::Map(value) => {
+            AvroKind::Map(value) => {
                 let mut entries = Vec::new();
                 self.members(depth, |cursor| {
                     let key = str::from_utf8(bytes(&mut cursor.rest)?).map_err(|_| malformed("the key of a map is not UTF-8"))?;
@@ -296,7 +298,7 @@ impl<'a> Cursor<'a> {
                 })?;
                 Datum::Record(entries)
             }
-            Kind::Record(at) => {
+            AvroKind::Record(at) => {
                 let fields = &self.schema.records[*at].fields;
                 self.spend(fields.len(), depth)?;
                 Datum::Record(

@@ -3,7 +3,7 @@
 //! The parser is our own because libraries drop the attributes that identify Debezium's time and decimal types.
 
 use crate::SchemaSource;
-use crate::logical::Logical;
+use crate::logical::LogicalAnnotation;
 use eddyline_types::{Error, Result, SqlState};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -37,12 +37,12 @@ pub(super) struct AvroField {
 /// A physical type and its logical type.
 #[derive(Clone, Debug)]
 pub(super) struct AvroType {
-    pub(super) kind: Kind,
-    pub(super) logical: Logical,
+    pub(super) kind: AvroKind,
+    pub(super) logical: LogicalAnnotation,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Kind {
+pub(super) enum AvroKind {
     Null,
     Boolean,
     Int,
@@ -60,15 +60,15 @@ pub(super) enum Kind {
     Record(usize),
 }
 
-const PRIMITIVES: [(&str, Kind); 8] = [
-    ("null", Kind::Null),
-    ("boolean", Kind::Boolean),
-    ("int", Kind::Int),
-    ("long", Kind::Long),
-    ("float", Kind::Float),
-    ("double", Kind::Double),
-    ("bytes", Kind::Bytes),
-    ("string", Kind::Text),
+const PRIMITIVES: [(&str, AvroKind); 8] = [
+    ("null", AvroKind::Null),
+    ("boolean", AvroKind::Boolean),
+    ("int", AvroKind::Int),
+    ("long", AvroKind::Long),
+    ("float", AvroKind::Float),
+    ("double", AvroKind::Double),
+    ("bytes", AvroKind::Bytes),
+    ("string", AvroKind::Text),
 ];
 
 fn wrong(what: impl std::fmt::Display) -> Error {
@@ -78,25 +78,25 @@ fn wrong(what: impl std::fmt::Display) -> Error {
 impl AvroType {
     /// The types that a value can have.
     pub(super) fn branches(&self) -> &[AvroType] {
-        if let Kind::Union(branches) = &self.kind { branches } else { std::slice::from_ref(self) }
+        if let AvroKind::Union(branches) = &self.kind { branches } else { std::slice::from_ref(self) }
     }
 
     /// The only non-null branch.
     pub(super) fn only_branch(&self) -> Option<&AvroType> {
-        let mut others = self.branches().iter().filter(|branch| !matches!(branch.kind, Kind::Null));
+        let mut others = self.branches().iter().filter(|branch| !matches!(branch.kind, AvroKind::Null));
         others.next().filter(|_| others.next().is_none())
     }
 
     /// The branches that are records.
     pub(super) fn records(&self) -> impl Iterator<Item = usize> {
-        self.branches().iter().filter_map(|branch| if let Kind::Record(at) = branch.kind { Some(at) } else { None })
+        self.branches().iter().filter_map(|branch| if let AvroKind::Record(at) = branch.kind { Some(at) } else { None })
     }
 }
 
 impl AvroSchema {
     /// Reads the JSON of a schema and of those that it refers to.
     pub fn parse(source: &SchemaSource) -> Result<Self> {
-        let mut parser = Parser::default();
+        let mut parser = AvroSchemaParser::default();
         for (_, text) in &source.references {
             parser.text(text)?;
         }
@@ -113,13 +113,13 @@ impl AvroSchema {
 
     fn canonical(&self, of: &AvroType, seen: &mut Vec<String>) -> String {
         let name: &str = match &of.kind {
-            Kind::Array(item) => return format!(r#"{{"type":"array","items":{}}}"#, self.canonical(item, seen)),
-            Kind::Map(value) => return format!(r#"{{"type":"map","values":{}}}"#, self.canonical(value, seen)),
-            Kind::Union(all) => return format!("[{}]", all.iter().map(|one| self.canonical(one, seen)).collect::<Vec<_>>().join(",")),
-            Kind::Fixed(name, _) | Kind::Enum(name, _) => name,
-            Kind::Record(at) => &self.records[*at].name,
+            AvroKind::Array(item) => return format!(r#"{{"type":"array","items":{}}}"#, self.canonical(item, seen)),
+            AvroKind::Map(value) => return format!(r#"{{"type":"map","values":{}}}"#, self.canonical(value, seen)),
+            AvroKind::Union(all) => return format!("[{}]", all.iter().map(|one| self.canonical(one, seen)).collect::<Vec<_>>().join(",")),
+            AvroKind::Fixed(name, _) | AvroKind::Enum(name, _) => name,
+            AvroKind::Record(at) => &self.records[*at].name,
             primitive => {
-                let is_it = |(_, kind): &&(&str, Kind)| std::mem::discriminant(kind) == std::mem::discriminant(primitive);
+                let is_it = |(_, kind): &&(&str, AvroKind)| std::mem::discriminant(kind) == std::mem::discriminant(primitive);
                 return format!("\"{}\"", PRIMITIVES.iter().find(is_it).map_or("", |(name, _)| name));
             }
         };
@@ -128,8 +128,8 @@ impl AvroSchema {
         }
         seen.push(name.to_owned());
         let rest = match &of.kind {
-            Kind::Fixed(_, size) => format!(r#""fixed","size":{size}"#),
-            Kind::Enum(_, symbols) => format!(r#""enum","symbols":{}"#, Value::from(symbols.to_vec())),
+            AvroKind::Fixed(_, size) => format!(r#""fixed","size":{size}"#),
+            AvroKind::Enum(_, symbols) => format!(r#""enum","symbols":{}"#, Value::from(symbols.to_vec())),
             _ => {
                 let fields = of.records().flat_map(|at| &self.records[at].fields);
                 let fields: Vec<String> =
@@ -142,12 +142,12 @@ impl AvroSchema {
 }
 
 #[derive(Default)]
-struct Parser {
+struct AvroSchemaParser {
     records: Vec<RecordType>,
     named: BTreeMap<String, AvroType>,
 }
 
-impl Parser {
+impl AvroSchemaParser {
     fn text(&mut self, text: &[u8]) -> Result<AvroType> {
         // A primitive type may stand alone.
         let alone = || text.iter().all(u8::is_ascii_alphanumeric).then(|| Value::from(String::from_utf8_lossy(text)));
@@ -160,10 +160,10 @@ impl Parser {
             Value::String(name) => self.by_name(name, space),
             Value::Array(parts) => {
                 let parts: Vec<AvroType> = parts.iter().map(|part| self.read(part, space)).collect::<Result<_>>()?;
-                if parts.iter().any(|part| matches!(part.kind, Kind::Union(_))) {
+                if parts.iter().any(|part| matches!(part.kind, AvroKind::Union(_))) {
                     return Err(wrong("a union holds a union"));
                 }
-                Ok(AvroType { kind: Kind::Union(parts), logical: Logical::Plain })
+                Ok(AvroType { kind: AvroKind::Union(parts), logical: LogicalAnnotation::Plain })
             }
             Value::Object(attributes) => match attributes.get("type").ok_or_else(|| wrong("a type is missing"))? {
                 Value::String(kind) => self.complex(kind, attributes, space),
@@ -178,27 +178,27 @@ impl Parser {
         let own_space = text("name").and_then(|name| Some(name.rsplit_once('.')?.0)).or_else(|| text("namespace")).unwrap_or(space);
         let name = || text("name").map(|name| full_name(name, own_space)).ok_or_else(|| wrong(format!("a type {kind} has no name")));
         let part = |name: &str| attributes.get(name).ok_or_else(|| wrong(format!("\"{name}\" of a type {kind} is missing")));
-        let typed = |kind: Kind| AvroType { kind, logical: logical(attributes) };
+        let typed = |kind: AvroKind| AvroType { kind, logical: logical(attributes) };
         let named = match kind {
-            "array" => return Ok(typed(Kind::Array(Box::new(self.read(part("items")?, space)?)))),
-            "map" => return Ok(typed(Kind::Map(Box::new(self.read(part("values")?, space)?)))),
-            "enum" => typed(Kind::Enum(name()?.into(), strings(part("symbols")?).into())),
+            "array" => return Ok(typed(AvroKind::Array(Box::new(self.read(part("items")?, space)?)))),
+            "map" => return Ok(typed(AvroKind::Map(Box::new(self.read(part("values")?, space)?)))),
+            "enum" => typed(AvroKind::Enum(name()?.into(), strings(part("symbols")?).into())),
             "fixed" => {
                 let size =
                     part("size")?.as_u64().and_then(|size| usize::try_from(size).ok()).ok_or_else(|| wrong("a size is not a number"))?;
-                typed(Kind::Fixed(name()?.into(), size))
+                typed(AvroKind::Fixed(name()?.into(), size))
             }
             "record" | "error" => {
                 self.records.push(RecordType { name: name()?, fields: Vec::new() });
-                typed(Kind::Record(self.records.len() - 1))
+                typed(AvroKind::Record(self.records.len() - 1))
             }
             other => {
                 let known = self.by_name(other, space)?;
-                return Ok(if logical(attributes) == Logical::Plain { known } else { typed(known.kind) });
+                return Ok(if logical(attributes) == LogicalAnnotation::Plain { known } else { typed(known.kind) });
             }
         };
         self.named.insert(name()?, named.clone());
-        if let Kind::Record(at) = named.kind {
+        if let AvroKind::Record(at) = named.kind {
             let fields = part("fields")?.as_array().ok_or_else(|| wrong("the fields are not an array"))?;
             self.records[at].fields = fields.iter().map(|field| self.field(field, own_space)).collect::<Result<_>>()?;
         }
@@ -218,7 +218,7 @@ impl Parser {
 
     fn by_name(&self, name: &str, space: &str) -> Result<AvroType> {
         if let Some((_, kind)) = PRIMITIVES.iter().find(|(known, _)| *known == name) {
-            return Ok(AvroType { kind: kind.clone(), logical: Logical::Plain });
+            return Ok(AvroType { kind: kind.clone(), logical: LogicalAnnotation::Plain });
         }
         let known = self.named.get(&full_name(name, space)).or_else(|| self.named.get(name));
         known.cloned().ok_or_else(|| wrong(format!("type \"{name}\" is not defined")))
@@ -234,17 +234,19 @@ fn full_name(name: &str, space: &str) -> String {
 }
 
 /// The logical type from a Kafka Connect name or Avro's `logicalType`.
-fn logical(attributes: &Map<String, Value>) -> Logical {
+fn logical(attributes: &Map<String, Value>) -> LogicalAnnotation {
     let text = |name: &str| attributes.get(name).and_then(Value::as_str).unwrap_or_default();
     let number = |name: &str, parameter: &str| {
         let connect = || attributes.get("connect.parameters")?[parameter].as_str()?.parse().ok();
         attributes.get(name).and_then(Value::as_i64).or_else(connect).and_then(|number| i32::try_from(number).ok()).unwrap_or(0)
     };
-    let decimal =
-        Logical::Decimal { precision: number("precision", "connect.decimal.precision").unsigned_abs(), scale: number("scale", "scale") };
-    match Logical::of_connect(text("connect.name"), decimal) {
-        Logical::Plain if matches!(text("connect.type"), "int8" | "int16") => Logical::SmallInt,
-        Logical::Plain => Logical::of_avro(text("logicalType"), decimal),
+    let decimal = LogicalAnnotation::Decimal {
+        precision: number("precision", "connect.decimal.precision").unsigned_abs(),
+        scale: number("scale", "scale"),
+    };
+    match LogicalAnnotation::of_connect(text("connect.name"), decimal) {
+        LogicalAnnotation::Plain if matches!(text("connect.type"), "int8" | "int16") => LogicalAnnotation::SmallInt,
+        LogicalAnnotation::Plain => LogicalAnnotation::of_avro(text("logicalType"), decimal),
         known => known,
     }
 }

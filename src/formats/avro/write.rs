@@ -1,9 +1,9 @@
 //! Avro output: derives a schema from columns, and encodes rows with any compatible schema.
 
 use super::AvroSchema;
-use super::schema::{AvroType, Kind, MAX_DEPTH};
-use crate::convert::{Datum, Ticks, match_name};
-use crate::logical::Logical;
+use super::schema::{AvroKind, AvroType, MAX_DEPTH};
+use crate::convert::{Datum, TickUnit, match_name};
+use crate::logical::LogicalAnnotation;
 use crate::message::check_field_name;
 use arrow::datatypes::{DataType, Fields};
 use eddyline_types::sql_types::UUID;
@@ -72,7 +72,7 @@ fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Converts a count to another unit, dropping excess precision.
-fn rescaled(count: i64, from: Ticks, to: Ticks) -> Option<i64> {
+fn rescaled(count: i64, from: TickUnit, to: TickUnit) -> Option<i64> {
     if matches!(count, i64::MIN | i64::MAX) {
         return Some(count);
     }
@@ -90,7 +90,7 @@ impl AvroSchema {
             return Ok(());
         }
         let names: Vec<&str> = row.iter().map(|field| field.name.as_str()).collect();
-        let is_optional = |of: &AvroType| of.branches().iter().any(|branch| matches!(branch.kind, Kind::Null));
+        let is_optional = |of: &AvroType| of.branches().iter().any(|branch| matches!(branch.kind, AvroKind::Null));
         let unfilled =
             row.iter().find(|field| field.default.is_none() && !is_optional(&field.of) && match_name(columns, &field.name).is_none());
         let problem = match (columns.iter().find(|column| match_name(&names, column).is_none()), unfilled) {
@@ -114,18 +114,20 @@ impl AvroSchema {
     fn value(&self, of: &AvroType, datum: &Datum<'_>, depth: usize, out: &mut Vec<u8>) -> Result<()> {
         match (&of.kind, datum) {
             _ if depth > MAX_DEPTH => return Err(Error::user(SqlState::LIMIT_EXCEEDED, "the value is nested too deeply")),
-            (Kind::Union(branches), _) => return self.branch(branches, datum, depth, out),
-            (Kind::Null, Datum::Null) => {}
-            (Kind::Array(_) | Kind::Map(_) | Kind::Record(_), Datum::Json(_)) => self.value(of, &datum.clone().expanded()?, depth, out)?,
-            (Kind::Array(_) | Kind::Map(_) | Kind::Record(_), Datum::Document(_)) => {
+            (AvroKind::Union(branches), _) => return self.branch(branches, datum, depth, out),
+            (AvroKind::Null, Datum::Null) => {}
+            (AvroKind::Array(_) | AvroKind::Map(_) | AvroKind::Record(_), Datum::Json(_)) => {
+                self.value(of, &datum.clone().expanded()?, depth, out)?
+            }
+            (AvroKind::Array(_) | AvroKind::Map(_) | AvroKind::Record(_), Datum::Document(_)) => {
                 self.value(of, &Datum::parse_json(&datum.to_text()?)?, depth, out)?;
             }
-            (Kind::Array(item), Datum::List(items)) => {
+            (AvroKind::Array(item), Datum::List(items)) => {
                 put_integer(items.len() as i64, out);
                 items.iter().try_for_each(|one| self.value(item, one, depth + 1, out))?;
                 out.extend((!items.is_empty()).then_some(0));
             }
-            (Kind::Map(of), Datum::Record(entries)) => {
+            (AvroKind::Map(of), Datum::Record(entries)) => {
                 put_integer(entries.len() as i64, out);
                 for (key, value) in entries {
                     put_bytes(key.as_bytes(), out);
@@ -133,7 +135,7 @@ impl AvroSchema {
                 }
                 out.extend((!entries.is_empty()).then_some(0));
             }
-            (Kind::Record(at), Datum::Record(given)) => {
+            (AvroKind::Record(at), Datum::Record(given)) => {
                 for (position, field) in self.records[*at].fields.iter().enumerate() {
                     let exact = given.get(position).into_iter().chain(given).find(|(name, _)| *name == field.name);
                     let written = match exact.or_else(|| given.iter().find(|(name, _)| name.eq_ignore_ascii_case(&field.name))) {
@@ -151,9 +153,9 @@ impl AvroSchema {
     /// The first branch that can hold the value. Text can hold anything, so it comes last.
     fn branch(&self, branches: &[AvroType], datum: &Datum<'_>, depth: usize, out: &mut Vec<u8>) -> Result<()> {
         let (start, mut failure) = (out.len(), None);
-        let is_last = |of: &AvroType| matches!(of.kind, Kind::Text) && !matches!(datum, Datum::Text(_) | Datum::Quoted(_));
+        let is_last = |of: &AvroType| matches!(of.kind, AvroKind::Text) && !matches!(datum, Datum::Text(_) | Datum::Quoted(_));
         let ordered = [false, true].into_iter().flat_map(|last| branches.iter().enumerate().filter(move |(_, of)| is_last(of) == last));
-        for (at, of) in ordered.filter(|(_, of)| matches!(of.kind, Kind::Null) == (*datum == Datum::Null)) {
+        for (at, of) in ordered.filter(|(_, of)| matches!(of.kind, AvroKind::Null) == (*datum == Datum::Null)) {
             put_integer(at as i64, out);
             let Err(error) = self.value(of, datum, depth + 1, out) else { return Ok(()) };
             out.truncate(start);
@@ -164,10 +166,10 @@ impl AvroSchema {
 
     fn type_name(&self, of: &AvroType) -> String {
         match (&of.kind, of.logical) {
-            (Kind::Record(at), _) => self.records[*at].name.clone(),
-            (Kind::Enum(name, _) | Kind::Fixed(name, _), _) => name.to_string(),
-            (_, Logical::Decimal { precision, scale }) => format!("decimal({precision}, {scale})"),
-            (Kind::Text, _) => "string".to_owned(),
+            (AvroKind::Record(at), _) => self.records[*at].name.clone(),
+            (AvroKind::Enum(name, _) | AvroKind::Fixed(name, _), _) => name.to_string(),
+            (_, LogicalAnnotation::Decimal { precision, scale }) => format!("decimal({precision}, {scale})"),
+            (AvroKind::Text, _) => "string".to_owned(),
             (kind, _) => format!("{kind:?}").split('(').next().unwrap_or_default().to_lowercase(),
         }
     }
@@ -177,35 +179,34 @@ impl AvroSchema {
 fn scalar(of: &AvroType, datum: &Datum<'_>, out: &mut Vec<u8>) -> Option<()> {
     match (&of.kind, of.logical, datum) {
         (_, _, Datum::Null) => return None,
-        (Kind::Boolean, _, Datum::Boolean(value)) => out.push(u8::from(*value)),
-        (Kind::Int | Kind::Long, logical, _) => {
+        (AvroKind::Boolean, _, Datum::Boolean(value)) => out.push(u8::from(*value)),
+        (AvroKind::Int | AvroKind::Long, logical, _) => {
             let value = match (logical, datum) {
-                (Logical::Date, Datum::Date(days)) => *days,
-                (Logical::Time(to), Datum::Time(count, from)) | (Logical::Timestamp(to, _), Datum::Timestamp(count, from, _)) => {
-                    rescaled(*count, *from, to)?
-                }
+                (LogicalAnnotation::Date, Datum::Date(days)) => *days,
+                (LogicalAnnotation::Time(to), Datum::Time(count, from))
+                | (LogicalAnnotation::Timestamp(to, _), Datum::Timestamp(count, from, _)) => rescaled(*count, *from, to)?,
                 _ => datum.to_integer()?,
             };
-            put_integer(Some(value).filter(|value| matches!(of.kind, Kind::Long) || i32::try_from(*value).is_ok())?, out);
+            put_integer(Some(value).filter(|value| matches!(of.kind, AvroKind::Long) || i32::try_from(*value).is_ok())?, out);
         }
-        (Kind::Float, ..) => out.extend_from_slice(&datum.to_real()?.to_le_bytes()),
-        (Kind::Double, ..) => out.extend_from_slice(&datum.to_double()?.to_le_bytes()),
-        (Kind::Bytes | Kind::Fixed(..), Logical::Decimal { precision, scale }, _) => {
+        (AvroKind::Float, ..) => out.extend_from_slice(&datum.to_real()?.to_le_bytes()),
+        (AvroKind::Double, ..) => out.extend_from_slice(&datum.to_double()?.to_le_bytes()),
+        (AvroKind::Bytes | AvroKind::Fixed(..), LogicalAnnotation::Decimal { precision, scale }, _) => {
             let precision = u8::try_from(precision).ok().filter(|digits| (1..=76).contains(digits)).unwrap_or(76);
             let unscaled = crate::binary::unscaled(&datum.to_text().ok()?, precision, scale.try_into().ok()?)?;
             match of.kind {
-                Kind::Fixed(_, size) => {
+                AvroKind::Fixed(_, size) => {
                     out.extend(std::iter::repeat_n(if unscaled[0] < 0x80 { 0 } else { 0xff }, size.checked_sub(unscaled.len())?));
                     out.extend(unscaled);
                 }
                 _ => put_bytes(&unscaled, out),
             }
         }
-        (Kind::Bytes, _, Datum::Bytes(bytes) | Datum::Text(bytes)) => put_bytes(bytes, out),
-        (Kind::Fixed(_, size), _, Datum::Bytes(bytes)) if bytes.len() == *size => out.extend_from_slice(bytes),
-        (Kind::Fixed(_, 16), _, Datum::Uuid(bytes)) => out.extend_from_slice(bytes),
-        (Kind::Text, ..) => put_bytes(datum.to_text().ok()?.as_bytes(), out),
-        (Kind::Enum(_, symbols), ..) => {
+        (AvroKind::Bytes, _, Datum::Bytes(bytes) | Datum::Text(bytes)) => put_bytes(bytes, out),
+        (AvroKind::Fixed(_, size), _, Datum::Bytes(bytes)) if bytes.len() == *size => out.extend_from_slice(bytes),
+        (AvroKind::Fixed(_, 16), _, Datum::Uuid(bytes)) => out.extend_from_slice(bytes),
+        (AvroKind::Text, ..) => put_bytes(datum.to_text().ok()?.as_bytes(), out),
+        (AvroKind::Enum(_, symbols), ..) => {
             let label = datum.to_text().ok()?;
             put_integer(symbols.iter().position(|symbol| *symbol == label)? as i64, out);
         }

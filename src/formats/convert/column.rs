@@ -3,13 +3,13 @@
 //! Invariant: a call that fails appends nothing.
 
 use super::datum::{date, out_of_range as time_out_of_range, utf8};
-use super::values::{Values, of_micros};
-use super::{Datum, MICROS_PER_DAY, Problem, Ticks, document, fast};
+use super::values::{ValueBuffer, of_micros};
+use super::{Datum, MICROS_PER_DAY, RecordError, TickUnit, document, fast};
 use arrow::array::{ArrayRef, NullBufferBuilder};
 use arrow::datatypes::{DataType, IntervalMonthDayNano};
-use eddyline_protocol::declared::DeclaredType;
+use eddyline_protocol::declared_type::DeclaredType;
 use eddyline_protocol::{ColumnDef, TextLength};
-use eddyline_types::network::Network;
+use eddyline_types::network::InetValue;
 use eddyline_types::time_parse::{POSTGRES_EPOCH, parse_date, parse_interval, parse_time, parse_timestamp, round_micros};
 use eddyline_types::time_zone::Zone;
 use eddyline_types::value_parse::{self as input, out_of_range};
@@ -22,10 +22,10 @@ const DAYS_BELOW: u64 = 3_000_000;
 const MESSAGE_BYTES: usize = 240;
 
 /// Converts values to a column's type and buffers them.
-pub struct Column {
+pub struct DatumColumn {
     pub(super) name: String,
     pub(super) data_type: DataType,
-    pub(super) values: Values,
+    pub(super) values: ValueBuffer,
     /// NULL is refused.
     is_required: bool,
     /// The Arrow field's nullability. It stays true after SET NOT NULL.
@@ -36,13 +36,13 @@ pub struct Column {
     count: usize,
 }
 
-impl Column {
+impl DatumColumn {
     /// An empty column.
     pub fn new(definition: &ColumnDef) -> Self {
-        Column {
+        DatumColumn {
             name: definition.name.clone(),
             data_type: definition.data_type.clone(),
-            values: Values::new(definition),
+            values: ValueBuffer::new(definition),
             is_required: definition.is_required(),
             nullable: definition.nullable,
             length: definition.length,
@@ -69,13 +69,13 @@ impl Column {
     }
 
     /// The elements of an array.
-    pub fn items(&self) -> Option<&Column> {
-        if let Values::List(_, items) = &self.values { Some(items) } else { None }
+    pub fn items(&self) -> Option<&DatumColumn> {
+        if let ValueBuffer::List(_, items) = &self.values { Some(items) } else { None }
     }
 
     /// Prefixes a value's error with the column name.
     #[cold]
-    pub fn problem(&self, error: Error) -> Problem {
+    pub fn problem(&self, error: Error) -> RecordError {
         let message = error.message();
         let kept = &message[..message.floor_char_boundary(MESSAGE_BYTES)];
         let end = if kept.len() < message.len() { "...\"" } else { "" };
@@ -99,23 +99,23 @@ impl Column {
             (Datum::Null, _) => self.push_null(),
             (Datum::Text(text) | Datum::Document(text), _) => self.push_text(text),
             (Datum::Bytes(bytes), _) => self.push_bytes(bytes),
-            (_, Values::Json(_)) => self.push_text(document::text(datum)?.as_bytes()),
+            (_, ValueBuffer::Json(_)) => self.push_text(document::text(datum)?.as_bytes()),
             (Datum::Integer(value), _) => self.push_integer(*value),
             (Datum::Quoted(text), _) => self.push_str(text),
             (Datum::Number(text), _) => self.push_number(text),
             (Datum::Json(_) | Datum::List(_) | Datum::Record(_), _) => self.push_nested(datum),
             (Datum::Symbol(_, number), _) if self.data_type.is_integer() => self.push_integer(*number),
             (Datum::Symbol(label, _), _) => self.push_text(label.as_bytes()),
-            (_, Values::Text(_) | Values::Other(_)) => self.push_str(&datum.to_text()?),
+            (_, ValueBuffer::Text(_) | ValueBuffer::Other(_)) => self.push_str(&datum.to_text()?),
             (Datum::Boolean(value), _) => self.push_boolean(*value),
-            (Datum::Real(value), Values::Decimal(..) | Values::Numeric(..)) => self.push_str(&value.to_string()),
+            (Datum::Real(value), ValueBuffer::Decimal(..) | ValueBuffer::Numeric(..)) => self.push_str(&value.to_string()),
             (Datum::Real(value), _) => self.push_double(f64::from(*value)),
             (Datum::Double(value), _) => self.push_double(*value),
             (Datum::Decimal(digits), _) if self.data_type.is_integer() => {
                 self.push_str(&input::parse_decimal128(digits, 38, 0)?.to_string())
             }
             (Datum::Decimal(digits), _) => self.push_number(digits),
-            (Datum::Uuid(bytes), Values::Uuid(_) | Values::Binary(_)) => self.push_bytes(bytes),
+            (Datum::Uuid(bytes), ValueBuffer::Uuid(_) | ValueBuffer::Binary(_)) => self.push_bytes(bytes),
             (Datum::Uuid(_), _) => Err(self.mismatch(datum)),
             (Datum::Date(_) | Datum::Time(..) | Datum::Timestamp(..) | Datum::Duration(..) | Datum::Interval(_), _) => {
                 self.push_temporal(datum)
@@ -151,8 +151,8 @@ impl Column {
     #[inline]
     pub fn push_text(&mut self, text: &[u8]) -> Result<()> {
         match &mut self.values {
-            Values::Text(values) if self.length.is_none() && self.declared.is_none() && is_plain_ascii(text) => values.push(text)?,
-            Values::Binary(values) if !text.contains(&b'\\') => values.push(text)?,
+            ValueBuffer::Text(values) if self.length.is_none() && self.declared.is_none() && is_plain_ascii(text) => values.push(text)?,
+            ValueBuffer::Binary(values) if !text.contains(&b'\\') => values.push(text)?,
             _ => return self.push_common(text).unwrap_or_else(|| self.push_parsed(utf8(text)?)),
         }
         self.pushed()
@@ -162,7 +162,7 @@ impl Column {
     #[inline]
     pub(crate) fn push_str(&mut self, text: &str) -> Result<()> {
         match &mut self.values {
-            Values::Text(values) if self.length.is_none() && self.declared.is_none() => values.push(text.as_bytes())?,
+            ValueBuffer::Text(values) if self.length.is_none() && self.declared.is_none() => values.push(text.as_bytes())?,
             _ => return self.push_common(text.as_bytes()).unwrap_or_else(|| self.push_parsed(text)),
         }
         self.pushed()
@@ -172,13 +172,13 @@ impl Column {
     #[inline]
     fn push_common(&mut self, text: &[u8]) -> Option<Result<()>> {
         match &mut self.values {
-            Values::Int16(_) | Values::Int32(_) | Values::Int64(_) => return Some(self.push_integer(fast::integer(text)?)),
-            Values::Timestamp(_, _, has_zone) => {
+            ValueBuffer::Int16(_) | ValueBuffer::Int32(_) | ValueBuffer::Int64(_) => return Some(self.push_integer(fast::integer(text)?)),
+            ValueBuffer::Timestamp(_, _, has_zone) => {
                 let micros = fast::timestamp(text, *has_zone)?;
                 return Some(self.push_micros(micros));
             }
-            Values::Decimal(values, precision, scale) => values.push(fast::decimal(text, *precision, *scale)?),
-            Values::Date(values) => values.push(fast::date(text)?),
+            ValueBuffer::Decimal(values, precision, scale) => values.push(fast::decimal(text, *precision, *scale)?),
+            ValueBuffer::Date(values) => values.push(fast::date(text)?),
             _ => return None,
         }
         Some(self.pushed())
@@ -187,14 +187,14 @@ impl Column {
     fn push_parsed(&mut self, text: &str) -> Result<()> {
         let of = &self.data_type;
         match &mut self.values {
-            Values::Boolean(values) => values.append(input::parse_bool(text)?),
-            Values::Int16(values) => values.push(input::parse_int(of, text)?),
-            Values::Int32(values) => values.push(input::parse_int(of, text)?),
-            Values::Int64(values) => values.push(input::parse_int(of, text)?),
-            Values::Float32(_) | Values::Float64(_) => return self.push_double(input::parse_float(of, text)?),
-            Values::Decimal(values, precision, scale) => values.push(input::parse_decimal128(text, *precision, *scale)?),
-            Values::Numeric(values, precision, scale) => values.push(input::parse_decimal256(text, *precision, *scale)?),
-            Values::Text(values) => {
+            ValueBuffer::Boolean(values) => values.append(input::parse_bool(text)?),
+            ValueBuffer::Int16(values) => values.push(input::parse_int(of, text)?),
+            ValueBuffer::Int32(values) => values.push(input::parse_int(of, text)?),
+            ValueBuffer::Int64(values) => values.push(input::parse_int(of, text)?),
+            ValueBuffer::Float32(_) | ValueBuffer::Float64(_) => return self.push_double(input::parse_float(of, text)?),
+            ValueBuffer::Decimal(values, precision, scale) => values.push(input::parse_decimal128(text, *precision, *scale)?),
+            ValueBuffer::Numeric(values, precision, scale) => values.push(input::parse_decimal256(text, *precision, *scale)?),
+            ValueBuffer::Text(values) => {
                 let is_unknown =
                     |of: &&Arc<DeclaredType>| of.labels.as_ref().is_some_and(|labels| labels.iter().all(|label| label != text));
                 if let Some(of) = self.declared.as_ref().filter(is_unknown) {
@@ -202,20 +202,20 @@ impl Column {
                 }
                 values.push(self.length.map_or(Ok(text), |length| length.fit(text))?.as_bytes())?;
             }
-            Values::Binary(values) => values.push(&input::parse_bytes(text)?)?,
-            Values::Json(values) => values.push(&json::parse(text)?)?,
-            Values::Uuid(values) => values.push(input::parse_uuid(text)?),
-            Values::Network(values) => values.push(Some(Network::parse(text, of)?)),
-            Values::Date(values) => values.push(parse_date(of, text)?),
-            Values::Time(_) => return self.push_micros(parse_time(of, text)?),
-            Values::Timestamp(_, _, has_zone) => {
+            ValueBuffer::Binary(values) => values.push(&input::parse_bytes(text)?)?,
+            ValueBuffer::Json(values) => values.push(&json::parse(text)?)?,
+            ValueBuffer::Uuid(values) => values.push(input::parse_uuid(text)?),
+            ValueBuffer::Network(values) => values.push(Some(InetValue::parse(text, of)?)),
+            ValueBuffer::Date(values) => values.push(parse_date(of, text)?),
+            ValueBuffer::Time(_) => return self.push_micros(parse_time(of, text)?),
+            ValueBuffer::Timestamp(_, _, has_zone) => {
                 let zone = has_zone.then_some(Zone::UTC);
                 return self.push_micros(parse_timestamp(of, text, zone)?);
             }
-            Values::Interval(values) => values.push(parse_interval(of, text)?),
-            Values::List(..) | Values::Struct(_) => return self.push_nested_text(text),
-            Values::Vector(_) => return self.push_vector(&vector::parse(text)?),
-            Values::Other(values) => {
+            ValueBuffer::Interval(values) => values.push(parse_interval(of, text)?),
+            ValueBuffer::List(..) | ValueBuffer::Struct(_) => return self.push_nested_text(text),
+            ValueBuffer::Vector(_) => return self.push_vector(&vector::parse(text)?),
+            ValueBuffer::Other(values) => {
                 input::parse_column(of, &[Some(text)])?;
                 values.push(Some(text.to_owned()));
             }
@@ -229,7 +229,7 @@ impl Column {
             .iter()
             .filter_map(|declared| declared.dimensions)
             .try_for_each(|length| vector::check_length(elements, length.into()))?;
-        let Values::Vector(values) = &mut self.values else { return Err(Error::internal("a vector for a column of another type")) };
+        let ValueBuffer::Vector(values) = &mut self.values else { return Err(Error::internal("a vector for a column of another type")) };
         values.push(Some(elements));
         self.pushed()
     }
@@ -237,15 +237,15 @@ impl Column {
     /// Bytes stay as they are in a BYTEA column, and are text in others.
     fn push_bytes(&mut self, bytes: &[u8]) -> Result<()> {
         match (&mut self.values, <[u8; 16]>::try_from(bytes)) {
-            (Values::Binary(values), _) => values.push(bytes)?,
-            (Values::Uuid(values), Ok(uuid)) => values.push(uuid),
+            (ValueBuffer::Binary(values), _) => values.push(bytes)?,
+            (ValueBuffer::Uuid(values), Ok(uuid)) => values.push(uuid),
             _ => return self.push_text(bytes),
         }
         self.pushed()
     }
 
     fn push_boolean(&mut self, value: bool) -> Result<()> {
-        let Values::Boolean(values) = &mut self.values else { return Err(self.mismatch(&Datum::Boolean(value))) };
+        let ValueBuffer::Boolean(values) = &mut self.values else { return Err(self.mismatch(&Datum::Boolean(value))) };
         values.append(value);
         self.pushed()
     }
@@ -255,10 +255,10 @@ impl Column {
     pub fn push_integer(&mut self, value: i64) -> Result<()> {
         let too_large = |_| out_of_range(&self.data_type, &value.to_string());
         match &mut self.values {
-            Values::Int64(values) => values.push(value),
-            Values::Int32(values) => values.push(i32::try_from(value).map_err(too_large)?),
-            Values::Int16(values) => values.push(i16::try_from(value).map_err(too_large)?),
-            Values::Timestamp(..) => return self.push_micros(Ticks::of_size(value).timestamp(value)?),
+            ValueBuffer::Int64(values) => values.push(value),
+            ValueBuffer::Int32(values) => values.push(i32::try_from(value).map_err(too_large)?),
+            ValueBuffer::Int16(values) => values.push(i16::try_from(value).map_err(too_large)?),
+            ValueBuffer::Timestamp(..) => return self.push_micros(TickUnit::of_size(value).timestamp(value)?),
             _ => return self.push_other_integer(value),
         }
         self.pushed()
@@ -266,15 +266,17 @@ impl Column {
 
     fn push_other_integer(&mut self, value: i64) -> Result<()> {
         match &self.values {
-            Values::Float32(_) | Values::Float64(_) => self.push_double(value as f64),
-            Values::Date(_) if value.unsigned_abs() < DAYS_BELOW => self.push_temporal(&Datum::Date(value)),
+            ValueBuffer::Float32(_) | ValueBuffer::Float64(_) => self.push_double(value as f64),
+            ValueBuffer::Date(_) if value.unsigned_abs() < DAYS_BELOW => self.push_temporal(&Datum::Date(value)),
             // 20240229, as INSERT reads it.
-            Values::Date(_) if (10_000_101..=99_991_231).contains(&value) && parse_date(&self.data_type, &value.to_string()).is_ok() => {
+            ValueBuffer::Date(_)
+                if (10_000_101..=99_991_231).contains(&value) && parse_date(&self.data_type, &value.to_string()).is_ok() =>
+            {
                 self.push_parsed(&value.to_string())
             }
-            Values::Date(_) => self.push_temporal(&Datum::Timestamp(value, Ticks::of_size(value), true)),
-            Values::Time(_) => self.push_temporal(&Datum::Time(value, Ticks::Seconds)),
-            Values::Binary(_) => Err(self.mismatch(&Datum::Integer(value))),
+            ValueBuffer::Date(_) => self.push_temporal(&Datum::Timestamp(value, TickUnit::of_size(value), true)),
+            ValueBuffer::Time(_) => self.push_temporal(&Datum::Time(value, TickUnit::Seconds)),
+            ValueBuffer::Binary(_) => Err(self.mismatch(&Datum::Integer(value))),
             _ => self.push_str(&value.to_string()),
         }
     }
@@ -283,14 +285,17 @@ impl Column {
     #[inline]
     pub(crate) fn push_number(&mut self, text: &str) -> Result<()> {
         match &self.values {
-            Values::Int16(_) | Values::Int32(_) | Values::Int64(_) | Values::Date(_) | Values::Time(_) | Values::Timestamp(..) => {
-                match fast::integer(text.as_bytes()).or_else(|| whole(text)) {
-                    Some(value) => self.push_integer(value),
-                    None if self.data_type.is_integer() => self.push_parsed(text),
-                    None => self.push_fractional_time(text),
-                }
-            }
-            Values::Binary(_) => Err(self.mismatch(&Datum::Number(text))),
+            ValueBuffer::Int16(_)
+            | ValueBuffer::Int32(_)
+            | ValueBuffer::Int64(_)
+            | ValueBuffer::Date(_)
+            | ValueBuffer::Time(_)
+            | ValueBuffer::Timestamp(..) => match fast::integer(text.as_bytes()).or_else(|| whole(text)) {
+                Some(value) => self.push_integer(value),
+                None if self.data_type.is_integer() => self.push_parsed(text),
+                None => self.push_fractional_time(text),
+            },
+            ValueBuffer::Binary(_) => Err(self.mismatch(&Datum::Number(text))),
             _ => self.push_str(text),
         }
     }
@@ -299,26 +304,26 @@ impl Column {
     fn push_fractional_time(&mut self, text: &str) -> Result<()> {
         let too_large = || out_of_range(&self.data_type, text);
         let scaled = |digits: i8| input::parse_decimal128(text, 38, digits).ok().and_then(|value| i64::try_from(value).ok());
-        let digits = match Ticks::of_size(scaled(0).ok_or_else(too_large)?) {
-            Ticks::Seconds => 6,
-            Ticks::Millis => 3,
-            Ticks::Micros => 0,
-            Ticks::Nanos => -3,
+        let digits = match TickUnit::of_size(scaled(0).ok_or_else(too_large)?) {
+            TickUnit::Seconds => 6,
+            TickUnit::Millis => 3,
+            TickUnit::Micros => 0,
+            TickUnit::Nanos => -3,
         };
         let micros = scaled(digits).ok_or_else(too_large)?;
-        let is_time = matches!(self.values, Values::Time(_));
-        self.push_temporal(&if is_time { Datum::Time(micros, Ticks::Micros) } else { Datum::Timestamp(micros, Ticks::Micros, true) })
+        let is_time = matches!(self.values, ValueBuffer::Time(_));
+        self.push_temporal(&if is_time { Datum::Time(micros, TickUnit::Micros) } else { Datum::Timestamp(micros, TickUnit::Micros, true) })
     }
 
     fn push_double(&mut self, value: f64) -> Result<()> {
         // SQL has one NaN and no negative zero.
         let value = if value.is_nan() { f64::NAN } else { value + 0.0 };
         match &mut self.values {
-            Values::Float64(values) => values.push(value),
-            Values::Float32(values) if (value as f32).is_finite() == value.is_finite() => values.push(value as f32 + 0.0),
-            Values::Float32(_) => return Err(out_of_range(&self.data_type, &format!("{value:e}"))),
+            ValueBuffer::Float64(values) => values.push(value),
+            ValueBuffer::Float32(values) if (value as f32).is_finite() == value.is_finite() => values.push(value as f32 + 0.0),
+            ValueBuffer::Float32(_) => return Err(out_of_range(&self.data_type, &format!("{value:e}"))),
             // Rounded as an assignment cast does.
-            Values::Int16(_) | Values::Int32(_) | Values::Int64(_) => {
+            ValueBuffer::Int16(_) | ValueBuffer::Int32(_) | ValueBuffer::Int64(_) => {
                 return self.push_str(&format!("{:.0}", value.round_ties_even() + 0.0));
             }
             _ => return self.push_number(&value.to_string()),
@@ -332,10 +337,10 @@ impl Column {
         let digits = self.precision();
         let rounded = |origin: i64| digits.map_or(micros, |digits| round_micros(micros, digits.into(), origin));
         match &mut self.values {
-            Values::Timestamp(values, unit, _) => {
+            ValueBuffer::Timestamp(values, unit, _) => {
                 values.push(of_micros(rounded(POSTGRES_EPOCH), *unit).ok_or_else(|| time_out_of_range(micros))?)
             }
-            Values::Time(values) => values.push(rounded(0)),
+            ValueBuffer::Time(values) => values.push(rounded(0)),
             _ => return Err(Error::internal("a time for a column of another type")),
         }
         self.pushed()
@@ -344,30 +349,30 @@ impl Column {
     /// Appends a date, time or interval. A number column takes the count as it is.
     pub(crate) fn push_temporal(&mut self, datum: &Datum<'_>) -> Result<()> {
         match (datum, &mut self.values) {
-            (Datum::Timestamp(value, ticks, _), Values::Timestamp(..)) => return self.push_micros(ticks.timestamp(*value)?),
-            (Datum::Timestamp(value, ticks, _), Values::Date(values)) => values.push(match ticks.timestamp(*value)? {
+            (Datum::Timestamp(value, ticks, _), ValueBuffer::Timestamp(..)) => return self.push_micros(ticks.timestamp(*value)?),
+            (Datum::Timestamp(value, ticks, _), ValueBuffer::Date(values)) => values.push(match ticks.timestamp(*value)? {
                 i64::MAX => i32::MAX,
                 i64::MIN => i32::MIN,
                 micros => date(micros.div_euclid(MICROS_PER_DAY))?,
             }),
-            (Datum::Timestamp(value, ticks, _), Values::Time(_)) => {
+            (Datum::Timestamp(value, ticks, _), ValueBuffer::Time(_)) => {
                 return self.push_micros(ticks.micros(*value)?.rem_euclid(MICROS_PER_DAY));
             }
-            (Datum::Date(days), Values::Date(values)) => values.push(date(*days)?),
-            (Datum::Date(days), Values::Timestamp(..)) => {
+            (Datum::Date(days), ValueBuffer::Date(values)) => values.push(date(*days)?),
+            (Datum::Date(days), ValueBuffer::Timestamp(..)) => {
                 return self.push_micros(match date(*days)? {
                     i32::MAX => i64::MAX,
                     i32::MIN => i64::MIN,
                     _ => days.checked_mul(MICROS_PER_DAY).ok_or_else(|| time_out_of_range(*days))?,
                 });
             }
-            (Datum::Time(value, ticks) | Datum::Duration(value, ticks, _), Values::Time(_)) => {
+            (Datum::Time(value, ticks) | Datum::Duration(value, ticks, _), ValueBuffer::Time(_)) => {
                 return self.push_micros(ticks.time(*value)?);
             }
-            (Datum::Time(value, ticks), Values::Interval(values)) => values.push(ticks.interval(*value, false)?),
-            (Datum::Duration(value, ticks, with_days), Values::Interval(values)) => values.push(ticks.interval(*value, *with_days)?),
-            (Datum::Interval(value), Values::Interval(values)) => {
-                let nanoseconds = Ticks::Nanos.micros(value.nanoseconds)?.saturating_mul(1000);
+            (Datum::Time(value, ticks), ValueBuffer::Interval(values)) => values.push(ticks.interval(*value, false)?),
+            (Datum::Duration(value, ticks, with_days), ValueBuffer::Interval(values)) => values.push(ticks.interval(*value, *with_days)?),
+            (Datum::Interval(value), ValueBuffer::Interval(values)) => {
+                let nanoseconds = TickUnit::Nanos.micros(value.nanoseconds)?.saturating_mul(1000);
                 values.push(IntervalMonthDayNano { nanoseconds, ..*value });
             }
             (Datum::Date(count) | Datum::Time(count, _) | Datum::Timestamp(count, ..) | Datum::Duration(count, ..), _)

@@ -1,12 +1,12 @@
 //! Builds a batch from decoded rows.
 //!
-//! Invariant between rows: every column holds exactly [`Columns::rows`] values. All that a decoder knows of one row is in its [`Row`], so
+//! Invariant between rows: every column holds exactly [`RowBatchBuilder::rows`] values. All that a decoder knows of one row is in its [`RowBuilder`], so
 //! nothing can leak into the next one.
 
 use super::fields::is_same_folded;
 use super::missing::{ColumnUse, FieldSample};
-use super::{Binding, Column, Datum, FieldUse, Problem};
-use crate::debezium::Placeholder;
+use super::{Datum, DatumColumn, FieldMapping, FieldUse, RecordError};
+use crate::debezium::ToastPlaceholder;
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::catalog::schema_of;
@@ -24,11 +24,11 @@ const DEFAULT_ROWS: usize = 128;
 pub type DefaultValues = Arc<dyn Fn(usize) -> Result<ArrayRef> + Send + Sync>;
 
 /// DEFAULT expressions by column name.
-pub type Defaults = BTreeMap<String, DefaultValues>;
+pub type ColumnDefaults = BTreeMap<String, DefaultValues>;
 
 /// A column and its decoding state.
-struct Slot {
-    column: Column,
+struct ColumnSlot {
+    column: DatumColumn,
     is_key: bool,
     /// Its bit in [`action::keeping`], or 0.
     kept_bit: u64,
@@ -41,7 +41,7 @@ struct Slot {
     is_declared: bool,
 }
 
-impl Slot {
+impl ColumnSlot {
     fn push_default(&mut self) -> Result<()> {
         self.absent += 1;
         let Some(default) = &self.default else { return self.column.push_null() };
@@ -55,9 +55,9 @@ impl Slot {
 }
 
 /// Accumulates decoded rows, each atomically, into a batch.
-pub struct Columns {
+pub struct RowBatchBuilder {
     schema: SchemaRef,
-    slots: Vec<Slot>,
+    slots: Vec<ColumnSlot>,
     /// Column names for field matching; `None` for columns that records do not fill.
     names: Vec<Option<String>>,
     has_paths: bool,
@@ -67,11 +67,11 @@ pub struct Columns {
     sample: FieldSample,
 }
 
-impl Columns {
+impl RowBatchBuilder {
     /// Empty columns.
-    pub fn new(definitions: &[ColumnDef], defaults: &Defaults) -> Self {
-        let slot = |of: &ColumnDef| Slot {
-            column: Column::new(of),
+    pub fn new(definitions: &[ColumnDef], defaults: &ColumnDefaults) -> Self {
+        let slot = |of: &ColumnDef| ColumnSlot {
+            column: DatumColumn::new(of),
             is_key: false,
             kept_bit: 0,
             default: defaults.get(&of.name).cloned(),
@@ -79,7 +79,7 @@ impl Columns {
             absent: 0,
             is_declared: false,
         };
-        Columns {
+        RowBatchBuilder {
             schema: schema_of(definitions),
             slots: definitions.iter().map(slot).collect(),
             names: definitions.iter().map(|of| Some(of.name.clone())).collect(),
@@ -91,8 +91,8 @@ impl Columns {
     }
 
     /// The columns of a connector, with its key. Those in `metadata` are not filled from records.
-    pub fn of_source(spec: &ConnectorSpec, defaults: &Defaults, metadata: &[usize]) -> Self {
-        let mut columns = Columns::new(&spec.columns, defaults);
+    pub fn of_source(spec: &ConnectorSpec, defaults: &ColumnDefaults, metadata: &[usize]) -> Self {
+        let mut columns = RowBatchBuilder::new(&spec.columns, defaults);
         spec.key.iter().for_each(|at| columns.slots[*at].is_key = true);
         spec.keepable_columns().enumerate().for_each(|(bit, (at, _))| columns.slots[at].kept_bit = 1 << bit);
         metadata.iter().for_each(|at| columns.names[*at] = None);
@@ -104,17 +104,25 @@ impl Columns {
         self.rows
     }
 
-    /// For [`super::Binding::new`].
+    /// For [`super::FieldMapping::new`].
     pub fn names(&self) -> &[Option<String>] {
         &self.names
     }
 
     /// Appends the row that `fill` sets, or nothing if it fails. Unset columns get their default.
     #[inline]
-    pub fn append<E: From<Problem>>(&mut self, fill: impl FnOnce(&mut Row<'_>) -> Result<(), E>) -> Result<(), E> {
-        let Columns { slots, names, has_paths, rows, sample, .. } = self;
-        let mut row =
-            Row { slots, names, sample, has_paths: *has_paths, index: *rows, action: action::PUT, only_key: false, placeholder: None };
+    pub fn append<E: From<RecordError>>(&mut self, fill: impl FnOnce(&mut RowBuilder<'_>) -> Result<(), E>) -> Result<(), E> {
+        let RowBatchBuilder { slots, names, has_paths, rows, sample, .. } = self;
+        let mut row = RowBuilder {
+            slots,
+            names,
+            sample,
+            has_paths: *has_paths,
+            index: *rows,
+            action: action::PUT,
+            only_key: false,
+            placeholder: None,
+        };
         let filled = fill(&mut row).and_then(|()| Ok(row.complete()?));
         let action = row.action;
         if filled.is_err() {
@@ -175,8 +183,8 @@ impl Columns {
 }
 
 /// The row being decoded. If a column is set twice, the last value wins.
-pub struct Row<'a> {
-    slots: &'a mut [Slot],
+pub struct RowBuilder<'a> {
+    slots: &'a mut [ColumnSlot],
     names: &'a [Option<String>],
     sample: &'a mut FieldSample,
     has_paths: bool,
@@ -184,11 +192,11 @@ pub struct Row<'a> {
     action: i64,
     /// Only unset key columns are read.
     only_key: bool,
-    placeholder: Option<Placeholder>,
+    placeholder: Option<ToastPlaceholder>,
 }
 
-impl<'a> Row<'a> {
-    /// See [`Columns::names`].
+impl<'a> RowBuilder<'a> {
+    /// See [`RowBatchBuilder::names`].
     #[inline]
     pub fn names(&self) -> &'a [Option<String>] {
         self.names
@@ -202,7 +210,7 @@ impl<'a> Row<'a> {
 
     /// A column.
     #[inline]
-    pub fn column(&self, at: usize) -> &Column {
+    pub fn column(&self, at: usize) -> &DatumColumn {
         &self.slots[at].column
     }
 
@@ -245,7 +253,7 @@ impl<'a> Row<'a> {
 
     /// Records the fields of the record's schema.
     #[inline]
-    pub(crate) fn note_schema<'f>(&mut self, fields: impl Iterator<Item = &'f str>, binding: &Binding) {
+    pub(crate) fn note_schema<'f>(&mut self, fields: impl Iterator<Item = &'f str>, binding: &FieldMapping) {
         if self.only_key || !self.sample.is_due() {
             return;
         }
@@ -257,9 +265,9 @@ impl<'a> Row<'a> {
         }
     }
 
-    /// Sets a column through one of [`Column`]'s methods.
+    /// Sets a column through one of [`DatumColumn`]'s methods.
     #[inline]
-    pub(crate) fn set_by(&mut self, at: usize, push: impl FnOnce(&mut Column) -> Result<()>) -> Result<(), Problem> {
+    pub(crate) fn set_by(&mut self, at: usize, push: impl FnOnce(&mut DatumColumn) -> Result<()>) -> Result<(), RecordError> {
         let column = &mut self.slots[at].column;
         if column.len() > self.index {
             column.truncate(self.index);
@@ -268,7 +276,7 @@ impl<'a> Row<'a> {
     }
 
     /// Sets a column.
-    pub fn set(&mut self, at: usize, datum: &Datum<'_>) -> Result<(), Problem> {
+    pub fn set(&mut self, at: usize, datum: &Datum<'_>) -> Result<(), RecordError> {
         if self.placeholder.as_ref().is_some_and(|placeholder| placeholder.is(datum)) {
             return self.keep(at);
         }
@@ -277,7 +285,7 @@ impl<'a> Row<'a> {
 
     /// Sets a column from [`Datum::Text`].
     #[inline]
-    pub fn set_text(&mut self, at: usize, text: &[u8]) -> Result<(), Problem> {
+    pub fn set_text(&mut self, at: usize, text: &[u8]) -> Result<(), RecordError> {
         if self.placeholder.as_ref().is_some_and(|placeholder| placeholder.is_text(text)) {
             return self.keep(at);
         }
@@ -285,7 +293,7 @@ impl<'a> Row<'a> {
     }
 
     /// Gives a field's value to the columns that use it.
-    pub fn assign(&mut self, uses: &[FieldUse], datum: &Datum<'_>) -> Result<(), Problem> {
+    pub fn assign(&mut self, uses: &[FieldUse], datum: &Datum<'_>) -> Result<(), RecordError> {
         for FieldUse { column, path } in uses {
             if !self.wants(*column) {
                 continue;
@@ -301,7 +309,7 @@ impl<'a> Row<'a> {
 
     /// The column keeps its stored value.
     #[cold]
-    pub(crate) fn keep(&mut self, at: usize) -> Result<(), Problem> {
+    pub(crate) fn keep(&mut self, at: usize) -> Result<(), RecordError> {
         let bit = self.slots[at].kept_bit;
         self.action = action::keeping(action::kept(self.action) | bit);
         self.set_by(at, |column| {
@@ -315,7 +323,7 @@ impl<'a> Row<'a> {
     }
 
     /// Values equal to this one stand for "unchanged".
-    pub(crate) fn expect_placeholder(&mut self, placeholder: Placeholder) {
+    pub(crate) fn expect_placeholder(&mut self, placeholder: ToastPlaceholder) {
         self.placeholder = Some(placeholder);
     }
 
@@ -371,7 +379,7 @@ impl<'a> Row<'a> {
     }
 
     #[inline]
-    fn complete(&mut self) -> Result<(), Problem> {
+    fn complete(&mut self) -> Result<(), RecordError> {
         self.sample.records += u64::from(!matches!(self.action, action::DELETE | action::TRUNCATE));
         for slot in self.slots.iter_mut().filter(|slot| slot.column.len() == self.index) {
             match self.action {

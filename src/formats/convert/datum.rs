@@ -6,7 +6,7 @@ use arrow::array::{
     Time64MicrosecondArray, TimestampMicrosecondArray,
 };
 use arrow::datatypes::IntervalMonthDayNano;
-use eddyline_types::json::scan::{Scanner, Value, unescape};
+use eddyline_types::json::scan::{JsonScanner, RawJson, unescape};
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState};
 use std::borrow::Cow;
@@ -53,11 +53,11 @@ pub enum Datum<'a> {
     /// Days since 1970-01-01. The extremes of `i32` are the infinities.
     Date(i64),
     /// Since midnight.
-    Time(i64, Ticks),
+    Time(i64, TickUnit),
     /// Since 1970-01-01; `true`: in UTC, not in local time. The extremes of `i64` are the infinities.
-    Timestamp(i64, Ticks, bool),
+    Timestamp(i64, TickUnit, bool),
     /// Elapsed time. If `true`, each 24 hours convert back to a day of the original interval.
-    Duration(i64, Ticks, bool),
+    Duration(i64, TickUnit, bool),
     /// Months, days and time.
     Interval(IntervalMonthDayNano),
     /// An array.
@@ -69,31 +69,31 @@ pub enum Datum<'a> {
 /// The unit of a numeric time value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Ticks {
+pub enum TickUnit {
     Seconds,
     Millis,
     Micros,
     Nanos,
 }
 
-impl Ticks {
+impl TickUnit {
     /// Numbers of up to 11 digits are seconds, of up to 14 milliseconds, of up to 17 microseconds: right for all times after March 1973.
-    pub fn of_size(value: i64) -> Ticks {
+    pub fn of_size(value: i64) -> TickUnit {
         match value.unsigned_abs() {
-            0..100_000_000_000 => Ticks::Seconds,
-            100_000_000_000..100_000_000_000_000 => Ticks::Millis,
-            100_000_000_000_000..100_000_000_000_000_000 => Ticks::Micros,
-            _ => Ticks::Nanos,
+            0..100_000_000_000 => TickUnit::Seconds,
+            100_000_000_000..100_000_000_000_000 => TickUnit::Millis,
+            100_000_000_000_000..100_000_000_000_000_000 => TickUnit::Micros,
+            _ => TickUnit::Nanos,
         }
     }
 
     /// Nanoseconds per tick.
     pub fn nanos(self) -> i64 {
         match self {
-            Ticks::Seconds => 1_000_000_000,
-            Ticks::Millis => 1_000_000,
-            Ticks::Micros => 1000,
-            Ticks::Nanos => 1,
+            TickUnit::Seconds => 1_000_000_000,
+            TickUnit::Millis => 1_000_000,
+            TickUnit::Micros => 1000,
+            TickUnit::Nanos => 1,
         }
     }
 
@@ -101,12 +101,12 @@ impl Ticks {
     #[inline]
     pub fn micros(self, value: i64) -> Result<i64> {
         match self {
-            Ticks::Micros => Ok(value),
-            Ticks::Nanos => {
+            TickUnit::Micros => Ok(value),
+            TickUnit::Nanos => {
                 let (whole, rest) = (value.div_euclid(1000), value.rem_euclid(1000));
                 Ok(whole + i64::from(rest > 500 || rest == 500 && whole % 2 != 0))
             }
-            Ticks::Seconds | Ticks::Millis => value.checked_mul(self.nanos() / 1000).ok_or_else(|| out_of_range(value)),
+            TickUnit::Seconds | TickUnit::Millis => value.checked_mul(self.nanos() / 1000).ok_or_else(|| out_of_range(value)),
         }
     }
 
@@ -167,23 +167,23 @@ impl<'a> Datum<'a> {
 
     /// A value that a JSON scanner has checked.
     #[inline]
-    pub fn of_json(value: Value<'a>) -> Result<Self> {
+    pub fn of_json(value: RawJson<'a>) -> Result<Self> {
         Ok(match value {
-            Value::Null => Datum::Null,
-            Value::Boolean(value) => Datum::Boolean(value),
-            Value::Number(raw) => Datum::Number(raw),
-            Value::Text(raw, false) => Datum::Quoted(Cow::Borrowed(raw)),
-            Value::Text(raw, true) => {
+            RawJson::Null => Datum::Null,
+            RawJson::Boolean(value) => Datum::Boolean(value),
+            RawJson::Number(raw) => Datum::Number(raw),
+            RawJson::Text(raw, false) => Datum::Quoted(Cow::Borrowed(raw)),
+            RawJson::Text(raw, true) => {
                 let error = || Error::user(SqlState("22P05"), "text cannot hold \\u0000 or half of a surrogate pair");
                 Datum::Quoted(Cow::Owned(unescape(raw).ok_or_else(error)?))
             }
-            Value::Array(raw) | Value::Object(raw) => Datum::Json(raw),
+            RawJson::Array(raw) | RawJson::Object(raw) => Datum::Json(raw),
         })
     }
 
     /// A whole JSON text.
     pub fn parse_json(text: &'a str) -> Result<Self> {
-        let mut scanner = Scanner::new(text);
+        let mut scanner = JsonScanner::new(text);
         let value = scanner.value(0)?;
         scanner.end()?;
         Datum::of_json(value)
@@ -192,7 +192,7 @@ impl<'a> Datum<'a> {
     /// [`Datum::Json`] as a list or record of its members; other values as they are.
     pub fn expanded(self) -> Result<Self> {
         let Datum::Json(raw) = self else { return Ok(self) };
-        let mut scanner = Scanner::new(raw);
+        let mut scanner = JsonScanner::new(raw);
         if raw.starts_with('{') {
             let mut fields = Vec::new();
             scanner.each_field(|e| e, |key, value, _| Datum::of_json(value).map(|value| fields.push((key, value))))?;

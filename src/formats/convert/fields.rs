@@ -27,9 +27,9 @@ pub struct FieldUse {
 
 /// For each field of a record, the columns that it fills.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Binding(pub Vec<Vec<FieldUse>>);
+pub struct FieldMapping(pub Vec<Vec<FieldUse>>);
 
-impl Binding {
+impl FieldMapping {
     /// `columns` has no name for those that records do not fill. `aliases` are other names of fields.
     pub fn new<S: AsRef<str>>(fields: &[S], aliases: &[(usize, &str)], columns: &[Option<String>]) -> Self {
         let is_claimed = |field: &str| columns.iter().flatten().any(|name| name == field);
@@ -44,7 +44,7 @@ impl Binding {
                 uses[field].push(FieldUse { column, path: path.to_owned() });
             }
         }
-        Binding(uses)
+        FieldMapping(uses)
     }
 
     /// How many columns are filled.

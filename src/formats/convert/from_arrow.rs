@@ -1,6 +1,6 @@
 //! Reads Arrow arrays as [`Datum`]s, for Parquet and Arrow input and for sink output.
 
-use super::{Binding, Columns, Datum, Problem, Ticks};
+use super::{Datum, FieldMapping, RecordError, RowBatchBuilder, TickUnit};
 use arrow::array::{Array, ArrayRef, AsArray, GenericListArray, OffsetSizeTrait, RecordBatch, RecordBatchOptions, StructArray};
 use arrow::compute::cast;
 use arrow::datatypes::*;
@@ -17,7 +17,7 @@ pub const EXTENSIONS: [&str; 3] = ["arrow.uuid", "arrow.json", "parquet.interval
 
 /// The producer of an array, which determines how binary types are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum ArrayOrigin {
     /// Eddyline: some binary types represent JSONB, UUID, INET and CIDR.
     Own,
     /// Another program: binary types are plain bytes.
@@ -25,16 +25,16 @@ pub enum Origin {
 }
 
 /// Returns the value at a row index.
-pub type Reader<'a> = Box<dyn Fn(usize) -> Datum<'a> + 'a>;
+pub type DatumReader<'a> = Box<dyn Fn(usize) -> Datum<'a> + 'a>;
 
 /// Creates a reader for an array. Fails for types without an SQL equivalent.
-pub fn reader(array: &dyn Array, origin: Origin) -> Result<Reader<'_>> {
+pub fn reader(array: &dyn Array, origin: ArrayOrigin) -> Result<DatumReader<'_>> {
     field_reader(array, None, origin)
 }
 
-fn field_reader<'a>(array: &'a dyn Array, field: Option<&Field>, origin: Origin) -> Result<Reader<'a>> {
+fn field_reader<'a>(array: &'a dyn Array, field: Option<&Field>, origin: ArrayOrigin) -> Result<DatumReader<'a>> {
     let values = values(array, origin)?;
-    let values: Reader<'a> =
+    let values: DatumReader<'a> =
         match field.and_then(|field| field.metadata().get(EXTENSION)).filter(|name| EXTENSIONS.contains(&name.as_str())) {
             Some(name) => {
                 let name = name.clone();
@@ -57,27 +57,27 @@ fn extended<'a>(name: &str, datum: Datum<'a>) -> Datum<'a> {
     }
 }
 
-fn ticks(unit: &TimeUnit) -> Ticks {
+fn ticks(unit: &TimeUnit) -> TickUnit {
     match unit {
-        TimeUnit::Second => Ticks::Seconds,
-        TimeUnit::Millisecond => Ticks::Millis,
-        TimeUnit::Microsecond => Ticks::Micros,
-        TimeUnit::Nanosecond => Ticks::Nanos,
+        TimeUnit::Second => TickUnit::Seconds,
+        TimeUnit::Millisecond => TickUnit::Millis,
+        TimeUnit::Microsecond => TickUnit::Micros,
+        TimeUnit::Nanosecond => TickUnit::Nanos,
     }
 }
 
-fn primitive<'a, T: ArrowPrimitiveType>(array: &dyn Array, datum: impl Fn(T::Native) -> Datum<'a> + 'a) -> Reader<'a> {
+fn primitive<'a, T: ArrowPrimitiveType>(array: &dyn Array, datum: impl Fn(T::Native) -> Datum<'a> + 'a) -> DatumReader<'a> {
     let values = array.as_primitive::<T>().values().clone();
     Box::new(move |row| datum(values[row]))
 }
 
 /// For types that are stored as integers.
-fn counts<'a>(array: &dyn Array, datum: impl Fn(i64) -> Datum<'a> + 'a) -> Result<Reader<'a>> {
+fn counts<'a>(array: &dyn Array, datum: impl Fn(i64) -> Datum<'a> + 'a) -> Result<DatumReader<'a>> {
     let narrow = (array.data_type().primitive_width() == Some(4) && array.data_type().is_temporal()).then(|| cast(array, &DataType::Int32));
     Ok(primitive::<Int64Type>(&cast(narrow.transpose()?.as_deref().unwrap_or(array), &DataType::Int64)?, datum))
 }
 
-fn values(array: &dyn Array, origin: Origin) -> Result<Reader<'_>> {
+fn values(array: &dyn Array, origin: ArrayOrigin) -> Result<DatumReader<'_>> {
     use DataType as T;
     fn text(text: &str) -> Datum<'_> {
         Datum::text(text)
@@ -91,11 +91,11 @@ fn values(array: &dyn Array, origin: Origin) -> Result<Reader<'_>> {
             Box::new(move |row| $datum(values.value(row)))
         }};
     }
-    let printed = |datum: fn(String) -> Datum<'static>| -> Reader<'_> {
+    let printed = |datum: fn(String) -> Datum<'static>| -> DatumReader<'_> {
         let texts = TextColumn::new(array);
         Box::new(move |row| datum(texts.text(row)))
     };
-    let is_own = origin == Origin::Own;
+    let is_own = origin == ArrayOrigin::Own;
     Ok(match array.data_type() {
         T::Null => Box::new(|_| Datum::Null),
         T::Boolean => each!(array.as_boolean(), Datum::Boolean),
@@ -125,7 +125,7 @@ fn values(array: &dyn Array, origin: Origin) -> Result<Reader<'_>> {
     })
 }
 
-fn nested_values(array: &dyn Array, origin: Origin) -> Result<Reader<'_>> {
+fn nested_values(array: &dyn Array, origin: ArrayOrigin) -> Result<DatumReader<'_>> {
     use DataType as T;
     Ok(match array.data_type() {
         pairs if map::parts(pairs).is_some() => {
@@ -154,12 +154,12 @@ fn nested_values(array: &dyn Array, origin: Origin) -> Result<Reader<'_>> {
     })
 }
 
-fn lists<'a, O: OffsetSizeTrait>(lists: &'a GenericListArray<O>, field: &Field, origin: Origin) -> Result<Reader<'a>> {
+fn lists<'a, O: OffsetSizeTrait>(lists: &'a GenericListArray<O>, field: &Field, origin: ArrayOrigin) -> Result<DatumReader<'a>> {
     let (items, ends) = (field_reader(lists.values(), Some(field), origin)?, lists.value_offsets());
     Ok(Box::new(move |row| Datum::List((ends[row].as_usize()..ends[row + 1].as_usize()).map(&items).collect())))
 }
 
-fn entries<'a>(pairs: &'a StructArray, ends: &'a [i32], origin: Origin) -> Result<Reader<'a>> {
+fn entries<'a>(pairs: &'a StructArray, ends: &'a [i32], origin: ArrayOrigin) -> Result<DatumReader<'a>> {
     let part = |at: usize| field_reader(pairs.column(at), Some(&pairs.fields()[at]), origin);
     let (keys, values) = (part(0)?, part(1)?);
     let name = move |at: usize| match keys(at) {
@@ -190,7 +190,7 @@ fn fits(array: &dyn Array, field: &Field, column: &ColumnDef) -> bool {
         DataType::Decimal128(precision, _) => array.as_primitive::<Decimal128Type>().validate_decimal_precision(*precision).is_ok(),
         DataType::Date32 => array.as_primitive::<Date32Type>().values().iter().all(|day| super::datum::date((*day).into()).is_ok()),
         DataType::Timestamp(TimeUnit::Microsecond, _) => {
-            array.as_primitive::<TimestampMicrosecondType>().values().iter().all(|micros| Ticks::Micros.timestamp(*micros).is_ok())
+            array.as_primitive::<TimestampMicrosecondType>().values().iter().all(|micros| TickUnit::Micros.timestamp(*micros).is_ok())
         }
         _ => false,
     }
@@ -201,15 +201,15 @@ pub struct BatchConverter {
     schema: SchemaRef,
     /// The columns whose arrays are taken as they are, with their fields.
     direct: Vec<(usize, usize)>,
-    rest: Columns,
+    rest: RowBatchBuilder,
     definitions: Vec<ColumnDef>,
-    defaults: super::Defaults,
+    defaults: super::ColumnDefaults,
 }
 
 impl BatchConverter {
     /// For these columns.
-    pub fn new(definitions: &[ColumnDef], defaults: &super::Defaults) -> Self {
-        let (schema, rest) = (schema_of(definitions), Columns::new(definitions, defaults));
+    pub fn new(definitions: &[ColumnDef], defaults: &super::ColumnDefaults) -> Self {
+        let (schema, rest) = (schema_of(definitions), RowBatchBuilder::new(definitions, defaults));
         BatchConverter { schema, direct: Vec::new(), rest, definitions: definitions.to_vec(), defaults: defaults.clone() }
     }
 
@@ -218,11 +218,11 @@ impl BatchConverter {
         &mut self,
         schema: &Schema,
         batch: &RecordBatch,
-        origin: impl Fn(&Field) -> Origin,
-    ) -> Result<(RecordBatch, Vec<(usize, Problem)>)> {
+        origin: impl Fn(&Field) -> ArrayOrigin,
+    ) -> Result<(RecordBatch, Vec<(usize, RecordError)>)> {
         let fields = schema.fields();
         let names: Vec<&str> = fields.iter().map(|field| field.name().as_str()).collect();
-        let all = Binding::new(&names, &[], &self.definitions.iter().map(|of| Some(of.name.clone())).collect::<Vec<_>>());
+        let all = FieldMapping::new(&names, &[], &self.definitions.iter().map(|of| Some(of.name.clone())).collect::<Vec<_>>());
         let is_direct = |(column, of): (usize, &ColumnDef)| {
             let (field, _) = all.source_of(column).filter(|(_, path)| path.is_empty())?;
             fits(batch.column(field), &fields[field], of).then_some((column, field))
@@ -230,7 +230,7 @@ impl BatchConverter {
         let direct: Vec<(usize, usize)> = self.definitions.iter().enumerate().filter_map(is_direct).collect();
         let others: Vec<usize> = (0..self.definitions.len()).filter(|at| direct.iter().all(|(column, _)| column != at)).collect();
         if direct != self.direct {
-            self.rest = Columns::new(&others.iter().map(|at| self.definitions[*at].clone()).collect::<Vec<_>>(), &self.defaults);
+            self.rest = RowBatchBuilder::new(&others.iter().map(|at| self.definitions[*at].clone()).collect::<Vec<_>>(), &self.defaults);
             self.direct = direct;
         }
         let mut readers = Vec::new();

@@ -3,7 +3,7 @@
 //! A record may leave any field out, so absence alone proves little. A column is reported at once if the records have a field with a
 //! similar name, or fill no column at all. Otherwise it is reported after many records without it. Each column is reported once.
 
-use super::Columns;
+use super::RowBatchBuilder;
 use eddyline_protocol::ErrorRecord;
 use eddyline_types::SqlState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,7 +81,7 @@ fn is_typo(a: &[char], b: &[char]) -> bool {
 
 impl MissingColumns {
     /// Processes the records decoded since the last call and returns new warnings. `position` gives their source position.
-    pub fn observe(&mut self, columns: &mut Columns, position: impl Fn() -> Option<String>) -> Vec<ErrorRecord> {
+    pub fn observe(&mut self, columns: &mut RowBatchBuilder, position: impl Fn() -> Option<String>) -> Vec<ErrorRecord> {
         let (sample, uses) = columns.take_field_sample();
         if sample.records == 0 {
             return Vec::new();
@@ -165,7 +165,7 @@ mod tests {
     /// The reported columns after each batch, which repeats one record.
     fn reported(names: &[&str], batches: &[(&str, usize)]) -> Vec<String> {
         let definitions: Vec<ColumnDef> = names.iter().map(|name| ColumnDef::new(*name, DataType::Int32)).collect();
-        let mut columns = Columns::new(&definitions, &Default::default());
+        let mut columns = RowBatchBuilder::new(&definitions, &Default::default());
         let mut missing = MissingColumns::default();
         let batch = |(text, count): &(&str, usize)| {
             let record = JsonReader::default().open(text.as_bytes(), columns.names()).unwrap().unwrap();

@@ -20,10 +20,10 @@ mod nested;
 mod tests;
 mod values;
 
-pub use column::Column;
-pub use columns::{Columns, DefaultValues, Defaults, Row};
-pub use datum::{Datum, MICROS_PER_DAY, Ticks};
-pub use fields::{Binding, FieldUse, match_name};
+pub use column::DatumColumn;
+pub use columns::{ColumnDefaults, DefaultValues, RowBatchBuilder, RowBuilder};
+pub use datum::{Datum, MICROS_PER_DAY, TickUnit};
+pub use fields::{FieldMapping, FieldUse, match_name};
 pub use missing::MissingColumns;
 pub use values::{of_micros, timestamps};
 
@@ -31,13 +31,13 @@ use eddyline_types::Error;
 use std::borrow::Cow;
 
 /// Why a record was rejected, and the failing column, if any.
-pub type Problem = (Error, Option<String>);
+pub type RecordError = (Error, Option<String>);
 
 /// Bytes of a value that an error message shows.
 const SHOWN_BYTES: usize = 100;
 
 /// An error that is not specific to a column.
-pub fn of_record(error: Error) -> Problem {
+pub fn record_error(error: Error) -> RecordError {
     (error, None)
 }
 

@@ -1,13 +1,13 @@
 //! Nested values into arrays, maps, structs and vectors. Their members follow the rules of `column`.
 
-use super::from_arrow::{self, Origin};
-use super::values::{Values, end};
-use super::{Column, Datum, match_name};
+use super::from_arrow::{self, ArrayOrigin};
+use super::values::{ValueBuffer, end};
+use super::{Datum, DatumColumn, match_name};
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::{Error, Result, SqlState, map, vector};
 use std::borrow::Cow;
 
-impl Column {
+impl DatumColumn {
     /// JSON, or PostgreSQL's literal.
     pub(super) fn push_nested_text(&mut self, text: &str) -> Result<()> {
         let opener = if self.items().is_some() && map::parts(&self.data_type).is_none() { '[' } else { '{' };
@@ -17,7 +17,7 @@ impl Column {
             return self.push_nested(&json);
         }
         let parsed = parse_column(&self.data_type, &[Some(text)])?;
-        let read = from_arrow::reader(&parsed, Origin::Own)?;
+        let read = from_arrow::reader(&parsed, ArrayOrigin::Own)?;
         self.push(&read(0))
     }
 
@@ -40,12 +40,12 @@ impl Column {
     fn push_members(&mut self, datum: &Datum<'_>) -> Result<()> {
         let is_map = map::parts(&self.data_type).is_some();
         match (&mut self.values, datum) {
-            (Values::List(ends, pairs), Datum::Record(fields)) if is_map => {
+            (ValueBuffer::List(ends, pairs), Datum::Record(fields)) if is_map => {
                 fields.iter().try_for_each(|(key, value)| pairs.push_pair(&Datum::text(key), value))?;
                 ends.push(end(pairs.len())?);
             }
             // Avro and JSON have no other form for keys that are not strings.
-            (Values::List(ends, pairs), Datum::List(items)) if is_map => {
+            (ValueBuffer::List(ends, pairs), Datum::List(items)) if is_map => {
                 for item in items {
                     match item.clone().expanded()? {
                         Datum::List(pair) if pair.len() == 2 => pairs.push_pair(&pair[0], &pair[1])?,
@@ -58,12 +58,12 @@ impl Column {
                 }
                 ends.push(end(pairs.len())?);
             }
-            (Values::List(ends, column), Datum::List(items)) => {
+            (ValueBuffer::List(ends, column), Datum::List(items)) => {
                 items.iter().try_for_each(|item| column.push(item))?;
                 ends.push(end(column.len())?);
             }
-            (Values::Struct(columns), Datum::Record(fields)) => push_fields(columns, fields)?,
-            (Values::Struct(columns), Datum::List(items)) if items.len() == columns.len() => {
+            (ValueBuffer::Struct(columns), Datum::Record(fields)) => push_fields(columns, fields)?,
+            (ValueBuffer::Struct(columns), Datum::List(items)) if items.len() == columns.len() => {
                 columns.iter_mut().zip(items).try_for_each(|(column, item)| column.push(item))?;
             }
             _ => return Err(self.mismatch(datum)),
@@ -74,7 +74,7 @@ impl Column {
     fn push_pair(&mut self, key: &Datum<'_>, value: &Datum<'_>) -> Result<()> {
         match &mut self.values {
             _ if *key == Datum::Null => return Err(Error::user(SqlState::NULL_NOT_ALLOWED, "map keys must not be NULL")),
-            Values::Struct(parts) => parts.iter_mut().zip([key, value]).try_for_each(|(part, datum)| part.push(datum))?,
+            ValueBuffer::Struct(parts) => parts.iter_mut().zip([key, value]).try_for_each(|(part, datum)| part.push(datum))?,
             _ => return Err(Error::internal("a map without pairs")),
         }
         self.pushed()
@@ -97,7 +97,7 @@ fn vector_element(datum: &Datum<'_>) -> Result<f32> {
 }
 
 /// Fields match by name. A missing one is NULL, unless all are missing.
-fn push_fields(columns: &mut [Column], fields: &[(Cow<'_, str>, Datum<'_>)]) -> Result<()> {
+fn push_fields(columns: &mut [DatumColumn], fields: &[(Cow<'_, str>, Datum<'_>)]) -> Result<()> {
     // The last duplicate wins.
     let names: Vec<&str> = fields.iter().rev().map(|(name, _)| name.as_ref()).collect();
     let mut is_any_found = fields.is_empty();

@@ -17,7 +17,7 @@ fn printed(array: &ArrayRef) -> String {
 
 /// The value, or the SQLSTATE.
 fn into(column: &ColumnDef, datum: &Datum<'_>) -> String {
-    let mut column = Column::new(column);
+    let mut column = DatumColumn::new(column);
     let pushed = column.push(datum);
     let array = column.finish().unwrap();
     array.to_data().validate_full().unwrap();
@@ -82,12 +82,12 @@ fn typed_values_follow_their_logical_types() {
         (Datum::Integer(1_709_164_800_000), "date", "2024-02-29"),
         (Datum::Integer(1_709_164_800_000), "timestamp", "2024-02-29 00:00:00"),
         (Datum::Number("1709164800.25"), "timestamp", "2024-02-29 00:00:00.25"),
-        (Datum::Timestamp(1500, Ticks::Nanos, true), "timestamptz", "1970-01-01 00:00:00.000002+00"),
-        (Datum::Timestamp(5, Ticks::Millis, true), "int8", "5"),
-        (Datum::Timestamp(i64::MAX / 2, Ticks::Millis, true), "timestamp", "22008"),
+        (Datum::Timestamp(1500, TickUnit::Nanos, true), "timestamptz", "1970-01-01 00:00:00.000002+00"),
+        (Datum::Timestamp(5, TickUnit::Millis, true), "int8", "5"),
+        (Datum::Timestamp(i64::MAX / 2, TickUnit::Millis, true), "timestamp", "22008"),
         (Datum::Date(i64::from(i32::MAX)), "timestamp", "infinity"),
-        (Datum::Time(1, Ticks::Seconds), "date", "22P02"),
-        (Datum::Duration(93_784, Ticks::Seconds, true), "interval", "1 day 02:03:04"),
+        (Datum::Time(1, TickUnit::Seconds), "date", "22P02"),
+        (Datum::Duration(93_784, TickUnit::Seconds, true), "interval", "1 day 02:03:04"),
         (Datum::Bytes([7; 16][..].into()), "uuid", "07070707-0707-0707-0707-070707070707"),
         (Datum::text("a\0b"), "text", "22021"),
         (Datum::text("{\"a\":1}"), "jsonb", "{\"a\": 1}"),
@@ -116,7 +116,7 @@ fn lengths_apply_to_texts_and_elements() {
 fn a_rejected_row_leaves_no_trace_and_a_missing_value_is_the_default() {
     let required = ColumnDef { nullable: false, ..ColumnDef::new("d", DataType::Int32) };
     let seven: DefaultValues = Arc::new(|rows| Ok(Arc::new(Int32Array::from(vec![7; rows]))));
-    let mut columns = Columns::new(&[of("int4[]"), required], &Defaults::from([("d".to_owned(), seven)]));
+    let mut columns = RowBatchBuilder::new(&[of("int4[]"), required], &ColumnDefaults::from([("d".to_owned(), seven)]));
     let (error, column) = columns.append(|row| row.set(0, &Datum::Json("[1,\"x\"]"))).unwrap_err();
     assert_eq!((error.message(), column.as_deref()), ("column \"c\": invalid input syntax for type integer: \"x\"", Some("c")));
     let explicit_null = columns.append(|row| row.set(0, &Datum::Json("[2]")).and_then(|()| row.set(1, &Datum::Null)));
@@ -129,7 +129,7 @@ fn a_rejected_row_leaves_no_trace_and_a_missing_value_is_the_default() {
 #[test]
 fn the_exact_name_wins() {
     let columns = ["id", "ID", "place.city", "other"].map(|name| Some(name.to_owned()));
-    let binding = Binding::new(&["ID", "Place", "renamed"], &[(2, "other")], &columns);
+    let binding = FieldMapping::new(&["ID", "Place", "renamed"], &[(2, "other")], &columns);
     let sources: Vec<_> = (0..4).map(|column| binding.source_of(column)).collect();
     assert_eq!(sources, [None, Some((0, "")), Some((1, "city")), Some((2, ""))]);
 }

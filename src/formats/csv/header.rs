@@ -1,6 +1,6 @@
 //! Detects a CSV file's line ending, delimiter and header, which may follow a title.
 
-use super::{CsvDecoder, CsvFormat, DELIMITERS, Split, delimiter_hint};
+use super::{CsvDecoder, CsvFormat, CsvSplit, DELIMITERS, delimiter_hint};
 use eddyline_types::{Error, SqlState};
 
 /// Lines in which a header is looked for.
@@ -61,12 +61,12 @@ impl CsvOptions {
         if self.without_header || bytes == head.len() {
             return CsvStart::Found { decoder: CsvDecoder::new(format, columns), bytes, lines };
         }
-        let search = Search { head, last, columns, format, has_delimiter };
+        let search = HeaderSearch { head, last, columns, format, has_delimiter };
         search.header(bytes, lines)
     }
 }
 
-struct Search<'a> {
+struct HeaderSearch<'a> {
     head: &'a [u8],
     last: bool,
     columns: &'a [Option<String>],
@@ -74,22 +74,23 @@ struct Search<'a> {
     has_delimiter: bool,
 }
 
-impl Search<'_> {
+impl HeaderSearch<'_> {
     /// The record at a position as a header.
-    fn attempt(&self, at: usize, delimiter: u8) -> (CsvDecoder, Split) {
+    fn attempt(&self, at: usize, delimiter: u8) -> (CsvDecoder, CsvSplit) {
         let mut decoder = CsvDecoder::new(CsvFormat { delimiter, ..self.format.clone() }, &[]);
         let split = decoder.split(&self.head[at..], self.last);
-        if let Split::Record { .. } = split {
+        if let CsvSplit::Record { .. } = split {
             decoder.take_header(&self.head[at..], self.columns);
         }
         (decoder, split)
     }
 
     /// Parses a header with the delimiter that matches the most columns.
-    fn best(&self, at: usize) -> (CsvDecoder, Split) {
+    fn best(&self, at: usize) -> (CsvDecoder, CsvSplit) {
         let others = DELIMITERS.into_iter().filter(|other| !self.has_delimiter && *other != self.format.quote);
-        let better =
-            |best: (CsvDecoder, Split), next: (CsvDecoder, Split)| if next.0.mapping.len() > best.0.mapping.len() { next } else { best };
+        let better = |best: (CsvDecoder, CsvSplit), next: (CsvDecoder, CsvSplit)| {
+            if next.0.mapping.len() > best.0.mapping.len() { next } else { best }
+        };
         others.map(|delimiter| self.attempt(at, delimiter)).fold(self.attempt(at, self.format.delimiter), better)
     }
 
@@ -100,14 +101,16 @@ impl Search<'_> {
             // A later line has to name most columns: otherwise it may be data.
             let least = if at == first { 1 } else { self.columns.iter().flatten().count().min(decoder.width) / 2 + 1 };
             match split {
-                Split::Record { len, lines } if decoder.mapping.len() >= least && !(at == first && self.is_title(&decoder, at + len)) => {
+                CsvSplit::Record { len, lines }
+                    if decoder.mapping.len() >= least && !(at == first && self.is_title(&decoder, at + len)) =>
+                {
                     return CsvStart::Found { decoder, bytes: at + len, lines: line + lines };
                 }
-                Split::Incomplete if at == first => return CsvStart::Incomplete,
-                Split::Record { len, lines } | Split::Malformed { len, lines, .. } if at + len < self.head.len() => {
+                CsvSplit::Incomplete if at == first => return CsvStart::Incomplete,
+                CsvSplit::Record { len, lines } | CsvSplit::Malformed { len, lines, .. } if at + len < self.head.len() => {
                     (at, line) = (at + len, line + lines);
                 }
-                Split::Record { .. } | Split::Malformed { .. } | Split::Incomplete => break,
+                CsvSplit::Record { .. } | CsvSplit::Malformed { .. } | CsvSplit::Incomplete => break,
             }
         }
         CsvStart::Bad(self.no_header(first), first, first_line)
@@ -121,9 +124,11 @@ impl Search<'_> {
     fn no_header(&self, at: usize) -> Error {
         let (decoder, split) = self.attempt(at, self.format.delimiter);
         let error = match split {
-            Split::Malformed { why, .. } => Error::user(SqlState::BAD_COPY_FORMAT, format!("malformed header: {why}")),
-            Split::Record { .. } | Split::Incomplete => Error::user(SqlState::BAD_COPY_FORMAT, "the header names none of the columns")
-                .with_detail(format!("It has \"{}\".", crate::convert::shown(decoder.header.join("\", \"").as_bytes()))),
+            CsvSplit::Malformed { why, .. } => Error::user(SqlState::BAD_COPY_FORMAT, format!("malformed header: {why}")),
+            CsvSplit::Record { .. } | CsvSplit::Incomplete => {
+                Error::user(SqlState::BAD_COPY_FORMAT, "the header names none of the columns")
+                    .with_detail(format!("It has \"{}\".", crate::convert::shown(decoder.header.join("\", \"").as_bytes())))
+            }
         };
         match DELIMITERS.into_iter().find(|other| !self.attempt(at, *other).0.mapping.is_empty()) {
             Some(other) => error.with_hint(delimiter_hint(other)),

@@ -11,7 +11,7 @@ mod write;
 pub use header::{CsvOptions, CsvStart};
 pub use write::CsvWriter;
 
-use crate::convert::{Binding, Problem, Row, of_record};
+use crate::convert::{FieldMapping, RecordError, RowBuilder, record_error};
 use eddyline_types::{Error, Result, SqlState};
 
 /// Delimiters that are tried where none is given.
@@ -38,7 +38,7 @@ impl Default for CsvFormat {
 
 /// A field of the record that was split last: a range of the buffer, without its quotes.
 #[derive(Clone, Copy, Debug)]
-struct Field {
+struct CsvField {
     start: usize,
     end: usize,
     quoted: bool,
@@ -47,7 +47,7 @@ struct Field {
 }
 
 /// What [`CsvDecoder::split`] found at the start of the text.
-pub enum Split {
+pub enum CsvSplit {
     /// The record does not end in this text.
     Incomplete,
     /// A record of `len` bytes (its line break included) over `lines` lines; its fields were kept.
@@ -59,7 +59,7 @@ pub enum Split {
 /// Splits and decodes records.
 pub struct CsvDecoder {
     format: CsvFormat,
-    fields: Vec<Field>,
+    fields: Vec<CsvField>,
     /// Columns with the positions of their fields.
     mapping: Vec<(usize, usize)>,
     header: Vec<String>,
@@ -81,16 +81,16 @@ impl CsvDecoder {
     }
 
     /// Finds the record at the start of `text`. `last`: nothing follows, so the text's end is the record's end.
-    pub fn split(&mut self, text: &[u8], last: bool) -> Split {
+    pub fn split(&mut self, text: &[u8], last: bool) -> CsvSplit {
         let CsvFormat { delimiter, quote, newline, .. } = self.format;
         self.fields.clear();
         let (mut i, mut lines) = (0, 0);
         loop {
             let quoted = text.get(i) == Some(&quote);
-            let mut field = Field { start: i, end: i, quoted, escaped: false };
+            let mut field = CsvField { start: i, end: i, quoted, escaped: false };
             if quoted {
                 match quoted_end(text, i, quote, newline, &mut lines) {
-                    None => return if last { malformed(text, newline, "unterminated quoted field") } else { Split::Incomplete },
+                    None => return if last { malformed(text, newline, "unterminated quoted field") } else { CsvSplit::Incomplete },
                     Some((end, escaped)) => {
                         (field.start, field.end, field.escaped) = (i + 1, end, escaped);
                         i = end + 1;
@@ -112,32 +112,32 @@ impl CsvDecoder {
                         field.end -= 1;
                     }
                     self.fields.push(field);
-                    return Split::Record { len: i + 1, lines: lines + 1 };
+                    return CsvSplit::Record { len: i + 1, lines: lines + 1 };
                 }
                 Some(b'\r') if quoted && text.get(i + 1) == Some(&b'\n') => {
                     self.fields.push(field);
-                    return Split::Record { len: i + 2, lines: lines + 1 };
+                    return CsvSplit::Record { len: i + 2, lines: lines + 1 };
                 }
-                Some(b'\r') if quoted && i + 1 == text.len() && !last => return Split::Incomplete,
+                Some(b'\r') if quoted && i + 1 == text.len() && !last => return CsvSplit::Incomplete,
                 Some(b'\r') if quoted && i + 1 == text.len() => {
                     self.fields.push(field);
-                    return Split::Record { len: i + 1, lines: lines + 1 };
+                    return CsvSplit::Record { len: i + 1, lines: lines + 1 };
                 }
                 Some(_) => {
                     // Text after a closing quote: the record's end is uncertain, so only its first line is skipped.
                     return if last || text.contains(&newline) {
                         malformed(text, newline, "text after a closing quote")
                     } else {
-                        Split::Incomplete
+                        CsvSplit::Incomplete
                     };
                 }
-                None if !last => return Split::Incomplete,
+                None if !last => return CsvSplit::Incomplete,
                 None => {
                     if !quoted && field.end > field.start && text[field.end - 1] == b'\r' {
                         field.end -= 1;
                     }
                     self.fields.push(field);
-                    return Split::Record { len: i, lines: lines + 1 };
+                    return CsvSplit::Record { len: i, lines: lines + 1 };
                 }
             }
         }
@@ -145,12 +145,12 @@ impl CsvDecoder {
 
     /// Whether the record is an empty line.
     pub fn is_blank(&self) -> bool {
-        matches!(self.fields[..], [Field { start, end, quoted: false, .. }] if start == end)
+        matches!(self.fields[..], [CsvField { start, end, quoted: false, .. }] if start == end)
     }
 
     /// Whether the record holds no row: it has only white space, and rows have several fields.
     pub fn is_skipped(&self, text: &[u8], columns: usize) -> bool {
-        matches!(self.fields[..], [Field { start, end, quoted: false, .. }] if self.width.max(columns) > 1 && text[start..end].trim_ascii().is_empty())
+        matches!(self.fields[..], [CsvField { start, end, quoted: false, .. }] if self.width.max(columns) > 1 && text[start..end].trim_ascii().is_empty())
     }
 
     /// Takes the record split last as the header.
@@ -163,7 +163,7 @@ impl CsvDecoder {
 
     /// Matches the header with columns.
     pub fn bind(&mut self, columns: &[Option<String>]) {
-        let binding = Binding::new(&self.header, &[], columns);
+        let binding = FieldMapping::new(&self.header, &[], columns);
         let field = |column: usize| binding.source_of(column).filter(|(_, path)| path.is_empty()).map(|(field, _)| (column, field));
         self.mapping = (0..columns.len()).filter_map(field).collect();
     }
@@ -179,9 +179,9 @@ impl CsvDecoder {
     }
 
     /// Fills a row from the last split record.
-    pub fn fill(&mut self, text: &[u8], row: &mut Row<'_>) -> Result<(), Problem> {
+    pub fn fill(&mut self, text: &[u8], row: &mut RowBuilder<'_>) -> Result<(), RecordError> {
         if self.fields.len() != self.width {
-            return Err(of_record(self.wrong_width(text)));
+            return Err(record_error(self.wrong_width(text)));
         }
         for (column, at) in &self.mapping {
             let field = self.fields[*at];
@@ -196,15 +196,15 @@ impl CsvDecoder {
     }
 
     /// Fills a row from a message that holds one record.
-    pub(crate) fn fill_message(&mut self, message: &[u8], row: &mut Row<'_>) -> Result<(), Problem> {
+    pub(crate) fn fill_message(&mut self, message: &[u8], row: &mut RowBuilder<'_>) -> Result<(), RecordError> {
         let message = message.strip_prefix(crate::transcode::BYTE_ORDER_MARK).unwrap_or(message);
         let why = match self.split(message, true) {
-            Split::Record { len, .. } if len == message.len() => return self.fill(message, row),
-            Split::Record { .. } => "the message has more than one record",
-            Split::Malformed { why, .. } => why,
-            Split::Incomplete => "the record does not end",
+            CsvSplit::Record { len, .. } if len == message.len() => return self.fill(message, row),
+            CsvSplit::Record { .. } => "the message has more than one record",
+            CsvSplit::Malformed { why, .. } => why,
+            CsvSplit::Incomplete => "the record does not end",
         };
-        Err(of_record(Error::user(SqlState::BAD_COPY_FORMAT, why)))
+        Err(record_error(Error::user(SqlState::BAD_COPY_FORMAT, why)))
     }
 
     #[cold]
@@ -242,11 +242,11 @@ pub fn each_record<E: From<Error>>(text: &str, mut take: impl FnMut(Vec<Option<S
     let mut records = 0;
     while !rest.is_empty() {
         let len = match decoder.split(rest, true) {
-            Split::Record { len, .. } => len,
-            Split::Malformed { why, .. } => {
+            CsvSplit::Record { len, .. } => len,
+            CsvSplit::Malformed { why, .. } => {
                 return Err(Error::user(SqlState::BAD_COPY_FORMAT, format!("CSV record {}: {why}", records + 1)).into());
             }
-            Split::Incomplete => return Err(Error::internal("the last CSV record does not end").into()),
+            CsvSplit::Incomplete => return Err(Error::internal("the last CSV record does not end").into()),
         };
         if !decoder.is_blank() {
             let field = |at: usize| {
@@ -285,9 +285,9 @@ fn quoted_end(text: &[u8], start: usize, quote: u8, newline: u8, lines: &mut u64
 }
 
 /// Rejects the first line of the text.
-fn malformed(text: &[u8], newline: u8, why: &'static str) -> Split {
+fn malformed(text: &[u8], newline: u8, why: &'static str) -> CsvSplit {
     let len = text.iter().position(|&b| b == newline).map_or(text.len(), |n| n + 1);
-    Split::Malformed { len, lines: 1, why }
+    CsvSplit::Malformed { len, lines: 1, why }
 }
 
 /// Doubled quotes to single ones.
@@ -311,17 +311,17 @@ mod tests {
         while at < text.len() {
             let rest = &text.as_bytes()[at..];
             match decoder.split(rest, last) {
-                Split::Incomplete => {
+                CsvSplit::Incomplete => {
                     out.push("incomplete".into());
                     break;
                 }
-                Split::Record { len, lines } => {
+                CsvSplit::Record { len, lines } => {
                     let n = decoder.fields.len();
                     let values: Vec<_> = (0..n).map(|i| String::from_utf8_lossy(decoder.value(rest, i)).into_owned()).collect();
                     out.push(format!("{lines}:{}", values.join("|")));
                     at += len;
                 }
-                Split::Malformed { len, why, .. } => {
+                CsvSplit::Malformed { len, why, .. } => {
                     out.push(why.into());
                     at += len;
                 }

@@ -12,12 +12,12 @@ pub mod split;
 mod untyped;
 
 pub use schema::json_schema_columns;
-pub(crate) use untyped::Producer;
+pub(crate) use untyped::JsonProducer;
 pub use untyped::{BinaryMode, DecimalMode, JsonOptions};
 
-use crate::convert::{Datum, Problem, Row, of_record};
+use crate::convert::{Datum, RecordError, RowBuilder, record_error};
 use connect::ConnectType;
-use eddyline_types::json::scan::{Scanner, Value, syntax};
+use eddyline_types::json::scan::{JsonScanner, RawJson, syntax};
 use eddyline_types::sql_types::JSONB;
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub struct JsonReader {
 pub struct JsonRecord<'a> {
     pub(crate) text: &'a str,
     pub(crate) schema: Option<Arc<ConnectType>>,
-    pub(crate) producer: Producer,
+    pub(crate) producer: JsonProducer,
     options: JsonOptions,
 }
 
@@ -53,7 +53,7 @@ impl JsonReader {
     #[inline]
     pub fn open<'a>(&mut self, bytes: &'a [u8], names: &[Option<String>]) -> Result<Option<JsonRecord<'a>>> {
         let text = text(bytes)?;
-        let mut record = JsonRecord { text, schema: None, producer: Producer::Any, options: self.options };
+        let mut record = JsonRecord { text, schema: None, producer: JsonProducer::Any, options: self.options };
         let start = text.as_bytes().trim_ascii_start().strip_prefix(b"{").unwrap_or_default().trim_ascii_start();
         if !start.starts_with(b"\"schema\"") && !start.starts_with(b"\"payload\"") {
             return Ok(Some(record));
@@ -61,7 +61,7 @@ impl JsonReader {
         let is_outer = |name: &String| matches!(name.split('.').next(), Some("schema" | "payload"));
         let mut members = [None; 2];
         let mut has_others = !names.is_empty() && names.iter().flatten().all(is_outer);
-        let mut scanner = Scanner::new(text);
+        let mut scanner = JsonScanner::new(text);
         scanner.each_field(
             |e| e,
             |key, value, raw| {
@@ -73,17 +73,17 @@ impl JsonReader {
             },
         )?;
         let schema = match members {
-            [Some((Value::Object(schema), _)), Some(_)] if !has_others => Some(self.schema(schema)).filter(|schema| schema.is_declared),
+            [Some((RawJson::Object(schema), _)), Some(_)] if !has_others => Some(self.schema(schema)).filter(|schema| schema.is_declared),
             // What Debezium writes as a tombstone, and Kafka Connect for data without a schema.
-            [Some((Value::Null, _)), Some((Value::Null | Value::Object(_), _))] if !has_others => None,
+            [Some((RawJson::Null, _)), Some((RawJson::Null | RawJson::Object(_), _))] if !has_others => None,
             _ => return Ok(Some(record)),
         };
-        if schema.is_none() && matches!(members[0], Some((Value::Object(_), _))) {
+        if schema.is_none() && matches!(members[0], Some((RawJson::Object(_), _))) {
             return Ok(Some(record));
         }
         scanner.end()?;
         record.schema = schema;
-        Ok(members[1].filter(|(value, _)| *value != Value::Null).map(|(_, text)| JsonRecord { text, ..record }))
+        Ok(members[1].filter(|(value, _)| *value != RawJson::Null).map(|(_, text)| JsonRecord { text, ..record }))
     }
 
     pub(crate) fn schema(&mut self, text: &str) -> Arc<ConnectType> {
@@ -99,20 +99,20 @@ impl JsonReader {
 
 impl JsonRecord<'_> {
     /// Fills a row from the object's fields.
-    pub fn fill(&self, row: &mut Row<'_>) -> Result<(), Problem> {
-        let mut scanner = Scanner::new(self.text);
+    pub fn fill(&self, row: &mut RowBuilder<'_>) -> Result<(), RecordError> {
+        let mut scanner = JsonScanner::new(self.text);
         if scanner.peek() != Some(b'{') {
             // Prefer the syntax error if the text is not JSON at all.
             let error = scanner.value(0).and_then(|_| scanner.end()).err();
-            return Err(of_record(error.unwrap_or_else(|| syntax("a record must hold one JSON object"))));
+            return Err(record_error(error.unwrap_or_else(|| syntax("a record must hold one JSON object"))));
         }
         self.fields(&mut scanner, row, self.schema.as_deref(), "")?;
-        scanner.end().map_err(of_record)
+        scanner.end().map_err(record_error)
     }
 
     /// The keys of the object, as far as it is well-formed.
     pub fn keys(&self) -> Vec<String> {
-        let (mut keys, mut scanner) = (Vec::new(), Scanner::new(self.text));
+        let (mut keys, mut scanner) = (Vec::new(), JsonScanner::new(self.text));
         if scanner.peek() == Some(b'{') {
             // Syntax errors are reported when the record is decoded.
             let _ = scanner.each_field(
@@ -127,16 +127,22 @@ impl JsonRecord<'_> {
     }
 
     /// Gives one column the whole value.
-    pub(crate) fn fill_column(&self, row: &mut Row<'_>, at: usize) -> Result<(), Problem> {
-        let mut scanner = Scanner::new(self.text);
-        let value = scanner.value(0).and_then(|value| scanner.end().map(|()| value)).map_err(of_record)?;
+    pub(crate) fn fill_column(&self, row: &mut RowBuilder<'_>, at: usize) -> Result<(), RecordError> {
+        let mut scanner = JsonScanner::new(self.text);
+        let value = scanner.value(0).and_then(|value| scanner.end().map(|()| value)).map_err(record_error)?;
         self.set(row, at, value, self.schema.as_deref())
     }
 
     /// The fields of the object that is next, for the columns whose names start with `prefix`.
-    fn fields(&self, scanner: &mut Scanner<'_>, row: &mut Row<'_>, schema: Option<&ConnectType>, prefix: &str) -> Result<(), Problem> {
+    fn fields(
+        &self,
+        scanner: &mut JsonScanner<'_>,
+        row: &mut RowBuilder<'_>,
+        schema: Option<&ConnectType>,
+        prefix: &str,
+    ) -> Result<(), RecordError> {
         let is_plain =
-            schema.is_none() && self.producer == Producer::Any && self.options == JsonOptions::default() && !row.has_placeholder();
+            schema.is_none() && self.producer == JsonProducer::Any && self.options == JsonOptions::default() && !row.has_placeholder();
         let (mut hint, mut position) = (0, 0);
         scanner.each_field(of_record, |key, value, _| {
             let declared = schema.and_then(|schema| schema.field(&key, position)).map(Arc::as_ref);
@@ -146,8 +152,8 @@ impl JsonRecord<'_> {
                 hint = at + 1;
                 match value {
                     _ if !row.wants(at) || !is_exact && row.has(at) => {}
-                    Value::Number(text) if is_plain => row.set_by(at, |column| column.push_number(text))?,
-                    Value::Text(text, false) if is_plain && !matches!(*row.column(at).data_type(), JSONB) => {
+                    RawJson::Number(text) if is_plain => row.set_by(at, |column| column.push_number(text))?,
+                    RawJson::Text(text, false) if is_plain && !matches!(*row.column(at).data_type(), JSONB) => {
                         row.set_by(at, |column| column.push_str(text))?;
                     }
                     _ => self.set(row, at, value, declared)?,
@@ -160,18 +166,18 @@ impl JsonRecord<'_> {
     }
 
     /// Fills the columns whose names are paths into a value.
-    fn below(&self, row: &mut Row<'_>, prefix: &str, value: Value<'_>, schema: Option<&ConnectType>) -> Result<(), Problem> {
+    fn below(&self, row: &mut RowBuilder<'_>, prefix: &str, value: RawJson<'_>, schema: Option<&ConnectType>) -> Result<(), RecordError> {
         let is_below =
             |name: &Option<String>| name.as_ref().and_then(|name| name.get(..prefix.len())).is_some_and(|s| s.eq_ignore_ascii_case(prefix));
         let mut columns = row.names().iter().enumerate().filter(|(_, name)| is_below(name)).map(|(at, _)| at).peekable();
         match value {
-            Value::Object(text) if columns.peek().is_some() => self.fields(&mut Scanner::new(text), row, schema, prefix),
-            Value::Null => columns.try_for_each(|at| if row.wants(at) && !row.has(at) { row.set(at, &Datum::Null) } else { Ok(()) }),
+            RawJson::Object(text) if columns.peek().is_some() => self.fields(&mut JsonScanner::new(text), row, schema, prefix),
+            RawJson::Null => columns.try_for_each(|at| if row.wants(at) && !row.has(at) { row.set(at, &Datum::Null) } else { Ok(()) }),
             _ => Ok(()),
         }
     }
 
-    fn set(&self, row: &mut Row<'_>, at: usize, value: Value<'_>, schema: Option<&ConnectType>) -> Result<(), Problem> {
+    fn set(&self, row: &mut RowBuilder<'_>, at: usize, value: RawJson<'_>, schema: Option<&ConnectType>) -> Result<(), RecordError> {
         let column = row.column(at);
         let datum = Datum::of_json(value).and_then(|datum| match schema {
             Some(schema) => Ok(untyped::as_document(schema.apply(datum)?, column, self.producer)),
@@ -197,7 +203,7 @@ pub fn text(bytes: &[u8]) -> Result<&str> {
 }
 
 /// Calls `take` with each element of the array that is next, and with its text.
-pub fn each_item<'a>(scanner: &mut Scanner<'a>, mut take: impl FnMut(Value<'a>, std::ops::Range<usize>) -> Result<()>) -> Result<()> {
+pub fn each_item<'a>(scanner: &mut JsonScanner<'a>, mut take: impl FnMut(RawJson<'a>, std::ops::Range<usize>) -> Result<()>) -> Result<()> {
     scanner.peek();
     scanner.at += 1;
     let mut is_over = scanner.peek() == Some(b']');
@@ -218,7 +224,7 @@ pub fn each_item<'a>(scanner: &mut Scanner<'a>, mut take: impl FnMut(Value<'a>, 
 
 /// The elements of an array as they are written. Any other value is its own only element.
 pub fn elements(text: &str) -> Result<Vec<&str>> {
-    let mut scanner = Scanner::new(text);
+    let mut scanner = JsonScanner::new(text);
     if scanner.peek() != Some(b'[') {
         return Ok(vec![text]);
     }
@@ -233,7 +239,7 @@ pub fn elements(text: &str) -> Result<Vec<&str>> {
 /// The values of some fields of an object, as they are written; those that are null or missing are `None`.
 pub fn raw_fields<'a, const N: usize>(text: &'a str, names: [&str; N]) -> Result<[Option<&'a str>; N]> {
     let mut found = [None; N];
-    let mut scanner = Scanner::new(text);
+    let mut scanner = JsonScanner::new(text);
     if scanner.peek() != Some(b'{') {
         return Err(syntax("a message must hold one JSON object"));
     }
@@ -241,7 +247,7 @@ pub fn raw_fields<'a, const N: usize>(text: &'a str, names: [&str; N]) -> Result
         |e| e,
         |key, value, raw| {
             if let Some(at) = names.iter().position(|n| *n == key) {
-                found[at] = (value != Value::Null).then_some(raw);
+                found[at] = (value != RawJson::Null).then_some(raw);
             }
             Ok(())
         },
@@ -252,17 +258,17 @@ pub fn raw_fields<'a, const N: usize>(text: &'a str, names: [&str; N]) -> Result
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Columns;
+    use crate::RowBatchBuilder;
     use arrow::array::AsArray;
     use arrow::datatypes::{DataType, Int32Type};
     use eddyline_protocol::ColumnDef;
 
-    fn columns() -> Columns {
-        Columns::new(&[ColumnDef::new("id", DataType::Int32), ColumnDef::new("name", DataType::Utf8)], &Default::default())
+    fn columns() -> RowBatchBuilder {
+        RowBatchBuilder::new(&[ColumnDef::new("id", DataType::Int32), ColumnDef::new("name", DataType::Utf8)], &Default::default())
     }
 
-    fn decode_line(line: &[u8], columns: &mut Columns) -> Result<(), Problem> {
-        let record = JsonReader::default().open(line, columns.names()).map_err(of_record)?.unwrap();
+    fn decode_line(line: &[u8], columns: &mut RowBatchBuilder) -> Result<(), RecordError> {
+        let record = JsonReader::default().open(line, columns.names()).map_err(record_error)?.unwrap();
         columns.append(|row| record.fill(row))
     }
 

@@ -2,23 +2,23 @@
 
 /// How a file holds its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Layout {
+pub enum JsonLayout {
     /// One per line, which ends with this byte.
     Lines(u8),
     /// Objects over any number of lines, with or without an array around them.
     Values,
 }
 
-impl Layout {
+impl JsonLayout {
     /// Detects the layout from the start of a file.
-    pub fn of(head: &[u8]) -> Layout {
+    pub fn of(head: &[u8]) -> JsonLayout {
         let text = head.trim_ascii_start();
         let newline = crate::transcode::newline(head, None);
         let is_array = text.strip_prefix(b"[").is_some_and(|rest| matches!(rest.trim_ascii_start().first(), Some(b'{' | b']') | None));
         let first_line = text.split(|byte| *byte == newline).next().unwrap_or_default();
         let is_valid = |value: &[u8]| super::text(value).is_ok_and(|text| crate::Datum::parse_json(text).is_ok());
         let spans_lines = text.starts_with(b"{") && value_end(text).is_some_and(|end| end > first_line.len() && is_valid(&text[..end]));
-        if is_array || spans_lines || first_line.trim_ascii() == b"{" { Layout::Values } else { Layout::Lines(newline) }
+        if is_array || spans_lines || first_line.trim_ascii() == b"{" { JsonLayout::Values } else { JsonLayout::Lines(newline) }
     }
 }
 
@@ -56,12 +56,12 @@ mod tests {
     #[test]
     fn the_start_of_a_file_tells_its_layout() {
         for text in ["[{\"a\":1}]", " [\n {\"a\":1}", "[]", "{\n \"a\": 1\n}\n{", "{ \"a\": 1,\n  \"b\": 2 }"] {
-            assert_eq!(Layout::of(text.as_bytes()), Layout::Values, "{text}");
+            assert_eq!(JsonLayout::of(text.as_bytes()), JsonLayout::Values, "{text}");
         }
         for text in ["{\"a\":1}\n{\"a\":2}", "[1,2]\n{\"a\":1}", "{\"a\":\n{\"a\":1}\n", ""] {
-            assert_eq!(Layout::of(text.as_bytes()), Layout::Lines(b'\n'), "{text}");
+            assert_eq!(JsonLayout::of(text.as_bytes()), JsonLayout::Lines(b'\n'), "{text}");
         }
-        assert_eq!(Layout::of(b"{\"a\":1}\r{\"a\":2}\r"), Layout::Lines(b'\r'));
+        assert_eq!(JsonLayout::of(b"{\"a\":1}\r{\"a\":2}\r"), JsonLayout::Lines(b'\r'));
     }
 
     #[test]

@@ -4,8 +4,8 @@
 
 use super::connect::not_base64;
 use crate::binary::{base64, hexadecimal};
-use crate::convert::{Column, Datum, Ticks};
-use crate::logical::{self, Logical};
+use crate::convert::{Datum, DatumColumn, TickUnit};
+use crate::logical::{self, LogicalAnnotation};
 use arrow::datatypes::DataType;
 use eddyline_types::sql_types::JSONB;
 use eddyline_types::value_parse::{parse_decimal256, parse_numeric};
@@ -19,9 +19,9 @@ const RECENT_MILLIS: Range<i64> = 900_000_000_000..4_200_000_000_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JsonOptions {
     /// The unit of numbers in TIMESTAMP and TIMESTAMPTZ columns.
-    pub timestamp_unit: Option<Ticks>,
+    pub timestamp_unit: Option<TickUnit>,
     /// The unit of numbers in TIME columns.
-    pub time_unit: Option<Ticks>,
+    pub time_unit: Option<TickUnit>,
     /// The encoding of strings in NUMERIC columns.
     pub decimals: Option<DecimalMode>,
     /// The encoding of strings in BYTEA columns.
@@ -47,7 +47,7 @@ pub enum BinaryMode {
 
 /// The producer of a record, which determines its value encodings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Producer {
+pub(crate) enum JsonProducer {
     /// Plain JSON values.
     Any,
     /// Debezium, reading PostgreSQL.
@@ -60,27 +60,27 @@ pub(crate) enum Producer {
 
 impl JsonOptions {
     /// Interprets a value for a column's type.
-    pub(super) fn interpret<'a>(&self, datum: Datum<'a>, column: &Column, producer: Producer) -> Result<Datum<'a>> {
-        let is_debezium = producer != Producer::Any;
+    pub(super) fn interpret<'a>(&self, datum: Datum<'a>, column: &DatumColumn, producer: JsonProducer) -> Result<Datum<'a>> {
+        let is_debezium = producer != JsonProducer::Any;
         let has_millis = column.precision().is_some_and(|digits| digits <= 3);
         let logical = match (&datum, column.data_type()) {
             (Datum::Number(text), DataType::Timestamp(..)) => match (self.timestamp_unit, text.parse()) {
-                (Some(ticks), _) => Logical::Timestamp(ticks, true),
-                (None, _) if is_debezium && has_millis => Logical::Timestamp(Ticks::Millis, true),
-                (None, Ok(count)) if is_debezium => Logical::Timestamp(timestamp_unit(count, producer)?, true),
-                (None, _) => Logical::Plain,
+                (Some(ticks), _) => LogicalAnnotation::Timestamp(ticks, true),
+                (None, _) if is_debezium && has_millis => LogicalAnnotation::Timestamp(TickUnit::Millis, true),
+                (None, Ok(count)) if is_debezium => LogicalAnnotation::Timestamp(timestamp_unit(count, producer)?, true),
+                (None, _) => LogicalAnnotation::Plain,
             },
             (Datum::Number(_), DataType::Time64(_)) => {
                 // Only its PostgreSQL connector sends times of low precision as milliseconds.
-                let default = if has_millis && producer != Producer::OtherDatabase { Ticks::Millis } else { Ticks::Micros };
-                self.time_unit.or(is_debezium.then_some(default)).map_or(Logical::Plain, Logical::Time)
+                let default = if has_millis && producer != JsonProducer::OtherDatabase { TickUnit::Millis } else { TickUnit::Micros };
+                self.time_unit.or(is_debezium.then_some(default)).map_or(LogicalAnnotation::Plain, LogicalAnnotation::Time)
             }
             (Datum::Number(text), DataType::Date32) if is_debezium && text.parse::<i32>().is_ok_and(|days| days < 1_000_000_000) => {
-                Logical::Date
+                LogicalAnnotation::Date
             }
-            (Datum::Number(_), DataType::Interval(_)) if is_debezium => Logical::Duration(Ticks::Micros),
-            (Datum::Quoted(_), DataType::Date32 | DataType::Timestamp(..)) if is_debezium => Logical::Iso("TIMESTAMP"),
-            (Datum::Json(_), of) if of.is_numeric() && (is_debezium || self.decimals.is_some()) => Logical::VariableDecimal,
+            (Datum::Number(_), DataType::Interval(_)) if is_debezium => LogicalAnnotation::Duration(TickUnit::Micros),
+            (Datum::Quoted(_), DataType::Date32 | DataType::Timestamp(..)) if is_debezium => LogicalAnnotation::Iso("TIMESTAMP"),
+            (Datum::Json(_), of) if of.is_numeric() && (is_debezium || self.decimals.is_some()) => LogicalAnnotation::VariableDecimal,
             (Datum::Quoted(text), of) if of.is_decimal() => return Ok(self.decimal(text, of, is_debezium)?.unwrap_or(datum)),
             (Datum::Quoted(text), DataType::Binary) => return Ok(self.bytes(text, is_debezium)?.map_or(datum, |b| Datum::Bytes(b.into()))),
             (Datum::Json(text), _) if text.starts_with('[') && (is_debezium || *self != JsonOptions::default()) => {
@@ -140,27 +140,27 @@ impl JsonOptions {
 
 /// The unit for a column declared with more than three fractional digits. Debezium sends milliseconds if the upstream column has up to
 /// three, else microseconds.
-fn timestamp_unit(count: i64, producer: Producer) -> Result<Ticks> {
+fn timestamp_unit(count: i64, producer: JsonProducer) -> Result<TickUnit> {
     match (producer, RECENT_MILLIS.contains(&count)) {
-        (Producer::Postgres, true) => {
+        (JsonProducer::Postgres, true) => {
             let error = Error::user(SqlState::INVALID_DATETIME, format!("{count} can be milliseconds or microseconds since 1970"));
             Err(error.with_hint(
                 "Declare the column with the source's precision, such as TIMESTAMP(3), or add timestamp.unit after ENCODE JSON.",
             ))
         }
-        (Producer::Debezium, true) => Ok(Ticks::Millis),
+        (JsonProducer::Debezium, true) => Ok(TickUnit::Millis),
         // Their default types range from whole seconds to nanoseconds.
-        (Producer::OtherDatabase | Producer::Any, _) => {
-            Ok(Some(Ticks::of_size(count)).filter(|t| *t != Ticks::Seconds).unwrap_or(Ticks::Millis))
+        (JsonProducer::OtherDatabase | JsonProducer::Any, _) => {
+            Ok(Some(TickUnit::of_size(count)).filter(|t| *t != TickUnit::Seconds).unwrap_or(TickUnit::Millis))
         }
-        (Producer::Postgres | Producer::Debezium, false) => Ok(Ticks::Micros),
+        (JsonProducer::Postgres | JsonProducer::Debezium, false) => Ok(TickUnit::Micros),
     }
 }
 
 /// Debezium sends a JSON column as a string that holds the document.
-pub(super) fn as_document<'a>(datum: Datum<'a>, column: &Column, producer: Producer) -> Datum<'a> {
+pub(super) fn as_document<'a>(datum: Datum<'a>, column: &DatumColumn, producer: JsonProducer) -> Datum<'a> {
     match datum {
-        Datum::Quoted(text) if producer != Producer::Any && *column.data_type() == JSONB && Datum::parse_json(&text).is_ok() => {
+        Datum::Quoted(text) if producer != JsonProducer::Any && *column.data_type() == JSONB && Datum::parse_json(&text).is_ok() => {
             Datum::Document(logical::into_bytes(text))
         }
         other => other,

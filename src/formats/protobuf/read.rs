@@ -3,8 +3,8 @@
 //! A scalar goes to its column as it comes. Everything else is collected first, because a repeated field or a message may come in parts.
 
 use super::schema::{MAX_DEPTH, MessageType, ProtoField, ProtobufSchema, WireType};
-use super::wire::{self, Raw, malformed, zigzag};
-use crate::convert::{Binding, Datum, Problem, Row, of_record};
+use super::wire::{self, WireValue, malformed, zigzag};
+use crate::convert::{Datum, FieldMapping, RecordError, RowBuilder, record_error};
 use eddyline_types::{Error, Result, SqlState};
 use std::borrow::Cow;
 use std::sync::OnceLock;
@@ -14,25 +14,25 @@ pub struct ProtobufReader {
     schema: ProtobufSchema,
     columns: Vec<Option<String>>,
     /// By message type.
-    plans: Vec<OnceLock<Plan>>,
+    plans: Vec<OnceLock<MessagePlan>>,
     default_message: OnceLock<Result<usize>>,
 }
 
-struct Plan {
-    binding: Binding,
-    steps: Vec<Step>,
+struct MessagePlan {
+    binding: FieldMapping,
+    steps: Vec<FieldAction>,
     is_used: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Step {
+enum FieldAction {
     Skip,
     Set(usize),
     Collect,
 }
 
 /// Values by the positions of their fields, in the order of the message.
-type Parts<'a> = Vec<(usize, Raw<'a>)>;
+type FieldParts<'a> = Vec<(usize, WireValue<'a>)>;
 
 impl ProtobufReader {
     /// For columns of these names.
@@ -82,24 +82,24 @@ impl ProtobufReader {
         Some(found)
     }
 
-    fn plan(&self, message: &MessageType) -> Plan {
+    fn plan(&self, message: &MessageType) -> MessagePlan {
         let names: Vec<&str> = message.fields.iter().map(|field| field.name.as_str()).collect();
         let aliases: Vec<(usize, &str)> = message.fields.iter().map(|field| field.json_name.as_str()).enumerate().collect();
-        let binding = Binding::new(&names, &aliases, &self.columns);
+        let binding = FieldMapping::new(&names, &aliases, &self.columns);
         let step = |(field, uses): (&ProtoField, &Vec<crate::convert::FieldUse>)| match uses.as_slice() {
             // One member of a oneof clears the others.
-            _ if field.oneof.is_some() => Step::Collect,
-            [] => Step::Skip,
+            _ if field.oneof.is_some() => FieldAction::Collect,
+            [] => FieldAction::Skip,
             [only] if only.path.is_empty() && !field.is_repeated && !matches!(field.kind, WireType::Message | WireType::Group) => {
-                Step::Set(only.column)
+                FieldAction::Set(only.column)
             }
-            _ => Step::Collect,
+            _ => FieldAction::Collect,
         };
-        Plan { steps: message.fields.iter().zip(&binding.0).map(step).collect(), is_used: binding.matched() > 0, binding }
+        MessagePlan { steps: message.fields.iter().zip(&binding.0).map(step).collect(), is_used: binding.matched() > 0, binding }
     }
 
     /// Fills a row from a message of the given type.
-    pub(crate) fn fill(&self, of: usize, mut rest: &[u8], row: &mut Row<'_>) -> Result<(), Problem> {
+    pub(crate) fn fill(&self, of: usize, mut rest: &[u8], row: &mut RowBuilder<'_>) -> Result<(), RecordError> {
         let message = &self.schema.messages[of];
         let plan = self.plans[of].get_or_init(|| self.plan(message));
         if !plan.is_used && !row.is_all_key() {
@@ -107,28 +107,28 @@ impl ProtobufReader {
             return Err(crate::decoder::no_column(&format!("the Protobuf message {}", message.name), &names));
         }
         row.note_schema(message.fields.iter().map(|field| field.name.as_str()), &plan.binding);
-        let mut parts = Parts::new();
+        let mut parts = FieldParts::new();
         while !rest.is_empty() {
-            let (number, raw) = wire::field(&mut rest).map_err(of_record)?;
+            let (number, raw) = wire::field(&mut rest).map_err(record_error)?;
             let Some(at) = message.field(number) else { continue };
             match plan.steps[at] {
-                Step::Set(column) if row.wants(column) => self.set(&message.fields[at], raw, column, row)?,
-                Step::Collect => parts.push((at, raw)),
-                Step::Set(_) | Step::Skip => {}
+                FieldAction::Set(column) if row.wants(column) => self.set(&message.fields[at], raw, column, row)?,
+                FieldAction::Collect => parts.push((at, raw)),
+                FieldAction::Set(_) | FieldAction::Skip => {}
             }
         }
         settle(message, &mut parts);
         for (at, (field, uses)) in message.fields.iter().zip(&plan.binding.0).enumerate() {
             match plan.steps[at] {
-                Step::Set(column) if field.has_zero && !row.has(column) && row.wants(column) => {
-                    self.set(field, Raw::zero(field.kind), column, row)?;
+                FieldAction::Set(column) if field.has_zero && !row.has(column) && row.wants(column) => {
+                    self.set(field, WireValue::zero(field.kind), column, row)?;
                 }
-                Step::Collect if uses.iter().any(|one| row.wants(one.column)) => {
+                FieldAction::Collect if uses.iter().any(|one| row.wants(one.column)) => {
                     let datum =
                         self.schema.field(field, parts_of(&parts, at), 0).map_err(|error| row.column(uses[0].column).problem(error))?;
                     datum.map_or(Ok(()), |datum| row.assign(uses, &datum))?;
                 }
-                Step::Set(_) | Step::Collect | Step::Skip => {}
+                FieldAction::Set(_) | FieldAction::Collect | FieldAction::Skip => {}
             }
         }
         Ok(())
@@ -136,11 +136,11 @@ impl ProtobufReader {
 
     /// The most common types bypass [`Datum`].
     #[inline]
-    fn set(&self, field: &ProtoField, raw: Raw<'_>, at: usize, row: &mut Row<'_>) -> Result<(), Problem> {
+    fn set(&self, field: &ProtoField, raw: WireValue<'_>, at: usize, row: &mut RowBuilder<'_>) -> Result<(), RecordError> {
         match (field.kind, raw) {
-            (WireType::Int64, Raw::Varint(value)) => row.set_by(at, |column| column.push_integer(value as i64)),
-            (WireType::Int32, Raw::Varint(value)) => row.set_by(at, |column| column.push_integer((value as i32).into())),
-            (WireType::String, Raw::Bytes(text)) => row.set_text(at, text),
+            (WireType::Int64, WireValue::Varint(value)) => row.set_by(at, |column| column.push_integer(value as i64)),
+            (WireType::Int32, WireValue::Varint(value)) => row.set_by(at, |column| column.push_integer((value as i32).into())),
+            (WireType::String, WireValue::Bytes(text)) => row.set_text(at, text),
             _ => {
                 let datum = self.schema.scalar(field, raw).map_err(|error| row.column(at).problem(error))?;
                 row.set(at, &datum)
@@ -150,7 +150,7 @@ impl ProtobufReader {
 }
 
 /// Sorts parts by field. A oneof keeps only the parts of its last member that follow all other members.
-fn settle(message: &MessageType, parts: &mut Parts<'_>) {
+fn settle(message: &MessageType, parts: &mut FieldParts<'_>) {
     if parts.iter().any(|(at, _)| message.fields[*at].oneof.is_some()) {
         let mut winners = std::collections::BTreeMap::new();
         parts.reverse();
@@ -167,28 +167,28 @@ fn settle(message: &MessageType, parts: &mut Parts<'_>) {
 }
 
 /// The parts of one field, within sorted parts.
-fn parts_of<'p, 'a>(parts: &'p [(usize, Raw<'a>)], at: usize) -> &'p [(usize, Raw<'a>)] {
+fn parts_of<'p, 'a>(parts: &'p [(usize, WireValue<'a>)], at: usize) -> &'p [(usize, WireValue<'a>)] {
     &parts[parts.partition_point(|(field, _)| *field < at)..parts.partition_point(|(field, _)| *field <= at)]
 }
 
 impl ProtobufSchema {
     /// The value of a field that came in these parts. `None`: it is not set.
-    fn field<'a>(&'a self, field: &'a ProtoField, parts: &[(usize, Raw<'a>)], depth: usize) -> Result<Option<Datum<'a>>> {
+    fn field<'a>(&'a self, field: &'a ProtoField, parts: &[(usize, WireValue<'a>)], depth: usize) -> Result<Option<Datum<'a>>> {
         let is_message = matches!(field.kind, WireType::Message | WireType::Group);
         if !field.is_repeated {
             return match parts.last() {
                 Some(_) if is_message => self.message(field, parts, depth).map(Some),
                 Some((_, raw)) => self.scalar(field, *raw).map(Some),
-                None => field.has_zero.then(|| self.scalar(field, Raw::zero(field.kind))).transpose(),
+                None => field.has_zero.then(|| self.scalar(field, WireValue::zero(field.kind))).transpose(),
             };
         }
         let mut items = Vec::with_capacity(parts.len());
         for part in parts {
             match part.1 {
                 _ if is_message => items.push(self.message(field, std::slice::from_ref(part), depth)?),
-                Raw::Bytes(mut packed) if wire::form(field.kind) != 2 => {
+                WireValue::Bytes(mut packed) if wire::form(field.kind) != 2 => {
                     while !packed.is_empty() {
-                        items.push(self.scalar(field, Raw::read(wire::form(field.kind), &mut packed)?)?);
+                        items.push(self.scalar(field, WireValue::read(wire::form(field.kind), &mut packed)?)?);
                     }
                 }
                 raw => items.push(self.scalar(field, raw)?),
@@ -206,15 +206,15 @@ impl ProtobufSchema {
     }
 
     /// The parts of a message are merged, as if they had come as one.
-    fn message<'a>(&'a self, field: &ProtoField, bodies: &[(usize, Raw<'a>)], depth: usize) -> Result<Datum<'a>> {
+    fn message<'a>(&'a self, field: &ProtoField, bodies: &[(usize, WireValue<'a>)], depth: usize) -> Result<Datum<'a>> {
         let missing = || Error::user(SqlState::INVALID_TEXT, format!("the schema lacks the type of field \"{}\"", field.name));
         let message = &self.messages[field.of.ok_or_else(|| missing().with_hint("Write the descriptor with protoc --include_imports."))?];
         if depth > MAX_DEPTH {
             return Err(malformed("it is nested too deeply"));
         }
-        let mut parts = Parts::new();
+        let mut parts = FieldParts::new();
         for (_, body) in bodies {
-            let Raw::Bytes(mut rest) = *body else { return Err(other_type()) };
+            let WireValue::Bytes(mut rest) = *body else { return Err(other_type()) };
             while !rest.is_empty() {
                 let (number, raw) = wire::field(&mut rest)?;
                 parts.extend(message.field(number).map(|at| (at, raw)));
@@ -230,28 +230,28 @@ impl ProtobufSchema {
         }
     }
 
-    fn scalar<'a>(&'a self, field: &ProtoField, raw: Raw<'a>) -> Result<Datum<'a>> {
+    fn scalar<'a>(&'a self, field: &ProtoField, raw: WireValue<'a>) -> Result<Datum<'a>> {
         use WireType as T;
         Ok(match (field.kind, raw) {
-            (T::Double, Raw::Fixed64(bits)) => Datum::Double(f64::from_bits(bits)),
-            (T::Float, Raw::Fixed32(bits)) => Datum::Real(f32::from_bits(bits)),
-            (T::Int64, Raw::Varint(n)) | (T::Sfixed64, Raw::Fixed64(n)) => Datum::Integer(n as i64),
-            (T::Int32, Raw::Varint(n)) => Datum::Integer((n as i32).into()),
-            (T::Sfixed32, Raw::Fixed32(n)) => Datum::Integer((n as i32).into()),
-            (T::Uint32, Raw::Varint(n)) => Datum::Integer((n as u32).into()),
-            (T::Fixed32, Raw::Fixed32(n)) => Datum::Integer(n.into()),
-            (T::Uint64, Raw::Varint(n)) | (T::Fixed64, Raw::Fixed64(n)) => {
+            (T::Double, WireValue::Fixed64(bits)) => Datum::Double(f64::from_bits(bits)),
+            (T::Float, WireValue::Fixed32(bits)) => Datum::Real(f32::from_bits(bits)),
+            (T::Int64, WireValue::Varint(n)) | (T::Sfixed64, WireValue::Fixed64(n)) => Datum::Integer(n as i64),
+            (T::Int32, WireValue::Varint(n)) => Datum::Integer((n as i32).into()),
+            (T::Sfixed32, WireValue::Fixed32(n)) => Datum::Integer((n as i32).into()),
+            (T::Uint32, WireValue::Varint(n)) => Datum::Integer((n as u32).into()),
+            (T::Fixed32, WireValue::Fixed32(n)) => Datum::Integer(n.into()),
+            (T::Uint64, WireValue::Varint(n)) | (T::Fixed64, WireValue::Fixed64(n)) => {
                 i64::try_from(n).map_or_else(|_| Datum::Decimal(n.to_string()), Datum::Integer)
             }
-            (T::Sint32 | T::Sint64, Raw::Varint(n)) => Datum::Integer(zigzag(n)),
-            (T::Bool, Raw::Varint(n)) => Datum::Boolean(n != 0),
+            (T::Sint32 | T::Sint64, WireValue::Varint(n)) => Datum::Integer(zigzag(n)),
+            (T::Bool, WireValue::Varint(n)) => Datum::Boolean(n != 0),
             // A newer producer may know more labels.
-            (T::Enum, Raw::Varint(n)) => match field.of.and_then(|of| self.enums[of].get(&(n as i32))) {
+            (T::Enum, WireValue::Varint(n)) => match field.of.and_then(|of| self.enums[of].get(&(n as i32))) {
                 Some(label) => Datum::Symbol(label, (n as i32).into()),
                 None => Datum::Integer((n as i32).into()),
             },
-            (T::String, Raw::Bytes(text)) => Datum::Text(text.into()),
-            (T::Bytes, Raw::Bytes(bytes)) => Datum::Bytes(bytes.into()),
+            (T::String, WireValue::Bytes(text)) => Datum::Text(text.into()),
+            (T::Bytes, WireValue::Bytes(bytes)) => Datum::Bytes(bytes.into()),
             _ => return Err(other_type()),
         })
     }

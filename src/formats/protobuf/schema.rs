@@ -1,6 +1,6 @@
 //! The message types of a schema, from `.proto` text (compiled by `protox`) or from descriptors.
 
-use super::well_known::{self, WellKnown};
+use super::well_known::{self, WellKnownType};
 use crate::SchemaSource;
 use eddyline_types::{Error, Result, SqlState};
 use prost::Message;
@@ -33,7 +33,7 @@ pub(super) struct MessageType {
     pub(super) fields: Vec<ProtoField>,
     pub(super) nested: Vec<usize>,
     pub(super) is_map_entry: bool,
-    pub(super) well_known: Option<WellKnown>,
+    pub(super) well_known: Option<WellKnownType>,
 }
 
 #[derive(Debug)]
@@ -84,14 +84,14 @@ fn parse_text(name: &str, text: &[u8]) -> Result<File, protox::Error> {
 /// The files that `.proto` text imports, besides those that are built in.
 pub fn imports(text: &[u8]) -> Result<Vec<String>> {
     let file = parse_text(ROOT_FILE, text).map_err(|error| wrong(format_args!("{error:?}")))?;
-    Ok(file.file_descriptor_proto().dependency.iter().filter(|name| Files::default().open_file(name).is_err()).cloned().collect())
+    Ok(file.file_descriptor_proto().dependency.iter().filter(|name| ProtoFiles::default().open_file(name).is_err()).cloned().collect())
 }
 
 /// The files of a schema, and those that are built in.
 #[derive(Clone, Default)]
-struct Files(BTreeMap<String, Vec<u8>>);
+struct ProtoFiles(BTreeMap<String, Vec<u8>>);
 
-impl FileResolver for Files {
+impl FileResolver for ProtoFiles {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         let built_in = well_known::FILES.iter().find(|(known, _)| *known == name);
         match (self.0.get(name), built_in) {
@@ -105,7 +105,7 @@ impl FileResolver for Files {
     }
 }
 
-impl Files {
+impl ProtoFiles {
     /// The descriptors of a file; its own is the last.
     fn compile(&self, name: &str) -> Result<Vec<FileDescriptorProto>> {
         if let Some(files) = self.0.get(name).and_then(|bytes| descriptors(bytes)) {
@@ -122,13 +122,13 @@ static BUILT_IN: LazyLock<Vec<FileDescriptorProto>> = LazyLock::new(|| {
         ["timestamp", "duration", "wrappers", "struct", "any", "empty", "field_mask"].map(|name| format!("google/protobuf/{name}.proto"));
     let names =
         google.iter().map(String::as_str).chain(well_known::FILES.iter().map(|(name, _)| *name).filter(|name| name.contains("/type/")));
-    names.flat_map(|name| Files::default().compile(name).unwrap_or_default()).collect()
+    names.flat_map(|name| ProtoFiles::default().compile(name).unwrap_or_default()).collect()
 });
 
 impl ProtobufSchema {
     /// Reads `.proto` text, a `FileDescriptorSet` or a `FileDescriptorProto`.
     pub fn parse(source: &SchemaSource) -> Result<Self> {
-        let files = Files(source.references.iter().cloned().chain([(ROOT_FILE.to_owned(), source.bytes.clone())]).collect());
+        let files = ProtoFiles(source.references.iter().cloned().chain([(ROOT_FILE.to_owned(), source.bytes.clone())]).collect());
         let mut all = BUILT_IN.clone();
         for name in source.references.iter().map(|(name, _)| name.as_str()).chain([ROOT_FILE]) {
             all.extend(files.compile(name)?);
@@ -179,7 +179,7 @@ impl ProtobufSchema {
                     type_name: field.type_name().to_owned(),
                 }
             });
-            let (own, well_known) = (name[1..].to_owned(), WellKnown::of(&name[1..]));
+            let (own, well_known) = (name[1..].to_owned(), WellKnownType::of(&name[1..]));
             names.insert((false, name), self.messages.len());
             positions.push(self.messages.len());
             self.messages.push(MessageType { name: own, fields: fields.collect(), nested, is_map_entry, well_known });
@@ -225,7 +225,7 @@ impl ProtobufSchema {
             T::Message | T::Group => {
                 let message = &self.messages[field.of?];
                 match message.well_known {
-                    Some(WellKnown::Wrapper) => return self.sql_type(message.fields.first().filter(|_| depth < MAX_DEPTH)?, depth + 1),
+                    Some(WellKnownType::Wrapper) => return self.sql_type(message.fields.first().filter(|_| depth < MAX_DEPTH)?, depth + 1),
                     Some(other) => other.sql_type(),
                     // The depth limit also terminates recursive messages.
                     None if message.is_map_entry || message.fields.is_empty() || depth >= 3 => return None,

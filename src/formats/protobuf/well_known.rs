@@ -1,7 +1,7 @@
 //! Well-known types of Google and Confluent that map to a single SQL value.
 
 use super::wire::malformed;
-use crate::convert::{Datum, MICROS_PER_DAY, Ticks};
+use crate::convert::{Datum, MICROS_PER_DAY, TickUnit};
 use eddyline_types::Result;
 use eddyline_types::time_parse::days_from_civil;
 use eddyline_types::value_text::civil_from_days;
@@ -34,7 +34,7 @@ pub(super) const FILES: [(&str, &str); 7] = [
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum WellKnown {
+pub(super) enum WellKnownType {
     Timestamp,
     Duration,
     Date,
@@ -49,33 +49,33 @@ pub(super) enum WellKnown {
     Any,
 }
 
-impl WellKnown {
+impl WellKnownType {
     pub(super) fn of(name: &str) -> Option<Self> {
         Some(match name {
-            "google.protobuf.Timestamp" => WellKnown::Timestamp,
-            "google.protobuf.Duration" => WellKnown::Duration,
-            "google.protobuf.Struct" | "google.protobuf.ListValue" => WellKnown::Container,
-            "google.protobuf.Value" => WellKnown::Any,
-            "google.type.Date" => WellKnown::Date,
-            "google.type.TimeOfDay" => WellKnown::TimeOfDay,
-            "confluent.type.Decimal" => WellKnown::Decimal,
-            "google.type.Decimal" => WellKnown::Wrapper,
+            "google.protobuf.Timestamp" => WellKnownType::Timestamp,
+            "google.protobuf.Duration" => WellKnownType::Duration,
+            "google.protobuf.Struct" | "google.protobuf.ListValue" => WellKnownType::Container,
+            "google.protobuf.Value" => WellKnownType::Any,
+            "google.type.Date" => WellKnownType::Date,
+            "google.type.TimeOfDay" => WellKnownType::TimeOfDay,
+            "confluent.type.Decimal" => WellKnownType::Decimal,
+            "google.type.Decimal" => WellKnownType::Wrapper,
             _ => {
                 let wrapped = name.strip_prefix("google.protobuf.")?.strip_suffix("Value")?;
                 let all = ["Double", "Float", "Int64", "UInt64", "Int32", "UInt32", "Bool", "String", "Bytes"];
-                all.contains(&wrapped).then_some(WellKnown::Wrapper)?
+                all.contains(&wrapped).then_some(WellKnownType::Wrapper)?
             }
         })
     }
 
     pub(super) fn sql_type(self) -> &'static str {
         match self {
-            WellKnown::Timestamp => "TIMESTAMPTZ",
-            WellKnown::Duration => "INTERVAL",
-            WellKnown::Date => "DATE",
-            WellKnown::TimeOfDay => "TIME",
-            WellKnown::Decimal => "NUMERIC",
-            WellKnown::Wrapper | WellKnown::Container | WellKnown::Any => "JSONB",
+            WellKnownType::Timestamp => "TIMESTAMPTZ",
+            WellKnownType::Duration => "INTERVAL",
+            WellKnownType::Date => "DATE",
+            WellKnownType::TimeOfDay => "TIME",
+            WellKnownType::Decimal => "NUMERIC",
+            WellKnownType::Wrapper | WellKnownType::Container | WellKnownType::Any => "JSONB",
         }
     }
 
@@ -85,25 +85,25 @@ impl WellKnown {
         let number = |at: usize| Ok::<_, eddyline_types::Error>(field(at)?.to_integer().unwrap_or(0));
         let out_of_range = || malformed("a date or time is out of range");
         let micros = |seconds: Option<i64>, nanos: i64| {
-            let fraction = Ticks::Nanos.micros(nanos)?;
+            let fraction = TickUnit::Nanos.micros(nanos)?;
             seconds.and_then(|seconds| seconds.checked_mul(1_000_000)?.checked_add(fraction)).ok_or_else(out_of_range)
         };
         Ok(match self {
-            WellKnown::Timestamp => Datum::Timestamp(micros(Some(number(0)?), number(1)?)?, Ticks::Micros, true),
-            WellKnown::Duration => Datum::Duration(micros(Some(number(0)?), number(1)?)?, Ticks::Micros, false),
-            WellKnown::TimeOfDay => {
+            WellKnownType::Timestamp => Datum::Timestamp(micros(Some(number(0)?), number(1)?)?, TickUnit::Micros, true),
+            WellKnownType::Duration => Datum::Duration(micros(Some(number(0)?), number(1)?)?, TickUnit::Micros, false),
+            WellKnownType::TimeOfDay => {
                 let seconds =
                     [number(0)?, number(1)?, number(2)?].iter().try_fold(0i64, |sum, part| sum.checked_mul(60)?.checked_add(*part));
-                Datum::Time(micros(seconds, number(3)?)?, Ticks::Micros)
+                Datum::Time(micros(seconds, number(3)?)?, TickUnit::Micros)
             }
-            WellKnown::Date => Datum::Date(days_from_civil(number(0)?, number(1)? as u32, number(2)? as u32).ok_or_else(out_of_range)?),
-            WellKnown::Decimal => match field(0)? {
+            WellKnownType::Date => Datum::Date(days_from_civil(number(0)?, number(1)? as u32, number(2)? as u32).ok_or_else(out_of_range)?),
+            WellKnownType::Decimal => match field(0)? {
                 Datum::Bytes(unscaled) => crate::logical::decimal(&unscaled, number(2)?)?,
                 other => other,
             },
-            WellKnown::Wrapper | WellKnown::Container => field(0)?,
+            WellKnownType::Wrapper | WellKnownType::Container => field(0)?,
             // The first field stands for null.
-            WellKnown::Any => match (1..fields).map(field).find(|value| !matches!(value, Ok(Datum::Null))).transpose()? {
+            WellKnownType::Any => match (1..fields).map(field).find(|value| !matches!(value, Ok(Datum::Null))).transpose()? {
                 Some(text @ Datum::Text(_)) => Datum::Quoted(text.to_text()?.into_owned().into()),
                 other => other.unwrap_or(Datum::Null),
             },
@@ -114,30 +114,30 @@ impl WellKnown {
     pub(super) fn fields<'a>(self, datum: &Datum<'a>) -> Option<Vec<Datum<'a>>> {
         let numbers = |all: &[i64]| Some(all.iter().copied().map(Datum::Integer).collect());
         match (self, datum) {
-            (WellKnown::Timestamp, Datum::Timestamp(count, ticks, _)) if !matches!(*count, i64::MIN | i64::MAX) => {
+            (WellKnownType::Timestamp, Datum::Timestamp(count, ticks, _)) if !matches!(*count, i64::MIN | i64::MAX) => {
                 let micros = ticks.micros(*count).ok()?;
                 numbers(&[micros.div_euclid(1_000_000), micros.rem_euclid(1_000_000) * 1000])
             }
-            (WellKnown::Duration, Datum::Interval(value)) if value.months == 0 => {
+            (WellKnownType::Duration, Datum::Interval(value)) if value.months == 0 => {
                 let micros = i64::from(value.days).checked_mul(MICROS_PER_DAY)?.checked_add(value.nanoseconds / 1000)?;
                 numbers(&[micros / 1_000_000, micros % 1_000_000 * 1000])
             }
-            (WellKnown::Date, Datum::Date(days)) => {
+            (WellKnownType::Date, Datum::Date(days)) => {
                 let (year, month, day) = civil_from_days(*days);
                 numbers(&[Some(year).filter(|year| (1..=9999).contains(year))?, month.into(), day.into()])
             }
-            (WellKnown::TimeOfDay, Datum::Time(count, ticks)) => {
+            (WellKnownType::TimeOfDay, Datum::Time(count, ticks)) => {
                 let micros = ticks.micros(*count).ok()?;
                 numbers(&[micros / 3_600_000_000, micros / 60_000_000 % 60, micros / 1_000_000 % 60, micros % 1_000_000 * 1000])
             }
-            (WellKnown::Decimal, Datum::Decimal(_) | Datum::Integer(_)) => {
+            (WellKnownType::Decimal, Datum::Decimal(_) | Datum::Integer(_)) => {
                 let digits = datum.to_text().ok()?;
                 let scale = digits.split_once('.').map_or(0, |(_, fraction)| fraction.len() as i8);
                 let unscaled = crate::binary::unscaled(&digits, 76, scale)?;
                 Some(vec![Datum::Bytes(unscaled.into()), Datum::Null, Datum::Integer(scale.into())])
             }
-            (WellKnown::Wrapper | WellKnown::Container, _) => Some(vec![datum.clone()]),
-            (WellKnown::Any, _) => {
+            (WellKnownType::Wrapper | WellKnownType::Container, _) => Some(vec![datum.clone()]),
+            (WellKnownType::Any, _) => {
                 let at = match datum {
                     Datum::Null => return numbers(&[0]),
                     _ if datum.to_double().is_some() => 1,

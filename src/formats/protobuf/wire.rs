@@ -5,7 +5,7 @@ use eddyline_types::{Error, Result, SqlState};
 
 /// An undecoded field value.
 #[derive(Clone, Copy)]
-pub(super) enum Raw<'a> {
+pub(super) enum WireValue<'a> {
     Varint(u64),
     Fixed64(u64),
     Fixed32(u32),
@@ -44,14 +44,14 @@ pub(super) fn form(kind: WireType) -> u64 {
     }
 }
 
-impl<'a> Raw<'a> {
+impl<'a> WireValue<'a> {
     /// The default value of a type.
     pub(super) fn zero(kind: WireType) -> Self {
         match form(kind) {
-            0 => Raw::Varint(0),
-            1 => Raw::Fixed64(0),
-            5 => Raw::Fixed32(0),
-            _ => Raw::Bytes(&[]),
+            0 => WireValue::Varint(0),
+            1 => WireValue::Fixed64(0),
+            5 => WireValue::Fixed32(0),
+            _ => WireValue::Bytes(&[]),
         }
     }
 
@@ -60,10 +60,10 @@ impl<'a> Raw<'a> {
     pub(super) fn read(form: u64, rest: &mut &'a [u8]) -> Result<Self> {
         let little_endian = |bytes: &[u8]| bytes.iter().rev().fold(0, |value, byte| value << 8 | u64::from(*byte));
         Ok(match form {
-            0 => Raw::Varint(varint(rest)?),
-            1 => Raw::Fixed64(little_endian(take(rest, 8)?)),
-            5 => Raw::Fixed32(little_endian(take(rest, 4)?) as u32),
-            2 => Raw::Bytes(varint(rest).and_then(|length| take(rest, length))?),
+            0 => WireValue::Varint(varint(rest)?),
+            1 => WireValue::Fixed64(little_endian(take(rest, 8)?)),
+            5 => WireValue::Fixed32(little_endian(take(rest, 4)?) as u32),
+            2 => WireValue::Bytes(varint(rest).and_then(|length| take(rest, length))?),
             _ => return Err(malformed("a field has an unknown wire type")),
         })
     }
@@ -71,10 +71,10 @@ impl<'a> Raw<'a> {
 
 /// Consumes a field: its number, which is not 0, and its value.
 #[inline]
-pub(super) fn field<'a>(rest: &mut &'a [u8]) -> Result<(u32, Raw<'a>)> {
+pub(super) fn field<'a>(rest: &mut &'a [u8]) -> Result<(u32, WireValue<'a>)> {
     let tag = varint(rest)?;
     let number = u32::try_from(tag >> 3).ok().filter(|number| *number > 0).ok_or_else(|| malformed("a field has no number"))?;
-    Ok((number, if tag & 7 == 3 { Raw::Bytes(group(rest)?) } else { Raw::read(tag & 7, rest)? }))
+    Ok((number, if tag & 7 == 3 { WireValue::Bytes(group(rest)?) } else { WireValue::read(tag & 7, rest)? }))
 }
 
 /// Consumes the body of a group and its end tag.
@@ -87,7 +87,7 @@ fn group<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8]> {
             3 => depth += 1,
             4 if depth == 1 => return Ok(&body[..length]),
             4 => depth -= 1,
-            form => drop(Raw::read(form, rest)?),
+            form => drop(WireValue::read(form, rest)?),
         }
     }
     Err(malformed("it is nested too deeply"))

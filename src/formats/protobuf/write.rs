@@ -1,7 +1,7 @@
 //! Protobuf output: derives a schema from columns, and encodes rows as any compatible message type.
 
 use super::schema::{MAX_DEPTH, ProtoField, ProtobufSchema, WireType};
-use super::well_known::WellKnown;
+use super::well_known::WellKnownType;
 use super::wire;
 use crate::convert::{Datum, match_name};
 use crate::message::check_field_name;
@@ -40,7 +40,8 @@ fn message_text(name: &str, fields: &Fields, indent: &str) -> Result<String> {
                 &nested
             }
             DataType::List(_) | DataType::LargeList(_) => {
-                let error = Error::unsupported(format!("column \"{}\" nests arrays or maps, which Protobuf does not support", field.name()));
+                let error =
+                    Error::unsupported(format!("column \"{}\" nests arrays or maps, which Protobuf does not support", field.name()));
                 return Err(error.with_hint("Convert it with to_jsonb()."));
             }
             _ => "string",
@@ -92,7 +93,7 @@ impl ProtobufSchema {
         let message = &self.messages[of];
         match (message.well_known, datum) {
             _ if depth > MAX_DEPTH => Err(Error::user(SqlState::LIMIT_EXCEEDED, "the value is nested too deeply")),
-            (Some(WellKnown::Container | WellKnown::Any) | None, Datum::Document(_)) => {
+            (Some(WellKnownType::Container | WellKnownType::Any) | None, Datum::Document(_)) => {
                 self.write_message(of, &Datum::parse_json(&datum.to_text()?)?, depth, out)
             }
             (_, Datum::Json(_)) => self.write_message(of, &datum.clone().expanded()?, depth, out),

@@ -1,8 +1,8 @@
 //! The calls of an aggregate: their input rows, their offsets in a group's record, and the value sets that they share.
 
-use super::functions::{self, Aggregate};
+use super::functions::{self, IncrementalAggregate};
 use super::multiset::ValueSets;
-use super::records::{Input, Records, RecordsMut, add};
+use super::records::{AggRows, GroupRecords, GroupRecordsMut, add};
 use super::{CALLS, ROWS};
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::buffer::BooleanBuffer;
@@ -11,8 +11,8 @@ use eddyline_protocol::TableDesc;
 use eddyline_protocol::plan::{AggCall, AggFunction};
 use eddyline_types::{Chunk, Error, Result, TableId};
 
-struct Call {
-    function: Box<dyn Aggregate>,
+struct CompiledAggCall {
+    function: Box<dyn IncrementalAggregate>,
     /// Its words in a record.
     words: std::ops::Range<usize>,
     arguments: Vec<usize>,
@@ -24,8 +24,8 @@ struct Call {
 }
 
 /// All calls of one aggregate operator, with the layout of a group's record.
-pub struct Calls {
-    calls: Vec<Call>,
+pub struct CompiledAggCalls {
+    calls: Vec<CompiledAggCall>,
     pub sets: Vec<ValueSets>,
     /// Words of a record.
     pub stride: usize,
@@ -39,7 +39,7 @@ fn select(chunk: &Chunk, filter: Option<usize>, arguments: &[usize]) -> Result<O
     Ok(nulls.map(|nulls| nulls.into_inner()).chain(mask.transpose()?.map(|mask| mask.values().clone())).reduce(|a, b| &a & &b))
 }
 
-impl Call {
+impl CompiledAggCall {
     fn new(call: &AggCall, input: &Schema, at: usize) -> Result<Self> {
         let argument = call.argument.map(|column| input.field(column));
         let (distinct, of) = (if call.distinct { "distinct " } else { "" }, argument.map(|field| field.data_type()));
@@ -52,16 +52,23 @@ impl Call {
         let second = if let AggFunction::CoMoment(column) = call.function { Some(column) } else { None };
         // Only `count(*)` has no words.
         let words = if function.words() == 0 { ROWS..ROWS } else { at..at + function.words() };
-        Ok(Call { function, words, arguments: call.argument.into_iter().chain(second).collect(), filter: call.filter, sets: None, text })
+        Ok(CompiledAggCall {
+            function,
+            words,
+            arguments: call.argument.into_iter().chain(second).collect(),
+            filter: call.filter,
+            sets: None,
+            text,
+        })
     }
 }
 
-impl Calls {
+impl CompiledAggCalls {
     /// Calls over chunks of schema `input`; `tables` finds the descriptors of their values.
     pub fn new(calls: &[AggCall], input: &Schema, is_append_only: bool, tables: &dyn Fn(TableId) -> Result<TableDesc>) -> Result<Self> {
-        let mut all = Calls { calls: Vec::new(), sets: Vec::new(), stride: CALLS };
+        let mut all = CompiledAggCalls { calls: Vec::new(), sets: Vec::new(), stride: CALLS };
         for planned in calls {
-            let mut call = Call::new(planned, input, all.stride)?;
+            let mut call = CompiledAggCall::new(planned, input, all.stride)?;
             all.stride += call.words.len();
             if let Some(table) = planned.multiset {
                 let argument = planned.argument.ok_or_else(|| Error::internal("count(*) cannot be distinct"))?;
@@ -83,30 +90,30 @@ impl Calls {
     /// Folds a chunk into the records `slots`, one for each row.
     pub fn update(&mut self, words: &mut [u64], slots: &[u32], chunk: &Chunk) -> Result<()> {
         let (stride, weights) = (self.stride, chunk.weights());
-        Input { slots, select: None, weights }.each(|_, slot, weight| add(&mut words[slot * stride + ROWS], weight));
+        AggRows { slots, select: None, weights }.each(|_, slot, weight| add(&mut words[slot * stride + ROWS], weight));
         for call in self.calls.iter_mut().filter(|call| call.sets.is_none()) {
             let select = select(chunk, call.filter, &call.arguments)?;
             let arguments: Vec<ArrayRef> = call.arguments.iter().map(|at| chunk.column(*at).clone()).collect();
-            let records = RecordsMut { words, stride, at: call.words.start };
-            call.function.update(records, &Input { slots, select: select.as_ref(), weights }, &arguments)?;
+            let records = GroupRecordsMut { words, stride, at: call.words.start };
+            call.function.update(records, &AggRows { slots, select: select.as_ref(), weights }, &arguments)?;
         }
         for which in 0..self.sets.len() {
             let ValueSets { argument, filters, .. } = &self.sets[which];
             let selects = filters.iter().map(|filter| select(chunk, *filter, &[*argument])).collect::<Result<Vec<_>>>()?;
-            let inputs: Vec<Input<'_>> = selects.iter().map(|select| Input { slots, select: select.as_ref(), weights }).collect();
+            let inputs: Vec<AggRows<'_>> = selects.iter().map(|select| AggRows { slots, select: select.as_ref(), weights }).collect();
             self.add_values(words, which, chunk.column(*argument), &inputs, false)?;
         }
         Ok(())
     }
 
     /// Counts values. Calls with DISTINCT fold in those that appear, and take out those that disappear.
-    fn add_values(&mut self, words: &mut [u64], which: usize, column: &ArrayRef, inputs: &[Input<'_>], is_stored: bool) -> Result<()> {
+    fn add_values(&mut self, words: &mut [u64], which: usize, column: &ArrayRef, inputs: &[AggRows<'_>], is_stored: bool) -> Result<()> {
         let crossings = self.sets[which].add(column, inputs, is_stored)?;
         for (filter, crossed) in self.sets[which].filters.iter().zip(&crossings) {
             let select = BooleanBuffer::collect_bool(crossed.len(), |row| crossed[row] != 0);
-            let input = Input { slots: inputs[0].slots, select: Some(&select), weights: Some(crossed) };
+            let input = AggRows { slots: inputs[0].slots, select: Some(&select), weights: Some(crossed) };
             for call in self.calls.iter_mut().filter(|call| call.sets == Some(which) && call.filter == *filter) {
-                let records = RecordsMut { words, stride: self.stride, at: call.words.start };
+                let records = GroupRecordsMut { words, stride: self.stride, at: call.words.start };
                 call.function.update(records, &input, std::slice::from_ref(column))?;
             }
         }
@@ -118,7 +125,7 @@ impl Calls {
         let which = self.sets.iter().position(|sets| sets.table.desc.id == table);
         let which = which.ok_or_else(|| Error::internal(format!("table {table} is not an aggregate's")))?;
         let weights = columns[1..].iter().map(|counts| &counts.as_primitive::<Int64Type>().values()[..]);
-        let inputs: Vec<Input<'_>> = weights.map(|weights| Input { slots, select: None, weights: Some(weights) }).collect();
+        let inputs: Vec<AggRows<'_>> = weights.map(|weights| AggRows { slots, select: None, weights: Some(weights) }).collect();
         self.add_values(words, which, &columns[0], &inputs, true)?;
         for run in slots.chunk_by(|a, b| a == b) {
             let (record, values) = (&mut words[run[0] as usize * self.stride..], self.sets[which].in_order(run[0]));
@@ -131,19 +138,19 @@ impl Calls {
 
     /// The row count and the state of the calls that keep no values, as columns.
     pub fn state(&self, words: &[u64]) -> Result<Vec<ArrayRef>> {
-        let mut columns = vec![Records { words, stride: self.stride, at: ROWS }.counts(0)];
+        let mut columns = vec![GroupRecords { words, stride: self.stride, at: ROWS }.counts(0)];
         for call in self.calls.iter().filter(|call| call.sets.is_none()) {
-            columns.extend(call.function.state(Records { words, stride: self.stride, at: call.words.start })?);
+            columns.extend(call.function.state(GroupRecords { words, stride: self.stride, at: call.words.start })?);
         }
         Ok(columns)
     }
 
-    /// Adds the columns of [`Calls::state`] to the records `slots`.
+    /// Adds the columns of [`CompiledAggCalls::state`] to the records `slots`.
     pub fn merge(&mut self, words: &mut [u64], slots: &[u32], columns: &[ArrayRef]) -> Result<()> {
-        RecordsMut { words, stride: self.stride, at: ROWS }.add_counts(slots, 0, &columns[0]);
+        GroupRecordsMut { words, stride: self.stride, at: ROWS }.add_counts(slots, 0, &columns[0]);
         let mut taken = 1;
         for call in self.calls.iter_mut().filter(|call| call.sets.is_none()) {
-            taken += call.function.merge(RecordsMut { words, stride: self.stride, at: call.words.start }, slots, &columns[taken..])?;
+            taken += call.function.merge(GroupRecordsMut { words, stride: self.stride, at: call.words.start }, slots, &columns[taken..])?;
         }
         Ok(())
     }
@@ -158,9 +165,9 @@ impl Calls {
 
     /// Each call's result for each record, and the positions at which it is out of range.
     pub fn results(&self, words: &[u64]) -> Result<(Vec<ArrayRef>, Vec<Vec<usize>>)> {
-        let result = |call: &Call| {
+        let result = |call: &CompiledAggCall| {
             let mut overflows = Vec::new();
-            Ok((call.function.results(Records { words, stride: self.stride, at: call.words.start }, &mut overflows)?, overflows))
+            Ok((call.function.results(GroupRecords { words, stride: self.stride, at: call.words.start }, &mut overflows)?, overflows))
         };
         self.calls.iter().map(result).collect()
     }
@@ -175,10 +182,10 @@ impl Calls {
         record[ROWS] == 0 && self.calls.iter().all(|call| call.function.is_zero(&record[call.words.clone()]))
     }
 
-    /// See [`Aggregate::compact`].
+    /// See [`IncrementalAggregate::compact`].
     pub fn compact(&mut self, words: &mut [u64], evicted: bool) {
         for call in &mut self.calls {
-            call.function.compact(RecordsMut { words, stride: self.stride, at: call.words.start }, evicted);
+            call.function.compact(GroupRecordsMut { words, stride: self.stride, at: call.words.start }, evicted);
         }
     }
 

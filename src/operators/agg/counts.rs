@@ -2,7 +2,7 @@
 //!
 //! Most groups have one or two values and need one short leaf. Full nodes are split and empty nodes are removed.
 
-use super::value::Value;
+use super::value::OrderedValue;
 use eddyline_types::{Error, Result};
 
 /// Most entries of a node.
@@ -11,15 +11,15 @@ const FANOUT: usize = 32;
 /// An order-statistic B-tree from values to signed counts.
 pub enum OrderedCounts {
     #[allow(missing_docs)]
-    Leaf(Vec<(Value, i64)>),
+    Leaf(Vec<(OrderedValue, i64)>),
     #[allow(missing_docs)]
-    Inner(Vec<Subtree>),
+    Inner(Vec<CountSubtree>),
 }
 
 /// A child of an inner node.
-pub struct Subtree {
+pub struct CountSubtree {
     /// Separator key: greater than all values of the previous child. Except in the first child, also a lower bound of this one.
-    low: Value,
+    low: OrderedValue,
     total: i64,
     most: i64,
     node: OrderedCounts,
@@ -31,17 +31,17 @@ impl Default for OrderedCounts {
     }
 }
 
-impl Subtree {
+impl CountSubtree {
     fn new(node: OrderedCounts) -> Self {
         let low = match &node {
             OrderedCounts::Leaf(entries) => entries[0].0.clone(),
             OrderedCounts::Inner(children) => children[0].low.clone(),
         };
-        Subtree { low, total: node.total(), most: node.most(), node }
+        CountSubtree { low, total: node.total(), most: node.most(), node }
     }
 }
 
-fn child_of(children: &[Subtree], value: &Value) -> usize {
+fn child_of(children: &[CountSubtree], value: &OrderedValue) -> usize {
     children[1..].partition_point(|child| child.low <= *value)
 }
 
@@ -52,17 +52,17 @@ fn first_or_last<T>(items: &[T], is_last: bool, test: impl Fn(&&T) -> bool) -> O
 
 impl OrderedCounts {
     /// Adds to a value's count; returns the counts before and after. `weight` is not 0.
-    pub fn add(&mut self, value: &Value, weight: i64) -> Result<(i64, i64)> {
+    pub fn add(&mut self, value: &OrderedValue, weight: i64) -> Result<(i64, i64)> {
         let counts = self.add_below(value, weight)?;
         if let Some(upper) = self.split() {
-            *self = OrderedCounts::Inner(vec![Subtree::new(std::mem::take(self)), upper]);
+            *self = OrderedCounts::Inner(vec![CountSubtree::new(std::mem::take(self)), upper]);
         } else if self.is_empty() {
             *self = OrderedCounts::default();
         }
         Ok(counts)
     }
 
-    fn add_below(&mut self, value: &Value, weight: i64) -> Result<(i64, i64)> {
+    fn add_below(&mut self, value: &OrderedValue, weight: i64) -> Result<(i64, i64)> {
         match self {
             OrderedCounts::Leaf(entries) => match entries.binary_search_by(|(other, _)| other.cmp(value)) {
                 Ok(at) => {
@@ -99,20 +99,20 @@ impl OrderedCounts {
     }
 
     /// Takes the upper half off a node that is too full.
-    fn split(&mut self) -> Option<Subtree> {
+    fn split(&mut self) -> Option<CountSubtree> {
         fn upper_half<T>(items: &mut Vec<T>) -> Option<Vec<T>> {
             let upper = (items.len() > FANOUT).then(|| items.split_off(FANOUT / 2))?;
             items.shrink_to_fit();
             Some(upper)
         }
-        Some(Subtree::new(match self {
+        Some(CountSubtree::new(match self {
             OrderedCounts::Leaf(entries) => OrderedCounts::Leaf(upper_half(entries)?),
             OrderedCounts::Inner(children) => OrderedCounts::Inner(upper_half(children)?),
         }))
     }
 
     /// The count of a value.
-    pub fn get(&self, value: &Value) -> i64 {
+    pub fn get(&self, value: &OrderedValue) -> i64 {
         match self {
             OrderedCounts::Leaf(entries) => entries.binary_search_by(|(other, _)| other.cmp(value)).map_or(0, |at| entries[at].1),
             OrderedCounts::Inner(children) => children[child_of(children, value)].node.get(value),
@@ -136,7 +136,7 @@ impl OrderedCounts {
     }
 
     /// The smallest or largest value whose count is at least `count`.
-    fn outermost(&self, count: i64, is_largest: bool) -> Option<&Value> {
+    fn outermost(&self, count: i64, is_largest: bool) -> Option<&OrderedValue> {
         match self {
             OrderedCounts::Leaf(entries) => first_or_last(entries, is_largest, |entry| entry.1 >= count).map(|entry| &entry.0),
             OrderedCounts::Inner(children) => {
@@ -146,17 +146,17 @@ impl OrderedCounts {
     }
 
     /// The smallest or largest value whose count is positive.
-    pub fn extreme(&self, is_largest: bool) -> Option<&Value> {
+    pub fn extreme(&self, is_largest: bool) -> Option<&OrderedValue> {
         self.outermost(1, is_largest)
     }
 
     /// The smallest or largest of the most frequent values.
-    pub fn mode(&self, is_largest: bool) -> Option<&Value> {
+    pub fn mode(&self, is_largest: bool) -> Option<&OrderedValue> {
         self.outermost(self.most().max(1), is_largest)
     }
 
     /// The value that has `rank` others before it, repeats included.
-    pub fn nth(&self, mut rank: i64) -> Option<&Value> {
+    pub fn nth(&self, mut rank: i64) -> Option<&OrderedValue> {
         let mut holds = |count: i64| {
             let is_here = rank < count;
             rank -= if is_here { 0 } else { count };
@@ -176,8 +176,8 @@ impl OrderedCounts {
     }
 
     /// Bytes per value, including its share of spare capacity and inner nodes.
-    pub fn entry_bytes(value: &Value) -> usize {
-        size_of::<(Value, i64)>() * 4 / 3 + value.heap_bytes()
+    pub fn entry_bytes(value: &OrderedValue) -> usize {
+        size_of::<(OrderedValue, i64)>() * 4 / 3 + value.heap_bytes()
     }
 
     /// The sum of [`OrderedCounts::entry_bytes`].
@@ -206,22 +206,22 @@ mod tests {
                     continue;
                 }
                 let old = model.get(&value).copied().unwrap_or(0);
-                assert_eq!(counts.add(&Value::Fixed(value), weight).unwrap(), (old, old + weight));
+                assert_eq!(counts.add(&OrderedValue::Fixed(value), weight).unwrap(), (old, old + weight));
                 model.insert(value, old + weight);
                 model.retain(|_, count| *count != 0);
-                assert_eq!(counts.get(&Value::Fixed(value)), old + weight);
+                assert_eq!(counts.get(&OrderedValue::Fixed(value)), old + weight);
                 assert_eq!(counts.is_empty(), model.is_empty());
-                let positive = || model.iter().filter(|(_, count)| **count > 0).map(|(value, _)| Value::Fixed(*value));
+                let positive = || model.iter().filter(|(_, count)| **count > 0).map(|(value, _)| OrderedValue::Fixed(*value));
                 assert_eq!(counts.extreme(false).cloned(), positive().next());
                 assert_eq!(counts.extreme(true).cloned(), positive().next_back());
                 let all: Vec<i128> =
                     model.iter().flat_map(|(value, count)| std::iter::repeat_n(*value, (*count).max(0) as usize)).collect();
                 let rank = random.random_range(0..=all.len());
                 assert_eq!(counts.total(), all.len() as i64);
-                assert_eq!(counts.nth(rank as i64).cloned(), all.get(rank).copied().map(Value::Fixed));
+                assert_eq!(counts.nth(rank as i64).cloned(), all.get(rank).copied().map(OrderedValue::Fixed));
                 let runs = || all.chunk_by(|a, b| a == b);
-                assert_eq!(counts.mode(true).cloned(), runs().max_by_key(|run| run.len()).map(|run| Value::Fixed(run[0])));
-                assert_eq!(counts.mode(false).cloned(), runs().rev().max_by_key(|run| run.len()).map(|run| Value::Fixed(run[0])));
+                assert_eq!(counts.mode(true).cloned(), runs().max_by_key(|run| run.len()).map(|run| OrderedValue::Fixed(run[0])));
+                assert_eq!(counts.mode(false).cloned(), runs().rev().max_by_key(|run| run.len()).map(|run| OrderedValue::Fixed(run[0])));
             }
         }
     }

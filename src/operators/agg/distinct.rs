@@ -1,14 +1,14 @@
 //! The distinct values of all groups in one hash table, each with one signed count for every FILTER of the calls that share it.
 
-use super::records::Input;
-use super::value::{Value, Values};
+use super::records::AggRows;
+use super::value::{OrderedValue, OrderedValues};
 use eddyline_types::{Error, Result};
 use foldhash::fast::RandomState;
 use hashbrown::{HashMap, HashTable};
 use std::hash::BuildHasher;
 
-struct Entry {
-    value: Value,
+struct DistinctEntry {
+    value: OrderedValue,
     group: u32,
     is_changed: bool,
     is_stored: bool,
@@ -19,7 +19,7 @@ struct Entry {
 pub struct DistinctCounts {
     index: HashTable<u32>,
     hasher: RandomState,
-    entries: Vec<Entry>,
+    entries: Vec<DistinctEntry>,
     /// `width` for each entry.
     counts: Vec<i64>,
     width: usize,
@@ -37,7 +37,7 @@ impl DistinctCounts {
         DistinctCounts { width, is_append_only, ..Default::default() }
     }
 
-    fn find_or_insert(&mut self, group: u32, value: Value) -> usize {
+    fn find_or_insert(&mut self, group: u32, value: OrderedValue) -> usize {
         let (hash, entries) = (self.hasher.hash_one((group, &value)), &self.entries);
         if let Some(at) = self.index.find(hash, |at| entries[*at as usize].group == group && entries[*at as usize].value == value) {
             return *at as usize;
@@ -45,7 +45,7 @@ impl DistinctCounts {
         self.heap_bytes += value.heap_bytes();
         self.per_group.resize(self.per_group.len().max(group as usize + 1), 0);
         self.per_group[group as usize] += 1;
-        let entry = Entry { value, group, is_changed: false, is_stored: false };
+        let entry = DistinctEntry { value, group, is_changed: false, is_stored: false };
         let at = self.free.pop().map_or(self.entries.len(), |at| at as usize);
         if at == self.entries.len() {
             self.entries.push(entry);
@@ -60,7 +60,7 @@ impl DistinctCounts {
 
     /// Counts values, with one input for each count. Returns for each count and row +1 where the value appears, and -1 where it disappears.
     /// `is_stored`: they come from the table.
-    pub fn add(&mut self, values: &Values, inputs: &[Input<'_>], is_stored: bool) -> Result<Vec<Vec<i64>>> {
+    pub fn add(&mut self, values: &OrderedValues, inputs: &[AggRows<'_>], is_stored: bool) -> Result<Vec<Vec<i64>>> {
         let rows = inputs[0].slots.len();
         let (mut found, mut has_overflowed) = (vec![usize::MAX; rows], false);
         let mut crossings = vec![vec![0; rows]; inputs.len()];
@@ -91,7 +91,7 @@ impl DistinctCounts {
     }
 
     /// Calls `write` with the group, value and counts of each entry that differs from the table. Drops entries whose counts are zero.
-    pub fn take_changes(&mut self, mut write: impl FnMut(u32, Value, &[i64])) {
+    pub fn take_changes(&mut self, mut write: impl FnMut(u32, OrderedValue, &[i64])) {
         for at in std::mem::take(&mut self.changed) {
             let (entry, counts) = (&mut self.entries[at as usize], &self.counts[at as usize * self.width..][..self.width]);
             let is_there = counts.iter().any(|count| *count != 0);
@@ -101,7 +101,7 @@ impl DistinctCounts {
             (entry.is_changed, entry.is_stored) = (false, is_there);
             if !is_there && let Ok(place) = self.index.find_entry(self.hasher.hash_one((entry.group, &entry.value)), |other| *other == at) {
                 place.remove();
-                self.heap_bytes -= std::mem::replace(&mut entry.value, Value::Fixed(0)).heap_bytes();
+                self.heap_bytes -= std::mem::replace(&mut entry.value, OrderedValue::Fixed(0)).heap_bytes();
                 self.per_group[entry.group as usize] -= 1;
                 self.free.push(at);
             }
@@ -131,7 +131,7 @@ impl DistinctCounts {
     pub fn memory_bytes(&self) -> usize {
         let numbers = self.free.capacity() + self.changed.capacity() + self.per_group.capacity();
         self.index.capacity() * 6
-            + self.entries.capacity() * size_of::<Entry>()
+            + self.entries.capacity() * size_of::<DistinctEntry>()
             + self.counts.capacity() * 8
             + numbers * 4
             + self.heap_bytes

@@ -5,14 +5,13 @@
 //! `old`; after the barrier, old and new values are computed column by column, a bounded number of groups a step. State rows are written at
 //! checkpoints only, for the groups that changed since the last one.
 //!
-//! See [`cold`] for non-resident groups, [`closing`] for window close and [`partial`] for two-phase aggregation.
+//! See [`cache_miss`] for non-resident groups, [`window_close`] for window close and [`partial`] for two-phase aggregation.
 //!
 //! Invariant: at every barrier the sum of all that was emitted is the aggregate of the sum of all input. A group exists while its row count is
 //! positive; the global group (no group columns) always.
 
+mod cache_miss;
 mod call;
-mod closing;
-mod cold;
 mod counts;
 mod distinct;
 pub(crate) mod functions;
@@ -20,24 +19,25 @@ mod multiset;
 mod partial;
 mod records;
 mod value;
+mod window_close;
 
 pub use partial::PartialAgg;
 
+use super::state::deferred_chunks::DeferredChunks;
 use super::state::keys::KeyTable;
-use super::state::waiting::Waiting;
 use super::state::write::StateTable;
 use super::time::expiry::ExpiryRule;
-use super::{OpContext, Operator, StateRows, Step, row_errors};
-use crate::same::not_distinct;
+use super::{OpContext, Operator, OperatorStep, StateRows, row_errors};
+use crate::equality::not_distinct;
 use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, Int64Array, RecordBatch, RecordBatchOptions};
 use arrow::compute::{and, filter};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
-use call::Calls;
-use closing::WindowCloser;
+use call::CompiledAggCalls;
 use eddyline_protocol::plan::AggNode;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
 use eddyline_types::{Chunk, Error, Result, TableId};
 use std::sync::Arc;
+use window_close::WindowCloser;
 
 /// Word with the flags below.
 const FLAGS: usize = 1;
@@ -64,7 +64,7 @@ const BLOCK_ROWS: usize = 1024;
 const GROUPS_PER_STEP: usize = 2048;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum AggPhase {
     Start,
     Loading,
     Input,
@@ -80,11 +80,11 @@ pub struct HashAgg {
     group: Vec<usize>,
     table: StateTable,
     keys: KeyTable,
-    calls: Calls,
+    calls: CompiledAggCalls,
     /// The input is the state rows of a partial aggregate.
     is_final_phase: bool,
     schema: SchemaRef,
-    phase: Phase,
+    phase: AggPhase,
     slots: Vec<u32>,
     /// Groups changed in this epoch, and their records as they were before.
     dirty: Vec<u32>,
@@ -96,9 +96,9 @@ pub struct HashAgg {
     /// Positions in `dirty` of groups whose rows were not read.
     unread: Vec<u32>,
     /// The pending read: table keys, and positions in `dirty`.
-    asked: Option<(BinaryArray, Vec<u32>)>,
+    requested: Option<(BinaryArray, Vec<u32>)>,
     /// Rows of groups whose values were not read.
-    waiting: Waiting,
+    waiting: DeferredChunks,
     /// Checkpoints since the start.
     checkpoints: u32,
     /// With EMIT ON WINDOW CLOSE.
@@ -111,7 +111,7 @@ impl HashAgg {
     /// An aggregate over chunks of schema `input`; `tables` finds the descriptors of its state.
     pub fn new(node: &AggNode, input: &Schema, output: SchemaRef, tables: &dyn Fn(TableId) -> Result<TableDesc>) -> Result<Self> {
         let types: Vec<DataType> = node.group.iter().map(|c| input.field(*c).data_type().clone()).collect();
-        let calls = Calls::new(&node.calls, node.partial_input.as_deref().unwrap_or(input), node.append_only, tables)?;
+        let calls = CompiledAggCalls::new(&node.calls, node.partial_input.as_deref().unwrap_or(input), node.append_only, tables)?;
         let mut keys = KeyTable::new(&types, calls.stride - 1)?;
         if node.group.is_empty() {
             keys.record_mut(0)[FLAGS] = USED;
@@ -123,15 +123,15 @@ impl HashAgg {
             calls,
             is_final_phase: node.partial_input.is_some(),
             schema: row_errors::nullable(&output),
-            phase: Phase::Start,
+            phase: AggPhase::Start,
             slots: Vec::new(),
             dirty: Vec::new(),
             old: Vec::new(),
             changed: Vec::new(),
             resident: true,
             unread: Vec::new(),
-            asked: None,
-            waiting: Waiting::default(),
+            requested: None,
+            waiting: DeferredChunks::default(),
             checkpoints: 0,
             closer: node.closes.as_ref().map(WindowCloser::new).transpose()?,
             expired: Vec::new(),
@@ -143,7 +143,7 @@ impl HashAgg {
     }
 
     /// Copies the records of groups that change for the first time in this epoch.
-    fn capture(&mut self, slots: &[u32]) {
+    fn save_old_records(&mut self, slots: &[u32]) {
         let stride = self.keys.stride();
         let now = u64::from(self.checkpoints) << CHANGED_AT;
         let words = self.keys.words_mut();
@@ -169,7 +169,7 @@ impl HashAgg {
         let columns: Vec<ArrayRef> = self.group.iter().map(|c| chunk.column(*c).clone()).collect();
         let mut slots = std::mem::take(&mut self.slots);
         self.keys.find_or_insert(&columns, chunk.num_rows(), &mut slots)?;
-        self.capture(&slots);
+        self.save_old_records(&slots);
         match self.is_final_phase {
             true => self.calls.merge(self.keys.words_mut(), &slots, &chunk.batch().columns()[self.group.len()..])?,
             false => self.calls.update(self.keys.words_mut(), &slots, chunk)?,
@@ -336,30 +336,30 @@ impl Operator for HashAgg {
         self.fold_blocks(&chunk)
     }
 
-    fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
+    fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
         if self.waiting.is_due() {
-            let requests = self.ask_values()?;
+            let requests = self.request_values()?;
             if !requests.is_empty() {
-                return Ok(Step::Need(requests));
+                return Ok(OperatorStep::Need(requests));
             }
             for (_, chunk) in self.waiting.take() {
                 self.fold_blocks(&chunk)?;
             }
         }
         match self.phase {
-            Phase::Start => {
-                self.phase = Phase::Loading;
-                Ok(Step::Need(self.first_groups()))
+            AggPhase::Start => {
+                self.phase = AggPhase::Loading;
+                Ok(OperatorStep::Need(self.first_groups()))
             }
-            Phase::Loading => {
-                self.phase = Phase::Input;
+            AggPhase::Loading => {
+                self.phase = AggPhase::Input;
                 self.started()?;
-                Ok(Step::Done)
+                Ok(OperatorStep::Done)
             }
-            Phase::Input => Ok(Step::Done),
-            Phase::Emitting { mut next, checkpoint } => {
-                if let Some(request) = self.ask()? {
-                    return Ok(Step::Need(vec![request]));
+            AggPhase::Input => Ok(OperatorStep::Done),
+            AggPhase::Emitting { mut next, checkpoint } => {
+                if let Some(request) = self.request_state()? {
+                    return Ok(OperatorStep::Need(vec![request]));
                 }
                 if let Some(mut closer) = self.closer.take() {
                     self.hold_changes();
@@ -373,19 +373,19 @@ impl Operator for HashAgg {
                     let to = (next + GROUPS_PER_STEP).min(self.dirty.len());
                     let chunk = self.emit(next, to, cx)?;
                     next = to;
-                    self.phase = Phase::Emitting { next, checkpoint };
+                    self.phase = AggPhase::Emitting { next, checkpoint };
                     if let Some(chunk) = chunk {
-                        return Ok(Step::Emit(chunk));
+                        return Ok(OperatorStep::Emit(chunk));
                     }
                 }
                 self.dirty.clear();
                 self.old.clear();
-                self.phase = Phase::Input;
+                self.phase = AggPhase::Input;
                 if checkpoint {
                     self.write(cx)?;
                     self.forget_expired();
                 }
-                Ok(Step::Done)
+                Ok(OperatorStep::Done)
             }
         }
     }
@@ -395,10 +395,10 @@ impl Operator for HashAgg {
             closer.page = Some(rows);
             return Ok(());
         }
-        if let (Some((asked, places)), Some(found)) = (self.asked.take(), &rows.keys) {
-            return self.merge(&asked, &places, &rows.rows, found);
+        if let (Some((requested, places)), Some(found)) = (self.requested.take(), &rows.keys) {
+            return self.merge(&requested, &places, &rows.rows, found);
         }
-        if self.phase == Phase::Loading {
+        if self.phase == AggPhase::Loading {
             self.resident &= rows.last || rows.keys.is_none();
         }
         if rows.table == self.table.desc.id { self.load_groups(&rows.rows) } else { self.load_values(&rows) }
@@ -408,15 +408,15 @@ impl Operator for HashAgg {
         if barrier.kind == BarrierKind::Initial {
             return Ok(());
         }
-        if self.phase != Phase::Input {
+        if self.phase != AggPhase::Input {
             return Err(Error::internal("a barrier arrived before the previous one was processed"));
         }
         if self.is_global() && self.keys.record(0)[FLAGS] & EMITTED == 0 {
-            self.capture(&[0]);
+            self.save_old_records(&[0]);
         }
         self.closer.iter_mut().try_for_each(|closer| closer.advance(&cx.watermarks))?;
         self.waiting.close();
-        self.phase = Phase::Emitting { next: 0, checkpoint: barrier.is_checkpoint() };
+        self.phase = AggPhase::Emitting { next: 0, checkpoint: barrier.is_checkpoint() };
         Ok(())
     }
 

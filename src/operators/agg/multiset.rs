@@ -5,8 +5,8 @@
 
 use super::counts::OrderedCounts;
 use super::distinct::DistinctCounts;
-use super::records::Input;
-use super::value::{Value, ValueCodec};
+use super::records::AggRows;
+use super::value::{OrderedValue, ValueCodec};
 use crate::state::keys::KeyTable;
 use crate::state::write::StateTable;
 use arrow::array::{ArrayRef, Int64Array};
@@ -21,12 +21,12 @@ use std::sync::Arc;
 struct OrderedGroups {
     groups: Vec<OrderedCounts>,
     /// Entries that changed since the last checkpoint, and whether each was in the table.
-    changed: HashMap<(u32, Value), bool, foldhash::fast::RandomState>,
+    changed: HashMap<(u32, OrderedValue), bool, foldhash::fast::RandomState>,
     bytes: usize,
 }
 
 impl OrderedGroups {
-    fn add(&mut self, group: usize, value: Value, weight: i64, is_stored: bool) -> Result<()> {
+    fn add(&mut self, group: usize, value: OrderedValue, weight: i64, is_stored: bool) -> Result<()> {
         if weight == 0 {
             return Ok(());
         }
@@ -43,7 +43,7 @@ impl OrderedGroups {
     }
 }
 
-enum Counts {
+enum ValueCounts {
     Ordered(OrderedGroups),
     Hashed(DistinctCounts),
 }
@@ -56,7 +56,7 @@ pub struct ValueSets {
     /// The FILTER of each count of a value.
     pub filters: Vec<Option<usize>>,
     codec: ValueCodec,
-    counts: Counts,
+    counts: ValueCounts,
 }
 
 static NO_VALUES: OrderedCounts = OrderedCounts::Leaf(Vec::new());
@@ -65,21 +65,21 @@ impl ValueSets {
     /// Empty sets in order, with one count for each value.
     pub fn ordered(desc: TableDesc, argument: usize, of: &DataType, filter: Option<usize>) -> Result<Self> {
         let (table, codec) = (StateTable::new(desc)?, ValueCodec::new(of.clone())?);
-        Ok(ValueSets { table, argument, filters: vec![filter], codec, counts: Counts::Ordered(OrderedGroups::default()) })
+        Ok(ValueSets { table, argument, filters: vec![filter], codec, counts: ValueCounts::Ordered(OrderedGroups::default()) })
     }
 
     /// Empty sets for DISTINCT.
     pub fn hashed(desc: TableDesc, argument: usize, of: &DataType, filters: Vec<Option<usize>>, is_append_only: bool) -> Result<Self> {
-        let counts = Counts::Hashed(DistinctCounts::new(filters.len(), is_append_only));
+        let counts = ValueCounts::Hashed(DistinctCounts::new(filters.len(), is_append_only));
         Ok(ValueSets { table: StateTable::new(desc)?, argument, filters, codec: ValueCodec::new(of.clone())?, counts })
     }
 
     /// Counts values, with one input for each filter; see [`DistinctCounts::add`]. Sets in order return nothing.
-    pub fn add(&mut self, column: &ArrayRef, inputs: &[Input<'_>], is_stored: bool) -> Result<Vec<Vec<i64>>> {
+    pub fn add(&mut self, column: &ArrayRef, inputs: &[AggRows<'_>], is_stored: bool) -> Result<Vec<Vec<i64>>> {
         let values = self.codec.values(column)?;
         match &mut self.counts {
-            Counts::Hashed(counts) => counts.add(&values, inputs, is_stored),
-            Counts::Ordered(ordered) => {
+            ValueCounts::Hashed(counts) => counts.add(&values, inputs, is_stored),
+            ValueCounts::Ordered(ordered) => {
                 let mut result = Ok(Vec::new());
                 inputs[0].each(|row, group, weight| {
                     if let Err(error) = ordered.add(group, values.get(row), weight, is_stored) {
@@ -93,15 +93,15 @@ impl ValueSets {
 
     /// The values of a group, if they are kept in order.
     pub fn in_order(&self, group: u32) -> Option<&OrderedCounts> {
-        let Counts::Ordered(ordered) = &self.counts else { return None };
+        let ValueCounts::Ordered(ordered) = &self.counts else { return None };
         Some(ordered.groups.get(group as usize).unwrap_or(&NO_VALUES))
     }
 
     /// Whether the group has no values. Only right after a checkpoint.
     pub fn is_empty(&self, group: u32) -> bool {
         match &self.counts {
-            Counts::Ordered(ordered) => ordered.groups.get(group as usize).is_none_or(OrderedCounts::is_empty),
-            Counts::Hashed(counts) => counts.is_empty(group),
+            ValueCounts::Ordered(ordered) => ordered.groups.get(group as usize).is_none_or(OrderedCounts::is_empty),
+            ValueCounts::Hashed(counts) => counts.is_empty(group),
         }
     }
 
@@ -109,15 +109,15 @@ impl ValueSets {
     pub fn checkpoint(&mut self, keys: &KeyTable) -> Result<Option<TableWrite>> {
         let (mut groups, mut values, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
         let mut weights = vec![Vec::new(); self.filters.len()];
-        let mut write = |group: u32, value: Value, counts: &[i64]| {
+        let mut write = |group: u32, value: OrderedValue, counts: &[i64]| {
             groups.push(group);
             values.push(value);
             deleted.push(counts.iter().all(|count| *count == 0));
             weights.iter_mut().zip(counts).for_each(|(column, count)| column.push(*count));
         };
         match &mut self.counts {
-            Counts::Hashed(counts) => counts.take_changes(write),
-            Counts::Ordered(ordered) => {
+            ValueCounts::Hashed(counts) => counts.take_changes(write),
+            ValueCounts::Ordered(ordered) => {
                 for ((group, value), existed) in std::mem::take(&mut ordered.changed) {
                     let count = ordered.groups[group as usize].get(&value);
                     if count != 0 || existed {
@@ -135,8 +135,8 @@ impl ValueSets {
     /// Keeps the values of these groups, which get the numbers 0, 1, ... Only when nothing has changed since the last checkpoint.
     pub fn keep(&mut self, kept: &[u32]) {
         match &mut self.counts {
-            Counts::Hashed(counts) => counts.keep(kept),
-            Counts::Ordered(ordered) => {
+            ValueCounts::Hashed(counts) => counts.keep(kept),
+            ValueCounts::Ordered(ordered) => {
                 let take = |slot: &u32| ordered.groups.get_mut(*slot as usize).map(std::mem::take).unwrap_or_default();
                 let groups: Vec<OrderedCounts> = kept.iter().map(take).collect();
                 let bytes = groups.iter().map(OrderedCounts::memory_bytes).sum();
@@ -148,8 +148,8 @@ impl ValueSets {
     /// Bytes of memory held, roughly.
     pub fn memory_bytes(&self) -> usize {
         match &self.counts {
-            Counts::Ordered(ordered) => ordered.groups.capacity() * size_of::<OrderedCounts>() + ordered.bytes,
-            Counts::Hashed(counts) => counts.memory_bytes(),
+            ValueCounts::Ordered(ordered) => ordered.groups.capacity() * size_of::<OrderedCounts>() + ordered.bytes,
+            ValueCounts::Hashed(counts) => counts.memory_bytes(),
         }
     }
 }

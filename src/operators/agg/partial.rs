@@ -3,10 +3,10 @@
 //! It emits state rows, which the final aggregate adds to its own. Everything is flushed at every barrier, so nothing is stored.
 //! While groups hardly repeat, each row becomes a state row of its own without a lookup.
 
-use super::call::Calls;
-use crate::linear::stateless;
+use super::call::CompiledAggCalls;
+use crate::linear::unexpected_state;
 use crate::state::keys::KeyTable;
-use crate::{OpContext, Operator, StateRows, Step, row_errors};
+use crate::{OpContext, Operator, OperatorStep, StateRows, row_errors};
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use eddyline_protocol::Barrier;
@@ -23,7 +23,7 @@ const BYPASS_ROWS: usize = 32 * MAX_GROUPS;
 pub struct PartialAgg {
     group: Vec<usize>,
     keys: KeyTable,
-    calls: Calls,
+    calls: CompiledAggCalls,
     schema: SchemaRef,
     slots: Vec<u32>,
     /// Rows since the last flush.
@@ -36,7 +36,7 @@ pub struct PartialAgg {
 impl PartialAgg {
     /// From chunks of schema `input` to state rows of schema `output`.
     pub fn new(node: &PartialAggNode, input: &Schema, output: &SchemaRef) -> Result<Self> {
-        let calls = Calls::new(&node.calls, input, false, &|_| Err(Error::internal("a partial aggregate keeps no values")))?;
+        let calls = CompiledAggCalls::new(&node.calls, input, false, &|_| Err(Error::internal("a partial aggregate keeps no values")))?;
         let types: Vec<DataType> = node.group.iter().map(|column| input.field(*column).data_type().clone()).collect();
         let (keys, schema) = (KeyTable::new(&types, calls.stride - 1)?, row_errors::nullable(output));
         Ok(PartialAgg {
@@ -89,12 +89,12 @@ impl Operator for PartialAgg {
         Ok(())
     }
 
-    fn step(&mut self, _cx: &mut OpContext) -> Result<Step> {
-        Ok(self.output.pop_front().map_or(Step::Done, Step::Emit))
+    fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
+        Ok(self.output.pop_front().map_or(OperatorStep::Done, OperatorStep::Emit))
     }
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
-        Err(stateless(&rows))
+        Err(unexpected_state(&rows))
     }
 
     fn barrier(&mut self, _barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {

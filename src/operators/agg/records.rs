@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 /// A view of records of `stride` words. The call's words start at offset `at`.
 #[derive(Clone, Copy)]
-pub struct Records<'a> {
+pub struct GroupRecords<'a> {
     pub words: &'a [u64],
     pub stride: usize,
     pub at: usize,
 }
 
-impl<'a> Records<'a> {
+impl<'a> GroupRecords<'a> {
     /// Each record from the call's first word on.
     pub fn iter(self) -> impl ExactSizeIterator<Item = &'a [u64]> {
         self.words.chunks_exact(self.stride).map(move |record| &record[self.at..])
@@ -26,14 +26,14 @@ impl<'a> Records<'a> {
     }
 }
 
-/// [`Records`] that can be changed.
-pub struct RecordsMut<'a> {
+/// [`GroupRecords`] that can be changed.
+pub struct GroupRecordsMut<'a> {
     pub words: &'a mut [u64],
     pub stride: usize,
     pub at: usize,
 }
 
-impl RecordsMut<'_> {
+impl GroupRecordsMut<'_> {
     /// The call's first `N` words of a group.
     #[inline(always)]
     pub fn of<const N: usize>(&mut self, slot: usize) -> &mut [u64] {
@@ -41,7 +41,7 @@ impl RecordsMut<'_> {
         &mut self.words[first..first + N]
     }
 
-    /// The inverse of [`Records::counts`]: adds a column to one of the call's words.
+    /// The inverse of [`GroupRecords::counts`]: adds a column to one of the call's words.
     pub fn add_counts(&mut self, slots: &[u32], word: usize, counts: &ArrayRef) {
         for (slot, count) in slots.iter().zip(counts.as_primitive::<Int64Type>().values()) {
             add(&mut self.words[*slot as usize * self.stride + self.at + word], *count);
@@ -50,7 +50,7 @@ impl RecordsMut<'_> {
 }
 
 /// The rows of a chunk that a call aggregates.
-pub struct Input<'a> {
+pub struct AggRows<'a> {
     /// The group of each row.
     pub slots: &'a [u32],
     /// Rows that pass FILTER and have no NULL argument; `None`: all.
@@ -59,7 +59,7 @@ pub struct Input<'a> {
     pub weights: Option<&'a [i64]>,
 }
 
-impl Input<'_> {
+impl AggRows<'_> {
     /// Calls `f(row, group, weight)` for every selected row.
     #[inline(always)]
     pub fn each(&self, mut f: impl FnMut(usize, usize, i64)) {
@@ -124,7 +124,7 @@ impl ByteArena {
     }
 
     /// Frees unreferenced bytes if they may be the majority, or if records were `evicted`.
-    pub fn compact(&mut self, records: RecordsMut<'_>, evicted: bool) {
+    pub fn compact(&mut self, records: GroupRecordsMut<'_>, evicted: bool) {
         if !evicted && self.all.len() < 2 * self.live + COMPACT_BYTES {
             return;
         }

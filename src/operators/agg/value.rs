@@ -11,49 +11,49 @@ use std::sync::Arc;
 
 /// One value that is not NULL. All values of one column have one variant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Value {
+pub enum OrderedValue {
     /// A value of at most 128 bits.
     Fixed(i128),
     /// Any other, as arrow-row bytes.
     Bytes(Box<[u8]>),
 }
 
-impl Value {
+impl OrderedValue {
     /// The value of a column of doubles.
     pub fn of_double(value: f64) -> Self {
-        Value::Fixed(flip64(if value.is_nan() { f64::NAN } else { value + 0.0 }.to_bits() as i64).into())
+        OrderedValue::Fixed(flip64(if value.is_nan() { f64::NAN } else { value + 0.0 }.to_bits() as i64).into())
     }
 
-    /// The inverse of [`Value::of_double`].
+    /// The inverse of [`OrderedValue::of_double`].
     pub fn as_double(&self) -> Option<f64> {
-        if let Value::Fixed(value) = self { Some(f64::from_bits(flip64(*value as i64) as u64)) } else { None }
+        if let OrderedValue::Fixed(value) = self { Some(f64::from_bits(flip64(*value as i64) as u64)) } else { None }
     }
 
     /// Bytes that it holds on the heap.
     pub fn heap_bytes(&self) -> usize {
-        if let Value::Bytes(bytes) = self { bytes.len() } else { 0 }
+        if let OrderedValue::Bytes(bytes) = self { bytes.len() } else { 0 }
     }
 }
 
-/// Turns columns of one type into [`Value`]s and back.
+/// Turns columns of one type into [`OrderedValue`]s and back.
 pub struct ValueCodec {
     data_type: DataType,
     converter: Option<RowConverter>,
 }
 
 /// The values of a column. Entries at NULL positions are arbitrary.
-pub enum Values {
+pub enum OrderedValues {
     #[allow(missing_docs)]
     Fixed(Vec<i128>),
     #[allow(missing_docs)]
     Bytes(arrow_row::Rows),
 }
 
-impl Values {
-    pub fn get(&self, row: usize) -> Value {
+impl OrderedValues {
+    pub fn get(&self, row: usize) -> OrderedValue {
         match self {
-            Values::Fixed(values) => Value::Fixed(values[row]),
-            Values::Bytes(rows) => Value::Bytes(rows.row(row).as_ref().into()),
+            OrderedValues::Fixed(values) => OrderedValue::Fixed(values[row]),
+            OrderedValues::Bytes(rows) => OrderedValue::Bytes(rows.row(row).as_ref().into()),
         }
     }
 }
@@ -83,16 +83,16 @@ impl ValueCodec {
         Ok(ValueCodec { data_type, converter })
     }
 
-    /// Whether values are `Value::Fixed`.
+    /// Whether values are `OrderedValue::Fixed`.
     pub fn is_fixed(&self) -> bool {
         self.converter.is_none()
     }
 
     /// All values of a column.
-    pub fn values(&self, column: &ArrayRef) -> Result<Values> {
+    pub fn values(&self, column: &ArrayRef) -> Result<OrderedValues> {
         match &self.converter {
-            Some(converter) => Ok(Values::Bytes(converter.convert_columns(std::slice::from_ref(column))?)),
-            None => Ok(Values::Fixed(self.fixed(column))),
+            Some(converter) => Ok(OrderedValues::Bytes(converter.convert_columns(std::slice::from_ref(column))?)),
+            None => Ok(OrderedValues::Fixed(self.fixed(column))),
         }
     }
 
@@ -166,16 +166,16 @@ impl ValueCodec {
     }
 
     /// A column of values.
-    pub fn column<'a>(&self, values: impl ExactSizeIterator<Item = &'a Value>) -> Result<ArrayRef> {
+    pub fn column<'a>(&self, values: impl ExactSizeIterator<Item = &'a OrderedValue>) -> Result<ArrayRef> {
         if self.converter.is_some() {
             return self.bytes_column(values.map(|v| match v {
-                Value::Bytes(bytes) => Some(bytes.as_ref()),
-                Value::Fixed(_) => None,
+                OrderedValue::Bytes(bytes) => Some(bytes.as_ref()),
+                OrderedValue::Fixed(_) => None,
             }));
         }
         let fixed = values.map(|v| match v {
-            Value::Fixed(v) => *v,
-            Value::Bytes(_) => 0,
+            OrderedValue::Fixed(v) => *v,
+            OrderedValue::Bytes(_) => 0,
         });
         self.fixed_column(fixed.collect(), None)
     }
@@ -198,7 +198,7 @@ mod tests {
         for column in columns {
             let codec = ValueCodec::new(column.data_type().clone()).unwrap();
             let values = codec.values(&column).unwrap();
-            let values: Vec<Value> = (0..column.len()).map(|i| values.get(i)).collect();
+            let values: Vec<OrderedValue> = (0..column.len()).map(|i| values.get(i)).collect();
             assert!(values.is_sorted_by(|a, b| a < b), "{column:?}");
             let back = codec.column(values.iter()).unwrap();
             assert_eq!(format!("{back:?}"), format!("{column:?}"));

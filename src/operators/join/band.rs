@@ -9,7 +9,7 @@ use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type, Int64Type, Schema, SchemaRef};
 use eddyline_expr::CompiledExpr;
-use eddyline_expr::bands::{Comparison, comparisons};
+use eddyline_expr::bands::{BandComparison, comparisons};
 use eddyline_protocol::Expr;
 use eddyline_types::Result;
 use hashbrown::HashMap;
@@ -21,18 +21,18 @@ const MIN_ROWS: u32 = if cfg!(test) { 2 } else { 64 };
 const MIN_PROBES: u8 = 4;
 
 /// The least and the greatest value of a row; `None` if one is NULL, so that it matches nothing.
-pub type Interval = Option<(i64, i64)>;
+pub type BandInterval = Option<(i64, i64)>;
 
 /// The key, the bits of the interval's length, its start, and the row.
-type Entry = (u32, u8, i64, u32);
+type BandEntry = (u32, u8, i64, u32);
 
 /// The interval index of one join side.
-pub struct Band {
+pub struct BandIndex {
     schema: SchemaRef,
     /// Expressions for the lower and upper end of a row's interval.
     ends: [Option<CompiledExpr>; 2],
-    entries: BTreeSet<Entry>,
-    of_row: HashMap<u32, Entry>,
+    entries: BTreeSet<BandEntry>,
+    of_row: HashMap<u32, BandEntry>,
     /// Probe counts of large keys. A key is indexed at [`MIN_PROBES`].
     probes: HashMap<u32, u8>,
 }
@@ -48,10 +48,10 @@ fn ordinals(values: &ArrayRef) -> Result<Int64Array> {
     }))
 }
 
-impl Band {
+impl BandIndex {
     /// For the left and the right side, if the condition compares them.
-    pub fn of_condition(condition: &Expr, sides: [&SchemaRef; 2]) -> Result<Option<[Band; 2]>> {
-        let empty = |schema: &Schema| Band {
+    pub fn of_condition(condition: &Expr, sides: [&SchemaRef; 2]) -> Result<Option<[BandIndex; 2]>> {
+        let empty = |schema: &Schema| BandIndex {
             schema: crate::row_errors::nullable(schema),
             ends: [None, None],
             entries: BTreeSet::new(),
@@ -60,7 +60,7 @@ impl Band {
         };
         let (mut bands, found) = (sides.map(|schema| empty(schema)), comparisons(&condition.bytes, sides[0], sides[1])?);
         let is_band = !found.is_empty();
-        for Comparison { lower_side, lower, upper } in found {
+        for BandComparison { lower_side, lower, upper } in found {
             (bands[lower_side].ends[0], bands[1 - lower_side].ends[1]) = (Some(lower), Some(upper));
         }
         Ok(is_band.then_some(bands))
@@ -68,7 +68,7 @@ impl Band {
 
     /// The intervals of rows of this side, and whether all could be computed: if not, the condition itself must report the error.
     /// An end that the condition does not bound is open for a probe, and equal to the other end for a row that is stored.
-    pub fn intervals(&self, columns: &[ArrayRef], is_probe: bool) -> Result<(Vec<Interval>, bool)> {
+    pub fn intervals(&self, columns: &[ArrayRef], is_probe: bool) -> Result<(Vec<BandInterval>, bool)> {
         let (batch, mut errors) = (RecordBatch::try_new(self.schema.clone(), columns.to_vec())?, Vec::new());
         let mut end = |at: usize| self.ends[at].as_ref().map(|end| ordinals(&end.evaluate(&batch, &mut errors)?)).transpose();
         let intervals = match (end(0)?, end(1)?) {
@@ -97,7 +97,7 @@ impl Band {
     }
 
     /// Adds a row of an indexed key.
-    pub fn add(&mut self, slot: u32, row: u32, interval: Interval) {
+    pub fn add(&mut self, slot: u32, row: u32, interval: BandInterval) {
         if let Some((low, high)) = interval {
             let length = if high > low { high.abs_diff(low) } else { 0 };
             let entry = (slot, (u64::BITS - length.leading_zeros()) as u8, low, row);
@@ -113,7 +113,7 @@ impl Band {
     }
 
     /// Appends the rows of a key that may overlap an interval.
-    pub fn candidates(&self, slot: u32, interval: Interval, rows: &mut Vec<u32>) {
+    pub fn candidates(&self, slot: u32, interval: BandInterval, rows: &mut Vec<u32>) {
         let (Some((low, high)), mut next) = (interval, 0) else { return };
         while let Some(&(_, bits, ..)) = self.entries.range((slot, next, i64::MIN, 0)..).next().filter(|entry| entry.0 == slot) {
             let first = low.saturating_sub_unsigned(((1u128 << bits) - 1) as u64);
@@ -130,8 +130,8 @@ impl Band {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.entries.len() * size_of::<Entry>() * 3 / 2
-            + self.of_row.capacity() * (size_of::<(u32, Entry)>() + 1)
+        self.entries.len() * size_of::<BandEntry>() * 3 / 2
+            + self.of_row.capacity() * (size_of::<(u32, BandEntry)>() + 1)
             + self.probes.capacity() * 9
     }
 }

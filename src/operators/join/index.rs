@@ -2,20 +2,20 @@
 //!
 //! A left join is linear in a right side with unique keys: emit each left row padded, and for each match add the pair and retract the padded row.
 
-use super::pairs::Residual;
+use super::pairs::ResidualPredicate;
 use super::streamed::StreamedTable;
 use super::{PAIRS, overflow, positions};
-use crate::linear::{Filter, Project};
-use crate::materialize::Keyed;
+use crate::linear::{FilterOperator, ProjectOperator};
+use crate::materialize::KeyedMaterializer;
 use crate::state::column::NIL;
 use crate::state::keys::KeyTable;
 use crate::state::write::{StateTable, key_order};
-use crate::{OpContext, Operator, StateRequest, StateRows, Step, row_errors};
+use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_errors};
 use arrow::array::{ArrayRef, BinaryArray, BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::plan::{IndexJoinNode, IndexJoinSide, IndexJoinTable};
-use eddyline_protocol::{Barrier, BarrierKind, NodeKind, TableDesc};
+use eddyline_protocol::{Barrier, BarrierKind, OperatorKind, TableDesc};
 use eddyline_types::{Chunk, Error, Result, TableId};
 use std::collections::VecDeque;
 
@@ -23,56 +23,56 @@ use std::collections::VecDeque;
 const LOOKUP_ROWS: usize = 8192;
 
 /// The filters and projections of one side.
-struct Steps {
+struct SideOperators {
     operators: Vec<Box<dyn Operator>>,
     output: SchemaRef,
 }
 
-impl Steps {
+impl SideOperators {
     fn new(side: &IndexJoinSide) -> Result<Self> {
-        let mut steps = Steps { operators: Vec::new(), output: side.schema.clone() };
+        let mut steps = SideOperators { operators: Vec::new(), output: side.schema.clone() };
         for (kind, schema) in &side.steps {
             steps.operators.push(match kind {
-                NodeKind::Filter { predicate } => Box::new(Filter::new(predicate, &steps.output)?),
-                NodeKind::Project { exprs } => Box::new(Project::new(exprs, &steps.output, schema.clone())?),
+                OperatorKind::Filter { predicate } => Box::new(FilterOperator::new(predicate, &steps.output)?),
+                OperatorKind::Project { exprs } => Box::new(ProjectOperator::new(exprs, &steps.output, schema.clone())?),
                 other => return Err(Error::internal(format!("{} is not a step of an index join", other.name()))),
             });
             steps.output = schema.clone();
         }
-        Ok(Steps { output: row_errors::nullable(&steps.output), ..steps })
+        Ok(SideOperators { output: row_errors::nullable(&steps.output), ..steps })
     }
 
     fn apply(&mut self, mut chunk: Chunk, cx: &mut OpContext) -> Result<Option<Chunk>> {
         for operator in &mut self.operators {
             operator.push(0, chunk, cx)?;
-            let Step::Emit(output) = operator.step(cx)? else { return Ok(None) };
+            let OperatorStep::Emit(output) = operator.step(cx)? else { return Ok(None) };
             chunk = output;
         }
         Ok(Some(chunk).filter(|chunk| !chunk.is_empty()))
     }
 }
 
-enum Stored {
+enum LookupTable {
     Current,
     Backfilled(Box<StreamedTable>),
-    Private(Box<Keyed>),
+    Private(Box<KeyedMaterializer>),
 }
 
 /// An epoch's rows in the order of their key prefixes.
-struct Probes {
+struct ProbeRows {
     rows: Chunk,
     prefixes: BinaryArray,
     /// Positions of the rows without a NULL key.
     order: Vec<u32>,
     /// How many of them were looked up.
-    asked: usize,
+    requested: usize,
     /// How many rows were padded.
     padded: usize,
     is_matched: Vec<bool>,
 }
 
 /// Rows of the table that are being paired.
-struct Found {
+struct FetchedRows {
     rows: Chunk,
     prefixes: BinaryArray,
     /// The row that is next, and how many of its probes are done.
@@ -83,15 +83,15 @@ struct Found {
 pub struct IndexJoin {
     node: IndexJoinNode,
     table: StateTable,
-    stored: Stored,
-    steps: [Steps; 2],
-    residual: Option<Residual>,
+    stored: LookupTable,
+    steps: [SideOperators; 2],
+    residual: Option<ResidualPredicate>,
     schema: SchemaRef,
     is_started: bool,
     input: Vec<Chunk>,
     barrier: Option<Barrier>,
-    probes: Option<Probes>,
-    found: VecDeque<Found>,
+    probes: Option<ProbeRows>,
+    found: VecDeque<FetchedRows>,
 }
 
 impl IndexJoin {
@@ -104,16 +104,16 @@ impl IndexJoin {
     ) -> Result<Self> {
         let shared = || shared.cloned().ok_or_else(|| Error::internal("the table of an index join is not known"));
         let (table, stored) = match node.table {
-            IndexJoinTable::Current(_) => (shared()?, Stored::Current),
+            IndexJoinTable::Current(_) => (shared()?, LookupTable::Current),
             IndexJoinTable::Backfilled { progress, .. } => {
                 let streamed = StreamedTable::new(&shared()?, &node.columns, &node.sides[node.stored].schema, tables(progress)?)?;
-                (shared()?, Stored::Backfilled(Box::new(streamed)))
+                (shared()?, LookupTable::Backfilled(Box::new(streamed)))
             }
-            IndexJoinTable::Private(table) => (tables(table)?, Stored::Private(Box::new(Keyed::new(tables(table)?)?))),
+            IndexJoinTable::Private(table) => (tables(table)?, LookupTable::Private(Box::new(KeyedMaterializer::new(tables(table)?)?))),
         };
-        let steps = [Steps::new(&node.sides[0])?, Steps::new(&node.sides[1])?];
+        let steps = [SideOperators::new(&node.sides[0])?, SideOperators::new(&node.sides[1])?];
         Ok(IndexJoin {
-            residual: node.residual.as_ref().map(|expr| Residual::new(expr, &steps[0].output, &steps[1].output)).transpose()?,
+            residual: node.residual.as_ref().map(|expr| ResidualPredicate::new(expr, &steps[0].output, &steps[1].output)).transpose()?,
             node: node.clone(),
             table: StateTable::new(table)?,
             stored,
@@ -134,13 +134,13 @@ impl IndexJoin {
     /// Errors of a side's steps are recorded by the half that gets all its rows first.
     fn shaped(&mut self, side: usize, rows: Chunk, cx: &mut OpContext) -> Result<Option<Chunk>> {
         let mut ignored = OpContext::default();
-        self.steps[side].apply(rows, if matches!(self.stored, Stored::Current) { cx } else { &mut ignored })
+        self.steps[side].apply(rows, if matches!(self.stored, LookupTable::Current) { cx } else { &mut ignored })
     }
 
     fn add_found(&mut self, rows: RecordBatch, cx: &mut OpContext) -> Result<()> {
         if let Some(rows) = self.shaped(self.node.stored, Chunk::append_only(rows), cx)? {
             let prefixes = self.table.codec.encode(&self.keys_of(self.node.stored, &rows), rows.num_rows())?;
-            self.found.push_back(Found { rows, prefixes, cursor: (0, 0) });
+            self.found.push_back(FetchedRows { rows, prefixes, cursor: (0, 0) });
         }
         Ok(())
     }
@@ -152,17 +152,17 @@ impl IndexJoin {
         let (prefixes, nulls) = (self.table.codec.encode(&keys, rows.num_rows())?, KeyTable::null_rows(&keys));
         let mut order = key_order(&prefixes).rows;
         order.retain(|row| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(*row as usize)));
-        self.probes = Some(Probes { is_matched: vec![false; rows.num_rows()], rows, prefixes, order, asked: 0, padded: 0 });
-        let Stored::Backfilled(streamed) = &mut self.stored else { return Ok(()) };
+        self.probes = Some(ProbeRows { is_matched: vec![false; rows.num_rows()], rows, prefixes, order, requested: 0, padded: 0 });
+        let LookupTable::Backfilled(streamed) = &mut self.stored else { return Ok(()) };
         let retracted = streamed.retracted()?;
         self.add_found(retracted, cx)
     }
 
-    fn ask(&self, probes: &mut Probes) -> StateRequest {
-        let (prefix, rest) = (|row: &u32| probes.prefixes.value(*row as usize), &probes.order[probes.asked..]);
+    fn request_state(&self, probes: &mut ProbeRows) -> StateRequest {
+        let (prefix, rest) = (|row: &u32| probes.prefixes.value(*row as usize), &probes.order[probes.requested..]);
         let mut keys: Vec<&[u8]> = rest.iter().take(LOOKUP_ROWS).map(prefix).collect();
         keys.dedup();
-        probes.asked += rest.partition_point(|row| Some(&prefix(row)) <= keys.last());
+        probes.requested += rest.partition_point(|row| Some(&prefix(row)) <= keys.last());
         let (table, keys) = (self.table.desc.id, BinaryArray::from_iter_values(keys));
         match self.node.sides[0].keys.len() == self.table.desc.key.len() {
             true => StateRequest::Get { table, keys },
@@ -181,18 +181,18 @@ impl IndexJoin {
         wanted.iter().map(column).collect()
     }
 
-    fn output(&self, probes: &Chunk, found: &Chunk, pairs: &[(u32, u32)], weights: Vec<i64>) -> Result<Step> {
+    fn output(&self, probes: &Chunk, found: &Chunk, pairs: &[(u32, u32)], weights: Vec<i64>) -> Result<OperatorStep> {
         if pairs.is_empty() {
-            return Ok(Step::Again);
+            return Ok(OperatorStep::Again);
         }
         let options = RecordBatchOptions::new().with_row_count(Some(pairs.len()));
         let batch =
             RecordBatch::try_new_with_options(self.schema.clone(), self.columns(&self.node.output, probes, found, pairs)?, &options)?;
-        Ok(Step::Emit(Chunk::new(batch, weights.into())?))
+        Ok(OperatorStep::Emit(Chunk::new(batch, weights.into())?))
     }
 
     /// A bounded number of pairs of the found rows.
-    fn pair(&self, probes: &mut Probes, found: &mut Found, cx: &mut OpContext) -> Result<Step> {
+    fn pair(&self, probes: &mut ProbeRows, found: &mut FetchedRows, cx: &mut OpContext) -> Result<OperatorStep> {
         let mut pairs = Vec::new();
         while found.cursor.0 < found.rows.num_rows() && pairs.len() < PAIRS {
             let ((row, done), before) = (found.cursor, pairs.len());
@@ -221,7 +221,7 @@ impl IndexJoin {
     }
 
     /// The next step of the barrier's lookups; `None` when they are done.
-    fn advance(&mut self, probes: &mut Probes, cx: &mut OpContext) -> Result<Option<Step>> {
+    fn advance(&mut self, probes: &mut ProbeRows, cx: &mut OpContext) -> Result<Option<OperatorStep>> {
         if let Some(mut found) = self.found.pop_front() {
             let step = self.pair(probes, &mut found, cx)?;
             if found.cursor.0 < found.rows.num_rows() {
@@ -229,8 +229,8 @@ impl IndexJoin {
             }
             return Ok(Some(step));
         }
-        if probes.asked < probes.order.len() {
-            return Ok(Some(Step::Need(vec![self.ask(probes)])));
+        if probes.requested < probes.order.len() {
+            return Ok(Some(OperatorStep::Need(vec![self.request_state(probes)])));
         }
         if !self.node.is_outer || self.node.stored == 0 || probes.padded == probes.rows.num_rows() {
             return Ok(None);
@@ -248,9 +248,9 @@ impl Operator for IndexJoin {
     fn push(&mut self, port: usize, chunk: Chunk, cx: &mut OpContext) -> Result<()> {
         match (port, &mut self.stored) {
             (0, _) => self.shaped(1 - self.node.stored, chunk, cx).map(|rows| self.input.extend(rows)),
-            (_, Stored::Current) => Ok(()),
-            (_, Stored::Backfilled(streamed)) => streamed.push(chunk),
-            (_, Stored::Private(writer)) => {
+            (_, LookupTable::Current) => Ok(()),
+            (_, LookupTable::Backfilled(streamed)) => streamed.push(chunk),
+            (_, LookupTable::Private(writer)) => {
                 let keys: Vec<ArrayRef> = self.node.sides[self.node.stored].keys.iter().map(|at| chunk.column(*at).clone()).collect();
                 let has_key = KeyTable::null_rows(&keys).map(|nulls| BooleanArray::new(nulls.into_inner(), None));
                 writer.push(0, has_key.map_or(Ok(chunk.clone()), |has_key| chunk.filter(&has_key))?, cx)?;
@@ -259,9 +259,9 @@ impl Operator for IndexJoin {
         }
     }
 
-    fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
-        if let (false, Stored::Backfilled(streamed)) = (std::mem::replace(&mut self.is_started, true), &self.stored) {
-            return Ok(Step::Need(vec![StateRequest::Load(streamed.progress_table())]));
+    fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
+        if let (false, LookupTable::Backfilled(streamed)) = (std::mem::replace(&mut self.is_started, true), &self.stored) {
+            return Ok(OperatorStep::Need(vec![StateRequest::Load(streamed.progress_table())]));
         }
         if let Some(mut probes) = self.probes.take()
             && let Some(step) = self.advance(&mut probes, cx)?
@@ -270,22 +270,22 @@ impl Operator for IndexJoin {
             return Ok(step);
         }
         match (self.barrier.take(), &mut self.stored) {
-            (Some(barrier), Stored::Backfilled(streamed)) => cx.writes.extend(streamed.close(barrier.is_checkpoint())?),
+            (Some(barrier), LookupTable::Backfilled(streamed)) => cx.writes.extend(streamed.close(barrier.is_checkpoint())?),
             // Written last, so the lookups saw the table as it was before the epoch.
-            (Some(barrier), Stored::Private(writer)) => writer.barrier(&barrier, cx)?,
+            (Some(barrier), LookupTable::Private(writer)) => writer.barrier(&barrier, cx)?,
             _ => {}
         }
-        Ok(Step::Done)
+        Ok(OperatorStep::Done)
     }
 
     fn supply(&mut self, rows: StateRows, cx: &mut OpContext) -> Result<()> {
         let found = match &mut self.stored {
-            Stored::Backfilled(streamed) if rows.table == streamed.progress_table() => {
+            LookupTable::Backfilled(streamed) if rows.table == streamed.progress_table() => {
                 streamed.load(&rows.rows);
                 return Ok(());
             }
-            Stored::Backfilled(streamed) => streamed.unchanged(&rows.rows.project(&self.node.columns)?)?,
-            Stored::Current | Stored::Private(_) => rows.rows.project(&self.node.columns)?,
+            LookupTable::Backfilled(streamed) => streamed.unchanged(&rows.rows.project(&self.node.columns)?)?,
+            LookupTable::Current | LookupTable::Private(_) => rows.rows.project(&self.node.columns)?,
         };
         self.add_found(found, cx)
     }
@@ -297,9 +297,9 @@ impl Operator for IndexJoin {
 
     fn memory_bytes(&self) -> usize {
         let stored = match &self.stored {
-            Stored::Current => 0,
-            Stored::Backfilled(streamed) => streamed.memory_bytes(),
-            Stored::Private(writer) => writer.memory_bytes(),
+            LookupTable::Current => 0,
+            LookupTable::Backfilled(streamed) => streamed.memory_bytes(),
+            LookupTable::Private(writer) => writer.memory_bytes(),
         };
         stored + self.input.iter().map(Chunk::size_bytes).sum::<usize>()
     }

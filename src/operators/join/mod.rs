@@ -2,15 +2,15 @@
 //!
 //! A chunk is first inserted into its own side's state and then probes the other side, a bounded number of pairs per step.
 //! The output is therefore dA x B + A x dB + dA x dB for any order of chunks. Both sides share one key table, so insert and probe
-//! need one lookup. Reading order: [`side`] (a side's rows), [`pairs`] (candidates and the condition), [`cold`] (non-resident keys),
+//! need one lookup. Reading order: [`side`] (a side's rows), [`pairs`] (candidates and the condition), [`cache_miss`] (non-resident keys),
 //! [`band`] (interval index), [`skew`] (hot keys). A join over shared tables is [`index`].
 //!
 //! Outer sides: a row's match count is the sum of the weights of the rows that match it; while it is not positive, the row is output with NULLs, times its
 //! weight. That is a function of the two states alone, so deltas telescope even when weights are negative for a while. Semi, anti and mark joins put out
-//! nothing but such rows of their left side: [`Unpaired`].
+//! nothing but such rows of their left side: [`UnpairedOutput`].
 
 mod band;
-mod cold;
+mod cache_miss;
 mod index;
 pub(crate) mod pairs;
 mod side;
@@ -21,22 +21,22 @@ pub use index::IndexJoin;
 
 use super::state::arena::split_weights;
 use super::state::column::NIL;
+use super::state::deferred_chunks::DeferredChunks;
 use super::state::keys::KeyTable;
-use super::state::known::Known;
-use super::state::waiting::Waiting;
+use super::state::resident_keys::ResidentKeys;
 use super::time::expiry::ExpiryRule;
-use super::{OpContext, Operator, StateRows, Step, row_errors};
+use super::{OpContext, Operator, OperatorStep, StateRows, row_errors};
 use arrow::array::{ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::compute::take;
 use arrow::datatypes::{DataType, SchemaRef};
-use band::Band;
+use band::BandIndex;
 use eddyline_protocol::plan::{JoinKind, JoinNode};
 use eddyline_protocol::{Barrier, TableDesc};
 use eddyline_types::{Chunk, Error, Result, TableId};
-use pairs::{Cursor, Pairs, Residual};
-use side::{HEADS, Side};
-use skew::Skew;
+use pairs::{CandidatePairs, ProbeCursor, ResidualPredicate};
+use side::{HEADS, JoinSideState};
+use skew::SkewDetector;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -46,22 +46,22 @@ const PAIRS: usize = 4096;
 const OUTER_PAIRS: usize = 1365;
 
 /// A chunk that is being joined.
-struct Pending {
+struct ProbeChunk {
     port: usize,
     chunk: Chunk,
     slots: Vec<u32>,
     /// Each row's number in its own side, or `NIL`.
     numbers: Vec<u32>,
-    cursor: Cursor,
+    cursor: ProbeCursor,
     /// Match count, so far, of the row at the cursor.
     partial: i64,
 }
 
 /// When a row is emitted on its own, without a partner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Unpaired {
+enum UnpairedOutput {
     /// The row while it matches nothing: outer joins pad it, anti joins keep it.
-    Lonely,
+    Unmatched,
     /// The row while it matches something: semi joins.
     Matched,
     /// The row always, with a mark.
@@ -69,18 +69,18 @@ enum Unpaired {
 }
 
 /// Output rows as positions in the chunk and row numbers in the other side; `NIL` means NULL padding.
-struct Output {
+struct JoinOutput {
     own: Vec<u32>,
     other: Vec<u32>,
     weights: Vec<i64>,
     /// Empty unless rows are marked.
     marks: Vec<bool>,
-    unpaired: Unpaired,
+    unpaired: UnpairedOutput,
 }
 
-impl Output {
-    fn new(unpaired: Unpaired) -> Self {
-        Output { own: Vec::new(), other: Vec::new(), weights: Vec::new(), marks: Vec::new(), unpaired }
+impl JoinOutput {
+    fn new(unpaired: UnpairedOutput) -> Self {
+        JoinOutput { own: Vec::new(), other: Vec::new(), weights: Vec::new(), marks: Vec::new(), unpaired }
     }
 
     fn push(&mut self, own: u32, other: u32, weight: i64) {
@@ -92,10 +92,10 @@ impl Output {
     /// Emits the unpaired output of a row whose match status is known.
     fn settled(&mut self, own: u32, other: u32, matches: bool, weight: i64) {
         match self.unpaired {
-            Unpaired::Lonely if matches => {}
-            Unpaired::Matched if !matches => {}
-            Unpaired::Lonely | Unpaired::Matched => self.push(own, other, weight),
-            Unpaired::Marked => {
+            UnpairedOutput::Unmatched if matches => {}
+            UnpairedOutput::Matched if !matches => {}
+            UnpairedOutput::Unmatched | UnpairedOutput::Matched => self.push(own, other, weight),
+            UnpairedOutput::Marked => {
                 self.push(own, other, weight);
                 self.marks.push(matches);
             }
@@ -103,7 +103,7 @@ impl Output {
     }
 
     /// A row of the other side that began or ceased to match.
-    fn turned(&mut self, other: u32, matches: bool, weight: i64) -> Result<()> {
+    fn match_changed(&mut self, other: u32, matches: bool, weight: i64) -> Result<()> {
         self.settled(NIL, other, !matches, weight.checked_neg().ok_or_else(overflow)?);
         self.settled(NIL, other, matches, weight);
         Ok(())
@@ -115,7 +115,7 @@ fn overflow() -> Error {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum JoinPhase {
     Start,
     Loading,
     Input,
@@ -126,34 +126,34 @@ enum Phase {
 /// The symmetric hash join operator.
 pub struct HashJoin {
     keys: KeyTable,
-    sides: [Side; 2],
+    sides: [JoinSideState; 2],
     key_columns: [Vec<usize>; 2],
     null_equal: bool,
-    residual: Option<Residual>,
-    unpaired: Unpaired,
+    residual: Option<ResidualPredicate>,
+    unpaired: UnpairedOutput,
     /// Whether matched pairs are emitted.
     paired: bool,
     /// For each output column its side and its position there; side 2 is the mark.
     output: Vec<(usize, usize)>,
     left_columns: usize,
     schema: SchemaRef,
-    phase: Phase,
-    pending: Option<Pending>,
+    phase: JoinPhase,
+    pending: Option<ProbeChunk>,
     padded: VecDeque<Chunk>,
-    pairs: Pairs,
-    known: Known,
-    waiting: Waiting,
+    pairs: CandidatePairs,
+    known: ResidentKeys,
+    waiting: DeferredChunks,
     /// Chunks that waited, each with its port, to be joined next.
     ready: VecDeque<(usize, Chunk)>,
     /// Rows that were read and whose match counts are not known, by side.
     loaded: [Vec<u32>; 2],
     /// All rows stay in memory, regardless of size.
-    is_whole: bool,
+    is_fully_resident: bool,
     /// The initial load did not cover the tables.
-    is_part: bool,
+    is_partly_resident: bool,
     /// Keys that may have no rows.
     vacant: Vec<u32>,
-    skew: Skew,
+    skew: SkewDetector,
 }
 
 impl HashJoin {
@@ -174,12 +174,12 @@ impl HashJoin {
         let left_padded = !matches!(node.kind, JoinKind::Inner | JoinKind::Right);
         let right_padded = matches!(node.kind, JoinKind::Right | JoinKind::Full);
         let mut sides = [
-            Side::new(&node.left, tables(node.left.state)?, left_padded, 0)?,
-            Side::new(&node.right, tables(node.right.state)?, right_padded, 1)?,
+            JoinSideState::new(&node.left, tables(node.left.state)?, left_padded, 0)?,
+            JoinSideState::new(&node.right, tables(node.right.state)?, right_padded, 1)?,
         ];
-        let bands = node.residual.as_ref().map(|e| Band::of_condition(e, [&node.left.schema, &node.right.schema])).transpose()?;
+        let bands = node.residual.as_ref().map(|e| BandIndex::of_condition(e, [&node.left.schema, &node.right.schema])).transpose()?;
         sides.iter_mut().zip(bands.into_iter().flatten().flatten()).for_each(|(side, band)| side.band = Some(band));
-        let residual = node.residual.as_ref().map(|e| Residual::new(e, &node.left.schema, &node.right.schema)).transpose()?;
+        let residual = node.residual.as_ref().map(|e| ResidualPredicate::new(e, &node.left.schema, &node.right.schema)).transpose()?;
         Ok(HashJoin {
             keys: KeyTable::new(&types(&node.left), 2)?,
             sides,
@@ -187,32 +187,32 @@ impl HashJoin {
             null_equal: node.null_equal,
             residual,
             unpaired: match node.kind {
-                JoinKind::LeftSemi => Unpaired::Matched,
-                JoinKind::LeftMark => Unpaired::Marked,
-                _ => Unpaired::Lonely,
+                JoinKind::LeftSemi => UnpairedOutput::Matched,
+                JoinKind::LeftMark => UnpairedOutput::Marked,
+                _ => UnpairedOutput::Unmatched,
             },
             paired: node.kind.pairs(),
             output: node.output.iter().map(place).collect(),
             left_columns,
             schema: row_errors::nullable(&output),
-            phase: Phase::Start,
+            phase: JoinPhase::Start,
             pending: None,
             padded: VecDeque::new(),
-            pairs: Pairs::default(),
-            known: Known::default(),
-            waiting: Waiting::default(),
+            pairs: CandidatePairs::default(),
+            known: ResidentKeys::default(),
+            waiting: DeferredChunks::default(),
             ready: VecDeque::new(),
             loaded: Default::default(),
-            is_whole: false,
-            is_part: false,
+            is_fully_resident: false,
+            is_partly_resident: false,
             vacant: Vec::new(),
-            skew: Skew::default(),
+            skew: SkewDetector::default(),
         })
     }
 
     /// Loads all state at the start, so no chunk is deferred. The caller must not call `evict`.
-    pub fn whole(self) -> Self {
-        HashJoin { is_whole: true, ..self }
+    pub fn fully_resident(self) -> Self {
+        HashJoin { is_fully_resident: true, ..self }
     }
 
     fn key_arrays(&self, port: usize, columns: &[ArrayRef]) -> Vec<ArrayRef> {
@@ -228,7 +228,7 @@ impl HashJoin {
         if self.sides[port].matched.is_some() {
             let without_key = BooleanArray::new(!nulls.inner(), None);
             let rows = chunk.filter(&without_key)?;
-            let mut out = Output::new(self.unpaired);
+            let mut out = JoinOutput::new(self.unpaired);
             (0..rows.num_rows()).for_each(|i| out.settled(i as u32, NIL, false, rows.weight(i)));
             if !out.own.is_empty() {
                 self.padded.push_back(self.assemble(port, &rows, &out)?);
@@ -243,7 +243,7 @@ impl HashJoin {
         if side == port { Ok(take(chunk.column(column), own, None)?) } else { self.sides[side].rows.gather(column, other) }
     }
 
-    fn assemble(&self, port: usize, chunk: &Chunk, out: &Output) -> Result<Chunk> {
+    fn assemble(&self, port: usize, chunk: &Chunk, out: &JoinOutput) -> Result<Chunk> {
         let own = positions(&out.own);
         let column = |place: &(usize, usize)| match place {
             (2, _) => Ok(Arc::new(BooleanArray::from(out.marks.clone())) as ArrayRef),
@@ -269,7 +269,7 @@ impl HashJoin {
     }
 
     /// One bounded piece of the pending chunk.
-    fn advance(&mut self, pending: &mut Pending, cx: &mut OpContext) -> Result<Option<Chunk>> {
+    fn advance(&mut self, pending: &mut ProbeChunk, cx: &mut OpContext) -> Result<Option<Chunk>> {
         let (port, other) = (pending.port, 1 - pending.port);
         let outer = self.sides.iter().any(|s| s.matched.is_some());
         let (limit, rows) = if outer { (OUTER_PAIRS, OUTER_PAIRS) } else { (PAIRS, usize::MAX / 2) };
@@ -290,8 +290,8 @@ impl HashJoin {
         self.assemble(port, &pending.chunk, &out).map(Some)
     }
 
-    fn inner_output(&mut self, pending: &Pending, pass: Option<&BooleanBuffer>) -> Result<Output> {
-        let mut out = Output::new(self.unpaired);
+    fn inner_output(&mut self, pending: &ProbeChunk, pass: Option<&BooleanBuffer>) -> Result<JoinOutput> {
+        let mut out = JoinOutput::new(self.unpaired);
         (out.own, out.other) = (std::mem::take(&mut self.pairs.own), std::mem::take(&mut self.pairs.other));
         if let Some(pass) = pass {
             out.own = pass.set_indices().map(|k| out.own[k]).collect();
@@ -304,8 +304,8 @@ impl HashJoin {
     }
 
     /// Joined rows, padded rows of the other side whose match status changed, and padded rows of the chunk.
-    fn outer_output(&mut self, pending: &mut Pending, first: usize, pass: Option<&BooleanBuffer>) -> Result<Output> {
-        let mut out = Output::new(self.unpaired);
+    fn outer_output(&mut self, pending: &mut ProbeChunk, first: usize, pass: Option<&BooleanBuffer>) -> Result<JoinOutput> {
+        let mut out = JoinOutput::new(self.unpaired);
         let (left, right) = self.sides.split_at_mut(1);
         let (own_side, other_side) = if pending.port == 0 { (&mut left[0], &mut right[0]) } else { (&mut right[0], &mut left[0]) };
         let mut k = 0;
@@ -325,7 +325,7 @@ impl HashJoin {
                         let old = *count;
                         *count = old.checked_add(weight).ok_or_else(overflow)?;
                         if (old > 0) != (*count > 0) {
-                            out.turned(other, *count > 0, other_weight)?;
+                            out.match_changed(other, *count > 0, other_weight)?;
                         }
                     }
                 }
@@ -364,14 +364,14 @@ impl HashJoin {
     }
 
     /// A cursor for probing the other side with these rows.
-    fn cursor(&mut self, port: usize, chunk: &Chunk, slots: &[u32]) -> Result<Cursor> {
+    fn cursor(&mut self, port: usize, chunk: &Chunk, slots: &[u32]) -> Result<ProbeCursor> {
         let mut is_ordered = false;
         for slot in slots.iter().take(if self.sides[port].band.is_some() { usize::MAX } else { 0 }) {
             is_ordered |= self.sides[1 - port].note_probe(*slot, self.keys.record(*slot))?;
         }
-        let Some(band) = self.sides[port].band.as_ref().filter(|_| is_ordered) else { return Ok(Cursor::default()) };
+        let Some(band) = self.sides[port].band.as_ref().filter(|_| is_ordered) else { return Ok(ProbeCursor::default()) };
         let (intervals, is_complete) = band.intervals(chunk.batch().columns(), true)?;
-        Ok(if is_complete { Cursor::new(intervals) } else { Cursor::default() })
+        Ok(if is_complete { ProbeCursor::new(intervals) } else { ProbeCursor::default() })
     }
 
     /// Recomputes the match counts of loaded rows from the two sides.
@@ -416,26 +416,26 @@ impl HashJoin {
 impl HashJoin {
     /// Starts joining a chunk whose keys are resident.
     fn begin(&mut self, port: usize, chunk: Chunk, slots: Vec<u32>, cx: &mut OpContext) -> Result<()> {
-        self.known.learn(&slots);
+        self.known.mark_resident(&slots);
         let mut numbers = Vec::new();
         self.sides[port].insert(&mut self.keys, chunk.batch().columns(), chunk.weights(), &slots, false, &mut numbers)?;
         self.note_added(port, chunk.batch(), &slots, &numbers, cx)?;
         self.skew.note_input(slots.len());
         let cursor = self.cursor(port, &chunk, &slots)?;
-        self.pending = Some(Pending { port, chunk, slots, numbers, cursor, partial: 0 });
+        self.pending = Some(ProbeChunk { port, chunk, slots, numbers, cursor, partial: 0 });
         Ok(())
     }
 
     /// The next step once all input is joined.
-    fn rest(&mut self, cx: &mut OpContext) -> Result<Step> {
+    fn rest(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
         match self.phase {
-            Phase::Start => {
-                self.phase = Phase::Loading;
-                return Ok(Step::Need(self.first_rows()));
+            JoinPhase::Start => {
+                self.phase = JoinPhase::Loading;
+                return Ok(OperatorStep::Need(self.first_rows()));
             }
-            Phase::Loading => self.started()?,
-            Phase::Input => return Ok(Step::Done),
-            Phase::Checkpoint => {
+            JoinPhase::Loading => self.started()?,
+            JoinPhase::Input => return Ok(OperatorStep::Done),
+            JoinPhase::Checkpoint => {
                 for side in &mut self.sides {
                     cx.writes.extend(side.checkpoint()?);
                 }
@@ -443,8 +443,8 @@ impl HashJoin {
                 self.keys.compact(|record| record[HEADS] != 0);
             }
         }
-        self.phase = Phase::Input;
-        Ok(Step::Done)
+        self.phase = JoinPhase::Input;
+        Ok(OperatorStep::Done)
     }
 }
 
@@ -466,16 +466,16 @@ impl Operator for HashJoin {
         Ok(())
     }
 
-    fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
+    fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
         loop {
             if let Some(chunk) = self.padded.pop_front() {
-                return Ok(Step::Emit(chunk));
+                return Ok(OperatorStep::Emit(chunk));
             }
             if let Some(mut pending) = self.pending.take() {
                 while pending.cursor.row < pending.slots.len() {
                     if let Some(chunk) = self.advance(&mut pending, cx)? {
                         self.pending = Some(pending);
-                        return Ok(Step::Emit(chunk));
+                        return Ok(OperatorStep::Emit(chunk));
                     }
                 }
                 let cancelled = pending.numbers.iter().zip(&pending.slots).filter(|(number, _)| **number == NIL);
@@ -489,9 +489,9 @@ impl Operator for HashJoin {
                 continue;
             }
             if self.waiting.is_due() {
-                let requests = self.ask()?;
+                let requests = self.request_state()?;
                 if !requests.is_empty() {
-                    return Ok(Step::Need(requests));
+                    return Ok(OperatorStep::Need(requests));
                 }
                 continue;
             }
@@ -500,7 +500,7 @@ impl Operator for HashJoin {
     }
 
     fn supply(&mut self, rows: StateRows, cx: &mut OpContext) -> Result<()> {
-        self.is_part |= self.phase == Phase::Loading && !self.is_whole && !rows.last;
+        self.is_partly_resident |= self.phase == JoinPhase::Loading && !self.is_fully_resident && !rows.last;
         self.load(&rows, cx)
     }
 
@@ -508,7 +508,7 @@ impl Operator for HashJoin {
         self.waiting.close();
         self.skew.close_epoch();
         if barrier.is_checkpoint() {
-            self.phase = Phase::Checkpoint;
+            self.phase = JoinPhase::Checkpoint;
         }
         Ok(())
     }
@@ -533,7 +533,7 @@ impl Operator for HashJoin {
     }
 
     fn memory_bytes(&self) -> usize {
-        let sides: usize = self.sides.iter().map(Side::memory_bytes).sum();
+        let sides: usize = self.sides.iter().map(JoinSideState::memory_bytes).sum();
         self.keys.memory_bytes() + sides + self.known.memory_bytes() + self.waiting.memory_bytes()
     }
 }

@@ -1,7 +1,7 @@
 //! Enumerates candidate pairs with equal join keys in bounded batches, and evaluates the residual predicate on them.
 
-use super::band::Interval;
-use super::side::Side;
+use super::band::BandInterval;
+use super::side::JoinSideState;
 use crate::state::column::NIL;
 use crate::state::keys::KeyTable;
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// A resumable position among probe rows and their candidates.
 #[derive(Debug, Default)]
-pub struct Cursor {
+pub struct ProbeCursor {
     /// The current probe row.
     pub row: usize,
     /// Its next candidate, once it was begun.
@@ -22,17 +22,17 @@ pub struct Cursor {
     /// Its remaining candidates, if they come from the band index.
     queued: Vec<u32>,
     /// The interval of each probe row; empty unless the band index is used.
-    intervals: Vec<Interval>,
+    intervals: Vec<BandInterval>,
 }
 
-impl Cursor {
+impl ProbeCursor {
     /// At the first of rows with these intervals.
-    pub fn new(intervals: Vec<Interval>) -> Self {
-        Cursor { intervals, ..Cursor::default() }
+    pub fn new(intervals: Vec<BandInterval>) -> Self {
+        ProbeCursor { intervals, ..ProbeCursor::default() }
     }
 
     /// Returns the head of the row chain to scan, or queues the band index's candidates instead.
-    fn begin(&mut self, slot: u32, keys: &KeyTable, other: &Side) -> u32 {
+    fn begin(&mut self, slot: u32, keys: &KeyTable, other: &JoinSideState) -> u32 {
         match (self.intervals.get(self.row), &other.band) {
             (Some(interval), Some(band)) if band.has(slot) => {
                 band.candidates(slot, *interval, &mut self.queued);
@@ -45,16 +45,16 @@ impl Cursor {
 
 /// A batch of pairs; `own[k]` is the position of the walked row, `other[k]` the number of the candidate.
 #[derive(Debug, Default)]
-pub struct Pairs {
+pub struct CandidatePairs {
     #[allow(missing_docs)]
     pub own: Vec<u32>,
     #[allow(missing_docs)]
     pub other: Vec<u32>,
 }
 
-impl Pairs {
+impl CandidatePairs {
     /// Collects up to `limit` pairs from the cursor on, and ends after `rows` rows at the latest. All rows before the cursor's are then complete.
-    pub fn collect(&mut self, cursor: &mut Cursor, slots: &[u32], keys: &KeyTable, other: &Side, limit: usize, rows: usize) {
+    pub fn collect(&mut self, cursor: &mut ProbeCursor, slots: &[u32], keys: &KeyTable, other: &JoinSideState, limit: usize, rows: usize) {
         self.own.clear();
         self.other.clear();
         let end = slots.len().min(cursor.row + rows);
@@ -83,7 +83,7 @@ impl Pairs {
 }
 
 /// The non-equality part of the join condition, compiled over only the columns that it reads.
-pub struct Residual {
+pub struct ResidualPredicate {
     expr: CompiledExpr,
     /// For error records.
     pub text: String,
@@ -92,13 +92,13 @@ pub struct Residual {
     schema: SchemaRef,
 }
 
-impl Residual {
+impl ResidualPredicate {
     /// The condition over left columns followed by right columns.
     pub fn new(expr: &Expr, left: &Schema, right: &Schema) -> Result<Self> {
         let both = Schema::new(left.fields().iter().chain(right.fields()).cloned().collect::<Vec<_>>());
         let (compiled, columns) = CompiledExpr::compile_narrow(&expr.bytes, &both)?;
         let fields = columns.iter().map(|c| both.field(*c).clone().with_nullable(true)).collect::<Vec<_>>();
-        Ok(Residual { expr: compiled, text: expr.text.clone(), columns, schema: Arc::new(Schema::new(fields)) })
+        Ok(ResidualPredicate { expr: compiled, text: expr.text.clone(), columns, schema: Arc::new(Schema::new(fields)) })
     }
 
     /// Which pairs pass; `columns` are those that it reads. Also returns the batch, for error records.

@@ -3,11 +3,11 @@
 //! A retractable side (and one whose rows may repeat) also has an index by the hash of the whole row, so that a retraction finds its row and equal
 //! rows are one row with a weight. An append-only side with a stream key needs none: rows are only added.
 
-use super::band::Band;
+use super::band::BandIndex;
 use crate::state::arena::RowArena;
 use crate::state::column::NIL;
 use crate::state::hash;
-use crate::state::index::{Found, HashIndex};
+use crate::state::index::{HashIndex, ProbeResult};
 use crate::state::keys::KeyTable;
 use crate::state::write::StateTable;
 use crate::time::expiry::ExpiryRule;
@@ -18,24 +18,24 @@ use eddyline_protocol::plan::JoinSide;
 use eddyline_types::{Error, Result};
 
 /// The resident rows of one join input.
-pub struct Side {
+pub struct JoinSideState {
     table: StateTable,
     key_columns: Vec<usize>,
     pub rows: RowArena,
     /// The next row with the same join key.
     pub next: Vec<u32>,
-    unique: Option<Unique>,
+    unique: Option<WholeRowIndex>,
     /// For each row, the sum of the weights of the rows that it matches; only where unmatched rows are padded.
     pub matched: Option<Vec<i64>>,
     /// The interval index of large keys, if the condition compares the sides.
-    pub band: Option<Band>,
+    pub band: Option<BandIndex>,
     /// Bit offset of this side's half of the `HEADS` word: 0 or 32.
     shift: u32,
 }
 
 /// An index by whole-row hash, with back links for removal.
 #[derive(Default)]
-struct Unique {
+struct WholeRowIndex {
     index: HashIndex,
     hashes: Vec<u32>,
     previous: Vec<u32>,
@@ -48,16 +48,16 @@ pub const HEADS: usize = 1;
 /// The next word: how many rows each side has.
 pub const COUNTS: usize = 2;
 
-impl Side {
+impl JoinSideState {
     /// An empty side; `padded`: its unmatched rows are output. `port` is 0 for left, 1 for right.
     pub fn new(side: &JoinSide, table: TableDesc, padded: bool, port: usize) -> Result<Self> {
         let appends = side.append_only && !side.stream_key.is_empty();
-        Ok(Side {
+        Ok(JoinSideState {
             rows: RowArena::new(&side.schema)?,
             table: StateTable::new(table)?,
             key_columns: side.keys.clone(),
             next: Vec::new(),
-            unique: if appends { None } else { Some(Unique::default()) },
+            unique: if appends { None } else { Some(WholeRowIndex::default()) },
             matched: padded.then(Vec::new),
             band: None,
             shift: port as u32 * 32,
@@ -150,7 +150,14 @@ impl Side {
         result
     }
 
-    fn merge(&mut self, unique: &mut Unique, keys: &mut KeyTable, columns: &[ArrayRef], slots: &[u32], numbers: &mut [u32]) -> Result<()> {
+    fn merge(
+        &mut self,
+        unique: &mut WholeRowIndex,
+        keys: &mut KeyTable,
+        columns: &[ArrayRef],
+        slots: &[u32],
+        numbers: &mut [u32],
+    ) -> Result<()> {
         let size = self.rows.capacity();
         unique.hashes.resize(size, 0);
         unique.previous.resize(size, NIL);
@@ -163,7 +170,7 @@ impl Side {
             let hash = (hashes[i] >> 32) as u32;
             let (new, slot) = (*number, slots[i]);
             match unique.index.find(hash, |old| self.rows.equal(old, new)) {
-                Found::Vacant(at) => {
+                ProbeResult::Vacant(at) => {
                     unique.index.occupy(at, hash, new);
                     unique.hashes[new as usize] = hash;
                     unique.slot[new as usize] = slot;
@@ -180,7 +187,7 @@ impl Side {
                         matched[new as usize] = 0;
                     }
                 }
-                Found::Number(old) => {
+                ProbeResult::Number(old) => {
                     let weight =
                         self.rows.weight(old).checked_add(self.rows.weight(new)).ok_or_else(|| Error::internal("weight overflow"))?;
                     self.rows.forget(new);
@@ -198,7 +205,7 @@ impl Side {
         Ok(())
     }
 
-    fn unlink(&mut self, unique: &mut Unique, keys: &mut KeyTable, row: u32) {
+    fn unlink(&mut self, unique: &mut WholeRowIndex, keys: &mut KeyTable, row: u32) {
         let (previous, next) = (unique.previous[row as usize], self.next[row as usize]);
         keys.record_mut(unique.slot[row as usize])[COUNTS] -= 1 << self.shift;
         self.band.iter_mut().for_each(|band| band.remove(row));
@@ -227,12 +234,12 @@ impl Side {
             }
         }
         self.rows.keep(&rows)?;
-        self.band.iter_mut().for_each(Band::clear);
+        self.band.iter_mut().for_each(BandIndex::clear);
         if let Some(matched) = &mut self.matched {
             *matched = rows.iter().map(|row| matched[*row as usize]).collect();
         }
         if let Some(unique) = &mut self.unique {
-            let mut other = Unique { slot: slots, previous: vec![NIL; rows.len()], ..Unique::default() };
+            let mut other = WholeRowIndex { slot: slots, previous: vec![NIL; rows.len()], ..WholeRowIndex::default() };
             other.hashes = rows.iter().map(|row| unique.hashes[*row as usize]).collect();
             other.index.reserve(rows.len());
             for (row, next) in next.iter().enumerate() {
@@ -295,7 +302,7 @@ impl Side {
         let unique = self.unique.as_ref().map_or(0, |u| {
             u.index.memory_bytes() + (u.hashes.capacity() + u.previous.capacity() + u.slot.capacity()) * 4 + u.scratch.capacity() * 8
         });
-        self.band.as_ref().map_or(0, Band::memory_bytes)
+        self.band.as_ref().map_or(0, BandIndex::memory_bytes)
             + self.rows.memory_bytes()
             + self.next.capacity() * 4
             + unique

@@ -6,7 +6,7 @@
 use crate::{OpContext, row_errors};
 use arrow::array::RecordBatch;
 use eddyline_protocol::ErrorRecord;
-use eddyline_protocol::report::SKEW;
+use eddyline_protocol::error_record::SKEW;
 use eddyline_types::{Error, Result, SqlState};
 
 /// Rows of a key at which it is first reported.
@@ -19,7 +19,7 @@ const OUTPUT_ROW_BYTES: u64 = 32;
 
 /// Tracks key sizes and the fan-out of the current epoch.
 #[derive(Default)]
-pub struct Skew {
+pub struct SkewDetector {
     /// The sizes last reported: of a key, and of an epoch's output.
     reported: [u64; 2],
     /// Counted per epoch.
@@ -28,10 +28,10 @@ pub struct Skew {
 }
 
 /// A row and the columns of its key.
-pub type KeyOf<'a> = (&'a RecordBatch, usize, &'a [usize]);
+pub type JoinKeyRef<'a> = (&'a RecordBatch, usize, &'a [usize]);
 
-impl Skew {
-    fn report(&mut self, which: usize, (rows, bytes): (u64, u64), (batch, row, columns): KeyOf<'_>, cx: &mut OpContext) -> Result<()> {
+impl SkewDetector {
+    fn report(&mut self, which: usize, (rows, bytes): (u64, u64), (batch, row, columns): JoinKeyRef<'_>, cx: &mut OpContext) -> Result<()> {
         let is_fatal = cx.exceeded_memory_limit.is_some_and(|limit| bytes > limit / 8);
         if !is_fatal && rows < 4 * self.reported[which] {
             return Ok(());
@@ -49,7 +49,7 @@ impl Skew {
     }
 
     /// Notes that a key has `rows` rows, of `row_bytes` each.
-    pub fn note_key(&mut self, rows: u64, row_bytes: impl FnOnce() -> usize, key: KeyOf<'_>, cx: &mut OpContext) -> Result<()> {
+    pub fn note_key(&mut self, rows: u64, row_bytes: impl FnOnce() -> usize, key: JoinKeyRef<'_>, cx: &mut OpContext) -> Result<()> {
         if rows < KEY_ROWS { Ok(()) } else { self.report(0, (rows, rows * row_bytes() as u64), key, cx) }
     }
 
@@ -58,7 +58,7 @@ impl Skew {
     }
 
     /// Notes output rows, of which the last came from this key.
-    pub fn note_output(&mut self, rows: usize, key: KeyOf<'_>, cx: &mut OpContext) -> Result<()> {
+    pub fn note_output(&mut self, rows: usize, key: JoinKeyRef<'_>, cx: &mut OpContext) -> Result<()> {
         self.output_rows += rows as u64;
         if self.output_rows < OUTPUT_ROWS.max(FANOUT * self.input_rows) {
             return Ok(());

@@ -2,7 +2,7 @@
 //!
 //! A backfill emits in key order, so each vnode was streamed up to the greatest key seen. The epoch's changes are then undone.
 
-use crate::state::net::Net;
+use crate::state::consolidation::ConsolidatedChunk;
 use crate::state::write::StateTable;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Int32Array, RecordBatch, UInt32Array};
 use arrow::compute::{filter_record_batch, take_record_batch};
@@ -23,7 +23,7 @@ pub struct StreamedTable {
     unsaved: BTreeSet<u16>,
     changes: Vec<Chunk>,
     /// The consolidated changes, while the barrier is processed.
-    net: Option<Net>,
+    net: Option<ConsolidatedChunk>,
 }
 
 fn vnode_of(key: &[u8]) -> u16 {
@@ -65,7 +65,7 @@ impl StreamedTable {
 
     /// The rows that the epoch has retracted. To be called before [`StreamedTable::unchanged`].
     pub fn retracted(&mut self) -> Result<RecordBatch> {
-        let net = self.net.insert(Net::of(&self.keys, &self.keys.desc.schema, std::mem::take(&mut self.changes))?);
+        let net = self.net.insert(ConsolidatedChunk::of(&self.keys, &self.keys.desc.schema, std::mem::take(&mut self.changes))?);
         let rows = UInt32Array::from_iter_values(net.order.iter().filter(|left| left.weight < 0).map(|left| left.row));
         Ok(take_record_batch(net.rows.batch(), &rows)?)
     }

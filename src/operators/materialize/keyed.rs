@@ -3,9 +3,9 @@
 //! Chunks are forwarded at once and buffered until the barrier. They are then consolidated, and each key gets a new row, a tombstone or
 //! no write. Several rows for one key mean a planner bug and fail the job. No stored state is read.
 
-use crate::state::net::{Left, Net};
+use crate::state::consolidation::{ConsolidatedChunk, ConsolidatedRow};
 use crate::state::write::StateTable;
-use crate::{OpContext, Operator, StateRows, Step};
+use crate::{OpContext, Operator, OperatorStep, StateRows};
 use arrow::array::{Array, BinaryArray, BooleanArray, UInt32Array};
 use arrow::compute;
 use eddyline_protocol::TableWrite;
@@ -16,7 +16,7 @@ use eddyline_types::{Chunk, Error, Result};
 const CONSOLIDATE_ROWS: usize = 1 << 20;
 
 /// Materializes a stream with a unique key.
-pub struct Keyed {
+pub struct KeyedMaterializer {
     table: StateTable,
     pending: Option<Chunk>,
     epoch: Vec<Chunk>,
@@ -24,15 +24,15 @@ pub struct Keyed {
     limit: usize,
 }
 
-impl Keyed {
+impl KeyedMaterializer {
     /// A writer of the given table.
     pub fn new(desc: TableDesc) -> Result<Self> {
-        Ok(Keyed { table: StateTable::new(desc)?, pending: None, epoch: Vec::new(), epoch_rows: 0, limit: CONSOLIDATE_ROWS })
+        Ok(KeyedMaterializer { table: StateTable::new(desc)?, pending: None, epoch: Vec::new(), epoch_rows: 0, limit: CONSOLIDATE_ROWS })
     }
 
-    fn net(&mut self) -> Result<Net> {
+    fn net(&mut self) -> Result<ConsolidatedChunk> {
         self.epoch_rows = 0;
-        Net::of(&self.table, &self.table.desc.schema, std::mem::take(&mut self.epoch))
+        ConsolidatedChunk::of(&self.table, &self.table.desc.schema, std::mem::take(&mut self.epoch))
     }
 
     fn consolidate(&mut self) -> Result<()> {
@@ -52,10 +52,10 @@ impl Keyed {
         if self.epoch.is_empty() {
             return Ok(None);
         }
-        let Net { rows, keys, order } = self.net()?;
+        let ConsolidatedChunk { rows, keys, order } = self.net()?;
         let mut picks: Vec<u32> = Vec::with_capacity(order.len());
         let mut deleted: Vec<bool> = Vec::with_capacity(order.len());
-        for Left { row, weight, repeats: same } in order {
+        for ConsolidatedRow { row, weight, repeats: same } in order {
             let put = weight > 0;
             if put && (weight > 1 || same && deleted.last() == Some(&false)) {
                 return Err(self.not_unique(&rows, row));
@@ -89,7 +89,7 @@ impl Keyed {
     }
 }
 
-impl Operator for Keyed {
+impl Operator for KeyedMaterializer {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
         self.epoch_rows += chunk.num_rows();
         self.epoch.push(chunk.clone());
@@ -100,10 +100,10 @@ impl Operator for Keyed {
         Ok(())
     }
 
-    fn step(&mut self, _cx: &mut OpContext) -> Result<Step> {
+    fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
         Ok(match self.pending.take() {
-            Some(chunk) if !chunk.is_empty() => Step::Emit(chunk),
-            Some(_) | None => Step::Done,
+            Some(chunk) if !chunk.is_empty() => OperatorStep::Emit(chunk),
+            Some(_) | None => OperatorStep::Done,
         })
     }
 

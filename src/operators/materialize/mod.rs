@@ -7,7 +7,7 @@ pub mod multiset;
 pub mod overwrite;
 mod partial;
 
-pub use keyed::Keyed;
-pub use multiset::Multiset;
-pub use overwrite::Overwrite;
+pub use keyed::KeyedMaterializer;
+pub use multiset::MultisetMaterializer;
+pub use overwrite::OverwriteMaterializer;
 pub use partial::PartialRows;

@@ -5,7 +5,7 @@
 use crate::state::arena::split_weights;
 use crate::state::keys::KeyTable;
 use crate::state::write::StateTable;
-use crate::{OpContext, Operator, StateRequest, StateRows, Step};
+use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{ArrayRef, Int64Array};
 use arrow::datatypes::DataType;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
@@ -24,7 +24,7 @@ const PERSISTED: u64 = 2;
 const USED: u64 = 4;
 
 /// Materializes a stream that may have duplicate rows.
-pub struct Multiset {
+pub struct MultisetMaterializer {
     table: StateTable,
     rows: KeyTable,
     dirty: Vec<u32>,
@@ -33,13 +33,13 @@ pub struct Multiset {
     loaded: bool,
 }
 
-impl Multiset {
+impl MultisetMaterializer {
     /// A writer of the given table, whose last column is the multiplicity.
     pub fn new(desc: TableDesc) -> Result<Self> {
         let fields = desc.schema.fields();
         let types: Vec<DataType> = fields[..fields.len().saturating_sub(1)].iter().map(|f| f.data_type().clone()).collect();
         let rows = KeyTable::new(&types, 2)?;
-        Ok(Multiset { table: StateTable::new(desc)?, rows, dirty: Vec::new(), slots: Vec::new(), pending: None, loaded: false })
+        Ok(MultisetMaterializer { table: StateTable::new(desc)?, rows, dirty: Vec::new(), slots: Vec::new(), pending: None, loaded: false })
     }
 
     fn add(&mut self, columns: &[ArrayRef], count: usize, weight: impl Fn(usize) -> i64, load: bool) -> Result<()> {
@@ -84,20 +84,20 @@ impl Multiset {
     }
 }
 
-impl Operator for Multiset {
+impl Operator for MultisetMaterializer {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
         self.add(chunk.batch().columns(), chunk.num_rows(), |i| chunk.weight(i), false)?;
         self.pending = Some(chunk);
         Ok(())
     }
 
-    fn step(&mut self, _cx: &mut OpContext) -> Result<Step> {
+    fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
         if !std::mem::replace(&mut self.loaded, true) {
-            return Ok(Step::Need(vec![StateRequest::Load(self.table.desc.id)]));
+            return Ok(OperatorStep::Need(vec![StateRequest::Load(self.table.desc.id)]));
         }
         Ok(match self.pending.take() {
-            Some(chunk) if !chunk.is_empty() => Step::Emit(chunk),
-            Some(_) | None => Step::Done,
+            Some(chunk) if !chunk.is_empty() => OperatorStep::Emit(chunk),
+            Some(_) | None => OperatorStep::Done,
         })
     }
 

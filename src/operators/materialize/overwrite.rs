@@ -8,10 +8,10 @@
 use super::PartialRows;
 use crate::state::arena::RowArena;
 use crate::state::column::NIL;
+use crate::state::eviction::EvictionOrder;
 use crate::state::keys::KeyTable;
-use crate::state::recent::Recent;
 use crate::state::write::{StateTable, sorted};
-use crate::{OpContext, Operator, StateRequest, StateRows, Step};
+use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::datatypes::DataType;
 use eddyline_protocol::connector::action;
@@ -31,7 +31,7 @@ const OUTPUT_ROWS: usize = 4096;
 const FIRST_ROWS: usize = 1 << 16;
 
 /// The progress of a TRUNCATE.
-enum Truncation {
+enum TruncatePhase {
     /// The rows that are not in memory are read, after this table key.
     Reading(Option<Vec<u8>>),
     /// Rows still to delete.
@@ -39,7 +39,7 @@ enum Truncation {
 }
 
 /// Materializes a base table with upsert semantics.
-pub struct Overwrite {
+pub struct OverwriteMaterializer {
     table: StateTable,
     keys: KeyTable,
     rows: RowArena,
@@ -48,7 +48,7 @@ pub struct Overwrite {
     input: Option<Chunk>,
     /// The remainder of the input chunk, starting at a TRUNCATE.
     rest: Option<Chunk>,
-    truncation: Option<Truncation>,
+    truncation: Option<TruncatePhase>,
     partial: Option<PartialRows>,
     output: VecDeque<Chunk>,
     /// Keys that lost their row in this epoch.
@@ -59,11 +59,11 @@ pub struct Overwrite {
     loaded: bool,
 }
 
-impl Overwrite {
+impl OverwriteMaterializer {
     /// A writer of the given table.
     pub fn new(desc: TableDesc) -> Result<Self> {
         let key_columns = desc.key_columns();
-        Ok(Overwrite {
+        Ok(OverwriteMaterializer {
             keys: Self::key_table(&desc, &key_columns)?,
             rows: RowArena::new(&desc.schema)?,
             table: StateTable::new(desc)?,
@@ -82,7 +82,7 @@ impl Overwrite {
 
     /// Enables the completion of partial rows.
     pub fn completing(self, partial: Option<PartialRows>) -> Self {
-        Overwrite { partial, ..self }
+        OverwriteMaterializer { partial, ..self }
     }
 
     /// Makes the rows up to the first TRUNCATE the input.
@@ -91,7 +91,7 @@ impl Overwrite {
         (self.input, self.rest) = match weights.iter().position(|weight| *weight == action::TRUNCATE) {
             None => (Some(chunk), None),
             Some(0) => {
-                self.truncation = Some(Truncation::Reading(None));
+                self.truncation = Some(TruncatePhase::Reading(None));
                 (None, Some(chunk.slice(1, chunk.num_rows() - 1)).filter(|rest| !rest.is_empty()))
             }
             Some(at) => (Some(chunk.slice(0, at)), Some(chunk.slice(at, chunk.num_rows() - at))),
@@ -99,22 +99,22 @@ impl Overwrite {
     }
 
     /// Does the next piece of a TRUNCATE.
-    fn truncate(&mut self, truncation: Truncation) -> Result<Option<StateRequest>> {
+    fn truncate(&mut self, truncation: TruncatePhase) -> Result<Option<StateRequest>> {
         match truncation {
-            Truncation::Reading(position) if !self.resident => {
-                self.truncation = Some(Truncation::Reading(position.clone()));
+            TruncatePhase::Reading(position) if !self.resident => {
+                self.truncation = Some(TruncatePhase::Reading(position.clone()));
                 return Ok(Some(StateRequest::Read { table: self.table.desc.id, position, limit: FIRST_ROWS }));
             }
-            Truncation::Reading(_) => {
+            TruncatePhase::Reading(_) => {
                 let records = self.keys.words().chunks_exact(self.keys.stride());
-                self.truncation = Some(Truncation::Deleting(records.filter(|r| has_row(r)).map(|r| r[ROW] as u32 - 1).collect()));
+                self.truncation = Some(TruncatePhase::Deleting(records.filter(|r| has_row(r)).map(|r| r[ROW] as u32 - 1).collect()));
             }
-            Truncation::Deleting(left) if left.is_empty() => {}
-            Truncation::Deleting(mut left) => {
+            TruncatePhase::Deleting(left) if left.is_empty() => {}
+            TruncatePhase::Deleting(mut left) => {
                 let rows = left.split_off(left.len().saturating_sub(OUTPUT_ROWS));
                 let batch = self.table.batch(self.rows.gather_all(&rows)?, rows.len())?;
                 self.apply(&Chunk::new(batch, vec![action::DELETE; rows.len()].into())?)?;
-                self.truncation = Some(Truncation::Deleting(left));
+                self.truncation = Some(TruncatePhase::Deleting(left));
             }
         }
         Ok(None)
@@ -123,7 +123,7 @@ impl Overwrite {
     /// Loads a page for a TRUNCATE. Resident keys are skipped, because their state is newer.
     fn load_unknown(&mut self, page: StateRows) -> Result<()> {
         let last_key = page.keys.as_ref().and_then(|keys| keys.iter().next_back().flatten());
-        self.truncation = Some(Truncation::Reading(last_key.map(<[u8]>::to_vec)));
+        self.truncation = Some(TruncatePhase::Reading(last_key.map(<[u8]>::to_vec)));
         self.resident = page.last;
         let slots = self.slots(page.rows.columns(), page.rows.num_rows())?;
         let unknown: Vec<bool> = slots.iter().map(|slot| self.keys.record_mut(*slot)[STATE] & KNOWN == 0).collect();
@@ -164,7 +164,7 @@ impl Overwrite {
     }
 
     /// Requests the rows of a chunk's non-resident keys.
-    fn ask(&mut self, chunk: &Chunk) -> Result<Option<StateRequest>> {
+    fn request_state(&mut self, chunk: &Chunk) -> Result<Option<StateRequest>> {
         if self.resident {
             return Ok(None);
         }
@@ -269,36 +269,36 @@ fn has_row(record: &[u64]) -> bool {
     record[ROW] != 0 && record[ROW] != u64::MAX
 }
 
-impl Operator for Overwrite {
+impl Operator for OverwriteMaterializer {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
         // A weight of more than 1 is the same row several times: one upsert.
         self.accept(chunk);
         Ok(())
     }
 
-    fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
+    fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
         if !std::mem::replace(&mut self.loaded, true) {
-            return Ok(Step::Need(vec![StateRequest::Read { table: self.table.desc.id, position: None, limit: FIRST_ROWS }]));
+            return Ok(OperatorStep::Need(vec![StateRequest::Read { table: self.table.desc.id, position: None, limit: FIRST_ROWS }]));
         }
         loop {
             if let Some(chunk) = self.output.pop_front() {
-                return Ok(Step::Emit(chunk));
+                return Ok(OperatorStep::Emit(chunk));
             }
             if let Some(chunk) = self.input.take() {
-                if let Some(request) = self.ask(&chunk)? {
+                if let Some(request) = self.request_state(&chunk)? {
                     self.input = Some(chunk);
-                    return Ok(Step::Need(vec![request]));
+                    return Ok(OperatorStep::Need(vec![request]));
                 }
                 let chunk = self.completed(chunk, cx)?;
                 self.apply(&chunk)?;
             } else if let Some(truncation) = self.truncation.take() {
                 if let Some(request) = self.truncate(truncation)? {
-                    return Ok(Step::Need(vec![request]));
+                    return Ok(OperatorStep::Need(vec![request]));
                 }
             } else if let Some(rest) = self.rest.take() {
                 self.accept(rest);
             } else {
-                return Ok(Step::Done);
+                return Ok(OperatorStep::Done);
             }
         }
     }
@@ -325,7 +325,7 @@ impl Operator for Overwrite {
         }
         let room = (self.keys.len() as f64 * bytes as f64 / held as f64) as usize;
         let stride = self.keys.stride();
-        let mut recent = Recent::new(self.keys.words().chunks_exact(stride).filter(|r| has_row(r)).map(|r| r[STATE] >> 1), room);
+        let mut recent = EvictionOrder::new(self.keys.words().chunks_exact(stride).filter(|r| has_row(r)).map(|r| r[STATE] >> 1), room);
         self.keys.retain(|record| has_row(record) && recent.keeps(record[STATE] >> 1));
         let mut kept = Vec::with_capacity(self.keys.len());
         for record in self.keys.words_mut().chunks_exact_mut(stride) {

@@ -1,12 +1,12 @@
 //! Partial rows: change events that leave out large values which did not change. They are completed from the row that they replace.
 
-use crate::linear::Project;
-use crate::{OpContext, Operator, Step, row_errors};
+use crate::linear::ProjectOperator;
+use crate::{OpContext, Operator, OperatorStep, row_errors};
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::compute::interleave;
 use eddyline_protocol::connector::action;
-use eddyline_protocol::report::MAX_RECORDS_PER_EPOCH;
-use eddyline_protocol::{ErrorRecord, FragmentGraph, Head, NodeKind, TableDesc};
+use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
+use eddyline_protocol::{ErrorRecord, FragmentGraph, FragmentHead, OperatorKind, TableDesc};
 use eddyline_types::{Chunk, Error, Result, SqlState};
 use std::collections::HashMap;
 
@@ -15,22 +15,22 @@ pub struct PartialRows {
     /// Stored columns, in the order of the bits of [`action::keeping`].
     keepable: Vec<usize>,
     /// Computes generated columns again, from the stored columns that the connector reads.
-    generated: Option<(Vec<usize>, Project)>,
+    generated: Option<(Vec<usize>, ProjectOperator)>,
 }
 
 impl PartialRows {
     /// `None`: the table has no connector that changes rows.
     pub fn of(graph: &FragmentGraph, table: &TableDesc) -> Result<Option<Self>> {
         let source = graph.fragments.iter().find_map(|fragment| match &fragment.head {
-            Head::Source { spec, .. } if !spec.key.is_empty() => Some((fragment, spec)),
-            Head::Capture(capture) => Some((fragment, &capture.spec)),
+            FragmentHead::Source { spec, .. } if !spec.key.is_empty() => Some((fragment, spec)),
+            FragmentHead::Cdc(capture) => Some((fragment, &capture.spec)),
             _ => None,
         });
         let Some((fragment, spec)) = source else { return Ok(None) };
         let read = spec.columns.iter().map(|column| table.schema.index_of(&column.name)).collect::<std::result::Result<Vec<_>, _>>()?;
         let keepable = spec.keepable_columns().map(|(at, _)| read[at]).collect();
         let project = fragment.chain.iter().find_map(|node| match &node.kind {
-            NodeKind::Project { exprs } => Some(Project::new(exprs, &fragment.head_schema, node.schema.clone())),
+            OperatorKind::Project { exprs } => Some(ProjectOperator::new(exprs, &fragment.head_schema, node.schema.clone())),
             _ => None,
         });
         Ok(Some(PartialRows { keepable, generated: project.transpose()?.map(|project| (read, project)) }))
@@ -86,7 +86,7 @@ impl PartialRows {
         let Some((read, project)) = self.generated.as_mut().filter(|_| !whole.is_empty()) else { return Ok(whole) };
         project.push(0, whole.project(read)?, cx)?;
         match project.step(cx)? {
-            Step::Emit(computed) => Ok(computed),
+            OperatorStep::Emit(computed) => Ok(computed),
             other => Err(Error::internal(format!("a projection answered {other:?}"))),
         }
     }

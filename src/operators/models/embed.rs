@@ -3,17 +3,17 @@
 //! A vector is stored by the digest of its text while any row has that text. So a retraction takes back what was emitted, even if the
 //! endpoint would answer differently now, and only a text that no row had before the epoch costs a request.
 
-use super::embedding_queue::{Digest, EmbeddingQueue};
+use super::embedding_queue::{EmbeddingQueue, TextDigest};
 use super::{emit, numbers};
 use crate::state::write::StateTable;
-use crate::{OpContext, Operator, StateRequest, StateRows, Step, row_errors};
+use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_errors};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, RecordBatch, UInt32Array};
 use arrow::compute::take_arrays;
 use arrow::datatypes::{Int64Type, SchemaRef};
 use eddyline_expr::RowError;
 use eddyline_protocol::plan::EmbedNode;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
-use eddyline_types::vector::{self, Vectors};
+use eddyline_types::vector::{self, VectorColumn};
 use eddyline_types::{Chunk, Error, Result, TableId};
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -21,12 +21,12 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// Limit on texts held in memory while awaiting the endpoint. The others are read back from their table.
-const MAX_ASKED: usize = 2048;
-const MAX_ASKED_BYTES: usize = 16 << 20;
+const MAX_REQUESTED_TEXTS: usize = 2048;
+const MAX_REQUESTED_BYTES: usize = 16 << 20;
 
 /// A text in the epoch that is being closed.
 #[derive(Default)]
-struct Content {
+struct TextState {
     /// How many rows have it.
     rows: i64,
     is_answered: bool,
@@ -41,7 +41,7 @@ struct Content {
 
 /// What the closing of an epoch does next.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum EmbedPhase {
     ReadContents,
     ReadAnswered,
     ReadBacklog,
@@ -49,7 +49,7 @@ enum Phase {
 }
 
 /// Appends the embedding of a text column, computed asynchronously.
-pub struct Embed {
+pub struct EmbedOperator {
     text: usize,
     contents: StateTable,
     waiting: StateTable,
@@ -59,12 +59,12 @@ pub struct Embed {
     input: Vec<Chunk>,
     epoch: i64,
     /// The digest of each input row; `None` for NULL and the empty text.
-    digests: Vec<Option<Digest>>,
-    touched: BTreeMap<Digest, Content>,
-    phase: Phase,
+    digests: Vec<Option<TextDigest>>,
+    touched: BTreeMap<TextDigest, TextState>,
+    phase: EmbedPhase,
     /// Texts in flight, with their sizes.
-    asked: HashMap<Digest, usize>,
-    asked_bytes: usize,
+    requested: HashMap<TextDigest, usize>,
+    requested_bytes: usize,
     /// The position of the running backlog scan.
     backlog: Option<Bound<Vec<u8>>>,
     /// A text exceeded the in-flight limit since that scan began.
@@ -72,15 +72,15 @@ pub struct Embed {
     output: VecDeque<Chunk>,
 }
 
-fn digest_at(rows: &RecordBatch, row: usize) -> Result<Digest> {
+fn digest_at(rows: &RecordBatch, row: usize) -> Result<TextDigest> {
     rows.column(0).as_binary::<i32>().value(row).try_into().map_err(|_| Error::corruption("the digest of a text is damaged"))
 }
 
-fn digest_column<'a>(digests: impl Iterator<Item = &'a Digest>) -> ArrayRef {
+fn digest_column<'a>(digests: impl Iterator<Item = &'a TextDigest>) -> ArrayRef {
     Arc::new(BinaryArray::from_iter_values(digests))
 }
 
-impl Embed {
+impl EmbedOperator {
     /// An operator with the given input and output schemas.
     pub fn new(
         node: &EmbedNode,
@@ -88,7 +88,7 @@ impl Embed {
         tables: &dyn Fn(TableId) -> Result<TableDesc>,
         queue: Arc<EmbeddingQueue>,
     ) -> Result<Self> {
-        Ok(Embed {
+        Ok(EmbedOperator {
             text: node.text,
             contents: StateTable::new(tables(node.contents)?)?,
             waiting: StateTable::new(tables(node.waiting)?)?,
@@ -98,9 +98,9 @@ impl Embed {
             epoch: 0,
             digests: Vec::new(),
             touched: BTreeMap::new(),
-            phase: Phase::Done,
-            asked: HashMap::new(),
-            asked_bytes: 0,
+            phase: EmbedPhase::Done,
+            requested: HashMap::new(),
+            requested_bytes: 0,
             backlog: None,
             needs_pass: true,
             output: VecDeque::new(),
@@ -110,26 +110,26 @@ impl Embed {
     fn reads_backlog(&self) -> bool {
         self.queue.is_open()
             && (self.backlog.is_some() || self.needs_pass)
-            && self.asked.len() < MAX_ASKED / 2
-            && self.asked_bytes < MAX_ASKED_BYTES / 2
+            && self.requested.len() < MAX_REQUESTED_TEXTS / 2
+            && self.requested_bytes < MAX_REQUESTED_BYTES / 2
     }
 
-    fn ask<'t>(&mut self, texts: impl IntoIterator<Item = (Digest, &'t str)>) {
+    fn request_embeddings<'t>(&mut self, texts: impl IntoIterator<Item = (TextDigest, &'t str)>) {
         let mut new = Vec::new();
         let is_open = self.queue.is_open();
         for (digest, text) in texts {
-            if self.asked.contains_key(&digest) {
+            if self.requested.contains_key(&digest) {
                 continue;
             }
-            if !is_open || self.asked.len() >= MAX_ASKED || self.asked_bytes >= MAX_ASKED_BYTES {
+            if !is_open || self.requested.len() >= MAX_REQUESTED_TEXTS || self.requested_bytes >= MAX_REQUESTED_BYTES {
                 self.needs_pass = true;
                 break;
             }
-            self.asked.insert(digest, text.len());
-            self.asked_bytes += text.len();
+            self.requested.insert(digest, text.len());
+            self.requested_bytes += text.len();
             new.push((digest, text.to_owned()));
         }
-        self.queue.ask(new);
+        self.queue.request_embeddings(new);
     }
 
     /// Merges the epoch's changes and responses into the stored state of their texts.
@@ -139,13 +139,13 @@ impl Embed {
             content.rows += stored.column(1).as_primitive::<Int64Type>().value(row);
             content.is_answered = stored.column(2).as_boolean().value(row);
             content.has_waiting = !content.is_answered;
-            content.vector = Vectors::new(stored.column(3)).get(row).map(<[f32]>::to_vec);
+            content.vector = VectorColumn::new(stored.column(3)).get(row).map(<[f32]>::to_vec);
         }
         for content in self.touched.values_mut().filter(|content| content.answer.is_some() && !content.is_answered) {
             (content.is_answered, content.is_changed) = (true, true);
             content.vector = content.answer.as_ref().and_then(|answer| answer.as_ref().ok()).cloned();
         }
-        let (digests, changed): (Vec<&Digest>, Vec<&Content>) = self.touched.iter().filter(|(_, content)| content.is_changed).unzip();
+        let (digests, changed): (Vec<&TextDigest>, Vec<&TextState>) = self.touched.iter().filter(|(_, content)| content.is_changed).unzip();
         let columns = vec![
             digest_column(digests.into_iter()),
             numbers(changed.iter().map(|content| content.rows)),
@@ -162,8 +162,8 @@ impl Embed {
         let vectors = vector::column(digests.iter().map(|digest| self.touched.get(digest.as_ref()?)?.vector.as_ref()));
         let weights = (0..input.num_rows()).map(|row| input.weight(row)).collect();
         emit(&mut self.output, &self.schemas[1], [input.batch().columns(), &[vectors]].concat(), weights)?;
-        let waits = |digest: &Digest| self.touched.get(digest).is_some_and(|content| !content.is_answered && content.rows != 0);
-        let waiting: Vec<(Digest, usize)> =
+        let waits = |digest: &TextDigest| self.touched.get(digest).is_some_and(|content| !content.is_answered && content.rows != 0);
+        let waiting: Vec<(TextDigest, usize)> =
             digests.iter().zip(0..).filter_map(|(digest, row)| Some((digest.filter(waits)?, row))).collect();
         let mut columns = vec![
             digest_column(waiting.iter().map(|(digest, _)| digest)),
@@ -174,7 +174,7 @@ impl Embed {
         columns.extend(take_arrays(input.batch().columns(), &waiting.iter().map(|(_, row)| *row as u32).collect::<UInt32Array>(), None)?);
         cx.writes.extend(self.waiting.write(columns, &vec![false; waiting.len()])?);
         let texts = input.column(self.text).as_string::<i32>();
-        self.ask(waiting.into_iter().map(|(digest, row)| (digest, texts.value(row))));
+        self.request_embeddings(waiting.into_iter().map(|(digest, row)| (digest, texts.value(row))));
         Ok(())
     }
 
@@ -199,7 +199,7 @@ impl Embed {
         emit(&mut self.output, &self.schemas[1], columns, changes.iter().map(|change| change.1).collect())
     }
 
-    fn ask_backlog(&mut self, page: &StateRows) -> Result<()> {
+    fn request_backlog(&mut self, page: &StateRows) -> Result<()> {
         let last = page.keys.as_ref().and_then(|keys| keys.iter().flatten().next_back());
         self.backlog = last.filter(|_| !page.last).map(|key| Bound::Excluded(key.to_vec()));
         let (texts, mut open) = (page.rows.column(EmbedNode::WAITING_COLUMNS + self.text).as_string::<i32>(), Vec::new());
@@ -209,44 +209,44 @@ impl Embed {
             let is_settled = self.touched.get(&digest).is_some_and(|content| content.is_answered || content.rows == 0);
             open.extend((!is_settled).then(|| (digest, texts.value(row))));
         }
-        self.ask(open);
+        self.request_embeddings(open);
         Ok(())
     }
 
     fn next_request(&mut self) -> Result<Option<StateRequest>> {
         let keys = |table: &StateTable, digests: ArrayRef| table.codec.encode(std::slice::from_ref(&digests), digests.len());
-        if self.phase == Phase::ReadContents {
-            self.phase = Phase::ReadAnswered;
+        if self.phase == EmbedPhase::ReadContents {
+            self.phase = EmbedPhase::ReadAnswered;
             return Ok(Some(StateRequest::Get {
                 table: self.contents.desc.id,
                 keys: keys(&self.contents, digest_column(self.touched.keys()))?,
             }));
         }
-        if self.phase == Phase::ReadAnswered {
-            self.phase = Phase::ReadBacklog;
+        if self.phase == EmbedPhase::ReadAnswered {
+            self.phase = EmbedPhase::ReadBacklog;
             let settled = self.touched.iter().filter(|(_, content)| content.has_waiting && (content.is_answered || content.rows == 0));
             let prefixes = keys(&self.waiting, digest_column(settled.map(|(digest, _)| digest)))?;
             return Ok(Some(StateRequest::Prefixes { table: self.waiting.desc.id, prefixes }));
         }
-        if std::mem::replace(&mut self.phase, Phase::Done) == Phase::Done || !self.reads_backlog() {
+        if std::mem::replace(&mut self.phase, EmbedPhase::Done) == EmbedPhase::Done || !self.reads_backlog() {
             self.touched.clear();
             return Ok(None);
         }
         // A pass that begins now does not see the changes of this epoch.
         self.needs_pass &= self.backlog.is_some() || self.touched.iter().any(|(digest, content)| self.is_left_out(digest, content));
         let range = (self.backlog.take().unwrap_or(Bound::Unbounded), Bound::Unbounded);
-        Ok(Some(StateRequest::Range { table: self.waiting.desc.id, range, limit: MAX_ASKED / 2, reverse: false }))
+        Ok(Some(StateRequest::Range { table: self.waiting.desc.id, range, limit: MAX_REQUESTED_TEXTS / 2, reverse: false }))
     }
 
-    fn is_left_out(&self, digest: &Digest, content: &Content) -> bool {
-        !content.is_answered && content.rows != 0 && !self.asked.contains_key(digest)
+    fn is_left_out(&self, digest: &TextDigest, content: &TextState) -> bool {
+        !content.is_answered && content.rows != 0 && !self.requested.contains_key(digest)
     }
 }
 
-impl Operator for Embed {
+impl Operator for EmbedOperator {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
         for (row, text) in chunk.column(self.text).as_string::<i32>().iter().enumerate() {
-            let digest: Option<Digest> = text.filter(|text| !text.is_empty()).map(|text| Sha256::digest(text).into());
+            let digest: Option<TextDigest> = text.filter(|text| !text.is_empty()).map(|text| Sha256::digest(text).into());
             digest.iter().for_each(|digest| self.touched.entry(*digest).or_default().rows += chunk.weight(row));
             self.digests.push(digest);
         }
@@ -254,19 +254,19 @@ impl Operator for Embed {
         Ok(())
     }
 
-    fn step(&mut self, _cx: &mut OpContext) -> Result<Step> {
+    fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
         Ok(match self.output.pop_front() {
-            Some(chunk) => Step::Emit(chunk),
-            None if !self.input.is_empty() && self.phase == Phase::Done => Step::Done,
-            None => self.next_request()?.map_or(Step::Done, |request| Step::Need(vec![request])),
+            Some(chunk) => OperatorStep::Emit(chunk),
+            None if !self.input.is_empty() && self.phase == EmbedPhase::Done => OperatorStep::Done,
+            None => self.next_request()?.map_or(OperatorStep::Done, |request| OperatorStep::Need(vec![request])),
         })
     }
 
     fn supply(&mut self, stored: StateRows, cx: &mut OpContext) -> Result<()> {
         match self.phase {
-            Phase::ReadAnswered => self.update_contents(&stored.rows, cx).and_then(|()| self.pass_input(cx)),
-            Phase::ReadBacklog => self.release(&stored.rows, cx),
-            Phase::ReadContents | Phase::Done => self.ask_backlog(&stored),
+            EmbedPhase::ReadAnswered => self.update_contents(&stored.rows, cx).and_then(|()| self.pass_input(cx)),
+            EmbedPhase::ReadBacklog => self.release(&stored.rows, cx),
+            EmbedPhase::ReadContents | EmbedPhase::Done => self.request_backlog(&stored),
         }
     }
 
@@ -276,24 +276,24 @@ impl Operator for Embed {
         }
         self.touched.values_mut().for_each(|content| content.is_changed = content.rows != 0);
         for (digest, answer) in self.queue.take_answers() {
-            self.asked_bytes -= self.asked.remove(&digest).unwrap_or(0);
+            self.requested_bytes -= self.requested.remove(&digest).unwrap_or(0);
             self.touched.entry(digest).or_default().answer = Some(answer);
             cx.is_changed = true;
         }
         self.epoch = barrier.epoch.0 as i64;
-        self.phase = if self.input.is_empty() && self.touched.is_empty() { Phase::ReadBacklog } else { Phase::ReadContents };
+        self.phase = if self.input.is_empty() && self.touched.is_empty() { EmbedPhase::ReadBacklog } else { EmbedPhase::ReadContents };
         Ok(())
     }
 
-    fn wake_at(&self) -> Option<u64> {
+    fn next_timer(&self) -> Option<u64> {
         (self.reads_backlog() || self.queue.has_answers()).then_some(0)
     }
 
     fn state_rows(&self) -> usize {
-        self.asked.len()
+        self.requested.len()
     }
 
     fn memory_bytes(&self) -> usize {
-        self.asked_bytes + self.input.iter().map(Chunk::size_bytes).sum::<usize>()
+        self.requested_bytes + self.input.iter().map(Chunk::size_bytes).sum::<usize>()
     }
 }

@@ -1,4 +1,4 @@
-//! The queue between an [`super::embed::Embed`] operator and the task that calls the endpoint.
+//! The queue between an [`super::embed::EmbedOperator`] operator and the task that calls the endpoint.
 
 use eddyline_types::Result;
 use std::collections::VecDeque;
@@ -6,23 +6,23 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 /// The SHA-256 of a text.
-pub type Digest = [u8; 32];
+pub type TextDigest = [u8; 32];
 
 /// Pending embedding requests and their responses.
 #[derive(Debug, Default)]
-pub struct EmbeddingQueue(Mutex<Shared>);
+pub struct EmbeddingQueue(Mutex<EmbeddingQueueState>);
 
 #[derive(Debug, Default)]
-struct Shared {
-    wanted: VecDeque<(Digest, String)>,
-    answers: Vec<(Digest, Result<Vec<f32>>)>,
+struct EmbeddingQueueState {
+    wanted: VecDeque<(TextDigest, String)>,
+    answers: Vec<(TextDigest, Result<Vec<f32>>)>,
     outage: Option<String>,
     is_open: bool,
     waker: Option<Waker>,
 }
 
 impl EmbeddingQueue {
-    fn shared(&self) -> MutexGuard<'_, Shared> {
+    fn shared(&self) -> MutexGuard<'_, EmbeddingQueueState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -35,14 +35,14 @@ impl EmbeddingQueue {
         self.shared().is_open
     }
 
-    pub(super) fn ask(&self, texts: Vec<(Digest, String)>) {
+    pub(super) fn request_embeddings(&self, texts: Vec<(TextDigest, String)>) {
         let mut shared = self.shared();
         shared.wanted.extend(texts);
         let is_empty = shared.wanted.is_empty();
         shared.waker.take_if(|_| !is_empty).into_iter().for_each(Waker::wake);
     }
 
-    pub(super) fn take_answers(&self) -> Vec<(Digest, Result<Vec<f32>>)> {
+    pub(super) fn take_answers(&self) -> Vec<(TextDigest, Result<Vec<f32>>)> {
         std::mem::take(&mut self.shared().answers)
     }
 
@@ -51,7 +51,7 @@ impl EmbeddingQueue {
     }
 
     /// Takes up to `count` texts, once there is one. Each must be answered.
-    pub fn poll_texts(&self, count: usize, cx: &mut Context<'_>) -> Poll<Vec<(Digest, String)>> {
+    pub fn poll_texts(&self, count: usize, cx: &mut Context<'_>) -> Poll<Vec<(TextDigest, String)>> {
         let mut shared = self.shared();
         match shared.wanted.len().min(count) {
             0 => {
@@ -63,7 +63,7 @@ impl EmbeddingQueue {
     }
 
     /// Delivers vectors or permanent errors. The operator applies them at the next barrier.
-    pub fn answer(&self, answers: impl IntoIterator<Item = (Digest, Result<Vec<f32>>)>) {
+    pub fn answer(&self, answers: impl IntoIterator<Item = (TextDigest, Result<Vec<f32>>)>) {
         self.shared().answers.extend(answers);
     }
 

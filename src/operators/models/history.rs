@@ -3,9 +3,9 @@
 //! All changes of an epoch get one time, taken when its barrier arrives. That is after they were made and before a query can see them.
 
 use super::{OUTPUT_ROWS, emit};
-use crate::state::net::{Left, Net};
+use crate::state::consolidation::{ConsolidatedChunk, ConsolidatedRow};
 use crate::state::write::StateTable;
-use crate::{OpContext, Operator, StateRequest, StateRows, Step, row_errors};
+use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_errors};
 use arrow::array::{ArrayRef, AsArray, BinaryArray, TimestampMicrosecondArray, UInt32Array};
 use arrow::compute::take_arrays;
 use arrow::datatypes::{SchemaRef, TimestampMicrosecondType};
@@ -17,7 +17,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 /// Turns a change stream into row versions with validity periods.
-pub struct History {
+pub struct HistoryOperator {
     key: Vec<usize>,
     state: StateTable,
     /// Gives input rows the keys of the state.
@@ -25,7 +25,7 @@ pub struct History {
     schema: SchemaRef,
     input: Vec<Chunk>,
     /// The changes of the epoch that is being closed.
-    closing: Option<Net>,
+    closing: Option<ConsolidatedChunk>,
     /// The range of those changes whose state is being read.
     piece: std::ops::Range<usize>,
     /// The time of the last epoch, in microseconds.
@@ -37,11 +37,11 @@ fn times(values: impl IntoIterator<Item = Option<i64>>) -> ArrayRef {
     Arc::new(TimestampMicrosecondArray::from_iter(values).with_timezone("UTC"))
 }
 
-impl History {
+impl HistoryOperator {
     /// An operator over rows of schema `input`.
     pub fn new(node: &HistoryNode, input: &SchemaRef, output: &SchemaRef, state: TableDesc) -> Result<Self> {
         let key = node.key.iter().copied().map(KeyColumn::ascending).collect();
-        Ok(History {
+        Ok(HistoryOperator {
             key: node.key.clone(),
             identities: StateTable::new(TableDesc { schema: row_errors::nullable(input), key, ..state.clone() })?,
             state: StateTable::new(state)?,
@@ -55,32 +55,34 @@ impl History {
     }
 }
 
-impl Operator for History {
+impl Operator for HistoryOperator {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
         self.input.push(chunk);
         Ok(())
     }
 
-    fn step(&mut self, _cx: &mut OpContext) -> Result<Step> {
+    fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
         if let Some(chunk) = self.output.pop_front() {
-            return Ok(Step::Emit(chunk));
+            return Ok(OperatorStep::Emit(chunk));
         }
         self.closing.take_if(|net| net.order.len() == self.piece.end);
-        let Some(Net { keys, order, .. }) = &self.closing else { return Ok(Step::Done) };
+        let Some(ConsolidatedChunk { keys, order, .. }) = &self.closing else { return Ok(OperatorStep::Done) };
         // Both versions of a key stay in one piece.
         let end = (self.piece.end + OUTPUT_ROWS..order.len()).find(|at| !order[*at].repeats).unwrap_or(order.len());
         self.piece = self.piece.end..end;
         let replaced = order[self.piece.clone()].iter().filter(|left| left.weight < 0).map(|left| keys.value(left.row as usize));
-        Ok(Step::Need(vec![StateRequest::Get { table: self.state.desc.id, keys: BinaryArray::from_iter_values(replaced) }]))
+        Ok(OperatorStep::Need(vec![StateRequest::Get { table: self.state.desc.id, keys: BinaryArray::from_iter_values(replaced) }]))
     }
 
     fn supply(&mut self, stored: StateRows, cx: &mut OpContext) -> Result<()> {
-        let Some(Net { rows, keys, order }) = &self.closing else { return Err(Error::internal("state that was not asked for")) };
+        let Some(ConsolidatedChunk { rows, keys, order }) = &self.closing else {
+            return Err(Error::internal("state that was not asked for"));
+        };
         let starts = stored.rows.column(self.key.len()).as_primitive::<TimestampMicrosecondType>().values();
         let starts: HashMap<&[u8], i64> = stored.keys.iter().flatten().flatten().zip(starts.iter().copied()).collect();
         // Each has its row, its weight and its period.
         let (mut versions, mut changed) = (Vec::new(), Vec::new());
-        for Left { row, weight, .. } in order[self.piece.clone()].iter().copied() {
+        for ConsolidatedRow { row, weight, .. } in order[self.piece.clone()].iter().copied() {
             let start = starts.get(keys.value(row as usize)).copied();
             // The clock may have been set back across a restart.
             let now = start.map_or(self.now, |start| self.now.max(start + 1));
@@ -105,7 +107,7 @@ impl Operator for History {
         if !self.input.is_empty() {
             // Not the epoch, which is ahead of the clock after a restart.
             self.now = (cx.now_micros as i64).max(self.now + 1);
-            self.closing = Some(Net::of(&self.identities, &self.identities.desc.schema, std::mem::take(&mut self.input))?);
+            self.closing = Some(ConsolidatedChunk::of(&self.identities, &self.identities.desc.schema, std::mem::take(&mut self.input))?);
             self.piece = 0..0;
         }
         Ok(())

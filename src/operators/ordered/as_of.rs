@@ -2,7 +2,7 @@
 //!
 //! A changed right row affects only the left rows between it and the next right row.
 
-use super::rows::{Change, Partitions};
+use super::rows::{PartitionChange, SortedPartitions};
 use crate::state::column::NIL;
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::datatypes::DataType;
@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Finds the closest right row for each left row of a partition.
-pub struct Matcher {
+pub struct AsOfMatcher {
     node: AsOfNode,
     /// `true` in key encoding.
     left: Vec<u8>,
@@ -29,20 +29,20 @@ pub struct MatchedRows {
 }
 
 /// One partition as it is now.
-struct Sides<'a> {
-    matcher: &'a Matcher,
-    partitions: &'a Partitions,
+struct AsOfPartition<'a> {
+    matcher: &'a AsOfMatcher,
+    partitions: &'a SortedPartitions,
     /// Where the side starts in a row's key.
     prefix: usize,
     right: &'a [u32],
     left: &'a [u32],
 }
 
-impl<'a> Sides<'a> {
-    fn of(matcher: &'a Matcher, partitions: &'a Partitions, slot: u32, prefix: usize) -> Self {
-        let (list, sides) = (partitions.list(slot), Sides { matcher, partitions, prefix, right: &[], left: &[] });
+impl<'a> AsOfPartition<'a> {
+    fn of(matcher: &'a AsOfMatcher, partitions: &'a SortedPartitions, slot: u32, prefix: usize) -> Self {
+        let (list, sides) = (partitions.list(slot), AsOfPartition { matcher, partitions, prefix, right: &[], left: &[] });
         let (right, left) = list.split_at(list.partition_point(|row| !sides.is_left(*row)));
-        Sides { right, left, ..sides }
+        AsOfPartition { right, left, ..sides }
     }
 
     fn is_left(&self, row: u32) -> bool {
@@ -68,7 +68,7 @@ impl<'a> Sides<'a> {
     }
 
     /// Each left row that a change can affect, with its weight and its match before the change.
-    fn affected(&self, change: &Change) -> Vec<(u32, i64, u32)> {
+    fn affected(&self, change: &PartitionChange) -> Vec<(u32, i64, u32)> {
         let (mut spans, mut rows) = (Vec::new(), Vec::new());
         for (row, _) in self.partitions.deltas(change) {
             if self.is_left(row) { rows.push(row) } else { spans.push(self.span(row)) }
@@ -91,22 +91,22 @@ impl<'a> Sides<'a> {
     }
 }
 
-impl Matcher {
+impl AsOfMatcher {
     /// For the rows of a node.
     pub fn new(node: &AsOfNode) -> Result<Self> {
         let left: ArrayRef = Arc::new(BooleanArray::from(vec![true]));
         let left = KeyCodec::new(vec![KeyField::ascending(DataType::Boolean)])?.encode(&[left], 1)?;
-        Ok(Matcher { node: node.clone(), left: left.value(0).to_vec() })
+        Ok(AsOfMatcher { node: node.clone(), left: left.value(0).to_vec() })
     }
 
     /// Applies changes and returns what they do to the output.
-    pub fn apply(&self, partitions: &mut Partitions, changes: &[Change]) -> Result<MatchedRows> {
+    pub fn apply(&self, partitions: &mut SortedPartitions, changes: &[PartitionChange]) -> Result<MatchedRows> {
         let prefixes = partitions.prefix_lengths(&changes.iter().map(|change| change.slot).collect::<Vec<_>>())?;
         let mut deltas: Vec<(u32, i64, u32)> = Vec::new();
         for (change, prefix) in changes.iter().zip(prefixes) {
-            let affected = Sides::of(self, partitions, change.slot, prefix).affected(change);
+            let affected = AsOfPartition::of(self, partitions, change.slot, prefix).affected(change);
             partitions.apply(change)?;
-            let sides = Sides::of(self, partitions, change.slot, prefix);
+            let sides = AsOfPartition::of(self, partitions, change.slot, prefix);
             for (row, old_weight, old_match) in affected {
                 match (partitions.weight(row), sides.closest(row)) {
                     (weight, closest) if closest == old_match => deltas.push((row, weight - old_weight, closest)),

@@ -1,7 +1,7 @@
 //! Aggregates without an incremental form: computed from all rows of the groups that an epoch touches.
 
-use super::rows::Partitions;
-use crate::same::not_distinct;
+use super::rows::SortedPartitions;
+use crate::equality::not_distinct;
 use crate::state::write::StateTable;
 use crate::{OpContext, row_errors};
 use arrow::array::{Array, ArrayRef, BooleanArray, new_null_array};
@@ -15,18 +15,18 @@ use eddyline_types::{Result, TableId};
 use std::sync::Arc;
 
 /// The value of each call: arrays of one row.
-type Values = Vec<ArrayRef>;
+type GroupResults = Vec<ArrayRef>;
 
 /// The calls and their last emitted results.
-pub struct Groups {
+pub struct GroupAggregates {
     calls: Vec<(CompiledAggregate, String)>,
     /// By slot; `None`: not computed since the start.
-    last: Vec<Option<Values>>,
-    global: Option<Global>,
+    last: Vec<Option<GroupResults>>,
+    global: Option<GlobalGroup>,
 }
 
 /// A global aggregate always has one row. Whether it was emitted must survive a restart.
-struct Global {
+struct GlobalGroup {
     table: StateTable,
     emitted: bool,
     persisted: bool,
@@ -34,16 +34,16 @@ struct Global {
 
 /// The slots and values of changed groups.
 #[derive(Default)]
-pub struct Deltas {
+pub struct GroupDeltas {
     /// The group of each row.
     pub slots: Vec<u32>,
     /// The signed weight of each row.
     pub weights: Vec<i64>,
-    values: Vec<Values>,
+    values: Vec<GroupResults>,
 }
 
-impl Deltas {
-    fn push(&mut self, slot: u32, weight: i64, values: Values) {
+impl GroupDeltas {
+    fn push(&mut self, slot: u32, weight: i64, values: GroupResults) {
         self.slots.push(slot);
         self.weights.push(weight);
         self.values.push(values);
@@ -60,15 +60,15 @@ impl Deltas {
     }
 }
 
-impl Groups {
+impl GroupAggregates {
     /// Compiles the calls of a node over its input.
     pub fn new(node: &GroupAggNode, input: &Schema, tables: &dyn Fn(TableId) -> Result<TableDesc>) -> Result<Self> {
         let calls = node.calls.iter().map(|f| Ok((CompiledAggregate::compile(&f.bytes, input)?, f.text.clone())));
         let global = match node.global {
-            Some(table) => Some(Global { table: StateTable::new(tables(table)?)?, emitted: false, persisted: false }),
+            Some(table) => Some(GlobalGroup { table: StateTable::new(tables(table)?)?, emitted: false, persisted: false }),
             None => None,
         };
-        Ok(Groups { calls: calls.collect::<Result<_>>()?, last: Vec::new(), global })
+        Ok(GroupAggregates { calls: calls.collect::<Result<_>>()?, last: Vec::new(), global })
     }
 
     /// The table that records whether the global row was emitted.
@@ -84,23 +84,23 @@ impl Groups {
     }
 
     /// Whether the global row must be emitted even without input.
-    pub fn is_owed(&self) -> bool {
+    pub fn needs_initial_row(&self) -> bool {
         self.global.as_ref().is_some_and(|g| !g.emitted)
     }
 
     /// Drops cached results after slots were renumbered.
-    pub fn renumbered(&mut self) {
+    pub fn invalidate_cache(&mut self) {
         self.last = Vec::new();
     }
 
-    fn exists(&self, partitions: &Partitions, slot: u32) -> bool {
+    fn exists(&self, partitions: &SortedPartitions, slot: u32) -> bool {
         match &self.global {
             Some(global) => global.emitted,
             None => !partitions.list(slot).is_empty(),
         }
     }
 
-    fn values(&self, partitions: &Partitions, slot: u32, mut cx: Option<&mut OpContext>) -> Result<Values> {
+    fn values(&self, partitions: &SortedPartitions, slot: u32, mut cx: Option<&mut OpContext>) -> Result<GroupResults> {
         let mut rows = Vec::new();
         for row in partitions.list(slot) {
             rows.extend(std::iter::repeat_n(*row, partitions.weight(*row).max(0) as usize));
@@ -121,7 +121,7 @@ impl Groups {
     }
 
     /// The group's result before the epoch. Call this before applying the epoch's change.
-    pub fn before(&mut self, partitions: &Partitions, slot: u32) -> Result<Option<Values>> {
+    pub fn before(&mut self, partitions: &SortedPartitions, slot: u32) -> Result<Option<GroupResults>> {
         if !self.exists(partitions, slot) {
             return Ok(None);
         }
@@ -134,10 +134,10 @@ impl Groups {
     /// Recomputes the group's result and records the difference.
     pub fn after(
         &mut self,
-        partitions: &Partitions,
+        partitions: &SortedPartitions,
         slot: u32,
-        before: Option<Values>,
-        out: &mut Deltas,
+        before: Option<GroupResults>,
+        out: &mut GroupDeltas,
         cx: &mut OpContext,
     ) -> Result<()> {
         if let Some(global) = &mut self.global {

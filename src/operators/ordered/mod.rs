@@ -13,14 +13,14 @@ mod top;
 mod window;
 
 use crate::time::expiry::ExpiryRule;
-use crate::{OpContext, Operator, StateRequest, StateRows, Step, row_errors};
+use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_errors};
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::SchemaRef;
-use eddyline_protocol::plan::{AsOfNode, GroupAggNode, Rank, TopNode, WindowNode};
+use eddyline_protocol::plan::{AsOfNode, GroupAggNode, RankFunction, TopNNode, WindowNode};
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
 use eddyline_types::{Chunk, Error, Result, TableId};
-use rows::{Change, Partitions};
+use rows::{PartitionChange, SortedPartitions};
 use std::collections::VecDeque;
 
 /// Rows processed per step, if partitions are small.
@@ -28,26 +28,26 @@ const STEP_ROWS: usize = 8192;
 /// Rows of an output chunk.
 const OUTPUT_ROWS: usize = 4096;
 
-enum Shape {
-    Top(TopNode),
-    Window(window::Functions),
-    Groups(group::Groups),
-    AsOf(as_of::Matcher),
+enum PartitionFunction {
+    Top(TopNNode),
+    Window(window::WindowCalls),
+    Groups(group::GroupAggregates),
+    AsOf(as_of::AsOfMatcher),
 }
 
-impl Shape {
+impl PartitionFunction {
     /// Drops cached per-partition state after partitions were renumbered or lost rows.
-    fn renumbered(&mut self) {
+    fn invalidate_cache(&mut self) {
         match self {
-            Shape::Groups(groups) => groups.renumbered(),
-            Shape::Window(functions) => functions.renumbered(),
-            Shape::Top(_) | Shape::AsOf(_) => {}
+            PartitionFunction::Groups(groups) => groups.invalidate_cache(),
+            PartitionFunction::Window(functions) => functions.invalidate_cache(),
+            PartitionFunction::Top(_) | PartitionFunction::AsOf(_) => {}
         }
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum OrderedPhase {
     Start,
     Loading,
     Input,
@@ -62,38 +62,42 @@ enum Phase {
 }
 
 /// Maintains a function over sorted partitions.
-pub struct Ordered {
-    partitions: Partitions,
-    shape: Shape,
+pub struct OrderedOperator {
+    partitions: SortedPartitions,
+    shape: PartitionFunction,
     schema: SchemaRef,
     epoch: Vec<Chunk>,
-    changes: Vec<Change>,
+    changes: Vec<PartitionChange>,
     output: VecDeque<Chunk>,
-    phase: Phase,
+    phase: OrderedPhase,
     /// The initial load did not cover the table.
-    is_part: bool,
+    is_partly_resident: bool,
 }
 
-impl Ordered {
-    fn new(partitions: Partitions, shape: Shape, output: &SchemaRef) -> Self {
+impl OrderedOperator {
+    fn new(partitions: SortedPartitions, shape: PartitionFunction, output: &SchemaRef) -> Self {
         let schema = row_errors::nullable(output);
         let (epoch, changes, output) = Default::default();
-        Ordered { partitions, shape, schema, epoch, changes, output, phase: Phase::Start, is_part: false }
+        OrderedOperator { partitions, shape, schema, epoch, changes, output, phase: OrderedPhase::Start, is_partly_resident: false }
     }
 
     /// The first rows of every partition.
-    pub fn top(node: &TopNode, input: &SchemaRef, output: &SchemaRef, desc: TableDesc) -> Result<Self> {
-        Ok(Self::new(Partitions::new(&node.rows, input, desc)?, Shape::Top(node.clone()), output))
+    pub fn top(node: &TopNNode, input: &SchemaRef, output: &SchemaRef, desc: TableDesc) -> Result<Self> {
+        Ok(Self::new(SortedPartitions::new(&node.rows, input, desc)?, PartitionFunction::Top(node.clone()), output))
     }
 
     /// Window functions.
     pub fn window(node: &WindowNode, input: &SchemaRef, output: &SchemaRef, desc: TableDesc) -> Result<Self> {
-        Ok(Self::new(Partitions::new(&node.rows, input, desc)?, Shape::Window(window::Functions::new(node, input)?), output))
+        Ok(Self::new(
+            SortedPartitions::new(&node.rows, input, desc)?,
+            PartitionFunction::Window(window::WindowCalls::new(node, input)?),
+            output,
+        ))
     }
 
     /// ASOF JOIN.
     pub fn as_of(node: &AsOfNode, input: &SchemaRef, output: &SchemaRef, desc: TableDesc) -> Result<Self> {
-        Ok(Self::new(Partitions::new(&node.rows, input, desc)?, Shape::AsOf(as_of::Matcher::new(node)?), output))
+        Ok(Self::new(SortedPartitions::new(&node.rows, input, desc)?, PartitionFunction::AsOf(as_of::AsOfMatcher::new(node)?), output))
     }
 
     /// Aggregates of groups.
@@ -103,16 +107,16 @@ impl Ordered {
         output: &SchemaRef,
         tables: &dyn Fn(TableId) -> Result<TableDesc>,
     ) -> Result<Self> {
-        let partitions = Partitions::new(&node.rows, input, tables(node.rows.state)?)?;
-        Ok(Self::new(partitions, Shape::Groups(group::Groups::new(node, input, tables)?), output))
+        let partitions = SortedPartitions::new(&node.rows, input, tables(node.rows.state)?)?;
+        Ok(Self::new(partitions, PartitionFunction::Groups(group::GroupAggregates::new(node, input, tables)?), output))
     }
 
     /// Applies one step's share of the changes, starting at `next`, and queues the output.
     fn advance(&mut self, mut next: usize, cx: &mut OpContext) -> Result<usize> {
         let partitions = &mut self.partitions;
         match &mut self.shape {
-            Shape::Top(node) => {
-                let mut deltas = top::Deltas::default();
+            PartitionFunction::Top(node) => {
+                let mut deltas = top::TopNDeltas::default();
                 while next < self.changes.len() && deltas.rows.len() < STEP_ROWS {
                     let change = &self.changes[next];
                     let (before, _) = top::first_rows(partitions, change.slot, node);
@@ -127,29 +131,29 @@ impl Ordered {
                 let ranks: ArrayRef = std::sync::Arc::new(Int64Array::from(deltas.ranks));
                 self.emit(&deltas.rows, &deltas.weights, &[ranks])?;
             }
-            Shape::Window(functions) => {
-                let (mut before, mut after) = (window::Rows::default(), window::Rows::default());
+            PartitionFunction::Window(functions) => {
+                let (mut before, mut after) = (window::WindowRows::default(), window::WindowRows::default());
                 while next < self.changes.len() && before.len() + after.len() < STEP_ROWS {
                     let change = &self.changes[next];
                     let (reach, state) = functions.prepare(partitions, change)?;
-                    let part = functions.around(partitions, change, reach)?;
+                    let part = functions.affected_range(partitions, change, reach)?;
                     before.add(partitions, functions, change.slot, part, &state)?;
                     partitions.apply(change)?;
-                    after.add(partitions, functions, change.slot, functions.around(partitions, change, reach)?, &state)?;
+                    after.add(partitions, functions, change.slot, functions.affected_range(partitions, change, reach)?, &state)?;
                     next += 1;
                 }
                 let deltas = functions.difference(partitions, &before, &after, cx)?;
                 let weights: Vec<i64> = (0..deltas.rows.len()).map(|i| if i < deltas.gone { -1 } else { 1 }).collect();
                 self.emit(&deltas.rows, &weights, &deltas.values)?;
             }
-            Shape::AsOf(matcher) => {
+            PartitionFunction::AsOf(matcher) => {
                 let changes = &self.changes[next..self.changes.len().min(next + OUTPUT_ROWS)];
                 next += changes.len();
                 let deltas = matcher.apply(partitions, changes)?;
                 self.emit(&deltas.rows, &deltas.weights, &deltas.values)?;
             }
-            Shape::Groups(groups) => {
-                let mut deltas = group::Deltas::default();
+            PartitionFunction::Groups(groups) => {
+                let mut deltas = group::GroupDeltas::default();
                 while next < self.changes.len() && deltas.slots.len() < OUTPUT_ROWS {
                     let change = &self.changes[next];
                     let before = groups.before(partitions, change.slot)?;
@@ -181,61 +185,61 @@ impl Ordered {
     }
 }
 
-impl Operator for Ordered {
+impl Operator for OrderedOperator {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
         self.epoch.push(chunk);
         Ok(())
     }
 
-    fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
+    fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
         loop {
             if let Some(chunk) = self.output.pop_front() {
-                return Ok(Step::Emit(chunk));
+                return Ok(OperatorStep::Emit(chunk));
             }
             match self.phase {
-                Phase::Start => {
-                    self.phase = Phase::Loading;
+                OrderedPhase::Start => {
+                    self.phase = OrderedPhase::Loading;
                     let of_groups = match &self.shape {
-                        Shape::Groups(groups) => groups.table(),
-                        Shape::Top(_) | Shape::Window(_) | Shape::AsOf(_) => None,
+                        PartitionFunction::Groups(groups) => groups.table(),
+                        PartitionFunction::Top(_) | PartitionFunction::Window(_) | PartitionFunction::AsOf(_) => None,
                     };
                     let first = std::iter::once(self.partitions.first_rows());
-                    return Ok(Step::Need(first.chain(of_groups.map(StateRequest::Load)).collect()));
+                    return Ok(OperatorStep::Need(first.chain(of_groups.map(StateRequest::Load)).collect()));
                 }
-                Phase::Loading => {
-                    self.phase = Phase::Input;
-                    if self.is_part {
+                OrderedPhase::Loading => {
+                    self.phase = OrderedPhase::Input;
+                    if self.is_partly_resident {
                         // The last partition may not be complete. The rest of a large table is read when it is needed.
                         self.partitions.keep(0)?;
                     }
                 }
-                Phase::Input => return Ok(Step::Done),
-                Phase::Closing { checkpoint } => {
-                    if let Some(request) = self.partitions.ask(&self.epoch)? {
-                        return Ok(Step::Need(vec![request]));
+                OrderedPhase::Input => return Ok(OperatorStep::Done),
+                OrderedPhase::Closing { checkpoint } => {
+                    if let Some(request) = self.partitions.request_state(&self.epoch)? {
+                        return Ok(OperatorStep::Need(vec![request]));
                     }
                     let epoch = std::mem::take(&mut self.epoch);
                     self.changes = match &self.shape {
-                        Shape::Top(TopNode { append_only: true, rank: Rank::RowNumber, limit: Some(limit), .. }) => {
-                            self.partitions.first_changes(epoch, usize::try_from(*limit).unwrap_or(usize::MAX))?
-                        }
+                        PartitionFunction::Top(TopNNode {
+                            append_only: true, rank: RankFunction::RowNumber, limit: Some(limit), ..
+                        }) => self.partitions.first_changes(epoch, usize::try_from(*limit).unwrap_or(usize::MAX))?,
                         _ => self.partitions.changes(epoch)?,
                     };
-                    if self.changes.is_empty() && matches!(&self.shape, Shape::Groups(groups) if groups.is_owed()) {
+                    if self.changes.is_empty() && matches!(&self.shape, PartitionFunction::Groups(groups) if groups.needs_initial_row()) {
                         self.changes.push(self.partitions.unchanged()?);
                     }
-                    self.phase = Phase::Emitting { next: 0, checkpoint };
+                    self.phase = OrderedPhase::Emitting { next: 0, checkpoint };
                 }
-                Phase::Emitting { next, checkpoint } if next < self.changes.len() => {
+                OrderedPhase::Emitting { next, checkpoint } if next < self.changes.len() => {
                     let next = self.advance(next, cx)?;
-                    self.phase = Phase::Emitting { next, checkpoint };
+                    self.phase = OrderedPhase::Emitting { next, checkpoint };
                 }
-                Phase::Emitting { checkpoint, .. } => {
+                OrderedPhase::Emitting { checkpoint, .. } => {
                     self.changes.clear();
-                    self.phase = Phase::Input;
+                    self.phase = OrderedPhase::Input;
                     if checkpoint {
                         cx.writes.extend(self.partitions.checkpoint()?);
-                        if let Shape::Groups(groups) = &mut self.shape {
+                        if let PartitionFunction::Groups(groups) = &mut self.shape {
                             cx.writes.extend(groups.checkpoint()?);
                         }
                     }
@@ -247,14 +251,14 @@ impl Operator for Ordered {
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
         match &mut self.shape {
             // Several answers may come, the last one without rows.
-            Shape::Groups(groups) if groups.table() == Some(rows.table) => {
+            PartitionFunction::Groups(groups) if groups.table() == Some(rows.table) => {
                 if rows.rows.num_rows() > 0 {
                     groups.load();
                 }
                 Ok(())
             }
             _ => {
-                self.is_part |= self.phase == Phase::Loading && !rows.last && rows.keys.is_some();
+                self.is_partly_resident |= self.phase == OrderedPhase::Loading && !rows.last && rows.keys.is_some();
                 self.partitions.load(&rows.rows)
             }
         }
@@ -264,10 +268,10 @@ impl Operator for Ordered {
         if barrier.kind == BarrierKind::Initial {
             return Ok(());
         }
-        if self.phase != Phase::Input {
+        if self.phase != OrderedPhase::Input {
             return Err(Error::internal("a barrier arrived before the previous one was processed"));
         }
-        self.phase = Phase::Closing { checkpoint: barrier.is_checkpoint() };
+        self.phase = OrderedPhase::Closing { checkpoint: barrier.is_checkpoint() };
         Ok(())
     }
 
@@ -276,12 +280,12 @@ impl Operator for Ordered {
         if held <= bytes {
             return Ok(());
         }
-        self.shape.renumbered();
+        self.shape.invalidate_cache();
         self.partitions.keep((self.partitions.partitions() as f64 * bytes as f64 / held as f64) as usize)
     }
 
     fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<bool> {
-        self.shape.renumbered();
+        self.shape.invalidate_cache();
         self.partitions.expire(rule)
     }
 
@@ -290,7 +294,7 @@ impl Operator for Ordered {
     }
 
     fn memory_bytes(&self) -> usize {
-        let groups = if let Shape::Groups(groups) = &self.shape { groups.memory_bytes() } else { 0 };
+        let groups = if let PartitionFunction::Groups(groups) = &self.shape { groups.memory_bytes() } else { 0 };
         groups + self.partitions.memory_bytes() + self.epoch.iter().map(Chunk::size_bytes).sum::<usize>()
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::StateRequest;
 use crate::state::arena::{RowArena, split_weights};
+use crate::state::consolidation::{ConsolidatedChunk, ConsolidatedRow};
 use crate::state::keys::KeyTable;
-use crate::state::known::Known;
-use crate::state::net::{Left, Net};
+use crate::state::resident_keys::ResidentKeys;
 use crate::state::write::{StateTable, key_order, sorted};
 use crate::time::expiry::ExpiryRule;
 use arrow::array::{ArrayRef, BinaryArray, UInt32Array};
@@ -30,7 +30,7 @@ struct SortKey {
 }
 
 /// The resident partitions of an ordered operator.
-pub struct Partitions {
+pub struct SortedPartitions {
     table: StateTable,
     input: SchemaRef,
     partition: Vec<usize>,
@@ -46,12 +46,12 @@ pub struct Partitions {
     left: Vec<u32>,
     /// Partitions that may be empty.
     vacant: Vec<u32>,
-    known: Known,
+    known: ResidentKeys,
 }
 
 /// How much of a partition is recomputed around a change.
 #[derive(Clone, Copy, Debug)]
-pub struct Reach {
+pub struct RecomputeExtent {
     /// Rows on each side; `None`: all.
     pub margin: Option<usize>,
     /// Peers of changed rows count as changed.
@@ -61,7 +61,7 @@ pub struct Reach {
 }
 
 /// An epoch's net change to one partition.
-pub struct Change {
+pub struct PartitionChange {
     /// The partition's slot.
     pub slot: u32,
     added: Vec<u32>,
@@ -69,13 +69,13 @@ pub struct Change {
     weights: Vec<(u32, i64)>,
 }
 
-impl Change {
+impl PartitionChange {
     pub fn added(&self) -> &[u32] {
         &self.added
     }
 }
 
-impl Partitions {
+impl SortedPartitions {
     pub fn new(node: &OrderedRows, input: &SchemaRef, desc: TableDesc) -> Result<Self> {
         let types: Vec<DataType> = node.partition.iter().map(|c| input.field(*c).data_type().clone()).collect();
         let first = &desc.key[..node.peers];
@@ -85,7 +85,7 @@ impl Partitions {
             nulls_first: k.nulls_first,
         });
         let codec = TableKeyCodec::new(fields.collect(), desc.distribution)?;
-        Ok(Partitions {
+        Ok(SortedPartitions {
             peers: (codec, first.iter().map(|k| k.column).collect()),
             table: StateTable::new(desc)?,
             input: Arc::new(Schema::new(input.fields().clone())),
@@ -97,7 +97,7 @@ impl Partitions {
             keys: Vec::new(),
             left: Vec::new(),
             vacant: Vec::new(),
-            known: Known::default(),
+            known: ResidentKeys::default(),
         })
     }
 
@@ -111,14 +111,14 @@ impl Partitions {
     }
 
     /// Requests the non-resident partitions of the epoch's rows.
-    pub fn ask(&mut self, epoch: &[Chunk]) -> Result<Option<StateRequest>> {
+    pub fn request_state(&mut self, epoch: &[Chunk]) -> Result<Option<StateRequest>> {
         if self.known.all() {
             return Ok(None);
         }
         let mut unknown = Vec::new();
         for chunk in epoch {
             let slots = self.slots_of(chunk.batch().columns(), chunk.num_rows())?;
-            unknown.extend(self.known.learn(&slots));
+            unknown.extend(self.known.mark_resident(&slots));
         }
         if unknown.is_empty() {
             return Ok(None);
@@ -187,9 +187,9 @@ impl Partitions {
     }
 
     /// An empty change to the single partition of an operator without partition columns.
-    pub fn unchanged(&mut self) -> Result<Change> {
+    pub fn unchanged(&mut self) -> Result<PartitionChange> {
         let slot = self.slots_of(&[], 1)?[0];
-        Ok(Change { slot, added: Vec::new(), weights: Vec::new() })
+        Ok(PartitionChange { slot, added: Vec::new(), weights: Vec::new() })
     }
 
     /// The multiplicity of a row.
@@ -261,21 +261,21 @@ impl Partitions {
     }
 
     /// Consolidates an epoch's deltas by partition, without applying them.
-    pub fn changes(&mut self, epoch: Vec<Chunk>) -> Result<Vec<Change>> {
+    pub fn changes(&mut self, epoch: Vec<Chunk>) -> Result<Vec<PartitionChange>> {
         if epoch.is_empty() {
             return Ok(Vec::new());
         }
-        let Net { rows, keys, order } = Net::of(&self.table, &self.input, epoch)?;
+        let ConsolidatedChunk { rows, keys, order } = ConsolidatedChunk::of(&self.table, &self.input, epoch)?;
         let picks = UInt32Array::from_iter_values(order.iter().map(|l| l.row));
         let partition = self.partition.iter().map(|c| compute::take(rows.column(*c), &picks, None)).collect::<Result<Vec<_>, _>>()?;
         let slots = self.slots_of_keys(&partition, order.len())?;
         // New rows, by position among the consolidated rows.
         let mut fresh: Vec<(usize, u32, i64)> = Vec::new();
         let key = |i: usize| keys.value(order[i].row as usize);
-        let mut changes: Vec<Change> = Vec::new();
-        for (i, (Left { row, weight, repeats }, slot)) in order.iter().zip(&slots).enumerate() {
+        let mut changes: Vec<PartitionChange> = Vec::new();
+        for (i, (ConsolidatedRow { row, weight, repeats }, slot)) in order.iter().zip(&slots).enumerate() {
             if changes.last().is_none_or(|c| c.slot != *slot) {
-                changes.push(Change { slot: *slot, added: Vec::new(), weights: Vec::new() });
+                changes.push(PartitionChange { slot: *slot, added: Vec::new(), weights: Vec::new() });
             }
             let change = changes.last_mut().expect("one was pushed");
             let stored = self.find(*slot, keys.value(*row as usize));
@@ -304,9 +304,9 @@ impl Partitions {
         Ok(changes)
     }
 
-    /// [`Partitions::changes`] for append-only rows of which only the first `limit` of a partition matter.
+    /// [`SortedPartitions::changes`] for append-only rows of which only the first `limit` of a partition matter.
     /// Rows are chosen by their keys alone, so the other columns of those that lose are never copied.
-    pub fn first_changes(&mut self, epoch: Vec<Chunk>, limit: usize) -> Result<Vec<Change>> {
+    pub fn first_changes(&mut self, epoch: Vec<Chunk>, limit: usize) -> Result<Vec<PartitionChange>> {
         if self.repeats || epoch.is_empty() || epoch.iter().any(|chunk| chunk.weights().is_some()) {
             return self.changes(epoch);
         }
@@ -324,7 +324,11 @@ impl Partitions {
             let wins = |(row, last): &(&u32, usize)| list.get(*last).is_none_or(|last| keys.value(**row as usize) < self.bytes(*last));
             winners.extend(run.iter().zip((0..limit).rev()).take_while(wins).map(|(row, _)| *row as usize));
             self.vacant.extend((limit == 0).then_some(slot));
-            changes.extend((winners.len() > before).then(|| Change { slot, added: vec![0; winners.len() - before], weights: Vec::new() }));
+            changes.extend((winners.len() > before).then(|| PartitionChange {
+                slot,
+                added: vec![0; winners.len() - before],
+                weights: Vec::new(),
+            }));
         }
         let mut numbers = Vec::with_capacity(winners.len());
         for piece in winners.chunks(INSERTED_ROWS) {
@@ -339,7 +343,7 @@ impl Partitions {
     }
 
     /// The range of a partition that a change affects. Called before and after applying it; rows outside the range are identical.
-    pub fn around(&self, change: &Change, reach: Reach) -> Range<usize> {
+    pub fn affected_range(&self, change: &PartitionChange, reach: RecomputeExtent) -> Range<usize> {
         let list = &self.lists[change.slot as usize];
         let Some(margin) = reach.margin else { return 0..list.len() };
         let keys = || change.added.iter().chain(change.weights.iter().map(|(row, _)| row)).filter_map(|row| self.key(*row));
@@ -365,18 +369,18 @@ impl Partitions {
     }
 
     /// The rows of a change with their weight deltas. Call this before applying it.
-    pub fn deltas<'a>(&'a self, change: &'a Change) -> impl Iterator<Item = (u32, i64)> + 'a {
+    pub fn deltas<'a>(&'a self, change: &'a PartitionChange) -> impl Iterator<Item = (u32, i64)> + 'a {
         let added = change.added.iter().map(|row| (*row, self.rows.weight(*row)));
         added.chain(change.weights.iter().map(|(row, weight)| (*row, weight - self.rows.weight(*row))))
     }
 
     /// How many entries of its list a change removes.
-    pub fn leaving(&self, change: &Change) -> usize {
+    pub fn leaving(&self, change: &PartitionChange) -> usize {
         change.weights.iter().filter(|(_, weight)| *weight == 0).count()
     }
 
     /// Applies a change to its partition.
-    pub fn apply(&mut self, change: &Change) -> Result<()> {
+    pub fn apply(&mut self, change: &PartitionChange) -> Result<()> {
         let mut list = std::mem::take(&mut self.lists[change.slot as usize]);
         // For few changes, individual edits move less memory than a full pass.
         let few = (change.added.len() + change.weights.len()) * 16 < list.len();

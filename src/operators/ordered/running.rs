@@ -1,10 +1,10 @@
 //! Cumulative window functions. They resume from a state saved at most [`STRIDE`] rows earlier, so cost is proportional to the changed output.
 
-use super::rows::{Change, Partitions};
+use super::rows::{PartitionChange, SortedPartitions};
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array, Float64Array, Int64Array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Decimal128Type, Float64Type, Int64Type};
-use eddyline_expr::running::{Fold, Running, Until};
+use eddyline_expr::running::{CumulativeFrameEnd, CumulativeFunction, CumulativeWindow};
 use eddyline_expr::windows::CompiledWindow;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -17,7 +17,7 @@ const EXTREME_MARGIN: usize = if cfg!(test) { 1 } else { 16 };
 
 /// A value of a column, or a sum of them.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Number {
+pub enum RunningValue {
     /// Integers and decimals.
     Int(i128),
     /// Doubles.
@@ -25,7 +25,7 @@ pub enum Number {
 }
 
 /// A column's values.
-enum Numbers {
+enum NumericColumn {
     Int(Int64Array),
     Decimal(Decimal128Array),
     Float(Float64Array),
@@ -33,13 +33,13 @@ enum Numbers {
     Any(ArrayRef),
 }
 
-impl Numbers {
+impl NumericColumn {
     fn of(column: ArrayRef, counted: bool) -> Result<Self> {
         Ok(match column.data_type() {
-            _ if counted => Numbers::Any(column),
-            DataType::Decimal128(..) => Numbers::Decimal(column.as_primitive::<Decimal128Type>().clone()),
-            DataType::Float64 => Numbers::Float(column.as_primitive::<Float64Type>().clone()),
-            _ => Numbers::Int(cast(&column, &DataType::Int64)?.as_primitive::<Int64Type>().clone()),
+            _ if counted => NumericColumn::Any(column),
+            DataType::Decimal128(..) => NumericColumn::Decimal(column.as_primitive::<Decimal128Type>().clone()),
+            DataType::Float64 => NumericColumn::Float(column.as_primitive::<Float64Type>().clone()),
+            _ => NumericColumn::Int(cast(&column, &DataType::Int64)?.as_primitive::<Int64Type>().clone()),
         })
     }
 
@@ -49,75 +49,77 @@ impl Numbers {
         for (i, weight) in weights.iter().enumerate() {
             match self.get(i) {
                 // Floating-point sums depend on order.
-                Some(Number::Float(_)) => return true,
-                Some(Number::Int(v)) => (count, sum) = (count + weight, sum.saturating_add(v.saturating_mul((*weight).into()))),
+                Some(RunningValue::Float(_)) => return true,
+                Some(RunningValue::Int(v)) => (count, sum) = (count + weight, sum.saturating_add(v.saturating_mul((*weight).into()))),
                 None => {}
             }
         }
         count != 0 || sum != 0
     }
 
-    fn get(&self, i: usize) -> Option<Number> {
+    fn get(&self, i: usize) -> Option<RunningValue> {
         match self {
-            Numbers::Int(a) => a.is_valid(i).then(|| Number::Int(a.value(i).into())),
-            Numbers::Decimal(a) => a.is_valid(i).then(|| Number::Int(a.value(i))),
-            Numbers::Float(a) => a.is_valid(i).then(|| Number::Float(a.value(i))),
-            Numbers::Any(a) => a.is_valid(i).then_some(Number::Int(0)),
+            NumericColumn::Int(a) => a.is_valid(i).then(|| RunningValue::Int(a.value(i).into())),
+            NumericColumn::Decimal(a) => a.is_valid(i).then(|| RunningValue::Int(a.value(i))),
+            NumericColumn::Float(a) => a.is_valid(i).then(|| RunningValue::Float(a.value(i))),
+            NumericColumn::Any(a) => a.is_valid(i).then_some(RunningValue::Int(0)),
         }
     }
 }
 
 /// A call's accumulator over the rows so far.
 #[derive(Clone, Copy, Debug, Default)]
-struct Folded {
+struct RunningTotal {
     count: i64,
-    total: Option<Number>,
+    total: Option<RunningValue>,
 }
 
-impl Folded {
-    fn add(&mut self, what: Fold, value: Option<Number>, times: i64) {
+impl RunningTotal {
+    fn add(&mut self, what: CumulativeFunction, value: Option<RunningValue>, times: i64) {
         let Some(value) = value else { return };
         self.count += times;
         self.total = Some(match (what, self.total, value) {
-            (Fold::Sum(_), before, Number::Int(v)) => {
-                let before = if let Some(Number::Int(before)) = before { before } else { 0 };
-                Number::Int(before.saturating_add(v.saturating_mul(times.into())))
+            (CumulativeFunction::Sum(_), before, RunningValue::Int(v)) => {
+                let before = if let Some(RunningValue::Int(before)) = before { before } else { 0 };
+                RunningValue::Int(before.saturating_add(v.saturating_mul(times.into())))
             }
-            (Fold::Sum(_), before, Number::Float(v)) => {
-                let before = if let Some(Number::Float(before)) = before { before } else { 0.0 };
-                Number::Float((0..times).fold(before, |sum, _| sum + v))
+            (CumulativeFunction::Sum(_), before, RunningValue::Float(v)) => {
+                let before = if let Some(RunningValue::Float(before)) = before { before } else { 0.0 };
+                RunningValue::Float((0..times).fold(before, |sum, _| sum + v))
             }
-            (Fold::Min(_), Some(Number::Int(a)), Number::Int(b)) => Number::Int(a.min(b)),
-            (Fold::Max(_), Some(Number::Int(a)), Number::Int(b)) => Number::Int(a.max(b)),
+            (CumulativeFunction::Min(_), Some(RunningValue::Int(a)), RunningValue::Int(b)) => RunningValue::Int(a.min(b)),
+            (CumulativeFunction::Max(_), Some(RunningValue::Int(a)), RunningValue::Int(b)) => RunningValue::Int(a.max(b)),
             // NaN is the greatest value.
-            (Fold::Min(_), Some(Number::Float(a)), Number::Float(b)) => Number::Float(a.min(b)),
-            (Fold::Max(_), Some(Number::Float(a)), Number::Float(b)) => Number::Float(if a.is_nan() || a > b { a } else { b }),
+            (CumulativeFunction::Min(_), Some(RunningValue::Float(a)), RunningValue::Float(b)) => RunningValue::Float(a.min(b)),
+            (CumulativeFunction::Max(_), Some(RunningValue::Float(a)), RunningValue::Float(b)) => {
+                RunningValue::Float(if a.is_nan() || a > b { a } else { b })
+            }
             (_, _, value) => value,
         });
     }
 
     /// Whether this extreme is strictly beyond a value.
-    fn is_beyond(&self, what: Fold, value: Option<Number>) -> bool {
+    fn is_beyond(&self, what: CumulativeFunction, value: Option<RunningValue>) -> bool {
         let mut with = *self;
         with.add(what, value, 1);
         value.is_none() || with.total == self.total && value != self.total
     }
 
-    fn value(&self, what: Fold) -> Option<Number> {
-        if let Fold::Count(_) = what { Some(Number::Int(self.count.into())) } else { self.total }
+    fn value(&self, what: CumulativeFunction) -> Option<RunningValue> {
+        if let CumulativeFunction::Count(_) = what { Some(RunningValue::Int(self.count.into())) } else { self.total }
     }
 }
 
 #[derive(Clone, Copy)]
-struct Call {
-    is: Running,
+struct RunningCall {
+    is: CumulativeWindow,
     /// The input's column that it reads.
     column: Option<usize>,
 }
 
 /// The accumulated state at a position in a partition.
 #[derive(Clone, Default)]
-pub struct State {
+pub struct RunningState {
     /// Rows before it.
     rows: i64,
     /// Rows before the last group of peers.
@@ -125,80 +127,89 @@ pub struct State {
     /// Groups of peers.
     groups: i64,
     last: Option<u32>,
-    folded: Vec<Folded>,
+    folded: Vec<RunningTotal>,
     /// The same over the whole partition, if a call needs it and the change does not alter it.
-    totals: Option<Vec<Folded>>,
+    totals: Option<Vec<RunningTotal>>,
 }
 
 /// The cumulative calls of an operator.
 #[derive(Default)]
-pub struct Calls {
-    calls: Vec<Call>,
+pub struct RunningCalls {
+    calls: Vec<RunningCall>,
     /// Saved states of long partitions, by slot and position.
-    saved: HashMap<u32, BTreeMap<usize, State>>,
+    saved: HashMap<u32, BTreeMap<usize, RunningState>>,
 }
 
 /// Their values for some rows: one list for each call.
-pub type Values = Vec<Vec<Option<Number>>>;
+pub type RunningResults = Vec<Vec<Option<RunningValue>>>;
 
-impl Calls {
+impl RunningCalls {
     /// Selects the cumulative calls.
     pub fn of<'a>(calls: impl Iterator<Item = &'a CompiledWindow>) -> Self {
         let call = |call: &CompiledWindow| {
             let is = call.running()?;
             let column = match is.what {
-                Fold::Count(column) => column,
-                Fold::Sum(column) | Fold::Min(column) | Fold::Max(column) => Some(column),
-                Fold::RowNumber | Fold::Rank | Fold::DenseRank => None,
+                CumulativeFunction::Count(column) => column,
+                CumulativeFunction::Sum(column) | CumulativeFunction::Min(column) | CumulativeFunction::Max(column) => Some(column),
+                CumulativeFunction::RowNumber | CumulativeFunction::Rank | CumulativeFunction::DenseRank => None,
             };
-            Some(Call { is, column: column.map(|c| call.columns()[c]) })
+            Some(RunningCall { is, column: column.map(|c| call.columns()[c]) })
         };
-        Calls { calls: calls.filter_map(call).collect(), saved: HashMap::new() }
+        RunningCalls { calls: calls.filter_map(call).collect(), saved: HashMap::new() }
     }
 
     /// Whether a value depends on the whole partition.
-    pub fn see_all(&self) -> bool {
-        self.calls.iter().any(|c| c.is.until == Until::End)
+    pub fn reads_whole_partition(&self) -> bool {
+        self.calls.iter().any(|c| c.is.until == CumulativeFrameEnd::End)
     }
 
     /// Whether it matters which rows are peers.
-    pub fn see_peers(&self) -> bool {
-        self.calls.iter().any(|c| c.is.until == Until::Peers || matches!(c.is.what, Fold::Rank | Fold::DenseRank))
+    pub fn reads_peers(&self) -> bool {
+        self.calls.iter().any(|c| {
+            c.is.until == CumulativeFrameEnd::Peers || matches!(c.is.what, CumulativeFunction::Rank | CumulativeFunction::DenseRank)
+        })
     }
 
     /// Rows around a change that are always recomputed.
     pub fn margin(&self) -> usize {
-        if self.calls.iter().any(|call| matches!(call.is.what, Fold::Min(_) | Fold::Max(_))) { EXTREME_MARGIN } else { 0 }
+        if self.calls.iter().any(|call| matches!(call.is.what, CumulativeFunction::Min(_) | CumulativeFunction::Max(_))) {
+            EXTREME_MARGIN
+        } else {
+            0
+        }
     }
 
     /// Whether a change may alter values outside `part`. `state` is the state at the start of `part`. Call this before applying the change.
-    pub fn shift(&self, partitions: &Partitions, change: &Change, part: Range<usize>, state: &State) -> Result<bool> {
+    pub fn shift(&self, partitions: &SortedPartitions, change: &PartitionChange, part: Range<usize>, state: &RunningState) -> Result<bool> {
         let (rows, weights): (Vec<u32>, Vec<i64>) =
             if self.calls.is_empty() { return Ok(false) } else { partitions.deltas(change).unzip() };
         let (near, deltas) =
             (&partitions.list(change.slot)[part], rows.iter().copied().zip(weights.iter().copied()).collect::<HashMap<_, _>>());
         for (at, call) in self.calls.iter().enumerate() {
             let what = call.is.what;
-            let numbers =
-                |rows: &[u32]| call.column.map(|c| Numbers::of(partitions.gather(c, rows)?, matches!(what, Fold::Count(_)))).transpose();
+            let numbers = |rows: &[u32]| {
+                call.column
+                    .map(|c| NumericColumn::of(partitions.gather(c, rows)?, matches!(what, CumulativeFunction::Count(_))))
+                    .transpose()
+            };
             let stays = |row: &&u32| partitions.weight(**row) + deltas.get(*row).unwrap_or(&0) > 0;
             let shifts = match (what, numbers(&rows)?) {
-                (Fold::DenseRank, _) => {
+                (CumulativeFunction::DenseRank, _) => {
                     let after: HashSet<&[u8]> =
                         near.iter().filter(stays).chain(change.added()).map(|row| partitions.order_bytes(*row)).collect();
                     after.len() != near.chunk_by(|a, b| partitions.are_peers(*a, *b)).count()
                 }
-                (Fold::Min(_) | Fold::Max(_), Some(changed)) => {
+                (CumulativeFunction::Min(_) | CumulativeFunction::Max(_), Some(changed)) => {
                     // Later values are unaffected if an unchanged row is at least as extreme as all inserted and retracted rows.
                     let (kept, mut rest) = (near.iter().filter(stays).copied().collect::<Vec<_>>(), state.folded[at]);
                     numbers(&kept)?.iter().for_each(|kept_values| (0..kept.len()).for_each(|i| rest.add(what, kept_values.get(i), 1)));
-                    let with_changed = |mut folded: Folded| {
+                    let with_changed = |mut folded: RunningTotal| {
                         (0..rows.len()).for_each(|i| folded.add(what, changed.get(i), 1));
                         folded.total
                     };
-                    let is_inside = |total: &Folded| (0..rows.len()).all(|i| total.is_beyond(what, changed.get(i)));
+                    let is_inside = |total: &RunningTotal| (0..rows.len()).all(|i| total.is_beyond(what, changed.get(i)));
                     // Saved states may then hold a retracted value, but never one as extreme as the total.
-                    match state.totals.as_ref().filter(|_| call.is.until == Until::End) {
+                    match state.totals.as_ref().filter(|_| call.is.until == CumulativeFrameEnd::End) {
                         Some(totals) => !is_inside(&totals[at]),
                         None => with_changed(rest) != rest.total,
                     }
@@ -214,17 +225,17 @@ impl Calls {
     }
 
     /// The state before all rows.
-    pub fn start(&self) -> State {
-        State { folded: vec![Folded::default(); self.calls.len()], ..State::default() }
+    pub fn start(&self) -> RunningState {
+        RunningState { folded: vec![RunningTotal::default(); self.calls.len()], ..RunningState::default() }
     }
 
     /// The state after the first `entries` entries of a partition.
-    pub fn behind(&mut self, partitions: &Partitions, slot: u32, entries: usize) -> Result<State> {
-        let whole = (self.see_all()).then(|| self.prefix(partitions, slot, partitions.list(slot).len())).transpose()?;
-        Ok(State { totals: whole.map(|state| state.folded), ..self.prefix(partitions, slot, entries)? })
+    pub fn state_after(&mut self, partitions: &SortedPartitions, slot: u32, entries: usize) -> Result<RunningState> {
+        let whole = (self.reads_whole_partition()).then(|| self.prefix(partitions, slot, partitions.list(slot).len())).transpose()?;
+        Ok(RunningState { totals: whole.map(|state| state.folded), ..self.prefix(partitions, slot, entries)? })
     }
 
-    fn prefix(&mut self, partitions: &Partitions, slot: u32, entries: usize) -> Result<State> {
+    fn prefix(&mut self, partitions: &SortedPartitions, slot: u32, entries: usize) -> Result<RunningState> {
         let (list, saved) = (partitions.list(slot), self.saved.get(&slot).and_then(|saved| saved.range(..=entries).next_back()));
         let (mut at, mut state) = saved.map_or_else(|| (0, self.start()), |(at, state)| (*at, state.clone()));
         while at < entries && !self.calls.is_empty() {
@@ -238,10 +249,10 @@ impl Calls {
         Ok(state)
     }
 
-    fn advance(&self, partitions: &Partitions, rows: &[u32], state: &mut State) -> Result<()> {
-        let see_peers = self.see_peers();
+    fn advance(&self, partitions: &SortedPartitions, rows: &[u32], state: &mut RunningState) -> Result<()> {
+        let reads_peers = self.reads_peers();
         for row in rows {
-            if see_peers && state.last.is_none_or(|last| !partitions.are_peers(last, *row)) {
+            if reads_peers && state.last.is_none_or(|last| !partitions.are_peers(last, *row)) {
                 (state.group_rows, state.groups) = (state.rows, state.groups + 1);
             }
             (state.rows, state.last) = (state.rows + partitions.weight(*row), Some(*row));
@@ -250,7 +261,7 @@ impl Calls {
             match (call.is.what, call.column) {
                 (_, None) => folded.count = state.rows,
                 (what, Some(column)) => {
-                    let numbers = Numbers::of(partitions.gather(column, rows)?, matches!(what, Fold::Count(_)))?;
+                    let numbers = NumericColumn::of(partitions.gather(column, rows)?, matches!(what, CumulativeFunction::Count(_)))?;
                     rows.iter().enumerate().for_each(|(i, row)| folded.add(what, numbers.get(i), partitions.weight(*row)));
                 }
             }
@@ -271,7 +282,14 @@ impl Calls {
     }
 
     /// Appends the values for `part` of a partition, one per duplicate of each row. `state` is the state at the start of `part`.
-    pub fn values(&self, partitions: &Partitions, slot: u32, part: Range<usize>, state: &State, values: &mut Values) -> Result<()> {
+    pub fn values(
+        &self,
+        partitions: &SortedPartitions,
+        slot: u32,
+        part: Range<usize>,
+        state: &RunningState,
+        values: &mut RunningResults,
+    ) -> Result<()> {
         values.resize_with(self.calls.len(), Vec::new);
         let list = &partitions.list(slot)[part];
         let weights: Vec<i64> = list.iter().map(|row| partitions.weight(*row).max(0)).collect();
@@ -279,41 +297,44 @@ impl Calls {
             let before = if i == 0 { state.last } else { Some(list[i - 1]) };
             before.is_none_or(|b| !partitions.are_peers(b, list[i]))
         };
-        let groups: Vec<bool> = if self.see_peers() { (0..list.len()).map(begins).collect() } else { Vec::new() };
+        let groups: Vec<bool> = if self.reads_peers() { (0..list.len()).map(begins).collect() } else { Vec::new() };
         for (at, ((call, folded), values)) in self.calls.iter().zip(&state.folded).zip(values).enumerate() {
-            let mut push = |value: Option<Number>, times: i64| values.extend(std::iter::repeat_n(value, times as usize));
-            let number = |n: i64| Some(Number::Int(n.into()));
+            let mut push = |value: Option<RunningValue>, times: i64| values.extend(std::iter::repeat_n(value, times as usize));
+            let number = |n: i64| Some(RunningValue::Int(n.into()));
             let (mut rows, mut group_rows, mut group) = (state.rows, state.group_rows, state.groups);
             let what = call.is.what;
-            if let Fold::RowNumber | Fold::Rank | Fold::DenseRank = what {
+            if let CumulativeFunction::RowNumber | CumulativeFunction::Rank | CumulativeFunction::DenseRank = what {
                 for (i, weight) in weights.iter().enumerate() {
-                    if what != Fold::RowNumber && groups[i] {
+                    if what != CumulativeFunction::RowNumber && groups[i] {
                         (group_rows, group) = (rows, group + 1);
                     }
                     match what {
-                        Fold::Rank => push(number(group_rows + 1), *weight),
-                        Fold::DenseRank => push(number(group), *weight),
+                        CumulativeFunction::Rank => push(number(group_rows + 1), *weight),
+                        CumulativeFunction::DenseRank => push(number(group), *weight),
                         _ => (1..=*weight).for_each(|n| push(number(rows + n), 1)),
                     }
                     rows += weight;
                 }
                 continue;
             }
-            if let (Until::End, Some(totals)) = (call.is.until, &state.totals) {
+            if let (CumulativeFrameEnd::End, Some(totals)) = (call.is.until, &state.totals) {
                 push(totals[at].value(what), weights.iter().sum());
                 continue;
             }
-            let numbers = call.column.map(|c| Numbers::of(partitions.gather(c, list)?, matches!(what, Fold::Count(_)))).transpose()?;
-            let value = |i: usize| numbers.as_ref().map_or(Some(Number::Int(0)), |n| n.get(i));
+            let numbers = call
+                .column
+                .map(|c| NumericColumn::of(partitions.gather(c, list)?, matches!(what, CumulativeFunction::Count(_))))
+                .transpose()?;
+            let value = |i: usize| numbers.as_ref().map_or(Some(RunningValue::Int(0)), |n| n.get(i));
             let mut folded = *folded;
             let mut i = 0;
             while i < list.len() {
                 let end = match call.is.until {
-                    Until::Row => i + 1,
-                    Until::Peers => (i + 1..list.len()).find(|j| groups[*j]).unwrap_or(list.len()),
-                    Until::End => list.len(),
+                    CumulativeFrameEnd::Row => i + 1,
+                    CumulativeFrameEnd::Peers => (i + 1..list.len()).find(|j| groups[*j]).unwrap_or(list.len()),
+                    CumulativeFrameEnd::End => list.len(),
                 };
-                if call.is.until == Until::Row {
+                if call.is.until == CumulativeFrameEnd::Row {
                     for _ in 0..weights[i] {
                         folded.add(what, value(i), 1);
                         push(folded.value(what), 1);
@@ -330,11 +351,11 @@ impl Calls {
 }
 
 /// Values as a column. One that the type cannot hold is an error.
-pub fn column(values: &[Option<Number>], data_type: &DataType) -> Result<ArrayRef> {
-    let int = |v: &Option<Number>| if let Some(Number::Int(v)) = v { Some(*v) } else { None };
+pub fn column(values: &[Option<RunningValue>], data_type: &DataType) -> Result<ArrayRef> {
+    let int = |v: &Option<RunningValue>| if let Some(RunningValue::Int(v)) = v { Some(*v) } else { None };
     match data_type {
         DataType::Float64 => {
-            let float = |v: &Option<Number>| if let Some(Number::Float(v)) = v { Some(*v) } else { None };
+            let float = |v: &Option<RunningValue>| if let Some(RunningValue::Float(v)) = v { Some(*v) } else { None };
             Ok(std::sync::Arc::new(values.iter().map(float).collect::<Float64Array>()))
         }
         DataType::Decimal128(precision, scale) => {
@@ -343,7 +364,7 @@ pub fn column(values: &[Option<Number>], data_type: &DataType) -> Result<ArrayRe
         }
         _ => {
             let out_of_range = |_| Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "bigint out of range");
-            let narrow = |v: &Option<Number>| int(v).map(|v| i64::try_from(v).map_err(out_of_range)).transpose();
+            let narrow = |v: &Option<RunningValue>| int(v).map(|v| i64::try_from(v).map_err(out_of_range)).transpose();
             let array: Int64Array = values.iter().map(narrow).collect::<Result<Vec<_>>>()?.into();
             Ok(cast(&array, data_type)?)
         }

@@ -1,10 +1,10 @@
 //! Top-N: selects the first rows of a partition and computes how they changed.
 
-use super::rows::Partitions;
-use eddyline_protocol::plan::{Rank, TopNode};
+use super::rows::SortedPartitions;
+use eddyline_protocol::plan::{RankFunction, TopNNode};
 
 /// A row of the top-N result.
-pub struct Entry {
+pub struct TopNEntry {
     row: u32,
     copies: i64,
     rank: i64,
@@ -12,7 +12,7 @@ pub struct Entry {
 
 /// Inserted and retracted rows, with their ranks.
 #[derive(Default)]
-pub struct Deltas {
+pub struct TopNDeltas {
     /// Numbers in the arena.
     pub rows: Vec<u32>,
     /// 0 if the rank is not in the output.
@@ -21,8 +21,8 @@ pub struct Deltas {
     pub weights: Vec<i64>,
 }
 
-impl Deltas {
-    fn push(&mut self, entry: &Entry, weight: i64) {
+impl TopNDeltas {
+    fn push(&mut self, entry: &TopNEntry, weight: i64) {
         self.rows.push(entry.row);
         self.ranks.push(entry.rank);
         self.weights.push(weight);
@@ -30,41 +30,41 @@ impl Deltas {
 }
 
 /// A partition's top-N rows, and the length of the list prefix that must be kept if no row is ever retracted.
-pub fn first_rows(rows: &Partitions, slot: u32, node: &TopNode) -> (Vec<Entry>, usize) {
+pub fn first_rows(rows: &SortedPartitions, slot: u32, node: &TopNNode) -> (Vec<TopNEntry>, usize) {
     let limit = node.limit.map_or(i64::MAX, |l| i64::try_from(l).unwrap_or(i64::MAX));
     let offset = i64::try_from(node.offset).unwrap_or(i64::MAX);
     let (mut before, mut rank, mut dense) = (0i64, 0, 0);
     let mut entries = Vec::new();
     let list = rows.list(slot);
     for (i, row) in list.iter().enumerate() {
-        if node.rank != Rank::RowNumber && (i == 0 || !rows.are_peers(list[i - 1], *row)) {
+        if node.rank != RankFunction::RowNumber && (i == 0 || !rows.are_peers(list[i - 1], *row)) {
             (rank, dense) = (before + 1, dense + 1);
         }
         let number = match node.rank {
-            Rank::RowNumber => before + 1,
-            Rank::Rank => rank,
-            Rank::DenseRank => dense,
+            RankFunction::RowNumber => before + 1,
+            RankFunction::Rank => rank,
+            RankFunction::DenseRank => dense,
         };
         if number > limit {
             return (entries, i);
         }
         let end = before.saturating_add(rows.weight(*row));
-        let (from, to) = (before.max(offset), if node.rank == Rank::RowNumber { end.min(limit) } else { end });
+        let (from, to) = (before.max(offset), if node.rank == RankFunction::RowNumber { end.min(limit) } else { end });
         before = end;
         if to <= from {
             continue;
         }
-        if node.numbered && node.rank == Rank::RowNumber {
-            entries.extend((from + 1..=to).map(|rank| Entry { row: *row, copies: 1, rank }));
+        if node.numbered && node.rank == RankFunction::RowNumber {
+            entries.extend((from + 1..=to).map(|rank| TopNEntry { row: *row, copies: 1, rank }));
         } else {
-            entries.push(Entry { row: *row, copies: to - from, rank: if node.numbered { number } else { 0 } });
+            entries.push(TopNEntry { row: *row, copies: to - from, rank: if node.numbered { number } else { 0 } });
         }
     }
     (entries, list.len())
 }
 
 /// Appends the delta between two sorted results.
-pub fn difference(rows: &Partitions, before: &[Entry], after: &[Entry], out: &mut Deltas) {
+pub fn difference(rows: &SortedPartitions, before: &[TopNEntry], after: &[TopNEntry], out: &mut TopNDeltas) {
     let (mut i, mut j) = (0, 0);
     loop {
         let old_goes = match (before.get(i), after.get(j)) {

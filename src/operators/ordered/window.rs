@@ -1,8 +1,8 @@
 //! Window functions: computed before and after an epoch, over the rows near its changes or over their whole partitions.
 
-use super::rows::{Change, Partitions, Reach};
-use super::running::{self, Calls, State, Values};
-use crate::same::not_distinct;
+use super::rows::{PartitionChange, RecomputeExtent, SortedPartitions};
+use super::running::{self, RunningCalls, RunningResults, RunningState};
+use crate::equality::not_distinct;
 use crate::{OpContext, row_errors};
 use arrow::array::{Array, ArrayRef, UInt32Array, new_null_array};
 use arrow::compute;
@@ -15,10 +15,10 @@ use eddyline_types::Result;
 use std::ops::Range;
 
 /// The calls of an operator.
-pub struct Functions {
+pub struct WindowCalls {
     calls: Vec<(CompiledWindow, String)>,
     /// The cumulative calls.
-    running: Calls,
+    running: RunningCalls,
     margin: Option<usize>,
     /// If all calls find sessions: the time column and the gap.
     session: Option<(usize, i64)>,
@@ -26,15 +26,15 @@ pub struct Functions {
 
 /// The concatenated rows of several partitions, with duplicates expanded.
 #[derive(Default)]
-pub struct Rows {
+pub struct WindowRows {
     rows: Vec<u32>,
     parts: Vec<Range<usize>>,
     /// Results of the cumulative calls.
-    values: Values,
+    values: RunningResults,
 }
 
 /// Retracted and inserted rows, with the functions' values.
-pub struct Deltas {
+pub struct WindowDeltas {
     /// Row numbers in the arena, retractions first.
     pub rows: Vec<u32>,
     /// The number of retractions.
@@ -43,9 +43,16 @@ pub struct Deltas {
     pub values: Vec<ArrayRef>,
 }
 
-impl Rows {
+impl WindowRows {
     /// Appends the current rows in `part` of a partition. `state` is the state at the start of `part`.
-    pub fn add(&mut self, partitions: &Partitions, functions: &Functions, slot: u32, part: Range<usize>, state: &State) -> Result<()> {
+    pub fn add(
+        &mut self,
+        partitions: &SortedPartitions,
+        functions: &WindowCalls,
+        slot: u32,
+        part: Range<usize>,
+        state: &RunningState,
+    ) -> Result<()> {
         let start = self.rows.len();
         for row in &partitions.list(slot)[part.clone()] {
             self.rows.extend(std::iter::repeat_n(*row, partitions.weight(*row).max(0) as usize));
@@ -60,15 +67,15 @@ impl Rows {
 }
 
 /// Positions of the rows that exist both before and after a change, only before, and only after.
-struct Pairs {
+struct RowAlignment {
     old: Vec<u32>,
     new: Vec<u32>,
     gone: Vec<u32>,
     come: Vec<u32>,
 }
 
-fn pairs(partitions: &Partitions, before: &Rows, after: &Rows) -> Pairs {
-    let mut pairs = Pairs { old: Vec::new(), new: Vec::new(), gone: Vec::new(), come: Vec::new() };
+fn pairs(partitions: &SortedPartitions, before: &WindowRows, after: &WindowRows) -> RowAlignment {
+    let mut pairs = RowAlignment { old: Vec::new(), new: Vec::new(), gone: Vec::new(), come: Vec::new() };
     for (old, new) in before.parts.iter().zip(&after.parts) {
         let (mut i, mut j) = (old.start, new.start);
         while i < old.end || j < new.end {
@@ -95,7 +102,7 @@ fn pairs(partitions: &Partitions, before: &Rows, after: &Rows) -> Pairs {
 }
 
 /// Widens the part of a partition around a change to all RANGE frames that contain a changed row.
-fn with_frames(partitions: &Partitions, change: &Change, call: &CompiledWindow, part: Range<usize>) -> Result<Range<usize>> {
+fn with_frames(partitions: &SortedPartitions, change: &PartitionChange, call: &CompiledWindow, part: Range<usize>) -> Result<Range<usize>> {
     let (list, changed) = (partitions.list(change.slot), partitions.deltas(change).map(|(row, _)| row).collect::<Vec<_>>());
     let columns = |rows: &[u32]| call.columns().iter().map(|column| partitions.gather(*column, rows)).collect::<Result<Vec<_>>>();
     let Some(keys) = call.keys_around(columns(&changed)?, changed.len()) else { return Ok(0..list.len()) };
@@ -103,12 +110,12 @@ fn with_frames(partitions: &Partitions, change: &Change, call: &CompiledWindow, 
     Ok(list[..part.start].partition_point(|row| !is_near(row))..part.end + list[part.end..].partition_point(is_near))
 }
 
-impl Functions {
+impl WindowCalls {
     /// Compiles the calls of a node over its input.
     pub fn new(node: &WindowNode, input: &Schema) -> Result<Self> {
         let calls = node.functions.iter().map(|f| Ok((CompiledWindow::compile(&f.bytes, input)?, f.text.clone())));
         let calls: Vec<(CompiledWindow, String)> = calls.collect::<Result<_>>()?;
-        let running = Calls::of(calls.iter().map(|(call, _)| call));
+        let running = RunningCalls::of(calls.iter().map(|(call, _)| call));
         let others = calls.iter().filter(|(call, _)| call.running().is_none());
         let reaches = others.map(|(call, _)| call.reach().or(call.has_range().then_some((0, 0)))).collect::<Option<Vec<_>>>();
         let margin = reaches.map(|all| {
@@ -118,12 +125,12 @@ impl Functions {
         });
         let session = calls.first().and_then(|(call, _)| call.session());
         let session = session.filter(|_| calls.iter().all(|(call, _)| call.session() == session));
-        Ok(Functions { calls, running, margin: session.map_or(margin, |_| Some(1)), session })
+        Ok(WindowCalls { calls, running, margin: session.map_or(margin, |_| Some(1)), session })
     }
 
     /// The part of a partition whose values a change can affect, with the rows that they depend on.
-    pub fn around(&self, partitions: &Partitions, change: &Change, reach: Reach) -> Result<Range<usize>> {
-        let mut part = partitions.around(change, reach);
+    pub fn affected_range(&self, partitions: &SortedPartitions, change: &PartitionChange, reach: RecomputeExtent) -> Result<Range<usize>> {
+        let mut part = partitions.affected_range(change, reach);
         for (call, _) in self.calls.iter().filter(|(call, _)| call.has_range() && reach.margin.is_some()) {
             part = with_frames(partitions, change, call, part)?;
         }
@@ -146,29 +153,29 @@ impl Functions {
     }
 
     /// The extent to recompute for a change, and the cumulative state at its start. Call this before applying the change.
-    pub fn prepare(&mut self, partitions: &Partitions, change: &Change) -> Result<(Reach, State)> {
-        let peers = self.running.see_peers() || self.calls.iter().any(|(call, _)| call.has_range());
-        let near = Reach { margin: self.margin, peers, to_end: false };
-        let part = self.around(partitions, change, near)?;
-        let state = self.running.behind(partitions, change.slot, part.start)?;
+    pub fn prepare(&mut self, partitions: &SortedPartitions, change: &PartitionChange) -> Result<(RecomputeExtent, RunningState)> {
+        let peers = self.running.reads_peers() || self.calls.iter().any(|(call, _)| call.has_range());
+        let near = RecomputeExtent { margin: self.margin, peers, to_end: false };
+        let part = self.affected_range(partitions, change, near)?;
+        let state = self.running.state_after(partitions, change.slot, part.start)?;
         let shifts = self.margin.is_none() || self.running.shift(partitions, change, part.clone(), &state)?;
-        if shifts && self.running.see_all() {
+        if shifts && self.running.reads_whole_partition() {
             self.running.forget(change.slot, 0..usize::MAX);
-            return Ok((Reach { margin: None, ..near }, self.running.start()));
+            return Ok((RecomputeExtent { margin: None, ..near }, self.running.start()));
         }
         let is_as_long =
             partitions.deltas(change).count() == 2 * change.added().len() && partitions.leaving(change) == change.added().len();
         self.running.forget(change.slot, part.start..if is_as_long && !shifts { part.end } else { usize::MAX });
-        Ok((Reach { to_end: shifts, ..near }, state))
+        Ok((RecomputeExtent { to_end: shifts, ..near }, state))
     }
 
     /// Drops cached state after partitions were renumbered or lost rows.
-    pub fn renumbered(&mut self) {
+    pub fn invalidate_cache(&mut self) {
         self.running.forget_all();
     }
 
     /// Evaluates all calls. A call that fails gives NULL for its partition, and the error is recorded if `cx` is given.
-    fn values(&self, partitions: &Partitions, rows: &Rows, mut cx: Option<&mut OpContext>) -> Result<Vec<ArrayRef>> {
+    fn values(&self, partitions: &SortedPartitions, rows: &WindowRows, mut cx: Option<&mut OpContext>) -> Result<Vec<ArrayRef>> {
         let mut all = Vec::with_capacity(self.calls.len());
         let mut running = rows.values.iter();
         for (call, text) in &self.calls {
@@ -206,9 +213,15 @@ impl Functions {
     }
 
     /// The delta between two evaluations. Rows with unchanged values are omitted.
-    pub fn difference(&self, partitions: &Partitions, before: &Rows, after: &Rows, cx: &mut OpContext) -> Result<Deltas> {
+    pub fn difference(
+        &self,
+        partitions: &SortedPartitions,
+        before: &WindowRows,
+        after: &WindowRows,
+        cx: &mut OpContext,
+    ) -> Result<WindowDeltas> {
         let (old, new) = (self.values(partitions, before, None)?, self.values(partitions, after, Some(cx))?);
-        let Pairs { old: old_at, new: new_at, mut gone, mut come } = pairs(partitions, before, after);
+        let RowAlignment { old: old_at, new: new_at, mut gone, mut come } = pairs(partitions, before, after);
         let mut differs = vec![false; old_at.len()];
         let (old_picks, new_picks) = (UInt32Array::from(old_at.clone()), UInt32Array::from(new_at.clone()));
         for (old, new) in old.iter().zip(&new) {
@@ -223,6 +236,6 @@ impl Functions {
         let values = old.iter().zip(&new).map(|(old, new)| Ok(compute::interleave(&[old.as_ref(), new.as_ref()], &picks)?));
         let values = values.collect::<Result<_>>()?;
         let rows = gone.iter().map(|i| before.rows[*i as usize]).chain(come.iter().map(|i| after.rows[*i as usize])).collect();
-        Ok(Deltas { rows, gone: gone.len(), values })
+        Ok(WindowDeltas { rows, gone: gone.len(), values })
     }
 }

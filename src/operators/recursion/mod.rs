@@ -9,16 +9,16 @@
 mod rows;
 mod term;
 
-use super::{OpContext, Operator, StateRequest, StateRows, Step};
+use super::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use crate::row_errors;
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::plan::RecursionNode;
 use eddyline_protocol::{Barrier, BarrierKind, ErrorRecord, TableDesc};
 use eddyline_types::{Chunk, Result, SqlState, TableId};
-use rows::Rows;
-pub use rows::rounds_behind;
-use term::Progress;
-pub use term::{Term, TermStep};
+use rows::RecursionResult;
+pub use rows::with_round_column;
+use term::TermProgress;
+pub use term::{RecursiveTerm, TermStep};
 
 /// Most rows that enter the result in one epoch.
 pub const MAX_ROWS: u64 = 10_000_000;
@@ -26,7 +26,7 @@ pub const MAX_ROWS: u64 = 10_000_000;
 pub const MAX_ROUNDS: u64 = 100_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum RecursionPhase {
     Start,
     /// The term's operators ask for their state.
     Loading,
@@ -42,26 +42,31 @@ enum Phase {
 }
 
 /// Maintains the result of a recursive query.
-pub struct Recursion {
-    term: Term,
-    rows: Rows,
-    phase: Phase,
+pub struct RecursionOperator {
+    term: RecursiveTerm,
+    rows: RecursionResult,
+    phase: RecursionPhase,
     /// The barrier whose epoch is being closed.
     barrier: Option<Barrier>,
     max_rounds: u64,
     max_rows: u64,
 }
 
-impl Recursion {
+impl RecursionOperator {
     /// A recursion whose result has schema `output`; `tables` finds the descriptors of its state.
-    pub fn new(node: &RecursionNode, output: &SchemaRef, term: Term, tables: &dyn Fn(TableId) -> Result<TableDesc>) -> Result<Self> {
-        let rows = Rows::new(row_errors::nullable(output), tables(node.state)?, node.distinct)?;
-        Ok(Recursion { term, rows, phase: Phase::Start, barrier: None, max_rounds: MAX_ROUNDS, max_rows: MAX_ROWS })
+    pub fn new(
+        node: &RecursionNode,
+        output: &SchemaRef,
+        term: RecursiveTerm,
+        tables: &dyn Fn(TableId) -> Result<TableDesc>,
+    ) -> Result<Self> {
+        let rows = RecursionResult::new(row_errors::nullable(output), tables(node.state)?, node.distinct)?;
+        Ok(RecursionOperator { term, rows, phase: RecursionPhase::Start, barrier: None, max_rounds: MAX_ROUNDS, max_rows: MAX_ROWS })
     }
 
     #[cfg(test)]
     pub fn with_limits(self, max_rounds: u64, max_rows: u64) -> Self {
-        Recursion { max_rounds, max_rows, ..self }
+        RecursionOperator { max_rounds, max_rows, ..self }
     }
 
     /// Records an error if the recursion was truncated.
@@ -81,7 +86,7 @@ impl Recursion {
     }
 }
 
-impl Operator for Recursion {
+impl Operator for RecursionOperator {
     fn push(&mut self, port: usize, chunk: Chunk, cx: &mut OpContext) -> Result<()> {
         match port {
             0 => self.rows.derive(&chunk, true),
@@ -89,62 +94,62 @@ impl Operator for Recursion {
         }
     }
 
-    fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
+    fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
         match self.term.step(cx)? {
-            Progress::Out(chunk) => {
+            TermProgress::Out(chunk) => {
                 self.rows.derive(&chunk, false)?;
-                return Ok(Step::Again);
+                return Ok(OperatorStep::Again);
             }
-            Progress::Busy => return Ok(Step::Again),
-            Progress::Need(requests) => return Ok(Step::Need(requests)),
-            Progress::Idle => {}
+            TermProgress::Busy => return Ok(OperatorStep::Again),
+            TermProgress::Need(requests) => return Ok(OperatorStep::Need(requests)),
+            TermProgress::Idle => {}
         }
         match self.phase {
-            Phase::Start => {
-                self.phase = Phase::Loading;
+            RecursionPhase::Start => {
+                self.phase = RecursionPhase::Loading;
                 self.term.open_all();
-                Ok(Step::Need(vec![StateRequest::Load(self.rows.table())]))
+                Ok(OperatorStep::Need(vec![StateRequest::Load(self.rows.table())]))
             }
-            Phase::Loading => {
-                self.phase = Phase::Open;
-                Ok(Step::Done)
+            RecursionPhase::Loading => {
+                self.phase = RecursionPhase::Open;
+                Ok(OperatorStep::Done)
             }
-            Phase::Open => Ok(Step::Done),
-            Phase::Removing => {
+            RecursionPhase::Open => Ok(OperatorStep::Done),
+            RecursionPhase::Removing => {
                 match self.rows.remove_unfounded()? {
                     Some(chunk) => self.term.push(chunk, cx)?,
-                    None => self.phase = Phase::Adding,
+                    None => self.phase = RecursionPhase::Adding,
                 }
-                Ok(Step::Again)
+                Ok(OperatorStep::Again)
             }
-            Phase::Adding => {
+            RecursionPhase::Adding => {
                 let full = self.rows.rounds > self.max_rounds + 1 || self.rows.added > self.max_rows;
                 match self.rows.add_derived(self.max_rounds, full)? {
                     Some(chunk) => self.term.push(chunk, cx)?,
                     None if self.rows.retry() => {}
                     None => {
                         self.record_cut(cx)?;
-                        self.phase = Phase::Emitting;
+                        self.phase = RecursionPhase::Emitting;
                     }
                 }
-                Ok(Step::Again)
+                Ok(OperatorStep::Again)
             }
-            Phase::Emitting => match self.rows.emit()? {
-                Some(chunk) => Ok(Step::Emit(chunk)),
+            RecursionPhase::Emitting => match self.rows.emit()? {
+                Some(chunk) => Ok(OperatorStep::Emit(chunk)),
                 None => {
-                    self.phase = Phase::Closing;
+                    self.phase = RecursionPhase::Closing;
                     if let Some(barrier) = &self.barrier {
                         self.term.barrier(barrier, cx)?;
                     }
-                    Ok(Step::Again)
+                    Ok(OperatorStep::Again)
                 }
             },
-            Phase::Closing => {
+            RecursionPhase::Closing => {
                 if self.barrier.take().is_some_and(|b| b.is_checkpoint()) {
                     cx.writes.extend(self.rows.checkpoint()?);
                 }
-                self.phase = Phase::Open;
-                Ok(Step::Done)
+                self.phase = RecursionPhase::Open;
+                Ok(OperatorStep::Done)
             }
         }
     }
@@ -158,7 +163,7 @@ impl Operator for Recursion {
             return self.term.barrier(barrier, cx);
         }
         self.barrier = Some(barrier.clone());
-        self.phase = Phase::Removing;
+        self.phase = RecursionPhase::Removing;
         self.rows.begin();
         Ok(())
     }

@@ -19,9 +19,9 @@ use std::sync::Arc;
 const ROWS: usize = 4096;
 
 /// Word of a record: the row's multiplicity in the result.
-const HELD: usize = 1;
+const MULTIPLICITY: usize = 1;
 /// The number of well-founded derivations.
-const FOUNDED: usize = 2;
+const WELL_FOUNDED: usize = 2;
 /// The number of other derivations.
 const OTHER: usize = 3;
 /// The row's round while it is in the result.
@@ -31,7 +31,7 @@ const LATEST: usize = 5;
 const FLAGS: usize = 6;
 
 /// Words that are stored.
-const STORED: [usize; 5] = [HELD, FOUNDED, OTHER, ROUND, LATEST];
+const STORED: [usize; 5] = [MULTIPLICITY, WELL_FOUNDED, OTHER, ROUND, LATEST];
 
 /// The record is in use.
 const USED: u64 = 1;
@@ -50,18 +50,18 @@ const LACKING: u64 = 64;
 
 /// The worklists of the current and the next round.
 #[derive(Default)]
-struct Queue {
+struct RoundQueue {
     now: Vec<u32>,
     next: Vec<u32>,
 }
 
 /// The rows of a recursion, with their multiplicities, rounds and derivation counts.
-pub struct Rows {
+pub struct RecursionResult {
     schema: SchemaRef,
     table: StateTable,
     distinct: bool,
     records: KeyTable,
-    queue: Queue,
+    queue: RoundQueue,
     waiting: Vec<u32>,
     /// Rows changed in this epoch, with their previous multiplicities.
     changed: Vec<(u32, i64)>,
@@ -80,7 +80,7 @@ pub struct Rows {
 }
 
 /// The schema of rows with their round.
-pub fn rounds_behind(schema: &SchemaRef) -> SchemaRef {
+pub fn with_round_column(schema: &SchemaRef) -> SchemaRef {
     let round = Arc::new(Field::new("_round", DataType::Int64, true));
     Arc::new(Schema::new(schema.fields().iter().cloned().chain([round]).collect::<Vec<_>>()))
 }
@@ -89,19 +89,19 @@ fn overflow() -> Error {
     Error::internal("a recursion's count is out of range")
 }
 
-impl Rows {
+impl RecursionResult {
     /// An empty result with the given schema.
     pub fn new(schema: SchemaRef, table: TableDesc, distinct: bool) -> Result<Self> {
         let mut types: Vec<DataType> = schema.fields().iter().map(|f| f.data_type().clone()).collect();
         if !distinct {
             types.push(DataType::Int64);
         }
-        Ok(Rows {
+        Ok(RecursionResult {
             schema,
             table: StateTable::new(table)?,
             distinct,
             records: KeyTable::new(&types, FLAGS)?,
-            queue: Queue::default(),
+            queue: RoundQueue::default(),
             waiting: Vec::new(),
             changed: Vec::new(),
             unsaved: Vec::new(),
@@ -141,8 +141,8 @@ impl Rows {
         self.records.find_or_insert(&columns, chunk.num_rows(), &mut slots)?;
         for (i, slot) in slots.iter().enumerate() {
             let (round, record) = (rounds.value(i), self.records.record_mut(*slot));
-            let founds = record[HELD] != 0 && round <= record[ROUND] as i64;
-            let word = if founds { FOUNDED } else { OTHER };
+            let founds = record[MULTIPLICITY] != 0 && round <= record[ROUND] as i64;
+            let word = if founds { WELL_FOUNDED } else { OTHER };
             record[word] = (record[word] as i64).checked_add(chunk.weight(i)).ok_or_else(overflow)? as u64;
             record[LATEST] = record[LATEST].max(round as u64);
             self.shrunk |= chunk.weight(i) < 0;
@@ -175,9 +175,9 @@ impl Rows {
     }
 
     /// Sets a row's multiplicity and returns the delta.
-    fn hold(&mut self, slot: u32, held: i64) -> i64 {
+    fn set_multiplicity(&mut self, slot: u32, held: i64) -> i64 {
         let record = self.records.record_mut(slot);
-        let before = std::mem::replace(&mut record[HELD], held as u64) as i64;
+        let before = std::mem::replace(&mut record[MULTIPLICITY], held as u64) as i64;
         if record[FLAGS] & CHANGED == 0 {
             record[FLAGS] |= CHANGED;
             self.changed.push((slot, before));
@@ -193,17 +193,17 @@ impl Rows {
         {
             let record = self.records.record_mut(slot);
             record[FLAGS] &= !QUEUED;
-            let is_lost = self.distinct && record[HELD] != 0 && record[FOUNDED] as i64 <= 0;
+            let is_lost = self.distinct && record[MULTIPLICITY] != 0 && record[WELL_FOUNDED] as i64 <= 0;
             if is_lost {
-                record[OTHER] = (record[OTHER] as i64).checked_add(record[FOUNDED] as i64).ok_or_else(overflow)? as u64;
-                record[FOUNDED] = 0;
+                record[OTHER] = (record[OTHER] as i64).checked_add(record[WELL_FOUNDED] as i64).ok_or_else(overflow)? as u64;
+                record[WELL_FOUNDED] = 0;
             }
-            if (is_lost || !self.distinct || record[HELD] == 0) && record[FLAGS] & WAITING == 0 {
+            if (is_lost || !self.distinct || record[MULTIPLICITY] == 0) && record[FLAGS] & WAITING == 0 {
                 record[FLAGS] |= WAITING;
                 self.waiting.push(slot);
             }
             if is_lost {
-                gone.push((slot, self.hold(slot, 0)));
+                gone.push((slot, self.set_multiplicity(slot, 0)));
             }
         }
         if gone.is_empty() {
@@ -250,15 +250,15 @@ impl Rows {
         {
             let record = self.records.record_mut(slot);
             record[FLAGS] &= !QUEUED;
-            let derived = (record[FOUNDED] as i64).checked_add(record[OTHER] as i64).ok_or_else(overflow)?;
+            let derived = (record[WELL_FOUNDED] as i64).checked_add(record[OTHER] as i64).ok_or_else(overflow)?;
             let held = match self.distinct {
-                true if record[HELD] != 0 || derived <= 0 => continue,
+                true if record[MULTIPLICITY] != 0 || derived <= 0 => continue,
                 true if full => {
                     self.leave_out(slot);
                     continue;
                 }
                 true => {
-                    (record[FOUNDED], record[OTHER]) = (derived as u64, 0);
+                    (record[WELL_FOUNDED], record[OTHER]) = (derived as u64, 0);
                     1
                 }
                 // This depth indicates a cycle.
@@ -266,14 +266,14 @@ impl Rows {
                     self.cut = self.cut.or((derived > 0).then_some(slot));
                     0
                 }
-                false if full && derived > record[HELD] as i64 => {
+                false if full && derived > record[MULTIPLICITY] as i64 => {
                     self.leave_out(slot);
                     continue;
                 }
                 false => derived,
             };
             record[ROUND] = record[LATEST];
-            let change = self.hold(slot, held);
+            let change = self.set_multiplicity(slot, held);
             if change != 0 {
                 self.added = self.added.saturating_add(change.max(0) as u64);
                 changes.push((slot, change));
@@ -295,7 +295,7 @@ impl Rows {
         {
             let record = self.records.record_mut(slot);
             record[FLAGS] &= !CHANGED;
-            let change = record[HELD] as i64 - before;
+            let change = record[MULTIPLICITY] as i64 - before;
             if change != 0 {
                 changes.push((slot, change));
             }
@@ -313,7 +313,7 @@ impl Rows {
             columns.push(Arc::new(Int64Array::from_iter_values(round)));
         }
         let options = RecordBatchOptions::new().with_row_count(Some(slots.len()));
-        let schema = if rounds { rounds_behind(&self.schema) } else { self.schema.clone() };
+        let schema = if rounds { with_round_column(&self.schema) } else { self.schema.clone() };
         let batch = RecordBatch::try_new_with_options(schema, columns, &options)?;
         Chunk::new(batch, changes.iter().map(|c| c.1).collect::<Vec<_>>().into())
     }
@@ -332,9 +332,9 @@ impl Rows {
         for slot in &slots {
             let record = self.records.record_mut(*slot);
             record[FLAGS] = USED | PERSISTED;
-            let derived = (record[FOUNDED] as i64).saturating_add(record[OTHER] as i64);
+            let derived = (record[WELL_FOUNDED] as i64).saturating_add(record[OTHER] as i64);
             let wanted = if self.distinct { derived.min(1) } else { derived };
-            if record[HELD] as i64 != wanted {
+            if record[MULTIPLICITY] as i64 != wanted {
                 record[FLAGS] |= LACKING;
                 self.lacking.push(*slot);
             }
@@ -348,7 +348,7 @@ impl Rows {
         let (mut written, mut deleted, mut unused) = (Vec::new(), Vec::new(), Vec::new());
         for slot in std::mem::take(&mut self.unsaved) {
             let record = self.records.record_mut(slot);
-            let is_unused = record[HELD] == 0 && record[FOUNDED] == 0 && record[OTHER] == 0;
+            let is_unused = record[MULTIPLICITY] == 0 && record[WELL_FOUNDED] == 0 && record[OTHER] == 0;
             if !is_unused || record[FLAGS] & PERSISTED != 0 {
                 written.push(slot);
                 deleted.push(is_unused);

@@ -1,6 +1,6 @@
 //! The recursive term: a chain of operators over result rows, which carry their round as the last column.
 
-use crate::{OpContext, Operator, StateRequest, StateRows, Step};
+use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use eddyline_protocol::Barrier;
 use eddyline_types::{Chunk, Error, Result, TableId};
 
@@ -17,7 +17,7 @@ pub struct TermStep {
 }
 
 /// The result of one step.
-pub enum Progress {
+pub enum TermProgress {
     /// No work is pending.
     Idle,
     /// Work remains.
@@ -29,7 +29,7 @@ pub enum Progress {
 }
 
 /// The operator chain and its execution position.
-pub struct Term {
+pub struct RecursiveTerm {
     steps: Vec<TermStep>,
     /// The step to be called next, and the one where its chunk entered.
     at: Option<(usize, usize)>,
@@ -37,10 +37,10 @@ pub struct Term {
     direct: Option<Chunk>,
 }
 
-impl Term {
+impl RecursiveTerm {
     /// The steps in order.
     pub fn new(steps: Vec<TermStep>) -> Self {
-        Term { steps, at: None, direct: None }
+        RecursiveTerm { steps, at: None, direct: None }
     }
 
     /// Lets every operator ask for its state.
@@ -75,22 +75,22 @@ impl Term {
     }
 
     /// Calls one operator once.
-    pub fn step(&mut self, cx: &mut OpContext) -> Result<Progress> {
+    pub fn step(&mut self, cx: &mut OpContext) -> Result<TermProgress> {
         if let Some(chunk) = self.direct.take() {
-            return Ok(Progress::Out(chunk));
+            return Ok(TermProgress::Out(chunk));
         }
-        let Some((step, first)) = self.at else { return Ok(Progress::Idle) };
+        let Some((step, first)) = self.at else { return Ok(TermProgress::Idle) };
         match self.steps[step].operator.step(cx)? {
-            Step::Done => self.at = (step > first).then(|| (step - 1, first)),
-            Step::Again => {}
-            Step::Need(requests) => return Ok(Progress::Need(requests)),
-            Step::Emit(chunk) if step + 1 == self.steps.len() => return Ok(Progress::Out(chunk)),
-            Step::Emit(chunk) => {
+            OperatorStep::Done => self.at = (step > first).then(|| (step - 1, first)),
+            OperatorStep::Again => {}
+            OperatorStep::Need(requests) => return Ok(TermProgress::Need(requests)),
+            OperatorStep::Emit(chunk) if step + 1 == self.steps.len() => return Ok(TermProgress::Out(chunk)),
+            OperatorStep::Emit(chunk) => {
                 self.enter(step + 1, chunk, cx)?;
                 self.at = Some((step + 1, first));
             }
         }
-        Ok(Progress::Busy)
+        Ok(TermProgress::Busy)
     }
 
     /// Gives state to the operator that asked for it.

@@ -2,7 +2,7 @@
 //!
 //! An arena knows which rows changed since the last checkpoint. A removed row keeps its values until then, because its table key is needed for the tombstone.
 
-use super::column::{Column, NIL};
+use super::column::{ArenaColumn, NIL};
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::datatypes::Schema;
 use eddyline_types::Result;
@@ -18,7 +18,7 @@ const LIVE: u8 = 4;
 /// Columnar row storage with change tracking.
 #[derive(Debug)]
 pub struct RowArena {
-    columns: Vec<Column>,
+    columns: Vec<ArenaColumn>,
     weights: Vec<i64>,
     flags: Vec<u8>,
     free: Vec<u32>,
@@ -28,7 +28,7 @@ pub struct RowArena {
 
 /// What a checkpoint has to write.
 #[derive(Debug, Default)]
-pub struct Changes {
+pub struct ArenaChanges {
     /// Row numbers.
     pub rows: Vec<u32>,
     /// Whether each is to be removed from the table.
@@ -38,7 +38,7 @@ pub struct Changes {
 impl RowArena {
     /// An empty arena for rows of a schema.
     pub fn new(schema: &Schema) -> Result<Self> {
-        let columns = schema.fields().iter().map(|f| Column::new(f.data_type().clone())).collect::<Result<_>>()?;
+        let columns = schema.fields().iter().map(|f| ArenaColumn::new(f.data_type().clone())).collect::<Result<_>>()?;
         Ok(RowArena { columns, weights: Vec::new(), flags: Vec::new(), free: Vec::new(), changed: Vec::new(), live: 0 })
     }
 
@@ -146,8 +146,8 @@ impl RowArena {
     }
 
     /// What changed since the last checkpoint: rows to put and rows to remove. Call `checkpointed` after writing them.
-    pub fn changes(&self) -> Changes {
-        let mut changes = Changes::default();
+    pub fn changes(&self) -> ArenaChanges {
+        let mut changes = ArenaChanges::default();
         for row in &self.changed {
             let flags = self.flags[*row as usize];
             if flags & (LIVE | PERSISTED) != 0 {
@@ -170,7 +170,7 @@ impl RowArena {
                 self.free.push(row);
             }
         }
-        self.columns.iter_mut().for_each(Column::compact);
+        self.columns.iter_mut().for_each(ArenaColumn::compact);
     }
 
     /// Evicts all rows except `kept`, which are renumbered 0, 1, ... in order. Requires that nothing has changed since the last checkpoint.
@@ -178,7 +178,7 @@ impl RowArena {
         const MOVED: usize = 1 << 14;
         let numbers: Vec<u32> = (0..kept.len() as u32).collect();
         for column in &mut self.columns {
-            let mut other = Column::new(column.data_type().clone())?;
+            let mut other = ArenaColumn::new(column.data_type().clone())?;
             for (rows, numbers) in kept.chunks(MOVED).zip(numbers.chunks(MOVED)) {
                 other.put(&column.gather(rows)?, numbers, kept.len())?;
             }
@@ -197,7 +197,7 @@ impl RowArena {
 
     /// Bytes of memory held.
     pub fn memory_bytes(&self) -> usize {
-        let columns: usize = self.columns.iter().map(Column::memory_bytes).sum();
+        let columns: usize = self.columns.iter().map(ArenaColumn::memory_bytes).sum();
         columns + self.weights.capacity() * 8 + self.flags.capacity() + (self.free.capacity() + self.changed.capacity()) * 4
     }
 }

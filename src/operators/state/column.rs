@@ -3,7 +3,7 @@
 //! Fixed-width values sit in plain vectors of their width, so a read is one index; strings and binaries are references into one byte vector;
 //! every other type is kept as arrow-row bytes. Slots are reused, so memory follows the number of live rows.
 
-use super::blob::Blob;
+use super::byte_slabs::ByteSlabs;
 use arrow::array::{
     Array, ArrayData, ArrayRef, AsArray, BinaryArray, BooleanArray, LargeBinaryArray, LargeStringArray, StringArray, make_array,
 };
@@ -18,23 +18,23 @@ pub const NIL: u32 = u32::MAX;
 const PREFETCHED: usize = 32;
 
 #[derive(Debug)]
-enum Values {
+enum ColumnStorage {
     W1(Vec<u8>),
     W2(Vec<u16>),
     W4(Vec<u32>),
     W8(Vec<u64>),
     W16(Vec<i128>),
     Bool(Vec<bool>),
-    Blob(Blob),
+    Blob(ByteSlabs),
     /// Types without a form of their own, as arrow-row bytes.
-    Rows(Blob, Box<RowConverter>),
+    Rows(ByteSlabs, Box<RowConverter>),
 }
 
 /// The values of one column, addressed by row number.
 #[derive(Debug)]
-pub struct Column {
+pub struct ArenaColumn {
     data_type: DataType,
-    values: Values,
+    values: ColumnStorage,
     /// One byte per row; `None` until the first NULL.
     valid: Option<Vec<u8>>,
     rows: usize,
@@ -64,22 +64,22 @@ fn store<T: Copy + Default>(to: &mut Vec<T>, slots: &[u32], from: &[T], rows: us
     }
 }
 
-impl Column {
+impl ArenaColumn {
     /// An empty column.
     pub fn new(data_type: DataType) -> Result<Self> {
         let values = match &data_type {
-            DataType::Boolean => Values::Bool(Vec::new()),
-            DataType::Utf8 | DataType::LargeUtf8 | DataType::Binary | DataType::LargeBinary => Values::Blob(Blob::default()),
+            DataType::Boolean => ColumnStorage::Bool(Vec::new()),
+            DataType::Utf8 | DataType::LargeUtf8 | DataType::Binary | DataType::LargeBinary => ColumnStorage::Blob(ByteSlabs::default()),
             other => match other.primitive_width() {
-                Some(1) => Values::W1(Vec::new()),
-                Some(2) => Values::W2(Vec::new()),
-                Some(4) => Values::W4(Vec::new()),
-                Some(8) => Values::W8(Vec::new()),
-                Some(16) => Values::W16(Vec::new()),
-                _ => Values::Rows(Blob::default(), Box::new(RowConverter::new(vec![SortField::new(other.clone())])?)),
+                Some(1) => ColumnStorage::W1(Vec::new()),
+                Some(2) => ColumnStorage::W2(Vec::new()),
+                Some(4) => ColumnStorage::W4(Vec::new()),
+                Some(8) => ColumnStorage::W8(Vec::new()),
+                Some(16) => ColumnStorage::W16(Vec::new()),
+                _ => ColumnStorage::Rows(ByteSlabs::default(), Box::new(RowConverter::new(vec![SortField::new(other.clone())])?)),
             },
         };
-        Ok(Column { data_type, values, valid: None, rows: 0 })
+        Ok(ArenaColumn { data_type, values, valid: None, rows: 0 })
     }
 
     /// The type of its values.
@@ -102,24 +102,24 @@ impl Column {
         }
         let data = array.to_data();
         match &mut self.values {
-            Values::W1(v) => store(v, slots, typed!(data, u8), rows),
-            Values::W2(v) => store(v, slots, typed!(data, u16), rows),
-            Values::W4(v) => store(v, slots, typed!(data, u32), rows),
-            Values::W8(v) => store(v, slots, typed!(data, u64), rows),
-            Values::W16(v) => store(v, slots, typed!(data, i128), rows),
-            Values::Bool(v) => {
+            ColumnStorage::W1(v) => store(v, slots, typed!(data, u8), rows),
+            ColumnStorage::W2(v) => store(v, slots, typed!(data, u16), rows),
+            ColumnStorage::W4(v) => store(v, slots, typed!(data, u32), rows),
+            ColumnStorage::W8(v) => store(v, slots, typed!(data, u64), rows),
+            ColumnStorage::W16(v) => store(v, slots, typed!(data, i128), rows),
+            ColumnStorage::Bool(v) => {
                 v.resize(rows, false);
                 let array = array.as_boolean();
                 for (i, slot) in slots.iter().enumerate().filter(|(_, s)| **s != NIL) {
                     v[*slot as usize] = array.value(i);
                 }
             }
-            Values::Blob(blob) => {
+            ColumnStorage::Blob(blob) => {
                 for (i, slot) in slots.iter().enumerate().filter(|(_, s)| **s != NIL) {
                     blob.set(*slot as usize, if array.is_valid(i) { bytes_at(array, i) } else { &[] })?;
                 }
             }
-            Values::Rows(blob, converter) => {
+            ColumnStorage::Rows(blob, converter) => {
                 let encoded = converter.convert_columns(std::slice::from_ref(array))?;
                 for (i, slot) in slots.iter().enumerate().filter(|(_, s)| **s != NIL) {
                     blob.set(*slot as usize, encoded.row(i).as_ref())?;
@@ -131,14 +131,14 @@ impl Column {
 
     /// Frees a slot's value.
     pub fn clear(&mut self, slot: u32) {
-        if let Values::Blob(blob) | Values::Rows(blob, _) = &mut self.values {
+        if let ColumnStorage::Blob(blob) | ColumnStorage::Rows(blob, _) = &mut self.values {
             blob.clear(slot as usize);
         }
     }
 
     /// Reclaims memory if there is enough garbage.
     pub fn compact(&mut self) {
-        if let Values::Blob(blob) | Values::Rows(blob, _) = &mut self.values {
+        if let ColumnStorage::Blob(blob) | ColumnStorage::Rows(blob, _) = &mut self.values {
             blob.compact();
         }
     }
@@ -166,13 +166,13 @@ impl Column {
             }
         }
         match &self.values {
-            Values::W1(v) => v[a] == v[b],
-            Values::W2(v) => v[a] == v[b],
-            Values::W4(v) => v[a] == v[b],
-            Values::W8(v) => v[a] == v[b],
-            Values::W16(v) => v[a] == v[b],
-            Values::Bool(v) => v[a] == v[b],
-            Values::Blob(blob) | Values::Rows(blob, _) => blob.get(a) == blob.get(b),
+            ColumnStorage::W1(v) => v[a] == v[b],
+            ColumnStorage::W2(v) => v[a] == v[b],
+            ColumnStorage::W4(v) => v[a] == v[b],
+            ColumnStorage::W8(v) => v[a] == v[b],
+            ColumnStorage::W16(v) => v[a] == v[b],
+            ColumnStorage::Bool(v) => v[a] == v[b],
+            ColumnStorage::Blob(blob) | ColumnStorage::Rows(blob, _) => blob.get(a) == blob.get(b),
         }
     }
 
@@ -180,17 +180,17 @@ impl Column {
     pub fn gather(&self, slots: &[u32]) -> Result<ArrayRef> {
         let nulls = self.nulls(slots);
         let buffer = match &self.values {
-            Values::W1(v) => gather_fixed(v, slots),
-            Values::W2(v) => gather_fixed(v, slots),
-            Values::W4(v) => gather_fixed(v, slots),
-            Values::W8(v) => gather_fixed(v, slots),
-            Values::W16(v) => gather_fixed(v, slots),
-            Values::Bool(v) => {
+            ColumnStorage::W1(v) => gather_fixed(v, slots),
+            ColumnStorage::W2(v) => gather_fixed(v, slots),
+            ColumnStorage::W4(v) => gather_fixed(v, slots),
+            ColumnStorage::W8(v) => gather_fixed(v, slots),
+            ColumnStorage::W16(v) => gather_fixed(v, slots),
+            ColumnStorage::Bool(v) => {
                 let bits = BooleanBuffer::collect_bool(slots.len(), |i| slots[i] != NIL && v[slots[i] as usize]);
                 return Ok(std::sync::Arc::new(BooleanArray::new(bits, nulls)));
             }
-            Values::Blob(blob) => return gather_blob(&self.data_type, blob, slots, nulls),
-            Values::Rows(blob, converter) => return gather_rows(blob, converter, slots),
+            ColumnStorage::Blob(blob) => return gather_blob(&self.data_type, blob, slots, nulls),
+            ColumnStorage::Rows(blob, converter) => return gather_rows(blob, converter, slots),
         };
         let builder = ArrayData::builder(self.data_type.clone()).len(slots.len()).add_buffer(buffer).nulls(nulls);
         Ok(make_array(builder.build()?))
@@ -199,13 +199,13 @@ impl Column {
     /// Bytes of memory held.
     pub fn memory_bytes(&self) -> usize {
         let values = match &self.values {
-            Values::W1(v) => v.capacity(),
-            Values::W2(v) => v.capacity() * 2,
-            Values::W4(v) => v.capacity() * 4,
-            Values::W8(v) => v.capacity() * 8,
-            Values::W16(v) => v.capacity() * 16,
-            Values::Bool(v) => v.capacity(),
-            Values::Blob(b) | Values::Rows(b, _) => b.memory_bytes(),
+            ColumnStorage::W1(v) => v.capacity(),
+            ColumnStorage::W2(v) => v.capacity() * 2,
+            ColumnStorage::W4(v) => v.capacity() * 4,
+            ColumnStorage::W8(v) => v.capacity() * 8,
+            ColumnStorage::W16(v) => v.capacity() * 16,
+            ColumnStorage::Bool(v) => v.capacity(),
+            ColumnStorage::Blob(b) | ColumnStorage::Rows(b, _) => b.memory_bytes(),
         };
         values + self.valid.as_ref().map_or(0, Vec::capacity)
     }
@@ -216,7 +216,7 @@ fn gather_fixed<T: Copy + Default + arrow::datatypes::ArrowNativeType>(values: &
     Buffer::from_vec(out)
 }
 
-fn gather_blob(data_type: &DataType, blob: &Blob, slots: &[u32], nulls: Option<NullBuffer>) -> Result<ArrayRef> {
+fn gather_blob(data_type: &DataType, blob: &ByteSlabs, slots: &[u32], nulls: Option<NullBuffer>) -> Result<ArrayRef> {
     let lengths = slots.iter().map(|s| if *s == NIL { 0 } else { blob.len(*s as usize) });
     let total: usize = lengths.clone().sum();
     let mut bytes = Vec::with_capacity(total);
@@ -245,7 +245,7 @@ fn gather_blob(data_type: &DataType, blob: &Blob, slots: &[u32], nulls: Option<N
     })
 }
 
-fn gather_rows(blob: &Blob, converter: &RowConverter, slots: &[u32]) -> Result<ArrayRef> {
+fn gather_rows(blob: &ByteSlabs, converter: &RowConverter, slots: &[u32]) -> Result<ArrayRef> {
     let parser = converter.parser();
     let rows: Vec<_> = slots.iter().filter(|s| **s != NIL).map(|s| parser.parse(blob.get(*s as usize))).collect();
     let dense = converter.convert_rows(rows)?.remove(0);
@@ -290,7 +290,7 @@ mod tests {
             // One of the two is not at a multiple of 16.
             let array = IntervalMonthDayNanoArray::new(ScalarBuffer::new(buffer.slice_with_length(start, 64), 0, 4), None);
             let expected: ArrayRef = Arc::new(IntervalMonthDayNanoArray::from_iter_values(array.values().iter().copied()));
-            let mut column = Column::new(array.data_type().clone()).unwrap();
+            let mut column = ArenaColumn::new(array.data_type().clone()).unwrap();
             column.put(&(Arc::new(array) as ArrayRef), &[0, 1, 2, 3], 4).unwrap();
             assert_eq!(&column.gather(&[0, 1, 2, 3]).unwrap(), &expected, "from byte {start}");
         }

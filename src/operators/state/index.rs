@@ -14,7 +14,7 @@ pub struct HashIndex {
 }
 
 /// Where a search ended.
-pub enum Found {
+pub enum ProbeResult {
     /// The number with this hash that the caller accepted.
     Number(u32),
     /// Not found; holds the position for an insertion.
@@ -52,18 +52,18 @@ impl HashIndex {
 
     /// Finds a number with this hash that `same` accepts.
     #[inline]
-    pub fn find(&self, hash: u32, mut same: impl FnMut(u32) -> bool) -> Found {
+    pub fn find(&self, hash: u32, mut same: impl FnMut(u32) -> bool) -> ProbeResult {
         let mask = self.entries.len() - 1;
         let mut at = hash as usize & mask;
         loop {
             let entry = self.entries[at];
             if entry == EMPTY {
-                return Found::Vacant(at);
+                return ProbeResult::Vacant(at);
             }
             if let Some(number) = Self::number(entry, hash)
                 && same(number)
             {
-                return Found::Number(number);
+                return ProbeResult::Number(number);
             }
             at = (at + 1) & mask;
         }
@@ -78,7 +78,7 @@ impl HashIndex {
 
     /// Inserts a number that is not in the index.
     pub fn insert(&mut self, hash: u32, number: u32) {
-        if let Found::Vacant(at) = self.find(hash, |_| false) {
+        if let ProbeResult::Vacant(at) = self.find(hash, |_| false) {
             self.occupy(at, hash, number);
         }
     }

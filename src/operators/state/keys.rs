@@ -6,7 +6,7 @@
 //! NULL is a key like any other. Floats are made canonical first (-0 = 0, one NaN).
 
 use super::hash;
-use super::index::{Found, HashIndex};
+use super::index::{HashIndex, ProbeResult};
 use arrow::array::{Array, ArrayData, ArrayRef, AsArray, PrimitiveArray, make_array};
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer};
 use arrow::datatypes::{ArrowPrimitiveType, DataType, Float32Type, Float64Type};
@@ -19,7 +19,7 @@ const LENGTH_BITS: u32 = 24;
 /// Minimum bytes of removed keys for a compaction.
 const COMPACT_BYTES: usize = 1 << 20;
 
-enum Kind {
+enum KeyStorage {
     /// No key columns: one record, number 0.
     Unit,
     /// One column of at most 64 bits, widened.
@@ -30,17 +30,17 @@ enum Kind {
 
 /// A hash table from keys to fixed-size records.
 pub struct KeyTable {
-    kind: Kind,
+    kind: KeyStorage,
     index: HashIndex,
     len: usize,
     words: Vec<u64>,
     stride: usize,
     free: Vec<u32>,
-    scratch: Scratch,
+    scratch: LookupBuffers,
 }
 
 #[derive(Default)]
-struct Scratch {
+struct LookupBuffers {
     keys: Vec<u64>,
     hashes: Vec<u32>,
     entries: Vec<u64>,
@@ -110,14 +110,14 @@ impl KeyTable {
     /// A table for keys of the given types whose records have `extra` words for the caller.
     pub fn new(types: &[DataType], extra: usize) -> Result<Self> {
         let kind = match types {
-            [] => Kind::Unit,
-            [one] if is_integer_like(one) => Kind::Integer { data_type: one.clone(), null_slot: None },
+            [] => KeyStorage::Unit,
+            [one] if is_integer_like(one) => KeyStorage::Integer { data_type: one.clone(), null_slot: None },
             many => {
                 let converter = RowConverter::new(many.iter().map(|t| SortField::new(t.clone())).collect())?;
-                Kind::Bytes { converter, arena: Vec::new(), garbage: 0 }
+                KeyStorage::Bytes { converter, arena: Vec::new(), garbage: 0 }
             }
         };
-        let unit = matches!(kind, Kind::Unit);
+        let unit = matches!(kind, KeyStorage::Unit);
         let stride = extra + 1;
         let words = if unit { vec![0; stride] } else { Vec::new() };
         Ok(KeyTable {
@@ -127,7 +127,7 @@ impl KeyTable {
             words,
             stride,
             free: Vec::new(),
-            scratch: Scratch::default(),
+            scratch: LookupBuffers::default(),
         })
     }
 
@@ -184,18 +184,18 @@ impl KeyTable {
         self.index.reserve(rows);
         let mut scratch = std::mem::take(&mut self.scratch);
         let result = match &self.kind {
-            Kind::Unit => {
+            KeyStorage::Unit => {
                 slots.resize(rows, 0);
                 Ok(())
             }
-            Kind::Integer { .. } => self.find_integers(&columns[0], slots, &mut scratch),
-            Kind::Bytes { .. } => self.find_bytes(columns, slots, &mut scratch),
+            KeyStorage::Integer { .. } => self.find_integers(&columns[0], slots, &mut scratch),
+            KeyStorage::Bytes { .. } => self.find_bytes(columns, slots, &mut scratch),
         };
         self.scratch = scratch;
         result
     }
 
-    fn find_integers(&mut self, column: &ArrayRef, slots: &mut Vec<u32>, s: &mut Scratch) -> Result<()> {
+    fn find_integers(&mut self, column: &ArrayRef, slots: &mut Vec<u32>, s: &mut LookupBuffers) -> Result<()> {
         widen(column, &mut s.keys)?;
         s.hashes.clear();
         s.hashes.extend(s.keys.iter().map(|k| hash32(*k)));
@@ -218,13 +218,13 @@ impl KeyTable {
     }
 
     fn null_slot(&mut self) -> Result<u32> {
-        let Kind::Integer { null_slot, .. } = &self.kind else { return Err(Error::internal("only integer keys have a NULL record")) };
+        let KeyStorage::Integer { null_slot, .. } = &self.kind else { return Err(Error::internal("only integer keys have a NULL record")) };
         match null_slot {
             Some(slot) => Ok(*slot),
             None => {
                 let slot = self.allocate(0);
                 self.len += 1;
-                if let Kind::Integer { null_slot, .. } = &mut self.kind {
+                if let KeyStorage::Integer { null_slot, .. } = &mut self.kind {
                     *null_slot = Some(slot);
                 }
                 Ok(slot)
@@ -232,9 +232,9 @@ impl KeyTable {
         }
     }
 
-    fn find_bytes(&mut self, columns: &[ArrayRef], slots: &mut Vec<u32>, s: &mut Scratch) -> Result<()> {
+    fn find_bytes(&mut self, columns: &[ArrayRef], slots: &mut Vec<u32>, s: &mut LookupBuffers) -> Result<()> {
         let columns: Vec<ArrayRef> = columns.iter().map(canonical).collect();
-        let Kind::Bytes { converter, .. } = &self.kind else { return Err(Error::internal("not a table of byte keys")) };
+        let KeyStorage::Bytes { converter, .. } = &self.kind else { return Err(Error::internal("not a table of byte keys")) };
         let keys = converter.convert_columns(&columns)?;
         s.hashes.clear();
         s.hashes.extend(keys.iter().map(|k| (hash::bytes(0, k.as_ref()) >> 32) as u32));
@@ -260,7 +260,7 @@ impl KeyTable {
     }
 
     /// Reads the first index entry of every row, then word 0 of the record that it names: independent loads that overlap.
-    fn touch(&self, s: &mut Scratch) {
+    fn touch(&self, s: &mut LookupBuffers) {
         s.entries.clear();
         s.entries.extend(s.hashes.iter().map(|h| self.index.home(*h)));
         s.found.clear();
@@ -272,8 +272,8 @@ impl KeyTable {
     }
 
     /// Reads the first byte of the keys that `touch` found.
-    fn touch_bytes(&self, s: &Scratch) {
-        let Kind::Bytes { arena, .. } = &self.kind else { return };
+    fn touch_bytes(&self, s: &LookupBuffers) {
+        let KeyStorage::Bytes { arena, .. } = &self.kind else { return };
         let sum = s.found.iter().fold(0u8, |sum, word| sum ^ arena.get((word >> LENGTH_BITS) as usize).copied().unwrap_or(0));
         std::hint::black_box(sum);
     }
@@ -287,16 +287,16 @@ impl KeyTable {
     /// Finds a record from its home position on, or makes one.
     fn probe(&mut self, hash: u32, same: impl Fn(u64, &[u8]) -> bool, make: impl FnOnce(&mut Vec<u8>) -> Result<u64>) -> Result<u32> {
         let arena: &[u8] = match &self.kind {
-            Kind::Bytes { arena, .. } => arena,
-            Kind::Unit | Kind::Integer { .. } => &[],
+            KeyStorage::Bytes { arena, .. } => arena,
+            KeyStorage::Unit | KeyStorage::Integer { .. } => &[],
         };
         match self.index.find(hash, |slot| same(self.words[slot as usize * self.stride], arena)) {
-            Found::Number(slot) => Ok(slot),
-            Found::Vacant(at) => {
+            ProbeResult::Number(slot) => Ok(slot),
+            ProbeResult::Vacant(at) => {
                 let mut none = Vec::new();
                 let arena = match &mut self.kind {
-                    Kind::Bytes { arena, .. } => arena,
-                    Kind::Unit | Kind::Integer { .. } => &mut none,
+                    KeyStorage::Bytes { arena, .. } => arena,
+                    KeyStorage::Unit | KeyStorage::Integer { .. } => &mut none,
                 };
                 let word = make(arena)?;
                 let slot = self.allocate(word);
@@ -327,19 +327,19 @@ impl KeyTable {
     pub fn remove(&mut self, slot: u32) {
         let word = self.record(slot)[0];
         match &mut self.kind {
-            Kind::Unit => return,
-            Kind::Integer { null_slot, .. } if *null_slot == Some(slot) => {
+            KeyStorage::Unit => return,
+            KeyStorage::Integer { null_slot, .. } if *null_slot == Some(slot) => {
                 *null_slot = None;
                 self.len -= 1;
                 self.free.push(slot);
                 return;
             }
-            Kind::Integer { .. } => {}
-            Kind::Bytes { garbage, .. } => *garbage += (word & ((1 << LENGTH_BITS) - 1)) as usize,
+            KeyStorage::Integer { .. } => {}
+            KeyStorage::Bytes { garbage, .. } => *garbage += (word & ((1 << LENGTH_BITS) - 1)) as usize,
         }
         let hash = match &self.kind {
-            Kind::Bytes { arena, .. } => (hash::bytes(0, key_bytes(arena, word)) >> 32) as u32,
-            Kind::Unit | Kind::Integer { .. } => hash32(word),
+            KeyStorage::Bytes { arena, .. } => (hash::bytes(0, key_bytes(arena, word)) >> 32) as u32,
+            KeyStorage::Unit | KeyStorage::Integer { .. } => hash32(word),
         };
         self.index.remove(hash, slot);
         self.len -= 1;
@@ -349,13 +349,13 @@ impl KeyTable {
 
     /// Frees the records that `keep` rejects, which must include the unused ones. The others are renumbered in order.
     pub fn retain(&mut self, mut keep: impl FnMut(&[u64]) -> bool) {
-        if matches!(self.kind, Kind::Unit) {
+        if matches!(self.kind, KeyStorage::Unit) {
             return;
         }
         let (stride, slots) = (self.stride, self.slots());
         let old_null = match &mut self.kind {
-            Kind::Integer { null_slot, .. } => null_slot.take(),
-            Kind::Unit | Kind::Bytes { .. } => None,
+            KeyStorage::Integer { null_slot, .. } => null_slot.take(),
+            KeyStorage::Unit | KeyStorage::Bytes { .. } => None,
         };
         self.index = HashIndex::default();
         self.free = Vec::new();
@@ -367,7 +367,7 @@ impl KeyTable {
             }
             self.words.copy_within(at..at + stride, kept * stride);
             if old_null == Some(slot as u32)
-                && let Kind::Integer { null_slot, .. } = &mut self.kind
+                && let KeyStorage::Integer { null_slot, .. } = &mut self.kind
             {
                 *null_slot = Some(kept as u32);
             }
@@ -381,18 +381,18 @@ impl KeyTable {
         for slot in 0..kept {
             let word = &mut self.words[slot * stride];
             let hash = match &self.kind {
-                Kind::Integer { null_slot, .. } if *null_slot == Some(slot as u32) => continue,
-                Kind::Bytes { arena, .. } => {
+                KeyStorage::Integer { null_slot, .. } if *null_slot == Some(slot as u32) => continue,
+                KeyStorage::Bytes { arena, .. } => {
                     let key = key_bytes(arena, *word);
                     *word = (bytes.len() as u64) << LENGTH_BITS | key.len() as u64;
                     bytes.extend_from_slice(key);
                     (hash::bytes(0, key) >> 32) as u32
                 }
-                Kind::Unit | Kind::Integer { .. } => hash32(*word),
+                KeyStorage::Unit | KeyStorage::Integer { .. } => hash32(*word),
             };
             self.index.insert(hash, slot as u32);
         }
-        if let Kind::Bytes { arena, garbage, .. } = &mut self.kind {
+        if let KeyStorage::Bytes { arena, garbage, .. } = &mut self.kind {
             bytes.shrink_to_fit();
             *arena = bytes;
             *garbage = 0;
@@ -402,9 +402,9 @@ impl KeyTable {
     /// Removes all keys and keeps the allocated capacity.
     pub fn clear(&mut self) {
         match &mut self.kind {
-            Kind::Unit => return self.words.fill(0),
-            Kind::Integer { null_slot, .. } => *null_slot = None,
-            Kind::Bytes { arena, garbage, .. } => {
+            KeyStorage::Unit => return self.words.fill(0),
+            KeyStorage::Integer { null_slot, .. } => *null_slot = None,
+            KeyStorage::Bytes { arena, garbage, .. } => {
                 arena.clear();
                 *garbage = 0;
             }
@@ -427,7 +427,7 @@ impl KeyTable {
     /// Reclaims the bytes of removed keys if there are enough. `live` tells whether a record is in use.
     pub fn compact(&mut self, live: impl Fn(&[u64]) -> bool) {
         let stride = self.stride;
-        let Kind::Bytes { arena, garbage, .. } = &mut self.kind else { return };
+        let KeyStorage::Bytes { arena, garbage, .. } = &mut self.kind else { return };
         if *garbage < COMPACT_BYTES || *garbage * 2 < arena.len() {
             return;
         }
@@ -447,13 +447,13 @@ impl KeyTable {
     /// The key columns of the given records.
     pub fn key_columns(&self, slots: &[u32]) -> Result<Vec<ArrayRef>> {
         match &self.kind {
-            Kind::Unit => Ok(Vec::new()),
-            Kind::Integer { data_type, null_slot } => {
+            KeyStorage::Unit => Ok(Vec::new()),
+            KeyStorage::Integer { data_type, null_slot } => {
                 let values = slots.iter().map(|s| self.words[*s as usize * self.stride]).collect();
                 let nulls = null_slot.map(|null| NullBuffer::new(BooleanBuffer::collect_bool(slots.len(), |i| slots[i] != null)));
                 Ok(vec![narrow(data_type, values, nulls.filter(|n| n.null_count() > 0))?])
             }
-            Kind::Bytes { converter, arena, .. } => {
+            KeyStorage::Bytes { converter, arena, .. } => {
                 let parser = converter.parser();
                 let rows = slots.iter().map(|s| parser.parse(key_bytes(arena, self.words[*s as usize * self.stride])));
                 Ok(converter.convert_rows(rows)?)
@@ -469,8 +469,8 @@ impl KeyTable {
     /// Bytes of memory held.
     pub fn memory_bytes(&self) -> usize {
         let arena = match &self.kind {
-            Kind::Bytes { arena, .. } => arena.capacity(),
-            Kind::Unit | Kind::Integer { .. } => 0,
+            KeyStorage::Bytes { arena, .. } => arena.capacity(),
+            KeyStorage::Unit | KeyStorage::Integer { .. } => 0,
         };
         self.index.memory_bytes() + self.words.capacity() * 8 + self.free.capacity() * 4 + arena
     }

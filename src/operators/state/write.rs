@@ -18,7 +18,7 @@ pub struct StateTable {
 }
 
 /// Rows per batch of a large write.
-const PIECE: usize = 1 << 15;
+const WRITE_BATCH_ROWS: usize = 1 << 15;
 
 /// Keys in ascending order.
 #[derive(Debug, Default)]
@@ -228,7 +228,7 @@ impl StateTable {
             let keys = take_keys(&keys, &UInt32Array::from(piece.to_vec()))?;
             Ok(TableWrite { table: self.desc.id, keys, rows: self.batch(columns, piece.len())?, tombstones })
         };
-        order.chunks(PIECE).map(write).collect()
+        order.chunks(WRITE_BATCH_ROWS).map(write).collect()
     }
 
     /// One row per key.

@@ -1,7 +1,7 @@
 //! Hash aggregate against a naive model: after every barrier, what was emitted sums to the aggregate of all input.
 
-use super::driver::{Driver, Tables};
-use super::rows::{Bag, Row, TextBag, accumulate, add, chunk, random_changes, schema, table, text};
+use super::driver::{MemoryTables, OperatorDriver};
+use super::rows::{ModelBag, ModelRow, TextBag, accumulate, add, chunk, random_changes, schema, table, text};
 use crate::agg::{HashAgg, PartialAgg};
 use arrow::datatypes::DataType;
 use eddyline_protocol::BarrierKind;
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A test's aggregate over `columns`.
-pub struct Case {
+pub struct AggCase {
     pub columns: Vec<(&'static str, DataType)>,
     pub node: AggNode,
 }
@@ -23,7 +23,7 @@ pub fn call(function: AggFunction, argument: Option<usize>, output: DataType) ->
     AggCall { function, argument, distinct: false, filter: None, output, multiset: None }
 }
 
-impl Case {
+impl AggCase {
     /// Gives every call that needs one a multiset table, shared where it can be.
     pub fn new(columns: &[(&'static str, DataType)], group: &[usize], mut calls: Vec<AggCall>, append_only: bool) -> Self {
         let mut shared = Vec::new();
@@ -35,10 +35,10 @@ impl Case {
             }
         }
         let node = AggNode { group: group.to_vec(), calls, append_only, state: TableId(1), closes: None, partial_input: None };
-        Case { columns: columns.to_vec(), node }
+        AggCase { columns: columns.to_vec(), node }
     }
 
-    pub fn tables(&self) -> Tables {
+    pub fn tables(&self) -> MemoryTables {
         let keys = self.node.group.len();
         let mut columns: Vec<arrow::datatypes::Field> = self.node.group.iter().map(|c| self.field(*c)).collect();
         let mut tables = Vec::new();
@@ -59,14 +59,14 @@ impl Case {
             columns.extend(call.state_fields(i, argument.as_ref()).unwrap());
         }
         tables.push(desc(self.node.state, "groups", columns, keys, keys));
-        Tables::new(tables)
+        MemoryTables::new(tables)
     }
 
     fn field(&self, column: usize) -> arrow::datatypes::Field {
         arrow::datatypes::Field::new(self.columns[column].0, self.columns[column].1.clone(), true)
     }
 
-    pub fn driver(&self) -> Driver {
+    pub fn driver(&self) -> OperatorDriver {
         let mut output: Vec<(&str, DataType)> = self.node.group.iter().map(|c| self.columns[*c].clone()).collect();
         let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
         output.extend(self.node.calls.iter().zip(names).map(|(c, n)| (n, c.output.clone())));
@@ -74,7 +74,7 @@ impl Case {
         if node.partial_input.is_some() {
             (input, node.group) = (self.tables().desc(node.state).schema, (0..node.group.len()).collect());
         }
-        Driver::started(self.tables(), move |tables| {
+        OperatorDriver::started(self.tables(), move |tables| {
             Box::new(HashAgg::new(&node, &input, output.clone(), &|id| Ok(tables.desc(id))).unwrap())
         })
     }
@@ -84,15 +84,15 @@ impl Case {
         self
     }
 
-    fn first_phase(&self) -> Driver {
+    fn first_phase(&self) -> OperatorDriver {
         let node = PartialAggNode { group: self.node.group.clone(), calls: self.node.calls.clone() };
         let (input, output) = (schema(&self.columns), self.tables().desc(self.node.state).schema);
-        Driver::started(Tables::new(Vec::new()), move |_| Box::new(PartialAgg::new(&node, &input, &output).unwrap()))
+        OperatorDriver::started(MemoryTables::new(Vec::new()), move |_| Box::new(PartialAgg::new(&node, &input, &output).unwrap()))
     }
 
     /// The aggregate of a bag.
-    fn model(&self, bag: &Bag) -> TextBag {
-        let mut groups: BTreeMap<Row, Vec<(&Row, i64)>> = BTreeMap::new();
+    fn model(&self, bag: &ModelBag) -> TextBag {
+        let mut groups: BTreeMap<ModelRow, Vec<(&ModelRow, i64)>> = BTreeMap::new();
         if self.node.group.is_empty() {
             groups.insert(Vec::new(), Vec::new());
         }
@@ -108,7 +108,7 @@ impl Case {
         result
     }
 
-    fn value(&self, call: &AggCall, rows: &[(&Row, i64)]) -> String {
+    fn value(&self, call: &AggCall, rows: &[(&ModelRow, i64)]) -> String {
         let mut values: Vec<(i64, i64)> = Vec::new();
         for (row, weight) in rows.iter().filter(|(row, _)| call.filter.is_none_or(|f| row[f].is_some_and(|v| v % 2 == 0))) {
             let second = if let AggFunction::CoMoment(column) = call.function { row[column] } else { Some(0) };
@@ -132,12 +132,12 @@ fn desc(id: TableId, name: &str, fields: Vec<arrow::datatypes::Field>, keys: usi
 }
 
 /// Random histories with barriers, checkpoints and crashes.
-fn check(case: &Case, seeds: std::ops::Range<u64>) {
+fn check(case: &AggCase, seeds: std::ops::Range<u64>) {
     let input = schema(&case.columns);
     for seed in seeds {
         let mut random = eddyline_env::random::seeded(seed);
         let (mut driver, mut partial) = (case.driver(), case.node.partial_input.as_ref().map(|_| case.first_phase()));
-        let (mut bag, mut output) = (Bag::new(), TextBag::new());
+        let (mut bag, mut output) = (ModelBag::new(), TextBag::new());
         let mut saved = (bag.clone(), output.clone());
         let ranges: Vec<i64> = case.columns.iter().enumerate().map(|(c, _)| if case.node.group.contains(&c) { 4 } else { 6 }).collect();
         for epoch in 0..12 {
@@ -190,7 +190,7 @@ fn numbers_by_one_integer_key() {
         if matches!(data_type, DataType::Decimal128(_, _)) {
             calls.pop();
         }
-        check(&Case::new(&columns, &[0], calls, false), 0..60);
+        check(&AggCase::new(&columns, &[0], calls, false), 0..60);
     }
 }
 
@@ -204,7 +204,7 @@ fn percentiles_and_modes_share_the_values_of_extremes() {
             calls.push(AggCall { filter: descending.then_some(2), ..set(OrderedSetKind::Discrete(0.25f64.to_bits()), descending, &of) });
             calls.extend(of.is_floating().then(|| set(OrderedSetKind::Continuous(0.75f64.to_bits()), descending, &of)));
         }
-        check(&Case::new(&[("k", INT), ("v", of), ("f", DataType::Boolean)], &[0], calls, append_only), 0..40);
+        check(&AggCase::new(&[("k", INT), ("v", of), ("f", DataType::Boolean)], &[0], calls, append_only), 0..40);
     }
 }
 
@@ -223,18 +223,18 @@ fn two_phases_give_the_result_of_one() {
         if append_only {
             calls.extend([call(AggFunction::Max, Some(3), DataType::Utf8), call(AggFunction::Min, Some(2), INT)]);
         }
-        check(&Case::new(&columns, group, calls.clone(), append_only), 0..30);
-        check(&Case::new(&columns, group, calls, append_only).in_two_phases(), 0..30);
+        check(&AggCase::new(&columns, group, calls.clone(), append_only), 0..30);
+        check(&AggCase::new(&columns, group, calls, append_only).in_two_phases(), 0..30);
     }
 }
 
 #[test]
 fn groups_that_do_not_repeat_pass_the_first_phase_at_once() {
-    let case = Case::new(&[("k", INT), ("v", INT)], &[0], vec![call(AggFunction::Sum, Some(1), INT)], false).in_two_phases();
+    let case = AggCase::new(&[("k", INT), ("v", INT)], &[0], vec![call(AggFunction::Sum, Some(1), INT)], false).in_two_phases();
     let (input, mut partial, mut driver) = (schema(&case.columns), case.first_phase(), case.driver());
-    let (mut bag, mut output) = (Bag::new(), TextBag::new());
+    let (mut bag, mut output) = (ModelBag::new(), TextBag::new());
     for keys in [0..9000, 8990..9010] {
-        let rows: Vec<(Row, i64)> = keys.map(|k| (vec![Some(k), Some(k % 7)], 2)).collect();
+        let rows: Vec<(ModelRow, i64)> = keys.map(|k| (vec![Some(k), Some(k % 7)], 2)).collect();
         rows.iter().for_each(|(row, weight)| *bag.entry(row.clone()).or_default() += weight);
         partial.push(0, chunk(&input, &rows)).into_iter().for_each(|sums| assert!(driver.push(0, sums).is_empty()));
     }
@@ -245,7 +245,7 @@ fn groups_that_do_not_repeat_pass_the_first_phase_at_once() {
 
 #[test]
 fn distinct_calls_over_append_only_input() {
-    check(&Case::new(&[("k", INT), ("v", INT), ("f", DataType::Boolean)], &[0], every_call(1, INT, 2), true), 0..60);
+    check(&AggCase::new(&[("k", INT), ("v", INT), ("f", DataType::Boolean)], &[0], every_call(1, INT, 2), true), 0..60);
 }
 
 #[test]
@@ -257,7 +257,7 @@ fn append_only_extremes_need_no_multiset() {
         call(AggFunction::Min, Some(2), DataType::Utf8),
         call(AggFunction::Max, Some(2), DataType::Utf8),
     ];
-    check(&Case::new(&columns, &[0], calls, true), 0..60);
+    check(&AggCase::new(&columns, &[0], calls, true), 0..60);
 }
 
 #[test]
@@ -270,14 +270,14 @@ fn text_and_boolean_by_two_keys() {
         call(AggFunction::BoolAnd, Some(3), DataType::Boolean),
         call(AggFunction::BoolOr, Some(3), DataType::Boolean),
     ];
-    check(&Case::new(&columns, &[0, 1], calls, false), 0..60);
+    check(&AggCase::new(&columns, &[0, 1], calls, false), 0..60);
 }
 
 #[test]
 fn a_global_aggregate_always_has_one_row() {
     let columns = [("v", INT), ("f", DataType::Boolean)];
-    check(&Case::new(&columns, &[], every_call(0, INT, 1), false), 0..60);
-    let mut driver = Case::new(&columns, &[], vec![call(AggFunction::Count, None, INT)], false).driver();
+    check(&AggCase::new(&columns, &[], every_call(0, INT, 1), false), 0..60);
+    let mut driver = AggCase::new(&columns, &[], vec![call(AggFunction::Count, None, INT)], false).driver();
     assert_eq!(driver.barrier(BarrierKind::Plain).len(), 1);
     assert!(driver.barrier(BarrierKind::Checkpoint).is_empty());
 }
@@ -292,18 +292,18 @@ fn groups_may_be_out_of_memory() {
             call(AggFunction::Sum, Some(2), data_type.clone()),
             call(AggFunction::BoolAnd, Some(3), DataType::Boolean),
         ];
-        check(&Case::new(&columns, &[0, 1], calls.clone(), false), 0..60);
+        check(&AggCase::new(&columns, &[0, 1], calls.clone(), false), 0..60);
         calls.extend([call(AggFunction::Max, Some(2), data_type), call(AggFunction::Min, Some(0), DataType::Utf8)]);
-        check(&Case::new(&columns, &[1], calls, true), 0..60);
+        check(&AggCase::new(&columns, &[1], calls, true), 0..60);
     }
 }
 
 #[test]
 fn what_is_evicted_is_the_longest_unchanged() {
-    let case = Case::new(&[("k", INT), ("v", INT)], &[0], vec![call(AggFunction::Sum, Some(1), INT)], false);
+    let case = AggCase::new(&[("k", INT), ("v", INT)], &[0], vec![call(AggFunction::Sum, Some(1), INT)], false);
     let input = schema(&case.columns);
     let mut driver = case.driver();
-    let rows = |keys: std::ops::Range<i64>| keys.map(|k| (vec![Some(k), Some(1)], 1)).collect::<Vec<(Row, i64)>>();
+    let rows = |keys: std::ops::Range<i64>| keys.map(|k| (vec![Some(k), Some(1)], 1)).collect::<Vec<(ModelRow, i64)>>();
     for epoch in 0..4 {
         driver.push(0, chunk(&input, &rows(epoch * 1000..(epoch + 1) * 1000)));
         driver.barrier(BarrierKind::Checkpoint);
@@ -322,16 +322,16 @@ fn what_is_evicted_is_the_longest_unchanged() {
 
 #[test]
 fn distinct_rows_have_no_calls() {
-    check(&Case::new(&[("a", INT), ("b", DataType::Utf8)], &[0, 1], Vec::new(), false), 0..60);
+    check(&AggCase::new(&[("a", INT), ("b", DataType::Utf8)], &[0, 1], Vec::new(), false), 0..60);
 }
 
 #[test]
 fn a_sum_out_of_range_is_null_and_recorded_once() {
-    let case = Case::new(&[("k", INT), ("v", INT)], &[0], vec![call(AggFunction::Sum, Some(1), INT)], false);
+    let case = AggCase::new(&[("k", INT), ("v", INT)], &[0], vec![call(AggFunction::Sum, Some(1), INT)], false);
     let input = schema(&case.columns);
     let mut driver = case.driver();
     let mut output = TextBag::new();
-    let mut epoch = |driver: &mut Driver, rows: &[(Row, i64)]| {
+    let mut epoch = |driver: &mut OperatorDriver, rows: &[(ModelRow, i64)]| {
         driver.push(0, chunk(&input, rows));
         driver.barrier(BarrierKind::Checkpoint).iter().for_each(|c| accumulate(&mut output, c));
         output.keys().map(|k| k.join(",")).collect::<Vec<_>>()
@@ -349,11 +349,11 @@ fn a_sum_out_of_range_is_null_and_recorded_once() {
 #[test]
 fn float_sums_forget_what_was_retracted() {
     use arrow::array::{Float64Array, Int64Array, RecordBatch};
-    let case = Case::new(&[("k", INT), ("v", DataType::Float64)], &[0], vec![call(AggFunction::Sum, Some(1), DataType::Float64)], false);
+    let case = AggCase::new(&[("k", INT), ("v", DataType::Float64)], &[0], vec![call(AggFunction::Sum, Some(1), DataType::Float64)], false);
     let input = schema(&case.columns);
     let mut driver = case.driver();
     let mut output = TextBag::new();
-    let mut epoch = |driver: &mut Driver, values: &[f64], weight: i64| {
+    let mut epoch = |driver: &mut OperatorDriver, values: &[f64], weight: i64| {
         let keys = Int64Array::from(vec![1; values.len()]);
         let batch = RecordBatch::try_new(input.clone(), vec![Arc::new(keys), Arc::new(Float64Array::from(values.to_vec()))]).unwrap();
         driver.push(0, eddyline_types::Chunk::compacted(batch, vec![weight; values.len()]).unwrap());
@@ -367,15 +367,15 @@ fn float_sums_forget_what_was_retracted() {
 
 #[test]
 fn memory_follows_live_groups() {
-    let case = Case::new(&[("k", DataType::Utf8), ("v", INT)], &[0], vec![call(AggFunction::Count, None, INT)], false);
+    let case = AggCase::new(&[("k", DataType::Utf8), ("v", INT)], &[0], vec![call(AggFunction::Count, None, INT)], false);
     let input = schema(&case.columns);
     let mut driver = case.driver();
     let mut peak = 0;
     for round in 0..40 {
-        let rows: Vec<(Row, i64)> = (0..2000).map(|i| (vec![Some(round * 2000 + i), Some(1)], 1)).collect();
+        let rows: Vec<(ModelRow, i64)> = (0..2000).map(|i| (vec![Some(round * 2000 + i), Some(1)], 1)).collect();
         driver.push(0, chunk(&input, &rows));
         driver.barrier(BarrierKind::Checkpoint);
-        let gone: Vec<(Row, i64)> = rows.into_iter().map(|(r, _)| (r, -1)).collect();
+        let gone: Vec<(ModelRow, i64)> = rows.into_iter().map(|(r, _)| (r, -1)).collect();
         driver.push(0, chunk(&input, &gone));
         driver.barrier(BarrierKind::Checkpoint);
         if round == 10 {

@@ -1,9 +1,9 @@
 //! Backfill over a table that changes meanwhile: at every barrier the output is a part of the table, in the end it is the table.
 
-use super::driver::{Driver, Tables};
-use super::rows::{Row, TextBag, accumulate, chunk, random_row, schema, table};
-use crate::backfill::{Backfill, BackfillSpec};
-use crate::materialize::{Multiset, Overwrite};
+use super::driver::{MemoryTables, OperatorDriver};
+use super::rows::{ModelRow, TextBag, accumulate, chunk, random_row, schema, table};
+use crate::backfill::{BackfillOperator, BackfillSpec};
+use crate::materialize::{MultisetMaterializer, OverwriteMaterializer};
 use arrow::datatypes::DataType;
 use eddyline_protocol::{BarrierKind, TableDesc};
 use eddyline_types::{Chunk, TableId};
@@ -12,32 +12,32 @@ use rand::RngExt;
 const COLUMNS: [(&str, DataType); 2] = [("k", DataType::Int64), ("v", DataType::Utf8)];
 
 /// A table, its writer, and a backfill that reads it.
-pub struct Pair {
-    pub upstream: Driver,
-    pub backfill: Driver,
+pub struct BackfillFixture {
+    pub upstream: OperatorDriver,
+    pub backfill: OperatorDriver,
 }
 
 fn progress() -> TableDesc {
     table(2, "progress", &[("vnode", DataType::Int32), ("position", DataType::Binary), ("done", DataType::Boolean)], &[0], 1)
 }
 
-pub fn upstream(weighted: bool) -> Driver {
+pub fn upstream(weighted: bool) -> OperatorDriver {
     let mut columns = COLUMNS.to_vec();
     if weighted {
         columns.push(("_weight", DataType::Int64));
-        let tables = Tables::new([table(1, "up", &columns, &[0, 1], 2), progress()]);
-        return Driver::started(tables, |tables| Box::new(Multiset::new(tables.desc(TableId(1))).unwrap()));
+        let tables = MemoryTables::new([table(1, "up", &columns, &[0, 1], 2), progress()]);
+        return OperatorDriver::started(tables, |tables| Box::new(MultisetMaterializer::new(tables.desc(TableId(1))).unwrap()));
     }
-    let tables = Tables::new([table(1, "up", &columns, &[0], 1), progress()]);
-    Driver::started(tables, |tables| Box::new(Overwrite::new(tables.desc(TableId(1))).unwrap()))
+    let tables = MemoryTables::new([table(1, "up", &columns, &[0], 1), progress()]);
+    OperatorDriver::started(tables, |tables| Box::new(OverwriteMaterializer::new(tables.desc(TableId(1))).unwrap()))
 }
 
-impl Pair {
+impl BackfillFixture {
     /// A new job reads column `v`, then `k`, of the table.
-    pub fn attach(upstream: Driver) -> Self {
-        let backfill = Driver::new(upstream.tables.clone(), |tables| {
+    pub fn attach(upstream: OperatorDriver) -> Self {
+        let backfill = OperatorDriver::new(upstream.tables.clone(), |tables| {
             Box::new(
-                Backfill::new(BackfillSpec {
+                BackfillOperator::new(BackfillSpec {
                     upstream: tables.desc(TableId(1)),
                     edge_columns: 2,
                     columns: vec![1, 0],
@@ -49,10 +49,10 @@ impl Pair {
                 .unwrap(),
             )
         });
-        Pair { upstream, backfill }
+        BackfillFixture { upstream, backfill }
     }
 
-    pub fn push(&mut self, rows: &[(Row, i64)]) -> Vec<Chunk> {
+    pub fn push(&mut self, rows: &[(ModelRow, i64)]) -> Vec<Chunk> {
         let changes = self.upstream.push(0, chunk(&schema(&COLUMNS), rows));
         changes.into_iter().flat_map(|c| self.backfill.push(0, c)).collect()
     }
@@ -93,8 +93,8 @@ fn the_output_is_a_growing_part_of_a_changing_table() {
         let weighted = seed % 2 == 0;
         let mut random = eddyline_env::random::seeded(seed);
         let mut up = upstream(weighted);
-        let mut live: Vec<Row> = Vec::new();
-        let mut changes = |random: &mut rand::rngs::SmallRng| -> Vec<(Row, i64)> {
+        let mut live: Vec<ModelRow> = Vec::new();
+        let mut changes = |random: &mut rand::rngs::SmallRng| -> Vec<(ModelRow, i64)> {
             (0..random.random_range(1..6))
                 .map(|_| {
                     if !live.is_empty() && random.random_range(0..3) == 0 {
@@ -111,7 +111,7 @@ fn the_output_is_a_growing_part_of_a_changing_table() {
             up.push(0, chunk(&schema(&COLUMNS), &rows));
         }
         up.barrier(BarrierKind::Checkpoint);
-        let mut pair = Pair::attach(up);
+        let mut pair = BackfillFixture::attach(up);
         let mut output = TextBag::new();
         pair.barrier(BarrierKind::Checkpoint).iter().for_each(|c| accumulate(&mut output, c));
         let mut saved = output.clone();
@@ -151,10 +151,10 @@ fn the_output_is_a_growing_part_of_a_changing_table() {
 fn a_small_table_is_complete_at_the_first_barrier() {
     for rows in [0, 2] {
         let mut up = upstream(false);
-        let changes: Vec<(Row, i64)> = (0..rows).map(|i| (vec![Some(i), Some(i)], 1)).collect();
+        let changes: Vec<(ModelRow, i64)> = (0..rows).map(|i| (vec![Some(i), Some(i)], 1)).collect();
         up.push(0, chunk(&schema(&COLUMNS), &changes));
         up.barrier(BarrierKind::Plain);
-        let mut pair = Pair::attach(up);
+        let mut pair = BackfillFixture::attach(up);
         let out = pair.barrier(BarrierKind::Plain);
         assert_eq!(out.iter().map(Chunk::num_rows).sum::<usize>(), rows as usize);
         assert!(pair.backfill.is_backfilled());
@@ -166,10 +166,10 @@ fn a_small_table_is_complete_at_the_first_barrier() {
 #[test]
 fn a_stream_that_never_pauses_does_not_starve_the_scan() {
     let mut up = upstream(false);
-    let rows: Vec<(Row, i64)> = (0..50).map(|i| (vec![Some(i), Some(i)], 1)).collect();
+    let rows: Vec<(ModelRow, i64)> = (0..50).map(|i| (vec![Some(i), Some(i)], 1)).collect();
     up.push(0, chunk(&schema(&COLUMNS), &rows));
     up.barrier(BarrierKind::Plain);
-    let mut pair = Pair::attach(up);
+    let mut pair = BackfillFixture::attach(up);
     pair.barrier(BarrierKind::Plain);
     for i in 0..20 {
         pair.push(&[(vec![Some(100 + i), Some(0)], 1)]);

@@ -1,6 +1,6 @@
 //! Simulates an operator's task: serves state from in-memory tables, tracks the last checkpoint and injects crashes.
 
-use crate::{OpContext, Operator, StateRequest, StateRows, Step};
+use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{Array, BinaryArray, RecordBatch};
 use arrow::compute;
 use eddyline_protocol::TableWrite;
@@ -9,18 +9,18 @@ use eddyline_types::{Chunk, DomainId, Epoch, TableId};
 use std::collections::BTreeMap;
 
 /// Rows by table key.
-pub type Rows = BTreeMap<Vec<u8>, RecordBatch>;
+pub type RowsByKey = BTreeMap<Vec<u8>, RecordBatch>;
 
 /// Tables in memory.
 #[derive(Clone, Default)]
-pub struct Tables {
+pub struct MemoryTables {
     descs: BTreeMap<TableId, TableDesc>,
-    rows: BTreeMap<TableId, Rows>,
+    rows: BTreeMap<TableId, RowsByKey>,
 }
 
-impl Tables {
+impl MemoryTables {
     pub fn new(descs: impl IntoIterator<Item = TableDesc>) -> Self {
-        Tables { descs: descs.into_iter().map(|d| (d.id, d)).collect(), rows: BTreeMap::new() }
+        MemoryTables { descs: descs.into_iter().map(|d| (d.id, d)).collect(), rows: BTreeMap::new() }
     }
 
     pub fn desc(&self, id: TableId) -> TableDesc {
@@ -62,7 +62,7 @@ impl Tables {
     }
 
     pub fn page(&self, id: TableId, position: Option<&[u8]>, limit: usize) -> StateRows {
-        let empty = Rows::new();
+        let empty = RowsByKey::new();
         let rows = self.rows.get(&id).unwrap_or(&empty);
         let after: Vec<_> = rows.iter().filter(|(k, _)| position.is_none_or(|p| k.as_slice() > p)).collect();
         let last = after.len() <= limit;
@@ -74,11 +74,11 @@ impl Tables {
 }
 
 /// Drives one operator in tests.
-pub struct Driver {
-    make: Box<dyn Fn(&Tables) -> Box<dyn Operator>>,
+pub struct OperatorDriver {
+    make: Box<dyn Fn(&MemoryTables) -> Box<dyn Operator>>,
     operator: Box<dyn Operator>,
-    pub tables: Tables,
-    durable: Tables,
+    pub tables: MemoryTables,
+    durable: MemoryTables,
     pub errors: Vec<ErrorRecord>,
     pub writes: Vec<TableWrite>,
     epoch: u64,
@@ -86,13 +86,13 @@ pub struct Driver {
     pub page_rows: usize,
 }
 
-impl Driver {
+impl OperatorDriver {
     /// Builds the operator and lets it load; the first barrier is still to come.
-    pub fn new(tables: Tables, make: impl Fn(&Tables) -> Box<dyn Operator> + 'static) -> Self {
+    pub fn new(tables: MemoryTables, make: impl Fn(&MemoryTables) -> Box<dyn Operator> + 'static) -> Self {
         let operator = make(&tables);
         let durable = tables.clone();
         let make = Box::new(make);
-        let mut driver = Driver {
+        let mut driver = OperatorDriver {
             make,
             operator,
             tables,
@@ -108,7 +108,7 @@ impl Driver {
     }
 
     /// The same, after an initial barrier.
-    pub fn started(tables: Tables, make: impl Fn(&Tables) -> Box<dyn Operator> + 'static) -> Self {
+    pub fn started(tables: MemoryTables, make: impl Fn(&MemoryTables) -> Box<dyn Operator> + 'static) -> Self {
         let mut driver = Self::new(tables, make);
         driver.initial();
         driver
@@ -124,13 +124,13 @@ impl Driver {
         let mut cx = OpContext::default();
         loop {
             match self.operator.step(&mut cx).unwrap() {
-                Step::Done => break,
-                Step::Again => {}
-                Step::Emit(chunk) => {
+                OperatorStep::Done => break,
+                OperatorStep::Again => {}
+                OperatorStep::Emit(chunk) => {
                     assert!(!chunk.is_empty() && chunk.num_rows() <= 8192, "chunks are bounded");
                     out.push(chunk);
                 }
-                Step::Need(requests) => {
+                OperatorStep::Need(requests) => {
                     for request in requests {
                         self.answer(request, &mut cx);
                     }

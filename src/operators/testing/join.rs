@@ -1,7 +1,7 @@
 //! Hash join against a nested loop: after every barrier, what was emitted sums to the join of all input.
 
-use super::driver::{Driver, Tables};
-use super::rows::{Bag, Row, TextBag, accumulate, add, chunk, random_changes, schema, table, text};
+use super::driver::{MemoryTables, OperatorDriver};
+use super::rows::{ModelBag, ModelRow, TextBag, accumulate, add, chunk, random_changes, schema, table, text};
 use crate::join::HashJoin;
 use arrow::datatypes::DataType;
 use datafusion::prelude::col;
@@ -13,14 +13,14 @@ use rand::RngExt;
 const INT: DataType = DataType::Int64;
 
 /// A test's join.
-pub struct Case {
+pub struct JoinCase {
     pub columns: [Vec<(&'static str, DataType)>; 2],
     pub node: JoinNode,
     /// The residual in words of the model: positions in left then right columns, `a < b`.
     pub less: Option<(usize, usize)>,
 }
 
-impl Case {
+impl JoinCase {
     pub fn new(kind: JoinKind, columns: [Vec<(&'static str, DataType)>; 2], keys: [&[usize]; 2]) -> Self {
         let side = |port: usize| JoinSide {
             edge: EdgeId(port as u32),
@@ -37,7 +37,7 @@ impl Case {
             _ => (0..both).collect(),
         };
         let node = JoinNode { kind, left: side(0), right: side(1), null_equal: false, residual: None, output };
-        Case { columns, node, less: None }
+        JoinCase { columns, node, less: None }
     }
 
     pub fn less(mut self, a: usize, b: usize) -> Self {
@@ -48,8 +48,8 @@ impl Case {
         self
     }
 
-    pub fn tables(&self) -> Tables {
-        Tables::new([&self.node.left, &self.node.right].into_iter().zip(&self.columns).map(|(side, columns)| {
+    pub fn tables(&self) -> MemoryTables {
+        MemoryTables::new([&self.node.left, &self.node.right].into_iter().zip(&self.columns).map(|(side, columns)| {
             let mut columns = columns.clone();
             let rest = if side.stream_key.is_empty() { (0..columns.len()).collect() } else { side.stream_key.clone() };
             let mut key = side.keys.clone();
@@ -59,24 +59,26 @@ impl Case {
         }))
     }
 
-    pub fn driver(&self) -> Driver {
+    pub fn driver(&self) -> OperatorDriver {
         let all: Vec<_> = self.columns[0].iter().chain(&self.columns[1]).cloned().chain([("mark", DataType::Boolean)]).collect();
         let output: Vec<_> = self.node.output.iter().map(|c| all[*c].clone()).collect();
         let (node, output) = (self.node.clone(), schema(&output));
-        Driver::started(self.tables(), move |tables| Box::new(HashJoin::new(&node, output.clone(), &|id| Ok(tables.desc(id))).unwrap()))
+        OperatorDriver::started(self.tables(), move |tables| {
+            Box::new(HashJoin::new(&node, output.clone(), &|id| Ok(tables.desc(id))).unwrap())
+        })
     }
 
-    fn matches(&self, left: &Row, right: &Row) -> bool {
+    fn matches(&self, left: &ModelRow, right: &ModelRow) -> bool {
         let keys = self.node.left.keys.iter().zip(&self.node.right.keys);
         let equal = keys.into_iter().all(|(l, r)| left[*l] == right[*r] && (self.node.null_equal || left[*l].is_some()));
         let both: Vec<Option<i64>> = left.iter().chain(right).copied().collect();
         equal && self.less.is_none_or(|(a, b)| both[a].is_some() && both[b].is_some() && both[a] < both[b])
     }
 
-    fn model(&self, bags: &[Bag; 2]) -> TextBag {
+    fn model(&self, bags: &[ModelBag; 2]) -> TextBag {
         let mut result = TextBag::new();
         let width = [self.columns[0].len(), self.columns[1].len()];
-        let mut emit = |left: &Row, right: &Row, mark: bool, weight: i64| {
+        let mut emit = |left: &ModelRow, right: &ModelRow, mark: bool, weight: i64| {
             let types = self.columns[0].iter().chain(&self.columns[1]);
             let mut all: Vec<String> = left.iter().chain(right).zip(types).map(|(v, (_, t))| text(t, *v)).collect();
             all.push(mark.to_string());
@@ -110,13 +112,13 @@ impl Case {
     }
 }
 
-fn check(case: &Case, seeds: std::ops::Range<u64>, ranges: [&[i64]; 2]) {
+fn check(case: &JoinCase, seeds: std::ops::Range<u64>, ranges: [&[i64]; 2]) {
     let inputs = [schema(&case.columns[0]), schema(&case.columns[1])];
     let sides = [&case.node.left, &case.node.right];
     for seed in seeds {
         let mut random = eddyline_env::random::seeded(seed);
         let mut driver = case.driver();
-        let (mut bags, mut output) = ([Bag::new(), Bag::new()], TextBag::new());
+        let (mut bags, mut output) = ([ModelBag::new(), ModelBag::new()], TextBag::new());
         let mut saved = (bags.clone(), output.clone());
         for epoch in 0..12 {
             for _ in 0..random.random_range(0..5) {
@@ -163,7 +165,7 @@ fn two_columns() -> [Vec<(&'static str, DataType)>; 2] {
 #[test]
 fn all_kinds_by_one_integer_key() {
     for kind in KINDS {
-        check(&Case::new(kind, two_columns(), [&[0], &[0]]), 0..40, [&[4, 3], &[4, 3]]);
+        check(&JoinCase::new(kind, two_columns(), [&[0], &[0]]), 0..40, [&[4, 3], &[4, 3]]);
     }
 }
 
@@ -171,7 +173,7 @@ fn all_kinds_by_one_integer_key() {
 fn all_kinds_with_a_residual() {
     for kind in KINDS {
         let columns = [vec![("k", INT), ("a", INT)], vec![("j", INT), ("b", INT)]];
-        check(&Case::new(kind, columns, [&[0], &[0]]).less(1, 3), 0..40, [&[3, 5], &[3, 5]]);
+        check(&JoinCase::new(kind, columns, [&[0], &[0]]).less(1, 3), 0..40, [&[3, 5], &[3, 5]]);
     }
 }
 
@@ -179,7 +181,7 @@ fn all_kinds_with_a_residual() {
 fn two_keys_that_may_be_null_on_both_sides() {
     for kind in KINDS {
         let columns = [vec![("k", INT), ("t", DataType::Utf8), ("a", INT)], vec![("u", DataType::Utf8), ("j", INT)]];
-        let mut case = Case::new(kind, columns, [&[0, 1], &[1, 0]]);
+        let mut case = JoinCase::new(kind, columns, [&[0, 1], &[1, 0]]);
         case.node.null_equal = true;
         case.node.output = if kind.pairs() { vec![4, 2, 3] } else { vec![2, 0] };
         check(&case, 0..40, [&[2, 2, 3], &[2, 2]]);
@@ -190,7 +192,7 @@ fn two_keys_that_may_be_null_on_both_sides() {
 fn append_only_sides_with_a_stream_key() {
     for kind in KINDS {
         let columns = [vec![("k", INT), ("a", INT), ("id", INT)], vec![("j", DataType::Int64), ("id", INT)]];
-        let mut case = Case::new(kind, columns, [&[0], &[0]]);
+        let mut case = JoinCase::new(kind, columns, [&[0], &[0]]);
         for side in [&mut case.node.left, &mut case.node.right] {
             side.append_only = true;
             side.stream_key = vec![side.schema.fields().len() - 1];
@@ -201,9 +203,9 @@ fn append_only_sides_with_a_stream_key() {
 
 #[test]
 fn a_join_that_explodes_is_streamed() {
-    let case = Case::new(JoinKind::Full, [vec![("k", INT), ("a", INT)], vec![("j", INT), ("b", INT)]], [&[0], &[0]]);
+    let case = JoinCase::new(JoinKind::Full, [vec![("k", INT), ("a", INT)], vec![("j", INT), ("b", INT)]], [&[0], &[0]]);
     let mut driver = case.driver();
-    let rows = |n: i64| -> Vec<(Row, i64)> { (0..n).map(|i| (vec![Some(1), Some(i)], 1)).collect() };
+    let rows = |n: i64| -> Vec<(ModelRow, i64)> { (0..n).map(|i| (vec![Some(1), Some(i)], 1)).collect() };
     let (left, right) = (schema(&case.columns[0]), schema(&case.columns[1]));
     assert_eq!(driver.push(0, chunk(&left, &rows(1000))).iter().map(|c| c.num_rows()).sum::<usize>(), 1000);
     let out = driver.push(1, chunk(&right, &rows(100)));
@@ -213,12 +215,12 @@ fn a_join_that_explodes_is_streamed() {
 
 #[test]
 fn memory_follows_live_rows() {
-    let case = Case::new(JoinKind::Full, two_columns(), [&[0], &[0]]);
+    let case = JoinCase::new(JoinKind::Full, two_columns(), [&[0], &[0]]);
     let input = schema(&case.columns[0]);
     let mut driver = case.driver();
     let mut peak = 0;
     for round in 0..40 {
-        let rows: Vec<(Row, i64)> = (0..2000).map(|i| (vec![Some(round * 2000 + i), Some(i)], 1)).collect();
+        let rows: Vec<(ModelRow, i64)> = (0..2000).map(|i| (vec![Some(round * 2000 + i), Some(i)], 1)).collect();
         driver.push(0, chunk(&input, &rows));
         driver.barrier(BarrierKind::Checkpoint);
         driver.push(0, chunk(&input, &rows.into_iter().map(|(r, _)| (r, -1)).collect::<Vec<_>>()));

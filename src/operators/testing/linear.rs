@@ -1,8 +1,8 @@
 //! Operators without state.
 
-use super::driver::{Driver, Tables};
+use super::driver::{MemoryTables, OperatorDriver};
 use super::rows::{TextBag, accumulate, chunk, schema};
-use crate::linear::{Filter, Project, RowId};
+use crate::linear::{FilterOperator, ProjectOperator, RowIdGenerator};
 use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::logical_expr::Expr as Logical;
@@ -20,7 +20,9 @@ fn expr(expr: Logical, data_type: DataType) -> Expr {
 fn a_filter_keeps_rows_that_are_true() {
     let input = schema(&[("a", INT)]);
     let predicate = expr(col("c0").gt(lit(2i64)), DataType::Boolean);
-    let mut driver = Driver::started(Tables::default(), move |_| Box::new(Filter::new(&predicate, &schema(&[("a", INT)])).unwrap()));
+    let mut driver = OperatorDriver::started(MemoryTables::default(), move |_| {
+        Box::new(FilterOperator::new(&predicate, &schema(&[("a", INT)])).unwrap())
+    });
     let out = driver.push(0, chunk(&input, &[(vec![Some(1)], 1), (vec![Some(3)], -2), (vec![None], 1), (vec![Some(4)], 1)]));
     let mut bag = TextBag::new();
     out.iter().for_each(|c| accumulate(&mut bag, c));
@@ -33,8 +35,8 @@ fn a_poison_row_is_null_and_recorded_and_harms_no_other() {
     let input = schema(&[("a", INT), ("b", INT)]);
     let divide = expr(Arithmetic::Divide.call(col("c0"), col("c1")), INT);
     let output = schema(&[("q", INT)]);
-    let mut driver = Driver::started(Tables::default(), move |_| {
-        Box::new(Project::new(std::slice::from_ref(&divide), &schema(&[("a", INT), ("b", INT)]), output.clone()).unwrap())
+    let mut driver = OperatorDriver::started(MemoryTables::default(), move |_| {
+        Box::new(ProjectOperator::new(std::slice::from_ref(&divide), &schema(&[("a", INT), ("b", INT)]), output.clone()).unwrap())
     });
     let rows = [(vec![Some(6), Some(3)], 1), (vec![Some(1), Some(0)], 1), (vec![Some(2), Some(0)], -1)];
     let mut bag = TextBag::new();
@@ -50,7 +52,7 @@ fn row_ids_are_unique_over_shards_and_restarts() {
     let mut seen = std::collections::BTreeSet::new();
     for shard in 0..3 {
         let output = output.clone();
-        let mut driver = Driver::started(Tables::default(), move |_| Box::new(RowId::new(output.clone(), shard, 3)));
+        let mut driver = OperatorDriver::started(MemoryTables::default(), move |_| Box::new(RowIdGenerator::new(output.clone(), shard, 3)));
         for round in 0..4 {
             for _ in 0..3 {
                 let rows: Vec<_> = (0..500).map(|i| (vec![Some(i)], 1)).collect();

@@ -1,8 +1,8 @@
 //! The three writers against maps: after every barrier the table is what the model says, and so is the sum of what was passed on.
 
-use super::driver::{Driver, Tables};
-use super::rows::{Bag, Row, TextBag, accumulate, chunk, random_changes, random_row, schema, table};
-use crate::materialize::{Keyed, Multiset, Overwrite};
+use super::driver::{MemoryTables, OperatorDriver};
+use super::rows::{ModelBag, ModelRow, TextBag, accumulate, chunk, random_changes, random_row, schema, table};
+use crate::materialize::{KeyedMaterializer, MultisetMaterializer, OverwriteMaterializer};
 use arrow::array::Array;
 use arrow::datatypes::DataType;
 use eddyline_protocol::BarrierKind;
@@ -18,7 +18,7 @@ fn random_kind(random: &mut rand::rngs::SmallRng) -> BarrierKind {
 }
 
 /// A table's rows as a bag, with the weights of its last column if it has them.
-fn stored(driver: &Driver, weighted: bool) -> TextBag {
+fn stored(driver: &OperatorDriver, weighted: bool) -> TextBag {
     let mut bag = TextBag::new();
     let batch = driver.tables.batch(T);
     let chunk = if weighted {
@@ -31,14 +31,16 @@ fn stored(driver: &Driver, weighted: bool) -> TextBag {
     bag
 }
 
-fn model(rows: impl IntoIterator<Item = (Row, i64)>) -> TextBag {
+fn model(rows: impl IntoIterator<Item = (ModelRow, i64)>) -> TextBag {
     let mut bag = TextBag::new();
     accumulate(&mut bag, &chunk(&schema(&COLUMNS), &rows.into_iter().collect::<Vec<_>>()));
     bag
 }
 
-fn keyed() -> Driver {
-    Driver::started(Tables::new([table(1, "view", &COLUMNS, &[0], 1)]), |tables| Box::new(Keyed::new(tables.desc(T)).unwrap()))
+fn keyed() -> OperatorDriver {
+    OperatorDriver::started(MemoryTables::new([table(1, "view", &COLUMNS, &[0], 1)]), |tables| {
+        Box::new(KeyedMaterializer::new(tables.desc(T)).unwrap())
+    })
 }
 
 #[test]
@@ -46,10 +48,10 @@ fn keyed_writes_the_net_change_of_each_key() {
     for seed in 0..200 {
         let mut random = eddyline_env::random::seeded(seed);
         let mut driver = keyed();
-        let (mut rows, mut output): (BTreeMap<Option<i64>, Row>, TextBag) = Default::default();
+        let (mut rows, mut output): (BTreeMap<Option<i64>, ModelRow>, TextBag) = Default::default();
         let mut saved = (rows.clone(), output.clone());
         for epoch in 0..12 {
-            let mut changes: Vec<(Row, i64)> = Vec::new();
+            let mut changes: Vec<(ModelRow, i64)> = Vec::new();
             let before = rows.clone();
             for _ in 0..random.random_range(0..20) {
                 let row = random_row(&mut random, &[6, 3]);
@@ -99,9 +101,9 @@ fn keyed_refuses_two_rows_of_a_key() {
 fn overwrite_keeps_the_last_row_of_a_key() {
     for seed in 0..200 {
         let mut random = eddyline_env::random::seeded(seed);
-        let tables = Tables::new([table(1, "t", &COLUMNS, &[0], 1)]);
-        let mut driver = Driver::started(tables, |tables| Box::new(Overwrite::new(tables.desc(T)).unwrap()));
-        let (mut rows, mut output): (BTreeMap<Option<i64>, Row>, TextBag) = Default::default();
+        let tables = MemoryTables::new([table(1, "t", &COLUMNS, &[0], 1)]);
+        let mut driver = OperatorDriver::started(tables, |tables| Box::new(OverwriteMaterializer::new(tables.desc(T)).unwrap()));
+        let (mut rows, mut output): (BTreeMap<Option<i64>, ModelRow>, TextBag) = Default::default();
         let mut saved = (rows.clone(), output.clone());
         for epoch in 0..12 {
             for _ in 0..random.random_range(0..4) {
@@ -138,10 +140,10 @@ fn overwrite_keeps_the_last_row_of_a_key() {
 
 #[test]
 fn most_of_a_large_table_may_be_out_of_memory() {
-    let tables = Tables::new([table(1, "t", &COLUMNS, &[0], 1)]);
-    let mut driver = Driver::started(tables, |tables| Box::new(Overwrite::new(tables.desc(T)).unwrap()));
-    let rows = |value: i64| (0..50_000).map(|k| (vec![Some(k), Some(value)], 1)).collect::<Vec<(Row, i64)>>();
-    let push = |driver: &mut Driver, value: i64| -> Vec<Chunk> {
+    let tables = MemoryTables::new([table(1, "t", &COLUMNS, &[0], 1)]);
+    let mut driver = OperatorDriver::started(tables, |tables| Box::new(OverwriteMaterializer::new(tables.desc(T)).unwrap()));
+    let rows = |value: i64| (0..50_000).map(|k| (vec![Some(k), Some(value)], 1)).collect::<Vec<(ModelRow, i64)>>();
+    let push = |driver: &mut OperatorDriver, value: i64| -> Vec<Chunk> {
         rows(value).chunks(4000).flat_map(|part| driver.push(0, chunk(&schema(&COLUMNS), part))).collect()
     };
     push(&mut driver, 1);
@@ -165,9 +167,9 @@ fn multiset_stores_multiplicities() {
         let mut random = eddyline_env::random::seeded(seed);
         let mut columns = COLUMNS.to_vec();
         columns.push(("_weight", DataType::Int64));
-        let tables = Tables::new([table(1, "view", &columns, &[0, 1], 2)]);
-        let mut driver = Driver::started(tables, |tables| Box::new(Multiset::new(tables.desc(T)).unwrap()));
-        let (mut bag, mut output): (Bag, TextBag) = Default::default();
+        let tables = MemoryTables::new([table(1, "view", &columns, &[0, 1], 2)]);
+        let mut driver = OperatorDriver::started(tables, |tables| Box::new(MultisetMaterializer::new(tables.desc(T)).unwrap()));
+        let (mut bag, mut output): (ModelBag, TextBag) = Default::default();
         let mut saved = (bag.clone(), output.clone());
         for epoch in 0..12 {
             for _ in 0..random.random_range(0..3) {

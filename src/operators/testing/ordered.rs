@@ -1,11 +1,11 @@
 //! Rows in order against a naive model: after every barrier, what was emitted sums to the first rows of every partition.
 
-use super::driver::{Driver, Tables};
-use super::rows::{Bag, TextBag, accumulate, add, random_changes, schema, table, text};
-use crate::ordered::Ordered;
+use super::driver::{MemoryTables, OperatorDriver};
+use super::rows::{ModelBag, TextBag, accumulate, add, random_changes, schema, table, text};
+use crate::ordered::OrderedOperator;
 use arrow::datatypes::DataType;
 use eddyline_protocol::BarrierKind;
-use eddyline_protocol::plan::{OrderedRows, Rank, TopNode};
+use eddyline_protocol::plan::{OrderedRows, RankFunction, TopNNode};
 use eddyline_types::TableId;
 use rand::RngExt;
 
@@ -14,7 +14,7 @@ const STATE: [(&str, DataType); 4] = [("p", DataType::Int64), ("o", DataType::In
 const OUTPUT: [(&str, DataType); 4] = [("p", DataType::Int64), ("o", DataType::Int64), ("x", DataType::Utf8), ("rank", DataType::Int64)];
 
 /// The rows of a bag that a node shows. NULLs come last.
-fn first_rows(bag: &Bag, node: &TopNode) -> TextBag {
+fn first_rows(bag: &ModelBag, node: &TopNNode) -> TextBag {
     let key = |v: Option<i64>| (v.is_none(), v);
     let mut all: Vec<_> = bag.iter().flat_map(|(row, n)| std::iter::repeat_n(row.clone(), *n as usize)).collect();
     // The last column is ordered as text.
@@ -27,9 +27,9 @@ fn first_rows(bag: &Bag, node: &TopNode) -> TextBag {
                 (rank, dense) = (i as u64 + 1, dense + 1);
             }
             let number = match node.rank {
-                Rank::RowNumber => i as u64 + 1,
-                Rank::Rank => rank,
-                Rank::DenseRank => dense,
+                RankFunction::RowNumber => i as u64 + 1,
+                RankFunction::Rank => rank,
+                RankFunction::DenseRank => dense,
             };
             if i as u64 >= node.offset && node.limit.is_none_or(|l| number <= l) {
                 let mut cells: Vec<String> = row.iter().zip(&INPUT).map(|(v, (_, t))| text(t, *v)).collect();
@@ -48,20 +48,20 @@ fn first_rows_of_partitions_are_those_of_the_model() {
         let rows = OrderedRows { partition: vec![0], peers: 2, repeats: true, state: TableId(1) };
         let offset = random.random_range(0..3);
         let append_only = random.random_range(0..4) == 0;
-        let node = TopNode {
+        let node = TopNNode {
             rows,
-            rank: [Rank::RowNumber, Rank::Rank, Rank::DenseRank][random.random_range(0..3)],
+            rank: [RankFunction::RowNumber, RankFunction::Rank, RankFunction::DenseRank][random.random_range(0..3)],
             offset,
             limit: if append_only || random.random_range(0..5) > 0 { Some(offset + random.random_range(0..4)) } else { None },
             numbered: random.random_range(0..2) == 0,
             append_only,
         };
-        let tables = Tables::new([table(1, "rows", &STATE, &[0, 1, 2], 1)]);
+        let tables = MemoryTables::new([table(1, "rows", &STATE, &[0, 1, 2], 1)]);
         let made = node.clone();
-        let mut driver = Driver::started(tables, move |tables| {
-            Box::new(Ordered::top(&made, &schema(&INPUT), &schema(&OUTPUT), tables.desc(TableId(1))).unwrap())
+        let mut driver = OperatorDriver::started(tables, move |tables| {
+            Box::new(OrderedOperator::top(&made, &schema(&INPUT), &schema(&OUTPUT), tables.desc(TableId(1))).unwrap())
         });
-        let (mut bag, mut output) = (Bag::new(), TextBag::new());
+        let (mut bag, mut output) = (ModelBag::new(), TextBag::new());
         let mut saved = (bag.clone(), output.clone());
         for epoch in 0..10 {
             let count = random.random_range(0..15);

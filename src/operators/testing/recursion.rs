@@ -1,9 +1,9 @@
 //! Reachable pairs of a graph against a naive search: after every barrier, what was emitted sums to the closure, however edges come and go.
 
-use super::driver::{Driver, Tables};
-use super::rows::{Bag, Row, TextBag, accumulate, add, chunk, random_changes, schema, table, text};
+use super::driver::{MemoryTables, OperatorDriver};
+use super::rows::{ModelBag, ModelRow, TextBag, accumulate, add, chunk, random_changes, schema, table, text};
 use crate::join::HashJoin;
-use crate::recursion::{Recursion, Term, TermStep};
+use crate::recursion::{RecursionOperator, RecursiveTerm, TermStep};
 use arrow::datatypes::DataType;
 use eddyline_protocol::BarrierKind;
 use eddyline_protocol::plan::{JoinKind, JoinNode, JoinSide, RecursionNode};
@@ -15,7 +15,7 @@ const PAIR: [(&str, DataType); 2] = [("a", INT), ("b", INT)];
 const WITH_ROUND: [(&str, DataType); 3] = [("a", INT), ("b", INT), ("_round", INT)];
 
 /// Pairs of the first bag, and (a, c) for each (a, b) of the result and (b, c) of the second.
-fn driver(distinct: bool, max_rounds: u64, max_rows: u64) -> Driver {
+fn driver(distinct: bool, max_rounds: u64, max_rows: u64) -> OperatorDriver {
     let side = |columns: &[(&str, DataType)], key: usize, id: u32| JoinSide {
         edge: EdgeId(id),
         schema: schema(columns),
@@ -34,27 +34,27 @@ fn driver(distinct: bool, max_rounds: u64, max_rows: u64) -> Driver {
     let key: Vec<usize> = (0..state.len()).collect();
     state.extend(["_held", "_founded", "_other", "_round", "_latest"].map(|name| (name, INT)));
     let weighted = |columns: &[(&'static str, DataType)]| columns.iter().cloned().chain([("_weight", INT)]).collect::<Vec<_>>();
-    let tables = Tables::new([
+    let tables = MemoryTables::new([
         table(1, "left", &weighted(&WITH_ROUND), &[1, 0, 2], 0),
         table(2, "right", &weighted(&PAIR), &[0, 1], 0),
         table(3, "rows", &state, &key, 0),
     ]);
-    Driver::started(tables, move |tables| {
+    OperatorDriver::started(tables, move |tables| {
         let find = |id| Ok(tables.desc(id));
-        let operator = Box::new(HashJoin::new(&join, schema(&WITH_ROUND), &find).unwrap().whole());
-        let term = Term::new(vec![TermStep { port: 0, other: Some(1), tables: vec![TableId(1), TableId(2)], operator }]);
-        Box::new(Recursion::new(&node, &schema(&PAIR), term, &find).unwrap().with_limits(max_rounds, max_rows))
+        let operator = Box::new(HashJoin::new(&join, schema(&WITH_ROUND), &find).unwrap().fully_resident());
+        let term = RecursiveTerm::new(vec![TermStep { port: 0, other: Some(1), tables: vec![TableId(1), TableId(2)], operator }]);
+        Box::new(RecursionOperator::new(&node, &schema(&PAIR), term, &find).unwrap().with_limits(max_rounds, max_rows))
     })
 }
 
-fn model(first: &Bag, edges: &Bag, distinct: bool, max_rounds: u64) -> TextBag {
-    let (mut result, mut newest) = (Bag::new(), first.clone());
+fn model(first: &ModelBag, edges: &ModelBag, distinct: bool, max_rounds: u64) -> TextBag {
+    let (mut result, mut newest) = (ModelBag::new(), first.clone());
     for _ in 0..=max_rounds {
         if distinct {
             newest.retain(|row, _| !result.contains_key(row));
             newest.values_mut().for_each(|w| *w = 1);
         }
-        let mut next = Bag::new();
+        let mut next = ModelBag::new();
         for (row, weight) in &newest {
             add(&mut result, row.clone(), *weight);
             for (edge, count) in edges.iter().filter(|(e, _)| e[0].is_some() && e[0] == row[1]) {
@@ -63,7 +63,7 @@ fn model(first: &Bag, edges: &Bag, distinct: bool, max_rounds: u64) -> TextBag {
         }
         newest = next;
     }
-    let cells = |row: &Row| row.iter().map(|v| text(&INT, *v)).collect();
+    let cells = |row: &ModelRow| row.iter().map(|v| text(&INT, *v)).collect();
     result.iter().map(|(row, weight)| (cells(row), *weight)).collect()
 }
 
@@ -75,7 +75,7 @@ fn what_is_reachable_follows_every_change_of_the_graph() {
         let max_rounds = if distinct { 100 } else { 3 };
         let nodes = random.random_range(2..9);
         let mut driver = driver(distinct, max_rounds, u64::MAX);
-        let (mut first, mut edges, mut output) = (Bag::new(), Bag::new(), TextBag::new());
+        let (mut first, mut edges, mut output) = (ModelBag::new(), ModelBag::new(), TextBag::new());
         let mut saved = (first.clone(), edges.clone(), output.clone());
         for epoch in 0..12 {
             for port in [1, 0] {
@@ -127,7 +127,7 @@ fn what_was_left_out_comes_when_there_is_room() {
         let mut random = eddyline_env::random::seeded(seed);
         let distinct = random.random_range(0..2) == 0;
         let mut driver = driver(distinct, 40, 60);
-        let (mut first, mut edges, mut output) = (Bag::new(), Bag::new(), TextBag::new());
+        let (mut first, mut edges, mut output) = (ModelBag::new(), ModelBag::new(), TextBag::new());
         add(&mut first, vec![Some(0), Some(0)], 1);
         driver.push(0, chunk(&schema(&PAIR), &[(vec![Some(0), Some(0)], 1)]));
         for _ in 0..4 {
@@ -139,9 +139,9 @@ fn what_was_left_out_comes_when_there_is_room() {
             }
         }
         // Few edges remain, and no cycles.
-        let ends: Vec<Row> = edges.keys().filter(|e| e[0].is_some() && e[0] < e[1]).take(5).cloned().collect();
-        let left = |edge: &Row| i64::from(ends.contains(edge));
-        let gone: Vec<(Row, i64)> = edges.iter().map(|(e, w)| (e.clone(), left(e) - w)).filter(|(_, w)| *w != 0).collect();
+        let ends: Vec<ModelRow> = edges.keys().filter(|e| e[0].is_some() && e[0] < e[1]).take(5).cloned().collect();
+        let left = |edge: &ModelRow| i64::from(ends.contains(edge));
+        let gone: Vec<(ModelRow, i64)> = edges.iter().map(|(e, w)| (e.clone(), left(e) - w)).filter(|(_, w)| *w != 0).collect();
         gone.iter().for_each(|(edge, weight)| add(&mut edges, edge.clone(), *weight));
         driver.push(1, chunk(&schema(&PAIR), &gone));
         driver.barrier(BarrierKind::Plain).iter().for_each(|c| accumulate(&mut output, c));

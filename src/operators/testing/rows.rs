@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A row of a test: each number stands for a value of the column's type.
-pub type Row = Vec<Option<i64>>;
+pub type ModelRow = Vec<Option<i64>>;
 /// A bag of rows.
-pub type Bag = BTreeMap<Row, i64>;
+pub type ModelBag = BTreeMap<ModelRow, i64>;
 /// A bag of rows as text.
 pub type TextBag = BTreeMap<Vec<String>, i64>;
 
@@ -51,13 +51,13 @@ pub fn column(data_type: &DataType, values: Vec<Option<i64>>) -> ArrayRef {
     }
 }
 
-pub fn batch(schema: &SchemaRef, rows: &[Row]) -> RecordBatch {
+pub fn batch(schema: &SchemaRef, rows: &[ModelRow]) -> RecordBatch {
     let columns = schema.fields().iter().enumerate().map(|(c, f)| column(f.data_type(), rows.iter().map(|r| r[c]).collect())).collect();
     RecordBatch::try_new_with_options(schema.clone(), columns, &RecordBatchOptions::new().with_row_count(Some(rows.len()))).unwrap()
 }
 
-pub fn chunk(schema: &SchemaRef, rows: &[(Row, i64)]) -> Chunk {
-    let plain: Vec<Row> = rows.iter().map(|(r, _)| r.clone()).collect();
+pub fn chunk(schema: &SchemaRef, rows: &[(ModelRow, i64)]) -> Chunk {
+    let plain: Vec<ModelRow> = rows.iter().map(|(r, _)| r.clone()).collect();
     Chunk::compacted(batch(schema, &plain), rows.iter().map(|(_, w)| *w).collect()).unwrap()
 }
 
@@ -91,12 +91,12 @@ pub fn table(id: u32, name: &str, columns: &[(&str, DataType)], key: &[usize], d
     }
 }
 
-pub fn random_row(random: &mut SmallRng, ranges: &[i64]) -> Row {
+pub fn random_row(random: &mut SmallRng, ranges: &[i64]) -> ModelRow {
     ranges.iter().map(|n| if random.random_range(0..8) == 0 { None } else { Some(random.random_range(0..*n)) }).collect()
 }
 
 /// Random changes that leave no row of `bag` with a negative count, in random order (so that a row may be retracted before it is inserted).
-pub fn random_changes(random: &mut SmallRng, bag: &mut Bag, ranges: &[i64], count: usize, append_only: bool) -> Vec<(Row, i64)> {
+pub fn random_changes(random: &mut SmallRng, bag: &mut ModelBag, ranges: &[i64], count: usize, append_only: bool) -> Vec<(ModelRow, i64)> {
     let mut changes = Vec::new();
     for _ in 0..count {
         let present = if bag.is_empty() { 0 } else { bag.values().sum::<i64>() };

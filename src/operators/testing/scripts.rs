@@ -4,11 +4,11 @@
 //! builds it again from what was written at the last checkpoint. What an event gives stands below it behind `>`.
 
 use super::agg::{self, call};
-use super::backfill::{Pair, upstream};
-use super::driver::{Driver, Tables};
+use super::backfill::{BackfillFixture, upstream};
+use super::driver::{MemoryTables, OperatorDriver};
 use super::join;
 use super::rows::table;
-use crate::materialize::{Keyed, Multiset, Overwrite};
+use crate::materialize::{KeyedMaterializer, MultisetMaterializer, OverwriteMaterializer};
 use arrow::array::Array;
 use arrow::datatypes::DataType;
 use eddyline_protocol::BarrierKind;
@@ -20,49 +20,49 @@ use std::fmt::Write;
 const INT: DataType = DataType::Int64;
 
 /// What runs a script's events.
-trait Subject {
+trait ScriptTarget {
     fn push(&mut self, port: usize, chunk: Chunk) -> Vec<Chunk>;
     fn barrier(&mut self, kind: BarrierKind) -> (Vec<Chunk>, Vec<TableWrite>);
     fn background(&mut self) -> Vec<Chunk>;
     fn recover(&mut self);
-    fn driver(&mut self) -> &mut Driver;
+    fn driver(&mut self) -> &mut OperatorDriver;
 }
 
-impl Subject for Driver {
+impl ScriptTarget for OperatorDriver {
     fn push(&mut self, port: usize, chunk: Chunk) -> Vec<Chunk> {
-        Driver::push(self, port, chunk)
+        OperatorDriver::push(self, port, chunk)
     }
     fn barrier(&mut self, kind: BarrierKind) -> (Vec<Chunk>, Vec<TableWrite>) {
-        let out = Driver::barrier(self, kind);
+        let out = OperatorDriver::barrier(self, kind);
         (out, self.writes.clone())
     }
     fn background(&mut self) -> Vec<Chunk> {
-        Driver::background(self)
+        OperatorDriver::background(self)
     }
     fn recover(&mut self) {
-        Driver::recover(self);
+        OperatorDriver::recover(self);
     }
-    fn driver(&mut self) -> &mut Driver {
+    fn driver(&mut self) -> &mut OperatorDriver {
         self
     }
 }
 
-impl Subject for Pair {
+impl ScriptTarget for BackfillFixture {
     fn push(&mut self, _port: usize, chunk: Chunk) -> Vec<Chunk> {
         let changes = self.upstream.push(0, chunk);
         changes.into_iter().flat_map(|c| self.backfill.push(0, c)).collect()
     }
     fn barrier(&mut self, kind: BarrierKind) -> (Vec<Chunk>, Vec<TableWrite>) {
         // Omit the 256 identical progress rows.
-        (Pair::barrier(self, kind), Vec::new())
+        (BackfillFixture::barrier(self, kind), Vec::new())
     }
     fn background(&mut self) -> Vec<Chunk> {
         self.backfill.background()
     }
     fn recover(&mut self) {
-        Pair::recover(self);
+        BackfillFixture::recover(self);
     }
-    fn driver(&mut self) -> &mut Driver {
+    fn driver(&mut self) -> &mut OperatorDriver {
         &mut self.backfill
     }
 }
@@ -77,7 +77,7 @@ fn show(out: &mut String, chunks: &[Chunk]) {
     chunks.iter().for_each(|c| quote(out, &c.to_string()));
 }
 
-fn show_writes(out: &mut String, tables: &Tables, writes: &[TableWrite]) {
+fn show_writes(out: &mut String, tables: &MemoryTables, writes: &[TableWrite]) {
     for write in writes {
         let deleted = |i: usize| write.tombstones.as_ref().is_some_and(|t| t.value(i));
         let weights = (0..write.keys.len()).map(|i| if deleted(i) { -1 } else { 1 }).collect();
@@ -86,7 +86,7 @@ fn show_writes(out: &mut String, tables: &Tables, writes: &[TableWrite]) {
     }
 }
 
-fn run(script: &str, subject: &mut dyn Subject) -> String {
+fn run(script: &str, subject: &mut dyn ScriptTarget) -> String {
     let mut out = String::new();
     let mut lines = script.lines().filter(|l| !l.starts_with('>'));
     let mut errors = 0;
@@ -124,7 +124,7 @@ fn run(script: &str, subject: &mut dyn Subject) -> String {
     out
 }
 
-fn script(name: &str, subject: &mut dyn Subject) {
+fn script(name: &str, subject: &mut dyn ScriptTarget) {
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts").join(name);
     let text = std::fs::read_to_string(&path).unwrap();
     let found = run(&text, subject);
@@ -143,19 +143,19 @@ fn hash_agg() {
         call(AggFunction::Max, Some(1), INT),
         AggCall { distinct: true, ..call(AggFunction::Count, Some(1), INT) },
     ];
-    script("hash_agg.txt", &mut agg::Case::new(&[("k", INT), ("v", INT)], &[0], calls, false).driver());
+    script("hash_agg.txt", &mut agg::AggCase::new(&[("k", INT), ("v", INT)], &[0], calls, false).driver());
 }
 
 #[test]
 fn global_agg() {
     let calls = vec![call(AggFunction::Count, None, INT), call(AggFunction::Sum, Some(0), INT)];
-    script("global_agg.txt", &mut agg::Case::new(&[("v", INT)], &[], calls, false).driver());
+    script("global_agg.txt", &mut agg::AggCase::new(&[("v", INT)], &[], calls, false).driver());
 }
 
 #[test]
 fn full_join() {
     let columns = [vec![("k", INT), ("a", INT)], vec![("j", INT), ("b", INT)]];
-    script("full_join.txt", &mut join::Case::new(JoinKind::Full, columns, [&[0], &[0]]).less(1, 3).driver());
+    script("full_join.txt", &mut join::JoinCase::new(JoinKind::Full, columns, [&[0], &[0]]).less(1, 3).driver());
 }
 
 #[test]
@@ -164,11 +164,11 @@ fn materialize() {
     let mut weighted = columns.clone();
     weighted.push(("_weight", INT));
     let id = TableId(1);
-    let keyed = Tables::new([table(1, "view", &columns, &[0], 1)]);
-    script("keyed.txt", &mut Driver::started(keyed.clone(), move |t| Box::new(Keyed::new(t.desc(id)).unwrap())));
-    script("overwrite.txt", &mut Driver::started(keyed, move |t| Box::new(Overwrite::new(t.desc(id)).unwrap())));
-    let bag = Tables::new([table(1, "view", &weighted, &[0, 1], 2)]);
-    script("multiset.txt", &mut Driver::started(bag, move |t| Box::new(Multiset::new(t.desc(id)).unwrap())));
+    let keyed = MemoryTables::new([table(1, "view", &columns, &[0], 1)]);
+    script("keyed.txt", &mut OperatorDriver::started(keyed.clone(), move |t| Box::new(KeyedMaterializer::new(t.desc(id)).unwrap())));
+    script("overwrite.txt", &mut OperatorDriver::started(keyed, move |t| Box::new(OverwriteMaterializer::new(t.desc(id)).unwrap())));
+    let bag = MemoryTables::new([table(1, "view", &weighted, &[0, 1], 2)]);
+    script("multiset.txt", &mut OperatorDriver::started(bag, move |t| Box::new(MultisetMaterializer::new(t.desc(id)).unwrap())));
 }
 
 #[test]
@@ -177,5 +177,5 @@ fn backfill() {
     let rows = " w k:int8 v:text\n+1 1 a\n+1 2 b\n+1 3 c\n+1 4 d\n+1 5 e\n+1 6 f\n+1 7 g\n";
     up.push(0, rows.parse().unwrap());
     up.barrier(BarrierKind::Checkpoint);
-    script("backfill.txt", &mut Pair::attach(up));
+    script("backfill.txt", &mut BackfillFixture::attach(up));
 }

@@ -3,12 +3,12 @@
 //! CPU time of the thread, so a loaded machine matters little. State writes are encoded and sorted, then thrown away.
 
 use super::agg::{self, call};
-use super::driver::Tables;
+use super::driver::MemoryTables;
 use super::join;
 use super::rows::schema;
 use crate::agg::HashAgg;
 use crate::join::HashJoin;
-use crate::{OpContext, Operator, StateRequest, StateRows, Step};
+use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_protocol::plan::{AggFunction, JoinKind};
@@ -26,18 +26,18 @@ fn cpu_nanos() -> u64 {
     stat.split(' ').next().unwrap().parse().unwrap()
 }
 
-struct Run {
+struct BenchmarkRun {
     operator: Box<dyn Operator>,
-    tables: Tables,
+    tables: MemoryTables,
     cx: OpContext,
     epoch: u64,
     emitted: usize,
     written: usize,
 }
 
-impl Run {
-    fn new(operator: Box<dyn Operator>, tables: Tables) -> Self {
-        let mut run = Run { operator, tables, cx: OpContext::default(), epoch: 1 << 40, emitted: 0, written: 0 };
+impl BenchmarkRun {
+    fn new(operator: Box<dyn Operator>, tables: MemoryTables) -> Self {
+        let mut run = BenchmarkRun { operator, tables, cx: OpContext::default(), epoch: 1 << 40, emitted: 0, written: 0 };
         run.drain();
         run.barrier(BarrierKind::Initial);
         run
@@ -46,10 +46,10 @@ impl Run {
     fn drain(&mut self) {
         loop {
             match self.operator.step(&mut self.cx).unwrap() {
-                Step::Done => return,
-                Step::Again => {}
-                Step::Emit(chunk) => self.emitted += chunk.num_rows(),
-                Step::Need(requests) => {
+                OperatorStep::Done => return,
+                OperatorStep::Again => {}
+                OperatorStep::Emit(chunk) => self.emitted += chunk.num_rows(),
+                OperatorStep::Need(requests) => {
                     for request in requests {
                         let StateRequest::Load(table) = request else { panic!("only loads") };
                         let rows = RecordBatch::new_empty(self.tables.desc(table).schema);
@@ -117,7 +117,7 @@ fn speed_of_hash_aggregate() {
     for (name, text_key) in [("int64 key", false), ("text key", true)] {
         for keys in [1_000i64, 1_000_000] {
             let key = if text_key { DataType::Utf8 } else { INT };
-            let case = agg::Case::new(
+            let case = agg::AggCase::new(
                 &[("k", key), ("v", INT)],
                 &[0],
                 vec![call(AggFunction::Count, None, INT), call(AggFunction::Sum, Some(1), INT)],
@@ -127,7 +127,7 @@ fn speed_of_hash_aggregate() {
             let tables = case.tables();
             let output = schema(&[case.columns[0].clone(), ("n", INT), ("s", INT)]);
             let operator = HashAgg::new(&case.node, &input, output, &|id| Ok(tables.desc(id))).unwrap();
-            let mut run = Run::new(Box::new(operator), tables);
+            let mut run = BenchmarkRun::new(Box::new(operator), tables);
             let mut random = eddyline_env::random::seeded(1);
             let chunks: Vec<(usize, Chunk)> = (0..1000)
                 .map(|_| {
@@ -147,12 +147,12 @@ fn speed_of_hash_aggregate() {
     }
 }
 
-fn join_run(case: &join::Case) -> Run {
+fn join_run(case: &join::JoinCase) -> BenchmarkRun {
     let tables = case.tables();
     let all: Vec<_> = case.columns[0].iter().chain(&case.columns[1]).cloned().collect();
     let output: Vec<_> = case.node.output.iter().map(|c| all[*c].clone()).collect();
     let operator = HashJoin::new(&case.node, schema(&output), &|id| Ok(tables.desc(id))).unwrap();
-    Run::new(Box::new(operator), tables)
+    BenchmarkRun::new(Box::new(operator), tables)
 }
 
 /// Auctions and 15 times as many bids on recent auctions, joined on the auction's number (as in Nexmark q4 and q9).
@@ -189,7 +189,7 @@ fn speed_of_hash_join() {
     for (name, unique, residual) in
         [("bids with stream keys", true, false), ("bids with stream keys, residual", true, true), ("bids without keys", false, false)]
     {
-        let mut case = join::Case::new(JoinKind::Inner, [auction.clone(), bid[..if unique { 4 } else { 3 }].to_vec()], [&[0], &[0]]);
+        let mut case = join::JoinCase::new(JoinKind::Inner, [auction.clone(), bid[..if unique { 4 } else { 3 }].to_vec()], [&[0], &[0]]);
         case.node.output = vec![0, 1, 5, 6];
         if residual {
             case = case.less(6, 3);

@@ -1,9 +1,9 @@
 //! The watermark of a column, computed from those of the origins.
 
 use super::UnaryExpr;
-use super::idle::Leader;
-use crate::linear::{give, stateless};
-use crate::{OpContext, Operator, StateRows, Step};
+use super::idle::LeadingInput;
+use crate::linear::{emit_pending, unexpected_state};
+use crate::{OpContext, Operator, OperatorStep, StateRows};
 use arrow::array::Int64Array;
 use eddyline_expr::time_frames::{integers, times};
 use eddyline_protocol::Barrier;
@@ -85,7 +85,7 @@ impl CompiledBound {
     /// Includes how far a downstream job may close windows while inputs are idle.
     fn watermark(&self, origin: u32, watermarks: &[Watermark]) -> Result<Watermark> {
         let mut merged = Watermark { origin, low: self.low(watermarks)?, active: None, high: UNKNOWN, lateness: 0 };
-        let Some(leader) = Leader::of(self, watermarks, |_| true)? else { return Ok(merged) };
+        let Some(leader) = LeadingInput::of(self, watermarks, |_| true)? else { return Ok(merged) };
         merged.high = leader.reached;
         for (term, input) in self.terms.iter().filter_map(|term| Some((term, term.input(watermarks)?))) {
             merged.lateness = merged.lateness.max(term.lateness(input)?);
@@ -119,12 +119,12 @@ impl Operator for DeriveWatermarks {
         Ok(())
     }
 
-    fn step(&mut self, _cx: &mut OpContext) -> Result<Step> {
-        Ok(give(&mut self.pending))
+    fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
+        Ok(emit_pending(&mut self.pending))
     }
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
-        Err(stateless(&rows))
+        Err(unexpected_state(&rows))
     }
 
     fn barrier(&mut self, _barrier: &Barrier, cx: &mut OpContext) -> Result<()> {

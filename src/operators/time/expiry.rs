@@ -6,12 +6,12 @@
 
 use super::barrier_micros;
 use super::derive::CompiledBound;
-use crate::{InletEvent, OpContext, Operator, StateRequest, StateRows, Step};
+use crate::{IngestEvent, OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
 use arrow::compute;
 use arrow::datatypes::DataType;
 use eddyline_expr::time_frames::integers;
-use eddyline_protocol::plan::{Expiry, ExpiryBound, SparedRows};
+use eddyline_protocol::plan::{ExpiryBound, RetainedRows, StateExpiry};
 use eddyline_protocol::watermark::{ENDED, UNKNOWN};
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc, TableWrite};
 use eddyline_types::{Chunk, Error, KeyCodec, KeyField, Result, TableId};
@@ -24,9 +24,9 @@ const AGE_PAUSE_MICROS: u64 = 1_000_000;
 /// Pages that a sweep reads in one epoch, besides a multiple of the epoch's input.
 const PAGES_PER_EPOCH: usize = 64;
 
-/// An [`Expiry`] at one value of its bound.
+/// An [`StateExpiry`] at one value of its bound.
 pub struct ExpiryRule<'a> {
-    expiry: &'a Expiry,
+    expiry: &'a StateExpiry,
     bound: i64,
 }
 
@@ -44,8 +44,8 @@ impl ExpiryRule<'_> {
         for part in partitions(&partition.iter().map(|at| column(*at)).collect::<Result<Vec<_>>>()?, rows)? {
             let Some(last) = part.clone().rev().find(|row| expired[*row]) else { continue };
             let first_kept = match *spared {
-                SparedRows::Last(count) => (last + 1).saturating_sub(count).max(part.start),
-                SparedRows::OpenSession(gap) => {
+                RetainedRows::Last(count) => (last + 1).saturating_sub(count).max(part.start),
+                RetainedRows::OpenSession(gap) => {
                     let closes = |row: &usize| {
                         let (end, next) = (times.value(*row).saturating_add(gap), row + 1);
                         let is_last =
@@ -70,7 +70,7 @@ fn partitions(columns: &[ArrayRef], rows: usize) -> Result<Vec<Range<usize>>> {
 }
 
 /// A scan that is under way.
-struct Sweep {
+struct ExpirySweep {
     position: Option<Vec<u8>>,
     /// Surviving rows so far.
     kept: u64,
@@ -79,13 +79,13 @@ struct Sweep {
 }
 
 struct SweptTable {
-    expiry: Expiry,
+    expiry: StateExpiry,
     desc: TableDesc,
     watermark: Option<CompiledBound>,
     bound: i64,
     /// The bound of the latest sweep.
     swept: i64,
-    sweep: Option<Sweep>,
+    sweep: Option<ExpirySweep>,
     /// For expiry by age: a lower bound of the rows' times.
     oldest: i64,
     /// The next sweep waits for this time, or for `rows_in` to reach the second number.
@@ -138,29 +138,38 @@ impl SweptTable {
 }
 
 /// Wraps an operator and deletes its expired state.
-pub struct Expiring {
+pub struct ExpiringOperator {
     inner: Box<dyn Operator>,
     tables: Vec<SweptTable>,
     page_rows: usize,
     /// A barrier is being passed.
     is_closing: bool,
     /// The table whose page was asked for.
-    asked: Option<usize>,
+    requested: Option<usize>,
     /// Rows that may still be read in this epoch.
     budget: usize,
     rows_in: u64,
     now: u64,
 }
 
-impl Expiring {
+impl ExpiringOperator {
     /// Cleans these tables of an operator, reading `page_rows` at a time.
-    pub fn new(inner: Box<dyn Operator>, expiries: Vec<(Expiry, TableDesc)>, page_rows: usize) -> Result<Self> {
-        let table = |(expiry, desc): (Expiry, TableDesc)| {
+    pub fn new(inner: Box<dyn Operator>, expiries: Vec<(StateExpiry, TableDesc)>, page_rows: usize) -> Result<Self> {
+        let table = |(expiry, desc): (StateExpiry, TableDesc)| {
             let watermark = if let ExpiryBound::Watermark(bound) = &expiry.bound { Some(CompiledBound::new(bound)?) } else { None };
             Ok(SweptTable { expiry, desc, watermark, bound: UNKNOWN, swept: UNKNOWN, sweep: None, oldest: UNKNOWN, not_before: (0, 0) })
         };
         let tables = expiries.into_iter().map(table).collect::<Result<_>>()?;
-        Ok(Expiring { inner, tables, page_rows: page_rows.max(1), is_closing: false, asked: None, budget: 0, rows_in: 0, now: 0 })
+        Ok(ExpiringOperator {
+            inner,
+            tables,
+            page_rows: page_rows.max(1),
+            is_closing: false,
+            requested: None,
+            budget: 0,
+            rows_in: 0,
+            now: 0,
+        })
     }
 
     /// The epoch's rows are not applied yet, so watermarks are those of the barrier before.
@@ -177,7 +186,7 @@ impl Expiring {
             if self.inner.expire(&ExpiryRule { expiry: &table.expiry, bound: table.swept })? {
                 table.pause(self.inner.state_rows() as u64, self.now, self.rows_in);
             } else {
-                table.sweep = Some(Sweep { position: None, kept: 0, is_new: true });
+                table.sweep = Some(ExpirySweep { position: None, kept: 0, is_new: true });
             }
         }
         Ok(())
@@ -188,14 +197,14 @@ impl Expiring {
             self.tables.iter().position(|table| table.sweep.as_ref().is_some_and(|sweep| !sweep.is_new)).filter(|_| self.budget > 0)?;
         let table = &self.tables[at];
         // A page must be longer than the number of rows retained per partition.
-        let spared = if let Some((_, SparedRows::Last(rows))) = table.expiry.spared { rows } else { 0 };
+        let spared = if let Some((_, RetainedRows::Last(rows))) = table.expiry.spared { rows } else { 0 };
         let limit = self.page_rows.saturating_add(spared.saturating_mul(4));
-        (self.asked, self.budget) = (Some(at), self.budget.saturating_sub(limit));
+        (self.requested, self.budget) = (Some(at), self.budget.saturating_sub(limit));
         Some(StateRequest::Read { table: table.desc.id, position: table.sweep.as_ref()?.position.clone(), limit })
     }
 }
 
-impl Operator for Expiring {
+impl Operator for ExpiringOperator {
     fn push(&mut self, port: usize, chunk: Chunk, cx: &mut OpContext) -> Result<()> {
         self.rows_in += chunk.num_rows() as u64;
         self.budget += 4 * self.tables.len() * chunk.num_rows();
@@ -205,23 +214,23 @@ impl Operator for Expiring {
         self.inner.push(port, chunk, cx)
     }
 
-    fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
-        if self.asked.take().is_none() {
+    fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
+        if self.requested.take().is_none() {
             match self.inner.step(cx)? {
-                Step::Done if self.is_closing => {}
+                OperatorStep::Done if self.is_closing => {}
                 step => return Ok(step),
             }
         }
         if let Some(request) = self.next_page() {
-            return Ok(Step::Need(vec![request]));
+            return Ok(OperatorStep::Need(vec![request]));
         }
         self.tables.iter_mut().flat_map(|table| &mut table.sweep).for_each(|sweep| sweep.is_new = false);
         (self.is_closing, self.budget) = (false, 0);
-        Ok(Step::Done)
+        Ok(OperatorStep::Done)
     }
 
     fn supply(&mut self, rows: StateRows, cx: &mut OpContext) -> Result<()> {
-        match self.asked {
+        match self.requested {
             Some(at) => self.tables[at].take_page(&rows, self.now, self.rows_in, cx),
             None => self.inner.supply(rows, cx),
         }
@@ -246,11 +255,11 @@ impl Operator for Expiring {
         self.inner.evict(bytes)
     }
 
-    fn observe(&mut self, event: InletEvent<'_>) {
+    fn observe(&mut self, event: IngestEvent<'_>) {
         self.inner.observe(event);
     }
 
-    fn wake_at(&self) -> Option<u64> {
+    fn next_timer(&self) -> Option<u64> {
         self.tables.iter().filter_map(|table| if table.sweep.is_some() { Some(0) } else { table.due_at(self.rows_in) }).min()
     }
 

@@ -9,7 +9,7 @@ use super::ranges::{NetChanges, RangeRows, TOP, cut, cut_below, from_table_key, 
 use super::{OUTPUT_ROWS, UnaryExpr, barrier_micros};
 use crate::state::arena::split_weights;
 use crate::state::write::StateTable;
-use crate::{OpContext, Operator, StateRequest, StateRows, Step, row_errors};
+use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_errors};
 use arrow::array::{Array, AsArray, BinaryArray, BooleanArray, Int64Array, UInt32Array};
 use arrow::compute::{is_not_null, take_record_batch};
 use arrow::datatypes::{DataType, SchemaRef};
@@ -38,14 +38,14 @@ enum MovingBound {
 }
 
 /// The outstanding state request.
-enum Asked {
+enum PendingRead {
     Bound,
     Pages { reverse: bool },
     Weights,
 }
 
 /// A barrier that is being passed.
-struct Closing {
+struct PendingBarrier {
     net: NetChanges,
     /// The current position of the bound; `target` is its destination.
     cursor: Vec<u8>,
@@ -70,13 +70,13 @@ pub struct DynamicFilter {
     /// One shard writes a subquery's value, or the error of the clock's expression, for all.
     writes: bool,
     epoch: Vec<Chunk>,
-    closing: Option<Closing>,
-    asked: Option<(Asked, Vec<StateRows>)>,
+    closing: Option<PendingBarrier>,
+    requested: Option<(PendingRead, Vec<StateRows>)>,
     output: VecDeque<Chunk>,
     is_loaded: bool,
     /// The clock's expression had no value at the last barrier.
     is_clock_null: bool,
-    wake_at: Option<u64>,
+    next_timer: Option<u64>,
 }
 
 impl DynamicFilter {
@@ -107,11 +107,11 @@ impl DynamicFilter {
             page_rows,
             epoch: Vec::new(),
             closing: None,
-            asked: None,
+            requested: None,
             output: VecDeque::new(),
             is_loaded: false,
             is_clock_null: false,
-            wake_at: None,
+            next_timer: None,
         };
         filter.cut = if filter.has_timers() { Vec::new() } else { filter.cut_at(None) };
         Ok(filter)
@@ -179,13 +179,13 @@ impl DynamicFilter {
         Ok(risen.max(self.cut.clone()))
     }
 
-    fn ask_pages(&mut self, reverse: bool) -> Step {
-        self.asked = Some((Asked::Pages { reverse }, Vec::new()));
-        Step::Need(self.rows.ask_next(reverse))
+    fn request_pages(&mut self, reverse: bool) -> OperatorStep {
+        self.requested = Some((PendingRead::Pages { reverse }, Vec::new()));
+        OperatorStep::Need(self.rows.request_adjacent(reverse))
     }
 
     /// Fires the next timers. Rows that the epoch changes are left to [`DynamicFilter::finish`].
-    fn fire(&mut self, closing: &mut Closing, cx: &mut OpContext) -> Result<Option<Step>> {
+    fn fire(&mut self, closing: &mut PendingBarrier, cx: &mut OpContext) -> Result<Option<OperatorStep>> {
         let (mut rows, mut reached) = (Vec::new(), closing.target.as_slice().min(&self.rows.range.end).to_vec());
         let mut last: &[u8] = &[];
         for (key, row) in self.rows.between(&closing.cursor, &closing.target) {
@@ -204,17 +204,17 @@ impl DynamicFilter {
         if rows.is_empty() {
             closing.cursor = reached;
             let is_known = closing.cursor == closing.target && self.rows.between(&closing.target, TOP).next().is_some();
-            return Ok((!is_known && self.rows.range.end != TOP).then(|| self.ask_pages(false)));
+            return Ok((!is_known && self.rows.range.end != TOP).then(|| self.request_pages(false)));
         }
         let chunk = self.rows.chunk(&rows, if self.node.passes_above { -1 } else { 1 })?;
         self.rows.delete(&closing.cursor, &reached, |key| closing.net.find(key).is_some());
         (closing.cursor, cx.is_changed) = (reached, true);
-        Ok(Some(Step::Emit(chunk)))
+        Ok(Some(OperatorStep::Emit(chunk)))
     }
 
     /// Emits the next rows that a subquery's value has crossed, in either direction.
-    fn cross(&mut self, closing: &mut Closing) -> Result<Option<Step>> {
-        let Closing { cursor, target, .. } = closing;
+    fn cross(&mut self, closing: &mut PendingBarrier) -> Result<Option<OperatorStep>> {
+        let PendingBarrier { cursor, target, .. } = closing;
         if cursor == target {
             return Ok(None);
         }
@@ -224,7 +224,7 @@ impl DynamicFilter {
             if edge != cursor || self.rows.cached_rows() > PAGES_PER_EPOCH * self.page_rows {
                 self.rows.restart_at(cursor)?;
             }
-            return Ok(Some(self.ask_pages(reverse)));
+            return Ok(Some(self.request_pages(reverse)));
         }
         let crossed: Vec<(&[u8], u32)> = match reverse {
             true => self.rows.between(target, cursor).rev().take(OUTPUT_ROWS).collect(),
@@ -232,11 +232,11 @@ impl DynamicFilter {
         };
         let Some((last, _)) = crossed.last() else {
             *cursor = if reverse { edge.max(target) } else { edge.min(target) }.clone();
-            return Ok(Some(Step::Again));
+            return Ok(Some(OperatorStep::Again));
         };
         let rows: Vec<u32> = crossed.iter().map(|(_, row)| *row).collect();
         *cursor = if reverse { cut_below(last) } else { [last, &[0][..]].concat() };
-        Ok(Some(Step::Emit(self.rows.chunk(&rows, if reverse == self.node.passes_above { 1 } else { -1 })?)))
+        Ok(Some(OperatorStep::Emit(self.rows.chunk(&rows, if reverse == self.node.passes_above { 1 } else { -1 })?)))
     }
 
     /// The stored weights of the epoch's rows as far as they are known, and a request for the others.
@@ -252,11 +252,11 @@ impl DynamicFilter {
             }
         };
         let old = (0..net.keys.len()).map(weight).collect();
-        Ok((old, self.rows.ask(unknown.into_iter())?))
+        Ok((old, self.rows.request_state(unknown.into_iter())?))
     }
 
     /// Filters and stores the epoch's changes.
-    fn finish(&mut self, Closing { net, target, old, now, .. }: Closing, cx: &mut OpContext) -> Result<()> {
+    fn finish(&mut self, PendingBarrier { net, target, old, now, .. }: PendingBarrier, cx: &mut OpContext) -> Result<()> {
         let (old, has_timers) = (old.unwrap_or_default(), self.has_timers());
         let (mut new, mut emitted) = (Vec::with_capacity(old.len()), Vec::new());
         for (at, old) in old.iter().enumerate() {
@@ -275,7 +275,7 @@ impl DynamicFilter {
             self.output.push_back(Chunk::compacted(take_record_batch(net.rows.batch(), &UInt32Array::from(picks))?, weights)?);
         }
         cx.writes.extend(self.rows.commit(&net, &old, &new)?);
-        self.wake_at = if target == self.cut { self.first_due_time(now)? } else { Some(0) };
+        self.next_timer = if target == self.cut { self.first_due_time(now)? } else { Some(0) };
         if target != self.cut {
             let holder = WatermarkHolder { relation: self.job, split: "closing windows".into() };
             cx.watermarks.iter_mut().for_each(|watermark| watermark.withhold(&holder));
@@ -299,15 +299,15 @@ impl DynamicFilter {
         Ok(Some(now + late * 1000))
     }
 
-    fn take_answer(&mut self, asked: &Asked, answer: &[StateRows]) -> Result<()> {
-        match (asked, &mut self.bound, &mut self.closing) {
-            (Asked::Pages { reverse }, ..) => self.rows.extend(answer, *reverse)?,
-            (Asked::Bound, MovingBound::Input(values, _), _) => {
+    fn take_answer(&mut self, requested: &PendingRead, answer: &[StateRows]) -> Result<()> {
+        match (requested, &mut self.bound, &mut self.closing) {
+            (PendingRead::Pages { reverse }, ..) => self.rows.extend(answer, *reverse)?,
+            (PendingRead::Bound, MovingBound::Input(values, _), _) => {
                 let value = answer.iter().find_map(|part| part.rows.column(0).as_binary::<i32>().iter().flatten().next());
                 values.extend(value.map(|value| (value.to_vec(), 1)));
                 self.cut = self.cut_at(value);
             }
-            (Asked::Weights, _, Some(Closing { net, old: Some(old), .. })) => {
+            (PendingRead::Weights, _, Some(PendingBarrier { net, old: Some(old), .. })) => {
                 for part in answer {
                     for (key, weight) in part.keys.iter().flatten().flatten().zip(split_weights(&part.rows)?.1) {
                         net.find(&from_table_key(key)).into_iter().for_each(|at| old[at] = weight);
@@ -319,7 +319,7 @@ impl DynamicFilter {
         Ok(())
     }
 
-    fn close(&mut self, closing: &mut Closing, cx: &mut OpContext) -> Result<Option<Step>> {
+    fn close(&mut self, closing: &mut PendingBarrier, cx: &mut OpContext) -> Result<Option<OperatorStep>> {
         if closing.old.is_some() {
             return Ok(None);
         }
@@ -328,8 +328,8 @@ impl DynamicFilter {
         }
         let (old, request) = self.stored(&closing.net)?;
         closing.old = Some(old);
-        self.asked = request.as_ref().map(|_| (Asked::Weights, Vec::new()));
-        Ok(request.map(|request| Step::Need(vec![request])))
+        self.requested = request.as_ref().map(|_| (PendingRead::Weights, Vec::new()));
+        Ok(request.map(|request| OperatorStep::Need(vec![request])))
     }
 }
 
@@ -354,13 +354,13 @@ impl Operator for DynamicFilter {
         Ok(())
     }
 
-    fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
+    fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
         if let (false, MovingBound::Input(_, table)) = (std::mem::replace(&mut self.is_loaded, true), &self.bound) {
-            self.asked = Some((Asked::Bound, Vec::new()));
-            return Ok(Step::Need(vec![StateRequest::LoadShared(table.desc.id)]));
+            self.requested = Some((PendingRead::Bound, Vec::new()));
+            return Ok(OperatorStep::Need(vec![StateRequest::LoadShared(table.desc.id)]));
         }
-        if let Some((asked, answer)) = self.asked.take() {
-            self.take_answer(&asked, &answer)?;
+        if let Some((requested, answer)) = self.requested.take() {
+            self.take_answer(&requested, &answer)?;
         }
         if let Some(mut closing) = self.closing.take() {
             if let Some(step) = self.close(&mut closing, cx)? {
@@ -369,11 +369,11 @@ impl Operator for DynamicFilter {
             }
             self.finish(closing, cx)?;
         }
-        Ok(self.output.pop_front().map_or(Step::Done, Step::Emit))
+        Ok(self.output.pop_front().map_or(OperatorStep::Done, OperatorStep::Emit))
     }
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
-        self.asked.iter_mut().for_each(|(_, answer)| answer.push(rows.clone()));
+        self.requested.iter_mut().for_each(|(_, answer)| answer.push(rows.clone()));
         Ok(())
     }
 
@@ -385,7 +385,8 @@ impl Operator for DynamicFilter {
         let target = self.target(now, cx)?;
         let before = std::mem::replace(&mut self.cut, target.clone());
         let budget = PAGES_PER_EPOCH * self.page_rows + 2 * net.keys.len();
-        self.closing = Some(Closing { cursor: if self.has_timers() { Vec::new() } else { before }, net, target, budget, old: None, now });
+        self.closing =
+            Some(PendingBarrier { cursor: if self.has_timers() { Vec::new() } else { before }, net, target, budget, old: None, now });
         Ok(())
     }
 
@@ -398,8 +399,8 @@ impl Operator for DynamicFilter {
         if self.has_timers() { self.rows.keep(&[], rows) } else { self.rows.keep(&self.cut, rows / 2) }
     }
 
-    fn wake_at(&self) -> Option<u64> {
-        self.wake_at
+    fn next_timer(&self) -> Option<u64> {
+        self.next_timer
     }
 
     fn state_rows(&self) -> usize {

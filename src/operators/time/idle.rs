@@ -9,7 +9,7 @@ use eddyline_protocol::watermark::{ENDED, UNKNOWN, Watermark};
 use eddyline_types::Result;
 
 /// The input that the idle ones of a bound follow: the slowest active one, or the most advanced if all are idle.
-pub(super) struct Leader<'a> {
+pub(super) struct LeadingInput<'a> {
     term: &'a CompiledTerm,
     pub watermark: &'a Watermark,
     /// Its watermark after the term's steps.
@@ -40,13 +40,13 @@ fn split_shifts(steps: &[TimeStep]) -> (usize, i64) {
     (conversions, shifts.fold(0, i64::saturating_add))
 }
 
-impl<'a> Leader<'a> {
+impl<'a> LeadingInput<'a> {
     /// Among the terms of a bound whose origins are accepted.
     pub fn of(bound: &'a CompiledBound, watermarks: &'a [Watermark], accepts: impl Fn(u32) -> bool) -> Result<Option<Self>> {
         let mut all = Vec::new();
         for term in bound.terms.iter().filter(|term| accepts(term.plan.origin)) {
             let Some(watermark) = term.input(watermarks) else { continue };
-            all.push(Leader { term, watermark, reached: apply(&term.steps, progress(watermark))? });
+            all.push(LeadingInput { term, watermark, reached: apply(&term.steps, progress(watermark))? });
         }
         let (active, idle): (Vec<_>, Vec<_>) = all.into_iter().partition(|leader| leader.watermark.active.is_some());
         let slowest = active.into_iter().min_by_key(|leader| leader.reached);
@@ -83,7 +83,7 @@ pub(super) fn closing_time(
     watermarks: &[Watermark],
     mut time: i64,
 ) -> Result<i64> {
-    let leader = if own.active.is_none() { Leader::of(bound, watermarks, |origin| follows.contains(&origin))? } else { None };
+    let leader = if own.active.is_none() { LeadingInput::of(bound, watermarks, |origin| follows.contains(&origin))? } else { None };
     for term in bound.terms.iter().filter(|term| term.plan.origin == own.origin) {
         // The input may be a view that has idle inputs itself.
         let mut limit = progress(own);

@@ -7,17 +7,17 @@
 use super::barrier_micros;
 use super::derive::CompiledBound;
 use super::idle::closing_time;
-use super::stored::UnitCheck;
-use crate::linear::give;
+use super::unit_check::UnitCheck;
+use crate::linear::emit_pending;
 use crate::state::write::StateTable;
-use crate::{OpContext, Operator, StateRequest, StateRows, Step};
+use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Int32Array, Int64Array};
 use arrow::compute::min;
 use arrow::datatypes::Schema;
 use eddyline_expr::CompiledExpr;
 use eddyline_expr::time_frames::{self, integers};
+use eddyline_protocol::error_record::LATE;
 use eddyline_protocol::plan::{LateColumn, LateRowsNode, WatermarkLabel};
-use eddyline_protocol::report::LATE;
 use eddyline_protocol::watermark::{ENDED, UNKNOWN, Watermark, WatermarkHolder, WatermarkStatus};
 use eddyline_protocol::{Barrier, BarrierKind, ErrorRecord, Expr, FragmentGraph, TableDesc};
 use eddyline_types::{Chunk, ObjectId, Result};
@@ -27,15 +27,15 @@ use std::sync::Arc;
 const ADVANCE_MICROS: u64 = 1_000_000;
 
 /// Turns rows into records of the errors table.
-pub(super) struct SetAside {
+pub(super) struct RowRejector {
     json: CompiledExpr,
     position: String,
     pub rows: u64,
 }
 
-impl SetAside {
+impl RowRejector {
     pub fn new(json: &Expr, relation: ObjectId, input: &Schema) -> Result<Self> {
-        Ok(SetAside { json: CompiledExpr::compile(&json.bytes, input)?, position: format!("{{\"relation\": {relation}}}"), rows: 0 })
+        Ok(RowRejector { json: CompiledExpr::compile(&json.bytes, input)?, position: format!("{{\"relation\": {relation}}}"), rows: 0 })
     }
 
     fn reset_record(&self) -> ErrorRecord {
@@ -52,8 +52,8 @@ impl SetAside {
 
     /// Records the marked rows and returns the others.
     pub fn remove(&mut self, chunk: &Chunk, marked: &[bool], column: usize, kind: &str, why: &str, cx: &mut OpContext) -> Result<Chunk> {
-        let aside = chunk.filter(&BooleanArray::from(marked.to_vec()))?;
-        let json = self.json.evaluate(aside.batch(), &mut Vec::new())?;
+        let rejected = chunk.filter(&BooleanArray::from(marked.to_vec()))?;
+        let json = self.json.evaluate(rejected.batch(), &mut Vec::new())?;
         for (at, row) in json.as_string::<i32>().iter().enumerate() {
             let record = ErrorRecord {
                 kind: kind.into(),
@@ -64,7 +64,7 @@ impl SetAside {
                 sqlstate: "22000".into(),
                 message: why.into(),
             };
-            let copies = aside.weight(at).unsigned_abs();
+            let copies = rejected.weight(at).unsigned_abs();
             cx.errors.extend(std::iter::repeat_n(record, copies as usize));
             self.rows += copies;
         }
@@ -155,29 +155,29 @@ impl SettledWatermark {
 }
 
 /// Enforces an input's watermarks by removing late rows.
-pub struct LateRows {
+pub struct LateRowFilter {
     relation: ObjectId,
     columns: Vec<SettledWatermark>,
     advances_after: Option<u64>,
     table: StateTable,
     /// One shard writes for all.
     writes: bool,
-    aside: SetAside,
+    rejected: RowRejector,
     now: u64,
     is_loaded: bool,
     pending: Option<Chunk>,
 }
 
-impl LateRows {
+impl LateRowFilter {
     /// An operator without watermarks yet.
     pub fn new(node: &LateRowsNode, input: &Schema, graph: &FragmentGraph, table: TableDesc, writes: bool) -> Result<Self> {
-        Ok(LateRows {
+        Ok(LateRowFilter {
             relation: node.relation,
             columns: node.columns.iter().map(|plan| SettledWatermark::new(plan, input, graph)).collect::<Result<_>>()?,
             advances_after: node.advances_after_micros,
             table: StateTable::new(table)?,
             writes,
-            aside: SetAside::new(&node.json, node.relation, input)?,
+            rejected: RowRejector::new(&node.json, node.relation, input)?,
             now: 0,
             is_loaded: false,
             pending: None,
@@ -197,7 +197,7 @@ impl LateRows {
     }
 }
 
-impl Operator for LateRows {
+impl Operator for LateRowFilter {
     fn push(&mut self, _port: usize, mut chunk: Chunk, cx: &mut OpContext) -> Result<()> {
         for column in &mut self.columns {
             let is_late = |time: Option<i64>| time.is_some_and(|time| time < column.time || column.time == ENDED);
@@ -211,28 +211,28 @@ impl Operator for LateRows {
                 columns[column.plan.column] = time_frames::times(&raised, chunk.column(column.plan.column).data_type())?;
                 chunk = chunk.with_columns(chunk.schema(), columns)?;
             } else {
-                let (late, before) = (times.iter().map(is_late).collect::<Vec<_>>(), self.aside.rows);
+                let (late, before) = (times.iter().map(is_late).collect::<Vec<_>>(), self.rejected.rows);
                 let why =
                     if column.time == ENDED { "the row came after the end of a bounded source" } else { "the row is below the watermark" };
-                chunk = self.aside.remove(&chunk, &late, column.plan.column, LATE, why, cx)?;
-                column.late_rows += self.aside.rows - before;
+                chunk = self.rejected.remove(&chunk, &late, column.plan.column, LATE, why, cx)?;
+                column.late_rows += self.rejected.rows - before;
             }
         }
         self.pending = Some(chunk);
         Ok(())
     }
 
-    fn step(&mut self, _cx: &mut OpContext) -> Result<Step> {
+    fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
         if !std::mem::replace(&mut self.is_loaded, true) {
-            return Ok(Step::Need(vec![StateRequest::LoadShared(self.table.desc.id)]));
+            return Ok(OperatorStep::Need(vec![StateRequest::LoadShared(self.table.desc.id)]));
         }
-        Ok(give(&mut self.pending))
+        Ok(emit_pending(&mut self.pending))
     }
 
     fn supply(&mut self, StateRows { rows, .. }: StateRows, _cx: &mut OpContext) -> Result<()> {
         for (position, time) in integers(rows.column(0))?.values().iter().zip(integers(rows.column(1))?.values()) {
             for column in self.columns.iter_mut().filter(|column| column.plan.position as i64 == *position) {
-                column.was_reset = column.unit_check.as_ref().map_or(Ok(false), |check| check.is_foreign(*time))?;
+                column.was_reset = column.unit_check.as_ref().map_or(Ok(false), |check| check.has_wrong_unit(*time))?;
                 column.time = if column.was_reset { UNKNOWN } else { *time };
                 column.saved = *time;
             }
@@ -249,7 +249,7 @@ impl Operator for LateRows {
                 // This barrier emits and writes nothing, so the watermark must not advance.
                 column.time = before;
             } else if std::mem::take(&mut column.was_reset) && self.writes {
-                cx.errors.push(self.aside.reset_record());
+                cx.errors.push(self.rejected.reset_record());
                 cx.is_changed = true;
             }
             cx.is_changed |= column.time != before;
@@ -258,7 +258,7 @@ impl Operator for LateRows {
         if barrier.is_checkpoint() && self.writes { self.save(cx) } else { Ok(()) }
     }
 
-    fn wake_at(&self) -> Option<u64> {
+    fn next_timer(&self) -> Option<u64> {
         let (since, _) = self.columns.iter().find_map(|column| column.idle_since).filter(|_| self.writes)?;
         Some(self.now + ADVANCE_MICROS - (self.now - since) % ADVANCE_MICROS)
     }

@@ -2,7 +2,7 @@
 //!
 //! A watermark starts in [`splits`], is settled across shards in [`late`], and is carried to other columns by [`mod@derive`]. It releases closed windows in
 //! [`filter`], whose state is [`ranges`], and cleans state in [`expiry`]. [`temporal`] joins by processing time.
-//! `idle` lets idle inputs follow others, and `stored` checks watermarks that older releases saved.
+//! `idle` lets idle inputs follow others, and `unit_check` checks watermarks that older releases saved.
 
 pub mod derive;
 pub mod expiry;
@@ -11,8 +11,8 @@ mod idle;
 pub mod late;
 pub mod ranges;
 pub mod splits;
-mod stored;
 pub mod temporal;
+mod unit_check;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema};

@@ -186,7 +186,7 @@ impl RangeRows {
     }
 
     /// Asks for the rows next to the range, to be given to [`RangeRows::extend`].
-    pub fn ask_next(&self, reverse: bool) -> Vec<StateRequest> {
+    pub fn request_adjacent(&self, reverse: bool) -> Vec<StateRequest> {
         let request = |vnode: VNode| {
             let key = |cut: &[u8]| [&vnode.to_be_bytes(), cut].concat();
             let (from, to) = if reverse { (key(&[]), key(&self.range.start)) } else { (key(&self.range.end), key(TOP)) };
@@ -223,7 +223,7 @@ impl RangeRows {
     }
 
     /// Asks for the rows with some keys.
-    pub fn ask<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Result<Option<StateRequest>> {
+    pub fn request_state<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Result<Option<StateRequest>> {
         let mut wanted = BinaryBuilder::new();
         keys.for_each(|key| append_table_key(&mut wanted, key));
         let (keys, _) = sorted(&wanted.finish())?;

@@ -3,17 +3,17 @@
 //! A split becomes idle only on evidence: a batch that was read after the timeout and does not list it as backlog. A reader that is blocked, paused or
 //! disconnected gives no such batch.
 
-use super::late::SetAside;
+use super::late::RowRejector;
 use super::{UnaryExpr, barrier_micros};
-use crate::linear::give;
+use crate::linear::emit_pending;
 use crate::state::write::StateTable;
-use crate::{InletEvent, OpContext, Operator, StateRequest, StateRows, Step};
+use crate::{IngestEvent, OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{ArrayRef, AsArray, Int64Array, StringArray};
 use arrow::compute::{max, min};
 use arrow::datatypes::{DataType, Schema};
 use eddyline_expr::time_frames::{self, infinities, integers};
+use eddyline_protocol::error_record::FUTURE;
 use eddyline_protocol::plan::{WatermarkLabel, WatermarkNode};
-use eddyline_protocol::report::FUTURE;
 use eddyline_protocol::watermark::{ENDED, ReadProgress, UNKNOWN, Watermark, WatermarkEffect, WatermarkHolder, WatermarkStatus};
 use eddyline_protocol::{Barrier, TableDesc};
 use eddyline_types::{Chunk, Error, Result, TableId};
@@ -37,7 +37,7 @@ pub struct SplitWatermarks {
     node: WatermarkNode,
     expr: UnaryExpr,
     table: Option<StateTable>,
-    aside: SetAside,
+    rejected: RowRejector,
     reader: ReaderState,
     /// The watermark of every split, those of other shards as they were at the start.
     times: BTreeMap<String, i64>,
@@ -57,7 +57,7 @@ pub struct SplitWatermarks {
     /// The split and length of each run of rows in the next chunk.
     runs: Vec<(String, usize)>,
     read_at: u64,
-    told: Option<Watermark>,
+    last_emitted: Option<Watermark>,
     is_loaded: bool,
     pending: Option<Chunk>,
 }
@@ -84,7 +84,7 @@ impl SplitWatermarks {
             deferred: None,
             released: UNKNOWN,
             table: node.splits.map(|id| StateTable::new(tables(id)?)).transpose()?,
-            aside: SetAside::new(&node.json, node.relation, input)?,
+            rejected: RowRejector::new(&node.json, node.relation, input)?,
             node: node.clone(),
             reader: ReaderState::Silent,
             times: BTreeMap::new(),
@@ -94,7 +94,7 @@ impl SplitWatermarks {
             high: UNKNOWN,
             runs: Vec::new(),
             read_at: 0,
-            told: None,
+            last_emitted: None,
             is_loaded: false,
             pending: None,
         })
@@ -194,7 +194,7 @@ impl Operator for SplitWatermarks {
         self.pending = Some(if max(&times).is_some_and(|latest| latest > limit) {
             let is_ahead: Vec<bool> = times.iter().map(|time| time.is_some_and(|time| time > limit)).collect();
             watermarks = watermarks.iter().zip(&is_ahead).map(|(time, is_ahead)| time.filter(|_| !is_ahead)).collect();
-            self.aside.remove(
+            self.rejected.remove(
                 &chunk,
                 &is_ahead,
                 column,
@@ -223,11 +223,11 @@ impl Operator for SplitWatermarks {
         Ok(())
     }
 
-    fn step(&mut self, _cx: &mut OpContext) -> Result<Step> {
+    fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
         if let Some(table) = self.node.splits.filter(|_| !std::mem::replace(&mut self.is_loaded, true)) {
-            return Ok(Step::Need(vec![StateRequest::LoadShared(table)]));
+            return Ok(OperatorStep::Need(vec![StateRequest::LoadShared(table)]));
         }
-        Ok(give(&mut self.pending))
+        Ok(emit_pending(&mut self.pending))
     }
 
     fn supply(&mut self, StateRows { rows, .. }: StateRows, _cx: &mut OpContext) -> Result<()> {
@@ -249,28 +249,28 @@ impl Operator for SplitWatermarks {
         if barrier.is_checkpoint() {
             self.save(cx)?;
         }
-        cx.watermarks = vec![self.told.insert(self.watermark()).clone()];
+        cx.watermarks = vec![self.last_emitted.insert(self.watermark()).clone()];
         Ok(())
     }
 
-    fn observe(&mut self, event: InletEvent<'_>) {
+    fn observe(&mut self, event: IngestEvent<'_>) {
         match event {
-            InletEvent::Batch(at, progress) => self.note_batch(at, progress),
-            InletEvent::Statements(effect) => {
+            IngestEvent::Batch(at, progress) => self.note_batch(at, progress),
+            IngestEvent::Statements(effect) => {
                 self.is_deferring = effect != WatermarkEffect::Advance;
                 if let WatermarkEffect::Release(limit) = effect {
                     self.released = self.released.max(limit);
                 }
             }
-            InletEvent::Interrupted if self.reader == ReaderState::Ended => {}
-            InletEvent::Interrupted => self.reader = ReaderState::Silent,
-            InletEvent::Ended => self.reader = ReaderState::Ended,
+            IngestEvent::Interrupted if self.reader == ReaderState::Ended => {}
+            IngestEvent::Interrupted => self.reader = ReaderState::Silent,
+            IngestEvent::Ended => self.reader = ReaderState::Ended,
         }
     }
 
-    fn wake_at(&self) -> Option<u64> {
+    fn next_timer(&self) -> Option<u64> {
         if self.table.is_some() {
-            return (self.told.as_ref() != Some(&self.watermark())).then_some(0);
+            return (self.last_emitted.as_ref() != Some(&self.watermark())).then_some(0);
         }
         Some(self.active.values().next().filter(|_| self.node.holds)?.saturating_add(self.node.def.idle_micros?))
     }
@@ -278,6 +278,6 @@ impl Operator for SplitWatermarks {
     fn watermarks(&self) -> Vec<WatermarkStatus> {
         // It only adds its count to what the next operator shows.
         let label = WatermarkLabel { relation: self.node.relation, column: self.node.def.column };
-        vec![WatermarkStatus { label, time: ENDED, holder: None, late_rows: self.aside.rows }]
+        vec![WatermarkStatus { label, time: ENDED, holder: None, late_rows: self.rejected.rows }]
     }
 }

@@ -4,12 +4,12 @@
 //! stored, so a retraction undoes it even if the table has changed. Among duplicates, the newest is retracted first.
 
 use super::OUTPUT_ROWS;
-use crate::join::pairs::Residual;
+use crate::join::pairs::ResidualPredicate;
 use crate::join::positions;
 use crate::state::column::NIL;
-use crate::state::net::Net;
+use crate::state::consolidation::ConsolidatedChunk;
 use crate::state::write::{StateTable, sorted};
-use crate::{OpContext, Operator, StateRequest, StateRows, Step, row_errors};
+use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_errors};
 use arrow::array::{Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute::{concat_batches, take, take_record_batch};
 use arrow::datatypes::SchemaRef;
@@ -37,7 +37,7 @@ struct EmittedRows {
 pub struct TemporalJoin {
     node: TemporalJoinNode,
     upstream: StateTable,
-    residual: Option<Residual>,
+    residual: Option<ResidualPredicate>,
     emitted: Option<EmittedRows>,
     schema: SchemaRef,
     input: Vec<Chunk>,
@@ -45,7 +45,7 @@ pub struct TemporalJoin {
     /// Each piece has only insertions or only retractions.
     pieces: VecDeque<Chunk>,
     /// The piece whose rows were asked for, the key prefix of each, and the answer so far.
-    asked: Option<(Chunk, BinaryArray, Vec<RecordBatch>)>,
+    requested: Option<(Chunk, BinaryArray, Vec<RecordBatch>)>,
     output: VecDeque<Chunk>,
 }
 
@@ -74,7 +74,7 @@ impl TemporalJoin {
             Ok::<_, Error>(EmittedRows { table: StateTable::new(table)?, identities, copies: 0 })
         };
         Ok(TemporalJoin {
-            residual: node.residual.as_ref().map(|expr| Residual::new(expr, &node.schema, &upstream.schema)).transpose()?,
+            residual: node.residual.as_ref().map(|expr| ResidualPredicate::new(expr, &node.schema, &upstream.schema)).transpose()?,
             emitted: node.emitted.as_ref().map(emitted).transpose()?,
             node: node.clone(),
             upstream: StateTable::new(upstream)?,
@@ -82,12 +82,12 @@ impl TemporalJoin {
             input: Vec::new(),
             epoch: 0,
             pieces: VecDeque::new(),
-            asked: None,
+            requested: None,
             output: VecDeque::new(),
         })
     }
 
-    fn ask(&mut self, piece: Chunk) -> Result<StateRequest> {
+    fn request_state(&mut self, piece: Chunk) -> Result<StateRequest> {
         let (batch, rows) = (piece.batch(), piece.num_rows());
         let (table, keys, is_whole_key) = match self.emitted.as_ref().filter(|_| piece.weight(0) < 0) {
             Some(emitted) => (emitted.table.desc.id, emitted.identities.keys(batch.columns(), rows)?, false),
@@ -98,7 +98,7 @@ impl TemporalJoin {
         };
         let mut distinct: Vec<Vec<u8>> = sorted(&keys)?.0.iter().flatten().map(<[u8]>::to_vec).collect();
         distinct.dedup();
-        self.asked = Some((piece, keys, Vec::new()));
+        self.requested = Some((piece, keys, Vec::new()));
         let keys = BinaryArray::from_iter_values(distinct);
         Ok(if is_whole_key { StateRequest::Get { table, keys } } else { StateRequest::Prefixes { table, prefixes: keys } })
     }
@@ -190,19 +190,19 @@ impl Operator for TemporalJoin {
         Ok(())
     }
 
-    fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
-        if let Some((piece, keys, answer)) = self.asked.take() {
+    fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
+        if let Some((piece, keys, answer)) = self.requested.take() {
             let found = concat_batches(&answer.first().map_or(self.upstream.desc.schema.clone(), RecordBatch::schema), &answer)?;
             if piece.weight(0) < 0 { self.retract(&piece, &keys, &found, cx)? } else { self.join(&piece, &keys, &found, cx)? }
         }
         if let Some(chunk) = self.output.pop_front() {
-            return Ok(Step::Emit(chunk));
+            return Ok(OperatorStep::Emit(chunk));
         }
-        self.pieces.pop_front().map_or(Ok(Step::Done), |piece| Ok(Step::Need(vec![self.ask(piece)?])))
+        self.pieces.pop_front().map_or(Ok(OperatorStep::Done), |piece| Ok(OperatorStep::Need(vec![self.request_state(piece)?])))
     }
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
-        self.asked.iter_mut().for_each(|(_, _, answer)| answer.push(rows.rows.clone()));
+        self.requested.iter_mut().for_each(|(_, _, answer)| answer.push(rows.rows.clone()));
         Ok(())
     }
 
@@ -214,7 +214,8 @@ impl Operator for TemporalJoin {
             return Ok(());
         };
         emitted.copies = 0;
-        let Net { rows, order, .. } = Net::of(&emitted.identities, &row_errors::nullable(&self.node.schema), input)?;
+        let ConsolidatedChunk { rows, order, .. } =
+            ConsolidatedChunk::of(&emitted.identities, &row_errors::nullable(&self.node.schema), input)?;
         let (gone, new): (Vec<_>, Vec<_>) = order.into_iter().partition(|left| left.weight < 0);
         for piece in gone.chunks(OUTPUT_ROWS).chain(new.chunks(OUTPUT_ROWS)) {
             let batch = take_record_batch(rows.batch(), &UInt32Array::from_iter_values(piece.iter().map(|left| left.row)))?;

@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_statement_is_cancelled_by_its_key_only() {
-    let running = start(Fake::default()).await;
+    let running = start(FakeSessionFactory::default()).await;
     let client = Arc::new(connect(running.server.address()).await);
     let token = client.cancel_token();
     let sleeper = client.clone();
@@ -23,14 +23,14 @@ async fn a_statement_is_cancelled_by_its_key_only() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_leaves_ends_its_query() {
-    let running = start(Fake::default()).await;
+    let running = start(FakeSessionFactory::default()).await;
     // In the middle of a statement that never ends.
-    let mut raw = Raw::connect(running.server.address()).await;
+    let mut raw = RawWireClient::connect(running.server.address()).await;
     raw.send(b'Q', b"sleep\0").await;
     clock::sleep(Duration::from_millis(50)).await;
     drop(raw);
     // In the middle of more rows than the sockets' buffers hold.
-    let mut raw = Raw::connect(running.server.address()).await;
+    let mut raw = RawWireClient::connect(running.server.address()).await;
     raw.send(b'Q', b"rows 5000000\0").await;
     let mut some = [0; 1000];
     raw.stream.read_exact(&mut some).await.unwrap();
@@ -44,16 +44,16 @@ async fn a_client_that_leaves_ends_its_query() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_reads_nothing_is_given_up() {
-    let running = start(Fake::default()).await;
-    let mut raw = Raw::connect(running.server.address()).await;
+    let running = start(FakeSessionFactory::default()).await;
+    let mut raw = RawWireClient::connect(running.server.address()).await;
     raw.send(b'Q', b"rows 5000000\0").await;
     running.query_ends().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_tells_idle_and_busy_clients() {
-    let running = start(Fake::default()).await;
-    let mut idle = Raw::connect(running.server.address()).await;
+    let running = start(FakeSessionFactory::default()).await;
+    let mut idle = RawWireClient::connect(running.server.address()).await;
     let busy = connect(running.server.address()).await;
     let query = spawn::task("sleep", async move { busy.simple_query("sleep").await });
     clock::sleep(Duration::from_millis(50)).await;
@@ -66,7 +66,7 @@ async fn shutdown_tells_idle_and_busy_clients() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_are_bounded_and_start_up_errors_are_fatal() {
-    let fake = Fake::default();
+    let fake = FakeSessionFactory::default();
     fake.0.max_sessions.store(1, Ordering::Relaxed);
     let running = start(fake).await;
     let address = running.server.address();
@@ -75,7 +75,7 @@ async fn connections_are_bounded_and_start_up_errors_are_fatal() {
         open.push(TcpStream::connect(address).await.unwrap());
     }
     clock::sleep(Duration::from_millis(50)).await;
-    let mut one_more = Raw { stream: TcpStream::connect(address).await.unwrap() };
+    let mut one_more = RawWireClient { stream: TcpStream::connect(address).await.unwrap() };
     assert_eq!(one_more.answer().await.1.as_deref(), Some("53300"));
     drop(open);
     clock::sleep(Duration::from_millis(100)).await;
@@ -87,14 +87,14 @@ async fn connections_are_bounded_and_start_up_errors_are_fatal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn garbage_ends_the_connection_and_nothing_else() {
-    let running = start(Fake::default()).await;
+    let running = start(FakeSessionFactory::default()).await;
     let seed = random::next_u64();
     let mut rng = random::seeded(seed);
     for round in 0..300 {
         let mut bytes: Vec<u8> = (0..rng.random_range(0..300)).map(|_| rng.random()).collect();
         if rng.random() {
             // Into the message loop, with a type that exists.
-            let mut raw = Raw::connect(running.server.address()).await;
+            let mut raw = RawWireClient::connect(running.server.address()).await;
             if let Some(first) = bytes.first_mut() {
                 *first = b"QPBDCESHXdcfFp"[rng.random_range(0..14)];
             }

@@ -3,12 +3,12 @@
 mod connections;
 mod queries;
 
-use crate::client::{Bound, Client, Engine};
-use crate::server::{Server, serve};
+use crate::server::{PgwireServer, serve};
+use crate::session::{SessionFactory, StatementSignature, WireSession};
 use arrow::array::*;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_env::{clock, random, spawn};
-use eddyline_session::{CancelKey, CopyIn, CopyOptions, Notice, Outcome, SessionOptions, Tag, TransactionStatus};
+use eddyline_session::{CancelKey, CommandTag, CopyIn, CopyOptions, Notice, SessionOptions, StatementOutcome, TransactionStatus};
 use eddyline_types::sql_types::parse_name;
 use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
 use futures::{SinkExt, StreamExt, TryStreamExt, stream};
@@ -26,10 +26,10 @@ use tokio_postgres::{NoTls, SimpleQueryMessage};
 
 /// Understands: `rows N`, `echo TYPE...`, `fail`, `fail after N`, `sleep`, `begin`, `commit`, `notice`, `set`, `copyin`, `copyout N`, nothing else.
 #[derive(Clone, Default)]
-struct Fake(Arc<Shared>);
+struct FakeSessionFactory(Arc<FakeEngineState>);
 
 #[derive(Default)]
-struct Shared {
+struct FakeEngineState {
     next: AtomicI32,
     cancels: Mutex<HashMap<i32, Arc<Notify>>>,
     streams_dropped: AtomicUsize,
@@ -39,8 +39,8 @@ struct Shared {
     copied: Mutex<Vec<RecordBatch>>,
 }
 
-struct FakeClient {
-    shared: Arc<Shared>,
+struct FakeSession {
+    shared: Arc<FakeEngineState>,
     id: i32,
     cancel: Arc<Notify>,
     status: TransactionStatus,
@@ -55,7 +55,7 @@ struct FakePrepared {
     result: Option<SchemaRef>,
 }
 
-impl Bound for FakePrepared {
+impl StatementSignature for FakePrepared {
     fn parameters(&self) -> &[DataType] {
         &self.parameters
     }
@@ -65,10 +65,10 @@ impl Bound for FakePrepared {
     }
 }
 
-impl Engine for Fake {
-    type Client = FakeClient;
+impl SessionFactory for FakeSessionFactory {
+    type Client = FakeSession;
 
-    fn open(&self, options: SessionOptions) -> Result<FakeClient> {
+    fn open(&self, options: SessionOptions) -> Result<FakeSession> {
         if options.database != "dev" {
             return Err(Error::user(SqlState::INVALID_CATALOG_NAME, format!("database \"{}\" does not exist", options.database)));
         }
@@ -77,7 +77,7 @@ impl Engine for Fake {
         let cancel = Arc::new(Notify::new());
         self.0.cancels.lock().insert(id, cancel.clone());
         let reports = vec![("server_version", "15.0".to_owned()), ("client_encoding", "UTF8".to_owned())];
-        Ok(FakeClient {
+        Ok(FakeSession {
             shared: self.0.clone(),
             id,
             cancel,
@@ -111,7 +111,7 @@ fn lines() -> CopyOptions {
     CopyOptions { csv: true, delimiter: ',', null: String::new(), ..CopyOptions::default() }
 }
 
-struct CountDrop(Arc<Shared>);
+struct CountDrop(Arc<FakeEngineState>);
 
 impl Drop for CountDrop {
     fn drop(&mut self) {
@@ -131,7 +131,7 @@ fn numbered(from: usize, count: usize) -> RecordBatch {
     RecordBatch::try_new(schema(&["int8", "text"]), vec![Arc::new(ids), Arc::new(names)]).unwrap()
 }
 
-impl Client for FakeClient {
+impl WireSession for FakeSession {
     type Statement = String;
     type Prepared = FakePrepared;
 
@@ -179,9 +179,9 @@ impl Client for FakeClient {
         Ok(Arc::new(FakePrepared { words, parameters, result }))
     }
 
-    async fn execute(&mut self, prepared: &FakePrepared, parameters: &[ArrayRef]) -> Result<Outcome> {
+    async fn execute(&mut self, prepared: &FakePrepared, parameters: &[ArrayRef]) -> Result<StatementOutcome> {
         let count: usize = prepared.words.last().and_then(|w| w.parse().ok()).unwrap_or(0);
-        let rows = move |shared: Arc<Shared>| {
+        let rows = move |shared: Arc<FakeEngineState>| {
             let guard = CountDrop(shared);
             stream::iter((0..count).step_by(100).map(move |from| {
                 let _ = &guard;
@@ -189,15 +189,19 @@ impl Client for FakeClient {
             }))
         };
         Ok(match prepared.words[0].as_str() {
-            "rows" => Outcome::rows(Tag::Rows("SELECT"), schema(&["int8", "text"]), rows(self.shared.clone()).boxed()),
+            "rows" => StatementOutcome::rows(CommandTag::Rows("SELECT"), schema(&["int8", "text"]), rows(self.shared.clone()).boxed()),
             "echo" => {
                 let schema = prepared.result.clone().unwrap();
                 let batch = RecordBatch::try_new(schema.clone(), parameters.to_vec())?;
-                Outcome::rows(Tag::Rows("SELECT"), schema, stream::iter([Ok(batch)]).boxed())
+                StatementOutcome::rows(CommandTag::Rows("SELECT"), schema, stream::iter([Ok(batch)]).boxed())
             }
             "fail" if count > 0 => {
                 let failure = stream::iter([Err(Error::user(SqlState::DIVISION_BY_ZERO, "division by zero"))]);
-                Outcome::rows(Tag::Rows("SELECT"), schema(&["int8", "text"]), rows(self.shared.clone()).chain(failure).boxed())
+                StatementOutcome::rows(
+                    CommandTag::Rows("SELECT"),
+                    schema(&["int8", "text"]),
+                    rows(self.shared.clone()).chain(failure).boxed(),
+                )
             }
             "fail" => {
                 if self.status == TransactionStatus::Open {
@@ -219,27 +223,27 @@ impl Client for FakeClient {
             }
             "begin" => {
                 self.status = TransactionStatus::Open;
-                Outcome::done(Tag::Plain("BEGIN".into()))
+                StatementOutcome::done(CommandTag::Plain("BEGIN".into()))
             }
             "commit" | "rollback" => {
                 self.status = TransactionStatus::Idle;
-                Outcome::done(Tag::Plain(prepared.words[0].to_uppercase()))
+                StatementOutcome::done(CommandTag::Plain(prepared.words[0].to_uppercase()))
             }
             "notice" => {
-                let mut outcome = Outcome::done(Tag::Plain("CREATE TABLE".into()));
+                let mut outcome = StatementOutcome::done(CommandTag::Plain("CREATE TABLE".into()));
                 outcome.notices.push(Notice::notice("relation \"t\" already exists, skipping"));
                 outcome
             }
             "deallocate" => {
                 self.deallocated = std::mem::take(&mut self.prepared);
-                Outcome::done(Tag::Plain("DEALLOCATE ALL".into()))
+                StatementOutcome::done(CommandTag::Plain("DEALLOCATE ALL".into()))
             }
             "set" => {
                 self.reports.push(("TimeZone", "UTC".into()));
-                Outcome::done(Tag::Plain("SET".into()))
+                StatementOutcome::done(CommandTag::Plain("SET".into()))
             }
             "copyin" => {
-                let mut outcome = Outcome::done(Tag::Affected("COPY", 0));
+                let mut outcome = StatementOutcome::done(CommandTag::Affected("COPY", 0));
                 outcome.copy_in = Some(Box::new(CopyIn {
                     relation: ObjectId(1),
                     columns: vec![0, 1],
@@ -250,12 +254,13 @@ impl Client for FakeClient {
                 outcome
             }
             "copyout" => {
-                let mut outcome = Outcome::rows(Tag::Rows("COPY"), schema(&["int8", "text"]), rows(self.shared.clone()).boxed());
+                let mut outcome =
+                    StatementOutcome::rows(CommandTag::Rows("COPY"), schema(&["int8", "text"]), rows(self.shared.clone()).boxed());
                 outcome.copy_out = Some(lines());
                 outcome
             }
-            "insert" => Outcome::done(Tag::Affected("INSERT", count as u64)),
-            "hinted" => Outcome::done(Tag::Plain("HINTED".into())),
+            "insert" => StatementOutcome::done(CommandTag::Affected("INSERT", count as u64)),
+            "hinted" => StatementOutcome::done(CommandTag::Plain("HINTED".into())),
             other => return Err(Error::unsupported(format!("unknown statement {other}"))),
         })
     }
@@ -285,13 +290,13 @@ impl Client for FakeClient {
     }
 }
 
-struct Running {
-    fake: Fake,
-    server: Server,
+struct RunningWireServer {
+    fake: FakeSessionFactory,
+    server: PgwireServer,
     stop: Arc<Notify>,
 }
 
-impl Running {
+impl RunningWireServer {
     async fn query_ends(&self) {
         let dropped = async {
             while self.fake.0.streams_dropped.load(Ordering::Relaxed) == 0 {
@@ -302,11 +307,11 @@ impl Running {
     }
 }
 
-async fn start(fake: Fake) -> Running {
+async fn start(fake: FakeSessionFactory) -> RunningWireServer {
     let stop = Arc::new(Notify::new());
     let stopped = stop.clone();
     let server = serve("127.0.0.1:0", fake.clone(), async move { stopped.notified().await }).await.unwrap();
-    Running { fake, server, stop }
+    RunningWireServer { fake, server, stop }
 }
 
 async fn connect(address: SocketAddr) -> tokio_postgres::Client {
@@ -319,13 +324,13 @@ async fn connect(address: SocketAddr) -> tokio_postgres::Client {
 }
 
 /// A client that speaks in frames.
-struct Raw {
+struct RawWireClient {
     stream: TcpStream,
 }
 
-impl Raw {
+impl RawWireClient {
     async fn connect(address: SocketAddr) -> Self {
-        let mut raw = Raw { stream: TcpStream::connect(address).await.unwrap() };
+        let mut raw = RawWireClient { stream: TcpStream::connect(address).await.unwrap() };
         // First asks for TLS, as psql does.
         raw.stream.write_all(&[0, 0, 0, 8, 4, 210, 22, 47]).await.unwrap();
         assert_eq!(raw.stream.read_u8().await.unwrap(), b'N');

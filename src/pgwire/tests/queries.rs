@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn simple_queries_send_rows_tags_and_errors() {
-    let running = start(Fake::default()).await;
+    let running = start(FakeSessionFactory::default()).await;
     let client = connect(running.server.address()).await;
     let messages = client.simple_query("rows 250; insert 3; notice").await.unwrap();
     let rows: Vec<_> = messages.iter().filter_map(|m| if let SimpleQueryMessage::Row(r) = m { Some(r) } else { None }).collect();
@@ -28,7 +28,7 @@ async fn simple_queries_send_rows_tags_and_errors() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn parameters_and_results_of_all_types_go_in_binary() {
-    let running = start(Fake::default()).await;
+    let running = start(FakeSessionFactory::default()).await;
     let client = connect(running.server.address()).await;
     let statement = client.prepare("echo bool int2 int4 int8 float4 float8 text bytea timestamp timestamptz date time").await.unwrap();
     let time = std::time::UNIX_EPOCH + Duration::from_micros(1_234_567_890_123_456);
@@ -80,8 +80,8 @@ impl tokio_postgres::types::ToSql for NoDate {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn portals_are_suspended_and_go_on() {
-    let running = start(Fake::default()).await;
-    let mut raw = Raw::connect(running.server.address()).await;
+    let running = start(FakeSessionFactory::default()).await;
+    let mut raw = RawWireClient::connect(running.server.address()).await;
     raw.send(b'Q', b"begin\0").await;
     raw.until(b'Z').await;
     raw.send(b'P', b"s\0rows 250\0\0\0").await;
@@ -110,7 +110,7 @@ async fn portals_are_suspended_and_go_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_goes_in_and_out() {
-    let running = start(Fake::default()).await;
+    let running = start(FakeSessionFactory::default()).await;
     let client = connect(running.server.address()).await;
     let sink = client.copy_in("copyin").await.unwrap();
     futures::pin_mut!(sink);
@@ -131,7 +131,7 @@ async fn copy_goes_in_and_out() {
     // A client may give up.
     drop(client.copy_in::<_, bytes::Bytes>("copyin").await.unwrap());
     assert_eq!(client.simple_query("rows 1").await.unwrap().len(), 3);
-    let mut raw = Raw::connect(running.server.address()).await;
+    let mut raw = RawWireClient::connect(running.server.address()).await;
     for (end, expected) in [((b'f', &b"no more\0"[..]), "57014"), ((b'c', b""), "GCZ"), ((b'Q', b"rows 1\0"), "08P01")] {
         raw.send(b'Q', b"copyin\0").await;
         raw.send(b'd', b"1,a\n").await;
@@ -144,8 +144,8 @@ async fn copy_goes_in_and_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn names_are_checked() {
-    let running = start(Fake::default()).await;
-    let mut raw = Raw::connect(running.server.address()).await;
+    let running = start(FakeSessionFactory::default()).await;
+    let mut raw = RawWireClient::connect(running.server.address()).await;
     for (message, expected) in [
         ((b'P', &b"s\0rows 1\0\0\0"[..]), "1Z"),
         ((b'P', b"s\0rows 1\0\0\0"), "42P05"),

@@ -1,9 +1,9 @@
 //! The catalog changes that sessions propose to meta. Variants are stored by position, so new ones go at the end.
 
-use super::{ColumnDef, Connection, Notification, Relation, Secret};
+use super::{ColumnDef, ConnectionDef, Notification, Relation, SecretDef};
 use crate::plan::FragmentGraph;
-use crate::rights::{Later, Object, Right};
-use crate::role::{RoleOptions, Token};
+use crate::privileges::{DefaultPrivilege, Privilege, PrivilegeObject};
+use crate::role::{AccessToken, RoleOptions};
 use crate::sequence::Sequence;
 use eddyline_types::{Epoch, NodeId, ObjectId};
 use serde::{Deserialize, Serialize};
@@ -17,11 +17,11 @@ pub enum CatalogChange {
     /// DROP SCHEMA; refused while something is in it.
     DropSchema(String),
     /// CREATE SECRET; with `true` ALTER SECRET.
-    SetSecret(String, Secret, bool),
+    SetSecret(String, SecretDef, bool),
     /// DROP SECRET; refused while a relation uses it.
     DropSecret(String),
     /// CREATE CONNECTION.
-    CreateConnection(String, Connection),
+    CreateConnection(String, ConnectionDef),
     /// DROP CONNECTION.
     DropConnection(String),
     /// ALTER SOURCE, TABLE or SINK .. SET.
@@ -78,30 +78,30 @@ pub enum CatalogChange {
     /// GRANT and REVOKE of privileges.
     Grant {
         /// `false` for REVOKE.
-        is_given: bool,
-        rights: Vec<(Object, Vec<Right>)>,
+        is_grant: bool,
+        privileges: Vec<(PrivilegeObject, Vec<Privilege>)>,
         /// The grantees, which may include PUBLIC.
         roles: Vec<String>,
     },
     /// GRANT and REVOKE of roles.
     SetMembers {
         /// `false` for REVOKE.
-        is_given: bool,
+        is_grant: bool,
         roles: Vec<String>,
         members: Vec<String>,
     },
     /// ALTER .. OWNER TO.
-    SetOwner { object: Object, owner: String },
+    SetOwner { object: PrivilegeObject, owner: String },
     /// CREATE TOKEN.
-    CreateToken(String, Token),
+    CreateToken(String, AccessToken),
     /// DROP TOKEN.
     DropToken(String),
     /// ALTER DEFAULT PRIVILEGES.
-    GrantLater {
+    GrantDefault {
         /// `false` for REVOKE.
-        is_given: bool,
-        on: Vec<Later>,
-        rights: Vec<Right>,
+        is_grant: bool,
+        on: Vec<DefaultPrivilege>,
+        privileges: Vec<Privilege>,
         /// The grantees, which may include PUBLIC.
         roles: Vec<String>,
     },

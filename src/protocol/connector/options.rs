@@ -34,7 +34,7 @@ pub enum OptionType {
 
 /// How an option decides who receives the connector's credentials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Routing {
+pub enum CredentialRouting {
     /// Not at all.
     None,
     /// It names the server.
@@ -52,24 +52,24 @@ pub struct OptionDef {
     pub name: &'static str,
     /// The type of its value.
     pub value: OptionType,
-    /// See [`Routing`].
-    pub routing: Routing,
+    /// See [`CredentialRouting`].
+    pub routing: CredentialRouting,
 }
 
 const fn option(name: &'static str, value: OptionType) -> OptionDef {
-    OptionDef { name, value, routing: Routing::None }
+    OptionDef { name, value, routing: CredentialRouting::None }
 }
 
 const fn address(name: &'static str, value: OptionType) -> OptionDef {
-    OptionDef { name, value, routing: Routing::Address }
+    OptionDef { name, value, routing: CredentialRouting::Address }
 }
 
 const fn trust(name: &'static str, value: OptionType) -> OptionDef {
-    OptionDef { name, value, routing: Routing::Trust }
+    OptionDef { name, value, routing: CredentialRouting::Trust }
 }
 
 const fn transport(name: &'static str) -> OptionDef {
-    OptionDef { name, value: Text, routing: Routing::Transport }
+    OptionDef { name, value: Text, routing: CredentialRouting::Transport }
 }
 
 const PLAIN_URL: OptionType = Url(&[]);

@@ -1,6 +1,6 @@
 //! Hash aggregate: groups, calls and the layout of their state.
 
-use super::ids::Id;
+use super::ids::PlanIdMut;
 use crate::codec::{added_in, needs, since};
 use arrow::datatypes::{DataType, Field, SchemaRef};
 use eddyline_types::TableId;
@@ -164,8 +164,8 @@ impl AggNode {
         std::iter::once(("state table", self.state)).chain(values.into_iter().map(|t| ("values table", t))).collect()
     }
 
-    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(Id<'_>)) {
-        visit(Id::Table(&mut self.state));
-        self.calls.iter_mut().filter_map(|c| c.multiset.as_mut()).for_each(|t| visit(Id::Table(t)));
+    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        visit(PlanIdMut::Table(&mut self.state));
+        self.calls.iter_mut().filter_map(|c| c.multiset.as_mut()).for_each(|t| visit(PlanIdMut::Table(t)));
     }
 }

@@ -1,11 +1,11 @@
 //! IDs in a fragment graph: the planner counts from 1, and meta replaces them with cluster-wide IDs.
 
-use super::{EdgeFrom, FragmentGraph, Head, NodeKind, Parallelism};
+use super::{EdgeFrom, FragmentGraph, FragmentHead, OperatorKind, Parallelism};
 use eddyline_types::{EdgeId, FragmentId, JobId, ObjectId, OperatorId, TableId};
 use serde::{Deserialize, Serialize};
 
 /// An ID that renumbering replaces. IDs of other jobs are final and are not visited.
-pub(super) enum Id<'a> {
+pub(super) enum PlanIdMut<'a> {
     Edge(&'a mut EdgeId),
     Table(&'a mut TableId),
     Relation(&'a mut ObjectId),
@@ -26,26 +26,26 @@ impl Default for NextIds {
     }
 }
 
-impl Head {
-    fn ids_mut(&mut self, visit: &mut dyn FnMut(Id<'_>)) {
+impl FragmentHead {
+    fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
         match self {
-            Head::Source { relation, offsets, .. } => {
-                visit(Id::Relation(relation));
-                visit(Id::Table(offsets));
+            FragmentHead::Source { relation, offsets, .. } => {
+                visit(PlanIdMut::Relation(relation));
+                visit(PlanIdMut::Table(offsets));
             }
-            Head::Dml { relation } => visit(Id::Relation(relation)),
-            Head::Receive { edges } => edges.iter_mut().for_each(|e| visit(Id::Edge(e))),
-            Head::Join(join) => join.ids_mut(visit),
-            Head::Recursion(recursion) => recursion.ids_mut(visit),
+            FragmentHead::Dml { relation } => visit(PlanIdMut::Relation(relation)),
+            FragmentHead::Receive { edges } => edges.iter_mut().for_each(|e| visit(PlanIdMut::Edge(e))),
+            FragmentHead::Join(join) => join.ids_mut(visit),
+            FragmentHead::Recursion(recursion) => recursion.ids_mut(visit),
             // `table` is the upstream's and has its final number already.
-            Head::Backfill { edge, progress, .. } => {
-                visit(Id::Edge(edge));
-                visit(Id::Table(progress));
+            FragmentHead::Backfill { edge, progress, .. } => {
+                visit(PlanIdMut::Edge(edge));
+                visit(PlanIdMut::Table(progress));
             }
-            Head::DynamicFilter(filter) => filter.ids_mut(visit),
-            Head::TemporalJoin(join) => join.ids_mut(visit),
-            Head::Capture(capture) => capture.ids_mut(visit),
-            Head::IndexJoin(join) => join.ids_mut(visit),
+            FragmentHead::DynamicFilter(filter) => filter.ids_mut(visit),
+            FragmentHead::TemporalJoin(join) => join.ids_mut(visit),
+            FragmentHead::Cdc(capture) => capture.ids_mut(visit),
+            FragmentHead::IndexJoin(join) => join.ids_mut(visit),
         }
     }
 
@@ -55,11 +55,11 @@ impl Head {
     }
 }
 
-fn tables_of(walk: impl FnOnce(&mut dyn FnMut(Id<'_>))) -> Vec<TableId> {
+fn tables_of(walk: impl FnOnce(&mut dyn FnMut(PlanIdMut<'_>))) -> Vec<TableId> {
     let mut tables = Vec::new();
     walk(&mut |id| {
         tables.extend(
-            if let Id::Table(table) = id
+            if let PlanIdMut::Table(table) = id
                 && !tables.contains(table)
             {
                 Some(*table)
@@ -71,38 +71,46 @@ fn tables_of(walk: impl FnOnce(&mut dyn FnMut(Id<'_>))) -> Vec<TableId> {
     tables
 }
 
-impl NodeKind {
+impl OperatorKind {
     /// Its state tables.
     pub fn tables(&self) -> Vec<TableId> {
         tables_of(|visit| self.clone().ids_mut(visit))
     }
 
-    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(Id<'_>)) {
+    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
         match self {
-            NodeKind::HashAgg(agg) => agg.ids_mut(visit),
-            NodeKind::GroupAgg(agg) => agg.ids_mut(visit),
-            NodeKind::Top(top) => top.rows.ids_mut(visit),
-            NodeKind::Window(window) => window.rows.ids_mut(visit),
-            NodeKind::Materialize(m) => m.ids_mut(visit),
-            NodeKind::Sink(sink) => sink.ids_mut(visit),
-            NodeKind::Watermark(node) => {
-                visit(Id::Relation(&mut node.relation));
-                node.splits.iter_mut().for_each(|table| visit(Id::Table(table)));
+            OperatorKind::HashAgg(agg) => agg.ids_mut(visit),
+            OperatorKind::GroupAgg(agg) => agg.ids_mut(visit),
+            OperatorKind::Top(top) => top.rows.ids_mut(visit),
+            OperatorKind::Window(window) => window.rows.ids_mut(visit),
+            OperatorKind::Materialize(m) => m.ids_mut(visit),
+            OperatorKind::Sink(sink) => sink.ids_mut(visit),
+            OperatorKind::Watermark(node) => {
+                visit(PlanIdMut::Relation(&mut node.relation));
+                node.splits.iter_mut().for_each(|table| visit(PlanIdMut::Table(table)));
             }
-            NodeKind::LateRows(node) => {
-                visit(Id::Relation(&mut node.relation));
-                visit(Id::Table(&mut node.state));
+            OperatorKind::LateRows(node) => {
+                visit(PlanIdMut::Relation(&mut node.relation));
+                visit(PlanIdMut::Table(&mut node.state));
             }
-            NodeKind::DeriveWatermarks(all) => {
-                all.iter_mut().flat_map(|derived| &mut derived.label).for_each(|label| visit(Id::Relation(&mut label.relation)));
+            OperatorKind::DeriveWatermarks(all) => {
+                all.iter_mut().flat_map(|derived| &mut derived.label).for_each(|label| visit(PlanIdMut::Relation(&mut label.relation)));
             }
-            NodeKind::DynamicFilter(filter) => filter.ids_mut(visit),
-            NodeKind::AsOfJoin(join) => join.rows.ids_mut(visit),
-            NodeKind::VectorIndex(node) => [&mut node.pages, &mut node.entries].into_iter().for_each(|table| visit(Id::Table(table))),
-            NodeKind::Embed(node) => [&mut node.contents, &mut node.waiting].into_iter().for_each(|table| visit(Id::Table(table))),
-            NodeKind::History(node) => visit(Id::Table(&mut node.state)),
-            NodeKind::PartialAgg(_) => {}
-            NodeKind::RowId | NodeKind::Filter { .. } | NodeKind::Project { .. } | NodeKind::Expand(_) | NodeKind::Unnest(_) => {}
+            OperatorKind::DynamicFilter(filter) => filter.ids_mut(visit),
+            OperatorKind::AsOfJoin(join) => join.rows.ids_mut(visit),
+            OperatorKind::VectorIndex(node) => {
+                [&mut node.pages, &mut node.entries].into_iter().for_each(|table| visit(PlanIdMut::Table(table)))
+            }
+            OperatorKind::Embed(node) => {
+                [&mut node.contents, &mut node.waiting].into_iter().for_each(|table| visit(PlanIdMut::Table(table)))
+            }
+            OperatorKind::History(node) => visit(PlanIdMut::Table(&mut node.state)),
+            OperatorKind::PartialAgg(_) => {}
+            OperatorKind::RowId
+            | OperatorKind::Filter { .. }
+            | OperatorKind::Project { .. }
+            | OperatorKind::Expand(_)
+            | OperatorKind::Unnest(_) => {}
         }
     }
 }
@@ -142,11 +150,11 @@ impl FragmentGraph {
             max.operator = max.operator.max(id.0);
             id.0 += base.operator - 1;
         };
-        let mut visit = |id: Id<'_>| match id {
-            Id::Edge(id) => edge(id),
-            Id::Table(id) => table(id),
-            Id::Relation(id) if *id == ObjectId(0) => *id = job.into(),
-            Id::Relation(_) => {}
+        let mut visit = |id: PlanIdMut<'_>| match id {
+            PlanIdMut::Edge(id) => edge(id),
+            PlanIdMut::Table(id) => table(id),
+            PlanIdMut::Relation(id) if *id == ObjectId(0) => *id = job.into(),
+            PlanIdMut::Relation(_) => {}
         };
         for f in &mut self.fragments {
             max.fragment = max.fragment.max(f.id.0);

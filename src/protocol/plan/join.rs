@@ -1,7 +1,7 @@
 //! Joins.
 
-use super::ids::Id;
-use super::{Expr, NodeKind};
+use super::ids::PlanIdMut;
+use super::{Expr, OperatorKind};
 use arrow::datatypes::SchemaRef;
 use eddyline_types::{EdgeId, TableId};
 use serde::{Deserialize, Serialize};
@@ -66,7 +66,7 @@ pub struct IndexJoinSide {
     /// Schema of its rows before `steps`.
     pub schema: SchemaRef,
     /// The filters and projections that they go through, each with the schema of its output.
-    pub steps: Vec<(NodeKind, SchemaRef)>,
+    pub steps: Vec<(OperatorKind, SchemaRef)>,
     /// The join key after those, in the order of the table's key.
     pub keys: Vec<usize>,
 }
@@ -96,10 +96,10 @@ impl IndexJoinNode {
         }
     }
 
-    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(Id<'_>)) {
-        self.edges.iter_mut().for_each(|edge| visit(Id::Edge(edge)));
+    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        self.edges.iter_mut().for_each(|edge| visit(PlanIdMut::Edge(edge)));
         if let IndexJoinTable::Backfilled { progress: table, .. } | IndexJoinTable::Private(table) = &mut self.table {
-            visit(Id::Table(table));
+            visit(PlanIdMut::Table(table));
         }
     }
 }
@@ -128,10 +128,10 @@ impl JoinKind {
 }
 
 impl JoinNode {
-    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(Id<'_>)) {
+    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
         for side in [&mut self.left, &mut self.right] {
-            visit(Id::Edge(&mut side.edge));
-            visit(Id::Table(&mut side.state));
+            visit(PlanIdMut::Edge(&mut side.edge));
+            visit(PlanIdMut::Table(&mut side.state));
         }
     }
 }

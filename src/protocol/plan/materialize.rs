@@ -1,6 +1,6 @@
 //! Writers of tables.
 
-use super::ids::Id;
+use super::ids::PlanIdMut;
 use eddyline_types::{ObjectId, TableId};
 use serde::{Deserialize, Serialize};
 
@@ -28,8 +28,8 @@ pub enum MaterializeMode {
 }
 
 impl MaterializeNode {
-    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(Id<'_>)) {
-        visit(Id::Relation(&mut self.relation));
-        visit(Id::Table(&mut self.table));
+    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        visit(PlanIdMut::Relation(&mut self.relation));
+        visit(PlanIdMut::Table(&mut self.table));
     }
 }

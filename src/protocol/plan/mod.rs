@@ -6,7 +6,7 @@
 //! Column positions refer to the chunk that enters the operator. Each operator's node and the layout of its state have a file of their own.
 
 mod agg;
-mod capture;
+mod cdc;
 mod ids;
 mod join;
 mod materialize;
@@ -18,18 +18,18 @@ mod sink;
 mod time;
 
 pub use agg::{AggCall, AggFunction, AggNode, OrderedSetCall, OrderedSetKind, PartialAggNode};
-pub use capture::CaptureNode;
+pub use cdc::CdcNode;
 pub use ids::NextIds;
 pub use join::{IndexJoinNode, IndexJoinSide, IndexJoinTable, JoinKind, JoinNode, JoinSide};
 pub use materialize::{MaterializeMode, MaterializeNode};
 pub use models::{EmbedNode, HistoryNode, SegmentHead, VectorIndexNode};
-pub use ordered::{GroupAggNode, OrderedRows, Rank, TopNode, WindowNode};
-pub use recursion::{RecursionNode, RecursionStep, StepKind};
+pub use ordered::{GroupAggNode, OrderedRows, RankFunction, TopNNode, WindowNode};
+pub use recursion::{RecursionNode, RecursionStep, RecursionStepKind};
 pub use rows::{ExpandNode, UnnestNode};
 pub use sink::{SinkLog, SinkMode, SinkNode, change};
 pub use time::{
-    AsOfNode, DerivedWatermark, DynamicFilterNode, EVENT_TIME_CODEC, EventTime, Expiry, ExpiryBound, FilterBound, INGESTED_AT, LateColumn,
-    LateRowsNode, SparedRows, TemporalJoinNode, TimeBound, TimeStep, TimeTerm, WatermarkDef, WatermarkLabel, WatermarkNode,
+    AsOfNode, DerivedWatermark, DynamicFilterNode, EVENT_TIME_CODEC, EventTime, ExpiryBound, FilterBound, INGESTED_AT, LateColumn,
+    LateRowsNode, RetainedRows, StateExpiry, TemporalJoinNode, TimeBound, TimeStep, TimeTerm, WatermarkDef, WatermarkLabel, WatermarkNode,
 };
 
 use crate::catalog::ConnectorSpec;
@@ -63,11 +63,11 @@ pub struct FragmentGraph {
     pub tables: Vec<TableDesc>,
     /// The fragment whose chain ends in `Materialize`; other jobs attach here. `None` for sinks.
     pub output: Option<FragmentId>,
-    /// Rows that failed to evaluate: see [`crate::report`].
+    /// Rows that failed to evaluate: see [`crate::error_record`].
     pub errors_table: TableId,
     /// State tables that are cleaned as time passes.
     #[serde(deserialize_with = "since::<13, _, _>", serialize_with = "added_in::<13, _, _>")]
-    pub expiries: Vec<Expiry>,
+    pub expiries: Vec<StateExpiry>,
 }
 
 /// A subtree of the plan with one hash distribution; runs as shards.
@@ -77,13 +77,13 @@ pub struct Fragment {
     pub id: FragmentId,
     /// Where chunks come from.
     #[serde(deserialize_with = "crate::codec_1::head")]
-    pub head: Head,
+    pub head: FragmentHead,
     /// Operator id and name of the head (for sources, joins, backfills).
     pub head_id: OperatorId,
     /// Schema of what the head emits.
     pub head_schema: SchemaRef,
     /// The operators after the head, in order.
-    pub chain: Vec<Node>,
+    pub chain: Vec<OperatorNode>,
     pub parallelism: Parallelism,
 }
 
@@ -107,7 +107,7 @@ pub enum Parallelism {
 
 /// The head of a fragment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Head {
+pub enum FragmentHead {
     /// Reads an outside source (datagen, nexmark, file). Offsets are state: table `(split utf8 key, offset utf8)`.
     Source { relation: ObjectId, spec: ConnectorSpec, offsets: TableId },
     /// Takes what INSERT, UPDATE and DELETE send to a table. Singleton or parallel; any shard may take any row.
@@ -127,25 +127,25 @@ pub enum Head {
     /// Lookups in another job's table.
     TemporalJoin(#[serde(serialize_with = "needs::<13, _, _>")] Box<TemporalJoinNode>),
     /// The changes of a table in another database.
-    Capture(#[serde(serialize_with = "needs::<14, _, _>")] Box<CaptureNode>),
+    Cdc(#[serde(serialize_with = "needs::<14, _, _>")] Box<CdcNode>),
     /// Half of a join over shared tables.
     IndexJoin(#[serde(serialize_with = "needs::<16, _, _>")] Box<IndexJoinNode>),
 }
 
 /// One operator of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Node {
+pub struct OperatorNode {
     /// Names error records and metrics.
     pub id: OperatorId,
     #[serde(deserialize_with = "crate::codec_1::node_kind")]
-    pub kind: NodeKind,
+    pub kind: OperatorKind,
     /// Schema of what it emits.
     pub schema: SchemaRef,
 }
 
 /// The operators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum NodeKind {
+pub enum OperatorKind {
     /// Appends a unique `Int64` column to append-only input: the key of rows that have none.
     RowId,
     /// Keeps rows where the boolean expression is true.
@@ -161,7 +161,7 @@ pub enum NodeKind {
     /// Groups and aggregates from all rows of a group.
     GroupAgg(Box<GroupAggNode>),
     /// The first rows of every partition.
-    Top(Box<TopNode>),
+    Top(Box<TopNNode>),
     /// Window functions.
     Window(Box<WindowNode>),
     /// Writes the table of a relation and passes its changes on.
@@ -188,58 +188,58 @@ pub enum NodeKind {
     History(#[serde(serialize_with = "needs::<16, _, _>")] Box<HistoryNode>),
 }
 
-impl NodeKind {
+impl OperatorKind {
     /// The operator's name in plans, metrics and error records.
     pub fn name(&self) -> &'static str {
         match self {
-            NodeKind::RowId => "RowId",
-            NodeKind::Filter { .. } => "Filter",
-            NodeKind::Project { .. } => "Project",
-            NodeKind::HashAgg(_) => "HashAgg",
-            NodeKind::Expand(_) => "Expand",
-            NodeKind::Unnest(_) => "Unnest",
-            NodeKind::GroupAgg(_) => "GroupAgg",
-            NodeKind::Top(_) => "TopN",
-            NodeKind::Window(_) => "Window",
-            NodeKind::Materialize(_) => "Materialize",
-            NodeKind::Sink(_) => "Sink",
-            NodeKind::Watermark(_) => "Watermark",
-            NodeKind::LateRows(_) => "LateRows",
-            NodeKind::DeriveWatermarks(_) => "DeriveWatermarks",
-            NodeKind::DynamicFilter(node) if matches!(node.bound, FilterBound::Watermark(_)) => "EmitOnClose",
-            NodeKind::DynamicFilter(_) => "DynamicFilter",
-            NodeKind::AsOfJoin(_) => "AsOfJoin",
-            NodeKind::PartialAgg(_) => "PartialAgg",
-            NodeKind::VectorIndex(_) => "VectorIndex",
-            NodeKind::Embed(_) => "Embed",
-            NodeKind::History(_) => "History",
+            OperatorKind::RowId => "RowId",
+            OperatorKind::Filter { .. } => "Filter",
+            OperatorKind::Project { .. } => "Project",
+            OperatorKind::HashAgg(_) => "HashAgg",
+            OperatorKind::Expand(_) => "Expand",
+            OperatorKind::Unnest(_) => "Unnest",
+            OperatorKind::GroupAgg(_) => "GroupAgg",
+            OperatorKind::Top(_) => "TopN",
+            OperatorKind::Window(_) => "Window",
+            OperatorKind::Materialize(_) => "Materialize",
+            OperatorKind::Sink(_) => "Sink",
+            OperatorKind::Watermark(_) => "Watermark",
+            OperatorKind::LateRows(_) => "LateRows",
+            OperatorKind::DeriveWatermarks(_) => "DeriveWatermarks",
+            OperatorKind::DynamicFilter(node) if matches!(node.bound, FilterBound::Watermark(_)) => "EmitOnClose",
+            OperatorKind::DynamicFilter(_) => "DynamicFilter",
+            OperatorKind::AsOfJoin(_) => "AsOfJoin",
+            OperatorKind::PartialAgg(_) => "PartialAgg",
+            OperatorKind::VectorIndex(_) => "VectorIndex",
+            OperatorKind::Embed(_) => "Embed",
+            OperatorKind::History(_) => "History",
         }
     }
 }
 
-impl Head {
+impl FragmentHead {
     /// The operator's name in plans, metrics and error records.
     pub fn name(&self) -> &'static str {
         match self {
-            Head::Source { .. } => "Source",
-            Head::Dml { .. } => "Dml",
-            Head::Receive { .. } => "Receive",
-            Head::Join(_) => "HashJoin",
-            Head::Recursion(_) => "Recursion",
-            Head::Backfill { .. } => "Backfill",
-            Head::DynamicFilter(_) => "DynamicFilter",
-            Head::TemporalJoin(_) => "TemporalJoin",
-            Head::Capture(_) => "Capture",
-            Head::IndexJoin(_) => "IndexJoin",
+            FragmentHead::Source { .. } => "Source",
+            FragmentHead::Dml { .. } => "Dml",
+            FragmentHead::Receive { .. } => "Receive",
+            FragmentHead::Join(_) => "HashJoin",
+            FragmentHead::Recursion(_) => "Recursion",
+            FragmentHead::Backfill { .. } => "Backfill",
+            FragmentHead::DynamicFilter(_) => "DynamicFilter",
+            FragmentHead::TemporalJoin(_) => "TemporalJoin",
+            FragmentHead::Cdc(_) => "Capture",
+            FragmentHead::IndexJoin(_) => "IndexJoin",
         }
     }
 
     /// The table of another job that it reads.
     pub fn upstream_table(&self) -> Option<TableId> {
         match self {
-            Head::Backfill { table, .. } => Some(*table),
-            Head::TemporalJoin(join) => Some(join.table),
-            Head::IndexJoin(join) => join.shared_table(),
+            FragmentHead::Backfill { table, .. } => Some(*table),
+            FragmentHead::TemporalJoin(join) => Some(join.table),
+            FragmentHead::IndexJoin(join) => join.shared_table(),
             _ => None,
         }
     }
@@ -300,7 +300,7 @@ impl FragmentGraph {
     pub fn materialized(&self) -> Option<TableId> {
         let output = self.fragments.iter().find(|f| Some(f.id) == self.output)?;
         match &output.chain.last()?.kind {
-            NodeKind::Materialize(node) => Some(node.table),
+            OperatorKind::Materialize(node) => Some(node.table),
             _ => None,
         }
     }
@@ -309,13 +309,13 @@ impl FragmentGraph {
     pub fn configure(&mut self, relation: ObjectId, spec: &ConnectorSpec) -> bool {
         let mut found = false;
         for fragment in &mut self.fragments {
-            if let Head::Source { relation: id, spec: old, .. } = &mut fragment.head
+            if let FragmentHead::Source { relation: id, spec: old, .. } = &mut fragment.head
                 && *id == relation
             {
                 old.options.clone_from(&spec.options);
                 found = true;
             }
-            if let Some(NodeKind::Sink(sink)) = fragment.chain.last_mut().map(|n| &mut n.kind)
+            if let Some(OperatorKind::Sink(sink)) = fragment.chain.last_mut().map(|n| &mut n.kind)
                 && sink.relation == relation
             {
                 sink.spec.options.clone_from(&spec.options);
@@ -327,13 +327,18 @@ impl FragmentGraph {
 
     /// Whether none of its inputs can change.
     pub fn is_constant(&self) -> bool {
-        self.fragments.iter().all(|f| matches!(f.head, Head::Receive { .. } | Head::Join(_) | Head::Recursion(_) | Head::DynamicFilter(_)))
+        self.fragments.iter().all(|f| {
+            matches!(
+                f.head,
+                FragmentHead::Receive { .. } | FragmentHead::Join(_) | FragmentHead::Recursion(_) | FragmentHead::DynamicFilter(_)
+            )
+        })
     }
 
     /// The upstream relations that this graph backfills from.
     pub fn backfills(&self) -> impl Iterator<Item = ObjectId> + '_ {
         self.fragments.iter().filter_map(|f| match &f.head {
-            Head::Backfill { upstream, .. } => Some(*upstream),
+            FragmentHead::Backfill { upstream, .. } => Some(*upstream),
             _ => None,
         })
     }

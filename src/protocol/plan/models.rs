@@ -3,7 +3,7 @@
 use crate::catalog::ConnectorSpec;
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::datatypes::{DataType, Field, Int64Type};
-use eddyline_hnsw::Shape;
+use eddyline_hnsw::HnswParams;
 use eddyline_types::{TableId, sql_types, vector};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ fn required(name: &str, data_type: DataType) -> Field {
 /// An HNSW index. Its input is a vector, then the row's key. Its output is a [`SegmentHead`] for each segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VectorIndexNode {
-    pub shape: Shape,
+    pub shape: HnswParams,
     /// The logs of the segments: [`VectorIndexNode::page_fields`].
     pub pages: TableId,
     /// Where each row is: [`VectorIndexNode::entry_fields`].
@@ -126,12 +126,12 @@ impl super::FragmentGraph {
     /// The endpoints that it asks for embeddings.
     pub fn endpoints(&self) -> impl Iterator<Item = &ConnectorSpec> {
         let nodes = self.fragments.iter().flat_map(|fragment| &fragment.chain);
-        nodes.filter_map(|node| if let super::NodeKind::Embed(embed) = &node.kind { Some(&embed.endpoint) } else { None })
+        nodes.filter_map(|node| if let super::OperatorKind::Embed(embed) = &node.kind { Some(&embed.endpoint) } else { None })
     }
 
     /// Its operator, if it is the job of an HNSW index.
     pub fn vector_index(&self) -> Option<&VectorIndexNode> {
         let mut nodes = self.fragments.iter().flat_map(|fragment| &fragment.chain);
-        nodes.find_map(|node| if let super::NodeKind::VectorIndex(index) = &node.kind { Some(index.as_ref()) } else { None })
+        nodes.find_map(|node| if let super::OperatorKind::VectorIndex(index) = &node.kind { Some(index.as_ref()) } else { None })
     }
 }

@@ -1,7 +1,7 @@
 //! Rows in order within partitions: top-N and window functions.
 
 use super::Expr;
-use super::ids::Id;
+use super::ids::PlanIdMut;
 use eddyline_types::TableId;
 use serde::{Deserialize, Serialize};
 
@@ -20,11 +20,11 @@ pub struct OrderedRows {
 
 /// The first rows of every partition. Output: the input's columns, then the rank if there is a field for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TopNode {
+pub struct TopNNode {
     /// The rows and their order.
     pub rows: OrderedRows,
     /// What `limit` counts.
-    pub rank: Rank,
+    pub rank: RankFunction,
     /// Rows before the first one.
     pub offset: u64,
     /// The highest rank; `None`: all.
@@ -37,7 +37,7 @@ pub struct TopNode {
 
 /// How rows are numbered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Rank {
+pub enum RankFunction {
     /// Consecutive numbers.
     RowNumber,
     /// Peers share the number of the first of them.
@@ -67,14 +67,14 @@ pub struct GroupAggNode {
 }
 
 impl GroupAggNode {
-    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(Id<'_>)) {
+    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
         self.rows.ids_mut(visit);
-        self.global.iter_mut().for_each(|t| visit(Id::Table(t)));
+        self.global.iter_mut().for_each(|t| visit(PlanIdMut::Table(t)));
     }
 }
 
 impl OrderedRows {
-    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(Id<'_>)) {
-        visit(Id::Table(&mut self.state));
+    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        visit(PlanIdMut::Table(&mut self.state));
     }
 }

@@ -1,7 +1,7 @@
 //! WITH RECURSIVE.
 
-use super::ids::Id;
-use super::{JoinNode, NodeKind};
+use super::ids::PlanIdMut;
+use super::{JoinNode, OperatorKind};
 use arrow::datatypes::SchemaRef;
 use eddyline_types::{EdgeId, TableId};
 use serde::{Deserialize, Serialize};
@@ -25,16 +25,16 @@ pub struct RecursionNode {
 /// One operator of a recursive term.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecursionStep {
-    pub kind: StepKind,
+    pub kind: RecursionStepKind,
     /// Schema of what it emits.
     pub schema: SchemaRef,
 }
 
 /// The operators of a recursive term.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum StepKind {
+pub enum RecursionStepKind {
     /// A linear one.
-    Linear(NodeKind),
+    Linear(OperatorKind),
     /// A join with a relation that does not depend on the result.
     Join {
         /// The side that the recursion is on has the edge of the first term.
@@ -48,19 +48,19 @@ impl RecursionNode {
     /// Input edges, by port.
     pub fn edges(&self) -> Vec<EdgeId> {
         let other = |step: &RecursionStep| match &step.kind {
-            StepKind::Linear(_) => None,
-            StepKind::Join { join, port } => Some(if *port == 0 { join.right.edge } else { join.left.edge }),
+            RecursionStepKind::Linear(_) => None,
+            RecursionStepKind::Join { join, port } => Some(if *port == 0 { join.right.edge } else { join.left.edge }),
         };
         std::iter::once(self.first).chain(self.steps.iter().filter_map(other)).collect()
     }
 
-    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(Id<'_>)) {
-        visit(Id::Edge(&mut self.first));
-        visit(Id::Table(&mut self.state));
+    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        visit(PlanIdMut::Edge(&mut self.first));
+        visit(PlanIdMut::Table(&mut self.state));
         for step in &mut self.steps {
             match &mut step.kind {
-                StepKind::Linear(kind) => kind.ids_mut(visit),
-                StepKind::Join { join, .. } => join.ids_mut(visit),
+                RecursionStepKind::Linear(kind) => kind.ids_mut(visit),
+                RecursionStepKind::Join { join, .. } => join.ids_mut(visit),
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Sinks: where the changes of a query leave the engine.
 
 use super::TimeBound;
-use super::ids::Id;
+use super::ids::PlanIdMut;
 use crate::catalog::ConnectorSpec;
 use crate::codec::{added_in, since};
 use arrow::datatypes::{DataType, Field, Schema};
@@ -80,11 +80,11 @@ impl SinkLog {
 }
 
 impl SinkNode {
-    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(Id<'_>)) {
-        visit(Id::Relation(&mut self.relation));
+    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        visit(PlanIdMut::Relation(&mut self.relation));
         if let Some(log) = &mut self.log {
-            visit(Id::Table(&mut log.changes));
-            visit(Id::Table(&mut log.progress));
+            visit(PlanIdMut::Table(&mut log.changes));
+            visit(PlanIdMut::Table(&mut log.progress));
         }
     }
 }

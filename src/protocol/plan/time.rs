@@ -3,8 +3,8 @@
 //! A watermark belongs to an *origin*, a number that is unique within a job, and travels with the barriers. An operator that needs the watermark of one
 //! of its columns holds a [`TimeBound`], the formula that derives it from the origins. At a job's output the origins are the positions of its columns.
 
-use super::ids::Id;
-use super::{Expr, FragmentGraph, NodeKind, OrderedRows};
+use super::ids::PlanIdMut;
+use super::{Expr, FragmentGraph, OperatorKind, OrderedRows};
 use crate::codec::{added_in, since};
 use crate::{Catalog, RelationKind};
 use arrow::datatypes::{DataType, SchemaRef};
@@ -160,17 +160,17 @@ pub struct DerivedWatermark {
 
 /// Rows that a state table no longer needs. They are deleted without a retraction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Expiry {
+pub struct StateExpiry {
     pub table: TableId,
     /// The position of its time column. A NULL never expires.
     pub column: usize,
     /// Rows below it expire.
     pub bound: ExpiryBound,
     /// Exceptions, by partition. The rows of a partition are adjacent in the table, in ascending time.
-    pub spared: Option<(Vec<usize>, SparedRows)>,
+    pub spared: Option<(Vec<usize>, RetainedRows)>,
 }
 
-/// What moves an [`Expiry`].
+/// What moves an [`StateExpiry`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExpiryBound {
     /// Event time.
@@ -181,7 +181,7 @@ pub enum ExpiryBound {
 
 /// Rows below the bound that later rows still depend on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SparedRows {
+pub enum RetainedRows {
     /// The newest ones.
     Last(usize),
     /// Those of a session with this gap that can still grow.
@@ -264,8 +264,8 @@ impl FragmentGraph {
     /// The bounds at which EMIT ON WINDOW CLOSE releases rows.
     pub fn closing_bounds(&self) -> impl Iterator<Item = &TimeBound> {
         self.fragments.iter().flat_map(|fragment| &fragment.chain).filter_map(|node| match &node.kind {
-            NodeKind::HashAgg(agg) => agg.closes.as_ref().map(|(_, bound)| bound),
-            NodeKind::DynamicFilter(filter) => {
+            OperatorKind::HashAgg(agg) => agg.closes.as_ref().map(|(_, bound)| bound),
+            OperatorKind::DynamicFilter(filter) => {
                 if let FilterBound::Watermark(bound) = &filter.bound {
                     Some(bound)
                 } else {
@@ -279,7 +279,7 @@ impl FragmentGraph {
     /// The WATERMARK clause behind an origin, unless that is another job's watermark.
     pub fn watermark_def(&self, origin: u32) -> Option<&WatermarkDef> {
         self.fragments.iter().flat_map(|fragment| &fragment.chain).find_map(|node| match &node.kind {
-            NodeKind::Watermark(node) if node.origin == origin => Some(&node.def),
+            OperatorKind::Watermark(node) if node.origin == origin => Some(&node.def),
             _ => None,
         })
     }
@@ -297,15 +297,16 @@ impl Catalog {
     pub fn propagate_watermark(&mut self, source: ObjectId) {
         let source = self.relations.get(&source).filter(|relation| relation.kind == RelationKind::Source);
         let Some((source, def)) = source.and_then(|source| Some((source.id, source.time.watermark.as_ref()?))) else { return };
-        let is_outdated = |kind: &NodeKind| matches!(kind, NodeKind::Watermark(node) if node.relation == source && node.def != *def);
+        let is_outdated =
+            |kind: &OperatorKind| matches!(kind, OperatorKind::Watermark(node) if node.relation == source && node.def != *def);
         for job in self.jobs.values_mut() {
             if !job.graph.fragments.iter().flat_map(|fragment| &fragment.chain).any(|node| is_outdated(&node.kind)) {
                 continue;
             }
             for node in Arc::make_mut(&mut Arc::make_mut(job).graph).fragments.iter_mut().flat_map(|fragment| &mut fragment.chain) {
                 match &mut node.kind {
-                    NodeKind::Watermark(node) if node.relation == source => node.def = def.clone(),
-                    NodeKind::LateRows(node) if node.relation == source => node.advances_after_micros = def.advances_after_micros(),
+                    OperatorKind::Watermark(node) if node.relation == source => node.def = def.clone(),
+                    OperatorKind::LateRows(node) if node.relation == source => node.advances_after_micros = def.advances_after_micros(),
                     _ => {}
                 }
             }
@@ -314,11 +315,11 @@ impl Catalog {
 }
 
 impl DynamicFilterNode {
-    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(Id<'_>)) {
-        visit(Id::Table(&mut self.state));
+    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        visit(PlanIdMut::Table(&mut self.state));
         if let FilterBound::Input { edges, state } = &mut self.bound {
-            edges.iter_mut().for_each(|edge| visit(Id::Edge(edge)));
-            visit(Id::Table(state));
+            edges.iter_mut().for_each(|edge| visit(PlanIdMut::Edge(edge)));
+            visit(PlanIdMut::Table(state));
         }
     }
 
@@ -332,8 +333,8 @@ impl DynamicFilterNode {
 }
 
 impl TemporalJoinNode {
-    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(Id<'_>)) {
-        self.edges.iter_mut().for_each(|edge| visit(Id::Edge(edge)));
-        self.emitted.iter_mut().for_each(|(_, table)| visit(Id::Table(table)));
+    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        self.edges.iter_mut().for_each(|edge| visit(PlanIdMut::Edge(edge)));
+        self.emitted.iter_mut().for_each(|(_, table)| visit(PlanIdMut::Table(table)));
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! The receiver applies the commands with the same function as members. A gap in the command numbers is repaired with a new snapshot.
 
-use super::leader::Leader;
+use super::leader::LeaderClient;
 use super::method;
-use crate::command::Command;
+use crate::command::MetaCommand;
 use crate::state::MetaState;
 use bytes::Bytes;
 use eddyline_env::clock;
 use eddyline_protocol::codec;
-use eddyline_rpc::Stream;
+use eddyline_rpc::RpcStream;
 use eddyline_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -17,15 +17,15 @@ use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 
 /// A receiver that lags by more commands gets a snapshot.
-pub(crate) const BEHIND: usize = 1024;
+pub(crate) const MAX_LAG_COMMANDS: usize = 1024;
 /// How long a send may make no progress.
-const SEND_WAIT: Duration = Duration::from_secs(20);
+const SEND_TIMEOUT: Duration = Duration::from_secs(20);
 /// Before another member is tried.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A command that a member has applied.
 #[derive(Clone, Debug)]
-pub(crate) struct Applied {
+pub(crate) struct AppliedCommand {
     /// [`MetaState::commands`] after it.
     pub number: u64,
     /// Term of its log entry.
@@ -35,7 +35,7 @@ pub(crate) struct Applied {
 }
 
 #[derive(Serialize, Deserialize)]
-enum Message {
+enum StateFeedMessage {
     State(Vec<u8>),
     Command { term: u64, bytes: Vec<u8> },
 }
@@ -43,9 +43,9 @@ enum Message {
 /// Serves one receiver while this member knows a leader.
 pub(crate) async fn serve(
     state: watch::Receiver<Arc<MetaState>>,
-    mut applied: broadcast::Receiver<Applied>,
+    mut applied: broadcast::Receiver<AppliedCommand>,
     is_current: impl Fn() -> bool,
-    stream: &mut Stream,
+    stream: &mut RpcStream,
 ) -> Result<()> {
     let (sending, mut receiving) = stream.split();
     let send = async {
@@ -53,16 +53,16 @@ pub(crate) async fn serve(
         loop {
             if sent.is_none() {
                 let now = state.borrow().clone();
-                sending.send_long(&[&codec::encode(&Message::State(now.encode()?))?], SEND_WAIT).await?;
+                sending.send_long(&[&codec::encode(&StateFeedMessage::State(now.encode()?))?], SEND_TIMEOUT).await?;
                 sent = Some(now.commands);
             }
-            match clock::timeout(PAUSE, applied.recv()).await {
+            match clock::timeout(RETRY_DELAY, applied.recv()).await {
                 None if is_current() => {}
                 None => return Err(Error::unavailable("this meta node has no leader")),
                 Some(Ok(next)) if sent.is_some_and(|sent| next.number <= sent) && next.bytes.is_some() => {}
-                Some(Ok(Applied { number, term, bytes: Some(bytes) })) if sent == Some(number - 1) => {
-                    let message = codec::encode(&Message::Command { term, bytes: bytes.to_vec() })?;
-                    sending.send_long(&[&message], SEND_WAIT).await?;
+                Some(Ok(AppliedCommand { number, term, bytes: Some(bytes) })) if sent == Some(number - 1) => {
+                    let message = codec::encode(&StateFeedMessage::Command { term, bytes: bytes.to_vec() })?;
+                    sending.send_long(&[&message], SEND_TIMEOUT).await?;
                     sent = Some(number);
                 }
                 Some(Ok(_) | Err(broadcast::error::RecvError::Lagged(_))) => sent = None,
@@ -78,7 +78,7 @@ pub(crate) async fn serve(
 }
 
 /// Follows a member, failing over to the next, until `state` has no receivers.
-pub(crate) async fn follow(leader: Arc<Leader>, state: watch::Sender<Arc<MetaState>>) {
+pub(crate) async fn follow(leader: Arc<LeaderClient>, state: watch::Sender<Arc<MetaState>>) {
     for round in 0.. {
         let followed = async {
             let mut stream = leader.open_any(method::FEED, Bytes::new(), round).await?;
@@ -91,21 +91,21 @@ pub(crate) async fn follow(leader: Arc<Leader>, state: watch::Sender<Arc<MetaSta
         if let Err(error) = result {
             tracing::info!(%error, "meta state feed closed; trying another member");
         }
-        clock::sleep(PAUSE).await;
+        clock::sleep(RETRY_DELAY).await;
     }
 }
 
-async fn receive(stream: &mut Stream, state: &watch::Sender<Arc<MetaState>>) -> Result<()> {
+async fn receive(stream: &mut RpcStream, state: &watch::Sender<Arc<MetaState>>) -> Result<()> {
     let (_sending, mut receiving) = stream.split();
     let mut own: Option<MetaState> = None;
     while let Some(bytes) = receiving.next_long().await? {
         let now = match (codec::decode(&bytes)?, own.take()) {
-            (Message::State(bytes), _) => MetaState::decode(&bytes)?,
-            (Message::Command { term, bytes }, Some(mut before)) => {
-                before.apply(&Command::decode(&bytes)?, term);
+            (StateFeedMessage::State(bytes), _) => MetaState::decode(&bytes)?,
+            (StateFeedMessage::Command { term, bytes }, Some(mut before)) => {
+                before.apply(&MetaCommand::decode(&bytes)?, term);
                 before
             }
-            (Message::Command { .. }, None) => return Err(Error::internal("a member sent a command before the state")),
+            (StateFeedMessage::Command { .. }, None) => return Err(Error::internal("a member sent a command before the state")),
         };
         // This member may lag behind the previous one: never move the state backwards.
         state.send_if_modified(|seen| {

@@ -1,14 +1,14 @@
 //! Finds the meta leader by trying the members, and follows leader changes.
 
 use super::method;
-use crate::ask::{Answer, Ask, INTERRUPTED, NOT_LEADER};
+use crate::request::{INTERRUPTED, MetaRequest, MetaResponse, NOT_LEADER};
 use crate::state::MetaState;
 use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_env::clock;
 use eddyline_protocol::codec;
-use eddyline_protocol::node::Role;
-use eddyline_rpc::{Connection, Handler, Local, Peer, Stream};
+use eddyline_protocol::node::NodeRole;
+use eddyline_rpc::{LocalEndpoint, RpcConnection, RpcHandler, RpcPeer, RpcStream};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -17,47 +17,47 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Before the next member is tried.
-const PAUSE: Duration = Duration::from_millis(50);
-const CONNECT_WAIT: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for a member to redirect or to accept a stream.
-const SHORT: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Stands in for an unlimited wait.
-const LONG: Duration = Duration::from_secs(365 * 86_400);
+const NO_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
 /// Handler for outbound connections, which serve no methods.
-pub(crate) struct NothingServed;
+pub(crate) struct ClientOnlyHandler;
 
 #[async_trait]
-impl Handler for NothingServed {
+impl RpcHandler for ClientOnlyHandler {
     async fn call(&self, method: u32, _payload: Bytes) -> Result<Bytes> {
         Err(Error::internal(format!("method {method} is not served over this connection")))
     }
 }
 
 /// Sends requests and opens streams to the current meta leader.
-pub struct Leader {
-    own: Local,
+pub struct LeaderClient {
+    own: LocalEndpoint,
     members: Mutex<Vec<String>>,
-    peers: Mutex<BTreeMap<String, Peer>>,
+    peers: Mutex<BTreeMap<String, RpcPeer>>,
     /// The leader at the last request.
     last: Mutex<Option<String>>,
     /// The leader according to the replicated state, which may change before the connection to the old leader times out.
-    told: watch::Sender<Option<String>>,
+    announced: watch::Sender<Option<String>>,
 }
 
-impl Leader {
+impl LeaderClient {
     /// `members` are addresses. `own` identifies this node in handshakes.
-    pub fn new(own: Local, members: Vec<String>) -> Arc<Self> {
-        Arc::new(Leader {
+    pub fn new(own: LocalEndpoint, members: Vec<String>) -> Arc<Self> {
+        Arc::new(LeaderClient {
             own,
             members: Mutex::new(members),
             peers: Mutex::default(),
             last: Mutex::default(),
-            told: watch::channel(None).0,
+            announced: watch::channel(None).0,
         })
     }
 
-    pub fn know(&self, members: impl IntoIterator<Item = String>) {
+    pub fn add_members(&self, members: impl IntoIterator<Item = String>) {
         let mut known = self.members.lock();
         for member in members {
             if !known.contains(&member) {
@@ -66,8 +66,8 @@ impl Leader {
         }
     }
 
-    fn hear(&self, address: String) {
-        let is_new = self.told.send_if_modified(|told| told.replace(address.clone()).is_none_or(|before| before != address));
+    fn set_leader(&self, address: String) {
+        let is_new = self.announced.send_if_modified(|announced| announced.replace(address.clone()).is_none_or(|before| before != address));
         if is_new {
             *self.last.lock() = Some(address);
         }
@@ -75,10 +75,10 @@ impl Leader {
 
     /// Waits until a leader other than `address` is announced.
     async fn moved_from(&self, address: &str) {
-        let mut told = self.told.subscribe();
+        let mut announced = self.announced.subscribe();
         // The sender lives as long as we do.
-        while told.changed().await.is_ok() {
-            if told.borrow_and_update().as_deref().is_some_and(|now| now != address) {
+        while announced.changed().await.is_ok() {
+            if announced.borrow_and_update().as_deref().is_some_and(|now| now != address) {
                 return;
             }
         }
@@ -90,9 +90,9 @@ impl Leader {
         self.moved_from(&address).await;
     }
 
-    fn peer(&self, address: &str) -> Peer {
+    fn peer(&self, address: &str) -> RpcPeer {
         let mut peers = self.peers.lock();
-        peers.entry(address.to_owned()).or_insert_with(|| Peer::new(address, self.own.clone(), Arc::new(NothingServed))).clone()
+        peers.entry(address.to_owned()).or_insert_with(|| RpcPeer::new(address, self.own.clone(), Arc::new(ClientOnlyHandler))).clone()
     }
 
     /// Members to be tried, the last leader first.
@@ -109,16 +109,16 @@ impl Leader {
 
     /// Runs `attempt` against members until it returns `Some` or `wait` has passed.
     /// `again`: the attempt may be aborted and retried when the leader changes.
-    async fn with_leader<T, F>(&self, wait: Duration, again: bool, attempt: impl Fn(Connection) -> F) -> Result<T>
+    async fn with_leader<T, F>(&self, wait: Duration, again: bool, attempt: impl Fn(RpcConnection) -> F) -> Result<T>
     where
         F: Future<Output = Option<Result<T>>>,
     {
         let deadline = clock::now() + wait;
-        let (mut round, mut trouble) = (0, Error::unavailable("no member of the meta group was found"));
+        let (mut round, mut last_error) = (0, Error::unavailable("no member of the meta group was found"));
         loop {
             for address in self.order(round) {
                 let (peer, mut has_moved) = (self.peer(&address), false);
-                let connecting = async { clock::timeout(CONNECT_WAIT, peer.connection()).await };
+                let connecting = async { clock::timeout(CONNECT_TIMEOUT, peer.connection()).await };
                 let connected = tokio::select! {
                     connected = connecting => connected.unwrap_or_else(|| Err(Error::unavailable(format!("{address} does not answer")))),
                     () = self.moved_from(&address) => {
@@ -140,7 +140,7 @@ impl Leader {
                             return result;
                         }
                     }
-                    Err(error) => trouble = error,
+                    Err(error) => last_error = error,
                 }
                 if has_moved {
                     // Try the new leader next.
@@ -151,72 +151,77 @@ impl Leader {
             if clock::now() >= deadline {
                 let error = Error::unavailable("the meta group has no leader");
                 return Err(error
-                    .with_detail(trouble.to_string())
+                    .with_detail(last_error.to_string())
                     .with_hint("A majority of the meta nodes must run and reach each other."));
             }
-            clock::sleep(PAUSE).await;
+            clock::sleep(RETRY_DELAY).await;
             round += 1;
         }
     }
 
     /// Sends a request; a `wait` of `None` is unlimited. If the connection or leader is lost, an idempotent request is retried, and any
     /// other fails with an unknown outcome.
-    pub async fn ask(&self, ask: Ask, wait: Option<Duration>) -> Result<(Answer, u64)> {
+    pub async fn ask(&self, ask: MetaRequest, wait: Option<Duration>) -> Result<(MetaResponse, u64)> {
         let payload = Bytes::from(codec::encode(&ask)?);
-        let wait = wait.unwrap_or(LONG);
+        let wait = wait.unwrap_or(NO_TIMEOUT);
         let deadline = clock::now() + wait;
-        let attempt = |connection: Connection| {
-            let (payload, repeatable) = (payload.clone(), ask.is_repeatable());
+        let attempt = |connection: RpcConnection| {
+            let (payload, repeatable) = (payload.clone(), ask.is_idempotent());
             async move {
-                let left = deadline.saturating_duration_since(clock::now()).max(PAUSE);
-                match connection.call(method::ASK, payload, left).await {
+                let left = deadline.saturating_duration_since(clock::now()).max(RETRY_DELAY);
+                match connection.call(method::REQUEST, payload, left).await {
                     Ok(answer) => Some(codec::decode(&answer)),
                     Err(error) if error.sqlstate() == NOT_LEADER => {
                         // The error may carry the leader's address.
                         *self.last.lock() = error.detail().map(str::to_owned);
                         None
                     }
-                    Err(error) if error.sqlstate() == INTERRUPTED || connection.ended().is_some() => (!repeatable).then(|| Err(unknown())),
+                    Err(error) if error.sqlstate() == INTERRUPTED || connection.ended().is_some() => {
+                        (!repeatable).then(|| Err(outcome_unknown()))
+                    }
                     Err(error) => Some(Err(error)),
                 }
             }
         };
-        clock::timeout(wait, self.with_leader(wait, ask.is_repeatable(), attempt))
+        clock::timeout(wait, self.with_leader(wait, ask.is_idempotent(), attempt))
             .await
             .unwrap_or_else(|| Err(Error::cancelled("timed out waiting for a response")))
     }
 
     /// Opens a stream to the leader.
-    pub async fn open(&self, method: u32, opening: Bytes, wait: Duration) -> Result<Stream> {
-        let attempt = |connection: Connection| {
+    pub async fn open(&self, method: u32, opening: Bytes, wait: Duration) -> Result<RpcStream> {
+        let attempt = |connection: RpcConnection| {
             let opening = opening.clone();
             async move {
-                let mut stream = connection.open(method, opening, SHORT).await.ok()?;
+                let mut stream = connection.open(method, opening, PROBE_TIMEOUT).await.ok()?;
                 // The leader confirms at once with an empty message.
-                matches!(stream.receive(SHORT).await, Ok(Some(_))).then_some(Ok(stream))
+                matches!(stream.receive(PROBE_TIMEOUT).await, Ok(Some(_))).then_some(Ok(stream))
             }
         };
         self.with_leader(wait, true, attempt).await
     }
 
     /// Opens a stream to any member, another one each round.
-    pub async fn open_any(&self, method: u32, opening: Bytes, round: usize) -> Result<Stream> {
+    pub async fn open_any(&self, method: u32, opening: Bytes, round: usize) -> Result<RpcStream> {
         let mut members = self.members.lock().clone();
         let count = members.len().max(1);
         members.rotate_left(round % count);
         let address = members.first().ok_or_else(|| Error::internal("no meta node is known"))?;
-        let connection = clock::timeout(SHORT, self.peer(address).connection()).await;
-        connection.unwrap_or_else(|| Err(Error::unavailable(format!("{address} does not answer"))))?.open(method, opening, SHORT).await
+        let connection = clock::timeout(PROBE_TIMEOUT, self.peer(address).connection()).await;
+        connection
+            .unwrap_or_else(|| Err(Error::unavailable(format!("{address} does not answer"))))?
+            .open(method, opening, PROBE_TIMEOUT)
+            .await
     }
 }
 
 /// Keeps the client's members and leader in sync with the replicated state.
-pub(crate) async fn follow_state(mut state: watch::Receiver<Arc<MetaState>>, leader: Arc<Leader>) {
+pub(crate) async fn follow_state(mut state: watch::Receiver<Arc<MetaState>>, leader: Arc<LeaderClient>) {
     loop {
         let now = state.borrow_and_update().clone();
-        leader.know(now.nodes.values().filter(|n| n.does(Role::Meta)).map(|n| n.address.clone()));
+        leader.add_members(now.nodes.values().filter(|n| n.has_role(NodeRole::Meta)).map(|n| n.address.clone()));
         if let Some(node) = now.nodes.get(&now.leader) {
-            leader.hear(node.address.clone());
+            leader.set_leader(node.address.clone());
         }
         if state.changed().await.is_err() {
             return;
@@ -224,7 +229,7 @@ pub(crate) async fn follow_state(mut state: watch::Receiver<Arc<MetaState>>, lea
     }
 }
 
-fn unknown() -> Error {
+fn outcome_unknown() -> Error {
     let message = "the meta leader was lost before it answered: it is not known whether the statement took effect";
     Error::new(ErrorKind::Unavailable, SqlState("08007"), message).with_hint("Check whether it took effect before retrying.")
 }

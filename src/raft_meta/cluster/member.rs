@@ -1,18 +1,18 @@
 //! A member of a multi-node Raft group: runs the coordinator while it is leader, and serves other nodes.
 
 use super::codecs::NodeCodecs;
-use super::{attend, feed, method};
-use crate::ask::{Answer, Ask, NOT_LEADER, interrupted};
-use crate::command::{Change, Command};
-use crate::coordinator::{Coordinator, CoordinatorConfig, Reply};
-use crate::driver::{Driver, NoStore, NodeEvent, Request, now};
+use super::{control_stream, feed, method};
+use crate::command::{MetaChange, MetaCommand};
+use crate::coordinator::{BarrierCoordinator, CoordinatorConfig, MetaReply};
+use crate::driver::{CoordinatorDriver, NoStore, NodeEvent, QueuedMetaRequest, now};
 use crate::raft::{RaftNode, RaftService};
+use crate::request::{MetaRequest, MetaResponse, NOT_LEADER, interrupted};
 use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_env::{clock, simulation, spawn};
 use eddyline_protocol::codec;
-use eddyline_protocol::node::Role;
-use eddyline_rpc::{Handler, Hello, Stream};
+use eddyline_protocol::node::NodeRole;
+use eddyline_rpc::{Hello, RpcHandler, RpcStream};
 use eddyline_types::{Error, ErrorKind, NodeId, Result};
 use futures::stream::FuturesUnordered;
 use std::collections::BTreeMap;
@@ -20,29 +20,29 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
-const REQUESTS: usize = 4096;
+const REQUEST_QUEUE_CAPACITY: usize = 4096;
 /// Interval of membership reconciliation.
 const MEMBERS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Channels to the coordinator, while this node is leader.
 #[derive(Clone)]
-struct Office {
-    requests: mpsc::Sender<Request>,
+struct LeaderState {
+    requests: mpsc::Sender<QueuedMetaRequest>,
     nodes: mpsc::UnboundedSender<NodeEvent>,
 }
 
 /// A Raft node that starts a coordinator for each term in which it leads.
-pub struct Member {
+pub struct MetaMember {
     raft: Arc<RaftNode>,
     config: CoordinatorConfig,
-    office: watch::Sender<Option<Office>>,
+    leader_state: watch::Sender<Option<LeaderState>>,
     codecs: NodeCodecs,
 }
 
-impl Member {
+impl MetaMember {
     /// Starts the member, which runs until the process exits.
     pub(crate) fn start(raft: Arc<RaftNode>, config: CoordinatorConfig) -> Arc<Self> {
-        let member = Arc::new(Member { raft, config, office: watch::channel(None).0, codecs: NodeCodecs::default() });
+        let member = Arc::new(MetaMember { raft, config, leader_state: watch::channel(None).0, codecs: NodeCodecs::default() });
         spawn::task("member", member.clone().lead_when_elected());
         member
     }
@@ -65,12 +65,12 @@ impl Member {
             if !has_identity {
                 continue;
             }
-            let (requests, questions) = mpsc::channel(REQUESTS);
+            let (requests, questions) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
             let (nodes, node_events) = mpsc::unbounded_channel();
             let state = self.raft.state().borrow().clone();
             let (halted, mut has_halted) = watch::channel(None);
-            let driver = Driver {
-                coordinator: Coordinator::new(self.config.clone(), term, &state, now()),
+            let driver = CoordinatorDriver {
+                coordinator: BarrierCoordinator::new(self.config.clone(), term, &state, now()),
                 term,
                 raft: self.raft.clone(),
                 executors: BTreeMap::new(),
@@ -86,16 +86,16 @@ impl Member {
                 heard: BTreeMap::new(),
                 work: FuturesUnordered::new(),
             };
-            self.office.send_replace(Some(Office { requests, nodes }));
+            self.leader_state.send_replace(Some(LeaderState { requests, nodes }));
             let raft = self.raft.clone();
             tokio::select! {
                 () = driver.run(raft.deposed(term)) => {}
-                () = keep_members(&self.raft) => {}
+                () = reconcile_members(&self.raft) => {}
                 () = self.enable_codec(term) => {}
                 // The outcome of a write is unknown: the next coordinator learns it from the log.
                 _ = has_halted.changed() => {}
             }
-            self.office.send_replace(None);
+            self.leader_state.send_replace(None);
             tracing::info!(term, "no longer the meta leader");
         }
     }
@@ -105,7 +105,7 @@ impl Member {
         loop {
             let state = self.raft.state().borrow().clone();
             if self.codecs.can_enable(&state) {
-                match self.raft.write(&Command { term, changes: vec![Change::EnableCodec(codec::VERSION)] }).await {
+                match self.raft.write(&MetaCommand { term, changes: vec![MetaChange::EnableCodec(codec::VERSION)] }).await {
                     Ok(_) => tracing::info!(version = codec::VERSION, "all nodes read this codec version; it is enabled"),
                     Err(error) => tracing::info!(%error, "the codec version is not enabled yet"),
                 }
@@ -114,8 +114,8 @@ impl Member {
         }
     }
 
-    fn office(&self) -> Result<Office> {
-        self.office.borrow().clone().ok_or_else(|| {
+    fn leader_state(&self) -> Result<LeaderState> {
+        self.leader_state.borrow().clone().ok_or_else(|| {
             let error = Error::new(ErrorKind::Unavailable, NOT_LEADER, "this node is not the meta leader");
             match self.raft.leader_address() {
                 Some(address) => error.with_detail(address),
@@ -125,18 +125,18 @@ impl Member {
     }
 
     /// Sends a request to the local coordinator; also returns the number of commands applied by then.
-    pub(crate) async fn ask(&self, ask: Ask) -> Result<(Answer, u64)> {
-        simulation::disturb("meta.request").await.map_err(|_| interrupted())?;
-        let office = self.office()?;
-        if let Ask::Promote { node } = ask {
-            self.raft.hand_over(node.0.into()).await?;
-            return Ok((Answer::Plain(Reply::Done), self.raft.state().borrow().commands));
+    pub(crate) async fn ask(&self, ask: MetaRequest) -> Result<(MetaResponse, u64)> {
+        simulation::fault_point("meta.request").await.map_err(|_| interrupted())?;
+        let leader_state = self.leader_state()?;
+        if let MetaRequest::Promote { node } = ask {
+            self.raft.transfer_leadership(node.0.into()).await?;
+            return Ok((MetaResponse::Plain(MetaReply::Done), self.raft.state().borrow().commands));
         }
         let (answer, receiver) = oneshot::channel();
-        office.requests.send(Request { ask, answer }).await.map_err(|_| interrupted())?;
+        leader_state.requests.send(QueuedMetaRequest { ask, answer }).await.map_err(|_| interrupted())?;
         let answer = receiver.await.map_err(|_| interrupted())??;
         let commands = self.raft.state().borrow().commands;
-        simulation::disturb("meta.reply").await.map_err(|_| interrupted())?;
+        simulation::fault_point("meta.reply").await.map_err(|_| interrupted())?;
         Ok((answer, commands))
     }
 
@@ -147,48 +147,48 @@ impl Member {
 }
 
 /// Adds meta nodes as learners, promotes them to voters when they have caught up, and drops removed nodes.
-async fn keep_members(raft: &RaftNode) {
+async fn reconcile_members(raft: &RaftNode) {
     loop {
         clock::sleep(MEMBERS_INTERVAL).await;
         let state = raft.state().borrow().clone();
         let wanted: BTreeMap<u64, String> =
-            state.nodes.iter().filter(|(_, n)| n.does(Role::Meta)).map(|(id, n)| (u64::from(id.0), n.address.clone())).collect();
-        if let Err(error) = raft.keep_members(&wanted).await {
+            state.nodes.iter().filter(|(_, n)| n.has_role(NodeRole::Meta)).map(|(id, n)| (u64::from(id.0), n.address.clone())).collect();
+        if let Err(error) = raft.reconcile_members(&wanted).await {
             tracing::warn!(%error, "could not change meta group membership");
         }
     }
 }
 
-/// See [`Member::service`].
+/// See [`MetaMember::service`].
 #[derive(Clone)]
 pub struct MemberService {
-    member: Arc<Member>,
+    member: Arc<MetaMember>,
     raft: RaftService,
 }
 
 #[async_trait]
-impl Handler for MemberService {
+impl RpcHandler for MemberService {
     fn admit(&self, other: &Hello) -> Result<()> {
         self.member.codecs.admit(other, &self.member.raft.state().borrow())
     }
 
     async fn call(&self, method: u32, payload: Bytes) -> Result<Bytes> {
         match method {
-            method::ASK => Ok(codec::encode(&self.member.ask(codec::decode(&payload)?).await?)?.into()),
+            method::REQUEST => Ok(codec::encode(&self.member.ask(codec::decode(&payload)?).await?)?.into()),
             _ => self.raft.call(method, payload).await,
         }
     }
 
-    async fn stream(&self, method: u32, opening: Bytes, stream: &mut Stream) -> Result<()> {
+    async fn stream(&self, method: u32, opening: Bytes, stream: &mut RpcStream) -> Result<()> {
         match method {
             method::FEED => {
                 let raft = &self.member.raft;
                 let applied = raft.applied();
                 feed::serve(raft.state(), applied, || raft.is_current(), stream).await
             }
-            method::ATTEND => {
+            method::CONTROL_STREAM => {
                 let node: NodeId = codec::decode(&opening)?;
-                attend::serve(&self.member.office()?.nodes, node, stream).await
+                control_stream::serve(&self.member.leader_state()?.nodes, node, stream).await
             }
             other => Err(Error::internal(format!("no stream {other} is served here"))),
         }

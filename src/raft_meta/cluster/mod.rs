@@ -6,8 +6,8 @@
 //! Invariants: non-members apply the same commands in the same order as members; a compute node has one leader, and runs shards only
 //! while its control stream is open.
 
-pub mod attend;
 mod codecs;
+pub mod control_stream;
 pub mod feed;
 pub mod leader;
 pub mod member;
@@ -15,9 +15,9 @@ pub mod member;
 /// RPC method numbers of the meta service; never reused. Raft uses lower numbers.
 pub mod method {
     /// A request to the leader.
-    pub const ASK: u32 = 0x110;
+    pub const REQUEST: u32 = 0x110;
     /// Stream: the replicated state and its changes.
     pub const FEED: u32 = 0x111;
     /// Stream: the leader's commands to a compute node.
-    pub const ATTEND: u32 = 0x112;
+    pub const CONTROL_STREAM: u32 = 0x112;
 }

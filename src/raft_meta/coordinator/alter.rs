@@ -3,18 +3,18 @@
 //! Hold barriers except for a final checkpoint -> commit it -> change the catalog (Raft) -> reset and rebuild. Unlike after a failure,
 //! nothing is lost and no reader has seen non-durable rows. Statements in the table's queue are told to retry.
 
-use super::commit::Origin;
-use super::domain::Phase;
+use super::commit::ChangeOrigin;
+use super::domain::DomainPhase;
 use super::recovery::quarantined;
-use super::{Coordinator, OpId, Reply, Ticket, shutting_down};
-use crate::command::{Change, Outcome};
+use super::{BarrierCoordinator, MetaReply, OpId, ReplyTicket, shutting_down};
+use crate::command::{ChangeOutcome, MetaChange};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_types::{DomainId, Error, JobId, Result, SqlState};
 
 /// An ALTER TABLE in progress.
 pub(super) struct AlterOp {
     /// `None`: no reply is expected.
-    ticket: Option<Ticket>,
+    ticket: Option<ReplyTicket>,
     job: JobId,
     /// `None` once proposed, and for rebalancing.
     change: Option<Box<CatalogChange>>,
@@ -34,13 +34,13 @@ enum AlterState {
 }
 
 impl AlterOp {
-    pub fn ticket(&self) -> Option<Ticket> {
+    pub fn ticket(&self) -> Option<ReplyTicket> {
         self.ticket
     }
 }
 
-impl Coordinator {
-    pub(super) fn start_alter(&mut self, ticket: Ticket, job: JobId, change: Box<CatalogChange>) {
+impl BarrierCoordinator {
+    pub(super) fn start_alter(&mut self, ticket: ReplyTicket, job: JobId, change: Box<CatalogChange>) {
         self.enter_alter(Some(ticket), job, Some(change));
     }
 
@@ -55,7 +55,7 @@ impl Coordinator {
         self.alters.values().any(|a| a.ticket.is_none())
     }
 
-    fn enter_alter(&mut self, ticket: Option<Ticket>, job: JobId, change: Option<Box<CatalogChange>>) {
+    fn enter_alter(&mut self, ticket: Option<ReplyTicket>, job: JobId, change: Option<Box<CatalogChange>>) {
         let op = self.next_op;
         self.next_op += 1;
         let deadline_us = self.now.mono_us + self.config.ddl_timeout_ms * 1000;
@@ -83,7 +83,7 @@ impl Coordinator {
         }
         self.progress = true;
         if let Some(ticket) = alter.ticket {
-            self.reply(ticket, result.map(|()| Reply::Done));
+            self.reply(ticket, result.map(|()| MetaReply::Done));
         }
     }
 
@@ -109,7 +109,7 @@ impl Coordinator {
                     return Some(Err(quarantined("the table is quarantined", reason)));
                 }
                 let id = job.domain?;
-                let creates = |d: &super::Domain| d.jobs.iter().any(|j| self.jobs.get(j).is_some_and(|s| s.creating.is_some()));
+                let creates = |d: &super::BarrierDomain| d.jobs.iter().any(|j| self.jobs.get(j).is_some_and(|s| s.creating.is_some()));
                 if !self.are_free(&[id].into()) || self.domains.get(&id).is_none_or(creates) {
                     return None;
                 }
@@ -122,7 +122,7 @@ impl Coordinator {
                 if self.domains.get(&id).is_some_and(|d| !d.last_checkpoint && d.drained()) {
                     match self.alters.get_mut(&op)?.change.take() {
                         Some(change) => {
-                            self.pending.push((Change::Catalog(change), Origin::Alter(op)));
+                            self.pending.push((MetaChange::Catalog(change), ChangeOrigin::Alter(op)));
                             self.set_alter(op, AlterState::Proposing(id));
                         }
                         None => {
@@ -146,14 +146,14 @@ impl Coordinator {
     }
 
     /// Handles the outcome of the catalog change.
-    pub(super) fn altered(&mut self, op: OpId, outcome: Outcome) {
-        self.take_jobs_of_catalog();
+    pub(super) fn altered(&mut self, op: OpId, outcome: ChangeOutcome) {
+        self.reload_jobs();
         let held = match self.alters.get(&op).map(|a| &a.state) {
             Some(AlterState::Proposing(id)) => Some(*id),
             _ => None,
         };
-        if let Outcome::Refused(refusal) = outcome {
-            return self.end_alter(op, Err(refusal.to_error()));
+        if let ChangeOutcome::Rejected(rejection) = outcome {
+            return self.end_alter(op, Err(rejection.to_error()));
         }
         self.set_alter(op, AlterState::Restarting);
         // A domain that failed meanwhile is built with the new plan anyway.
@@ -171,7 +171,7 @@ impl Coordinator {
     }
 
     /// Restarts a domain whose epochs are all committed, and answers when a job of it runs again.
-    pub(super) fn restart_for(&mut self, ticket: Ticket, job: JobId, id: DomainId) {
+    pub(super) fn restart_for(&mut self, ticket: ReplyTicket, job: JobId, id: DomainId) {
         let op = self.next_op;
         self.enter_alter(Some(ticket), job, None);
         self.set_alter(op, AlterState::Restarting);
@@ -181,7 +181,7 @@ impl Coordinator {
     /// Resets and rebuilds a domain whose epochs are all committed.
     fn restart_domain(&mut self, id: DomainId) {
         let Some(domain) = self.domains.get_mut(&id) else { return };
-        (domain.phase, domain.since_us) = (Phase::Failing, self.now.mono_us);
+        (domain.phase, domain.since_us) = (DomainPhase::Failing, self.now.mono_us);
         (domain.requested, domain.dirty, domain.stalled) = (false, false, None);
         let tickets = std::mem::take(&mut domain.request_tickets);
         self.part_done(&tickets, None);

@@ -1,25 +1,25 @@
 //! Barrier scheduling, and the handling of collected and uploaded barriers.
 
-use super::domain::{Checkpoint, Collecting, Domain, Phase};
-use super::{Coordinator, HISTORY, OpId};
+use super::domain::{BarrierDomain, DomainPhase, InFlightBarrier, PendingCheckpoint};
+use super::{BARRIER_HISTORY_LEN, BarrierCoordinator, OpId};
 use crate::placement;
 use crate::status::BarrierRecord;
-use eddyline_protocol::{Barrier, BarrierKind, Head, Mutation, VersionDelta};
+use eddyline_protocol::{Barrier, BarrierKind, BarrierMutation, FragmentHead, VersionDelta};
 use eddyline_types::{DomainId, Epoch, Error, JobId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The next barrier of a domain.
-struct Plan {
+struct BarrierPlan {
     kind: BarrierKind,
-    mutation: Option<Mutation>,
+    mutation: Option<BarrierMutation>,
     attaches: Option<OpId>,
     drops: BTreeSet<JobId>,
 }
 
-impl Plan {
+impl BarrierPlan {
     fn of(kind: BarrierKind) -> Self {
-        Plan { kind, mutation: None, attaches: None, drops: BTreeSet::new() }
+        BarrierPlan { kind, mutation: None, attaches: None, drops: BTreeSet::new() }
     }
 }
 
@@ -34,9 +34,9 @@ const CONTENDED_US: u64 = 100_000;
 
 /// Domains of one group inject barriers at the same time, so their messages are batched and one command commits their checkpoints.
 /// Groups are staggered to spread the load.
-const GROUPS: u64 = 20;
+const TICK_GROUPS: u64 = 20;
 
-impl Coordinator {
+impl BarrierCoordinator {
     pub(super) fn inject_if_due(&mut self, id: DomainId) {
         let Some(plan) = self.next_barrier(id) else { return };
         let Some(epoch) = self.epochs.next(self.now.unix_ms) else {
@@ -51,12 +51,12 @@ impl Coordinator {
         let barrier =
             Barrier { domain: id, epoch, prev: domain.last_epoch, term: self.term, kind: plan.kind, mutation: plan.mutation.map(Arc::new) };
         match barrier.mutation.as_deref() {
-            Some(Mutation::Pause) => domain.paused = true,
-            Some(Mutation::Resume) => domain.paused = false,
-            Some(Mutation::Attach { .. } | Mutation::Drop { .. }) | None => {}
+            Some(BarrierMutation::Pause) => domain.paused = true,
+            Some(BarrierMutation::Resume) => domain.paused = false,
+            Some(BarrierMutation::Attach { .. } | BarrierMutation::Drop { .. }) | None => {}
         }
         let checkpoint = plan.kind == BarrierKind::Checkpoint;
-        domain.collecting = Some(Collecting {
+        domain.collecting = Some(InFlightBarrier {
             epoch,
             kind: plan.kind,
             injected_us: self.now.mono_us,
@@ -73,55 +73,60 @@ impl Coordinator {
             domain.last_checkpoint_us = self.now.mono_us;
         }
         if plan.kind == BarrierKind::Initial {
-            domain.phase = Phase::Starting;
+            domain.phase = DomainPhase::Starting;
         }
         domain.last_epoch = epoch;
         domain.eager = false;
         domain.last_barrier_us = self.now.mono_us;
         domain.creating_rounds = domain.creating_rounds.saturating_add(1);
         let attempt = domain.attempt;
-        self.order_barrier(attempt, jobs, barrier);
+        self.send_barrier(attempt, jobs, barrier);
         // A transaction may wait for just this barrier.
-        self.progress |= !self.joins.is_empty() || !self.alters.is_empty();
+        self.progress |= !self.colocations.is_empty() || !self.alters.is_empty();
     }
 
     /// Decides whether a barrier is due now, and which.
-    fn next_barrier(&self, id: DomainId) -> Option<Plan> {
+    fn next_barrier(&self, id: DomainId) -> Option<BarrierPlan> {
         let domain = self.domains.get(&id)?;
         if domain.collecting.is_some() {
             return None;
         }
         match domain.phase {
-            Phase::Built => {
-                let mut plan = Plan::of(BarrierKind::Initial);
-                plan.mutation = self.is_to_pause(domain).then_some(Mutation::Pause);
+            DomainPhase::Built => {
+                let mut plan = BarrierPlan::of(BarrierKind::Initial);
+                plan.mutation = self.should_pause(domain).then_some(BarrierMutation::Pause);
                 return Some(plan);
             }
-            Phase::Running => {}
-            Phase::Waiting { .. } | Phase::Building | Phase::Starting | Phase::Failing | Phase::Resetting | Phase::Settling => return None,
+            DomainPhase::Running => {}
+            DomainPhase::Waiting { .. }
+            | DomainPhase::Building
+            | DomainPhase::Starting
+            | DomainPhase::Failing
+            | DomainPhase::Resetting
+            | DomainPhase::Settling => return None,
         }
         if let Some((op, mutation)) = self.ready_to_attach(id).filter(|_| self.stopping.is_none()) {
-            return Some(Plan { kind: BarrierKind::Plain, mutation: Some(mutation), attaches: Some(op), drops: BTreeSet::new() });
+            return Some(BarrierPlan { kind: BarrierKind::Plain, mutation: Some(mutation), attaches: Some(op), drops: BTreeSet::new() });
         }
         if domain.hold {
-            return (domain.last_checkpoint && !domain.checkpoint_in_flight()).then(|| Plan::of(BarrierKind::Checkpoint));
+            return (domain.last_checkpoint && !domain.checkpoint_in_flight()).then(|| BarrierPlan::of(BarrierKind::Checkpoint));
         }
         if !domain.dropping.is_empty() && domain.locked.is_none() {
-            let mutation = Mutation::Drop { jobs: domain.dropping.iter().copied().collect() };
+            let mutation = BarrierMutation::Drop { jobs: domain.dropping.iter().copied().collect() };
             let drops = domain.dropping.clone();
-            return Some(Plan { kind: BarrierKind::Plain, mutation: Some(mutation), attaches: None, drops });
+            return Some(BarrierPlan { kind: BarrierKind::Plain, mutation: Some(mutation), attaches: None, drops });
         }
-        if domain.paused != self.is_to_pause(domain) {
-            let mut plan = Plan::of(BarrierKind::Plain);
-            plan.mutation = Some(if domain.paused { Mutation::Resume } else { Mutation::Pause });
+        if domain.paused != self.should_pause(domain) {
+            let mut plan = BarrierPlan::of(BarrierKind::Plain);
+            plan.mutation = Some(if domain.paused { BarrierMutation::Resume } else { BarrierMutation::Pause });
             return Some(plan);
         }
         if domain.requested && !domain.is_gated && !domain.checkpoint_in_flight() {
-            return Some(Plan::of(BarrierKind::Checkpoint));
+            return Some(BarrierPlan::of(BarrierKind::Checkpoint));
         }
         // Do not wait for the checkpoint in flight: rows can be visible, and locks released, before they are durable.
         if domain.eager && self.now.mono_us >= domain.last_barrier_us + EAGER_GAP_US && self.stopping.is_none() {
-            return Some(Plan::of(BarrierKind::Plain));
+            return Some(BarrierPlan::of(BarrierKind::Plain));
         }
         if self.stopping.is_some() {
             return None;
@@ -129,18 +134,18 @@ impl Coordinator {
         let due = self.barrier_due_us(id)?;
         (due <= self.now.mono_us).then(|| {
             let checkpoint = self.checkpoint_due_us(id).is_some_and(|due| due <= self.now.mono_us);
-            Plan::of(if checkpoint { BarrierKind::Checkpoint } else { BarrierKind::Plain })
+            BarrierPlan::of(if checkpoint { BarrierKind::Checkpoint } else { BarrierKind::Plain })
         })
     }
 
     /// Sources pause on request and while uploads are stalled.
-    fn is_to_pause(&self, domain: &Domain) -> bool {
+    fn should_pause(&self, domain: &BarrierDomain) -> bool {
         self.paused || domain.stalled.is_some()
     }
 
     /// Whether a domain only waits for input. A fast path: most domains are idle, and every event visits all of them.
-    pub(super) fn is_asleep(&self, id: DomainId, domain: &Domain) -> bool {
-        domain.is_resting() && domain.paused == self.is_to_pause(domain) && !self.is_creating(id)
+    pub(super) fn is_idle(&self, id: DomainId, domain: &BarrierDomain) -> bool {
+        domain.is_quiescent() && domain.paused == self.should_pause(domain) && !self.is_creating(id)
     }
 
     /// When the next periodic barrier is due in a running domain with none in flight.
@@ -158,11 +163,11 @@ impl Coordinator {
 
     /// The next time for a periodic action; aligned with the domain's group if there are many domains.
     fn next_tick(&self, id: DomainId, last_us: u64, interval_us: u64) -> u64 {
-        if self.domains.len() as u64 <= GROUPS {
+        if self.domains.len() as u64 <= TICK_GROUPS {
             return last_us + interval_us;
         }
         let interval_us = interval_us.max(1);
-        let turn_us = u64::from(id.0) % GROUPS * self.config.checkpoint_interval_ms * 1000 / GROUPS % interval_us;
+        let turn_us = u64::from(id.0) % TICK_GROUPS * self.config.checkpoint_interval_ms * 1000 / TICK_GROUPS % interval_us;
         let since_turn_us = (last_us + interval_us - turn_us) % interval_us;
         last_us + interval_us - since_turn_us
     }
@@ -191,18 +196,20 @@ impl Coordinator {
     }
 
     /// The create that is ready to attach its job, with the mutation.
-    fn ready_to_attach(&self, id: DomainId) -> Option<(OpId, Mutation)> {
+    fn ready_to_attach(&self, id: DomainId) -> Option<(OpId, BarrierMutation)> {
         let domain = self.domains.get(&id)?;
         let op = domain.locked?;
         let create = self.creates.get(&op).filter(|c| c.is_attaching())?;
         let job = &self.jobs.get(&create.job?)?.job;
         // A job that only names its upstream still needs a barrier of its own to start with.
-        Some((op, placement::attachment(job).unwrap_or(Mutation::Attach { edges: vec![] })))
+        Some((op, placement::attachment(job).unwrap_or(BarrierMutation::Attach { edges: vec![] })))
     }
 
     pub(super) fn collected(&mut self, id: DomainId, attempt: u64, epoch: Epoch, backfilled: &[JobId], rows: u64) {
         let Some(domain) = self.domains.get_mut(&id).filter(|d| d.attempt == attempt) else { return };
-        if !matches!(domain.phase, Phase::Starting | Phase::Running) || domain.collecting.as_ref().is_none_or(|c| c.epoch != epoch) {
+        if !matches!(domain.phase, DomainPhase::Starting | DomainPhase::Running)
+            || domain.collecting.as_ref().is_none_or(|c| c.epoch != epoch)
+        {
             return;
         }
         let Some(collecting) = domain.collecting.take() else { return };
@@ -215,14 +222,14 @@ impl Coordinator {
             domain.idle_rounds = domain.idle_rounds.saturating_add(1);
         }
         if collecting.kind == BarrierKind::Initial {
-            domain.phase = Phase::Running;
+            domain.phase = DomainPhase::Running;
             domain.since_us = self.now.mono_us;
             // Assume activity until wake-ups or the first barriers show whether there is input.
             domain.idle_rounds = 0;
             domain.last_checkpoint_us = self.now.mono_us;
         }
         if checkpoint {
-            domain.checkpoints.push_back(Checkpoint {
+            domain.checkpoints.push_back(PendingCheckpoint {
                 epoch,
                 injected_us: collecting.injected_us,
                 jobs: collecting.jobs.clone(),
@@ -239,7 +246,7 @@ impl Coordinator {
             }
         }
         self.frontiers_changed = true;
-        self.remember(BarrierRecord {
+        self.record_barrier(BarrierRecord {
             domain: id,
             epoch,
             kind: collecting.kind,
@@ -279,7 +286,7 @@ impl Coordinator {
             Some(checkpoint) if checkpoint.epoch == epoch => {
                 checkpoint.delta = Some(delta);
                 if domain.stalled.take().is_some() {
-                    domain.healed_us = now_us;
+                    domain.stall_ended_us = now_us;
                 }
                 let micros = now_us.saturating_sub(checkpoint.injected_us);
                 if let Some(record) = self.history.iter_mut().rev().find(|r| r.domain == id && r.epoch == epoch) {
@@ -302,13 +309,15 @@ impl Coordinator {
 
     pub(super) fn wake(&mut self, job: JobId, after: Option<Epoch>) {
         // DML waits for its commit, so the barrier that ends its epoch should be a checkpoint.
-        let statements = self.jobs.get(&job).is_some_and(|s| s.job.graph.fragments.iter().any(|f| matches!(f.head, Head::Dml { .. })));
+        let statements =
+            self.jobs.get(&job).is_some_and(|s| s.job.graph.fragments.iter().any(|f| matches!(f.head, FragmentHead::Dml { .. })));
         let now_us = self.now.mono_us;
         if let Some(domain) = self.domain_of(job) {
             domain.idle_rounds = 0;
             // Each table of a transaction wakes the domain. Another checkpoint would be empty, and delay the next commit.
-            let closes =
-                |c: &Collecting| c.kind == BarrierKind::Checkpoint && after.is_some_and(|after| after < c.epoch) && c.jobs.contains(&job);
+            let closes = |c: &InFlightBarrier| {
+                c.kind == BarrierKind::Checkpoint && after.is_some_and(|after| after < c.epoch) && c.jobs.contains(&job)
+            };
             let statements = statements && !domain.collecting.as_ref().is_some_and(closes);
             domain.requested |= statements;
             domain.eager |= statements && (now_us < domain.contended_until_us || domain.is_gated);
@@ -316,7 +325,7 @@ impl Coordinator {
     }
 
     /// Requests a barrier that makes the job's rows visible, though not necessarily durable.
-    pub(super) fn hasten(&mut self, job: JobId) {
+    pub(super) fn request_barrier(&mut self, job: JobId) {
         let now_us = self.now.mono_us;
         if let Some(domain) = self.domain_of(job) {
             domain.eager = true;
@@ -330,13 +339,13 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn domain_of(&mut self, job: JobId) -> Option<&mut super::domain::Domain> {
+    pub(super) fn domain_of(&mut self, job: JobId) -> Option<&mut super::domain::BarrierDomain> {
         let id = self.jobs.get(&job)?.domain?;
         self.domains.get_mut(&id)
     }
 
-    fn remember(&mut self, record: BarrierRecord) {
-        if self.history.len() == HISTORY {
+    fn record_barrier(&mut self, record: BarrierRecord) {
+        if self.history.len() == BARRIER_HISTORY_LEN {
             self.history.pop_front();
         }
         self.history.push_back(record);

@@ -1,8 +1,8 @@
 //! Batches changes into the single Raft command in flight, and handles their outcomes.
 
-use super::{Coordinator, Effect, Observation, OpId, Reply, Ticket};
-use crate::ask::{INTERRUPTED, interrupted};
-use crate::command::{Change, EpochCommit, Outcome, RefusalCode};
+use super::{BarrierCoordinator, CoordinatorEffect, MetaReply, MetricSample, OpId, ReplyTicket};
+use crate::command::{ChangeOutcome, EpochCommit, MetaChange, RejectionCode};
+use crate::request::{INTERRUPTED, interrupted};
 use crate::state::MetaState;
 use eddyline_protocol::BarrierKind;
 use eddyline_types::{DomainId, Epoch, Error, JobId, Result};
@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 
 /// The operation that receives a change's outcome.
 #[derive(Clone, Debug)]
-pub(super) enum Origin {
+pub(super) enum ChangeOrigin {
     /// The outcome is ignored.
-    Nobody,
+    Internal,
     /// CREATE enters the catalog.
     Create(OpId),
     /// CREATE of a job without backfill is complete.
@@ -22,17 +22,17 @@ pub(super) enum Origin {
     /// DROP.
     Drop(OpId),
     /// A change of the catalog.
-    Catalog(Ticket),
+    Catalog(ReplyTicket),
     /// ALTER TABLE.
     Alter(OpId),
     /// RECOVER of these jobs.
-    Recover(Ticket, Vec<JobId>),
+    Recover(ReplyTicket, Vec<JobId>),
     /// A compaction.
-    Compact(Ticket),
+    Compact(ReplyTicket),
     /// A node registration.
-    Register(Ticket),
+    Register(ReplyTicket),
     /// A request that waits for all earlier changes.
-    Confirm(Ticket),
+    Confirm(ReplyTicket),
     /// An epoch reservation.
     Reserve(Epoch),
     /// A checkpoint, with the creates that it completes and the gate whose changes it carries.
@@ -41,11 +41,11 @@ pub(super) enum Origin {
 
 /// The command in flight.
 #[derive(Debug)]
-pub(super) struct Batch {
-    origins: Vec<Origin>,
+pub(super) struct ProposalBatch {
+    origins: Vec<ChangeOrigin>,
 }
 
-impl Coordinator {
+impl BarrierCoordinator {
     /// Asks for epochs at once, because none are left.
     pub(super) fn reserve_epochs_now(&mut self) {
         if self.reserving {
@@ -53,7 +53,7 @@ impl Coordinator {
         }
         if let Some(upto) = self.epochs.wanted(self.now.unix_ms) {
             self.reserving = true;
-            self.pending.push((Change::ReserveEpochs { upto }, Origin::Reserve(upto)));
+            self.pending.push((MetaChange::ReserveEpochs { upto }, ChangeOrigin::Reserve(upto)));
         }
     }
 
@@ -63,7 +63,7 @@ impl Coordinator {
             return;
         }
         self.linger_until_us = None;
-        let (mut changes, mut origins): (Vec<Change>, Vec<Origin>) = std::mem::take(&mut self.pending).into_iter().unzip();
+        let (mut changes, mut origins): (Vec<MetaChange>, Vec<ChangeOrigin>) = std::mem::take(&mut self.pending).into_iter().unzip();
         let ids: Vec<DomainId> = self.domains.keys().copied().collect();
         for id in ids {
             self.take_checkpoints(id, &mut changes, &mut origins);
@@ -73,11 +73,11 @@ impl Coordinator {
         }
         if let Some(upto) = self.epochs.wanted(self.now.unix_ms).filter(|_| !self.reserving) {
             self.reserving = true;
-            changes.push(Change::ReserveEpochs { upto });
-            origins.push(Origin::Reserve(upto));
+            changes.push(MetaChange::ReserveEpochs { upto });
+            origins.push(ChangeOrigin::Reserve(upto));
         }
-        self.in_flight = Some(Batch { origins });
-        self.effects.push(Effect::Propose { changes });
+        self.in_flight = Some(ProposalBatch { origins });
+        self.effects.push(CoordinatorEffect::Propose { changes });
     }
 
     fn must_linger(&mut self) -> bool {
@@ -97,8 +97,8 @@ impl Coordinator {
         self.now.mono_us < until
     }
 
-    fn take_checkpoints(&mut self, id: DomainId, changes: &mut Vec<Change>, origins: &mut Vec<Origin>) {
-        let is_uploaded = |d: &super::Domain| d.is_gated && d.is_running() && d.checkpoints.iter().any(|c| c.delta.is_some());
+    fn take_checkpoints(&mut self, id: DomainId, changes: &mut Vec<MetaChange>, origins: &mut Vec<ChangeOrigin>) {
+        let is_uploaded = |d: &super::BarrierDomain| d.is_gated && d.is_running() && d.checkpoints.iter().any(|c| c.delta.is_some());
         let mut gated = if self.domains.get(&id).is_some_and(is_uploaded) { self.take_gated_changes(id) } else { None };
         let Some(domain) = self.domains.get_mut(&id).filter(|d| d.is_running()) else { return };
         for checkpoint in domain.checkpoints.iter_mut().filter(|c| !c.proposed) {
@@ -130,19 +130,19 @@ impl Coordinator {
                 generations,
                 changes: carried.unwrap_or_default(),
             };
-            changes.push(Change::CommitEpoch(Box::new(commit)));
-            origins.push(Origin::Commit { domain: id, epoch: checkpoint.epoch, ready, gate });
+            changes.push(MetaChange::CommitEpoch(Box::new(commit)));
+            origins.push(ChangeOrigin::Commit { domain: id, epoch: checkpoint.epoch, ready, gate });
         }
     }
 
-    pub(super) fn proposed(&mut self, result: Result<Vec<Outcome>>, state: &MetaState) {
+    pub(super) fn proposed(&mut self, result: Result<Vec<ChangeOutcome>>, state: &MetaState) {
         let Some(batch) = self.in_flight.take() else { return };
         let outcomes = match result {
             Ok(outcomes) if outcomes.len() == batch.origins.len() => outcomes,
             Ok(_) => return self.halt(Error::internal("meta command has a wrong number of outcomes"), batch.origins),
             Err(error) => return self.halt(error, batch.origins),
         };
-        let is_deposed = |o: &Outcome| matches!(o, Outcome::Refused(refusal) if refusal.code == RefusalCode::Deposed);
+        let is_deposed = |o: &ChangeOutcome| matches!(o, ChangeOutcome::Rejected(rejection) if rejection.code == RejectionCode::Deposed);
         if outcomes.iter().any(is_deposed) {
             return self.halt(interrupted(), batch.origins);
         }
@@ -154,29 +154,29 @@ impl Coordinator {
         self.note_drained(state);
         for (origin, outcome) in batch.origins.into_iter().zip(outcomes) {
             match origin {
-                Origin::Nobody => {}
-                Origin::Create(op) => self.created(op, outcome),
-                Origin::Activate(op) => self.finish_create(op),
-                Origin::Abandon(op) => self.abandoned(op),
-                Origin::Drop(op) => self.dropped(op, outcome),
-                Origin::Catalog(ticket) => self.catalog_changed(ticket, outcome, &dropped),
-                Origin::Alter(op) => self.altered(op, outcome),
-                Origin::Recover(ticket, jobs) => self.recovered(ticket, &jobs),
-                Origin::Compact(ticket) => self.reply(ticket, Ok(Reply::Compacted(outcome == Outcome::Done))),
-                Origin::Confirm(ticket) => self.reply(ticket, Ok(Reply::Done)),
-                Origin::Register(ticket) => {
+                ChangeOrigin::Internal => {}
+                ChangeOrigin::Create(op) => self.created(op, outcome),
+                ChangeOrigin::Activate(op) => self.finish_create(op),
+                ChangeOrigin::Abandon(op) => self.abandoned(op),
+                ChangeOrigin::Drop(op) => self.dropped(op, outcome),
+                ChangeOrigin::Catalog(ticket) => self.catalog_changed(ticket, outcome, &dropped),
+                ChangeOrigin::Alter(op) => self.altered(op, outcome),
+                ChangeOrigin::Recover(ticket, jobs) => self.recovered(ticket, &jobs),
+                ChangeOrigin::Compact(ticket) => self.reply(ticket, Ok(MetaReply::Compacted(outcome == ChangeOutcome::Done))),
+                ChangeOrigin::Confirm(ticket) => self.reply(ticket, Ok(MetaReply::Done)),
+                ChangeOrigin::Register(ticket) => {
                     let result = match outcome {
-                        Outcome::Registered(node) => Ok(Reply::Registered(node)),
-                        Outcome::Refused(refusal) => Err(refusal.to_error()),
-                        Outcome::Done | Outcome::Created(_) => Err(Error::internal("node registration returned no ID")),
+                        ChangeOutcome::Registered(node) => Ok(MetaReply::Registered(node)),
+                        ChangeOutcome::Rejected(rejection) => Err(rejection.to_error()),
+                        ChangeOutcome::Done | ChangeOutcome::Created(_) => Err(Error::internal("node registration returned no ID")),
                     };
                     self.reply(ticket, result);
                 }
-                Origin::Reserve(upto) => {
+                ChangeOrigin::Reserve(upto) => {
                     self.reserving = false;
                     self.epochs.reserved(upto);
                 }
-                Origin::Commit { domain, epoch, ready, gate } => {
+                ChangeOrigin::Commit { domain, epoch, ready, gate } => {
                     self.committed(domain, epoch, &ready, &outcome, gate.is_some());
                     gate.into_iter().for_each(|op| self.gate_committed(op, &outcome, &dropped));
                 }
@@ -188,7 +188,7 @@ impl Coordinator {
     }
 
     /// Reloads plans and options from the catalog for each job's next build.
-    pub(super) fn take_jobs_of_catalog(&mut self) {
+    pub(super) fn reload_jobs(&mut self) {
         for (id, state) in &mut self.jobs {
             if let Some(job) = self.catalog.jobs.get(id) {
                 state.job = job.clone();
@@ -196,26 +196,28 @@ impl Coordinator {
         }
     }
 
-    fn catalog_changed(&mut self, ticket: Ticket, outcome: Outcome, dropped: &BTreeSet<JobId>) {
-        self.take_jobs_of_catalog();
+    fn catalog_changed(&mut self, ticket: ReplyTicket, outcome: ChangeOutcome, dropped: &BTreeSet<JobId>) {
+        self.reload_jobs();
         match outcome {
-            Outcome::Refused(refusal) => self.reply(ticket, Err(refusal.to_error())),
-            Outcome::Done | Outcome::Created(_) | Outcome::Registered(_) => self.end_dropped(Some(ticket), dropped.clone()),
+            ChangeOutcome::Rejected(rejection) => self.reply(ticket, Err(rejection.to_error())),
+            ChangeOutcome::Done | ChangeOutcome::Created(_) | ChangeOutcome::Registered(_) => {
+                self.end_dropped(Some(ticket), dropped.clone())
+            }
         }
     }
 
-    fn committed(&mut self, id: DomainId, epoch: Epoch, ready: &[OpId], outcome: &Outcome, is_gated: bool) {
+    fn committed(&mut self, id: DomainId, epoch: Epoch, ready: &[OpId], outcome: &ChangeOutcome, is_gated: bool) {
         // The domain is gone when all its jobs were dropped meanwhile.
         let Some(domain) = self.domains.get_mut(&id) else { return };
         let Some(checkpoint) = domain.checkpoints.pop_front_if(|c| c.proposed && c.epoch == epoch) else { return };
-        if let Outcome::Refused(refusal) = outcome {
+        if let ChangeOutcome::Rejected(rejection) = outcome {
             for job in checkpoint.jobs.iter() {
                 self.jobs.get_mut(job).and_then(|state| state.proposed.take_if(|(_, newest)| *newest <= epoch));
                 self.settle_waiters(*job);
             }
-            self.part_done(&checkpoint.tickets, Some(&refusal.to_error()));
+            self.part_done(&checkpoint.tickets, Some(&rejection.to_error()));
             // A rejected transaction must not count towards quarantine.
-            let error = if is_gated { Error::unavailable(&refusal.message) } else { refusal.to_error() };
+            let error = if is_gated { Error::unavailable(&rejection.message) } else { rejection.to_error() };
             return self.fail_domain(id, None, error);
         }
         if domain.is_running() {
@@ -229,7 +231,7 @@ impl Coordinator {
         }
         self.frontiers_changed = true;
         let micros = self.now.mono_us.saturating_sub(checkpoint.injected_us);
-        self.effects.push(Effect::Observe(Observation::Checkpoint { micros }));
+        self.effects.push(CoordinatorEffect::Observe(MetricSample::Checkpoint { micros }));
         if let Some(record) = self.history.iter_mut().rev().find(|r| r.domain == id && r.epoch == epoch) {
             record.commit_us = Some(micros);
         }
@@ -244,7 +246,7 @@ impl Coordinator {
     }
 
     /// Fails pending requests after a loss of leadership, so that callers retry at the new leader.
-    pub fn depose(&mut self) -> Vec<Effect> {
+    pub fn depose(&mut self) -> Vec<CoordinatorEffect> {
         if self.halted.is_none() {
             let origins = self.in_flight.take().map(|batch| batch.origins).unwrap_or_default();
             self.halt(interrupted(), origins);
@@ -253,25 +255,25 @@ impl Coordinator {
     }
 
     /// Stops the coordinator because this node cannot write to Raft. All pending requests get the error.
-    fn halt(&mut self, error: Error, origins: Vec<Origin>) {
+    fn halt(&mut self, error: Error, origins: Vec<ChangeOrigin>) {
         if error.sqlstate() != INTERRUPTED {
             tracing::error!(%error, "meta stops: its log cannot be written");
         }
-        let mut tickets: Vec<Ticket> = self.waiting.values().flatten().map(|w| w.ticket).collect();
+        let mut tickets: Vec<ReplyTicket> = self.waiting.values().flatten().map(|w| w.ticket).collect();
         tickets.extend(self.parts.keys());
         tickets.extend(self.creates.values_mut().filter_map(|c| c.ticket.take()));
         tickets.extend(self.drops.values().filter_map(|d| d.ticket));
         tickets.extend(std::mem::take(&mut self.alters).into_values().filter_map(|a| a.ticket()));
-        tickets.extend(std::mem::take(&mut self.joins).into_values().map(|j| j.ticket()));
+        tickets.extend(std::mem::take(&mut self.colocations).into_values().map(|j| j.ticket()));
         tickets.extend(std::mem::take(&mut self.gates).into_values().filter_map(|gate| gate.ticket));
-        tickets.extend(self.end_vacating());
+        tickets.extend(self.take_drain_waiters());
         let waiting = std::mem::take(&mut self.pending).into_iter().map(|(_, origin)| origin);
         for origin in origins.into_iter().chain(waiting) {
-            if let Origin::Compact(ticket)
-            | Origin::Catalog(ticket)
-            | Origin::Register(ticket)
-            | Origin::Confirm(ticket)
-            | Origin::Recover(ticket, _) = origin
+            if let ChangeOrigin::Compact(ticket)
+            | ChangeOrigin::Catalog(ticket)
+            | ChangeOrigin::Register(ticket)
+            | ChangeOrigin::Confirm(ticket)
+            | ChangeOrigin::Recover(ticket, _) = origin
             {
                 tickets.push(ticket);
             }

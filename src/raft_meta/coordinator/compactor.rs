@@ -2,25 +2,25 @@
 //!
 //! A lease expires unless renewed. A compaction under an expired lease is rejected, since the next holder plans without it.
 
-use super::commit::Origin;
-use super::{Coordinator, LEAD_SHIFT, Reply, Ticket};
-use crate::command::Change;
+use super::commit::ChangeOrigin;
+use super::{BarrierCoordinator, LEAD_SHIFT, MetaReply, ReplyTicket};
+use crate::command::MetaChange;
 use eddyline_protocol::VersionDelta;
-use eddyline_protocol::fence::Fence;
+use eddyline_protocol::fence::CommitFence;
 use eddyline_types::NodeId;
 
 /// Lease duration without renewal.
 const LEASE_US: u64 = 30_000_000;
 
-pub(super) struct Lease {
+pub(super) struct CompactorLeaseState {
     node: NodeId,
     /// Unique over all leaders.
     number: u64,
     until_us: u64,
 }
 
-impl Coordinator {
-    pub(super) fn lease_compactor(&mut self, ticket: Ticket, node: NodeId, known: u64) {
+impl BarrierCoordinator {
+    pub(super) fn lease_compactor(&mut self, ticket: ReplyTicket, node: NodeId, known: u64) {
         let until_us = self.now.mono_us + LEASE_US;
         let number = match &mut self.compactor {
             Some(lease) if lease.node == node && lease.number == known => {
@@ -31,27 +31,31 @@ impl Coordinator {
             _ => {
                 self.next_op += 1;
                 let number = (self.lead << LEAD_SHIFT) + self.next_op;
-                self.compactor = Some(Lease { node, number, until_us });
+                self.compactor = Some(CompactorLeaseState { node, number, until_us });
                 number
             }
         };
-        self.reply(ticket, Ok(Reply::Lease(number)));
+        self.reply(ticket, Ok(MetaReply::Lease(number)));
     }
 
     /// Closes every checkpoint that this coordinator will not propose: those that were committed or rolled back, and those of earlier leaders.
-    pub(super) fn advance_fence(&mut self, ticket: Ticket, compactions_below: u64) {
+    pub(super) fn advance_fence(&mut self, ticket: ReplyTicket, compactions_below: u64) {
         let in_flight =
             self.domains.values().flat_map(|d| d.checkpoints.iter().map(|c| c.epoch).chain(d.collecting.as_ref().map(|c| c.epoch)));
-        let fence =
-            Fence { checkpoints_upto: self.epochs.last(), open_checkpoints: in_flight.collect(), compactions_below, ..Fence::default() };
-        self.pending.push((Change::AdvanceFence(fence), Origin::Confirm(ticket)));
+        let fence = CommitFence {
+            checkpoints_upto: self.epochs.last(),
+            open_checkpoints: in_flight.collect(),
+            compactions_below,
+            ..CommitFence::default()
+        };
+        self.pending.push((MetaChange::AdvanceFence(fence), ChangeOrigin::Confirm(ticket)));
     }
 
-    pub(super) fn compact(&mut self, ticket: Ticket, lease: u64, delta: VersionDelta) {
+    pub(super) fn compact(&mut self, ticket: ReplyTicket, lease: u64, delta: VersionDelta) {
         if lease == self.compactor.as_ref().map_or(0, |l| l.number) {
-            self.pending.push((Change::CommitCompaction { delta }, Origin::Compact(ticket)));
+            self.pending.push((MetaChange::CommitCompaction { delta }, ChangeOrigin::Compact(ticket)));
         } else {
-            self.reply(ticket, Ok(Reply::Compacted(false)));
+            self.reply(ticket, Ok(MetaReply::Compacted(false)));
         }
     }
 }

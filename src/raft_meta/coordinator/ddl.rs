@@ -4,11 +4,11 @@
 //! shards -> attach them with a barrier -> backfill -> the next checkpoint commits and makes it visible in one command.
 //! DROP: leave the catalog (Raft, which checks dependents) -> a barrier ends the shards -> split what fell apart.
 
-use super::commit::Origin;
-use super::domain::{JobState, Phase};
+use super::commit::ChangeOrigin;
+use super::domain::{DomainPhase, JobState};
 use super::recovery::quarantined;
-use super::{BuildTarget, Coordinator, LEAD_SHIFT, OpId, Reply, Ticket, shutting_down};
-use crate::command::{Change, NewRelation, Outcome};
+use super::{BarrierCoordinator, BuildTarget, LEAD_SHIFT, MetaReply, OpId, ReplyTicket, shutting_down};
+use crate::command::{ChangeOutcome, MetaChange, NewRelation};
 use crate::placement;
 use eddyline_protocol::JobStatus;
 use eddyline_protocol::control::BuildJob;
@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 /// A CREATE in progress.
 pub(super) struct CreateOp {
     /// `None` once answered.
-    pub ticket: Option<Ticket>,
+    pub ticket: Option<ReplyTicket>,
     pub job: Option<JobId>,
     token: u64,
     cancelled: bool,
@@ -84,13 +84,13 @@ impl CreateOp {
 /// A DROP in progress.
 pub(super) struct DropOp {
     /// `None`: no reply is expected.
-    pub ticket: Option<Ticket>,
+    pub ticket: Option<ReplyTicket>,
     jobs: BTreeSet<JobId>,
     committed: bool,
 }
 
-impl Coordinator {
-    pub(super) fn start_create(&mut self, ticket: Ticket, token: u64, new: Box<NewRelation>) {
+impl BarrierCoordinator {
+    pub(super) fn start_create(&mut self, ticket: ReplyTicket, token: u64, new: Box<NewRelation>) {
         if self.stopping.is_some() {
             return self.reply(ticket, Err(shutting_down()));
         }
@@ -99,7 +99,7 @@ impl Coordinator {
         let deadline_us = self.now.mono_us + self.config.ddl_timeout_ms * 1000;
         let (job, state) = (None, CreateState::Proposing);
         self.creates.insert(op, CreateOp { ticket: Some(ticket), job, token, cancelled: false, state, deadline_us });
-        self.pending.push((Change::CreateRelation(new), Origin::Create(op)));
+        self.pending.push((MetaChange::CreateRelation(new), ChangeOrigin::Create(op)));
     }
 
     /// Cancels a CREATE at the next safe point. `token` is its token or its job id; tokens are always larger than job ids.
@@ -130,11 +130,13 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn created(&mut self, op: OpId, outcome: Outcome) {
+    pub(super) fn created(&mut self, op: OpId, outcome: ChangeOutcome) {
         let id = match outcome {
-            Outcome::Created(id) => id,
-            Outcome::Refused(refusal) => return self.end_create(op, Err(refusal.to_error())),
-            Outcome::Done | Outcome::Registered(_) => return self.end_create(op, Err(Error::internal("CREATE returned no relation ID"))),
+            ChangeOutcome::Created(id) => id,
+            ChangeOutcome::Rejected(rejection) => return self.end_create(op, Err(rejection.to_error())),
+            ChangeOutcome::Done | ChangeOutcome::Registered(_) => {
+                return self.end_create(op, Err(Error::internal("CREATE returned no relation ID")));
+            }
         };
         let Some(job) = self.catalog.jobs.get(&id.into()).cloned() else {
             return self.end_create(op, Ok(id));
@@ -169,7 +171,7 @@ impl Coordinator {
             .collect();
         for op in finished {
             if let Some(drop) = self.drops.remove(&op) {
-                drop.ticket.into_iter().for_each(|ticket| self.reply(ticket, Ok(Reply::Done)));
+                drop.ticket.into_iter().for_each(|ticket| self.reply(ticket, Ok(MetaReply::Done)));
             }
         }
     }
@@ -197,8 +199,8 @@ impl Coordinator {
             }
             CreateState::Starting(id) => {
                 let Some(job) = create.job.filter(|_| self.domains.get(id).is_some_and(|d| d.is_running())) else { return };
-                let change = Change::SetJobStatus { jobs: vec![job], status: JobStatus::Running };
-                self.pending.push((change, Origin::Activate(op)));
+                let change = MetaChange::SetJobStatus { jobs: vec![job], status: JobStatus::Running };
+                self.pending.push((change, ChangeOrigin::Activate(op)));
                 self.set_create(op, CreateState::Activating);
             }
             CreateState::Proposing
@@ -276,7 +278,7 @@ impl Coordinator {
         let attempt = domain.attempt;
         let jobs = vec![BuildJob { job: state.job.clone(), state_epoch: Epoch::ZERO, generation: state.generation }];
         self.set_create(op, CreateState::Building(id));
-        self.order_build(BuildTarget::Job(op), id, attempt, jobs);
+        self.send_build(BuildTarget::Job(op), id, attempt, jobs);
     }
 
     pub(super) fn job_built(&mut self, op: OpId, id: DomainId, result: Result<()>) {
@@ -299,7 +301,7 @@ impl Coordinator {
                 }
                 // A failed build cleans up after itself, unless its timeout interrupted it.
                 self.set_create(op, CreateState::Resetting(error));
-                self.order_reset(BuildTarget::Job(op), vec![job]);
+                self.send_reset(BuildTarget::Job(op), vec![job]);
             }
         }
     }
@@ -329,7 +331,7 @@ impl Coordinator {
     /// Releases the lock on a failed domain. A new job that has already joined it is handled in `settle`.
     pub(super) fn release_locks(&mut self, id: DomainId) {
         let Some(op) = self.domains.get_mut(&id).and_then(|d| d.locked.take()) else { return };
-        self.release_join(op);
+        self.release_colocation(op);
         self.release_alter(op);
         self.release_gate(op);
         if let Some(CreateState::Draining(domains)) = self.creates.get(&op).map(|c| &c.state) {
@@ -345,7 +347,7 @@ impl Coordinator {
         let Some(job) = self.creates.get(&op).and_then(|c| c.job) else { return };
         self.jobs.remove(&job);
         self.settle_waiters(job);
-        self.pending.push((Change::DropRelations { ids: vec![job.into()] }, Origin::Abandon(op)));
+        self.pending.push((MetaChange::DropRelations { ids: vec![job.into()] }, ChangeOrigin::Abandon(op)));
         self.frontiers_changed = true;
         self.set_create(op, CreateState::Abandoning(error));
     }
@@ -381,32 +383,32 @@ impl Coordinator {
 
     pub(super) fn answer_create(&mut self, op: OpId, result: Result<ObjectId>) {
         if let Some(ticket) = self.creates.get_mut(&op).and_then(|c| c.ticket.take()) {
-            self.reply(ticket, result.map(Reply::Created));
+            self.reply(ticket, result.map(MetaReply::Created));
         }
     }
 
-    pub(super) fn start_drop(&mut self, ticket: Ticket, ids: Vec<ObjectId>) {
+    pub(super) fn start_drop(&mut self, ticket: ReplyTicket, ids: Vec<ObjectId>) {
         self.drop_all(Some(ticket), ids);
     }
 
-    fn drop_all(&mut self, ticket: Option<Ticket>, ids: Vec<ObjectId>) {
+    fn drop_all(&mut self, ticket: Option<ReplyTicket>, ids: Vec<ObjectId>) {
         let op = self.next_op;
         self.next_op += 1;
         let jobs = ids.iter().map(|id| JobId::from(*id)).collect();
         self.drops.insert(op, DropOp { ticket, jobs, committed: false });
-        self.pending.push((Change::DropRelations { ids }, Origin::Drop(op)));
+        self.pending.push((MetaChange::DropRelations { ids }, ChangeOrigin::Drop(op)));
     }
 
     /// Ends the shards of jobs that have left the catalog by another change than DROP, then answers.
-    pub(super) fn end_dropped(&mut self, ticket: Option<Ticket>, mut jobs: BTreeSet<JobId>) {
+    pub(super) fn end_dropped(&mut self, ticket: Option<ReplyTicket>, mut jobs: BTreeSet<JobId>) {
         jobs.retain(|job| self.jobs.contains_key(job));
         if jobs.is_empty() {
-            return ticket.into_iter().for_each(|ticket| self.reply(ticket, Ok(Reply::Done)));
+            return ticket.into_iter().for_each(|ticket| self.reply(ticket, Ok(MetaReply::Done)));
         }
         let op = self.next_op;
         self.next_op += 1;
         self.drops.insert(op, DropOp { ticket, jobs, committed: false });
-        self.dropped(op, Outcome::Done);
+        self.dropped(op, ChangeOutcome::Done);
     }
 
     /// Whether a drop of the job is in progress.
@@ -414,16 +416,16 @@ impl Coordinator {
         self.drops.values().any(|drop| drop.committed && drop.jobs.contains(&job))
     }
 
-    pub(super) fn dropped(&mut self, op: OpId, outcome: Outcome) {
+    pub(super) fn dropped(&mut self, op: OpId, outcome: ChangeOutcome) {
         let Some(drop) = self.drops.get_mut(&op) else { return };
-        if let Outcome::Refused(refusal) = outcome {
+        if let ChangeOutcome::Rejected(rejection) = outcome {
             let ticket = drop.ticket;
             self.drops.remove(&op);
-            return ticket.into_iter().for_each(|ticket| self.reply(ticket, Err(refusal.to_error())));
+            return ticket.into_iter().for_each(|ticket| self.reply(ticket, Err(rejection.to_error())));
         }
         drop.committed = true;
         let jobs = drop.jobs.clone();
-        self.forsake(&jobs.iter().copied().collect::<Vec<_>>());
+        self.cancel_jobs(&jobs.iter().copied().collect::<Vec<_>>());
         for job in jobs {
             let (now_us, is_resetting) = (self.now.mono_us, self.is_resetting(job));
             match self.domain_of(job) {
@@ -450,7 +452,7 @@ impl Coordinator {
     /// Dropped jobs of a domain that waits for its rebuild have no shards to end.
     pub(super) fn drop_without_shards(&mut self, id: DomainId) {
         let Some(domain) = self.domains.get(&id) else { return };
-        if matches!(domain.phase, Phase::Waiting { .. }) && !domain.dropping.is_empty() {
+        if matches!(domain.phase, DomainPhase::Waiting { .. }) && !domain.dropping.is_empty() {
             let jobs = domain.dropping.clone();
             self.jobs_left(id, &jobs);
         }
@@ -491,7 +493,7 @@ impl Coordinator {
         }
         self.frontiers_changed = true;
         if empty && let Some(domain) = self.domains.remove(&id) {
-            let tickets: Vec<Ticket> = domain.checkpoints.into_iter().flat_map(|c| c.tickets).chain(domain.request_tickets).collect();
+            let tickets: Vec<ReplyTicket> = domain.checkpoints.into_iter().flat_map(|c| c.tickets).chain(domain.request_tickets).collect();
             self.part_done(&tickets, None);
         }
         // `advance_ddl` has run for this event already: answer the statements now.
@@ -504,10 +506,6 @@ fn cancelled() -> Error {
 }
 
 pub(super) fn not_running() -> Error {
-    Error::new(
-        eddyline_types::ErrorKind::Unavailable,
-        SqlState::NOT_IN_PREREQUISITE_STATE,
-        "upstream relations are not running",
-    )
-    .with_hint("See eddy_catalog.jobs for the cause, and try again.")
+    Error::new(eddyline_types::ErrorKind::Unavailable, SqlState::NOT_IN_PREREQUISITE_STATE, "upstream relations are not running")
+        .with_hint("See eddy_catalog.jobs for the cause, and try again.")
 }

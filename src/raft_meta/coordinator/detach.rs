@@ -3,12 +3,12 @@
 //! The job and its readers are quarantined at their last commit. Their rows are excluded from every checkpoint that is not yet proposed, and
 //! their shards leave with the next barrier, like those of dropped jobs. The new status is in the log before the first commit without them.
 
-use super::Coordinator;
+use super::BarrierCoordinator;
 use crate::placement;
 use eddyline_types::{Error, ErrorKind, JobId};
 use std::collections::BTreeSet;
 
-impl Coordinator {
+impl BarrierCoordinator {
     pub(super) fn operator_failed(&mut self, attempt: u64, job: JobId, error: Error) {
         let Some(id) = self.jobs.get(&job).and_then(|j| j.domain) else { return };
         let Some(domain) = self.domains.get(&id).filter(|d| d.attempts.contains(&attempt) && !d.dropping.contains(&job)) else { return };
@@ -25,7 +25,7 @@ impl Coordinator {
         }
         self.frontiers_changed = true;
         self.quarantine(&cut, &error);
-        self.forsake(&cut.iter().copied().collect::<Vec<_>>());
+        self.cancel_jobs(&cut.iter().copied().collect::<Vec<_>>());
         if let Some(domain) = self.domains.get_mut(&id) {
             domain.dropping.extend(cut);
             domain.dropping_since_us.get_or_insert(self.now.mono_us);

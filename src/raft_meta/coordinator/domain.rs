@@ -1,6 +1,6 @@
 //! State of a domain and of a job. The sibling modules make the decisions.
 
-use super::{OpId, Ticket};
+use super::{OpId, ReplyTicket};
 use crate::state::{KEPT_GENERATIONS, note_end};
 use crate::status::DomainStatus;
 use eddyline_protocol::{BarrierKind, Frontier, Job, VersionDelta};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// Lifecycle of a domain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum DomainPhase {
     /// No shards; build at the given time.
     Waiting { until_us: u64 },
     /// The executor builds.
@@ -31,7 +31,7 @@ pub(super) enum Phase {
 
 /// The barrier that is not yet collected.
 #[derive(Clone, Debug)]
-pub(super) struct Collecting {
+pub(super) struct InFlightBarrier {
     pub epoch: Epoch,
     pub kind: BarrierKind,
     pub injected_us: u64,
@@ -43,12 +43,12 @@ pub(super) struct Collecting {
     pub drops: BTreeSet<JobId>,
     /// A request waits for the commit.
     pub urgent: bool,
-    pub tickets: Vec<Ticket>,
+    pub tickets: Vec<ReplyTicket>,
 }
 
 /// A checkpoint that is collected but not committed.
 #[derive(Clone, Debug)]
-pub(super) struct Checkpoint {
+pub(super) struct PendingCheckpoint {
     pub epoch: Epoch,
     pub injected_us: u64,
     pub jobs: Arc<[JobId]>,
@@ -57,14 +57,14 @@ pub(super) struct Checkpoint {
     /// It is in the Raft command in flight.
     pub proposed: bool,
     pub urgent: bool,
-    pub tickets: Vec<Ticket>,
+    pub tickets: Vec<ReplyTicket>,
 }
 
 /// Jobs that share barriers, checkpoints and rollbacks.
 #[derive(Debug)]
-pub(super) struct Domain {
+pub(super) struct BarrierDomain {
     pub jobs: BTreeSet<JobId>,
-    pub phase: Phase,
+    pub phase: DomainPhase,
     /// The build attempt that injected barriers carry.
     pub attempt: u64,
     /// Numbers of all builds whose shards may live in this domain (several after merges).
@@ -76,8 +76,8 @@ pub(super) struct Domain {
     pub last_epoch: Epoch,
     /// Its newest barrier when it was last merged.
     pub merged_at: Epoch,
-    pub collecting: Option<Collecting>,
-    pub checkpoints: VecDeque<Checkpoint>,
+    pub collecting: Option<InFlightBarrier>,
+    pub checkpoints: VecDeque<PendingCheckpoint>,
     /// The operation that holds the domain's lock.
     pub locked: Option<OpId>,
     /// Barriers are held so that the domain drains.
@@ -103,7 +103,7 @@ pub(super) struct Domain {
     pub contended_until_us: u64,
     /// A checkpoint is wanted as soon as possible.
     pub requested: bool,
-    pub request_tickets: Vec<Ticket>,
+    pub request_tickets: Vec<ReplyTicket>,
     /// Barriers since a job that is still being created was attached.
     pub creating_rounds: u32,
     pub last_barrier_us: u64,
@@ -116,7 +116,7 @@ pub(super) struct Domain {
     /// Why a collected checkpoint cannot be uploaded; sources are paused meanwhile.
     pub stalled: Option<Error>,
     /// When the last stall ended; upload timeouts count from here.
-    pub healed_us: u64,
+    pub stall_ended_us: u64,
     /// The job blamed for the last failure, and the error.
     pub last_error: Option<(Option<JobId>, Error)>,
 }
@@ -124,11 +124,11 @@ pub(super) struct Domain {
 /// Barriers without rows after which a domain counts as idle. Two, because rows may arrive between the barrier and its collection.
 pub(super) const IDLE_ROUNDS: u8 = 2;
 
-impl Domain {
+impl BarrierDomain {
     pub fn new(jobs: BTreeSet<JobId>) -> Self {
-        Domain {
+        BarrierDomain {
             jobs,
-            phase: Phase::Waiting { until_us: 0 },
+            phase: DomainPhase::Waiting { until_us: 0 },
             attempt: 0,
             attempts: BTreeSet::new(),
             builds: 0,
@@ -158,13 +158,13 @@ impl Domain {
             failures: 0,
             outages: 0,
             stalled: None,
-            healed_us: 0,
+            stall_ended_us: 0,
             last_error: None,
         }
     }
 
     pub fn is_running(&self) -> bool {
-        self.phase == Phase::Running
+        self.phase == DomainPhase::Running
     }
 
     /// Whether the domain may have input.
@@ -173,7 +173,7 @@ impl Domain {
     }
 
     /// Running, with nothing in flight or requested.
-    pub fn is_resting(&self) -> bool {
+    pub fn is_quiescent(&self) -> bool {
         let is_asked = self.requested || self.eager || self.hold || self.split || self.locked.is_some() || !self.dropping.is_empty();
         self.is_running() && self.drained() && !self.active() && !self.dirty && !is_asked
     }
@@ -191,7 +191,7 @@ impl Domain {
     /// Start of the wait for an upload; `None` while stalled.
     pub fn upload_since_us(&self) -> Option<u64> {
         let next = self.checkpoints.iter().find(|c| c.delta.is_none() && !c.proposed);
-        next.filter(|_| self.stalled.is_none()).map(|c| c.injected_us.max(self.healed_us))
+        next.filter(|_| self.stalled.is_none()).map(|c| c.injected_us.max(self.stall_ended_us))
     }
 
     /// Jobs that a barrier goes to.
@@ -204,11 +204,11 @@ impl Domain {
             id,
             jobs: self.jobs.iter().copied().collect(),
             phase: match self.phase {
-                Phase::Waiting { .. } | Phase::Settling => "waiting",
-                Phase::Building | Phase::Built | Phase::Starting => "building",
-                Phase::Running if self.stalled.is_some() => "stalled",
-                Phase::Running => "running",
-                Phase::Failing | Phase::Resetting => "resetting",
+                DomainPhase::Waiting { .. } | DomainPhase::Settling => "waiting",
+                DomainPhase::Building | DomainPhase::Built | DomainPhase::Starting => "building",
+                DomainPhase::Running if self.stalled.is_some() => "stalled",
+                DomainPhase::Running => "running",
+                DomainPhase::Failing | DomainPhase::Resetting => "resetting",
             }
             .into(),
             attempt: self.attempt,
@@ -247,16 +247,16 @@ pub(super) struct JobState {
 
 /// The commit status of a job's epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum EpochOutcome {
     /// Not yet proposed.
-    Open,
+    Pending,
     /// Its commit is in flight.
     Proposed,
     /// It is committed.
     Durable,
-    Lost,
+    RolledBack,
     /// Its generation is no longer retained.
-    Forgotten,
+    Unknown,
 }
 
 impl JobState {
@@ -288,16 +288,16 @@ impl JobState {
     }
 
     /// An epoch of an earlier generation is durable only if that generation committed it: a later one may have passed it without its rows.
-    pub fn fate(&self, generation: u64, epoch: Epoch) -> Fate {
+    pub fn epoch_outcome(&self, generation: u64, epoch: Epoch) -> EpochOutcome {
         let end = self.ends.iter().find(|(of, _)| *of == generation).map(|(_, end)| *end);
         match end {
-            Some(end) if epoch <= end => Fate::Durable,
-            _ if self.proposed.is_some_and(|(of, newest)| of == generation && epoch <= newest) => Fate::Proposed,
-            _ if generation == self.generation => Fate::Open,
+            Some(end) if epoch <= end => EpochOutcome::Durable,
+            _ if self.proposed.is_some_and(|(of, newest)| of == generation && epoch <= newest) => EpochOutcome::Proposed,
+            _ if generation == self.generation => EpochOutcome::Pending,
             None if self.ends.len() == KEPT_GENERATIONS && self.ends.first().is_some_and(|(oldest, _)| generation < *oldest) => {
-                Fate::Forgotten
+                EpochOutcome::Unknown
             }
-            _ => Fate::Lost,
+            _ => EpochOutcome::RolledBack,
         }
     }
 }

@@ -3,11 +3,11 @@
 //! Order of a rollback: frontiers step back at once (generation + 1), outstanding builds end, the executor resets the shards, a commit
 //! in flight is awaited, and only then are the lost epochs and the restart epoch determined.
 
-use super::commit::Origin;
-use super::domain::{Domain, Phase};
+use super::commit::ChangeOrigin;
+use super::domain::{BarrierDomain, DomainPhase};
 use super::waiters::rolled_back;
-use super::{BuildTarget, Coordinator, Effect, Observation, Reply, Stopping};
-use crate::command::Change;
+use super::{BarrierCoordinator, BuildTarget, CoordinatorEffect, MetaReply, MetricSample, ShutdownPhase};
+use crate::command::MetaChange;
 use crate::placement;
 use eddyline_protocol::JobStatus;
 use eddyline_protocol::control::BuildJob;
@@ -22,7 +22,7 @@ const MAX_BACKOFF_MS: u64 = 10_000;
 /// Initial backoff when a specific job is at fault; doubles each time.
 const OWN_BACKOFF_MS: u64 = 10;
 
-impl Coordinator {
+impl BarrierCoordinator {
     pub(super) fn job_failed(&mut self, attempt: u64, job: JobId, operator: &str, error: Error) {
         let Some(id) = self.jobs.get(&job).and_then(|j| j.domain) else { return };
         if self.domains.get(&id).is_some_and(|d| d.attempts.contains(&attempt)) {
@@ -40,8 +40,8 @@ impl Coordinator {
     fn roll_back(&mut self, id: DomainId, job: Option<JobId>, error: Error, counts: bool) {
         let Some(domain) = self.domains.get_mut(&id) else { return };
         match domain.phase {
-            Phase::Building | Phase::Built | Phase::Starting | Phase::Running => {}
-            Phase::Waiting { .. } | Phase::Failing | Phase::Resetting | Phase::Settling => return,
+            DomainPhase::Building | DomainPhase::Built | DomainPhase::Starting | DomainPhase::Running => {}
+            DomainPhase::Waiting { .. } | DomainPhase::Failing | DomainPhase::Resetting | DomainPhase::Settling => return,
         }
         tracing::warn!(domain = id.0, job = job.map(|j| j.0), %error, "domain failed, rolling back");
         domain.failures += u32::from(counts);
@@ -50,7 +50,7 @@ impl Coordinator {
         let undone = rolled_back(Some(&error));
         let reason = error.clone();
         domain.last_error = Some((job, error));
-        domain.phase = Phase::Failing;
+        domain.phase = DomainPhase::Failing;
         domain.since_us = self.now.mono_us;
         domain.hold = false;
         let mut tickets = std::mem::take(&mut domain.request_tickets);
@@ -71,8 +71,8 @@ impl Coordinator {
             }
         }
         self.frontiers_changed = true;
-        self.effects.push(Effect::Observe(Observation::Rollback));
-        self.fleet.give_up(id);
+        self.effects.push(CoordinatorEffect::Observe(MetricSample::Rollback));
+        self.compute_nodes.abandon_barriers(id);
         self.part_done(&tickets, Some(&undone));
         self.release_locks(id);
         if ready {
@@ -82,9 +82,9 @@ impl Coordinator {
 
     pub(super) fn reset_domain(&mut self, id: DomainId) {
         let Some(domain) = self.domains.get_mut(&id) else { return };
-        domain.phase = Phase::Resetting;
+        domain.phase = DomainPhase::Resetting;
         let (jobs, attempt) = (domain.jobs.iter().copied().collect(), domain.attempt);
-        self.order_reset(BuildTarget::Domain(id, attempt), jobs);
+        self.send_reset(BuildTarget::Domain(id, attempt), jobs);
     }
 
     pub(super) fn build_done(&mut self, target: BuildTarget, result: Result<()>) {
@@ -98,7 +98,7 @@ impl Coordinator {
         };
         let Some(domain) = self.domains.get_mut(&id) else { return };
         domain.builds = domain.builds.saturating_sub(1);
-        if domain.phase == Phase::Failing {
+        if domain.phase == DomainPhase::Failing {
             if domain.builds == 0 {
                 self.reset_domain(id);
             }
@@ -107,7 +107,7 @@ impl Coordinator {
         match (target, result) {
             (BuildTarget::Job(op), result) => self.job_built(op, id, result),
             (BuildTarget::Domain(..) | BuildTarget::Shutdown, Ok(())) => {
-                domain.phase = Phase::Built;
+                domain.phase = DomainPhase::Built;
                 domain.since_us = self.now.mono_us;
             }
             (BuildTarget::Domain(..) | BuildTarget::Shutdown, Err(error)) => self.fail_domain(id, None, error),
@@ -117,22 +117,22 @@ impl Coordinator {
     pub(super) fn reset_done(&mut self, target: BuildTarget) {
         match target {
             BuildTarget::Domain(id, attempt) => {
-                if let Some(domain) = self.domains.get_mut(&id).filter(|d| d.attempt == attempt && d.phase == Phase::Resetting) {
-                    domain.phase = Phase::Settling;
+                if let Some(domain) = self.domains.get_mut(&id).filter(|d| d.attempt == attempt && d.phase == DomainPhase::Resetting) {
+                    domain.phase = DomainPhase::Settling;
                     self.settle(id);
                 }
             }
             BuildTarget::Job(op) => self.job_reset(op),
             BuildTarget::Shutdown => {
-                if let Some(Stopping::Resetting(ticket)) = self.stopping.replace(Stopping::Stopped) {
-                    self.reply(ticket, Ok(Reply::Done));
+                if let Some(ShutdownPhase::Resetting(ticket)) = self.stopping.replace(ShutdownPhase::Stopped) {
+                    self.reply(ticket, Ok(MetaReply::Done));
                 }
             }
         }
     }
 
     pub(super) fn settle_all(&mut self) {
-        let ids: Vec<DomainId> = self.domains.iter().filter(|(_, d)| d.phase == Phase::Settling).map(|(id, _)| *id).collect();
+        let ids: Vec<DomainId> = self.domains.iter().filter(|(_, d)| d.phase == DomainPhase::Settling).map(|(id, _)| *id).collect();
         for id in ids {
             self.settle(id);
         }
@@ -180,7 +180,7 @@ impl Coordinator {
         }
     }
 
-    fn wait_for_rebuild(&mut self, id: DomainId, old: &Domain) {
+    fn wait_for_rebuild(&mut self, id: DomainId, old: &BarrierDomain) {
         let tries = old.failures + old.outages;
         // A job's own failure will recur: retry quickly, so that it is quarantined and the rest of the domain resumes soon.
         let is_own_fault = old.last_error.as_ref().is_some_and(|(job, e)| job.is_some() && e.kind() != ErrorKind::Unavailable);
@@ -195,7 +195,7 @@ impl Coordinator {
             if let Some(domain) = self.domains.get_mut(&part) {
                 (domain.failures, domain.outages) = (old.failures, old.outages);
                 domain.last_error = old.last_error.clone();
-                domain.phase = Phase::Waiting { until_us: self.now.mono_us + wait_ms * 1000 };
+                domain.phase = DomainPhase::Waiting { until_us: self.now.mono_us + wait_ms * 1000 };
             }
             if n == 0 {
                 self.rename_domain(part, id);
@@ -229,8 +229,8 @@ impl Coordinator {
         }
         tracing::error!(jobs = ?visible, %error, "jobs are quarantined");
         let status = JobStatus::Quarantined { reason: error.to_string() };
-        self.pending.push((Change::SetJobStatus { jobs: visible, status }, Origin::Nobody));
-        self.effects.push(Effect::Observe(Observation::Quarantine));
+        self.pending.push((MetaChange::SetJobStatus { jobs: visible, status }, ChangeOrigin::Internal));
+        self.effects.push(CoordinatorEffect::Observe(MetricSample::Quarantine));
     }
 
     pub(super) fn rebuild_if_due(&mut self, id: DomainId) {
@@ -238,17 +238,17 @@ impl Coordinator {
         if self.stopping.is_some() {
             return;
         }
-        let ready_at_us = self.fleet.ready_at_us();
+        let ready_at_us = self.compute_nodes.ready_at_us();
         let Some(domain) = self.domains.get_mut(&id) else { return };
         let is_due = |until_us: u64| ready_at_us.is_some_and(|ready| ready.max(until_us) <= self.now.mono_us);
-        if !matches!(domain.phase, Phase::Waiting { until_us } if is_due(until_us)) {
+        if !matches!(domain.phase, DomainPhase::Waiting { until_us } if is_due(until_us)) {
             return;
         }
         domain.attempt = self.next_attempt;
         self.next_attempt += 1;
         domain.attempts = BTreeSet::from([domain.attempt]);
         domain.builds = 1;
-        domain.phase = Phase::Building;
+        domain.phase = DomainPhase::Building;
         domain.since_us = self.now.mono_us;
         let mut jobs = Vec::new();
         domain.last_epoch = Epoch::ZERO;
@@ -261,13 +261,13 @@ impl Coordinator {
             jobs.push(BuildJob { job: state.job.clone(), state_epoch: state.committed, generation: state.generation });
         }
         let attempt = domain.attempt;
-        self.order_build(BuildTarget::Domain(id, attempt), id, attempt, jobs);
+        self.send_build(BuildTarget::Domain(id, attempt), id, attempt, jobs);
     }
 
     pub(super) fn check_timeouts(&mut self, id: DomainId) {
         let now_us = self.now.mono_us;
         let Some(domain) = self.domains.get(&id) else { return };
-        if !matches!(domain.phase, Phase::Starting | Phase::Running) {
+        if !matches!(domain.phase, DomainPhase::Starting | DomainPhase::Running) {
             return;
         }
         let limit_us = self.config.barrier_timeout_ms * 1000;
@@ -288,10 +288,12 @@ impl Coordinator {
     pub(super) fn domain_deadline(&self, id: DomainId) -> Option<u64> {
         let domain = self.domains.get(&id)?;
         match domain.phase {
-            Phase::Waiting { until_us } if self.stopping.is_none() => self.fleet.ready_at_us().map(|ready| ready.max(until_us)),
-            Phase::Waiting { .. } => None,
-            Phase::Building | Phase::Built | Phase::Failing | Phase::Resetting | Phase::Settling => None,
-            Phase::Starting | Phase::Running => {
+            DomainPhase::Waiting { until_us } if self.stopping.is_none() => {
+                self.compute_nodes.ready_at_us().map(|ready| ready.max(until_us))
+            }
+            DomainPhase::Waiting { .. } => None,
+            DomainPhase::Building | DomainPhase::Built | DomainPhase::Failing | DomainPhase::Resetting | DomainPhase::Settling => None,
+            DomainPhase::Starting | DomainPhase::Running => {
                 let limit_us = self.config.barrier_timeout_ms * 1000;
                 let collect = domain.collecting.as_ref().map(|c| c.injected_us + limit_us);
                 let upload = domain.upload_since_us().map(|since| since + limit_us);

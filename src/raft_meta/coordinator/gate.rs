@@ -7,8 +7,8 @@
 use super::ddl::not_running;
 use super::recovery::quarantined;
 use super::waiters::rolled_back;
-use super::{Coordinator, OpId, Reply, Ticket, shutting_down};
-use crate::command::Outcome;
+use super::{BarrierCoordinator, MetaReply, OpId, ReplyTicket, shutting_down};
+use crate::command::ChangeOutcome;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_types::{DomainId, Error, ErrorKind, JobId, Result, SqlState};
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 /// A commit in progress.
 pub(super) struct GateOp {
     /// The request that waits for the gate to open, or for the commit.
-    pub ticket: Option<Ticket>,
+    pub ticket: Option<ReplyTicket>,
     token: u64,
     jobs: BTreeSet<JobId>,
     /// The changes replace job plans.
@@ -52,15 +52,15 @@ fn abandoned() -> Error {
     Error::unavailable("a transaction with catalog changes did not finish its commit")
 }
 
-impl Coordinator {
-    pub(super) fn open_gate(&mut self, ticket: Ticket, token: u64, jobs: BTreeSet<JobId>, restarts: bool) {
+impl BarrierCoordinator {
+    pub(super) fn open_gate(&mut self, ticket: ReplyTicket, token: u64, jobs: BTreeSet<JobId>, restarts: bool) {
         let deadline_us = self.now.mono_us + self.config.ddl_timeout_ms * 1000;
         self.gates.insert(self.next_op, GateOp { ticket: Some(ticket), token, jobs, restarts, state: GateState::Waiting, deadline_us });
         self.next_op += 1;
     }
 
     /// `changes` of `None` aborts the commit.
-    pub(super) fn close_gate(&mut self, ticket: Ticket, token: u64, changes: Option<Vec<CatalogChange>>) {
+    pub(super) fn close_gate(&mut self, ticket: ReplyTicket, token: u64, changes: Option<Vec<CatalogChange>>) {
         let found = self.gates.iter_mut().find(|(_, gate)| gate.token == token);
         match (found, changes) {
             (Some((_, gate @ GateOp { state: GateState::Open(_), .. })), Some(changes)) => {
@@ -73,9 +73,9 @@ impl Coordinator {
             (_, Some(_)) => self.reply(ticket, Err(rolled_back(None))),
             (found, None) => {
                 if let Some(op) = found.map(|(op, _)| *op) {
-                    self.give_up_gate(op, abandoned());
+                    self.abort_gate(op, abandoned());
                 }
-                self.reply(ticket, Ok(Reply::Done));
+                self.reply(ticket, Ok(MetaReply::Done));
             }
         }
     }
@@ -88,7 +88,7 @@ impl Coordinator {
     pub(super) fn advance_gates(&mut self) {
         for op in self.gates.keys().copied().collect::<Vec<_>>() {
             if let Err(error) = self.advance_gate(op) {
-                self.give_up_gate(op, error);
+                self.abort_gate(op, error);
             }
         }
     }
@@ -110,7 +110,7 @@ impl Coordinator {
             GateState::Draining(id) if self.domains.get(&id).is_none_or(|domain| domain.checkpoint_in_flight()) => return Ok(()),
             GateState::Draining(id) => {
                 let generations = gate.jobs.iter().filter_map(|job| Some((*job, self.jobs.get(job)?.generation))).collect();
-                self.answer_gate(op, Ok(Reply::Generations(generations)));
+                self.answer_gate(op, Ok(MetaReply::Generations(generations)));
                 GateState::Open(id)
             }
         };
@@ -131,20 +131,24 @@ impl Coordinator {
             domains.extend(state.domain);
         }
         if domains.len() > 1 {
-            return Err(Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, "could not serialize access: the transaction's tables are no longer in one domain"));
+            return Err(Error::new(
+                ErrorKind::Conflict,
+                SqlState::SERIALIZATION_FAILURE,
+                "could not serialize access: the transaction's tables are no longer in one domain",
+            ));
         }
         // A restart would end a backfill.
         let creates = |id: &DomainId| self.jobs.values().any(|job| job.domain == Some(*id) && job.creating.is_some());
         Ok(domains.first().copied().filter(|id| self.are_free(&domains) && !(gate.restarts && creates(id))))
     }
 
-    fn answer_gate(&mut self, op: OpId, result: Result<Reply>) {
+    fn answer_gate(&mut self, op: OpId, result: Result<MetaReply>) {
         if let Some(ticket) = self.gates.get_mut(&op).and_then(|gate| gate.ticket.take()) {
             self.reply(ticket, result);
         }
     }
 
-    fn give_up_gate(&mut self, op: OpId, error: Error) {
+    fn abort_gate(&mut self, op: OpId, error: Error) {
         if self.gates.get(&op).is_none_or(|gate| matches!(gate.state, GateState::Proposed(_))) {
             return;
         }
@@ -173,14 +177,14 @@ impl Coordinator {
     }
 
     /// The checkpoint is committed with the changes, or refused with them.
-    pub(super) fn gate_committed(&mut self, op: OpId, outcome: &Outcome, dropped: &BTreeSet<JobId>) {
+    pub(super) fn gate_committed(&mut self, op: OpId, outcome: &ChangeOutcome, dropped: &BTreeSet<JobId>) {
         let Some(GateOp { ticket: Some(ticket), state: GateState::Proposed(id), restarts, jobs, .. }) = self.gates.remove(&op) else {
             return;
         };
-        if let Outcome::Refused(refusal) = outcome {
-            return self.reply(ticket, Err(refusal.to_error()));
+        if let ChangeOutcome::Rejected(rejection) = outcome {
+            return self.reply(ticket, Err(rejection.to_error()));
         }
-        self.take_jobs_of_catalog();
+        self.reload_jobs();
         let is_held = self.domains.get(&id).is_some_and(|domain| domain.locked == Some(op) && domain.is_running());
         self.unlock(id, op);
         match jobs.difference(dropped).next().filter(|_| restarts && is_held) {

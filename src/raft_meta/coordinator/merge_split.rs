@@ -1,12 +1,12 @@
 //! Merges drained domains, and splits a domain whose jobs are no longer connected.
 
-use super::domain::Phase;
-use super::{Coordinator, OpId};
+use super::domain::DomainPhase;
+use super::{BarrierCoordinator, OpId};
 use crate::placement;
 use eddyline_types::{DomainId, JobId};
 use std::collections::BTreeSet;
 
-impl Coordinator {
+impl BarrierCoordinator {
     /// Merges drained domains into the first of them.
     pub(super) fn merge(&mut self, op: OpId, ids: &BTreeSet<DomainId>) -> DomainId {
         let target = *ids.first().expect("a create that drains holds at least two domains");
@@ -49,7 +49,7 @@ impl Coordinator {
     /// After a drop: splits a domain into its connected components, once nothing is in flight.
     pub(super) fn split_if_drained(&mut self, id: DomainId) {
         let Some(domain) = self.domains.get(&id).filter(|d| d.split && d.locked.is_none() && self.stopping.is_none()) else { return };
-        if !matches!(domain.phase, Phase::Running | Phase::Waiting { .. }) {
+        if !matches!(domain.phase, DomainPhase::Running | DomainPhase::Waiting { .. }) {
             return;
         }
         let mut parts = placement::components(&domain.jobs, |j| self.neighbours(j)).into_iter();

@@ -2,10 +2,10 @@
 //!
 //! Plain data. The driver performs each effect and feeds its result, if any, back as one event.
 
-use crate::command::{Change, NewRelation, Outcome};
+use crate::command::{ChangeOutcome, MetaChange, NewRelation};
 use crate::state::MetaState;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::control::{Build, ExecutorEvent};
+use eddyline_protocol::control::{BuildRequest, ExecutorEvent};
 use eddyline_protocol::node::NodeInfo;
 use eddyline_protocol::{Barrier, Frontiers, VersionDelta};
 use eddyline_types::{DomainId, Epoch, Error, JobId, NodeId, ObjectId, Result};
@@ -14,13 +14,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Identifies a request that awaits a reply.
-pub type Ticket = u64;
+pub type ReplyTicket = u64;
 /// Identifies a multi-step operation, such as CREATE or DROP.
 pub type OpId = u64;
 
 /// The two clocks, read by the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Now {
+pub struct ClockReading {
     /// Microseconds of the monotonic clock.
     pub mono_us: u64,
     /// Milliseconds since the Unix epoch.
@@ -65,23 +65,15 @@ impl Default for CoordinatorConfig {
 
 /// An input of the coordinator. An event with a `ticket` gets a reply under that ticket.
 #[derive(Debug)]
-pub enum Event {
+pub enum CoordinatorEvent {
     /// Time passed.
     Tick,
     /// A compute node connected. It has no shards.
-    NodeUp {
-        node: NodeId,
-    },
+    NodeUp { node: NodeId },
     /// A compute node and its shards are lost.
-    NodeDown {
-        node: NodeId,
-        error: Error,
-    },
+    NodeDown { node: NodeId, error: Error },
     /// From a node's executor.
-    Executor {
-        node: NodeId,
-        event: ExecutorEvent,
-    },
+    Executor { node: NodeId, event: ExecutorEvent },
     /// A build ended on a node.
     BuildDone {
         node: NodeId,
@@ -98,35 +90,30 @@ pub enum Event {
     /// The Raft command was applied. On `Err` the outcome is unknown and meta must stop.
     Proposed {
         /// One per change.
-        result: Result<Vec<Outcome>>,
+        result: Result<Vec<ChangeOutcome>>,
         /// The state after the command.
         state: Arc<MetaState>,
     },
     /// CREATE.
     Create {
-        ticket: Ticket,
-        /// Identifies it for [`Event::CancelCreate`].
+        ticket: ReplyTicket,
+        /// Identifies it for [`CoordinatorEvent::CancelCreate`].
         token: u64,
         new: Box<NewRelation>,
     },
     /// Cancels a CREATE, which fails unless it is about to complete.
-    CancelCreate {
-        token: u64,
-    },
+    CancelCreate { token: u64 },
     /// DROP.
     Drop {
-        ticket: Ticket,
+        ticket: ReplyTicket,
         /// A cascade is listed in full.
         ids: Vec<ObjectId>,
     },
     /// A change of the catalog that needs no shard.
-    Catalog {
-        ticket: Ticket,
-        change: Box<CatalogChange>,
-    },
+    Catalog { ticket: ReplyTicket, change: Box<CatalogChange> },
     /// A compaction is to be committed.
     Compact {
-        ticket: Ticket,
+        ticket: ReplyTicket,
         /// The lease under which it was made; 0: there is no other compactor.
         lease: u64,
         /// Inputs and outputs.
@@ -134,28 +121,24 @@ pub enum Event {
     },
     /// Acquires or renews the compactor lease.
     LeaseCompactor {
-        ticket: Ticket,
+        ticket: ReplyTicket,
         node: NodeId,
         /// The lease that it has; 0: none.
         lease: u64,
     },
     /// Garbage collection asks to close the writers that are not in flight.
     AdvanceFence {
-        ticket: Ticket,
+        ticket: ReplyTicket,
         /// Compactions of versions below this id are closed.
         compactions_below: u64,
     },
     /// Reply when all earlier changes are applied.
-    Confirm {
-        ticket: Ticket,
-    },
+    Confirm { ticket: ReplyTicket },
     /// Start a checkpoint of the job's domain as soon as possible.
-    RequestCheckpoint {
-        job: JobId,
-    },
+    RequestCheckpoint { job: JobId },
     /// Answer when the epoch is durable in the job's domain, or lost.
     WaitCommitted {
-        ticket: Ticket,
+        ticket: ReplyTicket,
         /// The job that the epoch was handed out for.
         job: JobId,
         /// Its generation then.
@@ -163,20 +146,14 @@ pub enum Event {
         epoch: Epoch,
     },
     /// FLUSH: a checkpoint of every running domain.
-    Flush {
-        ticket: Ticket,
-    },
+    Flush { ticket: ReplyTicket },
     /// RECOVER: resumes quarantined jobs that have missed no input. Replies when that is committed.
-    Recover {
-        ticket: Ticket,
-    },
+    Recover { ticket: ReplyTicket },
     /// Inject a barrier as soon as possible, to make the job's rows visible.
-    Hasten {
-        job: JobId,
-    },
-    /// A transaction with catalog changes is about to write its rows. Answered by [`Reply::Generations`].
+    RequestBarrier { job: JobId },
+    /// A transaction with catalog changes is about to write its rows. Answered by [`MetaReply::Generations`].
     OpenGate {
-        ticket: Ticket,
+        ticket: ReplyTicket,
         /// Names the gate.
         token: u64,
         /// Jobs of one domain.
@@ -186,43 +163,29 @@ pub enum Event {
     },
     /// The transaction has written its rows.
     CloseGate {
-        ticket: Ticket,
+        ticket: ReplyTicket,
         /// Names the gate.
         token: u64,
         /// `None`: the rows are to be rolled back.
         changes: Option<Vec<CatalogChange>>,
     },
     /// Bring jobs into one domain: a transaction writes the tables of all of them.
-    Join {
-        ticket: Ticket,
-        jobs: BTreeSet<JobId>,
-    },
+    Colocate { ticket: ReplyTicket, jobs: BTreeSet<JobId> },
     /// Removes a node from the cluster.
-    Remove {
-        ticket: Ticket,
-        node: NodeId,
-    },
+    Remove { ticket: ReplyTicket, node: NodeId },
     /// Reply when a draining node has no shards left.
-    Vacate {
-        ticket: Ticket,
-        node: NodeId,
-    },
+    WaitDrained { ticket: ReplyTicket, node: NodeId },
     /// Adds a node or updates its description.
     Register {
-        ticket: Ticket,
+        ticket: ReplyTicket,
         /// Its id, if it has registered before.
         node: Option<NodeId>,
         info: Box<NodeInfo>,
     },
     /// Pause or resume all sources.
-    Pause {
-        ticket: Ticket,
-        paused: bool,
-    },
+    Pause { ticket: ReplyTicket, paused: bool },
     /// A last checkpoint of all domains, then the end of all shards.
-    Shutdown {
-        ticket: Ticket,
-    },
+    Shutdown { ticket: ReplyTicket },
 }
 
 /// What a build or reset is for.
@@ -238,13 +201,13 @@ pub enum BuildTarget {
 
 /// An action for the driver to perform.
 #[derive(Debug)]
-pub enum Effect {
+pub enum CoordinatorEffect {
     /// Register the jobs' tables with the store and build their shards. Answered by `BuildDone`.
     Build {
         node: NodeId,
         /// To be echoed.
         target: BuildTarget,
-        build: Build,
+        build: BuildRequest,
     },
     /// Send a barrier.
     Inject {
@@ -255,10 +218,7 @@ pub enum Effect {
         barrier: Barrier,
     },
     /// Tell shards that their jobs were dropped. Not answered.
-    Forsake {
-        node: NodeId,
-        jobs: Vec<JobId>,
-    },
+    CancelJobs { node: NodeId, jobs: Vec<JobId> },
     /// End shards. Answered by `ResetDone`.
     Reset {
         node: NodeId,
@@ -267,23 +227,18 @@ pub enum Effect {
         jobs: Vec<JobId>,
     },
     /// Write a command to Raft, install the version that results, answer by `Proposed`.
-    Propose {
-        changes: Vec<Change>,
-    },
+    Propose { changes: Vec<MetaChange> },
     /// Publish the frontiers to readers.
     Publish(Arc<Frontiers>),
     /// Answer a statement.
-    Reply {
-        ticket: Ticket,
-        result: Result<Reply>,
-    },
+    Reply { ticket: ReplyTicket, result: Result<MetaReply> },
     /// Record a metric.
-    Observe(Observation),
+    Observe(MetricSample),
 }
 
 /// A successful reply to a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reply {
+pub enum MetaReply {
     Done,
     /// Number of the new relation.
     Created(ObjectId),
@@ -298,49 +253,47 @@ pub enum Reply {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Observation {
+pub enum MetricSample {
     /// Time from injection to commit. The executor measures injection to collection.
-    Checkpoint {
-        micros: u64,
-    },
+    Checkpoint { micros: u64 },
     /// A domain was rolled back.
     Rollback,
     /// Jobs were quarantined.
     Quarantine,
 }
 
-impl Event {
+impl CoordinatorEvent {
     /// The ticket of an event that expects a reply.
-    pub(super) fn ticket(&self) -> Option<Ticket> {
+    pub(super) fn ticket(&self) -> Option<ReplyTicket> {
         match self {
-            Event::Create { ticket, .. }
-            | Event::Drop { ticket, .. }
-            | Event::Join { ticket, .. }
-            | Event::OpenGate { ticket, .. }
-            | Event::CloseGate { ticket, .. }
-            | Event::Catalog { ticket, .. }
-            | Event::Compact { ticket, .. }
-            | Event::WaitCommitted { ticket, .. }
-            | Event::Flush { ticket }
-            | Event::Recover { ticket }
-            | Event::LeaseCompactor { ticket, .. }
-            | Event::Confirm { ticket }
-            | Event::AdvanceFence { ticket, .. }
-            | Event::Register { ticket, .. }
-            | Event::Vacate { ticket, .. }
-            | Event::Remove { ticket, .. }
-            | Event::Pause { ticket, .. }
-            | Event::Shutdown { ticket } => Some(*ticket),
-            Event::Tick
-            | Event::NodeUp { .. }
-            | Event::NodeDown { .. }
-            | Event::Executor { .. }
-            | Event::BuildDone { .. }
-            | Event::ResetDone { .. }
-            | Event::Proposed { .. }
-            | Event::CancelCreate { .. }
-            | Event::Hasten { .. }
-            | Event::RequestCheckpoint { .. } => None,
+            CoordinatorEvent::Create { ticket, .. }
+            | CoordinatorEvent::Drop { ticket, .. }
+            | CoordinatorEvent::Colocate { ticket, .. }
+            | CoordinatorEvent::OpenGate { ticket, .. }
+            | CoordinatorEvent::CloseGate { ticket, .. }
+            | CoordinatorEvent::Catalog { ticket, .. }
+            | CoordinatorEvent::Compact { ticket, .. }
+            | CoordinatorEvent::WaitCommitted { ticket, .. }
+            | CoordinatorEvent::Flush { ticket }
+            | CoordinatorEvent::Recover { ticket }
+            | CoordinatorEvent::LeaseCompactor { ticket, .. }
+            | CoordinatorEvent::Confirm { ticket }
+            | CoordinatorEvent::AdvanceFence { ticket, .. }
+            | CoordinatorEvent::Register { ticket, .. }
+            | CoordinatorEvent::WaitDrained { ticket, .. }
+            | CoordinatorEvent::Remove { ticket, .. }
+            | CoordinatorEvent::Pause { ticket, .. }
+            | CoordinatorEvent::Shutdown { ticket } => Some(*ticket),
+            CoordinatorEvent::Tick
+            | CoordinatorEvent::NodeUp { .. }
+            | CoordinatorEvent::NodeDown { .. }
+            | CoordinatorEvent::Executor { .. }
+            | CoordinatorEvent::BuildDone { .. }
+            | CoordinatorEvent::ResetDone { .. }
+            | CoordinatorEvent::Proposed { .. }
+            | CoordinatorEvent::CancelCreate { .. }
+            | CoordinatorEvent::RequestBarrier { .. }
+            | CoordinatorEvent::RequestCheckpoint { .. } => None,
         }
     }
 }

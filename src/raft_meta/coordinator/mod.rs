@@ -16,111 +16,113 @@
 
 mod alter;
 mod barriers;
+mod colocation;
 mod commit;
 mod compactor;
+mod compute_nodes;
 mod ddl;
 mod detach;
 mod domain;
 mod failure;
-mod fleet;
 mod gate;
-mod join;
 mod merge_split;
 mod messages;
-mod moves;
+mod rebalance;
 mod recovery;
 #[cfg(test)]
 mod tests;
 mod waiters;
 
-use crate::command::Change;
+use crate::command::MetaChange;
 use crate::epochs::EpochAllocator;
 use crate::placement;
 use crate::state::MetaState;
 use crate::status::{BarrierRecord, DomainStatus};
 use alter::AlterOp;
-use commit::Batch;
+use colocation::{ColocateOp, ColocationLease};
+use commit::ProposalBatch;
+use compute_nodes::ComputeNodes;
 use ddl::{CreateOp, DropOp};
-use domain::{Domain, JobState};
+use domain::{BarrierDomain, JobState};
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::{Catalog, Frontiers, Head, JobStatus};
+use eddyline_protocol::{Catalog, FragmentHead, Frontiers, JobStatus};
 use eddyline_types::{DomainId, Epoch, Error, ErrorKind, JobId, NodeId, Result, SqlState};
-use fleet::Fleet;
 use gate::GateOp;
-use join::{Bond, JoinOp};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use waiters::{Parts, Waiter};
+use waiters::{CommitWaiter, FlushWaiter};
 
-pub use messages::{BuildTarget, CoordinatorConfig, Effect, Event, Now, Observation, OpId, Reply, Ticket};
+pub use messages::{
+    BuildTarget, ClockReading, CoordinatorConfig, CoordinatorEffect, CoordinatorEvent, MetaReply, MetricSample, OpId, ReplyTicket,
+};
 
 /// Barriers remembered for `eddy_catalog.barriers`.
-const HISTORY: usize = 1000;
+const BARRIER_HISTORY_LEN: usize = 1000;
 /// How long a new leader waits for compute nodes that were there before.
 const NODES_WAIT_US: u64 = 1_500_000;
 /// Build, generation and lease numbers carry the coordinator's number above this bit, so they are unique across coordinators.
 const LEAD_SHIFT: u32 = 32;
 
 /// The leader's in-memory state of all domains, jobs and pending requests.
-pub struct Coordinator {
+pub struct BarrierCoordinator {
     config: CoordinatorConfig,
     term: u64,
-    /// Which coordinator this is; see [`Change::Lead`].
+    /// Which coordinator this is; see [`MetaChange::Lead`].
     lead: u64,
-    now: Now,
+    now: ClockReading,
     epochs: EpochAllocator,
     catalog: Arc<Catalog>,
     /// The newest version of the store.
     version: u64,
-    fleet: Fleet,
-    domains: BTreeMap<DomainId, Domain>,
+    compute_nodes: ComputeNodes,
+    domains: BTreeMap<DomainId, BarrierDomain>,
     jobs: BTreeMap<JobId, JobState>,
     next_domain: u32,
     next_attempt: u64,
     next_op: OpId,
     creates: BTreeMap<OpId, CreateOp>,
     drops: BTreeMap<OpId, DropOp>,
-    joins: BTreeMap<OpId, JoinOp>,
+    colocations: BTreeMap<OpId, ColocateOp>,
     alters: BTreeMap<OpId, AlterOp>,
     gates: BTreeMap<OpId, GateOp>,
     /// When to check next for rebalancing.
     balance_at_us: Option<u64>,
-    vacating: Vec<moves::Vacating>,
-    bonds: Vec<Bond>,
-    compactor: Option<compactor::Lease>,
+    drain_waiters: Vec<rebalance::NodeDrainWaiter>,
+    colocation_leases: Vec<ColocationLease>,
+    compactor: Option<compactor::CompactorLeaseState>,
     /// Changes for the next Raft command.
-    pending: Vec<(Change, commit::Origin)>,
-    in_flight: Option<Batch>,
+    pending: Vec<(MetaChange, commit::ChangeOrigin)>,
+    in_flight: Option<ProposalBatch>,
     linger_until_us: Option<u64>,
     reserving: bool,
-    waiting: BTreeMap<JobId, Vec<Waiter>>,
-    parts: BTreeMap<Ticket, Parts>,
+    waiting: BTreeMap<JobId, Vec<CommitWaiter>>,
+    parts: BTreeMap<ReplyTicket, FlushWaiter>,
     paused: bool,
-    stopping: Option<Stopping>,
+    stopping: Option<ShutdownPhase>,
     halted: Option<Error>,
     frontiers_changed: bool,
     /// This pass of `advance` made progress, so another is needed.
     progress: bool,
     history: VecDeque<BarrierRecord>,
-    effects: Vec<Effect>,
+    effects: Vec<CoordinatorEffect>,
     /// Events that the coordinator has queued for itself.
-    echoes: Vec<Event>,
+    deferred_events: Vec<CoordinatorEvent>,
 }
 
 /// Progress of a shutdown.
-enum Stopping {
+enum ShutdownPhase {
     /// The final checkpoints are in flight.
-    Draining(Ticket),
+    Draining(ReplyTicket),
     /// Shards are stopping.
-    Resetting(Ticket),
+    Resetting(ReplyTicket),
     Stopped,
 }
 
-impl Coordinator {
+impl BarrierCoordinator {
     /// The coordinator of a leader that has applied its whole log. Jobs that were being created are dropped with the first
     /// command; quarantined ones stay so; the rest is built by the first `step`.
-    pub fn new(config: CoordinatorConfig, term: u64, state: &MetaState, now: Now) -> Self {
-        let mut this = Coordinator {
+    pub fn new(config: CoordinatorConfig, term: u64, state: &MetaState, now: ClockReading) -> Self {
+        let mut this = BarrierCoordinator {
             paused: config.paused,
             config,
             term,
@@ -129,7 +131,7 @@ impl Coordinator {
             epochs: EpochAllocator::new(state.reserved),
             catalog: state.catalog.clone(),
             version: state.version.id,
-            fleet: Fleet::new(state.compute_nodes(), now.mono_us + NODES_WAIT_US),
+            compute_nodes: ComputeNodes::new(state.compute_nodes(), now.mono_us + NODES_WAIT_US),
             domains: BTreeMap::new(),
             jobs: BTreeMap::new(),
             next_domain: 1,
@@ -137,12 +139,12 @@ impl Coordinator {
             next_op: 1,
             creates: BTreeMap::new(),
             drops: BTreeMap::new(),
-            joins: BTreeMap::new(),
+            colocations: BTreeMap::new(),
             alters: BTreeMap::new(),
             gates: BTreeMap::new(),
             balance_at_us: None,
-            vacating: Vec::new(),
-            bonds: Vec::new(),
+            drain_waiters: Vec::new(),
+            colocation_leases: Vec::new(),
             compactor: None,
             pending: Vec::new(),
             in_flight: None,
@@ -156,7 +158,7 @@ impl Coordinator {
             progress: false,
             history: VecDeque::new(),
             effects: Vec::new(),
-            echoes: Vec::new(),
+            deferred_events: Vec::new(),
         };
         this.recover(state);
         this
@@ -183,7 +185,7 @@ impl Coordinator {
             self.jobs.insert(job.id, entry);
         }
         if !abandoned.is_empty() {
-            self.pending.push((Change::DropRelations { ids: abandoned }, commit::Origin::Nobody));
+            self.pending.push((MetaChange::DropRelations { ids: abandoned }, commit::ChangeOrigin::Internal));
         }
         self.reserve_epochs_now();
         for jobs in placement::components(&running, |j| self.upstream(j)) {
@@ -192,23 +194,23 @@ impl Coordinator {
     }
 
     /// Handles an event and returns the effects to perform.
-    pub fn step(&mut self, event: Event, now: Now) -> Vec<Effect> {
+    pub fn step(&mut self, event: CoordinatorEvent, now: ClockReading) -> Vec<CoordinatorEffect> {
         self.now = now;
         self.dispatch(event);
         while self.halted.is_none() {
             self.advance();
-            if self.echoes.is_empty() {
+            if self.deferred_events.is_empty() {
                 break;
             }
         }
         if self.frontiers_changed {
             self.frontiers_changed = false;
-            self.effects.push(Effect::Publish(Arc::new(self.frontiers())));
+            self.effects.push(CoordinatorEffect::Publish(Arc::new(self.frontiers())));
         }
         std::mem::take(&mut self.effects)
     }
 
-    fn dispatch(&mut self, event: Event) {
+    fn dispatch(&mut self, event: CoordinatorEvent) {
         if let Some(error) = &self.halted {
             let error = error.clone();
             if let Some(ticket) = event.ticket() {
@@ -217,46 +219,48 @@ impl Coordinator {
             return;
         }
         match event {
-            Event::Tick => {}
-            Event::NodeUp { node } => self.node_up(node),
-            Event::NodeDown { node, error } => self.node_down(node, &error),
-            Event::Executor { node, event } => self.node_said(node, event),
-            Event::BuildDone { node, target, result } => self.node_built(node, target, result),
-            Event::ResetDone { node, target } => self.node_reset(node, target),
-            Event::Proposed { result, state } => self.proposed(result, &state),
-            Event::Create { ticket, token, new } => self.start_create(ticket, token, new),
-            Event::CancelCreate { token } => self.cancel_create(token),
-            Event::Drop { ticket, ids } => self.start_drop(ticket, ids),
-            Event::Join { ticket, jobs } => self.start_join(ticket, jobs),
-            Event::OpenGate { ticket, token, jobs, restarts } => self.open_gate(ticket, token, jobs, restarts),
-            Event::CloseGate { ticket, token, changes } => self.close_gate(ticket, token, changes),
-            Event::Catalog { ticket, change } => match change.as_ref() {
+            CoordinatorEvent::Tick => {}
+            CoordinatorEvent::NodeUp { node } => self.node_up(node),
+            CoordinatorEvent::NodeDown { node, error } => self.node_down(node, &error),
+            CoordinatorEvent::Executor { node, event } => self.node_reported(node, event),
+            CoordinatorEvent::BuildDone { node, target, result } => self.node_built(node, target, result),
+            CoordinatorEvent::ResetDone { node, target } => self.node_reset(node, target),
+            CoordinatorEvent::Proposed { result, state } => self.proposed(result, &state),
+            CoordinatorEvent::Create { ticket, token, new } => self.start_create(ticket, token, new),
+            CoordinatorEvent::CancelCreate { token } => self.cancel_create(token),
+            CoordinatorEvent::Drop { ticket, ids } => self.start_drop(ticket, ids),
+            CoordinatorEvent::Colocate { ticket, jobs } => self.start_colocation(ticket, jobs),
+            CoordinatorEvent::OpenGate { ticket, token, jobs, restarts } => self.open_gate(ticket, token, jobs, restarts),
+            CoordinatorEvent::CloseGate { ticket, token, changes } => self.close_gate(ticket, token, changes),
+            CoordinatorEvent::Catalog { ticket, change } => match change.as_ref() {
                 CatalogChange::SetParallelism { relation, .. } => self.start_alter(ticket, (*relation).into(), change),
                 CatalogChange::AlterTable { relation, graph: Some(_), .. } => self.start_alter(ticket, relation.id.into(), change),
-                _ => self.pending.push((Change::Catalog(change), commit::Origin::Catalog(ticket))),
+                _ => self.pending.push((MetaChange::Catalog(change), commit::ChangeOrigin::Catalog(ticket))),
             },
-            Event::Compact { ticket, lease, delta } => self.compact(ticket, lease, delta),
-            Event::LeaseCompactor { ticket, node, lease } => self.lease_compactor(ticket, node, lease),
-            Event::AdvanceFence { ticket, compactions_below } => self.advance_fence(ticket, compactions_below),
-            Event::Confirm { ticket } => {
+            CoordinatorEvent::Compact { ticket, lease, delta } => self.compact(ticket, lease, delta),
+            CoordinatorEvent::LeaseCompactor { ticket, node, lease } => self.lease_compactor(ticket, node, lease),
+            CoordinatorEvent::AdvanceFence { ticket, compactions_below } => self.advance_fence(ticket, compactions_below),
+            CoordinatorEvent::Confirm { ticket } => {
                 let upto = self.epochs.last();
-                self.pending.push((Change::ReserveEpochs { upto }, commit::Origin::Confirm(ticket)));
+                self.pending.push((MetaChange::ReserveEpochs { upto }, commit::ChangeOrigin::Confirm(ticket)));
             }
-            Event::Register { ticket, node, info } => {
-                self.pending.push((Change::Register { node, info }, commit::Origin::Register(ticket)));
+            CoordinatorEvent::Register { ticket, node, info } => {
+                self.pending.push((MetaChange::Register { node, info }, commit::ChangeOrigin::Register(ticket)));
             }
-            Event::Remove { ticket, node } => self.pending.push((Change::Remove { node }, commit::Origin::Catalog(ticket))),
-            Event::Vacate { ticket, node } => self.start_vacating(ticket, node),
-            Event::Hasten { job } => self.hasten(job),
-            Event::RequestCheckpoint { job } => self.request_checkpoint(job),
-            Event::WaitCommitted { ticket, job, generation, epoch } => self.wait_committed(ticket, job, generation, epoch),
-            Event::Flush { ticket } => self.flush(ticket),
-            Event::Recover { ticket } => self.start_recovery(ticket),
-            Event::Pause { ticket, paused } => {
+            CoordinatorEvent::Remove { ticket, node } => {
+                self.pending.push((MetaChange::Remove { node }, commit::ChangeOrigin::Catalog(ticket)))
+            }
+            CoordinatorEvent::WaitDrained { ticket, node } => self.add_drain_waiter(ticket, node),
+            CoordinatorEvent::RequestBarrier { job } => self.request_barrier(job),
+            CoordinatorEvent::RequestCheckpoint { job } => self.request_checkpoint(job),
+            CoordinatorEvent::WaitCommitted { ticket, job, generation, epoch } => self.wait_committed(ticket, job, generation, epoch),
+            CoordinatorEvent::Flush { ticket } => self.flush(ticket),
+            CoordinatorEvent::Recover { ticket } => self.start_recovery(ticket),
+            CoordinatorEvent::Pause { ticket, paused } => {
                 self.paused = paused;
-                self.reply(ticket, Ok(Reply::Done));
+                self.reply(ticket, Ok(MetaReply::Done));
             }
-            Event::Shutdown { ticket } => self.start_shutdown(ticket),
+            CoordinatorEvent::Shutdown { ticket } => self.start_shutdown(ticket),
         }
     }
 
@@ -264,16 +268,16 @@ impl Coordinator {
     fn advance(&mut self) {
         loop {
             self.progress = false;
-            for event in std::mem::take(&mut self.echoes) {
+            for event in std::mem::take(&mut self.deferred_events) {
                 self.dispatch(event);
                 self.progress = true;
             }
             self.advance_ddl();
-            self.advance_joins();
+            self.advance_colocations();
             self.advance_alters();
             self.advance_gates();
             self.advance_moves();
-            let awake = |(id, d): (&DomainId, &Domain)| (!self.is_asleep(*id, d)).then_some(*id);
+            let awake = |(id, d): (&DomainId, &BarrierDomain)| (!self.is_idle(*id, d)).then_some(*id);
             let ids: Vec<DomainId> = self.domains.iter().filter_map(awake).collect();
             for id in ids {
                 self.advance_domain(id);
@@ -298,11 +302,11 @@ impl Coordinator {
         if self.halted.is_some() {
             return None;
         }
-        let domains = self.domains.iter().filter(|(id, d)| !self.is_asleep(**id, d)).filter_map(|(id, _)| self.domain_deadline(*id));
+        let domains = self.domains.iter().filter(|(id, d)| !self.is_idle(**id, d)).filter_map(|(id, _)| self.domain_deadline(*id));
         let ddl = self.creates.values().filter_map(|op| op.deadline_us());
         domains
             .chain(ddl)
-            .chain(self.join_deadline_us())
+            .chain(self.colocation_deadline_us())
             .chain(self.alter_deadline_us())
             .chain(self.gate_deadline_us())
             .chain(self.moves_deadline_us())
@@ -310,13 +314,13 @@ impl Coordinator {
             .min()
     }
 
-    fn start_shutdown(&mut self, ticket: Ticket) {
+    fn start_shutdown(&mut self, ticket: ReplyTicket) {
         for domain in self.domains.values_mut().filter(|d| d.is_running()) {
             domain.requested |= domain.dirty || domain.active();
             // Pending creates are abandoned, so their holds must not block the final checkpoint.
             domain.hold = false;
         }
-        self.stopping = Some(Stopping::Draining(ticket));
+        self.stopping = Some(ShutdownPhase::Draining(ticket));
         let creates: Vec<OpId> = self.creates.keys().copied().collect();
         for op in creates {
             self.answer_create(op, Err(shutting_down()));
@@ -324,18 +328,18 @@ impl Coordinator {
     }
 
     fn advance_shutdown(&mut self) {
-        let Some(Stopping::Draining(ticket)) = self.stopping else { return };
+        let Some(ShutdownPhase::Draining(ticket)) = self.stopping else { return };
         let busy = self.domains.values().any(|d| d.is_running() && (d.requested || !d.drained()));
         if busy || self.in_flight.is_some() || self.domains.values().any(|d| d.builds > 0) {
             return;
         }
         let jobs: Vec<JobId> = self.jobs.keys().copied().collect();
-        self.stopping = Some(Stopping::Resetting(ticket));
-        self.order_reset(BuildTarget::Shutdown, jobs);
+        self.stopping = Some(ShutdownPhase::Resetting(ticket));
+        self.send_reset(BuildTarget::Shutdown, jobs);
     }
 
-    fn reply(&mut self, ticket: Ticket, result: Result<Reply>) {
-        self.effects.push(Effect::Reply { ticket, result });
+    fn reply(&mut self, ticket: ReplyTicket, result: Result<MetaReply>) {
+        self.effects.push(CoordinatorEffect::Reply { ticket, result });
     }
 
     fn upstream(&self, job: JobId) -> BTreeSet<JobId> {
@@ -350,7 +354,7 @@ impl Coordinator {
                 state.domain = Some(id);
             }
         }
-        self.domains.insert(id, Domain::new(jobs));
+        self.domains.insert(id, BarrierDomain::new(jobs));
         id
     }
 
@@ -359,7 +363,7 @@ impl Coordinator {
     }
 
     /// How long each job's rows have waited to become visible; omits jobs without pending rows.
-    pub fn behind(&self, now_ms: u64) -> impl Iterator<Item = (JobId, f64)> {
+    pub fn lag_seconds(&self, now_ms: u64) -> impl Iterator<Item = (JobId, f64)> {
         self.jobs.iter().filter(|(_, j)| j.creating.is_none()).filter_map(move |(id, job)| {
             let domain = job.domain.and_then(|d| self.domains.get(&d));
             let newest = domain.filter(|d| d.is_running() && d.stalled.is_none()).map(|d| d.last_epoch);
@@ -370,7 +374,7 @@ impl Coordinator {
 
     /// Whether every job that should run is running.
     pub fn is_ready(&self) -> bool {
-        self.halted.is_none() && self.domains.values().all(Domain::is_running)
+        self.halted.is_none() && self.domains.values().all(BarrierDomain::is_running)
     }
 
     /// The error that halted the coordinator, if any.
@@ -380,14 +384,14 @@ impl Coordinator {
 
     /// Whether the last shards have ended.
     pub fn is_stopped(&self) -> bool {
-        matches!(self.stopping, Some(Stopping::Stopped))
+        matches!(self.stopping, Some(ShutdownPhase::Stopped))
     }
 
     /// The node that holds a running table's DML queue.
-    pub fn queue_of(&self, job: JobId) -> Option<NodeId> {
+    pub fn dml_node_of(&self, job: JobId) -> Option<NodeId> {
         let graph = &self.jobs.get(&job)?.job.graph;
-        let queue = graph.fragments.iter().find(|f| matches!(f.head, Head::Dml { .. }))?;
-        self.fleet.place(queue.id)
+        let queue = graph.fragments.iter().find(|f| matches!(f.head, FragmentHead::Dml { .. }))?;
+        self.compute_nodes.place(queue.id)
     }
 
     /// The status of all domains.

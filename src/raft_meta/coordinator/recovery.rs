@@ -2,24 +2,25 @@
 //!
 //! A job can resume only if all its upstreams stopped with it. Missed changes are not replayed: the caller must rebuild such a job.
 
-use super::commit::Origin;
-use super::{Coordinator, Reply, Ticket, shutting_down};
-use crate::command::Change;
+use super::commit::ChangeOrigin;
+use super::{BarrierCoordinator, MetaReply, ReplyTicket, shutting_down};
+use crate::command::MetaChange;
 use crate::placement;
 use eddyline_protocol::JobStatus;
 use eddyline_types::{Error, JobId, SqlState};
 use std::collections::BTreeSet;
 
-impl Coordinator {
-    pub(super) fn start_recovery(&mut self, ticket: Ticket) {
+impl BarrierCoordinator {
+    pub(super) fn start_recovery(&mut self, ticket: ReplyTicket) {
         if self.stopping.is_some() {
             return self.reply(ticket, Err(shutting_down()));
         }
         let jobs: Vec<JobId> = self.resumable().into_iter().collect();
         if jobs.is_empty() {
-            return self.reply(ticket, Ok(Reply::Done));
+            return self.reply(ticket, Ok(MetaReply::Done));
         }
-        self.pending.push((Change::SetJobStatus { jobs: jobs.clone(), status: JobStatus::Running }, Origin::Recover(ticket, jobs)));
+        self.pending
+            .push((MetaChange::SetJobStatus { jobs: jobs.clone(), status: JobStatus::Running }, ChangeOrigin::Recover(ticket, jobs)));
     }
 
     /// Quarantined jobs that have missed nothing.
@@ -40,7 +41,7 @@ impl Coordinator {
     }
 
     /// Rebuilds the jobs, as at coordinator start, once the catalog marks them as running.
-    pub(super) fn recovered(&mut self, ticket: Ticket, jobs: &[JobId]) {
+    pub(super) fn recovered(&mut self, ticket: ReplyTicket, jobs: &[JobId]) {
         // Some may have been dropped or recovered concurrently.
         let mut left = BTreeSet::new();
         for job in jobs {
@@ -52,7 +53,7 @@ impl Coordinator {
             self.new_domain(part);
         }
         self.progress = true;
-        self.reply(ticket, Ok(Reply::Done));
+        self.reply(ticket, Ok(MetaReply::Done));
     }
 }
 

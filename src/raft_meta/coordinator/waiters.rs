@@ -1,28 +1,28 @@
 //! Statements that wait for commits: DML for its epoch, FLUSH for a checkpoint of every domain.
 
-use super::domain::{Fate, JobState};
+use super::domain::{EpochOutcome, JobState};
 use super::recovery::quarantined;
-use super::{Coordinator, Reply, Ticket};
+use super::{BarrierCoordinator, MetaReply, ReplyTicket};
 use eddyline_protocol::BarrierKind;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, Result, SqlState};
 
 /// A statement that waits for its epoch.
-pub(super) struct Waiter {
-    pub ticket: Ticket,
+pub(super) struct CommitWaiter {
+    pub ticket: ReplyTicket,
     generation: u64,
     epoch: Epoch,
 }
 
 /// A statement that waits for several domains.
-pub(super) struct Parts {
+pub(super) struct FlushWaiter {
     /// Domains that have not answered.
     pub missing: usize,
     /// The first error.
     pub error: Option<Error>,
 }
 
-impl Coordinator {
-    pub(super) fn wait_committed(&mut self, ticket: Ticket, job: JobId, generation: u64, epoch: Epoch) {
+impl BarrierCoordinator {
+    pub(super) fn wait_committed(&mut self, ticket: ReplyTicket, job: JobId, generation: u64, epoch: Epoch) {
         let answer = match self.jobs.get(&job) {
             None => Some(Err(dropped())),
             Some(state) => answer(state, generation, epoch),
@@ -30,7 +30,7 @@ impl Coordinator {
         if let Some(answer) = answer {
             return self.reply(ticket, answer);
         }
-        self.waiting.entry(job).or_default().push(Waiter { ticket, generation, epoch });
+        self.waiting.entry(job).or_default().push(CommitWaiter { ticket, generation, epoch });
         if let Some(domain) = self.domain_of(job) {
             let on_its_way = domain.checkpoints.back().is_some_and(|c| c.epoch >= epoch)
                 || domain.collecting.as_ref().is_some_and(|c| c.kind == BarrierKind::Checkpoint && c.epoch >= epoch);
@@ -57,7 +57,7 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn flush(&mut self, ticket: Ticket) {
+    pub(super) fn flush(&mut self, ticket: ReplyTicket) {
         let mut missing = 0;
         for domain in self.domains.values_mut().filter(|d| d.is_running()) {
             domain.requested = true;
@@ -65,13 +65,13 @@ impl Coordinator {
             missing += 1;
         }
         if missing == 0 {
-            return self.reply(ticket, Ok(Reply::Done));
+            return self.reply(ticket, Ok(MetaReply::Done));
         }
-        self.parts.insert(ticket, Parts { missing, error: None });
+        self.parts.insert(ticket, FlushWaiter { missing, error: None });
     }
 
     /// One domain has answered for these statements.
-    pub(super) fn part_done(&mut self, tickets: &[Ticket], error: Option<&Error>) {
+    pub(super) fn part_done(&mut self, tickets: &[ReplyTicket], error: Option<&Error>) {
         for ticket in tickets {
             let Some(parts) = self.parts.get_mut(ticket) else { continue };
             parts.missing -= 1;
@@ -80,7 +80,7 @@ impl Coordinator {
             }
             if parts.missing == 0 {
                 let error = self.parts.remove(ticket).and_then(|p| p.error);
-                self.reply(*ticket, error.map_or(Ok(Reply::Done), Err));
+                self.reply(*ticket, error.map_or(Ok(MetaReply::Done), Err));
             }
         }
     }
@@ -91,16 +91,16 @@ fn dropped() -> Error {
 }
 
 /// The reply for a job's epoch; `None`: keep waiting.
-fn answer(state: &JobState, generation: u64, epoch: Epoch) -> Option<Result<Reply>> {
-    match state.fate(generation, epoch) {
-        Fate::Proposed => None,
-        Fate::Durable => Some(Ok(Reply::Done)),
-        Fate::Lost => Some(Err(rolled_back(state.rolled_back_by.as_ref()))),
-        Fate::Forgotten => {
+fn answer(state: &JobState, generation: u64, epoch: Epoch) -> Option<Result<MetaReply>> {
+    match state.epoch_outcome(generation, epoch) {
+        EpochOutcome::Proposed => None,
+        EpochOutcome::Durable => Some(Ok(MetaReply::Done)),
+        EpochOutcome::RolledBack => Some(Err(rolled_back(state.rolled_back_by.as_ref()))),
+        EpochOutcome::Unknown => {
             let error = Error::new(ErrorKind::Unavailable, SqlState("08007"), "commit status of the change is no longer known");
             Some(Err(error.with_hint("Check whether it took effect before retrying.")))
         }
-        Fate::Open => state.quarantined.as_deref().map(|reason| Err(quarantined("the relation's job is quarantined", reason))),
+        EpochOutcome::Pending => state.quarantined.as_deref().map(|reason| Err(quarantined("the relation's job is quarantined", reason))),
     }
 }
 

@@ -1,53 +1,55 @@
 //! Bootstrap, migration, backup and restore of the replicated state.
 
-use super::Meta;
-use crate::command::{Change, Command, Migration, Outcome};
+use super::MetaHandle;
+use crate::command::{ChangeOutcome, MetaChange, MetaCommand, MetaMigration};
 use crate::state::MetaState;
 use eddyline_env::clock;
-use eddyline_protocol::{Catalog, Version, codec};
+use eddyline_protocol::{Catalog, StoreVersion, codec};
 use eddyline_types::{Error, Result};
 use std::sync::Arc;
 use std::time::Duration;
 
-impl Meta {
+impl MetaHandle {
     /// Sets a new cluster's id and secret key. Only for its first member, as leader.
-    pub async fn found(&self, cluster: u64, key: Vec<u8>) -> Result<()> {
+    pub async fn bootstrap(&self, cluster: u64, key: Vec<u8>) -> Result<()> {
         // The bootstrap is repeated if the node restarts before it has applied its log.
-        self.write_at_start(Change::Found { cluster, key }).await.or_else(|e| if self.cluster() == cluster { Ok(()) } else { Err(e) })
+        self.write_at_start(MetaChange::Bootstrap { cluster, key })
+            .await
+            .or_else(|e| if self.cluster() == cluster { Ok(()) } else { Err(e) })
     }
 
-    /// As [`Meta::found`], with the state of a backup. Version ids and [`Meta::leads`] continue from the given numbers or above.
+    /// As [`MetaHandle::bootstrap`], with the state of a backup. Version ids and [`MetaHandle::leads`] continue from the given numbers or above.
     pub async fn restore(&self, state: &[u8], first_version: u64, first_lead: u64, cluster: u64, key: Vec<u8>) -> Result<()> {
         let mut state = MetaState::decode(state).map_err(|e| codec::unreadable("the backup", e))?;
         Arc::make_mut(&mut state.version).id = state.version.id.max(first_version);
         state.leads = state.leads.max(first_lead);
-        self.write_at_start(Change::Restore { state: state.encode()?, cluster, key }).await
+        self.write_at_start(MetaChange::Restore { state: state.encode()?, cluster, key }).await
     }
 
     /// The state to be migrated, if release 7d7718c wrote it.
-    pub fn unmigrated(&self) -> Option<Migration> {
+    pub fn unmigrated(&self) -> Option<MetaMigration> {
         let state = Some(self.state()).filter(|state| state.catalog.relations.values().any(|r| r.needs_migration))?;
-        Some(Migration { catalog: Catalog::clone(&state.catalog), version: Version::clone(&state.version) })
+        Some(MetaMigration { catalog: Catalog::clone(&state.catalog), version: StoreVersion::clone(&state.version) })
     }
 
-    /// Commits the migrated state. To be called before [`Meta::start`].
-    pub async fn migrate(&self, migration: Migration) -> Result<()> {
-        self.write_at_start(Change::Migrate(Box::new(migration))).await
+    /// Commits the migrated state. To be called before [`MetaHandle::start`].
+    pub async fn migrate(&self, migration: MetaMigration) -> Result<()> {
+        self.write_at_start(MetaChange::Migrate(Box::new(migration))).await
     }
 
     /// Writes a change while no coordinator runs.
-    pub(super) async fn write_at_start(&self, change: Change) -> Result<()> {
+    pub(super) async fn write_at_start(&self, change: MetaChange) -> Result<()> {
         let raft = self.inner.raft.as_ref().ok_or_else(|| Error::internal("only a member writes the meta log"))?;
         let term = raft.await_leadership().await?;
-        let outcomes = raft.write(&Command { term, changes: vec![change] }).await?;
+        let outcomes = raft.write(&MetaCommand { term, changes: vec![change] }).await?;
         match outcomes.first() {
-            Some(Outcome::Refused(refusal)) => Err(refusal.to_error()),
+            Some(ChangeOutcome::Rejected(rejection)) => Err(rejection.to_error()),
             _ => Ok(()),
         }
     }
 
     /// The state for a backup, including all earlier changes. Omits the key, which must not be stored with the secrets.
-    pub async fn backup(&self) -> Result<(Arc<Version>, Vec<u8>)> {
+    pub async fn backup(&self) -> Result<(Arc<StoreVersion>, Vec<u8>)> {
         self.confirm().await?;
         let state = MetaState { key: Vec::new(), ..self.state().as_ref().clone() };
         Ok((state.version.clone(), state.encode()?))

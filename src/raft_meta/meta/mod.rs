@@ -3,23 +3,23 @@
 mod bootstrap;
 mod nodes;
 
-use crate::ask::{Answer, Ask, INTERRUPTED};
 use crate::cluster::feed;
-use crate::cluster::leader::{Leader, follow_state};
-use crate::cluster::member::{Member, MemberService};
-use crate::command::{Change, NewRelation};
-use crate::coordinator::{Coordinator, CoordinatorConfig, Reply};
-use crate::driver::{Driver, OWN_NODE, Request, VersionSink, now};
+use crate::cluster::leader::{LeaderClient, follow_state};
+use crate::cluster::member::{MemberService, MetaMember};
+use crate::command::{MetaChange, NewRelation};
+use crate::coordinator::{BarrierCoordinator, CoordinatorConfig, MetaReply};
+use crate::driver::{CoordinatorDriver, OWN_NODE, QueuedMetaRequest, VersionSink, now};
 use crate::epochs;
 use crate::lock::DirectoryLock;
 use crate::raft::{RaftNode, RaftSettings};
+use crate::request::{INTERRUPTED, MetaRequest, MetaResponse};
 use crate::state::MetaState;
 use crate::status::{BarrierRecord, MetaStatus};
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::control::{Executor, ExecutorEvent};
-use eddyline_protocol::{Catalog, Frontiers, Version, VersionDelta, codec};
-use eddyline_rpc::Transport;
+use eddyline_protocol::control::{ExecutorEvent, ShardExecutor};
+use eddyline_protocol::{Catalog, Frontiers, StoreVersion, VersionDelta, codec};
+use eddyline_rpc::RpcTransport;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState};
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -29,9 +29,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
-const REQUESTS: usize = 1024;
+const REQUEST_QUEUE_CAPACITY: usize = 1024;
 /// Timeout of requests that need no work from a domain.
-const SHORT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]
 pub struct MetaConfig {
@@ -53,39 +53,39 @@ impl Default for MetaConfig {
 
 /// A node's handle of the meta service. Cheap to clone.
 #[derive(Clone)]
-pub struct Meta {
-    inner: Arc<Inner>,
+pub struct MetaHandle {
+    inner: Arc<MetaInner>,
 }
 
-struct Inner {
+struct MetaInner {
     /// This node; 0: standalone.
     node: NodeId,
     /// The member of the Raft group in this process, if there is one.
     raft: Option<Arc<RaftNode>>,
     state: watch::Receiver<Arc<MetaState>>,
     config: MetaConfig,
-    way: Way,
-    unstarted: Mutex<Option<mpsc::Receiver<Request>>>,
+    transport: MetaTransport,
+    unstarted: Mutex<Option<mpsc::Receiver<QueuedMetaRequest>>>,
     frontiers: watch::Sender<Arc<Frontiers>>,
     catalog: watch::Receiver<Arc<Catalog>>,
     ready: watch::Sender<bool>,
     halted: watch::Sender<Option<Error>>,
     /// In a cluster: the number of commands whose effects are visible to local readers.
-    shown: watch::Sender<u64>,
+    applied: watch::Sender<u64>,
     _lock: DirectoryLock,
 }
 
 /// How requests reach the coordinator.
-enum Way {
+enum MetaTransport {
     /// Standalone: a channel within this process.
-    Here(mpsc::Sender<Request>),
+    Local(mpsc::Sender<QueuedMetaRequest>),
     /// Cluster: RPC to the leader.
-    Leader(Arc<Leader>),
+    Leader(Arc<LeaderClient>),
 }
 
 /// A node's identity and role in its cluster.
 #[derive(Clone, Debug)]
-pub struct Membership {
+pub struct ClusterMembership {
     /// Name of the cluster, for handshakes.
     pub cluster: String,
     /// This node.
@@ -97,42 +97,42 @@ pub struct Membership {
     /// Its advertised address.
     pub address: String,
     /// How members reach each other.
-    pub transport: Transport,
+    pub transport: RpcTransport,
 }
 
-impl Meta {
+impl MetaHandle {
     /// Locks the data directory, opens log and snapshot below it and waits until this node leads. A second process on the same directory,
     /// a directory that cannot be written and damaged files are errors that say so in one line.
-    pub async fn open(dir: &Path, config: MetaConfig) -> Result<Meta> {
+    pub async fn open(dir: &Path, config: MetaConfig) -> Result<MetaHandle> {
         let lock = DirectoryLock::acquire(dir)?;
         let raft = Arc::new(RaftNode::open(&dir.join("meta"), config.raft.clone()).await?);
         let term = raft.await_leadership().await?;
         raft.lead(term).await?;
-        let (requests, unstarted) = mpsc::channel(REQUESTS);
-        let inner = Inner {
+        let (requests, unstarted) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
+        let inner = MetaInner {
             node: NodeId::default(),
             catalog: watch_catalog(raft.state()),
             state: raft.state(),
             raft: Some(raft),
             config,
-            way: Way::Here(requests),
+            transport: MetaTransport::Local(requests),
             unstarted: Mutex::new(Some(unstarted)),
             frontiers: watch::channel(Arc::default()).0,
             ready: watch::channel(false).0,
             halted: watch::channel(None).0,
-            shown: watch::channel(0).0,
+            applied: watch::channel(0).0,
             _lock: lock,
         };
-        Ok(Meta { inner: Arc::new(inner) })
+        Ok(MetaHandle { inner: Arc::new(inner) })
     }
 
     /// Joins a cluster. A Raft member also returns the RPC handler to serve; any other node follows the state feed.
     pub async fn in_cluster(
         dir: &Path,
         config: MetaConfig,
-        leader: Arc<Leader>,
-        membership: Membership,
-    ) -> Result<(Meta, Option<MemberService>)> {
+        leader: Arc<LeaderClient>,
+        membership: ClusterMembership,
+    ) -> Result<(MetaHandle, Option<MemberService>)> {
         let lock = DirectoryLock::acquire(dir)?;
         let (raft, state, service) = if membership.is_member {
             let node = u64::from(membership.node.0);
@@ -146,7 +146,7 @@ impl Meta {
                 ..config.raft.clone()
             };
             let raft = Arc::new(RaftNode::open(&dir.join("meta"), settings).await?);
-            let member = Member::start(raft.clone(), config.coordinator.clone());
+            let member = MetaMember::start(raft.clone(), config.coordinator.clone());
             (Some(raft.clone()), raft.state(), Some(member.service()))
         } else {
             let (sender, state) = watch::channel(Arc::default());
@@ -154,33 +154,33 @@ impl Meta {
             (None, state, None)
         };
         spawn::task("leader-known", follow_state(state.clone(), leader.clone()));
-        let inner = Inner {
+        let inner = MetaInner {
             node: membership.node,
             catalog: watch_catalog(state.clone()),
             state,
             raft,
             config,
-            way: Way::Leader(leader),
+            transport: MetaTransport::Leader(leader),
             unstarted: Mutex::new(None),
             frontiers: watch::channel(Arc::default()).0,
             ready: watch::channel(false).0,
             halted: watch::channel(None).0,
-            shown: watch::channel(0).0,
+            applied: watch::channel(0).0,
             _lock: lock,
         };
-        Ok((Meta { inner: Arc::new(inner) }, service))
+        Ok((MetaHandle { inner: Arc::new(inner) }, service))
     }
 
     /// Installs each committed version in the store and publishes its frontiers. For cluster nodes; runs until the process exits.
-    pub async fn show(&self, store: impl VersionSink) {
+    pub async fn apply_versions(&self, store: impl VersionSink) {
         let mut state = self.inner.state.clone();
-        let mut shown: Option<Arc<MetaState>> = None;
+        let mut applied: Option<Arc<MetaState>> = None;
         loop {
             let now = state.borrow_and_update().clone();
-            if shown.as_ref().is_none_or(|s| s.catalog.version != now.catalog.version) {
+            if applied.as_ref().is_none_or(|s| s.catalog.version != now.catalog.version) {
                 now.catalog.jobs.values().flat_map(|j| &j.graph.tables).for_each(|table| store.register(table));
             }
-            if shown.as_ref().is_none_or(|s| s.version.id != now.version.id) {
+            if applied.as_ref().is_none_or(|s| s.version.id != now.version.id) {
                 store.install(now.version.clone());
             }
             // Publish frontiers only after installing the files that they need.
@@ -193,16 +193,16 @@ impl Meta {
                 is_new
             });
             self.inner.ready.send_if_modified(|ready| !std::mem::replace(ready, true));
-            self.inner.shown.send_replace(now.commands);
-            shown = Some(now);
+            self.inner.applied.send_replace(now.commands);
+            applied = Some(now);
             if state.changed().await.is_err() {
                 return;
             }
         }
     }
 
-    pub fn is_alone(&self) -> bool {
-        matches!(self.inner.way, Way::Here(_))
+    pub fn is_standalone(&self) -> bool {
+        matches!(self.inner.transport, MetaTransport::Local(_))
     }
 
     /// The identity of the cluster; 0: it has none yet.
@@ -221,18 +221,18 @@ impl Meta {
     }
 
     /// The node that holds a running table's DML queue.
-    pub async fn queue_of(&self, job: JobId) -> Result<Option<NodeId>> {
-        match self.question(Ask::QueueOf { job }, Some(SHORT)).await? {
-            Answer::Queue(node) => Ok(node),
-            _ => Err(wrong_answer()),
+    pub async fn dml_node_of(&self, job: JobId) -> Result<Option<NodeId>> {
+        match self.send_request(MetaRequest::DmlNodeOf { job }, Some(REQUEST_TIMEOUT)).await? {
+            MetaResponse::Queue(node) => Ok(node),
+            _ => Err(unexpected_response()),
         }
     }
 
-    /// Starts the coordinator, which builds the existing jobs. `store` must have been opened with [`Meta::version`].
+    /// Starts the coordinator, which builds the existing jobs. `store` must have been opened with [`MetaHandle::version`].
     /// The events need no bound: they are few for each barrier in flight. To be called once.
     pub async fn start(
         &self,
-        executor: Arc<dyn Executor>,
+        executor: Arc<dyn ShardExecutor>,
         events: mpsc::UnboundedReceiver<ExecutorEvent>,
         store: impl VersionSink,
     ) -> Result<()> {
@@ -240,7 +240,7 @@ impl Meta {
         let raft = self.inner.raft.clone().ok_or_else(|| Error::internal("only a Raft member can run the coordinator"))?;
         let term = raft.await_leadership().await?;
         if self.state().codec < codec::VERSION {
-            self.write_at_start(Change::EnableCodec(codec::VERSION)).await?;
+            self.write_at_start(MetaChange::EnableCodec(codec::VERSION)).await?;
         }
         let state = self.state();
         // Readers may scan the tables of jobs that do not run.
@@ -248,8 +248,8 @@ impl Meta {
             store.register(table);
         }
         let now = now();
-        let driver = Driver {
-            coordinator: Coordinator::new(self.inner.config.coordinator.clone(), term, &state, now),
+        let driver = CoordinatorDriver {
+            coordinator: BarrierCoordinator::new(self.inner.config.coordinator.clone(), term, &state, now),
             term,
             raft,
             executors: BTreeMap::from([(OWN_NODE, executor)]),
@@ -278,7 +278,7 @@ impl Meta {
     }
 
     /// The newest committed version.
-    pub fn version(&self) -> Arc<Version> {
+    pub fn version(&self) -> Arc<StoreVersion> {
         self.state().version.clone()
     }
 
@@ -287,10 +287,10 @@ impl Meta {
         self.state().catalog.clone()
     }
 
-    /// [`Meta::catalog`] for the store, which meta holds in turn: the function does not keep meta alive.
+    /// [`MetaHandle::catalog`] for the store, which meta holds in turn: the function does not keep meta alive.
     pub fn weak_catalog(&self) -> impl Fn() -> Option<Arc<Catalog>> + Send + Sync + use<> {
         let inner = Arc::downgrade(&self.inner);
-        move || Some(Meta { inner: inner.upgrade()? }.catalog())
+        move || Some(MetaHandle { inner: inner.upgrade()? }.catalog())
     }
 
     pub fn watch_catalog(&self) -> watch::Receiver<Arc<Catalog>> {
@@ -309,7 +309,7 @@ impl Meta {
     /// Creates a relation and, with a graph, its job; returns when it is durable and readable. Dropping the future does not cancel the
     /// backfill. The relation's id is ignored; its `table` and all ids in the graph are local, and relation 0 is the new one.
     /// Errors: 42P07 for a taken name, 42P01 if something it reads is gone, or what made the job fail.
-    /// `token`: any number that no other CREATE has at the moment, for [`Meta::cancel_create`].
+    /// `token`: any number that no other CREATE has at the moment, for [`MetaHandle::cancel_create`].
     /// A parallelism of 0 is the default one.
     pub async fn create(&self, token: u64, mut new: NewRelation) -> Result<ObjectId> {
         if new.parallelism == 0 {
@@ -317,16 +317,16 @@ impl Meta {
         }
         self.check_codec(&new)?;
         let new = Box::new(new);
-        match self.ask(Ask::Create { token, new }, None).await? {
-            Reply::Created(id) => Ok(id),
-            _ => Err(wrong_answer()),
+        match self.ask(MetaRequest::Create { token, new }, None).await? {
+            MetaReply::Created(id) => Ok(id),
+            _ => Err(unexpected_response()),
         }
     }
 
     /// Refuses a definition that a node of an earlier release could not read.
     fn check_codec(&self, definition: &impl serde::Serialize) -> Result<()> {
         let enabled = self.state().codec.max(codec::BASELINE);
-        if !self.is_alone() && enabled < codec::VERSION && codec::encode(definition)?[0] > enabled {
+        if !self.is_standalone() && enabled < codec::VERSION && codec::encode(definition)?[0] > enabled {
             return Err(Error::unavailable("this statement needs every node in eddy_catalog.nodes upgraded or removed"));
         }
         Ok(())
@@ -334,7 +334,7 @@ impl Meta {
 
     /// Whether every node knows locks on names, which came with codec version 15.
     pub fn has_name_locks(&self) -> bool {
-        self.is_alone() || self.state().codec >= 15
+        self.is_standalone() || self.state().codec >= 15
     }
 
     /// The default parallelism of new jobs.
@@ -342,72 +342,72 @@ impl Meta {
         self.inner.config.parallelism
     }
 
-    /// Holds back the checkpoints of the jobs' domain for [`Meta::close_gate`]. Returns the generations for which rows are to be written.
+    /// Holds back the checkpoints of the jobs' domain for [`MetaHandle::close_gate`]. Returns the generations for which rows are to be written.
     pub async fn open_gate(&self, token: u64, jobs: BTreeSet<JobId>, restarts: bool) -> Result<Vec<(JobId, u64)>> {
         self.check_codec(&CatalogChange::Batch(Vec::new()))?;
-        match self.ask(Ask::OpenGate { token, jobs, restarts }, None).await? {
-            Reply::Generations(generations) => Ok(generations),
-            _ => Err(wrong_answer()),
+        match self.ask(MetaRequest::OpenGate { token, jobs, restarts }, None).await? {
+            MetaReply::Generations(generations) => Ok(generations),
+            _ => Err(unexpected_response()),
         }
     }
 
     /// Commits what was written since the gate opened together with catalog changes; without any, rolls it back.
     pub async fn close_gate(&self, token: u64, changes: Option<Vec<CatalogChange>>) -> Result<()> {
-        self.ask(Ask::CloseGate { token, changes }, None).await.map(drop)
+        self.ask(MetaRequest::CloseGate { token, changes }, None).await.map(drop)
     }
 
     /// Cancels and cleans up a CREATE, unless it is about to complete.
     pub async fn cancel_create(&self, token: u64) -> Result<()> {
-        self.ask(Ask::CancelCreate { token }, Some(SHORT)).await.map(drop)
+        self.ask(MetaRequest::CancelCreate { token }, Some(REQUEST_TIMEOUT)).await.map(drop)
     }
 
     /// Drops relations, all or none; returns when they are gone from the catalog and their shards have ended. Relations that depend on them
     /// and are not listed: 2BP01.
     pub async fn drop_relations(&self, ids: Vec<ObjectId>) -> Result<()> {
-        self.ask(Ask::Drop { ids }, Some(Duration::from_secs(60))).await.map(drop)
+        self.ask(MetaRequest::Drop { ids }, Some(Duration::from_secs(60))).await.map(drop)
     }
 
     /// Changes the catalog where no shard has to take part.
     pub async fn change_catalog(&self, change: CatalogChange) -> Result<()> {
         self.check_codec(&change)?;
-        self.ask(Ask::Catalog { change: Box::new(change) }, Some(Duration::from_secs(60))).await.map(drop)
+        self.ask(MetaRequest::Catalog { change: Box::new(change) }, Some(Duration::from_secs(60))).await.map(drop)
     }
 
     /// Colocates jobs in one domain for a while, so that writes to their tables in one epoch commit and become visible atomically.
     pub async fn join(&self, jobs: BTreeSet<JobId>) -> Result<()> {
-        self.ask(Ask::Join { jobs }, Some(Duration::from_secs(60))).await.map(drop)
+        self.ask(MetaRequest::Colocate { jobs }, Some(Duration::from_secs(60))).await.map(drop)
     }
 
     /// Starts a checkpoint of the job's domain as soon as possible: at once, or when the one on its way is committed.
     pub async fn request_checkpoint(&self, job: JobId) -> Result<()> {
-        self.ask(Ask::RequestCheckpoint { job }, Some(SHORT)).await.map(drop)
+        self.ask(MetaRequest::RequestCheckpoint { job }, Some(REQUEST_TIMEOUT)).await.map(drop)
     }
 
     /// Requests a barrier that makes the job's rows visible, though not necessarily durable.
-    pub async fn hasten(&self, job: JobId) -> Result<()> {
-        self.ask(Ask::Hasten { job }, Some(SHORT)).await.map(drop)
+    pub async fn request_barrier(&self, job: JobId) -> Result<()> {
+        self.ask(MetaRequest::RequestBarrier { job }, Some(REQUEST_TIMEOUT)).await.map(drop)
     }
 
     /// Waits until an epoch that DML of the job was given in this generation is durable. 40001: a failure rolled it back.
     pub async fn wait_committed(&self, job: JobId, generation: u64, epoch: Epoch, wait: Duration) -> Result<()> {
-        self.ask(Ask::WaitCommitted { job, generation, epoch }, Some(wait)).await.map(drop)
+        self.ask(MetaRequest::WaitCommitted { job, generation, epoch }, Some(wait)).await.map(drop)
     }
 
     /// A checkpoint of every running domain; returns when all are durable.
     pub async fn flush(&self, wait: Duration) -> Result<()> {
-        self.ask(Ask::Flush, Some(wait)).await.map(drop)
+        self.ask(MetaRequest::Flush, Some(wait)).await.map(drop)
     }
 
     /// Resumes quarantined jobs that have missed no input; returns when that is committed.
     pub async fn recover(&self) -> Result<()> {
-        self.ask(Ask::Recover, Some(SHORT)).await.map(drop)
+        self.ask(MetaRequest::Recover, Some(REQUEST_TIMEOUT)).await.map(drop)
     }
 
     /// Commits a compaction made under a lease (0: nobody else compacts); false: it was rejected. After an error it may still be committed.
     pub async fn commit_compaction(&self, lease: u64, delta: VersionDelta) -> Result<bool> {
-        match self.ask(Ask::Compact { lease, delta }, Some(SHORT)).await? {
-            Reply::Compacted(won) => Ok(won),
-            _ => Err(wrong_answer()),
+        match self.ask(MetaRequest::Compact { lease, delta }, Some(REQUEST_TIMEOUT)).await? {
+            MetaReply::Compacted(won) => Ok(won),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -416,44 +416,44 @@ impl Meta {
         if self.state().codec < 11 {
             return Err(Error::unavailable("files are kept until every node in eddy_catalog.nodes is upgraded or removed"));
         }
-        self.ask(Ask::AdvanceFence { compactions_below }, None).await.map(drop)
+        self.ask(MetaRequest::AdvanceFence { compactions_below }, None).await.map(drop)
     }
 
-    /// As [`Meta::confirm`], without a timeout.
+    /// As [`MetaHandle::confirm`], without a timeout.
     pub async fn settle(&self) -> Result<()> {
-        self.ask(Ask::Confirm, None).await.map(drop)
+        self.ask(MetaRequest::Confirm, None).await.map(drop)
     }
 
     /// Acquires or renews the compactor lease; returns 0 if another node holds it.
     pub async fn lease_compactor(&self, node: NodeId, lease: u64) -> Result<u64> {
-        match self.ask(Ask::LeaseCompactor { node, lease }, Some(SHORT)).await? {
-            Reply::Lease(lease) => Ok(lease),
-            _ => Err(wrong_answer()),
+        match self.ask(MetaRequest::LeaseCompactor { node, lease }, Some(REQUEST_TIMEOUT)).await? {
+            MetaReply::Lease(lease) => Ok(lease),
+            _ => Err(unexpected_response()),
         }
     }
 
     /// Waits until all earlier changes are visible on this node.
     pub async fn confirm(&self) -> Result<()> {
-        self.ask(Ask::Confirm, Some(SHORT)).await.map(drop)
+        self.ask(MetaRequest::Confirm, Some(REQUEST_TIMEOUT)).await.map(drop)
     }
 
     /// Pauses or resumes all sources, with their next barrier.
     pub async fn pause(&self, paused: bool) -> Result<()> {
-        self.ask(Ask::Pause { paused }, Some(SHORT)).await.map(drop)
+        self.ask(MetaRequest::Pause { paused }, Some(REQUEST_TIMEOUT)).await.map(drop)
     }
 
     pub async fn status(&self) -> Result<MetaStatus> {
-        match self.question(Ask::Status { node: self.inner.node }, Some(SHORT)).await? {
-            Answer::Status(status) => Ok(*status),
-            _ => Err(wrong_answer()),
+        match self.send_request(MetaRequest::Status { node: self.inner.node }, Some(REQUEST_TIMEOUT)).await? {
+            MetaResponse::Status(status) => Ok(*status),
+            _ => Err(unexpected_response()),
         }
     }
 
     /// The newest barriers, oldest first.
     pub async fn barriers(&self) -> Result<Vec<BarrierRecord>> {
-        match self.question(Ask::Barriers, Some(SHORT)).await? {
-            Answer::Barriers(barriers) => Ok(barriers),
-            _ => Err(wrong_answer()),
+        match self.send_request(MetaRequest::Barriers, Some(REQUEST_TIMEOUT)).await? {
+            MetaResponse::Barriers(barriers) => Ok(barriers),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -490,40 +490,40 @@ impl Meta {
     /// Takes a final checkpoint, then stops all shards and Raft. An error means that the checkpoint timed out; no acknowledged write is
     /// lost. In a cluster, only this node stops.
     pub async fn shutdown(&self, wait: Duration) -> Result<()> {
-        let decides = matches!(self.inner.way, Way::Here(_)) && self.inner.unstarted.lock().is_none();
-        let result = if decides { self.ask(Ask::Shutdown, Some(wait)).await.map(drop) } else { Ok(()) };
+        let decides = matches!(self.inner.transport, MetaTransport::Local(_)) && self.inner.unstarted.lock().is_none();
+        let result = if decides { self.ask(MetaRequest::Shutdown, Some(wait)).await.map(drop) } else { Ok(()) };
         if let Some(raft) = &self.inner.raft {
             raft.shutdown().await;
         }
         result
     }
 
-    async fn ask(&self, ask: Ask, wait: Option<Duration>) -> Result<Reply> {
-        match self.question(ask, wait).await? {
-            Answer::Plain(reply) => Ok(reply),
-            _ => Err(wrong_answer()),
+    async fn ask(&self, ask: MetaRequest, wait: Option<Duration>) -> Result<MetaReply> {
+        match self.send_request(ask, wait).await? {
+            MetaResponse::Plain(reply) => Ok(reply),
+            _ => Err(unexpected_response()),
         }
     }
 
-    async fn question(&self, ask: Ask, wait: Option<Duration>) -> Result<Answer> {
+    async fn send_request(&self, ask: MetaRequest, wait: Option<Duration>) -> Result<MetaResponse> {
         let work = async {
-            match &self.inner.way {
-                Way::Here(requests) => {
+            match &self.inner.transport {
+                MetaTransport::Local(requests) => {
                     let (answer, receiver) = oneshot::channel();
-                    requests.send(Request { ask, answer }).await.map_err(|_| stopped())?;
+                    requests.send(QueuedMetaRequest { ask, answer }).await.map_err(|_| stopped())?;
                     receiver.await.map_err(|_| stopped())?
                 }
-                Way::Leader(leader) => {
+                MetaTransport::Leader(leader) => {
                     let (answer, commands) = leader.ask(ask, wait).await?;
                     // Read your writes: wait until the local state includes the request's effects.
-                    let mut shown = self.inner.shown.subscribe();
-                    shown.wait_for(|shown| *shown >= commands).await.map_err(|_| stopped())?;
+                    let mut applied = self.inner.applied.subscribe();
+                    applied.wait_for(|applied| *applied >= commands).await.map_err(|_| stopped())?;
                     Ok(answer)
                 }
             }
         };
         let result = match wait {
-            Some(wait) => clock::timeout(wait, work).await.unwrap_or_else(|| Err(late(wait))),
+            Some(wait) => clock::timeout(wait, work).await.unwrap_or_else(|| Err(timed_out(wait))),
             // A backfill takes as long as the data need, and background work waits for a slow log.
             None => work.await,
         };
@@ -532,7 +532,7 @@ impl Meta {
     }
 }
 
-fn wrong_answer() -> Error {
+fn unexpected_response() -> Error {
     Error::internal("unexpected response type from meta")
 }
 
@@ -555,6 +555,6 @@ fn stopped() -> Error {
     Error::new(ErrorKind::Unavailable, SqlState::ADMIN_SHUTDOWN, "the server is shutting down")
 }
 
-fn late(wait: Duration) -> Error {
+fn timed_out(wait: Duration) -> Error {
     Error::cancelled(format!("no answer within {} ms", wait.as_millis())).with_hint("The request may still take effect.")
 }

@@ -30,38 +30,38 @@ const FORMAT_VERSION: &[u8] = b"eddyline-meta-1";
 /// redb's page cache; the log is read from memory.
 const CACHE_BYTES: usize = 4 << 20;
 /// Writes that may wait for the disk.
-const QUEUE: usize = 64;
+const WRITE_QUEUE_CAPACITY: usize = 64;
 
 type LogEntry = Entry<TypeConfig>;
-type Storage<T> = std::result::Result<T, StorageError<u64>>;
+type StorageResult<T> = std::result::Result<T, StorageError<u64>>;
 
 #[derive(Default)]
-struct Cached {
+struct RaftLogCache {
     entries: BTreeMap<u64, LogEntry>,
     vote: Option<Vote<u64>>,
     purged: Option<LogId<u64>>,
 }
 
-enum Write {
+enum RaftLogWrite {
     Append { entries: Vec<(u64, Vec<u8>)>, done: LogFlushed<TypeConfig> },
-    Truncate { from: u64, done: Done },
-    Purge { upto: u64, id: Vec<u8>, done: Done },
-    Put { key: &'static str, value: Vec<u8>, done: Done },
-    Close { done: Done },
+    Truncate { from: u64, done: WriteAckSender },
+    Purge { upto: u64, id: Vec<u8>, done: WriteAckSender },
+    Put { key: &'static str, value: Vec<u8>, done: WriteAckSender },
+    Close { done: WriteAckSender },
 }
 
-type Done = oneshot::Sender<std::io::Result<()>>;
+type WriteAckSender = oneshot::Sender<std::io::Result<()>>;
 
 /// The durable log. Clones share it.
 #[derive(Clone)]
 pub(super) struct LogStore {
-    cached: Arc<Mutex<Cached>>,
-    writer: Writer,
+    cached: Arc<Mutex<RaftLogCache>>,
+    writer: RaftLogWriter,
 }
 
 /// Handle of the writer thread.
 #[derive(Clone)]
-pub(super) struct Writer(mpsc::Sender<Write>);
+pub(super) struct RaftLogWriter(mpsc::Sender<RaftLogWrite>);
 
 impl LogStore {
     /// Opens or creates the file; returns the log and the bytes of the current snapshot. Blocks.
@@ -75,14 +75,14 @@ impl LogStore {
             .unwrap_or_else(|_| Err("it cannot be read".to_owned()))
             .map_err(damaged)?;
         let (cached, snapshot) = read;
-        let (sender, receiver) = mpsc::channel(QUEUE);
+        let (sender, receiver) = mpsc::channel(WRITE_QUEUE_CAPACITY);
         eddyline_env::spawn::dedicated("meta-log", write_loop(db, receiver))
             .map_err(|e| Error::internal(format!("cannot start the meta log's thread: {e}")))?;
-        Ok((LogStore { cached: Arc::new(Mutex::new(cached)), writer: Writer(sender) }, snapshot))
+        Ok((LogStore { cached: Arc::new(Mutex::new(cached)), writer: RaftLogWriter(sender) }, snapshot))
     }
 
     /// For the state machine's snapshots.
-    pub fn writer(&self) -> Writer {
+    pub fn writer(&self) -> RaftLogWriter {
         self.writer.clone()
     }
 
@@ -112,7 +112,7 @@ fn open_database(path: &Path) -> Result<Database> {
 }
 
 /// Loads the whole file; errors are user-facing messages.
-fn load(db: &Database) -> std::result::Result<(Cached, Option<Vec<u8>>), String> {
+fn load(db: &Database) -> std::result::Result<(RaftLogCache, Option<Vec<u8>>), String> {
     let text = |e: redb::Error| e.to_string();
     let txn = db.begin_write().map_err(|e| e.to_string())?;
     {
@@ -134,10 +134,10 @@ fn load(db: &Database) -> std::result::Result<(Cached, Option<Vec<u8>>), String>
     let get = |key: &str| -> std::result::Result<Option<Vec<u8>>, String> {
         match meta.get(key).map_err(|e| text(e.into()))? {
             None => Ok(None),
-            Some(v) => unseal(v.value()).map(|b| Some(b.to_vec())).ok_or_else(|| format!("{key} has a wrong checksum")),
+            Some(v) => verify_checksum(v.value()).map(|b| Some(b.to_vec())).ok_or_else(|| format!("{key} has a wrong checksum")),
         }
     };
-    let mut cached = Cached::default();
+    let mut cached = RaftLogCache::default();
     if let Some(bytes) = get(VOTE)? {
         cached.vote = Some(codec::decode(&bytes).map_err(|e| format!("vote: {e}"))?);
     }
@@ -153,14 +153,14 @@ fn load(db: &Database) -> std::result::Result<(Cached, Option<Vec<u8>>), String>
         if expected.is_some_and(|e| e != index) {
             return Err(format!("log entry {} is missing", expected.unwrap_or_default()));
         }
-        let bytes = unseal(value.value()).ok_or_else(|| format!("log entry {index} has a wrong checksum"))?;
+        let bytes = verify_checksum(value.value()).ok_or_else(|| format!("log entry {index} has a wrong checksum"))?;
         let entry: LogEntry = codec::decode(bytes).map_err(|e| format!("log entry {index}: {e}"))?;
         if entry.log_id.index != index {
             return Err(format!("log entry {index} says that it is {}", entry.log_id.index));
         }
         // Refuse a newer release's log before anything is appended to it.
         if let openraft::EntryPayload::Normal(command) = &entry.payload
-            && let Err(error) = crate::command::Command::decode(&command.0)
+            && let Err(error) = crate::command::MetaCommand::decode(&command.0)
         {
             return Err(format!("log entry {index}: {error}"));
         }
@@ -171,48 +171,52 @@ fn load(db: &Database) -> std::result::Result<(Cached, Option<Vec<u8>>), String>
 }
 
 /// Prefixes the bytes with their checksum.
-fn seal(bytes: &[u8]) -> Vec<u8> {
+fn add_checksum(bytes: &[u8]) -> Vec<u8> {
     let mut sealed = crc32fast::hash(bytes).to_le_bytes().to_vec();
     sealed.extend_from_slice(bytes);
     sealed
 }
 
-fn unseal(sealed: &[u8]) -> Option<&[u8]> {
+fn verify_checksum(sealed: &[u8]) -> Option<&[u8]> {
     let (sum, bytes) = sealed.split_first_chunk::<4>()?;
     (crc32fast::hash(bytes).to_le_bytes() == *sum).then_some(bytes)
 }
 
 /// The writer thread: ends when it is told to or all handles are gone, and closes the file.
-async fn write_loop(db: Database, mut queue: mpsc::Receiver<Write>) {
+async fn write_loop(db: Database, mut queue: mpsc::Receiver<RaftLogWrite>) {
     let mut closing = None;
     while let Some(write) = queue.recv().await {
         let db = &db;
         match write {
-            Write::Close { done } => {
+            RaftLogWrite::Close { done } => {
                 queue.close();
                 closing = Some(done);
                 break;
             }
-            Write::Append { entries, done } => {
+            RaftLogWrite::Append { entries, done } => {
                 if eddyline_env::failpoint::hit("meta.log_append") {
                     done.log_io_completed(Err(std::io::Error::other("fail point meta.log_append")));
                     continue;
                 }
-                let result = disturbed(|| append(db, &entries)).await.map_err(std::io::Error::other);
+                let result = with_simulated_faults(|| append(db, &entries)).await.map_err(std::io::Error::other);
                 // Durable, but not yet acknowledged.
                 eddyline_env::failpoint::hit("meta.log_appended");
                 done.log_io_completed(result);
             }
-            Write::Truncate { from, done } => finish(done, transact(db, true, |log, _| log.retain_in(from.., |_, _| false))),
-            Write::Purge { upto, id, done } => finish(
+            RaftLogWrite::Truncate { from, done } => finish(done, transact(db, true, |log, _| log.retain_in(from.., |_, _| false))),
+            RaftLogWrite::Purge { upto, id, done } => finish(
                 done,
                 transact(db, false, |log, meta| {
                     log.retain_in(..=upto, |_, _| false)?;
-                    meta.insert(PURGED, seal(&id).as_slice()).map(|_| ())
+                    meta.insert(PURGED, add_checksum(&id).as_slice()).map(|_| ())
                 }),
             ),
-            Write::Put { key, value, done } => {
-                finish(done, disturbed(|| transact(db, true, |_, meta| meta.insert(key, seal(&value).as_slice()).map(|_| ()))).await);
+            RaftLogWrite::Put { key, value, done } => {
+                finish(
+                    done,
+                    with_simulated_faults(|| transact(db, true, |_, meta| meta.insert(key, add_checksum(&value).as_slice()).map(|_| ())))
+                        .await,
+                );
             }
         }
     }
@@ -223,22 +227,23 @@ async fn write_loop(db: Database, mut queue: mpsc::Receiver<Write>) {
 }
 
 /// In a simulation a write may be slow, and may fail before or after it reaches the disk.
-async fn disturbed(write: impl FnOnce() -> std::result::Result<(), redb::Error>) -> std::result::Result<(), redb::Error> {
-    simulation::disturb("log.write").await?;
+async fn with_simulated_faults(write: impl FnOnce() -> std::result::Result<(), redb::Error>) -> std::result::Result<(), redb::Error> {
+    simulation::fault_point("log.write").await?;
     write()?;
-    Ok(simulation::disturb("log.fsync").await?)
+    Ok(simulation::fault_point("log.fsync").await?)
 }
 
 fn append(db: &Database, entries: &[(u64, Vec<u8>)]) -> std::result::Result<(), redb::Error> {
     let started = eddyline_env::clock::monotonic_nanos();
-    let result =
-        transact(db, true, |log, _| entries.iter().try_for_each(|(index, bytes)| log.insert(index, seal(bytes).as_slice()).map(|_| ())));
+    let result = transact(db, true, |log, _| {
+        entries.iter().try_for_each(|(index, bytes)| log.insert(index, add_checksum(bytes).as_slice()).map(|_| ()))
+    });
     let seconds = (eddyline_env::clock::monotonic_nanos() - started) as f64 / 1e9;
     metrics::histogram!("eddyline_raft_log_append_seconds").record(seconds);
     result
 }
 
-fn finish(done: Done, result: std::result::Result<(), redb::Error>) {
+fn finish(done: WriteAckSender, result: std::result::Result<(), redb::Error>) {
     // The receiver may have given up; the write stands.
     let _ = done.send(result.map_err(std::io::Error::other));
 }
@@ -264,8 +269,8 @@ fn transact(
     Ok(())
 }
 
-impl Writer {
-    async fn run(&self, write: impl FnOnce(Done) -> Write) -> std::io::Result<()> {
+impl RaftLogWriter {
+    async fn run(&self, write: impl FnOnce(WriteAckSender) -> RaftLogWrite) -> std::io::Result<()> {
         let (done, wait) = oneshot::channel();
         let gone = || std::io::Error::other("the meta log's thread has ended");
         self.0.send(write(done)).await.map_err(|_| gone())?;
@@ -275,7 +280,7 @@ impl Writer {
 
     /// Closes the file; later writes fail.
     pub async fn close(&self) {
-        if let Err(error) = self.run(|done| Write::Close { done }).await {
+        if let Err(error) = self.run(|done| RaftLogWrite::Close { done }).await {
             tracing::debug!(%error, "the meta log was closed already");
         }
     }
@@ -285,12 +290,12 @@ impl Writer {
         if eddyline_env::failpoint::hit("meta.snapshot") {
             return Err(std::io::Error::other("fail point meta.snapshot"));
         }
-        self.run(|done| Write::Put { key: SNAPSHOT, value: bytes, done }).await
+        self.run(|done| RaftLogWrite::Put { key: SNAPSHOT, value: bytes, done }).await
     }
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
-    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + Send>(&mut self, range: RB) -> Storage<Vec<LogEntry>> {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + Send>(&mut self, range: RB) -> StorageResult<Vec<LogEntry>> {
         Ok(self.cached.lock().entries.range(range).map(|(_, e)| e.clone()).collect())
     }
 }
@@ -298,7 +303,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Storage<LogState<TypeConfig>> {
+    async fn get_log_state(&mut self) -> StorageResult<LogState<TypeConfig>> {
         let cached = self.cached.lock();
         let last = cached.entries.last_key_value().map(|(_, e)| e.log_id).or(cached.purged);
         Ok(LogState { last_purged_log_id: cached.purged, last_log_id: last })
@@ -308,18 +313,21 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> Storage<()> {
+    async fn save_vote(&mut self, vote: &Vote<u64>) -> StorageResult<()> {
         let value = codec::encode(vote).map_err(|e| StorageIOError::write_vote(AnyError::new(&e)))?;
-        self.writer.run(|done| Write::Put { key: VOTE, value, done }).await.map_err(|e| StorageIOError::write_vote(AnyError::new(&e)))?;
+        self.writer
+            .run(|done| RaftLogWrite::Put { key: VOTE, value, done })
+            .await
+            .map_err(|e| StorageIOError::write_vote(AnyError::new(&e)))?;
         self.cached.lock().vote = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Storage<Option<Vote<u64>>> {
+    async fn read_vote(&mut self) -> StorageResult<Option<Vote<u64>>> {
         Ok(self.cached.lock().vote)
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Storage<()>
+    async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> StorageResult<()>
     where
         I: IntoIterator<Item = LogEntry> + Send,
         I::IntoIter: Send,
@@ -333,19 +341,19 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 cached.entries.insert(entry.log_id.index, entry);
             }
         }
-        let sent = self.writer.0.send(Write::Append { entries: encoded, done: callback }).await;
+        let sent = self.writer.0.send(RaftLogWrite::Append { entries: encoded, done: callback }).await;
         sent.map_err(|_| StorageIOError::write_logs(AnyError::error("the meta log's thread has ended")).into())
     }
 
-    async fn truncate(&mut self, log_id: LogId<u64>) -> Storage<()> {
+    async fn truncate(&mut self, log_id: LogId<u64>) -> StorageResult<()> {
         self.cached.lock().entries.split_off(&log_id.index);
         self.writer
-            .run(|done| Write::Truncate { from: log_id.index, done })
+            .run(|done| RaftLogWrite::Truncate { from: log_id.index, done })
             .await
             .map_err(|e| StorageIOError::write_logs(AnyError::new(&e)).into())
     }
 
-    async fn purge(&mut self, log_id: LogId<u64>) -> Storage<()> {
+    async fn purge(&mut self, log_id: LogId<u64>) -> StorageResult<()> {
         {
             let mut cached = self.cached.lock();
             cached.entries = cached.entries.split_off(&(log_id.index + 1));
@@ -353,7 +361,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         let id = codec::encode(&log_id).map_err(|e| StorageIOError::write_logs(AnyError::new(&e)))?;
         self.writer
-            .run(|done| Write::Purge { upto: log_id.index, id, done })
+            .run(|done| RaftLogWrite::Purge { upto: log_id.index, id, done })
             .await
             .map_err(|e| StorageIOError::write_logs(AnyError::new(&e)).into())
     }

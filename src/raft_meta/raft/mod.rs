@@ -1,22 +1,22 @@
 //! The openraft glue: everything generic of the Raft library stays in this module, behind [`RaftNode`].
 //!
 //! The log is durable before it is acknowledged; the state machine lives in memory and is rebuilt on start from the last
-//! snapshot and the log after it. Reading order: this file, `log_store` (redb), `machine` (apply, snapshots), `network` (RPC).
+//! snapshot and the log after it. Reading order: this file, `log_store` (redb), `state_machine` (apply, snapshots), `network` (RPC).
 
-mod handover;
+mod leader_transfer;
 mod log_store;
-mod machine;
 mod network;
 mod runtime;
+mod state_machine;
 #[cfg(test)]
 mod tests;
 
-use crate::ask::interrupted;
-use crate::cluster::feed::{Applied, BEHIND};
-use crate::command::{Change, Command, Outcome};
+use crate::cluster::feed::{AppliedCommand, MAX_LAG_COMMANDS};
+use crate::command::{ChangeOutcome, MetaChange, MetaCommand};
+use crate::request::interrupted;
 use crate::state::MetaState;
 use eddyline_env::clock;
-use eddyline_rpc::{Hello, Local, Transport};
+use eddyline_rpc::{Hello, LocalEndpoint, RpcTransport};
 use eddyline_types::{Error, NodeId, Result};
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers, Config, Raft, SnapshotPolicy};
@@ -29,22 +29,22 @@ use tokio::sync::{RwLock, broadcast, watch};
 
 pub use network::RaftService;
 
-/// Bytes of a [`Command`] in the log.
+/// Bytes of a [`MetaCommand`] in the log.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct CommandBytes(pub Vec<u8>);
 
 /// The outcomes of an entry's changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Outcomes(pub Vec<Outcome>);
+pub struct CommandOutcomes(pub Vec<ChangeOutcome>);
 
 openraft::declare_raft_types!(
     /// The types that openraft is instantiated with.
     pub TypeConfig:
         D = CommandBytes,
-        R = Outcomes,
+        R = CommandOutcomes,
         NodeId = u64,
         Node = BasicNode,
-        AsyncRuntime = runtime::Runtime,
+        AsyncRuntime = runtime::RaftRuntime,
 );
 
 #[derive(Clone, Debug)]
@@ -54,7 +54,7 @@ pub struct RaftSettings {
     /// Name of the cluster, for handshakes.
     pub cluster: String,
     /// How members reach each other.
-    pub transport: Transport,
+    pub transport: RpcTransport,
     /// Addresses of all voters, including this node, if it is to bootstrap the group. An empty disk alone never triggers a bootstrap.
     pub founds: Option<BTreeMap<u64, String>>,
     /// There may be other members. A group of one sends no heartbeats, so that an idle server sleeps.
@@ -70,7 +70,7 @@ impl Default for RaftSettings {
         RaftSettings {
             node: 1,
             cluster: "eddyline".into(),
-            transport: Transport::tcp(None),
+            transport: RpcTransport::tcp(None),
             founds: Some(BTreeMap::from([(1, "127.0.0.1:4568".to_owned())])),
             has_others: false,
             snapshot_after: 2000,
@@ -81,7 +81,7 @@ impl Default for RaftSettings {
 
 /// Raft state for the status and the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RaftFigures {
+pub struct RaftStats {
     pub term: u64,
     /// Leader, if known.
     pub leader: Option<u64>,
@@ -94,13 +94,13 @@ pub struct RaftFigures {
 }
 
 /// A learner becomes a voter once it lags by at most this many entries.
-const CAUGHT_UP: u64 = 100;
+const MAX_LEARNER_LAG: u64 = 100;
 /// The leader lease: voters reject candidates for this long after a heartbeat, and start an election at least half as long after that.
 const ELECTION_MAX_MS: u64 = 600;
 /// Delay between attempts to confirm leadership without a quorum.
 const LEAD_PAUSE: Duration = Duration::from_millis(100);
 /// A leader that has not reached a quorum for this long stops its coordinator.
-const ALONE_MS: u64 = 2_000;
+const QUORUM_TIMEOUT_MS: u64 = 2_000;
 
 /// A write that takes longer is logged.
 const SLOW_WRITE: Duration = Duration::from_secs(10);
@@ -110,8 +110,8 @@ pub struct RaftNode {
     raft: Raft<TypeConfig>,
     state: watch::Receiver<Arc<MetaState>>,
     settings: RaftSettings,
-    writer: log_store::Writer,
-    feed: broadcast::Sender<Applied>,
+    writer: log_store::RaftLogWriter,
+    feed: broadcast::Sender<AppliedCommand>,
     /// Held shared by writers, and exclusively during a leadership transfer.
     writes: RwLock<()>,
 }
@@ -122,8 +122,8 @@ impl RaftNode {
         let path = dir.join("raft.redb");
         let opened = eddyline_env::spawn::blocking(move || log_store::LogStore::open(&path)).await;
         let (log, snapshot) = opened.map_err(|e| Error::internal(format!("opening the meta log failed: {e}")))??;
-        let feed = broadcast::channel(BEHIND).0;
-        let (machine, state) = machine::Machine::new(log.writer(), snapshot, feed.clone())?;
+        let feed = broadcast::channel(MAX_LAG_COMMANDS).0;
+        let (machine, state) = state_machine::MetaStateMachine::new(log.writer(), snapshot, feed.clone())?;
         let writer = log.writer();
         let fresh = log.is_empty() && state.borrow().catalog.version == 0;
         let config = Config {
@@ -139,7 +139,8 @@ impl RaftNode {
             ..Config::default()
         };
         let config = Arc::new(config.validate().map_err(|e| Error::internal(format!("raft settings: {e}")))?);
-        let network = network::Network::new(Local::new(Hello::new(&settings.cluster, settings.node), settings.transport.clone()));
+        let network =
+            network::RaftPeerFactory::new(LocalEndpoint::new(Hello::new(&settings.cluster, settings.node), settings.transport.clone()));
         let raft = Raft::new(settings.node, config, network, log, machine).await.map_err(|e| fatal(&e))?;
         if let Some(voters) = settings.founds.as_ref().filter(|_| fresh) {
             let voters: BTreeMap<u64, BasicNode> = voters.iter().map(|(id, a)| (*id, BasicNode::new(a))).collect();
@@ -177,9 +178,9 @@ impl RaftNode {
 
     /// Records the start of a coordinator, which gives it its own number range.
     pub async fn lead(&self, term: u64) -> Result<()> {
-        let outcomes = self.write(&Command { term, changes: vec![Change::Lead { node: NodeId(self.node() as u32) }] }).await?;
+        let outcomes = self.write(&MetaCommand { term, changes: vec![MetaChange::Lead { node: NodeId(self.node() as u32) }] }).await?;
         match outcomes.as_slice() {
-            [Outcome::Done] => Ok(()),
+            [ChangeOutcome::Done] => Ok(()),
             _ => Err(Error::unavailable("the meta leader has changed")),
         }
     }
@@ -190,7 +191,7 @@ impl RaftNode {
             {
                 let metrics = self.raft.metrics();
                 let m = metrics.borrow();
-                let is_alone = m.millis_since_quorum_ack.is_some_and(|ms| ms > ALONE_MS);
+                let is_alone = m.millis_since_quorum_ack.is_some_and(|ms| ms > QUORUM_TIMEOUT_MS);
                 if m.running_state.is_err() || !m.state.is_leader() || m.current_term != term || is_alone {
                     return;
                 }
@@ -201,7 +202,7 @@ impl RaftNode {
 
     /// Whether this node knows a leader, so that its state is at most a few heartbeats old.
     pub fn is_current(&self) -> bool {
-        self.figures().leader.is_some()
+        self.stats().leader.is_some()
     }
 
     /// Where the leader is, if it is known.
@@ -213,12 +214,12 @@ impl RaftNode {
     }
 
     /// Commands as they are applied.
-    pub fn applied(&self) -> broadcast::Receiver<Applied> {
+    pub fn applied(&self) -> broadcast::Receiver<AppliedCommand> {
         self.feed.subscribe()
     }
 
     /// One step towards `wanted`: adds learners, promotes those that have caught up, removes other members. Call on the leader.
-    pub async fn keep_members(&self, wanted: &BTreeMap<u64, String>) -> Result<()> {
+    pub async fn reconcile_members(&self, wanted: &BTreeMap<u64, String>) -> Result<()> {
         let failed = |e: &dyn std::fmt::Display| Error::unavailable(format!("changing the members failed: {e}"));
         let m = self.raft.metrics().borrow().clone();
         let membership = m.membership_config.membership().clone();
@@ -235,7 +236,7 @@ impl RaftNode {
         }
         let last = m.last_log_index.unwrap_or(0);
         let replicated = m.replication.unwrap_or_default();
-        let has_caught_up = |id: &u64| replicated.get(id).copied().flatten().is_some_and(|log| log.index + CAUGHT_UP >= last);
+        let has_caught_up = |id: &u64| replicated.get(id).copied().flatten().is_some_and(|log| log.index + MAX_LEARNER_LAG >= last);
         let promoted: BTreeSet<u64> = wanted.keys().filter(|id| !voters.contains(id) && has_caught_up(id)).copied().collect();
         if !promoted.is_empty() {
             tracing::info!(nodes = ?promoted, "promoted meta learners to voters");
@@ -266,7 +267,7 @@ impl RaftNode {
                 metrics.changed().await.map_err(|_| Error::unavailable("the meta service ended"))?;
             }
             self.raft.ensure_linearizable().await.map_err(|e| Error::unavailable(format!("meta cannot confirm its leadership: {e}")))?;
-            Ok(self.figures().term)
+            Ok(self.stats().term)
         };
         if !self.settings.has_others {
             // Only the disk can delay it.
@@ -279,7 +280,7 @@ impl RaftNode {
 
     /// Writes a command; returns its outcomes when it is durable and applied here. A slow disk is waited for as long as this node leads.
     /// After an error the command may still take effect.
-    pub async fn write(&self, command: &Command) -> Result<Vec<Outcome>> {
+    pub async fn write(&self, command: &MetaCommand) -> Result<Vec<ChangeOutcome>> {
         if eddyline_env::failpoint::hit("meta.before_write") {
             return Err(Error::unavailable("fail point meta.before_write"));
         }
@@ -288,7 +289,7 @@ impl RaftNode {
         let mut write = std::pin::pin!(self.raft.client_write(bytes));
         let written = loop {
             let written = clock::timeout(SLOW_WRITE, &mut write).await;
-            let now = self.figures();
+            let now = self.stats();
             if written.is_some() || (now.term, now.leader) != (command.term, Some(self.node())) {
                 break written;
             }
@@ -323,10 +324,10 @@ impl RaftNode {
         self.state.clone()
     }
 
-    pub fn figures(&self) -> RaftFigures {
+    pub fn stats(&self) -> RaftStats {
         let metrics = self.raft.metrics();
         let m = metrics.borrow();
-        RaftFigures {
+        RaftStats {
             term: m.current_term,
             leader: m.current_leader,
             last_log: m.last_log_index,
@@ -355,7 +356,7 @@ impl RaftNode {
 
     /// Makes a snapshot now and waits for it. For tests and backups.
     pub async fn snapshot(&self, wait: Duration) -> Result<()> {
-        let applied = self.figures().last_applied.unwrap_or(0);
+        let applied = self.stats().last_applied.unwrap_or(0);
         self.raft.trigger().snapshot().await.map_err(|e| fatal(&e))?;
         let mut metrics = self.raft.metrics();
         let done = async {

@@ -1,11 +1,11 @@
 //! Messages between the members of the Raft group, over the node-to-node RPC.
 
 use super::TypeConfig;
-use crate::cluster::leader::NothingServed;
+use crate::cluster::leader::ClientOnlyHandler;
 use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_protocol::codec;
-use eddyline_rpc::{Handler, Local};
+use eddyline_rpc::{LocalEndpoint, RpcHandler};
 use eddyline_types::{Error, Result};
 use openraft::error::{InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable};
 use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
@@ -34,33 +34,33 @@ pub mod method {
 
 /// Makes a peer per member.
 #[derive(Clone)]
-pub(super) struct Network {
-    own: Local,
+pub(super) struct RaftPeerFactory {
+    own: LocalEndpoint,
 }
 
-impl Network {
-    pub fn new(own: Local) -> Self {
-        Network { own }
+impl RaftPeerFactory {
+    pub fn new(own: LocalEndpoint) -> Self {
+        RaftPeerFactory { own }
     }
 }
 
 /// RPC client for one member.
-pub(super) struct Member {
+pub(super) struct RaftPeer {
     target: u64,
-    peer: eddyline_rpc::Peer,
+    peer: eddyline_rpc::RpcPeer,
 }
 
-impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Member;
+impl RaftNetworkFactory<TypeConfig> for RaftPeerFactory {
+    type Network = RaftPeer;
 
-    async fn new_client(&mut self, target: u64, node: &BasicNode) -> Member {
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> RaftPeer {
         // Pin the node id, so that another node at that address cannot vote in its place.
         let own = self.own.clone().to(target);
-        Member { target, peer: eddyline_rpc::Peer::new(&node.addr, own, Arc::new(NothingServed)) }
+        RaftPeer { target, peer: eddyline_rpc::RpcPeer::new(&node.addr, own, Arc::new(ClientOnlyHandler)) }
     }
 }
 
-impl Member {
+impl RaftPeer {
     async fn ask<Q, A, E>(&self, method: u32, request: &Q, wait: Duration) -> RpcResult<A, E>
     where
         Q: Serialize,
@@ -74,7 +74,7 @@ impl Member {
     }
 }
 
-impl RaftNetwork<TypeConfig> for Member {
+impl RaftNetwork<TypeConfig> for RaftPeer {
     async fn append_entries(&mut self, rpc: AppendEntriesRequest<TypeConfig>, option: RPCOption) -> RpcResult<AppendEntriesResponse<u64>> {
         self.ask(method::APPEND, &rpc, option.hard_ttl()).await
     }
@@ -105,7 +105,7 @@ impl RaftService {
 }
 
 #[async_trait]
-impl Handler for RaftService {
+impl RpcHandler for RaftService {
     async fn call(&self, method: u32, payload: Bytes) -> Result<Bytes> {
         let answer = match method {
             method::APPEND => codec::encode(&self.raft.append_entries(codec::decode(&payload)?).await)?,

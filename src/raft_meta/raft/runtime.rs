@@ -8,11 +8,11 @@ use std::time::Duration;
 
 /// Tokio with a seedable random number generator.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Runtime;
+pub struct RaftRuntime;
 
 type Tokio = TokioRuntime;
 
-impl AsyncRuntime for Runtime {
+impl AsyncRuntime for RaftRuntime {
     type JoinError = <Tokio as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <Tokio as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <Tokio as AsyncRuntime>::Sleep;

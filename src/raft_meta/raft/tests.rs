@@ -1,8 +1,8 @@
 //! Three members over real sockets: replication, the loss of the leader, a member that comes back and catches up by snapshot.
 
 use super::{RaftNode, RaftSettings};
-use crate::command::{Change, Command, Outcome};
-use eddyline_rpc::{Hello, Server};
+use crate::command::{ChangeOutcome, MetaChange, MetaCommand};
+use eddyline_rpc::{Hello, RpcServer};
 use eddyline_types::{Epoch, Result};
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -12,9 +12,9 @@ use std::time::Duration;
 
 const WAIT: Duration = Duration::from_secs(30);
 
-struct Member {
+struct TestRaftMember {
     node: RaftNode,
-    _server: Server,
+    _server: RpcServer,
 }
 
 fn free_addresses(count: usize) -> Vec<String> {
@@ -22,23 +22,23 @@ fn free_addresses(count: usize) -> Vec<String> {
     sockets.iter().map(|s| s.local_addr().unwrap().to_string()).collect()
 }
 
-async fn start(dir: &Path, node: u64, voters: &BTreeMap<u64, String>) -> Member {
+async fn start(dir: &Path, node: u64, voters: &BTreeMap<u64, String>) -> TestRaftMember {
     let settings = RaftSettings { node, founds: Some(voters.clone()), has_others: true, snapshot_after: 50, ..RaftSettings::default() };
     let raft = RaftNode::open(&dir.join(node.to_string()), settings).await.unwrap();
-    let server = Server::start(&voters[&node], Hello::new("eddyline", node), Arc::new(raft.service())).await.unwrap();
-    Member { node: raft, _server: server }
+    let server = RpcServer::start(&voters[&node], Hello::new("eddyline", node), Arc::new(raft.service())).await.unwrap();
+    TestRaftMember { node: raft, _server: server }
 }
 
 /// Writes through whoever leads.
-async fn write(members: &BTreeMap<u64, Member>, upto: u64) -> u64 {
+async fn write(members: &BTreeMap<u64, TestRaftMember>, upto: u64) -> u64 {
     let attempt = async {
         loop {
             for (id, member) in members {
-                let term = member.node.figures().term;
-                let command = Command { term, changes: vec![Change::ReserveEpochs { upto: Epoch(upto) }] };
-                let result: Result<Vec<Outcome>> = member.node.write(&command).await;
+                let term = member.node.stats().term;
+                let command = MetaCommand { term, changes: vec![MetaChange::ReserveEpochs { upto: Epoch(upto) }] };
+                let result: Result<Vec<ChangeOutcome>> = member.node.write(&command).await;
                 if let Ok(outcomes) = result {
-                    assert_eq!(outcomes, [Outcome::Done]);
+                    assert_eq!(outcomes, [ChangeOutcome::Done]);
                     return *id;
                 }
             }
@@ -48,7 +48,7 @@ async fn write(members: &BTreeMap<u64, Member>, upto: u64) -> u64 {
     eddyline_env::clock::timeout(WAIT, attempt).await.expect("somebody leads")
 }
 
-async fn caught_up(member: &Member, upto: u64) {
+async fn caught_up(member: &TestRaftMember, upto: u64) {
     let mut state = member.node.state();
     let done = state.wait_for(|s| s.reserved >= Epoch(upto));
     eddyline_env::clock::timeout(WAIT, done).await.expect("the member catches up").unwrap();
@@ -66,13 +66,13 @@ async fn three_members_replicate_and_survive_the_loss_of_their_leader() {
     for member in members.values() {
         caught_up(member, 1).await;
     }
-    let term = members[&leader].node.figures().term;
+    let term = members[&leader].node.stats().term;
     let lost = members.remove(&leader).unwrap();
     lost.node.shutdown().await;
     drop(lost);
     let next = write(&members, 2).await;
     assert_ne!(next, leader);
-    assert!(members[&next].node.figures().term > term, "a new leader has a new term");
+    assert!(members[&next].node.stats().term > term, "a new leader has a new term");
     // So much that the log that the lost member needs is gone from the others: it gets a snapshot.
     for n in 3..400 {
         write(&members, n).await;
@@ -104,7 +104,7 @@ async fn a_commit_costs_about_one_sync() {
         file.sync_data().unwrap();
         raw.push(eddyline_env::clock::monotonic_nanos() - started);
         let started = eddyline_env::clock::monotonic_nanos();
-        node.write(&Command { term, changes: vec![Change::ReserveEpochs { upto: Epoch(n) }] }).await.unwrap();
+        node.write(&MetaCommand { term, changes: vec![MetaChange::ReserveEpochs { upto: Epoch(n) }] }).await.unwrap();
         raft.push(eddyline_env::clock::monotonic_nanos() - started);
     }
     raw.sort_unstable();

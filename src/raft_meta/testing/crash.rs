@@ -2,7 +2,7 @@
 //! present and the state consistent.
 
 use super::{FakeExecutor, FakeStore, graph, relation};
-use crate::{Meta, MetaConfig};
+use crate::{MetaConfig, MetaHandle};
 use eddyline_protocol::JobStatus;
 use eddyline_types::{Epoch, ObjectId};
 use std::collections::BTreeSet;
@@ -21,8 +21,8 @@ fn config() -> MetaConfig {
     config
 }
 
-async fn start(dir: &Path) -> Meta {
-    let meta = Meta::open(dir, config()).await.unwrap();
+async fn start(dir: &Path) -> MetaHandle {
+    let meta = MetaHandle::open(dir, config()).await.unwrap();
     let (executor, events) = FakeExecutor::new(Duration::from_millis(1));
     meta.start(executor, events, FakeStore::default()).await.unwrap();
     assert!(meta.wait_ready(WAIT).await);
@@ -64,7 +64,7 @@ async fn child() {
 
 /// Compares the child's acknowledged changes with the recovered state.
 async fn check(dir: &Path, newest: &mut Epoch) {
-    let meta = Meta::open(dir, config()).await.unwrap();
+    let meta = MetaHandle::open(dir, config()).await.unwrap();
     let catalog = meta.catalog();
     let text = std::fs::read_to_string(dir.join("answers")).unwrap_or_default();
     let (mut created, mut dropping, mut dropped) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());

@@ -2,8 +2,8 @@
 
 use crate::driver::VersionSink;
 use async_trait::async_trait;
-use eddyline_protocol::control::{Build, Executor, ExecutorEvent};
-use eddyline_protocol::{Barrier, BarrierKind, SstInfo, TableDesc, Version, VersionDelta};
+use eddyline_protocol::control::{BuildRequest, ExecutorEvent, ShardExecutor};
+use eddyline_protocol::{Barrier, BarrierKind, SstInfo, StoreVersion, TableDesc, VersionDelta};
 use eddyline_types::{DomainId, Epoch, Error, JobId, Result};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 #[derive(Default)]
-pub(crate) struct Calls {
+pub(crate) struct ExecutorCalls {
     /// Jobs with shards, with the attempt of their build.
     pub running: BTreeMap<JobId, u64>,
     pub barriers: Vec<(Barrier, Vec<JobId>)>,
@@ -31,7 +31,7 @@ pub(crate) struct Calls {
 /// Records calls and acknowledges barriers without running shards.
 #[derive(Clone)]
 pub(crate) struct FakeExecutor {
-    pub calls: Arc<Mutex<Calls>>,
+    pub calls: Arc<Mutex<ExecutorCalls>>,
     events: mpsc::UnboundedSender<ExecutorEvent>,
     upload_delay: Duration,
 }
@@ -51,9 +51,9 @@ impl FakeExecutor {
 }
 
 #[async_trait]
-impl Executor for FakeExecutor {
-    async fn build(&self, build: Build) -> Result<()> {
-        let Build { domain, attempt, jobs, .. } = build;
+impl ShardExecutor for FakeExecutor {
+    async fn build(&self, build: BuildRequest) -> Result<()> {
+        let BuildRequest { domain, attempt, jobs, .. } = build;
         let mut calls = self.calls.lock();
         calls.builds.push((domain, attempt, jobs.iter().map(|j| (j.job.id, j.state_epoch)).collect()));
         if jobs.iter().any(|j| calls.broken.contains(&j.job.id)) {
@@ -65,7 +65,7 @@ impl Executor for FakeExecutor {
         Ok(())
     }
 
-    fn forsake(&self, _: &[JobId]) {}
+    fn cancel_jobs(&self, _: &[JobId]) {}
 
     fn inject(&self, attempt: u64, jobs: Arc<[JobId]>, barrier: Barrier) {
         let mut calls = self.calls.lock();
@@ -126,7 +126,7 @@ impl VersionSink for FakeStore {
         self.registered.lock().insert(table.id.0);
     }
 
-    fn install(&self, version: Arc<Version>) {
+    fn install(&self, version: Arc<StoreVersion>) {
         let before = self.installed.swap(version.id, Ordering::SeqCst);
         assert!(before <= version.id, "version {} after {before}", version.id);
     }

@@ -1,7 +1,9 @@
 //! Small relations and graphs.
 
 use arrow::datatypes::{DataType, Field, Schema};
-use eddyline_protocol::plan::{EdgeFrom, FragmentGraph, Head, MaterializeMode, MaterializeNode, Node, NodeKind, Parallelism};
+use eddyline_protocol::plan::{
+    EdgeFrom, FragmentGraph, FragmentHead, MaterializeMode, MaterializeNode, OperatorKind, OperatorNode, Parallelism,
+};
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{ColumnDef, Dispatch, Edge, Fragment, Relation, RelationKind, TableDesc};
 use eddyline_types::{EdgeId, FragmentId, JobId, ObjectId, OperatorId, TableId};
@@ -48,25 +50,26 @@ pub(crate) fn graph(reads: &[ObjectId]) -> FragmentGraph {
     let mut edges = Vec::new();
     let mut heads = Vec::new();
     if reads.is_empty() {
-        heads.push(Head::Dml { relation: ObjectId(0) });
+        heads.push(FragmentHead::Dml { relation: ObjectId(0) });
     }
     for (n, upstream) in reads.iter().enumerate() {
         let edge = EdgeId(n as u32 + 1);
         let to = FragmentId(n as u32 + 1);
         edges.push(Edge { id: edge, from: EdgeFrom::Relation(*upstream), to, columns: vec![0], dispatch: Dispatch::NoShuffle });
         let progress = TableId(n as u32 + 3);
-        heads.push(Head::Backfill { edge, upstream: *upstream, table: TableId(1), columns: vec![0], progress });
+        heads.push(FragmentHead::Backfill { edge, upstream: *upstream, table: TableId(1), columns: vec![0], progress });
     }
     let fragments = heads
         .into_iter()
         .enumerate()
         .map(|(n, head)| {
             let materialize = MaterializeNode { relation: ObjectId(0), table: TableId(1), mode: MaterializeMode::Keyed };
-            let node = Node { id: OperatorId(n as u32 * 2 + 2), kind: NodeKind::Materialize(materialize), schema: schema.clone() };
+            let node =
+                OperatorNode { id: OperatorId(n as u32 * 2 + 2), kind: OperatorKind::Materialize(materialize), schema: schema.clone() };
             Fragment {
                 id: FragmentId(n as u32 + 1),
                 parallelism: match &head {
-                    Head::Backfill { edge, .. } => Parallelism::SameAs(*edge),
+                    FragmentHead::Backfill { edge, .. } => Parallelism::SameAs(*edge),
                     _ => Parallelism::Default,
                 },
                 head,

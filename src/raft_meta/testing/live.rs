@@ -1,9 +1,9 @@
 //! The whole service over a real log in a temporary directory, with an executor without actors.
 
 use super::{FakeExecutor, FakeStore, graph, relation};
-use crate::{CoordinatorConfig, Meta, MetaConfig};
+use crate::{CoordinatorConfig, MetaConfig, MetaHandle};
 use eddyline_protocol::control::ExecutorEvent;
-use eddyline_protocol::{BarrierKind, JobStatus, Mutation, VersionDelta};
+use eddyline_protocol::{BarrierKind, BarrierMutation, JobStatus, VersionDelta};
 use eddyline_types::{Epoch, JobId, ObjectId, Result, SqlState};
 use std::path::Path;
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use std::time::Duration;
 
 const LONG: Duration = Duration::from_secs(20);
 
-async fn start(dir: &Path) -> (Meta, Arc<FakeExecutor>, FakeStore) {
-    let meta = Meta::open(dir, MetaConfig::default()).await.unwrap();
+async fn start(dir: &Path) -> (MetaHandle, Arc<FakeExecutor>, FakeStore) {
+    let meta = MetaHandle::open(dir, MetaConfig::default()).await.unwrap();
     let (executor, events) = FakeExecutor::new(Duration::from_millis(1));
     let store = FakeStore::default();
     meta.start(executor.clone(), events, store.clone()).await.unwrap();
@@ -20,7 +20,7 @@ async fn start(dir: &Path) -> (Meta, Arc<FakeExecutor>, FakeStore) {
     (meta, executor, store)
 }
 
-async fn create(meta: &Meta, name: &str, reads: &[ObjectId]) -> Result<ObjectId> {
+async fn create(meta: &MetaHandle, name: &str, reads: &[ObjectId]) -> Result<ObjectId> {
     meta.create(eddyline_env::random::next_u64(), crate::command::NewRelation::new(relation(name, reads), Some(graph(reads)), 0)).await
 }
 
@@ -38,12 +38,10 @@ async fn ddl_survives_restarts_and_names_are_unique() {
     assert_eq!(error.detail(), Some("materialized view v depends on table t"));
     let domains = meta.status().await.unwrap().domains;
     assert_eq!(domains.len(), 1, "the view merged the domains of its tables: {domains:?}");
-    let attach = executor
-        .calls
-        .lock()
-        .barriers
-        .iter()
-        .any(|(b, jobs)| matches!(b.mutation.as_deref(), Some(Mutation::Attach { edges }) if edges.len() == 2) && jobs.len() == 3);
+    let attach =
+        executor.calls.lock().barriers.iter().any(|(b, jobs)| {
+            matches!(b.mutation.as_deref(), Some(BarrierMutation::Attach { edges }) if edges.len() == 2) && jobs.len() == 3
+        });
     assert!(attach);
     let before = meta.catalog();
     assert_eq!(before.relations[&t].table.map(|x| x.0), Some(1));
@@ -106,7 +104,7 @@ async fn commits_are_waited_for_and_idle_domains_are_left_alone() {
 async fn failures_roll_back_and_repeated_ones_quarantine_only_what_is_downstream() {
     let dir = tempfile::tempdir().unwrap();
     let config = CoordinatorConfig { max_failures: 2, ..CoordinatorConfig::default() };
-    let meta = Meta::open(dir.path(), MetaConfig { coordinator: config, ..MetaConfig::default() }).await.unwrap();
+    let meta = MetaHandle::open(dir.path(), MetaConfig { coordinator: config, ..MetaConfig::default() }).await.unwrap();
     let (executor, events) = FakeExecutor::new(Duration::from_millis(1));
     meta.start(executor.clone(), events, FakeStore::default()).await.unwrap();
     let t = create(&meta, "t", &[]).await.unwrap();
@@ -145,7 +143,7 @@ async fn failures_roll_back_and_repeated_ones_quarantine_only_what_is_downstream
 async fn quarantined_jobs_go_on_unless_they_have_missed_something() {
     let dir = tempfile::tempdir().unwrap();
     let config = CoordinatorConfig { max_failures: 1, ..CoordinatorConfig::default() };
-    let meta = Meta::open(dir.path(), MetaConfig { coordinator: config, ..MetaConfig::default() }).await.unwrap();
+    let meta = MetaHandle::open(dir.path(), MetaConfig { coordinator: config, ..MetaConfig::default() }).await.unwrap();
     let (executor, events) = FakeExecutor::new(Duration::from_millis(1));
     meta.start(executor.clone(), events, FakeStore::default()).await.unwrap();
     let t = create(&meta, "t", &[]).await.unwrap();
@@ -183,7 +181,7 @@ async fn quarantined_jobs_go_on_unless_they_have_missed_something() {
 async fn a_second_process_and_damaged_files_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (meta, ..) = start(dir.path()).await;
-    let error = Meta::open(dir.path(), MetaConfig::default()).await.map(|_| ()).unwrap_err();
+    let error = MetaHandle::open(dir.path(), MetaConfig::default()).await.map(|_| ()).unwrap_err();
     assert!(error.message().contains("in use by another process"), "{error}");
     create(&meta, "t", &[]).await.unwrap();
     meta.shutdown(LONG).await.unwrap();
@@ -198,7 +196,7 @@ async fn a_second_process_and_damaged_files_are_refused() {
     worse.push(flipped);
     for bytes in worse {
         std::fs::write(&file, bytes).unwrap();
-        let error = Meta::open(dir.path(), MetaConfig::default()).await.map(|_| ()).unwrap_err();
+        let error = MetaHandle::open(dir.path(), MetaConfig::default()).await.map(|_| ()).unwrap_err();
         assert_eq!(error.kind(), eddyline_types::ErrorKind::Corruption, "{error}");
         assert!(error.message().contains("raft.redb is damaged"), "{error}");
     }
@@ -213,7 +211,7 @@ async fn snapshots_replace_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = MetaConfig::default();
     config.raft.snapshot_after = 20;
-    let meta = Meta::open(dir.path(), config.clone()).await.unwrap();
+    let meta = MetaHandle::open(dir.path(), config.clone()).await.unwrap();
     let (executor, events) = FakeExecutor::new(Duration::ZERO);
     meta.start(executor, events, FakeStore::default()).await.unwrap();
     let t = create(&meta, "t", &[]).await.unwrap();
@@ -224,7 +222,7 @@ async fn snapshots_replace_the_log() {
     let applied = meta.status().await.unwrap().last_applied;
     meta.shutdown(LONG).await.unwrap();
     drop(meta);
-    let meta = Meta::open(dir.path(), config).await.unwrap();
+    let meta = MetaHandle::open(dir.path(), config).await.unwrap();
     assert_eq!(meta.version().committed, committed.committed);
     assert_eq!(meta.version().files().count(), committed.files().count());
     assert!(meta.catalog().relations.contains_key(&t) && applied.unwrap() > 200);

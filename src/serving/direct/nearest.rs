@@ -1,11 +1,11 @@
 //! The rows nearest to a vector. The search widens until enough rows pass the conditions. If it cannot find enough, the query engine scans,
 //! so an index never changes the number of rows.
 
-use super::{DirectRun, Joined, Step, Stop};
-use crate::replicas::Replicas;
+use super::{DirectAbort, DirectResult, DirectRun, JoinedColumns};
+use crate::vector_index_cache::VectorIndexCache;
 use arrow::array::{Array, BinaryArray};
 use eddyline_expr::direct::{DirectPlan, NearestRead};
-use eddyline_types::vector::Vectors;
+use eddyline_types::vector::VectorColumn;
 use eddyline_types::{KeyCodec, KeyField};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// A session's vector search settings.
 pub struct VectorSearch {
     /// The graphs of this frontend.
-    pub replicas: Arc<Replicas>,
+    pub replicas: Arc<VectorIndexCache>,
     /// Candidates of the first round.
     pub ef: usize,
     /// Candidates of the last round.
@@ -22,33 +22,41 @@ pub struct VectorSearch {
 
 impl DirectRun<'_> {
     /// Returns at least `wanted` rows, in any order.
-    pub(super) async fn nearest(&mut self, plan: &DirectPlan, read: &NearestRead, search: &VectorSearch, wanted: usize) -> Step<Joined> {
+    pub(super) async fn nearest(
+        &mut self,
+        plan: &DirectPlan,
+        read: &NearestRead,
+        search: &VectorSearch,
+        wanted: usize,
+    ) -> DirectResult<JoinedColumns> {
         let (reader, columns) = self.reader(&plan.first)?;
         let (desc, value) = (reader.desc(), self.value(&read.query)?);
-        let is_usable = reader.has_only_stored_rows() && self.point.is_level(read.index, plan.first.relation);
-        let query =
-            Vectors::new(&value).get(0).filter(|_| is_usable && desc.key_columns() == reader.relation().key).ok_or(Stop::ForEngine)?;
+        let is_usable = reader.has_only_stored_rows() && self.point.is_index_current(read.index, plan.first.relation);
+        let query = VectorColumn::new(&value)
+            .get(0)
+            .filter(|_| is_usable && desc.key_columns() == reader.relation().key)
+            .ok_or(DirectAbort::FallBack)?;
         let entry_keys =
             KeyCodec::new(desc.key.iter().map(|key| KeyField::ascending(desc.schema.field(key.column).data_type().clone())).collect())?;
         let (mut parts, mut found, mut seen) = (Vec::new(), 0, HashSet::new());
         let (mut ef, mut step) = (search.ef.max(wanted), wanted);
         while found < wanted {
             let nearest = match ef <= search.max_rows.max(search.ef) {
-                true => search.replicas.nearest(self.point, read.index, query, ef).await?.ok_or(Stop::ForEngine)?,
-                false => return Err(Stop::ForEngine),
+                true => search.replicas.nearest(self.point, read.index, query, ef).await?.ok_or(DirectAbort::FallBack)?,
+                false => return Err(DirectAbort::FallBack),
             };
             let is_exhausted = nearest.len() < ef;
             let mut fresh = nearest.into_iter().filter(|key| seen.insert(key.clone())).peekable();
             while found < wanted && fresh.peek().is_some() {
                 let keys = BinaryArray::from_iter_values(fresh.by_ref().take(step).collect::<Vec<_>>());
                 let batch = reader.get(&desc.key_codec()?.encode(&entry_keys.decode(&keys)?, keys.len())?, &columns).await?.1;
-                let rows = self.completed(plan, Joined::of(&batch)).await?;
+                let rows = self.completed(plan, JoinedColumns::of(&batch)).await?;
                 self.spend(rows.rows, None)?;
                 (found, step) = (found + rows.rows, (2 * step).min(1024));
                 parts.push(rows);
             }
             ef = if is_exhausted || ef >= search.max_rows { usize::MAX } else { (4 * ef).min(search.max_rows) };
         }
-        Joined::together(parts)
+        JoinedColumns::together(parts)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! For an integer key, consecutive values are probed first. If keys are sparse, the store seeks in every vnode instead.
 
-use super::{DirectRun, Joined, MAX_ROWS, Step, Stop, as_key, key_type};
+use super::{DirectAbort, DirectResult, DirectRun, JoinedColumns, MAX_ROWS, as_key, key_type};
 use crate::reader::RelationReader;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, Int64Array};
 use arrow::compute::cast;
@@ -19,7 +19,7 @@ const MAX_MISSES: usize = 512;
 const FIRST_STEP: usize = 1024;
 
 /// The unread part of a range.
-struct Remaining {
+struct RemainingRange {
     codec: TableKeyCodec,
     window: KeyWindow,
     /// While integers are tried: the first and the last one that are left.
@@ -27,16 +27,16 @@ struct Remaining {
     misses: usize,
 }
 
-fn integer_keys(reader: &RelationReader, values: impl Iterator<Item = i128>) -> Step<ArrayRef> {
+fn integer_keys(reader: &RelationReader, values: impl Iterator<Item = i128>) -> DirectResult<ArrayRef> {
     as_key(Arc::new(Int64Array::from_iter_values(values.map(|value| value as i64))), key_type(reader, 0))
 }
 
-impl Remaining {
+impl RemainingRange {
     /// Narrows the window by a bound on the column after the prefix.
-    fn bound(&mut self, prefix: &[ArrayRef], value: ArrayRef, is_upper: bool, is_included: bool) -> Step<()> {
+    fn bound(&mut self, prefix: &[ArrayRef], value: ArrayRef, is_upper: bool, is_included: bool) -> DirectResult<()> {
         let key = self.codec.codec().encode(&[prefix, &[value]].concat(), 1)?.value(0).to_vec();
         // The first byte of a key is never the largest one.
-        let key = if is_upper == is_included { prefix_end(&key).ok_or(Stop::ForEngine)? } else { key };
+        let key = if is_upper == is_included { prefix_end(&key).ok_or(DirectAbort::FallBack)? } else { key };
         if is_upper {
             self.window.end = Some(key);
         } else {
@@ -46,7 +46,7 @@ impl Remaining {
     }
 
     /// The next candidate keys, which need not exist. Empty at the end of the range.
-    async fn next_keys(&mut self, reader: &RelationReader, count: usize) -> Step<BinaryArray> {
+    async fn next_keys(&mut self, reader: &RelationReader, count: usize) -> DirectResult<BinaryArray> {
         let is_reversed = self.window.is_reversed;
         if let Some([low, high]) = self.integers {
             if self.misses < MAX_MISSES || low > high {
@@ -70,9 +70,9 @@ impl Remaining {
 
 impl DirectRun<'_> {
     /// `None`: no row can be in the range.
-    fn remaining(&self, reader: &RelationReader, range: &KeyRangeRead) -> Step<Option<Remaining>> {
+    fn remaining(&self, reader: &RelationReader, range: &KeyRangeRead) -> DirectResult<Option<RemainingRange>> {
         let prefix = range.prefix.iter().enumerate().map(|(at, formula)| as_key(self.value(formula)?, key_type(reader, at)));
-        let (prefix, codec) = (prefix.collect::<Step<Vec<_>>>()?, reader.desc().key_codec()?);
+        let (prefix, codec) = (prefix.collect::<DirectResult<Vec<_>>>()?, reader.desc().key_codec()?);
         if prefix.iter().any(|value| value.is_null(0)) {
             return Ok(None);
         }
@@ -80,7 +80,7 @@ impl DirectRun<'_> {
         let owner = if prefix.len() < codec.distribution() { None } else { codec.vnodes(&prefix, 1)?.first().copied() };
         let vnodes = owner.map_or(0..VNODE_COUNT as VNode, |owner| owner..owner + 1);
         let window = KeyWindow { vnodes, end: prefix_end(&start), start, is_reversed: range.is_reversed };
-        let (mut remaining, of) = (Remaining { codec, window, integers: None, misses: 0 }, key_type(reader, prefix.len()));
+        let (mut remaining, of) = (RemainingRange { codec, window, integers: None, misses: 0 }, key_type(reader, prefix.len()));
         let largest = of.primitive_width().filter(|_| of.is_signed_integer()).map(|bytes| (1i128 << (8 * bytes - 1)) - 1);
         let mut integers = largest.map(|largest| [-largest - 1, largest]);
         for (side, (formula, is_included)) in range.bounds.iter().enumerate().filter_map(|(side, bound)| Some((side, bound.as_ref()?))) {
@@ -93,7 +93,7 @@ impl DirectRun<'_> {
                 integers[side] += if *is_included { 0 } else { 1 - 2 * side as i128 };
             }
             // A bound beyond the column's type is rare.
-            let value = Some(as_key(value, of)?).filter(|value| value.is_valid(0)).ok_or(Stop::ForEngine)?;
+            let value = Some(as_key(value, of)?).filter(|value| value.is_valid(0)).ok_or(DirectAbort::FallBack)?;
             remaining.bound(&prefix, value, side == 1, *is_included)?;
         }
         let has_start = range.bounds[usize::from(range.is_reversed)].is_some();
@@ -102,12 +102,12 @@ impl DirectRun<'_> {
     }
 
     /// Reads a range in key order until there are at least `wanted` rows.
-    pub(super) async fn in_order(&mut self, plan: &DirectPlan, range: &KeyRangeRead, wanted: Option<usize>) -> Step<Joined> {
+    pub(super) async fn in_order(&mut self, plan: &DirectPlan, range: &KeyRangeRead, wanted: Option<usize>) -> DirectResult<JoinedColumns> {
         let (reader, columns) = self.reader(&plan.first)?;
         if !reader.has_only_stored_rows() || wanted.is_some_and(|wanted| wanted > MAX_ROWS) {
-            return Err(Stop::ForEngine);
+            return Err(DirectAbort::FallBack);
         }
-        let Some(mut remaining) = self.remaining(&reader, range)? else { return Ok(Joined::default()) };
+        let Some(mut remaining) = self.remaining(&reader, range)? else { return Ok(JoinedColumns::default()) };
         let (mut parts, mut found, mut step) = (Vec::new(), 0, wanted.unwrap_or(FIRST_STEP));
         while wanted.is_none_or(|wanted| found < wanted) {
             let keys = remaining.next_keys(&reader, step).await?;
@@ -118,10 +118,10 @@ impl DirectRun<'_> {
             let batch = reader.get(&keys, &columns).await?.1;
             self.spend(0, Some(&batch))?;
             remaining.misses += keys.len() - batch.num_rows();
-            let rows = self.completed(plan, Joined::of(&batch)).await?;
+            let rows = self.completed(plan, JoinedColumns::of(&batch)).await?;
             (found, step) = (found + rows.rows, (2 * step).min(MAX_ROWS / 2));
             parts.push(rows);
         }
-        Joined::together(parts)
+        JoinedColumns::together(parts)
     }
 }

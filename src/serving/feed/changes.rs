@@ -8,7 +8,7 @@ use arrow::compute::{concat, concat_batches, interleave};
 use arrow::datatypes::SchemaRef;
 use arrow_row::{RowConverter, SortField};
 use eddyline_protocol::plan::change;
-use eddyline_store::{Written, WrittenBlocks};
+use eddyline_store::{RowVersionBlocks, RowVersions};
 use eddyline_types::{Epoch, Error, Result};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -16,12 +16,12 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
 /// Maximum row versions sorted in memory. A larger commit is merged block by block.
-const SORTED: u64 = 20_000;
-const PART: usize = 4096;
+const MAX_SORTED_VERSIONS: u64 = 20_000;
+const CHANGE_BATCH_ROWS: usize = 4096;
 
 /// Some or all of the changes of one commit.
 #[derive(Debug)]
-pub struct Part {
+pub struct ChangeBatch {
     /// The commit.
     pub epoch: Epoch,
     /// Whether this is the commit's last batch.
@@ -36,33 +36,33 @@ pub struct Part {
     pub text: OnceLock<Arc<[u8]>>,
 }
 
-impl Part {
+impl ChangeBatch {
     pub(super) fn new(epoch: Epoch, is_last: bool, kinds: Vec<i16>, rows: RecordBatch, columns: Vec<usize>) -> Self {
-        Part { epoch, is_last, kinds, rows, columns, text: OnceLock::new() }
+        ChangeBatch { epoch, is_last, kinds, rows, columns, text: OnceLock::new() }
     }
 
     /// Drops the first `count` changes.
     pub(super) fn skip(&self, count: usize) -> Self {
         let rows = self.rows.slice(count, self.kinds.len() - count);
-        Part::new(self.epoch, self.is_last, self.kinds[count..].to_vec(), rows, self.columns.clone())
+        ChangeBatch::new(self.epoch, self.is_last, self.kinds[count..].to_vec(), rows, self.columns.clone())
     }
 }
 
 /// Commits that are read together.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Span {
+struct CommitSpan {
     after: Epoch,
     upto: Epoch,
     is_large: bool,
 }
 
 /// Streams the commits after an epoch, up to the reader's, in order. Their history must be retained.
-pub(super) async fn changes(reader: RelationReader, after: Epoch) -> Result<BoxStream<'static, Result<Part>>> {
+pub(super) async fn changes(reader: RelationReader, after: Epoch) -> Result<BoxStream<'static, Result<ChangeBatch>>> {
     let upto = reader.epoch();
     let written = reader.snapshot().written(reader.desc().id, after).await?;
     let spans = match written.rows() {
         0 => vec![],
-        rows if rows <= SORTED => vec![Span { after, upto, is_large: false }],
+        rows if rows <= MAX_SORTED_VERSIONS => vec![CommitSpan { after, upto, is_large: false }],
         _ => spans(after, written.epochs(after).await?.into_iter().filter(|(epoch, _)| *epoch <= upto)),
     };
     let work = Arc::new((reader, written));
@@ -73,7 +73,7 @@ pub(super) async fn changes(reader: RelationReader, after: Epoch) -> Result<BoxS
                 return Ok::<_, Error>(large(work, span));
             }
             let all = work.1.read(span.after, span.upto).try_collect::<Vec<_>>().await?;
-            let parts = Delta::new(&work.0, span.after, all).await?.parts(None)?;
+            let parts = ChangedVersions::new(&work.0, span.after, all).await?.parts(None)?;
             Ok(futures::stream::iter(parts.into_iter().map(Ok)).boxed())
         }
     });
@@ -81,13 +81,13 @@ pub(super) async fn changes(reader: RelationReader, after: Epoch) -> Result<BoxS
 }
 
 /// Groups adjacent small commits.
-fn spans(mut after: Epoch, commits: impl Iterator<Item = (Epoch, u64)>) -> Vec<Span> {
-    let (mut spans, mut rows): (Vec<Span>, u64) = (vec![], 0);
+fn spans(mut after: Epoch, commits: impl Iterator<Item = (Epoch, u64)>) -> Vec<CommitSpan> {
+    let (mut spans, mut rows): (Vec<CommitSpan>, u64) = (vec![], 0);
     for (upto, count) in commits {
         match spans.last_mut() {
-            Some(last) if rows + count <= SORTED => last.upto = upto,
+            Some(last) if rows + count <= MAX_SORTED_VERSIONS => last.upto = upto,
             _ => {
-                spans.push(Span { after, upto, is_large: count > SORTED });
+                spans.push(CommitSpan { after, upto, is_large: count > MAX_SORTED_VERSIONS });
                 rows = 0;
             }
         }
@@ -98,17 +98,17 @@ fn spans(mut after: Epoch, commits: impl Iterator<Item = (Epoch, u64)>) -> Vec<S
 }
 
 /// One commit with many rows, block by block.
-fn large(work: Arc<(RelationReader, WrittenBlocks)>, span: Span) -> BoxStream<'static, Result<Part>> {
+fn large(work: Arc<(RelationReader, RowVersionBlocks)>, span: CommitSpan) -> BoxStream<'static, Result<ChangeBatch>> {
     let blocks = work.1.read_by_key(span.after, span.upto);
     let reader = work.0.clone();
     let parts = blocks.and_then(move |group| {
         let reader = reader.clone();
         async move {
-            let parts = Delta::new(&reader, span.after, group).await?.parts(Some(span.upto))?;
+            let parts = ChangedVersions::new(&reader, span.after, group).await?.parts(Some(span.upto))?;
             Ok(futures::stream::iter(parts.into_iter().map(Ok)))
         }
     });
-    let end = visible(&work.0).map(|(schema, shown)| Part::new(span.upto, true, vec![], RecordBatch::new_empty(schema), shown));
+    let end = visible(&work.0).map(|(schema, shown)| ChangeBatch::new(span.upto, true, vec![], RecordBatch::new_empty(schema), shown));
     parts.try_flatten().chain(futures::stream::once(async move { end })).boxed()
 }
 
@@ -119,7 +119,7 @@ pub(super) fn visible(reader: &RelationReader) -> Result<(SchemaRef, Vec<usize>)
 }
 
 /// Written row versions with their before images.
-struct Delta {
+struct ChangedVersions {
     schema: SchemaRef,
     shown: Vec<usize>,
     keys: BinaryArray,
@@ -136,18 +136,18 @@ struct Delta {
 }
 
 /// A row of `rows` (0) or of `before` (1).
-type Place = (usize, usize);
+type DeltaRowIndex = (usize, usize);
 
-impl Delta {
-    async fn new(reader: &RelationReader, after: Epoch, all: Vec<Written>) -> Result<Self> {
+impl ChangedVersions {
+    async fn new(reader: &RelationReader, after: Epoch, all: Vec<RowVersions>) -> Result<Self> {
         let (schema, shown) = visible(reader)?;
         let stored = &reader.desc().schema;
-        let each = |column: &dyn Fn(&Written) -> &dyn Array| concat(&all.iter().map(column).collect::<Vec<_>>());
+        let each = |column: &dyn Fn(&RowVersions) -> &dyn Array| concat(&all.iter().map(column).collect::<Vec<_>>());
         if all.is_empty() {
             let empty = || RecordBatch::new_empty(stored.clone());
             let keys = BinaryArray::from_vec(vec![]);
             let (rows, before, weights) = (empty(), empty(), None);
-            return Ok(Delta {
+            return Ok(ChangedVersions {
                 schema,
                 shown,
                 keys,
@@ -177,7 +177,7 @@ impl Delta {
         if !reader.relation().append_only || reader.is_weighted() {
             let wanted = BinaryArray::from_iter_values(firsts.iter().map(|i| keys.value(order[*i] as usize)));
             let table = reader.desc().id;
-            let (snapshot, epoch) = reader.snapshot().clone().at(table, after).ok_or_else(|| super::forgotten(reader, after))?;
+            let (snapshot, epoch) = reader.snapshot().clone().at(table, after).ok_or_else(|| super::changes_expired(reader, after))?;
             let (positions, found) = snapshot.get(table, epoch, &wanted, None).await?;
             positions.iter().enumerate().for_each(|(row, position)| old[firsts[*position]] = Some(row as u32));
             before = found;
@@ -185,11 +185,11 @@ impl Delta {
         let weight = |batch: &RecordBatch| batch.columns().last().and_then(|c| c.as_any().downcast_ref::<Int64Array>()).cloned();
         let weights = reader.is_weighted().then(|| weight(&rows).zip(weight(&before)));
         let weights = weights.map(|w| w.ok_or_else(|| Error::corruption("a multiset's rows have no weights"))).transpose()?;
-        Ok(Delta { schema, shown, keys, epochs, is_deleted, rows, before, order, old, weights })
+        Ok(ChangedVersions { schema, shown, keys, epochs, is_deleted, rows, before, order, old, weights })
     }
 
     /// Splits the changes into batches by commit. With `of`, they are only a part of that commit.
-    fn parts(&self, of: Option<Epoch>) -> Result<Vec<Part>> {
+    fn parts(&self, of: Option<Epoch>) -> Result<Vec<ChangeBatch>> {
         let mut changes = self.changes();
         self.forget_unchanged(&mut changes)?;
         changes.sort_by_key(|(epoch, _, _)| *epoch);
@@ -200,11 +200,21 @@ impl Delta {
             let mut commit = VecDeque::from([&rest[..end]]);
             while let Some(changes) = commit.pop_front() {
                 // Keep both halves of an update in one batch.
-                let cut = if changes.get(PART).is_some_and(|(_, kind, _)| *kind == change::AFTER) { PART + 1 } else { PART };
+                let cut = if changes.get(CHANGE_BATCH_ROWS).is_some_and(|(_, kind, _)| *kind == change::AFTER) {
+                    CHANGE_BATCH_ROWS + 1
+                } else {
+                    CHANGE_BATCH_ROWS
+                };
                 let (now, later) = changes.split_at(cut.min(changes.len()));
                 let kinds = now.iter().map(|(_, kind, _)| *kind).collect();
-                let places: Vec<Place> = now.iter().map(|(_, _, place)| *place).collect();
-                parts.push(Part::new(Epoch(*epoch), later.is_empty() && of.is_none(), kinds, self.gather(&places)?, self.shown.clone()));
+                let places: Vec<DeltaRowIndex> = now.iter().map(|(_, _, place)| *place).collect();
+                parts.push(ChangeBatch::new(
+                    Epoch(*epoch),
+                    later.is_empty() && of.is_none(),
+                    kinds,
+                    self.gather(&places)?,
+                    self.shown.clone(),
+                ));
                 if !later.is_empty() {
                     commit.push_back(later);
                 }
@@ -215,7 +225,7 @@ impl Delta {
     }
 
     /// Epoch, kind and row of each change, by key.
-    fn changes(&self) -> Vec<(u64, i16, Place)> {
+    fn changes(&self) -> Vec<(u64, i16, DeltaRowIndex)> {
         let mut changes = Vec::with_capacity(self.order.len());
         for (i, version) in self.order.iter().map(|v| *v as usize).enumerate() {
             let before = match i.checked_sub(1).map(|i| self.order[i] as usize) {
@@ -240,12 +250,12 @@ impl Delta {
         changes
     }
 
-    fn weight(&self, (batch, row): Place) -> i64 {
+    fn weight(&self, (batch, row): DeltaRowIndex) -> i64 {
         self.weights.as_ref().map_or(0, |(now, before)| if batch == 0 { now.value(row) } else { before.value(row) })
     }
 
     /// Between two commits a row may have changed and changed back.
-    fn forget_unchanged(&self, changes: &mut Vec<(u64, i16, Place)>) -> Result<()> {
+    fn forget_unchanged(&self, changes: &mut Vec<(u64, i16, DeltaRowIndex)>) -> Result<()> {
         let places = |kind| changes.iter().filter(move |(_, k, _)| *k == kind).map(|(_, _, place)| *place).collect::<Vec<_>>();
         let (before, after) = (places(change::BEFORE), places(change::AFTER));
         if before.is_empty() {
@@ -267,7 +277,7 @@ impl Delta {
         Ok(())
     }
 
-    fn gather(&self, places: &[Place]) -> Result<RecordBatch> {
+    fn gather(&self, places: &[DeltaRowIndex]) -> Result<RecordBatch> {
         let column =
             |c: &usize| -> Result<ArrayRef> { Ok(interleave(&[self.rows.column(*c).as_ref(), self.before.column(*c).as_ref()], places)?) };
         let columns = self.shown.iter().map(column).collect::<Result<Vec<_>>>()?;
@@ -282,9 +292,9 @@ mod tests {
 
     #[test]
     fn small_commits_are_read_together_and_large_ones_alone() {
-        let commits = [(3, 10), (5, SORTED - 10), (6, 1), (9, SORTED + 1), (12, 4)].map(|(e, n)| (Epoch(e), n));
+        let commits = [(3, 10), (5, MAX_SORTED_VERSIONS - 10), (6, 1), (9, MAX_SORTED_VERSIONS + 1), (12, 4)].map(|(e, n)| (Epoch(e), n));
         let wanted = [(1, 5, false), (5, 6, false), (6, 9, true), (9, 12, false)];
-        let wanted = wanted.map(|(after, upto, is_large)| Span { after: Epoch(after), upto: Epoch(upto), is_large });
+        let wanted = wanted.map(|(after, upto, is_large)| CommitSpan { after: Epoch(after), upto: Epoch(upto), is_large });
         assert_eq!(spans(Epoch(1), commits.into_iter()), wanted);
     }
 }

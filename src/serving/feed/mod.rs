@@ -7,13 +7,13 @@
 mod changes;
 mod tail;
 
-pub use changes::Part;
+pub use changes::ChangeBatch;
 
 use crate::pin::ClusterView;
 use crate::reader::RelationReader;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
-use eddyline_protocol::subscription::Position;
+use eddyline_protocol::subscription::FeedPosition;
 use eddyline_store::Store;
 use eddyline_types::{Epoch, Error, ErrorKind, ObjectId, Result, SqlState};
 use futures::future::BoxFuture;
@@ -23,11 +23,11 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Arc, Weak};
-use tail::{Found, Tail};
+use tail::{FeedTail, TailLookup};
 use tokio::sync::watch;
 
 /// The requests that feeds send to meta.
-pub trait Keeper: Send + Sync + 'static {
+pub trait FeedMetaClient: Send + Sync + 'static {
     /// Extends the retention of a subscribed relation's changes.
     fn keep(&self, relation: ObjectId) -> BoxFuture<'_, Result<()>>;
 
@@ -37,7 +37,7 @@ pub trait Keeper: Send + Sync + 'static {
 
 /// Where a feed begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum From {
+pub enum FeedStart {
     /// With the next commit.
     Now,
     /// With a snapshot of the current rows.
@@ -45,7 +45,7 @@ pub enum From {
     /// With the first commit after this epoch.
     After(Epoch),
     /// At a position that a cursor has stored.
-    Stored(Position),
+    Stored(FeedPosition),
     /// With the oldest change after this epoch that is kept.
     Oldest(Epoch),
     /// With the first commit after a past moment, which need not be a commit's.
@@ -58,20 +58,20 @@ pub enum From {
 }
 
 /// All feeds of a node.
-pub struct Feeds {
+pub struct FeedRegistry {
     store: Store,
     view: Arc<dyn ClusterView>,
-    tails: Mutex<BTreeMap<ObjectId, Weak<Tail>>>,
+    tails: Mutex<BTreeMap<ObjectId, Weak<FeedTail>>>,
     is_closed: Mutex<Option<Error>>,
 }
 
-impl Feeds {
+impl FeedRegistry {
     pub(crate) fn new(store: Store, view: Arc<dyn ClusterView>) -> Self {
-        Feeds { store, view, tails: Mutex::default(), is_closed: Mutex::default() }
+        FeedRegistry { store, view, tails: Mutex::default(), is_closed: Mutex::default() }
     }
 
     /// Follows a table or materialized view.
-    pub async fn follow(&self, relation: ObjectId, from: From, keeper: Arc<dyn Keeper>) -> Result<Follower> {
+    pub async fn follow(&self, relation: ObjectId, from: FeedStart, meta: Arc<dyn FeedMetaClient>) -> Result<FeedSubscriber> {
         if let Some(error) = self.is_closed.lock().clone() {
             return Err(error);
         }
@@ -81,35 +81,46 @@ impl Feeds {
             match tails.get(&relation).and_then(Weak::upgrade).filter(|tail| !tail.has_ended()) {
                 Some(tail) => tail,
                 None => {
-                    let tail = Arc::new(Tail::new(relation, self.store.clone(), self.view.clone(), keeper));
+                    let tail = Arc::new(FeedTail::new(relation, self.store.clone(), self.view.clone(), meta));
                     tails.insert(relation, Arc::downgrade(&tail));
                     tail
                 }
             }
         };
         tail.begin().await?;
-        let (told, reader) = (tail.watch(), tail.reader()?);
+        let (updates, reader) = (tail.watch(), tail.reader()?);
         let first = reader.snapshot().first_epoch(reader.desc().id).unwrap_or(reader.epoch());
         let position = match from {
-            From::Now | From::Snapshot => reader.epoch(),
-            From::Oldest(start) => start.max(first),
-            From::Moment { after, start } if first <= start => after.max(first),
-            From::After(epoch) if epoch > reader.epoch() => {
+            FeedStart::Now | FeedStart::Snapshot => reader.epoch(),
+            FeedStart::Oldest(start) => start.max(first),
+            FeedStart::Moment { after, start } if first <= start => after.max(first),
+            FeedStart::After(epoch) if epoch > reader.epoch() => {
                 let message = format!("epoch {epoch} of \"{}\" is not committed: the newest is {}", reader.relation().name, reader.epoch());
                 return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message));
             }
-            From::After(epoch) | From::Stored(Position { epoch, .. }) | From::Moment { after: epoch, .. } => {
-                tail::check_past(&reader, epoch)?;
+            FeedStart::After(epoch) | FeedStart::Stored(FeedPosition { epoch, .. }) | FeedStart::Moment { after: epoch, .. } => {
+                tail::check_history(&reader, epoch)?;
                 epoch
             }
         };
         let (schema, shown) = changes::visible(&reader)?;
         let snapshot = match from {
-            From::Snapshot => Some(reader.scan(vec![(Bound::Unbounded, Bound::Unbounded)], shown, None)?),
+            FeedStart::Snapshot => Some(reader.scan(vec![(Bound::Unbounded, Bound::Unbounded)], shown, None)?),
             _ => None,
         };
-        let delivered = if let From::Stored(stored) = from { stored.rows } else { 0 };
-        Ok(Follower { tail, told, schema, position, next: None, snapshot, missed: None, is_inside: delivered > 0, delivered, read: 0 })
+        let delivered = if let FeedStart::Stored(stored) = from { stored.rows } else { 0 };
+        Ok(FeedSubscriber {
+            tail,
+            updates,
+            schema,
+            position,
+            next: None,
+            snapshot,
+            missed: None,
+            is_inside: delivered > 0,
+            delivered,
+            read: 0,
+        })
     }
 
     /// Ends all feeds and rejects new ones.
@@ -121,28 +132,28 @@ impl Feeds {
 
 /// An event delivered to a subscriber.
 #[derive(Debug)]
-pub enum News {
+pub enum FeedEvent {
     /// Rows of the initial snapshot.
     Rows(RecordBatch),
-    /// The snapshot is complete. [`Follower::position`] is its epoch.
-    Begun,
+    /// The snapshot is complete. [`FeedSubscriber::position`] is its epoch.
+    SnapshotEnd,
     /// Changes of a commit.
-    Changes(Arc<Part>),
+    Changes(Arc<ChangeBatch>),
     /// The feed advanced without changes to deliver.
-    Nothing,
+    Progress,
 }
 
 /// One subscriber's position in a feed.
-pub struct Follower {
-    tail: Arc<Tail>,
-    told: watch::Receiver<u64>,
+pub struct FeedSubscriber {
+    tail: Arc<FeedTail>,
+    updates: watch::Receiver<u64>,
     schema: SchemaRef,
     position: Epoch,
     /// Sequence number of the next batch in the shared buffer, if known.
     next: Option<u64>,
     snapshot: Option<BoxStream<'static, Result<RecordBatch>>>,
     /// Catch-up stream for evicted changes, and the epoch at which it ends.
-    missed: Option<(Epoch, BoxStream<'static, Result<Part>>)>,
+    missed: Option<(Epoch, BoxStream<'static, Result<ChangeBatch>>)>,
     /// A commit is partly delivered.
     is_inside: bool,
     /// Rows of the commit after `position` that the client has.
@@ -151,7 +162,7 @@ pub struct Follower {
     read: u64,
 }
 
-impl Follower {
+impl FeedSubscriber {
     /// Visible columns of the relation when the feed began.
     pub fn schema(&self) -> &SchemaRef {
         &self.schema
@@ -168,15 +179,15 @@ impl Follower {
     }
 
     /// Whether all commits up to an epoch were delivered.
-    pub fn has_told(&self, upto: Epoch) -> bool {
+    pub fn has_delivered(&self, upto: Epoch) -> bool {
         self.snapshot.is_none() && !self.is_inside && self.position >= upto
     }
 
     /// Waits for the next event. Cancel-safe, and may be retried after an error without skipping changes.
-    pub async fn next(&mut self) -> Result<News> {
+    pub async fn next(&mut self) -> Result<FeedEvent> {
         if let Some(rows) = &mut self.snapshot {
             return match rows.next().await {
-                Some(Ok(rows)) => Ok(News::Rows(rows)),
+                Some(Ok(rows)) => Ok(FeedEvent::Rows(rows)),
                 Some(Err(error)) => {
                     // A scan cannot be resumed.
                     self.snapshot = Some(futures::stream::repeat(Err(error.clone())).boxed());
@@ -184,7 +195,7 @@ impl Follower {
                 }
                 None => {
                     self.snapshot = None;
-                    Ok(News::Begun)
+                    Ok(FeedEvent::SnapshotEnd)
                 }
             };
         }
@@ -192,7 +203,7 @@ impl Follower {
             if let Some((upto, missed)) = &mut self.missed {
                 let upto = *upto;
                 match missed.next().await {
-                    Some(Ok(part)) => return Ok(self.tell(Arc::new(part))),
+                    Some(Ok(part)) => return Ok(self.deliver(Arc::new(part))),
                     Some(Err(error)) => {
                         self.missed = None;
                         self.read = 0;
@@ -202,29 +213,29 @@ impl Follower {
                 }
                 if upto > self.position {
                     self.position = upto;
-                    return Ok(News::Nothing);
+                    return Ok(FeedEvent::Progress);
                 }
             }
-            self.told.borrow_and_update();
+            self.updates.borrow_and_update();
             match self.tail.after(self.position, self.next)? {
-                Found::Part(number, part) => {
+                TailLookup::Part(number, part) => {
                     self.next = Some(number + 1);
-                    return Ok(self.tell(part));
+                    return Ok(self.deliver(part));
                 }
-                Found::Nothing(upto) if upto > self.position => {
+                TailLookup::CaughtUp(upto) if upto > self.position => {
                     self.position = upto;
-                    return Ok(News::Nothing);
+                    return Ok(FeedEvent::Progress);
                 }
-                Found::Nothing(_) => {
+                TailLookup::CaughtUp(_) => {
                     // The sender lives in the tail, which is held here.
-                    let _ = self.told.changed().await;
+                    let _ = self.updates.changed().await;
                 }
-                Found::Gone => self.catch_up()?,
+                TailLookup::Evicted => self.catch_up()?,
             }
         }
     }
 
-    fn tell(&mut self, part: Arc<Part>) -> News {
+    fn deliver(&mut self, part: Arc<ChangeBatch>) -> FeedEvent {
         let rows = part.kinds.len() as u64;
         let repeated = self.delivered.saturating_sub(self.read).min(rows);
         self.read += rows;
@@ -236,13 +247,13 @@ impl Follower {
             }
         }
         self.is_inside = !part.is_last || self.delivered > 0;
-        News::Changes(if repeated > 0 { Arc::new(part.skip(repeated as usize)) } else { part })
+        FeedEvent::Changes(if repeated > 0 { Arc::new(part.skip(repeated as usize)) } else { part })
     }
 
     /// Reads evicted changes from the store. The work is in the stream, so a cancelled call does not lose it.
     fn catch_up(&mut self) -> Result<()> {
         let reader = self.tail.reader()?;
-        tail::check_past(&reader, self.position)?;
+        tail::check_history(&reader, self.position)?;
         self.missed = Some((reader.epoch(), futures::stream::once(changes::changes(reader, self.position)).try_flatten().boxed()));
         self.next = None;
         self.read = 0;
@@ -250,7 +261,7 @@ impl Follower {
     }
 }
 
-fn forgotten(reader: &RelationReader, after: Epoch) -> Error {
+fn changes_expired(reader: &RelationReader, after: Epoch) -> Error {
     let message = format!("changes of \"{}\" after epoch {after} are no longer kept", reader.relation().name);
     let first = reader.snapshot().first_epoch(reader.desc().id);
     let error = Error::new(ErrorKind::User, SqlState("72000"), message);

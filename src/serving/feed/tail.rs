@@ -1,11 +1,11 @@
 //! A buffer of one relation's recent changes, shared by its subscribers.
 
-use super::changes::{Part, changes};
-use super::{Keeper, forgotten};
-use crate::pin::{ClusterView, Freshness, ReadPoint};
+use super::changes::{ChangeBatch, changes};
+use super::{FeedMetaClient, changes_expired};
+use crate::pin::{ClusterView, ReadFreshness, ReadPoint};
 use crate::reader::RelationReader;
 use eddyline_env::{clock, spawn};
-use eddyline_protocol::subscription::FOLLOWED_MS;
+use eddyline_protocol::subscription::FEED_RETENTION_MS;
 use eddyline_store::Store;
 use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Epoch, Error, ErrorKind, ObjectId, Result, SqlState};
@@ -19,27 +19,27 @@ use tokio::sync::{OnceCell, watch};
 /// Size of the buffer. Subscribers that lag further read from the store.
 const RECENT_BYTES: usize = 4 << 20;
 /// How often the retention of changes is extended.
-const KEEP: Duration = Duration::from_millis(FOLLOWED_MS / 4);
+const RETENTION_RENEWAL: Duration = Duration::from_millis(FEED_RETENTION_MS / 4);
 /// Timeout for the commit that starts a relation's history.
-const BEGIN: Duration = Duration::from_secs(10);
+const FIRST_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Retry interval while a relation is starting.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reads each new commit once and buffers its changes.
-pub(super) struct Tail {
+pub(super) struct FeedTail {
     relation: ObjectId,
     store: Store,
     view: Arc<dyn ClusterView>,
-    keeper: Arc<dyn Keeper>,
-    recent: Mutex<Recent>,
+    meta: Arc<dyn FeedMetaClient>,
+    recent: Mutex<RecentChanges>,
     /// Incremented to wake subscribers.
-    told: watch::Sender<u64>,
+    updates: watch::Sender<u64>,
     begun: OnceCell<()>,
 }
 
 #[derive(Default)]
-struct Recent {
-    parts: VecDeque<Arc<Part>>,
+struct RecentChanges {
+    parts: VecDeque<Arc<ChangeBatch>>,
     /// Sequence number of the first buffered batch.
     first: u64,
     /// The buffer has all changes after `from` and up to `upto`.
@@ -51,26 +51,26 @@ struct Recent {
 }
 
 /// The result of looking up a subscriber's position in the buffer.
-pub(super) enum Found {
+pub(super) enum TailLookup {
     /// The next part, and its number.
-    Part(u64, Arc<Part>),
+    Part(u64, Arc<ChangeBatch>),
     /// There are no changes after this epoch yet.
-    Nothing(Epoch),
+    CaughtUp(Epoch),
     /// The position is no longer buffered.
-    Gone,
+    Evicted,
 }
 
-impl Tail {
-    pub(super) fn new(relation: ObjectId, store: Store, view: Arc<dyn ClusterView>, keeper: Arc<dyn Keeper>) -> Self {
-        let (recent, told) = (Mutex::default(), watch::channel(0).0);
-        Tail { relation, store, view, keeper, recent, told, begun: OnceCell::new() }
+impl FeedTail {
+    pub(super) fn new(relation: ObjectId, store: Store, view: Arc<dyn ClusterView>, meta: Arc<dyn FeedMetaClient>) -> Self {
+        let (recent, updates) = (Mutex::default(), watch::channel(0).0);
+        FeedTail { relation, store, view, meta, recent, updates, begun: OnceCell::new() }
     }
 
     /// Waits until history is retained and the reader task runs.
     pub(super) async fn begin(self: &Arc<Self>) -> Result<()> {
         let begin = async {
-            self.keeper.keep(self.relation).await?;
-            let reader = clock::timeout(BEGIN, self.with_past()).await.unwrap_or_else(|| {
+            self.meta.keep(self.relation).await?;
+            let reader = clock::timeout(FIRST_COMMIT_TIMEOUT, self.with_history()).await.unwrap_or_else(|| {
                 let message = "could not start change feed: timed out waiting for the relation to commit";
                 Err(Error::unavailable(message).with_hint("Check its status in eddy_catalog.jobs."))
             })?;
@@ -85,7 +85,7 @@ impl Tail {
     }
 
     /// Waits for the commit that starts the relation's history, and returns a reader at the newest commit.
-    async fn with_past(&self) -> Result<RelationReader> {
+    async fn with_history(&self) -> Result<RelationReader> {
         let mut versions = self.store.versions();
         loop {
             versions.borrow_and_update();
@@ -93,35 +93,35 @@ impl Tail {
             if reader.snapshot().first_epoch(reader.desc().id).is_some() {
                 return Ok(reader);
             }
-            self.keeper.commit(self.relation).await?;
+            self.meta.commit(self.relation).await?;
             // The commit may have been in flight when retention was requested.
-            clock::timeout(PAUSE, versions.changed()).await;
+            clock::timeout(POLL_INTERVAL, versions.changed()).await;
         }
     }
 
     /// The relation at its newest commit.
     pub(super) fn reader(&self) -> Result<RelationReader> {
-        RelationReader::new(&ReadPoint::pin(self.view.as_ref(), &self.store, &[self.relation], Freshness::Committed)?, self.relation)
+        RelationReader::new(&ReadPoint::pin(self.view.as_ref(), &self.store, &[self.relation], ReadFreshness::Committed)?, self.relation)
     }
 
     /// Notifies of new changes and of the feed's end.
     pub(super) fn watch(&self) -> watch::Receiver<u64> {
-        self.told.subscribe()
+        self.updates.subscribe()
     }
 
     /// The part with a number, or else the first one after an epoch.
-    pub(super) fn after(&self, epoch: Epoch, number: Option<u64>) -> Result<Found> {
+    pub(super) fn after(&self, epoch: Epoch, number: Option<u64>) -> Result<TailLookup> {
         let recent = self.recent.lock();
         let at = match number {
-            Some(number) if number < recent.first => return Ok(Found::Gone),
+            Some(number) if number < recent.first => return Ok(TailLookup::Evicted),
             Some(number) => (number - recent.first) as usize,
-            None if epoch < recent.from => return Ok(Found::Gone),
+            None if epoch < recent.from => return Ok(TailLookup::Evicted),
             None => recent.parts.partition_point(|part| part.epoch <= epoch),
         };
         match (recent.parts.get(at), &recent.end) {
-            (Some(part), _) => Ok(Found::Part(recent.first + at as u64, part.clone())),
+            (Some(part), _) => Ok(TailLookup::Part(recent.first + at as u64, part.clone())),
             (None, Some(end)) => Err(end.clone()),
-            (None, None) => Ok(Found::Nothing(recent.upto)),
+            (None, None) => Ok(TailLookup::CaughtUp(recent.upto)),
         }
     }
 
@@ -131,17 +131,17 @@ impl Tail {
 
     pub(super) fn end(&self, error: Error) {
         self.recent.lock().end.get_or_insert(error);
-        self.told.send_modify(|n| *n += 1);
+        self.updates.send_modify(|n| *n += 1);
     }
 
     /// Buffers the commits since the last call.
-    async fn look(&self) -> Result<()> {
+    async fn read_new_commits(&self) -> Result<()> {
         let (reader, after) = (self.reader()?, self.recent.lock().upto);
         let upto = reader.epoch();
         if upto <= after {
             return Ok(());
         }
-        check_past(&reader, after)?;
+        check_history(&reader, after)?;
         let (mut news, mut bytes) = (vec![], 0);
         let mut parts = changes(reader, after).await?;
         while let Some(part) = parts.next().await {
@@ -170,42 +170,42 @@ impl Tail {
             (recent.bytes, recent.from) = (0, upto);
         }
         drop(recent);
-        self.told.send_modify(|n| *n += 1);
+        self.updates.send_modify(|n| *n += 1);
         Ok(())
     }
 }
 
 /// Fails unless all changes after an epoch are retained.
-pub(super) fn check_past(reader: &RelationReader, after: Epoch) -> Result<()> {
+pub(super) fn check_history(reader: &RelationReader, after: Epoch) -> Result<()> {
     let first = reader.snapshot().first_epoch(reader.desc().id);
-    if after >= reader.epoch() || first.is_some_and(|first| first <= after) { Ok(()) } else { Err(forgotten(reader, after)) }
+    if after >= reader.epoch() || first.is_some_and(|first| first <= after) { Ok(()) } else { Err(changes_expired(reader, after)) }
 }
 
 /// Reads new commits while there are subscribers.
-async fn run(tail: Weak<Tail>, store: Store) {
+async fn run(tail: Weak<FeedTail>, store: Store) {
     let mut versions = store.versions();
     let mut kept = clock::now();
     loop {
         versions.borrow_and_update();
         {
             let Some(tail) = tail.upgrade() else { return };
-            if kept.elapsed() >= KEEP {
-                match tail.keeper.keep(tail.relation).await {
+            if kept.elapsed() >= RETENTION_RENEWAL {
+                match tail.meta.keep(tail.relation).await {
                     Ok(()) => kept = clock::now(),
                     Err(error) => tracing::warn!(relation = %tail.relation, %error, "could not extend change feed retention"),
                 }
             }
-            match tail.look().await {
+            match tail.read_new_commits().await {
                 Ok(()) => {}
                 Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Conflict) && !is_gone(&error) => {
                     drop(tail);
-                    clock::sleep(PAUSE).await;
+                    clock::sleep(POLL_INTERVAL).await;
                     continue;
                 }
                 Err(error) => return tail.end(error),
             }
         }
-        if clock::timeout(KEEP, versions.changed()).await.is_some_and(|changed| changed.is_err()) {
+        if clock::timeout(RETENTION_RENEWAL, versions.changed()).await.is_some_and(|changed| changed.is_err()) {
             return;
         }
     }

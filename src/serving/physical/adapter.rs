@@ -16,47 +16,47 @@ use std::fmt::Formatter;
 use std::sync::Arc;
 
 /// Runs one partition of a node, given its input.
-pub(super) type Execute = Arc<dyn Fn(&Plan, usize, Arc<TaskContext>) -> Result<SendableRecordBatchStream> + Send + Sync>;
+pub(super) type ExecutePartition = Arc<dyn Fn(&Plan, usize, Arc<TaskContext>) -> Result<SendableRecordBatchStream> + Send + Sync>;
 
 /// Computes the output of one input batch, part by part. `None`: no part is left.
-pub(super) type Parts = Box<dyn FnMut() -> eddyline_types::Result<Option<arrow::array::RecordBatch>> + Send>;
+pub(super) type OutputBatches = Box<dyn FnMut() -> eddyline_types::Result<Option<arrow::array::RecordBatch>> + Send>;
 
 /// Makes the function that one partition applies to each of its input batches.
-pub(super) type FlatMap = Arc<dyn Fn() -> Box<dyn FnMut(arrow::array::RecordBatch) -> Parts + Send> + Send + Sync>;
+pub(super) type FlatMap = Arc<dyn Fn() -> Box<dyn FnMut(arrow::array::RecordBatch) -> OutputBatches + Send> + Send + Sync>;
 
 #[derive(Clone)]
-enum Role {
+enum AdapterMode {
     /// Passes rows on, and claims nothing of them but their partitioning and this order.
     Claims(Option<LexOrdering>),
     /// Passes rows on with the input's claims.
-    Wraps(Execute),
+    Wraps(ExecutePartition),
     /// Does the work of this operator, and is shown as it.
     Replaces(Plan, FlatMap),
 }
 
 /// The node that our physical rewrites insert.
-pub(super) struct Adapter {
+pub(super) struct AdapterExec {
     input: Plan,
-    role: Role,
+    role: AdapterMode,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
 
-impl Adapter {
-    fn with_properties(input: Plan, role: Role, properties: Arc<PlanProperties>) -> Plan {
-        Arc::new(Adapter { input, role, properties, metrics: ExecutionPlanMetricsSet::new() })
+impl AdapterExec {
+    fn with_properties(input: Plan, role: AdapterMode, properties: Arc<PlanProperties>) -> Plan {
+        Arc::new(AdapterExec { input, role, properties, metrics: ExecutionPlanMetricsSet::new() })
     }
 
-    fn derived(input: Plan, role: Role) -> Plan {
+    fn derived(input: Plan, role: AdapterMode) -> Plan {
         let only =
             |claims, partitioning| Arc::new(PlanProperties::new(claims, partitioning, input.pipeline_behavior(), input.boundedness()));
         let properties = match &role {
-            Role::Claims(order) => {
+            AdapterMode::Claims(order) => {
                 let claims = EquivalenceProperties::new_with_orderings(input.schema(), order.clone());
                 only(claims, input.output_partitioning().clone())
             }
-            Role::Wraps(_) => input.properties().clone(),
-            Role::Replaces(original, _) => {
+            AdapterMode::Wraps(_) => input.properties().clone(),
+            AdapterMode::Replaces(original, _) => {
                 let partitioning = Partitioning::UnknownPartitioning(input.output_partitioning().partition_count());
                 only(EquivalenceProperties::new(original.schema()), partitioning)
             }
@@ -66,23 +66,23 @@ impl Adapter {
 
     /// The rows of `input`, with no constant or equivalent columns, and sorted only by `order`.
     pub fn claiming(input: Plan, order: Option<LexOrdering>) -> Plan {
-        Self::derived(input, Role::Claims(order))
+        Self::derived(input, AdapterMode::Claims(order))
     }
 
     /// `input`, run by a function that keeps its rows and their order.
-    pub fn wrapping(input: Plan, execute: Execute) -> Plan {
-        Self::derived(input, Role::Wraps(execute))
+    pub fn wrapping(input: Plan, execute: ExecutePartition) -> Plan {
+        Self::derived(input, AdapterMode::Wraps(execute))
     }
 
     /// The rows of `original`, computed from those of `input`. It claims nothing, so it may be used before sorts and exchanges are placed.
     pub fn replacing(original: Plan, input: Plan, flat_map: FlatMap) -> Plan {
-        Self::derived(input, Role::Replaces(original, flat_map))
+        Self::derived(input, AdapterMode::Replaces(original, flat_map))
     }
 
     /// The same with the claims of `original`, on which a finished plan relies.
     pub fn standing_in(original: Plan, input: Plan, flat_map: FlatMap) -> Plan {
         let properties = original.properties().clone();
-        Self::with_properties(input, Role::Replaces(original, flat_map), properties)
+        Self::with_properties(input, AdapterMode::Replaces(original, flat_map), properties)
     }
 
     fn flat_mapped(&self, input: SendableRecordBatchStream, flat_map: &FlatMap, partition: usize) -> SendableRecordBatchStream {
@@ -108,32 +108,32 @@ impl Adapter {
 
 /// Whether a node only passes the rows of its input on.
 pub(crate) fn is_transparent(plan: &dyn ExecutionPlan) -> bool {
-    plan.downcast_ref::<Adapter>().is_some_and(|adapter| !matches!(adapter.role, Role::Replaces(..)))
+    plan.downcast_ref::<AdapterExec>().is_some_and(|adapter| !matches!(adapter.role, AdapterMode::Replaces(..)))
 }
 
 /// Whether a node replaces a set-returning function whose arguments have side effects.
 pub(super) fn has_side_effects(plan: &dyn ExecutionPlan) -> bool {
-    let Some(Adapter { role: Role::Replaces(original, _), .. }) = plan.downcast_ref() else { return false };
+    let Some(AdapterExec { role: AdapterMode::Replaces(original, _), .. }) = plan.downcast_ref() else { return false };
     let arguments = original.children()[0].downcast_ref::<datafusion::physical_plan::projection::ProjectionExec>();
     arguments.is_some_and(|arguments| arguments.expr().iter().any(|output| eddyline_expr::memory::has_side_effects(output.expr.as_ref())))
 }
 
-impl std::fmt::Debug for Adapter {
+impl std::fmt::Debug for AdapterExec {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Adapter").field(&self.input).finish()
     }
 }
 
-impl DisplayAs for Adapter {
+impl DisplayAs for AdapterExec {
     fn fmt_as(&self, format: DisplayFormatType, f: &mut Formatter<'_>) -> std::fmt::Result {
         match &self.role {
-            Role::Replaces(original, _) => original.fmt_as(format, f),
-            Role::Claims(_) | Role::Wraps(_) => f.write_str(self.name()),
+            AdapterMode::Replaces(original, _) => original.fmt_as(format, f),
+            AdapterMode::Claims(_) | AdapterMode::Wraps(_) => f.write_str(self.name()),
         }
     }
 }
 
-impl ExecutionPlan for Adapter {
+impl ExecutionPlan for AdapterExec {
     fn name(&self) -> &str {
         "Adapter"
     }
@@ -168,9 +168,9 @@ impl ExecutionPlan for Adapter {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         match &self.role {
-            Role::Claims(_) => self.input.execute(partition, context),
-            Role::Wraps(execute) => execute(&self.input, partition, context),
-            Role::Replaces(_, flat_map) => Ok(self.flat_mapped(self.input.execute(partition, context)?, flat_map, partition)),
+            AdapterMode::Claims(_) => self.input.execute(partition, context),
+            AdapterMode::Wraps(execute) => execute(&self.input, partition, context),
+            AdapterMode::Replaces(_, flat_map) => Ok(self.flat_mapped(self.input.execute(partition, context)?, flat_map, partition)),
         }
     }
 

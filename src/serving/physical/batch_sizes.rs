@@ -6,7 +6,7 @@
 //! with 53200 otherwise.
 
 use super::Plan;
-use super::adapter::Adapter;
+use super::adapter::AdapterExec;
 use crate::failure::into_datafusion;
 use arrow::array::RecordBatch;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
@@ -23,7 +23,7 @@ use datafusion::physical_plan::union::{InterleaveExec, UnionExec};
 use datafusion::physical_plan::windows::WindowAggExec;
 use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream, replace_children_if_necessary};
 use eddyline_expr::memory;
-use eddyline_expr::walk::Walk;
+use eddyline_expr::walk::WalkTree;
 use eddyline_types::{Error, SqlState};
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
@@ -37,10 +37,10 @@ const SIDE_EFFECT_ROWS: usize = 256;
 
 /// The batch sizes of one query, over all its attempts. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct BatchSizes(Arc<Mutex<Learnt>>);
+pub(crate) struct BatchSizes(Arc<Mutex<BatchSizeState>>);
 
 #[derive(Default)]
-struct Learnt {
+struct BatchSizeState {
     /// Rows per batch, by the operator's position in the plan.
     rows: BTreeMap<usize, usize>,
     /// Counts from 0. The tasks of an earlier attempt may still be running.
@@ -51,17 +51,17 @@ struct Learnt {
 
 /// One operator of one attempt.
 #[derive(Clone)]
-struct Watched {
+struct BatchSizeMonitor {
     sizes: BatchSizes,
     attempt: usize,
     position: usize,
     rows: usize,
-    holds: Holds,
+    holds: InputBuffering,
 }
 
 /// How much input an operator buffers without a memory reservation.
 #[derive(Clone, Copy)]
-enum Holds {
+enum InputBuffering {
     /// One batch of them.
     Batch,
     /// One batch, in which a single row may be repeated.
@@ -91,14 +91,14 @@ impl BatchSizes {
             let (constant_bytes, has_side_effects) = inspect(node.as_ref())?;
             let mut learnt = self.0.lock();
             learnt.is_final |= has_side_effects;
-            let Some(holds) = Holds::of(node.as_ref()) else {
+            let Some(holds) = InputBuffering::of(node.as_ref()) else {
                 below.push(inherited);
                 return Ok(Transformed::no(node));
             };
             let rows = inherited.min(learnt.rows.get(&position).copied().unwrap_or(DEFAULT_ROWS)).min(rows_that_fit(constant_bytes));
             let rows = if has_side_effects { rows.min(SIDE_EFFECT_ROWS) } else { rows };
             below.push(rows);
-            Watched { sizes: self.clone(), attempt: learnt.attempt, position, rows, holds }.around(node).map(Transformed::yes)
+            BatchSizeMonitor { sizes: self.clone(), attempt: learnt.attempt, position, rows, holds }.around(node).map(Transformed::yes)
         });
         Ok(watched?.data)
     }
@@ -120,11 +120,11 @@ fn rows_that_fit(row_bytes: usize) -> usize {
     (memory::batch_bytes() / 2 / row_bytes.max(1)).max(1)
 }
 
-impl Holds {
+impl InputBuffering {
     /// `None`: it passes batches on, or splits them itself.
     fn of(node: &dyn ExecutionPlan) -> Option<Self> {
         let passes = node.children().is_empty()
-            || node.is::<Adapter>()
+            || node.is::<AdapterExec>()
             || node.is::<ProjectionExec>()
             || node.is::<CooperativeExec>()
             || node.is::<CoalescePartitionsExec>()
@@ -135,11 +135,11 @@ impl Holds {
         if passes {
             None
         } else if node.is::<HashJoinExec>() || node.is::<NestedLoopJoinExec>() || node.is::<CrossJoinExec>() {
-            Some(Holds::Copies)
+            Some(InputBuffering::Copies)
         } else if node.is::<WindowAggExec>() {
-            Some(Holds::Everything)
+            Some(InputBuffering::Everything)
         } else {
-            Some(Holds::Batch)
+            Some(InputBuffering::Batch)
         }
     }
 }
@@ -157,14 +157,14 @@ fn too_wide() -> DataFusionError {
     into_datafusion(error.with_hint("Select fewer or smaller columns, or raise --memory-limit."))
 }
 
-impl Watched {
+impl BatchSizeMonitor {
     fn around(self, node: Plan) -> Result<Plan> {
         let watch = |input: &Plan| {
             let watched = self.clone();
             let execute = move |input: &Plan, partition, context| {
                 Ok(watched.input(input.execute(partition, with_batch_rows(context, DEFAULT_ROWS))?))
             };
-            Adapter::wrapping(input.clone(), Arc::new(execute))
+            AdapterExec::wrapping(input.clone(), Arc::new(execute))
         };
         let inputs = node.children().into_iter().map(watch).collect();
         let mut node = replace_children_if_necessary(node, inputs)?;
@@ -172,7 +172,7 @@ impl Watched {
             node = Arc::new(filter.with_batch_size(self.rows)?);
         }
         let execute = move |node: &Plan, partition, context| Ok(self.output(node.execute(partition, with_batch_rows(context, self.rows))?));
-        Ok(Adapter::wrapping(node, Arc::new(execute)))
+        Ok(AdapterExec::wrapping(node, Arc::new(execute)))
     }
 
     /// Requests a restart with at most `rows` rows per batch. Returns whether this attempt must stop.
@@ -214,7 +214,7 @@ impl Watched {
             let slice = move |at: usize| Ok(if size >= rows { batch.clone() } else { batch.slice(at, size.min(rows - at)) });
             futures::stream::iter((0..rows).step_by(size).map(slice))
         });
-        let mut seen = Seen::default();
+        let mut seen = InputTotals::default();
         let checked = slices.try_flatten().map(move |batch: Result<RecordBatch>| {
             let batch = batch?;
             watched.check(&batch, &mut seen).map(|()| batch)
@@ -222,7 +222,7 @@ impl Watched {
         Box::pin(RecordBatchStreamAdapter::new(schema, checked))
     }
 
-    fn check(&self, batch: &RecordBatch, seen: &mut Seen) -> Result<()> {
+    fn check(&self, batch: &RecordBatch, seen: &mut InputTotals) -> Result<()> {
         let rows = batch.num_rows();
         let bytes: usize = batch.columns().iter().map(|column| memory::value_bytes(column, 0..rows)).sum();
         if seen.rows >= self.rows {
@@ -233,9 +233,9 @@ impl Watched {
         seen.total += bytes;
         let row_bytes = seen.bytes / seen.rows;
         let (expected, held) = match self.holds {
-            Holds::Batch => (seen.bytes, seen.bytes),
-            Holds::Copies => (row_bytes.saturating_mul(self.rows), seen.bytes),
-            Holds::Everything => (0, seen.total),
+            InputBuffering::Batch => (seen.bytes, seen.bytes),
+            InputBuffering::Copies => (row_bytes.saturating_mul(self.rows), seen.bytes),
+            InputBuffering::Everything => (0, seen.total),
         };
         if (expected > memory::allowance(DEFAULT_ROWS) && self.shrink(rows_that_fit(row_bytes))) || held > memory::row_allowance() {
             return Err(too_wide());
@@ -246,7 +246,7 @@ impl Watched {
 
 /// Counters for one input partition.
 #[derive(Default)]
-struct Seen {
+struct InputTotals {
     /// Since the operator's last full batch.
     rows: usize,
     bytes: usize,

@@ -1,7 +1,7 @@
 //! Projections that split a batch whose computed values are large, instead of computing them all at once.
 
 use super::Plan;
-use super::adapter::{Adapter, FlatMap, Parts};
+use super::adapter::{AdapterExec, FlatMap, OutputBatches};
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
@@ -11,28 +11,28 @@ use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::projection::ProjectionExec;
 use eddyline_expr::compiled::into_column;
 use eddyline_expr::errors::from_datafusion;
-use eddyline_expr::memory::{self, Splitter};
-use eddyline_expr::walk::Walk;
+use eddyline_expr::memory::{self, BatchSplitter};
+use eddyline_expr::walk::WalkTree;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// Evaluates expressions over one partition's batches. Clones share the estimate of the output size.
 #[derive(Clone)]
-pub(super) struct Evaluator {
+pub(super) struct SplittingEvaluator {
     exprs: Arc<[Arc<dyn PhysicalExpr>]>,
     /// Number of expressions that must yield arrays. The others may yield scalars.
     columns: usize,
     /// See [`memory::repeated_constant_bytes`].
     constant_bytes: usize,
-    splitter: Arc<Mutex<Splitter>>,
+    splitter: Arc<Mutex<BatchSplitter>>,
 }
 
-impl Evaluator {
+impl SplittingEvaluator {
     pub fn new(exprs: Arc<[Arc<dyn PhysicalExpr>]>, columns: usize) -> Self {
         let has_side_effects = exprs.iter().any(|expr| memory::has_side_effects(expr.as_ref()));
-        let splitter = if has_side_effects { Splitter::without_retry() } else { Splitter::default() };
+        let splitter = if has_side_effects { BatchSplitter::without_retry() } else { BatchSplitter::default() };
         let constant_bytes = exprs.iter().map(|expr| memory::repeated_constant_bytes(expr.as_ref())).max().unwrap_or(0);
-        Evaluator { exprs, columns, constant_bytes, splitter: Arc::new(Mutex::new(splitter)) }
+        SplittingEvaluator { exprs, columns, constant_bytes, splitter: Arc::new(Mutex::new(splitter)) }
     }
 
     /// Takes the first rows off a batch, and returns their number and their values. `None`: the batch is empty.
@@ -74,9 +74,9 @@ pub(super) fn split_all(plan: Plan) -> Result<Plan> {
         let exprs: Arc<[_]> = projection.expr().iter().map(|output| output.expr.clone()).collect();
         let schema = node.schema();
         let flat_map: FlatMap = Arc::new(move || {
-            let evaluator = Evaluator::new(exprs.clone(), exprs.len());
+            let evaluator = SplittingEvaluator::new(exprs.clone(), exprs.len());
             let schema = schema.clone();
-            Box::new(move |mut batch| -> Parts {
+            Box::new(move |mut batch| -> OutputBatches {
                 let evaluator = evaluator.clone();
                 let schema = schema.clone();
                 Box::new(move || {
@@ -86,7 +86,7 @@ pub(super) fn split_all(plan: Plan) -> Result<Plan> {
                 })
             })
         });
-        Ok(Transformed::yes(Adapter::standing_in(node.clone(), projection.input().clone(), flat_map)))
+        Ok(Transformed::yes(AdapterExec::standing_in(node.clone(), projection.input().clone(), flat_map)))
     });
     Ok(replaced?.data)
 }

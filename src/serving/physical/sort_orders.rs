@@ -2,12 +2,12 @@
 //!
 //! Every DataFusion operator claims which of its columns are constant, equivalent or sorted, and its consumer drops sort keys, ends a top-N early
 //! or aggregates in runs on that basis. Some claims are false: a constant survives an outer join or a grouping set, and a join is "sorted" by the keys of
-//! both sides. So no claim reaches a consumer here. An [`Adapter`] above each operator hides them all, and declares an order only where
+//! both sides. So no claim reaches a consumer here. An [`AdapterExec`] above each operator hides them all, and declares an order only where
 //! [`proven_order`] finds one. That function is the allow list; `tests/it/sort_orders.rs` tests each of its cases against PostgreSQL.
 //!
 //! A sort that the logical plan asks for is never moved, shortened, or removed because nothing seems to need it.
 
-use super::adapter::{Adapter, is_transparent};
+use super::adapter::{AdapterExec, is_transparent};
 use super::{Plan, unnest};
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
@@ -30,7 +30,7 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{ExecutionPlanProperties, replace_children_if_necessary};
-use eddyline_expr::walk::Walk;
+use eddyline_expr::walk::WalkTree;
 use std::sync::Arc;
 
 /// The rule that runs instead of DataFusion's `EnsureRequirements`.
@@ -87,7 +87,7 @@ fn hide_claims(node: Plan) -> Result<Transformed<Plan>> {
                 && partial.aggr_expr().iter().all(|call| call.order_bys().is_empty())
         })
     };
-    let hidden = |input: &Plan| if is_plain_partial(input) { input.clone() } else { Adapter::claiming(input.clone(), None) };
+    let hidden = |input: &Plan| if is_plain_partial(input) { input.clone() } else { AdapterExec::claiming(input.clone(), None) };
     let inputs = node.children().into_iter().map(hidden).collect();
     replace_children_if_necessary(node, inputs).map(Transformed::yes)
 }
@@ -178,7 +178,7 @@ fn sorted(input: Plan, required: Vec<PhysicalSortRequirement>, fetch: Option<usi
             Arc::new(SortExec::new(order.clone(), parts).with_preserve_partitioning(is_parallel).with_fetch(fetch))
         }
     };
-    let parts = Adapter::claiming(parts, Some(order.clone()));
+    let parts = AdapterExec::claiming(parts, Some(order.clone()));
     if is_merged { Arc::new(SortPreservingMergeExec::new(order, parts).with_fetch(fetch)) } else { parts }
 }
 
@@ -202,7 +202,7 @@ fn place_sorts(node: Plan) -> Result<Transformed<Plan>> {
 pub(super) fn hide_from_aggregates(plan: Plan) -> Result<Plan> {
     let hidden = plan.map_up(|node| match node.downcast_ref::<AggregateExec>() {
         Some(aggregate) if aggregate.aggr_expr().iter().any(|call| !call.order_bys().is_empty()) => {
-            let input = Adapter::claiming(aggregate.input().clone(), None);
+            let input = AdapterExec::claiming(aggregate.input().clone(), None);
             replace_children_if_necessary(node, vec![input]).map(Transformed::yes)
         }
         Some(_) | None => Ok(Transformed::no(node)),

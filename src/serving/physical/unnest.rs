@@ -3,8 +3,8 @@
 //! A `generate_series` that runs by itself is never an array, so it may have any length.
 
 use super::Plan;
-use super::adapter::{Adapter, FlatMap, Parts};
-use super::projection::{Evaluator, batch_of};
+use super::adapter::{AdapterExec, FlatMap, OutputBatches};
+use super::projection::{SplittingEvaluator, batch_of};
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow::compute::take_arrays;
 use arrow::datatypes::{DataType, SchemaRef};
@@ -17,8 +17,8 @@ use datafusion::physical_plan::unnest::UnnestExec;
 use eddyline_expr::compiled::into_column;
 use eddyline_expr::functions::{SERIES, SeriesRows};
 use eddyline_expr::memory::{batch_bytes, value_bytes};
-use eddyline_expr::unnest::Unnesting;
-use eddyline_expr::walk::Walk;
+use eddyline_expr::unnest::UnnestCursor;
+use eddyline_expr::walk::WalkTree;
 use eddyline_types::Result;
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ use std::sync::Arc;
 const BATCH_ROWS: usize = 8192;
 
 /// Which output columns have several values for one input row.
-enum Expansion {
+enum UnnestExpansion {
     Lists(Vec<usize>),
     /// The series' arguments are evaluated after the other columns.
     Series(usize),
@@ -35,7 +35,7 @@ enum Expansion {
 /// What all partitions of the operator share.
 struct SetFunctions {
     exprs: Arc<[Arc<dyn PhysicalExpr>]>,
-    expansion: Expansion,
+    expansion: UnnestExpansion,
     schema: SchemaRef,
 }
 
@@ -64,33 +64,33 @@ impl SetFunctions {
             [only] => series(only).map(|arguments| (only, arguments)),
             _ => None,
         };
-        let expansion = expansion.map_or(Expansion::Lists(lists), |(at, arguments)| {
+        let expansion = expansion.map_or(UnnestExpansion::Lists(lists), |(at, arguments)| {
             exprs.remove(at);
             exprs.extend(arguments);
-            Expansion::Series(at)
+            UnnestExpansion::Series(at)
         });
         Some((SetFunctions { exprs: exprs.into(), expansion, schema }, input.clone()))
     }
 
     /// How many of the expressions give a column.
     fn columns(&self) -> usize {
-        self.schema.fields().len() - usize::from(matches!(self.expansion, Expansion::Series(_)))
+        self.schema.fields().len() - usize::from(matches!(self.expansion, UnnestExpansion::Series(_)))
     }
 
     /// The output for some evaluated input rows.
-    fn expanded(&self, rows: usize, mut values: Vec<ColumnarValue>) -> Result<Parts> {
+    fn expanded(&self, rows: usize, mut values: Vec<ColumnarValue>) -> Result<OutputBatches> {
         let arguments = values.split_off(self.columns());
         let columns = values.into_iter().map(|value| into_column(value, rows)).collect::<Result<Vec<_>>>()?;
         let schema = self.schema.clone();
         match self.expansion {
-            Expansion::Lists(ref lists) => {
+            UnnestExpansion::Lists(ref lists) => {
                 let columns = columns.into_iter().enumerate().map(|(at, column)| (column, lists.contains(&at))).collect();
-                let mut unnesting = Unnesting::new(columns, rows)?;
+                let mut unnesting = UnnestCursor::new(columns, rows)?;
                 Ok(Box::new(move || {
                     unnesting.next_part(BATCH_ROWS)?.map(|part| batch_of(&schema, part.columns, part.rows.len())).transpose()
                 }))
             }
-            Expansion::Series(at) => {
+            UnnestExpansion::Series(at) => {
                 let mut series = <dyn SeriesRows>::of(&arguments, rows)?;
                 let most = (batch_bytes() / widest_row(&columns, rows).max(1)).clamp(1, BATCH_ROWS);
                 Ok(Box::new(move || {
@@ -104,8 +104,8 @@ impl SetFunctions {
         }
     }
 
-    fn parts(self: Arc<Self>, evaluator: Evaluator, mut batch: RecordBatch) -> Parts {
-        let mut current: Parts = Box::new(|| Ok(None));
+    fn parts(self: Arc<Self>, evaluator: SplittingEvaluator, mut batch: RecordBatch) -> OutputBatches {
+        let mut current: OutputBatches = Box::new(|| Ok(None));
         Box::new(move || {
             loop {
                 if let Some(part) = current()? {
@@ -131,11 +131,11 @@ pub(super) fn stream_all(plan: Plan) -> datafusion::common::Result<Plan> {
         let Some((functions, input)) = found else { return Ok(Transformed::no(node)) };
         let functions = Arc::new(functions);
         let flat_map: FlatMap = Arc::new(move || {
-            let evaluator = Evaluator::new(functions.exprs.clone(), functions.columns());
+            let evaluator = SplittingEvaluator::new(functions.exprs.clone(), functions.columns());
             let functions = functions.clone();
             Box::new(move |batch| functions.clone().parts(evaluator.clone(), batch))
         });
-        Ok(Transformed::yes(Adapter::replacing(node, input, flat_map)))
+        Ok(Transformed::yes(AdapterExec::replacing(node, input, flat_map)))
     });
     Ok(replaced?.data)
 }

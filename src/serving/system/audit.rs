@@ -1,15 +1,15 @@
 //! `eddy_catalog.audit`.
 
-use super::Origin;
+use super::SystemTableContext;
 use super::eddy_columns::columns_of;
 use super::table::{LazyTable, maybe_text, text, time};
 use datafusion::catalog::TableProvider;
 use std::sync::Arc;
 
-pub(super) fn audit(origin: Origin) -> Arc<dyn TableProvider> {
+pub(super) fn audit(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("audit"), move |rows| {
-        let catalog = origin.view.catalog();
-        for e in origin.system.audit().into_iter().filter(|e| origin.may_see_role(&catalog, &e.user)) {
+        let catalog = ctx.view.catalog();
+        for e in ctx.system.audit().into_iter().filter(|e| ctx.may_see_role(&catalog, &e.user)) {
             rows.push(&[
                 ("time", time(e.time_ms)),
                 ("event", text(e.event)),

@@ -2,24 +2,24 @@
 
 use super::functions::{fallible, number, string};
 use super::table::{int, text};
-use super::{Origin, SessionFacts, keys, postgres};
+use super::{SessionFunctionContext, SystemTableContext, keys, postgres};
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::ScalarUDF;
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::{Catalog, Relation};
 
 /// Gives the names in stored SQL of a relation their own schemas, unless a search path finds them.
-pub type Qualify = fn(&str, &Catalog, Option<&Relation>, &[String]) -> String;
+pub type QualifyNames = fn(&str, &Catalog, Option<&Relation>, &[String]) -> String;
 
 /// A call whose first argument is an object id.
-struct Lookup<'a> {
+struct DefinitionLookup<'a> {
     catalog: &'a Catalog,
     path: &'a [String],
-    qualify: Qualify,
+    qualify: QualifyNames,
     arguments: &'a [ScalarValue],
 }
 
-impl Lookup<'_> {
+impl DefinitionLookup<'_> {
     fn number(&self, at: usize) -> Option<i32> {
         Some(number(self.arguments.get(at))? as i32)
     }
@@ -80,8 +80,8 @@ impl Lookup<'_> {
     }
 }
 
-pub(super) fn functions(facts: &SessionFacts<'_>, origin: &Origin) -> Vec<ScalarUDF> {
-    type Answer = fn(&Lookup<'_>) -> Option<ScalarValue>;
+pub(super) fn functions(facts: &SessionFunctionContext<'_>, ctx: &SystemTableContext) -> Vec<ScalarUDF> {
+    type Answer = fn(&DefinitionLookup<'_>) -> Option<ScalarValue>;
     let texts: [(&str, Answer); 8] = [
         ("pg_get_viewdef", |call| call.view().map(text)),
         ("pg_get_expr", |call| call.expression().map(text)),
@@ -93,8 +93,10 @@ pub(super) fn functions(facts: &SessionFacts<'_>, origin: &Origin) -> Vec<Scalar
         ("eddy_type_name", |call| super::types::name(call.catalog, call.number(0)?, call.number(1), call.path).map(text)),
     ];
     let function = |name: &str, data_type: DataType, answer: Answer| {
-        let (view, path, qualify) = (origin.view.clone(), facts.search_path.to_vec(), facts.qualify);
-        fallible(name, data_type, move |arguments| Ok(answer(&Lookup { catalog: &view.catalog(), path: &path, qualify, arguments })))
+        let (view, path, qualify) = (ctx.view.clone(), facts.search_path.to_vec(), facts.qualify);
+        fallible(name, data_type, move |arguments| {
+            Ok(answer(&DefinitionLookup { catalog: &view.catalog(), path: &path, qualify, arguments }))
+        })
     };
     let type_oid = function("to_regtype", DataType::Int32, |call| {
         super::types::oid(call.catalog, &string(call.arguments.first())?, call.path).map(int)

@@ -1,14 +1,14 @@
 //! `eddy_catalog`: what runs, how far it is, which files it has, what failed.
 
-use super::Origin;
-use super::state::ShardRow;
+use super::SystemTableContext;
 use super::eddy_columns::columns_of;
+use super::state::ShardRow;
 use super::table::{LazyTable, LiveTable, flag, int, long, maybe_text, text, time};
 use datafusion::catalog::TableProvider;
 use datafusion::scalar::ScalarValue;
 use eddyline_env::clock;
-use eddyline_protocol::plan::{EdgeFrom, Head, Parallelism};
-use eddyline_protocol::{Catalog, FragmentGraph, Job, JobStatus, RelationKind, Version};
+use eddyline_protocol::plan::{EdgeFrom, FragmentHead, Parallelism};
+use eddyline_protocol::{Catalog, FragmentGraph, Job, JobStatus, RelationKind, StoreVersion};
 use eddyline_types::{FragmentId, ShardId, TableId, VNODE_COUNT, vnode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,30 +38,30 @@ pub const NAMES: &[&str] = &[
 ];
 
 /// A table by its name.
-pub(crate) fn table(origin: &Origin, name: &str) -> Option<Arc<dyn TableProvider>> {
-    let system = origin.system.clone();
-    let origin = origin.clone();
+pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn TableProvider>> {
+    let system = ctx.system.clone();
+    let ctx = ctx.clone();
     let table = match name {
-        "jobs" => jobs(origin),
-        "fragments" => fragments(origin),
-        "shards" => shards(origin),
-        "operators" => operators(origin),
-        "sources" => sources(origin),
-        "sinks" => sinks(origin),
-        "cdc_sources" => super::capture::sources(origin),
-        "cdc_tables" => super::capture::tables(origin),
-        "watermarks" => super::watermarks::table(origin),
-        "state_tables" => state_tables(origin),
-        "freshness" => freshness(origin),
-        "errors" => super::errors::table(origin),
-        "barriers" => barriers(origin),
-        "sst_files" => sst_files(origin),
-        "compactions" => compactions(origin),
-        "nodes" => nodes(origin),
-        "sessions" => sessions(origin),
-        "settings" => settings(origin),
-        "audit" => super::audit::audit(origin),
-        "tokens" => super::rights::tokens(origin),
+        "jobs" => jobs(ctx),
+        "fragments" => fragments(ctx),
+        "shards" => shards(ctx),
+        "operators" => operators(ctx),
+        "sources" => sources(ctx),
+        "sinks" => sinks(ctx),
+        "cdc_sources" => super::cdc::sources(ctx),
+        "cdc_tables" => super::cdc::tables(ctx),
+        "watermarks" => super::watermarks::table(ctx),
+        "state_tables" => state_tables(ctx),
+        "freshness" => freshness(ctx),
+        "errors" => super::errors::table(ctx),
+        "barriers" => barriers(ctx),
+        "sst_files" => sst_files(ctx),
+        "compactions" => compactions(ctx),
+        "nodes" => nodes(ctx),
+        "sessions" => sessions(ctx),
+        "settings" => settings(ctx),
+        "audit" => super::audit::audit(ctx),
+        "tokens" => super::privileges::tokens(ctx),
         _ => return None,
     };
     let is_live = matches!(name, "jobs" | "shards" | "operators" | "sources" | "sinks" | "cdc_sources" | "cdc_tables" | "watermarks");
@@ -76,21 +76,21 @@ fn status(status: &JobStatus) -> (&'static str, Option<&str>) {
     }
 }
 
-fn jobs(origin: Origin) -> Arc<dyn TableProvider> {
+fn jobs(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("jobs"), move |rows| {
-        let catalog = origin.view.catalog();
-        let (figures, domains) = (origin.system.job_figures(), origin.system.domains());
-        let sources = origin.system.sources();
+        let catalog = ctx.view.catalog();
+        let (stats, domains) = (ctx.system.job_stats(), ctx.system.domains());
+        let sources = ctx.system.sources();
         for job in catalog.jobs.values() {
             let relation = catalog.relations.get(&job.id.into());
-            let figure = figures.get(&job.id);
+            let job_stats = stats.get(&job.id);
             let domain = domains.iter().find(|d| d.jobs.contains(&job.id));
             let (state, reason) = match (status(&job.status), domain) {
                 // It is to run and does not, or what it does cannot be made durable.
-                (("running", None), Some(d)) if d.phase != "running" => (d.phase.as_str(), d.last_error_for(&catalog, &origin.user)),
+                (("running", None), Some(d)) if d.phase != "running" => (d.phase.as_str(), d.last_error_for(&catalog, &ctx.user)),
                 (("running", None), _) => {
                     let of_source = sources.iter().filter(|s| s.job == job.id).find_map(|s| s.outage.as_deref());
-                    ("running", of_source.or_else(|| figure?.outage.as_deref()))
+                    ("running", of_source.or_else(|| job_stats?.outage.as_deref()))
                 }
                 (told, _) => told,
             };
@@ -104,16 +104,16 @@ fn jobs(origin: Origin) -> Arc<dyn TableProvider> {
                     "progress",
                     maybe_text(
                         (job.status == JobStatus::Creating)
-                            .then(|| progress(job, figure.map_or(0, |f| f.rows_in), &origin.system.version())),
+                            .then(|| progress(job, job_stats.map_or(0, |f| f.rows_in), &ctx.system.version())),
                     ),
                 ),
                 ("domain", ScalarValue::Int32(domain.map(|d| d.id.0 as i32))),
                 ("parallelism", int(job.parallelism as i32)),
-                ("shards", ScalarValue::Int32(figure.map(|f| f.shards as i32))),
-                ("rows_in", figure.map_or(ScalarValue::Null, |f| long(f.rows_in))),
-                ("rows_out", figure.map_or(ScalarValue::Null, |f| long(f.rows_out))),
-                ("errors", figure.map_or(ScalarValue::Null, |f| long(f.errors))),
-                ("reason", maybe_text(origin.failure(&catalog, job.id.into(), reason))),
+                ("shards", ScalarValue::Int32(job_stats.map(|f| f.shards as i32))),
+                ("rows_in", job_stats.map_or(ScalarValue::Null, |f| long(f.rows_in))),
+                ("rows_out", job_stats.map_or(ScalarValue::Null, |f| long(f.rows_out))),
+                ("errors", job_stats.map_or(ScalarValue::Null, |f| long(f.errors))),
+                ("reason", maybe_text(ctx.failure(&catalog, job.id.into(), reason))),
                 ("definition", maybe_text(relation.map(|r| r.definition.clone()))),
                 ("created_at", relation.map_or(ScalarValue::Null, |r| time(r.created_ms))),
             ])?;
@@ -123,8 +123,9 @@ fn jobs(origin: Origin) -> Arc<dyn TableProvider> {
 }
 
 /// How much of its upstream tables a job has read that is being created.
-fn progress(job: &Job, read: u64, version: &Version) -> String {
-    let is_read = |table: &TableId| job.graph.fragments.iter().any(|f| matches!(&f.head, Head::Backfill { table: t, .. } if t == table));
+fn progress(job: &Job, read: u64, version: &StoreVersion) -> String {
+    let is_read =
+        |table: &TableId| job.graph.fragments.iter().any(|f| matches!(&f.head, FragmentHead::Backfill { table: t, .. } if t == table));
     let all: u64 = version.files().flat_map(|f| &f.tables).filter(|part| is_read(&part.table)).map(|part| part.rows).sum();
     match all {
         0 => format!("{read} rows"),
@@ -154,9 +155,9 @@ fn fragment_shards(catalog: &Catalog, id: FragmentId) -> u32 {
     found.map_or(1, |(job, fragment)| shard_count(job, &job.graph, catalog, fragment.parallelism))
 }
 
-fn fragments(origin: Origin) -> Arc<dyn TableProvider> {
+fn fragments(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("fragments"), move |rows| {
-        let catalog = origin.view.catalog();
+        let catalog = ctx.view.catalog();
         for job in catalog.jobs.values() {
             for fragment in &job.graph.fragments {
                 let operators: Vec<&str> =
@@ -184,31 +185,31 @@ fn fragments(origin: Origin) -> Arc<dyn TableProvider> {
     })
 }
 
-fn shards(origin: Origin) -> Arc<dyn TableProvider> {
+fn shards(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("shards"), move |rows| {
-        let catalog = origin.view.catalog();
-        let running: BTreeMap<ShardId, ShardRow> = origin.system.shards().into_iter().map(|s| (s.shard, s)).collect();
-        let nodes = origin.system.nodes();
+        let catalog = ctx.view.catalog();
+        let running: BTreeMap<ShardId, ShardRow> = ctx.system.shards().into_iter().map(|s| (s.shard, s)).collect();
+        let nodes = ctx.system.nodes();
         let only = nodes.first().filter(|_| nodes.len() == 1).map(|n| n.id);
         for job in catalog.jobs.values() {
             for fragment in &job.graph.fragments {
                 let count = shard_count(job, &job.graph, &catalog, fragment.parallelism);
                 for index in 0..count.min(VNODE_COUNT as u32) {
                     let range = if fragment.parallelism == Parallelism::Single { 0..1 } else { vnode::range_of_shard(index, count) };
-                    let figures = running.get(&ShardId { fragment: fragment.id, index });
-                    let figure = |of: fn(&ShardRow) -> u64| figures.map_or(ScalarValue::Null, |f| long(of(f)));
+                    let stats = running.get(&ShardId { fragment: fragment.id, index });
+                    let job_stats = |of: fn(&ShardRow) -> u64| stats.map_or(ScalarValue::Null, |f| long(of(f)));
                     rows.push(&[
-                        ("operators", maybe_text(figures.map(|f| f.operators.clone()))),
-                        ("rows_in", figure(|f| f.rows_in)),
-                        ("rows_out", figure(|f| f.rows_out)),
-                        ("busy_us", figure(|f| f.busy_us)),
-                        ("blocked_us", figure(|f| f.blocked_us)),
-                        ("queued", figure(|f| f.queued)),
-                        ("state_bytes", figure(|f| f.state_bytes)),
+                        ("operators", maybe_text(stats.map(|f| f.operators.clone()))),
+                        ("rows_in", job_stats(|f| f.rows_in)),
+                        ("rows_out", job_stats(|f| f.rows_out)),
+                        ("busy_us", job_stats(|f| f.busy_us)),
+                        ("blocked_us", job_stats(|f| f.blocked_us)),
+                        ("queued", job_stats(|f| f.queued)),
+                        ("state_bytes", job_stats(|f| f.state_bytes)),
                         ("job", int(job.id.0 as i32)),
                         ("fragment", int(fragment.id.0 as i32)),
                         ("shard", int(index as i32)),
-                        ("node", only.or(figures.map(|f| f.node.0.into())).map_or(ScalarValue::Null, long)),
+                        ("node", only.or(stats.map(|f| f.node.0.into())).map_or(ScalarValue::Null, long)),
                         ("first_vnode", int(range.start as i32)),
                         ("last_vnode", int(range.end as i32 - 1)),
                     ])?;
@@ -219,9 +220,9 @@ fn shards(origin: Origin) -> Arc<dyn TableProvider> {
     })
 }
 
-fn operators(origin: Origin) -> Arc<dyn TableProvider> {
+fn operators(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("operators"), move |rows| {
-        for shard in origin.system.shards() {
+        for shard in ctx.system.shards() {
             for (place, part) in shard.parts.iter().enumerate() {
                 rows.push(&[
                     ("job", int(shard.job.0 as i32)),
@@ -241,9 +242,9 @@ fn operators(origin: Origin) -> Arc<dyn TableProvider> {
     })
 }
 
-fn sources(origin: Origin) -> Arc<dyn TableProvider> {
+fn sources(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("sources"), move |rows| {
-        let (catalog, running) = (origin.view.catalog(), origin.system.sources());
+        let (catalog, running) = (ctx.view.catalog(), ctx.system.sources());
         for relation in catalog.relations.values().filter(|r| r.kind != RelationKind::Sink && r.spec.is_some()) {
             let head = [
                 ("id", int(relation.id.0 as i32)),
@@ -260,7 +261,7 @@ fn sources(origin: Origin) -> Arc<dyn TableProvider> {
                 let numbers = (split.offset.parse::<u64>().ok(), split.end.as_ref().and_then(|e| e.parse::<u64>().ok()));
                 let lag = if let (Some(at), Some(end)) = numbers { long(end.saturating_sub(at)) } else { ScalarValue::Null };
                 // File names and snapshot keys are values of the source.
-                let is_visible = catalog.may_see_inputs(&origin.user, relation.id);
+                let is_visible = catalog.may_see_inputs(&ctx.user, relation.id);
                 let is_split = !split.split.is_empty() && is_visible;
                 let rest = [
                     ("job", int(split.job.0 as i32)),
@@ -270,7 +271,7 @@ fn sources(origin: Origin) -> Arc<dyn TableProvider> {
                     ("end_position", maybe_text(split.end.as_ref().filter(|_| is_visible))),
                     ("lag", lag),
                     ("status", text(if split.outage.is_some() { "retrying" } else { "running" })),
-                    ("last_error", maybe_text(origin.failure(&catalog, relation.id, split.outage.as_deref()))),
+                    ("last_error", maybe_text(ctx.failure(&catalog, relation.id, split.outage.as_deref()))),
                 ];
                 rows.push(&[head.clone().as_slice(), &rest].concat())?;
             }
@@ -279,9 +280,9 @@ fn sources(origin: Origin) -> Arc<dyn TableProvider> {
     })
 }
 
-fn sinks(origin: Origin) -> Arc<dyn TableProvider> {
+fn sinks(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("sinks"), move |rows| {
-        let (catalog, running) = (origin.view.catalog(), origin.system.sinks());
+        let (catalog, running) = (ctx.view.catalog(), ctx.system.sinks());
         for relation in catalog.relations.values().filter(|r| r.kind == RelationKind::Sink) {
             let sink = running.iter().find(|s| s.job == relation.id.into());
             let status = sink.map(|s| match (s.is_stopped, &s.error) {
@@ -299,16 +300,16 @@ fn sinks(origin: Origin) -> Arc<dyn TableProvider> {
                 ("delivered", sink.map_or(ScalarValue::Null, |s| long(s.delivered))),
                 ("backlog", sink.map_or(ScalarValue::Null, |s| long(s.backlog))),
                 ("caught_up_at", caught_up),
-                ("last_error", maybe_text(origin.failure(&catalog, relation.id, sink.and_then(|s| s.error.as_deref())))),
+                ("last_error", maybe_text(ctx.failure(&catalog, relation.id, sink.and_then(|s| s.error.as_deref())))),
             ])?;
         }
         Ok(())
     })
 }
 
-fn state_tables(origin: Origin) -> Arc<dyn TableProvider> {
+fn state_tables(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("state_tables"), move |rows| {
-        let (catalog, version) = (origin.view.catalog(), origin.system.version());
+        let (catalog, version) = (ctx.view.catalog(), ctx.system.version());
         let mut in_files: std::collections::BTreeMap<TableId, u64> = Default::default();
         for part in version.files().flat_map(|f| &f.tables) {
             *in_files.entry(part.table).or_default() += part.rows;
@@ -334,9 +335,9 @@ fn state_tables(origin: Origin) -> Arc<dyn TableProvider> {
     })
 }
 
-fn freshness(origin: Origin) -> Arc<dyn TableProvider> {
+fn freshness(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("freshness"), move |rows| {
-        let (catalog, frontiers, domains) = (origin.view.catalog(), origin.view.frontiers(), origin.system.domains());
+        let (catalog, frontiers, domains) = (ctx.view.catalog(), ctx.view.frontiers(), ctx.system.domains());
         for (job, frontier) in &frontiers.jobs {
             let domain = domains.iter().find(|d| d.jobs.contains(job) && d.phase == "running");
             let name = catalog.relations.get(&(*job).into()).map(|r| r.name.clone());
@@ -356,9 +357,9 @@ fn freshness(origin: Origin) -> Arc<dyn TableProvider> {
     })
 }
 
-fn barriers(origin: Origin) -> Arc<dyn TableProvider> {
+fn barriers(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("barriers"), move |rows| {
-        for b in origin.system.barriers() {
+        for b in ctx.system.barriers() {
             let micros = |us: Option<u64>| us.map_or(ScalarValue::Null, long);
             rows.push(&[
                 ("domain", int(b.domain.0 as i32)),
@@ -375,9 +376,9 @@ fn barriers(origin: Origin) -> Arc<dyn TableProvider> {
     })
 }
 
-fn sst_files(origin: Origin) -> Arc<dyn TableProvider> {
+fn sst_files(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("sst_files"), move |rows| {
-        let version = origin.system.version();
+        let version = ctx.system.version();
         for (level, files) in version.levels.iter().enumerate() {
             for file in files {
                 let tables: Vec<String> = file.tables.iter().map(|t| t.table.to_string()).collect();
@@ -397,9 +398,9 @@ fn sst_files(origin: Origin) -> Arc<dyn TableProvider> {
     })
 }
 
-fn compactions(origin: Origin) -> Arc<dyn TableProvider> {
+fn compactions(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("compactions"), move |rows| {
-        for c in origin.system.compactions() {
+        for c in ctx.system.compactions() {
             rows.push(&[
                 ("finished_at", time(c.finished_ms)),
                 ("duration_ms", long(c.duration.as_millis() as u64)),
@@ -414,9 +415,9 @@ fn compactions(origin: Origin) -> Arc<dyn TableProvider> {
     })
 }
 
-fn nodes(origin: Origin) -> Arc<dyn TableProvider> {
+fn nodes(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("nodes"), move |rows| {
-        for n in origin.system.nodes() {
+        for n in ctx.system.nodes() {
             rows.push(&[
                 ("id", long(n.id)),
                 ("address", text(n.address)),
@@ -430,10 +431,10 @@ fn nodes(origin: Origin) -> Arc<dyn TableProvider> {
     })
 }
 
-fn sessions(origin: Origin) -> Arc<dyn TableProvider> {
+fn sessions(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("sessions"), move |rows| {
-        let catalog = origin.view.catalog();
-        for s in origin.system.sessions().into_iter().filter(|s| origin.may_see_role(&catalog, &s.user)) {
+        let catalog = ctx.view.catalog();
+        for s in ctx.system.sessions().into_iter().filter(|s| ctx.may_see_role(&catalog, &s.user)) {
             let active = s.state == "active";
             rows.push(&[
                 ("id", int(s.id)),
@@ -451,9 +452,9 @@ fn sessions(origin: Origin) -> Arc<dyn TableProvider> {
     })
 }
 
-fn settings(origin: Origin) -> Arc<dyn TableProvider> {
+fn settings(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("settings"), move |rows| {
-        for s in origin.system.settings() {
+        for s in ctx.system.settings() {
             rows.push(&[("name", text(s.name)), ("value", text(s.value)), ("source", text(s.source))])?;
         }
         Ok(())

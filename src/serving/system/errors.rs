@@ -2,7 +2,7 @@
 //!
 //! A record holds values of the job's inputs. They are withheld from an owner who reads one of those only through a view.
 
-use super::Origin;
+use super::SystemTableContext;
 use crate::failure::into_datafusion;
 use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray, new_null_array};
 use arrow::datatypes::SchemaRef;
@@ -16,22 +16,22 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
 use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream};
 use eddyline_protocol::Job;
-use eddyline_protocol::report::errors_schema;
-use eddyline_protocol::rights::Object;
+use eddyline_protocol::error_record::errors_schema;
+use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::visibility::HIDDEN;
-use eddyline_store::{ScanOptions, Snapshot};
+use eddyline_store::{ScanOptions, StoreSnapshot};
 use eddyline_types::{Epoch, JobId, TableId};
 use futures::StreamExt;
 use std::sync::Arc;
 
-pub(super) fn table(origin: Origin) -> Arc<dyn TableProvider> {
-    Arc::new(ErrorsTable { origin })
+pub(super) fn table(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
+    Arc::new(ErrorsTable { ctx })
 }
 
 /// The errors tables of all jobs, one after the other, each at its job's visible epoch.
 #[derive(Debug)]
 struct ErrorsTable {
-    origin: Origin,
+    ctx: SystemTableContext,
 }
 
 #[async_trait]
@@ -51,16 +51,16 @@ impl TableProvider for ErrorsTable {
         _: &[Expr],
         limit: Option<usize>,
     ) -> DfResult<Arc<dyn ExecutionPlan>> {
-        let before = self.origin.view.frontiers();
-        let snapshot = self.origin.store.snapshot();
-        let catalog = self.origin.view.catalog();
+        let before = self.ctx.view.frontiers();
+        let snapshot = self.ctx.store.snapshot();
+        let catalog = self.ctx.view.catalog();
         let read = |job: &Job| {
             let frontier = before.jobs.get(&JobId(job.id.0)).copied().unwrap_or_default();
             // A commit may have come between the frontiers and the snapshot.
             let epoch = frontier.collected.max(frontier.committed).max(snapshot.committed(job.graph.errors_table));
-            JobErrors { table: job.graph.errors_table, epoch, shows_values: catalog.may_see_inputs(&self.origin.user, job.id.into()) }
+            JobErrors { table: job.graph.errors_table, epoch, shows_values: catalog.may_see_inputs(&self.ctx.user, job.id.into()) }
         };
-        let own = catalog.jobs.values().filter(|job| catalog.owns(&self.origin.user, &Object::Relation(job.id.into())));
+        let own = catalog.jobs.values().filter(|job| catalog.owns(&self.ctx.user, &PrivilegeObject::Relation(job.id.into())));
         let tables = own.map(|job| read(job)).collect();
         let part = ErrorsPart { snapshot, tables, limit, schema: errors_schema() };
         Ok(Arc::new(StreamingTableExec::try_new(errors_schema(), vec![Arc::new(part)], projection, None, false, limit)?))
@@ -75,7 +75,7 @@ struct JobErrors {
 }
 
 struct ErrorsPart {
-    snapshot: Snapshot,
+    snapshot: StoreSnapshot,
     tables: Vec<JobErrors>,
     limit: Option<usize>,
     schema: SchemaRef,

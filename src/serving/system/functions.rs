@@ -1,8 +1,8 @@
 //! The functions of Postgres that psql, drivers and tools call.
 
 use super::format_type::format_type;
-use super::{Origin, postgres, rights, routines};
-use crate::numbers::SessionNumbers;
+use super::{SystemTableContext, postgres, privileges, routines};
+use crate::sequences::SessionSequences;
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::error::{DataFusionError, Result as DfResult};
@@ -15,14 +15,14 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 /// One value of a function from the values of one row's arguments; `None`: NULL.
-type Row = Arc<dyn Fn(&[ScalarValue]) -> Result<Option<ScalarValue>> + Send + Sync>;
+type RowEvaluator = Arc<dyn Fn(&[ScalarValue]) -> Result<Option<ScalarValue>> + Send + Sync>;
 
 /// A function of any arguments, computed row by row: these tables are small.
 struct RowFunction {
     name: String,
     signature: Signature,
     data_type: DataType,
-    row: Row,
+    row: RowEvaluator,
 }
 
 impl std::fmt::Debug for RowFunction {
@@ -100,7 +100,7 @@ pub fn volatile(
     of_rows(name, data_type, Volatility::Volatile, Arc::new(row))
 }
 
-fn of_rows(name: &str, data_type: DataType, volatility: Volatility, row: Row) -> ScalarUDF {
+fn of_rows(name: &str, data_type: DataType, volatility: Volatility, row: RowEvaluator) -> ScalarUDF {
     let forms = vec![datafusion::logical_expr::TypeSignature::VariadicAny, datafusion::logical_expr::TypeSignature::Nullary];
     ScalarUDF::new_from_impl(RowFunction { name: name.to_owned(), signature: Signature::one_of(forms, volatility), data_type, row })
 }
@@ -125,7 +125,7 @@ pub fn string(value: Option<&ScalarValue>) -> Option<String> {
 }
 
 /// Functions that depend on neither the session nor the catalog.
-pub(super) fn constants() -> Vec<ScalarUDF> {
+pub(super) fn stateless() -> Vec<ScalarUDF> {
     let mut all = Vec::new();
     let version = format!("PostgreSQL {}.0-eddyline-{} on Linux", 15, env!("CARGO_PKG_VERSION"));
     all.push(function("version", DataType::Utf8, move |_| text(version.clone())));
@@ -187,10 +187,10 @@ fn pretty_size(bytes: i64) -> String {
 }
 
 /// Bytes of files that hold rows of a relation's tables; a file with several tables is shared by rows. `None`: of all relations.
-fn stored_bytes(origin: &Origin, relation: Option<i32>) -> Option<i64> {
-    let version = origin.system.version();
+fn stored_bytes(ctx: &SystemTableContext, relation: Option<i32>) -> Option<i64> {
+    let version = ctx.system.version();
     let Some(oid) = relation else { return Some(version.files().map(|f| f.size_bytes as i64).sum()) };
-    let catalog = origin.view.catalog();
+    let catalog = ctx.view.catalog();
     let relation = postgres::relation_of(&catalog, oid)?;
     let tables: Vec<_> = catalog.jobs.get(&relation.id.into()).iter().flat_map(|job| &job.graph.tables).map(|t| t.id).collect();
     let share = |file: &eddyline_protocol::version::SstInfo| {
@@ -201,7 +201,7 @@ fn stored_bytes(origin: &Origin, relation: Option<i32>) -> Option<i64> {
 }
 
 /// Functions that look an object up in the catalog.
-pub(super) fn about_relations(origin: &Origin) -> Vec<ScalarUDF> {
+pub(super) fn about_relations(ctx: &SystemTableContext) -> Vec<ScalarUDF> {
     type Look = fn(&Catalog, i32) -> Option<String>;
     let looks: [(&str, Look); 4] = [
         ("pg_get_functiondef", routines::definition),
@@ -212,42 +212,42 @@ pub(super) fn about_relations(origin: &Origin) -> Vec<ScalarUDF> {
     let mut all: Vec<ScalarUDF> = looks
         .into_iter()
         .map(|(name, look)| {
-            let view = origin.view.clone();
+            let view = ctx.view.clone();
             function(name, DataType::Utf8, move |row| text(look(&view.catalog(), number(row.first())? as i32)?))
         })
         .collect();
     for name in ["pg_table_size", "pg_relation_size", "pg_total_relation_size"] {
-        let origin = origin.clone();
+        let ctx = ctx.clone();
         all.push(function(name, DataType::Int64, move |row| {
-            Some(ScalarValue::Int64(stored_bytes(&origin, Some(number(row.first())? as i32))))
+            Some(ScalarValue::Int64(stored_bytes(&ctx, Some(number(row.first())? as i32))))
         }));
     }
-    let view = origin.view.clone();
+    let view = ctx.view.clone();
     all.push(function("pg_get_userbyid", DataType::Utf8, move |row| {
         let (catalog, oid) = (view.catalog(), number(row.first())?);
-        let known = rights::roles(&catalog).find(|(_, role)| i64::from(role.oid) == oid).map(|(name, _)| name.to_owned());
+        let known = privileges::roles(&catalog).find(|(_, role)| i64::from(role.oid) == oid).map(|(name, _)| name.to_owned());
         text(known.unwrap_or_else(|| format!("unknown (OID={oid})")))
     }));
-    let view = origin.view.clone();
+    let view = ctx.view.clone();
     all.push(function("acldefault", DataType::new_list(DataType::Utf8, true), move |row| {
-        Some(rights::default_acl(&view.catalog(), &string(row.first())?, number(row.get(1))?))
+        Some(privileges::default_acl(&view.catalog(), &string(row.first())?, number(row.get(1))?))
     }));
-    let whole = origin.clone();
+    let whole = ctx.clone();
     all.push(function("pg_database_size", DataType::Int64, move |_| Some(ScalarValue::Int64(stored_bytes(&whole, None)))));
     // Functions are known by their names.
     all.push(function("to_regproc", DataType::Utf8, |row| text(string(row.first())?.trim_start_matches("pg_catalog.").to_owned())));
-    let view = origin.view.clone();
+    let view = ctx.view.clone();
     all.push(function("to_regnamespace", DataType::Int32, move |row| {
         let wanted = string(row.first())?.replace('"', "");
         let found = postgres::namespaces(&view.catalog()).into_iter().find(|(_, name)| *name == wanted);
         found.map(|(oid, _)| ScalarValue::Int32(Some(oid)))
     }));
-    let view = origin.view.clone();
+    let view = ctx.view.clone();
     all.push(function("eddy_regnamespace", DataType::Utf8, move |row| {
         let wanted = number(row.first())?;
         postgres::namespaces(&view.catalog()).into_iter().find(|(oid, _)| i64::from(*oid) == wanted).and_then(|(_, name)| text(name))
     }));
-    let view = origin.view.clone();
+    let view = ctx.view.clone();
     all.push(fallible("pg_get_serial_sequence", DataType::Utf8, move |row| {
         let (Some(table), Some(column)) = (string(row.first()), string(row.get(1))) else { return Ok(None) };
         let catalog = view.catalog();
@@ -282,7 +282,7 @@ pub(super) fn class_of(catalog: &Catalog, wanted: &str, search_path: &[String]) 
 pub type SettingChanges = Arc<parking_lot::Mutex<Vec<(String, Option<String>, bool)>>>;
 
 /// The session state that SQL functions read.
-pub struct SessionFacts<'a> {
+pub struct SessionFunctionContext<'a> {
     /// The current role.
     pub user: &'a str,
     /// The session user.
@@ -298,26 +298,26 @@ pub struct SessionFacts<'a> {
     /// The canonical form of a setting's value, or why it is refused.
     pub check_setting: fn(&str, &str) -> Result<String>,
     /// Rewrites stored SQL for the search path.
-    pub qualify: super::definitions::Qualify,
+    pub qualify: super::definitions::QualifyNames,
     /// The state of `nextval`, `currval` and `lastval`.
-    pub numbers: &'a Arc<SessionNumbers>,
+    pub numbers: &'a Arc<SessionSequences>,
 }
 
 /// Functions that depend on the session.
-pub(crate) fn of_session(facts: &SessionFacts<'_>, origin: &Origin) -> Vec<ScalarUDF> {
+pub(crate) fn of_session(facts: &SessionFunctionContext<'_>, ctx: &SystemTableContext) -> Vec<ScalarUDF> {
     let user = facts.user.to_owned();
     let mut all = Vec::new();
-    let (view, path) = (origin.view.clone(), facts.search_path.to_vec());
+    let (view, path) = (ctx.view.clone(), facts.search_path.to_vec());
     all.push(function("pg_table_is_visible", DataType::Boolean, move |row| {
         let schema = postgres::schema_of(&view.catalog(), number(row.first())? as i32)?;
         Some(ScalarValue::Boolean(Some(schema == "pg_catalog" || path.contains(&schema))))
     }));
-    let (view, path) = (origin.view.clone(), facts.search_path.to_vec());
+    let (view, path) = (ctx.view.clone(), facts.search_path.to_vec());
     all.push(function("to_regclass", DataType::Int32, move |row| {
         Some(ScalarValue::Int32(Some(class_of(&view.catalog(), &string(row.first())?, &path)?)))
     }));
     // A constant that is cast to `regclass` must name something.
-    let (view, path) = (origin.view.clone(), facts.search_path.to_vec());
+    let (view, path) = (ctx.view.clone(), facts.search_path.to_vec());
     all.push(fallible("eddy_to_regclass", DataType::Int32, move |row| {
         let Some(wanted) = string(row.first()) else { return Ok(None) };
         let missing = || Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{wanted}\" does not exist"));

@@ -1,14 +1,14 @@
 //! Index methods and operator classes in `pg_catalog`. ORMs compare them with their models.
 
 use super::postgres::OWNER_OID;
-use super::table::{Rows, int, text};
+use super::table::{SystemRows, int, text};
 use arrow::datatypes::DataType;
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::Catalog;
 use eddyline_protocol::constraint::{IndexKey, IndexMethod};
 use eddyline_types::Result;
 use eddyline_types::sql_types::PG_VECTOR;
-use eddyline_types::vector::Distance;
+use eddyline_types::vector::DistanceMetric;
 
 pub(super) const BTREE: i32 = 403;
 const GIN: i32 = 2742;
@@ -19,7 +19,7 @@ const CLASSES: [(&str, i32); 4] =
     [("text_ops", 3126), ("text_pattern_ops", 4217), ("varchar_pattern_ops", 4218), ("bpchar_pattern_ops", 4219)];
 
 fn vector_classes() -> impl Iterator<Item = (&'static str, i32)> {
-    Distance::ALL.map(|distance| distance.names()[2]).into_iter().zip(14_020..)
+    DistanceMetric::ALL.map(|distance| distance.names()[2]).into_iter().zip(14_020..)
 }
 
 /// `relam`.
@@ -42,12 +42,12 @@ pub(super) fn class(key: &IndexKey) -> i32 {
 }
 
 /// Our rows of `pg_am`.
-pub(super) fn methods(_: &Catalog, rows: &mut Rows) -> Result<()> {
+pub(super) fn methods(_: &Catalog, rows: &mut SystemRows) -> Result<()> {
     METHODS.into_iter().try_for_each(|(name, oid)| rows.push(&[("oid", int(oid)), ("amname", text(name)), ("amtype", text("i"))]))
 }
 
 /// Our rows of `pg_opclass`.
-pub(super) fn classes(_: &Catalog, rows: &mut Rows) -> Result<()> {
+pub(super) fn classes(_: &Catalog, rows: &mut SystemRows) -> Result<()> {
     vector_classes().try_for_each(|(name, oid)| {
         let (method, of) = (("opcmethod", int(METHODS[0].1)), ("opcintype", int(PG_VECTOR.oid as i32)));
         rows.push(&[("oid", int(oid)), ("opcname", text(name)), ("opcnamespace", int(11)), ("opcowner", int(OWNER_OID)), method, of])

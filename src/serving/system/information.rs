@@ -1,41 +1,41 @@
 //! `information_schema`: the SQL standard's description of user relations.
 
-use super::Origin;
-use super::shapes;
-use super::table::{LazyTable, Rows, int, maybe_text, text};
+use super::SystemTableContext;
+use super::pg_columns;
+use super::table::{LazyTable, SystemRows, int, maybe_text, text};
 use arrow::datatypes::DataType;
 use datafusion::catalog::TableProvider;
 use datafusion::scalar::ScalarValue;
-use eddyline_protocol::catalog::Identity;
+use eddyline_protocol::catalog::IdentityGeneration;
 use eddyline_protocol::{Catalog, Relation, RelationKind};
 use eddyline_types::Result;
 use std::sync::Arc;
 
 /// All views. Those without rows tell of what does not exist here.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    shapes::information()
+    pg_columns::information()
 }
 
 /// A view by its name.
-pub(crate) fn table(origin: &Origin, name: &str) -> Option<Arc<dyn TableProvider>> {
-    let make: fn(&Catalog, &mut Rows) -> Result<()> = match name {
+pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn TableProvider>> {
+    let make: fn(&Catalog, &mut SystemRows) -> Result<()> = match name {
         "tables" => tables,
         "columns" => column_rows,
         "schemata" => schemata,
         "sequences" => sequences,
         "views" => views,
-        "table_privileges" | "role_table_grants" => super::rights::table_grants,
+        "table_privileges" | "role_table_grants" => super::privileges::table_grants,
         "information_schema_catalog_name" => |_, rows| rows.push(&[]),
         _ => |_, _| Ok(()),
     };
-    let (origin, schema, name) = (origin.clone(), shapes::of_information(name)?, name.to_owned());
+    let (ctx, schema, name) = (ctx.clone(), pg_columns::of_information(name)?, name.to_owned());
     Some(LazyTable::provider(schema, move |rows| {
-        let catalog = origin.view.catalog();
+        let catalog = ctx.view.catalog();
         make(&catalog, rows)?;
         super::keys::information(&name, &catalog, rows)?;
         let databases =
             ["catalog_name", "table_catalog", "sequence_catalog", "udt_catalog", "constraint_catalog", "unique_constraint_catalog"];
-        databases.into_iter().try_for_each(|column| rows.fill(column, &text(&*origin.database)))
+        databases.into_iter().try_for_each(|column| rows.fill(column, &text(&*ctx.database)))
     }))
 }
 
@@ -62,7 +62,7 @@ pub(super) fn yes_no(value: bool) -> ScalarValue {
     text(if value { "YES" } else { "NO" })
 }
 
-fn tables(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+fn tables(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for relation in visible(catalog) {
         let kind = match relation.kind {
             RelationKind::Table if relation.is_temporary() => "LOCAL TEMPORARY",
@@ -96,7 +96,7 @@ fn tables(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-fn sequences(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+fn sequences(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for relation in catalog.relations.values() {
         let Some(s) = &relation.sequence else { continue };
         // Those of identity columns are told with the columns.
@@ -120,7 +120,7 @@ fn sequences(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-fn column_rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+fn column_rows(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for relation in visible(catalog) {
         for (number, column) in relation.columns.iter().filter(|c| !c.hidden).enumerate() {
             let (precision, scale) = match column.data_type {
@@ -142,7 +142,7 @@ fn column_rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
                 None if user_type.is_some() => "USER-DEFINED",
                 None => full.split('(').next().unwrap_or(&full),
             };
-            let identity = column.identity.map(|i| if i == Identity::Always { "ALWAYS" } else { "BY DEFAULT" }.to_owned());
+            let identity = column.identity.map(|i| if i == IdentityGeneration::Always { "ALWAYS" } else { "BY DEFAULT" }.to_owned());
             let mut row = place(relation).to_vec();
             row.extend([
                 ("column_name", text(&column.name)),
@@ -192,14 +192,14 @@ fn short_name(name: &str) -> String {
     .to_owned()
 }
 
-fn schemata(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+fn schemata(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for (_, name) in super::postgres::namespaces(catalog) {
         rows.push(&[("schema_name", text(name)), ("schema_owner", text("root"))])?;
     }
     Ok(())
 }
 
-fn views(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+fn views(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for relation in visible(catalog).filter(|r| matches!(r.kind, RelationKind::View | RelationKind::MaterializedView)) {
         let mut row = place(relation).to_vec();
         row.push(("view_definition", maybe_text(relation.query.clone())));

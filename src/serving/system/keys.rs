@@ -1,10 +1,10 @@
 //! Indexes and constraints in `pg_catalog` and `information_schema`. A primary key appears as the unique index that clients expect.
 
 use super::postgres::{attribute, namespace_oid, namespaces, oid, relation_of, shown, visible};
-use super::table::{Rows, flag, int, maybe_text, text};
+use super::table::{SystemRows, flag, int, maybe_text, text};
 use arrow::datatypes::DataType;
 use datafusion::scalar::ScalarValue;
-use eddyline_protocol::catalog::Index;
+use eddyline_protocol::catalog::IndexDef;
 use eddyline_protocol::constraint::{CheckConstraint, Deferral, ForeignKey, IndexKey, KeyPart, ReferentialAction, is_same_set};
 use eddyline_protocol::{Catalog, ColumnDef, Relation};
 use eddyline_types::{ObjectId, Result};
@@ -15,41 +15,35 @@ const FIRST_KEY_OID: i32 = 1_000_000_000;
 const FIRST_RULE_OID: i32 = 1_200_000_000;
 
 /// An index as clients see it.
-pub(super) struct ShownIndex<'c> {
+pub(super) struct PgIndex<'c> {
     pub oid: i32,
     pub name: String,
     pub table: &'c Relation,
-    pub index: Index,
+    pub index: IndexDef,
     pub is_primary: bool,
 }
 
-pub(super) fn primary_key(table: &Relation) -> Option<ShownIndex<'_>> {
+pub(super) fn primary_key(table: &Relation) -> Option<PgIndex<'_>> {
     let shown =
-        || ShownIndex { oid: FIRST_KEY_OID + table.id.0 as i32, name: table.key_name(), table, index: table.key_index(), is_primary: true };
+        || PgIndex { oid: FIRST_KEY_OID + table.id.0 as i32, name: table.key_name(), table, index: table.key_index(), is_primary: true };
     table.has_primary_key().then(shown)
 }
 
-fn secondary<'c>(catalog: &'c Catalog, relation: &Relation) -> Option<ShownIndex<'c>> {
+fn secondary<'c>(catalog: &'c Catalog, relation: &Relation) -> Option<PgIndex<'c>> {
     let index = relation.index.clone()?;
-    Some(ShownIndex {
-        oid: oid(relation),
-        name: relation.name.clone(),
-        table: catalog.relations.get(&index.table)?,
-        index,
-        is_primary: false,
-    })
+    Some(PgIndex { oid: oid(relation), name: relation.name.clone(), table: catalog.relations.get(&index.table)?, index, is_primary: false })
 }
 
-fn all_indexes(catalog: &Catalog) -> impl Iterator<Item = ShownIndex<'_>> {
+fn all_indexes(catalog: &Catalog) -> impl Iterator<Item = PgIndex<'_>> {
     visible(catalog).filter_map(|relation| primary_key(relation).or_else(|| secondary(catalog, relation)))
 }
 
-pub(super) fn index_of(catalog: &Catalog, oid: i32) -> Option<ShownIndex<'_>> {
+pub(super) fn index_of(catalog: &Catalog, oid: i32) -> Option<PgIndex<'_>> {
     let table = oid.checked_sub(FIRST_KEY_OID).and_then(|id| catalog.relations.get(&ObjectId(id.try_into().ok()?)));
     table.map_or_else(|| secondary(catalog, relation_of(catalog, oid)?), |table| primary_key(table))
 }
 
-impl ShownIndex<'_> {
+impl PgIndex<'_> {
     /// Its keys, then the included columns.
     pub fn parts(&self) -> Vec<KeyPart> {
         self.index.keys().into_iter().map(|key| key.value).chain(self.index.details.included.iter().copied().map(KeyPart::Column)).collect()
@@ -74,7 +68,7 @@ fn numbers(table: &Relation, columns: &[usize]) -> ScalarValue {
 }
 
 /// `pg_index`.
-pub(super) fn indexes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+pub(super) fn indexes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     all_indexes(catalog).try_for_each(|shown| {
         let (table, details, keys, parts) = (shown.table, &shown.index.details, shown.index.keys(), shown.parts());
         let expressions: Vec<String> = parts.iter().filter(|part| part.column().is_none()).map(|part| part.sql(table)).collect();
@@ -102,7 +96,7 @@ pub(super) fn indexes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
 }
 
 /// The rows of indexes in `pg_attribute`.
-pub(super) fn attributes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+pub(super) fn attributes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for shown in all_indexes(catalog) {
         for (at, part) in shown.parts().into_iter().enumerate() {
             let column = match part.column() {
@@ -118,7 +112,7 @@ pub(super) fn attributes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
 }
 
 /// `pg_indexes`.
-pub(super) fn definitions(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+pub(super) fn definitions(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     all_indexes(catalog).try_for_each(|shown| {
         let (schema, table) = (text(&shown.table.schema_name), text(&shown.table.name));
         rows.push(&[("schemaname", schema), ("tablename", table), ("indexname", text(&shown.name)), ("indexdef", text(shown.definition()))])
@@ -126,23 +120,23 @@ pub(super) fn definitions(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
 }
 
 enum ConstraintKind<'c> {
-    Key(Box<ShownIndex<'c>>),
+    Key(Box<PgIndex<'c>>),
     Check(&'c CheckConstraint),
     /// With the referenced table.
     Foreign(&'c ForeignKey, &'c Relation),
 }
 
 /// A constraint as clients see it.
-pub(super) struct ShownConstraint<'c> {
+pub(super) struct PgConstraint<'c> {
     pub oid: i32,
     pub name: String,
     pub table: &'c Relation,
     kind: ConstraintKind<'c>,
 }
 
-pub(super) fn all_constraints(catalog: &Catalog) -> impl Iterator<Item = ShownConstraint<'_>> {
+pub(super) fn all_constraints(catalog: &Catalog) -> impl Iterator<Item = PgConstraint<'_>> {
     let keys = all_indexes(catalog).filter(|shown| shown.index.details.constraint.is_some());
-    let keys = keys.map(|shown| ShownConstraint {
+    let keys = keys.map(|shown| PgConstraint {
         oid: shown.oid,
         name: shown.name.clone(),
         table: shown.table,
@@ -153,11 +147,11 @@ pub(super) fn all_constraints(catalog: &Catalog) -> impl Iterator<Item = ShownCo
         let foreign = table.rules.foreign_keys.iter();
         let foreign = foreign.filter_map(move |key| Some((&key.name, ConstraintKind::Foreign(key, catalog.relations.get(&key.parent)?))));
         let first = FIRST_RULE_OID + (table.id.0 % (1 << 18) * 1024) as i32;
-        checks.chain(foreign).zip(first..).map(move |((name, kind), oid)| ShownConstraint { oid, name: name.clone(), table, kind })
+        checks.chain(foreign).zip(first..).map(move |((name, kind), oid)| PgConstraint { oid, name: name.clone(), table, kind })
     }))
 }
 
-impl<'c> ShownConstraint<'c> {
+impl<'c> PgConstraint<'c> {
     /// As `pg_get_constraintdef` gives it.
     pub fn definition(&self, pretty: bool, search_path: &[String]) -> String {
         match &self.kind {
@@ -199,21 +193,21 @@ impl<'c> ShownConstraint<'c> {
     }
 
     /// The unique index that a foreign key references.
-    fn referenced(&self, catalog: &'c Catalog) -> Option<ShownIndex<'c>> {
+    fn referenced(&self, catalog: &'c Catalog) -> Option<PgIndex<'c>> {
         let ConstraintKind::Foreign(key, parent) = self.kind else { return None };
         let unique = || catalog.all_indexes(parent.id).find(|(_, index)| index.makes_unique(&key.parent_columns));
         primary_key(parent).filter(|_| is_same_set(&parent.key, &key.parent_columns)).or_else(|| secondary(catalog, unique()?.0))
     }
 
     /// A row of `information_schema` about it and a table.
-    fn push(&self, table: &Relation, more: &[(&'static str, ScalarValue)], rows: &mut Rows) -> Result<()> {
+    fn push(&self, table: &Relation, more: &[(&'static str, ScalarValue)], rows: &mut SystemRows) -> Result<()> {
         let own = [("constraint_schema", text(&self.table.schema_name)), ("constraint_name", text(&self.name))];
         rows.push(&[&own[..], &[("table_schema", text(&table.schema_name)), ("table_name", text(&table.name))], more].concat())
     }
 }
 
 /// `pg_constraint`.
-pub(super) fn constraints(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+pub(super) fn constraints(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let namespaces = namespaces(catalog);
     let letter = |action| match action {
         ReferentialAction::NoAction => text("a"),
@@ -260,7 +254,7 @@ pub(super) fn constraints(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
 }
 
 /// One of the views of `information_schema` about constraints.
-pub(super) fn information(view: &str, catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+pub(super) fn information(view: &str, catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let yes_no = super::information::yes_no;
     for shown in all_constraints(catalog) {
         let (table, referenced) = (shown.table, shown.referenced(catalog));

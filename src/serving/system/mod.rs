@@ -5,26 +5,26 @@
 
 mod audit;
 mod builtin;
-mod eddy_columns;
-mod format_type;
-mod pg_depend;
-mod pg_description;
-mod pg_sequence;
-mod pg_sessions;
-pub mod capture;
+pub mod cdc;
 mod definitions;
 pub mod eddy;
+mod eddy_columns;
 mod errors;
+mod format_type;
 pub mod functions;
 pub mod index_methods;
 mod information;
 mod keys;
+mod pg_columns;
+mod pg_depend;
+mod pg_description;
+mod pg_sequence;
+mod pg_sessions;
 pub mod postgres;
-mod rights;
+mod privileges;
 mod risingwave;
 mod routines;
 mod sequences;
-mod shapes;
 pub mod state;
 pub mod table;
 mod types;
@@ -33,7 +33,7 @@ pub mod watermarks;
 pub use datafusion::catalog::TableFunction;
 pub use datafusion::logical_expr::{ScalarUDF, TableSource};
 pub use datafusion::scalar::ScalarValue;
-pub use functions::{SessionFacts, SettingChanges};
+pub use functions::{SessionFunctionContext, SettingChanges};
 pub use state::{AuditRow, BarrierRow, DomainRow, NodeRow, OperatorRow, SessionRow, SettingRow, ShardRow, SinkRow, SourceRow, SystemState};
 
 use crate::pin::ClusterView;
@@ -49,7 +49,7 @@ use std::sync::{Arc, LazyLock};
 
 /// What the system's tables are made from.
 #[derive(Clone)]
-pub(crate) struct Origin {
+pub(crate) struct SystemTableContext {
     pub store: Store,
     pub database: Arc<str>,
     /// Who reads the tables. Rows and values are withheld when a table is scanned, so that no condition of a query sees them.
@@ -69,7 +69,7 @@ pub struct CatalogReader<'a> {
     pub view_options: fn(&Relation) -> Vec<String>,
 }
 
-impl Origin {
+impl SystemTableContext {
     /// Whether the reader may see the sessions, tokens and audit entries of a role.
     fn may_see_role(&self, catalog: &Catalog, role: &str) -> bool {
         catalog.is_superuser(&self.user) || catalog.roles_of(&self.user).contains(role)
@@ -81,7 +81,7 @@ impl Origin {
     }
 }
 
-impl std::fmt::Debug for Origin {
+impl std::fmt::Debug for SystemTableContext {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Origin")
     }
@@ -90,7 +90,7 @@ impl std::fmt::Debug for Origin {
 /// Resolves the tables and functions of the system schemas. Cheap to clone.
 #[derive(Clone)]
 pub struct SystemSchemas {
-    origin: Origin,
+    ctx: SystemTableContext,
 }
 
 const DATABASE: &str = eddyline_protocol::database::DEFAULT_DATABASE;
@@ -101,15 +101,15 @@ impl SystemSchemas {
 
     /// The schemas as `root` sees them in the default database.
     pub fn new(store: Store, view: Arc<dyn ClusterView>, system: Arc<dyn SystemState>) -> Self {
-        let origin = Origin { store, view, system, database: DATABASE.into(), user: ROOT.into(), view_options: |_| Vec::new() };
-        SystemSchemas { origin }
+        let ctx = SystemTableContext { store, view, system, database: DATABASE.into(), user: ROOT.into(), view_options: |_| Vec::new() };
+        SystemSchemas { ctx }
     }
 
     /// The same schemas over a session's catalog.
     pub fn seen_through(&self, view: Arc<dyn ClusterView>, reader: CatalogReader<'_>) -> Self {
         let CatalogReader { database, user, view_options } = reader;
-        let origin = Origin { view, database: database.into(), user: user.into(), view_options, ..self.origin.clone() };
-        SystemSchemas { origin }
+        let ctx = SystemTableContext { view, database: database.into(), user: user.into(), view_options, ..self.ctx.clone() };
+        SystemSchemas { ctx }
     }
 
     /// A table, for a planner.
@@ -134,12 +134,12 @@ impl SystemSchemas {
 
     /// A table, for execution.
     pub(crate) fn provider(&self, schema: &str, name: &str) -> Option<Arc<dyn TableProvider>> {
-        let origin = &self.origin;
+        let ctx = &self.ctx;
         match schema {
-            "eddy_catalog" => eddy::table(origin, name),
-            "information_schema" => information::table(origin, name),
-            "rw_catalog" => risingwave::table(origin, name),
-            "pg_catalog" => postgres::table(origin, name),
+            "eddy_catalog" => eddy::table(ctx, name),
+            "information_schema" => information::table(ctx, name),
+            "rw_catalog" => risingwave::table(ctx, name),
+            "pg_catalog" => postgres::table(ctx, name),
             _ => None,
         }
     }
@@ -149,7 +149,7 @@ impl SystemSchemas {
         let names: Vec<&str> = match schema {
             "eddy_catalog" => eddy::NAMES.to_vec(),
             "information_schema" => information::names().collect(),
-            "pg_catalog" => postgres::NAMES.iter().chain(postgres::STOCK_NAMES).copied().collect(),
+            "pg_catalog" => postgres::NAMES.iter().chain(postgres::BUILTIN_NAMES).copied().collect(),
             _ => Vec::new(),
         };
         names.into_iter().map(str::to_owned).collect()
@@ -157,8 +157,12 @@ impl SystemSchemas {
 
     /// A function that the system's schemas have, but for those of [`SystemSchemas::session_functions`].
     pub fn scalar_function(&self, name: &str) -> Option<Arc<ScalarUDF>> {
-        static STATELESS: LazyLock<Vec<Arc<ScalarUDF>>> = LazyLock::new(|| functions::constants().into_iter().map(Arc::new).collect());
-        STATELESS.iter().find(|function| function.name() == name).or_else(|| registry::session_state().scalar_functions().get(name)).cloned()
+        static STATELESS: LazyLock<Vec<Arc<ScalarUDF>>> = LazyLock::new(|| functions::stateless().into_iter().map(Arc::new).collect());
+        STATELESS
+            .iter()
+            .find(|function| function.name() == name)
+            .or_else(|| registry::session_state().scalar_functions().get(name))
+            .cloned()
     }
 
     /// A function in FROM.
@@ -167,12 +171,12 @@ impl SystemSchemas {
     }
 
     /// Functions whose answer depends on the session, such as `current_schema`.
-    pub fn session_functions(&self, facts: &SessionFacts<'_>) -> Vec<ScalarUDF> {
-        let mut all = functions::of_session(facts, &self.origin);
-        all.extend(functions::about_relations(&self.origin));
-        all.extend(definitions::functions(facts, &self.origin));
-        all.extend(sequences::functions(facts, &self.origin));
-        all.extend(rights::functions(facts, &self.origin));
+    pub fn session_functions(&self, facts: &SessionFunctionContext<'_>) -> Vec<ScalarUDF> {
+        let mut all = functions::of_session(facts, &self.ctx);
+        all.extend(functions::about_relations(&self.ctx));
+        all.extend(definitions::functions(facts, &self.ctx));
+        all.extend(sequences::functions(facts, &self.ctx));
+        all.extend(privileges::functions(facts, &self.ctx));
         all
     }
 }

@@ -1,7 +1,7 @@
 //! `pg_depend`, and the extensions and view rules that it refers to.
 
 use super::postgres::{OWNER_OID, default_of, default_oid, namespace_oid, namespaces, oid, shown, system_relations, visible};
-use super::table::{Rows, flag, int, text};
+use super::table::{SystemRows, flag, int, text};
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::{Catalog, Relation, RelationKind};
 use eddyline_types::Result;
@@ -26,7 +26,7 @@ const VECTOR_EXTENSION: i32 = 14_002;
 const VECTOR_VERSION: &str = "0.8.0";
 
 /// `pg_extension`: our own schema and the type `vector` belong to built-in extensions, so that dumps leave them out.
-pub(super) fn extensions(_: &Catalog, rows: &mut Rows) -> Result<()> {
+pub(super) fn extensions(_: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let (name, version) = (("extname", text("eddyline")), ("extversion", text(env!("CARGO_PKG_VERSION"))));
     rows.push(&[("oid", int(OWN_EXTENSION)), name, ("extowner", int(OWNER_OID)), ("extnamespace", int(11)), version])?;
     let (name, version) = (("extname", text("vector")), ("extversion", text(VECTOR_VERSION)));
@@ -43,7 +43,7 @@ pub(super) fn class_of(relation: &Relation) -> ScalarValue {
 }
 
 /// `pg_rewrite`: a view is a table with one rule.
-pub(super) fn rules(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+pub(super) fn rules(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for view in visible(catalog).filter(|r| matches!(r.kind, RelationKind::View | RelationKind::MaterializedView)) {
         rows.push(&[
             ("oid", int(FIRST_RULE_OID + view.id.0 as i32)),
@@ -58,7 +58,7 @@ pub(super) fn rules(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
 }
 
 /// `pg_depend`, from which `pg_dump` takes the order of its statements.
-pub(super) fn dependencies(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+pub(super) fn dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let schemas = namespaces(catalog);
     let own = system_relations().filter(|(_, schema, _)| *schema == OWN_SCHEMA).map(|(oid, ..)| (CLASS, oid));
     let own = own.chain([(NAMESPACE, namespace_oid(&schemas, OWN_SCHEMA))]).map(|(class, object)| (class, object, OWN_EXTENSION));
@@ -130,4 +130,3 @@ pub(super) fn dependencies(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     }
     Ok(())
 }
-

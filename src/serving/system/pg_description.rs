@@ -2,14 +2,14 @@
 
 use super::pg_depend::{NAMESPACE, class_of};
 use super::postgres::{oid, shown};
-use super::table::{Rows, int, text};
+use super::table::{SystemRows, int, text};
 use eddyline_protocol::Catalog;
 use eddyline_types::Result;
 
 /// The OID of `pg_constraint`.
 const CONSTRAINT: i32 = 2606;
 
-pub(super) fn descriptions(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+pub(super) fn descriptions(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for ((id, column), comment) in &catalog.comments {
         let Some(relation) = catalog.relations.get(id) else { continue };
         let number = column.as_ref().and_then(|column| shown(relation).position(|(_, c)| c.name == *column));
@@ -28,4 +28,3 @@ pub(super) fn descriptions(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     // With any other comment `pg_dump` would set it.
     rows.push(&[("objoid", int(2200)), ("classoid", int(NAMESPACE)), ("description", text("standard public schema"))])
 }
-

@@ -1,13 +1,13 @@
 //! `pg_sequence` and `pg_sequences`.
 
 use super::postgres::{oid, type_oid, visible};
-use super::table::{Rows, flag, int, signed, text};
+use super::table::{SystemRows, flag, int, signed, text};
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::Catalog;
 use eddyline_types::Result;
 
 /// `pg_sequence`.
-pub(super) fn sequences(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+pub(super) fn sequences(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for relation in visible(catalog) {
         let Some(s) = &relation.sequence else { continue };
         rows.push(&[
@@ -25,15 +25,16 @@ pub(super) fn sequences(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
 }
 
 /// `pg_sequences`.
-pub(super) fn sequence_rows(origin: &super::Origin, rows: &mut Rows) -> Result<()> {
-    use eddyline_protocol::rights::{Object, Right};
-    let catalog = &*origin.view.catalog();
+pub(super) fn sequence_rows(ctx: &super::SystemTableContext, rows: &mut SystemRows) -> Result<()> {
+    use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
+    let catalog = &*ctx.view.catalog();
     for relation in visible(catalog) {
         let Some(s) = &relation.sequence else { continue };
         // Frontends have cached values up to here, and may not have used them all.
         let last = s.next.map_or(Some(if s.increment > 0 { s.max } else { s.min }), |next| next.checked_sub(s.increment));
-        let is_visible =
-            [Right::Usage, Right::Select].into_iter().any(|right| catalog.may(&origin.user, right, &Object::Relation(relation.id)));
+        let is_visible = [Privilege::Usage, Privilege::Select]
+            .into_iter()
+            .any(|right| catalog.has_privilege(&ctx.user, right, &PrivilegeObject::Relation(relation.id)));
         rows.push(&[
             ("schemaname", text(&relation.schema_name)),
             ("sequencename", text(&relation.name)),

@@ -1,9 +1,9 @@
 //! The views of `pg_catalog` that describe sessions.
 
 use super::postgres::database_oid;
-use super::rights::role_oid;
-use super::table::{LazyTable, Rows, int, text, time};
-use super::{Origin, shapes};
+use super::privileges::role_oid;
+use super::table::{LazyTable, SystemRows, int, text, time};
+use super::{SystemTableContext, pg_columns};
 use arrow::datatypes::SchemaRef;
 use datafusion::catalog::TableProvider;
 use eddyline_types::Result;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// `pg_settings` of a session: name, value and description.
 pub fn settings(all: Vec<(String, String, String)>) -> Option<Arc<dyn TableProvider>> {
-    Some(LazyTable::provider(shapes::schema("pg_settings")?, move |rows| {
+    Some(LazyTable::provider(pg_columns::schema("pg_settings")?, move |rows| {
         all.iter().try_for_each(|(name, value, description)| {
             rows.push(&[
                 ("name", text(name)),
@@ -27,16 +27,16 @@ pub fn settings(all: Vec<(String, String, String)>) -> Option<Arc<dyn TableProvi
 }
 
 /// `pg_stat_gssapi`: no session uses GSSAPI.
-pub(super) fn gssapi(origin: &Origin, rows: &mut Rows) -> Result<()> {
-    let catalog = origin.view.catalog();
-    let mut sessions = origin.system.sessions().into_iter().filter(|session| origin.may_see_role(&catalog, &session.user));
+pub(super) fn gssapi(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()> {
+    let catalog = ctx.view.catalog();
+    let mut sessions = ctx.system.sessions().into_iter().filter(|session| ctx.may_see_role(&catalog, &session.user));
     sessions.try_for_each(|session| rows.push(&[("pid", int(session.id))]))
 }
 
-pub(super) fn activity(origin: Origin, columns: SchemaRef) -> Arc<dyn TableProvider> {
+pub(super) fn activity(ctx: SystemTableContext, columns: SchemaRef) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns, move |rows| {
-        let catalog = origin.view.catalog();
-        for s in origin.system.sessions().into_iter().filter(|s| origin.may_see_role(&catalog, &s.user)) {
+        let catalog = ctx.view.catalog();
+        for s in ctx.system.sessions().into_iter().filter(|s| ctx.may_see_role(&catalog, &s.user)) {
             rows.push(&[
                 ("datid", int(database_oid(&catalog, &s.database))),
                 ("datname", text(s.database)),

@@ -2,15 +2,15 @@
 
 use super::index_methods::{self, BTREE};
 use super::pg_sessions::{activity, gssapi};
-use super::rights::{acl, later, members, role_oid, roles};
-use super::table::{LazyTable, Rows, flag, int, maybe_text, text, time};
-use super::{Origin, builtin, keys, pg_depend, pg_description, pg_sequence, routines, shapes, types};
+use super::privileges::{acl, default_privileges, members, role_oid, roles};
+use super::table::{LazyTable, SystemRows, flag, int, maybe_text, text, time};
+use super::{SystemTableContext, builtin, keys, pg_columns, pg_depend, pg_description, pg_sequence, routines, types};
 use arrow::array::RecordBatch;
 use arrow::datatypes::DataType;
 use datafusion::catalog::TableProvider;
 use datafusion::scalar::ScalarValue;
-use eddyline_protocol::catalog::{DEFAULT_SCHEMA, Identity, TEMPORARY};
-use eddyline_protocol::rights::Object;
+use eddyline_protocol::catalog::{DEFAULT_SCHEMA, IdentityGeneration, TEMPORARY};
+use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::role::{ROOT, ROOT_OID};
 use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
 use eddyline_types::identifier::quote_ident;
@@ -45,7 +45,7 @@ pub const NAMES: &[&str] = &[
 ];
 
 /// The others that clients may ask for.
-pub const STOCK_NAMES: &[&str] = &[
+pub const BUILTIN_NAMES: &[&str] = &[
     "pg_am",
     "pg_cast",
     "pg_collation",
@@ -150,19 +150,19 @@ pub(super) fn shown(relation: &Relation) -> impl Iterator<Item = (usize, &Column
 }
 
 /// A table by its name.
-pub(crate) fn table(origin: &Origin, name: &str) -> Option<Arc<dyn TableProvider>> {
-    let columns = shapes::schema(name)?;
-    let for_reader = |make: Box<dyn Fn(&Origin, &mut Rows) -> Result<()> + Send + Sync>| {
-        let origin = origin.clone();
+pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn TableProvider>> {
+    let columns = pg_columns::schema(name)?;
+    let for_reader = |make: Box<dyn Fn(&SystemTableContext, &mut SystemRows) -> Result<()> + Send + Sync>| {
+        let ctx = ctx.clone();
         let table = int(system_oid(name).unwrap_or(0));
         let fixed = builtin::rows(name).cloned().unwrap_or_else(|| RecordBatch::new_empty(columns.clone()));
         LazyTable::extending(fixed, move |rows| {
-            make(&origin, rows)?;
+            make(&ctx, rows)?;
             rows.fill("tableoid", &table)
         })
     };
     let from_catalog =
-        |make: fn(&Catalog, &mut Rows) -> Result<()>| for_reader(Box::new(move |origin, rows| make(&origin.view.catalog(), rows)));
+        |make: fn(&Catalog, &mut SystemRows) -> Result<()>| for_reader(Box::new(move |ctx, rows| make(&ctx.view.catalog(), rows)));
     Some(match name {
         "pg_class" => for_reader(Box::new(classes)),
         "pg_attribute" => from_catalog(attributes),
@@ -180,7 +180,7 @@ pub(crate) fn table(origin: &Origin, name: &str) -> Option<Arc<dyn TableProvider
         "pg_indexes" => from_catalog(keys::definitions),
         "pg_user" => from_catalog(users),
         "pg_auth_members" => from_catalog(members),
-        "pg_default_acl" => from_catalog(later),
+        "pg_default_acl" => from_catalog(default_privileges),
         "pg_proc" => from_catalog(routines::routines),
         "pg_am" => from_catalog(index_methods::methods),
         "pg_opclass" => from_catalog(index_methods::classes),
@@ -192,7 +192,7 @@ pub(crate) fn table(origin: &Origin, name: &str) -> Option<Arc<dyn TableProvider
         "pg_description" => from_catalog(pg_description::descriptions),
         "pg_sequence" => from_catalog(pg_sequence::sequences),
         "pg_sequences" => for_reader(Box::new(pg_sequence::sequence_rows)),
-        "pg_stat_activity" => activity(origin.clone(), shapes::nullable(&columns)),
+        "pg_stat_activity" => activity(ctx.clone(), pg_columns::nullable(&columns)),
         "pg_stat_user_tables" => from_catalog(table_statistics),
         "pg_extension" => from_catalog(pg_depend::extensions),
         _ => from_catalog(|_, _| Ok(())),
@@ -209,16 +209,16 @@ fn access_method(relation: &Relation) -> i32 {
 }
 
 /// `reloptions`.
-fn options(origin: &Origin, relation: &Relation) -> ScalarValue {
+fn options(ctx: &SystemTableContext, relation: &Relation) -> ScalarValue {
     if let Some(index) = &relation.index {
         return index_methods::options(&index.details.method);
     }
-    let options: Vec<ScalarValue> = (origin.view_options)(relation).into_iter().map(text).collect();
+    let options: Vec<ScalarValue> = (ctx.view_options)(relation).into_iter().map(text).collect();
     if options.is_empty() { ScalarValue::Null } else { ScalarValue::List(ScalarValue::new_list_nullable(&options, &DataType::Utf8)) }
 }
 
-fn classes(origin: &Origin, rows: &mut Rows) -> Result<()> {
-    let catalog = &*origin.view.catalog();
+fn classes(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()> {
+    let catalog = &*ctx.view.catalog();
     let referenced: std::collections::BTreeSet<_> = visible(catalog).flat_map(|r| &r.rules.foreign_keys).map(|key| key.parent).collect();
     let namespaces = namespaces(catalog);
     for relation in visible(catalog) {
@@ -228,9 +228,9 @@ fn classes(origin: &Origin, rows: &mut Rows) -> Result<()> {
             ("relname", text(&relation.name)),
             ("relnamespace", namespace.clone()),
             ("relowner", int(role_oid(catalog, &relation.owner))),
-            ("relacl", acl(catalog, &Object::Relation(relation.id))),
+            ("relacl", acl(catalog, &PrivilegeObject::Relation(relation.id))),
             ("relam", int(access_method(relation))),
-            ("reloptions", options(origin, relation)),
+            ("reloptions", options(ctx, relation)),
             ("reloftype", int(0)),
             ("reltuples", ScalarValue::Float64(Some(-1.0))),
             ("relhasindex", has_indexes(catalog, relation)),
@@ -300,9 +300,9 @@ static SYSTEM_RELATIONS: LazyLock<Vec<(i32, &'static str, &'static str)>> = Lazy
         "pg_rewrite" => Some(2618),
         _ => None,
     };
-    let listed: Vec<&str> = NAMES.iter().chain(STOCK_NAMES).copied().collect();
+    let listed: Vec<&str> = NAMES.iter().chain(BUILTIN_NAMES).copied().collect();
     // Those that are always empty have numbers, too: clients cast their names to regclass.
-    let others = shapes::catalog().filter(|name| !listed.contains(name));
+    let others = pg_columns::catalog().filter(|name| !listed.contains(name));
     let postgres = listed.iter().copied().chain(others).enumerate().map(|(i, n)| (known(n).unwrap_or(12_000 + i as i32), "pg_catalog", n));
     let information = super::information::names().enumerate().map(|(i, n)| (13_100 + i as i32, "information_schema", n));
     let eddy = super::eddy::NAMES.iter().enumerate().map(|(i, n)| (14_100 + i as i32, "eddy_catalog", *n));
@@ -313,7 +313,7 @@ pub(super) fn system_relations() -> impl Iterator<Item = (i32, &'static str, &'s
     SYSTEM_RELATIONS.iter().copied()
 }
 
-fn attributes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+fn attributes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for relation in visible(catalog).filter(|r| r.index.is_none()) {
         for (number, (position, column)) in shown(relation).enumerate() {
             let is_required = column.is_required() || relation.has_primary_key() && relation.key.contains(&position);
@@ -324,7 +324,14 @@ fn attributes(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
 }
 
 /// A row of `pg_attribute`; `number` counts from 0.
-pub(super) fn attribute(catalog: &Catalog, of: i32, number: usize, column: &ColumnDef, is_required: bool, rows: &mut Rows) -> Result<()> {
+pub(super) fn attribute(
+    catalog: &Catalog,
+    of: i32,
+    number: usize,
+    column: &ColumnDef,
+    is_required: bool,
+    rows: &mut SystemRows,
+) -> Result<()> {
     let (type_oid, length) = match column.text_length() {
         Some(limited) => (if limited.blanks_ignored { 1042 } else { 1043 }, -1),
         None => types::oid_of_column(catalog, column).map_or_else(|| type_oid(&column.data_type), |oid| (oid, -1)),
@@ -368,9 +375,9 @@ pub fn type_oid(data_type: &DataType) -> (i32, i32) {
     (sql_types::oid(data_type) as i32, sql_types::type_length(data_type).into())
 }
 
-fn namespace_rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+fn namespace_rows(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     namespaces(catalog).iter().try_for_each(|(oid, name)| {
-        let schema = Object::Schema(name.clone());
+        let schema = PrivilegeObject::Schema(name.clone());
         let owner = role_oid(catalog, catalog.owner_of(&schema).unwrap_or(ROOT));
         rows.push(&[("oid", int(*oid)), ("nspname", text(name)), ("nspowner", int(owner)), ("nspacl", acl(catalog, &schema))])
     })
@@ -383,8 +390,8 @@ pub fn default_of(column: &ColumnDef) -> Option<&String> {
 
 fn identity_letter(column: &ColumnDef) -> &'static str {
     match column.identity {
-        Some(Identity::Always) => "a",
-        Some(Identity::ByDefault) => "d",
+        Some(IdentityGeneration::Always) => "a",
+        Some(IdentityGeneration::ByDefault) => "d",
         None => "",
     }
 }
@@ -394,7 +401,7 @@ pub(super) fn default_oid(table: &Relation, number: usize) -> i32 {
     (oid(table) % 1_000_000) * 2000 + number as i32 + 1
 }
 
-fn defaults(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+fn defaults(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for relation in visible(catalog) {
         for (number, (_, column)) in shown(relation).enumerate() {
             if let Some(expr) = default_of(column) {
@@ -414,7 +421,7 @@ pub(super) fn database_oid(catalog: &Catalog, name: &str) -> i32 {
     catalog.databases.get(name).map_or(DATABASE_OID, |database| database.oid as i32)
 }
 
-fn databases(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+fn databases(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let created = catalog.databases.iter().map(|(name, database)| (name.as_str(), database.owner.as_str()));
     [(super::DATABASE, ROOT)].into_iter().chain(created).try_for_each(|(name, owner)| {
         rows.push(&[
@@ -438,7 +445,7 @@ fn has_indexes(catalog: &Catalog, relation: &Relation) -> ScalarValue {
 }
 
 /// `pg_stat_user_tables`: nothing is counted.
-fn table_statistics(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+fn table_statistics(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let mut stored = visible(catalog).filter(|r| matches!(r.kind, RelationKind::Table | RelationKind::MaterializedView));
     stored.try_for_each(|r| rows.push(&[("relid", int(oid(r))), ("schemaname", text(&r.schema_name)), ("relname", text(&r.name))]))
 }
@@ -447,7 +454,7 @@ fn of_kind(catalog: &Catalog, kind: RelationKind) -> impl Iterator<Item = &Arc<R
     visible(catalog).filter(move |r| r.kind == kind)
 }
 
-fn tables(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+fn tables(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for r in of_kind(catalog, RelationKind::Table) {
         rows.push(&[
             ("schemaname", text(&r.schema_name)),
@@ -459,7 +466,7 @@ fn tables(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-fn views(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+fn views(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for r in of_kind(catalog, RelationKind::View) {
         rows.push(&[
             ("schemaname", text(&r.schema_name)),
@@ -471,7 +478,7 @@ fn views(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-fn matviews(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+fn matviews(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for r in of_kind(catalog, RelationKind::MaterializedView) {
         rows.push(&[
             ("schemaname", text(&r.schema_name)),
@@ -485,7 +492,7 @@ fn matviews(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-fn role_rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+fn role_rows(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     roles(catalog).try_for_each(|(name, role)| {
         let is_superuser = flag(!role.is_ordinary);
         rows.push(&[
@@ -504,7 +511,7 @@ fn role_rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     })
 }
 
-fn users(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+fn users(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     roles(catalog).filter(|(_, role)| !role.cannot_login).try_for_each(|(name, role)| {
         let is_superuser = flag(!role.is_ordinary);
         rows.push(&[
@@ -516,7 +523,7 @@ fn users(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     })
 }
 
-fn foreign_tables(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+fn foreign_tables(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for r in of_kind(catalog, RelationKind::Source) {
         let options = r.spec.iter().flat_map(|s| &s.options).map(|(name, value)| format!("{name}={value}"));
         let options: Vec<ScalarValue> = options.map(|o| ScalarValue::Utf8(Some(o))).collect();
@@ -526,7 +533,7 @@ fn foreign_tables(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-fn foreign_servers(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+fn foreign_servers(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for r in of_kind(catalog, RelationKind::Source) {
         let connector = r.spec.as_ref().map_or("", |s| s.connector.as_str());
         rows.push(&[
@@ -538,4 +545,3 @@ fn foreign_servers(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     }
     Ok(())
 }
-

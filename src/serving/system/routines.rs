@@ -1,12 +1,12 @@
 //! User-defined functions in `pg_proc`, and their signatures and definitions.
 
-use super::rights::{acl, role_oid};
-use super::table::{Rows, flag, int, text};
 use super::postgres;
+use super::privileges::{acl, role_oid};
+use super::table::{SystemRows, flag, int, text};
 use arrow::datatypes::DataType;
 use datafusion::scalar::ScalarValue;
-use eddyline_protocol::function::{Argument, Function, Returns};
-use eddyline_protocol::rights::Object;
+use eddyline_protocol::function::{ArgumentDef, FunctionDef, FunctionReturns};
+use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::{Result, sql_types};
 
@@ -14,18 +14,18 @@ use eddyline_types::{Result, sql_types};
 const SQL: i32 = 14;
 const RECORD: u32 = 2249;
 
-fn functions(catalog: &Catalog) -> impl Iterator<Item = (&Relation, &Function)> {
+fn functions(catalog: &Catalog) -> impl Iterator<Item = (&Relation, &FunctionDef)> {
     catalog.relations.values().filter_map(|r| Some((r.as_ref(), r.function.as_ref()?)))
 }
 
-pub(super) fn routines(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+pub(super) fn routines(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let namespaces = postgres::namespaces(catalog);
     for (relation, function) in functions(catalog) {
         let types: Vec<ScalarValue> = function.arguments.iter().map(|a| ScalarValue::UInt32(Some(sql_types::oid(&a.data_type)))).collect();
         let result = match &function.returns {
-            Returns::Value(of) => sql_types::oid(of),
-            Returns::Rows(columns) if columns.len() == 1 => sql_types::oid(&columns[0].1),
-            Returns::Rows(_) => RECORD,
+            FunctionReturns::Value(of) => sql_types::oid(of),
+            FunctionReturns::Rows(columns) if columns.len() == 1 => sql_types::oid(&columns[0].1),
+            FunctionReturns::Rows(_) => RECORD,
         };
         let names: Vec<ScalarValue> = function.arguments.iter().map(|a| text(a.name.clone().unwrap_or_default())).collect();
         let names = if function.arguments.iter().any(|a| a.name.is_some()) { list(&names, &DataType::Utf8) } else { ScalarValue::Null };
@@ -34,11 +34,11 @@ pub(super) fn routines(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
             ("proname", text(&function.name)),
             ("pronamespace", int(postgres::namespace_oid(&namespaces, &relation.schema_name))),
             ("proowner", int(role_oid(catalog, &relation.owner))),
-            ("proacl", acl(catalog, &Object::Relation(relation.id))),
+            ("proacl", acl(catalog, &PrivilegeObject::Relation(relation.id))),
             ("prolang", int(SQL)),
             ("prokind", text("f")),
             ("proisstrict", flag(function.strict)),
-            ("proretset", flag(matches!(function.returns, Returns::Rows(_)))),
+            ("proretset", flag(matches!(function.returns, FunctionReturns::Rows(_)))),
             ("prosupport", text("-")),
             ("provolatile", text("s")),
             ("proparallel", text("s")),
@@ -57,13 +57,13 @@ fn list(values: &[ScalarValue], of: &DataType) -> ScalarValue {
     ScalarValue::List(ScalarValue::new_list_nullable(values, of))
 }
 
-fn of(catalog: &Catalog, oid: i32) -> Option<(&Relation, &Function)> {
+fn of(catalog: &Catalog, oid: i32) -> Option<(&Relation, &FunctionDef)> {
     let relation = postgres::relation_of(catalog, oid)?;
     Some((relation, relation.function.as_ref()?))
 }
 
-fn listed(arguments: &[Argument], with_defaults: bool) -> String {
-    let one = |a: &Argument| {
+fn listed(arguments: &[ArgumentDef], with_defaults: bool) -> String {
+    let one = |a: &ArgumentDef| {
         let name = a.name.iter().map(|name| format!("{name} ")).collect::<String>();
         let default = a.default.iter().filter(|_| with_defaults).map(|d| format!(" DEFAULT {d}")).collect::<String>();
         format!("{name}{}{default}", sql_types::sql_name(&a.data_type))
@@ -85,8 +85,8 @@ pub(super) fn identity(catalog: &Catalog, oid: i32) -> Option<String> {
 pub(super) fn result(catalog: &Catalog, oid: i32) -> Option<String> {
     let (_, function) = of(catalog, oid)?;
     Some(match &function.returns {
-        Returns::Value(of) => sql_types::sql_name(of),
-        Returns::Rows(columns) => match columns.as_slice() {
+        FunctionReturns::Value(of) => sql_types::sql_name(of),
+        FunctionReturns::Rows(columns) => match columns.as_slice() {
             [(name, of)] if *name == function.name => format!("SETOF {}", sql_types::sql_name(of)),
             _ => {
                 let columns: Vec<String> = columns.iter().map(|(name, of)| format!("{name} {}", sql_types::sql_name(of))).collect();

@@ -1,21 +1,21 @@
 //! `nextval`, `currval`, `setval` and `lastval`.
 
-use super::{Origin, SessionFacts, postgres};
-use crate::numbers::SessionNumbers;
+use super::{SessionFunctionContext, SystemTableContext, postgres};
 use crate::pin::ClusterView;
+use crate::sequences::SessionSequences;
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::error::{DataFusionError, Result as DfResult};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility};
 use eddyline_env::spawn;
-use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::{Error, Result, SqlState};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Which {
+enum SequenceOperation {
     Next,
     Current,
     Set,
@@ -23,9 +23,9 @@ enum Which {
 }
 
 struct SequenceFunction {
-    which: Which,
+    which: SequenceOperation,
     signature: Signature,
-    numbers: Arc<SessionNumbers>,
+    numbers: Arc<SessionSequences>,
     view: Arc<dyn ClusterView>,
     search_path: Vec<String>,
     user: String,
@@ -52,19 +52,27 @@ impl Hash for SequenceFunction {
 }
 
 /// All of them, for a session.
-pub(super) fn functions(facts: &SessionFacts<'_>, origin: &Origin) -> Vec<ScalarUDF> {
-    let one = |(which, arguments): (Which, &[usize])| {
+pub(super) fn functions(facts: &SessionFunctionContext<'_>, ctx: &SystemTableContext) -> Vec<ScalarUDF> {
+    let one = |(which, arguments): (SequenceOperation, &[usize])| {
         let forms = arguments.iter().map(|n| if *n == 0 { TypeSignature::Nullary } else { TypeSignature::Any(*n) });
         ScalarUDF::new_from_impl(SequenceFunction {
             which,
             signature: Signature::one_of(forms.collect(), Volatility::Volatile),
             numbers: facts.numbers.clone(),
-            view: origin.view.clone(),
+            view: ctx.view.clone(),
             search_path: facts.search_path.to_vec(),
             user: facts.user.to_owned(),
         })
     };
-    [(Which::Next, &[1][..]), (Which::Current, &[1]), (Which::Set, &[2, 3]), (Which::Last, &[0])].into_iter().map(one).collect()
+    [
+        (SequenceOperation::Next, &[1][..]),
+        (SequenceOperation::Current, &[1]),
+        (SequenceOperation::Set, &[2, 3]),
+        (SequenceOperation::Last, &[0]),
+    ]
+    .into_iter()
+    .map(one)
+    .collect()
 }
 
 /// Blocks on a request to meta, which is safe because queries have their own threads.
@@ -88,29 +96,33 @@ impl SequenceFunction {
         match found {
             None => Err(Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"))),
             Some(r) if r.sequence.is_none() => Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a sequence", r.name))),
-            Some(r) if numbers.is_none() && !catalog.may(&self.user, Right::Usage, &Object::Schema(r.schema_name.clone())) => {
+            Some(r)
+                if numbers.is_none()
+                    && !catalog.has_privilege(&self.user, Privilege::Usage, &PrivilegeObject::Schema(r.schema_name.clone())) =>
+            {
                 Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for schema {}", r.schema_name)))
             }
             Some(r) if !self.is_allowed(&catalog, r) => {
                 let message = format!("permission denied for sequence {}", r.name);
-                Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message).with_hint("nextval needs the USAGE privilege, and setval needs UPDATE."))
+                Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message)
+                    .with_hint("nextval needs the USAGE privilege, and setval needs UPDATE."))
             }
             Some(r) => Ok(Some(r.clone())),
         }
     }
 
     fn is_allowed(&self, catalog: &Catalog, sequence: &Relation) -> bool {
-        let rights = match self.which {
-            Which::Next => [Right::Usage, Right::Update],
-            Which::Current | Which::Last => [Right::Usage, Right::Select],
-            Which::Set => [Right::Update; 2],
+        let privileges = match self.which {
+            SequenceOperation::Next => [Privilege::Usage, Privilege::Update],
+            SequenceOperation::Current | SequenceOperation::Last => [Privilege::Usage, Privilege::Select],
+            SequenceOperation::Set => [Privilege::Update; 2],
         };
-        rights.into_iter().any(|right| catalog.may(&self.user, right, &Object::Relation(sequence.id)))
+        privileges.into_iter().any(|right| catalog.has_privilege(&self.user, right, &PrivilegeObject::Relation(sequence.id)))
     }
 
     /// `is_one`: all rows name the same sequence.
     fn values(&self, arguments: &[ArrayRef], rows: usize, is_one: bool) -> Result<Int64Array> {
-        if self.which == Which::Last {
+        if self.which == SequenceOperation::Last {
             let last = self.numbers.newest().ok_or_else(|| Error::user(SqlState("55000"), "lastval is not yet defined in this session"))?;
             return Ok(Int64Array::from(vec![last; rows]));
         }
@@ -132,12 +144,12 @@ impl SequenceFunction {
                 continue;
             };
             match self.which {
-                Which::Next => {
+                SequenceOperation::Next => {
                     let same = if is_one { rows } else { 1 };
                     result.extend(wait(self.numbers.next(sequence.id, same))?.into_iter().map(Some));
                     row += same - 1;
                 }
-                Which::Set => {
+                SequenceOperation::Set => {
                     let value = values.as_ref().filter(|v| v.is_valid(row)).map(|v| v.value(row));
                     let is_called = match arguments.get(2) {
                         Some(called) => called.as_boolean_opt().filter(|c| c.is_valid(row)).map(|c| c.value(row)),
@@ -148,7 +160,7 @@ impl SequenceFunction {
                     }
                     result.push(value.filter(|_| is_called.is_some()));
                 }
-                Which::Current | Which::Last => {
+                SequenceOperation::Current | SequenceOperation::Last => {
                     let undefined = || {
                         let message = format!("currval of sequence \"{}\" is not yet defined in this session", sequence.name);
                         Error::user(SqlState("55000"), message)
@@ -165,10 +177,10 @@ impl SequenceFunction {
 impl ScalarUDFImpl for SequenceFunction {
     fn name(&self) -> &str {
         match self.which {
-            Which::Next => "nextval",
-            Which::Current => "currval",
-            Which::Set => "setval",
-            Which::Last => "lastval",
+            SequenceOperation::Next => "nextval",
+            SequenceOperation::Current => "currval",
+            SequenceOperation::Set => "setval",
+            SequenceOperation::Last => "lastval",
         }
     }
 

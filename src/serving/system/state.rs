@@ -1,9 +1,9 @@
 //! Runtime state of a node, for `eddy_catalog`. Implemented by `Node`, which knows every engine.
 
-use eddyline_protocol::control::JobFigures;
+use eddyline_protocol::control::StatsByJob;
 use eddyline_protocol::visibility::HIDDEN;
-use eddyline_protocol::{Catalog, Version};
-use eddyline_store::compactions::Compaction;
+use eddyline_protocol::{Catalog, StoreVersion};
+use eddyline_store::compaction_tracker::CompactionRecord;
 use eddyline_types::{DomainId, Epoch, JobId, NodeId, ObjectId, ShardId};
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ pub trait SystemState: Send + Sync + 'static {
         Box::pin(async {})
     }
 
-    fn job_figures(&self) -> JobFigures {
-        JobFigures::new()
+    fn job_stats(&self) -> StatsByJob {
+        StatsByJob::new()
     }
 
     /// Shards that run on the node.
@@ -44,12 +44,12 @@ pub trait SystemState: Send + Sync + 'static {
     }
 
     /// The files that committed epochs read.
-    fn version(&self) -> Arc<Version> {
+    fn version(&self) -> Arc<StoreVersion> {
         Arc::default()
     }
 
     /// The newest compactions.
-    fn compactions(&self) -> Vec<Compaction> {
+    fn compactions(&self) -> Vec<CompactionRecord> {
         Vec::new()
     }
 

@@ -15,13 +15,13 @@ use eddyline_types::{Error, Result};
 use std::sync::Arc;
 
 /// Makes all rows of a table.
-type Make = Arc<dyn Fn(&mut Rows) -> Result<()> + Send + Sync>;
+type RowGenerator = Arc<dyn Fn(&mut SystemRows) -> Result<()> + Send + Sync>;
 
 /// A table whose rows are made when it is scanned.
 pub struct LazyTable {
     /// Rows that precede the generated ones; also gives the schema.
     fixed: RecordBatch,
-    make: Make,
+    make: RowGenerator,
 }
 
 impl std::fmt::Debug for LazyTable {
@@ -32,12 +32,12 @@ impl std::fmt::Debug for LazyTable {
 
 impl LazyTable {
     /// A table with this schema whose rows `make` pushes.
-    pub fn provider(schema: SchemaRef, make: impl Fn(&mut Rows) -> Result<()> + Send + Sync + 'static) -> Arc<dyn TableProvider> {
+    pub fn provider(schema: SchemaRef, make: impl Fn(&mut SystemRows) -> Result<()> + Send + Sync + 'static) -> Arc<dyn TableProvider> {
         Self::extending(RecordBatch::new_empty(schema), make)
     }
 
     /// A table of fixed rows, followed by those that `make` pushes.
-    pub fn extending(fixed: RecordBatch, make: impl Fn(&mut Rows) -> Result<()> + Send + Sync + 'static) -> Arc<dyn TableProvider> {
+    pub fn extending(fixed: RecordBatch, make: impl Fn(&mut SystemRows) -> Result<()> + Send + Sync + 'static) -> Arc<dyn TableProvider> {
         Arc::new(LazyTable { fixed, make: Arc::new(make) })
     }
 }
@@ -59,7 +59,7 @@ impl TableProvider for LazyTable {
         _: &[Expr],
         _: Option<usize>,
     ) -> DfResult<Arc<dyn ExecutionPlan>> {
-        let mut rows = Rows::new(self.schema());
+        let mut rows = SystemRows::new(self.schema());
         (self.make)(&mut rows).map_err(into_datafusion)?;
         let batch = rows.finish().map_err(into_datafusion)?;
         let batches = if self.fixed.num_rows() == 0 { vec![batch] } else { vec![self.fixed.clone(), batch] };
@@ -102,16 +102,16 @@ impl TableProvider for LiveTable {
 }
 
 /// Rows of a table, column by column. A row names the columns that it has a value for; the others are NULL, or the type's zero if NULL is not allowed.
-pub struct Rows {
+pub struct SystemRows {
     schema: SchemaRef,
     columns: Vec<Vec<ScalarValue>>,
     count: usize,
 }
 
-impl Rows {
+impl SystemRows {
     pub fn new(schema: SchemaRef) -> Self {
         let columns = vec![Vec::new(); schema.fields().len()];
-        Rows { schema, columns, count: 0 }
+        SystemRows { schema, columns, count: 0 }
     }
 
     /// Adds a row. Columns that the schema does not have are ignored: versions of Postgres differ in them.
@@ -213,7 +213,7 @@ mod tests {
             Field::new("b", DataType::Utf8, true),
             Field::new("c", DataType::Int16, false),
         ]));
-        let mut rows = Rows::new(schema);
+        let mut rows = SystemRows::new(schema);
         rows.push(&[("c", int(7)), ("nobody", int(1))]).expect("a row");
         rows.push(&[("b", text("x"))]).expect("a row");
         let batch = rows.finish().expect("rows");

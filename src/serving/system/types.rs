@@ -1,8 +1,8 @@
 //! Types in the system catalog: the rows of user-defined ones in `pg_type` and `pg_enum`, and the names of all.
 
 use super::postgres;
-use super::rights::role_oid;
-use super::table::{Rows, flag, int, text};
+use super::privileges::role_oid;
+use super::table::{SystemRows, flag, int, text};
 use arrow::datatypes::DataType;
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::role::ROOT;
@@ -31,7 +31,7 @@ pub(super) fn oid_of_column(catalog: &Catalog, column: &ColumnDef) -> Option<i32
     Some(postgres::oid(of_column(catalog, column)?) + if matches!(column.data_type, DataType::List(_)) { ARRAY_OFFSET } else { 0 })
 }
 
-pub(super) fn rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+pub(super) fn rows(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let namespaces = postgres::namespaces(catalog);
     let own = user_types(catalog).map(|relation| {
         let oid = postgres::oid(relation);
@@ -63,7 +63,7 @@ pub(super) fn rows(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn labels(catalog: &Catalog, rows: &mut Rows) -> Result<()> {
+pub(super) fn labels(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let all = user_types(catalog).flat_map(|of| catalog.labels(of.id).into_iter().flatten().zip(1..).map(move |label| (of, label)));
     all.zip(1..).try_for_each(|((of, (label, rank)), oid)| {
         rows.push(&[("oid", int(oid)), ("enumtypid", int(postgres::oid(of))), ("enumsortorder", int(rank)), ("enumlabel", text(label))])

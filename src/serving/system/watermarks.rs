@@ -1,8 +1,8 @@
 //! `eddy_catalog.watermarks`: how far event time is in each job, and which input holds it back.
 
-use super::Origin;
-use super::state::ShardRow;
+use super::SystemTableContext;
 use super::eddy_columns::columns_of;
+use super::state::ShardRow;
 use super::table::{LazyTable, int, long, maybe_text, text};
 use arrow::datatypes::DataType;
 use datafusion::catalog::TableProvider;
@@ -90,12 +90,12 @@ impl WatermarkRow {
     }
 }
 
-pub(super) fn table(origin: Origin) -> Arc<dyn TableProvider> {
+pub(super) fn table(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("watermarks"), move |rows| {
-        let catalog = origin.view.catalog();
-        for row in watermark_rows(&catalog, &origin.system.shards()) {
+        let catalog = ctx.view.catalog();
+        for row in watermark_rows(&catalog, &ctx.system.shards()) {
             // A watermark is a value of a column upstream.
-            let is_visible = catalog.may_see_failure(&origin.user, row.job.into());
+            let is_visible = catalog.may_see_failure(&ctx.user, row.job.into());
             let row = if is_visible { row } else { WatermarkRow { value: None, micros: None, held_by: None, ..row } };
             let (held_by, split) = row.held_by.clone().unzip();
             rows.push(&[

@@ -22,18 +22,18 @@ const CHUNK_ROWS: usize = 4096;
 
 /// Changes of all tables. Cheap to clone: a savepoint is a clone.
 #[derive(Clone, Debug, Default)]
-pub struct Changes {
-    tables: BTreeMap<ObjectId, Arc<TableChanges>>,
+pub struct WriteSet {
+    tables: BTreeMap<ObjectId, Arc<TableWriteSet>>,
 }
 
-impl Changes {
+impl WriteSet {
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.tables.is_empty()
     }
 
     /// The changes of a table.
-    pub fn of(&self, table: ObjectId) -> Option<&Arc<TableChanges>> {
+    pub fn of(&self, table: ObjectId) -> Option<&Arc<TableWriteSet>> {
         self.tables.get(&table)
     }
 
@@ -49,14 +49,14 @@ impl Changes {
 
     /// Adds what a statement changes.
     pub fn add(&mut self, relation: &Arc<Relation>, desc: &TableDesc, changes: &DmlChanges) -> Result<()> {
-        let table = self.tables.entry(relation.id).or_insert_with(|| Arc::new(TableChanges::new(relation.clone(), desc.clone())));
-        TableChanges::fit(table, relation)?;
+        let table = self.tables.entry(relation.id).or_insert_with(|| Arc::new(TableWriteSet::new(relation.clone(), desc.clone())));
+        TableWriteSet::fit(table, relation)?;
         Arc::make_mut(table).add(changes)
     }
 
     /// Pads the rows with NULL for columns that were added since.
     pub fn fit(&mut self, catalog: &Catalog) -> Result<()> {
-        self.tables.iter_mut().try_for_each(|(id, table)| catalog.relations.get(id).map_or(Ok(()), |now| TableChanges::fit(table, now)))
+        self.tables.iter_mut().try_for_each(|(id, table)| catalog.relations.get(id).map_or(Ok(()), |now| TableWriteSet::fit(table, now)))
     }
 
     /// Discards a table's changes.
@@ -74,7 +74,7 @@ impl Changes {
 
 /// The final state of one key.
 #[derive(Clone, Copy, Debug)]
-struct Left {
+struct WriteSetEntry {
     /// Which addition has the row, and where in it.
     addition: u32,
     row: u32,
@@ -83,12 +83,12 @@ struct Left {
 
 /// Changes of one table.
 #[derive(Clone, Debug)]
-pub struct TableChanges {
+pub struct TableWriteSet {
     relation: Arc<Relation>,
     desc: TableDesc,
     schema: SchemaRef,
     /// By table key.
-    left: BTreeMap<Vec<u8>, Left>,
+    left: BTreeMap<Vec<u8>, WriteSetEntry>,
     /// Rows, and the first addition that is in each batch. Small batches are joined, so that there are never many.
     batches: Vec<(RecordBatch, u32)>,
     /// Batch and first row of each addition.
@@ -114,12 +114,12 @@ pub(crate) fn row_id_column(relation: &Relation) -> Option<usize> {
     relation.columns.iter().position(|c| c.hidden && c.name == eddyline_protocol::catalog::ROW_ID)
 }
 
-impl TableChanges {
+impl TableWriteSet {
     fn new(relation: Arc<Relation>, desc: TableDesc) -> Self {
         let columns: Vec<ColumnDef> = relation.columns.iter().map(|c| ColumnDef { nullable: true, ..c.clone() }).collect();
         let schema = eddyline_protocol::catalog::schema_of(&columns);
         let (left, batches, additions) = (BTreeMap::new(), Vec::new(), Vec::new());
-        TableChanges {
+        TableWriteSet {
             relation,
             desc,
             schema,
@@ -133,14 +133,14 @@ impl TableChanges {
         }
     }
 
-    /// See [`Changes::fit`].
+    /// See [`WriteSet::fit`].
     pub(crate) fn fit(this: &mut Arc<Self>, relation: &Arc<Relation>) -> Result<()> {
         let more = relation.columns.get(this.relation.columns.len()..).ok_or_else(|| altered(relation))?;
         if more.is_empty() {
             return Ok(());
         }
         let this = Arc::make_mut(this);
-        let schema = TableChanges::new(relation.clone(), this.desc.clone()).schema;
+        let schema = TableWriteSet::new(relation.clone(), this.desc.clone()).schema;
         for (batch, _) in &mut this.batches {
             let nulls = more.iter().map(|column| new_null_array(&column.data_type, batch.num_rows()));
             *batch = RecordBatch::try_new(schema.clone(), batch.columns().iter().cloned().chain(nulls).collect())?;
@@ -194,7 +194,7 @@ impl TableChanges {
             if is_gone && is_new {
                 self.left.remove(keys.value(i));
             } else {
-                self.left.insert(keys.value(i).to_vec(), Left { addition, row: i as u32, is_gone });
+                self.left.insert(keys.value(i).to_vec(), WriteSetEntry { addition, row: i as u32, is_gone });
             }
         }
         self.bytes += slice_bytes(&batch) + keys.values().len();
@@ -223,7 +223,7 @@ impl TableChanges {
         Ok(())
     }
 
-    fn gather(&self, rows: &[Left], columns: &[usize]) -> Result<RecordBatch> {
+    fn gather(&self, rows: &[WriteSetEntry], columns: &[usize]) -> Result<RecordBatch> {
         if rows.is_empty() {
             return Ok(RecordBatch::new_empty(Arc::new(self.schema.project(columns)?)));
         }
@@ -274,7 +274,7 @@ impl TableChanges {
     fn to_dml(&self) -> Result<DmlChanges> {
         let row_id = row_id_column(&self.relation);
         let all: Vec<usize> = (0..self.relation.columns.len()).collect();
-        let (gone, stay): (Vec<Left>, Vec<Left>) = self.left.values().partition(|l| l.is_gone);
+        let (gone, stay): (Vec<WriteSetEntry>, Vec<WriteSetEntry>) = self.left.values().partition(|l| l.is_gone);
         let mut changes = weighted(&self.gather(&gone, &all)?, -1)?;
         let rows = self.gather(&stay, &all)?;
         let Some(row_id) = row_id else {
@@ -360,14 +360,14 @@ mod tests {
         RecordBatch::try_from_iter_with_nullable(columns).expect("a batch")
     }
 
-    fn all(changes: &Changes) -> RecordBatch {
+    fn all(changes: &WriteSet) -> RecordBatch {
         changes.of(ObjectId(1)).expect("changed").rows_in(&[(Bound::Unbounded, Bound::Unbounded)], &[0, 1]).expect("rows")
     }
 
     #[test]
     fn of_each_key_the_last_change_counts_and_slices_count_for_themselves() {
         let (relation, desc) = table(true);
-        let mut changes = Changes::default();
+        let mut changes = WriteSet::default();
         let insert = weighted(&rows(0, 100_000, None), 1).expect("chunks");
         changes.add(&relation, &desc, &DmlChanges::new(insert, vec![])).expect("added");
         assert!(changes.bytes() < 10 << 20, "{}", changes.bytes());
@@ -384,7 +384,7 @@ mod tests {
     #[test]
     fn new_rows_of_a_table_without_a_key_can_be_changed_before_they_are_written() {
         let (relation, desc) = table(false);
-        let mut changes = Changes::default();
+        let mut changes = WriteSet::default();
         let new = weighted(&rows(0, 3, None), 1).expect("chunks");
         changes.add(&relation, &desc, &DmlChanges::new(new, vec![])).expect("added");
         // Delete the second new row and a stored row.

@@ -2,9 +2,9 @@
 
 use super::changes::keys_of;
 use super::constraints::duplicate;
-use super::keys::{KeySpec, KeyValues};
+use super::keys::{EncodedKeyValues, KeySpec};
 use super::rows::{DmlRows, duplicate_key, from_rows, positional, with_row_id};
-use crate::cancel::Cancel;
+use crate::cancel::CancelToken;
 use crate::pin::ReadPoint;
 use crate::reader::RelationReader;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, RecordBatch, UInt32Array};
@@ -30,7 +30,7 @@ pub struct OnConflict<'a> {
 
 /// Rows to insert, with their conflict handling.
 #[derive(Clone, Copy)]
-pub struct Insertion<'a> {
+pub struct InsertRequest<'a> {
     /// The table.
     pub table: ObjectId,
     /// All its columns but a row id.
@@ -46,23 +46,23 @@ pub struct Insertion<'a> {
     /// Expressions over all columns of the relation, and the schema of their result.
     pub returning: Option<(&'a [Expr], &'a SchemaRef)>,
     /// Cancels the statement.
-    pub cancel: &'a Cancel,
+    pub cancel: &'a CancelToken,
 }
 
 /// The stored rows that conflict with new ones on one key.
-struct Matches {
-    new: KeyValues,
+struct ConflictingRows {
+    new: EncodedKeyValues,
     stored: RecordBatch,
     /// Rows of `stored` by value.
     by_value: HashMap<Vec<u8>, u32>,
 }
 
-impl Matches {
+impl ConflictingRows {
     async fn of(point: &ReadPoint, spec: &KeySpec, rows: &RecordBatch) -> Result<Self> {
         let new = spec.values(rows)?;
         let stored = spec.find(point, &new.distinct(|_, _| true)?).await?;
         let by_value = spec.values(&stored)?.bytes.iter().zip(0..).filter_map(|(value, row)| Some((value?.to_vec(), row))).collect();
-        Ok(Matches { new, stored, by_value })
+        Ok(ConflictingRows { new, stored, by_value })
     }
 
     fn value(&self, row: usize) -> Option<&[u8]> {
@@ -75,15 +75,15 @@ impl Matches {
 }
 
 /// What the statement writes and returns.
-pub async fn resolve(point: &ReadPoint, insertion: Insertion<'_>) -> Result<DmlRows> {
-    let Insertion { table, rows, returning, cancel, .. } = insertion;
+pub async fn resolve(point: &ReadPoint, insertion: InsertRequest<'_>) -> Result<DmlRows> {
+    let InsertRequest { table, rows, returning, cancel, .. } = insertion;
     let relation = point.relation(table)?.0;
     let Some(on) = insertion.on_conflict else {
         return from_rows(&relation, DmlKind::Insert, by_policy(point, &relation, rows, insertion).await?, returning, cancel);
     };
     let (whole, mut all) = (with_row_id(&relation, rows)?, Vec::new());
     for spec in on.arbiters {
-        all.push(Matches::of(point, spec, &whole).await?);
+        all.push(ConflictingRows::of(point, spec, &whole).await?);
     }
     let (mut seen, mut free, mut pairs) = (HashSet::new(), Vec::new(), Vec::new());
     for row in 0..rows.num_rows() {
@@ -141,13 +141,13 @@ fn updated_rows(
 }
 
 /// The rows that are to replace those with their primary keys.
-async fn by_policy(point: &ReadPoint, relation: &Relation, rows: &RecordBatch, insertion: Insertion<'_>) -> Result<RecordBatch> {
+async fn by_policy(point: &ReadPoint, relation: &Relation, rows: &RecordBatch, insertion: InsertRequest<'_>) -> Result<RecordBatch> {
     let policy = insertion.on_duplicate;
     if policy == OnDuplicate::Overwrite && insertion.may_replace || !relation.has_primary_key() {
         return Ok(rows.clone());
     }
     let spec = KeySpec::of_columns(relation.id, &relation.key);
-    let matches = Matches::of(point, &spec, &with_row_id(relation, rows)?).await?;
+    let matches = ConflictingRows::of(point, &spec, &with_row_id(relation, rows)?).await?;
     let replaces = matches!(policy, OnDuplicate::Overwrite | OnDuplicate::UpdateIfNotNull) && matches.stored.num_rows() > 0;
     if replaces && !insertion.may_replace {
         return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for table {}", relation.name))

@@ -1,6 +1,6 @@
 //! Constraint checks with PostgreSQL's errors. The caller holds the locks that keep the results valid.
 
-use super::keys::{KeySpec, KeyValues, evaluate};
+use super::keys::{EncodedKeyValues, KeySpec, evaluate};
 use crate::pin::ReadPoint;
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use eddyline_expr::assignment::assign;
@@ -78,7 +78,7 @@ pub fn check_rows(table: &Relation, check: &CheckConstraint, rows: &RecordBatch)
 }
 
 /// Fails if any of the values occurs in more than one row.
-pub async fn check_unique(point: &ReadPoint, spec: &KeySpec, constraint: &str, values: &KeyValues) -> Result<()> {
+pub async fn check_unique(point: &ReadPoint, spec: &KeySpec, constraint: &str, values: &EncodedKeyValues) -> Result<()> {
     let (found, mut seen) = (spec.values(&spec.find(point, values).await?)?, HashSet::new());
     let Some(row) = found.bytes.iter().position(|value| !seen.insert(value)) else { return Ok(()) };
     let table = point.relation(spec.table)?.0;
@@ -88,7 +88,7 @@ pub async fn check_unique(point: &ReadPoint, spec: &KeySpec, constraint: &str, v
 /// A foreign key with both its tables. Values are those of the parent's columns unless a name says otherwise.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
-pub struct Reference {
+pub struct ResolvedForeignKey {
     pub key: ForeignKey,
     pub child: Arc<Relation>,
     pub parent: Arc<Relation>,
@@ -105,21 +105,21 @@ fn converted(values: Vec<ArrayRef>, table: &Relation, columns: &[usize]) -> Resu
     values.into_iter().zip(columns).map(convert).collect()
 }
 
-impl Reference {
+impl ResolvedForeignKey {
     /// Looks the parent up.
     pub fn new(point: &ReadPoint, child: &Arc<Relation>, key: &ForeignKey) -> Result<Self> {
         let (child_spec, parent_spec) = (KeySpec::of_columns(child.id, &key.columns), KeySpec::of_columns(key.parent, &key.parent_columns));
-        Ok(Reference { key: key.clone(), child: child.clone(), parent: point.relation(key.parent)?.0, child_spec, parent_spec })
+        Ok(ResolvedForeignKey { key: key.clone(), child: child.clone(), parent: point.relation(key.parent)?.0, child_spec, parent_spec })
     }
 
     /// The parent keys that stored child rows reference.
-    pub fn parent_values(&self, rows: &RecordBatch) -> Result<KeyValues> {
+    pub fn parent_values(&self, rows: &RecordBatch) -> Result<EncodedKeyValues> {
         let own = self.key.columns.iter().map(|column| rows.column(*column).clone()).collect();
         self.parent_spec.given(&converted(own, &self.parent, &self.key.parent_columns)?)
     }
 
     /// The same for rows that are written. Refuses values that no parent can have.
-    pub fn referenced_by(&self, rows: &RecordBatch) -> Result<KeyValues> {
+    pub fn referenced_by(&self, rows: &RecordBatch) -> Result<EncodedKeyValues> {
         let own = self.child_spec.values(rows)?;
         let is_mixed = |row: usize| own.bytes.is_null(row) && own.columns.iter().any(|column| column.is_valid(row));
         if self.key.is_match_full && (0..rows.num_rows()).any(is_mixed) {
@@ -133,13 +133,13 @@ impl Reference {
     }
 
     /// The rows of the child that reference some values.
-    pub async fn children(&self, point: &ReadPoint, values: &KeyValues) -> Result<RecordBatch> {
+    pub async fn children(&self, point: &ReadPoint, values: &EncodedKeyValues) -> Result<RecordBatch> {
         let own = self.child_spec.given(&converted(self.parent_spec.declared(values), &self.child, &self.key.columns)?)?;
         self.child_spec.find(point, &own.distinct(|_, _| true)?).await
     }
 
     /// The child rows that reference one of the values and have no parent.
-    pub async fn orphans(&self, point: &ReadPoint, values: &KeyValues) -> Result<RecordBatch> {
+    pub async fn orphans(&self, point: &ReadPoint, values: &EncodedKeyValues) -> Result<RecordBatch> {
         let parents = self.parent_spec.values(&self.parent_spec.find(point, values).await?)?;
         let present = parents.set();
         self.children(point, &values.distinct(|_, value| !present.contains(value))?).await
@@ -150,7 +150,7 @@ impl Reference {
         violation(SqlState::FOREIGN_KEY_VIOLATION, &self.child, &self.key.name, message)
     }
 
-    fn not_present(&self, own: &KeyValues, row: usize) -> Error {
+    fn not_present(&self, own: &EncodedKeyValues, row: usize) -> Error {
         let key = self.child_spec.describe(&self.child, own, row);
         self.on_child().with_detail(format!("Key {key} is not present in table \"{}\".", self.parent.name))
     }

@@ -6,10 +6,10 @@ use eddyline_expr::functions::enums::{map_elements, unknown_label};
 use eddyline_protocol::control::DmlKind;
 use eddyline_protocol::{ColumnDef, Relation, TextLength};
 use eddyline_types::Result;
-use eddyline_types::vector::{Vectors, check_length};
+use eddyline_types::vector::{VectorColumn, check_length};
 use std::sync::Arc;
 
-/// Rows that a statement writes (as for [`crate::write::rows::DmlRequest::rows`]) as their columns store them. Errors: 22001, 22P02.
+/// Rows that a statement writes (as for [`crate::write::rows::DmlExecution::rows`]) as their columns store them. Errors: 22001, 22P02.
 pub fn fit(relation: &Relation, kind: DmlKind, rows: RecordBatch) -> Result<RecordBatch> {
     if kind == DmlKind::Delete || relation.columns.iter().all(|c| c.length.is_none() && c.declared.is_none()) {
         return Ok(rows);
@@ -37,7 +37,11 @@ fn conforming(column: &ArrayRef, definition: &ColumnDef) -> Result<ArrayRef> {
             return Ok(Arc::new(StructArray::try_new(rows.fields().clone(), fields.collect::<Result<_>>()?, rows.nulls().cloned())?));
         }
         if let Some(length) = declared.dimensions {
-            return Vectors::new(values).iter().flatten().try_for_each(|value| check_length(value, length.into())).map(|()| values.clone());
+            return VectorColumn::new(values)
+                .iter()
+                .flatten()
+                .try_for_each(|value| check_length(value, length.into()))
+                .map(|()| values.clone());
         }
         let digits = Int32Array::from(vec![declared.precision.map_or(6, i32::from); values.len()]);
         eddyline_expr::functions::evaluate("eddy_round_time", vec![values.clone(), Arc::new(digits)])

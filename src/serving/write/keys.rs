@@ -8,7 +8,7 @@ use crate::reader::RelationReader;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, filter_record_batch, take};
 use eddyline_expr::CompiledExpr;
-use eddyline_protocol::catalog::Index;
+use eddyline_protocol::catalog::IndexDef;
 use eddyline_protocol::constraint::{KeyPart, RowExpr};
 use eddyline_protocol::{Relation, TableDesc};
 use eddyline_types::key::{KeyCodec, KeyField, prefix_range};
@@ -40,21 +40,21 @@ pub struct KeySpec {
 
 /// The values of a [`KeySpec`] in some rows.
 #[derive(Clone, Debug)]
-pub struct KeyValues {
+pub struct EncodedKeyValues {
     /// One for each part.
     pub columns: Vec<ArrayRef>,
     /// Equal for equal values. NULL: the row matches none, because of a NULL or the predicate.
     pub bytes: BinaryArray,
 }
 
-impl KeyValues {
+impl EncodedKeyValues {
     /// Each value once, without those that `is_wanted` rejects.
-    pub fn distinct(&self, mut is_wanted: impl FnMut(usize, &[u8]) -> bool) -> Result<KeyValues> {
+    pub fn distinct(&self, mut is_wanted: impl FnMut(usize, &[u8]) -> bool) -> Result<EncodedKeyValues> {
         let mut seen = HashSet::new();
         let rows = self.bytes.iter().enumerate().filter(|(row, value)| value.is_some_and(|v| is_wanted(*row, v) && seen.insert(v)));
         let rows = UInt32Array::from_iter_values(rows.map(|(row, _)| row as u32));
         let columns = self.columns.iter().map(|column| take(column, &rows, None)).collect::<Result<_, _>>()?;
-        Ok(KeyValues { columns, bytes: take(&self.bytes, &rows, None)?.as_binary().clone() })
+        Ok(EncodedKeyValues { columns, bytes: take(&self.bytes, &rows, None)?.as_binary().clone() })
     }
 
     /// The values that can match.
@@ -79,7 +79,7 @@ impl KeySpec {
     }
 
     /// The keys of an index.
-    pub fn of_index(id: ObjectId, index: &Index) -> Self {
+    pub fn of_index(id: ObjectId, index: &IndexDef) -> Self {
         let are_nulls_equal = index.details.are_nulls_equal;
         if index.is_covering() {
             return KeySpec { are_nulls_equal, ..KeySpec::of_columns(index.table, &index.columns) };
@@ -95,7 +95,7 @@ impl KeySpec {
     }
 
     /// The values of rows with all stored columns.
-    pub fn values(&self, rows: &RecordBatch) -> Result<KeyValues> {
+    pub fn values(&self, rows: &RecordBatch) -> Result<EncodedKeyValues> {
         let passes = self.predicate.as_ref().map(|predicate| evaluate(predicate, rows)).transpose()?;
         let passes = passes.as_ref().map(|passes| passes.as_boolean());
         let part = |part: &KeyPart| match (part, passes) {
@@ -112,18 +112,18 @@ impl KeySpec {
     }
 
     /// Values that are given in the declared order.
-    pub fn given(&self, declared: &[ArrayRef]) -> Result<KeyValues> {
+    pub fn given(&self, declared: &[ArrayRef]) -> Result<EncodedKeyValues> {
         let mut columns = declared.to_vec();
         self.order.iter().zip(declared).for_each(|(part, column)| columns[*part] = column.clone());
         self.encoded(columns, None)
     }
 
     /// The columns of values in the declared order.
-    pub fn declared(&self, values: &KeyValues) -> Vec<ArrayRef> {
+    pub fn declared(&self, values: &EncodedKeyValues) -> Vec<ArrayRef> {
         self.order.iter().map(|part| values.columns[*part].clone()).collect()
     }
 
-    fn encoded(&self, columns: Vec<ArrayRef>, passes: Option<&BooleanArray>) -> Result<KeyValues> {
+    fn encoded(&self, columns: Vec<ArrayRef>, passes: Option<&BooleanArray>) -> Result<EncodedKeyValues> {
         let codec = KeyCodec::new(columns.iter().map(|column| KeyField::ascending(column.data_type().clone())).collect())?;
         let bytes = codec.encode(&columns, columns.first().map_or(0, |column| column.len()))?;
         let can_match = |row: usize| {
@@ -131,11 +131,11 @@ impl KeySpec {
                 && (self.are_nulls_equal || columns.iter().all(|column| column.is_valid(row)))
         };
         let bytes = (0..bytes.len()).map(|row| can_match(row).then(|| bytes.value(row))).collect();
-        Ok(KeyValues { columns, bytes })
+        Ok(EncodedKeyValues { columns, bytes })
     }
 
     /// `(a, b)=(1, x)`.
-    pub fn describe(&self, table: &Relation, values: &KeyValues, row: usize) -> String {
+    pub fn describe(&self, table: &Relation, values: &EncodedKeyValues, row: usize) -> String {
         let name = |part: &usize| match &self.parts[*part] {
             KeyPart::Column(column) => table.columns[*column].name.as_str(),
             KeyPart::Expression(expr) => expr.sql.as_str(),
@@ -154,7 +154,7 @@ impl KeySpec {
     }
 
     /// The rows with one of some distinct values, with all stored columns.
-    pub async fn find(&self, point: &ReadPoint, wanted: &KeyValues) -> Result<RecordBatch> {
+    pub async fn find(&self, point: &ReadPoint, wanted: &EncodedKeyValues) -> Result<RecordBatch> {
         let reader = RelationReader::new(point, self.table)?;
         let all: Vec<usize> = (0..reader.schema().fields().len()).collect();
         let (set, mut found) = (wanted.set(), Vec::new());
@@ -177,7 +177,7 @@ impl KeySpec {
     }
 
     /// Table keys that include those of the matching rows; `None`: the table has to be scanned.
-    async fn candidates(&self, point: &ReadPoint, table: &RelationReader, wanted: &KeyValues) -> Result<Option<BTreeSet<Vec<u8>>>> {
+    async fn candidates(&self, point: &ReadPoint, table: &RelationReader, wanted: &EncodedKeyValues) -> Result<Option<BTreeSet<Vec<u8>>>> {
         let mut keys = BTreeSet::new();
         if wanted.bytes.is_empty() {
             return Ok(Some(keys));
@@ -191,7 +191,7 @@ impl KeySpec {
         }
         let catalog = point.catalog();
         let indexes =
-            catalog.indexes(self.table).map(|index| index.id).chain(self.index).filter(|index| point.is_level(*index, self.table));
+            catalog.indexes(self.table).map(|index| index.id).chain(self.index).filter(|index| point.is_index_current(*index, self.table));
         let paths = indexes.filter_map(|index| {
             let reader = RelationReader::new(point, index).ok()?;
             Some((self.prefix(index, reader.desc())?, reader))
@@ -209,14 +209,14 @@ impl KeySpec {
         }
         if let Some(changes) = point.changes().of(self.table) {
             let mut changes = changes.clone();
-            super::changes::TableChanges::fit(&mut changes, table.relation())?;
+            super::changes::TableWriteSet::fit(&mut changes, table.relation())?;
             keys.extend(changes.candidates(self, &wanted.bytes)?);
         }
         Ok(Some(keys))
     }
 
     /// The values that occur more than once in the stored rows of an index, batch by batch. They are neighbours there.
-    pub fn repeated_in(&self, point: &ReadPoint, index: ObjectId) -> Result<BoxStream<'_, Result<KeyValues>>> {
+    pub fn repeated_in(&self, point: &ReadPoint, index: ObjectId) -> Result<BoxStream<'_, Result<EncodedKeyValues>>> {
         let columns = if self.index.is_some() { self.order.clone() } else { self.parts.iter().filter_map(KeyPart::column).collect() };
         let (batches, mut last) = (RelationReader::new(point, index)?.scan(vec![(Unbounded, Unbounded)], columns, None)?, Vec::new());
         Ok(Box::pin(batches.map(move |rows| {

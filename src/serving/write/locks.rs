@@ -15,56 +15,56 @@ use tokio::sync::Notify;
 pub const MAX_ROWS: usize = 10_000;
 
 /// A session ID. In a cluster the upper half holds the node ID.
-pub type Owner = i64;
+pub type LockOwner = i64;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Resource {
+enum LockResource {
     Named(Arc<[u8]>),
     /// Taken in shared mode together with row locks.
     AllRows,
     Row(Arc<[u8]>),
 }
 
-type Lockable = (ObjectId, Resource);
+type LockTag = (ObjectId, LockResource);
 
 /// A resource, and whether it is taken exclusively.
-type Claim = (Lockable, bool);
+type LockClaim = (LockTag, bool);
 
 #[derive(Default)]
-struct State {
+struct LockTableState {
     /// Each holder with its mode and acquisition count.
-    holders: HashMap<Lockable, Vec<(Owner, bool, usize)>>,
-    waits: BTreeMap<Owner, Claim>,
+    holders: HashMap<LockTag, Vec<(LockOwner, bool, usize)>>,
+    waits: BTreeMap<LockOwner, LockClaim>,
 }
 
 /// The locks of all tables. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct RowLocks {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<LockTableState>>,
     released: Arc<Notify>,
 }
 
 /// Releases its locks in this process on drop.
-pub struct HeldHere {
+pub struct LocalLockGuard {
     locks: RowLocks,
-    owner: Owner,
-    claims: Vec<Claim>,
+    owner: LockOwner,
+    claims: Vec<LockClaim>,
 }
 
-impl State {
+impl LockTableState {
     /// The owners that block a claim. A new shared claim on a named lock also queues behind exclusive waiters, which would otherwise starve.
-    fn blockers(&self, owner: Owner, (lockable, is_exclusive): &Claim) -> Vec<Owner> {
+    fn blockers(&self, owner: LockOwner, (lockable, is_exclusive): &LockClaim) -> Vec<LockOwner> {
         let holders = self.holders.get(lockable).map_or(&[][..], Vec::as_slice);
         let conflicting = holders.iter().filter(|(holder, mode, _)| *holder != owner && (*mode || *is_exclusive));
-        let mut blockers: Vec<Owner> = conflicting.map(|(holder, ..)| *holder).collect();
-        if !is_exclusive && matches!(lockable.1, Resource::Named(_)) && holders.iter().all(|(holder, ..)| *holder != owner) {
-            let is_ahead = |(other, claim): &(&Owner, &Claim)| **other != owner && claim.1 && claim.0 == *lockable;
+        let mut blockers: Vec<LockOwner> = conflicting.map(|(holder, ..)| *holder).collect();
+        if !is_exclusive && matches!(lockable.1, LockResource::Named(_)) && holders.iter().all(|(holder, ..)| *holder != owner) {
+            let is_ahead = |(other, claim): &(&LockOwner, &LockClaim)| **other != owner && claim.1 && claim.0 == *lockable;
             blockers.extend(self.waits.iter().filter(is_ahead).map(|(other, _)| *other));
         }
         blockers
     }
 
-    fn take(&mut self, owner: Owner, (lockable, is_exclusive): &Claim) {
+    fn take(&mut self, owner: LockOwner, (lockable, is_exclusive): &LockClaim) {
         let holders = self.holders.entry(lockable.clone()).or_default();
         match holders.iter_mut().find(|(holder, mode, _)| *holder == owner && mode == is_exclusive) {
             Some((.., count)) => *count += 1,
@@ -72,7 +72,7 @@ impl State {
         }
     }
 
-    fn release(&mut self, owner: Owner, (lockable, is_exclusive): Claim) {
+    fn release(&mut self, owner: LockOwner, (lockable, is_exclusive): LockClaim) {
         let Entry::Occupied(mut holders) = self.holders.entry(lockable) else { return };
         holders.get_mut().retain_mut(|(holder, mode, count)| {
             *count -= usize::from(*holder == owner && *mode == is_exclusive);
@@ -84,7 +84,7 @@ impl State {
     }
 
     /// Records a wait, unless it closes a cycle.
-    fn wait(&mut self, owner: Owner, claim: &Claim) -> Result<()> {
+    fn wait(&mut self, owner: LockOwner, claim: &LockClaim) -> Result<()> {
         self.waits.insert(owner, claim.clone());
         let (mut open, mut seen) = (self.blockers(owner, claim), BTreeSet::new());
         while let Some(other) = open.pop() {
@@ -102,17 +102,17 @@ impl State {
 }
 
 /// The claims for a target, sorted so that two statements over the same rows cannot deadlock.
-fn claims(table: ObjectId, target: LockTarget<'_>) -> Vec<Claim> {
-    let named = |name: &[u8], is_exclusive: bool| ((table, Resource::Named(name.into())), is_exclusive);
-    let mut claims: Vec<Claim> = match target {
+fn claims(table: ObjectId, target: LockTarget<'_>) -> Vec<LockClaim> {
+    let named = |name: &[u8], is_exclusive: bool| ((table, LockResource::Named(name.into())), is_exclusive);
+    let mut claims: Vec<LockClaim> = match target {
         LockTarget::Shared(names) => names.iter().flatten().map(|name| named(name, false)).collect(),
         LockTarget::Exclusive(names) => names.iter().flatten().map(|name| named(name, true)).collect(),
         LockTarget::Rows(Some(keys)) if keys.is_empty() => vec![named(DEFINITION_LOCK, false)],
         LockTarget::Rows(Some(keys)) if keys.len() <= MAX_ROWS => {
-            let rows = keys.iter().flatten().map(|key| ((table, Resource::Row(key.into())), true));
-            [named(DEFINITION_LOCK, false), ((table, Resource::AllRows), false)].into_iter().chain(rows).collect()
+            let rows = keys.iter().flatten().map(|key| ((table, LockResource::Row(key.into())), true));
+            [named(DEFINITION_LOCK, false), ((table, LockResource::AllRows), false)].into_iter().chain(rows).collect()
         }
-        LockTarget::Rows(_) => vec![named(DEFINITION_LOCK, false), ((table, Resource::AllRows), true)],
+        LockTarget::Rows(_) => vec![named(DEFINITION_LOCK, false), ((table, LockResource::AllRows), true)],
     };
     claims.sort_unstable();
     claims.dedup();
@@ -120,13 +120,13 @@ fn claims(table: ObjectId, target: LockTarget<'_>) -> Vec<Claim> {
 }
 
 /// Removes the owner from the wait-for graph on drop.
-struct Waiting<'l>(&'l RowLocks, Owner);
+struct LockWaitGuard<'l>(&'l RowLocks, LockOwner);
 
-impl Drop for Waiting<'_> {
+impl Drop for LockWaitGuard<'_> {
     fn drop(&mut self) {
         let claim = self.0.state.lock().waits.remove(&self.1);
         // Shared claims may be queued behind it.
-        if claim.is_some_and(|((_, resource), is_exclusive)| is_exclusive && matches!(resource, Resource::Named(_))) {
+        if claim.is_some_and(|((_, resource), is_exclusive)| is_exclusive && matches!(resource, LockResource::Named(_))) {
             self.0.released.notify_waiters();
         }
     }
@@ -134,12 +134,12 @@ impl Drop for Waiting<'_> {
 
 impl RowLocks {
     /// An owner without locks.
-    pub fn none(&self, owner: Owner) -> HeldHere {
-        HeldHere { locks: self.clone(), owner, claims: Vec::new() }
+    pub fn none(&self, owner: LockOwner) -> LocalLockGuard {
+        LocalLockGuard { locks: self.clone(), owner, claims: Vec::new() }
     }
 
     /// Waits for one claim. The statement's timeout bounds it, by dropping the call. Gives whether it had to wait.
-    async fn acquire(&self, owner: Owner, claim: &Claim) -> Result<bool> {
+    async fn acquire(&self, owner: LockOwner, claim: &LockClaim) -> Result<bool> {
         let mut waiting = None;
         loop {
             let released = self.released.notified();
@@ -154,13 +154,13 @@ impl RowLocks {
                 }
                 state.wait(owner, claim)?;
             }
-            waiting.get_or_insert_with(|| Waiting(self, owner));
+            waiting.get_or_insert_with(|| LockWaitGuard(self, owner));
             released.await;
         }
     }
 }
 
-impl HeldHere {
+impl LocalLockGuard {
     /// Whether the guard holds no locks.
     pub fn is_empty(&self) -> bool {
         self.claims.is_empty()
@@ -189,13 +189,13 @@ impl HeldHere {
     }
 
     /// Takes over the locks of another guard with the same owner.
-    pub fn merge(&mut self, mut other: HeldHere) {
+    pub fn merge(&mut self, mut other: LocalLockGuard) {
         debug_assert_eq!(self.owner, other.owner);
         self.claims.append(&mut other.claims);
     }
 }
 
-impl Drop for HeldHere {
+impl Drop for LocalLockGuard {
     fn drop(&mut self) {
         if self.is_empty() {
             return;
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_wait_gets_all_or_nothing() {
+    fn try_lock_takes_all_locks_or_none() {
         let locks = RowLocks::default();
         let (mut a, mut b) = (locks.none(1), locks.none(2));
         assert!(a.try_lock(TABLE, LockTarget::Rows(Some(&keys(&[b"x"])))));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_circle_of_waiters_is_an_error_for_who_closes_it() {
+    async fn a_deadlock_fails_the_last_waiter() {
         let locks = RowLocks::default();
         let (mut a, mut b) = (locks.none(1), locks.none(2));
         a.lock(TABLE, LockTarget::Rows(Some(&keys(&[b"x"])))).await.unwrap();
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn many_rows_are_the_table() {
+    async fn many_row_locks_escalate_to_a_table_lock() {
         let locks = RowLocks::default();
         let (mut a, mut b) = (locks.none(1), locks.none(2));
         let many: Vec<Vec<u8>> = (0..=MAX_ROWS).map(|i| i.to_be_bytes().to_vec()).collect();

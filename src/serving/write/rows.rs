@@ -4,15 +4,15 @@
 //! the rows that it touches ([`touched`]) and computes it again if they were changed in between ([`are_unchanged`]).
 
 use super::constraints::{self, row_text};
-use crate::cancel::Cancel;
-use crate::engine::Serving;
+use crate::cancel::CancelToken;
+use crate::engine::ServingEngine;
 use crate::failure::from_datafusion;
 use crate::lookup::{self, PointRead};
-use crate::numbers::SessionNumbers;
 use crate::pin::ReadPoint;
 use crate::query::QueryRun;
 use crate::reader::RelationReader;
-use crate::write::changes::{Changes, keys_of, row_id_column, weighted};
+use crate::sequences::SessionSequences;
+use crate::write::changes::{WriteSet, keys_of, row_id_column, weighted};
 use crate::write::declared_types;
 use crate::write::locks::MAX_ROWS;
 use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch, UInt32Array, new_null_array};
@@ -35,7 +35,7 @@ use std::sync::Arc;
 const HEAVY_BYTES: usize = 1 << 20;
 
 /// A bound DML statement.
-pub struct DmlRequest<'a> {
+pub struct DmlExecution<'a> {
     /// The table.
     pub relation: ObjectId,
     /// Which statement.
@@ -49,9 +49,9 @@ pub struct DmlRequest<'a> {
     /// Expressions over all columns of the relation, and the schema of their result.
     pub returning: Option<(&'a [Expr], &'a arrow::datatypes::SchemaRef)>,
     /// Cancels the statement.
-    pub cancel: &'a Cancel,
+    pub cancel: &'a CancelToken,
     /// The session's sequences, and the columns of `rows` that they fill.
-    pub numbered: Option<(&'a SessionNumbers, &'a [(usize, ObjectId)])>,
+    pub numbered: Option<(&'a SessionSequences, &'a [(usize, ObjectId)])>,
 }
 
 /// What a DML statement writes and returns.
@@ -66,7 +66,12 @@ pub struct DmlRows {
 }
 
 /// The rows of a statement's query and their bytes: at most `limit_bytes`. Texts have the lengths of their columns.
-pub async fn all_rows(serving: &Serving, point: &ReadPoint, request: &DmlRequest<'_>, limit_bytes: usize) -> Result<(RecordBatch, usize)> {
+pub async fn all_rows(
+    serving: &ServingEngine,
+    point: &ReadPoint,
+    request: &DmlExecution<'_>,
+    limit_bytes: usize,
+) -> Result<(RecordBatch, usize)> {
     let (mut rows, bytes) = computed_rows(serving, point, request, limit_bytes).await?;
     if let Some((numbers, numbered)) = request.numbered {
         rows = numbers.fill(rows, numbered).await?;
@@ -75,7 +80,12 @@ pub async fn all_rows(serving: &Serving, point: &ReadPoint, request: &DmlRequest
     Ok((declared_types::fit(&relation, request.kind, rows)?, bytes))
 }
 
-async fn computed_rows(serving: &Serving, point: &ReadPoint, request: &DmlRequest<'_>, limit_bytes: usize) -> Result<(RecordBatch, usize)> {
+async fn computed_rows(
+    serving: &ServingEngine,
+    point: &ReadPoint,
+    request: &DmlExecution<'_>,
+    limit_bytes: usize,
+) -> Result<(RecordBatch, usize)> {
     if let Some((read, exprs)) = &request.short {
         return Ok((short_rows(point, read.as_ref(), exprs, request).await?, 0));
     }
@@ -105,16 +115,16 @@ async fn computed_rows(serving: &Serving, point: &ReadPoint, request: &DmlReques
     }
     let schema = rows.schema.clone();
     let join = move || concat_batches(&schema, &batches);
-    let all = if bytes < HEAVY_BYTES { join()? } else { spawn::query(async move { join() }).await.map_err(given_up)?? };
+    let all = if bytes < HEAVY_BYTES { join()? } else { spawn::query(async move { join() }).await.map_err(task_failed)?? };
     Ok((all, bytes))
 }
 
-/// See [`DmlRequest::short`].
+/// See [`DmlExecution::short`].
 async fn short_rows(
     point: &ReadPoint,
     read: Option<&PointRead<'_>>,
     exprs: &[CompiledExpr],
-    request: &DmlRequest<'_>,
+    request: &DmlExecution<'_>,
 ) -> Result<RecordBatch> {
     let stored = match read {
         Some(read) => Some(lookup::read(point, read).await?),
@@ -139,7 +149,7 @@ async fn short_rows(
 }
 
 /// Computes what a statement writes. At most `limit_bytes` of rows.
-pub async fn compute(serving: &Serving, point: &ReadPoint, request: DmlRequest<'_>, limit_bytes: usize) -> Result<DmlRows> {
+pub async fn compute(serving: &ServingEngine, point: &ReadPoint, request: DmlExecution<'_>, limit_bytes: usize) -> Result<DmlRows> {
     let (all, bytes) = all_rows(serving, point, &request, limit_bytes).await?;
     let relation = point.relation(request.relation)?.0;
     if request.kind == DmlKind::Update && !relation.key.is_empty() {
@@ -154,10 +164,10 @@ pub async fn compute(serving: &Serving, point: &ReadPoint, request: DmlRequest<'
         let returning = returning.as_ref().map(|(exprs, output)| (exprs.as_slice(), output));
         from_rows(&relation, kind, all, returning, &cancel)
     });
-    finish.await.map_err(given_up)?
+    finish.await.map_err(task_failed)?
 }
 
-fn given_up(error: impl std::fmt::Display) -> Error {
+fn task_failed(error: impl std::fmt::Display) -> Error {
     Error::internal(format!("DML task failed: {error}"))
 }
 
@@ -180,7 +190,7 @@ pub fn all_touched(relation: &Relation, desc: &TableDesc, changes: &DmlChanges) 
 
 /// Whether rows of a table are the same at both points. Many rows (`None`) are not compared: then any new epoch counts.
 pub async fn are_unchanged(before: &ReadPoint, now: &ReadPoint, table: ObjectId, keys: Option<&BinaryArray>) -> Result<bool> {
-    let stored = |point: &ReadPoint| RelationReader::new(&point.clone().with_changes(Changes::default()), table);
+    let stored = |point: &ReadPoint| RelationReader::new(&point.clone().with_changes(WriteSet::default()), table);
     let (before, now) = (stored(before)?, stored(now)?);
     if before.epoch() == now.epoch() {
         return Ok(true);
@@ -221,13 +231,13 @@ async fn check_keys_free(point: &ReadPoint, relation: &Relation, rows: &RecordBa
     }
 }
 
-/// Coerces rows from COPY or REST to their columns' declared types. `rows` is laid out as [`DmlRequest::rows`].
+/// Coerces rows from COPY or REST to their columns' declared types. `rows` is laid out as [`DmlExecution::rows`].
 pub fn fitted(relation: &Relation, rows: RecordBatch) -> Result<RecordBatch> {
     declared_types::fit(relation, DmlKind::Insert, rows)
 }
 
 /// The changes for inserting rows from COPY or REST.
-pub fn from_given(relation: &Relation, rows: RecordBatch, cancel: &Cancel) -> Result<DmlRows> {
+pub fn from_given(relation: &Relation, rows: RecordBatch, cancel: &CancelToken) -> Result<DmlRows> {
     from_rows(relation, DmlKind::Insert, fitted(relation, rows)?, None, cancel)
 }
 
@@ -265,7 +275,7 @@ pub fn from_rows(
     kind: DmlKind,
     rows: RecordBatch,
     returning: Option<(&[Expr], &arrow::datatypes::SchemaRef)>,
-    cancel: &Cancel,
+    cancel: &CancelToken,
 ) -> Result<DmlRows> {
     let affected = rows.num_rows() as u64;
     let width = relation.columns.len();
@@ -286,7 +296,7 @@ pub fn from_rows(
 }
 
 /// The changes of an INSERT, and its rows with all columns of the relation for RETURNING (a row id is NULL there).
-fn insert(relation: &Relation, rows: RecordBatch, cancel: &Cancel) -> Result<(DmlChanges, RecordBatch)> {
+fn insert(relation: &Relation, rows: RecordBatch, cancel: &CancelToken) -> Result<(DmlChanges, RecordBatch)> {
     let row_id = row_id_column(relation);
     let given: Vec<usize> = (0..relation.columns.len()).filter(|i| Some(*i) != row_id).collect();
     let rows = renamed(relation, &given, &rows, 0)?;
@@ -359,7 +369,7 @@ pub(super) fn row_bytes(columns: &[ArrayRef]) -> Result<arrow_row::Rows> {
 }
 
 /// Keeps the last row of each key: inside an epoch rows have no order, so a statement that has two for one key must decide by itself.
-fn last_of_each_key(relation: &Relation, rows: RecordBatch, cancel: &Cancel) -> Result<RecordBatch> {
+fn last_of_each_key(relation: &Relation, rows: RecordBatch, cancel: &CancelToken) -> Result<RecordBatch> {
     if relation.key.is_empty() || rows.num_rows() < 2 {
         return Ok(rows);
     }
@@ -459,7 +469,7 @@ mod tests {
     fn texts_that_are_too_long_are_refused_unless_only_blanks_are() {
         let mut relation = relation(vec![0]);
         relation.columns[1].length = Some(eddyline_protocol::TextLength { chars: 2, blanks_ignored: false });
-        let insert = |text| from_given(&relation, batch(vec![longs(vec![Some(1)]), texts(vec![text])]), &Cancel::default());
+        let insert = |text| from_given(&relation, batch(vec![longs(vec![Some(1)]), texts(vec![text])]), &CancelToken::default());
         let written = |text| insert(text).map(|rows| rows.changes.inserts[0].batch().column(1).clone()).expect("it fits");
         for (given, kept) in [(Some("äö"), Some("äö")), (Some("a    "), Some("a ")), (Some(""), Some("")), (None, None)] {
             assert_eq!(&written(given), &texts(vec![kept]));
@@ -485,7 +495,7 @@ mod tests {
     #[test]
     fn an_insert_keeps_the_last_row_of_a_key_and_counts_all() {
         let rows = batch(vec![longs(vec![Some(1), Some(2), Some(1)]), texts(vec![Some("a"), Some("b"), Some("c")])]);
-        let out = from_rows(&relation(vec![0]), DmlKind::Insert, rows, None, &Cancel::default()).expect("valid rows");
+        let out = from_rows(&relation(vec![0]), DmlKind::Insert, rows, None, &CancelToken::default()).expect("valid rows");
         assert_eq!(out.affected, 3);
         let chunk = &out.changes.inserts[0];
         assert_eq!(chunk.batch().columns(), [longs(vec![Some(2), Some(1)]), texts(vec![Some("b"), Some("c")])]);
@@ -495,7 +505,7 @@ mod tests {
     #[test]
     fn a_table_without_a_key_keeps_every_row_and_gets_no_row_id_here() {
         let rows = batch(vec![longs(vec![Some(1), Some(1), None]), texts(vec![Some("a"), Some("a"), None])]);
-        let out = from_rows(&relation(vec![]), DmlKind::Insert, rows, None, &Cancel::default()).expect("valid rows");
+        let out = from_rows(&relation(vec![]), DmlKind::Insert, rows, None, &CancelToken::default()).expect("valid rows");
         assert_eq!(out.changes.inserts[0].num_rows(), 3);
         assert_eq!(out.changes.inserts[0].batch().num_columns(), 2);
     }
@@ -503,7 +513,7 @@ mod tests {
     #[test]
     fn nulls_in_a_key_are_refused_with_the_row() {
         let rows = batch(vec![longs(vec![Some(1), None]), texts(vec![Some("a"), Some("b")])]);
-        let error = from_rows(&relation(vec![0]), DmlKind::Insert, rows, None, &Cancel::default()).expect_err("NULL in a key");
+        let error = from_rows(&relation(vec![0]), DmlKind::Insert, rows, None, &CancelToken::default()).expect_err("NULL in a key");
         assert_eq!(error.sqlstate(), SqlState::NOT_NULL_VIOLATION);
         assert_eq!(error.detail(), Some("Failing row contains (null, b)."));
         assert_eq!(error.message(), "null value in column \"k\" of relation \"t\" violates not-null constraint");
@@ -517,7 +527,7 @@ mod tests {
             longs(vec![Some(1), Some(2)]),
             texts(vec![Some("a"), Some("z")]),
         ]);
-        let out = from_rows(&relation(vec![0]), DmlKind::Update, rows, None, &Cancel::default()).expect("valid rows");
+        let out = from_rows(&relation(vec![0]), DmlKind::Update, rows, None, &CancelToken::default()).expect("valid rows");
         assert_eq!(out.affected, 2);
         let changes: Vec<(i64, i64)> = out
             .changes
@@ -531,7 +541,7 @@ mod tests {
         assert_eq!(changes, [(2, -1), (2, 1)]);
         let twice =
             batch(vec![longs(vec![Some(1), Some(2)]), texts(vec![None, None]), longs(vec![Some(3), Some(3)]), texts(vec![None, None])]);
-        let error = from_rows(&relation(vec![0]), DmlKind::Update, twice, None, &Cancel::default()).expect_err("two rows, one key");
+        let error = from_rows(&relation(vec![0]), DmlKind::Update, twice, None, &CancelToken::default()).expect_err("two rows, one key");
         assert_eq!((error.sqlstate(), error.detail()), (SqlState::UNIQUE_VIOLATION, Some("Key (k)=(3) already exists.")));
     }
 }

@@ -1,12 +1,12 @@
 //! Advisory locks. In a cluster they are named locks on one hidden table, so all frontends share them.
 
-use super::{Pending, SessionControl, void};
-use crate::run::once;
+use super::{PendingAction, SessionControl, void};
+use crate::run::idempotency;
 use crate::write::locks;
 use arrow::array::BinaryArray;
 use arrow::datatypes::DataType;
 use eddyline_protocol::control::LockTarget;
-use eddyline_serving::Held;
+use eddyline_serving::LockGuard;
 use eddyline_serving::system::functions::{number, volatile};
 use eddyline_serving::system::{ScalarUDF, ScalarValue};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// Distinguishes the `pg_advisory_*` lock functions.
 #[derive(Clone, Copy)]
-struct LockRequest {
+struct AdvisoryLockMode {
     waits: bool,
     ends_with_transaction: bool,
     is_exclusive: bool,
@@ -30,9 +30,13 @@ impl SessionControl {
         Ok(key.map(|key| format!("{key:?}{}", self.entry.options().database).into_bytes()))
     }
 
-    async fn lock(&self, name: Vec<u8>, request: LockRequest) -> Result<bool> {
+    async fn lock(&self, name: Vec<u8>, request: AdvisoryLockMode) -> Result<bool> {
         let mut held = self.frontend.no_locks(self.entry.key().process_id);
-        let home = if matches!(held, Held::Here(_)) { ObjectId(0) } else { once::own_table(&self.frontend, "advisory_locks").await?.id };
+        let home = if matches!(held, LockGuard::Local(_)) {
+            ObjectId(0)
+        } else {
+            idempotency::internal_table(&self.frontend, "advisory_locks").await?.id
+        };
         let names = BinaryArray::from_iter_values([&name]);
         let target = if request.is_exclusive { LockTarget::Exclusive(&names) } else { LockTarget::Shared(&names) };
         if request.waits {
@@ -42,7 +46,7 @@ impl SessionControl {
             return Ok(false);
         }
         if request.ends_with_transaction {
-            return self.defer(Pending::Lock(held)).await.map(|()| true);
+            return self.defer(PendingAction::Lock(held)).await.map(|()| true);
         }
         self.state.lock().advisory.entry((name, request.is_exclusive)).or_default().push(held);
         Ok(true)
@@ -67,7 +71,7 @@ pub(super) fn functions(control: &Arc<SessionControl>) -> Vec<ScalarUDF> {
             ("pg_try_advisory_lock", false, false),
             ("pg_try_advisory_xact_lock", false, true),
         ] {
-            let (own, request) = (control.clone(), LockRequest { waits, ends_with_transaction, is_exclusive });
+            let (own, request) = (control.clone(), AdvisoryLockMode { waits, ends_with_transaction, is_exclusive });
             all.push(volatile(&format!("{name}{suffix}"), if waits { DataType::Utf8 } else { DataType::Boolean }, move |row| {
                 let Some(name) = own.lock_name(row)? else { return Ok(None) };
                 own.block_on(own.lock(name, request)).map(|is_locked| if waits { void() } else { Some(is_locked.into()) })

@@ -3,19 +3,19 @@
 mod advisory;
 mod notify;
 
-pub(crate) use notify::Relay;
+pub(crate) use notify::NotificationRelay;
 
-use crate::budget::Account;
+use crate::budget::ClientMemoryAccount;
 use crate::frontend::Frontend;
 use crate::outcome::Notice;
-use crate::registry::Entry;
+use crate::registry::SessionEntry;
 use arrow::datatypes::DataType;
 use eddyline_env::{clock, spawn};
 use eddyline_serving::system::functions::{number, string, volatile};
 use eddyline_serving::system::{ScalarUDF, ScalarValue};
-use eddyline_serving::{CancelReason, Held};
+use eddyline_serving::{CancelReason, LockGuard};
 use eddyline_types::{Error, Result, SqlState};
-use notify::Queued;
+use notify::QueuedNotification;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -24,9 +24,9 @@ use std::time::Duration;
 /// The session state that SQL functions can change.
 pub(crate) struct SessionControl {
     frontend: Frontend,
-    entry: Arc<Entry>,
+    entry: Arc<SessionEntry>,
     /// Is charged for the notifications of the open transaction.
-    account: Account,
+    account: ClientMemoryAccount,
     state: Mutex<ControlState>,
 }
 
@@ -35,21 +35,21 @@ struct ControlState {
     is_in_transaction: bool,
     lock_timeout_ms: u64,
     /// Advisory locks of the session, by name and exclusive mode: one for each time that it was taken.
-    advisory: HashMap<(Vec<u8>, bool), Vec<Held>>,
+    advisory: HashMap<(Vec<u8>, bool), Vec<LockGuard>>,
     /// Actions to finish at the end of the transaction, in order.
-    pending: Vec<Pending>,
+    pending: Vec<PendingAction>,
     /// The notifications among them.
-    queued: HashSet<Queued>,
+    queued: HashSet<QueuedNotification>,
 }
 
-enum Pending {
-    Lock(#[allow(dead_code, reason = "it is held")] Held),
+enum PendingAction {
+    Lock(#[allow(dead_code, reason = "it is held")] LockGuard),
     Listen(Option<String>, bool),
-    Notify(Queued, crate::budget::Charge),
+    Notify(QueuedNotification, crate::budget::MemoryCharge),
 }
 
 impl SessionControl {
-    pub fn new(frontend: Frontend, entry: Arc<Entry>) -> Self {
+    pub fn new(frontend: Frontend, entry: Arc<SessionEntry>) -> Self {
         let account = frontend.budget().account(&entry.options().user);
         SessionControl { frontend, entry, account, state: Mutex::default() }
     }
@@ -68,7 +68,7 @@ impl SessionControl {
     pub fn truncate(&self, pending: usize) {
         let ControlState { pending: all, queued, .. } = &mut *self.state.lock();
         for undone in all.drain(pending.min(all.len())..) {
-            if let Pending::Notify(notification, _) = undone {
+            if let PendingAction::Notify(notification, _) = undone {
                 queued.remove(&notification);
             }
         }
@@ -81,7 +81,7 @@ impl SessionControl {
     }
 
     /// Adds something to the transaction. Outside one it takes effect at once.
-    async fn defer(&self, pending: Pending) -> Result<()> {
+    async fn defer(&self, pending: PendingAction) -> Result<()> {
         if self.state.lock().is_in_transaction {
             self.state.lock().pending.push(pending);
             return Ok(());

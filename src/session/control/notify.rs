@@ -1,6 +1,6 @@
 //! LISTEN and NOTIFY. A single node delivers directly; in a cluster notifications pass through the meta log, which orders them.
 
-use super::{Pending, SessionControl};
+use super::{PendingAction, SessionControl};
 use crate::frontend::Frontend;
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::catalog::{CatalogChange, Notification};
@@ -14,16 +14,16 @@ use std::time::Duration;
 const MAX_CHANNEL: usize = 63;
 const MAX_PAYLOAD: usize = 7999;
 /// How often the log is polled while a frontend has listeners.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Memory overhead of a queued notification.
-const ENTRY_BYTES: usize = size_of::<Notification>() + 2 * (size_of::<Pending>() + size_of::<Queued>());
+const ENTRY_BYTES: usize = size_of::<Notification>() + 2 * (size_of::<PendingAction>() + size_of::<QueuedNotification>());
 
 /// A notification that waits for its transaction's commit.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Queued(Arc<Notification>);
+pub(super) struct QueuedNotification(Arc<Notification>);
 
-impl Hash for Queued {
+impl Hash for QueuedNotification {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.0.channel, &self.0.payload).hash(state);
     }
@@ -31,7 +31,7 @@ impl Hash for Queued {
 
 /// How many notifications of the cluster a frontend has passed on; `None`: nobody listens there.
 #[derive(Default)]
-pub(crate) struct Relay(Mutex<Option<u64>>);
+pub(crate) struct NotificationRelay(Mutex<Option<u64>>);
 
 fn deliver(frontend: &Frontend, notifications: &[Arc<Notification>]) {
     for entry in frontend.registry().entries() {
@@ -57,7 +57,7 @@ fn relay(frontend: &Frontend) -> bool {
 impl SessionControl {
     /// LISTEN, or UNLISTEN; `None`: all channels.
     pub async fn listen(&self, channel: Option<&str>, is_on: bool) -> Result<()> {
-        self.defer(Pending::Listen(channel.map(str::to_owned), is_on)).await
+        self.defer(PendingAction::Listen(channel.map(str::to_owned), is_on)).await
     }
 
     /// NOTIFY.
@@ -77,7 +77,7 @@ impl SessionControl {
     /// Adds a notification to the transaction, unless it has an equal one. 53200: the client's share of memory is used up.
     async fn queue(&self, notification: Notification) -> Result<()> {
         let bytes = ENTRY_BYTES + notification.database.len() + notification.channel.len() + notification.payload.len();
-        let queued = Queued(Arc::new(notification));
+        let queued = QueuedNotification(Arc::new(notification));
         let charge = {
             let mut state = self.state.lock();
             if state.queued.contains(&queued) {
@@ -92,28 +92,28 @@ impl SessionControl {
             }
             charge
         };
-        self.defer(Pending::Notify(queued, charge)).await
+        self.defer(PendingAction::Notify(queued, charge)).await
     }
 
     /// Applies a committed transaction's pending actions.
-    pub(super) async fn commit(&self, pending: Vec<Pending>) -> Result<()> {
+    pub(super) async fn commit(&self, pending: Vec<PendingAction>) -> Result<()> {
         let frontend = &self.frontend;
         let mut sent = Vec::new();
         let mut charges = Vec::new();
         let is_alone = frontend.node() == NodeId::default();
         for item in pending {
             match item {
-                Pending::Lock(_) => {}
-                Pending::Listen(Some(channel), true) => {
+                PendingAction::Lock(_) => {}
+                PendingAction::Listen(Some(channel), true) => {
                     self.entry.inbox().set_channels(|all| all.extend([channel]));
                     if !is_alone {
                         self.start_relay();
                     }
                 }
-                Pending::Listen(channel, _) => {
+                PendingAction::Listen(channel, _) => {
                     self.entry.inbox().set_channels(|all| all.retain(|own| channel.as_ref().is_some_and(|c| c != own)))
                 }
-                Pending::Notify(Queued(notification), charge) => {
+                PendingAction::Notify(QueuedNotification(notification), charge) => {
                     sent.push(notification);
                     charges.push(charge);
                 }
@@ -137,7 +137,7 @@ impl SessionControl {
             let frontend = self.frontend.clone();
             spawn::task("notifications", async move {
                 while relay(&frontend) {
-                    clock::sleep(LOOK).await;
+                    clock::sleep(POLL_INTERVAL).await;
                 }
             });
         }

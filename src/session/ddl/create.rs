@@ -1,21 +1,21 @@
 //! CREATE of a relation.
 
 use super::{DdlRun, staging};
-use crate::connectors::Authorized;
-use crate::coordinator::Coordinator;
-use crate::outcome::{Notice, Outcome};
+use crate::connectors::AuthorizedConnector;
+use crate::meta_client::MetaClient;
+use crate::outcome::{Notice, StatementOutcome};
 use crate::run::copy::quoted;
-use crate::run::{capture, jobs};
+use crate::run::{cdc, jobs};
 use crate::session::Session;
 use crate::write::commit;
 use eddyline_connect::Redactor;
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::database::stored_schema;
-use eddyline_protocol::plan::Head;
+use eddyline_protocol::plan::FragmentHead;
 use eddyline_protocol::{ConnectorSpec, FragmentGraph, Relation, RelationKind};
 use eddyline_raft_meta::command::NewRelation;
-use eddyline_serving::Cancel;
+use eddyline_serving::CancelToken;
 use eddyline_sql::statement::{CreateRelation, NEW_RELATION};
 use eddyline_types::{ObjectId, Result, SqlState};
 use std::collections::BTreeMap;
@@ -52,12 +52,12 @@ impl DdlRun<'_> {
             }
             self.notices.push(Notice::notice("background_ddl has no effect inside a transaction block"));
         }
-        let named = capture::with_generated_names(&self.session.view.stored(), create)?;
+        let named = cdc::with_generated_names(&self.session.view.stored(), create)?;
         let (id, relation) = (self.build(named.as_ref().unwrap_or(create)).await?, &create.relation);
         if self.session.transaction.is_open() {
             self.session.view.push(CatalogChange::Publish((id.0..=id.0 + create.sequences.len() as u32).map(ObjectId).collect()))?;
         }
-        self.captures.extend((relation.is_capture() || relation.captured_from().is_some()).then_some(id));
+        self.cdc_relations.extend((relation.is_cdc() || relation.cdc_source().is_some()).then_some(id));
         if relation.kind == RelationKind::Table {
             self.new_table = id;
         }
@@ -69,8 +69,8 @@ impl DdlRun<'_> {
         let (session, cancel, relation) = (&mut *self.session, self.cancel, &create.relation);
         self.notices.extend(create.notices.iter().map(Notice::notice));
         self.notices.extend(check_connector(session, relation, None, cancel).await?);
-        if relation.captured_from().is_some() {
-            self.notices.extend(capture::attach(session, relation, true, cancel).await?);
+        if relation.cdc_source().is_some() {
+            self.notices.extend(cdc::attach(session, relation, true, cancel).await?);
         }
         let mut new = new_relation(session, create)?;
         if session.transaction.is_open() {
@@ -91,9 +91,9 @@ impl DdlRun<'_> {
     }
 }
 
-async fn create_or_cancel(coordinator: &Arc<dyn Coordinator>, new: &NewRelation, cancel: &Cancel) -> Result<ObjectId> {
+async fn create_or_cancel(coordinator: &Arc<dyn MetaClient>, new: &NewRelation, cancel: &CancelToken) -> Result<ObjectId> {
     let token = eddyline_env::random::next_u64();
-    let mut unwanted = Unwanted { coordinator: coordinator.clone(), token, is_over: false };
+    let mut unwanted = CancelCreateOnDrop { coordinator: coordinator.clone(), token, is_over: false };
     let creating = create_on_nodes(&**coordinator, token, new, cancel);
     tokio::pin!(creating);
     let mut created = cancel.race(&mut creating).await;
@@ -113,11 +113,11 @@ async fn create_or_cancel(coordinator: &Arc<dyn Coordinator>, new: &NewRelation,
 
 /// Whether the job reads a generator, whose users expect rows immediately after CREATE.
 fn reads_generator(graph: &FragmentGraph) -> bool {
-    graph.fragments.iter().any(|f| matches!(&f.head, Head::Source { spec, .. } if eddyline_connect::gives_rows_at_once(spec)))
+    graph.fragments.iter().any(|f| matches!(&f.head, FragmentHead::Source { spec, .. } if eddyline_connect::gives_rows_at_once(spec)))
 }
 
 /// Creates a relation, retrying if a participating node fails. A failed attempt leaves nothing behind.
-pub(crate) async fn create_on_nodes(coordinator: &dyn Coordinator, token: u64, new: &NewRelation, cancel: &Cancel) -> Result<ObjectId> {
+pub(crate) async fn create_on_nodes(coordinator: &dyn MetaClient, token: u64, new: &NewRelation, cancel: &CancelToken) -> Result<ObjectId> {
     let mut attempts = 1;
     loop {
         let created = coordinator.create(token, new.clone()).await;
@@ -135,13 +135,13 @@ const CREATE_ATTEMPTS: usize = 5;
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Cancels a CREATE whose client disconnected.
-struct Unwanted {
-    coordinator: Arc<dyn Coordinator>,
+struct CancelCreateOnDrop {
+    coordinator: Arc<dyn MetaClient>,
     token: u64,
     is_over: bool,
 }
 
-impl Drop for Unwanted {
+impl Drop for CancelCreateOnDrop {
     fn drop(&mut self) {
         if !self.is_over {
             let (coordinator, token) = (self.coordinator.clone(), self.token);
@@ -156,18 +156,18 @@ pub(super) async fn check_connector(
     session: &Session,
     relation: &Relation,
     before: Option<&BTreeMap<String, String>>,
-    cancel: &Cancel,
+    cancel: &CancelToken,
 ) -> Result<Vec<Notice>> {
     let Some(spec) = &relation.spec else { return Ok(Vec::new()) };
     let revealed = session.with_secrets(spec)?;
     let is_sink = relation.kind == RelationKind::Sink;
     let check = async {
         if is_sink { eddyline_connect::validate_sink(&revealed) } else { eddyline_connect::validate(&revealed) }?;
-        if before.is_some_and(|before| !eddyline_connect::needs_reach(before, &spec.options)) {
+        if before.is_some_and(|before| !eddyline_connect::needs_connection_check(before, &spec.options)) {
             return Ok(());
         }
         let allowed = session.frontend.authorizer(&session.view.stored()).altered(relation, spec, before)?.spec;
-        if is_sink { eddyline_connect::reach_sink(&allowed).await } else { eddyline_connect::reach(&allowed).await }
+        if is_sink { eddyline_connect::check_sink_connection(&allowed).await } else { eddyline_connect::check_connection(&allowed).await }
     };
     Redactor::new(spec, &revealed).result(cancel.race(check).await)?;
     let ignored = eddyline_connect::ignored_options(&revealed, is_sink).into_iter();
@@ -176,12 +176,18 @@ pub(super) async fn check_connector(
 }
 
 /// Names and types of the columns that a connector's schema has.
-async fn schema_columns(connector: Authorized, cancel: &Cancel) -> Result<Vec<(String, String)>> {
+async fn schema_columns(connector: AuthorizedConnector, cancel: &CancelToken) -> Result<Vec<(String, String)>> {
     connector.redactor.result(cancel.race(eddyline_connect::registered_columns(&connector.spec)).await)
 }
 
 /// A CREATE statement with the columns of its schema.
-pub(crate) async fn with_columns(session: &Session, spec: &ConnectorSpec, before: &str, after: &str, cancel: &Cancel) -> Result<String> {
+pub(crate) async fn with_columns(
+    session: &Session,
+    spec: &ConnectorSpec,
+    before: &str,
+    after: &str,
+    cancel: &CancelToken,
+) -> Result<String> {
     let connector = session.frontend.authorizer(&session.view.stored()).resolve(session.user(), NEW_RELATION, spec)?;
     let columns = schema_columns(connector, cancel).await?;
     let columns: Vec<String> = columns.iter().map(|(name, data_type)| format!("{} {data_type}", quoted(name))).collect();
@@ -189,7 +195,7 @@ pub(crate) async fn with_columns(session: &Session, spec: &ConnectorSpec, before
 }
 
 /// REFRESH SCHEMA: adds a column for each field of the newest schema that none reads.
-pub(crate) async fn refresh_schema(session: &mut Session, relation: &Relation, cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn refresh_schema(session: &mut Session, relation: &Relation, cancel: &CancelToken) -> Result<StatementOutcome> {
     let tag = if relation.kind == RelationKind::Source { "ALTER SOURCE" } else { "ALTER TABLE" };
     session.check_writable(tag)?;
     let connector = session.frontend.authorizer(&session.view.stored()).connector(relation, &relation.spec.clone().unwrap_or_default())?;
@@ -202,7 +208,7 @@ pub(crate) async fn refresh_schema(session: &mut Session, relation: &Relation, c
     let new: Vec<String> = new.map(|(name, data_type)| format!("ADD COLUMN {} {data_type}", quoted(name))).collect();
     let alter = format!("{tag} {}.{} {}", quoted(&relation.schema_name), quoted(&relation.name), new.join(", "));
     if new.is_empty() {
-        return Ok(Outcome::done(crate::outcome::Tag::Plain(tag.to_owned())));
+        return Ok(StatementOutcome::done(crate::outcome::CommandTag::Plain(tag.to_owned())));
     }
     crate::run::run_text(session, &alter, cancel).await
 }

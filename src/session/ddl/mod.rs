@@ -9,16 +9,16 @@ pub(crate) mod replace;
 mod rows;
 pub(crate) mod staging;
 
-use crate::outcome::{Notice, Outcome, Tag};
-use crate::run::capture;
+use crate::outcome::{CommandTag, Notice, StatementOutcome};
+use crate::run::cdc;
 use crate::session::Session;
 use crate::write::{commit, constraints, locks};
 use arrow::array::ArrayRef;
-use eddyline_protocol::catalog::{CatalogChange, Secret};
+use eddyline_protocol::catalog::{CatalogChange, SecretDef};
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
-use eddyline_serving::Cancel;
+use eddyline_serving::CancelToken;
 use eddyline_serving::write::rows::altered;
-use eddyline_sql::statement::{CreateRelation, Ddl, DdlStep, NEW_RELATION, TableLock};
+use eddyline_sql::statement::{CreateRelation, DdlStatement, DdlStep, NEW_RELATION, TableLock};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::sync::Arc;
 
@@ -26,19 +26,19 @@ use std::sync::Arc;
 pub(crate) struct DdlRun<'a> {
     session: &'a mut Session,
     parameters: &'a [ArrayRef],
-    cancel: &'a Cancel,
+    cancel: &'a CancelToken,
     /// The table that it has created last.
     new_table: ObjectId,
     /// Sources and tables of change data capture that it has created.
-    captures: Vec<ObjectId>,
+    cdc_relations: Vec<ObjectId>,
     loaded: u64,
     notices: Vec<Notice>,
 }
 
 /// CREATE of one relation.
-pub(crate) async fn create_one(session: &mut Session, create: &CreateRelation, cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn create_one(session: &mut Session, create: &CreateRelation, cancel: &CancelToken) -> Result<StatementOutcome> {
     let tag = format!("CREATE {}", create.relation.kind.name().to_uppercase());
-    run(session, &Ddl::new(tag, vec![DdlStep::Create(Box::new(create.clone()))]), &[], cancel).await
+    run(session, &DdlStatement::new(tag, vec![DdlStep::Create(Box::new(create.clone()))]), &[], cancel).await
 }
 
 /// Applies one catalog change. `is_lenient` stands for IF EXISTS or IF NOT EXISTS.
@@ -47,9 +47,9 @@ pub(crate) async fn change_one(
     change: CatalogChange,
     tag: &str,
     is_lenient: bool,
-    cancel: &Cancel,
-) -> Result<Outcome> {
-    run(session, &Ddl::of_change(tag, change, is_lenient), &[], cancel).await
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
+    run(session, &DdlStatement::of_change(tag, change, is_lenient), &[], cancel).await
 }
 
 /// CREATE SECRET, ALTER SECRET.
@@ -59,9 +59,9 @@ pub(crate) async fn set_secret(
     value: &str,
     replace: bool,
     if_not_exists: bool,
-    cancel: &Cancel,
-) -> Result<Outcome> {
-    let secret = Secret { sealed: session.frontend.vault().seal(value)?, owner: session.user().to_owned() };
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
+    let secret = SecretDef { sealed: session.frontend.vault().seal(value)?, owner: session.user().to_owned() };
     let tag = if replace { "ALTER SECRET" } else { "CREATE SECRET" };
     change_one(session, CatalogChange::SetSecret(name.to_owned(), secret, replace), tag, if_not_exists, cancel).await
 }
@@ -77,20 +77,25 @@ fn is_one_request(catalog: &Catalog, steps: &[DdlStep]) -> bool {
 }
 
 /// Runs a statement.
-pub(crate) async fn run(session: &mut Session, ddl: &Ddl, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn run(
+    session: &mut Session,
+    ddl: &DdlStatement,
+    parameters: &[ArrayRef],
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     let is_temporary = |step: &DdlStep| {
         matches!(step, DdlStep::Lock(_)) || matches!(step, DdlStep::Clear(dml) if session.check_table_writable(dml.relation, "").is_ok())
     };
     if ddl.steps.is_empty() || !ddl.steps.iter().all(is_temporary) {
         session.check_writable(if ddl.tag == "SELECT" { "CREATE TABLE AS" } else { &ddl.tag })?;
     }
-    let is_own = !is_one_request(&session.catalog(), &ddl.steps) && session.begin_own();
+    let is_own = !is_one_request(&session.catalog(), &ddl.steps) && session.begin_autocommit();
     let mut run = DdlRun::new(session, parameters, cancel);
     run.notices.extend(ddl.notices.iter().map(Notice::notice));
     let done = run.steps(&ddl.steps).await;
-    let DdlRun { session, captures, loaded, mut notices, .. } = run;
+    let DdlRun { session, cdc_relations, loaded, mut notices, .. } = run;
     let may_exist = ddl.steps.iter().any(|step| matches!(step, DdlStep::Create(create) if create.if_not_exists));
-    match commit::end_own(session, is_own, done, cancel).await {
+    match commit::end_autocommit(session, is_own, done, cancel).await {
         Err(e)
             if ddl.is_lenient && matches!(e.sqlstate().0, "42710" | "42704") || may_exist && e.sqlstate() == SqlState::DUPLICATE_TABLE =>
         {
@@ -98,9 +103,9 @@ pub(crate) async fn run(session: &mut Session, ddl: &Ddl, parameters: &[ArrayRef
         }
         done => drop(done?),
     }
-    notices.extend(capture::wait_briefly(session, &captures, cancel).await);
-    let tag = if ddl.tag == "SELECT" { Tag::Affected("SELECT", loaded) } else { Tag::Plain(ddl.tag.clone()) };
-    Ok(Outcome::done(tag).with_notices(notices))
+    notices.extend(cdc::wait_briefly(session, &cdc_relations, cancel).await);
+    let tag = if ddl.tag == "SELECT" { CommandTag::Affected("SELECT", loaded) } else { CommandTag::Plain(ddl.tag.clone()) };
+    Ok(StatementOutcome::done(tag).with_notices(notices))
 }
 
 /// The catalog entries of a table that a statement's plan depends on.
@@ -110,8 +115,8 @@ fn definition(catalog: &Catalog, table: ObjectId) -> Vec<Arc<Relation>> {
 }
 
 impl<'a> DdlRun<'a> {
-    fn new(session: &'a mut Session, parameters: &'a [ArrayRef], cancel: &'a Cancel) -> Self {
-        DdlRun { session, parameters, cancel, new_table: NEW_RELATION, captures: Vec::new(), loaded: 0, notices: Vec::new() }
+    fn new(session: &'a mut Session, parameters: &'a [ArrayRef], cancel: &'a CancelToken) -> Self {
+        DdlRun { session, parameters, cancel, new_table: NEW_RELATION, cdc_relations: Vec::new(), loaded: 0, notices: Vec::new() }
     }
 
     async fn steps(&mut self, steps: &[DdlStep]) -> Result<()> {
@@ -153,7 +158,7 @@ impl<'a> DdlRun<'a> {
             CatalogChange::Configure { relation, options, definition } => {
                 let found = self.relation(*relation)?;
                 let old = found.spec.clone().unwrap_or_default();
-                if let Some(name) = eddyline_connect::fixed_option(&old, options) {
+                if let Some(name) = eddyline_connect::changed_immutable_option(&old, options) {
                     let message = format!("option \"{name}\" of {} \"{}\" cannot be changed", found.kind.name(), found.name);
                     return Err(
                         Error::unsupported(message).with_hint("This option identifies the external data. Create a new relation instead.")
@@ -175,7 +180,7 @@ impl<'a> DdlRun<'a> {
         let frontend = &self.session.frontend;
         let changed = self.cancel.race(frontend.coordinator().change_catalog(change.clone().stored_for(self.session.database()))).await;
         if let CatalogChange::SetSequence { relation, .. } = change {
-            frontend.blocks().forget(relation);
+            frontend.sequence_cache().forget(relation);
         }
         changed
     }

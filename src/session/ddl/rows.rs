@@ -10,11 +10,11 @@ use eddyline_protocol::Relation;
 use eddyline_protocol::constraint::OnDuplicate;
 use eddyline_serving::QueryRun;
 use eddyline_serving::reader::RelationReader;
-use eddyline_serving::write::conflict::{self, Insertion};
-use eddyline_serving::write::constraints::{Reference, check_rows, check_unique, contains_nulls, not_unique, violation};
+use eddyline_serving::write::conflict::{self, InsertRequest};
+use eddyline_serving::write::constraints::{ResolvedForeignKey, check_rows, check_unique, contains_nulls, not_unique, violation};
 use eddyline_serving::write::keys::KeySpec;
 use eddyline_serving::write::rows::fitted;
-use eddyline_sql::statement::{Dml, Load, Rule};
+use eddyline_sql::statement::{DmlStatement, TableLoad, ValidationRule};
 use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use futures::TryStreamExt;
@@ -26,7 +26,7 @@ const LOAD_BYTES: usize = 32 << 20;
 
 impl DdlRun<'_> {
     /// Writes the rows of a query into a staged table, and counts them.
-    pub(super) async fn load(&mut self, table: ObjectId, load: &Load) -> Result<u64> {
+    pub(super) async fn load(&mut self, table: ObjectId, load: &TableLoad) -> Result<u64> {
         let is_rewrite = load.reads.iter().all(|read| self.session.transaction.exclusive.contains(read));
         let point =
             if is_rewrite { query::latest(self.session, &load.reads)? } else { query::pin(self.session, &load.reads, self.cancel).await? };
@@ -66,14 +66,14 @@ impl DdlRun<'_> {
         let rows = &fitted(&relation, RecordBatch::try_from_iter_with_nullable(columns)?)?;
         let (on_duplicate, cancel) = (OnDuplicate::Error, self.cancel);
         let insertion =
-            Insertion { table, rows, on_conflict: None, on_duplicate, may_replace: false, parameters: &[], returning: None, cancel };
+            InsertRequest { table, rows, on_conflict: None, on_duplicate, may_replace: false, parameters: &[], returning: None, cancel };
         let done = cancel.race(conflict::resolve(&point, insertion)).await.map_err(not_unique)?;
         commit::fail_point("load")?;
         commit::write_staged(self.session, vec![(table, done.changes)], cancel).await.map(drop)
     }
 
     /// Adds an UPDATE or DELETE of all rows to the transaction.
-    pub(super) async fn change_all_rows(&mut self, dml: &Dml, is_checked: bool) -> Result<()> {
+    pub(super) async fn change_all_rows(&mut self, dml: &DmlStatement, is_checked: bool) -> Result<()> {
         if self.relation(dml.relation)?.spec.is_some() {
             // From here on its connector fills the new columns itself.
             staging::reserve_columns(self.session, dml.relation, self.cancel).await?;
@@ -91,24 +91,24 @@ impl DdlRun<'_> {
     }
 
     /// Checks all rows of a table.
-    pub(super) async fn validate(&mut self, table: ObjectId, rule: &Rule) -> Result<()> {
+    pub(super) async fn validate(&mut self, table: ObjectId, rule: &ValidationRule) -> Result<()> {
         let table = self.relation(table)?;
-        let key = table.rules.foreign_keys.iter().find(|key| matches!(rule, Rule::Constraint(name) if key.name == *name));
+        let key = table.rules.foreign_keys.iter().find(|key| matches!(rule, ValidationRule::Constraint(name) if key.name == *name));
         let point = query::latest(self.session, &[table.id, key.map_or(table.id, |key| key.parent)])?;
-        let reference = key.map(|key| Reference::new(&point, &table, key)).transpose()?;
-        let columns = if let Rule::NotNull(column) = rule { vec![*column] } else { (0..table.columns.len()).collect() };
+        let reference = key.map(|key| ResolvedForeignKey::new(&point, &table, key)).transpose()?;
+        let columns = if let ValidationRule::NotNull(column) = rule { vec![*column] } else { (0..table.columns.len()).collect() };
         let mut batches = RelationReader::new(&point, table.id)?.scan(vec![(Unbounded, Unbounded)], columns, None)?;
         while let Some(rows) = self.cancel.race(batches.try_next()).await? {
             match (rule, &reference) {
-                (Rule::NotNull(column), _) if table.columns[*column].is_required() && rows.column(0).logical_null_count() > 0 => {
+                (ValidationRule::NotNull(column), _) if table.columns[*column].is_required() && rows.column(0).logical_null_count() > 0 => {
                     return Err(contains_nulls(&table, &table.columns[*column].name));
                 }
-                (Rule::NotNull(_), _) => {}
-                (Rule::Constraint(_), Some(reference)) => {
+                (ValidationRule::NotNull(_), _) => {}
+                (ValidationRule::Constraint(_), Some(reference)) => {
                     let values = reference.referenced_by(&rows)?.distinct(|_, _| true)?;
                     reference.refuse_missing(&reference.orphans(&point, &values).await?)?;
                 }
-                (Rule::Constraint(name), None) => {
+                (ValidationRule::Constraint(name), None) => {
                     let mut checks = table.rules.checks.iter().filter(|check| check.name == *name);
                     checks.try_for_each(|check| check_rows(&table, check, &rows)).map_err(|error| is_violated(&table, name, error))?;
                 }

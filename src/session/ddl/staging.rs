@@ -6,15 +6,15 @@
 use super::DdlRun;
 use crate::frontend::Frontend;
 use crate::outcome::Notice;
-use crate::run::{capture, once};
+use crate::run::{cdc, idempotency};
 use crate::session::Session;
 use crate::write::commit::fail_point;
 use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::catalog::{CatalogChange, secret_name};
-use eddyline_protocol::staging::Staging;
+use eddyline_protocol::staging::StagingOwner;
 use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
 use eddyline_raft_meta::command::NewRelation;
-use eddyline_serving::Cancel;
+use eddyline_serving::CancelToken;
 use eddyline_sql::statement::NEW_RELATION;
 use eddyline_types::{JobId, ObjectId, Result};
 use std::collections::BTreeSet;
@@ -55,7 +55,7 @@ pub(super) fn record(session: &Session, mut change: CatalogChange) -> Result<()>
 }
 
 /// Prepares the inputs of a new relation and assigns it to the transaction.
-pub(super) async fn begin(session: &mut Session, new: &NewRelation, cancel: &Cancel) -> Result<Staging> {
+pub(super) async fn begin(session: &mut Session, new: &NewRelation, cancel: &CancelToken) -> Result<StagingOwner> {
     for id in &new.relation.depends_on {
         expect(session, *id, false)?;
         if new.graph.is_some() {
@@ -68,7 +68,7 @@ pub(super) async fn begin(session: &mut Session, new: &NewRelation, cancel: &Can
     let uncommitted = options.filter_map(|value| own.secrets.get_key_value(secret_name(value)?));
     let secrets = uncommitted.filter(|(name, secret)| committed.secrets.get(*name) != Some(secret)).map(|(n, s)| (n.clone(), s.clone()));
     let transaction = *session.transaction.staging.get_or_insert_with(random::next_u64);
-    Ok(Staging { node: session.frontend.node(), transaction, secrets: secrets.collect() })
+    Ok(StagingOwner { node: session.frontend.node(), transaction, secrets: secrets.collect() })
 }
 
 /// Whether `columns` are compatible with the stored ones.
@@ -77,7 +77,7 @@ fn fits(columns: &[ColumnDef], stored: &[ColumnDef]) -> bool {
 }
 
 /// Reserves storage for the columns that the transaction adds to a table.
-pub(super) async fn reserve_columns(session: &Session, table: ObjectId, cancel: &Cancel) -> Result<()> {
+pub(super) async fn reserve_columns(session: &Session, table: ObjectId, cancel: &CancelToken) -> Result<()> {
     let (draft, committed) = (session.view.stored(), session.frontend.catalog());
     let Some((new, old)) = draft.relations.get(&table).zip(committed.relations.get(&table)) else { return Ok(()) };
     let plan = |change: CatalogChange| match change {
@@ -102,10 +102,10 @@ pub(super) async fn reserve_columns(session: &Session, table: ObjectId, cancel: 
 }
 
 /// Rebuilds the indexes that lack columns of an altered table, and makes room for the rows.
-pub(crate) async fn prepare_commit(session: &mut Session, cancel: &Cancel) -> Result<()> {
+pub(crate) async fn prepare_commit(session: &mut Session, cancel: &CancelToken) -> Result<()> {
     session.view.check()?;
     for table in std::mem::take(&mut session.transaction.dropped_at_commit) {
-        let relations = eddyline_sql::with_readers(&session.catalog(), table);
+        let relations = eddyline_sql::with_transitive_dependents(&session.catalog(), table);
         DdlRun::new(session, &[], cancel).drop(&relations, true).await?;
     }
     let altered = |change: CatalogChange| match change {
@@ -166,8 +166,8 @@ pub(crate) async fn clean_up(frontend: &Frontend, before: &Catalog, transaction:
             clock::timeout(DISCARD_WAIT, task).await;
         }
     }
-    once::forget_dropped(frontend);
-    capture::release(frontend, before).await
+    idempotency::forget_dropped(frontend);
+    cdc::release(frontend, before).await
 }
 
 impl Frontend {
@@ -182,7 +182,7 @@ impl Frontend {
                 clock::sleep(if attempt == 0 { pause } else { RETRY }).await;
                 let before = frontend.catalog();
                 match frontend.coordinator().change_catalog(CatalogChange::Batch(changes.clone())).await {
-                    Ok(()) => return drop(capture::release(&frontend, &before).await),
+                    Ok(()) => return drop(cdc::release(&frontend, &before).await),
                     Err(error) => tracing::warn!(%error, "staged relations are not discarded yet"),
                 }
             }

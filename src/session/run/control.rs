@@ -1,15 +1,15 @@
 //! BEGIN, COMMIT, savepoints, and the other statements about a transaction.
 
-use crate::outcome::{Notice, Outcome, Tag};
+use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::session::Session;
-use crate::transaction::SessionMark;
+use crate::transaction::SessionSavepoint;
 use crate::write::{commit, constraints, locks};
-use eddyline_serving::Cancel;
+use eddyline_serving::CancelToken;
 use eddyline_sql::statement::{SavepointKind, TableLock, TransactionModes, TransactionStatement};
 use eddyline_types::{Error, Result, SqlState};
 
-fn done(tag: &str) -> Outcome {
-    Outcome::done(Tag::Plain(tag.to_owned()))
+fn done(tag: &str) -> StatementOutcome {
+    StatementOutcome::done(CommandTag::Plain(tag.to_owned()))
 }
 
 fn only_in_blocks(command: &str) -> String {
@@ -22,7 +22,7 @@ pub(crate) fn ends_failure(statement: &TransactionStatement) -> bool {
     matches!(statement, T::Commit { .. } | T::Rollback { .. } | T::Savepoint { kind: SavepointKind::RollBack, .. })
 }
 
-pub(crate) async fn run(session: &mut Session, statement: &TransactionStatement, cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn run(session: &mut Session, statement: &TransactionStatement, cancel: &CancelToken) -> Result<StatementOutcome> {
     use TransactionStatement as T;
     let is_open = session.transaction.is_open();
     match statement {
@@ -30,7 +30,7 @@ pub(crate) async fn run(session: &mut Session, statement: &TransactionStatement,
         T::Commit { chains } => end(session, *chains, cancel).await,
         T::Rollback { chains } => {
             session.transaction.fail();
-            end(session, *chains, cancel).await.map(|outcome| Outcome { tag: Tag::Plain("ROLLBACK".into()), ..outcome })
+            end(session, *chains, cancel).await.map(|outcome| StatementOutcome { tag: CommandTag::Plain("ROLLBACK".into()), ..outcome })
         }
         T::Savepoint { kind, name } => savepoint(session, *kind, name),
         T::Set(modes) => set_modes(session, *modes),
@@ -61,14 +61,14 @@ pub(crate) async fn run(session: &mut Session, statement: &TransactionStatement,
 }
 
 /// SET TRANSACTION.
-pub(crate) fn set_modes(session: &mut Session, modes: TransactionModes) -> Result<Outcome> {
+pub(crate) fn set_modes(session: &mut Session, modes: TransactionModes) -> Result<StatementOutcome> {
     if !session.transaction.is_open() {
         return Ok(done("SET").with_notices([Notice::warning("25P01", only_in_blocks("SET TRANSACTION"))]));
     }
     session.set_modes(modes).map(|()| done("SET"))
 }
 
-fn begin(session: &mut Session, modes: TransactionModes) -> Result<Outcome> {
+fn begin(session: &mut Session, modes: TransactionModes) -> Result<StatementOutcome> {
     session.begin_text();
     let is_fresh = session.transaction.make_explicit();
     session.set_modes(modes)?;
@@ -76,7 +76,7 @@ fn begin(session: &mut Session, modes: TransactionModes) -> Result<Outcome> {
 }
 
 /// COMMIT, or ROLLBACK if the block has failed.
-async fn end(session: &mut Session, chains: bool, cancel: &Cancel) -> Result<Outcome> {
+async fn end(session: &mut Session, chains: bool, cancel: &CancelToken) -> Result<StatementOutcome> {
     let (is_explicit, has_failed) = (session.transaction.is_open() && !session.transaction.is_implicit(), session.transaction.has_failed());
     if chains && !is_explicit {
         return Err(Error::user(SqlState::NO_ACTIVE_TRANSACTION, only_in_blocks("AND CHAIN")));
@@ -90,7 +90,7 @@ async fn end(session: &mut Session, chains: bool, cancel: &Cancel) -> Result<Out
     Ok(done(if has_failed { "ROLLBACK" } else { "COMMIT" }).at(ended.epoch).with_notices(ended.notices).with_notices(warning))
 }
 
-fn savepoint(session: &mut Session, kind: SavepointKind, name: &str) -> Result<Outcome> {
+fn savepoint(session: &mut Session, kind: SavepointKind, name: &str) -> Result<StatementOutcome> {
     let (command, tag) = match kind {
         SavepointKind::Set => ("SAVEPOINT", "SAVEPOINT"),
         SavepointKind::Release => ("RELEASE SAVEPOINT", "RELEASE"),
@@ -104,7 +104,7 @@ fn savepoint(session: &mut Session, kind: SavepointKind, name: &str) -> Result<O
             let (catalog_changes, messages) = (session.view.len(), session.control.pending());
             session.transaction.savepoint(
                 name,
-                SessionMark {
+                SessionSavepoint {
                     catalog_changes,
                     messages,
                     cursors: session.cursors.keys().cloned().collect(),

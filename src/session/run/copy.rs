@@ -1,44 +1,54 @@
 //! COPY and REST ingestion, which share the write path of INSERT.
 
-use crate::connectors::Authorized;
+use crate::connectors::AuthorizedConnector;
 use crate::defaults::column_defaults;
-use crate::outcome::{Notice, Outcome, Tag};
-use crate::prepared::Binder;
+use crate::outcome::{CommandTag, Notice, StatementOutcome};
+use crate::prepared::BindEnvironment;
 use crate::run::query;
-use crate::session::{Session, Statement};
+use crate::session::{Session, SessionStatement};
 use crate::write::statement;
 use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, new_null_array};
 use arrow::datatypes::{Field, Schema};
-use eddyline_connect::Undecoded;
+use eddyline_connect::UndecodedRecord;
 use eddyline_expr::{CompiledExpr, assignment};
 use eddyline_protocol::Relation;
-use eddyline_serving::Cancel;
-use eddyline_sql::statement::{Bound, CopyIn, CopyOptions, ReplaySpec, SelectQuery};
+use eddyline_serving::CancelToken;
+use eddyline_sql::statement::{BoundStatement, CopyIn, CopyOptions, ReplaySpec, SelectQuery};
 use eddyline_types::{Epoch, Error, Result, SqlState};
 use futures::StreamExt;
 use std::sync::Arc;
 
 /// COPY table FROM STDIN: asks the protocol for the rows.
-pub(crate) fn start_in(session: &mut Session, copy: &CopyIn) -> Result<Outcome> {
+pub(crate) fn start_in(session: &mut Session, copy: &CopyIn) -> Result<StatementOutcome> {
     session.check_table_writable(copy.relation, "COPY FROM")?;
-    Ok(Outcome { copy_in: Some(Box::new(copy.clone())), ..Outcome::done(Tag::Affected("COPY", 0)) })
+    Ok(StatementOutcome { copy_in: Some(Box::new(copy.clone())), ..StatementOutcome::done(CommandTag::Affected("COPY", 0)) })
 }
 
 /// COPY (query) TO STDOUT.
-pub(crate) async fn out(session: &mut Session, select: &SelectQuery, options: &CopyOptions, cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn out(
+    session: &mut Session,
+    select: &SelectQuery,
+    options: &CopyOptions,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     let outcome = query::select(session, select, &[], cancel).await?;
-    Ok(Outcome { tag: Tag::Rows("COPY"), copy_out: Some(options.clone()), ..outcome })
+    Ok(StatementOutcome { tag: CommandTag::Rows("COPY"), copy_out: Some(options.clone()), ..outcome })
 }
 
 /// A long INSERT of constants.
-pub(crate) async fn insert_rows(session: &mut Session, into: &CopyIn, rows: &RecordBatch, cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn insert_rows(
+    session: &mut Session,
+    into: &CopyIn,
+    rows: &RecordBatch,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     session.check_table_writable(into.relation, "INSERT")?;
     let (count, epoch) = copy_in(session, into, rows.clone(), cancel).await?;
-    Ok(Outcome::done(Tag::Affected("INSERT", count)).at(Some(epoch).filter(|e| *e != Epoch::default())))
+    Ok(StatementOutcome::done(CommandTag::Affected("INSERT", count)).at(Some(epoch).filter(|e| *e != Epoch::default())))
 }
 
 /// The rows of a COPY: `rows` has one column for each of `copy.columns`.
-pub(crate) async fn copy_in(session: &mut Session, copy: &CopyIn, rows: RecordBatch, cancel: &Cancel) -> Result<(u64, Epoch)> {
+pub(crate) async fn copy_in(session: &mut Session, copy: &CopyIn, rows: RecordBatch, cancel: &CancelToken) -> Result<(u64, Epoch)> {
     session.transaction.check_alive()?;
     session.check_table_writable(copy.relation, "COPY FROM")?;
     let (relation, rows) = new_rows(session, copy, rows, cancel).await?;
@@ -47,7 +57,12 @@ pub(crate) async fn copy_in(session: &mut Session, copy: &CopyIn, rows: RecordBa
 }
 
 /// Computes the table rows for a COPY without writing them.
-pub(crate) async fn new_rows(session: &Session, copy: &CopyIn, rows: RecordBatch, cancel: &Cancel) -> Result<(Arc<Relation>, RecordBatch)> {
+pub(crate) async fn new_rows(
+    session: &Session,
+    copy: &CopyIn,
+    rows: RecordBatch,
+    cancel: &CancelToken,
+) -> Result<(Arc<Relation>, RecordBatch)> {
     let catalog = session.view.stored();
     let relation = catalog
         .relations
@@ -82,20 +97,29 @@ pub(crate) async fn new_rows(session: &Session, copy: &CopyIn, rows: RecordBatch
 }
 
 /// REPLAY ERRORS: decodes rejected payloads again and atomically inserts those that succeed.
-pub(crate) async fn replay(session: &mut Session, errors: &SelectQuery, spec: &ReplaySpec, into: &str, cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn replay(
+    session: &mut Session,
+    errors: &SelectQuery,
+    spec: &ReplaySpec,
+    into: &str,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     session.check_writable("REPLAY ERRORS")?;
-    let Authorized { spec, redactor } = session.frontend.authorizer(&session.view.stored()).connector(&spec.from, &spec.connector)?;
+    let AuthorizedConnector { spec, redactor } =
+        session.frontend.authorizer(&session.view.stored()).connector(&spec.from, &spec.connector)?;
     let mut found = query::select(session, errors, &[], cancel).await?;
     let mut messages = Vec::new();
     while let Some(batch) = found.rows.next().await {
         let batch = batch?;
         let rows = batch.column(0).as_binary::<i32>().iter().zip(batch.column(1).as_string::<i32>());
         messages.extend(
-            rows.filter_map(|(payload, position)| Some(Undecoded { payload: payload?.to_vec(), position: position.map(str::to_owned) })),
+            rows.filter_map(|(payload, position)| {
+                Some(UndecodedRecord { payload: payload?.to_vec(), position: position.map(str::to_owned) })
+            }),
         );
     }
     let defaults = column_defaults(&session.catalog(), &spec.columns);
-    let decoded = cancel.race(eddyline_connect::decode_again(&spec, &defaults, &messages, &session.frontend.limits().access)).await;
+    let decoded = cancel.race(eddyline_connect::replay_records(&spec, &defaults, &messages, &session.frontend.limits().access)).await;
     let (rows, refused) = redactor.result(decoded)?;
     let mut notices = Vec::new();
     if let Some(first) = refused.first() {
@@ -110,7 +134,7 @@ pub(crate) async fn replay(session: &mut Session, errors: &SelectQuery, spec: &R
         let columns: Vec<String> = rows.schema().fields().iter().map(|f| f.name().clone()).collect();
         insert(session, into, &columns, rows, cancel).await?;
     }
-    Ok(Outcome::done(Tag::Affected("REPLAY", count)).with_notices(notices))
+    Ok(StatementOutcome::done(CommandTag::Affected("REPLAY", count)).with_notices(notices))
 }
 
 /// Rows for a table by the names of their columns.
@@ -119,7 +143,7 @@ pub(crate) async fn insert(
     table: &str,
     columns: &[String],
     rows: RecordBatch,
-    cancel: &Cancel,
+    cancel: &CancelToken,
 ) -> Result<(u64, Epoch)> {
     let copy = bind_columns(session, table, columns)?;
     copy_in(session, &copy, rows, cancel).await
@@ -130,10 +154,10 @@ pub(crate) fn bind_columns(session: &Session, table: &str, columns: &[String]) -
     // COPY binds to exactly what is needed: an expression for each column over those that are given.
     let text = format!("COPY {table} ({}) FROM STDIN", columns.iter().map(|c| quoted(c)).collect::<Vec<_>>().join(", "));
     let parsed = eddyline_sql::parse(&text)?;
-    let statement = parsed.into_iter().next().map(Statement::of).ok_or_else(|| Error::internal("COPY was not parsed"))?;
-    let bound = Binder::of(session).bind(&statement)?;
+    let statement = parsed.into_iter().next().map(SessionStatement::of).ok_or_else(|| Error::internal("COPY was not parsed"))?;
+    let bound = BindEnvironment::of(session).bind(&statement)?;
     match &*bound {
-        Bound::CopyIn(copy) => Ok(CopyIn::clone(copy)),
+        BoundStatement::CopyIn(copy) => Ok(CopyIn::clone(copy)),
         _ => Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{table}\" is not a table"))),
     }
 }

@@ -1,14 +1,14 @@
 //! Cursors: DECLARE, FETCH, MOVE, CLOSE.
 
-use crate::budget::Charge;
-use crate::outcome::{Outcome, RowStream, Tag};
+use crate::budget::MemoryCharge;
+use crate::outcome::{CommandTag, RowStream, StatementOutcome};
 use crate::run::query;
 use crate::session::Session;
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, take_record_batch};
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use eddyline_serving::Cancel;
-use eddyline_sql::statement::{CursorOptions, Motion, SelectQuery};
+use eddyline_serving::CancelToken;
+use eddyline_sql::statement::{CursorOptions, FetchDirection, SelectQuery};
 use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::StreamExt;
@@ -20,7 +20,7 @@ use std::collections::VecDeque;
 const MAX_SCROLL_BYTES: usize = 256 << 20;
 
 /// An open cursor: a query at one read point, a position and buffered rows.
-pub struct Cursor {
+pub struct QueryCursor {
     schema: SchemaRef,
     /// Never locked: the mutex only makes the session shareable between threads, which a stream alone is not.
     rows: Mutex<Fuse<RowStream>>,
@@ -32,16 +32,16 @@ pub struct Cursor {
     read: usize,
     bytes: usize,
     /// Memory of the rows that are kept.
-    held: Charge,
+    held: MemoryCharge,
     ended: bool,
     /// 0 is before the first row, n is on the n-th row, and the row count plus 1 is after the last.
     position: usize,
 }
 
-impl Cursor {
-    fn new(schema: SchemaRef, rows: RowStream, options: CursorOptions, held: Charge) -> Self {
+impl QueryCursor {
+    fn new(schema: SchemaRef, rows: RowStream, options: CursorOptions, held: MemoryCharge) -> Self {
         let (kept, rows) = (VecDeque::new(), Mutex::new(rows.fuse()));
-        Cursor { schema, rows, options, kept, first: 0, read: 0, bytes: 0, held, ended: false, position: 0 }
+        QueryCursor { schema, rows, options, kept, first: 0, read: 0, bytes: 0, held, ended: false, position: 0 }
     }
 
     /// Columns of the result.
@@ -55,18 +55,18 @@ impl Cursor {
     }
 
     /// Moves the cursor and returns the rows that FETCH would.
-    async fn travel(&mut self, motion: Motion) -> Result<RecordBatch> {
+    async fn travel(&mut self, motion: FetchDirection) -> Result<RecordBatch> {
         let rows = match motion {
-            Motion::Forward(count) => self.forward(count.map(clamp)).await?,
-            Motion::Backward(count) => self.backward(count.map(clamp))?,
-            Motion::Absolute(n) if n < 0 => {
+            FetchDirection::Forward(count) => self.forward(count.map(clamp)).await?,
+            FetchDirection::Backward(count) => self.backward(count.map(clamp))?,
+            FetchDirection::Absolute(n) if n < 0 => {
                 self.read_to(usize::MAX).await?;
                 let target = (self.read + 1).saturating_sub(clamp(n.unsigned_abs()));
                 self.jump(target).await?
             }
-            Motion::Absolute(n) => self.jump(clamp(n.unsigned_abs())).await?,
-            Motion::Relative(n) if n < 0 => self.jump(self.position.saturating_sub(clamp(n.unsigned_abs()))).await?,
-            Motion::Relative(n) => self.jump(self.position.saturating_add(clamp(n.unsigned_abs()))).await?,
+            FetchDirection::Absolute(n) => self.jump(clamp(n.unsigned_abs())).await?,
+            FetchDirection::Relative(n) if n < 0 => self.jump(self.position.saturating_sub(clamp(n.unsigned_abs()))).await?,
+            FetchDirection::Relative(n) => self.jump(self.position.saturating_add(clamp(n.unsigned_abs()))).await?,
         };
         if !self.options.scroll {
             self.forget();
@@ -173,19 +173,19 @@ pub(crate) async fn declare(
     select: &SelectQuery,
     parameters: &[ArrayRef],
     options: CursorOptions,
-    cancel: &Cancel,
-) -> Result<Outcome> {
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     if !session.transaction.is_open() && !options.hold {
         return Err(Error::user(SqlState::NO_ACTIVE_TRANSACTION, "DECLARE CURSOR can only be used in transaction blocks")
             .with_hint("BEGIN first, or declare it WITH HOLD."));
     }
     check_new(session, name)?;
     // The cursor lives longer than the statement: a later cancel request must not end it.
-    let outcome = query::select(session, select, parameters, &Cancel::default()).await?;
+    let outcome = query::select(session, select, parameters, &CancelToken::default()).await?;
     cancel.check()?;
     let schema = outcome.schema.ok_or_else(|| Error::internal("a query has no columns"))?;
-    session.cursors.insert(name.to_owned(), Cursor::new(schema, outcome.rows, options, session.account.charge()));
-    Ok(Outcome::done(Tag::Plain("DECLARE CURSOR".into())).with_notices(outcome.notices))
+    session.cursors.insert(name.to_owned(), QueryCursor::new(schema, outcome.rows, options, session.account.charge()));
+    Ok(StatementOutcome::done(CommandTag::Plain("DECLARE CURSOR".into())).with_notices(outcome.notices))
 }
 
 impl Session {
@@ -193,7 +193,7 @@ impl Session {
     pub fn adopt_cursor(&mut self, name: &str, schema: &SchemaRef, rows: RowStream) {
         let fields = schema.fields().iter().map(|field| Field::clone(field).with_data_type(self.client_type(field.data_type())));
         let schema = Schema::new(fields.collect::<Vec<_>>());
-        self.cursors.insert(name.to_owned(), Cursor::new(schema.into(), rows, CursorOptions::default(), self.account.charge()));
+        self.cursors.insert(name.to_owned(), QueryCursor::new(schema.into(), rows, CursorOptions::default(), self.account.charge()));
     }
 
     /// The protocol's Close for a cursor.
@@ -203,17 +203,23 @@ impl Session {
 }
 
 /// FETCH and MOVE.
-pub(crate) async fn fetch(session: &mut Session, name: &str, motion: Motion, only_moves: bool, cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn fetch(
+    session: &mut Session,
+    name: &str,
+    motion: FetchDirection,
+    only_moves: bool,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     let cursor = session.cursors.get_mut(name).ok_or_else(|| unknown_cursor(name))?;
     let rows = cancel.race(cursor.travel(motion)).await?;
     if only_moves {
-        return Ok(Outcome::done(Tag::Plain(format!("MOVE {}", rows.num_rows()))));
+        return Ok(StatementOutcome::done(CommandTag::Plain(format!("MOVE {}", rows.num_rows()))));
     }
-    Ok(Outcome::batch(Tag::Rows("FETCH"), rows))
+    Ok(StatementOutcome::batch(CommandTag::Rows("FETCH"), rows))
 }
 
 /// CLOSE name; `None`: ALL.
-pub(crate) fn close(session: &mut Session, name: Option<&str>) -> Result<Outcome> {
+pub(crate) fn close(session: &mut Session, name: Option<&str>) -> Result<StatementOutcome> {
     match name {
         None => {
             session.cursors.clear();
@@ -224,7 +230,7 @@ pub(crate) fn close(session: &mut Session, name: Option<&str>) -> Result<Outcome
             was_there.then_some(()).ok_or_else(|| unknown_cursor(name))?;
         }
     }
-    Ok(Outcome::done(Tag::Plain(if name.is_none() { "CLOSE CURSOR ALL" } else { "CLOSE CURSOR" }.into())))
+    Ok(StatementOutcome::done(CommandTag::Plain(if name.is_none() { "CLOSE CURSOR ALL" } else { "CLOSE CURSOR" }.into())))
 }
 
 /// Fails with 42P03 if the cursor exists.

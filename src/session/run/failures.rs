@@ -1,23 +1,23 @@
 //! A statement can fail with the reason of a job's failure, which may quote that job's input rows. Such a reason is withheld from a user
 //! who could not read it in `eddy_catalog.jobs`.
 
-use crate::outcome::Outcome;
+use crate::outcome::StatementOutcome;
 use crate::session::Session;
 use eddyline_protocol::RelationKind;
 use eddyline_protocol::visibility::HIDDEN;
-use eddyline_sql::statement::{Bound, DdlStep};
+use eddyline_sql::statement::{BoundStatement, DdlStep};
 use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
 use futures::{StreamExt, TryStreamExt};
 
 /// The error of a statement as its user may see it.
-pub(crate) fn of_statement(session: &Session, bound: &Bound, error: Error) -> Error {
+pub(crate) fn of_statement(session: &Session, bound: &BoundStatement, error: Error) -> Error {
     let catalog = session.view.stored();
     let (relations, builds): (Vec<ObjectId>, bool) = match bound {
-        Bound::Dml(dml) => (vec![dml.relation], false),
-        Bound::InsertRows { into, .. } => (vec![into.relation], false),
-        Bound::CreateRelation(create) => (create.relation.depends_on.clone(), create.graph.is_some()),
+        BoundStatement::Dml(dml) => (vec![dml.relation], false),
+        BoundStatement::InsertRows { into, .. } => (vec![into.relation], false),
+        BoundStatement::CreateRelation(create) => (create.relation.depends_on.clone(), create.graph.is_some()),
         other => {
-            let rebuilds = matches!(other, Bound::Ddl(ddl) if ddl.steps.iter().any(|step| matches!(step, DdlStep::Replace(_))));
+            let rebuilds = matches!(other, BoundStatement::Ddl(ddl) if ddl.steps.iter().any(|step| matches!(step, DdlStep::Replace(_))));
             (catalog.relations.keys().copied().collect(), rebuilds)
         }
     };
@@ -30,15 +30,15 @@ pub(crate) fn of_statement(session: &Session, bound: &Bound, error: Error) -> Er
 }
 
 /// The result of VERIFY MATERIALIZED VIEW. An error can quote a row of the view's inputs, which its user may not be allowed to read.
-pub(crate) fn of_verification(session: &Session, bound: &Bound, done: Result<Outcome>) -> Result<Outcome> {
+pub(crate) fn of_verification(session: &Session, bound: &BoundStatement, done: Result<StatementOutcome>) -> Result<StatementOutcome> {
     let catalog = session.catalog();
-    let Bound::Query(select) = bound else { return done };
+    let BoundStatement::Query(select) = bound else { return done };
     let views = select.reads.iter().filter(|id| catalog.relations.get(id).is_some_and(|r| r.kind == RelationKind::MaterializedView));
     if views.copied().all(|view| catalog.may_see_inputs(session.user(), view)) {
         return done;
     }
     let hide = |error: Error| if error.kind() == ErrorKind::Cancelled { error } else { Error::new(error.kind(), error.sqlstate(), HIDDEN) };
-    done.map(|outcome| Outcome { rows: outcome.rows.map_err(hide).boxed(), ..outcome }).map_err(hide)
+    done.map(|outcome| StatementOutcome { rows: outcome.rows.map_err(hide).boxed(), ..outcome }).map_err(hide)
 }
 
 /// An error for the rollback or quarantine of some relations' jobs, whose reason is the detail.

@@ -1,40 +1,40 @@
 //! Background DDL, WAIT and CANCEL JOBS.
 
 use crate::ddl::create;
-use crate::outcome::{Notice, Outcome, Tag};
-use crate::run::capture;
+use crate::outcome::{CommandTag, Notice, StatementOutcome};
+use crate::run::cdc;
 use crate::session::Session;
 use crate::write::commit;
 use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::visibility::HIDDEN;
 use eddyline_protocol::{Catalog, JobStatus};
-use eddyline_serving::Cancel;
+use eddyline_serving::CancelToken;
 use eddyline_sql::statement::CreateRelation;
 use eddyline_types::{Error, JobId, ObjectId, Result, SqlState};
 use std::time::Duration;
 
-const LOOK: Duration = Duration::from_millis(10);
-const FIRST_ROWS: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const FIRST_ROWS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait for a cancelled CREATE to roll back.
-const LEAVE: Duration = Duration::from_secs(10);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn is_being_created(catalog: &Catalog, id: ObjectId) -> bool {
     catalog.jobs.get(&JobId::from(id)).is_some_and(|job| job.status == JobStatus::Creating)
 }
 
 /// CREATE with `background_ddl`: returns when the job has begun, or has failed before that.
-pub(crate) async fn in_background(session: &Session, create: &CreateRelation, cancel: &Cancel) -> Result<Vec<Notice>> {
+pub(crate) async fn in_background(session: &Session, create: &CreateRelation, cancel: &CancelToken) -> Result<Vec<Notice>> {
     let (coordinator, new, relation) = (session.frontend.coordinator().clone(), create::new_relation(session, create)?, &create.relation);
     let mut notices: Vec<Notice> = create.notices.iter().map(Notice::notice).collect();
     let mut task = spawn::task("CREATE in the background", async move {
-        let created = create::create_on_nodes(&*coordinator, random::next_u64(), &new, &Cancel::default()).await;
+        let created = create::create_on_nodes(&*coordinator, random::next_u64(), &new, &CancelToken::default()).await;
         if let Err(error) = &created {
             tracing::warn!(name = new.relation.name, %error, "background CREATE failed");
         }
         created
     });
     loop {
-        if let Some(ended) = clock::timeout(LOOK, &mut task).await {
+        if let Some(ended) = clock::timeout(POLL_INTERVAL, &mut task).await {
             return ended.map_err(|e| Error::internal(format!("CREATE task failed: {e}")))?.map(|_| notices);
         }
         cancel.check()?;
@@ -52,26 +52,26 @@ pub(crate) async fn first_rows(session: &Session, id: ObjectId) {
     let collected = || frontend.frontiers().jobs.get(&job).map(|f| f.collected);
     let shown = async {
         while frontend.rows_out(job) == 0 {
-            clock::sleep(LOOK).await;
+            clock::sleep(POLL_INTERVAL).await;
         }
         // The rows become visible with the next barrier.
         let before = collected();
         while collected() == before {
-            clock::sleep(LOOK).await;
+            clock::sleep(POLL_INTERVAL).await;
         }
     };
     // The query may filter out all rows.
-    let _ = clock::timeout(FIRST_ROWS, shown).await;
+    let _ = clock::timeout(FIRST_ROWS_TIMEOUT, shown).await;
 }
 
 /// WAIT: for backfills, and for the snapshots of captured tables.
-pub(crate) async fn wait(session: &mut Session, cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn wait(session: &mut Session, cancel: &CancelToken) -> Result<StatementOutcome> {
     let is_busy = |catalog: &Catalog| catalog.jobs.values().any(|job| job.status == JobStatus::Creating);
     while is_busy(&session.catalog()) {
         cancel.check()?;
-        clock::sleep(LOOK).await;
+        clock::sleep(POLL_INTERVAL).await;
     }
-    let tables: Vec<_> = session.catalog().relations.values().filter(|table| table.captured_from().is_some()).cloned().collect();
+    let tables: Vec<_> = session.catalog().relations.values().filter(|table| table.cdc_source().is_some()).cloned().collect();
     for table in &tables {
         let hide = |error: Error| match error.sqlstate() {
             SqlState::NOT_IN_PREREQUISITE_STATE if !session.catalog().may_see_failure(session.user(), table.id) => {
@@ -79,17 +79,17 @@ pub(crate) async fn wait(session: &mut Session, cancel: &Cancel) -> Result<Outco
             }
             _ => error,
         };
-        capture::wait_for_snapshot(&session.frontend, table.id, cancel).await.map_err(hide)?;
+        cdc::wait_for_snapshot(&session.frontend, table.id, cancel).await.map_err(hide)?;
     }
     if !tables.is_empty() {
         // The last rows of a snapshot can be read after the next barrier.
         commit::flush(session, cancel).await?;
     }
-    Ok(Outcome::done(Tag::Plain("WAIT".into())))
+    Ok(StatementOutcome::done(CommandTag::Plain("WAIT".into())))
 }
 
 /// CANCEL JOBS.
-pub(crate) async fn cancel(session: &Session, jobs: &[ObjectId], cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn cancel(session: &Session, jobs: &[ObjectId], cancel: &CancelToken) -> Result<StatementOutcome> {
     let catalog = session.catalog();
     if let Some(other) = jobs.iter().find(|job| !is_being_created(&catalog, **job)) {
         let error = Error::user(SqlState::UNDEFINED_OBJECT, format!("job {other} is not being created"));
@@ -102,12 +102,12 @@ pub(crate) async fn cancel(session: &Session, jobs: &[ObjectId], cancel: &Cancel
     let gone = async {
         while is_left() {
             cancel.check()?;
-            clock::sleep(LOOK).await;
+            clock::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     };
-    clock::timeout(LEAVE, gone)
+    clock::timeout(CANCEL_TIMEOUT, gone)
         .await
         .unwrap_or_else(|| Err(Error::unavailable("could not cancel job: it was about to complete or did not stop in time")))?;
-    Ok(Outcome::done(Tag::Plain("CANCEL JOBS".into())))
+    Ok(StatementOutcome::done(CommandTag::Plain("CANCEL JOBS".into())))
 }

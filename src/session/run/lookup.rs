@@ -4,12 +4,12 @@ use crate::run::query;
 use crate::session::Session;
 use arrow::array::{Array, ArrayRef, RecordBatch};
 use eddyline_protocol::Relation;
-use eddyline_serving::Cancel;
+use eddyline_serving::CancelToken;
 use eddyline_serving::reader::RelationReader;
 use eddyline_types::{Epoch, Error, Result, SqlState};
 
 /// The result of a batched lookup.
-pub struct Found {
+pub struct KeyLookupRows {
     /// For each row, the index of its key in the request, ascending.
     pub places: Vec<usize>,
     /// The columns that were asked for.
@@ -34,7 +34,7 @@ fn check_readable(session: &Session, relation: &Relation) -> Result<()> {
 }
 
 /// At which epoch the session would read a relation; `None`: it keeps no rows.
-pub(crate) async fn epoch_of(session: &mut Session, relation: &Relation, cancel: &Cancel) -> Result<Option<Epoch>> {
+pub(crate) async fn epoch_of(session: &mut Session, relation: &Relation, cancel: &CancelToken) -> Result<Option<Epoch>> {
     check_readable(session, relation)?;
     if relation.table.is_none() {
         return Ok(None);
@@ -48,8 +48,8 @@ pub(crate) async fn lookup(
     relation: &Relation,
     key: &[ArrayRef],
     columns: &[usize],
-    cancel: &Cancel,
-) -> Result<Option<Found>> {
+    cancel: &CancelToken,
+) -> Result<Option<KeyLookupRows>> {
     check_readable(session, relation)?;
     let point = query::pin(session, &[relation.id], cancel).await?;
     let reader = RelationReader::new(&point, relation.id)?;
@@ -63,9 +63,9 @@ pub(crate) async fn lookup(
     let is_asked = |place: &usize| key.iter().all(|column| !column.is_null(*place));
     let (epoch, notices) = (Some(reader.epoch()), query::stale_warnings(&point, &[relation.id]));
     if places.iter().all(is_asked) {
-        return Ok(Some(Found { places, rows, epoch, notices }));
+        return Ok(Some(KeyLookupRows { places, rows, epoch, notices }));
     }
     let kept: arrow::array::BooleanArray = places.iter().map(|place| Some(is_asked(place))).collect();
     let rows = arrow::compute::filter_record_batch(&rows, &kept)?;
-    Ok(Some(Found { places: places.into_iter().filter(is_asked).collect(), rows, epoch, notices }))
+    Ok(Some(KeyLookupRows { places: places.into_iter().filter(is_asked).collect(), rows, epoch, notices }))
 }

@@ -5,39 +5,44 @@
 //! `idempotency` (retried inserts), `store` (VERIFY STORE, VACUUM FULL).
 //! Writes are in `crate::write`, DDL is in `crate::ddl`.
 
-pub mod capture;
+pub mod cdc;
 pub(crate) mod control;
 pub mod copy;
 pub mod cursor;
 pub(crate) mod failures;
-pub mod follow;
+pub mod idempotency;
 pub mod jobs;
 pub mod lookup;
-pub mod named;
-pub mod once;
+pub mod named_statements;
 pub mod query;
 pub mod recover;
 pub mod roles;
 pub mod settings;
 pub mod store;
+pub mod subscribe;
 mod vectors;
 
 use crate::ddl;
-use crate::outcome::{Notice, Outcome, Tag};
-use crate::prepared::{Binder, Prepared};
+use crate::outcome::{CommandTag, Notice, StatementOutcome};
+use crate::prepared::{BindEnvironment, PreparedStatement};
 use crate::session::Session;
 use crate::write::{commit, compound, statement};
 use arrow::array::ArrayRef;
 use eddyline_env::clock;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_serving::Cancel;
-use eddyline_sql::statement::{Bound, DdlStep};
+use eddyline_serving::CancelToken;
+use eddyline_sql::statement::{BoundStatement, DdlStep};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::future::BoxFuture;
 use std::time::Duration;
 
 /// Runs a prepared statement.
-pub(crate) async fn run(session: &mut Session, prepared: &Prepared, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn run(
+    session: &mut Session,
+    prepared: &PreparedStatement,
+    parameters: &[ArrayRef],
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     check_parameters(prepared, parameters)?;
     take_settings(session)?;
     session.publish_modes()?;
@@ -47,7 +52,7 @@ pub(crate) async fn run(session: &mut Session, prepared: &Prepared, parameters: 
         // COMMIT and ROLLBACK must work in a failed block; binding them needs nothing that could have failed.
         Err(e) => return Err(session.transaction.check_alive().err().unwrap_or(e)),
     };
-    if !matches!(&*bound, Bound::Transaction(statement) if control::ends_failure(statement)) {
+    if !matches!(&*bound, BoundStatement::Transaction(statement) if control::ends_failure(statement)) {
         session.transaction.check_alive()?;
         session.view.check()?;
     }
@@ -64,9 +69,9 @@ pub(crate) async fn run(session: &mut Session, prepared: &Prepared, parameters: 
         let bound = prepared.current_plan(session)?;
         done = run_bound(session, &bound, parameters, cancel).await;
     }
-    for attempt in 0..ALTERED {
+    for attempt in 0..MAX_ALTER_RETRIES {
         match &done {
-            Err(e) if is_repeatable(&bound, e) && progress(session) == before && is_outdated(session, version).await => {}
+            Err(e) if is_retryable(&bound, e) && progress(session) == before && is_outdated(session, version).await => {}
             _ => break,
         }
         if attempt > 0 {
@@ -88,10 +93,15 @@ pub(crate) async fn run(session: &mut Session, prepared: &Prepared, parameters: 
     done.map(|outcome| outcome.with_notices(ignored.into_iter().map(|message| Notice::warning("01000", message))))
 }
 
-async fn run_bound(session: &mut Session, bound: &Bound, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
+async fn run_bound(
+    session: &mut Session,
+    bound: &BoundStatement,
+    parameters: &[ArrayRef],
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     match bound {
         // Bypass `dispatch`, whose future is as large as that of its largest statement.
-        Bound::Query(select) => Box::pin(query::select(session, select, parameters, cancel)).await,
+        BoundStatement::Query(select) => Box::pin(query::select(session, select, parameters, cancel)).await,
         bound => dispatch(session, bound, parameters, cancel).await,
     }
 }
@@ -100,24 +110,29 @@ async fn run_bound(session: &mut Session, bound: &Bound, parameters: &[ArrayRef]
 const INCOMPLETE_WAIT: Duration = Duration::from_millis(20);
 
 /// Whether a statement has changed nothing when it fails to read.
-fn is_read_first(bound: &Bound) -> bool {
+fn is_read_first(bound: &BoundStatement) -> bool {
     matches!(
         bound,
-        Bound::Query(_) | Bound::Declare { .. } | Bound::CopyOut { .. } | Bound::Analyze { .. } | Bound::Execute { .. } | Bound::Dml(_)
+        BoundStatement::Query(_)
+            | BoundStatement::Declare { .. }
+            | BoundStatement::CopyOut { .. }
+            | BoundStatement::Analyze { .. }
+            | BoundStatement::Execute { .. }
+            | BoundStatement::Dml(_)
     )
 }
 
 /// Retries after a concurrent ALTER, 2.5 s in total.
-const ALTERED: usize = 9;
+const MAX_ALTER_RETRIES: usize = 9;
 
 /// Whether a failed statement had no effect and can be retried.
-fn is_repeatable(bound: &Bound, error: &Error) -> bool {
+fn is_retryable(bound: &BoundStatement, error: &Error) -> bool {
     match bound {
         _ if error.sqlstate() == SqlState("40P01") => false,
-        Bound::Query(_) => matches!(error.kind(), ErrorKind::Internal | ErrorKind::Conflict),
-        Bound::Dml(_) | Bound::Compound(_) | Bound::InsertRows { .. } => error.kind() == ErrorKind::Conflict,
+        BoundStatement::Query(_) => matches!(error.kind(), ErrorKind::Internal | ErrorKind::Conflict),
+        BoundStatement::Dml(_) | BoundStatement::Compound(_) | BoundStatement::InsertRows { .. } => error.kind() == ErrorKind::Conflict,
         // One of its objects was altered or dropped concurrently.
-        Bound::Ddl(_) => error.kind() == ErrorKind::Conflict || error.sqlstate() == SqlState::UNDEFINED_TABLE,
+        BoundStatement::Ddl(_) => error.kind() == ErrorKind::Conflict || error.sqlstate() == SqlState::UNDEFINED_TABLE,
         _ => false,
     }
 }
@@ -144,146 +159,146 @@ fn take_settings(session: &mut Session) -> Result<()> {
 }
 
 /// Whether a statement cannot be part of an implicit transaction, which is then committed before it: it acts on, or waits for, what is committed.
-fn runs_alone(session: &Session, bound: &Bound) -> bool {
+fn runs_alone(session: &Session, bound: &BoundStatement) -> bool {
     match bound {
-        Bound::CreateRelation(create) => ddl::create::is_in_background(session, create),
-        Bound::Ddl(ddl) => matches!(ddl.steps.as_slice(), [DdlStep::Change(CatalogChange::CreateDatabase { .. })]),
-        Bound::Capture(statement) => matches!(**statement, eddyline_sql::statement::CaptureStatement::Verify { .. }),
-        Bound::DropDatabase { .. }
-        | Bound::Flush
-        | Bound::Wait
-        | Bound::Recover
-        | Bound::CancelJobs(_)
-        | Bound::Follow(_)
-        | Bound::Discard(_)
-        | Bound::VerifyStore
-        | Bound::Compact
-        | Bound::Node(_)
-        | Bound::BackUp { .. }
-        | Bound::DropBackup { .. } => true,
-        Bound::FindColumns { .. }
-        | Bound::RefreshSchema(_)
-        | Bound::SetSecret { .. }
-        | Bound::SetRole(_)
-        | Bound::CreateToken(_)
-        | Bound::Replay { .. }
-        | Bound::Query(_)
-        | Bound::Dml(_)
-        | Bound::Compound(_)
-        | Bound::CopyIn(_)
-        | Bound::InsertRows { .. }
-        | Bound::CopyOut { .. }
-        | Bound::Explain { .. }
-        | Bound::ExplainExecute { .. }
-        | Bound::Analyze { .. }
-        | Bound::SetVariable { .. }
-        | Bound::ShowVariable { .. }
-        | Bound::ResetVariable { .. }
-        | Bound::Transaction(_)
-        | Bound::Prepare { .. }
-        | Bound::Execute { .. }
-        | Bound::Deallocate { .. }
-        | Bound::Declare { .. }
-        | Bound::Fetch { .. }
-        | Bound::Close { .. }
-        | Bound::Nothing { .. } => false,
+        BoundStatement::CreateRelation(create) => ddl::create::is_in_background(session, create),
+        BoundStatement::Ddl(ddl) => matches!(ddl.steps.as_slice(), [DdlStep::Change(CatalogChange::CreateDatabase { .. })]),
+        BoundStatement::Cdc(statement) => matches!(**statement, eddyline_sql::statement::CdcStatement::Verify { .. }),
+        BoundStatement::DropDatabase { .. }
+        | BoundStatement::Flush
+        | BoundStatement::Wait
+        | BoundStatement::Recover
+        | BoundStatement::CancelJobs(_)
+        | BoundStatement::Subscribe(_)
+        | BoundStatement::Discard(_)
+        | BoundStatement::VerifyStore
+        | BoundStatement::Compact
+        | BoundStatement::Node(_)
+        | BoundStatement::BackUp { .. }
+        | BoundStatement::DropBackup { .. } => true,
+        BoundStatement::FindColumns { .. }
+        | BoundStatement::RefreshSchema(_)
+        | BoundStatement::SetSecret { .. }
+        | BoundStatement::SetRole(_)
+        | BoundStatement::CreateToken(_)
+        | BoundStatement::Replay { .. }
+        | BoundStatement::Query(_)
+        | BoundStatement::Dml(_)
+        | BoundStatement::Compound(_)
+        | BoundStatement::CopyIn(_)
+        | BoundStatement::InsertRows { .. }
+        | BoundStatement::CopyOut { .. }
+        | BoundStatement::Explain { .. }
+        | BoundStatement::ExplainExecute { .. }
+        | BoundStatement::Analyze { .. }
+        | BoundStatement::SetVariable { .. }
+        | BoundStatement::ShowVariable { .. }
+        | BoundStatement::ResetVariable { .. }
+        | BoundStatement::Transaction(_)
+        | BoundStatement::Prepare { .. }
+        | BoundStatement::Execute { .. }
+        | BoundStatement::Deallocate { .. }
+        | BoundStatement::Declare { .. }
+        | BoundStatement::Fetch { .. }
+        | BoundStatement::Close { .. }
+        | BoundStatement::Nothing { .. } => false,
     }
 }
 
 /// Boxed, because EXECUTE runs another statement.
 pub(crate) fn dispatch<'a>(
     session: &'a mut Session,
-    bound: &'a Bound,
+    bound: &'a BoundStatement,
     parameters: &'a [ArrayRef],
-    cancel: &'a Cancel,
-) -> BoxFuture<'a, Result<Outcome>> {
+    cancel: &'a CancelToken,
+) -> BoxFuture<'a, Result<StatementOutcome>> {
     Box::pin(async move {
         match bound {
-            Bound::Query(select) => query::select(session, select, parameters, cancel).await,
-            Bound::Compound(statement) => Box::pin(compound::run(session, statement, parameters, cancel)).await,
-            Bound::Dml(dml) => statement::run(session, dml, parameters, cancel).await,
-            Bound::CreateRelation(create) => Box::pin(ddl::create_one(session, create, cancel)).await,
-            Bound::Ddl(statement) => Box::pin(ddl::run(session, statement, parameters, cancel)).await,
-            Bound::DropDatabase { name, is_forced } => ddl::database::drop_database(session, name, *is_forced, cancel).await,
-            Bound::FindColumns { spec, before, after } => {
+            BoundStatement::Query(select) => query::select(session, select, parameters, cancel).await,
+            BoundStatement::Compound(statement) => Box::pin(compound::run(session, statement, parameters, cancel)).await,
+            BoundStatement::Dml(dml) => statement::run(session, dml, parameters, cancel).await,
+            BoundStatement::CreateRelation(create) => Box::pin(ddl::create_one(session, create, cancel)).await,
+            BoundStatement::Ddl(statement) => Box::pin(ddl::run(session, statement, parameters, cancel)).await,
+            BoundStatement::DropDatabase { name, is_forced } => ddl::database::drop_database(session, name, *is_forced, cancel).await,
+            BoundStatement::FindColumns { spec, before, after } => {
                 let text = ddl::create::with_columns(session, spec, before, after, cancel).await?;
                 run_text(session, &text, cancel).await
             }
-            Bound::RefreshSchema(relation) => ddl::create::refresh_schema(session, relation, cancel).await,
-            Bound::Capture(statement) => Box::pin(capture::run(session, statement, cancel)).await,
-            Bound::SetRole(role) => roles::set(session, role, cancel).await,
-            Bound::CreateToken(token) => crate::tokens::create(session, token, cancel).await,
-            Bound::Replay { errors, spec, into } => copy::replay(session, errors, spec, into, cancel).await,
-            Bound::SetSecret { name, value, replace, if_not_exists } => {
+            BoundStatement::RefreshSchema(relation) => ddl::create::refresh_schema(session, relation, cancel).await,
+            BoundStatement::Cdc(statement) => Box::pin(cdc::run(session, statement, cancel)).await,
+            BoundStatement::SetRole(role) => roles::set(session, role, cancel).await,
+            BoundStatement::CreateToken(token) => crate::tokens::create(session, token, cancel).await,
+            BoundStatement::Replay { errors, spec, into } => copy::replay(session, errors, spec, into, cancel).await,
+            BoundStatement::SetSecret { name, value, replace, if_not_exists } => {
                 ddl::set_secret(session, name, value, *replace, *if_not_exists, cancel).await
             }
-            Bound::CopyIn(copy) => copy::start_in(session, copy),
-            Bound::InsertRows { into, rows } => copy::insert_rows(session, into, rows, cancel).await,
-            Bound::CopyOut { query, options } => copy::out(session, query, options, cancel).await,
-            Bound::Explain { lines, json } => settings::explain(lines, *json),
-            Bound::ExplainExecute { name, json } => {
-                let statement = named::explained(session, name, *json)?;
-                let bound = Binder::of(session).bind(&statement)?;
+            BoundStatement::CopyIn(copy) => copy::start_in(session, copy),
+            BoundStatement::InsertRows { into, rows } => copy::insert_rows(session, into, rows, cancel).await,
+            BoundStatement::CopyOut { query, options } => copy::out(session, query, options, cancel).await,
+            BoundStatement::Explain { lines, json } => settings::explain(lines, *json),
+            BoundStatement::ExplainExecute { name, json } => {
+                let statement = named_statements::explained(session, name, *json)?;
+                let bound = BindEnvironment::of(session).bind(&statement)?;
                 dispatch(session, &bound, &[], cancel).await
             }
-            Bound::Analyze { query, lookup } => query::analyze(session, query, lookup.as_deref(), cancel).await,
-            Bound::SetVariable { name, value, local: false } if settings::opts_out_of_transactions(session, name) => {
+            BoundStatement::Analyze { query, lookup } => query::analyze(session, query, lookup.as_deref(), cancel).await,
+            BoundStatement::SetVariable { name, value, local: false } if settings::opts_out_of_transactions(session, name) => {
                 let done = settings::set(session, name, value.as_deref(), false)?;
                 Box::pin(commit::end_block(session, cancel)).await?;
                 Ok(done
                     .with_notices([Notice::notice("the transaction block has ended: each statement commits by itself, as in RisingWave")]))
             }
-            Bound::SetVariable { name, value, local } => settings::set(session, name, value.as_deref(), *local),
-            Bound::ShowVariable { name } => settings::show(session, name),
-            Bound::ResetVariable { name } => settings::reset(session, name.as_deref()),
-            Bound::Flush => commit::flush(session, cancel).await,
-            Bound::CancelJobs(jobs) => jobs::cancel(session, jobs, cancel).await,
-            Bound::Wait => jobs::wait(session, cancel).await,
-            Bound::Recover => recover::recover(session, cancel).await,
-            Bound::VerifyStore => store::verify(session, cancel).await,
-            Bound::Compact => store::compact(session, cancel).await,
-            Bound::BackUp { name } => store::back_up(session, name.as_deref(), cancel).await,
-            Bound::DropBackup { name } => {
+            BoundStatement::SetVariable { name, value, local } => settings::set(session, name, value.as_deref(), *local),
+            BoundStatement::ShowVariable { name } => settings::show(session, name),
+            BoundStatement::ResetVariable { name } => settings::reset(session, name.as_deref()),
+            BoundStatement::Flush => commit::flush(session, cancel).await,
+            BoundStatement::CancelJobs(jobs) => jobs::cancel(session, jobs, cancel).await,
+            BoundStatement::Wait => jobs::wait(session, cancel).await,
+            BoundStatement::Recover => recover::recover(session, cancel).await,
+            BoundStatement::VerifyStore => store::verify(session, cancel).await,
+            BoundStatement::Compact => store::compact(session, cancel).await,
+            BoundStatement::BackUp { name } => store::back_up(session, name.as_deref(), cancel).await,
+            BoundStatement::DropBackup { name } => {
                 let store = session.frontend.serving().store().clone();
                 cancel.race(store.drop_backup(name)).await?;
-                Ok(Outcome::done(Tag::Plain("ALTER SYSTEM".into())))
+                Ok(StatementOutcome::done(CommandTag::Plain("ALTER SYSTEM".into())))
             }
-            Bound::Node(order) => {
+            BoundStatement::Node(order) => {
                 cancel.race(session.frontend.coordinator().order(*order)).await?;
-                Ok(Outcome::done(Tag::Plain("ALTER SYSTEM".into())))
+                Ok(StatementOutcome::done(CommandTag::Plain("ALTER SYSTEM".into())))
             }
-            Bound::Transaction(statement) => control::run(session, statement, cancel).await,
-            Bound::Prepare { name, types, statement } => named::prepare(session, name, types, statement).await,
-            Bound::Execute { name, values } => {
+            BoundStatement::Transaction(statement) => control::run(session, statement, cancel).await,
+            BoundStatement::Prepare { name, types, statement } => named_statements::prepare(session, name, types, statement).await,
+            BoundStatement::Execute { name, values } => {
                 let arrays =
                     values.iter().map(|v| v.to_array().map_err(eddyline_expr::errors::from_datafusion)).collect::<Result<Vec<_>>>()?;
-                named::execute(session, name, arrays, cancel).await
+                named_statements::execute(session, name, arrays, cancel).await
             }
-            Bound::Deallocate { name } => named::deallocate(session, name.as_deref()),
-            Bound::Declare { name, query, options } => cursor::declare(session, name, query, parameters, *options, cancel).await,
-            Bound::Fetch { name, motion, wait, .. } if session.feeds.contains_key(name) => {
-                follow::fetch(session, name, *motion, *wait, cancel).await
+            BoundStatement::Deallocate { name } => named_statements::deallocate(session, name.as_deref()),
+            BoundStatement::Declare { name, query, options } => cursor::declare(session, name, query, parameters, *options, cancel).await,
+            BoundStatement::Fetch { name, motion, wait, .. } if session.feeds.contains_key(name) => {
+                subscribe::fetch(session, name, *motion, *wait, cancel).await
             }
-            Bound::Fetch { name, motion, only_moves, .. } => cursor::fetch(session, name, *motion, *only_moves, cancel).await,
-            Bound::Follow(feed) => follow::follow(session, feed, cancel).await,
-            Bound::Close { name } => {
-                follow::close(session, name.as_deref()).await?;
+            BoundStatement::Fetch { name, motion, only_moves, .. } => cursor::fetch(session, name, *motion, *only_moves, cancel).await,
+            BoundStatement::Subscribe(feed) => subscribe::follow(session, feed, cancel).await,
+            BoundStatement::Close { name } => {
+                subscribe::close(session, name.as_deref()).await?;
                 cursor::close(session, name.as_deref())
             }
-            Bound::Discard(what) => settings::discard(session, *what, cancel).await,
-            Bound::Nothing { tag } => Ok(Outcome::done(Tag::Plain((*tag).to_owned()))),
+            BoundStatement::Discard(what) => settings::discard(session, *what, cancel).await,
+            BoundStatement::Nothing { tag } => Ok(StatementOutcome::done(CommandTag::Plain((*tag).to_owned()))),
         }
     })
 }
 
 /// Runs a statement that was completed with columns which only a connector knows.
-pub(crate) async fn run_text(session: &mut Session, text: &str, cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn run_text(session: &mut Session, text: &str, cancel: &CancelToken) -> Result<StatementOutcome> {
     let statement = session.parse(text)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
-    let bound = Binder::of(session).bind(&statement)?;
+    let bound = BindEnvironment::of(session).bind(&statement)?;
     dispatch(session, &bound, &[], cancel).await
 }
 
-fn check_parameters(prepared: &Prepared, parameters: &[ArrayRef]) -> Result<()> {
+fn check_parameters(prepared: &PreparedStatement, parameters: &[ArrayRef]) -> Result<()> {
     if parameters.len() != prepared.parameters.len() {
         return Err(Error::user(
             SqlState::PROTOCOL_VIOLATION,

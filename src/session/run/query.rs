@@ -1,9 +1,9 @@
 //! SELECT: waits for what the session itself wrote, pins a read point, and goes to the point read or to the query engine.
 
-use crate::draft::StoredView;
-use crate::outcome::{Notice, Outcome, Tag};
+use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::run::{settings, vectors};
 use crate::session::Session;
+use crate::session_catalog::StoredView;
 use crate::write::{commit, isolation, locks};
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use eddyline_env::clock;
@@ -11,20 +11,30 @@ use eddyline_protocol::frontier::Frontier;
 use eddyline_protocol::{Catalog, JobStatus, RelationKind};
 use eddyline_serving::direct;
 use eddyline_serving::query::scalars;
-use eddyline_serving::{Cancel, Freshness, PointRead, Profile, QueryRun, ReadPoint};
-use eddyline_sql::statement::{Lookup, LookupValue, SelectQuery};
+use eddyline_serving::{CancelToken, PointRead, QueryProfile, QueryRun, ReadFreshness, ReadPoint};
+use eddyline_sql::statement::{KeyLookup, LookupValue, SelectQuery};
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState};
 use futures::StreamExt;
 use std::collections::BTreeSet;
 
 /// Runs a SELECT.
-pub(crate) async fn select(session: &mut Session, select: &SelectQuery, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn select(
+    session: &mut Session,
+    select: &SelectQuery,
+    parameters: &[ArrayRef],
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     profiled(session, select, parameters, cancel, None).await
 }
 
 /// EXPLAIN ANALYZE: runs a SELECT and returns its operator metrics.
-pub(crate) async fn analyze(session: &mut Session, select: &SelectQuery, lookup: Option<&str>, cancel: &Cancel) -> Result<Outcome> {
-    let (start, profile) = (clock::monotonic_nanos(), Profile::default());
+pub(crate) async fn analyze(
+    session: &mut Session,
+    select: &SelectQuery,
+    lookup: Option<&str>,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
+    let (start, profile) = (clock::monotonic_nanos(), QueryProfile::default());
     let mut outcome = profiled(session, select, &[], cancel, Some(&profile)).await?;
     let mut rows = 0;
     while let Some(batch) = outcome.rows.next().await {
@@ -40,9 +50,9 @@ async fn profiled(
     session: &mut Session,
     select: &SelectQuery,
     parameters: &[ArrayRef],
-    cancel: &Cancel,
-    profile: Option<&Profile>,
-) -> Result<Outcome> {
+    cancel: &CancelToken,
+    profile: Option<&QueryProfile>,
+) -> Result<StatementOutcome> {
     let completed;
     let parameters = match select.embeddings.is_empty() {
         true => parameters,
@@ -67,7 +77,7 @@ async fn profiled(
         let batch = cancel.race(point_read(session, &point, lookup, parameters)).await?;
         let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
         let batch = RecordBatch::try_new_with_options(select.query.output.clone(), batch.columns().to_vec(), &options)?;
-        return Ok(Outcome::batch(Tag::Rows(select.tag), batch).at(epoch).with_notices(warnings));
+        return Ok(StatementOutcome::batch(CommandTag::Rows(select.tag), batch).at(epoch).with_notices(warnings));
     }
     let (optimize, without_rule) =
         (session.variables.is_on("eddy_optimizer"), session.variables.get("eddy_disabled_rule").unwrap_or_default());
@@ -75,11 +85,11 @@ async fn profiled(
         && let Some(batch) =
             cancel.race(Box::pin(direct::run(&point, vectors::search(session, plan), plan, parameters, &select.query.output))).await?
     {
-        return Ok(Outcome::batch(Tag::Rows(select.tag), batch).at(epoch).with_notices(warnings));
+        return Ok(StatementOutcome::batch(CommandTag::Rows(select.tag), batch).at(epoch).with_notices(warnings));
     }
     let run = QueryRun { query: &select.query, parameters, cancel, optimize, without_rule, profile };
     let rows = Box::pin(session.frontend.serving().query(&point, run)).await?;
-    Ok(Outcome::rows(Tag::Rows(select.tag), rows.schema, rows.rows).at(epoch).with_notices(warnings))
+    Ok(StatementOutcome::rows(CommandTag::Rows(select.tag), rows.schema, rows.rows).at(epoch).with_notices(warnings))
 }
 
 /// A warning for each quarantined relation that is read, with the time of its rows.
@@ -103,12 +113,12 @@ fn is_readable(point: &ReadPoint, relation: ObjectId) -> bool {
     index.is_none_or(|index| point.indexes(index.table).any(|id| id == relation))
 }
 
-async fn point_read(session: &Session, point: &ReadPoint, lookup: &Lookup, parameters: &[ArrayRef]) -> Result<RecordBatch> {
+async fn point_read(session: &Session, point: &ReadPoint, lookup: &KeyLookup, parameters: &[ArrayRef]) -> Result<RecordBatch> {
     session.frontend.serving().read_point(point, &read_of(lookup, parameters)?).await
 }
 
 /// A lookup with the values of its parameters.
-pub(crate) fn read_of<'l>(lookup: &'l Lookup, parameters: &[ArrayRef]) -> Result<PointRead<'l>> {
+pub(crate) fn read_of<'l>(lookup: &'l KeyLookup, parameters: &[ArrayRef]) -> Result<PointRead<'l>> {
     let mut key = Vec::with_capacity(lookup.key.len());
     for value in &lookup.key {
         match value {
@@ -124,29 +134,29 @@ pub(crate) fn read_of<'l>(lookup: &'l Lookup, parameters: &[ArrayRef]) -> Result
 }
 
 /// Which frontier the session reads.
-pub(crate) fn freshness(session: &Session) -> Freshness {
+pub(crate) fn freshness(session: &Session) -> ReadFreshness {
     let committed =
         session.variables.get("read_freshness") == Some("committed") || session.variables.get("visibility_mode") == Some("checkpoint");
-    if committed { Freshness::Committed } else { Freshness::Latest }
+    if committed { ReadFreshness::Committed } else { ReadFreshness::Latest }
 }
 
 /// Pins a read point that includes the session's own writes. Fails if earlier reads were rolled back. Views in `reads` are already expanded.
-pub(crate) async fn pin(session: &mut Session, reads: &[ObjectId], cancel: &Cancel) -> Result<ReadPoint> {
+pub(crate) async fn pin(session: &mut Session, reads: &[ObjectId], cancel: &CancelToken) -> Result<ReadPoint> {
     pin_at(session, reads, freshness(session), cancel).await
 }
 
 /// The same for rows that are to be changed, whatever the session's freshness is.
-pub(crate) async fn pin_newest(session: &mut Session, reads: &[ObjectId], cancel: &Cancel) -> Result<ReadPoint> {
-    pin_at(session, reads, Freshness::Latest, cancel).await
+pub(crate) async fn pin_newest(session: &mut Session, reads: &[ObjectId], cancel: &CancelToken) -> Result<ReadPoint> {
+    pin_at(session, reads, ReadFreshness::Latest, cancel).await
 }
 
 /// The newest rows and the transaction's own, whatever its snapshot: for checks under a lock.
 pub(crate) fn latest(session: &Session, reads: &[ObjectId]) -> Result<ReadPoint> {
-    let point = session.frontend.serving().pin_in(&StoredView(&session.view), reads, Freshness::Latest)?;
+    let point = session.frontend.serving().pin_in(&StoredView(&session.view), reads, ReadFreshness::Latest)?;
     Ok(point.with_changes(session.transaction.changes().clone()))
 }
 
-async fn pin_at(session: &mut Session, reads: &[ObjectId], freshness: Freshness, cancel: &Cancel) -> Result<ReadPoint> {
+async fn pin_at(session: &mut Session, reads: &[ObjectId], freshness: ReadFreshness, cancel: &CancelToken) -> Result<ReadPoint> {
     if session.transaction.is_implicit() && reads_changed_view(session, reads) {
         // An implicit transaction must see its own writes in materialized views, which are updated only by a commit.
         commit::commit_so_far(session, cancel).await?;
@@ -192,7 +202,7 @@ fn rolled_back() -> Error {
 }
 
 /// Waits until writes that returned before their commit are visible in what is read.
-async fn await_own_writes(session: &mut Session, reads: &[ObjectId], cancel: &Cancel) -> Result<()> {
+async fn await_own_writes(session: &mut Session, reads: &[ObjectId], cancel: &CancelToken) -> Result<()> {
     if session.unseen_writes.is_empty() {
         return Ok(());
     }

@@ -1,33 +1,33 @@
 //! RECOVER restarts quarantined jobs. Those that missed no input resume; views that missed input are rebuilt.
 
 use crate::ddl::replace;
-use crate::outcome::{Outcome, Tag};
+use crate::outcome::{CommandTag, StatementOutcome};
 use crate::session::Session;
 use eddyline_protocol::{Catalog, JobStatus, RelationKind};
-use eddyline_serving::Cancel;
+use eddyline_serving::CancelToken;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::collections::BTreeSet;
 
 /// Recovers all quarantined jobs. One failure does not stop the others.
-pub(crate) async fn recover(session: &mut Session, cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn recover(session: &mut Session, cancel: &CancelToken) -> Result<StatementOutcome> {
     session.check_writable("RECOVER")?;
     let coordinator = session.frontend.coordinator().clone();
     cancel.race(coordinator.recover()).await?;
     let mut first = None;
     for relations in left(&session.catalog()) {
         cancel.check()?;
-        if let Err(error) = build_anew(session, relations, cancel).await {
+        if let Err(error) = rebuild_group(session, relations, cancel).await {
             first.get_or_insert(error);
         }
     }
-    first.map_or_else(|| Ok(Outcome::done(Tag::Plain("RECOVER".into()))), Err)
+    first.map_or_else(|| Ok(StatementOutcome::done(CommandTag::Plain("RECOVER".into()))), Err)
 }
 
 /// The quarantined relations and their dependents, grouped by dependency graph, in creation order.
 pub(crate) fn left(catalog: &Catalog) -> Vec<Vec<ObjectId>> {
     let mut groups: Vec<BTreeSet<ObjectId>> = vec![];
     for job in catalog.jobs.values().filter(|job| matches!(job.status, JobStatus::Quarantined { .. })) {
-        let mut group = BTreeSet::from_iter(eddyline_sql::with_readers(catalog, job.id.into()));
+        let mut group = BTreeSet::from_iter(eddyline_sql::with_transitive_dependents(catalog, job.id.into()));
         let (apart, together): (Vec<_>, Vec<_>) = groups.into_iter().partition(|other| other.is_disjoint(&group));
         group.extend(together.into_iter().flatten());
         groups = apart;
@@ -36,7 +36,7 @@ pub(crate) fn left(catalog: &Catalog) -> Vec<Vec<ObjectId>> {
     groups.into_iter().map(|group| group.into_iter().collect()).collect()
 }
 
-async fn build_anew(session: &mut Session, relations: Vec<ObjectId>, cancel: &Cancel) -> Result<()> {
+async fn rebuild_group(session: &mut Session, relations: Vec<ObjectId>, cancel: &CancelToken) -> Result<()> {
     let catalog = session.catalog();
     let all: Vec<_> = relations.iter().filter_map(|id| catalog.relations.get(id)).collect();
     let Some(first) = all.first() else { return Ok(()) };

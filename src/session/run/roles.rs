@@ -1,18 +1,18 @@
 //! CREATE and ALTER USER.
 
 use crate::ddl;
-use crate::outcome::Outcome;
-use crate::scram::Verifier;
+use crate::outcome::StatementOutcome;
+use crate::scram::ScramVerifier;
 use crate::session::Session;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_serving::Cancel;
+use eddyline_serving::CancelToken;
 use eddyline_sql::statement::SetRole;
 use eddyline_types::Result;
 
 /// Passwords are stored as SCRAM verifiers. Some clients, such as psql's `\password`, send a verifier directly.
-pub(crate) async fn set(session: &mut Session, role: &SetRole, cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn set(session: &mut Session, role: &SetRole, cancel: &CancelToken) -> Result<StatementOutcome> {
     let verifier = match &role.password {
-        Some(text) => Some(Verifier::parse(text).map_or_else(|| Verifier::of(text), Ok)?.to_string()),
+        Some(text) => Some(ScramVerifier::parse(text).map_or_else(|| ScramVerifier::of(text), Ok)?.to_string()),
         None => None,
     };
     let change = CatalogChange::SetRole { name: role.name.clone(), verifier, replace: role.replace, options: role.options };

@@ -1,29 +1,32 @@
 //! SET, SHOW, RESET, EXPLAIN and DISCARD.
 
-use crate::outcome::{Notice, Outcome, Tag};
+use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::prepared::{json_plan, text_columns};
 use crate::run::control;
 use crate::session::Session;
-use crate::{modes, temporary};
+use crate::{temporary, transaction_modes};
 use arrow::array::{ArrayRef, LargeBinaryArray, RecordBatch, StringArray};
-use eddyline_serving::Cancel;
-use eddyline_sql::statement::{Discard, TransactionModes};
+use eddyline_serving::CancelToken;
+use eddyline_sql::statement::{DiscardTarget, TransactionModes};
 use eddyline_types::{Error, Result, SqlState, json};
 use std::sync::Arc;
 
 /// SET name = value; `None`: DEFAULT.
-pub(crate) fn set(session: &mut Session, name: &str, value: Option<&str>, local: bool) -> Result<Outcome> {
-    let done = Outcome::done(Tag::Plain("SET".into()));
+pub(crate) fn set(session: &mut Session, name: &str, value: Option<&str>, local: bool) -> Result<StatementOutcome> {
+    let done = StatementOutcome::done(CommandTag::Plain("SET".into()));
     if let (true, Some(role)) = (name.eq_ignore_ascii_case("role"), value) {
         session.check_role(&session.frontend.catalog(), role)?;
     }
-    if name.eq_ignore_ascii_case(modes::READ_ONLY) {
+    if name.eq_ignore_ascii_case(transaction_modes::READ_ONLY) {
         session.variables.set(name, value.unwrap_or("off"))?;
         return control::set_modes(session, TransactionModes { read_only: Some(session.variables.is_on(name)), isolation: None });
     }
-    if name.eq_ignore_ascii_case(modes::ISOLATION) {
+    if name.eq_ignore_ascii_case(transaction_modes::ISOLATION) {
         session.variables.set(name, value.unwrap_or("read committed"))?;
-        return control::set_modes(session, TransactionModes { read_only: None, isolation: Some(session.isolation_in(modes::ISOLATION)) });
+        return control::set_modes(
+            session,
+            TransactionModes { read_only: None, isolation: Some(session.isolation_in(transaction_modes::ISOLATION)) },
+        );
     }
     match value {
         None => session.variables.reset(Some(name))?,
@@ -44,13 +47,13 @@ pub(crate) fn opts_out_of_transactions(session: &Session, name: &str) -> bool {
 }
 
 /// RESET name; `None`: ALL.
-pub(crate) fn reset(session: &mut Session, name: Option<&str>) -> Result<Outcome> {
+pub(crate) fn reset(session: &mut Session, name: Option<&str>) -> Result<StatementOutcome> {
     session.variables.reset(name)?;
-    Ok(Outcome::done(Tag::Plain("RESET".into())))
+    Ok(StatementOutcome::done(CommandTag::Plain("RESET".into())))
 }
 
 /// SHOW name.
-pub(crate) fn show(session: &mut Session, name: &str) -> Result<Outcome> {
+pub(crate) fn show(session: &mut Session, name: &str) -> Result<StatementOutcome> {
     if name == "all" {
         let all = session.variables.show_all();
         let columns = [
@@ -68,7 +71,7 @@ pub(crate) fn show(session: &mut Session, name: &str) -> Result<Outcome> {
 }
 
 /// EXPLAIN: one line a row.
-pub(crate) fn explain(lines: &[String], json: bool) -> Result<Outcome> {
+pub(crate) fn explain(lines: &[String], json: bool) -> Result<StatementOutcome> {
     if !json {
         return texts("EXPLAIN", &["QUERY PLAN"], vec![lines.to_vec()]);
     }
@@ -77,7 +80,7 @@ pub(crate) fn explain(lines: &[String], json: bool) -> Result<Outcome> {
     text.extend_from_slice(b"}}]");
     let plan = json::parse(&String::from_utf8_lossy(&text))?;
     let column: ArrayRef = Arc::new(LargeBinaryArray::from_iter_values([plan]));
-    Ok(Outcome::batch(Tag::Rows("EXPLAIN"), RecordBatch::try_new(json_plan(), vec![column])?))
+    Ok(StatementOutcome::batch(CommandTag::Rows("EXPLAIN"), RecordBatch::try_new(json_plan(), vec![column])?))
 }
 
 /// Writes plan lines as JSON nodes, nested by indentation.
@@ -106,14 +109,14 @@ fn nodes(lines: &[String], out: &mut Vec<u8>) {
 }
 
 /// A result of text columns.
-pub(crate) fn texts(tag: &'static str, names: &[&str], columns: Vec<Vec<String>>) -> Result<Outcome> {
+pub(crate) fn texts(tag: &'static str, names: &[&str], columns: Vec<Vec<String>>) -> Result<StatementOutcome> {
     let arrays: Vec<ArrayRef> = columns.into_iter().map(|c| Arc::new(StringArray::from(c)) as ArrayRef).collect();
-    Ok(Outcome::batch(Tag::Rows(tag), RecordBatch::try_new(text_columns(names), arrays)?))
+    Ok(StatementOutcome::batch(CommandTag::Rows(tag), RecordBatch::try_new(text_columns(names), arrays)?))
 }
 
 /// DISCARD. ALL resets the whole session.
-pub(crate) async fn discard(session: &mut Session, what: Discard, cancel: &Cancel) -> Result<Outcome> {
-    if what == Discard::All {
+pub(crate) async fn discard(session: &mut Session, what: DiscardTarget, cancel: &CancelToken) -> Result<StatementOutcome> {
+    if what == DiscardTarget::All {
         if session.transaction.is_open() && !session.transaction.is_implicit() {
             return Err(Error::user(SqlState::ACTIVE_TRANSACTION, "DISCARD ALL cannot run inside a transaction block"));
         }
@@ -124,17 +127,17 @@ pub(crate) async fn discard(session: &mut Session, what: Discard, cancel: &Cance
         session.feeds.clear();
         session.control.reset();
     }
-    if what != Discard::Temporary {
-        session.numbers = Session::new_numbers(&session.frontend, &session.view);
+    if what != DiscardTarget::Temporary {
+        session.numbers = Session::new_sequences(&session.frontend, &session.view);
     }
-    if what != Discard::Sequences {
+    if what != DiscardTarget::Sequences {
         let coordinator = session.frontend.coordinator().clone();
         cancel.race(temporary::drop_schema(coordinator.as_ref(), &session.stored_temporary())).await?;
     }
     let tag = match what {
-        Discard::All => "DISCARD ALL",
-        Discard::Temporary => "DISCARD TEMP",
-        Discard::Sequences => "DISCARD SEQUENCES",
+        DiscardTarget::All => "DISCARD ALL",
+        DiscardTarget::Temporary => "DISCARD TEMP",
+        DiscardTarget::Sequences => "DISCARD SEQUENCES",
     };
-    Ok(Outcome::done(Tag::Plain(tag.into())))
+    Ok(StatementOutcome::done(CommandTag::Plain(tag.into())))
 }

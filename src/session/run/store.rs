@@ -1,35 +1,35 @@
 //! Store maintenance: VERIFY STORE, VACUUM FULL and backups.
 
 use super::settings::texts;
-use crate::outcome::{Notice, Outcome, Tag};
+use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::session::Session;
-use eddyline_serving::Cancel;
+use eddyline_serving::CancelToken;
 use eddyline_types::Result;
 
 /// `table_id` refers to `eddy_catalog.state_tables`.
-pub(crate) const PROBLEM: [&str; 3] = ["object", "table_id", "problem"];
+pub(crate) const VERIFY_STORE_COLUMNS: [&str; 3] = ["object", "table_id", "problem"];
 
-pub(crate) const BACKUP: [&str; 3] = ["backup", "objects", "bytes"];
+pub(crate) const BACKUP_COLUMNS: [&str; 3] = ["backup", "objects", "bytes"];
 
 /// Returns one row per problem, and a notice with the totals checked.
-pub(crate) async fn verify(session: &Session, cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn verify(session: &Session, cancel: &CancelToken) -> Result<StatementOutcome> {
     let store = session.frontend.serving().store().clone();
     let found = cancel.race(store.verify()).await?;
     let summary = format!(
         "verified {} objects of {} bytes with {} rows; {} other objects are not committed or wait to be deleted",
         found.files, found.bytes, found.rows, found.unnamed
     );
-    let table = |p: &eddyline_store::verify::Problem| p.table.map(|t| t.to_string()).unwrap_or_default();
+    let table = |p: &eddyline_store::verify::CorruptObject| p.table.map(|t| t.to_string()).unwrap_or_default();
     let columns = vec![
         found.problems.iter().map(|p| p.object.clone()).collect(),
         found.problems.iter().map(table).collect(),
         found.problems.iter().map(|p| p.problem.clone()).collect(),
     ];
-    Ok(texts("VERIFY", &PROBLEM, columns)?.with_notices([Notice::notice(summary)]))
+    Ok(texts("VERIFY", &VERIFY_STORE_COLUMNS, columns)?.with_notices([Notice::notice(summary)]))
 }
 
 /// Waits for a full compaction of all committed data.
-pub(crate) async fn compact(session: &Session, cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn compact(session: &Session, cancel: &CancelToken) -> Result<StatementOutcome> {
     let store = session.frontend.serving().store().clone();
     cancel
         .race(async {
@@ -37,13 +37,13 @@ pub(crate) async fn compact(session: &Session, cancel: &Cancel) -> Result<Outcom
             Ok(())
         })
         .await?;
-    Ok(Outcome::done(Tag::Plain("VACUUM".into())))
+    Ok(StatementOutcome::done(CommandTag::Plain("VACUUM".into())))
 }
 
 /// Backs up the committed state.
-pub(crate) async fn back_up(session: &Session, name: Option<&str>, cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn back_up(session: &Session, name: Option<&str>, cancel: &CancelToken) -> Result<StatementOutcome> {
     let name = name.map_or_else(|| chrono::Utc::now().format("%Y%m%dT%H%M%SZ").to_string(), str::to_owned);
     let (store, coordinator) = (session.frontend.serving().store().clone(), session.frontend.coordinator().clone());
     let made = cancel.race(store.back_up(&name, || coordinator.backup())).await?;
-    texts("BACKUP", &BACKUP, vec![vec![name], vec![made.objects.len().to_string()], vec![made.bytes.to_string()]])
+    texts("BACKUP", &BACKUP_COLUMNS, vec![vec![name], vec![made.objects.len().to_string()], vec![made.bytes.to_string()]])
 }

@@ -2,9 +2,9 @@
 
 use crate::session::Session;
 use arrow::array::{Array, ArrayRef, AsArray};
-use eddyline_connect::{Answer, Endpoint};
-use eddyline_serving::Cancel;
-use eddyline_serving::direct::{Access, DirectPlan, VectorSearch};
+use eddyline_connect::{EmbeddingEndpoint, EmbeddingOutcome};
+use eddyline_serving::CancelToken;
+use eddyline_serving::direct::{DirectAccess, DirectPlan, VectorSearch};
 use eddyline_sql::statement::SelectQuery;
 use eddyline_types::{Result, vector};
 
@@ -13,17 +13,17 @@ pub(super) async fn with_embeddings(
     session: &mut Session,
     select: &SelectQuery,
     given: &[ArrayRef],
-    cancel: &Cancel,
+    cancel: &CancelToken,
 ) -> Result<Vec<ArrayRef>> {
     let mut parameters = given.to_vec();
     for call in &select.embeddings {
         let texts = call.text.evaluate(&[], 1, &parameters)?;
         let mut found = None;
         if let Some(text) = texts.is_valid(0).then(|| texts.as_string::<i32>().value(0)).filter(|text| !text.is_empty()) {
-            let endpoint = Endpoint::open(&call.endpoint, &session.with_secrets(&call.endpoint)?)?;
+            let endpoint = EmbeddingEndpoint::open(&call.endpoint, &session.with_secrets(&call.endpoint)?)?;
             match cancel.race(endpoint.embed(&[text])).await? {
-                Answer::Vectors(mut vectors) => found = vectors.pop(),
-                Answer::Rejected(error) | Answer::Later(_, error) => return Err(error),
+                EmbeddingOutcome::Vectors(mut vectors) => found = vectors.pop(),
+                EmbeddingOutcome::Rejected(error) | EmbeddingOutcome::RetryAfter(_, error) => return Err(error),
             }
         }
         parameters.push(vector::column([found]));
@@ -33,7 +33,7 @@ pub(super) async fn with_embeddings(
 
 /// `None`: the plan searches no vector index, or the session wants exact answers.
 pub(super) fn search(session: &Session, plan: &DirectPlan) -> Option<VectorSearch> {
-    if !matches!(plan.access, Access::Nearest(_)) || !session.variables.is_on("enable_indexscan") {
+    if !matches!(plan.access, DirectAccess::Nearest(_)) || !session.variables.is_on("enable_indexscan") {
         return None;
     }
     let number = |name: &str| session.variables.get(name).and_then(|value| value.parse().ok()).filter(|number| *number > 0);

@@ -2,21 +2,21 @@
 
 use super::{constraints, isolation};
 use crate::ddl::staging;
-use crate::outcome::{Notice, Outcome, Tag};
+use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::session::Session;
-use crate::transaction::Transaction;
+use crate::transaction::SessionTransaction;
 use eddyline_env::{clock, failpoint, random, spawn};
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::control::{DmlChanges, Written};
-use eddyline_serving::{Cancel, Held};
+use eddyline_protocol::control::{DmlChanges, WriteReceipt};
+use eddyline_serving::{CancelToken, LockGuard};
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-type TableChanges = Vec<(ObjectId, DmlChanges)>;
+type ChangesByTable = Vec<(ObjectId, DmlChanges)>;
 
 /// Attempts to merge tables into one domain, which a failure may split again.
-const JOINS: u32 = 10;
+const MAX_COLOCATION_ATTEMPTS: u32 = 10;
 
 /// Whether nothing was written because the table's job was restarted or moved.
 pub(super) fn is_moved(error: &Error) -> bool {
@@ -30,13 +30,18 @@ pub(crate) fn fail_point(step: &str) -> Result<()> {
 
 /// The result of ending a transaction.
 #[derive(Default)]
-pub(crate) struct Ended {
+pub(crate) struct TransactionEnd {
     pub epoch: Option<Epoch>,
     pub notices: Vec<Notice>,
 }
 
 /// If `is_own`, commits or rolls back the statement's autocommit transaction according to `result`.
-pub(crate) async fn end_own<T>(session: &mut Session, is_own: bool, result: Result<T>, cancel: &Cancel) -> Result<(T, Option<Epoch>)> {
+pub(crate) async fn end_autocommit<T>(
+    session: &mut Session,
+    is_own: bool,
+    result: Result<T>,
+    cancel: &CancelToken,
+) -> Result<(T, Option<Epoch>)> {
     if !is_own {
         return result.map(|value| (value, None));
     }
@@ -48,7 +53,7 @@ pub(crate) async fn end_own<T>(session: &mut Session, is_own: bool, result: Resu
 }
 
 /// Ends the block, if one is open: commits it unless it has failed. After an error it is rolled back, or its outcome is unknown.
-pub(crate) async fn end_block(session: &mut Session, cancel: &Cancel) -> Result<Ended> {
+pub(crate) async fn end_block(session: &mut Session, cancel: &CancelToken) -> Result<TransactionEnd> {
     let has_failed = session.transaction.has_failed();
     let prepared = if has_failed { Ok(()) } else { prepare(session, cancel).await };
     let (before, draft) = (session.frontend.catalog(), session.view.stored());
@@ -69,11 +74,11 @@ pub(crate) async fn end_block(session: &mut Session, cancel: &Cancel) -> Result<
     if has_ddl || staged.is_some() {
         notices.extend(Box::pin(staging::clean_up(&session.frontend, &before, staged, supersedes && is_committed)).await);
     }
-    committed.map(|epoch| Ended { epoch, notices })
+    committed.map(|epoch| TransactionEnd { epoch, notices })
 }
 
 /// Commits an implicit block so far, and begins the next one.
-pub(crate) async fn commit_so_far(session: &mut Session, cancel: &Cancel) -> Result<()> {
+pub(crate) async fn commit_so_far(session: &mut Session, cancel: &CancelToken) -> Result<()> {
     let cursors = std::mem::take(&mut session.cursors);
     let ended = Box::pin(end_block(session, cancel)).await;
     session.cursors = cursors;
@@ -82,7 +87,7 @@ pub(crate) async fn commit_so_far(session: &mut Session, cancel: &Cancel) -> Res
 }
 
 /// Runs the session's pre-commit steps, which may still abort the transaction.
-async fn prepare(session: &mut Session, cancel: &Cancel) -> Result<()> {
+async fn prepare(session: &mut Session, cancel: &CancelToken) -> Result<()> {
     constraints::check_deferred(session, None, cancel).await?;
     if session.view.len() > 0 {
         Box::pin(staging::prepare_commit(session, cancel)).await?;
@@ -103,10 +108,10 @@ async fn prepare(session: &mut Session, cancel: &Cancel) -> Result<()> {
 
 async fn commit(
     session: &mut Session,
-    transaction: Transaction,
+    transaction: SessionTransaction,
     draft: &eddyline_protocol::Catalog,
     changes: Vec<CatalogChange>,
-    cancel: &Cancel,
+    cancel: &CancelToken,
 ) -> Result<Option<Epoch>> {
     let (created, exclusive) = (transaction.created.clone(), transaction.exclusive.clone());
     let watermark = transaction.watermark;
@@ -115,14 +120,14 @@ async fn commit(
         return Err(Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently"));
     }
     rows.fit(draft)?;
-    let (unseen, mut rows): (TableChanges, TableChanges) = rows.into_dml()?.into_iter().partition(|(table, _)| created.contains(table));
+    let (unseen, mut rows): (ChangesByTable, ChangesByTable) = rows.into_dml()?.into_iter().partition(|(table, _)| created.contains(table));
     rows.iter_mut().for_each(|(_, changes)| changes.watermark = watermark);
     if changes.is_empty() {
         return if rows.is_empty() { Ok(None) } else { apply(session, rows, locks, true, cancel).await.map(Some) };
     }
     fail_point("rows of new tables")?;
     let epoch = write_staged(session, unseen, cancel).await?;
-    if matches!(locks, Some(Held::There(..))) {
+    if matches!(locks, Some(LockGuard::Remote(..))) {
         // A write proves that the locks are still held, and keeps them until every frontend that gets them sees the commit.
         let committed = session.frontend.catalog();
         let is_due = |table: &&ObjectId| {
@@ -140,14 +145,14 @@ async fn commit(
     } else {
         commit_gated(session, rows, locks, restarted, changes, cancel).await
     };
-    sequences.into_iter().for_each(|sequence| session.frontend.blocks().forget(sequence));
+    sequences.into_iter().for_each(|sequence| session.frontend.sequence_cache().forget(sequence));
     committed
 }
 
 /// Makes rows durable in tables that nobody else can see yet.
-pub(crate) async fn write_staged(session: &Session, rows: TableChanges, cancel: &Cancel) -> Result<Option<Epoch>> {
+pub(crate) async fn write_staged(session: &Session, rows: ChangesByTable, cancel: &CancelToken) -> Result<Option<Epoch>> {
     let write = async |changes| {
-        let Written { epoch, jobs } = session.frontend.dml().write(vec![changes]).await?;
+        let WriteReceipt { epoch, jobs } = session.frontend.dml().write(vec![changes]).await?;
         for (job, generation) in jobs {
             session.frontend.coordinator().wait_committed(job, generation, epoch).await?;
         }
@@ -163,9 +168,9 @@ pub(crate) async fn write_staged(session: &Session, rows: TableChanges, cancel: 
 }
 
 /// Aborts an open commit gate on drop.
-struct OpenGate(Option<(crate::frontend::Frontend, u64)>);
+struct CommitGateGuard(Option<(crate::frontend::Frontend, u64)>);
 
-impl Drop for OpenGate {
+impl Drop for CommitGateGuard {
     fn drop(&mut self) {
         if let Some((frontend, token)) = self.0.take() {
             spawn::task("end of a commit", async move { frontend.coordinator().close_gate(token, None).await });
@@ -176,21 +181,21 @@ impl Drop for OpenGate {
 /// Commits rows of existing tables together with catalog changes.
 async fn commit_gated(
     session: &Session,
-    mut rows: TableChanges,
-    mut locks: Option<Held>,
+    mut rows: ChangesByTable,
+    mut locks: Option<LockGuard>,
     restarted: BTreeSet<JobId>,
     changes: Vec<CatalogChange>,
-    cancel: &Cancel,
+    cancel: &CancelToken,
 ) -> Result<Option<Epoch>> {
     let (coordinator, token) = (session.frontend.coordinator(), random::next_u64());
     let jobs: BTreeSet<JobId> = rows.iter().map(|(table, _)| JobId::from(*table)).chain(restarted.iter().copied()).collect();
-    let mut gate = OpenGate(Some((session.frontend.clone(), token)));
+    let mut gate = CommitGateGuard(Some((session.frontend.clone(), token)));
     let open = || coordinator.open_gate(token, jobs.clone(), !restarted.is_empty());
     let mut attempts = 1;
     let generations = loop {
         cancel.race(coordinator.join(jobs.clone())).await?;
         match cancel.race(open()).await {
-            Err(error) if error.kind() == ErrorKind::Conflict && attempts < JOINS => attempts += 1,
+            Err(error) if error.kind() == ErrorKind::Conflict && attempts < MAX_COLOCATION_ATTEMPTS => attempts += 1,
             opened => break opened?,
         }
     };
@@ -206,7 +211,7 @@ async fn commit_gated(
     Ok(written)
 }
 
-async fn hand_over(session: &Session, changes: TableChanges, locks: Option<&mut Held>) -> Result<Written> {
+async fn hand_over(session: &Session, changes: ChangesByTable, locks: Option<&mut LockGuard>) -> Result<WriteReceipt> {
     let dml = session.frontend.dml();
     match locks {
         Some(locks) => locks.write(changes, &**dml).await,
@@ -218,10 +223,10 @@ async fn hand_over(session: &Session, changes: TableChanges, locks: Option<&mut 
 /// `again`: retry here if a table was moved, because the caller will not.
 pub(super) async fn apply(
     session: &mut Session,
-    changes: TableChanges,
-    mut locks: Option<Held>,
+    changes: ChangesByTable,
+    mut locks: Option<LockGuard>,
     again: bool,
-    cancel: &Cancel,
+    cancel: &CancelToken,
 ) -> Result<Epoch> {
     let jobs: BTreeSet<JobId> = changes.iter().map(|(relation, _)| JobId::from(*relation)).collect();
     let coordinator = session.frontend.coordinator().clone();
@@ -230,7 +235,7 @@ pub(super) async fn apply(
     if again && sent.as_ref().is_err_and(is_moved) {
         sent = cancel.race(send(session, &jobs, changes, locks.as_mut())).await;
     }
-    let Written { epoch, jobs: places } = sent.map_err(|e| with_cause(session, &jobs, e))?;
+    let WriteReceipt { epoch, jobs: places } = sent.map_err(|e| with_cause(session, &jobs, e))?;
     session.unseen_writes.extend(places.iter().map(|(job, generation)| (*job, (*generation, epoch))));
     let synchronous = session.variables.get("synchronous_commit") != Some("off");
     let flush = session.variables.is_on("implicit_flush") || session.variables.is_on("rw_implicit_flush");
@@ -275,7 +280,7 @@ fn with_cause(session: &Session, jobs: &BTreeSet<JobId>, error: Error) -> Error 
         let tables: Vec<_> = jobs.iter().map(|job| (*job).into()).collect();
         return crate::run::failures::of_jobs(session, &tables, error);
     }
-    match jobs.iter().find_map(|job| session.frontend.trouble(*job, session.user())) {
+    match jobs.iter().find_map(|job| session.frontend.last_error(*job, session.user())) {
         Some(reason) if error.kind() == ErrorKind::Cancelled => error.with_detail(format!("What keeps it: {reason}")),
         Some(reason) => error.with_detail(reason),
         None => error,
@@ -283,7 +288,12 @@ fn with_cause(session: &Session, jobs: &BTreeSet<JobId>, error: Error) -> Error 
 }
 
 /// Writes changes in one epoch. Several tables are first merged into one domain, which a failure may split before the changes arrive.
-async fn send(session: &Session, jobs: &BTreeSet<JobId>, changes: TableChanges, mut locks: Option<&mut Held>) -> Result<Written> {
+async fn send(
+    session: &Session,
+    jobs: &BTreeSet<JobId>,
+    changes: ChangesByTable,
+    mut locks: Option<&mut LockGuard>,
+) -> Result<WriteReceipt> {
     let mut attempts = 0;
     loop {
         if jobs.len() > 1 {
@@ -291,7 +301,7 @@ async fn send(session: &Session, jobs: &BTreeSet<JobId>, changes: TableChanges, 
         }
         attempts += 1;
         match hand_over(session, changes.clone(), locks.as_deref_mut()).await {
-            Err(e) if jobs.len() > 1 && e.kind() == ErrorKind::Conflict && attempts < JOINS => {
+            Err(e) if jobs.len() > 1 && e.kind() == ErrorKind::Conflict && attempts < MAX_COLOCATION_ATTEMPTS => {
                 clock::sleep(Duration::from_millis(10 << attempts)).await
             }
             done => return done,
@@ -300,12 +310,12 @@ async fn send(session: &Session, jobs: &BTreeSet<JobId>, changes: TableChanges, 
 }
 
 /// FLUSH.
-pub(crate) async fn flush(session: &mut Session, cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn flush(session: &mut Session, cancel: &CancelToken) -> Result<StatementOutcome> {
     let coordinator = session.frontend.coordinator().clone();
     let timeout = session.frontend.limits().commit_timeout;
     cancel.race(async { clock::timeout(timeout, coordinator.flush()).await.unwrap_or_else(|| Err(slow_commit(timeout))) }).await?;
     session.unseen_writes.clear();
-    Ok(Outcome::done(Tag::Plain("FLUSH".into())))
+    Ok(StatementOutcome::done(CommandTag::Plain("FLUSH".into())))
 }
 
 fn slow_commit(timeout: std::time::Duration) -> Error {

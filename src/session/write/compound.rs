@@ -1,19 +1,19 @@
 //! MERGE and data-modifying WITH queries. Tables whose rows may be updated or deleted are locked whole, so no step is ever computed twice.
 
 use super::{commit, constraints, locks, statement};
-use crate::budget::Charge;
-use crate::outcome::{Outcome, Tag};
+use crate::budget::MemoryCharge;
+use crate::outcome::{CommandTag, StatementOutcome};
 use crate::run::query;
 use crate::session::Session;
 use arrow::array::{ArrayRef, RecordBatch};
 use eddyline_expr::bound::BoundQuery;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_serving::query::with_results;
-use eddyline_serving::write::conflict::{self, Insertion};
+use eddyline_serving::write::conflict::{self, InsertRequest};
 use eddyline_serving::write::keys::table_keys;
 use eddyline_serving::write::rows::touched;
-use eddyline_serving::{Cancel, DmlRequest, DmlRows, QueryRun, ReadPoint};
-use eddyline_sql::statement::{Compound, CompoundStep, Dml, DmlKind};
+use eddyline_serving::{CancelToken, DmlExecution, DmlRows, QueryRun, ReadPoint};
+use eddyline_sql::statement::{CompoundStatement, CompoundStep, DmlKind, DmlStatement};
 use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Error, ObjectId, Result};
 use futures::StreamExt;
@@ -23,9 +23,9 @@ struct StepRunner<'a> {
     session: &'a Session,
     point: &'a ReadPoint,
     parameters: &'a [ArrayRef],
-    cancel: &'a Cancel,
+    cancel: &'a CancelToken,
     results: Vec<Vec<RecordBatch>>,
-    memory: Vec<Charge>,
+    memory: Vec<MemoryCharge>,
 }
 
 impl StepRunner<'_> {
@@ -40,10 +40,10 @@ impl StepRunner<'_> {
         Ok(batches)
     }
 
-    async fn modify(&self, step: &Dml) -> Result<DmlRows> {
+    async fn modify(&self, step: &DmlStatement) -> Result<DmlRows> {
         let StepRunner { session, point, parameters, cancel, .. } = *self;
         let (serving, rows) = (session.frontend.serving(), &with_results(&step.rows, &self.results)?);
-        let request = DmlRequest { rows, ..statement::request(step, &session.numbers, parameters, cancel) };
+        let request = DmlExecution { rows, ..statement::request(step, &session.numbers, parameters, cancel) };
         if !reads_existing(session, step) {
             return serving.compute_dml(point, request).await;
         }
@@ -51,14 +51,22 @@ impl StepRunner<'_> {
         let arbiters = statement::arbiters(point.catalog(), &table, step.conflict.as_ref())?;
         let (on_conflict, on_duplicate) = (statement::on_conflict(step.conflict.as_ref(), &arbiters), session.on_duplicate(&table));
         let may_replace = session.may_replace(&table);
-        let insertion =
-            Insertion { table: table.id, rows, on_conflict, on_duplicate, may_replace, parameters, returning: request.returning, cancel };
+        let insertion = InsertRequest {
+            table: table.id,
+            rows,
+            on_conflict,
+            on_duplicate,
+            may_replace,
+            parameters,
+            returning: request.returning,
+            cancel,
+        };
         conflict::resolve(point, insertion).await
     }
 }
 
 /// Whether a step is an INSERT whose result depends on the rows that are there.
-fn reads_existing(session: &Session, step: &Dml) -> bool {
+fn reads_existing(session: &Session, step: &DmlStatement) -> bool {
     let has_policy = || session.view.stored().relations.get(&step.relation).is_some_and(|t| !session.overwrites(t));
     step.kind == DmlKind::Insert && (step.conflict.is_some() || has_policy())
 }
@@ -78,14 +86,24 @@ fn check_disjoint(point: &ReadPoint, changes: &[(ObjectId, DmlChanges)]) -> Resu
 }
 
 /// Outside a block the statement is a transaction of its own.
-pub(crate) async fn run(session: &mut Session, statement: &Compound, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn run(
+    session: &mut Session,
+    statement: &CompoundStatement,
+    parameters: &[ArrayRef],
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     statement.modifications().try_for_each(|step| session.check_table_writable(step.relation, statement.command))?;
-    let is_own = session.begin_own();
+    let is_own = session.begin_autocommit();
     let done = collect(session, statement, parameters, cancel).await;
-    commit::end_own(session, is_own, done, cancel).await.map(|(outcome, epoch)| outcome.at(epoch))
+    commit::end_autocommit(session, is_own, done, cancel).await.map(|(outcome, epoch)| outcome.at(epoch))
 }
 
-async fn collect(session: &mut Session, statement: &Compound, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
+async fn collect(
+    session: &mut Session,
+    statement: &CompoundStatement,
+    parameters: &[ArrayRef],
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     let mut reads = statement.reads.clone();
     reads.extend(statement.modifications().map(|step| step.relation));
     query::pin(session, &reads, cancel).await?;
@@ -117,7 +135,7 @@ async fn collect(session: &mut Session, statement: &Compound, parameters: &[Arra
     constraints::collect_checked(session, all, cancel).await.map(|()| outcome.with_notices(warnings))
 }
 
-async fn compute(mut runner: StepRunner<'_>, statement: &Compound) -> Result<(Outcome, Vec<(ObjectId, DmlChanges)>)> {
+async fn compute(mut runner: StepRunner<'_>, statement: &CompoundStatement) -> Result<(StatementOutcome, Vec<(ObjectId, DmlChanges)>)> {
     let (mut changes, mut affected) = (Vec::new(), 0);
     for (number, step) in statement.steps.iter().enumerate() {
         let result = match step {
@@ -133,9 +151,9 @@ async fn compute(mut runner: StepRunner<'_>, statement: &Compound) -> Result<(Ou
         };
         runner.results.push(result);
     }
-    let tag = if statement.command == "SELECT" { Tag::Rows("SELECT") } else { Tag::Affected(statement.command, affected) };
-    let Some(result) = &statement.result else { return Ok((Outcome::done(tag), changes)) };
+    let tag = if statement.command == "SELECT" { CommandTag::Rows("SELECT") } else { CommandTag::Affected(statement.command, affected) };
+    let Some(result) = &statement.result else { return Ok((StatementOutcome::done(tag), changes)) };
     // An error in the result must leave the tables unchanged.
     let batches = runner.rows(result).await?;
-    Ok((Outcome::rows(tag, result.output.clone(), futures::stream::iter(batches.into_iter().map(Ok)).boxed()), changes))
+    Ok((StatementOutcome::rows(tag, result.output.clone(), futures::stream::iter(batches.into_iter().map(Ok)).boxed()), changes))
 }

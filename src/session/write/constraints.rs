@@ -12,13 +12,13 @@ use eddyline_expr::CompiledExpr;
 use eddyline_expr::assignment::assign;
 use eddyline_protocol::constraint::{Deferral, ReferentialAction};
 use eddyline_protocol::control::DmlChanges;
-use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Catalog, ColumnDef, Relation};
 use eddyline_serving::reader::RelationReader;
-use eddyline_serving::write::constraints::{Reference, check_rows, check_unique};
-use eddyline_serving::write::keys::{KeySpec, KeyValues, table_keys};
+use eddyline_serving::write::constraints::{ResolvedForeignKey, check_rows, check_unique};
+use eddyline_serving::write::keys::{EncodedKeyValues, KeySpec, table_keys};
 use eddyline_serving::write::rows::{all_touched, from_delete, from_update, with_row_id};
-use eddyline_serving::{Cancel, ReadPoint};
+use eddyline_serving::{CancelToken, ReadPoint};
 use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -26,44 +26,46 @@ use std::sync::Arc;
 
 /// The checks that a transaction has yet to make.
 #[derive(Clone, Default)]
-pub(crate) struct Deferred {
-    checks: Vec<Arc<Check>>,
+pub(crate) struct DeferredConstraints {
+    checks: Vec<Arc<ConstraintCheck>>,
     /// SET CONSTRAINTS: whether they are deferred, by name; `None`: all.
     modes: BTreeMap<Option<String>, bool>,
 }
 
 /// Distinct values that a constraint has to be checked for.
-struct Check {
+struct ConstraintCheck {
     name: String,
     deferral: Deferral,
-    kind: CheckKind,
-    values: KeyValues,
+    kind: ConstraintCheckKind,
+    values: EncodedKeyValues,
 }
 
-enum CheckKind {
+enum ConstraintCheckKind {
     Unique(KeySpec),
     /// The values were added to the child.
-    Referencing(Arc<Reference>),
+    Referencing(Arc<ResolvedForeignKey>),
     /// The values were removed from the parent.
-    Referenced(Arc<Reference>),
+    Referenced(Arc<ResolvedForeignKey>),
 }
 
-impl Check {
+impl ConstraintCheck {
     fn tables(&self) -> [ObjectId; 2] {
         match &self.kind {
-            CheckKind::Unique(spec) => [spec.table; 2],
-            CheckKind::Referencing(reference) | CheckKind::Referenced(reference) => [reference.child.id, reference.parent.id],
+            ConstraintCheckKind::Unique(spec) => [spec.table; 2],
+            ConstraintCheckKind::Referencing(reference) | ConstraintCheckKind::Referenced(reference) => {
+                [reference.child.id, reference.parent.id]
+            }
         }
     }
 
     async fn run(&self, session: &Session) -> Result<()> {
         let point = query::latest(session, &self.tables())?;
         // The table whose key values a violation shows.
-        let shown = self.tables()[usize::from(matches!(self.kind, CheckKind::Referenced(_)))];
+        let shown = self.tables()[usize::from(matches!(self.kind, ConstraintCheckKind::Referenced(_)))];
         let checked = match &self.kind {
-            CheckKind::Unique(spec) => check_unique(&point, spec, &self.name, &self.values).await,
-            CheckKind::Referencing(reference) => reference.refuse_missing(&reference.orphans(&point, &self.values).await?),
-            CheckKind::Referenced(reference) => reference.refuse_referenced(&reference.orphans(&point, &self.values).await?),
+            ConstraintCheckKind::Unique(spec) => check_unique(&point, spec, &self.name, &self.values).await,
+            ConstraintCheckKind::Referencing(reference) => reference.refuse_missing(&reference.orphans(&point, &self.values).await?),
+            ConstraintCheckKind::Referenced(reference) => reference.refuse_referenced(&reference.orphans(&point, &self.values).await?),
         };
         checked.map_err(|error| without_values(session, shown, error))
     }
@@ -71,15 +73,17 @@ impl Check {
 
 /// As in PostgreSQL, a violation shows the values of a table's row only to a user with SELECT on that table.
 fn without_values(session: &Session, table: ObjectId, error: Error) -> Error {
-    if !error.sqlstate().0.starts_with("23") || session.view.stored().may(session.user(), Right::Select, &Object::Relation(table)) {
+    if !error.sqlstate().0.starts_with("23")
+        || session.view.stored().has_privilege(session.user(), Privilege::Select, &PrivilegeObject::Relation(table))
+    {
         return error;
     }
     let bare = Error::new(error.kind(), error.sqlstate(), error.message());
     error.object().cloned().into_iter().fold(bare, Error::with_object)
 }
 
-impl Deferred {
-    fn defers(&self, check: &Check) -> bool {
+impl DeferredConstraints {
+    fn defers(&self, check: &ConstraintCheck) -> bool {
         let set = || self.modes.get(&Some(check.name.clone())).or(self.modes.get(&None)).copied();
         check.deferral != Deferral::NotDeferrable && set().unwrap_or(check.deferral == Deferral::InitiallyDeferred)
     }
@@ -90,7 +94,11 @@ impl Deferred {
     }
 }
 
-async fn run_deferred(session: &mut Session, is_due: impl Fn(&Deferred, &Check) -> bool, cancel: &Cancel) -> Result<()> {
+async fn run_deferred(
+    session: &mut Session,
+    is_due: impl Fn(&DeferredConstraints, &ConstraintCheck) -> bool,
+    cancel: &CancelToken,
+) -> Result<()> {
     let all = std::mem::take(&mut session.transaction.deferred.checks);
     let (due, later): (Vec<_>, Vec<_>) = all.into_iter().partition(|check| is_due(&session.transaction.deferred, check));
     session.transaction.deferred.checks = later;
@@ -101,12 +109,12 @@ async fn run_deferred(session: &mut Session, is_due: impl Fn(&Deferred, &Check) 
 }
 
 /// Makes the deferred checks: of a table that is about to be altered, or all.
-pub(crate) async fn check_deferred(session: &mut Session, table: Option<ObjectId>, cancel: &Cancel) -> Result<()> {
+pub(crate) async fn check_deferred(session: &mut Session, table: Option<ObjectId>, cancel: &CancelToken) -> Result<()> {
     run_deferred(session, |_, check| table.is_none_or(|table| check.tables().contains(&table)), cancel).await
 }
 
 /// SET CONSTRAINTS.
-pub(crate) async fn set_deferred(session: &mut Session, names: &[String], are_deferred: bool, cancel: &Cancel) -> Result<()> {
+pub(crate) async fn set_deferred(session: &mut Session, names: &[String], are_deferred: bool, cancel: &CancelToken) -> Result<()> {
     let catalog = session.catalog();
     for name in names {
         let named = |relation: &Arc<Relation>| {
@@ -137,7 +145,7 @@ pub(crate) fn collect(session: &mut Session, table: &Arc<Relation>, changes: &Dm
 }
 
 /// Buffers a statement's locked changes, applies referential actions, and checks the constraints.
-pub(crate) async fn collect_checked(session: &mut Session, changes: Vec<(Arc<Relation>, DmlChanges)>, cancel: &Cancel) -> Result<()> {
+pub(crate) async fn collect_checked(session: &mut Session, changes: Vec<(Arc<Relation>, DmlChanges)>, cancel: &CancelToken) -> Result<()> {
     for (table, changes) in changes.iter().filter(|_| session.transaction.snapshot.is_some()) {
         let desc = query::latest(session, &[])?.relation(table.id)?.1;
         isolation::check_unchanged(session, table.id, &all_touched(table, &desc, changes)?, cancel).await?;
@@ -146,13 +154,13 @@ pub(crate) async fn collect_checked(session: &mut Session, changes: Vec<(Arc<Rel
 }
 
 /// The same for changes that were not computed from the transaction's snapshot.
-pub(crate) async fn collect_enforced(session: &mut Session, changes: Vec<(Arc<Relation>, DmlChanges)>, cancel: &Cancel) -> Result<()> {
-    let mut statement = Enforcement { checks: Vec::new(), actions: VecDeque::new(), cancel };
+pub(crate) async fn collect_enforced(session: &mut Session, changes: Vec<(Arc<Relation>, DmlChanges)>, cancel: &CancelToken) -> Result<()> {
+    let mut statement = ConstraintEnforcer { checks: Vec::new(), actions: VecDeque::new(), cancel };
     for (table, changes) in &changes {
         statement.collect(session, table, changes).await?;
     }
     while let Some(action) = statement.actions.pop_front() {
-        let Reference { parent, child, .. } = &*action.reference;
+        let ResolvedForeignKey { parent, child, .. } = &*action.reference;
         let changes = action.changes(session, cancel).await;
         let changes = changes.map_err(|error| without_values(session, parent.id, without_values(session, child.id, error)))?;
         statement.collect(session, &action.reference.child, &changes).await?;
@@ -198,7 +206,7 @@ impl RowImages {
     }
 
     /// The distinct values that are removed, and those that are added.
-    fn changed(&self, old: &KeyValues, new: &KeyValues) -> Result<(KeyValues, KeyValues)> {
+    fn changed(&self, old: &EncodedKeyValues, new: &EncodedKeyValues) -> Result<(EncodedKeyValues, EncodedKeyValues)> {
         let is_kept = |row: usize| {
             row < self.updated && old.bytes.is_valid(row) && new.bytes.is_valid(row) && old.bytes.value(row) == new.bytes.value(row)
         };
@@ -207,13 +215,13 @@ impl RowImages {
 }
 
 /// The pending checks and referential actions of one statement.
-struct Enforcement<'a> {
-    checks: Vec<Check>,
-    actions: VecDeque<Action>,
-    cancel: &'a Cancel,
+struct ConstraintEnforcer<'a> {
+    checks: Vec<ConstraintCheck>,
+    actions: VecDeque<ForeignKeyAction>,
+    cancel: &'a CancelToken,
 }
 
-impl Enforcement<'_> {
+impl ConstraintEnforcer<'_> {
     async fn collect(&mut self, session: &mut Session, table: &Arc<Relation>, changes: &DmlChanges) -> Result<()> {
         if changes.is_empty() {
             return Ok(());
@@ -234,7 +242,7 @@ impl Enforcement<'_> {
         catalog: &Catalog,
         table: &Arc<Relation>,
         changes: &DmlChanges,
-        held: &mut eddyline_serving::Held,
+        held: &mut eddyline_serving::LockGuard,
     ) -> Result<()> {
         let point = query::latest(session, &[table.id])?;
         let rows = self.cancel.race(RowImages::of(&point, table, changes)).await?;
@@ -245,26 +253,36 @@ impl Enforcement<'_> {
             let (removed, values) = rows.changed(&spec.values(&rows.old)?, &spec.values(&rows.new)?)?;
             locks::values(session, held, &spec, &[&removed, &values], true, self.cancel).await?;
             let (name, deferral) = (index.name.clone(), of.details.constraint.unwrap_or_default());
-            self.checks.push(Check { name, deferral, kind: CheckKind::Unique(spec), values });
+            self.checks.push(ConstraintCheck { name, deferral, kind: ConstraintCheckKind::Unique(spec), values });
         }
         for key in &table.rules.foreign_keys {
-            let reference = Arc::new(Reference::new(&point, table, key)?);
+            let reference = Arc::new(ResolvedForeignKey::new(&point, table, key)?);
             let (removed, values) = rows.changed(&reference.parent_values(&rows.old)?, &reference.referenced_by(&rows.new)?)?;
             locks::values(session, held, &reference.parent_spec, &[&removed, &values], false, self.cancel).await?;
-            self.checks.push(Check { name: key.name.clone(), deferral: key.deferral, kind: CheckKind::Referencing(reference), values });
+            self.checks.push(ConstraintCheck {
+                name: key.name.clone(),
+                deferral: key.deferral,
+                kind: ConstraintCheckKind::Referencing(reference),
+                values,
+            });
         }
         for (child, key) in catalog.referencing(table.id).filter(|_| rows.old.num_rows() > 0) {
-            let reference = Arc::new(Reference::new(&point, child, key)?);
+            let reference = Arc::new(ResolvedForeignKey::new(&point, child, key)?);
             let (old, new) = (reference.parent_spec.values(&rows.old)?, reference.parent_spec.values(&rows.new)?);
             let values = rows.changed(&old, &new)?.0;
             locks::values(session, held, &reference.parent_spec, &[&values], true, self.cancel).await?;
             // A statement that deletes rows of a table updates none in the same step.
             let (kind, successors) = if rows.updated == 0 { (key.on_delete, None) } else { (key.on_update, Some((old, new))) };
             if kind != ReferentialAction::NoAction && !values.bytes.is_empty() {
-                self.actions.push_back(Action { reference: reference.clone(), kind, values: values.clone(), successors });
+                self.actions.push_back(ForeignKeyAction { reference: reference.clone(), kind, values: values.clone(), successors });
             }
             if matches!(kind, ReferentialAction::NoAction | ReferentialAction::SetDefault) {
-                self.checks.push(Check { name: key.name.clone(), deferral: key.deferral, kind: CheckKind::Referenced(reference), values });
+                self.checks.push(ConstraintCheck {
+                    name: key.name.clone(),
+                    deferral: key.deferral,
+                    kind: ConstraintCheckKind::Referenced(reference),
+                    values,
+                });
             }
         }
         Ok(())
@@ -272,17 +290,17 @@ impl Enforcement<'_> {
 }
 
 /// An ON DELETE or ON UPDATE action for values that were removed from the parent.
-struct Action {
-    reference: Arc<Reference>,
+struct ForeignKeyAction {
+    reference: Arc<ResolvedForeignKey>,
     kind: ReferentialAction,
-    values: KeyValues,
+    values: EncodedKeyValues,
     /// Of an UPDATE: the values of each row before and after.
-    successors: Option<(KeyValues, KeyValues)>,
+    successors: Option<(EncodedKeyValues, EncodedKeyValues)>,
 }
 
-impl Action {
+impl ForeignKeyAction {
     /// Locks the referencing rows and computes their changes.
-    async fn changes(&self, session: &mut Session, cancel: &Cancel) -> Result<DmlChanges> {
+    async fn changes(&self, session: &mut Session, cancel: &CancelToken) -> Result<DmlChanges> {
         let (reference, child) = (&self.reference, &self.reference.child);
         let point = query::latest(session, &[child.id])?;
         let rows = cancel.race(reference.children(&point, &self.values)).await?;
@@ -317,7 +335,7 @@ impl Action {
     }
 
     /// For each child row, the new value of one parent key column.
-    fn successor(&self, rows: &RecordBatch, old: &KeyValues, new: &KeyValues, part: usize) -> Result<ArrayRef> {
+    fn successor(&self, rows: &RecordBatch, old: &EncodedKeyValues, new: &EncodedKeyValues, part: usize) -> Result<ArrayRef> {
         let by_value: HashMap<Option<&[u8]>, u32> = old.bytes.iter().zip(0..).collect();
         let parents: UInt32Array = self.reference.parent_values(rows)?.bytes.iter().map(|value| by_value.get(&value).copied()).collect();
         Ok(take(&self.reference.parent_spec.declared(new)[part], &parents, None)?)

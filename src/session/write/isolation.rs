@@ -4,15 +4,15 @@
 //! what it would read now. It holds a lock from then until its rows are visible, so the commits of such transactions are their serial order.
 
 use super::locks;
-use crate::draft::StoredView;
 use crate::run::query;
 use crate::session::Session;
+use crate::session_catalog::StoredView;
 use arrow::array::BinaryArray;
 use eddyline_protocol::RelationKind;
 use eddyline_protocol::control::LockTarget;
 use eddyline_serving::write::rows::are_unchanged;
-use eddyline_serving::{Cancel, Freshness, ReadPoint};
-use eddyline_sql::statement::Isolation;
+use eddyline_serving::{CancelToken, ReadFreshness, ReadPoint};
+use eddyline_sql::statement::IsolationLevel;
 use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ pub(crate) fn concurrent_update() -> Error {
 
 /// Whether the open transaction reads one snapshot.
 pub(crate) fn has_snapshot(session: &Session) -> bool {
-    session.transaction.is_open() && session.transaction.isolation >= Isolation::RepeatableRead
+    session.transaction.is_open() && session.transaction.isolation >= IsolationLevel::RepeatableRead
 }
 
 /// A row has changed since it was read: only READ COMMITTED can read it again.
@@ -38,7 +38,7 @@ pub(crate) fn refuse_concurrent_update(session: &Session) -> Result<()> {
 }
 
 /// The transaction's snapshot, which its first query takes.
-pub(crate) async fn snapshot(session: &mut Session, reads: &[ObjectId], cancel: &Cancel) -> Result<ReadPoint> {
+pub(crate) async fn snapshot(session: &mut Session, reads: &[ObjectId], cancel: &CancelToken) -> Result<ReadPoint> {
     if session.transaction.snapshot.is_none() {
         for (job, (generation, epoch)) in std::mem::take(&mut session.unseen_writes) {
             if session.frontend.catalog().jobs.contains_key(&job) {
@@ -46,11 +46,11 @@ pub(crate) async fn snapshot(session: &mut Session, reads: &[ObjectId], cancel: 
             }
         }
         // One version of the store is consistent for all relations.
-        session.transaction.snapshot = Some(session.frontend.serving().pin(&[], Freshness::Committed)?.frozen());
-        session.transaction.read_log = (session.transaction.isolation == Isolation::Serializable).then(Default::default);
+        session.transaction.snapshot = Some(session.frontend.serving().pin(&[], ReadFreshness::Committed)?.frozen());
+        session.transaction.read_log = (session.transaction.isolation == IsolationLevel::Serializable).then(Default::default);
     }
     let transaction = &session.transaction;
-    let now = session.frontend.serving().pin_in(&StoredView(&session.view), &transaction.created, Freshness::Latest)?;
+    let now = session.frontend.serving().pin_in(&StoredView(&session.view), &transaction.created, ReadFreshness::Latest)?;
     let point = transaction.snapshot.as_ref().unwrap_or(&now).continued(now.clone(), transaction.created.clone());
     let is_newer = |id: &ObjectId| point.frontier(*id).is_none() && point.relation(*id).is_ok_and(|(relation, _)| relation.index.is_none());
     if reads.iter().any(is_newer) {
@@ -60,7 +60,7 @@ pub(crate) async fn snapshot(session: &mut Session, reads: &[ObjectId], cancel: 
 }
 
 /// Refuses to write locked rows that have changed since the snapshot.
-pub(crate) async fn check_unchanged(session: &Session, table: ObjectId, keys: &BinaryArray, cancel: &Cancel) -> Result<()> {
+pub(crate) async fn check_unchanged(session: &Session, table: ObjectId, keys: &BinaryArray, cancel: &CancelToken) -> Result<()> {
     let Some(snapshot) = session.transaction.snapshot.as_ref().filter(|snapshot| snapshot.frontier(table).is_some()) else { return Ok(()) };
     let now = query::latest(session, &[table])?;
     let is_unchanged = cancel.race(are_unchanged(&snapshot.continued(now.clone(), Vec::new()), &now, table, Some(keys))).await?;
@@ -68,14 +68,14 @@ pub(crate) async fn check_unchanged(session: &Session, table: ObjectId, keys: &B
 }
 
 /// Refuses the commit of a serializable transaction that writes, if it would not read the same now.
-pub(crate) async fn validate_reads(session: &mut Session, cancel: &Cancel) -> Result<()> {
+pub(crate) async fn validate_reads(session: &mut Session, cancel: &CancelToken) -> Result<()> {
     let Some((log, snapshot)) = session.transaction.read_log.clone().zip(session.transaction.snapshot.clone()) else { return Ok(()) };
     let (catalog, written) = (session.view.stored(), session.transaction.changes().tables().collect::<BTreeSet<_>>());
     let reads: Vec<ObjectId> = log.relations().into_iter().filter(|id| !session.transaction.created.contains(id)).collect();
     if written.is_empty() && session.view.len() == 0 {
         return Ok(());
     }
-    let is_table = |id: &ObjectId| catalog.relations.get(id).is_some_and(|r| r.kind == RelationKind::Table && r.captured_from().is_none());
+    let is_table = |id: &ObjectId| catalog.relations.get(id).is_some_and(|r| r.kind == RelationKind::Table && r.cdc_source().is_none());
     let tables: BTreeSet<ObjectId> =
         query::upstream(&catalog, &reads).into_iter().chain(written.iter().copied()).filter(is_table).collect();
     let (name, mut held) = (BinaryArray::from_iter_values([COMMIT_LOCK]), locks::none(session));
@@ -85,7 +85,7 @@ pub(crate) async fn validate_reads(session: &mut Session, cancel: &Cancel) -> Re
     }
     session.transaction.keep(held);
     // By the committed catalog: the transaction may have dropped what it has read.
-    let now = session.frontend.serving().pin(&reads, Freshness::Latest)?;
+    let now = session.frontend.serving().pin(&reads, ReadFreshness::Latest)?;
     let before = snapshot.continued(now.clone(), Vec::new());
     for relation in reads {
         if !cancel.race(log.is_unchanged(relation, &before, &now)).await? {

@@ -6,21 +6,21 @@ use crate::session::Session;
 use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray};
 use eddyline_env::clock;
 use eddyline_protocol::control::{DEFINITION_LOCK, DmlKind, LockTarget};
-use eddyline_serving::write::keys::{KeySpec, KeyValues, table_keys};
+use eddyline_serving::write::keys::{EncodedKeyValues, KeySpec, table_keys};
 use eddyline_serving::write::locks::MAX_ROWS;
 use eddyline_serving::write::rows::are_unchanged;
-use eddyline_serving::{Cancel, DmlRequest, Held, ReadPoint};
-use eddyline_sql::statement::{Locking, TableLock};
+use eddyline_serving::{CancelToken, DmlExecution, LockGuard, ReadPoint};
+use eddyline_sql::statement::{LockingClause, TableLock};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::collections::HashSet;
 use std::time::Duration;
 
-pub(crate) fn none(session: &Session) -> Held {
+pub(crate) fn none(session: &Session) -> LockGuard {
     session.frontend.no_locks(session.entry.key().process_id)
 }
 
 /// Waits for a lock, for at most `millis` unless that is 0.
-pub(crate) async fn wait(locks: &mut Held, table: ObjectId, target: LockTarget<'_>, millis: u64) -> Result<()> {
+pub(crate) async fn wait(locks: &mut LockGuard, table: ObjectId, target: LockTarget<'_>, millis: u64) -> Result<()> {
     let late = || Err(Error::user(SqlState::LOCK_NOT_AVAILABLE, "canceling statement due to lock timeout"));
     match millis {
         0 => locks.lock(table, target).await,
@@ -29,22 +29,28 @@ pub(crate) async fn wait(locks: &mut Held, table: ObjectId, target: LockTarget<'
 }
 
 /// Acquires a lock within `lock_timeout`. Returns whether it waited.
-pub(crate) async fn take(session: &Session, locks: &mut Held, table: ObjectId, target: LockTarget<'_>, cancel: &Cancel) -> Result<bool> {
+pub(crate) async fn take(
+    session: &Session,
+    locks: &mut LockGuard,
+    table: ObjectId,
+    target: LockTarget<'_>,
+    cancel: &CancelToken,
+) -> Result<bool> {
     if session.transaction.created.contains(&table) || cancel.race(locks.try_lock(table, target)).await? {
         return Ok(false);
     }
     // The holder may only be waiting for a barrier to make its write visible.
-    session.frontend.coordinator().hasten(table.into()).await?;
+    session.frontend.coordinator().request_barrier(table.into()).await?;
     cancel.race(wait(locks, table, target, session.variables.millis("lock_timeout"))).await.map(|()| true)
 }
 
 /// Locks rows by their table keys; `None`: all. Even without any, the session then counts as a writer of the table.
 pub(crate) async fn rows(
     session: &Session,
-    locks: &mut Held,
+    locks: &mut LockGuard,
     table: ObjectId,
     keys: Option<&BinaryArray>,
-    cancel: &Cancel,
+    cancel: &CancelToken,
 ) -> Result<bool> {
     take(session, locks, table, LockTarget::Rows(keys), cancel).await
 }
@@ -52,11 +58,11 @@ pub(crate) async fn rows(
 /// Locks key values, whether or not a row has them. Many values escalate to a lock on the whole key.
 pub(crate) async fn values(
     session: &Session,
-    locks: &mut Held,
+    locks: &mut LockGuard,
     spec: &KeySpec,
-    values: &[&KeyValues],
+    values: &[&EncodedKeyValues],
     is_exclusive: bool,
-    cancel: &Cancel,
+    cancel: &CancelToken,
 ) -> Result<()> {
     let (all, key) = (|| values.iter().flat_map(|values| values.bytes.iter().flatten()), BinaryArray::from_iter_values([&spec.id]));
     match all().count() {
@@ -70,7 +76,7 @@ pub(crate) async fn values(
 }
 
 /// Locks a table until the transaction ends.
-pub(crate) async fn table(session: &mut Session, table: ObjectId, mode: TableLock, nowait: bool, cancel: &Cancel) -> Result<()> {
+pub(crate) async fn table(session: &mut Session, table: ObjectId, mode: TableLock, nowait: bool, cancel: &CancelToken) -> Result<()> {
     let (name, mut locks) = (BinaryArray::from_iter_values([DEFINITION_LOCK]), none(session));
     let target = match mode {
         TableLock::Read => return Ok(()),
@@ -95,11 +101,11 @@ fn not_available(session: &Session, what: &str, table: ObjectId) -> Error {
 /// FOR UPDATE: returns a point at which all rows that the clauses select are locked and current.
 pub(crate) async fn selected_rows(
     session: &mut Session,
-    clauses: &[Locking],
+    clauses: &[LockingClause],
     reads: &[ObjectId],
     parameters: &[ArrayRef],
-    locks: &mut Held,
-    cancel: &Cancel,
+    locks: &mut LockGuard,
+    cancel: &CancelToken,
 ) -> Result<ReadPoint> {
     session.check_writable("SELECT FOR UPDATE")?;
     let serving = session.frontend.serving().clone();
@@ -110,7 +116,7 @@ pub(crate) async fn selected_rows(
         for clause in clauses {
             let (relation, kind) = (clause.relation, DmlKind::Delete);
             let request =
-                DmlRequest { relation, kind, rows: &clause.rows, short: None, parameters, returning: None, cancel, numbered: None };
+                DmlExecution { relation, kind, rows: &clause.rows, short: None, parameters, returning: None, cancel, numbered: None };
             let found = cancel.race(serving.new_rows(&point, &request)).await?;
             let keys = table_keys(&point, relation, &found)?;
             let is_new = |key: &&[u8]| !own.contains(&(relation, key.to_vec()));

@@ -2,20 +2,20 @@
 
 use super::commit::{self, is_moved};
 use super::{constraints, isolation, locks};
-use crate::outcome::{Outcome, Tag};
+use crate::outcome::{CommandTag, StatementOutcome};
 use crate::run::query;
 use crate::session::Session;
 use arrow::array::{ArrayRef, BinaryArray, RecordBatch};
 use eddyline_env::clock;
 use eddyline_protocol::constraint::OnDuplicate;
 use eddyline_protocol::control::{DmlChanges, DmlKind};
-use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Catalog, Relation};
-use eddyline_serving::write::conflict::{self, Insertion, OnConflict};
+use eddyline_serving::write::conflict::{self, InsertRequest, OnConflict};
 use eddyline_serving::write::keys::KeySpec;
 use eddyline_serving::write::rows::{all_touched, altered, are_unchanged, from_rows, touched, with_row_id};
-use eddyline_serving::{Cancel, DmlRequest, DmlRows, Held, ReadPoint};
-use eddyline_sql::statement::{Conflict, Dml, Isolation};
+use eddyline_serving::{CancelToken, DmlExecution, DmlRows, LockGuard, ReadPoint};
+use eddyline_sql::statement::{ConflictClause, DmlStatement, IsolationLevel};
 use eddyline_types::{Epoch, ObjectId, Result};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,22 +24,27 @@ use std::time::Duration;
 const ATTEMPTS: usize = 100;
 
 /// Attempts when the table's job moves or loses a node. Kept low because the rows themselves may crash the job.
-const MOVES: u32 = 3;
+const MAX_RESTART_ATTEMPTS: u32 = 3;
 /// Initial backoff, doubled per attempt, which lets the old shards stop.
-const MOVE_PAUSE: Duration = Duration::from_millis(100);
+const RESTART_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Runs a DML statement.
-pub(crate) async fn run(session: &mut Session, dml: &Dml, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
+pub(crate) async fn run(
+    session: &mut Session,
+    dml: &DmlStatement,
+    parameters: &[ArrayRef],
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     session.check_table_writable(dml.relation, dml.kind.command())?;
     let mut pause = 1;
     loop {
-        let is_own = session.isolation() >= Isolation::RepeatableRead && session.begin_own();
+        let is_own = session.isolation() >= IsolationLevel::RepeatableRead && session.begin_autocommit();
         let done = run_once(session, dml, parameters, cancel).await;
-        match commit::end_own(session, is_own, done, cancel).await {
-            Err(error) if is_moved(&error) && !session.transaction.is_open() && pause < MOVES => {}
-            done => return done.map(|(outcome, epoch)| Outcome { epoch: epoch.or(outcome.epoch), ..outcome }),
+        match commit::end_autocommit(session, is_own, done, cancel).await {
+            Err(error) if is_moved(&error) && !session.transaction.is_open() && pause < MAX_RESTART_ATTEMPTS => {}
+            done => return done.map(|(outcome, epoch)| StatementOutcome { epoch: epoch.or(outcome.epoch), ..outcome }),
         }
-        clock::sleep(MOVE_PAUSE * pause).await;
+        clock::sleep(RESTART_BACKOFF * pause).await;
         cancel.check()?;
         pause += 1;
     }
@@ -47,17 +52,17 @@ pub(crate) async fn run(session: &mut Session, dml: &Dml, parameters: &[ArrayRef
 
 /// What the serving engine needs of a statement.
 pub(crate) fn request<'a>(
-    dml: &'a Dml,
-    numbers: &'a eddyline_serving::SessionNumbers,
+    dml: &'a DmlStatement,
+    numbers: &'a eddyline_serving::SessionSequences,
     parameters: &'a [ArrayRef],
-    cancel: &'a Cancel,
-) -> DmlRequest<'a> {
+    cancel: &'a CancelToken,
+) -> DmlExecution<'a> {
     let returning = dml.returning.as_ref().map(|r| (r.exprs.as_slice(), &r.output));
     let numbered = Some((numbers, dml.numbered.as_slice()));
-    DmlRequest { relation: dml.relation, kind: dml.kind, rows: &dml.rows, short: None, parameters, returning, cancel, numbered }
+    DmlExecution { relation: dml.relation, kind: dml.kind, rows: &dml.rows, short: None, parameters, returning, cancel, numbered }
 }
 
-async fn run_once(session: &mut Session, dml: &Dml, parameters: &[ArrayRef], cancel: &Cancel) -> Result<Outcome> {
+async fn run_once(session: &mut Session, dml: &DmlStatement, parameters: &[ArrayRef], cancel: &CancelToken) -> Result<StatementOutcome> {
     let mut reads = dml.reads.clone();
     reads.extend((!reads.contains(&dml.relation)).then_some(dml.relation));
     let (serving, numbers, mut held) = (session.frontend.serving().clone(), session.numbers.clone(), locks::none(session));
@@ -82,7 +87,7 @@ async fn run_once(session: &mut Session, dml: &Dml, parameters: &[ArrayRef], can
             let arbiters = arbiters(point.catalog(), &relation, dml.conflict.as_ref())?;
             let (on_conflict, returning) = (on_conflict(dml.conflict.as_ref(), &arbiters), request.returning);
             let insertion =
-                Insertion { table: relation.id, rows: &rows, on_conflict, on_duplicate, may_replace, parameters, returning, cancel };
+                InsertRequest { table: relation.id, rows: &rows, on_conflict, on_duplicate, may_replace, parameters, returning, cancel };
             Box::pin(resolve(session, &relation, insertion, &mut held)).await?
         } else {
             let done = cancel.race(serving.compute_dml(&point, request)).await?;
@@ -98,28 +103,35 @@ async fn run_once(session: &mut Session, dml: &Dml, parameters: &[ArrayRef], can
         let warnings = query::stale_warnings(&point, &reads);
         // It shares the transaction's changes, which would have to be copied.
         drop(point);
-        let (epoch, tag) = (write(session, &relation, done.changes, held, cancel).await?, Tag::Affected(dml.kind.command(), done.affected));
+        let (epoch, tag) =
+            (write(session, &relation, done.changes, held, cancel).await?, CommandTag::Affected(dml.kind.command(), done.affected));
         return Ok(done
             .returning
-            .map_or_else(|| Outcome::done(tag.clone()), |rows| Outcome::batch(tag.clone(), rows))
+            .map_or_else(|| StatementOutcome::done(tag.clone()), |rows| StatementOutcome::batch(tag.clone(), rows))
             .at(epoch)
             .with_notices(warnings));
     }
     Err(isolation::concurrent_update())
 }
 
-async fn is_current(session: &Session, point: &ReadPoint, table: ObjectId, keys: Option<&BinaryArray>, cancel: &Cancel) -> Result<bool> {
+async fn is_current(
+    session: &Session,
+    point: &ReadPoint,
+    table: ObjectId,
+    keys: Option<&BinaryArray>,
+    cancel: &CancelToken,
+) -> Result<bool> {
     cancel.race(are_unchanged(point, &query::latest(session, &[table])?, table, keys)).await
 }
 
 /// Locks the written rows. A bulk insert outside a block locks none: it depends on no stored rows and must not block other loads.
 async fn lock_written(
     session: &Session,
-    held: &mut Held,
+    held: &mut LockGuard,
     table: ObjectId,
     keys: Option<&BinaryArray>,
     kind: DmlKind,
-    cancel: &Cancel,
+    cancel: &CancelToken,
 ) -> Result<bool> {
     let is_load = kind == DmlKind::Insert && keys.is_none() && !session.transaction.is_open() && {
         let catalog = session.frontend.catalog();
@@ -138,7 +150,7 @@ impl Session {
 
     /// Whether the user's INSERT may replace a row of a table.
     pub(crate) fn may_replace(&self, table: &Relation) -> bool {
-        !table.has_primary_key() || self.view.stored().may(self.user(), Right::Update, &Object::Relation(table.id))
+        !table.has_primary_key() || self.view.stored().has_privilege(self.user(), Privilege::Update, &PrivilegeObject::Relation(table.id))
     }
 
     /// Whether an INSERT into a table need not read the stored rows.
@@ -148,7 +160,7 @@ impl Session {
 }
 
 /// The keys of an ON CONFLICT clause.
-pub(super) fn arbiters(catalog: &Catalog, table: &Relation, conflict: Option<&Conflict>) -> Result<Vec<KeySpec>> {
+pub(super) fn arbiters(catalog: &Catalog, table: &Relation, conflict: Option<&ConflictClause>) -> Result<Vec<KeySpec>> {
     let spec = |id: &ObjectId| match catalog.relations.get(id).ok_or_else(|| altered(table))?.index.as_ref() {
         Some(index) => Ok(KeySpec::of_index(*id, index)),
         None => Ok(KeySpec::of_columns(table.id, &table.key)),
@@ -156,12 +168,12 @@ pub(super) fn arbiters(catalog: &Catalog, table: &Relation, conflict: Option<&Co
     conflict.iter().flat_map(|conflict| &conflict.arbiters).map(spec).collect()
 }
 
-pub(super) fn on_conflict<'a>(conflict: Option<&'a Conflict>, arbiters: &'a [KeySpec]) -> Option<OnConflict<'a>> {
+pub(super) fn on_conflict<'a>(conflict: Option<&'a ConflictClause>, arbiters: &'a [KeySpec]) -> Option<OnConflict<'a>> {
     conflict.map(|conflict| OnConflict { arbiters, update: conflict.update.as_deref(), filter: conflict.filter.as_ref() })
 }
 
 /// An INSERT that depends on what is stored: with its keys locked, the newest rows decide.
-pub(super) async fn resolve(session: &Session, table: &Relation, insertion: Insertion<'_>, held: &mut Held) -> Result<DmlRows> {
+pub(super) async fn resolve(session: &Session, table: &Relation, insertion: InsertRequest<'_>, held: &mut LockGuard) -> Result<DmlRows> {
     let (cancel, rows) = (insertion.cancel, with_row_id(table, insertion.rows)?);
     let desc = query::latest(session, &[table.id])?.relation(table.id)?.1;
     let mut locked =
@@ -192,7 +204,7 @@ pub(crate) async fn insert(
     session: &mut Session,
     table: &Arc<Relation>,
     rows: RecordBatch,
-    cancel: &Cancel,
+    cancel: &CancelToken,
 ) -> Result<(u64, Option<Epoch>)> {
     let may_replace = session.may_replace(table);
     insert_for(session, table, rows, may_replace, cancel).await
@@ -204,7 +216,7 @@ pub(crate) async fn insert_for(
     table: &Arc<Relation>,
     rows: RecordBatch,
     may_replace: bool,
-    cancel: &Cancel,
+    cancel: &CancelToken,
 ) -> Result<(u64, Option<Epoch>)> {
     match insert_once(session, table, &rows, may_replace, cancel).await {
         Err(error) if is_moved(&error) && !session.transaction.is_open() => insert_once(session, table, &rows, may_replace, cancel).await,
@@ -217,7 +229,7 @@ async fn insert_once(
     table: &Arc<Relation>,
     rows: &RecordBatch,
     may_replace: bool,
-    cancel: &Cancel,
+    cancel: &CancelToken,
 ) -> Result<(u64, Option<Epoch>)> {
     if isolation::has_snapshot(session) {
         query::pin(session, &[table.id], cancel).await?;
@@ -230,7 +242,7 @@ async fn insert_once(
         done
     } else {
         let insertion =
-            Insertion { table: table.id, rows, on_conflict: None, on_duplicate, may_replace, parameters: &[], returning: None, cancel };
+            InsertRequest { table: table.id, rows, on_conflict: None, on_duplicate, may_replace, parameters: &[], returning: None, cancel };
         resolve(session, table, insertion, &mut held).await?
     };
     Ok((done.affected, write(session, table, done.changes, held, cancel).await?))
@@ -247,8 +259,8 @@ pub(crate) async fn write(
     session: &mut Session,
     table: &Relation,
     changes: DmlChanges,
-    held: Held,
-    cancel: &Cancel,
+    held: LockGuard,
+    cancel: &CancelToken,
 ) -> Result<Option<Epoch>> {
     if changes.is_empty() {
         if session.transaction.is_open() {
@@ -261,8 +273,8 @@ pub(crate) async fn write(
     if !session.transaction.is_open() && !catalog.has_constraints(&table) {
         return commit::apply(session, vec![(table.id, changes)], Some(held), false, cancel).await.map(Some);
     }
-    let is_own = session.begin_own();
+    let is_own = session.begin_autocommit();
     session.transaction.keep(held);
     let collected = Box::pin(constraints::collect_checked(session, vec![(table, changes)], cancel)).await;
-    commit::end_own(session, is_own, collected, cancel).await.map(|((), epoch)| epoch)
+    commit::end_autocommit(session, is_own, collected, cancel).await.map(|((), epoch)| epoch)
 }

@@ -5,32 +5,32 @@
 //! [`query`] and [`expr`] bind queries and expressions for all statements. [`dml`], [`ddl`] and [`utility`] hold the statements themselves.
 
 pub(crate) mod ddl;
-mod declared;
+mod declared_types;
 mod dml;
 pub(crate) mod expr;
 mod names;
 mod options;
 mod output;
+mod privileges;
 mod query;
-mod rights;
 mod stored_names;
 mod types;
 mod utility;
 
 pub use ddl::index::plan_index;
-pub use ddl::replace::{with_readers, without};
-pub use ddl::secrets::without_secrets;
+pub use ddl::redaction::without_secrets;
+pub use ddl::replace::{catalog_without, with_transitive_dependents};
 pub(crate) use dml::parse_expr as parse_stored_expr;
 pub(crate) use expr::{check_collation, pack, unpack};
 pub(crate) use output::shown;
-pub(crate) use query::{Planned, plans};
-use stored_names::Dependencies;
+pub(crate) use query::{PlannedQuery, plans};
+use stored_names::DependencyNames;
 
-use crate::parse::{CreateTree, Positions, Tree, on_big_stack};
-use crate::statement::{BindContext, Bound, Parsed};
+use crate::parse::{CreateTree, StatementTree, TextPositions, on_big_stack};
+use crate::statement::{BindContext, BoundStatement, ParsedStatement};
 use arrow::datatypes::DataType;
 use ddl::{create, create_as, drop, objects, temporary};
-use dml::{copy, rows};
+use dml::{bulk_insert, copy};
 use eddyline_protocol::RelationKind;
 use eddyline_types::Result;
 use sqlparser::ast::Statement;
@@ -40,7 +40,7 @@ use std::sync::Arc;
 use utility::{analyze, feed, session, show, verify};
 
 /// Binds a statement. `types` are types of `$1`, `$2`, ... as far as the client gave them.
-pub fn bind(parsed: &Parsed, context: &BindContext<'_>, types: &[Option<DataType>]) -> Result<Bound> {
+pub fn bind(parsed: &ParsedStatement, context: &BindContext<'_>, types: &[Option<DataType>]) -> Result<BoundStatement> {
     on_big_stack(|| Binder::new(parsed, context, types, false).bind())
 }
 
@@ -48,24 +48,24 @@ impl BindContext<'_> {
     /// Binds the definition of a relation that is rebuilt. Its names mean what they meant in the catalog `before`.
     pub fn rebind(
         &self,
-        definition: &Parsed,
+        definition: &ParsedStatement,
         relation: &eddyline_protocol::Relation,
         before: &eddyline_protocol::Catalog,
-    ) -> Result<Bound> {
+    ) -> Result<BoundStatement> {
         on_big_stack(|| {
             let mut definition = definition.clone();
-            if let Tree::CreateView(view) = &mut definition.tree {
+            if let StatementTree::CreateView(view) = &mut definition.tree {
                 // Another view of its name may be on the search path.
                 view.or_replace = false;
             }
-            Binder { dependencies: Dependencies::of(relation, before), ..Binder::new(&definition, self, &[], false) }.bind()
+            Binder { dependencies: DependencyNames::of(relation, before), ..Binder::new(&definition, self, &[], false) }.bind()
         })
     }
 }
 
 /// Binds one statement.
 pub(crate) struct Binder<'a> {
-    pub(crate) parsed: &'a Parsed,
+    pub(crate) parsed: &'a ParsedStatement,
     pub(crate) context: BindContext<'a>,
     types: Vec<Option<DataType>>,
     /// The query of a view: no parameters, no system tables; sources are allowed.
@@ -79,7 +79,7 @@ pub(crate) struct Binder<'a> {
     /// The view being expanded. It sees tables with the columns that they had when it was created.
     viewing: Option<eddyline_types::ObjectId>,
     /// What unqualified names mean in the stored definition that is being bound.
-    dependencies: Dependencies,
+    dependencies: DependencyNames,
     /// The user of the statement. Inside a view, `context.user` is the view's owner.
     invoker: &'a str,
     /// The depth of view expansion.
@@ -89,7 +89,7 @@ pub(crate) struct Binder<'a> {
 }
 
 impl<'a> Binder<'a> {
-    pub(crate) fn new(parsed: &'a Parsed, context: &BindContext<'a>, types: &[Option<DataType>], for_view: bool) -> Self {
+    pub(crate) fn new(parsed: &'a ParsedStatement, context: &BindContext<'a>, types: &[Option<DataType>], for_view: bool) -> Self {
         Binder {
             parsed,
             context: *context,
@@ -99,7 +99,7 @@ impl<'a> Binder<'a> {
             bare: std::cell::Cell::default(),
             locking: RefCell::default(),
             viewing: None,
-            dependencies: Dependencies::default(),
+            dependencies: DependencyNames::default(),
             invoker: context.user,
             expanding: 0,
             zone: context.settings.get("timezone").and_then(|setting| eddyline_types::time_zone::label(setting)),
@@ -111,11 +111,11 @@ impl<'a> Binder<'a> {
         Binder::new(self.parsed, &BindContext { catalog, ..self.context }, &self.types, false)
     }
 
-    fn positions(&self) -> &Arc<Positions> {
+    fn positions(&self) -> &Arc<TextPositions> {
         &self.parsed.positions
     }
 
-    fn bind_create(&self, tree: &CreateTree) -> Result<Bound> {
+    fn bind_create(&self, tree: &CreateTree) -> Result<BoundStatement> {
         match tree.kind {
             _ if tree.temporary => temporary::bind_table(self, tree),
             RelationKind::Table if tree.query.is_some() => create_as::bind(self, tree),
@@ -124,50 +124,52 @@ impl<'a> Binder<'a> {
         }
     }
 
-    pub(crate) fn bind(&self) -> Result<Bound> {
+    pub(crate) fn bind(&self) -> Result<BoundStatement> {
         let bound = self.bind_tree()?;
-        rights::check(self, &bound)?;
+        privileges::check(self, &bound)?;
         Ok(bound)
     }
 
-    fn bind_tree(&self) -> Result<Bound> {
+    fn bind_tree(&self) -> Result<BoundStatement> {
         match &self.parsed.tree {
-            Tree::Create(tree) => self.bind_create(tree),
-            Tree::CreateView(tree) if tree.temporary => temporary::bind_view(self, tree),
-            Tree::CreateView(tree) => create::bind_view(self, tree),
-            Tree::Drop { kind, if_exists, names, cascade } => drop::bind_drop(self, *kind, *if_exists, names, *cascade),
-            Tree::Show(tree) => show::bind_show(self, tree),
-            Tree::Object(tree) => objects::bind_object(self, tree),
-            Tree::Flush => Ok(Bound::Flush),
-            Tree::CancelJobs(jobs) => Ok(Bound::CancelJobs(jobs.iter().map(|job| eddyline_types::ObjectId(*job)).collect())),
-            Tree::Wait => Ok(Bound::Wait),
-            Tree::Recover => Ok(Bound::Recover),
-            Tree::VerifyStore => Ok(Bound::VerifyStore),
-            Tree::Compact => Ok(Bound::Compact),
-            Tree::Verify { view } => verify::bind_verify(self, view),
-            Tree::Transaction(tree) => session::bind_transaction(self, tree),
-            Tree::Database(tree) => ddl::databases::bind(self, tree),
-            Tree::Explain { inner, analyze: false, json } => crate::stream::explain::bind_explain(inner, &self.context, *json),
-            Tree::Explain { inner, analyze: true, .. } => analyze::bind_analyze(inner, &self.context),
-            Tree::ExplainJob { name } => analyze::bind_analyze_job(self, name),
-            Tree::Prepare { name, types, statement } => {
+            StatementTree::Create(tree) => self.bind_create(tree),
+            StatementTree::CreateView(tree) if tree.temporary => temporary::bind_view(self, tree),
+            StatementTree::CreateView(tree) => create::bind_view(self, tree),
+            StatementTree::Drop { kind, if_exists, names, cascade } => drop::bind_drop(self, *kind, *if_exists, names, *cascade),
+            StatementTree::Show(tree) => show::bind_show(self, tree),
+            StatementTree::Object(tree) => objects::bind_object(self, tree),
+            StatementTree::Flush => Ok(BoundStatement::Flush),
+            StatementTree::CancelJobs(jobs) => {
+                Ok(BoundStatement::CancelJobs(jobs.iter().map(|job| eddyline_types::ObjectId(*job)).collect()))
+            }
+            StatementTree::Wait => Ok(BoundStatement::Wait),
+            StatementTree::Recover => Ok(BoundStatement::Recover),
+            StatementTree::VerifyStore => Ok(BoundStatement::VerifyStore),
+            StatementTree::Compact => Ok(BoundStatement::Compact),
+            StatementTree::Verify { view } => verify::bind_verify(self, view),
+            StatementTree::Transaction(tree) => session::bind_transaction(self, tree),
+            StatementTree::Database(tree) => ddl::databases::bind(self, tree),
+            StatementTree::Explain { inner, analyze: false, json } => crate::stream::explain::bind_explain(inner, &self.context, *json),
+            StatementTree::Explain { inner, analyze: true, .. } => analyze::bind_analyze(inner, &self.context),
+            StatementTree::ExplainJob { name } => analyze::bind_analyze_job(self, name),
+            StatementTree::Prepare { name, types, statement } => {
                 let types = types.iter().map(|of| Ok(self.declared_type("", of)?.data_type)).collect::<Result<_>>()?;
-                Ok(Bound::Prepare { name: name.clone(), types, statement: statement.clone() })
+                Ok(BoundStatement::Prepare { name: name.clone(), types, statement: statement.clone() })
             }
-            Tree::Declare { name, query, options } => {
-                Ok(Bound::Declare { name: name.clone(), query: Box::new(query::bind_select(self, query)?), options: *options })
+            StatementTree::Declare { name, query, options } => {
+                Ok(BoundStatement::Declare { name: name.clone(), query: Box::new(query::bind_select(self, query)?), options: *options })
             }
-            Tree::Fetch { name, motion, only_moves, timeout } => {
+            StatementTree::Fetch { name, motion, only_moves, timeout } => {
                 let wait = timeout.as_deref().map(|text| feed::duration("timeout", text)).transpose()?;
-                Ok(Bound::Fetch { name: name.clone(), motion: *motion, only_moves: *only_moves, wait })
+                Ok(BoundStatement::Fetch { name: name.clone(), motion: *motion, only_moves: *only_moves, wait })
             }
-            Tree::Subscribe(tree) => feed::bind_subscribe(self, tree),
-            Tree::Close { name } => Ok(Bound::Close { name: name.clone() }),
-            Tree::Reset { name } => Ok(Bound::ResetVariable { name: name.clone() }),
-            Tree::Nothing { tag } => Ok(Bound::Nothing { tag }),
-            Tree::Copy(tree) => copy::bind_copy(self, tree),
-            Tree::Rows(tree) => rows::bind_rows(self, tree),
-            Tree::Sql(statement) => self.bind_sql(statement),
+            StatementTree::Subscribe(tree) => feed::bind_subscribe(self, tree),
+            StatementTree::Close { name } => Ok(BoundStatement::Close { name: name.clone() }),
+            StatementTree::Reset { name } => Ok(BoundStatement::ResetVariable { name: name.clone() }),
+            StatementTree::Nothing { tag } => Ok(BoundStatement::Nothing { tag }),
+            StatementTree::Copy(tree) => copy::bind_copy(self, tree),
+            StatementTree::Rows(tree) => bulk_insert::bind_rows(self, tree),
+            StatementTree::Sql(statement) => self.bind_sql(statement),
         }
     }
 
@@ -180,9 +182,11 @@ impl<'a> Binder<'a> {
         eddyline_expr::errors::from_datafusion(error)
     }
 
-    fn bind_sql(&self, statement: &Statement) -> Result<Bound> {
+    fn bind_sql(&self, statement: &Statement) -> Result<BoundStatement> {
         match statement {
-            Statement::Query(query) if !dml::modifies(query) => Ok(Bound::Query(Box::new(query::client::bind_query(self, query)?))),
+            Statement::Query(query) if !dml::modifies(query) => {
+                Ok(BoundStatement::Query(Box::new(query::client::bind_query(self, query)?)))
+            }
             Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_) | Statement::Merge(_) => {
                 dml::bind_modifying(self, statement)
             }

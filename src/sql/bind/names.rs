@@ -3,7 +3,7 @@
 use super::{Binder, output};
 use datafusion::logical_expr::{ScalarUDF, TableSource};
 use eddyline_expr::registry;
-use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, Spanned};
@@ -18,19 +18,19 @@ pub(super) fn quoted(name: &str) -> String {
 
 /// A name with its optional schema.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Qualified {
+pub(crate) struct QualifiedName {
     pub schema: Option<String>,
     pub name: String,
 }
 
 impl Binder<'_> {
     /// Schema and name of an object name; a database must be the session's.
-    pub(crate) fn qualified(&self, name: &ObjectName) -> Result<Qualified> {
+    pub(crate) fn qualified(&self, name: &ObjectName) -> Result<QualifiedName> {
         match path(name)?.as_slice() {
-            [name] => Ok(Qualified { schema: None, name: name.clone() }),
-            [schema, name] => Ok(Qualified { schema: Some(schema.clone()), name: name.clone() }),
+            [name] => Ok(QualifiedName { schema: None, name: name.clone() }),
+            [schema, name] => Ok(QualifiedName { schema: Some(schema.clone()), name: name.clone() }),
             [database, schema, name] if database == self.context.database => {
-                Ok(Qualified { schema: Some(schema.clone()), name: name.clone() })
+                Ok(QualifiedName { schema: Some(schema.clone()), name: name.clone() })
             }
             [_, _, _] => Err(Error::unsupported(format!("cross-database references are not implemented: \"{name}\""))
                 .with_position(self.positions().of_location(name.span().start))),
@@ -45,7 +45,7 @@ impl Binder<'_> {
     }
 
     /// The user relation of a name.
-    pub(crate) fn find(&self, name: &Qualified) -> Option<&Arc<Relation>> {
+    pub(crate) fn find(&self, name: &QualifiedName) -> Option<&Arc<Relation>> {
         match &name.schema {
             Some(schema) => self.context.catalog.find(self.schema_named(schema), &name.name),
             None => self.lookup_order(&name.name).into_iter().find_map(|s| self.context.catalog.find(s, &name.name)),
@@ -57,14 +57,14 @@ impl Binder<'_> {
         let qualified = self.qualified(name)?;
         match self.find(&qualified) {
             Some(relation) => {
-                self.allow(Right::Usage, &Object::Schema(relation.schema_name.clone()))?;
+                self.check_privilege(Privilege::Usage, &PrivilegeObject::Schema(relation.schema_name.clone()))?;
                 Ok(relation.clone())
             }
             None => Err(self.unknown_relation(&qualified).with_position(self.positions().of_location(name.span().start))),
         }
     }
 
-    pub(crate) fn unknown_relation(&self, name: &Qualified) -> Error {
+    pub(crate) fn unknown_relation(&self, name: &QualifiedName) -> Error {
         if let Some(schema) = &name.schema {
             let known = SYSTEM_SCHEMAS.contains(&schema.as_str()) || self.schema_exists(schema);
             if !known {
@@ -93,10 +93,10 @@ impl Binder<'_> {
 
     /// Checks that the statement may read a relation, and records that it does.
     pub(super) fn read(&self, relation: &Relation) -> Result<()> {
-        self.allow(Right::Usage, &Object::Schema(relation.schema_name.clone()))?;
-        self.allow(Right::Select, &Object::Relation(relation.id))?;
+        self.check_privilege(Privilege::Usage, &PrivilegeObject::Schema(relation.schema_name.clone()))?;
+        self.check_privilege(Privilege::Select, &PrivilegeObject::Relation(relation.id))?;
         self.reads.borrow_mut().insert(relation.id);
-        let is_temporary_view = matches!(&self.parsed.tree, crate::parse::Tree::CreateView(view) if view.temporary);
+        let is_temporary_view = matches!(&self.parsed.tree, crate::parse::StatementTree::CreateView(view) if view.temporary);
         if self.for_view && relation.is_temporary() && !is_temporary_view {
             return Err(Error::unsupported("views and sinks must not use temporary tables"));
         }
@@ -120,7 +120,7 @@ impl Binder<'_> {
                 return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is a subscription", relation.name))
                     .with_hint("Read its changes with SUBSCRIBE TO, or query the subscribed relation."));
             }
-            RelationKind::Source if relation.is_capture() => {
+            RelationKind::Source if relation.is_cdc() => {
                 return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("source \"{}\" has no rows of its own", relation.name))
                     .with_hint(format!("Read one of its tables: CREATE TABLE t (*) FROM {} TABLE 'schema.table'.", relation.name)));
             }
@@ -145,7 +145,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    pub(super) fn system_table(&self, name: &Qualified) -> Option<Arc<dyn TableSource>> {
+    pub(super) fn system_table(&self, name: &QualifiedName) -> Option<Arc<dyn TableSource>> {
         match &name.schema {
             Some(schema) if SYSTEM_SCHEMAS.contains(&schema.as_str()) => self.context.system.table(schema, &name.name),
             Some(_) => None,
@@ -155,7 +155,7 @@ impl Binder<'_> {
 
     /// A built-in scalar function. Those of the session and the catalog are not for views.
     pub(super) fn scalar_function(&self, name: &str) -> Option<Arc<ScalarUDF>> {
-        registry::offered(name).or_else(|| self.context.system.scalar_function(name).filter(|_| !self.for_view))
+        registry::callable(name).or_else(|| self.context.system.scalar_function(name).filter(|_| !self.for_view))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Options of views and tables, and warnings for those that have no effect.
 
-use crate::parse::{CreateViewTree, ObjectTree, Tree, parse};
-use crate::statement::Parsed;
+use crate::parse::{CreateViewTree, ObjectTree, StatementTree, parse};
+use crate::statement::ParsedStatement;
 use eddyline_protocol::{Relation, RelationKind};
 use sqlparser::ast::{FunctionSecurity, Statement};
 
@@ -56,7 +56,7 @@ impl ViewOptions {
             return ViewOptions::default();
         }
         match parse(&view.definition).unwrap_or_default().first().map(|parsed| &parsed.tree) {
-            Some(Tree::CreateView(tree)) => ViewOptions::of_tree(tree),
+            Some(StatementTree::CreateView(tree)) => ViewOptions::of_tree(tree),
             _ => ViewOptions::default(),
         }
     }
@@ -76,7 +76,7 @@ fn ignored_of_view(tree: &CreateViewTree) -> Vec<String> {
     tree.options.iter().filter_map(warning).collect()
 }
 
-impl Parsed {
+impl ParsedStatement {
     /// `pg_class.reloptions` of a view.
     pub fn view_options(view: &Relation) -> Vec<String> {
         let options = ViewOptions::of(view);
@@ -89,19 +89,19 @@ impl Parsed {
     /// The options of a connector are checked by the connector.
     pub fn ignored_options(&self) -> Vec<String> {
         match &self.tree {
-            Tree::CreateView(tree) => ignored_of_view(tree),
-            Tree::Create(tree) if tree.kind == RelationKind::Table && tree.captured.is_none() => {
+            StatementTree::CreateView(tree) => ignored_of_view(tree),
+            StatementTree::Create(tree) if tree.kind == RelationKind::Table && tree.captured.is_none() => {
                 let has_connector = ["connector", "connection"].iter().any(|name| tree.options.contains_key(*name));
                 let ignored = tree.options.keys().filter(|_| !has_connector);
                 ignored.map(|name| format!("option \"{name}\" is ignored: it has no effect on a table without a connector")).collect()
             }
-            Tree::Object(tree) => match tree.as_ref() {
+            StatementTree::Object(tree) => match tree.as_ref() {
                 ObjectTree::CreateIndex(index) => {
                     index.ignored.iter().map(|name| format!("option \"{name}\" is ignored: it has no effect on an index")).collect()
                 }
                 _ => Vec::new(),
             },
-            Tree::Sql(statement) => match statement.as_ref() {
+            StatementTree::Sql(statement) => match statement.as_ref() {
                 Statement::CreateFunction(create) if create.security == Some(FunctionSecurity::Definer) => {
                     vec!["SECURITY DEFINER is ignored: a function runs with its caller's privileges".to_owned()]
                 }

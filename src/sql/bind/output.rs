@@ -18,31 +18,31 @@ pub(crate) fn unique(name: &str, number: usize) -> String {
 
 /// The name of a column without an alias.
 pub(crate) fn column_name(expr: &Expr) -> String {
-    figure(expr).map_or_else(|| "?column?".to_string(), |(name, _)| name)
+    derive_name(expr).map_or_else(|| "?column?".to_string(), |(name, _)| name)
 }
 
 /// The name and whether it is a strong one (a cast then keeps it).
-fn figure(expr: &Expr) -> Option<(String, bool)> {
+fn derive_name(expr: &Expr) -> Option<(String, bool)> {
     let strong = |name: &str| Some((name.to_string(), true));
     match expr {
         Expr::Identifier(ident) => Some((fold(&ident.value, ident.quote_style.is_some()), true)),
         Expr::CompoundIdentifier(parts) => parts.last().map(|i| (fold(&i.value, i.quote_style.is_some()), true)),
-        Expr::CompoundFieldAccess { root, access_chain } => figure(access_chain.iter().fold(root, |last, step| match step {
+        Expr::CompoundFieldAccess { root, access_chain } => derive_name(access_chain.iter().fold(root, |last, step| match step {
             sqlparser::ast::AccessExpr::Dot(field) => field,
             sqlparser::ast::AccessExpr::Subscript(_) => last,
         })),
-        Expr::Nested(inner) | Expr::Collate { expr: inner, .. } => figure(inner),
+        Expr::Nested(inner) | Expr::Collate { expr: inner, .. } => derive_name(inner),
         Expr::Function(f) => {
             let last = f.name.0.last().and_then(|p| p.as_ident())?;
             Some((fold(&last.value, last.quote_style.is_some()), true))
         }
-        Expr::Cast { expr, data_type, .. } => match figure(expr) {
+        Expr::Cast { expr, data_type, .. } => match derive_name(expr) {
             Some((name, true)) => Some((name, true)),
             _ => Some((type_name(data_type), false)),
         },
         Expr::TypedString(t) => Some((type_name(&t.data_type), false)),
         Expr::Interval(_) => Some(("interval".into(), false)),
-        Expr::Case { else_result, .. } => match else_result.as_deref().and_then(figure) {
+        Expr::Case { else_result, .. } => match else_result.as_deref().and_then(derive_name) {
             Some((name, true)) => Some((name, true)),
             _ => Some(("case".into(), false)),
         },
@@ -51,7 +51,7 @@ fn figure(expr: &Expr) -> Option<(String, bool)> {
         Expr::Extract { .. } => strong("extract"),
         Expr::Position { .. } => strong("position"),
         Expr::Substring { shorthand, .. } => strong(if *shorthand { "substr" } else { "substring" }),
-        Expr::QualifiedWildcard(table, _) => table.0.last()?.as_ident().and_then(|name| figure(&Expr::Identifier(name.clone()))),
+        Expr::QualifiedWildcard(table, _) => table.0.last()?.as_ident().and_then(|name| derive_name(&Expr::Identifier(name.clone()))),
         Expr::IsNormalized { negated: false, .. } => strong("is_normalized"),
         Expr::Overlay { .. } => strong("overlay"),
         Expr::Ceil { .. } => strong("ceil"),
@@ -71,7 +71,7 @@ fn figure(expr: &Expr) -> Option<(String, bool)> {
 fn first_item(query: &Query) -> Option<(String, bool)> {
     match query.body.as_ref() {
         SetExpr::Select(select) => match select.projection.first()? {
-            SelectItem::UnnamedExpr(e) => figure(e),
+            SelectItem::UnnamedExpr(e) => derive_name(e),
             SelectItem::ExprWithAlias { alias, .. } => Some((fold(&alias.value, alias.quote_style.is_some()), true)),
             _ => None,
         },

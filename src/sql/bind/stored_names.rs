@@ -4,7 +4,7 @@
 //! that it depends on, so that neither a later object nor another search path redirects them. Where two of those share a name, the
 //! definition has the creator's search path as the option `search_path`.
 
-use super::names::Qualified;
+use super::names::QualifiedName;
 use crate::parse::fold;
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::{Catalog, Relation};
@@ -14,16 +14,16 @@ use sqlparser::tokenizer::{Token, Tokenizer};
 
 /// The schemas and names of what a stored definition depends on.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Dependencies(Vec<Qualified>);
+pub(crate) struct DependencyNames(Vec<QualifiedName>);
 
-impl Dependencies {
+impl DependencyNames {
     /// Those of a relation in its catalog. A function has the name that it is called by.
     pub fn of(relation: &Relation, catalog: &Catalog) -> Self {
-        let named = |found: &Relation| Qualified {
+        let named = |found: &Relation| QualifiedName {
             schema: Some(found.schema_name.clone()),
             name: found.function.as_ref().map_or(&found.name, |function| &function.name).clone(),
         };
-        Dependencies(relation.depends_on.iter().filter_map(|id| catalog.relations.get(id)).map(|found| named(found)).collect())
+        DependencyNames(relation.depends_on.iter().filter_map(|id| catalog.relations.get(id)).map(|found| named(found)).collect())
     }
 
     /// The schemas in which an unqualified name is looked up, in order.
@@ -63,9 +63,9 @@ mod tests {
         schemas.iter().map(|schema| (*schema).to_owned()).collect()
     }
 
-    fn dependencies(names: &[(&str, &str)]) -> Dependencies {
-        Dependencies(
-            names.iter().map(|(schema, name)| Qualified { schema: Some((*schema).to_owned()), name: (*name).to_owned() }).collect(),
+    fn dependencies(names: &[(&str, &str)]) -> DependencyNames {
+        DependencyNames(
+            names.iter().map(|(schema, name)| QualifiedName { schema: Some((*schema).to_owned()), name: (*name).to_owned() }).collect(),
         )
     }
 

@@ -1,11 +1,11 @@
 //! ALTER TABLE: columns and constraints.
 
-use super::Cursor;
+use super::TokenCursor;
 use super::constraints::{self, ConstraintTree};
-use super::create::{ColumnTree, Named, expression, named, parse_column};
-use super::sequences::{Numbered, parse_identity};
+use super::create::{ColumnTree, LocatedName, expression, named, parse_column};
+use super::sequences::{SequenceColumn, parse_identity};
 use eddyline_protocol::RelationKind;
-use eddyline_protocol::catalog::Identity;
+use eddyline_protocol::catalog::IdentityGeneration;
 use eddyline_protocol::constraint::Deferral;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, ObjectName};
@@ -30,37 +30,37 @@ pub(crate) enum AlterAction {
         if_not_exists: bool,
     },
     Drop {
-        column: Named,
+        column: LocatedName,
         if_exists: bool,
         cascade: bool,
     },
     Rename {
-        column: Named,
-        new: Named,
+        column: LocatedName,
+        new: LocatedName,
     },
     /// SET DEFAULT; `None`: DROP DEFAULT.
     Default {
-        column: Named,
+        column: LocatedName,
         default: Option<Box<ast::Expr>>,
     },
     /// SET NOT NULL, DROP NOT NULL.
     Required {
-        column: Named,
+        column: LocatedName,
         required: bool,
     },
     Type {
-        column: Named,
+        column: LocatedName,
         data_type: ast::DataType,
         using: Option<Box<ast::Expr>>,
     },
     AddIdentity {
-        column: Named,
-        numbered: Box<Numbered>,
+        column: LocatedName,
+        numbered: Box<SequenceColumn>,
     },
     /// SET GENERATED; `None`: DROP IDENTITY.
     SetIdentity {
-        column: Named,
-        identity: Option<Identity>,
+        column: LocatedName,
+        identity: Option<IdentityGeneration>,
         if_exists: bool,
     },
     AddConstraint(ConstraintTree),
@@ -82,7 +82,7 @@ pub(crate) enum AlterAction {
 }
 
 /// Returns `None`, without consuming tokens, for other statements and other forms of ALTER TABLE.
-pub(super) fn parse_alter(c: &mut Cursor<'_>) -> Result<Option<AlterTree>> {
+pub(super) fn parse_alter(c: &mut TokenCursor<'_>) -> Result<Option<AlterTree>> {
     let kinds = [("table", RelationKind::Table), ("source", RelationKind::Source)];
     let Some((_, kind)) = kinds.into_iter().find(|(word, _)| c.at_words(&["alter", word])) else { return Ok(None) };
     let mut ahead = c.clone();
@@ -98,7 +98,7 @@ pub(super) fn parse_alter(c: &mut Cursor<'_>) -> Result<Option<AlterTree>> {
     Ok(Some(AlterTree { kind, name, if_exists, actions }))
 }
 
-fn target(c: &mut Cursor<'_>) -> Result<(ObjectName, bool)> {
+fn target(c: &mut TokenCursor<'_>) -> Result<(ObjectName, bool)> {
     if !c.eat_words(&["alter", "source"]) {
         c.expect_words(&["alter", "table"])?;
     }
@@ -107,11 +107,11 @@ fn target(c: &mut Cursor<'_>) -> Result<(ObjectName, bool)> {
     Ok((c.object_name()?, if_exists))
 }
 
-fn is_cascading(c: &mut Cursor<'_>) -> bool {
+fn is_cascading(c: &mut TokenCursor<'_>) -> bool {
     !c.eat_words(&["restrict"]) && c.eat_words(&["cascade"])
 }
 
-fn action(c: &mut Cursor<'_>) -> Result<AlterAction> {
+fn action(c: &mut TokenCursor<'_>) -> Result<AlterAction> {
     if c.eat_words(&["add"]) {
         if !c.eat_words(&["column"]) && constraints::is_at_constraint(c) {
             return constraints::parse_of_table(c).map(AlterAction::AddConstraint);
@@ -152,14 +152,14 @@ fn action(c: &mut Cursor<'_>) -> Result<AlterAction> {
 }
 
 /// What follows `ALTER COLUMN name`.
-fn column_action(c: &mut Cursor<'_>, column: Named) -> Result<AlterAction> {
+fn column_action(c: &mut TokenCursor<'_>, column: LocatedName) -> Result<AlterAction> {
     if c.eat_words(&["add"]) {
         return Ok(AlterAction::AddIdentity { column, numbered: Box::new(parse_identity(c)?.ok_or_else(|| c.syntax_error())?) });
     }
     let identities = [
         (&["drop", "identity"][..], None),
-        (&["set", "generated", "always"], Some(Identity::Always)),
-        (&["set", "generated", "by", "default"], Some(Identity::ByDefault)),
+        (&["set", "generated", "always"], Some(IdentityGeneration::Always)),
+        (&["set", "generated", "by", "default"], Some(IdentityGeneration::ByDefault)),
     ];
     if let Some((_, identity)) = identities.into_iter().find(|(words, _)| c.eat_words(words)) {
         return Ok(AlterAction::SetIdentity { column, identity, if_exists: identity.is_none() && c.eat_words(&["if", "exists"]) });

@@ -1,6 +1,6 @@
 //! `ON CONFLICT (lower(a), b) WHERE c`. sqlparser takes only column names there, so such a target travels as one quoted name.
 
-use super::{Cursor, Positions, check_depth, index, word};
+use super::{TextPositions, TokenCursor, check_depth, index, word};
 use eddyline_types::{Error, Result};
 use sqlparser::ast::{self, Ident};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -9,7 +9,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 const MARK: char = '\0';
 
 /// Replaces each target that is more than a list of names.
-pub(super) fn with_targets_packed(text: &str, positions: &Positions, mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+pub(super) fn with_targets_packed(text: &str, positions: &TextPositions, mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let mut open = 2;
     while open < tokens.len() {
         if tokens[open].token == Token::LParen && word(&tokens[open - 1]) == "conflict" && word(&tokens[open - 2]) == "on" {
@@ -35,7 +35,7 @@ pub(crate) fn conflict_target(names: &[Ident]) -> Result<(Vec<ast::Expr>, Option
         return Ok((names.iter().cloned().map(ast::Expr::Identifier).collect(), None));
     };
     let (positions, tokens) = super::tokenized(target)?;
-    let mut c = Cursor::new(target, &positions, &tokens);
+    let mut c = TokenCursor::new(target, &positions, &tokens);
     let keys = index::keys(&mut c)?.into_iter().map(|key| key.value).collect();
     let mut predicate = if c.eat_words(&["where"]) { Some(c.sqlparser(|p| p.parse_expr())?) } else { None };
     predicate.iter_mut().try_for_each(check_depth)?;

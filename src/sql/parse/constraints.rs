@@ -1,7 +1,7 @@
 //! Constraints, of a column or of a table.
 
-use super::create::{Named, name_list, named};
-use super::{Cursor, check_depth};
+use super::create::{LocatedName, name_list, named};
+use super::{TokenCursor, check_depth};
 use eddyline_protocol::constraint::{Deferral, ReferentialAction};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, ObjectName};
@@ -13,7 +13,7 @@ pub(crate) struct ConstraintTree {
     pub name: Option<String>,
     pub kind: ConstraintKind,
     /// None for a table's CHECK.
-    pub columns: Vec<Named>,
+    pub columns: Vec<LocatedName>,
     pub deferral: Deferral,
     pub is_unvalidated: bool,
 }
@@ -21,7 +21,7 @@ pub(crate) struct ConstraintTree {
 #[derive(Clone, Debug)]
 pub(crate) enum ConstraintKind {
     PrimaryKey,
-    Unique { are_nulls_equal: bool, included: Vec<Named> },
+    Unique { are_nulls_equal: bool, included: Vec<LocatedName> },
     Check(Box<ast::Expr>),
     ForeignKey(ReferencesTree),
 }
@@ -30,14 +30,14 @@ pub(crate) enum ConstraintKind {
 #[derive(Clone, Debug)]
 pub(crate) struct ReferencesTree {
     pub table: ObjectName,
-    pub columns: Vec<Named>,
+    pub columns: Vec<LocatedName>,
     pub on_delete: ReferentialAction,
     pub on_update: ReferentialAction,
     pub is_match_full: bool,
 }
 
 /// Whether a table's constraint follows. Its first words are column names when a type follows.
-pub(super) fn is_at_constraint(c: &Cursor<'_>) -> bool {
+pub(super) fn is_at_constraint(c: &TokenCursor<'_>) -> bool {
     let has_list = |word: &str| c.at_words(&[word]) && c.rest().get(1).is_some_and(|next| next.token == Token::LParen);
     let beginnings =
         [&["constraint"][..], &["primary", "key"], &["foreign", "key"], &["unique", "nulls"], &["unique", "using"], &["exclude", "using"]];
@@ -45,7 +45,7 @@ pub(super) fn is_at_constraint(c: &Cursor<'_>) -> bool {
 }
 
 /// The constraint of a table.
-pub(super) fn parse_of_table(c: &mut Cursor<'_>) -> Result<ConstraintTree> {
+pub(super) fn parse_of_table(c: &mut TokenCursor<'_>) -> Result<ConstraintTree> {
     let name = if c.eat_words(&["constraint"]) { Some(c.identifier()?) } else { None };
     if c.at_words(&["exclude"]) {
         return Err(c.refuse("EXCLUDE"));
@@ -54,8 +54,8 @@ pub(super) fn parse_of_table(c: &mut Cursor<'_>) -> Result<ConstraintTree> {
 }
 
 /// The constraint that follows, if any: of a `column`, or of the table.
-pub(super) fn parse(c: &mut Cursor<'_>, name: Option<String>, column: Option<&Named>) -> Result<Option<ConstraintTree>> {
-    let columns = |c: &mut Cursor<'_>| match column {
+pub(super) fn parse(c: &mut TokenCursor<'_>, name: Option<String>, column: Option<&LocatedName>) -> Result<Option<ConstraintTree>> {
+    let columns = |c: &mut TokenCursor<'_>| match column {
         Some(column) => Ok(vec![column.clone()]),
         None if c.at_words(&["using", "index"]) => Err(c.refuse("a constraint USING INDEX")),
         None => name_list(c),
@@ -90,19 +90,19 @@ pub(super) fn parse(c: &mut Cursor<'_>, name: Option<String>, column: Option<&Na
 }
 
 /// `NULLS [NOT] DISTINCT`.
-pub(super) fn are_nulls_equal(c: &mut Cursor<'_>) -> bool {
+pub(super) fn are_nulls_equal(c: &mut TokenCursor<'_>) -> bool {
     !c.eat_words(&["nulls", "distinct"]) && c.eat_words(&["nulls", "not", "distinct"])
 }
 
 /// `(expression)`.
-pub(super) fn parenthesized(c: &mut Cursor<'_>) -> Result<ast::Expr> {
+pub(super) fn parenthesized(c: &mut TokenCursor<'_>) -> Result<ast::Expr> {
     c.expect(&Token::LParen)?;
     let mut expr = c.sqlparser_element(|p| p.parse_expr())?;
     check_depth(&mut expr)?;
     c.expect(&Token::RParen).map(|()| expr)
 }
 
-fn references(c: &mut Cursor<'_>) -> Result<ReferencesTree> {
+fn references(c: &mut TokenCursor<'_>) -> Result<ReferencesTree> {
     c.expect_words(&["references"])?;
     let table = c.object_name()?;
     let columns = if c.at(&Token::LParen) { name_list(c)? } else { Vec::new() };
@@ -122,7 +122,7 @@ fn references(c: &mut Cursor<'_>) -> Result<ReferencesTree> {
     }
 }
 
-fn action(c: &mut Cursor<'_>) -> Result<ReferentialAction> {
+fn action(c: &mut TokenCursor<'_>) -> Result<ReferentialAction> {
     let actions = [
         (&["no", "action"][..], ReferentialAction::NoAction),
         (&["restrict"], ReferentialAction::Restrict),
@@ -135,7 +135,7 @@ fn action(c: &mut Cursor<'_>) -> Result<ReferentialAction> {
 }
 
 /// `[[NOT] DEFERRABLE] [INITIALLY DEFERRED | IMMEDIATE]`, in any order.
-pub(super) fn deferral(c: &mut Cursor<'_>) -> Result<Deferral> {
+pub(super) fn deferral(c: &mut TokenCursor<'_>) -> Result<Deferral> {
     let (mut is_deferrable, mut is_deferred) = (None, false);
     loop {
         if c.eat_words(&["deferrable"]) {
@@ -157,7 +157,7 @@ pub(super) fn deferral(c: &mut Cursor<'_>) -> Result<Deferral> {
 }
 
 /// Skips `COLLATE name`. All text is ordered by code point.
-pub(super) fn skip_collation(c: &mut Cursor<'_>) -> Result<bool> {
+pub(super) fn skip_collation(c: &mut TokenCursor<'_>) -> Result<bool> {
     if !c.eat_words(&["collate"]) {
         return Ok(false);
     }

@@ -1,18 +1,18 @@
 //! COPY and its options.
 
 use super::create::{CopySource, CopyTree, name_list};
-use super::{Cursor, Tree, check_depth};
-use crate::statement::{CopyColumns, CopyOptions, FeedTo};
+use super::{StatementTree, TokenCursor, check_depth};
+use crate::statement::{CopyColumns, CopyOptions, FeedDestination};
 use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::tokenizer::Token;
 use std::collections::BTreeMap;
 
 /// `COPY table (columns) FROM STDIN options`, `COPY table | (query) TO STDOUT options`.
-pub(crate) fn parse_copy(c: &mut Cursor<'_>) -> Result<Tree> {
+pub(crate) fn parse_copy(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     c.next();
     let source = if c.eat(&Token::LParen) && c.at_words(&["subscribe"]) {
-        let feed = super::feed::parse_subscribe(c, FeedTo::Rows)?;
+        let feed = super::feed::parse_subscribe(c, FeedDestination::Rows)?;
         c.expect(&Token::RParen)?;
         CopySource::Feed(Box::new(feed))
     } else if c.has_just_passed(&Token::LParen) {
@@ -68,7 +68,7 @@ pub(crate) fn parse_copy(c: &mut Cursor<'_>) -> Result<Tree> {
     if parentheses {
         c.expect(&Token::RParen)?;
     }
-    Ok(Tree::Copy(Box::new(CopyTree { source, to, options: copy_options(raw, forced, to)? })))
+    Ok(StatementTree::Copy(Box::new(CopyTree { source, to, options: copy_options(raw, forced, to)? })))
 }
 
 fn copy_options(raw: BTreeMap<String, String>, mut forced: BTreeMap<String, CopyColumns>, to: bool) -> Result<CopyOptions> {
@@ -130,7 +130,7 @@ fn copy_options(raw: BTreeMap<String, String>, mut forced: BTreeMap<String, Copy
 }
 
 /// `*`, `(a, b)`, or the old syntax's `a, b`.
-fn forced_columns(c: &mut Cursor<'_>) -> Result<CopyColumns> {
+fn forced_columns(c: &mut TokenCursor<'_>) -> Result<CopyColumns> {
     if c.eat(&Token::Mul) {
         return Ok(CopyColumns::All);
     }

@@ -2,8 +2,8 @@
 
 use super::constraints::{self, ConstraintKind, ConstraintTree};
 use super::options::{option_list, options};
-use super::sequences::{self, Numbered, SequenceOptions};
-use super::{Cursor, FeedTree, Tree, check_depth};
+use super::sequences::{self, SequenceColumn, SequenceOptions};
+use super::{FeedTree, StatementTree, TokenCursor, check_depth};
 use crate::statement::CopyOptions;
 use eddyline_protocol::RelationKind;
 use eddyline_protocol::constraint::OnDuplicate;
@@ -27,7 +27,7 @@ pub(crate) struct CreateTree {
     pub name: ObjectName,
     pub columns: Vec<ColumnTree>,
     /// The columns of PRIMARY KEY, from a column or table constraint.
-    pub primary_key: Vec<Named>,
+    pub primary_key: Vec<LocatedName>,
     pub key_name: Option<String>,
     /// All other column and table constraints.
     pub constraints: Vec<ConstraintTree>,
@@ -38,7 +38,7 @@ pub(crate) struct CreateTree {
     pub has_no_data: bool,
     pub append_only: bool,
     /// `WATERMARK FOR column AS expr`.
-    pub watermark: Option<(Named, ast::Expr)>,
+    pub watermark: Option<(LocatedName, ast::Expr)>,
     /// The options of WITH that are about time, not about the connector.
     pub time_options: BTreeMap<String, String>,
     /// EMIT ON WINDOW CLOSE.
@@ -54,7 +54,7 @@ pub(crate) struct CreateTree {
     /// The column list contains `*`.
     pub has_star: bool,
     /// `CREATE SINK .. INTO table [(columns)]`.
-    pub into: Option<(ObjectName, Vec<Named>)>,
+    pub into: Option<(ObjectName, Vec<LocatedName>)>,
     /// `CREATE SINK .. AS query`.
     pub query: Option<(Box<ast::Query>, String)>,
     /// If the columns must be discovered from a schema: the statement's text before and after the column list.
@@ -73,7 +73,7 @@ pub(crate) struct LikeTree {
 
 /// A name with its position in the text.
 #[derive(Clone, Debug)]
-pub(crate) struct Named {
+pub(crate) struct LocatedName {
     pub name: String,
     pub position: u32,
 }
@@ -81,13 +81,13 @@ pub(crate) struct Named {
 /// A column definition.
 #[derive(Clone, Debug)]
 pub(crate) struct ColumnTree {
-    pub name: Named,
+    pub name: LocatedName,
     pub data_type: ast::DataType,
     pub not_null: bool,
     pub default: Option<ast::Expr>,
     pub generated: Option<ast::Expr>,
     /// SERIAL and identity columns.
-    pub numbered: Option<Numbered>,
+    pub numbered: Option<SequenceColumn>,
 }
 
 /// CREATE \[MATERIALIZED\] VIEW.
@@ -98,7 +98,7 @@ pub(crate) struct CreateViewTree {
     pub or_replace: bool,
     pub if_not_exists: bool,
     pub name: ObjectName,
-    pub columns: Vec<Named>,
+    pub columns: Vec<LocatedName>,
     pub query: Box<ast::Query>,
     pub query_text: String,
     /// EMIT ON WINDOW CLOSE.
@@ -120,7 +120,7 @@ pub(crate) struct CopyTree {
 
 #[derive(Clone, Debug)]
 pub(crate) enum CopySource {
-    Table { name: ObjectName, columns: Vec<Named> },
+    Table { name: ObjectName, columns: Vec<LocatedName> },
     Query(Box<ast::Query>),
     Feed(Box<FeedTree>),
 }
@@ -130,20 +130,20 @@ const TEMPORARY: [&[&str]; 6] =
     [&["temp"], &["temporary"], &["local", "temp"], &["local", "temporary"], &["global", "temp"], &["global", "temporary"]];
 
 /// `None` if this module does not parse the statement.
-pub(crate) fn parse_create(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
+pub(crate) fn parse_create(c: &mut TokenCursor<'_>) -> Result<Option<StatementTree>> {
     let or_replace = c.at_words(&["create", "or", "replace"]);
     let after: &[&str] = if or_replace { &["create", "or", "replace"] } else { &["create"] };
     if let Some(words) = TEMPORARY.iter().find(|words| c.at_words(&[after, words].concat())) {
         if c.eat_words(&[after, words, &["view"]].concat()) {
-            return Ok(Some(Tree::CreateView(Box::new(CreateViewTree { or_replace, temporary: true, ..parse_view(c, false)? }))));
+            return Ok(Some(StatementTree::CreateView(Box::new(CreateViewTree { or_replace, temporary: true, ..parse_view(c, false)? }))));
         }
         if or_replace || !c.at_words(&[after, words, &["table"]].concat()) {
             return Err(c.refuse("CREATE TEMPORARY of anything but a table or a view"));
         }
         c.eat_words(&[after, words, &["table"]].concat());
-        return Ok(Some(Tree::Create(Box::new(parse_relation(c, RelationKind::Table, true)?))));
+        return Ok(Some(StatementTree::Create(Box::new(parse_relation(c, RelationKind::Table, true)?))));
     }
-    let at = |c: &Cursor<'_>, words: &[&str]| c.at_words(&[after, words].concat());
+    let at = |c: &TokenCursor<'_>, words: &[&str]| c.at_words(&[after, words].concat());
     for (words, name) in [(&["aggregate"][..], "CREATE AGGREGATE"), (&["domain"][..], "CREATE DOMAIN")] {
         if at(c, words) {
             return Err(c.refuse(name));
@@ -151,7 +151,7 @@ pub(crate) fn parse_create(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
     }
     // Its rows are as durable as any: UNLOGGED only permits their loss.
     if c.eat_words(&["create", "unlogged", "table"]) {
-        return Ok(Some(Tree::Create(Box::new(parse_relation(c, RelationKind::Table, false)?))));
+        return Ok(Some(StatementTree::Create(Box::new(parse_relation(c, RelationKind::Table, false)?))));
     }
     let kind = [("source", RelationKind::Source), ("table", RelationKind::Table), ("sink", RelationKind::Sink)];
     if let Some((word, kind)) = kind.into_iter().find(|(word, _)| at(c, &[word])) {
@@ -159,17 +159,17 @@ pub(crate) fn parse_create(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
         if or_replace {
             return Err(c.refuse(&format!("CREATE OR REPLACE {}", word.to_uppercase())));
         }
-        return Ok(Some(Tree::Create(Box::new(parse_relation(c, kind, false)?))));
+        return Ok(Some(StatementTree::Create(Box::new(parse_relation(c, kind, false)?))));
     }
     let materialized = at(c, &["materialized", "view"]);
     if !materialized && !at(c, &["view"]) {
         return Ok(None);
     }
     c.eat_words(&[after, if materialized { &["materialized", "view"] } else { &["view"] }].concat());
-    Ok(Some(Tree::CreateView(Box::new(CreateViewTree { or_replace, ..parse_view(c, materialized)? }))))
+    Ok(Some(StatementTree::CreateView(Box::new(CreateViewTree { or_replace, ..parse_view(c, materialized)? }))))
 }
 
-fn parse_view(c: &mut Cursor<'_>, materialized: bool) -> Result<CreateViewTree> {
+fn parse_view(c: &mut TokenCursor<'_>, materialized: bool) -> Result<CreateViewTree> {
     let if_not_exists = c.if_not_exists();
     let name = c.object_name()?;
     let columns = if c.at(&Token::LParen) { name_list(c)? } else { Vec::new() };
@@ -204,12 +204,12 @@ fn parse_view(c: &mut Cursor<'_>, materialized: bool) -> Result<CreateViewTree> 
     })
 }
 
-fn has_no_data(c: &mut Cursor<'_>) -> bool {
+fn has_no_data(c: &mut TokenCursor<'_>) -> bool {
     !c.eat_words(&["with", "data"]) && c.eat_words(&["with", "no", "data"])
 }
 
 /// What follows ON CONFLICT in CREATE TABLE.
-fn on_duplicate(c: &mut Cursor<'_>) -> Result<OnDuplicate> {
+fn on_duplicate(c: &mut TokenCursor<'_>) -> Result<OnDuplicate> {
     let policies = [
         (&["do", "nothing"][..], OnDuplicate::Ignore),
         (&["ignore"], OnDuplicate::Ignore),
@@ -225,12 +225,12 @@ const EMIT_ON_CLOSE: [&str; 4] = ["emit", "on", "window", "close"];
 const EMIT_IMMEDIATELY: [&str; 2] = ["emit", "immediately"];
 
 /// Whether EMIT ON WINDOW CLOSE follows.
-fn parse_emit(c: &mut Cursor<'_>) -> bool {
+fn parse_emit(c: &mut TokenCursor<'_>) -> bool {
     !c.eat_words(&EMIT_IMMEDIATELY) && c.eat_words(&EMIT_ON_CLOSE)
 }
 
 /// A query up to EMIT or the end of the statement, and its text.
-fn parse_query(c: &mut Cursor<'_>) -> Result<(Box<ast::Query>, String)> {
+fn parse_query(c: &mut TokenCursor<'_>) -> Result<(Box<ast::Query>, String)> {
     if let Some(end) = emit_position(c.rest()) {
         return query_of(c, end);
     }
@@ -247,9 +247,9 @@ fn emit_position(tokens: &[TokenWithSpan]) -> Option<usize> {
 }
 
 /// Parses the next `length` tokens as a query. Also returns its text.
-fn query_of(c: &mut Cursor<'_>, length: usize) -> Result<(Box<ast::Query>, String)> {
+fn query_of(c: &mut TokenCursor<'_>, length: usize) -> Result<(Box<ast::Query>, String)> {
     let (start, tokens) = (c.byte(), &c.rest()[..length]);
-    let mut inner = Cursor::new(c.text(), c.positions(), tokens);
+    let mut inner = TokenCursor::new(c.text(), c.positions(), tokens);
     let mut query = inner.sqlparser(|p| p.parse_query())?;
     inner.expect_end()?;
     check_depth(query.as_mut())?;
@@ -259,7 +259,7 @@ fn query_of(c: &mut Cursor<'_>, length: usize) -> Result<(Box<ast::Query>, Strin
     Ok((query, c.text()[start..c.byte()].trim_end().to_string()))
 }
 
-fn parse_relation(c: &mut Cursor<'_>, kind: RelationKind, temporary: bool) -> Result<CreateTree> {
+fn parse_relation(c: &mut TokenCursor<'_>, kind: RelationKind, temporary: bool) -> Result<CreateTree> {
     let if_not_exists = c.if_not_exists();
     let name = c.object_name()?;
     let mut tree = CreateTree {
@@ -364,7 +364,7 @@ fn parse_relation(c: &mut Cursor<'_>, kind: RelationKind, temporary: bool) -> Re
 }
 
 /// `INCLUDE offset AS name`: a column for what a message carries besides its value. The connector learns of it by an option.
-fn include(c: &mut Cursor<'_>, tree: &mut CreateTree) -> Result<()> {
+fn include(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<()> {
     let position = c.peek().map_or(0, |t| c.positions().of_location(t.span.start));
     let mut what = c.identifier()?.to_lowercase();
     let data_type = match what.as_str() {
@@ -391,7 +391,7 @@ fn include(c: &mut Cursor<'_>, tree: &mut CreateTree) -> Result<()> {
     let name = if c.eat_words(&["as"]) { c.identifier()? } else { format!("_message_{}", what.replace('.', "_")) };
     tree.options.insert(format!("include.{what}"), name.clone());
     tree.columns.push(ColumnTree {
-        name: Named { name, position },
+        name: LocatedName { name, position },
         data_type,
         not_null: false,
         default: None,
@@ -402,7 +402,7 @@ fn include(c: &mut Cursor<'_>, tree: &mut CreateTree) -> Result<()> {
 }
 
 /// The query of a sink ends where `WITH (name = ` begins: that is no query syntax.
-fn sink_query(c: &mut Cursor<'_>) -> Result<(Box<ast::Query>, String)> {
+fn sink_query(c: &mut TokenCursor<'_>) -> Result<(Box<ast::Query>, String)> {
     let rest = c.rest();
     let with = rest.windows(2).rposition(|w| {
         w[1].token == Token::LParen
@@ -412,7 +412,7 @@ fn sink_query(c: &mut Cursor<'_>) -> Result<(Box<ast::Query>, String)> {
     query_of(c, emit_position(&rest[..end]).unwrap_or(end))
 }
 
-fn parse_columns(c: &mut Cursor<'_>, tree: &mut CreateTree) -> Result<()> {
+fn parse_columns(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<()> {
     c.expect(&Token::LParen)?;
     if c.eat(&Token::RParen) {
         return Ok(());
@@ -453,7 +453,7 @@ fn parse_columns(c: &mut Cursor<'_>, tree: &mut CreateTree) -> Result<()> {
     }
 }
 
-fn parse_like(c: &mut Cursor<'_>, after: usize) -> Result<LikeTree> {
+fn parse_like(c: &mut TokenCursor<'_>, after: usize) -> Result<LikeTree> {
     const ALL: [&str; 9] =
         ["comments", "compression", "constraints", "defaults", "generated", "identity", "indexes", "statistics", "storage"];
     let mut like = LikeTree { table: c.object_name()?, after, including: Vec::new() };
@@ -472,7 +472,7 @@ fn parse_like(c: &mut Cursor<'_>, after: usize) -> Result<LikeTree> {
     }
 }
 
-fn parse_watermark(c: &mut Cursor<'_>, tree: &mut CreateTree) -> Result<()> {
+fn parse_watermark(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<()> {
     if tree.watermark.is_some() {
         return Err(c.refuse("more than one WATERMARK"));
     }
@@ -487,12 +487,12 @@ fn parse_watermark(c: &mut Cursor<'_>, tree: &mut CreateTree) -> Result<()> {
 }
 
 /// A column definition. Its constraints, but for NOT NULL, are added to the table's.
-pub(super) fn parse_column(c: &mut Cursor<'_>, table: &mut Vec<ConstraintTree>) -> Result<ColumnTree> {
+pub(super) fn parse_column(c: &mut TokenCursor<'_>, table: &mut Vec<ConstraintTree>) -> Result<ColumnTree> {
     let position = c.peek().map_or(0, |t| c.positions().of_location(t.span.start));
-    let name = Named { name: c.identifier()?, position };
+    let name = LocatedName { name: c.identifier()?, position };
     let data_type = c.sqlparser_element(|p| p.parse_data_type())?;
     let serial = sequences::serial(&data_type);
-    let numbered = serial.as_ref().map(|_| Numbered { identity: None, options: SequenceOptions::default() });
+    let numbered = serial.as_ref().map(|_| SequenceColumn { identity: None, options: SequenceOptions::default() });
     let data_type = serial.unwrap_or(data_type);
     let mut column = ColumnTree { name, data_type, not_null: false, default: None, generated: None, numbered };
     loop {
@@ -518,24 +518,24 @@ pub(super) fn parse_column(c: &mut Cursor<'_>, table: &mut Vec<ConstraintTree>) 
 }
 
 /// A name with its position.
-pub(super) fn named(c: &mut Cursor<'_>) -> Result<Named> {
+pub(super) fn named(c: &mut TokenCursor<'_>) -> Result<LocatedName> {
     let position = c.peek().map_or(0, |t| c.positions().of_location(t.span.start));
-    Ok(Named { name: c.identifier()?, position })
+    Ok(LocatedName { name: c.identifier()?, position })
 }
 
-pub(super) fn expression(c: &mut Cursor<'_>) -> Result<ast::Expr> {
+pub(super) fn expression(c: &mut TokenCursor<'_>) -> Result<ast::Expr> {
     let mut expr = c.column_expression()?;
     check_depth(&mut expr)?;
     Ok(expr)
 }
 
 /// `(a, b, c)`.
-pub(super) fn name_list(c: &mut Cursor<'_>) -> Result<Vec<Named>> {
+pub(super) fn name_list(c: &mut TokenCursor<'_>) -> Result<Vec<LocatedName>> {
     c.expect(&Token::LParen)?;
     let mut names = Vec::new();
     loop {
         let position = c.peek().map_or(0, |t| c.positions().of_location(t.span.start));
-        names.push(Named { name: c.identifier()?, position });
+        names.push(LocatedName { name: c.identifier()?, position });
         if c.eat(&Token::RParen) {
             return Ok(names);
         }

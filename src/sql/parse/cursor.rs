@@ -1,7 +1,7 @@
 //! A cursor over a statement's tokens, for the hand-written parsers.
 
-use super::dialect::Postgres;
-use super::text::{self, Positions};
+use super::dialect::PostgresDialect;
+use super::text::{self, TextPositions};
 use eddyline_types::{Error, Result};
 use sqlparser::ast::ObjectName;
 use sqlparser::parser::{Parser, ParserError};
@@ -12,23 +12,23 @@ use std::sync::Arc;
 const RECURSION_LIMIT: usize = 600;
 
 #[derive(Clone)]
-pub(crate) struct Cursor<'a> {
+pub(crate) struct TokenCursor<'a> {
     text: &'a str,
-    positions: &'a Arc<Positions>,
+    positions: &'a Arc<TextPositions>,
     tokens: &'a [TokenWithSpan],
     next: usize,
 }
 
-impl<'a> Cursor<'a> {
-    pub(crate) fn new(text: &'a str, positions: &'a Arc<Positions>, tokens: &'a [TokenWithSpan]) -> Self {
-        Cursor { text, positions, tokens, next: 0 }
+impl<'a> TokenCursor<'a> {
+    pub(crate) fn new(text: &'a str, positions: &'a Arc<TextPositions>, tokens: &'a [TokenWithSpan]) -> Self {
+        TokenCursor { text, positions, tokens, next: 0 }
     }
 
     pub(crate) fn text(&self) -> &'a str {
         self.text
     }
 
-    pub(crate) fn positions(&self) -> &'a Arc<Positions> {
+    pub(crate) fn positions(&self) -> &'a Arc<TextPositions> {
         self.positions
     }
 
@@ -211,7 +211,7 @@ impl<'a> Cursor<'a> {
     fn sqlparser_until<T>(&mut self, end: usize, parse: impl FnOnce(&mut Parser<'_>) -> Result<T, ParserError>) -> Result<T> {
         let rest = &self.rest()[..end];
         let beyond = self.rest().len() - end;
-        let dialect = Postgres { has_versions: rest.iter().any(|t| word(t).as_deref() == Some("system_time")) };
+        let dialect = PostgresDialect { has_versions: rest.iter().any(|t| word(t).as_deref() == Some("system_time")) };
         let mut parser = Parser::new(&dialect).with_recursion_limit(RECURSION_LIMIT).with_tokens_with_locations(rest.to_vec());
         match parse(&mut parser) {
             Ok(tree) => {

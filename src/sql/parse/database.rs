@@ -1,6 +1,6 @@
 //! CREATE DATABASE and DROP DATABASE.
 
-use super::Cursor;
+use super::TokenCursor;
 use eddyline_types::Result;
 use sqlparser::tokenizer::Token;
 
@@ -11,7 +11,7 @@ pub(crate) enum DatabaseTree {
 }
 
 /// `None`: another statement.
-pub(super) fn parse(c: &mut Cursor<'_>) -> Result<Option<DatabaseTree>> {
+pub(super) fn parse(c: &mut TokenCursor<'_>) -> Result<Option<DatabaseTree>> {
     if c.eat_words(&["drop", "database"]) {
         let (if_exists, name) = (c.eat_words(&["if", "exists"]), c.identifier()?);
         c.eat_words(&["with"]);

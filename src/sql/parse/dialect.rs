@@ -24,7 +24,7 @@ const NEEDS_AS: [Keyword; 38] = [
 
 /// The PostgreSQL dialect with corrected precedence and additional expression syntax.
 #[derive(Debug, Default)]
-pub(crate) struct Postgres {
+pub(crate) struct PostgresDialect {
     /// The statement contains SYSTEM_TIME. In other statements `at` and `before` may be table names.
     pub has_versions: bool,
 }
@@ -96,7 +96,7 @@ fn keyword_prefix(parser: &mut Parser<'_>) -> Result<Option<Expr>, ParserError> 
         let value = Box::new(parser.parse_subexpr(STOCK.prec_value(Precedence::Between))?);
         return Ok(Some(Expr::Prefixed { prefix: Ident::new(prefix), value }));
     }
-    if matches!(first, Token::Word(word) if word.value == super::marks::PART) {
+    if matches!(first, Token::Word(word) if word.value == super::token_rewrites::PART) {
         let root = Expr::Identifier(parser.parse_identifier()?);
         let left = Box::new(parser.parse_compound_expr(root, Vec::new())?);
         parser.expect_token(&Token::Eq)?;
@@ -120,7 +120,7 @@ macro_rules! as_stock {
     };
 }
 
-impl Dialect for Postgres {
+impl Dialect for PostgresDialect {
     /// sqlparser enables some syntax by the dialect's type ID.
     fn dialect(&self) -> TypeId {
         TypeId::of::<PostgreSqlDialect>()
@@ -320,7 +320,7 @@ mod tests {
             ("a / b * c % d", "(((a / b) * c) % d)"),
             ("a OR b AND c", "(a OR (b AND c))"),
         ] {
-            let dialect = Postgres::default();
+            let dialect = PostgresDialect::default();
             let mut parser = Parser::new(&dialect).try_with_sql(text).unwrap();
             assert_eq!(explicit(&parser.parse_expr().unwrap()), expected, "{text}");
         }

@@ -1,12 +1,12 @@
 //! DROP of relations.
 
-use super::{Cursor, Tree};
+use super::{StatementTree, TokenCursor};
 use eddyline_protocol::RelationKind;
 use eddyline_types::Result;
 use sqlparser::tokenizer::Token;
 
 /// DROP of any kind of relation; `None` if this is another statement.
-pub(crate) fn parse_drop(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
+pub(crate) fn parse_drop(c: &mut TokenCursor<'_>) -> Result<Option<StatementTree>> {
     let kinds = [
         (&["drop", "source"][..], RelationKind::Source),
         (&["drop", "table"][..], RelationKind::Table),
@@ -34,5 +34,5 @@ pub(crate) fn parse_drop(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
     if !cascade {
         c.eat_words(&["restrict"]);
     }
-    Ok(Some(Tree::Drop { kind, if_exists, names, cascade }))
+    Ok(Some(StatementTree::Drop { kind, if_exists, names, cascade }))
 }

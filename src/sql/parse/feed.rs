@@ -1,8 +1,8 @@
 //! SUBSCRIBE, CREATE SUBSCRIPTION, and cursors over either.
 
 use super::options::options;
-use super::{Cursor, Tree};
-use crate::statement::{FeedBegin, FeedTo};
+use super::{StatementTree, TokenCursor};
+use crate::statement::{FeedBegin, FeedDestination};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::ObjectName;
 use sqlparser::tokenizer::Token;
@@ -18,11 +18,11 @@ pub(crate) struct FeedTree {
     pub upto: Option<u64>,
     /// A cursor over a subscription, whose rows are as RisingWave gives them.
     pub is_subscription: bool,
-    pub to: FeedTo,
+    pub to: FeedDestination,
 }
 
 /// `SUBSCRIBE [TO] relation [WITH (SNAPSHOT, PROGRESS)] [AS OF epoch] [UP TO epoch]`, from SUBSCRIBE on.
-pub(super) fn parse_subscribe(c: &mut Cursor<'_>, to: FeedTo) -> Result<FeedTree> {
+pub(super) fn parse_subscribe(c: &mut TokenCursor<'_>, to: FeedDestination) -> Result<FeedTree> {
     c.expect_words(&["subscribe"])?;
     c.eat_words(&["to"]);
     if c.at(&Token::LParen) {
@@ -64,15 +64,15 @@ pub(super) fn parse_subscribe(c: &mut Cursor<'_>, to: FeedTo) -> Result<FeedTree
     Ok(FeedTree { name, begin, has_progress, upto, is_subscription: false, to })
 }
 
-fn epoch(c: &mut Cursor<'_>) -> Result<u64> {
+fn epoch(c: &mut TokenCursor<'_>) -> Result<u64> {
     c.eat_number().ok_or_else(|| c.syntax_error())
 }
 
 /// `DECLARE cursor SUBSCRIPTION CURSOR FOR subscription [FULL | SINCE now() | begin() | last | milliseconds]`, from FOR on.
-pub(super) fn parse_cursor(c: &mut Cursor<'_>, cursor: String) -> Result<Tree> {
+pub(super) fn parse_cursor(c: &mut TokenCursor<'_>, cursor: String) -> Result<StatementTree> {
     c.expect_words(&["for"])?;
     let name = c.object_name()?;
-    let call = |c: &mut Cursor<'_>| c.expect(&Token::LParen).and_then(|()| c.expect(&Token::RParen));
+    let call = |c: &mut TokenCursor<'_>| c.expect(&Token::LParen).and_then(|()| c.expect(&Token::RParen));
     let begin = if c.eat_words(&["full"]) {
         FeedBegin::Snapshot
     } else if !c.eat_words(&["since"]) {
@@ -86,10 +86,10 @@ pub(super) fn parse_cursor(c: &mut Cursor<'_>, cursor: String) -> Result<Tree> {
     } else if c.eat_words(&["last"]) {
         FeedBegin::Last
     } else {
-        FeedBegin::Moment(epoch(c)?)
+        FeedBegin::Timestamp(epoch(c)?)
     };
-    let tree = FeedTree { name, begin, has_progress: false, upto: None, is_subscription: true, to: FeedTo::Cursor(cursor) };
-    Ok(Tree::Subscribe(Box::new(tree)))
+    let tree = FeedTree { name, begin, has_progress: false, upto: None, is_subscription: true, to: FeedDestination::Cursor(cursor) };
+    Ok(StatementTree::Subscribe(Box::new(tree)))
 }
 
 /// CREATE SUBSCRIPTION.
@@ -102,7 +102,7 @@ pub(crate) struct SubscriptionTree {
 }
 
 /// `CREATE SUBSCRIPTION [IF NOT EXISTS] name FROM relation [WITH (retention = '1 day')]`, from the name on.
-pub(super) fn parse_subscription(c: &mut Cursor<'_>) -> Result<SubscriptionTree> {
+pub(super) fn parse_subscription(c: &mut TokenCursor<'_>) -> Result<SubscriptionTree> {
     let if_not_exists = c.if_not_exists();
     let name = c.object_name()?;
     c.expect_words(&["from"])?;
@@ -116,7 +116,7 @@ pub(super) fn parse_subscription(c: &mut Cursor<'_>) -> Result<SubscriptionTree>
 }
 
 /// The value of FETCH's `WITH (timeout = '1s')`.
-pub(super) fn parse_timeout(c: &mut Cursor<'_>) -> Result<Option<String>> {
+pub(super) fn parse_timeout(c: &mut TokenCursor<'_>) -> Result<Option<String>> {
     if !c.eat_words(&["with"]) {
         return Ok(None);
     }

@@ -1,8 +1,8 @@
 //! CREATE INDEX.
 
-use super::create::{Named, name_list, named};
+use super::create::{LocatedName, name_list, named};
 use super::options::options;
-use super::{Cursor, check_depth, constraints};
+use super::{TokenCursor, check_depth, constraints};
 use eddyline_protocol::constraint::Deferral;
 use eddyline_types::{Error, Result};
 use sqlparser::ast::{self, ObjectName};
@@ -16,7 +16,7 @@ pub(crate) struct IndexTree {
     pub if_not_exists: bool,
     pub table: ObjectName,
     pub keys: Vec<IndexKeyTree>,
-    pub included: Vec<Named>,
+    pub included: Vec<LocatedName>,
     pub predicate: Option<ast::Expr>,
     pub is_unique: bool,
     pub are_nulls_equal: bool,
@@ -39,14 +39,14 @@ pub(crate) struct IndexKeyTree {
 }
 
 impl IndexKeyTree {
-    pub fn of_column(column: &Named) -> Self {
+    pub fn of_column(column: &LocatedName) -> Self {
         let value = ast::Expr::Identifier(ast::Ident::with_quote('"', &column.name));
         IndexKeyTree { value, position: column.position, class: None, is_descending: false, are_nulls_first: false }
     }
 }
 
 /// `None`: another statement.
-pub(super) fn parse_index(c: &mut Cursor<'_>) -> Result<Option<IndexTree>> {
+pub(super) fn parse_index(c: &mut TokenCursor<'_>) -> Result<Option<IndexTree>> {
     let is_unique = c.eat_words(&["create", "unique", "index"]);
     if !is_unique && !c.eat_words(&["create", "index"]) {
         return Ok(None);
@@ -89,7 +89,7 @@ pub(super) fn parse_index(c: &mut Cursor<'_>) -> Result<Option<IndexTree>> {
 }
 
 /// `(key, ..)`.
-pub(super) fn keys(c: &mut Cursor<'_>) -> Result<Vec<IndexKeyTree>> {
+pub(super) fn keys(c: &mut TokenCursor<'_>) -> Result<Vec<IndexKeyTree>> {
     c.expect(&Token::LParen)?;
     let mut keys = vec![key(c)?];
     while c.eat(&Token::Comma) {
@@ -98,7 +98,7 @@ pub(super) fn keys(c: &mut Cursor<'_>) -> Result<Vec<IndexKeyTree>> {
     c.expect(&Token::RParen).map(|()| keys)
 }
 
-fn key(c: &mut Cursor<'_>) -> Result<IndexKeyTree> {
+fn key(c: &mut TokenCursor<'_>) -> Result<IndexKeyTree> {
     let position = c.peek().map_or(0, |t| c.positions().of_location(t.span.start));
     let is_expression = c.at(&Token::LParen) || c.rest().get(1).is_some_and(|next| matches!(next.token, Token::LParen | Token::Period));
     let mut value = if is_expression { c.sqlparser_element(|p| p.parse_expr())? } else { IndexKeyTree::of_column(&named(c)?).value };

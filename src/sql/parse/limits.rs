@@ -1,6 +1,6 @@
 //! Limits on the size and nesting of a statement. They bound the stack depth and the time of planning.
 
-use super::{Positions, balance, walk, walk_mut};
+use super::{TextPositions, balance, walk, walk_mut};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -38,7 +38,7 @@ const MAX_JOINS: usize = 200;
 pub const MAX_TEXT: usize = 16 << 20;
 
 /// Counts brackets, CASEs and set operations before anything recursive looks at the tokens.
-pub(super) fn limit_nesting(tokens: &[TokenWithSpan], positions: &Positions) -> Result<()> {
+pub(super) fn limit_nesting(tokens: &[TokenWithSpan], positions: &TextPositions) -> Result<()> {
     let (mut depth, mut sets, mut brackets, mut queries, mut parts) = (0usize, 0usize, 0usize, 0usize, 0usize);
     let mut previous = None;
     for token in tokens {

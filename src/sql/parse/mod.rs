@@ -5,7 +5,8 @@
 
 mod alter;
 mod balance;
-mod capture;
+mod bulk_insert;
+mod cdc;
 mod conflict_target;
 mod constraints;
 mod copy;
@@ -18,16 +19,15 @@ mod feed;
 mod fields;
 mod index;
 mod limits;
-pub(crate) mod marks;
 pub(crate) mod nested_types;
 mod objects;
 mod options;
-mod rights;
+mod privileges;
 mod roles;
-mod rows;
 mod sequences;
 mod show;
 mod text;
+pub(crate) mod token_rewrites;
 mod transaction;
 pub(crate) mod traversal;
 mod using;
@@ -36,11 +36,12 @@ mod weight;
 mod words;
 
 pub(crate) use alter::{AlterAction, AlterTree};
-pub(crate) use capture::CaptureTree;
+pub(crate) use bulk_insert::BulkInsertTree;
+pub(crate) use cdc::CdcTree;
 pub(crate) use conflict_target::conflict_target;
 pub(crate) use constraints::{ConstraintKind, ConstraintTree, ReferencesTree};
-pub(crate) use create::{ColumnTree, CopySource, CopyTree, CreateTree, CreateViewTree, LikeTree, Named};
-pub(crate) use cursor::{Cursor, fold};
+pub(crate) use create::{ColumnTree, CopySource, CopyTree, CreateTree, CreateViewTree, LikeTree, LocatedName};
+pub(crate) use cursor::{TokenCursor, fold};
 pub(crate) use database::DatabaseTree;
 pub(crate) use feed::{FeedTree, SubscriptionTree};
 pub(crate) use fields::spread;
@@ -48,19 +49,18 @@ pub(crate) use index::{IndexKeyTree, IndexTree};
 pub use limits::{MAX_ARITHMETIC, MAX_COLUMNS, MAX_DEPTH, MAX_ITEMS, MAX_NESTING, MAX_RELATIONS, MAX_SET_OPERATIONS, MAX_TEXT};
 pub(crate) use limits::{check_depth, too_deep};
 pub(crate) use objects::ObjectTree;
-pub(crate) use rights::{Objects, RightsTree};
-pub(crate) use roles::{RoleTree, SaidOfRole};
-pub(crate) use rows::RowsTree;
-pub(crate) use sequences::{Numbered, SequenceOptions};
+pub(crate) use privileges::{GrantTargets, PrivilegeTree};
+pub(crate) use roles::{RoleClauses, RoleTree};
+pub(crate) use sequences::{SequenceColumn, SequenceOptions};
 pub(crate) use show::ShowTree;
-pub(crate) use text::Positions;
+pub(crate) use text::TextPositions;
 pub(crate) use transaction::TransactionTree;
 pub(crate) use using::JOIN_ALIAS;
 pub(crate) use walk::{has_query, walk, walk_mut};
 pub use weight::of_parsed as weight;
-pub(crate) use words::Words;
+pub(crate) use words::SqlWords;
 
-use crate::statement::{CursorOptions, FeedTo, Motion, Parsed};
+use crate::statement::{CursorOptions, FeedDestination, FetchDirection, ParsedStatement};
 use eddyline_protocol::RelationKind;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, ObjectName, Statement};
@@ -72,7 +72,7 @@ const STACK_BYTES: usize = 256 << 20;
 
 /// A statement's tree.
 #[derive(Clone, Debug)]
-pub(crate) enum Tree {
+pub(crate) enum StatementTree {
     /// A statement parsed by sqlparser.
     Sql(Box<Statement>),
     /// CREATE SOURCE, TABLE, SINK.
@@ -110,7 +110,7 @@ pub(crate) enum Tree {
     Database(DatabaseTree),
     /// EXPLAIN.
     Explain {
-        inner: Box<Parsed>,
+        inner: Box<ParsedStatement>,
         /// ANALYZE.
         analyze: bool,
         /// FORMAT JSON.
@@ -124,7 +124,7 @@ pub(crate) enum Tree {
     Prepare {
         name: String,
         types: Vec<ast::DataType>,
-        statement: Box<Parsed>,
+        statement: Box<ParsedStatement>,
     },
     /// DECLARE .. CURSOR FOR query.
     Declare {
@@ -135,7 +135,7 @@ pub(crate) enum Tree {
     /// FETCH and MOVE; CLOSE.
     Fetch {
         name: String,
-        motion: Motion,
+        motion: FetchDirection,
         only_moves: bool,
         /// How long a change feed may be waited for.
         timeout: Option<String>,
@@ -158,22 +158,23 @@ pub(crate) enum Tree {
     /// COPY, options resolved.
     Copy(Box<create::CopyTree>),
     /// A long INSERT of constants.
-    Rows(Box<RowsTree>),
+    Rows(Box<BulkInsertTree>),
 }
 
-impl Tree {
+impl StatementTree {
     /// The option `timezone` of a view or sink.
     pub(crate) fn zone_option(&self) -> Option<&str> {
         match self {
-            Tree::CreateView(view) => view.zone.as_deref(),
-            Tree::Create(sink) => sink.zone.as_deref(),
+            StatementTree::CreateView(view) => view.zone.as_deref(),
+            StatementTree::Create(sink) => sink.zone.as_deref(),
             _ => None,
         }
     }
 
     /// Whether the statement says EMIT ON WINDOW CLOSE.
     pub(crate) fn emits_on_close(&self) -> bool {
-        matches!(self, Tree::CreateView(view) if view.emits_on_close) || matches!(self, Tree::Create(sink) if sink.emits_on_close)
+        matches!(self, StatementTree::CreateView(view) if view.emits_on_close)
+            || matches!(self, StatementTree::Create(sink) if sink.emits_on_close)
     }
 }
 
@@ -183,16 +184,16 @@ pub(crate) fn on_big_stack<T>(f: impl FnOnce() -> T) -> T {
 }
 
 /// Splits a text into statements and parses each. As in PostgreSQL, one syntax error rejects the whole text.
-pub fn parse(text: &str) -> Result<Vec<Parsed>> {
+pub fn parse(text: &str) -> Result<Vec<ParsedStatement>> {
     parse_within(text, |_| Ok(()))
 }
 
 /// Like `parse`, but first calls `room` with the estimated memory in bytes, and fails if that fails.
-pub fn parse_within(text: &str, room: impl FnOnce(usize) -> Result<()>) -> Result<Vec<Parsed>> {
+pub fn parse_within(text: &str, room: impl FnOnce(usize) -> Result<()>) -> Result<Vec<ParsedStatement>> {
     if text.len() > MAX_TEXT {
         return Err(Error::user(SqlState::LIMIT_EXCEEDED, format!("a statement may have at most {MAX_TEXT} bytes")));
     }
-    match rows::long_insert(text) {
+    match bulk_insert::long_insert(text) {
         Some(insert) => Ok(vec![insert]),
         None => {
             room(weight::of_text(text))?;
@@ -202,19 +203,22 @@ pub fn parse_within(text: &str, room: impl FnOnce(usize) -> Result<()>) -> Resul
 }
 
 /// The tokens of a text, with what sqlparser does not know rewritten.
-fn tokenized(text: &str) -> Result<(Arc<Positions>, Vec<TokenWithSpan>)> {
-    let positions = Arc::new(Positions::new(text));
-    let tokens = Tokenizer::new(&dialect::Postgres::default(), text)
+fn tokenized(text: &str) -> Result<(Arc<TextPositions>, Vec<TokenWithSpan>)> {
+    let positions = Arc::new(TextPositions::new(text));
+    let tokens = Tokenizer::new(&dialect::PostgresDialect::default(), text)
         .tokenize_with_location()
         .map_err(|e| text::tokenizer_error(e, &positions, text))?;
     let tokens = tokens.into_iter().filter(|t| !matches!(t.token, Token::Whitespace(_) | Token::EOF)).collect();
     let tokens = conflict_target::with_targets_packed(text, &positions, tokens);
-    let tokens = marks::rewritten(fields::with_stars_named(using::with_aliases_inside(marks::with_strings_joined(tokens))), &positions)?;
+    let tokens = token_rewrites::rewritten(
+        fields::with_stars_named(using::with_aliases_inside(token_rewrites::with_strings_joined(tokens))),
+        &positions,
+    )?;
     Ok((positions, tokens))
 }
 
 /// Parses a text without the bulk INSERT fast path.
-fn parse_statements(text: &str) -> Result<Vec<Parsed>> {
+fn parse_statements(text: &str) -> Result<Vec<ParsedStatement>> {
     let (positions, tokens) = tokenized(text)?;
     let mut statements = Vec::new();
     let mut rest = tokens.as_slice();
@@ -231,20 +235,20 @@ fn parse_statements(text: &str) -> Result<Vec<Parsed>> {
 }
 
 /// Parses the tokens of one statement.
-pub(crate) fn parse_one(text: &str, positions: &Arc<Positions>, tokens: &[TokenWithSpan]) -> Result<Parsed> {
-    let mut cursor = Cursor::new(text, positions, tokens);
+pub(crate) fn parse_one(text: &str, positions: &Arc<TextPositions>, tokens: &[TokenWithSpan]) -> Result<ParsedStatement> {
+    let mut cursor = TokenCursor::new(text, positions, tokens);
     let tree = parse_tree(&mut cursor)?;
     cursor.expect_end()?;
     let (start, end) = cursor.byte_range();
-    Ok(Parsed { text: text[start..end].to_string(), offset: positions.chars_before(start), tree, positions: positions.clone() })
+    Ok(ParsedStatement { text: text[start..end].to_string(), offset: positions.chars_before(start), tree, positions: positions.clone() })
 }
 
-fn parse_tree(c: &mut Cursor<'_>) -> Result<Tree> {
+fn parse_tree(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     if let Some(tree) = objects::parse_object(c)? {
         return Ok(tree);
     }
     if let Some(tree) = database::parse(c)? {
-        return Ok(Tree::Database(tree));
+        return Ok(StatementTree::Database(tree));
     } else if c.eat_words(&["create", "extension"]) {
         return parse_extension(c);
     } else if c.at_words(&["create"]) {
@@ -262,27 +266,27 @@ fn parse_tree(c: &mut Cursor<'_>) -> Result<Tree> {
     } else if c.at_words(&["explain"]) {
         return parse_explain(c);
     } else if c.eat_words(&["flush"]) {
-        return Ok(Tree::Flush);
+        return Ok(StatementTree::Flush);
     } else if c.eat_words(&["cancel", "job"]) || c.eat_words(&["cancel", "jobs"]) {
         let mut jobs = Vec::new();
         while jobs.is_empty() || c.eat(&Token::Comma) {
             jobs.push(c.eat_number().and_then(|n| u32::try_from(n).ok()).ok_or_else(|| c.syntax_error())?);
         }
-        return Ok(Tree::CancelJobs(jobs));
+        return Ok(StatementTree::CancelJobs(jobs));
     } else if c.eat_words(&["wait"]) {
-        return Ok(Tree::Wait);
+        return Ok(StatementTree::Wait);
     } else if c.eat_words(&["recover"]) {
-        return Ok(Tree::Recover);
+        return Ok(StatementTree::Recover);
     } else if c.eat_words(&["verify", "materialized", "view"]) {
-        return Ok(Tree::Verify { view: c.sqlparser(|p| p.parse_object_name(false))? });
+        return Ok(StatementTree::Verify { view: c.sqlparser(|p| p.parse_object_name(false))? });
     } else if c.eat_words(&["verify", "store"]) {
-        return Ok(Tree::VerifyStore);
+        return Ok(StatementTree::VerifyStore);
     } else if let Some(tree) = transaction::parse(c)? {
-        return Ok(Tree::Transaction(tree));
+        return Ok(StatementTree::Transaction(tree));
     } else if c.at_words(&["prepare"]) {
         return parse_prepare(c);
     } else if c.at_words(&["subscribe"]) {
-        return Ok(Tree::Subscribe(Box::new(feed::parse_subscribe(c, FeedTo::Rows)?)));
+        return Ok(StatementTree::Subscribe(Box::new(feed::parse_subscribe(c, FeedDestination::Rows)?)));
     } else if c.at_words(&["declare"]) {
         return parse_declare(c);
     } else if c.eat_words(&["fetch"]) {
@@ -291,14 +295,14 @@ fn parse_tree(c: &mut Cursor<'_>) -> Result<Tree> {
         return parse_fetch(c, true);
     } else if c.eat_words(&["close"]) {
         let name = if c.eat_words(&["all"]) { None } else { Some(c.identifier()?) };
-        return Ok(Tree::Close { name });
+        return Ok(StatementTree::Close { name });
     } else if c.eat_words(&["reset"]) {
         return parse_reset(c);
     } else if c.at_words(&["vacuum"]) {
         // Background compaction covers plain VACUUM. Only FULL forces the compactions that it skips.
         let all = c.at_words(&["vacuum", "full"]) || c.rest().iter().take_while(|t| t.token != Token::RParen).any(|t| word(t) == "full");
         c.skip_all();
-        return Ok(if all { Tree::Compact } else { Tree::Nothing { tag: "VACUUM" } });
+        return Ok(if all { StatementTree::Compact } else { StatementTree::Nothing { tag: "VACUUM" } });
     } else if c.at_words(&["copy"]) {
         return copy::parse_copy(c);
     } else if let Some(construct) = refused_statement(c) {
@@ -306,11 +310,11 @@ fn parse_tree(c: &mut Cursor<'_>) -> Result<Tree> {
     }
     let mut statement = if c.at_words(&["insert"]) { parse_insert(c)? } else { c.sqlparser(|p| p.parse_statement())? };
     check_depth(&mut statement)?;
-    Ok(Tree::Sql(Box::new(statement)))
+    Ok(StatementTree::Sql(Box::new(statement)))
 }
 
 /// pgvector's type and index are built in, in the schema `public`.
-fn parse_extension(c: &mut Cursor<'_>) -> Result<Tree> {
+fn parse_extension(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     c.if_not_exists();
     let name = c.identifier()?;
     if name != "vector" {
@@ -321,18 +325,18 @@ fn parse_extension(c: &mut Cursor<'_>) -> Result<Tree> {
         return Err(Error::unsupported("extension \"vector\" in a schema other than public is not supported"));
     }
     c.eat_words(&["cascade"]);
-    Ok(Tree::Nothing { tag: "CREATE EXTENSION" })
+    Ok(StatementTree::Nothing { tag: "CREATE EXTENSION" })
 }
 
 /// INSERT. sqlparser lacks OVERRIDING SYSTEM VALUE, so the clause is stored in Hive's `overwrite` flag.
-fn parse_insert(c: &mut Cursor<'_>) -> Result<Statement> {
+fn parse_insert(c: &mut TokenCursor<'_>) -> Result<Statement> {
     let overriding = c.rest().windows(3).position(|w| word(&w[0]) == "overriding" && word(&w[2]) == "value");
     let Some(at) = overriding else { return c.sqlparser(|p| p.parse_statement()) };
     if word(&c.rest()[at + 1]) != "system" {
         return Err(c.refuse("OVERRIDING USER VALUE"));
     }
     let tokens = [&c.rest()[..at], &c.rest()[at + 3..]].concat();
-    let mut inner = Cursor::new(c.text(), c.positions(), &tokens);
+    let mut inner = TokenCursor::new(c.text(), c.positions(), &tokens);
     let mut statement = inner.sqlparser(|p| p.parse_statement())?;
     inner.expect_end()?;
     c.skip_all();
@@ -351,7 +355,7 @@ fn word(token: &TokenWithSpan) -> String {
 }
 
 /// The name of a known but unsupported statement, for which sqlparser would report a syntax error.
-fn refused_statement(c: &Cursor<'_>) -> Option<&'static str> {
+fn refused_statement(c: &TokenCursor<'_>) -> Option<&'static str> {
     [
         (&["alter", "materialized", "view"][..], "ALTER MATERIALIZED VIEW"),
         (&["alter", "source"][..], "ALTER SOURCE without SET"),
@@ -362,7 +366,7 @@ fn refused_statement(c: &Cursor<'_>) -> Option<&'static str> {
     .map(|(_, name)| name)
 }
 
-fn parse_explain(c: &mut Cursor<'_>) -> Result<Tree> {
+fn parse_explain(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     c.next();
     let (mut analyze, mut json) = (c.eat_words(&["analyze"]), false);
     c.eat_words(&["verbose"]);
@@ -385,14 +389,14 @@ fn parse_explain(c: &mut Cursor<'_>) -> Result<Tree> {
         return Err(c.refuse("EXPLAIN ANALYZE in format JSON"));
     }
     if analyze && (c.eat_words(&["materialized", "view"]) || c.eat_words(&["sink"])) {
-        return Ok(Tree::ExplainJob { name: c.sqlparser(|p| p.parse_object_name(false))? });
+        return Ok(StatementTree::ExplainJob { name: c.sqlparser(|p| p.parse_object_name(false))? });
     }
     let inner = parse_inner(c)?;
-    Ok(Tree::Explain { inner: Box::new(inner), analyze, json })
+    Ok(StatementTree::Explain { inner: Box::new(inner), analyze, json })
 }
 
 /// The statement inside EXPLAIN or PREPARE, which cannot be nested.
-fn parse_inner(c: &mut Cursor<'_>) -> Result<Parsed> {
+fn parse_inner(c: &mut TokenCursor<'_>) -> Result<ParsedStatement> {
     if c.at_words(&["explain"]) || c.at_words(&["prepare"]) {
         return Err(c.syntax_error());
     }
@@ -401,7 +405,7 @@ fn parse_inner(c: &mut Cursor<'_>) -> Result<Parsed> {
     Ok(inner)
 }
 
-fn parse_prepare(c: &mut Cursor<'_>) -> Result<Tree> {
+fn parse_prepare(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     c.next();
     let name = c.identifier()?;
     let mut types = Vec::new();
@@ -416,10 +420,10 @@ fn parse_prepare(c: &mut Cursor<'_>) -> Result<Tree> {
     }
     c.expect_words(&["as"])?;
     let statement = parse_inner(c)?;
-    Ok(Tree::Prepare { name, types, statement: Box::new(statement) })
+    Ok(StatementTree::Prepare { name, types, statement: Box::new(statement) })
 }
 
-fn parse_declare(c: &mut Cursor<'_>) -> Result<Tree> {
+fn parse_declare(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     c.next();
     let name = c.identifier()?;
     if c.eat_words(&["subscription", "cursor"]) {
@@ -444,30 +448,30 @@ fn parse_declare(c: &mut Cursor<'_>) -> Result<Tree> {
     }
     c.expect_words(&["for"])?;
     if c.at_words(&["subscribe"]) {
-        return Ok(Tree::Subscribe(Box::new(feed::parse_subscribe(c, FeedTo::Cursor(name))?)));
+        return Ok(StatementTree::Subscribe(Box::new(feed::parse_subscribe(c, FeedDestination::Cursor(name))?)));
     }
     let mut query = c.sqlparser(|p| p.parse_query())?;
     check_depth(query.as_mut())?;
-    Ok(Tree::Declare { name, query, options })
+    Ok(StatementTree::Declare { name, query, options })
 }
 
-fn parse_fetch(c: &mut Cursor<'_>, only_moves: bool) -> Result<Tree> {
+fn parse_fetch(c: &mut TokenCursor<'_>, only_moves: bool) -> Result<StatementTree> {
     let motion = if c.eat_words(&["next"]) {
-        Motion::Forward(Some(1))
+        FetchDirection::Forward(Some(1))
     } else if c.eat_words(&["prior"]) {
-        Motion::Backward(Some(1))
+        FetchDirection::Backward(Some(1))
     } else if c.eat_words(&["first"]) {
-        Motion::Absolute(1)
+        FetchDirection::Absolute(1)
     } else if c.eat_words(&["last"]) {
-        Motion::Absolute(-1)
+        FetchDirection::Absolute(-1)
     } else if c.eat_words(&["absolute"]) {
-        Motion::Absolute(signed_count(c)?.ok_or_else(|| c.syntax_error())?)
+        FetchDirection::Absolute(signed_count(c)?.ok_or_else(|| c.syntax_error())?)
     } else if c.eat_words(&["relative"]) {
-        Motion::Relative(signed_count(c)?.ok_or_else(|| c.syntax_error())?)
+        FetchDirection::Relative(signed_count(c)?.ok_or_else(|| c.syntax_error())?)
     } else if c.eat_words(&["all"]) || c.eat_words(&["forward", "all"]) {
-        Motion::Forward(None)
+        FetchDirection::Forward(None)
     } else if c.eat_words(&["backward", "all"]) {
-        Motion::Backward(None)
+        FetchDirection::Backward(None)
     } else {
         let back = c.eat_words(&["backward"]);
         if !back {
@@ -475,20 +479,20 @@ fn parse_fetch(c: &mut Cursor<'_>, only_moves: bool) -> Result<Tree> {
         }
         let count = signed_count(c)?.unwrap_or(1);
         match if back { count.checked_neg().unwrap_or(i64::MAX) } else { count } {
-            0 => Motion::Relative(0),
-            n if n > 0 => Motion::Forward(Some(n.unsigned_abs())),
-            n => Motion::Backward(Some(n.unsigned_abs())),
+            0 => FetchDirection::Relative(0),
+            n if n > 0 => FetchDirection::Forward(Some(n.unsigned_abs())),
+            n => FetchDirection::Backward(Some(n.unsigned_abs())),
         }
     };
     if !c.eat_words(&["from"]) {
         c.eat_words(&["in"]);
     }
     let name = c.identifier()?;
-    Ok(Tree::Fetch { name, motion, only_moves, timeout: feed::parse_timeout(c)? })
+    Ok(StatementTree::Fetch { name, motion, only_moves, timeout: feed::parse_timeout(c)? })
 }
 
 /// A number with an optional sign.
-fn signed_count(c: &mut Cursor<'_>) -> Result<Option<i64>> {
+fn signed_count(c: &mut TokenCursor<'_>) -> Result<Option<i64>> {
     let negative = c.eat(&Token::Minus);
     if !negative {
         c.eat(&Token::Plus);
@@ -503,14 +507,14 @@ fn signed_count(c: &mut Cursor<'_>) -> Result<Option<i64>> {
     }
 }
 
-fn parse_reset(c: &mut Cursor<'_>) -> Result<Tree> {
+fn parse_reset(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     if c.eat_words(&["all"]) {
-        return Ok(Tree::Reset { name: None });
+        return Ok(StatementTree::Reset { name: None });
     }
     let mut name = if c.eat_words(&["time", "zone"]) { "timezone".to_owned() } else { c.identifier()? };
     while c.eat(&Token::Period) {
         name.push('.');
         name.push_str(&c.identifier()?);
     }
-    Ok(Tree::Reset { name: Some(name) })
+    Ok(StatementTree::Reset { name: Some(name) })
 }

@@ -4,12 +4,12 @@ use super::alter::{self, AlterTree};
 use super::feed::{SubscriptionTree, parse_subscription};
 use super::index::{self, IndexTree};
 use super::options::options;
-use super::rights::{self, RightsTree};
+use super::privileges::{self, PrivilegeTree};
 use super::roles::{self, RoleTree};
 use super::sequences::{SequenceOptions, parse_options};
-use super::{Cursor, Tree};
+use super::{StatementTree, TokenCursor};
 use eddyline_protocol::RelationKind;
-use eddyline_protocol::node::NodeOrder;
+use eddyline_protocol::node::NodeAdminCommand;
 use eddyline_types::vnode::VNODE_COUNT;
 use eddyline_types::{Error, NodeId, Result, SqlState};
 use sqlparser::ast::ObjectName;
@@ -70,7 +70,7 @@ pub(crate) enum ObjectTree {
         name: String,
     },
     /// `ALTER SYSTEM DRAIN | REMOVE | PROMOTE NODE n`.
-    Node(NodeOrder),
+    Node(NodeAdminCommand),
     /// ALTER TABLE of columns and constraints.
     AlterTable(AlterTree),
     /// CREATE INDEX.
@@ -91,8 +91,8 @@ pub(crate) enum ObjectTree {
     /// Users.
     Role(RoleTree),
     /// GRANT, REVOKE and ownership.
-    Rights(RightsTree),
-    Capture(super::CaptureTree),
+    Privileges(PrivilegeTree),
+    Cdc(super::CdcTree),
     /// REFRESH MATERIALIZED VIEW, which has no effect because views are always current.
     Refresh {
         name: ObjectName,
@@ -123,11 +123,11 @@ pub(crate) enum ObjectTree {
     },
 }
 
-fn tree(object: ObjectTree) -> Option<Tree> {
-    Some(Tree::Object(Box::new(object)))
+fn tree(object: ObjectTree) -> Option<StatementTree> {
+    Some(StatementTree::Object(Box::new(object)))
 }
 
-fn parse_rename(c: &mut Cursor<'_>) -> Result<Option<ObjectTree>> {
+fn parse_rename(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
     let kinds = [&["materialized", "view"][..], &["table"], &["view"], &["source"], &["sink"], &["index"], &["sequence"]];
     let mut ahead = c.clone();
     if !ahead.eat_words(&["alter"]) || !kinds.into_iter().any(|words| ahead.eat_words(words)) {
@@ -147,7 +147,7 @@ fn parse_rename(c: &mut Cursor<'_>) -> Result<Option<ObjectTree>> {
     Ok(Some(found))
 }
 
-fn parse_parallelism(c: &mut Cursor<'_>) -> Result<Option<ObjectTree>> {
+fn parse_parallelism(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
     let is_word = |t: &TokenWithSpan, word: &str| matches!(&t.token, Token::Word(w) if w.value.eq_ignore_ascii_case(word));
     if !c.rest().windows(2).any(|pair| is_word(&pair[0], "set") && is_word(&pair[1], "parallelism")) {
         return Ok(None);
@@ -170,9 +170,9 @@ fn parse_parallelism(c: &mut Cursor<'_>) -> Result<Option<ObjectTree>> {
 }
 
 /// `None` if this is another statement.
-pub(super) fn parse_object(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
-    if let Some(capture) = super::capture::parse_capture(c)? {
-        return Ok(tree(ObjectTree::Capture(capture)));
+pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTree>> {
+    if let Some(capture) = super::cdc::parse_cdc(c)? {
+        return Ok(tree(ObjectTree::Cdc(capture)));
     }
     if let Some(renamed) = parse_rename(c)? {
         return Ok(tree(renamed));
@@ -203,8 +203,8 @@ pub(super) fn parse_object(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
     if let Some(role) = roles::parse_role(c)? {
         return Ok(tree(ObjectTree::Role(role)));
     }
-    if let Some(rights) = rights::parse_rights(c)? {
-        return Ok(tree(ObjectTree::Rights(rights)));
+    if let Some(privileges) = privileges::parse_privileges(c)? {
+        return Ok(tree(ObjectTree::Privileges(privileges)));
     }
     let is_late = c.eat_words(&["replay", "late", "rows", "of"]);
     if is_late || c.eat_words(&["replay", "errors", "of"]) {
@@ -280,7 +280,11 @@ pub(super) fn parse_object(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
     if c.eat_words(&["alter", "system", "drop", "backup"]) {
         return Ok(tree(ObjectTree::DropBackup { name: c.string()? }));
     }
-    let orders = [("drain", NodeOrder::Drain as fn(NodeId) -> NodeOrder), ("remove", NodeOrder::Remove), ("promote", NodeOrder::Promote)];
+    let orders = [
+        ("drain", NodeAdminCommand::Drain as fn(NodeId) -> NodeAdminCommand),
+        ("remove", NodeAdminCommand::Remove),
+        ("promote", NodeAdminCommand::Promote),
+    ];
     for (what, order) in orders {
         if c.eat_words(&["alter", "system", what, "node"]) {
             let number = c.eat_number().and_then(|n| u32::try_from(n).ok()).ok_or_else(|| c.syntax_error())?;
@@ -325,7 +329,7 @@ pub(super) fn parse_object(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
 }
 
 /// Consumes `name VERB` only if the statement ends there, because the verbs may be names in other statements.
-pub(super) fn named_and<'v>(c: &mut Cursor<'_>, verbs: &[&'v str]) -> Option<(ObjectName, &'v str)> {
+pub(super) fn named_and<'v>(c: &mut TokenCursor<'_>, verbs: &[&'v str]) -> Option<(ObjectName, &'v str)> {
     let mut ahead = c.clone();
     ahead.next();
     ahead.next();
@@ -339,7 +343,7 @@ pub(super) fn named_and<'v>(c: &mut Cursor<'_>, verbs: &[&'v str]) -> Option<(Ob
 }
 
 /// `name = value`, `name TO value`.
-fn one_option(c: &mut Cursor<'_>) -> Result<BTreeMap<String, Option<String>>> {
+fn one_option(c: &mut TokenCursor<'_>) -> Result<BTreeMap<String, Option<String>>> {
     let mut name = c.identifier()?.to_lowercase();
     while c.eat(&Token::Period) {
         name.push('.');

@@ -1,18 +1,18 @@
 //! Parenthesized option lists, as in `WITH (name = value, ...)`.
 
-use super::Cursor;
+use super::TokenCursor;
 use eddyline_protocol::catalog::secret_reference;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::tokenizer::Token;
 use std::collections::BTreeMap;
 
 /// `(a.b = 'x', c = 3, d = true, e = SECRET s)`: names in lower case; a name given twice is an error.
-pub(super) fn options(c: &mut Cursor<'_>) -> Result<BTreeMap<String, String>> {
+pub(super) fn options(c: &mut TokenCursor<'_>) -> Result<BTreeMap<String, String>> {
     option_list(c, false)
 }
 
 /// `takes_flags`: a name without a value is true, as in `WITH (security_barrier)`.
-pub(super) fn option_list(c: &mut Cursor<'_>, takes_flags: bool) -> Result<BTreeMap<String, String>> {
+pub(super) fn option_list(c: &mut TokenCursor<'_>, takes_flags: bool) -> Result<BTreeMap<String, String>> {
     c.expect(&Token::LParen)?;
     let mut options = BTreeMap::new();
     if c.eat(&Token::RParen) {

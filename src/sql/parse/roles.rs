@@ -1,6 +1,6 @@
 //! Users: CREATE, ALTER and DROP USER or ROLE; their tokens.
 
-use super::Cursor;
+use super::TokenCursor;
 use eddyline_protocol::role::RoleOptions;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::tokenizer::Token;
@@ -9,7 +9,7 @@ use sqlparser::tokenizer::Token;
 #[derive(Clone, Debug)]
 pub(crate) enum RoleTree {
     /// CREATE; with `replace` ALTER.
-    Set { name: String, said: SaidOfRole, replace: bool, if_not_exists: bool },
+    Set { name: String, clauses: RoleClauses, replace: bool, if_not_exists: bool },
     /// DROP.
     Drop { names: Vec<String>, if_exists: bool },
     /// `CREATE TOKEN name [FOR user] [VALID UNTIL 'time']`.
@@ -20,27 +20,27 @@ pub(crate) enum RoleTree {
 
 /// The options of CREATE ROLE and ALTER ROLE.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SaidOfRole {
+pub(crate) struct RoleClauses {
     pub password: Option<String>,
     pub valid_until: Option<String>,
     pub options: RoleOptions,
 }
 
 /// `None` if this is another statement.
-pub(super) fn parse_role(c: &mut Cursor<'_>) -> Result<Option<RoleTree>> {
+pub(super) fn parse_role(c: &mut TokenCursor<'_>) -> Result<Option<RoleTree>> {
     for (noun, is_user) in [("user", true), ("role", false)] {
         if c.eat_words(&["create", noun]) {
             let if_not_exists = c.if_not_exists();
             let name = c.identifier()?;
-            let mut said = parse_options(c)?;
-            said.options.keeps_password = false;
-            said.options.superuser.get_or_insert(false);
-            said.options.login.get_or_insert(is_user);
-            return Ok(Some(RoleTree::Set { name, said, replace: false, if_not_exists }));
+            let mut clauses = parse_options(c)?;
+            clauses.options.keeps_password = false;
+            clauses.options.superuser.get_or_insert(false);
+            clauses.options.login.get_or_insert(is_user);
+            return Ok(Some(RoleTree::Set { name, clauses, replace: false, if_not_exists }));
         }
         if c.eat_words(&["alter", noun]) {
             let name = c.identifier()?;
-            return Ok(Some(RoleTree::Set { name, said: parse_options(c)?, replace: true, if_not_exists: false }));
+            return Ok(Some(RoleTree::Set { name, clauses: parse_options(c)?, replace: true, if_not_exists: false }));
         }
         if c.eat_words(&["drop", noun]) {
             let if_exists = c.eat_words(&["if", "exists"]);
@@ -64,7 +64,7 @@ pub(super) fn parse_role(c: &mut Cursor<'_>) -> Result<Option<RoleTree>> {
     Ok(None)
 }
 
-fn parse_options(c: &mut Cursor<'_>) -> Result<SaidOfRole> {
+fn parse_options(c: &mut TokenCursor<'_>) -> Result<RoleClauses> {
     let (mut password, mut options, mut valid_until) = (None, RoleOptions { keeps_password: true, ..RoleOptions::default() }, None);
     // An attribute that only superusers have here.
     let mut of_superusers = None;
@@ -110,6 +110,6 @@ fn parse_options(c: &mut Cursor<'_>) -> Result<SaidOfRole> {
             let message = format!("{} without SUPERUSER is not supported", word.to_uppercase());
             Err(Error::unsupported(message).with_hint("CREATE ON DATABASE allows a role to create schemas, secrets and connections."))
         }
-        _ => Ok(SaidOfRole { password, valid_until, options }),
+        _ => Ok(RoleClauses { password, valid_until, options }),
     }
 }

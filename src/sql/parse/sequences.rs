@@ -1,7 +1,7 @@
 //! CREATE and ALTER SEQUENCE, and columns that take their numbers from one: SERIAL, GENERATED .. AS IDENTITY.
 
-use super::{Cursor, signed_count};
-use eddyline_protocol::catalog::Identity;
+use super::{TokenCursor, signed_count};
+use eddyline_protocol::catalog::IdentityGeneration;
 use eddyline_types::Result;
 use sqlparser::ast::{self, ObjectName};
 use sqlparser::tokenizer::Token;
@@ -27,14 +27,14 @@ pub(crate) struct SequenceOptions {
 
 /// A column whose default is the next number of a sequence of its own.
 #[derive(Clone, Debug)]
-pub(crate) struct Numbered {
+pub(crate) struct SequenceColumn {
     /// `None`: SERIAL.
-    pub identity: Option<Identity>,
+    pub identity: Option<IdentityGeneration>,
     pub options: SequenceOptions,
 }
 
 /// Parses options up to the first token that starts none.
-pub(super) fn parse_options(c: &mut Cursor<'_>) -> Result<SequenceOptions> {
+pub(super) fn parse_options(c: &mut TokenCursor<'_>) -> Result<SequenceOptions> {
     let mut options = SequenceOptions::default();
     loop {
         if c.eat_words(&["as"]) {
@@ -70,7 +70,7 @@ pub(super) fn parse_options(c: &mut Cursor<'_>) -> Result<SequenceOptions> {
     }
 }
 
-fn number(c: &mut Cursor<'_>) -> Result<i64> {
+fn number(c: &mut TokenCursor<'_>) -> Result<i64> {
     signed_count(c)?.ok_or_else(|| c.syntax_error())
 }
 
@@ -86,11 +86,11 @@ pub(super) fn serial(data_type: &ast::DataType) -> Option<ast::DataType> {
 }
 
 /// `GENERATED ALWAYS | BY DEFAULT AS IDENTITY [(options)]`; `None`: something else.
-pub(super) fn parse_identity(c: &mut Cursor<'_>) -> Result<Option<Numbered>> {
+pub(super) fn parse_identity(c: &mut TokenCursor<'_>) -> Result<Option<SequenceColumn>> {
     let identity = if c.eat_words(&["generated", "always", "as", "identity"]) {
-        Identity::Always
+        IdentityGeneration::Always
     } else if c.eat_words(&["generated", "by", "default", "as", "identity"]) {
-        Identity::ByDefault
+        IdentityGeneration::ByDefault
     } else {
         return Ok(None);
     };
@@ -100,5 +100,5 @@ pub(super) fn parse_identity(c: &mut Cursor<'_>) -> Result<Option<Numbered>> {
         options = SequenceOptions { name, ..parse_options(c)? };
         c.expect(&Token::RParen)?;
     }
-    Ok(Some(Numbered { identity: Some(identity), options }))
+    Ok(Some(SequenceColumn { identity: Some(identity), options }))
 }

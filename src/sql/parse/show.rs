@@ -1,6 +1,6 @@
 //! SHOW of relations, jobs and definitions; DESCRIBE. SHOW of variables is sqlparser's.
 
-use super::{Cursor, Tree};
+use super::{StatementTree, TokenCursor};
 use eddyline_protocol::RelationKind;
 use eddyline_types::Result;
 use sqlparser::ast::ObjectName;
@@ -32,10 +32,10 @@ pub(crate) enum ShowTree {
 }
 
 /// `None`: SHOW of a variable.
-pub(crate) fn parse_show(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
+pub(crate) fn parse_show(c: &mut TokenCursor<'_>) -> Result<Option<StatementTree>> {
     if c.eat_words(&["describe"]) || c.eat_words(&["desc"]) {
         c.eat_words(&["table"]);
-        return Ok(Some(Tree::Show(ShowTree::Columns { name: c.object_name()? })));
+        return Ok(Some(StatementTree::Show(ShowTree::Columns { name: c.object_name()? })));
     }
     let kinds = [
         (&["tables"][..], RelationKind::Table),
@@ -49,7 +49,7 @@ pub(crate) fn parse_show(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
         if c.eat_words(&[&["show"], words].concat()) {
             let schema = if c.eat_words(&["from"]) || c.eat_words(&["in"]) { Some(c.identifier()?) } else { None };
             let like = if c.eat_words(&["like"]) { Some(c.string()?) } else { None };
-            return Ok(Some(Tree::Show(ShowTree::Relations { kind, schema, like })));
+            return Ok(Some(StatementTree::Show(ShowTree::Relations { kind, schema, like })));
         }
     }
     if c.eat_words(&["show", "create"]) {
@@ -63,13 +63,13 @@ pub(crate) fn parse_show(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
         ];
         for (words, kind) in kinds {
             if c.eat_words(words) {
-                return Ok(Some(Tree::Show(ShowTree::Create { kind, name: c.object_name()? })));
+                return Ok(Some(StatementTree::Show(ShowTree::Create { kind, name: c.object_name()? })));
             }
         }
         return Err(c.syntax_error());
     }
     if c.eat_words(&["show", "columns", "from"]) {
-        return Ok(Some(Tree::Show(ShowTree::Columns { name: c.object_name()? })));
+        return Ok(Some(StatementTree::Show(ShowTree::Columns { name: c.object_name()? })));
     }
     let simple = [
         (&["show", "jobs"][..], ShowTree::Jobs),
@@ -82,7 +82,7 @@ pub(crate) fn parse_show(c: &mut Cursor<'_>) -> Result<Option<Tree>> {
     ];
     for (words, tree) in simple {
         if c.eat_words(words) {
-            return Ok(Some(Tree::Show(tree)));
+            return Ok(Some(StatementTree::Show(tree)));
         }
     }
     Ok(None)

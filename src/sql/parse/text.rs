@@ -1,6 +1,6 @@
 //! Positions in a text, and syntax errors that give them.
 
-use crate::bind::ddl::secrets::may_be_credential;
+use crate::bind::ddl::redaction::may_be_credential;
 use eddyline_protocol::connector::options::REDACTED;
 use eddyline_types::{Error, SqlState};
 use sqlparser::parser::ParserError;
@@ -11,7 +11,7 @@ const STRIDE: usize = 64;
 
 /// Where lines start, to turn the parser's lines and columns into offsets.
 #[derive(Debug)]
-pub(crate) struct Positions {
+pub(crate) struct TextPositions {
     /// Per line: characters before it.
     lines: Vec<u32>,
     /// The byte offset of every [`STRIDE`]th character.
@@ -21,7 +21,7 @@ pub(crate) struct Positions {
     text: String,
 }
 
-impl Positions {
+impl TextPositions {
     pub(crate) fn new(text: &str) -> Self {
         let mut lines = vec![0];
         let mut chars = 0;
@@ -32,7 +32,7 @@ impl Positions {
             }
         }
         let marks = text.char_indices().map(|(byte, _)| byte).chain([text.len()]).step_by(STRIDE).collect();
-        Positions { lines, marks, chars, text: text.to_string() }
+        TextPositions { lines, marks, chars, text: text.to_string() }
     }
 
     /// 1-based character position of a line and column.
@@ -64,7 +64,7 @@ impl Positions {
 }
 
 /// `syntax error at or near "x"`, or `at end of input` without a token.
-pub(crate) fn near(token: Option<&TokenWithSpan>, positions: &Positions, text: &str) -> Error {
+pub(crate) fn near(token: Option<&TokenWithSpan>, positions: &TextPositions, text: &str) -> Error {
     match token {
         Some(token) => {
             let start = positions.byte_of(token.span.start);
@@ -84,7 +84,7 @@ pub(crate) fn near(token: Option<&TokenWithSpan>, positions: &Positions, text: &
 }
 
 /// Converts a sqlparser error, using the location at the end of its message.
-pub(crate) fn parser_error(error: ParserError, tokens: &[TokenWithSpan], current: usize, positions: &Positions, text: &str) -> Error {
+pub(crate) fn parser_error(error: ParserError, tokens: &[TokenWithSpan], current: usize, positions: &TextPositions, text: &str) -> Error {
     let message = match error {
         ParserError::RecursionLimitExceeded => return super::too_deep(),
         ParserError::ParserError(m) | ParserError::TokenizerError(m) => m,
@@ -104,7 +104,7 @@ pub(crate) fn parser_error(error: ParserError, tokens: &[TokenWithSpan], current
 }
 
 /// An unterminated string or comment, a wrong character.
-pub(crate) fn tokenizer_error(error: TokenizerError, positions: &Positions, text: &str) -> Error {
+pub(crate) fn tokenizer_error(error: TokenizerError, positions: &TextPositions, text: &str) -> Error {
     let position = positions.of_location(error.location);
     let start = positions.byte_of(error.location);
     let from: String = if may_be_credential(text, start) { REDACTED.to_owned() } else { text[start..].chars().take(20).collect() };

@@ -1,7 +1,7 @@
 //! Statements about transactions: BEGIN, SET TRANSACTION, SET CONSTRAINTS, LOCK TABLE, and LISTEN and NOTIFY, which take effect at commit.
 
-use super::Cursor;
-use crate::statement::{Isolation, TableLock, TransactionModes, TransactionStatement};
+use super::TokenCursor;
+use crate::statement::{IsolationLevel, TableLock, TransactionModes, TransactionStatement};
 use eddyline_types::Result;
 use sqlparser::ast::ObjectName;
 use sqlparser::tokenizer::Token;
@@ -18,7 +18,7 @@ pub(crate) enum TransactionTree {
 }
 
 /// `None`: another statement.
-pub(super) fn parse(c: &mut Cursor<'_>) -> Result<Option<TransactionTree>> {
+pub(super) fn parse(c: &mut TokenCursor<'_>) -> Result<Option<TransactionTree>> {
     let statement = if c.eat_words(&["begin"]) || c.eat_words(&["start", "transaction"]) {
         let _ = c.eat_words(&["work"]) || c.eat_words(&["transaction"]);
         TransactionStatement::Begin(modes(c)?)
@@ -45,14 +45,14 @@ pub(super) fn parse(c: &mut Cursor<'_>) -> Result<Option<TransactionTree>> {
     Ok(Some(TransactionTree::Ready(statement)))
 }
 
-fn eat_set_transaction(c: &mut Cursor<'_>) -> bool {
+fn eat_set_transaction(c: &mut TokenCursor<'_>) -> bool {
     let forms: [&[&str]; 3] = [&["set", "transaction"], &["set", "local", "transaction"], &["set", "session", "transaction"]];
     let has_modes =
         |form: &&[&str]| ["read", "isolation", "not", "deferrable"].iter().any(|mode| c.at_words(&[form, &[*mode][..]].concat()));
     forms.into_iter().find(has_modes).is_some_and(|form| c.eat_words(form))
 }
 
-fn modes(c: &mut Cursor<'_>) -> Result<TransactionModes> {
+fn modes(c: &mut TokenCursor<'_>) -> Result<TransactionModes> {
     let mut modes = TransactionModes::default();
     while c.peek().is_some() {
         if c.eat_words(&["read", "only"]) {
@@ -60,7 +60,7 @@ fn modes(c: &mut Cursor<'_>) -> Result<TransactionModes> {
         } else if c.eat_words(&["read", "write"]) {
             modes.read_only = Some(false);
         } else if c.eat_words(&["isolation", "level"]) {
-            let level = Isolation::ALL.into_iter().find(|level| c.eat_words(&level.name().split(' ').collect::<Vec<_>>()));
+            let level = IsolationLevel::ALL.into_iter().find(|level| c.eat_words(&level.name().split(' ').collect::<Vec<_>>()));
             modes.isolation = Some(level.ok_or_else(|| c.syntax_error())?);
         // A transaction that only reads never fails to serialize here, so it has nothing to wait for.
         } else if !c.eat_words(&["deferrable"]) && !c.eat_words(&["not", "deferrable"]) {
@@ -71,7 +71,7 @@ fn modes(c: &mut Cursor<'_>) -> Result<TransactionModes> {
     Ok(modes)
 }
 
-fn set_constraints(c: &mut Cursor<'_>) -> Result<TransactionStatement> {
+fn set_constraints(c: &mut TokenCursor<'_>) -> Result<TransactionStatement> {
     let mut names = Vec::new();
     while !(names.is_empty() && c.eat_words(&["all"])) && (names.is_empty() || c.eat(&Token::Comma)) {
         let first = c.identifier()?;
@@ -84,7 +84,7 @@ fn set_constraints(c: &mut Cursor<'_>) -> Result<TransactionStatement> {
     Ok(TransactionStatement::SetConstraints { names, are_deferred })
 }
 
-fn lock(c: &mut Cursor<'_>) -> Result<TransactionTree> {
+fn lock(c: &mut TokenCursor<'_>) -> Result<TransactionTree> {
     c.eat_words(&["table"]);
     let mut tables = Vec::new();
     while tables.is_empty() || c.eat(&Token::Comma) {

@@ -5,15 +5,15 @@ use std::ops::ControlFlow;
 
 /// Visits each node of a tree.
 pub(crate) fn walk<B>(tree: &impl Visit, visitor: &mut dyn Visitor<Break = B>) -> ControlFlow<B> {
-    let mut ending = Ending { visitor, result: None };
-    let _ = tree.visit(&mut Any::<dyn Visitor<Break = ()>>(&mut ending));
+    let mut ending = BreakRecorder { visitor, result: None };
+    let _ = tree.visit(&mut DynVisitor::<dyn Visitor<Break = ()>>(&mut ending));
     ending.result.map_or(ControlFlow::Continue(()), ControlFlow::Break)
 }
 
 /// The same for a visitor that changes the nodes.
 pub(crate) fn walk_mut<B>(tree: &mut impl VisitMut, visitor: &mut dyn VisitorMut<Break = B>) -> ControlFlow<B> {
-    let mut ending = Ending { visitor, result: None };
-    let _ = tree.visit(&mut Any::<dyn VisitorMut<Break = ()>>(&mut ending));
+    let mut ending = BreakRecorder { visitor, result: None };
+    let _ = tree.visit(&mut DynVisitor::<dyn VisitorMut<Break = ()>>(&mut ending));
     ending.result.map_or(ControlFlow::Continue(()), ControlFlow::Break)
 }
 
@@ -29,15 +29,15 @@ pub(crate) fn has_query(tree: &impl Visit) -> bool {
     walk(tree, &mut Queries).is_break()
 }
 
-struct Any<'v, V: ?Sized>(&'v mut V);
+struct DynVisitor<'v, V: ?Sized>(&'v mut V);
 
 /// Stores a visitor's break value.
-struct Ending<'v, V: ?Sized, B> {
+struct BreakRecorder<'v, V: ?Sized, B> {
     visitor: &'v mut V,
     result: Option<B>,
 }
 
-impl<V: ?Sized, B> Ending<'_, V, B> {
+impl<V: ?Sized, B> BreakRecorder<'_, V, B> {
     fn keep(&mut self, flow: ControlFlow<B>) -> ControlFlow<()> {
         flow.map_break(|result| self.result = Some(result))
     }
@@ -45,14 +45,14 @@ impl<V: ?Sized, B> Ending<'_, V, B> {
 
 macro_rules! visitors {
     ($trait:ident: $($event:ident: $node:ty),*) => {
-        impl $trait for Any<'_, dyn $trait<Break = ()> + '_> {
+        impl $trait for DynVisitor<'_, dyn $trait<Break = ()> + '_> {
             type Break = ();
             $(fn $event(&mut self, node: $node) -> ControlFlow<()> {
                 self.0.$event(node)
             })*
         }
 
-        impl<B> $trait for Ending<'_, dyn $trait<Break = B> + '_, B> {
+        impl<B> $trait for BreakRecorder<'_, dyn $trait<Break = B> + '_, B> {
             type Break = ();
             $(fn $event(&mut self, node: $node) -> ControlFlow<()> {
                 let flow = self.visitor.$event(node);

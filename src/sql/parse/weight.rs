@@ -1,7 +1,7 @@
 //! Estimates the memory for parsing and planning in advance. It depends on the token count more than on the text's length.
 
-use super::Tree;
-use crate::statement::Parsed;
+use super::StatementTree;
+use crate::statement::ParsedStatement;
 
 /// Bytes for each word, number or sign while a text is parsed: its token and its place in the tree.
 const PARSED: usize = 512;
@@ -9,9 +9,9 @@ const PARSED: usize = 512;
 const PLANNED: usize = 2048;
 
 /// Bytes that planning a statement takes at most, roughly.
-pub fn of_parsed(parsed: &Parsed) -> usize {
+pub fn of_parsed(parsed: &ParsedStatement) -> usize {
     match &parsed.tree {
-        Tree::Rows(_) => 3 * parsed.text.len(),
+        StatementTree::Rows(_) => 3 * parsed.text.len(),
         _ => 4 * parsed.text.len() + PLANNED * tokens(&parsed.text),
     }
 }

@@ -1,13 +1,13 @@
 //! The words of a text, outside of its string constants and comments.
 
 /// The words of a text in lower case, each with whether a parenthesis follows.
-pub(crate) struct Words<'a> {
+pub(crate) struct SqlWords<'a> {
     pub text: &'a str,
     /// Bytes before the next word.
     pub at: usize,
 }
 
-impl Iterator for Words<'_> {
+impl Iterator for SqlWords<'_> {
     type Item = (String, bool);
 
     fn next(&mut self) -> Option<(String, bool)> {

@@ -2,7 +2,7 @@
 //!
 //! In a step, [`NEW_RELATION`](super::NEW_RELATION) stands for the table that the statement has created last.
 
-use super::{Bound, Dml, Parsed};
+use super::{BoundStatement, DmlStatement, ParsedStatement};
 use arrow::datatypes::DataType;
 use eddyline_expr::bound::BoundQuery;
 use eddyline_protocol::catalog::CatalogChange;
@@ -11,7 +11,7 @@ use eddyline_types::ObjectId;
 
 /// A catalog change, as steps that commit atomically.
 #[derive(Clone, Debug)]
-pub struct Ddl {
+pub struct DdlStatement {
     /// The command tag; with `SELECT`, it counts the rows that were loaded.
     pub tag: String,
     /// The steps in execution order.
@@ -39,23 +39,23 @@ pub enum DdlStep {
     #[allow(missing_docs)]
     Drop { relations: Vec<ObjectId>, cascade: bool },
     /// Fills the new table.
-    Load(Box<Load>),
+    Load(Box<TableLoad>),
     /// Fills new columns: an UPDATE of all rows.
-    Fill(Box<Dml>),
+    Fill(Box<DmlStatement>),
     /// TRUNCATE: a DELETE of all rows that foreign keys do not act on.
-    Clear(Box<Dml>),
+    Clear(Box<DmlStatement>),
     /// Checks all rows of a table.
     #[allow(missing_docs)]
-    Validate { table: ObjectId, rule: Rule },
+    Validate { table: ObjectId, rule: ValidationRule },
     /// Rebuilds relations.
-    Replace(Box<Replace>),
+    Replace(Box<ReplaceRelations>),
     /// ON COMMIT DROP, for the table that the statement has created.
     DropAtCommit,
 }
 
 /// The rows of a new table.
 #[derive(Clone, Debug)]
-pub struct Load {
+pub struct TableLoad {
     /// All its columns but a row id.
     pub rows: BoundQuery,
     /// Relations that they are read from.
@@ -64,7 +64,7 @@ pub struct Load {
 
 /// What existing rows are checked against.
 #[derive(Clone, Debug)]
-pub enum Rule {
+pub enum ValidationRule {
     /// NOT NULL of a column.
     NotNull(usize),
     /// A CHECK or a foreign key, by name.
@@ -73,22 +73,22 @@ pub enum Rule {
 
 /// Relations that are rebuilt and then swapped in.
 #[derive(Clone, Debug)]
-pub struct Replace {
+pub struct ReplaceRelations {
     /// The replaced relation and its dependents, in creation order.
     pub relations: Vec<ObjectId>,
     /// The new definition of the first relation. The others keep theirs.
-    pub successor: Successor,
+    pub successor: ReplacementDefinition,
 }
 
 /// The definition of a replacement relation.
 #[derive(Clone, Debug)]
-pub enum Successor {
+pub enum ReplacementDefinition {
     /// The stored definition.
     Same,
     /// That of CREATE OR REPLACE.
-    View(Box<Parsed>),
+    View(Box<ParsedStatement>),
     /// A table with other types or another key, and its rows.
-    Table(Box<CreateRelation>, Box<Load>),
+    Table(Box<CreateRelation>, Box<TableLoad>),
 }
 
 /// A relation to be created.
@@ -115,30 +115,30 @@ impl CreateRelation {
     }
 }
 
-impl Ddl {
+impl DdlStatement {
     /// A statement without notices and parameters.
     pub fn new(tag: impl Into<String>, steps: Vec<DdlStep>) -> Self {
-        Ddl { tag: tag.into(), steps, notices: Vec::new(), is_lenient: false, parameters: Vec::new() }
+        DdlStatement { tag: tag.into(), steps, notices: Vec::new(), is_lenient: false, parameters: Vec::new() }
     }
 
     /// A statement that is one change.
     pub fn of_change(tag: &str, change: CatalogChange, is_lenient: bool) -> Self {
-        Ddl { is_lenient, ..Ddl::new(tag, vec![DdlStep::Change(change)]) }
+        DdlStatement { is_lenient, ..DdlStatement::new(tag, vec![DdlStep::Change(change)]) }
     }
 }
 
-impl From<Ddl> for Bound {
-    fn from(ddl: Ddl) -> Self {
-        Bound::Ddl(Box::new(ddl))
+impl From<DdlStatement> for BoundStatement {
+    fn from(ddl: DdlStatement) -> Self {
+        BoundStatement::Ddl(Box::new(ddl))
     }
 }
 
-impl Bound {
+impl BoundStatement {
     /// The steps of a DDL statement, for inclusion in another.
     pub(crate) fn into_steps(self) -> Vec<DdlStep> {
         match self {
-            Bound::CreateRelation(create) => vec![DdlStep::Create(create)],
-            Bound::Ddl(ddl) => ddl.steps,
+            BoundStatement::CreateRelation(create) => vec![DdlStep::Create(create)],
+            BoundStatement::Ddl(ddl) => ddl.steps,
             _ => Vec::new(),
         }
     }

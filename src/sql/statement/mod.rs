@@ -8,9 +8,9 @@ mod ddl;
 mod transaction;
 
 pub use copy::{CopyColumns, CopyIn, CopyOptions};
-pub use ddl::{CreateRelation, Ddl, DdlStep, Load, Replace, Rule, Successor};
+pub use ddl::{CreateRelation, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition, TableLoad, ValidationRule};
 pub use eddyline_protocol::control::DmlKind;
-pub use transaction::{Isolation, SavepointKind, TableLock, TransactionModes, TransactionStatement};
+pub use transaction::{IsolationLevel, SavepointKind, TableLock, TransactionModes, TransactionStatement};
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
@@ -19,7 +19,7 @@ use datafusion::logical_expr::{ScalarUDF, TableSource};
 use datafusion::scalar::ScalarValue;
 use eddyline_expr::CompiledExpr;
 use eddyline_expr::bound::BoundQuery;
-use eddyline_protocol::node::NodeOrder;
+use eddyline_protocol::node::NodeAdminCommand;
 use eddyline_protocol::plan::Expr;
 use eddyline_protocol::role::RoleOptions;
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Stands for the relation being created: in `Relation::id`, and in `Source`, `Dml`, `Materialize` and `Sink` of its graph.
+/// Stands for the relation being created: in `Relation::id`, and in `Source`, `DmlStatement`, `Materialize` and `Sink` of its graph.
 pub const NEW_RELATION: ObjectId = ObjectId(0);
 
 /// Name of the hidden column that is the key of rows that have none.
@@ -36,28 +36,28 @@ pub use eddyline_protocol::catalog::ROW_ID;
 
 /// A syntactically valid statement whose names are not resolved yet.
 #[derive(Clone, Debug)]
-pub struct Parsed {
+pub struct ParsedStatement {
     /// Its own text, without the semicolon.
     pub text: String,
     /// Characters before it in the whole text; error positions count from the start of the whole text.
     pub offset: u32,
-    pub(crate) tree: crate::parse::Tree,
-    pub(crate) positions: Arc<crate::parse::Positions>,
+    pub(crate) tree: crate::parse::StatementTree,
+    pub(crate) positions: Arc<crate::parse::TextPositions>,
 }
 
-impl Parsed {
+impl ParsedStatement {
     /// The cursor that FETCH, MOVE or CLOSE names.
     pub fn cursor(&self) -> Option<&str> {
         match &self.tree {
-            crate::parse::Tree::Fetch { name, .. } => Some(name),
-            crate::parse::Tree::Close { name } => name.as_deref(),
+            crate::parse::StatementTree::Fetch { name, .. } => Some(name),
+            crate::parse::StatementTree::Close { name } => name.as_deref(),
             _ => None,
         }
     }
 
     /// For a COPY, whether its rows go to the client.
     pub fn copies_out(&self) -> Option<bool> {
-        if let crate::parse::Tree::Copy(copy) = &self.tree { Some(copy.to) } else { None }
+        if let crate::parse::StatementTree::Copy(copy) = &self.tree { Some(copy.to) } else { None }
     }
 }
 
@@ -134,7 +134,7 @@ impl SystemTables for NoSystemTables {
 /// A CDC statement. Privileges were checked when it was bound.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
-pub enum CaptureStatement {
+pub enum CdcStatement {
     /// `CREATE TABLE .. (*) FROM`: the source's columns, and its key unless `has_key`, belong between the two parts of the statement.
     FindColumns { source: Arc<Relation>, table: ConnectorSpec, before: String, after: String, has_key: bool },
     /// IMPORT FOREIGN SCHEMA: the tables that are listed, or all others.
@@ -147,7 +147,7 @@ pub enum CaptureStatement {
 
 /// A statement that is ready to execute.
 #[derive(Clone, Debug)]
-pub enum Bound {
+pub enum BoundStatement {
     /// CREATE SOURCE, TABLE, VIEW, MATERIALIZED VIEW, SINK.
     CreateRelation(Box<CreateRelation>),
     /// CREATE SOURCE or TABLE whose columns a schema registry knows: they belong between the two parts of the statement.
@@ -155,9 +155,9 @@ pub enum Bound {
     /// REFRESH SCHEMA: the relation gets the columns of its schema that it lacks.
     RefreshSchema(Box<Relation>),
     /// A statement that queries the upstream database of a CDC source.
-    Capture(Box<CaptureStatement>),
+    Cdc(Box<CdcStatement>),
     /// Any other statement that changes the catalog.
-    Ddl(Box<Ddl>),
+    Ddl(Box<DdlStatement>),
     /// DROP DATABASE; `is_forced`: its sessions are ended first.
     DropDatabase { name: String, is_forced: bool },
     /// CREATE SECRET; ALTER SECRET if `replace`.
@@ -171,9 +171,9 @@ pub enum Bound {
     /// SELECT, VALUES, SHOW TABLES, DESCRIBE and other statements that return rows.
     Query(Box<SelectQuery>),
     /// INSERT, UPDATE, DELETE.
-    Dml(Box<Dml>),
+    Dml(Box<DmlStatement>),
     /// MERGE, or a statement with a data-modifying WITH query.
-    Compound(Box<Compound>),
+    Compound(Box<CompoundStatement>),
     /// `COPY table FROM STDIN`: rows follow over the connection.
     CopyIn(Box<CopyIn>),
     /// A long INSERT of constants: all its rows, a column for each that is given.
@@ -205,7 +205,7 @@ pub enum Bound {
     /// ALTER SYSTEM DROP BACKUP.
     DropBackup { name: String },
     /// ALTER SYSTEM about a node.
-    Node(NodeOrder),
+    Node(NodeAdminCommand),
     /// VERIFY STORE: checks the integrity of the store's objects.
     VerifyStore,
     /// VACUUM FULL: returns when the space of deleted and superseded rows is reclaimed.
@@ -213,7 +213,7 @@ pub enum Bound {
     /// Transaction control.
     Transaction(TransactionStatement),
     /// PREPARE name (types) AS statement; bound when executed.
-    Prepare { name: String, types: Vec<DataType>, statement: Box<Parsed> },
+    Prepare { name: String, types: Vec<DataType>, statement: Box<ParsedStatement> },
     /// EXECUTE name (values).
     Execute { name: String, values: Vec<ScalarValue> },
     /// DEALLOCATE name; `None`: all.
@@ -221,20 +221,20 @@ pub enum Bound {
     /// DECLARE name CURSOR FOR query.
     Declare { name: String, query: Box<SelectQuery>, options: CursorOptions },
     /// FETCH and MOVE; the latter tells only how many rows it passed.
-    Fetch { name: String, motion: Motion, only_moves: bool, wait: Option<Duration> },
+    Fetch { name: String, motion: FetchDirection, only_moves: bool, wait: Option<Duration> },
     /// SUBSCRIBE, and DECLARE of a cursor over changes.
-    Follow(Box<Follow>),
+    Subscribe(Box<SubscribeStatement>),
     /// CLOSE name; `None`: all.
     Close { name: Option<String> },
     /// DISCARD.
-    Discard(Discard),
+    Discard(DiscardTarget),
     /// A statement that is accepted and does nothing; the command tag to answer with.
     Nothing { tag: &'static str },
 }
 
 /// A request for a relation's change feed.
 #[derive(Clone, Debug)]
-pub struct Follow {
+pub struct SubscribeStatement {
     /// A table or materialized view.
     pub relation: ObjectId,
     /// The subscription that it is read through.
@@ -249,7 +249,7 @@ pub struct Follow {
     /// asked for, `eddy_diff`, and those of the relation.
     pub output: SchemaRef,
     /// Where the rows are sent.
-    pub to: FeedTo,
+    pub to: FeedDestination,
 }
 
 /// Where a change feed begins.
@@ -264,14 +264,14 @@ pub enum FeedBegin {
     /// After an epoch.
     Epoch(u64),
     /// After a time, milliseconds since 1970.
-    Moment(u64),
+    Timestamp(u64),
     /// Where the last cursor of this name was.
     Last,
 }
 
 /// The consumer of a change feed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FeedTo {
+pub enum FeedDestination {
     /// An unbounded result set.
     Rows,
     /// The same, as COPY.
@@ -323,7 +323,7 @@ pub struct CursorOptions {
 
 /// The direction of FETCH and MOVE. A cursor is before the first row, on a row, or after the last one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Motion {
+pub enum FetchDirection {
     /// The next rows; `None`: all.
     Forward(Option<u64>),
     /// The rows before, nearest first; `None`: all.
@@ -342,7 +342,7 @@ pub struct SelectQuery {
     /// Types of `$1`, `$2`, ...: given, inferred, or text when nothing says.
     pub parameters: Vec<DataType>,
     /// The same query as a read of one key or key prefix, when it is one.
-    pub lookup: Option<Lookup>,
+    pub lookup: Option<KeyLookup>,
     /// Otherwise a plan of key reads, if there is one. It may be abandoned at run time if it reads too much.
     pub direct: Option<Arc<eddyline_expr::direct::DirectPlan>>,
     /// User relations that the query reads, views expanded, without duplicates.
@@ -350,7 +350,7 @@ pub struct SelectQuery {
     /// Command tag without the row count: `SELECT`, `SHOW`.
     pub tag: &'static str,
     /// FOR UPDATE and other locking clauses.
-    pub locking: Vec<Locking>,
+    pub locking: Vec<LockingClause>,
     /// The plan has a further parameter for each of these.
     pub embeddings: Vec<QueryEmbedding>,
 }
@@ -361,12 +361,12 @@ pub struct QueryEmbedding {
     /// The endpoint to call.
     pub endpoint: eddyline_protocol::ConnectorSpec,
     /// The text to embed, computed from the query's parameters.
-    pub text: Arc<eddyline_expr::direct::Formula>,
+    pub text: Arc<eddyline_expr::direct::DirectExpr>,
 }
 
 /// Rows that a SELECT locks in a transaction block.
 #[derive(Clone, Debug)]
-pub struct Locking {
+pub struct LockingClause {
     /// Their table.
     pub relation: ObjectId,
     /// The query for the stored rows, including hidden columns. It has the parameters of the SELECT.
@@ -379,7 +379,7 @@ pub struct Locking {
 
 /// `SELECT columns FROM relation WHERE k1 = v1 AND k2 = v2`, with `k1, k2` a prefix of the table's storage key that covers its distribution.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Lookup {
+pub struct KeyLookup {
     /// A table or materialized view.
     pub relation: ObjectId,
     /// Values of the first key columns of its `TableDesc`, each of the column's type. A NULL value means: no rows.
@@ -403,7 +403,7 @@ pub enum LookupValue {
 
 /// A bound INSERT, UPDATE or DELETE.
 #[derive(Clone, Debug)]
-pub struct Dml {
+pub struct DmlStatement {
     /// The table.
     pub relation: ObjectId,
     /// Which statement.
@@ -415,31 +415,31 @@ pub struct Dml {
     /// Types of `$1`, `$2`, ...
     pub parameters: Vec<DataType>,
     /// RETURNING.
-    pub returning: Option<Returning>,
+    pub returning: Option<ReturningClause>,
     /// User relations that `rows` reads.
     pub reads: Vec<ObjectId>,
     /// ON CONFLICT.
-    pub conflict: Option<Conflict>,
+    pub conflict: Option<ConflictClause>,
     /// FOR UPDATE in its subqueries.
-    pub locking: Vec<Locking>,
+    pub locking: Vec<LockingClause>,
     /// A fast path that computes `rows` without the query engine.
-    pub short: Option<ShortRows>,
+    pub short: Option<FastPathRows>,
     /// Columns of `rows` that hold NULL and are filled from sequences.
     pub numbered: Vec<(usize, ObjectId)>,
 }
 
 /// Rows from one key or from no table: expressions over the columns that were read, and then the parameters.
 #[derive(Clone, Debug)]
-pub struct ShortRows {
+pub struct FastPathRows {
     /// `None`: there is one row, without columns.
-    pub read: Option<Lookup>,
+    pub read: Option<KeyLookup>,
     /// One for each column of the result.
     pub exprs: Arc<[CompiledExpr]>,
 }
 
 /// ON CONFLICT. Expressions are over the stored row, the new one, and the parameters: all columns of the relation twice, then one for each parameter.
 #[derive(Clone, Debug)]
-pub struct Conflict {
+pub struct ConflictClause {
     /// The keys on which rows conflict: unique indexes, and the table itself for its primary key.
     pub arbiters: Vec<ObjectId>,
     /// DO UPDATE: the row that replaces the stored one; `None`: DO NOTHING.
@@ -451,7 +451,7 @@ pub struct Conflict {
 /// The session state that DISCARD resets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Discard {
+pub enum DiscardTarget {
     All,
     Temporary,
     Sequences,
@@ -459,7 +459,7 @@ pub enum Discard {
 
 /// RETURNING: expressions over the row as stored (UPDATE: the new one; INSERT: with a NULL row id).
 #[derive(Clone, Debug)]
-pub struct Returning {
+pub struct ReturningClause {
     /// Over all columns of the relation, hidden ones included; parameters are not allowed in them.
     pub exprs: Vec<Expr>,
     /// Names and types.
@@ -468,7 +468,7 @@ pub struct Returning {
 
 /// A statement in several steps. All read one snapshot, and their changes are written together.
 #[derive(Clone, Debug)]
-pub struct Compound {
+pub struct CompoundStatement {
     /// Each may scan the results of earlier ones.
     pub steps: Vec<CompoundStep>,
     /// The first step whose rows the command tag counts.
@@ -480,23 +480,23 @@ pub struct Compound {
     /// Types of `$1`, `$2`, ...
     pub parameters: Vec<DataType>,
     /// FOR UPDATE in its subqueries.
-    pub locking: Vec<Locking>,
+    pub locking: Vec<LockingClause>,
     /// Relations that any step reads.
     pub reads: Vec<ObjectId>,
 }
 
-/// A step of a [`Compound`].
+/// A step of a [`CompoundStatement`].
 #[derive(Clone, Debug)]
 pub enum CompoundStep {
     /// A query that is evaluated once.
     Rows(BoundQuery),
     /// A change; its result is what it returns.
-    Modify(Box<Dml>),
+    Modify(Box<DmlStatement>),
 }
 
-impl Compound {
+impl CompoundStatement {
     /// The steps that change a table.
-    pub fn modifications(&self) -> impl Iterator<Item = &Dml> {
+    pub fn modifications(&self) -> impl Iterator<Item = &DmlStatement> {
         self.steps.iter().filter_map(|step| if let CompoundStep::Modify(dml) = step { Some(dml.as_ref()) } else { None })
     }
 }

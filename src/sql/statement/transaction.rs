@@ -50,13 +50,13 @@ pub enum TransactionStatement {
 #[allow(missing_docs)]
 pub struct TransactionModes {
     pub read_only: Option<bool>,
-    pub isolation: Option<Isolation>,
+    pub isolation: Option<IsolationLevel>,
 }
 
 /// An isolation level, weakest first. As in PostgreSQL, the first two behave alike.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs)]
-pub enum Isolation {
+pub enum IsolationLevel {
     ReadUncommitted,
     #[default]
     ReadCommitted,
@@ -64,18 +64,18 @@ pub enum Isolation {
     Serializable,
 }
 
-impl Isolation {
+impl IsolationLevel {
     /// All levels.
-    pub const ALL: [Isolation; 4] =
-        [Isolation::ReadUncommitted, Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable];
+    pub const ALL: [IsolationLevel; 4] =
+        [IsolationLevel::ReadUncommitted, IsolationLevel::ReadCommitted, IsolationLevel::RepeatableRead, IsolationLevel::Serializable];
 
     /// As SHOW gives it.
     pub fn name(self) -> &'static str {
         match self {
-            Isolation::ReadUncommitted => "read uncommitted",
-            Isolation::ReadCommitted => "read committed",
-            Isolation::RepeatableRead => "repeatable read",
-            Isolation::Serializable => "serializable",
+            IsolationLevel::ReadUncommitted => "read uncommitted",
+            IsolationLevel::ReadCommitted => "read committed",
+            IsolationLevel::RepeatableRead => "repeatable read",
+            IsolationLevel::Serializable => "serializable",
         }
     }
 }

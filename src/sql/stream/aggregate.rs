@@ -1,7 +1,7 @@
 //! GROUP BY, DISTINCT and aggregates.
 
-use super::lower::{Lower, expression, plain_column, project_plan, refused};
-use super::plan::{Call, Dist, Op, StreamPlan, column_expr};
+use super::lower::{StreamPlanner, expression, plain_column, project_plan, refused};
+use super::plan::{RowDistribution, StreamAggCall, StreamOp, StreamPlan, column_expr};
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{Column, DFSchema, ScalarValue};
 use datafusion::logical_expr::expr::{AggregateFunction, GroupingSet};
@@ -14,7 +14,7 @@ use eddyline_protocol::plan::{AggFunction, Expr, OrderedSetCall, OrderedSetKind}
 use eddyline_types::{Error, Result};
 
 /// The columns below an aggregate: group expressions, arguments and filters, each once.
-struct Below<'s> {
+struct AggProjection<'s> {
     schema: &'s DFSchema,
     logical: Vec<Logical>,
     exprs: Vec<Expr>,
@@ -22,7 +22,7 @@ struct Below<'s> {
     fields: Vec<Field>,
 }
 
-impl Below<'_> {
+impl AggProjection<'_> {
     fn add(&mut self, expr: &Logical) -> Result<usize> {
         if let Some(position) = self.logical.iter().position(|e| e == expr) {
             return Ok(position);
@@ -38,26 +38,26 @@ impl Below<'_> {
 }
 
 /// How the calls of an aggregate are maintained.
-pub(crate) enum Calls {
+pub(crate) enum AggStrategy {
     /// Incrementally.
-    Hash(Vec<Call>),
+    Hash(Vec<StreamAggCall>),
     /// By recomputing from all rows of the group.
     Group(Vec<Expr>),
 }
 
-impl Calls {
-    fn operator(&self, group: Vec<usize>) -> Op {
+impl AggStrategy {
+    fn operator(&self, group: Vec<usize>) -> StreamOp {
         match self {
-            Calls::Hash(calls) => Op::Agg { group, calls: calls.clone(), closes: None },
-            Calls::Group(calls) => Op::GroupAgg { group, calls: calls.clone() },
+            AggStrategy::Hash(calls) => StreamOp::Agg { group, calls: calls.clone(), closes: None },
+            AggStrategy::Group(calls) => StreamOp::GroupAgg { group, calls: calls.clone() },
         }
     }
 }
 
-impl Lower<'_> {
+impl StreamPlanner<'_> {
     pub(super) fn aggregate(&mut self, aggregate: &Aggregate) -> Result<StreamPlan> {
         let input = self.lower(&aggregate.input, false)?;
-        let mut below = Below { schema: aggregate.input.schema(), logical: vec![], exprs: vec![], plain: vec![], fields: vec![] };
+        let mut below = AggProjection { schema: aggregate.input.schema(), logical: vec![], exprs: vec![], plain: vec![], fields: vec![] };
         let sets = match aggregate.group_expr.as_slice() {
             [Logical::GroupingSet(sets)] => Some(sets),
             _ => None,
@@ -77,23 +77,23 @@ impl Lower<'_> {
         let fields = if is_padded { &padding } else { &aggregate.schema.fields()[shown..] };
         let calls = if functions.iter().all(|f| kind(f).is_some() || self.catalog.codec >= PACKED && statistic(f).is_some()) {
             let call = |f: &&AggregateFunction| Ok(call(f, &mut below)?.mapped(|column| column + shift));
-            let count = Call { function: AggFunction::Count, argument: None, distinct: false, filter: None };
-            Calls::Hash(if is_padded { vec![count] } else { functions.iter().map(call).collect::<Result<_>>()? })
+            let count = StreamAggCall { function: AggFunction::Count, argument: None, distinct: false, filter: None };
+            AggStrategy::Hash(if is_padded { vec![count] } else { functions.iter().map(call).collect::<Result<_>>()? })
         } else {
             let call = |(f, field): (&&AggregateFunction, &FieldRef)| over_group(f, field, &mut below, shift);
-            Calls::Group(functions.iter().zip(fields).map(call).collect::<Result<_>>()?)
+            AggStrategy::Group(functions.iter().zip(fields).map(call).collect::<Result<_>>()?)
         };
-        if below.logical.is_empty() && matches!(calls, Calls::Group(_)) {
+        if below.logical.is_empty() && matches!(calls, AggStrategy::Group(_)) {
             // Stored rows need at least one column.
             below.add(&lit(true))?;
         }
         let constants: Vec<usize> = (0..groups).filter(|g| matches!(below.logical[*g], Logical::Literal(..))).collect();
-        let Below { logical, exprs, plain, fields: below, .. } = below;
+        let AggProjection { logical, exprs, plain, fields: below, .. } = below;
         let input = project_plan(input, exprs, plain, below, false)?;
         let outputs = |input: &StreamPlan| -> Vec<Field> {
             let names: Vec<String> = match &calls {
-                Calls::Hash(calls) => calls.iter().map(|c| call_name(c, input)).collect(),
-                Calls::Group(calls) => calls.iter().map(|c| c.text.clone()).collect(),
+                AggStrategy::Hash(calls) => calls.iter().map(|c| call_name(c, input)).collect(),
+                AggStrategy::Group(calls) => calls.iter().map(|c| c.text.clone()).collect(),
             };
             fields.iter().zip(names).map(|(f, name)| f.as_ref().clone().with_name(name)).collect()
         };
@@ -150,7 +150,7 @@ fn grouping_sets(
     groups: usize,
     masks: &[Vec<bool>],
     id: &Field,
-    calls: &Calls,
+    calls: &AggStrategy,
     outputs: &dyn Fn(&StreamPlan) -> Vec<Field>,
 ) -> Result<StreamPlan> {
     let constant = |value: ScalarValue| {
@@ -180,9 +180,9 @@ fn grouping_sets(
     let nullable = input.schema[..groups].iter().map(|f| f.clone().with_nullable(true));
     let schema: Vec<Field> = nullable.chain([id.clone()]).chain(input.schema.iter().cloned()).collect();
     let expand = |lists: Vec<Vec<Expr>>, schema: &[Field], input: &StreamPlan| {
-        let dist = if input.dist == Dist::Single { Dist::Single } else { Dist::Any };
+        let dist = if input.dist == RowDistribution::Single { RowDistribution::Single } else { RowDistribution::Any };
         let append_only = input.append_only;
-        StreamPlan { op: Op::Expand { lists }, schema: schema.to_vec(), key: None, append_only, dist, inputs: vec![input.clone()] }
+        StreamPlan { op: StreamOp::Expand { lists }, schema: schema.to_vec(), key: None, append_only, dist, inputs: vec![input.clone()] }
     };
     let mut parts = Vec::new();
     if !lists.is_empty() {
@@ -207,11 +207,11 @@ fn grouping_sets(
     }
     let schema = parts[0].schema.iter().map(|f| f.clone().with_nullable(true)).collect();
     let key = Some((0..=groups).collect());
-    Ok(StreamPlan { op: Op::Union, inputs: parts, schema, key, append_only: false, dist: Dist::Any })
+    Ok(StreamPlan { op: StreamOp::Union, inputs: parts, schema, key, append_only: false, dist: RowDistribution::Any })
 }
 
 /// A call over all rows of a group; its arguments become columns, but for constants.
-fn over_group(function: &AggregateFunction, field: &FieldRef, below: &mut Below<'_>, shift: usize) -> Result<Expr> {
+fn over_group(function: &AggregateFunction, field: &FieldRef, below: &mut AggProjection<'_>, shift: usize) -> Result<Expr> {
     let text = crate::encode::text(&Logical::AggregateFunction(function.clone()));
     let mut column = |expr: &mut Logical| {
         if !matches!(expr, Logical::Literal(..)) {
@@ -231,22 +231,22 @@ fn over_group(function: &AggregateFunction, field: &FieldRef, below: &mut Below<
 
 /// An aggregate over an input that begins with the group columns; inserts the exchange that it needs. `constants` are group columns that are
 /// the same in all rows, so of no use in keys; `outputs` are the fields of the calls.
-pub(crate) fn agg_plan(input: StreamPlan, groups: usize, constants: &[usize], calls: &Calls, outputs: Vec<Field>) -> StreamPlan {
+pub(crate) fn agg_plan(input: StreamPlan, groups: usize, constants: &[usize], calls: &AggStrategy, outputs: Vec<Field>) -> StreamPlan {
     let telling: Vec<usize> = (0..groups).filter(|g| !constants.contains(g)).collect();
     let input = match &input.dist {
-        Dist::Single => input,
-        Dist::Hash(hash) if groups > 0 && hash.iter().all(|h| telling.contains(h)) => input,
+        RowDistribution::Single => input,
+        RowDistribution::Hash(hash) if groups > 0 && hash.iter().all(|h| telling.contains(h)) => input,
         _ => input.exchange(telling.clone()),
     };
     // The state's key starts with the distribution columns.
     let first = match &input.dist {
-        Dist::Hash(hash) => hash.clone(),
-        Dist::Single | Dist::Any => Vec::new(),
+        RowDistribution::Hash(hash) => hash.clone(),
+        RowDistribution::Single | RowDistribution::Any => Vec::new(),
     };
     let mut group = first.clone();
     group.extend((0..groups).filter(|g| !first.contains(g)));
     let schema: Vec<Field> = group.iter().map(|g| input.schema[*g].clone()).chain(outputs).collect();
-    let dist = if first.is_empty() { Dist::Single } else { Dist::Hash((0..first.len()).collect()) };
+    let dist = if first.is_empty() { RowDistribution::Single } else { RowDistribution::Hash((0..first.len()).collect()) };
     let place = |g: usize| group.iter().position(|x| *x == g).expect("every group column is there");
     // A join on `l.a = r.x AND l.b = r.x` is distributed by `x, x`, so there may be more columns than groups.
     let back: Vec<usize> = (0..groups).map(place).chain(group.len()..schema.len()).collect();
@@ -256,7 +256,7 @@ pub(crate) fn agg_plan(input: StreamPlan, groups: usize, constants: &[usize], ca
 }
 
 /// Formats a call, such as `count(DISTINCT x)`.
-pub(crate) fn call_name(call: &Call, input: &StreamPlan) -> String {
+pub(crate) fn call_name(call: &StreamAggCall, input: &StreamPlan) -> String {
     let name = |c: usize| input.schema.get(c).map_or("?", |f| crate::bind_output_name(f.name()));
     let second = match call.function {
         AggFunction::CoMoment(other) => format!(", {}", name(other)),
@@ -314,14 +314,14 @@ fn statistic(function: &AggregateFunction) -> Option<AggFunction> {
     Some(AggFunction::OrderedSet(OrderedSetCall { kind, descending }))
 }
 
-fn call(function: &AggregateFunction, below: &mut Below<'_>) -> Result<Call> {
+fn call(function: &AggregateFunction, below: &mut AggProjection<'_>) -> Result<StreamAggCall> {
     if let Some(mut kind) = statistic(function) {
         let argument = Some(below.add(&function.params.args[0])?);
         if let AggFunction::CoMoment(other) = &mut kind {
             *other = below.add(&function.params.args[1])?;
         }
         let filter = function.params.filter.as_deref().map(|filter| below.add(filter)).transpose()?;
-        return Ok(Call { function: kind, argument, distinct: false, filter });
+        return Ok(StreamAggCall { function: kind, argument, distinct: false, filter });
     }
     let name = function.func.name();
     let kind = kind(function).ok_or_else(|| Error::internal(format!("{name}() has no incremental form")))?;
@@ -336,7 +336,7 @@ fn call(function: &AggregateFunction, below: &mut Below<'_>) -> Result<Call> {
     let filter = params.filter.as_deref().map(|f| below.add(f)).transpose()?;
     // Repeated values change nothing in these.
     let distinct = params.distinct && matches!(kind, AggFunction::Count | AggFunction::Sum | AggFunction::Avg);
-    Ok(Call { function: kind, argument, distinct, filter })
+    Ok(StreamAggCall { function: kind, argument, distinct, filter })
 }
 
 /// Strips widening casts from a sum's argument. Its state is exact for any type, so they only cost time.

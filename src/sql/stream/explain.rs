@@ -2,25 +2,25 @@
 
 use super::aggregate::call_name;
 use super::index_join::IndexJoinOp;
-use super::ordered::Order;
-use super::plan::{Dist, JoinOp, Op, StreamPlan};
-use super::recursion::{Step, StepOp};
+use super::ordered::PartitionOrder;
+use super::plan::{HashJoinOp, RowDistribution, StreamOp, StreamPlan};
+use super::recursion::{RecursiveStep, RecursiveStepOp};
 use super::time::bounds::watermarks;
 use super::time::filter::{FilterKind, FilterOp};
 use super::{MAIN_TABLE, StreamJob};
 use crate::bind::{Binder, bind};
-use crate::parse::Tree;
-use crate::statement::{BindContext, Bound, Lookup, LookupValue, Parsed};
+use crate::parse::StatementTree;
+use crate::statement::{BindContext, BoundStatement, KeyLookup, LookupValue, ParsedStatement};
 use eddyline_expr::pg_types;
-use eddyline_protocol::plan::{ExpiryBound, FilterBound, JoinKind, Parallelism, Rank, SparedRows};
-use eddyline_protocol::{Catalog, Dispatch, EdgeFrom, Fragment, FragmentGraph, Head, NodeKind, TableDesc};
+use eddyline_protocol::plan::{ExpiryBound, FilterBound, JoinKind, Parallelism, RankFunction, RetainedRows};
+use eddyline_protocol::{Catalog, Dispatch, EdgeFrom, Fragment, FragmentGraph, FragmentHead, OperatorKind, TableDesc};
 use eddyline_types::{Error, Result};
 
 /// Binds EXPLAIN statement.
-pub(crate) fn bind_explain(inner: &Parsed, context: &BindContext<'_>, json: bool) -> Result<Bound> {
+pub(crate) fn bind_explain(inner: &ParsedStatement, context: &BindContext<'_>, json: bool) -> Result<BoundStatement> {
     let mut lines = Vec::new();
     match bind(inner, context, &[])? {
-        Bound::Query(select) => {
+        BoundStatement::Query(select) => {
             lines.push("Logical plan:".to_string());
             logical(&select.query.plan, 1, &mut lines);
             if let Some(found) = &select.lookup {
@@ -32,21 +32,21 @@ pub(crate) fn bind_explain(inner: &Parsed, context: &BindContext<'_>, json: bool
                 lines.extend(direct.lines.iter().map(|line| format!("  {line}")));
             }
         }
-        Bound::Dml(dml) => {
+        BoundStatement::Dml(dml) => {
             lines.push(format!("{:?} of {}", dml.kind, relation_name(context.catalog, dml.relation)));
             logical(&dml.rows.plan, 1, &mut lines);
         }
-        Bound::Ddl(ddl) if matches!(inner.tree, Tree::Create(_)) => {
+        BoundStatement::Ddl(ddl) if matches!(inner.tree, StatementTree::Create(_)) => {
             for step in &ddl.steps {
                 if let crate::statement::DdlStep::Create(created) = step {
                     created.graph.iter().for_each(|graph| fragments(graph, context.catalog, &mut lines));
                 }
             }
         }
-        Bound::CreateRelation(created) => match &created.graph {
+        BoundStatement::CreateRelation(created) => match &created.graph {
             None => lines.push(format!("{} {}: runs nothing by itself", created.relation.kind.name(), created.relation.name)),
             Some(graph) => {
-                if matches!(inner.tree, Tree::CreateView(_) | Tree::Create(_))
+                if matches!(inner.tree, StatementTree::CreateView(_) | StatementTree::Create(_))
                     && let Some(job) = Binder::new(inner, context, &[], false).stream_job()?
                 {
                     stream(&job, &mut lines);
@@ -55,13 +55,13 @@ pub(crate) fn bind_explain(inner: &Parsed, context: &BindContext<'_>, json: bool
                 fragments(graph, context.catalog, &mut lines);
             }
         },
-        Bound::Execute { name, .. } => return Ok(Bound::ExplainExecute { name, json }),
+        BoundStatement::Execute { name, .. } => return Ok(BoundStatement::ExplainExecute { name, json }),
         _ => {
             return Err(Error::unsupported("EXPLAIN of this statement is not supported")
                 .with_hint("It takes SELECT, INSERT, UPDATE, DELETE and CREATE."));
         }
     }
-    Ok(Bound::Explain { lines, json })
+    Ok(BoundStatement::Explain { lines, json })
 }
 
 fn relation_name(catalog: &Catalog, id: eddyline_types::ObjectId) -> String {
@@ -69,7 +69,7 @@ fn relation_name(catalog: &Catalog, id: eddyline_types::ObjectId) -> String {
 }
 
 /// Describes a key lookup.
-pub(crate) fn lookup(lookup: &Lookup, catalog: &Catalog) -> String {
+pub(crate) fn lookup(lookup: &KeyLookup, catalog: &Catalog) -> String {
     let relation = catalog.relations.get(&lookup.relation);
     let column = |c: usize| relation.and_then(|r| r.columns.get(c)).map_or("?", |c| c.name.as_str());
     let table = relation.and_then(|r| r.table).and_then(|t| catalog.table(t));
@@ -88,7 +88,7 @@ pub(crate) fn lookup(lookup: &Lookup, catalog: &Catalog) -> String {
 
 /// DataFusion's plan without the marks of unique names.
 fn logical(plan: &datafusion::logical_expr::LogicalPlan, depth: usize, lines: &mut Vec<String>) {
-    let plan = crate::bind::ddl::secrets::redacted_plan(plan).map_or_else(String::new, |plan| plan.display_indent().to_string());
+    let plan = crate::bind::ddl::redaction::redacted_plan(plan).map_or_else(String::new, |plan| plan.display_indent().to_string());
     lines.extend(plan.lines().map(|line| format!("{}{}", "  ".repeat(depth), without_marks(line))));
 }
 
@@ -132,14 +132,14 @@ fn name(plan: &StreamPlan, column: usize) -> String {
 
 fn node(plan: &StreamPlan, depth: usize, lines: &mut Vec<String>) {
     let what = match &plan.op {
-        Op::Source { relation, row_id } => format!("Source {}{}", relation.name, if *row_id { " with row id" } else { "" }),
-        Op::Backfill { relation, columns } => {
+        StreamOp::Source { relation, row_id } => format!("Source {}{}", relation.name, if *row_id { " with row id" } else { "" }),
+        StreamOp::Backfill { relation, columns } => {
             let columns: Vec<&str> = columns.iter().map(|c| relation.columns[*c].name.as_str()).collect();
             format!("Backfill {} ({})", relation.name, columns.join(", "))
         }
-        Op::Nothing => "Nothing".to_string(),
-        Op::Filter { predicate } => format!("Filter {}", predicate.text),
-        Op::Project { exprs } => {
+        StreamOp::Nothing => "Nothing".to_string(),
+        StreamOp::Filter { predicate } => format!("Filter {}", predicate.text),
+        StreamOp::Project { exprs } => {
             let items: Vec<String> = exprs
                 .iter()
                 .enumerate()
@@ -147,42 +147,42 @@ fn node(plan: &StreamPlan, depth: usize, lines: &mut Vec<String>) {
                 .collect();
             format!("Project {}", items.join(", "))
         }
-        Op::Select { columns } => format!("Select {}", names(&plan.inputs[0], columns)),
-        Op::Agg { group, calls, closes } => {
+        StreamOp::Select { columns } => format!("Select {}", names(&plan.inputs[0], columns)),
+        StreamOp::Agg { group, calls, closes } => {
             let calls: Vec<String> = calls.iter().map(|c| call_name(c, &plan.inputs[0])).collect();
             let group = if group.is_empty() { String::new() } else { format!(" by {}", names(&plan.inputs[0], group)) };
             let closes = closes.map_or(String::new(), |at| format!(", emit on close by {}", name(plan, at)));
             format!("HashAgg {}{group}{closes}", if calls.is_empty() { "distinct".to_string() } else { calls.join(", ") })
         }
-        Op::Join(j) => join(j, plan),
-        Op::IndexJoin(op) => index_join(op, plan),
-        Op::Recursive { name } => format!("Recursive {name}"),
-        Op::Recursion { distinct, steps } => recursion(*distinct, steps),
-        Op::GroupAgg { group, calls } => {
+        StreamOp::Join(j) => join(j, plan),
+        StreamOp::IndexJoin(op) => index_join(op, plan),
+        StreamOp::Recursive { name } => format!("Recursive {name}"),
+        StreamOp::Recursion { distinct, steps } => recursion(*distinct, steps),
+        StreamOp::GroupAgg { group, calls } => {
             let calls: Vec<&str> = calls.iter().map(|c| c.text.as_str()).collect();
             let group = if group.is_empty() { String::new() } else { format!(" by {}", names(&plan.inputs[0], group)) };
             format!("GroupAgg {}{group}", calls.join(", "))
         }
-        Op::Expand { lists } => format!("Expand {} times", lists.len()),
-        Op::Unnest(unnest) => {
+        StreamOp::Expand { lists } => format!("Expand {} times", lists.len()),
+        StreamOp::Unnest(unnest) => {
             let lists: Vec<usize> = unnest.columns.iter().filter(|(_, is_list)| *is_list).map(|(c, _)| *c).collect();
             format!("Unnest {}", names(&plan.inputs[0], &lists))
         }
-        Op::Top(top) => {
+        StreamOp::Top(top) => {
             let rank = match top.rank {
-                Rank::RowNumber => "row",
-                Rank::Rank => "rank",
-                Rank::DenseRank => "dense rank",
+                RankFunction::RowNumber => "row",
+                RankFunction::Rank => "rank",
+                RankFunction::DenseRank => "dense rank",
             };
             let upto = top.limit.map_or("on".to_string(), |l| format!("to {l}"));
             format!("TopN {rank} {} {upto}{}", top.offset + 1, order(&plan.inputs[0], &top.rows))
         }
-        Op::Window { rows, functions, .. } => {
+        StreamOp::Window { rows, functions, .. } => {
             let calls: Vec<&str> = functions.iter().map(|f| f.text.as_str()).collect();
             format!("Window {}{}", calls.join(", "), order(&plan.inputs[0], rows))
         }
-        Op::AsOf(join) => format!("AsOfJoin {}{}", names(&plan.inputs[0], &join.values), order(&plan.inputs[0], &join.rows)),
-        Op::TemporalJoin(join) => {
+        StreamOp::AsOf(join) => format!("AsOfJoin {}{}", names(&plan.inputs[0], &join.values), order(&plan.inputs[0], &join.rows)),
+        StreamOp::TemporalJoin(join) => {
             let residual = join.residual.as_ref().map_or(String::new(), |r| format!(" and {}", r.text));
             format!(
                 "TemporalJoin {} {} by {}{residual}",
@@ -191,12 +191,14 @@ fn node(plan: &StreamPlan, depth: usize, lines: &mut Vec<String>) {
                 names(&plan.inputs[0], &join.keys)
             )
         }
-        Op::Watermarks(own) => format!("Watermarks of {}{}", own.relation.name, if own.is_checked { ", late rows set aside" } else { "" }),
-        Op::DynamicFilter(filter) => dynamic_filter(filter, plan),
-        Op::Model(op) => op.describe(),
-        Op::Union => "Union".to_string(),
-        Op::Exchange { hash } if hash.is_empty() => "Exchange to one shard".to_string(),
-        Op::Exchange { hash } => format!("Exchange by {}", names(plan, hash)),
+        StreamOp::Watermarks(own) => {
+            format!("Watermarks of {}{}", own.relation.name, if own.is_checked { ", late rows set aside" } else { "" })
+        }
+        StreamOp::DynamicFilter(filter) => dynamic_filter(filter, plan),
+        StreamOp::Model(op) => op.describe(),
+        StreamOp::Union => "Union".to_string(),
+        StreamOp::Exchange { hash } if hash.is_empty() => "Exchange to one shard".to_string(),
+        StreamOp::Exchange { hash } => format!("Exchange by {}", names(plan, hash)),
     };
     let mut notes = vec![match &plan.key {
         None => "no key".to_string(),
@@ -211,9 +213,9 @@ fn node(plan: &StreamPlan, depth: usize, lines: &mut Vec<String>) {
         notes.push(format!("watermark ({})", names(plan, &marked)));
     }
     notes.push(match &plan.dist {
-        Dist::Single => "single".to_string(),
-        Dist::Hash(hash) => format!("by ({})", names(plan, hash)),
-        Dist::Any => "anywhere".to_string(),
+        RowDistribution::Single => "single".to_string(),
+        RowDistribution::Hash(hash) => format!("by ({})", names(plan, hash)),
+        RowDistribution::Any => "anywhere".to_string(),
     });
     lines.push(format!("{}{what}  [{}]", "  ".repeat(depth), notes.join("; ")));
     for input in &plan.inputs {
@@ -237,32 +239,34 @@ fn growth(table: &TableDesc, graph: &FragmentGraph) -> String {
         let column = crate::bind_output_name(table.schema.field(expiry.column).name());
         return match (&expiry.bound, &expiry.spared) {
             (ExpiryBound::Age(seconds), _) => format!("bounded by a retention of {seconds} seconds"),
-            (_, Some((_, SparedRows::Last(rows)))) => format!("bounded by the watermark of {column}, and {rows} older in each partition"),
+            (_, Some((_, RetainedRows::Last(rows)))) => format!("bounded by the watermark of {column}, and {rows} older in each partition"),
             _ => format!("bounded by the watermark of {column}"),
         };
     }
-    let of_node = |kind: &NodeKind| match kind {
-        NodeKind::DynamicFilter(filter) if matches!(filter.bound, FilterBound::Clock(_)) => Some("bounded by the clock"),
-        NodeKind::DynamicFilter(_) => Some("bounded by the watermark"),
-        NodeKind::HashAgg(agg) if agg.closes.is_some() => Some("bounded by the watermark"),
-        NodeKind::Sink(_) => Some("bounded by delivery"),
-        NodeKind::Watermark(_) => Some("bounded by the splits"),
-        NodeKind::LateRows(_) => Some("bounded"),
-        NodeKind::Top(top) if top.append_only && top.rows.partition.is_empty() && top.limit.is_some() && top.rank == Rank::RowNumber => {
+    let of_node = |kind: &OperatorKind| match kind {
+        OperatorKind::DynamicFilter(filter) if matches!(filter.bound, FilterBound::Clock(_)) => Some("bounded by the clock"),
+        OperatorKind::DynamicFilter(_) => Some("bounded by the watermark"),
+        OperatorKind::HashAgg(agg) if agg.closes.is_some() => Some("bounded by the watermark"),
+        OperatorKind::Sink(_) => Some("bounded by delivery"),
+        OperatorKind::Watermark(_) => Some("bounded by the splits"),
+        OperatorKind::LateRows(_) => Some("bounded"),
+        OperatorKind::Top(top)
+            if top.append_only && top.rows.partition.is_empty() && top.limit.is_some() && top.rank == RankFunction::RowNumber =>
+        {
             Some("bounded")
         }
         _ => None,
     };
     let of_fragment = |fragment: &Fragment| match &fragment.head {
-        Head::Source { offsets, .. } if *offsets == table.id => Some("bounded by the splits"),
-        Head::Backfill { progress, .. } if *progress == table.id => Some("bounded"),
-        Head::IndexJoin(join) if join.shared_table().is_some() && fragment.head.tables() == [table.id] => Some("bounded"),
+        FragmentHead::Source { offsets, .. } if *offsets == table.id => Some("bounded by the splits"),
+        FragmentHead::Backfill { progress, .. } if *progress == table.id => Some("bounded"),
+        FragmentHead::IndexJoin(join) if join.shared_table().is_some() && fragment.head.tables() == [table.id] => Some("bounded"),
         _ => fragment.chain.iter().find(|node| node.kind.tables().contains(&table.id)).and_then(|node| of_node(&node.kind)),
     };
     if table.key.is_empty() { "bounded" } else { graph.fragments.iter().find_map(of_fragment).unwrap_or("unbounded") }.to_owned()
 }
 
-fn order(input: &StreamPlan, rows: &Order) -> String {
+fn order(input: &StreamPlan, rows: &PartitionOrder) -> String {
     let within = if rows.partition.is_empty() { String::new() } else { format!(" within {}", names(input, &rows.partition)) };
     let by = rows.order.iter().map(|k| {
         // NULLs are the largest values, as in Postgres.
@@ -277,7 +281,7 @@ fn order(input: &StreamPlan, rows: &Order) -> String {
     if by.is_empty() { within } else { format!("{within} by {}", by.join(", ")) }
 }
 
-fn join(join: &JoinOp, plan: &StreamPlan) -> String {
+fn join(join: &HashJoinOp, plan: &StreamPlan) -> String {
     let kind = match join.kind {
         JoinKind::Inner => "inner",
         JoinKind::Left => "left",
@@ -304,11 +308,11 @@ fn index_join(op: &IndexJoinOp, plan: &StreamPlan) -> String {
     format!("IndexJoin {kind}, shares {}{residual} -> {}", shared.join(" and "), names(plan, &Vec::from_iter(0..plan.schema.len())))
 }
 
-fn recursion(distinct: bool, steps: &[Step]) -> String {
+fn recursion(distinct: bool, steps: &[RecursiveStep]) -> String {
     let line = steps.iter().map(|s| match &s.kind {
-        StepOp::Linear(NodeKind::Filter { predicate }) => format!("Filter {}", predicate.text),
-        StepOp::Linear(kind) => kind.name().to_string(),
-        StepOp::Join { join, port } => format!("HashJoin {:?} from the {}", join.kind, ["left", "right"][*port]).to_lowercase(),
+        RecursiveStepOp::Linear(OperatorKind::Filter { predicate }) => format!("Filter {}", predicate.text),
+        RecursiveStepOp::Linear(kind) => kind.name().to_string(),
+        RecursiveStepOp::Join { join, port } => format!("HashJoin {:?} from the {}", join.kind, ["left", "right"][*port]).to_lowercase(),
     });
     format!("Recursion {}: {}", if distinct { "UNION" } else { "UNION ALL" }, line.collect::<Vec<_>>().join(" > "))
 }
@@ -326,28 +330,32 @@ fn fragments(graph: &FragmentGraph, catalog: &Catalog, lines: &mut Vec<String>) 
         lines.push(format!("    {}", head(&fragment.head, catalog)));
         for node in &fragment.chain {
             let state = match &node.kind {
-                NodeKind::HashAgg(agg) => {
+                OperatorKind::HashAgg(agg) => {
                     let tables: Vec<String> = agg.state_tables().iter().map(|(what, id)| format!("{what} {id}")).collect();
                     let readers = graph.edges.iter().filter(|edge| edge.from == EdgeFrom::Fragment(fragment.id)).count();
                     let shared = if readers > 1 { format!("; shared by {readers} readers") } else { String::new() };
                     format!("  [{}{}{shared}]", tables.join(", "), if agg.append_only { "; append only" } else { "" })
                 }
-                NodeKind::GroupAgg(agg) => format!("  [rows table {}]", agg.rows.state),
-                NodeKind::Top(top) => format!("  [rows table {}{}]", top.rows.state, if top.append_only { "; append only" } else { "" }),
-                NodeKind::Window(window) => format!("  [rows table {}]", window.rows.state),
-                NodeKind::Sink(sink) => {
+                OperatorKind::GroupAgg(agg) => format!("  [rows table {}]", agg.rows.state),
+                OperatorKind::Top(top) => {
+                    format!("  [rows table {}{}]", top.rows.state, if top.append_only { "; append only" } else { "" })
+                }
+                OperatorKind::Window(window) => format!("  [rows table {}]", window.rows.state),
+                OperatorKind::Sink(sink) => {
                     sink.log.as_ref().map_or_else(String::new, |log| format!("  [log {}; {:?}]", log.changes, log.mode))
                 }
-                NodeKind::Materialize(m) => format!("  [table {}; {:?}]", m.table, m.mode),
-                NodeKind::RowId | NodeKind::Filter { .. } | NodeKind::Project { .. } => String::new(),
-                NodeKind::Expand(_) | NodeKind::Unnest(_) | NodeKind::DeriveWatermarks(_) | NodeKind::PartialAgg(_) => String::new(),
-                NodeKind::Watermark(_)
-                | NodeKind::LateRows(_)
-                | NodeKind::DynamicFilter(_)
-                | NodeKind::AsOfJoin(_)
-                | NodeKind::VectorIndex(_)
-                | NodeKind::Embed(_)
-                | NodeKind::History(_) => node.kind.tables().iter().map(|table| format!("  [state table {table}]")).collect(),
+                OperatorKind::Materialize(m) => format!("  [table {}; {:?}]", m.table, m.mode),
+                OperatorKind::RowId | OperatorKind::Filter { .. } | OperatorKind::Project { .. } => String::new(),
+                OperatorKind::Expand(_) | OperatorKind::Unnest(_) | OperatorKind::DeriveWatermarks(_) | OperatorKind::PartialAgg(_) => {
+                    String::new()
+                }
+                OperatorKind::Watermark(_)
+                | OperatorKind::LateRows(_)
+                | OperatorKind::DynamicFilter(_)
+                | OperatorKind::AsOfJoin(_)
+                | OperatorKind::VectorIndex(_)
+                | OperatorKind::Embed(_)
+                | OperatorKind::History(_) => node.kind.tables().iter().map(|table| format!("  [state table {table}]")).collect(),
             };
             lines.push(format!("    {}{state}", node.kind.name()));
         }
@@ -386,22 +394,22 @@ fn fragments(graph: &FragmentGraph, catalog: &Catalog, lines: &mut Vec<String>) 
     }
 }
 
-fn head(head: &Head, catalog: &Catalog) -> String {
+fn head(head: &FragmentHead, catalog: &Catalog) -> String {
     match head {
-        Head::Source { relation, spec, offsets } => {
+        FragmentHead::Source { relation, spec, offsets } => {
             format!("Source {} ({})  [offsets table {offsets}]", relation_name(catalog, *relation), spec.connector)
         }
-        Head::Dml { .. } => "Dml".to_string(),
-        Head::Capture(capture) => format!("Capture  [marks table {}]", capture.marks),
-        Head::DynamicFilter(filter) => {
+        FragmentHead::Dml { .. } => "Dml".to_string(),
+        FragmentHead::Cdc(capture) => format!("Capture  [marks table {}]", capture.marks),
+        FragmentHead::DynamicFilter(filter) => {
             let edges: Vec<String> = filter.edges().iter().map(ToString::to_string).collect();
             format!("DynamicFilter of edges {}  [state table {}]", edges.join(" and "), filter.state)
         }
-        Head::TemporalJoin(join) => {
+        FragmentHead::TemporalJoin(join) => {
             let state = join.emitted.as_ref().map_or(String::new(), |(_, table)| format!("  [state table {table}]"));
             format!("TemporalJoin of edge {} with {}{state}", join.edges[0], relation_name(catalog, join.upstream))
         }
-        Head::IndexJoin(join) => {
+        FragmentHead::IndexJoin(join) => {
             let shared = join.shared_table().and_then(|table| catalog.table(table)).map(|table| relation_name(catalog, table.job.into()));
             let state: String = head.tables().iter().map(|table| format!("  [state table {table}]")).collect();
             format!(
@@ -410,17 +418,19 @@ fn head(head: &Head, catalog: &Catalog) -> String {
                 shared.map_or("its own copy".into(), |name| format!("{name} (shared)"))
             )
         }
-        Head::Receive { edges } if edges.is_empty() => "Receive nothing".to_string(),
-        Head::Receive { edges } => format!("Receive edges {}", edges.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
-        Head::Join(join) => format!(
+        FragmentHead::Receive { edges } if edges.is_empty() => "Receive nothing".to_string(),
+        FragmentHead::Receive { edges } => {
+            format!("Receive edges {}", edges.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
+        }
+        FragmentHead::Join(join) => format!(
             "HashJoin of edges {} and {}  [state tables {}, {}]",
             join.left.edge, join.right.edge, join.left.state, join.right.state
         ),
-        Head::Recursion(recursion) => {
+        FragmentHead::Recursion(recursion) => {
             let edges: Vec<String> = recursion.edges().iter().map(ToString::to_string).collect();
             format!("Recursion of edges {}, {} steps  [rows table {}]", edges.join(", "), recursion.steps.len(), recursion.state)
         }
-        Head::Backfill { edge, upstream, columns, progress, .. } => {
+        FragmentHead::Backfill { edge, upstream, columns, progress, .. } => {
             format!("Backfill {} over edge {edge}, columns {columns:?}  [progress table {progress}]", relation_name(catalog, *upstream))
         }
     }

@@ -3,27 +3,29 @@
 //! A fragment begins at a source, a backfill, an exchange, a union or a join and goes on while operators are linear. Numbers count from 1
 //! within the graph; the materialised table has [`MAIN_TABLE`], the errors table [`ERRORS_TABLE`].
 
-use super::ordered::{Order, TopOp};
-use super::plan::{Dist, JoinOp, Op, StreamPlan, column_expr};
-use super::recursion::{Step, StepOp};
+use super::ordered::{PartitionOrder, TopOp};
+use super::plan::{HashJoinOp, RowDistribution, StreamOp, StreamPlan, column_expr};
+use super::recursion::{RecursiveStep, RecursiveStepOp};
 use super::{ERRORS_TABLE, MAIN_TABLE};
 use crate::statement::NEW_RELATION;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_expr::aggregates;
 use eddyline_expr::windows::CompiledWindow;
+use eddyline_protocol::error_record::{ERRORS_KEY, errors_schema};
 use eddyline_protocol::plan::{
-    AsOfNode, ExpandNode, Expiry, GroupAggNode, JoinNode, JoinSide, MaterializeMode, MaterializeNode, OrderedRows, Parallelism,
-    RecursionNode, RecursionStep, StepKind, TopNode, WindowNode,
+    AsOfNode, ExpandNode, GroupAggNode, JoinNode, JoinSide, MaterializeMode, MaterializeNode, OrderedRows, Parallelism, RecursionNode,
+    RecursionStep, RecursionStepKind, StateExpiry, TopNNode, WindowNode,
 };
-use eddyline_protocol::report::{ERRORS_KEY, errors_schema};
 use eddyline_protocol::table::KeyColumn;
-use eddyline_protocol::{ColumnDef, Dispatch, Edge, EdgeFrom, Fragment, FragmentGraph, Head, Node, NodeKind, Relation, TableDesc};
+use eddyline_protocol::{
+    ColumnDef, Dispatch, Edge, EdgeFrom, Fragment, FragmentGraph, FragmentHead, OperatorKind, OperatorNode, Relation, TableDesc,
+};
 use eddyline_types::{EdgeId, Error, FragmentId, JobId, OperatorId, Result, TableId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A planned job.
-pub(crate) struct Job {
+pub(crate) struct PlannedJob {
     pub graph: FragmentGraph,
     pub columns: Vec<ColumnDef>,
     pub key: Vec<usize>,
@@ -35,25 +37,25 @@ pub(crate) struct Job {
 }
 
 /// A fragment that is being built.
-pub(crate) struct Open {
+pub(crate) struct OpenFragment {
     pub fragment: Fragment,
 }
 
 /// A finished fragment as an input of others.
-pub(crate) struct Feed {
+pub(crate) struct UpstreamFragment {
     pub from: FragmentId,
     /// The output columns that are sent.
     pub columns: Vec<usize>,
 }
 
 /// Collects the parts of a graph.
-pub(crate) struct Builder {
+pub(crate) struct GraphBuilder {
     name: String,
     fragments: Vec<Fragment>,
     edges: Vec<Edge>,
     tables: Vec<TableDesc>,
     next: [u32; 4],
-    pub expiries: Vec<Expiry>,
+    pub expiries: Vec<StateExpiry>,
     /// The fragments of inputs that were built first, by the origins of their watermarks.
     pub origins: BTreeMap<u32, FragmentId>,
     /// Whether aggregates may have two phases and share their state: every node must know the plans of a recent codec.
@@ -62,10 +64,10 @@ pub(crate) struct Builder {
     pub repeated: BTreeMap<String, Option<FragmentId>>,
 }
 
-impl Builder {
+impl GraphBuilder {
     pub(crate) fn new(relation: &Relation) -> Self {
         let (fragments, edges, tables, expiries, origins, repeated) = Default::default();
-        Builder {
+        GraphBuilder {
             name: relation.name.clone(),
             fragments,
             edges,
@@ -81,8 +83,8 @@ impl Builder {
     /// A builder for the tree of a query, with all that the cluster's codec allows.
     pub(crate) fn for_query(relation: &Relation, tree: &StreamPlan, codec: u8) -> Self {
         match codec >= eddyline_protocol::codec::PACKED {
-            true => Builder { shares_work: true, repeated: super::sharing::repeated(tree), ..Builder::new(relation) },
-            false => Builder::new(relation),
+            true => GraphBuilder { shares_work: true, repeated: super::sharing::repeated(tree), ..GraphBuilder::new(relation) },
+            false => GraphBuilder::new(relation),
         }
     }
 
@@ -119,34 +121,34 @@ impl Builder {
         &mut self,
         schema: SchemaRef,
         parallelism: Parallelism,
-        head: impl FnOnce(&mut Self, FragmentId) -> Result<(Head, Option<Parallelism>)>,
-    ) -> Result<Open> {
+        head: impl FnOnce(&mut Self, FragmentId) -> Result<(FragmentHead, Option<Parallelism>)>,
+    ) -> Result<OpenFragment> {
         let id = FragmentId(self.number(0));
         let head_id = self.operator();
         let (head, own) = head(self, id)?;
         let parallelism = own.unwrap_or(parallelism);
-        Ok(Open { fragment: Fragment { id, head, head_id, head_schema: schema, chain: Vec::new(), parallelism } })
+        Ok(OpenFragment { fragment: Fragment { id, head, head_id, head_schema: schema, chain: Vec::new(), parallelism } })
     }
 
-    pub(crate) fn push(&mut self, open: &mut Open, kind: NodeKind, schema: SchemaRef) {
+    pub(crate) fn push(&mut self, open: &mut OpenFragment, kind: OperatorKind, schema: SchemaRef) {
         let id = self.operator();
-        open.fragment.chain.push(Node { id, kind, schema });
+        open.fragment.chain.push(OperatorNode { id, kind, schema });
     }
 
-    pub(crate) fn close(&mut self, open: Open) -> FragmentId {
+    pub(crate) fn close(&mut self, open: OpenFragment) -> FragmentId {
         let id = open.fragment.id;
         self.fragments.push(open.fragment);
         id
     }
 
     /// Merges a table's writers, hash-partitioned by key.
-    pub(crate) fn receive(&mut self, feeds: &[FragmentId], schema: SchemaRef, hash: Vec<usize>) -> Result<Open> {
+    pub(crate) fn receive(&mut self, feeds: &[FragmentId], schema: SchemaRef, hash: Vec<usize>) -> Result<OpenFragment> {
         let parallelism = if hash.is_empty() { Parallelism::Single } else { Parallelism::Default };
         let columns: Vec<usize> = (0..schema.fields().len()).collect();
         self.begin(schema, parallelism, |b, id| {
             let dispatch = if hash.is_empty() { Dispatch::Single } else { Dispatch::Hash(hash) };
             let edges = feeds.iter().map(|f| b.edge(EdgeFrom::Fragment(*f), id, columns.clone(), dispatch.clone())).collect();
-            Ok((Head::Receive { edges }, None))
+            Ok((FragmentHead::Receive { edges }, None))
         })
     }
 
@@ -164,98 +166,98 @@ impl Builder {
         }
     }
 
-    pub(crate) fn feed(&mut self, plan: &StreamPlan) -> Result<Feed> {
-        if let Op::Select { columns } = &plan.op {
+    pub(crate) fn feed(&mut self, plan: &StreamPlan) -> Result<UpstreamFragment> {
+        if let StreamOp::Select { columns } = &plan.op {
             let inner = self.feed(&plan.inputs[0])?;
-            return Ok(Feed { from: inner.from, columns: columns.iter().map(|c| inner.columns[*c]).collect() });
+            return Ok(UpstreamFragment { from: inner.from, columns: columns.iter().map(|c| inner.columns[*c]).collect() });
         }
         let from = match self.shared_fragment(plan)? {
             Some(fragment) => fragment,
             None => self.open(plan).map(|open| self.close(open))?,
         };
-        Ok(Feed { from, columns: (0..plan.schema.len()).collect() })
+        Ok(UpstreamFragment { from, columns: (0..plan.schema.len()).collect() })
     }
 
     /// The fragment whose chain ends with the plan's node.
-    pub(crate) fn open(&mut self, plan: &StreamPlan) -> Result<Open> {
+    pub(crate) fn open(&mut self, plan: &StreamPlan) -> Result<OpenFragment> {
         let Some(from) = self.shared_fragment(plan)? else { return self.open_node(plan) };
         self.begin(plan.arrow_schema(), Parallelism::Single, |builder, id| {
             let edge = builder.edge(EdgeFrom::Fragment(from), id, (0..plan.schema.len()).collect(), Dispatch::NoShuffle);
-            Ok((Head::Receive { edges: vec![edge] }, Some(Parallelism::SameAs(edge))))
+            Ok((FragmentHead::Receive { edges: vec![edge] }, Some(Parallelism::SameAs(edge))))
         })
     }
 
-    pub(crate) fn open_node(&mut self, plan: &StreamPlan) -> Result<Open> {
+    pub(crate) fn open_node(&mut self, plan: &StreamPlan) -> Result<OpenFragment> {
         let schema = plan.arrow_schema();
         match &plan.op {
-            Op::Source { relation, row_id } => self.open_source(relation, *row_id, schema),
+            StreamOp::Source { relation, row_id } => self.open_source(relation, *row_id, schema),
             // No inputs: the fragment receives only barriers.
-            Op::Nothing => self.begin(schema, Parallelism::Single, |_, _| Ok((Head::Receive { edges: Vec::new() }, None))),
-            Op::Backfill { relation, columns } => self.open_backfill(relation, columns, schema),
-            Op::Filter { predicate } => self.chain(plan, NodeKind::Filter { predicate: predicate.clone() }),
-            Op::Project { exprs } => self.chain(plan, NodeKind::Project { exprs: exprs.clone() }),
-            Op::Select { columns } => {
+            StreamOp::Nothing => self.begin(schema, Parallelism::Single, |_, _| Ok((FragmentHead::Receive { edges: Vec::new() }, None))),
+            StreamOp::Backfill { relation, columns } => self.open_backfill(relation, columns, schema),
+            StreamOp::Filter { predicate } => self.chain(plan, OperatorKind::Filter { predicate: predicate.clone() }),
+            StreamOp::Project { exprs } => self.chain(plan, OperatorKind::Project { exprs: exprs.clone() }),
+            StreamOp::Select { columns } => {
                 let input = &plan.inputs[0].schema;
                 let exprs = columns.iter().map(|c| column_expr(*c, &input[*c])).collect::<Result<_>>()?;
-                self.chain(plan, NodeKind::Project { exprs })
+                self.chain(plan, OperatorKind::Project { exprs })
             }
-            Op::Agg { group, calls, .. } => self.open_aggregate(plan, group, calls),
-            Op::GroupAgg { group, calls } => {
+            StreamOp::Agg { group, calls, .. } => self.open_aggregate(plan, group, calls),
+            StreamOp::GroupAgg { group, calls } => {
                 // An invalid constant argument must fail the statement.
                 let input = plan.inputs[0].arrow_schema();
                 calls.iter().try_for_each(|c| aggregates::check(&c.bytes, &input))?;
-                let order = Order { partition: group.clone(), order: Vec::new(), ties: None };
+                let order = PartitionOrder { partition: group.clone(), order: Vec::new(), ties: None };
                 let rows = self.ordered(plan, "group_agg", &order);
                 let given = vec![Field::new("given", DataType::Boolean, false)];
                 let global = group.is_empty().then(|| self.table("given", given, Vec::new(), 0));
-                self.chain(plan, NodeKind::GroupAgg(Box::new(GroupAggNode { rows, calls: calls.clone(), global })))
+                self.chain(plan, OperatorKind::GroupAgg(Box::new(GroupAggNode { rows, calls: calls.clone(), global })))
             }
-            Op::Expand { lists } => self.chain(plan, NodeKind::Expand(ExpandNode { lists: lists.clone() })),
-            Op::Unnest(unnest) => self.chain(plan, NodeKind::Unnest(unnest.clone())),
-            Op::Top(top) => {
+            StreamOp::Expand { lists } => self.chain(plan, OperatorKind::Expand(ExpandNode { lists: lists.clone() })),
+            StreamOp::Unnest(unnest) => self.chain(plan, OperatorKind::Unnest(unnest.clone())),
+            StreamOp::Top(top) => {
                 let rows = self.ordered(plan, "top", &top.rows);
                 let append_only = plan.inputs[0].append_only;
                 let TopOp { rank, offset, limit, numbered, .. } = *top;
-                self.chain(plan, NodeKind::Top(Box::new(TopNode { rows, rank, offset, limit, numbered, append_only })))
+                self.chain(plan, OperatorKind::Top(Box::new(TopNNode { rows, rank, offset, limit, numbered, append_only })))
             }
-            Op::Window { rows, functions, .. } => {
+            StreamOp::Window { rows, functions, .. } => {
                 let input = plan.inputs[0].arrow_schema();
                 functions.iter().try_for_each(|f| CompiledWindow::compile(&f.bytes, &input).map(|_| ()))?;
                 let rows = self.ordered(plan, "window", rows);
-                self.chain(plan, NodeKind::Window(Box::new(WindowNode { rows, functions: functions.clone() })))
+                self.chain(plan, OperatorKind::Window(Box::new(WindowNode { rows, functions: functions.clone() })))
             }
-            Op::Union => {
+            StreamOp::Union => {
                 let feeds = plan.inputs.iter().map(|i| self.feed(i)).collect::<Result<Vec<_>>>()?;
                 self.open_receive(feeds, Dispatch::Forward, Parallelism::Default, schema)
             }
-            Op::Exchange { hash } => {
+            StreamOp::Exchange { hash } => {
                 let input = &plan.inputs[0];
                 let feeds = match &input.op {
-                    Op::Union => input.inputs.iter().map(|i| self.feed(i)).collect::<Result<Vec<_>>>()?,
+                    StreamOp::Union => input.inputs.iter().map(|i| self.feed(i)).collect::<Result<Vec<_>>>()?,
                     _ => vec![self.feed(input)?],
                 };
                 let parallelism = if hash.is_empty() { Parallelism::Single } else { Parallelism::Default };
                 self.open_receive(feeds, dispatch(hash), parallelism, schema)
             }
-            Op::Join(join) => self.open_join(plan, join),
-            Op::IndexJoin(join) => self.open_index_join(plan, join),
-            Op::AsOf(join) => {
+            StreamOp::Join(join) => self.open_join(plan, join),
+            StreamOp::IndexJoin(join) => self.open_index_join(plan, join),
+            StreamOp::AsOf(join) => {
                 let rows = OrderedRows { peers: join.rows.partition.len() + 2, ..self.ordered(plan, "asof", &join.rows) };
                 self.chain(
                     plan,
-                    NodeKind::AsOfJoin(Box::new(AsOfNode { rows, is_inclusive: join.is_inclusive, values: join.values.clone() })),
+                    OperatorKind::AsOfJoin(Box::new(AsOfNode { rows, is_inclusive: join.is_inclusive, values: join.values.clone() })),
                 )
             }
-            Op::TemporalJoin(join) => self.open_temporal_join(plan, join),
-            Op::Model(op) => self.open_model(plan, op),
-            Op::Watermarks(own) => self.open_watermarks(plan, own),
-            Op::DynamicFilter(filter) => self.open_dynamic_filter(plan, filter),
-            Op::Recursion { distinct, steps } => self.open_recursion(plan, *distinct, steps),
-            Op::Recursive { name } => Err(Error::internal(format!("the recursive query {name} is read outside its recursive term"))),
+            StreamOp::TemporalJoin(join) => self.open_temporal_join(plan, join),
+            StreamOp::Model(op) => self.open_model(plan, op),
+            StreamOp::Watermarks(own) => self.open_watermarks(plan, own),
+            StreamOp::DynamicFilter(filter) => self.open_dynamic_filter(plan, filter),
+            StreamOp::Recursion { distinct, steps } => self.open_recursion(plan, *distinct, steps),
+            StreamOp::Recursive { name } => Err(Error::internal(format!("the recursive query {name} is read outside its recursive term"))),
         }
     }
 
-    pub(crate) fn chain(&mut self, plan: &StreamPlan, kind: NodeKind) -> Result<Open> {
+    pub(crate) fn chain(&mut self, plan: &StreamPlan, kind: OperatorKind) -> Result<OpenFragment> {
         let tables = kind.tables();
         if !tables.is_empty() {
             self.expire(plan, &[tables]);
@@ -267,31 +269,32 @@ impl Builder {
 
     pub(crate) fn open_receive(
         &mut self,
-        feeds: Vec<Feed>,
+        feeds: Vec<UpstreamFragment>,
         dispatch: Dispatch,
         parallelism: Parallelism,
         schema: SchemaRef,
-    ) -> Result<Open> {
+    ) -> Result<OpenFragment> {
         self.begin(schema, parallelism, |b, id| {
             let edges = feeds.into_iter().map(|f| b.edge(EdgeFrom::Fragment(f.from), id, f.columns, dispatch.clone())).collect();
-            Ok((Head::Receive { edges }, None))
+            Ok((FragmentHead::Receive { edges }, None))
         })
     }
 
-    pub(crate) fn open_source(&mut self, relation: &Relation, row_id: bool, schema: SchemaRef) -> Result<Open> {
+    pub(crate) fn open_source(&mut self, relation: &Relation, row_id: bool, schema: SchemaRef) -> Result<OpenFragment> {
         let spec = relation.spec.clone().ok_or_else(|| Error::internal(format!("source {} has no connector", relation.name)))?;
         let fields = vec![Field::new("split", DataType::Utf8, false), Field::new("offset", DataType::Utf8, false)];
         let offsets = self.table("offsets", fields, vec![0], 0);
         let head_schema = eddyline_protocol::catalog::schema_of(&spec.columns);
         let id = relation.id;
-        let mut open = self.begin(head_schema, Parallelism::Default, |_, _| Ok((Head::Source { relation: id, spec, offsets }, None)))?;
+        let mut open =
+            self.begin(head_schema, Parallelism::Default, |_, _| Ok((FragmentHead::Source { relation: id, spec, offsets }, None)))?;
         if row_id {
-            self.push(&mut open, NodeKind::RowId, schema);
+            self.push(&mut open, OperatorKind::RowId, schema);
         }
         Ok(open)
     }
 
-    fn open_backfill(&mut self, relation: &Relation, columns: &[usize], schema: SchemaRef) -> Result<Open> {
+    fn open_backfill(&mut self, relation: &Relation, columns: &[usize], schema: SchemaRef) -> Result<OpenFragment> {
         let fields = vec![
             Field::new("vnode", DataType::Int32, false),
             Field::new("position", DataType::Binary, true),
@@ -302,12 +305,12 @@ impl Builder {
         let (upstream, all, columns) = (relation.id, (0..relation.columns.len()).collect(), columns.to_vec());
         self.begin(schema, Parallelism::Single, |b, id| {
             let edge = b.edge(EdgeFrom::Relation(upstream), id, all, Dispatch::NoShuffle);
-            Ok((Head::Backfill { edge, upstream, table, columns, progress }, Some(Parallelism::SameAs(edge))))
+            Ok((FragmentHead::Backfill { edge, upstream, table, columns, progress }, Some(Parallelism::SameAs(edge))))
         })
     }
 
     /// The state of an ordered operator: the input's columns and each row's multiplicity.
-    fn ordered(&mut self, plan: &StreamPlan, what: &str, rows: &Order) -> OrderedRows {
+    fn ordered(&mut self, plan: &StreamPlan, what: &str, rows: &PartitionOrder) -> OrderedRows {
         let input = &plan.inputs[0];
         let mut fields = input.schema.clone();
         fields.push(Field::new("_weight", DataType::Int64, false));
@@ -316,8 +319,8 @@ impl Builder {
         let ties = rows.ties.clone().unwrap_or_else(|| (0..input.schema.len()).collect());
         key.extend(ties.into_iter().filter(|t| key.iter().all(|k| k.column != *t)).map(KeyColumn::ascending).collect::<Vec<_>>());
         let distribution = match &input.dist {
-            Dist::Hash(hash) => hash.len(),
-            Dist::Single | Dist::Any => 0,
+            RowDistribution::Hash(hash) => hash.len(),
+            RowDistribution::Single | RowDistribution::Any => 0,
         };
         let state = self.table(what, fields, Vec::new(), distribution);
         if let Some(table) = self.tables.last_mut() {
@@ -326,10 +329,10 @@ impl Builder {
         OrderedRows { partition: rows.partition.clone(), peers, repeats: rows.ties.is_none(), state }
     }
 
-    fn open_join(&mut self, plan: &StreamPlan, join: &JoinOp) -> Result<Open> {
+    fn open_join(&mut self, plan: &StreamPlan, join: &HashJoinOp) -> Result<OpenFragment> {
         let mut feeds = Vec::new();
         for input in &plan.inputs {
-            let Op::Exchange { hash } = &input.op else { return Err(Error::internal("a join's input is not spread")) };
+            let StreamOp::Exchange { hash } = &input.op else { return Err(Error::internal("a join's input is not spread")) };
             feeds.push((self.feed(&input.inputs[0])?, hash.clone()));
         }
         let single = feeds.iter().all(|(_, hash)| hash.is_empty());
@@ -342,7 +345,7 @@ impl Builder {
                 sides.push(b.side(edge, &input.schema, keys, input.key.as_deref(), input.append_only, single));
             }
             b.expire(plan, &sides.iter().map(|side| vec![side.state]).collect::<Vec<_>>());
-            Ok((Head::Join(Box::new(join_node(join, sides)?)), None))
+            Ok((FragmentHead::Join(Box::new(join_node(join, sides)?)), None))
         })
     }
 
@@ -358,10 +361,10 @@ impl Builder {
         JoinSide { edge, schema: Arc::new(Schema::new(schema.to_vec())), keys: keys.to_vec(), stream_key, append_only, state }
     }
 
-    fn open_recursion(&mut self, plan: &StreamPlan, distinct: bool, steps: &[Step]) -> Result<Open> {
+    fn open_recursion(&mut self, plan: &StreamPlan, distinct: bool, steps: &[RecursiveStep]) -> Result<OpenFragment> {
         let mut feeds = Vec::new();
         for input in &plan.inputs {
-            feeds.push(self.feed(if let Op::Exchange { .. } = &input.op { &input.inputs[0] } else { input })?);
+            feeds.push(self.feed(if let StreamOp::Exchange { .. } = &input.op { &input.inputs[0] } else { input })?);
         }
         self.begin(plan.arrow_schema(), Parallelism::Single, |b, id| {
             let edges = feeds.into_iter().map(|f| b.edge(EdgeFrom::Fragment(f.from), id, f.columns, Dispatch::Single)).collect::<Vec<_>>();
@@ -378,25 +381,25 @@ impl Builder {
             let mut nodes = Vec::new();
             for step in steps {
                 let kind = match &step.kind {
-                    StepOp::Linear(kind) => StepKind::Linear(kind.clone()),
-                    StepOp::Join { join, port } => {
+                    RecursiveStepOp::Linear(kind) => RecursionStepKind::Linear(kind.clone()),
+                    RecursiveStepOp::Join { join, port } => {
                         let (edge, other) = others.next().ok_or_else(|| Error::internal("a recursion's join needs its input"))?;
                         let keys = [&join.left_keys, &join.right_keys];
                         let own = b.side(edges[0], &input, keys[*port], None, false, true);
                         let other = b.side(*edge, &other.schema, keys[1 - port], other.key.as_deref(), other.append_only, true);
                         let sides = if *port == 0 { vec![own, other] } else { vec![other, own] };
-                        StepKind::Join { join: Box::new(join_node(join, sides)?), port: *port }
+                        RecursionStepKind::Join { join: Box::new(join_node(join, sides)?), port: *port }
                     }
                 };
                 input = step.schema.clone();
                 nodes.push(RecursionStep { kind, schema: Arc::new(Schema::new(step.schema.clone())) });
             }
-            Ok((Head::Recursion(Box::new(RecursionNode { first: edges[0], distinct, steps: nodes, state })), None))
+            Ok((FragmentHead::Recursion(Box::new(RecursionNode { first: edges[0], distinct, steps: nodes, state })), None))
         })
     }
 }
 
-fn join_node(join: &JoinOp, sides: Vec<JoinSide>) -> Result<JoinNode> {
+fn join_node(join: &HashJoinOp, sides: Vec<JoinSide>) -> Result<JoinNode> {
     let [left, right] = <[JoinSide; 2]>::try_from(sides).map_err(|_| Error::internal("a join needs two inputs"))?;
     let (residual, output) = (join.residual.clone(), join.output.clone());
     Ok(JoinNode { kind: join.kind, left, right, null_equal: join.null_equal, residual, output })
@@ -407,7 +410,7 @@ pub(crate) fn dispatch(hash: &[usize]) -> Dispatch {
 }
 
 /// The job of a materialized view: the tree, an exchange by its key, and the table.
-pub(crate) fn view_job(tree: StreamPlan, names: &[String], relation: &Relation, codec: u8) -> Result<Job> {
+pub(crate) fn view_job(tree: StreamPlan, names: &[String], relation: &Relation, codec: u8) -> Result<PlannedJob> {
     let visible = names.len();
     // Hidden columns that are no part of the key are of no use here.
     let mut kept: Vec<usize> = (0..visible).collect();
@@ -417,9 +420,9 @@ pub(crate) fn view_job(tree: StreamPlan, names: &[String], relation: &Relation, 
     let multiset = tree.key.is_none();
     let key: Vec<usize> = tree.key.clone().unwrap_or_else(|| (0..tree.schema.len()).collect());
     let placed = match &tree.dist {
-        Dist::Single => Some(Vec::new()),
-        Dist::Hash(hash) if hash.iter().all(|h| key.contains(h)) => Some(hash.clone()),
-        Dist::Hash(_) | Dist::Any => None,
+        RowDistribution::Single => Some(Vec::new()),
+        RowDistribution::Hash(hash) if hash.iter().all(|h| key.contains(h)) => Some(hash.clone()),
+        RowDistribution::Hash(_) | RowDistribution::Any => None,
     };
     let first = match placed {
         Some(hash) => hash,
@@ -436,7 +439,7 @@ pub(crate) fn view_job(tree: StreamPlan, names: &[String], relation: &Relation, 
         taken.push(name.clone());
         *field = field.clone().with_name(name);
     }
-    let mut builder = Builder::for_query(relation, &tree, codec);
+    let mut builder = GraphBuilder::for_query(relation, &tree, codec);
     let mut open = builder.open_tree(&tree)?;
     let watermarked = builder.publish_watermarks(&mut open, &tree, visible);
     let mut fields = tree.schema.clone();
@@ -446,7 +449,7 @@ pub(crate) fn view_job(tree: StreamPlan, names: &[String], relation: &Relation, 
     builder.push_table(MAIN_TABLE, relation.name.clone(), Arc::new(Schema::new(fields)), ordered.clone(), first.len());
     let mode = if multiset { MaterializeMode::Multiset } else { MaterializeMode::Keyed };
     let node = MaterializeNode { relation: NEW_RELATION, table: MAIN_TABLE, mode };
-    builder.push(&mut open, NodeKind::Materialize(node), tree.arrow_schema());
+    builder.push(&mut open, OperatorKind::Materialize(node), tree.arrow_schema());
     let output = builder.close(open);
     let columns = tree
         .schema
@@ -456,19 +459,19 @@ pub(crate) fn view_job(tree: StreamPlan, names: &[String], relation: &Relation, 
         .collect();
     let append_only = tree.append_only;
     let key = if multiset { Vec::new() } else { ordered };
-    Ok(Job { graph: builder.finish(Some(output)), columns, key, append_only, watermarked, tree })
+    Ok(PlannedJob { graph: builder.finish(Some(output)), columns, key, append_only, watermarked, tree })
 }
 
 /// A name for a hidden column that no other one has.
-fn hidden_name(taken: &[String], wish: &str) -> String {
-    let wish = crate::bind_output_name(wish);
-    let plain = wish.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+fn hidden_name(taken: &[String], preferred: &str) -> String {
+    let preferred = crate::bind_output_name(preferred);
+    let plain = preferred.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let base = if !plain {
         "_key".to_string()
-    } else if wish.starts_with('_') {
-        wish.to_string()
+    } else if preferred.starts_with('_') {
+        preferred.to_string()
     } else {
-        format!("_{wish}")
+        format!("_{preferred}")
     };
     if !taken.contains(&base) {
         return base;

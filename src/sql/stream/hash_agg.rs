@@ -1,17 +1,17 @@
 //! The operators and state tables of a hash aggregate. One that keeps no values runs in two phases, of which the first is before its exchange.
 
-use super::fragment::{Builder, Feed, Open, dispatch};
-use super::panes::Panes;
-use super::plan::{Call, Dist, Op, StreamPlan};
+use super::fragment::{GraphBuilder, OpenFragment, UpstreamFragment, dispatch};
+use super::panes::PanePlan;
+use super::plan::{RowDistribution, StreamAggCall, StreamOp, StreamPlan};
 use super::time::bounds::closing_bound;
 use arrow::datatypes::{DataType, Field, Schema};
-use eddyline_protocol::NodeKind;
+use eddyline_protocol::OperatorKind;
 use eddyline_protocol::plan::{AggCall, AggNode, Parallelism, PartialAggNode};
 use eddyline_types::{Error, Result, TableId};
 use std::sync::Arc;
 
-fn planned(call: &Call, output: &Field, multiset: Option<TableId>) -> AggCall {
-    let Call { function, argument, distinct, filter } = *call;
+fn planned(call: &StreamAggCall, output: &Field, multiset: Option<TableId>) -> AggCall {
+    let StreamAggCall { function, argument, distinct, filter } = *call;
     AggCall { function, argument, distinct, filter, output: output.data_type().clone(), multiset }
 }
 
@@ -28,10 +28,10 @@ fn state_fields(calls: &[AggCall], input: &[Field]) -> Result<Vec<Field>> {
     Ok(fields)
 }
 
-impl Builder {
-    pub(super) fn open_aggregate(&mut self, plan: &StreamPlan, group: &[usize], calls: &[Call]) -> Result<Open> {
+impl GraphBuilder {
+    pub(super) fn open_aggregate(&mut self, plan: &StreamPlan, group: &[usize], calls: &[StreamAggCall]) -> Result<OpenFragment> {
         let input = &plan.inputs[0];
-        let distribution = if let Dist::Hash(hash) = &plan.dist { hash.len() } else { 0 };
+        let distribution = if let RowDistribution::Hash(hash) = &plan.dist { hash.len() } else { 0 };
         let groups: Vec<Field> = group.iter().map(|at| input.schema[*at].clone()).collect();
         let mut nodes: Vec<AggCall> = Vec::new();
         for (call, output) in calls.iter().zip(&plan.schema[group.len()..]) {
@@ -43,9 +43,11 @@ impl Builder {
         let (append_only, closes) = (input.append_only, closing_bound(plan));
         let mut node = AggNode { group: group.to_vec(), calls: nodes, append_only, state, closes, partial_input: None };
         let has_two_phases = self.shares_work && node.calls.iter().all(|call| call.multiset.is_none());
-        let (Op::Exchange { hash }, true) = (&input.op, has_two_phases) else { return self.chain(plan, NodeKind::HashAgg(Box::new(node))) };
+        let (StreamOp::Exchange { hash }, true) = (&input.op, has_two_phases) else {
+            return self.chain(plan, OperatorKind::HashAgg(Box::new(node)));
+        };
         let below = &input.inputs[0];
-        let parts = if matches!(below.op, Op::Union) { &below.inputs[..] } else { std::slice::from_ref(below) };
+        let parts = if matches!(below.op, StreamOp::Union) { &below.inputs[..] } else { std::slice::from_ref(below) };
         let feeds = parts.iter().map(|part| self.first_phase(part, plan, group, calls, &fields)).collect::<Result<Vec<_>>>()?;
         let place =
             |column: &usize| group.iter().position(|at| at == column).ok_or_else(|| Error::internal("groups are spread by another column"));
@@ -54,7 +56,7 @@ impl Builder {
         let mut open = self.open_receive(feeds, dispatch(&hash), parallelism, Arc::new(Schema::new(fields)))?;
         (node.group, node.partial_input) = ((0..group.len()).collect(), Some(input.arrow_schema()));
         self.expire(plan, &[vec![state]]);
-        self.push(&mut open, NodeKind::HashAgg(Box::new(node)), plan.arrow_schema());
+        self.push(&mut open, OperatorKind::HashAgg(Box::new(node)), plan.arrow_schema());
         Ok(open)
     }
 
@@ -64,12 +66,12 @@ impl Builder {
         input: &StreamPlan,
         groups: &[Field],
         distribution: usize,
-        calls: &[Call],
+        calls: &[StreamAggCall],
         before: &[AggCall],
     ) -> Option<TableId> {
         let call = &calls[before.len()];
         let argument = call.argument.filter(|_| call.keeps_values(input.append_only))?;
-        let is_alike = |other: &Call| {
+        let is_alike = |other: &StreamAggCall| {
             let has_same_rows = other.distinct == call.distinct && (call.distinct || other.filter == call.filter);
             self.shares_work && has_same_rows && other.argument == call.argument && other.keeps_values(input.append_only)
         };
@@ -89,15 +91,15 @@ impl Builder {
         rows: &StreamPlan,
         aggregate: &StreamPlan,
         group: &[usize],
-        calls: &[Call],
+        calls: &[StreamAggCall],
         fields: &[Field],
-    ) -> Result<Feed> {
-        let partial = |group: Vec<usize>, calls: &[Call], outputs: &[Field]| {
+    ) -> Result<UpstreamFragment> {
+        let partial = |group: Vec<usize>, calls: &[StreamAggCall], outputs: &[Field]| {
             let calls = calls.iter().zip(outputs).map(|(call, output)| planned(call, output, None)).collect();
-            NodeKind::PartialAgg(Box::new(PartialAggNode { group, calls }))
+            OperatorKind::PartialAgg(Box::new(PartialAggNode { group, calls }))
         };
         let outputs = &aggregate.schema[group.len()..];
-        let (base, nodes) = match Panes::of(rows, group, calls, fields)? {
+        let (base, nodes) = match PanePlan::of(rows, group, calls, fields)? {
             None => (rows, vec![(partial(group.to_vec(), calls, outputs), fields.to_vec())]),
             Some(panes) => {
                 let sums = (partial((0..panes.groups).collect(), &panes.calls, outputs), panes.sums);
@@ -108,6 +110,6 @@ impl Builder {
         for (kind, fields) in nodes {
             self.push(&mut open, kind, Arc::new(Schema::new(fields)));
         }
-        Ok(Feed { from: self.close(open), columns: (0..fields.len()).collect() })
+        Ok(UpstreamFragment { from: self.close(open), columns: (0..fields.len()).collect() })
     }
 }

@@ -3,15 +3,15 @@
 //! An input qualifies if it is a table or view behind filters and projections, and an index has exactly the join columns. Where one input does, the other
 //! may be found by its primary key.
 
-use super::fragment::{Builder, Feed, Open, dispatch};
-use super::lower::Lower;
-use super::plan::{Dist, JoinOp, Op, StreamPlan, column_expr};
+use super::fragment::{GraphBuilder, OpenFragment, UpstreamFragment, dispatch};
+use super::lower::StreamPlanner;
+use super::plan::{HashJoinOp, RowDistribution, StreamOp, StreamPlan, column_expr};
 use super::time::inputs::marked_inputs;
 use arrow::datatypes::{DataType, Field};
 use eddyline_expr::CompiledExpr;
 use eddyline_protocol::catalog::JobStatus;
 use eddyline_protocol::plan::{IndexJoinNode, IndexJoinSide, IndexJoinTable, JoinKind, Parallelism};
-use eddyline_protocol::{Dispatch, EdgeFrom, Head, NodeKind, Relation, TableDesc};
+use eddyline_protocol::{Dispatch, EdgeFrom, FragmentHead, OperatorKind, Relation, TableDesc};
 use eddyline_types::{Error, Result};
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ pub(crate) struct SharedInput {
 /// A join whose only input in the tree is the streamed side.
 #[derive(Clone, Debug)]
 pub(crate) struct IndexJoinOp {
-    pub join: JoinOp,
+    pub join: HashJoinOp,
     /// Which side is only looked up, and never backfilled.
     pub current_side: usize,
     pub current: SharedInput,
@@ -43,28 +43,28 @@ pub(crate) struct IndexJoinOp {
 }
 
 /// The scan below filters and projections, those as operators, and where some of their output columns are in the scan's.
-type Scan<'p> = (&'p StreamPlan, Vec<(NodeKind, Arc<arrow::datatypes::Schema>)>, Vec<usize>);
+type ScanChain<'p> = (&'p StreamPlan, Vec<(OperatorKind, Arc<arrow::datatypes::Schema>)>, Vec<usize>);
 
-fn scan_below<'p>(plan: &'p StreamPlan, columns: &[usize]) -> Option<Scan<'p>> {
+fn scan_below<'p>(plan: &'p StreamPlan, columns: &[usize]) -> Option<ScanChain<'p>> {
     let Some(input) = plan.inputs.first() else { return Some((plan, Vec::new(), columns.to_vec())) };
     let exprs = match &plan.op {
-        Op::Filter { predicate } => {
+        StreamOp::Filter { predicate } => {
             let (scan, mut steps, columns) = scan_below(input, columns)?;
-            steps.push((NodeKind::Filter { predicate: predicate.clone() }, plan.arrow_schema()));
+            steps.push((OperatorKind::Filter { predicate: predicate.clone() }, plan.arrow_schema()));
             return Some((scan, steps, columns));
         }
-        Op::Project { exprs } => exprs.clone(),
-        Op::Select { columns } => columns.iter().map(|at| column_expr(*at, &input.schema[*at]).ok()).collect::<Option<_>>()?,
+        StreamOp::Project { exprs } => exprs.clone(),
+        StreamOp::Select { columns } => columns.iter().map(|at| column_expr(*at, &input.schema[*at]).ok()).collect::<Option<_>>()?,
         _ => return None,
     };
     let plain = |at: &usize| CompiledExpr::compile(&exprs[*at].bytes, &input.arrow_schema()).ok()?.as_column();
     let (scan, mut steps, columns) = scan_below(input, &columns.iter().map(plain).collect::<Option<Vec<_>>>()?)?;
-    steps.push((NodeKind::Project { exprs }, plan.arrow_schema()));
+    steps.push((OperatorKind::Project { exprs }, plan.arrow_schema()));
     Some((scan, steps, columns))
 }
 
 fn is_recursive(plan: &StreamPlan) -> bool {
-    matches!(plan.op, Op::Recursive { .. }) || plan.inputs.iter().any(is_recursive)
+    matches!(plan.op, StreamOp::Recursive { .. }) || plan.inputs.iter().any(is_recursive)
 }
 
 impl SharedInput {
@@ -75,15 +75,15 @@ impl SharedInput {
     /// The rows of the table as a stream.
     fn scan(&self) -> StreamPlan {
         let schema = self.side.schema.fields().iter().map(|field| field.as_ref().clone()).collect();
-        let op = Op::Backfill { relation: self.relation.clone(), columns: self.columns.clone() };
-        StreamPlan { op, inputs: Vec::new(), schema, key: None, append_only: self.relation.append_only, dist: Dist::Any }
+        let op = StreamOp::Backfill { relation: self.relation.clone(), columns: self.columns.clone() };
+        StreamPlan { op, inputs: Vec::new(), schema, key: None, append_only: self.relation.append_only, dist: RowDistribution::Any }
     }
 }
 
-impl Lower<'_> {
+impl StreamPlanner<'_> {
     fn shared_input(&self, plan: &StreamPlan, join_keys: &[usize]) -> Option<SharedInput> {
         let (scan, mut steps, keys) = scan_below(plan, join_keys)?;
-        let Op::Backfill { relation: base, columns: read } = &scan.op else { return None };
+        let StreamOp::Backfill { relation: base, columns: read } = &scan.op else { return None };
         // Rows that expire leave without a retraction, and equal floats may have different keys.
         if base.time != Default::default() || base.key.is_empty() || keys.iter().any(|at| scan.schema[*at].data_type().is_floating()) {
             return None;
@@ -107,7 +107,7 @@ impl Lower<'_> {
         }
         if columns.len() > read.len() {
             let exprs = scan.schema.iter().enumerate().map(|(at, field)| column_expr(at, field).ok()).collect::<Option<_>>()?;
-            steps.insert(0, (NodeKind::Project { exprs }, scan.arrow_schema()));
+            steps.insert(0, (OperatorKind::Project { exprs }, scan.arrow_schema()));
         }
         let schema = Arc::new(arrow::datatypes::Schema::new(fields.into_iter().map(|field| field.with_nullable(true)).collect::<Vec<_>>()));
         Some(SharedInput {
@@ -122,7 +122,7 @@ impl Lower<'_> {
 
     /// A hash join as one over an index, if it can be.
     pub(super) fn over_index(&mut self, plan: StreamPlan) -> StreamPlan {
-        let Op::Join(join) = &plan.op else { return plan };
+        let StreamOp::Join(join) = &plan.op else { return plan };
         let is_plain = matches!(join.kind, JoinKind::Inner | JoinKind::Left) && !join.null_equal;
         if !self.shares_indexes || !is_plain || !marked_inputs(&plan).is_empty() || is_recursive(&plan) {
             return plan;
@@ -138,8 +138,8 @@ impl Lower<'_> {
         }
         self.lookups.extend(streamed.iter().chain([&current]).map(|input| input.relation.id));
         let input = streamed.as_ref().map_or_else(|| inputs[1 - current_side].clone(), SharedInput::scan);
-        let op = Op::IndexJoin(Box::new(IndexJoinOp { join: JoinOp::clone(join), current_side, current, streamed }));
-        StreamPlan { op, inputs: vec![input], dist: Dist::Any, ..plan }
+        let op = StreamOp::IndexJoin(Box::new(IndexJoinOp { join: HashJoinOp::clone(join), current_side, current, streamed }));
+        StreamPlan { op, inputs: vec![input], dist: RowDistribution::Any, ..plan }
     }
 }
 
@@ -148,7 +148,7 @@ impl IndexJoinOp {
     fn half(&self, streamed: &IndexJoinSide, stored: usize, order: &[usize], table: IndexJoinTable, columns: Vec<usize>) -> IndexJoinNode {
         let sides = if self.current_side == 1 { [streamed, &self.current.side] } else { [&self.current.side, streamed] };
         let sides = sides.map(|side| IndexJoinSide { keys: picked(&side.keys, order), ..side.clone() });
-        let JoinOp { kind, residual, output, .. } = self.join.clone();
+        let HashJoinOp { kind, residual, output, .. } = self.join.clone();
         IndexJoinNode {
             edges: [eddyline_types::EdgeId(0); 2],
             sides,
@@ -166,8 +166,8 @@ fn picked(keys: &[usize], order: &[usize]) -> Vec<usize> {
     order.iter().map(|at| keys[*at]).collect()
 }
 
-impl Builder {
-    pub(super) fn open_index_join(&mut self, plan: &StreamPlan, op: &IndexJoinOp) -> Result<Open> {
+impl GraphBuilder {
+    pub(super) fn open_index_join(&mut self, plan: &StreamPlan, op: &IndexJoinOp) -> Result<OpenFragment> {
         let (input, current) = (&plan.inputs[0], &op.current);
         let rows = self.feed(input)?;
         let join_keys = if op.current_side == 1 { &op.join.left_keys } else { &op.join.right_keys };
@@ -201,12 +201,17 @@ impl Builder {
     }
 
     /// A half runs where its table's shards are, unless the table is its own.
-    fn half_of_join(&mut self, plan: &StreamPlan, node: IndexJoinNode, edges: [(EdgeFrom, Vec<usize>, Dispatch); 2]) -> Result<Feed> {
+    fn half_of_join(
+        &mut self,
+        plan: &StreamPlan,
+        node: IndexJoinNode,
+        edges: [(EdgeFrom, Vec<usize>, Dispatch); 2],
+    ) -> Result<UpstreamFragment> {
         let open = self.begin(plan.arrow_schema(), Parallelism::Default, |builder, id| {
             let edges = edges.map(|(from, columns, dispatch)| builder.edge(from, id, columns, dispatch));
             let parallelism = node.shared_table().map(|_| Parallelism::SameAs(edges[1]));
-            Ok((Head::IndexJoin(Box::new(IndexJoinNode { edges, ..node })), parallelism))
+            Ok((FragmentHead::IndexJoin(Box::new(IndexJoinNode { edges, ..node })), parallelism))
         })?;
-        Ok(Feed { from: self.close(open), columns: (0..plan.schema.len()).collect() })
+        Ok(UpstreamFragment { from: self.close(open), columns: (0..plan.schema.len()).collect() })
     }
 }

@@ -1,8 +1,8 @@
 //! Joins: equality on keys, with further conditions; without an equality all rows have one key, and so one shard.
 
-use super::aggregate::{Calls, agg_plan};
-use super::lower::{Lower, check, expression, plain_column, project_plan};
-use super::plan::{Dist, JoinOp, Op, StreamPlan, column_expr};
+use super::aggregate::{AggStrategy, agg_plan};
+use super::lower::{StreamPlanner, check, expression, plain_column, project_plan};
+use super::plan::{HashJoinOp, RowDistribution, StreamOp, StreamPlan, column_expr};
 use super::time::filter::{clock_filter, has_now};
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::Transformed;
@@ -11,20 +11,20 @@ use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{Expr as Logical, ExprSchemable, Join, LogicalPlan, LogicalPlanBuilder, lit};
 use eddyline_expr::encode::{column_name, encode_positional};
 use eddyline_expr::errors::from_datafusion;
-use eddyline_expr::walk::Walk;
+use eddyline_expr::walk::WalkTree;
 use eddyline_protocol::plan::{Expr, JoinKind};
 use eddyline_types::{Error, Result};
 use std::sync::Arc;
 
 /// One input with its key columns at known positions.
-pub(crate) struct Side {
+pub(crate) struct KeyedInput {
     pub plan: StreamPlan,
     pub keys: Vec<usize>,
     /// Columns of the logical plan.
     visible: usize,
 }
 
-impl Lower<'_> {
+impl StreamPlanner<'_> {
     pub(super) fn join(&mut self, join: &Join, need_key: bool) -> Result<StreamPlan> {
         if join.join_type == JoinType::Inner && join.filter.as_ref().is_some_and(has_now) {
             let (timed, plain): (Vec<_>, Vec<_>) = join.filter.clone().into_iter().flat_map(split_conjunction_owned).partition(has_now);
@@ -59,7 +59,7 @@ impl Lower<'_> {
     }
 
     /// `right_key`: keep the right side's hidden key columns.
-    fn sides(&mut self, join: &Join, right_key: bool) -> Result<(Side, Side)> {
+    fn sides(&mut self, join: &Join, right_key: bool) -> Result<(KeyedInput, KeyedInput)> {
         let left = self.lower(&join.left, true)?;
         let right = self.lower(&join.right, right_key)?;
         let (ls, rs) = (join.left.schema(), join.right.schema());
@@ -111,8 +111,8 @@ impl Lower<'_> {
         let residual = join.filter.as_ref().map(|f| residual(f, join, left.visible, width)).transpose()?;
         if residual.is_none() {
             let keys = right.keys.len();
-            let distinct = agg_plan(right.plan.select(right.keys), keys, &[], &Calls::Hash(Vec::new()), Vec::new());
-            right = Side { plan: distinct, keys: (0..keys).collect(), visible: 0 };
+            let distinct = agg_plan(right.plan.select(right.keys), keys, &[], &AggStrategy::Hash(Vec::new()), Vec::new());
+            right = KeyedInput { plan: distinct, keys: (0..keys).collect(), visible: 0 };
         }
         let mut output: Vec<usize> = (0..left.visible).collect();
         let mut schema: Vec<Field> = left.plan.schema[..left.visible].to_vec();
@@ -172,11 +172,11 @@ pub(crate) fn same_type(l: Logical, lt: &DataType, r: Logical, rt: &DataType) ->
 }
 
 /// Projects a side's key expressions to columns.
-pub(crate) fn side(plan: StreamPlan, schema: &DFSchema, keys: &[Logical]) -> Result<Side> {
+pub(crate) fn side(plan: StreamPlan, schema: &DFSchema, keys: &[Logical]) -> Result<KeyedInput> {
     let visible = schema.fields().len();
     let plain: Vec<Option<usize>> = keys.iter().map(|k| plain_column(k, schema)).collect();
     if let Some(keys) = plain.iter().copied().collect::<Option<Vec<usize>>>() {
-        return Ok(Side { plan, keys, visible });
+        return Ok(KeyedInput { plan, keys, visible });
     }
     let mut exprs: Vec<Expr> = plan.schema.iter().enumerate().map(|(i, f)| column_expr(i, f)).collect::<Result<_>>()?;
     let mut columns: Vec<Option<usize>> = (0..plan.schema.len()).map(Some).collect();
@@ -194,18 +194,18 @@ pub(crate) fn side(plan: StreamPlan, schema: &DFSchema, keys: &[Logical]) -> Res
             }
         }
     }
-    Ok(Side { plan: project_plan(plan, exprs, columns, fields, false)?, keys: positions, visible })
+    Ok(KeyedInput { plan: project_plan(plan, exprs, columns, fields, false)?, keys: positions, visible })
 }
 
 /// A key of the output, as positions in left columns followed by right columns.
-fn joined_key(kind: JoinKind, left: &Side, right: &Side) -> Option<Vec<usize>> {
+fn joined_key(kind: JoinKind, left: &KeyedInput, right: &KeyedInput) -> Option<Vec<usize>> {
     let width = left.plan.schema.len();
     let (lk, rk) = (left.plan.key.as_ref()?, right.plan.key.as_ref()?);
     // A side with at most one row for each join key repeats no row of the other side.
     let right_unique = rk.iter().all(|k| right.keys.contains(k));
     let left_unique = lk.iter().all(|k| left.keys.contains(k));
     // A row whose key is NULL throughout looks like a missing one: both sides may have such a row without a match.
-    let may_be_null = |side: &Side, key: &[usize]| key.iter().all(|k| side.plan.schema[*k].is_nullable());
+    let may_be_null = |side: &KeyedInput, key: &[usize]| key.iter().all(|k| side.plan.schema[*k].is_nullable());
     if kind == JoinKind::Full && may_be_null(left, lk) && may_be_null(right, rk) {
         return None;
     }
@@ -245,8 +245,8 @@ fn residual(filter: &Logical, join: &Join, visible: usize, width: usize) -> Resu
 /// The join over inputs partitioned by their keys. `output` and `key` are positions in left columns followed by right columns.
 #[allow(clippy::too_many_arguments)]
 fn join_plan(
-    left: Side,
-    right: Side,
+    left: KeyedInput,
+    right: KeyedInput,
     kind: JoinKind,
     null_equal: bool,
     residual: Option<Expr>,
@@ -255,21 +255,21 @@ fn join_plan(
     key: Option<Vec<usize>>,
 ) -> StreamPlan {
     let width = left.plan.schema.len();
-    let single = left.plan.dist == Dist::Single && right.plan.dist == Dist::Single;
+    let single = left.plan.dist == RowDistribution::Single && right.plan.dist == RowDistribution::Single;
     let find = |wanted: &[usize]| wanted.iter().map(|w| output.iter().position(|c| c == w)).collect::<Option<Vec<_>>>();
     let right_columns: Vec<usize> = right.keys.iter().map(|k| k + width).collect();
     // Padded rows have NULL keys and are distributed by the other side's key.
     let by_left = if !matches!(kind, JoinKind::Right | JoinKind::Full) { find(&left.keys) } else { None };
     let by_right = if matches!(kind, JoinKind::Inner | JoinKind::Right) { find(&right_columns) } else { None };
     let dist = match (single, by_left.or(by_right)) {
-        (true, _) => Dist::Single,
-        (false, Some(hash)) => Dist::Hash(hash),
-        (false, None) => Dist::Any,
+        (true, _) => RowDistribution::Single,
+        (false, Some(hash)) => RowDistribution::Hash(hash),
+        (false, None) => RowDistribution::Any,
     };
     let append_only = kind == JoinKind::Inner && left.plan.append_only && right.plan.append_only;
     let key = key.and_then(|k| find(&k));
     let spread = |side: StreamPlan, keys: &[usize]| side.exchange(if single { Vec::new() } else { keys.to_vec() });
     let inputs = vec![spread(left.plan, &left.keys), spread(right.plan, &right.keys)];
-    let op = JoinOp { kind, left_keys: left.keys, right_keys: right.keys, null_equal, residual, output };
-    StreamPlan { op: Op::Join(Box::new(op)), inputs, schema, key, append_only, dist }
+    let op = HashJoinOp { kind, left_keys: left.keys, right_keys: right.keys, null_equal, residual, output };
+    StreamPlan { op: StreamOp::Join(Box::new(op)), inputs, schema, key, append_only, dist }
 }

@@ -1,8 +1,8 @@
 //! From logical plans to stream plans: the linear operators and the leaves. What cannot be maintained is refused by name.
 
-use super::aggregate::{Calls, agg_plan};
+use super::aggregate::{AggStrategy, agg_plan};
 use super::ordered::without_rank;
-use super::plan::{Call, Dist, Op, StreamPlan, column_expr};
+use super::plan::{RowDistribution, StreamAggCall, StreamOp, StreamPlan, column_expr};
 use super::table::source_plan;
 use super::time::filter::{clock_filter, has_now};
 use super::time::inputs::with_watermarks;
@@ -21,13 +21,13 @@ use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::guard::guarded;
 use eddyline_expr::processing_time::PROCTIME;
 use eddyline_expr::time_frames::session_of;
-use eddyline_expr::walk::Walk;
+use eddyline_expr::walk::WalkTree;
 use eddyline_protocol::plan::{AggFunction, Expr, UnnestNode};
 use eddyline_protocol::{Catalog, RelationKind};
 use eddyline_types::{Error, ObjectId, Result};
 
 /// Lowers one query.
-pub(crate) struct Lower<'a> {
+pub(crate) struct StreamPlanner<'a> {
     pub catalog: &'a Catalog,
     pub notices: &'a mut Vec<String>,
     /// EMIT ON WINDOW CLOSE.
@@ -40,7 +40,7 @@ pub(crate) struct Lower<'a> {
     pub shares_indexes: bool,
 }
 
-impl Lower<'_> {
+impl StreamPlanner<'_> {
     /// `need_key`: hidden key columns are to be carried along.
     pub(crate) fn lower(&mut self, plan: &LogicalPlan, need_key: bool) -> Result<StreamPlan> {
         match plan {
@@ -80,7 +80,7 @@ impl Lower<'_> {
                     union.inputs.iter().map(|i| Ok(self.lower(i, false)?.select((0..width).collect()))).collect::<Result<Vec<_>>>()?;
                 let schema = union.schema.fields().iter().map(|f| f.as_ref().clone()).collect();
                 let append_only = inputs.iter().all(|i| i.append_only);
-                Ok(StreamPlan { op: Op::Union, inputs, schema, key: None, append_only, dist: Dist::Any })
+                Ok(StreamPlan { op: StreamOp::Union, inputs, schema, key: None, append_only, dist: RowDistribution::Any })
             }
             LogicalPlan::EmptyRelation(e) if e.produce_one_row => Ok(one_row()),
             LogicalPlan::EmptyRelation(e) => Ok(nothing(e.schema.fields().iter().map(|f| f.as_ref().clone()).collect())),
@@ -140,13 +140,13 @@ impl Lower<'_> {
         let find = |wanted: &[usize]| wanted.iter().map(|w| columns.iter().position(|c| c == w)).collect::<Option<Vec<_>>>();
         let key = if has_key { find(&relation.key) } else { None };
         let dist = match table.distribution {
-            0 => Dist::Single,
-            n => find(&table.key_columns()[..n]).map_or(Dist::Any, Dist::Hash),
+            0 => RowDistribution::Single,
+            n => find(&table.key_columns()[..n]).map_or(RowDistribution::Any, RowDistribution::Hash),
         };
         let schema: Vec<Field> =
             columns.iter().map(|c| &relation.columns[*c]).map(|c| Field::new(&c.name, c.data_type.clone(), c.nullable)).collect();
         let append_only = relation.append_only;
-        let op = Op::Backfill { relation: relation.clone(), columns: columns.clone() };
+        let op = StreamOp::Backfill { relation: relation.clone(), columns: columns.clone() };
         let rows = StreamPlan { op, inputs: Vec::new(), schema, key, append_only, dist };
         if source.is_history {
             return super::models::history(rows, scan.projection.clone().unwrap_or_else(|| (0..source.schema.fields().len()).collect()));
@@ -176,7 +176,7 @@ impl Lower<'_> {
     }
 }
 
-impl Lower<'_> {
+impl StreamPlanner<'_> {
     /// Elements of lists. The number of an element tells its row from those of the other elements.
     fn unnest(&mut self, unnest: &logical_expr::Unnest, need_key: bool) -> Result<StreamPlan> {
         if !unnest.struct_type_columns.is_empty() || unnest.list_type_columns.iter().any(|(_, list)| list.depth != 1) {
@@ -201,35 +201,42 @@ impl Lower<'_> {
             key = Some(found);
         }
         let dist = match &input.dist {
-            Dist::Single => Dist::Single,
-            Dist::Hash(hash) => {
+            RowDistribution::Single => RowDistribution::Single,
+            RowDistribution::Hash(hash) => {
                 let places = hash.iter().map(|h| columns.iter().position(|c| *c == (*h, false)));
-                places.collect::<Option<Vec<_>>>().map_or(Dist::Any, Dist::Hash)
+                places.collect::<Option<Vec<_>>>().map_or(RowDistribution::Any, RowDistribution::Hash)
             }
-            Dist::Any => Dist::Any,
+            RowDistribution::Any => RowDistribution::Any,
         };
-        let op = Op::Unnest(UnnestNode { columns, numbered: key.is_some() });
+        let op = StreamOp::Unnest(UnnestNode { columns, numbered: key.is_some() });
         Ok(StreamPlan { op, schema, key, append_only: input.append_only, dist, inputs: vec![input] })
     }
 }
 
 fn nothing(schema: Vec<Field>) -> StreamPlan {
-    StreamPlan { op: Op::Nothing, inputs: Vec::new(), schema, key: Some(Vec::new()), append_only: true, dist: Dist::Single }
+    StreamPlan {
+        op: StreamOp::Nothing,
+        inputs: Vec::new(),
+        schema,
+        key: Some(Vec::new()),
+        append_only: true,
+        dist: RowDistribution::Single,
+    }
 }
 
 /// The result of the recursion that a recursive term reads.
 fn recursive(scan: &TableScan) -> StreamPlan {
     let schema: Vec<Field> = scan.source.schema().fields().iter().map(|f| f.as_ref().clone().with_nullable(true)).collect();
     let columns = scan.projection.clone().unwrap_or_else(|| (0..schema.len()).collect());
-    let op = Op::Recursive { name: scan.table_name.table().to_string() };
-    StreamPlan { op, inputs: Vec::new(), schema, key: None, append_only: false, dist: Dist::Single }.select(columns)
+    let op = StreamOp::Recursive { name: scan.table_name.table().to_string() };
+    StreamPlan { op, inputs: Vec::new(), schema, key: None, append_only: false, dist: RowDistribution::Single }.select(columns)
 }
 
 /// A constant single row, planned as a count over an empty input.
 fn one_row() -> StreamPlan {
-    let count = Call { function: AggFunction::Count, argument: None, distinct: false, filter: None };
+    let count = StreamAggCall { function: AggFunction::Count, argument: None, distinct: false, filter: None };
     let input = nothing(vec![Field::new("_nothing", DataType::Boolean, true)]);
-    agg_plan(input, 0, &[], &Calls::Hash(vec![count]), vec![Field::new("_one", DataType::Int64, false)])
+    agg_plan(input, 0, &[], &AggStrategy::Hash(vec![count]), vec![Field::new("_one", DataType::Int64, false)])
 }
 
 /// The rows of VALUES; their numbers tell them apart.
@@ -243,7 +250,14 @@ fn constant_rows(values: &logical_expr::Values) -> Result<StreamPlan> {
     let lists = values.values.iter().enumerate().map(list).collect::<Result<Vec<_>>>()?;
     schema.push(Field::new("_row", DataType::Int64, true));
     let key = Some(vec![schema.len() - 1]);
-    Ok(StreamPlan { op: Op::Expand { lists }, schema, key, append_only: true, dist: Dist::Single, inputs: vec![one_row()] })
+    Ok(StreamPlan {
+        op: StreamOp::Expand { lists },
+        schema,
+        key,
+        append_only: true,
+        dist: RowDistribution::Single,
+        inputs: vec![one_row()],
+    })
 }
 
 /// A projection; with `need_key` the key's columns that it does not give are appended.
@@ -280,15 +294,15 @@ pub(crate) fn project_plan(
     let find = |wanted: &[usize]| wanted.iter().map(|w| plain.iter().position(|p| *p == Some(*w))).collect::<Option<Vec<_>>>();
     let key = input.key.as_deref().and_then(find);
     let dist = match &input.dist {
-        Dist::Hash(hash) => find(hash).map_or(Dist::Any, Dist::Hash),
+        RowDistribution::Hash(hash) => find(hash).map_or(RowDistribution::Any, RowDistribution::Hash),
         other => other.clone(),
     };
     let append_only = input.append_only;
-    Ok(StreamPlan { op: Op::Project { exprs }, inputs: vec![input], schema: fields, key, append_only, dist })
+    Ok(StreamPlan { op: StreamOp::Project { exprs }, inputs: vec![input], schema: fields, key, append_only, dist })
 }
 
 pub(crate) fn filter_plan(input: StreamPlan, predicate: Expr) -> StreamPlan {
-    input.above(Op::Filter { predicate })
+    input.above(StreamOp::Filter { predicate })
 }
 
 /// The position of the column that an expression is.

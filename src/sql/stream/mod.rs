@@ -7,7 +7,7 @@
 //! Invariant of the tree: a node's columns begin with those of the logical plan that it stands for, in order; hidden key columns follow.
 
 pub(crate) mod aggregate;
-pub(crate) mod capture;
+pub(crate) mod cdc;
 pub(crate) mod explain;
 pub(crate) mod fragment;
 pub(crate) mod hash_agg;
@@ -27,7 +27,7 @@ pub(crate) mod time;
 
 pub(crate) use lower::check_generated as check_immutable;
 
-use crate::bind::{Binder, Planned};
+use crate::bind::{Binder, PlannedQuery};
 use datafusion::logical_expr::LogicalPlan;
 use eddyline_protocol::{ColumnDef, FragmentGraph, Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState, TableId};
@@ -56,11 +56,11 @@ pub(crate) struct StreamJob {
 }
 
 /// Plans the query of a materialised view or sink.
-pub(crate) fn plan_query(binder: &Binder<'_>, planned: Planned, relation: &Relation) -> Result<StreamJob> {
+pub(crate) fn plan_query(binder: &Binder<'_>, planned: PlannedQuery, relation: &Relation) -> Result<StreamJob> {
     let names = planned.names.clone();
     let mut notices = Vec::new();
     let target = match &relation.spec {
-        Some(spec) if relation.kind == RelationKind::Sink => Some(sink::Target::of(spec, &names)?),
+        Some(spec) if relation.kind == RelationKind::Sink => Some(sink::SinkPlanner::of(spec, &names)?),
         _ => None,
     };
     let need_key = target.as_ref().is_none_or(|t| t.needs_key());
@@ -70,7 +70,7 @@ pub(crate) fn plan_query(binder: &Binder<'_>, planned: Planned, relation: &Relat
     let mut lower = |plan: LogicalPlan| {
         let logical = optimize::optimize(plan).map_err(|e| binder.failure(e))?;
         notices.clear();
-        let mut lower = lower::Lower {
+        let mut lower = lower::StreamPlanner {
             catalog: binder.context.catalog,
             notices: &mut notices,
             closes,
@@ -99,7 +99,7 @@ pub(crate) fn plan_query(binder: &Binder<'_>, planned: Planned, relation: &Relat
             target.job(&tree, relation, binder.context.catalog.codec)?
         }
     };
-    let fragment::Job { graph, columns, key, append_only, watermarked, tree } = job;
+    let fragment::PlannedJob { graph, columns, key, append_only, watermarked, tree } = job;
     if columns.len() > 1600 {
         return Err(Error::user(SqlState::LIMIT_EXCEEDED, "views can have at most 1600 columns"));
     }

@@ -1,27 +1,27 @@
 //! Plans of the operators that serve models: vector indexes, embeddings and the history of a relation.
 
-use super::fragment::{Builder, Job, Open, view_job};
+use super::fragment::{GraphBuilder, OpenFragment, PlannedJob, view_job};
 use super::lower::{expression, filter_plan, project_plan};
-use super::plan::{Dist, Op, StreamPlan, column_expr};
+use super::plan::{RowDistribution, StreamOp, StreamPlan, column_expr};
 use crate::bind::ddl::index_methods::dimensions;
-use crate::bind::expr::embeddings::{Calls, endpoint_of, replace_calls};
+use crate::bind::expr::embeddings::{EmbeddingCalls, endpoint_of, replace_calls};
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::{Column, DFSchema};
 use datafusion::logical_expr::{Expr as Logical, lit};
 use eddyline_expr::errors::from_datafusion;
-use eddyline_expr::walk::Walk;
-use eddyline_hnsw::Shape;
-use eddyline_protocol::catalog::Index;
+use eddyline_expr::walk::WalkTree;
+use eddyline_hnsw::HnswParams;
+use eddyline_protocol::catalog::IndexDef;
 use eddyline_protocol::constraint::IndexMethod;
 use eddyline_protocol::plan::{EmbedNode, HistoryNode, SegmentHead, VectorIndexNode};
-use eddyline_protocol::{ConnectorSpec, NodeKind, Relation};
+use eddyline_protocol::{ConnectorSpec, OperatorKind, Relation};
 use eddyline_types::{Error, Result, vector};
 use std::collections::BTreeMap;
 
 /// The planner's counterparts of the plan nodes with the same names.
 #[derive(Clone, Debug)]
 pub(crate) enum ModelOp {
-    VectorIndex(Shape),
+    VectorIndex(HnswParams),
     Embed { text: usize, endpoint: ConnectorSpec },
     History,
 }
@@ -29,8 +29,8 @@ pub(crate) enum ModelOp {
 impl ModelOp {
     /// The operator over all rows of a plan, with some more columns.
     fn above(self, input: StreamPlan, appended: impl IntoIterator<Item = Field>) -> StreamPlan {
-        let input = if input.dist == Dist::Single { input } else { input.exchange(Vec::new()) };
-        let mut plan = StreamPlan { append_only: false, ..input.above(Op::Model(Box::new(self))) };
+        let input = if input.dist == RowDistribution::Single { input } else { input.exchange(Vec::new()) };
+        let mut plan = StreamPlan { append_only: false, ..input.above(StreamOp::Model(Box::new(self))) };
         plan.schema.extend(appended);
         plan
     }
@@ -46,10 +46,10 @@ impl ModelOp {
 }
 
 /// The job of an index that is no B-tree, over all rows and columns of its table.
-pub(super) fn plan_index(index: &Relation, table: &Relation, of: &Index, rows: StreamPlan) -> Result<Job> {
+pub(super) fn plan_index(index: &Relation, table: &Relation, of: &IndexDef, rows: StreamPlan) -> Result<PlannedJob> {
     let tree = match (&of.details.method, of.keys()[0].value.column()) {
         (&IndexMethod::Hnsw { distance, m, ef_construction }, Some(column)) => {
-            let op = ModelOp::VectorIndex(Shape { distance, dimensions: dimensions(table, column)?, m, ef_construction });
+            let op = ModelOp::VectorIndex(HnswParams { distance, dimensions: dimensions(table, column)?, m, ef_construction });
             let graph = op.above(rows.select([&[column], table.key.as_slice()].concat()), []);
             StreamPlan { schema: SegmentHead::fields(), key: Some(vec![0]), ..graph }
         }
@@ -60,7 +60,8 @@ pub(super) fn plan_index(index: &Relation, table: &Relation, of: &Index, rows: S
             StreamPlan { key, ..none }.exchange(Vec::new())
         }
     };
-    let name = |(at, field): (usize, &Field)| if matches!(tree.op, Op::Model(_)) { field.name().clone() } else { format!("key{}", at + 1) };
+    let name =
+        |(at, field): (usize, &Field)| if matches!(tree.op, StreamOp::Model(_)) { field.name().clone() } else { format!("key{}", at + 1) };
     let names: Vec<String> = tree.schema.iter().enumerate().map(name).collect();
     view_job(tree, &names, index, 0)
 }
@@ -80,7 +81,7 @@ pub(super) fn embed(mut input: StreamPlan, schema: &DFSchema, exprs: &mut [Logic
     let name = |at: usize| format!("eddy_column_{at}");
     let column = |at: usize| Logical::Column(Column::new_unqualified(name(at)));
     let width = input.schema.len();
-    let mut calls = Calls::default();
+    let mut calls = EmbeddingCalls::default();
     // Each call adds a column for its text and one for its vector.
     let mut added: BTreeMap<usize, [Logical; 2]> = BTreeMap::new();
     let mut replace = |call: Logical, conditions: &[Logical]| {
@@ -117,16 +118,16 @@ pub(super) fn embed(mut input: StreamPlan, schema: &DFSchema, exprs: &mut [Logic
     Ok((input, schema))
 }
 
-impl Builder {
-    pub(super) fn open_model(&mut self, plan: &StreamPlan, op: &ModelOp) -> Result<Open> {
+impl GraphBuilder {
+    pub(super) fn open_model(&mut self, plan: &StreamPlan, op: &ModelOp) -> Result<OpenFragment> {
         let input = &plan.inputs[0];
         let kind = match op {
-            ModelOp::VectorIndex(shape) => NodeKind::VectorIndex(Box::new(VectorIndexNode {
+            ModelOp::VectorIndex(shape) => OperatorKind::VectorIndex(Box::new(VectorIndexNode {
                 shape: *shape,
                 pages: self.table("pages", VectorIndexNode::page_fields(), vec![0, 1], 0),
                 entries: self.table("entries", VectorIndexNode::entry_fields(), vec![0, 1], 0),
             })),
-            ModelOp::Embed { text, endpoint } => NodeKind::Embed(Box::new(EmbedNode {
+            ModelOp::Embed { text, endpoint } => OperatorKind::Embed(Box::new(EmbedNode {
                 text: *text,
                 endpoint: endpoint.clone(),
                 contents: self.table("embeddings", EmbedNode::content_fields(), vec![0], 0),
@@ -135,7 +136,7 @@ impl Builder {
             ModelOp::History => {
                 let (key, [valid_from, _]) = (input.key.clone().unwrap_or_default(), HistoryNode::period_fields());
                 let fields = key.iter().map(|column| input.schema[*column].clone().with_nullable(true)).chain([valid_from]).collect();
-                NodeKind::History(Box::new(HistoryNode { state: self.table("history", fields, (0..key.len()).collect(), 0), key }))
+                OperatorKind::History(Box::new(HistoryNode { state: self.table("history", fields, (0..key.len()).collect(), 0), key }))
             }
         };
         self.chain(plan, kind)

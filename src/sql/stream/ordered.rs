@@ -2,9 +2,9 @@
 //!
 //! `row_number() OVER (...) <= n` (also rank and dense_rank) becomes a partitioned top-N, the operator that also implements LIMIT.
 
-use super::join::{Side, side};
-use super::lower::{Lower, expression, filter_plan, plain_column, refused};
-use super::plan::{Dist, Op, StreamPlan};
+use super::join::{KeyedInput, side};
+use super::lower::{StreamPlanner, expression, filter_plan, plain_column, refused};
+use super::plan::{RowDistribution, StreamOp, StreamPlan};
 use super::time::bounds::{time_column, watermarks};
 use super::time::frames::FrameReach;
 use crate::unnest::below_projection;
@@ -16,13 +16,13 @@ use datafusion::logical_expr::{BinaryExpr, Expr as Logical, Filter, Limit, Logic
 use eddyline_expr::encode::{column_name, encode_positional, positional, positional_schema};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::{casts, registry, time_frames};
-use eddyline_protocol::plan::{Expr, Rank};
+use eddyline_protocol::plan::{Expr, RankFunction};
 use eddyline_protocol::table::KeyColumn;
 use eddyline_types::{Error, Result, SqlState};
 
 /// Rows by partition and order.
 #[derive(Clone, Debug)]
-pub(crate) struct Order {
+pub(crate) struct PartitionOrder {
     /// Partition columns, distribution columns first.
     pub partition: Vec<usize>,
     /// Then rows are ordered by these.
@@ -34,8 +34,8 @@ pub(crate) struct Order {
 /// The range of ranks that a top-N emits.
 #[derive(Clone, Debug)]
 pub(crate) struct TopOp {
-    pub rows: Order,
-    pub rank: Rank,
+    pub rows: PartitionOrder,
+    pub rank: RankFunction,
     pub offset: u64,
     /// The highest rank.
     pub limit: Option<u64>,
@@ -47,7 +47,7 @@ pub(crate) struct TopOp {
 #[derive(Clone, Debug)]
 pub(crate) struct AsOfOp {
     /// Ordered by side, time, and what decides among equal times.
-    pub rows: Order,
+    pub rows: PartitionOrder,
     pub is_inclusive: bool,
     pub values: Vec<usize>,
 }
@@ -60,13 +60,13 @@ impl AsOfOp {
 }
 
 /// A partitioned and ordered input. Its columns start with those of the logical plan.
-struct Placed {
+struct PartitionedInput {
     plan: StreamPlan,
-    rows: Order,
+    rows: PartitionOrder,
 }
 
-impl Lower<'_> {
-    fn place(&mut self, input: StreamPlan, schema: &DFSchema, partition: &[Logical], order: &[SortExpr]) -> Result<Placed> {
+impl StreamPlanner<'_> {
+    fn place(&mut self, input: StreamPlan, schema: &DFSchema, partition: &[Logical], order: &[SortExpr]) -> Result<PartitionedInput> {
         let exprs: Vec<Logical> = partition.iter().chain(order.iter().map(|s| &s.expr)).cloned().collect();
         let found = side(input, schema, &exprs)?;
         let (partition, ordered) = found.keys.split_at(partition.len());
@@ -74,13 +74,13 @@ impl Lower<'_> {
         partition.sort_unstable();
         partition.dedup();
         let plan = match &found.plan.dist {
-            Dist::Single => found.plan,
-            Dist::Hash(hash) if !partition.is_empty() && hash.iter().all(|h| partition.contains(h)) => found.plan,
+            RowDistribution::Single => found.plan,
+            RowDistribution::Hash(hash) if !partition.is_empty() && hash.iter().all(|h| partition.contains(h)) => found.plan,
             _ => found.plan.exchange(partition.clone()),
         };
         let mut first = match &plan.dist {
-            Dist::Hash(hash) => hash.clone(),
-            Dist::Single | Dist::Any => Vec::new(),
+            RowDistribution::Hash(hash) => hash.clone(),
+            RowDistribution::Single | RowDistribution::Any => Vec::new(),
         };
         first.extend(partition.into_iter().filter(|p| !first.contains(p)).collect::<Vec<_>>());
         let mut by: Vec<KeyColumn> = Vec::new();
@@ -97,7 +97,7 @@ impl Lower<'_> {
             }
         }
         let ties = plan.key.clone();
-        Ok(Placed { plan, rows: Order { partition: first, order: by, ties } })
+        Ok(PartitionedInput { plan, rows: PartitionOrder { partition: first, order: by, ties } })
     }
 
     /// A global top-N.
@@ -113,9 +113,9 @@ impl Lower<'_> {
         let fetch = count(limit.fetch.as_deref(), "LIMIT")?;
         let plan = self.lower(input, true)?;
         let visible = input.schema().fields().len();
-        let Placed { plan, rows } = self.place(plan, input.schema(), &[], order)?;
+        let PartitionedInput { plan, rows } = self.place(plan, input.schema(), &[], order)?;
         let limit = fetch.map(|n| n.saturating_add(offset));
-        Ok(top_plan(plan, visible, TopOp { rows, rank: Rank::RowNumber, offset, limit, numbered: false }, None, need_key))
+        Ok(top_plan(plan, visible, TopOp { rows, rank: RankFunction::RowNumber, offset, limit, numbered: false }, None, need_key))
     }
 
     /// `WHERE row_number() OVER (...) <= n`, if a filter is that.
@@ -129,8 +129,8 @@ impl Lower<'_> {
         for condition in split_conjunction_owned(filter.predicate.clone()) {
             match bound(&condition, schema, visible) {
                 Some((Operator::LtEq, n)) => limit = Some(limit.map_or(n, |l: u64| l.min(n))),
-                Some((Operator::GtEq, n)) if rank == Rank::RowNumber => offset = offset.max(n.saturating_sub(1)),
-                Some((Operator::Eq, n)) if rank == Rank::RowNumber || n == 1 => {
+                Some((Operator::GtEq, n)) if rank == RankFunction::RowNumber => offset = offset.max(n.saturating_sub(1)),
+                Some((Operator::Eq, n)) if rank == RankFunction::RowNumber || n == 1 => {
                     limit = Some(limit.map_or(n, |l| l.min(n)));
                     offset = offset.max(n.saturating_sub(1));
                 }
@@ -142,7 +142,7 @@ impl Lower<'_> {
         }
         let params = &function.params;
         let input = self.lower(&window.input, true)?;
-        let Placed { plan, rows } = self.place(input, window.input.schema(), &params.partition_by, &params.order_by)?;
+        let PartitionedInput { plan, rows } = self.place(input, window.input.schema(), &params.partition_by, &params.order_by)?;
         let field = schema.field(visible).as_ref().clone();
         let top = self.closed(top_plan(plan, visible, TopOp { rows, rank, offset, limit, numbered: true }, Some(field), need_key))?;
         Ok(Some(match conjunction(rest) {
@@ -162,7 +162,7 @@ impl Lower<'_> {
         // Arguments are projected first, so an error gives NULL for its row and does not fail the partition.
         let inputs = calls.iter().flat_map(|c| c.args.iter().chain(c.filter.as_deref()));
         let inputs: Vec<Logical> = inputs.filter(|e| !matches!(e, Logical::Literal(..))).cloned().collect();
-        let Side { mut plan, keys: columns, .. } = side(self.lower(&window.input, true)?, schema, &inputs)?;
+        let KeyedInput { mut plan, keys: columns, .. } = side(self.lower(&window.input, true)?, schema, &inputs)?;
         let column = |e: &Logical| match inputs.iter().position(|i| i == e) {
             Some(i) => Logical::Column(Column::new_unqualified(column_name(columns[i]))),
             None => e.clone(),
@@ -207,7 +207,7 @@ impl Lower<'_> {
     /// With EMIT ON WINDOW CLOSE, a row that looks `n` rows ahead is final when the watermark has passed the last of them. One more call gives that time.
     fn window_plan(
         &self,
-        Placed { mut plan, rows }: Placed,
+        PartitionedInput { mut plan, rows }: PartitionedInput,
         mut functions: Vec<Expr>,
         mut schema: Vec<Field>,
         mut reach: FrameReach,
@@ -229,7 +229,7 @@ impl Lower<'_> {
             let known = expression(&column.is_not_null(), &positional_schema(&plan.arrow_schema())?)?;
             plan = filter_plan(plan, known);
         }
-        Ok(StreamPlan { schema, append_only: false, ..plan.above(Op::Window { rows, functions, reach }) })
+        Ok(StreamPlan { schema, append_only: false, ..plan.above(StreamOp::Window { rows, functions, reach }) })
     }
 
     /// The calls of `eddy_asof` that the binder made of one join. Its right rows, which the filter above drops, are not emitted.
@@ -238,13 +238,13 @@ impl Lower<'_> {
         let [time, side, ties @ ..] = &calls[0].order_by[..] else { return Err(malformed()) };
         let order = [&[side.expr.clone().sort(true, false), time.clone()], ties].concat();
         let input = self.lower(&window.input, false)?;
-        let Placed { plan, rows } = self.place(input, schema, &calls[0].partition_by, &order)?;
+        let PartitionedInput { plan, rows } = self.place(input, schema, &calls[0].partition_by, &order)?;
         let values = calls.iter().map(|call| plain_column(&call.args[0], schema)).collect::<Option<Vec<_>>>().ok_or_else(malformed)?;
         let (visible, width) = (schema.fields().len(), plan.schema.len());
         let matched = window.schema.fields()[visible..].iter().map(|field| field.as_ref().clone().with_nullable(true));
         let schema: Vec<Field> = plan.schema.iter().cloned().chain(matched).collect();
         let columns = (0..visible).chain(width..schema.len()).collect();
-        Ok(StreamPlan { schema, append_only: false, ..plan.above(Op::AsOf(AsOfOp { rows, is_inclusive: side.asc, values })) }
+        Ok(StreamPlan { schema, append_only: false, ..plan.above(StreamOp::AsOf(AsOfOp { rows, is_inclusive: side.asc, values })) }
             .select(columns))
     }
 }
@@ -259,12 +259,12 @@ fn with_key(plan: &StreamPlan, columns: &mut Vec<usize>, need_key: bool) {
 
 /// `rank`: the field of the rank, which follows the `visible` columns.
 fn top_plan(input: StreamPlan, visible: usize, top: TopOp, rank: Option<Field>, need_key: bool) -> StreamPlan {
-    let one_each = top.rank == Rank::RowNumber && top.limit.is_some_and(|l| l <= top.offset + 1);
+    let one_each = top.rank == RankFunction::RowNumber && top.limit.is_some_and(|l| l <= top.offset + 1);
     let key = if one_each { Some(top.rows.partition.clone()) } else { input.key.clone() };
     let width = input.schema.len();
     let schema: Vec<Field> = input.schema.iter().cloned().chain(rank.clone()).collect();
     let mut columns: Vec<usize> = (0..visible).chain(rank.map(|_| width)).collect();
-    let plan = StreamPlan { op: Op::Top(top), schema, key, append_only: false, dist: input.dist.clone(), inputs: vec![input] };
+    let plan = StreamPlan { op: StreamOp::Top(top), schema, key, append_only: false, dist: input.dist.clone(), inputs: vec![input] };
     with_key(&plan, &mut columns, need_key);
     plan.select(columns)
 }
@@ -272,9 +272,9 @@ fn top_plan(input: StreamPlan, visible: usize, top: TopOp, rank: Option<Field>, 
 /// Drops an unused rank, so that rows whose rank shifts emit no change.
 pub(super) fn without_rank(plan: &mut StreamPlan, is_read: impl Fn(usize) -> bool) {
     let top = match &mut plan.op {
-        Op::Top(top) => Some((top, plan.schema.len() - 1)),
-        Op::Select { columns } => match &mut plan.inputs[0] {
-            StreamPlan { op: Op::Top(top), schema, .. } => {
+        StreamOp::Top(top) => Some((top, plan.schema.len() - 1)),
+        StreamOp::Select { columns } => match &mut plan.inputs[0] {
+            StreamPlan { op: StreamOp::Top(top), schema, .. } => {
                 let rank = schema.len() - 1;
                 columns.iter().position(|c| *c == rank).map(|at| (top, at))
             }
@@ -304,12 +304,12 @@ fn params_of(call: &Logical) -> Result<&WindowFunctionParams> {
     }
 }
 
-fn rank_of(call: &Logical) -> Option<(Rank, &WindowFunction)> {
+fn rank_of(call: &Logical) -> Option<(RankFunction, &WindowFunction)> {
     let Logical::WindowFunction(function) = unalias(call) else { return None };
     let rank = match function.fun.name() {
-        "row_number" => Rank::RowNumber,
-        "rank" => Rank::Rank,
-        "dense_rank" => Rank::DenseRank,
+        "row_number" => RankFunction::RowNumber,
+        "rank" => RankFunction::Rank,
+        "dense_rank" => RankFunction::DenseRank,
         _ => return None,
     };
     Some((rank, function))

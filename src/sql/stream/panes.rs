@@ -1,6 +1,6 @@
 //! HOP windows by shared panes (Li et al. 2005): rows are summed up by the largest span that no window bound cuts, and only the sums are copied to each window.
 
-use super::plan::{Call, Op, StreamPlan, column_expr};
+use super::plan::{StreamAggCall, StreamOp, StreamPlan, column_expr};
 use super::time::monotone::fixed_length;
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::{Transformed, TreeNode};
@@ -9,7 +9,7 @@ use datafusion::logical_expr::{Expr as Logical, lit};
 use eddyline_expr::encode::{column_name, decode, encode_positional};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::time_windows;
-use eddyline_protocol::NodeKind;
+use eddyline_protocol::OperatorKind;
 use eddyline_protocol::plan::{Expr, UnnestNode};
 use eddyline_types::{Error, Result};
 
@@ -17,25 +17,25 @@ use eddyline_types::{Error, Result};
 const WINDOW: &str = "window";
 
 /// An operator with the columns of its output.
-type Stage = (NodeKind, Vec<Field>);
+type PaneStage = (OperatorKind, Vec<Field>);
 
 /// The first phase of an aggregate over HOP.
-pub(super) struct Panes<'p> {
+pub(super) struct PanePlan<'p> {
     /// The rows before they are copied to their windows.
     pub base: &'p StreamPlan,
     /// Computes the pane, the groups that do not depend on the window, and what the calls read.
-    pub before: Stage,
+    pub before: PaneStage,
     /// How many of these columns are the pane and groups.
     pub groups: usize,
-    pub calls: Vec<Call>,
+    pub calls: Vec<StreamAggCall>,
     /// The output of the partial aggregate.
     pub sums: Vec<Field>,
     /// From the sums of panes to those of windows.
-    pub after: [Stage; 3],
+    pub after: [PaneStage; 3],
 }
 
 /// The columns of a plan as expressions over the rows below a HOP and over [`WINDOW`].
-struct Traced<'p> {
+struct HopLineage<'p> {
     base: &'p StreamPlan,
     columns: Vec<Logical>,
     /// The call of `eddy_hop` and its field, once it is unnested.
@@ -55,25 +55,25 @@ fn reads_window(expr: &Logical) -> bool {
     expr.column_refs().iter().any(|read| read.name == WINDOW)
 }
 
-fn traced(plan: &StreamPlan) -> Option<Traced<'_>> {
+fn traced(plan: &StreamPlan) -> Option<HopLineage<'_>> {
     let input = plan.inputs.first()?;
     match &plan.op {
-        Op::Select { columns } => {
-            traced(input).map(|below| Traced { columns: columns.iter().map(|at| below.columns[*at].clone()).collect(), ..below })
+        StreamOp::Select { columns } => {
+            traced(input).map(|below| HopLineage { columns: columns.iter().map(|at| below.columns[*at].clone()).collect(), ..below })
         }
-        Op::Project { exprs } => {
+        StreamOp::Project { exprs } => {
             let inputs = (0..input.schema.len()).map(|at| column(column_name(at))).collect();
-            let below = traced(input).filter(|below| below.hop.is_some()).unwrap_or(Traced { base: input, columns: inputs, hop: None });
+            let below = traced(input).filter(|below| below.hop.is_some()).unwrap_or(HopLineage { base: input, columns: inputs, hop: None });
             let value = |name: &str| (0..below.columns.len()).find(|at| column_name(*at) == name).map(|at| below.columns[at].clone());
             let columns = exprs.iter().map(|expr| substituted(decode(&expr.bytes).ok()?, value)).collect::<Option<_>>()?;
-            Some(Traced { columns, ..below })
+            Some(HopLineage { columns, ..below })
         }
-        Op::Unnest(UnnestNode { columns, numbered }) => {
+        StreamOp::Unnest(UnnestNode { columns, numbered }) => {
             let below = traced(input).filter(|below| below.hop.is_none())?;
             let [(list, _)] = columns.iter().filter(|(_, is_list)| *is_list).collect::<Vec<_>>()[..] else { return None };
             let value = |(at, is_list): &(usize, bool)| if *is_list { column(WINDOW) } else { below.columns[*at].clone() };
             let hop = Some((below.columns[*list].clone(), input.schema[*list].clone()));
-            (!numbered).then(|| Traced { base: below.base, columns: columns.iter().map(value).collect(), hop })
+            (!numbered).then(|| HopLineage { base: below.base, columns: columns.iter().map(value).collect(), hop })
         }
         _ => None,
     }
@@ -93,16 +93,16 @@ fn pane_and_windows(hop: &Logical) -> Option<(Logical, Logical)> {
     Some((pane, call.func.call(vec![column(column_name(0)), slide.clone(), size.clone()])))
 }
 
-fn projection(columns: Vec<(Logical, Field)>) -> Result<Stage> {
+fn projection(columns: Vec<(Logical, Field)>) -> Result<PaneStage> {
     let encoded = |(expr, field): &(Logical, Field)| Ok(Expr { bytes: encode_positional(expr)?, ..column_expr(0, field)? });
     let exprs = columns.iter().map(encoded).collect::<Result<_>>()?;
-    Ok((NodeKind::Project { exprs }, columns.into_iter().map(|(_, field)| field).collect()))
+    Ok((OperatorKind::Project { exprs }, columns.into_iter().map(|(_, field)| field).collect()))
 }
 
-impl<'p> Panes<'p> {
+impl<'p> PanePlan<'p> {
     /// The plan for state rows with these `fields`, if `rows` come from a HOP of fixed lengths and no call reads the window.
-    pub(super) fn of(rows: &'p StreamPlan, group: &[usize], calls: &[Call], fields: &[Field]) -> Result<Option<Self>> {
-        let Some(Traced { base, columns, hop: Some((hop, list)) }) = traced(rows) else { return Ok(None) };
+    pub(super) fn of(rows: &'p StreamPlan, group: &[usize], calls: &[StreamAggCall], fields: &[Field]) -> Result<Option<Self>> {
+        let Some(HopLineage { base, columns, hop: Some((hop, list)) }) = traced(rows) else { return Ok(None) };
         let (Some((pane, windows)), DataType::List(start)) = (pane_and_windows(&hop), list.data_type()) else { return Ok(None) };
         let start = Field::new("pane", start.data_type().clone(), true);
         let mut read: Vec<usize> = group.iter().copied().filter(|at| !reads_window(&columns[*at])).collect();
@@ -111,7 +111,7 @@ impl<'p> Panes<'p> {
             read.extend(Some(at).filter(|at| !read.contains(at)));
             1 + read.iter().take_while(|other| **other != at).count()
         };
-        let calls: Vec<Call> = calls.iter().map(|call| call.mapped(&mut place)).collect();
+        let calls: Vec<StreamAggCall> = calls.iter().map(|call| call.mapped(&mut place)).collect();
         let is_mixed = |at: &usize| reads_window(&columns[*at]) && (read.contains(at) || columns[*at].column_refs().len() > 1);
         if group.iter().chain(&read).any(is_mixed) {
             return Ok(None);
@@ -131,7 +131,7 @@ impl<'p> Panes<'p> {
         };
         let last =
             projection(group.iter().zip(fields).map(key).chain((groups..sums.len()).map(|at| Ok(kept(at)))).collect::<Result<_>>()?)?;
-        let after = [listed, (NodeKind::Unnest(unnest), sums.clone()), last];
-        Ok(Some(Panes { base, before, groups, calls, sums, after }))
+        let after = [listed, (OperatorKind::Unnest(unnest), sums.clone()), last];
+        Ok(Some(PanePlan { base, before, groups, calls, sums, after }))
     }
 }

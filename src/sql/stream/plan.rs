@@ -1,8 +1,8 @@
 //! The tree of stream operators, before fragmentation.
 
 use super::index_join::IndexJoinOp;
-use super::ordered::{AsOfOp, Order, TopOp};
-use super::recursion::Step;
+use super::ordered::{AsOfOp, PartitionOrder, TopOp};
+use super::recursion::RecursiveStep;
 use super::time::filter::FilterOp;
 use super::time::frames::FrameReach;
 use super::time::inputs::InputWatermarks;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// How rows are distributed over shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Dist {
+pub(crate) enum RowDistribution {
     /// One shard has them all.
     Single,
     /// By the vnode of these columns, in this order.
@@ -29,17 +29,17 @@ pub(crate) enum Dist {
 /// A node and what is known about its output.
 #[derive(Clone, Debug)]
 pub(crate) struct StreamPlan {
-    pub op: Op,
+    pub op: StreamOp,
     pub inputs: Vec<StreamPlan>,
     pub schema: Vec<Field>,
     /// Columns whose values are unique among the rows; `None`: rows may repeat. `Some([])`: at most one row.
     pub key: Option<Vec<usize>>,
     pub append_only: bool,
-    pub dist: Dist,
+    pub dist: RowDistribution,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Op {
+pub(crate) enum StreamOp {
     /// Reads a connector. With `row_id`, a unique column follows the connector's.
     Source {
         relation: Arc<Relation>,
@@ -64,7 +64,7 @@ pub(crate) enum Op {
     },
     Agg {
         group: Vec<usize>,
-        calls: Vec<Call>,
+        calls: Vec<StreamAggCall>,
         /// The group, by its position, whose watermark ends it. Only then is it emitted.
         closes: Option<usize>,
     },
@@ -83,11 +83,11 @@ pub(crate) enum Op {
     Top(TopOp),
     /// Window functions: the input's columns, then one for each.
     Window {
-        rows: Order,
+        rows: PartitionOrder,
         functions: Vec<Expr>,
         reach: FrameReach,
     },
-    Join(Box<JoinOp>),
+    Join(Box<HashJoinOp>),
     IndexJoin(Box<IndexJoinOp>),
     /// The left rows of the input, each with columns of its match.
     AsOf(AsOfOp),
@@ -103,7 +103,7 @@ pub(crate) enum Op {
     /// The rows of the first input and what the steps make of them. Each further input is for the next join among the steps.
     Recursion {
         distinct: bool,
-        steps: Vec<Step>,
+        steps: Vec<RecursiveStep>,
     },
     Model(Box<super::models::ModelOp>),
     /// All rows of all inputs.
@@ -116,14 +116,14 @@ pub(crate) enum Op {
 
 /// An aggregate call.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Call {
+pub(crate) struct StreamAggCall {
     pub function: AggFunction,
     pub argument: Option<usize>,
     pub distinct: bool,
     pub filter: Option<usize>,
 }
 
-impl Call {
+impl StreamAggCall {
     /// Whether it keeps every distinct value of a group.
     pub(crate) fn keeps_values(&self, append_only: bool) -> bool {
         let is_ordered_set = matches!(self.function, AggFunction::OrderedSet(_));
@@ -131,15 +131,15 @@ impl Call {
     }
 
     /// The call over other columns.
-    pub(crate) fn mapped(&self, mut column: impl FnMut(usize) -> usize) -> Call {
+    pub(crate) fn mapped(&self, mut column: impl FnMut(usize) -> usize) -> StreamAggCall {
         let function = if let AggFunction::CoMoment(other) = self.function { AggFunction::CoMoment(column(other)) } else { self.function };
-        Call { function, argument: self.argument.map(&mut column), distinct: self.distinct, filter: self.filter.map(column) }
+        StreamAggCall { function, argument: self.argument.map(&mut column), distinct: self.distinct, filter: self.filter.map(column) }
     }
 }
 
 /// A join of the two inputs.
 #[derive(Clone, Debug)]
-pub(crate) struct JoinOp {
+pub(crate) struct HashJoinOp {
     pub kind: JoinKind,
     pub left_keys: Vec<usize>,
     pub right_keys: Vec<usize>,
@@ -163,35 +163,35 @@ impl StreamPlan {
         let find = |wanted: &[usize]| wanted.iter().map(|w| columns.iter().position(|c| c == w)).collect::<Option<Vec<_>>>();
         let key = self.key.as_deref().and_then(find);
         let dist = match &self.dist {
-            Dist::Hash(hash) => find(hash).map_or(Dist::Any, Dist::Hash),
+            RowDistribution::Hash(hash) => find(hash).map_or(RowDistribution::Any, RowDistribution::Hash),
             other => other.clone(),
         };
         let append_only = self.append_only;
         let (op, inputs) = match self.op {
             // Fuse the selection into operators that have an output list.
-            Op::Select { columns: inner } => (Op::Select { columns: columns.iter().map(|c| inner[*c]).collect() }, self.inputs),
-            Op::Project { exprs } => (Op::Project { exprs: columns.iter().map(|c| exprs[*c].clone()).collect() }, self.inputs),
-            Op::Backfill { relation, columns: inner } => {
-                (Op::Backfill { relation, columns: columns.iter().map(|c| inner[*c]).collect() }, self.inputs)
+            StreamOp::Select { columns: inner } => (StreamOp::Select { columns: columns.iter().map(|c| inner[*c]).collect() }, self.inputs),
+            StreamOp::Project { exprs } => (StreamOp::Project { exprs: columns.iter().map(|c| exprs[*c].clone()).collect() }, self.inputs),
+            StreamOp::Backfill { relation, columns: inner } => {
+                (StreamOp::Backfill { relation, columns: columns.iter().map(|c| inner[*c]).collect() }, self.inputs)
             }
-            Op::Join(mut join) => {
+            StreamOp::Join(mut join) => {
                 join.output = columns.iter().map(|c| join.output[*c]).collect();
-                (Op::Join(join), self.inputs)
+                (StreamOp::Join(join), self.inputs)
             }
-            Op::IndexJoin(mut op) => {
+            StreamOp::IndexJoin(mut op) => {
                 op.join.output = columns.iter().map(|c| op.join.output[*c]).collect();
-                (Op::IndexJoin(op), self.inputs)
+                (StreamOp::IndexJoin(op), self.inputs)
             }
             op => {
                 let input = StreamPlan { op, ..self };
-                (Op::Select { columns }, vec![input])
+                (StreamOp::Select { columns }, vec![input])
             }
         };
         StreamPlan { op, inputs, schema, key, append_only, dist }
     }
 
     /// Adds an operator that preserves the schema, key, append-only property and distribution.
-    pub(crate) fn above(self, op: Op) -> StreamPlan {
+    pub(crate) fn above(self, op: StreamOp) -> StreamPlan {
         StreamPlan {
             op,
             schema: self.schema.clone(),
@@ -205,11 +205,11 @@ impl StreamPlan {
     /// Repartitions by the columns `hash`; if there are none, gathers all rows on one shard.
     pub(crate) fn exchange(self, hash: Vec<usize>) -> StreamPlan {
         StreamPlan {
-            dist: if hash.is_empty() { Dist::Single } else { Dist::Hash(hash.clone()) },
+            dist: if hash.is_empty() { RowDistribution::Single } else { RowDistribution::Hash(hash.clone()) },
             schema: self.schema.clone(),
             key: self.key.clone(),
             append_only: self.append_only,
-            op: Op::Exchange { hash },
+            op: StreamOp::Exchange { hash },
             inputs: vec![self],
         }
     }

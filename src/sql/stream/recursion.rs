@@ -1,35 +1,35 @@
 //! WITH RECURSIVE. The recursive term reads the result once, so it is a chain of linear operators and joins with non-recursive inputs.
 
-use super::lower::{Lower, refused};
-use super::plan::{Dist, JoinOp, Op, StreamPlan, column_expr};
+use super::lower::{StreamPlanner, refused};
+use super::plan::{HashJoinOp, RowDistribution, StreamOp, StreamPlan, column_expr};
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::Column;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{Expr as Logical, RecursiveQuery};
 use eddyline_expr::encode::{column_name, decode, encode_positional};
 use eddyline_expr::errors::from_datafusion;
-use eddyline_expr::walk::Walk;
-use eddyline_protocol::plan::{ExpandNode, Expr, JoinKind, NodeKind};
+use eddyline_expr::walk::WalkTree;
+use eddyline_protocol::plan::{ExpandNode, Expr, JoinKind, OperatorKind};
 use eddyline_types::{Error, Result, SqlState};
 
 /// An operator of a recursive term. Its output ends with the round of the row.
 #[derive(Clone, Debug)]
-pub(crate) struct Step {
-    pub kind: StepOp,
+pub(crate) struct RecursiveStep {
+    pub kind: RecursiveStepOp,
     pub schema: Vec<Field>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum StepOp {
-    Linear(NodeKind),
+pub(crate) enum RecursiveStepOp {
+    Linear(OperatorKind),
     /// A join with the recursion's next extra input. The recursive rows enter on `port`.
     Join {
-        join: JoinOp,
+        join: HashJoinOp,
         port: usize,
     },
 }
 
-impl Lower<'_> {
+impl StreamPlanner<'_> {
     pub(super) fn recursion(&mut self, query: &RecursiveQuery) -> Result<StreamPlan> {
         let width = query.static_term.schema().fields().len();
         let first = self.lower(&query.static_term, false)?.select((0..width).collect());
@@ -40,42 +40,42 @@ impl Lower<'_> {
                 .with_hint("Cast the columns of the first term."));
         }
         let schema: Vec<Field> = first.schema.iter().map(|f| f.clone().with_nullable(true)).collect();
-        let mut line = Line { name: &query.name, distinct: query.is_distinct, steps: Vec::new(), others: Vec::new() };
+        let mut line = RecursiveTermBuilder { name: &query.name, distinct: query.is_distinct, steps: Vec::new(), others: Vec::new() };
         line.add(term)?;
         let inputs: Vec<StreamPlan> = std::iter::once(first.exchange(Vec::new())).chain(line.others).collect();
-        let only_adds = |step: &Step| match &step.kind {
-            StepOp::Linear(_) => true,
-            StepOp::Join { join, .. } => join.kind == JoinKind::Inner,
+        let only_adds = |step: &RecursiveStep| match &step.kind {
+            RecursiveStepOp::Linear(_) => true,
+            RecursiveStepOp::Join { join, .. } => join.kind == JoinKind::Inner,
         };
         Ok(StreamPlan {
             key: query.is_distinct.then(|| (0..width).collect()),
             append_only: inputs.iter().all(|i| i.append_only) && line.steps.iter().all(only_adds),
-            op: Op::Recursion { distinct: query.is_distinct, steps: line.steps },
+            op: StreamOp::Recursion { distinct: query.is_distinct, steps: line.steps },
             inputs,
             schema,
-            dist: Dist::Single,
+            dist: RowDistribution::Single,
         })
     }
 }
 
 /// Whether a recursion's result is read.
 fn reads(plan: &StreamPlan) -> bool {
-    matches!(plan.op, Op::Recursive { .. }) || plan.inputs.iter().any(reads)
+    matches!(plan.op, StreamOp::Recursive { .. }) || plan.inputs.iter().any(reads)
 }
 
 /// Flattens a recursive term into steps.
-struct Line<'a> {
+struct RecursiveTermBuilder<'a> {
     name: &'a str,
     distinct: bool,
-    steps: Vec<Step>,
+    steps: Vec<RecursiveStep>,
     others: Vec<StreamPlan>,
 }
 
-impl Line<'_> {
+impl RecursiveTermBuilder<'_> {
     /// Adds a step, with the round appended to its columns.
-    fn push(&mut self, kind: StepOp, mut schema: Vec<Field>) {
+    fn push(&mut self, kind: RecursiveStepOp, mut schema: Vec<Field>) {
         schema.push(round());
-        self.steps.push(Step { kind, schema });
+        self.steps.push(RecursiveStep { kind, schema });
     }
 
     fn add(&mut self, mut plan: StreamPlan) -> Result<()> {
@@ -84,37 +84,37 @@ impl Line<'_> {
         }
         let width = plan.inputs.first().map_or(0, |i| i.schema.len());
         let round = column_expr(width, &round())?;
-        let of_columns = |input: &StreamPlan, columns: &[usize]| -> Result<StepOp> {
+        let of_columns = |input: &StreamPlan, columns: &[usize]| -> Result<RecursiveStepOp> {
             let exprs = columns.iter().map(|c| column_expr(*c, &input.schema[*c]));
-            Ok(StepOp::Linear(NodeKind::Project { exprs: exprs.chain([Ok(round.clone())]).collect::<Result<_>>()? }))
+            Ok(RecursiveStepOp::Linear(OperatorKind::Project { exprs: exprs.chain([Ok(round.clone())]).collect::<Result<_>>()? }))
         };
         let kind = match plan.op {
-            Op::Recursive { name } if name == self.name => return Ok(()),
-            Op::Exchange { .. } => return self.add(plan.inputs.remove(0)),
-            Op::Filter { predicate } => StepOp::Linear(NodeKind::Filter { predicate }),
-            Op::Project { mut exprs } => {
+            StreamOp::Recursive { name } if name == self.name => return Ok(()),
+            StreamOp::Exchange { .. } => return self.add(plan.inputs.remove(0)),
+            StreamOp::Filter { predicate } => RecursiveStepOp::Linear(OperatorKind::Filter { predicate }),
+            StreamOp::Project { mut exprs } => {
                 exprs.push(round);
-                StepOp::Linear(NodeKind::Project { exprs })
+                RecursiveStepOp::Linear(OperatorKind::Project { exprs })
             }
-            Op::Select { columns } => of_columns(&plan.inputs[0], &columns)?,
+            StreamOp::Select { columns } => of_columns(&plan.inputs[0], &columns)?,
             // Rows that may not repeat need no DISTINCT.
-            Op::Agg { group, calls, .. } if calls.is_empty() && self.distinct => of_columns(&plan.inputs[0], &group)?,
-            Op::Expand { mut lists } => {
+            StreamOp::Agg { group, calls, .. } if calls.is_empty() && self.distinct => of_columns(&plan.inputs[0], &group)?,
+            StreamOp::Expand { mut lists } => {
                 lists.iter_mut().for_each(|l| l.push(round.clone()));
-                StepOp::Linear(NodeKind::Expand(ExpandNode { lists }))
+                RecursiveStepOp::Linear(OperatorKind::Expand(ExpandNode { lists }))
             }
-            Op::Unnest(mut unnest) if !unnest.numbered => {
+            StreamOp::Unnest(mut unnest) if !unnest.numbered => {
                 unnest.columns.push((width, false));
-                StepOp::Linear(NodeKind::Unnest(unnest))
+                RecursiveStepOp::Linear(OperatorKind::Unnest(unnest))
             }
-            Op::Join(join) => return self.join(*join, plan.inputs, plan.schema),
-            Op::Agg { .. } | Op::GroupAgg { .. } => {
+            StreamOp::Join(join) => return self.join(*join, plan.inputs, plan.schema),
+            StreamOp::Agg { .. } | StreamOp::GroupAgg { .. } => {
                 return Err(self.refuse("is aggregated in its own recursive term", "Aggregate outside."));
             }
-            Op::Top(_) | Op::Window { .. } => {
+            StreamOp::Top(_) | StreamOp::Window { .. } => {
                 return Err(self.refuse("is sorted in its own recursive term", "Use LIMIT and window functions outside."));
             }
-            Op::Union => return Err(self.refuse("is read inside a UNION of its own recursive term", "Write one recursive term.")),
+            StreamOp::Union => return Err(self.refuse("is read inside a UNION of its own recursive term", "Write one recursive term.")),
             _ => return Err(self.refuse("is not read as a table by its own recursive term", "Read it in FROM.")),
         };
         self.add(plan.inputs.remove(0))?;
@@ -122,7 +122,7 @@ impl Line<'_> {
         Ok(())
     }
 
-    fn join(&mut self, mut join: JoinOp, mut inputs: Vec<StreamPlan>, schema: Vec<Field>) -> Result<()> {
+    fn join(&mut self, mut join: HashJoinOp, mut inputs: Vec<StreamPlan>, schema: Vec<Field>) -> Result<()> {
         let port = usize::from(reads(&inputs[1]));
         let keeps_rows = match join.kind {
             JoinKind::Inner => true,
@@ -143,9 +143,9 @@ impl Line<'_> {
         join.output.push(if port == 0 { left } else { both });
         let other = inputs.remove(1 - port);
         self.add(inputs.remove(0))?;
-        let other = if let Op::Exchange { .. } = other.op { other.inputs.into_iter().next() } else { Some(other) };
+        let other = if let StreamOp::Exchange { .. } = other.op { other.inputs.into_iter().next() } else { Some(other) };
         self.others.extend(other.map(|o| o.exchange(Vec::new())));
-        self.push(StepOp::Join { join, port }, schema);
+        self.push(RecursiveStepOp::Join { join, port }, schema);
         Ok(())
     }
 

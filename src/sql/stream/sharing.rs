@@ -1,22 +1,24 @@
 //! An aggregate that a query computes several times, as with a WITH query that is read twice, is built once and feeds all its readers.
 
-use super::fragment::Builder;
-use super::plan::{Op, StreamPlan};
+use super::fragment::GraphBuilder;
+use super::plan::{StreamOp, StreamPlan};
 use eddyline_types::{FragmentId, Result};
 use std::collections::BTreeMap;
 
 /// Equal for plans that emit the same rows on the same shards, whatever their columns are called. `None` for plans that are not compared.
 pub(super) fn fingerprint(plan: &StreamPlan) -> Option<String> {
     let own = match &plan.op {
-        Op::Source { relation, row_id: false } => format!("source {}", relation.id),
-        Op::Backfill { relation, columns } => format!("table {} {columns:?}", relation.id),
-        Op::Filter { predicate } => format!("filter {:?}", predicate.bytes),
-        Op::Project { exprs } => format!("project {:?}", exprs.iter().map(|expr| &expr.bytes).collect::<Vec<_>>()),
-        Op::Join(join) => {
+        StreamOp::Source { relation, row_id: false } => format!("source {}", relation.id),
+        StreamOp::Backfill { relation, columns } => format!("table {} {columns:?}", relation.id),
+        StreamOp::Filter { predicate } => format!("filter {:?}", predicate.bytes),
+        StreamOp::Project { exprs } => format!("project {:?}", exprs.iter().map(|expr| &expr.bytes).collect::<Vec<_>>()),
+        StreamOp::Join(join) => {
             let residual = join.residual.as_ref().map(|residual| &residual.bytes);
             format!("join {:?}", (join.kind, &join.left_keys, &join.right_keys, join.null_equal, residual, &join.output))
         }
-        op @ (Op::Select { .. } | Op::Agg { .. } | Op::Unnest(_) | Op::Union | Op::Exchange { .. }) => format!("{op:?}"),
+        op @ (StreamOp::Select { .. } | StreamOp::Agg { .. } | StreamOp::Unnest(_) | StreamOp::Union | StreamOp::Exchange { .. }) => {
+            format!("{op:?}")
+        }
         _ => return None,
     };
     let types: Vec<_> = plan.schema.iter().map(|field| field.data_type()).collect();
@@ -24,7 +26,7 @@ pub(super) fn fingerprint(plan: &StreamPlan) -> Option<String> {
 }
 
 fn of_aggregate(plan: &StreamPlan) -> Option<String> {
-    if matches!(plan.op, Op::Agg { .. }) { fingerprint(plan) } else { None }
+    if matches!(plan.op, StreamOp::Agg { .. }) { fingerprint(plan) } else { None }
 }
 
 /// The fingerprints of the aggregates that would be built more than once.
@@ -39,7 +41,7 @@ pub(super) fn repeated(tree: &StreamPlan) -> BTreeMap<String, Option<FragmentId>
     counts.into_iter().filter(|(_, count)| *count > 1).map(|(print, _)| (print, None)).collect()
 }
 
-impl Builder {
+impl GraphBuilder {
     /// The fragment that ends with a repeated aggregate, built when it is first asked for.
     pub(super) fn shared_fragment(&mut self, plan: &StreamPlan) -> Result<Option<FragmentId>> {
         let print = if self.repeated.is_empty() { None } else { of_aggregate(plan) };

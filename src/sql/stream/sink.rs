@@ -2,19 +2,19 @@
 //!
 //! A keyed target needs at most one row per key. If the plan cannot prove that, the first row of each key is taken.
 
-use super::fragment::{Builder, Job};
-use super::plan::{Dist, StreamPlan};
+use super::fragment::{GraphBuilder, PlannedJob};
+use super::plan::{RowDistribution, StreamPlan};
 use super::time::bounds::time_bounds;
 use crate::bind::plans::first_rows;
 use crate::statement::NEW_RELATION;
 use arrow::datatypes::Schema;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use eddyline_protocol::plan::{EVENT_TIME_CODEC, SinkLog, SinkMode, SinkNode};
-use eddyline_protocol::{ConnectorSpec, NodeKind, Relation};
+use eddyline_protocol::{ConnectorSpec, OperatorKind, Relation};
 use eddyline_types::{Error, Result, SqlState};
 
 /// Plans a sink from its options.
-pub(crate) struct Target<'a> {
+pub(crate) struct SinkPlanner<'a> {
     spec: &'a ConnectorSpec,
     /// Columns given as `primary_key`.
     key: Vec<usize>,
@@ -25,7 +25,7 @@ pub(crate) struct Target<'a> {
     names: &'a [String],
 }
 
-impl<'a> Target<'a> {
+impl<'a> SinkPlanner<'a> {
     /// Reads the options of a sink whose query has columns of these names.
     pub(crate) fn of(spec: &'a ConnectorSpec, names: &'a [String]) -> Result<Self> {
         let option = |name: &str| spec.encode_options.get(name).or_else(|| spec.options.get(name));
@@ -40,7 +40,7 @@ impl<'a> Target<'a> {
             }
         }
         let force_append_only = option("force_append_only").is_some_and(|v| v.eq_ignore_ascii_case("true"));
-        Ok(Target { spec, key, force_append_only, visible: names.len(), names })
+        Ok(SinkPlanner { spec, key, force_append_only, visible: names.len(), names })
     }
 
     fn is_plain(&self) -> bool {
@@ -89,16 +89,16 @@ impl<'a> Target<'a> {
         first_rows(plan, on, Vec::new(), datafusion::common::Column::new_unqualified("first"))
     }
 
-    pub(crate) fn job(&self, tree: &StreamPlan, relation: &Relation, codec: u8) -> Result<Job> {
-        let mut builder = Builder::for_query(relation, tree, codec);
+    pub(crate) fn job(&self, tree: &StreamPlan, relation: &Relation, codec: u8) -> Result<PlannedJob> {
+        let mut builder = GraphBuilder::for_query(relation, tree, codec);
         let append_only = tree.append_only;
         if self.is_blackhole() {
             let tree = tree.clone().select((0..self.visible).collect());
             let mut open = builder.open_tree(&tree)?;
             let node = SinkNode { relation: NEW_RELATION, spec: self.spec.clone(), key: Vec::new(), log: None };
-            builder.push(&mut open, NodeKind::Sink(Box::new(node)), tree.arrow_schema());
+            builder.push(&mut open, OperatorKind::Sink(Box::new(node)), tree.arrow_schema());
             builder.close(open);
-            return Ok(Job {
+            return Ok(PlannedJob {
                 graph: builder.finish(None),
                 columns: Vec::new(),
                 key: Vec::new(),
@@ -129,7 +129,7 @@ impl<'a> Target<'a> {
         };
         let key = self.message_key(tree)?;
         let mut tree = tree.clone().select((0..self.visible).collect());
-        if tree.dist != Dist::Single {
+        if tree.dist != RowDistribution::Single {
             tree = tree.exchange(Vec::new());
         }
         tree.schema.iter_mut().zip(self.names).for_each(|(field, name)| field.set_name(name));
@@ -144,8 +144,8 @@ impl<'a> Target<'a> {
             watermarks: if self.spec.target_table().is_some() && codec >= EVENT_TIME_CODEC { time_bounds(&tree) } else { Vec::new() },
         };
         let node = SinkNode { relation: NEW_RELATION, spec: self.spec.clone(), key, log: Some(log) };
-        builder.push(&mut open, NodeKind::Sink(Box::new(node)), tree.arrow_schema());
+        builder.push(&mut open, OperatorKind::Sink(Box::new(node)), tree.arrow_schema());
         builder.close(open);
-        Ok(Job { graph: builder.finish(None), columns: Vec::new(), key: Vec::new(), append_only, watermarked: Vec::new(), tree })
+        Ok(PlannedJob { graph: builder.finish(None), columns: Vec::new(), key: Vec::new(), append_only, watermarked: Vec::new(), tree })
     }
 }

@@ -1,8 +1,8 @@
 //! The jobs of tables and indexes, and the plans that read sources.
 
-use super::fragment::{Builder, Job, view_job};
+use super::fragment::{GraphBuilder, PlannedJob, view_job};
 use super::lower::project_plan;
-use super::plan::{Dist, Op, StreamPlan, column_expr};
+use super::plan::{RowDistribution, StreamOp, StreamPlan, column_expr};
 use super::time::inputs::retention;
 use super::{MAIN_TABLE, lower};
 use crate::bind::{Binder, parse_stored_expr};
@@ -13,12 +13,12 @@ use datafusion::common::DFSchema;
 use datafusion::logical_expr::Expr as Logical;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::processing_time::PROCTIME;
-use eddyline_expr::walk::Walk;
-use eddyline_protocol::catalog::{DEFAULT_SCHEMA, Index};
+use eddyline_expr::walk::WalkTree;
+use eddyline_protocol::catalog::{DEFAULT_SCHEMA, IndexDef};
 use eddyline_protocol::constraint::{IndexMethod, KeyPart};
 use eddyline_protocol::plan::{LateColumn, MaterializeMode, MaterializeNode, Parallelism};
 use eddyline_protocol::role::ROOT;
-use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Head, NodeKind, Relation};
+use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, FragmentHead, OperatorKind, Relation};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,12 +54,12 @@ pub(crate) fn source_plan(relation: &Arc<Relation>, need_key: bool) -> Result<St
         schema.insert(row_id, Field::new(ROW_ID, DataType::Int64, false));
     }
     let source = StreamPlan {
-        op: Op::Source { relation: relation.clone(), row_id: need_key },
+        op: StreamOp::Source { relation: relation.clone(), row_id: need_key },
         inputs: Vec::new(),
         schema,
         key: need_key.then(|| vec![row_id]),
         append_only: true,
-        dist: Dist::Any,
+        dist: RowDistribution::Any,
     };
     if relation.columns.iter().all(|c| c.generated.is_none()) {
         return Ok(source);
@@ -137,18 +137,18 @@ pub(crate) fn plan_table(_binder: &Binder<'_>, relation: &Relation) -> Result<Fr
 
 /// The same outside a statement.
 pub(crate) fn table_graph(relation: &Relation) -> Result<FragmentGraph> {
-    if let Some(source) = relation.captured_from() {
-        return super::capture::plan_table(relation, source);
+    if let Some(source) = relation.cdc_source() {
+        return super::cdc::plan_table(relation, source);
     }
-    let mut builder = Builder::new(relation);
+    let mut builder = GraphBuilder::new(relation);
     let stored = relation.schema();
     let given: Vec<usize> = (0..relation.columns.len()).filter(|i| !relation.columns[*i].is_row_id()).collect();
     let has_row_id = given.len() < relation.columns.len();
     let head_schema = Arc::new(stored.project(&given)?);
     // One shard: the changes of a session keep their order.
-    let mut dml = builder.begin(head_schema, Parallelism::Single, |_, _| Ok((Head::Dml { relation: NEW_RELATION }, None)))?;
+    let mut dml = builder.begin(head_schema, Parallelism::Single, |_, _| Ok((FragmentHead::Dml { relation: NEW_RELATION }, None)))?;
     if has_row_id {
-        builder.push(&mut dml, NodeKind::RowId, stored.clone());
+        builder.push(&mut dml, OperatorKind::RowId, stored.clone());
     }
     // At a job's output, the origin of a watermark is its column.
     let watermark = relation.time.watermark.as_ref().map(|def| (def, def.column as u32));
@@ -170,16 +170,16 @@ pub(crate) fn table_graph(relation: &Relation) -> Result<FragmentGraph> {
     // Append-only rows with generated IDs never overwrite an existing row.
     let mode = if relation.append_only && has_row_id { MaterializeMode::Keyed } else { MaterializeMode::Overwrite };
     let node = MaterializeNode { relation: NEW_RELATION, table: MAIN_TABLE, mode };
-    builder.push(&mut open, NodeKind::Materialize(node), stored);
+    builder.push(&mut open, OperatorKind::Materialize(node), stored);
     let output = builder.close(open);
     Ok(builder.finish(Some(output)))
 }
 
 /// The job of an index. It stores every column as nullable, so it can stay when its table drops NOT NULL or a column.
-pub(crate) fn plan_index(index: &Relation, table: &Arc<Relation>, of: &Index) -> Result<Job> {
+pub(crate) fn plan_index(index: &Relation, table: &Arc<Relation>, of: &IndexDef) -> Result<PlannedJob> {
     let schema: Vec<Field> = table.columns.iter().map(|c| Field::new(&c.name, c.data_type.clone(), true)).collect();
-    let op = Op::Backfill { relation: table.clone(), columns: (0..table.columns.len()).collect() };
-    let mut rows = StreamPlan { op, inputs: Vec::new(), schema, key: None, append_only: table.append_only, dist: Dist::Any };
+    let op = StreamOp::Backfill { relation: table.clone(), columns: (0..table.columns.len()).collect() };
+    let mut rows = StreamPlan { op, inputs: Vec::new(), schema, key: None, append_only: table.append_only, dist: RowDistribution::Any };
     if of.details.method != IndexMethod::Btree {
         return super::models::plan_index(index, table, of, rows);
     }

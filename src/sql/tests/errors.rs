@@ -1,9 +1,9 @@
 //! The SQLSTATE, message, position and hint of invalid statements.
 
-use super::Session;
+use super::PlannerFixture;
 
-fn session() -> Session {
-    Session::with(
+fn session() -> PlannerFixture {
+    PlannerFixture::with(
         "CREATE TABLE users (id INT PRIMARY KEY, name VARCHAR NOT NULL, age INT, at TIMESTAMP);
          CREATE TABLE orders (id BIGINT PRIMARY KEY, user_id INT, amount NUMERIC(10,2));
          CREATE SOURCE clicks (user_id INT, url VARCHAR) WITH (connector = 'datagen');

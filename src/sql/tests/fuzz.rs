@@ -1,6 +1,6 @@
 //! No text makes the front end panic or overflow its stack.
 
-use super::Session;
+use super::PlannerFixture;
 
 const WORDS: &[&str] = &[
     "SELECT",
@@ -108,7 +108,7 @@ const SEEDS: &[&str] = &[
     "COPY users (id, name) FROM STDIN WITH (FORMAT csv, HEADER true, DELIMITER ';')",
 ];
 
-fn run(session: &Session, text: &str) {
+fn run(session: &PlannerFixture, text: &str) {
     if let Ok(all) = crate::parse(text) {
         for parsed in &all {
             let _ = session.bind_parsed(parsed, &[]);
@@ -118,7 +118,7 @@ fn run(session: &Session, text: &str) {
 
 #[test]
 fn token_soup_never_panics() {
-    let session = Session::with("CREATE TABLE users (id INT PRIMARY KEY, name VARCHAR, age INT)");
+    let session = PlannerFixture::with("CREATE TABLE users (id INT PRIMARY KEY, name VARCHAR, age INT)");
     // A fixed linear congruential series: the same cases in every run, a failing one is printed.
     let mut state = 0x2545_f491_4f6c_dd1d_u64;
     let mut pick = |n: usize| {
@@ -152,7 +152,7 @@ fn token_soup_never_panics() {
 
 #[test]
 fn deep_nesting_is_refused() {
-    let session = Session::with("CREATE TABLE users (id INT PRIMARY KEY, name VARCHAR, age INT)");
+    let session = PlannerFixture::with("CREATE TABLE users (id INT PRIMARY KEY, name VARCHAR, age INT)");
     let n = 10_000;
     let deep = [
         format!("SELECT {}1{}", "(".repeat(n), ")".repeat(n)),

@@ -1,16 +1,16 @@
 //! Planner goldens: `planner/*.txt` hold statements, a line `----`, and what their EXPLAINs print. `BLESS=1` rewrites them.
 
-use super::Session;
-use crate::statement::Bound;
+use super::PlannerFixture;
+use crate::statement::BoundStatement;
 use std::fmt::Write;
 use std::path::Path;
 
 fn explain(sql: &str) -> String {
-    let mut session = Session::new();
+    let mut session = PlannerFixture::new();
     let mut out = String::new();
     for parsed in crate::parse(sql).unwrap_or_else(|e| panic!("{e:?}")) {
         let bound = session.bind_parsed(&parsed, &[]).unwrap_or_else(|e| panic!("{e:?} in {}", parsed.text));
-        if let Bound::Explain { lines, .. } = &bound {
+        if let BoundStatement::Explain { lines, .. } = &bound {
             let _ = writeln!(out, "# {}", parsed.text.split_whitespace().collect::<Vec<_>>().join(" "));
             lines.iter().for_each(|l| {
                 let _ = writeln!(out, "{}", l.trim_end());

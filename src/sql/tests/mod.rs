@@ -6,7 +6,7 @@ mod goldens;
 mod plans;
 mod statements;
 
-use crate::statement::{BindContext, Bound, NoSystemTables, Parsed};
+use crate::statement::{BindContext, BoundStatement, NoSystemTables, ParsedStatement};
 use arrow::datatypes::DataType;
 use eddyline_protocol::plan::NextIds;
 use eddyline_protocol::{Catalog, Job, JobStatus};
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A session over a catalog, with DDL applied as meta does.
-pub(crate) struct Session {
+pub(crate) struct PlannerFixture {
     pub catalog: Catalog,
     next: NextIds,
     next_object: u32,
@@ -23,9 +23,9 @@ pub(crate) struct Session {
     settings: BTreeMap<String, String>,
 }
 
-impl Session {
+impl PlannerFixture {
     pub(crate) fn new() -> Self {
-        Session {
+        PlannerFixture {
             catalog: Catalog::default(),
             next: NextIds { fragment: 101, edge: 101, operator: 101, table: 101 },
             next_object: 1,
@@ -35,12 +35,12 @@ impl Session {
     }
 
     pub(crate) fn with(setup: &str) -> Self {
-        let mut session = Session::new();
+        let mut session = PlannerFixture::new();
         session.run(setup).unwrap_or_else(|e| panic!("{e:?} in {setup}"));
         session
     }
 
-    pub(crate) fn bind_parsed(&self, parsed: &Parsed, types: &[Option<DataType>]) -> Result<Bound> {
+    pub(crate) fn bind_parsed(&self, parsed: &ParsedStatement, types: &[Option<DataType>]) -> Result<BoundStatement> {
         let context = BindContext {
             catalog: &self.catalog,
             search_path: &self.path,
@@ -54,14 +54,14 @@ impl Session {
     }
 
     /// Binds a text of one statement.
-    pub(crate) fn bind(&self, text: &str) -> Result<Bound> {
+    pub(crate) fn bind(&self, text: &str) -> Result<BoundStatement> {
         let parsed = crate::parse(text)?;
         assert_eq!(parsed.len(), 1, "{text}");
         self.bind_parsed(&parsed[0], &[])
     }
 
     /// Binds and applies all statements of a text; gives what they were bound to.
-    pub(crate) fn run(&mut self, text: &str) -> Result<Vec<Bound>> {
+    pub(crate) fn run(&mut self, text: &str) -> Result<Vec<BoundStatement>> {
         let mut all = Vec::new();
         for parsed in crate::parse(text)? {
             let bound = self.bind_parsed(&parsed, &[])?;
@@ -71,9 +71,9 @@ impl Session {
         Ok(all)
     }
 
-    fn apply(&mut self, bound: &Bound) {
+    fn apply(&mut self, bound: &BoundStatement) {
         match bound {
-            Bound::CreateRelation(created) if !created.exists => {
+            BoundStatement::CreateRelation(created) if !created.exists => {
                 let id = ObjectId(self.next_object);
                 self.next_object += 1;
                 let mut relation = created.relation.clone();
@@ -92,7 +92,7 @@ impl Session {
                 }
                 self.catalog.relations.insert(id, Arc::new(relation));
             }
-            Bound::Ddl(ddl) => {
+            BoundStatement::Ddl(ddl) => {
                 for step in &ddl.steps {
                     match step {
                         crate::statement::DdlStep::Drop { relations, .. } => {
@@ -113,7 +113,7 @@ impl Session {
 
 /// Checks a graph's invariants: valid column positions, compilable expressions, matching edges and distribution keys.
 pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
-    use eddyline_protocol::{Dispatch, EdgeFrom, Head, NodeKind};
+    use eddyline_protocol::{Dispatch, EdgeFrom, FragmentHead, OperatorKind};
     let width = |from: &EdgeFrom| match from {
         EdgeFrom::Fragment(f) => graph.fragments.iter().find(|x| x.id == *f).map(|f| f.output_schema().fields().len()),
         EdgeFrom::Relation(_) => None,
@@ -138,7 +138,7 @@ pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
         let mut schema = fragment.head_schema.clone();
         let types = |s: &arrow::datatypes::Schema| s.fields().iter().map(|f| f.data_type().clone()).collect::<Vec<_>>();
         match &fragment.head {
-            Head::Receive { edges } => {
+            FragmentHead::Receive { edges } => {
                 for id in edges {
                     let edge = graph.edges.iter().find(|e| e.id == *id).expect("the edge exists");
                     if let EdgeFrom::Fragment(f) = edge.from {
@@ -148,7 +148,7 @@ pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
                     }
                 }
             }
-            Head::Join(join) => {
+            FragmentHead::Join(join) => {
                 let both: Vec<_> = join.left.schema.fields().iter().chain(join.right.schema.fields()).cloned().collect();
                 let out: Vec<_> = join.output.iter().map(|c| both[*c].data_type().clone()).collect();
                 assert_eq!(out, types(&schema), "join output");
@@ -163,7 +163,7 @@ pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
                     assert_eq!(table.schema.fields().len(), side.schema.fields().len() + 1);
                 }
             }
-            Head::Recursion(recursion) => {
+            FragmentHead::Recursion(recursion) => {
                 let mut wanted = types(&schema);
                 wanted.push(DataType::Int64);
                 assert!(recursion.steps.last().is_none_or(|s| types(&s.schema) == wanted), "the recursive term gives rows of the result");
@@ -174,18 +174,18 @@ pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
         }
         for node in &fragment.chain {
             match &node.kind {
-                NodeKind::Project { exprs } => {
+                OperatorKind::Project { exprs } => {
                     assert_eq!(exprs.len(), node.schema.fields().len());
                     for (expr, field) in exprs.iter().zip(node.schema.fields()) {
                         let compiled = eddyline_expr::CompiledExpr::compile(&expr.bytes, &schema).expect("it compiles");
                         assert_eq!(compiled.data_type(), field.data_type(), "{}", expr.text);
                     }
                 }
-                NodeKind::Filter { predicate } => {
+                OperatorKind::Filter { predicate } => {
                     let compiled = eddyline_expr::CompiledExpr::compile(&predicate.bytes, &schema).expect("it compiles");
                     assert_eq!(*compiled.data_type(), DataType::Boolean);
                 }
-                NodeKind::HashAgg(agg) => {
+                OperatorKind::HashAgg(agg) => {
                     let state = graph.table(agg.state).expect("the state table exists");
                     for (i, g) in agg.group.iter().enumerate() {
                         assert_eq!(state.schema.field(i).data_type(), schema.field(*g).data_type());
@@ -193,37 +193,40 @@ pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
                     }
                     assert_eq!(node.schema.fields().len(), agg.group.len() + agg.calls.len());
                 }
-                NodeKind::Top(_) | NodeKind::Window(_) => {
+                OperatorKind::Top(_) | OperatorKind::Window(_) => {
                     let rows = match &node.kind {
-                        NodeKind::Top(top) => &top.rows,
-                        NodeKind::Window(window) => &window.rows,
+                        OperatorKind::Top(top) => &top.rows,
+                        OperatorKind::Window(window) => &window.rows,
                         _ => unreachable!("it is one of the two"),
                     };
                     let state = graph.table(rows.state).expect("the state table exists");
                     assert_eq!(state.schema.fields().len(), schema.fields().len() + 1);
                     assert!(rows.partition.iter().eq(state.key_columns()[..rows.partition.len()].iter()) && rows.peers <= state.key.len());
                 }
-                NodeKind::Materialize(m) => {
+                OperatorKind::Materialize(m) => {
                     let table = graph.table(m.table).expect("the table exists");
                     assert!(table.distribution <= table.key.len());
                     for (a, b) in table.schema.fields().iter().zip(schema.fields()) {
                         assert_eq!(a.data_type(), b.data_type());
                     }
                 }
-                NodeKind::GroupAgg(agg) => {
+                OperatorKind::GroupAgg(agg) => {
                     assert_eq!(node.schema.fields().len(), agg.rows.partition.len() + agg.calls.len());
                     assert_eq!(agg.global.is_some(), agg.rows.partition.is_empty());
                 }
-                NodeKind::Expand(expand) => assert!(expand.lists.iter().all(|l| l.len() == node.schema.fields().len())),
-                NodeKind::Unnest(u) => assert_eq!(u.columns.len() + usize::from(u.numbered), node.schema.fields().len()),
-                NodeKind::AsOfJoin(join) => assert_eq!(node.schema.fields().len(), schema.fields().len() + join.values.len()),
-                NodeKind::Watermark(_) | NodeKind::LateRows(_) | NodeKind::DeriveWatermarks(_) | NodeKind::DynamicFilter(_) => {
+                OperatorKind::Expand(expand) => assert!(expand.lists.iter().all(|l| l.len() == node.schema.fields().len())),
+                OperatorKind::Unnest(u) => assert_eq!(u.columns.len() + usize::from(u.numbered), node.schema.fields().len()),
+                OperatorKind::AsOfJoin(join) => assert_eq!(node.schema.fields().len(), schema.fields().len() + join.values.len()),
+                OperatorKind::Watermark(_)
+                | OperatorKind::LateRows(_)
+                | OperatorKind::DeriveWatermarks(_)
+                | OperatorKind::DynamicFilter(_) => {
                     assert_eq!(types(&node.schema), types(&schema));
                 }
-                NodeKind::PartialAgg(agg) => assert!(agg.calls.iter().all(|call| call.multiset.is_none())),
-                NodeKind::Embed(_) => assert_eq!(node.schema.fields().len(), schema.fields().len() + 1),
-                NodeKind::History(_) => assert_eq!(node.schema.fields().len(), schema.fields().len() + 2),
-                NodeKind::RowId | NodeKind::Sink { .. } | NodeKind::VectorIndex(_) => {}
+                OperatorKind::PartialAgg(agg) => assert!(agg.calls.iter().all(|call| call.multiset.is_none())),
+                OperatorKind::Embed(_) => assert_eq!(node.schema.fields().len(), schema.fields().len() + 1),
+                OperatorKind::History(_) => assert_eq!(node.schema.fields().len(), schema.fields().len() + 2),
+                OperatorKind::RowId | OperatorKind::Sink { .. } | OperatorKind::VectorIndex(_) => {}
             }
             schema = node.schema.clone();
         }

@@ -1,9 +1,9 @@
 //! Properties of stream plans that goldens would not show to be right.
 
-use super::{Session, check_graph};
-use crate::statement::Bound;
+use super::{PlannerFixture, check_graph};
+use crate::statement::BoundStatement;
 use eddyline_protocol::plan::{JoinKind, MaterializeMode};
-use eddyline_protocol::{Dispatch, FragmentGraph, Head, NodeKind};
+use eddyline_protocol::{Dispatch, FragmentGraph, FragmentHead, OperatorKind};
 
 const SETUP: &str = "
     CREATE TABLE a (id INT PRIMARY KEY, x INT, y BIGINT, s VARCHAR);
@@ -13,10 +13,10 @@ const SETUP: &str = "
     CREATE MATERIALIZED VIEW dup AS SELECT w FROM h UNION ALL SELECT s FROM a;";
 
 fn graph(query: &str) -> (FragmentGraph, eddyline_protocol::Relation) {
-    let session = Session::with(SETUP);
+    let session = PlannerFixture::with(SETUP);
     let sql = format!("CREATE MATERIALIZED VIEW v AS {query}");
     match session.bind(&sql).unwrap_or_else(|e| panic!("{e:?} in {sql}")) {
-        Bound::CreateRelation(c) => {
+        BoundStatement::CreateRelation(c) => {
             let graph = c.graph.expect("a graph");
             check_graph(&graph);
             (graph, c.relation)
@@ -25,20 +25,20 @@ fn graph(query: &str) -> (FragmentGraph, eddyline_protocol::Relation) {
     }
 }
 
-fn nodes(graph: &FragmentGraph) -> Vec<&NodeKind> {
+fn nodes(graph: &FragmentGraph) -> Vec<&OperatorKind> {
     graph.fragments.iter().flat_map(|f| f.chain.iter().map(|n| &n.kind)).collect()
 }
 
 fn mode(graph: &FragmentGraph) -> MaterializeMode {
-    nodes(graph).into_iter().find_map(|n| if let NodeKind::Materialize(m) = n { Some(m.mode) } else { None }).expect("it materializes")
+    nodes(graph).into_iter().find_map(|n| if let OperatorKind::Materialize(m) = n { Some(m.mode) } else { None }).expect("it materializes")
 }
 
 #[test]
 fn aggregation_after_a_join_on_the_same_key_needs_no_exchange() {
     let (graph, _) = graph("SELECT a.x, a.s, count(*) AS n FROM a JOIN b ON a.x = b.x GROUP BY a.s, a.x");
-    let joined = graph.fragments.iter().find(|f| matches!(f.head, Head::Join(_))).expect("a join");
-    assert!(joined.chain.iter().any(|n| matches!(n.kind, NodeKind::HashAgg(_))), "in the join's fragment");
-    assert!(joined.chain.iter().any(|n| matches!(n.kind, NodeKind::Materialize(_))), "and materialized there");
+    let joined = graph.fragments.iter().find(|f| matches!(f.head, FragmentHead::Join(_))).expect("a join");
+    assert!(joined.chain.iter().any(|n| matches!(n.kind, OperatorKind::HashAgg(_))), "in the join's fragment");
+    assert!(joined.chain.iter().any(|n| matches!(n.kind, OperatorKind::Materialize(_))), "and materialized there");
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn sources_keep_min_and_max_without_values() {
         let (graph, _) = graph(query);
         nodes(&graph)
             .into_iter()
-            .find_map(|n| if let NodeKind::HashAgg(a) = n { Some(a.as_ref().clone()) } else { None })
+            .find_map(|n| if let OperatorKind::HashAgg(a) = n { Some(a.as_ref().clone()) } else { None })
             .expect("an aggregate")
     };
     let source = agg("SELECT x, max(v) AS m, count(DISTINCT w) AS d FROM src GROUP BY x");
@@ -67,7 +67,7 @@ fn sources_keep_min_and_max_without_values() {
 
 #[test]
 fn row_ids_are_made_only_where_a_key_is_needed() {
-    let has_row_id = |query: &str| nodes(&graph(query).0).iter().any(|n| matches!(n, NodeKind::RowId));
+    let has_row_id = |query: &str| nodes(&graph(query).0).iter().any(|n| matches!(n, OperatorKind::RowId));
     assert!(has_row_id("SELECT x FROM src"));
     assert!(!has_row_id("SELECT x, count(*) AS n FROM src GROUP BY x"));
     let (_, relation) = graph("SELECT x FROM src");
@@ -85,7 +85,7 @@ fn rows_that_may_repeat_are_counted() {
 #[test]
 fn outer_join_keys_and_padding() {
     let (graph, relation) = graph("SELECT a.s, b.z FROM a LEFT JOIN b ON a.id = b.id");
-    let join = graph.fragments.iter().find_map(|f| if let Head::Join(j) = &f.head { Some(j) } else { None }).expect("a join");
+    let join = graph.fragments.iter().find_map(|f| if let FragmentHead::Join(j) = &f.head { Some(j) } else { None }).expect("a join");
     assert_eq!(join.kind, JoinKind::Left);
     assert_eq!(relation.columns.iter().map(|c| c.name.as_str()).collect::<Vec<_>>(), ["s", "z", "_id"], "the left key alone is enough");
     let (_, relation) = self::graph("SELECT a.s, b.z FROM a LEFT JOIN b ON a.x = b.x");

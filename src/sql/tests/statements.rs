@@ -1,7 +1,9 @@
 //! The bound form of valid statements.
 
-use super::Session;
-use crate::statement::{Bound, DdlStep, DmlKind, Isolation, LookupValue, Motion, ROW_ID, TransactionModes, TransactionStatement};
+use super::PlannerFixture;
+use crate::statement::{
+    BoundStatement, DdlStep, DmlKind, FetchDirection, IsolationLevel, LookupValue, ROW_ID, TransactionModes, TransactionStatement,
+};
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::RelationKind;
@@ -12,20 +14,20 @@ const SETUP: &str = "
     CREATE MATERIALIZED VIEW ages AS SELECT age, count(*) AS n, min(name) AS first FROM users GROUP BY age;
     CREATE VIEW adults AS SELECT id, name FROM users WHERE age >= 18;";
 
-fn query(session: &Session, sql: &str) -> crate::statement::SelectQuery {
+fn query(session: &PlannerFixture, sql: &str) -> crate::statement::SelectQuery {
     match session.bind(sql).unwrap_or_else(|e| panic!("{e:?} in {sql}")) {
-        Bound::Query(q) => *q,
+        BoundStatement::Query(q) => *q,
         other => panic!("{other:?}"),
     }
 }
 
-fn names(session: &Session, sql: &str) -> Vec<String> {
+fn names(session: &PlannerFixture, sql: &str) -> Vec<String> {
     query(session, sql).query.output.fields().iter().map(|f| f.name().clone()).collect()
 }
 
 #[test]
 fn output_names_are_those_of_postgres() {
-    let session = Session::with(SETUP);
+    let session = PlannerFixture::with(SETUP);
     for (sql, expected) in [
         ("SELECT 1, 'a', 1 + 1", vec!["?column?", "?column?", "?column?"]),
         ("SELECT count(*), sum(age), max(name) FROM users", vec!["count", "sum", "max"]),
@@ -50,7 +52,7 @@ fn output_names_are_those_of_postgres() {
 
 #[test]
 fn key_equality_is_a_lookup() {
-    let session = Session::with(SETUP);
+    let session = PlannerFixture::with(SETUP);
     let found = query(&session, "SELECT name, id FROM users WHERE id = 42").lookup.expect("a lookup");
     assert!(found.whole_key);
     assert_eq!(found.key, vec![LookupValue::Constant(ScalarValue::Int32(Some(42)))]);
@@ -76,12 +78,13 @@ fn key_equality_is_a_lookup() {
 
 #[test]
 fn dml_gives_rows_in_storage_order() {
-    let session = Session::with(SETUP);
+    let session = PlannerFixture::with(SETUP);
     let dml = |sql: &str| match session.bind(sql).unwrap_or_else(|e| panic!("{e:?} in {sql}")) {
-        Bound::Dml(d) => *d,
+        BoundStatement::Dml(d) => *d,
         other => panic!("{other:?}"),
     };
-    let types = |d: &crate::statement::Dml| d.rows.plan.schema().fields().iter().map(|f| f.data_type().clone()).collect::<Vec<_>>();
+    let types =
+        |d: &crate::statement::DmlStatement| d.rows.plan.schema().fields().iter().map(|f| f.data_type().clone()).collect::<Vec<_>>();
     let users = vec![DataType::Int32, DataType::Utf8, DataType::Int32, DataType::Int32];
     let insert = dml("INSERT INTO users (age, id) VALUES (1, 2), (NULL, 3) RETURNING *, id + 1 AS next, twice");
     assert_eq!(insert.kind, DmlKind::Insert);
@@ -109,7 +112,7 @@ fn dml_gives_rows_in_storage_order() {
 
 #[test]
 fn parameters_are_inferred() {
-    let session = Session::with(SETUP);
+    let session = PlannerFixture::with(SETUP);
     let q = |sql: &str| query(&session, sql).parameters;
     assert_eq!(q("SELECT $1"), [DataType::Utf8]);
     assert_eq!(q("SELECT $1::bigint + $2"), [DataType::Int64, DataType::Int64]);
@@ -119,9 +122,9 @@ fn parameters_are_inferred() {
 
 #[test]
 fn views_record_what_they_read_and_how_they_are_keyed() {
-    let mut session = Session::with(SETUP);
+    let mut session = PlannerFixture::with(SETUP);
     let made = session.run("CREATE MATERIALIZED VIEW v AS SELECT name, 1 AS one FROM adults").unwrap();
-    let Bound::CreateRelation(created) = &made[0] else { panic!() };
+    let BoundStatement::CreateRelation(created) = &made[0] else { panic!() };
     let relation = &created.relation;
     let names: Vec<_> = relation.columns.iter().map(|c| (c.name.as_str(), c.hidden)).collect();
     assert_eq!(names, [("name", false), ("one", false), ("_id", true)]);
@@ -130,61 +133,65 @@ fn views_record_what_they_read_and_how_they_are_keyed() {
     let ages = session.catalog.find("public", "ages").unwrap();
     assert_eq!(ages.kind, RelationKind::MaterializedView);
     assert_eq!(ages.key, [0]);
-    assert!(matches!(session.bind("CREATE MATERIALIZED VIEW IF NOT EXISTS v AS SELECT 1"), Ok(Bound::CreateRelation(c)) if c.exists));
+    assert!(
+        matches!(session.bind("CREATE MATERIALIZED VIEW IF NOT EXISTS v AS SELECT 1"), Ok(BoundStatement::CreateRelation(c)) if c.exists)
+    );
 }
 
 #[test]
 fn drop_takes_dependents_first() {
-    let mut session = Session::with(SETUP);
+    let mut session = PlannerFixture::with(SETUP);
     session.run("CREATE MATERIALIZED VIEW top AS SELECT * FROM ages").unwrap();
-    let Bound::Ddl(dropped) = session.bind("DROP TABLE users CASCADE").unwrap() else { panic!() };
+    let BoundStatement::Ddl(dropped) = session.bind("DROP TABLE users CASCADE").unwrap() else { panic!() };
     let [DdlStep::Drop { relations, .. }] = dropped.steps.as_slice() else { panic!() };
     let names: Vec<_> = relations.iter().map(|id| session.catalog.relations[id].name.as_str()).collect();
     assert_eq!(names.len(), 4);
     let at = |n: &str| names.iter().position(|x| *x == n).unwrap();
     assert!(at("top") < at("ages") && at("ages") < at("users") && at("adults") < at("users"));
     assert_eq!(dropped.notices, ["drop cascades to 3 other objects"]);
-    let Bound::Ddl(none) = session.bind("DROP TABLE IF EXISTS nothing").unwrap() else { panic!() };
+    let BoundStatement::Ddl(none) = session.bind("DROP TABLE IF EXISTS nothing").unwrap() else { panic!() };
     assert_eq!(none.notices, ["table \"nothing\" does not exist, skipping"]);
 }
 
 #[test]
 fn session_statements_are_recognised() {
-    let session = Session::with(SETUP);
+    let session = PlannerFixture::with(SETUP);
     let set = |sql: &str| match session.bind(sql).unwrap() {
-        Bound::SetVariable { name, value, local } => (name, value, local),
+        BoundStatement::SetVariable { name, value, local } => (name, value, local),
         other => panic!("{other:?}"),
     };
     assert_eq!(set("SET search_path TO a, b"), ("search_path".into(), Some("a, b".into()), false));
     assert_eq!(set("SET LOCAL statement_timeout = '5s'"), ("statement_timeout".into(), Some("5s".into()), true));
     assert_eq!(set("SET x.y = DEFAULT"), ("x.y".into(), None, false));
     assert_eq!(set("SET TIME ZONE 'UTC'"), ("timezone".into(), Some("UTC".into()), false));
-    assert!(matches!(session.bind("SHOW search_path").unwrap(), Bound::ShowVariable { name } if name == "search_path"));
+    assert!(matches!(session.bind("SHOW search_path").unwrap(), BoundStatement::ShowVariable { name } if name == "search_path"));
     assert!(
-        matches!(session.bind("SHOW TRANSACTION ISOLATION LEVEL").unwrap(), Bound::ShowVariable { name } if name == "transaction_isolation")
+        matches!(session.bind("SHOW TRANSACTION ISOLATION LEVEL").unwrap(), BoundStatement::ShowVariable { name } if name == "transaction_isolation")
     );
-    assert!(matches!(session.bind("RESET ALL").unwrap(), Bound::ResetVariable { name: None }));
-    assert!(matches!(session.bind("FLUSH").unwrap(), Bound::Flush));
-    let modes = TransactionModes { read_only: Some(true), isolation: Some(Isolation::Serializable) };
+    assert!(matches!(session.bind("RESET ALL").unwrap(), BoundStatement::ResetVariable { name: None }));
+    assert!(matches!(session.bind("FLUSH").unwrap(), BoundStatement::Flush));
+    let modes = TransactionModes { read_only: Some(true), isolation: Some(IsolationLevel::Serializable) };
     for (sql, expected) in [
         ("START TRANSACTION ISOLATION LEVEL SERIALIZABLE, READ ONLY", TransactionStatement::Begin(modes)),
         ("BEGIN", TransactionStatement::Begin(TransactionModes::default())),
         ("END", TransactionStatement::Commit { chains: false }),
         ("ABORT AND CHAIN", TransactionStatement::Rollback { chains: true }),
     ] {
-        assert!(matches!(session.bind(sql).unwrap(), Bound::Transaction(found) if found == expected), "{sql}");
+        assert!(matches!(session.bind(sql).unwrap(), BoundStatement::Transaction(found) if found == expected), "{sql}");
     }
-    assert!(matches!(session.bind("PREPARE p (int) AS SELECT * FROM users WHERE id = $1").unwrap(), Bound::Prepare { .. }));
-    assert!(matches!(session.bind("EXECUTE p (1 + 2)").unwrap(), Bound::Execute { values, .. } if values == [ScalarValue::Int32(Some(3))]));
-    assert!(matches!(session.bind("DECLARE c CURSOR FOR SELECT 1").unwrap(), Bound::Declare { .. }));
-    assert!(matches!(session.bind("FETCH 10 FROM c").unwrap(), Bound::Fetch { motion: Motion::Forward(Some(10)), .. }));
-    assert!(matches!(session.bind("FETCH ALL FROM c").unwrap(), Bound::Fetch { motion: Motion::Forward(None), .. }));
+    assert!(matches!(session.bind("PREPARE p (int) AS SELECT * FROM users WHERE id = $1").unwrap(), BoundStatement::Prepare { .. }));
     assert!(
-        matches!(session.bind("COPY log (line) FROM STDIN WITH (FORMAT csv, HEADER true)").unwrap(), Bound::CopyIn(c) if c.columns == [1] && c.options.csv && c.options.header)
+        matches!(session.bind("EXECUTE p (1 + 2)").unwrap(), BoundStatement::Execute { values, .. } if values == [ScalarValue::Int32(Some(3))])
     );
-    assert!(matches!(session.bind("COPY users TO STDOUT CSV HEADER").unwrap(), Bound::CopyOut { .. }));
-    assert!(matches!(session.bind("CREATE SCHEMA IF NOT EXISTS s").unwrap(), Bound::Ddl(_)));
+    assert!(matches!(session.bind("DECLARE c CURSOR FOR SELECT 1").unwrap(), BoundStatement::Declare { .. }));
+    assert!(matches!(session.bind("FETCH 10 FROM c").unwrap(), BoundStatement::Fetch { motion: FetchDirection::Forward(Some(10)), .. }));
+    assert!(matches!(session.bind("FETCH ALL FROM c").unwrap(), BoundStatement::Fetch { motion: FetchDirection::Forward(None), .. }));
+    assert!(
+        matches!(session.bind("COPY log (line) FROM STDIN WITH (FORMAT csv, HEADER true)").unwrap(), BoundStatement::CopyIn(c) if c.columns == [1] && c.options.csv && c.options.header)
+    );
+    assert!(matches!(session.bind("COPY users TO STDOUT CSV HEADER").unwrap(), BoundStatement::CopyOut { .. }));
+    assert!(matches!(session.bind("CREATE SCHEMA IF NOT EXISTS s").unwrap(), BoundStatement::Ddl(_)));
     for show in ["SHOW TABLES", "SHOW MATERIALIZED VIEWS", "SHOW SOURCES", "DESCRIBE users", "SHOW CREATE MATERIALIZED VIEW ages"] {
-        assert!(matches!(session.bind(show).unwrap(), Bound::Query(q) if q.tag == "SHOW"), "{show}");
+        assert!(matches!(session.bind(show).unwrap(), BoundStatement::Query(q) if q.tag == "SHOW"), "{show}");
     }
 }

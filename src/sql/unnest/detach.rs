@@ -1,20 +1,20 @@
 //! Splits a correlated subquery into an uncorrelated plan and join conditions.
 
-use super::{Unnest, any_expression, refers};
+use super::{Decorrelator, any_expression, refers};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result as DfResult};
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
-use eddyline_expr::walk::Walk;
+use eddyline_expr::walk::WalkTree;
 
 /// A decorrelated subquery with the conditions that join it to the outer query.
-pub(super) struct Detached {
+pub(super) struct DetachedSubquery {
     /// Has the subquery's columns, found by name, and those that the conditions need.
     pub plan: LogicalPlan,
     /// Conditions over the plan's columns and outer references.
     pub conditions: Vec<Expr>,
 }
 
-impl Detached {
+impl DetachedSubquery {
     /// Columns of the plan that the conditions need.
     pub(super) fn keys(&self) -> Vec<Column> {
         let mut keys: Vec<Column> = Vec::new();
@@ -62,39 +62,39 @@ pub(super) fn from_inside(expr: Expr, outer: &DFSchema) -> DfResult<Expr> {
 }
 
 /// The outer query, with the subqueries joined to it so far.
-pub(super) struct Outer {
+pub(super) struct OuterQuery {
     pub plan: LogicalPlan,
     /// The plan before those joins. It has at least the same rows and is cheaper for computing distinct outer values.
     pub first: LogicalPlan,
 }
 
-impl From<LogicalPlan> for Outer {
+impl From<LogicalPlan> for OuterQuery {
     fn from(plan: LogicalPlan) -> Self {
-        Outer { first: plan.clone(), plan }
+        OuterQuery { first: plan.clone(), plan }
     }
 }
 
-impl Outer {
+impl OuterQuery {
     pub(super) fn schema(&self) -> &DFSchema {
         self.plan.schema()
     }
 }
 
-impl Unnest {
+impl Decorrelator {
     /// Decorrelates a plan from `outer`. With `binding`, each outer row determines the values of all keys.
     /// `exprs` are over the plan's columns and are decorrelated too, which may require such a binding.
     pub(super) fn detach_with(
         &mut self,
         plan: LogicalPlan,
         exprs: Vec<Expr>,
-        outer: &Outer,
+        outer: &OuterQuery,
         binding: bool,
-    ) -> DfResult<(Detached, Vec<Expr>)> {
+    ) -> DfResult<(DetachedSubquery, Vec<Expr>)> {
         self.count(&plan)?;
         let schema = outer.schema();
         if !exprs.iter().any(|e| refers(e, schema)) {
             if !any_expression(&plan, &mut |e| refers(e, schema))? {
-                return Ok((Detached { plan, conditions: Vec::new() }, exprs));
+                return Ok((DetachedSubquery { plan, conditions: Vec::new() }, exprs));
             }
             if let Some(pulled) = self.pull(&plan, schema)?
                 && (!binding || pulled.binds())
@@ -105,8 +105,8 @@ impl Unnest {
         self.push_down(&plan, exprs, outer)
     }
 
-    /// [`Unnest::detach_with`] without expressions.
-    pub(super) fn detach(&mut self, plan: LogicalPlan, exprs: Vec<Expr>, outer: &Outer, binding: bool) -> DfResult<Detached> {
+    /// [`Decorrelator::detach_with`] without expressions.
+    pub(super) fn detach(&mut self, plan: LogicalPlan, exprs: Vec<Expr>, outer: &OuterQuery, binding: bool) -> DfResult<DetachedSubquery> {
         Ok(self.detach_with(plan, exprs, outer, binding)?.0)
     }
 }

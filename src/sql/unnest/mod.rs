@@ -19,8 +19,8 @@ use datafusion::error::DataFusionError;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{Expr, Filter, Join, LogicalPlan, LogicalPlanBuilder, Projection, SubqueryAlias};
-use detach::Outer;
-use eddyline_expr::walk::Walk;
+use detach::OuterQuery;
+use eddyline_expr::walk::WalkTree;
 use eddyline_types::{Error, SqlState};
 use std::sync::Arc;
 
@@ -28,12 +28,12 @@ pub(crate) use ranked::below_projection;
 
 /// Removes all subqueries from a plan. With `keep_constants`, uncorrelated scalar subqueries remain and are executed first.
 pub(crate) fn unnest(plan: LogicalPlan, keep_constants: bool) -> DfResult<LogicalPlan> {
-    Unnest { keep_constants, made: 0, copied: 0 }.plan(plan)
+    Decorrelator { keep_constants, made: 0, copied: 0 }.plan(plan)
 }
 
-const MADE: &str = "__sub";
+const GENERATED_PREFIX: &str = "__sub";
 
-struct Unnest {
+struct Decorrelator {
     keep_constants: bool,
     /// Names made so far.
     made: usize,
@@ -97,7 +97,7 @@ fn join_on(left: LogicalPlan, right: LogicalPlan, kind: JoinType, conditions: Ve
     Ok(LogicalPlan::Join(join))
 }
 
-impl Unnest {
+impl Decorrelator {
     /// Counts the nodes of a plan that is about to be joined.
     fn count(&mut self, plan: &LogicalPlan) -> DfResult<()> {
         plan.apply_with_subqueries(|_| {
@@ -113,7 +113,7 @@ impl Unnest {
 
     fn name(&mut self) -> String {
         self.made += 1;
-        format!("{MADE}{}", self.made)
+        format!("{GENERATED_PREFIX}{}", self.made)
     }
 
     fn plan(&mut self, plan: LogicalPlan) -> DfResult<LogicalPlan> {
@@ -153,7 +153,7 @@ impl Unnest {
             }
             return if stays { Ok(plan.clone()) } else { Err(unsupported("a subquery in VALUES")) };
         };
-        let mut input = Outer::from(input.clone());
+        let mut input = OuterQuery::from(input.clone());
         let names = NamePreserver::new(plan);
         let exprs = plan.expressions().into_iter().map(|e| {
             let name = names.save(&e);
@@ -179,7 +179,7 @@ impl Unnest {
     fn filter(&mut self, filter: Filter) -> DfResult<LogicalPlan> {
         let shown = filter.input.schema().columns();
         let (with, plain): (Vec<_>, Vec<_>) = split_conjunction_owned(filter.predicate).into_iter().partition(has_subquery);
-        let mut input = Outer::from(filtered(Arc::unwrap_or_clone(filter.input), plain)?);
+        let mut input = OuterQuery::from(filtered(Arc::unwrap_or_clone(filter.input), plain)?);
         let mut rest = Vec::new();
         for condition in with {
             rest.extend(self.condition(condition, false, &mut input)?);
@@ -193,7 +193,7 @@ impl Unnest {
         let equalities = join.on.into_iter().map(|(l, r)| l.eq(r));
         let (with, mut plain): (Vec<_>, Vec<_>) =
             equalities.chain(join.filter.into_iter().flat_map(split_conjunction_owned)).partition(has_subquery);
-        let (mut left, mut right) = (Outer::from(Arc::unwrap_or_clone(join.left)), Outer::from(Arc::unwrap_or_clone(join.right)));
+        let (mut left, mut right) = (OuterQuery::from(Arc::unwrap_or_clone(join.left)), OuterQuery::from(Arc::unwrap_or_clone(join.right)));
         if join.join_type == JoinType::Inner {
             let joined = join_on(left.plan, right.plan, JoinType::Inner, plain)?;
             let predicate = conjunction(with).ok_or_else(|| DataFusionError::Internal("a join lost its conditions".into()))?;
@@ -227,7 +227,7 @@ impl Unnest {
     /// A subquery in FROM that refers to the tables before it.
     fn lateral(&mut self, join: Join, right: LogicalPlan) -> DfResult<LogicalPlan> {
         let shown = join.schema.columns();
-        let left = Outer::from(Arc::unwrap_or_clone(join.left));
+        let left = OuterQuery::from(Arc::unwrap_or_clone(join.left));
         let columns = right.schema().columns();
         let detached = self.detach(right, Vec::new(), &left, false)?;
         let mut conditions: Vec<Expr> = join.on.into_iter().map(|(l, r)| l.eq(r)).chain(join.filter).collect();

@@ -1,20 +1,20 @@
 //! Pulls correlated predicates, and the columns that they need, up out of a subquery.
 
-use super::detach::Detached;
+use super::detach::DetachedSubquery;
 use super::ranked::{below_projection, ranked};
-use super::{Unnest, any_expression, filtered, refers};
+use super::{Decorrelator, any_expression, filtered, refers};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, JoinType, Result as DfResult};
 use datafusion::logical_expr::utils::split_conjunction_owned;
 use datafusion::logical_expr::{Aggregate, BinaryExpr, Distinct, Expr, Join, Limit, LogicalPlan, Operator, Projection, Sort};
-use eddyline_expr::walk::Walk;
+use eddyline_expr::walk::WalkTree;
 use std::sync::Arc;
 
-impl Unnest {
+impl Decorrelator {
     /// `None` if an outer reference cannot be pulled up.
-    pub(super) fn pull(&mut self, plan: &LogicalPlan, outer: &DFSchema) -> DfResult<Option<Detached>> {
+    pub(super) fn pull(&mut self, plan: &LogicalPlan, outer: &DFSchema) -> DfResult<Option<DetachedSubquery>> {
         if !any_expression(plan, &mut |e| refers(e, outer))? {
-            return Ok(Some(Detached { plan: plan.clone(), conditions: Vec::new() }));
+            return Ok(Some(DetachedSubquery { plan: plan.clone(), conditions: Vec::new() }));
         }
         let free = |exprs: &[Expr]| !exprs.iter().any(|e| refers(e, outer));
         Ok(match plan {
@@ -31,20 +31,20 @@ impl Unnest {
             LogicalPlan::Sort(sort) if sort.fetch.is_none() && sort.expr.iter().all(|e| !refers(&e.expr, outer)) => {
                 self.pull(&sort.input, outer)?.map(|below| {
                     let sort = Sort { expr: sort.expr.clone(), input: Arc::new(below.plan), fetch: None };
-                    Detached { plan: LogicalPlan::Sort(sort), conditions: below.conditions }
+                    DetachedSubquery { plan: LogicalPlan::Sort(sort), conditions: below.conditions }
                 })
             }
             LogicalPlan::Limit(limit) => self.pull_limit(limit, outer)?,
-            LogicalPlan::Distinct(Distinct::All(input)) => self.pull(input, outer)?.filter(Detached::binds).map(|below| {
+            LogicalPlan::Distinct(Distinct::All(input)) => self.pull(input, outer)?.filter(DetachedSubquery::binds).map(|below| {
                 let plan = LogicalPlan::Distinct(Distinct::All(Arc::new(below.plan)));
-                Detached { plan, conditions: below.conditions }
+                DetachedSubquery { plan, conditions: below.conditions }
             }),
             LogicalPlan::Aggregate(a) if is_plain_group(a) && free(&a.group_expr) && free(&a.aggr_expr) => {
-                match self.pull(&a.input, outer)?.filter(Detached::binds) {
+                match self.pull(&a.input, outer)?.filter(DetachedSubquery::binds) {
                     Some(below) => {
                         let group = a.group_expr.iter().cloned().chain(below.keys().into_iter().map(Expr::Column)).collect();
                         let plan = LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(below.plan), group, a.aggr_expr.clone())?);
-                        Some(Detached { plan, conditions: below.conditions })
+                        Some(DetachedSubquery { plan, conditions: below.conditions })
                     }
                     None => None,
                 }
@@ -56,7 +56,7 @@ impl Unnest {
     }
 
     /// Applies uncorrelated conditions as a filter and pulls correlated ones further up.
-    fn pull_conditions(&mut self, below: Detached, conditions: Vec<Expr>, outer: &DFSchema) -> DfResult<Detached> {
+    fn pull_conditions(&mut self, below: DetachedSubquery, conditions: Vec<Expr>, outer: &DFSchema) -> DfResult<DetachedSubquery> {
         let (correlated, own): (Vec<_>, Vec<_>) = conditions.into_iter().partition(|c| refers(c, outer));
         let plan = filtered(below.plan, own)?;
         let mut exposed: Vec<(Expr, String)> = Vec::new();
@@ -67,7 +67,7 @@ impl Unnest {
         let columns = plan.schema().columns().into_iter().map(Expr::Column);
         let exprs = columns.chain(exposed.into_iter().map(|(e, name)| e.alias(name))).collect();
         let plan = LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(plan))?);
-        Ok(Detached { plan, conditions: pulled })
+        Ok(DetachedSubquery { plan, conditions: pulled })
     }
 
     /// Rewrites a condition over newly named columns: one for a whole uncorrelated side of a comparison, otherwise one per column.
@@ -93,7 +93,7 @@ impl Unnest {
             }
             other => other,
         };
-        let is_made = |c: &Column| c.relation.is_none() && c.name.starts_with(super::MADE);
+        let is_made = |c: &Column| c.relation.is_none() && c.name.starts_with(super::GENERATED_PREFIX);
         let mapped = compared.map_up(|e| {
             Ok(match e {
                 Expr::Column(c) if !is_made(&c) => Transformed::yes(named(Expr::Column(c))),
@@ -103,7 +103,7 @@ impl Unnest {
         Ok(mapped?.data)
     }
 
-    fn pull_limit(&mut self, limit: &Limit, outer: &DFSchema) -> DfResult<Option<Detached>> {
+    fn pull_limit(&mut self, limit: &Limit, outer: &DFSchema) -> DfResult<Option<DetachedSubquery>> {
         if let Some(plan) = below_projection(limit)? {
             return self.pull(&plan, outer);
         }
@@ -114,13 +114,13 @@ impl Unnest {
         if order.iter().any(|e| refers(&e.expr, outer)) {
             return Ok(None);
         }
-        let Some(below) = self.pull(input, outer)?.filter(Detached::binds) else { return Ok(None) };
+        let Some(below) = self.pull(input, outer)?.filter(DetachedSubquery::binds) else { return Ok(None) };
         let keys = below.keys().into_iter().map(Expr::Column).collect();
         let plan = ranked(self, below.plan, keys, order, limit)?;
-        Ok(Some(Detached { plan, conditions: below.conditions }))
+        Ok(Some(DetachedSubquery { plan, conditions: below.conditions }))
     }
 
-    fn pull_join(&mut self, join: &Join, outer: &DFSchema) -> DfResult<Option<Detached>> {
+    fn pull_join(&mut self, join: &Join, outer: &DFSchema) -> DfResult<Option<DetachedSubquery>> {
         let in_conditions = join.on.iter().any(|(l, r)| refers(l, outer) || refers(r, outer));
         let in_filter = join.filter.as_ref().is_some_and(|f| refers(f, outer));
         if join.join_type == JoinType::Inner && !in_conditions {
@@ -128,7 +128,7 @@ impl Unnest {
             let filter = join.filter.clone().filter(|_| !in_filter);
             let plan = rejoined(join, left.plan, right.plan, filter)?;
             let conditions = left.conditions.into_iter().chain(right.conditions).collect();
-            let joined = Detached { plan, conditions };
+            let joined = DetachedSubquery { plan, conditions };
             return match join.filter.clone().filter(|_| in_filter) {
                 Some(filter) => Ok(Some(self.pull_conditions(joined, split_conjunction_owned(filter), outer)?)),
                 None => Ok(Some(joined)),
@@ -140,7 +140,7 @@ impl Unnest {
         }
         let Some(left) = self.pull(&join.left, outer)? else { return Ok(None) };
         let plan = rejoined(join, left.plan, join.right.as_ref().clone(), join.filter.clone())?;
-        Ok(Some(Detached { plan, conditions: left.conditions }))
+        Ok(Some(DetachedSubquery { plan, conditions: left.conditions }))
     }
 }
 
@@ -157,10 +157,10 @@ fn is_comparison(op: Operator) -> bool {
 }
 
 /// A projection that keeps what the conditions need.
-fn project(below: Detached, exprs: Vec<Expr>) -> DfResult<Detached> {
+fn project(below: DetachedSubquery, exprs: Vec<Expr>) -> DfResult<DetachedSubquery> {
     let keys = below.keys().into_iter().map(Expr::Column);
     let plan = LogicalPlan::Projection(Projection::try_new(exprs.into_iter().chain(keys).collect(), Arc::new(below.plan))?);
-    Ok(Detached { plan, conditions: below.conditions })
+    Ok(DetachedSubquery { plan, conditions: below.conditions })
 }
 
 /// GROUP BY columns: without them there is a row even for no input.

@@ -1,9 +1,9 @@
 //! Pushes the distinct outer values (the domain) down into a subquery. Each operator on the way is then evaluated per value.
 
-use super::detach::{Detached, Outer};
+use super::detach::{DetachedSubquery, OuterQuery};
 use super::pull::rejoined;
 use super::ranked::{below_projection, ranked};
-use super::{Unnest, any_expression, filtered, join_on, only, refers, unsupported};
+use super::{Decorrelator, any_expression, filtered, join_on, only, refers, unsupported};
 use crate::bind::expr::opaque;
 use arrow::datatypes::{Field, Schema};
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
@@ -17,17 +17,17 @@ use datafusion::logical_expr::{
     Values, Window, lit,
 };
 use eddyline_expr::registry;
-use eddyline_expr::walk::Walk;
+use eddyline_expr::walk::WalkTree;
 use std::sync::Arc;
 
 /// The distinct values of the outer columns that a subquery refers to.
-struct Domain {
+struct CorrelationDomain {
     outer: LogicalPlan,
     columns: Vec<Column>,
 }
 
 /// A plan evaluated for every domain value, and the columns that hold the value.
-struct Pushed {
+struct DomainPlan {
     plan: LogicalPlan,
     values: Vec<Column>,
 }
@@ -37,9 +37,14 @@ pub(super) fn same(left: Expr, right: Expr) -> Expr {
     Expr::BinaryExpr(BinaryExpr::new(Box::new(left), Operator::IsNotDistinctFrom, Box::new(right)))
 }
 
-impl Unnest {
-    /// [`Unnest::detach_with`] for every plan.
-    pub(super) fn push_down(&mut self, plan: &LogicalPlan, exprs: Vec<Expr>, outer: &Outer) -> DfResult<(Detached, Vec<Expr>)> {
+impl Decorrelator {
+    /// [`Decorrelator::detach_with`] for every plan.
+    pub(super) fn push_down(
+        &mut self,
+        plan: &LogicalPlan,
+        exprs: Vec<Expr>,
+        outer: &OuterQuery,
+    ) -> DfResult<(DetachedSubquery, Vec<Expr>)> {
         let schema = outer.schema();
         let mut columns: Vec<Column> = Vec::new();
         let mut fields = Vec::new();
@@ -62,26 +67,26 @@ impl Unnest {
         any_expression(plan, &mut |e| note(e).unwrap_or(false))?;
         let first = outer.first.schema();
         let outer = if columns.iter().all(|c| first.has_column(c)) { &outer.first } else { &outer.plan };
-        let domain = Domain { outer: outer.clone(), columns };
+        let domain = CorrelationDomain { outer: outer.clone(), columns };
         let pushed = self.push(plan, &domain)?;
         let exprs = exprs.into_iter().map(|e| domain.placed(e, &pushed.values)).collect::<DfResult<_>>()?;
         let outer_values = fields.into_iter().zip(&domain.columns).map(|(f, c)| Expr::OuterReferenceColumn(f, c.clone()));
         let conditions = pushed.values.iter().cloned().map(Expr::Column).zip(outer_values).map(|(l, r)| same(l, r)).collect();
-        Ok((Detached { plan: pushed.plan, conditions }, exprs))
+        Ok((DetachedSubquery { plan: pushed.plan, conditions }, exprs))
     }
 
-    fn push(&mut self, plan: &LogicalPlan, domain: &Domain) -> DfResult<Pushed> {
+    fn push(&mut self, plan: &LogicalPlan, domain: &CorrelationDomain) -> DfResult<DomainPlan> {
         let schema = domain.outer.schema();
         if !any_expression(plan, &mut |e| refers(e, schema))? {
             let values = domain.instance(self)?;
             let plan = LogicalPlanBuilder::from(values.plan).cross_join(plan.clone())?.build()?;
-            return Ok(Pushed { plan, values: values.values });
+            return Ok(DomainPlan { plan, values: values.values });
         }
         match plan {
             LogicalPlan::Filter(filter) => {
                 let below = self.push(&filter.input, domain)?;
                 let predicate = domain.placed(filter.predicate.clone(), &below.values)?;
-                Ok(Pushed { plan: filtered(below.plan, vec![predicate])?, values: below.values })
+                Ok(DomainPlan { plan: filtered(below.plan, vec![predicate])?, values: below.values })
             }
             LogicalPlan::Projection(p) => {
                 let below = self.push(&p.input, domain)?;
@@ -95,7 +100,7 @@ impl Unnest {
             }
             LogicalPlan::Distinct(Distinct::All(input)) => {
                 let below = self.push(input, domain)?.with(input.schema().columns())?;
-                Ok(Pushed { plan: LogicalPlan::Distinct(Distinct::All(Arc::new(below.plan))), values: below.values })
+                Ok(DomainPlan { plan: LogicalPlan::Distinct(Distinct::All(Arc::new(below.plan))), values: below.values })
             }
             // An order is of use to a LIMIT only.
             LogicalPlan::Sort(sort) if sort.fetch.is_none() => self.push(&sort.input, domain),
@@ -118,7 +123,7 @@ impl Unnest {
                     inputs.push(Arc::new(LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(below.plan))?)));
                 }
                 let plan = LogicalPlan::Union(Union::try_new_with_loose_types(inputs)?);
-                Ok(Pushed { plan, values: names.into_iter().map(Column::new_unqualified).collect() })
+                Ok(DomainPlan { plan, values: names.into_iter().map(Column::new_unqualified).collect() })
             }
             LogicalPlan::Window(window) => {
                 let below = self.push(&window.input, domain)?;
@@ -140,7 +145,7 @@ impl Unnest {
                     Ok(name.restore(partition(e)?.data))
                 });
                 let exprs = exprs.collect::<DfResult<Vec<_>>>()?;
-                Ok(Pushed { plan: LogicalPlan::Window(Window::try_new(exprs, Arc::new(below.plan))?), values: below.values })
+                Ok(DomainPlan { plan: LogicalPlan::Window(Window::try_new(exprs, Arc::new(below.plan))?), values: below.values })
             }
             LogicalPlan::Values(values) => self.push_values(values, domain),
             // LATERAL as the first in FROM: there is nothing to be joined with.
@@ -149,7 +154,7 @@ impl Unnest {
                 let below = self.push(&unnest.input, domain)?;
                 let columns = unnest.exec_columns.clone();
                 let plan = LogicalPlanBuilder::from(below.plan).unnest_columns_with_options(columns, unnest.options.clone())?.build()?;
-                Ok(Pushed { plan, values: below.values })
+                Ok(DomainPlan { plan, values: below.values })
             }
             LogicalPlan::RecursiveQuery(query) if self.keep_constants => self.push_recursive(query, domain),
             LogicalPlan::RecursiveQuery(_) => Err(unsupported("an outer reference in a recursive query of a view")),
@@ -158,7 +163,7 @@ impl Unnest {
     }
 
     /// One recursion for all values: the work table has them too, and each step goes on from the rows of its own value.
-    fn push_recursive(&mut self, query: &RecursiveQuery, domain: &Domain) -> DfResult<Pushed> {
+    fn push_recursive(&mut self, query: &RecursiveQuery, domain: &CorrelationDomain) -> DfResult<DomainPlan> {
         let names: Vec<String> = domain.columns.iter().map(|_| self.name()).collect();
         let fields = domain
             .columns
@@ -187,10 +192,10 @@ impl Unnest {
             Projection::try_new(exprs, Arc::new(below.plan)).map(|rows| Arc::new(LogicalPlan::Projection(rows)))
         };
         let plan = RecursiveQuery::try_new(query.name.clone(), term(&query.static_term)?, term(&step)?, query.is_distinct)?;
-        Ok(Pushed { plan: LogicalPlan::RecursiveQuery(plan), values: names.into_iter().map(Column::new_unqualified).collect() })
+        Ok(DomainPlan { plan: LogicalPlan::RecursiveQuery(plan), values: names.into_iter().map(Column::new_unqualified).collect() })
     }
 
-    fn push_limit(&mut self, limit: &Limit, domain: &Domain) -> DfResult<Pushed> {
+    fn push_limit(&mut self, limit: &Limit, domain: &CorrelationDomain) -> DfResult<DomainPlan> {
         if let Some(plan) = below_projection(limit)? {
             return self.push(&plan, domain);
         }
@@ -202,10 +207,10 @@ impl Unnest {
         let order = order.into_iter().map(|s| Ok(SortExpr { expr: domain.placed(s.expr.clone(), &below.values)?, ..s }));
         let order = order.collect::<DfResult<Vec<_>>>()?;
         let keys = below.values.iter().cloned().map(Expr::Column).collect();
-        Ok(Pushed { plan: ranked(self, below.plan, keys, order, limit)?, values: below.values })
+        Ok(DomainPlan { plan: ranked(self, below.plan, keys, order, limit)?, values: below.values })
     }
 
-    fn push_aggregate(&mut self, plan: &LogicalPlan, aggregate: &Aggregate, domain: &Domain) -> DfResult<Pushed> {
+    fn push_aggregate(&mut self, plan: &LogicalPlan, aggregate: &Aggregate, domain: &CorrelationDomain) -> DfResult<DomainPlan> {
         if aggregate.group_expr.iter().any(|e| matches!(e, Expr::GroupingSet(_))) {
             return Err(unsupported("an outer reference below GROUPING SETS"));
         }
@@ -215,7 +220,7 @@ impl Unnest {
         let calls = domain.all_placed(plan, &aggregate.aggr_expr, &below.values)?;
         let grouped = LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(below.plan), group, calls)?);
         if !aggregate.group_expr.is_empty() {
-            return Ok(Pushed { plan: grouped, values: below.values });
+            return Ok(DomainPlan { plan: grouped, values: below.values });
         }
         // Without GROUP BY there is a row for no input, too.
         let all = domain.instance(self)?;
@@ -224,10 +229,10 @@ impl Unnest {
         let shown = aggregate.schema.iter().zip(&aggregate.aggr_expr);
         let exprs =
             shown.map(|((q, f), call)| Ok(counted(Expr::Column(Column::from((q, f))), call)?.alias_qualified(q.cloned(), f.name())));
-        Pushed { plan: joined, values: all.values }.project(exprs.collect::<DfResult<Vec<_>>>()?)
+        DomainPlan { plan: joined, values: all.values }.project(exprs.collect::<DfResult<Vec<_>>>()?)
     }
 
-    fn push_join(&mut self, join: &Join, domain: &Domain) -> DfResult<Pushed> {
+    fn push_join(&mut self, join: &Join, domain: &CorrelationDomain) -> DfResult<DomainPlan> {
         use JoinType as J;
         let schema = domain.outer.schema();
         let of_left = any_expression(&join.left, &mut |e| refers(e, schema))?;
@@ -247,11 +252,11 @@ impl Unnest {
         let on = join.on.iter().map(|(l, r)| Ok((place(l)?, place(r)?))).collect::<DfResult<_>>()?;
         let filter = join.filter.as_ref().map(place).transpose()?;
         let plan = rejoined(&Join { on, ..join.clone() }, left, right, filter)?;
-        Ok(Pushed { plan, values })
+        Ok(DomainPlan { plan, values })
     }
 
     /// Pushes the domain into both sides and joins on it.
-    fn push_both(&mut self, join: &Join, domain: &Domain) -> DfResult<Pushed> {
+    fn push_both(&mut self, join: &Join, domain: &CorrelationDomain) -> DfResult<DomainPlan> {
         let (left, right) = (self.push(&join.left, domain)?, self.push(&join.right, domain)?);
         let column = |c: &Column| Expr::Column(c.clone());
         let mut conditions: Vec<Expr> = left.values.iter().zip(&right.values).map(|(l, r)| same(column(l), column(r))).collect();
@@ -265,20 +270,22 @@ impl Unnest {
         }
         let plan = join_on(left.plan, right.plan, join.join_type, conditions)?;
         match join.join_type {
-            JoinType::Right | JoinType::RightSemi | JoinType::RightAnti | JoinType::RightMark => Ok(Pushed { plan, values: right.values }),
+            JoinType::Right | JoinType::RightSemi | JoinType::RightAnti | JoinType::RightMark => {
+                Ok(DomainPlan { plan, values: right.values })
+            }
             JoinType::Full => {
                 let names: Vec<Column> = left.values.iter().map(|_| Column::new_unqualified(self.name())).collect();
                 let either = left.values.iter().zip(&right.values).map(|(l, r)| coalesce(column(l), column(r)));
                 let either = either.zip(&names).map(|(e, name)| Ok(e?.alias(&name.name))).collect::<DfResult<Vec<_>>>()?;
                 let exprs = join.schema.columns().into_iter().map(Expr::Column).chain(either).collect();
-                Ok(Pushed { plan: LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(plan))?), values: names })
+                Ok(DomainPlan { plan: LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(plan))?), values: names })
             }
-            _ => Ok(Pushed { plan, values: left.values }),
+            _ => Ok(DomainPlan { plan, values: left.values }),
         }
     }
 
     /// Each row of VALUES for each value.
-    fn push_values(&mut self, values: &Values, domain: &Domain) -> DfResult<Pushed> {
+    fn push_values(&mut self, values: &Values, domain: &CorrelationDomain) -> DfResult<DomainPlan> {
         let names: Vec<String> = domain.columns.iter().map(|_| self.name()).collect();
         let mut rows = Vec::new();
         for row in &values.values {
@@ -293,18 +300,18 @@ impl Unnest {
             1 => Arc::unwrap_or_clone(rows.swap_remove(0)),
             _ => LogicalPlan::Union(Union::try_new_with_loose_types(rows)?),
         };
-        Ok(Pushed { plan, values: names.into_iter().map(Column::new_unqualified).collect() })
+        Ok(DomainPlan { plan, values: names.into_iter().map(Column::new_unqualified).collect() })
     }
 }
 
-impl Domain {
+impl CorrelationDomain {
     /// A copy of the domain with fresh column names.
-    fn instance(&self, unnest: &mut Unnest) -> DfResult<Pushed> {
+    fn instance(&self, unnest: &mut Decorrelator) -> DfResult<DomainPlan> {
         let names: Vec<String> = self.columns.iter().map(|_| unnest.name()).collect();
         let exprs = self.columns.iter().zip(&names).map(|(c, name)| Expr::Column(c.clone()).alias(name)).collect();
         let all = LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(self.outer.clone()))?);
         let plan = LogicalPlan::Distinct(Distinct::All(Arc::new(all)));
-        Ok(Pushed { plan, values: names.into_iter().map(Column::new_unqualified).collect() })
+        Ok(DomainPlan { plan, values: names.into_iter().map(Column::new_unqualified).collect() })
     }
 
     /// The expression with the domain's columns in place of outer references.
@@ -321,24 +328,24 @@ impl Domain {
         Ok(placed?.data)
     }
 
-    /// [`Domain::placed`] for the expressions of a node, whose names stay.
+    /// [`CorrelationDomain::placed`] for the expressions of a node, whose names stay.
     fn all_placed(&self, plan: &LogicalPlan, exprs: &[Expr], values: &[Column]) -> DfResult<Vec<Expr>> {
         let names = NamePreserver::new(plan);
         exprs.iter().map(|e| Ok(names.save(e).restore(self.placed(e.clone(), values)?))).collect()
     }
 }
 
-impl Pushed {
+impl DomainPlan {
     /// These expressions, and the values.
-    fn project(self, mut exprs: Vec<Expr>) -> DfResult<Pushed> {
+    fn project(self, mut exprs: Vec<Expr>) -> DfResult<DomainPlan> {
         exprs.extend(self.values.iter().cloned().map(Expr::Column));
-        Ok(Pushed { plan: LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(self.plan))?), values: self.values })
+        Ok(DomainPlan { plan: LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(self.plan))?), values: self.values })
     }
 
     /// These columns, and the values.
-    fn with(self, mut columns: Vec<Column>) -> DfResult<Pushed> {
+    fn with(self, mut columns: Vec<Column>) -> DfResult<DomainPlan> {
         columns.extend(self.values.iter().cloned());
-        Ok(Pushed { plan: only(self.plan, &columns)?, values: self.values })
+        Ok(DomainPlan { plan: only(self.plan, &columns)?, values: self.values })
     }
 }
 

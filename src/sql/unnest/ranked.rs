@@ -1,6 +1,6 @@
 //! LIMIT for each outer row: the first rows of each key.
 
-use super::{Unnest, filtered, only};
+use super::{Decorrelator, filtered, only};
 use arrow::datatypes::DataType;
 use datafusion::common::{Column, Result as DfResult, ScalarValue};
 use datafusion::logical_expr::expr::Sort as SortExpr;
@@ -17,7 +17,7 @@ pub(crate) fn below_projection(limit: &Limit) -> DfResult<Option<LogicalPlan>> {
 
 /// The rows of each key that a LIMIT lets pass.
 pub(super) fn ranked(
-    unnest: &mut Unnest,
+    unnest: &mut Decorrelator,
     plan: LogicalPlan,
     keys: Vec<Expr>,
     order: Vec<SortExpr>,

@@ -1,8 +1,8 @@
 //! Rewrites scalar, EXISTS, IN and quantified subqueries as columns of a join with the outer query.
 
-use super::detach::{Detached, Outer, from_inside, own};
+use super::detach::{DetachedSubquery, OuterQuery, from_inside, own};
 use super::push::counted;
-use super::{Unnest, any_expression, filtered, has_subquery, join_on};
+use super::{Decorrelator, any_expression, filtered, has_subquery, join_on};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, JoinType, Result as DfResult, ScalarValue};
 use datafusion::error::DataFusionError;
@@ -11,8 +11,8 @@ use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{
     Aggregate, BinaryExpr, Distinct, Expr, ExprSchemable, Limit, LogicalPlan, LogicalPlanBuilder, Operator, Projection, Subquery, lit,
 };
-use eddyline_expr::walk::Walk;
-use eddyline_expr::{registry, single};
+use eddyline_expr::walk::WalkTree;
+use eddyline_expr::{registry, scalar_subquery};
 use eddyline_types::{Error, SqlState};
 use std::sync::Arc;
 
@@ -38,21 +38,21 @@ fn output(plan: &LogicalPlan) -> DfResult<Expr> {
 }
 
 /// `left op ANY (subquery)`.
-struct Membership {
+struct AnyComparison {
     left: Expr,
     op: Operator,
     plan: LogicalPlan,
 }
 
-impl Unnest {
+impl Decorrelator {
     /// The expression without subqueries; what they give are new columns of `input`.
-    pub(super) fn value(&mut self, expr: Expr, input: &mut Outer) -> DfResult<Expr> {
+    pub(super) fn value(&mut self, expr: Expr, input: &mut OuterQuery) -> DfResult<Expr> {
         let value = expr.map_up(|e| {
             Ok(Transformed::yes(match e {
                 Expr::ScalarSubquery(s) => self.scalar(s, input)?,
                 Expr::Exists(e) => {
                     let plan = self.plan(Arc::unwrap_or_clone(e.subquery.subquery))?;
-                    let rows = Compared::of(plan)?;
+                    let rows = ExistsPlans::of(plan)?;
                     let found = self.any_row(rows.equal, input)?;
                     let unknown = rows.not_unequal.map(|rows| self.any_row(rows, input)).transpose()?;
                     not(three_valued(found, unknown), e.negated)
@@ -60,7 +60,7 @@ impl Unnest {
                 Expr::SetComparison(s) => {
                     let plan = self.plan(Arc::unwrap_or_clone(s.subquery.subquery))?;
                     let (op, negated) = quantified(s.op, &s.quantifier)?;
-                    not(self.is_member(Membership { left: *s.expr, op, plan }, input)?, negated)
+                    not(self.is_member(AnyComparison { left: *s.expr, op, plan }, input)?, negated)
                 }
                 other => return Ok(Transformed::no(other)),
             }))
@@ -69,12 +69,12 @@ impl Unnest {
     }
 
     /// Turns a WHERE condition into a semi or anti join if possible. Otherwise returns the remaining predicate.
-    pub(super) fn condition(&mut self, expr: Expr, negated: bool, input: &mut Outer) -> DfResult<Option<Expr>> {
+    pub(super) fn condition(&mut self, expr: Expr, negated: bool, input: &mut OuterQuery) -> DfResult<Option<Expr>> {
         match expr {
             Expr::Not(inner) => self.condition(*inner, !negated, input),
             Expr::Exists(e) => {
                 let negated = negated != e.negated;
-                let rows = Compared::of(self.plan(Arc::unwrap_or_clone(e.subquery.subquery))?)?;
+                let rows = ExistsPlans::of(self.plan(Arc::unwrap_or_clone(e.subquery.subquery))?)?;
                 let plan = some_rows(rows.not_unequal.filter(|_| negated).unwrap_or(rows.equal));
                 let detached = self.detach(plan, Vec::new(), input, false)?;
                 if detached.conditions.is_empty() {
@@ -87,13 +87,13 @@ impl Unnest {
                 let plan = self.plan(Arc::unwrap_or_clone(s.subquery.subquery))?;
                 let left = self.value(*s.expr, input)?;
                 let (op, flipped) = quantified(s.op, &s.quantifier)?;
-                self.membership(Membership { left, op, plan }, negated != flipped, input)
+                self.membership(AnyComparison { left, op, plan }, negated != flipped, input)
             }
             other => Ok(Some(not(self.value(other, input)?, negated))),
         }
     }
 
-    fn membership(&mut self, of: Membership, negated: bool, input: &mut Outer) -> DfResult<Option<Expr>> {
+    fn membership(&mut self, of: AnyComparison, negated: bool, input: &mut OuterQuery) -> DfResult<Option<Expr>> {
         let unknown = if negated { self.may_be_unknown(&of, input)? } else { None };
         let detached = self.matching(&of, input)?;
         self.join(input, detached, Vec::new(), if negated { JoinType::LeftAnti } else { JoinType::LeftSemi })?;
@@ -101,14 +101,14 @@ impl Unnest {
     }
 
     /// Three-valued membership: true on a match, else NULL if a comparison is unknown, else false.
-    fn is_member(&mut self, of: Membership, input: &mut Outer) -> DfResult<Expr> {
+    fn is_member(&mut self, of: AnyComparison, input: &mut OuterQuery) -> DfResult<Expr> {
         let unknown = self.may_be_unknown(&of, input)?;
         let detached = self.matching(&of, input)?;
         Ok(three_valued(self.mark(input, detached)?, unknown))
     }
 
     /// The subquery's rows that compare as asked, as a join condition.
-    fn matching(&mut self, of: &Membership, input: &Outer) -> DfResult<Detached> {
+    fn matching(&mut self, of: &AnyComparison, input: &OuterQuery) -> DfResult<DetachedSubquery> {
         let right = output(&of.plan)?;
         let left = from_inside(of.left.clone(), input.schema())?;
         let predicate = Expr::BinaryExpr(BinaryExpr::new(Box::new(left), of.op, Box::new(right)));
@@ -117,7 +117,7 @@ impl Unnest {
     }
 
     /// Whether a comparison with some row is NULL: a row with NULL is there, or the left side is NULL and there is any row. `None`: never.
-    fn may_be_unknown(&mut self, of: &Membership, input: &mut Outer) -> DfResult<Option<Expr>> {
+    fn may_be_unknown(&mut self, of: &AnyComparison, input: &mut OuterQuery) -> DfResult<Option<Expr>> {
         let right = output(&of.plan)?;
         let mut either = Vec::new();
         if of.left.nullable(input.schema())? {
@@ -131,7 +131,7 @@ impl Unnest {
     }
 
     /// Whether the subquery has a row.
-    fn any_row(&mut self, plan: LogicalPlan, input: &mut Outer) -> DfResult<Expr> {
+    fn any_row(&mut self, plan: LogicalPlan, input: &mut OuterQuery) -> DfResult<Expr> {
         let detached = self.detach(some_rows(plan), Vec::new(), input, false)?;
         if !detached.conditions.is_empty() {
             return self.mark(input, detached);
@@ -151,7 +151,7 @@ impl Unnest {
         Ok(self.keep_constants && !any_expression(plan, &mut |e| e.contains_outer())?)
     }
 
-    fn scalar(&mut self, subquery: Subquery, input: &mut Outer) -> DfResult<Expr> {
+    fn scalar(&mut self, subquery: Subquery, input: &mut OuterQuery) -> DfResult<Expr> {
         let plan = self.plan(Arc::unwrap_or_clone(subquery.subquery))?;
         let value = output(&plan)?;
         if self.stays(&plan)? {
@@ -168,9 +168,9 @@ impl Unnest {
         let calls = vec![call_of("count", lit(1i64))?, call_of("min", value)?];
         let group = Aggregate::try_new(Arc::new(detached.plan), keys, calls)?;
         let columns: Vec<Expr> = group.schema.columns().into_iter().rev().take(2).rev().map(Expr::Column).collect();
-        let detached = Detached { plan: LogicalPlan::Aggregate(group), conditions: detached.conditions };
+        let detached = DetachedSubquery { plan: LogicalPlan::Aggregate(group), conditions: detached.conditions };
         let kind = if detached.conditions.is_empty() { JoinType::Inner } else { JoinType::Left };
-        let value = single::function().call(self.join(input, detached, columns, kind)?);
+        let value = scalar_subquery::function().call(self.join(input, detached, columns, kind)?);
         nested
             .into_iter()
             .try_fold(value, |packed, ty| crate::bind::unpack(packed, &ty))
@@ -178,14 +178,14 @@ impl Unnest {
     }
 
     /// A value over ungrouped aggregates. Outer rows without a group use the aggregates' values for empty input.
-    fn aggregated(&mut self, aggregate: Aggregate, value: Expr, input: &mut Outer) -> DfResult<Expr> {
+    fn aggregated(&mut self, aggregate: Aggregate, value: Expr, input: &mut OuterQuery) -> DfResult<Expr> {
         let shown: Vec<Column> = aggregate.schema.columns();
         let (detached, calls) = self.detach_with(Arc::unwrap_or_clone(aggregate.input), aggregate.aggr_expr, input, true)?;
         let keys: Vec<Expr> = detached.keys().into_iter().map(Expr::Column).collect();
         let first = keys.len();
         let group = Aggregate::try_new(Arc::new(detached.plan), keys, calls.clone())?;
         let columns = group.schema.columns().into_iter().skip(first).map(Expr::Column).collect();
-        let detached = Detached { plan: LogicalPlan::Aggregate(group), conditions: detached.conditions };
+        let detached = DetachedSubquery { plan: LogicalPlan::Aggregate(group), conditions: detached.conditions };
         let always = detached.conditions.is_empty();
         let joined = self.join(input, detached, columns, if always { JoinType::Inner } else { JoinType::Left })?;
         let found = joined.into_iter().zip(&calls).map(|(c, call)| if always { Ok(c) } else { counted(c, call) });
@@ -203,14 +203,14 @@ impl Unnest {
     }
 
     /// Whether an outer row matches, as a new column.
-    fn mark(&mut self, input: &mut Outer, detached: Detached) -> DfResult<Expr> {
+    fn mark(&mut self, input: &mut OuterQuery, detached: DetachedSubquery) -> DfResult<Expr> {
         self.join(input, detached, Vec::new(), JoinType::LeftMark)?;
         let last = input.schema().columns().pop();
         last.map(Expr::Column).ok_or_else(|| DataFusionError::Internal("a mark join has no mark".into()))
     }
 
     /// Joins the outer query with a detached subquery. Returns `wanted` as columns of the result.
-    fn join(&mut self, input: &mut Outer, detached: Detached, wanted: Vec<Expr>, kind: JoinType) -> DfResult<Vec<Expr>> {
+    fn join(&mut self, input: &mut OuterQuery, detached: DetachedSubquery, wanted: Vec<Expr>, kind: JoinType) -> DfResult<Vec<Expr>> {
         let alias = self.name();
         let keys = detached.keys();
         let column = |i: usize| Column::new(Some(alias.clone()), format!("c{i}"));
@@ -248,14 +248,14 @@ fn three_valued(found: Expr, unknown: Option<Expr>) -> Expr {
 }
 
 /// The rows of an EXISTS. For `(a, b) IN (subquery)`, bound as a marked EXISTS, also the rows whose comparison is unknown.
-struct Compared {
+struct ExistsPlans {
     equal: LogicalPlan,
     /// Rows that compare as equal or unknown; `None` if no comparison can be unknown.
     not_unequal: Option<LogicalPlan>,
 }
 
-impl Compared {
-    fn of(plan: LogicalPlan) -> DfResult<Compared> {
+impl ExistsPlans {
+    fn of(plan: LogicalPlan) -> DfResult<ExistsPlans> {
         let plan = some_rows(plan);
         let marked = match &plan {
             LogicalPlan::Filter(f) => match &f.predicate {
@@ -264,11 +264,11 @@ impl Compared {
             },
             _ => None,
         };
-        let Some((input, equal)) = marked else { return Ok(Compared { equal: plan, not_unequal: None }) };
+        let Some((input, equal)) = marked else { return Ok(ExistsPlans { equal: plan, not_unequal: None }) };
         let comparisons = split_conjunction(equal);
         let may_be_null = comparisons.iter().any(|c| c.nullable(input.schema()).unwrap_or(true));
         let not_unequal = comparisons.into_iter().map(|c| Expr::IsNotFalse(Box::new(c.clone()))).collect();
-        Ok(Compared {
+        Ok(ExistsPlans {
             not_unequal: if may_be_null { Some(filtered(input.as_ref().clone(), not_unequal)?) } else { None },
             equal: filtered(input.as_ref().clone(), vec![equal.clone()])?,
         })

@@ -3,9 +3,9 @@
 //! An IPC block is one encapsulated IPC RecordBatch message: `_key`, then `_epoch` and `_tombstone` if it needs them, then the table's columns.
 //! Keys of one length are stored as FixedSizeBinary: offsets would only repeat that length, and they compress badly.
 
-use super::format::{BlockEntry, HAS_EPOCHS, HAS_TOMBSTONES, IS_PACKED, Part, crc};
-use super::packed::{self, Packer};
-use crate::block::{self, Block, Epochs};
+use super::format::{BlockEntry, HAS_EPOCHS, HAS_TOMBSTONES, IS_PACKED, SstExtent, crc};
+use super::packed::{self, BlockPacker};
+use crate::block::{self, BlockEpochs, SortedBlock};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, FixedSizeBinaryArray, UInt64Array};
 use arrow::buffer::{Buffer, OffsetBuffer};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef, UInt64Type};
@@ -21,7 +21,7 @@ pub(crate) struct BlockEncoder {
     options: IpcWriteOptions,
     generator: IpcDataGenerator,
     context: IpcWriteContext,
-    packer: Option<Packer>,
+    packer: Option<BlockPacker>,
 }
 
 impl BlockEncoder {
@@ -31,15 +31,15 @@ impl BlockEncoder {
             options,
             generator: IpcDataGenerator::default(),
             context: Default::default(),
-            packer: packs.then(Packer::default),
+            packer: packs.then(BlockPacker::default),
         })
     }
 
     /// Appends the block to `out`; the entry tells where it is. The block is not empty.
-    pub(crate) fn encode(&mut self, block: &Block, out: &mut Vec<u8>) -> Result<BlockEntry> {
+    pub(crate) fn encode(&mut self, block: &SortedBlock, out: &mut Vec<u8>) -> Result<BlockEntry> {
         let start = out.len();
         let key_len = common_key_length(&block.keys);
-        let mut flags = if matches!(block.epochs, Epochs::Each(_)) { HAS_EPOCHS } else { 0 };
+        let mut flags = if matches!(block.epochs, BlockEpochs::Each(_)) { HAS_EPOCHS } else { 0 };
         flags |= if block.tombstones.is_some() { HAS_TOMBSTONES } else { 0 };
         let metadata_len = match self.packer.as_mut().filter(|_| packed::is_flat(block.rows.schema_ref())) {
             Some(packer) => {
@@ -51,7 +51,7 @@ impl BlockEncoder {
         };
         let bytes = &out[start..];
         Ok(BlockEntry {
-            part: Part { offset: start as u64, len: bytes.len() as u32, crc: crc(bytes) },
+            part: SstExtent { offset: start as u64, len: bytes.len() as u32, crc: crc(bytes) },
             metadata_len: metadata_len as u32,
             rows: block.len() as u32,
             key_len,
@@ -61,10 +61,10 @@ impl BlockEncoder {
     }
 
     /// Appends an IPC message; returns the length of its metadata.
-    fn message(&mut self, block: &Block, key_len: u32, flags: u8, out: &mut Vec<u8>) -> Result<usize> {
+    fn message(&mut self, block: &SortedBlock, key_len: u32, flags: u8, out: &mut Vec<u8>) -> Result<usize> {
         let mut columns: Vec<ArrayRef> = Vec::with_capacity(block.rows.num_columns() + 3);
         columns.push(stored_keys(&block.keys, key_len)?);
-        if let Epochs::Each(epochs) = &block.epochs {
+        if let BlockEpochs::Each(epochs) = &block.epochs {
             columns.push(Arc::new(UInt64Array::new(epochs.clone(), None)));
         }
         if let Some(tombstones) = &block.tombstones {
@@ -79,7 +79,7 @@ impl BlockEncoder {
 }
 
 /// Decodes a block whose checksum was verified. `columns`: positions in the table's schema, or all. The error says what is wrong.
-pub(crate) fn decode(entry: &BlockEntry, schema: &SchemaRef, columns: Option<&[usize]>, bytes: Bytes) -> Result<Block, String> {
+pub(crate) fn decode(entry: &BlockEntry, schema: &SchemaRef, columns: Option<&[usize]>, bytes: Bytes) -> Result<SortedBlock, String> {
     if entry.flags & IS_PACKED != 0 {
         return packed::decode(entry, schema, columns, &bytes);
     }
@@ -99,9 +99,9 @@ pub(crate) fn decode(entry: &BlockEntry, schema: &SchemaRef, columns: Option<&[u
     let mut arrays = batch.columns().iter().cloned();
     let keys = loaded_keys(arrays.next().ok_or("it has no keys")?, entry.key_len)?;
     let epochs = if entry.flags & HAS_EPOCHS != 0 {
-        Epochs::Each(arrays.next().ok_or("it has no epochs")?.as_primitive::<UInt64Type>().values().clone())
+        BlockEpochs::Each(arrays.next().ok_or("it has no epochs")?.as_primitive::<UInt64Type>().values().clone())
     } else {
-        Epochs::Same(entry.epochs.0)
+        BlockEpochs::Same(entry.epochs.0)
     };
     let tombstones = match entry.flags & HAS_TOMBSTONES {
         0 => None,
@@ -112,7 +112,7 @@ pub(crate) fn decode(entry: &BlockEntry, schema: &SchemaRef, columns: Option<&[u
         Some(columns) => Arc::new(schema.project(columns).map_err(|e| e.to_string())?),
     };
     let rows = block::batch(shown, arrays.collect(), rows).map_err(|e| e.to_string())?;
-    Ok(Block { keys, epochs, tombstones, rows })
+    Ok(SortedBlock { keys, epochs, tombstones, rows })
 }
 
 /// The length of all keys if it is the same and not 0, else 0.

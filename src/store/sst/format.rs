@@ -13,7 +13,7 @@ pub(crate) const TAIL: usize = 4 + 4 + 4 + 8;
 
 /// A byte range of the file, with its checksum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Part {
+pub(crate) struct SstExtent {
     pub offset: u64,
     pub len: u32,
     pub crc: u32,
@@ -25,9 +25,9 @@ pub(crate) struct SectionEntry {
     pub table: TableId,
     pub rows: u64,
     /// The index (schema and blocks).
-    pub index: Part,
+    pub index: SstExtent,
     /// Filters over the keys, by how many bytes of the key they cover (`FULL_KEY`: all).
-    pub filters: Vec<(u32, Part)>,
+    pub filters: Vec<(u32, SstExtent)>,
 }
 
 /// Filter over whole keys.
@@ -36,7 +36,7 @@ pub(crate) const FULL_KEY: u32 = u32::MAX;
 /// The index entry of one block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BlockEntry {
-    pub part: Part,
+    pub part: SstExtent,
     /// Bytes of the IPC metadata at the start of the block; the IPC body is the rest.
     pub metadata_len: u32,
     pub rows: u32,
@@ -57,7 +57,7 @@ pub(crate) const IS_PACKED: u8 = 4;
 
 /// The index of a section.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Index {
+pub(crate) struct SectionIndex {
     /// The Arrow IPC schema (flatbuffer) of the table's columns.
     pub schema: Vec<u8>,
     pub blocks: Vec<BlockEntry>,
@@ -95,7 +95,7 @@ pub(crate) fn encode_footer(sections: &[SectionEntry], version: u32) -> Vec<u8> 
 
 /// Reads the tail: length and checksum of the footer. The error says what is wrong.
 pub(crate) fn decode_tail(tail: &[u8]) -> Result<(u32, u32), String> {
-    let mut reader = Reader { bytes: tail };
+    let mut reader = SstByteReader { bytes: tail };
     let (len, sum, version) = (reader.u32()?, reader.u32()?, reader.u32()?);
     if reader.bytes != MAGIC {
         return Err("the magic bytes at its end are missing".into());
@@ -111,7 +111,7 @@ pub(crate) fn decode_tail(tail: &[u8]) -> Result<(u32, u32), String> {
 
 /// Reads a footer whose checksum was verified.
 pub(crate) fn decode_footer(bytes: &[u8]) -> Result<Vec<SectionEntry>, String> {
-    let mut reader = Reader { bytes };
+    let mut reader = SstByteReader { bytes };
     let count = reader.count(32)?;
     let mut sections = Vec::with_capacity(count);
     for _ in 0..count {
@@ -125,7 +125,7 @@ pub(crate) fn decode_footer(bytes: &[u8]) -> Result<Vec<SectionEntry>, String> {
     Ok(sections)
 }
 
-impl Index {
+impl SectionIndex {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![];
         put_bytes(&mut out, &self.schema);
@@ -145,9 +145,9 @@ impl Index {
     }
 
     /// Reads an index whose checksum was verified.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Index, String> {
-        let mut reader = Reader { bytes };
-        let mut index = Index { schema: reader.bytes()?.to_vec(), ..Index::default() };
+    pub(crate) fn decode(bytes: &[u8]) -> Result<SectionIndex, String> {
+        let mut reader = SstByteReader { bytes };
+        let mut index = SectionIndex { schema: reader.bytes()?.to_vec(), ..SectionIndex::default() };
         for _ in 0..reader.count(53)? {
             index.blocks.push(BlockEntry {
                 part: reader.part()?,
@@ -183,17 +183,17 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-fn put_part(out: &mut Vec<u8>, part: &Part) {
+fn put_part(out: &mut Vec<u8>, part: &SstExtent) {
     put_u64(out, part.offset);
     put_u32(out, part.len);
     put_u32(out, part.crc);
 }
 
-pub(super) struct Reader<'a> {
+pub(super) struct SstByteReader<'a> {
     pub bytes: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
+impl<'a> SstByteReader<'a> {
     pub fn take(&mut self, len: usize) -> Result<&'a [u8], String> {
         let (taken, rest) = self.bytes.split_at_checked(len).ok_or("it ends too early")?;
         self.bytes = rest;
@@ -217,8 +217,8 @@ impl<'a> Reader<'a> {
         self.take(len)
     }
 
-    fn part(&mut self) -> Result<Part, String> {
-        Ok(Part { offset: self.u64()?, len: self.u32()?, crc: self.u32()? })
+    fn part(&mut self) -> Result<SstExtent, String> {
+        Ok(SstExtent { offset: self.u64()?, len: self.u32()?, crc: self.u32()? })
     }
 
     /// Reads a count of items, and checks that the remaining input has `least` bytes for each.
@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     fn sections() -> Vec<SectionEntry> {
-        let part = |offset| Part { offset, len: 7, crc: 9 };
+        let part = |offset| SstExtent { offset, len: 7, crc: 9 };
         vec![
             SectionEntry { table: TableId(3), rows: 10, index: part(1), filters: vec![(FULL_KEY, part(2)), (4, part(3))] },
             SectionEntry { table: TableId(9), rows: 1, index: part(4), filters: vec![] },
@@ -254,10 +254,10 @@ mod tests {
         assert_eq!(decode_tail(tail).unwrap(), (footer.len() as u32, crc(footer)));
         assert_eq!(decode_footer(footer).unwrap(), sections());
         assert!((0..footer.len()).all(|n| decode_footer(&footer[..n]).is_err()));
-        let index = Index {
+        let index = SectionIndex {
             schema: vec![1, 2, 3],
             blocks: vec![BlockEntry {
-                part: Part { offset: 1, len: 2, crc: 3 },
+                part: SstExtent { offset: 1, len: 2, crc: 3 },
                 metadata_len: 1,
                 rows: 2,
                 key_len: 3,
@@ -268,8 +268,8 @@ mod tests {
             last_keys: vec![b"bc".to_vec().into()],
         };
         let bytes = index.encode();
-        assert_eq!(Index::decode(&bytes).unwrap(), index);
-        assert!((0..bytes.len()).all(|n| Index::decode(&bytes[..n]).is_err()));
+        assert_eq!(SectionIndex::decode(&bytes).unwrap(), index);
+        assert!((0..bytes.len()).all(|n| SectionIndex::decode(&bytes[..n]).is_err()));
     }
 
     #[test]

@@ -2,14 +2,14 @@
 
 use super::read::SstFile;
 use super::write::SstBuilder;
-use crate::block::{Block, Epochs};
-use crate::cache::Cache;
+use crate::block::{BlockEpochs, SortedBlock};
+use crate::cache::BlockCache;
 use crate::merge::MergeOptions;
-use crate::source::{FileChain, MergeReader, Source};
+use crate::source::{BlockSource, FileChain, MergeReader};
 use arrow::array::*;
 use arrow::datatypes::{DataType, Field, Int32Type, Schema, TimeUnit};
 use bytes::Bytes;
-use eddyline_objects::Objects;
+use eddyline_objects::ObjectStorage;
 use eddyline_protocol::SstInfo;
 use eddyline_types::{Epoch, TableId};
 use std::collections::VecDeque;
@@ -22,7 +22,7 @@ fn path(version: u32) -> PathBuf {
 }
 
 /// Table 3: keys of one length, one epoch, a column of every kind. Table 8: keys of many lengths, many versions, tombstones.
-fn blocks() -> Vec<(TableId, Block)> {
+fn blocks() -> Vec<(TableId, SortedBlock)> {
     let columns: Vec<(&str, ArrayRef)> = vec![
         ("int", Arc::new(Int64Array::from(vec![Some(1), None, Some(-3)]))),
         ("small", Arc::new(Int16Array::from(vec![1, 2, 3]))),
@@ -43,17 +43,17 @@ fn blocks() -> Vec<(TableId, Block)> {
         ),
     ];
     let wide = RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(n, a)| (n, a, true))).unwrap();
-    let first = Block {
+    let first = SortedBlock {
         keys: BinaryArray::from_iter_values([[0u8, 1], [0, 2], [1, 0]]),
-        epochs: Epochs::Same(Epoch(77)),
+        epochs: BlockEpochs::Same(Epoch(77)),
         tombstones: None,
         rows: wide,
     };
     let schema = Arc::new(Schema::new(vec![Field::new("n", DataType::Timestamp(TimeUnit::Microsecond, None), false)]));
     let values: ArrayRef = Arc::new(TimestampMicrosecondArray::from(vec![10, 11, 12, 13, 14]));
-    let second = Block {
+    let second = SortedBlock {
         keys: BinaryArray::from_iter_values([&b""[..], b"a", b"a", b"a", b"much longer key"]),
-        epochs: Epochs::Each(vec![5u64, 9, 7, 2, 4].into()),
+        epochs: BlockEpochs::Each(vec![5u64, 9, 7, 2, 4].into()),
         tombstones: Some(vec![false, true, false, false, false].into()),
         rows: RecordBatch::try_new(schema, vec![values]).unwrap(),
     };
@@ -61,15 +61,15 @@ fn blocks() -> Vec<(TableId, Block)> {
 }
 
 /// Table 9, since version 2: the flat columns of table 3, repeated until they compress.
-fn flat() -> Block {
+fn flat() -> SortedBlock {
     let wide = blocks().remove(0).1;
     let rows =
         arrow::compute::concat_batches(&wide.rows.schema(), vec![&wide.rows; 40]).unwrap().project(&[0, 1, 2, 3, 4, 5, 6, 7, 8]).unwrap();
-    Block { keys: BinaryArray::from_iter_values((0..120u64).map(u64::to_be_bytes)), rows, ..wide }
+    SortedBlock { keys: BinaryArray::from_iter_values((0..120u64).map(u64::to_be_bytes)), rows, ..wide }
 }
 
 fn build(version: u32) -> (Bytes, SstInfo) {
-    let sizes = crate::upload::Sizes { block_bytes: if version == 1 { 64 } else { 4096 }, file_bytes: 1 << 20, packs: version > 1 };
+    let sizes = crate::upload::SstOptions { block_bytes: if version == 1 { 64 } else { 4096 }, file_bytes: 1 << 20, packs: version > 1 };
     let mut builder = SstBuilder::new(sizes).unwrap();
     for (table, block) in blocks().into_iter().chain((version > 1).then(|| (TableId(9), flat()))) {
         builder.start_table(table, &block.rows.schema(), None).unwrap();
@@ -79,9 +79,9 @@ fn build(version: u32) -> (Bytes, SstInfo) {
 }
 
 async fn open(bytes: Bytes, info: SstInfo) -> Arc<SstFile> {
-    let objects = Objects::open("memory://").unwrap();
+    let objects = ObjectStorage::open("memory://").unwrap();
     objects.put("sst/golden", bytes).await.unwrap();
-    Arc::new(SstFile::new(Arc::new(info), objects, Cache::new(1 << 20)))
+    Arc::new(SstFile::new(Arc::new(info), objects, BlockCache::new(1 << 20)))
 }
 
 async fn values_at(file: &Arc<SstFile>, epoch: u64, reverse: bool, keep_tombstones: bool) -> Vec<(Vec<u8>, i64, bool)> {
@@ -94,7 +94,7 @@ async fn values_at(file: &Arc<SstFile>, epoch: u64, reverse: bool, keep_tombston
         schema: None,
         reverse,
         ahead: 1,
-        most_ahead: crate::source::MOST_BLOCKS,
+        max_ahead: crate::source::MAX_REQUEST_BLOCKS,
         keep: 1,
         ready: VecDeque::new(),
         current: None,
@@ -102,7 +102,7 @@ async fn values_at(file: &Arc<SstFile>, epoch: u64, reverse: bool, keep_tombston
     let visible = Epoch(epoch);
     let options =
         MergeOptions { visible, range, keep_tombstones, reverse, keys: true, batch_rows: 2, slice_rows: 2, epoch: visible, history: None };
-    let mut reader = MergeReader::new(vec![Source::Files(Box::new(chain))], options);
+    let mut reader = MergeReader::new(vec![BlockSource::Files(Box::new(chain))], options);
     let mut rows = vec![];
     while let Some(block) = reader.next().await.unwrap() {
         let values: &TimestampMicrosecondArray = block.rows.column(0).as_primitive();

@@ -2,8 +2,8 @@
 //!
 //! Of fixed-width values only the byte positions that vary are stored. LZ4 is used without frames, and only where it pays.
 
-use super::format::{BlockEntry, HAS_EPOCHS, HAS_TOMBSTONES, Reader, put_u32};
-use crate::block::{self, Block, Epochs};
+use super::format::{BlockEntry, HAS_EPOCHS, HAS_TOMBSTONES, SstByteReader, put_u32};
+use crate::block::{self, BlockEpochs, SortedBlock};
 use arrow::array::{Array, ArrayData, ArrayRef, AsArray, BinaryArray, BooleanArray, GenericByteArray, make_array};
 use arrow::buffer::{BooleanBuffer, Buffer, MutableBuffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::{ArrowNativeType, BinaryType, ByteArrayType, DataType, LargeBinaryType, LargeUtf8Type, Schema, SchemaRef, Utf8Type};
@@ -23,7 +23,7 @@ const SKIPPED_BLOCKS: u8 = 15;
 /// LZ4 cannot compress by more than this.
 const MAX_RATIO: usize = 255;
 
-type Decoded<T> = Result<T, String>;
+type DecodeResult<T> = Result<T, String>;
 
 /// Whether a table's blocks can be packed. Those with nested columns are Arrow IPC messages.
 pub(crate) fn is_flat(schema: &Schema) -> bool {
@@ -37,7 +37,7 @@ pub(crate) fn is_flat(schema: &Schema) -> bool {
 
 /// Encodes the blocks of one table.
 #[derive(Default)]
-pub(crate) struct Packer {
+pub(crate) struct BlockPacker {
     /// By column: blocks until compression is tried again.
     skips: Vec<u8>,
     planes: Vec<u8>,
@@ -58,15 +58,15 @@ fn half(value: &[u8; 8], at: usize) -> [u8; 4] {
     ((u64::from_le_bytes(*value) >> (8 * (at & 4))) as u32).to_le_bytes()
 }
 
-impl Packer {
+impl BlockPacker {
     /// Appends a block that is not empty; `key_len` as in [`BlockEntry`].
-    pub(crate) fn encode(&mut self, block: &Block, key_len: usize, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&mut self, block: &SortedBlock, key_len: usize, out: &mut Vec<u8>) {
         self.skips.resize(block.rows.num_columns() + 2, 0);
         match key_len {
             0 => self.variable(&block.keys, 0, out),
             width => self.fixed(&block.keys.value_data()[block.keys.value_offsets()[0] as usize..][..width * block.len()], width, 0, out),
         }
-        if let Epochs::Each(epochs) = &block.epochs {
+        if let BlockEpochs::Each(epochs) = &block.epochs {
             self.fixed(epochs.inner(), size_of::<u64>(), 1, out);
         }
         block.tombstones.iter().for_each(|tombstones| put_bits(tombstones, out));
@@ -149,8 +149,8 @@ fn put_bits(bits: &BooleanBuffer, out: &mut Vec<u8>) {
 }
 
 /// Decodes a block whose checksum was verified. `columns`: positions in the table's schema, or all. Nothing refers to `bytes` afterwards.
-pub(crate) fn decode(entry: &BlockEntry, schema: &SchemaRef, columns: Option<&[usize]>, bytes: &[u8]) -> Decoded<Block> {
-    let (mut reader, rows) = (Reader { bytes }, entry.rows as usize);
+pub(crate) fn decode(entry: &BlockEntry, schema: &SchemaRef, columns: Option<&[usize]>, bytes: &[u8]) -> DecodeResult<SortedBlock> {
+    let (mut reader, rows) = (SstByteReader { bytes }, entry.rows as usize);
     if rows == 0 || rows > bytes.len().saturating_mul(MAX_RATIO) {
         return Err(format!("it cannot hold {rows} rows"));
     }
@@ -161,20 +161,20 @@ pub(crate) fn decode(entry: &BlockEntry, schema: &SchemaRef, columns: Option<&[u
             .map_err(|e| e.to_string())?,
     };
     let epochs = match entry.flags & HAS_EPOCHS {
-        0 => Epochs::Same(entry.epochs.0),
-        _ => Epochs::Each(fixed(&mut reader, rows, size_of::<u64>())?.into()),
+        0 => BlockEpochs::Same(entry.epochs.0),
+        _ => BlockEpochs::Each(fixed(&mut reader, rows, size_of::<u64>())?.into()),
     };
     let tombstones = (entry.flags & HAS_TOMBSTONES != 0).then(|| bits(&mut reader, rows)).transpose()?;
-    let stored: Vec<&[u8]> = schema.fields().iter().map(|_| reader.bytes()).collect::<Decoded<_>>()?;
+    let stored: Vec<&[u8]> = schema.fields().iter().map(|_| reader.bytes()).collect::<DecodeResult<_>>()?;
     reader.end()?;
     let shown = columns.map_or(Ok(schema.clone()), |columns| schema.project(columns).map(Arc::new)).map_err(|e| e.to_string())?;
     let array = |at: usize| column(stored[columns.map_or(at, |columns| columns[at])], shown.field(at).data_type(), rows);
-    let arrays = (0..shown.fields().len()).map(array).collect::<Decoded<_>>()?;
-    Ok(Block { keys, epochs, tombstones, rows: block::batch(shown, arrays, rows).map_err(|e| e.to_string())? })
+    let arrays = (0..shown.fields().len()).map(array).collect::<DecodeResult<_>>()?;
+    Ok(SortedBlock { keys, epochs, tombstones, rows: block::batch(shown, arrays, rows).map_err(|e| e.to_string())? })
 }
 
-fn column(bytes: &[u8], of: &DataType, rows: usize) -> Decoded<ArrayRef> {
-    let reader = &mut Reader { bytes };
+fn column(bytes: &[u8], of: &DataType, rows: usize) -> DecodeResult<ArrayRef> {
+    let reader = &mut SstByteReader { bytes };
     let nulls = (reader.u8()? != 0).then(|| bits(reader, rows).map(NullBuffer::new)).transpose()?;
     let array: ArrayRef = match of {
         DataType::Boolean => Arc::new(BooleanArray::new(bits(reader, rows)?, nulls)),
@@ -190,11 +190,11 @@ fn column(bytes: &[u8], of: &DataType, rows: usize) -> Decoded<ArrayRef> {
     reader.end().map(|()| array)
 }
 
-fn bits(reader: &mut Reader<'_>, rows: usize) -> Decoded<BooleanBuffer> {
+fn bits(reader: &mut SstByteReader<'_>, rows: usize) -> DecodeResult<BooleanBuffer> {
     Ok(BooleanBuffer::new(reader.take(rows.div_ceil(8))?.into(), 0, rows))
 }
 
-fn variable<T: ByteArrayType>(reader: &mut Reader<'_>, rows: usize, nulls: Option<NullBuffer>) -> Decoded<GenericByteArray<T>> {
+fn variable<T: ByteArrayType>(reader: &mut SstByteReader<'_>, rows: usize, nulls: Option<NullBuffer>) -> DecodeResult<GenericByteArray<T>> {
     let lengths: ScalarBuffer<u32> = fixed(reader, rows, size_of::<u32>())?.into();
     let lengths = || lengths.iter().map(|length| u32::from_le(*length) as usize);
     let total = lengths().sum();
@@ -203,7 +203,7 @@ fn variable<T: ByteArrayType>(reader: &mut Reader<'_>, rows: usize, nulls: Optio
     GenericByteArray::try_new(OffsetBuffer::from_lengths(lengths()), values, nulls).map_err(|e| e.to_string())
 }
 
-fn fixed(reader: &mut Reader<'_>, rows: usize, width: usize) -> Decoded<Buffer> {
+fn fixed(reader: &mut SstByteReader<'_>, rows: usize, width: usize) -> DecodeResult<Buffer> {
     match reader.u8()? {
         VALUES => return stream(reader, rows * width),
         PLANES => {}
@@ -221,7 +221,7 @@ fn fixed(reader: &mut Reader<'_>, rows: usize, width: usize) -> Decoded<Buffer> 
 }
 
 /// The next `length` bytes, aligned for any type.
-fn stream(reader: &mut Reader<'_>, length: usize) -> Decoded<Buffer> {
+fn stream(reader: &mut SstByteReader<'_>, length: usize) -> DecodeResult<Buffer> {
     match (reader.u8()?, reader.bytes()?) {
         (RAW, stored) if stored.len() == length => Ok(stored.into()),
         (LZ4, stored) if length <= stored.len().saturating_mul(MAX_RATIO) => {
@@ -241,7 +241,7 @@ mod tests {
     use arrow::datatypes::i256;
     use rand::RngExt;
 
-    fn random_block(seed: u64) -> Block {
+    fn random_block(seed: u64) -> SortedBlock {
         let mut random = eddyline_env::random::seeded(seed);
         let (rows, shift, has_nulls) = (random.random_range(2..700), random.random_range(0..64), random.random_bool(0.5));
         let numbers: Vec<Option<i64>> =
@@ -257,9 +257,9 @@ mod tests {
             Arc::new(numbers().map(|n| n.map(i64::to_le_bytes)).collect::<LargeBinaryArray>()),
         ];
         let digits = random.random_range(0..30);
-        let block = Block {
+        let block = SortedBlock {
             keys: BinaryArray::from_iter_values((0..rows).map(|row| format!("{row:0digits$}"))),
-            epochs: Epochs::Each((0..rows as u64).collect()),
+            epochs: BlockEpochs::Each((0..rows as u64).collect()),
             tombstones: Some((0..rows).map(|row| row % 7 == 3).collect()),
             rows: RecordBatch::try_from_iter_with_nullable(columns.map(|column| ("c", column, true))).unwrap(),
         };

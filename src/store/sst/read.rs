@@ -3,13 +3,13 @@
 //! An error of kind `Corruption` names object, table and block. Nothing is trusted before its checksum was verified.
 
 use super::encode::{decode, decode_schema};
-use super::format::{FULL_KEY, IS_PACKED, Index, Part, SectionEntry, TAIL, crc, decode_footer, decode_tail};
-use crate::block::{Block, key_prefix};
-use crate::cache::Cache;
-use crate::filter::Filter;
+use super::format::{FULL_KEY, IS_PACKED, SectionEntry, SectionIndex, SstExtent, TAIL, crc, decode_footer, decode_tail};
+use crate::block::{SortedBlock, key_prefix};
+use crate::cache::BlockCache;
+use crate::filter::BloomFilter;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
-use eddyline_objects::{LocalFile, Objects};
+use eddyline_objects::{LocalFile, ObjectStorage};
 use eddyline_protocol::SstInfo;
 use eddyline_types::{Error, ErrorKind, Result, SqlState, TableId};
 use std::ops::{Bound, Range};
@@ -20,15 +20,15 @@ use tokio::sync::OnceCell;
 /// Bytes read from the end of a file when it is opened: usually all metadata of a small file.
 const TAIL_READ: u64 = 16 * 1024;
 /// Data can be corrupted in transit, so a failed checksum is final only after this many reads.
-const READS: u32 = 3;
+const READ_ATTEMPTS: u32 = 3;
 
 /// An open file.
 pub(crate) struct SstFile {
     /// A process-local ID for cache keys.
     id: u64,
     pub info: Arc<SstInfo>,
-    objects: Objects,
-    cache: Cache,
+    objects: ObjectStorage,
+    cache: BlockCache,
     footer: OnceCell<Vec<SectionEntry>>,
     /// The contents of a small file, which the footer read fetches entirely.
     whole: OnceLock<Bytes>,
@@ -36,17 +36,17 @@ pub(crate) struct SstFile {
 }
 
 /// One table's metadata in a file.
-pub(crate) struct Section {
+pub(crate) struct SstSection {
     pub schema: SchemaRef,
-    pub index: Index,
-    pub filter: Filter,
+    pub index: SectionIndex,
+    pub filter: BloomFilter,
     /// A filter over key prefixes, with their length in bytes.
-    pub prefix: Option<(usize, Filter)>,
+    pub prefix: Option<(usize, BloomFilter)>,
     /// The start of each block's last key: a search follows no pointer.
     last_prefixes: Vec<u128>,
 }
 
-impl Section {
+impl SstSection {
     pub(crate) fn memory_bytes(&self) -> usize {
         let prefix = self.prefix.as_ref().map_or(0, |(_, filter)| filter.memory_bytes());
         self.index.memory_bytes() + self.filter.memory_bytes() + prefix + size_of_val(&self.last_prefixes[..]) + 1024
@@ -84,7 +84,7 @@ impl Section {
 }
 
 impl SstFile {
-    pub(crate) fn new(info: Arc<SstInfo>, objects: Objects, cache: Cache) -> Self {
+    pub(crate) fn new(info: Arc<SstInfo>, objects: ObjectStorage, cache: BlockCache) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         SstFile {
             id: NEXT.fetch_add(1, Ordering::Relaxed),
@@ -137,8 +137,8 @@ impl SstFile {
     }
 
     /// Reads a part and verifies its checksum.
-    async fn part(&self, part: &Part, what: impl Fn() -> String) -> Result<Bytes> {
-        for read in 0..READS {
+    async fn part(&self, part: &SstExtent, what: impl Fn() -> String) -> Result<Bytes> {
+        for read in 0..READ_ATTEMPTS {
             let bytes = self.read(part.offset..part.offset.saturating_add(part.len.into()), read > 0).await?;
             if crc(&bytes) == part.crc {
                 return Ok(bytes);
@@ -153,7 +153,7 @@ impl SstFile {
             let mut reads = 1;
             loop {
                 match self.read_footer(reads > 1).await {
-                    Err(e) if e.kind() == ErrorKind::Corruption && reads < READS => reads += 1,
+                    Err(e) if e.kind() == ErrorKind::Corruption && reads < READ_ATTEMPTS => reads += 1,
                     result => return result,
                 }
             }
@@ -186,19 +186,20 @@ impl SstFile {
     }
 
     /// A table's metadata, through the cache; `None` if the file has nothing of the table.
-    pub(crate) async fn section(&self, table: TableId) -> Result<Option<Arc<Section>>> {
+    pub(crate) async fn section(&self, table: TableId) -> Result<Option<Arc<SstSection>>> {
         let Some(entry) = self.footer().await?.iter().find(|s| s.table == table) else { return Ok(None) };
         let key = (self.id, entry.index.offset);
         if let Some(section) = self.cache.section(key) {
             return Ok(Some(section));
         }
         let bytes = self.part(&entry.index, || format!("the index of table {table}")).await?;
-        let index = Index::decode(&bytes).map_err(|e| self.corrupt(format!("the index of table {table} cannot be read, {e}")))?;
+        let index = SectionIndex::decode(&bytes).map_err(|e| self.corrupt(format!("the index of table {table} cannot be read, {e}")))?;
         let schema = decode_schema(&index.schema).map_err(|e| self.corrupt(format!("the schema of table {table} cannot be read: {e}")))?;
         let (mut full, mut prefix) = (None, None);
         for (covers, part) in &entry.filters {
             let bytes = self.part(part, || format!("a filter of table {table}")).await?;
-            let filter = Filter::from_bytes(&bytes).ok_or_else(|| self.corrupt(format!("a filter of table {table} cannot be read")))?;
+            let filter =
+                BloomFilter::from_bytes(&bytes).ok_or_else(|| self.corrupt(format!("a filter of table {table} cannot be read")))?;
             match *covers {
                 FULL_KEY => full = Some(filter),
                 bytes => prefix = Some((bytes as usize, filter)),
@@ -206,13 +207,18 @@ impl SstFile {
         }
         let filter = full.ok_or_else(|| self.corrupt(format!("table {table} has no filter")))?;
         let last_prefixes = index.last_keys.iter().map(|key| key_prefix(key)).collect();
-        let section = Arc::new(Section { schema, index, filter, prefix, last_prefixes });
+        let section = Arc::new(SstSection { schema, index, filter, prefix, last_prefixes });
         self.cache.insert_section(key, &section);
         Ok(Some(section))
     }
 
     /// Reads whole blocks and keeps them in memory; each run of them is one request.
-    pub(crate) async fn blocks_to_keep(&self, table: TableId, section: &Section, runs: Vec<Range<usize>>) -> Result<Vec<Arc<Block>>> {
+    pub(crate) async fn blocks_to_keep(
+        &self,
+        table: TableId,
+        section: &SstSection,
+        runs: Vec<Range<usize>>,
+    ) -> Result<Vec<Arc<SortedBlock>>> {
         let mut kept = vec![];
         for (run, pieces) in runs.iter().zip(self.pieces(table, section, &runs).await?) {
             for (number, bytes) in run.clone().zip(pieces) {
@@ -228,7 +234,7 @@ impl SstFile {
     }
 
     /// A whole block if it is in memory.
-    pub(crate) fn cached_block(&self, section: &Section, number: usize) -> Option<Arc<Block>> {
+    pub(crate) fn cached_block(&self, section: &SstSection, number: usize) -> Option<Arc<SortedBlock>> {
         self.cache.block((self.id, section.index.blocks[number].part.offset))
     }
 
@@ -236,16 +242,16 @@ impl SstFile {
     pub(crate) async fn blocks(
         &self,
         table: TableId,
-        section: &Section,
+        section: &SstSection,
         numbers: Range<usize>,
         columns: Option<&[usize]>,
-    ) -> Result<Vec<Block>> {
+    ) -> Result<Vec<SortedBlock>> {
         let pieces = self.pieces(table, section, std::slice::from_ref(&numbers)).await?;
         numbers.zip(pieces.into_iter().flatten()).map(|(number, bytes)| self.decode(table, section, number, columns, bytes)).collect()
     }
 
     /// The bytes of each block of runs of blocks, verified.
-    async fn pieces(&self, table: TableId, section: &Section, runs: &[Range<usize>]) -> Result<Vec<Vec<Bytes>>> {
+    async fn pieces(&self, table: TableId, section: &SstSection, runs: &[Range<usize>]) -> Result<Vec<Vec<Bytes>>> {
         let range = |run: &Range<usize>| match &section.index.blocks[run.clone()] {
             [first, .., last] => first.part.offset..last.part.offset.saturating_add(last.part.len.into()),
             [only] => only.part.offset..only.part.offset.saturating_add(only.part.len.into()),
@@ -260,7 +266,7 @@ impl SstFile {
     }
 
     /// Splits `bytes` into adjacent blocks and verifies their checksums.
-    async fn cut(&self, table: TableId, section: &Section, numbers: Range<usize>, bytes: &Bytes) -> Result<Vec<Bytes>> {
+    async fn cut(&self, table: TableId, section: &SstSection, numbers: Range<usize>, bytes: &Bytes) -> Result<Vec<Bytes>> {
         let parts = &section.index.blocks[numbers.clone()];
         let start = parts.first().map_or(0, |first| first.part.offset);
         let mut pieces = Vec::with_capacity(parts.len());
@@ -279,7 +285,7 @@ impl SstFile {
         Ok(pieces)
     }
 
-    fn decode(&self, table: TableId, section: &Section, number: usize, columns: Option<&[usize]>, bytes: Bytes) -> Result<Block> {
+    fn decode(&self, table: TableId, section: &SstSection, number: usize, columns: Option<&[usize]>, bytes: Bytes) -> Result<SortedBlock> {
         decode(&section.index.blocks[number], &section.schema, columns, bytes)
             .map_err(|e| self.corrupt(format!("block {number} of table {table} cannot be read: {e}")))
     }

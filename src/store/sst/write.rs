@@ -1,10 +1,10 @@
 //! Building a file: sections in table order, rows in key order, cut into blocks.
 
 use super::encode::{BlockEncoder, check_schema, encode_schema};
-use super::format::{FULL_KEY, Index, Part, SectionEntry, VERSION, crc, encode_footer};
-use crate::block::{Block, Epochs};
-use crate::filter::{self, Filter};
-use crate::upload::Sizes;
+use super::format::{FULL_KEY, SectionEntry, SectionIndex, SstExtent, VERSION, crc, encode_footer};
+use crate::block::{BlockEpochs, SortedBlock};
+use crate::filter::{self, BloomFilter};
+use crate::upload::SstOptions;
 use arrow::compute::{concat, concat_batches};
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
@@ -17,38 +17,38 @@ const MAX_BLOCK_ROWS: usize = 8192;
 
 /// Builds one file in memory.
 pub(crate) struct SstBuilder {
-    sizes: Sizes,
+    sizes: SstOptions,
     encoder: BlockEncoder,
     out: Vec<u8>,
     sections: Vec<SectionEntry>,
     tables: Vec<SstTable>,
-    current: Option<Section>,
+    current: Option<SectionBuilder>,
     tombstones: u64,
     epochs: Option<(Epoch, Epoch)>,
 }
 
 /// The section that is being written.
-struct Section {
+struct SectionBuilder {
     table: TableId,
-    index: Index,
+    index: SectionIndex,
     hashes: Vec<u64>,
     /// The prefix length and the hashes for the prefix filter.
     prefix: Option<(usize, Vec<u64>)>,
     rows: u64,
     /// Rows that wait for a full block.
-    pending: Vec<Block>,
+    pending: Vec<SortedBlock>,
     pending_rows: usize,
     /// Rows of a block, from the width of the rows seen.
     block_rows: usize,
 }
 
 impl SstBuilder {
-    pub(crate) fn new(sizes: Sizes) -> Result<Self> {
+    pub(crate) fn new(sizes: SstOptions) -> Result<Self> {
         Self::with_room(sizes, 0)
     }
 
     /// Preallocates `room` bytes, to avoid copying a large buffer as it grows.
-    pub(crate) fn with_room(sizes: Sizes, room: usize) -> Result<Self> {
+    pub(crate) fn with_room(sizes: SstOptions, room: usize) -> Result<Self> {
         Ok(SstBuilder {
             sizes,
             encoder: BlockEncoder::new(sizes.packs)?,
@@ -68,9 +68,9 @@ impl SstBuilder {
         if self.sections.last().is_some_and(|s| s.table >= table) {
             return Err(Error::internal("tables of a file are not ascending"));
         }
-        self.current = Some(Section {
+        self.current = Some(SectionBuilder {
             table,
-            index: Index { schema: encode_schema(schema), ..Index::default() },
+            index: SectionIndex { schema: encode_schema(schema), ..SectionIndex::default() },
             hashes: vec![],
             prefix: prefix.map(|bytes| (bytes, vec![])),
             rows: 0,
@@ -83,7 +83,7 @@ impl SstBuilder {
 
     /// Adds rows that come after all rows of the section so far. Versions of one key must come in one call or at least be cut by none
     /// of the caller's limits: blocks are cut only between keys.
-    pub(crate) fn add(&mut self, block: Block) -> Result<()> {
+    pub(crate) fn add(&mut self, block: SortedBlock) -> Result<()> {
         if block.len() == 0 {
             return Ok(());
         }
@@ -122,7 +122,7 @@ impl SstBuilder {
         if section.pending.len() == 1 && front.len() - rows < section.block_rows / 4 {
             rows = front.len();
         }
-        while rows < front.len() && matches!(front.epochs, Epochs::Each(_)) && front.key(rows) == front.key(rows - 1) {
+        while rows < front.len() && matches!(front.epochs, BlockEpochs::Each(_)) && front.key(rows) == front.key(rows - 1) {
             rows += 1;
         }
         let block = front.slice(0, rows);
@@ -135,7 +135,7 @@ impl SstBuilder {
         self.write(&block)
     }
 
-    fn write(&mut self, block: &Block) -> Result<()> {
+    fn write(&mut self, block: &SortedBlock) -> Result<()> {
         let section = self.current.as_mut().expect("a table was started");
         let last = block.len() - 1;
         if section.index.last_keys.last().is_some_and(|k| **k >= *block.key(0)) {
@@ -167,17 +167,17 @@ impl SstBuilder {
         let Some(section) = self.current.take() else { return Ok(()) };
         let (Some(first), Some(last)) = (section.index.first_keys.first(), section.index.last_keys.last()) else { return Ok(()) };
         self.tables.push(SstTable { table: section.table, first_key: first.to_vec(), last_key: last.to_vec(), rows: section.rows });
-        let mut filters = vec![(FULL_KEY, self.append(&Filter::build(&section.hashes).to_bytes()))];
+        let mut filters = vec![(FULL_KEY, self.append(&BloomFilter::build(&section.hashes).to_bytes()))];
         if let Some((bytes, hashes)) = &section.prefix {
-            filters.push((*bytes as u32, self.append(&Filter::build(hashes).to_bytes())));
+            filters.push((*bytes as u32, self.append(&BloomFilter::build(hashes).to_bytes())));
         }
         let index = self.append(&section.index.encode());
         self.sections.push(SectionEntry { table: section.table, rows: section.rows, index, filters });
         Ok(())
     }
 
-    fn append(&mut self, bytes: &[u8]) -> Part {
-        let part = Part { offset: self.out.len() as u64, len: bytes.len() as u32, crc: crc(bytes) };
+    fn append(&mut self, bytes: &[u8]) -> SstExtent {
+        let part = SstExtent { offset: self.out.len() as u64, len: bytes.len() as u32, crc: crc(bytes) };
         self.out.extend_from_slice(bytes);
         part
     }
@@ -200,21 +200,21 @@ impl SstBuilder {
 }
 
 /// Concatenates adjacent blocks.
-pub(crate) fn join(blocks: &[Block]) -> Result<Block> {
+pub(crate) fn join(blocks: &[SortedBlock]) -> Result<SortedBlock> {
     let keys: Vec<&dyn arrow::array::Array> = blocks.iter().map(|b| &b.keys as &dyn arrow::array::Array).collect();
     let keys = arrow::array::AsArray::as_binary::<i32>(concat(&keys)?.as_ref()).clone();
     let rows = concat_batches(&blocks[0].rows.schema(), blocks.iter().map(|b| &b.rows))?;
     let same = match blocks[0].epochs {
-        Epochs::Same(first) => blocks.iter().all(|b| matches!(b.epochs, Epochs::Same(e) if e == first)).then_some(first),
-        Epochs::Each(_) => None,
+        BlockEpochs::Same(first) => blocks.iter().all(|b| matches!(b.epochs, BlockEpochs::Same(e) if e == first)).then_some(first),
+        BlockEpochs::Each(_) => None,
     };
     let epochs = same.map_or_else(
-        || Epochs::Each(blocks.iter().flat_map(|b| (0..b.len()).map(|row| b.epoch(row).0)).collect::<Vec<_>>().into()),
-        Epochs::Same,
+        || BlockEpochs::Each(blocks.iter().flat_map(|b| (0..b.len()).map(|row| b.epoch(row).0)).collect::<Vec<_>>().into()),
+        BlockEpochs::Same,
     );
     let tombstones = blocks
         .iter()
         .any(|b| b.tombstones.is_some())
         .then(|| blocks.iter().flat_map(|b| (0..b.len()).map(|row| b.is_tombstone(row))).collect());
-    Ok(Block { keys, epochs, tombstones, rows })
+    Ok(SortedBlock { keys, epochs, tombstones, rows })
 }

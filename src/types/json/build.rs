@@ -1,7 +1,7 @@
 //! Text and parts to the binary form.
 
-use super::scan::{MAX_DEPTH, Scanner, syntax, unescape};
-use super::{Json, Kind, order};
+use super::scan::{JsonScanner, MAX_DEPTH, syntax, unescape};
+use super::{Json, JsonKind, order};
 use crate::{Error, Result, SqlState};
 use std::borrow::Cow;
 
@@ -10,14 +10,14 @@ const MAX_DIGITS: i64 = 131_072;
 
 /// The binary form of a text.
 pub fn parse(text: &str) -> Result<Vec<u8>> {
-    let mut scanner = Scanner::new(text);
+    let mut scanner = JsonScanner::new(text);
     let mut out = Vec::with_capacity(text.len() + 16);
     value(&mut scanner, 0, &mut out)?;
     scanner.end()?;
     Ok(out)
 }
 
-fn value(scanner: &mut Scanner<'_>, depth: u32, out: &mut Vec<u8>) -> Result<()> {
+fn value(scanner: &mut JsonScanner<'_>, depth: u32, out: &mut Vec<u8>) -> Result<()> {
     if depth > MAX_DEPTH {
         return Err(syntax(format!("nested deeper than {MAX_DEPTH} levels")));
     }
@@ -62,34 +62,34 @@ fn value(scanner: &mut Scanner<'_>, depth: u32, out: &mut Vec<u8>) -> Result<()>
     }
 }
 
-fn scalar(scanner: &mut Scanner<'_>, out: &mut Vec<u8>) -> Result<()> {
-    use super::scan::Value;
+fn scalar(scanner: &mut JsonScanner<'_>, out: &mut Vec<u8>) -> Result<()> {
+    use super::scan::RawJson;
     match scanner.value(0)? {
-        Value::Null => out.push(Kind::Null as u8),
-        Value::Boolean(value) => boolean(value, out),
-        Value::Number(raw) => number(raw, out)?,
-        Value::Text(raw, false) => string(raw, out),
-        Value::Text(raw, true) => string(&unescape(raw).ok_or_else(|| syntax("invalid escape in a string"))?, out),
+        RawJson::Null => out.push(JsonKind::Null as u8),
+        RawJson::Boolean(value) => boolean(value, out),
+        RawJson::Number(raw) => number(raw, out)?,
+        RawJson::Text(raw, false) => string(raw, out),
+        RawJson::Text(raw, true) => string(&unescape(raw).ok_or_else(|| syntax("invalid escape in a string"))?, out),
         // The caller handles arrays and objects.
-        Value::Array(_) | Value::Object(_) => return Err(scanner.unexpected("a value")),
+        RawJson::Array(_) | RawJson::Object(_) => return Err(scanner.unexpected("a value")),
     }
     Ok(())
 }
 
 /// Appends a boolean.
 pub fn boolean(value: bool, out: &mut Vec<u8>) {
-    out.push(if value { Kind::True } else { Kind::False } as u8);
+    out.push(if value { JsonKind::True } else { JsonKind::False } as u8);
 }
 
 /// Appends a string.
 pub fn string(value: &str, out: &mut Vec<u8>) {
-    out.push(Kind::String as u8);
+    out.push(JsonKind::String as u8);
     out.extend_from_slice(value.as_bytes());
 }
 
 /// Appends a number from its text, written out as Postgres' NUMERIC prints it.
 pub fn number(raw: &str, out: &mut Vec<u8>) -> Result<()> {
-    out.push(Kind::Number as u8);
+    out.push(JsonKind::Number as u8);
     if !raw.contains(['e', 'E']) && raw != "-0" && !raw.starts_with("-0.") {
         out.extend_from_slice(raw.as_bytes());
         return Ok(());
@@ -124,7 +124,7 @@ pub fn number(raw: &str, out: &mut Vec<u8>) -> Result<()> {
     Ok(())
 }
 
-fn ends(count: usize, lengths: impl Iterator<Item = usize>, kind: Kind, out: &mut Vec<u8>) -> Result<()> {
+fn ends(count: usize, lengths: impl Iterator<Item = usize>, kind: JsonKind, out: &mut Vec<u8>) -> Result<()> {
     let word =
         |n: usize| u32::try_from(n).map(u32::to_le_bytes).map_err(|_| Error::user(SqlState::LIMIT_EXCEEDED, "a JSON value exceeds 4 GiB"));
     out.push(kind as u8);
@@ -164,7 +164,7 @@ impl ArrayBuilder {
     /// Appends the array.
     pub fn write(self, out: &mut Vec<u8>) -> Result<()> {
         let starts = std::iter::once(0).chain(self.ends.iter().copied());
-        ends(self.ends.len(), self.ends.iter().zip(starts).map(|(end, start)| end - start), Kind::Array, out)?;
+        ends(self.ends.len(), self.ends.iter().zip(starts).map(|(end, start)| end - start), JsonKind::Array, out)?;
         out.extend_from_slice(&self.bytes);
         Ok(())
     }
@@ -201,7 +201,7 @@ impl<'a> ObjectBuilder<'a> {
         let kept: Vec<usize> = (0..self.fields.len()).filter(|i| last(*i)).collect();
         let keys = kept.iter().map(|i| self.fields[*i].0.len());
         let values = kept.iter().map(|i| self.fields[*i].1.len());
-        ends(kept.len(), keys.chain(values), Kind::Object, out)?;
+        ends(kept.len(), keys.chain(values), JsonKind::Object, out)?;
         kept.iter().for_each(|i| out.extend_from_slice(self.fields[*i].0.as_bytes()));
         kept.iter().for_each(|i| out.extend_from_slice(&self.fields[*i].1));
         Ok(())

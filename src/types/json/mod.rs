@@ -16,7 +16,7 @@ pub use build::{ArrayBuilder, ObjectBuilder, parse};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 #[allow(missing_docs)]
-pub enum Kind {
+pub enum JsonKind {
     Null = 0,
     String = 1,
     Number = 2,
@@ -26,16 +26,16 @@ pub enum Kind {
     Object = 6,
 }
 
-impl Kind {
+impl JsonKind {
     /// As `jsonb_typeof` calls it.
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Null => "null",
-            Kind::String => "string",
-            Kind::Number => "number",
-            Kind::False | Kind::True => "boolean",
-            Kind::Array => "array",
-            Kind::Object => "object",
+            JsonKind::Null => "null",
+            JsonKind::String => "string",
+            JsonKind::Number => "number",
+            JsonKind::False | JsonKind::True => "boolean",
+            JsonKind::Array => "array",
+            JsonKind::Object => "object",
         }
     }
 }
@@ -45,26 +45,26 @@ impl Kind {
 pub struct Json<'a>(pub &'a [u8]);
 
 /// The bytes of `null`.
-pub const NULL: Json<'static> = Json(&[Kind::Null as u8]);
+pub const NULL: Json<'static> = Json(&[JsonKind::Null as u8]);
 
 impl<'a> Json<'a> {
     /// Malformed bytes read as null.
-    pub fn kind(self) -> Kind {
+    pub fn kind(self) -> JsonKind {
         match self.0.first() {
-            Some(1) => Kind::String,
-            Some(2) => Kind::Number,
-            Some(3) => Kind::False,
-            Some(4) => Kind::True,
-            Some(5) => Kind::Array,
-            Some(6) => Kind::Object,
-            _ => Kind::Null,
+            Some(1) => JsonKind::String,
+            Some(2) => JsonKind::Number,
+            Some(3) => JsonKind::False,
+            Some(4) => JsonKind::True,
+            Some(5) => JsonKind::Array,
+            Some(6) => JsonKind::Object,
+            _ => JsonKind::Null,
         }
     }
 
     /// The characters of a string, the digits of a number; empty for all else.
     pub fn text(self) -> &'a str {
         match self.kind() {
-            Kind::String | Kind::Number => std::str::from_utf8(&self.0[1..]).unwrap_or_default(),
+            JsonKind::String | JsonKind::Number => std::str::from_utf8(&self.0[1..]).unwrap_or_default(),
             _ => "",
         }
     }
@@ -72,7 +72,7 @@ impl<'a> Json<'a> {
     /// Elements of an array or fields of an object.
     pub fn len(self) -> usize {
         match self.kind() {
-            Kind::Array | Kind::Object => self.word(0),
+            JsonKind::Array | JsonKind::Object => self.word(0),
             _ => 0,
         }
     }
@@ -95,7 +95,7 @@ impl<'a> Json<'a> {
 
     /// An element of an array; negative numbers count from the end.
     pub fn element(self, index: i64) -> Option<Json<'a>> {
-        if self.kind() != Kind::Array {
+        if self.kind() != JsonKind::Array {
             return None;
         }
         let count = self.len();
@@ -116,7 +116,7 @@ impl<'a> Json<'a> {
 
     /// The value of a key of an object.
     pub fn get(self, key: &str) -> Option<Json<'a>> {
-        if self.kind() != Kind::Object {
+        if self.kind() != JsonKind::Object {
             return None;
         }
         let (mut low, mut high) = (0, self.len());
@@ -133,21 +133,21 @@ impl<'a> Json<'a> {
 
     /// The elements of an array.
     pub fn elements(self) -> impl ExactSizeIterator<Item = Json<'a>> {
-        let count = if self.kind() == Kind::Array { self.len() } else { 0 };
+        let count = if self.kind() == JsonKind::Array { self.len() } else { 0 };
         (0..count).map(move |i| Json(self.entry(i, count)))
     }
 
     /// Keys and values of an object, in the order of the keys.
     pub fn fields(self) -> impl ExactSizeIterator<Item = (&'a str, Json<'a>)> {
-        let count = if self.kind() == Kind::Object { self.len() } else { 0 };
+        let count = if self.kind() == JsonKind::Object { self.len() } else { 0 };
         (0..count).map(move |i| (self.key(i), self.value(i)))
     }
 
     /// What a path of keys and positions leads to, as `#>` follows it.
     pub fn at_path<'p>(self, path: impl IntoIterator<Item = &'p str>) -> Option<Json<'a>> {
         path.into_iter().try_fold(self, |json, step| match json.kind() {
-            Kind::Object => json.get(step),
-            Kind::Array => json.element(step.trim().parse().ok()?),
+            JsonKind::Object => json.get(step),
+            JsonKind::Array => json.element(step.trim().parse().ok()?),
             _ => None,
         })
     }
@@ -155,16 +155,16 @@ impl<'a> Json<'a> {
     /// Containment, as in `@>`.
     pub fn contains(self, other: Json<'_>) -> bool {
         self.holds(other)
-            || (self.kind() == Kind::Array
-                && !matches!(other.kind(), Kind::Array | Kind::Object)
+            || (self.kind() == JsonKind::Array
+                && !matches!(other.kind(), JsonKind::Array | JsonKind::Object)
                 && self.elements().any(|e| e.holds(other)))
     }
 
     fn holds(self, other: Json<'_>) -> bool {
         match (self.kind(), other.kind()) {
-            (Kind::Object, Kind::Object) => other.fields().all(|(key, value)| self.get(key).is_some_and(|own| own.holds(value))),
-            (Kind::Array, Kind::Array) => other.elements().all(|wanted| self.elements().any(|own| own.holds(wanted))),
-            (Kind::Number, Kind::Number) => order::numbers(self.text(), other.text()).is_eq(),
+            (JsonKind::Object, JsonKind::Object) => other.fields().all(|(key, value)| self.get(key).is_some_and(|own| own.holds(value))),
+            (JsonKind::Array, JsonKind::Array) => other.elements().all(|wanted| self.elements().any(|own| own.holds(wanted))),
+            (JsonKind::Number, JsonKind::Number) => order::numbers(self.text(), other.text()).is_eq(),
             _ => self == other,
         }
     }
@@ -209,7 +209,7 @@ mod tests {
         let json = bytes("{\"a\": {\"b\": [1, 2, {\"c\": \"x\"}]}, \"long key\": null, \"z\": 3}");
         let json = Json(&json);
         assert_eq!(json.get("z").unwrap().text(), "3");
-        assert_eq!(json.get("long key").unwrap().kind(), Kind::Null);
+        assert_eq!(json.get("long key").unwrap().kind(), JsonKind::Null);
         assert!(json.get("b").is_none());
         assert_eq!(json.at_path(["a", "b", "2", "c"]).unwrap().text(), "x");
         assert_eq!(json.at_path(["a", "b", "-1", "c"]).unwrap().text(), "x");
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_of_others_do_no_harm() {
+    fn malformed_bytes_never_panic() {
         let mut state = 1u64;
         for round in 0..20_000 {
             let mut json = bytes("{\"a\": {\"b\": [1, 2, {\"c\": \"x\"}]}, \"k\": [null, 3]}");

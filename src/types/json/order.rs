@@ -1,6 +1,6 @@
 //! The order of JSON values: objects after arrays after booleans after numbers after strings after null, longer ones after shorter ones.
 
-use super::{Json, Kind};
+use super::{Json, JsonKind};
 use std::cmp::Ordering;
 
 /// The order of an object's keys: by length, then by bytes.
@@ -44,7 +44,7 @@ fn number_key(number: &str, out: &mut Vec<u8>) {
 pub fn sort_key(json: Json<'_>) -> Vec<u8> {
     let mut out = Vec::with_capacity(json.0.len() + 4);
     // At the top an array without elements comes before all else.
-    if json.kind() == Kind::Array && json.is_empty() {
+    if json.kind() == JsonKind::Array && json.is_empty() {
         return out;
     }
     write(json, &mut out);
@@ -55,18 +55,18 @@ fn write(json: Json<'_>, out: &mut Vec<u8>) {
     let kind = json.kind();
     out.push(kind as u8 + 1);
     match kind {
-        Kind::Null | Kind::False | Kind::True => {}
+        JsonKind::Null | JsonKind::False | JsonKind::True => {}
         // No text holds a zero byte.
-        Kind::String => {
+        JsonKind::String => {
             out.extend_from_slice(json.text().as_bytes());
             out.push(0);
         }
-        Kind::Number => number_key(json.text(), out),
-        Kind::Array => {
+        JsonKind::Number => number_key(json.text(), out),
+        JsonKind::Array => {
             out.extend_from_slice(&(json.len() as u32).to_be_bytes());
             json.elements().for_each(|e| write(e, out));
         }
-        Kind::Object => {
+        JsonKind::Object => {
             out.extend_from_slice(&(json.len() as u32).to_be_bytes());
             for (key, value) in json.fields() {
                 out.extend_from_slice(key.as_bytes());

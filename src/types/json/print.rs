@@ -1,6 +1,6 @@
 //! The binary form to text, as Postgres prints it.
 
-use super::{Json, Kind};
+use super::{Json, JsonKind};
 
 /// The text of a value.
 pub fn text(json: Json<'_>) -> String {
@@ -12,12 +12,12 @@ pub fn text(json: Json<'_>) -> String {
 /// Appends the text of a value: a blank behind each comma and colon.
 pub fn write(json: Json<'_>, out: &mut Vec<u8>) {
     match json.kind() {
-        Kind::Null => out.extend_from_slice(b"null"),
-        Kind::False => out.extend_from_slice(b"false"),
-        Kind::True => out.extend_from_slice(b"true"),
-        Kind::Number => out.extend_from_slice(json.text().as_bytes()),
-        Kind::String => write_string(json.text(), out),
-        Kind::Array => {
+        JsonKind::Null => out.extend_from_slice(b"null"),
+        JsonKind::False => out.extend_from_slice(b"false"),
+        JsonKind::True => out.extend_from_slice(b"true"),
+        JsonKind::Number => out.extend_from_slice(json.text().as_bytes()),
+        JsonKind::String => write_string(json.text(), out),
+        JsonKind::Array => {
             out.push(b'[');
             for (i, element) in json.elements().enumerate() {
                 if i > 0 {
@@ -27,7 +27,7 @@ pub fn write(json: Json<'_>, out: &mut Vec<u8>) {
             }
             out.push(b']');
         }
-        Kind::Object => {
+        JsonKind::Object => {
             out.push(b'{');
             for (i, (key, value)) in json.fields().enumerate() {
                 if i > 0 {
@@ -49,8 +49,8 @@ pub fn write_pretty(json: Json<'_>, level: usize, out: &mut Vec<u8>) {
         out.extend(std::iter::repeat_n(b' ', level * 4));
     };
     let (open, close) = match json.kind() {
-        Kind::Array => (b'[', b']'),
-        Kind::Object => (b'{', b'}'),
+        JsonKind::Array => (b'[', b']'),
+        JsonKind::Object => (b'{', b'}'),
         _ => return write(json, out),
     };
     out.push(open);

@@ -8,7 +8,7 @@ pub const MAX_DEPTH: u32 = 128;
 
 /// A value that borrows from the input text.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Value<'a> {
+pub enum RawJson<'a> {
     /// `null`.
     Null,
     /// `true` or `false`.
@@ -30,23 +30,23 @@ pub fn syntax(what: impl Into<String>) -> Error {
 
 /// A cursor over JSON text.
 #[derive(Debug)]
-pub struct Scanner<'a> {
+pub struct JsonScanner<'a> {
     text: &'a str,
     bytes: &'a [u8],
     /// The current byte offset.
     pub at: usize,
 }
 
-impl<'a> Scanner<'a> {
+impl<'a> JsonScanner<'a> {
     pub fn new(text: &'a str) -> Self {
-        Scanner { text, bytes: text.as_bytes(), at: 0 }
+        JsonScanner { text, bytes: text.as_bytes(), at: 0 }
     }
 
     /// Calls `take` with the key, value and raw text of each field of the next object. `wrap` converts syntax errors to the caller's type.
     pub fn each_field<E>(
         &mut self,
         wrap: impl Fn(Error) -> E,
-        mut take: impl FnMut(Cow<'a, str>, Value<'a>, &'a str) -> Result<(), E>,
+        mut take: impl FnMut(Cow<'a, str>, RawJson<'a>, &'a str) -> Result<(), E>,
     ) -> Result<(), E> {
         self.peek();
         self.at += 1;
@@ -140,7 +140,7 @@ impl<'a> Scanner<'a> {
 
     /// The value that is next, whole.
     #[inline(always)]
-    pub fn value(&mut self, depth: u32) -> Result<Value<'a>> {
+    pub fn value(&mut self, depth: u32) -> Result<RawJson<'a>> {
         if depth > MAX_DEPTH {
             return Err(syntax(format!("nested deeper than {MAX_DEPTH} levels")));
         }
@@ -152,20 +152,20 @@ impl<'a> Scanner<'a> {
                 if escaped && !are_escapes_well_formed(raw.as_bytes()) {
                     Err(syntax("invalid escape in a string"))
                 } else {
-                    Ok(Value::Text(raw, escaped))
+                    Ok(RawJson::Text(raw, escaped))
                 }
             }),
             Some(b'-' | b'0'..=b'9') => self.number(),
-            Some(b't') => self.word("true", Value::Boolean(true)),
-            Some(b'f') => self.word("false", Value::Boolean(false)),
-            Some(b'n') => self.word("null", Value::Null),
+            Some(b't') => self.word("true", RawJson::Boolean(true)),
+            Some(b'f') => self.word("false", RawJson::Boolean(false)),
+            Some(b'n') => self.word("null", RawJson::Null),
             Some(b'[') => {
                 self.list(b']', depth, false)?;
-                Ok(Value::Array(&self.text[start..self.at]))
+                Ok(RawJson::Array(&self.text[start..self.at]))
             }
             Some(b'{') => {
                 self.list(b'}', depth, true)?;
-                Ok(Value::Object(&self.text[start..self.at]))
+                Ok(RawJson::Object(&self.text[start..self.at]))
             }
             _ => Err(self.unexpected("a value")),
         }
@@ -195,7 +195,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// `true`, `false` or `null`.
-    pub fn word(&mut self, word: &str, value: Value<'a>) -> Result<Value<'a>> {
+    pub fn word(&mut self, word: &str, value: RawJson<'a>) -> Result<RawJson<'a>> {
         if !self.text[self.at..].starts_with(word) {
             return Err(self.unexpected("a value"));
         }
@@ -205,7 +205,7 @@ impl<'a> Scanner<'a> {
 
     /// A number, which is next.
     #[inline]
-    pub fn number(&mut self) -> Result<Value<'a>> {
+    pub fn number(&mut self) -> Result<RawJson<'a>> {
         let (bytes, start) = (self.bytes, self.at);
         let mut i = start + usize::from(bytes[start] == b'-');
         let digits = |from: usize| bytes[from..].iter().take_while(|b| b.is_ascii_digit()).count();
@@ -229,7 +229,7 @@ impl<'a> Scanner<'a> {
             return Err(self.unexpected("a number"));
         }
         self.at = i;
-        Ok(Value::Number(&self.text[start..i]))
+        Ok(RawJson::Number(&self.text[start..i]))
     }
 }
 

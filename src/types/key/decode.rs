@@ -2,7 +2,7 @@
 //! memory stays proportional to the bytes given.
 
 use super::KeyField;
-use super::encode::{BYTES_END, DAY_NANOS, ESCAPE, LIST_END, NULL_FIRST, NULL_LAST, Order, Purpose, VALUE, fixed_width};
+use super::encode::{BYTES_END, DAY_NANOS, ESCAPE, KeyColumnOrder, KeyPurpose, LIST_END, NULL_FIRST, NULL_LAST, VALUE, fixed_width};
 use crate::{Error, Result};
 use arrow::array::*;
 use arrow::buffer::{Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
@@ -22,7 +22,7 @@ pub(crate) fn decode(fields: &[KeyField], keys: &BinaryArray, reserved: usize) -
         }
         positions.push(at);
     }
-    let mut rows = Rows { data: keys.value_data(), positions, ends };
+    let mut rows = KeyReader { data: keys.value_data(), positions, ends };
     let columns = fields.iter().map(|f| rows.column(&f.data_type, f.order())).collect::<Result<Vec<_>>>()?;
     if rows.positions != rows.ends {
         return Err(Error::corruption("a key has bytes after its last column"));
@@ -39,7 +39,7 @@ fn wrong_type(e: arrow::error::ArrowError) -> Error {
 }
 
 /// Reads the tag: whether a value follows.
-fn tag(byte: u8, order: Order) -> Result<bool> {
+fn tag(byte: u8, order: KeyColumnOrder) -> Result<bool> {
     match byte {
         VALUE => Ok(true),
         b if b == order.null => Ok(false),
@@ -71,9 +71,9 @@ fn skip(data_type: &DataType, data: &[u8], at: usize, end: usize) -> Result<usiz
     if at >= end {
         return Err(truncated());
     }
-    let valid = tag(data[at], Order::ASCENDING)?;
+    let valid = tag(data[at], KeyColumnOrder::ASCENDING)?;
     let at = at + 1;
-    if let Some(width) = fixed_width(data_type, Purpose::Key) {
+    if let Some(width) = fixed_width(data_type, KeyPurpose::Key) {
         return if at + width <= end { Ok(at + width) } else { Err(truncated()) };
     }
     if !valid {
@@ -93,14 +93,14 @@ fn skip(data_type: &DataType, data: &[u8], at: usize, end: usize) -> Result<usiz
 }
 
 /// The keys, with the position of the next column in each.
-struct Rows<'a> {
+struct KeyReader<'a> {
     data: &'a [u8],
     positions: Vec<usize>,
     ends: Vec<usize>,
 }
 
-impl Rows<'_> {
-    fn column(&mut self, data_type: &DataType, order: Order) -> Result<ArrayRef> {
+impl KeyReader<'_> {
+    fn column(&mut self, data_type: &DataType, order: KeyColumnOrder) -> Result<ArrayRef> {
         use DataType as T;
         macro_rules! primitive {
             ($t:ty, $from_bytes:expr) => {{
@@ -179,7 +179,7 @@ impl Rows<'_> {
     /// Values of a fixed width; NULLs give the default.
     fn fixed<T: Default, const N: usize>(
         &mut self,
-        order: Order,
+        order: KeyColumnOrder,
         from_bytes: impl Fn([u8; N]) -> Result<T>,
     ) -> Result<(Vec<T>, Option<NullBuffer>)> {
         let mut values = Vec::with_capacity(self.positions.len());
@@ -204,7 +204,7 @@ impl Rows<'_> {
         Ok((values, nulls.finish()))
     }
 
-    fn fixed_bytes(&mut self, width: i32, order: Order) -> Result<ArrayRef> {
+    fn fixed_bytes(&mut self, width: i32, order: KeyColumnOrder) -> Result<ArrayRef> {
         let mut builder = FixedSizeBinaryBuilder::with_capacity(self.positions.len(), width);
         let mut value = vec![0; width as usize];
         for (position, end) in self.positions.iter_mut().zip(&self.ends) {
@@ -225,7 +225,7 @@ impl Rows<'_> {
         Ok(Arc::new(builder.finish()))
     }
 
-    fn bytes(&mut self, order: Order) -> Result<(OffsetBuffer<i32>, Buffer, Option<NullBuffer>)> {
+    fn bytes(&mut self, order: KeyColumnOrder) -> Result<(OffsetBuffer<i32>, Buffer, Option<NullBuffer>)> {
         let mut values: Vec<u8> = Vec::new();
         let mut offsets = Vec::with_capacity(self.positions.len() + 1);
         offsets.push(0i32);
@@ -247,7 +247,7 @@ impl Rows<'_> {
     }
 
     /// Reads the tags of a nested column, and gives the bytes after them without the inversion of descending order.
-    fn nested_tags(&mut self, order: Order) -> Result<(std::borrow::Cow<'_, [u8]>, NullBuffer)> {
+    fn nested_tags(&mut self, order: KeyColumnOrder) -> Result<(std::borrow::Cow<'_, [u8]>, NullBuffer)> {
         let mut valid = Vec::with_capacity(self.positions.len());
         for (position, end) in self.positions.iter_mut().zip(&self.ends) {
             valid.push(tag(*self.data[..*end].get(*position).ok_or_else(truncated)?, order)?);
@@ -260,12 +260,12 @@ impl Rows<'_> {
         Ok((data, NullBuffer::from(valid)))
     }
 
-    fn list(&mut self, element: &FieldRef, order: Order) -> Result<ArrayRef> {
+    fn list(&mut self, element: &FieldRef, order: KeyColumnOrder) -> Result<ArrayRef> {
         let ends = self.ends.clone();
         let mut positions = std::mem::take(&mut self.positions);
         self.positions = positions.clone();
         let (data, nulls) = self.nested_tags(order)?;
-        let mut elements = Rows { data: &data, positions: Vec::new(), ends: Vec::new() };
+        let mut elements = KeyReader { data: &data, positions: Vec::new(), ends: Vec::new() };
         let mut offsets = vec![0i32];
         for (row, position) in positions.iter_mut().enumerate() {
             *position += 1;
@@ -280,20 +280,20 @@ impl Rows<'_> {
             }
             offsets.push(i32::try_from(elements.positions.len()).map_err(|_| Error::corruption("too many elements in keys"))?);
         }
-        let values = elements.column(element.data_type(), Order::ASCENDING)?;
+        let values = elements.column(element.data_type(), KeyColumnOrder::ASCENDING)?;
         let offsets = OffsetBuffer::new(ScalarBuffer::from(offsets));
         let list = ListArray::try_new(element.clone(), offsets, values, Some(nulls)).map_err(wrong_type)?;
         self.positions = positions;
         Ok(Arc::new(list))
     }
 
-    fn structs(&mut self, fields: &Fields, order: Order) -> Result<ArrayRef> {
+    fn structs(&mut self, fields: &Fields, order: KeyColumnOrder) -> Result<ArrayRef> {
         let ends = self.ends.clone();
         let mut positions: Vec<usize> = self.positions.iter().map(|p| p + 1).collect();
         let (data, nulls) = self.nested_tags(order)?;
         // Only rows with a value have fields; the others get NULLs by way of a gather.
         let present: Vec<usize> = (0..positions.len()).filter(|row| nulls.is_valid(*row)).collect();
-        let mut inner = Rows {
+        let mut inner = KeyReader {
             data: &data,
             positions: present.iter().map(|r| positions[*r]).collect(),
             ends: present.iter().map(|r| ends[*r]).collect(),
@@ -310,7 +310,7 @@ impl Rows<'_> {
             .collect();
         let mut columns = Vec::with_capacity(fields.len());
         for field in fields {
-            let column = inner.column(field.data_type(), Order::ASCENDING)?;
+            let column = inner.column(field.data_type(), KeyColumnOrder::ASCENDING)?;
             columns.push(compute::take(&column, &gather, None)?);
         }
         for (row, position) in present.iter().zip(&inner.positions) {

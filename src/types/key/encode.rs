@@ -26,43 +26,43 @@ pub(crate) const DAY_NANOS: i128 = 86_400_000_000_000;
 
 /// Order of one column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Order {
+pub(crate) struct KeyColumnOrder {
     /// Xored into every byte after the tag.
     pub mask: u8,
     /// Tag of NULL.
     pub null: u8,
 }
 
-impl Order {
-    pub const ASCENDING: Order = Order { mask: 0, null: NULL_LAST };
+impl KeyColumnOrder {
+    pub const ASCENDING: KeyColumnOrder = KeyColumnOrder { mask: 0, null: NULL_LAST };
 
     pub fn new(descending: bool, nulls_first: bool) -> Self {
-        Order { mask: if descending { 0xFF } else { 0 }, null: if nulls_first { NULL_FIRST } else { NULL_LAST } }
+        KeyColumnOrder { mask: if descending { 0xFF } else { 0 }, null: if nulls_first { NULL_FIRST } else { NULL_LAST } }
     }
 }
 
 /// What the bytes are for. Hashing has a canonical form where different keys are equal as SQL values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum KeyPurpose {
     Key,
     Hash,
 }
 
 /// Bytes of a fixed-width type without the tag; `None` for types of variable width.
-pub(crate) fn fixed_width(data_type: &DataType, purpose: Purpose) -> Option<usize> {
+pub(crate) fn fixed_width(data_type: &DataType, purpose: KeyPurpose) -> Option<usize> {
     use DataType as T;
     Some(match data_type {
         T::Null => 0,
         T::Boolean | T::Int8 | T::UInt8 => 1,
         T::Int16 | T::UInt16 => 2,
-        T::Decimal32(..) | T::Decimal64(..) | T::Decimal128(..) | T::Decimal256(..) if purpose == Purpose::Hash => 33,
+        T::Decimal32(..) | T::Decimal64(..) | T::Decimal128(..) | T::Decimal256(..) if purpose == KeyPurpose::Hash => 33,
         T::Int32 | T::UInt32 | T::Float32 | T::Date32 | T::Time32(_) | T::Decimal32(..) => 4,
         T::Int64 | T::UInt64 | T::Float64 | T::Date64 | T::Time64(_) | T::Timestamp(..) | T::Duration(_) | T::Decimal64(..) => 8,
         T::Decimal128(..) => 16,
         T::Decimal256(..) => 32,
         T::Interval(_) => match purpose {
-            Purpose::Key => 24,
-            Purpose::Hash => 16,
+            KeyPurpose::Key => 24,
+            KeyPurpose::Hash => 16,
         },
         T::FixedSizeBinary(width) => *width as usize,
         _ => return None,
@@ -81,18 +81,18 @@ pub(crate) fn hashes_as_key(data_type: &DataType) -> bool {
 }
 
 /// Key bytes of the columns.
-pub(crate) fn encode(columns: &[ArrayRef], orders: &[Order], rows: usize) -> Result<BinaryArray> {
-    encode_after(columns, orders, rows, 0, Purpose::Key)?.finish()
+pub(crate) fn encode(columns: &[ArrayRef], orders: &[KeyColumnOrder], rows: usize) -> Result<BinaryArray> {
+    encode_after(columns, orders, rows, 0, KeyPurpose::Key)?.finish()
 }
 
 /// The canonical bytes that decide the vnode.
 pub(crate) fn hash_bytes(columns: &[ArrayRef], rows: usize) -> Result<BinaryArray> {
-    encode_after(columns, &vec![Order::ASCENDING; columns.len()], rows, 0, Purpose::Hash)?.finish()
+    encode_after(columns, &vec![KeyColumnOrder::ASCENDING; columns.len()], rows, 0, KeyPurpose::Hash)?.finish()
 }
 
-fn encode_after(columns: &[ArrayRef], orders: &[Order], rows: usize, reserved: usize, purpose: Purpose) -> Result<Writer> {
-    let parts = columns.iter().map(|c| Part::new(c, purpose)).collect::<Result<Vec<_>>>()?;
-    let mut writer = Writer::new(columns, &parts, rows, reserved)?;
+fn encode_after(columns: &[ArrayRef], orders: &[KeyColumnOrder], rows: usize, reserved: usize, purpose: KeyPurpose) -> Result<KeyWriter> {
+    let parts = columns.iter().map(|c| ColumnLayout::new(c, purpose)).collect::<Result<Vec<_>>>()?;
+    let mut writer = KeyWriter::new(columns, &parts, rows, reserved)?;
     for ((column, part), order) in columns.iter().zip(&parts).zip(orders) {
         writer.column(column, part, *order, purpose)?;
     }
@@ -101,11 +101,11 @@ fn encode_after(columns: &[ArrayRef], orders: &[Order], rows: usize, reserved: u
 
 /// Key bytes with two bytes of vnode before each; the vnode is hashed from the bytes of the first `distribution` columns, which
 /// must hash as they are encoded.
-pub(crate) fn encode_hashed(columns: &[ArrayRef], orders: &[Order], rows: usize, distribution: usize) -> Result<BinaryArray> {
-    let parts = columns.iter().map(|c| Part::new(c, Purpose::Key)).collect::<Result<Vec<_>>>()?;
-    let mut writer = Writer::new(columns, &parts, rows, 2)?;
+pub(crate) fn encode_hashed(columns: &[ArrayRef], orders: &[KeyColumnOrder], rows: usize, distribution: usize) -> Result<BinaryArray> {
+    let parts = columns.iter().map(|c| ColumnLayout::new(c, KeyPurpose::Key)).collect::<Result<Vec<_>>>()?;
+    let mut writer = KeyWriter::new(columns, &parts, rows, 2)?;
     for (i, ((column, part), order)) in columns.iter().zip(&parts).zip(orders).enumerate() {
-        writer.column(column, part, *order, Purpose::Key)?;
+        writer.column(column, part, *order, KeyPurpose::Key)?;
         if i + 1 == distribution {
             writer.hash_vnodes();
         }
@@ -114,14 +114,14 @@ pub(crate) fn encode_hashed(columns: &[ArrayRef], orders: &[Order], rows: usize,
 }
 
 /// Key bytes with the given vnodes before them.
-pub(crate) fn encode_placed(columns: &[ArrayRef], orders: &[Order], vnodes: &[u16]) -> Result<BinaryArray> {
-    let mut writer = encode_after(columns, orders, vnodes.len(), 2, Purpose::Key)?;
+pub(crate) fn encode_placed(columns: &[ArrayRef], orders: &[KeyColumnOrder], vnodes: &[u16]) -> Result<BinaryArray> {
+    let mut writer = encode_after(columns, orders, vnodes.len(), 2, KeyPurpose::Key)?;
     writer.put_vnodes(vnodes);
     writer.finish()
 }
 
 /// A column's layout, computed before it is written.
-enum Part {
+enum ColumnLayout {
     Fixed(usize),
     Bytes {
         has_zeros: bool,
@@ -130,11 +130,11 @@ enum Part {
     Nested(BinaryArray),
 }
 
-impl Part {
-    fn new(column: &ArrayRef, purpose: Purpose) -> Result<Self> {
+impl ColumnLayout {
+    fn new(column: &ArrayRef, purpose: KeyPurpose) -> Result<Self> {
         use DataType as T;
         if let Some(width) = fixed_width(column.data_type(), purpose) {
-            return Ok(Part::Fixed(width));
+            return Ok(ColumnLayout::Fixed(width));
         }
         let has_zeros = match column.data_type() {
             T::Utf8 => visible(column.as_string::<i32>()).contains(&0),
@@ -144,16 +144,16 @@ impl Part {
             T::Utf8View | T::BinaryView => true,
             T::List(_) => {
                 let values = column.as_list::<i32>().values();
-                let orders = [Order::ASCENDING];
-                return Ok(Part::Nested(encode_after(std::slice::from_ref(values), &orders, values.len(), 0, purpose)?.finish()?));
+                let orders = [KeyColumnOrder::ASCENDING];
+                return Ok(ColumnLayout::Nested(encode_after(std::slice::from_ref(values), &orders, values.len(), 0, purpose)?.finish()?));
             }
             T::Struct(fields) => {
-                let orders = vec![Order::ASCENDING; fields.len()];
-                return Ok(Part::Nested(encode_after(column.as_struct().columns(), &orders, column.len(), 0, purpose)?.finish()?));
+                let orders = vec![KeyColumnOrder::ASCENDING; fields.len()];
+                return Ok(ColumnLayout::Nested(encode_after(column.as_struct().columns(), &orders, column.len(), 0, purpose)?.finish()?));
             }
             other => return Err(Error::unsupported(format!("a column of type {other} cannot be part of a key"))),
         };
-        Ok(Part::Bytes { has_zeros })
+        Ok(ColumnLayout::Bytes { has_zeros })
     }
 }
 
@@ -193,11 +193,11 @@ fn is_valid(nulls: Option<&NullBuffer>, row: usize) -> bool {
 }
 
 /// Adds the size of each row's bytes.
-fn add_sizes(column: &ArrayRef, part: &Part, sizes: &mut [usize]) -> Result<()> {
+fn add_sizes(column: &ArrayRef, part: &ColumnLayout, sizes: &mut [usize]) -> Result<()> {
     let nulls = column.nulls();
     match part {
-        Part::Fixed(width) => sizes.iter_mut().for_each(|s| *s += 1 + width),
-        Part::Bytes { has_zeros } => with_bytes!(column, |get| {
+        ColumnLayout::Fixed(width) => sizes.iter_mut().for_each(|s| *s += 1 + width),
+        ColumnLayout::Bytes { has_zeros } => with_bytes!(column, |get| {
             for (row, size) in sizes.iter_mut().enumerate() {
                 *size += 1;
                 if is_valid(nulls, row) {
@@ -207,7 +207,7 @@ fn add_sizes(column: &ArrayRef, part: &Part, sizes: &mut [usize]) -> Result<()> 
                 }
             }
         }),
-        Part::Nested(children) => {
+        ColumnLayout::Nested(children) => {
             for (row, size) in sizes.iter_mut().enumerate() {
                 *size += 1;
                 if is_valid(nulls, row) {
@@ -234,7 +234,7 @@ fn nested_bytes<'a>(column: &ArrayRef, children: &'a BinaryArray, row: usize) ->
 }
 
 /// Where the next column goes.
-enum Cursor {
+enum WriteCursor {
     /// All rows have `stride` bytes; the next column starts at `at` in each.
     Strided { stride: usize, at: usize },
     /// The position of the next column of each row.
@@ -242,17 +242,17 @@ enum Cursor {
 }
 
 /// The buffer of all keys, zeroed at first.
-struct Writer {
+struct KeyWriter {
     buffer: Vec<u8>,
     offsets: Vec<i32>,
-    cursor: Cursor,
+    cursor: WriteCursor,
 }
 
-impl Writer {
-    fn new(columns: &[ArrayRef], parts: &[Part], rows: usize, reserved: usize) -> Result<Self> {
+impl KeyWriter {
+    fn new(columns: &[ArrayRef], parts: &[ColumnLayout], rows: usize, reserved: usize) -> Result<Self> {
         let stride = parts.iter().try_fold(reserved, |sum, part| match part {
-            Part::Fixed(width) => Some(sum + 1 + width),
-            Part::Bytes { .. } | Part::Nested(_) => None,
+            ColumnLayout::Fixed(width) => Some(sum + 1 + width),
+            ColumnLayout::Bytes { .. } | ColumnLayout::Nested(_) => None,
         });
         let too_large = || Error::user(SqlState::LIMIT_EXCEEDED, "keys of one chunk exceed 2 GiB");
         let mut offsets = Vec::with_capacity(rows + 1);
@@ -270,11 +270,11 @@ impl Writer {
                 *size = start + reserved;
                 offsets.push(i32::try_from(total).map_err(|_| too_large())?);
             }
-            return Ok(Writer { buffer: vec![0; total], offsets, cursor: Cursor::Scattered(sizes) });
+            return Ok(KeyWriter { buffer: vec![0; total], offsets, cursor: WriteCursor::Scattered(sizes) });
         };
         let total = rows.checked_mul(stride).and_then(|t| i32::try_from(t).ok()).ok_or_else(too_large)?;
         offsets.extend((1..=rows).map(|row| (row * stride) as i32));
-        Ok(Writer { buffer: vec![0; total as usize], offsets, cursor: Cursor::Strided { stride, at: reserved } })
+        Ok(KeyWriter { buffer: vec![0; total as usize], offsets, cursor: WriteCursor::Strided { stride, at: reserved } })
     }
 
     fn finish(self) -> Result<BinaryArray> {
@@ -287,8 +287,8 @@ impl Writer {
         for row in 0..self.offsets.len() - 1 {
             let start = self.offsets[row] as usize;
             let end = match &self.cursor {
-                Cursor::Strided { at, .. } => start + at,
-                Cursor::Scattered(positions) => positions[row],
+                WriteCursor::Strided { at, .. } => start + at,
+                WriteCursor::Scattered(positions) => positions[row],
             };
             let vnode = crate::vnode::of_hash(xxh3_64(&self.buffer[start + 2..end]));
             self.buffer[start..start + 2].copy_from_slice(&vnode.to_be_bytes());
@@ -302,21 +302,21 @@ impl Writer {
         }
     }
 
-    fn column(&mut self, column: &ArrayRef, part: &Part, order: Order, purpose: Purpose) -> Result<()> {
+    fn column(&mut self, column: &ArrayRef, part: &ColumnLayout, order: KeyColumnOrder, purpose: KeyPurpose) -> Result<()> {
         match part {
-            Part::Fixed(_) => self.fixed_column(column, order, purpose),
-            Part::Bytes { has_zeros } => {
+            ColumnLayout::Fixed(_) => self.fixed_column(column, order, purpose),
+            ColumnLayout::Bytes { has_zeros } => {
                 with_bytes!(column, |get| self.bytes(get, *has_zeros, column.nulls(), order));
                 Ok(())
             }
-            Part::Nested(children) => {
+            ColumnLayout::Nested(children) => {
                 self.nested(column, children, order);
                 Ok(())
             }
         }
     }
 
-    fn fixed_column(&mut self, column: &ArrayRef, order: Order, purpose: Purpose) -> Result<()> {
+    fn fixed_column(&mut self, column: &ArrayRef, order: KeyColumnOrder, purpose: KeyPurpose) -> Result<()> {
         use DataType as T;
         let nulls = column.nulls();
         macro_rules! values {
@@ -354,19 +354,19 @@ impl Writer {
                 Microsecond => TimestampMicrosecondType, Nanosecond => TimestampNanosecondType),
             T::Duration(unit) => by_unit!(unit, Second => DurationSecondType, Millisecond => DurationMillisecondType,
                 Microsecond => DurationMicrosecondType, Nanosecond => DurationNanosecondType),
-            T::Decimal32(_, scale) if purpose == Purpose::Hash => {
+            T::Decimal32(_, scale) if purpose == KeyPurpose::Hash => {
                 let scale = *scale;
                 values!(Decimal32Type, |v| canonical_decimal(i256::from_i128(v.into()), scale))
             }
-            T::Decimal64(_, scale) if purpose == Purpose::Hash => {
+            T::Decimal64(_, scale) if purpose == KeyPurpose::Hash => {
                 let scale = *scale;
                 values!(Decimal64Type, |v| canonical_decimal(i256::from_i128(v.into()), scale))
             }
-            T::Decimal128(_, scale) if purpose == Purpose::Hash => {
+            T::Decimal128(_, scale) if purpose == KeyPurpose::Hash => {
                 let scale = *scale;
                 values!(Decimal128Type, |v| canonical_decimal(i256::from_i128(v), scale))
             }
-            T::Decimal256(_, scale) if purpose == Purpose::Hash => {
+            T::Decimal256(_, scale) if purpose == KeyPurpose::Hash => {
                 let scale = *scale;
                 values!(Decimal256Type, |v| canonical_decimal(v, scale))
             }
@@ -375,8 +375,8 @@ impl Writer {
             T::Decimal128(..) => values!(Decimal128Type, i128_bytes),
             T::Decimal256(..) => values!(Decimal256Type, i256_bytes),
             T::Interval(IntervalUnit::MonthDayNano) => match purpose {
-                Purpose::Key => values!(IntervalMonthDayNanoType, interval_bytes),
-                Purpose::Hash => values!(IntervalMonthDayNanoType, |v| i128_bytes(interval_span(v))),
+                KeyPurpose::Key => values!(IntervalMonthDayNanoType, interval_bytes),
+                KeyPurpose::Hash => values!(IntervalMonthDayNanoType, |v| i128_bytes(interval_span(v))),
             },
             T::FixedSizeBinary(_) => {
                 let array = column.as_fixed_size_binary();
@@ -392,7 +392,7 @@ impl Writer {
         &mut self,
         values: impl Iterator<Item = T>,
         nulls: Option<&NullBuffer>,
-        order: Order,
+        order: KeyColumnOrder,
         to_bytes: impl Fn(T) -> [u8; N],
     ) {
         let write = |slot: &mut [u8], valid: bool, value: T| {
@@ -404,19 +404,19 @@ impl Writer {
             }
         };
         match (&mut self.cursor, nulls) {
-            (Cursor::Strided { stride, at }, None) => {
+            (WriteCursor::Strided { stride, at }, None) => {
                 for (row, value) in self.buffer.chunks_exact_mut(*stride).zip(values) {
                     write(&mut row[*at..*at + 1 + N], true, value);
                 }
                 *at += 1 + N;
             }
-            (Cursor::Strided { stride, at }, Some(nulls)) => {
+            (WriteCursor::Strided { stride, at }, Some(nulls)) => {
                 for ((row, value), valid) in self.buffer.chunks_exact_mut(*stride).zip(values).zip(nulls.iter()) {
                     write(&mut row[*at..*at + 1 + N], valid, value);
                 }
                 *at += 1 + N;
             }
-            (Cursor::Scattered(positions), nulls) => {
+            (WriteCursor::Scattered(positions), nulls) => {
                 for (row, (position, value)) in positions.iter_mut().zip(values).enumerate() {
                     write(&mut self.buffer[*position..*position + 1 + N], is_valid(nulls, row), value);
                     *position += 1 + N;
@@ -426,11 +426,18 @@ impl Writer {
     }
 
     /// As `fixed`, with a width known only at run time.
-    fn fixed_bytes<'a>(&mut self, get: impl Fn(usize) -> &'a [u8], width: usize, rows: usize, nulls: Option<&NullBuffer>, order: Order) {
+    fn fixed_bytes<'a>(
+        &mut self,
+        get: impl Fn(usize) -> &'a [u8],
+        width: usize,
+        rows: usize,
+        nulls: Option<&NullBuffer>,
+        order: KeyColumnOrder,
+    ) {
         for row in 0..rows {
             let start = match &mut self.cursor {
-                Cursor::Strided { stride, at } => row * *stride + *at,
-                Cursor::Scattered(positions) => {
+                WriteCursor::Strided { stride, at } => row * *stride + *at,
+                WriteCursor::Scattered(positions) => {
                     positions[row] += 1 + width;
                     positions[row] - 1 - width
                 }
@@ -442,14 +449,14 @@ impl Writer {
                 self.buffer[start] = order.null;
             }
         }
-        if let Cursor::Strided { at, .. } = &mut self.cursor {
+        if let WriteCursor::Strided { at, .. } = &mut self.cursor {
             *at += 1 + width;
         }
     }
 
     /// Byte strings: tag, bytes with zeros escaped, end.
-    fn bytes<'a>(&mut self, get: impl Fn(usize) -> &'a [u8], has_zeros: bool, nulls: Option<&NullBuffer>, order: Order) {
-        let Cursor::Scattered(positions) = &mut self.cursor else { unreachable!("a byte string makes the keys variable") };
+    fn bytes<'a>(&mut self, get: impl Fn(usize) -> &'a [u8], has_zeros: bool, nulls: Option<&NullBuffer>, order: KeyColumnOrder) {
+        let WriteCursor::Scattered(positions) = &mut self.cursor else { unreachable!("a byte string makes the keys variable") };
         for (row, position) in positions.iter_mut().enumerate() {
             let mut at = *position;
             if !is_valid(nulls, row) {
@@ -479,8 +486,8 @@ impl Writer {
     }
 
     /// Lists (elements and an end) and structs (fields).
-    fn nested(&mut self, column: &ArrayRef, children: &BinaryArray, order: Order) {
-        let Cursor::Scattered(positions) = &mut self.cursor else { unreachable!("a nested column makes the keys variable") };
+    fn nested(&mut self, column: &ArrayRef, children: &BinaryArray, order: KeyColumnOrder) {
+        let WriteCursor::Scattered(positions) = &mut self.cursor else { unreachable!("a nested column makes the keys variable") };
         let end = is_list(column);
         for (row, position) in positions.iter_mut().enumerate() {
             if !is_valid(column.nulls(), row) {

@@ -26,8 +26,9 @@ impl TableKeyCodec {
     /// A codec for a table whose first `distribution` key columns decide the vnode.
     pub fn new(fields: Vec<KeyField>, distribution: usize) -> Result<Self> {
         assert!(distribution <= fields.len(), "the distribution key is a prefix of the key");
-        let hashes_key =
-            fields[..distribution].iter().all(|f| f.order() == encode::Order::ASCENDING && hashes_as_key(&stored_type(&f.data_type)));
+        let hashes_key = fields[..distribution]
+            .iter()
+            .all(|f| f.order() == encode::KeyColumnOrder::ASCENDING && hashes_as_key(&stored_type(&f.data_type)));
         Ok(TableKeyCodec { codec: KeyCodec::new(fields)?, distribution, hashes_key })
     }
 
@@ -47,7 +48,7 @@ impl TableKeyCodec {
         if self.distribution == 0 || self.distribution == fields.len() {
             return None;
         }
-        let width = |f: &KeyField| encode::fixed_width(&f.data_type, encode::Purpose::Key);
+        let width = |f: &KeyField| encode::fixed_width(&f.data_type, encode::KeyPurpose::Key);
         fields[..self.distribution].iter().try_fold(VNODE_BYTES, |bytes, f| Some(bytes + 1 + width(f)?))
     }
 

@@ -13,13 +13,13 @@ const MONTHS: [&str; 12] =
     ["january", "february", "march", "april", "may", "june", "july", "august", "september", "october", "november", "december"];
 const WEEKDAYS: [&str; 7] = ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
 
-enum Rejection {
+enum DateTimeError {
     Syntax,
     Range,
     Other(Error),
 }
 
-type Scan<T> = std::result::Result<T, Rejection>;
+type ScanResult<T> = std::result::Result<T, DateTimeError>;
 
 #[derive(Default)]
 struct DateTimeFields<'t> {
@@ -36,15 +36,15 @@ struct DateTimeFields<'t> {
     time_only: bool,
 }
 
-fn number(digits: &str) -> Scan<i64> {
+fn number(digits: &str) -> ScanResult<i64> {
     if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(Rejection::Syntax);
+        return Err(DateTimeError::Syntax);
     }
-    digits.parse::<i32>().map(i64::from).map_err(|_| Rejection::Range)
+    digits.parse::<i32>().map(i64::from).map_err(|_| DateTimeError::Range)
 }
 
-fn once<T>(field: &mut Option<T>, value: T) -> Scan<()> {
-    field.replace(value).map_or(Ok(()), |_| Err(Rejection::Syntax))
+fn once<T>(field: &mut Option<T>, value: T) -> ScanResult<()> {
+    field.replace(value).map_or(Ok(()), |_| Err(DateTimeError::Syntax))
 }
 
 /// The position, from 1, of the name that a word spells or abbreviates.
@@ -58,7 +58,7 @@ fn prefix(text: &str, belongs: impl Fn(u8) -> bool) -> &str {
 }
 
 /// Microseconds of `H:MM[:SS][.fraction]` or `HHMM[SS][.fraction]`.
-fn clock(text: &str) -> Scan<i64> {
+fn clock(text: &str) -> ScanResult<i64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let mut parts = whole.splitn(3, ':');
     let (hour, minute, second) = match (parts.next(), parts.next(), parts.next()) {
@@ -67,19 +67,19 @@ fn clock(text: &str) -> Scan<i64> {
         (Some(hour), Some(minute), None) => (hour, minute, "0"),
         _ if whole.len() == 6 => (&whole[..2], &whole[2..4], &whole[4..]),
         _ if whole.len() == 4 => (&whole[..2], &whole[2..], "0"),
-        _ => return Err(Rejection::Syntax),
+        _ => return Err(DateTimeError::Syntax),
     };
-    let fraction: f64 = if fraction.is_empty() { 0.0 } else { text[whole.len()..].parse().map_err(|_| Rejection::Syntax)? };
+    let fraction: f64 = if fraction.is_empty() { 0.0 } else { text[whole.len()..].parse().map_err(|_| DateTimeError::Syntax)? };
     let (hour, minute, second) = (number(hour)?, number(minute)?, number(second)?);
     if hour > 24 || minute > 59 || second > 60 {
-        return Err(Rejection::Range);
+        return Err(DateTimeError::Range);
     }
     let micros = ((hour * 60 + minute) * 60 + second) * 1_000_000 + (fraction * 1e6).round_ties_even() as i64;
-    if micros > DAY { Err(Rejection::Range) } else { Ok(micros) }
+    if micros > DAY { Err(DateTimeError::Range) } else { Ok(micros) }
 }
 
 impl<'t> DateTimeFields<'t> {
-    fn scan(text: &'t str, time_only: bool) -> Scan<Self> {
+    fn scan(text: &'t str, time_only: bool) -> ScanResult<Self> {
         let mut fields = DateTimeFields { time_only, ..Self::default() };
         let mut rest = text;
         while let Some(first) = rest.bytes().next() {
@@ -91,7 +91,7 @@ impl<'t> DateTimeFields<'t> {
                 b'+' | b'-' => fields.offset(rest)?,
                 _ if first.is_ascii_alphabetic() => fields.word(rest)?,
                 _ if first.is_ascii_whitespace() || first == b',' => 1,
-                _ => return Err(Rejection::Syntax),
+                _ => return Err(DateTimeError::Syntax),
             };
             rest = &rest[length..];
         }
@@ -107,7 +107,7 @@ impl<'t> DateTimeFields<'t> {
     }
 
     /// Like the two functions below, consumes one token and returns its length.
-    fn digits(&mut self, rest: &'t str) -> Scan<usize> {
+    fn digits(&mut self, rest: &'t str) -> ScanResult<usize> {
         let digits = prefix(rest, |b| b.is_ascii_digit());
         let after = &rest[digits.len()..];
         let is_first = self.count == 0 && self.month_name.is_none();
@@ -125,20 +125,21 @@ impl<'t> DateTimeFields<'t> {
         Ok(digits.len())
     }
 
-    fn offset(&mut self, rest: &str) -> Scan<usize> {
+    fn offset(&mut self, rest: &str) -> ScanResult<usize> {
         let start = 1 + prefix(&rest[1..], |b| b == b' ').len();
         let digits = prefix(&rest[start..], |b| b.is_ascii_digit() || b == b':');
         let seconds = match number(digits) {
             Ok(compact) if digits.len() > 2 => (compact % 100 < 60).then_some(compact / 100 * 3600 + compact % 100 * 60),
-            _ if digits.is_empty() => return Err(Rejection::Syntax),
+            _ if digits.is_empty() => return Err(DateTimeError::Syntax),
             _ => offset_seconds(digits).map(i64::from),
         };
-        let out_of_range = || Rejection::Other(Error::user(SqlState("22009"), format!("time zone displacement out of range: \"{rest}\"")));
+        let out_of_range =
+            || DateTimeError::Other(Error::user(SqlState("22009"), format!("time zone displacement out of range: \"{rest}\"")));
         let seconds = seconds.filter(|seconds| *seconds < 16 * 3600).ok_or_else(out_of_range)? as i32;
         once(&mut self.zone, Zone::Fixed(if rest.starts_with('-') { -seconds } else { seconds })).map(|()| start + digits.len())
     }
 
-    fn word(&mut self, rest: &str) -> Scan<usize> {
+    fn word(&mut self, rest: &str) -> ScanResult<usize> {
         let word = prefix(rest, |b| b.is_ascii_alphabetic());
         let is = |name: &str| word.eq_ignore_ascii_case(name);
         let digits = prefix(&rest[word.len()..], |b| b.is_ascii_digit());
@@ -157,52 +158,52 @@ impl<'t> DateTimeFields<'t> {
             return once(&mut self.julian_day, number(digits)?).map(|()| 1 + digits.len());
         } else {
             let name = prefix(rest, |b| b.is_ascii_alphanumeric() || b"/_+-:".contains(&b));
-            let zone = Zone::named(name).map_err(|e| if name.contains('/') { Rejection::Other(e) } else { Rejection::Syntax })?;
+            let zone = Zone::named(name).map_err(|e| if name.contains('/') { DateTimeError::Other(e) } else { DateTimeError::Syntax })?;
             return once(&mut self.zone, zone).map(|()| name.len());
         }
         Ok(word.len())
     }
 
-    fn year(&self, digits: &str) -> Scan<i64> {
+    fn year(&self, digits: &str) -> ScanResult<i64> {
         match (number(digits)?, self.before_christ == Some(true)) {
             (year, false) if digits.len() <= 2 => Ok(year + if year < 70 { 2000 } else { 1900 }),
-            (0, _) => Err(Rejection::Range),
+            (0, _) => Err(DateTimeError::Range),
             (year, before_christ) => Ok(if before_christ { 1 - year } else { year }),
         }
     }
 
-    fn days(&self) -> Scan<i64> {
+    fn days(&self) -> ScanResult<i64> {
         let (year, month, day) = match (&self.numbers[..self.count], self.month_name) {
-            ([], None) => return self.julian_day.map(|day| day - JULIAN_UNIX_EPOCH).ok_or(Rejection::Syntax),
+            ([], None) => return self.julian_day.map(|day| day - JULIAN_UNIX_EPOCH).ok_or(DateTimeError::Syntax),
             ([year, day], None) if self.is_day_of_year() && (1..=366).contains(&number(day)?) => {
-                return Ok(days_from_civil(self.year(year)?, 1, 1).ok_or(Rejection::Range)? + number(day)? - 1);
+                return Ok(days_from_civil(self.year(year)?, 1, 1).ok_or(DateTimeError::Range)? + number(day)? - 1);
             }
             ([year, month, day], None) if year.len() > 2 => (year, number(month)?, day),
             ([month, day, year], None) => (year, number(month)?, day),
             ([year, day], Some(month)) if year.len() > 2 => (year, month, day),
             ([day, year], Some(month)) => (year, month, day),
-            _ => return Err(Rejection::Syntax),
+            _ => return Err(DateTimeError::Syntax),
         };
         days_from_civil(self.year(year)?, month as u32, number(day)? as u32)
             .filter(|days| *days >= -JULIAN_UNIX_EPOCH)
-            .ok_or(Rejection::Range)
+            .ok_or(DateTimeError::Range)
     }
 
-    fn time(&self) -> Scan<i64> {
+    fn time(&self) -> ScanResult<i64> {
         match (self.micros.unwrap_or(0), self.afternoon) {
             (micros, None) => Ok(micros),
-            (micros, Some(_)) if micros >= 13 * HOUR => Err(Rejection::Range),
+            (micros, Some(_)) if micros >= 13 * HOUR => Err(DateTimeError::Range),
             (micros, Some(afternoon)) => Ok(micros % (12 * HOUR) + if afternoon { 12 * HOUR } else { 0 }),
         }
     }
 }
 
-fn parse<T>(data_type: &DataType, text: &str, value: impl FnOnce(DateTimeFields<'_>) -> Scan<T>) -> Result<T> {
+fn parse<T>(data_type: &DataType, text: &str, value: impl FnOnce(DateTimeFields<'_>) -> ScanResult<T>) -> Result<T> {
     let time_only = matches!(data_type, DataType::Time32(_) | DataType::Time64(_));
     DateTimeFields::scan(text.trim(), time_only).and_then(value).map_err(|rejection| match rejection {
-        Rejection::Syntax => invalid(data_type, text),
-        Rejection::Range => Error::user(SqlState::DATETIME_OVERFLOW, format!("date/time field value out of range: \"{text}\"")),
-        Rejection::Other(error) => error,
+        DateTimeError::Syntax => invalid(data_type, text),
+        DateTimeError::Range => Error::user(SqlState::DATETIME_OVERFLOW, format!("date/time field value out of range: \"{text}\"")),
+        DateTimeError::Other(error) => error,
     })
 }
 
@@ -217,13 +218,13 @@ pub fn parse_date(data_type: &DataType, text: &str) -> Result<i32> {
     if let Some(special) = special(text) {
         return Ok(special.clamp(i32::MIN.into(), i32::MAX.into()) as i32);
     }
-    parse(data_type, text, |fields| i32::try_from(fields.days()?).map_err(|_| Rejection::Range))
+    parse(data_type, text, |fields| i32::try_from(fields.days()?).map_err(|_| DateTimeError::Range))
 }
 
 /// Microseconds since midnight.
 pub fn parse_time(data_type: &DataType, text: &str) -> Result<i64> {
     parse(data_type, text, |fields| {
-        fields.micros.ok_or(Rejection::Syntax)?;
+        fields.micros.ok_or(DateTimeError::Syntax)?;
         if fields.count > 0 { fields.days().and(fields.time()) } else { fields.time() }
     })
 }
@@ -235,7 +236,7 @@ pub fn parse_timestamp(data_type: &DataType, text: &str, zone: Option<Zone>) -> 
     }
     parse(data_type, text, |fields| {
         let time = fields.time()?;
-        let local = fields.days()?.checked_mul(DAY).and_then(|start| start.checked_add(time)).ok_or(Rejection::Range)?;
+        let local = fields.days()?.checked_mul(DAY).and_then(|start| start.checked_add(time)).ok_or(DateTimeError::Range)?;
         Ok(zone.map_or(local, |default| fields.zone.unwrap_or(default).to_instant(local)))
     })
 }

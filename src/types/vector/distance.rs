@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// The metric that a vector index orders by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Distance {
+pub enum DistanceMetric {
     /// Euclidean.
     L2,
     /// The negated inner product.
@@ -21,19 +21,19 @@ pub enum Distance {
 
 /// What is summed over the pairs of components.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Term {
+pub(super) enum DistanceTerm {
     Product,
     SquaredDifference,
     AbsoluteDifference,
 }
 
-impl Term {
+impl DistanceTerm {
     #[inline(always)]
     fn of(self, a: f32, b: f32) -> f32 {
         match self {
-            Term::Product => a * b,
-            Term::SquaredDifference => (a - b) * (a - b),
-            Term::AbsoluteDifference => (a - b).abs(),
+            DistanceTerm::Product => a * b,
+            DistanceTerm::SquaredDifference => (a - b) * (a - b),
+            DistanceTerm::AbsoluteDifference => (a - b).abs(),
         }
     }
 
@@ -59,13 +59,13 @@ impl Term {
 /// The sum of products.
 #[inline]
 pub fn inner_product(a: &[f32], b: &[f32]) -> f32 {
-    Term::Product.sum(a, b)
+    DistanceTerm::Product.sum(a, b)
 }
 
 /// The sum of squared differences.
 #[inline]
 pub fn squared_l2(a: &[f32], b: &[f32]) -> f32 {
-    Term::SquaredDifference.sum(a, b)
+    DistanceTerm::SquaredDifference.sum(a, b)
 }
 
 /// The Euclidean length.
@@ -73,25 +73,25 @@ pub fn norm(vector: &[f32]) -> f64 {
     vector.iter().map(|value| f64::from(*value).powi(2)).sum::<f64>().sqrt()
 }
 
-impl Distance {
-    pub const ALL: [Distance; 4] = [Distance::L2, Distance::InnerProduct, Distance::Cosine, Distance::L1];
+impl DistanceMetric {
+    pub const ALL: [DistanceMetric; 4] = [DistanceMetric::L2, DistanceMetric::InnerProduct, DistanceMetric::Cosine, DistanceMetric::L1];
 
     /// Its operator, its function, pgvector's operator class, and RisingWave's `distance_type`.
     pub fn names(self) -> [&'static str; 4] {
         match self {
-            Distance::L2 => ["<->", "l2_distance", "vector_l2_ops", "l2"],
-            Distance::InnerProduct => ["<#>", "vector_negative_inner_product", "vector_ip_ops", "inner_product"],
-            Distance::Cosine => ["<=>", "cosine_distance", "vector_cosine_ops", "cosine"],
-            Distance::L1 => ["<+>", "l1_distance", "vector_l1_ops", "l1"],
+            DistanceMetric::L2 => ["<->", "l2_distance", "vector_l2_ops", "l2"],
+            DistanceMetric::InnerProduct => ["<#>", "vector_negative_inner_product", "vector_ip_ops", "inner_product"],
+            DistanceMetric::Cosine => ["<=>", "cosine_distance", "vector_cosine_ops", "cosine"],
+            DistanceMetric::L1 => ["<+>", "l1_distance", "vector_l1_ops", "l1"],
         }
     }
 
     /// The value of its operator. The cosine distance to a zero vector is NaN.
     pub fn between(self, a: &[f32], b: &[f32]) -> f64 {
         let value = match self {
-            Distance::L2 => f64::from(squared_l2(a, b)).sqrt(),
-            Distance::InnerProduct | Distance::L1 => f64::from(self.rank(a, b)),
-            Distance::Cosine => {
+            DistanceMetric::L2 => f64::from(squared_l2(a, b)).sqrt(),
+            DistanceMetric::InnerProduct | DistanceMetric::L1 => f64::from(self.rank(a, b)),
+            DistanceMetric::Cosine => {
                 let [both, first, second] = [(a, b), (a, a), (b, b)].map(|(x, y)| f64::from(inner_product(x, y)));
                 1.0 - (both / (first * second).sqrt()).clamp(-1.0, 1.0)
             }
@@ -102,17 +102,17 @@ impl Distance {
 
     /// A vector as an index holds it: of length 1 for the cosine. `None` if it has no distance to anything.
     pub fn prepared(self, vector: &[f32]) -> Option<Vec<f32>> {
-        let length = if self == Distance::Cosine { norm(vector) } else { 1.0 };
+        let length = if self == DistanceMetric::Cosine { norm(vector) } else { 1.0 };
         (length > 0.0).then(|| vector.iter().map(|value| (f64::from(*value) / length) as f32).collect())
     }
 
-    /// A number that orders pairs of [`Distance::prepared`] vectors as their distance does.
+    /// A number that orders pairs of [`DistanceMetric::prepared`] vectors as their distance does.
     #[inline]
     pub fn rank(self, a: &[f32], b: &[f32]) -> f32 {
         match self {
-            Distance::L2 | Distance::Cosine => squared_l2(a, b),
-            Distance::InnerProduct => -inner_product(a, b),
-            Distance::L1 => Term::AbsoluteDifference.sum(a, b),
+            DistanceMetric::L2 | DistanceMetric::Cosine => squared_l2(a, b),
+            DistanceMetric::InnerProduct => -inner_product(a, b),
+            DistanceMetric::L1 => DistanceTerm::AbsoluteDifference.sum(a, b),
         }
     }
 }
@@ -127,7 +127,7 @@ mod tests {
             (0..48).map(|block| std::array::from_fn(|at| (seed * (32 * block + at) as f32).tan())).collect()
         };
         let (a, b) = (blocks(0.37), blocks(1.91));
-        for term in [Term::Product, Term::SquaredDifference, Term::AbsoluteDifference] {
+        for term in [DistanceTerm::Product, DistanceTerm::SquaredDifference, DistanceTerm::AbsoluteDifference] {
             for count in 0..=48 {
                 assert_eq!(block_sum(term, &a[..count], &b[..count]).to_bits(), term.portable_sum(&a[..count], &b[..count]).to_bits());
             }

@@ -5,7 +5,7 @@
 mod distance;
 mod simd_unsafe;
 
-pub use distance::{Distance, inner_product, norm, squared_l2};
+pub use distance::{DistanceMetric, inner_product, norm, squared_l2};
 pub use simd_unsafe::prefetch;
 
 use crate::value_text::{put, write_float};
@@ -48,16 +48,16 @@ pub fn as_arrays(of: &DataType) -> Option<DataType> {
 
 /// A column of vectors, for reading.
 #[derive(Clone, Copy)]
-pub struct Vectors<'a> {
+pub struct VectorColumn<'a> {
     lists: &'a LargeListArray,
     values: &'a [f32],
 }
 
-impl<'a> Vectors<'a> {
+impl<'a> VectorColumn<'a> {
     /// The column must have the type `vector`.
     pub fn new(column: &'a dyn Array) -> Self {
         let lists = column.as_list::<i64>();
-        Vectors { lists, values: lists.values().as_primitive::<Float32Type>().values() }
+        VectorColumn { lists, values: lists.values().as_primitive::<Float32Type>().values() }
     }
 
     /// The value of a row that is not NULL.

@@ -1,11 +1,11 @@
 //! Instructions beyond the baseline of the target: AVX2, chosen at run time, and prefetch.
 #![allow(unsafe_code)]
 
-use super::distance::Term;
+use super::distance::DistanceTerm;
 
-/// The sum of a term over whole blocks, with the bits that [`Term::portable_sum`] gives.
+/// The sum of a term over whole blocks, with the bits that [`DistanceTerm::portable_sum`] gives.
 #[inline(always)]
-pub(super) fn block_sum(term: Term, a: &[[f32; 32]], b: &[[f32; 32]]) -> f32 {
+pub(super) fn block_sum(term: DistanceTerm, a: &[[f32; 32]], b: &[[f32; 32]]) -> f32 {
     #[cfg(target_arch = "x86_64")]
     if std::is_x86_feature_detected!("avx2") {
         // SAFETY: the processor has AVX2.
@@ -16,15 +16,15 @@ pub(super) fn block_sum(term: Term, a: &[[f32; 32]], b: &[[f32; 32]]) -> f32 {
 
 #[cfg(target_arch = "x86_64")]
 mod avx2 {
-    use super::Term;
+    use super::DistanceTerm;
     use std::arch::x86_64::*;
 
     #[target_feature(enable = "avx2")]
-    pub(super) fn block_sum(term: Term, a: &[[f32; 32]], b: &[[f32; 32]]) -> f32 {
+    pub(super) fn block_sum(term: DistanceTerm, a: &[[f32; 32]], b: &[[f32; 32]]) -> f32 {
         match term {
-            Term::Product => sum(a, b, |a, b| _mm256_mul_ps(a, b)),
-            Term::SquaredDifference => sum(a, b, |a, b| _mm256_mul_ps(_mm256_sub_ps(a, b), _mm256_sub_ps(a, b))),
-            Term::AbsoluteDifference => sum(a, b, |a, b| _mm256_andnot_ps(_mm256_set1_ps(-0.0), _mm256_sub_ps(a, b))),
+            DistanceTerm::Product => sum(a, b, |a, b| _mm256_mul_ps(a, b)),
+            DistanceTerm::SquaredDifference => sum(a, b, |a, b| _mm256_mul_ps(_mm256_sub_ps(a, b), _mm256_sub_ps(a, b))),
+            DistanceTerm::AbsoluteDifference => sum(a, b, |a, b| _mm256_andnot_ps(_mm256_set1_ps(-0.0), _mm256_sub_ps(a, b))),
         }
     }
 

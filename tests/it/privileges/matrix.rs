@@ -33,13 +33,13 @@ const SELECT: Rule = Granted("GRANT SELECT ON private.secrets TO u");
 const INSERT: Rule = Granted("GRANT INSERT ON private.secrets TO u");
 const CREATE: Rule = Granted("GRANT CREATE ON DATABASE dev TO u");
 
-/// By variant of `Bound`.
+/// By variant of `BoundStatement`.
 const STATEMENTS: &[(&str, &str, Rule)] = &[
     ("CreateRelation", "CREATE VIEW private.made AS SELECT 1 AS n", Granted("GRANT CREATE ON SCHEMA private TO u")),
     ("CreateRelation", "CREATE MATERIALIZED VIEW u.made AS SELECT id FROM private.secrets", SELECT),
     ("FindColumns", "CREATE TABLE private.found WITH (connector = 'kafka') FORMAT PLAIN ENCODE AVRO (schema.registry = '')", OWNER),
     ("RefreshSchema", "ALTER TABLE private.generated REFRESH SCHEMA", OWNER),
-    ("Capture", "CREATE TABLE private.captured (*) FROM private.secrets TABLE 'public.t'", OWNER),
+    ("Cdc", "CREATE TABLE private.captured (*) FROM private.secrets TABLE 'public.t'", OWNER),
     ("Ddl", "TRUNCATE private.spare", Granted("GRANT DELETE ON private.spare TO u")),
     ("DropDatabase", "DROP DATABASE kept", OWNER),
     ("SetSecret", "CREATE SECRET made AS 'x'", CREATE),
@@ -77,13 +77,13 @@ const STATEMENTS: &[(&str, &str, Rule)] = &[
     ("Deallocate", "DEALLOCATE ALL", Anyone),
     ("Declare", "DECLARE c CURSOR WITH HOLD FOR SELECT id FROM private.secrets", SELECT),
     ("Fetch", "DECLARE c CURSOR WITH HOLD FOR SELECT 1; FETCH c", Anyone),
-    ("Follow", "SUBSCRIBE TO private.secrets UP TO 1", SELECT),
+    ("Subscribe", "SUBSCRIBE TO private.secrets UP TO 1", SELECT),
     ("Close", "CLOSE ALL", Anyone),
     ("Discard", "DISCARD ALL", Anyone),
     ("Nothing", "DROP TABLE IF EXISTS private.missing", Anyone),
 ];
 
-/// By variant of `CatalogChange`: what `Bound::Ddl` can do.
+/// By variant of `CatalogChange`: what `BoundStatement::Ddl` can do.
 const CHANGES: &[(&str, &str, Rule)] = &[
     ("CreateSchema", "CREATE SCHEMA made", CREATE),
     ("DropSchema", "DROP SCHEMA empty", OWNER),
@@ -104,7 +104,7 @@ const CHANGES: &[(&str, &str, Rule)] = &[
     ("SetOwner", "ALTER TABLE private.renamed OWNER TO u", OWNER),
     ("CreateToken", "CREATE TOKEN own", Anyone),
     ("DropToken", "DROP TOKEN made", Superuser),
-    ("GrantLater", "ALTER DEFAULT PRIVILEGES FOR ROLE keeper GRANT USAGE ON SEQUENCES TO PUBLIC", OWNER),
+    ("GrantDefault", "ALTER DEFAULT PRIVILEGES FOR ROLE keeper GRANT USAGE ON SEQUENCES TO PUBLIC", OWNER),
     ("Follow", "SUBSCRIBE TO private.secrets UP TO 1", SELECT),
     ("SetCursor", "DECLARE c SUBSCRIPTION CURSOR FOR private.feed SINCE last", SELECT),
     ("AdvanceCursor", "DECLARE c SUBSCRIPTION CURSOR FOR private.feed SINCE last; FETCH c; CLOSE c", SELECT),
@@ -285,8 +285,11 @@ fn names<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn every_statement_has_a_rule_that_holds() {
-    assert_eq!(variants(include_str!("../../../src/sql/statement/mod.rs"), "Bound"), names(STATEMENTS.iter().map(|rule| rule.0)));
-    assert_eq!(variants(include_str!("../../../src/protocol/catalog.rs"), "CatalogChange"), names(CHANGES.iter().map(|rule| rule.0)));
+    assert_eq!(variants(include_str!("../../../src/sql/statement/mod.rs"), "BoundStatement"), names(STATEMENTS.iter().map(|rule| rule.0)));
+    assert_eq!(
+        variants(include_str!("../../../src/protocol/catalog/change.rs"), "CatalogChange"),
+        names(CHANGES.iter().map(|rule| rule.0))
+    );
     let fixture = Fixture::start().await;
     let many: Vec<String> = (100..3100).map(|id| format!("({id}, 'x')")).collect();
     for (_, sql, rule) in STATEMENTS.iter().chain(CHANGES).filter(|(_, _, rule)| !matches!(rule, Internal)) {

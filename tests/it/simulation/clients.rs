@@ -3,7 +3,7 @@
 use super::history::{SimulatedWriteOutcome, SimulationHistory, SimulationPhase};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use eddyline_env::clock;
-use eddyline_session::{Frontend, Protocol, Session, SessionOptions};
+use eddyline_session::{ClientProtocol, Frontend, Session, SessionOptions};
 use eddyline_types::{Error, Result, SqlState};
 use futures::TryStreamExt;
 use futures::future::join_all;
@@ -46,7 +46,7 @@ type Rows = Vec<Vec<String>>;
 impl<'h> SimulatedClient<'h> {
     pub async fn connect(name: String, frontend: &Frontend, history: &'h SimulationHistory) -> Result<Self> {
         let (user, database, peer) = ("root".into(), "dev".into(), name.clone());
-        let session = frontend.open(SessionOptions { protocol: Protocol::Postgres, user, database, peer, settings: vec![] })?;
+        let session = frontend.open(SessionOptions { protocol: ClientProtocol::Postgres, user, database, peer, settings: vec![] })?;
         let mut client = SimulatedClient { name, session, history };
         client.query(SET_TIMEOUT).await?;
         Ok(client)

@@ -1,7 +1,7 @@
 //! The processes of a simulated world, and what happens to their I/O: delays, lost requests and replies, EIO and ENOSPC.
 
 use eddyline_env::random::seeded;
-use eddyline_env::simulation::{Disturbance, Process, ProcessStatus};
+use eddyline_env::simulation::{InjectedFault, ProcessStatus, SimulatedProcess};
 use eddyline_env::{clock, spawn};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -27,7 +27,7 @@ pub struct IoFaults {
     /// A fault point that is often delayed by seconds in this world, so that requests overtake each other.
     congested: &'static str,
     is_enabled: AtomicBool,
-    processes: Mutex<BTreeMap<&'static str, Arc<Process>>>,
+    processes: Mutex<BTreeMap<&'static str, Arc<SimulatedProcess>>>,
     /// Until when the object store refuses all requests of a node.
     outages: Mutex<BTreeMap<&'static str, Instant>>,
     pub counts: Mutex<FaultCounts>,
@@ -50,7 +50,7 @@ impl IoFaults {
     }
 
     /// A node's latest process.
-    pub fn process(&self, node: &str) -> Arc<Process> {
+    pub fn process(&self, node: &str) -> Arc<SimulatedProcess> {
         self.processes.lock()[node].clone()
     }
 
@@ -65,7 +65,7 @@ impl IoFaults {
     /// Runs one process of a node until it exits or is killed; returns the reason when the node may start again.
     pub async fn run_process(self: &Arc<Self>, node: &'static str, main: BoxFuture<'static, String>) -> String {
         let faults = Arc::downgrade(self);
-        let process = Process::new(move |point| faults.upgrade().map(|faults| faults.at(node, point)).unwrap_or_default());
+        let process = SimulatedProcess::new(move |point| faults.upgrade().map(|faults| faults.at(node, point)).unwrap_or_default());
         self.processes.lock().insert(node, process.clone());
         let mut main = spawn::task("main", process.clone().run(main));
         let exit = loop {
@@ -80,8 +80,8 @@ impl IoFaults {
         exit
     }
 
-    fn at(&self, node: &str, point: &str) -> Disturbance {
-        let (mut random, mut disturbance) = (self.random.lock(), Disturbance::default());
+    fn at(&self, node: &str, point: &str) -> InjectedFault {
+        let (mut random, mut disturbance) = (self.random.lock(), InjectedFault::default());
         if !self.is_enabled.load(Ordering::Relaxed) {
             return disturbance;
         }

@@ -1,7 +1,7 @@
 //! The simulated network in the place of TCP.
 
 use async_trait::async_trait;
-use eddyline_rpc::transport::{Listener, Network, Socket};
+use eddyline_rpc::transport::{Socket, SocketFactory, SocketListener};
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Result};
 use std::net::SocketAddr;
@@ -14,18 +14,18 @@ pub struct SimulatedTcp;
 struct SimulatedListener(TcpListener);
 
 #[async_trait]
-impl Network for SimulatedTcp {
+impl SocketFactory for SimulatedTcp {
     async fn connect(&self, address: &str) -> Result<Socket> {
         Ok(Box::new(TcpStream::connect(address).await?))
     }
 
-    async fn listen(&self, address: &str) -> Result<Box<dyn Listener>> {
+    async fn listen(&self, address: &str) -> Result<Box<dyn SocketListener>> {
         Ok(Box::new(SimulatedListener(TcpListener::bind(address).await?)))
     }
 }
 
 #[async_trait]
-impl Listener for SimulatedListener {
+impl SocketListener for SimulatedListener {
     async fn accept(&self) -> Result<(Socket, SocketAddr)> {
         let (socket, from) = self.0.accept().await?;
         Ok((Box::new(socket), from))
@@ -47,14 +47,14 @@ pub type PipeListeners = Arc<parking_lot::Mutex<BTreeMap<String, mpsc::Unbounded
 struct PipeListener(tokio::sync::Mutex<mpsc::UnboundedReceiver<Socket>>);
 
 #[async_trait]
-impl Network for PipeNetwork {
+impl SocketFactory for PipeNetwork {
     async fn connect(&self, address: &str) -> Result<Socket> {
         let (near, far) = tokio::io::duplex(1 << 16);
         self.listeners.lock().get(address).and_then(|listener| listener.send(Box::new(far)).ok()).ok_or(ErrorKind::ConnectionRefused)?;
         Ok(Box::new(near))
     }
 
-    async fn listen(&self, _: &str) -> Result<Box<dyn Listener>> {
+    async fn listen(&self, _: &str) -> Result<Box<dyn SocketListener>> {
         let (sender, receiver) = mpsc::unbounded_channel();
         self.listeners.lock().insert(self.own.clone(), sender);
         Ok(Box::new(PipeListener(receiver.into())))
@@ -62,7 +62,7 @@ impl Network for PipeNetwork {
 }
 
 #[async_trait]
-impl Listener for PipeListener {
+impl SocketListener for PipeListener {
     async fn accept(&self) -> Result<(Socket, SocketAddr)> {
         Ok((self.0.lock().await.recv().await.ok_or(ErrorKind::BrokenPipe)?, self.address()?))
     }

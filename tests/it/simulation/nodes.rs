@@ -7,24 +7,24 @@ use super::network::SimulatedTcp;
 use eddyline::config::{ClusterConfig, Config};
 use eddyline::{Core, Infrastructure};
 use eddyline_env::spawn;
-use eddyline_objects::Objects;
-use eddyline_protocol::node::Role;
-use eddyline_rpc::Transport;
+use eddyline_objects::ObjectStorage;
+use eddyline_protocol::node::NodeRole;
+use eddyline_rpc::RpcTransport;
 use futures::FutureExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Name and role of each.
-pub const NODES: [(&str, Role); 8] = [
-    ("meta1", Role::Meta),
-    ("meta2", Role::Meta),
-    ("meta3", Role::Meta),
-    ("compute1", Role::Compute),
-    ("compute2", Role::Compute),
-    ("compactor1", Role::Compactor),
-    ("frontend1", Role::Frontend),
-    ("frontend2", Role::Frontend),
+pub const NODES: [(&str, NodeRole); 8] = [
+    ("meta1", NodeRole::Meta),
+    ("meta2", NodeRole::Meta),
+    ("meta3", NodeRole::Meta),
+    ("compute1", NodeRole::Compute),
+    ("compute2", NodeRole::Compute),
+    ("compactor1", NodeRole::Compactor),
+    ("frontend1", NodeRole::Frontend),
+    ("frontend2", NodeRole::Frontend),
 ];
 const PORT: u16 = 4568;
 
@@ -60,9 +60,9 @@ pub fn config(dir: &Path) -> Config {
 /// A node from its start until it is killed. Its disk is `dir`.
 pub async fn run(
     name: &'static str,
-    role: Role,
+    role: NodeRole,
     dir: PathBuf,
-    objects: Objects,
+    objects: ObjectStorage,
     history: Arc<SimulationHistory>,
     faults: Arc<IoFaults>,
 ) -> turmoil::Result {
@@ -82,15 +82,15 @@ pub async fn run(
 }
 
 /// One process; returns why it exits.
-async fn serve(name: &'static str, role: Role, config: Config, objects: Objects, history: Arc<SimulationHistory>) -> String {
+async fn serve(name: &'static str, role: NodeRole, config: Config, objects: ObjectStorage, history: Arc<SimulationHistory>) -> String {
     let (garbage_interval, reader_grace) = (Duration::from_secs(2), Duration::from_secs(8));
-    let infrastructure = Infrastructure { objects, transport: Transport::over(Arc::new(SimulatedTcp)), garbage_interval, reader_grace };
+    let infrastructure = Infrastructure { objects, transport: RpcTransport::over(Arc::new(SimulatedTcp)), garbage_interval, reader_grace };
     let core = match Core::start(&config, infrastructure).await {
         Ok(core) => core,
         Err(error) => return format!("{error:#}"),
     };
     history.note(name, "runs");
-    if role == Role::Frontend {
+    if role == NodeRole::Frontend {
         // In a task, whose sessions end within the node's runtime.
         let (frontend, history) = (core.frontend().clone(), history.clone());
         spawn::task("clients", async move { clients::run(name, &frontend, &history).await }).await.expect("the clients find nothing wrong");

@@ -13,9 +13,9 @@ use eddyline::{Core, Infrastructure};
 use eddyline_env::random::seeded;
 use eddyline_env::simulation::ProcessStatus;
 use eddyline_env::{clock, spawn};
-use eddyline_objects::Objects;
-use eddyline_protocol::node::Role;
-use eddyline_rpc::Transport;
+use eddyline_objects::ObjectStorage;
+use eddyline_protocol::node::NodeRole;
+use eddyline_rpc::RpcTransport;
 use eddyline_types::{Error, Result, SqlState};
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -48,7 +48,7 @@ struct Ledger {
 
 struct World {
     dir: tempfile::TempDir,
-    objects: Objects,
+    objects: ObjectStorage,
     faults: Arc<IoFaults>,
     listeners: PipeListeners,
     is_cluster: bool,
@@ -77,7 +77,7 @@ impl World {
 
     /// Starts a node, and starts it again whenever it exits.
     fn supervise(self: &Arc<Self>, node: &'static str, restore: Option<String>) {
-        let roles = if node == "main" { vec![Role::Meta, Role::Frontend] } else { vec![Role::Compute, Role::Compactor] };
+        let roles = if node == "main" { vec![NodeRole::Meta, NodeRole::Frontend] } else { vec![NodeRole::Compute, NodeRole::Compactor] };
         let cluster =
             ClusterConfig { roles, meta: vec!["main".into()], listen: ([0, 0, 0, 0], 0).into(), advertise: node.into(), tls: None };
         let (cluster, parallelism) = if self.is_cluster { (Some(cluster), 2) } else { (None, 1) };
@@ -94,7 +94,7 @@ impl World {
     }
 
     async fn serve(self: Arc<Self>, node: &'static str, config: Config, ledger: Arc<Mutex<Ledger>>) -> String {
-        let transport = Transport::over(Arc::new(PipeNetwork { own: node.into(), listeners: self.listeners.clone() }));
+        let transport = RpcTransport::over(Arc::new(PipeNetwork { own: node.into(), listeners: self.listeners.clone() }));
         let infrastructure =
             Infrastructure { objects: self.objects.clone(), transport, garbage_interval: SECOND, reader_grace: Duration::ZERO };
         let core = match Core::start(&config, infrastructure).await {
@@ -228,7 +228,7 @@ async fn play(seed: u64) -> FaultCounts {
     let longest = SECOND * if seed % 41 == 40 { 700 } else { 40 };
     let faults = IoFaults::new(seed, [5, 15, 40][random.random_range(0..3)], longest);
     let (listeners, ledger, is_writing, committed, history) = Default::default();
-    let (objects, is_cluster, next_row) = (Objects::open(&url).expect("a store"), seed.is_multiple_of(2), AtomicU64::new(1));
+    let (objects, is_cluster, next_row) = (ObjectStorage::open(&url).expect("a store"), seed.is_multiple_of(2), AtomicU64::new(1));
     let world = Arc::new(World { dir, objects, faults, listeners, is_cluster, ledger, next_row, is_writing, committed, history });
     let mut nodes = if is_cluster { vec!["main", "worker1", "worker2"] } else { vec!["main"] };
     nodes.iter().for_each(|node| world.supervise(node, None));

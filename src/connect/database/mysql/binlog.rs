@@ -4,13 +4,13 @@
 //! statement on the table invalidates that definition: its changes are dropped until a new snapshot begins. No other event is skipped
 //! unless it is known to change nothing.
 
-use super::client::{Client, convert, within};
-use super::position::{Commit, FILE_BITS, GtidPosition, offset};
-use super::statements::{Effect, Statement};
-use super::values::{Kind, hex, kinds, undecodable};
+use super::client::{MySqlClient, convert, with_timeout};
+use super::position::{BinlogCommit, FILE_BITS, GtidPosition, offset};
+use super::statements::{BinlogStatement, StatementEffect};
+use super::values::{MySqlType, hex, kinds, undecodable};
 use crate::database::TableName;
-use crate::database::capture::contract::{Definition, Disturbance, LogSender, gap, not_ready};
-use crate::database::capture::spool::{Layout, Spool};
+use crate::database::cdc::contract::{LogSender, TableInvalidation, UpstreamTable, gap, not_ready};
+use crate::database::cdc::spool::{PacketLayout, PacketSpool};
 use crate::database::login::connection_failed;
 use eddyline_formats::changes::{header, push_value, record};
 use eddyline_types::{Error, Result};
@@ -27,22 +27,23 @@ use std::time::Duration;
 const SESSION: &str = "SET @master_heartbeat_period = 500000000, @source_heartbeat_period = 500000000, @source_binlog_checksum = 'ALL'";
 
 /// Requests all transactions outside a GTID set.
-pub(super) async fn request(mut client: Client, server_id: u32, position: &GtidPosition) -> Result<BinlogStream> {
+pub(super) async fn request(mut client: MySqlClient, server_id: u32, position: &GtidPosition) -> Result<BinlogStream> {
     client.query(SESSION).await?;
     let known = position.parts().map(|part| part.parse::<Sid<'_>>().map_err(undecodable)).collect::<Result<Vec<_>>>()?;
-    within(client.timeout, client.connection.get_binlog_stream(BinlogStreamRequest::new(server_id).with_gtid().with_gtid_set(known))).await
+    with_timeout(client.timeout, client.connection.get_binlog_stream(BinlogStreamRequest::new(server_id).with_gtid().with_gtid_set(known)))
+        .await
 }
 
 /// A replicated table.
-struct Followed {
-    layout: Arc<Layout>,
-    kinds: Vec<Kind>,
+struct BinlogTable {
+    layout: Arc<PacketLayout>,
+    kinds: Vec<MySqlType>,
 }
 
 /// Reads one connection's events.
-pub(super) struct Decoder {
-    tables: Vec<Followed>,
-    sender: LogSender<Commit>,
+pub(super) struct BinlogDecoder {
+    tables: Vec<BinlogTable>,
+    sender: LogSender<BinlogCommit>,
     offset: u64,
     /// The GTID of the current transaction.
     gtid: Option<(Arc<str>, u64)>,
@@ -50,18 +51,18 @@ pub(super) struct Decoder {
     has_begun: bool,
     /// The transaction's events come from a compressed payload and have no offsets of their own.
     is_compressed: bool,
-    rows: Spool,
-    disturbed: Vec<(TableName, Disturbance)>,
+    rows: PacketSpool,
+    invalidated: Vec<(TableName, TableInvalidation)>,
 }
 
-impl Decoder {
-    pub fn new(definitions: &[Definition], sender: LogSender<Commit>) -> Self {
-        let followed = |table: &Definition| Followed {
-            layout: Arc::new(Layout { table: table.name.clone(), header: header(table.columns.iter().map(|column| &column.name)) }),
+impl BinlogDecoder {
+    pub fn new(definitions: &[UpstreamTable], sender: LogSender<BinlogCommit>) -> Self {
+        let followed = |table: &UpstreamTable| BinlogTable {
+            layout: Arc::new(PacketLayout { table: table.name.clone(), header: header(table.columns.iter().map(|column| &column.name)) }),
             kinds: kinds(&table.columns),
         };
         let tables = definitions.iter().map(followed).collect();
-        Decoder {
+        BinlogDecoder {
             tables,
             rows: sender.spool(),
             sender,
@@ -69,20 +70,20 @@ impl Decoder {
             gtid: None,
             has_begun: false,
             is_compressed: false,
-            disturbed: Vec::new(),
+            invalidated: Vec::new(),
         }
     }
 
     pub async fn run(mut self, mut events: BinlogStream, timeout: Duration) -> Result<Infallible> {
         loop {
-            let event = within(timeout, async { Ok(events.next().await) }).await?;
+            let event = with_timeout(timeout, async { Ok(events.next().await) }).await?;
             let event =
                 event.ok_or_else(|| connection_failed("MySQL has ended the binary log; it is shutting down".into()))?.map_err(convert)?;
             if self.decode(&event, &events)? {
                 (self.has_begun, self.is_compressed) = (false, false);
                 let (commit, rows) =
-                    (Commit { gtid: self.gtid.take(), offset: self.offset }, std::mem::replace(&mut self.rows, self.sender.spool()));
-                self.sender.send(commit, rows, std::mem::take(&mut self.disturbed)).await?;
+                    (BinlogCommit { gtid: self.gtid.take(), offset: self.offset }, std::mem::replace(&mut self.rows, self.sender.spool()));
+                self.sender.send(commit, rows, std::mem::take(&mut self.invalidated)).await?;
             }
         }
     }
@@ -112,7 +113,7 @@ impl Decoder {
             EventType::XA_PREPARE_LOG_EVENT if event.data().first() == Some(&1) => return Ok(true),
             EventType::XA_PREPARE_LOG_EVENT => {
                 let reason = Error::unsupported("a two-phase XA transaction has changed the table, and these are not supported");
-                self.disturb_written(&Disturbance::Unsupported(reason));
+                self.invalidate_written(&TableInvalidation::Unsupported(reason));
                 return Ok(true);
             }
             EventType::ANONYMOUS_GTID_EVENT => return Err(gap("the binary log has a transaction without a GTID (gtid_mode)")),
@@ -146,33 +147,33 @@ impl Decoder {
         Ok(false)
     }
 
-    fn disturb_written(&mut self, disturbance: &Disturbance) {
+    fn invalidate_written(&mut self, invalidation: &TableInvalidation) {
         let written = self.tables.iter().map(|table| &table.layout.table).filter(|table| self.rows.bytes(|name| name == *table) > 0);
-        self.disturbed.extend(written.map(|table| (table.clone(), disturbance.clone())));
+        self.invalidated.extend(written.map(|table| (table.clone(), invalidation.clone())));
     }
 
     fn statement(&mut self, query: &QueryEvent<'_>) -> Result<bool> {
         let database = query.schema();
-        let statement = Statement::new(&query.query(), &database);
+        let statement = BinlogStatement::new(&query.query(), &database);
         self.has_begun |= statement.opens();
         match statement.effect() {
-            Effect::Begin | Effect::Nothing => {}
-            Effect::Commit => return Ok(true),
-            Effect::Rollback => self.disturb_written(&Disturbance::Changed("a rollback to a savepoint")),
-            Effect::Truncate(name) if self.tables.iter().any(|table| table.layout.table == name) => {
+            StatementEffect::Begin | StatementEffect::Nothing => {}
+            StatementEffect::Commit => return Ok(true),
+            StatementEffect::Rollback => self.invalidate_written(&TableInvalidation::Changed("a rollback to a savepoint")),
+            StatementEffect::Truncate(name) if self.tables.iter().any(|table| table.layout.table == name) => {
                 self.tables.iter().filter(|table| table.layout.table == name).try_for_each(|table| self.rows.truncate(&table.layout))?;
             }
-            Effect::Truncate(_) | Effect::Unknown => {
+            StatementEffect::Truncate(_) | StatementEffect::Unknown => {
                 let reason = if self.has_begun { "a change that was logged as a statement (binlog_format)" } else { "a schema change" };
                 let named = self.tables.iter().map(|table| &table.layout.table).filter(|table| statement.names(table));
-                self.disturbed.extend(named.map(|table| (table.clone(), Disturbance::Changed(reason))));
+                self.invalidated.extend(named.map(|table| (table.clone(), TableInvalidation::Changed(reason))));
             }
         }
         Ok(!self.has_begun)
     }
 
     fn change(&mut self, event: &RowsEventData<'_>, map: &TableMapEvent<'_>) -> Result<()> {
-        let is_it = |table: &&Followed| {
+        let is_it = |table: &&BinlogTable| {
             (map.table_name_raw(), map.database_name_raw()) == (table.layout.table.name.as_bytes(), table.layout.table.schema.as_bytes())
         };
         let Some(table) = self.tables.iter().find(is_it) else { return Ok(()) };
@@ -187,8 +188,8 @@ impl Decoder {
             _ => None,
         };
         if let Some(reason) = reason {
-            if self.disturbed.iter().all(|(name, _)| *name != table.layout.table) {
-                self.disturbed.push((table.layout.table.clone(), Disturbance::Changed(reason)));
+            if self.invalidated.iter().all(|(name, _)| *name != table.layout.table) {
+                self.invalidated.push((table.layout.table.clone(), TableInvalidation::Changed(reason)));
             }
             return Ok(());
         }

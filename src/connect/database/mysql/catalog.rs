@@ -1,8 +1,8 @@
 //! Reads MySQL's settings and table definitions, and checks that the binary log records every change.
 
-use super::{Client, Source, binlog, client, values};
-use crate::database::capture::contract::{Admin, Catalog, Definition, SourceColumn, not_ready};
-use crate::database::login::Dialect::MySql;
+use super::{MySqlClient, MySqlSource, binlog, client, values};
+use crate::database::cdc::contract::{CdcAdmin, SourceColumn, UpstreamCatalog, UpstreamTable, not_ready};
+use crate::database::login::DatabaseDialect::MySql;
 use crate::database::{TableName, field, first};
 use async_trait::async_trait;
 use eddyline_types::{Error, Result, SqlState};
@@ -17,7 +17,7 @@ fn of_table(table: &TableName) -> String {
     format!("table_schema = {} AND table_name = {}", MySql.literal(&table.schema), MySql.literal(&table.name))
 }
 
-impl Source {
+impl MySqlSource {
     /// The primary key; else the first unique key of whole columns without NULL, as InnoDB chooses.
     async fn key(&mut self, table: &TableName) -> Result<Vec<String>> {
         let sql = format!(
@@ -32,8 +32,8 @@ impl Source {
 }
 
 #[async_trait]
-impl Catalog for Source {
-    async fn describe(&mut self, table: &TableName, _is_attached: bool) -> Result<Result<Definition>> {
+impl UpstreamCatalog for MySqlSource {
+    async fn describe(&mut self, table: &TableName, _is_attached: bool) -> Result<Result<UpstreamTable>> {
         let sql = format!("SELECT table_schema, table_name, engine, table_rows FROM information_schema.tables WHERE {}", of_table(table));
         let found = self.client.query(&sql).await?;
         // The log spells names as they are stored.
@@ -56,19 +56,19 @@ impl Catalog for Source {
             };
             columns.push(SourceColumn { name, source_type, charset, sql_type });
         }
-        Ok(Ok(Definition {
+        Ok(Ok(UpstreamTable {
             name: table.clone(),
             layout: format!("{:x}", xxhash_rust::xxh3::xxh3_64(serde_json::json!(columns).to_string().as_bytes())),
             columns,
             key: self.key(table).await?,
             estimated_rows: first(&found, 3).parse().ok(),
-            ..Definition::default()
+            ..UpstreamTable::default()
         }))
     }
 }
 
 #[async_trait]
-impl Admin for Source {
+impl CdcAdmin for MySqlSource {
     async fn set_up(&mut self) -> Result<()> {
         if self.client.connection.server_version() < (8, 0, 17) {
             return Err(Error::unsupported("change data capture needs MySQL 8.0.17 or later"));
@@ -83,10 +83,10 @@ impl Admin for Source {
         }
         let reading = async {
             self.log_status().await?;
-            let (client, position) = (Client::connect(&self.options.login).await?, self.executed().await?);
+            let (client, position) = (MySqlClient::connect(&self.options.login).await?, self.executed().await?);
             let timeout = client.timeout;
             let mut events = binlog::request(client, eddyline_env::random::next_u64() as u32 | 1 << 31, &position).await?;
-            client::within(timeout, async { events.next().await.transpose() }).await.map(drop)
+            client::with_timeout(timeout, async { events.next().await.transpose() }).await.map(drop)
         };
         reading.await.map_err(|error| match error.sqlstate() {
             SqlState::INSUFFICIENT_PRIVILEGE | SqlState("28000") => {
@@ -102,7 +102,7 @@ impl Admin for Source {
         Ok(rows.iter().map(|row| field(row, 0).to_owned()).collect())
     }
 
-    async fn attach(&mut self, table: &Definition) -> Result<Vec<String>> {
+    async fn attach(&mut self, table: &UpstreamTable) -> Result<Vec<String>> {
         // With privileges on some columns only, the catalog would show fewer than the log has.
         self.client.query(&format!("SELECT * FROM {} LIMIT 0", MySql.table(&table.name))).await?;
         let (status, schema) = (self.log_status().await?, table.name.schema.as_str());

@@ -1,7 +1,7 @@
 //! A connection to MySQL, with timeouts and our errors.
 
 use crate::database::TextRows;
-use crate::database::login::{CONNECT_TIMEOUT, Login, TlsMode, connection_failed};
+use crate::database::login::{CONNECT_TIMEOUT, DatabaseLogin, TlsMode, connection_failed};
 use eddyline_env::clock;
 use eddyline_types::{Error, Result, SqlState};
 use mysql_async::prelude::Queryable;
@@ -15,7 +15,7 @@ const SESSION: &str = "SET NAMES utf8mb4, time_zone = '+00:00', autocommit = 1, 
                        sql_mode = 'STRICT_ALL_TABLES,NO_BACKSLASH_ESCAPES,NO_AUTO_VALUE_ON_ZERO,NO_ENGINE_SUBSTITUTION'";
 
 /// A MySQL connection and its response timeout.
-pub(crate) struct Client {
+pub(crate) struct MySqlClient {
     pub(super) connection: Conn,
     pub(super) timeout: Duration,
 }
@@ -30,7 +30,7 @@ pub(super) fn convert(error: mysql_async::Error) -> Error {
                 // Data errors without an SQLSTATE class of their own: truncation, missing default, invalid string, CHECK.
                 1265 | 1364 | 1366 | 3819 => SqlState::DATA_EXCEPTION,
                 // The same code says that another replica has our server ID, or that the server is stopping.
-                BINLOG_UNREADABLE if error.message.contains("purged") => return crate::database::capture::contract::gap(error.message),
+                BINLOG_UNREADABLE if error.message.contains("purged") => return crate::database::cdc::contract::gap(error.message),
                 _ => SqlState::of_code(&error.state),
             };
             Error::user(state, format!("MySQL: {}", error.message))
@@ -40,7 +40,7 @@ pub(super) fn convert(error: mysql_async::Error) -> Error {
 }
 
 /// Awaits a response, up to the timeout.
-pub(super) async fn within<T>(timeout: Duration, answer: impl Future<Output = mysql_async::Result<T>>) -> Result<T> {
+pub(super) async fn with_timeout<T>(timeout: Duration, answer: impl Future<Output = mysql_async::Result<T>>) -> Result<T> {
     let late = || connection_failed(format!("the connection to MySQL was lost: no answer for {} s", timeout.as_secs()));
     clock::timeout(timeout, answer).await.ok_or_else(late)?.map_err(convert)
 }
@@ -53,8 +53,8 @@ pub(super) fn bytes(row: &Row, at: usize) -> Option<&[u8]> {
     }
 }
 
-impl Client {
-    pub async fn connect(login: &Login) -> Result<Self> {
+impl MySqlClient {
+    pub async fn connect(login: &DatabaseLogin) -> Result<Self> {
         // The library uses the process's default TLS provider, which may already be installed.
         let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
         let roots = login.root_certificates()?;
@@ -81,7 +81,7 @@ impl Client {
             }
         };
         match clock::timeout(CONNECT_TIMEOUT, connecting).await {
-            Some(Ok(connection)) => Ok(Client { connection, timeout: login.timeout }),
+            Some(Ok(connection)) => Ok(MySqlClient { connection, timeout: login.timeout }),
             Some(Err(error @ mysql_async::Error::Server(_))) => Err(convert(error)),
             // For an unknown user the server names a random plugin, to prevent user enumeration.
             Some(Err(mysql_async::Error::Driver(DriverError::UnknownAuthPlugin { name }))) => Err(Error::user(
@@ -95,7 +95,7 @@ impl Client {
 
     /// Runs one statement.
     pub async fn query(&mut self, sql: &str) -> Result<TextRows> {
-        let rows: Vec<Row> = within(self.timeout, self.connection.query(sql)).await?;
+        let rows: Vec<Row> = with_timeout(self.timeout, self.connection.query(sql)).await?;
         let texts = |row: &Row| (0..row.len()).map(|at| bytes(row, at).map(|text| String::from_utf8_lossy(text).into_owned())).collect();
         Ok(rows.iter().map(texts).collect())
     }

@@ -9,15 +9,17 @@ mod position;
 mod statements;
 mod values;
 
-pub(super) use client::Client;
+pub(super) use client::MySqlClient;
 
-use super::capture::contract::{Backlog, Database, Definition, Log, LogPosition, LogStart, OpenLog, Packet, Rows, gap};
-use super::capture::options::SourceOptions;
-use super::capture::spool::PACKET_BYTES;
-use super::login::Dialect::MySql;
+use super::cdc::contract::{
+    CdcDatabase, CdcPacket, LogPosition, LogStart, OpenLog, ReplicationLag, ReplicationLog, SnapshotRows, UpstreamTable, gap,
+};
+use super::cdc::options::CdcSourceOptions;
+use super::cdc::spool::PACKET_BYTES;
+use super::login::DatabaseDialect::MySql;
 use super::{TextRows, field, first};
 use async_trait::async_trait;
-use client::{bytes, within};
+use client::{bytes, with_timeout};
 use eddyline_formats::changes::{header, record};
 use eddyline_types::{Error, Result};
 use futures::FutureExt;
@@ -26,18 +28,18 @@ use position::{GtidBounds, GtidPosition, offset};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::mpsc;
-use values::Kind;
+use values::MySqlType;
 
 /// Lock waits are short because they stall the log.
 const SESSION: &str = "SET lock_wait_timeout = 2, transaction_isolation = 'REPEATABLE-READ'";
 
 /// A connection to the server that is captured.
-pub(crate) struct Source {
-    options: Arc<SourceOptions>,
-    client: Client,
+pub(crate) struct MySqlSource {
+    options: Arc<CdcSourceOptions>,
+    client: MySqlClient,
 }
 
-impl Source {
+impl MySqlSource {
     /// One row of file, position, included and ignored databases.
     async fn log_status(&mut self) -> Result<TextRows> {
         let is_new = self.client.connection.server_version() >= (8, 2, 0);
@@ -65,14 +67,14 @@ impl Source {
 }
 
 /// The snapshot query. The key's values follow the columns, in a form that compares in index order.
-fn select(table: &Definition, kinds: &[Kind], key: &[usize], rows: &Rows<'_>) -> Result<String> {
+fn select(table: &UpstreamTable, kinds: &[MySqlType], key: &[usize], rows: &SnapshotRows<'_>) -> Result<String> {
     let name = |at: usize| MySql.identifier(&table.columns[at].name);
     let mut selected: Vec<String> = kinds.iter().enumerate().map(|(at, kind)| kind.selected(&name(at))).collect();
     let condition = match rows {
-        Rows::All => String::new(),
-        Rows::After(after, limit) => {
+        SnapshotRows::All => String::new(),
+        SnapshotRows::After(after, limit) => {
             let constant = |at: &usize| match &kinds[*at] {
-                Kind::Enum(_) | Kind::Set(_) => format!("{} + 0", name(*at)),
+                MySqlType::Enum(_) | MySqlType::Set(_) => format!("{} + 0", name(*at)),
                 kind => kind.selected(&name(*at)),
             };
             selected.extend(key.iter().map(constant));
@@ -84,56 +86,58 @@ fn select(table: &Definition, kinds: &[Kind], key: &[usize], rows: &Rows<'_>) ->
                 key.iter().map(|at| format!("t.{}", name(*at))).collect::<Vec<_>>().join(", ")
             )
         }
-        Rows::Keys(_) => return Err(Error::internal("MySQL logs whole rows, so none is read again")),
+        SnapshotRows::Keys(_) => return Err(Error::internal("MySQL logs whole rows, so none is read again")),
     };
     Ok(format!("SELECT {} FROM {} t {condition}", selected.join(", "), MySql.table(&table.name)))
 }
 
 /// A key's value as a SQL constant.
-fn constant(kind: &Kind, value: &[u8]) -> String {
+fn constant(kind: &MySqlType, value: &[u8]) -> String {
     match kind {
-        Kind::Bytes { .. } => format!("X'{}'", values::hex(value)),
-        Kind::Text(_) | Kind::Date | Kind::Timestamp | Kind::Time | Kind::Json => MySql.literal(&String::from_utf8_lossy(value)),
-        Kind::Number { .. } | Kind::Float | Kind::Bits | Kind::Year | Kind::Enum(_) | Kind::Set(_) => {
+        MySqlType::Bytes { .. } => format!("X'{}'", values::hex(value)),
+        MySqlType::Text(_) | MySqlType::Date | MySqlType::Timestamp | MySqlType::Time | MySqlType::Json => {
+            MySql.literal(&String::from_utf8_lossy(value))
+        }
+        MySqlType::Number { .. } | MySqlType::Float | MySqlType::Bits | MySqlType::Year | MySqlType::Enum(_) | MySqlType::Set(_) => {
             String::from_utf8_lossy(value).into_owned()
         }
     }
 }
 
 #[async_trait]
-impl Database for Source {
+impl CdcDatabase for MySqlSource {
     type Position = GtidPosition;
-    type Cut = GtidBounds;
+    type SnapshotPosition = GtidBounds;
 
     const NEEDS_DEFINITIONS: bool = true;
 
-    async fn connect(options: &Arc<SourceOptions>) -> Result<Self> {
-        let mut client = Client::connect(&options.login).await?;
+    async fn connect(options: &Arc<CdcSourceOptions>) -> Result<Self> {
+        let mut client = MySqlClient::connect(&options.login).await?;
         if first(&client.query("SELECT version()").await?, 0).contains("MariaDB") {
             return Err(Error::unsupported("change data capture from MariaDB is not supported: its GTIDs are not MySQL's"));
         }
         client.query(SESSION).await?;
-        Ok(Source { options: options.clone(), client })
+        Ok(MySqlSource { options: options.clone(), client })
     }
 
     async fn open_log(
         &mut self,
         start: LogStart<GtidPosition>,
-        tables: Vec<Definition>,
+        tables: Vec<UpstreamTable>,
         spool_dir: PathBuf,
     ) -> Result<OpenLog<GtidPosition>> {
         let (position, uncertain_until, server_id) = match start {
             // The saved offset belongs to another connection, possibly to another server.
             LogStart::At(ours) => (self.check_continues(&ours).await.and_then(|()| ours.to_string().parse())?, 0, self.options.server_id),
-            LogStart::Anywhere | LogStart::Anew => (self.executed().await?, 0, self.options.server_id),
+            LogStart::Anywhere | LogStart::NewSlot => (self.executed().await?, 0, self.options.server_id),
             LogStart::WithSnapshot => {
                 let GtidBounds { before, end } = self.begin().await?;
                 (before, end, eddyline_env::random::next_u64() as u32 | 1 << 31)
             }
         };
-        let events = binlog::request(Client::connect(&self.options.login).await?, server_id, &position).await?;
+        let events = binlog::request(MySqlClient::connect(&self.options.login).await?, server_id, &position).await?;
         let timeout = self.options.login.timeout;
-        let log = Log::start(spool_dir, |sender, _| binlog::Decoder::new(&tables, sender).run(events, timeout));
+        let log = ReplicationLog::start(spool_dir, |sender, _| binlog::BinlogDecoder::new(&tables, sender).run(events, timeout));
         Ok(OpenLog { log, position, uncertain_until })
     }
 
@@ -144,18 +148,18 @@ impl Database for Source {
         Ok(GtidBounds { before, end: offset(first(&status, 0), first(&status, 1).parse().unwrap_or(0)) })
     }
 
-    async fn read(&mut self, table: &Definition, rows: Rows<'_>, out: mpsc::Sender<Packet>) -> Result<Vec<String>> {
+    async fn read(&mut self, table: &UpstreamTable, rows: SnapshotRows<'_>, out: mpsc::Sender<CdcPacket>) -> Result<Vec<String>> {
         let (kinds, timeout) = (values::kinds(&table.columns), self.client.timeout);
         let key: Vec<usize> = table.key.iter().filter_map(|name| table.columns.iter().position(|column| column.name == *name)).collect();
         let header = header(table.columns.iter().map(|column| &column.name));
-        let (mut packet, mut last_row) = (Packet { bytes: header.clone(), rows: 0 }, None);
-        let mut result = within(timeout, self.client.connection.query_iter(select(table, &kinds, &key, &rows)?)).await?;
+        let (mut packet, mut last_row) = (CdcPacket { bytes: header.clone(), rows: 0 }, None);
+        let mut result = with_timeout(timeout, self.client.connection.query_iter(select(table, &kinds, &key, &rows)?)).await?;
         loop {
             let mut next = std::pin::pin!(result.next());
             // Most rows are in the buffer already, and need no timer.
             let row = match next.as_mut().now_or_never() {
                 Some(row) => row.map_err(client::convert)?,
-                None => within(timeout, next).await?,
+                None => with_timeout(timeout, next).await?,
             };
             if let Some(row) = &row {
                 packet.bytes.push(record::PUT);
@@ -163,7 +167,7 @@ impl Database for Source {
                 packet.rows += 1;
             }
             if packet.bytes.len() >= PACKET_BYTES || row.is_none() && packet.rows > 0 {
-                let full = std::mem::replace(&mut packet, Packet { bytes: header.clone(), rows: 0 });
+                let full = std::mem::replace(&mut packet, CdcPacket { bytes: header.clone(), rows: 0 });
                 out.send(full).await.map_err(|_| Error::cancelled("the snapshot was cancelled"))?;
             }
             match row {
@@ -179,12 +183,12 @@ impl Database for Source {
         self.client.query("ROLLBACK").await.map(drop)
     }
 
-    async fn backlog(&mut self, position: Option<&GtidPosition>) -> Result<Backlog> {
+    async fn backlog(&mut self, position: Option<&GtidPosition>) -> Result<ReplicationLag> {
         let files = self.client.query("SHOW BINARY LOGS").await?;
         let spans = files.iter().map(|file| (offset(field(file, 0), 0), offset(field(file, 0), field(file, 1).parse().unwrap_or(0))));
         let after = |from: u64| spans.clone().map(|(start, end)| end.saturating_sub(start.max(from))).sum();
         let end = spans.clone().map(|(_, end)| end).max().unwrap_or(0);
         // MySQL keeps nothing for a replica.
-        Ok(Backlog { end, bytes: position.map(GtidPosition::offset).filter(|offset| *offset > 0).map(after), retained_bytes: None })
+        Ok(ReplicationLag { end, bytes: position.map(GtidPosition::offset).filter(|offset| *offset > 0).map(after), retained_bytes: None })
     }
 }

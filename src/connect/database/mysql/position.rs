@@ -2,7 +2,7 @@
 //!
 //! The stored position is a GTID set, valid on every server of a replication topology. File offsets are valid on one server only.
 
-use crate::database::capture::contract::{Cut, LogPosition, Visibility};
+use crate::database::cdc::contract::{LogPosition, SnapshotPosition, SnapshotVisibility};
 use eddyline_types::{Error, Result};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -86,21 +86,21 @@ impl FromStr for GtidPosition {
 
 /// A commit, or progress without one.
 #[derive(Clone, Debug)]
-pub(crate) struct Commit {
+pub(crate) struct BinlogCommit {
     pub gtid: Option<(Arc<str>, u64)>,
     pub offset: u64,
 }
 
-impl fmt::Display for Commit {
+impl fmt::Display for BinlogCommit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.gtid.iter().try_for_each(|(origin, number)| write!(f, "{origin}:{number}"))
     }
 }
 
 impl LogPosition for GtidPosition {
-    type Step = Commit;
+    type LogStep = BinlogCommit;
 
-    fn advance(&mut self, step: &Commit) {
+    fn advance(&mut self, step: &BinlogCommit) {
         step.gtid.iter().for_each(|(origin, number)| self.add(origin, (*number, *number)));
         self.offset = self.offset.max(step.offset);
     }
@@ -120,15 +120,15 @@ pub(crate) struct GtidBounds {
     pub end: u64,
 }
 
-impl Cut<GtidPosition> for GtidBounds {
+impl SnapshotPosition<GtidPosition> for GtidBounds {
     fn end(&self) -> u64 {
         self.end
     }
 
-    fn sees(&self, step: &Commit) -> Visibility {
+    fn sees(&self, step: &BinlogCommit) -> SnapshotVisibility {
         match &step.gtid {
-            Some((origin, number)) if !self.before.has(origin, (*number, *number)) => Visibility::Unknown,
-            Some(_) | None => Visibility::Visible,
+            Some((origin, number)) if !self.before.has(origin, (*number, *number)) => SnapshotVisibility::Unknown,
+            Some(_) | None => SnapshotVisibility::Visible,
         }
     }
 
@@ -145,7 +145,7 @@ mod tests {
     fn sets_merge_their_ranges_and_keep_tags_apart() {
         let mut set: GtidPosition = "a:1-3:5:t:1-2,\nb:7".parse().unwrap();
         let before = set.clone();
-        set.advance(&Commit { gtid: Some(("a".into(), 4)), offset: 9 });
+        set.advance(&BinlogCommit { gtid: Some(("a".into(), 4)), offset: 9 });
         assert_eq!(set.to_string(), "a:1-5,a:t:1-2,b:7-7");
         assert!(set.includes(&before) && !before.includes(&set));
         assert_eq!(GtidPosition::default().to_string().parse::<GtidPosition>().unwrap(), GtidPosition::default());

@@ -6,31 +6,31 @@ use crate::database::TableName;
 
 /// A word, a quoted identifier, or one other character.
 #[derive(Debug, PartialEq, Eq)]
-struct Token {
+struct BinlogToken {
     text: String,
     is_quoted: bool,
 }
 
 /// What a statement does.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Effect {
+pub(super) enum StatementEffect {
     Begin,
     Commit,
     /// Changes before it in its transaction may be undone.
     Rollback,
     Truncate(TableName),
     Nothing,
-    /// See [`Statement::names`].
+    /// See [`BinlogStatement::names`].
     Unknown,
 }
 
 /// A statement with the database that it ran in.
-pub(super) struct Statement<'a> {
-    tokens: Vec<Token>,
+pub(super) struct BinlogStatement<'a> {
+    tokens: Vec<BinlogToken>,
     database: &'a str,
 }
 
-fn tokens(mut rest: &str) -> Vec<Token> {
+fn tokens(mut rest: &str) -> Vec<BinlogToken> {
     let mut tokens = Vec::new();
     let after = |rest: &str, end: &str| rest.find(end).map_or(rest.len(), |at| at + end.len());
     while let Some(c) = rest.chars().next() {
@@ -46,13 +46,13 @@ fn tokens(mut rest: &str) -> Vec<Token> {
                 while let Some(next) = chars.next().filter(|next| *next != c || chars.as_str().starts_with(c) && chars.next().is_some()) {
                     text.extend(if next == '\\' && c == '\'' { chars.next() } else { Some(next) });
                 }
-                tokens.extend((c != '\'').then_some(Token { text, is_quoted: true }));
+                tokens.extend((c != '\'').then_some(BinlogToken { text, is_quoted: true }));
                 rest.len() - chars.as_str().len()
             }
             c if c.is_whitespace() => c.len_utf8(),
             c => {
                 let length = if is_word(c) { rest.find(|c| !is_word(c)).unwrap_or(rest.len()) } else { 1 };
-                tokens.push(Token { text: rest[..length].to_owned(), is_quoted: false });
+                tokens.push(BinlogToken { text: rest[..length].to_owned(), is_quoted: false });
                 length
             }
         };
@@ -61,9 +61,9 @@ fn tokens(mut rest: &str) -> Vec<Token> {
     tokens
 }
 
-impl<'a> Statement<'a> {
+impl<'a> BinlogStatement<'a> {
     pub fn new(text: &str, database: &'a str) -> Self {
-        Statement { tokens: tokens(text), database }
+        BinlogStatement { tokens: tokens(text), database }
     }
 
     fn word(&self, at: usize) -> String {
@@ -73,27 +73,27 @@ impl<'a> Statement<'a> {
     /// Whether it begins a multi-statement transaction.
     pub fn opens(&self) -> bool {
         let count = self.tokens.len();
-        self.effect() == Effect::Begin || count > 2 && self.word(count - 2) == "START" && self.word(count - 1) == "TRANSACTION"
+        self.effect() == StatementEffect::Begin || count > 2 && self.word(count - 2) == "START" && self.word(count - 1) == "TRANSACTION"
     }
 
-    pub fn effect(&self) -> Effect {
+    pub fn effect(&self) -> StatementEffect {
         match (self.word(0).as_str(), self.word(1).as_str()) {
-            ("BEGIN", _) | ("XA", "START") => Effect::Begin,
-            ("COMMIT", _) | ("ROLLBACK", "") => Effect::Commit,
-            ("ROLLBACK", _) => Effect::Rollback,
+            ("BEGIN", _) | ("XA", "START") => StatementEffect::Begin,
+            ("COMMIT", _) | ("ROLLBACK", "") => StatementEffect::Commit,
+            ("ROLLBACK", _) => StatementEffect::Rollback,
             ("TRUNCATE", second) => {
                 let names: Vec<&str> =
                     self.tokens.iter().skip(if second == "TABLE" { 2 } else { 1 }).map(|token| token.text.as_str()).collect();
                 match names[..] {
-                    [schema, ".", name, ..] => Effect::Truncate(TableName { schema: schema.into(), name: name.into() }),
-                    [name, ..] => Effect::Truncate(TableName { schema: self.database.into(), name: name.into() }),
-                    [] => Effect::Unknown,
+                    [schema, ".", name, ..] => StatementEffect::Truncate(TableName { schema: schema.into(), name: name.into() }),
+                    [name, ..] => StatementEffect::Truncate(TableName { schema: self.database.into(), name: name.into() }),
+                    [] => StatementEffect::Unknown,
                 }
             }
-            ("SAVEPOINT" | "RELEASE" | "XA" | "ANALYZE" | "OPTIMIZE" | "FLUSH" | "GRANT" | "REVOKE" | "SET", _) => Effect::Nothing,
+            ("SAVEPOINT" | "RELEASE" | "XA" | "ANALYZE" | "OPTIMIZE" | "FLUSH" | "GRANT" | "REVOKE" | "SET", _) => StatementEffect::Nothing,
             // Views, triggers, routines, users and indexes change no rows, and a new table has none.
-            ("CREATE", _) | ("DROP", "INDEX" | "VIEW" | "TRIGGER" | "USER") => Effect::Nothing,
-            _ => Effect::Unknown,
+            ("CREATE", _) | ("DROP", "INDEX" | "VIEW" | "TRIGGER" | "USER") => StatementEffect::Nothing,
+            _ => StatementEffect::Unknown,
         }
     }
 
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn statements_name_their_tables_however_they_are_written() {
         let table = TableName { schema: "shop".into(), name: "or`ders".into() };
-        let names = |text: &str, database: &str| Statement::new(text, database).names(&table);
+        let names = |text: &str, database: &str| BinlogStatement::new(text, database).names(&table);
         assert!(
             names("/* gh-ost */ RENAME TABLE x TO `shop` . `or``ders`", "other")
                 && names("/*!40000 alter table `OR``DERS` force */", "shop")
@@ -126,6 +126,6 @@ mod tests {
         assert!(
             !names("ALTER TABLE `or``ders` FORCE", "other") && !names("ALTER TABLE x COMMENT 'it\\'s `or``ders`' -- `or``ders`", "shop")
         );
-        assert_eq!(Statement::new("truncate shop.`or``ders` /* c */", "").effect(), Effect::Truncate(table.clone()));
+        assert_eq!(BinlogStatement::new("truncate shop.`or``ders` /* c */", "").effect(), StatementEffect::Truncate(table.clone()));
     }
 }

@@ -1,6 +1,6 @@
 //! Converts MySQL values to PostgreSQL text format, consistently for snapshots and the binary log.
 
-use crate::database::capture::contract::SourceColumn;
+use crate::database::cdc::contract::SourceColumn;
 use eddyline_formats::changes::push_value;
 use eddyline_types::{Error, Result, SqlState};
 use encoding_rs::Encoding;
@@ -14,7 +14,7 @@ use std::fmt::Write;
 
 /// How a column's values are read.
 #[derive(Clone, Debug)]
-pub(super) enum Kind {
+pub(super) enum MySqlType {
     Number {
         is_unsigned: bool,
     },
@@ -71,7 +71,7 @@ fn encoding(charset: &str) -> Option<Option<&'static Encoding>> {
 }
 
 /// How a column of a type such as `int unsigned` is read, and our type for it. `None`: its character set is not known.
-pub(super) fn classify(source_type: &str, charset: Option<&str>) -> Option<(Kind, String)> {
+pub(super) fn classify(source_type: &str, charset: Option<&str>) -> Option<(MySqlType, String)> {
     let (name, rest) = source_type.split_at(source_type.find(['(', ' ']).unwrap_or(source_type.len()));
     let numbers: Vec<usize> = rest.split(['(', ',', ')']).filter_map(|number| number.parse().ok()).collect();
     let is_unsigned = rest.contains(" unsigned");
@@ -83,38 +83,38 @@ pub(super) fn classify(source_type: &str, charset: Option<&str>) -> Option<(Kind
                 ("int", _) | (_, false) => "int8",
                 _ => "numeric(20, 0)",
             };
-            (Kind::Number { is_unsigned }, sql_type)
+            (MySqlType::Number { is_unsigned }, sql_type)
         }
-        ("decimal", [digits @ ..=38, scale]) => return Some((Kind::Number { is_unsigned }, format!("numeric({digits}, {scale})"))),
-        ("decimal", [digits, scale]) => (Kind::Number { is_unsigned }, if digits - scale <= 38 { "numeric" } else { "text" }),
-        ("float", _) => (Kind::Float, "float4"),
-        ("double", _) => (Kind::Float, "float8"),
-        ("bit", [1]) => (Kind::Bits, "bool"),
-        ("bit", [64]) => (Kind::Bits, "numeric(20, 0)"),
-        ("bit", _) => (Kind::Bits, "int8"),
-        ("year", _) => (Kind::Year, "int2"),
-        ("date", _) => (Kind::Date, "date"),
-        ("datetime", _) => (Kind::Date, "timestamp"),
-        ("timestamp", _) => (Kind::Timestamp, "timestamptz"),
+        ("decimal", [digits @ ..=38, scale]) => return Some((MySqlType::Number { is_unsigned }, format!("numeric({digits}, {scale})"))),
+        ("decimal", [digits, scale]) => (MySqlType::Number { is_unsigned }, if digits - scale <= 38 { "numeric" } else { "text" }),
+        ("float", _) => (MySqlType::Float, "float4"),
+        ("double", _) => (MySqlType::Float, "float8"),
+        ("bit", [1]) => (MySqlType::Bits, "bool"),
+        ("bit", [64]) => (MySqlType::Bits, "numeric(20, 0)"),
+        ("bit", _) => (MySqlType::Bits, "int8"),
+        ("year", _) => (MySqlType::Year, "int2"),
+        ("date", _) => (MySqlType::Date, "date"),
+        ("datetime", _) => (MySqlType::Date, "timestamp"),
+        ("timestamp", _) => (MySqlType::Timestamp, "timestamptz"),
         // It spans 838 hours in both directions.
-        ("time", _) => (Kind::Time, "interval"),
-        ("json", _) => (Kind::Json, "jsonb"),
-        ("enum", _) => (Kind::Enum(labels(rest)), "text"),
-        ("set", _) => (Kind::Set(labels(rest)), "text"),
-        ("binary", [length]) => (Kind::Bytes { length: *length }, "bytea"),
+        ("time", _) => (MySqlType::Time, "interval"),
+        ("json", _) => (MySqlType::Json, "jsonb"),
+        ("enum", _) => (MySqlType::Enum(labels(rest)), "text"),
+        ("set", _) => (MySqlType::Set(labels(rest)), "text"),
+        ("binary", [length]) => (MySqlType::Bytes { length: *length }, "bytea"),
         _ => match charset {
-            Some(charset) => (Kind::Text(encoding(charset)?), "text"),
-            None => (Kind::Bytes { length: 0 }, "bytea"),
+            Some(charset) => (MySqlType::Text(encoding(charset)?), "text"),
+            None => (MySqlType::Bytes { length: 0 }, "bytea"),
         },
     };
     Some((kind, sql_type.to_owned()))
 }
 
 /// The kinds of columns that [`classify`] has accepted.
-pub(super) fn kinds(columns: &[SourceColumn]) -> Vec<Kind> {
+pub(super) fn kinds(columns: &[SourceColumn]) -> Vec<MySqlType> {
     columns
         .iter()
-        .map(|column| classify(&column.source_type, column.charset.as_deref()).map_or(Kind::Text(None), |(kind, _)| kind))
+        .map(|column| classify(&column.source_type, column.charset.as_deref()).map_or(MySqlType::Text(None), |(kind, _)| kind))
         .collect()
 }
 
@@ -127,12 +127,12 @@ pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]).map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
 }
 
-impl Kind {
+impl MySqlType {
     /// The select expression for a snapshot. A plain FLOAT would be printed with only six digits.
     pub fn selected(&self, column: &str) -> String {
         match self {
-            Kind::Float => format!("CAST({column} AS DOUBLE)"),
-            Kind::Bits | Kind::Year | Kind::Number { .. } => format!("{column} + 0"),
+            MySqlType::Float => format!("CAST({column} AS DOUBLE)"),
+            MySqlType::Bits | MySqlType::Year | MySqlType::Number { .. } => format!("{column} + 0"),
             _ => column.to_owned(),
         }
     }
@@ -140,13 +140,13 @@ impl Kind {
     /// Appends a value that a snapshot has selected. A date with a zero month or day is NULL.
     pub fn push_selected(&self, out: &mut Vec<u8>, text: Option<&[u8]>) {
         match (self, text) {
-            (Kind::Date | Kind::Timestamp, Some(text))
+            (MySqlType::Date | MySqlType::Timestamp, Some(text))
                 if text.starts_with(b"0000") || [text.get(5..7), text.get(8..10)].contains(&Some(b"00")) =>
             {
                 push_value(out, None)
             }
-            (Kind::Timestamp, Some(text)) => push_value(out, Some(&[text, b"+00"].concat())),
-            (Kind::Bytes { length }, Some(bytes)) => {
+            (MySqlType::Timestamp, Some(text)) => push_value(out, Some(&[text, b"+00"].concat())),
+            (MySqlType::Bytes { length }, Some(bytes)) => {
                 push_value(out, Some(format!("\\x{}{}", hex(bytes), "00".repeat(length.saturating_sub(bytes.len()))).as_bytes()));
             }
             _ => push_value(out, text),
@@ -159,7 +159,7 @@ impl Kind {
             push_value(out, Some(time(metadata.first().copied().unwrap_or(0), row)?.as_bytes()));
             return Ok(());
         }
-        let is_unsigned = matches!(self, Kind::Number { is_unsigned: true });
+        let is_unsigned = matches!(self, MySqlType::Number { is_unsigned: true });
         let value = match row.parse::<BinlogValue<'_>>((stored, metadata, is_unsigned, false)).map_err(undecodable)? {
             BinlogValue::Value(value) => value,
             BinlogValue::Jsonb(document) => {
@@ -177,15 +177,15 @@ impl Kind {
     /// A value of the log as a snapshot would have selected it.
     fn logged_text(&self, stored: ColumnType, value: Value) -> Option<Vec<u8>> {
         let text = match (self, value) {
-            (Kind::Text(Some(encoding)), Value::Bytes(bytes)) => encoding.decode_without_bom_handling(&bytes).0.into_owned(),
-            (Kind::Bits, Value::Bytes(bytes)) => bytes.iter().fold(0_u64, |bits, byte| bits << 8 | u64::from(*byte)).to_string(),
-            (Kind::Year, Value::Bytes(year)) if year == b"1900" => "0".into(),
-            (Kind::Enum(labels), Value::Int(number)) => labels.get((number as usize).wrapping_sub(1)).cloned().unwrap_or_default(),
-            (Kind::Set(labels), Value::Bytes(bits)) => {
+            (MySqlType::Text(Some(encoding)), Value::Bytes(bytes)) => encoding.decode_without_bom_handling(&bytes).0.into_owned(),
+            (MySqlType::Bits, Value::Bytes(bytes)) => bytes.iter().fold(0_u64, |bits, byte| bits << 8 | u64::from(*byte)).to_string(),
+            (MySqlType::Year, Value::Bytes(year)) if year == b"1900" => "0".into(),
+            (MySqlType::Enum(labels), Value::Int(number)) => labels.get((number as usize).wrapping_sub(1)).cloned().unwrap_or_default(),
+            (MySqlType::Set(labels), Value::Bytes(bits)) => {
                 let members = labels.iter().enumerate().filter(|(at, _)| bits.get(at / 8).is_some_and(|byte| byte >> (at % 8) & 1 == 1));
                 members.map(|(_, label)| label.as_str()).collect::<Vec<_>>().join(",")
             }
-            (Kind::Timestamp, Value::Bytes(text)) => {
+            (MySqlType::Timestamp, Value::Bytes(text)) => {
                 let text = String::from_utf8_lossy(&text);
                 let (seconds, micros) = text.split_once('.').unwrap_or((&text, "0"));
                 let time = chrono::DateTime::from_timestamp(seconds.parse().ok().filter(|seconds| *seconds != 0)?, 0)?;
@@ -193,7 +193,7 @@ impl Kind {
             }
             (_, Value::Bytes(bytes)) => return Some(bytes),
             // The library does not extend the sign of three bytes.
-            (Kind::Number { is_unsigned: false }, Value::Int(number)) if stored == ColumnType::MYSQL_TYPE_INT24 => {
+            (MySqlType::Number { is_unsigned: false }, Value::Int(number)) if stored == ColumnType::MYSQL_TYPE_INT24 => {
                 (number << 40 >> 40).to_string()
             }
             (_, Value::Int(number)) => number.to_string(),

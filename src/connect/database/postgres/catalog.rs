@@ -2,9 +2,9 @@
 //!
 //! The queries read catalogs only, so they wait for no lock on a user's table.
 
-use super::{Source, literal};
-use crate::database::capture::contract::{Catalog, Definition, SourceColumn, not_ready};
-use crate::database::login::Dialect::Postgres;
+use super::{PostgresSource, literal};
+use crate::database::cdc::contract::{SourceColumn, UpstreamCatalog, UpstreamTable, not_ready};
+use crate::database::login::DatabaseDialect::Postgres;
 use crate::database::{TableName, TextRows, field, first};
 use async_trait::async_trait;
 use eddyline_types::{Error, Result, SqlState};
@@ -47,7 +47,7 @@ fn sql_type(name: &str, modifier: i64) -> String {
     }
 }
 
-impl Source {
+impl PostgresSource {
     /// Rows of name, type, built-in base type, modifier, is an array, generated, number, place in the key.
     async fn attributes(&mut self, oid: &str) -> Result<TextRows> {
         let sql = format!(
@@ -121,8 +121,8 @@ fn columns(attributes: &TextRows, has_stored: bool) -> (Vec<SourceColumn>, Vec<S
 }
 
 #[async_trait]
-impl Catalog for Source {
-    async fn describe(&mut self, table: &TableName, is_attached: bool) -> Result<Result<Definition>> {
+impl UpstreamCatalog for PostgresSource {
+    async fn describe(&mut self, table: &TableName, is_attached: bool) -> Result<Result<UpstreamTable>> {
         // Renaming a table renames its row type. Changes made under another name were not applied.
         let sql = format!(
             "SELECT c.oid, c.relkind, c.relreplident, t.xmin FROM pg_class c LEFT JOIN pg_type t ON t.oid = c.reltype WHERE c.oid = {}",
@@ -154,7 +154,7 @@ impl Catalog for Source {
         let shape = columns.iter().map(|column| format!("{} {}", column.name, column.source_type));
         let numbers = attributes.iter().map(|row| field(row, 6).to_owned());
         let layout: Vec<String> = shape.chain(numbers).chain(leaves.iter().map(|leaf| field(leaf, 4).to_owned())).collect();
-        Ok(check().map(|()| Definition {
+        Ok(check().map(|()| UpstreamTable {
             name: table.clone(),
             is_partitioned: kind == "p",
             identity: format!("{oid} {}", membership.identity),
@@ -166,7 +166,7 @@ impl Catalog for Source {
     }
 
     /// Changes that these transactions made before the table was published are neither in the log nor in a concurrent snapshot.
-    async fn writers(&mut self, table: &Definition) -> Result<Vec<String>> {
+    async fn writers(&mut self, table: &UpstreamTable) -> Result<Vec<String>> {
         let sql = format!(
             "{} SELECT DISTINCT coalesce('process ' || pid, 'prepared') || ', ' || virtualtransaction FROM pg_locks JOIN tree ON relation = tree.oid
              WHERE granted AND mode IN ('RowExclusiveLock', 'AccessExclusiveLock')

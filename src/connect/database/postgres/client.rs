@@ -1,7 +1,7 @@
 //! A connection to PostgreSQL: login, the simple query protocol, and raw messages for replication, which `tokio-postgres` lacks.
 
 use crate::database::TextRows;
-use crate::database::login::{CONNECT_TIMEOUT, Login, TlsMode, connection_failed};
+use crate::database::login::{CONNECT_TIMEOUT, DatabaseLogin, TlsMode, connection_failed};
 use eddyline_env::clock;
 use eddyline_formats::changes::next_value;
 use eddyline_types::{Error, Result, SqlState};
@@ -36,12 +36,12 @@ const SETTINGS: [(&str, &str); 9] = [
 /// How many of those settings a connection pooler accepts at startup. The rest are set afterwards.
 const STARTUP_SETTINGS: usize = 5;
 
-trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for T {}
+trait PostgresSocket: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> PostgresSocket for T {}
 
 /// The receiving half.
-pub(super) struct Messages {
-    stream: ReadHalf<Box<dyn Stream>>,
+pub(super) struct BackendReader {
+    stream: ReadHalf<Box<dyn PostgresSocket>>,
     buffer: Vec<u8>,
     /// Where the next message starts.
     at: usize,
@@ -51,12 +51,12 @@ pub(super) struct Messages {
 }
 
 /// The sending half.
-pub(super) struct Requests(WriteHalf<Box<dyn Stream>>);
+pub(super) struct FrontendWriter(WriteHalf<Box<dyn PostgresSocket>>);
 
 /// An authenticated PostgreSQL connection.
-pub(crate) struct Client {
-    pub(super) messages: Messages,
-    pub(super) requests: Requests,
+pub(crate) struct PostgresClient {
+    pub(super) messages: BackendReader,
+    pub(super) requests: FrontendWriter,
     /// The major version.
     pub(super) version: u32,
 }
@@ -95,7 +95,7 @@ pub(super) fn server_error(body: &[u8]) -> Error {
     field(b'H').into_iter().fold(error, Error::with_hint)
 }
 
-impl Messages {
+impl BackendReader {
     /// The type and body of the next message.
     pub async fn next(&mut self) -> Result<(u8, &[u8])> {
         loop {
@@ -127,7 +127,7 @@ impl Messages {
     }
 }
 
-impl Requests {
+impl FrontendWriter {
     /// Sends a message. The startup message has no type.
     pub async fn send(&mut self, kind: Option<u8>, parts: &[&[u8]], timeout: Duration) -> Result<()> {
         let length = i32::try_from(parts.iter().map(|part| part.len()).sum::<usize>() + 4);
@@ -143,14 +143,19 @@ impl Requests {
     }
 }
 
-impl Client {
+impl PostgresClient {
     /// Logs in. `is_replication`: as a client of logical replication.
-    pub async fn connect(login: &Login, is_replication: bool) -> Result<Self> {
+    pub async fn connect(login: &DatabaseLogin, is_replication: bool) -> Result<Self> {
         let connecting = async {
             let (reading, writing) = tokio::io::split(Self::open(login).await?);
-            let messages =
-                Messages { stream: reading, buffer: Vec::new(), at: 0, max_bytes: MAX_LOGIN_MESSAGE_BYTES, timeout: Some(login.timeout) };
-            let mut client = Client { messages, requests: Requests(writing), version: 0 };
+            let messages = BackendReader {
+                stream: reading,
+                buffer: Vec::new(),
+                at: 0,
+                max_bytes: MAX_LOGIN_MESSAGE_BYTES,
+                timeout: Some(login.timeout),
+            };
+            let mut client = PostgresClient { messages, requests: FrontendWriter(writing), version: 0 };
             client.log_in(login, is_replication).await?;
             client.messages.max_bytes = MAX_MESSAGE_BYTES;
             let later: String = SETTINGS[STARTUP_SETTINGS..].iter().map(|(name, value)| format!("SET {name} = '{value}';")).collect();
@@ -160,7 +165,7 @@ impl Client {
         clock::timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|| Err(login.unreachable("timeout")))
     }
 
-    async fn open(login: &Login) -> Result<Box<dyn Stream>> {
+    async fn open(login: &DatabaseLogin) -> Result<Box<dyn PostgresSocket>> {
         let failed = |error: std::io::Error| login.unreachable(error);
         let mut socket = TcpStream::connect((login.host.as_str(), login.port)).await.map_err(failed)?;
         socket.set_nodelay(true).map_err(failed)?;
@@ -179,7 +184,7 @@ impl Client {
         }
     }
 
-    async fn log_in(&mut self, login: &Login, is_replication: bool) -> Result<()> {
+    async fn log_in(&mut self, login: &DatabaseLogin, is_replication: bool) -> Result<()> {
         let own = [("user", login.user.as_str()), ("database", &login.database)]
             .into_iter()
             .chain(is_replication.then_some(("replication", "database")));
@@ -213,7 +218,9 @@ impl Client {
                         continue;
                     }
                     (method, _) => {
-                        return Err(Error::unsupported(format!("PostgreSQL requested an unsupported authentication method (code {method})")));
+                        return Err(Error::unsupported(format!(
+                            "PostgreSQL requested an unsupported authentication method (code {method})"
+                        )));
                     }
                 },
                 _ => continue,
@@ -222,7 +229,7 @@ impl Client {
         }
     }
 
-    /// Sends statements. Read their rows with [`Client::next_row`].
+    /// Sends statements. Read their rows with [`PostgresClient::next_row`].
     pub(super) async fn start(&mut self, sql: &str) -> Result<()> {
         self.requests.send(Some(b'Q'), &[sql.as_bytes(), b"\0"], self.messages.timeout.unwrap_or(CONNECT_TIMEOUT)).await
     }

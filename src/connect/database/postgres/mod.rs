@@ -10,13 +10,13 @@ mod publication;
 mod replication;
 mod tls;
 
-pub(super) use client::Client;
+pub(super) use client::PostgresClient;
 
-use super::capture::contract::{Backlog, Database, Definition, LogStart, OpenLog, Packet, Rows};
-use super::capture::options::SourceOptions;
-use super::capture::spool::PACKET_BYTES;
+use super::cdc::contract::{CdcDatabase, CdcPacket, LogStart, OpenLog, ReplicationLag, SnapshotRows, UpstreamTable};
+use super::cdc::options::CdcSourceOptions;
+use super::cdc::spool::PACKET_BYTES;
 use super::first;
-use super::login::Dialect::Postgres;
+use super::login::DatabaseDialect::Postgres;
 use async_trait::async_trait;
 use eddyline_formats::changes::{header, record};
 use eddyline_types::{Error, Result};
@@ -39,23 +39,23 @@ fn literal(text: &str) -> String {
 }
 
 /// A table in SQL, without the tables that inherit from it.
-fn only(table: &Definition) -> String {
+fn only(table: &UpstreamTable) -> String {
     format!("{}{}", if table.is_partitioned { "" } else { "ONLY " }, Postgres.table(&table.name))
 }
 
 /// A connection to the database that is captured.
-pub(crate) struct Source {
-    options: Arc<SourceOptions>,
-    client: Client,
+pub(crate) struct PostgresSource {
+    options: Arc<CdcSourceOptions>,
+    client: PostgresClient,
     is_standby: bool,
     is_in_snapshot: bool,
     /// Flushes the WAL while `client` is in a snapshot.
-    second: Option<Client>,
+    second: Option<PostgresClient>,
 }
 
-impl Source {
-    async fn session(options: &SourceOptions) -> Result<(Client, bool)> {
-        let mut client = Client::connect(&options.login, false).await?;
+impl PostgresSource {
+    async fn session(options: &CdcSourceOptions) -> Result<(PostgresClient, bool)> {
+        let mut client = PostgresClient::connect(&options.login, false).await?;
         let is_standby = first(&client.query(SESSION).await?, 0) == "t";
         Ok((client, is_standby))
     }
@@ -72,14 +72,14 @@ impl Source {
 }
 
 /// The query for some rows of a table.
-fn select(table: &Definition, rows: &Rows<'_>) -> String {
+fn select(table: &UpstreamTable, rows: &SnapshotRows<'_>) -> String {
     let key = Postgres.identifiers(&table.key);
     let condition = match rows {
-        Rows::All => String::new(),
-        Rows::After([], limit) => format!("ORDER BY {key} LIMIT {limit}"),
-        Rows::After(after, limit) => format!("WHERE ({key}) > ({}) ORDER BY {key} LIMIT {limit}", after.join(", ")),
-        Rows::Keys(keys) => {
-            let values = |values: &super::capture::contract::KeyValues| {
+        SnapshotRows::All => String::new(),
+        SnapshotRows::After([], limit) => format!("ORDER BY {key} LIMIT {limit}"),
+        SnapshotRows::After(after, limit) => format!("WHERE ({key}) > ({}) ORDER BY {key} LIMIT {limit}", after.join(", ")),
+        SnapshotRows::Keys(keys) => {
+            let values = |values: &super::cdc::contract::UpstreamKey| {
                 let values: Vec<String> =
                     table.key.iter().map(|name| values.get(name).map_or("NULL".into(), |value| literal(value))).collect();
                 format!("({})", values.join(", "))
@@ -91,21 +91,21 @@ fn select(table: &Definition, rows: &Rows<'_>) -> String {
 }
 
 #[async_trait]
-impl Database for Source {
+impl CdcDatabase for PostgresSource {
     type Position = WalPosition;
-    type Cut = XidSnapshot;
+    type SnapshotPosition = XidSnapshot;
 
     const NEEDS_DEFINITIONS: bool = false;
 
-    async fn connect(options: &Arc<SourceOptions>) -> Result<Self> {
+    async fn connect(options: &Arc<CdcSourceOptions>) -> Result<Self> {
         let (client, is_standby) = Self::session(options).await?;
-        Ok(Source { options: options.clone(), client, is_standby, is_in_snapshot: false, second: None })
+        Ok(PostgresSource { options: options.clone(), client, is_standby, is_in_snapshot: false, second: None })
     }
 
     async fn open_log(
         &mut self,
         start: LogStart<WalPosition>,
-        _tables: Vec<Definition>,
+        _tables: Vec<UpstreamTable>,
         spool_dir: PathBuf,
     ) -> Result<OpenLog<WalPosition>> {
         self.start_replication(start, spool_dir).await
@@ -127,12 +127,12 @@ impl Database for Source {
         XidSnapshot::new(first(&rows, 0), end)
     }
 
-    async fn read(&mut self, table: &Definition, rows: Rows<'_>, out: mpsc::Sender<Packet>) -> Result<Vec<String>> {
+    async fn read(&mut self, table: &UpstreamTable, rows: SnapshotRows<'_>, out: mpsc::Sender<CdcPacket>) -> Result<Vec<String>> {
         let header = header(table.columns.iter().map(|column| &column.name));
         let empty = || {
             let mut bytes = Vec::with_capacity(PACKET_BYTES + (4 << 10));
             bytes.extend_from_slice(&header);
-            Packet { bytes, rows: 0 }
+            CdcPacket { bytes, rows: 0 }
         };
         let (mut packet, mut last_row) = (empty(), Vec::new());
         self.client.start(&select(table, &rows)).await?;
@@ -146,9 +146,7 @@ impl Database for Source {
             });
             let has_row = has_row.await?;
             if packet.bytes.len() >= PACKET_BYTES || !has_row && packet.rows > 0 {
-                out.send(std::mem::replace(&mut packet, empty()))
-                    .await
-                    .map_err(|_| Error::cancelled("the snapshot was cancelled"))?;
+                out.send(std::mem::replace(&mut packet, empty())).await.map_err(|_| Error::cancelled("the snapshot was cancelled"))?;
             }
             if !has_row {
                 let last_row = client::texts(&last_row)?;
@@ -164,7 +162,7 @@ impl Database for Source {
         self.client.query("ROLLBACK").await.map(drop)
     }
 
-    async fn backlog(&mut self, position: Option<&WalPosition>) -> Result<Backlog> {
+    async fn backlog(&mut self, position: Option<&WalPosition>) -> Result<ReplicationLag> {
         let ([_, flushed], slot) = (self.wal_functions(), literal(&self.options.slot));
         let rows = self
             .client
@@ -172,7 +170,7 @@ impl Database for Source {
             .await?;
         let end: Lsn = first(&rows, 0).parse()?;
         let behind = |lsn: Lsn| end.0.saturating_sub(lsn.0);
-        Ok(Backlog {
+        Ok(ReplicationLag {
             end: end.0,
             bytes: position.map(|position| behind(position.lsn)),
             retained_bytes: first(&rows, 1).parse().ok().map(behind),

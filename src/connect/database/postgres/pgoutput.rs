@@ -1,38 +1,38 @@
 //! Decodes `pgoutput` messages (protocol version 1) into transactions.
 
 use super::client::{malformed, take, take_text};
-use super::position::{Commit, Lsn};
+use super::position::{Lsn, WalCommit};
 use crate::database::TableName;
-use crate::database::capture::spool::{Layout, Spool};
-use eddyline_formats::changes::{Value, header, push_unchanged, push_value, record};
+use crate::database::cdc::spool::{PacketLayout, PacketSpool};
+use eddyline_formats::changes::{CdcValue, header, push_unchanged, push_value, record};
 use eddyline_types::Result;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 /// A table as the last Relation message has described it.
-struct Relation {
-    layout: Arc<Layout>,
+struct PgOutputRelation {
+    layout: Arc<PacketLayout>,
     columns: Vec<String>,
 }
 
 /// Reads the messages of one connection.
 #[derive(Default)]
-pub(super) struct Decoder {
-    relations: HashMap<u32, Relation>,
+pub(super) struct PgOutputDecoder {
+    relations: HashMap<u32, PgOutputRelation>,
     /// The transaction that is being sent.
     pub xid: Option<u32>,
 }
 
-fn tuple<'a>(body: &mut &'a [u8]) -> Result<Vec<Value<'a>>> {
+fn tuple<'a>(body: &mut &'a [u8]) -> Result<Vec<CdcValue<'a>>> {
     let count = u16::from_be_bytes(take(body)?);
     let mut values = Vec::with_capacity(count.into());
     for _ in 0..count {
         values.push(match take(body)? {
-            [b'n'] => Value::Null,
-            [b'u'] => Value::Unchanged,
+            [b'n'] => CdcValue::Null,
+            [b'u'] => CdcValue::Unchanged,
             [b't'] => {
                 let length = u32::from_be_bytes(take(body)?) as usize;
-                Value::Text(body.split_off(..length).ok_or_else(|| malformed("a value that ends too early"))?)
+                CdcValue::Text(body.split_off(..length).ok_or_else(|| malformed("a value that ends too early"))?)
             }
             _ => return Err(malformed("a value of an unknown kind")),
         });
@@ -40,19 +40,19 @@ fn tuple<'a>(body: &mut &'a [u8]) -> Result<Vec<Value<'a>>> {
     Ok(values)
 }
 
-fn write(out: &mut Vec<u8>, kind: u8, values: &[Value<'_>]) {
+fn write(out: &mut Vec<u8>, kind: u8, values: &[CdcValue<'_>]) {
     out.push(kind);
     for value in values {
         match value {
-            Value::Unchanged => push_unchanged(out),
+            CdcValue::Unchanged => push_unchanged(out),
             known => push_value(out, known.text()),
         }
     }
 }
 
-impl Decoder {
+impl PgOutputDecoder {
     /// Adds a message to its transaction's rows. Returns the commit for a Commit message.
-    pub fn decode(&mut self, mut body: &[u8], rows: &mut Spool) -> Result<Option<Commit>> {
+    pub fn decode(&mut self, mut body: &[u8], rows: &mut PacketSpool) -> Result<Option<WalCommit>> {
         let body = &mut body;
         match take(body)? {
             [b'B'] => {
@@ -61,7 +61,7 @@ impl Decoder {
             }
             [b'C'] => {
                 take::<9>(body)?;
-                return Ok(Some(Commit { xid: self.xid.take(), end: Lsn(u64::from_be_bytes(take(body)?)) }));
+                return Ok(Some(WalCommit { xid: self.xid.take(), end: Lsn(u64::from_be_bytes(take(body)?)) }));
             }
             [b'R'] => self.describe(body)?,
             [kind @ (b'I' | b'U' | b'D')] => Self::change(self.relation(body)?, kind, body, rows)?,
@@ -77,7 +77,7 @@ impl Decoder {
         Ok(None)
     }
 
-    fn relation(&self, body: &mut &[u8]) -> Result<&Relation> {
+    fn relation(&self, body: &mut &[u8]) -> Result<&PgOutputRelation> {
         self.relations.get(&u32::from_be_bytes(take(body)?)).ok_or_else(|| malformed("a change of a table that it has not described"))
     }
 
@@ -91,11 +91,11 @@ impl Decoder {
             columns.push(take_text(body)?);
             take::<8>(body)?;
         }
-        self.relations.insert(oid, Relation { layout: Arc::new(Layout { table, header: header(&columns) }), columns });
+        self.relations.insert(oid, PgOutputRelation { layout: Arc::new(PacketLayout { table, header: header(&columns) }), columns });
         Ok(())
     }
 
-    fn change(relation: &Relation, kind: u8, body: &mut &[u8], rows: &mut Spool) -> Result<()> {
+    fn change(relation: &PgOutputRelation, kind: u8, body: &mut &[u8], rows: &mut PacketSpool) -> Result<()> {
         let (mut old, mut new) = (None, None);
         while !body.is_empty() {
             let side = if take(body)? == [b'N'] { &mut new } else { &mut old };
@@ -105,13 +105,14 @@ impl Decoder {
         }
         if let Some((old, new)) = old.as_ref().zip(new.as_mut()) {
             // The old row has the key, and with REPLICA IDENTITY FULL everything.
-            for (old, new) in old.iter().zip(new.iter_mut()).filter(|(old, new)| **new == Value::Unchanged && old.text().is_some()) {
+            for (old, new) in old.iter().zip(new.iter_mut()).filter(|(old, new)| **new == CdcValue::Unchanged && old.text().is_some()) {
                 *new = *old;
             }
-            if new.contains(&Value::Unchanged) {
+            if new.contains(&CdcValue::Unchanged) {
                 let key = old.iter().zip(new.iter()).zip(&relation.columns).filter(|((old, _), _)| old.text().is_some());
-                let text =
-                    |((_, new), name): ((_, &Value<'_>), &String)| Some((name.clone(), String::from_utf8_lossy(new.text()?).into_owned()));
+                let text = |((_, new), name): ((_, &CdcValue<'_>), &String)| {
+                    Some((name.clone(), String::from_utf8_lossy(new.text()?).into_owned()))
+                };
                 rows.note_moved(&relation.layout, || key.filter_map(text).collect())?;
             }
         }

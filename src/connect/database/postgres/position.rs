@@ -1,6 +1,6 @@
 //! WAL positions and snapshot visibility for PostgreSQL.
 
-use crate::database::capture::contract::{Cut, LogPosition, Visibility};
+use crate::database::cdc::contract::{LogPosition, SnapshotPosition, SnapshotVisibility};
 use eddyline_types::{Error, Result};
 use std::fmt;
 use std::str::FromStr;
@@ -55,21 +55,21 @@ impl FromStr for WalPosition {
 
 /// A commit, or progress without one.
 #[derive(Clone, Debug)]
-pub(crate) struct Commit {
+pub(crate) struct WalCommit {
     pub xid: Option<u32>,
     pub end: Lsn,
 }
 
-impl fmt::Display for Commit {
+impl fmt::Display for WalCommit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} xid {}", self.end, self.xid.unwrap_or(0))
     }
 }
 
 impl LogPosition for WalPosition {
-    type Step = Commit;
+    type LogStep = WalCommit;
 
-    fn advance(&mut self, step: &Commit) {
+    fn advance(&mut self, step: &WalCommit) {
         self.lsn = self.lsn.max(step.end);
     }
 
@@ -99,15 +99,15 @@ impl XidSnapshot {
     }
 }
 
-impl Cut<WalPosition> for XidSnapshot {
+impl SnapshotPosition<WalPosition> for XidSnapshot {
     fn end(&self) -> u64 {
         self.end.0
     }
 
-    fn sees(&self, step: &Commit) -> Visibility {
+    fn sees(&self, step: &WalCommit) -> SnapshotVisibility {
         match step.xid {
-            Some(xid) if xid.wrapping_sub(self.xmax) as i32 >= 0 || self.running.contains(&xid) => Visibility::Invisible,
-            Some(_) | None => Visibility::Visible,
+            Some(xid) if xid.wrapping_sub(self.xmax) as i32 >= 0 || self.running.contains(&xid) => SnapshotVisibility::Invisible,
+            Some(_) | None => SnapshotVisibility::Visible,
         }
     }
 
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn a_snapshot_knows_its_transactions_across_a_wraparound() {
         let snapshot = XidSnapshot::new("4294967290:4294967301:4294967290,4294967299", Lsn(0)).unwrap();
-        let is_visible = |xid: u32| snapshot.sees(&Commit { xid: Some(xid), end: Lsn(0) }) == Visibility::Visible;
+        let is_visible = |xid: u32| snapshot.sees(&WalCommit { xid: Some(xid), end: Lsn(0) }) == SnapshotVisibility::Visible;
         assert_eq!([4294967289, 4294967290, 4294967295, 3, 4, 5, 6].map(is_visible), [true, false, true, false, true, false, false]);
     }
 }

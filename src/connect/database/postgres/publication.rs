@@ -1,10 +1,10 @@
 //! Checks the server's settings, and manages the publication.
 
 use super::catalog::oid_of;
-use super::client::{APPLICATION, Client};
-use super::{Source, identifier, literal, only, select};
-use crate::database::capture::contract::{Admin, Definition, Rows, not_ready};
-use crate::database::login::Dialect::Postgres;
+use super::client::{APPLICATION, PostgresClient};
+use super::{PostgresSource, identifier, literal, only, select};
+use crate::database::cdc::contract::{CdcAdmin, SnapshotRows, UpstreamTable, not_ready};
+use crate::database::login::DatabaseDialect::Postgres;
 use crate::database::{TableName, field, first};
 use async_trait::async_trait;
 use eddyline_types::{Error, Result, SqlState};
@@ -14,7 +14,7 @@ const OLDEST_VERSION: u32 = 13;
 
 /// How the publication publishes a table.
 #[derive(Default)]
-pub(super) struct Membership {
+pub(super) struct PublicationMembership {
     exists: bool,
     is_member: bool,
     has_all_operations: bool,
@@ -28,26 +28,28 @@ pub(super) struct Membership {
     pub identity: String,
 }
 
-impl Membership {
+impl PublicationMembership {
     /// Whether every change of the table is published, under its name.
     pub fn check(&self, table: &TableName, publication: &str, is_partitioned: bool) -> Result<()> {
         let (name, table) = (identifier(publication), Postgres.table(table));
         let (problem, remedy) = match self {
-            Membership { exists: false, .. } => ("does not exist".to_owned(), format!("CREATE PUBLICATION {name} FOR TABLE {table}")),
-            Membership { is_via_root: true, has_published_ancestor: true, .. } => {
+            PublicationMembership { exists: false, .. } => {
+                ("does not exist".to_owned(), format!("CREATE PUBLICATION {name} FOR TABLE {table}"))
+            }
+            PublicationMembership { is_via_root: true, has_published_ancestor: true, .. } => {
                 return Err(not_ready(format!("publication {name} publishes partition {table} as its parent"), "Capture the parent."));
             }
-            Membership { is_member: false, .. } => {
+            PublicationMembership { is_member: false, .. } => {
                 (format!("does not contain table {table}"), format!("ALTER PUBLICATION {name} ADD TABLE {table}"))
             }
-            Membership { has_all_operations: false, .. } => {
+            PublicationMembership { has_all_operations: false, .. } => {
                 ("leaves out operations".to_owned(), format!("ALTER PUBLICATION {name} SET (publish = 'insert, update, delete, truncate')"))
             }
-            Membership { is_via_root: false, .. } if is_partitioned => (
+            PublicationMembership { is_via_root: false, .. } if is_partitioned => (
                 format!("publishes the partitions of {table} separately"),
                 format!("ALTER PUBLICATION {name} SET (publish_via_partition_root = true)"),
             ),
-            Membership { is_filtered: true, .. } => {
+            PublicationMembership { is_filtered: true, .. } => {
                 return Err(not_ready(
                     format!("publication {name} has a row filter or column list for table {table}"),
                     "Publish the whole table.",
@@ -59,8 +61,8 @@ impl Membership {
     }
 }
 
-impl Source {
-    pub(super) async fn membership(&mut self, table: &TableName) -> Result<Membership> {
+impl PostgresSource {
+    pub(super) async fn membership(&mut self, table: &TableName) -> Result<PublicationMembership> {
         let oid = oid_of(table);
         let by_schema = "OR EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = p.oid AND pnnspid = c.relnamespace)";
         let published = |tables: &str| {
@@ -81,7 +83,7 @@ impl Source {
         );
         let rows = self.client.query(&sql).await?;
         let flag = |at: usize| first(&rows, at) == "t";
-        Ok(Membership {
+        Ok(PublicationMembership {
             exists: !rows.is_empty(),
             is_member: flag(0),
             has_all_operations: flag(1),
@@ -176,7 +178,7 @@ fn with_remedy(error: Error, remedy: &str) -> Error {
 }
 
 #[async_trait]
-impl Admin for Source {
+impl CdcAdmin for PostgresSource {
     async fn set_up(&mut self) -> Result<()> {
         if self.client.version < OLDEST_VERSION {
             return Err(Error::unsupported(format!("change data capture needs PostgreSQL {OLDEST_VERSION} or later")));
@@ -187,7 +189,7 @@ impl Admin for Source {
             return Err(not_ready(message, "Run ALTER SYSTEM SET wal_level = logical there, and restart the server."));
         }
         let remedy = format!("Run ALTER ROLE {} REPLICATION at the source.", identifier(&self.options.login.user));
-        Client::connect(&self.options.login, true).await.map_err(|error| with_remedy(error, &remedy))?;
+        PostgresClient::connect(&self.options.login, true).await.map_err(|error| with_remedy(error, &remedy))?;
         self.check_slot().await?;
         self.create_publication().await
     }
@@ -205,9 +207,9 @@ impl Admin for Source {
         Ok(rows.into_iter().flatten().flatten().collect())
     }
 
-    async fn attach(&mut self, table: &Definition) -> Result<Vec<String>> {
+    async fn attach(&mut self, table: &UpstreamTable) -> Result<Vec<String>> {
         let remedy = "Grant the user SELECT on the table, and BYPASSRLS if it has row security.";
-        self.client.query(&format!("{} LIMIT 0", select(table, &Rows::All))).await.map_err(|error| with_remedy(error, remedy))?;
+        self.client.query(&format!("{} LIMIT 0", select(table, &SnapshotRows::All))).await.map_err(|error| with_remedy(error, remedy))?;
         self.create_publication().await?;
         let mut membership = self.membership(&table.name).await?;
         let is_added = !membership.is_member && self.options.manages_publication;

@@ -1,10 +1,10 @@
 //! The replication connection: finds or creates the slot, checks that the log continues our position, and reads it.
 
-use super::client::{Client, Messages, Requests, malformed, server_error, take};
-use super::pgoutput::Decoder;
-use super::position::{Commit, Lsn, WalPosition};
-use super::{Source, identifier, literal};
-use crate::database::capture::contract::{GAP, Log, LogSender, LogStart, OpenLog, gap};
+use super::client::{BackendReader, FrontendWriter, PostgresClient, malformed, server_error, take};
+use super::pgoutput::PgOutputDecoder;
+use super::position::{Lsn, WalCommit, WalPosition};
+use super::{PostgresSource, identifier, literal};
+use crate::database::cdc::contract::{GAP, LogSender, LogStart, OpenLog, ReplicationLog, gap};
 use crate::database::{field, first};
 use eddyline_env::{clock, random};
 use eddyline_types::{Result, SqlState};
@@ -22,7 +22,7 @@ const POSTGRES_EPOCH: u64 = 946_684_800_000_000;
 const BUSY_ATTEMPTS: usize = 30;
 const BUSY_WAIT: Duration = Duration::from_millis(100);
 
-impl Source {
+impl PostgresSource {
     /// The slot's confirmed position, or why it cannot be read from; `None`: there is no such slot.
     async fn slot(&mut self) -> Result<Option<Result<Lsn, String>>> {
         let name = &self.options.slot;
@@ -57,7 +57,7 @@ impl Source {
     }
 
     /// Fails unless the server retains all changes after a position and shares our history before it.
-    async fn check_continues(&mut self, replication: &mut Client, ours: &WalPosition, server: &WalPosition) -> Result<()> {
+    async fn check_continues(&mut self, replication: &mut PostgresClient, ours: &WalPosition, server: &WalPosition) -> Result<()> {
         if ours.system != server.system {
             return Err(gap("the server is another PostgreSQL cluster: its system identifier has changed"));
         }
@@ -86,7 +86,7 @@ impl Source {
     }
 
     /// Returns the slot's first position and the name of its snapshot. It waits for the transactions that are running.
-    async fn create_slot(&mut self, replication: &mut Client, name: &str, is_temporary: bool) -> Result<(Lsn, String)> {
+    async fn create_slot(&mut self, replication: &mut PostgresClient, name: &str, is_temporary: bool) -> Result<(Lsn, String)> {
         let kind = match is_temporary {
             true => "TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT",
             false if self.client.version >= 17 && !self.is_standby => "LOGICAL pgoutput (SNAPSHOT 'nothing', FAILOVER true)",
@@ -99,7 +99,7 @@ impl Source {
     }
 
     pub(super) async fn start_replication(&mut self, start: LogStart<WalPosition>, spool_dir: PathBuf) -> Result<OpenLog<WalPosition>> {
-        let mut replication = Client::connect(&self.options.login, true).await?;
+        let mut replication = PostgresClient::connect(&self.options.login, true).await?;
         let identity = replication.query("IDENTIFY_SYSTEM").await?;
         let mut position: WalPosition =
             format!("{} timeline {} system {}", first(&identity, 2), first(&identity, 1), first(&identity, 0)).parse()?;
@@ -113,7 +113,7 @@ impl Source {
                 self.client.query(&sql).await?;
                 lsn
             }
-            LogStart::Anywhere | LogStart::Anew => match self.slot().await? {
+            LogStart::Anywhere | LogStart::NewSlot => match self.slot().await? {
                 Some(Ok(confirmed)) if matches!(start, LogStart::Anywhere) => confirmed,
                 Some(_) | None => {
                     self.drop_slot().await?;
@@ -128,9 +128,9 @@ impl Source {
             position.lsn
         );
         start_copy(&mut replication, &command).await?;
-        let (Client { messages, requests, .. }, lsn, timeout) = (replication, position.lsn, self.options.login.timeout);
-        let log = Log::start(spool_dir, move |sender, durable| async move {
-            let feedback = Feedback { received: AtomicU64::new(lsn.0), is_asked: Notify::new() };
+        let (PostgresClient { messages, requests, .. }, lsn, timeout) = (replication, position.lsn, self.options.login.timeout);
+        let log = ReplicationLog::start(spool_dir, move |sender, durable| async move {
+            let feedback = StandbyFeedback { received: AtomicU64::new(lsn.0), is_asked: Notify::new() };
             tokio::select! {
                 ended = receive(messages, &sender, &feedback) => ended,
                 ended = send_status(requests, durable, &feedback, timeout) => ended,
@@ -140,7 +140,7 @@ impl Source {
     }
 }
 
-async fn start_copy(replication: &mut Client, command: &str) -> Result<()> {
+async fn start_copy(replication: &mut PostgresClient, command: &str) -> Result<()> {
     let mut attempts = 1;
     replication.start(command).await?;
     loop {
@@ -161,13 +161,13 @@ async fn start_copy(replication: &mut Client, command: &str) -> Result<()> {
 }
 
 /// State that the receiving task passes to the status task.
-struct Feedback {
+struct StandbyFeedback {
     received: AtomicU64,
     is_asked: Notify,
 }
 
-async fn receive(mut messages: Messages, sender: &LogSender<Commit>, feedback: &Feedback) -> Result<Infallible> {
-    let (mut decoder, mut rows) = (Decoder::default(), sender.spool());
+async fn receive(mut messages: BackendReader, sender: &LogSender<WalCommit>, feedback: &StandbyFeedback) -> Result<Infallible> {
+    let (mut decoder, mut rows) = (PgOutputDecoder::default(), sender.spool());
     loop {
         let commit = match messages.next().await? {
             (b'd', [b'w', data @ ..]) => decoder.decode(data.get(24..).unwrap_or_default(), &mut rows)?,
@@ -177,7 +177,7 @@ async fn receive(mut messages: Messages, sender: &LogSender<Commit>, feedback: &
                     feedback.is_asked.notify_one();
                 }
                 // All earlier commits have been sent, so the slot can advance while our tables are idle.
-                (decoder.xid.is_none() && end.0 > feedback.received.load(Ordering::Relaxed)).then_some(Commit { xid: None, end })
+                (decoder.xid.is_none() && end.0 > feedback.received.load(Ordering::Relaxed)).then_some(WalCommit { xid: None, end })
             }
             (b'E', body) => {
                 let error = server_error(body);
@@ -199,9 +199,9 @@ async fn receive(mut messages: Messages, sender: &LogSender<Commit>, feedback: &
 
 /// Runs on a timer, so status updates continue during long transactions and backpressure.
 async fn send_status(
-    mut requests: Requests,
+    mut requests: FrontendWriter,
     durable: watch::Receiver<Option<WalPosition>>,
-    feedback: &Feedback,
+    feedback: &StandbyFeedback,
     timeout: Duration,
 ) -> Result<Infallible> {
     loop {

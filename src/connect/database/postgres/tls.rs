@@ -1,6 +1,6 @@
 //! TLS to a PostgreSQL server, with the checks of libpq's `sslmode`.
 
-use crate::database::login::{Login, TlsMode};
+use crate::database::login::{DatabaseLogin, TlsMode};
 use crate::options::invalid;
 use eddyline_types::{Error, Result};
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::{self, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
 #[derive(Debug)]
-struct Verifier {
+struct SslModeVerifier {
     mode: TlsMode,
     roots: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for SslModeVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -63,7 +63,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-impl Verifier {
+impl SslModeVerifier {
     /// A signature from an unverified certificate proves nothing, and such certificates often have a version that rustls cannot parse.
     fn signed(
         &self,
@@ -73,7 +73,7 @@ impl Verifier {
     }
 }
 
-fn roots(login: &Login) -> Result<RootCertStore> {
+fn roots(login: &DatabaseLogin) -> Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
     match login.root_certificates()? {
         Some(pem) => {
@@ -89,9 +89,9 @@ fn roots(login: &Login) -> Result<RootCertStore> {
 }
 
 /// The handshake, after the server has agreed to it.
-pub(super) async fn start(login: &Login, socket: TcpStream) -> Result<TlsStream<TcpStream>> {
+pub(super) async fn start(login: &DatabaseLogin, socket: TcpStream) -> Result<TlsStream<TcpStream>> {
     let provider = Arc::new(crypto::ring::default_provider());
-    let verifier = Verifier { mode: login.tls, roots: roots(login)?, algorithms: provider.signature_verification_algorithms };
+    let verifier = SslModeVerifier { mode: login.tls, roots: roots(login)?, algorithms: provider.signature_verification_algorithms };
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().map_err(|e| Error::internal(e.to_string()))?;
     let config = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();

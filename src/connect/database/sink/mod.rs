@@ -8,27 +8,27 @@ mod statements;
 
 pub(crate) use options::jdbc_root_certificates;
 
-use super::login::Dialect;
+use super::login::DatabaseDialect;
 use super::{TextRows, field, first, mysql, postgres};
-use crate::{Batching, Changes, SinkOpening, SinkWriter, Written};
+use crate::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams};
 use async_trait::async_trait;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
 use options::TargetOptions;
-use statements::Statements;
+use statements::SinkSqlBuilder;
 
 /// Changes per savepoint, which bounds the search for a rejected row.
 const BATCH_ROWS: usize = 1 << 15;
 
-enum Connection {
-    Postgres(postgres::Client),
-    MySql(mysql::Client),
+enum TargetConnection {
+    Postgres(postgres::PostgresClient),
+    MySql(mysql::MySqlClient),
 }
 
 /// A connection to a sink's target.
 pub(crate) struct DatabaseWriter {
-    connection: Connection,
-    statements: Statements,
+    connection: TargetConnection,
+    statements: SinkSqlBuilder,
     /// Names the sink in the progress table.
     name: String,
     /// The position in the progress table.
@@ -41,7 +41,7 @@ pub(crate) fn validate(spec: &ConnectorSpec) -> Result<()> {
 }
 
 /// Checks that the target can take the sink's rows, and creates its tables.
-pub(crate) async fn reach(spec: ConnectorSpec) -> Result<()> {
+pub(crate) async fn check_connection(spec: ConnectorSpec) -> Result<()> {
     DatabaseWriter::connect(&spec, String::new()).await.map(drop)
 }
 
@@ -52,17 +52,17 @@ fn rejects_row(error: &Error) -> bool {
 }
 
 impl DatabaseWriter {
-    pub async fn open(opening: SinkOpening) -> Result<Self> {
+    pub async fn open(opening: SinkWriterParams) -> Result<Self> {
         Self::connect(&opening.spec, opening.name).await
     }
 
     async fn connect(spec: &ConnectorSpec, name: String) -> Result<Self> {
         let options = TargetOptions::parse(spec)?;
         let connection = match options.dialect {
-            Dialect::Postgres => Connection::Postgres(postgres::Client::connect(&options.login, false).await?),
-            Dialect::MySql => Connection::MySql(mysql::Client::connect(&options.login).await?),
+            DatabaseDialect::Postgres => TargetConnection::Postgres(postgres::PostgresClient::connect(&options.login, false).await?),
+            DatabaseDialect::MySql => TargetConnection::MySql(mysql::MySqlClient::connect(&options.login).await?),
         };
-        let statements = Statements::new(options, spec.columns.clone());
+        let statements = SinkSqlBuilder::new(options, spec.columns.clone());
         let mut writer = DatabaseWriter { connection, statements, name, position: 0, is_in_transaction: false };
         writer.query(&writer.statements.session()).await?;
         writer.prepare_target().await?;
@@ -72,8 +72,8 @@ impl DatabaseWriter {
 
     async fn query(&mut self, sql: &str) -> Result<TextRows> {
         match &mut self.connection {
-            Connection::Postgres(client) => client.query(sql).await,
-            Connection::MySql(client) => client.query(sql).await,
+            TargetConnection::Postgres(client) => client.query(sql).await,
+            TargetConnection::MySql(client) => client.query(sql).await,
         }
     }
 
@@ -92,7 +92,7 @@ impl DatabaseWriter {
         for probe in self.statements.probes() {
             self.query(&probe).await.map_err(|error| if error.sqlstate().0.starts_with("42") { error.with_hint(remedy) } else { error })?;
         }
-        if self.statements.options.dialect == Dialect::MySql {
+        if self.statements.options.dialect == DatabaseDialect::MySql {
             let indexes = self.query(&self.statements.unique_keys()).await?;
             self.statements
                 .check_mysql_table(first(&kind, 0), &indexes.iter().map(|row| (field(row, 0), field(row, 1))).collect::<Vec<_>>())?;
@@ -121,7 +121,7 @@ impl DatabaseWriter {
         first(&rows, 0).parse().map_err(|_| Error::unavailable("the sink's row in the progress table is gone"))
     }
 
-    async fn execute(&mut self, changes: &Changes) -> Result<()> {
+    async fn execute(&mut self, changes: &SinkChanges) -> Result<()> {
         for statement in self.statements.changes(changes)? {
             self.query(&statement).await?;
         }
@@ -144,18 +144,20 @@ impl SinkWriter for DatabaseWriter {
         Ok(Some(self.position))
     }
 
-    fn batching(&self) -> Batching {
-        Batching { rows: BATCH_ROWS, is_transactional: true, ..Batching::default() }
+    fn batching(&self) -> SinkBatching {
+        SinkBatching { rows: BATCH_ROWS, is_transactional: true, ..SinkBatching::default() }
     }
 
-    async fn write(&mut self, changes: Changes) -> Result<Written> {
+    async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
         if !self.is_in_transaction && self.begin().await? != self.position {
             return Err(Error::unavailable("another writer of this sink has committed concurrently"));
         }
         self.query("SAVEPOINT batch").await?;
         let written = match self.execute(&changes).await {
-            Ok(()) => Written::All,
-            Err(error) if rejects_row(&error) => self.query("ROLLBACK TO SAVEPOINT batch").await.map(|_| Written::RejectedBatch(error))?,
+            Ok(()) => SinkWriteOutcome::All,
+            Err(error) if rejects_row(&error) => {
+                self.query("ROLLBACK TO SAVEPOINT batch").await.map(|_| SinkWriteOutcome::RejectedBatch(error))?
+            }
             Err(error) => return Err(error),
         };
         self.query("RELEASE SAVEPOINT batch").await?;

@@ -1,8 +1,8 @@
 //! The options of connectors `postgres`, `mysql` and `jdbc`.
 
 use crate::database::TableName;
-use crate::database::login::{Dialect, Login};
-use crate::options::{Options, invalid};
+use crate::database::login::{DatabaseDialect, DatabaseLogin};
+use crate::options::{OptionReader, invalid};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
@@ -11,8 +11,8 @@ const URL: &str = "jdbc.url";
 
 /// Where a sink writes.
 pub(super) struct TargetOptions {
-    pub dialect: Dialect,
-    pub login: Login,
+    pub dialect: DatabaseDialect,
+    pub login: DatabaseLogin,
     pub table: TableName,
     pub progress: TableName,
     /// Positions among the sink's columns. Empty: rows are appended.
@@ -21,14 +21,14 @@ pub(super) struct TargetOptions {
 }
 
 /// Translates the options of a `jdbc` sink to those of `postgres` or `mysql`.
-fn from_jdbc(given: &BTreeMap<String, String>) -> Result<(Dialect, BTreeMap<String, String>)> {
+fn from_jdbc(given: &BTreeMap<String, String>) -> Result<(DatabaseDialect, BTreeMap<String, String>)> {
     // The URL may contain a password, so the error omits it.
     let wrong = || invalid(URL, "...", "'jdbc:postgresql://host:port/database' or 'jdbc:mysql://host:port/database'");
-    let text = Options::new(given).required(URL, "the JDBC URL of the target")?;
+    let text = OptionReader::new(given).required(URL, "the JDBC URL of the target")?;
     let url = text.strip_prefix("jdbc:").and_then(|url| reqwest::Url::parse(url).ok()).ok_or_else(wrong)?;
     let dialect = match url.scheme() {
-        "postgresql" => Dialect::Postgres,
-        "mysql" => Dialect::MySql,
+        "postgresql" => DatabaseDialect::Postgres,
+        "mysql" => DatabaseDialect::MySql,
         _ => return Err(wrong()),
     };
     let decoded = |text: &str| form_urlencoded::parse(text.as_bytes()).map(|(name, _)| name).collect::<String>();
@@ -68,17 +68,17 @@ impl TargetOptions {
     pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
         let (dialect, given) = match spec.connector.as_str() {
             "jdbc" => from_jdbc(&spec.options)?,
-            "mysql" => (Dialect::MySql, spec.options.clone()),
-            _ => (Dialect::Postgres, spec.options.clone()),
+            "mysql" => (DatabaseDialect::MySql, spec.options.clone()),
+            _ => (DatabaseDialect::Postgres, spec.options.clone()),
         };
         if !matches!(spec.format.as_str(), "" | "plain" | "upsert") || !spec.encode.is_empty() {
             return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "a sink into a database writes rows, not messages")
                 .with_hint("Use type = 'upsert' or 'append-only', without FORMAT and ENCODE."));
         }
-        let mut options = Options::new(&given);
+        let mut options = OptionReader::new(&given);
         crate::sink::planner_options(&mut options);
-        let login = Login::parse(&mut options, dialect, ["host", "user", "database"])?;
-        let default_schema = if dialect == Dialect::Postgres { "public" } else { &login.database };
+        let login = DatabaseLogin::parse(&mut options, dialect, ["host", "user", "database"])?;
+        let default_schema = if dialect == DatabaseDialect::Postgres { "public" } else { &login.database };
         let schema = options.text("schema").unwrap_or(default_schema).to_owned();
         let table = |name: &str| match name.split_once('.').filter(|_| !given.contains_key("schema")) {
             Some((schema, name)) => TableName { schema: schema.to_owned(), name: name.to_owned() },

@@ -3,10 +3,10 @@
 //! Values are string constants, which the target reads as the type of its own column.
 
 use super::options::TargetOptions;
-use crate::Changes;
+use crate::SinkChanges;
 use crate::database::TableName;
-use crate::database::capture::contract::not_ready;
-use crate::database::login::Dialect;
+use crate::database::cdc::contract::not_ready;
+use crate::database::login::DatabaseDialect;
 use arrow::array::Array;
 use arrow::datatypes::DataType;
 use eddyline_protocol::ColumnDef;
@@ -19,15 +19,15 @@ use std::collections::{BTreeSet, HashSet};
 const STATEMENT_BYTES: usize = 512 << 10;
 
 /// Builds the statements for one target table.
-pub(super) struct Statements {
+pub(super) struct SinkSqlBuilder {
     pub options: TargetOptions,
     columns: Vec<ColumnDef>,
 }
 
 /// The type of a column in a table that we create.
-fn column_type(dialect: Dialect, data_type: &DataType, is_key: bool) -> String {
+fn column_type(dialect: DatabaseDialect, data_type: &DataType, is_key: bool) -> String {
     let name = sql_types::sql_name(data_type);
-    if dialect == Dialect::Postgres {
+    if dialect == DatabaseDialect::Postgres {
         return if name.starts_with("struct") || name.starts_with("map") { "text".into() } else { name };
     }
     let text = match data_type {
@@ -58,13 +58,13 @@ fn batched(head: &str, rows: Vec<String>, tail: &str) -> Vec<String> {
     statements.into_iter().map(|statement| statement + tail).collect()
 }
 
-impl Statements {
+impl SinkSqlBuilder {
     pub fn new(options: TargetOptions, columns: Vec<ColumnDef>) -> Self {
-        Statements { options, columns }
+        SinkSqlBuilder { options, columns }
     }
 
     fn is_postgres(&self) -> bool {
-        self.options.dialect == Dialect::Postgres
+        self.options.dialect == DatabaseDialect::Postgres
     }
 
     fn target(&self) -> String {
@@ -91,11 +91,11 @@ impl Statements {
     pub fn session(&self) -> String {
         let millis = self.options.login.timeout.as_millis().min(i32::MAX as u128);
         match self.options.dialect {
-            Dialect::Postgres => format!(
+            DatabaseDialect::Postgres => format!(
                 "SET statement_timeout = {}; SET idle_in_transaction_session_timeout = {millis}; SET synchronous_commit = on",
                 millis * 9 / 10
             ),
-            Dialect::MySql => {
+            DatabaseDialect::MySql => {
                 let seconds = (millis * 9 / 10_000).max(1);
                 format!("SET innodb_lock_wait_timeout = {seconds}, lock_wait_timeout = {seconds}, wait_timeout = {}", 10 * seconds)
             }
@@ -110,10 +110,10 @@ impl Statements {
     pub fn kind_of(&self, table: &TableName) -> String {
         let dialect = self.options.dialect;
         match dialect {
-            Dialect::Postgres => {
+            DatabaseDialect::Postgres => {
                 format!("SELECT relkind FROM pg_class WHERE oid = to_regclass({})", dialect.literal(&dialect.table(table)))
             }
-            Dialect::MySql => format!("SELECT engine FROM information_schema.tables WHERE {}", self.is_table(table)),
+            DatabaseDialect::MySql => format!("SELECT engine FROM information_schema.tables WHERE {}", self.is_table(table)),
         }
     }
 
@@ -199,15 +199,15 @@ impl Statements {
         let values: Vec<usize> = all.clone().filter(|at| !self.options.key.contains(at)).collect();
         let tail = match (self.options.dialect, &self.options.key[..], values.is_empty()) {
             (_, [], _) => String::new(),
-            (Dialect::Postgres, _, true) => format!(" ON CONFLICT ({}) DO NOTHING", self.key(|at| self.name(at))),
-            (Dialect::Postgres, _, false) => {
+            (DatabaseDialect::Postgres, _, true) => format!(" ON CONFLICT ({}) DO NOTHING", self.key(|at| self.name(at))),
+            (DatabaseDialect::Postgres, _, false) => {
                 format!(
                     " ON CONFLICT ({}) DO UPDATE SET {}",
                     self.key(|at| self.name(at)),
                     Self::list(values, |at| format!("{0} = excluded.{0}", self.name(at)))
                 )
             }
-            (Dialect::MySql, ..) => {
+            (DatabaseDialect::MySql, ..) => {
                 format!(" ON DUPLICATE KEY UPDATE {}", Self::list(all.clone(), |at| format!("{0} = VALUES({0})", self.name(at))))
             }
         };
@@ -228,17 +228,17 @@ impl Statements {
 
     fn constant(&self, data_type: &DataType, text: &str) -> String {
         match (self.options.dialect, data_type) {
-            (Dialect::MySql, DataType::Boolean) => (text == "t").to_string(),
-            (Dialect::MySql, DataType::Binary) => format!("X'{}'", &text[2..]),
-            (Dialect::MySql, DataType::Timestamp(_, Some(_))) => Dialect::MySql.literal(text.trim_end_matches("+00")),
+            (DatabaseDialect::MySql, DataType::Boolean) => (text == "t").to_string(),
+            (DatabaseDialect::MySql, DataType::Binary) => format!("X'{}'", &text[2..]),
+            (DatabaseDialect::MySql, DataType::Timestamp(_, Some(_))) => DatabaseDialect::MySql.literal(text.trim_end_matches("+00")),
             // As a string it would be compared as a double.
-            (Dialect::MySql, numeric) if numeric.is_numeric() && !numeric.is_floating() => text.to_owned(),
+            (DatabaseDialect::MySql, numeric) if numeric.is_numeric() && !numeric.is_floating() => text.to_owned(),
             (dialect, _) => dialect.literal(text),
         }
     }
 
     /// The deletes, then the inserts. Only the last change of each key is sent.
-    pub fn changes(&self, changes: &Changes) -> Result<Vec<String>> {
+    pub fn changes(&self, changes: &SinkChanges) -> Result<Vec<String>> {
         let texts: Vec<TextColumn> = changes.rows.columns().iter().map(|column| TextColumn::new(column.as_ref())).collect();
         let value = |at: usize, row: usize| match changes.rows.column(at) {
             column if column.is_null(row) => "NULL".to_owned(),

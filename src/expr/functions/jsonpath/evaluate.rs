@@ -1,14 +1,14 @@
 //! The evaluator of JSON paths.
 
 use super::datetime;
-use super::syntax::{Accessor, JsonPath, PathExpr, PathPredicate};
+use super::syntax::{JsonPath, PathAccessor, PathExpr, PathPredicate};
 use crate::errors::{from_arrow, is_data_error};
 use crate::functions::parse_times::TemplateValue;
 use crate::functions::regexes::is_match;
 use crate::operators::numeric;
 use arrow::array::Decimal256Array;
 use arrow::datatypes::i256;
-use eddyline_types::json::{self, Json, Kind, ObjectBuilder, order};
+use eddyline_types::json::{self, Json, JsonKind, ObjectBuilder, order};
 use eddyline_types::sql_types::NUMERIC;
 use eddyline_types::time_zone::Zone;
 use eddyline_types::value_parse::parse_numeric;
@@ -41,7 +41,7 @@ impl<'a> PathItem<'a> {
         Json(&self.bytes)
     }
 
-    fn is(&self, kind: Kind) -> bool {
+    fn is(&self, kind: JsonKind) -> bool {
         self.json().kind() == kind && self.time.is_none()
     }
 
@@ -54,8 +54,8 @@ impl<'a> PathItem<'a> {
     }
 
     fn children(&self) -> impl Iterator<Item = Self> {
-        let is_array = self.is(Kind::Array);
-        let count = if is_array || self.is(Kind::Object) { self.json().len() } else { 0 };
+        let is_array = self.is(JsonKind::Array);
+        let count = if is_array || self.is(JsonKind::Object) { self.json().len() } else { 0 };
         (0..count).filter_map(move |at| self.part(|json| if is_array { json.element(at as i64) } else { Some(json.value(at)) }))
     }
 }
@@ -69,7 +69,7 @@ pub(super) struct PathInput<'a> {
 }
 
 #[derive(Clone, Copy)]
-struct Evaluation<'a, 's> {
+struct PathEvaluator<'a, 's> {
     lax: bool,
     input: PathInput<'a>,
     /// `@`.
@@ -81,7 +81,7 @@ struct Evaluation<'a, 's> {
 /// Appends the selected items in document order. After an error, `out` has those before it.
 pub(super) fn run<'a>(path: &JsonPath, input: PathInput<'a>, out: &mut Vec<PathItem<'a>>) -> Result<()> {
     let steps = &Cell::new(0);
-    let outcome = Evaluation { lax: path.lax, input, current: None, last: None, steps }.select(&path.root, out);
+    let outcome = PathEvaluator { lax: path.lax, input, current: None, last: None, steps }.select(&path.root, out);
     if steps.get() > MAX_STEPS { Err(too_expensive()) } else { outcome }
 }
 
@@ -111,7 +111,7 @@ fn number<'a>(value: i256) -> Result<PathItem<'a>> {
 }
 
 fn descendants<'a>(item: PathItem<'a>, level: usize, levels: &std::ops::RangeInclusive<usize>, out: &mut Vec<PathItem<'a>>) {
-    let is_leaf = level > 0 && !item.is(Kind::Array) && !item.is(Kind::Object);
+    let is_leaf = level > 0 && !item.is(JsonKind::Array) && !item.is(JsonKind::Object);
     if levels.contains(&level) || (is_leaf && *levels.start() == usize::MAX) {
         out.push(item.clone());
     }
@@ -121,14 +121,16 @@ fn descendants<'a>(item: PathItem<'a>, level: usize, levels: &std::ops::RangeInc
 fn compare(left: &PathItem<'_>, operator: &str, right: &PathItem<'_>, zone: Option<Zone>) -> Result<Option<bool>> {
     let (a, b) = (left.json(), right.json());
     if operator == "starts with" {
-        return Ok((left.is(Kind::String) && right.is(Kind::String)).then(|| a.text().starts_with(b.text())));
+        return Ok((left.is(JsonKind::String) && right.is(JsonKind::String)).then(|| a.text().starts_with(b.text())));
     }
     let ordering = match (left.time.as_ref().zip(right.time.as_ref()), a.kind(), b.kind()) {
         (Some((left, right)), ..) => datetime::compare(left, right, zone)?,
-        _ if left.is(Kind::String) && right.is(Kind::String) => Some(a.text().cmp(b.text())),
-        (_, Kind::Number, Kind::Number) => Some(order::numbers(a.text(), b.text())),
-        (_, Kind::True | Kind::False, Kind::True | Kind::False) | (_, Kind::Null, Kind::Null) => Some(a.kind().cmp(&b.kind())),
-        (_, Kind::Null, _) | (_, _, Kind::Null) => return Ok(Some(matches!(operator, "!=" | "<>"))),
+        _ if left.is(JsonKind::String) && right.is(JsonKind::String) => Some(a.text().cmp(b.text())),
+        (_, JsonKind::Number, JsonKind::Number) => Some(order::numbers(a.text(), b.text())),
+        (_, JsonKind::True | JsonKind::False, JsonKind::True | JsonKind::False) | (_, JsonKind::Null, JsonKind::Null) => {
+            Some(a.kind().cmp(&b.kind()))
+        }
+        (_, JsonKind::Null, _) | (_, _, JsonKind::Null) => return Ok(Some(matches!(operator, "!=" | "<>"))),
         _ => None,
     };
     Ok(ordering.map(|ordering| match operator {
@@ -144,12 +146,12 @@ fn compare(left: &PathItem<'_>, operator: &str, right: &PathItem<'_>, zone: Opti
 fn numeric_method<'a>(method: &str, item: Json<'_>) -> Result<PathItem<'a>> {
     let wrong = || error("22036", format!("jsonpath item method .{method}() can only be applied to a numeric value"));
     match (method, item.kind()) {
-        ("double", Kind::String) => {
+        ("double", JsonKind::String) => {
             computed(&item.text().trim().parse::<f64>().ok().filter(|v| v.is_finite()).ok_or_else(wrong)?.to_string())
         }
-        ("double", Kind::Number) => computed(item.text()),
-        ("abs", Kind::Number) => computed(item.text().trim_start_matches('-')),
-        (_, Kind::Number) => {
+        ("double", JsonKind::Number) => computed(item.text()),
+        ("abs", JsonKind::Number) => computed(item.text().trim_start_matches('-')),
+        (_, JsonKind::Number) => {
             let (value, one) = (parse_numeric(item.text())?, parse_numeric("1")?);
             let above_floor = (value % one + one) % one;
             number(value - above_floor + if method == "ceiling" && above_floor != i256::ZERO { one } else { i256::ZERO })
@@ -158,7 +160,7 @@ fn numeric_method<'a>(method: &str, item: Json<'_>) -> Result<PathItem<'a>> {
     }
 }
 
-impl<'a> Evaluation<'a, '_> {
+impl<'a> PathEvaluator<'a, '_> {
     fn count(self, steps: usize) -> Result<()> {
         self.steps.set(self.steps.get().saturating_add(steps));
         if self.steps.get() > MAX_STEPS { Err(too_expensive()) } else { Ok(()) }
@@ -168,7 +170,7 @@ impl<'a> Evaluation<'a, '_> {
     fn unwrapped(self, items: Vec<PathItem<'a>>) -> Vec<PathItem<'a>> {
         let mut out = Vec::with_capacity(items.len());
         for item in items {
-            if self.lax && item.is(Kind::Array) { out.extend(item.children()) } else { out.push(item) }
+            if self.lax && item.is(JsonKind::Array) { out.extend(item.children()) } else { out.push(item) }
         }
         out
     }
@@ -180,7 +182,7 @@ impl<'a> Evaluation<'a, '_> {
 
     fn single_number(self, expr: &PathExpr, state: &'static str) -> Result<i256> {
         match self.operands(expr)?.as_slice() {
-            [one] if one.is(Kind::Number) => parse_numeric(one.json().text()),
+            [one] if one.is(JsonKind::Number) => parse_numeric(one.json().text()),
             _ => Err(error(state, "jsonpath operand is not a single numeric value")),
         }
     }
@@ -204,8 +206,8 @@ impl<'a> Evaluation<'a, '_> {
             PathExpr::Sign(sign, inner) => {
                 for item in self.operands(inner)? {
                     out.push(match (item.json().kind(), *sign) {
-                        (Kind::Number, "-") => number(-parse_numeric(item.json().text())?)?,
-                        (Kind::Number, _) => item,
+                        (JsonKind::Number, "-") => number(-parse_numeric(item.json().text())?)?,
+                        (JsonKind::Number, _) => item,
                         _ => return Err(error("2203B", format!("operand of unary jsonpath operator {sign} is not a numeric value"))),
                     });
                 }
@@ -228,8 +230,8 @@ impl<'a> Evaluation<'a, '_> {
     }
 
     /// Structural errors are ignored if `tolerant`.
-    fn follow(self, items: Vec<PathItem<'a>>, accessors: &[Accessor], tolerant: bool, out: &mut Vec<PathItem<'a>>) -> Result<()> {
-        use Accessor::{AllElements, Descendants, Elements, Method};
+    fn follow(self, items: Vec<PathItem<'a>>, accessors: &[PathAccessor], tolerant: bool, out: &mut Vec<PathItem<'a>>) -> Result<()> {
+        use PathAccessor::{AllElements, Descendants, Elements, Method};
         let Some((accessor, rest)) = accessors.split_first() else {
             out.extend(items);
             return Ok(());
@@ -248,22 +250,29 @@ impl<'a> Evaluation<'a, '_> {
     }
 
     /// Applies one accessor. Returns the structural error, if any, which lax mode ignores.
-    fn access(self, item: PathItem<'a>, accessor: &Accessor, out: &mut Vec<PathItem<'a>>) -> Result<Option<(&'static str, &'static str)>> {
-        let is_array = item.is(Kind::Array);
+    fn access(
+        self,
+        item: PathItem<'a>,
+        accessor: &PathAccessor,
+        out: &mut Vec<PathItem<'a>>,
+    ) -> Result<Option<(&'static str, &'static str)>> {
+        let is_array = item.is(JsonKind::Array);
         let size = if is_array { item.json().len() as i64 } else { 1 };
         match accessor {
-            Accessor::Member(key) => match item.part(|object| object.get(key)) {
+            PathAccessor::Member(key) => match item.part(|object| object.get(key)) {
                 Some(value) => out.push(value),
                 None => return Ok(Some(("2203A", "member accessor requires an object that contains the key"))),
             },
-            Accessor::AllMembers if !item.is(Kind::Object) => return Ok(Some(("2203C", "wildcard member accessor requires an object"))),
-            Accessor::AllElements | Accessor::Elements(_) | Accessor::Method("size") if !is_array && !self.lax => {
+            PathAccessor::AllMembers if !item.is(JsonKind::Object) => {
+                return Ok(Some(("2203C", "wildcard member accessor requires an object")));
+            }
+            PathAccessor::AllElements | PathAccessor::Elements(_) | PathAccessor::Method("size") if !is_array && !self.lax => {
                 return Ok(Some(("22039", "array accessor requires an array")));
             }
-            Accessor::AllElements if !is_array => out.push(item),
-            Accessor::AllMembers | Accessor::AllElements => out.extend(item.children()),
-            Accessor::Descendants(levels) => descendants(item, 0, levels, out),
-            Accessor::Elements(ranges) => {
+            PathAccessor::AllElements if !is_array => out.push(item),
+            PathAccessor::AllMembers | PathAccessor::AllElements => out.extend(item.children()),
+            PathAccessor::Descendants(levels) => descendants(item, 0, levels, out),
+            PathAccessor::Elements(ranges) => {
                 let mut is_outside = false;
                 for (first, last) in ranges {
                     let first = self.index(first, size)?;
@@ -274,34 +283,34 @@ impl<'a> Evaluation<'a, '_> {
                 }
                 return Ok(is_outside.then_some(("22033", "array subscript is out of bounds")));
             }
-            Accessor::Filter(predicate) => {
-                let passes = Evaluation { current: Some(&item), ..self }.test(predicate)? == Some(true);
+            PathAccessor::Filter(predicate) => {
+                let passes = PathEvaluator { current: Some(&item), ..self }.test(predicate)? == Some(true);
                 out.extend(passes.then_some(item));
             }
-            Accessor::DateTime(template) if item.is(Kind::String) => {
+            PathAccessor::DateTime(template) if item.is(JsonKind::String) => {
                 let time = datetime::parse(item.json().text(), template.as_deref())?;
                 out.push(PathItem { time: Some(time), ..computed(&format!("\"{}\"", datetime::text(&time)))? });
             }
-            Accessor::DateTime(_) => return Err(error("22031", "jsonpath item method .datetime() can only be applied to a string")),
-            Accessor::Method("type") => {
+            PathAccessor::DateTime(_) => return Err(error("22031", "jsonpath item method .datetime() can only be applied to a string")),
+            PathAccessor::Method("type") => {
                 out.push(computed(&format!("\"{}\"", item.time.as_ref().map_or(item.json().kind().name(), datetime::type_name)))?)
             }
-            Accessor::Method("size") => out.push(computed(&size.to_string())?),
-            Accessor::Method("keyvalue") => self.pairs(&item, out)?,
-            Accessor::Method(method) => out.push(numeric_method(method, item.json())?),
+            PathAccessor::Method("size") => out.push(computed(&size.to_string())?),
+            PathAccessor::Method("keyvalue") => self.pairs(&item, out)?,
+            PathAccessor::Method(method) => out.push(numeric_method(method, item.json())?),
         }
         Ok(None)
     }
 
     fn index(self, subscript: &PathExpr, size: i64) -> Result<i64> {
-        let (value, one) = (Evaluation { last: Some(size - 1), ..self }.single_number(subscript, "22033")?, parse_numeric("1")?);
+        let (value, one) = (PathEvaluator { last: Some(size - 1), ..self }.single_number(subscript, "22033")?, parse_numeric("1")?);
         let index = (value / one).to_i128().and_then(|index| i32::try_from(index).ok());
         index.map(i64::from).ok_or_else(|| error("22033", "jsonpath array subscript is out of integer range"))
     }
 
     /// `.keyvalue()`. An object's `id` is its offset in the document.
     fn pairs(self, item: &PathItem<'a>, out: &mut Vec<PathItem<'a>>) -> Result<()> {
-        if !item.is(Kind::Object) {
+        if !item.is(JsonKind::Object) {
             return Err(error("2203C", "jsonpath item method .keyvalue() can only be applied to an object"));
         }
         let (document, start) = (self.input.document.0.as_ptr_range(), item.bytes.as_ptr());
@@ -347,7 +356,7 @@ impl<'a> Evaluation<'a, '_> {
                 // XQuery's flags: only with `s` does a dot match a newline.
                 let flags = flags.replace('s', "").replace('m', "w") + if flags.contains('s') { "" } else { "p" };
                 let Some(items) = suppressed(self.operands(path))? else { return Ok(None) };
-                let test = |json: Json<'_>| (json.kind() == Kind::String).then(|| is_match(json.text(), pattern, &flags)).transpose();
+                let test = |json: Json<'_>| (json.kind() == JsonKind::String).then(|| is_match(json.text(), pattern, &flags)).transpose();
                 self.any(items.iter().map(|item| test(item.json())).collect::<Result<Vec<_>>>()?.into_iter())
             }
         })

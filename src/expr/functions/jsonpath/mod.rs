@@ -6,7 +6,7 @@ mod syntax;
 
 use super::Overload;
 use super::kernel::{Bool, Jsonb, Text, functions};
-use eddyline_types::json::{ArrayBuilder, Json, Kind};
+use eddyline_types::json::{ArrayBuilder, Json, JsonKind};
 use eddyline_types::time_zone::Zone;
 use eddyline_types::{Error, Result, SqlState};
 use evaluate::{PathInput, PathItem, suppressed};
@@ -31,23 +31,23 @@ pub fn check(text: &str) -> Result<()> {
 }
 
 /// What a path selects up to its first error.
-struct Selection<'a> {
+struct PathSelection<'a> {
     items: Vec<PathItem<'a>>,
     outcome: Result<()>,
     lax: bool,
     silent: bool,
 }
 
-fn query<'a>(document: Json<'a>, path: &str, variables: Option<Json<'a>>, silent: bool, zone: Option<Zone>) -> Result<Selection<'a>> {
-    if variables.is_some_and(|variables| variables.kind() != Kind::Object) {
+fn query<'a>(document: Json<'a>, path: &str, variables: Option<Json<'a>>, silent: bool, zone: Option<Zone>) -> Result<PathSelection<'a>> {
+    if variables.is_some_and(|variables| variables.kind() != JsonKind::Object) {
         return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "\"vars\" argument is not an object"));
     }
     let (path, mut items) = (parsed(path)?, Vec::new());
     let outcome = evaluate::run(&path, PathInput { document, variables, zone }, &mut items);
-    Ok(Selection { items, outcome, lax: path.lax, silent })
+    Ok(PathSelection { items, outcome, lax: path.lax, silent })
 }
 
-impl<'a> Selection<'a> {
+impl<'a> PathSelection<'a> {
     /// The items, and whether no error was suppressed.
     fn checked(self) -> Result<(Vec<PathItem<'a>>, bool)> {
         let outcome = if self.silent { suppressed(self.outcome)? } else { Some(self.outcome?) };
@@ -65,8 +65,8 @@ impl<'a> Selection<'a> {
     fn matches(self) -> Result<Option<bool>> {
         let (silent, (items, _)) = (self.silent, self.checked()?);
         match items.first().filter(|_| items.len() == 1).map(|item| item.json().kind()) {
-            Some(kind @ (Kind::True | Kind::False)) => Ok(Some(kind == Kind::True)),
-            kind if silent || kind == Some(Kind::Null) => Ok(None),
+            Some(kind @ (JsonKind::True | JsonKind::False)) => Ok(Some(kind == JsonKind::True)),
+            kind if silent || kind == Some(JsonKind::Null) => Ok(None),
             _ => Err(Error::user(SqlState("22038"), "single boolean result is expected")),
         }
     }

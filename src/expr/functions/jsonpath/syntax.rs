@@ -22,7 +22,7 @@ pub(super) enum PathExpr {
     Last,
     Variable(String),
     Literal(Vec<u8>),
-    Access(Box<PathExpr>, Vec<Accessor>),
+    Access(Box<PathExpr>, Vec<PathAccessor>),
     Sign(&'static str, Box<PathExpr>),
     Arithmetic(Box<PathExpr>, &'static str, Box<PathExpr>),
     Predicate(Box<PathPredicate>),
@@ -40,7 +40,7 @@ pub(super) enum PathPredicate {
     LikeRegex(PathExpr, String, String),
 }
 
-pub(super) enum Accessor {
+pub(super) enum PathAccessor {
     Member(String),
     AllMembers,
     Descendants(std::ops::RangeInclusive<usize>),
@@ -195,36 +195,36 @@ impl<'t> PathParser<'t> {
         if self.eat("last") { Ok(usize::MAX) } else { self.take_while(|c| c.is_ascii_digit()).parse().map_err(|_| self.error()) }
     }
 
-    fn accessor(&mut self) -> Result<Option<Accessor>> {
+    fn accessor(&mut self) -> Result<Option<PathAccessor>> {
         let Some(token) = [".**", ".*", ".", "?", "["].into_iter().find(|token| self.eat(token)) else { return Ok(None) };
         Ok(Some(match token {
             ".**" if self.eat("{") => {
                 let first = self.level()?;
                 let last = if self.eat("to") { self.level()? } else { first };
-                self.expect("}").map(|()| Accessor::Descendants(first..=last))?
+                self.expect("}").map(|()| PathAccessor::Descendants(first..=last))?
             }
-            ".**" => Accessor::Descendants(0..=usize::MAX),
-            ".*" => Accessor::AllMembers,
+            ".**" => PathAccessor::Descendants(0..=usize::MAX),
+            ".*" => PathAccessor::AllMembers,
             "." => match self.name()? {
                 name if name == "datetime" && self.eat("(") => {
                     let template = if self.rest.trim_start().starts_with('"') { Some(self.name()?) } else { None };
-                    self.expect(")").map(|()| Accessor::DateTime(template))?
+                    self.expect(")").map(|()| PathAccessor::DateTime(template))?
                 }
                 name if self.eat("(") => {
                     let method = METHODS.into_iter().find(|method| *method == name);
                     let method = method.ok_or_else(|| self.error())?;
-                    self.expect(")").map(|()| Accessor::Method(method))?
+                    self.expect(")").map(|()| PathAccessor::Method(method))?
                 }
-                name => Accessor::Member(name),
+                name => PathAccessor::Member(name),
             },
-            "?" => Accessor::Filter(self.parenthesized().and_then(|inner| self.predicate(inner))?),
-            _ if self.eat("*") => self.expect("]").map(|()| Accessor::AllElements)?,
+            "?" => PathAccessor::Filter(self.parenthesized().and_then(|inner| self.predicate(inner))?),
+            _ if self.eat("*") => self.expect("]").map(|()| PathAccessor::AllElements)?,
             _ => {
                 let mut ranges = Vec::new();
                 while ranges.is_empty() || self.eat(",") {
                     ranges.push((self.binary(0)?, if self.eat("to") { Some(self.binary(0)?) } else { None }));
                 }
-                self.expect("]").map(|()| Accessor::Elements(ranges))?
+                self.expect("]").map(|()| PathAccessor::Elements(ranges))?
             }
         }))
     }

@@ -5,7 +5,7 @@ use num_bigint::{BigInt, Sign};
 
 /// `mantissa * 2^exponent`.
 #[derive(Clone, Default)]
-pub(super) struct Dyadic {
+pub(super) struct DyadicRational {
     pub mantissa: BigInt,
     pub exponent: i32,
 }
@@ -18,10 +18,10 @@ pub(super) fn split(value: f64) -> (i64, i32) {
     (if value < 0.0 { -(magnitude >> zeros) } else { magnitude >> zeros }, biased.max(1) - 1075 + zeros as i32)
 }
 
-impl Dyadic {
+impl DyadicRational {
     pub fn add(&mut self, mantissa: BigInt, exponent: i32) {
         if self.mantissa.sign() == Sign::NoSign {
-            *self = Dyadic { mantissa, exponent };
+            *self = DyadicRational { mantissa, exponent };
         } else if mantissa.sign() != Sign::NoSign {
             let least = self.exponent.min(exponent);
             self.mantissa <<= self.exponent - least;
@@ -59,16 +59,16 @@ impl Dyadic {
     /// Decodes one number from the front of `bytes` and adds it.
     pub fn add_written(&mut self, bytes: &mut &[u8]) -> Result<()> {
         let (exponent, length) = (i32::from_le_bytes(take(bytes)?), u32::from_le_bytes(take(bytes)?));
-        self.add(BigInt::from_signed_bytes_le(bytes.split_off(..length as usize).ok_or_else(cut_off)?), exponent);
+        self.add(BigInt::from_signed_bytes_le(bytes.split_off(..length as usize).ok_or_else(truncated_state)?), exponent);
         Ok(())
     }
 }
 
 /// Takes the first bytes off a stored state.
 pub(super) fn take<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N]> {
-    bytes.split_off(..N).and_then(|first| first.try_into().ok()).ok_or_else(cut_off)
+    bytes.split_off(..N).and_then(|first| first.try_into().ok()).ok_or_else(truncated_state)
 }
 
-fn cut_off() -> Error {
+fn truncated_state() -> Error {
     Error::internal("the state of an exact sum is cut off")
 }

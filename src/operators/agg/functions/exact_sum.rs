@@ -1,7 +1,7 @@
 //! `sum` and `avg` of integers and decimals. Sums are exact in 128 and 256 bits: they wrap as a whole, and are checked when the result is given.
 
-use super::Aggregate;
-use crate::agg::records::{Input, Records, RecordsMut, add, read128, write128};
+use super::IncrementalAggregate;
+use crate::agg::records::{AggRows, GroupRecords, GroupRecordsMut, add, read128, write128};
 use crate::state::keys::widen;
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array, Decimal256Array, Float64Array, Int32Array, Int64Array, UInt64Array};
 use arrow::datatypes::{DataType, Decimal128Type, Decimal256Type, Int64Type, i256};
@@ -49,7 +49,7 @@ impl ExactSum {
         Some(total).filter(|(_, count)| *count > 0)
     }
 
-    fn floats(&self, records: Records<'_>) -> Result<ArrayRef> {
+    fn floats(&self, records: GroupRecords<'_>) -> Result<ArrayRef> {
         let unit = 10f64.powi(i32::from(self.decimal_scale.unwrap_or(0)));
         let result = |(sum, count): (i256, i64)| to_float(sum) / unit / if self.is_average { count as f64 } else { 1.0 };
         let floats: Float64Array = records.iter().map(|words| self.total(words).map(result)).collect();
@@ -57,12 +57,12 @@ impl ExactSum {
     }
 }
 
-impl Aggregate for ExactSum {
+impl IncrementalAggregate for ExactSum {
     fn words(&self) -> usize {
         if self.decimal_scale.is_some() { 5 } else { 3 }
     }
 
-    fn update(&mut self, mut records: RecordsMut<'_>, input: &Input<'_>, arguments: &[ArrayRef]) -> Result<()> {
+    fn update(&mut self, mut records: GroupRecordsMut<'_>, input: &AggRows<'_>, arguments: &[ArrayRef]) -> Result<()> {
         let column = &arguments[0];
         if self.decimal_scale.is_none() {
             let (values, is_unsigned) = (integers(column)?, *column.data_type() == DataType::UInt64);
@@ -88,7 +88,7 @@ impl Aggregate for ExactSum {
         Ok(())
     }
 
-    fn state(&self, records: Records<'_>) -> Result<Vec<ArrayRef>> {
+    fn state(&self, records: GroupRecords<'_>) -> Result<Vec<ArrayRef>> {
         let sums: ArrayRef = match self.decimal_scale {
             None => Arc::new(Decimal128Array::from_iter_values(records.iter().map(read128)).with_data_type(DataType::Decimal128(38, 0))),
             Some(scale) => {
@@ -98,7 +98,7 @@ impl Aggregate for ExactSum {
         Ok(vec![sums, records.counts(self.words() - 1)])
     }
 
-    fn merge(&mut self, mut records: RecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize> {
+    fn merge(&mut self, mut records: GroupRecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize> {
         if self.decimal_scale.is_none() {
             for (slot, sum) in slots.iter().zip(columns[0].as_primitive::<Decimal128Type>().values()) {
                 let words = records.of::<2>(*slot as usize);
@@ -114,7 +114,7 @@ impl Aggregate for ExactSum {
         Ok(2)
     }
 
-    fn results(&self, records: Records<'_>, overflows: &mut Vec<usize>) -> Result<ArrayRef> {
+    fn results(&self, records: GroupRecords<'_>, overflows: &mut Vec<usize>) -> Result<ArrayRef> {
         let (output, scale) = match &self.output {
             DataType::Float32 | DataType::Float64 => return self.floats(records),
             output @ (DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale)) => (output, *scale),

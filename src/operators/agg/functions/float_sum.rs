@@ -1,9 +1,9 @@
 //! `sum` and `avg` of floats. Sums are compensated (Neumaier 1974), count NaN and infinities apart and carry multiples of 2^1023, so a retraction takes back
 //! exactly what was added.
 
-use super::Aggregate;
+use super::IncrementalAggregate;
 use crate::agg::counts::OrderedCounts;
-use crate::agg::records::{Input, Records, RecordsMut, add};
+use crate::agg::records::{AggRows, GroupRecords, GroupRecordsMut, add};
 use arrow::array::{ArrayRef, AsArray, Float64Array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type};
@@ -49,12 +49,12 @@ fn total(words: &[u64]) -> f64 {
     }
 }
 
-impl Aggregate for FloatSum {
+impl IncrementalAggregate for FloatSum {
     fn words(&self) -> usize {
         7
     }
 
-    fn update(&mut self, mut records: RecordsMut<'_>, input: &Input<'_>, arguments: &[ArrayRef]) -> Result<()> {
+    fn update(&mut self, mut records: GroupRecordsMut<'_>, input: &AggRows<'_>, arguments: &[ArrayRef]) -> Result<()> {
         let wide = cast(&arguments[0], &DataType::Float64)?;
         let values = wide.as_primitive::<Float64Type>().values();
         input.each(|row, slot, weight| {
@@ -71,12 +71,12 @@ impl Aggregate for FloatSum {
         Ok(())
     }
 
-    fn state(&self, records: Records<'_>) -> Result<Vec<ArrayRef>> {
+    fn state(&self, records: GroupRecords<'_>) -> Result<Vec<ArrayRef>> {
         let float = |word: usize| -> ArrayRef { Arc::new(Float64Array::from_iter_values(records.iter().map(|r| f64::from_bits(r[word])))) };
         Ok((0..2).map(float).chain((2..7).map(|word| records.counts(word))).collect())
     }
 
-    fn merge(&mut self, mut records: RecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize> {
+    fn merge(&mut self, mut records: GroupRecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize> {
         let [sums, lost] = [0, 1].map(|word| columns[word].as_primitive::<Float64Type>().values());
         for (row, slot) in slots.iter().enumerate() {
             let words = records.of::<7>(*slot as usize);
@@ -87,7 +87,7 @@ impl Aggregate for FloatSum {
         Ok(7)
     }
 
-    fn results(&self, records: Records<'_>, _overflows: &mut Vec<usize>) -> Result<ArrayRef> {
+    fn results(&self, records: GroupRecords<'_>, _overflows: &mut Vec<usize>) -> Result<ArrayRef> {
         let result = |words: &[u64]| {
             let count = words[5] as i64;
             (count > 0).then(|| if self.is_average { total(words) / count as f64 } else { total(words) })

@@ -6,35 +6,35 @@ mod boolean;
 mod count;
 mod dyadic;
 mod exact_sum;
-mod extreme;
 mod float_sum;
+mod min_max;
 mod moments;
 mod ordered_set;
 mod vector_sum;
 
 use super::counts::OrderedCounts;
-use super::records::{Input, Records, RecordsMut};
+use super::records::{AggRows, GroupRecords, GroupRecordsMut};
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use eddyline_protocol::plan::{AggCall, AggFunction};
 use eddyline_types::Result;
 
 /// One call's accumulator: some words of each group's record.
-pub trait Aggregate: Send {
+pub trait IncrementalAggregate: Send {
     /// The size of the accumulator in 64-bit words.
     fn words(&self) -> usize;
 
     /// Folds rows into their groups. Selected rows have no NULL arguments.
-    fn update(&mut self, records: RecordsMut<'_>, input: &Input<'_>, arguments: &[ArrayRef]) -> Result<()>;
+    fn update(&mut self, records: GroupRecordsMut<'_>, input: &AggRows<'_>, arguments: &[ArrayRef]) -> Result<()>;
 
     /// The state of records, as the columns of [`AggCall::state_fields`].
-    fn state(&self, records: Records<'_>) -> Result<Vec<ArrayRef>>;
+    fn state(&self, records: GroupRecords<'_>) -> Result<Vec<ArrayRef>>;
 
     /// Merges state columns into records and returns the number of columns consumed.
-    fn merge(&mut self, records: RecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize>;
+    fn merge(&mut self, records: GroupRecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize>;
 
     /// The result of each record. One that is out of range is NULL, and its position is pushed to `overflows`.
-    fn results(&self, records: Records<'_>, overflows: &mut Vec<usize>) -> Result<ArrayRef>;
+    fn results(&self, records: GroupRecords<'_>, overflows: &mut Vec<usize>) -> Result<ArrayRef>;
 
     /// Whether the state is empty, so that a group without rows can be removed.
     fn is_zero(&self, words: &[u64]) -> bool {
@@ -47,7 +47,7 @@ pub trait Aggregate: Send {
     }
 
     /// Frees memory that no record refers to. Only between epochs.
-    fn compact(&mut self, _records: RecordsMut<'_>, _evicted: bool) {}
+    fn compact(&mut self, _records: GroupRecordsMut<'_>, _evicted: bool) {}
 
     /// Bytes of memory held besides the records.
     fn memory_bytes(&self) -> usize {
@@ -56,20 +56,20 @@ pub trait Aggregate: Send {
 }
 
 /// The accumulator of a call; `None` if the function does not take the type.
-pub fn of_call(call: &AggCall, argument: Option<&DataType>) -> Result<Option<Box<dyn Aggregate>>> {
+pub fn of_call(call: &AggCall, argument: Option<&DataType>) -> Result<Option<Box<dyn IncrementalAggregate>>> {
     use AggFunction::{Avg, BoolAnd, BoolOr, CoMoment, Count, Max, Min, OrderedSet, Sum};
     let (is_average, output) = (call.function == Avg, call.output.clone());
     Ok(Some(match (call.function, argument) {
-        (Count, _) => Box::new(count::Count { is_row_count: argument.is_none() && call.filter.is_none() }),
+        (Count, _) => Box::new(count::CountAggregate { is_row_count: argument.is_none() && call.filter.is_none() }),
         (Sum | Avg, Some(of)) if of.is_integer() => Box::new(exact_sum::ExactSum { decimal_scale: None, is_average, output }),
         (Sum | Avg, Some(DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale))) => {
             Box::new(exact_sum::ExactSum { decimal_scale: Some(*scale), is_average, output })
         }
         (Sum | Avg, Some(DataType::Float32 | DataType::Float64)) => Box::new(float_sum::FloatSum { is_average, output }),
         (Sum | Avg, Some(DataType::LargeList(_))) => Box::new(vector_sum::VectorSum::new(is_average)),
-        (BoolAnd | BoolOr, Some(DataType::Boolean)) => Box::new(boolean::Boolean { is_or: call.function == BoolOr }),
-        (Min | Max, Some(of)) => Box::new(extreme::Extreme::new(of, call.function == Max)?),
-        (OrderedSet(set), Some(of)) => Box::new(ordered_set::OrderedSet::new(of, set)?),
+        (BoolAnd | BoolOr, Some(DataType::Boolean)) => Box::new(boolean::BooleanAggregate { is_or: call.function == BoolOr }),
+        (Min | Max, Some(of)) => Box::new(min_max::MinMaxAggregate::new(of, call.function == Max)?),
+        (OrderedSet(set), Some(of)) => Box::new(ordered_set::IncrementalOrderedSet::new(of, set)?),
         (CoMoment(_), Some(DataType::Float64)) => Box::new(moments::CoMoment::default()),
         (_, _) => return Ok(None),
     }))
@@ -88,7 +88,7 @@ pub fn model(function: AggFunction, of: &DataType, rows: &[(i64, i64)]) -> Strin
         _ if values.is_empty() => "NULL".into(),
         AggFunction::Sum | AggFunction::Avg if of.is_floating() => float_sum::model(function == AggFunction::Avg, &values),
         AggFunction::Sum | AggFunction::Avg => exact_sum::model(function == AggFunction::Avg, of, &values),
-        AggFunction::Min | AggFunction::Max => extreme::model(function == AggFunction::Max, of, &values),
+        AggFunction::Min | AggFunction::Max => min_max::model(function == AggFunction::Max, of, &values),
         AggFunction::BoolAnd | AggFunction::BoolOr => boolean::model(function == AggFunction::BoolOr, &values),
         AggFunction::OrderedSet(set) => ordered_set::model(set, of, values),
         AggFunction::CoMoment(_) => moments::model(rows),

@@ -2,9 +2,9 @@
 //!
 //! The sums of x, y and x * y are exact, so the result does not depend on order, and an outlier that is retracted leaves nothing behind.
 
-use super::Aggregate;
-use super::dyadic::{Dyadic, split};
-use crate::agg::records::{ByteArena, Input, Records, RecordsMut, add};
+use super::IncrementalAggregate;
+use super::dyadic::{DyadicRational, split};
+use crate::agg::records::{AggRows, ByteArena, GroupRecords, GroupRecordsMut, add};
 use arrow::array::{ArrayRef, AsArray, BinaryArray, Float64Array};
 use arrow::datatypes::Float64Type;
 use eddyline_types::Result;
@@ -20,9 +20,9 @@ pub struct CoMoment {
 
 /// The sums of x, of y and of x * y.
 #[derive(Default)]
-struct Sums([Dyadic; 3]);
+struct CoMomentSums([DyadicRational; 3]);
 
-impl Sums {
+impl CoMomentSums {
     fn add_pair(&mut self, x: f64, y: f64, weight: i64) {
         let ((x, x_power), (y, y_power)) = (split(x), split(y));
         self.0[0].add((i128::from(x) * i128::from(weight)).into(), x_power);
@@ -51,21 +51,21 @@ impl Sums {
 }
 
 impl CoMoment {
-    fn add_sums(&mut self, word: &mut u64, mut sums: Sums) -> Result<()> {
+    fn add_sums(&mut self, word: &mut u64, mut sums: CoMomentSums) -> Result<()> {
         sums.add_stored(self.sums.get(*word).unwrap_or_default())?;
         *word = sums.stored().map_or(Ok(0), |bytes| self.sums.put(&bytes))?;
         Ok(())
     }
 }
 
-impl Aggregate for CoMoment {
+impl IncrementalAggregate for CoMoment {
     fn words(&self) -> usize {
         3
     }
 
-    fn update(&mut self, mut records: RecordsMut<'_>, input: &Input<'_>, arguments: &[ArrayRef]) -> Result<()> {
+    fn update(&mut self, mut records: GroupRecordsMut<'_>, input: &AggRows<'_>, arguments: &[ArrayRef]) -> Result<()> {
         let [xs, ys] = [0, 1].map(|at| arguments[at].as_primitive::<Float64Type>().values());
-        let mut deltas: HashMap<usize, Sums> = HashMap::new();
+        let mut deltas: HashMap<usize, CoMomentSums> = HashMap::new();
         input.each(|row, slot, weight| {
             let words = records.of::<3>(slot);
             add(&mut words[1], weight);
@@ -77,14 +77,14 @@ impl Aggregate for CoMoment {
         deltas.into_iter().try_for_each(|(slot, sums)| self.add_sums(&mut records.of::<1>(slot)[0], sums))
     }
 
-    fn state(&self, records: Records<'_>) -> Result<Vec<ArrayRef>> {
+    fn state(&self, records: GroupRecords<'_>) -> Result<Vec<ArrayRef>> {
         let sums = BinaryArray::from_iter_values(records.iter().map(|words| self.sums.get(words[0]).unwrap_or_default()));
         Ok(vec![Arc::new(sums), records.counts(1), records.counts(2)])
     }
 
-    fn merge(&mut self, mut records: RecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize> {
+    fn merge(&mut self, mut records: GroupRecordsMut<'_>, slots: &[u32], columns: &[ArrayRef]) -> Result<usize> {
         for (slot, stored) in slots.iter().zip(columns[0].as_binary::<i32>()) {
-            let mut sums = Sums::default();
+            let mut sums = CoMomentSums::default();
             sums.add_stored(stored.unwrap_or_default())?;
             self.add_sums(&mut records.of::<1>(*slot as usize)[0], sums)?;
         }
@@ -92,9 +92,9 @@ impl Aggregate for CoMoment {
         Ok(3)
     }
 
-    fn results(&self, records: Records<'_>, overflows: &mut Vec<usize>) -> Result<ArrayRef> {
+    fn results(&self, records: GroupRecords<'_>, overflows: &mut Vec<usize>) -> Result<ArrayRef> {
         let result = |(position, words): (usize, &[u64])| {
-            let (count, mut sums) = (words[1] as i64, Sums::default());
+            let (count, mut sums) = (words[1] as i64, CoMomentSums::default());
             if count <= 0 || words[2] as i64 > 0 {
                 return Ok((count > 0).then_some(f64::NAN));
             }
@@ -106,7 +106,7 @@ impl Aggregate for CoMoment {
         Ok(Arc::new(records.iter().enumerate().map(result).collect::<Result<Float64Array>>()?))
     }
 
-    fn compact(&mut self, records: RecordsMut<'_>, evicted: bool) {
+    fn compact(&mut self, records: GroupRecordsMut<'_>, evicted: bool) {
         self.sums.compact(records, evicted);
     }
 
@@ -129,12 +129,12 @@ mod tests {
     fn spread(changes: &[(f64, i64)]) -> f64 {
         let mut stored = Vec::new();
         for (value, weight) in changes {
-            let mut sums = Sums::default();
+            let mut sums = CoMomentSums::default();
             sums.add_pair(*value, *value, *weight);
             sums.add_stored(&stored).unwrap();
             stored = sums.stored().unwrap_or_default();
         }
-        let mut sums = Sums::default();
+        let mut sums = CoMomentSums::default();
         sums.add_stored(&stored).unwrap();
         sums.co_moment(changes.iter().map(|change| change.1).sum())
     }

@@ -1,27 +1,27 @@
 //! `percentile_disc`, `percentile_cont` and `mode`: read from the group's values, in time logarithmic in their number.
 
-use super::Aggregate;
-use super::extreme::Extreme;
+use super::IncrementalAggregate;
+use super::min_max::MinMaxAggregate;
 use crate::agg::counts::OrderedCounts;
-use crate::agg::records::{Input, Records, RecordsMut};
-use crate::agg::value::Value;
+use crate::agg::records::{AggRows, GroupRecords, GroupRecordsMut};
+use crate::agg::value::OrderedValue;
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use eddyline_protocol::plan::{OrderedSetCall, OrderedSetKind};
 use eddyline_types::{Error, Result};
 
 /// Stores its result in the same layout as `min`.
-pub struct OrderedSet {
+pub struct IncrementalOrderedSet {
     call: OrderedSetCall,
-    result: Extreme,
+    result: MinMaxAggregate,
 }
 
-impl OrderedSet {
+impl IncrementalOrderedSet {
     pub fn new(of: &DataType, call: OrderedSetCall) -> Result<Self> {
-        Ok(OrderedSet { call, result: Extreme::new(of, false)? })
+        Ok(IncrementalOrderedSet { call, result: MinMaxAggregate::new(of, false)? })
     }
 
-    fn pick(&self, values: &OrderedCounts) -> Option<Value> {
+    fn pick(&self, values: &OrderedCounts) -> Option<OrderedValue> {
         let count = Some(values.total()).filter(|count| *count > 0)?;
         let nth = |rank: i64| values.nth(if self.call.descending { count - 1 - rank } else { rank });
         match self.call.kind {
@@ -32,7 +32,7 @@ impl OrderedSet {
             OrderedSetKind::Continuous(fraction) => {
                 let rank = f64::from_bits(fraction) * (count - 1) as f64;
                 let (low, high) = (nth(rank.floor() as i64)?.as_double()?, nth(rank.ceil() as i64)?.as_double()?);
-                Some(Value::of_double(if rank.fract() == 0.0 { low } else { low + rank.fract() * (high - low) }))
+                Some(OrderedValue::of_double(if rank.fract() == 0.0 { low } else { low + rank.fract() * (high - low) }))
             }
         }
     }
@@ -42,24 +42,24 @@ fn without_values() -> Error {
     Error::internal("an ordered-set aggregate has no table for its values")
 }
 
-impl Aggregate for OrderedSet {
+impl IncrementalAggregate for IncrementalOrderedSet {
     fn words(&self) -> usize {
         self.result.words()
     }
 
-    fn update(&mut self, _records: RecordsMut<'_>, _input: &Input<'_>, _arguments: &[ArrayRef]) -> Result<()> {
+    fn update(&mut self, _records: GroupRecordsMut<'_>, _input: &AggRows<'_>, _arguments: &[ArrayRef]) -> Result<()> {
         Err(without_values())
     }
 
-    fn state(&self, _records: Records<'_>) -> Result<Vec<ArrayRef>> {
+    fn state(&self, _records: GroupRecords<'_>) -> Result<Vec<ArrayRef>> {
         Err(without_values())
     }
 
-    fn merge(&mut self, _records: RecordsMut<'_>, _slots: &[u32], _columns: &[ArrayRef]) -> Result<usize> {
+    fn merge(&mut self, _records: GroupRecordsMut<'_>, _slots: &[u32], _columns: &[ArrayRef]) -> Result<usize> {
         Err(without_values())
     }
 
-    fn results(&self, records: Records<'_>, overflows: &mut Vec<usize>) -> Result<ArrayRef> {
+    fn results(&self, records: GroupRecords<'_>, overflows: &mut Vec<usize>) -> Result<ArrayRef> {
         self.result.results(records, overflows)
     }
 
@@ -72,7 +72,7 @@ impl Aggregate for OrderedSet {
         self.result.set(words, value.as_ref())
     }
 
-    fn compact(&mut self, records: RecordsMut<'_>, evicted: bool) {
+    fn compact(&mut self, records: GroupRecordsMut<'_>, evicted: bool) {
         self.result.compact(records, evicted);
     }
 

@@ -8,16 +8,16 @@ mod segments;
 
 use super::{emit, numbers};
 use crate::state::write::{StateTable, sorted};
-use crate::{OpContext, Operator, StateRequest, StateRows, Step, row_errors};
+use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_errors};
 use arrow::array::{AsArray, BinaryArray};
 use arrow::datatypes::{Int64Type, SchemaRef};
 use eddyline_expr::RowError;
-use eddyline_hnsw::{Shape, vector_hash};
+use eddyline_hnsw::{HnswParams, vector_hash};
 use eddyline_protocol::plan::{SegmentHead, VectorIndexNode};
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
-use eddyline_types::vector::{Vectors, check_length};
+use eddyline_types::vector::{VectorColumn, check_length};
 use eddyline_types::{Chunk, KeyCodec, KeyField, Result, TableId};
-use segments::{Place, Segments};
+use segments::{EntryLocation, WriterSegments};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -27,19 +27,19 @@ const STEP_ROWS: usize = 8;
 const MOVES: usize = 128;
 
 /// A row's key and the hash of its vector.
-type Identity = (Vec<u8>, i64);
+type VectorRowKey = (Vec<u8>, i64);
 
 /// A row's net change in the current epoch.
 #[derive(Default)]
-struct Change {
+struct VectorRowDelta {
     weight: i64,
     /// The entry that this epoch has added for it.
-    place: Option<Place>,
+    place: Option<EntryLocation>,
 }
 
 /// What is to be done before the next message.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum IndexWriterPhase {
     LoadHeads,
     Insert,
     FindRemoved,
@@ -47,21 +47,21 @@ enum Phase {
 }
 
 /// Maintains the segments of an HNSW index.
-pub struct VectorIndex {
-    shape: Shape,
+pub struct VectorIndexWriter {
+    shape: HnswParams,
     heads: TableId,
     entries: StateTable,
-    segments: Segments,
+    segments: WriterSegments,
     key: KeyCodec,
     schema: SchemaRef,
-    phase: Phase,
-    changes: BTreeMap<Identity, Change>,
+    phase: IndexWriterPhase,
+    changes: BTreeMap<VectorRowKey, VectorRowDelta>,
     /// Rows of the last chunk that need an entry.
-    new: VecDeque<(Identity, Vec<f32>)>,
+    new: VecDeque<(VectorRowKey, Vec<f32>)>,
     output: VecDeque<Chunk>,
 }
 
-impl VectorIndex {
+impl VectorIndexWriter {
     /// An operator whose output is stored in the table `heads`. A segment is full when a reader needs `segment_bytes` for it.
     pub fn new(
         node: &VectorIndexNode,
@@ -70,62 +70,63 @@ impl VectorIndex {
         tables: &dyn Fn(TableId) -> Result<TableDesc>,
         segment_bytes: u64,
     ) -> Result<Self> {
-        Ok(VectorIndex {
+        Ok(VectorIndexWriter {
             shape: node.shape,
             heads: heads.id,
             entries: StateTable::new(tables(node.entries)?)?,
-            segments: Segments::new(node.shape, StateTable::new(tables(node.pages)?)?, segment_bytes),
+            segments: WriterSegments::new(node.shape, StateTable::new(tables(node.pages)?)?, segment_bytes),
             key: KeyCodec::new(input.fields()[1..].iter().map(|field| KeyField::ascending(field.data_type().clone())).collect())?,
             schema: heads.schema,
-            phase: Phase::LoadHeads,
+            phase: IndexWriterPhase::LoadHeads,
             changes: BTreeMap::new(),
             new: VecDeque::new(),
             output: VecDeque::new(),
         })
     }
 
-    fn insert_some(&mut self) -> Result<Step> {
+    fn insert_some(&mut self) -> Result<OperatorStep> {
         for _ in 0..STEP_ROWS.min(self.new.len()) {
             let segment = self.segments.open();
             if let Some(request) = self.segments.load(segment)? {
-                return Ok(Step::Need(vec![request]));
+                return Ok(OperatorStep::Need(vec![request]));
             }
             let Some((identity, vector)) = self.new.pop_front() else { break };
             let place = self.segments.insert(segment, &identity.0, &vector)?;
             self.changes.entry(identity).or_default().place = Some(place);
         }
-        Ok(if self.new.is_empty() { Step::Done } else { Step::Again })
+        Ok(if self.new.is_empty() { OperatorStep::Done } else { OperatorStep::Again })
     }
 
     /// Drops insertions cancelled within the epoch, and requests the locations of removed rows.
-    fn find_removed(&mut self) -> Result<Step> {
+    fn find_removed(&mut self) -> Result<OperatorStep> {
         for place in self.changes.values_mut().filter(|change| change.weight <= 0).filter_map(|change| change.place.take()) {
             self.segments.remove(place)?;
         }
         self.changes.retain(|_, change| change.weight != 0);
-        let removed: Vec<&Identity> = self.changes.iter().filter(|(_, change)| change.weight < 0).map(|(identity, _)| identity).collect();
-        self.phase = Phase::Rebuild { moves: MOVES + self.changes.len() - removed.len() };
+        let removed: Vec<&VectorRowKey> =
+            self.changes.iter().filter(|(_, change)| change.weight < 0).map(|(identity, _)| identity).collect();
+        self.phase = IndexWriterPhase::Rebuild { moves: MOVES + self.changes.len() - removed.len() };
         let keys = Arc::new(BinaryArray::from_iter_values(removed.iter().map(|identity| &identity.0)));
         let keys = self.entries.codec.encode(&[keys, numbers(removed.iter().map(|identity| identity.1))], removed.len())?;
-        Ok(Step::Need(vec![StateRequest::Get { table: self.entries.desc.id, keys: sorted(&keys)?.0 }]))
+        Ok(OperatorStep::Need(vec![StateRequest::Get { table: self.entries.desc.id, keys: sorted(&keys)?.0 }]))
     }
 
-    fn move_one(&mut self, stale: i64, moves: usize, cx: &mut OpContext) -> Result<Step> {
+    fn move_one(&mut self, stale: i64, moves: usize, cx: &mut OpContext) -> Result<OperatorStep> {
         let open = self.segments.open();
         for segment in [stale, open] {
             if let Some(request) = self.segments.load(segment)? {
-                return Ok(Step::Need(vec![request]));
+                return Ok(OperatorStep::Need(vec![request]));
             }
         }
         let (key, vector) = self.segments.take_next(stale)?;
         let place = self.segments.insert(open, &key, &vector)?;
         self.changes.entry((key, vector_hash(&vector) as i64)).or_default().place = Some(place);
-        (self.phase, cx.is_changed) = (Phase::Rebuild { moves: moves - 1 }, true);
-        Ok(Step::Again)
+        (self.phase, cx.is_changed) = (IndexWriterPhase::Rebuild { moves: moves - 1 }, true);
+        Ok(OperatorStep::Again)
     }
 
     fn write(&mut self, cx: &mut OpContext) -> Result<()> {
-        let (identities, places): (Vec<Identity>, Vec<_>) =
+        let (identities, places): (Vec<VectorRowKey>, Vec<_>) =
             std::mem::take(&mut self.changes).into_iter().map(|(of, change)| (of, change.place)).unzip();
         let columns = vec![
             Arc::new(BinaryArray::from_iter_values(identities.iter().map(|identity| &identity.0))),
@@ -139,9 +140,9 @@ impl VectorIndex {
     }
 }
 
-impl Operator for VectorIndex {
+impl Operator for VectorIndexWriter {
     fn push(&mut self, _port: usize, chunk: Chunk, cx: &mut OpContext) -> Result<()> {
-        let (keys, vectors) = (self.key.encode(&chunk.batch().columns()[1..], chunk.num_rows())?, Vectors::new(chunk.column(0)));
+        let (keys, vectors) = (self.key.encode(&chunk.batch().columns()[1..], chunk.num_rows())?, VectorColumn::new(chunk.column(0)));
         let (mut added, mut errors) = (Vec::new(), Vec::new());
         for (row, vector) in vectors.iter().enumerate().filter_map(|(row, vector)| Some((row, vector?))) {
             if let Err(error) = check_length(vector, self.shape.dimensions) {
@@ -161,22 +162,22 @@ impl Operator for VectorIndex {
         Ok(())
     }
 
-    fn step(&mut self, cx: &mut OpContext) -> Result<Step> {
+    fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
         if let Some(chunk) = self.output.pop_front() {
-            return Ok(Step::Emit(chunk));
+            return Ok(OperatorStep::Emit(chunk));
         }
         match self.phase {
-            Phase::LoadHeads => {
-                self.phase = Phase::Insert;
-                Ok(Step::Need(vec![StateRequest::Load(self.heads)]))
+            IndexWriterPhase::LoadHeads => {
+                self.phase = IndexWriterPhase::Insert;
+                Ok(OperatorStep::Need(vec![StateRequest::Load(self.heads)]))
             }
-            Phase::Insert => self.insert_some(),
-            Phase::FindRemoved => self.find_removed(),
-            Phase::Rebuild { moves } => match self.segments.stale().filter(|_| moves > 0) {
+            IndexWriterPhase::Insert => self.insert_some(),
+            IndexWriterPhase::FindRemoved => self.find_removed(),
+            IndexWriterPhase::Rebuild { moves } => match self.segments.stale().filter(|_| moves > 0) {
                 Some(stale) => self.move_one(stale, moves, cx),
                 None => {
-                    self.phase = Phase::Insert;
-                    self.write(cx).map(|()| Step::Again)
+                    self.phase = IndexWriterPhase::Insert;
+                    self.write(cx).map(|()| OperatorStep::Again)
                 }
             },
         }
@@ -196,12 +197,12 @@ impl Operator for VectorIndex {
 
     fn barrier(&mut self, barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {
         if barrier.kind != BarrierKind::Initial && (!self.changes.is_empty() || self.segments.stale().is_some()) {
-            self.phase = Phase::FindRemoved;
+            self.phase = IndexWriterPhase::FindRemoved;
         }
         Ok(())
     }
 
-    fn wake_at(&self) -> Option<u64> {
+    fn next_timer(&self) -> Option<u64> {
         self.segments.stale().map(|_| 0)
     }
 

@@ -5,7 +5,7 @@ use crate::state::write::StateTable;
 use crate::{OpContext, StateRequest};
 use arrow::array::{AsArray, BinaryArray, RecordBatch};
 use arrow::datatypes::Int64Type;
-use eddyline_hnsw::{Log, Segment, SegmentWriter, Shape, stamp};
+use eddyline_hnsw::{HnswParams, HnswSegment, RedoLog, SegmentWriter, stamp};
 use eddyline_protocol::plan::SegmentHead;
 use eddyline_types::{Error, Result};
 use std::collections::BTreeMap;
@@ -18,21 +18,21 @@ const READ_PAGES: usize = 512;
 const MIN_REMOVED: i64 = 64;
 
 /// A segment and one of its entries.
-pub(super) type Place = (i64, u32);
+pub(super) type EntryLocation = (i64, u32);
 
 #[derive(Default)]
-struct Part {
+struct SegmentState {
     /// As the last barrier has written it.
     stored: Option<SegmentHead>,
     /// With this epoch's counts. Its pages are those that are stored.
     head: SegmentHead,
-    log: Log,
+    log: RedoLog,
     graph: Option<SegmentWriter>,
     /// While it is rebuilt: the entries before this one are moved.
     moved: u32,
 }
 
-impl Part {
+impl SegmentState {
     /// Searches would pass through too many removed entries.
     fn is_stale(&self) -> bool {
         self.head.removed > MIN_REMOVED.max(self.head.entries / 3)
@@ -44,32 +44,32 @@ impl Part {
 }
 
 /// All segments of one index writer.
-pub(super) struct Segments {
-    shape: Shape,
+pub(super) struct WriterSegments {
+    shape: HnswParams,
     pub pages: StateTable,
     /// Bytes of a reader's graph at which a segment takes no more entries.
     limit: i64,
-    parts: BTreeMap<i64, Part>,
+    parts: BTreeMap<i64, SegmentState>,
     next: i64,
     /// A segment that is being read: its number, its graph so far, and the pages in it.
-    loading: Option<(i64, Segment, i64)>,
+    loading: Option<(i64, HnswSegment, i64)>,
 }
 
 fn missing() -> Error {
     Error::corruption("a part of a vector index is missing").with_hint("Drop the index and create it again.")
 }
 
-impl Segments {
-    pub fn new(shape: Shape, pages: StateTable, limit: u64) -> Self {
-        Segments { shape, pages, limit: limit.min(i64::MAX as u64) as i64, parts: BTreeMap::new(), next: 0, loading: None }
+impl WriterSegments {
+    pub fn new(shape: HnswParams, pages: StateTable, limit: u64) -> Self {
+        WriterSegments { shape, pages, limit: limit.min(i64::MAX as u64) as i64, parts: BTreeMap::new(), next: 0, loading: None }
     }
 
     pub fn restore(&mut self, head: SegmentHead) {
         self.next = self.next.max(head.segment + 1);
-        self.parts.insert(head.segment, Part { stored: Some(head), head, ..Part::default() });
+        self.parts.insert(head.segment, SegmentState { stored: Some(head), head, ..SegmentState::default() });
     }
 
-    fn part(&mut self, segment: i64) -> Result<&mut Part> {
+    fn part(&mut self, segment: i64) -> Result<&mut SegmentState> {
         self.parts.get_mut(&segment).ok_or_else(missing)
     }
 
@@ -81,8 +81,8 @@ impl Segments {
     pub fn open(&mut self) -> i64 {
         self.newest_open().unwrap_or_else(|| {
             let (head, graph) =
-                (SegmentHead { segment: self.next, ..SegmentHead::default() }, SegmentWriter::new(Segment::new(self.shape)));
-            self.parts.insert(head.segment, Part { head, graph: Some(graph), ..Part::default() });
+                (SegmentHead { segment: self.next, ..SegmentHead::default() }, SegmentWriter::new(HnswSegment::new(self.shape)));
+            self.parts.insert(head.segment, SegmentState { head, graph: Some(graph), ..SegmentState::default() });
             self.next += 1;
             self.release_graphs();
             head.segment
@@ -107,7 +107,7 @@ impl Segments {
             return Ok(None);
         }
         let (_, mut graph, read) =
-            self.loading.take().filter(|own| own.0 == segment).unwrap_or_else(|| (segment, Segment::new(self.shape), 0));
+            self.loading.take().filter(|own| own.0 == segment).unwrap_or_else(|| (segment, HnswSegment::new(self.shape), 0));
         let part = self.part(segment)?;
         let total = part.head.pages;
         if read == total {
@@ -121,7 +121,7 @@ impl Segments {
         Ok(Some(StateRequest::Range { table: self.pages.desc.id, range, limit: READ_PAGES, reverse: false }))
     }
 
-    /// Takes the pages that [`Segments::load`] has asked for.
+    /// Takes the pages that [`WriterSegments::load`] has asked for.
     pub fn supply(&mut self, pages: &RecordBatch) -> Result<()> {
         let (_, graph, read) = self.loading.as_mut().filter(|_| pages.num_rows() > 0).ok_or_else(missing)?;
         for (number, page) in pages.column(1).as_primitive::<Int64Type>().values().iter().zip(pages.column(3).as_binary::<i32>()) {
@@ -132,16 +132,16 @@ impl Segments {
     }
 
     /// Adds an entry to a segment that is in memory.
-    pub fn insert(&mut self, segment: i64, key: &[u8], vector: &[f32]) -> Result<Place> {
-        let Part { head, log, graph, .. } = self.part(segment)?;
+    pub fn insert(&mut self, segment: i64, key: &[u8], vector: &[f32]) -> Result<EntryLocation> {
+        let SegmentState { head, log, graph, .. } = self.part(segment)?;
         let graph = graph.as_mut().ok_or_else(missing)?;
         let entry = graph.insert(key, vector, log);
         (head.entries, head.bytes) = (head.entries + 1, graph.segment().memory_bytes() as i64);
         Ok((segment, entry))
     }
 
-    pub fn remove(&mut self, (segment, entry): Place) -> Result<()> {
-        let Part { head, log, graph, .. } = self.part(segment)?;
+    pub fn remove(&mut self, (segment, entry): EntryLocation) -> Result<()> {
+        let SegmentState { head, log, graph, .. } = self.part(segment)?;
         match graph {
             Some(graph) => graph.remove(entry, log),
             None => log.remove(entry),
@@ -152,7 +152,7 @@ impl Segments {
 
     /// Takes the next entry out of a stale segment that is in memory: its key and its vector.
     pub fn take_next(&mut self, segment: i64) -> Result<(Vec<u8>, Vec<f32>)> {
-        let Part { graph, moved, .. } = self.part(segment)?;
+        let SegmentState { graph, moved, .. } = self.part(segment)?;
         let graph = graph.as_ref().ok_or_else(missing)?.segment();
         let (entry, (key, vector)) = (*moved..graph.entry_count()).find_map(|at| Some((at, graph.entry(at)?))).ok_or_else(missing)?;
         let taken = (key.to_vec(), vector.to_vec());

@@ -4,12 +4,12 @@ use super::*;
 
 #[test]
 fn a_failure_resets_waits_for_the_commit_in_flight_and_starts_again_from_it() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     let (t, d, a) = rig.table("t");
     rig.settle(d, a);
     rig.epochs.clear();
     let job = JobId(t);
-    rig.step(Event::RequestCheckpoint { job });
+    rig.step(CoordinatorEvent::RequestCheckpoint { job });
     rig.collected(d, a, 1, &[]);
     assert_eq!(rig.uploaded(d, a, 1), ["propose commit d1 e1"]);
     assert_eq!(rig.after_ms(100), ["inject d1 a1 e2 Plain [1]"]);
@@ -32,7 +32,7 @@ fn a_failure_resets_waits_for_the_commit_in_flight_and_starts_again_from_it() {
 
 #[test]
 fn repeated_failures_cut_off_the_culprit_and_what_reads_it() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     let (t, d, _) = rig.table("t");
     for (ticket, name, reads) in [(1, "v", t), (2, "w", 2)] {
         rig.create(ticket, name, &[reads]);
@@ -72,18 +72,18 @@ fn repeated_failures_cut_off_the_culprit_and_what_reads_it() {
     let refused = rig.create(9, "x", &[2]);
     assert_eq!(refused, ["propose create x"]);
     assert!(rig.applied().contains(&"refuse 9 55000".to_owned()));
-    rig.step(Event::Drop { ticket: 10, ids: vec![ObjectId(2), ObjectId(3)] });
+    rig.step(CoordinatorEvent::Drop { ticket: 10, ids: vec![ObjectId(2), ObjectId(3)] });
     assert_eq!(rig.applied(), ["reply 10 Done"], "a quarantined job has no shards to end");
 }
 
 #[test]
 fn a_failed_create_leaves_nothing_and_answers_its_statement() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     let (t, d, a) = rig.table("t");
     rig.settle(d, a);
     rig.create(1, "v", &[t]);
     rig.applied();
-    let failed = Event::BuildDone {
+    let failed = CoordinatorEvent::BuildDone {
         node: NODE,
         target: BuildTarget::Job(2),
         result: Err(Error::user(SqlState::DIVISION_BY_ZERO, "division by zero")),
@@ -105,25 +105,30 @@ fn a_failed_create_leaves_nothing_and_answers_its_statement() {
 
 #[test]
 fn a_restart_drops_what_was_being_created_and_rebuilds_the_rest() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     let (t, ..) = rig.table("t");
     rig.create(1, "v", &[t]);
     rig.applied();
     let state = MetaState::decode(&rig.state.encode().unwrap()).unwrap();
     let now = rig.now;
-    let mut next =
-        Rig { coordinator: Coordinator::new(CoordinatorConfig::default(), TERM, &state, now), state, now, epochs: vec![], command: None };
-    assert_eq!(next.step(Event::NodeUp { node: NODE }), ["build d1 a1 [1 new]", "propose drop [2]"]);
+    let mut next = CoordinatorFixture {
+        coordinator: BarrierCoordinator::new(CoordinatorConfig::default(), TERM, &state, now),
+        state,
+        now,
+        epochs: vec![],
+        command: None,
+    };
+    assert_eq!(next.step(CoordinatorEvent::NodeUp { node: NODE }), ["build d1 a1 [1 new]", "propose drop [2]"]);
     next.applied();
     assert!(next.state.catalog.find_any("public", "v").is_none());
 }
 
 #[test]
 fn a_drop_that_no_barrier_reaches_ends_in_a_reset() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     let (t, d, a) = rig.table("t");
     rig.settle(d, a);
-    rig.step(Event::Drop { ticket: 1, ids: vec![ObjectId(t)] });
+    rig.step(CoordinatorEvent::Drop { ticket: 1, ids: vec![ObjectId(t)] });
     let lines = rig.applied();
     assert!(lines[0].ends_with("drop 1"), "{lines:?}");
     assert_eq!(rig.after_ms(9_000), [""; 0]);
@@ -133,13 +138,13 @@ fn a_drop_that_no_barrier_reaches_ends_in_a_reset() {
 
 #[test]
 fn pausing_and_shutting_down_send_one_last_barrier() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     let (_, d, a) = rig.table("t");
     rig.settle(d, a);
     rig.epochs.clear();
-    assert_eq!(rig.step(Event::Pause { ticket: 1, paused: true }), ["reply 1 Done", "inject d1 a1 e1 Plain [1] pause"]);
+    assert_eq!(rig.step(CoordinatorEvent::Pause { ticket: 1, paused: true }), ["reply 1 Done", "inject d1 a1 e1 Plain [1] pause"]);
     rig.collected(d, a, 5, &[]);
-    let lines = rig.step(Event::Shutdown { ticket: 2 });
+    let lines = rig.step(CoordinatorEvent::Shutdown { ticket: 2 });
     assert_eq!(lines, ["inject d1 a1 e2 Checkpoint [1]"]);
     assert_eq!(rig.create(3, "late", &[]), ["refuse 3 57P01"]);
     rig.collected(d, a, 0, &[]);
@@ -151,25 +156,25 @@ fn pausing_and_shutting_down_send_one_last_barrier() {
 
 #[test]
 fn a_log_that_cannot_be_written_stops_everything_with_an_error() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     rig.table("t");
-    rig.step(Event::Flush { ticket: 4 });
+    rig.step(CoordinatorEvent::Flush { ticket: 4 });
     rig.create(1, "u", &[]);
     let result = Err(Error::unavailable("disk gone"));
-    let lines = rig.step(Event::Proposed { result, state: Arc::new(rig.state.clone()) });
+    let lines = rig.step(CoordinatorEvent::Proposed { result, state: Arc::new(rig.state.clone()) });
     assert_eq!(lines, ["refuse 4 57P03", "refuse 1 57P03"]);
-    assert_eq!(rig.step(Event::Flush { ticket: 5 }), ["refuse 5 57P03"]);
+    assert_eq!(rig.step(CoordinatorEvent::Flush { ticket: 5 }), ["refuse 5 57P03"]);
     assert!(!rig.coordinator.is_ready() && rig.coordinator.halted().is_some());
 }
 
 #[test]
 fn a_store_that_is_away_stalls_its_domains_and_fails_no_job() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     let (t, d, a) = rig.table("t");
     rig.settle(d, a);
     rig.epochs.clear();
     let job = JobId(t);
-    assert_eq!(rig.step(Event::RequestCheckpoint { job }), ["inject d1 a1 e1 Checkpoint [1]"]);
+    assert_eq!(rig.step(CoordinatorEvent::RequestCheckpoint { job }), ["inject d1 a1 e1 Checkpoint [1]"]);
     assert_eq!(rig.collected(d, a, 1, &[]), [""; 0]);
     let epoch = rig.epochs[0];
     rig.wait(1, job, epoch);
@@ -193,55 +198,55 @@ fn a_store_that_is_away_stalls_its_domains_and_fails_no_job() {
 
 #[test]
 fn a_node_that_is_to_have_no_shards_gives_them_away_after_a_checkpoint() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     let (t, d, a) = rig.table("t");
     let info = |address: &str, is_drained: bool| {
         let (address, version) = (address.to_owned(), String::new());
-        Box::new(NodeInfo { address, roles: vec![Role::Compute], version, client_address: None, started_ms: 0, is_drained })
+        Box::new(NodeInfo { address, roles: vec![NodeRole::Compute], version, client_address: None, started_ms: 0, is_drained })
     };
-    rig.step(Event::Register { ticket: 1, node: None, info: info("here", false) });
+    rig.step(CoordinatorEvent::Register { ticket: 1, node: None, info: info("here", false) });
     rig.applied();
     rig.settle(d, a);
     rig.epochs.clear();
-    rig.step(Event::Register { ticket: 2, node: Some(NODE), info: info("here", true) });
+    rig.step(CoordinatorEvent::Register { ticket: 2, node: Some(NODE), info: info("here", true) });
     assert_eq!(rig.applied(), ["reply 2 Registered(NodeId(1))"]);
-    assert_eq!(rig.step(Event::Vacate { ticket: 3, node: NODE }), ["refuse 3 55000"], "there is nowhere to go");
+    assert_eq!(rig.step(CoordinatorEvent::WaitDrained { ticket: 3, node: NODE }), ["refuse 3 55000"], "there is nowhere to go");
 
     let other = NodeId(2);
-    rig.step(Event::NodeUp { node: other });
-    assert_eq!(rig.step(Event::Vacate { ticket: 4, node: NODE }), [""; 0]);
+    rig.step(CoordinatorEvent::NodeUp { node: other });
+    assert_eq!(rig.step(CoordinatorEvent::WaitDrained { ticket: 4, node: NODE }), [""; 0]);
     assert_eq!(rig.after_ms(1000), ["inject d1 a1 e1 Checkpoint [1]"]);
     assert_eq!(rig.collected(d, a, 0, &[]), [""; 0], "no barrier follows");
     assert_eq!(rig.uploaded(d, a, 1), ["propose commit d1 e1"]);
     assert_eq!(rig.applied(), ["reset [1]"]);
     let build = rig.reset(BuildTarget::Domain(DomainId(d), a));
     assert_eq!(build, ["reply 4 Done", "build d1 a2 [1 at e1]"]);
-    assert!(rig.coordinator.fleet.places().values().flatten().all(|node| *node == other));
+    assert!(rig.coordinator.compute_nodes.places().values().flatten().all(|node| *node == other));
     let target = full_target(BuildTarget::Domain(DomainId(d), 2));
-    assert_eq!(rig.step(Event::BuildDone { node: other, target, result: Ok(()) }), ["inject d1 a2 e2 Initial [1]"]);
-    assert_eq!(rig.coordinator.queue_of(JobId(t)), Some(other));
+    assert_eq!(rig.step(CoordinatorEvent::BuildDone { node: other, target, result: Ok(()) }), ["inject d1 a2 e2 Initial [1]"]);
+    assert_eq!(rig.coordinator.dml_node_of(JobId(t)), Some(other));
 
     // The next one is to go too, before the shards run there.
     let third = NodeId(3);
-    rig.step(Event::NodeUp { node: third });
-    rig.step(Event::Register { ticket: 5, node: None, info: info("there", false) });
+    rig.step(CoordinatorEvent::NodeUp { node: third });
+    rig.step(CoordinatorEvent::Register { ticket: 5, node: None, info: info("there", false) });
     assert!(rig.applied().contains(&"reply 5 Registered(NodeId(2))".to_owned()));
-    rig.step(Event::Register { ticket: 6, node: Some(other), info: info("there", true) });
+    rig.step(CoordinatorEvent::Register { ticket: 6, node: Some(other), info: info("there", true) });
     rig.applied();
-    assert_eq!(rig.step(Event::Vacate { ticket: 7, node: other }), [""; 0]);
+    assert_eq!(rig.step(CoordinatorEvent::WaitDrained { ticket: 7, node: other }), [""; 0]);
     let epoch = *rig.epochs.last().unwrap();
     let event = ExecutorEvent::Collected { domain: DomainId(d), attempt: full(2), epoch, backfilled: vec![], rows: 0 };
-    rig.step(Event::Executor { node: other, event });
+    rig.step(CoordinatorEvent::Executor { node: other, event });
     assert_eq!(rig.injected_after_ms(1000), ["inject d1 a2 e3 Checkpoint [1]"], "it moves on");
 }
 
 #[test]
 fn the_backoff_of_an_idle_domain_does_not_grow_with_lost_nodes() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     let (_, d, first) = rig.table("t");
     for attempt in first + 1..first + 7 {
-        rig.step(Event::NodeDown { node: NODE, error: Error::unavailable("killed") });
-        rig.step(Event::NodeUp { node: NODE });
+        rig.step(CoordinatorEvent::NodeDown { node: NODE, error: Error::unavailable("killed") });
+        rig.step(CoordinatorEvent::NodeUp { node: NODE });
         assert!(rig.after_ms(100).iter().any(|line| line.starts_with("build")), "attempt {attempt}");
         rig.built(BuildTarget::Domain(DomainId(d), attempt));
         rig.collected(d, attempt, 0, &[]);
@@ -250,11 +255,11 @@ fn the_backoff_of_an_idle_domain_does_not_grow_with_lost_nodes() {
 
 #[test]
 fn the_fence_spares_a_checkpoint_in_flight_and_rejects_one_that_was_rolled_back() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     let (t, d, a) = rig.table("t");
-    rig.step(Event::RequestCheckpoint { job: JobId(t) });
+    rig.step(CoordinatorEvent::RequestCheckpoint { job: JobId(t) });
     let epoch = *rig.epochs.last().unwrap();
-    let object = eddyline_protocol::fence::FileWriter::Checkpoint(epoch).object_name(1);
+    let object = eddyline_protocol::fence::SstOrigin::Checkpoint(epoch).object_name(1);
     let file = eddyline_protocol::SstInfo { object, size_bytes: 1, rows: 1, tombstones: 0, tables: vec![], epochs: (epoch, epoch) };
     let delta = VersionDelta { added: vec![(0, file)], ..VersionDelta::default() };
     let commit = crate::command::EpochCommit {
@@ -265,11 +270,11 @@ fn the_fence_spares_a_checkpoint_in_flight_and_rejects_one_that_was_rolled_back(
         generations: vec![],
         changes: vec![],
     };
-    let late = Command { term: TERM, changes: vec![Change::CommitEpoch(Box::new(commit)), Change::CommitCompaction { delta }] };
-    let accepted = |rig: &mut Rig| {
-        rig.step(Event::AdvanceFence { ticket: 1, compactions_below: 0 });
+    let late = MetaCommand { term: TERM, changes: vec![MetaChange::CommitEpoch(Box::new(commit)), MetaChange::CommitCompaction { delta }] };
+    let accepted = |rig: &mut CoordinatorFixture| {
+        rig.step(CoordinatorEvent::AdvanceFence { ticket: 1, compactions_below: 0 });
         rig.applied();
-        rig.state.clone().apply(&late, TERM).iter().filter(|outcome| **outcome == crate::command::Outcome::Done).count()
+        rig.state.clone().apply(&late, TERM).iter().filter(|outcome| **outcome == crate::command::ChangeOutcome::Done).count()
     };
     assert_eq!(accepted(&mut rig), 2, "its barrier is in flight");
     rig.collected(d, a, 1, &[]);

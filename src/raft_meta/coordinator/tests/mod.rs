@@ -3,11 +3,11 @@
 mod failures;
 
 use super::*;
-use crate::command::{Command, NewRelation};
+use crate::command::{MetaCommand, NewRelation};
 use crate::testing::{graph, relation};
-use eddyline_protocol::control::{Build, ExecutorEvent};
-use eddyline_protocol::node::{NodeInfo, Role};
-use eddyline_protocol::{Mutation, VersionDelta};
+use eddyline_protocol::control::{BuildRequest, ExecutorEvent};
+use eddyline_protocol::node::{NodeInfo, NodeRole};
+use eddyline_protocol::{BarrierMutation, VersionDelta};
 use eddyline_types::{NodeId, ObjectId};
 
 const TERM: u64 = 1;
@@ -28,30 +28,30 @@ fn full_target(target: BuildTarget) -> BuildTarget {
     }
 }
 
-struct Rig {
-    coordinator: Coordinator,
+struct CoordinatorFixture {
+    coordinator: BarrierCoordinator,
     state: MetaState,
-    now: Now,
+    now: ClockReading,
     epochs: Vec<Epoch>,
     /// The command in flight.
-    command: Option<Vec<Change>>,
+    command: Option<Vec<MetaChange>>,
 }
 
-impl Rig {
+impl CoordinatorFixture {
     fn new() -> Self {
         Self::over(MetaState { leads: LEAD, ..MetaState::default() })
     }
 
     fn over(state: MetaState) -> Self {
-        let now = Now { mono_us: 10_000_000, unix_ms: 1_000_000 };
-        let coordinator = Coordinator::new(CoordinatorConfig::default(), TERM, &state, now);
-        let mut rig = Rig { coordinator, state, now, epochs: vec![], command: None };
-        rig.step(Event::NodeUp { node: NODE });
+        let now = ClockReading { mono_us: 10_000_000, unix_ms: 1_000_000 };
+        let coordinator = BarrierCoordinator::new(CoordinatorConfig::default(), TERM, &state, now);
+        let mut rig = CoordinatorFixture { coordinator, state, now, epochs: vec![], command: None };
+        rig.step(CoordinatorEvent::NodeUp { node: NODE });
         rig.applied();
         rig
     }
 
-    fn step(&mut self, event: Event) -> Vec<String> {
+    fn step(&mut self, event: CoordinatorEvent) -> Vec<String> {
         let effects = self.coordinator.step(event, self.now);
         effects.into_iter().filter_map(|e| self.show(e)).collect()
     }
@@ -60,7 +60,7 @@ impl Rig {
     fn after_ms(&mut self, ms: u64) -> Vec<String> {
         self.now.mono_us += ms * 1000;
         self.now.unix_ms += ms;
-        self.step(Event::Tick)
+        self.step(CoordinatorEvent::Tick)
     }
 
     /// The barriers of the next tick, also when epochs have to be reserved first.
@@ -76,8 +76,8 @@ impl Rig {
     /// Raft applies the command in flight.
     fn applied(&mut self) -> Vec<String> {
         let changes = self.command.take().expect("a command is in flight");
-        let outcomes = self.state.apply(&Command { term: TERM, changes }, TERM);
-        self.step(Event::Proposed { result: Ok(outcomes), state: Arc::new(self.state.clone()) })
+        let outcomes = self.state.apply(&MetaCommand { term: TERM, changes }, TERM);
+        self.step(CoordinatorEvent::Proposed { result: Ok(outcomes), state: Arc::new(self.state.clone()) })
     }
 
     fn collected(&mut self, domain: u32, attempt: u64, rows: u64, backfilled: &[u32]) -> Vec<String> {
@@ -98,26 +98,26 @@ impl Rig {
     }
 
     fn said(&mut self, event: ExecutorEvent) -> Vec<String> {
-        self.step(Event::Executor { node: NODE, event })
+        self.step(CoordinatorEvent::Executor { node: NODE, event })
     }
 
     fn reset(&mut self, target: BuildTarget) -> Vec<String> {
-        self.step(Event::ResetDone { node: NODE, target: full_target(target) })
+        self.step(CoordinatorEvent::ResetDone { node: NODE, target: full_target(target) })
     }
 
     /// A statement of the first generation waits.
-    fn wait(&mut self, ticket: Ticket, job: JobId, epoch: Epoch) -> Vec<String> {
-        self.step(Event::WaitCommitted { ticket, job, generation: LEAD << LEAD_SHIFT, epoch })
+    fn wait(&mut self, ticket: ReplyTicket, job: JobId, epoch: Epoch) -> Vec<String> {
+        self.step(CoordinatorEvent::WaitCommitted { ticket, job, generation: LEAD << LEAD_SHIFT, epoch })
     }
 
     fn built(&mut self, target: BuildTarget) -> Vec<String> {
-        self.step(Event::BuildDone { node: NODE, target: full_target(target), result: Ok(()) })
+        self.step(CoordinatorEvent::BuildDone { node: NODE, target: full_target(target), result: Ok(()) })
     }
 
-    fn create(&mut self, ticket: Ticket, name: &str, reads: &[u32]) -> Vec<String> {
+    fn create(&mut self, ticket: ReplyTicket, name: &str, reads: &[u32]) -> Vec<String> {
         let reads: Vec<ObjectId> = reads.iter().map(|r| ObjectId(*r)).collect();
         let new = Box::new(NewRelation::new(relation(name, &reads), Some(graph(&reads)), 1));
-        self.step(Event::Create { ticket, token: ticket, new })
+        self.step(CoordinatorEvent::Create { ticket, token: ticket, new })
     }
 
     /// A running table with a domain and an attempt of its own.
@@ -148,10 +148,10 @@ impl Rig {
         format!("e{}", at + 1)
     }
 
-    fn show(&mut self, effect: Effect) -> Option<String> {
+    fn show(&mut self, effect: CoordinatorEffect) -> Option<String> {
         Some(match effect {
-            Effect::Forsake { .. } => return None,
-            Effect::Build { build: Build { domain, attempt, jobs, .. }, .. } => {
+            CoordinatorEffect::CancelJobs { .. } => return None,
+            CoordinatorEffect::Build { build: BuildRequest { domain, attempt, jobs, .. }, .. } => {
                 let attempt = attempt as u32;
                 let jobs: Vec<String> = jobs
                     .iter()
@@ -165,17 +165,17 @@ impl Rig {
                     .collect();
                 format!("build d{domain} a{attempt} [{}]", jobs.join(", "))
             }
-            Effect::Inject { attempt, jobs, barrier, .. } => {
+            CoordinatorEffect::Inject { attempt, jobs, barrier, .. } => {
                 let attempt = attempt as u32;
                 let jobs: Vec<String> = jobs.iter().map(ToString::to_string).collect();
                 let mutation = match barrier.mutation.as_deref() {
                     None => String::new(),
-                    Some(Mutation::Attach { edges }) => format!(" attach {}", edges.len()),
-                    Some(Mutation::Drop { jobs }) => {
+                    Some(BarrierMutation::Attach { edges }) => format!(" attach {}", edges.len()),
+                    Some(BarrierMutation::Drop { jobs }) => {
                         format!(" drop {}", jobs.iter().map(ToString::to_string).collect::<Vec<_>>().join(","))
                     }
-                    Some(Mutation::Pause) => " pause".into(),
-                    Some(Mutation::Resume) => " resume".into(),
+                    Some(BarrierMutation::Pause) => " pause".into(),
+                    Some(BarrierMutation::Resume) => " resume".into(),
                 };
                 format!(
                     "inject d{} a{attempt} {} {:?} [{}]{mutation}",
@@ -185,48 +185,48 @@ impl Rig {
                     jobs.join(", ")
                 )
             }
-            Effect::Reset { jobs, .. } => format!("reset {:?}", jobs.iter().map(|j| j.0).collect::<Vec<_>>()),
-            Effect::Propose { changes } => {
+            CoordinatorEffect::Reset { jobs, .. } => format!("reset {:?}", jobs.iter().map(|j| j.0).collect::<Vec<_>>()),
+            CoordinatorEffect::Propose { changes } => {
                 let names: Vec<String> = changes.iter().filter_map(|c| self.name(c)).collect();
                 self.command = Some(changes);
                 format!("propose {}", names.join(" + "))
             }
-            Effect::Reply { ticket, result: Ok(reply) } => format!("reply {ticket} {reply:?}"),
-            Effect::Reply { ticket, result: Err(error) } => format!("refuse {ticket} {}", error.sqlstate().0),
-            Effect::Publish(_) | Effect::Observe(_) => return None,
+            CoordinatorEffect::Reply { ticket, result: Ok(reply) } => format!("reply {ticket} {reply:?}"),
+            CoordinatorEffect::Reply { ticket, result: Err(error) } => format!("refuse {ticket} {}", error.sqlstate().0),
+            CoordinatorEffect::Publish(_) | CoordinatorEffect::Observe(_) => return None,
         })
     }
 
-    fn name(&mut self, change: &Change) -> Option<String> {
+    fn name(&mut self, change: &MetaChange) -> Option<String> {
         Some(match change {
-            Change::CreateRelation(new) => format!("create {}", new.relation.name),
-            Change::SetJobStatus { jobs, status } => match status {
+            MetaChange::CreateRelation(new) => format!("create {}", new.relation.name),
+            MetaChange::SetJobStatus { jobs, status } => match status {
                 JobStatus::Creating => "creating".into(),
                 JobStatus::Running => format!("run {}", jobs[0]),
                 JobStatus::Quarantined { .. } => format!("quarantine {:?}", jobs.iter().map(|j| j.0).collect::<Vec<_>>()),
             },
-            Change::DropRelations { ids } => format!("drop {:?}", ids.iter().map(|j| j.0).collect::<Vec<_>>()),
-            Change::CommitEpoch(commit) => {
+            MetaChange::DropRelations { ids } => format!("drop {:?}", ids.iter().map(|j| j.0).collect::<Vec<_>>()),
+            MetaChange::CommitEpoch(commit) => {
                 let ready = if commit.ready.is_empty() { String::new() } else { format!(" ready {}", commit.ready[0]) };
                 format!("commit d{} {}{ready}", commit.domain, self.epoch(commit.epoch))
             }
-            Change::CommitCompaction { .. } => "compaction".into(),
-            Change::Catalog(change) => format!("{change:?}"),
-            Change::Register { info, .. } => format!("register {}", info.address),
-            Change::AdvanceFence(_) | Change::EnableCodec(_) | Change::Migrate(_) => format!("{change:?}"),
-            Change::Restore { .. } => "restore".into(),
-            Change::Remove { node } => format!("remove {node}"),
-            Change::Found { .. } => "found".into(),
-            Change::Lead { .. } => "lead".into(),
+            MetaChange::CommitCompaction { .. } => "compaction".into(),
+            MetaChange::Catalog(change) => format!("{change:?}"),
+            MetaChange::Register { info, .. } => format!("register {}", info.address),
+            MetaChange::AdvanceFence(_) | MetaChange::EnableCodec(_) | MetaChange::Migrate(_) => format!("{change:?}"),
+            MetaChange::Restore { .. } => "restore".into(),
+            MetaChange::Remove { node } => format!("remove {node}"),
+            MetaChange::Bootstrap { .. } => "found".into(),
+            MetaChange::Lead { .. } => "lead".into(),
             // Comes and goes with the clock.
-            Change::ReserveEpochs { .. } => return None,
+            MetaChange::ReserveEpochs { .. } => return None,
         })
     }
 }
 
 #[test]
 fn a_table_is_created_without_waiting_for_any_timer() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     assert_eq!(rig.create(1, "t", &[]), ["propose create t"]);
     assert_eq!(rig.applied(), ["build d1 a1 [1 new]"]);
     assert_eq!(rig.built(BuildTarget::Domain(DomainId(1), 1)), ["inject d1 a1 e1 Initial [1]"]);
@@ -236,7 +236,7 @@ fn a_table_is_created_without_waiting_for_any_timer() {
 
 #[test]
 fn a_view_joins_the_domain_of_its_table_and_commits_with_its_status() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     let (t, d, a) = rig.table("t");
     rig.settle(d, a);
     rig.epochs.clear();
@@ -254,13 +254,13 @@ fn a_view_joins_the_domain_of_its_table_and_commits_with_its_status() {
 
 #[test]
 fn a_view_over_two_domains_drains_and_merges_them_and_a_drop_splits_them() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     let (t, dt, at) = rig.table("t");
     rig.settle(dt, at);
     let (u, du, au) = rig.table("u");
     rig.settle(du, au);
     rig.epochs.clear();
-    assert_eq!(rig.step(Event::RequestCheckpoint { job: JobId(t) }), ["inject d1 a1 e1 Checkpoint [1]"]);
+    assert_eq!(rig.step(CoordinatorEvent::RequestCheckpoint { job: JobId(t) }), ["inject d1 a1 e1 Checkpoint [1]"]);
     rig.create(1, "v", &[t, u]);
     assert_eq!(rig.applied(), [""; 0], "one domain has a barrier on its way");
     assert_eq!(rig.collected(dt, at, 0, &[]), [""; 0]);
@@ -273,7 +273,7 @@ fn a_view_over_two_domains_drains_and_merges_them_and_a_drop_splits_them() {
     rig.applied();
     // A failure of a shard that was built in the other attempt counts for the merged domain.
     assert!(rig.coordinator.domains[&DomainId(dt)].attempts.contains(&full(au)));
-    assert_eq!(rig.step(Event::Drop { ticket: 2, ids: vec![ObjectId(3)] }), ["propose drop [3]"]);
+    assert_eq!(rig.step(CoordinatorEvent::Drop { ticket: 2, ids: vec![ObjectId(3)] }), ["propose drop [3]"]);
     assert_eq!(rig.applied(), ["inject d1 a1 e4 Plain [1, 2, 3] drop 3"]);
     assert_eq!(rig.collected(dt, at, 0, &[]), ["reply 2 Done"]);
     assert_eq!(rig.coordinator.domains.len(), 2);
@@ -281,15 +281,15 @@ fn a_view_over_two_domains_drains_and_merges_them_and_a_drop_splits_them() {
 
 #[test]
 fn one_requested_checkpoint_is_in_flight_and_the_rest_join_the_next() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     let (t, d, a) = rig.table("t");
     rig.settle(d, a);
     rig.epochs.clear();
     let job = JobId(t);
-    assert_eq!(rig.step(Event::RequestCheckpoint { job }), ["inject d1 a1 e1 Checkpoint [1]"]);
-    assert_eq!(rig.step(Event::RequestCheckpoint { job }), [""; 0]);
+    assert_eq!(rig.step(CoordinatorEvent::RequestCheckpoint { job }), ["inject d1 a1 e1 Checkpoint [1]"]);
+    assert_eq!(rig.step(CoordinatorEvent::RequestCheckpoint { job }), [""; 0]);
     assert_eq!(rig.collected(d, a, 3, &[]), [""; 0]);
-    assert_eq!(rig.step(Event::RequestCheckpoint { job }), [""; 0]);
+    assert_eq!(rig.step(CoordinatorEvent::RequestCheckpoint { job }), [""; 0]);
     let epoch = rig.epochs[0];
     assert_eq!(rig.wait(7, job, epoch), [""; 0]);
     assert_eq!(rig.uploaded(d, a, 1), ["propose commit d1 e1"]);
@@ -299,14 +299,14 @@ fn one_requested_checkpoint_is_in_flight_and_the_rest_join_the_next() {
 
 #[test]
 fn barriers_flow_while_rows_do_and_checkpoints_come_once_a_second() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     let (_, d, a) = rig.table("t");
     rig.settle(d, a);
     assert_eq!(rig.coordinator.next_deadline_us(), None, "an idle coordinator sleeps");
     rig.epochs.clear();
     // What a wake does to a domain without statements.
     rig.coordinator.domains.get_mut(&DomainId(d)).unwrap().idle_rounds = 0;
-    assert_eq!(rig.step(Event::Tick), ["inject d1 a1 e1 Plain [1]"]);
+    assert_eq!(rig.step(CoordinatorEvent::Tick), ["inject d1 a1 e1 Plain [1]"]);
     let mut kinds = Vec::new();
     for _ in 0..30 {
         rig.collected(d, a, 10, &[]);
@@ -323,7 +323,7 @@ fn barriers_flow_while_rows_do_and_checkpoints_come_once_a_second() {
 
 #[test]
 fn a_statement_gets_a_checkpoint_at_once() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     let (t, d, a) = rig.table("t");
     rig.settle(d, a);
     rig.epochs.clear();
@@ -333,7 +333,7 @@ fn a_statement_gets_a_checkpoint_at_once() {
 #[test]
 fn rows_that_a_checkpoint_closes_ask_for_no_second_one() {
     for is_before in [true, false] {
-        let mut rig = Rig::new();
+        let mut rig = CoordinatorFixture::new();
         let (t, d, a) = rig.table("t");
         rig.settle(d, a);
         rig.epochs.clear();
@@ -346,13 +346,13 @@ fn rows_that_a_checkpoint_closes_ask_for_no_second_one() {
 
 #[test]
 fn commits_of_several_domains_share_a_command() {
-    let mut rig = Rig::new();
+    let mut rig = CoordinatorFixture::new();
     let (_, dt, at) = rig.table("t");
     rig.settle(dt, at);
     let (_, du, au) = rig.table("u");
     rig.settle(du, au);
     rig.epochs.clear();
-    let lines = rig.step(Event::Flush { ticket: 5 });
+    let lines = rig.step(CoordinatorEvent::Flush { ticket: 5 });
     assert_eq!(lines, ["inject d1 a1 e1 Checkpoint [1]", "inject d2 a2 e2 Checkpoint [2]"]);
     let both = [(dt, at, 0), (du, au, 1)];
     for (d, a, e) in both {
@@ -362,7 +362,7 @@ fn commits_of_several_domains_share_a_command() {
     // The first goes at once, since somebody waits; what comes while it is in flight is packed.
     assert_eq!(rig.uploaded(dt, at, 1), ["propose commit d1 e1"]);
     assert_eq!(rig.uploaded(du, au, 2), [""; 0]);
-    rig.step(Event::Compact { ticket: 6, lease: 0, delta: VersionDelta::default() });
+    rig.step(CoordinatorEvent::Compact { ticket: 6, lease: 0, delta: VersionDelta::default() });
     assert_eq!(rig.applied(), ["propose compaction + commit d2 e2"]);
     assert_eq!(rig.applied(), ["reply 6 Compacted(true)", "reply 5 Done"]);
 }

@@ -1,8 +1,8 @@
 //! Simulated client and operator requests, and checks of their replies.
 
-use super::World;
+use super::MetaSimulation;
 use crate::command::NewRelation;
-use crate::coordinator::{Event, Reply, Ticket};
+use crate::coordinator::{CoordinatorEvent, MetaReply, ReplyTicket};
 use crate::testing::{graph, relation};
 use arrow::datatypes::DataType;
 use eddyline_protocol::catalog::CatalogChange;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// What a ticket waits for.
 #[derive(Debug)]
-pub(super) enum Ask {
+pub(super) enum SimRequest {
     Create(String),
     Drop(Vec<ObjectId>),
     /// The commit of an epoch, in the generation in which the job was given it.
@@ -26,28 +26,28 @@ pub(super) enum Ask {
     Other,
 }
 
-impl World {
-    pub(super) fn ask(&mut self, ask: Ask) -> Ticket {
+impl MetaSimulation {
+    pub(super) fn ask(&mut self, ask: SimRequest) -> ReplyTicket {
         self.next_ticket += 1;
         self.asks.insert(self.next_ticket, ask);
         self.next_ticket
     }
 
-    pub(super) fn answered(&mut self, ticket: Ticket, result: Result<Reply, Error>) {
+    pub(super) fn answered(&mut self, ticket: ReplyTicket, result: Result<MetaReply, Error>) {
         let Some(ask) = self.asks.remove(&ticket) else { panic!("ticket {ticket} is answered twice") };
         match (ask, result) {
-            (Ask::Create(_), Ok(Reply::Created(id))) => {
+            (SimRequest::Create(_), Ok(MetaReply::Created(id))) => {
                 self.count("creates");
                 // It may be dropped as soon as it is visible, which is before its creator hears of it.
                 let status = self.state.catalog.jobs.get(&id.into()).map(|j| &j.status);
                 assert!(status == Some(&JobStatus::Running) || self.dropping.contains_key(&id), "acknowledged job {id} is {status:?}");
                 self.acknowledged.insert(id);
             }
-            (Ask::Create(name), Err(error)) => {
+            (SimRequest::Create(name), Err(error)) => {
                 self.count("failed creates");
                 assert!(self.state.catalog.find_any("public", &name).is_none(), "{name} failed and is there: {error}");
             }
-            (Ask::Drop(ids), Ok(_)) => {
+            (SimRequest::Drop(ids), Ok(_)) => {
                 self.count("drops");
                 let running = self.running_jobs();
                 for id in ids {
@@ -55,7 +55,7 @@ impl World {
                     assert!(!running.contains(&id.into()), "{id} was dropped and runs");
                 }
             }
-            (Ask::Drop(ids), Err(error)) => {
+            (SimRequest::Drop(ids), Err(error)) => {
                 assert!(matches!(error.sqlstate(), SqlState::DEPENDENT_OBJECTS | SqlState::UNDEFINED_TABLE), "{error:?}");
                 for id in ids {
                     let Some(drops) = self.dropping.get_mut(&id) else { panic!("nobody drops {id}") };
@@ -65,7 +65,7 @@ impl World {
                     }
                 }
             }
-            (Ask::Wait(job, _, epoch), Ok(_)) => {
+            (SimRequest::Wait(job, _, epoch), Ok(_)) => {
                 self.count("waits");
                 let lost = self.lost.get(&job).is_some_and(|l| l.contains_key(&epoch));
                 assert!(!lost, "epoch {epoch} of job {job} was acknowledged and lost");
@@ -73,27 +73,27 @@ impl World {
                     assert!(self.durable(job) >= epoch);
                 }
             }
-            (Ask::Wait(job, _, epoch), Err(error)) => {
+            (SimRequest::Wait(job, _, epoch), Err(error)) => {
                 self.count("failed waits");
                 if error.sqlstate() == SqlState::SERIALIZATION_FAILURE && self.state.catalog.jobs.contains_key(&job) {
                     let lost = self.lost.get(&job).is_some_and(|l| l.contains_key(&epoch));
                     assert!(lost || self.durable(job) < epoch, "epoch {epoch} of job {job} is durable, yet reported as rolled back");
                 }
             }
-            (Ask::Join(jobs), Ok(_)) => {
+            (SimRequest::Join(jobs), Ok(_)) => {
                 self.count("joins");
                 let domains = self.coordinator.domains();
                 assert!(domains.iter().any(|d| jobs.iter().all(|j| d.jobs.contains(j))), "{jobs:?} are not together");
             }
-            (Ask::Join(_), Err(_)) => self.count("failed joins"),
-            (Ask::Alter(id, column), Ok(_)) => {
+            (SimRequest::Join(_), Err(_)) => self.count("failed joins"),
+            (SimRequest::Alter(id, column), Ok(_)) => {
                 self.count("alters");
                 let has_it = |r: &Arc<Relation>| r.columns.iter().any(|c| c.name == column);
                 assert!(self.dropping.contains_key(&id) || self.state.catalog.relations.get(&id).is_some_and(has_it));
             }
-            (Ask::Alter(..), Err(_)) => self.count("failed alters"),
-            (Ask::Other, _) => self.count("others"),
-            (Ask::Create(_), Ok(reply)) => panic!("wrong answer {reply:?}"),
+            (SimRequest::Alter(..), Err(_)) => self.count("failed alters"),
+            (SimRequest::Other, _) => self.count("others"),
+            (SimRequest::Create(_), Ok(reply)) => panic!("wrong answer {reply:?}"),
         }
     }
 
@@ -114,36 +114,36 @@ impl World {
             15..23 => self.drop_some(&running),
             23..59 => {
                 if let Some((job, generation, epoch)) = self.some_epoch() {
-                    let ticket = self.ask(Ask::Wait(job, generation, epoch));
-                    self.step(Event::WaitCommitted { ticket, job, generation, epoch });
+                    let ticket = self.ask(SimRequest::Wait(job, generation, epoch));
+                    self.step(CoordinatorEvent::WaitCommitted { ticket, job, generation, epoch });
                 }
             }
             59 => self.lose_node(),
             60..65 => {
-                let ticket = self.ask(Ask::Other);
-                self.step(Event::Flush { ticket });
+                let ticket = self.ask(SimRequest::Other);
+                self.step(CoordinatorEvent::Flush { ticket });
             }
             65..90 => {
                 if let Some(job) = running.choose(&mut self.rng).copied() {
                     let (node, job) = (NodeId(1), job.into());
                     let wake = self.rng.random_bool(0.6);
                     self.step(if wake {
-                        Event::Executor { node, event: ExecutorEvent::Wake { job, after: None } }
+                        CoordinatorEvent::Executor { node, event: ExecutorEvent::Wake { job, after: None } }
                     } else {
-                        Event::RequestCheckpoint { job }
+                        CoordinatorEvent::RequestCheckpoint { job }
                     });
                 }
             }
             90..92 => {
-                let (ticket, paused) = (self.ask(Ask::Other), self.rng.random_bool(0.5));
-                self.step(Event::Pause { ticket, paused });
+                let (ticket, paused) = (self.ask(SimRequest::Other), self.rng.random_bool(0.5));
+                self.step(CoordinatorEvent::Pause { ticket, paused });
             }
             92 if self.rng.random_bool(0.5) => self.crash(),
             92 => self.depose(),
             94 if running.len() > 1 => {
                 let jobs: BTreeSet<JobId> = running.sample(&mut self.rng, 2).map(|id| JobId::from(*id)).collect();
-                let ticket = self.ask(Ask::Join(jobs.clone()));
-                self.step(Event::Join { ticket, jobs });
+                let ticket = self.ask(SimRequest::Join(jobs.clone()));
+                self.step(CoordinatorEvent::Colocate { ticket, jobs });
             }
             95..97 => {
                 let Some(table) = running.choose(&mut self.rng).and_then(|id| self.state.catalog.relations.get(id)) else { return };
@@ -153,13 +153,13 @@ impl World {
             }
             93 if !self.unwanted.is_empty() => {
                 let token = self.unwanted.swap_remove(0);
-                self.step(Event::CancelCreate { token });
+                self.step(CoordinatorEvent::CancelCreate { token });
             }
             97..99 => {
-                let ticket = self.ask(Ask::Other);
-                self.step(Event::Recover { ticket });
+                let ticket = self.ask(SimRequest::Other);
+                self.step(CoordinatorEvent::Recover { ticket });
             }
-            _ => self.step(Event::Tick),
+            _ => self.step(CoordinatorEvent::Tick),
         }
     }
 
@@ -168,8 +168,8 @@ impl World {
         let name = format!("r{}", self.names);
         let parallelism = self.rng.random_range(1..6);
         let new = Box::new(NewRelation::new(relation(&name, reads), Some(graph(reads)), parallelism));
-        let ticket = self.ask(Ask::Create(name));
-        self.step(Event::Create { ticket, token: ticket, new });
+        let ticket = self.ask(SimRequest::Create(name));
+        self.step(CoordinatorEvent::Create { ticket, token: ticket, new });
         if self.rng.random_range(0..4) == 0 {
             self.unwanted.push(ticket);
         }
@@ -180,10 +180,10 @@ impl World {
         let name = format!("c{}", self.names);
         let mut altered = table.clone();
         altered.columns.push(ColumnDef::new(&name, DataType::Int64));
-        let ticket = self.ask(Ask::Alter(table.id, name));
+        let ticket = self.ask(SimRequest::Alter(table.id, name));
         let (relation, graph) = (Box::new(altered), Some(Box::new(graph(&[]))));
         let change = Box::new(CatalogChange::AlterTable { relation, graph, from: table.columns.clone() });
-        self.step(Event::Catalog { ticket, change });
+        self.step(CoordinatorEvent::Catalog { ticket, change });
     }
 
     fn drop_some(&mut self, running: &[ObjectId]) {
@@ -197,8 +197,8 @@ impl World {
             n += 1;
         }
         ids.iter().for_each(|id| *self.dropping.entry(*id).or_default() += 1);
-        let ticket = self.ask(Ask::Drop(ids.clone()));
-        self.step(Event::Drop { ticket, ids });
+        let ticket = self.ask(SimRequest::Drop(ids.clone()));
+        self.step(CoordinatorEvent::Drop { ticket, ids });
     }
 
     /// A recent epoch of a job: committed, rolled back or in flight.

@@ -9,14 +9,16 @@
 mod clients;
 mod nodes;
 
-use crate::command::{Change, Command, Outcome, RefusalCode};
-use crate::coordinator::{BuildTarget, Coordinator, CoordinatorConfig, Effect, Event, Now, Ticket};
+use crate::command::{ChangeOutcome, MetaChange, MetaCommand, RejectionCode};
+use crate::coordinator::{
+    BarrierCoordinator, BuildTarget, ClockReading, CoordinatorConfig, CoordinatorEffect, CoordinatorEvent, ReplyTicket,
+};
 use crate::state::MetaState;
-use clients::Ask;
-use eddyline_protocol::control::{Build, ExecutorEvent};
+use clients::SimRequest;
+use eddyline_protocol::control::{BuildRequest, ExecutorEvent};
 use eddyline_protocol::{Barrier, Frontiers, JobStatus};
 use eddyline_types::{DomainId, Epoch, JobId, NodeId, ObjectId};
-use nodes::Node;
+use nodes::SimComputeNode;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +26,7 @@ use std::sync::Arc;
 
 /// What is to happen at a virtual time.
 #[derive(Debug)]
-enum Due {
+enum ScheduledEvent {
     Collect {
         node: NodeId,
         attempt: u64,
@@ -48,7 +50,7 @@ enum Due {
     Built {
         node: NodeId,
         target: BuildTarget,
-        build: Build,
+        build: BuildRequest,
         fails: bool,
     },
     Reset {
@@ -69,14 +71,14 @@ enum Due {
     },
     Apply {
         term: u64,
-        changes: Vec<Change>,
+        changes: Vec<MetaChange>,
     },
     Proposed {
-        outcomes: Vec<Outcome>,
+        outcomes: Vec<ChangeOutcome>,
     },
 }
 
-struct World {
+struct MetaSimulation {
     seed: u64,
     /// Everything is printed.
     is_traced: bool,
@@ -88,12 +90,12 @@ struct World {
     skew_ms: i64,
     term: u64,
     /// The newest command that was applied.
-    last_command: Option<Vec<Change>>,
+    last_command: Option<Vec<MetaChange>>,
     state: MetaState,
-    coordinator: Coordinator,
-    queue: BTreeMap<(u64, u64), Due>,
+    coordinator: BarrierCoordinator,
+    queue: BTreeMap<(u64, u64), ScheduledEvent>,
     seq: u64,
-    nodes: BTreeMap<NodeId, Node>,
+    nodes: BTreeMap<NodeId, SimComputeNode>,
     last_epoch: Epoch,
     /// The nodes that have not passed a domain's barrier.
     uncollected: BTreeMap<DomainId, (Epoch, BTreeSet<NodeId>)>,
@@ -105,11 +107,11 @@ struct World {
     injected: BTreeMap<JobId, BTreeMap<Epoch, u64>>,
     lost: BTreeMap<JobId, BTreeMap<Epoch, u64>>,
     frontiers: Frontiers,
-    asks: BTreeMap<Ticket, Ask>,
-    next_ticket: Ticket,
+    asks: BTreeMap<ReplyTicket, SimRequest>,
+    next_ticket: ReplyTicket,
     names: u32,
     /// Creates whose clients will give up.
-    unwanted: Vec<Ticket>,
+    unwanted: Vec<ReplyTicket>,
     acknowledged: BTreeSet<ObjectId>,
     /// How many drops that were not refused name it: several may run at once.
     dropping: BTreeMap<ObjectId, u32>,
@@ -129,13 +131,13 @@ fn config(seed: u64) -> CoordinatorConfig {
     }
 }
 
-impl World {
+impl MetaSimulation {
     fn new(seed: u64) -> Self {
         let state = MetaState::default();
-        let now = Now { mono_us: 0, unix_ms: 1_000_000 };
+        let now = ClockReading { mono_us: 0, unix_ms: 1_000_000 };
         let mut rng = eddyline_env::random::seeded(seed);
         let nodes = rng.random_range(1..=4);
-        let mut world = World {
+        let mut world = MetaSimulation {
             rng,
             is_traced: std::env::var_os("EDDYLINE_TRACE").is_some(),
             chaos: true,
@@ -144,12 +146,12 @@ impl World {
             skew_ms: 1_000_000,
             term: 3,
             last_command: None,
-            coordinator: Coordinator::new(config(seed), 3, &state, now),
+            coordinator: BarrierCoordinator::new(config(seed), 3, &state, now),
             seed,
             state,
             queue: BTreeMap::new(),
             seq: 0,
-            nodes: (1..=nodes).map(|n| (NodeId(n), Node::default())).collect(),
+            nodes: (1..=nodes).map(|n| (NodeId(n), SimComputeNode::default())).collect(),
             last_epoch: Epoch::ZERO,
             uncollected: BTreeMap::new(),
             not_uploaded: BTreeMap::new(),
@@ -173,12 +175,12 @@ impl World {
     /// Connects all nodes to a new leader, one at a time.
     fn call_nodes(&mut self) {
         for node in self.nodes.keys().copied().collect::<Vec<_>>() {
-            self.later(100, 50_000, Due::Up { node });
+            self.later(100, 50_000, ScheduledEvent::Up { node });
         }
     }
 
-    fn now(&self) -> Now {
-        Now { mono_us: self.now_us, unix_ms: (self.skew_ms + self.now_us as i64 / 1000).max(1) as u64 }
+    fn now(&self) -> ClockReading {
+        ClockReading { mono_us: self.now_us, unix_ms: (self.skew_ms + self.now_us as i64 / 1000).max(1) as u64 }
     }
 
     fn count(&mut self, what: &'static str) {
@@ -189,41 +191,43 @@ impl World {
         self.chaos && self.rng.random_range(0..100) < percent
     }
 
-    fn later(&mut self, min_us: u64, max_us: u64, due: Due) -> u64 {
+    fn later(&mut self, min_us: u64, max_us: u64, due: ScheduledEvent) -> u64 {
         let at = self.now_us + self.rng.random_range(min_us..=max_us);
         self.seq += 1;
         self.queue.insert((at, self.seq), due);
         at
     }
 
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, event: CoordinatorEvent) {
         let effects = self.coordinator.step(event, self.now());
         for effect in effects {
             self.perform(effect);
         }
-        let late = self.coordinator.step(Event::Tick, self.now());
+        let late = self.coordinator.step(CoordinatorEvent::Tick, self.now());
         assert!(late.is_empty(), "all that was possible was not done at once: {late:?}");
     }
 
-    fn perform(&mut self, effect: Effect) {
+    fn perform(&mut self, effect: CoordinatorEffect) {
         if self.is_traced {
             println!("{:>9} {effect:?}", self.now_us);
         }
         match effect {
-            Effect::Forsake { .. } => {}
-            Effect::Build { node, target, build } => self.build(node, target, build),
-            Effect::Inject { node, attempt, jobs, barrier } => self.inject(node, attempt, jobs, barrier),
-            Effect::Reset { node, target, jobs } => {
-                self.later(100, 30_000, Due::Reset { node, target, jobs });
+            CoordinatorEffect::CancelJobs { .. } => {}
+            CoordinatorEffect::Build { node, target, build } => self.build(node, target, build),
+            CoordinatorEffect::Inject { node, attempt, jobs, barrier } => self.inject(node, attempt, jobs, barrier),
+            CoordinatorEffect::Reset { node, target, jobs } => {
+                self.later(100, 30_000, ScheduledEvent::Reset { node, target, jobs });
             }
-            Effect::Propose { changes } => {
-                let is_own = |d: &Due| matches!(d, Due::Apply { term, .. } if *term == self.term) || matches!(d, Due::Proposed { .. });
+            CoordinatorEffect::Propose { changes } => {
+                let is_own = |d: &ScheduledEvent| {
+                    matches!(d, ScheduledEvent::Apply { term, .. } if *term == self.term) || matches!(d, ScheduledEvent::Proposed { .. })
+                };
                 assert!(!self.queue.values().any(is_own), "two commands in flight");
-                self.later(500, 8_000, Due::Apply { term: self.term, changes });
+                self.later(500, 8_000, ScheduledEvent::Apply { term: self.term, changes });
             }
-            Effect::Publish(frontiers) => self.publish(&frontiers),
-            Effect::Reply { ticket, result } => self.answered(ticket, result),
-            Effect::Observe(_) => {}
+            CoordinatorEffect::Publish(frontiers) => self.publish(&frontiers),
+            CoordinatorEffect::Reply { ticket, result } => self.answered(ticket, result),
+            CoordinatorEffect::Observe(_) => {}
         }
     }
 
@@ -247,38 +251,39 @@ impl World {
         self.frontiers = frontiers.clone();
     }
 
-    fn happen(&mut self, due: Due) {
+    fn happen(&mut self, due: ScheduledEvent) {
         if self.is_traced {
             println!("{:>9}     {due:?}", self.now_us);
         }
         match due {
-            Due::Apply { term, changes } => self.apply(term, changes),
-            Due::Proposed { outcomes } => {
+            ScheduledEvent::Apply { term, changes } => self.apply(term, changes),
+            ScheduledEvent::Proposed { outcomes } => {
                 let state = Arc::new(self.state.clone());
-                self.step(Event::Proposed { result: Ok(outcomes), state });
+                self.step(CoordinatorEvent::Proposed { result: Ok(outcomes), state });
             }
             other => self.happen_on_node(other),
         }
     }
 
-    fn apply(&mut self, term: u64, changes: Vec<Change>) {
+    fn apply(&mut self, term: u64, changes: Vec<MetaChange>) {
         let before = self.state.clone();
-        let outcomes = self.state.apply(&Command { term, changes: changes.clone() }, self.term);
+        let outcomes = self.state.apply(&MetaCommand { term, changes: changes.clone() }, self.term);
         if term != self.term {
             self.count("deposed commands");
-            let is_refused = |o: &Outcome| matches!(o, Outcome::Refused(refusal) if refusal.code == RefusalCode::Deposed);
+            let is_refused =
+                |o: &ChangeOutcome| matches!(o, ChangeOutcome::Rejected(rejection) if rejection.code == RejectionCode::Deposed);
             assert!(outcomes.iter().all(is_refused), "a deposed leader has changed something");
             assert!(self.state.catalog == before.catalog && self.state.version == before.version && self.state.reserved == before.reserved);
             return;
         }
         self.last_command = Some(changes.clone());
         for (change, outcome) in changes.iter().zip(&outcomes) {
-            if let Change::CommitEpoch(commit) = change {
+            if let MetaChange::CommitEpoch(commit) = change {
                 self.count("commits");
                 for (job, _) in &commit.generations {
                     assert!(self.broken.get(job).is_none_or(|since| commit.epoch < *since) || !self.state.catalog.jobs.contains_key(job));
                 }
-                assert_eq!(*outcome, Outcome::Done, "commit of epoch {} refused", commit.epoch);
+                assert_eq!(*outcome, ChangeOutcome::Done, "commit of epoch {} refused", commit.epoch);
                 assert!(
                     !self.not_uploaded.contains_key(&commit.epoch),
                     "epoch {} is committed without the files of all nodes",
@@ -290,14 +295,14 @@ impl World {
             let old = before.catalog.jobs[job].graph.tables.iter().filter_map(|t| before.version.committed.get(&t.id)).max().copied();
             assert!(!self.state.catalog.jobs.contains_key(job) || self.durable(*job) >= old.unwrap_or_default());
         }
-        self.later(100, 3_000, Due::Proposed { outcomes });
+        self.later(100, 3_000, ScheduledEvent::Proposed { outcomes });
     }
 
     /// kill -9 of everything: all but the durable state is gone; the clock may jump either way.
     fn crash(&mut self) {
         self.count("crashes");
         self.queue.clear();
-        self.nodes.values_mut().for_each(|node| *node = Node::default());
+        self.nodes.values_mut().for_each(|node| *node = SimComputeNode::default());
         self.skew_ms += self.rng.random_range(-20_000..20_000);
         // A member that restarts before an election keeps its term.
         self.term += self.rng.random_range(0..2);
@@ -308,19 +313,19 @@ impl World {
     fn depose(&mut self) {
         self.count("depositions");
         if let Some(changes) = self.last_command.take().filter(|_| self.rng.random_bool(0.5)) {
-            self.later(1, 500_000, Due::Apply { term: self.term, changes });
+            self.later(1, 500_000, ScheduledEvent::Apply { term: self.term, changes });
         }
-        let is_on_its_way = |due: &Due| matches!(due, Due::Apply { term, .. } if *term == self.term);
+        let is_on_its_way = |due: &ScheduledEvent| matches!(due, ScheduledEvent::Apply { term, .. } if *term == self.term);
         let commands: Vec<(u64, u64)> = self.queue.iter().filter(|(_, due)| is_on_its_way(due)).map(|(key, _)| *key).collect();
         for key in commands {
             if self.rng.random_bool(0.5)
-                && let Some(Due::Apply { term, changes }) = self.queue.remove(&key)
+                && let Some(ScheduledEvent::Apply { term, changes }) = self.queue.remove(&key)
             {
-                self.state.apply(&Command { term, changes }, self.term);
+                self.state.apply(&MetaCommand { term, changes }, self.term);
             }
         }
-        self.queue.retain(|_, due| matches!(due, Due::Apply { .. }));
-        self.nodes.values_mut().for_each(|node| *node = Node::default());
+        self.queue.retain(|_, due| matches!(due, ScheduledEvent::Apply { .. }));
+        self.nodes.values_mut().for_each(|node| *node = SimComputeNode::default());
         self.skew_ms += self.rng.random_range(-2_000..2_000);
         self.term += self.rng.random_range(1..3);
         self.lead();
@@ -330,20 +335,20 @@ impl World {
     fn lead(&mut self) {
         self.uncollected.clear();
         self.not_uploaded.clear();
-        self.asks.retain(|_, ask| matches!(ask, Ask::Wait(..)));
+        self.asks.retain(|_, ask| matches!(ask, SimRequest::Wait(..)));
         self.unwanted.clear();
         self.frontiers = Frontiers::default();
         let bytes = self.state.encode().unwrap();
         self.state = MetaState::decode(&bytes).unwrap();
-        self.state.apply(&Command { term: self.term, changes: vec![Change::Lead { node: NodeId(1) }] }, self.term);
-        self.coordinator = Coordinator::new(config(self.seed), self.term, &self.state, self.now());
-        self.step(Event::Tick);
+        self.state.apply(&MetaCommand { term: self.term, changes: vec![MetaChange::Lead { node: NodeId(1) }] }, self.term);
+        self.coordinator = BarrierCoordinator::new(config(self.seed), self.term, &self.state, self.now());
+        self.step(CoordinatorEvent::Tick);
         self.call_nodes();
         let waiting: Vec<_> = self.asks.keys().copied().collect();
         for ticket in waiting {
-            if let Some(Ask::Wait(job, generation, epoch)) = self.asks.get(&ticket) {
+            if let Some(SimRequest::Wait(job, generation, epoch)) = self.asks.get(&ticket) {
                 let (job, generation, epoch) = (*job, *generation, *epoch);
-                self.step(Event::WaitCommitted { ticket, job, generation, epoch });
+                self.step(CoordinatorEvent::WaitCommitted { ticket, job, generation, epoch });
             }
         }
     }
@@ -353,7 +358,7 @@ impl World {
         let end = self.now_us + for_us;
         let mut next_action = self.now_us;
         let mut standing = 0;
-        self.step(Event::Tick);
+        self.step(CoordinatorEvent::Tick);
         while self.now_us < end {
             let queued = self.queue.first_key_value().map(|((at, _), _)| *at);
             let deadline = self.coordinator.next_deadline_us();
@@ -369,21 +374,21 @@ impl World {
                 next_action = at + self.rng.random_range(1_000..60_000);
                 self.act();
             } else {
-                self.step(Event::Tick);
+                self.step(CoordinatorEvent::Tick);
             }
         }
     }
 
     fn finish(&mut self) {
         self.chaos = false;
-        let ticket = self.ask(Ask::Other);
-        self.step(Event::Pause { ticket, paused: false });
+        let ticket = self.ask(SimRequest::Other);
+        self.step(CoordinatorEvent::Pause { ticket, paused: false });
         self.run(60_000_000);
         assert!(self.coordinator.is_ready(), "not ready: {:?}", self.coordinator.domains());
-        let ticket = self.ask(Ask::Other);
-        self.step(Event::Flush { ticket });
+        let ticket = self.ask(SimRequest::Other);
+        self.step(CoordinatorEvent::Flush { ticket });
         self.run(5_000_000);
-        let open: Vec<_> = self.asks.iter().filter(|(_, a)| !matches!(a, Ask::Wait(..))).collect();
+        let open: Vec<_> = self.asks.iter().filter(|(_, a)| !matches!(a, SimRequest::Wait(..))).collect();
         assert!(open.is_empty(), "statements without an answer: {open:?}, {:?}", self.coordinator.domains());
         // A wait for an epoch that the job never got may stand; none was asked for.
         assert!(self.asks.is_empty(), "waits without an answer: {:?}", self.asks);
@@ -400,15 +405,15 @@ impl World {
             }
         }
         assert_eq!(running.len(), self.state.catalog.jobs.values().filter(|j| j.status == JobStatus::Running).count());
-        let ticket = self.ask(Ask::Other);
-        self.step(Event::Shutdown { ticket });
+        let ticket = self.ask(SimRequest::Other);
+        self.step(CoordinatorEvent::Shutdown { ticket });
         self.run(5_000_000);
         assert!(self.coordinator.is_stopped() && self.running_jobs().is_empty());
     }
 }
 
-fn one(seed: u64) -> BTreeMap<&'static str, u64> {
-    let mut world = World::new(seed);
+fn run_seed(seed: u64) -> BTreeMap<&'static str, u64> {
+    let mut world = MetaSimulation::new(seed);
     world.run(20_000_000);
     world.finish();
     world.counts
@@ -417,7 +422,7 @@ fn one(seed: u64) -> BTreeMap<&'static str, u64> {
 #[test]
 fn random_histories_keep_the_invariants() {
     if let Ok(seed) = std::env::var("EDDYLINE_SEED") {
-        let counts = one(seed.parse().unwrap());
+        let counts = run_seed(seed.parse().unwrap());
         println!("{counts:?}");
         return;
     }
@@ -427,7 +432,7 @@ fn random_histories_keep_the_invariants() {
         .and_then(|s| s.parse().ok())
         .unwrap_or(if std::env::var_os("EDDYLINE_NIGHTLY").is_some() { 10_000 } else { 1_000 });
     for seed in 0..seeds {
-        let counts = std::panic::catch_unwind(|| one(seed)).unwrap_or_else(|_| panic!("seed {seed} fails: EDDYLINE_SEED={seed}"));
+        let counts = std::panic::catch_unwind(|| run_seed(seed)).unwrap_or_else(|_| panic!("seed {seed} fails: EDDYLINE_SEED={seed}"));
         for (what, n) in counts {
             *total.entry(what).or_default() += n;
         }

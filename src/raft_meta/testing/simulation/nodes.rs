@@ -1,10 +1,10 @@
 //! Simulated compute nodes: they build, pass barriers, upload, fail, crash, and deliver stale messages after a partition.
 
-use super::{Due, World};
-use crate::coordinator::{BuildTarget, Event};
+use super::{MetaSimulation, ScheduledEvent};
+use crate::coordinator::{BuildTarget, CoordinatorEvent};
 use crate::testing::executor::upload;
-use eddyline_protocol::control::{Build, ExecutorEvent};
-use eddyline_protocol::{Barrier, BarrierKind, Dispatch, EdgeFrom, Mutation};
+use eddyline_protocol::control::{BuildRequest, ExecutorEvent};
+use eddyline_protocol::{Barrier, BarrierKind, BarrierMutation, Dispatch, EdgeFrom};
 use eddyline_types::{DomainId, Epoch, Error, JobId, NodeId};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -12,44 +12,50 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 #[derive(Default)]
-pub(super) struct Node {
+pub(super) struct SimComputeNode {
     /// The leader knows it.
     is_up: bool,
     /// It answers nothing any more; the leader has not noticed.
     is_dead: bool,
-    pub shards: BTreeMap<JobId, Shard>,
+    pub shards: BTreeMap<JobId, SimShard>,
     last_upload_us: BTreeMap<DomainId, u64>,
 }
 
 /// All shards of a job on one node.
-pub(super) struct Shard {
+pub(super) struct SimShard {
     started: bool,
     dead: bool,
     /// Barriers until its backfill is complete.
     backfill: u32,
 }
 
-impl Due {
+impl ScheduledEvent {
     /// The node that does it, and the jobs whose shards are in it.
     fn origin(&self) -> Option<(NodeId, &[JobId])> {
         match self {
-            Due::Collect { node, jobs, .. } | Due::Upload { node, jobs, .. } | Due::Fail { node, jobs, .. } => Some((*node, jobs)),
-            Due::Built { node, .. } | Due::Reset { node, .. } => Some((*node, &[])),
-            Due::Late { .. } | Due::Up { .. } | Due::Down { .. } | Due::Apply { .. } | Due::Proposed { .. } => None,
+            ScheduledEvent::Collect { node, jobs, .. }
+            | ScheduledEvent::Upload { node, jobs, .. }
+            | ScheduledEvent::Fail { node, jobs, .. } => Some((*node, jobs)),
+            ScheduledEvent::Built { node, .. } | ScheduledEvent::Reset { node, .. } => Some((*node, &[])),
+            ScheduledEvent::Late { .. }
+            | ScheduledEvent::Up { .. }
+            | ScheduledEvent::Down { .. }
+            | ScheduledEvent::Apply { .. }
+            | ScheduledEvent::Proposed { .. } => None,
         }
     }
 }
 
-impl World {
+impl MetaSimulation {
     pub(super) fn running_jobs(&self) -> BTreeSet<JobId> {
         self.nodes.values().flat_map(|n| n.shards.keys().copied()).collect()
     }
 
-    fn node(&mut self, node: NodeId) -> &mut Node {
+    fn node(&mut self, node: NodeId) -> &mut SimComputeNode {
         self.nodes.get_mut(&node).unwrap_or_else(|| panic!("node {node} does not exist"))
     }
 
-    pub(super) fn build(&mut self, node: NodeId, target: BuildTarget, build: Build) {
+    pub(super) fn build(&mut self, node: NodeId, target: BuildTarget, build: BuildRequest) {
         assert!(self.node(node).is_up, "node {node} is asked to build, and is gone");
         assert_eq!(build.attempt >> 32, self.state.leads, "builds have their coordinator's number");
         for job in &build.jobs {
@@ -82,7 +88,7 @@ impl World {
             self.broken.remove(&id);
         }
         let fails = self.chance(3);
-        self.later(100, 20_000, Due::Built { node, target, build, fails });
+        self.later(100, 20_000, ScheduledEvent::Built { node, target, build, fails });
     }
 
     pub(super) fn inject(&mut self, node: NodeId, attempt: u64, jobs: Arc<[JobId]>, barrier: Barrier) {
@@ -100,7 +106,7 @@ impl World {
         if barrier.is_checkpoint() {
             self.not_uploaded.entry(epoch).or_default().insert(node);
         }
-        let attaches = matches!(barrier.mutation.as_deref(), Some(Mutation::Attach { .. }));
+        let attaches = matches!(barrier.mutation.as_deref(), Some(BarrierMutation::Attach { .. }));
         let mut dead = self.node(node).is_dead;
         for job in jobs.iter() {
             let generation = self.generations[job];
@@ -119,7 +125,7 @@ impl World {
         }
         if self.chance(3) {
             let job = *jobs.choose(&mut self.rng).unwrap();
-            self.later(10, 5_000, Due::Fail { node, attempt, job, jobs });
+            self.later(10, 5_000, ScheduledEvent::Fail { node, attempt, job, jobs });
             return;
         }
         if self.rng.random_range(0..400) == 0 && self.chaos {
@@ -127,19 +133,19 @@ impl World {
         }
         let rows = if self.rng.random_bool(0.3) { self.rng.random_range(1..100) } else { 0 };
         let slow = if self.rng.random_range(0..20) == 0 { 300_000 } else { 5_000 };
-        self.later(50, slow, Due::Collect { node, attempt, jobs, barrier, rows });
+        self.later(50, slow, ScheduledEvent::Collect { node, attempt, jobs, barrier, rows });
     }
 
     /// Discards the pending messages of these shards.
     fn cancel(&mut self, node: NodeId, jobs: &[JobId]) {
-        let is_hit = |due: &Due| due.origin().is_some_and(|(n, senders)| n == node && senders.iter().any(|j| jobs.contains(j)));
+        let is_hit = |due: &ScheduledEvent| due.origin().is_some_and(|(n, senders)| n == node && senders.iter().any(|j| jobs.contains(j)));
         self.queue.retain(|_, due| !is_hit(due));
     }
 
-    pub(super) fn happen_on_node(&mut self, due: Due) {
+    pub(super) fn happen_on_node(&mut self, due: ScheduledEvent) {
         match due {
-            Due::Collect { node, attempt, jobs, barrier, rows } => self.collect(node, attempt, jobs, &barrier, rows),
-            Due::Upload { node, attempt, domain, epoch, .. } => {
+            ScheduledEvent::Collect { node, attempt, jobs, barrier, rows } => self.collect(node, attempt, jobs, &barrier, rows),
+            ScheduledEvent::Upload { node, attempt, domain, epoch, .. } => {
                 if let Some(missing) = self.not_uploaded.get_mut(&epoch) {
                     missing.remove(&node);
                     if missing.is_empty() {
@@ -147,9 +153,9 @@ impl World {
                     }
                 }
                 let event = ExecutorEvent::Uploaded { domain, attempt, epoch, delta: upload(epoch) };
-                self.step(Event::Executor { node, event });
+                self.step(CoordinatorEvent::Executor { node, event });
             }
-            Due::Fail { node, attempt, job, jobs } => {
+            ScheduledEvent::Fail { node, attempt, job, jobs } => {
                 self.count("failures");
                 self.cancel(node, &jobs);
                 if let Some(shard) = self.node(node).shards.get_mut(&job) {
@@ -157,20 +163,20 @@ impl World {
                 }
                 let error = Error::internal("shard failed");
                 let event = ExecutorEvent::Failed { domain: DomainId(0), attempt, job, operator: "Sim".into(), error };
-                self.step(Event::Executor { node, event });
+                self.step(CoordinatorEvent::Executor { node, event });
             }
-            Due::Built { node, target, build, fails } => {
+            ScheduledEvent::Built { node, target, build, fails } => {
                 if !fails {
                     for job in &build.jobs {
                         let backfill = if job.state_epoch == Epoch::ZERO { self.rng.random_range(0..6) } else { 0 };
-                        let shard = Shard { started: false, dead: false, backfill };
+                        let shard = SimShard { started: false, dead: false, backfill };
                         assert!(self.node(node).shards.insert(job.job.id, shard).is_none());
                     }
                 }
                 let result = if fails { Err(Error::unavailable("no room")) } else { Ok(()) };
-                self.step(Event::BuildDone { node, target, result });
+                self.step(CoordinatorEvent::BuildDone { node, target, result });
             }
-            Due::Reset { node, target, jobs } => {
+            ScheduledEvent::Reset { node, target, jobs } => {
                 self.cancel(node, &jobs);
                 for job in &jobs {
                     self.node(node).shards.remove(job);
@@ -178,27 +184,27 @@ impl World {
                 if let BuildTarget::Domain(id, _) = target {
                     self.uncollected.remove(&id);
                 }
-                self.step(Event::ResetDone { node, target });
+                self.step(CoordinatorEvent::ResetDone { node, target });
             }
-            Due::Late { node, event } => {
+            ScheduledEvent::Late { node, event } => {
                 self.count("late messages");
-                self.step(Event::Executor { node, event });
+                self.step(CoordinatorEvent::Executor { node, event });
             }
-            Due::Up { node } => {
-                *self.node(node) = Node { is_up: true, ..Node::default() };
-                self.step(Event::NodeUp { node });
+            ScheduledEvent::Up { node } => {
+                *self.node(node) = SimComputeNode { is_up: true, ..SimComputeNode::default() };
+                self.step(CoordinatorEvent::NodeUp { node });
             }
-            Due::Down { node } => {
+            ScheduledEvent::Down { node } => {
                 self.queue.retain(|_, due| due.origin().is_none_or(|(of, _)| of != node));
-                *self.node(node) = Node::default();
+                *self.node(node) = SimComputeNode::default();
                 for (_, missing) in self.uncollected.values_mut() {
                     missing.remove(&node);
                 }
                 self.uncollected.retain(|_, (_, missing)| !missing.is_empty());
-                self.step(Event::NodeDown { node, error: Error::unavailable("the node is silent") });
-                self.later(100, 3_000_000, Due::Up { node });
+                self.step(CoordinatorEvent::NodeDown { node, error: Error::unavailable("the node is silent") });
+                self.later(100, 3_000_000, ScheduledEvent::Up { node });
             }
-            Due::Apply { .. } | Due::Proposed { .. } => unreachable!("no node does that"),
+            ScheduledEvent::Apply { .. } | ScheduledEvent::Proposed { .. } => unreachable!("no node does that"),
         }
     }
 
@@ -219,7 +225,7 @@ impl World {
             let (job, error) = (job.id, Error::internal("operator failed"));
             self.count("operator failures");
             self.broken.entry(job).or_insert(epoch);
-            self.step(Event::Executor {
+            self.step(CoordinatorEvent::Executor {
                 node,
                 event: ExecutorEvent::OperatorFailed { domain, attempt, job, operator: "Sim".into(), error },
             });
@@ -239,11 +245,11 @@ impl World {
         if barrier.is_checkpoint() {
             let now_us = self.now_us;
             let earliest = self.node(node).last_upload_us.get(&domain).copied().unwrap_or(0).max(now_us) - now_us + 1;
-            let at = self.later(earliest, earliest + 40_000, Due::Upload { node, attempt, jobs, domain, epoch });
+            let at = self.later(earliest, earliest + 40_000, ScheduledEvent::Upload { node, attempt, jobs, domain, epoch });
             self.node(node).last_upload_us.insert(domain, at);
         }
         let event = ExecutorEvent::Collected { domain, attempt, epoch, backfilled, rows };
-        self.step(Event::Executor { node, event });
+        self.step(CoordinatorEvent::Executor { node, event });
     }
 
     /// Crashes or partitions a node. After a partition its messages arrive late.
@@ -255,24 +261,24 @@ impl World {
         let said: Vec<(u64, u64)> =
             self.queue.iter().filter(|(_, due)| due.origin().is_some_and(|(n, _)| n == node)).map(|(key, _)| *key).collect();
         let is_cut_off = self.rng.random_bool(0.5);
-        let noticed_us = self.later(100, 2_000_000, Due::Down { node }) - self.now_us;
+        let noticed_us = self.later(100, 2_000_000, ScheduledEvent::Down { node }) - self.now_us;
         for key in said {
             let event = match self.queue.remove(&key) {
-                Some(Due::Collect { attempt, jobs, barrier, rows, .. }) => {
+                Some(ScheduledEvent::Collect { attempt, jobs, barrier, rows, .. }) => {
                     let (domain, epoch) = (barrier.domain, barrier.epoch);
                     ExecutorEvent::Collected { domain, attempt, epoch, backfilled: jobs.to_vec(), rows }
                 }
-                Some(Due::Upload { attempt, domain, epoch, .. }) => {
+                Some(ScheduledEvent::Upload { attempt, domain, epoch, .. }) => {
                     ExecutorEvent::Uploaded { domain, attempt, epoch, delta: upload(epoch) }
                 }
-                Some(Due::Fail { attempt, job, .. }) => {
+                Some(ScheduledEvent::Fail { attempt, job, .. }) => {
                     let (domain, error) = (DomainId(0), Error::internal("shard failed"));
                     ExecutorEvent::Failed { domain, attempt, job, operator: "Sim".into(), error }
                 }
                 _ => continue,
             };
             if is_cut_off {
-                self.later(noticed_us + 1, noticed_us + 5_000_000, Due::Late { node, event });
+                self.later(noticed_us + 1, noticed_us + 5_000_000, ScheduledEvent::Late { node, event });
             }
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! `export.sh` writes the rows as tab-separated text. A table is parsed on first use.
 
-use super::shapes;
+use super::pg_columns;
 use super::table::{LazyTable, schema};
 use arrow::array::{ArrayRef, ListBuilder, RecordBatch, StringArray, StringBuilder};
 use arrow::compute::{CastOptions, cast_with_options};
@@ -17,7 +17,29 @@ macro_rules! exports {
     ($($name:literal),*) => { &[$(($name, include_str!(concat!($name, ".tsv")))),*] };
 }
 
-const EXPORTS: &[(&str, &str)] = exports!("pg_aggregate", "pg_am", "pg_amop", "pg_amproc", "pg_cast", "pg_collation", "pg_conversion", "pg_get_keywords", "pg_language", "pg_opclass", "pg_operator", "pg_opfamily", "pg_proc", "pg_range", "pg_tablespace", "pg_ts_config", "pg_ts_config_map", "pg_ts_dict", "pg_ts_parser", "pg_ts_template", "pg_type");
+const EXPORTS: &[(&str, &str)] = exports!(
+    "pg_aggregate",
+    "pg_am",
+    "pg_amop",
+    "pg_amproc",
+    "pg_cast",
+    "pg_collation",
+    "pg_conversion",
+    "pg_get_keywords",
+    "pg_language",
+    "pg_opclass",
+    "pg_operator",
+    "pg_opfamily",
+    "pg_proc",
+    "pg_range",
+    "pg_tablespace",
+    "pg_ts_config",
+    "pg_ts_config_map",
+    "pg_ts_dict",
+    "pg_ts_parser",
+    "pg_ts_template",
+    "pg_type"
+);
 
 /// The built-in rows of a table, if it has any.
 pub(super) fn rows(table: &str) -> Option<&'static RecordBatch> {
@@ -38,7 +60,7 @@ fn parse(table: &str, export: &str) -> Result<RecordBatch, ArrowError> {
     let rows: Vec<_> = lines.collect();
     let table_oid = super::postgres::system_oid(table).map(|oid| oid.to_string());
     let mut columns = Vec::new();
-    for field in shapes::schema(table).unwrap_or_else(keyword_columns).fields() {
+    for field in pg_columns::schema(table).unwrap_or_else(keyword_columns).fields() {
         let position = header.iter().position(|name| name == field.name());
         let values = rows.iter().map(|row| match position {
             Some(position) => Some(row[position]).filter(|value| *value != r"\N"),

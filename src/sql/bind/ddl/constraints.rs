@@ -2,14 +2,14 @@
 
 use super::index;
 use super::sequences::free_name;
-use crate::bind::names::Qualified;
+use crate::bind::names::QualifiedName;
 use crate::bind::{Binder, dml};
-use crate::parse::{ConstraintKind, ConstraintTree, IndexKeyTree, IndexTree, Named, ReferencesTree};
-use crate::statement::{DdlStep, NEW_RELATION, Rule};
+use crate::parse::{ConstraintKind, ConstraintTree, IndexKeyTree, IndexTree, LocatedName, ReferencesTree};
+use crate::statement::{DdlStep, NEW_RELATION, ValidationRule};
 use eddyline_expr::pg_types;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::constraint::{CheckConstraint, ForeignKey, ReferentialAction, is_same_set};
-use eddyline_protocol::rights::Object;
+use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{Catalog, Relation, RelationKind};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast::ObjectName;
@@ -54,9 +54,9 @@ pub(super) fn check_name_free(catalog: &Catalog, table: &Relation, name: &str, s
 }
 
 /// The positions of some columns, each named once.
-pub(super) fn positions(table: &Relation, names: &[Named], constraint: &str) -> Result<Vec<usize>> {
+pub(super) fn positions(table: &Relation, names: &[LocatedName], constraint: &str) -> Result<Vec<usize>> {
     let mut positions = Vec::new();
-    for Named { name, position: at } in names {
+    for LocatedName { name, position: at } in names {
         let missing =
             || Error::user(SqlState::UNDEFINED_COLUMN, format!("column \"{name}\" named in key does not exist")).with_position(*at);
         let position = table.columns.iter().position(|c| c.name == *name && !c.hidden).ok_or_else(missing)?;
@@ -120,7 +120,7 @@ pub(super) fn add(binder: &Binder<'_>, table: &mut Relation, tree: &ConstraintTr
         }
     };
     if table.id != NEW_RELATION && !is_unvalidated {
-        steps.push(DdlStep::Validate { table: table.id, rule: Rule::Constraint(name) });
+        steps.push(DdlStep::Validate { table: table.id, rule: ValidationRule::Constraint(name) });
     }
     Ok(())
 }
@@ -134,7 +134,7 @@ fn foreign_key(
 ) -> Result<ForeignKey> {
     let catalog = binder.context.catalog;
     let invalid = |message: String| Err(Error::user(SqlState("42830"), message));
-    let Qualified { schema, name } = binder.qualified(&references.table)?;
+    let QualifiedName { schema, name } = binder.qualified(&references.table)?;
     let is_itself = name == table.name && schema.is_none_or(|schema| binder.schema_named(&schema) == table.schema_name);
     let other = if is_itself { None } else { Some(binder.relation(&references.table)?) };
     let parent = other.as_deref().unwrap_or(table);
@@ -144,7 +144,7 @@ fn foreign_key(
     if parent.is_temporary() != table.is_temporary() {
         return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "a foreign key cannot connect a temporary table and a permanent one"));
     }
-    other.iter().try_for_each(|parent| binder.own(&Object::Relation(parent.id)))?;
+    other.iter().try_for_each(|parent| binder.check_owner(&PrivilegeObject::Relation(parent.id)))?;
     [table, parent].into_iter().try_for_each(|table| check_enforceable(catalog, table, "FOREIGN KEY"))?;
     if references.columns.is_empty() && !parent.has_primary_key() {
         return Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("there is no primary key for referenced table \"{name}\"")));

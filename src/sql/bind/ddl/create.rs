@@ -2,17 +2,17 @@
 
 use super::sinks::sink_planned;
 use super::temporary::is_temporary;
-use super::{capture, constraints, objects, sequences};
-use crate::bind::names::{Qualified, SYSTEM_SCHEMAS};
+use super::{cdc, constraints, objects, sequences};
+use crate::bind::names::{QualifiedName, SYSTEM_SCHEMAS};
 use crate::bind::options::SEARCH_PATH;
-use crate::bind::{Binder, Dependencies, Planned, dml, stored_names};
-use crate::parse::{ColumnTree, ConstraintKind, CreateTree, CreateViewTree, Tree};
-use crate::statement::{BindContext, Bound, CreateRelation, Ddl, DdlStep, NEW_RELATION, ROW_ID};
+use crate::bind::{Binder, DependencyNames, PlannedQuery, dml, stored_names};
+use crate::parse::{ColumnTree, ConstraintKind, CreateTree, CreateViewTree, StatementTree};
+use crate::statement::{BindContext, BoundStatement, CreateRelation, DdlStatement, DdlStep, NEW_RELATION, ROW_ID};
 use crate::stream;
 use arrow::datatypes::{DataType, Field};
-use eddyline_protocol::capture::CAPTURED_TABLE;
+use eddyline_protocol::cdc::CDC_TABLE;
 use eddyline_protocol::constraint::OnDuplicate;
-use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{ColumnDef, ConnectorSpec, FragmentGraph, Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{ObjectName, Query, Spanned};
@@ -23,13 +23,13 @@ use std::sync::Arc;
 pub(crate) const MAX_COLUMNS: usize = 1600;
 
 /// The qualified name of a new relation, or the relation that already has it.
-enum Place {
-    Free(Qualified),
+enum CreateTarget {
+    Free(QualifiedName),
     Taken(Arc<Relation>),
 }
 
 impl Binder<'_> {
-    fn place(&self, name: &ObjectName, if_not_exists: bool) -> Result<Place> {
+    fn place(&self, name: &ObjectName, if_not_exists: bool) -> Result<CreateTarget> {
         let at = |e: Error| e.with_position(self.parsed.positions.of_location(name.span().start));
         let mut qualified = self.qualified(name)?;
         let schema = match &qualified.schema {
@@ -49,18 +49,18 @@ impl Binder<'_> {
         if !self.schema_exists(&schema) {
             return Err(at(Error::user(SqlState::INVALID_SCHEMA_NAME, format!("schema \"{schema}\" does not exist"))));
         }
-        self.allow(Right::Create, &Object::Schema(schema.clone())).map_err(at)?;
+        self.check_privilege(Privilege::Create, &PrivilegeObject::Schema(schema.clone())).map_err(at)?;
         if let Some(existing) = self.context.catalog.find_any(&schema, &qualified.name) {
             if if_not_exists {
-                return Ok(Place::Taken(existing.clone()));
+                return Ok(CreateTarget::Taken(existing.clone()));
             }
             return Err(at(Error::user(SqlState::DUPLICATE_TABLE, format!("relation \"{}\" already exists", qualified.name))));
         }
         qualified.schema = Some(schema);
-        Ok(Place::Free(qualified))
+        Ok(CreateTarget::Free(qualified))
     }
 
-    pub(super) fn new_relation(&self, place: Qualified, kind: RelationKind) -> Relation {
+    pub(super) fn new_relation(&self, place: QualifiedName, kind: RelationKind) -> Relation {
         Relation {
             id: NEW_RELATION,
             schema_name: place.schema.unwrap_or_default(),
@@ -70,7 +70,7 @@ impl Binder<'_> {
             key: Vec::new(),
             append_only: false,
             spec: None,
-            definition: super::secrets::definition(kind, &self.text_with_options(None)),
+            definition: super::redaction::definition(kind, &self.text_with_options(None)),
             query: None,
             depends_on: Vec::new(),
             table: None,
@@ -92,10 +92,10 @@ impl Binder<'_> {
         name: &ObjectName,
         kind: RelationKind,
         if_not_exists: bool,
-    ) -> Result<std::result::Result<Relation, Bound>> {
+    ) -> Result<std::result::Result<Relation, BoundStatement>> {
         Ok(match self.place(name, if_not_exists)? {
-            Place::Free(place) => Ok(self.new_relation(place, kind)),
-            Place::Taken(existing) => Err(taken(&existing)),
+            CreateTarget::Free(place) => Ok(self.new_relation(place, kind)),
+            CreateTarget::Taken(existing) => Err(taken(&existing)),
         })
     }
 
@@ -104,8 +104,8 @@ impl Binder<'_> {
     }
 }
 
-pub(super) fn taken(existing: &Relation) -> Bound {
-    Bound::CreateRelation(Box::new(CreateRelation {
+pub(super) fn taken(existing: &Relation) -> BoundStatement {
+    BoundStatement::CreateRelation(Box::new(CreateRelation {
         relation: existing.clone(),
         graph: None,
         exists: true,
@@ -115,32 +115,39 @@ pub(super) fn taken(existing: &Relation) -> Bound {
     }))
 }
 
-pub(super) fn created(relation: Relation, graph: Option<FragmentGraph>, if_not_exists: bool, notices: Vec<String>) -> Bound {
-    Bound::CreateRelation(Box::new(CreateRelation { relation, graph, exists: false, if_not_exists, notices, sequences: Vec::new() }))
+pub(super) fn created(relation: Relation, graph: Option<FragmentGraph>, if_not_exists: bool, notices: Vec<String>) -> BoundStatement {
+    BoundStatement::CreateRelation(Box::new(CreateRelation {
+        relation,
+        graph,
+        exists: false,
+        if_not_exists,
+        notices,
+        sequences: Vec::new(),
+    }))
 }
 
 /// CREATE SOURCE, TABLE, SINK.
-pub(crate) fn bind_relation(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bound> {
+pub(crate) fn bind_relation(binder: &Binder<'_>, tree: &CreateTree) -> Result<BoundStatement> {
     let place = match binder.place(&tree.name, tree.if_not_exists)? {
-        Place::Taken(existing) => return Ok(taken(&existing)),
-        Place::Free(place) => place,
+        CreateTarget::Taken(existing) => return Ok(taken(&existing)),
+        CreateTarget::Free(place) => place,
     };
     if (tree.kind != RelationKind::Table || tree.captured.is_some()) && (!tree.constraints.is_empty() || tree.on_duplicate.is_some()) {
         return Err(Error::unsupported("constraints and ON CONFLICT are not supported on a source or a captured table"));
     }
     if let Some((from, parts)) = tree.captured.as_ref().zip(tree.without_columns.as_ref()) {
-        return capture::bind_star(binder, tree, from, parts);
+        return cdc::bind_star(binder, tree, from, parts);
     }
     if let Some((before, after)) = &tree.without_columns {
         let spec = connector(binder, tree)?.ok_or_else(no_connector)?;
-        return Ok(Bound::FindColumns { spec: Box::new(spec), before: before.clone(), after: after.clone() });
+        return Ok(BoundStatement::FindColumns { spec: Box::new(spec), before: before.clone(), after: after.clone() });
     }
     let relation = binder.new_relation(place, tree.kind);
     if tree.kind != RelationKind::Sink
         && tree.captured.is_none()
-        && let Some(spec) = connector(binder, tree)?.filter(|spec| spec.is_capture() || spec.connector == CAPTURED_TABLE)
+        && let Some(spec) = connector(binder, tree)?.filter(|spec| spec.is_cdc() || spec.connector == CDC_TABLE)
     {
-        return capture::bind_source(tree, relation, spec);
+        return cdc::bind_source(tree, relation, spec);
     }
     match tree.kind {
         RelationKind::Source => bind_source(binder, tree, relation),
@@ -149,7 +156,7 @@ pub(crate) fn bind_relation(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bo
     }
 }
 
-fn bind_source(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<Bound> {
+fn bind_source(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<BoundStatement> {
     if let Some(key) = tree.primary_key.first() {
         return Err(Error::unsupported("PRIMARY KEY on a source is not supported: a source keeps no rows")
             .with_hint("Use CREATE TABLE with the same connector; then a new row replaces an older one with its key.")
@@ -175,7 +182,7 @@ fn bind_source(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -
     Ok(created(relation, None, tree.if_not_exists, Vec::new()))
 }
 
-fn bind_table(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<Bound> {
+fn bind_table(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<BoundStatement> {
     relation.columns = columns(binder, tree)?;
     finish_table(binder, tree, relation)
 }
@@ -192,7 +199,7 @@ pub(super) fn refuse_append_only_key() -> Error {
 }
 
 /// Finishes CREATE TABLE once the columns are bound.
-pub(super) fn finish_table(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<Bound> {
+pub(super) fn finish_table(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<BoundStatement> {
     binder.pin_column_expressions(&mut relation);
     let sequences = sequences::of_columns(binder, tree, &mut relation)?;
     relation.append_only = tree.append_only;
@@ -201,7 +208,7 @@ pub(super) fn finish_table(binder: &Binder<'_>, tree: &CreateTree, mut relation:
     relation.key.iter().for_each(|column| relation.columns[*column].nullable = false);
     relation.rules.key_name = tree.key_name.clone().filter(|name| *name != relation.key_name());
     if let Some(from) = &tree.captured {
-        return capture::bind_table(binder, tree, from, relation);
+        return cdc::bind_table(binder, tree, from, relation);
     }
     super::time::bind_time(binder, tree, &mut relation)?;
     relation.spec = spec(binder, tree, &relation)?;
@@ -227,24 +234,24 @@ pub(super) fn finish_table(binder: &Binder<'_>, tree: &CreateTree, mut relation:
     relation.table = Some(stream::MAIN_TABLE);
     let create = Box::new(CreateRelation { if_not_exists: tree.if_not_exists, sequences, ..CreateRelation::new(relation, Some(graph)) });
     if steps.is_empty() {
-        return Ok(Bound::CreateRelation(create));
+        return Ok(BoundStatement::CreateRelation(create));
     }
     steps.insert(steps.iter().take_while(|step| matches!(step, DdlStep::Lock(_))).count(), DdlStep::Create(create));
-    Ok(Ddl::new("CREATE TABLE", steps).into())
+    Ok(DdlStatement::new("CREATE TABLE", steps).into())
 }
 
 /// For EXPLAIN: the plan of the statement's query.
 pub(crate) fn stream_job(binder: &Binder<'_>) -> Result<Option<stream::StreamJob>> {
     match &binder.parsed.tree {
-        Tree::CreateView(tree) if tree.materialized => {
-            if let Place::Free(place) = binder.place(&tree.name, false)? {
+        StatementTree::CreateView(tree) if tree.materialized => {
+            if let CreateTarget::Free(place) = binder.place(&tree.name, false)? {
                 let relation = binder.new_relation(place, RelationKind::MaterializedView);
                 let planned = view_planned(binder, tree)?;
                 return stream::plan_query(binder, planned, &relation).map(Some);
             }
         }
-        Tree::Create(tree) if tree.kind == RelationKind::Sink => {
-            if let Place::Free(place) = binder.place(&tree.name, false)? {
+        StatementTree::Create(tree) if tree.kind == RelationKind::Sink => {
+            if let CreateTarget::Free(place) = binder.place(&tree.name, false)? {
                 let mut relation = binder.new_relation(place, RelationKind::Sink);
                 let planned = sink_planned(binder, tree, &mut relation)?;
                 return stream::plan_query(binder, planned, &relation).map(Some);
@@ -255,7 +262,7 @@ pub(crate) fn stream_job(binder: &Binder<'_>) -> Result<Option<stream::StreamJob
     Ok(None)
 }
 
-fn bind_sink(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<Bound> {
+fn bind_sink(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<BoundStatement> {
     let planned = sink_planned(binder, tree, &mut relation)?;
     let stream = stream::plan_query(binder, planned, &relation)?;
     relation.depends_on = binder.depends_on();
@@ -263,7 +270,7 @@ fn bind_sink(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> 
 }
 
 /// The columns of a query's result.
-pub(super) fn query_columns(planned: &Planned) -> Vec<ColumnDef> {
+pub(super) fn query_columns(planned: &PlannedQuery) -> Vec<ColumnDef> {
     let column = |(f, of): (&Arc<Field>, &ColumnDef)| ColumnDef {
         name: f.name().clone(),
         data_type: f.data_type().clone(),
@@ -274,10 +281,10 @@ pub(super) fn query_columns(planned: &Planned) -> Vec<ColumnDef> {
 }
 
 /// Plans the query of a view or sink.
-pub(super) fn view_query(binder: &Binder<'_>, query: &Query) -> Result<Planned> {
-    let zone = binder.parsed.tree.zone_option().map_or(Ok(binder.zone.clone()), super::zones::label)?;
+pub(super) fn view_query(binder: &Binder<'_>, query: &Query) -> Result<PlannedQuery> {
+    let zone = binder.parsed.tree.zone_option().map_or(Ok(binder.zone.clone()), super::time_zone::label)?;
     let path = match &binder.parsed.tree {
-        Tree::CreateView(view) => view.options.get(SEARCH_PATH).map(|option| stored_names::search_path("", Some(option))),
+        StatementTree::CreateView(view) => view.options.get(SEARCH_PATH).map(|option| stored_names::search_path("", Some(option))),
         _ => None,
     };
     let context = BindContext { search_path: path.as_deref().unwrap_or(binder.context.search_path), ..binder.context };
@@ -293,15 +300,15 @@ pub(super) fn view_query(binder: &Binder<'_>, query: &Query) -> Result<Planned> 
 }
 
 /// CREATE VIEW, CREATE MATERIALIZED VIEW.
-pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Bound> {
+pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<BoundStatement> {
     if tree.or_replace
         && let Ok(existing) = binder.relation(&tree.name)
     {
         return super::replace::bind_replace(binder, tree, &existing);
     }
     let place = match binder.place(&tree.name, tree.if_not_exists)? {
-        Place::Taken(existing) => return Ok(taken(&existing)),
-        Place::Free(place) => place,
+        CreateTarget::Taken(existing) => return Ok(taken(&existing)),
+        CreateTarget::Free(place) => place,
     };
     let kind = if tree.materialized { RelationKind::MaterializedView } else { RelationKind::View };
     let mut relation = binder.new_relation(place, kind);
@@ -332,9 +339,9 @@ fn set_dependencies(binder: &Binder<'_>, tree: &CreateViewTree, view: &mut Relat
     let written: Vec<String> =
         binder.context.search_path.iter().filter(|schema| tree.temporary || !is_temporary(schema)).cloned().collect();
     let stored = stored_names::search_path(&view.schema_name, None);
-    if !tree.options.contains_key(SEARCH_PATH) && Dependencies::of(view, binder.context.catalog).differ(&written, &stored) {
+    if !tree.options.contains_key(SEARCH_PATH) && DependencyNames::of(view, binder.context.catalog).differ(&written, &stored) {
         let text = binder.text_with_options(Some((SEARCH_PATH, &stored_names::option_value(&written))));
-        view.definition = super::secrets::definition(view.kind, &text);
+        view.definition = super::redaction::definition(view.kind, &text);
     }
 }
 
@@ -359,7 +366,7 @@ pub(crate) fn check_kept_columns(binder: &Binder<'_>, tree: &CreateViewTree, exi
 }
 
 /// Plans the query of a view; its columns get the names given.
-fn view_planned(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Planned> {
+fn view_planned(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<PlannedQuery> {
     let mut planned = view_query(binder, &tree.query)?;
     if tree.columns.len() > planned.names.len() {
         return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "CREATE VIEW specifies more column names than columns"));

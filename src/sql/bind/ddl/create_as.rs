@@ -3,11 +3,11 @@
 use super::create;
 use crate::bind::Binder;
 use crate::parse::CreateTree;
-use crate::statement::{Bound, Ddl, DdlStep, Load};
+use crate::statement::{BoundStatement, DdlStatement, DdlStep, TableLoad};
 use eddyline_protocol::{ColumnDef, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 
-pub(crate) fn bind(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bound> {
+pub(crate) fn bind(binder: &Binder<'_>, tree: &CreateTree) -> Result<BoundStatement> {
     let Some((query, _)) = &tree.query else { return Err(Error::internal("CREATE TABLE AS without a query")) };
     if !tree.columns.is_empty() || !tree.likes.is_empty() || !tree.constraints.is_empty() || tree.options.contains_key("connector") {
         return Err(Error::unsupported("CREATE TABLE AS with column definitions or a connector is not supported"));
@@ -30,8 +30,8 @@ pub(crate) fn bind(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bound> {
         relation.columns.iter().map(|c| Ok(format!("{} {}", crate::bind::names::quoted(&c.name), super::like::type_of(binder, c)?)));
     relation.definition = format!("CREATE TABLE {} ({})", tree.name, items.collect::<Result<Vec<_>>>()?.join(", "));
     let parameters = planned.parameters.clone();
-    let load = Load { reads: binder.reads.borrow().iter().copied().collect(), rows: planned.bound() };
+    let load = TableLoad { reads: binder.reads.borrow().iter().copied().collect(), rows: planned.bound() };
     let mut steps = create::finish_table(binder, tree, relation)?.into_steps();
     steps.extend((!tree.has_no_data).then(|| DdlStep::Load(Box::new(load))));
-    Ok(Ddl { parameters, ..Ddl::new(if tree.has_no_data { "CREATE TABLE AS" } else { "SELECT" }, steps) }.into())
+    Ok(DdlStatement { parameters, ..DdlStatement::new(if tree.has_no_data { "CREATE TABLE AS" } else { "SELECT" }, steps) }.into())
 }

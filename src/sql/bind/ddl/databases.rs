@@ -2,15 +2,15 @@
 
 use crate::bind::Binder;
 use crate::parse::DatabaseTree;
-use crate::statement::{Bound, Ddl};
+use crate::statement::{BoundStatement, DdlStatement};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::database::DEFAULT_DATABASE;
 use eddyline_protocol::role::ROOT;
 use eddyline_types::{Error, Result, SqlState};
 
-pub(crate) fn bind(binder: &Binder<'_>, tree: &DatabaseTree) -> Result<Bound> {
+pub(crate) fn bind(binder: &Binder<'_>, tree: &DatabaseTree) -> Result<BoundStatement> {
     let catalog = binder.context.catalog;
-    let skipped = |tag: &str, notice: String| Ok(Ddl { notices: vec![notice], ..Ddl::new(tag, Vec::new()) }.into());
+    let skipped = |tag: &str, notice: String| Ok(DdlStatement { notices: vec![notice], ..DdlStatement::new(tag, Vec::new()) }.into());
     match tree {
         DatabaseTree::Create { name, if_not_exists: true, .. } if catalog.has_database(name) => {
             skipped("CREATE DATABASE", format!("database \"{name}\" already exists, skipping"))
@@ -22,7 +22,7 @@ pub(crate) fn bind(binder: &Binder<'_>, tree: &DatabaseTree) -> Result<Bound> {
         }
         DatabaseTree::Create { name, owner, .. } => {
             let owner = owner.clone().unwrap_or_else(|| binder.context.user.to_owned());
-            Ok(Ddl::of_change("CREATE DATABASE", CatalogChange::CreateDatabase { name: name.clone(), owner }, false).into())
+            Ok(DdlStatement::of_change("CREATE DATABASE", CatalogChange::CreateDatabase { name: name.clone(), owner }, false).into())
         }
         DatabaseTree::Drop { name, .. } if name == binder.context.database => {
             Err(Error::user(SqlState::OBJECT_IN_USE, "cannot drop the currently open database"))
@@ -32,7 +32,7 @@ pub(crate) fn bind(binder: &Binder<'_>, tree: &DatabaseTree) -> Result<Bound> {
             format!("cannot drop database {name} because it is required by the database system"),
         )),
         DatabaseTree::Drop { name, is_forced, .. } if catalog.has_database(name) => {
-            Ok(Bound::DropDatabase { name: name.clone(), is_forced: *is_forced })
+            Ok(BoundStatement::DropDatabase { name: name.clone(), is_forced: *is_forced })
         }
         DatabaseTree::Drop { name, if_exists: true, .. } => {
             skipped("DROP DATABASE", format!("database \"{name}\" does not exist, skipping"))

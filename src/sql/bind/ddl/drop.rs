@@ -2,10 +2,10 @@
 
 use super::constraints;
 use crate::bind::Binder;
-use crate::statement::{Bound, Ddl, DdlStep};
+use crate::statement::{BoundStatement, DdlStatement, DdlStep};
 use eddyline_protocol::constraint::ForeignKey;
-use eddyline_protocol::rights::Object;
-use eddyline_protocol::{Head, Relation, RelationKind};
+use eddyline_protocol::privileges::PrivilegeObject;
+use eddyline_protocol::{FragmentHead, Relation, RelationKind};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast::{ObjectName, Spanned};
 use std::collections::BTreeSet;
@@ -14,7 +14,13 @@ use std::sync::Arc;
 /// How many dependents an error lists.
 const LISTED: usize = 20;
 
-pub(crate) fn bind_drop(binder: &Binder<'_>, kind: RelationKind, if_exists: bool, names: &[ObjectName], cascade: bool) -> Result<Bound> {
+pub(crate) fn bind_drop(
+    binder: &Binder<'_>,
+    kind: RelationKind,
+    if_exists: bool,
+    names: &[ObjectName],
+    cascade: bool,
+) -> Result<BoundStatement> {
     let mut named: Vec<Arc<Relation>> = Vec::new();
     let mut notices = Vec::new();
     for name in names {
@@ -52,7 +58,7 @@ pub(crate) fn bind_drop(binder: &Binder<'_>, kind: RelationKind, if_exists: bool
     }
     let (mut catalog, mut steps) = (binder.context.catalog.clone(), Vec::new());
     for index in named.extract_if(.., |index| is_joined(binder, index)) {
-        binder.own(&Object::Relation(index.id))?;
+        binder.check_owner(&PrivilegeObject::Relation(index.id))?;
         notices.push(format!("joins still read index \"{}\"; its storage is freed with the last of them", index.name));
         steps.extend(super::rename::renaming(&mut catalog, index.id, &index.retired_name())?);
     }
@@ -65,8 +71,11 @@ pub(crate) fn bind_drop(binder: &Binder<'_>, kind: RelationKind, if_exists: bool
 fn is_joined(binder: &Binder<'_>, index: &Relation) -> bool {
     let jobs = binder.context.catalog.dependents(index.id).filter_map(|reader| binder.context.catalog.jobs.get(&reader.id.into()));
     let heads = jobs.flat_map(|job| &job.graph.fragments).map(|fragment| &fragment.head);
-    let readers: Vec<&Head> = heads.filter(|head| head.upstream_table() == index.table).collect();
-    index.index.is_some() && !index.is_retired() && !readers.is_empty() && !readers.iter().any(|head| matches!(head, Head::TemporalJoin(_)))
+    let readers: Vec<&FragmentHead> = heads.filter(|head| head.upstream_table() == index.table).collect();
+    index.index.is_some()
+        && !index.is_retired()
+        && !readers.is_empty()
+        && !readers.iter().any(|head| matches!(head, FragmentHead::TemporalJoin(_)))
 }
 
 /// Drops relations, and with CASCADE what depends on them.
@@ -76,15 +85,21 @@ pub(crate) fn with_dependents(
     named: &[Arc<Relation>],
     notices: Vec<String>,
     cascade: bool,
-) -> Result<Bound> {
-    dropping(binder, kind, named, notices, cascade).map(Bound::from)
+) -> Result<BoundStatement> {
+    dropping(binder, kind, named, notices, cascade).map(BoundStatement::from)
 }
 
-fn dropping(binder: &Binder<'_>, kind: RelationKind, named: &[Arc<Relation>], mut notices: Vec<String>, cascade: bool) -> Result<Ddl> {
+fn dropping(
+    binder: &Binder<'_>,
+    kind: RelationKind,
+    named: &[Arc<Relation>],
+    mut notices: Vec<String>,
+    cascade: bool,
+) -> Result<DdlStatement> {
     for relation in named {
-        let is_schemas_owner = binder.context.catalog.owns(binder.context.user, &Object::Schema(relation.schema_name.clone()));
+        let is_schemas_owner = binder.context.catalog.owns(binder.context.user, &PrivilegeObject::Schema(relation.schema_name.clone()));
         if !is_schemas_owner {
-            binder.own(&Object::Relation(relation.id))?;
+            binder.check_owner(&PrivilegeObject::Relation(relation.id))?;
         }
     }
     let roots: BTreeSet<ObjectId> = named.iter().map(|r| r.id).collect();
@@ -102,7 +117,7 @@ fn dropping(binder: &Binder<'_>, kind: RelationKind, named: &[Arc<Relation>], mu
         [one] => notices.push(format!("drop cascades to {} {}", one.kind.name(), one.name)),
         many => notices.push(format!("drop cascades to {} other objects", many.len())),
     }
-    Ok(Ddl { notices, ..Ddl::new(format!("DROP {}", kind.name().to_uppercase()), drop_steps(binder, &order, cascade)?) })
+    Ok(DdlStatement { notices, ..DdlStatement::new(format!("DROP {}", kind.name().to_uppercase()), drop_steps(binder, &order, cascade)?) })
 }
 
 /// Drops relations that are listed with their dependents, and with CASCADE the foreign keys of other tables that need them.

@@ -2,14 +2,14 @@
 
 use super::drop;
 use crate::bind::Binder;
-use crate::bind::expr::{Typed, null};
+use crate::bind::expr::{TypedExpr, null};
 use crate::bind::query::scope::FromItem;
-use crate::parse::{Tree, fold, parse};
-use crate::statement::{Bound, CreateRelation, Ddl};
+use crate::parse::{StatementTree, fold, parse};
+use crate::statement::{BoundStatement, CreateRelation, DdlStatement};
 use eddyline_expr::assignment::is_assignable;
 use eddyline_expr::{pg_types, registry};
-use eddyline_protocol::function::{Argument, Function, Returns};
-use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::function::{ArgumentDef, FunctionDef, FunctionReturns};
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, Expr, Ident, ObjectName, Query, Statement};
@@ -20,12 +20,12 @@ fn wrong(message: impl Into<String>) -> Error {
 }
 
 /// `total(integer, text)`.
-fn signature(name: &str, arguments: &[Argument]) -> String {
+fn signature(name: &str, arguments: &[ArgumentDef]) -> String {
     let types: Vec<String> = arguments.iter().map(|a| pg_types::name(&a.data_type)).collect();
     format!("{name}({})", types.join(", "))
 }
 
-pub(crate) fn bind_create(binder: &Binder<'_>, create: &ast::CreateFunction) -> Result<Bound> {
+pub(crate) fn bind_create(binder: &Binder<'_>, create: &ast::CreateFunction) -> Result<BoundStatement> {
     let name = binder.qualified(&create.name)?.name;
     let function = defined(name, create).map_err(|error| match error.sqlstate() {
         SqlState::UNDEFINED_OBJECT => error.with_hint("User-defined types are not supported as arguments and results."),
@@ -41,9 +41,9 @@ pub(crate) fn bind_create(binder: &Binder<'_>, create: &ast::CreateFunction) -> 
     {
         let mut steps =
             super::drop::with_dependents(binder, RelationKind::Function, std::slice::from_ref(existing), Vec::new(), false)?.into_steps();
-        let catalog = super::replace::without(binder.context.catalog, &[existing.id]);
+        let catalog = super::replace::catalog_without(binder.context.catalog, &[existing.id]);
         steps.extend(bind_create(&binder.in_catalog(&catalog), create)?.into_steps());
-        return Ok(Ddl::new("CREATE FUNCTION", steps).into());
+        return Ok(DdlStatement::new("CREATE FUNCTION", steps).into());
     }
     let mut relation = match binder.new_named(&place, RelationKind::Function, false) {
         Ok(Ok(relation)) => relation,
@@ -54,7 +54,7 @@ pub(crate) fn bind_create(binder: &Binder<'_>, create: &ast::CreateFunction) -> 
         }
         Err(e) => return Err(e),
     };
-    let counts = |f: &Function| (0..=f.arguments.len()).filter(|n| f.takes(*n)).collect::<Vec<_>>();
+    let counts = |f: &FunctionDef| (0..=f.arguments.len()).filter(|n| f.takes(*n)).collect::<Vec<_>>();
     let is_like = |r: &&Arc<Relation>| {
         let other = r.function.as_ref().filter(|f| f.name == function.name && r.schema_name == relation.schema_name);
         other.is_some_and(|f| counts(f).iter().any(|n| function.takes(*n)))
@@ -69,11 +69,11 @@ pub(crate) fn bind_create(binder: &Binder<'_>, create: &ast::CreateFunction) -> 
     relation.depends_on = planned;
     relation.function = Some(function);
     let create = CreateRelation { relation, graph: None, exists: false, if_not_exists: false, notices: Vec::new(), sequences: Vec::new() };
-    Ok(Bound::CreateRelation(Box::new(create)))
+    Ok(BoundStatement::CreateRelation(Box::new(create)))
 }
 
 /// Converts CREATE FUNCTION to a catalog entry.
-fn defined(name: String, create: &ast::CreateFunction) -> Result<Function> {
+fn defined(name: String, create: &ast::CreateFunction) -> Result<FunctionDef> {
     let is_return = matches!(create.function_body, Some(ast::CreateFunctionBody::Return(_)));
     match &create.language {
         Some(language) if language.value.eq_ignore_ascii_case("sql") => {}
@@ -94,7 +94,7 @@ fn defined(name: String, create: &ast::CreateFunction) -> Result<Function> {
             return Err(Error::unsupported("OUT arguments are not supported").with_hint("Use RETURNS TABLE (column type, ...)."));
         }
         let data_type = crate::bind::types::arrow_type(&argument.data_type)?;
-        if argument.default_expr.is_none() && arguments.last().is_some_and(|a: &Argument| a.default.is_some()) {
+        if argument.default_expr.is_none() && arguments.last().is_some_and(|a: &ArgumentDef| a.default.is_some()) {
             return Err(wrong("input parameters after one with a default value must also have defaults"));
         }
         let argument_name = argument.name.as_ref().map(|n| fold(&n.value, n.quote_style.is_some()));
@@ -102,17 +102,17 @@ fn defined(name: String, create: &ast::CreateFunction) -> Result<Function> {
             return Err(wrong(format!("parameter name \"{}\" used more than once", argument_name.unwrap_or_default())));
         }
         let default = argument.default_expr.as_ref().map(ToString::to_string);
-        arguments.push(Argument { name: argument_name, data_type, default });
+        arguments.push(ArgumentDef { name: argument_name, data_type, default });
     }
     let returns = match &create.return_type {
         None => return Err(wrong("function result type must be specified")),
         Some(ast::FunctionReturnType::DataType(ast::DataType::Table(Some(columns)))) => {
             let column =
                 |c: &ast::ColumnDef| Ok((fold(&c.name.value, c.name.quote_style.is_some()), crate::bind::types::arrow_type(&c.data_type)?));
-            Returns::Rows(columns.iter().map(column).collect::<Result<_>>()?)
+            FunctionReturns::Rows(columns.iter().map(column).collect::<Result<_>>()?)
         }
-        Some(ast::FunctionReturnType::DataType(of)) => Returns::Value(crate::bind::types::arrow_type(of)?),
-        Some(ast::FunctionReturnType::SetOf(of)) => Returns::Rows(vec![(name.clone(), crate::bind::types::arrow_type(of)?)]),
+        Some(ast::FunctionReturnType::DataType(of)) => FunctionReturns::Value(crate::bind::types::arrow_type(of)?),
+        Some(ast::FunctionReturnType::SetOf(of)) => FunctionReturns::Rows(vec![(name.clone(), crate::bind::types::arrow_type(of)?)]),
     };
     let body = match &create.function_body {
         Some(ast::CreateFunctionBody::Return(expr)) => format!("SELECT {expr}"),
@@ -125,19 +125,19 @@ fn defined(name: String, create: &ast::CreateFunction) -> Result<Function> {
     };
     let strict =
         matches!(create.called_on_null, Some(ast::FunctionCalledOnNull::Strict | ast::FunctionCalledOnNull::ReturnsNullOnNullInput));
-    let function = Function { name, arguments, returns, body, strict };
+    let function = FunctionDef { name, arguments, returns, body, strict };
     body_of(&function)?;
     Ok(function)
 }
 
 /// Binds a function's body and checks its return type. Returns its dependencies.
-fn checked(binder: &Binder<'_>, function: &Function) -> Result<Vec<eddyline_types::ObjectId>> {
+fn checked(binder: &Binder<'_>, function: &FunctionDef) -> Result<Vec<eddyline_types::ObjectId>> {
     let inner = Binder::new(binder.parsed, &binder.context, &[], false);
-    let any = function.arguments.iter().map(|a| Ok(Typed::new(null(&a.data_type)?, a.data_type.clone())));
+    let any = function.arguments.iter().map(|a| Ok(TypedExpr::new(null(&a.data_type)?, a.data_type.clone())));
     let any = any.collect::<Result<Vec<_>>>()?;
     let declared = match &function.returns {
-        Returns::Value(of) => vec![of],
-        Returns::Rows(columns) => columns.iter().map(|(_, of)| of).collect(),
+        FunctionReturns::Value(of) => vec![of],
+        FunctionReturns::Rows(columns) => columns.iter().map(|(_, of)| of).collect(),
     };
     let body = inner.infer(|binder| {
         binder.enter(&FromItem::one_row(), "FROM");
@@ -162,7 +162,7 @@ fn checked(binder: &Binder<'_>, function: &Function) -> Result<Vec<eddyline_type
 }
 
 /// Whether the function's body still binds.
-pub(crate) fn works(binder: &Binder<'_>, function: &Function) -> bool {
+pub(crate) fn still_binds(binder: &Binder<'_>, function: &FunctionDef) -> bool {
     checked(binder, function).is_ok()
 }
 
@@ -170,7 +170,7 @@ pub(crate) fn works(binder: &Binder<'_>, function: &Function) -> bool {
 pub(crate) fn named(binder: &Binder<'_>, name: &ObjectName, types: Option<&[ast::DataType]>) -> Result<Arc<Relation>> {
     let qualified = binder.qualified(name)?;
     let types = types.map(|types| types.iter().map(crate::bind::types::arrow_type).collect::<Result<Vec<_>>>()).transpose()?;
-    let has_types = |f: &Function| types.as_ref().is_none_or(|types| f.arguments.iter().map(|a| &a.data_type).eq(types));
+    let has_types = |f: &FunctionDef| types.as_ref().is_none_or(|types| f.arguments.iter().map(|a| &a.data_type).eq(types));
     let found: Vec<&Arc<Relation>> =
         binder.functions(qualified.schema.as_deref(), &qualified.name).filter(|(_, f)| has_types(f)).map(|(r, _)| r).collect();
     let shown = match &types {
@@ -185,7 +185,7 @@ pub(crate) fn named(binder: &Binder<'_>, name: &ObjectName, types: Option<&[ast:
     }
 }
 
-pub(crate) fn bind_drop(binder: &Binder<'_>, tree: &ast::DropFunction) -> Result<Bound> {
+pub(crate) fn bind_drop(binder: &Binder<'_>, tree: &ast::DropFunction) -> Result<BoundStatement> {
     let (mut named, mut notices) = (Vec::new(), Vec::new());
     for description in &tree.func_desc {
         let types: Option<Vec<ast::DataType>> = description.args.as_ref().map(|args| args.iter().map(|a| a.data_type.clone()).collect());
@@ -199,7 +199,7 @@ pub(crate) fn bind_drop(binder: &Binder<'_>, tree: &ast::DropFunction) -> Result
 
 impl Binder<'_> {
     /// The functions with a name, in search path order.
-    fn functions<'c>(&'c self, schema: Option<&'c str>, name: &'c str) -> impl Iterator<Item = (&'c Arc<Relation>, &'c Function)> {
+    fn functions<'c>(&'c self, schema: Option<&'c str>, name: &'c str) -> impl Iterator<Item = (&'c Arc<Relation>, &'c FunctionDef)> {
         let schemas: Vec<&str> = match schema {
             Some(schema) => vec![schema],
             None => self.lookup_order(name),
@@ -210,7 +210,7 @@ impl Binder<'_> {
     }
 
     /// Resolves a call to a user-defined function, if one matches.
-    pub(crate) fn called(&self, name: &ObjectName, arguments: usize) -> Result<Option<Function>> {
+    pub(crate) fn called(&self, name: &ObjectName, arguments: usize) -> Result<Option<FunctionDef>> {
         let Ok(qualified) = self.qualified(name) else { return Ok(None) };
         let mut fitting = self.functions(qualified.schema.as_deref(), &qualified.name).filter(|(_, f)| f.takes(arguments));
         let Some((relation, function)) = fitting.next() else { return Ok(None) };
@@ -219,17 +219,17 @@ impl Binder<'_> {
         if qualified.schema.is_none() && is_builtin {
             return Ok(None);
         }
-        self.allow(Right::Usage, &Object::Schema(relation.schema_name.clone()))?;
-        self.allow(Right::Execute, &Object::Relation(relation.id))?;
+        self.check_privilege(Privilege::Usage, &PrivilegeObject::Schema(relation.schema_name.clone()))?;
+        self.check_privilege(Privilege::Execute, &PrivilegeObject::Relation(relation.id))?;
         self.reads.borrow_mut().insert(relation.id);
         Ok(Some(function.clone()))
     }
 }
 
 /// The body of a function as a query.
-pub(crate) fn body_of(function: &Function) -> Result<Box<Query>> {
+pub(crate) fn body_of(function: &FunctionDef) -> Result<Box<Query>> {
     let mut parsed = parse(&function.body).map_err(|e| e.context(format!("in function \"{}\"", function.name)))?;
     let refused = || wrong("function body must be a single query").with_hint("Functions that change tables are not supported.");
-    let (Some(Tree::Sql(statement)), None) = (parsed.pop().map(|p| p.tree), parsed.pop()) else { return Err(refused()) };
+    let (Some(StatementTree::Sql(statement)), None) = (parsed.pop().map(|p| p.tree), parsed.pop()) else { return Err(refused()) };
     if let Statement::Query(query) = *statement { Ok(query) } else { Err(refused()) }
 }

@@ -3,20 +3,20 @@
 
 use super::sequences::free_name;
 use super::{constraints, create, index_methods};
-use crate::bind::names::{Qualified, folded};
+use crate::bind::names::{QualifiedName, folded};
 use crate::bind::{Binder, dml};
 use crate::parse::{IndexKeyTree, IndexTree};
-use crate::statement::{Bound, CreateRelation, Ddl, DdlStep};
+use crate::statement::{BoundStatement, CreateRelation, DdlStatement, DdlStep};
 use crate::stream;
-use eddyline_protocol::catalog::Index;
+use eddyline_protocol::catalog::IndexDef;
 use eddyline_protocol::constraint::{IndexDetails, IndexKey, IndexMethod, KeyPart};
-use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, Spanned};
 use std::sync::Arc;
 
-pub(crate) fn bind_index(binder: &Binder<'_>, tree: &IndexTree) -> Result<Bound> {
+pub(crate) fn bind_index(binder: &Binder<'_>, tree: &IndexTree) -> Result<BoundStatement> {
     let table = binder.relation(&tree.table)?;
     let at_table = |e: Error| e.with_position(binder.positions().of_location(tree.table.span().start));
     if !matches!(table.kind, RelationKind::Table | RelationKind::MaterializedView) {
@@ -28,17 +28,21 @@ pub(crate) fn bind_index(binder: &Binder<'_>, tree: &IndexTree) -> Result<Bound>
         let message = format!("\"{}\" cannot be indexed because it may contain duplicate rows", table.name);
         return Err(at_table(Error::unsupported(message).with_hint("Let its query GROUP BY a key, or use SELECT DISTINCT.")));
     }
-    binder.allow(Right::Create, &Object::Schema(table.schema_name.clone()))?;
+    binder.check_privilege(Privilege::Create, &PrivilegeObject::Schema(table.schema_name.clone()))?;
     let existing = tree.name.as_ref().and_then(|name| binder.context.catalog.find_any(&table.schema_name, name));
     if let Some(existing) = existing.filter(|_| tree.if_not_exists) {
         return Ok(create::taken(existing));
     }
     let index = declared(binder, &table, tree, &[])?;
     if tree.is_unique {
-        return Ok(Ddl::new("CREATE INDEX", vec![DdlStep::Lock(table.id), DdlStep::CreateIndex(Box::new(index))]).into());
+        return Ok(DdlStatement::new("CREATE INDEX", vec![DdlStep::Lock(table.id), DdlStep::CreateIndex(Box::new(index))]).into());
     }
     let notices = index_methods::notice(tree).into_iter().collect();
-    Ok(Bound::CreateRelation(Box::new(CreateRelation { if_not_exists: tree.if_not_exists, notices, ..plan_index(&index, &table)? })))
+    Ok(BoundStatement::CreateRelation(Box::new(CreateRelation {
+        if_not_exists: tree.if_not_exists,
+        notices,
+        ..plan_index(&index, &table)?
+    })))
 }
 
 /// The indexes that a table has after some steps.
@@ -95,8 +99,8 @@ pub(super) fn declared(binder: &Binder<'_>, table: &Relation, tree: &IndexTree, 
         method,
     };
     // An index is in its table's schema.
-    let index = binder.new_relation(Qualified { schema: Some(table.schema_name.clone()), name }, RelationKind::Index);
-    Ok(Relation { index: Some(Index { table: table.id, columns, details }), depends_on: vec![table.id], ..index })
+    let index = binder.new_relation(QualifiedName { schema: Some(table.schema_name.clone()), name }, RelationKind::Index);
+    Ok(Relation { index: Some(IndexDef { table: table.id, columns, details }), depends_on: vec![table.id], ..index })
 }
 
 fn key_name(value: &ast::Expr) -> String {
@@ -127,7 +131,7 @@ pub(super) fn mirrored(columns: &[ColumnDef]) -> Vec<ColumnDef> {
 
 /// Plans an index, new or existing, for its table as it is now.
 pub fn plan_index(index: &Relation, table: &Arc<Relation>) -> Result<CreateRelation> {
-    let of = Index { table: table.id, ..index.index.clone().ok_or_else(|| Error::internal("an index was expected"))? };
+    let of = IndexDef { table: table.id, ..index.index.clone().ok_or_else(|| Error::internal("an index was expected"))? };
     let job = stream::table::plan_index(index, table, &of)?;
     let relation = Relation {
         id: crate::statement::NEW_RELATION,

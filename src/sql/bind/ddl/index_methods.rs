@@ -4,7 +4,7 @@ use crate::bind::query::refuse;
 use crate::parse::IndexTree;
 use eddyline_protocol::Relation;
 use eddyline_protocol::constraint::{IndexKey, IndexMethod};
-use eddyline_types::vector::{Distance, is_vector};
+use eddyline_types::vector::{DistanceMetric, is_vector};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -25,8 +25,8 @@ fn take_number(options: &mut BTreeMap<String, String>, name: &str, valid: RangeI
 }
 
 /// The distance that the operator class or `distance_type` names. The key gets the class, for the index's definition.
-fn distance(method: &str, key: &mut IndexKey, distance_type: Option<String>) -> Result<Distance> {
-    let named = |at: usize, name: &str| Distance::ALL.into_iter().find(|distance| distance.names()[at] == name);
+fn distance(method: &str, key: &mut IndexKey, distance_type: Option<String>) -> Result<DistanceMetric> {
+    let named = |at: usize, name: &str| DistanceMetric::ALL.into_iter().find(|distance| distance.names()[at] == name);
     let undefined = |message: String| {
         Error::user(SqlState::UNDEFINED_OBJECT, message).with_hint("Use vector_l2_ops, vector_cosine_ops, vector_ip_ops or vector_l1_ops.")
     };
@@ -36,7 +36,7 @@ fn distance(method: &str, key: &mut IndexKey, distance_type: Option<String>) -> 
     let distance = match (by_class, distance_type.map(|name| named(3, &name).ok_or_else(|| unknown_type(&name))).transpose()?) {
         (Some(one), Some(other)) if one != other => return Err(invalid("distance_type contradicts the operator class".into())),
         (Some(distance), _) | (_, Some(distance)) => distance,
-        (None, None) if method == "ivfflat" => Distance::L2,
+        (None, None) if method == "ivfflat" => DistanceMetric::L2,
         (None, None) => return Err(undefined(format!("data type vector has no default operator class for access method \"{method}\""))),
     };
     key.class = Some(distance.names()[2].to_owned());

@@ -4,12 +4,13 @@ use super::{create, index};
 use crate::bind::Binder;
 use crate::bind::dml::parse_expr;
 use crate::parse::{
-    ColumnTree, ConstraintKind, ConstraintTree, CreateTree, IndexTree, LikeTree, Named, Numbered, ObjectTree, SequenceOptions, Tree,
+    ColumnTree, ConstraintKind, ConstraintTree, CreateTree, IndexTree, LikeTree, LocatedName, ObjectTree, SequenceColumn, SequenceOptions,
+    StatementTree,
 };
-use crate::statement::{Bound, Ddl, DdlStep, NEW_RELATION};
+use crate::statement::{BoundStatement, DdlStatement, DdlStep, NEW_RELATION};
 use arrow::datatypes::DataType;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{ColumnDef, Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast;
@@ -33,14 +34,14 @@ pub(super) fn type_of(binder: &Binder<'_>, column: &ColumnDef) -> Result<ast::Da
     }
 }
 
-pub(crate) fn bind(binder: &Binder<'_>, declared: &CreateTree) -> Result<Bound> {
+pub(crate) fn bind(binder: &Binder<'_>, declared: &CreateTree) -> Result<BoundStatement> {
     let (mut tree, mut indexes, mut comments) = (CreateTree { likes: Vec::new(), ..declared.clone() }, Vec::new(), Vec::new());
     for like in declared.likes.iter().rev() {
         let other = binder.relation(&like.table)?;
         if !matches!(other.kind, RelationKind::Table | RelationKind::View | RelationKind::MaterializedView | RelationKind::Source) {
             return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("relation \"{}\" is invalid in LIKE clause", other.name)));
         }
-        binder.allow(Right::Select, &Object::Relation(other.id))?;
+        binder.check_privilege(Privilege::Select, &PrivilegeObject::Relation(other.id))?;
         copy_definition(binder, like, &other, &mut tree)?;
         if like.including.contains(&"indexes") {
             for (relation, of) in binder.context.catalog.all_indexes(other.id) {
@@ -64,18 +65,18 @@ pub(crate) fn bind(binder: &Binder<'_>, declared: &CreateTree) -> Result<Bound> 
         return Err(Error::unsupported("LIKE is not supported in this kind of table"));
     };
     if table.exists {
-        return Ok(Bound::CreateRelation(table));
+        return Ok(BoundStatement::CreateRelation(table));
     }
     for tree in &indexes {
         steps.push(DdlStep::CreateIndex(Box::new(index::declared(binder, &table.relation, tree, &steps)?)));
     }
     let comment = |(column, text)| DdlStep::Change(CatalogChange::Comment { relation: NEW_RELATION, column, text: Some(text) });
     steps.extend(comments.into_iter().map(comment));
-    Ok(Ddl::new(format!("CREATE {}", tree.kind.name().to_uppercase()), steps).into())
+    Ok(DdlStatement::new(format!("CREATE {}", tree.kind.name().to_uppercase()), steps).into())
 }
 
 fn parse_index(definition: &str) -> Result<IndexTree> {
-    if let Some(Tree::Object(object)) = crate::parse::parse(definition)?.pop().map(|parsed| parsed.tree)
+    if let Some(StatementTree::Object(object)) = crate::parse::parse(definition)?.pop().map(|parsed| parsed.tree)
         && let ObjectTree::CreateIndex(tree) = *object
     {
         return Ok(tree);
@@ -85,7 +86,7 @@ fn parse_index(definition: &str) -> Result<IndexTree> {
 
 fn copy_definition(binder: &Binder<'_>, like: &LikeTree, other: &Relation, tree: &mut CreateTree) -> Result<()> {
     let has = |what: &str| like.including.contains(&what);
-    let named = |column: &ColumnDef| Named { name: column.name.clone(), position: 0 };
+    let named = |column: &ColumnDef| LocatedName { name: column.name.clone(), position: 0 };
     let expr = |text: &Option<String>, is_wanted: bool| text.as_deref().filter(|_| is_wanted).map(parse_expr).transpose();
     let declare = |column: &ColumnDef| {
         Ok(ColumnTree {
@@ -97,7 +98,7 @@ fn copy_definition(binder: &Binder<'_>, like: &LikeTree, other: &Relation, tree:
             numbered: column
                 .identity
                 .filter(|_| has("identity"))
-                .map(|identity| Numbered { identity: Some(identity), options: SequenceOptions::default() }),
+                .map(|identity| SequenceColumn { identity: Some(identity), options: SequenceOptions::default() }),
         })
     };
     let columns = other.columns.iter().filter(|column| !column.hidden).map(declare).collect::<Result<Vec<_>>>()?;

@@ -1,7 +1,7 @@
 //! Statements that change the catalog.
 
 pub(super) mod alter;
-mod capture;
+mod cdc;
 mod comments;
 mod constraints;
 pub(super) mod create;
@@ -14,15 +14,15 @@ pub(crate) mod index_methods;
 pub(super) mod like;
 pub(super) mod objects;
 pub(crate) mod qualify;
+pub(crate) mod redaction;
 pub(super) mod rename;
 pub(super) mod replace;
 pub(super) mod roles;
 pub(super) mod schemas;
-pub(crate) mod secrets;
 pub(super) mod sequences;
 mod sinks;
 pub(super) mod temporary;
 mod time;
+mod time_zone;
 pub(super) mod truncate;
 pub(super) mod user_types;
-mod zones;

@@ -3,27 +3,27 @@
 use crate::bind::Binder;
 use crate::bind::names::quoted;
 use crate::parse::ObjectTree;
-use crate::statement::{Bound, Ddl, ReplaySpec};
-use eddyline_protocol::catalog::{CatalogChange, Connection, secret_name};
-use eddyline_protocol::rights::{Object, Right};
+use crate::statement::{BoundStatement, DdlStatement, ReplaySpec};
+use eddyline_protocol::catalog::{CatalogChange, ConnectionDef, secret_name};
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{ConnectorSpec, Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::ObjectName;
 use std::collections::BTreeMap;
 
-pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Bound> {
-    let change = |change, tag, lenient| Ok(Ddl::of_change(tag, change, lenient).into());
+pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<BoundStatement> {
+    let change = |change, tag, lenient| Ok(DdlStatement::of_change(tag, change, lenient).into());
     match tree {
         ObjectTree::SetSecret { name, value, replace, if_not_exists } => {
             let (name, value) = (name.clone(), value.clone());
-            Ok(Bound::SetSecret { name, value, replace: *replace, if_not_exists: *if_not_exists })
+            Ok(BoundStatement::SetSecret { name, value, replace: *replace, if_not_exists: *if_not_exists })
         }
         ObjectTree::CreateConnection { name, options, if_not_exists } => {
             check_secrets(binder, options)?;
             let mut options = options.clone();
             // RisingWave's `type` option is ignored: a connection here is a set of options for any connector.
             options.remove("type");
-            let connection = Connection { options, owner: binder.context.user.to_owned() };
+            let connection = ConnectionDef { options, owner: binder.context.user.to_owned() };
             change(CatalogChange::CreateConnection(name.clone(), connection), "CREATE CONNECTION", *if_not_exists)
         }
         ObjectTree::Drop { secret: true, name, if_exists } => change(CatalogChange::DropSecret(name.clone()), "DROP SECRET", *if_exists),
@@ -37,29 +37,29 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
         ObjectTree::CreateSequence { name, options, if_not_exists } => super::sequences::bind_create(binder, name, options, *if_not_exists),
         ObjectTree::AlterSequence { name, options, if_exists } => super::sequences::bind_alter(binder, name, options, *if_exists),
         ObjectTree::Refresh { name } => match binder.relation(name)?.as_ref() {
-            view if view.kind == RelationKind::MaterializedView => Ok(Bound::Nothing { tag: "REFRESH MATERIALIZED VIEW" }),
+            view if view.kind == RelationKind::MaterializedView => Ok(BoundStatement::Nothing { tag: "REFRESH MATERIALIZED VIEW" }),
             other => Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a materialized view", other.name))),
         },
         ObjectTree::RefreshSchema { kind, name } => {
             let relation = binder.relation(name)?;
-            if connector_of(&relation, *kind)?.is_capture() || relation.captured_from().is_some() {
+            if connector_of(&relation, *kind)?.is_cdc() || relation.cdc_source().is_some() {
                 return Err(Error::unsupported("REFRESH SCHEMA is not supported for change data capture")
                     .with_hint("Use ALTER TABLE ... ADD COLUMN, or SET auto.schema.change = 'true'."));
             }
-            Ok(Bound::RefreshSchema(Box::new(Relation::clone(&relation))))
+            Ok(BoundStatement::RefreshSchema(Box::new(Relation::clone(&relation))))
         }
-        ObjectTree::Capture(tree) => super::capture::bind_statement(binder, tree),
+        ObjectTree::Cdc(tree) => super::cdc::bind_statement(binder, tree),
         ObjectTree::Role(tree) => super::roles::bind_role(binder, tree),
-        ObjectTree::Rights(tree) => crate::bind::rights::bind_rights(binder, tree),
+        ObjectTree::Privileges(tree) => crate::bind::privileges::bind_privileges(binder, tree),
         ObjectTree::CreateSubscription(tree) => crate::bind::utility::feed::bind_subscription(binder, tree),
         ObjectTree::CreateIndex(tree) => super::index::bind_index(binder, tree),
         ObjectTree::AlterTable(tree) => super::alter::bind_alter(binder, tree),
         ObjectTree::Rename { name, new, if_exists } => super::rename::bind_rename(binder, name, new, *if_exists),
         ObjectTree::Swap { name, other } => super::rename::bind_swap(binder, name, other),
         ObjectTree::Parallelism { name, shards, if_exists } => set_parallelism(binder, name, *shards as u32, *if_exists),
-        ObjectTree::BackUp { name } => Ok(Bound::BackUp { name: name.clone() }),
-        ObjectTree::DropBackup { name } => Ok(Bound::DropBackup { name: name.clone() }),
-        ObjectTree::Node(order) => Ok(Bound::Node(*order)),
+        ObjectTree::BackUp { name } => Ok(BoundStatement::BackUp { name: name.clone() }),
+        ObjectTree::DropBackup { name } => Ok(BoundStatement::DropBackup { name: name.clone() }),
+        ObjectTree::Node(order) => Ok(BoundStatement::Node(*order)),
         ObjectTree::Configure { kind, name, changes } => {
             super::alter::bind_options(binder, *kind, name, changes, |rest| configure(binder, *kind, name, rest))
         }
@@ -72,18 +72,18 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
     }
 }
 
-fn set_parallelism(binder: &Binder<'_>, name: &ObjectName, shards: u32, if_exists: bool) -> Result<Bound> {
+fn set_parallelism(binder: &Binder<'_>, name: &ObjectName, shards: u32, if_exists: bool) -> Result<BoundStatement> {
     const TAG: &str = "ALTER";
     let relation = match binder.relation(name) {
         Ok(relation) => relation,
-        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(Bound::Nothing { tag: TAG }),
+        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(BoundStatement::Nothing { tag: TAG }),
         Err(e) => return Err(e),
     };
     if !binder.context.catalog.jobs.contains_key(&relation.id.into()) {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{} \"{}\" has no shards", relation.kind.name(), relation.name)));
     }
     let change = CatalogChange::SetParallelism { relation: relation.id, shards };
-    Ok(Ddl::of_change(TAG, change, false).into())
+    Ok(DdlStatement::of_change(TAG, change, false).into())
 }
 
 /// The connector of a relation, which must be of the given kind.
@@ -97,7 +97,12 @@ fn connector_of(relation: &Relation, kind: RelationKind) -> Result<&ConnectorSpe
         .ok_or_else(|| Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{} \"{}\" has no connector", kind.name(), relation.name)))
 }
 
-fn configure(binder: &Binder<'_>, kind: RelationKind, name: &ObjectName, changes: &BTreeMap<String, Option<String>>) -> Result<Bound> {
+fn configure(
+    binder: &Binder<'_>,
+    kind: RelationKind,
+    name: &ObjectName,
+    changes: &BTreeMap<String, Option<String>>,
+) -> Result<BoundStatement> {
     let relation = binder.relation(name)?;
     let spec = connector_of(&relation, kind)?;
     let mut options = spec.options.clone();
@@ -113,13 +118,13 @@ fn configure(binder: &Binder<'_>, kind: RelationKind, name: &ObjectName, changes
         RelationKind::Sink => "ALTER SINK",
         _ => "ALTER TABLE",
     };
-    let definition = format!("{};\n{}", relation.definition, super::secrets::definition(kind, &binder.parsed.text));
+    let definition = format!("{};\n{}", relation.definition, super::redaction::definition(kind, &binder.parsed.text));
     let change = CatalogChange::Configure { relation: relation.id, options, definition };
-    Ok(Ddl::of_change(tag, change, false).into())
+    Ok(DdlStatement::of_change(tag, change, false).into())
 }
 
 /// REPLAY ERRORS: decodes the failed messages of a source or table again and inserts them into a table.
-fn replay(binder: &Binder<'_>, from: &ObjectName, into: &ObjectName, condition: Option<&str>) -> Result<Bound> {
+fn replay(binder: &Binder<'_>, from: &ObjectName, into: &ObjectName, condition: Option<&str>) -> Result<BoundStatement> {
     let (from, into) = (binder.relation(from)?, binder.relation(into)?);
     let Some(spec) = &from.spec else {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" has no connector", from.name)));
@@ -143,7 +148,7 @@ fn replay(binder: &Binder<'_>, from: &ObjectName, into: &ObjectName, condition: 
     );
     let errors = Box::new(crate::bind::query::bind_text(binder, &text)?);
     let into = format!("{}.{}", quoted(&into.schema_name), quoted(&into.name));
-    Ok(Bound::Replay { errors, spec: Box::new(ReplaySpec { from: from.clone(), connector: spec }), into })
+    Ok(BoundStatement::Replay { errors, spec: Box::new(ReplaySpec { from: from.clone(), connector: spec }), into })
 }
 
 /// Whether all secrets that options name exist, and may be used.
@@ -152,7 +157,7 @@ pub(crate) fn check_secrets(binder: &Binder<'_>, options: &BTreeMap<String, Stri
         if !binder.context.catalog.secrets.contains_key(name) {
             return Err(Error::user(SqlState("42704"), format!("secret \"{name}\" does not exist")));
         }
-        binder.allow(Right::Usage, &Object::Secret(name.to_owned()))?;
+        binder.check_privilege(Privilege::Usage, &PrivilegeObject::Secret(name.to_owned()))?;
     }
     Ok(())
 }
@@ -165,14 +170,15 @@ pub(crate) fn with_connection(binder: &Binder<'_>, given: &BTreeMap<String, Stri
     if let Some(name) = options.remove("connection") {
         let connection = binder.context.catalog.connections.get(&name);
         let connection = connection.ok_or_else(|| Error::user(SqlState("42704"), format!("connection \"{name}\" does not exist")))?;
-        binder.allow(Right::Usage, &Object::Connection(name))?;
+        binder.check_privilege(Privilege::Usage, &PrivilegeObject::Connection(name))?;
         for (name, value) in &connection.options {
             // The connection's owner must still have USAGE on the secret.
-            if let Some(secret) = secret_name(value).filter(|_| !options.contains_key(name)).map(|secret| Object::Secret(secret.to_owned()))
+            if let Some(secret) =
+                secret_name(value).filter(|_| !options.contains_key(name)).map(|secret| PrivilegeObject::Secret(secret.to_owned()))
                 && binder.context.catalog.roles.contains_key(&connection.owner)
-                && !binder.context.catalog.may(&connection.owner, Right::Usage, &secret)
+                && !binder.context.catalog.has_privilege(&connection.owner, Privilege::Usage, &secret)
             {
-                binder.allow(Right::Usage, &secret)?;
+                binder.check_privilege(Privilege::Usage, &secret)?;
             }
             options.entry(name.clone()).or_insert_with(|| value.clone());
         }

@@ -2,8 +2,8 @@
 
 use crate::bind::names::folded;
 use crate::bind::options::ViewOptions;
-use crate::bind::{Binder, Dependencies, stored_names};
-use crate::parse::{Tree, fold, parse, walk};
+use crate::bind::{Binder, DependencyNames, stored_names};
+use crate::parse::{StatementTree, fold, parse, walk};
 use eddyline_expr::registry;
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::{Catalog, Relation, RelationKind};
@@ -52,7 +52,7 @@ fn byte_of(text: &str, at: Location) -> usize {
 pub fn qualified(text: &str, catalog: &Catalog, of: Option<&Relation>, path: &[String]) -> String {
     let option = of.and_then(|of| ViewOptions::of(of).search_path);
     let written = stored_names::search_path(of.map_or(DEFAULT_SCHEMA, |of| &of.schema_name), option.as_deref());
-    let dependencies = of.map(|of| Dependencies::of(of, catalog)).unwrap_or_default();
+    let dependencies = of.map(|of| DependencyNames::of(of, catalog)).unwrap_or_default();
     qualified_as_written(text, catalog, &written, &dependencies, path)
 }
 
@@ -60,7 +60,8 @@ impl Binder<'_> {
     /// Qualifies the names in a table's new expressions if the session's search path gives them another meaning than the table's.
     pub(super) fn pin_column_expressions(&self, table: &mut Relation) {
         let stored = stored_names::search_path(&table.schema_name, None);
-        let on = |text: &str, written: &[String]| qualified_as_written(text, self.context.catalog, written, &Dependencies::default(), &[]);
+        let on =
+            |text: &str, written: &[String]| qualified_as_written(text, self.context.catalog, written, &DependencyNames::default(), &[]);
         for text in table.columns.iter_mut().flat_map(|column| column.default.iter_mut().chain(&mut column.generated)) {
             if text.contains('(') && on(text, self.context.search_path) != on(text, &stored) {
                 *text = on(text, self.context.search_path);
@@ -69,10 +70,10 @@ impl Binder<'_> {
     }
 }
 
-fn qualified_as_written(text: &str, catalog: &Catalog, written: &[String], dependencies: &Dependencies, path: &[String]) -> String {
+fn qualified_as_written(text: &str, catalog: &Catalog, written: &[String], dependencies: &DependencyNames, path: &[String]) -> String {
     let mut tables = TableNames::default();
     for statement in parse(text).unwrap_or_default() {
-        if let Tree::Sql(tree) = &statement.tree {
+        if let StatementTree::Sql(tree) = &statement.tree {
             let _ = walk(tree, &mut tables);
         }
     }
@@ -100,7 +101,7 @@ fn qualified_as_written(text: &str, catalog: &Catalog, written: &[String], depen
                 let found = match () {
                     () if tables.places.contains(&token.span.start) => named(&name, None).filter(|_| !tables.common.contains(&name)),
                     // A built-in function comes first on every path.
-                    () if word(at + 1) == "(" && registry::offered(&name).is_none() => named(&name, Some(RelationKind::Function)),
+                    () if word(at + 1) == "(" && registry::callable(&name).is_none() => named(&name, Some(RelationKind::Function)),
                     () if before == "::" || before == "as" && word(at + 1) == ")" => named(&name, Some(RelationKind::Type)),
                     () => None,
                 };

@@ -3,8 +3,8 @@
 use super::sequences;
 use crate::bind::Binder;
 use crate::bind::names::quoted;
-use crate::parse::{ObjectTree, Tree, fold, parse, walk};
-use crate::statement::{Bound, Ddl, DdlStep};
+use crate::parse::{ObjectTree, StatementTree, fold, parse, walk};
+use crate::statement::{BoundStatement, DdlStatement, DdlStep};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::{Catalog, ColumnDef, Relation};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
@@ -12,11 +12,11 @@ use sqlparser::ast::{self, Ident, ObjectName, TableFactor, Visitor};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-pub(crate) fn bind_rename(binder: &Binder<'_>, name: &ObjectName, new: &str, if_exists: bool) -> Result<Bound> {
+pub(crate) fn bind_rename(binder: &Binder<'_>, name: &ObjectName, new: &str, if_exists: bool) -> Result<BoundStatement> {
     const TAG: &str = "ALTER TABLE";
     let relation = match binder.relation(name) {
         Ok(relation) => relation,
-        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(Bound::Nothing { tag: TAG }),
+        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(BoundStatement::Nothing { tag: TAG }),
         Err(e) => return Err(e),
     };
     let mut catalog = binder.context.catalog.clone();
@@ -24,7 +24,7 @@ pub(crate) fn bind_rename(binder: &Binder<'_>, name: &ObjectName, new: &str, if_
     if relation.sequence.is_some() {
         steps.extend(following_sequence(binder, &relation, new));
     }
-    Ok(Ddl::new(
+    Ok(DdlStatement::new(
         format!(
             "ALTER {}",
             if relation.index.is_some() || relation.sequence.is_some() { relation.kind.name().to_uppercase() } else { "TABLE".into() }
@@ -35,7 +35,7 @@ pub(crate) fn bind_rename(binder: &Binder<'_>, name: &ObjectName, new: &str, if_
 }
 
 /// `ALTER .. SWAP WITH`: two relations exchange names. Dependents keep reading the same relation.
-pub(crate) fn bind_swap(binder: &Binder<'_>, name: &ObjectName, other: &ObjectName) -> Result<Bound> {
+pub(crate) fn bind_swap(binder: &Binder<'_>, name: &ObjectName, other: &ObjectName) -> Result<BoundStatement> {
     let (first, second) = (binder.relation(name)?, binder.relation(other)?);
     if first.id == second.id || first.kind != second.kind || first.schema_name != second.schema_name || first.sequence.is_some() {
         return Err(Error::user(
@@ -47,7 +47,7 @@ pub(crate) fn bind_swap(binder: &Binder<'_>, name: &ObjectName, other: &ObjectNa
     for (id, new) in [(first.id, &format!("swap {}", first.id)), (second.id, &first.name), (first.id, &second.name)] {
         steps.extend(renaming(&mut catalog, id, new)?);
     }
-    Ok(Ddl::new(format!("ALTER {}", first.kind.name().to_uppercase()), steps).into())
+    Ok(DdlStatement::new(format!("ALTER {}", first.kind.name().to_uppercase()), steps).into())
 }
 
 /// The steps that rename a relation. They are applied to `catalog`.
@@ -88,16 +88,17 @@ fn with_own_name(definition: &str, new: &str) -> Result<String> {
     // The CREATE statement, followed by any ALTER statements.
     let parsed = parse(definition)?;
     let names = parsed.iter().filter_map(|p| match &p.tree {
-        Tree::Create(tree) => Some(&tree.name),
-        Tree::CreateView(tree) => Some(&tree.name),
-        Tree::Object(object) => match object.as_ref() {
+        StatementTree::Create(tree) => Some(&tree.name),
+        StatementTree::CreateView(tree) => Some(&tree.name),
+        StatementTree::Object(object) => match object.as_ref() {
             ObjectTree::AlterTable(tree) => Some(&tree.name),
             ObjectTree::Configure { name, .. } | ObjectTree::CreateSequence { name, .. } => Some(name),
             _ => None,
         },
         _ => None,
     });
-    let places = names.filter_map(|name| Some(Place { ident: name.0.last()?.as_ident()?.clone(), alias: OldAlias::None })).collect();
+    let places =
+        names.filter_map(|name| Some(NameOccurrence { ident: name.0.last()?.as_ident()?.clone(), alias: OldAlias::None })).collect();
     let Some(statement) = parsed.first() else { return Ok(definition.to_owned()) };
     Ok(replaced(definition, &statement.positions, places, new))
 }
@@ -113,10 +114,10 @@ fn reading(reader: &Arc<Relation>, old: &Relation, new: &str) -> Result<(ObjectI
         return Ok((reader.id, None, of.definition(&reader.name, &table)));
     }
     let parsed = parse(&reader.definition)?;
-    let sink = parsed.first().and_then(|p| if let Tree::Create(tree) = &p.tree { Some((p, tree)) } else { None });
+    let sink = parsed.first().and_then(|p| if let StatementTree::Create(tree) = &p.tree { Some((p, tree)) } else { None });
     // CREATE SINK .. FROM name, or INTO name; CREATE TABLE .. FROM name TABLE.
     let named = |name: Option<&ObjectName>| {
-        let place = Place { ident: name?.0.last()?.as_ident()?.clone(), alias: OldAlias::None };
+        let place = NameOccurrence { ident: name?.0.last()?.as_ident()?.clone(), alias: OldAlias::None };
         Some(replaced(&reader.definition, &sink?.0.positions, vec![place], new))
     };
     let is_target = reader.target_table() == Some(old.id);
@@ -130,8 +131,8 @@ fn reading(reader: &Arc<Relation>, old: &Relation, new: &str) -> Result<(ObjectI
     };
     let parsed = parse(query)?;
     let statement = parsed.first().ok_or_else(|| Error::internal("a view without a query"))?;
-    let Tree::Sql(tree) = &statement.tree else { return Err(Error::internal("the stored text of a view is not a query")) };
-    let mut found = Found { schema: &old.schema_name, name: &old.name, places: Vec::new() };
+    let StatementTree::Sql(tree) = &statement.tree else { return Err(Error::internal("the stored text of a view is not a query")) };
+    let mut found = NameFinder { schema: &old.schema_name, name: &old.name, places: Vec::new() };
     if walk(tree, &mut found).is_break() {
         let message = format!("cannot rename {} {}: the query of {} has a WITH of the same name", old.kind.name(), old.name, reader.name);
         return Err(Error::unsupported(message).with_hint("Create it again under the new name."));
@@ -142,7 +143,7 @@ fn reading(reader: &Arc<Relation>, old: &Relation, new: &str) -> Result<(ObjectI
 }
 
 /// An occurrence of the name in SQL text.
-struct Place {
+struct NameOccurrence {
     ident: Ident,
     alias: OldAlias,
 }
@@ -172,26 +173,26 @@ fn through_parenthesis(text: &str, mut open: usize) -> usize {
     text.len()
 }
 
-impl Found<'_> {
+impl NameFinder<'_> {
     fn note(&mut self, parts: &[&Ident], alias: OldAlias) {
         let in_schema = parts.len() < 2 || folded(parts[parts.len() - 2]) == self.schema;
         if let Some(last) = parts.last().filter(|last| in_schema && folded(last) == self.name) {
-            self.places.push(Place { ident: (*last).clone(), alias });
+            self.places.push(NameOccurrence { ident: (*last).clone(), alias });
         }
     }
 }
 
-struct Found<'a> {
+struct NameFinder<'a> {
     schema: &'a str,
     name: &'a str,
-    places: Vec<Place>,
+    places: Vec<NameOccurrence>,
 }
 
 fn folded(ident: &Ident) -> String {
     fold(&ident.value, ident.quote_style.is_some())
 }
 
-impl Visitor for Found<'_> {
+impl Visitor for NameFinder<'_> {
     type Break = ();
 
     fn pre_visit_query(&mut self, query: &ast::Query) -> ControlFlow<()> {
@@ -227,7 +228,7 @@ impl Visitor for Found<'_> {
     }
 }
 
-fn replaced(text: &str, positions: &crate::parse::Positions, places: Vec<Place>, new: &str) -> String {
+fn replaced(text: &str, positions: &crate::parse::TextPositions, places: Vec<NameOccurrence>, new: &str) -> String {
     let places: Vec<(usize, usize, OldAlias)> = places
         .into_iter()
         .map(|place| {
@@ -269,8 +270,8 @@ mod tests {
     fn texts_follow_the_name() {
         let view = "SELECT orders.id, o.v FROM orders JOIN public.\"orders\" AS o ON o.id = orders.id WHERE note = 'orders'";
         let parsed = parse(view).unwrap();
-        let Tree::Sql(tree) = &parsed[0].tree else { panic!("a query") };
-        let mut found = Found { schema: "public", name: "orders", places: Vec::new() };
+        let StatementTree::Sql(tree) = &parsed[0].tree else { panic!("a query") };
+        let mut found = NameFinder { schema: "public", name: "orders", places: Vec::new() };
         assert!(walk(tree, &mut found).is_continue());
         assert_eq!(
             replaced(view, &parsed[0].positions, found.places, "b c"),

@@ -2,8 +2,8 @@
 
 use crate::bind::Binder;
 use crate::bind::utility::session::constant;
-use crate::parse::{RoleTree, SaidOfRole};
-use crate::statement::{Bound, CreateToken, Ddl, SetRole};
+use crate::parse::{RoleClauses, RoleTree};
+use crate::statement::{BoundStatement, CreateToken, DdlStatement, SetRole};
 use datafusion::common::ScalarValue;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_types::{Error, Result, SqlState};
@@ -23,9 +23,9 @@ fn end(binder: &Binder<'_>, text: &str) -> Result<Option<u64>> {
     }
 }
 
-pub(crate) fn bind_role(binder: &Binder<'_>, tree: &RoleTree) -> Result<Bound> {
+pub(crate) fn bind_role(binder: &Binder<'_>, tree: &RoleTree) -> Result<BoundStatement> {
     match tree {
-        RoleTree::Set { name, said: SaidOfRole { password, valid_until, options }, replace, if_not_exists } => {
+        RoleTree::Set { name, clauses: RoleClauses { password, valid_until, options }, replace, if_not_exists } => {
             if !replace && (name.starts_with("pg_") || matches!(name.as_str(), "public" | "none")) {
                 return Err(Error::user(SqlState("42939"), format!("role name \"{name}\" is reserved")));
             }
@@ -33,7 +33,7 @@ pub(crate) fn bind_role(binder: &Binder<'_>, tree: &RoleTree) -> Result<Bound> {
             let mut options = *options;
             options.valid_until_ms = valid_until.as_ref().map(|text| end(binder, text)).transpose()?;
             let (password, replace, if_not_exists) = (password.clone(), *replace, *if_not_exists);
-            Ok(Bound::SetRole(Box::new(SetRole { name, password, options, replace, if_not_exists })))
+            Ok(BoundStatement::SetRole(Box::new(SetRole { name, password, options, replace, if_not_exists })))
         }
         RoleTree::Drop { names, if_exists } => {
             if names.iter().any(|name| name == binder.context.user) {
@@ -44,17 +44,17 @@ pub(crate) fn bind_role(binder: &Binder<'_>, tree: &RoleTree) -> Result<Bound> {
                 names.retain(|name| binder.context.catalog.roles.contains_key(name));
             }
             if names.is_empty() {
-                return Ok(Bound::Nothing { tag: "DROP ROLE" });
+                return Ok(BoundStatement::Nothing { tag: "DROP ROLE" });
             }
-            Ok(Ddl::of_change("DROP ROLE", CatalogChange::DropRoles(names), false).into())
+            Ok(DdlStatement::of_change("DROP ROLE", CatalogChange::DropRoles(names), false).into())
         }
         RoleTree::CreateToken { name, user, valid_until } => {
             let user = user.as_ref().map_or_else(|| binder.context.user.to_owned(), |user| role_name(binder, user));
             let expires_ms = valid_until.as_ref().map(|text| end(binder, text)).transpose()?;
-            Ok(Bound::CreateToken(Box::new(CreateToken { name: name.clone(), user, expires_ms })))
+            Ok(BoundStatement::CreateToken(Box::new(CreateToken { name: name.clone(), user, expires_ms })))
         }
         RoleTree::DropToken { name, if_exists } => {
-            Ok(Ddl::of_change("DROP TOKEN", CatalogChange::DropToken(name.clone()), *if_exists).into())
+            Ok(DdlStatement::of_change("DROP TOKEN", CatalogChange::DropToken(name.clone()), *if_exists).into())
         }
     }
 }

@@ -4,15 +4,15 @@ use super::drop::{dependents_first, drop_steps};
 use super::roles::role_name;
 use crate::bind::Binder;
 use crate::bind::names::{SYSTEM_SCHEMAS, folded};
-use crate::statement::{Bound, Ddl, DdlStep};
+use crate::statement::{BoundStatement, DdlStatement, DdlStep};
 use eddyline_protocol::Relation;
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
-use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{ObjectName, SchemaName};
 use std::sync::Arc;
 
-pub(crate) fn bind_create(binder: &Binder<'_>, name: &SchemaName, if_not_exists: bool) -> Result<Bound> {
+pub(crate) fn bind_create(binder: &Binder<'_>, name: &SchemaName, if_not_exists: bool) -> Result<BoundStatement> {
     let (name, owner) = match name {
         SchemaName::Simple(name) => (binder.qualified(name)?.name, None),
         SchemaName::NamedAuthorization(name, owner) => (binder.qualified(name)?.name, Some(role_name(binder, &folded(owner)))),
@@ -25,22 +25,24 @@ pub(crate) fn bind_create(binder: &Binder<'_>, name: &SchemaName, if_not_exists:
     let exists = format!("schema \"{name}\" already exists");
     match (binder.schema_exists(&name), if_not_exists) {
         (true, true) => {
-            binder.allow(Right::Create, &binder.database())?;
-            Ok(Ddl { notices: vec![format!("{exists}, skipping")], ..Ddl::new("CREATE SCHEMA", Vec::new()) }.into())
+            binder.check_privilege(Privilege::Create, &binder.database())?;
+            Ok(DdlStatement { notices: vec![format!("{exists}, skipping")], ..DdlStatement::new("CREATE SCHEMA", Vec::new()) }.into())
         }
         (true, false) => Err(Error::user(SqlState::DUPLICATE_SCHEMA, exists)),
-        (false, _) => Ok(Ddl { is_lenient: if_not_exists, ..Ddl::new("CREATE SCHEMA", creation(binder, &name, owner)) }.into()),
+        (false, _) => {
+            Ok(DdlStatement { is_lenient: if_not_exists, ..DdlStatement::new("CREATE SCHEMA", creation(binder, &name, owner)) }.into())
+        }
     }
 }
 
 /// The steps that create a schema. If its owner is not in the catalog, root owns it.
 pub(super) fn creation(binder: &Binder<'_>, name: &str, owner: Option<String>) -> Vec<DdlStep> {
     let owner = owner.or_else(|| Some(binder.context.user.to_owned()).filter(|user| binder.context.catalog.roles.contains_key(user)));
-    let owned = owner.map(|owner| CatalogChange::SetOwner { object: Object::Schema(name.to_owned()), owner });
+    let owned = owner.map(|owner| CatalogChange::SetOwner { object: PrivilegeObject::Schema(name.to_owned()), owner });
     std::iter::once(CatalogChange::CreateSchema(name.to_owned())).chain(owned).map(DdlStep::Change).collect()
 }
 
-pub(crate) fn bind_drop(binder: &Binder<'_>, names: &[ObjectName], if_exists: bool, cascade: bool) -> Result<Bound> {
+pub(crate) fn bind_drop(binder: &Binder<'_>, names: &[ObjectName], if_exists: bool, cascade: bool) -> Result<BoundStatement> {
     let (mut schemas, mut notices) = (Vec::new(), Vec::new());
     for name in names {
         let name = binder.qualified(name)?.name;
@@ -50,7 +52,7 @@ pub(crate) fn bind_drop(binder: &Binder<'_>, names: &[ObjectName], if_exists: bo
         }
         let missing = format!("schema \"{name}\" does not exist");
         match (binder.schema_exists(&name), if_exists) {
-            (true, _) => binder.own(&Object::Schema(name.clone())).map(|()| schemas.push(name))?,
+            (true, _) => binder.check_owner(&PrivilegeObject::Schema(name.clone())).map(|()| schemas.push(name))?,
             (false, true) => notices.push(format!("{missing}, skipping")),
             (false, false) => return Err(Error::user(SqlState::INVALID_SCHEMA_NAME, missing)),
         }
@@ -65,5 +67,5 @@ pub(crate) fn bind_drop(binder: &Binder<'_>, names: &[ObjectName], if_exists: bo
     }
     let mut steps = drop_steps(binder, &dependents_first(binder, &inside), cascade)?;
     steps.extend(schemas.into_iter().map(|name| DdlStep::Change(CatalogChange::DropSchema(name))));
-    Ok(Ddl { notices, ..Ddl::new("DROP SCHEMA", steps) }.into())
+    Ok(DdlStatement { notices, ..DdlStatement::new("DROP SCHEMA", steps) }.into())
 }

@@ -1,11 +1,11 @@
 //! Sequences, and the columns that take their numbers from one.
 
-use crate::bind::names::Qualified;
+use crate::bind::names::QualifiedName;
 use crate::bind::{Binder, dml, types};
-use crate::parse::{CreateTree, Numbered, SequenceOptions};
-use crate::statement::{Bound, CreateRelation, Ddl};
+use crate::parse::{CreateTree, SequenceColumn, SequenceOptions};
+use crate::statement::{BoundStatement, CreateRelation, DdlStatement};
 use arrow::datatypes::DataType;
-use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA, Identity};
+use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA, IdentityGeneration};
 use eddyline_protocol::sequence::Sequence;
 use eddyline_protocol::{ColumnDef, Relation, RelationKind};
 use eddyline_types::{Error, ObjectId, Result, SqlState, sql_types};
@@ -85,7 +85,12 @@ fn definition(name: &str, s: &Sequence) -> String {
     )
 }
 
-pub(crate) fn bind_create(binder: &Binder<'_>, name: &ObjectName, options: &SequenceOptions, if_not_exists: bool) -> Result<Bound> {
+pub(crate) fn bind_create(
+    binder: &Binder<'_>,
+    name: &ObjectName,
+    options: &SequenceOptions,
+    if_not_exists: bool,
+) -> Result<BoundStatement> {
     let mut relation = match binder.new_named(name, RelationKind::Sequence, if_not_exists)? {
         Ok(relation) => relation,
         Err(existing) => return Ok(existing),
@@ -94,13 +99,13 @@ pub(crate) fn bind_create(binder: &Binder<'_>, name: &ObjectName, options: &Sequ
     sequence.owner = owner(binder, options)?.flatten();
     relation.sequence = Some(sequence);
     let create = CreateRelation { relation, graph: None, exists: false, if_not_exists, notices: Vec::new(), sequences: Vec::new() };
-    Ok(Bound::CreateRelation(Box::new(create)))
+    Ok(BoundStatement::CreateRelation(Box::new(create)))
 }
 
-pub(crate) fn bind_alter(binder: &Binder<'_>, name: &ObjectName, options: &SequenceOptions, if_exists: bool) -> Result<Bound> {
+pub(crate) fn bind_alter(binder: &Binder<'_>, name: &ObjectName, options: &SequenceOptions, if_exists: bool) -> Result<BoundStatement> {
     const TAG: &str = "ALTER SEQUENCE";
     let relation = match binder.relation(name) {
-        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(Bound::Nothing { tag: TAG }),
+        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(BoundStatement::Nothing { tag: TAG }),
         found => found?,
     };
     let Some(from) = &relation.sequence else {
@@ -111,7 +116,7 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, name: &ObjectName, options: &Seque
         to.owner = owner;
     }
     let change = CatalogChange::SetSequence { relation: relation.id, from: Box::new(from.clone()), to: Box::new(to) };
-    Ok(Ddl::of_change(TAG, change, false).into())
+    Ok(DdlStatement::of_change(TAG, change, false).into())
 }
 
 /// The table and column of OWNED BY; `Some(None)`: OWNED BY NONE.
@@ -145,7 +150,7 @@ pub(super) fn of_column(
     binder: &Binder<'_>,
     table: &mut Relation,
     position: usize,
-    numbered: &Numbered,
+    numbered: &SequenceColumn,
     others: &[Relation],
 ) -> Result<Relation> {
     let column = &mut table.columns[position];
@@ -166,7 +171,7 @@ pub(super) fn of_column(
     };
     (column.identity, column.default) = (numbered.identity, Some(next_of(&table.schema_name, &name)));
     let definition = definition(&quoted(&name), &sequence);
-    let relation = binder.new_relation(Qualified { schema: Some(table.schema_name.clone()), name }, RelationKind::Sequence);
+    let relation = binder.new_relation(QualifiedName { schema: Some(table.schema_name.clone()), name }, RelationKind::Sequence);
     Ok(Relation { definition, sequence: Some(sequence), owner: table.owner.clone(), ..relation })
 }
 
@@ -236,7 +241,9 @@ pub(crate) fn of_default(binder: &Binder<'_>, column: &ColumnDef) -> Result<Opti
 
 /// An identity column that is GENERATED ALWAYS takes no value.
 pub(crate) fn check_generated_always(relation: &Relation, targets: &[usize]) -> Result<()> {
-    let Some(column) = targets.iter().map(|t| &relation.columns[*t]).find(|c| c.identity == Some(Identity::Always)) else { return Ok(()) };
+    let Some(column) = targets.iter().map(|t| &relation.columns[*t]).find(|c| c.identity == Some(IdentityGeneration::Always)) else {
+        return Ok(());
+    };
     Err(Error::user(SqlState("428C9"), format!("cannot insert a non-DEFAULT value into column \"{}\"", column.name))
         .with_detail(format!("Column \"{}\" is an identity column defined as GENERATED ALWAYS.", column.name))
         .with_hint("Use OVERRIDING SYSTEM VALUE to override."))

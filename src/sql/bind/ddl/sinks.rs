@@ -2,12 +2,12 @@
 
 use super::create::{query_columns, view_query};
 use super::objects;
-use crate::bind::{Binder, Planned, dml};
-use crate::parse::{CreateTree, Named, Tree};
+use crate::bind::{Binder, PlannedQuery, dml};
+use crate::parse::{CreateTree, LocatedName, StatementTree};
 use eddyline_expr::assignment::is_assignable;
 use eddyline_expr::pg_types;
 use eddyline_protocol::connector::{TABLE_OPTIONS, TABLE_SINK};
-use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast::{ObjectName, Statement};
@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 const INTO_OPTIONS: [&str; 5] = ["type", "force_append_only", "on_error", "sink_rate_limit", "paused"];
 
 /// Plans the query of a sink, and gives the relation its columns and its connector.
-pub(super) fn sink_planned(binder: &Binder<'_>, tree: &CreateTree, relation: &mut Relation) -> Result<Planned> {
+pub(super) fn sink_planned(binder: &Binder<'_>, tree: &CreateTree, relation: &mut Relation) -> Result<PlannedQuery> {
     let options = objects::with_connection(binder, &tree.options)?;
     objects::check_secrets(binder, &tree.encode_options)?;
     let connector = match (options.get("connector").map(|name| name.to_lowercase()), &tree.into) {
@@ -41,13 +41,13 @@ pub(super) fn sink_planned(binder: &Binder<'_>, tree: &CreateTree, relation: &mu
     Ok(planned)
 }
 
-fn query(binder: &Binder<'_>, tree: &CreateTree, relation: &mut Relation) -> Result<Planned> {
+fn query(binder: &Binder<'_>, tree: &CreateTree, relation: &mut Relation) -> Result<PlannedQuery> {
     match (&tree.from, &tree.query) {
         (Some(from), None) => {
             binder.relation(from)?;
             let text = relation.query.insert(format!("SELECT * FROM {from}"));
             let parsed = crate::parse::parse(text)?.pop().ok_or_else(|| Error::internal("an empty query"))?;
-            let Tree::Sql(statement) = &parsed.tree else { return Err(Error::internal("a query was expected")) };
+            let StatementTree::Sql(statement) = &parsed.tree else { return Err(Error::internal("a query was expected")) };
             let Statement::Query(query) = statement.as_ref() else { return Err(Error::internal("a query was expected")) };
             view_query(binder, query)
         }
@@ -75,7 +75,13 @@ fn apply_type(spec: &mut ConnectorSpec) -> Result<()> {
 }
 
 /// Matches the columns of the query with those of the table, as INSERT does, and gives them their names.
-fn into_table(binder: &Binder<'_>, name: &ObjectName, named: &[Named], planned: &mut Planned, spec: &mut ConnectorSpec) -> Result<()> {
+fn into_table(
+    binder: &Binder<'_>,
+    name: &ObjectName,
+    named: &[LocatedName],
+    planned: &mut PlannedQuery,
+    spec: &mut ConnectorSpec,
+) -> Result<()> {
     if !spec.format.is_empty() {
         return Err(invalid("a sink into a table has no FORMAT").with_hint("Use WITH (type = 'append-only' | 'upsert')."));
     }
@@ -121,12 +127,12 @@ fn into_table(binder: &Binder<'_>, name: &ObjectName, named: &[Named], planned: 
     let values = [table.id.to_string(), columns.iter().map(usize::to_string).collect::<Vec<_>>().join(",")];
     spec.options.extend(TABLE_OPTIONS.map(str::to_owned).into_iter().zip(values));
     let deletes = spec.format == "upsert" || spec.options.get("type").is_some_and(|given| given == "upsert");
-    let rights = [Some(Right::Insert), deletes.then_some(Right::Delete)];
-    rights.into_iter().flatten().try_for_each(|right| binder.allow(right, &Object::Relation(table.id)))
+    let privileges = [Some(Privilege::Insert), deletes.then_some(Privilege::Delete)];
+    privileges.into_iter().flatten().try_for_each(|right| binder.check_privilege(right, &PrivilegeObject::Relation(table.id)))
 }
 
 /// Positions of the target columns, for a query with `values` columns.
-fn target_columns(table: &Relation, named: &[Named], values: usize) -> Result<Vec<usize>> {
+fn target_columns(table: &Relation, named: &[LocatedName], values: usize) -> Result<Vec<usize>> {
     let mut columns = Vec::new();
     for column in named {
         let at = dml::column_position(table, &column.name).map_err(|e| e.with_position(column.position))?;

@@ -2,7 +2,7 @@
 
 use crate::bind::Binder;
 use crate::parse::{CreateTree, CreateViewTree};
-use crate::statement::{Bound, Ddl, DdlStep};
+use crate::statement::{BoundStatement, DdlStatement, DdlStep};
 use eddyline_protocol::catalog::TEMPORARY;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
@@ -22,7 +22,7 @@ pub(crate) fn is_temporary(schema: &str) -> bool {
     schema.starts_with(TEMPORARY)
 }
 
-pub(crate) fn bind_table(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bound> {
+pub(crate) fn bind_table(binder: &Binder<'_>, tree: &CreateTree) -> Result<BoundStatement> {
     let bound =
         in_own_schema(binder, &tree.name, |binder, name| binder.bind_create(&CreateTree { name, temporary: false, ..tree.clone() }))?;
     if !tree.is_dropped_at_commit {
@@ -34,22 +34,26 @@ pub(crate) fn bind_table(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bound
     Ok(ddl.into())
 }
 
-pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Bound> {
+pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<BoundStatement> {
     in_own_schema(binder, &tree.name, |binder, name| super::create::bind_view(binder, &CreateViewTree { name, ..tree.clone() }))
 }
 
 /// Returns `Err` with the statement if its columns must still be discovered.
-fn as_steps(bound: Bound) -> std::result::Result<Ddl, Box<Bound>> {
+fn as_steps(bound: BoundStatement) -> std::result::Result<DdlStatement, Box<BoundStatement>> {
     match bound {
-        Bound::Ddl(ddl) => Ok(*ddl),
-        Bound::CreateRelation(create) => {
-            Ok(Ddl::new(format!("CREATE {}", create.relation.kind.name().to_uppercase()), vec![DdlStep::Create(create)]))
+        BoundStatement::Ddl(ddl) => Ok(*ddl),
+        BoundStatement::CreateRelation(create) => {
+            Ok(DdlStatement::new(format!("CREATE {}", create.relation.kind.name().to_uppercase()), vec![DdlStep::Create(create)]))
         }
         other => Err(Box::new(other)),
     }
 }
 
-fn in_own_schema(binder: &Binder<'_>, name: &ObjectName, bind: impl Fn(&Binder<'_>, ObjectName) -> Result<Bound>) -> Result<Bound> {
+fn in_own_schema(
+    binder: &Binder<'_>,
+    name: &ObjectName,
+    bind: impl Fn(&Binder<'_>, ObjectName) -> Result<BoundStatement>,
+) -> Result<BoundStatement> {
     let (name, schema) = (binder.qualified(name)?, binder.context.temporary);
     if name.schema.as_ref().is_some_and(|s| binder.schema_named(s) != schema) {
         let message = "cannot create temporary relation in non-temporary schema";

@@ -4,8 +4,8 @@ use crate::bind::expr::constant;
 use crate::bind::names::quoted;
 use crate::bind::{Binder, parse_stored_expr};
 use crate::encode::encode_expr;
-use crate::parse::{CreateTree, Named};
-use crate::statement::Bound;
+use crate::parse::{CreateTree, LocatedName};
+use crate::statement::BoundStatement;
 use crate::stream::lower;
 use crate::stream::table::is_processing_time;
 use crate::stream::time::monotone::fixed_length;
@@ -74,7 +74,7 @@ pub(super) fn bind_time(binder: &Binder<'_>, tree: &CreateTree, relation: &mut R
     Ok(())
 }
 
-fn watermark(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation, name: &Named, written: &ast::Expr) -> Result<WatermarkDef> {
+fn watermark(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation, name: &LocatedName, written: &ast::Expr) -> Result<WatermarkDef> {
     let missing = || Error::user(SqlState::UNDEFINED_COLUMN, format!("column \"{}\" named in WATERMARK does not exist", name.name));
     let column = relation.columns.iter().position(|column| column.name == name.name).ok_or_else(missing)?;
     let ty = &relation.columns[column].data_type;
@@ -82,7 +82,7 @@ fn watermark(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation, name: 
         let message = format!("a watermark is for a timestamp, date or integer column, not one of type {}", pg_types::name(ty));
         return Err(Error::user(SqlState::DATATYPE_MISMATCH, message));
     }
-    let zone = tree.zone.as_deref().map_or(Ok(binder.zone.clone()), super::zones::label)?;
+    let zone = tree.zone.as_deref().map_or(Ok(binder.zone.clone()), super::time_zone::label)?;
     let zoned = Binder { zone, ..Binder::new(binder.parsed, &binder.context, &[], true) };
     let all = DFSchema::try_from(relation.schema().as_ref().clone()).map_err(from_datafusion)?;
     let expr = zoned.standalone(written, &all, Some(&ColumnDef::new(&name.name, ty.clone())))?;
@@ -172,7 +172,12 @@ fn duration(binder: &Binder<'_>, option: &str, text: Option<&str>, default: u64)
 }
 
 /// Inserts a job's late rows into a table, matching columns by name.
-pub(super) fn replay_late_rows(binder: &Binder<'_>, from: &ObjectName, into: &ObjectName, condition: Option<&str>) -> Result<Bound> {
+pub(super) fn replay_late_rows(
+    binder: &Binder<'_>,
+    from: &ObjectName,
+    into: &ObjectName,
+    condition: Option<&str>,
+) -> Result<BoundStatement> {
     let (from, into, catalog) = (binder.relation(from)?, binder.relation(into)?, binder.context.catalog);
     let readers: Vec<_> = catalog.dependents(from.id).filter(|reader| reader.has_job()).collect();
     let job = match readers[..] {

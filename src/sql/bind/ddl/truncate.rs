@@ -1,7 +1,7 @@
 //! TRUNCATE: deletes all rows of tables that no other table references.
 
 use crate::bind::{Binder, dml};
-use crate::statement::{Bound, Ddl, DdlStep};
+use crate::statement::{BoundStatement, DdlStatement, DdlStep};
 use eddyline_protocol::Relation;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::sequence::Sequence;
@@ -9,7 +9,7 @@ use eddyline_types::{Error, Result};
 use sqlparser::ast;
 use std::sync::Arc;
 
-pub(crate) fn bind(binder: &Binder<'_>, truncate: &ast::Truncate) -> Result<Bound> {
+pub(crate) fn bind(binder: &Binder<'_>, truncate: &ast::Truncate) -> Result<BoundStatement> {
     let catalog = binder.context.catalog;
     let mut tables: Vec<Arc<Relation>> = truncate.table_names.iter().map(|t| binder.target(&t.name, "truncate")).collect::<Result<_>>()?;
     let mut notices = Vec::new();
@@ -41,5 +41,5 @@ pub(crate) fn bind(binder: &Binder<'_>, truncate: &ast::Truncate) -> Result<Boun
             steps.push(DdlStep::Change(CatalogChange::SetSequence { relation: id, from: Box::new(from), to }));
         }
     }
-    Ok(Ddl { notices, ..Ddl::new("TRUNCATE TABLE", steps) }.into())
+    Ok(DdlStatement { notices, ..DdlStatement::new("TRUNCATE TABLE", steps) }.into())
 }

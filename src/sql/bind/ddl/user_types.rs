@@ -1,13 +1,13 @@
 //! CREATE TYPE and ALTER TYPE: enums and composite types.
 
-use crate::Bound;
+use crate::BoundStatement;
 use crate::bind::names::{folded, quoted};
 use crate::bind::query::{refuse, unsupported};
-use crate::bind::{Binder, declared};
-use crate::statement::Ddl;
+use crate::bind::{Binder, declared_types};
+use crate::statement::DdlStatement;
 use arrow::datatypes::DataType;
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
-use eddyline_protocol::declared::DeclaredType;
+use eddyline_protocol::declared_type::DeclaredType;
 use eddyline_protocol::{ColumnDef, Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, AlterTypeAddValuePosition as Position, UserDefinedTypeRepresentation as Representation};
@@ -38,7 +38,7 @@ fn display_name(relation: &Relation) -> String {
     if schema == DEFAULT_SCHEMA { name } else { format!("{schema}.{name}") }
 }
 
-pub(crate) fn bind_create(binder: &Binder<'_>, name: &ast::ObjectName, representation: Option<&Representation>) -> Result<Bound> {
+pub(crate) fn bind_create(binder: &Binder<'_>, name: &ast::ObjectName, representation: Option<&Representation>) -> Result<BoundStatement> {
     let mut column = match representation {
         Some(Representation::Enum { labels }) => {
             let labels = Some(checked(labels.iter().map(|label| label.value.clone()).collect())?);
@@ -48,7 +48,7 @@ pub(crate) fn bind_create(binder: &Binder<'_>, name: &ast::ObjectName, represent
             let field = |ast::UserDefinedTypeCompositeAttributeDef { name, data_type, collation }: &_| {
                 refuse(&[(Option::is_some(collation), "COLLATE in a type")]).and_then(|()| binder.declared_type(&folded(name), data_type))
             };
-            declared::composite(attributes.iter().map(field).collect::<Result<_>>()?)?
+            declared_types::composite(attributes.iter().map(field).collect::<Result<_>>()?)?
         }
         Some(Representation::Range { .. }) => return Err(unsupported("a range type")),
         Some(Representation::SqlDefinition { .. }) | None => return Err(unsupported("a base type")),
@@ -64,7 +64,7 @@ pub(crate) fn bind_create(binder: &Binder<'_>, name: &ast::ObjectName, represent
     Ok(super::create::created(relation, None, false, Vec::new()))
 }
 
-pub(crate) fn bind_alter(binder: &Binder<'_>, alter: &ast::AlterType) -> Result<Bound> {
+pub(crate) fn bind_alter(binder: &Binder<'_>, alter: &ast::AlterType) -> Result<BoundStatement> {
     const TAG: &str = "ALTER TYPE";
     let ast::AlterType { name, operation } = alter;
     let ast::AlterTypeOperation::AddValue(ast::AlterTypeAddValue { if_not_exists, value, position }) = operation else {
@@ -73,9 +73,9 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, alter: &ast::AlterType) -> Result<
     let found = binder.declared_type("", &ast::DataType::Custom(name.clone(), Vec::new()))?.declared;
     let not_an_enum = || Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{name} is not an enum"));
     let (relation, mut labels) = found.and_then(|found| found.id.zip(found.labels.clone())).ok_or_else(not_an_enum)?;
-    binder.own_relation(relation)?;
+    binder.check_relation_owner(relation)?;
     if *if_not_exists && labels.contains(&value.value) {
-        return Ok(Bound::Nothing { tag: TAG });
+        return Ok(BoundStatement::Nothing { tag: TAG });
     }
     let find = |label: &String| {
         let missing = || Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("\"{label}\" is not an existing enum label"));
@@ -87,7 +87,7 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, alter: &ast::AlterType) -> Result<
         Some(Position::After(previous)) => find(&previous.value)? + 1,
     };
     labels.insert(at, value.value.clone());
-    Ok(Ddl::of_change(TAG, CatalogChange::AddLabel { relation, labels: checked(labels)? }, false).into())
+    Ok(DdlStatement::of_change(TAG, CatalogChange::AddLabel { relation, labels: checked(labels)? }, false).into())
 }
 
 /// Refuses to drop a type while a column of a remaining relation has it.

@@ -1,7 +1,7 @@
 //! The target table of DML, and the values of omitted columns.
 
 use crate::bind::ddl::{qualify, sequences};
-use crate::bind::expr::{Typed, null};
+use crate::bind::expr::{TypedExpr, null};
 use crate::bind::query::scope::{FromItem, NameScope, ScopeColumn};
 use crate::bind::query::{QueryBinder, RowOrder, plans, refuse};
 use crate::bind::{Binder, output};
@@ -19,7 +19,7 @@ impl Binder<'_> {
     pub(crate) fn target(&self, name: &ObjectName, verb: &str) -> Result<Arc<Relation>> {
         let relation = self.relation(name)?;
         let hint = match relation.kind {
-            RelationKind::Table if relation.captured_from().is_some() && relation.spec.as_ref().is_some_and(|spec| spec.key.is_empty()) => {
+            RelationKind::Table if relation.cdc_source().is_some() && relation.spec.as_ref().is_some_and(|spec| spec.key.is_empty()) => {
                 "A captured table without a key is changed only at its source."
             }
             RelationKind::Table => return Ok(self.with_qualified_defaults(relation)),
@@ -71,9 +71,9 @@ impl Binder<'_> {
 
 impl QueryBinder<'_> {
     /// An expression, or the column's default for the keyword DEFAULT.
-    pub(super) fn value_for(&mut self, written: &ast::Expr, column: &ColumnDef) -> Result<Typed> {
+    pub(super) fn value_for(&mut self, written: &ast::Expr, column: &ColumnDef) -> Result<TypedExpr> {
         if is_default(written) {
-            Ok(Typed::new(stored_default(self.binder, column)?, column.data_type.clone()))
+            Ok(TypedExpr::new(stored_default(self.binder, column)?, column.data_type.clone()))
         } else {
             self.expr(written)
         }
@@ -98,7 +98,7 @@ pub(crate) fn stored_default(binder: &Binder<'_>, column: &ColumnDef) -> Result<
 }
 
 /// The default of an omitted column. A sequence default is recorded in `numbered` at `place`, and filled in once the row count is known.
-pub(crate) fn not_given(
+pub(crate) fn omitted_column_value(
     binder: &Binder<'_>,
     relation: &Relation,
     column: &ColumnDef,
@@ -119,7 +119,7 @@ pub(crate) fn not_given(
 /// Parses an expression stored in the catalog.
 pub(crate) fn parse_expr(text: &str) -> Result<ast::Expr> {
     let parsed = crate::parse::parse(&format!("SELECT {text}"))?.pop().ok_or_else(|| Error::internal("an empty expression"))?;
-    if let crate::parse::Tree::Sql(statement) = parsed.tree
+    if let crate::parse::StatementTree::Sql(statement) = parsed.tree
         && let ast::Statement::Query(query) = *statement
         && let SetExpr::Select(select) = *query.body
         && let Some(SelectItem::UnnamedExpr(expr)) = select.projection.into_iter().next()

@@ -1,6 +1,6 @@
 //! INSERT ... ON CONFLICT.
 
-use super::Modification;
+use super::TableModification;
 use super::columns::{stored_default, visible_column};
 use super::maintenance::{index_expr, row_condition, without_parentheses};
 use super::update::refuse_append_only;
@@ -8,13 +8,13 @@ use crate::bind::Binder;
 use crate::bind::names::folded;
 use crate::bind::query::{QueryBinder, plans};
 use crate::encode::encode_expr;
-use crate::statement::{Conflict, DmlKind};
+use crate::statement::{ConflictClause, DmlKind};
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::{Column, DFSchema, DFSchemaRef, JoinType};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_protocol::Relation;
-use eddyline_protocol::catalog::Index;
+use eddyline_protocol::catalog::IndexDef;
 use eddyline_protocol::constraint::{Deferral, KeyPart};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast::{self, ConflictTarget, DoUpdate, JoinConstraint, OnConflict, OnConflictAction};
@@ -32,9 +32,9 @@ pub(super) enum ConflictAction {
 
 impl ConflictAction {
     /// Parameters become further columns.
-    pub fn encode(self, arbiters: Vec<ObjectId>, parameters: &[DataType]) -> Result<Conflict> {
+    pub fn encode(self, arbiters: Vec<ObjectId>, parameters: &[DataType]) -> Result<ConflictClause> {
         let ConflictAction::Update { row, filter, schema, stored: _ } = self else {
-            return Ok(Conflict { arbiters, update: None, filter: None });
+            return Ok(ConflictClause { arbiters, update: None, filter: None });
         };
         let fields: Vec<Field> =
             parameters.iter().enumerate().map(|(at, ty)| Field::new(format!("${}", at + 1), ty.clone(), true)).collect();
@@ -43,7 +43,7 @@ impl ConflictAction {
         let column =
             |part: &Expr| if let Expr::Placeholder(p) = part { Some(Expr::Column(Column::new(Some("parameters"), &p.id))) } else { None };
         let encode = |expr: Expr| encode_expr(&plans::replace(expr, &column)?, &schema);
-        Ok(Conflict {
+        Ok(ConflictClause {
             arbiters,
             update: Some(row.into_iter().map(encode).collect::<Result<_>>()?),
             filter: filter.map(encode).transpose()?,
@@ -51,11 +51,11 @@ impl ConflictAction {
     }
 }
 
-/// The keys on which rows conflict: see [`Conflict::arbiters`].
+/// The keys on which rows conflict: see [`ConflictClause::arbiters`].
 fn arbiters(binder: &Binder<'_>, relation: &Relation, on: &OnConflict) -> Result<Vec<ObjectId>> {
     let primary = relation.has_primary_key().then(|| (relation.id, relation.key_name(), relation.key_index()));
     let unique = binder.context.catalog.unique_indexes(relation.id).map(|(index, of)| (index.id, index.name.clone(), of.clone()));
-    let mut keys: Vec<(ObjectId, String, Index)> = primary.into_iter().chain(unique).collect();
+    let mut keys: Vec<(ObjectId, String, IndexDef)> = primary.into_iter().chain(unique).collect();
     match &on.conflict_target {
         None if matches!(on.action, OnConflictAction::DoNothing) => {}
         None => {
@@ -134,12 +134,12 @@ impl QueryBinder<'_> {
     }
 
     /// The writer cannot run subqueries. An upsert with one becomes an update of the keys that exist and an insert of the others.
-    pub(super) fn without_conflict_subqueries(&mut self, mut change: Modification) -> Result<Vec<Modification>> {
+    pub(super) fn without_conflict_subqueries(&mut self, mut change: TableModification) -> Result<Vec<TableModification>> {
         let has_subquery = |(_, action): &mut (_, ConflictAction)| matches!(action, ConflictAction::Update { row, filter, .. } if row.iter().chain(&*filter).any(plans::has_subquery));
         let Some((arbiters, ConflictAction::Update { row, filter, schema, stored })) = change.conflict.take_if(has_subquery) else {
             return Ok(vec![change]);
         };
-        let Modification { relation, plan, mut values, numbered, .. } = change;
+        let TableModification { relation, plan, mut values, numbered, .. } = change;
         let key = self
             .binder
             .context
@@ -163,8 +163,8 @@ impl QueryBinder<'_> {
         let keys: Vec<(Expr, Expr)> = key.columns.iter().map(|at| (new[*at].clone(), old[*at].clone())).collect();
         let joined = |kind: JoinType| plans::join(proposed.clone(), (*stored).clone(), kind, keys.clone(), None);
         Ok(vec![
-            Modification::new(&relation, DmlKind::Update, plans::filter(joined(JoinType::Inner)?, filter)?, [old, row].concat()),
-            Modification::new(&relation, DmlKind::Insert, joined(JoinType::LeftAnti)?, new),
+            TableModification::new(&relation, DmlKind::Update, plans::filter(joined(JoinType::Inner)?, filter)?, [old, row].concat()),
+            TableModification::new(&relation, DmlKind::Insert, joined(JoinType::LeftAnti)?, new),
         ])
     }
 }

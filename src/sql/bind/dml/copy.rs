@@ -5,7 +5,7 @@ use crate::bind::names::quoted;
 use crate::bind::{Binder, dml, query};
 use crate::encode::encode_expr;
 use crate::parse::{CopySource, CopyTree};
-use crate::statement::{Bound, CopyIn, CopyOptions, FeedTo};
+use crate::statement::{BoundStatement, CopyIn, CopyOptions, FeedDestination};
 use arrow::datatypes::{Field, Schema};
 use datafusion::common::{Column, DFSchema};
 use datafusion::logical_expr::Expr;
@@ -14,16 +14,16 @@ use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast;
 use std::collections::BTreeMap;
 
-pub(crate) fn bind_copy(binder: &Binder<'_>, tree: &CopyTree) -> Result<Bound> {
+pub(crate) fn bind_copy(binder: &Binder<'_>, tree: &CopyTree) -> Result<BoundStatement> {
     match (&tree.source, tree.to) {
         (CopySource::Query(_), false) => Err(Error::user(SqlState::SYNTAX_ERROR, "COPY query FROM is not possible")),
         (CopySource::Feed(_), false) => Err(Error::user(SqlState::SYNTAX_ERROR, "COPY query FROM is not possible")),
         (CopySource::Feed(feed), true) => {
-            let feed = crate::parse::FeedTree { to: FeedTo::Copy(tree.options.clone()), ..feed.as_ref().clone() };
+            let feed = crate::parse::FeedTree { to: FeedDestination::Copy(tree.options.clone()), ..feed.as_ref().clone() };
             crate::bind::utility::feed::bind_subscribe(binder, &feed)
         }
         (CopySource::Query(query), true) => {
-            Ok(Bound::CopyOut { query: Box::new(query::bind_select(binder, query)?), options: tree.options.clone() })
+            Ok(BoundStatement::CopyOut { query: Box::new(query::bind_select(binder, query)?), options: tree.options.clone() })
         }
         (CopySource::Table { name, columns }, true) => {
             binder.relation(name)?;
@@ -31,10 +31,10 @@ pub(crate) fn bind_copy(binder: &Binder<'_>, tree: &CopyTree) -> Result<Bound> {
                 if columns.is_empty() { "*".to_string() } else { columns.iter().map(|c| quoted(&c.name)).collect::<Vec<_>>().join(", ") };
             let parsed =
                 crate::parse::parse(&format!("SELECT {list} FROM {name}"))?.pop().ok_or_else(|| Error::internal("an empty query"))?;
-            let crate::parse::Tree::Sql(statement) = &parsed.tree else { return Err(Error::internal("a query was expected")) };
+            let crate::parse::StatementTree::Sql(statement) = &parsed.tree else { return Err(Error::internal("a query was expected")) };
             let ast::Statement::Query(select) = statement.as_ref() else { return Err(Error::internal("a query was expected")) };
             let inner = Binder::new(&parsed, &binder.context, &[], false);
-            Ok(Bound::CopyOut { query: Box::new(query::bind_select(&inner, select)?), options: tree.options.clone() })
+            Ok(BoundStatement::CopyOut { query: Box::new(query::bind_select(&inner, select)?), options: tree.options.clone() })
         }
         (CopySource::Table { name, columns }, false) => {
             let relation = binder.target(name, "copy to")?;
@@ -47,7 +47,7 @@ pub(crate) fn bind_copy(binder: &Binder<'_>, tree: &CopyTree) -> Result<Bound> {
                     .filter(|i| !relation.columns[*i].hidden && relation.columns[*i].generated.is_none())
                     .collect();
             }
-            Ok(Bound::CopyIn(Box::new(rows_into(binder, &relation, targets, tree.options.clone())?)))
+            Ok(BoundStatement::CopyIn(Box::new(rows_into(binder, &relation, targets, tree.options.clone())?)))
         }
     }
 }

@@ -1,9 +1,9 @@
 //! INSERT.
 
-use super::Modification;
-use super::columns::{add_generated, check_width, insert_targets, is_default, is_generated, not_given};
+use super::TableModification;
+use super::columns::{add_generated, check_width, insert_targets, is_default, is_generated, omitted_column_value};
 use crate::bind::ddl::sequences::check_generated_always;
-use crate::bind::expr::Typed;
+use crate::bind::expr::TypedExpr;
 use crate::bind::names::folded;
 use crate::bind::query::scope::{FromItem, ScopeColumn};
 use crate::bind::query::{QueryBinder, RowOrder, plans, refuse, unsupported};
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Values by the position of their column.
-pub(super) type GivenValues = BTreeMap<usize, Typed>;
+pub(super) type GivenValues = BTreeMap<usize, TypedExpr>;
 
 /// Refuses the clauses of other dialects. The parser stores OVERRIDING SYSTEM VALUE as `overwrite`.
 fn check_clauses(insert: &Insert) -> Result<()> {
@@ -60,7 +60,7 @@ fn without_generated(relation: &Relation, names: &[ObjectName], values: &ast::Va
 
 impl QueryBinder<'_> {
     /// Also returns the name by which RETURNING knows the table.
-    pub(super) fn insert(&mut self, insert: &Insert) -> Result<(Modification, String)> {
+    pub(super) fn insert(&mut self, insert: &Insert) -> Result<(TableModification, String)> {
         check_clauses(insert)?;
         let ast::TableObject::TableName(table) = &insert.table else { return Err(unsupported("INSERT into a function or query")) };
         let relation = self.binder.target(table, "insert into")?;
@@ -90,7 +90,7 @@ impl QueryBinder<'_> {
         relation: &Relation,
         names: &[ObjectName],
         values: &ast::Values,
-    ) -> Result<Vec<(usize, Vec<Typed>)>> {
+    ) -> Result<Vec<(usize, Vec<TypedExpr>)>> {
         if let Some((names, values)) = without_generated(relation, names, values) {
             return self.inserted_cells(relation, &names, &values);
         }
@@ -107,7 +107,7 @@ impl QueryBinder<'_> {
             if is_given[at] {
                 binder.value_for(cell, column).and_then(|value| binder.assign(value, column))
             } else {
-                Ok(Typed::untyped(None))
+                Ok(TypedExpr::untyped(None))
             }
         })?;
         Ok(targets.into_iter().zip(cells).zip(is_given).filter(|(_, is_given)| *is_given).map(|(column, _)| column).collect())
@@ -121,7 +121,7 @@ impl QueryBinder<'_> {
             let plan = self.apply_set_functions(plans::one_row(), &mut RowOrder::default())?;
             self.project(plan, cells.into_iter().flatten().map(|cell| ("value".to_owned(), cell)).collect(), RowOrder::default())?
         } else {
-            cells.resize_with(cells.len().max(1), || vec![Typed::literal(true); count]);
+            cells.resize_with(cells.len().max(1), || vec![TypedExpr::literal(true); count]);
             self.values_of(cells)?
         };
         self.leave();
@@ -135,7 +135,7 @@ impl QueryBinder<'_> {
         plan: LogicalPlan,
         mut given: GivenValues,
         overrides: bool,
-    ) -> Result<Modification> {
+    ) -> Result<TableModification> {
         if !overrides {
             check_generated_always(relation, &given.keys().copied().collect::<Vec<_>>())?;
         }
@@ -143,11 +143,11 @@ impl QueryBinder<'_> {
         for (position, column) in relation.columns.iter().enumerate().filter(|(_, c)| !c.is_row_id() && c.generated.is_none()) {
             let value = match given.remove(&position) {
                 Some(value) => self.assign(value, column)?.expr,
-                None => not_given(self.binder, relation, column, values.len(), &mut numbered)?,
+                None => omitted_column_value(self.binder, relation, column, values.len(), &mut numbered)?,
             };
             values.insert(position, value);
         }
         add_generated(self.binder, relation, &mut values)?;
-        Ok(Modification { numbered, ..Modification::new(relation, DmlKind::Insert, plan, values.into_values().collect()) })
+        Ok(TableModification { numbered, ..TableModification::new(relation, DmlKind::Insert, plan, values.into_values().collect()) })
     }
 }

@@ -1,6 +1,6 @@
 //! Expressions and plans over the stored rows of one table, for DDL.
 
-use super::Modification;
+use super::TableModification;
 use super::columns::{add_generated, stored_default};
 use super::update::refuse_append_only;
 use crate::bind::Binder;
@@ -8,7 +8,7 @@ use crate::bind::query::scope::FromItem;
 use crate::bind::query::{QueryBinder, plans, refuse};
 use crate::encode::encode_expr;
 use crate::parse::walk_mut;
-use crate::statement::{Dml, DmlKind, Load};
+use crate::statement::{DmlKind, DmlStatement, TableLoad};
 use datafusion::logical_expr::{Case, Expr};
 use eddyline_protocol::constraint::RowExpr;
 use eddyline_protocol::{ColumnDef, Relation};
@@ -93,15 +93,15 @@ pub(crate) fn index_expr(binder: &Binder<'_>, table: &Relation, written: &ast::E
 }
 
 /// `DELETE FROM table`.
-pub(crate) fn delete_all(binder: &Binder<'_>, table: &Arc<Relation>) -> Result<Dml> {
+pub(crate) fn delete_all(binder: &Binder<'_>, table: &Arc<Relation>) -> Result<DmlStatement> {
     refuse_append_only(table, "TRUNCATE")?;
     let (plan, _) = binder.infer(|binder| Ok(binder.enter_table(table, "DELETE")?.plan))?;
     let values = plans::columns(&plan);
-    Modification::new(table, DmlKind::Delete, plan, values).finish(binder, &[])
+    TableModification::new(table, DmlKind::Delete, plan, values).finish(binder, &[])
 }
 
 /// The UPDATE that gives the columns from `first_new` on their defaults and generated values.
-pub(crate) fn fill_new_columns(binder: &Binder<'_>, table: &Arc<Relation>, first_new: usize) -> Result<Dml> {
+pub(crate) fn fill_new_columns(binder: &Binder<'_>, table: &Arc<Relation>, first_new: usize) -> Result<DmlStatement> {
     let (plan, _) = binder.infer(|binder| Ok(binder.enter_table(table, "UPDATE")?.plan))?;
     let old = plans::columns(&plan);
     let mut new: BTreeMap<usize, Expr> = old.iter().cloned().enumerate().collect();
@@ -111,7 +111,7 @@ pub(crate) fn fill_new_columns(binder: &Binder<'_>, table: &Arc<Relation>, first
         new.insert(position, Expr::Case(Case::new(None, when, Some(Box::new(old[position].clone())))));
     }
     add_generated(binder, table, &mut new)?;
-    Modification::new(table, DmlKind::Update, plan, old.into_iter().chain(new.into_values()).collect()).finish(binder, &[])
+    TableModification::new(table, DmlKind::Update, plan, old.into_iter().chain(new.into_values()).collect()).finish(binder, &[])
 }
 
 /// The rows of a table, converted for a rewrite. `conversions` has the retyped columns, each with its USING.
@@ -120,7 +120,7 @@ pub(crate) fn converted_rows(
     old: &Relation,
     new: &Arc<Relation>,
     conversions: &BTreeMap<usize, Option<ast::Expr>>,
-) -> Result<Load> {
+) -> Result<TableLoad> {
     let ((plan, mut values), _) = binder.infer(|binder| {
         let item = binder.enter_table(old, "USING")?;
         let mut values = BTreeMap::new();
@@ -136,8 +136,8 @@ pub(crate) fn converted_rows(
     })?;
     refuse(&[(values.values().any(plans::has_subquery), "a subquery in USING")])?;
     add_generated(binder, new, &mut values)?;
-    let rows = Modification::new(new, DmlKind::Insert, plan, values.into_values().collect()).finish(binder, &[])?.rows;
-    Ok(Load { rows, reads: vec![old.id] })
+    let rows = TableModification::new(new, DmlKind::Insert, plan, values.into_values().collect()).finish(binder, &[])?.rows;
+    Ok(TableLoad { rows, reads: vec![old.id] })
 }
 
 fn not_castable(column: &ColumnDef) -> Error {

@@ -1,8 +1,8 @@
 //! MERGE: one step joins source and target and chooses each row's WHEN clause; then each clause is a step.
 
 use super::update::refuse_append_only;
-use super::{Modification, PendingStep};
-use crate::bind::expr::{Typed, aggregate_call, when};
+use super::{PendingStep, TableModification};
+use crate::bind::expr::{TypedExpr, aggregate_call, when};
 use crate::bind::query::scope::FromItem;
 use crate::bind::query::{QueryBinder, plans, refuse, unsupported};
 use crate::statement::DmlKind;
@@ -37,7 +37,7 @@ impl QueryBinder<'_> {
             let applies = when(applies, self.clause("WHEN", predicate.as_ref())?.unwrap_or(lit(true)), None);
             let change = self.merge_action(&relation, &old, action)?;
             self.leave();
-            branches.push((Box::new(applies), Box::new(Typed::literal(change.as_ref().map(|_| changes.len() as i32)).expr)));
+            branches.push((Box::new(applies), Box::new(TypedExpr::literal(change.as_ref().map(|_| changes.len() as i32)).expr)));
             changes.extend(change);
         }
         let column = self.fresh("action");
@@ -47,15 +47,15 @@ impl QueryBinder<'_> {
         self.check_once(rows.clone(), key, "MERGE")?;
         for (number, change) in changes.into_iter().enumerate() {
             let plan = plans::filter(rows.clone(), Some(action.clone().eq(lit(number as i32))))?;
-            self.push_step(PendingStep::Modify(Box::new(Modification { plan, ..change })));
+            self.push_step(PendingStep::Modify(Box::new(TableModification { plan, ..change })));
         }
         Ok(())
     }
 
     /// The change of a clause, without its input; `None`: DO NOTHING.
-    fn merge_action(&mut self, relation: &Arc<Relation>, old: &[Expr], action: &MergeAction) -> Result<Option<Modification>> {
+    fn merge_action(&mut self, relation: &Arc<Relation>, old: &[Expr], action: &MergeAction) -> Result<Option<TableModification>> {
         let (kind, new) = match action {
-            _ if crate::parse::marks::does_nothing(action) => return Ok(None),
+            _ if crate::parse::token_rewrites::does_nothing(action) => return Ok(None),
             MergeAction::Insert(MergeInsertExpr { columns, kind: MergeInsertKind::Values(values), insert_predicate: None, .. })
                 if values.rows.len() == 1 =>
             {
@@ -70,7 +70,7 @@ impl QueryBinder<'_> {
             other => return Err(unsupported(format!("{other} in MERGE"))),
         };
         refuse_append_only(relation, "WHEN MATCHED")?;
-        Ok(Some(Modification::new(relation, kind, plans::one_row(), [old, &new].concat())))
+        Ok(Some(TableModification::new(relation, kind, plans::one_row(), [old, &new].concat())))
     }
 
     /// Adds a step that fails if two source rows change the same target row.
@@ -78,7 +78,8 @@ impl QueryBinder<'_> {
         let count = self.fresh("count");
         let matched = plans::filter(rows, Some(key[0].clone().is_not_null()))?;
         let counted = plans::aggregate(matched, key, vec![aggregate_call("count", vec![lit(1i64)])?.alias(&count.name)])?;
-        let repeated = self.call("eddy_merge_repeats", vec![Typed::new(Expr::Column(count), DataType::Int64), Typed::literal(command)])?;
+        let repeated =
+            self.call("eddy_merge_repeats", vec![TypedExpr::new(Expr::Column(count), DataType::Int64), TypedExpr::literal(command)])?;
         self.push_step(PendingStep::Rows(plans::filter(counted, Some(repeated.expr))?));
         Ok(())
     }

@@ -3,15 +3,15 @@
 //! MERGE, a data-modifying WITH query and a RETURNING list with subqueries or parameters are several steps over one snapshot.
 //! A later step scans the result of an earlier one.
 
+pub(super) mod bulk_insert;
 mod columns;
 mod conflict;
 pub(super) mod copy;
+mod fast_path;
 mod insert;
 mod maintenance;
 mod merge;
 mod returning;
-pub(super) mod rows;
-mod short;
 mod update;
 
 pub(crate) use columns::{
@@ -22,7 +22,7 @@ pub(crate) use maintenance::{converted_rows, delete_all, fill_new_columns, index
 use super::Binder;
 use super::query::scope::NameScope;
 use super::query::{QueryBinder, RowSet, plans, scan};
-use crate::statement::{Bound, Compound, CompoundStep, Dml, DmlKind, Returning};
+use crate::statement::{BoundStatement, CompoundStatement, CompoundStep, DmlKind, DmlStatement, ReturningClause};
 use arrow::datatypes::{DataType, Field, Schema};
 use conflict::ConflictAction;
 use datafusion::logical_expr::{Expr, LogicalPlan};
@@ -34,7 +34,7 @@ use sqlparser::ast::{Query, SetExpr, SetOperator, SetQuantifier, Statement};
 use std::sync::Arc;
 
 /// A change of one table, before the parameter types are final.
-pub(crate) struct Modification {
+pub(crate) struct TableModification {
     relation: Arc<Relation>,
     kind: DmlKind,
     plan: LogicalPlan,
@@ -43,32 +43,41 @@ pub(crate) struct Modification {
     numbered: Vec<(usize, ObjectId)>,
     /// With the arbiters.
     conflict: Option<(Vec<ObjectId>, ConflictAction)>,
-    returning: Option<Returning>,
+    returning: Option<ReturningClause>,
     /// The tables and columns of FROM or USING.
     others: Option<NameScope>,
 }
 
 pub(crate) enum PendingStep {
     Rows(LogicalPlan),
-    Modify(Box<Modification>),
+    Modify(Box<TableModification>),
 }
 
-impl Modification {
+impl TableModification {
     fn new(relation: &Arc<Relation>, kind: DmlKind, plan: LogicalPlan, values: Vec<Expr>) -> Self {
-        Modification { relation: relation.clone(), kind, plan, values, numbered: Vec::new(), conflict: None, returning: None, others: None }
+        TableModification {
+            relation: relation.clone(),
+            kind,
+            plan,
+            values,
+            numbered: Vec::new(),
+            conflict: None,
+            returning: None,
+            others: None,
+        }
     }
 
-    fn finish(self, binder: &Binder<'_>, parameters: &[DataType]) -> Result<Dml> {
-        let Modification { relation, kind, plan, values, numbered, conflict, returning, others: _ } = self;
+    fn finish(self, binder: &Binder<'_>, parameters: &[DataType]) -> Result<DmlStatement> {
+        let TableModification { relation, kind, plan, values, numbered, conflict, returning, others: _ } = self;
         let columns = relation.columns.iter().filter(|column| kind != DmlKind::Insert || !column.is_row_id()).cycle();
         let fields: Vec<Field> =
             columns.take(values.len()).map(|column| Field::new(&column.name, column.data_type.clone(), true)).collect();
         let values = values.into_iter().enumerate().map(|(at, value)| value.alias(super::output::unique(&column_name(at), 0))).collect();
         let plan = binder.decorrelated(plans::project(plan, values)?)?;
-        Ok(Dml {
+        Ok(DmlStatement {
             relation: relation.id,
             kind,
-            short: short::recognise(&plan, parameters, binder.context.catalog),
+            short: fast_path::recognise(&plan, parameters, binder.context.catalog),
             rows: BoundQuery { plan, output: Arc::new(Schema::new(fields)) },
             parameters: parameters.to_vec(),
             returning,
@@ -93,7 +102,7 @@ pub(super) fn modifies(query: &Query) -> bool {
 }
 
 /// Binds a statement that changes rows, or a query with one in its WITH clause.
-pub(super) fn bind_modifying(binder: &Binder<'_>, statement: &Statement) -> Result<Bound> {
+pub(super) fn bind_modifying(binder: &Binder<'_>, statement: &Statement) -> Result<BoundStatement> {
     let (with, main) = match statement {
         Statement::Query(query) => modification_in(query).map_or((None, statement), |main| (query.with.as_ref(), main)),
         other => (None, other),
@@ -118,7 +127,7 @@ pub(super) fn bind_modifying(binder: &Binder<'_>, statement: &Statement) -> Resu
     let locking = super::query::locked_rows(binder, &parameters)?;
     let is_simple = steps.len() == 1 && result.is_none();
     if let Some(CompoundStep::Modify(dml)) = steps.pop_if(|step| is_simple && matches!(step, CompoundStep::Modify(_))) {
-        return Ok(Bound::Dml(Box::new(Dml { locking, ..*dml })));
+        return Ok(BoundStatement::Dml(Box::new(DmlStatement { locking, ..*dml })));
     }
     let command = match main {
         Statement::Insert(_) => "INSERT",
@@ -129,7 +138,7 @@ pub(super) fn bind_modifying(binder: &Binder<'_>, statement: &Statement) -> Resu
     };
     let result = result.map(|rows| binder.planned(rows, Vec::new()).map(|planned| planned.returned(binder.context.catalog))).transpose()?;
     let reads = binder.reads.borrow().iter().copied().collect();
-    Ok(Bound::Compound(Box::new(Compound { steps, counted_from, command, result, parameters, locking, reads })))
+    Ok(BoundStatement::Compound(Box::new(CompoundStatement { steps, counted_from, command, result, parameters, locking, reads })))
 }
 
 impl QueryBinder<'_> {

@@ -1,17 +1,17 @@
 //! RETURNING. The writer computes a simple list from each changed row; any other is a query over the step's result.
 
-use super::Modification;
-use crate::bind::expr::Typed;
+use super::TableModification;
+use crate::bind::expr::TypedExpr;
 use crate::bind::query::scope::{FromItem, NameScope};
 use crate::bind::query::{QueryBinder, RowOrder, RowSet, origin, plans};
 use crate::encode::encode_expr;
-use crate::statement::{DmlKind, Returning};
+use crate::statement::{DmlKind, ReturningClause};
 use arrow::datatypes::{Field, Schema};
 use datafusion::common::{DFSchema, JoinType};
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan, Volatility};
 use eddyline_expr::bound::StepSource;
 use eddyline_expr::registry;
-use eddyline_expr::walk::Walk;
+use eddyline_expr::walk::WalkTree;
 use eddyline_protocol::Relation;
 use eddyline_types::Result;
 use sqlparser::ast::SelectItem;
@@ -20,12 +20,12 @@ use std::sync::Arc;
 /// Whether the writer can compute an expression from a changed row, without the query engine.
 fn is_of_row(expr: &Expr) -> bool {
     !expr.has(|part| match part {
-        Expr::ScalarFunction(call) => call.func.signature().volatility == Volatility::Stable || registry::offered(call.name()).is_none(),
+        Expr::ScalarFunction(call) => call.func.signature().volatility == Volatility::Stable || registry::callable(call.name()).is_none(),
         other => matches!(other, Expr::Placeholder(_)) || plans::subquery_of(other).is_some(),
     })
 }
 
-fn encoded(items: &[(String, Typed)], schema: &DFSchema, relation: &Relation) -> Result<Returning> {
+fn encoded(items: &[(String, TypedExpr)], schema: &DFSchema, relation: &Relation) -> Result<ReturningClause> {
     let exprs = items.iter().map(|(_, value)| encode_expr(&value.expr, schema)).collect::<Result<Vec<_>>>()?;
     let fields = items.iter().zip(&exprs).map(|((name, value), encoded)| {
         let field = Field::new(name, encoded.data_type.clone(), true);
@@ -35,14 +35,14 @@ fn encoded(items: &[(String, Typed)], schema: &DFSchema, relation: &Relation) ->
         };
         origin::with_padding(field, &value.definition(name))
     });
-    Ok(Returning { output: Arc::new(Schema::new(fields.collect::<Vec<_>>())), exprs })
+    Ok(ReturningClause { output: Arc::new(Schema::new(fields.collect::<Vec<_>>())), exprs })
 }
 
 impl QueryBinder<'_> {
     /// The caller adds the step of `change` next.
     pub(super) fn returning(
         &mut self,
-        change: &mut Modification,
+        change: &mut TableModification,
         name: &str,
         list: &[SelectItem],
         is_alone: bool,
@@ -69,7 +69,7 @@ impl QueryBinder<'_> {
         self.changed_rows(change, changed.plan).and_then(|plan| self.project(plan, items, RowOrder::default())).map(Some)
     }
 
-    fn list_over(&mut self, input: &FromItem, list: &[SelectItem]) -> Result<Vec<(String, Typed)>> {
+    fn list_over(&mut self, input: &FromItem, list: &[SelectItem]) -> Result<Vec<(String, TypedExpr)>> {
         self.enter(input, "RETURNING");
         let items = self.select_list(list)?;
         self.leave();
@@ -77,12 +77,12 @@ impl QueryBinder<'_> {
     }
 
     /// Makes the next step return whole rows, and a scan of the table read those.
-    fn changed_rows(&mut self, change: &mut Modification, mut scan: LogicalPlan) -> Result<LogicalPlan> {
+    fn changed_rows(&mut self, change: &mut TableModification, mut scan: LogicalPlan) -> Result<LogicalPlan> {
         let relation = &change.relation;
         let all = relation.columns.iter().zip(plans::columns(&scan)).map(|(column, value)| {
             // New rows have no row id yet.
             let is_unknown = column.is_row_id() && change.kind == DmlKind::Insert;
-            (column.name.clone(), if is_unknown { Typed::literal(0i64) } else { Typed::new(value, column.data_type.clone()) })
+            (column.name.clone(), if is_unknown { TypedExpr::literal(0i64) } else { TypedExpr::new(value, column.data_type.clone()) })
         });
         change.returning = Some(encoded(&all.collect::<Vec<_>>(), scan.schema(), relation)?);
         if let LogicalPlan::TableScan(TableScan { source, .. }) = &mut scan {
@@ -92,7 +92,7 @@ impl QueryBinder<'_> {
     }
 
     /// Computes the matching rows in a step of their own, and joins them to the changed rows on the key that those end up with.
-    fn with_others(&mut self, change: &mut Modification, changed: FromItem, others: NameScope) -> Result<FromItem> {
+    fn with_others(&mut self, change: &mut TableModification, changed: FromItem, others: NameScope) -> Result<FromItem> {
         let (width, mut computed) = (change.relation.columns.len(), Vec::new());
         for value in &mut change.values[width..] {
             let column = self.fresh("value");

@@ -1,15 +1,15 @@
 //! UPDATE and DELETE.
 
-use super::Modification;
+use super::TableModification;
 use super::columns::{add_generated, is_default, is_generated, settable};
-use crate::bind::expr::{Typed, plain_arguments};
+use crate::bind::expr::{TypedExpr, plain_arguments};
 use crate::bind::names::folded;
 use crate::bind::query::scope::{FromItem, NameScope};
 use crate::bind::query::{QueryBinder, plans, refuse, unsupported};
 use crate::statement::DmlKind;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use eddyline_protocol::Relation;
-use eddyline_protocol::catalog::Identity;
+use eddyline_protocol::catalog::IdentityGeneration;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, AssignmentTarget, Expr as Sql, TableFactor, TableWithJoins};
 use std::collections::BTreeMap;
@@ -62,7 +62,7 @@ impl QueryBinder<'_> {
         Ok((plans::first_rows(plan, key, Vec::new(), self.fresh("first"))?, Some(others)))
     }
 
-    pub(super) fn update(&mut self, update: &ast::Update) -> Result<(Modification, String)> {
+    pub(super) fn update(&mut self, update: &ast::Update) -> Result<(TableModification, String)> {
         let ast::Update {
             update_token: _,
             optimizer_hints: _,
@@ -91,10 +91,10 @@ impl QueryBinder<'_> {
         let (plan, others) = self.matching_rows(target, others, selection.as_ref())?;
         let new = self.updated_row(&relation, &old, assignments)?;
         self.leave();
-        Ok((Modification { others, ..Modification::new(&relation, DmlKind::Update, plan, [old, new].concat()) }, name))
+        Ok((TableModification { others, ..TableModification::new(&relation, DmlKind::Update, plan, [old, new].concat()) }, name))
     }
 
-    pub(super) fn delete(&mut self, delete: &ast::Delete) -> Result<(Modification, String)> {
+    pub(super) fn delete(&mut self, delete: &ast::Delete) -> Result<(TableModification, String)> {
         let ast::Delete { delete_token: _, optimizer_hints: _, tables, from, using, selection, returning: _, output, order_by, limit } =
             delete;
         refuse(&[(output.is_some(), "OUTPUT"), (!order_by.is_empty() || limit.is_some(), "DELETE with ORDER BY or LIMIT")])?;
@@ -111,7 +111,7 @@ impl QueryBinder<'_> {
         let (name, old) = (target.scope.tables[0].name.clone(), plans::columns(&target.plan));
         let (plan, others) = self.matching_rows(target, using.as_deref().unwrap_or_default(), selection.as_ref())?;
         self.leave();
-        Ok((Modification { others, ..Modification::new(&relation, DmlKind::Delete, plan, old) }, name))
+        Ok((TableModification { others, ..TableModification::new(&relation, DmlKind::Delete, plan, old) }, name))
     }
 
     /// All columns of a row after a SET list.
@@ -141,11 +141,11 @@ impl QueryBinder<'_> {
                 let composite = super::columns::composite_of(relation, name);
                 let position = composite.map_or_else(|| settable(self.binder, relation, name), Ok)?;
                 let column = &relation.columns[position];
-                if column.identity == Some(Identity::Always) && !written.get(at).is_some_and(is_default) {
+                if column.identity == Some(IdentityGeneration::Always) && !written.get(at).is_some_and(is_default) {
                     return Err(Error::user(SqlState("428C9"), format!("column \"{}\" can only be updated to DEFAULT", column.name))
                         .with_detail(format!("Column \"{}\" is an identity column defined as GENERATED ALWAYS.", column.name)));
                 }
-                let (part, value) = match written.get(at).map(crate::parse::marks::assigned_part) {
+                let (part, value) = match written.get(at).map(crate::parse::token_rewrites::assigned_part) {
                     Some((part, value)) => (part, self.value_for(value, column)?),
                     None => (&[][..], fields[at].1.clone()),
                 };
@@ -155,7 +155,7 @@ impl QueryBinder<'_> {
                 if assigned.insert(position, part.is_empty()).is_some_and(|was_whole| was_whole || part.is_empty()) {
                     return Err(Error::user(SqlState::SYNTAX_ERROR, format!("multiple assignments to same column \"{}\"", column.name)));
                 }
-                let whole = Typed::new(new[&position].clone(), column.data_type.clone());
+                let whole = TypedExpr::new(new[&position].clone(), column.data_type.clone());
                 new.insert(position, self.with_part(whole, part, value, &column.name).map_err(|e| self.locate(e, name))?.expr);
             }
         }

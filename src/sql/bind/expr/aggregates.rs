@@ -6,7 +6,7 @@ use super::coercion::folded;
 use super::containers::row_of;
 use super::frames::BoundWindow;
 use super::value::internal;
-use super::{Flavor, Typed, enums, null, order_key, pack, sort_key, unpack, when};
+use super::{TypeDetail, TypedExpr, enums, null, order_key, pack, sort_key, unpack, when};
 use crate::bind::query::scope::CallKind;
 use crate::bind::query::{QueryBinder, plans, refuse};
 use arrow::datatypes::DataType;
@@ -15,7 +15,7 @@ use datafusion::logical_expr::type_coercion::functions::fields_with_udf;
 use datafusion::logical_expr::{Expr, SortExpr, lit};
 use eddyline_expr::functions::resolve::unknown;
 use eddyline_expr::pg_types::NUMERIC;
-use eddyline_expr::statistics::Statistic;
+use eddyline_expr::statistics::VarianceKind;
 use eddyline_expr::{casts, ordering, registry, vector_totals};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::OrderByExpr;
@@ -75,7 +75,7 @@ fn is_exact(ty: &DataType) -> bool {
 }
 
 impl QueryBinder<'_> {
-    pub(super) fn aggregate_function(&mut self, written: &str, args: Vec<Typed>, syntax: &CallSyntax<'_>) -> Result<Typed> {
+    pub(super) fn aggregate_function(&mut self, written: &str, args: Vec<TypedExpr>, syntax: &CallSyntax<'_>) -> Result<TypedExpr> {
         let name = canonical(written);
         let items = if syntax.within_group.is_empty() { syntax.order_by } else { syntax.within_group };
         refuse(&[(syntax.over.is_some() && !items.is_empty(), "aggregate ORDER BY in a window function")])?;
@@ -92,10 +92,10 @@ impl QueryBinder<'_> {
                 return enums::labelled(self.ordered_set(name, args, ranks, items, &input)?, of);
             }
             let is_member = name == "mode" || (name == "percentile_disc" && args.iter().all(|arg| arg.element_type().is_none()));
-            let flavor = if is_member { sorted[0].clone().into_whole().flavor } else { Flavor::Plain };
+            let flavor = if is_member { sorted[0].clone().into_whole().flavor } else { TypeDetail::Plain };
             return self
                 .ordered_set(name, args, sorted, items, &input)
-                .map(|value| if is_member { Typed { flavor, ..value } } else { value });
+                .map(|value| if is_member { TypedExpr { flavor, ..value } } else { value });
         }
         if input.distinct && !sorted.iter().all(|key| args.iter().any(|arg| arg.expr == key.expr)) {
             let message = "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list";
@@ -107,8 +107,8 @@ impl QueryBinder<'_> {
             input.order = self.rely_on(&self.levels[depth].order.clone());
         }
         let keeps_values = matches!(name, "array_agg" | "max_by" | "min_by" | "first_value" | "last_value");
-        let declared = args.first().and_then(Typed::declared).filter(|_| keeps_values);
-        match args.first().and_then(Typed::enum_type).filter(|_| matches!(name, "min" | "max")) {
+        let declared = args.first().and_then(TypedExpr::declared).filter(|_| keeps_values);
+        match args.first().and_then(TypedExpr::enum_type).filter(|_| matches!(name, "min" | "max")) {
             Some(of) => enums::labelled(self.aggregate_of(name, args.into_iter().map(enums::ranked).collect::<Result<_>>()?, &input)?, of),
             None => Ok(self.aggregate_of(name, args, &input)?.declared_as(declared)),
         }
@@ -127,21 +127,21 @@ impl QueryBinder<'_> {
         owner.unwrap_or(self.levels.len() - 1)
     }
 
-    fn aggregate_of(&mut self, name: &str, mut args: Vec<Typed>, input: &AggregateInput) -> Result<Typed> {
-        let is_statistic = Statistic::of(name).is_some() || name.starts_with("regr_") || name.starts_with("covar_") || name == "corr";
+    fn aggregate_of(&mut self, name: &str, mut args: Vec<TypedExpr>, input: &AggregateInput) -> Result<TypedExpr> {
+        let is_statistic = VarianceKind::of(name).is_some() || name.starts_with("regr_") || name.starts_with("covar_") || name == "corr";
         match (name, args.as_slice()) {
             ("grouping", [_, ..]) => self.grouping(args, input),
-            ("count", []) => self.primitive(name, vec![Typed::literal(1i64)], input),
+            ("count", []) => self.primitive(name, vec![TypedExpr::literal(1i64)], input),
             ("count", [value]) if ordering::needs_key(&value.ty) => {
                 let key = self.call("eddy_sort_key", args)?;
                 self.primitive(name, vec![key], input)
             }
             ("sum" | "avg", [_]) => self.total(name, args.remove(0), input),
             ("min" | "max", [value]) if ordering::needs_key(&value.ty) => {
-                let extreme = self.primitive(name, vec![Typed::new(pack(value.expr.clone()), DataType::Binary)], input)?;
-                Ok(Typed::new(unpack(extreme.expr, &value.ty)?, value.ty.clone()))
+                let extreme = self.primitive(name, vec![TypedExpr::new(pack(value.expr.clone()), DataType::Binary)], input)?;
+                Ok(TypedExpr::new(unpack(extreme.expr, &value.ty)?, value.ty.clone()))
             }
-            ("min" | "max", [value]) => Ok(Typed { flavor: value.flavor.clone(), ..self.primitive(name, args, input)? }),
+            ("min" | "max", [value]) => Ok(TypedExpr { flavor: value.flavor.clone(), ..self.primitive(name, args, input)? }),
             ("bool_and" | "bool_or", [value]) if value.is_untyped() => {
                 self.convert(args.remove(0), &DataType::Boolean).and_then(|value| self.primitive(name, vec![value], input))
             }
@@ -173,7 +173,7 @@ impl QueryBinder<'_> {
     }
 
     /// One call of a function of the engine.
-    pub(super) fn primitive(&mut self, name: &str, args: Vec<Typed>, input: &AggregateInput) -> Result<Typed> {
+    pub(super) fn primitive(&mut self, name: &str, args: Vec<TypedExpr>, input: &AggregateInput) -> Result<TypedExpr> {
         let written = types_of(&args);
         let mismatch = || unknown(name, &written);
         let function = registry::aggregate(name).ok_or_else(mismatch)?;
@@ -195,7 +195,7 @@ impl QueryBinder<'_> {
         self.in_sql_type(value)
     }
 
-    fn grouping(&mut self, keys: Vec<Typed>, input: &AggregateInput) -> Result<Typed> {
+    fn grouping(&mut self, keys: Vec<TypedExpr>, input: &AggregateInput) -> Result<TypedExpr> {
         refuse(&[(input.distinct || input.filter.is_some() || input.window.is_some(), "GROUPING with DISTINCT, FILTER or OVER")])?;
         if keys.len() > 31 {
             return Err(Error::user(SqlState("54023"), "GROUPING must have fewer than 32 arguments"));
@@ -206,15 +206,15 @@ impl QueryBinder<'_> {
             let is_absent = self.hoist(input.depth, CallKind::Grouping, "grouping", key, DataType::Boolean)?;
             mask = mask + when(is_absent.expr, lit(1i32 << bit), Some(lit(0)));
         }
-        Ok(Typed::new(mask, DataType::Int32))
+        Ok(TypedExpr::new(mask, DataType::Int32))
     }
 
     /// `sum` and `avg`. Exact numbers are summed in a type that cannot overflow.
-    fn total(&mut self, name: &str, value: Typed, input: &AggregateInput) -> Result<Typed> {
+    fn total(&mut self, name: &str, value: TypedExpr, input: &AggregateInput) -> Result<TypedExpr> {
         let wide = match value.ty {
             DataType::Interval(_) => return self.interval_total(name, value, input),
             DataType::Time64(_) => {
-                let span = self.convert(value, &eddyline_expr::functions::types::Type::Interval.arrow())?;
+                let span = self.convert(value, &eddyline_expr::functions::types::ArgType::Interval.arrow())?;
                 return self.interval_total(name, span, input);
             }
             DataType::LargeList(_) => {
@@ -233,28 +233,30 @@ impl QueryBinder<'_> {
             _ if value.ty.is_integer() => DataType::Decimal128(38, 0),
             _ => return Err(unknown(name, &[value.ty])),
         };
-        let sum = self.primitive("sum", vec![Typed::new(casts::widen(value.expr.clone(), &value.ty, &wide), wide)], input)?;
+        let sum = self.primitive("sum", vec![TypedExpr::new(casts::widen(value.expr.clone(), &value.ty, &wide), wide)], input)?;
         if name == "sum" { Ok(sum) } else { self.primitive("count", vec![value], input).and_then(|count| self.operator("/", sum, count)) }
     }
 
-    fn interval_total(&mut self, name: &str, value: Typed, input: &AggregateInput) -> Result<Typed> {
+    fn interval_total(&mut self, name: &str, value: TypedExpr, input: &AggregateInput) -> Result<TypedExpr> {
         if input.distinct {
-            return self.sorted(value, input).and_then(|all| self.call("eddy_interval_total", vec![all, Typed::literal(name == "avg")]));
+            return self
+                .sorted(value, input)
+                .and_then(|all| self.call("eddy_interval_total", vec![all, TypedExpr::literal(name == "avg")]));
         }
         let mut sums = Vec::new();
         for field in ["eddy_interval_months", "eddy_interval_days", "eddy_interval_micros"] {
             let sum = self.call(field, vec![value.clone()]).and_then(|field| self.total("sum", field, input))?;
             sums.push(self.convert(sum, &DataType::Int64)?);
         }
-        sums.push(if name == "sum" { Typed::literal(1i64) } else { self.primitive("count", vec![value], input)? });
+        sums.push(if name == "sum" { TypedExpr::literal(1i64) } else { self.primitive("count", vec![value], input)? });
         self.call("eddy_interval_quotient", sums)
     }
 
-    fn statistic(&mut self, name: &str, args: Vec<Typed>, input: &AggregateInput) -> Result<Typed> {
+    fn statistic(&mut self, name: &str, args: Vec<TypedExpr>, input: &AggregateInput) -> Result<TypedExpr> {
         if !args.iter().all(|arg| arg.is_untyped() || arg.ty.is_numeric()) {
             return Err(unknown(name, &types_of(&args)));
         }
-        if let (Some(statistic), [value]) = (Statistic::of(name), args.as_slice())
+        if let (Some(statistic), [value]) = (VarianceKind::of(name), args.as_slice())
             && is_exact(&value.ty)
         {
             let number = self.convert(value.clone(), &NUMERIC)?;
@@ -263,9 +265,9 @@ impl QueryBinder<'_> {
             if input.distinct {
                 // A value and its negative have one square, so each sign is summed apart.
                 let mut of_sign = |op: &str| {
-                    let has_sign = self.operator(op, number.clone(), Typed::literal(0))?.expr;
+                    let has_sign = self.operator(op, number.clone(), TypedExpr::literal(0))?.expr;
                     self.total("sum", square.clone(), &input.filtered(has_sign))
-                        .and_then(|sum| self.call("coalesce", vec![sum, Typed::literal(0)]))
+                        .and_then(|sum| self.call("coalesce", vec![sum, TypedExpr::literal(0)]))
                 };
                 let (negative, positive) = (of_sign("<")?, of_sign(">")?);
                 squares = self.operator("+", negative, positive)?;
@@ -289,32 +291,35 @@ impl QueryBinder<'_> {
         }
         // The batch engine returns 0 for any single value; it is NaN for one that is not finite.
         let zero = self.primitive("max", args, input)?.expr * lit(0f64);
-        Ok(Typed::new(result.expr + zero, result.ty))
+        Ok(TypedExpr::new(result.expr + zero, result.ty))
     }
 
     /// The values in one array. Distinct ones are sorted, as in PostgreSQL.
-    fn collected(&mut self, value: Typed, input: &AggregateInput) -> Result<Typed> {
+    fn collected(&mut self, value: TypedExpr, input: &AggregateInput) -> Result<TypedExpr> {
         let value = self.displayed(value)?;
         if input.distinct { self.sorted(value, input) } else { self.primitive("array_agg", vec![value], input) }
     }
 
     /// The values in the order of the first key, which is the value itself.
-    fn sorted(&mut self, value: Typed, input: &AggregateInput) -> Result<Typed> {
+    fn sorted(&mut self, value: TypedExpr, input: &AggregateInput) -> Result<TypedExpr> {
         if let Some(of) = value.enum_type() {
             return enums::labelled(self.sorted(enums::ranked(value)?, input)?, of);
         }
         if value.declared().is_some_and(|row| row.has_enum()) && value.element_type().is_none() {
             let (ty, is_row) = (DataType::new_list(value.ty.clone(), true), value.expr.clone().is_not_null());
             let pair = row_of(vec![("key".into(), enums::ranked(value.clone())?), ("value".into(), value.clone())])?;
-            let pairs = self.sorted(Typed::new(when(is_row, pair.expr, None), pair.ty), input)?;
-            return Ok(Typed::new(internal("eddy_second_fields", vec![null(&ty)?, pairs.expr]), ty).declared_as(value.declared()));
+            let pairs = self.sorted(TypedExpr::new(when(is_row, pair.expr, None), pair.ty), input)?;
+            return Ok(TypedExpr::new(internal("eddy_second_fields", vec![null(&ty)?, pairs.expr]), ty).declared_as(value.declared()));
         }
         let (descending, nulls_first) = input.order.first().map_or((false, false), |key| (!key.asc, key.nulls_first));
         let array = self.primitive("array_agg", vec![value], &input.unordered())?;
-        self.call("eddy_sorted", vec![array, Typed::literal(descending), Typed::literal(nulls_first), Typed::literal(input.distinct)])
+        self.call(
+            "eddy_sorted",
+            vec![array, TypedExpr::literal(descending), TypedExpr::literal(nulls_first), TypedExpr::literal(input.distinct)],
+        )
     }
 
-    fn concatenated(&mut self, value: Typed, delimiter: Typed, input: &AggregateInput) -> Result<Typed> {
+    fn concatenated(&mut self, value: TypedExpr, delimiter: TypedExpr, input: &AggregateInput) -> Result<TypedExpr> {
         let ty = if value.ty == DataType::Binary { DataType::Binary } else { DataType::Utf8 };
         let (value, delimiter) = (self.convert(value, &ty)?, folded(self.convert(delimiter, &ty)?)?);
         if delimiter.text().is_some() && !input.distinct && input.window.is_none() {
@@ -329,19 +334,19 @@ impl QueryBinder<'_> {
     fn ordered_set(
         &mut self,
         name: &str,
-        mut direct: Vec<Typed>,
-        mut sorted: Vec<Typed>,
+        mut direct: Vec<TypedExpr>,
+        mut sorted: Vec<TypedExpr>,
         items: &[OrderByExpr],
         input: &AggregateInput,
-    ) -> Result<Typed> {
+    ) -> Result<TypedExpr> {
         match (name, direct.as_slice(), sorted.as_slice()) {
             ("rank" | "dense_rank" | "percent_rank" | "cume_dist", ..) if direct.len() == items.len() => {
                 self.hypothetical(name, direct, sorted, input)
             }
             ("percentile_cont" | "percentile_disc", [_], [_]) => self.percentile(name, direct.remove(0), sorted.remove(0), input),
             ("mode", [], [value]) if ordering::needs_key(&value.ty) => {
-                let packed = self.primitive(name, vec![Typed::new(pack(value.expr.clone()), DataType::Binary)], input)?;
-                Ok(Typed::new(unpack(packed.expr, &value.ty)?, value.ty.clone()))
+                let packed = self.primitive(name, vec![TypedExpr::new(pack(value.expr.clone()), DataType::Binary)], input)?;
+                Ok(TypedExpr::new(unpack(packed.expr, &value.ty)?, value.ty.clone()))
             }
             _ if registry::aggregate(name).is_some_and(|function| !function.supports_within_group_clause()) => Err(Error::user(
                 SqlState::WRONG_OBJECT_TYPE,
@@ -351,9 +356,9 @@ impl QueryBinder<'_> {
         }
     }
 
-    fn percentile(&mut self, name: &str, fraction: Typed, mut value: Typed, input: &AggregateInput) -> Result<Typed> {
+    fn percentile(&mut self, name: &str, fraction: TypedExpr, mut value: TypedExpr, input: &AggregateInput) -> Result<TypedExpr> {
         if name == "percentile_cont" && matches!(value.ty, DataType::Time64(_)) {
-            value = self.convert(value, &eddyline_expr::functions::types::Type::Interval.arrow())?;
+            value = self.convert(value, &eddyline_expr::functions::types::ArgType::Interval.arrow())?;
         }
         if name == "percentile_cont" && !matches!(value.ty, DataType::Interval(_)) {
             if !value.ty.is_numeric() {
@@ -372,10 +377,10 @@ impl QueryBinder<'_> {
             && !ordering::needs_key(&value.ty)
             && let Some(fractions) = super::incremental::constant_fractions(&fraction.expr)
         {
-            let each = fractions.into_iter().map(|fraction| self.percentile(name, Typed::literal(fraction), value.clone(), input));
+            let each = fractions.into_iter().map(|fraction| self.percentile(name, TypedExpr::literal(fraction), value.clone(), input));
             let all = each.collect::<Result<Vec<_>>>()?;
             let (has_values, array) = (all[0].expr.clone().is_not_null(), self.array(all)?);
-            return Ok(Typed::new(when(has_values, array.expr, None), array.ty));
+            return Ok(TypedExpr::new(when(has_values, array.expr, None), array.ty));
         }
         // The engine's functions return one value per group instead of all, which a view would store.
         if is_valid && !ordering::needs_key(&value.ty) {
@@ -384,11 +389,11 @@ impl QueryBinder<'_> {
         let values = self.sorted(value.clone(), &input.filtered(value.expr.is_not_null()))?;
         let fractions = if is_single { self.array(vec![fraction])? } else { fraction };
         let all = self.call(&format!("eddy_{name}"), vec![values, fractions])?;
-        if is_single { self.call("eddy_element", vec![all, Typed::literal(1)]) } else { Ok(all) }
+        if is_single { self.call("eddy_element", vec![all, TypedExpr::literal(1)]) } else { Ok(all) }
     }
 
     /// The rank that a row would have, from the number of rows that sort before it.
-    fn hypothetical(&mut self, name: &str, row: Vec<Typed>, sorted: Vec<Typed>, input: &AggregateInput) -> Result<Typed> {
+    fn hypothetical(&mut self, name: &str, row: Vec<TypedExpr>, sorted: Vec<TypedExpr>, input: &AggregateInput) -> Result<TypedExpr> {
         self.levels[input.depth].ranks_column |= row.iter().any(|value| value.expr.any_column_refs());
         let mut is_counted = lit(name == "cume_dist");
         for ((value, given), key) in sorted.iter().zip(row).zip(&input.order).rev() {
@@ -404,10 +409,10 @@ impl QueryBinder<'_> {
             if distinct { vec![self.row(sorted.into_iter().map(|value| ("key".to_owned(), value)).collect())?] } else { Vec::new() };
         let before = self.aggregate_of("count", counted, &AggregateInput { distinct, ..all.filtered(is_counted) })?;
         if name == "rank" || distinct {
-            return self.operator("+", before, Typed::literal(1));
+            return self.operator("+", before, TypedExpr::literal(1));
         }
-        let (rows, itself) = (self.aggregate_of("count", Vec::new(), &all)?, Typed::literal(f64::from(name == "cume_dist")));
+        let (rows, itself) = (self.aggregate_of("count", Vec::new(), &all)?, TypedExpr::literal(f64::from(name == "cume_dist")));
         let (before, rows) = (self.operator("+", before, itself.clone())?, self.operator("+", rows, itself)?);
-        self.call("greatest", vec![rows, Typed::literal(1)]).and_then(|rows| self.operator("/", before, rows))
+        self.call("greatest", vec![rows, TypedExpr::literal(1)]).and_then(|rows| self.operator("/", before, rows))
     }
 }

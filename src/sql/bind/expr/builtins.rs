@@ -1,11 +1,11 @@
 //! Built-in functions that the binder expands or types itself: conditionals, casts written as calls, and what depends on the time zone.
 
 use super::coercion::folded;
-use super::{Flavor, Typed, null, pack, unpack, when};
+use super::{TypeDetail, TypedExpr, null, pack, unpack, when};
 use crate::bind::query::QueryBinder;
 use arrow::datatypes::DataType;
 use eddyline_expr::functions::type_name;
-use eddyline_expr::functions::types::Type;
+use eddyline_expr::functions::types::ArgType;
 use eddyline_expr::pg_types::{NUMERIC, TIMESTAMP};
 use eddyline_expr::{ordering, registry};
 use eddyline_types::network::is_network;
@@ -14,12 +14,12 @@ use std::mem::take;
 
 impl QueryBinder<'_> {
     /// `None`: the registry has the function; its arguments may have been converted.
-    pub(super) fn builtin(&mut self, name: &str, args: &mut Vec<Typed>) -> Result<Option<Typed>> {
+    pub(super) fn builtin(&mut self, name: &str, args: &mut Vec<TypedExpr>) -> Result<Option<TypedExpr>> {
         self.type_arguments(name, args)?;
         if let Some(value) = self.enum_function(name, args)? {
             return Ok(Some(value));
         }
-        if let Some(value) = self.respelt(name, args)? {
+        if let Some(value) = self.expand_function_alias(name, args)? {
             return Ok(Some(value));
         }
         Ok(Some(match (name, args.as_slice()) {
@@ -35,10 +35,10 @@ impl QueryBinder<'_> {
             }
             ("openai_embedding", [_, _]) => self.embedding(args.remove(0), args.remove(0))?,
             ("make_array", _) => self.array(take(args))?,
-            ("pg_typeof", [value]) => Typed::literal(match value.flavor {
-                Flavor::Char(_) => "character".to_owned(),
-                Flavor::ObjectId(kind) => kind.to_owned(),
-                Flavor::Declared(ref declared) if declared.id.is_some() => value.definition("").type_name(),
+            ("pg_typeof", [value]) => TypedExpr::literal(match value.flavor {
+                TypeDetail::Char(_) => "character".to_owned(),
+                TypeDetail::ObjectId(kind) => kind.to_owned(),
+                TypeDetail::Declared(ref declared) if declared.id.is_some() => value.definition("").type_name(),
                 _ => type_name(&value.ty),
             }),
             (
@@ -47,12 +47,12 @@ impl QueryBinder<'_> {
                 [_],
             ) => {
                 let to = sql_types::parse_name(name).ok_or_else(|| Error::internal("an unknown type"))?;
-                Typed::new(self.convert(args.remove(0), &to)?.expr, to)
+                TypedExpr::new(self.convert(args.remove(0), &to)?.expr, to)
             }
             ("round" | "trunc", [_, _]) => self.rounded(name, args.remove(0), folded(args.remove(0))?)?,
             ("scale", [value]) if value.ty.is_decimal() || value.ty.is_integer() => {
                 let text = self.convert(args.remove(0), &DataType::Utf8)?;
-                let fraction = self.call("split_part", vec![text, Typed::literal("."), Typed::literal(2)])?;
+                let fraction = self.call("split_part", vec![text, TypedExpr::literal("."), TypedExpr::literal(2)])?;
                 self.call("length", vec![fraction])?
             }
             _ => return self.set_function(name, args).transpose().or_else(|| self.time_function(name, args).transpose()).transpose(),
@@ -60,13 +60,13 @@ impl QueryBinder<'_> {
     }
 
     /// Gives untyped arguments a type where the function has no list of overloads, and `char(n)` its padding where that shows.
-    fn type_arguments(&mut self, name: &str, args: &mut [Typed]) -> Result<()> {
-        let types: &[Type] = match (name, args.len()) {
-            ("round" | "trunc" | "ceil" | "ceiling" | "floor", 1) => &[Type::Float8],
-            ("round" | "trunc", 2) => &[Type::Numeric, Type::Int4],
-            ("timezone" | "date_trunc" | "date_part" | "eddy_extract", _) => &[Type::Text, Type::Timestamptz],
-            ("justify_interval", 1) => &[Type::Interval],
-            ("format_type", 2) => &[Type::Int4, Type::Int4],
+    fn type_arguments(&mut self, name: &str, args: &mut [TypedExpr]) -> Result<()> {
+        let types: &[ArgType] = match (name, args.len()) {
+            ("round" | "trunc" | "ceil" | "ceiling" | "floor", 1) => &[ArgType::Float8],
+            ("round" | "trunc", 2) => &[ArgType::Numeric, ArgType::Int4],
+            ("timezone" | "date_trunc" | "date_part" | "eddy_extract", _) => &[ArgType::Text, ArgType::Timestamptz],
+            ("justify_interval", 1) => &[ArgType::Interval],
+            ("format_type", 2) => &[ArgType::Int4, ArgType::Int4],
             _ => &[],
         };
         for (arg, to) in args.iter_mut().zip(types).filter(|(arg, _)| arg.is_untyped()) {
@@ -80,14 +80,14 @@ impl QueryBinder<'_> {
         }
         let builds_json = name.contains("_build_") || name.ends_with("to_json") || name == "to_jsonb";
         if builds_json || matches!(name, "~" | "~*" | "!~" | "!~*" | "similar_to" | "octet_length" | "concat" | "concat_ws" | "format") {
-            for arg in args.iter_mut().filter(|arg| !matches!(arg.flavor, Flavor::Plain)) {
+            for arg in args.iter_mut().filter(|arg| !matches!(arg.flavor, TypeDetail::Plain)) {
                 *arg = self.padded(arg.clone())?;
             }
         }
         Ok(())
     }
 
-    fn choice(&mut self, name: &str, args: Vec<Typed>) -> Result<Typed> {
+    fn choice(&mut self, name: &str, args: Vec<TypedExpr>) -> Result<TypedExpr> {
         let mut args = self.unify(&name.to_uppercase(), args)?;
         let (ty, flavor) = (args[0].ty.clone(), args[0].flavor.clone());
         let function = registry::scalar(name).ok_or_else(|| Error::internal(format!("{name} is not registered")))?;
@@ -98,10 +98,10 @@ impl QueryBinder<'_> {
             }
             _ => function.call(args.into_iter().map(|arg| arg.expr).collect()),
         };
-        Ok(Typed { expr, ty, flavor })
+        Ok(TypedExpr { expr, ty, flavor })
     }
 
-    fn null_if(&mut self, value: Typed, other: Typed) -> Result<Typed> {
+    fn null_if(&mut self, value: TypedExpr, other: TypedExpr) -> Result<TypedExpr> {
         let equal = self.operator("=", value.clone(), other.clone())?;
         let both = self.unify("NULLIF", vec![value.clone(), other])?;
         // The first argument keeps its type unless the comparison converts it.
@@ -110,11 +110,11 @@ impl QueryBinder<'_> {
         if result.ty == both[0].ty && !ordering::needs_key(&result.ty) {
             return self.registered("nullif", both);
         }
-        Ok(Typed { expr: when(equal.expr, null(&result.ty)?, Some(result.expr)), ..result })
+        Ok(TypedExpr { expr: when(equal.expr, null(&result.ty)?, Some(result.expr)), ..result })
     }
 
     /// With a constant number of digits the result has that scale, so that it prints trailing zeros.
-    fn rounded(&mut self, name: &str, mut value: Typed, digits: Typed) -> Result<Typed> {
+    fn rounded(&mut self, name: &str, mut value: TypedExpr, digits: TypedExpr) -> Result<TypedExpr> {
         let scale = digits.integer();
         if digits.expr.as_literal().is_none() && (value.ty.is_decimal() || value.ty.is_integer()) {
             // The result type of any other number would change when a parameter becomes a constant.
@@ -127,40 +127,40 @@ impl QueryBinder<'_> {
         }
     }
 
-    fn time_function(&mut self, name: &str, args: &mut Vec<Typed>) -> Result<Option<Typed>> {
+    fn time_function(&mut self, name: &str, args: &mut Vec<TypedExpr>) -> Result<Option<TypedExpr>> {
         let clock = match name {
-            "current_timestamp" | "transaction_timestamp" | "statement_timestamp" | "clock_timestamp" => Some(Type::Timestamptz),
-            "localtimestamp" => Some(Type::Timestamp),
-            "localtime" | "current_time" => Some(Type::Time),
-            "current_date" => Some(Type::Date),
+            "current_timestamp" | "transaction_timestamp" | "statement_timestamp" | "clock_timestamp" => Some(ArgType::Timestamptz),
+            "localtimestamp" => Some(ArgType::Timestamp),
+            "localtime" | "current_time" => Some(ArgType::Time),
+            "current_date" => Some(ArgType::Date),
             _ => None,
         };
         if let Some(to) = clock.filter(|_| args.len() <= 1 && args.iter().all(|digits| digits.integer().is_some())) {
             let now = self.registered("now", Vec::new()).and_then(|now| self.convert(now, &to.arrow()))?;
-            return self.with_precision(now, args.first().and_then(Typed::integer).map(i64::unsigned_abs)).map(Some);
+            return self.with_precision(now, args.first().and_then(TypedExpr::integer).map(i64::unsigned_abs)).map(Some);
         }
         match (name, args.as_slice()) {
             ("date_trunc", [_, _, _]) => return self.registered("eddy_date_trunc", take(args)).map(Some),
             ("age", [_]) => args.insert(0, self.call("current_date", Vec::new())?),
             ("timezone" | "date_trunc", [_, day]) if day.ty == DataType::Date32 => {
-                args[1] = self.convert(day.clone(), &Type::Timestamptz.arrow())?
+                args[1] = self.convert(day.clone(), &ArgType::Timestamptz.arrow())?
             }
             ("date_trunc", [_, time]) if matches!(time.ty, DataType::Time64(_)) => {
-                args[1] = self.convert(time.clone(), &Type::Interval.arrow())?
+                args[1] = self.convert(time.clone(), &ArgType::Interval.arrow())?
             }
             _ => {}
         }
         if name == "timezone" && args.first().is_some_and(|zone| matches!(zone.ty, DataType::Interval(_))) {
             // An interval counts east of Greenwich, the text of an offset west.
-            let west = self.operator("*", args[0].clone(), Typed::literal(-1))?;
+            let west = self.operator("*", args[0].clone(), TypedExpr::literal(-1))?;
             args[0] = self.convert(west, &DataType::Utf8)?;
         }
-        self.binder.zone.clone().map_or(Ok(None), |zone| self.zoned_function(name, args, Typed::literal(&*zone)))
+        self.binder.zone.clone().map_or(Ok(None), |zone| self.zoned_function(name, args, TypedExpr::literal(&*zone)))
     }
 
     /// The plan names the session's zone, so a view goes on using it.
-    fn zoned_function(&mut self, name: &str, args: &mut Vec<Typed>, zone: Typed) -> Result<Option<Typed>> {
-        let is_instant = |value: &Typed| matches!(value.ty, DataType::Timestamp(_, Some(_)) | DataType::Date32);
+    fn zoned_function(&mut self, name: &str, args: &mut Vec<TypedExpr>, zone: TypedExpr) -> Result<Option<TypedExpr>> {
+        let is_instant = |value: &TypedExpr| matches!(value.ty, DataType::Timestamp(_, Some(_)) | DataType::Date32);
         let zoned = match (name, args.as_slice()) {
             ("date_trunc", [_, time]) if is_instant(time) => "eddy_date_trunc",
             ("to_char", [time, _]) if is_instant(time) => "eddy_to_char",
@@ -168,7 +168,7 @@ impl QueryBinder<'_> {
             ("make_timestamptz", [_, _, _, _, _, _]) => {
                 return self
                     .registered("make_timestamp", take(args))
-                    .and_then(|local| self.convert(local, &Type::Timestamptz.arrow()))
+                    .and_then(|local| self.convert(local, &ArgType::Timestamptz.arrow()))
                     .map(Some);
             }
             ("date_part" | "eddy_extract", [_, time]) => {

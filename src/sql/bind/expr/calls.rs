@@ -1,6 +1,6 @@
 //! Function calls: their syntax, which kind of function a name means, and overload resolution.
 
-use super::{Flavor, Typed};
+use super::{TypeDetail, TypedExpr};
 use crate::bind::names::{SYSTEM_SCHEMAS, folded};
 use crate::bind::output;
 use crate::bind::query::{QueryBinder, refuse, unsupported};
@@ -10,7 +10,7 @@ use datafusion::logical_expr::type_coercion::functions::fields_with_udf;
 use datafusion::logical_expr::{Expr, ReturnFieldArgs, ScalarUDF, cast};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::functions::resolve::unknown;
-use eddyline_expr::functions::types::Type;
+use eddyline_expr::functions::types::ArgType;
 use eddyline_expr::{functions, registry};
 use eddyline_types::sql_types::JSONB;
 use eddyline_types::{Error, Result, SqlState};
@@ -138,7 +138,7 @@ fn named_parameters(function: &str) -> Vec<(&'static str, Option<&'static str>)>
 }
 
 /// Whether the result consists of values or elements of the arguments, and so has their declared type.
-fn returns_its_input(function: &str, args: &[Typed]) -> bool {
+fn returns_its_input(function: &str, args: &[TypedExpr]) -> bool {
     match function {
         "array_append" | "array_prepend" | "array_cat" | "array_remove" | "array_replace" | "array_fill" | "trim_array" => true,
         "eddy_element" | "eddy_slice" | "nullif" => true,
@@ -148,23 +148,24 @@ fn returns_its_input(function: &str, args: &[Typed]) -> bool {
     }
 }
 
-pub(super) fn types_of(args: &[Typed]) -> Vec<DataType> {
+pub(super) fn types_of(args: &[TypedExpr]) -> Vec<DataType> {
     args.iter().map(|arg| arg.ty.clone()).collect()
 }
 
-pub(super) fn fields_of(args: &[Typed]) -> Vec<FieldRef> {
+pub(super) fn fields_of(args: &[TypedExpr]) -> Vec<FieldRef> {
     args.iter().map(|arg| Arc::new(Field::new("", arg.ty.clone(), true))).collect()
 }
 
 /// The arguments in the types that a DataFusion signature asks for.
-pub(super) fn as_fields(args: Vec<Typed>, fields: &[FieldRef]) -> Vec<Expr> {
-    let one =
-        |(arg, field): (Typed, &FieldRef)| if arg.ty == *field.data_type() { arg.expr } else { cast(arg.expr, field.data_type().clone()) };
+pub(super) fn as_fields(args: Vec<TypedExpr>, fields: &[FieldRef]) -> Vec<Expr> {
+    let one = |(arg, field): (TypedExpr, &FieldRef)| {
+        if arg.ty == *field.data_type() { arg.expr } else { cast(arg.expr, field.data_type().clone()) }
+    };
     args.into_iter().zip(fields).map(one).collect()
 }
 
 impl QueryBinder<'_> {
-    pub(super) fn function_call(&mut self, call: &ast::Function) -> Result<Typed> {
+    pub(super) fn function_call(&mut self, call: &ast::Function) -> Result<TypedExpr> {
         let qualified = self.binder.qualified(&call.name)?;
         let name = qualified.name.as_str();
         match (name, &call.args) {
@@ -183,7 +184,8 @@ impl QueryBinder<'_> {
             return self.arguments(name, fixed, &[]).and_then(|fixed| self.variadic(name, fixed, value));
         }
         if let ("normalize", [text, FunctionArg::Unnamed(FunctionArgExpr::Expr(Sql::Identifier(form)))]) = (name, syntax.args) {
-            let args = [self.arguments(name, std::slice::from_ref(text), &[])?, vec![Typed::literal(form.value.to_uppercase())]].concat();
+            let args =
+                [self.arguments(name, std::slice::from_ref(text), &[])?, vec![TypedExpr::literal(form.value.to_uppercase())]].concat();
             return syntax.check_scalar(name).and_then(|()| self.call(name, args));
         }
         let is_positional = syntax.args.iter().all(|arg| matches!(arg, FunctionArg::Unnamed(_)));
@@ -207,7 +209,7 @@ impl QueryBinder<'_> {
             }
             None if is_window => Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("window function {name} requires an OVER clause"))),
             // `f(row)` is `row.f`.
-            _ if matches!(args.as_slice(), [Typed { ty: DataType::Struct(fields), .. }] if fields.find(name).is_some())
+            _ if matches!(args.as_slice(), [TypedExpr { ty: DataType::Struct(fields), .. }] if fields.find(name).is_some())
                 && self.binder.scalar_function(name).is_none() =>
             {
                 syntax.check_scalar(name).and_then(|()| self.field(args[0].clone(), name))
@@ -217,8 +219,13 @@ impl QueryBinder<'_> {
     }
 
     /// Binds arguments and puts them in the order of `parameters`, which are names with optional defaults.
-    pub(super) fn arguments(&mut self, function: &str, args: &[FunctionArg], parameters: &[(&str, Option<&str>)]) -> Result<Vec<Typed>> {
-        let mut values: Vec<Option<Typed>> = vec![None; args.len().max(parameters.len())];
+    pub(super) fn arguments(
+        &mut self,
+        function: &str,
+        args: &[FunctionArg],
+        parameters: &[(&str, Option<&str>)],
+    ) -> Result<Vec<TypedExpr>> {
+        let mut values: Vec<Option<TypedExpr>> = vec![None; args.len().max(parameters.len())];
         for (position, arg) in args.iter().enumerate() {
             let (name, written) = argument(arg)?;
             let find =
@@ -227,7 +234,7 @@ impl QueryBinder<'_> {
                 return Err(Error::user(SqlState::SYNTAX_ERROR, format!("an argument of {function} is given more than once")));
             }
         }
-        let complete = |(at, value): (usize, Option<Typed>)| match (value, parameters.get(at).copied().unwrap_or_default()) {
+        let complete = |(at, value): (usize, Option<TypedExpr>)| match (value, parameters.get(at).copied().unwrap_or_default()) {
             (Some(value), _) => Ok(value),
             (None, (_, Some(default))) => self.expr(&crate::bind::parse_stored_expr(default)?),
             (None, (name, None)) => {
@@ -237,14 +244,14 @@ impl QueryBinder<'_> {
         values.into_iter().enumerate().map(complete).collect()
     }
 
-    fn variadic(&mut self, name: &str, mut args: Vec<Typed>, array: &Sql) -> Result<Typed> {
+    fn variadic(&mut self, name: &str, mut args: Vec<TypedExpr>, array: &Sql) -> Result<TypedExpr> {
         if let Sql::Array(ast::Array { elem, named: _ }) = array {
             args.extend(self.exprs(elem)?);
             return self.call(name, args);
         }
         let array = self.expr(array)?;
         match (name, args.pop(), args.is_empty()) {
-            ("concat", None, _) => self.call("array_to_string", vec![array, Typed::literal("")]),
+            ("concat", None, _) => self.call("array_to_string", vec![array, TypedExpr::literal("")]),
             ("format", Some(template), true) => self.call("eddy_format", vec![template, array]),
             ("jsonb_build_array" | "json_build_array", None, _) => self.flattened(array).and_then(|all| self.call("to_jsonb", vec![all])),
             ("concat_ws", Some(separator), true) => self.call("array_to_string", vec![array, separator]),
@@ -255,17 +262,17 @@ impl QueryBinder<'_> {
     }
 
     /// Calls a built-in scalar or set-returning function, or an operator.
-    pub fn call(&mut self, name: &str, mut args: Vec<Typed>) -> Result<Typed> {
-        let declared = args.iter().find_map(Typed::declared).filter(|_| returns_its_input(name, &args));
+    pub fn call(&mut self, name: &str, mut args: Vec<TypedExpr>) -> Result<TypedExpr> {
+        let declared = args.iter().find_map(TypedExpr::declared).filter(|_| returns_its_input(name, &args));
         let value = self.builtin(name, &mut args)?.map_or_else(|| self.registered(name, args), Ok)?;
         Ok(value.declared_as(declared))
     }
 
     /// [`QueryBinder::call`] without the special forms.
-    pub(super) fn registered(&mut self, name: &str, args: Vec<Typed>) -> Result<Typed> {
+    pub(super) fn registered(&mut self, name: &str, args: Vec<TypedExpr>) -> Result<TypedExpr> {
         let Some(function) = self.binder.scalar_function(name) else {
             refuse(&[(self.binder.context.system.scalar_function(name).is_some(), &format!("{name}() in a view or sink"))])?;
-            let (error, names) = (unknown(name, &types_of(&args)), registry::offered_names());
+            let (error, names) = (unknown(name, &types_of(&args)), registry::callable_names());
             let aggregates = registry::session_state().aggregate_functions().keys();
             return Err(match output::nearest(name, names.iter().chain(aggregates).map(String::as_str)) {
                 Some(near) => error.with_hint(format!("Perhaps you meant \"{near}\".")),
@@ -275,9 +282,9 @@ impl QueryBinder<'_> {
         self.apply(&function, args)
     }
 
-    pub(super) fn apply(&mut self, function: &Arc<ScalarUDF>, mut args: Vec<Typed>) -> Result<Typed> {
+    pub(super) fn apply(&mut self, function: &Arc<ScalarUDF>, mut args: Vec<TypedExpr>) -> Result<TypedExpr> {
         if functions::find(function.name()).is_some() {
-            for arg in args.iter_mut().filter(|arg| matches!(arg.flavor, Flavor::ObjectId(_))) {
+            for arg in args.iter_mut().filter(|arg| matches!(arg.flavor, TypeDetail::ObjectId(_))) {
                 *arg = self.displayed(arg.clone())?;
             }
         }
@@ -285,7 +292,7 @@ impl QueryBinder<'_> {
             return self.apply_by_signature(function, args);
         };
         let prints = choice.result == DataType::Utf8 || choice.result == JSONB;
-        let one = |(arg, to): (Typed, &DataType)| {
+        let one = |(arg, to): (TypedExpr, &DataType)| {
             let arg = self.convert(arg, to)?;
             Ok(if prints { self.in_session_zone(arg)?.expr } else { arg.expr })
         };
@@ -293,39 +300,40 @@ impl QueryBinder<'_> {
         let name = function.name();
         if self.binder.for_view && args.len() > 1 && (name.contains('~') || name.contains("regexp_") || name == "similar_to") {
             // A bad constant pattern would fail every row.
-            super::constant(&function.call([&[Typed::literal("").expr], &args[1..]].concat()))?;
+            super::constant(&function.call([&[TypedExpr::literal("").expr], &args[1..]].concat()))?;
         }
         if name.contains("jsonb_path_") || matches!(name, "@?" | "@@") {
             args.get(1).and_then(|path| path.as_literal()?.try_as_str()?).map_or(Ok(()), functions::check_path)?;
         }
-        Ok(Typed::new(function.call(args), choice.result))
+        Ok(TypedExpr::new(function.call(args), choice.result))
     }
 
     /// A function with a DataFusion signature in place of a list of overloads.
-    fn apply_by_signature(&mut self, function: &Arc<ScalarUDF>, args: Vec<Typed>) -> Result<Typed> {
+    fn apply_by_signature(&mut self, function: &Arc<ScalarUDF>, args: Vec<TypedExpr>) -> Result<TypedExpr> {
         let written = types_of(&args);
         let mismatch = |error: DataFusionError| match error {
             ours @ DataFusionError::External(_) => from_datafusion(ours),
             _ => unknown(function.name().trim_start_matches("eddy_"), &written),
         };
-        let open_null =
-            |arg: Typed| if arg.is_untyped() && arg.is_null() { Ok(Typed::new(Expr::default(), DataType::Null)) } else { self.typed(arg) };
+        let open_null = |arg: TypedExpr| {
+            if arg.is_untyped() && arg.is_null() { Ok(TypedExpr::new(Expr::default(), DataType::Null)) } else { self.typed(arg) }
+        };
         let args = args.into_iter().map(open_null).collect::<Result<Vec<_>>>()?;
         let arg_fields = &fields_with_udf(&fields_of(&args), function.as_ref()).map_err(mismatch)?;
         let args = as_fields(args, arg_fields);
         let scalar_arguments = &args.iter().map(Expr::as_literal).collect::<Vec<_>>();
         let result = function.return_field_from_args(ReturnFieldArgs { arg_fields, scalar_arguments }).map_err(mismatch)?;
-        self.in_sql_type(Typed::new(function.call(args), result.data_type().clone()))
+        self.in_sql_type(TypedExpr::new(function.call(args), result.data_type().clone()))
     }
 
     /// DataFusion's functions return unsigned counts, nanoseconds and other kinds of strings.
-    pub(super) fn in_sql_type(&mut self, value: Typed) -> Result<Typed> {
+    pub(super) fn in_sql_type(&mut self, value: TypedExpr) -> Result<TypedExpr> {
         let to = match &value.ty {
-            DataType::UInt64 => Type::Int8,
-            DataType::UInt32 => Type::Int4,
-            DataType::Timestamp(_, Some(_)) => Type::Timestamptz,
-            DataType::Timestamp(_, None) => Type::Timestamp,
-            DataType::LargeUtf8 | DataType::Utf8View => Type::Text,
+            DataType::UInt64 => ArgType::Int8,
+            DataType::UInt32 => ArgType::Int4,
+            DataType::Timestamp(_, Some(_)) => ArgType::Timestamptz,
+            DataType::Timestamp(_, None) => ArgType::Timestamp,
+            DataType::LargeUtf8 | DataType::Utf8View => ArgType::Text,
             _ => return Ok(value),
         };
         self.convert(value, &to.arrow())

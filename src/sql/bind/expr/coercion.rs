@@ -3,7 +3,7 @@
 use super::containers::{field_values, row_of};
 use super::literals::{bits, parameter, parameter_index};
 use super::value::internal;
-use super::{Flavor, Typed, constant, enums, null, when};
+use super::{TypeDetail, TypedExpr, constant, enums, null, when};
 use crate::bind::names::path;
 use crate::bind::query::{QueryBinder, unsupported};
 use crate::bind::types;
@@ -12,7 +12,7 @@ use datafusion::logical_expr::Expr;
 use eddyline_expr::assignment::is_assignable;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::functions::check_path;
-use eddyline_expr::operators::types::{beside, common_type};
+use eddyline_expr::operators::types::{common_type, literal_type_for};
 use eddyline_expr::pg_types::{NUMERIC, TIMESTAMP};
 use eddyline_expr::{casts, pg_types};
 use eddyline_protocol::ColumnDef;
@@ -27,16 +27,16 @@ const FUNCTION_COLUMNS: [&str; 9] =
     ["oprcode", "prsstart", "prstoken", "prsend", "prsheadline", "prslextype", "tmplinit", "tmpllexize", "amhandler"];
 
 fn is_padded(column: &ColumnDef) -> bool {
-    matches!(Flavor::of(column), Flavor::Char(_)) || column.declared.as_ref().is_some_and(|row| row.fields.iter().any(is_padded))
+    matches!(TypeDetail::of(column), TypeDetail::Char(_)) || column.declared.as_ref().is_some_and(|row| row.fields.iter().any(is_padded))
 }
 
-fn may_differ_in_length(value: &Typed, length: u32) -> bool {
+fn may_differ_in_length(value: &TypedExpr, length: u32) -> bool {
     let is_other = |text: &str| value.is_untyped() && text.chars().count() != length as usize;
     matches!(value.expr, Expr::Placeholder(_)) || value.text().is_some_and(is_other)
 }
 
-fn plain_cast(value: Typed, to: &DataType) -> Result<Typed> {
-    Ok(Typed::new(casts::cast(value.expr, &value.ty, to).map_err(from_datafusion)?, to.clone()))
+fn plain_cast(value: TypedExpr, to: &DataType) -> Result<TypedExpr> {
+    Ok(TypedExpr::new(casts::cast(value.expr, &value.ty, to).map_err(from_datafusion)?, to.clone()))
 }
 
 /// The type of an array's innermost elements.
@@ -45,10 +45,10 @@ fn leaf(ty: &DataType) -> &DataType {
 }
 
 /// The type that an untyped value takes next to one of type `other`. It is not rounded to the other's scale.
-pub(super) fn type_beside(value: &Typed, other: &DataType) -> DataType {
+pub(super) fn type_beside(value: &TypedExpr, other: &DataType) -> DataType {
     match (value.text(), other) {
         _ if !value.is_untyped() || value.is_null() => other.clone(),
-        (Some(text), DataType::Decimal128(..)) => beside(text, other),
+        (Some(text), DataType::Decimal128(..)) => literal_type_for(text, other),
         (_, DataType::Decimal128(..) | DataType::Decimal256(..)) => NUMERIC,
         _ => other.clone(),
     }
@@ -56,7 +56,7 @@ pub(super) fn type_beside(value: &Typed, other: &DataType) -> DataType {
 
 impl QueryBinder<'_> {
     /// An untyped value becomes text.
-    pub fn typed(&mut self, value: Typed) -> Result<Typed> {
+    pub fn typed(&mut self, value: TypedExpr) -> Result<TypedExpr> {
         match &value.expr {
             _ if !value.is_untyped() => Ok(value),
             Expr::Placeholder(untyped) => {
@@ -68,17 +68,19 @@ impl QueryBinder<'_> {
     }
 
     /// Converts by any cast that exists. Callers decide whether their context allows it.
-    pub fn convert(&mut self, value: Typed, to: &DataType) -> Result<Typed> {
+    pub fn convert(&mut self, value: TypedExpr, to: &DataType) -> Result<TypedExpr> {
         let value = match &value.expr {
             _ if value.ty == *to => return Ok(value),
             Expr::Placeholder(untyped) if value.is_untyped() => {
                 let known = self.inference.parameters[parameter_index(&untyped.id)?].get_or_insert_with(|| to.clone());
                 parameter(&untyped.id, Some(known.clone()))
             }
-            _ if value.is_untyped() && value.is_null() => return Ok(Typed::new(null(to)?, to.clone())),
+            _ if value.is_untyped() && value.is_null() => return Ok(TypedExpr::new(null(to)?, to.clone())),
             _ if to.is_decimal() && value.text().is_some_and(is_not_finite) => return Err(unsupported("NaN or infinity as a numeric")),
             _ if to.is_nested() && value.text().is_some_and(has_bounds) => return Err(unsupported("an array with explicit bounds")),
-            Expr::Literal(text, _) if value.is_untyped() => self.relative_time(&value, to)?.unwrap_or_else(|| Typed::literal(text.clone())),
+            Expr::Literal(text, _) if value.is_untyped() => {
+                self.relative_time(&value, to)?.unwrap_or_else(|| TypedExpr::literal(text.clone()))
+            }
             _ if to.is_string() && matches!(value.ty, DataType::Struct(_)) => self.padded(value)?,
             _ if to.is_string() => self.displayed(value)?,
             _ => value,
@@ -86,12 +88,12 @@ impl QueryBinder<'_> {
         if *to == DataType::Utf8 && !self.binder.for_view {
             let settings = text_style::SETTINGS.map(|name| self.binder.context.settings.get(name).map_or("", String::as_str));
             if TextStyle::parse(settings).changes(&value.ty) {
-                let args = [self.in_session_zone(value)?.expr].into_iter().chain(settings.map(|setting| Typed::literal(setting).expr));
-                return Ok(Typed::new(internal("eddy_styled", args.collect()), DataType::Utf8));
+                let args = [self.in_session_zone(value)?.expr].into_iter().chain(settings.map(|setting| TypedExpr::literal(setting).expr));
+                return Ok(TypedExpr::new(internal("eddy_styled", args.collect()), DataType::Utf8));
             }
         }
         let Some(zone) = self.binder.zone.clone() else { return plain_cast(value, to) };
-        let shifted = |binder: &mut Self, value: Typed| binder.call("timezone", vec![Typed::literal(&*zone), value]);
+        let shifted = |binder: &mut Self, value: TypedExpr| binder.call("timezone", vec![TypedExpr::literal(&*zone), value]);
         let value = match (&value.ty, to) {
             (DataType::Utf8, _) => plain_cast(value, &labelled(to, &zone))?,
             (_, DataType::Utf8) => self.in_session_zone(value)?,
@@ -106,7 +108,10 @@ impl QueryBinder<'_> {
                 (_, DataType::Utf8) => self.in_session_zone(value)?,
                 _ => {
                     let checked = plain_cast(value.clone(), to)?;
-                    Typed { expr: internal("eddy_cast_in_zone", vec![null(to)?, value.expr, Typed::literal(&*zone).expr]), ..checked }
+                    TypedExpr {
+                        expr: internal("eddy_cast_in_zone", vec![null(to)?, value.expr, TypedExpr::literal(&*zone).expr]),
+                        ..checked
+                    }
                 }
             },
             _ => value,
@@ -115,7 +120,7 @@ impl QueryBinder<'_> {
     }
 
     /// `'now'`, `'today'`, `'tomorrow'` and `'yesterday'`.
-    fn relative_time(&mut self, value: &Typed, to: &DataType) -> Result<Option<Typed>> {
+    fn relative_time(&mut self, value: &TypedExpr, to: &DataType) -> Result<Option<TypedExpr>> {
         let word = value.text().filter(|_| matches!(to, DataType::Date32 | DataType::Timestamp(..) | DataType::Time64(_)));
         let days = match word.map(|word| word.trim().to_lowercase()).as_deref() {
             Some("now") => return self.call("now", Vec::new()).map(Some),
@@ -125,11 +130,11 @@ impl QueryBinder<'_> {
             _ => return Ok(None),
         };
         let today = self.call("current_date", Vec::new())?;
-        self.operator("+", today, Typed::literal(days)).map(Some)
+        self.operator("+", today, TypedExpr::literal(days)).map(Some)
     }
 
     /// Labels the timestamps in a value with the session's zone, for a function that prints them.
-    pub(super) fn in_session_zone(&self, value: Typed) -> Result<Typed> {
+    pub(super) fn in_session_zone(&self, value: TypedExpr) -> Result<TypedExpr> {
         match self.binder.zone.as_ref().map(|zone| labelled(&value.ty, zone)) {
             Some(to) if to != value.ty => plain_cast(value, &to),
             _ => Ok(value),
@@ -137,32 +142,32 @@ impl QueryBinder<'_> {
     }
 
     /// Catalog identifiers and vectors as the text that PostgreSQL prints.
-    pub fn displayed(&mut self, mut value: Typed) -> Result<Typed> {
-        match std::mem::replace(&mut value.flavor, Flavor::Plain) {
-            Flavor::ObjectId("regtype") => self.call("format_type", vec![value, Typed::literal(None::<i32>)]),
-            Flavor::ObjectId(kind) => self.call(&format!("eddy_{kind}"), vec![value]),
-            Flavor::Vector => self.call("array_to_string", vec![value, Typed::literal(" ")]),
-            flavor => Ok(Typed { flavor, ..value }),
+    pub fn displayed(&mut self, mut value: TypedExpr) -> Result<TypedExpr> {
+        match std::mem::replace(&mut value.flavor, TypeDetail::Plain) {
+            TypeDetail::ObjectId("regtype") => self.call("format_type", vec![value, TypedExpr::literal(None::<i32>)]),
+            TypeDetail::ObjectId(kind) => self.call(&format!("eddy_{kind}"), vec![value]),
+            TypeDetail::Vector => self.call("array_to_string", vec![value, TypedExpr::literal(" ")]),
+            flavor => Ok(TypedExpr { flavor, ..value }),
         }
     }
 
     /// A `char(n)` value, or a row of some, with its padding.
-    pub(super) fn padded(&mut self, value: Typed) -> Result<Typed> {
+    pub(super) fn padded(&mut self, value: TypedExpr) -> Result<TypedExpr> {
         match value.flavor {
-            Flavor::Char(length) if length > 0 => self.call("rpad", vec![value, Typed::literal(length as i32)]),
+            TypeDetail::Char(length) if length > 0 => self.call("rpad", vec![value, TypedExpr::literal(length as i32)]),
             _ if matches!(value.ty, DataType::Struct(_)) && value.declared().is_some_and(|row| row.fields.iter().any(is_padded)) => {
                 let fields =
                     field_values(&value)?.into_iter().map(|(name, field)| Ok((name, self.padded(field).and_then(|f| self.typed(f))?)));
                 let row = row_of(fields.collect::<Result<_>>()?)?;
-                Typed::new(when(value.expr.is_not_null(), row.expr, None), row.ty).within_limits()
+                TypedExpr::new(when(value.expr.is_not_null(), row.expr, None), row.ty).within_limits()
             }
             _ => Ok(value),
         }
     }
 
     /// The type that holds all values, or the first pair of types that have none.
-    pub(super) fn common_type(&self, values: &[Typed]) -> std::result::Result<DataType, (DataType, DataType)> {
-        let is_loose = self.inference.reads_catalog || values.iter().any(|value| matches!(value.flavor, Flavor::ObjectId(_)));
+    pub(super) fn common_type(&self, values: &[TypedExpr]) -> std::result::Result<DataType, (DataType, DataType)> {
+        let is_loose = self.inference.reads_catalog || values.iter().any(|value| matches!(value.flavor, TypeDetail::ObjectId(_)));
         let mut found = DataType::Null;
         for value in values {
             let as_text = (is_loose && (found.is_string() || value.ty.is_string())).then_some(DataType::Utf8);
@@ -172,42 +177,45 @@ impl QueryBinder<'_> {
     }
 
     /// Converts values to one type. They keep a flavor that all typed ones share.
-    pub(super) fn converted(&mut self, values: Vec<Typed>, to: &DataType) -> Result<Vec<Typed>> {
-        let shared = |a: Flavor, b: Flavor| match (a, b) {
-            (Flavor::Char(a), Flavor::Char(b)) => Flavor::Char(if a == b { a } else { 0 }),
-            (Flavor::ObjectId(a), Flavor::ObjectId(b)) if a == b => Flavor::ObjectId(a),
-            (Flavor::Declared(a), Flavor::Declared(b)) if a.dimensions != b.dimensions => Flavor::Plain,
-            (Flavor::Declared(of), Flavor::Plain) | (Flavor::Plain, Flavor::Declared(of)) if of.dimensions.is_some() => Flavor::Plain,
-            (Flavor::Declared(a), Flavor::Declared(b)) if a.id == b.id || b.id.is_none() => Flavor::Declared(a),
-            (Flavor::Declared(of), _) | (_, Flavor::Declared(of)) if of.labels.is_none() => Flavor::Declared(of),
-            (Flavor::Vector, Flavor::Vector) => Flavor::Vector,
-            _ => Flavor::Plain,
+    pub(super) fn converted(&mut self, values: Vec<TypedExpr>, to: &DataType) -> Result<Vec<TypedExpr>> {
+        let shared = |a: TypeDetail, b: TypeDetail| match (a, b) {
+            (TypeDetail::Char(a), TypeDetail::Char(b)) => TypeDetail::Char(if a == b { a } else { 0 }),
+            (TypeDetail::ObjectId(a), TypeDetail::ObjectId(b)) if a == b => TypeDetail::ObjectId(a),
+            (TypeDetail::Declared(a), TypeDetail::Declared(b)) if a.dimensions != b.dimensions => TypeDetail::Plain,
+            (TypeDetail::Declared(of), TypeDetail::Plain) | (TypeDetail::Plain, TypeDetail::Declared(of)) if of.dimensions.is_some() => {
+                TypeDetail::Plain
+            }
+            (TypeDetail::Declared(a), TypeDetail::Declared(b)) if a.id == b.id || b.id.is_none() => TypeDetail::Declared(a),
+            (TypeDetail::Declared(of), _) | (_, TypeDetail::Declared(of)) if of.labels.is_none() => TypeDetail::Declared(of),
+            (TypeDetail::Vector, TypeDetail::Vector) => TypeDetail::Vector,
+            _ => TypeDetail::Plain,
         };
         let known = values
             .iter()
-            .filter(|value| !value.is_untyped() && !matches!((&value.expr, &value.flavor), (Expr::Placeholder(_), Flavor::Plain)));
-        let whole =
-            |value: &Typed| if let Flavor::Row(_) = value.flavor { value.clone().into_whole().flavor } else { value.flavor.clone() };
-        let flavor = match known.map(whole).reduce(shared).unwrap_or(Flavor::Plain) {
+            .filter(|value| !value.is_untyped() && !matches!((&value.expr, &value.flavor), (Expr::Placeholder(_), TypeDetail::Plain)));
+        let whole = |value: &TypedExpr| {
+            if let TypeDetail::Row(_) = value.flavor { value.clone().into_whole().flavor } else { value.flavor.clone() }
+        };
+        let flavor = match known.map(whole).reduce(shared).unwrap_or(TypeDetail::Plain) {
             // A string of another length is neither padded nor cut.
-            Flavor::Char(length) if values.iter().any(|value| may_differ_in_length(value, length)) => Flavor::Char(0),
+            TypeDetail::Char(length) if values.iter().any(|value| may_differ_in_length(value, length)) => TypeDetail::Char(0),
             other => other,
         };
-        let one = |value: Typed| {
+        let one = |value: TypedExpr| {
             let value = match flavor {
                 _ if to.is_null() => return self.typed(value),
-                Flavor::Char(_) if value.is_untyped() => self.call("rtrim", vec![value]).and_then(folded)?,
-                Flavor::ObjectId(kind) if value.is_untyped() => self.object_id(value, kind)?,
+                TypeDetail::Char(_) if value.is_untyped() => self.call("rtrim", vec![value]).and_then(folded)?,
+                TypeDetail::ObjectId(kind) if value.is_untyped() => self.object_id(value, kind)?,
                 _ => value,
             };
-            let value = Typed { flavor: flavor.clone(), ..self.convert(value, to)? };
+            let value = TypedExpr { flavor: flavor.clone(), ..self.convert(value, to)? };
             enums::check_constant(&value).map(|()| value)
         };
         values.into_iter().map(one).collect()
     }
 
     /// The rule for UNION, CASE, ARRAY, VALUES, COALESCE, GREATEST and LEAST.
-    pub fn unify(&mut self, construct: &str, values: Vec<Typed>) -> Result<Vec<Typed>> {
+    pub fn unify(&mut self, construct: &str, values: Vec<TypedExpr>) -> Result<Vec<TypedExpr>> {
         let values = self.with_fields_unified(construct, values)?;
         let to = self.common_type(&values).map_err(|(left, right)| {
             let message = format!("{construct} types {} and {} cannot be matched", pg_types::name(&left), pg_types::name(&right));
@@ -218,8 +226,9 @@ impl QueryBinder<'_> {
     }
 
     /// An untyped field of a row constructor takes its type from the other rows.
-    fn with_fields_unified(&mut self, construct: &str, mut values: Vec<Typed>) -> Result<Vec<Typed>> {
-        let has_open_field = |value: &Typed| matches!(&value.flavor, Flavor::Row(fields) if fields.iter().any(Typed::is_untyped));
+    fn with_fields_unified(&mut self, construct: &str, mut values: Vec<TypedExpr>) -> Result<Vec<TypedExpr>> {
+        let has_open_field =
+            |value: &TypedExpr| matches!(&value.flavor, TypeDetail::Row(fields) if fields.iter().any(TypedExpr::is_untyped));
         if values.len() < 2 || !values.iter().any(has_open_field) {
             return Ok(values);
         }
@@ -236,7 +245,7 @@ impl QueryBinder<'_> {
     }
 
     /// The assignment cast into a column.
-    pub fn assign(&mut self, value: Typed, column: &ColumnDef) -> Result<Typed> {
+    pub fn assign(&mut self, value: TypedExpr, column: &ColumnDef) -> Result<TypedExpr> {
         if !is_assignable(&value.ty, &column.data_type, value.expr.as_literal().is_some()) {
             let (to, from) = (pg_types::name(&column.data_type), pg_types::name(&value.ty));
             let message = format!("column \"{}\" is of type {to} but expression is of type {from}", column.name);
@@ -250,7 +259,7 @@ impl QueryBinder<'_> {
     }
 
     /// An explicit cast. That of an array constructor applies to each element.
-    pub(super) fn cast_of(&mut self, expr: &ast::Expr, to: &ast::DataType) -> Result<Typed> {
+    pub(super) fn cast_of(&mut self, expr: &ast::Expr, to: &ast::DataType) -> Result<TypedExpr> {
         let value = match (expr, to) {
             (ast::Expr::Array(array), ast::DataType::Array(ArrayElemTypeDef::SquareBracket(element, _))) if !array.elem.is_empty() => {
                 let is_deeper = |item: &ast::Expr| matches!(item, ast::Expr::Array(_)) && !matches!(**element, ast::DataType::Array(_));
@@ -258,7 +267,7 @@ impl QueryBinder<'_> {
                 return elements.collect::<Result<_>>().and_then(|elements| self.array(elements));
             }
             (ast::Expr::Value(value), _) => match bits(&value.value).and_then(|digits| i64::from_str_radix(&digits, 2).ok()) {
-                Some(number) if types::arrow_type(to)?.is_integer() => Typed::literal(number),
+                Some(number) if types::arrow_type(to)?.is_integer() => TypedExpr::literal(number),
                 _ => self.expr(expr)?,
             },
             _ => self.expr(expr)?,
@@ -266,7 +275,7 @@ impl QueryBinder<'_> {
         self.cast(value, to)
     }
 
-    pub fn cast(&mut self, value: Typed, to: &ast::DataType) -> Result<Typed> {
+    pub fn cast(&mut self, value: TypedExpr, to: &ast::DataType) -> Result<TypedExpr> {
         let custom = if let ast::DataType::Custom(name, _) = to { path(name)?.pop().unwrap_or_default() } else { String::new() };
         let is_function = value.expr.try_as_col().is_some_and(|column| FUNCTION_COLUMNS.contains(&column.name.as_str()));
         let precision = match (to, custom.as_str()) {
@@ -274,7 +283,7 @@ impl QueryBinder<'_> {
             (_, "regtype") => return self.object_id(value, "regtype"),
             (_, "regnamespace") => return self.object_id(value, "regnamespace"),
             (_, "regproc" | "regprocedure") => return if value.is_untyped() { self.call("to_regproc", vec![value]) } else { Ok(value) },
-            (_, "oid") if is_function && self.inference.reads_catalog => return Ok(Typed::literal(0u32)),
+            (_, "oid") if is_function && self.inference.reads_catalog => return Ok(TypedExpr::literal(0u32)),
             (_, "jsonpath") => return value.text().map_or(Ok(()), check_path).and_then(|()| self.convert(value, &DataType::Utf8)),
             (ast::DataType::Interval { fields, precision }, _) => {
                 return self.interval_with(value, &fields.map(|fields| fields.to_string()).unwrap_or_default(), *precision);
@@ -286,37 +295,41 @@ impl QueryBinder<'_> {
         let target = with_dimensions_of(&value, column.data_type.clone());
         let mut value = self.convert(value, &target)?;
         if let Some(length) = column.dimensions() {
-            value = self.call("eddy_vector_of", vec![value, Typed::literal(i32::from(length))]).and_then(folded)?;
+            value = self.call("eddy_vector_of", vec![value, TypedExpr::literal(i32::from(length))]).and_then(folded)?;
         }
-        let Typed { expr, ty, flavor: _ } = value;
-        let value = enums::checked(Typed::new(expr, ty).declared_as(column.declared.filter(|declared| declared.precision.is_none())))?;
+        let TypedExpr { expr, ty, flavor: _ } = value;
+        let value = enums::checked(TypedExpr::new(expr, ty).declared_as(column.declared.filter(|declared| declared.precision.is_none())))?;
         // A cast truncates text; only assignment refuses what is too long.
         let Some(length) = column.length else { return self.with_precision(value, precision) };
         let cut =
-            self.call(if value.ty.is_nested() { "eddy_truncated" } else { "left" }, vec![value, Typed::literal(length.chars as i32)])?;
-        folded(if length.blanks_ignored { Typed { flavor: Flavor::Char(length.chars), ..self.call("rtrim", vec![cut])? } } else { cut })
+            self.call(if value.ty.is_nested() { "eddy_truncated" } else { "left" }, vec![value, TypedExpr::literal(length.chars as i32)])?;
+        folded(if length.blanks_ignored {
+            TypedExpr { flavor: TypeDetail::Char(length.chars), ..self.call("rtrim", vec![cut])? }
+        } else {
+            cut
+        })
     }
 
-    pub(super) fn with_precision(&mut self, value: Typed, digits: Option<u64>) -> Result<Typed> {
+    pub(super) fn with_precision(&mut self, value: TypedExpr, digits: Option<u64>) -> Result<TypedExpr> {
         match digits {
-            Some(digits @ ..6) => self.call("eddy_round_time", vec![value, Typed::literal(digits as i32)]),
+            Some(digits @ ..6) => self.call("eddy_round_time", vec![value, TypedExpr::literal(digits as i32)]),
             _ => Ok(value),
         }
     }
 
-    fn object_id(&mut self, value: Typed, kind: &'static str) -> Result<Typed> {
+    fn object_id(&mut self, value: TypedExpr, kind: &'static str) -> Result<TypedExpr> {
         let number = match kind {
             _ if value.ty.is_integer() => value,
             _ if value.text().is_some_and(|text| text.parse::<i32>().is_ok()) => self.convert(value, &DataType::Int32)?,
             "regclass" => self.call("eddy_to_regclass", vec![value])?,
             _ => self.call(&format!("to_{kind}"), vec![value])?,
         };
-        Ok(Typed { flavor: Flavor::ObjectId(kind), ..number })
+        Ok(TypedExpr { flavor: TypeDetail::ObjectId(kind), ..number })
     }
 }
 
 /// In PostgreSQL `int[]` has any number of dimensions; here they are part of the type.
-fn with_dimensions_of(value: &Typed, mut to: DataType) -> DataType {
+fn with_dimensions_of(value: &TypedExpr, mut to: DataType) -> DataType {
     fn dimensions(ty: &DataType) -> usize {
         if let DataType::List(element) = ty { 1 + dimensions(element.data_type()) } else { 0 }
     }
@@ -334,6 +347,6 @@ fn with_dimensions_of(value: &Typed, mut to: DataType) -> DataType {
 }
 
 /// A constant as a literal, so that a key lookup recognises it.
-pub(super) fn folded(value: Typed) -> Result<Typed> {
-    Ok(Typed { expr: constant(&value.expr)?.map_or(value.expr, datafusion::logical_expr::lit), ..value })
+pub(super) fn folded(value: TypedExpr) -> Result<TypedExpr> {
+    Ok(TypedExpr { expr: constant(&value.expr)?.map_or(value.expr, datafusion::logical_expr::lit), ..value })
 }

@@ -1,6 +1,6 @@
 //! Comparisons of scalars and rows: operators, IN, BETWEEN, ANY and ALL over arrays, null tests.
 
-use super::{Flavor, Typed, enums, equality_key, order_key};
+use super::{TypeDetail, TypedExpr, enums, equality_key, order_key};
 use crate::bind::query::QueryBinder;
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::{Expr, Operator, binary_expr, lit, try_cast};
@@ -47,21 +47,23 @@ fn or_equal(op: Operator) -> Option<Operator> {
 
 impl QueryBinder<'_> {
     /// Values in one type, as the keys by which they compare.
-    pub(super) fn comparable(&mut self, symbol: &str, values: Vec<Typed>) -> Result<Vec<Expr>> {
+    pub(super) fn comparable(&mut self, symbol: &str, values: Vec<TypedExpr>) -> Result<Vec<Expr>> {
         // Unlike in PostgreSQL, a text constant is read as a value of the other type.
-        let loosened =
-            || values.iter().map(|value| value.text().map_or_else(|| value.clone(), |text| Typed::untyped(Some(text)))).collect::<Vec<_>>();
+        let loosened = || {
+            values.iter().map(|value| value.text().map_or_else(|| value.clone(), |text| TypedExpr::untyped(Some(text)))).collect::<Vec<_>>()
+        };
         let to = self
             .common_type(&values)
             .or_else(|_| self.common_type(&loosened()))
             .map_err(|(left, right)| no_operator(&left, symbol, &right))?;
-        let declared = values.iter().find_map(Typed::declared).filter(|_| is_ordering(symbol));
-        let key = |value: Typed| if declared.is_some() { order_key(value.declared_as(declared.clone())) } else { Ok(equality_key(value)) };
+        let declared = values.iter().find_map(TypedExpr::declared).filter(|_| is_ordering(symbol));
+        let key =
+            |value: TypedExpr| if declared.is_some() { order_key(value.declared_as(declared.clone())) } else { Ok(equality_key(value)) };
         self.converted(values, &to)?.into_iter().map(key).collect()
     }
 
-    pub(super) fn compare(&mut self, op: Operator, left: Typed, right: Typed) -> Result<Expr> {
-        if let (Flavor::Row(left), Flavor::Row(right)) = (&left.flavor, &right.flavor) {
+    pub(super) fn compare(&mut self, op: Operator, left: TypedExpr, right: TypedExpr) -> Result<Expr> {
+        if let (TypeDetail::Row(left), TypeDetail::Row(right)) = (&left.flavor, &right.flavor) {
             return self.compare_rows(op, left, right);
         }
         let column = (matches!(left.ty, DataType::Decimal128(..)) && left.expr.try_as_col().is_some()).then(|| left.clone());
@@ -76,7 +78,7 @@ impl QueryBinder<'_> {
     }
 
     /// Row constructors compare field by field, and NULL in a deciding field gives NULL.
-    fn compare_rows(&mut self, op: Operator, left: &[Typed], right: &[Typed]) -> Result<Expr> {
+    fn compare_rows(&mut self, op: Operator, left: &[TypedExpr], right: &[TypedExpr]) -> Result<Expr> {
         if left.len() != right.len() {
             return Err(Error::user(SqlState::SYNTAX_ERROR, "unequal number of entries in row expressions"));
         }
@@ -96,39 +98,39 @@ impl QueryBinder<'_> {
     }
 
     /// A row is null if all its fields are, and not null if none is.
-    pub(super) fn null_test(&mut self, operand: &Sql, test: fn(Expr) -> Expr) -> Result<Typed> {
+    pub(super) fn null_test(&mut self, operand: &Sql, test: fn(Expr) -> Expr) -> Result<TypedExpr> {
         let value = self.expr(operand)?;
         let values = if matches!(value.ty, DataType::Struct(_)) { self.fields(value)? } else { vec![(String::new(), value)] };
         let terms = values.into_iter().map(|(_, value)| Ok(test(self.typed(value)?.expr))).collect::<Result<_>>()?;
-        Ok(Typed::boolean(combined(Operator::And, terms)))
+        Ok(TypedExpr::boolean(combined(Operator::And, terms)))
     }
 
-    pub(super) fn in_list(&mut self, value: &Sql, list: &[Sql], negated: bool) -> Result<Typed> {
+    pub(super) fn in_list(&mut self, value: &Sql, list: &[Sql], negated: bool) -> Result<TypedExpr> {
         let mut values = self.exprs([value].into_iter().chain(list))?;
-        if let Flavor::Row(_) = values[0].flavor {
+        if let TypeDetail::Row(_) = values[0].flavor {
             let row = values.remove(0);
             let terms = values.into_iter().map(|other| self.compare(Operator::Eq, row.clone(), other)).collect::<Result<_>>()?;
-            return Ok(Typed::boolean(combined(Operator::Or, terms)).negated_if(negated));
+            return Ok(TypedExpr::boolean(combined(Operator::Or, terms)).negated_if(negated));
         }
         let mut keys = self.comparable("=", values)?;
-        Ok(Typed::boolean(keys.remove(0).in_list(keys, negated)))
+        Ok(TypedExpr::boolean(keys.remove(0).in_list(keys, negated)))
     }
 
-    pub(super) fn between(&mut self, value: &Sql, low: &Sql, high: &Sql) -> Result<Typed> {
+    pub(super) fn between(&mut self, value: &Sql, low: &Sql, high: &Sql) -> Result<TypedExpr> {
         let (low, is_symmetric) = match low {
             Sql::Prefixed { prefix, value } if prefix.value.ends_with("SYMMETRIC") => (value.as_ref(), prefix.value == "SYMMETRIC"),
             low => (low, false),
         };
         let (value, low, high) = (self.expr(value)?, self.expr(low)?, self.expr(high)?);
-        let mut within = |low: &Typed, high: &Typed| {
+        let mut within = |low: &TypedExpr, high: &TypedExpr| {
             let above = self.compare(Operator::GtEq, value.clone(), low.clone())?;
             Ok::<_, Error>(above.and(self.compare(Operator::LtEq, value.clone(), high.clone())?))
         };
-        Ok(Typed::boolean(if is_symmetric { within(&low, &high)?.or(within(&high, &low)?) } else { within(&low, &high)? }))
+        Ok(TypedExpr::boolean(if is_symmetric { within(&low, &high)?.or(within(&high, &low)?) } else { within(&low, &high)? }))
     }
 
     /// `left symbol ANY (right)`, or ALL.
-    pub(super) fn quantified(&mut self, left: &Sql, symbol: &str, right: &Sql, all: bool) -> Result<Typed> {
+    pub(super) fn quantified(&mut self, left: &Sql, symbol: &str, right: &Sql, all: bool) -> Result<TypedExpr> {
         let left = self.expr(left)?;
         if let Sql::Subquery(query) = right {
             return self.quantified_subquery(left, symbol, query, all);
@@ -141,23 +143,23 @@ impl QueryBinder<'_> {
         self.quantified_array(left, symbol, array, all)
     }
 
-    pub fn quantified_array(&mut self, left: Typed, symbol: &str, array: Typed, all: bool) -> Result<Typed> {
+    pub fn quantified_array(&mut self, left: TypedExpr, symbol: &str, array: TypedExpr, all: bool) -> Result<TypedExpr> {
         let array = if left.element_type().is_some() { array } else { self.flattened(array)? };
         let not_an_array = || Error::user(SqlState::WRONG_OBJECT_TYPE, "op ANY/ALL (array) requires array on right side");
         let element = array.element_type().ok_or_else(not_an_array)?;
-        let pair = [left.clone(), Typed::new(super::null(element)?, element.clone())];
+        let pair = [left.clone(), TypedExpr::new(super::null(element)?, element.clone())];
         let to = self
             .common_type(&pair)
             .ok()
             .filter(|to| to.is_string() || eddyline_types::network::is_network(to) || comparison(symbol).is_some());
         let to = to.ok_or_else(|| no_operator(&left.ty, symbol, element))?;
         let declared = left.declared().or(array.declared());
-        let mut operand = |value: Typed, to: &DataType| {
+        let mut operand = |value: TypedExpr, to: &DataType| {
             let value = self.convert(value, to)?.declared_as(declared.clone());
             if is_ordering(symbol) { enums::ranked(value) } else { Ok(value) }
         };
-        let args = vec![operand(left, &to)?, Typed::literal(symbol), operand(array, &DataType::new_list(to, true))?];
-        Ok(Typed::boolean(super::value::internal(
+        let args = vec![operand(left, &to)?, TypedExpr::literal(symbol), operand(array, &DataType::new_list(to, true))?];
+        Ok(TypedExpr::boolean(super::value::internal(
             if all { "eddy_all" } else { "eddy_any" },
             args.into_iter().map(|arg| arg.expr).collect(),
         )))

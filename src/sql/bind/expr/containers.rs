@@ -1,7 +1,7 @@
 //! Rows and arrays: constructors, field selection, subscripts, and assignment to a part.
 
 use super::value::internal;
-use super::{Flavor, Typed, null};
+use super::{TypeDetail, TypedExpr, null};
 use crate::bind::names::folded;
 use crate::bind::query::{QueryBinder, refuse, unsupported};
 use arrow::datatypes::{DataType, Field};
@@ -22,51 +22,51 @@ fn subscripts_of(chain: &[AccessExpr]) -> Vec<&Subscript> {
 }
 
 /// A row of typed values.
-pub(super) fn row_of(items: Vec<(String, Typed)>) -> Result<Typed> {
+pub(super) fn row_of(items: Vec<(String, TypedExpr)>) -> Result<TypedExpr> {
     let ty = DataType::Struct(items.iter().map(|(name, value)| Field::new(name, value.ty.clone(), true)).collect());
-    Ok(Typed::new(internal("eddy_row", [null(&ty)?].into_iter().chain(items.into_iter().map(|(_, value)| value.expr)).collect()), ty))
+    Ok(TypedExpr::new(internal("eddy_row", [null(&ty)?].into_iter().chain(items.into_iter().map(|(_, value)| value.expr)).collect()), ty))
 }
 
-pub(super) fn field_values(row: &Typed) -> Result<Vec<(String, Typed)>> {
+pub(super) fn field_values(row: &TypedExpr) -> Result<Vec<(String, TypedExpr)>> {
     let DataType::Struct(fields) = &row.ty else {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("type {} is not composite", pg_types::name(&row.ty))));
     };
     let value = |at: usize, ty: &DataType| {
         let flavor = match &row.flavor {
-            Flavor::Row(values) => return Ok::<_, Error>(values[at].clone()),
-            Flavor::Declared(declared) => declared.fields.get(at).map_or(Flavor::Plain, Flavor::of),
-            _ => Flavor::Plain,
+            TypeDetail::Row(values) => return Ok::<_, Error>(values[at].clone()),
+            TypeDetail::Declared(declared) => declared.fields.get(at).map_or(TypeDetail::Plain, TypeDetail::of),
+            _ => TypeDetail::Plain,
         };
-        Ok(Typed { expr: internal("eddy_field", vec![null(ty)?, row.expr.clone(), lit(at as i32)]), ty: ty.clone(), flavor })
+        Ok(TypedExpr { expr: internal("eddy_field", vec![null(ty)?, row.expr.clone(), lit(at as i32)]), ty: ty.clone(), flavor })
     };
     fields.iter().enumerate().map(|(at, field)| Ok((field.name().clone(), value(at, field.data_type())?))).collect()
 }
 
 impl QueryBinder<'_> {
-    pub(super) fn row_constructor(&mut self, written: &[Sql]) -> Result<Typed> {
+    pub(super) fn row_constructor(&mut self, written: &[Sql]) -> Result<TypedExpr> {
         let values = written.iter().map(|field| self.expanded(field)).collect::<Result<Vec<_>>>()?.concat();
         self.row(values.into_iter().enumerate().map(|(at, (_, value))| (format!("f{}", at + 1), value)).collect())
     }
 
-    pub fn row(&mut self, items: Vec<(String, Typed)>) -> Result<Typed> {
+    pub fn row(&mut self, items: Vec<(String, TypedExpr)>) -> Result<TypedExpr> {
         refuse(&[(items.is_empty(), "a row without fields")])?;
         let typed = items.iter().map(|(name, value)| Ok((name.clone(), self.typed(value.clone())?))).collect::<Result<_>>()?;
-        Ok(Typed { flavor: Flavor::Row(items.into_iter().map(|(_, value)| value).collect()), ..row_of(typed)? })
+        Ok(TypedExpr { flavor: TypeDetail::Row(items.into_iter().map(|(_, value)| value).collect()), ..row_of(typed)? })
     }
 
-    pub fn fields(&mut self, row: Typed) -> Result<Vec<(String, Typed)>> {
+    pub fn fields(&mut self, row: TypedExpr) -> Result<Vec<(String, TypedExpr)>> {
         field_values(&row)
     }
 
     /// A field of a JSON object as a value of a type.
-    pub fn json_field(&mut self, object: Typed, name: &str, to: &DataType) -> Result<Typed> {
-        let key = vec![object, Typed::literal(name)];
+    pub fn json_field(&mut self, object: TypedExpr, name: &str, to: &DataType) -> Result<TypedExpr> {
+        let key = vec![object, TypedExpr::literal(name)];
         if *to != JSONB && !to.is_nested() {
             return self.call("->>", key).and_then(|text| self.convert(text, to));
         }
-        let json = self.call("->", key).and_then(|json| self.call("nullif", vec![json, Typed::untyped(Some("null"))]))?;
+        let json = self.call("->", key).and_then(|json| self.call("nullif", vec![json, TypedExpr::untyped(Some("null"))]))?;
         let value = match to {
-            DataType::Struct(_) => self.populated(Typed::new(null(to)?, to.clone()), json)?,
+            DataType::Struct(_) => self.populated(TypedExpr::new(null(to)?, to.clone()), json)?,
             DataType::List(element) if *element.data_type() == JSONB => self.call("eddy_jsonb_array_elements", vec![json])?,
             DataType::List(element) if element.data_type().is_nested() => {
                 return Err(unsupported(format!("reading {} from JSON", pg_types::name(to))));
@@ -78,36 +78,36 @@ impl QueryBinder<'_> {
     }
 
     /// `jsonb_populate_record`: a row with the fields replaced that an object has.
-    pub(super) fn populated(&mut self, base: Typed, json: Typed) -> Result<Typed> {
+    pub(super) fn populated(&mut self, base: TypedExpr, json: TypedExpr) -> Result<TypedExpr> {
         let (json, base) = (self.convert(json, &JSONB)?, base.into_whole());
         let mut fields = field_values(&base)?;
         for (name, value) in &mut fields {
             let given = super::enums::checked(self.json_field(json.clone(), name, &value.ty)?.declared_as(value.declared()))?;
-            let is_given = self.call("?", vec![json.clone(), Typed::literal(name.as_str())])?;
+            let is_given = self.call("?", vec![json.clone(), TypedExpr::literal(name.as_str())])?;
             value.expr = super::when(is_given.expr, given.expr, Some(value.expr.clone()));
         }
         // Listing the keys fails for anything but an object.
         let is_null = self.call("eddy_jsonb_object_keys", vec![json])?.expr.is_null();
-        Typed { expr: super::when(is_null, base.expr, Some(row_of(fields)?.expr)), ..base }.within_limits()
+        TypedExpr { expr: super::when(is_null, base.expr, Some(row_of(fields)?.expr)), ..base }.within_limits()
     }
 
-    pub fn field(&mut self, row: Typed, name: &str) -> Result<Typed> {
+    pub fn field(&mut self, row: TypedExpr, name: &str) -> Result<TypedExpr> {
         let found = self.fields(row)?.into_iter().find(|(field, _)| field == name).map(|(_, value)| value);
         found.ok_or_else(|| Error::user(SqlState::UNDEFINED_COLUMN, format!("could not identify column \"{name}\" in record data type")))
     }
 
     /// An empty array takes its type from its context.
-    pub fn array(&mut self, elements: Vec<Typed>) -> Result<Typed> {
+    pub fn array(&mut self, elements: Vec<TypedExpr>) -> Result<TypedExpr> {
         if elements.is_empty() {
-            return Ok(Typed::untyped(Some("{}")));
+            return Ok(TypedExpr::untyped(Some("{}")));
         }
         let elements = self.unify("ARRAY", elements)?;
         let (ty, declared) = (DataType::new_list(elements[0].ty.clone(), true), elements[0].declared());
-        Ok(Typed::new(internal("eddy_array", elements.into_iter().map(|element| element.expr).collect()), ty).declared_as(declared))
+        Ok(TypedExpr::new(internal("eddy_array", elements.into_iter().map(|element| element.expr).collect()), ty).declared_as(declared))
     }
 
     /// The elements of all dimensions as one array.
-    pub(super) fn flattened(&mut self, mut array: Typed) -> Result<Typed> {
+    pub(super) fn flattened(&mut self, mut array: TypedExpr) -> Result<TypedExpr> {
         while let (Some(DataType::List(_)), Some(flatten)) =
             (array.element_type().filter(|element| map::parts(element).is_none()), registry::scalar("flatten"))
         {
@@ -117,7 +117,7 @@ impl QueryBinder<'_> {
     }
 
     /// A value followed by fields and subscripts.
-    pub(super) fn indirection(&mut self, root: &Sql, mut chain: &[AccessExpr]) -> Result<Typed> {
+    pub(super) fn indirection(&mut self, root: &Sql, mut chain: &[AccessExpr]) -> Result<TypedExpr> {
         let mut value = match root {
             Sql::Identifier(first) => {
                 let mut parts = vec![first.clone()];
@@ -141,31 +141,35 @@ impl QueryBinder<'_> {
         Ok(value)
     }
 
-    fn array_index(&mut self, index: Typed, of: &Typed) -> Result<Typed> {
+    fn array_index(&mut self, index: TypedExpr, of: &TypedExpr) -> Result<TypedExpr> {
         if !index.is_untyped() && !index.ty.is_numeric() {
             return Err(Error::user(SqlState::DATATYPE_MISMATCH, "array subscript must have type integer"));
         }
         let index = self.convert(index, &DataType::Int32)?;
-        if matches!(of.flavor, Flavor::Vector) || of.ty.is_string() { self.operator("+", index, Typed::literal(1)) } else { Ok(index) }
+        if matches!(of.flavor, TypeDetail::Vector) || of.ty.is_string() {
+            self.operator("+", index, TypedExpr::literal(1))
+        } else {
+            Ok(index)
+        }
     }
 
     /// In a slice, a lone subscript is the upper bound.
-    fn slice_bounds(&mut self, subscript: &Subscript, of: &Typed, end: Typed) -> Result<[Typed; 2]> {
+    fn slice_bounds(&mut self, subscript: &Subscript, of: &TypedExpr, end: TypedExpr) -> Result<[TypedExpr; 2]> {
         let (lower, upper) = match subscript {
             Subscript::Index { index } => (None, Some(index)),
             Subscript::Slice { lower_bound, upper_bound, stride: None } => (lower_bound.as_ref(), upper_bound.as_ref()),
             Subscript::Slice { .. } => return Err(unsupported("a slice with a stride")),
         };
         let mut bound =
-            |written: Option<&Sql>, open: Typed| written.map_or(Ok(open), |b| self.expr(b).and_then(|b| self.array_index(b, of)));
-        Ok([bound(lower, Typed::literal(1))?, bound(upper, end)?])
+            |written: Option<&Sql>, open: TypedExpr| written.map_or(Ok(open), |b| self.expr(b).and_then(|b| self.array_index(b, of)));
+        Ok([bound(lower, TypedExpr::literal(1))?, bound(upper, end)?])
     }
 
-    fn subscripted(&mut self, mut value: Typed, subscripts: &[&Subscript]) -> Result<Typed> {
+    fn subscripted(&mut self, mut value: TypedExpr, subscripts: &[&Subscript]) -> Result<TypedExpr> {
         if value.element_type().is_some() && subscripts.iter().any(|subscript| matches!(subscript, Subscript::Slice { .. })) {
             let mut args = vec![value.clone()];
             for subscript in subscripts {
-                args.extend(self.slice_bounds(subscript, &value, Typed::literal(i32::MAX))?);
+                args.extend(self.slice_bounds(subscript, &value, TypedExpr::literal(i32::MAX))?);
             }
             return self.call("eddy_slice", args);
         }
@@ -185,7 +189,7 @@ impl QueryBinder<'_> {
                 (DataType::Struct(_), Some(name)) => self.field(value, name)?,
                 // A character of a `name`.
                 (DataType::Utf8, _) => {
-                    self.array_index(index, &value).and_then(|at| self.call("substr", vec![value, at, Typed::literal(1)]))?
+                    self.array_index(index, &value).and_then(|at| self.call("substr", vec![value, at, TypedExpr::literal(1)]))?
                 }
                 (ty, _) if *ty == JSONB => self.json_path(index).and_then(|path| self.call("#>", vec![value, path]))?,
                 (ty, _) => return Err(not_subscriptable(ty)),
@@ -194,21 +198,21 @@ impl QueryBinder<'_> {
         Ok(value)
     }
 
-    fn json_path(&mut self, step: Typed) -> Result<Typed> {
+    fn json_path(&mut self, step: TypedExpr) -> Result<TypedExpr> {
         self.convert(step, &DataType::Utf8).and_then(|step| self.array(vec![step]))
     }
 
     /// The value of `whole` after `SET whole[..] = part`.
-    pub fn with_part(&mut self, whole: Typed, chain: &[AccessExpr], part: Typed, column: &str) -> Result<Typed> {
+    pub fn with_part(&mut self, whole: TypedExpr, chain: &[AccessExpr], part: TypedExpr, column: &str) -> Result<TypedExpr> {
         let Some((step, rest)) = chain.split_first() else { return self.assign(part, &ColumnDef::new(column, whole.ty)) };
         let changed = match step {
             AccessExpr::Subscript(subscript @ Subscript::Index { index }) if whole.ty == JSONB || whole.element_type().is_some() => {
                 let old = self.subscripted(whole.clone(), &[subscript])?;
                 let (index, new) = (self.expr(index)?, self.with_part(old, rest, part, column)?);
                 if whole.ty == JSONB {
-                    let empty = Typed::untyped(Some(if index.ty.is_integer() { "[]" } else { "{}" }));
+                    let empty = TypedExpr::untyped(Some(if index.ty.is_integer() { "[]" } else { "{}" }));
                     let whole = self.call("coalesce", vec![whole, empty])?;
-                    let args = [whole, self.json_path(index)?, self.call("coalesce", vec![new, Typed::untyped(Some("null"))])?];
+                    let args = [whole, self.json_path(index)?, self.call("coalesce", vec![new, TypedExpr::untyped(Some("null"))])?];
                     self.call("eddy_jsonb_padded", args[..2].to_vec())
                         .and_then(|padded| self.call("jsonb_set", [&[padded], &args[1..]].concat()))?
                 } else {
@@ -218,7 +222,7 @@ impl QueryBinder<'_> {
             }
             AccessExpr::Subscript(slice) if whole.element_type().is_some() => {
                 refuse(&[(!rest.is_empty(), "assignment to a slice of several dimensions")])?;
-                let end = self.call("array_length", vec![whole.clone(), Typed::literal(1)])?;
+                let end = self.call("array_length", vec![whole.clone(), TypedExpr::literal(1)])?;
                 let ([first, last], new) = (self.slice_bounds(slice, &whole, end)?, self.with_part(whole.clone(), &[], part, column)?);
                 self.call("eddy_assign_slice", vec![whole, first, last, new])?
             }

@@ -4,11 +4,11 @@
 mod conditions;
 mod subqueries;
 
-pub(crate) use conditions::{Calls, replace_calls};
+pub(crate) use conditions::{EmbeddingCalls, replace_calls};
 pub(crate) use subqueries::lift_calls;
 
 use super::literals::parameter;
-use super::{Typed, constant};
+use super::{TypedExpr, constant};
 use crate::bind::ddl::objects::with_connection;
 use crate::bind::query::QueryBinder;
 use crate::statement::QueryEmbedding;
@@ -18,14 +18,14 @@ use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Expr, LogicalPlan, Volatility, lit};
-use eddyline_expr::direct::Formula;
+use eddyline_expr::direct::DirectExpr;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::functions::EMBEDDING;
-use eddyline_expr::walk::{Walk, WalkPlan};
+use eddyline_expr::walk::{WalkPlan, WalkTree};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::catalog::secret_reference;
-use eddyline_protocol::declared::DeclaredType;
-use eddyline_types::json::{self, Json, Kind, ObjectBuilder};
+use eddyline_protocol::declared_type::DeclaredType;
+use eddyline_types::json::{self, Json, JsonKind, ObjectBuilder};
 use eddyline_types::sql_types::JSONB;
 use eddyline_types::{Error, Result, SqlState, vector};
 use std::sync::Arc;
@@ -42,11 +42,11 @@ pub(crate) fn as_call(expr: &Expr) -> Option<&[Expr; 2]> {
 pub(crate) fn endpoint_of(options: &Expr) -> Result<ConnectorSpec> {
     let wrong = |what: &str| Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("the options of openai_embedding() {what}"));
     let bytes = match constant(options)? {
-        Some(ScalarValue::LargeBinary(Some(bytes))) if Json(&bytes).kind() == Kind::Object => bytes,
+        Some(ScalarValue::LargeBinary(Some(bytes))) if Json(&bytes).kind() == JsonKind::Object => bytes,
         _ => return Err(wrong("must be a constant JSON object")),
     };
     let options = Json(&bytes).fields().map(|(name, value)| match value.kind() {
-        Kind::String | Kind::Number => Ok((name.to_owned(), value.text().to_owned())),
+        JsonKind::String | JsonKind::Number => Ok((name.to_owned(), value.text().to_owned())),
         _ => Err(wrong(&format!("must be strings or numbers, and \"{name}\" is not"))),
     });
     Ok(ConnectorSpec { options: options.collect::<Result<_>>()?, ..ConnectorSpec::default() })
@@ -54,7 +54,7 @@ pub(crate) fn endpoint_of(options: &Expr) -> Result<ConnectorSpec> {
 
 impl QueryBinder<'_> {
     /// A call whose options are checked, and complete with those of their connection.
-    pub(super) fn embedding(&mut self, options: Typed, text: Typed) -> Result<Typed> {
+    pub(super) fn embedding(&mut self, options: TypedExpr, text: TypedExpr) -> Result<TypedExpr> {
         let (mut endpoint, context) = (endpoint_of(&self.convert(options, &JSONB)?.expr)?, self.binder.context);
         if let Some(secret) = endpoint.options.remove("api_key_secret") {
             endpoint.options.insert("api_key".into(), secret_reference(&secret));
@@ -67,7 +67,7 @@ impl QueryBinder<'_> {
         context.system.check_endpoint(&endpoint)?;
         let mut object = ObjectBuilder::default();
         endpoint.options.iter().for_each(|(name, value)| json::build::string(value, object.value(name.as_str())));
-        let options = Typed::new(lit(ScalarValue::LargeBinary(Some(object.finish()?))), JSONB);
+        let options = TypedExpr::new(lit(ScalarValue::LargeBinary(Some(object.finish()?))), JSONB);
         let dimensions = endpoint.options.get("dimensions").and_then(|length| length.trim().parse().ok());
         let declared = dimensions.map(|_| Arc::new(DeclaredType { dimensions, ..DeclaredType::default() }));
         Ok(self.registered(EMBEDDING, vec![options, text])?.declared_as(declared))
@@ -79,14 +79,14 @@ pub(crate) fn as_parameters(plan: LogicalPlan, parameters: &[DataType]) -> Resul
     if !conditions::plan_has_call(&plan) {
         return Ok((plan, Vec::new()));
     }
-    let mut replacer = QueryCalls { calls: Calls::default(), given: parameters.len(), types: parameters.to_vec() };
+    let mut replacer = QueryCalls { calls: EmbeddingCalls::default(), given: parameters.len(), types: parameters.to_vec() };
     let plan = replacer.replace_in_plan(plan, &[]).map_err(from_datafusion)?;
     let per_row =
         |_| Error::unsupported("openai_embedding() of a column in a query is not supported").with_hint("Use a materialized view.");
     let embedding = |(options, text): (&Expr, Expr)| {
         Ok(QueryEmbedding {
             endpoint: endpoint_of(options)?,
-            text: Arc::new(Formula::new(&text, &replacer.types, &|_| None).map_err(per_row)?),
+            text: Arc::new(DirectExpr::new(&text, &replacer.types, &|_| None).map_err(per_row)?),
         })
     };
     Ok((plan, replacer.calls.texts().map(embedding).collect::<Result<_>>()?))
@@ -94,7 +94,7 @@ pub(crate) fn as_parameters(plan: LogicalPlan, parameters: &[DataType]) -> Resul
 
 /// The calls of a query so far.
 struct QueryCalls {
-    calls: Calls,
+    calls: EmbeddingCalls,
     /// How many parameters the statement has.
     given: usize,
     /// The types of those parameters, then one for each call.
@@ -124,7 +124,7 @@ impl QueryCalls {
     /// Whether a condition has one value that can be computed before the query runs.
     fn is_known(&self, condition: &Expr) -> bool {
         let varies = |part: &Expr| matches!(part, Expr::ScalarFunction(call) if call.func.signature().volatility != Volatility::Immutable);
-        !condition.has(varies) && Formula::new(condition, &self.types, &|_| None).is_ok()
+        !condition.has(varies) && DirectExpr::new(condition, &self.types, &|_| None).is_ok()
     }
 
     fn replace(&mut self, part: Expr, conditions: &[Expr]) -> Result<Expr, DataFusionError> {

@@ -2,34 +2,34 @@
 
 use super::containers::{field_values, row_of};
 use super::value::internal;
-use super::{Typed, equality_key, null, when};
+use super::{TypedExpr, equality_key, null, when};
 use crate::bind::query::{QueryBinder, refuse};
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::{Expr, lit};
 use datafusion::scalar::ScalarValue;
 use eddyline_expr::functions::enums::{LABEL, RANK};
-use eddyline_protocol::declared::DeclaredType;
+use eddyline_protocol::declared_type::DeclaredType;
 use eddyline_types::{ObjectId, Result};
 use std::sync::Arc;
 
-impl Typed {
+impl TypedExpr {
     /// The type of an enum value, or of an array's enum elements.
     pub(super) fn enum_type(&self) -> Option<Arc<DeclaredType>> {
         self.declared().filter(|declared| declared.labels.is_some())
     }
 }
 
-fn all_labels(of: &DeclaredType) -> Typed {
+fn all_labels(of: &DeclaredType) -> TypedExpr {
     let labels: Vec<ScalarValue> = of.labels.iter().flatten().map(|label| label.as_str().into()).collect();
-    Typed::literal(ScalarValue::List(ScalarValue::new_list_nullable(&labels, &DataType::Utf8)))
+    TypedExpr::literal(ScalarValue::List(ScalarValue::new_list_nullable(&labels, &DataType::Utf8)))
 }
 
-fn converted(function: &str, value: Typed, of: &DeclaredType, element: DataType) -> Result<Typed> {
+fn converted(function: &str, value: TypedExpr, of: &DeclaredType, element: DataType) -> Result<TypedExpr> {
     fn with_elements(ty: &DataType, element: DataType) -> DataType {
         if let DataType::List(inner) = ty { DataType::new_list(with_elements(inner.data_type(), element), true) } else { element }
     }
     let (ty, id) = (with_elements(&value.ty, element), of.id.map_or(0, |id| i64::from(id.0)));
-    Ok(Typed::new(internal(function, vec![null(&ty)?, value.expr, all_labels(of).expr, lit(&of.name), lit(id)]), ty))
+    Ok(TypedExpr::new(internal(function, vec![null(&ty)?, value.expr, all_labels(of).expr, lit(&of.name), lit(id)]), ty))
 }
 
 /// The enum type whose labels a call holds.
@@ -43,7 +43,7 @@ pub(crate) fn ranked_type(expr: &Expr) -> Option<ObjectId> {
 }
 
 /// A value with ranks for its labels.
-pub(super) fn ranked(value: Typed) -> Result<Typed> {
+pub(super) fn ranked(value: TypedExpr) -> Result<TypedExpr> {
     let Some(of) = value.declared().filter(|declared| declared.has_enum()) else { return Ok(value) };
     if of.labels.is_some() {
         return converted(RANK, value, &of, DataType::Int32);
@@ -51,21 +51,21 @@ pub(super) fn ranked(value: Typed) -> Result<Typed> {
     refuse(&[(value.element_type().is_some(), "ordering arrays of rows that contain an enum")])?;
     let fields = field_values(&value.clone().into_whole())?.into_iter().map(|(name, field)| Ok((name, ranked(field)?)));
     let row = row_of(fields.collect::<Result<_>>()?)?;
-    Ok(Typed::new(when(value.expr.is_not_null(), row.expr, None), row.ty))
+    Ok(TypedExpr::new(when(value.expr.is_not_null(), row.expr, None), row.ty))
 }
 
 /// The inverse of [`ranked`] for enum values and their arrays.
-pub(super) fn labelled(ranks: Typed, of: Arc<DeclaredType>) -> Result<Typed> {
+pub(super) fn labelled(ranks: TypedExpr, of: Arc<DeclaredType>) -> Result<TypedExpr> {
     Ok(converted(LABEL, ranks, &of, DataType::Utf8)?.declared_as(Some(of)))
 }
 
 /// What the engine sorts in place of a value.
-pub(crate) fn order_key(value: Typed) -> Result<Expr> {
+pub(crate) fn order_key(value: TypedExpr) -> Result<Expr> {
     ranked(value).map(equality_key)
 }
 
 /// Refuses a constant with an unknown label.
-pub(super) fn check_constant(value: &Typed) -> Result<()> {
+pub(super) fn check_constant(value: &TypedExpr) -> Result<()> {
     if value.expr.as_literal().is_some() && value.enum_type().is_some() {
         super::constant(&ranked(value.clone())?.expr)?;
     }
@@ -73,7 +73,7 @@ pub(super) fn check_constant(value: &Typed) -> Result<()> {
 }
 
 /// Text as a value of an enum type that fails for an unknown label.
-pub(super) fn checked(value: Typed) -> Result<Typed> {
+pub(super) fn checked(value: TypedExpr) -> Result<TypedExpr> {
     match value.enum_type() {
         Some(of) if value.expr.as_literal().is_none() => labelled(ranked(value)?, of),
         _ => check_constant(&value).map(|()| value),
@@ -82,8 +82,8 @@ pub(super) fn checked(value: Typed) -> Result<Typed> {
 
 impl QueryBinder<'_> {
     /// The functions that take enum values.
-    pub(super) fn enum_function(&mut self, name: &str, args: &[Typed]) -> Result<Option<Typed>> {
-        let Some(of) = args.iter().find_map(Typed::enum_type) else { return Ok(None) };
+    pub(super) fn enum_function(&mut self, name: &str, args: &[TypedExpr]) -> Result<Option<TypedExpr>> {
+        let Some(of) = args.iter().find_map(TypedExpr::enum_type) else { return Ok(None) };
         let last = of.labels.as_ref().map_or(0, Vec::len) as i32 - 1;
         let mut ranks = || {
             let values = self.unify(name, args.to_vec())?;
@@ -91,14 +91,14 @@ impl QueryBinder<'_> {
         };
         let (function, args) = match (name, args.len()) {
             ("greatest" | "least", _) => (name, ranks()?),
-            ("enum_first", 1) => ("least", vec![ranks()?.remove(0), Typed::literal((last >= 0).then_some(0))]),
-            ("enum_last", 1) => ("greatest", vec![ranks()?.remove(0), Typed::literal((last >= 0).then_some(last))]),
+            ("enum_first", 1) => ("least", vec![ranks()?.remove(0), TypedExpr::literal((last >= 0).then_some(0))]),
+            ("enum_last", 1) => ("greatest", vec![ranks()?.remove(0), TypedExpr::literal((last >= 0).then_some(last))]),
             ("enum_range", 1 | 2) => {
                 let (ends, [from, to]) = (ranks()?, if args.len() == 1 { ["least", "greatest"] } else { ["coalesce"; 2] });
-                let first = self.call(from, vec![ends[0].clone(), Typed::literal(0)])?;
+                let first = self.call(from, vec![ends[0].clone(), TypedExpr::literal(0)])?;
                 (
                     "eddy_generate_series",
-                    vec![first, self.call(to, vec![ends[args.len() - 1].clone(), Typed::literal(last)])?, Typed::literal(1)],
+                    vec![first, self.call(to, vec![ends[args.len() - 1].clone(), TypedExpr::literal(last)])?, TypedExpr::literal(1)],
                 )
             }
             _ => return Ok(None),

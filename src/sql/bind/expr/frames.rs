@@ -1,15 +1,15 @@
 //! Window specifications: named windows, partitions, orders and frames.
 
 use super::coercion::folded as constant_folded;
-use super::{Typed, equality_key, sort_key};
+use super::{TypedExpr, equality_key, sort_key};
 use crate::bind::names::folded;
 use crate::bind::query::time_windows::session_bound;
 use crate::bind::query::{QueryBinder, refuse};
-use crate::parse::marks;
+use crate::parse::token_rewrites;
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::{Expr, SortExpr, WindowFrame, WindowFrameBound, WindowFrameUnits, lit};
 use datafusion::scalar::ScalarValue;
-use eddyline_expr::functions::types::Type;
+use eddyline_expr::functions::types::ArgType;
 use eddyline_expr::pg_types::{self, TIMESTAMP};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, NamedWindowDefinition, NamedWindowExpr, WindowSpec, WindowType};
@@ -18,12 +18,12 @@ use sqlparser::ast::{self, NamedWindowDefinition, NamedWindowExpr, WindowSpec, W
 pub(super) enum FrameBound {
     Unbounded,
     Current,
-    Preceding(Typed),
-    Following(Typed),
+    Preceding(TypedExpr),
+    Following(TypedExpr),
 }
 
 impl FrameBound {
-    pub fn offset(&self) -> Option<&Typed> {
+    pub fn offset(&self) -> Option<&TypedExpr> {
         match self {
             FrameBound::Preceding(offset) | FrameBound::Following(offset) => Some(offset),
             FrameBound::Unbounded | FrameBound::Current => None,
@@ -35,7 +35,7 @@ impl FrameBound {
 pub(super) struct BoundWindow {
     pub partition: Vec<Expr>,
     /// Each sort key with the value that it stands for.
-    pub order: Vec<(SortExpr, Typed)>,
+    pub order: Vec<(SortExpr, TypedExpr)>,
     pub units: WindowFrameUnits,
     pub bounds: [FrameBound; 2],
     /// The last word of the EXCLUDE clause.
@@ -51,14 +51,14 @@ fn windowing_error(message: impl Into<String>) -> Error {
 /// The window that a specification extends, and its exclusion, which the parser has appended to that name.
 fn base_and_exclusion(spec: &WindowSpec) -> (String, String) {
     let name = spec.window_name.as_ref().map(folded).unwrap_or_default();
-    let (base, exclude) = name.split_once(marks::EXCLUDE).unwrap_or((&name, "others"));
+    let (base, exclude) = name.split_once(token_rewrites::EXCLUDE).unwrap_or((&name, "others"));
     (base.to_owned(), exclude.to_owned())
 }
 
 /// The ORDER BY of a specification, and the gap of its sessions, which the parser has appended to that.
 fn order_and_gap(spec: &WindowSpec) -> (&[ast::OrderByExpr], Option<&ast::Expr>) {
     match spec.order_by.split_last() {
-        Some((ast::OrderByExpr { expr: ast::Expr::BinaryOp { left, right, .. }, .. }, order)) if matches!(left.as_ref(), ast::Expr::Identifier(name) if name.value == marks::SESSION_GAP) => {
+        Some((ast::OrderByExpr { expr: ast::Expr::BinaryOp { left, right, .. }, .. }, order)) if matches!(left.as_ref(), ast::Expr::Identifier(name) if name.value == token_rewrites::SESSION_GAP) => {
             (order, Some(right))
         }
         _ => (&spec.order_by, None),
@@ -89,7 +89,7 @@ impl BoundWindow {
             (units, _) => units,
         };
         // DataFusion adds offsets without checking for overflow.
-        let literal = |offset: &Typed| match offset.integer() {
+        let literal = |offset: &TypedExpr| match offset.integer() {
             Some(count) if count >= 1 << 48 => None,
             Some(count) if units != WindowFrameUnits::Range => Some(ScalarValue::from(count.unsigned_abs())),
             _ => offset.expr.as_literal().cloned(),
@@ -208,7 +208,7 @@ impl QueryBinder<'_> {
         Ok(())
     }
 
-    fn frame_offset(&mut self, written: &ast::Expr, window: &mut BoundWindow) -> Result<Typed> {
+    fn frame_offset(&mut self, written: &ast::Expr, window: &mut BoundWindow) -> Result<TypedExpr> {
         let offset = match written {
             // The parser takes every quoted offset for an interval.
             ast::Expr::Interval(ast::Interval { value, leading_field: None, .. }) => self.expr(value)?,
@@ -234,7 +234,7 @@ impl QueryBinder<'_> {
         if offset.is_null() {
             return Err(Error::user(SqlState::NULL_NOT_ALLOWED, "frame offset must not be null"));
         }
-        if constant_folded(self.operator("<", offset.clone(), Typed::untyped(Some("0")))?)?.expr == lit(true) {
+        if constant_folded(self.operator("<", offset.clone(), TypedExpr::untyped(Some("0")))?)?.expr == lit(true) {
             return Err(Error::user(SqlState("22013"), "frame offset must not be negative"));
         }
         Ok(offset)
@@ -242,8 +242,8 @@ impl QueryBinder<'_> {
 }
 
 /// The types of key and offset in which `key ± offset` neither wraps nor rounds.
-fn range_types(key: &DataType, offset: &Typed) -> Result<(DataType, DataType)> {
-    let interval = Type::Interval.arrow();
+fn range_types(key: &DataType, offset: &TypedExpr) -> Result<(DataType, DataType)> {
+    let interval = ArgType::Interval.arrow();
     let (is_span, is_number) = (offset.is_untyped() || offset.ty == interval, offset.is_untyped() || offset.ty.is_numeric());
     Ok(match key {
         DataType::Date32 if is_span => (TIMESTAMP, interval),

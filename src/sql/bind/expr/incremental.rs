@@ -2,13 +2,13 @@
 
 use super::aggregates::AggregateInput;
 use super::value::internal;
-use super::{Typed, unpack, when};
+use super::{TypedExpr, unpack, when};
 use crate::bind::query::QueryBinder;
 use arrow::array::{Array, AsArray};
 use arrow::datatypes::{DataType, Float64Type};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{Expr, cast, lit};
-use eddyline_expr::statistics::Statistic;
+use eddyline_expr::statistics::VarianceKind;
 use eddyline_protocol::codec::PACKED;
 use eddyline_types::Result;
 
@@ -32,31 +32,31 @@ impl QueryBinder<'_> {
     }
 
     /// `first_value` or `last_value` with ORDER BY: the least or greatest of bytes that begin with the order's keys and end with the value.
-    pub(super) fn outermost_value(&mut self, is_last: bool, value: Typed, input: &AggregateInput) -> Result<Typed> {
+    pub(super) fn outermost_value(&mut self, is_last: bool, value: TypedExpr, input: &AggregateInput) -> Result<TypedExpr> {
         let value = self.typed(value)?;
         let mut rows = if input.ignores_nulls { input.filtered(value.expr.clone().is_not_null()) } else { input.clone() }.unordered();
         rows.ignores_nulls = false;
         let keys = input.order.iter().flat_map(|key| [key.expr.clone(), lit(!key.asc), lit(key.nulls_first)]);
-        let packed = Typed::new(internal("eddy_pack_by", std::iter::once(value.expr).chain(keys).collect()), DataType::Binary);
+        let packed = TypedExpr::new(internal("eddy_pack_by", std::iter::once(value.expr).chain(keys).collect()), DataType::Binary);
         let outermost = self.primitive(if is_last { "max" } else { "min" }, vec![packed], &rows)?;
-        Ok(Typed::new(unpack(outermost.expr, &value.ty)?, value.ty))
+        Ok(TypedExpr::new(unpack(outermost.expr, &value.ty)?, value.ty))
     }
 
     fn root(&mut self, square: Expr) -> Result<Expr> {
-        Ok(self.call("sqrt", vec![Typed::new(square, DataType::Float64)])?.expr)
+        Ok(self.call("sqrt", vec![TypedExpr::new(square, DataType::Float64)])?.expr)
     }
 
     /// A statistic of one or two doubles by its definition, from counts, means and co-moments.
-    pub(super) fn statistic_of_moments(&mut self, name: &str, args: &[Typed], input: &AggregateInput) -> Result<Option<Typed>> {
-        let (y, x, pairs) = match (Statistic::of(name), args) {
+    pub(super) fn statistic_of_moments(&mut self, name: &str, args: &[TypedExpr], input: &AggregateInput) -> Result<Option<TypedExpr>> {
+        let (y, x, pairs) = match (VarianceKind::of(name), args) {
             (Some(_), [x]) => (x, x, input.clone()),
             (None, [y, x]) => (y, x, input.filtered(y.expr.clone().is_not_null().and(x.expr.clone().is_not_null()))),
             _ => return Ok(None),
         };
-        let mut call = |name: &str, args: &[&Typed]| {
+        let mut call = |name: &str, args: &[&TypedExpr]| {
             Ok::<_, eddyline_types::Error>(self.primitive(name, args.iter().copied().cloned().collect(), &pairs)?.expr)
         };
-        let mut moment = |a: &Typed, b: &Typed| call("regr_sxy", &[a, b]);
+        let mut moment = |a: &TypedExpr, b: &TypedExpr| call("regr_sxy", &[a, b]);
         let result = match name {
             "regr_sxx" => moment(x, x)?,
             "regr_syy" => moment(y, y)?,
@@ -84,6 +84,6 @@ impl QueryBinder<'_> {
             }
             _ => return Ok(None),
         };
-        Ok(Some(Typed::new(result, DataType::Float64)))
+        Ok(Some(TypedExpr::new(result, DataType::Float64)))
     }
 }

@@ -1,12 +1,12 @@
 //! Literals and parameters.
 
-use super::Typed;
+use super::TypedExpr;
 use crate::bind::query::{QueryBinder, unsupported};
 use arrow::datatypes::{DataType, Field};
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr::Placeholder;
 use datafusion::scalar::ScalarValue;
-use eddyline_expr::functions::types::Type;
+use eddyline_expr::functions::types::ArgType;
 use eddyline_expr::pg_types::NUMERIC;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, DateTimeField, Value};
@@ -33,9 +33,9 @@ fn no_parameter(id: &str) -> Error {
     Error::user(SqlState::UNDEFINED_PARAMETER, format!("there is no parameter {id}"))
 }
 
-pub(super) fn parameter(id: &str, ty: Option<DataType>) -> Typed {
+pub(super) fn parameter(id: &str, ty: Option<DataType>) -> TypedExpr {
     let field = ty.clone().map(|ty| Arc::new(Field::new("", ty, true)));
-    Typed::new(Expr::Placeholder(Placeholder::new_with_field(id.to_owned(), field)), ty.unwrap_or(DataType::Null))
+    TypedExpr::new(Expr::Placeholder(Placeholder::new_with_field(id.to_owned(), field)), ty.unwrap_or(DataType::Null))
 }
 
 /// The text of an interval with the units that its qualifier implies.
@@ -52,16 +52,16 @@ fn with_units(text: &str, first: &str, last: &str) -> String {
 }
 
 impl QueryBinder<'_> {
-    pub(super) fn literal(&mut self, value: &Value) -> Result<Typed> {
+    pub(super) fn literal(&mut self, value: &Value) -> Result<TypedExpr> {
         Ok(match value {
             Value::Number(digits, _) => self.number(digits)?,
-            Value::Boolean(truth) => Typed::literal(*truth),
-            Value::Null => Typed::untyped(None),
+            Value::Boolean(truth) => TypedExpr::literal(*truth),
+            Value::Null => TypedExpr::untyped(None),
             Value::SingleQuotedString(text)
             | Value::EscapedStringLiteral(text)
             | Value::UnicodeStringLiteral(text)
             | Value::NationalStringLiteral(text)
-            | Value::DollarQuotedString(ast::DollarQuotedString { value: text, tag: _ }) => Typed::untyped(Some(text)),
+            | Value::DollarQuotedString(ast::DollarQuotedString { value: text, tag: _ }) => TypedExpr::untyped(Some(text)),
             Value::Placeholder(id) => {
                 let index = parameter_index(id)?;
                 if let Some(function) = &self.function {
@@ -72,15 +72,15 @@ impl QueryBinder<'_> {
                 known.resize(known.len().max(index + 1), None);
                 parameter(&format!("${}", index + 1), known[index].clone())
             }
-            other => Typed::untyped(Some(&bits(other).ok_or_else(|| unsupported(format!("the literal {other}")))?)),
+            other => TypedExpr::untyped(Some(&bits(other).ok_or_else(|| unsupported(format!("the literal {other}")))?)),
         })
     }
 
     /// The first of `integer`, `bigint` and `numeric` that holds a number. Beyond the range of `numeric` it is a double.
-    pub(super) fn number(&mut self, written: &str) -> Result<Typed> {
+    pub(super) fn number(&mut self, written: &str) -> Result<TypedExpr> {
         let text = written.replace('_', "");
         if let Ok(whole) = text.parse::<i64>() {
-            return Ok(i32::try_from(whole).map_or_else(|_| Typed::literal(whole), Typed::literal));
+            return Ok(i32::try_from(whole).map_or_else(|_| TypedExpr::literal(whole), TypedExpr::literal));
         }
         let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((&text, "0"));
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
@@ -92,31 +92,31 @@ impl QueryBinder<'_> {
             _ if before <= 38 && (scale <= 38 || exponent == 0) => NUMERIC,
             _ => DataType::Float64,
         };
-        self.convert(Typed::literal(ScalarValue::from(text)), &ty)
+        self.convert(TypedExpr::literal(ScalarValue::from(text)), &ty)
     }
 
-    pub(super) fn interval(&mut self, interval: &ast::Interval) -> Result<Typed> {
+    pub(super) fn interval(&mut self, interval: &ast::Interval) -> Result<TypedExpr> {
         let ast::Interval { value, leading_field, leading_precision, last_field, fractional_seconds_precision } = interval;
         let precision = fractional_seconds_precision.or(leading_precision.filter(|_| *leading_field == Some(DateTimeField::Second)));
         let fields: Vec<String> = leading_field.iter().chain(last_field).map(ToString::to_string).collect();
         let mut value = self.expr(value)?;
         if value.ty.is_numeric() {
-            let unit = self.interval_with(Typed::untyped(Some("1")), &fields.join(" "), None)?;
+            let unit = self.interval_with(TypedExpr::untyped(Some("1")), &fields.join(" "), None)?;
             value = self.operator("*", value, unit)?;
         }
         self.interval_with(value, &fields.join(" "), precision)
     }
 
     /// Casts to an interval with a qualifier such as `DAY TO HOUR`, which gives bare numbers their unit and drops smaller fields.
-    pub(super) fn interval_with(&mut self, mut value: Typed, qualifier: &str, precision: Option<u64>) -> Result<Typed> {
+    pub(super) fn interval_with(&mut self, mut value: TypedExpr, qualifier: &str, precision: Option<u64>) -> Result<TypedExpr> {
         let qualifier = qualifier.to_lowercase();
         let (first, last) = (qualifier.split(' ').next().unwrap_or_default(), qualifier.rsplit(' ').next().unwrap_or_default());
         if let Some(text) = value.text().filter(|_| !last.is_empty()) {
-            value = Typed::untyped(Some(&with_units(text, first, last)));
+            value = TypedExpr::untyped(Some(&with_units(text, first, last)));
         }
-        value = self.convert(value, &Type::Interval.arrow())?;
+        value = self.convert(value, &ArgType::Interval.arrow())?;
         if matches!(last, "year" | "month" | "day" | "hour" | "minute") {
-            value = self.call("date_trunc", vec![Typed::literal(last), value])?;
+            value = self.call("date_trunc", vec![TypedExpr::literal(last), value])?;
         }
         self.with_precision(value, precision)
     }

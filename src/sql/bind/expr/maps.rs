@@ -2,7 +2,7 @@
 
 use super::calls::types_of;
 use super::value::internal;
-use super::{Typed, null, when};
+use super::{TypedExpr, null, when};
 use crate::bind::query::QueryBinder;
 use arrow::datatypes::{DataType, Field};
 use datafusion::logical_expr::lit;
@@ -10,32 +10,32 @@ use eddyline_expr::functions::resolve::unknown;
 use eddyline_types::{Result, map};
 use sqlparser::ast::MapEntry;
 
-fn built(keys: Typed, values: Typed, last_wins: bool) -> Result<Typed> {
+fn built(keys: TypedExpr, values: TypedExpr, last_wins: bool) -> Result<TypedExpr> {
     let (Some(key), Some(value)) = (keys.element_type(), values.element_type()) else {
         return Err(unknown("map_from_key_values", &[keys.ty, values.ty]));
     };
     let ty = map::of(key.clone(), value.clone())?;
-    Ok(Typed::new(internal("eddy_map", vec![null(&ty)?, keys.expr, values.expr, lit(last_wins)]), ty))
+    Ok(TypedExpr::new(internal("eddy_map", vec![null(&ty)?, keys.expr, values.expr, lit(last_wins)]), ty))
 }
 
 /// The arrays of keys and values.
-fn parts(map: &Typed) -> Option<[Typed; 2]> {
+fn parts(map: &TypedExpr) -> Option<[TypedExpr; 2]> {
     let part = |at: usize| {
         let ty = DataType::new_list(map::parts(&map.ty)?[at].clone(), true);
-        Some(Typed::new(internal("eddy_map_part", vec![null(&ty).ok()?, map.expr.clone(), lit(at as i32)]), ty))
+        Some(TypedExpr::new(internal("eddy_map_part", vec![null(&ty).ok()?, map.expr.clone(), lit(at as i32)]), ty))
     };
     Some([part(0)?, part(1)?])
 }
 
 impl QueryBinder<'_> {
     /// An empty map takes its type from its context.
-    pub(super) fn map_constructor(&mut self, entries: &[MapEntry]) -> Result<Typed> {
+    pub(super) fn map_constructor(&mut self, entries: &[MapEntry]) -> Result<TypedExpr> {
         let keys = self.exprs(entries.iter().map(|entry| entry.key.as_ref())).and_then(|keys| self.array(keys))?;
         let values = self.exprs(entries.iter().map(|entry| entry.value.as_ref())).and_then(|values| self.array(values))?;
         if entries.is_empty() { Ok(keys) } else { built(keys, values, false) }
     }
 
-    pub(super) fn map_function(&mut self, name: &str, args: &[Typed]) -> Result<Typed> {
+    pub(super) fn map_function(&mut self, name: &str, args: &[TypedExpr]) -> Result<TypedExpr> {
         let mismatch = || unknown(name, &types_of(args));
         let whole = args.first().ok_or_else(mismatch)?.clone();
         match (name, &args[1..], whole.element_type()) {
@@ -68,13 +68,13 @@ impl QueryBinder<'_> {
             }
             ("map_delete", [key]) => {
                 let at = self.call("array_position", vec![keys.clone(), key.clone()])?.expr;
-                let mut without = |array: Typed| {
+                let mut without = |array: TypedExpr| {
                     let before = internal("eddy_slice", vec![array.expr.clone(), lit(1), at.clone() - lit(1)]);
                     let behind = internal("eddy_slice", vec![array.expr, at.clone() + lit(1), lit(i32::MAX)]);
-                    self.call("array_cat", vec![Typed::new(before, array.ty.clone()), Typed::new(behind, array.ty)])
+                    self.call("array_cat", vec![TypedExpr::new(before, array.ty.clone()), TypedExpr::new(behind, array.ty)])
                 };
                 let rest = built(without(keys)?, without(values)?, false)?;
-                Ok(Typed::new(when(at.is_null(), whole.expr, Some(rest.expr)), rest.ty))
+                Ok(TypedExpr::new(when(at.is_null(), whole.expr, Some(rest.expr)), rest.ty))
             }
             _ => Err(mismatch()),
         }

@@ -1,4 +1,4 @@
-//! Expressions: each AST node becomes a [`Typed`] value, with every cast that PostgreSQL would add written out.
+//! Expressions: each AST node becomes a [`TypedExpr`] value, with every cast that PostgreSQL would add written out.
 
 mod aggregates;
 mod builtins;
@@ -9,12 +9,12 @@ mod containers;
 pub(crate) mod embeddings;
 mod enums;
 mod frames;
+mod function_aliases;
 mod incremental;
 mod literals;
 mod maps;
 mod operators;
 mod set_functions;
-mod spellings;
 mod sql_functions;
 mod subqueries;
 mod value;
@@ -25,7 +25,7 @@ pub(super) use calls::{call_syntax, plain_arguments};
 pub(super) use enums::{order_key, ranked_type};
 pub(super) use sql_functions::FunctionFrame;
 pub(crate) use subqueries::opaque;
-pub(super) use value::{Flavor, Typed, constant, equality_key, null, sort_key, when};
+pub(super) use value::{TypeDetail, TypedExpr, constant, equality_key, null, sort_key, when};
 pub(crate) use value::{pack, unpack};
 
 use super::names::path;
@@ -48,11 +48,11 @@ pub(crate) fn check_collation(name: &str) -> Result<()> {
 }
 
 impl QueryBinder<'_> {
-    pub fn expr(&mut self, expr: &Sql) -> Result<Typed> {
-        self.node(expr).and_then(Typed::within_limits).map_err(|e| self.locate(e, expr))
+    pub fn expr(&mut self, expr: &Sql) -> Result<TypedExpr> {
+        self.node(expr).and_then(TypedExpr::within_limits).map_err(|e| self.locate(e, expr))
     }
 
-    fn exprs<'e>(&mut self, list: impl IntoIterator<Item = &'e Sql>) -> Result<Vec<Typed>> {
+    fn exprs<'e>(&mut self, list: impl IntoIterator<Item = &'e Sql>) -> Result<Vec<TypedExpr>> {
         list.into_iter().map(|expr| self.expr(expr)).collect()
     }
 
@@ -67,12 +67,12 @@ impl QueryBinder<'_> {
     }
 
     /// A function that SQL writes with keywords.
-    fn keyword_call(&mut self, name: &str, args: &[Option<&Sql>]) -> Result<Typed> {
+    fn keyword_call(&mut self, name: &str, args: &[Option<&Sql>]) -> Result<TypedExpr> {
         let args = self.exprs(args.iter().copied().flatten())?;
         self.call(name, args)
     }
 
-    fn node(&mut self, node: &Sql) -> Result<Typed> {
+    fn node(&mut self, node: &Sql) -> Result<TypedExpr> {
         match node {
             Sql::Identifier(name) => self.reference(std::slice::from_ref(name)),
             Sql::CompoundIdentifier(parts) => self.reference(parts),
@@ -90,12 +90,12 @@ impl QueryBinder<'_> {
                 self.cast_syntax(kind, expr, list.as_ref().unwrap_or(data_type))
             }
             Sql::Collate { expr, collation } => check_collation(&path(collation)?.pop().unwrap_or_default()).and_then(|()| self.expr(expr)),
-            Sql::IsTrue(inner) => Ok(Typed::boolean(self.condition(inner, "IS TRUE")?.is_true())),
-            Sql::IsNotTrue(inner) => Ok(Typed::boolean(self.condition(inner, "IS NOT TRUE")?.is_not_true())),
-            Sql::IsFalse(inner) => Ok(Typed::boolean(self.condition(inner, "IS FALSE")?.is_false())),
-            Sql::IsNotFalse(inner) => Ok(Typed::boolean(self.condition(inner, "IS NOT FALSE")?.is_not_false())),
-            Sql::IsUnknown(inner) => Ok(Typed::boolean(self.condition(inner, "IS UNKNOWN")?.is_null())),
-            Sql::IsNotUnknown(inner) => Ok(Typed::boolean(self.condition(inner, "IS NOT UNKNOWN")?.is_not_null())),
+            Sql::IsTrue(inner) => Ok(TypedExpr::boolean(self.condition(inner, "IS TRUE")?.is_true())),
+            Sql::IsNotTrue(inner) => Ok(TypedExpr::boolean(self.condition(inner, "IS NOT TRUE")?.is_not_true())),
+            Sql::IsFalse(inner) => Ok(TypedExpr::boolean(self.condition(inner, "IS FALSE")?.is_false())),
+            Sql::IsNotFalse(inner) => Ok(TypedExpr::boolean(self.condition(inner, "IS NOT FALSE")?.is_not_false())),
+            Sql::IsUnknown(inner) => Ok(TypedExpr::boolean(self.condition(inner, "IS UNKNOWN")?.is_null())),
+            Sql::IsNotUnknown(inner) => Ok(TypedExpr::boolean(self.condition(inner, "IS NOT UNKNOWN")?.is_not_null())),
             Sql::IsNull(inner) => self.null_test(inner, Expr::is_null),
             Sql::IsNotNull(inner) => self.null_test(inner, Expr::is_not_null),
             Sql::IsDistinctFrom(left, right) => self.infix(left, "IS DISTINCT FROM", right),
@@ -124,7 +124,7 @@ impl QueryBinder<'_> {
     }
 
     /// The nodes that [`QueryBinder::node`] does not handle.
-    fn keyword_form(&mut self, node: &Sql) -> Result<Typed> {
+    fn keyword_form(&mut self, node: &Sql) -> Result<TypedExpr> {
         let text = |text: &str| Sql::value(ast::Value::SingleQuotedString(text.to_owned()));
         match node {
             Sql::SimilarTo { negated, expr, pattern, escape_char } => {
@@ -174,7 +174,7 @@ impl QueryBinder<'_> {
         }
     }
 
-    fn cast_syntax(&mut self, kind: &CastKind, expr: &Sql, to: &ast::DataType) -> Result<Typed> {
+    fn cast_syntax(&mut self, kind: &CastKind, expr: &Sql, to: &ast::DataType) -> Result<TypedExpr> {
         match kind {
             CastKind::Cast | CastKind::DoubleColon => self.cast_of(expr, to),
             CastKind::TryCast | CastKind::SafeCast => {
@@ -182,12 +182,12 @@ impl QueryBinder<'_> {
                 if !arrow::compute::can_cast_types(&value.ty, &to) || to == eddyline_types::sql_types::JSONB {
                     return Err(unsupported(format!("TRY_CAST from {} to {}", pg_types::name(&value.ty), pg_types::name(&to))));
                 }
-                Ok(Typed::new(try_cast(value.expr, to.clone()), to))
+                Ok(TypedExpr::new(try_cast(value.expr, to.clone()), to))
             }
         }
     }
 
-    fn case(&mut self, operand: Option<&Sql>, branches: &[ast::CaseWhen], otherwise: Option<&Sql>) -> Result<Typed> {
+    fn case(&mut self, operand: Option<&Sql>, branches: &[ast::CaseWhen], otherwise: Option<&Sql>) -> Result<TypedExpr> {
         let written = branches.iter().map(|branch| &branch.condition);
         let mut tests = match operand {
             Some(operand) => self.exprs(written.chain([operand])).and_then(|values| self.comparable("=", values))?,
@@ -199,6 +199,6 @@ impl QueryBinder<'_> {
         let (ty, flavor) = (results[0].ty.clone(), results[0].flavor.clone());
         let otherwise = results.pop_if(|_| otherwise.is_some()).map(|result| Box::new(result.expr));
         let branches = tests.into_iter().zip(results).map(|(test, result)| (Box::new(test), Box::new(result.expr))).collect();
-        Ok(Typed { expr: Expr::Case(Case::new(operand, branches, otherwise)), ty, flavor })
+        Ok(TypedExpr { expr: Expr::Case(Case::new(operand, branches, otherwise)), ty, flavor })
     }
 }

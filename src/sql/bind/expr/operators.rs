@@ -2,14 +2,14 @@
 
 use super::coercion::type_beside;
 use super::comparisons::comparison;
-use super::{Flavor, Typed, plain_arguments};
+use super::{TypeDetail, TypedExpr, plain_arguments};
 use crate::bind::query::{QueryBinder, refuse};
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::{Expr, Like};
 use datafusion::scalar::ScalarValue;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::functions::resolve::unknown;
-use eddyline_expr::functions::types::Type;
+use eddyline_expr::functions::types::ArgType;
 use eddyline_expr::operators::numeric::constant_quotient;
 use eddyline_expr::operators::types::resolve;
 use eddyline_expr::operators::{Arithmetic, no_operator};
@@ -25,9 +25,9 @@ pub(super) fn symbol(op: &BinaryOperator) -> String {
 }
 
 /// The type of an untyped operand next to one of type `other`.
-fn counterpart(op: Arithmetic, value: &Typed, other: &DataType) -> DataType {
+fn counterpart(op: Arithmetic, value: &TypedExpr, other: &DataType) -> DataType {
     match (op, other) {
-        (Arithmetic::Add, DataType::Date32 | DataType::Timestamp(..) | DataType::Time64(_)) => Type::Interval.arrow(),
+        (Arithmetic::Add, DataType::Date32 | DataType::Timestamp(..) | DataType::Time64(_)) => ArgType::Interval.arrow(),
         (Arithmetic::Multiply | Arithmetic::Divide, DataType::Interval(_) | DataType::Time64(_)) => DataType::Float64,
         // Two parameters.
         (_, DataType::Null) => DataType::Int32,
@@ -36,9 +36,9 @@ fn counterpart(op: Arithmetic, value: &Typed, other: &DataType) -> DataType {
 }
 
 impl QueryBinder<'_> {
-    pub(super) fn prefix(&mut self, op: UnaryOperator, operand: &Sql) -> Result<Typed> {
+    pub(super) fn prefix(&mut self, op: UnaryOperator, operand: &Sql) -> Result<TypedExpr> {
         let value = match (op, operand) {
-            (UnaryOperator::Not, _) => return Ok(Typed::boolean(self.condition(operand, "NOT")?).negated_if(true)),
+            (UnaryOperator::Not, _) => return Ok(TypedExpr::boolean(self.condition(operand, "NOT")?).negated_if(true)),
             (UnaryOperator::Minus, Sql::Value(ast::ValueWithSpan { value: ast::Value::Number(digits, _), .. })) => {
                 return self.number(&format!("-{digits}"));
             }
@@ -62,29 +62,29 @@ impl QueryBinder<'_> {
     }
 
     /// Subtraction from zero checks for overflow, and gives no negative zero.
-    fn negative(&mut self, value: Typed) -> Result<Typed> {
+    fn negative(&mut self, value: TypedExpr) -> Result<TypedExpr> {
         if value.ty.is_decimal() {
-            return Ok(Typed::new(Expr::Negative(Box::new(value.expr)), value.ty));
+            return Ok(TypedExpr::new(Expr::Negative(Box::new(value.expr)), value.ty));
         }
         let zero = ScalarValue::new_zero(if value.is_untyped() { &DataType::Int32 } else { &value.ty }).map_err(from_datafusion)?;
-        self.arithmetic(Arithmetic::Subtract, Typed::literal(zero), value)
+        self.arithmetic(Arithmetic::Subtract, TypedExpr::literal(zero), value)
     }
 
-    pub(super) fn infix(&mut self, left: &Sql, symbol: &str, right: &Sql) -> Result<Typed> {
+    pub(super) fn infix(&mut self, left: &Sql, symbol: &str, right: &Sql) -> Result<TypedExpr> {
         if matches!(symbol, "AND" | "OR") {
             let (left, right) = (self.condition(left, symbol)?, self.condition(right, symbol)?);
-            return Ok(Typed::boolean(if symbol == "AND" { left.and(right) } else { left.or(right) }));
+            return Ok(TypedExpr::boolean(if symbol == "AND" { left.and(right) } else { left.or(right) }));
         }
         let left = self.expr(left)?;
-        let right = if matches!(left.flavor, Flavor::Row(_)) { self.row_operand(right)? } else { self.expr(right)? };
+        let right = if matches!(left.flavor, TypeDetail::Row(_)) { self.row_operand(right)? } else { self.expr(right)? };
         self.operator(symbol, left, right)
     }
 
-    pub fn operator(&mut self, symbol: &str, left: Typed, right: Typed) -> Result<Typed> {
+    pub fn operator(&mut self, symbol: &str, left: TypedExpr, right: TypedExpr) -> Result<TypedExpr> {
         let has_vector = [&left.ty, &right.ty].into_iter().any(eddyline_types::vector::is_vector);
         // Between other values `<=>` is IS NOT DISTINCT FROM.
         if let Some(op) = comparison(symbol).filter(|_| !has_vector || symbol != "<=>") {
-            return self.compare(op, left, right).map(Typed::boolean);
+            return self.compare(op, left, right).map(TypedExpr::boolean);
         }
         let is_overloaded = has_vector || left.ty == JSONB || [&left.ty, &right.ty].into_iter().any(eddyline_types::network::is_network);
         if let Some(op) = Arithmetic::ALL.into_iter().find(|op| op.symbol() == symbol && !is_overloaded) {
@@ -103,26 +103,33 @@ impl QueryBinder<'_> {
                 if ![&left, &right].iter().all(|side| side.is_untyped() || side.ty.is_string() || side.ty == DataType::Binary) {
                     return Err(no_operator(&left.ty, symbol, &right.ty));
                 }
-                let mut text = |side: Typed| {
+                let mut text = |side: TypedExpr| {
                     let side = if side.ty == DataType::Binary {
-                        self.call("convert_from", vec![side, Typed::literal("UTF8")])?
+                        self.call("convert_from", vec![side, TypedExpr::literal("UTF8")])?
                     } else {
                         self.padded(side)?
                     };
                     self.convert(side, &DataType::Utf8).map(|side| Box::new(side.expr))
                 };
-                Ok(Typed::boolean(Expr::Like(Like::new(symbol.starts_with('!'), text(left)?, text(right)?, None, symbol.ends_with('*')))))
+                Ok(TypedExpr::boolean(Expr::Like(Like::new(
+                    symbol.starts_with('!'),
+                    text(left)?,
+                    text(right)?,
+                    None,
+                    symbol.ends_with('*'),
+                ))))
             }
             _ => self.call(symbol, vec![left, right]),
         }
     }
 
-    fn arithmetic(&mut self, op: Arithmetic, mut left: Typed, mut right: Typed) -> Result<Typed> {
+    fn arithmetic(&mut self, op: Arithmetic, mut left: TypedExpr, mut right: TypedExpr) -> Result<TypedExpr> {
         if [&left, &right].iter().all(|side| side.is_untyped() && side.expr.as_literal().is_some()) {
             let message = format!("operator is not unique: unknown {} unknown", op.symbol());
             return Err(Error::user(SqlState::AMBIGUOUS_FUNCTION, message).with_hint("You might need to add explicit type casts."));
         }
-        let type_of = |side: &Typed, other: &Typed| if side.is_untyped() { counterpart(op, side, &other.ty) } else { side.ty.clone() };
+        let type_of =
+            |side: &TypedExpr, other: &TypedExpr| if side.is_untyped() { counterpart(op, side, &other.ty) } else { side.ty.clone() };
         let types = (type_of(&left, &right), type_of(&right, &left));
         let resolved = resolve(op, &types.0, &types.1).ok_or_else(|| no_operator(&left.ty, op.symbol(), &right.ty))?;
         (left, right) = (self.convert(left, &types.0)?, self.convert(right, &types.1)?);
@@ -132,20 +139,20 @@ impl QueryBinder<'_> {
         if let (Arithmetic::Divide, Some(dividend), Some(divisor)) = (op, left.expr.as_literal(), right.expr.as_literal())
             && let Some(quotient) = constant_quotient(dividend, divisor)
         {
-            return Ok(Typed::literal(quotient));
+            return Ok(TypedExpr::literal(quotient));
         }
         if let Some(zone) = self.binder.zone.clone().filter(|_| !resolved.result.is_numeric()) {
             (left, right) = (self.convert(left, &resolved.left)?, self.convert(right, &resolved.right)?);
             if let DataType::Timestamp(_, Some(_)) = resolved.result {
                 let (time, step) = if left.ty == resolved.result { (left, right) } else { (right, left) };
                 let step = if op == Arithmetic::Add { step } else { self.negative(step)? };
-                return self.call("eddy_add_in_zone", vec![time, step, Typed::literal(&*zone)]);
+                return self.call("eddy_add_in_zone", vec![time, step, TypedExpr::literal(&*zone)]);
             }
         }
-        Ok(Typed::new(op.call(left.expr, right.expr), resolved.result))
+        Ok(TypedExpr::new(op.call(left.expr, right.expr), resolved.result))
     }
 
-    fn overlaps(&mut self, left: Typed, right: Typed) -> Result<Typed> {
+    fn overlaps(&mut self, left: TypedExpr, right: TypedExpr) -> Result<TypedExpr> {
         let mut ends = Vec::new();
         for period in [left, right] {
             let Ok([(_, start), (_, end)]) = <[_; 2]>::try_from(self.fields(period)?) else {
@@ -161,7 +168,7 @@ impl QueryBinder<'_> {
             let (start, low) = (self.call("least", own.to_vec())?.expr, self.call("least", other.to_vec())?.expr);
             is_inside = is_inside.or(start.clone().gt(low).and(start.lt(self.call("greatest", other.to_vec())?.expr)));
         }
-        self.call("overlaps", ends).and_then(|known| self.call("coalesce", vec![known, Typed::boolean(is_inside)]))
+        self.call("overlaps", ends).and_then(|known| self.call("coalesce", vec![known, TypedExpr::boolean(is_inside)]))
     }
 
     pub(super) fn like(
@@ -171,7 +178,7 @@ impl QueryBinder<'_> {
         any: bool,
         pattern: &Sql,
         escape: Option<&ast::ValueWithSpan>,
-    ) -> Result<Typed> {
+    ) -> Result<TypedExpr> {
         // The parser takes `ALL (..)` and `SOME (..)` for calls.
         let quantified = match pattern {
             Sql::Function(call) if matches!(call.name.to_string().to_lowercase().as_str(), "all" | "some") => {

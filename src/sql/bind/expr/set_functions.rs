@@ -1,6 +1,6 @@
 //! Set-returning functions. Each is a function that returns an array, whose elements a plan node then expands.
 
-use super::Typed;
+use super::TypedExpr;
 use super::calls::types_of;
 use crate::bind::query::QueryBinder;
 use crate::bind::query::scope::CallKind;
@@ -11,27 +11,27 @@ use std::mem::take;
 
 impl QueryBinder<'_> {
     /// One row for each element of an array.
-    pub fn elements(&mut self, name: &str, array: Typed) -> Result<Typed> {
+    pub fn elements(&mut self, name: &str, array: TypedExpr) -> Result<TypedExpr> {
         let element = array.element_type().cloned().ok_or_else(|| unknown(name, std::slice::from_ref(&array.ty)))?;
         self.hoist(self.levels.len() - 1, CallKind::SetReturning, name, array.expr.clone(), element)
             .map(|value| value.declared_as(array.declared()))
     }
 
     /// The row number of the set-returning calls so far.
-    pub fn ordinality(&mut self) -> Result<Typed> {
+    pub fn ordinality(&mut self) -> Result<TypedExpr> {
         let mut lengths = Vec::new();
         for call in self.level().calls.clone().into_iter().filter(|call| call.kind == CallKind::SetReturning) {
-            let array = Typed::new(call.expr, DataType::new_list(call.ty, true));
+            let array = TypedExpr::new(call.expr, DataType::new_list(call.ty, true));
             lengths.push(self.call("eddy_length", vec![array])?);
         }
         if lengths.is_empty() {
-            return Ok(Typed::literal(1i64));
+            return Ok(TypedExpr::literal(1i64));
         }
         let longest = self.call("greatest", lengths)?;
-        self.call("generate_series", vec![Typed::literal(1i64), longest])
+        self.call("generate_series", vec![TypedExpr::literal(1i64), longest])
     }
 
-    pub(super) fn set_function(&mut self, name: &str, args: &mut Vec<Typed>) -> Result<Option<Typed>> {
+    pub(super) fn set_function(&mut self, name: &str, args: &mut Vec<TypedExpr>) -> Result<Option<TypedExpr>> {
         let function = match name {
             "generate_series" => return self.series(take(args)).map(Some),
             "unnest" if !args.is_empty() => {
@@ -51,10 +51,10 @@ impl QueryBinder<'_> {
                 return self.row(columns).map(Some);
             }
             "pg_options_to_table" if args.len() == 1 => {
-                let (option, sign) = (self.elements(name, args.remove(0))?, Typed::literal("="));
+                let (option, sign) = (self.elements(name, args.remove(0))?, TypedExpr::literal("="));
                 let end =
-                    self.call("strpos", vec![option.clone(), sign.clone()]).and_then(|at| self.operator("+", at, Typed::literal(1)))?;
-                let key = self.call("split_part", vec![option.clone(), sign, Typed::literal(1)])?;
+                    self.call("strpos", vec![option.clone(), sign.clone()]).and_then(|at| self.operator("+", at, TypedExpr::literal(1)))?;
+                let key = self.call("split_part", vec![option.clone(), sign, TypedExpr::literal(1)])?;
                 let columns = vec![("option_name".into(), key), ("option_value".into(), self.call("substr", vec![option, end])?)];
                 return self.row(columns).map(Some);
             }
@@ -76,25 +76,26 @@ impl QueryBinder<'_> {
             "generate_subscripts" if args.len() == 3 => {
                 let (is_reversed, length) = (self.convert(args.remove(2), &DataType::Boolean)?, self.call("array_length", args.clone())?);
                 let index = self.call(name, take(args))?.expr;
-                let from_end = length.expr - index.clone() + Typed::literal(1).expr;
-                return Ok(Some(Typed::new(super::when(is_reversed.expr, from_end, Some(index)), DataType::Int32)));
+                let from_end = length.expr - index.clone() + TypedExpr::literal(1).expr;
+                return Ok(Some(TypedExpr::new(super::when(is_reversed.expr, from_end, Some(index)), DataType::Int32)));
             }
             "generate_subscripts" => "eddy_subscripts",
             _ => return Ok(None),
         };
-        let is_from_zero = name == "generate_subscripts" && args.first().is_some_and(|array| matches!(array.flavor, super::Flavor::Vector));
+        let is_from_zero =
+            name == "generate_subscripts" && args.first().is_some_and(|array| matches!(array.flavor, super::TypeDetail::Vector));
         let value = self.registered(function, take(args)).and_then(|array| self.elements(name, array))?;
-        if is_from_zero { self.operator("-", value, Typed::literal(1)).map(Some) } else { Ok(Some(value)) }
+        if is_from_zero { self.operator("-", value, TypedExpr::literal(1)).map(Some) } else { Ok(Some(value)) }
     }
 
-    fn series(&mut self, mut args: Vec<Typed>) -> Result<Typed> {
+    fn series(&mut self, mut args: Vec<TypedExpr>) -> Result<TypedExpr> {
         if args.len() == 2 {
-            args.push(Typed::literal(1));
+            args.push(TypedExpr::literal(1));
         }
         let mut array = self.registered("eddy_generate_series", args.clone())?;
         match (array.element_type(), self.binder.zone.clone()) {
             (Some(DataType::Timestamp(_, Some(_))), Some(zone)) if args.len() == 3 => {
-                args.push(Typed::literal(&*zone));
+                args.push(TypedExpr::literal(&*zone));
                 array = self.registered("eddy_generate_series", args)?;
             }
             (Some(DataType::Decimal256(..)), _) if types_of(&args).iter().all(DataType::is_numeric) => {

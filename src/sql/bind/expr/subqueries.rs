@@ -2,7 +2,7 @@
 
 use super::aggregates::aggregate_call;
 use super::comparisons::comparison;
-use super::{Flavor, Typed};
+use super::{TypeDetail, TypedExpr};
 use crate::bind::query::{QueryBinder, RowSet, plans};
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::expr::{Exists, SetComparison, SetQuantifier};
@@ -13,10 +13,10 @@ use sqlparser::ast::{Expr as Sql, Query};
 
 /// Wraps an expression so that the optimizer cannot see through it.
 pub(crate) fn opaque(expr: Expr) -> Expr {
-    registry::our_own(registry::CELL).expect("the binder's functions are registered").call(vec![expr])
+    registry::native_function(registry::CELL).expect("the binder's functions are registered").call(vec![expr])
 }
 
-fn only_column(rows: &RowSet) -> Result<Typed> {
+fn only_column(rows: &RowSet) -> Result<TypedExpr> {
     match rows.columns.as_slice() {
         [column] => Ok(column.value()),
         _ => Err(Error::user(SqlState::SYNTAX_ERROR, "subquery must return only one column")),
@@ -24,7 +24,7 @@ fn only_column(rows: &RowSet) -> Result<Typed> {
 }
 
 impl QueryBinder<'_> {
-    pub(super) fn sublink(&mut self, node: &Sql) -> Result<Typed> {
+    pub(super) fn sublink(&mut self, node: &Sql) -> Result<TypedExpr> {
         let is_listed = self.level().clause == "SELECT";
         if let Some((_, known)) = self.level().subqueries.iter().find(|(earlier, _)| is_listed && earlier == node) {
             return Ok(known.clone());
@@ -32,8 +32,8 @@ impl QueryBinder<'_> {
         let value = match node {
             Sql::Subquery(query) => self.query(query).and_then(|rows| self.scalar(rows))?,
             Sql::Exists { subquery, negated } => match self.query(subquery)?.plan {
-                plan if plans::is_ungrouped_aggregate(&plan) => Typed::boolean(lit(!negated)),
-                plan => Typed::boolean(Expr::Exists(Exists::new(self.subquery(plan), *negated))),
+                plan if plans::is_ungrouped_aggregate(&plan) => TypedExpr::boolean(lit(!negated)),
+                plan => TypedExpr::boolean(Expr::Exists(Exists::new(self.subquery(plan), *negated))),
             },
             Sql::InSubquery { expr, subquery, negated } => {
                 self.expr(expr).and_then(|left| self.quantified_subquery(left, "=", subquery, false))?.negated_if(*negated)
@@ -47,17 +47,17 @@ impl QueryBinder<'_> {
     }
 
     /// The expression of a query that only selects one expression.
-    pub(super) fn inlined(&mut self, rows: &RowSet) -> Result<Option<Typed>> {
+    pub(super) fn inlined(&mut self, rows: &RowSet) -> Result<Option<TypedExpr>> {
         let value = only_column(rows)?;
         match &rows.plan {
             LogicalPlan::Projection(list) if list.expr.len() == 1 && *list.input == plans::one_row() => {
-                Ok(Some(Typed { expr: self.level().localize(list.expr[0].clone().unalias())?, ..value }))
+                Ok(Some(TypedExpr { expr: self.level().localize(list.expr[0].clone().unalias())?, ..value }))
             }
             _ => Ok(None),
         }
     }
 
-    pub(super) fn scalar(&mut self, rows: RowSet) -> Result<Typed> {
+    pub(super) fn scalar(&mut self, rows: RowSet) -> Result<TypedExpr> {
         // An uncorrelated volatile one is evaluated once.
         if let Some(value) = self.inlined(&rows)?.filter(|value| !value.expr.is_volatile() || value.expr.any_column_refs()) {
             return Ok(value);
@@ -66,11 +66,11 @@ impl QueryBinder<'_> {
         // DataFusion would take it for NOT NULL, although it is NULL without a row. A column can also become so by constant folding.
         let looks_not_null = !(plan.schema().field(0).is_nullable() && self.binder.for_view) && !plans::is_ungrouped_aggregate(&plan);
         let expr = Expr::ScalarSubquery(self.subquery(plan));
-        Ok(Typed { expr: if looks_not_null { opaque(expr) } else { expr }, ..value })
+        Ok(TypedExpr { expr: if looks_not_null { opaque(expr) } else { expr }, ..value })
     }
 
     /// The other side of a row comparison or multiple assignment, where a subquery may have several columns.
-    pub fn row_operand(&mut self, expr: &Sql) -> Result<Typed> {
+    pub fn row_operand(&mut self, expr: &Sql) -> Result<TypedExpr> {
         let query = match expr {
             Sql::Subquery(query) => query,
             Sql::Nested(inner) => return self.row_operand(inner),
@@ -82,7 +82,7 @@ impl QueryBinder<'_> {
     }
 
     /// `ARRAY(query)`.
-    pub(super) fn array_of(&mut self, rows: RowSet) -> Result<Typed> {
+    pub(super) fn array_of(&mut self, rows: RowSet) -> Result<TypedExpr> {
         let value = only_column(&rows).and_then(|value| self.displayed(value))?;
         let declared = value.declared();
         let mut call = aggregate_call("array_agg", vec![value.expr])?;
@@ -91,14 +91,14 @@ impl QueryBinder<'_> {
         }
         let column = self.fresh("array");
         let plan = plans::aggregate(rows.plan, Vec::new(), vec![call.alias(&column.name)])?;
-        let array = Typed::new(Expr::Column(column), DataType::new_list(value.ty, true)).declared_as(declared);
-        let array = self.call("coalesce", vec![array, Typed::untyped(Some("{}"))])?;
+        let array = TypedExpr::new(Expr::Column(column), DataType::new_list(value.ty, true)).declared_as(declared);
+        let array = self.call("coalesce", vec![array, TypedExpr::untyped(Some("{}"))])?;
         self.project(plan, vec![("array".into(), array)], Default::default()).and_then(|rows| self.scalar(rows))
     }
 
-    pub(super) fn quantified_subquery(&mut self, left: Typed, symbol: &str, query: &Query, all: bool) -> Result<Typed> {
+    pub(super) fn quantified_subquery(&mut self, left: TypedExpr, symbol: &str, query: &Query, all: bool) -> Result<TypedExpr> {
         let rows = self.query(query)?;
-        let width = if let Flavor::Row(fields) = &left.flavor { Some(fields.len()) } else { None };
+        let width = if let TypeDetail::Row(fields) = &left.flavor { Some(fields.len()) } else { None };
         if rows.columns.len() != width.unwrap_or(1) {
             let amount = if rows.columns.len() > width.unwrap_or(1) { "many" } else { "few" };
             return Err(Error::user(SqlState::SYNTAX_ERROR, format!("subquery has too {amount} columns")));
@@ -110,7 +110,7 @@ impl QueryBinder<'_> {
             let mut sides = self.comparable(symbol, vec![left, only_column(&rows)?])?;
             let plan = plans::project(rows.plan, vec![sides.remove(1).alias(self.fresh(&rows.columns[0].name).name)])?;
             let quantifier = if all { SetQuantifier::All } else { SetQuantifier::Any };
-            return Ok(Typed::boolean(Expr::SetComparison(SetComparison::new(
+            return Ok(TypedExpr::boolean(Expr::SetComparison(SetComparison::new(
                 Box::new(sides.remove(0)),
                 self.subquery(plan),
                 op,
@@ -123,6 +123,6 @@ impl QueryBinder<'_> {
             if all && symbol == "<>" { self.operator("=", left, right)? } else { self.operator(symbol, left, right)?.negated_if(all) };
         self.inference.correlated = true;
         let plan = plans::filter(rows.plan, Some(opaque(self.level().correlate(decides.expr)?)))?;
-        Ok(Typed::boolean(Expr::Exists(Exists::new(self.subquery(plan), all))))
+        Ok(TypedExpr::boolean(Expr::Exists(Exists::new(self.subquery(plan), all))))
     }
 }

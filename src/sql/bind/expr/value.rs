@@ -6,9 +6,9 @@ use arrow::datatypes::{DataType, Schema};
 use datafusion::logical_expr::{Case, Expr, SortExpr, Volatility, lit};
 use datafusion::scalar::ScalarValue;
 use eddyline_expr::errors::from_datafusion;
-use eddyline_expr::walk::Walk;
+use eddyline_expr::walk::WalkTree;
 use eddyline_expr::{CompiledExpr, functions, intervals, ordering};
-use eddyline_protocol::declared::DeclaredType;
+use eddyline_protocol::declared_type::DeclaredType;
 use eddyline_protocol::{ColumnDef, TextLength};
 use eddyline_types::Result;
 use sqlparser::ast::{OrderByExpr, OrderByOptions};
@@ -19,16 +19,16 @@ use std::sync::Arc;
 const MAX_NODES: usize = 200_000;
 
 #[derive(Clone)]
-pub(crate) struct Typed {
+pub(crate) struct TypedExpr {
     pub expr: Expr,
     /// `Null` for a string literal, NULL or parameter that takes its type from its context.
     pub ty: DataType,
-    pub flavor: Flavor,
+    pub flavor: TypeDetail,
 }
 
 /// What PostgreSQL knows about a value beyond its Arrow type.
 #[derive(Clone)]
-pub(crate) enum Flavor {
+pub(crate) enum TypeDetail {
     Plain,
     /// `char(n)`, held without its padding.
     Char(u32),
@@ -37,37 +37,37 @@ pub(crate) enum Flavor {
     /// `int2vector` and `oidvector`: subscripts start at 0, and blanks separate the elements.
     Vector,
     /// A row constructor with its fields as written.
-    Row(Rc<[Typed]>),
+    Row(Rc<[TypedExpr]>),
     /// An enum or a composite value, or an array of them.
     Declared(Arc<DeclaredType>),
 }
 
-impl Flavor {
-    pub fn of(column: &ColumnDef) -> Flavor {
+impl TypeDetail {
+    pub fn of(column: &ColumnDef) -> TypeDetail {
         match (&column.declared, column.length) {
-            (Some(declared), _) if declared.precision.is_none() => Flavor::Declared(declared.clone()),
-            (_, Some(TextLength { chars, blanks_ignored: true })) => Flavor::Char(chars),
-            _ => Flavor::Plain,
+            (Some(declared), _) if declared.precision.is_none() => TypeDetail::Declared(declared.clone()),
+            (_, Some(TextLength { chars, blanks_ignored: true })) => TypeDetail::Char(chars),
+            _ => TypeDetail::Plain,
         }
     }
 }
 
-impl Typed {
+impl TypedExpr {
     pub fn new(expr: Expr, ty: DataType) -> Self {
-        Typed { expr, ty, flavor: Flavor::Plain }
+        TypedExpr { expr, ty, flavor: TypeDetail::Plain }
     }
 
     pub fn boolean(expr: Expr) -> Self {
-        Typed::new(expr, DataType::Boolean)
+        TypedExpr::new(expr, DataType::Boolean)
     }
 
     pub fn literal(value: impl Into<ScalarValue>) -> Self {
         let value = value.into();
-        Typed { ty: value.data_type(), expr: lit(value), flavor: Flavor::Plain }
+        TypedExpr { ty: value.data_type(), expr: lit(value), flavor: TypeDetail::Plain }
     }
 
     pub fn untyped(text: Option<&str>) -> Self {
-        Typed::new(lit(ScalarValue::from(text)), DataType::Null)
+        TypedExpr::new(lit(ScalarValue::from(text)), DataType::Null)
     }
 
     pub fn is_untyped(&self) -> bool {
@@ -98,37 +98,39 @@ impl Typed {
 
     pub fn declared(&self) -> Option<Arc<DeclaredType>> {
         match &self.flavor {
-            Flavor::Declared(declared) => Some(declared.clone()),
-            Flavor::Row(values) if values.iter().any(|value| !matches!(value.flavor, Flavor::Plain)) => Some(Arc::new(DeclaredType {
-                fields: values.iter().map(|value| value.definition("")).collect(),
-                ..DeclaredType::default()
-            })),
+            TypeDetail::Declared(declared) => Some(declared.clone()),
+            TypeDetail::Row(values) if values.iter().any(|value| !matches!(value.flavor, TypeDetail::Plain)) => {
+                Some(Arc::new(DeclaredType {
+                    fields: values.iter().map(|value| value.definition("")).collect(),
+                    ..DeclaredType::default()
+                }))
+            }
             _ => None,
         }
     }
 
-    /// A column for such values: the inverse of [`Flavor::of`].
+    /// A column for such values: the inverse of [`TypeDetail::of`].
     pub fn definition(&self, name: &str) -> ColumnDef {
-        let length = if let Flavor::Char(chars @ 1..) = self.flavor { Some(TextLength { chars, blanks_ignored: true }) } else { None };
+        let length = if let TypeDetail::Char(chars @ 1..) = self.flavor { Some(TextLength { chars, blanks_ignored: true }) } else { None };
         ColumnDef { length, declared: self.declared(), ..ColumnDef::new(name, self.ty.clone()) }
     }
 
     /// With the declared type of another value, or of its elements.
     pub fn declared_as(self, declared: Option<Arc<DeclaredType>>) -> Self {
-        Typed { flavor: declared.map_or(self.flavor, Flavor::Declared), ..self }
+        TypedExpr { flavor: declared.map_or(self.flavor, TypeDetail::Declared), ..self }
     }
 
     /// A row constructor as an ordinary composite value.
     pub fn into_whole(self) -> Self {
-        if let Flavor::Row(_) = self.flavor {
-            Typed { flavor: self.declared().map_or(Flavor::Plain, Flavor::Declared), ..self }
+        if let TypeDetail::Row(_) = self.flavor {
+            TypedExpr { flavor: self.declared().map_or(TypeDetail::Plain, TypeDetail::Declared), ..self }
         } else {
             self
         }
     }
 
     pub fn negated_if(self, negated: bool) -> Self {
-        if negated { Typed::boolean(Expr::Not(Box::new(self.expr))) } else { self }
+        if negated { TypedExpr::boolean(Expr::Not(Box::new(self.expr))) } else { self }
     }
 
     pub fn is_larger_than(&self, nodes: usize) -> bool {
@@ -164,7 +166,7 @@ pub(crate) fn unpack(packed: Expr, ty: &DataType) -> Result<Expr> {
 }
 
 /// What the engine compares and sorts in place of a value.
-pub(crate) fn equality_key(value: Typed) -> Expr {
+pub(crate) fn equality_key(value: TypedExpr) -> Expr {
     match value.ty {
         DataType::Interval(_) => intervals::span(value.expr),
         ty if ordering::needs_key(&ty) => internal("eddy_sort_key", vec![value.expr]),
@@ -172,7 +174,7 @@ pub(crate) fn equality_key(value: Typed) -> Expr {
     }
 }
 
-pub(crate) fn sort_key(value: Typed, item: &OrderByExpr) -> Result<SortExpr> {
+pub(crate) fn sort_key(value: TypedExpr, item: &OrderByExpr) -> Result<SortExpr> {
     let OrderByExpr { expr: _, options: OrderByOptions { asc, nulls_first }, with_fill } = item;
     refuse(&[(with_fill.is_some(), "WITH FILL")])?;
     let ascending = asc.unwrap_or(true);

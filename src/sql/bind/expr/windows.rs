@@ -4,7 +4,7 @@ use super::aggregates::AggregateInput;
 use super::calls::{CallSyntax, not_an_aggregate, types_of};
 use super::coercion::folded;
 use super::frames::{BoundWindow, FrameBound};
-use super::{Typed, equality_key, null};
+use super::{TypedExpr, equality_key, null};
 use crate::bind::query::scope::CallKind;
 use crate::bind::query::{QueryBinder, RowOrder, plans, refuse};
 use arrow::compute::SortOptions;
@@ -38,10 +38,10 @@ impl QueryBinder<'_> {
     pub(super) fn window_function(
         &mut self,
         name: &str,
-        mut args: Vec<Typed>,
+        mut args: Vec<TypedExpr>,
         syntax: &CallSyntax<'_>,
         over: &WindowType,
-    ) -> Result<Typed> {
+    ) -> Result<TypedExpr> {
         syntax.aggregate_part().filter(|part| *part != "*").map_or(Ok(()), |part| Err(not_an_aggregate(part, name)))?;
         let mut window = self.window(over)?;
         if !name.ends_with("_value") {
@@ -72,10 +72,10 @@ impl QueryBinder<'_> {
             }
             _ => return Err(mismatch),
         };
-        let flavor = args.first().map_or(super::Flavor::Plain, |value| value.clone().into_whole().flavor);
+        let flavor = args.first().map_or(super::TypeDetail::Plain, |value| value.clone().into_whole().flavor);
         let (function, args) = (registry::window(name).ok_or(mismatch)?, args.into_iter().map(|arg| arg.expr).collect());
         let value = self.over_frames(function.into(), args, ty, &window, None, syntax.ignores_nulls)?;
-        if name == "ntile" { self.convert(value, &DataType::Int32) } else { self.in_sql_type(Typed { flavor, ..value }) }
+        if name == "ntile" { self.convert(value, &DataType::Int32) } else { self.in_sql_type(TypedExpr { flavor, ..value }) }
     }
 
     pub(super) fn over_frames(
@@ -86,7 +86,7 @@ impl QueryBinder<'_> {
         window: &BoundWindow,
         aggregate: Option<&AggregateInput>,
         ignores_nulls: bool,
-    ) -> Result<Typed> {
+    ) -> Result<TypedExpr> {
         let (name, frame) = (fun.name().to_owned(), window.native_frame(self.binder.zone.is_none()));
         let is_native = frame.as_ref().is_some_and(|frame| is_native(&name, &args, &ty, frame));
         let mut params = WindowFunctionParams {

@@ -5,7 +5,7 @@ use crate::bind::Binder;
 use crate::statement::SelectQuery;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use eddyline_types::Result;
-use eddyline_types::origin::WireColumn;
+use eddyline_types::wire_column::WireColumn;
 use sqlparser::ast::{Expr, Query, SelectItem, SetExpr};
 use std::sync::Arc;
 

@@ -4,16 +4,16 @@ use super::from::renamed;
 use super::scope::ScopeColumn;
 use super::{QueryBinder, RowOrder, RowSet, plans, refuse, unsupported};
 use crate::bind::dml::modification_in;
-use crate::bind::expr::{Flavor, opaque};
+use crate::bind::expr::{TypeDetail, opaque};
 use crate::bind::names::folded;
-use crate::parse::traversal::Traversal;
+use crate::parse::traversal::TraversalClauses;
 use crate::parse::walk;
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::datasource::cte_worktable::CteWorkTable;
 use datafusion::datasource::provider_as_source;
 use datafusion::logical_expr::{LogicalPlan, RecursiveQuery};
 use eddyline_expr::errors::from_datafusion;
-use eddyline_expr::walk::Walk;
+use eddyline_expr::walk::WalkTree;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, SetExpr, SetOperator, SetQuantifier};
 use std::collections::BTreeSet;
@@ -91,7 +91,7 @@ impl QueryBinder<'_> {
         let items = if *recursive { by_dependency(cte_tables) } else { cte_tables.iter().map(|item| (item, false)).collect() };
         // MATERIALIZED changes a result only with volatile functions, which `common_table` checks.
         for (ast::Cte { alias, query, from, materialized: _, closing_paren_token: _ }, is_recursive) in items {
-            let traversal = from.as_ref().map(|name| Traversal::of(name).ok_or_else(|| unsupported("WITH ... FROM"))).transpose()?;
+            let traversal = from.as_ref().map(|name| TraversalClauses::of(name).ok_or_else(|| unsupported("WITH ... FROM"))).transpose()?;
             if traversal.is_some() && !is_recursive {
                 return Err(self.locate(Error::user(SqlState::SYNTAX_ERROR, "WITH query is not recursive"), alias));
             }
@@ -150,7 +150,7 @@ impl QueryBinder<'_> {
         Ok(Some(copy))
     }
 
-    fn recursive(&mut self, alias: &ast::TableAlias, query: &ast::Query, traversal: &Traversal) -> Result<RowSet> {
+    fn recursive(&mut self, alias: &ast::TableAlias, query: &ast::Query, traversal: &TraversalClauses) -> Result<RowSet> {
         let name = folded(&alias.name);
         let (left, quantifier, right) = match query.body.as_ref() {
             SetExpr::SetOperation { left, op: SetOperator::Union, set_quantifier, right } => (left, *set_quantifier, right),
@@ -220,7 +220,7 @@ impl QueryBinder<'_> {
         let mut rows = super::from::scan(name, provider_as_source(Arc::new(CteWorkTable::new(name, Arc::new(Schema::new(fields))))))?;
         for (column, first) in rows.columns.iter_mut().zip(columns) {
             // The recursive term may return longer text.
-            let flavor = first.value().declared().map_or(Flavor::Plain, Flavor::Declared);
+            let flavor = first.value().declared().map_or(TypeDetail::Plain, TypeDetail::Declared);
             (column.name, column.flavor) = (first.name.clone(), flavor);
         }
         Ok(rows)

@@ -5,14 +5,14 @@ use arrow::compute::SortOptions;
 use arrow::datatypes::DataType;
 use datafusion::common::Column;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
-use eddyline_expr::direct::{Access, DirectPlan, DirectRead, Formula, KeyJoin, KeyRangeRead, KeyValues, NearestRead};
+use eddyline_expr::direct::{DirectAccess, DirectExpr, DirectKeyValues, DirectPlan, DirectRead, KeyJoin, KeyRangeRead, NearestRead};
 use eddyline_protocol::constraint::IndexMethod;
 use eddyline_protocol::{Catalog, Relation, TableDesc};
 use std::collections::BTreeSet;
 
 /// A condition on a key column.
 #[derive(Clone, Copy)]
-enum Term<'e> {
+enum KeyCondition<'e> {
     Compared(Operator, &'e Expr),
     Listed(&'e [Expr]),
     Array(&'e Expr),
@@ -23,18 +23,18 @@ struct KeyPath<'q> {
     relation: &'q Relation,
     desc: &'q TableDesc,
     /// For each of the first key columns its condition's number, and what that says.
-    fixed: Vec<(usize, Term<'q>)>,
+    fixed: Vec<(usize, KeyCondition<'q>)>,
 }
 
 /// How the first relation is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Entry {
+enum AccessMethod {
     Keys,
     Nearest,
     Range,
 }
 
-struct Planner<'q> {
+struct DirectPlanner<'q> {
     query: &'q FlatQuery<'q>,
     catalog: &'q Catalog,
     parameters: &'q [DataType],
@@ -51,12 +51,14 @@ struct Planner<'q> {
 pub(super) fn plan(plan: &LogicalPlan, catalog: &Catalog, parameters: &[DataType]) -> Option<DirectPlan> {
     let query = FlatQuery::of(plan, catalog)?;
     let firsts = || (0..query.relations.len()).filter(|at| query.relations[*at].1.is_none());
-    let attempt = |first: usize, entry: Entry| {
+    let attempt = |first: usize, entry: AccessMethod| {
         let remaining = query.conditions.iter().collect();
-        Planner { query: &query, catalog, parameters, placed: Vec::new(), layout: Vec::new(), remaining, lines: Vec::new() }
+        DirectPlanner { query: &query, catalog, parameters, placed: Vec::new(), layout: Vec::new(), remaining, lines: Vec::new() }
             .plan(first, entry)
     };
-    [Entry::Keys, Entry::Nearest, Entry::Range].into_iter().find_map(|entry| firsts().find_map(|first| attempt(first, entry)))
+    [AccessMethod::Keys, AccessMethod::Nearest, AccessMethod::Range]
+        .into_iter()
+        .find_map(|entry| firsts().find_map(|first| attempt(first, entry)))
 }
 
 fn places(expr: &Expr) -> impl Iterator<Item = (usize, usize)> {
@@ -72,7 +74,7 @@ fn has_one_key_per_value(of: &DataType) -> bool {
     !matches!(of, DataType::Interval(_) | DataType::LargeBinary)
 }
 
-impl<'q> Planner<'q> {
+impl<'q> DirectPlanner<'q> {
     fn type_of(&self, (relation, column): (usize, usize)) -> &'q DataType {
         &self.query.relations[relation].0.columns[column].data_type
     }
@@ -87,21 +89,21 @@ impl<'q> Planner<'q> {
     }
 
     /// What a condition compares a column with, if that is known before its relation is read.
-    fn term(&self, condition: &'q Expr, place: (usize, usize)) -> Option<Term<'q>> {
+    fn term(&self, condition: &'q Expr, place: (usize, usize)) -> Option<KeyCondition<'q>> {
         let is_known = |value: &Expr| places(value).all(|(relation, _)| self.placed.contains(&relation));
         match condition {
             Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
                 let sides = [(left, Some(*op), right), (right, op.swap(), left)];
                 let (_, op, value) = sides.into_iter().find(|(own, _, value)| self.is_column(own, place) && is_known(value))?;
-                Some(Term::Compared(op?, value))
+                Some(KeyCondition::Compared(op?, value))
             }
             Expr::InList(list) if !list.negated && self.is_column(&list.expr, place) && list.list.iter().all(is_known) => {
-                Some(Term::Listed(&list.list))
+                Some(KeyCondition::Listed(&list.list))
             }
             Expr::ScalarFunction(call) if call.name() == "eddy_any" && has_one_key_per_value(self.type_of(place)) => {
                 let [own, symbol, array] = call.args.as_slice() else { return None };
                 (symbol.as_literal()?.try_as_str() == Some(Some("=")) && self.is_column(own, place) && is_known(array))
-                    .then_some(Term::Array(array))
+                    .then_some(KeyCondition::Array(array))
             }
             _ => None,
         }
@@ -118,8 +120,10 @@ impl<'q> Planner<'q> {
                 let terms = || {
                     conditions.iter().enumerate().filter_map(|(number, condition)| Some((number, self.term(condition, (at, key.column))?)))
                 };
-                let equal = terms().find(|(_, term)| matches!(term, Term::Compared(Operator::Eq, _)));
-                equal.or_else(|| terms().find(|(_, term)| !matches!(term, Term::Compared(..))).filter(|_| std::mem::take(&mut takes_list)))
+                let equal = terms().find(|(_, term)| matches!(term, KeyCondition::Compared(Operator::Eq, _)));
+                equal.or_else(|| {
+                    terms().find(|(_, term)| !matches!(term, KeyCondition::Compared(..))).filter(|_| std::mem::take(&mut takes_list))
+                })
             });
             Some(KeyPath { relation, desc, fixed: fixed.collect() })
         })
@@ -131,21 +135,21 @@ impl<'q> Planner<'q> {
         usable.min_by_key(|path| (path.fixed.len() < path.desc.key.len(), std::cmp::Reverse(path.fixed.len())))
     }
 
-    fn formula(&self, expr: &Expr) -> Option<Formula> {
+    fn formula(&self, expr: &Expr) -> Option<DirectExpr> {
         let locate = |column: &Column| {
             let place = place_of(column)?;
             Some((self.layout.iter().position(|known| *known == place)?, self.type_of(place).clone()))
         };
-        Formula::new(expr, self.parameters, &locate).ok()
+        DirectExpr::new(expr, self.parameters, &locate).ok()
     }
 
-    fn formulas<'e>(&self, exprs: impl IntoIterator<Item = &'e Expr>) -> Option<Vec<Formula>> {
+    fn formulas<'e>(&self, exprs: impl IntoIterator<Item = &'e Expr>) -> Option<Vec<DirectExpr>> {
         exprs.into_iter().map(|expr| self.formula(expr)).collect()
     }
 
     /// The values of a path's columns that have one each.
-    fn prefix(&self, path: &KeyPath<'q>) -> Option<Vec<Formula>> {
-        path.fixed.iter().map(|(_, term)| if let Term::Compared(_, value) = term { self.formula(value) } else { None }).collect()
+    fn prefix(&self, path: &KeyPath<'q>) -> Option<Vec<DirectExpr>> {
+        path.fixed.iter().map(|(_, term)| if let KeyCondition::Compared(_, value) = term { self.formula(value) } else { None }).collect()
     }
 
     /// Appends the columns of a relation that the query uses, and drops the conditions that its key answers.
@@ -186,7 +190,7 @@ impl<'q> Planner<'q> {
         let next = path.desc.key.get(path.fixed.len()).filter(|key| !key.descending)?;
         let bound = |strict: Operator, inclusive: Operator| {
             self.remaining.iter().find_map(|condition| match self.term(condition, (at, next.column))? {
-                Term::Compared(op, value) if op == strict || op == inclusive => Some((self.formula(value)?, op == inclusive)),
+                KeyCondition::Compared(op, value) if op == strict || op == inclusive => Some((self.formula(value)?, op == inclusive)),
                 _ => None,
             })
         };
@@ -197,22 +201,22 @@ impl<'q> Planner<'q> {
     }
 
     /// The first read, and whether its rows come in the query's order.
-    fn first(&mut self, at: usize, by_keys: bool) -> Option<(DirectRead, Access, bool)> {
+    fn first(&mut self, at: usize, by_keys: bool) -> Option<(DirectRead, DirectAccess, bool)> {
         let mut conditions = self.remaining.clone();
         let paths: Vec<KeyPath<'q>> =
             if by_keys { vec![self.by_key(at, &conditions, true)?] } else { self.paths(at, &conditions, false).collect() };
         let ranges = paths.iter().filter_map(|path| Some((path, self.by_range(at, path)?)));
         let (path, access, is_sorted, how) =
             match ranges.min_by_key(|(_, (range, _))| std::cmp::Reverse(range.bounds.iter().flatten().count())) {
-                Some((path, (range, is_sorted))) => (path, Access::Range(range), is_sorted, "Range scan"),
+                Some((path, (range, is_sorted))) => (path, DirectAccess::Range(range), is_sorted, "Range scan"),
                 None => {
                     let path = paths.first().filter(|_| by_keys)?;
                     let values = path.fixed.iter().map(|(_, term)| match *term {
-                        Term::Compared(_, value) => self.formulas([value]).map(KeyValues::Listed),
-                        Term::Listed(values) => self.formulas(values).map(KeyValues::Listed),
-                        Term::Array(array) => self.formula(array).map(KeyValues::Array),
+                        KeyCondition::Compared(_, value) => self.formulas([value]).map(DirectKeyValues::Listed),
+                        KeyCondition::Listed(values) => self.formulas(values).map(DirectKeyValues::Listed),
+                        KeyCondition::Array(array) => self.formula(array).map(DirectKeyValues::Array),
                     });
-                    (path, Access::Keys(values.collect::<Option<_>>()?), false, "Key lookup")
+                    (path, DirectAccess::Keys(values.collect::<Option<_>>()?), false, "Key lookup")
                 }
             };
         self.remaining.clear();
@@ -222,7 +226,7 @@ impl<'q> Planner<'q> {
     }
 
     /// The first read by a vector index, if the query wants the first rows by its distance. Rows without a distance must come last.
-    fn nearest(&mut self, at: usize) -> Option<(DirectRead, Access, bool)> {
+    fn nearest(&mut self, at: usize) -> Option<(DirectRead, DirectAccess, bool)> {
         let (query, relation) = (self.query, self.query.relations[at].0);
         let order = query.order.first().filter(|key| key.asc && !key.nulls_first && query.limit[1].is_some())?;
         let Expr::ScalarFunction(call) = &order.expr else { return None };
@@ -236,7 +240,7 @@ impl<'q> Planner<'q> {
         let path = self.paths(at, &[], false).next().filter(|path| path.relation.id == relation.id)?;
         let read = self.read(at, &path, &mut Vec::new(), "");
         self.lines = vec![format!("Vector index scan: {} by {}", relation.name, index.name)];
-        Some((read, Access::Nearest(NearestRead { index: index.id, query: vector }), false))
+        Some((read, DirectAccess::Nearest(NearestRead { index: index.id, query: vector }), false))
     }
 
     /// Looks one more relation up.
@@ -257,8 +261,8 @@ impl<'q> Planner<'q> {
         Some(KeyJoin { read, key, outer })
     }
 
-    fn plan(mut self, at: usize, entry: Entry) -> Option<DirectPlan> {
-        let found = if entry == Entry::Nearest { self.nearest(at) } else { self.first(at, entry == Entry::Keys) };
+    fn plan(mut self, at: usize, entry: AccessMethod) -> Option<DirectPlan> {
+        let found = if entry == AccessMethod::Nearest { self.nearest(at) } else { self.first(at, entry == AccessMethod::Keys) };
         let (query, (first, access, is_sorted)) = (self.query, found?);
         let own = self.remaining.extract_if(.., |condition| places(condition).all(|(relation, _)| relation == at)).collect::<Vec<_>>();
         let first_filters = self.formulas(own)?;

@@ -5,7 +5,7 @@ use datafusion::common::{Column, JoinType, NullEquality};
 use datafusion::logical_expr::utils::split_conjunction_owned;
 use datafusion::logical_expr::{Expr, Join, LogicalPlan, SortExpr, Volatility};
 use eddyline_expr::bound::{RelationSource, SECURITY_BARRIER};
-use eddyline_expr::walk::Walk;
+use eddyline_expr::walk::WalkTree;
 use eddyline_protocol::{Catalog, Relation};
 
 const MAX_RELATIONS: usize = 8;
@@ -63,12 +63,12 @@ impl<'c> FlatQuery<'c> {
     /// `None` if the plan has other operators.
     pub fn of(plan: &LogicalPlan, catalog: &'c Catalog) -> Option<Self> {
         let mut query = FlatQuery::default();
-        query.output = query.columns(plan, catalog, Level::Top)?;
+        query.output = query.columns(plan, catalog, AllowedClauses::Top)?;
         Some(query)
     }
 
     /// Adds a plan to the query and returns the expressions of its columns.
-    fn columns(&mut self, plan: &LogicalPlan, catalog: &'c Catalog, level: Level) -> Option<Vec<Expr>> {
+    fn columns(&mut self, plan: &LogicalPlan, catalog: &'c Catalog, level: AllowedClauses) -> Option<Vec<Expr>> {
         match plan {
             // Its conditions would be evaluated together with those above it.
             LogicalPlan::SubqueryAlias(alias) if alias.alias.table() == SECURITY_BARRIER => None,
@@ -77,18 +77,18 @@ impl<'c> FlatQuery<'c> {
                 let input = self.columns(&projection.input, catalog, level)?;
                 projection.expr.iter().map(|expr| inlined(expr, projection.input.schema(), &input)).collect()
             }
-            LogicalPlan::Limit(limit) if level == Level::Top => {
+            LogicalPlan::Limit(limit) if level == AllowedClauses::Top => {
                 self.limit = [&limit.skip, &limit.fetch].map(|count| count.as_deref().cloned());
-                self.columns(&limit.input, catalog, Level::Limited).filter(|_| self.limit.iter().flatten().all(is_plain))
+                self.columns(&limit.input, catalog, AllowedClauses::Limited).filter(|_| self.limit.iter().flatten().all(is_plain))
             }
-            LogicalPlan::Sort(sort) if level != Level::Rows && sort.fetch.is_none() => {
-                let input = self.columns(&sort.input, catalog, Level::Rows)?;
+            LogicalPlan::Sort(sort) if level != AllowedClauses::Rows && sort.fetch.is_none() => {
+                let input = self.columns(&sort.input, catalog, AllowedClauses::Rows)?;
                 let keys = sort.expr.iter().map(|key| Some(key.with_expr(inlined(&key.expr, sort.input.schema(), &input)?)));
                 self.order = keys.collect::<Option<_>>()?;
                 Some(input)
             }
             LogicalPlan::Filter(filter) => {
-                let input = self.columns(&filter.input, catalog, Level::Rows)?;
+                let input = self.columns(&filter.input, catalog, AllowedClauses::Rows)?;
                 self.conditions.extend(split_conjunction_owned(inlined(&filter.predicate, filter.input.schema(), &input)?));
                 Some(input)
             }
@@ -106,9 +106,9 @@ impl<'c> FlatQuery<'c> {
 
     fn join(&mut self, join: &Join, catalog: &'c Catalog) -> Option<Vec<Expr>> {
         let is_outer = [JoinType::Inner, JoinType::Left].iter().position(|kind| *kind == join.join_type)? == 1;
-        let mut both = self.columns(&join.left, catalog, Level::Rows)?;
+        let mut both = self.columns(&join.left, catalog, AllowedClauses::Rows)?;
         let (relations, conditions) = (self.relations.len(), self.conditions.len());
-        let right = self.columns(&join.right, catalog, Level::Rows)?;
+        let right = self.columns(&join.right, catalog, AllowedClauses::Rows)?;
         // Without a match all its columns are NULL, which a computed one would not be.
         if is_outer && (self.relations.len() > relations + 1 || right.iter().any(|value| value.try_as_col().is_none())) {
             return None;
@@ -126,7 +126,7 @@ impl<'c> FlatQuery<'c> {
 
 /// The clauses still allowed further down the plan.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Level {
+enum AllowedClauses {
     Top,
     /// ORDER BY, but no LIMIT.
     Limited,

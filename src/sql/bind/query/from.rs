@@ -2,11 +2,11 @@
 
 use super::scope::{FromItem, NameScope, RangeVariable, ScopeColumn};
 use super::{OrderSource, QueryBinder, RowOrder, RowSet, parse_query, plans, refuse, unsupported};
-use crate::bind::expr::{Flavor, Typed};
-use crate::bind::names::{Qualified, folded};
+use crate::bind::expr::{TypeDetail, TypedExpr};
+use crate::bind::names::{QualifiedName, folded};
 use crate::bind::options::ViewOptions;
 use crate::bind::utility::verify::DEFINITION;
-use crate::bind::{Binder, Dependencies, stored_names};
+use crate::bind::{Binder, DependencyNames, stored_names};
 use arrow::datatypes::DataType;
 use datafusion::common::TableReference;
 use datafusion::common::tree_node::Transformed;
@@ -14,8 +14,8 @@ use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, SubqueryAl
 use eddyline_expr::bound::{RelationSource, SECURITY_BARRIER};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::pg_types;
-use eddyline_expr::walk::{Walk, WalkPlan};
-use eddyline_protocol::rights::{Object, Right};
+use eddyline_expr::walk::{WalkPlan, WalkTree};
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, Ident, ObjectName, TableAlias, TableFactor, TableSampleKind};
@@ -125,9 +125,9 @@ impl QueryBinder<'_> {
             return self.system_table(&name, source);
         }
         let defined = name.name.strip_suffix(DEFINITION).filter(|_| binder.parsed.recomputes_view());
-        if let Some(view) = defined.and_then(|view| binder.find(&Qualified { schema: name.schema.clone(), name: view.to_owned() })) {
-            binder.allow(Right::Usage, &Object::Schema(view.schema_name.clone()))?;
-            binder.allow(Right::Select, &Object::Relation(view.id))?;
+        if let Some(view) = defined.and_then(|view| binder.find(&QualifiedName { schema: name.schema.clone(), name: view.to_owned() })) {
+            binder.check_privilege(Privilege::Usage, &PrivilegeObject::Schema(view.schema_name.clone()))?;
+            binder.check_privilege(Privilege::Select, &PrivilegeObject::Relation(view.id))?;
             return Ok(FromItem::named(self.view(view)?, &view.name));
         }
         let Some(relation) = binder.find(&name) else {
@@ -137,8 +137,8 @@ impl QueryBinder<'_> {
             return self.system_table(&name, source.ok_or_else(|| binder.unknown_relation(&name))?);
         };
         if let Some(source) = relation.sequence.as_ref().and_then(|_| binder.context.system.sequence(relation.id)) {
-            binder.allow(Right::Usage, &Object::Schema(relation.schema_name.clone()))?;
-            binder.allow(Right::Select, &Object::Relation(relation.id))?;
+            binder.check_privilege(Privilege::Usage, &PrivilegeObject::Schema(relation.schema_name.clone()))?;
+            binder.check_privilege(Privilege::Select, &PrivilegeObject::Relation(relation.id))?;
             return self.system_table(&name, source);
         }
         binder.read(relation)?;
@@ -160,7 +160,7 @@ impl QueryBinder<'_> {
         let visible = rows.columns.into_iter().zip(&relation.columns).filter_map(|(column, definition)| {
             let name =
                 if shows_hidden { &definition.name } else { definition.name_for(self.binder.viewing).filter(|_| !definition.hidden)? };
-            Some(ScopeColumn { name: name.to_owned(), flavor: Flavor::of(definition), ..column })
+            Some(ScopeColumn { name: name.to_owned(), flavor: TypeDetail::of(definition), ..column })
         });
         rows.columns = visible.collect();
         let mut item = FromItem::named(rows, name);
@@ -168,14 +168,14 @@ impl QueryBinder<'_> {
         Ok(item)
     }
 
-    fn system_table(&mut self, name: &Qualified, source: Arc<dyn TableSource>) -> Result<FromItem> {
+    fn system_table(&mut self, name: &QualifiedName, source: Arc<dyn TableSource>) -> Result<FromItem> {
         if self.binder.for_view {
             return Err(Error::unsupported(format!("a materialized view or sink cannot read the system table \"{}\"", name.name)));
         }
         self.inference.reads_catalog = true;
         let mut rows = scan(&self.fresh(&name.name).name, source)?;
         for column in rows.columns.iter_mut().filter(|column| VECTORS.contains(&column.name.as_str()) && column.ty.is_nested()) {
-            column.flavor = Flavor::Vector;
+            column.flavor = TypeDetail::Vector;
         }
         rows.columns.iter_mut().for_each(|column| column.hidden = column.name == "tableoid");
         let key = rows.columns.iter().filter(|column| column.name == "oid").map(|column| column.column.clone()).collect();
@@ -200,7 +200,7 @@ impl QueryBinder<'_> {
         context.user = if options.is_security_invoker || is_unrestricted { outer.invoker } else { context.catalog.acting_owner(view) };
         let mut inner = Binder::new(outer.parsed, &context, &[], outer.for_view);
         inner.invoker = outer.invoker;
-        inner.dependencies = Dependencies::of(view, context.catalog);
+        inner.dependencies = DependencyNames::of(view, context.catalog);
         (inner.expanding, inner.viewing, inner.zone) = (outer.expanding + 1, Some(view.id), outer.zone_of(view)?);
         let mut rows =
             QueryBinder::new(&inner, self.inference).query(&query).map_err(|e| e.context(format!("in view \"{}\"", view.name)))?;
@@ -270,7 +270,7 @@ impl QueryBinder<'_> {
     }
 
     /// An expression of a clause that has no input columns.
-    pub fn detached(&mut self, expr: &ast::Expr, clause: &'static str) -> Result<Typed> {
+    pub fn detached(&mut self, expr: &ast::Expr, clause: &'static str) -> Result<TypedExpr> {
         self.enter(&FromItem::one_row(), clause);
         let value = self.expr(expr)?;
         self.leave();
@@ -284,7 +284,7 @@ impl QueryBinder<'_> {
         refuse(&[(seed.is_some(), "TABLESAMPLE ... REPEATABLE"), (self.binder.for_view, "TABLESAMPLE in a view or sink")])?;
         let percent = quantity.as_ref().filter(|quantity| quantity.unit.is_none() && bucket.is_none() && offset.is_none());
         let percent = self.detached(&percent.ok_or_else(|| unsupported("TABLESAMPLE without a percentage"))?.value, "TABLESAMPLE")?;
-        let (draw, share) = (self.call("random", Vec::new())?, self.operator("/", percent, Typed::literal(100f64))?);
+        let (draw, share) = (self.call("random", Vec::new())?, self.operator("/", percent, TypedExpr::literal(100f64))?);
         Ok(FromItem { plan: plans::filter(item.plan, Some(self.operator("<", draw, share)?.expr))?, ..item })
     }
 }

@@ -2,9 +2,9 @@
 
 use super::scope::{CallKind, HoistedCall, ScopeColumn};
 use super::{QueryBinder, plans, refuse, select};
-use crate::bind::expr::{Typed, aggregate_call, equality_key, null, pack, plain_arguments, unpack, when};
+use crate::bind::expr::{TypedExpr, aggregate_call, equality_key, null, pack, plain_arguments, unpack, when};
 use crate::bind::output;
-use crate::parse::marks;
+use crate::parse::token_rewrites;
 use arrow::datatypes::DataType;
 use datafusion::common::Column;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
@@ -24,7 +24,7 @@ const MAX_SET_KEYS: usize = 50;
 type KeySet = BTreeSet<usize>;
 
 pub(super) struct GroupClause {
-    keys: Vec<Typed>,
+    keys: Vec<TypedExpr>,
     sets: Vec<KeySet>,
 }
 
@@ -41,7 +41,7 @@ fn needs_representative(ty: &DataType) -> bool {
 }
 
 /// Replaces group keys by their columns. A constant key stands for whole items only: `round(x, 1)` keeps its literal.
-fn over_keys(expr: Expr, keys: &[Typed], columns: &[Column]) -> Result<Expr> {
+fn over_keys(expr: Expr, keys: &[TypedExpr], columns: &[Column]) -> Result<Expr> {
     let mut is_root = true;
     let replaced = expr.transform_down(|part| {
         let is_candidate = std::mem::take(&mut is_root) || !matches!(part, Expr::Literal(..) | Expr::Placeholder(_));
@@ -67,7 +67,7 @@ impl QueryBinder<'_> {
         let level = self.level();
         let aggregates = level.calls.iter().any(|call| matches!(call.kind, CallKind::Aggregate | CallKind::Grouping));
         let GroupByExpr::Expressions(items, _) = clause else {
-            let mut keys: Vec<Typed> = Vec::new();
+            let mut keys: Vec<TypedExpr> = Vec::new();
             for (_, value) in level.outputs.clone() {
                 if self.level().check_calls(&value.expr, "GROUP BY").is_ok() && keys.iter().all(|key| key.expr != value.expr) {
                     keys.push(self.typed(value)?);
@@ -75,7 +75,7 @@ impl QueryBinder<'_> {
             }
             return Ok(Some(GroupClause { sets: vec![(0..keys.len()).collect()], keys }));
         };
-        let is_distinct = matches!(items.first(), Some(ast::Expr::Identifier(mark)) if mark.value == marks::DISTINCT);
+        let is_distinct = matches!(items.first(), Some(ast::Expr::Identifier(mark)) if mark.value == token_rewrites::DISTINCT);
         let mut keys = Vec::new();
         let mut sets = self.grouping_list(&items[usize::from(is_distinct)..], &mut keys)?;
         if is_distinct {
@@ -83,7 +83,7 @@ impl QueryBinder<'_> {
         }
         let level = self.level();
         let is_repeated =
-            |key: &Typed| key.expr.as_literal().is_some() && level.outputs.iter().filter(|(_, v)| v.expr == key.expr).count() > 1;
+            |key: &TypedExpr| key.expr.as_literal().is_some() && level.outputs.iter().filter(|(_, v)| v.expr == key.expr).count() > 1;
         refuse(&[
             (sets.len() > 1 && keys.iter().any(is_repeated), "a grouping set over a constant that the select list has twice"),
             (sets.len() > 1 && level.ranks_column, "a column as the direct argument of a hypothetical-set aggregate with grouping sets"),
@@ -91,11 +91,11 @@ impl QueryBinder<'_> {
         Ok((aggregates || has_having || !items.is_empty()).then_some(GroupClause { keys, sets }))
     }
 
-    fn grouping_list(&mut self, items: &[ast::Expr], keys: &mut Vec<Typed>) -> Result<Vec<KeySet>> {
+    fn grouping_list(&mut self, items: &[ast::Expr], keys: &mut Vec<TypedExpr>) -> Result<Vec<KeySet>> {
         items.iter().try_fold(vec![KeySet::new()], |sets, item| product(&sets, &self.grouping_element(item, keys)?))
     }
 
-    fn grouping_element(&mut self, element: &ast::Expr, keys: &mut Vec<Typed>) -> Result<Vec<KeySet>> {
+    fn grouping_element(&mut self, element: &ast::Expr, keys: &mut Vec<TypedExpr>) -> Result<Vec<KeySet>> {
         match element {
             ast::Expr::Tuple(items) => self.grouping_list(items, keys),
             ast::Expr::GroupingSets(lists) | ast::Expr::Rollup(lists) | ast::Expr::Cube(lists) => {
@@ -153,7 +153,7 @@ impl QueryBinder<'_> {
     }
 
     /// Takes the set-returning calls that group keys depend on.
-    fn set_functions_in(&mut self, keys: &[Typed]) -> Vec<HoistedCall> {
+    fn set_functions_in(&mut self, keys: &[TypedExpr]) -> Vec<HoistedCall> {
         let mut used: Vec<Column> = keys.iter().flat_map(|key| key.expr.column_refs()).cloned().collect();
         for call in self.level().calls.iter().rev() {
             if used.contains(&call.column) {
@@ -170,7 +170,7 @@ impl QueryBinder<'_> {
         let table = level.scope.tables.iter().find(|t| t.matched.as_ref() == Some(column) || t.columns.iter().any(|c| c.column == *column));
         if let (true, Some(ty)) = (table.is_some_and(|t| !t.key.is_empty() && t.key.iter().all(in_all)), level.type_of(column)) {
             clause.sets.iter_mut().for_each(|set| set.extend([clause.keys.len()]));
-            clause.keys.push(Typed::new(Expr::Column(column.clone()), ty.clone()));
+            clause.keys.push(TypedExpr::new(Expr::Column(column.clone()), ty.clone()));
             return Ok(());
         }
         let name = format!("{}{}", table.map_or(String::new(), |table| format!("{}.", table.name)), output::shown(&column.name));

@@ -3,7 +3,7 @@
 use super::from::scan;
 use super::scope::{FromItem, ScopeColumn};
 use super::{QueryBinder, refuse, unsupported};
-use crate::bind::expr::{Flavor, call_syntax, plain_arguments};
+use crate::bind::expr::{TypeDetail, call_syntax, plain_arguments};
 use arrow::datatypes::{DataType, Schema};
 use eddyline_expr::bound::RelationSource;
 use eddyline_expr::functions::resolve::unknown;
@@ -41,7 +41,7 @@ impl QueryBinder<'_> {
         let visible = rows.columns.into_iter().enumerate().filter_map(|(at, column)| match relation.columns.get(at) {
             Some(definition) => {
                 let name = definition.name_for(self.binder.viewing).filter(|_| !definition.hidden)?;
-                Some(ScopeColumn { name: name.to_owned(), flavor: Flavor::of(definition), ..column })
+                Some(ScopeColumn { name: name.to_owned(), flavor: TypeDetail::of(definition), ..column })
             }
             None => Some(column),
         });

@@ -2,7 +2,7 @@
 
 use super::scope::{FromItem, NameScope, QueryLevel, RangeVariable, ScopeColumn, find_column};
 use super::{OrderSource, QueryBinder, RowOrder, plans, refuse, unsupported};
-use crate::bind::expr::Typed;
+use crate::bind::expr::TypedExpr;
 use crate::bind::names::path;
 use crate::parse::JOIN_ALIAS;
 use datafusion::common::JoinType;
@@ -213,7 +213,7 @@ impl QueryBinder<'_> {
             }
             let mut both = self.unify("JOIN/USING", vec![left.clone(), right.clone()])?;
             conditions.push(self.operator("=", left, right)?.expr);
-            let Typed { expr, ty, flavor } = match kind {
+            let TypedExpr { expr, ty, flavor } = match kind {
                 JoinType::Full => self.call("coalesce", both)?,
                 _ => both.remove(usize::from(kind == JoinType::Right)),
             };

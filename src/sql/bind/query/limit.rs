@@ -2,8 +2,8 @@
 
 use super::scope::FromItem;
 use super::{OrderSource, QueryBinder, RowSet, plans, refuse};
-use crate::bind::expr::{Typed, constant};
-use crate::parse::marks;
+use crate::bind::expr::{TypedExpr, constant};
+use crate::parse::token_rewrites;
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{Expr, Limit, LogicalPlan, lit};
@@ -32,7 +32,7 @@ impl QueryBinder<'_> {
         let skip = self.row_count(offset, "OFFSET")?.filter(|skip| *skip != lit(0i64));
         let (count, with_ties) = match fetch {
             None => (self.row_count(limit, "LIMIT")?, false),
-            Some(Fetch { with_ties, quantity: Some(ast::Expr::Value(mark)), percent: _ }) if matches!(&mark.value, ast::Value::SingleQuotedString(text) if text == marks::AS_LIMIT) => {
+            Some(Fetch { with_ties, quantity: Some(ast::Expr::Value(mark)), percent: _ }) if matches!(&mark.value, ast::Value::SingleQuotedString(text) if text == token_rewrites::AS_LIMIT) => {
                 (self.row_count(limit, "LIMIT")?, *with_ties)
             }
             Some(_) if limit.is_some() => return Err(Error::user(SqlState::SYNTAX_ERROR, "multiple LIMIT clauses not allowed")),
@@ -84,7 +84,8 @@ impl QueryBinder<'_> {
 
     fn limit_by_rank(&mut self, mut rows: RowSet, skip: Option<Expr>, count: Option<Expr>, function: &str) -> Result<RowSet> {
         let (kept, keys) = (plans::columns(&rows.plan), self.rely_on(&rows.order));
-        let skip = skip.map(|skip| self.call("coalesce", vec![Typed::new(skip, DataType::Int64), Typed::literal(0i64)])).transpose()?;
+        let skip =
+            skip.map(|skip| self.call("coalesce", vec![TypedExpr::new(skip, DataType::Int64), TypedExpr::literal(0i64)])).transpose()?;
         let last = count.map(|count| count + skip.as_ref().map_or(lit(0i64), |skip| skip.expr.clone()));
         let (mut conditions, mut ranked) = (Vec::new(), None);
         for (function, bound, is_upper) in [("row_number", skip.map(|skip| skip.expr), false), (function, last, true)] {
@@ -98,7 +99,7 @@ impl QueryBinder<'_> {
                 }
             };
             ranked = Some(column.clone());
-            let rank = self.convert(Typed::new(Expr::Column(column), DataType::UInt64), &DataType::Int64)?.expr;
+            let rank = self.convert(TypedExpr::new(Expr::Column(column), DataType::UInt64), &DataType::Int64)?.expr;
             conditions.push(match constant(&bound)? {
                 _ if !is_upper => rank.gt(bound),
                 Some(last) => rank.lt_eq(lit(last)),

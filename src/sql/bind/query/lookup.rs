@@ -1,6 +1,6 @@
 //! Queries that are reads of one key or key prefix.
 
-use crate::statement::{Lookup, LookupValue};
+use crate::statement::{KeyLookup, LookupValue};
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
@@ -11,7 +11,7 @@ use eddyline_types::ObjectId;
 use std::collections::BTreeMap;
 
 /// The query as a key read, if its plan is nothing but columns of one table or view, equality on a prefix of the key, and LIMIT.
-pub(crate) fn recognise(plan: &LogicalPlan, catalog: &Catalog) -> Option<Lookup> {
+pub(crate) fn recognise(plan: &LogicalPlan, catalog: &Catalog) -> Option<KeyLookup> {
     let (plan, limit) = match plan {
         LogicalPlan::Limit(l) => {
             if l.skip.as_deref().is_some_and(|s| count(s) != Some(0)) {
@@ -34,7 +34,7 @@ fn by_key(
     equal: &BTreeMap<usize, LookupValue>,
     columns: &[usize],
     limit: Option<usize>,
-) -> Option<Lookup> {
+) -> Option<KeyLookup> {
     let table = catalog.table(relation.table?)?;
     let key: Vec<LookupValue> = table.key_columns().iter().map_while(|column| equal.get(column).cloned()).collect();
     // A condition that is left over, or a prefix that does not name its vnode, is for the query engine.
@@ -46,7 +46,7 @@ fn by_key(
         return None;
     }
     let whole_key = key.len() == table.key.len();
-    Some(Lookup { relation: relation.id, key, whole_key, columns: columns.to_vec(), limit })
+    Some(KeyLookup { relation: relation.id, key, whole_key, columns: columns.to_vec(), limit })
 }
 
 fn count(expr: &Expr) -> Option<usize> {

@@ -27,9 +27,9 @@ pub(crate) mod time_windows;
 mod traversal;
 
 pub(super) use from::scan;
-pub(crate) use statement::{Planned, bind_select, bind_text, locked_rows, parse_query};
+pub(crate) use statement::{PlannedQuery, bind_select, bind_text, locked_rows, parse_query};
 
-use super::expr::{Flavor, FunctionFrame, Typed};
+use super::expr::{FunctionFrame, TypeDetail, TypedExpr};
 use super::{Binder, output};
 use arrow::datatypes::DataType;
 use datafusion::common::Column;
@@ -43,7 +43,7 @@ const MAX_NAMES: usize = 1_000_000;
 
 /// What binding learns about a whole statement. If something is learnt after it was needed, the statement is bound again.
 #[derive(Default)]
-pub(crate) struct Inference {
+pub(crate) struct StatementInference {
     /// Plan names given so far.
     names: usize,
     pub parameters: Vec<Option<DataType>>,
@@ -64,7 +64,7 @@ pub(crate) struct Inference {
 /// Binds the queries and expressions of one statement.
 pub(crate) struct QueryBinder<'b> {
     pub binder: &'b Binder<'b>,
-    pub inference: &'b mut Inference,
+    pub inference: &'b mut StatementInference,
     /// The enclosing queries, outermost first.
     pub levels: Vec<QueryLevel>,
     pub ctes: Vec<ctes::CommonTable>,
@@ -83,7 +83,7 @@ pub(crate) struct QueryBinder<'b> {
 pub(crate) enum OrderSource {
     #[default]
     None,
-    /// A set-returning function or VALUES. The keys exist only with [`Inference::numbers_rows`].
+    /// A set-returning function or VALUES. The keys exist only with [`StatementInference::numbers_rows`].
     Function,
     /// ORDER BY in a subquery or view.
     Inherited,
@@ -114,7 +114,7 @@ impl RowSet {
         plans::project(self.plan, self.columns.into_iter().map(|c| Expr::Column(c.column)).collect())
     }
 
-    pub fn items(&self) -> Vec<(String, Typed)> {
+    pub fn items(&self) -> Vec<(String, TypedExpr)> {
         self.columns.iter().map(|column| (column.name.clone(), column.value())).collect()
     }
 }
@@ -131,7 +131,7 @@ pub(super) fn refuse(clauses: &[(bool, &str)]) -> Result<()> {
 impl Binder<'_> {
     /// Runs `bind` until it learns nothing new. Also returns the parameter types; undetermined ones are text.
     pub(super) fn infer<T>(&self, bind: impl Fn(&mut QueryBinder<'_>) -> Result<T>) -> Result<(T, Vec<DataType>)> {
-        let mut inference = Inference { parameters: self.types.clone(), ..Inference::default() };
+        let mut inference = StatementInference { parameters: self.types.clone(), ..StatementInference::default() };
         loop {
             let before = (inference.marks_matches, inference.numbers_rows, inference.shares_volatile);
             let bound = bind(&mut QueryBinder::new(self, &mut inference));
@@ -145,7 +145,7 @@ impl Binder<'_> {
 }
 
 impl<'b> QueryBinder<'b> {
-    fn new(binder: &'b Binder<'b>, inference: &'b mut Inference) -> Self {
+    fn new(binder: &'b Binder<'b>, inference: &'b mut StatementInference) -> Self {
         QueryBinder {
             binder,
             inference,
@@ -230,11 +230,11 @@ impl<'b> QueryBinder<'b> {
     }
 
     /// Computes named values over a plan and carries its order along.
-    pub fn project(&mut self, plan: LogicalPlan, items: Vec<(String, Typed)>, mut order: RowOrder) -> Result<RowSet> {
+    pub fn project(&mut self, plan: LogicalPlan, items: Vec<(String, TypedExpr)>, mut order: RowOrder) -> Result<RowSet> {
         let (mut computed, mut columns) = (Vec::new(), Vec::new());
         for (name, value) in items {
             let untyped = value.is_untyped().then(|| Box::new(value.clone()));
-            let Typed { expr, ty, flavor } = self.typed(value)?.into_whole();
+            let TypedExpr { expr, ty, flavor } = self.typed(value)?.into_whole();
             let column = self.fresh(&name);
             computed.push((expr, column.clone()));
             columns.push(ScopeColumn { name, column, ty, flavor, untyped, hidden: false });
@@ -262,7 +262,7 @@ impl<'b> QueryBinder<'b> {
         if source == OrderSource::Clause || (source == OrderSource::Inherited && !self.binder.for_view) {
             rows.plan = plans::sort(rows.plan, keys);
         }
-        if rows.columns.iter().all(|column| matches!(column.flavor, Flavor::Plain | Flavor::Char(_) | Flavor::Declared(_))) {
+        if rows.columns.iter().all(|column| matches!(column.flavor, TypeDetail::Plain | TypeDetail::Char(_) | TypeDetail::Declared(_))) {
             return Ok(rows);
         }
         let items = rows.items().into_iter().map(|(name, value)| Ok((name, self.displayed(value)?))).collect::<Result<_>>()?;

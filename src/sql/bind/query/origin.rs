@@ -5,11 +5,11 @@ use datafusion::logical_expr::{Expr, JoinType, LogicalPlan, TableScan};
 use eddyline_expr::bound::RelationSource;
 use eddyline_protocol::catalog::FIRST_OID;
 use eddyline_protocol::{Catalog, ColumnDef, Relation};
-use eddyline_types::origin::WireColumn;
+use eddyline_types::wire_column::WireColumn;
 use std::sync::Arc;
 
 /// Adds origin metadata to the result columns.
-pub(super) fn told(output: &SchemaRef, types: &[ColumnDef], plan: &LogicalPlan, catalog: &Catalog) -> SchemaRef {
+pub(super) fn with_origins(output: &SchemaRef, types: &[ColumnDef], plan: &LogicalPlan, catalog: &Catalog) -> SchemaRef {
     let fields = output.fields().iter().enumerate().map(|(position, field)| {
         let field = Field::clone(field);
         let Some((scan, column)) = of_column(plan, position) else { return field };

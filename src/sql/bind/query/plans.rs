@@ -8,7 +8,7 @@ use datafusion::logical_expr::{
     Aggregate, EmptyRelation, Expr, Filter, Join, LogicalPlan, Projection, Sort, SortExpr, Subquery, Union, Unnest, Window, lit,
 };
 use eddyline_expr::errors::from_datafusion;
-use eddyline_expr::walk::Walk;
+use eddyline_expr::walk::WalkTree;
 use eddyline_types::Result;
 use std::sync::Arc;
 

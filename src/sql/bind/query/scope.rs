@@ -1,7 +1,7 @@
 //! Name resolution: which tables and columns an expression can see.
 
 use super::{QueryBinder, RowOrder, plans};
-use crate::bind::expr::{Flavor, Typed, when};
+use crate::bind::expr::{TypeDetail, TypedExpr, when};
 use crate::bind::names::folded;
 use crate::bind::output;
 use arrow::datatypes::{DataType, Field};
@@ -17,16 +17,16 @@ pub(crate) struct ScopeColumn {
     pub name: String,
     pub column: Column,
     pub ty: DataType,
-    pub flavor: Flavor,
+    pub flavor: TypeDetail,
     /// The untyped literal or parameter in a select list. It is text unless a set operation or INSERT gives it a type.
-    pub untyped: Option<Box<Typed>>,
+    pub untyped: Option<Box<TypedExpr>>,
     /// It can be named, but is not part of `*` or of the whole row.
     pub hidden: bool,
 }
 
 impl ScopeColumn {
     pub fn new(name: &str, column: Column, ty: &DataType) -> Self {
-        ScopeColumn { name: name.to_owned(), column, ty: ty.clone(), flavor: Flavor::Plain, untyped: None, hidden: false }
+        ScopeColumn { name: name.to_owned(), column, ty: ty.clone(), flavor: TypeDetail::Plain, untyped: None, hidden: false }
     }
 
     /// All columns of a schema under their own names.
@@ -34,11 +34,11 @@ impl ScopeColumn {
         schema.iter().map(|(table, field)| ScopeColumn::new(field.name(), Column::from((table, field)), field.data_type())).collect()
     }
 
-    pub fn value(&self) -> Typed {
-        Typed { expr: Expr::Column(self.column.clone()), ty: self.ty.clone(), flavor: self.flavor.clone() }
+    pub fn value(&self) -> TypedExpr {
+        TypedExpr { expr: Expr::Column(self.column.clone()), ty: self.ty.clone(), flavor: self.flavor.clone() }
     }
 
-    pub fn as_written(&self) -> Typed {
+    pub fn as_written(&self) -> TypedExpr {
         self.untyped.as_deref().cloned().unwrap_or_else(|| self.value())
     }
 }
@@ -138,9 +138,9 @@ pub(crate) struct QueryLevel {
     pub calls: Vec<HoistedCall>,
     pub windows: Vec<(String, ast::WindowSpec)>,
     /// The select list. Later clauses may use its names inside expressions, which PostgreSQL does not allow.
-    pub outputs: Vec<(String, Typed)>,
+    pub outputs: Vec<(String, TypedExpr)>,
     /// Subqueries that were bound, so that GROUP BY and ORDER BY recognise a repeated one.
-    pub subqueries: Vec<(ast::Expr, Typed)>,
+    pub subqueries: Vec<(ast::Expr, TypedExpr)>,
     /// Column references outside aggregates, for the position of a grouping error.
     pub references: Vec<(Column, Ident)>,
     /// A hypothetical-set aggregate has a column in its direct arguments.
@@ -185,7 +185,7 @@ impl QueryLevel {
 }
 
 /// What `*` stands for.
-pub(crate) fn shown(columns: &[ScopeColumn]) -> Vec<(String, Typed)> {
+pub(crate) fn shown(columns: &[ScopeColumn]) -> Vec<(String, TypedExpr)> {
     columns.iter().filter(|column| !column.hidden).map(|column| (column.name.clone(), column.value())).collect()
 }
 
@@ -227,7 +227,7 @@ impl QueryBinder<'_> {
     }
 
     /// Registers a call with the query at `depth` and returns its column.
-    pub fn hoist(&mut self, depth: usize, kind: CallKind, name: &str, expr: Expr, ty: DataType) -> Result<Typed> {
+    pub fn hoist(&mut self, depth: usize, kind: CallKind, name: &str, expr: Expr, ty: DataType) -> Result<TypedExpr> {
         kind.check(self.levels[depth].clause)?;
         let same = self.levels[depth].calls.iter().find(|call| call.kind == kind && call.expr == expr && !expr.is_volatile());
         let column = same.map(|call| call.column.clone()).unwrap_or_else(|| {
@@ -235,20 +235,22 @@ impl QueryBinder<'_> {
             self.levels[depth].calls.push(HoistedCall { kind, expr, column: column.clone(), ty: ty.clone() });
             column
         });
-        self.imported(depth, Typed::new(Expr::Column(column), ty))
+        self.imported(depth, TypedExpr::new(Expr::Column(column), ty))
     }
 
     /// A value of the query at `depth` as the innermost one sees it.
-    pub fn imported(&mut self, depth: usize, value: Typed) -> Result<Typed> {
+    pub fn imported(&mut self, depth: usize, value: TypedExpr) -> Result<TypedExpr> {
         if depth + 1 == self.levels.len() {
             return Ok(value);
         }
         self.inference.correlated = true;
         let flavor = match value.flavor {
-            Flavor::Row(fields) => Flavor::Row(fields.iter().map(|field| self.imported(depth, field.clone())).collect::<Result<_>>()?),
+            TypeDetail::Row(fields) => {
+                TypeDetail::Row(fields.iter().map(|field| self.imported(depth, field.clone())).collect::<Result<_>>()?)
+            }
             other => other,
         };
-        Ok(Typed { expr: self.levels[depth].correlate(value.expr)?, ty: value.ty, flavor })
+        Ok(TypedExpr { expr: self.levels[depth].correlate(value.expr)?, ty: value.ty, flavor })
     }
 
     /// A plan as a subquery, with its references to the enclosing queries.
@@ -308,13 +310,13 @@ impl QueryBinder<'_> {
     }
 
     /// The columns of `table.*`.
-    pub fn table_columns(&mut self, path: &[String]) -> Result<Vec<(String, Typed)>> {
+    pub fn table_columns(&mut self, path: &[String]) -> Result<Vec<(String, TypedExpr)>> {
         let (depth, table) = self.find_table(path)?.ok_or_else(|| self.missing_table(path))?;
         shown(&table.columns).into_iter().map(|(name, value)| Ok((name, self.imported(depth, value)?))).collect()
     }
 
     /// A table's row as one value.
-    pub fn whole_row(&mut self, path: &[String]) -> Result<Typed> {
+    pub fn whole_row(&mut self, path: &[String]) -> Result<TypedExpr> {
         let (depth, table) = self.find_table(path)?.ok_or_else(|| self.missing_table(path))?;
         let table = table.clone();
         if table.is_scalar {
@@ -326,11 +328,11 @@ impl QueryBinder<'_> {
             Some(matched) => when(Expr::Column(matched).is_not_null(), row.expr, None),
             None => row.expr,
         };
-        self.imported(depth, Typed { expr, ..row })
+        self.imported(depth, TypedExpr { expr, ..row })
     }
 
     /// A column, a function argument, a whole row, or a field of one of them.
-    pub fn reference(&mut self, parts: &[Ident]) -> Result<Typed> {
+    pub fn reference(&mut self, parts: &[Ident]) -> Result<TypedExpr> {
         let path: Vec<String> = parts.iter().map(folded).collect();
         let (name, qualifier) = path.split_last().ok_or_else(|| Error::internal("an empty name"))?;
         let table = self.find_table(qualifier)?;

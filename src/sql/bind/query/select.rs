@@ -2,13 +2,13 @@
 
 use super::scope::{CallKind, FromItem, HoistedCall, NameScope, find_column, shown};
 use super::{OrderSource, QueryBinder, RowOrder, RowSet, plans, refuse, unsupported};
-use crate::bind::expr::{Typed, order_key, sort_key};
+use crate::bind::expr::{TypedExpr, order_key, sort_key};
 use crate::bind::names::{folded, path};
 use crate::bind::output;
 use crate::parse::{MAX_ITEMS, spread};
 use datafusion::common::tree_node::TreeNode;
 use datafusion::logical_expr::{Expr, LogicalPlan, SortExpr};
-use eddyline_expr::walk::Walk;
+use eddyline_expr::walk::WalkTree;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, OrderByExpr, Select, SelectItem, SelectItemQualifiedWildcardKind, WildcardAdditionalOptions};
 
@@ -54,7 +54,7 @@ fn check_wildcard(options: &WildcardAdditionalOptions) -> Result<()> {
 }
 
 /// Whether an expression can be computed from the select list alone.
-fn is_derived(expr: &Expr, items: &[(String, Typed)]) -> bool {
+fn is_derived(expr: &Expr, items: &[(String, TypedExpr)]) -> bool {
     let mut derived = !matches!(expr, Expr::Column(_)) && plans::subquery_of(expr).is_none() && !expr.is_volatile_node();
     let visited = expr.apply_children(|child| {
         derived = derived && is_derived(child, items);
@@ -126,7 +126,7 @@ impl QueryBinder<'_> {
         Ok(bound)
     }
 
-    pub fn select_list(&mut self, list: &[SelectItem]) -> Result<Vec<(String, Typed)>> {
+    pub fn select_list(&mut self, list: &[SelectItem]) -> Result<Vec<(String, TypedExpr)>> {
         let mut items = Vec::new();
         for item in list {
             items.extend(self.select_item(item).map_err(|e| self.locate(e, item))?);
@@ -137,7 +137,7 @@ impl QueryBinder<'_> {
         Ok(items)
     }
 
-    fn select_item(&mut self, item: &SelectItem) -> Result<Vec<(String, Typed)>> {
+    fn select_item(&mut self, item: &SelectItem) -> Result<Vec<(String, TypedExpr)>> {
         match item {
             SelectItem::UnnamedExpr(expr) => self.expanded(expr),
             SelectItem::ExprWithAlias { expr, alias } => Ok(vec![(folded(alias), self.expr(expr)?)]),
@@ -154,7 +154,7 @@ impl QueryBinder<'_> {
     }
 
     /// An item of a select list or row constructor, where `x.*` stands for several values.
-    pub fn expanded(&mut self, expr: &ast::Expr) -> Result<Vec<(String, Typed)>> {
+    pub fn expanded(&mut self, expr: &ast::Expr) -> Result<Vec<(String, TypedExpr)>> {
         match (expr, spread(expr)) {
             (ast::Expr::QualifiedWildcard(table, _), _) => self.table_columns(&path(table)?),
             (_, Some(row)) => self.expr(row).and_then(|row| self.fields(row)),
@@ -163,7 +163,7 @@ impl QueryBinder<'_> {
     }
 
     /// An item of ORDER BY, GROUP BY or DISTINCT ON: the number or name of an output column, or an expression.
-    pub(super) fn output_or_expr(&mut self, expr: &ast::Expr, clause: &str) -> Result<Typed> {
+    pub(super) fn output_or_expr(&mut self, expr: &ast::Expr, clause: &str) -> Result<TypedExpr> {
         let level = self.level();
         let output = match expr {
             ast::Expr::Nested(inner) => return self.output_or_expr(inner, clause),

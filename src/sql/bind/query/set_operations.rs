@@ -2,7 +2,7 @@
 
 use super::scope::{FromItem, ScopeColumn, find_column};
 use super::{OrderSource, QueryBinder, RowOrder, RowSet, plans};
-use crate::bind::expr::{Typed, equality_key};
+use crate::bind::expr::{TypedExpr, equality_key};
 use arrow::datatypes::{Field, Schema};
 use datafusion::common::{DFSchema, JoinType};
 use datafusion::logical_expr::{Expr, LogicalPlan, Values};
@@ -12,10 +12,10 @@ use sqlparser::ast::{self, SetOperator, SetQuantifier};
 use std::sync::Arc;
 
 /// The name of each output column with its value on both sides.
-fn paired(op: SetOperator, by_name: bool, left: &[ScopeColumn], right: &[ScopeColumn]) -> Result<Vec<(String, Vec<Typed>)>> {
+fn paired(op: SetOperator, by_name: bool, left: &[ScopeColumn], right: &[ScopeColumn]) -> Result<Vec<(String, Vec<TypedExpr>)>> {
     if by_name {
         let value = |side: &[ScopeColumn], name: &str| {
-            Ok::<_, Error>(find_column(side, name)?.map_or(Typed::untyped(None), ScopeColumn::as_written))
+            Ok::<_, Error>(find_column(side, name)?.map_or(TypedExpr::untyped(None), ScopeColumn::as_written))
         };
         let all = left.iter().chain(right.iter().filter(|r| left.iter().all(|l| l.name != r.name)));
         return all.map(|column| Ok((column.name.clone(), vec![value(left, &column.name)?, value(right, &column.name)?]))).collect();
@@ -37,9 +37,9 @@ impl QueryBinder<'_> {
         let (mut columns, mut firsts, mut seconds) = (Vec::new(), Vec::new(), Vec::new());
         for (name, values) in paired(op, by_name, &left.columns, &right.columns)? {
             // Two NULLs stay untyped for the next operation of a chain.
-            let untyped = values.iter().all(|value| value.is_untyped() && value.is_null()).then(|| Box::new(Typed::untyped(None)));
+            let untyped = values.iter().all(|value| value.is_untyped() && value.is_null()).then(|| Box::new(TypedExpr::untyped(None)));
             let mut values = self.unify(&op.to_string(), values)?;
-            let (second, Typed { expr, ty, flavor }) = (values.remove(1), values.remove(0));
+            let (second, TypedExpr { expr, ty, flavor }) = (values.remove(1), values.remove(0));
             let column = expr.try_as_col().cloned().unwrap_or_else(|| self.fresh(&name));
             firsts.push(if expr.try_as_col().is_some() { expr } else { expr.alias(&column.name) });
             seconds.push(second.expr.alias(if op == SetOperator::Union { column.name.clone() } else { self.fresh(&name).name }));
@@ -79,14 +79,18 @@ impl QueryBinder<'_> {
             return self.values_of(columns);
         }
         let is_numbered = self.inference.numbers_rows;
-        columns.extend(is_numbered.then(|| (0..values.rows.len() as i64).map(Typed::literal).collect()));
+        columns.extend(is_numbered.then(|| (0..values.rows.len() as i64).map(TypedExpr::literal).collect()));
         let mut rows = self.values_of(columns)?;
         let keys = rows.columns.pop_if(|_| is_numbered).map(|number| number.value().expr.sort(true, false)).into_iter().collect();
         Ok(RowSet { order: RowOrder { keys, source: OrderSource::Function }, ..rows })
     }
 
     /// Binds the cells of VALUES, and returns them by column.
-    pub fn cells(&mut self, values: &ast::Values, bind: &dyn Fn(&mut Self, usize, &ast::Expr) -> Result<Typed>) -> Result<Vec<Vec<Typed>>> {
+    pub fn cells(
+        &mut self,
+        values: &ast::Values,
+        bind: &dyn Fn(&mut Self, usize, &ast::Expr) -> Result<TypedExpr>,
+    ) -> Result<Vec<Vec<TypedExpr>>> {
         let ast::Values { explicit_row: _, value_keyword: _, rows } = values;
         let mut columns = vec![Vec::new(); rows.first().map_or(0, |row| row.len())];
         for row in rows {
@@ -101,7 +105,7 @@ impl QueryBinder<'_> {
     }
 
     /// Rows from columns of cells that agree in type.
-    pub fn values_of(&mut self, cells: Vec<Vec<Typed>>) -> Result<RowSet> {
+    pub fn values_of(&mut self, cells: Vec<Vec<TypedExpr>>) -> Result<RowSet> {
         let mut rows: Vec<Vec<Expr>> = vec![Vec::new(); cells.first().map_or(1, Vec::len)];
         let mut columns = Vec::new();
         for (at, cells) in cells.into_iter().enumerate() {

@@ -2,8 +2,8 @@
 
 use super::{lookup, origin};
 use crate::bind::Binder;
-use crate::parse::{Tree, parse};
-use crate::statement::{Locking, SelectQuery};
+use crate::parse::{StatementTree, parse};
+use crate::statement::{LockingClause, SelectQuery};
 use crate::unnest::unnest;
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::logical_expr::LogicalPlan;
@@ -15,7 +15,7 @@ use sqlparser::ast::{self, Query, SetExpr, Statement};
 use std::sync::Arc;
 
 /// A query with final types.
-pub(crate) struct Planned {
+pub(crate) struct PlannedQuery {
     /// Decorrelated, not yet optimized.
     pub plan: LogicalPlan,
     /// Output names as Postgres gives them; may repeat.
@@ -26,7 +26,7 @@ pub(crate) struct Planned {
     pub parameters: Vec<DataType>,
 }
 
-impl Planned {
+impl PlannedQuery {
     /// Names and types of the output.
     pub fn output(&self) -> Arc<Schema> {
         let fields = self.plan.schema().fields().iter().zip(&self.names);
@@ -35,7 +35,7 @@ impl Planned {
 
     /// As the result of a statement.
     pub fn returned(self, catalog: &Catalog) -> BoundQuery {
-        BoundQuery { output: origin::told(&self.output(), &self.types, &self.plan, catalog), plan: self.plan }
+        BoundQuery { output: origin::with_origins(&self.output(), &self.types, &self.plan, catalog), plan: self.plan }
     }
 
     pub fn bound(self) -> BoundQuery {
@@ -44,19 +44,19 @@ impl Planned {
 }
 
 impl Binder<'_> {
-    pub(crate) fn plan_query(&self, query: &Query) -> Result<Planned> {
+    pub(crate) fn plan_query(&self, query: &Query) -> Result<PlannedQuery> {
         let (rows, parameters) = self.infer(|binder| binder.query(query).and_then(|rows| binder.result(rows)))?;
         self.planned(rows, parameters)
     }
 
-    pub(crate) fn planned(&self, rows: super::RowSet, parameters: Vec<DataType>) -> Result<Planned> {
+    pub(crate) fn planned(&self, rows: super::RowSet, parameters: Vec<DataType>) -> Result<PlannedQuery> {
         let names = rows.columns.iter().map(|column| column.name.clone()).collect();
         let types = rows.columns.iter().map(|column| column.value().definition(&column.name)).collect();
         let plan = self.decorrelated(rows.into_plan()?)?;
         if self.for_view {
             super::plans::visit_plan(&plan, &mut |part| self.reads.borrow_mut().extend(crate::bind::expr::ranked_type(part)));
         }
-        Ok(Planned { plan, names, types, parameters })
+        Ok(PlannedQuery { plan, names, types, parameters })
     }
 
     /// Turns subqueries into joins. The batch engine runs uncorrelated scalar subqueries itself.
@@ -68,7 +68,7 @@ impl Binder<'_> {
 
 /// Parses a query from the catalog, or one that a statement is translated to.
 pub(crate) fn parse_query(sql: &str) -> Result<Box<Query>> {
-    if let Some(Tree::Sql(statement)) = parse(sql)?.pop().map(|parsed| parsed.tree)
+    if let Some(StatementTree::Sql(statement)) = parse(sql)?.pop().map(|parsed| parsed.tree)
         && let Statement::Query(query) = *statement
     {
         return Ok(query);
@@ -86,7 +86,7 @@ pub(crate) fn bind_select(binder: &Binder<'_>, query: &Query) -> Result<SelectQu
     let planned = binder.plan_query(query)?;
     let parameters = planned.parameters.clone();
     let (plan, embeddings) = crate::bind::expr::embeddings::as_parameters(planned.plan, &parameters)?;
-    let (planned, all) = (Planned { plan, ..planned }, [parameters.clone(), vec![vector::data_type(); embeddings.len()]].concat());
+    let (planned, all) = (PlannedQuery { plan, ..planned }, [parameters.clone(), vec![vector::data_type(); embeddings.len()]].concat());
     let locking = locked_rows(binder, &parameters)?;
     let lookup = lookup::recognise(&planned.plan, binder.context.catalog);
     let direct = lookup.is_none().then(|| super::direct::plan(&planned.plan, binder.context.catalog, &all)).flatten().map(Arc::new);
@@ -96,13 +96,13 @@ pub(crate) fn bind_select(binder: &Binder<'_>, query: &Query) -> Result<SelectQu
 }
 
 /// The rows that the statement's FOR UPDATE clauses lock.
-pub(crate) fn locked_rows(binder: &Binder<'_>, parameters: &[DataType]) -> Result<Vec<Locking>> {
+pub(crate) fn locked_rows(binder: &Binder<'_>, parameters: &[DataType]) -> Result<Vec<LockingClause>> {
     let has_rows = |query: &&Query| !matches!(query.body.as_ref(), SetExpr::Select(select) if select.from.is_empty());
     binder.locking.take().iter().filter(has_rows).map(|query| locking(binder, query, parameters)).collect()
 }
 
 /// The rows that one clause locks: those of one table.
-fn locking(binder: &Binder<'_>, query: &Query, parameters: &[DataType]) -> Result<Locking> {
+fn locking(binder: &Binder<'_>, query: &Query, parameters: &[DataType]) -> Result<LockingClause> {
     let refused = || {
         Error::unsupported("SELECT ... FOR UPDATE is only supported on the rows of a single table")
             .with_hint("Lock the rows with a separate SELECT.")
@@ -132,7 +132,7 @@ fn locking(binder: &Binder<'_>, query: &Query, parameters: &[DataType]) -> Resul
     let listed = planned.names.drain(..planned.names.len() - relation.columns.len()).len();
     let stored = super::plans::columns(&planned.plan).split_off(listed);
     planned.plan = super::plans::project(planned.plan, stored)?;
-    Ok(Locking {
+    Ok(LockingClause {
         relation: relation.id,
         rows: planned.bound(),
         nowait: has(ast::NonBlock::Nowait),

@@ -3,10 +3,10 @@
 use super::from::scan;
 use super::scope::FromItem;
 use super::{OrderSource, QueryBinder, RowOrder, RowSet, plans, refuse};
-use crate::bind::expr::{Typed, call_syntax, constant, plain_arguments};
+use crate::bind::expr::{TypedExpr, call_syntax, constant, plain_arguments};
 use crate::bind::names::folded;
 use crate::bind::output;
-use crate::parse::marks;
+use crate::parse::token_rewrites;
 use arrow::datatypes::DataType;
 use datafusion::catalog::{TableFunction, TableFunctionArgs};
 use datafusion::datasource::provider_as_source;
@@ -60,17 +60,17 @@ impl QueryBinder<'_> {
         // A scalar result is named after the alias, unless the function names it.
         let is_single = rows.columns.len() == 1 + usize::from(numbered);
         let is_json_value = name.contains("_array_elements");
-        let is_scalar = is_single && (rows.columns[0].name == name || name == marks::ROWS_FROM);
+        let is_scalar = is_single && (rows.columns[0].name == name || name == token_rewrites::ROWS_FROM);
         if is_scalar && (is_json_value || alias.is_some()) {
             rows.columns[0].name = alias.as_ref().filter(|_| !is_json_value).map_or("value".into(), |alias| folded(&alias.name));
         }
-        let mut item = FromItem::named(rows, if name == marks::ROWS_FROM { "" } else { &name });
+        let mut item = FromItem::named(rows, if name == token_rewrites::ROWS_FROM { "" } else { &name });
         item.scope.tables[0].is_scalar = is_scalar && !numbered;
         item.aliased(alias.as_ref())
     }
 
     /// The columns of a call. A column definition list is taken out of the alias.
-    fn function_columns(&mut self, name: &str, call: ast::Function, alias: Option<&mut TableAlias>) -> Result<Vec<(String, Typed)>> {
+    fn function_columns(&mut self, name: &str, call: ast::Function, alias: Option<&mut TableAlias>) -> Result<Vec<(String, TypedExpr)>> {
         let values = match name {
             "jsonb_to_record" | "json_to_record" | "jsonb_to_recordset" | "json_to_recordset" => {
                 return self.json_record(
@@ -79,7 +79,7 @@ impl QueryBinder<'_> {
                     alias.map(|alias| std::mem::take(&mut alias.columns)).unwrap_or_default(),
                 );
             }
-            marks::ROWS_FROM => plain_arguments(&call)?,
+            token_rewrites::ROWS_FROM => plain_arguments(&call)?,
             _ => vec![ast::Expr::Function(call)],
         };
         let mut items = Vec::new();
@@ -92,7 +92,7 @@ impl QueryBinder<'_> {
         Ok(items)
     }
 
-    fn json_record(&mut self, name: &str, args: &[ast::Expr], columns: Vec<ast::TableAliasColumnDef>) -> Result<Vec<(String, Typed)>> {
+    fn json_record(&mut self, name: &str, args: &[ast::Expr], columns: Vec<ast::TableAliasColumnDef>) -> Result<Vec<(String, TypedExpr)>> {
         let [json] = args else { return Err(unknown(name, &vec![DataType::Null; args.len()])) };
         let json = self.expr(json).and_then(|json| self.convert(json, &JSONB))?;
         let object = if name.ends_with("set") { self.call("jsonb_array_elements", vec![json])? } else { json };

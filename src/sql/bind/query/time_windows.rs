@@ -2,13 +2,13 @@
 
 use super::scope::{FromItem, ScopeColumn};
 use super::{QueryBinder, RowOrder, plans};
-use crate::bind::expr::{Typed, call_syntax, constant, plain_arguments};
+use crate::bind::expr::{TypedExpr, call_syntax, constant, plain_arguments};
 use crate::bind::names::folded;
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::{Expr, lit};
 use eddyline_expr::functions::resolve::unknown;
-use eddyline_expr::functions::types::Type;
+use eddyline_expr::functions::types::ArgType;
 use eddyline_expr::operators::Arithmetic;
 use eddyline_expr::{pg_types, time_frames, time_windows};
 use eddyline_types::{Error, Result, SqlState, time_zone};
@@ -29,7 +29,7 @@ fn zone_argument(arg: &FunctionArg) -> Option<&ast::Expr> {
 }
 
 /// The start or the end of each row's session.
-pub(crate) fn session_bound(time: &Typed, gap: i64, partition: &[Expr], is_end: bool) -> Expr {
+pub(crate) fn session_bound(time: &TypedExpr, gap: i64, partition: &[Expr], is_end: bool) -> Expr {
     let mut call = WindowFunction::new(time_frames::session(), vec![time.expr.clone(), lit(gap), lit(is_end)]);
     (call.params.partition_by, call.params.order_by) = (partition.to_vec(), vec![time.expr.clone().sort(true, false)]);
     call.into()
@@ -63,30 +63,36 @@ impl QueryBinder<'_> {
     }
 
     /// Windows are aligned in UTC unless a zone is given, whatever the session's is.
-    fn fixed_windows(&mut self, function: &str, time: Typed, written: &[ast::Expr], zone: Option<&ast::Expr>) -> Result<(Typed, Typed)> {
-        let (interval, sizes) = (Type::Interval.arrow(), if function == "hop" { 2 } else { 1 });
+    fn fixed_windows(
+        &mut self,
+        function: &str,
+        time: TypedExpr,
+        written: &[ast::Expr],
+        zone: Option<&ast::Expr>,
+    ) -> Result<(TypedExpr, TypedExpr)> {
+        let (interval, sizes) = (ArgType::Interval.arrow(), if function == "hop" { 2 } else { 1 });
         let mut spans =
             written.iter().map(|span| self.expr(span).and_then(|span| self.convert(span, &interval))).collect::<Result<Vec<_>>>()?;
         let is_fixed = constant(&spans[sizes - 1].expr)?.as_ref().and_then(crate::stream::time::monotone::fixed_length).is_some();
         let is_plain = zone.is_none() && spans.len() == sizes && is_fixed;
         if !is_plain {
             if spans.len() == sizes {
-                spans.push(self.convert(Typed::untyped(Some("0")), &interval)?);
+                spans.push(self.convert(TypedExpr::untyped(Some("0")), &interval)?);
             }
-            spans.push(Typed::literal(zone.map_or(Ok("UTC".to_owned()), |zone| self.window_zone(zone, &time))?));
+            spans.push(TypedExpr::literal(zone.map_or(Ok("UTC".to_owned()), |zone| self.window_zone(zone, &time))?));
         }
         let mut start = self.call(&format!("eddy_{function}"), [vec![time], spans.clone()].concat())?;
         if function == "hop" {
             start = self.elements("window_start", start)?;
         }
         let end = match is_plain {
-            true => Typed::new(Arithmetic::Add.call(start.expr.clone(), spans[sizes - 1].expr.clone()), start.ty.clone()),
+            true => TypedExpr::new(Arithmetic::Add.call(start.expr.clone(), spans[sizes - 1].expr.clone()), start.ty.clone()),
             false => self.call(time_windows::WINDOW_END, [&[start.clone(), spans[0].clone()], &spans[sizes - 1..]].concat())?,
         };
         Ok((start, end))
     }
 
-    fn window_zone(&mut self, written: &ast::Expr, time: &Typed) -> Result<String> {
+    fn window_zone(&mut self, written: &ast::Expr, time: &TypedExpr) -> Result<String> {
         if !matches!(time.ty, DataType::Timestamp(_, Some(_))) {
             let message = format!("a window with a time zone is over a timestamp with time zone, not {}", pg_types::name(&time.ty));
             return Err(Error::user(SqlState::DATATYPE_MISMATCH, message));
@@ -98,10 +104,10 @@ impl QueryBinder<'_> {
     }
 
     /// The time of sessions in a type that can hold their end, and their gap in its unit.
-    pub(crate) fn session_gap(&mut self, time: Typed, gap: &ast::Expr) -> Result<(Typed, i64)> {
+    pub(crate) fn session_gap(&mut self, time: TypedExpr, gap: &ast::Expr) -> Result<(TypedExpr, i64)> {
         let (time_type, gap_type) = match &time.ty {
-            DataType::Date32 => (pg_types::TIMESTAMP, Type::Interval.arrow()),
-            DataType::Timestamp(..) => (time.ty.clone(), Type::Interval.arrow()),
+            DataType::Date32 => (pg_types::TIMESTAMP, ArgType::Interval.arrow()),
+            DataType::Timestamp(..) => (time.ty.clone(), ArgType::Interval.arrow()),
             ty if ty.is_integer() => (DataType::Int64, DataType::Int64),
             ty => {
                 let message = format!("sessions are over times or integers, not values of type {}", pg_types::name(ty));
@@ -114,7 +120,7 @@ impl QueryBinder<'_> {
         Ok((self.convert(time, &time_type)?, gap.ok_or_else(wrong)?))
     }
 
-    fn sessions(&mut self, input: &mut FromItem, time: Typed, gap: &ast::Expr, keys: &[ast::Expr]) -> Result<(Typed, Typed)> {
+    fn sessions(&mut self, input: &mut FromItem, time: TypedExpr, gap: &ast::Expr, keys: &[ast::Expr]) -> Result<(TypedExpr, TypedExpr)> {
         let (time, gap) = self.session_gap(time, gap)?;
         let key = |key: &ast::Expr| self.expr(key).and_then(|key| self.typed(key)).map(crate::bind::expr::equality_key);
         let partition = keys.iter().map(key).collect::<Result<Vec<_>>>()?;
@@ -122,6 +128,6 @@ impl QueryBinder<'_> {
         let calls =
             columns.iter().zip([false, true]).map(|(column, is_end)| session_bound(&time, gap, &partition, is_end).alias(&column.name));
         input.plan = plans::window(std::mem::take(&mut input.plan), calls.collect())?;
-        Ok(columns.map(|column| Typed::new(Expr::Column(column), time.ty.clone())).into())
+        Ok(columns.map(|column| TypedExpr::new(Expr::Column(column), time.ty.clone())).into())
     }
 }

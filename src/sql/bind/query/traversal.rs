@@ -2,9 +2,9 @@
 
 use super::scope::{ScopeColumn, find_column};
 use super::{QueryBinder, RowOrder, RowSet, plans, unsupported};
-use crate::bind::expr::{Typed, when};
+use crate::bind::expr::{TypedExpr, when};
 use crate::bind::names::folded;
-use crate::parse::traversal::{Cycle, Search, Traversal};
+use crate::parse::traversal::{CycleClause, SearchClause, TraversalClauses};
 use eddyline_expr::pg_types::NUMERIC;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, Ident, SelectItem, SetExpr, TableFactor};
@@ -32,7 +32,7 @@ pub(super) fn carrying(term: &SetExpr, name: &str, added: &[ScopeColumn]) -> Res
 
 impl QueryBinder<'_> {
     /// Adds the clauses' columns to a term. `first`: the query's own columns, if this is the recursive term, which ends with the parent's values.
-    pub(super) fn traversed(&mut self, mut rows: RowSet, clauses: &Traversal, first: Option<&[ScopeColumn]>) -> Result<RowSet> {
+    pub(super) fn traversed(&mut self, mut rows: RowSet, clauses: &TraversalClauses, first: Option<&[ScopeColumn]>) -> Result<RowSet> {
         if clauses.search.is_none() && clauses.cycle.is_none() {
             return Ok(rows);
         }
@@ -45,19 +45,19 @@ impl QueryBinder<'_> {
                 *value = self.convert(column.as_written(), &named.ty)?;
             }
         }
-        if let Some(Search { depth_first, columns, sequence }) = &clauses.search {
+        if let Some(SearchClause { depth_first, columns, sequence }) = &clauses.search {
             let keys = self.tracked(&rows.columns, columns, "search")?;
             let value = match (depth_first, parent.next()) {
                 (true, before) => self.row(keys).and_then(|row| self.path(before, row))?,
                 (false, before) => {
-                    let above = before.map_or(Ok(Typed::literal(-1i64)), |before| self.field(before, "*DEPTH*"))?;
-                    let depth = ("*DEPTH*".to_owned(), self.operator("+", above, Typed::literal(1i64))?);
+                    let above = before.map_or(Ok(TypedExpr::literal(-1i64)), |before| self.field(before, "*DEPTH*"))?;
+                    let depth = ("*DEPTH*".to_owned(), self.operator("+", above, TypedExpr::literal(1i64))?);
                     self.row([vec![depth], keys].concat())?
                 }
             };
             items.push((folded(sequence), value));
         }
-        if let Some(Cycle { columns, mark, values, path }) = &clauses.cycle {
+        if let Some(CycleClause { columns, mark, values, path }) = &clauses.cycle {
             let row = self.tracked(&rows.columns, columns, "cycle").and_then(|keys| self.row(keys))?.into_whole();
             let marks = values.iter().map(|value| self.detached(value, "CYCLE")).collect::<Result<_>>()?;
             let mut marks = self.unify("CYCLE", marks)?;
@@ -78,7 +78,7 @@ impl QueryBinder<'_> {
     }
 
     /// The columns that a clause lists. Exact numbers get the type that holds those of every iteration.
-    fn tracked(&mut self, columns: &[ScopeColumn], names: &[Ident], clause: &str) -> Result<Vec<(String, Typed)>> {
+    fn tracked(&mut self, columns: &[ScopeColumn], names: &[Ident], clause: &str) -> Result<Vec<(String, TypedExpr)>> {
         let one = |name: String| {
             let missing = || Error::user(SqlState::SYNTAX_ERROR, format!("{clause} column \"{name}\" not in WITH query column list"));
             let value = find_column(columns, &name)?.ok_or_else(missing)?.value();
@@ -87,7 +87,7 @@ impl QueryBinder<'_> {
         names.iter().map(folded).map(one).collect()
     }
 
-    fn path(&mut self, before: Option<Typed>, row: Typed) -> Result<Typed> {
+    fn path(&mut self, before: Option<TypedExpr>, row: TypedExpr) -> Result<TypedExpr> {
         let last = self.array(vec![row])?;
         match before {
             Some(before) => self.convert(last, &before.ty).and_then(|last| self.call("array_cat", vec![before, last])),

@@ -1,18 +1,18 @@
 //! EXPLAIN ANALYZE: operator statistics of a query, or of a running job since it was started.
 
 use crate::bind::{Binder, bind, query};
-use crate::parse::Tree;
-use crate::statement::{BindContext, Bound, Parsed};
+use crate::parse::StatementTree;
+use crate::statement::{BindContext, BoundStatement, ParsedStatement};
 use eddyline_protocol::RelationKind;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{ObjectName, Spanned, Statement};
 
 /// EXPLAIN ANALYZE of a query.
-pub(crate) fn bind_analyze(inner: &Parsed, context: &BindContext<'_>) -> Result<Bound> {
+pub(crate) fn bind_analyze(inner: &ParsedStatement, context: &BindContext<'_>) -> Result<BoundStatement> {
     match bind(inner, context, &[])? {
-        Bound::Query(select) => {
+        BoundStatement::Query(select) => {
             let lookup = select.lookup.as_ref().map(|l| crate::stream::explain::lookup(l, context.catalog));
-            Ok(Bound::Analyze { query: select, lookup })
+            Ok(BoundStatement::Analyze { query: select, lookup })
         }
         _ => Err(Error::unsupported("EXPLAIN ANALYZE of this statement is not supported")
             .with_hint("Use it with a SELECT, or use EXPLAIN ANALYZE MATERIALIZED VIEW or SINK for a running job.")),
@@ -20,7 +20,7 @@ pub(crate) fn bind_analyze(inner: &Parsed, context: &BindContext<'_>) -> Result<
 }
 
 /// Each shard of a job with its operators below it.
-pub(crate) fn bind_analyze_job(binder: &Binder<'_>, name: &ObjectName) -> Result<Bound> {
+pub(crate) fn bind_analyze_job(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStatement> {
     let relation = binder.relation(name)?;
     if !matches!(relation.kind, RelationKind::MaterializedView | RelationKind::Sink) {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a materialized view or sink", relation.name))
@@ -34,9 +34,9 @@ pub(crate) fn bind_analyze_job(binder: &Binder<'_>, name: &ObjectName) -> Result
          UNION ALL SELECT fragment, shard, place, '  ' || operator, rows_in, rows_out, busy_us, CAST(NULL AS BIGINT), \
          state_rows, state_bytes FROM eddy_catalog.operators WHERE job = {job}) AS parts ORDER BY fragment, shard, place"
     );
-    let Some(Tree::Sql(statement)) = crate::parse::parse(&text)?.pop().map(|p| p.tree) else {
+    let Some(StatementTree::Sql(statement)) = crate::parse::parse(&text)?.pop().map(|p| p.tree) else {
         return Err(Error::internal("a query was expected"));
     };
-    let Statement::Query(figures) = *statement else { return Err(Error::internal("a query was expected")) };
-    Ok(Bound::Query(Box::new(query::bind_select(binder, &figures)?)))
+    let Statement::Query(stats) = *statement else { return Err(Error::internal("a query was expected")) };
+    Ok(BoundStatement::Query(Box::new(query::bind_select(binder, &stats)?)))
 }

@@ -2,7 +2,7 @@
 
 use crate::bind::Binder;
 use crate::parse::{FeedTree, SubscriptionTree};
-use crate::statement::{Bound, CreateRelation, Follow};
+use crate::statement::{BoundStatement, CreateRelation, SubscribeStatement};
 use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Field, IntervalMonthDayNanoType, IntervalUnit, Schema};
 use eddyline_protocol::subscription::Subscription;
@@ -27,7 +27,7 @@ fn followed(binder: &Binder<'_>, name: &ObjectName) -> Result<Arc<Relation>> {
     Err(error.with_position(binder.positions().of_location(name.span().start)))
 }
 
-pub(crate) fn bind_subscribe(binder: &Binder<'_>, tree: &FeedTree) -> Result<Bound> {
+pub(crate) fn bind_subscribe(binder: &Binder<'_>, tree: &FeedTree) -> Result<BoundStatement> {
     let named = binder.relation(&tree.name)?;
     let subscription = named.subscription.as_ref();
     if tree.is_subscription && subscription.is_none() {
@@ -47,7 +47,7 @@ pub(crate) fn bind_subscribe(binder: &Binder<'_>, tree: &FeedTree) -> Result<Bou
         let own = [Field::new("eddy_epoch", DataType::Int64, false)].into_iter().chain(progress);
         own.chain([Field::new("eddy_diff", DataType::Int64, true)]).chain(shown).collect()
     };
-    Ok(Bound::Follow(Box::new(Follow {
+    Ok(BoundStatement::Subscribe(Box::new(SubscribeStatement {
         relation: relation.id,
         subscription: subscription.map(|_| named.id),
         begin: tree.begin,
@@ -58,7 +58,7 @@ pub(crate) fn bind_subscribe(binder: &Binder<'_>, tree: &FeedTree) -> Result<Bou
     })))
 }
 
-pub(crate) fn bind_subscription(binder: &Binder<'_>, tree: &SubscriptionTree) -> Result<Bound> {
+pub(crate) fn bind_subscription(binder: &Binder<'_>, tree: &SubscriptionTree) -> Result<BoundStatement> {
     let of = followed(binder, &tree.of)?;
     let mut relation = match binder.new_named(&tree.name, RelationKind::Subscription, tree.if_not_exists)? {
         Ok(relation) => relation,
@@ -69,7 +69,7 @@ pub(crate) fn bind_subscription(binder: &Binder<'_>, tree: &SubscriptionTree) ->
     relation.subscription = Some(Subscription { of: of.id, retention_ms: retention.as_millis() as u64, ..Subscription::default() });
     let if_not_exists = tree.if_not_exists;
     let create = CreateRelation { relation, graph: None, exists: false, if_not_exists, notices: Vec::new(), sequences: Vec::new() };
-    Ok(Bound::CreateRelation(Box::new(create)))
+    Ok(BoundStatement::CreateRelation(Box::new(create)))
 }
 
 /// `1 day`, `1D`, `10s`.

@@ -3,24 +3,26 @@
 use crate::bind::Binder;
 use crate::bind::ddl::{functions, schemas, truncate};
 use crate::parse::TransactionTree;
-use crate::statement::{Bound, Discard, SavepointKind, TableLock, TransactionStatement};
+use crate::statement::{BoundStatement, DiscardTarget, SavepointKind, TableLock, TransactionStatement};
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::scalar::ScalarValue;
-use eddyline_protocol::rights::{Object, Right};
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_types::{Error, Result};
 use sqlparser::ast::{self, Ident, ObjectName, ObjectType, Set, Statement};
 use std::sync::Arc;
 
-pub(crate) fn bind_session(binder: &Binder<'_>, statement: &Statement) -> Result<Bound> {
-    let savepoint = |kind, name: &Ident| Ok(Bound::Transaction(TransactionStatement::Savepoint { kind, name: fold(name) }));
+pub(crate) fn bind_session(binder: &Binder<'_>, statement: &Statement) -> Result<BoundStatement> {
+    let savepoint = |kind, name: &Ident| Ok(BoundStatement::Transaction(TransactionStatement::Savepoint { kind, name: fold(name) }));
     match statement {
         Statement::Set(set) => bind_set(set),
         Statement::ShowVariable { variable } => Ok(show_variable(variable)),
-        Statement::Commit { chain, .. } => Ok(Bound::Transaction(TransactionStatement::Commit { chains: *chain })),
-        Statement::Rollback { savepoint: None, chain } => Ok(Bound::Transaction(TransactionStatement::Rollback { chains: *chain })),
+        Statement::Commit { chain, .. } => Ok(BoundStatement::Transaction(TransactionStatement::Commit { chains: *chain })),
+        Statement::Rollback { savepoint: None, chain } => {
+            Ok(BoundStatement::Transaction(TransactionStatement::Rollback { chains: *chain }))
+        }
         Statement::Rollback { savepoint: Some(name), .. } => savepoint(SavepointKind::RollBack, name),
         Statement::Savepoint { name } => savepoint(SavepointKind::Set, name),
         Statement::ReleaseSavepoint { name } => savepoint(SavepointKind::Release, name),
@@ -30,26 +32,26 @@ pub(crate) fn bind_session(binder: &Binder<'_>, statement: &Statement) -> Result
         }
         Statement::Deallocate { name, .. } => {
             let name = if name.quote_style.is_none() && name.value.eq_ignore_ascii_case("all") { None } else { Some(fold(name)) };
-            Ok(Bound::Deallocate { name })
+            Ok(BoundStatement::Deallocate { name })
         }
         Statement::Execute { name: Some(name), parameters, using, .. } if using.is_empty() => {
             let values = parameters.iter().map(|p| constant(binder, p)).collect::<Result<_>>()?;
-            Ok(Bound::Execute { name: binder.qualified(name)?.name, values })
+            Ok(BoundStatement::Execute { name: binder.qualified(name)?.name, values })
         }
         Statement::CreateType { name, representation } => crate::bind::ddl::user_types::bind_create(binder, name, representation.as_ref()),
         Statement::AlterType(alter) => crate::bind::ddl::user_types::bind_alter(binder, alter),
         Statement::CreateFunction(create) => functions::bind_create(binder, create),
         Statement::DropFunction(drop) => functions::bind_drop(binder, drop),
         Statement::Discard { object_type } => Ok(match object_type {
-            ast::DiscardObject::ALL => Bound::Discard(Discard::All),
-            ast::DiscardObject::TEMP => Bound::Discard(Discard::Temporary),
-            ast::DiscardObject::SEQUENCES => Bound::Discard(Discard::Sequences),
+            ast::DiscardObject::ALL => BoundStatement::Discard(DiscardTarget::All),
+            ast::DiscardObject::TEMP => BoundStatement::Discard(DiscardTarget::Temporary),
+            ast::DiscardObject::SEQUENCES => BoundStatement::Discard(DiscardTarget::Sequences),
             // Statements are planned again when they have to be.
-            ast::DiscardObject::PLANS => Bound::Nothing { tag: "DISCARD PLANS" },
+            ast::DiscardObject::PLANS => BoundStatement::Nothing { tag: "DISCARD PLANS" },
         }),
-        Statement::Analyze(_) => Ok(Bound::Nothing { tag: "ANALYZE" }),
+        Statement::Analyze(_) => Ok(BoundStatement::Nothing { tag: "ANALYZE" }),
         Statement::Truncate(statement) => truncate::bind(binder, statement),
-        Statement::Vacuum(_) => Ok(Bound::Nothing { tag: "VACUUM" }),
+        Statement::Vacuum(_) => Ok(BoundStatement::Nothing { tag: "VACUUM" }),
         other => Err(Error::unsupported(format!("{} is not supported", words(other)))),
     }
 }
@@ -65,7 +67,7 @@ fn words(statement: &Statement) -> String {
     if words.is_empty() { "this statement".to_string() } else { words.join(" ") }
 }
 
-fn show_variable(variable: &[Ident]) -> Bound {
+fn show_variable(variable: &[Ident]) -> BoundStatement {
     let name = variable.iter().map(|i| i.value.to_lowercase()).collect::<Vec<_>>();
     let joined = name.join(" ");
     let name = match joined.as_str() {
@@ -74,14 +76,14 @@ fn show_variable(variable: &[Ident]) -> Bound {
         "session authorization" => "session_authorization".to_string(),
         _ => name.join("."),
     };
-    Bound::ShowVariable { name }
+    BoundStatement::ShowVariable { name }
 }
 
 fn variable_name(name: &ObjectName) -> String {
     name.0.iter().map(|p| p.as_ident().map_or_else(|| p.to_string(), |i| i.value.to_lowercase())).collect::<Vec<_>>().join(".")
 }
 
-fn bind_set(set: &Set) -> Result<Bound> {
+fn bind_set(set: &Set) -> Result<BoundStatement> {
     match set {
         Set::SingleAssignment { scope, variable, values, .. } => {
             let local = matches!(scope, Some(ast::ContextModifier::Local));
@@ -89,20 +91,20 @@ fn bind_set(set: &Set) -> Result<Bound> {
                 [ast::Expr::Identifier(i)] if i.quote_style.is_none() && i.value.eq_ignore_ascii_case("default") => None,
                 many => Some(many.iter().map(setting_text).collect::<Vec<_>>().join(", ")),
             };
-            Ok(Bound::SetVariable { name: variable_name(variable), value, local })
+            Ok(BoundStatement::SetVariable { name: variable_name(variable), value, local })
         }
         Set::SetTimeZone { local, value } => {
             let text = setting_text(value);
             let value = if text.eq_ignore_ascii_case("default") || text.eq_ignore_ascii_case("local") { None } else { Some(text) };
-            Ok(Bound::SetVariable { name: "timezone".into(), value, local: *local })
+            Ok(BoundStatement::SetVariable { name: "timezone".into(), value, local: *local })
         }
         Set::SetNames { charset_name, .. } => {
-            Ok(Bound::SetVariable { name: "client_encoding".into(), value: Some(charset_name.value.clone()), local: false })
+            Ok(BoundStatement::SetVariable { name: "client_encoding".into(), value: Some(charset_name.value.clone()), local: false })
         }
         Set::SetRole { context_modifier, role_name } => {
             let name = role_name.as_ref().map_or_else(|| "none".to_owned(), fold);
             let local = matches!(context_modifier, Some(ast::ContextModifier::Local));
-            Ok(Bound::SetVariable { name: "role".into(), value: Some(name), local })
+            Ok(BoundStatement::SetVariable { name: "role".into(), value: Some(name), local })
         }
         Set::SetSessionAuthorization(_) => Err(Error::unsupported("SET SESSION AUTHORIZATION is not supported").with_hint("Use SET ROLE.")),
         other => Err(Error::unsupported(format!("{other} is not supported"))),
@@ -127,18 +129,21 @@ fn setting_text(expr: &ast::Expr) -> String {
     }
 }
 
-pub(crate) fn bind_transaction(binder: &Binder<'_>, tree: &TransactionTree) -> Result<Bound> {
+pub(crate) fn bind_transaction(binder: &Binder<'_>, tree: &TransactionTree) -> Result<BoundStatement> {
     let (names, mode, nowait) = match tree {
-        TransactionTree::Ready(statement) => return Ok(Bound::Transaction(statement.clone())),
+        TransactionTree::Ready(statement) => return Ok(BoundStatement::Transaction(statement.clone())),
         TransactionTree::Lock { tables, mode, nowait } => (tables, *mode, *nowait),
     };
     let mut tables = Vec::new();
     for name in names {
         let relation = if mode == TableLock::Read { binder.relation(name)? } else { binder.target(name, "lock")? };
-        binder.allow(if mode == TableLock::Read { Right::Select } else { Right::Update }, &Object::Relation(relation.id))?;
+        binder.check_privilege(
+            if mode == TableLock::Read { Privilege::Select } else { Privilege::Update },
+            &PrivilegeObject::Relation(relation.id),
+        )?;
         tables.push(relation.id);
     }
-    Ok(Bound::Transaction(TransactionStatement::Lock { tables, mode, nowait }))
+    Ok(BoundStatement::Transaction(TransactionStatement::Lock { tables, mode, nowait }))
 }
 
 /// The value of an expression without columns.

@@ -2,7 +2,7 @@
 
 use crate::bind::Binder;
 use crate::parse::ShowTree;
-use crate::statement::{Bound, SelectQuery};
+use crate::statement::{BoundStatement, SelectQuery};
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::{EmptyRelation, Expr, LogicalPlan, LogicalPlanBuilder, lit};
@@ -13,7 +13,7 @@ use eddyline_types::{Error, Result, SqlState};
 use regex::Regex;
 use std::sync::Arc;
 
-pub(crate) fn bind_show(binder: &Binder<'_>, tree: &ShowTree) -> Result<Bound> {
+pub(crate) fn bind_show(binder: &Binder<'_>, tree: &ShowTree) -> Result<BoundStatement> {
     let catalog = binder.context.catalog;
     match tree {
         ShowTree::Relations { kind, schema, like } => {
@@ -41,7 +41,7 @@ pub(crate) fn bind_show(binder: &Binder<'_>, tree: &ShowTree) -> Result<Bound> {
             // Progress is runtime state, so it comes from a system table.
             const JOBS: &str = "SELECT id AS \"Id\", definition AS \"Statement\", progress AS \"Progress\" \
                  FROM eddy_catalog.jobs WHERE status = 'creating' ORDER BY id";
-            crate::bind::query::bind_text(binder, JOBS).map(|select| Bound::Query(Box::new(SelectQuery { tag: "SHOW", ..select })))
+            crate::bind::query::bind_text(binder, JOBS).map(|select| BoundStatement::Query(Box::new(SelectQuery { tag: "SHOW", ..select })))
         }
         ShowTree::Schemas => {
             let mut names: Vec<String> = catalog.schemas.clone();
@@ -96,7 +96,7 @@ fn describe(relation: &Relation) -> Vec<Vec<String>> {
 }
 
 /// A query that gives text rows.
-fn rows(names: &[&str], rows: Vec<Vec<String>>) -> Result<Bound> {
+fn rows(names: &[&str], rows: Vec<Vec<String>>) -> Result<BoundStatement> {
     let schema = Arc::new(Schema::new(names.iter().map(|n| Field::new(*n, DataType::Utf8, true)).collect::<Vec<_>>()));
     let plan = if rows.is_empty() {
         let schema = DFSchema::try_from(schema.as_ref().clone()).map_err(from_datafusion)?;
@@ -111,7 +111,7 @@ fn rows(names: &[&str], rows: Vec<Vec<String>>) -> Result<Bound> {
         LogicalPlanBuilder::values(values).and_then(|b| b.project(columns)).and_then(|b| b.build()).map_err(from_datafusion)?
     };
     let query = BoundQuery { plan, output: schema };
-    Ok(Bound::Query(Box::new(SelectQuery {
+    Ok(BoundStatement::Query(Box::new(SelectQuery {
         query,
         parameters: Vec::new(),
         lookup: None,

@@ -1,29 +1,30 @@
 //! VERIFY MATERIALIZED VIEW: the rows in which a view differs from what its query gives now, computed by the batch engine from the same snapshot.
 
 use crate::bind::{Binder, query};
-use crate::statement::{Bound, Parsed};
-use eddyline_protocol::{Fragment, Head, RelationKind};
+use crate::statement::{BoundStatement, ParsedStatement};
+use eddyline_protocol::{Fragment, FragmentHead, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, Spanned, Statement};
 
 /// A suffix that makes a view's name resolve to its query.
 pub(crate) const DEFINITION: &str = "\u{1}definition";
 
-impl Parsed {
+impl ParsedStatement {
     /// Whether it is VERIFY MATERIALIZED VIEW, which evaluates the rows of the view's inputs.
     pub fn recomputes_view(&self) -> bool {
-        matches!(self.tree, crate::parse::Tree::Verify { .. })
+        matches!(self.tree, crate::parse::StatementTree::Verify { .. })
     }
 }
 
 /// `difference` is `missing` for rows that the view lacks, `extra` for those that it should not have; then come the view's columns.
-pub(crate) fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<Bound> {
+pub(crate) fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStatement> {
     let view = binder.relation(name)?;
     if view.kind != RelationKind::MaterializedView {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a materialized view", view.name))
             .with_position(binder.positions().of_location(name.span().start)));
     }
-    let keeps_past = |f: &Fragment| matches!(f.head, Head::TemporalJoin(_)) || f.chain.iter().any(|node| node.kind.name() == "EmitOnClose");
+    let keeps_past =
+        |f: &Fragment| matches!(f.head, FragmentHead::TemporalJoin(_)) || f.chain.iter().any(|node| node.kind.name() == "EmitOnClose");
     if binder.context.catalog.jobs.get(&view.id.into()).is_some_and(|job| job.graph.fragments.iter().any(keeps_past)) {
         return Err(Error::unsupported("VERIFY of a view with EMIT ON WINDOW CLOSE or a temporal join is not supported")
             .with_detail("Its rows depend on when its input arrived, which a query cannot repeat."));
@@ -40,7 +41,7 @@ pub(crate) fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<Boun
          UNION ALL SELECT 'extra', e.* FROM ({stored} EXCEPT ALL {computed}) e"
     );
     let parsed = crate::parse::parse(&text)?.pop().map(|p| p.tree);
-    let Some(crate::parse::Tree::Sql(statement)) = parsed else { return Err(Error::internal("a query was expected")) };
+    let Some(crate::parse::StatementTree::Sql(statement)) = parsed else { return Err(Error::internal("a query was expected")) };
     let Statement::Query(differences) = *statement else { return Err(Error::internal("a query was expected")) };
-    Ok(Bound::Query(Box::new(query::bind_select(binder, &differences)?)))
+    Ok(BoundStatement::Query(Box::new(query::bind_select(binder, &differences)?)))
 }

@@ -5,8 +5,8 @@
 
 use super::filter::FilterKind;
 use super::monotone::{fixed_length, shifted, steps};
-use crate::stream::ordered::Order;
-use crate::stream::plan::{JoinOp, Op, StreamPlan};
+use crate::stream::ordered::PartitionOrder;
+use crate::stream::plan::{HashJoinOp, StreamOp, StreamPlan};
 use arrow::datatypes::Schema;
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::utils::split_conjunction;
@@ -15,7 +15,7 @@ use eddyline_expr::encode::{decode, positional_schema};
 use eddyline_expr::intervals;
 use eddyline_expr::operators::Arithmetic;
 use eddyline_expr::time_frames::is_time;
-use eddyline_protocol::plan::{Expr, JoinKind, SparedRows, TimeBound, TimeStep};
+use eddyline_protocol::plan::{Expr, JoinKind, RetainedRows, TimeBound, TimeStep};
 
 /// One for each column.
 pub(crate) type ColumnBounds = Vec<Option<TimeBound>>;
@@ -27,14 +27,14 @@ pub(crate) struct StateBound {
     /// In the state table.
     pub column: usize,
     pub bound: TimeBound,
-    pub spared: Option<(Vec<usize>, SparedRows)>,
+    pub spared: Option<(Vec<usize>, RetainedRows)>,
 }
 
 /// The watermarks of a plan's columns.
 pub(crate) fn watermarks(plan: &StreamPlan) -> ColumnBounds {
     let inputs: Vec<ColumnBounds> = plan.inputs.iter().map(watermarks).collect();
     let mut bounds = match &plan.op {
-        Op::Watermarks(own) => {
+        StreamOp::Watermarks(own) => {
             let of = |at: usize| own.columns.iter().find(|column| column.column == at).map(|column| TimeBound::of(column.origin));
             (0..plan.schema.len()).map(of).collect()
         }
@@ -59,7 +59,7 @@ fn derived(plan: &StreamPlan, inputs: &[ColumnBounds]) -> ColumnBounds {
         Some(first[column].clone()?.then(&steps))
     };
     // A change reaches the rows of its own partition, and those at or after its time.
-    let ordered = |rows: &Order, time: Option<usize>| {
+    let ordered = |rows: &PartitionOrder, time: Option<usize>| {
         let passes = |at: &usize| rows.partition.contains(at) || time == Some(*at);
         (0..plan.schema.len()).map(|at| first.get(at).cloned().flatten().filter(|_| passes(&at))).collect::<ColumnBounds>()
     };
@@ -68,21 +68,21 @@ fn derived(plan: &StreamPlan, inputs: &[ColumnBounds]) -> ColumnBounds {
         bounds.iter().map(|bound| bound.clone().filter(|bound| follows(bound, bounds[by].as_ref()))).collect()
     };
     match &plan.op {
-        Op::Agg { group, closes: Some(by), .. } => held(picked(group), *by),
-        Op::Filter { .. } | Op::Exchange { .. } => first.clone(),
-        Op::Select { columns } | Op::Agg { group: columns, .. } | Op::GroupAgg { group: columns, .. } => picked(columns),
-        Op::Project { exprs } => exprs.iter().map(computed).collect(),
-        Op::Expand { lists } => {
+        StreamOp::Agg { group, closes: Some(by), .. } => held(picked(group), *by),
+        StreamOp::Filter { .. } | StreamOp::Exchange { .. } => first.clone(),
+        StreamOp::Select { columns } | StreamOp::Agg { group: columns, .. } | StreamOp::GroupAgg { group: columns, .. } => picked(columns),
+        StreamOp::Project { exprs } => exprs.iter().map(computed).collect(),
+        StreamOp::Expand { lists } => {
             let is_common = |at: usize, expr: &Expr| lists.iter().all(|list| list[at].bytes == expr.bytes);
             lists.iter().take(1).flatten().enumerate().map(|(at, expr)| computed(expr).filter(|_| is_common(at, expr))).collect()
         }
-        Op::Unnest(unnest) => picked(&unnest.columns.iter().map(|(at, _)| *at).collect::<Vec<_>>()),
-        Op::Union => {
+        StreamOp::Unnest(unnest) => picked(&unnest.columns.iter().map(|(at, _)| *at).collect::<Vec<_>>()),
+        StreamOp::Union => {
             (0..plan.schema.len()).map(|at| inputs.iter().map(|input| input[at].clone()).reduce(|a, b| Some(a?.and(b?)))?).collect()
         }
-        Op::Top(top) => ordered(&top.rows, time_column(&top.rows, input)),
-        Op::AsOf(join) => ordered(&join.rows, join.time_column()),
-        Op::Window { rows, reach, .. } => {
+        StreamOp::Top(top) => ordered(&top.rows, time_column(&top.rows, input)),
+        StreamOp::AsOf(join) => ordered(&join.rows, join.time_column()),
+        StreamOp::Window { rows, reach, .. } => {
             let mut bounds = ordered(rows, None);
             if let Some((time, bound)) = time_column(rows, input).and_then(|time| Some((time, first[time].clone()?))) {
                 let own = reach.ahead.filter(|ahead| ahead.rows == 0).map(|ahead| (time, -ahead.time));
@@ -92,9 +92,9 @@ fn derived(plan: &StreamPlan, inputs: &[ColumnBounds]) -> ColumnBounds {
             }
             bounds
         }
-        Op::Join(join) => joined(plan, join, inputs),
-        Op::TemporalJoin(join) => picked(&join.output),
-        Op::DynamicFilter(filter) if matches!(filter.kind, FilterKind::Close) => held(first.clone(), filter.column),
+        StreamOp::Join(join) => joined(plan, join, inputs),
+        StreamOp::TemporalJoin(join) => picked(&join.output),
+        StreamOp::DynamicFilter(filter) if matches!(filter.kind, FilterKind::Close) => held(first.clone(), filter.column),
         _ => Vec::new(),
     }
 }
@@ -108,7 +108,7 @@ pub(crate) fn follows(bound: &TimeBound, base: Option<&TimeBound>) -> bool {
 }
 
 /// The column by which rows are in ascending time. A NULL that sorts first would come before rows that are final.
-pub(crate) fn time_column(rows: &Order, input: &StreamPlan) -> Option<usize> {
+pub(crate) fn time_column(rows: &PartitionOrder, input: &StreamPlan) -> Option<usize> {
     let first = rows.order.first().filter(|key| !key.descending)?;
     (!first.nulls_first || !input.schema[first.column].is_nullable()).then_some(first.column)
 }
@@ -144,7 +144,7 @@ fn at_least(high: &Logical, low: &Logical, schema: &DFSchema) -> Option<(usize, 
     Some((a, b, distance.checked_add(b_shift)?.checked_sub(a_shift)?)).filter(|_| is_day(a) == is_day(b))
 }
 
-fn time_orders(plan: &StreamPlan, join: &JoinOp) -> Vec<TimeOrder> {
+fn time_orders(plan: &StreamPlan, join: &HashJoinOp) -> Vec<TimeOrder> {
     let width = plan.inputs[0].schema.len();
     let mut found: Vec<(usize, usize, i64)> = Vec::new();
     for (left, right) in join.left_keys.iter().zip(&join.right_keys).filter(|(left, _)| is_time(plan.inputs[0].schema[**left].data_type()))
@@ -185,7 +185,7 @@ fn is_preserved(kind: JoinKind, side: usize) -> bool {
     if side == 0 { !matches!(kind, JoinKind::Inner | JoinKind::Right) } else { matches!(kind, JoinKind::Right | JoinKind::Full) }
 }
 
-fn joined(plan: &StreamPlan, join: &JoinOp, inputs: &[ColumnBounds]) -> ColumnBounds {
+fn joined(plan: &StreamPlan, join: &HashJoinOp, inputs: &[ColumnBounds]) -> ColumnBounds {
     let (orders, width) = (time_orders(plan, join), inputs[0].len());
     let bound = |at: &usize| {
         let (side, column) = at.checked_sub(width).map_or((0, *at), |column| (1, column));
@@ -197,7 +197,7 @@ fn joined(plan: &StreamPlan, join: &JoinOp, inputs: &[ColumnBounds]) -> ColumnBo
     join.output.iter().map(bound).collect()
 }
 
-fn join_state(plan: &StreamPlan, join: &JoinOp, inputs: &[ColumnBounds]) -> Vec<StateBound> {
+fn join_state(plan: &StreamPlan, join: &HashJoinOp, inputs: &[ColumnBounds]) -> Vec<StateBound> {
     let orders = time_orders(plan, join);
     let settled = |side: usize| {
         orders.iter().filter(move |order| order.side == side).filter_map(|order| Some((order, order.settled_below(plan, inputs)?)))
@@ -218,8 +218,8 @@ fn join_state(plan: &StreamPlan, join: &JoinOp, inputs: &[ColumnBounds]) -> Vec<
 /// The column by which the top operator of a plan holds rows until they are final, and its watermark in the input.
 pub(crate) fn closing_bound(plan: &StreamPlan) -> Option<(usize, TimeBound)> {
     let (column, input) = match &plan.op {
-        Op::Agg { group, closes, .. } => (*closes).map(|at| (at, group[at]))?,
-        Op::DynamicFilter(filter) if matches!(filter.kind, FilterKind::Close) => (filter.column, filter.column),
+        StreamOp::Agg { group, closes, .. } => (*closes).map(|at| (at, group[at]))?,
+        StreamOp::DynamicFilter(filter) if matches!(filter.kind, FilterKind::Close) => (filter.column, filter.column),
         _ => return None,
     };
     Some((column, watermarks(&plan.inputs[0]).swap_remove(input)?))
@@ -231,21 +231,21 @@ pub(crate) fn state_bounds(plan: &StreamPlan) -> Vec<StateBound> {
     let Some(first) = inputs.first().filter(|_| inputs.iter().flatten().any(Option::is_some)) else { return Vec::new() };
     let whole = |column: usize, bound: &Option<TimeBound>| Some(StateBound { side: 0, column, bound: bound.clone()?, spared: None });
     let partitions = |columns: &[usize]| columns.iter().find_map(|at| whole(*at, &first[*at]));
-    let oldest = |time: usize, partition: Vec<usize>, (below, spared): (i64, SparedRows)| {
+    let oldest = |time: usize, partition: Vec<usize>, (below, spared): (i64, RetainedRows)| {
         let bound = first[time].clone()?.then(&[TimeStep::Shift(-below)]);
-        Some(StateBound { side: 0, column: time, bound, spared: Some((partition, spared)).filter(|_| spared != SparedRows::Last(0)) })
+        Some(StateBound { side: 0, column: time, bound, spared: Some((partition, spared)).filter(|_| spared != RetainedRows::Last(0)) })
     };
     let found = match &plan.op {
-        Op::Join(join) => return join_state(plan, join, &inputs),
-        Op::Agg { group, closes: None, .. } => group.iter().enumerate().find_map(|(column, at)| whole(column, &first[*at])),
-        Op::GroupAgg { group, .. } => partitions(group),
-        Op::Top(top) => partitions(&top.rows.partition),
-        Op::Window { rows, reach, .. } => {
+        StreamOp::Join(join) => return join_state(plan, join, &inputs),
+        StreamOp::Agg { group, closes: None, .. } => group.iter().enumerate().find_map(|(column, at)| whole(column, &first[*at])),
+        StreamOp::GroupAgg { group, .. } => partitions(group),
+        StreamOp::Top(top) => partitions(&top.rows.partition),
+        StreamOp::Window { rows, reach, .. } => {
             partitions(&rows.partition).or_else(|| oldest(time_column(rows, &plan.inputs[0])?, rows.partition.clone(), reach.needs()?))
         }
-        Op::AsOf(join) => partitions(&join.rows.partition).or_else(|| {
+        StreamOp::AsOf(join) => partitions(&join.rows.partition).or_else(|| {
             let sides = join.rows.partition.iter().copied().chain([join.rows.order[0].column]).collect();
-            oldest(join.time_column()?, sides, (0, SparedRows::Last(1)))
+            oldest(join.time_column()?, sides, (0, RetainedRows::Last(1)))
         }),
         _ => None,
     };

@@ -3,10 +3,10 @@
 use super::bounds::{closing_bound, follows, watermarks};
 use super::inputs::marked_inputs;
 use super::monotone::{first_column, is_now, rises_with_now, shifted};
-use crate::stream::fragment::{Builder, Open, dispatch};
+use crate::stream::fragment::{GraphBuilder, OpenFragment, dispatch};
 use crate::stream::join::{same_type, side};
-use crate::stream::lower::{Lower, expression, filter_plan, project_plan, refused};
-use crate::stream::plan::{Dist, Op, StreamPlan};
+use crate::stream::lower::{StreamPlanner, expression, filter_plan, project_plan, refused};
+use crate::stream::plan::{RowDistribution, StreamOp, StreamPlan};
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, JoinType, ScalarValue};
@@ -18,9 +18,9 @@ use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::guard::guarded;
 use eddyline_expr::intervals;
 use eddyline_expr::operators::Arithmetic;
-use eddyline_expr::walk::Walk;
+use eddyline_expr::walk::WalkTree;
 use eddyline_protocol::plan::{DynamicFilterNode, Expr, FilterBound, Parallelism, TimeStep};
-use eddyline_protocol::{Dispatch, EdgeFrom, Head, NodeKind};
+use eddyline_protocol::{Dispatch, EdgeFrom, FragmentHead, OperatorKind};
 use eddyline_types::{Error, Result, SqlState, key};
 
 /// What a column is compared with.
@@ -58,7 +58,7 @@ fn dynamic_filter(input: StreamPlan, filter: FilterOp, value: Option<StreamPlan>
         return Err(refused(&format!("a dynamic filter over rows with a column of type {name}"), "Cast the column to text or jsonb."));
     }
     let input = match (&input.dist, &input.key) {
-        (Dist::Any, key) => {
+        (RowDistribution::Any, key) => {
             let columns = key.clone().unwrap_or_else(|| (0..input.schema.len()).collect());
             input.exchange(columns)
         }
@@ -69,7 +69,7 @@ fn dynamic_filter(input: StreamPlan, filter: FilterOp, value: Option<StreamPlan>
         FilterKind::Clock(_) => input.append_only && matches!(filter.op, Operator::Lt | Operator::LtEq),
         FilterKind::Subquery => false,
     };
-    let mut plan = StreamPlan { append_only, ..input.above(Op::DynamicFilter(Box::new(filter))) };
+    let mut plan = StreamPlan { append_only, ..input.above(StreamOp::DynamicFilter(Box::new(filter))) };
     plan.inputs.extend(value);
     Ok(plan)
 }
@@ -165,7 +165,7 @@ fn subquery_comparisons(join: &Join) -> Option<Vec<(Logical, Operator, Logical)>
     split_conjunction(join.filter.as_ref().filter(|filter| can_be_stored && !has_now(filter))?).into_iter().map(comparison).collect()
 }
 
-impl Lower<'_> {
+impl StreamPlanner<'_> {
     /// The left rows of a join, if that only compares them with a scalar subquery.
     pub(crate) fn subquery_filter(&mut self, join: &Join) -> Result<Option<StreamPlan>> {
         let Some(comparisons) = subquery_comparisons(join) else { return Ok(None) };
@@ -191,7 +191,7 @@ impl Lower<'_> {
             return Ok(plan);
         }
         // The projection may drop the watermark column.
-        if let Op::Select { columns } = &plan.op {
+        if let StreamOp::Select { columns } = &plan.op {
             let closed = self.closed(plan.inputs[0].clone())?.select(columns.clone());
             return Ok(StreamPlan { schema: plan.schema, ..closed });
         }
@@ -202,7 +202,7 @@ impl Lower<'_> {
         // An aggregate scans all groups whenever the bound moves, which is rare for a window bound.
         let is_stepwise =
             bounds[column].iter().flat_map(|bound| &bound.0).all(|term| term.steps.iter().any(|step| matches!(step, TimeStep::Map(..))));
-        if let Op::Agg { calls, closes, .. } = &mut plan.op
+        if let StreamOp::Agg { calls, closes, .. } = &mut plan.op
             && is_stepwise
             && !calls.iter().any(|call| call.keeps_values(plan.inputs[0].append_only))
         {
@@ -232,12 +232,12 @@ pub(crate) fn check_closed(tree: &StreamPlan) -> Result<()> {
     Err(Error::user(SqlState::INVALID_OBJECT_DEFINITION, format!("EMIT ON WINDOW CLOSE is not possible: {problem}")).with_hint(instead))
 }
 
-impl Builder {
-    pub(crate) fn open_dynamic_filter(&mut self, plan: &StreamPlan, filter: &FilterOp) -> Result<Open> {
+impl GraphBuilder {
+    pub(crate) fn open_dynamic_filter(&mut self, plan: &StreamPlan, filter: &FilterOp) -> Result<OpenFragment> {
         let input = &plan.inputs[0];
         let fields =
             input.schema.iter().cloned().chain([Field::new("_weight", DataType::Int64, true)]).map(|field| field.with_nullable(true));
-        let distribution = if let Dist::Hash(hash) = &input.dist { hash.clone() } else { Vec::new() };
+        let distribution = if let RowDistribution::Hash(hash) = &input.dist { hash.clone() } else { Vec::new() };
         let state = self.table("ordered", fields.collect(), vec![filter.column], 0);
         let node = |bound: FilterBound| {
             Box::new(DynamicFilterNode {
@@ -255,17 +255,17 @@ impl Builder {
             FilterKind::Clock(expr) => FilterBound::Clock(expr.clone()),
             FilterKind::Close => FilterBound::Watermark(closing_bound(plan).ok_or_else(|| Error::internal("a watermark was lost"))?.1),
             FilterKind::Subquery => {
-                let rows = self.feed(if let Op::Exchange { .. } = input.op { &input.inputs[0] } else { input })?;
+                let rows = self.feed(if let StreamOp::Exchange { .. } = input.op { &input.inputs[0] } else { input })?;
                 let value = self.feed(&plan.inputs[1])?;
                 let state = self.table("bound", vec![Field::new("bound", DataType::Binary, true)], Vec::new(), 0);
                 let parallelism = if distribution.is_empty() { Parallelism::Single } else { Parallelism::Default };
                 return self.begin(plan.arrow_schema(), parallelism, |builder, id| {
                     let rows = builder.edge(EdgeFrom::Fragment(rows.from), id, rows.columns, dispatch(&distribution));
                     let value = builder.edge(EdgeFrom::Fragment(value.from), id, value.columns, Dispatch::Broadcast);
-                    Ok((Head::DynamicFilter(node(FilterBound::Input { edges: [rows, value], state })), None))
+                    Ok((FragmentHead::DynamicFilter(node(FilterBound::Input { edges: [rows, value], state })), None))
                 });
             }
         };
-        self.chain(plan, NodeKind::DynamicFilter(node(bound)))
+        self.chain(plan, OperatorKind::DynamicFilter(node(bound)))
     }
 }

@@ -5,7 +5,7 @@ use datafusion::common::DFSchema;
 use datafusion::logical_expr::{Expr as Logical, WindowFrameBound, WindowFrameUnits};
 use eddyline_expr::time_frames::session_of;
 use eddyline_expr::windows;
-use eddyline_protocol::plan::SparedRows;
+use eddyline_protocol::plan::RetainedRows;
 
 /// One direction of a frame.
 #[derive(Clone, Copy, Debug, Default)]
@@ -91,15 +91,15 @@ impl FrameReach {
     }
 
     /// How far below the watermark rows are still needed, and which older ones.
-    pub(crate) fn needs(&self) -> Option<(i64, SparedRows)> {
+    pub(crate) fn needs(&self) -> Option<(i64, RetainedRows)> {
         if let Some(gap) = self.session {
-            return Some((0, SparedRows::OpenSession(gap)));
+            return Some((0, RetainedRows::OpenSession(gap)));
         }
         let (back, ahead) = self.back.zip(self.ahead)?;
         // The rows that can still change may be of any age, and so may their ranges.
         if ahead.rows > 0 && back.time > 0 {
             return None;
         }
-        Some((back.time.checked_add(ahead.time)?, SparedRows::Last(back.rows.checked_add(ahead.rows)?)))
+        Some((back.time.checked_add(ahead.time)?, RetainedRows::Last(back.rows.checked_add(ahead.rows)?)))
     }
 }

@@ -7,16 +7,16 @@ use super::bounds::{closing_bound, state_bounds, time_bounds};
 use crate::bind::parse_stored_expr;
 use crate::encode::encode_expr;
 use crate::statement::NEW_RELATION;
-use crate::stream::fragment::{Builder, Open};
-use crate::stream::plan::{Op, StreamPlan};
+use crate::stream::fragment::{GraphBuilder, OpenFragment};
+use crate::stream::plan::{StreamOp, StreamPlan};
 use crate::stream::table::standalone;
 use arrow::datatypes::{DataType, Field, Schema};
 use eddyline_expr::encode::{column_name, positional_schema};
 use eddyline_protocol::plan::{
-    DerivedWatermark, Expiry, ExpiryBound, Expr, INGESTED_AT, LateColumn, LateRowsNode, Parallelism, TimeBound, WatermarkDef,
+    DerivedWatermark, ExpiryBound, Expr, INGESTED_AT, LateColumn, LateRowsNode, Parallelism, StateExpiry, TimeBound, WatermarkDef,
     WatermarkLabel, WatermarkNode,
 };
-use eddyline_protocol::{Catalog, ColumnDef, Dispatch, EdgeFrom, Head, NodeKind, Relation, RelationKind};
+use eddyline_protocol::{Catalog, ColumnDef, Dispatch, EdgeFrom, FragmentHead, OperatorKind, Relation, RelationKind};
 use eddyline_types::{Error, FragmentId, Result, TableId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub(crate) fn with_watermarks(input: StreamPlan, relation: &Arc<Relation>, colum
     };
     let is_checked = relation.kind == RelationKind::Source;
     let own = InputWatermarks { relation: relation.clone(), columns: found.map(late_column).collect(), is_checked };
-    input.above(Op::Watermarks(Box::new(own)))
+    input.above(StreamOp::Watermarks(Box::new(own)))
 }
 
 fn visit<'p>(plan: &'p StreamPlan, visitor: &mut dyn FnMut(&'p StreamPlan)) {
@@ -57,13 +57,13 @@ fn visit<'p>(plan: &'p StreamPlan, visitor: &mut dyn FnMut(&'p StreamPlan)) {
 /// The inputs of a plan that have watermarks.
 pub(crate) fn marked_inputs(plan: &StreamPlan) -> Vec<(&StreamPlan, &InputWatermarks)> {
     let mut found = Vec::new();
-    visit(plan, &mut |node| found.extend(if let Op::Watermarks(own) = &node.op { Some((node, own.as_ref())) } else { None }));
+    visit(plan, &mut |node| found.extend(if let StreamOp::Watermarks(own) = &node.op { Some((node, own.as_ref())) } else { None }));
     found
 }
 
 fn change_inputs(plan: &mut StreamPlan, change: &mut dyn FnMut(&mut InputWatermarks)) {
     plan.inputs.iter_mut().for_each(|input| change_inputs(input, change));
-    if let Op::Watermarks(own) = &mut plan.op {
+    if let StreamOp::Watermarks(own) = &mut plan.op {
         change(own);
     }
 }
@@ -111,10 +111,10 @@ fn all_columns(schema: &Schema) -> Vec<usize> {
     (0..schema.fields().len()).collect()
 }
 
-impl Builder {
+impl GraphBuilder {
     /// Computes the watermark of a reader, or of a table's statements.
-    pub(crate) fn push_watermark(&mut self, open: &mut Open, relation: &Relation, def: &WatermarkDef, origin: u32) -> Result<()> {
-        let (schema, is_reader) = (open.fragment.output_schema(), matches!(open.fragment.head, Head::Source { .. }));
+    pub(crate) fn push_watermark(&mut self, open: &mut OpenFragment, relation: &Relation, def: &WatermarkDef, origin: u32) -> Result<()> {
+        let (schema, is_reader) = (open.fragment.output_schema(), matches!(open.fragment.head, FragmentHead::Source { .. }));
         let fields = vec![Field::new("split", DataType::Utf8, false), Field::new("watermark", DataType::Int64, false)];
         let node = WatermarkNode {
             def: def.clone(),
@@ -124,14 +124,14 @@ impl Builder {
             holds: is_reader || relation.spec.as_ref().is_none_or(|spec| spec.is_pushed()),
             json: row_as_json(relation, &schema, &all_columns(&schema))?,
         };
-        self.push(open, NodeKind::Watermark(Box::new(node)), schema);
+        self.push(open, OperatorKind::Watermark(Box::new(node)), schema);
         Ok(())
     }
 
     /// Sets late rows aside. `read` are the positions of the input's columns in the relation; `None`: they are the relation's.
     pub(crate) fn push_late_rows(
         &mut self,
-        open: &mut Open,
+        open: &mut OpenFragment,
         relation: &Relation,
         columns: Vec<LateColumn>,
         read: Option<&[usize]>,
@@ -146,12 +146,12 @@ impl Builder {
             json: row_as_json(relation, &schema, read.unwrap_or(&all_columns(&schema)))?,
             state: self.table("watermarks", fields, vec![0], 0),
         };
-        self.push(open, NodeKind::LateRows(Box::new(node)), schema);
+        self.push(open, OperatorKind::LateRows(Box::new(node)), schema);
         Ok(())
     }
 
     /// An input up to the point where it has its own watermarks.
-    fn open_input(&mut self, plan: &StreamPlan, own: &InputWatermarks) -> Result<Open> {
+    fn open_input(&mut self, plan: &StreamPlan, own: &InputWatermarks) -> Result<OpenFragment> {
         let mut open = self.open(&plan.inputs[0])?;
         if let (RelationKind::Source, Some(def), [column]) = (own.relation.kind, &own.relation.time.watermark, &own.columns[..]) {
             self.push_watermark(&mut open, &own.relation, def, column.origin)?;
@@ -162,12 +162,12 @@ impl Builder {
             bound: TimeBound::of(column.position as u32),
             label: (!own.is_checked).then_some(WatermarkLabel { relation: own.relation.id, column: column.position }),
         };
-        self.push(&mut open, NodeKind::DeriveWatermarks(own.columns.iter().map(adopted).collect()), plan.arrow_schema());
+        self.push(&mut open, OperatorKind::DeriveWatermarks(own.columns.iter().map(adopted).collect()), plan.arrow_schema());
         Ok(open)
     }
 
     /// Builds the inputs that others follow, or that look for late rows, before anything that reads them.
-    pub(crate) fn open_tree(&mut self, tree: &StreamPlan) -> Result<Open> {
+    pub(crate) fn open_tree(&mut self, tree: &StreamPlan) -> Result<OpenFragment> {
         let inputs = marked_inputs(tree);
         let followed: BTreeSet<u32> = inputs.iter().flat_map(|(_, own)| &own.columns).flat_map(|column| column.follows.clone()).collect();
         for (plan, own) in inputs {
@@ -180,7 +180,7 @@ impl Builder {
         self.open(tree)
     }
 
-    pub(crate) fn open_watermarks(&mut self, plan: &StreamPlan, own: &InputWatermarks) -> Result<Open> {
+    pub(crate) fn open_watermarks(&mut self, plan: &StreamPlan, own: &InputWatermarks) -> Result<OpenFragment> {
         let Some(input) = own.columns.first().and_then(|column| self.origins.get(&column.origin)).copied() else {
             return self.open_input(plan, own);
         };
@@ -190,17 +190,17 @@ impl Builder {
         let mut open = self.begin(plan.arrow_schema(), Parallelism::Single, |builder, id| {
             let rows = builder.edge(EdgeFrom::Fragment(input), id, (0..plan.schema.len()).collect(), Dispatch::Local);
             let others = followed.iter().map(|from| builder.edge(EdgeFrom::Fragment(*from), id, Vec::new(), Dispatch::Watermarks));
-            Ok((Head::Receive { edges: std::iter::once(rows).chain(others).collect() }, Some(Parallelism::SameAs(rows))))
+            Ok((FragmentHead::Receive { edges: std::iter::once(rows).chain(others).collect() }, Some(Parallelism::SameAs(rows))))
         })?;
         if own.is_checked {
-            let read = if let Op::Backfill { columns, .. } = &plan.inputs[0].op { Some(&columns[..]) } else { None };
+            let read = if let StreamOp::Backfill { columns, .. } = &plan.inputs[0].op { Some(&columns[..]) } else { None };
             self.push_late_rows(&mut open, &own.relation, own.columns.clone(), read)?;
         }
         Ok(open)
     }
 
     /// Gives the watermarks of a view's first `visible` columns to those that read it. Returns the columns that have one.
-    pub(crate) fn publish_watermarks(&mut self, open: &mut Open, tree: &StreamPlan, visible: usize) -> Vec<usize> {
+    pub(crate) fn publish_watermarks(&mut self, open: &mut OpenFragment, tree: &StreamPlan, visible: usize) -> Vec<usize> {
         if marked_inputs(tree).is_empty() {
             return Vec::new();
         }
@@ -210,14 +210,14 @@ impl Builder {
             bound,
             label: Some(WatermarkLabel { relation: NEW_RELATION, column: *column }),
         };
-        self.push(open, NodeKind::DeriveWatermarks(columns.iter().zip(bounds).map(published).collect()), tree.arrow_schema());
+        self.push(open, OperatorKind::DeriveWatermarks(columns.iter().zip(bounds).map(published).collect()), tree.arrow_schema());
         columns
     }
 
     /// Cleans the state of the plan's top operator, whose tables are given by side.
     pub(crate) fn expire(&mut self, plan: &StreamPlan, sides: &[Vec<TableId>]) {
         for state in state_bounds(plan) {
-            let expiry = |table: &TableId| Expiry {
+            let expiry = |table: &TableId| StateExpiry {
                 table: *table,
                 column: state.column,
                 bound: ExpiryBound::Watermark(state.bound.clone()),
@@ -229,7 +229,7 @@ impl Builder {
 }
 
 /// The cleanup of a table with a retention period, or of its index.
-pub(crate) fn retention(table: &Relation) -> Option<Expiry> {
+pub(crate) fn retention(table: &Relation) -> Option<StateExpiry> {
     let column = table.columns.iter().position(|column| column.hidden && column.name == INGESTED_AT)?;
-    Some(Expiry { table: crate::stream::MAIN_TABLE, column, bound: ExpiryBound::Age(table.time.retention_seconds?), spared: None })
+    Some(StateExpiry { table: crate::stream::MAIN_TABLE, column, bound: ExpiryBound::Age(table.time.retention_seconds?), spared: None })
 }

@@ -12,7 +12,7 @@ use eddyline_protocol::plan::{Expr, TimeStep};
 
 /// How a function follows its variable.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Slope {
+enum Monotonicity {
     Shift(i64),
     Rising,
     /// It falls a little at the end of a month or when clocks go back. That only delays a timer, but would break a watermark's promise.
@@ -30,31 +30,31 @@ pub(crate) fn fixed_length(value: &ScalarValue) -> Option<i64> {
     }
 }
 
-fn cast_slope(from: &DataType, to: &DataType) -> Option<Slope> {
+fn cast_slope(from: &DataType, to: &DataType) -> Option<Monotonicity> {
     let is_utc =
         |ty: &DataType| matches!(ty, DataType::Timestamp(_, zone) if zone.as_deref().is_none_or(|zone| matches!(zone, "UTC" | "+00:00")));
     let is_day = |ty: &DataType| is_utc(ty) || *ty == DataType::Date32;
     match () {
-        () if matches!((from, to), (DataType::Timestamp(_, Some(_)), DataType::Timestamp(_, Some(_)))) => Some(Slope::Shift(0)),
-        () if is_utc(from) && is_utc(to) || from.is_integer() && to.is_integer() => Some(Slope::Shift(0)),
-        () => (is_day(from) && is_day(to) || from.is_numeric() && to.is_numeric()).then_some(Slope::Rising),
+        () if matches!((from, to), (DataType::Timestamp(_, Some(_)), DataType::Timestamp(_, Some(_)))) => Some(Monotonicity::Shift(0)),
+        () if is_utc(from) && is_utc(to) || from.is_integer() && to.is_integer() => Some(Monotonicity::Shift(0)),
+        () => (is_day(from) && is_day(to) || from.is_numeric() && to.is_numeric()).then_some(Monotonicity::Rising),
     }
 }
 
-fn sum_slope(ty: &DataType, result: &DataType, constant: &ScalarValue, sign: i64) -> Option<Slope> {
+fn sum_slope(ty: &DataType, result: &DataType, constant: &ScalarValue, sign: i64) -> Option<Monotonicity> {
     let is_span = matches!(constant, ScalarValue::IntervalMonthDayNano(_));
     let is_shift = if is_span { matches!(ty, DataType::Timestamp(..)) } else { is_time(ty) && is_time(result) };
     match fixed_length(constant).and_then(|length| length.checked_mul(sign)) {
-        Some(length) if is_shift => Some(Slope::Shift(length)),
-        None if is_span && is_shift => Some(Slope::Calendar),
-        _ => (ty.is_numeric() || matches!(ty, DataType::Timestamp(..) | DataType::Date32)).then_some(Slope::Rising),
+        Some(length) if is_shift => Some(Monotonicity::Shift(length)),
+        None if is_span && is_shift => Some(Monotonicity::Calendar),
+        _ => (ty.is_numeric() || matches!(ty, DataType::Timestamp(..) | DataType::Date32)).then_some(Monotonicity::Rising),
     }
 }
 
 /// The only argument of an expression that is not a literal, if the expression follows it.
-fn variable<'e>(expr: &'e Logical, schema: &DFSchema) -> Option<(&'e Logical, Slope)> {
+fn variable<'e>(expr: &'e Logical, schema: &DFSchema) -> Option<(&'e Logical, Monotonicity)> {
     let cast = match expr {
-        Logical::Alias(alias) => return Some((&alias.expr, Slope::Shift(0))),
+        Logical::Alias(alias) => return Some((&alias.expr, Monotonicity::Shift(0))),
         Logical::Cast(cast) => Some((&*cast.expr, cast.field.data_type().clone())),
         _ => casts::as_cast(expr),
     };
@@ -72,19 +72,19 @@ fn variable<'e>(expr: &'e Logical, schema: &DFSchema) -> Option<(&'e Logical, Sl
     let slope = match (Arithmetic::of(&call.func), call.func.name(), at) {
         (Some(Arithmetic::Add), ..) => sum_slope(&ty, &result, constant?, 1)?,
         (Some(Arithmetic::Subtract), _, 0) => sum_slope(&ty, &result, constant?, -1)?,
-        (Some(Arithmetic::Multiply), ..) | (Some(Arithmetic::Divide), _, 0) if ty.is_numeric() && is_positive() => Slope::Rising,
+        (Some(Arithmetic::Multiply), ..) | (Some(Arithmetic::Divide), _, 0) if ty.is_numeric() && is_positive() => Monotonicity::Rising,
         (_, "eddy_add_in_zone", 0) => match constant? {
             span @ ScalarValue::IntervalMonthDayNano(Some(parts)) if parts.days == 0 => {
-                fixed_length(span).map_or(Slope::Calendar, Slope::Shift)
+                fixed_length(span).map_or(Monotonicity::Calendar, Monotonicity::Shift)
             }
-            _ => Slope::Calendar,
+            _ => Monotonicity::Calendar,
         },
-        (_, registry::CELL, 0) => Slope::Shift(0),
-        (_, "eddy_tumble" | "eddy_hop" | time_windows::WINDOW_END, 0) | (_, "date_trunc" | "date_bin", 1) if is_day => Slope::Rising,
-        (_, "to_timestamp" | "floor" | "ceil" | "ceiling" | "round" | "trunc", 0) if ty.is_numeric() => Slope::Rising,
-        (_, "date_part" | "eddy_extract", 1) if is_day && text()? == "epoch" => Slope::Rising,
-        (_, "timezone", 1) if is_day && text()? == "utc" => Slope::Rising,
-        (_, "timezone" | "eddy_date_trunc", 1) if is_day => Slope::Calendar,
+        (_, registry::CELL, 0) => Monotonicity::Shift(0),
+        (_, "eddy_tumble" | "eddy_hop" | time_windows::WINDOW_END, 0) | (_, "date_trunc" | "date_bin", 1) if is_day => Monotonicity::Rising,
+        (_, "to_timestamp" | "floor" | "ceil" | "ceiling" | "round" | "trunc", 0) if ty.is_numeric() => Monotonicity::Rising,
+        (_, "date_part" | "eddy_extract", 1) if is_day && text()? == "epoch" => Monotonicity::Rising,
+        (_, "timezone", 1) if is_day && text()? == "utc" => Monotonicity::Rising,
+        (_, "timezone" | "eddy_date_trunc", 1) if is_day => Monotonicity::Calendar,
         _ => return None,
     };
     Some((value, slope))
@@ -103,7 +103,7 @@ pub(crate) fn rises_with_now(expr: &Logical) -> bool {
 /// An expression as `base + constant`.
 pub(crate) fn shifted<'e>(expr: &'e Logical, schema: &DFSchema) -> (&'e Logical, i64) {
     match variable(expr, schema) {
-        Some((inner, Slope::Shift(by))) => {
+        Some((inner, Monotonicity::Shift(by))) => {
             let (base, shift) = shifted(inner, schema);
             shift.checked_add(by).map_or((expr, 0), |shift| (base, shift))
         }
@@ -121,22 +121,22 @@ pub(crate) fn steps(expr: &Logical, schema: &DFSchema) -> Option<(usize, Vec<Tim
     if let Logical::Column(column) = expr {
         return Some((schema.index_of_column(column).ok()?, Vec::new()));
     }
-    let (mut inner, slope) = variable(expr, schema).filter(|(_, slope)| *slope != Slope::Calendar)?;
-    if let Slope::Shift(by) = slope {
+    let (mut inner, slope) = variable(expr, schema).filter(|(_, slope)| *slope != Monotonicity::Calendar)?;
+    if let Monotonicity::Shift(by) = slope {
         let (column, mut found) = steps(inner, schema)?;
         found.extend((by != 0).then_some(TimeStep::Shift(by)));
         return Some((column, found));
     }
     // One step spans the values in between that are no times, such as fractions.
     while !is_time(&inner.get_type(schema).ok()?) {
-        inner = variable(inner, schema).filter(|(_, slope)| *slope != Slope::Calendar)?.0;
+        inner = variable(inner, schema).filter(|(_, slope)| *slope != Monotonicity::Calendar)?.0;
     }
     let (input, (column, mut found)) = (inner.get_type(schema).ok()?, steps(inner, schema)?);
     let over_column = |part: Logical| Ok(if part == *inner { Transformed::yes(first_column()) } else { Transformed::no(part) });
     let mut step = expr.clone().transform_up(over_column).ok()?.data;
     let mut data_type = expr.get_type(schema).ok()?;
     if let (Logical::ScalarFunction(call), DataType::List(element)) = (&mut step, &data_type) {
-        (call.func, data_type) = (registry::our_own(time_windows::FIRST_WINDOW)?, element.data_type().clone());
+        (call.func, data_type) = (registry::native_function(time_windows::FIRST_WINDOW)?, element.data_type().clone());
     }
     let expr = Expr { bytes: encode_positional(&step).ok()?, text: String::new(), data_type, nullable: true };
     is_time(&expr.data_type).then(|| {

@@ -1,9 +1,9 @@
 //! `JOIN table FOR SYSTEM_TIME AS OF PROCTIME()`: lookups by the key of the table or of one of its indexes.
 
-use crate::stream::fragment::{Builder, Open, dispatch};
+use crate::stream::fragment::{GraphBuilder, OpenFragment, dispatch};
 use crate::stream::join::side;
-use crate::stream::lower::{Lower, check, plain_column};
-use crate::stream::plan::{Dist, Op, StreamPlan};
+use crate::stream::lower::{StreamPlanner, check, plain_column};
+use crate::stream::plan::{RowDistribution, StreamOp, StreamPlan};
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, JoinType, NullEquality};
@@ -13,9 +13,9 @@ use eddyline_expr::bound::RelationSource;
 use eddyline_expr::casts;
 use eddyline_expr::encode::{column_name, encode_positional};
 use eddyline_expr::errors::from_datafusion;
-use eddyline_expr::walk::Walk;
+use eddyline_expr::walk::WalkTree;
 use eddyline_protocol::plan::{Expr, Parallelism, TemporalJoinNode};
-use eddyline_protocol::{Dispatch, EdgeFrom, Head, Relation, TableDesc};
+use eddyline_protocol::{Dispatch, EdgeFrom, FragmentHead, Relation, TableDesc};
 use eddyline_types::{Error, ObjectId, Result};
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ pub(crate) struct TemporalOp {
 }
 
 /// The right side of a temporal join, to which the optimizer may have moved conditions.
-struct LookedUp<'p> {
+struct LookupSide<'p> {
     relation: ObjectId,
     /// Its columns' positions in the table.
     columns: Vec<usize>,
@@ -41,7 +41,7 @@ struct LookedUp<'p> {
     conditions: Vec<(&'p Logical, &'p DFSchema, Vec<usize>)>,
 }
 
-fn looked_up(plan: &LogicalPlan) -> Option<LookedUp<'_>> {
+fn looked_up(plan: &LogicalPlan) -> Option<LookupSide<'_>> {
     let LogicalPlan::TableScan(scan) = plan else {
         let [input] = plan.inputs()[..] else { return None };
         let mut found = looked_up(input)?;
@@ -58,7 +58,7 @@ fn looked_up(plan: &LogicalPlan) -> Option<LookedUp<'_>> {
     };
     let source = scan.source.downcast_ref::<RelationSource>().filter(|source| source.is_lookup)?;
     let columns = scan.projection.clone().unwrap_or_else(|| (0..source.schema.fields().len()).collect());
-    Some(LookedUp { relation: source.relation, columns, conditions: Vec::new() })
+    Some(LookupSide { relation: source.relation, columns, conditions: Vec::new() })
 }
 
 pub(crate) fn misplaced() -> Error {
@@ -77,7 +77,7 @@ fn renumbered(expr: &Logical, schema: &DFSchema, positions: &[usize]) -> Result<
 }
 
 /// The table's columns that the condition equates with a value of the left row, each with that value in the column's type.
-fn equated(join: &Join, right: &LookedUp<'_>) -> Vec<(usize, Logical)> {
+fn equated(join: &Join, right: &LookupSide<'_>) -> Vec<(usize, Logical)> {
     let schema = join.right.schema();
     let one = |(value, column): &(Logical, Logical)| {
         let inner = if let Logical::Cast(cast) = column { &*cast.expr } else { casts::as_cast(column).map_or(column, |(inner, _)| inner) };
@@ -93,7 +93,7 @@ fn equated(join: &Join, right: &LookedUp<'_>) -> Vec<(usize, Logical)> {
     join.on.iter().filter(|_| join.null_equality == NullEquality::NullEqualsNothing).filter_map(one).collect()
 }
 
-impl Lower<'_> {
+impl StreamPlanner<'_> {
     /// The table or index whose key the equalities cover best, and the values of those key columns.
     fn lookup_path(&self, id: ObjectId, equated: &[(usize, Logical)]) -> Result<(Arc<Relation>, &TableDesc, Vec<Logical>)> {
         let table = self.catalog.relations.get(&id).ok_or_else(|| Error::internal(format!("relation {id} is not in the catalog")))?;
@@ -146,17 +146,21 @@ impl Lower<'_> {
             Some(column) => Field::new(&column.name, column.data_type.clone(), column.nullable || is_outer),
         };
         let find = |wanted: &[usize]| wanted.iter().map(|at| output.iter().position(|column| column == at)).collect::<Option<Vec<_>>>();
-        let dist = if distribution == 0 { Dist::Single } else { find(&left.keys[..distribution]).map_or(Dist::Any, Dist::Hash) };
+        let dist = if distribution == 0 {
+            RowDistribution::Single
+        } else {
+            find(&left.keys[..distribution]).map_or(RowDistribution::Any, RowDistribution::Hash)
+        };
         let (schema, key) = (output.iter().map(field).collect(), key.as_deref().and_then(find));
         let residual = residual.map(|bytes| Expr { bytes, text, data_type: DataType::Boolean, nullable: true });
         self.lookups.push(relation.id);
-        let op = Op::TemporalJoin(Box::new(TemporalOp { relation, keys: left.keys, distribution, is_outer, residual, output }));
+        let op = StreamOp::TemporalJoin(Box::new(TemporalOp { relation, keys: left.keys, distribution, is_outer, residual, output }));
         Ok(Some(StreamPlan { op, schema, key, dist, append_only: left.plan.append_only, inputs: vec![left.plan] }))
     }
 }
 
-impl Builder {
-    pub(crate) fn open_temporal_join(&mut self, plan: &StreamPlan, join: &TemporalOp) -> Result<Open> {
+impl GraphBuilder {
+    pub(crate) fn open_temporal_join(&mut self, plan: &StreamPlan, join: &TemporalOp) -> Result<OpenFragment> {
         let (input, placing) = (&plan.inputs[0], &join.keys[..join.distribution]);
         let rows = self.feed(input)?;
         let emitted = (!input.append_only).then(|| {
@@ -179,7 +183,7 @@ impl Builder {
             let TemporalOp { keys, is_outer, residual, output, .. } = join.clone();
             let (edges, schema, upstream) = ([rows, barriers], input.arrow_schema(), join.relation.id);
             let node = TemporalJoinNode { edges, schema, upstream, table, keys, is_outer, residual, output, emitted };
-            Ok((Head::TemporalJoin(Box::new(node)), Some(Parallelism::SameAs(barriers))))
+            Ok((FragmentHead::TemporalJoin(Box::new(node)), Some(Parallelism::SameAs(barriers))))
         })
     }
 }

@@ -4,9 +4,9 @@
 use arrow::array::Array;
 use arrow::array::{ArrayRef, BinaryArray, Int64Array, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema};
-use eddyline_objects::Objects;
+use eddyline_objects::ObjectStorage;
 use eddyline_protocol::TableWrite;
-use eddyline_protocol::{TableDesc, Version};
+use eddyline_protocol::{StoreVersion, TableDesc};
 use eddyline_store::{ScanOptions, Store, StoreConfig};
 use eddyline_types::{Epoch, JobId, TableId};
 use futures::TryStreamExt;
@@ -54,13 +54,13 @@ fn cpu_nanos() -> u64 {
 
 struct Bench {
     store: Store,
-    version: Arc<Version>,
+    version: Arc<StoreVersion>,
 }
 
 impl Bench {
     async fn new(url: &str) -> Self {
-        let version = Arc::new(Version::newest_format());
-        let store = Store::open(Objects::open(url).unwrap(), StoreConfig::default(), version.clone()).await.unwrap();
+        let version = Arc::new(StoreVersion::newest_format());
+        let store = Store::open(ObjectStorage::open(url).unwrap(), StoreConfig::default(), version.clone()).await.unwrap();
         store.register(&desc());
         Bench { store, version }
     }

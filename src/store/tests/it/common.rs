@@ -2,13 +2,13 @@
 
 use arrow::array::{ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema};
-use eddyline_env::failpoint::{self, Action};
-use eddyline_objects::Objects;
+use eddyline_env::failpoint::{self, FailpointAction};
+use eddyline_objects::ObjectStorage;
 use eddyline_protocol::TableWrite;
-use eddyline_protocol::fence::Fence;
+use eddyline_protocol::fence::CommitFence;
 use eddyline_protocol::table::KeyColumn;
-use eddyline_protocol::{TableDesc, Version};
-use eddyline_store::{DeletionAuthority, ScanOptions, Snapshot, Store, StoreConfig};
+use eddyline_protocol::{StoreVersion, TableDesc};
+use eddyline_store::{DeletionAuthority, ScanOptions, Store, StoreConfig, StoreSnapshot};
 use eddyline_types::{Epoch, JobId, Result, TableId};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
@@ -18,7 +18,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// A key and its value; `None`: deleted.
-pub type Row = (Vec<u8>, Option<i64>);
+pub type KeyValueRow = (Vec<u8>, Option<i64>);
 
 /// A table with the columns `value` and `text` (which is made from the value).
 pub fn table_desc(id: u32) -> TableDesc {
@@ -37,7 +37,7 @@ pub fn keys(keys: &[Vec<u8>]) -> BinaryArray {
 }
 
 /// A write of rows in key order.
-pub fn write(table: u32, rows: &[Row]) -> TableWrite {
+pub fn write(table: u32, rows: &[KeyValueRow]) -> TableWrite {
     let values: Int64Array = rows.iter().map(|(_, v)| *v).collect();
     let texts: StringArray = rows.iter().map(|(_, v)| v.map(text)).collect();
     let deleted: BooleanArray = rows.iter().map(|(_, v)| Some(v.is_none())).collect();
@@ -50,9 +50,9 @@ pub fn write(table: u32, rows: &[Row]) -> TableWrite {
 }
 
 /// An object store and the settings of the stores on it.
-pub struct Fixture {
-    pub objects: Objects,
-    faulty: Option<Objects>,
+pub struct StoreFixture {
+    pub objects: ObjectStorage,
+    faulty: Option<ObjectStorage>,
     label: String,
     config: StoreConfig,
     tables: Vec<TableDesc>,
@@ -60,10 +60,10 @@ pub struct Fixture {
 
 const POINTS: [&str; 5] = ["objects.put", "objects.put.done", "objects.get", "objects.list", "objects.delete"];
 
-impl Fixture {
+impl StoreFixture {
     pub fn new(url: &str, config: StoreConfig, tables: Vec<TableDesc>) -> Self {
         let label = url.strip_prefix("memory://").unwrap_or_default().to_owned();
-        Fixture { objects: Objects::open(url).unwrap(), faulty: None, label, config, tables }
+        StoreFixture { objects: ObjectStorage::open(url).unwrap(), faulty: None, label, config, tables }
     }
 
     /// The same, with faults in a share (of 1000) of all requests.
@@ -79,14 +79,14 @@ impl Fixture {
         }
     }
 
-    pub async fn open(&self, version: Arc<Version>) -> Store {
+    pub async fn open(&self, version: Arc<StoreVersion>) -> Store {
         let objects = self.faulty.as_ref().unwrap_or(&self.objects);
         let store = Store::open(objects.clone(), self.config.clone(), version).await.unwrap();
         self.tables.iter().for_each(|t| store.register(t));
         store
     }
 
-    pub fn fail(&self, point: &str, action: Option<Action>) {
+    pub fn fail(&self, point: &str, action: Option<FailpointAction>) {
         assert!(POINTS.contains(&point));
         failpoint::set(&format!("{point}@{}", self.label), action);
     }
@@ -97,7 +97,7 @@ impl Fixture {
 }
 
 /// Scans; the key is empty where the options do not ask for it, the value 0 where the column is not wanted.
-pub async fn scan(snapshot: &Snapshot, table: u32, epoch: u64, options: ScanOptions) -> Result<Vec<(Vec<u8>, i64)>> {
+pub async fn scan(snapshot: &StoreSnapshot, table: u32, epoch: u64, options: ScanOptions) -> Result<Vec<(Vec<u8>, i64)>> {
     let columns = options.columns.clone().unwrap_or(vec![0, 1]);
     let with_keys = options.with_keys;
     let batches: Vec<RecordBatch> = snapshot.scan(TableId(table), Epoch(epoch), options).try_collect().await?;
@@ -119,7 +119,7 @@ pub async fn scan(snapshot: &Snapshot, table: u32, epoch: u64, options: ScanOpti
 }
 
 /// Gets; checks the text column on the way.
-pub async fn get(snapshot: &Snapshot, table: u32, epoch: u64, wanted: &[Vec<u8>]) -> Result<Vec<(usize, i64)>> {
+pub async fn get(snapshot: &StoreSnapshot, table: u32, epoch: u64, wanted: &[Vec<u8>]) -> Result<Vec<(usize, i64)>> {
     let (positions, rows) = snapshot.get(TableId(table), Epoch(epoch), &keys(wanted), Some(&[1, 0])).await?;
     assert_eq!(positions.len(), rows.num_rows());
     let values = rows.column(1).as_primitive::<Int64Type>();
@@ -181,14 +181,14 @@ pub fn random_scan(
 }
 
 /// Meta's part in garbage collection.
-struct Decider<'a> {
+struct FakeDeletionAuthority<'a> {
     store: &'a Store,
-    fence: Fence,
+    fence: CommitFence,
 }
 
-impl DeletionAuthority for Decider<'_> {
+impl DeletionAuthority for FakeDeletionAuthority<'_> {
     fn advance_fence(&self, compactions_below: u64) -> BoxFuture<'_, Result<()>> {
-        let next = self.store.snapshot().version().fenced(&Fence { compactions_below, ..self.fence.clone() });
+        let next = self.store.snapshot().version().fenced(&CommitFence { compactions_below, ..self.fence.clone() });
         self.store.install(Arc::new(next));
         Box::pin(async { Ok(()) })
     }
@@ -200,11 +200,13 @@ impl DeletionAuthority for Decider<'_> {
 
 /// Collects garbage with the checkpoints up to an epoch closed.
 pub async fn collect(store: &Store, upto: u64) -> Result<usize> {
-    store.collect_garbage(&Decider { store, fence: Fence { checkpoints_upto: Epoch(upto), ..Fence::default() } }).await
+    store
+        .collect_garbage(&FakeDeletionAuthority { store, fence: CommitFence { checkpoints_upto: Epoch(upto), ..CommitFence::default() } })
+        .await
 }
 
 /// Commits a delta as meta does, and installs the version.
-pub fn commit(store: &Store, delta: &eddyline_protocol::VersionDelta) -> Arc<Version> {
+pub fn commit(store: &Store, delta: &eddyline_protocol::VersionDelta) -> Arc<StoreVersion> {
     let before = store.snapshot().version().clone();
     assert_eq!(before.fenced_file(delta), None);
     let after = Arc::new(before.apply(delta).expect("its inputs exist"));

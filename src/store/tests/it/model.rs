@@ -2,12 +2,12 @@
 //! failures of the object store, with reads of all kinds at every readable epoch. A failure prints its seed; `EDDYLINE_SEED=n` runs it alone.
 
 use crate::common;
-use crate::common::{Fixture, Row, table_desc};
-use eddyline_env::failpoint::{self, Action};
+use crate::common::{KeyValueRow, StoreFixture, table_desc};
+use eddyline_env::failpoint::{self, FailpointAction};
 use eddyline_env::random::seeded;
-use eddyline_objects::Objects;
-use eddyline_protocol::{Version, VersionDelta};
-use eddyline_store::{Snapshot, Store, StoreConfig};
+use eddyline_objects::ObjectStorage;
+use eddyline_protocol::{StoreVersion, VersionDelta};
+use eddyline_store::{Store, StoreConfig, StoreSnapshot};
 use eddyline_types::{Epoch, ErrorKind, Result, TableId};
 use rand::RngExt;
 use rand::rngs::SmallRng;
@@ -20,14 +20,14 @@ use std::task::Poll;
 const DOMAINS: [&[u32]; 2] = [&[1, 2], &[3]];
 
 /// All versions of all rows.
-type Rows = BTreeMap<(u32, Vec<u8>), Vec<(u64, Option<i64>)>>;
+type ModelRows = BTreeMap<(u32, Vec<u8>), Vec<(u64, Option<i64>)>>;
 
-struct World {
+struct StoreModel {
     rng: SmallRng,
-    fixture: Fixture,
-    version: Arc<Version>,
+    fixture: StoreFixture,
+    version: Arc<StoreVersion>,
     store: Store,
-    rows: Rows,
+    rows: ModelRows,
     /// By domain: epochs written and not committed.
     open: [Vec<u64>; 2],
     committed: [u64; 2],
@@ -40,20 +40,20 @@ struct World {
     /// What was superseded before it may be forgotten.
     horizon: u64,
     /// Snapshots that must not change, with what they show.
-    held: Vec<(Snapshot, Rows, [u64; 2], [Vec<u64>; 2])>,
+    held: Vec<(StoreSnapshot, ModelRows, [u64; 2], [Vec<u64>; 2])>,
     faulty: bool,
 }
 
-impl World {
-    async fn new(seed: u64, fixture: Fixture, faulty: bool) -> Self {
-        let version = Arc::new(if seed.is_multiple_of(4) { Version::default() } else { Version::newest_format() });
+impl StoreModel {
+    async fn new(seed: u64, fixture: StoreFixture, faulty: bool) -> Self {
+        let version = Arc::new(if seed.is_multiple_of(4) { StoreVersion::default() } else { StoreVersion::newest_format() });
         let store = open(&fixture, &version, 0).await;
-        World {
+        StoreModel {
             rng: seeded(seed),
             fixture,
             version,
             store,
-            rows: Rows::new(),
+            rows: ModelRows::new(),
             open: Default::default(),
             committed: [0; 2],
             sealed: [0; 2],
@@ -78,7 +78,7 @@ impl World {
             let point =
                 ["objects.put", "objects.put.done", "objects.get", "objects.list", "objects.delete"][self.rng.random_range(0..5usize)];
             let times = self.rng.random_range(1..4);
-            self.fixture.fail(point, Some(Action::Error(times)));
+            self.fixture.fail(point, Some(FailpointAction::Error(times)));
         }
         match self.rng.random_range(0..100) {
             0..40 => self.write(domain),
@@ -126,7 +126,7 @@ impl World {
                 rows.insert(key, value);
             }
             // Two shards: the vnode (the first two bytes) decides.
-            let (low, high): (Vec<Row>, Vec<Row>) = rows.into_iter().partition(|(key, _)| key[1] < 2);
+            let (low, high): (Vec<KeyValueRow>, Vec<KeyValueRow>) = rows.into_iter().partition(|(key, _)| key[1] < 2);
             for part in [high, low] {
                 self.store.write(Epoch(epoch), common::write(*table, &part)).unwrap();
                 for (key, value) in part {
@@ -246,13 +246,13 @@ impl World {
             let old = snapshot.get(TableId(table), Epoch(self.committed[domain] - 1), &common::keys(&[]), None).await;
             assert_eq!(old.unwrap_err().kind(), eddyline_types::ErrorKind::Conflict);
         }
-        if PAST.contains(&table) {
+        if HISTORY_TABLES.contains(&table) {
             self.check_past(snapshot, domain, table).await;
         }
     }
 
     /// Any epoch of the past shows the last commit before it; nothing younger than the horizon is refused.
-    async fn check_past(&mut self, snapshot: Snapshot, domain: usize, table: u32) {
+    async fn check_past(&mut self, snapshot: StoreSnapshot, domain: usize, table: u32) {
         let epoch = self.rng.random_range(0..=self.clock);
         let commit = self.commits[domain].iter().rev().find(|commit| **commit <= epoch).copied();
         match (snapshot.at(TableId(table), Epoch(epoch)), commit) {
@@ -265,11 +265,11 @@ impl World {
 }
 
 /// Tables that retain history.
-const PAST: [u32; 2] = [1, 3];
+const HISTORY_TABLES: [u32; 2] = [1, 3];
 
-async fn open(fixture: &Fixture, version: &Arc<Version>, horizon: u64) -> Store {
+async fn open(fixture: &StoreFixture, version: &Arc<StoreVersion>, horizon: u64) -> Store {
     let store = fixture.open(version.clone()).await;
-    PAST.iter().for_each(|table| store.keep_history(TableId(*table)));
+    HISTORY_TABLES.iter().for_each(|table| store.keep_history(TableId(*table)));
     store.forget_before(Epoch(horizon));
     store
 }
@@ -294,14 +294,14 @@ fn pick_epoch(rng: &mut SmallRng, committed: u64, open: &[u64]) -> u64 {
 }
 
 /// What the model shows of a table at an epoch.
-fn shown(rows: &Rows, table: u32, epoch: u64) -> Vec<(Vec<u8>, i64)> {
+fn shown(rows: &ModelRows, table: u32, epoch: u64) -> Vec<(Vec<u8>, i64)> {
     let visible = |versions: &Vec<(u64, Option<i64>)>| versions.iter().rev().find(|(e, _)| *e <= epoch).and_then(|(_, value)| *value);
     let of_table = rows.range((table, vec![])..(table + 1, vec![]));
     of_table.filter_map(|((_, key), versions)| visible(versions).map(|v| (key.clone(), v))).collect()
 }
 
 /// Retries while the store is unavailable. Any other error fails the test.
-async fn patiently<T, F: Future<Output = Result<T>>>(read: impl Fn() -> F) -> T {
+async fn with_retries<T, F: Future<Output = Result<T>>>(read: impl Fn() -> F) -> T {
     for _ in 0..100 {
         match read().await {
             Err(e) if e.kind() == ErrorKind::Unavailable => {}
@@ -312,9 +312,9 @@ async fn patiently<T, F: Future<Output = Result<T>>>(read: impl Fn() -> F) -> T 
 }
 
 /// Checks every read method against the expected rows.
-async fn check_read(rng: &mut SmallRng, snapshot: &Snapshot, all: &[(Vec<u8>, i64)], table: u32, epoch: u64) {
+async fn check_read(rng: &mut SmallRng, snapshot: &StoreSnapshot, all: &[(Vec<u8>, i64)], table: u32, epoch: u64) {
     let (options, expected) = common::random_scan(rng, all, random_key);
-    let got = patiently(|| common::scan(snapshot, table, epoch, options.clone())).await;
+    let got = with_retries(|| common::scan(snapshot, table, epoch, options.clone())).await;
     assert_eq!(got, expected, "scan of table {table} at {epoch}: {options:?}");
 
     let mut wanted: Vec<Vec<u8>> = (0..rng.random_range(0..20)).map(|_| random_key(rng)).collect();
@@ -324,7 +324,7 @@ async fn check_read(rng: &mut SmallRng, snapshot: &Snapshot, all: &[(Vec<u8>, i6
     }
     let expected: Vec<(usize, i64)> =
         wanted.iter().enumerate().filter_map(|(i, key)| all.binary_search_by(|(k, _)| k.cmp(key)).ok().map(|at| (i, all[at].1))).collect();
-    let got = patiently(|| common::get(snapshot, table, epoch, &wanted)).await;
+    let got = with_retries(|| common::get(snapshot, table, epoch, &wanted)).await;
     assert_eq!(got, expected, "get from table {table} at {epoch}");
 
     let length = rng.random_range(1..16);
@@ -334,13 +334,13 @@ async fn check_read(rng: &mut SmallRng, snapshot: &Snapshot, all: &[(Vec<u8>, i6
     prefixes.dedup();
     let expected: Vec<i64> = all.iter().filter(|(key, _)| prefixes.iter().any(|p| key.starts_with(p))).map(|(_, value)| *value).collect();
     let keys = common::keys(&prefixes);
-    let got = patiently(|| snapshot.get_prefixes(TableId(table), Epoch(epoch), &keys, usize::MAX)).await.unwrap();
+    let got = with_retries(|| snapshot.get_prefixes(TableId(table), Epoch(epoch), &keys, usize::MAX)).await.unwrap();
     let got = arrow::array::AsArray::as_primitive::<arrow::datatypes::Int64Type>(got.column(0)).values().to_vec();
     assert_eq!(got, expected, "rows of table {table} at {epoch} by {prefixes:?}");
 }
 
-async fn run(seed: u64, steps: usize, fixture: Fixture, faulty: bool) {
-    let mut world = World::new(seed, fixture, faulty).await;
+async fn run(seed: u64, steps: usize, fixture: StoreFixture, faulty: bool) {
+    let mut world = StoreModel::new(seed, fixture, faulty).await;
     for _ in 0..steps {
         world.step().await;
     }
@@ -350,7 +350,7 @@ async fn run(seed: u64, steps: usize, fixture: Fixture, faulty: bool) {
     world.discard(1);
     // The first pass cannot close compactions of the current version.
     for _ in 0..2 {
-        patiently(|| common::collect(&world.store, u64::MAX)).await;
+        with_retries(|| common::collect(&world.store, u64::MAX)).await;
     }
     let on_disk: BTreeSet<String> = world.fixture.objects.list("sst/").await.unwrap().into_iter().map(|o| o.name).collect();
     let named: BTreeSet<String> = world.version.files().map(|f| f.object.clone()).collect();
@@ -358,7 +358,7 @@ async fn run(seed: u64, steps: usize, fixture: Fixture, faulty: bool) {
         assert_eq!(on_disk, named);
     }
     assert!(named.is_subset(&on_disk));
-    let verified = patiently(|| world.store.verify()).await;
+    let verified = with_retries(|| world.store.verify()).await;
     assert_eq!((verified.problems, verified.files), (vec![], named.len() as u64));
 }
 
@@ -371,7 +371,7 @@ fn seeds(count: u64) -> Vec<u64> {
     }
 }
 
-fn all_seeds(name: &str, count: u64, steps: usize, faulty: bool, fixture: impl Fn(u64) -> Fixture) {
+fn all_seeds(name: &str, count: u64, steps: usize, faulty: bool, fixture: impl Fn(u64) -> StoreFixture) {
     for seed in seeds(count) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let fixture = fixture(seed);
@@ -398,7 +398,7 @@ fn agrees_with_the_model_in_memory() {
     // Many short histories, for what is rare, and a few long ones, for what grows.
     for (name, count, steps) in [("memory", 10_000, 30), ("long", 40, 400)] {
         all_seeds(name, count, steps, false, |seed| {
-            Fixture::new(&format!("memory://{name}-{seed}"), config(), vec![table_desc(1), table_desc(2), table_desc(3)])
+            StoreFixture::new(&format!("memory://{name}-{seed}"), config(), vec![table_desc(1), table_desc(2), table_desc(3)])
         });
     }
 }
@@ -407,7 +407,7 @@ fn agrees_with_the_model_in_memory() {
 fn agrees_with_the_model_when_the_object_store_fails() {
     all_seeds("faulty", 1000, 50, true, |seed| {
         let tables = vec![table_desc(1), table_desc(2), table_desc(3)];
-        Fixture::new(&format!("memory://faulty-{seed}"), config(), tables).with_faults(seed, 10)
+        StoreFixture::new(&format!("memory://faulty-{seed}"), config(), tables).with_faults(seed, 10)
     });
 }
 
@@ -415,7 +415,7 @@ fn agrees_with_the_model_when_the_object_store_fails() {
 fn agrees_with_the_model_on_disk() {
     let dir = tempfile::tempdir().unwrap();
     all_seeds("disk", 4, 80, false, |seed| {
-        Fixture::new(dir.path().join(seed.to_string()).to_str().unwrap(), config(), vec![table_desc(1), table_desc(2), table_desc(3)])
+        StoreFixture::new(dir.path().join(seed.to_string()).to_str().unwrap(), config(), vec![table_desc(1), table_desc(2), table_desc(3)])
     });
 }
 
@@ -425,16 +425,16 @@ fn agrees_with_the_model_on_a_disk_that_lies_and_loses_power() {
     all_seeds("lying", 1000, 40, true, |seed| {
         let url = dir.path().join(seed.to_string());
         let tables = vec![table_desc(1), table_desc(2), table_desc(3)];
-        Fixture::new(url.to_str().unwrap(), config(), tables).with_faults(seed, 20)
+        StoreFixture::new(url.to_str().unwrap(), config(), tables).with_faults(seed, 20)
     });
 }
 
 #[test]
 fn fail_points_are_set_for_one_store_only() {
     // The model's faults rely on it.
-    failpoint::set("objects.put@elsewhere", Some(Action::Error(1)));
+    failpoint::set("objects.put@elsewhere", Some(FailpointAction::Error(1)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let objects = Objects::open("memory://here").unwrap();
+    let objects = ObjectStorage::open("memory://here").unwrap();
     runtime.block_on(objects.put("a", bytes::Bytes::new())).unwrap();
     failpoint::set("objects.put@elsewhere", None);
 }

@@ -1,18 +1,18 @@
 //! The promises of `Store` one by one.
 
 use crate::common;
-use crate::common::{Fixture, table_desc};
-use eddyline_env::failpoint::Action;
-use eddyline_protocol::{Version, VersionDelta};
+use crate::common::{StoreFixture, table_desc};
+use eddyline_env::failpoint::FailpointAction;
+use eddyline_protocol::{StoreVersion, VersionDelta};
 use eddyline_store::{ScanOptions, Store, StoreConfig};
 use eddyline_types::{Epoch, ErrorKind, TableId};
 use std::sync::Arc;
 
 const T: TableId = TableId(1);
 
-fn fixture(name: &str) -> Fixture {
+fn fixture(name: &str) -> StoreFixture {
     let config = StoreConfig::default();
-    Fixture::new(&format!("memory://{name}"), config, vec![table_desc(1), table_desc(2)])
+    StoreFixture::new(&format!("memory://{name}"), config, vec![table_desc(1), table_desc(2)])
 }
 
 fn put(store: &Store, epoch: u64, key: u8, value: Option<i64>) {
@@ -23,7 +23,7 @@ async fn all(store: &Store, epoch: u64) -> Vec<i64> {
     common::scan(&store.snapshot(), 1, epoch, ScanOptions::default()).await.unwrap().into_iter().map(|(_, v)| v).collect()
 }
 
-fn commit(store: &Store, version: &mut Arc<Version>, delta: &VersionDelta) {
+fn commit(store: &Store, version: &mut Arc<StoreVersion>, delta: &VersionDelta) {
     *version = common::commit(store, delta);
 }
 
@@ -143,7 +143,7 @@ async fn uploads_run_side_by_side_and_fail_together() {
     let second = store.upload(&[T], Epoch(2)).await.unwrap();
     assert_eq!((first.added[0].1.rows, second.added[0].1.rows), (1, 1));
     put(&store, 3, 3, Some(3));
-    fixture.fail("objects.put", Some(Action::Error(1)));
+    fixture.fail("objects.put", Some(FailpointAction::Error(1)));
     assert_eq!(store.upload(&[T], Epoch(3)).await.unwrap_err().kind(), ErrorKind::Unavailable);
     // The next one takes the rows of the one that failed, and not those of the ones that did not.
     put(&store, 4, 4, Some(4));
@@ -218,7 +218,7 @@ async fn dropped_tables_leave_their_files() {
 }
 
 #[tokio::test]
-async fn everything_is_compacted_for_who_asks() {
+async fn full_compaction_runs_on_request() {
     let fixture = fixture("all");
     let (store, mut version) = (fixture.open(Arc::default()).await, Arc::default());
     for epoch in 1..=3 {
@@ -246,7 +246,7 @@ async fn everything_is_compacted_for_who_asks() {
 #[tokio::test]
 async fn a_full_buffer_holds_writers_until_a_commit() {
     let config = StoreConfig { shared_buffer_bytes: 1, ..StoreConfig::default() };
-    let fixture = Fixture::new("memory://full", config, vec![table_desc(1)]);
+    let fixture = StoreFixture::new("memory://full", config, vec![table_desc(1)]);
     let (store, mut version) = (fixture.open(Arc::default()).await, Arc::default());
     store.admit(&[T], eddyline_env::clock::now()).await;
     put(&store, 1, 1, Some(1));
@@ -273,7 +273,7 @@ async fn an_upload_that_is_dropped_half_way_is_taken_back() {
 }
 
 /// A store with eight files, and the uncommitted compaction of them.
-async fn compacted(fixture: &Fixture) -> (Store, VersionDelta) {
+async fn compacted(fixture: &StoreFixture) -> (Store, VersionDelta) {
     let store = fixture.open(Arc::default()).await;
     for epoch in 1..=8 {
         put(&store, epoch, epoch as u8, Some(epoch as i64));

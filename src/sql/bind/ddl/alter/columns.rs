@@ -1,19 +1,19 @@
 //! ALTER TABLE of columns.
 
-use super::{Altering, NOW, is_new_column};
+use super::{AlterTableBinder, NOW, is_new_column};
 use crate::bind::ddl::{constraints, create, functions, sequences};
 use crate::bind::{Binder, dml};
-use crate::parse::{ColumnTree, Numbered, fold, walk_mut};
-use crate::statement::{BindContext, DdlStep, Rule};
-use eddyline_protocol::catalog::Identity;
+use crate::parse::{ColumnTree, SequenceColumn, fold, walk_mut};
+use crate::statement::{BindContext, DdlStep, ValidationRule};
+use eddyline_protocol::catalog::IdentityGeneration;
 use eddyline_protocol::plan::EdgeFrom;
-use eddyline_protocol::{ColumnDef, ConnectorSpec, Edge, Head, Relation};
+use eddyline_protocol::{ColumnDef, ConnectorSpec, Edge, FragmentHead, Relation};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, Ident, VisitorMut};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-impl Altering<'_, '_> {
+impl AlterTableBinder<'_, '_> {
     fn no_connector(&self, what: &str) -> Result<()> {
         if self.new.spec.is_none() {
             return Ok(());
@@ -32,7 +32,7 @@ impl Altering<'_, '_> {
         column.history = vec![(NOW, None)];
         let has_default = column.default.as_deref().is_some_and(|d| !d.eq_ignore_ascii_case("null"));
         let is_computed = has_default || column.generated.is_some() || tree.numbered.is_some();
-        if self.new.captured_from().is_some() && is_computed {
+        if self.new.cdc_source().is_some() && is_computed {
             return Err(Error::unsupported("a new column of a captured table gets its values from the source, and has no default"));
         }
         if self.new.append_only && is_computed {
@@ -42,20 +42,20 @@ impl Altering<'_, '_> {
         let position = self.new.columns.len();
         self.fills |= is_computed;
         if column.required && !is_computed {
-            self.validate(Rule::NotNull(position));
+            self.validate(ValidationRule::NotNull(position));
         }
         self.new.columns.push(column);
         tree.numbered.iter().try_for_each(|numbered| self.number(position, numbered)).map(|()| true)
     }
 
     /// Gives a column a sequence of its own.
-    fn number(&mut self, position: usize, numbered: &Numbered) -> Result<()> {
+    fn number(&mut self, position: usize, numbered: &SequenceColumn) -> Result<()> {
         let sequence = sequences::of_column(self.binder, &mut self.new, position, numbered, &self.sequences)?;
         self.sequences.push(sequence);
         Ok(())
     }
 
-    pub(super) fn add_identity(&mut self, position: usize, numbered: &Numbered) -> Result<()> {
+    pub(super) fn add_identity(&mut self, position: usize, numbered: &SequenceColumn) -> Result<()> {
         let column = &self.new.columns[position];
         let problem = match column {
             ColumnDef { identity: Some(_), .. } => "is already an identity column",
@@ -69,7 +69,7 @@ impl Altering<'_, '_> {
         ))
     }
 
-    pub(super) fn set_identity(&mut self, position: usize, identity: Option<Identity>, if_exists: bool) -> Result<()> {
+    pub(super) fn set_identity(&mut self, position: usize, identity: Option<IdentityGeneration>, if_exists: bool) -> Result<()> {
         let column = &mut self.new.columns[position];
         if column.identity.is_none() {
             let message = format!("column \"{}\" of relation \"{}\" is not an identity column", column.name, self.new.name);
@@ -92,7 +92,7 @@ impl Altering<'_, '_> {
                 format!("column \"{}\" has the table's watermark and cannot be dropped", column.name),
             ));
         }
-        if self.new.captured_from().is_none() {
+        if self.new.cdc_source().is_none() {
             self.no_connector("dropping")?;
         }
         if self.new.columns.iter().filter(|c| !c.hidden).count() == 1 {
@@ -139,15 +139,15 @@ impl Altering<'_, '_> {
         let output = known.jobs.get(&self.new.id.into()).and_then(|job| job.graph.output).map(EdgeFrom::Fragment);
         let runs_over = |reader: &Relation| {
             let Some(job) = known.jobs.get(&reader.id.into()) else { return false };
-            let scans = |head: &Head| matches!(head, Head::Backfill { upstream, columns, .. } if *upstream == self.new.id && columns.contains(&position));
+            let scans = |head: &FragmentHead| matches!(head, FragmentHead::Backfill { upstream, columns, .. } if *upstream == self.new.id && columns.contains(&position));
             // A backfill's edge carries all columns; its head lists those that it uses.
-            let takes_all = |e: &Edge| job.graph.fragments.iter().any(|f| f.id == e.to && matches!(f.head, Head::Backfill { .. }));
+            let takes_all = |e: &Edge| job.graph.fragments.iter().any(|f| f.id == e.to && matches!(f.head, FragmentHead::Backfill { .. }));
             job.graph.edges.iter().any(|e| Some(e.from) == output && e.columns.contains(&position) && !takes_all(e))
                 || job.graph.fragments.iter().any(|f| scans(&f.head))
         };
         let needs = |reader: &&Arc<Relation>| {
             let planner = Binder::new(self.binder.parsed, &context, &[], false);
-            reader.function.as_ref().is_some_and(|f| !functions::works(&planner, f))
+            reader.function.as_ref().is_some_and(|f| !functions::still_binds(&planner, f))
                 || runs_over(reader)
                 || reader
                     .spec
@@ -211,7 +211,7 @@ impl Altering<'_, '_> {
         let column = &mut self.new.columns[position];
         if column.nullable {
             column.required = true;
-            self.validate(Rule::NotNull(position));
+            self.validate(ValidationRule::NotNull(position));
         }
     }
 
@@ -259,7 +259,10 @@ impl Altering<'_, '_> {
             catalog.referencing(self.old.id).filter(|(child, key)| child.id != self.old.id && key.parent_columns.contains(&position))
         {
             constraints::check_types(child, key, &self.new)?;
-            self.steps.extend([DdlStep::Lock(child.id), DdlStep::Validate { table: child.id, rule: Rule::Constraint(key.name.clone()) }]);
+            self.steps.extend([
+                DdlStep::Lock(child.id),
+                DdlStep::Validate { table: child.id, rule: ValidationRule::Constraint(key.name.clone()) },
+            ]);
         }
         self.conversions.insert(position, using.cloned());
         self.rewrite("changing the type of a column")

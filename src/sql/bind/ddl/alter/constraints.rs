@@ -1,15 +1,15 @@
 //! ALTER TABLE of constraints.
 
-use super::Altering;
+use super::AlterTableBinder;
 use crate::bind::ddl::{constraints, create, index, rename};
 use crate::parse::{ConstraintKind, ConstraintTree};
-use crate::statement::{DdlStep, Rule};
+use crate::statement::{DdlStep, ValidationRule};
 use eddyline_protocol::Relation;
 use eddyline_protocol::constraint::{Deferral, ForeignKey, is_same_set};
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
-impl Altering<'_, '_> {
+impl AlterTableBinder<'_, '_> {
     pub(super) fn add_constraint(&mut self, tree: &ConstraintTree) -> Result<()> {
         if !matches!(tree.kind, ConstraintKind::PrimaryKey) {
             self.steps.push(DdlStep::Lock(self.old.id));
@@ -107,7 +107,7 @@ impl Altering<'_, '_> {
             checks.chain(rules.foreign_keys.iter_mut().map(|key| (&key.name, &mut key.is_unvalidated))).find(|(own, _)| *own == name);
         let wrong = || Error::user(SqlState::WRONG_OBJECT_TYPE, format!("constraint \"{name}\" is not a foreign key or check constraint"));
         if std::mem::take(found.ok_or_else(wrong)?.1) {
-            self.validate(Rule::Constraint(name.to_owned()));
+            self.validate(ValidationRule::Constraint(name.to_owned()));
         }
         Ok(())
     }

@@ -11,12 +11,14 @@ pub(crate) use options::bind_options;
 
 use super::{create, drop, index, replace};
 use crate::bind::{Binder, dml};
-use crate::parse::{AlterAction, AlterTree, Named};
-use crate::statement::{Bound, CreateRelation, Ddl, DdlStep, NEW_RELATION, Replace, Rule, Successor};
+use crate::parse::{AlterAction, AlterTree, LocatedName};
+use crate::statement::{
+    BoundStatement, CreateRelation, DdlStatement, DdlStep, NEW_RELATION, ReplaceRelations, ReplacementDefinition, ValidationRule,
+};
 use crate::stream::table::{check_generated, plan_table};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::constraint::KeyPart;
-use eddyline_protocol::rights::Object;
+use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{ColumnDef, Relation, RelationKind};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast;
@@ -28,12 +30,12 @@ const TAG: &str = "ALTER TABLE";
 /// A placeholder for the next object ID.
 const NOW: ObjectId = ObjectId(0);
 
-pub(crate) fn bind_alter(binder: &Binder<'_>, tree: &AlterTree) -> Result<Bound> {
+pub(crate) fn bind_alter(binder: &Binder<'_>, tree: &AlterTree) -> Result<BoundStatement> {
     let old = match binder.relation(&tree.name) {
-        Err(e) if tree.if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(Bound::Nothing { tag: TAG }),
+        Err(e) if tree.if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(BoundStatement::Nothing { tag: TAG }),
         found => found?,
     };
-    binder.own(&Object::Relation(old.id))?;
+    binder.check_owner(&PrivilegeObject::Relation(old.id))?;
     if tree.kind == RelationKind::Source {
         return bind_source(binder, tree, &old);
     }
@@ -48,7 +50,7 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, tree: &AlterTree) -> Result<Bound>
             "Drop it and create it again."
         }));
     }
-    let mut altering = Altering {
+    let mut altering = AlterTableBinder {
         binder,
         old: &old,
         new: Relation::clone(&old),
@@ -65,11 +67,11 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, tree: &AlterTree) -> Result<Bound>
 }
 
 /// A source only gets new columns. Jobs that read it already keep the columns that they were planned with.
-fn bind_source(binder: &Binder<'_>, tree: &AlterTree, old: &Relation) -> Result<Bound> {
+fn bind_source(binder: &Binder<'_>, tree: &AlterTree, old: &Relation) -> Result<BoundStatement> {
     if old.kind != RelationKind::Source {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a source", old.name)));
     }
-    if old.is_capture() {
+    if old.is_cdc() {
         return Err(Error::unsupported("a source of change data capture has no columns").with_hint("Alter its table."));
     }
     let mut new = old.clone();
@@ -86,11 +88,11 @@ fn bind_source(binder: &Binder<'_>, tree: &AlterTree, old: &Relation) -> Result<
         }
     }
     if new.columns == old.columns {
-        return Ok(Bound::Nothing { tag: "ALTER SOURCE" });
+        return Ok(BoundStatement::Nothing { tag: "ALTER SOURCE" });
     }
     finish_relation(binder, &mut new)?;
     let change = CatalogChange::AlterTable { relation: Box::new(new), graph: None, from: old.columns.clone() };
-    Ok(Ddl::of_change("ALTER SOURCE", change, false).into())
+    Ok(DdlStatement::of_change("ALTER SOURCE", change, false).into())
 }
 
 /// Whether a column is to be added.
@@ -114,7 +116,7 @@ fn finish_relation(binder: &Binder<'_>, new: &mut Relation) -> Result<()> {
         spec.key = spec.key.iter().filter_map(|at| read.iter().position(|column| column.name == spec.columns[*at].name)).collect();
         spec.columns = read;
     }
-    new.captured_from().map_or(Ok(()), |_| super::capture::check_columns(new))?;
+    new.cdc_source().map_or(Ok(()), |_| super::cdc::check_columns(new))?;
     super::user_types::check_enum_columns(binder, new)?;
     check_generated(binder, new)?;
     append_statement(binder, new);
@@ -123,14 +125,14 @@ fn finish_relation(binder: &Binder<'_>, new: &mut Relation) -> Result<()> {
 
 /// Adds the statement to a relation's definition.
 fn append_statement(binder: &Binder<'_>, new: &mut Relation) {
-    new.definition = format!("{};\n{}", new.definition, super::secrets::definition(new.kind, &binder.parsed.text));
+    new.definition = format!("{};\n{}", new.definition, super::redaction::definition(new.kind, &binder.parsed.text));
 }
 
-struct Altering<'a, 'b> {
+struct AlterTableBinder<'a, 'b> {
     binder: &'a Binder<'b>,
     old: &'a Arc<Relation>,
     new: Relation,
-    /// All steps except the table's own change, which [`Altering::finish`] inserts.
+    /// All steps except the table's own change, which [`AlterTableBinder::finish`] inserts.
     steps: Vec<DdlStep>,
     /// Sequences of new SERIAL and identity columns.
     sequences: Vec<Relation>,
@@ -144,7 +146,7 @@ struct Altering<'a, 'b> {
     notices: Vec<String>,
 }
 
-impl Altering<'_, '_> {
+impl AlterTableBinder<'_, '_> {
     fn apply(&mut self, action: &AlterAction) -> Result<()> {
         match action {
             AlterAction::Add { column, constraints, if_not_exists } => {
@@ -174,16 +176,16 @@ impl Altering<'_, '_> {
         self.new.columns.iter().any(|c| c.name == name && !c.hidden)
     }
 
-    fn position(&self, column: &Named) -> Result<usize> {
+    fn position(&self, column: &LocatedName) -> Result<usize> {
         dml::visible_column(&self.new, &column.name).map_err(|e| e.with_position(column.position))
     }
 
     /// Applies an action to a column and reports errors at the position of its name.
-    fn at(&mut self, column: &Named, act: impl FnOnce(&mut Self, usize) -> Result<()>) -> Result<()> {
+    fn at(&mut self, column: &LocatedName, act: impl FnOnce(&mut Self, usize) -> Result<()>) -> Result<()> {
         act(self, self.position(column)?).map_err(|e| e.with_position(column.position))
     }
 
-    fn validate(&mut self, rule: Rule) {
+    fn validate(&mut self, rule: ValidationRule) {
         self.steps.extend([DdlStep::Lock(self.old.id), DdlStep::Validate { table: self.old.id, rule }]);
     }
 
@@ -200,7 +202,7 @@ impl Altering<'_, '_> {
 
     /// Drops relations with what depends on them.
     fn drop_relations(&mut self, relations: &[Arc<Relation>]) -> Result<()> {
-        relations.iter().filter(|r| r.index.is_none()).try_for_each(|r| self.binder.own(&Object::Relation(r.id)))?;
+        relations.iter().filter(|r| r.index.is_none()).try_for_each(|r| self.binder.check_owner(&PrivilegeObject::Relation(r.id)))?;
         let relations: Vec<ObjectId> = drop::dependents_first(self.binder, relations).iter().map(|r| r.id).collect();
         self.steps.extend((!relations.is_empty()).then_some(DdlStep::Drop { relations, cascade: true }));
         Ok(())
@@ -254,12 +256,12 @@ impl Altering<'_, '_> {
             self.steps.push(DdlStep::Lock(key.parent));
             names.extend((!key.is_unvalidated).then(|| key.name.clone()));
         }
-        names.into_iter().for_each(|name| self.validate(Rule::Constraint(name)));
+        names.into_iter().for_each(|name| self.validate(ValidationRule::Constraint(name)));
         (table.id, table.table) = (NEW_RELATION, Some(crate::stream::MAIN_TABLE));
         table.columns.iter_mut().for_each(|column| column.history.clear());
         let load = dml::converted_rows(self.binder, self.old, &Arc::new(table.clone()), &self.conversions)?;
         let graph = plan_table(self.binder, &table)?;
-        let successor = Successor::Table(Box::new(CreateRelation::new(table, Some(graph))), Box::new(load));
+        let successor = ReplacementDefinition::Table(Box::new(CreateRelation::new(table, Some(graph))), Box::new(load));
         for step in &mut self.steps {
             match step {
                 DdlStep::Validate { table, .. } if *table == self.old.id => *table = NEW_RELATION,
@@ -267,10 +269,13 @@ impl Altering<'_, '_> {
                 _ => {}
             }
         }
-        Ok(vec![DdlStep::Replace(Box::new(Replace { relations: replace::rebuilt_with(self.binder, self.old, "rewrite")?, successor }))])
+        Ok(vec![DdlStep::Replace(Box::new(ReplaceRelations {
+            relations: replace::rebuilt_with(self.binder, self.old, "rewrite")?,
+            successor,
+        }))])
     }
 
-    fn finish(mut self) -> Result<Bound> {
+    fn finish(mut self) -> Result<BoundStatement> {
         let mut own = Vec::new();
         if self.new != **self.old || self.is_rewritten {
             finish_relation(self.binder, &mut self.new)?;
@@ -288,6 +293,6 @@ impl Altering<'_, '_> {
         self.steps.dedup_by(|a, b| matches!((a, b), (DdlStep::Lock(a), DdlStep::Lock(b)) if a == b));
         let at = self.steps.partition_point(|step| phase(step).0 < 2);
         self.steps.splice(at..at, own);
-        Ok(Ddl { notices: self.notices, ..Ddl::new(TAG, self.steps) }.into())
+        Ok(DdlStatement { notices: self.notices, ..DdlStatement::new(TAG, self.steps) }.into())
     }
 }

@@ -2,11 +2,11 @@
 
 use crate::bind::Binder;
 use crate::bind::ddl::time;
-use crate::statement::{Bound, Ddl, DdlStep};
+use crate::statement::{BoundStatement, DdlStatement, DdlStep};
 use crate::stream::table::plan_table;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::plan::EVENT_TIME_CODEC;
-use eddyline_protocol::rights::Object;
+use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::ObjectName;
@@ -21,14 +21,14 @@ pub(crate) fn bind_options(
     kind: RelationKind,
     name: &ObjectName,
     changes: &OptionChanges,
-    configure: impl FnOnce(&OptionChanges) -> Result<Bound>,
-) -> Result<Bound> {
+    configure: impl FnOnce(&OptionChanges) -> Result<BoundStatement>,
+) -> Result<BoundStatement> {
     let (own, others): (OptionChanges, OptionChanges) = changes.clone().into_iter().partition(|(name, _)| time::is_time_option(name));
     if own.is_empty() || kind == RelationKind::Sink {
         return configure(changes);
     }
     let old = binder.relation(name)?;
-    binder.own(&Object::Relation(old.id))?;
+    binder.check_owner(&PrivilegeObject::Relation(old.id))?;
     if old.kind != kind {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a {}", old.name, kind.name())));
     }
@@ -42,8 +42,8 @@ pub(crate) fn bind_options(
     let graph = is_table.then(|| plan_table(binder, &new).map(Box::new)).transpose()?;
     let mut steps = vec![DdlStep::Change(CatalogChange::AlterTable { relation: Box::new(new), graph, from: old.columns.clone() })];
     if !others.is_empty() {
-        let Bound::Ddl(connector) = configure(&others)? else { return Err(Error::internal("a change of options is no DDL")) };
+        let BoundStatement::Ddl(connector) = configure(&others)? else { return Err(Error::internal("a change of options is no DDL")) };
         steps.extend(connector.steps);
     }
-    Ok(Ddl::new(if is_table { super::TAG } else { "ALTER SOURCE" }, steps).into())
+    Ok(DdlStatement::new(if is_table { super::TAG } else { "ALTER SOURCE" }, steps).into())
 }

@@ -8,11 +8,11 @@ use crate::bind::plans::visit_plan;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, LogicalPlan, Operator, lit};
-use eddyline_expr::walk::Walk;
+use eddyline_expr::walk::WalkTree;
 use eddyline_types::Error;
 
 /// Gives the replacement for a call, or for a scalar subquery with calls. It is evaluated only if the conditions are true, in their order.
-type Replace<'a> = dyn FnMut(Expr, &[Expr]) -> Result<Expr> + 'a;
+type CallReplacer<'a> = dyn FnMut(Expr, &[Expr]) -> Result<Expr> + 'a;
 
 fn is_or_selects_call(part: &Expr) -> bool {
     as_call(part).is_some() || matches!(part, Expr::ScalarSubquery(scalar) if plan_has_call(&scalar.subquery))
@@ -31,7 +31,7 @@ pub(super) fn plan_has_call(plan: &LogicalPlan) -> bool {
 }
 
 /// Replaces the calls in an expression that is itself evaluated under some conditions. Conditions have their own calls replaced.
-pub(crate) fn replace_calls(expr: Expr, conditions: &[Expr], replace: &mut Replace<'_>) -> Result<Expr> {
+pub(crate) fn replace_calls(expr: Expr, conditions: &[Expr], replace: &mut CallReplacer<'_>) -> Result<Expr> {
     if !has_call(&expr) {
         return Ok(expr);
     }
@@ -65,7 +65,7 @@ pub(crate) fn replace_calls(expr: Expr, conditions: &[Expr], replace: &mut Repla
     }
 }
 
-fn replace_in_case(mut case: Case, conditions: &[Expr], replace: &mut Replace<'_>) -> Result<Case> {
+fn replace_in_case(mut case: Case, conditions: &[Expr], replace: &mut CallReplacer<'_>) -> Result<Case> {
     let mut part = |part: &mut Expr, conditions: &[Expr]| replace_calls(std::mem::take(part), conditions, replace).map(|new| *part = new);
     let mut conditions = conditions.to_vec();
     case.expr.iter_mut().try_for_each(|operand| part(operand, &conditions))?;
@@ -84,9 +84,9 @@ fn replace_in_case(mut case: Case, conditions: &[Expr], replace: &mut Replace<'_
 
 /// The calls of a query or select list, each with the conditions of every place that uses it.
 #[derive(Default)]
-pub(crate) struct Calls(Vec<(Expr, Vec<Vec<Expr>>)>);
+pub(crate) struct EmbeddingCalls(Vec<(Expr, Vec<Vec<Expr>>)>);
 
-impl Calls {
+impl EmbeddingCalls {
     /// The number of a call. Equal calls share one, unless the conditions read the result of a call, which has to be computed first.
     pub fn add(&mut self, call: Expr, conditions: Vec<Expr>, reads_results: bool) -> usize {
         let is_covered = |uses: &[Vec<Expr>]| uses.iter().any(|known| conditions.starts_with(known));

@@ -8,7 +8,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use eddyline_expr::casts::as_cast;
-use eddyline_expr::walk::{Walk, WalkPlan};
+use eddyline_expr::walk::{WalkPlan, WalkTree};
 use std::sync::Arc;
 
 /// The text of an expression that is a call, or a cast of one. Such an expression is NULL if its text is.

@@ -1,0 +1,492 @@
+//! Input of shards without input channels: a source's reader or DML statements.
+//!
+//! A source's reader runs on the shared runtime a few batches ahead of the shard; its offsets are state, written at checkpoints in the
+//! epoch of the rows that they stand for. DML statements wait in a queue that is bounded by the bytes in it; each statement's chunks go
+//! through the chain without a barrier in between, and its caller learns the epoch when that barrier passes.
+
+use crate::error_log::sorted_write;
+use crate::state::WriteAdmission;
+use arrow::array::{Array, ArrayRef, RecordBatch, StringArray};
+use eddyline_connect::{Offsets, ReaderStart, SourceBatch, SourceReader, is_note};
+use eddyline_env::{clock, spawn};
+use eddyline_protocol::TableWrite;
+use eddyline_protocol::control::DmlChanges;
+use eddyline_protocol::{ConnectorSpec, TableDesc};
+use eddyline_types::{Chunk, Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState, TableId};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+
+/// Batches that a reader may be ahead of its shard.
+const BATCHES_AHEAD: usize = 2;
+/// Statements processed in one batch.
+const MAX_STATEMENT_BATCH: usize = 256;
+
+/// What is needed to open a reader.
+#[derive(Clone, Debug)]
+pub struct SourceOpenParams {
+    /// The source or table.
+    pub relation: ObjectId,
+    /// Its connector.
+    pub spec: ConnectorSpec,
+    /// Position of the shard.
+    pub index: u32,
+    /// Number of shards.
+    pub count: u32,
+    /// Offsets of all splits at the epoch that the shard starts from.
+    pub offsets: Offsets,
+}
+
+/// Opens readers; `eddyline_connect::open` unless a test or a benchmark brings its own.
+pub type OpenSource = Arc<dyn Fn(SourceOpenParams) -> BoxFuture<'static, Result<Box<dyn SourceReader>>> + Send + Sync>;
+
+/// Opens readers with the connectors of `eddyline_connect`.
+pub fn default_source_opener() -> OpenSource {
+    Arc::new(|o: SourceOpenParams| async move { eddyline_connect::open(&o.spec, ReaderStart::new(o.index, o.count, o.offsets)) }.boxed())
+}
+
+/// An event from a source reader or the DML queue.
+pub enum InputEvent {
+    /// From a source's reader, with the time at which it was read, in microseconds since 1970.
+    Batch(SourceBatch, u64),
+    /// The reader was reopened.
+    Restarted,
+    /// A bounded source is exhausted.
+    Ended,
+    /// Statements, in order.
+    Statements(Vec<QueuedDml>),
+}
+
+/// Where a shard's rows come from.
+pub enum ShardInput {
+    /// Input comes over channels.
+    Channels,
+    /// Input comes from a reader.
+    Source(Box<SourceInput>),
+    /// Input comes from statements.
+    Dml(DmlInput),
+}
+
+impl ShardInput {
+    /// Returns available input without waiting. Cancel-safe.
+    pub fn poll_now(&mut self, gate: &WriteAdmission) -> Result<Option<InputEvent>> {
+        match self {
+            ShardInput::Channels => Ok(None),
+            ShardInput::Source(_) | ShardInput::Dml(_) => self.wait(gate).now_or_never().transpose(),
+        }
+    }
+
+    /// Whether the last batch has to be followed by the next one before any barrier.
+    pub fn is_open(&self) -> bool {
+        matches!(self, ShardInput::Source(source) if source.is_open)
+    }
+
+    /// Waits for input; never returns if none will come. Cancel-safe.
+    pub async fn wait(&mut self, gate: &WriteAdmission) -> Result<InputEvent> {
+        match self {
+            ShardInput::Channels => std::future::pending().await,
+            ShardInput::Source(source) => source.wait(gate).await,
+            ShardInput::Dml(dml) => dml.wait(gate).await,
+        }
+    }
+}
+
+enum SourceReaderState {
+    Closed,
+    Ahead(mpsc::Receiver<Result<InputEvent>>, spawn::JoinHandle<()>),
+    Inline(Box<dyn SourceReader>),
+}
+
+impl SourceReaderState {
+    /// The next batch; never returns if none will come. Cancel-safe.
+    async fn next(&mut self, max_rows: usize) -> Result<InputEvent> {
+        match self {
+            SourceReaderState::Closed => std::future::pending().await,
+            SourceReaderState::Ahead(batches, _) => {
+                batches.recv().await.unwrap_or_else(|| Err(Error::internal("the reader of a source ended")))
+            }
+            SourceReaderState::Inline(reader) => match reader.next(max_rows).await? {
+                Some(batch) => Ok(InputEvent::Batch(batch, clock::unix_micros())),
+                None => {
+                    *self = SourceReaderState::Closed;
+                    Ok(InputEvent::Ended)
+                }
+            },
+        }
+    }
+}
+
+impl Drop for SourceReaderState {
+    fn drop(&mut self) {
+        if let SourceReaderState::Ahead(_, task) = self {
+            task.abort();
+        }
+    }
+}
+
+/// One shard's progress in the splits of a source.
+pub struct SourceStats {
+    job: JobId,
+    splits: Mutex<BTreeMap<String, SplitDetail>>,
+    /// The job's lag gauge, once the lag is known, and this shard's contribution.
+    lag: Mutex<Option<(metrics::Gauge, f64)>>,
+    outage: Mutex<Option<String>>,
+}
+
+/// One split, as the system catalog shows it.
+#[derive(Clone, Debug, Default)]
+pub struct SplitDetail {
+    /// The offset after the last row consumed.
+    pub offset: String,
+    /// The split's end offset, if known.
+    pub end: Option<String>,
+}
+
+impl SourceStats {
+    fn new(job: JobId) -> Self {
+        SourceStats { job, splits: Mutex::default(), lag: Mutex::default(), outage: Mutex::default() }
+    }
+
+    fn advance(&self, offsets: &Offsets, ends: Offsets) {
+        let mut splits = self.splits.lock();
+        for (split, offset) in offsets.iter().filter(|(split, _)| !is_note(split)) {
+            splits.entry(split.clone()).or_default().offset.clone_from(offset);
+        }
+        for (split, end) in ends {
+            if let Some(known) = splits.get_mut(&split) {
+                known.end = Some(end);
+            }
+        }
+        let waiting = splits.values().filter_map(|s| Some(s.end.as_ref()?.parse::<i64>().ok()? - s.offset.parse::<i64>().ok()?));
+        if let Some(waiting) = waiting.map(|messages| messages.max(0)).reduce(|all, messages| all + messages) {
+            let mut lag = self.lag.lock();
+            let new = || (metrics::gauge!("eddyline_source_lag_messages", "job" => self.job.to_string()), 0.0);
+            let (gauge, reported) = lag.get_or_insert_with(new);
+            gauge.increment(waiting as f64 - *reported);
+            *reported = waiting as f64;
+        }
+    }
+
+    /// The error that currently blocks the reader.
+    pub fn outage(&self) -> Option<String> {
+        self.outage.lock().clone()
+    }
+
+    /// By split.
+    pub fn splits(&self) -> BTreeMap<String, SplitDetail> {
+        self.splits.lock().clone()
+    }
+}
+
+impl Drop for SourceStats {
+    fn drop(&mut self) {
+        if let Some((gauge, reported)) = self.lag.get_mut() {
+            gauge.decrement(*reported);
+        }
+    }
+}
+
+/// The reader of a source.
+pub struct SourceInput {
+    opening: SourceOpenParams,
+    open: OpenSource,
+    offsets_table: TableId,
+    max_rows: usize,
+    inline: bool,
+    feed: SourceReaderState,
+    /// Offsets that changed since the last checkpoint.
+    changed: Offsets,
+    /// No rows until `Resume`.
+    pub paused: bool,
+    /// Start of the wait for write admission; `None`: admitted.
+    waiting_since: Option<clock::Instant>,
+    /// Receives changed connector options.
+    options: watch::Receiver<ConnectorSpec>,
+    /// The reader has old options.
+    stale: bool,
+    /// See [`SourceBatch::is_open`].
+    pub is_open: bool,
+    pub stats: Arc<SourceStats>,
+}
+
+impl SourceInput {
+    /// The reader is not opened until `start`.
+    pub fn new(
+        job: JobId,
+        opening: SourceOpenParams,
+        open: OpenSource,
+        offsets_table: TableId,
+        max_rows: usize,
+        inline: bool,
+        options: watch::Receiver<ConnectorSpec>,
+    ) -> Self {
+        let (feed, changed) = (SourceReaderState::Closed, Offsets::new());
+        SourceInput {
+            opening,
+            open,
+            offsets_table,
+            max_rows,
+            inline,
+            feed,
+            changed,
+            paused: false,
+            waiting_since: None,
+            options,
+            stale: false,
+            is_open: false,
+            stats: Arc::new(SourceStats::new(job)),
+        }
+    }
+
+    /// The table of offsets: `(split utf8, offset utf8)`, a singleton that every shard reads and in which it writes its own splits.
+    pub fn offsets_table(&self) -> TableId {
+        self.offsets_table
+    }
+
+    /// Whether the source has a watermark.
+    pub fn has_watermark(&self) -> bool {
+        self.opening.spec.has_watermark
+    }
+
+    /// Whether it is a CDC source, whose rows each pack many changes.
+    pub fn is_cdc(&self) -> bool {
+        self.opening.spec.is_cdc()
+    }
+
+    /// Restores stored offsets; call before `start`.
+    pub fn restore(&mut self, rows: &RecordBatch) -> Result<()> {
+        let (splits, offsets) = (text(rows, 0)?, text(rows, 1)?);
+        for row in 0..rows.num_rows() {
+            self.opening.offsets.insert(splits.value(row).to_owned(), offsets.value(row).to_owned());
+        }
+        Ok(())
+    }
+
+    /// Opens the reader.
+    pub async fn start(&mut self) -> Result<()> {
+        let open = (self.open)(self.opening.clone());
+        let max_rows = self.max_rows;
+        if self.inline {
+            self.feed = SourceReaderState::Inline(open.await?);
+            return Ok(());
+        }
+        let (tx, rx) = mpsc::channel(BATCHES_AHEAD);
+        // Ends with the source, an error, or the shard (which aborts it).
+        let task = spawn::source(async move {
+            let mut reader = match open.await {
+                Ok(reader) => reader,
+                Err(error) => return drop(tx.send(Err(error)).await),
+            };
+            loop {
+                let message = match reader.next(max_rows).await {
+                    Ok(Some(batch)) => Ok(InputEvent::Batch(batch, clock::unix_micros())),
+                    Ok(None) => {
+                        // The shard may be gone.
+                        let _ = tx.send(Ok(InputEvent::Ended)).await;
+                        return std::future::pending().await;
+                    }
+                    Err(error) => Err(error),
+                };
+                let failed = message.is_err();
+                if tx.send(message).await.is_err() || failed {
+                    return;
+                }
+            }
+        });
+        self.feed = SourceReaderState::Ahead(rx, task);
+        Ok(())
+    }
+
+    async fn wait(&mut self, gate: &WriteAdmission) -> Result<InputEvent> {
+        if self.is_open {
+            return self.feed.next(self.max_rows).await;
+        }
+        if self.paused {
+            return std::future::pending().await;
+        }
+        if let Some(since) = self.waiting_since {
+            gate.admit(since).await;
+            self.waiting_since = None;
+        }
+        loop {
+            if self.stale {
+                self.opening.spec = self.options.borrow_and_update().clone();
+                *self.stats.outage.lock() = None;
+                self.start().await?;
+                self.stale = false;
+                return Ok(InputEvent::Restarted);
+            }
+            tokio::select! {
+                biased;
+                Ok(()) = self.options.changed() => self.stale = true,
+                batch = self.feed.next(self.max_rows) => return batch,
+            }
+        }
+    }
+
+    /// Notes where a batch ended; its rows are in the current epoch.
+    pub fn advance(&mut self, offsets: Offsets, ends: Offsets, outage: Option<String>) {
+        *self.stats.outage.lock() = outage;
+        self.stats.advance(&offsets, ends);
+        self.opening.offsets.extend(offsets.iter().map(|(split, offset)| (split.clone(), offset.clone())));
+        self.changed.extend(offsets);
+    }
+
+    /// The offsets of a checkpoint.
+    pub fn seal(&mut self, table: &TableDesc) -> Result<Option<TableWrite>> {
+        if self.changed.is_empty() {
+            return Ok(None);
+        }
+        let changed = std::mem::take(&mut self.changed);
+        let splits = Arc::new(StringArray::from_iter_values(changed.keys())) as ArrayRef;
+        let offsets = Arc::new(StringArray::from_iter_values(changed.values())) as ArrayRef;
+        sorted_write(table, RecordBatch::try_new(table.schema.clone(), vec![splits, offsets])?, None).map(Some)
+    }
+
+    /// A new epoch: the store must admit its first rows.
+    pub fn next_epoch(&mut self) {
+        // Keep the start of a wait that began in an earlier epoch.
+        self.waiting_since.get_or_insert_with(clock::now);
+    }
+}
+
+fn text(rows: &RecordBatch, column: usize) -> Result<&StringArray> {
+    rows.column(column).as_any().downcast_ref().ok_or_else(|| Error::corruption("a table of source offsets has a column that is not text"))
+}
+
+/// One statement's changes, queued for the shard.
+pub struct QueuedDml {
+    pub changes: DmlChanges,
+    /// Receives the statement's epoch or an error.
+    pub reply: oneshot::Sender<Result<Epoch>>,
+    /// Queue capacity, released when the rows are consumed.
+    pub capacity: OwnedSemaphorePermit,
+    /// The barrier that starts its epoch. All tables of a transaction use the same one.
+    pub after: Epoch,
+}
+
+/// The sending end of the queue of statements.
+#[derive(Clone)]
+pub struct DmlSender {
+    queue: mpsc::UnboundedSender<QueuedDml>,
+    capacity: Arc<Semaphore>,
+    capacity_kib: u32,
+    /// Columns of new rows, and of stored ones.
+    widths: (usize, usize),
+    /// The job's generation.
+    pub generation: u64,
+}
+
+impl DmlSender {
+    /// A queue that holds about `bytes`. `widths`: how many columns new rows have, and stored ones. `generation`: the job's.
+    pub fn new(bytes: usize, widths: (usize, usize), generation: u64) -> (DmlSender, DmlInput) {
+        let (tx, queue) = mpsc::unbounded_channel();
+        let capacity_kib = (bytes / 1024).clamp(1, u32::MAX as usize >> 4) as u32;
+        let port = DmlSender { queue: tx, capacity: Arc::new(Semaphore::new(capacity_kib as usize)), capacity_kib, widths, generation };
+        (port, DmlInput { queue, early: None, passed: Epoch::ZERO, replies: Vec::new(), waiting_since: None })
+    }
+
+    /// Checks that the changes match the table, which may have been altered since they were computed.
+    pub fn check(&self, changes: &DmlChanges) -> Result<()> {
+        if changes.generation.is_some_and(|generation| generation != self.generation) {
+            return Err(restarted());
+        }
+        let has = |chunks: &[Chunk], width: usize| chunks.iter().all(|c| c.batch().num_columns() == width);
+        if has(&changes.inserts, self.widths.0) && has(&changes.changes, self.widths.1) {
+            return Ok(());
+        }
+        Err(Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, "the table was altered concurrently")
+            .with_hint("Run the statement again."))
+    }
+
+    /// Reserves queue capacity. Waits while the queue is full, up to the caller's statement timeout.
+    pub async fn capacity(&self, changes: &DmlChanges) -> Result<OwnedSemaphorePermit> {
+        let bytes: usize = changes.inserts.iter().chain(&changes.changes).map(|c| c.size_bytes()).sum();
+        let kib = (bytes / 1024 + 1).min(self.capacity_kib as usize) as u32;
+        self.capacity.clone().acquire_many_owned(kib).await.map_err(|_| restarted())
+    }
+
+    /// Queues changes; the receiver yields their epoch.
+    pub fn send(&self, changes: DmlChanges, capacity: OwnedSemaphorePermit, after: Epoch) -> Result<oneshot::Receiver<Result<Epoch>>> {
+        let (reply, answer) = oneshot::channel();
+        self.queue.send(QueuedDml { changes, reply, capacity, after }).map_err(|_| restarted())?;
+        Ok(answer)
+    }
+}
+
+/// The error for statements whose job was rebuilt.
+pub fn restarted() -> Error {
+    let message = "the table's job was restarted before the statement's epoch was complete";
+    Error::new(ErrorKind::Unavailable, SqlState::SERIALIZATION_FAILURE, message).with_hint("The statement had no effect. Run it again.")
+}
+
+/// The receiving end of a table's DML queue.
+pub struct DmlInput {
+    queue: mpsc::UnboundedReceiver<QueuedDml>,
+    /// The next statement, if its epoch has not begun in this shard.
+    early: Option<QueuedDml>,
+    /// The last barrier.
+    passed: Epoch,
+    /// Callers whose rows are in the current epoch.
+    replies: Vec<oneshot::Sender<Result<Epoch>>>,
+    /// Start of the wait for write admission; `None`: admitted.
+    waiting_since: Option<clock::Instant>,
+}
+
+impl DmlInput {
+    async fn wait(&mut self, gate: &WriteAdmission) -> Result<InputEvent> {
+        if let Some(since) = self.waiting_since {
+            gate.admit(since).await;
+            self.waiting_since = None;
+        }
+        if self.early.is_none() {
+            // Without senders the job is being dropped: no more statements.
+            let Some(first) = self.queue.recv().await else { return std::future::pending().await };
+            self.early = Some(first);
+        }
+        match self.take(self.passed, MAX_STATEMENT_BATCH) {
+            // The barrier that starts the statement's epoch has not arrived yet.
+            none if none.is_empty() => std::future::pending().await,
+            statements => Ok(InputEvent::Statements(statements)),
+        }
+    }
+
+    /// Dequeues statements whose epoch begins at `upto` or earlier.
+    fn take(&mut self, upto: Epoch, limit: usize) -> Vec<QueuedDml> {
+        let mut statements = Vec::new();
+        while statements.len() < limit {
+            match self.early.take().or_else(|| self.queue.try_recv().ok()) {
+                Some(next) if next.after <= upto => statements.push(next),
+                later => {
+                    self.early = later;
+                    break;
+                }
+            }
+        }
+        statements
+    }
+
+    /// Dequeues the remaining statements of the closing epoch. Bounded by the queue's capacity.
+    pub fn last_of_epoch(&mut self) -> Vec<QueuedDml> {
+        self.take(self.passed, usize::MAX)
+    }
+
+    /// Notes a caller whose rows are in the current epoch.
+    pub fn remember(&mut self, reply: oneshot::Sender<Result<Epoch>>) {
+        self.replies.push(reply);
+    }
+
+    /// Tells the callers their epoch.
+    pub fn end_epoch(&mut self, epoch: Epoch) {
+        // Keep the start of a wait that began in an earlier epoch.
+        self.waiting_since.get_or_insert_with(clock::now);
+        self.passed = epoch;
+        for reply in self.replies.drain(..) {
+            // The caller may have been cancelled.
+            let _ = reply.send(Ok(epoch));
+        }
+    }
+}

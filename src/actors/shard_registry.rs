@@ -1,0 +1,383 @@
+//! The registry of this node's jobs and shards, and the link between them and meta.
+//!
+//! Shards report barriers, failures and new rows here and look up their receivers; meta's commands are executed here. One lock guards the
+//! entries. It is never held across an await, and messages are posted under it only where their order matters (barriers).
+//! Invariant: a job's shards are either all registered or none is.
+
+use crate::chain::ShardFailure;
+use crate::collector::{BarrierCollector, CollectedBarrier};
+use crate::credit::ChannelCredits;
+use crate::dispatch::{ChannelSender, EdgeDispatcher, is_connected};
+use crate::exchange::RemoteExchange;
+use crate::host::TaskHost;
+use crate::input::{DmlSender, SourceStats};
+use crate::memory::StateMemory;
+use crate::message::{InjectedBarrier, MailboxMessage, ShardAddress};
+use crate::sink_delivery::SinkStats;
+use crate::stats::ShardStats;
+use crate::uploads::{CheckpointUpload, CheckpointUploader};
+use crate::worker::WorkerConfig;
+use arrow::datatypes::SchemaRef;
+use eddyline_env::clock;
+use eddyline_protocol::control::ExecutorEvent;
+use eddyline_protocol::{Barrier, BarrierMutation, ConnectorSpec, Edge, Job, VersionDelta};
+use eddyline_store::Store;
+use eddyline_types::{DomainId, EdgeId, Epoch, Error, FragmentId, JobId, ObjectId, Result, ShardId, TableId};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+/// A shard has passed a barrier.
+pub struct BarrierAck {
+    /// The barrier's domain.
+    pub domain: DomainId,
+    /// The domain's build attempt.
+    pub attempt: u64,
+    /// The barrier's epoch.
+    pub epoch: Epoch,
+    pub shard: ShardId,
+    /// Rows that entered the domain at this shard.
+    pub rows: u64,
+    /// The shard has finished its backfill.
+    pub is_backfilled: bool,
+}
+
+/// A registered local shard.
+pub struct ShardEntry {
+    pub shard: ShardId,
+    /// Its mailbox.
+    pub post: Arc<dyn ShardAddress>,
+    /// It has no input channels, so barriers are injected into it.
+    pub is_root: bool,
+    pub stop: CancellationToken,
+    /// When set, the shard only forwards barriers.
+    pub is_cancelled: Arc<AtomicBool>,
+    /// Fires when the task has exited and released its resources.
+    pub ended: CancellationToken,
+    pub stats: Arc<ShardStats>,
+    pub arbiter: u32,
+    /// The epoch at which its backfill finished; 0: not yet.
+    pub backfilled_at: AtomicU64,
+    /// Why it ended, if it failed.
+    pub failure: Arc<Mutex<Option<ShardFailure>>>,
+    /// Sends changed options to its connector, if any.
+    pub options: watch::Sender<ConnectorSpec>,
+    /// Split progress, if it reads a source.
+    pub source: Option<(ObjectId, Arc<SourceStats>)>,
+    /// Delivery progress, if it is a sink.
+    pub sink: Option<Arc<SinkStats>>,
+}
+
+/// How to send to a local or remote shard.
+pub struct ShardRoute {
+    /// The shard's position.
+    pub index: u32,
+    pub post: Arc<dyn ShardAddress>,
+    /// Its number of each channel, by edge and sending shard.
+    pub channels: BTreeMap<(EdgeId, u32), u32>,
+}
+
+/// A registered fragment.
+pub struct FragmentEntry {
+    pub job: JobId,
+    /// Output schema.
+    pub schema: SchemaRef,
+    /// Head and chain, for display.
+    pub operators: String,
+    /// Whether it reads another job's table.
+    pub is_backfill: bool,
+    /// Rows enter the job here.
+    pub is_entry: bool,
+    /// Rows leave the job here.
+    pub is_output: bool,
+    /// Its shards on this node.
+    pub shards: Vec<Arc<ShardEntry>>,
+    /// All its shards, by position.
+    pub routes: Vec<ShardRoute>,
+}
+
+/// A registered job.
+pub struct JobEntry {
+    pub job: Arc<Job>,
+    pub domain: DomainId,
+    /// The domain's build attempt.
+    pub attempt: u64,
+    /// The attempt that created its shards. Remote messages for another attempt are discarded.
+    pub built_by: u64,
+    /// The generation of its epochs.
+    pub generation: u64,
+    /// The last barrier that was sent to it. After a split, `domain` is out of date until the next one.
+    pub last_barrier: Epoch,
+    /// Whether `build` has returned.
+    pub is_built: bool,
+    /// The queue of a table's statements.
+    pub dml: Option<DmlSender>,
+}
+
+/// A domain's barriers and uploads.
+pub struct DomainEntry {
+    /// Barriers in flight.
+    pub collector: BarrierCollector,
+    /// Checkpoints being uploaded.
+    pub uploads: Option<CheckpointUploader>,
+}
+
+/// The jobs, fragments and domains that run on this node.
+#[derive(Default)]
+pub struct RegistryEntries {
+    pub jobs: BTreeMap<JobId, JobEntry>,
+    pub fragments: BTreeMap<FragmentId, FragmentEntry>,
+    pub domains: BTreeMap<DomainId, DomainEntry>,
+    /// Acknowledgements of barriers that arrived from remote shards before meta injected them here.
+    early: Vec<BarrierAck>,
+}
+
+impl RegistryEntries {
+    pub fn fragments_of(&self, job: JobId) -> impl Iterator<Item = &FragmentEntry> {
+        self.fragments.values().filter(move |f| f.job == job)
+    }
+
+    /// Unregisters a job and returns its shards.
+    pub fn remove(&mut self, job: JobId) -> Vec<Arc<ShardEntry>> {
+        self.jobs.remove(&job);
+        let shards = self.fragments_of(job).flat_map(|f| f.shards.clone()).collect();
+        self.fragments.retain(|_, f| f.job != job);
+        shards
+    }
+
+    /// Whether a job is here, and its shards are those of this build.
+    pub fn is_built_by(&self, job: JobId, attempt: u64) -> bool {
+        self.jobs.get(&job).is_some_and(|entry| entry.built_by == attempt)
+    }
+
+    /// Whether all backfills of a job were complete at an epoch; a job without any is.
+    fn is_backfilled(&self, job: JobId, epoch: Epoch) -> bool {
+        let mut backfills = self.fragments_of(job).filter(|f| f.is_backfill).flat_map(|f| &f.shards);
+        backfills.all(|s| matches!(s.backfilled_at.load(Ordering::Acquire), at if at > 0 && at <= epoch.0))
+    }
+}
+
+/// Owns the shards of a node and reports their progress to meta.
+pub struct ShardRegistry {
+    store: Store,
+    config: WorkerConfig,
+    events: mpsc::UnboundedSender<ExecutorEvent>,
+    host: Box<dyn TaskHost>,
+    registry: Mutex<RegistryEntries>,
+    pub(crate) exchange: RemoteExchange,
+    /// Memory for the state of all shards.
+    pub(crate) memory: Arc<StateMemory>,
+    /// Changes whenever jobs were built: DML for a job that is being rebuilt waits for it.
+    pub(crate) built: watch::Sender<u64>,
+}
+
+impl ShardRegistry {
+    /// An empty registry. `events` needs no bound: each barrier in flight causes a bounded number.
+    pub fn new(store: Store, config: WorkerConfig, events: mpsc::UnboundedSender<ExecutorEvent>, host: Box<dyn TaskHost>) -> Arc<Self> {
+        let memory = StateMemory::new(config.state_bytes);
+        let exchange = RemoteExchange::new(config.directory.clone());
+        Arc::new(ShardRegistry { store, config, events, host, registry: Mutex::default(), exchange, memory, built: watch::channel(0).0 })
+    }
+
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    pub fn config(&self) -> &WorkerConfig {
+        &self.config
+    }
+
+    pub fn host(&self) -> &dyn TaskHost {
+        self.host.as_ref()
+    }
+
+    /// Locks the entries.
+    pub fn entries(&self) -> parking_lot::MutexGuard<'_, RegistryEntries> {
+        self.registry.lock()
+    }
+
+    fn report(&self, event: ExecutorEvent) {
+        // The receiver is closed during shutdown.
+        let _ = self.events.send(event);
+    }
+
+    /// Notifies meta that a job has new rows. `after`: the last barrier before them.
+    pub fn wake(&self, job: JobId, after: Option<Epoch>) {
+        let after = after.filter(|_| self.store.snapshot().version().codec >= eddyline_protocol::codec::PACKED);
+        self.report(ExecutorEvent::Wake { job, after });
+    }
+
+    /// The dispatcher of an edge for one shard; `None` if the receiving job was dropped concurrently.
+    pub fn connect(&self, edge: &Edge, from: ShardId, senders: u32) -> Result<Option<EdgeDispatcher>> {
+        let registry = self.registry.lock();
+        let sender =
+            registry.fragments.get(&from.fragment).ok_or_else(|| Error::internal(format!("fragment {} is gone", from.fragment)))?;
+        let Some(receiver) = registry.fragments.get(&edge.to) else { return Ok(None) };
+        let receivers = receiver.routes.len() as u32;
+        let mut channel_senders = Vec::new();
+        for route in receiver.routes.iter().filter(|s| is_connected(&edge.dispatch, from.index, senders, s.index, receivers)) {
+            let channel = route
+                .channels
+                .get(&(edge.id, from.index))
+                .ok_or_else(|| Error::internal(format!("shard {}/{} does not know edge {} from {from}", edge.to, route.index, edge.id)))?;
+            channel_senders.push(ChannelSender::new(route.index, *channel, route.post.clone(), ChannelCredits::new(self.config.budget)));
+        }
+        EdgeDispatcher::new(edge.clone(), receiver.job, &sender.schema, channel_senders, from.index, receivers).map(Some)
+    }
+
+    /// Sends a barrier into the shards of jobs that have no input channels.
+    pub fn inject(self: &Arc<Self>, attempt: u64, jobs: Arc<[JobId]>, barrier: Barrier) {
+        let mut registry = self.registry.lock();
+        if let Some(missing) = jobs.iter().find(|j| !registry.jobs.get(j).is_some_and(|e| e.is_built)) {
+            let (missing, domain) = (*missing, barrier.domain);
+            let known = registry.domains.get(&domain).is_some_and(|d| d.collector.attempt == attempt);
+            drop(registry);
+            if known {
+                let error = Error::internal(format!("barrier {} for job {missing}, which is not built", barrier.epoch));
+                self.fail_domain(domain, attempt, missing, "Worker".into(), error);
+            }
+            return;
+        }
+        let mut moved = false;
+        for job in jobs.iter() {
+            if let Some(entry) = registry.jobs.get_mut(job) {
+                moved |= entry.domain != barrier.domain;
+                (entry.domain, entry.attempt, entry.last_barrier) = (barrier.domain, attempt, barrier.epoch);
+            }
+        }
+        if moved {
+            // Domains that were merged into this one had no barrier or upload in flight.
+            let RegistryEntries { jobs, domains, .. } = &mut *registry;
+            domains.retain(|domain, _| jobs.values().any(|e| e.domain == *domain));
+        }
+        let shards: Vec<_> = registry.fragments.values().filter(|f| jobs.contains(&f.job)).flat_map(|f| f.shards.clone()).collect();
+        let RegistryEntries { domains, early, .. } = &mut *registry;
+        let domain =
+            domains.entry(barrier.domain).or_insert_with(|| DomainEntry { collector: BarrierCollector::new(attempt), uploads: None });
+        if domain.collector.attempt != attempt {
+            *domain = DomainEntry { collector: BarrierCollector::new(attempt), uploads: None };
+        }
+        if domain.collector.is_failed() {
+            return;
+        }
+        let injected = Arc::new(InjectedBarrier { attempt, barrier, injected_nanos: clock::monotonic_nanos() });
+        let epoch = injected.barrier.epoch;
+        let mut done = domain.collector.expect(injected.clone(), jobs, shards.iter().map(|s| s.shard).collect());
+        // Meta injects barriers in order, so older acknowledgements belong to an earlier build.
+        for passed in early.extract_if(.., |p| p.epoch <= epoch).filter(|p| p.epoch == epoch && p.attempt == attempt) {
+            done.extend(domain.collector.passed(epoch, passed.shard, passed.rows));
+        }
+        for root in shards.iter().filter(|s| s.is_root) {
+            root.post.post(MailboxMessage::Inject(injected.clone()));
+        }
+        self.collected(&mut registry, done);
+    }
+
+    /// The mailbox for a remote message, if the shard was created by that build attempt.
+    pub(crate) fn mailbox(&self, built_by: u64, shard: ShardId) -> Option<Arc<dyn ShardAddress>> {
+        let registry = self.registry.lock();
+        let fragment = registry.fragments.get(&shard.fragment)?;
+        registry.jobs.get(&fragment.job).filter(|entry| entry.built_by == built_by)?;
+        fragment.shards.iter().find(|s| s.shard == shard).map(|s| s.post.clone())
+    }
+
+    /// Cancels the work of dropped jobs, so that it does not delay the barrier that stops their shards.
+    pub fn cancel_jobs(&self, jobs: &[JobId]) {
+        let registry = self.registry.lock();
+        for shard in registry.fragments.values().filter(|f| jobs.contains(&f.job)).flat_map(|f| &f.shards) {
+            shard.is_cancelled.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Records a shard's barrier acknowledgement.
+    pub fn passed(self: &Arc<Self>, passed: BarrierAck) {
+        let mut registry = self.registry.lock();
+        if passed.is_backfilled
+            && let Some(shard) =
+                registry.fragments.get(&passed.shard.fragment).and_then(|f| f.shards.iter().find(|s| s.shard == passed.shard))
+        {
+            let _ = shard.backfilled_at.compare_exchange(0, passed.epoch.0, Ordering::AcqRel, Ordering::Acquire);
+        }
+        let domain = registry.domains.get_mut(&passed.domain).filter(|d| d.collector.attempt == passed.attempt);
+        match domain.filter(|d| d.collector.newest >= passed.epoch) {
+            Some(domain) => {
+                let done = domain.collector.passed(passed.epoch, passed.shard, passed.rows);
+                self.collected(&mut registry, done);
+            }
+            None => registry.early.push(passed),
+        }
+    }
+
+    fn collected(self: &Arc<Self>, registry: &mut RegistryEntries, done: Vec<CollectedBarrier>) {
+        for CollectedBarrier { injected, jobs, rows } in done {
+            let (barrier, attempt) = (&injected.barrier, injected.attempt);
+            let seconds = (clock::monotonic_nanos() - injected.injected_nanos) as f64 / 1e9;
+            metrics::histogram!("eddyline_barrier_latency_seconds").record(seconds);
+            let backfilled = jobs.iter().copied().filter(|j| registry.is_backfilled(*j, barrier.epoch)).collect();
+            self.report(ExecutorEvent::Collected { domain: barrier.domain, attempt, epoch: barrier.epoch, backfilled, rows });
+            if let Some(BarrierMutation::Drop { jobs: dropped }) = barrier.mutation.as_deref() {
+                self.store.release(dropped.iter().filter_map(|job| registry.jobs.get(job)).flat_map(|e| &e.job.graph.tables).map(|t| t.id));
+                // Their shards exit by themselves; only the entries are removed here.
+                dropped.iter().for_each(|job| drop(registry.remove(*job)));
+            }
+            if !barrier.is_checkpoint() {
+                continue;
+            }
+            let tables: Vec<TableId> =
+                jobs.iter().filter_map(|j| registry.jobs.get(j)).flat_map(|e| e.job.graph.tables.iter().map(|t| t.id)).collect();
+            let job = jobs.first().copied().unwrap_or_default();
+            if let Some(domain) = registry.domains.get_mut(&barrier.domain) {
+                let uploads = domain.uploads.get_or_insert_with(|| CheckpointUploader::start(self, barrier.domain, attempt));
+                uploads.push(CheckpointUpload { epoch: barrier.epoch, tables, job });
+            }
+        }
+    }
+
+    /// A checkpoint's files are durable.
+    pub fn uploaded(&self, domain: DomainId, attempt: u64, epoch: Epoch, delta: VersionDelta) {
+        let registry = self.registry.lock();
+        if registry.domains.get(&domain).is_some_and(|d| d.collector.attempt == attempt && !d.collector.is_failed()) {
+            self.report(ExecutorEvent::Uploaded { domain, attempt, epoch, delta });
+        }
+    }
+
+    /// Reports to meta that a checkpoint upload is stalled.
+    pub fn stalled(&self, domain: DomainId, attempt: u64, error: Error) {
+        tracing::warn!(%domain, %error, "could not upload checkpoint; retrying");
+        metrics::counter!("eddyline_upload_retries_total").increment(1);
+        self.report(ExecutorEvent::Stalled { domain, attempt, error });
+    }
+
+    /// Handles a shard failure. During the build, `build` returns it; afterwards it is reported to meta, once per attempt.
+    pub fn failed(&self, job: JobId, failure: &ShardFailure) {
+        let registry = self.registry.lock();
+        let Some(entry) = registry.jobs.get(&job).filter(|e| e.is_built) else { return };
+        let (domain, attempt) = (entry.domain, entry.attempt);
+        drop(registry);
+        self.fail_domain(domain, attempt, job, failure.operator.clone(), failure.error.clone());
+    }
+
+    /// Asks meta to detach a job. `false`: it reads no other job, so there is nothing to detach it from.
+    pub fn operator_failed(&self, job: JobId, failure: &ShardFailure) -> bool {
+        let registry = self.registry.lock();
+        let Some(entry) = registry.jobs.get(&job).filter(|e| e.is_built && e.job.graph.backfills().next().is_some()) else { return false };
+        let (operator, error) = (failure.operator.clone(), failure.error.clone());
+        self.report(ExecutorEvent::OperatorFailed { domain: entry.domain, attempt: entry.attempt, job, operator, error });
+        true
+    }
+
+    /// Reports a domain's first failure to meta.
+    pub fn fail_domain(&self, domain: DomainId, attempt: u64, job: JobId, operator: String, error: Error) {
+        let mut registry = self.registry.lock();
+        let Some(entry) = registry.domains.get_mut(&domain) else { return };
+        if entry.collector.attempt != attempt || !entry.collector.fail() {
+            return;
+        }
+        tracing::warn!(%domain, attempt, %job, operator, %error, "a domain failed");
+        metrics::counter!("eddyline_domain_failures_total").increment(1);
+        self.report(ExecutorEvent::Failed { domain, attempt, job, operator, error });
+    }
+}

@@ -1,0 +1,468 @@
+//! Delivers the committed part of a sink's log to its target.
+//!
+//! One task per sink, on the shared runtime. It reads the log as an ordinary reader from the target's position, so a slow or unavailable
+//! target neither delays barriers nor pins an old version. Failures are retried on a new connection. The log's writer truncates what was delivered.
+//!
+//! A row that the target rejects is sent again, stops the sink, or becomes an error record, as `on_error` says. The record is durable before
+//! the row can no longer be sent again.
+
+use crate::shard_registry::ShardRegistry;
+use crate::stats::{add, get};
+use arrow::array::{AsArray, Int64Array};
+use arrow::compute;
+use arrow::datatypes::{Int16Type, Int64Type};
+use eddyline_connect::{OnError, SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, with_hint};
+use eddyline_env::clock;
+use eddyline_operators::SinkLogProgress;
+use eddyline_protocol::codec::{added_in, since};
+use eddyline_protocol::plan::{SinkLog, SinkNode, change};
+use eddyline_protocol::watermark::UNKNOWN;
+use eddyline_protocol::{ConnectorSpec, ErrorRecord, FragmentGraph, TableDesc};
+use eddyline_store::ScanOptions;
+use eddyline_types::chunk::slice_bytes;
+use eddyline_types::{Error, JobId, ObjectId, Result, SqlState};
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::ops::{Bound, Range};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Changes that are read at once, unless the writer wants more.
+const READ_BATCH_CHANGES: usize = 100_000;
+/// A read stops after this many bytes.
+const READ_BATCH_BYTES: usize = 32 << 20;
+/// The same for a writer that waits for large batches.
+const LINGER_BYTES: usize = 256 << 20;
+/// Rejected rows that may wait to be recorded.
+const MAX_UNRECORDED: usize = 1000;
+/// Doubles after each failure.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
+const SKIP_HINT: &str = "ALTER SINK ... SET on_error = 'record' skips such rows and keeps them in eddy_catalog.errors.";
+
+/// Opens writers; `eddyline_connect::open_sink` unless a test brings its own.
+pub type OpenSink = Arc<dyn Fn(SinkWriterParams) -> BoxFuture<'static, Result<Box<dyn SinkWriter>>> + Send + Sync>;
+
+/// Opens writers with the connectors of `eddyline_connect`.
+pub fn default_sink_opener() -> OpenSink {
+    Arc::new(|opening| Box::pin(eddyline_connect::open_sink(opening)))
+}
+
+/// Progress and status of a sink's delivery.
+#[derive(Debug, Default)]
+pub struct SinkStats {
+    /// Progress shared with the sink operator.
+    pub handover: Arc<SinkLogProgress>,
+    /// Changes that the target accepted since the node started.
+    pub delivered: AtomicU64,
+    /// When the backlog was last empty, in Unix milliseconds.
+    pub caught_up_ms: AtomicU64,
+    /// The error that currently blocks delivery.
+    pub last_error: Mutex<Option<Error>>,
+    /// Stopped until the user resumes or alters the sink.
+    stopped: AtomicBool,
+}
+
+/// One sink, as the system catalog shows it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SinkDetail {
+    pub job: JobId,
+    /// Changes that the target accepted since the node started.
+    pub delivered: u64,
+    /// Changes not yet delivered.
+    pub backlog: u64,
+    /// When the backlog was last empty, in Unix milliseconds; 0: not since the node started.
+    pub caught_up_ms: u64,
+    /// The error that currently blocks delivery.
+    pub error: Option<String>,
+    /// Stopped until the user resumes or alters the sink.
+    #[serde(deserialize_with = "since::<12, _, _>", serialize_with = "added_in::<12, _, _>")]
+    pub is_stopped: bool,
+}
+
+impl SinkStats {
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stopped.load(Ordering::Relaxed)
+    }
+
+    fn clear_last_error(&self) {
+        *self.last_error.lock() = None;
+        self.stopped.store(false, Ordering::Relaxed);
+    }
+
+    pub(crate) fn detail(&self, job: JobId) -> SinkDetail {
+        let (written, taken) = (self.handover.written.load(Ordering::Relaxed), self.handover.delivered.load(Ordering::Relaxed));
+        SinkDetail {
+            job,
+            delivered: get(&self.delivered),
+            backlog: (written - taken).max(0) as u64,
+            caught_up_ms: get(&self.caught_up_ms),
+            error: self.last_error.lock().as_ref().map(with_hint),
+            is_stopped: self.is_stopped(),
+        }
+    }
+}
+
+/// The delivery task of one sink.
+pub struct SinkDelivery {
+    shard_registry: Arc<ShardRegistry>,
+    relation: ObjectId,
+    node: SinkNode,
+    log: SinkLog,
+    changes: TableDesc,
+    progress: TableDesc,
+    options: watch::Receiver<ConnectorSpec>,
+    stats: Arc<SinkStats>,
+}
+
+/// An open writer and its position in the log.
+struct ActiveSinkWriter {
+    writer: Box<dyn SinkWriter>,
+    /// The position of the next change.
+    next: i64,
+    /// Changes that are written and not committed.
+    uncounted: u64,
+    /// The target stores its position, so no change is sent twice.
+    keeps_position: bool,
+    on_error: OnError,
+}
+
+/// The committed row of the progress table.
+struct SinkProgressRow {
+    next: i64,
+    first: i64,
+    /// The epoch in which the sink began.
+    created_epoch: i64,
+}
+
+impl SinkDelivery {
+    /// The delivery of a sink that has a log.
+    pub fn new(
+        shard_registry: Arc<ShardRegistry>,
+        graph: &FragmentGraph,
+        node: &SinkNode,
+        options: watch::Receiver<ConnectorSpec>,
+        stats: Arc<SinkStats>,
+    ) -> Result<Option<Self>> {
+        let Some(log) = node.log.clone() else { return Ok(None) };
+        let table = |id| graph.table(id).cloned().ok_or_else(|| Error::internal(format!("the plan has no state table {id}")));
+        let (changes, progress) = (table(log.changes)?, table(log.progress)?);
+        Ok(Some(SinkDelivery { shard_registry, relation: node.relation, node: node.clone(), log, changes, progress, options, stats }))
+    }
+
+    /// Delivers until it is dropped.
+    pub async fn run(mut self) {
+        // Dashboards show the counter before the first failure.
+        self.failures().increment(0);
+        let mut wait = INITIAL_BACKOFF;
+        loop {
+            let before = get(&self.stats.delivered);
+            let mut options = self.options.clone();
+            let error = tokio::select! {
+                biased;
+                // The next writer resumes from the target's position, which covers writes in flight.
+                Ok(()) = options.changed() => {
+                    self.node.spec = options.borrow_and_update().clone();
+                    self.options = options;
+                    self.stats.clear_last_error();
+                    wait = INITIAL_BACKOFF;
+                    continue;
+                }
+                Err(error) = self.deliver() => error,
+            };
+            self.note_failure(error);
+            if get(&self.stats.delivered) > before {
+                wait = INITIAL_BACKOFF;
+            }
+            clock::sleep(wait).await;
+            wait = (wait * 2).min(MAX_BACKOFF);
+        }
+    }
+
+    fn failures(&self) -> metrics::Counter {
+        metrics::counter!("eddyline_sink_failures_total", "relation" => self.relation.to_string())
+    }
+
+    fn note_failure(&self, error: Error) {
+        self.failures().increment(1);
+        tracing::warn!(sink = %self.relation, %error, "delivery failed");
+        *self.stats.last_error.lock() = Some(error);
+    }
+
+    /// Delivers with one writer, for as long as it works.
+    async fn deliver(&self) -> Result<std::convert::Infallible> {
+        let mut versions = self.shard_registry.store().versions();
+        let mut target = self.open(&mut versions).await?;
+        let rows = metrics::counter!("eddyline_sink_rows_total", "relation" => self.relation.to_string());
+        let mut lingering_since = None;
+        loop {
+            versions.borrow_and_update();
+            let available = self.whole_progress().await?.map_or(0, |progress| progress.next - target.next);
+            if !self.log.watermarks.is_empty() {
+                let unknown = || self.log.watermarks.iter().map(|(column, _)| (*column, UNKNOWN)).collect();
+                target.writer.set_event_times(&self.stats.handover.event_times(target.next + available.max(0)).unwrap_or_else(unknown));
+                if available <= 0 {
+                    target.writer.commit(target.next).await?;
+                }
+            }
+            if available <= 0 {
+                self.stats.caught_up_ms.store(clock::unix_millis(), Ordering::Relaxed);
+                self.stats.clear_last_error();
+                self.wait_recorded().await;
+                self.next_version(&mut versions).await?;
+                continue;
+            }
+            let batching = target.writer.batching();
+            let waited = clock::now().duration_since(*lingering_since.get_or_insert_with(clock::now));
+            match batching.exact_end {
+                _ if batching.is_transactional => self.send_transaction(&mut target, available, &rows).await?,
+                Some(end) if available < end - target.next => self.next_version(&mut versions).await?,
+                None if available < batching.rows as i64 && waited < batching.linger => {
+                    clock::timeout(batching.linger - waited, self.next_version(&mut versions)).await.transpose()?;
+                }
+                _ => {
+                    lingering_since = None;
+                    let changes = self.read(target.next, batching).await?;
+                    let mut given = 0;
+                    // A writer that lingers gets whole batches: the rest waits for more.
+                    while given < changes.kinds.len() && (given == 0 || batching.linger.is_zero()) {
+                        let batching = target.writer.batching();
+                        let part = changes.part(given, batching.exact_end.map_or(batching.rows, |end| (end - target.next) as usize));
+                        given += part.kinds.len();
+                        self.send(&mut target, part, &rows).await?;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Writes `count` changes, which end at a checkpoint, and commits them together.
+    async fn send_transaction(&self, target: &mut ActiveSinkWriter, count: i64, rows: &metrics::Counter) -> Result<()> {
+        let end = target.next + count;
+        while target.next < end {
+            let batching = target.writer.batching();
+            let changes = self.read(target.next, SinkBatching { linger: Duration::ZERO, ..batching }).await?;
+            let (mut given, wanted) = (0, changes.kinds.len().min((end - target.next) as usize));
+            while given < wanted {
+                let part = changes.part(given, batching.rows.min(wanted - given));
+                given += part.kinds.len();
+                self.send(target, part, rows).await?;
+            }
+        }
+        target.writer.commit(end).await?;
+        self.note_delivered(target, rows);
+        Ok(())
+    }
+
+    /// Records that everything written is durable in the target.
+    fn note_delivered(&self, target: &mut ActiveSinkWriter, rows: &metrics::Counter) {
+        let taken = std::mem::take(&mut target.uncounted);
+        self.stats.handover.delivered.store(target.next, Ordering::Relaxed);
+        self.stats.clear_last_error();
+        add(&self.stats.delivered, taken);
+        rows.increment(taken);
+    }
+
+    /// Opens the writer once the sink is committed.
+    async fn open(&self, versions: &mut watch::Receiver<u64>) -> Result<ActiveSinkWriter> {
+        let progress = loop {
+            versions.borrow_and_update();
+            if let Some(progress) = self.progress().await? {
+                break progress;
+            }
+            self.next_version(versions).await?;
+        };
+        let opening = SinkWriterParams {
+            relation: self.relation,
+            name: format!("eddyline-{}-{:x}", self.relation, progress.created_epoch),
+            spec: self.node.spec.clone(),
+            key: self.node.key.clone(),
+            mode: self.log.mode,
+        };
+        let mut writer = (self.shard_registry.config().open_sink)(opening).await?;
+        let delivered = &self.stats.handover.delivered;
+        let first = progress.first.max(delivered.load(Ordering::Relaxed));
+        let taken = writer.position(first).await?;
+        if let Some(taken) = taken.filter(|taken| *taken > progress.next) {
+            let message = format!("the target has {taken} changes of this sink, which has written only {}", progress.next);
+            let hint = "After a restore the target is ahead, and new changes would be skipped. Create the sink again.";
+            return Err(Error::user(SqlState("55000"), message).with_hint(hint));
+        }
+        let next = taken.unwrap_or(first).max(first);
+        delivered.store(next, Ordering::Relaxed);
+        Ok(ActiveSinkWriter { writer, next, uncounted: 0, keeps_position: taken.is_some(), on_error: OnError::of_sink(&self.node.spec)? })
+    }
+
+    /// Writes a batch, in parts if the target rejects rows of it.
+    async fn send(&self, target: &mut ActiveSinkWriter, batch: SinkChanges, rows: &metrics::Counter) -> Result<()> {
+        // A stack: the last part is sent first.
+        let mut parts = vec![batch];
+        while let Some(changes) = parts.pop() {
+            let count = changes.kinds.len();
+            let (split_at, rejected) = match target.writer.write(changes.clone()).await? {
+                SinkWriteOutcome::All => {
+                    target.uncounted += changes.kinds.values().iter().filter(|kind| **kind != change::SKIPPED).count() as u64;
+                    target.next = changes.end;
+                    if !target.writer.batching().is_transactional {
+                        self.note_delivered(target, rows);
+                    }
+                    continue;
+                }
+                SinkWriteOutcome::RetryAfter(pause, error) => {
+                    self.note_failure(error);
+                    clock::sleep(pause.max(INITIAL_BACKOFF)).await;
+                    parts.push(changes);
+                    continue;
+                }
+                SinkWriteOutcome::Stopped(error) => return self.stop(target, error).await,
+                // A batch of one row is not split further.
+                SinkWriteOutcome::RejectedBatch(error) => (changes.part(0, count / 2).kinds.len() % count, vec![(0, error)]),
+                SinkWriteOutcome::RejectedRows(rejected) if target.on_error == OnError::Record => (0, rejected),
+                SinkWriteOutcome::RejectedRows(rejected) => {
+                    (rejected.first().map_or(0, |(at, _)| versions_of(&changes, *at).start), rejected)
+                }
+            };
+            if split_at > 0 {
+                parts.extend([changes.part(split_at, count), changes.part(0, split_at)]);
+                continue;
+            }
+            let (_, error) = rejected.first().filter(|(at, _)| changes.kinds.value(*at) != change::SKIPPED).ok_or_else(no_row)?;
+            let error = error.clone().context(format_args!("the target rejects row {}", changes.end - count as i64 + rejected[0].0 as i64));
+            match target.on_error {
+                OnError::Retry => return Err(error.with_hint(SKIP_HINT)),
+                OnError::Stop => return self.stop(target, error.with_hint(SKIP_HINT)).await,
+                OnError::Record => parts.push(self.record(changes, rejected)),
+            }
+            if target.keeps_position || self.stats.handover.unrecorded() > MAX_UNRECORDED {
+                self.wait_recorded().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Does nothing until the options are set again.
+    async fn stop(&self, target: &mut ActiveSinkWriter, error: Error) -> Result<()> {
+        target.writer.rollback().await;
+        self.note_failure(error);
+        self.stats.stopped.store(true, Ordering::Relaxed);
+        std::future::pending().await
+    }
+
+    /// Hands rejected rows to the log's writer as error records. The result has them marked as skipped.
+    fn record(&self, changes: SinkChanges, rejected: Vec<(usize, Error)>) -> SinkChanges {
+        let mut kinds = changes.kinds.values().to_vec();
+        let start = changes.end - kinds.len() as i64;
+        for (at, error) in rejected {
+            let versions = versions_of(&changes, at);
+            let position = start + versions.start as i64;
+            let operation = if changes.kinds.value(at) == change::DELETE { "delete" } else { "put" };
+            let record = ErrorRecord {
+                kind: "sink".into(),
+                source_position: Some(format!("{{\"position\":{position},\"change\":\"{operation}\"}}")),
+                row: Some(changes.row_json(versions.end - 1)),
+                sqlstate: error.sqlstate().0.to_owned(),
+                message: with_hint(&error),
+                ..ErrorRecord::default()
+            };
+            self.stats.handover.reject(position, record);
+            kinds[versions].fill(change::SKIPPED);
+        }
+        self.shard_registry.wake(self.relation.into(), None);
+        SinkChanges { kinds: kinds.into(), ..changes }
+    }
+
+    /// Returns when all rejected rows are durable as error records.
+    async fn wait_recorded(&self) {
+        let mut versions = self.shard_registry.store().versions();
+        while !self.stats.handover.is_recorded(self.shard_registry.store().snapshot().committed(self.progress.id)) {
+            if self.stats.handover.unrecorded() > 0 {
+                self.shard_registry.wake(self.relation.into(), None);
+            }
+            if let Some(Err(_)) = clock::timeout(INITIAL_BACKOFF, versions.changed()).await {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    async fn next_version(&self, versions: &mut watch::Receiver<u64>) -> Result<()> {
+        versions.changed().await.map_err(|_| Error::cancelled("the store was closed"))
+    }
+
+    /// Progress at a commit without a partial source transaction, once the transaction that creates the sink has committed.
+    async fn whole_progress(&self) -> Result<Option<SinkProgressRow>> {
+        let mut catalog = self.shard_registry.config().catalog.clone();
+        loop {
+            let is_ready = |catalog: &Arc<eddyline_protocol::Catalog>| {
+                catalog.incomplete_source(self.relation).is_none() && !catalog.staged.contains_key(&self.relation)
+            };
+            let is_whole = catalog.wait_for(is_ready).await.map(drop);
+            is_whole.map_err(|_| Error::cancelled("the node is stopping"))?;
+            let progress = self.progress().await?;
+            if catalog.borrow().incomplete_source(self.relation).is_none() {
+                return Ok(progress);
+            }
+        }
+    }
+
+    /// `None`: the sink is not committed yet.
+    async fn progress(&self) -> Result<Option<SinkProgressRow>> {
+        let snapshot = self.shard_registry.store().snapshot();
+        let epoch = snapshot.committed(self.progress.id);
+        let mut rows = snapshot.scan(self.progress.id, epoch, ScanOptions::default());
+        let Some(batch) = rows.next().await.transpose()?.filter(|b| b.num_rows() > 0) else { return Ok(None) };
+        let value = |column: usize| batch.column(column).as_primitive::<Int64Type>().value(0);
+        Ok(Some(SinkProgressRow { next: value(0), first: value(1), created_epoch: value(2) }))
+    }
+
+    /// Committed changes from a position on, of which there is at least one.
+    async fn read(&self, from: i64, batching: SinkBatching) -> Result<SinkChanges> {
+        let (limit, max_bytes) = match batching.exact_end {
+            Some(end) => ((end - from) as usize, usize::MAX),
+            None if batching.linger.is_zero() => (READ_BATCH_CHANGES, READ_BATCH_BYTES),
+            // One more may be the new version of the last row.
+            None => (batching.rows.saturating_add(1), LINGER_BYTES),
+        };
+        let snapshot = self.shard_registry.store().snapshot();
+        let start = self.changes.key_codec()?.encode(&[Arc::new(Int64Array::from(vec![from]))], 1)?.value(0).to_vec();
+        let options = ScanOptions { range: (Bound::Included(start), Bound::Unbounded), limit: Some(limit), ..ScanOptions::default() };
+        let mut scan = snapshot.scan(self.changes.id, snapshot.committed(self.changes.id), options);
+        let (mut batches, mut bytes) = (Vec::new(), 0);
+        while let Some(batch) = scan.next().await {
+            let batch = batch?;
+            bytes += slice_bytes(&batch);
+            batches.push(batch);
+            if bytes > max_bytes && batches.iter().map(|b| b.num_rows()).sum::<usize>() > 1 {
+                break;
+            }
+        }
+        let all = compute::concat_batches(&self.changes.schema, &batches)?;
+        let kinds = all.column(1).as_primitive::<Int16Type>();
+        // The old and new version of a row are sent in the same batch.
+        let whole = if kinds.values().last() == Some(&change::BEFORE) { all.num_rows() - 1 } else { all.num_rows() };
+        let positions = all.column(0).as_primitive::<Int64Type>();
+        if whole == 0 || positions.value(0) != from || positions.value(whole - 1) != from + whole as i64 - 1 {
+            let message = format!("the log of sink {} has a gap after position {from}", self.relation);
+            return Err(Error::corruption(message));
+        }
+        let columns: Vec<usize> = (SinkLog::OWN_COLUMNS..all.num_columns()).collect();
+        let rows = all.project(&columns)?.slice(0, whole);
+        Ok(SinkChanges { kinds: kinds.slice(0, whole), rows, end: from + whole as i64 })
+    }
+}
+
+/// The change at a position, with the other version of its row if it has one.
+fn versions_of(changes: &SinkChanges, at: usize) -> Range<usize> {
+    match changes.kinds.value(at) {
+        change::BEFORE => at..at + 2,
+        change::AFTER => at - 1..at + 1,
+        _ => at..at + 1,
+    }
+}
+
+fn no_row() -> Error {
+    Error::internal("a target rejects a batch, but none of its rows")
+}

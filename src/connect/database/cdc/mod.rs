@@ -1,0 +1,76 @@
+//! Change data capture (CDC): one reader per source streams the replication log and snapshots tables concurrently.
+//!
+//! The reader emits packets of changes, each for one table's job, and marks upstream transaction boundaries. A table is snapshotted
+//! in chunks, and each chunk enters the stream at the log position of its snapshot.
+//!
+//! Reading order: `contract` (what a server provides), `options`, `reader` with `outbox` and `spool`, `table` (one table's state), `snapshot`,
+//! `monitor`, `admin` (what DDL does at the source), `verify`.
+
+mod admin;
+pub(super) mod contract;
+mod monitor;
+pub(super) mod options;
+mod outbox;
+mod reader;
+mod snapshot;
+pub(super) mod spool;
+mod table;
+mod verify;
+
+pub use admin::{TableColumns, attach, columns, detach, schema_tables, share_replication_identity, tear_down, with_generated_names};
+pub(crate) use admin::{set_up, validate, validate_table};
+pub use verify::{RowDifference, StoredCopy, TableComparison, verify};
+
+use super::login::DatabaseDialect;
+use super::{mysql, postgres};
+use crate::{Offsets, ReaderStart, SourceReader};
+use async_trait::async_trait;
+use eddyline_protocol::{Catalog, ConnectorSpec};
+use eddyline_types::{Error, ObjectId, Result};
+use options::CdcSourceOptions;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The node's settings and services that a CDC reader uses.
+#[derive(Clone)]
+pub struct CdcContext {
+    /// The source.
+    pub source: ObjectId,
+    /// Says which tables are captured.
+    pub catalog: watch::Receiver<Arc<Catalog>>,
+    /// A larger transaction is applied over several epochs, while readers wait.
+    pub transaction_bytes: usize,
+    /// Whether the process is near its memory limit. Large transactions are then throttled.
+    pub is_memory_short: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// The directory that uncommitted transactions spill to.
+    pub spool_dir: PathBuf,
+    /// Checkpoints and DDL.
+    pub host: Arc<dyn CdcHost>,
+}
+
+/// The engine operations that a CDC reader calls.
+#[async_trait]
+pub trait CdcHost: Send + Sync {
+    /// The source's offsets as of the last durable checkpoint.
+    async fn durable_offsets(&self) -> Result<Offsets>;
+
+    /// Starts the next checkpoint immediately.
+    async fn request_checkpoint(&self) -> Result<()>;
+
+    /// Runs a statement to completion, even if the future is dropped.
+    async fn execute(&self, statement: String) -> Result<()>;
+
+    /// Sets or clears the source's entry in [`Catalog::incomplete`].
+    async fn set_incomplete(&self, is_incomplete: bool) -> Result<()>;
+}
+
+/// Opens a source's reader. It enforces the rate limit itself, and keeps measuring lag while paused.
+pub(crate) fn open(spec: &ConnectorSpec, start: ReaderStart, rate_limit: Option<u64>) -> Result<Box<dyn SourceReader>> {
+    let options = Arc::new(CdcSourceOptions::parse(spec)?);
+    let context = start.capture.ok_or_else(|| Error::internal("change data capture is opened without its context"))?;
+    match options.dialect {
+        DatabaseDialect::Postgres => reader::open::<postgres::PostgresSource>(options, context, start.offsets, rate_limit),
+        DatabaseDialect::MySql => reader::open::<mysql::MySqlSource>(options, context, start.offsets, rate_limit),
+    }
+}

@@ -1,0 +1,89 @@
+//! Fingerprints of consumed messages, which identify a partition's log. Offsets alone cannot detect a recreated topic.
+//!
+//! They are stored among the offsets as notes with negative numeric names and numeric values, which release b363a0d ignores.
+
+use crate::{Offsets, is_split_of};
+use rdkafka::Message;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Notes per partition.
+const NOTES: i64 = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct MessageFingerprint {
+    /// The low 32 bits of the offset.
+    offset: u32,
+    /// A hash of the timestamp and value.
+    hash: u32,
+}
+
+impl MessageFingerprint {
+    pub(super) fn of(message: &impl Message) -> Self {
+        let hash = xxh3_64_with_seed(message.payload().unwrap_or_default(), message.timestamp().to_millis().unwrap_or(0) as u64);
+        MessageFingerprint { offset: message.offset() as u32, hash: hash as u32 }
+    }
+
+    /// The full offset: the closest one before `position` with the same low bits.
+    pub(super) fn offset(self, position: i64) -> i64 {
+        position - 1 - i64::from(((position - 1) as u32).wrapping_sub(self.offset))
+    }
+
+    fn number(self) -> i64 {
+        (u64::from(self.offset) << 32 | u64::from(self.hash)) as i64
+    }
+}
+
+/// The fingerprints that identify a partition's log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct LogFingerprint {
+    /// The first message that was read.
+    pub(super) first: Option<MessageFingerprint>,
+    /// The last one, and its time in milliseconds.
+    pub(super) last: Option<(MessageFingerprint, i64)>,
+}
+
+fn name(partition: i32, note: i64) -> String {
+    (-1 - i64::from(partition) * NOTES - note).to_string()
+}
+
+/// The note written by a shard without partitions, so that it recognizes later partitions as new.
+pub(super) fn started_note(shard: u32) -> (String, String) {
+    (name(shard as i32, 3), "0".to_owned())
+}
+
+/// Whether an offset or a note belongs to a shard.
+pub(super) fn is_own(split: &str, index: u32, count: u32) -> bool {
+    match split.parse::<i64>() {
+        Ok(note @ ..0) => is_split_of(&((-1 - note) / NOTES).to_string(), index, count),
+        _ => is_split_of(split, index, count),
+    }
+}
+
+impl LogFingerprint {
+    pub(super) fn read(offsets: &Offsets, partition: i32) -> Self {
+        let number = |note: i64| offsets.get(&name(partition, note))?.parse::<i64>().ok();
+        let mark = |note: i64| number(note).filter(|n| *n != 0).map(|n| MessageFingerprint { offset: (n >> 32) as u32, hash: n as u32 });
+        LogFingerprint { first: mark(0), last: mark(1).zip(number(2)) }
+    }
+
+    pub(super) fn write(self, partition: i32, offsets: &mut Offsets) {
+        let (last, millis) = self.last.map_or((0, 0), |(mark, millis)| (mark.number(), millis));
+        let numbers = [self.first.map_or(0, MessageFingerprint::number), last, millis];
+        offsets.extend((0..).zip(numbers).map(|(note, number)| (name(partition, note), number.to_string())));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marks_stay_with_their_partition() {
+        let mark = MessageFingerprint { offset: u32::MAX, hash: 7 };
+        let (fingerprints, mut offsets) = (LogFingerprint { first: None, last: Some((mark, 9)) }, Offsets::new());
+        fingerprints.write(5, &mut offsets);
+        assert_eq!((LogFingerprint::read(&offsets, 5), LogFingerprint::read(&offsets, 4)), (fingerprints, LogFingerprint::default()));
+        assert!(offsets.keys().all(|note| crate::is_note(note) && is_own(note, 2, 3) && note.parse::<i32>().is_ok()));
+        assert_eq!(mark.offset((3 << 32) + 5), (3 << 32) - 1);
+    }
+}

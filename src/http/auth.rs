@@ -1,0 +1,92 @@
+//! HTTP Basic and Bearer authentication, required once any user has a password.
+
+use crate::app::HttpState;
+use crate::failure::HttpError;
+use crate::origin::MONITORING_PATHS;
+use crate::rows::find;
+use actix_web::body::MessageBody;
+use actix_web::dev::{ServiceRequest, ServiceResponse};
+use actix_web::http::StatusCode;
+use actix_web::http::header::AUTHORIZATION;
+use actix_web::middleware::Next;
+use actix_web::{HttpMessage, HttpRequest, ResponseError, web};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use eddyline_protocol::database::DEFAULT_DATABASE;
+use eddyline_protocol::role::ROOT;
+use eddyline_session::LoginCredentials;
+use std::net::{IpAddr, Ipv4Addr};
+
+/// The user of a request, among its extensions.
+#[derive(Clone)]
+struct AuthenticatedUser(String);
+
+/// Authenticates a request.
+pub(crate) async fn guard(
+    request: ServiceRequest,
+    next: Next<impl MessageBody + 'static>,
+) -> Result<ServiceResponse<impl MessageBody>, actix_web::Error> {
+    let app = request.app_data::<web::Data<HttpState>>().cloned();
+    if let Some(app) = app.filter(|_| !MONITORING_PATHS.contains(&request.path())) {
+        let header = request.headers().get(AUTHORIZATION).and_then(|v| v.to_str().ok());
+        let peer = request.peer_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.ip());
+        let user = match signed(&app, request.path()) {
+            Some(owner) => Ok(owner),
+            None => app.frontend.user_of(header.and_then(credentials), peer).await,
+        };
+        match user {
+            Ok(user) => {
+                // `/v1/sql` names its database, and its session checks that one. Some other routes open no session.
+                let is_default_database = request.match_info().as_str().starts_with("/v1/") && request.match_info().as_str() != "/v1/sql";
+                if is_default_database && let Err(error) = app.frontend.check_login(&user, DEFAULT_DATABASE) {
+                    return Ok(request.into_response(HttpError::from(error).error_response()));
+                }
+                request.extensions_mut().insert(AuthenticatedUser(user));
+            }
+            Err(error) => {
+                let failure = HttpError { status: Some(StatusCode::UNAUTHORIZED), ..error.into() };
+                return Ok(request.into_response(failure.error_response()));
+            }
+        }
+    }
+    Ok(next.call(request).await?.map_into_boxed_body())
+}
+
+/// The owner of the table, if the path is a signed webhook. Its sender authenticates by signature instead of a password.
+fn signed(app: &HttpState, path: &str) -> Option<String> {
+    let table = find(&app.frontend.default_catalog(), path.strip_prefix("/v1/webhooks/")?).ok()?;
+    let has_secret = table.spec.as_ref().is_some_and(eddyline_connect::is_signed_webhook);
+    has_secret.then(|| table.owner.clone())
+}
+
+/// The authenticated user.
+pub(crate) fn user(request: &HttpRequest) -> String {
+    request.extensions().get::<AuthenticatedUser>().map_or_else(|| ROOT.to_owned(), |user| user.0.clone())
+}
+
+/// `Basic <base64 of name:password>`, `Bearer <token>`.
+fn credentials(header: &str) -> Option<LoginCredentials> {
+    let (scheme, encoded) = header.split_once(' ')?;
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Some(LoginCredentials::Token(encoded.trim().to_owned()));
+    }
+    let text = String::from_utf8(BASE64.decode(encoded.trim()).ok()?).ok()?;
+    let (name, password) = text.split_once(':')?;
+    scheme.eq_ignore_ascii_case("basic").then(|| LoginCredentials::Password(name.to_owned(), password.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_and_passwords_of_a_header() {
+        let pair = |name: &str, password: &str| Some(LoginCredentials::Password(name.to_owned(), password.to_owned()));
+        assert!(credentials("Basic cm9vdDphOmI=") == pair("root", "a:b"));
+        assert!(credentials("basic Og==") == pair("", ""));
+        assert!(credentials("bearer eddy_x") == Some(LoginCredentials::Token("eddy_x".into())));
+        for wrong in ["", "Basic", "Basic !", "Basic cm9vdA==", "Digest cm9vdDphOmI=", "Basic /w=="] {
+            assert!(credentials(wrong).is_none(), "{wrong}");
+        }
+    }
+}

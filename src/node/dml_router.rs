@@ -1,0 +1,240 @@
+//! Routes DML writes and row lock requests to the node that has the table's queue.
+
+use super::locks::{LOCKS, LockStreamHeader, RemoteLockRequest, RemoteLockResponse, locks_lost};
+use super::services::{PeerPool, WRITE, WRONG_NODE};
+use arrow::array::BinaryArray;
+use async_trait::async_trait;
+use bytes::Bytes;
+use eddyline_actors::PeerDirectory;
+use eddyline_env::clock;
+use eddyline_protocol::control::{DmlChanges, DmlSink, LockTarget, RemoteLocks, WriteReceipt};
+use eddyline_protocol::{chunk_bytes, codec};
+use eddyline_raft_meta::MetaHandle;
+use eddyline_rpc::RpcStream;
+use eddyline_serving::LockOwner;
+use eddyline_store::Store;
+use eddyline_types::{Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a statement waits for a table that is being moved or rebuilt.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay before a table's location is looked up again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The longest wait for the epoch of a statement; the session gives up earlier.
+const WRITE_WAIT: Duration = Duration::from_secs(300);
+
+/// The `DmlSink` of a cluster frontend.
+#[derive(Clone)]
+pub struct DmlRouter {
+    inner: Arc<DmlRouterInner>,
+}
+
+struct DmlRouterInner {
+    node: NodeId,
+    meta: MetaHandle,
+    store: Store,
+    nodes: Arc<PeerPool>,
+    /// Cached table locations.
+    known: Mutex<BTreeMap<JobId, NodeId>>,
+    /// The last lock set number.
+    last: AtomicU64,
+}
+
+/// Larger writes use a stream instead of a call.
+const MAX_CALL_BYTES: usize = 1 << 20;
+
+impl DmlRouter {
+    fn locks(&self, session: i32) -> RemoteLockClient {
+        let number = self.inner.last.fetch_add(1, Ordering::Relaxed) + 1;
+        let opening = LockStreamHeader { owner: LockOwner::from(self.inner.node.0) << 32 | LockOwner::from(session), number };
+        RemoteLockClient { queues: self.clone(), opening, stream: None, joined: BTreeSet::new() }
+    }
+
+    /// A router on `node`, which looks up table locations in `meta` and connects through `nodes`.
+    pub fn new(node: NodeId, meta: MetaHandle, store: Store, nodes: Arc<PeerPool>) -> Self {
+        DmlRouter { inner: Arc::new(DmlRouterInner { node, meta, store, nodes, known: Mutex::default(), last: AtomicU64::new(0) }) }
+    }
+}
+
+impl DmlRouterInner {
+    async fn find(&self, job: JobId) -> Result<Option<NodeId>> {
+        let known = self.known.lock().get(&job).copied();
+        if known.is_some() {
+            return Ok(known);
+        }
+        let found = self.meta.dml_node_of(job).await?;
+        if let Some(node) = found {
+            self.known.lock().insert(job, node);
+        }
+        Ok(found)
+    }
+
+    /// `None`: nothing was written, and the table may be elsewhere.
+    async fn write_to(&self, node: NodeId, payload: Bytes) -> Option<Result<WriteReceipt>> {
+        let connection = self.nodes.peer(node)?.connection().await.ok()?;
+        match connection.call(WRITE, payload, WRITE_WAIT).await {
+            Ok(answer) => Some(codec::decode(&answer)),
+            Err(error) if error.sqlstate() == WRONG_NODE => None,
+            Err(_) if connection.ended().is_some() => Some(Err(outcome_unknown())),
+            Err(error) => Some(Err(error)),
+        }
+    }
+}
+
+fn outcome_unknown() -> Error {
+    let message = "connection to the table's node was lost: it is not known whether the change was committed";
+    Error::new(ErrorKind::Unavailable, SqlState("08007"), message).with_hint("Check whether the change was applied before retrying.")
+}
+
+/// Bounds the retries for a table that is being moved or rebuilt.
+struct RetryDeadline {
+    deadline: Instant,
+}
+
+impl RetryDeadline {
+    fn new() -> Self {
+        RetryDeadline { deadline: clock::now() + RETRY_TIMEOUT }
+    }
+
+    /// Sleeps before the next attempt, or fails after the deadline.
+    async fn pause(&self) -> Result<()> {
+        if clock::now() >= self.deadline {
+            return Err(Error::unavailable("table is recovering and cannot accept writes; retry")
+                .with_hint("Its job is starting or failing: see eddy_catalog.jobs."));
+        }
+        clock::sleep(RETRY_INTERVAL).await;
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl DmlSink for DmlRouter {
+    async fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> Result<WriteReceipt> {
+        let Some(job) = changes.first().map(|(table, _)| JobId::from(*table)) else { return Ok(WriteReceipt::default()) };
+        let payload = Bytes::from(chunk_bytes::encode_changes(&changes)?);
+        if payload.len() > MAX_CALL_BYTES {
+            return self.locks(0).write_over_stream(job, &payload, Vec::new()).await;
+        }
+        let patience = RetryDeadline::new();
+        loop {
+            if let Some(node) = self.inner.find(job).await?
+                && let Some(written) = self.inner.write_to(node, payload.clone()).await
+            {
+                return written;
+            }
+            self.inner.known.lock().remove(&job);
+            patience.pause().await?;
+        }
+    }
+
+    fn remote_locks(&self, session: i32) -> Option<Box<dyn RemoteLocks>> {
+        Some(Box::new(self.locks(session)))
+    }
+}
+
+/// Locks of a session at the node that has the tables.
+struct RemoteLockClient {
+    queues: DmlRouter,
+    opening: LockStreamHeader,
+    /// Open while any lock is held.
+    stream: Option<RpcStream>,
+    /// Other lock sets that were merged into this one.
+    joined: BTreeSet<u64>,
+}
+
+/// Sends a request and waits for the response until the connection is lost.
+async fn round_trip<T: DeserializeOwned>(stream: &mut RpcStream, messages: &[&[u8]]) -> Result<T> {
+    let (sending, mut receiving) = stream.split();
+    for message in messages {
+        sending.send_long(&[message], WRITE_WAIT).await?;
+    }
+    codec::decode(&receiving.next_long().await?.ok_or_else(locks_lost)?)
+}
+
+impl RemoteLockClient {
+    async fn open(&self, job: JobId) -> Result<Option<RpcStream>> {
+        let inner = &self.queues.inner;
+        let Some(peer) = inner.find(job).await?.and_then(|node| inner.nodes.peer(node)) else { return Ok(None) };
+        let Ok(connection) = peer.connection().await else { return Ok(None) };
+        Ok(connection.open(LOCKS, codec::encode(&self.opening)?.into(), RETRY_TIMEOUT).await.ok())
+    }
+
+    async fn write_over_stream(&mut self, job: JobId, changes: &[u8], others: Vec<u64>) -> Result<WriteReceipt> {
+        let patience = RetryDeadline::new();
+        while self.stream.is_none() {
+            self.stream = self.open(job).await?;
+            if self.stream.is_none() {
+                self.queues.inner.known.lock().remove(&job);
+                patience.pause().await?;
+            }
+        }
+        let stream = self.stream.as_mut().ok_or_else(locks_lost)?;
+        let request = codec::encode(&RemoteLockRequest::Write { others: others.clone() })?;
+        match round_trip::<Result<WriteReceipt>>(stream, &[&request, changes]).await {
+            Ok(answer) => {
+                self.joined.extend(others);
+                if answer.is_err() {
+                    // The table may have moved.
+                    self.queues.inner.known.lock().remove(&job);
+                }
+                answer
+            }
+            Err(error) if error.kind() == ErrorKind::Unavailable => Err(outcome_unknown()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+#[async_trait]
+impl RemoteLocks for RemoteLockClient {
+    fn number(&self) -> Option<u64> {
+        self.stream.as_ref().map(|_| self.opening.number)
+    }
+
+    async fn lock(&mut self, table: ObjectId, target: LockTarget<'_>, waits: bool) -> Result<bool> {
+        let job = JobId::from(table);
+        let listed = |keys: &BinaryArray| keys.iter().flatten().map(<[u8]>::to_vec).collect();
+        let request = codec::encode(&match target {
+            LockTarget::Rows(keys) => RemoteLockRequest::Lock { table, keys: keys.map(listed), waits },
+            // Earlier releases have no named locks, so the whole table is locked instead.
+            _ if !self.queues.inner.meta.has_name_locks() => RemoteLockRequest::Lock { table, keys: None, waits },
+            LockTarget::Shared(names) => RemoteLockRequest::LockNames { table, names: listed(names), is_exclusive: false, waits },
+            LockTarget::Exclusive(names) => RemoteLockRequest::LockNames { table, names: listed(names), is_exclusive: true, waits },
+        })?;
+        let patience = RetryDeadline::new();
+        let locked: RemoteLockResponse = loop {
+            let is_first = self.stream.is_none();
+            if is_first {
+                self.stream = self.open(job).await?;
+            }
+            if let Some(stream) = &mut self.stream {
+                match round_trip(stream, &[&request]).await {
+                    Ok(locked) => break locked,
+                    Err(error) if error.kind() != ErrorKind::Unavailable => return Err(error),
+                    Err(_) if !is_first => return Err(locks_lost()),
+                    Err(_) => self.stream = None,
+                }
+            }
+            // No lock was held yet, so retrying at the table's new location is safe.
+            self.queues.inner.known.lock().remove(&job);
+            patience.pause().await?;
+        };
+        self.queues.inner.store.wait_for(locked.version).await;
+        Ok(locked.is_locked)
+    }
+
+    async fn write(&mut self, changes: Vec<(ObjectId, DmlChanges)>, mut others: Vec<u64>) -> Result<WriteReceipt> {
+        others.retain(|number| !self.joined.contains(number));
+        if self.stream.is_none() && others.is_empty() {
+            return self.queues.write(changes).await;
+        }
+        let Some((table, _)) = changes.first() else { return Ok(WriteReceipt::default()) };
+        self.write_over_stream(JobId::from(*table), &chunk_bytes::encode_changes(&changes)?, others).await
+    }
+}

@@ -1,0 +1,106 @@
+//! Cache misses and eviction for joins. A key is resident with all rows of both sides, or not at all.
+//!
+//! Chunks with non-resident keys are deferred until enough rows accumulate or the barrier arrives, and their keys are then read in one
+//! batch. Changes since the last checkpoint are always resident, because the tables do not have them yet.
+
+use super::{HEADS, HashJoin};
+use crate::StateRequest;
+use crate::state::column::NIL;
+use crate::state::write::sorted;
+use eddyline_types::{Chunk, Result};
+
+/// Rows of each side that are read when the shard starts: smaller tables are all in memory.
+const FIRST_ROWS: usize = 1 << 16;
+
+impl HashJoin {
+    /// The first rows of both sides, or all.
+    pub(super) fn first_rows(&self) -> Vec<StateRequest> {
+        let read = |side: &super::JoinSideState| match self.is_fully_resident {
+            true => StateRequest::Load(side.table().desc.id),
+            false => StateRequest::Read { table: side.table().desc.id, position: None, limit: FIRST_ROWS },
+        };
+        self.sides.iter().map(read).collect()
+    }
+
+    /// Ends the initial load. If it was incomplete, keys are read on demand.
+    pub(super) fn started(&mut self) -> Result<()> {
+        if self.is_partly_resident {
+            self.loaded = Default::default();
+            return self.keep(0);
+        }
+        self.count_matches()
+    }
+
+    pub(super) fn slots(&mut self, port: usize, chunk: &Chunk) -> Result<Vec<u32>> {
+        let mut slots = Vec::new();
+        self.keys.find_or_insert(&self.key_arrays(port, chunk.batch().columns()), chunk.num_rows(), &mut slots)?;
+        Ok(slots)
+    }
+
+    /// Requests both sides' rows for the non-resident keys of deferred chunks.
+    pub(super) fn request_state(&mut self) -> Result<Vec<StateRequest>> {
+        let chunks = self.waiting.take();
+        let mut unknown = Vec::new();
+        for (port, chunk) in &chunks {
+            let slots = self.slots(*port, chunk)?;
+            unknown.extend(self.known.mark_resident(&slots));
+        }
+        self.ready.extend(chunks);
+        if unknown.is_empty() {
+            return Ok(Vec::new());
+        }
+        let columns = self.keys.key_columns(&unknown)?;
+        // A key that gets no rows is removed at the next checkpoint.
+        self.vacant.extend(&unknown);
+        let request = |side: &super::JoinSideState| {
+            let (prefixes, _) = sorted(&side.table().codec.encode(&columns, unknown.len())?)?;
+            Ok(StateRequest::Prefixes { table: side.table().desc.id, prefixes })
+        };
+        self.sides.iter().map(request).collect()
+    }
+
+    /// Removes keys without rows: at once if all state is resident, otherwise at the next checkpoint.
+    pub(super) fn drop_unused_keys(&mut self, slots: impl Iterator<Item = u32>) {
+        let mut unused: Vec<u32> = slots.filter(|s| self.keys.record(*s)[HEADS] == 0).collect();
+        if !self.known.all() {
+            self.vacant.append(&mut unused);
+            return;
+        }
+        unused.sort_unstable();
+        unused.dedup();
+        unused.into_iter().for_each(|slot| self.keys.remove(slot));
+    }
+
+    /// Removes keys without rows once the tables are up to date.
+    pub(super) fn drop_vacant_keys(&mut self) {
+        let mut vacant = std::mem::take(&mut self.vacant);
+        vacant.retain(|slot| self.keys.record(*slot)[HEADS] == 0);
+        vacant.sort_unstable();
+        vacant.dedup();
+        for slot in vacant {
+            self.keys.remove(slot);
+            self.known.remove(slot);
+        }
+        self.known.checkpointed();
+    }
+
+    /// Keeps about `room` keys with their rows.
+    pub(super) fn keep(&mut self, room: usize) -> Result<()> {
+        let used = (0..self.keys.slots() as u32).filter(|slot| self.keys.record(*slot)[HEADS] != 0);
+        let kept = self.known.keep(used, room);
+        let [left, right] = &mut self.sides;
+        let heads = [left.keep(&self.keys, &kept)?, right.keep(&self.keys, &kept)?];
+        self.keys.keep(&kept);
+        for (side, heads) in self.sides.iter().zip(heads) {
+            heads.into_iter().enumerate().for_each(|(slot, head)| side.set_head(self.keys.record_mut(slot as u32), head));
+        }
+        Ok(())
+    }
+
+    /// Remembers loaded rows, whose match counts are computed once both sides are loaded.
+    pub(super) fn note_loaded(&mut self, port: usize, numbers: &[u32]) {
+        if self.sides[port].matched.is_some() {
+            self.loaded[port].extend(numbers.iter().filter(|n| **n != NIL));
+        }
+    }
+}

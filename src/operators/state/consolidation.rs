@@ -1,0 +1,88 @@
+//! Consolidation: sorts an epoch's deltas by table key, sums the weights of equal rows and drops rows whose weight is zero.
+
+use super::write::{StateTable, key_order};
+use arrow::array::{BinaryArray, UInt32Array};
+use arrow::compute;
+use arrow::datatypes::SchemaRef;
+use arrow_row::{RowConverter, SortField};
+use eddyline_types::{Chunk, Error, Result};
+use std::collections::BTreeMap;
+
+/// The consolidated deltas of an epoch.
+pub struct ConsolidatedChunk {
+    /// All rows of the epoch.
+    pub rows: Chunk,
+    /// Their table keys.
+    pub keys: BinaryArray,
+    /// The rows with a non-zero net weight, by ascending key.
+    pub order: Vec<ConsolidatedRow>,
+}
+
+/// A row with a non-zero net weight.
+#[derive(Clone, Copy)]
+pub struct ConsolidatedRow {
+    /// Its position in the epoch's rows.
+    pub row: u32,
+    /// Its net weight.
+    pub weight: i64,
+    /// Its key equals that of the previous row.
+    pub repeats: bool,
+}
+
+impl ConsolidatedChunk {
+    /// Consolidates `chunks`. A key may keep several distinct rows, such as an old and a new version.
+    pub fn of(table: &StateTable, schema: &SchemaRef, chunks: Vec<Chunk>) -> Result<ConsolidatedChunk> {
+        let rows = Chunk::concat(schema, &chunks)?;
+        let keys = table.keys(rows.batch().columns(), rows.num_rows())?;
+        let sorted = key_order(&keys);
+        let left =
+            |i: usize| ConsolidatedRow { row: sorted.rows[i], weight: rows.weight(sorted.rows[i] as usize), repeats: sorted.repeats(i) };
+        let mut order: Vec<ConsolidatedRow> = (0..sorted.rows.len()).map(left).collect();
+        if sorted.repeats.is_some() {
+            order = sum_equal_rows(&rows, &order)?;
+        }
+        Ok(ConsolidatedChunk { rows, keys, order })
+    }
+}
+
+/// Sums the weights of equal rows within each key, and drops zero sums.
+fn sum_equal_rows(rows: &Chunk, order: &[ConsolidatedRow]) -> Result<Vec<ConsolidatedRow>> {
+    let shared = |i: usize| order[i].repeats || order.get(i + 1).is_some_and(|next| next.repeats);
+    let members: Vec<u32> = (0..order.len()).filter(|i| shared(*i)).map(|i| order[i].row).collect();
+    let fields = rows.batch().schema().fields().iter().map(|f| SortField::new(f.data_type().clone())).collect();
+    let converter = RowConverter::new(fields)?;
+    let taken = compute::take_record_batch(rows.batch(), &UInt32Array::from(members))?;
+    let bytes = converter.convert_columns(taken.columns())?;
+    let mut kept: Vec<ConsolidatedRow> = Vec::with_capacity(order.len());
+    let mut next = 0;
+    for group in order.chunk_by(|_, b| b.repeats) {
+        if let [one] = group {
+            kept.push(*one);
+            continue;
+        }
+        let first = kept.len();
+        let start = next;
+        next += group.len();
+        // A key usually has two rows, old and new. Index larger groups to avoid quadratic cost for hot keys.
+        let mut index = (group.len() > 16).then(BTreeMap::new);
+        for (k, left) in group.iter().enumerate() {
+            let row = bytes.row(start + k);
+            let same = match &mut index {
+                Some(index) => Some(*index.entry(row).or_insert(kept.len())).filter(|i| *i < kept.len()),
+                None => (first..kept.len()).find(|i| bytes.row(start + kept[*i].row as usize) == row),
+            };
+            match same {
+                Some(i) => kept[i].weight = kept[i].weight.checked_add(left.weight).ok_or_else(|| Error::internal("weight overflow"))?,
+                None => kept.push(ConsolidatedRow { row: k as u32, ..*left }),
+            }
+        }
+        let mut seen = false;
+        let group_rows = kept.split_off(first).into_iter().filter(|l| l.weight != 0);
+        kept.extend(group_rows.map(|l| ConsolidatedRow {
+            row: group[l.row as usize].row,
+            weight: l.weight,
+            repeats: std::mem::replace(&mut seen, true),
+        }));
+    }
+    Ok(kept)
+}

@@ -1,0 +1,273 @@
+//! The interface to the session crate, as traits so that connections can be tested without an engine.
+
+use crate::encode::TextSettings;
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::datatypes::{DataType, SchemaRef};
+use eddyline_session::scram::ScramExchange;
+use eddyline_session::tls::ServerTls;
+use eddyline_session::{
+    CancelKey, ClientMemoryAccount, ClientMemoryBudget, ClientProtocol, CopyIn, Frontend, LoginPermit, PreparedStatement, RowStream,
+    Session, SessionInbox, SessionOptions, SessionStatement, StatementOutcome, TimeLimit, TransactionStatus,
+};
+use eddyline_types::{Error, Result, SqlState};
+use std::future::Future;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// Opens sessions: [`Frontend`], or a fake.
+pub trait SessionFactory: Clone + Send + Sync + 'static {
+    type Client: WireSession;
+    /// Starts a SCRAM exchange; `None`: no authentication is required.
+    fn challenge(&self, user: &str) -> Result<Option<ScramExchange>> {
+        let _ = user;
+        Ok(None)
+    }
+    /// Waits for the login throttle. Hold the permit until the login is accepted or rejected.
+    fn login_permit(&self, peer: IpAddr) -> impl Future<Output = Option<LoginPermit>> + Send {
+        let _ = peer;
+        std::future::ready(None)
+    }
+    /// The error for a failed login.
+    fn refuse_login(&self, user: &str, peer: IpAddr) -> impl Future<Output = Error> + Send {
+        let _ = peer;
+        std::future::ready(Error::internal(format!("no password was requested from user {user}")))
+    }
+    /// The TLS configuration, if any.
+    fn tls(&self) -> Option<Arc<ServerTls>> {
+        None
+    }
+    fn open(&self, options: SessionOptions) -> Result<Self::Client>;
+    /// Cancels a session's running statement.
+    fn cancel(&self, key: CancelKey);
+    /// Cancels the statements of all sessions.
+    fn shutdown(&self);
+    /// Maximum number of concurrent sessions.
+    fn max_sessions(&self) -> usize;
+}
+
+/// A session: [`Session`], which documents the methods, or a fake.
+pub trait WireSession: Send + 'static {
+    /// A parsed statement.
+    type Statement: Clone + Send + Sync + 'static;
+    /// A bound statement.
+    type Prepared: StatementSignature;
+
+    /// For BackendKeyData.
+    fn cancel_key(&self) -> CancelKey;
+    /// For ReadyForQuery.
+    fn transaction_status(&self) -> TransactionStatus;
+    /// The memory account charged for the client's messages.
+    fn account(&self) -> ClientMemoryAccount {
+        ClientMemoryBudget::new(usize::MAX / 4).account("test")
+    }
+    /// The idle timeout.
+    fn idle_timeout(&self) -> Option<TimeLimit> {
+        None
+    }
+    /// The statement timeout.
+    fn statement_limit(&self) -> Option<TimeLimit> {
+        None
+    }
+    /// A statement failed after it had begun to run: a transaction block fails with it.
+    fn statement_failed(&mut self);
+    /// For ParameterStatus: what has changed.
+    fn reported_variables(&mut self) -> Vec<(&'static str, String)>;
+    /// The type as which the client's text is parsed: it carries the session's time zone.
+    fn client_type(&self, data_type: &DataType) -> DataType {
+        data_type.clone()
+    }
+    /// Splits a text into statements.
+    fn parse(&self, sql: &str) -> Result<Vec<Self::Statement>>;
+    /// Begins the implicit transaction of a multi-statement query or pipeline.
+    fn begin_text(&mut self);
+    /// Ends the implicit transaction.
+    fn end_text(&mut self) -> impl Future<Output = Result<()>> + Send;
+    /// Binds a statement.
+    fn prepare(
+        &mut self,
+        statement: &Self::Statement,
+        hints: &[Option<DataType>],
+    ) -> impl Future<Output = Result<Arc<Self::Prepared>>> + Send;
+    fn execute(&mut self, prepared: &Self::Prepared, parameters: &[ArrayRef]) -> impl Future<Output = Result<StatementOutcome>> + Send;
+    /// Columns of a cursor that DECLARE opened.
+    fn cursor_schema(&self, name: &str) -> Option<SchemaRef>;
+    /// The cursor that a statement names.
+    fn cursor_of(_: &Self::Statement) -> Option<&str> {
+        None
+    }
+    /// Makes a cursor of the rest of a portal's rows.
+    fn adopt_cursor(&mut self, _name: &str, _schema: &SchemaRef, _rows: RowStream) {}
+    /// Closes a cursor, if there is one.
+    fn close_cursor(&mut self, _name: &str) {}
+    /// Notifications and termination requests for the session.
+    fn inbox(&self) -> Arc<SessionInbox> {
+        Arc::default()
+    }
+    /// The session's text encoding and output styles.
+    fn presentation(&self) -> TextSettings {
+        TextSettings::default()
+    }
+    /// Makes a protocol-level prepared statement known to EXECUTE and DEALLOCATE.
+    fn note_wire_statement(&mut self, name: &str, prepared: Option<Arc<Self::Prepared>>);
+    /// Names of the protocol-level statements that DEALLOCATE has dropped.
+    fn take_deallocated(&mut self) -> Vec<String>;
+    /// Names and types of the columns that a COPY FROM STDIN is sent.
+    fn copy_columns(&self, copy: &CopyIn) -> Result<Vec<(String, DataType)>>;
+    /// Writes the rows of a COPY FROM STDIN; gives their number.
+    fn copy_in(&mut self, copy: &CopyIn, rows: RecordBatch) -> impl Future<Output = Result<u64>> + Send;
+}
+
+/// Parameter and result types of a prepared statement.
+pub trait StatementSignature: Send + Sync + 'static {
+    /// Types of the parameters.
+    fn parameters(&self) -> &[DataType];
+    /// Columns of the result, if any.
+    fn result(&self) -> Option<&SchemaRef>;
+}
+
+impl SessionFactory for Frontend {
+    type Client = Session;
+
+    fn open(&self, options: SessionOptions) -> Result<Session> {
+        Frontend::open(self, options)
+    }
+
+    fn tls(&self) -> Option<Arc<ServerTls>> {
+        Frontend::tls(self)
+    }
+
+    fn challenge(&self, user: &str) -> Result<Option<ScramExchange>> {
+        Frontend::challenge(self, user)
+    }
+
+    async fn login_permit(&self, peer: IpAddr) -> Option<LoginPermit> {
+        Some(Frontend::login_permit(self, peer).await)
+    }
+
+    async fn refuse_login(&self, user: &str, peer: IpAddr) -> Error {
+        Frontend::refuse_login(self, user, peer, ClientProtocol::Postgres).await
+    }
+
+    fn cancel(&self, key: CancelKey) {
+        Frontend::cancel(self, key);
+    }
+
+    fn shutdown(&self) {
+        Frontend::shutdown(self);
+    }
+
+    fn max_sessions(&self) -> usize {
+        self.limits().max_sessions
+    }
+}
+
+impl WireSession for Session {
+    type Statement = SessionStatement;
+    type Prepared = PreparedStatement;
+
+    fn cancel_key(&self) -> CancelKey {
+        Session::cancel_key(self)
+    }
+
+    fn account(&self) -> ClientMemoryAccount {
+        Session::account(self).clone()
+    }
+
+    fn transaction_status(&self) -> TransactionStatus {
+        Session::transaction_status(self)
+    }
+
+    fn idle_timeout(&self) -> Option<TimeLimit> {
+        Session::idle_timeout(self)
+    }
+
+    fn statement_limit(&self) -> Option<TimeLimit> {
+        Session::statement_limit(self)
+    }
+
+    fn statement_failed(&mut self) {
+        Session::statement_failed(self);
+    }
+
+    fn reported_variables(&mut self) -> Vec<(&'static str, String)> {
+        Session::reported_variables(self)
+    }
+
+    fn client_type(&self, data_type: &DataType) -> DataType {
+        Session::client_type(self, data_type)
+    }
+
+    fn parse(&self, sql: &str) -> Result<Vec<SessionStatement>> {
+        Session::parse(self, sql)
+    }
+
+    fn begin_text(&mut self) {
+        Session::begin_text(self);
+    }
+
+    async fn end_text(&mut self) -> Result<()> {
+        Session::end_text(self).await
+    }
+
+    async fn prepare(&mut self, statement: &SessionStatement, hints: &[Option<DataType>]) -> Result<Arc<PreparedStatement>> {
+        Session::prepare(self, statement, hints).await
+    }
+
+    async fn execute(&mut self, prepared: &PreparedStatement, parameters: &[ArrayRef]) -> Result<StatementOutcome> {
+        Session::execute(self, prepared, parameters).await
+    }
+
+    fn cursor_schema(&self, name: &str) -> Option<SchemaRef> {
+        Session::cursor_schema(self, name)
+    }
+
+    fn cursor_of(statement: &SessionStatement) -> Option<&str> {
+        statement.cursor()
+    }
+
+    fn adopt_cursor(&mut self, name: &str, schema: &SchemaRef, rows: RowStream) {
+        Session::adopt_cursor(self, name, schema, rows);
+    }
+
+    fn close_cursor(&mut self, name: &str) {
+        Session::close_cursor(self, name);
+    }
+
+    fn inbox(&self) -> Arc<SessionInbox> {
+        Session::inbox(self)
+    }
+
+    fn presentation(&self) -> TextSettings {
+        let (encoding, style) = self.text_settings();
+        TextSettings { encoding, style }
+    }
+
+    fn note_wire_statement(&mut self, name: &str, prepared: Option<Arc<PreparedStatement>>) {
+        Session::note_wire_statement(self, name, prepared);
+    }
+
+    fn take_deallocated(&mut self) -> Vec<String> {
+        Session::take_deallocated(self)
+    }
+
+    fn copy_columns(&self, copy: &CopyIn) -> Result<Vec<(String, DataType)>> {
+        let catalog = self.catalog();
+        let dropped = || Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently");
+        let relation = catalog.relations.get(&copy.relation).ok_or_else(dropped)?;
+        copy.columns.iter().map(|c| relation.columns.get(*c).map(|c| (c.name.clone(), c.data_type.clone())).ok_or_else(dropped)).collect()
+    }
+
+    async fn copy_in(&mut self, copy: &CopyIn, rows: RecordBatch) -> Result<u64> {
+        Ok(Session::copy_in(self, copy, rows).await?.0)
+    }
+}
+
+impl StatementSignature for PreparedStatement {
+    fn parameters(&self) -> &[DataType] {
+        &self.parameters
+    }
+
+    fn result(&self) -> Option<&SchemaRef> {
+        self.result.as_ref()
+    }
+}

@@ -1,0 +1,128 @@
+//! What a column's declared type says beyond its Arrow type: enum labels, the fields of a composite type, a precision.
+//!
+//! Each column has a copy of its type's definition, so writers and the binder need no lookup. The type itself is a relation with
+//! one hidden column.
+
+use crate::codec::{added_in, since};
+use crate::{Catalog, ColumnDef, Fragment, FragmentHead, TextLength};
+use arrow::datatypes::DataType;
+use eddyline_types::{Error, ObjectId, Result, SqlState, sql_types};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// For an array, this describes the elements.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeclaredType {
+    /// Set for a type of CREATE TYPE.
+    pub id: Option<ObjectId>,
+    /// That type's name as SQL, with its schema unless that is the default one.
+    pub name: String,
+    /// The labels of an enum, in order.
+    pub labels: Option<Vec<String>>,
+    /// The fields of a composite type.
+    pub fields: Vec<ColumnDef>,
+    /// Fractional digits of the seconds, if fewer than 6.
+    pub precision: Option<u8>,
+    /// The length of a `vector(n)`.
+    #[serde(deserialize_with = "since::<16, _, _>", serialize_with = "added_in::<16, _, _>")]
+    pub dimensions: Option<u16>,
+}
+
+impl DeclaredType {
+    /// The number in brackets behind the name of a time or vector type.
+    pub fn modifier(&self) -> Option<i32> {
+        self.precision.map(i32::from).or(self.dimensions.map(i32::from))
+    }
+
+    /// Whether a test holds for the type or that of a field at any depth.
+    pub fn has(&self, test: &dyn Fn(&DeclaredType) -> bool) -> bool {
+        test(self) || self.fields.iter().flat_map(|field| &field.declared).any(|inner| inner.has(test))
+    }
+
+    /// Whether it is or contains an enum.
+    pub fn has_enum(&self) -> bool {
+        self.has(&|declared| declared.labels.is_some())
+    }
+}
+
+impl TextLength {
+    /// A text as the column stores it: only blanks may be cut off. Error: 22001.
+    pub fn fit(self, text: &str) -> Result<&str> {
+        let text = if self.blanks_ignored { text.trim_end_matches(' ') } else { text };
+        let Some((end, _)) = text.char_indices().nth(self.chars as usize) else { return Ok(text) };
+        if text[end..].bytes().all(|b| b == b' ') {
+            return Ok(&text[..end]);
+        }
+        Err(Error::user(SqlState::STRING_TRUNCATION, format!("value too long for type {}({})", self.type_name(), self.chars)))
+    }
+}
+
+impl ColumnDef {
+    /// Its type as DESCRIBE shows it.
+    pub fn type_name(&self) -> String {
+        match self.declared.as_ref().filter(|declared| declared.id.is_some()) {
+            Some(named) => format!("{}{}", named.name, if matches!(self.data_type, DataType::List(_)) { "[]" } else { "" }),
+            None => match self.dimensions() {
+                Some(length) => sql_types::sql_name(&self.data_type).replacen("vector", &format!("vector({length})"), 1),
+                None => sql_types::sql_name(&self.data_type),
+            },
+        }
+    }
+
+    /// The declared length of its vectors.
+    pub fn dimensions(&self) -> Option<u16> {
+        self.declared.as_ref()?.dimensions
+    }
+
+    /// The length of a `char(n)` or `varchar(n)` column. In an array, `length` limits the elements.
+    pub fn text_length(&self) -> Option<TextLength> {
+        self.length.filter(|_| self.data_type == DataType::Utf8)
+    }
+
+    /// Whether its type is or contains a type of CREATE TYPE.
+    pub fn uses_type(&self, id: ObjectId) -> bool {
+        self.declared.as_ref().is_some_and(|declared| declared.has(&|inner| inner.id == Some(id)))
+    }
+}
+
+fn set_labels(columns: &mut [ColumnDef], id: Option<ObjectId>, labels: &[String]) {
+    for declared in columns.iter_mut().flat_map(|column| &mut column.declared).map(Arc::make_mut) {
+        if declared.id == id {
+            declared.labels = Some(labels.to_vec());
+        }
+        set_labels(&mut declared.fields, id, labels);
+    }
+}
+
+impl Catalog {
+    /// The labels of an enum type.
+    pub fn labels(&self, id: ObjectId) -> Option<&Vec<String>> {
+        self.relations.get(&id)?.columns.first()?.declared.as_ref()?.labels.as_ref()
+    }
+
+    /// Sets the labels of an enum type and of all columns of that type.
+    pub fn set_labels(&mut self, id: ObjectId, labels: &[String]) {
+        for relation in self.relations.values_mut().filter(|r| r.id == id || r.columns.iter().any(|column| column.uses_type(id))) {
+            // The type's own column was made before it had an id.
+            let wanted = Some(id).filter(|id| *id != relation.id);
+            let relation = Arc::make_mut(relation);
+            set_labels(&mut relation.columns, wanted, labels);
+            relation.spec.iter_mut().for_each(|spec| set_labels(&mut spec.columns, wanted, labels));
+        }
+        let reads = |fragment: &Fragment| matches!(&fragment.head, FragmentHead::Source { spec, .. } if spec.columns.iter().any(|c| c.uses_type(id)));
+        for job in self.jobs.values_mut().filter(|job| job.graph.fragments.iter().any(reads)) {
+            for fragment in &mut Arc::make_mut(&mut Arc::make_mut(job).graph).fragments {
+                if let FragmentHead::Source { spec, .. } = &mut fragment.head {
+                    set_labels(&mut spec.columns, Some(id), labels);
+                }
+            }
+        }
+    }
+
+    /// Whether the columns' copies of their types are those in the catalog.
+    pub fn has_types_of(&self, columns: &[ColumnDef]) -> bool {
+        let is_stale =
+            |copy: &DeclaredType| copy.id.is_some_and(|id| !self.relations.contains_key(&id) || self.labels(id) != copy.labels.as_ref());
+        !columns.iter().flat_map(|column| &column.declared).any(|declared| declared.has(&is_stale))
+    }
+}

@@ -1,0 +1,216 @@
+//! The control stream: the leader's ordered commands to a compute node, and the node's events in return.
+//!
+//! When the stream ends, the node stops all its shards and the leader reschedules them. So a node never runs shards for a leader that
+//! cannot reach it, and a new leader finds none running.
+
+use super::leader::LeaderClient;
+use super::method;
+use crate::driver::NodeEvent;
+use async_trait::async_trait;
+use bytes::Bytes;
+use eddyline_env::spawn;
+use eddyline_protocol::control::{BuildRequest, ExecutorEvent, ShardExecutor};
+use eddyline_protocol::{Barrier, codec};
+use eddyline_rpc::{RpcStream, SendHalf};
+use eddyline_types::{Error, JobId, NodeId, Result};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+
+/// How long a send may make no progress.
+const SEND_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a node searches for a leader before it logs the failure and retries.
+const FIND_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// From leader to node; mirrors [`ShardExecutor`].
+#[derive(Serialize, Deserialize)]
+enum ControlRequest {
+    Build { id: u64, build: BuildRequest },
+    Inject { attempt: u64, jobs: Vec<JobId>, barrier: Barrier },
+    CancelJobs { jobs: Vec<JobId> },
+    Reset { id: u64, jobs: Vec<JobId> },
+}
+
+/// From node to leader.
+#[derive(Serialize, Deserialize)]
+enum ControlResponse {
+    Event(ExecutorEvent),
+    /// A build or reset ended.
+    Done {
+        id: u64,
+        error: Option<Error>,
+    },
+}
+
+async fn send<T: Serialize>(to: &SendHalf<'_>, message: &T) -> Result<()> {
+    to.send_long(&[&codec::encode(message)?], SEND_TIMEOUT).await
+}
+
+async fn next<T: DeserializeOwned>(from: &mut eddyline_rpc::ReceiveHalf<'_>) -> Result<Option<T>> {
+    from.next_long().await?.map(|bytes| codec::decode(&bytes)).transpose()
+}
+
+/// The leader's proxy for a node's executor.
+struct RemoteExecutor {
+    orders: mpsc::UnboundedSender<ControlRequest>,
+    answers: Arc<Mutex<PendingResponses>>,
+}
+
+#[derive(Default)]
+struct PendingResponses {
+    last: u64,
+    waiting: BTreeMap<u64, oneshot::Sender<Result<()>>>,
+}
+
+impl RemoteExecutor {
+    async fn order(&self, make: impl FnOnce(u64) -> ControlRequest) -> Result<()> {
+        let (sender, answer) = oneshot::channel();
+        let order = {
+            let mut answers = self.answers.lock();
+            answers.last += 1;
+            let id = answers.last;
+            answers.waiting.insert(id, sender);
+            make(id)
+        };
+        let gone = || Error::unavailable("the compute node is unavailable");
+        self.orders.send(order).map_err(|_| gone())?;
+        answer.await.map_err(|_| gone())?
+    }
+}
+
+#[async_trait]
+impl ShardExecutor for RemoteExecutor {
+    async fn build(&self, build: BuildRequest) -> Result<()> {
+        self.order(|id| ControlRequest::Build { id, build }).await
+    }
+
+    fn inject(&self, attempt: u64, jobs: Arc<[JobId]>, barrier: Barrier) {
+        // A closed stream is reported separately as a lost node.
+        let _ = self.orders.send(ControlRequest::Inject { attempt, jobs: jobs.to_vec(), barrier });
+    }
+
+    fn cancel_jobs(&self, jobs: &[JobId]) {
+        let _ = self.orders.send(ControlRequest::CancelJobs { jobs: jobs.to_vec() });
+    }
+
+    async fn reset(&self, jobs: Vec<JobId>) {
+        // A node that is gone has no shards.
+        let _ = self.order(|id| ControlRequest::Reset { id, jobs }).await;
+    }
+}
+
+/// The leader's side of the stream.
+pub(crate) async fn serve(nodes: &mpsc::UnboundedSender<NodeEvent>, node: NodeId, stream: &mut RpcStream) -> Result<()> {
+    let (sending, mut receiving) = stream.split();
+    // An empty message confirms that this node is the leader.
+    sending.send(Bytes::new(), SEND_TIMEOUT).await?;
+    let (orders, mut queue) = mpsc::unbounded_channel();
+    let answers: Arc<Mutex<PendingResponses>> = Arc::default();
+    let executor = Arc::new(RemoteExecutor { orders, answers: answers.clone() });
+    let deposed = || Error::unavailable("this node is no longer the meta leader");
+    nodes.send(NodeEvent::Up { node, executor }).map_err(|_| deposed())?;
+    let send_orders = async {
+        // Ends when the leader drops the node's executor.
+        while let Some(order) = queue.recv().await {
+            send(&sending, &order).await?;
+        }
+        Err(deposed())
+    };
+    let listen = async {
+        while let Some(said) = next(&mut receiving).await? {
+            match said {
+                ControlResponse::Event(event) => nodes.send(NodeEvent::Reported { node, event }).map_err(|_| deposed())?,
+                ControlResponse::Done { id, error } => {
+                    if let Some(answer) = answers.lock().waiting.remove(&id) {
+                        let _ = answer.send(error.map_or(Ok(()), Err));
+                    }
+                }
+            }
+        }
+        Err(Error::unavailable("the node has left"))
+    };
+    let result: Result<()> = tokio::select! {
+        result = send_orders => result,
+        result = listen => result,
+    };
+    answers.lock().waiting.clear();
+    let error = result.as_ref().err().cloned().unwrap_or_else(deposed);
+    let _ = nodes.send(NodeEvent::Down { node, error });
+    result
+}
+
+/// The node's side: executes the current leader's commands and reconnects indefinitely.
+pub async fn follow_leader(
+    leader: Arc<LeaderClient>,
+    node: NodeId,
+    executor: Arc<dyn ShardExecutor>,
+    mut events: mpsc::UnboundedReceiver<ExecutorEvent>,
+) {
+    let mut built = BTreeSet::new();
+    loop {
+        match session(&leader, node, &executor, &mut events, &mut built).await {
+            Ok(()) => tracing::info!("the meta leader closed the control stream"),
+            Err(error) => tracing::info!(%error, "lost connection to the meta leader"),
+        }
+        executor.reset(std::mem::take(&mut built).into_iter().collect()).await;
+        // Discard the events of stopped shards.
+        while events.try_recv().is_ok() {}
+    }
+}
+
+async fn session(
+    leader: &LeaderClient,
+    node: NodeId,
+    executor: &Arc<dyn ShardExecutor>,
+    events: &mut mpsc::UnboundedReceiver<ExecutorEvent>,
+    built: &mut BTreeSet<JobId>,
+) -> Result<()> {
+    let mut stream = leader.open(method::CONTROL_STREAM, codec::encode(&node)?.into(), FIND_LEADER_TIMEOUT).await?;
+    tracing::info!(%node, "connected to the meta leader");
+    let codec_version = stream.codec;
+    let (sending, mut receiving) = stream.split();
+    let (done, mut answers) = mpsc::unbounded_channel();
+    let obey = async {
+        while let Some(order) = next(&mut receiving).await? {
+            let (executor, done) = (executor.clone(), done.clone());
+            match order {
+                ControlRequest::Build { id, build } => {
+                    built.extend(build.jobs.iter().map(|j| j.job.id));
+                    spawn::task("build", async move {
+                        let error = executor.build(build).await.err();
+                        let _ = done.send(ControlResponse::Done { id, error });
+                    });
+                }
+                ControlRequest::Inject { attempt, jobs, barrier } => executor.inject(attempt, jobs.into(), barrier),
+                ControlRequest::CancelJobs { jobs } => executor.cancel_jobs(&jobs),
+                ControlRequest::Reset { id, jobs } => {
+                    spawn::task("reset", async move {
+                        executor.reset(jobs).await;
+                        let _ = done.send(ControlResponse::Done { id, error: None });
+                    });
+                }
+            }
+        }
+        Ok(())
+    };
+    let tell = async {
+        loop {
+            let said = tokio::select! {
+                Some(event) = events.recv() => ControlResponse::Event(event.for_codec(codec_version)),
+                Some(answer) = answers.recv() => answer,
+                // The engine has ended.
+                else => return Ok(()),
+            };
+            send(&sending, &said).await?;
+        }
+    };
+    tokio::select! {
+        () = leader.replaced() => Err(Error::unavailable("the meta leader has changed")),
+        result = obey => result,
+        result = tell => result,
+    }
+}

@@ -1,0 +1,335 @@
+//! Compute nodes: liveness, shard placement, and outstanding barriers, builds and resets.
+//!
+//! Fans out requests for domains and jobs to nodes, and merges the nodes' responses.
+//! Invariant: a response counts once, and only from a node and attempt that were addressed.
+
+use super::{BarrierCoordinator, BuildTarget, CoordinatorEffect, CoordinatorEvent};
+use crate::placement;
+use eddyline_protocol::control::{BuildJob, BuildRequest, ExecutorEvent, ShardPlacement};
+use eddyline_protocol::{Barrier, BarrierMutation, VersionDelta};
+use eddyline_types::{DomainId, Epoch, Error, FragmentId, JobId, NodeId, Result};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// A barrier that some nodes have not passed, or not uploaded.
+struct BarrierRound {
+    domain: DomainId,
+    attempt: u64,
+    jobs: Arc<[JobId]>,
+    is_checkpoint: bool,
+    collecting: BTreeSet<NodeId>,
+    uploading: BTreeSet<NodeId>,
+    rows: u64,
+    /// How many nodes say that a job's backfills are complete.
+    backfilled: BTreeMap<JobId, usize>,
+    delta: VersionDelta,
+    /// Jobs that end with it.
+    drops: Vec<JobId>,
+}
+
+/// A build or reset that some nodes have not acknowledged.
+#[derive(Default)]
+struct PendingNodeRequest {
+    missing: BTreeSet<NodeId>,
+    jobs: Vec<JobId>,
+    error: Option<Error>,
+}
+
+/// The live compute nodes and their outstanding work.
+#[derive(Default)]
+pub(super) struct ComputeNodes {
+    nodes: BTreeSet<NodeId>,
+    /// Nodes marked for draining.
+    drained: BTreeSet<NodeId>,
+    /// Nodes of the previous leader. Waiting briefly for them avoids placing everything on the first to connect.
+    expected: BTreeSet<NodeId>,
+    expected_until_us: u64,
+    places: ShardPlacement,
+    /// The nodes that build a job and get its barriers: see [`placement::hosts`].
+    hosts: BTreeMap<JobId, BTreeSet<NodeId>>,
+    rounds: BTreeMap<Epoch, BarrierRound>,
+    builds: BTreeMap<BuildTarget, PendingNodeRequest>,
+    resets: BTreeMap<BuildTarget, PendingNodeRequest>,
+}
+
+impl ComputeNodes {
+    /// Starts without nodes, and waits for `expected` until the deadline.
+    pub fn new(expected: BTreeSet<NodeId>, expected_until_us: u64) -> Self {
+        ComputeNodes { expected, expected_until_us, ..ComputeNodes::default() }
+    }
+
+    /// When shards may be placed; `None`: not until a node connects.
+    pub fn ready_at_us(&self) -> Option<u64> {
+        let is_complete = self.expected.is_subset(&self.nodes);
+        (!self.nodes.is_empty()).then_some(if is_complete { 0 } else { self.expected_until_us })
+    }
+
+    /// Where the first shard of a fragment is.
+    pub fn place(&self, fragment: FragmentId) -> Option<NodeId> {
+        self.places.get(&fragment)?.first().copied()
+    }
+
+    /// Where all shards are.
+    pub fn places(&self) -> &ShardPlacement {
+        &self.places
+    }
+
+    /// Nodes eligible for new shards; all nodes if all are drained.
+    pub fn usable(&self) -> BTreeSet<NodeId> {
+        let usable: BTreeSet<NodeId> = self.nodes.difference(&self.drained).copied().collect();
+        if usable.is_empty() { self.nodes.clone() } else { usable }
+    }
+
+    /// Returns whether the set changed.
+    pub fn set_drained(&mut self, drained: BTreeSet<NodeId>) -> bool {
+        let changes = self.drained != drained;
+        self.drained = drained;
+        changes
+    }
+
+    /// Whether a node has shards, or will.
+    pub fn has_shards(&self, node: NodeId) -> bool {
+        self.nodes.contains(&node) && self.hosts.values().any(|hosts| hosts.contains(&node))
+    }
+
+    /// Whether other nodes can take over a node's shards.
+    pub fn is_replaceable(&self, node: NodeId) -> bool {
+        self.drained.contains(&node) && !self.usable().contains(&node)
+    }
+
+    fn hosts_of<'a>(&'a self, jobs: &'a [JobId]) -> BTreeSet<NodeId> {
+        jobs.iter().filter_map(|job| self.hosts.get(job)).flatten().copied().collect()
+    }
+
+    /// Those of the jobs that a node hosts.
+    fn hosted_jobs(&self, node: NodeId, jobs: &[JobId]) -> Vec<JobId> {
+        jobs.iter().copied().filter(|job| self.hosts.get(job).is_some_and(|hosts| hosts.contains(&node))).collect()
+    }
+
+    /// Discards the in-flight barriers of a failed domain.
+    pub fn abandon_barriers(&mut self, domain: DomainId) {
+        self.rounds.retain(|_, round| round.domain != domain);
+    }
+
+    /// Records a node's response; returns the request when the last node has responded.
+    fn answered(
+        orders: &mut BTreeMap<BuildTarget, PendingNodeRequest>,
+        node: NodeId,
+        target: BuildTarget,
+        result: Result<()>,
+    ) -> Option<PendingNodeRequest> {
+        let order = orders.get_mut(&target)?;
+        if order.missing.remove(&node)
+            && let Err(error) = result
+        {
+            order.error.get_or_insert(error);
+        }
+        if order.missing.is_empty() { orders.remove(&target) } else { None }
+    }
+}
+
+impl BarrierCoordinator {
+    fn forget_places(&mut self, jobs: &[JobId]) {
+        for job in jobs {
+            self.compute_nodes.hosts.remove(job);
+            let Some(state) = self.jobs.get(job) else { continue };
+            for fragment in &state.job.graph.fragments {
+                self.compute_nodes.places.remove(&fragment.id);
+            }
+        }
+        // Jobs that left the catalog are not known here any more.
+        if jobs.iter().any(|job| !self.jobs.contains_key(job)) {
+            let live: BTreeSet<_> = self.jobs.values().flat_map(|s| s.job.graph.fragments.iter().map(|f| f.id)).collect();
+            self.compute_nodes.places.retain(|fragment, _| live.contains(fragment));
+        }
+    }
+
+    /// Creates the shards of jobs, all in one attempt. Answered by [`BarrierCoordinator::build_done`].
+    pub(super) fn send_build(&mut self, target: BuildTarget, domain: DomainId, attempt: u64, jobs: Vec<BuildJob>) {
+        let usable = self.compute_nodes.usable();
+        let compute_nodes = &mut self.compute_nodes;
+        let places = placement::place(&self.catalog, &jobs, &compute_nodes.places, &usable);
+        for build in &jobs {
+            compute_nodes.hosts.insert(build.job.id, placement::hosts(&build.job, &places));
+        }
+        let ids: Vec<JobId> = jobs.iter().map(|j| j.job.id).collect();
+        let hosts = compute_nodes.hosts_of(&ids);
+        for node in &hosts {
+            let here = compute_nodes.hosted_jobs(*node, &ids);
+            let jobs = jobs.iter().filter(|j| here.contains(&j.job.id)).cloned().collect();
+            let build = BuildRequest { domain, attempt, jobs, places: places.clone(), version: self.version };
+            self.effects.push(CoordinatorEffect::Build { node: *node, target, build });
+        }
+        compute_nodes.places.extend(places);
+        if hosts.is_empty() {
+            let error = Error::unavailable("there is no compute node");
+            return self.deferred_events.push(CoordinatorEvent::BuildDone { node: NodeId::default(), target, result: Err(error) });
+        }
+        compute_nodes.builds.insert(target, PendingNodeRequest { missing: hosts, jobs: ids, error: None });
+    }
+
+    /// Ends the shards of jobs. Answered by [`BarrierCoordinator::reset_done`].
+    pub(super) fn send_reset(&mut self, target: BuildTarget, jobs: Vec<JobId>) {
+        let hosts: BTreeSet<NodeId> = self.compute_nodes.hosts_of(&jobs).intersection(&self.compute_nodes.nodes).copied().collect();
+        for node in &hosts {
+            self.effects.push(CoordinatorEffect::Reset { node: *node, target, jobs: self.compute_nodes.hosted_jobs(*node, &jobs) });
+        }
+        if hosts.is_empty() {
+            self.deferred_events.push(CoordinatorEvent::ResetDone { node: NodeId::default(), target });
+        }
+        self.compute_nodes.resets.insert(target, PendingNodeRequest { missing: hosts, jobs, error: None });
+    }
+
+    /// Sends a barrier into jobs. Answered by [`BarrierCoordinator::collected`] and, after a checkpoint, [`BarrierCoordinator::uploaded`].
+    pub(super) fn send_barrier(&mut self, attempt: u64, jobs: Arc<[JobId]>, barrier: Barrier) {
+        let hosts = self.compute_nodes.hosts_of(&jobs);
+        for node in &hosts {
+            let here = self.compute_nodes.hosted_jobs(*node, &jobs).into();
+            self.effects.push(CoordinatorEffect::Inject { node: *node, attempt, jobs: here, barrier: barrier.clone() });
+        }
+        let drops = match barrier.mutation.as_deref() {
+            Some(BarrierMutation::Drop { jobs }) => jobs.clone(),
+            _ => Vec::new(),
+        };
+        let round = BarrierRound {
+            domain: barrier.domain,
+            attempt,
+            jobs,
+            is_checkpoint: barrier.is_checkpoint(),
+            uploading: if barrier.is_checkpoint() { hosts.clone() } else { BTreeSet::new() },
+            collecting: hosts,
+            rows: 0,
+            backfilled: BTreeMap::new(),
+            delta: VersionDelta::default(),
+            drops,
+        };
+        self.compute_nodes.rounds.insert(barrier.epoch, round);
+    }
+
+    /// Tells the jobs' shards to discard their work and only forward barriers.
+    pub(super) fn cancel_jobs(&mut self, jobs: &[JobId]) {
+        for node in self.compute_nodes.hosts_of(jobs) {
+            self.effects.push(CoordinatorEffect::CancelJobs { node, jobs: self.compute_nodes.hosted_jobs(node, jobs) });
+        }
+    }
+
+    pub(super) fn node_built(&mut self, node: NodeId, target: BuildTarget, result: Result<()>) {
+        if node == NodeId::default() {
+            return self.build_done(target, result);
+        }
+        if let Some(order) = ComputeNodes::answered(&mut self.compute_nodes.builds, node, target, result) {
+            self.build_done(target, order.error.map_or(Ok(()), Err));
+        }
+    }
+
+    pub(super) fn node_reset(&mut self, node: NodeId, target: BuildTarget) {
+        if let Some(order) = ComputeNodes::answered(&mut self.compute_nodes.resets, node, target, Ok(())) {
+            self.forget_places(&order.jobs);
+            self.reset_done(target);
+        }
+    }
+
+    pub(super) fn node_reported(&mut self, node: NodeId, event: ExecutorEvent) {
+        match event {
+            ExecutorEvent::Collected { attempt, epoch, backfilled, rows, .. } => {
+                self.node_collected(node, attempt, epoch, &backfilled, rows)
+            }
+            ExecutorEvent::Uploaded { attempt, epoch, delta, .. } => self.node_uploaded(node, attempt, epoch, delta),
+            ExecutorEvent::Stalled { domain, attempt, error } => self.stalled(domain, attempt, error),
+            ExecutorEvent::Failed { domain: _, attempt, job, operator, error } => self.job_failed(attempt, job, &operator, error),
+            ExecutorEvent::OperatorFailed { attempt, job, operator, error, .. } => {
+                self.operator_failed(attempt, job, error.context(operator))
+            }
+            ExecutorEvent::Wake { job, after } => self.wake(job, after),
+        }
+    }
+
+    fn node_collected(&mut self, node: NodeId, attempt: u64, epoch: Epoch, backfilled: &[JobId], rows: u64) {
+        let Some(round) = self.compute_nodes.rounds.get_mut(&epoch).filter(|r| r.attempt == attempt) else { return };
+        if !round.collecting.remove(&node) {
+            return;
+        }
+        round.rows += rows;
+        for job in backfilled {
+            *round.backfilled.entry(*job).or_default() += 1;
+        }
+        if !round.collecting.is_empty() {
+            return;
+        }
+        let (domain, rows, drops, is_over) = (round.domain, round.rows, std::mem::take(&mut round.drops), round.uploading.is_empty());
+        let (counts, jobs) = (std::mem::take(&mut round.backfilled), round.jobs.clone());
+        let is_complete = |job: &JobId| self.compute_nodes.hosts.get(job).map(BTreeSet::len) == counts.get(job).copied();
+        let backfilled: Vec<JobId> = jobs.iter().copied().filter(is_complete).collect();
+        if !drops.is_empty() {
+            self.forget_places(&drops);
+        }
+        self.collected(domain, attempt, epoch, &backfilled, rows);
+        if is_over {
+            self.end_round(epoch);
+        }
+    }
+
+    fn node_uploaded(&mut self, node: NodeId, attempt: u64, epoch: Epoch, delta: VersionDelta) {
+        let Some(round) = self.compute_nodes.rounds.get_mut(&epoch).filter(|r| r.attempt == attempt) else { return };
+        if !round.uploading.remove(&node) {
+            return;
+        }
+        round.delta.added.extend(delta.added);
+        for begins in delta.history {
+            if !round.delta.history.contains(&begins) {
+                round.delta.history.push(begins);
+            }
+        }
+        // A node may be done before another has passed the barrier.
+        if round.uploading.is_empty() && round.collecting.is_empty() {
+            self.end_round(epoch);
+        }
+    }
+
+    /// Completes a barrier that all nodes have finished.
+    fn end_round(&mut self, epoch: Epoch) {
+        let Some(round) = self.compute_nodes.rounds.remove(&epoch) else { return };
+        if round.is_checkpoint {
+            self.uploaded(round.domain, round.attempt, epoch, round.delta);
+        }
+    }
+
+    /// A compute node has connected; it has no shards.
+    pub(super) fn node_up(&mut self, node: NodeId) {
+        if self.compute_nodes.nodes.contains(&node) {
+            self.node_down(node, &Error::unavailable(format!("compute node {node} restarted")));
+        }
+        if !self.compute_nodes.nodes.is_empty() {
+            self.balance_soon();
+        }
+        self.compute_nodes.nodes.insert(node);
+        self.progress = true;
+    }
+
+    /// A compute node and its shards are lost.
+    pub(super) fn node_down(&mut self, node: NodeId, error: &Error) {
+        if !self.compute_nodes.nodes.remove(&node) {
+            return;
+        }
+        tracing::warn!(%node, %error, "lost a compute node");
+        let waits = |orders: &BTreeMap<BuildTarget, PendingNodeRequest>| -> Vec<BuildTarget> {
+            orders.iter().filter(|(_, order)| order.missing.contains(&node)).map(|(target, _)| *target).collect()
+        };
+        let (builds, resets) = (waits(&self.compute_nodes.builds), waits(&self.compute_nodes.resets));
+        let hit: BTreeSet<DomainId> = (self.compute_nodes.hosts.iter())
+            .filter(|(_, hosts)| hosts.contains(&node))
+            .filter_map(|(job, _)| self.jobs.get(job)?.domain)
+            .collect();
+        for target in builds {
+            self.node_built(node, target, Err(error.clone()));
+        }
+        for domain in hit {
+            self.fail_domain(domain, None, error.clone());
+            // Other nodes can take over at once. Only a commit resets the backoff, so that of an idle domain would grow with each loss.
+            self.domains.entry(domain).and_modify(|domain| domain.outages = domain.outages.min(1));
+        }
+        for target in resets {
+            self.node_reset(node, target);
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The interface from sessions to meta. It is a trait so that sessions can be tested without a Raft group.
+
+use async_trait::async_trait;
+use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::node::NodeAdminCommand;
+use eddyline_protocol::{Catalog, Frontiers, StoreVersion};
+use eddyline_raft_meta::command::NewRelation;
+use eddyline_types::{Epoch, JobId, ObjectId, Result};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Meta, as sessions see it.
+///
+/// # Contract
+/// `create` returns when the relation is visible to every reader of this node (a job has backfilled by then); `drop_relations` when it no longer is. After
+/// `wait_collected` and `wait_committed` return, `frontiers` shows at least that epoch. A wait for an epoch that was rolled back ends with an error.
+#[async_trait]
+pub trait MetaClient: Send + Sync + 'static {
+    /// The current catalog.
+    fn catalog(&self) -> Arc<Catalog>;
+
+    /// Waits for recent DDL from other frontends. Returns false if there are no other frontends.
+    async fn catch_up(&self) -> bool {
+        false
+    }
+
+    /// The frontiers of all jobs.
+    fn frontiers(&self) -> Arc<Frontiers>;
+
+    /// Creates a relation and its job. Fails with 42P07 if the name exists.
+    /// `token` names it to `cancel_create`.
+    async fn create(&self, token: u64, new: NewRelation) -> Result<ObjectId>;
+
+    /// Cancels and rolls back a `create`, unless it is about to complete.
+    async fn cancel_create(&self, token: u64) -> Result<()>;
+
+    /// Drops relations, dependents first. `cascade` includes dependents that were created concurrently.
+    async fn drop_relations(&self, relations: Vec<ObjectId>, cascade: bool) -> Result<()>;
+
+    /// Applies a catalog change that involves no shards. Fails with 42710 for a duplicate object and 42704 for a missing one.
+    async fn change_catalog(&self, change: CatalogChange) -> Result<()>;
+
+    /// The default number of shards per job.
+    fn parallelism(&self) -> u32;
+
+    /// Begins a commit of rows together with catalog changes: the jobs' domain takes no checkpoint. Returns their generations.
+    /// `restarts`: the changes give some of them other plans.
+    async fn open_gate(&self, token: u64, jobs: BTreeSet<JobId>, restarts: bool) -> Result<Vec<(JobId, u64)>>;
+
+    /// Commits what was written since, with the changes; without any, rolls it back.
+    async fn close_gate(&self, token: u64, changes: Option<Vec<CatalogChange>>) -> Result<()>;
+
+    /// Brings the jobs of tables into one domain, so that a transaction over them is one epoch of it.
+    async fn join(&self, jobs: BTreeSet<JobId>) -> Result<()>;
+
+    /// Asks for an early checkpoint of a job's domain; requests that meet one in flight share the next.
+    async fn request_checkpoint(&self, job: JobId) -> Result<()>;
+
+    /// Requests an immediate barrier, because a session waits for the job's rows to become visible.
+    async fn request_barrier(&self, job: JobId) -> Result<()>;
+
+    /// Waits until an epoch that the job was given in this generation is visible.
+    async fn wait_collected(&self, job: JobId, generation: u64, epoch: Epoch) -> Result<()>;
+
+    /// Waits until an epoch that the job was given in this generation is durable.
+    async fn wait_committed(&self, job: JobId, generation: u64, epoch: Epoch) -> Result<()>;
+
+    /// Runs an administrative command on a node and waits for it.
+    async fn order(&self, order: NodeAdminCommand) -> Result<()>;
+
+    /// The store version and the matching snapshot of meta's state, for a backup.
+    async fn backup(&self) -> Result<(Arc<StoreVersion>, Vec<u8>)>;
+
+    /// Resumes the quarantined jobs that have missed no input, and waits for the catalog to show it.
+    async fn recover(&self) -> Result<()>;
+
+    /// Returns when everything that was written before the call is durable.
+    async fn flush(&self) -> Result<()>;
+}

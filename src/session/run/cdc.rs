@@ -1,0 +1,319 @@
+//! CDC statements, and the effects of CREATE and DROP on the source database.
+
+use super::copy::quoted;
+use super::settings;
+use crate::connectors::AuthorizedConnector;
+use crate::ddl;
+use crate::frontend::Frontend;
+use crate::outcome::{CommandTag, Notice, StatementOutcome};
+use crate::prepared::BindEnvironment;
+use crate::session::Session;
+use crate::write::commit;
+use arrow::array::RecordBatch;
+use async_trait::async_trait;
+use eddyline_connect::cdc::{self, StoredCopy};
+use eddyline_connect::{Offsets, Redactor, with_hint};
+use eddyline_env::{clock, random};
+use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::cdc::{CdcTablePhase, SNAPSHOT_REQUEST};
+use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
+use eddyline_serving::reader::RelationReader;
+use eddyline_serving::{CancelToken, ReadFreshness};
+use eddyline_sql::statement::{BoundStatement, CdcStatement, CreateRelation, DdlStatement, DdlStep};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
+use futures::stream::BoxStream;
+use std::ops::Bound::Unbounded;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) const VERIFY_TABLE_COLUMNS: [&str; 2] = ["difference", "key"];
+/// How long a statement waits for a snapshot before it leaves that to the background.
+const SHORT_SNAPSHOT: Duration = Duration::from_secs(3);
+/// VERIFY starts over when the table is copied again meanwhile.
+const VERIFY_ATTEMPTS: usize = 10;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+fn spec_of(relation: &Relation) -> ConnectorSpec {
+    relation.spec.clone().unwrap_or_default()
+}
+
+fn source_of(catalog: &Catalog, table: &Relation) -> Result<Arc<Relation>> {
+    let source = table.cdc_source().and_then(|id| catalog.relations.get(&id));
+    source.cloned().ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the source was dropped concurrently"))
+}
+
+/// A source's connector with resolved secrets, and the redactor for its errors.
+struct ResolvedCdcSource {
+    spec: ConnectorSpec,
+    redactor: Redactor,
+}
+
+impl ResolvedCdcSource {
+    fn of(frontend: &Frontend, catalog: &Catalog, source: &Relation) -> Result<Self> {
+        let AuthorizedConnector { spec, redactor } = frontend.authorizer(catalog).connector(source, &spec_of(source))?;
+        Ok(ResolvedCdcSource { spec, redactor })
+    }
+
+    async fn ask<T>(&self, cancel: &CancelToken, request: impl Future<Output = Result<T>>) -> Result<T> {
+        self.redactor.result(cancel.race(request).await)
+    }
+}
+
+pub(crate) async fn run(session: &mut Session, statement: &CdcStatement, cancel: &CancelToken) -> Result<StatementOutcome> {
+    match statement {
+        CdcStatement::FindColumns { .. } => {
+            let create = resolve(session, statement, cancel).await?;
+            ddl::create_one(session, &create, cancel).await
+        }
+        CdcStatement::Import { source, schema, listed, are_excluded, into } => {
+            session.check_writable("IMPORT FOREIGN SCHEMA")?;
+            let revealed = ResolvedCdcSource::of(&session.frontend, &session.catalog(), source)?;
+            let mut names = revealed.ask(cancel, cdc::schema_tables(&revealed.spec, schema)).await?;
+            if let Some(missing) = listed.iter().find(|name| !are_excluded && !names.contains(name)) {
+                return Err(Error::user(
+                    SqlState::UNDEFINED_TABLE,
+                    format!("schema \"{schema}\" of the source has no table \"{missing}\""),
+                ));
+            }
+            names.retain(|name| listed.contains(name) != *are_excluded);
+            let statement = |name: &String| {
+                let (from, table) =
+                    (format!("{}.{}", quoted(&source.schema_name), quoted(&source.name)), format!("{}.{}", quoted(schema), quoted(name)));
+                format!("CREATE TABLE {}.{} (*) FROM {from} TABLE '{}'", quoted(into), quoted(name), table.replace('\'', "''"))
+            };
+            import(session, names.iter().map(statement).collect(), cancel).await
+        }
+        CdcStatement::Resnapshot { tables, tag } => resnapshot(session, tables, tag, cancel).await,
+        CdcStatement::Verify { table } => verify(session, table, cancel).await,
+    }
+}
+
+fn bind(session: &Session, text: &str) -> Result<Arc<BoundStatement>> {
+    let statement = session.parse(text)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
+    BindEnvironment::of(session).bind(&statement)
+}
+
+/// The table that a statement with `(*)` creates.
+async fn resolve(session: &Session, statement: &CdcStatement, cancel: &CancelToken) -> Result<CreateRelation> {
+    let CdcStatement::FindColumns { source, table, before, after, has_key } = statement else {
+        return Err(Error::internal("no table is created"));
+    };
+    let revealed = ResolvedCdcSource::of(&session.frontend, &session.catalog(), source)?;
+    let found = revealed.ask(cancel, cdc::columns(&revealed.spec, table)).await?;
+    let mut items: Vec<String> = found.columns.iter().map(|(name, data_type)| format!("{} {data_type}", quoted(name))).collect();
+    if items.is_empty() {
+        return Err(Error::unsupported("a table without columns cannot be captured"));
+    }
+    if !has_key && !found.key.is_empty() {
+        items.push(format!("PRIMARY KEY ({})", found.key.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(", ")));
+    }
+    match bind(session, &format!("{before}{}{after}", items.join(", ")))?.as_ref() {
+        BoundStatement::CreateRelation(create) => Ok(create.as_ref().clone()),
+        _ => Err(Error::internal("no table is created")),
+    }
+}
+
+/// Creates all tables, or none.
+async fn import(session: &mut Session, statements: Vec<String>, cancel: &CancelToken) -> Result<StatementOutcome> {
+    let mut tables = Vec::new();
+    for text in statements {
+        let bound = bind(session, &text)?;
+        let BoundStatement::Cdc(statement) = bound.as_ref() else { return Err(Error::internal("no table is created")) };
+        tables.push(resolve(session, statement, cancel).await?);
+    }
+    let steps = tables.into_iter().map(|create| DdlStep::Create(Box::new(create))).collect();
+    ddl::run(session, &DdlStatement::new("IMPORT FOREIGN SCHEMA", steps), &[], cancel).await
+}
+
+/// A new source with the names of its slot and publication; `None`: the statement creates something else.
+pub(crate) fn with_generated_names(catalog: &Catalog, create: &CreateRelation) -> Result<Option<CreateRelation>> {
+    let Some(spec) = create.relation.spec.as_ref().filter(|spec| spec.is_cdc() && !create.exists) else { return Ok(None) };
+    let (spec, mut create) = (cdc::with_generated_names(spec, &create.relation.name), create.clone());
+    if let Some(other) =
+        catalog.relations.values().find(|other| other.spec.as_ref().is_some_and(|other| cdc::share_replication_identity(other, &spec)))
+    {
+        let message = format!("source \"{}\" reads this server with the same slot.name or server.id", other.name);
+        return Err(Error::user(SqlState::OBJECT_IN_USE, message).with_hint("One source can capture any number of tables."));
+    }
+    if let Some(graph) = &mut create.graph {
+        graph.configure(create.relation.id, &spec);
+    }
+    create.relation.spec = Some(spec);
+    Ok(Some(create))
+}
+
+/// Validates a CDC table against the source database and enables its replication.
+pub(crate) async fn attach(session: &Session, table: &Relation, is_new: bool, cancel: &CancelToken) -> Result<Vec<Notice>> {
+    let revealed = ResolvedCdcSource::of(&session.frontend, &session.catalog(), &*source_of(&session.catalog(), table)?)?;
+    let warnings = revealed.ask(cancel, cdc::attach(&revealed.spec, &spec_of(table), is_new)).await?;
+    Ok(warnings.into_iter().map(|warning| Notice::warning("01000", warning)).collect())
+}
+
+/// Cleans up the source databases for relations dropped since `before`. An unreachable server only causes a warning.
+pub(crate) async fn release(frontend: &Frontend, before: &Catalog) -> Vec<Notice> {
+    let (now, cancel, mut notices) = (frontend.catalog(), CancelToken::default(), Vec::new());
+    for gone in before.relations.values().filter(|relation| !now.relations.contains_key(&relation.id)) {
+        let releasing = async {
+            if gone.is_cdc() {
+                let revealed = ResolvedCdcSource::of(frontend, before, gone)?;
+                revealed.ask(&cancel, cdc::tear_down(&revealed.spec)).await?;
+            } else if let Ok(source) = source_of(&now, gone) {
+                let others: Vec<&ConnectorSpec> = now.cdc_tables(source.id).filter_map(|table| table.spec.as_ref()).collect();
+                let revealed = ResolvedCdcSource::of(frontend, &now, &source)?;
+                revealed.ask(&cancel, cdc::detach(&revealed.spec, &spec_of(gone), &others)).await?;
+            }
+            Ok::<(), Error>(())
+        };
+        if let Err(error) = releasing.await {
+            let left = match spec_of(gone).options.get("slot.name") {
+                Some(slot) => {
+                    format!("replication slot \"{slot}\" may remain and retain WAL: run SELECT pg_drop_replication_slot('{slot}') there")
+                }
+                None => format!("table \"{}\" may remain in the publication", gone.name),
+            };
+            notices.push(Notice::warning("01000", format!("the source database was not cleaned up ({}); {left}", error.message())));
+        }
+    }
+    notices
+}
+
+/// Whether a source or captured table is still starting. An error: it will not finish by itself.
+fn is_starting(frontend: &Frontend, relation: &Relation) -> Result<bool> {
+    let stopped = |reason: String| {
+        Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, format!("\"{}\" does not follow its source: {reason}", relation.name))
+    };
+    if relation.is_cdc() {
+        let source = frontend.capture_row(relation);
+        return source.error.map_or(Ok(source.status == "starting"), |reason| Err(stopped(reason)));
+    }
+    let table = frontend.table_status(relation);
+    match table.phase {
+        CdcTablePhase::Stale => Err(stopped(table.message.unwrap_or_default())),
+        phase => Ok(phase == CdcTablePhase::Snapshot),
+    }
+}
+
+/// Waits for a table's snapshot. Fails if its source needs user action.
+pub(crate) async fn wait_for_snapshot(frontend: &Frontend, table: ObjectId, cancel: &CancelToken) -> Result<()> {
+    // RESUME and RESNAPSHOT reach the reader a moment after their statement has returned.
+    let mut running_at = clock::now();
+    loop {
+        let catalog = frontend.catalog();
+        let Some(table) = catalog.relations.get(&table).filter(|table| is_starting(frontend, table).unwrap_or(false)) else {
+            return Ok(());
+        };
+        match frontend.capture_row(&*source_of(&catalog, table)?).status {
+            status @ ("paused" | "lost" | "quarantined") if running_at.elapsed() > SHORT_SNAPSHOT => {
+                let message = format!("the snapshot of \"{}\" cannot finish: its source is {status}", table.name);
+                return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint("See eddy_catalog.cdc_sources."));
+            }
+            "paused" | "lost" | "quarantined" => {}
+            _ => running_at = clock::now(),
+        }
+        cancel.check()?;
+        clock::sleep(5 * POLL_INTERVAL).await;
+    }
+}
+
+/// Gives new sources and small snapshots the time to finish, so that the next statement finds their rows.
+pub(crate) async fn wait_briefly(session: &mut Session, relations: &[ObjectId], cancel: &CancelToken) -> Vec<Notice> {
+    if relations.is_empty() {
+        return Vec::new();
+    }
+    let until = clock::now() + if session.variables.is_on("background_ddl") { Duration::ZERO } else { SHORT_SNAPSHOT };
+    let (catalog, mut notices) = (session.frontend.catalog(), Vec::new());
+    for relation in relations.iter().filter_map(|id| catalog.relations.get(id)) {
+        notices.extend(loop {
+            match is_starting(&session.frontend, relation) {
+                Ok(true) if clock::now() < until && cancel.check().is_ok() => clock::sleep(POLL_INTERVAL).await,
+                Ok(true) if relation.is_cdc() => {
+                    break Some(Notice::notice("the source starts when the transactions at its server have ended"));
+                }
+                Ok(true) => {
+                    break Some(Notice::notice(format!(
+                        "the snapshot of \"{}\" continues in the background; see eddy_catalog.cdc_tables, or WAIT",
+                        relation.name
+                    )));
+                }
+                Ok(false) => break None,
+                Err(error) => break Some(Notice::warning(error.sqlstate().0, with_hint(&error))),
+            }
+        });
+    }
+    if notices.is_empty() && commit::flush(session, cancel).await.is_err() {
+        notices.push(Notice::notice("the rows arrive with the next checkpoint"));
+    }
+    notices
+}
+
+async fn resnapshot(session: &mut Session, tables: &[Arc<Relation>], tag: &str, cancel: &CancelToken) -> Result<StatementOutcome> {
+    session.check_writable(tag)?;
+    let mut notices = Vec::new();
+    for table in tables {
+        notices.extend(attach(session, table, false, cancel).await?);
+    }
+    for table in tables {
+        let mut options = spec_of(table).options;
+        options.insert(SNAPSHOT_REQUEST.to_owned(), format!("{:x}", random::next_u64()));
+        let change = CatalogChange::Configure { relation: table.id, options, definition: table.definition.clone() };
+        ddl::change_one(session, change, tag, false, cancel).await?;
+    }
+    notices.extend(wait_briefly(session, &tables.iter().map(|table| table.id).collect::<Vec<_>>(), cancel).await);
+    Ok(StatementOutcome::done(CommandTag::Plain(tag.to_owned())).with_notices(notices))
+}
+
+/// A captured table at a durable checkpoint.
+struct PinnedCdcTable<'a> {
+    frontend: &'a Frontend,
+    table: &'a Relation,
+    source: ObjectId,
+    reader: Option<RelationReader>,
+}
+
+#[async_trait]
+impl StoredCopy for PinnedCdcTable<'_> {
+    async fn pin(&mut self) -> Result<Offsets> {
+        let point = self.frontend.serving().pin(&[self.table.id], ReadFreshness::Committed)?;
+        if point.catalog().incomplete_source(self.table.id).is_some() {
+            return Ok(Offsets::new());
+        }
+        self.reader = Some(RelationReader::new(&point, self.table.id)?);
+        crate::cdc_host::committed_offsets(point.snapshot().clone(), point.catalog(), self.source).await
+    }
+
+    fn scan(&self) -> Result<BoxStream<'static, Result<RecordBatch>>> {
+        let reader = self.reader.as_ref().ok_or_else(|| Error::unavailable("the source is applying a large transaction"))?;
+        let columns = spec_of(self.table).columns.iter().map(|column| reader.schema().index_of(&column.name)).collect::<Result<_, _>>()?;
+        reader.scan(vec![(Unbounded, Unbounded)], columns, None)
+    }
+}
+
+/// Waits for a snapshot that is running.
+async fn verify(session: &Session, table: &Relation, cancel: &CancelToken) -> Result<StatementOutcome> {
+    let frontend = &session.frontend;
+    let source = source_of(&frontend.catalog(), table)?;
+    let (revealed, mut copy) = (
+        ResolvedCdcSource::of(frontend, &frontend.catalog(), &source)?,
+        PinnedCdcTable { frontend, table, source: source.id, reader: None },
+    );
+    let mut attempts = 1;
+    let found = loop {
+        wait_for_snapshot(frontend, table.id, cancel).await?;
+        let is_following = is_starting(frontend, table).is_ok() && frontend.capture_row(&source).status == "streaming";
+        match revealed.ask(cancel, cdc::verify(&revealed.spec, table.id, &spec_of(table), &mut copy, is_following)).await {
+            Err(error) if error.sqlstate() == SqlState::SERIALIZATION_FAILURE && attempts < VERIFY_ATTEMPTS => attempts += 1,
+            done => break done?,
+        }
+        clock::sleep(50 * POLL_INTERVAL).await;
+    };
+    let mut notices = vec![match &found.position {
+        Some(position) => Notice::notice(format!("compared {} rows at {position}", found.rows)),
+        None => Notice::warning(
+            "01000",
+            format!("the table does not follow its source; compared it with the {} rows that the source has now", found.rows),
+        ),
+    }];
+    notices.extend(found.is_cut.then(|| Notice::notice(format!("there are more than {} differences", found.differences.len()))));
+    let (kinds, keys) = found.differences.into_iter().map(|difference| (difference.kind.to_owned(), difference.key)).unzip();
+    Ok(settings::texts("VERIFY", &VERIFY_TABLE_COLUMNS, vec![kinds, keys])?.with_notices(notices))
+}

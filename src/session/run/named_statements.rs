@@ -1,0 +1,113 @@
+//! SQL-level prepared statements: PREPARE, EXECUTE, DEALLOCATE.
+
+use crate::outcome::{CommandTag, StatementOutcome};
+use crate::prepared::{NamedStatement, PreparedStatement, unknown_statement};
+use crate::session::{Session, SessionStatement};
+use arrow::array::ArrayRef;
+use arrow::datatypes::DataType;
+use eddyline_expr::{assignment, pg_types};
+use eddyline_serving::CancelToken;
+use eddyline_sql::statement::ParsedStatement;
+use eddyline_types::{Error, Result, SqlState};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// PREPARE name AS statement.
+pub(crate) async fn prepare(session: &mut Session, name: &str, types: &[DataType], parsed: &ParsedStatement) -> Result<StatementOutcome> {
+    if session.named.contains_key(name) {
+        return Err(Error::user(SqlState::DUPLICATE_PREPARED, format!("prepared statement \"{name}\" already exists")));
+    }
+    let statement = SessionStatement::of(parsed.clone());
+    let hints: Vec<Option<DataType>> = types.iter().cloned().map(Some).collect();
+    // Bound now for its errors, and again by EXECUTE.
+    session.prepare(&statement, &hints).await?;
+    session.named.insert(name.to_owned(), NamedStatement { statement, hints });
+    Ok(StatementOutcome::done(CommandTag::Plain("PREPARE".into())))
+}
+
+/// EXECUTE name (values).
+pub(crate) async fn execute(session: &mut Session, name: &str, values: Vec<ArrayRef>, cancel: &CancelToken) -> Result<StatementOutcome> {
+    let named = session.prepared_as(name)?;
+    let prepared = session.prepare(&named.statement, &named.hints).await?;
+    if values.len() != prepared.parameters.len() {
+        return Err(Error::user(SqlState::SYNTAX_ERROR, format!("wrong number of parameters for prepared statement \"{name}\""))
+            .with_detail(format!("Expected {} parameters but got {}.", prepared.parameters.len(), values.len())));
+    }
+    let assigned = values.iter().zip(&prepared.parameters).enumerate().map(|(i, (value, to))| {
+        if !assignment::is_assignable(value.data_type(), to, true) {
+            let (from, to) = (pg_types::name(value.data_type()), pg_types::name(to));
+            let message = format!("parameter ${} of type {from} cannot be coerced to the expected type {to}", i + 1);
+            return Err(Error::user(SqlState::DATATYPE_MISMATCH, message).with_hint("You will need to rewrite or cast the expression."));
+        }
+        assignment::assign(&assignment::assign(value, &session.client_type(to))?, to)
+    });
+    let parameters: Vec<ArrayRef> = assigned.collect::<Result<_>>()?;
+    let bound = prepared.current_plan(session)?;
+    crate::run::dispatch(session, &bound, &parameters, cancel).await
+}
+
+impl Session {
+    /// A statement that PREPARE or the protocol has prepared.
+    pub(crate) fn prepared_as(&self, name: &str) -> Result<NamedStatement> {
+        let of_wire = || self.wire_statements.known.get(name).map(|p| p.named());
+        self.named.get(name).cloned().or_else(of_wire).ok_or_else(|| unknown_statement(name))
+    }
+}
+
+/// EXPLAIN of a prepared statement.
+pub(crate) fn explained(session: &Session, name: &str, json: bool) -> Result<SessionStatement> {
+    let format = if json { "JSON" } else { "TEXT" };
+    let text = format!("EXPLAIN (FORMAT {format}) {}", session.prepared_as(name)?.statement.text());
+    session.parse(&text)?.pop().ok_or_else(|| Error::internal("an empty statement"))
+}
+
+/// DEALLOCATE name; `None`: ALL.
+pub(crate) fn deallocate(session: &mut Session, name: Option<&str>) -> Result<StatementOutcome> {
+    match name {
+        None => {
+            session.named.clear();
+            session.wire_statements.drop_all();
+        }
+        Some(name) => {
+            if session.named.remove(name).is_none() && !session.wire_statements.drop_one(name) {
+                return Err(unknown_statement(name));
+            }
+        }
+    }
+    Ok(StatementOutcome::done(CommandTag::Plain(if name.is_none() { "DEALLOCATE ALL" } else { "DEALLOCATE" }.into())))
+}
+
+/// Statements that the protocol has prepared on its own: EXECUTE and DEALLOCATE know them too, as in Postgres.
+#[derive(Default)]
+pub(crate) struct WireStatements {
+    known: BTreeMap<String, Arc<PreparedStatement>>,
+    dropped: Vec<String>,
+}
+
+impl WireStatements {
+    /// The protocol has prepared or closed a statement.
+    pub fn set(&mut self, name: &str, prepared: Option<Arc<PreparedStatement>>) {
+        match prepared {
+            Some(prepared) => drop(self.known.insert(name.to_owned(), prepared)),
+            None => drop(self.known.remove(name)),
+        }
+    }
+
+    fn drop_one(&mut self, name: &str) -> bool {
+        let known = self.known.remove(name).is_some();
+        if known {
+            self.dropped.push(name.to_owned());
+        }
+        known
+    }
+
+    /// DEALLOCATE ALL, DISCARD ALL.
+    pub fn drop_all(&mut self) {
+        self.dropped.extend(std::mem::take(&mut self.known).into_keys());
+    }
+
+    /// What was deallocated since the last call.
+    pub fn take_dropped(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.dropped)
+    }
+}

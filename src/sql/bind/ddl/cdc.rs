@@ -1,0 +1,153 @@
+//! Change data capture: sources that read a database's log, their tables, IMPORT FOREIGN SCHEMA, RESNAPSHOT and VERIFY TABLE.
+
+use super::create::{created, read_columns};
+use crate::bind::Binder;
+use crate::parse::{CdcTree, CreateTree};
+use crate::statement::{BoundStatement, CdcStatement};
+use crate::stream;
+use arrow::datatypes::DataType;
+use eddyline_protocol::cdc::{AUTO_SCHEMA_CHANGE, CDC_TABLE, ROW_KEY, SNAPSHOT_REQUEST, SOURCE_TABLE, stream_columns};
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
+use eddyline_protocol::{ColumnDef, ConnectorSpec, Relation, RelationKind};
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::ObjectName;
+use std::sync::Arc;
+
+fn wrong_kind(message: String, hint: &str) -> Error {
+    Error::user(SqlState::WRONG_OBJECT_TYPE, message).with_hint(hint)
+}
+
+/// Resolves a CDC source. SELECT on it gives access to everything that its upstream database user can read.
+fn source(binder: &Binder<'_>, name: &ObjectName) -> Result<Arc<Relation>> {
+    let source = binder.relation(name)?;
+    if !source.is_cdc() {
+        let hint = "Create one WITH (connector = 'postgres-cdc' | 'mysql-cdc', ...).";
+        return Err(wrong_kind(format!("\"{}\" is not a source of change data capture", source.name), hint));
+    }
+    binder.check_privilege(Privilege::Select, &PrivilegeObject::Relation(source.id))?;
+    Ok(source)
+}
+
+fn captured(binder: &Binder<'_>, name: &ObjectName) -> Result<Arc<Relation>> {
+    let table = binder.relation(name)?;
+    if table.cdc_source().is_none() {
+        let hint = "The statement is for tables of CREATE TABLE ... FROM source TABLE '...'.";
+        return Err(wrong_kind(format!("\"{}\" is not captured from a database", table.name), hint));
+    }
+    binder.check_owner(&PrivilegeObject::Relation(table.id))?;
+    Ok(table)
+}
+
+/// CREATE SOURCE or CREATE TABLE with a CDC connector.
+pub(super) fn bind_source(tree: &CreateTree, mut relation: Relation, spec: ConnectorSpec) -> Result<BoundStatement> {
+    if !spec.is_cdc()
+        || relation.kind != RelationKind::Source
+        || !tree.columns.is_empty()
+        || tree.watermark.is_some()
+        || !tree.time_options.is_empty()
+    {
+        let message = format!("connector \"{}\" belongs to a source without columns", spec.connector);
+        return Err(wrong_kind(message, "Use CREATE SOURCE s WITH (...), then CREATE TABLE t (*) FROM s TABLE 'schema.table'."));
+    }
+    relation.spec = Some(ConnectorSpec { columns: stream_columns(), ..spec });
+    let graph = stream::cdc::plan_source(&relation)?;
+    Ok(created(relation, Some(graph), tree.if_not_exists, Vec::new()))
+}
+
+/// The connector of `CREATE TABLE .. FROM source TABLE name`, which has no columns yet.
+fn table_spec(tree: &CreateTree, table: &str) -> Result<ConnectorSpec> {
+    let refused = [
+        (tree.append_only, "APPEND ONLY"),
+        (tree.temporary, "TEMPORARY"),
+        (tree.watermark.is_some(), "WATERMARK"),
+        (!tree.time_options.is_empty(), "a retention period"),
+        (!tree.format.is_empty(), "FORMAT"),
+        (tree.query.is_some(), "AS"),
+        (tree.has_star && !tree.columns.is_empty(), "* beside other columns"),
+        (
+            tree.columns.iter().any(|column| column.generated.is_some() || column.numbered.is_some()),
+            "a generated, serial or identity column",
+        ),
+        (tree.columns.iter().any(|column| column.name.name == ROW_KEY), "a column named _row_key"),
+        (
+            ["connector", SOURCE_TABLE, SNAPSHOT_REQUEST].iter().any(|name| tree.options.contains_key(*name)),
+            "an option that names a connector or table",
+        ),
+    ];
+    if let Some((_, what)) = refused.into_iter().find(|(is_there, _)| *is_there) {
+        return Err(Error::unsupported(format!("{what} is not supported in a captured table")));
+    }
+    let mut options = tree.options.clone();
+    options.insert(SOURCE_TABLE.to_owned(), table.to_owned());
+    Ok(ConnectorSpec { connector: CDC_TABLE.to_owned(), options, ..ConnectorSpec::default() })
+}
+
+/// `CREATE TABLE name (*) FROM ..`: columns are discovered from the source. Such a table follows schema changes by default.
+pub(super) fn bind_star(
+    binder: &Binder<'_>,
+    tree: &CreateTree,
+    (from, table): &(ObjectName, String),
+    (before, after): &(String, String),
+) -> Result<BoundStatement> {
+    let (source, spec) = (source(binder, from)?, table_spec(tree, table)?);
+    let is_specified = |spec: &ConnectorSpec| spec.options.contains_key(AUTO_SCHEMA_CHANGE);
+    // On a line of its own: the statement may end in a comment.
+    let option = if is_specified(&spec) || source.spec.as_ref().is_some_and(is_specified) {
+        String::new()
+    } else {
+        format!("\nWITH ({AUTO_SCHEMA_CHANGE} = 'true')")
+    };
+    let (before, after, has_key) = (before.clone(), format!("{after}{option}"), !tree.primary_key.is_empty());
+    Ok(BoundStatement::Cdc(Box::new(CdcStatement::FindColumns { source, table: spec, before, after, has_key })))
+}
+
+/// Finishes a table that has its columns and its key.
+pub(super) fn bind_table(
+    binder: &Binder<'_>,
+    tree: &CreateTree,
+    (from, table): &(ObjectName, String),
+    mut relation: Relation,
+) -> Result<BoundStatement> {
+    relation.depends_on = vec![source(binder, from)?.id];
+    relation.spec = Some(ConnectorSpec { columns: read_columns(&relation), key: relation.key.clone(), ..table_spec(tree, table)? });
+    if relation.key.is_empty() {
+        relation.key = vec![relation.columns.len()];
+        relation.columns.push(ColumnDef { nullable: false, hidden: true, ..ColumnDef::new(ROW_KEY, DataType::Binary) });
+    }
+    check_columns(&relation)?;
+    relation.table = Some(stream::MAIN_TABLE);
+    let graph = stream::table::plan_table(binder, &relation)?;
+    Ok(created(relation, Some(graph), tree.if_not_exists, Vec::new()))
+}
+
+/// Refuses columns that the source cannot fill.
+pub(super) fn check_columns(table: &Relation) -> Result<()> {
+    let is_refused =
+        |column: &&ColumnDef| column.generated.is_some() || column.declared.as_ref().is_some_and(|declared| declared.has_enum());
+    match table.columns.iter().find(is_refused) {
+        Some(column) => {
+            Err(Error::unsupported(format!("column \"{}\" of a captured table cannot be generated or of an enum type", column.name))
+                .with_hint("Compute it in a view. The labels of an enum arrive as text."))
+        }
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn bind_statement(binder: &Binder<'_>, tree: &CdcTree) -> Result<BoundStatement> {
+    let statement = match tree {
+        CdcTree::Import { schema, listed, are_excluded, source: from, into } => {
+            let (schema, listed, into) = (schema.clone(), listed.clone(), into.clone());
+            CdcStatement::Import { source: source(binder, from)?, schema, listed, are_excluded: *are_excluded, into }
+        }
+        CdcTree::Resnapshot { is_source: false, name } => {
+            CdcStatement::Resnapshot { tables: vec![captured(binder, name)?], tag: "ALTER TABLE" }
+        }
+        CdcTree::Resnapshot { is_source: true, name } => {
+            let source = source(binder, name)?;
+            binder.check_owner(&PrivilegeObject::Relation(source.id))?;
+            CdcStatement::Resnapshot { tables: binder.context.catalog.cdc_tables(source.id).cloned().collect(), tag: "ALTER SOURCE" }
+        }
+        CdcTree::Verify { table } => CdcStatement::Verify { table: captured(binder, table)? },
+    };
+    Ok(BoundStatement::Cdc(Box::new(statement)))
+}

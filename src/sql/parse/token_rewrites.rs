@@ -1,0 +1,300 @@
+//! PostgreSQL syntax that sqlparser lacks, rewritten in the tokens. What has no equivalent is carried by a name that starts with a control character.
+
+use super::{TextPositions, nested_types, traversal, word};
+use eddyline_types::{Error, Result};
+use sqlparser::ast::{AccessExpr, AssignmentTarget, BinaryOperator, Expr, MergeAction};
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+use std::mem::take;
+
+/// The first item of `GROUP BY DISTINCT`.
+pub(crate) const DISTINCT: &str = "\u{3}distinct";
+/// The function that `ROWS FROM` is.
+pub(crate) const ROWS_FROM: &str = "\u{3}rows from";
+/// In a window's name, before what its frame excludes.
+pub(crate) const EXCLUDE: &str = "\u{3}exclude ";
+/// `SET a[1] = x` is `SET a = PART[1] = x`.
+pub(super) const PART: &str = "\u{3}part";
+/// `FETCH FIRST (n) ROWS` is `LIMIT (n) FETCH FIRST 'AS_LIMIT' ROWS`.
+pub(crate) const AS_LIMIT: &str = "\u{3}limit";
+/// `ORDER BY t SESSION WITH GAP g` is `ORDER BY t, SESSION_GAP = g`.
+pub(crate) const SESSION_GAP: &str = "\u{3}session gap";
+/// The column that DO NOTHING sets in MERGE.
+const NOTHING: &str = "\u{3}nothing";
+
+/// The subscripts and the value of an assignment.
+pub(crate) fn assigned_part(value: &Expr) -> (&[AccessExpr], &Expr) {
+    if let Expr::BinaryOp { left, op: BinaryOperator::Assignment, right } = value
+        && let Expr::CompoundFieldAccess { root: _, access_chain } = left.as_ref()
+    {
+        return (access_chain, right);
+    }
+    (&[], value)
+}
+
+pub(crate) fn does_nothing(action: &MergeAction) -> bool {
+    let column = match action {
+        MergeAction::Insert(insert) => insert.columns.first(),
+        MergeAction::Update(update) => {
+            update.assignments.first().and_then(|a| if let AssignmentTarget::ColumnName(c) = &a.target { Some(c) } else { None })
+        }
+        MergeAction::Delete { .. } => None,
+    };
+    column.and_then(|name| name.0.first()?.as_ident()).is_some_and(|name| name.value == NOTHING)
+}
+
+fn mark(name: &str) -> Token {
+    Token::make_word(name, Some('"'))
+}
+
+/// A keyword in lower case, or a punctuation token that the rules match.
+fn spelling(token: &TokenWithSpan) -> String {
+    match &token.token {
+        sign @ (Token::LParen
+        | Token::RParen
+        | Token::LBracket
+        | Token::Comma
+        | Token::SemiColon
+        | Token::Lt
+        | Token::Gt
+        | Token::DoubleColon
+        | Token::Assignment) => sign.to_string(),
+        _ => word(token),
+    }
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum ExpectedClause {
+    #[default]
+    Nothing,
+    FetchCount,
+    InsertColumns,
+    ConflictTarget,
+    MergeSource,
+    RecordColumns,
+}
+
+/// The rewriter's state for one level of brackets.
+#[derive(Default)]
+struct BracketState {
+    /// The position of its first token in the output.
+    start: usize,
+    in_set_list: bool,
+    /// Behind the SIMILAR of `substring`.
+    in_similar: bool,
+    /// The last clause of MERGE is WHEN NOT MATCHED.
+    unmatched: bool,
+    /// What the last keywords started, while the rule for its next part is pending.
+    awaited: ExpectedClause,
+    /// Where the right sides start of the joins that still lack their condition.
+    open_joins: Vec<usize>,
+    /// The same for the last join of any kind.
+    last_join: usize,
+}
+
+impl BracketState {
+    /// Gives `a JOIN b JOIN c ON .. ON ..` its parentheses.
+    fn nest_joins(&mut self, behind: &[&str], ahead: &[&str], out: &mut Vec<TokenWithSpan>) {
+        match ahead {
+            ["join", ..] => {
+                self.last_join = out.len() + 1;
+                let kind = behind.iter().rev().find(|word| !matches!(**word, "left" | "right" | "full" | "inner" | "outer"));
+                self.open_joins.extend((!matches!(kind, Some(&"cross" | &"natural"))).then_some(self.last_join));
+            }
+            ["merge", "into", ..] => self.awaited = ExpectedClause::MergeSource,
+            ["using", ..] if self.awaited == ExpectedClause::MergeSource => {
+                self.awaited = ExpectedClause::Nothing;
+                self.open_joins.push(out.len() + 1);
+            }
+            ["select" | ";", ..] | ["on", "conflict", "(" | "do" | "on", ..] => self.open_joins.clear(),
+            ["on" | "using", ..] => {
+                if let Some(start) = self.open_joins.pop().filter(|start| *start < self.last_join) {
+                    out.insert(start, TokenWithSpan::new(Token::LParen, out[start].span));
+                    out.push(TokenWithSpan::new(Token::RParen, out[out.len() - 1].span));
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+const ENDS_GROUP_BY: [&str; 14] =
+    [";", ")", "having", "window", "qualify", "order", "limit", "offset", "fetch", "union", "intersect", "except", "with", "emit"];
+
+/// A string constant continues in one on a later line.
+pub(super) fn with_strings_joined(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    tokens.dedup_by(|next, last| match (&mut last.token, &next.token) {
+        (Token::SingleQuotedString(text), Token::SingleQuotedString(more)) if next.span.start.line > last.span.end.line => {
+            text.push_str(more);
+            last.span.end = next.span.end;
+            true
+        }
+        _ => false,
+    });
+    tokens
+}
+
+/// How many tokens to replace, and by what.
+fn rule(before: &str, ahead: &[&str], next_is_name: bool, bracket: &mut BracketState) -> Option<(usize, Vec<Token>)> {
+    let key = Token::make_keyword;
+    Some(match (before, ahead) {
+        (";" | "(" | "union" | "all" | "except" | "intersect" | ")" | "as", ["table", rest @ ..]) if next_is_name && rest[0] != "from" => {
+            (1, vec![key("SELECT"), Token::Mul, key("FROM")])
+        }
+        ("from" | "join" | "update" | "into" | "using", ["only", ..]) if next_is_name => (1, Vec::new()),
+        ("from" | "join" | "lateral", ["rows", "from", "(", ..]) => (2, vec![mark(ROWS_FROM)]),
+        (_, ["session", "with", "gap", ..]) => (3, vec![Token::Comma, mark(SESSION_GAP), Token::Eq]),
+        ("group", ["by", "distinct", ..]) => (2, vec![key("BY"), mark(DISTINCT), Token::Comma]),
+        ("group", ["by", "all", next, ..]) if !ENDS_GROUP_BY.contains(next) => (2, vec![key("BY")]),
+        (_, ["fetch", "first" | "next", "(", ..]) => {
+            bracket.awaited = ExpectedClause::FetchCount;
+            (2, vec![key("LIMIT")])
+        }
+        (")", ["row" | "rows", ..]) if take(&mut bracket.awaited) == ExpectedClause::FetchCount => {
+            (1, vec![key("FETCH"), key("FIRST"), Token::SingleQuotedString(AS_LIMIT.into()), key("ROWS")])
+        }
+        // The predicate selects among partial indexes. The primary key satisfies any.
+        (")", ["where", ..]) if take(&mut bracket.awaited) == ExpectedClause::ConflictTarget => {
+            (ahead.iter().take_while(|word| **word != ";").position(|word| *word == "do")?, Vec::new())
+        }
+        (")", ["as", "(", ..]) if take(&mut bracket.awaited) == ExpectedClause::RecordColumns => (1, vec![key("AS"), mark("record")]),
+        ("insert", ["default", "values", ..]) => (2, vec![key("VALUES"), Token::LParen, key("DEFAULT"), Token::RParen]),
+        (_, ["pg_catalog", "", "substring" | "substr" | "overlay" | "ceil" | "floor", "(", ..]) => (2, Vec::new()),
+        (_, ["array", rest @ ..]) if !matches!(rest, ["[" | "(" | "<", ..]) && !matches!(before, "" | "as" | "," | "(" | "select") => {
+            (1, vec![Token::LBracket, Token::RBracket])
+        }
+        (_, ["using", sign @ ("<" | ">"), ..]) => (2, vec![key(if *sign == "<" { "ASC" } else { "DESC" })]),
+        // These take the stronger lock.
+        ("for", ["no", "key", "update", ..]) => (2, Vec::new()),
+        ("for", ["key", "share", ..]) => (1, Vec::new()),
+        ("", ["::", "interval", "preceding" | "following", ..]) => (2, Vec::new()),
+        (_, [":=", ..]) => (1, vec![Token::RArrow]),
+        (_, ["trim", "(", "from", ..]) => (3, vec![key("btrim"), Token::LParen]),
+        (_, ["trim", "(", "both", "from", ..]) => (4, vec![key("btrim"), Token::LParen]),
+        (_, ["trim", "(", "leading", "from", ..]) => (4, vec![key("ltrim"), Token::LParen]),
+        (_, ["trim", "(", "trailing", "from", ..]) => (4, vec![key("rtrim"), Token::LParen]),
+        (_, ["similar", "", "escape", ..]) => {
+            bracket.in_similar = true;
+            (1, vec![key("FROM")])
+        }
+        (_, ["escape", ..]) if bracket.in_similar => (1, vec![key("FOR")]),
+        ("then", ["do", "nothing", ..]) if bracket.unmatched => {
+            (2, vec![key("INSERT"), Token::LParen, mark(NOTHING), Token::RParen, key("VALUES"), Token::LParen, key("NULL"), Token::RParen])
+        }
+        ("then", ["do", "nothing", ..]) => (2, vec![key("UPDATE"), key("SET"), mark(NOTHING), Token::Eq, key("NULL")]),
+        _ => return None,
+    })
+}
+
+/// Moves a frame's exclusion into the name at the start of its window.
+fn exclude(window: &mut Vec<TokenWithSpan>, start: usize, what: &str) {
+    let Some(first) = window.get(start).cloned() else { return };
+    match (&first.token, word(&first).as_str()) {
+        (Token::Word(base), keyword) if !matches!(keyword, "partition" | "order" | "rows" | "range" | "groups") => {
+            window[start].token = mark(&format!("{}{EXCLUDE}{what}", super::fold(&base.value, base.quote_style.is_some())));
+        }
+        _ => window.insert(start, TokenWithSpan::new(mark(&format!("{EXCLUDE}{what}")), first.span)),
+    }
+}
+
+/// Whether a token can end an operand, so that the next word is not a name that belongs to it.
+fn ends_operand(last: Option<&TokenWithSpan>) -> bool {
+    last.is_some_and(|last| match last.token {
+        Token::Word(_) => !matches!(word(last).as_str(), "from" | "join" | "as" | "on" | "and" | "or" | "not" | "only" | "lateral"),
+        Token::RParen | Token::RBracket | Token::Number(..) | Token::SingleQuotedString(_) => true,
+        _ => false,
+    })
+}
+
+/// `U&"name"`.
+fn is_unicode_name(first: &TokenWithSpan, rest: &[TokenWithSpan]) -> bool {
+    matches!(rest, [TokenWithSpan { token: Token::Ampersand, .. }, TokenWithSpan { token: Token::Word(name), span }, ..]
+        if name.quote_style.is_some() && span.start.column == first.span.start.column + 2)
+}
+
+pub(super) fn rewritten(tokens: Vec<TokenWithSpan>, positions: &TextPositions) -> Result<Vec<TokenWithSpan>> {
+    let spellings: Vec<String> = tokens.iter().map(spelling).collect();
+    let words: Vec<&str> = spellings.iter().map(String::as_str).collect();
+    let mut out = Vec::with_capacity(tokens.len());
+    let (mut bracket, mut outer, mut rest) = (BracketState::default(), Vec::new(), tokens.into_iter());
+    while let Some(token) = rest.next() {
+        let at = words.len() - rest.len() - 1;
+        let (before, ahead, span) = (at.checked_sub(1).map_or(";", |at| words[at]), &words[at..], token.span);
+        let mut replacement =
+            rule(before, ahead, matches!(rest.as_slice(), [TokenWithSpan { token: Token::Word(_), .. }, ..]), &mut bracket);
+        bracket.nest_joins(&words[..at], ahead, &mut out);
+        let refused = |what: &str| Error::unsupported(format!("{what} is not supported")).with_position(positions.of_location(span.start));
+        match (before, ahead) {
+            (_, ["struct", "<", ..] | ["map", "(", ..]) => {
+                let opener = bracket.start.checked_sub(2).map(|at| word(&out[at])).unwrap_or_default();
+                let found = nested_types::expects_type(&words[..at], &opener).then(|| nested_types::collapsed(ahead[0], rest.as_slice()));
+                replacement = found.flatten().map(|(count, name)| (count + 1, vec![mark(&name)]));
+            }
+            (_, ["table", ..]) if matches!(words[..at], [.., "insert", "into", _] | [.., "insert", "into", _, "", _]) => {
+                replacement = rule(";", ahead, ahead.len() > 1, &mut bracket);
+            }
+            ("preceding" | "following" | "row", ["exclude", what @ ("group" | "ties"), ")", ..])
+            | ("preceding" | "following" | "row", ["exclude", "current" | "no", what @ ("row" | "others"), ")", ..]) => {
+                exclude(&mut out, bracket.start, what);
+                replacement = Some((if ahead[2] == ")" { 2 } else { 3 }, Vec::new()));
+            }
+            (")", ["search", "depth" | "breadth", "first", ..] | ["cycle", _, "set" | ",", ..]) => {
+                let found = traversal::collapsed(&token, rest.as_slice());
+                replacement = found.map(|(count, name)| (count, vec![Token::make_keyword("FROM"), mark(&name)]));
+            }
+            // sqlparser knows ASOF only with MATCH_CONDITION. Its flag for GLOBAL stands in.
+            (_, ["asof" | "global", "join", ..] | ["asof" | "global", "left" | "inner" | "right" | "full", "join" | "outer", ..])
+                if ends_operand(out.last()) =>
+            {
+                if ahead[0] == "global" {
+                    return Err(refused("GLOBAL JOIN"));
+                }
+                replacement = Some((1, vec![Token::make_keyword("GLOBAL")]));
+            }
+            (_, ["match_condition", "(", ..]) => {
+                return Err(refused("MATCH_CONDITION").with_hint("Write ASOF JOIN ... ON l.key = r.key AND l.ts >= r.ts."));
+            }
+            ("", ["uescape", "", ..]) => return Err(refused("UESCAPE")),
+            (_, ["u", "", "", ..]) if is_unicode_name(&token, rest.as_slice()) => {
+                return Err(refused("an identifier with Unicode escapes"));
+            }
+            ("insert", ["into", ..]) => bracket.awaited = ExpectedClause::InsertColumns,
+            ("on", ["conflict", "(", ..]) => bracket.awaited = ExpectedClause::ConflictTarget,
+            (_, ["json_to_record" | "jsonb_to_record" | "json_to_recordset" | "jsonb_to_recordset", "(", ..]) => {
+                bracket.awaited = ExpectedClause::RecordColumns;
+            }
+            (_, ["values" | "select" | "with" | "do" | ";", ..]) if bracket.awaited != ExpectedClause::MergeSource => {
+                bracket.awaited = ExpectedClause::Nothing;
+                bracket.in_set_list &= ahead[0] != ";";
+            }
+            ("(" | ",", [_, "[", ..])
+                if outer.last().is_some_and(|outer: &BracketState| outer.awaited == ExpectedClause::InsertColumns)
+                    && !out.get(bracket.start).is_some_and(|first| matches!(word(first).as_str(), "select" | "with" | "values")) =>
+            {
+                return Err(refused("a subscript in the column list of INSERT"));
+            }
+            ("set" | ",", [_, "[", ..]) if bracket.in_set_list => replacement = Some((1, vec![token.token.clone(), Token::Eq, mark(PART)])),
+            (_, ["set", ..]) => bracket.in_set_list = true,
+            (_, ["from" | "where" | "returning" | ";", ..]) if before != "distinct" => bracket.in_set_list = false,
+            ("when" | "not", ["matched", ..]) => bracket.unmatched = before == "not",
+            _ => {}
+        }
+        let first = out.len();
+        match replacement {
+            Some((count, new)) => {
+                let span = rest.by_ref().take(count - 1).last().map_or(span, |last| span.union(&last.span));
+                out.extend(new.into_iter().map(|token| TokenWithSpan::new(token, span)));
+            }
+            None => out.push(token),
+        }
+        for at in first..out.len() {
+            match out[at].token {
+                Token::LParen | Token::LBracket => {
+                    outer.push(std::mem::replace(&mut bracket, BracketState { start: at + 1, ..BracketState::default() }))
+                }
+                Token::RParen | Token::RBracket => bracket = outer.pop().unwrap_or_default(),
+                _ => {}
+            }
+        }
+    }
+    Ok(out)
+}
