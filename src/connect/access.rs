@@ -168,7 +168,7 @@ fn check_own_credentials(spec: &ConnectorSpec) -> Result<()> {
     match crate::connectors::place(spec)? {
         Some(place) if !has_own_credentials(&place)? => {
             Err(permission_denied("permission denied to read or write files with the server's own access")
-                .with_hint("Only superusers may."))
+                .with_hint("This requires a superuser."))
         }
         _ => Ok(()),
     }

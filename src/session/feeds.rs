@@ -60,7 +60,7 @@ impl Session {
         let relation = of.map_or(relation, |of| of.as_ref());
         if relation.table.is_none() || matches!(relation.kind, RelationKind::Index) {
             let message = format!("cannot follow {} \"{}\"", relation.kind.name(), relation.name);
-            return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, message).with_hint("Follow a table or a materialized view."));
+            return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, message).with_hint("Subscribe to a table or a materialized view."));
         }
         let user = self.user().to_owned();
         check(&self.frontend, &user, relation.id, &relation.name)?;
