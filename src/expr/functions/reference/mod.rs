@@ -1,4 +1,4 @@
-//! Checks the function reference in this folder against the registry. `tests/manual/reference_pages.py` describes the format of the
+//! Checks the function reference in this folder against the registry. `tests/manual/function_reference.py` describes the format of the
 //! files and generates the manual's pages from them.
 
 use super::chapters;
