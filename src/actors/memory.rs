@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-/// Fraction of the limit to evict down to. Eviction copies the retained state, so it should not run at every checkpoint.
+/// Fraction of the limit to evict down to. Eviction rewrites the retained state, so it should not run at every checkpoint.
 const EVICTION_TARGET: f64 = 0.75;
 
 /// State memory accounting for all shards of a node.

@@ -188,7 +188,10 @@ impl Core {
         let eighth = (config.memory_limit_bytes / 8) as usize;
         // A standalone server knows all its readers.
         let reader_grace = if base.peers.is_some() { infrastructure.reader_grace } else { Duration::ZERO };
-        let settings = StoreConfig { block_cache_bytes: eighth, shared_buffer_bytes: eighth, reader_grace, ..StoreConfig::default() };
+        // A compaction holds up to three output files: one being built, one queued and one being uploaded.
+        let file_size_bytes = StoreConfig::default().file_size_bytes.min(eighth / 2);
+        let settings =
+            StoreConfig { file_size_bytes, block_cache_bytes: eighth, shared_buffer_bytes: eighth, reader_grace, ..StoreConfig::default() };
         let store = Store::open(objects, settings, base.meta.version()).await.map_err(plain)?;
         let assembly = CoreBuilder { config, base, store, stop: CancellationToken::new() };
         assembly.follow_meta();

@@ -173,14 +173,14 @@ def test_a_transaction_larger_than_memory_is_seen_whole(database, tmp_path):
         try:
             found = server.rows(counts)
         except psycopg.errors.QueryCanceled:
-            assert server.resident_peak() < limit * 1.7
+            assert server.resident_peak() < limit * 1.1
             server.restart()
             has_killed = True
             continue
         if found != [("0", "0")]:
             break
     assert found == [("100000", "100000")] and has_killed
-    assert server.resident_peak() < limit * 1.7
+    assert server.resident_peak() < limit * 1.1
     assert server.verified("u") == []
 
 

@@ -233,7 +233,7 @@ impl JoinSideState {
                 next.push(if row == NIL { NIL } else { rows.len() as u32 });
             }
         }
-        self.rows.keep(&rows)?;
+        self.rows.keep(&rows);
         self.band.iter_mut().for_each(BandIndex::clear);
         if let Some(matched) = &mut self.matched {
             *matched = rows.iter().map(|row| matched[*row as usize]).collect();

@@ -332,7 +332,7 @@ impl Operator for OverwriteMaterializer {
             kept.push(record[ROW] as u32 - 1);
             record[ROW] = kept.len() as u64;
         }
-        self.rows.keep(&kept)?;
+        self.rows.keep(&kept);
         self.resident = false;
         Ok(())
     }

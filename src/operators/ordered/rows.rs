@@ -146,7 +146,7 @@ impl SortedPartitions {
             })
             .collect();
         self.keys = rows.iter().map(|row| self.keys[*row as usize].take()).collect();
-        self.rows.keep(&rows)?;
+        self.rows.keep(&rows);
         self.slots.keep(&kept);
         Ok(())
     }

@@ -2,7 +2,7 @@
 //!
 //! An arena knows which rows changed since the last checkpoint. A removed row keeps its values until then, because its table key is needed for the tombstone.
 
-use super::column::{ArenaColumn, NIL};
+use super::column::{ArenaColumn, NIL, keep_fixed};
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::datatypes::Schema;
 use eddyline_types::Result;
@@ -174,20 +174,11 @@ impl RowArena {
     }
 
     /// Evicts all rows except `kept`, which are renumbered 0, 1, ... in order. Requires that nothing has changed since the last checkpoint.
-    pub fn keep(&mut self, kept: &[u32]) -> Result<()> {
-        const MOVED: usize = 1 << 14;
-        let numbers: Vec<u32> = (0..kept.len() as u32).collect();
-        for column in &mut self.columns {
-            let mut other = ArenaColumn::new(column.data_type().clone())?;
-            for (rows, numbers) in kept.chunks(MOVED).zip(numbers.chunks(MOVED)) {
-                other.put(&column.gather(rows)?, numbers, kept.len())?;
-            }
-            *column = other;
-        }
-        self.weights = kept.iter().map(|row| self.weights[*row as usize]).collect();
-        self.flags = kept.iter().map(|row| self.flags[*row as usize]).collect();
+    pub fn keep(&mut self, kept: &[u32]) {
+        self.columns.iter_mut().for_each(|column| column.keep(kept));
+        keep_fixed(&mut self.weights, kept);
+        keep_fixed(&mut self.flags, kept);
         (self.free, self.changed, self.live) = (Vec::new(), Vec::new(), kept.len());
-        Ok(())
     }
 
     /// The numbers of all live rows.

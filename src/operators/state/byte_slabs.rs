@@ -68,16 +68,30 @@ impl ByteSlabs {
 
     /// Reclaims memory if there is enough garbage.
     pub fn compact(&mut self) {
-        if self.garbage < COMPACT_BYTES || self.garbage * 2 < self.used {
-            return;
+        if self.garbage >= COMPACT_BYTES && self.garbage * 2 >= self.used {
+            self.rewrite();
         }
+    }
+
+    /// Keeps only these rows, renumbered 0, 1, ... in order.
+    pub fn keep(&mut self, rows: &[u32]) {
+        self.at = rows.iter().map(|row| self.at[*row as usize]).collect();
+        self.len = rows.iter().map(|row| self.len[*row as usize]).collect();
+        self.rewrite();
+    }
+
+    /// Copies the live values to new slabs. It runs when memory is short, so each old slab is freed before the next is read.
+    fn rewrite(&mut self) {
         let old = std::mem::take(&mut self.slabs);
+        let mut rows_by_slab = vec![Vec::new(); old.len()];
+        for row in (0..self.at.len()).filter(|row| self.len[*row] > 0) {
+            rows_by_slab[(self.at[row] >> 32) as usize].push(row as u32);
+        }
         (self.used, self.garbage) = (0, 0);
-        for row in 0..self.at.len() {
-            let (at, len) = (self.at[row], self.len[row] as usize);
-            if len > 0 {
-                let place = at as u32 as usize;
-                self.at[row] = self.append(&old[(at >> 32) as usize][place..place + len]);
+        for (slab, rows) in old.into_iter().zip(rows_by_slab) {
+            for row in rows.into_iter().map(|row| row as usize) {
+                let start = self.at[row] as u32 as usize;
+                self.at[row] = self.append(&slab[start..start + self.len(row)]);
             }
         }
     }
@@ -113,5 +127,9 @@ mod tests {
         assert!((0..3000).all(|row| blob.get(row) == model[row] && blob.len(row) == model[row].len()));
         let live: usize = model.iter().map(Vec::len).sum();
         assert!(blob.memory_bytes() < 3 * live + (4 << 20), "garbage goes: {} bytes for {live}", blob.memory_bytes());
+        let kept: Vec<u32> = (0..3000).rev().step_by(7).collect();
+        blob.keep(&kept);
+        assert!(kept.iter().enumerate().all(|(new, old)| blob.get(new) == model[*old as usize]));
+        assert_eq!(blob.used, kept.iter().map(|row| model[*row as usize].len()).sum::<usize>());
     }
 }

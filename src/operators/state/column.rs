@@ -82,11 +82,6 @@ impl ArenaColumn {
         Ok(ArenaColumn { data_type, values, valid: None, rows: 0 })
     }
 
-    /// The type of its values.
-    pub fn data_type(&self) -> &DataType {
-        &self.data_type
-    }
-
     /// Puts `array[i]` at `slots[i]` (skipping `NIL`); the column then has at least `rows` slots.
     pub fn put(&mut self, array: &ArrayRef, slots: &[u32], rows: usize) -> Result<()> {
         self.rows = self.rows.max(rows);
@@ -141,6 +136,23 @@ impl ArenaColumn {
         if let ColumnStorage::Blob(blob) | ColumnStorage::Rows(blob, _) = &mut self.values {
             blob.compact();
         }
+    }
+
+    /// Keeps only these slots, renumbered 0, 1, ... in order.
+    pub fn keep(&mut self, slots: &[u32]) {
+        match &mut self.values {
+            ColumnStorage::W1(v) => keep_fixed(v, slots),
+            ColumnStorage::W2(v) => keep_fixed(v, slots),
+            ColumnStorage::W4(v) => keep_fixed(v, slots),
+            ColumnStorage::W8(v) => keep_fixed(v, slots),
+            ColumnStorage::W16(v) => keep_fixed(v, slots),
+            ColumnStorage::Bool(v) => keep_fixed(v, slots),
+            ColumnStorage::Blob(blob) | ColumnStorage::Rows(blob, _) => blob.keep(slots),
+        }
+        if let Some(valid) = &mut self.valid {
+            keep_fixed(valid, slots);
+        }
+        self.rows = slots.len();
     }
 
     fn nulls(&self, slots: &[u32]) -> Option<NullBuffer> {
@@ -209,6 +221,10 @@ impl ArenaColumn {
         };
         values + self.valid.as_ref().map_or(0, Vec::capacity)
     }
+}
+
+pub(super) fn keep_fixed<T: Copy>(values: &mut Vec<T>, slots: &[u32]) {
+    *values = slots.iter().map(|slot| values[*slot as usize]).collect();
 }
 
 fn gather_fixed<T: Copy + Default + arrow::datatypes::ArrowNativeType>(values: &[T], slots: &[u32]) -> Buffer {

@@ -277,7 +277,7 @@ impl RangeRows {
             self.cached = self.cached.split_off(start.as_slice());
             self.range.start = start;
         }
-        self.arena.keep(&self.cached.values().copied().collect::<Vec<_>>())?;
+        self.arena.keep(&self.cached.values().copied().collect::<Vec<_>>());
         self.cached.values_mut().zip(0..).for_each(|(row, number)| *row = number);
         Ok(())
     }
