@@ -112,7 +112,7 @@ impl ShardRegistry {
                 }
                 None
             } else {
-                Some(failure.map_or_else(reset_meanwhile, |f| f.error.context(f.operator)))
+                Some(failure.map_or_else(reset_during_build, |f| f.error.context(f.operator)))
             }
         };
         match failed {

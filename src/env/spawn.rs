@@ -71,7 +71,7 @@ impl DedicatedRuntime {
 
     /// Marks the calling thread as dedicated and sets its priority.
     fn settle(&self) {
-        IS_APART.set(true);
+        IS_DEDICATED_THREAD.set(true);
         // Best effort: not every system has thread priorities.
         if let Ok(priority) = ThreadPriorityValue::try_from(self.priority) {
             let _ = ThreadPriority::Crossplatform(priority).set_for_current();
@@ -92,7 +92,7 @@ pub fn handle() -> Handle {
     if simulation::is_on() {
         return Handle::try_current().unwrap_or_else(|_| stopped_runtime());
     }
-    if IS_APART.get()
+    if IS_DEDICATED_THREAD.get()
         && let Some(shared) = RUNTIME.get()
     {
         return shared.clone();
@@ -236,7 +236,7 @@ impl ComputePool {
 /// At most one `large` job per core runs at a time.
 pub fn heavy<T: Send>(large: bool, work: impl FnOnce() -> T + Send) -> T {
     match Handle::try_current() {
-        Ok(current) if current.runtime_flavor() == RuntimeFlavor::MultiThread && !IS_APART.get() && !simulation::is_on() => {
+        Ok(current) if current.runtime_flavor() == RuntimeFlavor::MultiThread && !IS_DEDICATED_THREAD.get() && !simulation::is_on() => {
             tokio::task::block_in_place(|| if large { LARGE_WORK_POOL.run(work) } else { LONG_WORK_POOL.run(work) })
         }
         _ => work(),

@@ -172,8 +172,8 @@ impl<'a> BodyDecoder<'a> {
         let mut columns = RowBatchBuilder::new(&definitions, self.defaults);
         objects.each(|object| {
             append(&mut columns, |row| {
-                JsonScanner::new(object).each_field(of_record, |key, value, _| {
-                    let column = self.column(&key).map_err(of_record)?;
+                JsonScanner::new(object).each_field(record_error, |key, value, _| {
+                    let column = self.column(&key).map_err(record_error)?;
                     // The exact name wins over one in another case.
                     places[column].filter(|at| self.names[column] == key || !row.has(*at)).map_or(Ok(()), |at| set(row, at, value))
                 })

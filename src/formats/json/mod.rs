@@ -144,7 +144,7 @@ impl JsonRecord<'_> {
         let is_plain =
             schema.is_none() && self.producer == JsonProducer::Any && self.options == JsonOptions::default() && !row.has_placeholder();
         let (mut hint, mut position) = (0, 0);
-        scanner.each_field(of_record, |key, value, _| {
+        scanner.each_field(record_error, |key, value, _| {
             let declared = schema.and_then(|schema| schema.field(&key, position)).map(Arc::as_ref);
             position += 1;
             let found = if prefix.is_empty() { row.find(&key, hint) } else { row.find(&format!("{prefix}{key}"), hint) };

@@ -91,7 +91,7 @@ pub(crate) trait LogPosition: Clone + Display + FromStr<Err = Error> + Send + Sy
     /// A commit, or progress without one.
     type LogStep: Clone + Display + Send + Sync + 'static;
 
-    fn advance(&mut self, step: &Self::Step);
+    fn advance(&mut self, step: &Self::LogStep);
 
     /// Whether this position is at or after `other`.
     fn includes(&self, other: &Self) -> bool;
@@ -250,7 +250,7 @@ pub(crate) trait CdcDatabase: UpstreamCatalog + Sized + 'static {
     ) -> Result<OpenLog<Self::Position>>;
 
     /// Ends the connection's snapshot, if it has one, and takes a new one.
-    async fn begin(&mut self) -> Result<Self::Cut>;
+    async fn begin(&mut self) -> Result<Self::SnapshotPosition>;
 
     /// Sends rows of the snapshot. For [`SnapshotRows::After`], returns the key of the last one as SQL constants.
     async fn read(&mut self, table: &UpstreamTable, rows: SnapshotRows<'_>, out: mpsc::Sender<CdcPacket>) -> Result<Vec<String>>;

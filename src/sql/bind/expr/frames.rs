@@ -196,7 +196,11 @@ impl QueryBinder<'_> {
             _ => (*units == ast::WindowFrameUnits::Groups && window.order.is_empty()).then_some("GROUPS mode requires an ORDER BY clause"),
         };
         problem.map_or(Ok(()), |problem| Err(windowing_error(problem)))?;
-        window.units = (*units).into();
+        window.units = match units {
+            ast::WindowFrameUnits::Rows => WindowFrameUnits::Rows,
+            ast::WindowFrameUnits::Range => WindowFrameUnits::Range,
+            ast::WindowFrameUnits::Groups => WindowFrameUnits::Groups,
+        };
         for (at, bound) in written.into_iter().enumerate() {
             window.bounds[at] = match bound {
                 CurrentRow => FrameBound::Current,
