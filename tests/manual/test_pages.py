@@ -23,7 +23,7 @@ def cases():
     for page in manual_pages():
         blocks = parse((ROOT / page).read_text())
         if runnable := [block for block in blocks if "skip" not in block.options]:
-            yield pytest.param(page, runnable, id=page)
+            yield pytest.param(page, runnable, id=page, marks=[pytest.mark.cluster_nightly] if page == "docs/time.md" else [])
         for block in blocks:
             if reason := block.options.get("skip"):
                 yield pytest.param(page, [block], id=f"{page}:{block.line}", marks=pytest.mark.skip(reason))
