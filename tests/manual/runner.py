@@ -18,6 +18,8 @@ from manual.services import Services
 
 # Plans show shard counts, which must not depend on the machine. No server may ask a cloud for credentials.
 SERVER_VARIABLES = {"EDDYLINE_PARALLELISM": "2", "AWS_EC2_METADATA_DISABLED": "true"}
+# Whether these are sent depends on the machine's speed.
+TIMING_NOTICES = re.compile(r"^NOTICE: .*(continues in the background|the source starts when).*\n", re.MULTILINE)
 END_MARKER = b"end-of-block\n"
 
 
@@ -97,7 +99,7 @@ class PageRunner:
             part = os.read(session.stdout.fileno(), 1 << 16)
             assert part, f"psql has ended:\n{code}{output.decode()}"
             output += part
-        return output.removesuffix(END_MARKER).decode()
+        return TIMING_NOTICES.sub("", output.removesuffix(END_MARKER).decode())
 
     def run_program(self, block: Block, code: str) -> str:
         self.exported.update(re.findall(r"^export (\w+)=(\S+)$", code, re.MULTILINE))
