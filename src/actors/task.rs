@@ -252,7 +252,7 @@ impl ShardTask {
     }
 
     async fn statements(&mut self, mut group: DmlBatch) -> Result<(), ShardFailure> {
-        self.chain.observe(IngestEvent::Statements(group.watermark));
+        self.chain.observe(IngestEvent::Statements(&group.watermark));
         // Like rows, they need a checkpoint.
         self.entered += group.warnings.len() as u64;
         self.ctx.errors.take(&self.identity.head, &mut group.warnings);

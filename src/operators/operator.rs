@@ -102,7 +102,7 @@ pub enum IngestEvent<'a> {
     /// The reader's state at a time, in microseconds since 1970. The batch's rows are pushed next, if it has any.
     Batch(u64, &'a ReadProgress),
     /// The effect of the next DML rows on the watermark.
-    Statements(WatermarkEffect),
+    Statements(&'a WatermarkEffect),
     /// The reader is paused or disconnected, so a lack of rows does not imply idleness.
     Interrupted,
     /// A bounded source is exhausted.

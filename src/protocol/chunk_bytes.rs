@@ -83,7 +83,7 @@ pub fn encode_changes(changes: &[(ObjectId, DmlChanges)]) -> Result<Vec<u8>> {
                 inserts: all(&c.inserts)?,
                 changes: all(&c.changes)?,
                 generation: c.generation,
-                watermark: c.watermark,
+                watermark: c.watermark.clone(),
                 warnings: c.warnings.clone(),
             },
         ))

@@ -30,15 +30,21 @@ pub struct Watermark {
 }
 
 /// What the rows of a write do to their table's watermark.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WatermarkEffect {
     /// They advance it.
     #[default]
     Advance,
-    /// They are part of an unordered batch, and advance it only at its end.
-    Defer,
-    /// They end such a batch, and advance it no further than a row with this time would. Later batches may have rows from there on.
-    Release(i64),
+    /// They are part of an unordered batch of this sink, and advance it only at the batch's end.
+    Defer(ObjectId),
+    /// They end such a batch.
+    Release {
+        sink: ObjectId,
+        /// The sink's later batches may have rows from this time on.
+        event_time: i64,
+        /// All sinks into the table. The watermark waits for the slowest one that is not idle.
+        sinks: Vec<ObjectId>,
+    },
 }
 
 /// The input that holds a watermark back.

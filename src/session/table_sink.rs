@@ -12,7 +12,7 @@ use crate::session::Session;
 use crate::write::{commit, constraints, locks, statement};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, Int64Array, RecordBatch, StringArray, UInt32Array};
 use arrow::compute::take_record_batch;
-use arrow::datatypes::Int64Type;
+use arrow::datatypes::{DataType, Int64Type};
 use async_trait::async_trait;
 use eddyline_connect::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams};
 use eddyline_env::clock;
@@ -46,12 +46,17 @@ pub fn open_table_sink(frontend: &Frontend, opening: SinkWriterParams) -> Result
     let watermarked = catalog.relations.get(&table).and_then(|table| Some((table, table.time.watermark.as_ref()?.column)));
     let time_column = watermarked.and_then(|(table, column)| {
         let at = columns.iter().position(|target| *target == column)?;
-        (spec.columns.get(at)?.data_type == table.columns[column].data_type).then_some(at)
+        has_same_unit(&spec.columns.get(at)?.data_type, &table.columns[column].data_type).then_some(at)
     });
     let progress = WatermarkProgress { time_column, event_time: ENDED, highest: UNKNOWN, released: UNKNOWN };
     let defers = watermarked.is_some() && catalog.codec >= EVENT_TIME_CODEC;
     let writer = TableSinkWriter { frontend: frontend.clone(), opening, table, columns, stored: None, defers, latest: None, progress };
     eddyline_connect::throttled(&spec, Box::new(writer))
+}
+
+/// Whether assignment keeps a time's integer value.
+fn has_same_unit(from: &DataType, to: &DataType) -> bool {
+    matches!((from, to), (DataType::Timestamp(..), DataType::Timestamp(..))) || from.is_integer() && to.is_integer() || from == to
 }
 
 struct TableSinkWriter {
@@ -71,7 +76,7 @@ struct TableSinkWriter {
 
 /// How far the table's watermark may go.
 struct WatermarkProgress {
-    /// The sink's column that fills the table's watermarked one without a conversion.
+    /// The sink's column that fills the table's watermarked one in the same unit.
     time_column: Option<usize>,
     /// The watermark of that column. [`ENDED`] if it has none, which sets no limit.
     event_time: i64,
@@ -252,7 +257,7 @@ impl SinkWriter for TableSinkWriter {
 
     async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
         if let Some(batch) = self.latest.take() {
-            self.apply(batch, WatermarkEffect::Defer).await?;
+            self.apply(batch, WatermarkEffect::Defer(self.opening.relation)).await?;
         }
         let target = self.target()?;
         let prepared = match self.prepare(&target, &changes).await {
@@ -282,7 +287,9 @@ impl SinkWriter for TableSinkWriter {
 
     async fn commit(&mut self, _end: i64) -> Result<()> {
         let WatermarkProgress { event_time, highest, released, .. } = self.progress;
-        let watermark = WatermarkEffect::Release(event_time);
+        let catalog = self.frontend.catalog();
+        let sinks = catalog.relations.values().filter(|sink| sink.target_table() == Some(self.table)).map(|sink| sink.id).collect();
+        let watermark = WatermarkEffect::Release { sink: self.opening.relation, event_time, sinks };
         if let Some(batch) = self.latest.take() {
             self.apply(batch, watermark).await?;
         } else if self.defers && released < highest.min(event_time) {

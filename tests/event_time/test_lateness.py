@@ -166,10 +166,11 @@ def test_the_backfill_of_a_sink_makes_no_row_late(server):
     assert server.rows(LATE) == [("0",)]
 
 
-def test_a_table_waits_for_the_slowest_split_of_its_sink(server, broker):
+@pytest.mark.parametrize("time_type", ["TIMESTAMP", "TIMESTAMPTZ"])
+def test_a_table_waits_for_the_slowest_split_of_its_sink(server, broker, time_type):
     topic = broker.topic(2)
     server.run(f"CREATE SOURCE taps ({COLUMNS}) WITH ({broker.options(topic)}, watermark.idle_timeout = 'off') FORMAT PLAIN ENCODE JSON")
-    server.run(f"CREATE TABLE w ({COLUMNS}) APPEND ONLY", "CREATE SINK k INTO w AS SELECT * FROM taps WHERE n <> 200")
+    server.run(f"CREATE TABLE w ({COLUMNS.replace('TIMESTAMP', time_type)}) APPEND ONLY", "CREATE SINK k INTO w AS SELECT * FROM taps WHERE n <> 200")
     for rows, (partition, second) in enumerate([(0, 100), (1, 5), (1, 7)], 1):
         broker.produce(topic, events(second), partition=partition)
         server.expect(f"SELECT count(*), ({LATE}) FROM w", [(str(rows), "0")])
@@ -236,3 +237,20 @@ def test_relations_that_release_cabf067_stored(tmp_path):
         assert server.rows(resets) == [("daily",), ("exact",)]
     finally:
         server.kill()
+
+
+def test_a_table_waits_for_the_slowest_of_its_sinks(server):
+    server.run(*(f"CREATE TABLE {table} ({COLUMNS}) APPEND ONLY WITH (watermark.idle_timeout = 'off')" for table in "abw"))
+    server.run(insert("a", 90), insert("b", 1), "BEGIN", "CREATE SINK ka INTO w FROM a", "CREATE SINK kb INTO w FROM b", "COMMIT")
+    for rows, (table, second) in enumerate([("a", 100), ("b", 5), ("b", 7)], 3):
+        server.run(insert(table, second))
+        server.expect(f"SELECT count(*), ({LATE}) FROM w", [(str(rows), "0")])
+    value(server, "w", "w", 7 * 10**6)
+    server.run("DROP SINK kb", insert("a", 101))
+    value(server, "w", "w", 101 * 10**6)
+
+
+def test_a_table_does_not_wait_for_an_idle_sink(server):
+    server.run(*(f"CREATE TABLE {table} ({COLUMNS}) APPEND ONLY WITH ({QUICK})" for table in "abw"))
+    server.run("CREATE SINK ka INTO w FROM a", "CREATE SINK kb INTO w FROM b", insert("a", 100))
+    value(server, "w", "w", 100 * 10**6)

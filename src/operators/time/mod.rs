@@ -2,7 +2,7 @@
 //!
 //! A watermark starts in [`splits`], is settled across shards in [`late`], and is carried to other columns by [`mod@derive`]. It releases closed windows in
 //! [`filter`], whose state is [`ranges`], and cleans state in [`expiry`]. [`temporal`] joins by processing time.
-//! `idle` lets idle inputs follow others, and `unit_check` checks watermarks that older releases saved.
+//! `sinks` tracks the sinks into a table, `idle` lets idle inputs follow others, and `unit_check` checks watermarks that older releases saved.
 
 pub mod derive;
 pub mod expiry;
@@ -10,6 +10,7 @@ pub mod filter;
 mod idle;
 pub mod late;
 pub mod ranges;
+mod sinks;
 pub mod splits;
 pub mod temporal;
 mod unit_check;

@@ -4,6 +4,7 @@
 //! disconnected gives no such batch.
 
 use super::late::RowRejector;
+use super::sinks::SinkWatermarks;
 use super::{UnaryExpr, barrier_micros};
 use crate::linear::emit_pending;
 use crate::state::write::StateTable;
@@ -14,7 +15,7 @@ use arrow::datatypes::{DataType, Schema};
 use eddyline_expr::time_frames::{self, infinities, integers};
 use eddyline_protocol::error_record::FUTURE;
 use eddyline_protocol::plan::{WatermarkLabel, WatermarkNode};
-use eddyline_protocol::watermark::{ENDED, ReadProgress, UNKNOWN, Watermark, WatermarkEffect, WatermarkHolder, WatermarkStatus};
+use eddyline_protocol::watermark::{ENDED, ReadProgress, UNKNOWN, Watermark, WatermarkHolder, WatermarkStatus};
 use eddyline_protocol::{Barrier, TableDesc};
 use eddyline_types::{Chunk, Error, Result, TableId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,12 +49,7 @@ pub struct SplitWatermarks {
     unsaved: BTreeSet<String>,
     high: i64,
     lateness: i64,
-    /// The rows that are pushed do not advance the watermark yet.
-    is_deferring: bool,
-    /// The watermark that those rows produce once released.
-    deferred: Option<i64>,
-    /// The event time up to which this epoch releases them.
-    released: i64,
+    sinks: SinkWatermarks,
     /// The split and length of each run of rows in the next chunk.
     runs: Vec<(String, usize)>,
     read_at: u64,
@@ -80,9 +76,7 @@ impl SplitWatermarks {
         Ok(SplitWatermarks {
             lateness: lateness(&expr)?,
             expr,
-            is_deferring: false,
-            deferred: None,
-            released: UNKNOWN,
+            sinks: SinkWatermarks::default(),
             table: node.splits.map(|id| StateTable::new(tables(id)?)).transpose()?,
             rejected: RowRejector::new(&node.json, node.relation, input)?,
             node: node.clone(),
@@ -160,15 +154,15 @@ impl SplitWatermarks {
         }
     }
 
-    fn release_deferred(&mut self) -> Result<()> {
-        let limit = std::mem::replace(&mut self.released, UNKNOWN);
-        let Some(deferred) = self.deferred.filter(|_| limit != UNKNOWN) else { return Ok(()) };
-        let most = match limit {
-            ENDED => None,
-            limit => watermark_at(&self.expr, limit)?.or((limit < 0).then_some(UNKNOWN)),
-        };
-        self.deferred = most.filter(|most| *most < deferred).map(|_| deferred);
-        self.advance(STATEMENTS.to_owned(), deferred.min(most.unwrap_or(ENDED)));
+    fn release_deferred(&mut self, now: u64) -> Result<()> {
+        let idle_before = self.node.def.idle_micros.map_or(0, |timeout| now.saturating_sub(timeout));
+        let released = self.sinks.settle(idle_before, |event_time| match event_time {
+            ENDED => Ok(ENDED),
+            time => Ok(watermark_at(&self.expr, time)?.unwrap_or(if time < 0 { UNKNOWN } else { ENDED })),
+        })?;
+        if let Some(time) = released {
+            self.advance(STATEMENTS.to_owned(), time);
+        }
         Ok(())
     }
 
@@ -213,10 +207,10 @@ impl Operator for SplitWatermarks {
         }
         let mut start = 0;
         for (split, rows) in runs {
-            match max(&watermarks.slice(start, rows)).map(|time| time.min(ENDED - 1)) {
-                time if self.is_deferring => self.deferred = self.deferred.max(time),
-                Some(time) => self.advance(split, time),
-                None => {}
+            if let Some(time) = max(&watermarks.slice(start, rows)).map(|time| time.min(ENDED - 1))
+                && !self.sinks.defer(time)
+            {
+                self.advance(split, time);
             }
             start += rows;
         }
@@ -238,9 +232,9 @@ impl Operator for SplitWatermarks {
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         if self.table.is_none() {
-            self.release_deferred()?;
             // All queued statements are in this epoch, so the barrier proves that there is no backlog.
             let now = barrier_micros(barrier);
+            self.release_deferred(now)?;
             if std::mem::replace(&mut self.reader, ReaderState::Reading) == ReaderState::Silent {
                 self.note_busy(STATEMENTS, now);
             }
@@ -256,12 +250,7 @@ impl Operator for SplitWatermarks {
     fn observe(&mut self, event: IngestEvent<'_>) {
         match event {
             IngestEvent::Batch(at, progress) => self.note_batch(at, progress),
-            IngestEvent::Statements(effect) => {
-                self.is_deferring = effect != WatermarkEffect::Advance;
-                if let WatermarkEffect::Release(limit) = effect {
-                    self.released = self.released.max(limit);
-                }
-            }
+            IngestEvent::Statements(effect) => self.sinks.begin_write(effect, self.read_at),
             IngestEvent::Interrupted if self.reader == ReaderState::Ended => {}
             IngestEvent::Interrupted => self.reader = ReaderState::Silent,
             IngestEvent::Ended => self.reader = ReaderState::Ended,
@@ -272,7 +261,8 @@ impl Operator for SplitWatermarks {
         if self.table.is_some() {
             return (self.last_emitted.as_ref() != Some(&self.watermark())).then_some(0);
         }
-        Some(self.active.values().next().filter(|_| self.node.holds)?.saturating_add(self.node.def.idle_micros?))
+        let statements = self.active.values().next().filter(|_| self.node.holds).copied();
+        Some(statements.into_iter().chain(self.sinks.oldest_write()).min()?.saturating_add(self.node.def.idle_micros?))
     }
 
     fn watermarks(&self) -> Vec<WatermarkStatus> {

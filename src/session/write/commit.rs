@@ -114,14 +114,14 @@ async fn commit(
     cancel: &CancelToken,
 ) -> Result<Option<Epoch>> {
     let (created, exclusive) = (transaction.created.clone(), transaction.exclusive.clone());
-    let watermark = transaction.watermark;
+    let watermark = transaction.watermark.clone();
     let (mut rows, locks) = transaction.into_writes();
     if rows.tables().any(|table| !draft.relations.contains_key(&table) || draft.staged.contains_key(&table)) {
         return Err(Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently"));
     }
     rows.fit(draft)?;
     let (unseen, mut rows): (ChangesByTable, ChangesByTable) = rows.into_dml()?.into_iter().partition(|(table, _)| created.contains(table));
-    rows.iter_mut().for_each(|(_, changes)| changes.watermark = watermark);
+    rows.iter_mut().for_each(|(_, changes)| changes.watermark = watermark.clone());
     if changes.is_empty() {
         return if rows.is_empty() { Ok(None) } else { apply(session, rows, locks, true, cancel).await.map(Some) };
     }
