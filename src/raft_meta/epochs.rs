@@ -15,17 +15,21 @@ const LOW_MS: u64 = 1_000;
 pub struct EpochAllocator {
     last: Epoch,
     reserved: Epoch,
+    /// Up to this time, epochs that are ahead of the clock each take a millisecond of their own.
+    distinct_until_ms: u64,
 }
 
 impl EpochAllocator {
     /// Starts above everything that was ever reserved.
     pub fn new(reserved: Epoch) -> Self {
-        EpochAllocator { last: reserved, reserved }
+        EpochAllocator { last: reserved, reserved, distinct_until_ms: reserved.millis() + LOW_MS }
     }
 
     /// The next epoch, or `None` until a larger range is reserved.
     pub fn next(&mut self, now_ms: u64) -> Option<Epoch> {
-        let next = self.last.next(now_ms);
+        // After a restart the clock is behind, and all commits would share one timestamp, from which no subscriber could resume.
+        let last_ms = self.last.millis();
+        let next = self.last.next(if now_ms < last_ms && last_ms < self.distinct_until_ms { last_ms + 1 } else { now_ms });
         if next > self.reserved {
             return None;
         }

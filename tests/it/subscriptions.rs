@@ -63,6 +63,36 @@ async fn a_subscription_begins_with_the_commit_that_created_it() {
 }
 
 #[tokio::test]
+async fn a_cursor_ends_when_its_relation_is_rebuilt_or_dropped() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = TestServer::start(dir.path());
+    let client = server.connect().await;
+    commit_each(&client, &["CREATE TABLE t (k INT)", "CREATE SUBSCRIPTION s FROM t"]).await;
+    for (since, statement) in [("now()", "ALTER TABLE t ALTER k TYPE BIGINT"), ("last", "DROP TABLE t CASCADE")] {
+        commit_each(&client, &[&format!("DECLARE c SUBSCRIPTION CURSOR FOR s SINCE {since}"), "INSERT INTO t VALUES (1)"]).await;
+        assert_eq!(fetch(&client, "FETCH ALL FROM c").await, ["1 Insert"]);
+        run(&client, statement).await;
+        assert_eq!(refused(&client, "FETCH 1 FROM c WITH (timeout = '8s')").await.0, "42P01", "{statement}");
+        run(&client, "CLOSE c").await;
+    }
+}
+
+#[tokio::test]
+async fn a_cursor_resumes_from_a_timestamp_right_after_a_restart() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = TestServer::start(dir.path());
+    commit_each(&server.connect().await, &["CREATE TABLE t (k INT)", "CREATE SUBSCRIPTION s FROM t"]).await;
+    server.kill_hard();
+    let server = TestServer::start(dir.path());
+    let client = server.connect().await;
+    commit_each(&client, &["INSERT INTO t VALUES (1)", "DECLARE c SUBSCRIPTION CURSOR FOR s SINCE begin()"]).await;
+    let timestamp = rows(&client, "FETCH 1 FROM c").await[0][2].clone();
+    assert!(changes(&client, "s", &timestamp).await.is_empty());
+    run(&client, "INSERT INTO t VALUES (2)").await;
+    assert_eq!(changes(&client, "s", &timestamp).await, ["2 Insert"]);
+}
+
+#[tokio::test]
 async fn a_cursor_begins_at_a_time_after_the_last_commit() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());

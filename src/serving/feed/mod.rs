@@ -173,9 +173,9 @@ impl FeedSubscriber {
         self.position
     }
 
-    /// The newest commit.
+    /// The newest commit. If the relation is gone, it is unreachable, so that the caller reads the buffered changes and then the error.
     pub fn newest(&self) -> Result<Epoch> {
-        Ok(self.tail.reader()?.epoch())
+        self.tail.reader().map(|reader| reader.epoch()).or_else(|error| if tail::is_gone(&error) { Ok(Epoch::MAX) } else { Err(error) })
     }
 
     /// Whether all commits up to an epoch were delivered.

@@ -22,6 +22,8 @@ const RECENT_BYTES: usize = 4 << 20;
 const RETENTION_RENEWAL: Duration = Duration::from_millis(FEED_RETENTION_MS / 4);
 /// Timeout for the commit that starts a relation's history.
 const FIRST_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How soon a feed notices that its relation is gone, if no commit wakes it.
+const CATALOG_CHECK: Duration = Duration::from_secs(1);
 /// Retry interval while a relation is starting.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -78,7 +80,7 @@ impl FeedTail {
                 let mut recent = self.recent.lock();
                 (recent.from, recent.upto) = (reader.epoch(), reader.epoch());
             }
-            spawn::task("change feed", run(Arc::downgrade(self), self.store.clone()));
+            spawn::task("change feed", run(Arc::downgrade(self), self.store.clone(), !self.is_staged()));
             Ok(())
         };
         self.begun.get_or_try_init(|| begin).await.map(|_| ())
@@ -101,7 +103,15 @@ impl FeedTail {
 
     /// The relation at its newest commit.
     pub(super) fn reader(&self) -> Result<RelationReader> {
+        if !self.view.catalog().relations.contains_key(&self.relation) {
+            return Err(relation_gone());
+        }
         RelationReader::new(&ReadPoint::pin(self.view.as_ref(), &self.store, &[self.relation], ReadFreshness::Committed)?, self.relation)
+    }
+
+    /// A relation is staged until its creation commits, and again after it was replaced.
+    fn is_staged(&self) -> bool {
+        self.view.catalog().staged.contains_key(&self.relation)
     }
 
     /// Notifies of new changes and of the feed's end.
@@ -182,7 +192,7 @@ pub(super) fn check_history(reader: &RelationReader, after: Epoch) -> Result<()>
 }
 
 /// Reads new commits while there are subscribers.
-async fn run(tail: Weak<FeedTail>, store: Store) {
+async fn run(tail: Weak<FeedTail>, store: Store, mut was_published: bool) {
     let mut versions = store.versions();
     let mut kept = clock::now();
     loop {
@@ -195,7 +205,10 @@ async fn run(tail: Weak<FeedTail>, store: Store) {
                     Err(error) => tracing::warn!(relation = %tail.relation, %error, "could not extend change feed retention"),
                 }
             }
+            let is_staged = tail.is_staged();
+            was_published |= !is_staged;
             match tail.read_new_commits().await {
+                Ok(()) if is_staged && was_published => return tail.end(relation_gone()),
                 Ok(()) => {}
                 Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Conflict) && !is_gone(&error) => {
                     drop(tail);
@@ -205,12 +218,17 @@ async fn run(tail: Weak<FeedTail>, store: Store) {
                 Err(error) => return tail.end(error),
             }
         }
-        if clock::timeout(RETENTION_RENEWAL, versions.changed()).await.is_some_and(|changed| changed.is_err()) {
+        if clock::timeout(CATALOG_CHECK, versions.changed()).await.is_some_and(|changed| changed.is_err()) {
             return;
         }
     }
 }
 
-fn is_gone(error: &Error) -> bool {
+fn relation_gone() -> Error {
+    Error::user(SqlState::UNDEFINED_TABLE, "the relation of the change feed was dropped or rebuilt")
+        .with_hint("Subscribe again with a snapshot.")
+}
+
+pub(super) fn is_gone(error: &Error) -> bool {
     error.sqlstate() == SqlState::UNDEFINED_TABLE
 }

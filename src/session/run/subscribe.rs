@@ -13,8 +13,8 @@ use eddyline_protocol::Relation;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::plan::change;
 use eddyline_protocol::subscription::{EXACT_POSITIONS, FeedPosition};
-use eddyline_serving::CancelToken;
 use eddyline_serving::feed::{ChangeBatch, FeedEvent, FeedStart};
+use eddyline_serving::{CancelToken, ReadFreshness};
 use eddyline_sql::statement::{FeedBegin, FeedDestination, FetchDirection, SubscribeStatement};
 use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Epoch, Error, ErrorKind, ObjectId, Result, SqlState};
@@ -123,8 +123,8 @@ pub(crate) async fn follow(session: &mut Session, follow: &SubscribeStatement, c
     if let FeedDestination::Cursor(name) = &follow.to {
         cursor::check_new(session, name)?;
     }
-    if follow.begin == FeedBegin::Last {
-        // Another frontend may have stored the position a moment ago.
+    if matches!(follow.begin, FeedBegin::Last | FeedBegin::Timestamp(_)) {
+        // Another frontend may have stored or shown the position a moment ago.
         session.frontend.coordinator().catch_up().await;
     }
     let catalog = session.frontend.catalog();
@@ -148,7 +148,8 @@ pub(crate) async fn follow(session: &mut Session, follow: &SubscribeStatement, c
         FeedBegin::Timestamp(millis) => {
             let after = Epoch(Epoch::from_millis(millis.min(u64::MAX >> 17) + 1).0 - 1);
             // Epochs may be ahead of the clock: a later moment is accepted if it is committed.
-            if millis <= clock::unix_millis() { FeedStart::Moment { after, start } } else { FeedStart::After(after) }
+            let newest = session.frontend.serving().pin(&[relation.id], ReadFreshness::Committed)?.epoch(relation.id)?;
+            if millis <= clock::unix_millis().max(newest.millis()) { FeedStart::Moment { after, start } } else { FeedStart::After(after) }
         }
         FeedBegin::Last => known.map_or(FeedStart::Now, FeedStart::Stored),
     };
@@ -239,6 +240,11 @@ impl FeedCursor {
     /// Stores the position after the rows that were fetched.
     async fn acknowledge(&mut self, session: &Session) -> Result<()> {
         let Some((relation, cursor)) = self.stored.clone().filter(|_| self.acknowledged != Some(self.fetched)) else { return Ok(()) };
+        if !session.frontend.catalog().relations.contains_key(&relation) {
+            // The subscription was dropped or rebuilt, and takes no more positions.
+            self.failure.get_or_insert_with(|| Error::user(SqlState::UNDEFINED_TABLE, "the subscription was dropped or rebuilt"));
+            return Ok(());
+        }
         let FeedPosition { epoch, rows } = self.fetched;
         let change = if session.frontend.catalog().codec >= EXACT_POSITIONS {
             CatalogChange::AdvanceCursor { relation, cursor, epoch, rows }
@@ -271,6 +277,9 @@ impl FeedCursor {
                 Some(Duration::ZERO) => None,
                 Some(left) => clock::timeout(left, self.read()).await,
             };
+            if self.failure.is_some() && count > 0 {
+                break;
+            }
             let Some(buffered) = read.transpose()? else { break };
             count += buffered.rows.num_rows();
             bytes += slice_bytes(&buffered.rows);
