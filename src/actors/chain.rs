@@ -54,8 +54,9 @@ struct ChainLevel {
     rows_in: metrics::Counter,
     rows_out: metrics::Counter,
     is_sink: bool,
-    /// Its output per input row is unbounded. Joins limit their own output.
+    /// Its output per input row is unbounded.
     expands: bool,
+    is_join: bool,
     /// Whether it has emitted output for the current input chunk.
     has_emitted: bool,
 }
@@ -132,6 +133,7 @@ impl OperatorChain {
         let rows_in = metrics::counter!("eddyline_operator_rows_in_total", "job" => job.to_owned(), "operator" => label.clone());
         let rows_out = metrics::counter!("eddyline_operator_rows_out_total", "job" => job.to_owned(), "operator" => label.clone());
         let is_sink = operator.is_sink();
+        let is_join = name.ends_with("Join");
         let expands = matches!(name, "Project" | "Expand" | "Unnest");
         let name: Arc<str> = label.into();
         let stats = Arc::new(OperatorStats { name: name.clone(), ..OperatorStats::default() });
@@ -145,6 +147,7 @@ impl OperatorChain {
             rows_out,
             is_sink,
             expands,
+            is_join,
             has_emitted: false,
         });
     }
@@ -323,10 +326,10 @@ impl OperatorChain {
                 OperatorStep::Emit(chunk) => {
                     let slot = &mut self.levels[level];
                     slot.count_output(chunk.num_rows());
-                    if let (true, Some(expansion)) = (slot.expands, &mut self.expansion)
+                    if let (true, Some(expansion)) = (slot.expands || slot.is_join, &mut self.expansion)
                         && std::mem::replace(&mut slot.has_emitted, true)
                     {
-                        expansion.note_output(chunk.size_bytes());
+                        expansion.note_output(chunk.size_bytes(), chunk.num_rows(), slot.is_join);
                     }
                     if level + 1 == self.levels.len() {
                         emit(chunk, ctx).await?;

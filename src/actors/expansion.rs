@@ -22,6 +22,8 @@ const MEASURE_BYTES: u64 = 1 << 20;
 pub struct JobExpansion {
     /// Shards that have expanded a chunk in their current epoch.
     expanding: AtomicU64,
+    /// Those among them where an operator other than a join did.
+    generating: AtomicU64,
     /// By how many bytes the operators of all shards have grown in their current epochs.
     grown: AtomicU64,
 }
@@ -33,6 +35,7 @@ pub struct ShardExpansion {
     /// Bytes produced from the current input chunk.
     made: u64,
     is_expanding: bool,
+    is_generating: bool,
     unmeasured: u64,
     grown: u64,
 }
@@ -40,7 +43,7 @@ pub struct ShardExpansion {
 impl ShardExpansion {
     /// For a shard of a process with that memory limit.
     pub fn new(job: Arc<JobExpansion>, limit: u64) -> Self {
-        ShardExpansion { job, limit, made: 0, is_expanding: false, unmeasured: 0, grown: 0 }
+        ShardExpansion { job, limit, made: 0, is_expanding: false, is_generating: false, unmeasured: 0, grown: 0 }
     }
 
     /// The shard takes its next input chunk.
@@ -49,11 +52,18 @@ impl ShardExpansion {
     }
 
     /// An operator has emitted a further chunk for the same input.
-    pub fn note_output(&mut self, bytes: usize) {
+    pub fn note_output(&mut self, bytes: usize, rows: usize, is_join: bool) {
+        // A join limits the number of its rows itself.
+        if is_join && bytes < WIDE_ROW_BYTES * rows {
+            return;
+        }
         self.made += bytes as u64;
         if !self.is_expanding && self.made > self.limit / WATCHED_SHARE {
             self.is_expanding = true;
             self.job.expanding.fetch_add(1, Ordering::Relaxed);
+        }
+        if self.is_expanding && !is_join && !std::mem::replace(&mut self.is_generating, true) {
+            self.job.generating.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -69,7 +79,12 @@ impl ShardExpansion {
             return Ok(());
         }
         self.unmeasured = 0;
-        let most = self.limit / if bytes >= WIDE_ROW_BYTES * rows { HELD_SHARE_OF_WIDE_ROWS } else { HELD_SHARE };
+        let most = match self.job.generating.load(Ordering::Relaxed) {
+            // Updating a row with many matches is ordinary use, so a join fails only when it endangers the process.
+            0 => self.limit / 3 * 2,
+            _ if bytes >= WIDE_ROW_BYTES * rows => self.limit / HELD_SHARE_OF_WIDE_ROWS,
+            _ => self.limit / HELD_SHARE,
+        };
         if self.set_grown(growth()) <= most {
             return Ok(());
         }
@@ -88,6 +103,9 @@ impl ShardExpansion {
     pub fn close_epoch(&mut self) {
         self.made = 0;
         self.set_grown(0);
+        if std::mem::take(&mut self.is_generating) {
+            self.job.generating.fetch_sub(1, Ordering::Relaxed);
+        }
         if std::mem::take(&mut self.is_expanding) {
             self.job.expanding.fetch_sub(1, Ordering::Relaxed);
         }

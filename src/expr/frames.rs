@@ -197,6 +197,7 @@ fn aggregate(name: &str, args: &[ArrayRef], mask: &ArrayRef, frames: &[FrameRang
     // The rows in the accumulator, if they are contiguous.
     let mut held: Option<Range<usize>> = None;
     let mut results = Vec::with_capacity(frames.len());
+    let mut result_bytes = 0;
     for frame in frames {
         let mut missing = frame.clone();
         match held {
@@ -209,7 +210,9 @@ fn aggregate(name: &str, args: &[ArrayRef], mask: &ArrayRef, frames: &[FrameRang
             accumulator.update_batch(&values.collect::<Result<Vec<_>>>()?)?;
         }
         held = frame[1..].iter().all(Range::is_empty).then(|| frame[0].clone());
-        results.push(accumulator.evaluate()?);
+        let result = accumulator.evaluate()?;
+        crate::window_limit::count_result(&mut result_bytes, &result, 1)?;
+        results.push(result);
     }
     ScalarValue::iter_to_array(results)
 }

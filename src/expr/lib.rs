@@ -43,6 +43,7 @@ pub mod time_windows;
 pub mod unnest;
 pub mod vector_totals;
 pub mod walk;
+pub mod window_limit;
 pub mod windows;
 
 pub use compiled::{CompiledExpr, RowError};

@@ -73,7 +73,10 @@ impl CompiledWindow {
         let (expr, columns) = narrowed(decode(bytes)?, input)?;
         let reach = reach(&expr);
         let schema = positional_schema(&input.project(&columns)?)?;
-        let logical = expr;
+        let mut logical = expr;
+        if let Expr::WindowFunction(call) = &mut logical {
+            crate::window_limit::limit_results(&mut call.fun);
+        }
         let expr =
             create_window_expr(&logical, &schema, &ExecutionProps::new(), &PhysicalPlanningContext::default()).map_err(from_datafusion)?;
         let data_type = expr.field().map_err(from_datafusion)?.data_type().clone();

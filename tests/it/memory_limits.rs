@@ -86,6 +86,32 @@ async fn a_view_that_cannot_hold_its_rows_fails_alone() {
 }
 
 #[tokio::test]
+async fn windows_that_repeat_large_values_are_refused() {
+    for call in [
+        "string_agg(repeat('x', 200), ',') OVER (ORDER BY id)",
+        "array_agg(repeat('x', 200)) OVER ()",
+        "array_agg(repeat('x', 200)) OVER (ORDER BY id ROWS 3000 PRECEDING)",
+    ] {
+        let limited = LimitedServer::start().await;
+        limited.refuses(&format!("SELECT count(s) FROM (SELECT {call} AS s FROM t) x")).await;
+        limited.refuses(&format!("CREATE MATERIALIZED VIEW v AS SELECT {call} FROM t")).await;
+    }
+}
+
+#[tokio::test]
+async fn a_join_that_multiplies_a_wide_row_is_refused() {
+    for join in ["JOIN b USING (n)", "CROSS JOIN b", "ASOF JOIN b ON t.n >= b.n", "JOIN b FOR SYSTEM_TIME AS OF PROCTIME() ON t.n = b.n"] {
+        let limited = LimitedServer::start().await;
+        run(&limited.client, "CREATE TABLE b (n INT PRIMARY KEY, s TEXT); INSERT INTO b VALUES (200000, repeat('x', 500000))").await;
+        assert_eq!(
+            refused(&limited.client, &format!("CREATE MATERIALIZED VIEW v AS SELECT id, s FROM t {join}")).await.0,
+            "53200",
+            "{join}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn ordinary_expansions_are_not_refused() {
     let limited = LimitedServer::start().await;
     let client = &limited.client;

@@ -194,13 +194,16 @@ impl IndexJoin {
     /// A bounded number of pairs of the found rows.
     fn pair(&self, probes: &mut ProbeRows, found: &mut FetchedRows, cx: &mut OpContext) -> Result<OperatorStep> {
         let mut pairs = Vec::new();
-        while found.cursor.0 < found.rows.num_rows() && pairs.len() < PAIRS {
+        // A wide row is copied into each of its pairs.
+        let pair_bytes: usize = [&probes.rows, &found.rows].iter().map(|rows| rows.size_bytes() / rows.num_rows().max(1)).sum();
+        let limit = (eddyline_expr::memory::batch_bytes() / pair_bytes.max(1)).clamp(1, PAIRS);
+        while found.cursor.0 < found.rows.num_rows() && pairs.len() < limit {
             let ((row, done), before) = (found.cursor, pairs.len());
             let (key, prefix) = (found.prefixes.value(row), |row: &u32| probes.prefixes.value(*row as usize));
             let first = probes.order.partition_point(|own| prefix(own) < key);
             pairs
-                .extend(probes.order[first + done..].iter().take(PAIRS).take_while(|own| prefix(own) == key).map(|own| (*own, row as u32)));
-            found.cursor = if pairs.len() - before == PAIRS { (row, done + PAIRS) } else { (row + 1, 0) };
+                .extend(probes.order[first + done..].iter().take(limit).take_while(|own| prefix(own) == key).map(|own| (*own, row as u32)));
+            found.cursor = if pairs.len() - before == limit { (row, done + limit) } else { (row + 1, 0) };
         }
         if let Some(residual) = self.residual.as_ref().filter(|_| !pairs.is_empty()) {
             let mut errors = Vec::new();

@@ -10,6 +10,7 @@ use arrow::array::{
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer};
 use arrow::datatypes::DataType;
 use arrow_row::{RowConverter, SortField};
+use eddyline_expr::memory;
 use eddyline_types::{Error, Result};
 
 /// No row: gathers as NULL.
@@ -235,6 +236,10 @@ fn gather_fixed<T: Copy + Default + arrow::datatypes::ArrowNativeType>(values: &
 fn gather_blob(data_type: &DataType, blob: &ByteSlabs, slots: &[u32], nulls: Option<NullBuffer>) -> Result<ArrayRef> {
     let lengths = slots.iter().map(|s| if *s == NIL { 0 } else { blob.len(*s as usize) });
     let total: usize = lengths.clone().sum();
+    // One wide value may be gathered for many rows.
+    if total > memory::limit() {
+        return Err(memory::exceeded());
+    }
     let mut bytes = Vec::with_capacity(total);
     for batch in slots.chunks(PREFETCHED) {
         // Independent loads overlap their cache misses, which a copy's do not.

@@ -13,6 +13,7 @@ use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_erro
 use arrow::array::{Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute::{concat_batches, take, take_record_batch};
 use arrow::datatypes::SchemaRef;
+use eddyline_expr::memory;
 use eddyline_expr::time_frames::integers;
 use eddyline_protocol::plan::TemporalJoinNode;
 use eddyline_protocol::table::KeyColumn;
@@ -114,6 +115,13 @@ impl TemporalJoin {
     /// Columns of pairs, by their positions in the row followed by the table.
     fn paired(&self, wanted: &[usize], piece: &Chunk, found: &RecordBatch, pairs: &[(u32, u32)]) -> Result<Vec<ArrayRef>> {
         let (own, other): (Vec<u32>, Vec<u32>) = pairs.iter().copied().unzip();
+        // A wide row of the table is copied into each of its pairs.
+        let copied = wanted.iter().filter_map(|at| at.checked_sub(self.node.schema.fields().len()));
+        let row_bytes =
+            copied.map(|at| memory::value_bytes(found.column(at), 0..found.num_rows())).sum::<usize>() / found.num_rows().max(1);
+        if row_bytes * other.iter().filter(|row| **row != NIL).count() > memory::row_allowance() {
+            return Err(memory::exceeded());
+        }
         let (own, other, width) = (UInt32Array::from(own), positions(&other), self.node.schema.fields().len());
         let column = |at: &usize| match at.checked_sub(width) {
             None => Ok(take(piece.column(*at), &own, None)?),

@@ -87,6 +87,7 @@ impl QueryBinder<'_> {
         aggregate: Option<&AggregateInput>,
         ignores_nulls: bool,
     ) -> Result<TypedExpr> {
+        eddyline_expr::window_limit::limit_results(&mut fun);
         let (name, frame) = (fun.name().to_owned(), window.native_frame(self.binder.zone.is_none()));
         let is_native = frame.as_ref().is_some_and(|frame| is_native(&name, &args, &ty, frame));
         let mut params = WindowFunctionParams {
