@@ -198,7 +198,14 @@ impl GlobMatcher<'_> {
 /// Whether wildcards skip a name's first component. Writers keep unfinished files and manifests in folders such as `_temporary`;
 /// `_column=value` is a partition.
 fn is_hidden(name: &[char]) -> bool {
-    name.first() == Some(&'.') || name.first() == Some(&'_') && name.iter().find(|c| matches!(c, '/' | '=')) == Some(&'/')
+    let is_folder = || name.iter().find(|c| matches!(c, '/' | '=')) == Some(&'/');
+    name.first() == Some(&'.') || name.first() == Some(&'_') && (is_folder() || is_commit_marker(&String::from_iter(name)))
+}
+
+/// The files that Hadoop, Spark and Databricks write beside the data. Some hold JSON.
+fn is_commit_marker(name: &str) -> bool {
+    matches!(name, "_SUCCESS" | "_metadata" | "_common_metadata")
+        || !name.contains(['/', '.']) && ["_started_", "_committed_"].iter().any(|start| name.starts_with(start))
 }
 
 type CharacterClass<'a> = (Vec<(char, char)>, bool, &'a [char]);
@@ -258,6 +265,9 @@ mod tests {
             ("a/**/*.json", "a/_temporary/0/x.json", false),
             ("a/**", "a/b/_eddyline/k/0", false),
             ("a/*/x", "a/_b/x", false),
+            ("a/**", "a/b/_SUCCESS", false),
+            ("a/*", "a/_committed_17", false),
+            ("a/**", "a/_started_on=1/x", true),
             ("a/?b/x", "a/_b/x", false),
             ("a/_*/x", "a/_b/x", true),
             ("a/**/_b/*", "a/c/_b/x", true),

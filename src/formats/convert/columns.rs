@@ -141,9 +141,15 @@ impl RowBatchBuilder {
     pub(super) fn take_field_sample(&mut self) -> (FieldSample, Vec<ColumnUse<'_>>) {
         let sample = std::mem::take(&mut self.sample);
         let uses = self.slots.iter_mut().zip(&self.names).filter_map(|(slot, name)| {
-            let is_filled = std::mem::take(&mut slot.absent) < sample.records;
+            let absent = std::mem::take(&mut slot.absent);
+            let is_filled = absent < sample.records;
             let is_declared = std::mem::take(&mut slot.is_declared);
-            Some(ColumnUse { name: name.as_deref()?, is_filled: is_filled || is_declared, has_default: slot.default.is_some() })
+            Some(ColumnUse {
+                name: name.as_deref()?,
+                absent: if is_declared { 0 } else { absent },
+                is_filled: is_filled || is_declared,
+                has_default: slot.default.is_some(),
+            })
         });
         let uses = uses.collect();
         (sample, uses)

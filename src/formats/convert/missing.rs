@@ -43,6 +43,8 @@ impl FieldSample {
 /// A column's usage in the sampled records.
 pub(super) struct ColumnUse<'a> {
     pub name: &'a str,
+    /// The number of records without it.
+    pub absent: u64,
     pub is_filled: bool,
     pub has_default: bool,
 }
@@ -104,7 +106,7 @@ impl MissingColumns {
         };
         let unused = std::cell::LazyCell::new(|| sample.unused.iter().map(|field| (field.as_str(), folded(field))).collect::<Vec<_>>());
         let mut warnings = Vec::new();
-        for column in uses.iter().filter(|column| !column.is_filled) {
+        for column in uses.iter().filter(|column| column.absent > 0) {
             let Some(state) = self.columns.get_mut(column.name).filter(|state| **state != ColumnState::Reported) else { continue };
             let absent = if let ColumnState::Absent(records) = *state { Some(records) } else { None };
             let name = folded(column.name);
@@ -113,7 +115,7 @@ impl MissingColumns {
             let similar = respelled.or_else(|| unused.iter().find(|(_, field)| absent.is_some() && is_typo(field, &name)));
             if similar.is_some() || !column.has_default && absent.is_some_and(|records| records >= enough) {
                 *state = ColumnState::Reported;
-                let message = message(column, absent.unwrap_or(sample.records), similar.map(|(field, _)| *field), &sample);
+                let message = message(column, absent.unwrap_or(column.absent), similar.map(|(field, _)| *field), &sample);
                 warnings.push(ErrorRecord {
                     kind: "decode".into(),
                     expression: Some(column.name.to_owned()),
@@ -142,7 +144,7 @@ impl MissingColumns {
 fn message(column: &ColumnUse<'_>, records: u64, similar: Option<&str>, sample: &FieldSample) -> String {
     const SHOWN_FIELDS: usize = 10;
     let quoted = |field: &str| format!("\"{}\"", super::shown(field.as_bytes()));
-    let records = if records == 1 { "1 record".to_owned() } else { format!("{records} consecutive records") };
+    let records = if records == 1 { "1 record".to_owned() } else { format!("{records} records") };
     let value = if column.has_default { "its default" } else { "NULL" };
     let hint = match similar {
         Some(field) => format!(". Perhaps you meant the field {}.", quoted(field)),
@@ -162,14 +164,16 @@ mod tests {
     use arrow::datatypes::DataType;
     use eddyline_protocol::ColumnDef;
 
-    /// The reported columns after each batch, which repeats one record.
+    /// The reported columns after each batch, which repeats each of its lines.
     fn reported(names: &[&str], batches: &[(&str, usize)]) -> Vec<String> {
         let definitions: Vec<ColumnDef> = names.iter().map(|name| ColumnDef::new(*name, DataType::Int32)).collect();
         let mut columns = RowBatchBuilder::new(&definitions, &Default::default());
         let mut missing = MissingColumns::default();
         let batch = |(text, count): &(&str, usize)| {
-            let record = JsonReader::default().open(text.as_bytes(), columns.names()).unwrap().unwrap();
-            (0..*count).for_each(|_| columns.append(|row| record.fill(row)).unwrap());
+            for line in text.lines() {
+                let record = JsonReader::default().open(line.as_bytes(), columns.names()).unwrap().unwrap();
+                (0..*count).for_each(|_| columns.append(|row| record.fill(row)).unwrap());
+            }
             columns.finish().unwrap();
             missing.observe(&mut columns, || None).into_iter().filter_map(|record| record.expression).collect::<Vec<_>>().join(" ")
         };
@@ -185,6 +189,7 @@ mod tests {
 
     #[test]
     fn a_field_that_gets_another_spelling_is_reported() {
+        assert_eq!(reported(&["user_id"], &[("{\"user_id\":1}\n{\"userId\":1}", 100)]), ["user_id"]);
         assert_eq!(
             reported(&["user_id"], &[(r#"{"user_id":1}"#, 1), (r#"{"user_ids":1}"#, 1), (r#"{"userId":1}"#, 1)]),
             ["", "", "user_id"]
