@@ -21,6 +21,10 @@ pub struct ConnectorOwner<'a> {
 }
 
 fn routing(name: &str) -> CredentialRouting {
+    // A shared proxy picks the server by this header.
+    if name.eq_ignore_ascii_case("http.header.host") {
+        return CredentialRouting::Trust;
+    }
     options::find(name).map_or(CredentialRouting::None, |option| option.routing)
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A job evaluates the rows of the relations behind its views, so these values can hold columns that a view hides from the job's owner.
 
-use crate::catalog::{Catalog, Relation, RelationKind};
+use crate::catalog::{Catalog, ROW_ID, Relation, RelationKind};
 use crate::privileges::{Privilege, PrivilegeObject};
 use eddyline_types::ObjectId;
 use std::collections::BTreeSet;
@@ -17,18 +17,22 @@ impl Catalog {
             && self.has_privilege(user, Privilege::Usage, &PrivilegeObject::Schema(relation.schema_name.clone()))
     }
 
-    /// Whether a user may read a job's output and every row that enters the job.
+    /// Whether a user may read a job's output and every row that enters the job. The rows of a materialized view also carry keys of its own
+    /// inputs that it does not select.
     pub fn may_see_inputs(&self, user: &str, job: ObjectId) -> bool {
-        if self.is_superuser(user) {
-            return true;
-        }
-        let Some(relation) = self.relations.get(&job) else { return false };
-        let may_select = |id: ObjectId| self.relations.get(&id).is_some_and(|input| self.may_select(user, input));
-        may_select(job) && self.row_inputs(relation).all(may_select)
+        let hides_keys = |input: &Relation| {
+            input.kind == RelationKind::MaterializedView
+                && input.columns.iter().any(|column| column.hidden && !column.name.starts_with(ROW_ID))
+        };
+        self.may_select_upstream(user, job, |relation| relation.id == job || hides_keys(relation))
     }
 
     /// Whether a user may see why a job failed. A failure spreads to the job's readers with its reason, so this covers all that is upstream.
     pub fn may_see_failure(&self, user: &str, job: ObjectId) -> bool {
+        self.may_select_upstream(user, job, |_| true)
+    }
+
+    fn may_select_upstream(&self, user: &str, job: ObjectId, exposes_inputs: impl Fn(&Relation) -> bool) -> bool {
         if self.is_superuser(user) {
             return true;
         }
@@ -38,7 +42,9 @@ impl Catalog {
             let Some(relation) = self.relations.get(&id).filter(|relation| self.may_select(user, relation)) else {
                 return false;
             };
-            pending.extend(self.row_inputs(relation).filter(|input| seen.insert(*input)));
+            if exposes_inputs(relation) {
+                pending.extend(self.row_inputs(relation).filter(|input| seen.insert(*input)));
+            }
         }
         true
     }

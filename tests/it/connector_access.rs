@@ -295,6 +295,7 @@ async fn the_credentials_of_a_connection_stay_with_its_address() {
         for options in [
             format!("connector = 'redis', type = 'upsert', connection = {name}, {moved}"),
             format!("connector = 'http', type = 'debezium', connection = {name}_http, url = 'http://{}'", away.address),
+            format!("connector = 'http', type = 'debezium', connection = {name}_http, http.header.host = 'localhost'"),
             format!("connector = 'postgres', type = 'upsert', connection = {name}_sql, database = 'd', table = 't', port = {port}"),
             format!(
                 "connector = 'kafka', type = 'upsert', connection = {name}_kafka, topic = 't', properties.bootstrap.server = '{host}:{port}'"

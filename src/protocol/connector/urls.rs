@@ -5,6 +5,10 @@ use std::ops::Range;
 /// The byte ranges of the password, and of the values of all parameters but the `public` ones. Ascending.
 pub(super) fn credentials(url: &str, public: &[&str]) -> Vec<Range<usize>> {
     let query = query_start(url);
+    // A connection string of the form `host=h password=p`.
+    if url[..query].split([':', '/']).next().is_some_and(|start| start.contains('=')) {
+        return vec![0..url.len()];
+    }
     let mut found = Vec::from_iter(password(&url[..query]));
     let mut start = query + 1;
     for pair in url.get(start..).into_iter().flat_map(|pairs| pairs.split('&')) {
@@ -33,7 +37,8 @@ fn query_start(url: &str) -> usize {
         let is_named = rest.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "_-.".contains(c)).starts_with('=');
         let before = authority(&url[..*at]);
         let has_password = before.split_once(':').is_some_and(|(_, after)| after.parse::<u16>().is_err());
-        let is_in_password = has_password && !before.contains(['/', '@']) && rest.contains('@');
+        let is_past_host = before.contains('@') || before.contains('/') && rest.contains('=');
+        let is_in_password = has_password && !is_past_host && rest.contains('@');
         !is_in_password && (is_named || *mark == "?" && !has_wildcards)
     };
     match url.match_indices(['?', ';']).find(is_start) {

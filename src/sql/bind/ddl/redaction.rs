@@ -208,7 +208,10 @@ impl<'a> Redaction<'a> {
         for (name, value) in &given {
             let is_reference = matches!(value, [word, name] if word.is("secret") && matches!(name.token, Token::Word(_)));
             let is_default = matches!(value, [word] if word.is("default"));
-            if is_reference || is_default || !has_connector && options::find(name).is_none() {
+            // A table's `connector` may be misspelt or forgotten. Storage parameters are numbers or booleans.
+            let is_text = |text: &str| text.parse::<f64>().is_err() && text.parse::<bool>().is_err();
+            let may_be_secret = has_connector || noun.is("table") && value.iter().filter_map(Lexeme::string).any(is_text);
+            if is_reference || is_default || !may_be_secret && options::find(name).is_none() {
                 continue;
             }
             // A string continues in one on a later line.
@@ -470,6 +473,9 @@ mod tests {
         for text in [
             "CREATE SINK k FROM t WITH (redis.url = 'redis://u:a/b@c?d=hush@h')",
             "CREATE SINK k FROM t WITH (redis.url = 'redis://u:a?hush@h')",
+            "CREATE SINK k FROM t WITH (redis.url = 'redis://u:hush/a#b?c@h:1')",
+            "CREATE CONNECTION c WITH (host = 'host=h password=hush')",
+            "CREATE TABLE t (a int) WITH (conector = 'kafka', sasl.password = 'hush')",
             "CREATE SINK k FROM t WITH (jdbc.url = 'jdbc:sqlserver://h;user=a;password=hush')",
             "CREATE SINK k FROM t WITH (path = 's3://b/?endpoint=http://u:hush@h')",
             "CREATE SINK k FROM t WITH (\n--password = 'hush',\nhost = 'h')",
