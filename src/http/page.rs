@@ -333,9 +333,9 @@ mod tests {
         assert_eq!(query, format!(r#"SELECT "n", {places} FROM "public"."v" ORDER BY "n" DESC, "b", "a" LIMIT 6"#));
         for (wrong, part) in [
             ("n[near]=1", "no comparison"),
-            ("n[is]=5", "none of null"),
-            ("after=x", "\"next\""),
-            ("shape=x", "neither"),
+            ("n[is]=5", "one of null"),
+            ("after=x", "page token"),
+            ("shape=x", "arrays or objects"),
             ("limit=x", "whole number"),
             ("limit=1&limit=2", "twice"),
         ] {

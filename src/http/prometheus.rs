@@ -161,7 +161,12 @@ fn process() -> Option<Vec<MetricFamily>> {
     let open = fs::read_dir("/proc/self/fd").ok()?.count() as f64;
     let family = |name, kind, help, value: f64| MetricFamily { name, kind, help, samples: vec![(String::new(), value)] };
     let mut all = vec![
-        family("process_cpu_seconds_total", "counter", "Time of processors", (field(14)? + field(15)?) / TICKS_PER_SECOND),
+        family(
+            "process_cpu_seconds_total",
+            "counter",
+            "User and system CPU time, in seconds",
+            (field(14)? + field(15)?) / TICKS_PER_SECOND,
+        ),
         family("process_resident_memory_bytes", "gauge", "Resident memory in bytes", resident * 1024.0),
         family("process_start_time_seconds", "gauge", "Process start time in Unix seconds", booted + field(22)? / TICKS_PER_SECOND),
         family("process_open_fds", "gauge", "Open file descriptors", open),

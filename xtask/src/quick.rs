@@ -30,5 +30,6 @@ fn unoptimised(command: &[&str], arguments: &[&str]) -> Result<()> {
     }
     let file = std::env::current_exe()?.with_file_name("quick.toml").display().to_string();
     std::fs::write(&file, overrides)?;
-    cargo(&[command, &["--release", "-p", "one-feature-set", "--config", &file], arguments].concat(), &[])
+    // Unoptimised futures overflow the default stack of a test thread.
+    cargo(&[command, &["--release", "-p", "one-feature-set", "--config", &file], arguments].concat(), &[("RUST_MIN_STACK", "33554432")])
 }
