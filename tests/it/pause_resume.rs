@@ -34,6 +34,7 @@ async fn paused_sources_and_sinks_move_no_rows() {
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
     assert!(!grows(&client, COUNT).await, "a pause lasts");
+    assert_eq!(value(&client, "SELECT DISTINCT status FROM eddy_catalog.sources").await, "paused");
     assert_eq!(value(&client, COUNT).await, read);
     run(&client, "ALTER SOURCE s RESUME").await;
     until(&client, COUNT, |rows| rows != [[read.to_string()]]).await;
@@ -45,7 +46,7 @@ async fn paused_sources_and_sinks_move_no_rows() {
     run(&client, &format!("CREATE SINK k FROM t WITH (connector = 'http', url = '{target}')")).await;
     run(&client, "ALTER SINK k PAUSE").await;
     run(&client, "INSERT INTO t SELECT i FROM generate_series(1, 10) i").await;
-    until(&client, "SELECT backlog FROM eddy_catalog.sinks WHERE name = 'k'", |rows| rows == [["10"]]).await;
+    until(&client, "SELECT backlog, status FROM eddy_catalog.sinks WHERE name = 'k'", |rows| rows == [["10", "paused"]]).await;
     run(&client, "ALTER SINK k RESUME").await;
     until(&client, "SELECT backlog FROM eddy_catalog.sinks WHERE name = 'k'", |rows| rows == [["0"]]).await;
 

@@ -51,7 +51,7 @@ pub fn cdc_source_row(catalog: &Catalog, splits: &[SourceRow], source: &Relation
         (quarantined.is_some(), "quarantined"),
         (log.is_lost, "lost"),
         (outage.is_some(), "retrying"),
-        (option(source, "paused") == Some("true") || option(source, "source_rate_limit") == Some("0"), "paused"),
+        (super::eddy::is_paused(source), "paused"),
         (position.is_none(), "starting"),
     ];
     let status = states.into_iter().find(|(holds, _)| *holds).map_or("streaming", |(_, status)| status);

@@ -8,7 +8,7 @@ use datafusion::catalog::TableProvider;
 use datafusion::scalar::ScalarValue;
 use eddyline_env::clock;
 use eddyline_protocol::plan::{EdgeFrom, FragmentHead, Parallelism};
-use eddyline_protocol::{Catalog, FragmentGraph, Job, JobStatus, RelationKind, StoreVersion};
+use eddyline_protocol::{Catalog, FragmentGraph, Job, JobStatus, Relation, RelationKind, StoreVersion};
 use eddyline_types::{FragmentId, ShardId, TableId, VNODE_COUNT, vnode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -242,6 +242,15 @@ fn operators(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     })
 }
 
+fn running_or_paused(relation: &Relation) -> &'static str {
+    if is_paused(relation) { "paused" } else { "running" }
+}
+
+pub(super) fn is_paused(relation: &Relation) -> bool {
+    let has = |name: &str, value: &str| relation.spec.as_ref().and_then(|spec| spec.options.get(name)).is_some_and(|own| own == value);
+    has("paused", "true") || has("source_rate_limit", "0") || has("sink_rate_limit", "0")
+}
+
 fn sources(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("sources"), move |rows| {
         let (catalog, running) = (ctx.view.catalog(), ctx.system.sources());
@@ -254,7 +263,7 @@ fn sources(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
             ];
             let mut splits = running.iter().filter(|s| s.source == relation.id).peekable();
             if splits.peek().is_none() {
-                rows.push(&head)?;
+                rows.push(&[head.as_slice(), &[("status", maybe_text(is_paused(relation).then_some("paused")))]].concat())?;
             }
             for split in splits {
                 let reader = catalog.relations.get(&split.job.into()).map(|r| r.name.clone());
@@ -270,7 +279,7 @@ fn sources(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                     ("position", maybe_text(is_split.then_some(&split.offset))),
                     ("end_position", maybe_text(split.end.as_ref().filter(|_| is_visible))),
                     ("lag", lag),
-                    ("status", text(if split.outage.is_some() { "retrying" } else { "running" })),
+                    ("status", text(if split.outage.is_some() { "retrying" } else { running_or_paused(relation) })),
                     ("last_error", maybe_text(ctx.failure(&catalog, relation.id, split.outage.as_deref()))),
                 ];
                 rows.push(&[head.clone().as_slice(), &rest].concat())?;
@@ -288,7 +297,7 @@ fn sinks(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
             let status = sink.map(|s| match (s.is_stopped, &s.error) {
                 (true, _) => "stopped",
                 (false, Some(_)) => "retrying",
-                (false, None) => "running",
+                (false, None) => running_or_paused(relation),
             });
             let caught_up = sink.filter(|s| s.caught_up_ms > 0).map_or(ScalarValue::Null, |s| time(s.caught_up_ms));
             rows.push(&[

@@ -57,6 +57,13 @@ pub(super) fn rules(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     Ok(())
 }
 
+/// Whether a default, generated column or check of a table names a function. One that reads the table is left out, to avoid a cycle.
+fn is_called_by(function: &Relation, table: &Relation) -> bool {
+    let Some(definition) = function.function.as_ref().filter(|_| !function.depends_on.contains(&table.id)) else { return false };
+    let mut expressions = table.columns.iter().filter_map(default_of).chain(table.rules.checks.iter().map(|check| &check.condition.sql));
+    expressions.any(|sql| sql.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word.eq_ignore_ascii_case(&definition.name)))
+}
+
 /// `pg_depend`, from which `pg_dump` takes the order of its statements.
 pub(super) fn dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let schemas = namespaces(catalog);
@@ -80,10 +87,14 @@ pub(super) fn dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<(
             ("deptype", text("n")),
         ])
     };
+    let functions: Vec<_> = catalog.relations.values().filter(|relation| relation.function.is_some()).collect();
     for relation in catalog.relations.values() {
         let is_own = matches!(relation.kind, RelationKind::Function | RelationKind::Type);
         for on in relation.depends_on.iter().filter(|_| is_own).filter_map(|id| catalog.relations.get(id)) {
             needs(class_of(relation), oid(relation), on)?;
+        }
+        for function in functions.iter().filter(|function| is_called_by(function, relation)) {
+            needs(int(CLASS), oid(relation), function)?;
         }
         for (number, (_, column)) in shown(relation).enumerate() {
             let names = default_of(column).into_iter().flat_map(|default| default.split("nextval('").skip(1));

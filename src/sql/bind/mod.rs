@@ -57,6 +57,8 @@ impl BindContext<'_> {
             if let StatementTree::CreateView(view) = &mut definition.tree {
                 // Another view of its name may be on the search path.
                 view.or_replace = false;
+                // A rebuild is no restore, and checks the owners of the views that it reads.
+                view.has_no_data = false;
             }
             Binder { dependencies: DependencyNames::of(relation, before), ..Binder::new(&definition, self, &[], false) }.bind()
         })

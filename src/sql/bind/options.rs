@@ -73,7 +73,8 @@ fn ignored_of_view(tree: &CreateViewTree) -> Vec<String> {
         }
         _ => Some(format!("option \"{name}\" is ignored: it has no effect on a view")),
     };
-    tree.options.iter().filter_map(warning).collect()
+    let no_data = tree.has_no_data.then(|| "WITH NO DATA is ignored: a materialized view is always populated".to_owned());
+    tree.options.iter().filter_map(warning).chain(no_data).collect()
 }
 
 impl ParsedStatement {
@@ -93,7 +94,14 @@ impl ParsedStatement {
             StatementTree::Create(tree) if tree.kind == RelationKind::Table && tree.captured.is_none() => {
                 let has_connector = ["connector", "connection"].iter().any(|name| tree.options.contains_key(*name));
                 let ignored = tree.options.keys().filter(|_| !has_connector);
-                ignored.map(|name| format!("option \"{name}\" is ignored: it has no effect on a table without a connector")).collect()
+                let unlogged = tree.is_unlogged.then(|| "UNLOGGED is ignored: every table is durable".to_owned());
+                ignored
+                    .map(|name| format!("option \"{name}\" is ignored: it has no effect on a table without a connector"))
+                    .chain(unlogged)
+                    .collect()
+            }
+            StatementTree::Declare { options, .. } if options.binary => {
+                vec!["BINARY is ignored: request the binary format through the extended query protocol".to_owned()]
             }
             StatementTree::Object(tree) => match tree.as_ref() {
                 ObjectTree::CreateIndex(index) => {

@@ -36,6 +36,7 @@ pub(crate) struct CreateTree {
     pub on_duplicate: Option<OnDuplicate>,
     /// `AS query WITH NO DATA`.
     pub has_no_data: bool,
+    pub is_unlogged: bool,
     pub append_only: bool,
     /// `WATERMARK FOR column AS expr`.
     pub watermark: Option<(LocatedName, ast::Expr)>,
@@ -93,6 +94,7 @@ pub(crate) struct ColumnTree {
 /// CREATE \[MATERIALIZED\] VIEW.
 #[derive(Clone, Debug)]
 pub(crate) struct CreateViewTree {
+    pub has_no_data: bool,
     pub materialized: bool,
     pub temporary: bool,
     pub or_replace: bool,
@@ -151,7 +153,10 @@ pub(crate) fn parse_create(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
     }
     // Its rows are as durable as any: UNLOGGED only permits their loss.
     if c.eat_words(&["create", "unlogged", "table"]) {
-        return Ok(Some(StatementTree::Create(Box::new(parse_relation(c, RelationKind::Table, false)?))));
+        return Ok(Some(StatementTree::Create(Box::new(CreateTree {
+            is_unlogged: true,
+            ..parse_relation(c, RelationKind::Table, false)?
+        }))));
     }
     let kind = [("source", RelationKind::Source), ("table", RelationKind::Table), ("sink", RelationKind::Sink)];
     if let Some((word, kind)) = kind.into_iter().find(|(word, _)| at(c, &[word])) {
@@ -185,10 +190,9 @@ fn parse_view(c: &mut TokenCursor<'_>, materialized: bool) -> Result<CreateViewT
     }
     let emits_on_close = parse_emit(c);
     // A materialized view is always populated; pg_dump writes this and a REFRESH.
-    if materialized {
-        has_no_data(c);
-    }
+    let has_no_data = materialized && has_no_data(c);
     Ok(CreateViewTree {
+        has_no_data,
         materialized,
         temporary: false,
         or_replace: false,
@@ -275,6 +279,7 @@ fn parse_relation(c: &mut TokenCursor<'_>, kind: RelationKind, temporary: bool) 
         likes: Vec::new(),
         on_duplicate: None,
         has_no_data: false,
+        is_unlogged: false,
         append_only: false,
         watermark: None,
         time_options: BTreeMap::new(),

@@ -433,11 +433,9 @@ fn parse_declare(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     while !c.eat_words(&["cursor"]) {
         if c.eat_words(&["scroll"]) {
             options.scroll = true;
-        } else if !(c.eat_words(&["no", "scroll"])
-            || c.eat_words(&["binary"])
-            || c.eat_words(&["insensitive"])
-            || c.eat_words(&["asensitive"]))
-        {
+        } else if c.eat_words(&["binary"]) {
+            options.binary = true;
+        } else if !(c.eat_words(&["no", "scroll"]) || c.eat_words(&["insensitive"]) || c.eat_words(&["asensitive"])) {
             return Err(c.syntax_error());
         }
     }

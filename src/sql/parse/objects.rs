@@ -177,6 +177,17 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
     if let Some(renamed) = parse_rename(c)? {
         return Ok(tree(renamed));
     }
+    if let Some(privileges) = privileges::parse_privileges(c)? {
+        return Ok(tree(ObjectTree::Privileges(privileges)));
+    }
+    if c.at_words(&["alter", "view"])
+        && c.rest().windows(2).any(|pair| {
+            pair[1].token == Token::LParen
+                && matches!(&pair[0].token, Token::Word(word) if ["set", "reset"].contains(&word.value.to_lowercase().as_str()))
+        })
+    {
+        return Err(c.refuse("ALTER VIEW ... SET or RESET of options").with_hint("Use CREATE OR REPLACE VIEW ... WITH (...)."));
+    }
     if c.eat_words(&["create", "secret"]) {
         let if_not_exists = c.if_not_exists();
         let name = c.identifier()?;
@@ -202,9 +213,6 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
     }
     if let Some(role) = roles::parse_role(c)? {
         return Ok(tree(ObjectTree::Role(role)));
-    }
-    if let Some(privileges) = privileges::parse_privileges(c)? {
-        return Ok(tree(ObjectTree::Privileges(privileges)));
     }
     let is_late = c.eat_words(&["replay", "late", "rows", "of"]);
     if is_late || c.eat_words(&["replay", "errors", "of"]) {

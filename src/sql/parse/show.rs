@@ -18,8 +18,8 @@ pub(crate) enum ShowTree {
     /// SHOW SCHEMAS, DATABASES.
     Schemas,
     Databases,
-    /// SHOW INDEXES and other listings that are accepted and return no rows.
-    Nothing,
+    Secrets,
+    Connections,
     /// SHOW CREATE kind name.
     Create {
         kind: RelationKind,
@@ -44,6 +44,8 @@ pub(crate) fn parse_show(c: &mut TokenCursor<'_>) -> Result<Option<StatementTree
         (&["materialized", "views"][..], RelationKind::MaterializedView),
         (&["sinks"][..], RelationKind::Sink),
         (&["subscriptions"][..], RelationKind::Subscription),
+        (&["indexes"][..], RelationKind::Index),
+        (&["functions"][..], RelationKind::Function),
     ];
     for (words, kind) in kinds {
         if c.eat_words(&[&["show"], words].concat()) {
@@ -75,10 +77,8 @@ pub(crate) fn parse_show(c: &mut TokenCursor<'_>) -> Result<Option<StatementTree
         (&["show", "jobs"][..], ShowTree::Jobs),
         (&["show", "schemas"][..], ShowTree::Schemas),
         (&["show", "databases"][..], ShowTree::Databases),
-        (&["show", "indexes"][..], ShowTree::Nothing),
-        (&["show", "connections"][..], ShowTree::Nothing),
-        (&["show", "secrets"][..], ShowTree::Nothing),
-        (&["show", "functions"][..], ShowTree::Nothing),
+        (&["show", "connections"][..], ShowTree::Connections),
+        (&["show", "secrets"][..], ShowTree::Secrets),
     ];
     for (words, tree) in simple {
         if c.eat_words(words) {

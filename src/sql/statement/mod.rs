@@ -319,6 +319,8 @@ pub struct CursorOptions {
     pub scroll: bool,
     /// WITH HOLD: it outlives its transaction.
     pub hold: bool,
+    /// BINARY, which is ignored with a warning.
+    pub binary: bool,
 }
 
 /// The direction of FETCH and MOVE. A cursor is before the first row, on a row, or after the last one.

@@ -185,8 +185,10 @@ impl QueryBinder<'_> {
             Some(window) => self.over_frames(function.into(), args, ty, window, Some(input), input.ignores_nulls)?,
             None => {
                 let (filter, nulls) = (input.filter.clone().map(Box::new), input.ignores_nulls.then_some(NullTreatment::IgnoreNulls));
-                let call =
-                    Expr::AggregateFunction(AggregateFunction::new_udf(function, args, input.distinct, filter, input.order.clone(), nulls));
+                // DataFusion drops a repeated key from the ordering, but not from the aggregate's state.
+                let is_first = |(at, key): &(usize, &SortExpr)| input.order[..*at].iter().all(|earlier| earlier.expr != key.expr);
+                let order = input.order.iter().enumerate().filter(is_first).map(|(_, key)| key.clone()).collect();
+                let call = Expr::AggregateFunction(AggregateFunction::new_udf(function, args, input.distinct, filter, order, nulls));
                 let call = self.levels[input.depth].localize(call)?;
                 self.levels[input.depth].check_calls(&call, "aggregate function arguments")?;
                 self.hoist(input.depth, CallKind::Aggregate, name, call, ty)?

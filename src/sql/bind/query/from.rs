@@ -7,6 +7,7 @@ use crate::bind::names::{QualifiedName, folded};
 use crate::bind::options::ViewOptions;
 use crate::bind::utility::verify::DEFINITION;
 use crate::bind::{Binder, DependencyNames, stored_names};
+use crate::parse::StatementTree;
 use arrow::datatypes::DataType;
 use datafusion::common::TableReference;
 use datafusion::common::tree_node::Transformed;
@@ -196,7 +197,9 @@ impl QueryBinder<'_> {
         let mut context = outer.context;
         context.search_path = &path;
         // A superuser's own query shows nothing to the owner, whose privileges therefore do not limit it.
-        let is_unrestricted = !outer.for_view && context.catalog.is_superuser(outer.invoker);
+        // Nor do they limit a restore: pg_dump creates views, and materialized views WITH NO DATA, before it grants.
+        let is_restore = matches!(&outer.parsed.tree, StatementTree::CreateView(tree) if !tree.materialized || tree.has_no_data);
+        let is_unrestricted = (!outer.for_view || is_restore) && context.catalog.is_superuser(outer.invoker);
         context.user = if options.is_security_invoker || is_unrestricted { outer.invoker } else { context.catalog.acting_owner(view) };
         let mut inner = Binder::new(outer.parsed, &context, &[], outer.for_view);
         inner.invoker = outer.invoker;

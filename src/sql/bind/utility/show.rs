@@ -9,6 +9,7 @@ use datafusion::logical_expr::{EmptyRelation, Expr, LogicalPlan, LogicalPlanBuil
 use eddyline_expr::bound::BoundQuery;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_protocol::Relation;
+use eddyline_protocol::database::DEFAULT_DATABASE;
 use eddyline_types::{Error, Result, SqlState};
 use regex::Regex;
 use std::sync::Arc;
@@ -27,15 +28,12 @@ pub(crate) fn bind_show(binder: &Binder<'_>, tree: &ShowTree) -> Result<BoundSta
             {
                 return Err(Error::user(SqlState::INVALID_SCHEMA_NAME, format!("schema \"{schema}\" does not exist")));
             }
-            let mut names: Vec<Vec<String>> = catalog
+            let listed = catalog
                 .relations
                 .values()
-                .filter(|r| r.kind == *kind && in_path(&r.schema_name) && catalog.is_visible(r.id))
-                .filter(|r| like.as_ref().is_none_or(|l| l.is_match(&r.name)))
-                .map(|r| vec![r.name.clone()])
-                .collect();
-            names.sort();
-            rows(&["Name"], names)
+                .filter(|r| r.kind == *kind && in_path(&r.schema_name) && catalog.is_visible(r.id) && !r.is_retired());
+            let names = listed.map(|r| r.function.as_ref().map_or(&r.name, |function| &function.name));
+            sorted_names(names.filter(|name| like.as_ref().is_none_or(|like| like.is_match(name))))
         }
         ShowTree::Jobs => {
             // Progress is runtime state, so it comes from a system table.
@@ -51,8 +49,9 @@ pub(crate) fn bind_show(binder: &Binder<'_>, tree: &ShowTree) -> Result<BoundSta
             names.dedup();
             rows(&["Name"], names.into_iter().map(|n| vec![n]).collect())
         }
-        ShowTree::Databases => rows(&["Name"], vec![vec![binder.context.database.to_string()]]),
-        ShowTree::Nothing => rows(&["Name"], Vec::new()),
+        ShowTree::Databases => sorted_names(catalog.databases.keys().chain([&DEFAULT_DATABASE.to_owned()])),
+        ShowTree::Secrets => sorted_names(catalog.secrets.keys()),
+        ShowTree::Connections => sorted_names(catalog.connections.keys()),
         ShowTree::Create { kind, name } => {
             let relation = binder.relation(name)?;
             if relation.kind != *kind {
@@ -66,6 +65,12 @@ pub(crate) fn bind_show(binder: &Binder<'_>, tree: &ShowTree) -> Result<BoundSta
             rows(&["Name", "Type", "Is Hidden", "Description"], describe(&relation))
         }
     }
+}
+
+fn sorted_names<'a>(names: impl Iterator<Item = &'a String>) -> Result<BoundStatement> {
+    let mut names: Vec<_> = names.map(|name| vec![name.clone()]).collect();
+    names.sort();
+    rows(&["Name"], names)
 }
 
 fn describe(relation: &Relation) -> Vec<Vec<String>> {
