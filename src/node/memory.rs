@@ -13,6 +13,8 @@ const TICK: Duration = Duration::from_millis(500);
 const BURST_SAMPLES: u32 = 10;
 /// Target resident size, as a fraction of the limit.
 const TARGET_FRACTION: f64 = 0.94;
+/// The least distance from a small limit. Compactions and huge pages move the resident size by tens of megabytes, whatever the limit.
+const MIN_HEADROOM: u64 = 64 << 20;
 
 /// The initial and maximum budget of operator state.
 pub(crate) fn state_share(limit: u64) -> u64 {
@@ -27,7 +29,7 @@ pub(crate) async fn watch(worker: StreamWorker, store: Store, limit: u64) {
         let state = worker.state_memory();
         let resident = resident_bytes();
         if let Some(resident) = resident {
-            state.set_limit(next_share(limit, resident, state.limit()));
+            state.set_limit(next_share(limit, resident, state.limit(), state.held()));
         }
         let parts = [
             ("process", resident.unwrap_or(0)),
@@ -53,8 +55,11 @@ pub(crate) async fn watch(worker: StreamWorker, store: Store, limit: u64) {
 }
 
 /// The next budget of operator state. It shrinks at once and grows slowly, because evicted state must be read again.
-fn next_share(limit: u64, resident: u64, share: u64) -> u64 {
-    let room = limit as f64 * TARGET_FRACTION - resident as f64;
+fn next_share(limit: u64, resident: u64, share: u64, held: u64) -> u64 {
+    let target = (limit as f64 * TARGET_FRACTION).min((limit - MIN_HEADROOM.min(limit / 4)) as f64);
+    let room = target - resident as f64;
+    // Cutting the part of the share that is not in use would free nothing.
+    let share = if room < 0.0 { share.min(held) } else { share };
     let change = if room < 0.0 { room / 4.0 } else { (room / 32.0).min(limit as f64 / 256.0) };
     let most = state_share(limit);
     ((share as f64 + change).max(0.0) as u64).clamp(most / 4, most)
@@ -81,7 +86,7 @@ mod tests {
         let limit = 1 << 30;
         let settle = |rest: u64, mut share: u64| {
             // State fills its share.
-            (0..500).for_each(|_| share = next_share(limit, rest + share, share));
+            (0..500).for_each(|_| share = next_share(limit, rest + share, share, share));
             share
         };
         let most = state_share(limit);
@@ -90,6 +95,7 @@ mod tests {
         assert!(held.abs_diff((limit as f64 * TARGET_FRACTION) as u64) < 8 << 20, "{held}");
         assert_eq!(settle(100 << 20, crowded), most);
         assert_eq!(settle(5 << 30, most), most / 4);
+        assert_eq!(next_share(256 << 20, 200 << 20, 96 << 20, 50 << 20), 48 << 20);
         assert!(resident_bytes().is_none_or(|bytes| bytes > 1 << 20));
     }
 }
