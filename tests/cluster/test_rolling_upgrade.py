@@ -33,7 +33,7 @@ class Writer:
         self.attempted, self.acknowledged = set(), set()
 
     def run(self, stop):
-        numbers = itertools.count()
+        numbers = itertools.count(len(self.attempted))
         while not stop.wait(0.1):
             try:
                 with connect(self.url, connect_timeout=TIMEOUT, options=f"-c statement_timeout={TIMEOUT}s") as connection:

@@ -68,7 +68,8 @@ def test_rows_of_one_time_that_exceed_the_cache_all_come_once(server):
 def test_what_expired_during_a_stop_is_retracted_over_several_epochs(server):
     server.run("SET streaming_parallelism = 1", "CREATE TABLE taps (n INT, ts TIMESTAMPTZ)")
     server.run("CREATE MATERIALIZED VIEW v AS SELECT count(*) FROM taps WHERE ts > now()")
-    server.run("INSERT INTO taps SELECT n, now() + INTERVAL '2 seconds' + n * INTERVAL '1 microsecond' FROM generate_series(1, 2000) n")
+    # Enough rows for several checkpoints, which are all that a cluster's frontend sees.
+    server.run("INSERT INTO taps SELECT n, now() + INTERVAL '2 seconds' + n * INTERVAL '1 microsecond' FROM generate_series(1, 8000) n")
     server.kill()
     time.sleep(2)
     server.start(EDDYLINE_BACKFILL_ROWS="1")
