@@ -336,7 +336,7 @@ mod tests {
             ("n[is]=5", "one of null"),
             ("after=x", "page token"),
             ("shape=x", "arrays or objects"),
-            ("limit=x", "whole number"),
+            ("limit=x", "non-negative integer"),
             ("limit=1&limit=2", "twice"),
         ] {
             let error = sql(wrong).unwrap_err();
