@@ -64,6 +64,28 @@ async function run(page, sql) {
   const replayed = await run(page, replay.replace(' WHERE', ' INTO orders_text WHERE'));
   assert.match(await run(page, 'SELECT total FROM orders_text'), /many/, replayed);
 
+  // The pages list the catalog's objects, their state and their errors.
+  await run(page, 'CREATE TABLE totals (id BIGINT PRIMARY KEY, total INT)');
+  await run(page, 'CREATE MATERIALIZED VIEW ratios AS SELECT id, 10 / total AS ratio FROM totals');
+  await run(page, 'INSERT INTO totals VALUES (9007199254740993, 5), (2, 0)');
+  for (const [path, wanted] of [
+    ['', ['totals', 'ratios', 'materialized view', 'ready']],
+    ['#/graph', ['<path', 'running']],
+    // A JavaScript number would round the last digit to 2.
+    ['#/relation/public.ratios', ['9007199254740993', 'CREATE MATERIALIZED VIEW']],
+    ['#/errors', ['division by zero']],
+  ]) {
+    const fresh = await browser.newPage();
+    await fresh.goto(`${address}/${path}`);
+    for (const text of wanted) {
+      for (let left = 300; !(await fresh.innerHTML('body')).includes(text); left--) {
+        assert(left > 0, `/${path} lacks ${text}`);
+        await fresh.waitForTimeout(100);
+      }
+    }
+    await fresh.close();
+  }
+
   // Fragments with their shards; a thousand of them are in parts that can be opened, and found by name.
   await page.goto(`${address}/#/graph`);
   await page.selectOption('#level', 'fragments');

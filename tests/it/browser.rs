@@ -1,7 +1,8 @@
-//! The console in Chromium. No cross-origin page can run SQL, not even through DNS rebinding.
+//! In Chromium, no cross-origin page can run SQL, not even through DNS rebinding.
 
-use crate::harness::{TestServer, run, until, value};
+use crate::harness::{TestServer, until, value};
 use std::path::Path;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
@@ -63,11 +64,11 @@ async fn page(profile: &Path, url: &str) -> String {
     let mut chromium = Command::new("chromium");
     chromium.args(["--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"]);
     chromium.args(["--host-resolver-rules=MAP *.example 127.0.0.1", "--virtual-time-budget=20000", "--dump-dom"]);
-    let output = chromium
-        .arg(format!("--user-data-dir={}", profile.display()))
-        .arg(url)
-        .output()
+    chromium.arg(format!("--user-data-dir={}", profile.display())).arg(url).kill_on_drop(true);
+    // Virtual time stops while a request is open, so its budget is no timeout.
+    let output = tokio::time::timeout(Duration::from_secs(120), chromium.output())
         .await
+        .expect("chromium exits in time")
         .expect("chromium runs: install the package `chromium`");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
@@ -77,29 +78,6 @@ async fn visit(profile: &Path, url: &str) -> String {
     let page = page(profile, url).await;
     let title = page.split_once("<title>").and_then(|(_, rest)| rest.split_once("</title>"));
     title.unwrap_or_else(|| panic!("{page}")).0.to_owned()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "nightly"]
-async fn the_console_lists_catalog_objects() {
-    let (dir, profile) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
-    let server = TestServer::start(dir.path());
-    let client = server.connect().await;
-    run(&client, "CREATE TABLE orders (id BIGINT PRIMARY KEY, total INT)").await;
-    run(&client, "CREATE MATERIALIZED VIEW ratios AS SELECT id, 10 / total AS ratio FROM orders").await;
-    run(&client, "INSERT INTO orders VALUES (9007199254740993, 5), (2, 0)").await;
-    for (path, wanted) in [
-        ("", &["orders", "ratios", "materialized view", "ready"][..]),
-        ("#/graph", &["<path", "running"]),
-        // A JavaScript number would round the last digit to 2.
-        ("#/relation/public.ratios", &["9007199254740993", "CREATE MATERIALIZED VIEW"]),
-        ("#/errors", &["division by zero"]),
-        ("#/sql", &["<textarea"]),
-    ] {
-        let shown = page(profile.path(), &format!("http://{}/{path}", server.http)).await;
-        let missing: Vec<_> = wanted.iter().filter(|text| !shown.contains(**text)).collect();
-        assert!(missing.is_empty(), "{path} lacks {missing:?}: {shown}");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
