@@ -107,8 +107,10 @@ fn usage(error: &clap::Error) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let text = error.render().to_string();
-    let first = text.lines().next().unwrap_or("wrong arguments").trim_start_matches("error: ");
-    eprintln!("eddyline: {first} (see {} --help)", invoked_command(std::env::args().skip(1)));
+    // The first paragraph includes the missing arguments or the possible values.
+    let paragraph = text.lines().map(str::trim).take_while(|line| !line.is_empty()).collect::<Vec<_>>().join(" ");
+    let message = paragraph.trim_start_matches("error: ");
+    eprintln!("eddyline: {message} (see {} --help)", invoked_command(std::env::args().skip(1)));
     ExitCode::from(EXIT_USAGE)
 }
 

@@ -22,6 +22,7 @@ fn wrong_flags_and_values() {
     assert!(refused(&["standalone", "--barrier-interval", "soon"]).contains("barrier_interval"));
     assert!(refused(&["standalone", "--store-url", "gopher://x", "--data-dir", "/tmp/eddyline-never"]).contains("gopher"));
     assert!(refused(&["standalone", "--config", "/no/such/file.toml"]).contains("/no/such/file.toml"));
+    assert!(refused(&["ctl", "drain"]).contains("not provided: <NODE>"));
     assert!(refused(&["frobnicate"]).contains("frobnicate"));
     assert!(refused(&["ctl", "store", "--json", "frobnicate"]).contains("(see eddyline ctl store --help)"));
 }
