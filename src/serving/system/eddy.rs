@@ -299,6 +299,9 @@ fn sinks(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 (false, Some(_)) => "retrying",
                 (false, None) => running_or_paused(relation),
             });
+            // A blackhole sink has no delivery task to report a status.
+            let discards = relation.spec.as_ref().is_some_and(|spec| spec.discards());
+            let status = status.or(discards.then_some(running_or_paused(relation)));
             let caught_up = sink.filter(|s| s.caught_up_ms > 0).map_or(ScalarValue::Null, |s| time(s.caught_up_ms));
             rows.push(&[
                 ("id", int(relation.id.0 as i32)),

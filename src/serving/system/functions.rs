@@ -138,7 +138,6 @@ pub(super) fn stateless() -> Vec<ScalarUDF> {
         all.push(function(name, DataType::Utf8, |_| text("")));
     }
     for name in [
-        "pg_relation_is_publishable",
         "pg_function_is_visible",
         "pg_collation_is_visible",
         "pg_opclass_is_visible",
@@ -161,7 +160,7 @@ pub(super) fn stateless() -> Vec<ScalarUDF> {
         let value = if name == "pg_my_temp_schema" { 0 } else { 6 };
         all.push(function(name, DataType::Int32, move |_| Some(ScalarValue::Int32(Some(value)))));
     }
-    for name in ["pg_indexes_size", "pg_tablespace_size", "pg_stat_get_numscans"] {
+    for name in ["pg_tablespace_size", "pg_stat_get_numscans"] {
         all.push(function(name, DataType::Int64, |_| Some(ScalarValue::Int64(Some(0)))));
     }
     all.push(function("format_type", DataType::Utf8, |row| text(format_type(number(row.first())?, number(row.get(1))))));
@@ -216,12 +215,6 @@ pub(super) fn about_relations(ctx: &SystemTableContext) -> Vec<ScalarUDF> {
             function(name, DataType::Utf8, move |row| text(look(&view.catalog(), number(row.first())? as i32)?))
         })
         .collect();
-    for name in ["pg_table_size", "pg_relation_size", "pg_total_relation_size"] {
-        let ctx = ctx.clone();
-        all.push(function(name, DataType::Int64, move |row| {
-            Some(ScalarValue::Int64(stored_bytes(&ctx, Some(number(row.first())? as i32))))
-        }));
-    }
     let view = ctx.view.clone();
     all.push(function("pg_get_userbyid", DataType::Utf8, move |row| {
         let (catalog, oid) = (view.catalog(), number(row.first())?);
@@ -278,6 +271,29 @@ pub(super) fn class_of(catalog: &Catalog, wanted: &str, search_path: &[String]) 
     wanted.parse().ok().or_else(|| catalog.named(wanted, search_path).map(|r| postgres::oid(r))).or_else(of_system).or_else(of_key)
 }
 
+/// Functions of a `regclass`, given as an OID or as the name of an existing relation.
+fn of_regclass(ctx: &SystemTableContext, search_path: &[String]) -> Vec<ScalarUDF> {
+    type OidEvaluator = fn(&SystemTableContext, i32) -> ScalarValue;
+    let define = |name: &str, data_type: DataType, evaluate: OidEvaluator| {
+        let (ctx, path) = (ctx.clone(), search_path.to_vec());
+        fallible(name, data_type, move |row| {
+            let Some(wanted) = string(row.first()) else { return Ok(None) };
+            let missing = || Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{wanted}\" does not exist"));
+            let oid = class_of(&ctx.view.catalog(), &wanted, &path).ok_or_else(missing)?;
+            Ok(Some(evaluate(&ctx, oid)))
+        })
+    };
+    let size: OidEvaluator = |ctx, oid| ScalarValue::Int64(stored_bytes(ctx, Some(oid)));
+    vec![
+        define("eddy_to_regclass", DataType::Int32, |_, oid| ScalarValue::Int32(Some(oid))),
+        define("pg_table_size", DataType::Int64, size),
+        define("pg_relation_size", DataType::Int64, size),
+        define("pg_total_relation_size", DataType::Int64, size),
+        define("pg_indexes_size", DataType::Int64, |_, _| ScalarValue::Int64(Some(0))),
+        define("pg_relation_is_publishable", DataType::Boolean, |_, _| ScalarValue::Boolean(Some(true))),
+    ]
+}
+
 /// Settings that a query has changed, for its session to take over.
 pub type SettingChanges = Arc<parking_lot::Mutex<Vec<(String, Option<String>, bool)>>>;
 
@@ -316,13 +332,7 @@ pub(crate) fn of_session(facts: &SessionFunctionContext<'_>, ctx: &SystemTableCo
     all.push(function("to_regclass", DataType::Int32, move |row| {
         Some(ScalarValue::Int32(Some(class_of(&view.catalog(), &string(row.first())?, &path)?)))
     }));
-    // A constant that is cast to `regclass` must name something.
-    let (view, path) = (ctx.view.clone(), facts.search_path.to_vec());
-    all.push(fallible("eddy_to_regclass", DataType::Int32, move |row| {
-        let Some(wanted) = string(row.first()) else { return Ok(None) };
-        let missing = || Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{wanted}\" does not exist"));
-        Ok(Some(ScalarValue::Int32(Some(class_of(&view.catalog(), &wanted, &path).ok_or_else(missing)?))))
-    }));
+    all.extend(of_regclass(ctx, facts.search_path));
     for name in ["session_user", "current_user", "user", "current_role"] {
         let user = if name == "session_user" { facts.login.to_owned() } else { user.clone() };
         all.push(function(name, DataType::Utf8, move |_| text(user.clone())));
