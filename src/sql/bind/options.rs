@@ -1,6 +1,6 @@
 //! Options of views and tables, and warnings for those that have no effect.
 
-use crate::parse::{CreateViewTree, ObjectTree, StatementTree, parse};
+use crate::parse::{CreateViewTree, GrantTargets, ObjectTree, PrivilegeTree, StatementTree, parse};
 use crate::statement::ParsedStatement;
 use eddyline_protocol::{Relation, RelationKind};
 use sqlparser::ast::{FunctionSecurity, Statement};
@@ -8,6 +8,7 @@ use sqlparser::ast::{FunctionSecurity, Statement};
 const SECURITY_BARRIER: &str = "security_barrier";
 const SECURITY_INVOKER: &str = "security_invoker";
 pub(super) const SEARCH_PATH: &str = "search_path";
+pub(super) const INDEX_OWNER_IGNORED: &str = "cannot change owner of index: change the owner of its table instead";
 
 /// A view's WITH options, except its time zone.
 #[derive(Default)]
@@ -104,6 +105,9 @@ impl ParsedStatement {
                 vec!["BINARY is ignored: request the binary format through the extended query protocol".to_owned()]
             }
             StatementTree::Object(tree) => match tree.as_ref() {
+                ObjectTree::Privileges(PrivilegeTree::Owner { of: GrantTargets::Relations(Some(RelationKind::Index), _), .. }) => {
+                    vec![INDEX_OWNER_IGNORED.to_owned()]
+                }
                 ObjectTree::CreateIndex(index) => {
                     index.ignored.iter().map(|name| format!("option \"{name}\" is ignored: it has no effect on an index")).collect()
                 }

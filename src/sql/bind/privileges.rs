@@ -312,16 +312,52 @@ pub(super) fn bind_privileges(binder: &Binder<'_>, tree: &PrivilegeTree) -> Resu
             change(CatalogChange::GrantDefault { is_grant: *is_grant, on, privileges, roles }, "ALTER DEFAULT PRIVILEGES")
         }
         PrivilegeTree::Owner { of, owner, if_exists } => {
-            const TAG: &str = "ALTER";
+            let tag = owner_tag(of);
             let mut found = match objects(binder, of) {
-                Err(e) if *if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(BoundStatement::Nothing { tag: TAG }),
+                Err(e) if *if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(BoundStatement::Nothing { tag }),
                 found => found?,
             };
             let (Some(object), None) = (found.pop(), found.pop()) else {
                 return Err(Error::user(SqlState::SYNTAX_ERROR, "OWNER TO accepts only one object"));
             };
-            change(CatalogChange::SetOwner { object, owner: role(owner) }, TAG)
+            if let PrivilegeObject::Relation(id) = &object
+                && let Some(index) = binder.context.catalog.relations.get(id).filter(|found| found.kind == RelationKind::Index)
+            {
+                binder.check_relation_owner(index.id)?;
+                // ALTER INDEX gets its warning from `ignored_options`; ALTER TABLE does not tell that it names an index.
+                let notice = matches!(of, GrantTargets::Relations(None, _)).then(|| super::options::INDEX_OWNER_IGNORED.to_owned());
+                return Ok(DdlStatement { notices: notice.into_iter().collect(), ..DdlStatement::new(tag, Vec::new()) }.into());
+            }
+            change(CatalogChange::SetOwner { object, owner: role(owner) }, tag)
         }
+    }
+}
+
+/// The command tag of ALTER for a kind of relation.
+pub(super) fn alter_tag(kind: RelationKind) -> &'static str {
+    match kind {
+        RelationKind::Source => "ALTER SOURCE",
+        RelationKind::Table => "ALTER TABLE",
+        RelationKind::View => "ALTER VIEW",
+        RelationKind::MaterializedView => "ALTER MATERIALIZED VIEW",
+        RelationKind::Sink => "ALTER SINK",
+        RelationKind::Sequence => "ALTER SEQUENCE",
+        RelationKind::Function => "ALTER FUNCTION",
+        RelationKind::Index => "ALTER INDEX",
+        RelationKind::Subscription => "ALTER SUBSCRIPTION",
+        RelationKind::Type => "ALTER TYPE",
+    }
+}
+
+fn owner_tag(targets: &GrantTargets) -> &'static str {
+    match targets {
+        GrantTargets::Relations(Some(kind), _) => alter_tag(*kind),
+        GrantTargets::Relations(None, _) | GrantTargets::AllIn(..) => "ALTER TABLE",
+        GrantTargets::Functions(_) => "ALTER FUNCTION",
+        GrantTargets::Schemas(_) => "ALTER SCHEMA",
+        GrantTargets::Secrets(_) => "ALTER SECRET",
+        GrantTargets::Connections(_) => "ALTER CONNECTION",
+        GrantTargets::Databases(_) => "ALTER DATABASE",
     }
 }
 

@@ -91,9 +91,9 @@ pub(super) fn parse_alter(c: &mut TokenCursor<'_>) -> Result<Option<AlterTree>> 
         return Ok(None);
     }
     target(c)?;
-    let mut actions = vec![action(c)?];
+    let mut actions = vec![action(c, kind)?];
     while c.eat(&Token::Comma) {
-        actions.push(action(c)?);
+        actions.push(action(c, kind)?);
     }
     Ok(Some(AlterTree { kind, name, if_exists, actions }))
 }
@@ -111,7 +111,7 @@ fn is_cascading(c: &mut TokenCursor<'_>) -> bool {
     !c.eat_words(&["restrict"]) && c.eat_words(&["cascade"])
 }
 
-fn action(c: &mut TokenCursor<'_>) -> Result<AlterAction> {
+fn action(c: &mut TokenCursor<'_>, kind: RelationKind) -> Result<AlterAction> {
     if c.eat_words(&["add"]) {
         if !c.eat_words(&["column"]) && constraints::is_at_constraint(c) {
             return constraints::parse_of_table(c).map(AlterAction::AddConstraint);
@@ -145,7 +145,12 @@ fn action(c: &mut TokenCursor<'_>) -> Result<AlterAction> {
         c.expect_words(&["to"])?;
         return Ok(AlterAction::Rename { column, new: named(c)? });
     }
-    c.expect_words(&["alter"])?;
+    if c.at_words(&["set"]) && !super::unsupported::is_at_set_action(c) {
+        return Err(c.refuse("SET in a list of ALTER actions"));
+    }
+    if !c.eat_words(&["alter"]) {
+        return Err(super::unsupported::alter_action(c, kind.name()));
+    }
     c.eat_words(&["column"]);
     let column = named(c)?;
     column_action(c, column)

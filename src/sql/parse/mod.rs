@@ -19,6 +19,7 @@ mod feed;
 mod fields;
 mod index;
 mod limits;
+mod locking;
 pub(crate) mod nested_types;
 mod objects;
 mod options;
@@ -30,6 +31,7 @@ mod text;
 pub(crate) mod token_rewrites;
 mod transaction;
 pub(crate) mod traversal;
+mod unsupported;
 mod using;
 mod walk;
 mod weight;
@@ -214,7 +216,7 @@ fn tokenized(text: &str) -> Result<(Arc<TextPositions>, Vec<TokenWithSpan>)> {
         fields::with_stars_named(using::with_aliases_inside(token_rewrites::with_strings_joined(tokens))),
         &positions,
     )?;
-    Ok((positions, tokens))
+    Ok((positions, locking::with_locks_last(tokens)))
 }
 
 /// Parses a text without the bulk INSERT fast path.
@@ -246,6 +248,9 @@ pub(crate) fn parse_one(text: &str, positions: &Arc<TextPositions>, tokens: &[To
 fn parse_tree(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     if let Some(tree) = objects::parse_object(c)? {
         return Ok(tree);
+    }
+    if let Some(error) = unsupported::statement(c) {
+        return Err(error);
     }
     if let Some(tree) = database::parse(c)? {
         return Ok(StatementTree::Database(tree));
@@ -305,8 +310,6 @@ fn parse_tree(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
         return Ok(if all { StatementTree::Compact } else { StatementTree::Nothing { tag: "VACUUM" } });
     } else if c.at_words(&["copy"]) {
         return copy::parse_copy(c);
-    } else if let Some(construct) = refused_statement(c) {
-        return Err(c.refuse(construct));
     }
     let mut statement = if c.at_words(&["insert"]) { parse_insert(c)? } else { c.sqlparser(|p| p.parse_statement())? };
     check_depth(&mut statement)?;
@@ -352,18 +355,6 @@ fn word(token: &TokenWithSpan) -> String {
         Token::Word(w) if w.quote_style.is_none() => w.value.to_lowercase(),
         _ => String::new(),
     }
-}
-
-/// The name of a known but unsupported statement, for which sqlparser would report a syntax error.
-fn refused_statement(c: &TokenCursor<'_>) -> Option<&'static str> {
-    [
-        (&["alter", "materialized", "view"][..], "ALTER MATERIALIZED VIEW"),
-        (&["alter", "source"][..], "ALTER SOURCE without SET"),
-        (&["alter", "sink"][..], "ALTER SINK without SET"),
-    ]
-    .into_iter()
-    .find(|(words, _)| c.at_words(words))
-    .map(|(_, name)| name)
 }
 
 fn parse_explain(c: &mut TokenCursor<'_>) -> Result<StatementTree> {

@@ -57,6 +57,7 @@ pub(crate) enum ObjectTree {
     },
     /// `ALTER TABLE | MATERIALIZED VIEW | SINK | INDEX [IF EXISTS] name SET PARALLELISM = n`; 0: ADAPTIVE or DEFAULT.
     Parallelism {
+        kind: RelationKind,
         name: ObjectName,
         shards: u64,
         if_exists: bool,
@@ -152,9 +153,14 @@ fn parse_parallelism(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
     if !c.rest().windows(2).any(|pair| is_word(&pair[0], "set") && is_word(&pair[1], "parallelism")) {
         return Ok(None);
     }
-    let kinds = [&["materialized", "view"][..], &["table"], &["sink"], &["index"]];
-    let Some(words) = kinds.into_iter().find(|words| c.at_words(&[&["alter"], *words].concat())) else { return Ok(None) };
-    c.eat_words(&[&["alter"], words].concat());
+    let kinds = [
+        (&["alter", "materialized", "view"][..], RelationKind::MaterializedView),
+        (&["alter", "table"][..], RelationKind::Table),
+        (&["alter", "sink"][..], RelationKind::Sink),
+        (&["alter", "index"][..], RelationKind::Index),
+        (&["alter", "source"][..], RelationKind::Source),
+    ];
+    let Some((_, kind)) = kinds.into_iter().find(|(words, _)| c.eat_words(words)) else { return Ok(None) };
     let if_exists = c.eat_words(&["if", "exists"]);
     let name = c.object_name()?;
     c.expect_words(&["set", "parallelism"])?;
@@ -166,7 +172,7 @@ fn parse_parallelism(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
     if !is_default && !(1..=VNODE_COUNT as u64).contains(&shards) {
         return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("parallelism must be between 1 and {VNODE_COUNT}")));
     }
-    Ok(Some(ObjectTree::Parallelism { name, shards, if_exists }))
+    Ok(Some(ObjectTree::Parallelism { kind, name, shards, if_exists }))
 }
 
 /// `None` if this is another statement.
@@ -328,6 +334,9 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
         if c.at_words(&["alter", what]) && sets {
             c.eat_words(&["alter", what]);
             let name = c.object_name()?;
+            if super::unsupported::is_at_set_action(c) {
+                return Err(super::unsupported::alter_action(c, what));
+            }
             c.expect_words(&["set"])?;
             let changes = if c.at(&Token::LParen) { options(c)?.into_iter().map(|(n, v)| (n, Some(v))).collect() } else { one_option(c)? };
             return Ok(tree(ObjectTree::Configure { kind, name, changes }));

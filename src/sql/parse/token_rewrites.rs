@@ -205,6 +205,12 @@ fn ends_operand(last: Option<&TokenWithSpan>) -> bool {
     })
 }
 
+/// Whether a query follows these words, where the last word alone does not tell.
+fn expects_query(behind: &[&str]) -> bool {
+    matches!(behind, [.., "insert", "into", _] | [.., "insert", "into", _, "", _] | [.., "cursor" | "hold", "for"])
+        || matches!(behind, [.., "explain"] | [.., "explain", "analyze" | "verbose"] | [.., "explain", "analyze", "verbose"])
+}
+
 /// `U&"name"`.
 fn is_unicode_name(first: &TokenWithSpan, rest: &[TokenWithSpan]) -> bool {
     matches!(rest, [TokenWithSpan { token: Token::Ampersand, .. }, TokenWithSpan { token: Token::Word(name), span }, ..]
@@ -229,7 +235,7 @@ pub(super) fn rewritten(tokens: Vec<TokenWithSpan>, positions: &TextPositions) -
                 let found = nested_types::expects_type(&words[..at], &opener).then(|| nested_types::collapsed(ahead[0], rest.as_slice()));
                 replacement = found.flatten().map(|(count, name)| (count + 1, vec![mark(&name)]));
             }
-            (_, ["table", ..]) if matches!(words[..at], [.., "insert", "into", _] | [.., "insert", "into", _, "", _]) => {
+            (_, ["table", ..]) if expects_query(&words[..at]) => {
                 replacement = rule(";", ahead, ahead.len() > 1, &mut bracket);
             }
             ("preceding" | "following" | "row", ["exclude", what @ ("group" | "ties"), ")", ..])

@@ -2,6 +2,7 @@
 
 use crate::bind::Binder;
 use crate::bind::names::quoted;
+use crate::bind::privileges::alter_tag;
 use crate::parse::ObjectTree;
 use crate::statement::{BoundStatement, DdlStatement, ReplaySpec};
 use eddyline_protocol::catalog::{CatalogChange, ConnectionDef, secret_name};
@@ -56,7 +57,7 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
         ObjectTree::AlterTable(tree) => super::alter::bind_alter(binder, tree),
         ObjectTree::Rename { name, new, if_exists } => super::rename::bind_rename(binder, name, new, *if_exists),
         ObjectTree::Swap { name, other } => super::rename::bind_swap(binder, name, other),
-        ObjectTree::Parallelism { name, shards, if_exists } => set_parallelism(binder, name, *shards as u32, *if_exists),
+        ObjectTree::Parallelism { kind, name, shards, if_exists } => set_parallelism(binder, *kind, name, *shards as u32, *if_exists),
         ObjectTree::BackUp { name } => Ok(BoundStatement::BackUp { name: name.clone() }),
         ObjectTree::DropBackup { name } => Ok(BoundStatement::DropBackup { name: name.clone() }),
         ObjectTree::Node(order) => Ok(BoundStatement::Node(*order)),
@@ -72,18 +73,23 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
     }
 }
 
-fn set_parallelism(binder: &Binder<'_>, name: &ObjectName, shards: u32, if_exists: bool) -> Result<BoundStatement> {
-    const TAG: &str = "ALTER";
+fn set_parallelism(binder: &Binder<'_>, kind: RelationKind, name: &ObjectName, shards: u32, if_exists: bool) -> Result<BoundStatement> {
+    let tag = alter_tag(kind);
     let relation = match binder.relation(name) {
         Ok(relation) => relation,
-        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(BoundStatement::Nothing { tag: TAG }),
+        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(BoundStatement::Nothing { tag }),
         Err(e) => return Err(e),
     };
+    if kind == RelationKind::Source {
+        connector_of(&relation, kind)?;
+        return Err(Error::unsupported("ALTER SOURCE ... SET PARALLELISM is not supported")
+            .with_hint("Parallelism is a setting of tables, materialized views, indexes and sinks."));
+    }
     if !binder.context.catalog.jobs.contains_key(&relation.id.into()) {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{} \"{}\" has no shards", relation.kind.name(), relation.name)));
     }
     let change = CatalogChange::SetParallelism { relation: relation.id, shards };
-    Ok(DdlStatement::of_change(TAG, change, false).into())
+    Ok(DdlStatement::of_change(tag, change, false).into())
 }
 
 /// The connector of a relation, which must be of the given kind.
