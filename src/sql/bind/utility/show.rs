@@ -62,7 +62,7 @@ pub(crate) fn bind_show(binder: &Binder<'_>, tree: &ShowTree) -> Result<BoundSta
         }
         ShowTree::Columns { name } => {
             let relation = binder.relation(name)?;
-            rows(&["Name", "Type", "Is Hidden", "Description"], describe(&relation))
+            rows(&["Name", "Type", "Is Hidden", "Description"], describe(binder, &relation))
         }
     }
 }
@@ -73,7 +73,7 @@ fn sorted_names<'a>(names: impl Iterator<Item = &'a String>) -> Result<BoundStat
     rows(&["Name"], names)
 }
 
-fn describe(relation: &Relation) -> Vec<Vec<String>> {
+fn describe(binder: &Binder<'_>, relation: &Relation) -> Vec<Vec<String>> {
     let mut out: Vec<Vec<String>> = relation
         .columns
         .iter()
@@ -89,6 +89,7 @@ fn describe(relation: &Relation) -> Vec<Vec<String>> {
             if let Some(generated) = &c.generated {
                 notes.push(format!("generated always as ({generated})"));
             }
+            notes.extend(binder.context.catalog.comments.get(&(relation.id, Some(c.name.clone()))).cloned());
             vec![c.name.clone(), c.type_name(), "false".to_string(), notes.join(", ")]
         })
         .collect();
