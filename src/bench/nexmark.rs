@@ -76,23 +76,23 @@ pub const TABLES: [(&str, &str); 3] = [
 enum BenchSink {
     /// Count and discard the rows
     Blackhole,
-    /// A materialized view
+    /// Store the rows in a materialized view
     View,
 }
 
 /// Arguments of `eddyline bench nexmark`.
 #[derive(Parser)]
 pub struct NexmarkArgs {
-    /// Queries, separated by commas
+    /// Comma-separated queries to run
     #[arg(long, value_delimiter = ',', default_value = "q0,q1,q2,q3,q4,q8")]
     queries: Vec<String>,
-    /// Events of all three kinds together
+    /// Total number of person, auction and bid events
     #[arg(long, default_value_t = 10_000_000)]
     events: u64,
-    /// Where the result goes
+    /// Destination of the query results
     #[arg(long, value_enum, default_value = "blackhole")]
     sink: BenchSink,
-    /// A folder with person.parquet, auction.parquet and bid.parquet instead of the generator
+    /// Read person.parquet, auction.parquet and bid.parquet from this directory instead of generating events
     #[arg(long, value_name = "DIR")]
     input: Option<String>,
     /// Generate all events before timing, to exclude the generator's cost
@@ -101,10 +101,10 @@ pub struct NexmarkArgs {
     /// Give the sources watermarks and add EMIT ON WINDOW CLOSE, for q5, q7, q8 and q11
     #[arg(long)]
     closing: bool,
-    /// Live groups of `agg`
+    /// Number of distinct keys in the `agg` query
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
-    /// One JSON object per query
+    /// Print one JSON object per query
     #[arg(long)]
     json: bool,
     #[command(flatten)]

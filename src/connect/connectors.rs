@@ -215,7 +215,11 @@ fn find(spec: &ConnectorSpec) -> Option<&'static Connector> {
 
 fn unknown(spec: &ConnectorSpec, kind: &str, is_of_kind: fn(&Connector) -> bool) -> Error {
     let known = CONNECTORS.iter().filter(|connector| is_of_kind(connector) && ![PRELOAD, TABLE_SINK, CDC_TABLE].contains(&connector.name));
-    Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("connector \"{}\" cannot be a {kind}", spec.connector))
+    let message = match find(spec) {
+        Some(_) => format!("connector \"{}\" cannot be a {kind}", spec.connector),
+        None => format!("unknown connector \"{}\"", spec.connector),
+    };
+    Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
         .with_hint(format!("Known connectors of {kind}s: {}.", known.map(|connector| connector.name).collect::<Vec<_>>().join(", ")))
 }
 

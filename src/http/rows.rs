@@ -37,7 +37,7 @@ pub(crate) fn find(catalog: &Catalog, name: &str) -> Result<Arc<Relation>, HttpE
 }
 
 /// `GET /v1/views/{name}/rows?col=value&n[gt]=5&order=-n&columns=a,b&limit=10`; `after` selects the next page.
-#[utoipa::path(get, path = "/v1/{views|tables}/{name}/rows", operation_id = "get*Rows", summary = "Rows of a *; other parameters are filters", description = "", params(
+#[utoipa::path(get, path = "/v1/{views|tables}/{name}/rows", operation_id = "get*Rows", summary = "Get rows of a *; other parameters are filters", description = "", params(
     ("columns" = Option<String>, Query, description = "Comma-separated columns to return; default: all"),
     ("order" = Option<String>, Query, description = "Comma-separated sort columns; -name sorts descending"),
     ("limit" = Option<u32>, Query, description = "Maximum rows; default: 1000 for JSON, unlimited for other formats"),
@@ -120,7 +120,7 @@ pub(crate) struct LookupRequest {
 }
 
 /// `POST /v1/views/{name}/lookup`: the row of each key in the order asked, `null` for a missing one, all at one epoch.
-#[utoipa::path(post, path = "/v1/{views|tables}/{name}/lookup", operation_id = "find*Rows", summary = "Rows of a * by key, in the order asked, null for a missing one", description = "", request_body = LookupRequest, responses((status = 200, description = "The rows, read at one epoch", body = StatementResult)))]
+#[utoipa::path(post, path = "/v1/{views|tables}/{name}/lookup", operation_id = "find*Rows", summary = "Look up rows of a * by key, in request order, with null for a missing key", description = "", request_body = LookupRequest, responses((status = 200, description = "The rows, read at one epoch", body = StatementResult)))]
 pub(crate) async fn lookup(
     request: HttpRequest,
     path: web::Path<String>,

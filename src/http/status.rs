@@ -13,13 +13,13 @@ use serde_json::{Value, json};
 const DEFAULT_ERRORS: u64 = 100;
 
 /// `GET /healthz`: the liveness probe.
-#[utoipa::path(get, path = "/healthz", operation_id = "isAlive", summary = "Liveness probe", description = "", responses((status = 200, description = "Alive", body = Object)))]
+#[utoipa::path(get, path = "/healthz", operation_id = "isAlive", summary = "Check liveness", description = "", responses((status = 200, description = "Alive", body = Object)))]
 pub(crate) async fn healthz() -> HttpResponse {
     HttpResponse::Ok().json(json!({ "status": "ok" }))
 }
 
 /// `GET /readyz`: statements can be run, and every job that should run does; if not, 503 and the reason.
-#[utoipa::path(get, path = "/readyz", operation_id = "isReady", summary = "Readiness probe: statements are accepted and all jobs are running", description = "", responses((status = 200, description = "Ready", body = Object), (status = 503, description = "Not ready", body = Object)))]
+#[utoipa::path(get, path = "/readyz", operation_id = "isReady", summary = "Check readiness: statements are accepted and all jobs are running", description = "", responses((status = 200, description = "Ready", body = Object), (status = 503, description = "Not ready", body = Object)))]
 pub(crate) async fn readyz(request: HttpRequest, app: web::Data<HttpState>) -> HttpResponse {
     let (catalog, frontiers) = (app.frontend.default_catalog(), app.frontend.frontiers());
     let name = |id: eddyline_types::JobId| catalog.relations.get(&id.into()).map_or_else(|| id.to_string(), |r| r.name.clone());
@@ -121,13 +121,13 @@ pub(crate) async fn freshness(request: HttpRequest, app: web::Data<HttpState>) -
 }
 
 /// `GET /v1/cluster`
-#[utoipa::path(get, path = "/v1/cluster", operation_id = "listNodes", summary = "Nodes of the cluster", description = "", responses((status = 200, description = "Rows of eddy_catalog.nodes", body = Object)))]
+#[utoipa::path(get, path = "/v1/cluster", operation_id = "listNodes", summary = "List cluster nodes", description = "", responses((status = 200, description = "Rows of eddy_catalog.nodes", body = Object)))]
 pub(crate) async fn cluster(request: HttpRequest, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
     table(&app, &request, "nodes", "SELECT * FROM eddy_catalog.nodes").await
 }
 
 /// `GET /v1/errors?job=..&limit=..`, the newest first.
-#[utoipa::path(get, path = "/v1/errors", operation_id = "listErrors", summary = "Rows that could not be read or computed, the newest first", description = "", params(("job" = Option<String>, Query, description = "Job ID or relation name"), ("limit" = Option<u32>, Query, description = "Maximum rows; default: 100")), responses((status = 200, description = "Rows of eddy_catalog.errors", body = Object)))]
+#[utoipa::path(get, path = "/v1/errors", operation_id = "listErrors", summary = "List row errors, newest first", description = "", params(("job" = Option<String>, Query, description = "Job ID or relation name"), ("limit" = Option<u32>, Query, description = "Maximum rows; default: 100")), responses((status = 200, description = "Rows of eddy_catalog.errors", body = Object)))]
 pub(crate) async fn errors(request: HttpRequest, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
     let mut parameters = query::pairs(request.query_string())?;
     let limit = query::take_number(&mut parameters, "limit")?.unwrap_or(DEFAULT_ERRORS);

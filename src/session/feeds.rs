@@ -59,7 +59,7 @@ impl Session {
         let of = relation.subscription.as_ref().and_then(|s| catalog.relations.get(&s.of));
         let relation = of.map_or(relation, |of| of.as_ref());
         if relation.table.is_none() || matches!(relation.kind, RelationKind::Index) {
-            let message = format!("cannot follow {} \"{}\"", relation.kind.name(), relation.name);
+            let message = format!("cannot subscribe to {} \"{}\"", relation.kind.name(), relation.name);
             return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, message).with_hint("Subscribe to a table or a materialized view."));
         }
         let user = self.user().to_owned();

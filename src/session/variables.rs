@@ -41,8 +41,8 @@ const fn reported(name: &'static str, default: &'static str, kind: VariableKind,
 /// The version of Postgres whose catalog and behaviour clients may expect.
 pub const SERVER_VERSION: &str = "15.0";
 
-/// The description of settings that only tune PostgreSQL's planner, storage or log.
-const NO_EFFECT: &str = "Accepted; it cannot change a result.";
+/// The description of settings that are accepted and ignored.
+const NO_EFFECT: &str = "Accepted for compatibility; has no effect.";
 
 const ISOLATION: VariableKind = VariableKind::Choice(&["read committed", "read uncommitted", "repeatable read", "serializable"]);
 
@@ -50,16 +50,16 @@ const ISOLATION: VariableKind = VariableKind::Choice(&["read committed", "read u
 const SPECS: &[VariableSpec] = &[
     reported("application_name", "", VariableKind::Text, "Name of the client application."),
     spec("background_ddl", "off", VariableKind::Bool, "CREATE MATERIALIZED VIEW returns when its job has begun."),
-    spec("batch_parallelism", "default", VariableKind::Text, "Accepted for compatibility; has no effect."),
+    spec("batch_parallelism", "default", VariableKind::Text, NO_EFFECT),
     spec("bytea_output", "hex", VariableKind::Choice(&["hex", "escape"]), "Text form of bytea."),
-    spec("check_function_bodies", "on", VariableKind::Bool, "Accepted without effect."),
+    spec("check_function_bodies", "on", VariableKind::Bool, NO_EFFECT),
     reported("client_encoding", "UTF8", VariableKind::Text, "Encoding of the client."),
     spec("client_min_messages", "notice", VariableKind::Text, "Accepted; all notices are sent."),
     reported("datestyle", "ISO, MDY", VariableKind::Text, "Text form of dates; only ISO, MDY."),
     spec("default_transaction_isolation", "read committed", ISOLATION, "The isolation level that transactions start with."),
     reported("default_transaction_read_only", "off", VariableKind::Bool, "Transactions start read only."),
-    spec("enable_share_plan", "on", VariableKind::Bool, "Accepted without effect."),
-    spec("escape_string_warning", "on", VariableKind::Bool, "Accepted without effect."),
+    spec("enable_share_plan", "on", VariableKind::Bool, NO_EFFECT),
+    spec("escape_string_warning", "on", VariableKind::Bool, NO_EFFECT),
     spec("extra_float_digits", "1", VariableKind::Integer, "Text form of floats; above 0 the shortest that reads back the same."),
     spec(
         "idle_in_transaction_session_timeout",
@@ -87,13 +87,13 @@ const SPECS: &[VariableSpec] = &[
         VariableKind::Choice(&["postgres", "iso_8601", "postgres_verbose", "sql_standard"]),
         "Text form of intervals.",
     ),
-    spec("jit", "off", VariableKind::Bool, "Accepted without effect."),
+    spec("jit", "off", VariableKind::Bool, NO_EFFECT),
     spec("lc_collate", "C", VariableKind::ReadOnly, "Order of text: by code point."),
     spec("lc_ctype", "C.UTF-8", VariableKind::ReadOnly, "Classes of characters."),
     spec("lc_messages", "C", VariableKind::Text, "Language of messages."),
-    spec("lc_monetary", "C", VariableKind::Text, "Accepted without effect."),
-    spec("lc_numeric", "C", VariableKind::Text, "Accepted without effect."),
-    spec("lc_time", "C", VariableKind::Text, "Accepted without effect."),
+    spec("lc_monetary", "C", VariableKind::Text, NO_EFFECT),
+    spec("lc_numeric", "C", VariableKind::Text, NO_EFFECT),
+    spec("lc_time", "C", VariableKind::Text, NO_EFFECT),
     spec("eddy_disabled_rule", "", VariableKind::Text, "An optimizer rule that SELECT leaves out."),
     spec("eddy_optimizer", "on", VariableKind::Bool, "Enables the optional optimizer rules for SELECT."),
     spec("lock_timeout", "0", VariableKind::Millis, "Maximum wait for a lock; 0 disables."),
@@ -105,7 +105,7 @@ const SPECS: &[VariableSpec] = &[
         VariableKind::Choice(&["overwrite", "error"]),
         "What INSERT does with an existing primary key, unless the table has an ON CONFLICT policy.",
     ),
-    spec("query_mode", "auto", VariableKind::Choice(&["auto", "local", "distributed"]), "Accepted without effect."),
+    spec("query_mode", "auto", VariableKind::Choice(&["auto", "local", "distributed"]), NO_EFFECT),
     spec(
         "read_freshness",
         "latest",
@@ -113,7 +113,7 @@ const SPECS: &[VariableSpec] = &[
         "Which epoch SELECT reads: the newest, or the newest that survives a crash.",
     ),
     spec("role", NO_ROLE, VariableKind::Text, "The current role; none means the session user."),
-    spec("row_security", "on", VariableKind::Bool, "Accepted without effect."),
+    spec("row_security", "on", VariableKind::Bool, NO_EFFECT),
     spec("rw_implicit_flush", "off", VariableKind::Bool, "The same as implicit_flush."),
     spec("search_path", "\"$user\", public", VariableKind::Text, "Schemas in which names are looked up."),
     reported("server_encoding", "UTF8", VariableKind::ReadOnly, "Encoding of stored text."),
@@ -121,7 +121,7 @@ const SPECS: &[VariableSpec] = &[
     spec("server_version_num", "150000", VariableKind::ReadOnly, "server_version as an integer."),
     reported("session_authorization", "", VariableKind::ReadOnly, "The user."),
     reported("is_superuser", "on", VariableKind::ReadOnly, "Whether the user is a superuser."),
-    spec("sink_decouple", "default", VariableKind::Text, "Accepted without effect."),
+    spec("sink_decouple", "default", VariableKind::Text, NO_EFFECT),
     reported("standard_conforming_strings", "on", VariableKind::Choice(&["on"]), "Backslashes in '...' are characters."),
     spec("statement_timeout", "0", VariableKind::Millis, "A statement that runs longer is cancelled; 0: never."),
     spec(
@@ -132,17 +132,17 @@ const SPECS: &[VariableSpec] = &[
     ),
     spec("streaming_max_parallelism", "256", VariableKind::Integer, NO_EFFECT),
     spec("streaming_parallelism", "default", VariableKind::Text, "Shards of the parallel fragments of new jobs; default: --parallelism."),
-    spec("streaming_rate_limit", "default", VariableKind::Text, "Accepted without effect."),
-    spec("streaming_use_arrangement_backfill", "on", VariableKind::Bool, "Accepted without effect."),
-    spec("streaming_use_snapshot_backfill", "on", VariableKind::Bool, "Accepted without effect."),
+    spec("streaming_rate_limit", "default", VariableKind::Text, NO_EFFECT),
+    spec("streaming_use_arrangement_backfill", "on", VariableKind::Bool, NO_EFFECT),
+    spec("streaming_use_snapshot_backfill", "on", VariableKind::Bool, NO_EFFECT),
     spec(
         "synchronous_commit",
         "on",
         VariableKind::Choice(&["on", "off", "local", "remote_write", "remote_apply"]),
         "INSERT, UPDATE and DELETE return after their change is durable.",
     ),
-    spec("synchronize_seqscans", "on", VariableKind::Bool, "Accepted without effect."),
-    spec("tcp_keepalives_idle", "0", VariableKind::Integer, "Accepted without effect."),
+    spec("synchronize_seqscans", "on", VariableKind::Bool, NO_EFFECT),
+    spec("tcp_keepalives_idle", "0", VariableKind::Integer, NO_EFFECT),
     reported("timezone", "UTC", VariableKind::Text, "Time zone of timestamps with time zone."),
     spec("transaction_isolation", "read committed", ISOLATION, "Isolation of the transaction."),
     spec("transaction_read_only", "off", VariableKind::Bool, "The transaction only reads."),
@@ -152,7 +152,7 @@ const SPECS: &[VariableSpec] = &[
         VariableKind::Choice(&["default", "all", "checkpoint"]),
         "checkpoint: the same as read_freshness = committed.",
     ),
-    spec("xmloption", "content", VariableKind::Text, "Accepted without effect."),
+    spec("xmloption", "content", VariableKind::Text, NO_EFFECT),
     spec("default_table_access_method", "heap", VariableKind::Choice(&["heap"]), NO_EFFECT),
     spec("default_tablespace", "", VariableKind::Choice(&["", "pg_default"]), NO_EFFECT),
     spec("default_transaction_deferrable", "off", VariableKind::Bool, NO_EFFECT),

@@ -55,7 +55,7 @@ pub(super) fn parse_subscribe(c: &mut TokenCursor<'_>, to: FeedDestination) -> R
     let upto = if c.eat_words(&["up", "to"]) { Some(epoch(c)?) } else { None };
     let begin = match (as_of, has_snapshot) {
         (Some(_), Some(true)) => {
-            return Err(c.refuse("SNAPSHOT with AS OF").with_hint("Leave SNAPSHOT out."));
+            return Err(c.refuse("SNAPSHOT with AS OF").with_hint("Omit the SNAPSHOT option."));
         }
         (Some(epoch), _) => FeedBegin::Epoch(epoch),
         (None, Some(false)) => FeedBegin::Now,

@@ -60,7 +60,8 @@ pub(super) fn parse_index(c: &mut TokenCursor<'_>) -> Result<Option<IndexTree>> 
     let method = if c.eat_words(&["using"]) { Some(c.identifier()?) } else { None };
     let method = method.filter(|method| !matches!(method.as_str(), "btree" | "hash"));
     if let Some(method) = method.as_ref().filter(|method| !matches!(method.as_str(), "hnsw" | "ivfflat" | "flat" | "gin")) {
-        return Err(Error::unsupported(format!("indexes of kind {method} are not supported")).with_hint("Leave USING out."));
+        return Err(Error::unsupported(format!("index access method \"{method}\" is not supported"))
+            .with_hint("Omit the USING clause to create a default index."));
     }
     let keys = keys(c)?;
     let included = if c.eat_words(&["include"]) { name_list(c)? } else { Vec::new() };

@@ -170,8 +170,8 @@ fn right(c: &TokenCursor<'_>, name: &str) -> Result<Privilege> {
     }
     let found = Privilege::ALL.into_iter().find(|right| right.name().eq_ignore_ascii_case(name));
     found.ok_or_else(|| match name {
-        "truncate" => c.refuse("the right to TRUNCATE").with_hint("Who may DELETE may TRUNCATE."),
-        "references" | "trigger" | "maintain" => c.refuse(&format!("the right to {}", name.to_uppercase())),
+        "truncate" => c.refuse("the TRUNCATE privilege").with_hint("Grant DELETE, which also allows TRUNCATE."),
+        "references" | "trigger" | "maintain" => c.refuse(&format!("the {} privilege", name.to_uppercase())),
         _ => eddyline_types::Error::user(SqlState::SYNTAX_ERROR, format!("unrecognized privilege type \"{name}\"")),
     })
 }

@@ -44,7 +44,7 @@ pub(crate) fn bind_explain(inner: &ParsedStatement, context: &BindContext<'_>, j
             }
         }
         BoundStatement::CreateRelation(created) => match &created.graph {
-            None => lines.push(format!("{} {}: runs nothing by itself", created.relation.kind.name(), created.relation.name)),
+            None => lines.push(format!("{} {}: no streaming job", created.relation.kind.name(), created.relation.name)),
             Some(graph) => {
                 if matches!(inner.tree, StatementTree::CreateView(_) | StatementTree::Create(_))
                     && let Some(job) = Binder::new(inner, context, &[], false).stream_job()?
@@ -58,7 +58,7 @@ pub(crate) fn bind_explain(inner: &ParsedStatement, context: &BindContext<'_>, j
         BoundStatement::Execute { name, .. } => return Ok(BoundStatement::ExplainExecute { name, json }),
         _ => {
             return Err(Error::unsupported("EXPLAIN of this statement is not supported")
-                .with_hint("It takes SELECT, INSERT, UPDATE, DELETE and CREATE."));
+                .with_hint("Use EXPLAIN with SELECT, INSERT, UPDATE, DELETE, EXECUTE, or CREATE TABLE, MATERIALIZED VIEW or SINK."));
         }
     }
     Ok(BoundStatement::Explain { lines, json })

@@ -69,7 +69,7 @@ pub(super) fn declared(binder: &Binder<'_>, table: &Relation, tree: &IndexTree, 
         keys.iter().filter_map(|key| key.value.column()).for_each(|column| columns.extend((!columns.contains(&column)).then_some(column)));
     }
     if method != IndexMethod::Btree && table.time.retention_seconds.is_some() {
-        return Err(Error::unsupported(format!("an index of kind {} is not supported with a retention period", method.name())));
+        return Err(Error::unsupported(format!("index access method \"{}\" is not supported with a retention period", method.name())));
     }
     if method == IndexMethod::Btree && columns.is_empty() && table.time != Default::default() {
         return Err(Error::unsupported("an expression or partial index is not supported with a watermark or a retention period"));

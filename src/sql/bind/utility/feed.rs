@@ -22,7 +22,7 @@ fn followed(binder: &Binder<'_>, name: &ObjectName) -> Result<Arc<Relation>> {
     if matches!(relation.kind, RelationKind::Table | RelationKind::MaterializedView) {
         return Ok(relation);
     }
-    let message = format!("cannot follow {} \"{}\"", relation.kind.name(), relation.name);
+    let message = format!("cannot subscribe to {} \"{}\"", relation.kind.name(), relation.name);
     let error = Error::user(SqlState::WRONG_OBJECT_TYPE, message).with_hint("Subscribe to a table or a materialized view.");
     Err(error.with_position(binder.positions().of_location(name.span().start)))
 }
