@@ -1,5 +1,6 @@
 """Starts every server of the Python tests. A server that a test creates is stopped when the test ends."""
 
+from harness.bucket import Bucket
 from harness.cluster import Cluster
 from harness.databases import POSTGRES_USER, MySql, Postgres, Redis, start_pgvector
 from harness.files import ROOT, SHARED, sql_blocks
@@ -18,6 +19,7 @@ __all__ = [
     "SHARED",
     "TIMEOUT",
     "Broker",
+    "Bucket",
     "Cluster",
     "Model",
     "MySql",

@@ -2,7 +2,14 @@
 
 from harness.nodes import launch
 from harness.processes import at_scope_exit, free_port
+from harness.sql import connect
 from harness.waiting import TIMEOUT, until
+
+ROLES_BY_PREFIX = {"meta": "meta", "compute": "compute,compactor", "frontend": "frontend", "all": "meta,compute,compactor,frontend"}
+
+
+def roles_of(name):
+    return ROLES_BY_PREFIX[name.partition("-")[0]]
 
 
 class NodeGroup:
@@ -11,7 +18,7 @@ class NodeGroup:
     ROLES = ("meta,compactor", "compute", "compute", "frontend")
 
     def __init__(self, folder, ports, variables):
-        shared = ["--meta", f"127.0.0.1:{ports[0]}", "--store-url", f"{folder}/store"]
+        shared = ["--meta", f"127.0.0.1:{ports[0]}", "--store-url", variables.get("EDDYLINE_STORE_URL", f"{folder}/store")]
         self.all = [
             launch([*shared, "--roles", roles, "--listen", f"127.0.0.1:{port}", "--data-dir", f"{folder}/node-{number}"], variables)
             for number, (roles, port) in enumerate(zip(self.ROLES, ports, strict=True))
@@ -36,25 +43,34 @@ class NodeGroup:
 
 
 class Cluster:
-    """Nodes that can be stopped and started one by one. A node's name begins with its role, and it runs the current `program`."""
+    """Nodes that can be stopped and started one by one. A node's name begins with its role or `all`, and it runs the current `program`."""
 
     NODES = ("meta-0", "meta-1", "meta-2", "compute-0", "frontend-0", "frontend-1")
 
-    def __init__(self, folder, nodes=NODES, program=None):
-        self.folder, self.program, self.processes = folder, program, {}
+    def __init__(self, folder, nodes=NODES, program=None, **variables):
+        self.folder, self.program, self.variables, self.processes = folder, program, variables, {}
         self.ports = {name: (free_port(), free_port()) for name in nodes}
-        self.urls = [f"postgres://root@127.0.0.1:{ports[1]}/dev" for name, ports in self.ports.items() if name.startswith("frontend")]
+        self.urls = [self.url(name) for name in nodes if "frontend" in roles_of(name)]
         at_scope_exit(self.kill)
         self.start(*self.ports)
 
+    def url(self, name):
+        return f"postgres://root@127.0.0.1:{self.ports[name][1]}/dev"
+
+    def leader(self):
+        """The name of the meta leader, once there is one."""
+        query = "SELECT address FROM eddy_catalog.nodes WHERE state = 'leader'"
+        with connect(self.urls[0]) as connection:
+            (address,) = until(lambda: connection.execute(query).fetchone(), bool)
+        return next(name for name, ports in self.ports.items() if address.endswith(f":{ports[0]}"))
+
     def start(self, *names):
-        metas = ",".join(f"127.0.0.1:{ports[0]}" for name, ports in self.ports.items() if name.startswith("meta"))
+        metas = ",".join(f"127.0.0.1:{ports[0]}" for name, ports in self.ports.items() if "meta" in roles_of(name))
         for name in names:
-            roles = name.partition("-")[0].replace("compute", "compute,compactor")
             rpc_port, pg_port = self.ports[name]
-            arguments = ["--roles", roles, "--meta", metas, "--listen", f"127.0.0.1:{rpc_port}", "--memory-limit", "512MiB"]
-            arguments += ["--store-url", self.folder / "store", "--data-dir", self.folder / name]
-            self.processes[name] = launch(arguments, {}, self.program, pg_port)
+            arguments = ["--roles", roles_of(name), "--meta", metas, "--listen", f"127.0.0.1:{rpc_port}", "--memory-limit", "512MiB"]
+            arguments += ["--store-url", self.variables.get("EDDYLINE_STORE_URL", self.folder / "store"), "--data-dir", self.folder / name]
+            self.processes[name] = launch(arguments, self.variables, self.program, pg_port)
         for name in names:
             assert any("http://" in line for line in self.processes[name].stdout), f"{name} ended before it was ready"
 
