@@ -283,16 +283,9 @@ async fn subscribe_gives_rows_as_they_are_committed() {
     // If the reader was late, both were there when it began, in any order.
     told.sort_unstable();
     assert_eq!(told, ["1\t1", "1\t2"]);
-    // The bound must not precede the snapshot. An epoch has its milliseconds above 16 bits.
-    let epoch = value(&client, "SELECT max(durable_epoch) + 3000 * 65536 FROM eddy_catalog.freshness").await;
-    let (subscribe, writer) = (format!("SUBSCRIBE t UP TO {epoch}"), server.connect().await);
-    // Epochs do not advance on an idle table.
-    let write_after_bound = async {
-        tokio::time::sleep(Duration::from_millis(3500)).await;
-        run(&writer, "INSERT INTO t VALUES (3)").await;
-    };
-    let (bounded, ()) = tokio::join!(rows(&client, &subscribe), write_after_bound);
-    assert_eq!(bounded.len(), 2, "it ends by itself");
+    let epoch = value(&client, "SELECT max(durable_epoch) FROM eddy_catalog.freshness").await;
+    let until_now = rows(&client, &format!("SUBSCRIBE t UP TO {epoch}")).await;
+    assert_eq!(until_now.len(), 2, "it ends by itself");
     // The dropped connection is unsubscribed.
     until(&client, "SELECT count(*) FROM eddy_catalog.sessions WHERE state = 'active'", |rows| rows[0][0] == "1").await;
 }

@@ -53,7 +53,7 @@ fn of_relation(kind: RelationKind) -> Row {
                 ("EXPLAIN ANALYZE SELECT * FROM s.t", Rights(&[Select])),
                 ("EXPLAIN CREATE MATERIALIZED VIEW w.x AS SELECT * FROM s.t", Rights(&[Select])),
                 ("SELECT * FROM s.t FOR SYSTEM_TIME AS OF NOW()", Rights(&[Select])),
-                ("SUBSCRIBE TO s.t WITH (SNAPSHOT = false) UP TO 1", Rights(&[Select])),
+                ("SUBSCRIBE TO s.t UP TO 1", Rights(&[Select])),
                 ("SELECT * FROM s.t FOR UPDATE", Rights(&[Select, Update])),
                 ("INSERT INTO s.t SELECT 1, 1 WHERE false", Rights(&[Insert])),
                 ("INSERT INTO s.t SELECT 1, 1 WHERE false RETURNING k", Rights(&[Insert, Select])),

@@ -155,11 +155,6 @@ pub(crate) async fn follow(session: &mut Session, follow: &SubscribeStatement, c
     };
     let feed = cancel.race(session.follow(relation, from)).await?;
     let shape = FeedRowLayout::of(follow, relation);
-    if matches!(follow.begin, FeedBegin::Snapshot) && feed.position() > shape.upto {
-        let message = format!("UP TO {} is before the snapshot's epoch {}", shape.upto.0, feed.position().0);
-        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
-            .with_hint("Specify a later epoch, or use AS OF to read retained changes."));
-    }
     let tag = match &follow.to {
         FeedDestination::Rows => CommandTag::Rows("SELECT"),
         FeedDestination::Copy(_) => CommandTag::Rows("COPY"),
