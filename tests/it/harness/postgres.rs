@@ -71,7 +71,10 @@ impl PostgresServer {
             }
             command
         };
-        assert!(succeeds(command("initdb").args(["-U", "root", "-A", "trust", "-E", "UTF8", "--locale=C", "--lc-ctype=C.UTF-8", "-N"])), "initdb failed");
+        assert!(
+            succeeds(command("initdb").args(["-U", "root", "-A", "trust", "-E", "UTF8", "--locale=C", "--lc-ctype=C.UTF-8", "-N"])),
+            "initdb failed"
+        );
         let mut server = command("postgres");
         // It listens only on a Unix socket in its directory.
         server.arg("-k").arg(dir.path()).args(["--port=5432", "--listen_addresses=", "--fsync=off", "--jit=off", "--timezone=UTC"]);
