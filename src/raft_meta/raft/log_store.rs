@@ -29,8 +29,6 @@ const FORMAT: &str = "format";
 const FORMAT_VERSION: &[u8] = b"eddyline-meta-1";
 /// redb's page cache; the log is read from memory.
 const CACHE_BYTES: usize = 4 << 20;
-/// A follower gets about this much at a time, because a request times out after one heartbeat interval.
-const REPLICATION_BYTES: usize = 256 << 10;
 /// Writes that may wait for the disk.
 const WRITE_QUEUE_CAPACITY: usize = 64;
 
@@ -299,16 +297,6 @@ impl RaftLogWriter {
 impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + Send>(&mut self, range: RB) -> StorageResult<Vec<LogEntry>> {
         Ok(self.cached.lock().entries.range(range).map(|(_, e)| e.clone()).collect())
-    }
-
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> StorageResult<Vec<LogEntry>> {
-        let mut bytes = 0;
-        let fits = |entry: &&LogEntry| {
-            let has_room = bytes < REPLICATION_BYTES;
-            bytes += if let openraft::EntryPayload::Normal(command) = &entry.payload { command.0.len() } else { 0 };
-            has_room
-        };
-        Ok(self.cached.lock().entries.range(start..end).map(|(_, entry)| entry).take_while(fits).cloned().collect())
     }
 }
 

@@ -31,7 +31,7 @@ pub use network::RaftService;
 
 /// Bytes of a [`MetaCommand`] in the log.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct CommandBytes(#[serde(with = "eddyline_protocol::codec::byte_string")] pub Vec<u8>);
+pub struct CommandBytes(pub Vec<u8>);
 
 /// The outcomes of an entry's changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -59,7 +59,7 @@ pub struct RaftSettings {
     pub founds: Option<BTreeMap<u64, String>>,
     /// There may be other members. A group of one sends no heartbeats, so that an idle server sleeps.
     pub has_others: bool,
-    /// Entries after which a snapshot is made, unless their size calls for one earlier.
+    /// Entries after which a snapshot is made.
     pub snapshot_after: u64,
     /// Longest wait for a leader at the start, if there are other members.
     pub election_timeout: Duration,
@@ -73,7 +73,7 @@ impl Default for RaftSettings {
             transport: RpcTransport::tcp(None),
             founds: Some(BTreeMap::from([(1, "127.0.0.1:4568".to_owned())])),
             has_others: false,
-            snapshot_after: 20_000,
+            snapshot_after: 2000,
             election_timeout: Duration::from_secs(20),
         }
     }
@@ -125,14 +125,12 @@ impl RaftNode {
         let feed = broadcast::channel(MAX_LAG_COMMANDS).0;
         let (machine, state) = state_machine::MetaStateMachine::new(log.writer(), snapshot, feed.clone())?;
         let writer = log.writer();
-        let mut snapshots_due = machine.snapshots_due();
         let fresh = log.is_empty() && state.borrow().catalog.version == 0;
         let config = Config {
             cluster_name: "eddyline".into(),
             heartbeat_interval: 100,
             election_timeout_min: ELECTION_MAX_MS / 2,
             election_timeout_max: ELECTION_MAX_MS,
-            snapshot_max_chunk_size: 1 << 20,
             install_snapshot_timeout: 10_000,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(settings.snapshot_after),
             max_in_snapshot_log_to_keep: 100,
@@ -144,10 +142,6 @@ impl RaftNode {
         let network =
             network::RaftPeerFactory::new(LocalEndpoint::new(Hello::new(&settings.cluster, settings.node), settings.transport.clone()));
         let raft = Raft::new(settings.node, config, network, log, machine).await.map_err(|e| fatal(&e))?;
-        let trigger = raft.clone();
-        eddyline_env::spawn::task("raft-snapshots", async move {
-            while snapshots_due.changed().await.is_ok() && trigger.trigger().snapshot().await.is_ok() {}
-        });
         if let Some(voters) = settings.founds.as_ref().filter(|_| fresh) {
             let voters: BTreeMap<u64, BasicNode> = voters.iter().map(|(id, a)| (*id, BasicNode::new(a))).collect();
             match raft.initialize(voters).await {

@@ -163,8 +163,8 @@ fn rule(before: &str, ahead: &[&str], next_is_name: bool, bracket: &mut BracketS
             (1, vec![Token::LBracket, Token::RBracket])
         }
         (_, ["using", sign @ ("<" | ">"), ..]) => (2, vec![key(if *sign == "<" { "ASC" } else { "DESC" })]),
-        // Like FOR SHARE, these lock the row and admit new references to it.
-        ("for", ["no", "key", "update", ..]) => (3, vec![key("SHARE")]),
+        // These take the stronger lock.
+        ("for", ["no", "key", "update", ..]) => (2, Vec::new()),
         ("for", ["key", "share", ..]) => (1, Vec::new()),
         ("", ["::", "interval", "preceding" | "following", ..]) => (2, Vec::new()),
         (_, [":=", ..]) => (1, vec![Token::RArrow]),

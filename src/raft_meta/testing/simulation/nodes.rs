@@ -248,7 +248,7 @@ impl MetaSimulation {
             let at = self.later(earliest, earliest + 40_000, ScheduledEvent::Upload { node, attempt, jobs, domain, epoch });
             self.node(node).last_upload_us.insert(domain, at);
         }
-        let event = ExecutorEvent::Collected { domain, attempt, epoch, backfilled, rows, awake: Vec::new() };
+        let event = ExecutorEvent::Collected { domain, attempt, epoch, backfilled, rows };
         self.step(CoordinatorEvent::Executor { node, event });
     }
 
@@ -266,7 +266,7 @@ impl MetaSimulation {
             let event = match self.queue.remove(&key) {
                 Some(ScheduledEvent::Collect { attempt, jobs, barrier, rows, .. }) => {
                     let (domain, epoch) = (barrier.domain, barrier.epoch);
-                    ExecutorEvent::Collected { domain, attempt, epoch, backfilled: jobs.to_vec(), rows, awake: Vec::new() }
+                    ExecutorEvent::Collected { domain, attempt, epoch, backfilled: jobs.to_vec(), rows }
                 }
                 Some(ScheduledEvent::Upload { attempt, domain, epoch, .. }) => {
                     ExecutorEvent::Uploaded { domain, attempt, epoch, delta: upload(epoch) }

@@ -135,7 +135,6 @@ fn locking(binder: &Binder<'_>, query: &Query, parameters: &[DataType]) -> Resul
     Ok(LockingClause {
         relation: relation.id,
         rows: planned.bound(),
-        locks_keys: query.locks.iter().any(|lock| lock.lock_type == ast::LockType::Update),
         nowait: has(ast::NonBlock::Nowait),
         skips_locked: has(ast::NonBlock::SkipLocked),
     })
