@@ -145,6 +145,8 @@ impl CoordinatorDriver {
                 },
                 () = clock::sleep_until(look) => {
                     look = clock::now() + LAG_CHECK_INTERVAL;
+                    // Statements whose client gave up are forgotten; their effects stand.
+                    self.answers.retain(|_, answer| !answer.is_closed());
                     // A stuck job publishes no frontier, so its freshness is recorded here.
                     for (job, seconds) in self.coordinator.lag_seconds(clock::unix_millis()).filter(|(_, seconds)| *seconds >= LAG_CHECK_INTERVAL.as_secs_f64()) {
                         metrics::gauge!("eddyline_freshness_seconds", "job" => job.to_string()).set(seconds);
@@ -224,8 +226,6 @@ impl CoordinatorDriver {
         if let Some(error) = self.coordinator.halted().filter(|_| self.halted.borrow().is_none()) {
             self.halted.send_replace(Some(error.clone()));
         }
-        // Statements whose client gave up are forgotten; their effects stand.
-        self.answers.retain(|_, answer| !answer.is_closed());
     }
 
     fn perform(&mut self, effect: CoordinatorEffect) {
@@ -330,8 +330,8 @@ fn observe(observation: MetricSample) {
 /// How old the newest visible epoch of a job is when it becomes visible.
 fn record_freshness(old: &Frontiers, new: &Frontiers) {
     let now_ms = clock::unix_millis();
-    for (job, frontier) in &new.jobs {
-        if old.jobs.get(job).is_none_or(|f| f.collected != frontier.collected) && frontier.collected.0 > 0 {
+    for (job, frontier) in new.jobs.changes_since(&old.jobs).filter_map(|(job, frontier)| Some((job, frontier?))) {
+        if old.jobs.get(&job).is_none_or(|f| f.collected != frontier.collected) && frontier.collected.0 > 0 {
             let seconds = now_ms.saturating_sub(frontier.collected.millis()) as f64 / 1e3;
             metrics::gauge!("eddyline_freshness_seconds", "job" => job.to_string()).set(seconds);
         }

@@ -133,8 +133,10 @@ pub struct Session {
     /// Cursors over changes.
     pub(crate) feeds: BTreeMap<String, FeedCursor>,
     pub(crate) wire_statements: WireStatements,
-    /// The newest write of each job that the session has not waited for.
-    pub(crate) unseen_writes: BTreeMap<JobId, (u64, Epoch)>,
+    /// The catalog in which the running statement has resolved its names.
+    pub(crate) bound_in: Option<Arc<Catalog>>,
+    /// The COPY FROM STDIN that waits for its rows, with the catalog that it was bound in.
+    pub(crate) pending_copy: Option<(SessionStatement, Arc<Catalog>)>,
     /// The frontiers already read, to detect a rollback past them.
     pub(crate) seen: BTreeMap<JobId, Frontier>,
     /// Latency histograms by statement kind, cached because a lookup by labels costs as much as a point read.
@@ -188,7 +190,8 @@ impl Session {
             cursors: BTreeMap::new(),
             feeds: BTreeMap::new(),
             wire_statements: WireStatements::default(),
-            unseen_writes: BTreeMap::new(),
+            bound_in: None,
+            pending_copy: None,
             seen: BTreeMap::new(),
             times: Vec::new(),
         })
@@ -406,6 +409,7 @@ impl Session {
         let deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
         let outcome = match cancel.check() {
             Ok(()) => {
+                let time = self.transaction.statement_time();
                 let protocol = self.protocol();
                 let work = async {
                     if failpoint::hit_labelled("session.execute", prepared.kind()) {
@@ -413,7 +417,7 @@ impl Session {
                     }
                     crate::run::run(self, prepared, &crate::time_zone::from_client(parameters, &prepared.parameters)?, &cancel).await
                 };
-                contained_future(protocol, work).await
+                contained_future(protocol, time.scope(work)).await
             }
             Err(e) => Err(e),
         };
@@ -511,8 +515,9 @@ impl Session {
     /// An error inside a transaction block fails the block.
     pub async fn copy_in(&mut self, copy: &eddyline_sql::statement::CopyIn, rows: RecordBatch) -> Result<(u64, Epoch)> {
         let cancel = self.entry.start("COPY");
+        let time = self.transaction.statement_time();
         let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-        let result = contained_future(self.protocol(), crate::run::copy::copy_in(self, copy, rows, &cancel)).await;
+        let result = contained_future(self.protocol(), time.scope(crate::run::copy::copy_in(self, copy, rows, &cancel))).await;
         if result.is_err() {
             self.transaction.fail();
         }

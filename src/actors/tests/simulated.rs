@@ -237,7 +237,7 @@ impl EngineSimulation {
                 ExecutorEvent::Failed { operator, error, .. } | ExecutorEvent::OperatorFailed { operator, error, .. } => {
                     panic!("seed {}: {operator} failed: {error}", self.seed)
                 }
-                ExecutorEvent::Wake { .. } | ExecutorEvent::Stalled { .. } => {}
+                ExecutorEvent::Wake { .. } | ExecutorEvent::Write { .. } | ExecutorEvent::Stalled { .. } => {}
             }
         }
     }

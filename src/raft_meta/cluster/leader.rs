@@ -19,6 +19,8 @@ use tokio::sync::watch;
 /// Before the next member is tried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Between connection attempts that run side by side.
+const CONNECT_STAGGER: Duration = Duration::from_millis(100);
 /// Time for a member to redirect or to accept a stream.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Stands in for an unlimited wait.
@@ -108,7 +110,7 @@ impl LeaderClient {
     }
 
     /// Runs `attempt` against members until it returns `Some` or `wait` has passed.
-    /// `again`: the attempt may be aborted and retried when the leader changes.
+    /// A change of leader ends the attempt: it is retried if `again`, and otherwise has an unknown outcome.
     async fn with_leader<T, F>(&self, wait: Duration, again: bool, attempt: impl Fn(RpcConnection) -> F) -> Result<T>
     where
         F: Future<Output = Option<Result<T>>>,
@@ -129,8 +131,12 @@ impl LeaderClient {
                 match connected {
                     Ok(connection) => {
                         let result = tokio::select! {
+                            biased;
                             result = attempt(connection) => result,
-                            () = self.moved_from(&address), if again => {
+                            () = self.moved_from(&address) => {
+                                if !again {
+                                    return Err(outcome_unknown());
+                                }
                                 has_moved = true;
                                 None
                             }
@@ -201,17 +207,21 @@ impl LeaderClient {
         self.with_leader(wait, true, attempt).await
     }
 
-    /// Opens a stream to any member, another one each round.
+    /// Opens a stream to any member, preferably another one each round. One that accepts connections but is frozen delays it only briefly.
     pub async fn open_any(&self, method: u32, opening: Bytes, round: usize) -> Result<RpcStream> {
         let mut members = self.members.lock().clone();
-        let count = members.len().max(1);
-        members.rotate_left(round % count);
-        let address = members.first().ok_or_else(|| Error::internal("no meta node is known"))?;
-        let connection = clock::timeout(PROBE_TIMEOUT, self.peer(address).connection()).await;
-        connection
-            .unwrap_or_else(|| Err(Error::unavailable(format!("{address} does not answer"))))?
-            .open(method, opening, PROBE_TIMEOUT)
-            .await
+        let first = round.checked_rem(members.len()).ok_or_else(|| Error::internal("no meta node is known"))?;
+        members.rotate_left(first);
+        let attempts = members.into_iter().zip(0..).map(|(address, position)| {
+            let peer = self.peer(&address);
+            Box::pin(async move {
+                clock::sleep(CONNECT_STAGGER * position).await;
+                let connection = clock::timeout(PROBE_TIMEOUT, peer.connection()).await;
+                connection.unwrap_or_else(|| Err(Error::unavailable(format!("{address} does not answer"))))
+            })
+        });
+        let connection = futures::future::select_ok(attempts).await?.0;
+        connection.open(method, opening, PROBE_TIMEOUT).await
     }
 }
 

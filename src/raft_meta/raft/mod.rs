@@ -1,15 +1,18 @@
 //! The openraft glue: everything generic of the Raft library stays in this module, behind [`RaftNode`].
 //!
 //! The log is durable before it is acknowledged; the state machine lives in memory and is rebuilt on start from the last
-//! snapshot and the log after it. Reading order: this file, `log_store` (redb), `state_machine` (apply, snapshots), `network` (RPC).
+//! snapshot and the log after it. Reading order: this file, `log_store`, `log_files`, `wal`,
+//! `state_machine` (apply, snapshots), `network` (RPC).
 
 mod leader_transfer;
+mod log_files;
 mod log_store;
 mod network;
 mod runtime;
 mod state_machine;
 #[cfg(test)]
 mod tests;
+mod wal;
 
 use crate::cluster::feed::{AppliedCommand, MAX_LAG_COMMANDS};
 use crate::command::{ChangeOutcome, MetaChange, MetaCommand};
@@ -31,7 +34,7 @@ pub use network::RaftService;
 
 /// Bytes of a [`MetaCommand`] in the log.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct CommandBytes(pub Vec<u8>);
+pub struct CommandBytes(#[serde(with = "eddyline_protocol::codec::byte_string")] pub Vec<u8>);
 
 /// The outcomes of an entry's changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -59,7 +62,7 @@ pub struct RaftSettings {
     pub founds: Option<BTreeMap<u64, String>>,
     /// There may be other members. A group of one sends no heartbeats, so that an idle server sleeps.
     pub has_others: bool,
-    /// Entries after which a snapshot is made.
+    /// Entries after which a snapshot is made, unless their size calls for one earlier.
     pub snapshot_after: u64,
     /// Longest wait for a leader at the start, if there are other members.
     pub election_timeout: Duration,
@@ -73,7 +76,7 @@ impl Default for RaftSettings {
             transport: RpcTransport::tcp(None),
             founds: Some(BTreeMap::from([(1, "127.0.0.1:4568".to_owned())])),
             has_others: false,
-            snapshot_after: 2000,
+            snapshot_after: 20_000,
             election_timeout: Duration::from_secs(20),
         }
     }
@@ -125,12 +128,14 @@ impl RaftNode {
         let feed = broadcast::channel(MAX_LAG_COMMANDS).0;
         let (machine, state) = state_machine::MetaStateMachine::new(log.writer(), snapshot, feed.clone())?;
         let writer = log.writer();
+        let mut snapshots_due = machine.snapshots_due();
         let fresh = log.is_empty() && state.borrow().catalog.version == 0;
         let config = Config {
             cluster_name: "eddyline".into(),
             heartbeat_interval: 100,
             election_timeout_min: ELECTION_MAX_MS / 2,
             election_timeout_max: ELECTION_MAX_MS,
+            snapshot_max_chunk_size: 1 << 20,
             install_snapshot_timeout: 10_000,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(settings.snapshot_after),
             max_in_snapshot_log_to_keep: 100,
@@ -142,6 +147,10 @@ impl RaftNode {
         let network =
             network::RaftPeerFactory::new(LocalEndpoint::new(Hello::new(&settings.cluster, settings.node), settings.transport.clone()));
         let raft = Raft::new(settings.node, config, network, log, machine).await.map_err(|e| fatal(&e))?;
+        let trigger = raft.clone();
+        eddyline_env::spawn::task("raft-snapshots", async move {
+            while snapshots_due.changed().await.is_ok() && trigger.trigger().snapshot().await.is_ok() {}
+        });
         if let Some(voters) = settings.founds.as_ref().filter(|_| fresh) {
             let voters: BTreeMap<u64, BasicNode> = voters.iter().map(|(id, a)| (*id, BasicNode::new(a))).collect();
             match raft.initialize(voters).await {

@@ -72,11 +72,15 @@ pub async fn all_rows(
     request: &DmlExecution<'_>,
     limit_bytes: usize,
 ) -> Result<(RecordBatch, usize)> {
+    let relation = point.relation(request.relation)?.0;
+    // The new rows start where the plan's old rows end.
+    if request.kind == DmlKind::Update && request.rows.output.fields().len() != 2 * relation.columns.len() {
+        return Err(altered(&relation));
+    }
     let (mut rows, bytes) = computed_rows(serving, point, request, limit_bytes).await?;
     if let Some((numbers, numbered)) = request.numbered {
         rows = numbers.fill(rows, numbered).await?;
     }
-    let relation = point.relation(request.relation)?.0;
     Ok((declared_types::fit(&relation, request.kind, rows)?, bytes))
 }
 
@@ -135,7 +139,7 @@ async fn short_rows(
     let repeated = UInt32Array::from(vec![0; rows]);
     columns
         .extend(request.parameters.iter().map(|p| arrow::compute::take(p, &repeated, None)).collect::<std::result::Result<Vec<_>, _>>()?);
-    let now = arrow::array::TimestampMicrosecondArray::from_value(eddyline_env::clock::unix_micros() as i64, rows);
+    let now = arrow::array::TimestampMicrosecondArray::from_value(eddyline_env::clock::StatementTime::current().transaction as i64, rows);
     columns.push(Arc::new(now.with_timezone("UTC")));
     let fields: Vec<Field> = columns.iter().enumerate().map(|(i, c)| Field::new(format!("c{i}"), c.data_type().clone(), true)).collect();
     let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(rows));
@@ -160,10 +164,10 @@ pub async fn compute(serving: &ServingEngine, point: &ReadPoint, request: DmlExe
     }
     let returning = request.returning.map(|(exprs, output)| (exprs.to_vec(), output.clone()));
     let (kind, cancel) = (request.kind, request.cancel.clone());
-    let finish = spawn::query(async move {
+    let finish = spawn::query(eddyline_env::clock::StatementTime::current().scope(async move {
         let returning = returning.as_ref().map(|(exprs, output)| (exprs.as_slice(), output));
         from_rows(&relation, kind, all, returning, &cancel)
-    });
+    }));
     finish.await.map_err(task_failed)?
 }
 
@@ -313,7 +317,7 @@ fn insert(relation: &Relation, rows: RecordBatch, cancel: &CancelToken) -> Resul
     Ok((DmlChanges::new(weighted(&rows, 1)?, Vec::new()), visible))
 }
 
-/// The changes of an UPDATE: rows that do not change are left out.
+/// The changes of an UPDATE. A row that keeps its values is included, because it is locked and gets a new version.
 fn update(relation: &Relation, rows: &RecordBatch) -> Result<(DmlChanges, RecordBatch)> {
     let width = relation.columns.len();
     let stored: Vec<usize> = (0..width).collect();
@@ -321,10 +325,23 @@ fn update(relation: &Relation, rows: &RecordBatch) -> Result<(DmlChanges, Record
     let new = renamed(relation, &stored, rows, width)?;
     check_not_null(relation, &stored, &new)?;
     check_keys_differ(relation, &new)?;
-    let changed = rows_that_differ(&old, &new)?;
-    let mut changes = weighted(&filter_record_batch(&old, &changed)?, -1)?;
-    changes.extend(weighted(&filter_record_batch(&new, &changed)?, 1)?);
-    Ok((DmlChanges::new(Vec::new(), changes), new))
+    Ok((DmlChanges::new(Vec::new(), [weighted(&old, -1)?, weighted(&new, 1)?].concat()), new))
+}
+
+/// Drops the deletes of rows that an UPDATE writes back unchanged. The table then ignores those rows, and its readers see no change.
+pub fn without_redundant_deletes(mut changes: DmlChanges) -> Result<DmlChanges> {
+    let deletes = changes.changes.iter().take_while(|chunk| chunk.num_rows() > 0 && chunk.weight(0) < 0).count();
+    let rest = changes.changes.split_off(deletes);
+    for (at, old) in std::mem::take(&mut changes.changes).into_iter().enumerate() {
+        match rest.get(at).filter(|new| new.num_rows() == old.num_rows()) {
+            Some(new) => {
+                changes.changes.extend(weighted(&filter_record_batch(old.batch(), &rows_that_differ(old.batch(), new.batch())?)?, -1)?)
+            }
+            None => changes.changes.push(old),
+        }
+    }
+    changes.changes.extend(rest);
+    Ok(changes)
 }
 
 /// An all-nullable schema. NOT NULL is checked separately, for a better message than Arrow's.
@@ -529,8 +546,8 @@ mod tests {
         ]);
         let out = from_rows(&relation(vec![0]), DmlKind::Update, rows, None, &CancelToken::default()).expect("valid rows");
         assert_eq!(out.affected, 2);
-        let changes: Vec<(i64, i64)> = out
-            .changes
+        let changes: Vec<(i64, i64)> = without_redundant_deletes(out.changes)
+            .expect("valid rows")
             .changes
             .iter()
             .flat_map(|c| {
@@ -538,7 +555,7 @@ mod tests {
                 (0..c.num_rows()).map(|i| (keys.value(i), c.weight(i))).collect::<Vec<_>>()
             })
             .collect();
-        assert_eq!(changes, [(2, -1), (2, 1)]);
+        assert_eq!(changes, [(2, -1), (1, 1), (2, 1)]);
         let twice =
             batch(vec![longs(vec![Some(1), Some(2)]), texts(vec![None, None]), longs(vec![Some(3), Some(3)]), texts(vec![None, None])]);
         let error = from_rows(&relation(vec![0]), DmlKind::Update, twice, None, &CancelToken::default()).expect_err("two rows, one key");
