@@ -113,7 +113,7 @@ impl Node {
         require_authentication(&config, core.frontend(), &pg_listen.into_iter().chain([config.http_listen]).collect::<Vec<_>>()).await?;
         let mut pgwire = None;
         if let Some(address) = pg_listen {
-            let stopped = core.stop.clone().cancelled_owned();
+            let stopped = Box::pin(core.stop.clone().cancelled_owned());
             pgwire = Some(eddyline_pgwire::serve(&address.to_string(), core.frontend().clone(), stopped).await.map_err(plain)?);
         }
         let http = eddyline_http::serve(config.http_listen, core.frontend().clone(), &config.http_hosts, &config.http_origins)

@@ -62,7 +62,7 @@ pub(crate) async fn get(
             TableRun::Memtable(run) => lookup.search_open(&run.block()?),
             TableRun::Files(chain) => {
                 for part in chain {
-                    lookup.search_file(table, part, &stored).await?;
+                    Box::pin(lookup.search_file(table, part, &stored)).await?;
                 }
             }
         }

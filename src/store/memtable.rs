@@ -22,13 +22,31 @@ use std::sync::Arc;
 
 const FAN_IN: usize = 4;
 
+/// The schema of each table's last logged block. Encoding it costs more than encoding a row.
+#[derive(Default)]
+pub(crate) struct EncodedSchemas(Mutex<BTreeMap<TableId, (SchemaRef, Vec<u8>)>>);
+
+impl EncodedSchemas {
+    fn get(&self, table: TableId, schema: &SchemaRef) -> Result<Vec<u8>> {
+        let mut known = self.0.lock();
+        if known.get(&table).is_none_or(|(last, _)| last != schema) {
+            check_schema(schema)?;
+            known.insert(table, (schema.clone(), encode_schema(schema)));
+        }
+        Ok(known[&table].1.clone())
+    }
+
+    pub(crate) fn clear(&self) {
+        self.0.lock().clear();
+    }
+}
+
 /// Encodes a table's buffered blocks as the rows of one checkpoint: the index of a section with one block, then that block.
-pub(crate) fn encode(table: TableId, epoch: Epoch, blocks: Vec<Arc<SortedBlock>>) -> Result<Arc<LoggedBlock>> {
+pub(crate) fn encode(table: TableId, epoch: Epoch, blocks: Vec<Arc<SortedBlock>>, schemas: &EncodedSchemas) -> Result<Arc<LoggedBlock>> {
     let block = SortedBlock { epochs: BlockEpochs::Same(epoch), ..Arc::unwrap_or_clone(merge(blocks, false)?) };
-    check_schema(block.rows.schema_ref())?;
     let mut body = Vec::new();
     let index = SectionIndex {
-        schema: encode_schema(block.rows.schema_ref()),
+        schema: schemas.get(table, block.rows.schema_ref())?,
         blocks: vec![BlockEncoder::new(true)?.encode(&block, &mut body)?],
         first_keys: vec![block.key(0).into()],
         last_keys: vec![block.key(block.len() - 1).into()],

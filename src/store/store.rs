@@ -90,6 +90,7 @@ pub(crate) struct StoreInner {
     installed: watch::Sender<u64>,
     level_0_files: watch::Sender<usize>,
     is_logging_suspended: AtomicBool,
+    logged_schemas: memtable::EncodedSchemas,
     buffer_gauge: metrics::Gauge,
     memtable_gauge: metrics::Gauge,
     /// Set at shutdown to cancel compactions.
@@ -138,6 +139,7 @@ impl Store {
             pending_flush: PendingCompaction::default(),
             level_0_files: watch::channel(level_0_files).0,
             is_logging_suspended: AtomicBool::new(false),
+            logged_schemas: memtable::EncodedSchemas::default(),
             buffer_gauge: metrics::gauge!("eddyline_store_buffer_bytes"),
             memtable_gauge: metrics::gauge!("eddyline_store_memtable_bytes"),
             state: Mutex::new(state),
@@ -275,7 +277,10 @@ impl Store {
         let mut guard = UploadGuard { store: self, tickets: Some(&tickets) };
         let mut logged = Vec::new();
         if self.fits_in_log(&shares, &levels.version) {
-            logged = shares.drain(..).map(|share| memtable::encode(share.table, epoch, share.blocks)).collect::<Result<_>>()?;
+            logged = shares
+                .drain(..)
+                .map(|share| memtable::encode(share.table, epoch, share.blocks, &self.inner.logged_schemas))
+                .collect::<Result<_>>()?;
         }
         let shares = shares.into_iter().map(|share| {
             let table = share.table;
@@ -287,10 +292,8 @@ impl Store {
         let mut files = vec![];
         if !shares.is_empty() {
             let sizes = self.inner.sizes();
-            files = self
-                .inner
-                .put_files(SstOrigin::Checkpoint(epoch), retry_delay, |files| upload::encode(shares, epoch, sizes, files))
-                .await?;
+            let put = self.inner.put_files(SstOrigin::Checkpoint(epoch), retry_delay, |files| upload::encode(shares, epoch, sizes, files));
+            files = Box::pin(put).await?;
         }
         guard.tickets = None;
         self.inner.state.lock().buffer.uploaded(&tickets, epoch)?;
@@ -337,6 +340,7 @@ impl Store {
             state.pins.push(Arc::downgrade(&old.files));
             self.inner.level_0_files.send_replace(version.levels.first().map_or(0, Vec::len));
             observe_version(&version);
+            self.inner.logged_schemas.clear();
         }
         self.inner.buffer_gauge.set(state.buffer.bytes as f64);
         self.inner.memtable_gauge.set(version.memtable.bytes() as f64);

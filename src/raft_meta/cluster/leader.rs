@@ -10,6 +10,7 @@ use eddyline_protocol::codec;
 use eddyline_protocol::node::NodeRole;
 use eddyline_rpc::{LocalEndpoint, RpcConnection, RpcHandler, RpcPeer, RpcStream};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -167,31 +168,33 @@ impl LeaderClient {
 
     /// Sends a request; a `wait` of `None` is unlimited. If the connection or leader is lost, an idempotent request is retried, and any
     /// other fails with an unknown outcome.
-    pub async fn ask(&self, ask: MetaRequest, wait: Option<Duration>) -> Result<(MetaResponse, u64)> {
-        let payload = Bytes::from(codec::encode(&ask)?);
-        let wait = wait.unwrap_or(NO_TIMEOUT);
-        let deadline = clock::now() + wait;
-        let attempt = |connection: RpcConnection| {
-            let (payload, repeatable) = (payload.clone(), ask.is_idempotent());
-            async move {
-                let left = deadline.saturating_duration_since(clock::now()).max(RETRY_DELAY);
-                match connection.call(method::REQUEST, payload, left).await {
-                    Ok(answer) => Some(codec::decode(&answer)),
-                    Err(error) if error.sqlstate() == NOT_LEADER => {
-                        // The error may carry the leader's address.
-                        *self.last.lock() = error.detail().map(str::to_owned);
-                        None
+    pub fn ask(&self, ask: MetaRequest, wait: Option<Duration>) -> BoxFuture<'_, Result<(MetaResponse, u64)>> {
+        Box::pin(async move {
+            let payload = Bytes::from(codec::encode(&ask)?);
+            let wait = wait.unwrap_or(NO_TIMEOUT);
+            let deadline = clock::now() + wait;
+            let attempt = |connection: RpcConnection| {
+                let (payload, repeatable) = (payload.clone(), ask.is_idempotent());
+                async move {
+                    let left = deadline.saturating_duration_since(clock::now()).max(RETRY_DELAY);
+                    match connection.call(method::REQUEST, payload, left).await {
+                        Ok(answer) => Some(codec::decode(&answer)),
+                        Err(error) if error.sqlstate() == NOT_LEADER => {
+                            // The error may carry the leader's address.
+                            *self.last.lock() = error.detail().map(str::to_owned);
+                            None
+                        }
+                        Err(error) if error.sqlstate() == INTERRUPTED || connection.ended().is_some() => {
+                            (!repeatable).then(|| Err(outcome_unknown()))
+                        }
+                        Err(error) => Some(Err(error)),
                     }
-                    Err(error) if error.sqlstate() == INTERRUPTED || connection.ended().is_some() => {
-                        (!repeatable).then(|| Err(outcome_unknown()))
-                    }
-                    Err(error) => Some(Err(error)),
                 }
-            }
-        };
-        clock::timeout(wait, self.with_leader(wait, ask.is_idempotent(), attempt))
-            .await
-            .unwrap_or_else(|| Err(Error::cancelled("timed out waiting for a response")))
+            };
+            clock::timeout(wait, self.with_leader(wait, ask.is_idempotent(), attempt))
+                .await
+                .unwrap_or_else(|| Err(Error::cancelled("timed out waiting for a response")))
+        })
     }
 
     /// Opens a stream to the leader.

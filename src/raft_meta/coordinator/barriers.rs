@@ -75,6 +75,7 @@ impl BarrierCoordinator {
         if checkpoint {
             (domain.requested, domain.last_checkpoint) = (false, false);
             domain.dirty = false;
+            domain.group.checkpoint_injected();
             domain.last_checkpoint_us = self.now.mono_us;
         }
         if plan.kind == BarrierKind::Initial {
@@ -126,7 +127,8 @@ impl BarrierCoordinator {
             plan.mutation = Some(if domain.paused { BarrierMutation::Resume } else { BarrierMutation::Pause });
             return Some(plan);
         }
-        if domain.requested && !domain.is_gated && !domain.checkpoint_in_flight() {
+        let is_delayed = domain.group.delayed_until_us(self.now.mono_us).is_some() && self.stopping.is_none();
+        if domain.requested && !domain.is_gated && !domain.checkpoint_in_flight() && !is_delayed {
             return Some(BarrierPlan::of(BarrierKind::Checkpoint));
         }
         let is_checkpoint_due = self.checkpoint_due_us(id).is_some_and(|due| due <= self.now.mono_us);
@@ -225,6 +227,7 @@ impl BarrierCoordinator {
             domain.last_checkpoint_us = self.now.mono_us;
         }
         if checkpoint {
+            domain.group.checkpoint_collected(collect_us);
             domain.checkpoints.push_back(PendingCheckpoint {
                 epoch,
                 injected_us: collecting.injected_us,
@@ -326,7 +329,10 @@ impl BarrierCoordinator {
             if !jobs.iter().all(|job| domain.uncollected_epoch(*job).is_some_and(|epoch| after < epoch)) || !domain.is_running() {
                 domain.scope.wake([*job]);
                 domain.requested |= needs_checkpoint;
-                domain.eager |= !needs_checkpoint || now_us < domain.contended_until_us || domain.is_gated;
+                if needs_checkpoint && *job == jobs[0] {
+                    domain.group.write_queued();
+                }
+                domain.eager |= !needs_checkpoint || (now_us < domain.contended_until_us && domain.group.is_slow()) || domain.is_gated;
             }
         }
     }
@@ -335,7 +341,8 @@ impl BarrierCoordinator {
     pub(super) fn request_barrier(&mut self, job: JobId) {
         let now_us = self.now.mono_us;
         if let Some(domain) = self.domain_of(job) {
-            domain.eager |= domain.requested && domain.scope.is_woken(job);
+            domain.group.expect_one_less();
+            domain.eager |= domain.requested && domain.scope.is_woken(job) && domain.group.is_slow();
             domain.contended_until_us = now_us + CONTENDED_US;
         }
     }

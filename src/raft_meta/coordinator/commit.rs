@@ -240,6 +240,7 @@ impl BarrierCoordinator {
         }
         self.frontiers_changed = true;
         let micros = self.now.mono_us.saturating_sub(checkpoint.injected_us);
+        domain.group.committed(self.now.mono_us, micros);
         self.effects.push(CoordinatorEffect::Observe(MetricSample::Checkpoint { micros }));
         if let Some(record) = self.history.iter_mut().rev().find(|r| r.domain == id && r.epoch == epoch) {
             record.commit_us = Some(micros);

@@ -1,5 +1,6 @@
 //! State of a domain and of a job. The sibling modules make the decisions.
 
+use super::group_commit::GroupCommit;
 use super::scope::BarrierScope;
 use super::{OpId, ReplyTicket};
 use crate::state::{KEPT_GENERATIONS, note_end};
@@ -67,6 +68,7 @@ pub(super) struct BarrierDomain {
     pub jobs: BTreeSet<JobId>,
     pub phase: DomainPhase,
     pub scope: BarrierScope,
+    pub group: GroupCommit,
     /// The build attempt that injected barriers carry.
     pub attempt: u64,
     /// Numbers of all builds whose shards may live in this domain (several after merges).
@@ -133,6 +135,7 @@ impl BarrierDomain {
             phase: DomainPhase::Waiting { until_us: 0 },
             attempt: 0,
             scope: BarrierScope::default(),
+            group: GroupCommit::default(),
             attempts: BTreeSet::new(),
             builds: 0,
             since_us: 0,

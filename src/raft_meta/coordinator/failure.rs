@@ -300,7 +300,7 @@ impl BarrierCoordinator {
                 let drop = domain.dropping_since_us.map(|since| since + DROP_TIMEOUT_US);
                 let idle = domain.collecting.is_none() && !domain.hold && domain.is_running() && self.stopping.is_none();
                 let barrier = if idle { self.barrier_due_us(id) } else { None };
-                [collect, upload, drop, barrier].into_iter().flatten().min()
+                [collect, upload, drop, barrier, domain.group.delayed_until_us(self.now.mono_us)].into_iter().flatten().min()
             }
         }
     }

@@ -13,7 +13,7 @@
 //! (inject, collect, upload), `scope` (the jobs of a barrier), `schedule` (the domains that an event visits),
 //! `failure` (reset, rebuild, quarantine), `detach` (quarantine without a rollback), `recovery` (RECOVER),
 //! `ddl` (CREATE, DROP), `merge_split`, `alter` (ALTER TABLE), `rebalance`, `colocation` (multi-table transactions), `gate`
-//! (transactions with DDL), `commit` (the Raft command), `compactor` (its lease), `waiters`.
+//! (transactions with DDL), `group_commit`, `commit` (the Raft command), `compactor` (its lease), `waiters`.
 
 mod alter;
 mod barriers;
@@ -26,6 +26,7 @@ mod detach;
 mod domain;
 mod failure;
 mod gate;
+mod group_commit;
 mod merge_split;
 mod messages;
 mod rebalance;

@@ -266,7 +266,7 @@ impl MetaHandle {
         let ahead = if self.inner.config.epochs_tell_time { epochs::ahead(state.reserved, now.unix_ms) } else { Duration::ZERO };
         spawn::task("coordinator", async move {
             clock::sleep(ahead).await;
-            driver.run(std::future::pending()).await;
+            driver.run(Box::pin(std::future::pending())).await;
         });
         Ok(())
     }
@@ -520,6 +520,7 @@ impl MetaHandle {
                 }
             }
         };
+        let work = std::pin::pin!(work);
         let result = match wait {
             Some(wait) => clock::timeout(wait, work).await.unwrap_or_else(|| Err(timed_out(wait))),
             // A backfill takes as long as the data need, and background work waits for a slow log.

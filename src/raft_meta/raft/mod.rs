@@ -21,6 +21,7 @@ use crate::state::MetaState;
 use eddyline_env::clock;
 use eddyline_rpc::{Hello, LocalEndpoint, RpcTransport};
 use eddyline_types::{Error, NodeId, Result};
+use futures::future::BoxFuture;
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers, Config, Raft, SnapshotPolicy};
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,44 +122,46 @@ pub struct RaftNode {
 
 impl RaftNode {
     /// Opens the log and snapshot in `dir`, and bootstraps a new group. Damaged files are an error of kind `Corruption`.
-    pub async fn open(dir: &Path, settings: RaftSettings) -> Result<Self> {
-        let path = dir.join("raft.redb");
-        let opened = eddyline_env::spawn::blocking(move || log_store::LogStore::open(&path)).await;
-        let (log, snapshot) = opened.map_err(|e| Error::internal(format!("opening the meta log failed: {e}")))??;
-        let feed = broadcast::channel(MAX_LAG_COMMANDS).0;
-        let (machine, state) = state_machine::MetaStateMachine::new(log.writer(), snapshot, feed.clone())?;
-        let writer = log.writer();
-        let mut snapshots_due = machine.snapshots_due();
-        let fresh = log.is_empty() && state.borrow().catalog.version == 0;
-        let config = Config {
-            cluster_name: "eddyline".into(),
-            heartbeat_interval: 100,
-            election_timeout_min: ELECTION_MAX_MS / 2,
-            election_timeout_max: ELECTION_MAX_MS,
-            snapshot_max_chunk_size: 1 << 20,
-            install_snapshot_timeout: 10_000,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(settings.snapshot_after),
-            max_in_snapshot_log_to_keep: 100,
-            purge_batch_size: 64,
-            enable_heartbeat: settings.has_others,
-            ..Config::default()
-        };
-        let config = Arc::new(config.validate().map_err(|e| Error::internal(format!("raft settings: {e}")))?);
-        let network =
-            network::RaftPeerFactory::new(LocalEndpoint::new(Hello::new(&settings.cluster, settings.node), settings.transport.clone()));
-        let raft = Raft::new(settings.node, config, network, log, machine).await.map_err(|e| fatal(&e))?;
-        let trigger = raft.clone();
-        eddyline_env::spawn::task("raft-snapshots", async move {
-            while snapshots_due.changed().await.is_ok() && trigger.trigger().snapshot().await.is_ok() {}
-        });
-        if let Some(voters) = settings.founds.as_ref().filter(|_| fresh) {
-            let voters: BTreeMap<u64, BasicNode> = voters.iter().map(|(id, a)| (*id, BasicNode::new(a))).collect();
-            match raft.initialize(voters).await {
-                Ok(()) | Err(RaftError::APIError(openraft::error::InitializeError::NotAllowed(_))) => {}
-                Err(e) => return Err(Error::internal(format!("could not bootstrap the meta group: {e}"))),
+    pub fn open(dir: &Path, settings: RaftSettings) -> BoxFuture<'_, Result<Self>> {
+        Box::pin(async move {
+            let path = dir.join("raft.redb");
+            let opened = eddyline_env::spawn::blocking(move || log_store::LogStore::open(&path)).await;
+            let (log, snapshot) = opened.map_err(|e| Error::internal(format!("opening the meta log failed: {e}")))??;
+            let feed = broadcast::channel(MAX_LAG_COMMANDS).0;
+            let (machine, state) = state_machine::MetaStateMachine::new(log.writer(), snapshot, feed.clone())?;
+            let writer = log.writer();
+            let mut snapshots_due = machine.snapshots_due();
+            let fresh = log.is_empty() && state.borrow().catalog.version == 0;
+            let config = Config {
+                cluster_name: "eddyline".into(),
+                heartbeat_interval: 100,
+                election_timeout_min: ELECTION_MAX_MS / 2,
+                election_timeout_max: ELECTION_MAX_MS,
+                snapshot_max_chunk_size: 1 << 20,
+                install_snapshot_timeout: 10_000,
+                snapshot_policy: SnapshotPolicy::LogsSinceLast(settings.snapshot_after),
+                max_in_snapshot_log_to_keep: 100,
+                purge_batch_size: 64,
+                enable_heartbeat: settings.has_others,
+                ..Config::default()
+            };
+            let config = Arc::new(config.validate().map_err(|e| Error::internal(format!("raft settings: {e}")))?);
+            let network =
+                network::RaftPeerFactory::new(LocalEndpoint::new(Hello::new(&settings.cluster, settings.node), settings.transport.clone()));
+            let raft = Raft::new(settings.node, config, network, log, machine).await.map_err(|e| fatal(&e))?;
+            let trigger = raft.clone();
+            eddyline_env::spawn::task("raft-snapshots", async move {
+                while snapshots_due.changed().await.is_ok() && trigger.trigger().snapshot().await.is_ok() {}
+            });
+            if let Some(voters) = settings.founds.as_ref().filter(|_| fresh) {
+                let voters: BTreeMap<u64, BasicNode> = voters.iter().map(|(id, a)| (*id, BasicNode::new(a))).collect();
+                match raft.initialize(voters).await {
+                    Ok(()) | Err(RaftError::APIError(openraft::error::InitializeError::NotAllowed(_))) => {}
+                    Err(e) => return Err(Error::internal(format!("could not bootstrap the meta group: {e}"))),
+                }
             }
-        }
-        Ok(RaftNode { raft, state, settings, writer, feed, writes: RwLock::default() })
+            Ok(RaftNode { raft, state, settings, writer, feed, writes: RwLock::default() })
+        })
     }
 
     /// Waits until this node leads and has applied all that was committed, however long it takes; `None`: Raft has ended.
@@ -323,6 +326,8 @@ impl RaftNode {
 
     /// Returns when Raft has stopped, as it does after any I/O error of its log. Only reopening the log tells what is durable.
     pub async fn wait_stopped(&self) -> Error {
+        // These change only with the role, and not with every commit. They close when Raft ends.
+        let _closed = self.raft.server_metrics().wait_for(|_| false).await.is_err();
         let mut metrics = self.raft.metrics();
         let cause = metrics.wait_for(|m| m.running_state.is_err()).await.ok().and_then(|m| m.running_state.clone().err());
         fatal(&cause.unwrap_or(openraft::error::Fatal::Stopped))

@@ -206,7 +206,8 @@ pub(super) fn check_history(reader: &RelationReader, after: Epoch) -> Result<()>
 
 /// Reads new commits while there are subscribers.
 async fn run(tail: Weak<FeedTail>, store: Store, mut was_published: bool) {
-    let mut versions = store.versions();
+    let table = tail.upgrade().and_then(|tail| tail.view.catalog().relations.get(&tail.relation)?.table);
+    let mut versions = table.map_or_else(|| store.versions(), |table| store.commits(table));
     let mut kept = clock::now();
     loop {
         versions.borrow_and_update();

@@ -101,7 +101,7 @@ async fn computed_rows(
         without_rule: "",
         profile: None,
     };
-    let mut rows = serving.query(point, run).await?;
+    let mut rows = Box::pin(serving.query(point, run)).await?;
     let (mut batches, mut bytes) = (Vec::new(), 0);
     let held = serving.reserve("rows that a statement changes");
     while let Some(batch) = rows.rows.try_next().await? {
@@ -136,14 +136,13 @@ async fn short_rows(
     };
     let rows = stored.as_ref().map_or(1, RecordBatch::num_rows);
     let mut columns: Vec<ArrayRef> = stored.iter().flat_map(|b| b.columns()).cloned().collect();
-    let repeated = UInt32Array::from(vec![0; rows]);
-    columns
-        .extend(request.parameters.iter().map(|p| arrow::compute::take(p, &repeated, None)).collect::<std::result::Result<Vec<_>, _>>()?);
+    for parameter in request.parameters {
+        columns.push(if rows == 1 { parameter.clone() } else { arrow::compute::take(parameter, &UInt32Array::from(vec![0; rows]), None)? });
+    }
     let now = arrow::array::TimestampMicrosecondArray::from_value(eddyline_env::clock::StatementTime::current().transaction as i64, rows);
     columns.push(Arc::new(now.with_timezone("UTC")));
-    let fields: Vec<Field> = columns.iter().enumerate().map(|(i, c)| Field::new(format!("c{i}"), c.data_type().clone(), true)).collect();
     let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(rows));
-    let input = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)?;
+    let input = positional(columns, rows)?;
     let output = exprs.iter().zip(request.rows.output.fields()).map(|(expr, field)| {
         let column = expr.evaluate_strict(&input)?;
         if column.data_type() == field.data_type() { Ok(column) } else { eddyline_expr::assignment::assign(&column, field.data_type()) }
@@ -195,10 +194,10 @@ pub fn all_touched(relation: &Relation, desc: &TableDesc, changes: &DmlChanges) 
 /// Whether rows of a table are the same at both points. Many rows (`None`) are not compared: then any new epoch counts.
 pub async fn are_unchanged(before: &ReadPoint, now: &ReadPoint, table: ObjectId, keys: Option<&BinaryArray>) -> Result<bool> {
     let stored = |point: &ReadPoint| RelationReader::new(&point.clone().with_changes(WriteSet::default()), table);
-    let (before, now) = (stored(before)?, stored(now)?);
-    if before.epoch() == now.epoch() {
+    if before.epoch(table)? == now.epoch(table)? {
         return Ok(true);
     }
+    let (before, now) = (stored(before)?, stored(now)?);
     let Some(keys) = keys else { return Ok(false) };
     let all: Vec<usize> = (0..before.schema().fields().len().min(now.schema().fields().len())).collect();
     let (before, now) = (before.get(keys, &all).await?, now.get(keys, &all).await?);
@@ -210,6 +209,9 @@ async fn check_keys_free(point: &ReadPoint, relation: &Relation, rows: &RecordBa
     let width = relation.columns.len();
     let key = |from: usize| relation.key.iter().map(|c| rows.column(from + c).clone()).collect::<Vec<_>>();
     let (old, new) = (key(0), key(width));
+    if old.iter().zip(&new).all(|(old, new)| Arc::ptr_eq(old, new) || old == new) {
+        return Ok(());
+    }
     let (old_bytes, new_bytes) = (row_bytes(&old)?, row_bytes(&new)?);
     let vacated: HashSet<&[u8]> = (0..rows.num_rows()).map(|i| old_bytes.row(i).data()).collect();
     let moved: Vec<u32> = (0..rows.num_rows()).filter(|i| !vacated.contains(new_bytes.row(*i).data())).map(|i| i as u32).collect();
@@ -322,7 +324,8 @@ fn update(relation: &Relation, rows: &RecordBatch) -> Result<(DmlChanges, Record
     let width = relation.columns.len();
     let stored: Vec<usize> = (0..width).collect();
     let old = renamed(relation, &stored, rows, 0)?;
-    let new = renamed(relation, &stored, rows, width)?;
+    let new = rows.columns().get(width..2 * width).ok_or_else(|| altered(relation))?;
+    let new = RecordBatch::try_new(old.schema(), new.to_vec())?;
     check_not_null(relation, &stored, &new)?;
     check_keys_differ(relation, &new)?;
     Ok((DmlChanges::new(Vec::new(), [weighted(&old, -1)?, weighted(&new, 1)?].concat()), new))
@@ -410,7 +413,7 @@ fn last_of_each_key(relation: &Relation, rows: RecordBatch, cancel: &CancelToken
 
 /// An UPDATE that gives two rows one key is refused, as in Postgres.
 fn check_keys_differ(relation: &Relation, new: &RecordBatch) -> Result<()> {
-    if relation.key.is_empty() {
+    if relation.key.is_empty() || new.num_rows() < 2 {
         return Ok(());
     }
     let keys = row_bytes(&relation.key.iter().map(|i| new.column(*i).clone()).collect::<Vec<_>>())?;

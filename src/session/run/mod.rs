@@ -98,6 +98,7 @@ impl Retryable for StatementRun<'_> {
             // Bypass `dispatch`, whose future is as large as that of its largest statement.
             BoundStatement::Query(select) => Box::pin(query::select(self.session, select, self.parameters, cancel)).await,
             BoundStatement::Dml(dml) => Box::pin(statement::run(self.session, dml, self.parameters, cancel)).await,
+            BoundStatement::Transaction(statement) => Box::pin(control::run(self.session, statement, cancel)).await,
             bound => dispatch(self.session, bound, self.parameters, cancel).await,
         };
         self.session.bound_in = None;

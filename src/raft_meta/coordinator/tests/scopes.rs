@@ -54,3 +54,16 @@ fn rows_of_a_connector_wait_for_the_intervals() {
     assert_eq!(rig.said(ExecutorEvent::Wake { job: JobId(1), after: None }), [""; 0]);
     assert_eq!(rig.after_ms(100), ["inject d1 a1 e2 Plain [1, 3]"]);
 }
+
+#[test]
+fn a_checkpoint_waits_briefly_for_the_writers_of_the_last_one() {
+    for comes_back in [true, false] {
+        let mut rig = shared_graph();
+        write(&mut rig, 1, true);
+        write(&mut rig, 1, true);
+        rig.after_ms(1);
+        commit(&mut rig, 2);
+        assert_eq!(rig.coordinator.next_deadline_us(), Some(rig.now.mono_us + 2_000));
+        assert_eq!(if comes_back { write(&mut rig, 1, true) } else { rig.after_ms(2) }, ["inject d1 a1 e3 Checkpoint [1, 3]"]);
+    }
+}
