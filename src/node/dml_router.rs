@@ -55,7 +55,7 @@ impl DmlRouter {
     fn locks(&self, session: i32) -> RemoteLockClient {
         let number = self.inner.last.fetch_add(1, Ordering::Relaxed) + 1;
         let opening = LockStreamHeader { owner: LockOwner::from(self.inner.node.0) << 32 | LockOwner::from(session), number };
-        RemoteLockClient { queues: self.clone(), opening, stream: None, joined: BTreeSet::new() }
+        RemoteLockClient { queues: self.clone(), opening, stream: None, node: None, joined: BTreeSet::new() }
     }
 
     /// A router on `node`, which looks up table locations in `meta` and connects through `nodes`.
@@ -153,6 +153,8 @@ struct RemoteLockClient {
     opening: LockStreamHeader,
     /// Open while any lock is held.
     stream: Option<RpcStream>,
+    /// The other end of the stream.
+    node: Option<NodeId>,
     /// Other lock sets that were merged into this one.
     joined: BTreeSet<u64>,
 }
@@ -167,14 +169,15 @@ async fn round_trip<T: DeserializeOwned>(stream: &mut RpcStream, messages: &[&[u
 }
 
 impl RemoteLockClient {
-    async fn open(&self, job: JobId) -> Result<Option<RpcStream>> {
+    async fn open(&mut self, job: JobId) -> Result<Option<RpcStream>> {
         let inner = &self.queues.inner;
         let Some(node) = inner.find(job).await? else { return Ok(None) };
+        self.node = Some(node);
         let Some(connection) = inner.connect(node).await else { return Ok(None) };
         Ok(connection.open(LOCKS, codec::encode(&self.opening)?.into(), RETRY_TIMEOUT).await.ok())
     }
 
-    /// Whether every node knows the requests that name rows by their hashes.
+    /// Whether every node knows the requests for loads, shared rows and versions.
     fn has_codec_17(&self) -> bool {
         self.queues.inner.meta.catalog().codec >= codec::INCREMENTAL_COMMITS
     }
@@ -203,6 +206,14 @@ impl RemoteLockClient {
     }
 
     async fn write_over_stream(&mut self, job: JobId, changes: &[u8], others: Vec<u64>) -> Result<WriteReceipt> {
+        // A node that has lost the table may be about to stop, and a write to it would have an unknown outcome.
+        let inner = &self.queues.inner;
+        if self.stream.is_some() && inner.find(job).await? != self.node {
+            inner.known.lock().remove(&job);
+            if inner.find(job).await? != self.node {
+                return Err(locks_lost());
+            }
+        }
         let deadline = RetryDeadline::new();
         while self.stream.is_none() {
             self.stream = self.open(job).await?;

@@ -60,7 +60,7 @@ impl MetaHandle {
 
     /// Removes a stopped node. A running node is rejected, since it would keep acting as part of the cluster.
     pub async fn remove(&self, node: NodeId) -> Result<()> {
-        if self.is_standalone() {
+        if self.is_standalone() && node == crate::driver::OWN_NODE {
             return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, "cannot remove a node from a standalone server"));
         }
         let status = self.status().await?;
