@@ -143,7 +143,7 @@ def test_the_newest_write_wins_between_memtable_and_files(start, flush_interval)
 def test_a_backup_holds_unflushed_rows(start, bucket, tmp_path):
     server = start()
     expected = upsert(server.connection, range(8), 0, PADDING_BYTES) | commit_each(server.connection, range(5, 15))
-    server.run("DELETE FROM t WHERE k = 0", "ALTER SYSTEM BACKUP 'unflushed'", "DELETE FROM t WHERE k = 6")
+    server.run("SET synchronous_commit = off", "DELETE FROM t WHERE k = 0", "ALTER SYSTEM BACKUP 'unflushed'", "DELETE FROM t WHERE k = 6")
     del expected[0]
     server.kill()
     restored = Server(tmp_path / "restored", EDDYLINE_STORE_URL=bucket.url, EDDYLINE_RESTORE="unflushed")

@@ -332,6 +332,76 @@ def test_foreign_key_blocks_for_update(sessions):
         a: TABLE child => 1""")
 
 
+def test_cascade_conflicts_with_a_child_outside_its_snapshot(sessions):
+    sessions.run("""
+        a: BEGIN ISOLATION LEVEL REPEATABLE READ; INSERT INTO child VALUES (2)
+        b: INSERT INTO child VALUES (1)
+        a: DELETE FROM t WHERE id = 2
+        a: DELETE FROM t => error 40001""")
+
+
+@pytest.mark.parametrize(
+    ("action", "ddl", "result", "rows"),
+    [
+        ("CASCADE", "ADD z int", "1", "no rows"),
+        ("SET NULL", "ADD z int DEFAULT 3", "1", "2 None 77 3"),
+        ("CASCADE", "DROP CONSTRAINT link", "1", "2 1 77"),
+        ("SET NULL", "ALTER p SET NOT NULL", "error 23502", "2 1 77"),
+        ("SET NULL", "ADD CHECK (p IS NOT NULL)", "error 23514", "2 1 77"),
+    ],
+)
+def test_cascade_waits_for_ddl_on_the_child(sessions, action, ddl, result, rows):
+    sessions.run(f"""
+        a: CREATE TABLE d (k int PRIMARY KEY, p int CONSTRAINT link REFERENCES t ON DELETE {action}, x int); INSERT INTO d VALUES (2, 1, 77)
+        a: BEGIN; ALTER TABLE d {ddl}
+        b: DELETE FROM t WHERE id = 1 RETURNING id => waits
+        a: COMMIT
+        b: ... => {result}
+        b: TABLE d => {rows}""")
+
+
+def test_a_removed_reference_does_not_block_for_update(sessions):
+    sessions.run("""
+        a: INSERT INTO child VALUES (1), (2)
+        a: BEGIN; DELETE FROM child WHERE parent = 1
+        b: BEGIN; SELECT id FROM t FOR UPDATE NOWAIT
+        a: DELETE FROM child RETURNING parent => 2""")
+
+
+def test_a_write_of_no_rows_blocks_ddl(sessions):
+    sessions.run("""
+        a: BEGIN; UPDATE t SET v = 0 WHERE id = 9
+        b: ALTER TABLE t DROP v => waits
+        a: COMMIT
+        b: ...""")
+
+
+def test_version_conflict_ignores_a_row_that_came_and_went(sessions):
+    sessions.run("""
+        a: BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t
+        b: INSERT INTO t VALUES (3, 30)
+        b: DELETE FROM t WHERE id = 3
+        a: INSERT INTO t VALUES (3, 31); COMMIT
+        b: SELECT v FROM t WHERE id = 3 => 31""")
+
+
+@eddyline_only
+def test_asynchronous_commit_precedes_a_read_of_durable_rows(sessions):
+    sessions.run("""
+        a: SET synchronous_commit = off; SET read_freshness = committed
+        a: INSERT INTO t VALUES (3, 30)
+        a: SELECT v FROM t WHERE id = 3 => 30""")
+
+
+@pytest.mark.parametrize("option", ["SKIP LOCKED", "NOWAIT", "OF t"])
+def test_locking_clause_waits_for_ddl(sessions, option):
+    sessions.run(f"""
+        a: BEGIN; ALTER TABLE t ADD z int
+        b: SELECT id FROM t FOR UPDATE {option} => waits
+        a: COMMIT
+        b: ... => 1, 2""")
+
+
 def test_foreign_key_waits_for_for_update(sessions):
     sessions.run("""
         a: BEGIN; SELECT id FROM t WHERE id = 1 FOR UPDATE

@@ -4,6 +4,7 @@ use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::run::{settings, vectors};
 use crate::session::Session;
 use crate::session_catalog::StoredView;
+use crate::write::request::{CommitLevel, settle_asynchronous};
 use crate::write::{commit, isolation, locks};
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use eddyline_env::clock;
@@ -164,6 +165,9 @@ async fn pin_at(session: &mut Session, reads: &[ObjectId], freshness: ReadFreshn
     session.transaction.note_query();
     if isolation::has_snapshot(session) {
         return Box::pin(isolation::snapshot(session, reads, cancel)).await;
+    }
+    if freshness == ReadFreshness::Committed && CommitLevel::of(session) == CommitLevel::Visible {
+        Box::pin(settle_asynchronous(&session.frontend, |_| true, cancel)).await?;
     }
     let point = session.frontend.serving().pin_in(&StoredView(&session.view), reads, freshness)?;
     for id in reads {

@@ -12,6 +12,7 @@ use arrow::array::BinaryArray;
 use eddyline_protocol::control::LockTarget;
 use eddyline_protocol::{Catalog, ColumnDef, RelationKind};
 use eddyline_serving::pin::MissingValue;
+use eddyline_serving::reader::RelationReader;
 use eddyline_serving::write::rows::are_unchanged;
 use eddyline_serving::write::versions::key_hashes;
 use eddyline_serving::{CancelToken, ReadFreshness, ReadPoint};
@@ -86,10 +87,17 @@ pub(crate) async fn check_unchanged(session: &Session, table: ObjectId, keys: &B
     let Some(snapshot) = session.transaction.snapshot.as_ref().filter(|snapshot| snapshot.frontier(table).is_some()) else { return Ok(()) };
     let now = query::latest(session, &[table])?;
     let since = (snapshot.frontier(table).unwrap_or_default().generation, snapshot.epoch(table)?);
-    let is_unchanged = since.1 == now.epoch(table)?
-        || (cancel.race(are_unchanged(&snapshot.continued(now.clone(), Vec::new()), &now, table, Some(keys))).await?
-            && !cancel.race(locks::none(session).is_written_since(table, key_hashes(keys), since)).await?);
-    if is_unchanged { Ok(()) } else { Err(concurrent_update()) }
+    if since.1 == now.epoch(table)? {
+        return Ok(());
+    }
+    let before = snapshot.continued(now.clone(), Vec::new());
+    if !cancel.race(are_unchanged(&before, &now, table, Some(keys))).await? {
+        return Err(concurrent_update());
+    }
+    // A row that has come and gone since is no conflict.
+    let (hashes, existing) = (key_hashes(keys), cancel.race(RelationReader::new(&before, table)?.get(keys, &[])).await?.0);
+    let rows = existing.into_iter().map(|row| hashes[row]).collect();
+    if cancel.race(locks::none(session).is_written_since(table, rows, since)).await? { Err(concurrent_update()) } else { Ok(()) }
 }
 
 /// Refuses the commit of a serializable transaction that writes, if it would not read the same now.

@@ -87,6 +87,23 @@ pub(crate) async fn values(
     take(session, locks, spec.table, target, cancel).await.map(drop)
 }
 
+/// The lock that a new reference to a key value shares, and that FOR UPDATE takes exclusively.
+fn reference_lock(spec: &KeySpec, value: &[u8]) -> Vec<u8> {
+    [&b"reference "[..], &spec.id, value].concat()
+}
+
+/// Waits for FOR UPDATE on the referenced rows. It must precede [`values`], whose escalation covers larger sets.
+pub(crate) async fn new_references(
+    session: &Session,
+    locks: &mut LockGuard,
+    spec: &KeySpec,
+    values: &EncodedKeyValues,
+    cancel: &CancelToken,
+) -> Result<()> {
+    let names: BinaryArray = values.bytes.iter().flatten().take(MAX_ROWS).map(|value| Some(reference_lock(spec, value))).collect();
+    if names.is_empty() { Ok(()) } else { take(session, locks, spec.table, LockTarget::Shared(&names), cancel).await.map(drop) }
+}
+
 /// Locks a table until the transaction ends.
 pub(crate) async fn table(session: &mut Session, table: ObjectId, mode: TableLock, nowait: bool, cancel: &CancelToken) -> Result<()> {
     let (name, mut locks) = (BinaryArray::from_iter_values([DEFINITION_LOCK]), none(session));
@@ -128,7 +145,7 @@ impl SelectedLocks {
             if found.num_rows() > MAX_ROWS {
                 values.push(spec.id);
             } else if !keys.contains(&spec.id) {
-                values.extend(spec.values(found)?.bytes.iter().flatten().map(|value| [&spec.id, value].concat()));
+                values.extend(spec.values(found)?.bytes.iter().flatten().map(|value| reference_lock(&spec, value)));
                 keys.push(spec.id);
             }
         }
@@ -179,6 +196,13 @@ pub(crate) async fn selected_rows(
     cancel: &CancelToken,
 ) -> Result<ReadPoint> {
     session.check_writable("SELECT FOR UPDATE")?;
+    // NOWAIT and SKIP LOCKED apply to rows only: DDL is waited for.
+    for clause in clauses {
+        rows(session, locks, clause.relation, Some(&BinaryArray::new_null(0)), cancel).await?;
+        if let Some(bound) = session.bound_in.as_ref().and_then(|catalog| catalog.relations.get(&clause.relation)) {
+            super::statement::current(&session.view.stored(), bound)?;
+        }
+    }
     let serving = session.frontend.serving().clone();
     let (mut own, mut skipped) = (HashSet::new(), Vec::new());
     'again: loop {

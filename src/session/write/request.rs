@@ -195,7 +195,7 @@ impl AsynchronousCommits {
 }
 
 /// Waits until the asynchronous commits into some tables are durable or rolled back.
-pub(super) async fn settle_asynchronous(frontend: &Frontend, is_needed: impl Fn(ObjectId) -> bool, cancel: &CancelToken) -> Result<()> {
+pub(crate) async fn settle_asynchronous(frontend: &Frontend, is_needed: impl Fn(ObjectId) -> bool, cancel: &CancelToken) -> Result<()> {
     let commits = &frontend.asynchronous_commits().0;
     let needed: Vec<_> = commits.lock().iter().filter(|(job, _)| is_needed((**job).into())).map(|(job, last)| (*job, *last)).collect();
     for (job, (generation, epoch)) in needed {

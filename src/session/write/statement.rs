@@ -78,8 +78,8 @@ async fn run_once(session: &mut Session, dml: &DmlStatement, parameters: &[Array
         } else {
             let done = cancel.race(serving.compute_dml(&point, request)).await?;
             let keys = touched(&relation, &desc, &done.changes)?;
-            let waited =
-                !done.changes.is_empty() && lock_written(session, &mut held, &relation, &done.changes, keys.as_ref(), cancel).await?;
+            let needs_locks = !done.changes.is_empty() || session.transaction.is_open();
+            let waited = needs_locks && lock_written(session, &mut held, &relation, &done.changes, keys.as_ref(), cancel).await?;
             // Rows computed under a table lock need no recheck. Snapshot transactions are checked when their rows are buffered.
             let is_true = dml.kind == DmlKind::Insert || isolation::has_snapshot(session) || (keys.is_none() && attempt > 0);
             if !is_true && (waited || !is_current(session, &point, relation.id, keys.as_ref(), cancel).await?) {
