@@ -13,7 +13,6 @@ pub mod collector;
 pub mod compaction;
 pub mod credit;
 pub mod dispatch;
-mod dml;
 mod embedder;
 pub mod error_log;
 pub mod exchange;

@@ -414,8 +414,9 @@ async fn a_reader_is_told_once_when_what_it_saw_was_rolled_back() {
     let set = |committed, generation| {
         let mut state = cluster.state.lock();
         let epoch = Epoch(state.epoch);
-        let new = Frontier { collected: epoch, committed: Epoch(committed), generation };
-        Arc::make_mut(&mut state.frontiers).jobs.update_where(|_| true, |frontier| *frontier = new);
+        for frontier in Arc::make_mut(&mut state.frontiers).jobs.values_mut() {
+            *frontier = Frontier { collected: epoch, committed: Epoch(committed), generation };
+        }
     };
     set(1, 0);
     assert_eq!(rows(&mut s, "SELECT * FROM t").await, "1");

@@ -12,4 +12,3 @@ pub mod lock_guard;
 pub mod locks;
 pub mod reads;
 pub mod rows;
-pub mod versions;
