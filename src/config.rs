@@ -84,6 +84,14 @@ pub struct Flags {
     #[arg(long, value_name = "TIME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     checkpoint_interval: Option<String>,
+    /// How long rows of small commits stay in the meta log before they are flushed to the object store [default: 5s]
+    #[arg(long, value_name = "TIME")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    flush_interval: Option<String>,
+    /// Interval between automatic backups to the object store; 0s takes none [default: 0s]
+    #[arg(long, value_name = "TIME")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backup_interval: Option<String>,
     /// History kept for FOR SYSTEM_TIME AS OF, e.g. 1h; 0s disables time travel [default: 0s]
     #[arg(long, value_name = "TIME")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -197,6 +205,10 @@ pub struct Config {
     pub barrier_interval: Duration,
     /// Interval between checkpoints while rows flow.
     pub checkpoint_interval: Duration,
+    /// How long rows stay in the replicated memtable; zero disables it.
+    pub flush_interval: Duration,
+    /// Interval between scheduled backups; zero disables them.
+    pub backup_interval: Duration,
     /// How long superseded rows of tables and views are kept; zero: they are not.
     pub time_travel_retention: Duration,
     /// Minimum retention of error records.
@@ -268,6 +280,8 @@ impl Config {
             ("disk_cache", self.disk_cache_bytes.to_string()),
             ("barrier_interval", millis(self.barrier_interval)),
             ("checkpoint_interval", millis(self.checkpoint_interval)),
+            ("flush_interval", millis(self.flush_interval)),
+            ("backup_interval", millis(self.backup_interval)),
             ("time_travel_retention", millis(self.time_travel_retention)),
             ("error_retention", millis(self.error_retention)),
             ("backfill_rows", self.backfill_rows.to_string()),

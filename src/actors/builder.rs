@@ -7,15 +7,16 @@ use crate::aligner::BarrierAligner;
 use crate::chain::{OperatorChain, ShardContext, ShardFailure};
 use crate::collector::BarrierCollector;
 use crate::dispatch::{ShardOutputs, is_connected};
+use crate::dml::DmlQueue;
 use crate::embedder::EmbeddingWorker;
 use crate::error_log::ErrorLog;
 use crate::exchange::RemoteShardId;
-use crate::input::{DmlInput, DmlSender, ShardInput, SourceInput, SourceOpenParams};
+use crate::input::{ShardInput, SourceInput, SourceOpenParams};
 use crate::shard_registry::{DomainEntry, FragmentEntry, JobEntry, ShardEntry, ShardRegistry, ShardRoute};
 use crate::sink_delivery::{SinkDelivery, SinkStats};
 use crate::state::StateReader;
 use crate::stats::{JobMetrics, ShardStats};
-use crate::task::{ShardIdentity, ShardTask};
+use crate::task::{ShardIdentity, ShardTask, SourceActivity};
 use eddyline_operators::{ShardSpec, SinkLogProgress, chain_operator, head_operator};
 use eddyline_protocol::control::{BuildJob, BuildRequest, ShardPlacement};
 use eddyline_protocol::plan::OperatorKind;
@@ -23,7 +24,7 @@ use eddyline_protocol::{ConnectorSpec, Edge, EdgeFrom, Fragment, FragmentGraph, 
 use eddyline_types::{DomainId, EdgeId, Epoch, Error, FragmentId, JobId, NodeId, Result, ShardId, TableId, vnode};
 use futures::FutureExt;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -96,7 +97,7 @@ impl ShardRegistry {
             // A job may have failed or been reset while the other shards were starting.
             let is_gone = ids.iter().any(|id| !registry.is_built_by(*id, attempt));
             let failure =
-                registry.fragments.values().filter(|f| ids.contains(&f.job)).flat_map(|f| &f.shards).find_map(|s| s.failure.lock().take());
+                ids.iter().flat_map(|id| registry.fragments_of(*id)).flat_map(|f| &f.shards).find_map(|s| s.failure.lock().take());
             if !is_gone && failure.is_none() {
                 for id in &ids {
                     if let Some(entry) = registry.jobs.get_mut(id) {
@@ -169,6 +170,7 @@ impl ShardRegistry {
                     built_by: attempt,
                     generation: *generation,
                     last_barrier: Epoch::ZERO,
+                    awake_at: Epoch::ZERO,
                     is_built: false,
                     dml: None,
                 },
@@ -208,11 +210,14 @@ impl ShardRegistry {
 
     fn plan(&self, attempt: u64, jobs: Vec<BuildJob>, places: ShardPlacement) -> Result<BuildPlan> {
         let mut tables: BTreeMap<TableId, Arc<TableDesc>> = BTreeMap::new();
-        for graph in self.entries().jobs.values().map(|e| &e.job.graph).chain(jobs.iter().map(|j| &j.job.graph)) {
+        let registry = self.entries();
+        let running = jobs.iter().flat_map(|j| registry.senders_of(&j.job)).filter_map(|(_, sender)| registry.jobs.get(&sender.job));
+        for graph in running.map(|e| &e.job.graph).chain(jobs.iter().map(|j| &j.job.graph)) {
             tables.extend(graph.tables.iter().map(|t| (t.id, Arc::new(t.clone()))));
         }
+        drop(registry);
         let mut edges: BTreeMap<FragmentId, Vec<Edge>> = BTreeMap::new();
-        let built: Vec<FragmentId> = jobs.iter().flat_map(|j| j.job.graph.fragments.iter().map(|f| f.id)).collect();
+        let built: BTreeSet<FragmentId> = jobs.iter().flat_map(|j| j.job.graph.fragments.iter().map(|f| f.id)).collect();
         for edge in jobs.iter().flat_map(|j| &j.job.graph.edges) {
             let from = sender(edge)?;
             if built.contains(&from) {
@@ -327,6 +332,7 @@ impl ShardRegistry {
             started,
             entered,
             woke,
+            activity: SourceActivity::default(),
             metrics,
             memory,
         };
@@ -372,7 +378,7 @@ impl ShardRegistry {
         count: u32,
         generation: u64,
         options: watch::Receiver<ConnectorSpec>,
-    ) -> (ShardInput, Option<DmlSender>) {
+    ) -> (ShardInput, Option<Arc<DmlQueue>>) {
         match &fragment.head {
             FragmentHead::Source { relation, spec, offsets } => {
                 let opening = SourceOpenParams { relation: *relation, spec: spec.clone(), index, count, offsets: BTreeMap::new() };
@@ -382,8 +388,8 @@ impl ShardRegistry {
             FragmentHead::Dml { .. } => {
                 // The output adds the row id, if there is one.
                 let widths = (fragment.head_schema.fields().len(), fragment.output_schema().fields().len());
-                let (port, input): (DmlSender, DmlInput) = DmlSender::new(self.config().dml_queue_bytes, widths, generation);
-                (ShardInput::Dml(input), Some(port))
+                let queue = DmlQueue::new(self.config().dml_queue_bytes, widths, generation);
+                (ShardInput::Dml(queue.clone()), Some(queue))
             }
             _ => (ShardInput::Channels, None),
         }

@@ -167,7 +167,27 @@ async fn compact(store: &Store, lease: &dyn CompactorLease, cpu_share: f64) {
     }
 }
 
-/// Commits of single rows fill level 0 much faster than the interval.
+/// Flushes the memtable whenever that is due. It runs beside compaction, which may take far longer than the flush interval.
+async fn flush_memtable(store: Store, lease: Arc<dyn CompactorLease>) {
+    loop {
+        store.wait_for_flush().await;
+        loop {
+            if let Some(number) = lease.held() {
+                match store.flush_once(|delta| lease.commit(number, delta)).await.and_then(Option::transpose) {
+                    Ok(None | Some(true)) => break,
+                    Ok(Some(false)) => {}
+                    Err(error) => {
+                        metrics::counter!("eddyline_upload_retries_total").increment(1);
+                        tracing::warn!(%error, "could not flush the memtable; retrying");
+                    }
+                }
+            }
+            clock::sleep(FAILURE_BACKOFF).await;
+        }
+    }
+}
+
+/// A bulk load may fill level 0 much faster than the interval.
 async fn wait_for_next_poll(store: &Store, interval: Duration) {
     clock::timeout(interval, async {
         clock::sleep(MIN_POLL_INTERVAL).await;
@@ -180,6 +200,8 @@ impl StreamWorker {
     /// Starts compactions in the background, until the returned token is cancelled.
     pub fn start_compaction(&self, config: CompactionConfig, lease: Arc<dyn CompactorLease>) -> CancellationToken {
         let (store, is_running, is_collecting) = (self.shard_registry().store().clone(), Arc::default(), Arc::default());
+        let stop = CancellationToken::new();
+        spawn::task("flush", stop.clone().run_until_cancelled_owned(flush_memtable(store.clone(), lease.clone())));
         let actor = CompactionActor { store, lease, cpu_share: config.cpu_share, is_running, is_collecting };
         let deliver: Box<dyn Fn(CompactionTick) + Send> = match self.arbiters() {
             Some(arbiters) => {
@@ -190,7 +212,6 @@ impl StreamWorker {
             None => Box::new(move |tick| actor.tick(&tick)),
         };
         let forgetting = self.shard_registry().store().clone();
-        let stop = CancellationToken::new();
         let stopped = stop.clone();
         spawn::task("compaction-ticks", async move {
             let mut last_garbage = clock::now();

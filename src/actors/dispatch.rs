@@ -173,7 +173,12 @@ impl EdgeDispatcher {
 /// All edges that leave a shard.
 #[derive(Default)]
 pub struct ShardOutputs {
+    /// Ascending by receiving job.
     edges: Vec<EdgeDispatcher>,
+    /// Rows were routed since the last flush.
+    may_have_pending: bool,
+    /// Those of the last barrier.
+    watermarks: Arc<[Watermark]>,
     /// Nanoseconds spent waiting for credits.
     pub blocked_nanos: u64,
     /// Rows posted, counted once for each edge.
@@ -182,7 +187,7 @@ pub struct ShardOutputs {
 
 impl ShardOutputs {
     pub fn attach(&mut self, edge: EdgeDispatcher) {
-        self.edges.push(edge);
+        self.edges.insert(self.edges.partition_point(|other| other.job <= edge.job), edge);
     }
 
     /// Removes the edges to jobs that a barrier drops; to be called after that barrier was sent.
@@ -194,6 +199,7 @@ impl ShardOutputs {
 
     /// Routes a chunk over all edges and sends what is large enough.
     pub async fn send(&mut self, chunk: Chunk) -> Result<()> {
+        self.may_have_pending = true;
         for edge in &mut self.edges {
             edge.route(&chunk)?;
         }
@@ -203,12 +209,14 @@ impl ShardOutputs {
 
     /// Whether any rows are buffered.
     pub fn has_pending(&self) -> bool {
-        self.edges.iter().any(|e| e.channel_senders.iter().any(|o| o.pending_rows > 0))
+        self.may_have_pending && self.edges.iter().any(|e| e.channel_senders.iter().any(|o| o.pending_rows > 0))
     }
 
     /// Sends all buffered rows.
     pub async fn flush(&mut self) -> Result<()> {
-        self.post_pending(1).await
+        self.post_pending(1).await?;
+        self.may_have_pending = false;
+        Ok(())
     }
 
     async fn post_pending(&mut self, at_least: usize) -> Result<()> {
@@ -240,26 +248,25 @@ impl ShardOutputs {
         Ok(())
     }
 
-    /// Sends the watermarks of the next barrier. Everything must have been flushed.
-    pub fn watermarks(&self, watermarks: Vec<Watermark>) {
-        if watermarks.is_empty() {
-            return;
-        }
-        let watermarks: Arc<[Watermark]> = watermarks.into();
-        for channel_sender in self.edges.iter().filter(|e| e.edge.dispatch != Dispatch::Barriers).flat_map(|e| &e.channel_senders) {
-            channel_sender
-                .to
-                .post(MailboxMessage::Deliver { channel: channel_sender.channel, message: ChannelMessage::Watermarks(watermarks.clone()) });
+    /// Sends a barrier and its watermarks over every channel. Everything must have been flushed.
+    pub fn barrier(&mut self, injected: &Arc<InjectedBarrier>, watermarks: Vec<Watermark>) {
+        self.watermarks = watermarks.into();
+        self.post_barrier(&self.edges, injected);
+    }
+
+    /// Sends a barrier that this shard skips to some jobs, with the watermarks of its last one.
+    pub fn relay(&self, injected: &Arc<InjectedBarrier>, jobs: &[JobId]) {
+        for job in jobs {
+            let from = &self.edges[self.edges.partition_point(|edge| edge.job < *job)..];
+            self.post_barrier(&from[..from.partition_point(|edge| edge.job == *job)], injected);
         }
     }
 
-    /// Sends a barrier over every channel. Everything must have been flushed.
-    pub fn barrier(&self, injected: &Arc<InjectedBarrier>) {
+    fn post_barrier(&self, edges: &[EdgeDispatcher], injected: &Arc<InjectedBarrier>) {
         assert!(!self.has_pending(), "rows of an epoch must leave before its barrier");
-        for channel_sender in self.edges.iter().flat_map(|e| &e.channel_senders) {
-            channel_sender
-                .to
-                .post(MailboxMessage::Deliver { channel: channel_sender.channel, message: ChannelMessage::Barrier(injected.clone()) });
-        }
+        let post = |sender: &ChannelSender, message| sender.to.post(MailboxMessage::Deliver { channel: sender.channel, message });
+        let with_watermarks = edges.iter().filter(|e| !self.watermarks.is_empty() && e.edge.dispatch != Dispatch::Barriers);
+        with_watermarks.flat_map(|e| &e.channel_senders).for_each(|to| post(to, ChannelMessage::Watermarks(self.watermarks.clone())));
+        edges.iter().flat_map(|e| &e.channel_senders).for_each(|to| post(to, ChannelMessage::Barrier(injected.clone())));
     }
 }

@@ -1,29 +1,26 @@
 //! Input of shards without input channels: a source's reader or DML statements.
 //!
 //! A source's reader runs on the shared runtime a few batches ahead of the shard; its offsets are state, written at checkpoints in the
-//! epoch of the rows that they stand for. DML statements wait in a queue that is bounded by the bytes in it; each statement's chunks go
-//! through the chain without a barrier in between, and its caller learns the epoch when that barrier passes.
+//! epoch of the rows that they stand for.
 
+use crate::dml::DmlQueue;
 use crate::error_log::sorted_write;
 use crate::state::WriteAdmission;
 use arrow::array::{Array, ArrayRef, RecordBatch, StringArray};
 use eddyline_connect::{Offsets, ReaderStart, SourceBatch, SourceReader, is_note};
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::TableWrite;
-use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::{ConnectorSpec, TableDesc};
-use eddyline_types::{Chunk, Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState, TableId};
+use eddyline_types::{Error, JobId, ObjectId, Result, TableId};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 
 /// Batches that a reader may be ahead of its shard.
 const BATCHES_AHEAD: usize = 2;
-/// Statements processed in one batch.
-const MAX_STATEMENT_BATCH: usize = 256;
 
 /// What is needed to open a reader.
 #[derive(Clone, Debug)]
@@ -48,7 +45,7 @@ pub fn default_source_opener() -> OpenSource {
     Arc::new(|o: SourceOpenParams| async move { eddyline_connect::open(&o.spec, ReaderStart::new(o.index, o.count, o.offsets)) }.boxed())
 }
 
-/// An event from a source reader or the DML queue.
+/// An event from a source reader.
 pub enum InputEvent {
     /// From a source's reader, with the time at which it was read, in microseconds since 1970.
     Batch(SourceBatch, u64),
@@ -56,8 +53,13 @@ pub enum InputEvent {
     Restarted,
     /// A bounded source is exhausted.
     Ended,
-    /// Statements, in order.
-    Statements(Vec<QueuedDml>),
+}
+
+impl InputEvent {
+    /// Whether it has rows, or rows must follow it before the next barrier.
+    pub fn has_rows(&self) -> bool {
+        matches!(self, InputEvent::Batch(batch, _) if batch.rows.num_rows() > 0 || batch.is_open)
+    }
 }
 
 /// Where a shard's rows come from.
@@ -67,15 +69,15 @@ pub enum ShardInput {
     /// Input comes from a reader.
     Source(Box<SourceInput>),
     /// Input comes from statements.
-    Dml(DmlInput),
+    Dml(Arc<DmlQueue>),
 }
 
 impl ShardInput {
     /// Returns available input without waiting. Cancel-safe.
     pub fn poll_now(&mut self, gate: &WriteAdmission) -> Result<Option<InputEvent>> {
         match self {
-            ShardInput::Channels => Ok(None),
-            ShardInput::Source(_) | ShardInput::Dml(_) => self.wait(gate).now_or_never().transpose(),
+            ShardInput::Channels | ShardInput::Dml(_) => Ok(None),
+            ShardInput::Source(_) => self.wait(gate).now_or_never().transpose(),
         }
     }
 
@@ -87,9 +89,8 @@ impl ShardInput {
     /// Waits for input; never returns if none will come. Cancel-safe.
     pub async fn wait(&mut self, gate: &WriteAdmission) -> Result<InputEvent> {
         match self {
-            ShardInput::Channels => std::future::pending().await,
+            ShardInput::Channels | ShardInput::Dml(_) => std::future::pending().await,
             ShardInput::Source(source) => source.wait(gate).await,
-            ShardInput::Dml(dml) => dml.wait(gate).await,
         }
     }
 }
@@ -355,138 +356,4 @@ impl SourceInput {
 
 fn text(rows: &RecordBatch, column: usize) -> Result<&StringArray> {
     rows.column(column).as_any().downcast_ref().ok_or_else(|| Error::corruption("a table of source offsets has a column that is not text"))
-}
-
-/// One statement's changes, queued for the shard.
-pub struct QueuedDml {
-    pub changes: DmlChanges,
-    /// Receives the statement's epoch or an error.
-    pub reply: oneshot::Sender<Result<Epoch>>,
-    /// Queue capacity, released when the rows are consumed.
-    pub capacity: OwnedSemaphorePermit,
-    /// The barrier that starts its epoch. All tables of a transaction use the same one.
-    pub after: Epoch,
-}
-
-/// The sending end of the queue of statements.
-#[derive(Clone)]
-pub struct DmlSender {
-    queue: mpsc::UnboundedSender<QueuedDml>,
-    capacity: Arc<Semaphore>,
-    capacity_kib: u32,
-    /// Columns of new rows, and of stored ones.
-    widths: (usize, usize),
-    /// The job's generation.
-    pub generation: u64,
-}
-
-impl DmlSender {
-    /// A queue that holds about `bytes`. `widths`: how many columns new rows have, and stored ones. `generation`: the job's.
-    pub fn new(bytes: usize, widths: (usize, usize), generation: u64) -> (DmlSender, DmlInput) {
-        let (tx, queue) = mpsc::unbounded_channel();
-        let capacity_kib = (bytes / 1024).clamp(1, u32::MAX as usize >> 4) as u32;
-        let port = DmlSender { queue: tx, capacity: Arc::new(Semaphore::new(capacity_kib as usize)), capacity_kib, widths, generation };
-        (port, DmlInput { queue, early: None, passed: Epoch::ZERO, replies: Vec::new(), waiting_since: None })
-    }
-
-    /// Checks that the changes match the table, which may have been altered since they were computed.
-    pub fn check(&self, changes: &DmlChanges) -> Result<()> {
-        if changes.generation.is_some_and(|generation| generation != self.generation) {
-            return Err(restarted());
-        }
-        let has = |chunks: &[Chunk], width: usize| chunks.iter().all(|c| c.batch().num_columns() == width);
-        if has(&changes.inserts, self.widths.0) && has(&changes.changes, self.widths.1) {
-            return Ok(());
-        }
-        Err(Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, "the table was altered concurrently")
-            .with_hint("Run the statement again."))
-    }
-
-    /// Reserves queue capacity. Waits while the queue is full, up to the caller's statement timeout.
-    pub async fn capacity(&self, changes: &DmlChanges) -> Result<OwnedSemaphorePermit> {
-        let bytes: usize = changes.inserts.iter().chain(&changes.changes).map(|c| c.size_bytes()).sum();
-        let kib = (bytes / 1024 + 1).min(self.capacity_kib as usize) as u32;
-        self.capacity.clone().acquire_many_owned(kib).await.map_err(|_| restarted())
-    }
-
-    /// Queues changes; the receiver yields their epoch.
-    pub fn send(&self, changes: DmlChanges, capacity: OwnedSemaphorePermit, after: Epoch) -> Result<oneshot::Receiver<Result<Epoch>>> {
-        let (reply, answer) = oneshot::channel();
-        self.queue.send(QueuedDml { changes, reply, capacity, after }).map_err(|_| restarted())?;
-        Ok(answer)
-    }
-}
-
-/// The error for statements whose job was rebuilt.
-pub fn restarted() -> Error {
-    let message = "the table's job was restarted before the statement's epoch was complete";
-    Error::new(ErrorKind::Unavailable, SqlState::SERIALIZATION_FAILURE, message).with_hint("The statement had no effect. Run it again.")
-}
-
-/// The receiving end of a table's DML queue.
-pub struct DmlInput {
-    queue: mpsc::UnboundedReceiver<QueuedDml>,
-    /// The next statement, if its epoch has not begun in this shard.
-    early: Option<QueuedDml>,
-    /// The last barrier.
-    passed: Epoch,
-    /// Callers whose rows are in the current epoch.
-    replies: Vec<oneshot::Sender<Result<Epoch>>>,
-    /// Start of the wait for write admission; `None`: admitted.
-    waiting_since: Option<clock::Instant>,
-}
-
-impl DmlInput {
-    async fn wait(&mut self, gate: &WriteAdmission) -> Result<InputEvent> {
-        if let Some(since) = self.waiting_since {
-            gate.admit(since).await;
-            self.waiting_since = None;
-        }
-        if self.early.is_none() {
-            // Without senders the job is being dropped: no more statements.
-            let Some(first) = self.queue.recv().await else { return std::future::pending().await };
-            self.early = Some(first);
-        }
-        match self.take(self.passed, MAX_STATEMENT_BATCH) {
-            // The barrier that starts the statement's epoch has not arrived yet.
-            none if none.is_empty() => std::future::pending().await,
-            statements => Ok(InputEvent::Statements(statements)),
-        }
-    }
-
-    /// Dequeues statements whose epoch begins at `upto` or earlier.
-    fn take(&mut self, upto: Epoch, limit: usize) -> Vec<QueuedDml> {
-        let mut statements = Vec::new();
-        while statements.len() < limit {
-            match self.early.take().or_else(|| self.queue.try_recv().ok()) {
-                Some(next) if next.after <= upto => statements.push(next),
-                later => {
-                    self.early = later;
-                    break;
-                }
-            }
-        }
-        statements
-    }
-
-    /// Dequeues the remaining statements of the closing epoch. Bounded by the queue's capacity.
-    pub fn last_of_epoch(&mut self) -> Vec<QueuedDml> {
-        self.take(self.passed, usize::MAX)
-    }
-
-    /// Notes a caller whose rows are in the current epoch.
-    pub fn remember(&mut self, reply: oneshot::Sender<Result<Epoch>>) {
-        self.replies.push(reply);
-    }
-
-    /// Tells the callers their epoch.
-    pub fn end_epoch(&mut self, epoch: Epoch) {
-        // Keep the start of a wait that began in an earlier epoch.
-        self.waiting_since.get_or_insert_with(clock::now);
-        self.passed = epoch;
-        for reply in self.replies.drain(..) {
-            // The caller may have been cancelled.
-            let _ = reply.send(Ok(epoch));
-        }
-    }
 }

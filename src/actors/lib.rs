@@ -13,6 +13,7 @@ pub mod collector;
 pub mod compaction;
 pub mod credit;
 pub mod dispatch;
+mod dml;
 mod embedder;
 pub mod error_log;
 pub mod exchange;

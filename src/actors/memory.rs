@@ -67,7 +67,9 @@ impl StateMemory {
     /// Creates the expansion tracker for a new shard of a job.
     pub fn expansion(&self, job: &str) -> ShardExpansion {
         let mut all = self.expansions.lock();
-        all.retain(|_, shared| shared.strong_count() > 0);
+        if all.len().is_power_of_two() {
+            all.retain(|_, shared| shared.strong_count() > 0);
+        }
         let shared = all.get(job).and_then(Weak::upgrade).unwrap_or_default();
         all.insert(job.to_owned(), Arc::downgrade(&shared));
         ShardExpansion::new(shared, eddyline_operators::process_memory_limit() as u64)

@@ -6,7 +6,7 @@
 use crate::credit::CreditPermit;
 use eddyline_protocol::Barrier;
 use eddyline_protocol::watermark::Watermark;
-use eddyline_types::Chunk;
+use eddyline_types::{Chunk, JobId};
 use std::sync::Arc;
 
 /// A barrier with the build attempt that its acknowledgements must carry.
@@ -40,6 +40,8 @@ pub enum MailboxMessage {
     },
     /// A barrier for a shard without input channels, from the worker.
     Inject(Arc<InjectedBarrier>),
+    /// A barrier that skips this shard's job. The shard only passes it on to those of its readers that are among these jobs.
+    Relay(Arc<InjectedBarrier>, Arc<[JobId]>),
 }
 
 /// The address of a shard. Posting never waits; a message to a shard that ended is dropped (its permit returns).

@@ -8,9 +8,10 @@ use crate::chain::ShardFailure;
 use crate::collector::{BarrierCollector, CollectedBarrier};
 use crate::credit::ChannelCredits;
 use crate::dispatch::{ChannelSender, EdgeDispatcher, is_connected};
+use crate::dml::{DmlQueue, PendingWrite};
 use crate::exchange::RemoteExchange;
 use crate::host::TaskHost;
-use crate::input::{DmlSender, SourceStats};
+use crate::input::SourceStats;
 use crate::memory::StateMemory;
 use crate::message::{InjectedBarrier, MailboxMessage, ShardAddress};
 use crate::sink_delivery::SinkStats;
@@ -20,11 +21,11 @@ use crate::worker::WorkerConfig;
 use arrow::datatypes::SchemaRef;
 use eddyline_env::clock;
 use eddyline_protocol::control::ExecutorEvent;
-use eddyline_protocol::{Barrier, BarrierMutation, ConnectorSpec, Edge, Job, VersionDelta};
+use eddyline_protocol::{Barrier, BarrierMutation, ConnectorSpec, Edge, EdgeFrom, Job, VersionDelta};
 use eddyline_store::Store;
 use eddyline_types::{DomainId, EdgeId, Epoch, Error, FragmentId, JobId, ObjectId, Result, ShardId, TableId};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::{mpsc, watch};
@@ -43,6 +44,8 @@ pub struct BarrierAck {
     pub rows: u64,
     /// The shard has finished its backfill.
     pub is_backfilled: bool,
+    /// The next barrier must include the shard's job.
+    pub is_awake: bool,
 }
 
 /// A registered local shard.
@@ -111,10 +114,12 @@ pub struct JobEntry {
     pub generation: u64,
     /// The last barrier that was sent to it. After a split, `domain` is out of date until the next one.
     pub last_barrier: Epoch,
+    /// The last barrier that one of its shards has acknowledged as awake.
+    pub awake_at: Epoch,
     /// Whether `build` has returned.
     pub is_built: bool,
     /// The queue of a table's statements.
-    pub dml: Option<DmlSender>,
+    pub dml: Option<Arc<DmlQueue>>,
 }
 
 /// A domain's barriers and uploads.
@@ -133,19 +138,46 @@ pub struct RegistryEntries {
     pub domains: BTreeMap<DomainId, DomainEntry>,
     /// Acknowledgements of barriers that arrived from remote shards before meta injected them here.
     early: Vec<BarrierAck>,
+    /// Transactions that wait for a barrier.
+    pub writes: Vec<PendingWrite>,
 }
 
 impl RegistryEntries {
     pub fn fragments_of(&self, job: JobId) -> impl Iterator<Item = &FragmentEntry> {
-        self.fragments.values().filter(move |f| f.job == job)
+        self.jobs.get(&job).into_iter().flat_map(|entry| &entry.job.graph.fragments).filter_map(|fragment| self.fragments.get(&fragment.id))
     }
 
     /// Unregisters a job and returns its shards.
     pub fn remove(&mut self, job: JobId) -> Vec<Arc<ShardEntry>> {
-        self.jobs.remove(&job);
-        let shards = self.fragments_of(job).flat_map(|f| f.shards.clone()).collect();
-        self.fragments.retain(|_, f| f.job != job);
-        shards
+        let Some(entry) = self.jobs.remove(&job) else { return Vec::new() };
+        entry.dml.iter().for_each(|queue| queue.close());
+        self.writes.retain(|write| write.jobs().all(|written| written != job));
+        entry.job.graph.fragments.iter().filter_map(|fragment| self.fragments.remove(&fragment.id)).flat_map(|f| f.shards).collect()
+    }
+
+    /// The fragments that feed a job, its own included.
+    pub fn senders_of<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = (&'a FragmentId, &'a FragmentEntry)> {
+        job.graph.edges.iter().filter_map(|edge| match &edge.from {
+            EdgeFrom::Fragment(from) => self.fragments.get_key_value(from),
+            EdgeFrom::Relation(_) => None,
+        })
+    }
+
+    /// Has the skipped jobs that feed a barrier's jobs relay it, so that all inputs align.
+    fn relay(&self, jobs: &[JobId], injected: &Arc<InjectedBarrier>) {
+        let mut readers: BTreeMap<FragmentId, BTreeSet<JobId>> = BTreeMap::new();
+        for entry in jobs.iter().filter_map(|job| self.jobs.get(job)) {
+            for (id, _) in self.senders_of(&entry.job).filter(|(_, sender)| jobs.binary_search(&sender.job).is_err()) {
+                readers.entry(*id).or_default().insert(entry.job.id);
+            }
+        }
+        for (fragment, readers) in readers {
+            let readers: Arc<[JobId]> = readers.into_iter().collect();
+            self.fragments[&fragment]
+                .shards
+                .iter()
+                .for_each(|shard| shard.post.post(MailboxMessage::Relay(injected.clone(), readers.clone())));
+        }
     }
 
     /// Whether a job is here, and its shards are those of this build.
@@ -199,7 +231,7 @@ impl ShardRegistry {
         self.registry.lock()
     }
 
-    fn report(&self, event: ExecutorEvent) {
+    pub(crate) fn report(&self, event: ExecutorEvent) {
         // The receiver is closed during shutdown.
         let _ = self.events.send(event);
     }
@@ -228,7 +260,7 @@ impl ShardRegistry {
         EdgeDispatcher::new(edge.clone(), receiver.job, &sender.schema, channel_senders, from.index, receivers).map(Some)
     }
 
-    /// Sends a barrier into the shards of jobs that have no input channels.
+    /// Sends a barrier into the shards of jobs that have no input channels. `jobs` ascend.
     pub fn inject(self: &Arc<Self>, attempt: u64, jobs: Arc<[JobId]>, barrier: Barrier) {
         let mut registry = self.registry.lock();
         if let Some(missing) = jobs.iter().find(|j| !registry.jobs.get(j).is_some_and(|e| e.is_built)) {
@@ -241,19 +273,22 @@ impl ShardRegistry {
             }
             return;
         }
-        let mut moved = false;
+        let deferred = registry.release_writes(&jobs, barrier.epoch);
+        let mut left = BTreeSet::new();
         for job in jobs.iter() {
             if let Some(entry) = registry.jobs.get_mut(job) {
-                moved |= entry.domain != barrier.domain;
+                left.extend(Some(entry.domain).filter(|domain| *domain != barrier.domain));
                 (entry.domain, entry.attempt, entry.last_barrier) = (barrier.domain, attempt, barrier.epoch);
             }
         }
-        if moved {
-            // Domains that were merged into this one had no barrier or upload in flight.
-            let RegistryEntries { jobs, domains, .. } = &mut *registry;
-            domains.retain(|domain, _| jobs.values().any(|e| e.domain == *domain));
+        // Domains that were merged into this one had no barrier or upload in flight.
+        for domain in left {
+            if registry.jobs.values().all(|entry| entry.domain != domain) {
+                registry.domains.remove(&domain);
+            }
         }
-        let shards: Vec<_> = registry.fragments.values().filter(|f| jobs.contains(&f.job)).flat_map(|f| f.shards.clone()).collect();
+        deferred.into_iter().for_each(|write| self.enqueue(&mut registry, write));
+        let shards: Vec<_> = jobs.iter().flat_map(|job| registry.fragments_of(*job)).flat_map(|f| &f.shards).cloned().collect();
         let RegistryEntries { domains, early, .. } = &mut *registry;
         let domain =
             domains.entry(barrier.domain).or_insert_with(|| DomainEntry { collector: BarrierCollector::new(attempt), uploads: None });
@@ -265,11 +300,12 @@ impl ShardRegistry {
         }
         let injected = Arc::new(InjectedBarrier { attempt, barrier, injected_nanos: clock::monotonic_nanos() });
         let epoch = injected.barrier.epoch;
-        let mut done = domain.collector.expect(injected.clone(), jobs, shards.iter().map(|s| s.shard).collect());
+        let mut done = domain.collector.expect(injected.clone(), jobs.clone(), shards.iter().map(|s| s.shard).collect());
         // Meta injects barriers in order, so older acknowledgements belong to an earlier build.
         for passed in early.extract_if(.., |p| p.epoch <= epoch).filter(|p| p.epoch == epoch && p.attempt == attempt) {
             done.extend(domain.collector.passed(epoch, passed.shard, passed.rows));
         }
+        registry.relay(&jobs, &injected);
         for root in shards.iter().filter(|s| s.is_root) {
             root.post.post(MailboxMessage::Inject(injected.clone()));
         }
@@ -287,7 +323,7 @@ impl ShardRegistry {
     /// Cancels the work of dropped jobs, so that it does not delay the barrier that stops their shards.
     pub fn cancel_jobs(&self, jobs: &[JobId]) {
         let registry = self.registry.lock();
-        for shard in registry.fragments.values().filter(|f| jobs.contains(&f.job)).flat_map(|f| &f.shards) {
+        for shard in jobs.iter().flat_map(|job| registry.fragments_of(*job)).flat_map(|f| &f.shards) {
             shard.is_cancelled.store(true, Ordering::Relaxed);
         }
     }
@@ -295,6 +331,11 @@ impl ShardRegistry {
     /// Records a shard's barrier acknowledgement.
     pub fn passed(self: &Arc<Self>, passed: BarrierAck) {
         let mut registry = self.registry.lock();
+        if passed.is_awake
+            && let Some(job) = registry.fragments.get(&passed.shard.fragment).map(|fragment| fragment.job)
+        {
+            registry.jobs.entry(job).and_modify(|entry| entry.awake_at = entry.awake_at.max(passed.epoch));
+        }
         if passed.is_backfilled
             && let Some(shard) =
                 registry.fragments.get(&passed.shard.fragment).and_then(|f| f.shards.iter().find(|s| s.shard == passed.shard))
@@ -317,7 +358,9 @@ impl ShardRegistry {
             let seconds = (clock::monotonic_nanos() - injected.injected_nanos) as f64 / 1e9;
             metrics::histogram!("eddyline_barrier_latency_seconds").record(seconds);
             let backfilled = jobs.iter().copied().filter(|j| registry.is_backfilled(*j, barrier.epoch)).collect();
-            self.report(ExecutorEvent::Collected { domain: barrier.domain, attempt, epoch: barrier.epoch, backfilled, rows });
+            let awake =
+                jobs.iter().copied().filter(|job| registry.jobs.get(job).is_some_and(|entry| entry.awake_at >= barrier.epoch)).collect();
+            self.report(ExecutorEvent::Collected { domain: barrier.domain, attempt, epoch: barrier.epoch, backfilled, rows, awake });
             if let Some(BarrierMutation::Drop { jobs: dropped }) = barrier.mutation.as_deref() {
                 self.store.release(dropped.iter().filter_map(|job| registry.jobs.get(job)).flat_map(|e| &e.job.graph.tables).map(|t| t.id));
                 // Their shards exit by themselves; only the entries are removed here.

@@ -195,7 +195,7 @@ impl SinkDelivery {
 
     /// Delivers with one writer, for as long as it works.
     async fn deliver(&self) -> Result<std::convert::Infallible> {
-        let mut versions = self.shard_registry.store().versions();
+        let mut versions = self.shard_registry.store().commits(self.progress.id);
         let mut target = self.open(&mut versions).await?;
         let rows = metrics::counter!("eddyline_sink_rows_total", "relation" => self.relation.to_string());
         let mut lingering_since = None;
@@ -377,7 +377,7 @@ impl SinkDelivery {
 
     /// Returns when all rejected rows are durable as error records.
     async fn wait_recorded(&self) {
-        let mut versions = self.shard_registry.store().versions();
+        let mut versions = self.shard_registry.store().commits(self.progress.id);
         while !self.stats.handover.is_recorded(self.shard_registry.store().snapshot().committed(self.progress.id)) {
             if self.stats.handover.unrecorded() > 0 {
                 self.shard_registry.wake(self.relation.into(), None);

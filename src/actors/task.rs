@@ -6,7 +6,8 @@
 
 use crate::aligner::{AlignedInput, BarrierAligner};
 use crate::chain::{OperatorChain, ShardContext, ShardFailure, yield_once};
-use crate::input::{InputEvent, QueuedDml, ShardInput};
+use crate::dml::QueuedDml;
+use crate::input::{InputEvent, ShardInput};
 use crate::memory::ShardMemory;
 use crate::message::{InjectedBarrier, MailboxMessage};
 use crate::shard_registry::{BarrierAck, ShardRegistry};
@@ -22,6 +23,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
+
+/// A source stays awake for this long after its last rows, so that a steady stream is never held back.
+const SOURCE_AWAKE_NANOS: u64 = 1_000_000_000;
+
+/// Whether a source shard may emit rows. It may only if meta knows that the next barrier must include its job.
+#[derive(Default)]
+pub enum SourceActivity {
+    #[default]
+    Asleep,
+    /// A batch arrived while it was asleep, and waits for the next barrier.
+    Holding(Box<InputEvent>),
+    /// With the time of its last rows.
+    Awake(u64),
+}
 
 /// Identifies a task's shard and job.
 #[derive(Clone, Debug)]
@@ -56,6 +71,7 @@ pub struct ShardTask {
     pub entered: u64,
     /// Meta was already notified of input in this epoch.
     pub woke: bool,
+    pub activity: SourceActivity,
     pub metrics: JobMetrics,
     pub memory: ShardMemory,
 }
@@ -63,9 +79,10 @@ pub struct ShardTask {
 enum ShardEvent {
     Aligned(AlignedInput),
     Barrier(Arc<InjectedBarrier>),
+    Relay(Arc<InjectedBarrier>, Arc<[JobId]>),
     /// An operator needs a barrier.
     Timer,
-    Inflow(InputEvent),
+    Input(InputEvent),
     Background,
     /// All senders were dropped.
     Closed,
@@ -106,11 +123,11 @@ impl ShardTask {
         Ok(())
     }
 
-    /// The next event, by priority: messages, source or DML input, background work. Flushes buffered output when idle.
+    /// The next event, by priority: messages, source input, background work. Flushes buffered output when idle.
     async fn next(&mut self) -> Result<ShardEvent, ShardFailure> {
         if self.input.is_open() {
             let input_event = self.input.wait(self.ctx.reader.gate()).await;
-            return input_event.map(ShardEvent::Inflow).map_err(ShardFailure::of_shard(&self.identity.head));
+            return input_event.map(ShardEvent::Input).map_err(ShardFailure::of_shard(&self.identity.head));
         }
         let mut has_yielded = false;
         loop {
@@ -129,10 +146,11 @@ impl ShardTask {
                 yield_once().await;
                 continue;
             }
-            if self.started {
+            let takes_input = self.started && !matches!(self.activity, SourceActivity::Holding(_));
+            if takes_input {
                 let input_event = self.input.poll_now(self.ctx.reader.gate());
                 if let Some(input_event) = input_event.map_err(ShardFailure::of_shard(&self.identity.head))? {
-                    return Ok(ShardEvent::Inflow(input_event));
+                    return Ok(ShardEvent::Input(input_event));
                 }
                 if self.chain.has_background_work() && !self.ctx.is_cancelled() {
                     return Ok(ShardEvent::Background);
@@ -152,8 +170,8 @@ impl ShardTask {
                         return Ok(event);
                     }
                 }
-                input_event = self.input.wait(&gate), if self.started => {
-                    return input_event.map(ShardEvent::Inflow).map_err(ShardFailure::of_shard(&self.identity.head));
+                input_event = self.input.wait(&gate), if takes_input => {
+                    return input_event.map(ShardEvent::Input).map_err(ShardFailure::of_shard(&self.identity.head));
                 }
                 () = sleep_until_wall_clock(next_timer) => return Ok(ShardEvent::Timer),
             }
@@ -166,6 +184,7 @@ impl ShardTask {
                 self.aligner.push(channel, message, clock::monotonic_nanos()).map_err(ShardFailure::of_shard(&self.identity.head))?;
                 Ok(None)
             }
+            MailboxMessage::Relay(injected, jobs) => Ok(Some(ShardEvent::Relay(injected, jobs))),
             MailboxMessage::Inject(injected) => Ok(Some(ShardEvent::Barrier(injected))),
         }
     }
@@ -185,7 +204,17 @@ impl ShardTask {
             ShardEvent::Barrier(injected) => return self.barrier(injected, Vec::new()).await,
             ShardEvent::Aligned(AlignedInput::Barrier(injected, watermarks)) => return self.barrier(injected, watermarks).await,
             ShardEvent::Timer => self.enter(0, true),
-            ShardEvent::Inflow(input_event) => self.input_event(input_event).await.or_else(|failure| self.isolate_failure(failure))?,
+            ShardEvent::Relay(injected, jobs) => {
+                let mutation = injected.barrier.mutation.as_deref();
+                self.connect(self.attached(mutation)).map_err(ShardFailure::of_shard("Dispatch"))?;
+                self.ctx.outputs.relay(&injected, &jobs);
+                mutation.into_iter().for_each(|mutation| self.ctx.outputs.detach(mutation));
+            }
+            ShardEvent::Input(event) if matches!(self.activity, SourceActivity::Asleep) && event.has_rows() => {
+                self.activity = SourceActivity::Holding(Box::new(event));
+                self.enter(0, true);
+            }
+            ShardEvent::Input(input_event) => self.input_event(input_event).await.or_else(|failure| self.isolate_failure(failure))?,
             ShardEvent::Background => {
                 let rows = self.chain.background(&mut self.ctx).await.or_else(|failure| self.isolate_failure(failure).map(|()| 0))?;
                 let is_done = !self.chain.has_background_work();
@@ -207,6 +236,9 @@ impl ShardTask {
     }
 
     async fn input_event(&mut self, input_event: InputEvent) -> Result<(), ShardFailure> {
+        if input_event.has_rows() {
+            self.activity = SourceActivity::Awake(clock::monotonic_nanos());
+        }
         match input_event {
             InputEvent::Restarted => self.chain.observe(IngestEvent::Interrupted),
             InputEvent::Ended => self.chain.observe(IngestEvent::Ended),
@@ -239,16 +271,32 @@ impl ShardTask {
                     }
                 }
             }
-            InputEvent::Statements(statements) => {
-                self.enter(0, true);
-                let progress = ReadProgress { backlog: vec![STATEMENTS.to_owned()], ..ReadProgress::default() };
-                self.chain.observe(IngestEvent::Batch(clock::unix_micros(), &progress));
-                for group in batch_statements(statements) {
-                    self.statements(group).await?;
-                }
-            }
         }
         Ok(())
+    }
+
+    /// Processes the input that has waited for this barrier. Returns the statements that wait for its epoch.
+    async fn waiting_input(&mut self, epoch: Epoch) -> Result<Vec<oneshot::Sender<Result<Epoch>>>, ShardFailure> {
+        self.woke = true;
+        match std::mem::take(&mut self.activity) {
+            SourceActivity::Holding(event) => self.input_event(*event).await?,
+            activity => self.activity = activity,
+        }
+        while self.input.is_open() {
+            let event = self.input.wait(self.ctx.reader.gate()).await.map_err(ShardFailure::of_shard(&self.identity.head))?;
+            self.input_event(event).await?;
+        }
+        let statements = if let ShardInput::Dml(queue) = &self.input { queue.take(epoch) } else { Vec::new() };
+        if !statements.is_empty() {
+            let progress = ReadProgress { backlog: vec![STATEMENTS.to_owned()], ..ReadProgress::default() };
+            self.chain.observe(IngestEvent::Batch(clock::unix_micros(), &progress));
+        }
+        let mut replies = Vec::new();
+        for mut group in batch_statements(statements) {
+            replies.append(&mut group.replies);
+            self.statements(group).await?;
+        }
+        Ok(replies)
     }
 
     async fn statements(&mut self, mut group: DmlBatch) -> Result<(), ShardFailure> {
@@ -261,9 +309,6 @@ impl ShardTask {
                 self.enter(chunk.num_rows(), false);
                 self.chain.push(level, 0, chunk, &mut self.ctx).await?;
             }
-        }
-        if let ShardInput::Dml(dml) = &mut self.input {
-            group.replies.into_iter().for_each(|reply| dml.remember(reply));
         }
         Ok(())
     }
@@ -281,14 +326,7 @@ impl ShardTask {
     async fn barrier(&mut self, injected: Arc<InjectedBarrier>, watermarks: Vec<Watermark>) -> Result<bool, ShardFailure> {
         let barrier = &injected.barrier;
         failpoint::hit_labelled("actors_barrier", &self.identity.job.to_string());
-        if let ShardInput::Dml(dml) = &mut self.input
-            && self.started
-        {
-            let statements = dml.last_of_epoch();
-            if !statements.is_empty() {
-                self.input_event(InputEvent::Statements(statements)).await?;
-            }
-        }
+        let replies = self.waiting_input(barrier.epoch).await?;
         // What is upstream of the barrier is readable at its epoch: a backfill reads its first page in here.
         self.ctx.reader.last_barrier = barrier.epoch;
         let closed = self.chain.barrier(barrier, watermarks, &mut self.ctx).await;
@@ -300,8 +338,9 @@ impl ShardTask {
         self.ctx.outputs.flush().await.map_err(ShardFailure::of_shard("Dispatch"))?;
         self.write(barrier).map_err(ShardFailure::of_shard("Store"))?;
         self.connect(self.attached(barrier.mutation.as_deref())).map_err(ShardFailure::of_shard("Dispatch"))?;
-        self.ctx.outputs.watermarks(watermarks);
-        self.ctx.outputs.barrier(&injected);
+        self.ctx.outputs.barrier(&injected, watermarks);
+        // A caller may have been cancelled.
+        replies.into_iter().for_each(|reply| drop(reply.send(Ok(barrier.epoch))));
         if let Some(mutation) = &barrier.mutation {
             self.ctx.outputs.detach(mutation);
         }
@@ -348,7 +387,7 @@ impl ShardTask {
 
     async fn begin_epoch(&mut self, barrier: &Barrier, first: bool) -> Result<()> {
         match &mut self.input {
-            ShardInput::Channels => {}
+            ShardInput::Channels | ShardInput::Dml(_) => {}
             ShardInput::Source(source) => {
                 match barrier.mutation.as_deref() {
                     Some(BarrierMutation::Pause) => {
@@ -360,10 +399,10 @@ impl ShardTask {
                 }
                 source.next_epoch();
                 if first {
+                    self.activity = SourceActivity::Awake(clock::monotonic_nanos());
                     source.start().await?;
                 }
             }
-            ShardInput::Dml(dml) => dml.end_epoch(barrier.epoch),
         }
         Ok(())
     }
@@ -384,6 +423,12 @@ impl ShardTask {
 
     fn report(&mut self, injected: &InjectedBarrier) {
         self.woke = false;
+        if matches!(self.activity, SourceActivity::Awake(last) if clock::monotonic_nanos() - last > SOURCE_AWAKE_NANOS) {
+            self.activity = SourceActivity::Asleep;
+        }
+        let is_awake = matches!(self.activity, SourceActivity::Awake(_))
+            || self.chain.has_background_work()
+            || (self.entered > 0 && !matches!(self.input, ShardInput::Dml(_)));
         let stats = &self.ctx.stats;
         let alignment = self.aligner.take_alignment_nanos();
         add(&stats.alignment_nanos, alignment);
@@ -396,6 +441,7 @@ impl ShardTask {
             epoch: injected.barrier.epoch,
             shard: self.identity.shard,
             rows: std::mem::take(&mut self.entered),
+            is_awake,
             is_backfilled: self.identity.is_backfill && self.chain.is_backfilled(),
         });
     }
@@ -432,7 +478,7 @@ struct DmlBatch {
 /// Joins consecutive statements that only insert; many one-row inserts become one chunk.
 fn batch_statements(statements: Vec<QueuedDml>) -> Vec<DmlBatch> {
     let mut groups: Vec<DmlBatch> = Vec::new();
-    for QueuedDml { changes, reply, capacity, .. } in statements {
+    for QueuedDml { changes, reply, capacity } in statements {
         let joins = changes.changes.is_empty() && groups.last().is_some_and(|g| g.changes.is_empty() && g.watermark == changes.watermark);
         if !joins {
             groups.push(DmlBatch { watermark: changes.watermark, ..DmlBatch::default() });

@@ -23,7 +23,7 @@ const STALL_THRESHOLD: Duration = Duration::from_secs(60);
 /// A checkpoint that all shards have passed.
 pub struct CheckpointUpload {
     pub epoch: Epoch,
-    /// All tables of the domain's jobs.
+    /// All tables of the barrier's jobs.
     pub tables: Vec<TableId>,
     /// The job to which a failure is attributed.
     pub job: JobId,

@@ -5,19 +5,19 @@ use crate::builder::connector;
 use crate::credit::ChannelBudget;
 use crate::exchange::{NoPeers, PeerDirectory};
 use crate::host::SingleThreadHost;
-use crate::input::{DmlSender, OpenSource, default_source_opener, restarted};
+use crate::input::{OpenSource, default_source_opener};
 use crate::memory::StateMemory;
 use crate::shard_registry::ShardRegistry;
 use crate::sink_delivery::{OpenSink, SinkDetail, default_sink_opener};
 use crate::stats::{ShardDetail, add_to_job, get};
 use async_trait::async_trait;
-use eddyline_env::{clock, simulation, spawn};
+use eddyline_env::{simulation, spawn};
 use eddyline_protocol::codec::{added_in, since};
 use eddyline_protocol::control::{BuildRequest, DmlChanges, DmlSink, ExecutorEvent, ShardExecutor, StatsByJob, WriteReceipt};
 use eddyline_protocol::{Barrier, Catalog};
 use eddyline_rpc::RpcStream;
 use eddyline_store::Store;
-use eddyline_types::{DomainId, Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState, TableId};
+use eddyline_types::{DomainId, Epoch, JobId, NodeId, ObjectId, Result, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -157,9 +157,12 @@ impl StreamWorker {
     }
 
     /// Passes the catalog's current options to running connectors.
-    pub fn configure(&self, catalog: &Catalog) {
+    pub fn configure(&self, catalog: &Catalog, earlier: &Catalog) {
         let mut registry = self.shard_registry.entries();
         let mut specs = BTreeMap::new();
+        if catalog.jobs.ptr_eq(&earlier.jobs) {
+            return;
+        }
         for (id, entry) in &mut registry.jobs {
             let Some(job) = catalog.jobs.get(id).filter(|job| !Arc::ptr_eq(&job.graph, &entry.job.graph)) else { continue };
             entry.job = job.clone();
@@ -248,10 +251,12 @@ impl ShardRegistry {
             let mut registry = self.entries();
             let tables: Vec<TableId> =
                 jobs.iter().filter_map(|j| registry.jobs.get(j)).flat_map(|e| e.job.graph.tables.iter().map(|t| t.id)).collect();
-            let domains: Vec<DomainId> = jobs.iter().filter_map(|j| registry.jobs.get(j)).map(|e| e.domain).collect();
+            let leaving: BTreeSet<&JobId> = jobs.iter().collect();
+            let mut domains: BTreeSet<DomainId> = jobs.iter().filter_map(|j| registry.jobs.get(j)).map(|e| e.domain).collect();
             // Uploads of the domain would commit what is being dropped. A domain goes on if only a job that waits to be attached leaves.
-            let is_over = |d: &DomainId| !registry.jobs.iter().any(|(id, e)| e.domain == *d && !jobs.contains(id));
-            let domains: Vec<DomainId> = domains.into_iter().filter(is_over).collect();
+            for (_, entry) in registry.jobs.iter().filter(|(id, _)| !leaving.contains(id)) {
+                domains.remove(&entry.domain);
+            }
             let uploads: Vec<_> =
                 domains.iter().filter_map(|d| registry.domains.remove(d)).filter_map(|d| d.uploads.map(|u| u.stop())).collect();
             (tables, uploads)
@@ -262,68 +267,6 @@ impl ShardRegistry {
             ended.cancelled().await;
         }
         self.store().discard(&tables);
-    }
-
-    /// Puts changes into the jobs of tables, all into one epoch.
-    pub async fn write(&self, mut changes: Vec<(ObjectId, DmlChanges)>) -> Result<WriteReceipt> {
-        // Reserve queue capacity in a fixed order to avoid deadlocks.
-        changes.sort_by_key(|(relation, _)| *relation);
-        let mut requests = Vec::new();
-        for (relation, changes) in changes {
-            let port = self.port(relation).await?;
-            port.check(&changes)?;
-            let capacity = port.capacity(&changes).await?;
-            requests.push((relation, port, changes, capacity));
-        }
-        let (mut answers, mut jobs) = (Vec::new(), Vec::new());
-        {
-            // Barriers are injected under this lock: all tables see the next one after these changes, or none does.
-            let registry = self.entries();
-            let domains: BTreeSet<Option<(DomainId, Epoch)>> = requests
-                .iter()
-                .map(|(relation, ..)| registry.jobs.get(&JobId::from(*relation)).map(|j| (j.domain, j.last_barrier)))
-                .collect();
-            if domains.len() > 1 {
-                return Err(Error::new(
-                    ErrorKind::Conflict,
-                    SqlState::SERIALIZATION_FAILURE,
-                    "could not serialize access: the transaction's tables are no longer in one domain",
-                )
-                .with_hint("Run the transaction again."));
-            }
-            let after = domains.into_iter().flatten().next().map_or(Epoch::ZERO, |(_, last_barrier)| last_barrier);
-            for (relation, port, changes, capacity) in requests {
-                jobs.push((JobId::from(relation), port.generation));
-                answers.push(port.send(changes, capacity, after)?);
-            }
-        }
-        let mut epochs = BTreeSet::new();
-        for answer in answers {
-            epochs.insert(answer.await.unwrap_or_else(|_| Err(restarted()))?);
-        }
-        match (epochs.len(), epochs.pop_last()) {
-            (1, Some(epoch)) => Ok(WriteReceipt { epoch, jobs }),
-            _ => Err(Error::internal("the changes of a transaction are in several epochs")),
-        }
-    }
-
-    /// The queue of a table, waiting for its job while it is being rebuilt.
-    async fn port(&self, relation: ObjectId) -> Result<DmlSender> {
-        let mut built = self.built.subscribe();
-        let find = async {
-            loop {
-                let port = self.entries().jobs.get(&relation.into()).filter(|e| e.is_built).and_then(|e| e.dml.clone());
-                match port {
-                    Some(port) => return Some(port),
-                    None => built.changed().await.ok()?,
-                }
-            }
-        };
-        let port = clock::timeout(self.config().dml_wait, find).await.flatten();
-        port.ok_or_else(|| {
-            Error::unavailable(format!("table {relation} is recovering and cannot accept writes"))
-                .with_hint("Its job is starting or failing: see eddy_catalog.jobs.")
-        })
     }
 
     /// Statistics by job.

@@ -59,3 +59,32 @@ pub async fn sleep_until(deadline: Instant) {
 pub async fn timeout<F: Future>(duration: Duration, future: F) -> Option<F::Output> {
     tokio::time::timeout(duration, future).await.ok()
 }
+
+/// When a session's transaction and its current statement began, in microseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug)]
+pub struct StatementTime {
+    pub transaction: u64,
+    pub statement: u64,
+}
+
+tokio::task_local! {
+    static STATEMENT_TIME: StatementTime;
+}
+
+impl StatementTime {
+    /// Of the statement that this task runs; outside one, the wall clock.
+    pub fn current() -> Self {
+        STATEMENT_TIME.try_get().unwrap_or_else(|_| Self::starting(None))
+    }
+
+    /// Of a statement that starts now, in a transaction that may have started earlier.
+    pub fn starting(transaction: Option<u64>) -> Self {
+        let statement = unix_micros();
+        StatementTime { transaction: transaction.unwrap_or(statement), statement }
+    }
+
+    /// Makes it the current one while a future runs.
+    pub fn scope<F: Future>(self, future: F) -> impl Future<Output = F::Output> {
+        STATEMENT_TIME.scope(self, future)
+    }
+}

@@ -55,9 +55,10 @@ enum CompiledForm {
     Physical(Arc<dyn PhysicalExpr>),
 }
 
-/// Replaces the functions that DataFusion leaves to its optimizer: `coalesce`, and `now`, which becomes the current time.
+/// Replaces the functions that DataFusion leaves to its optimizer: `coalesce`, and `now`, which becomes the transaction's time.
 pub fn executable(expr: Expr) -> datafusion::common::Result<Expr> {
-    let now = LazyCell::new(|| ScalarValue::TimestampMicrosecond(Some(clock::unix_micros() as i64), Some("UTC".into())));
+    let now =
+        LazyCell::new(|| ScalarValue::TimestampMicrosecond(Some(clock::StatementTime::current().transaction as i64), Some("UTC".into())));
     let replaced = expr.map_up(|expr| {
         Ok(match expr {
             Expr::ScalarFunction(call) if call.func.name() == "now" => Transformed::yes(Expr::Literal(now.clone(), None)),

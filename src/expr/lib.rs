@@ -37,6 +37,7 @@ pub mod rounding;
 pub mod rules;
 pub mod running;
 pub mod scalar_subquery;
+pub mod statement_time;
 pub mod statistics;
 pub mod time_frames;
 pub mod time_windows;

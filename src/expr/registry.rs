@@ -111,7 +111,7 @@ pub fn native_functions() -> Vec<Arc<ScalarUDF>> {
     all.extend(dates::all());
     all.extend(functions::all());
     all.extend(time_windows::all());
-    all.push(crate::processing_time::function());
+    all.extend([crate::processing_time::function(), crate::statement_time::function()]);
     all.extend(statistics::all());
     all
 }

@@ -5,7 +5,7 @@ use eddyline_actors::CompactorLease;
 use eddyline_env::clock;
 use eddyline_protocol::VersionDelta;
 use eddyline_raft_meta::MetaHandle;
-use eddyline_store::DeletionAuthority;
+use eddyline_store::{DeletionAuthority, Store};
 use eddyline_types::{NodeId, Result};
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -37,6 +37,16 @@ impl LeaseHolder {
                 self.lease.store(0, Ordering::Release);
             }
             clock::sleep(RENEW_INTERVAL).await;
+        }
+    }
+
+    /// Takes scheduled backups while this node holds the lease, until the future is dropped.
+    pub(super) async fn back_up(self: Arc<Self>, store: Store, interval: Duration) {
+        loop {
+            let start = clock::now();
+            let failed = |error: &_| tracing::warn!(%error, "could not take the scheduled backup; retrying");
+            let is_done = self.held().is_some() && store.rotate_backup(&*self, || self.meta.backup()).await.inspect_err(failed).is_ok();
+            clock::sleep_until(start + if is_done { interval } else { interval.min(RENEW_INTERVAL) }).await;
         }
     }
 

@@ -124,8 +124,10 @@ impl Drop for FrontendGuard {
 /// Passes options changed by ALTER .. SET to running connectors.
 pub(super) async fn propagate_options(worker: StreamWorker, meta: MetaHandle) {
     let mut catalog = meta.watch_catalog();
+    let mut earlier = Arc::default();
     while catalog.changed().await.is_ok() {
         let now = catalog.borrow_and_update().clone();
-        worker.configure(&now);
+        worker.configure(&now, &earlier);
+        earlier = now;
     }
 }

@@ -96,9 +96,21 @@ impl CoreBuilder<'_> {
         let (meta, store) = (self.base.meta.clone(), self.store.clone());
         retention::keep_changes(&store, &meta);
         self.background("ownership", Box::pin(self.base.ownership.clone().watch()));
+        if !self.base.ownership.is_held() {
+            // The data directory may yet turn out to be an old copy, so its log alone must acknowledge nothing.
+            store.suspend_logging(true);
+            let (store, ownership) = (store.clone(), self.base.ownership.clone());
+            self.background(
+                "ownership-claim",
+                Box::pin(async move {
+                    ownership.wait_held().await;
+                    store.suspend_logging(false);
+                }),
+            );
+        }
         // A coordinator in this process installs versions itself.
         if self.base.peers.is_some() {
-            self.background("show", Box::pin(async move { meta.apply_versions(store).await }));
+            self.background("apply-versions", Box::pin(async move { meta.apply_versions(store).await }));
         }
     }
 
@@ -127,7 +139,7 @@ impl CoreBuilder<'_> {
         match peers {
             Some(peers) => {
                 peers.services.set_worker(worker.clone(), LockService::new(worker.clone(), meta.clone(), store.clone()));
-                self.background("attend", Box::pin(follow_leader(peers.leader.clone(), *node, Arc::new(worker.clone()), for_meta)));
+                self.background("control-stream", Box::pin(follow_leader(peers.leader.clone(), *node, Arc::new(worker.clone()), for_meta)));
             }
             None => meta.start(Arc::new(worker.clone()), for_meta, store.clone()).await.map_err(plain)?,
         }
@@ -140,6 +152,9 @@ impl CoreBuilder<'_> {
         let NodeContext { node, meta, ownership, .. } = &self.base;
         let lease = Arc::new(LeaseHolder::new(meta.clone(), *node, ownership.clone()));
         self.background("compactor-lease", Box::pin(lease.clone().keep()));
+        if !self.config.backup_interval.is_zero() {
+            self.background("backups", Box::pin(lease.clone().back_up(self.store.clone(), self.config.backup_interval)));
+        }
         self.background(
             "error-retention",
             Box::pin(retention::limit_errors(self.store.clone(), meta.clone(), self.config.error_retention)),
@@ -190,8 +205,16 @@ impl Core {
         let reader_grace = if base.peers.is_some() { infrastructure.reader_grace } else { Duration::ZERO };
         // A compaction holds up to three output files: one being built, one queued and one being uploaded.
         let file_size_bytes = StoreConfig::default().file_size_bytes.min(eighth / 2);
-        let settings =
-            StoreConfig { file_size_bytes, block_cache_bytes: eighth, shared_buffer_bytes: eighth, reader_grace, ..StoreConfig::default() };
+        let memtable_bytes = StoreConfig::default().memtable_bytes.min(config.memory_limit_bytes / 64);
+        let settings = StoreConfig {
+            file_size_bytes,
+            block_cache_bytes: eighth,
+            shared_buffer_bytes: eighth,
+            reader_grace,
+            flush_interval: config.flush_interval,
+            memtable_bytes,
+            ..StoreConfig::default()
+        };
         let store = Store::open(objects, settings, base.meta.version()).await.map_err(plain)?;
         let assembly = CoreBuilder { config, base, store, stop: CancellationToken::new() };
         assembly.follow_meta();

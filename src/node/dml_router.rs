@@ -10,10 +10,10 @@ use eddyline_env::clock;
 use eddyline_protocol::control::{DmlChanges, DmlSink, LockTarget, RemoteLocks, WriteReceipt};
 use eddyline_protocol::{chunk_bytes, codec};
 use eddyline_raft_meta::MetaHandle;
-use eddyline_rpc::RpcStream;
+use eddyline_rpc::{RpcConnection, RpcStream};
 use eddyline_serving::LockOwner;
 use eddyline_store::Store;
-use eddyline_types::{Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState};
+use eddyline_types::{Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +26,8 @@ use tokio::time::Instant;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before a table's location is looked up again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// A frozen node accepts connections and never answers. Meta has soon moved its tables, so their location is looked up again.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest wait for the epoch of a statement; the session gives up earlier.
 const WRITE_WAIT: Duration = Duration::from_secs(300);
 
@@ -40,8 +42,8 @@ struct DmlRouterInner {
     meta: MetaHandle,
     store: Store,
     nodes: Arc<PeerPool>,
-    /// Cached table locations.
-    known: Mutex<BTreeMap<JobId, NodeId>>,
+    /// Cached table locations, each with the number of the leader that gave it. A new leader places all tables again.
+    known: Mutex<BTreeMap<JobId, (NodeId, u64)>>,
     /// The last lock set number.
     last: AtomicU64,
 }
@@ -53,7 +55,7 @@ impl DmlRouter {
     fn locks(&self, session: i32) -> RemoteLockClient {
         let number = self.inner.last.fetch_add(1, Ordering::Relaxed) + 1;
         let opening = LockStreamHeader { owner: LockOwner::from(self.inner.node.0) << 32 | LockOwner::from(session), number };
-        RemoteLockClient { queues: self.clone(), opening, stream: None, joined: BTreeSet::new() }
+        RemoteLockClient { queues: self.clone(), opening, stream: None, node: None, joined: BTreeSet::new() }
     }
 
     /// A router on `node`, which looks up table locations in `meta` and connects through `nodes`.
@@ -64,20 +66,27 @@ impl DmlRouter {
 
 impl DmlRouterInner {
     async fn find(&self, job: JobId) -> Result<Option<NodeId>> {
-        let known = self.known.lock().get(&job).copied();
+        let lead = self.meta.leads();
+        let known = self.known.lock().get(&job).filter(|(_, of)| *of == lead).map(|(node, _)| *node);
         if known.is_some() {
             return Ok(known);
         }
         let found = self.meta.dml_node_of(job).await?;
         if let Some(node) = found {
-            self.known.lock().insert(job, node);
+            self.known.lock().insert(job, (node, lead));
+        } else if !self.meta.catalog().jobs.contains_key(&job) {
+            return Err(Error::new(ErrorKind::Conflict, SqlState::UNDEFINED_TABLE, "the table was dropped concurrently"));
         }
         Ok(found)
     }
 
+    async fn connect(&self, node: NodeId) -> Option<RpcConnection> {
+        clock::timeout(CONNECT_TIMEOUT, self.nodes.peer(node)?.connection()).await?.ok()
+    }
+
     /// `None`: nothing was written, and the table may be elsewhere.
     async fn write_to(&self, node: NodeId, payload: Bytes) -> Option<Result<WriteReceipt>> {
-        let connection = self.nodes.peer(node)?.connection().await.ok()?;
+        let connection = self.connect(node).await?;
         match connection.call(WRITE, payload, WRITE_WAIT).await {
             Ok(answer) => Some(codec::decode(&answer)),
             Err(error) if error.sqlstate() == WRONG_NODE => None,
@@ -121,7 +130,7 @@ impl DmlSink for DmlRouter {
         if payload.len() > MAX_CALL_BYTES {
             return self.locks(0).write_over_stream(job, &payload, Vec::new()).await;
         }
-        let patience = RetryDeadline::new();
+        let deadline = RetryDeadline::new();
         loop {
             if let Some(node) = self.inner.find(job).await?
                 && let Some(written) = self.inner.write_to(node, payload.clone()).await
@@ -129,7 +138,7 @@ impl DmlSink for DmlRouter {
                 return written;
             }
             self.inner.known.lock().remove(&job);
-            patience.pause().await?;
+            deadline.pause().await?;
         }
     }
 
@@ -144,6 +153,8 @@ struct RemoteLockClient {
     opening: LockStreamHeader,
     /// Open while any lock is held.
     stream: Option<RpcStream>,
+    /// The other end of the stream.
+    node: Option<NodeId>,
     /// Other lock sets that were merged into this one.
     joined: BTreeSet<u64>,
 }
@@ -158,20 +169,57 @@ async fn round_trip<T: DeserializeOwned>(stream: &mut RpcStream, messages: &[&[u
 }
 
 impl RemoteLockClient {
-    async fn open(&self, job: JobId) -> Result<Option<RpcStream>> {
+    async fn open(&mut self, job: JobId) -> Result<Option<RpcStream>> {
         let inner = &self.queues.inner;
-        let Some(peer) = inner.find(job).await?.and_then(|node| inner.nodes.peer(node)) else { return Ok(None) };
-        let Ok(connection) = peer.connection().await else { return Ok(None) };
+        let Some(node) = inner.find(job).await? else { return Ok(None) };
+        self.node = Some(node);
+        let Some(connection) = inner.connect(node).await else { return Ok(None) };
         Ok(connection.open(LOCKS, codec::encode(&self.opening)?.into(), RETRY_TIMEOUT).await.ok())
     }
 
+    /// Whether every node knows the requests for loads, shared rows and versions.
+    fn has_codec_17(&self) -> bool {
+        self.queues.inner.meta.catalog().codec >= codec::INCREMENTAL_COMMITS
+    }
+
+    async fn request_lock(&mut self, job: JobId, request: Vec<u8>) -> Result<bool> {
+        let deadline = RetryDeadline::new();
+        let locked: RemoteLockResponse = loop {
+            let is_first = self.stream.is_none();
+            if is_first {
+                self.stream = self.open(job).await?;
+            }
+            if let Some(stream) = &mut self.stream {
+                match round_trip(stream, &[&request]).await {
+                    Ok(locked) => break locked,
+                    Err(error) if error.kind() != ErrorKind::Unavailable => return Err(error),
+                    Err(_) if !is_first => return Err(locks_lost()),
+                    Err(_) => self.stream = None,
+                }
+            }
+            // No lock was held yet, so retrying at the table's new location is safe.
+            self.queues.inner.known.lock().remove(&job);
+            deadline.pause().await?;
+        };
+        self.queues.inner.store.wait_for(locked.version).await;
+        Ok(locked.is_locked)
+    }
+
     async fn write_over_stream(&mut self, job: JobId, changes: &[u8], others: Vec<u64>) -> Result<WriteReceipt> {
-        let patience = RetryDeadline::new();
+        // A node that has lost the table may be about to stop, and a write to it would have an unknown outcome.
+        let inner = &self.queues.inner;
+        if self.stream.is_some() && inner.find(job).await? != self.node {
+            inner.known.lock().remove(&job);
+            if inner.find(job).await? != self.node {
+                return Err(locks_lost());
+            }
+        }
+        let deadline = RetryDeadline::new();
         while self.stream.is_none() {
             self.stream = self.open(job).await?;
             if self.stream.is_none() {
                 self.queues.inner.known.lock().remove(&job);
-                patience.pause().await?;
+                deadline.pause().await?;
             }
         }
         let stream = self.stream.as_mut().ok_or_else(locks_lost)?;
@@ -202,31 +250,21 @@ impl RemoteLocks for RemoteLockClient {
         let listed = |keys: &BinaryArray| keys.iter().flatten().map(<[u8]>::to_vec).collect();
         let request = codec::encode(&match target {
             LockTarget::Rows(keys) => RemoteLockRequest::Lock { table, keys: keys.map(listed), waits },
+            LockTarget::SharedRows(keys) if self.has_codec_17() => RemoteLockRequest::LockShared { table, keys: listed(keys), waits },
+            LockTarget::SharedRows(keys) => RemoteLockRequest::Lock { table, keys: Some(listed(keys)), waits },
+            LockTarget::Load(rows) if self.has_codec_17() => RemoteLockRequest::LockLoad { table, rows: rows.to_vec(), waits },
+            LockTarget::Load(_) => RemoteLockRequest::Lock { table, keys: None, waits },
             // Earlier releases have no named locks, so the whole table is locked instead.
             _ if !self.queues.inner.meta.has_name_locks() => RemoteLockRequest::Lock { table, keys: None, waits },
             LockTarget::Shared(names) => RemoteLockRequest::LockNames { table, names: listed(names), is_exclusive: false, waits },
             LockTarget::Exclusive(names) => RemoteLockRequest::LockNames { table, names: listed(names), is_exclusive: true, waits },
         })?;
-        let patience = RetryDeadline::new();
-        let locked: RemoteLockResponse = loop {
-            let is_first = self.stream.is_none();
-            if is_first {
-                self.stream = self.open(job).await?;
-            }
-            if let Some(stream) = &mut self.stream {
-                match round_trip(stream, &[&request]).await {
-                    Ok(locked) => break locked,
-                    Err(error) if error.kind() != ErrorKind::Unavailable => return Err(error),
-                    Err(_) if !is_first => return Err(locks_lost()),
-                    Err(_) => self.stream = None,
-                }
-            }
-            // No lock was held yet, so retrying at the table's new location is safe.
-            self.queues.inner.known.lock().remove(&job);
-            patience.pause().await?;
-        };
-        self.queues.inner.store.wait_for(locked.version).await;
-        Ok(locked.is_locked)
+        self.request_lock(job, request).await
+    }
+
+    async fn is_written_since(&mut self, table: ObjectId, rows: Vec<u64>, since: (u64, Epoch)) -> Result<bool> {
+        let request = codec::encode(&RemoteLockRequest::CheckVersions { table, rows, since })?;
+        Ok(self.has_codec_17() && !self.request_lock(table.into(), request).await?)
     }
 
     async fn write(&mut self, changes: Vec<(ObjectId, DmlChanges)>, mut others: Vec<u64>) -> Result<WriteReceipt> {

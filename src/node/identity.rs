@@ -103,21 +103,35 @@ impl NodeIdentity {
         wait: Duration,
     ) -> Result<(u64, NodeId)> {
         let deadline = clock::now() + wait;
-        let cluster = loop {
-            match marks(objects).await.map_err(super::plain)?.as_slice() {
-                [cluster] => break *cluster,
-                [] if clock::now() < deadline => clock::sleep(POLL_INTERVAL).await,
+        loop {
+            let cluster = match marks(objects).await.map_err(super::plain)?.as_slice() {
+                [cluster] => *cluster,
+                // A restore adds its mark before it removes the old one.
+                _ if clock::now() < deadline => {
+                    clock::sleep(POLL_INTERVAL).await;
+                    continue;
+                }
                 [] => bail!(
                     "no cluster was created in this object store within {wait:?}: start the first --meta node with the same --store-url"
                 ),
                 _ => bail!("the object store is marked by several clusters; it cannot be used"),
+            };
+            let leader =
+                LeaderClient::new(LocalEndpoint::new(Hello::new(format!("{cluster:016x}"), 0), transport.clone()), config.meta.clone());
+            let left = deadline.saturating_duration_since(clock::now()).max(POLL_INTERVAL);
+            let restored = async {
+                loop {
+                    clock::sleep(POLL_INTERVAL).await;
+                    if marks(objects).await.is_ok_and(|marked| !marked.contains(&cluster)) {
+                        return;
+                    }
+                }
+            };
+            tokio::select! {
+                node = MetaHandle::register(&leader, None, info.clone(), left) => return Ok((cluster, node.map_err(super::plain)?)),
+                () = restored => {}
             }
-        };
-        let leader =
-            LeaderClient::new(LocalEndpoint::new(Hello::new(format!("{cluster:016x}"), 0), transport.clone()), config.meta.clone());
-        let left = deadline.saturating_duration_since(clock::now()).max(POLL_INTERVAL);
-        let node = MetaHandle::register(&leader, None, info.clone(), left).await.map_err(super::plain)?;
-        Ok((cluster, node))
+        }
     }
 
     fn store(&self) -> Result<()> {

@@ -11,9 +11,10 @@ use eddyline_protocol::control::{DmlChanges, DmlSink, LockTarget, WriteReceipt};
 use eddyline_protocol::{chunk_bytes, codec};
 use eddyline_raft_meta::MetaHandle;
 use eddyline_rpc::{ReceiveHalf, RpcStream, SendHalf};
+use eddyline_serving::write::versions::WrittenRows;
 use eddyline_serving::{LocalLockGuard, LockOwner, RowLocks};
 use eddyline_store::Store;
-use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
+use eddyline_types::{Epoch, Error, ErrorKind, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -61,6 +62,12 @@ pub enum RemoteLockRequest {
         /// Waits for conflicting locks instead of giving up.
         waits: bool,
     },
+    /// See [`LockTarget::Load`]. Answered by [`RemoteLockResponse`]. Needs codec version 17.
+    LockLoad { table: ObjectId, rows: Vec<u64>, waits: bool },
+    /// Answered by a [`RemoteLockResponse`] that is locked unless one of the rows was written since. Needs codec version 17.
+    CheckVersions { table: ObjectId, rows: Vec<u64>, since: (u64, Epoch) },
+    /// See [`LockTarget::SharedRows`]. Answered by [`RemoteLockResponse`]. Needs codec version 17.
+    LockShared { table: ObjectId, keys: Vec<Vec<u8>>, waits: bool },
 }
 
 /// The result of a lock request.
@@ -113,12 +120,29 @@ impl LockService {
         receiving: &mut ReceiveHalf<'_>,
     ) -> Result<()> {
         while let Some(message) = receiving.next_long().await? {
-            let (table, keys, is_exclusive, waits) = match codec::decode(&message)? {
-                RemoteLockRequest::Lock { table, keys, waits } => (table, keys, None, waits),
-                RemoteLockRequest::LockNames { table, names, is_exclusive, waits } => (table, Some(names), Some(is_exclusive), waits),
+            let request = codec::decode(&message)?;
+            let mut listed = None;
+            let (table, target, waits) = match &request {
+                RemoteLockRequest::Lock { table, keys, waits } => {
+                    listed = keys.as_ref().map(BinaryArray::from_iter_values);
+                    (*table, LockTarget::Rows(listed.as_ref()), *waits)
+                }
+                RemoteLockRequest::LockNames { table, names, is_exclusive, waits } => {
+                    let names = listed.insert(BinaryArray::from_iter_values(names));
+                    (*table, if *is_exclusive { LockTarget::Exclusive(names) } else { LockTarget::Shared(names) }, *waits)
+                }
+                RemoteLockRequest::LockShared { table, keys, waits } => {
+                    (*table, LockTarget::SharedRows(listed.insert(BinaryArray::from_iter_values(keys))), *waits)
+                }
+                RemoteLockRequest::LockLoad { table, rows, waits } => (*table, LockTarget::Load(rows), *waits),
+                RemoteLockRequest::CheckVersions { table, rows, since } => {
+                    let answer = RemoteLockResponse { is_locked: !self.locks.is_written_since(*table, rows, *since), version: 0 };
+                    sending.send_long(&[&codec::encode(&answer)?], RESPONSE_TIMEOUT).await?;
+                    continue;
+                }
                 RemoteLockRequest::Write { others } => {
                     let changes = receiving.next_long().await?.ok_or_else(|| Error::internal("a write without changes"))?;
-                    let written = self.write(owner, slot, &others, chunk_bytes::decode_changes(&changes)?).await;
+                    let written = self.write(owner, slot, others, chunk_bytes::decode_changes(&changes)?).await;
                     sending.send_long(&[&codec::encode(&written)?], RESPONSE_TIMEOUT).await?;
                     continue;
                 }
@@ -127,12 +151,6 @@ impl LockService {
                 return Err(Error::new(ErrorKind::Unavailable, WRONG_NODE, "the table is on another node"));
             }
             let mut held = slot.lock().take().ok_or_else(locks_lost)?;
-            let keys = keys.map(BinaryArray::from_iter_values);
-            let target = match (&keys, is_exclusive) {
-                (Some(names), Some(true)) => LockTarget::Exclusive(names),
-                (Some(names), Some(false)) => LockTarget::Shared(names),
-                (keys, _) => LockTarget::Rows(keys.as_ref()),
-            };
             let mut is_locked = held.try_lock(table, target);
             if !is_locked && waits {
                 tokio::select! {
@@ -165,6 +183,7 @@ impl LockService {
         if !self.worker.has_queues(&tables) {
             return Err(locks_lost());
         }
+        let rows = WrittenRows::of(&self.meta.catalog(), &changes);
         let written = match self.worker.write(changes).await {
             Ok(written) => written,
             Err(error) => {
@@ -175,9 +194,11 @@ impl LockService {
         };
         let (this, places) = (self.clone(), written.clone());
         spawn::task("locks of a write", async move {
-            for (job, generation) in places.jobs {
-                // An error means a rollback, which also ends the wait.
-                let _ = this.meta.wait_committed(job, generation, places.epoch, COMMIT_WAIT).await;
+            // An error means a rollback, which also ends the wait.
+            if let Some((job, generation)) = places.jobs.first()
+                && this.meta.wait_committed(*job, *generation, places.epoch, COMMIT_WAIT).await.is_ok()
+            {
+                this.locks.record(rows, &places);
             }
             drop(held);
         });

@@ -43,6 +43,7 @@ const STORE_PROBE: Duration = Duration::from_secs(10);
 const COMMIT_WAIT: Duration = Duration::from_secs(300);
 /// How long startup waits for jobs to recover before it accepts clients.
 const JOBS_READY: Duration = Duration::from_secs(30);
+const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A running node.
 pub struct Node {
@@ -93,7 +94,7 @@ pub async fn wait_for_signal() {
 impl Node {
     /// Starts the node and returns once it accepts requests. The error is one line for the user.
     pub async fn start(config: Config) -> Result<Node> {
-        eddyline_env::metrics::install();
+        let metrics = eddyline_env::metrics::install();
         eddyline_session::budget::set_process_limit(config.memory_limit_bytes as usize);
         create_data_dir(&config.data_dir)?;
         let tls = config.cluster.as_ref().and_then(|cluster| cluster.tls.as_ref());
@@ -101,11 +102,18 @@ impl Node {
         let objects = ObjectStorage::open(&config.store_url).map_err(plain)?;
         probe(&objects).await?;
         let core = Core::start(&config, Infrastructure::new(objects, RpcTransport::tcp(tls))).await?;
+        // Histograms keep every sample until their upkeep, which otherwise runs only when they are scraped.
+        let stop = core.stop.clone();
+        spawn::task("metrics-upkeep", async move {
+            while eddyline_env::clock::timeout(METRICS_UPKEEP_INTERVAL, stop.cancelled()).await.is_none() {
+                metrics.run_upkeep();
+            }
+        });
         let pg_listen = core.roles.contains(&NodeRole::Frontend).then_some(config.pg_listen);
         require_authentication(&config, core.frontend(), &pg_listen.into_iter().chain([config.http_listen]).collect::<Vec<_>>()).await?;
         let mut pgwire = None;
         if let Some(address) = pg_listen {
-            let stopped = core.stop.clone().cancelled_owned();
+            let stopped = Box::pin(core.stop.clone().cancelled_owned());
             pgwire = Some(eddyline_pgwire::serve(&address.to_string(), core.frontend().clone(), stopped).await.map_err(plain)?);
         }
         let http = eddyline_http::serve(config.http_listen, core.frontend().clone(), &config.http_hosts, &config.http_origins)

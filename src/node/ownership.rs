@@ -221,6 +221,12 @@ impl StoreOwnership {
         matches!(*self.status.borrow(), OwnershipStatus::Held)
     }
 
+    /// Returns when the claim is complete.
+    pub(super) async fn wait_held(&self) {
+        // The sender lives as long as we do.
+        let _ = self.status.subscribe().wait_for(|status| matches!(status, OwnershipStatus::Held)).await;
+    }
+
     /// Returns when another server owns the store.
     pub(super) async fn wait_lost(&self) -> Error {
         match self.status.subscribe().wait_for(|status| matches!(status, OwnershipStatus::Lost(_))).await.as_deref() {

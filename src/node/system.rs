@@ -179,6 +179,7 @@ impl SystemState for NodeSystemState {
                     jobs: d.jobs.clone(),
                     phase: d.phase.clone().into_owned(),
                     epoch: d.epoch,
+                    skipped: d.skipped.clone(),
                     failures: d.failures,
                     last_error: d.last_error.clone(),
                 })

@@ -3,7 +3,9 @@
 use crate::connection;
 use crate::session::SessionFactory;
 use eddyline_env::{clock, spawn};
+use eddyline_session::Frontend;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
+use futures::future::BoxFuture;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,7 +40,11 @@ impl PgwireServer {
 
 /// Listens on an address (`127.0.0.1:4566`) and serves Postgres clients until `shutdown` completes; then idle clients are told (57P01), statements end,
 /// and after some seconds the rest is cut off. Error: the address cannot be listened on.
-pub async fn serve<E: SessionFactory>(
+pub fn serve<'a>(address: &'a str, frontend: Frontend, shutdown: BoxFuture<'static, ()>) -> BoxFuture<'a, Result<PgwireServer>> {
+    Box::pin(serve_sessions(address, frontend, shutdown))
+}
+
+pub(crate) async fn serve_sessions<E: SessionFactory>(
     address: &str,
     engine: E,
     shutdown: impl Future<Output = ()> + Send + 'static,

@@ -1,12 +1,16 @@
 //! The catalog of relations, jobs and roles. Replicated by Raft, read everywhere as an immutable snapshot.
 
 mod change;
+mod relations;
 
 pub use change::CatalogChange;
+pub(crate) use relations::RelationKey;
+pub use relations::RelationMap;
 
 use crate::constraint::{IndexDetails, TableConstraints};
 use crate::database::DatabaseDef;
 use crate::function::FunctionDef;
+use crate::persistent::PersistentMap;
 use crate::plan::FragmentGraph;
 use crate::privileges::{Acl, DefaultPrivilege, Privilege, PrivilegeObject};
 use crate::role::{AccessToken, RoleDef};
@@ -61,6 +65,9 @@ pub struct ColumnDef {
     /// Details of the declared type beyond `data_type` and `length`.
     #[serde(deserialize_with = "crate::codec::since::<12, _, _>", serialize_with = "crate::codec::added_in::<12, _, _>")]
     pub declared: Option<Arc<crate::declared_type::DeclaredType>>,
+    /// Set if ADD COLUMN gave existing rows a value: its SQL text, which is empty unless it was a default. Older snapshots read it.
+    #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
+    pub missing_value: Option<String>,
 }
 
 /// Whether INSERT may give an identity column a value.
@@ -103,6 +110,7 @@ impl ColumnDef {
             required: false,
             history: Vec::new(),
             declared: None,
+            missing_value: None,
         }
     }
 
@@ -370,8 +378,8 @@ pub struct Catalog {
     /// Grows with every change.
     pub version: u64,
     /// All relations, those being created included.
-    pub relations: BTreeMap<ObjectId, Arc<Relation>>,
-    pub jobs: BTreeMap<JobId, Arc<Job>>,
+    pub relations: RelationMap,
+    pub jobs: PersistentMap<JobId, Arc<Job>>,
     /// Namespaces besides the system's.
     pub schemas: Vec<String>,
     #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
@@ -380,7 +388,7 @@ pub struct Catalog {
     pub connections: BTreeMap<String, ConnectionDef>,
     /// COMMENT ON, by relation and column (`None`: the relation itself).
     #[serde(deserialize_with = "crate::codec::since::<3, _, _>")]
-    pub comments: BTreeMap<(ObjectId, Option<String>), String>,
+    pub comments: PersistentMap<(ObjectId, Option<String>), String>,
     /// Roles by name. `root` always exists, even without an entry.
     #[serde(deserialize_with = "crate::codec::since::<7, _, _>")]
     pub roles: BTreeMap<String, RoleDef>,
@@ -389,7 +397,7 @@ pub struct Catalog {
     pub schema_owners: BTreeMap<String, String>,
     /// ACLs of objects whose privileges GRANT or REVOKE has changed.
     #[serde(deserialize_with = "crate::codec::since::<8, _, _>")]
-    pub grants: BTreeMap<PrivilegeObject, Acl>,
+    pub grants: PersistentMap<PrivilegeObject, Acl>,
     #[serde(deserialize_with = "crate::codec::since::<9, _, _>")]
     pub tokens: BTreeMap<String, AccessToken>,
     /// ALTER DEFAULT PRIVILEGES: the ACLs of future objects.
@@ -448,7 +456,9 @@ impl Catalog {
 
     /// Any relation by name, those being created included: names must be unique among all.
     pub fn find_any(&self, schema_name: &str, name: &str) -> Option<&Arc<Relation>> {
-        self.relations.values().find(|r| r.name == name && r.schema_name == schema_name && !self.staged.contains_key(&r.id))
+        self.relations
+            .with_key(RelationKey::name(name))
+            .find(|r| r.name == name && r.schema_name == schema_name && !self.staged.contains_key(&r.id))
     }
 
     /// Whether readers may see the relation.
@@ -463,7 +473,7 @@ impl Catalog {
 
     /// Relations that read the given one directly.
     pub fn dependents(&self, id: ObjectId) -> impl Iterator<Item = &Arc<Relation>> {
-        self.relations.values().filter(move |r| r.depends_on.contains(&id))
+        self.relations.with_key(RelationKey::DependsOn(id))
     }
 
     /// A state table of any job.

@@ -97,6 +97,7 @@ pub fn decode_changes(bytes: &[u8]) -> Result<Vec<(ObjectId, DmlChanges)>> {
     let all = |chunks: Vec<Vec<u8>>| chunks.into_iter().map(decode).collect::<Result<Vec<_>>>();
     let whole = |parts: EncodedChanges| {
         Ok::<_, Error>(DmlChanges {
+            is_asynchronous: false,
             inserts: all(parts.inserts)?,
             changes: all(parts.changes)?,
             generation: parts.generation,

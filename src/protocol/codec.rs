@@ -17,6 +17,8 @@ pub const VERSION: u8 = 17;
 pub const PACKED: u8 = 16;
 /// From this version on, each database has its own privileges and default privileges.
 pub const DATABASE_PRIVILEGES: u8 = 17;
+/// From this version on, small checkpoints travel in the Raft log, and a barrier skips the jobs that have not changed.
+pub const INCREMENTAL_COMMITS: u8 = 17;
 /// The oldest that is written: that of the previous release.
 pub const BASELINE: u8 = 10;
 /// Part of every error about an unknown, higher format version.
@@ -71,6 +73,21 @@ where
     if READING.get() < FIRST { Ok(T::default()) } else { T::deserialize(deserializer) }
 }
 
+/// For `#[serde(with = "...")]`: copies a `Vec<u8>` at once instead of byte by byte. The encoding is the same.
+pub mod byte_string {
+    use serde::{Deserializer, Serializer};
+
+    /// Writes the length and the bytes.
+    pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(bytes)
+    }
+
+    /// Borrows before it copies, so that a damaged length allocates nothing.
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+        <&[u8] as serde::Deserialize>::deserialize(deserializer).map(<[u8]>::to_vec)
+    }
+}
+
 /// Encodes a value.
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
     WRITING.set(BASELINE);
@@ -93,7 +110,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
         _ => return Err(Error::corruption(format!("a record {NEWER} (codec version {version}; this release reads up to {VERSION})"))),
     }
     READING.set(*version);
-    let decoded = bincode::serde::decode_from_slice(rest, bincode::config::standard());
+    let decoded = bincode::serde::borrow_decode_from_slice(rest, bincode::config::standard());
     READING.set(VERSION);
     let (value, read) = decoded.map_err(|e| Error::corruption(format!("cannot decode: {e}")))?;
     if read != rest.len() {

@@ -1,5 +1,6 @@
 //! Constraints of tables, and the keys of indexes. Sessions enforce them: no job knows of them.
 
+use crate::catalog::RelationKey;
 use crate::catalog::{Catalog, IndexDef, Relation, RelationKind};
 use crate::codec::{added_in, since};
 use crate::plan::Expr;
@@ -268,7 +269,7 @@ impl Catalog {
 
     /// All indexes of a relation, with expression and partial ones.
     pub fn all_indexes(&self, of: ObjectId) -> impl Iterator<Item = (&Arc<Relation>, &IndexDef)> {
-        let own = self.relations.range(of..).filter_map(move |(_, r)| Some((r, r.index.as_ref().filter(|index| index.table == of)?)));
+        let own = self.relations.with_key(RelationKey::IndexOf(of)).filter_map(|r| Some((r, r.index.as_ref()?)));
         own.filter(|(r, _)| self.is_visible(r.id) && !r.is_retired() && !self.staged.contains_key(&r.id))
     }
 
@@ -279,7 +280,10 @@ impl Catalog {
 
     /// The foreign keys that reference a table, each with its own table.
     pub fn referencing(&self, parent: ObjectId) -> impl Iterator<Item = (&Arc<Relation>, &ForeignKey)> {
-        let all = self.relations.values().flat_map(|child| child.rules.foreign_keys.iter().map(move |key| (child, key)));
+        let all = self
+            .relations
+            .with_key(RelationKey::ForeignKeyTo(parent))
+            .flat_map(|child| child.rules.foreign_keys.iter().map(move |key| (child, key)));
         all.filter(move |(child, key)| key.parent == parent && !self.staged.contains_key(&child.id))
     }
 

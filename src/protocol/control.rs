@@ -9,6 +9,9 @@
 //! 4. On any failure of a shard the executor answers `Failed` once per build and sends nothing more for that domain's attempt; meta then calls
 //!    `reset` for all its jobs (which ends their shards and forgets their uncommitted writes) and starts at 1.
 //!
+//! A barrier may skip jobs, but never a reader of a job that it includes. So a job emits rows between two barriers only if it was reported
+//! `awake` with the first; otherwise its input waits for the barrier that `Wake` or `Write` asks for.
+//!
 //! New jobs join a running domain with `build` (their shards wait), then a barrier with `BarrierMutation::Attach`, which reaches them over
 //! the new edges or, for shards without an attached input, by injection. Jobs leave with `BarrierMutation::Drop`.
 //! `attempt` numbers the builds (unique over all domains and leaders: its upper half is the leader's term): events of an earlier attempt are ignored.
@@ -21,6 +24,7 @@
 
 use crate::barrier::Barrier;
 use crate::catalog::Job;
+use crate::codec::{INCREMENTAL_COMMITS, PACKED};
 use crate::version::VersionDelta;
 use arrow::array::BinaryArray;
 use async_trait::async_trait;
@@ -70,6 +74,9 @@ pub enum ExecutorEvent {
         backfilled: Vec<JobId>,
         /// Rows that entered the domain in this epoch (0: idle).
         rows: u64,
+        /// Jobs that the next barrier must include.
+        #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
+        awake: Vec<JobId>,
     },
     /// A checkpoint's files are durable in the object store.
     Uploaded {
@@ -122,6 +129,14 @@ pub enum ExecutorEvent {
         operator: String,
         error: Error,
     },
+    /// A transaction's rows wait for a barrier that includes all its tables. Needs codec version 17.
+    Write {
+        jobs: Vec<JobId>,
+        /// The last barrier before the rows.
+        after: Epoch,
+        /// Whether that barrier should be a checkpoint.
+        needs_checkpoint: bool,
+    },
 }
 
 impl ExecutorEvent {
@@ -130,6 +145,12 @@ impl ExecutorEvent {
         match self {
             Self::OperatorFailed { domain, attempt, job, operator, error } if version < 11 => {
                 Self::Failed { domain, attempt, job, operator, error }
+            }
+            Self::Collected { domain, attempt, epoch, backfilled, rows, .. } if version < INCREMENTAL_COMMITS => {
+                Self::Collected { domain, attempt, epoch, backfilled, rows, awake: Vec::new() }
+            }
+            Self::Write { jobs, after, .. } if version < INCREMENTAL_COMMITS => {
+                Self::Wake { job: jobs.first().copied().unwrap_or_default(), after: Some(after).filter(|_| version >= PACKED) }
             }
             event => event,
         }
@@ -178,6 +199,9 @@ pub trait RemoteLocks: Send + Sync + 'static {
     /// holders are readable on this node.
     async fn lock(&mut self, table: ObjectId, lock: LockTarget<'_>, waits: bool) -> Result<bool>;
 
+    /// Whether one of the rows, given by [`key_hash`], is known to have been written after an epoch of a generation.
+    async fn is_written_since(&mut self, table: ObjectId, rows: Vec<u64>, since: (u64, Epoch)) -> Result<bool>;
+
     /// As [`DmlSink::write`], under these locks and others of the same session. Their node holds them until the changes are visible.
     async fn write(&mut self, changes: Vec<(ObjectId, DmlChanges)>, others: Vec<u64>) -> Result<WriteReceipt>;
 }
@@ -187,10 +211,19 @@ pub trait RemoteLocks: Send + Sync + 'static {
 pub enum LockTarget<'a> {
     /// Rows by their table keys; `None`: all. Also takes [`DEFINITION_LOCK`] in shared mode.
     Rows(Option<&'a BinaryArray>),
+    /// Rows in shared mode, for FOR SHARE.
+    SharedRows(&'a BinaryArray),
+    /// Any number of rows by [`key_hash`], ascending, for a load that reads none of them. It conflicts with `Rows`, but not with other loads.
+    Load(&'a [u64]),
     /// Named locks, in shared mode.
     Shared(&'a BinaryArray),
     /// Named locks, in exclusive mode.
     Exclusive(&'a BinaryArray),
+}
+
+/// Stands for a table key where there are too many to keep.
+pub fn key_hash(key: &[u8]) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(key)
 }
 
 /// The named lock that all writers of a table hold in shared mode. Holding it exclusively excludes writers.
@@ -237,6 +270,8 @@ pub struct DmlChanges {
     pub watermark: crate::watermark::WatermarkEffect,
     /// Records for the table's errors.
     pub warnings: Vec<crate::ErrorRecord>,
+    /// Nobody waits for them to be durable. Not sent between nodes: in a cluster, only durable rows are visible.
+    pub is_asynchronous: bool,
 }
 
 impl DmlChanges {

@@ -102,21 +102,24 @@ impl Catalog {
 
     /// Sets the labels of an enum type and of all columns of that type.
     pub fn set_labels(&mut self, id: ObjectId, labels: &[String]) {
-        for relation in self.relations.values_mut().filter(|r| r.id == id || r.columns.iter().any(|column| column.uses_type(id))) {
+        let uses_type = |r: &crate::Relation| r.id == id || r.columns.iter().any(|column| column.uses_type(id));
+        self.relations.update_where(uses_type, |relation| {
             // The type's own column was made before it had an id.
             let wanted = Some(id).filter(|id| *id != relation.id);
-            let relation = Arc::make_mut(relation);
             set_labels(&mut relation.columns, wanted, labels);
             relation.spec.iter_mut().for_each(|spec| set_labels(&mut spec.columns, wanted, labels));
-        }
+        });
         let reads = |fragment: &Fragment| matches!(&fragment.head, FragmentHead::Source { spec, .. } if spec.columns.iter().any(|c| c.uses_type(id)));
-        for job in self.jobs.values_mut().filter(|job| job.graph.fragments.iter().any(reads)) {
-            for fragment in &mut Arc::make_mut(&mut Arc::make_mut(job).graph).fragments {
-                if let FragmentHead::Source { spec, .. } = &mut fragment.head {
-                    set_labels(&mut spec.columns, Some(id), labels);
+        self.jobs.update_where(
+            |job| job.graph.fragments.iter().any(reads),
+            |job| {
+                for fragment in &mut Arc::make_mut(&mut Arc::make_mut(job).graph).fragments {
+                    if let FragmentHead::Source { spec, .. } = &mut fragment.head {
+                        set_labels(&mut spec.columns, Some(id), labels);
+                    }
                 }
-            }
-        }
+            },
+        );
     }
 
     /// Whether the columns' copies of their types are those in the catalog.

@@ -1,7 +1,7 @@
 //! Frontiers: the newest readable and the newest durable epoch of each job.
 
+use crate::persistent::PersistentMap;
 use eddyline_types::{Epoch, JobId};
-use std::collections::BTreeMap;
 
 /// The progress of one job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,8 +25,8 @@ impl Frontier {
     }
 }
 
-/// The frontiers of all jobs. Jobs of one domain always have equal frontiers.
+/// The frontiers of all jobs. A running job is never behind a job that it reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Frontiers {
-    pub jobs: BTreeMap<JobId, Frontier>,
+    pub jobs: PersistentMap<JobId, Frontier>,
 }

@@ -1,7 +1,7 @@
 //! The types that the engines share: catalog, plans, barriers, control messages and store versions.
 //!
 //! Reading order: [`catalog`] with [`constraint`], [`database`] and [`staging`]; [`plan`] (fragments and operators); [`table`] (state tables);
-//! [`barrier`]; [`version`] (committed files); [`frontier`] (readable epochs); [`control`] (between meta and executors); [`node`];
+//! [`barrier`]; [`version`] and [`memtable`] (committed rows); [`frontier`] (readable epochs); [`control`] (between meta and executors); [`node`];
 //! [`role`], [`privileges`] and [`visibility`] (access control); [`error_record`] (rows in error); [`codec`] and [`chunk_bytes`] (serialization).
 //! This crate does no I/O and knows no planner: scalar expressions are opaque bytes here.
 
@@ -21,7 +21,9 @@ pub mod error_record;
 pub mod fence;
 pub mod frontier;
 pub mod function;
+pub mod memtable;
 pub mod node;
+pub mod persistent;
 pub mod plan;
 pub mod privileges;
 pub mod role;

@@ -394,7 +394,8 @@ mod tests {
         catalog.databases.insert("app".into(), crate::database::DatabaseDef { oid: 1, owner: ROOT.into() });
         let mut privileges = Acl::default();
         privileges.change("ann", &[Privilege::Create], true);
-        catalog.grants.insert(catalog.database_object("app"), privileges);
+        let database = catalog.database_object("app");
+        catalog.grants.insert(database, privileges);
         let may =
             |catalog: &Catalog, privilege, database: &str| catalog.has_privilege("ann", privilege, &catalog.database_object(database));
         assert!(may(&catalog, Privilege::Create, DEFAULT_DATABASE), "older nodes know one set of privileges");

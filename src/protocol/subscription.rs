@@ -1,6 +1,7 @@
 //! Change feeds in the catalog: retention of changes, and the positions of named cursors.
 
 use crate::catalog::Catalog;
+use crate::catalog::RelationKey;
 use crate::codec::{added_in, since};
 use eddyline_types::{Epoch, ObjectId, TableId};
 use serde::{Deserialize, Serialize};
@@ -55,7 +56,8 @@ impl Subscription {
 impl Catalog {
     /// The tables whose changes are retained for feeds, each with the epoch up to which they may be discarded.
     pub fn kept_changes(&self, now_ms: u64) -> BTreeMap<TableId, Epoch> {
-        let subscriptions = self.relations.values().filter_map(|r| r.subscription.as_ref()).map(|s| (s.of, s.retention_ms));
+        let subscriptions =
+            self.relations.with_key(RelationKey::Subscription).filter_map(|r| r.subscription.as_ref()).map(|s| (s.of, s.retention_ms));
         let followed = self.followed.iter().filter(|(_, until_ms)| **until_ms > now_ms).map(|(of, _)| (*of, FEED_RETENTION_MS));
         let mut kept: BTreeMap<TableId, Epoch> = BTreeMap::new();
         for (of, retention_ms) in subscriptions.chain(followed) {

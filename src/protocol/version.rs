@@ -1,9 +1,12 @@
 //! Versions: the immutable set of SSTs that committed epochs read.
 
 use crate::fence::CommitFence;
+use crate::memtable::{LoggedBlock, Memtable};
+use crate::persistent::PersistentMap;
 use eddyline_types::{Epoch, TableId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A sorted, immutable file of the store.
@@ -45,6 +48,12 @@ pub struct VersionDelta {
     /// Tables that can be read at past epochs, from these on. A commit begins the history of a table that has none, a compaction may shorten it.
     #[serde(deserialize_with = "crate::codec::since::<5, _, _>")]
     pub history: Vec<(TableId, Epoch)>,
+    /// The rows of a small checkpoint, for the memtable.
+    #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
+    pub logged: Vec<Arc<LoggedBlock>>,
+    /// The blocks that leave the memtable, because `added` has their rows.
+    #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
+    pub flushed: Option<Range<u64>>,
 }
 
 /// The files and committed epochs at one point of the log. Applying the same deltas gives the same version everywhere.
@@ -53,20 +62,23 @@ pub struct StoreVersion {
     /// Grows with every delta.
     pub id: u64,
     /// `levels[0]` is newest last and may overlap; higher levels are sorted and disjoint per table.
-    pub levels: Vec<Vec<Arc<SstInfo>>>,
+    pub levels: Arc<Vec<Vec<Arc<SstInfo>>>>,
     /// The newest durable epoch of each table.
-    pub committed: BTreeMap<TableId, Epoch>,
+    pub committed: PersistentMap<TableId, Epoch>,
     /// Tables that were dropped and may still have rows in files.
     pub dropped: Vec<TableId>,
     /// The oldest readable epoch of each table that retains history.
     #[serde(deserialize_with = "crate::codec::since::<5, _, _>")]
-    pub history: BTreeMap<TableId, Epoch>,
+    pub history: PersistentMap<TableId, Epoch>,
     /// Which files commits may still add.
     #[serde(deserialize_with = "crate::codec::since::<11, _, _>", serialize_with = "crate::codec::added_in::<11, _, _>")]
     pub fence: CommitFence,
     /// The codec version that all nodes read, which decides the format of new files. 0 before version 16.
     #[serde(deserialize_with = "crate::codec::since::<16, _, _>", serialize_with = "crate::codec::added_in::<16, _, _>")]
     pub codec: u8,
+    /// Committed rows that are in no file yet.
+    #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
+    pub memtable: Memtable,
 }
 
 impl SstInfo {
@@ -83,6 +95,7 @@ impl VersionDelta {
     /// Leaves the rows of some tables out of a checkpoint. They stay in its files, where no reader or compaction looks for them.
     pub fn exclude(&mut self, tables: &[TableId]) {
         self.history.retain(|(table, _)| !tables.contains(table));
+        self.logged.retain(|block| !tables.contains(&block.table));
         self.added.retain_mut(|(_, file)| file.exclude(tables));
     }
 }
@@ -96,9 +109,10 @@ impl StoreVersion {
     /// For migrations: the rows of a table are in these files from now on, and in no others.
     pub fn replace_rows(&mut self, table: TableId, files: Vec<SstInfo>) {
         self.id += 1;
-        self.levels.resize(self.levels.len().max(1), Vec::new());
-        self.levels.iter_mut().for_each(|level| level.retain_mut(|file| Arc::make_mut(file).exclude(&[table])));
-        self.levels[0].extend(files.into_iter().map(Arc::new));
+        let levels = Arc::make_mut(&mut self.levels);
+        levels.resize(levels.len().max(1), Vec::new());
+        levels.iter_mut().for_each(|level| level.retain_mut(|file| Arc::make_mut(file).exclude(&[table])));
+        levels[0].extend(files.into_iter().map(Arc::new));
     }
 
     /// The next version, in which the writers that `fence` closes are closed too.
@@ -116,22 +130,10 @@ impl StoreVersion {
     pub fn apply(&self, delta: &VersionDelta) -> Option<StoreVersion> {
         let mut next = self.clone();
         next.id += 1;
-        for name in &delta.removed {
-            let found = next.levels.iter_mut().any(|level| {
-                let before = level.len();
-                level.retain(|sst| sst.object != *name);
-                level.len() != before
-            });
-            if !found {
-                return None;
-            }
-        }
-        for (level, sst) in &delta.added {
-            let level = *level as usize;
-            if next.levels.len() <= level {
-                next.levels.resize(level + 1, Vec::new());
-            }
-            next.levels[level].push(Arc::new(sst.clone()));
+        delta.logged.iter().for_each(|block| next.memtable.push(block.clone()));
+        let changes_files = !delta.added.is_empty() || !delta.removed.is_empty() || delta.flushed.is_some();
+        if changes_files {
+            next.apply_files(delta)?;
         }
         for (table, epoch) in &delta.committed {
             let slot = next.committed.entry(*table).or_default();
@@ -151,9 +153,38 @@ impl StoreVersion {
                 next.dropped.push(*table);
             }
         }
-        let live: std::collections::BTreeSet<TableId> = next.files().flat_map(|f| f.tables.iter().map(|t| t.table)).collect();
-        next.dropped.retain(|t| live.contains(t));
+        if !next.dropped.is_empty() && (changes_files || !delta.dropped.is_empty()) {
+            let live: BTreeSet<TableId> = next.files().flat_map(|f| f.tables.iter().map(|t| t.table)).collect();
+            next.dropped.retain(|t| live.contains(t));
+        }
         Some(next)
+    }
+
+    fn apply_files(&mut self, delta: &VersionDelta) -> Option<()> {
+        let levels = Arc::make_mut(&mut self.levels);
+        for name in &delta.removed {
+            levels.iter_mut().find_map(|level| level.iter().position(|sst| sst.object == *name).map(|at| level.remove(at)))?;
+        }
+        let uploads = || delta.added.iter().filter(|(level, _)| *level == 0);
+        let mut newer_files = 0;
+        if let Some(flushed) = &delta.flushed {
+            newer_files = self.memtable.remove(flushed)?;
+        } else if uploads().next().is_some() {
+            let tables: BTreeSet<TableId> = uploads().flat_map(|(_, file)| &file.tables).map(|part| part.table).collect();
+            self.memtable.add_files(uploads().count(), |table| tables.contains(&table));
+        }
+        for (level, sst) in &delta.added {
+            levels.resize(levels.len().max(*level as usize + 1), Vec::new());
+            let files = &mut levels[*level as usize];
+            files.insert(files.len().checked_sub(newer_files)?, Arc::new(sst.clone()));
+        }
+        Some(())
+    }
+
+    /// The table and row count of each part of a file or the memtable, tombstones and old versions included.
+    pub fn stored_rows(&self) -> impl Iterator<Item = (TableId, u64)> {
+        let logged = self.memtable.blocks().map(|block| (block.table, block.rows.into()));
+        self.files().flat_map(|file| &file.tables).map(|part| (part.table, part.rows)).chain(logged)
     }
 
     pub fn files(&self) -> impl Iterator<Item = &Arc<SstInfo>> {

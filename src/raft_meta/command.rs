@@ -88,6 +88,14 @@ pub enum MetaChange {
     Migrate(Box<MetaMigration>),
 }
 
+impl MetaChange {
+    /// The size of the rows that it carries.
+    pub(crate) fn logged_bytes(&self) -> usize {
+        let MetaChange::CommitEpoch(commit) = self else { return 0 };
+        commit.delta.logged.iter().map(|block| block.bytes.len()).sum()
+    }
+}
+
 /// The parts of the state that a migration rewrites.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetaMigration {
@@ -130,7 +138,7 @@ pub struct EpochCommit {
     pub domain: DomainId,
     /// The epoch of the checkpoint.
     pub epoch: Epoch,
-    /// New files and the committed epochs of all tables of the domain.
+    /// New rows, and the committed epochs of the tables of the barrier's jobs.
     pub delta: VersionDelta,
     /// Jobs whose creation is complete with this epoch: they become `Running`.
     pub ready: Vec<JobId>,

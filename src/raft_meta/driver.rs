@@ -115,20 +115,26 @@ pub(crate) fn now() -> ClockReading {
 
 impl CoordinatorDriver {
     /// Runs until the coordinator has stopped, every handle is gone, or another node leads.
-    pub async fn run(mut self, deposed: impl Future<Output = ()>) {
-        tokio::pin!(deposed);
+    pub fn run(self, deposed: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(self.event_loop(deposed))
+    }
+
+    async fn event_loop(mut self, mut deposed: BoxFuture<'static, ()>) {
         // Export the counters at zero, so that alerts see their first increase.
         metrics::counter!("eddyline_domain_rollbacks_total").increment(0);
         metrics::counter!("eddyline_domain_quarantines_total").increment(0);
+        self.record_raft_stats();
         for node in self.executors.keys().copied().collect::<Vec<_>>() {
             self.step(CoordinatorEvent::NodeUp { node });
         }
-        let mut look = clock::now() + LAG_CHECK_INTERVAL;
+        // Both timers outlive an event: setting one may take a system call.
+        let mut lag_check = Box::pin(clock::sleep(LAG_CHECK_INTERVAL));
+        let (mut tick, mut tick_us) = (Box::pin(clock::sleep(Duration::ZERO)), None);
         while !self.coordinator.is_stopped() {
-            let sleep = self.coordinator.next_deadline_us().map(|due| {
-                let wait = due.saturating_sub(now().mono_us).max(SHORTEST_SLEEP_US);
-                clock::now() + Duration::from_micros(wait)
-            });
+            if let Some(due_us) = self.coordinator.next_deadline_us().filter(|due_us| tick_us.is_none_or(|set_us| *due_us < set_us)) {
+                tick.set(clock::sleep(Duration::from_micros(due_us.saturating_sub(now().mono_us).max(SHORTEST_SLEEP_US))));
+                tick_us = Some(due_us);
+            }
             tokio::select! {
                 Some(event) = self.work.next(), if !self.work.is_empty() => self.step(event),
                 Some(event) = self.events.recv() => self.step(CoordinatorEvent::Executor { node: OWN_NODE, event }),
@@ -143,18 +149,31 @@ impl CoordinatorDriver {
                     Some(request) => self.request(request),
                     None => break,
                 },
-                () = clock::sleep_until(look) => {
-                    look = clock::now() + LAG_CHECK_INTERVAL;
+                () = &mut lag_check => {
+                    lag_check.set(clock::sleep(LAG_CHECK_INTERVAL));
+                    self.record_raft_stats();
+                    // Statements whose client gave up are forgotten; their effects stand.
+                    self.answers.retain(|_, answer| !answer.is_closed());
                     // A stuck job publishes no frontier, so its freshness is recorded here.
                     for (job, seconds) in self.coordinator.lag_seconds(clock::unix_millis()).filter(|(_, seconds)| *seconds >= LAG_CHECK_INTERVAL.as_secs_f64()) {
                         metrics::gauge!("eddyline_freshness_seconds", "job" => job.to_string()).set(seconds);
                     }
                 }
-                () = clock::sleep_until(sleep.unwrap_or_else(clock::now)), if sleep.is_some() => self.step(CoordinatorEvent::Tick),
+                () = &mut tick, if tick_us.is_some() => {
+                    tick_us = None;
+                    self.step(CoordinatorEvent::Tick);
+                }
             }
         }
         self.ready.send_replace(false);
         tracing::debug!("the coordinator has stopped");
+    }
+
+    fn record_raft_stats(&self) {
+        let stats = self.raft.stats();
+        metrics::gauge!("eddyline_raft_term").set(stats.term as f64);
+        metrics::gauge!("eddyline_raft_log_index").set(stats.last_log.unwrap_or(0) as f64);
+        metrics::gauge!("eddyline_raft_applied_index").set(stats.last_applied.unwrap_or(0) as f64);
     }
 
     fn node(&mut self, event: NodeEvent) {
@@ -224,8 +243,6 @@ impl CoordinatorDriver {
         if let Some(error) = self.coordinator.halted().filter(|_| self.halted.borrow().is_none()) {
             self.halted.send_replace(Some(error.clone()));
         }
-        // Statements whose client gave up are forgotten; their effects stand.
-        self.answers.retain(|_, answer| !answer.is_closed());
     }
 
     fn perform(&mut self, effect: CoordinatorEffect) {
@@ -300,10 +317,6 @@ impl CoordinatorDriver {
                 store.install(state.version.clone());
             }
             metrics::histogram!("eddyline_raft_commit_seconds").record((clock::monotonic_nanos() - started) as f64 / 1e9);
-            let stats = raft.stats();
-            metrics::gauge!("eddyline_raft_term").set(stats.term as f64);
-            metrics::gauge!("eddyline_raft_log_index").set(stats.last_log.unwrap_or(0) as f64);
-            metrics::gauge!("eddyline_raft_applied_index").set(stats.last_applied.unwrap_or(0) as f64);
             (result, state)
         });
         let raft = self.raft.clone();
@@ -330,8 +343,8 @@ fn observe(observation: MetricSample) {
 /// How old the newest visible epoch of a job is when it becomes visible.
 fn record_freshness(old: &Frontiers, new: &Frontiers) {
     let now_ms = clock::unix_millis();
-    for (job, frontier) in &new.jobs {
-        if old.jobs.get(job).is_none_or(|f| f.collected != frontier.collected) && frontier.collected.0 > 0 {
+    for (job, frontier) in new.jobs.changes_since(&old.jobs).filter_map(|(job, frontier)| Some((job, frontier?))) {
+        if old.jobs.get(&job).is_none_or(|f| f.collected != frontier.collected) && frontier.collected.0 > 0 {
             let seconds = now_ms.saturating_sub(frontier.collected.millis()) as f64 / 1e3;
             metrics::gauge!("eddyline_freshness_seconds", "job" => job.to_string()).set(seconds);
         }

@@ -175,9 +175,14 @@ impl MetaState {
     /// Changes a table's columns. Relations with ids from `next_object` on are planned against the new columns.
     fn alter_table(&mut self, new: &Relation, graph: Option<&FragmentGraph>, from: &[ColumnDef]) -> Result<ChangeOutcome, ChangeRejection> {
         let changed = || ChangeRejection::new(RejectionCode::Changed, format!("table \"{}\" was altered concurrently", new.name));
-        let known = self.catalog.relations.get(&new.id).filter(|r| r.has_columns(from) && !self.catalog.staged.contains_key(&r.id));
-        let known = known.ok_or_else(changed)?;
-        self.check_references(new)?;
+        let known = self.catalog.relations.get(&new.id).filter(|r| r.has_columns(from)).ok_or_else(changed)?;
+        // A transaction may reserve columns in a table that it has staged.
+        let only_reserves = graph.is_some() && new.has_columns(from) && self.catalog.codec >= eddyline_protocol::codec::INCREMENTAL_COMMITS;
+        if !self.catalog.staged.contains_key(&new.id) {
+            self.check_references(new)?;
+        } else if !only_reserves {
+            return Err(changed());
+        }
         // The transaction may have prepared storage for this change and later ones: keep that storage and its plan.
         let mut columns = new.columns.clone();
         for ((column, stored), _) in
@@ -258,10 +263,10 @@ fn configure(catalog: &mut Catalog, id: ObjectId, options: BTreeMap<String, Stri
     let Some(spec) = &mut relation.spec else { return };
     spec.options = options;
     let spec = spec.clone();
-    for job in catalog.jobs.values_mut() {
+    for job in catalog.jobs.clone().values() {
         let mut graph = job.graph.as_ref().clone();
         if graph.configure(id, &spec) {
-            Arc::make_mut(job).graph = Arc::new(graph);
+            catalog.jobs.insert(job.id, Arc::new(eddyline_protocol::Job { graph: Arc::new(graph), ..job.as_ref().clone() }));
         }
     }
 }

@@ -9,11 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The jobs that a job reads: owners of the fragments that feed it, and job-bearing relations that its relation names.
 /// Plain sources have no job, so jobs over one source stay apart.
 pub fn upstream_jobs(catalog: &Catalog, job: &Job) -> BTreeSet<JobId> {
+    let named = catalog.relations.get(&job.id.into()).into_iter().flat_map(|relation| &relation.depends_on);
+    let named: Vec<_> = named.filter_map(|id| catalog.jobs.get(&JobId::from(*id))).collect();
+    // The owner of a fragment is nearly always among the named jobs.
+    let owner = |fragment| named.iter().copied().chain(catalog.jobs.values()).find(|other| find(other, fragment).is_some());
     let mut found: BTreeSet<JobId> =
-        outside_edges(job).filter_map(|edge| owner(catalog, sender(edge)?)).map(|(owner, _)| owner.id).collect();
-    if let Some(relation) = catalog.relations.get(&job.id.into()) {
-        found.extend(relation.depends_on.iter().map(|id| JobId::from(*id)).filter(|id| catalog.jobs.contains_key(id)));
-    }
+        outside_edges(job).filter_map(sender).filter_map(owner).chain(named.iter().copied()).map(|other| other.id).collect();
     found.remove(&job.id);
     found
 }
@@ -28,22 +29,26 @@ pub fn attachment(job: &Job) -> Option<BarrierMutation> {
 ///
 /// Shards are spread starting at the least loaded node. A fragment that reads another's table is colocated with it, because it reads rows
 /// that are not uploaded yet. All DML queues are on one node, so that a transaction's changes share an epoch.
-pub fn place(catalog: &Catalog, jobs: &[BuildJob], running: &ShardPlacement, nodes: &BTreeSet<NodeId>) -> ShardPlacement {
-    let mut load: BTreeMap<NodeId, usize> = nodes.iter().map(|n| (*n, 0)).collect();
-    for node in running.values().flatten() {
-        load.entry(*node).and_modify(|shards| *shards += 1);
-    }
+pub fn place(
+    catalog: &Catalog,
+    jobs: &[BuildJob],
+    running: &ShardPlacement,
+    load: &BTreeMap<NodeId, usize>,
+    nodes: &BTreeSet<NodeId>,
+) -> ShardPlacement {
+    let mut load: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, load.get(node).copied().unwrap_or(0))).collect();
     let mut places = ShardPlacement::new();
-    let Some(mut entry) = nodes.first().copied() else { return places };
+    let Some(first) = nodes.first().copied() else { return places };
     let queues = catalog.jobs.values().flat_map(|j| &j.graph.fragments).filter(|f| matches!(f.head, FragmentHead::Dml { .. }));
-    let standing = queues.filter_map(|f| running.get(&f.id)).flatten().find(|n| nodes.contains(n));
-    entry = standing.copied().unwrap_or(entry);
+    let entry = std::cell::LazyCell::new(|| {
+        queues.filter_map(|f| running.get(&f.id)).flatten().copied().find(|n| nodes.contains(n)).unwrap_or(first)
+    });
     for BuildJob { job, .. } in jobs {
         let mut order: Vec<NodeId> = nodes.iter().copied().collect();
         order.sort_by_key(|node| (load[node], *node));
         for fragment in &job.graph.fragments {
             let chosen: Vec<NodeId> = match fragment.parallelism {
-                Parallelism::Single if matches!(fragment.head, FragmentHead::Dml { .. }) => vec![entry],
+                Parallelism::Single if matches!(fragment.head, FragmentHead::Dml { .. }) => vec![*entry],
                 Parallelism::Single => vec![order[0]],
                 Parallelism::Default => {
                     let shards = job.parallelism.clamp(1, vnode::VNODE_COUNT as u32);
@@ -92,15 +97,21 @@ pub fn would_improve(catalog: &Catalog, jobs: &[BuildJob], running: &ShardPlacem
     let own: BTreeSet<FragmentId> = jobs.iter().flat_map(|j| &j.job.graph.fragments).map(|f| f.id).collect();
     let mut others = running.clone();
     others.retain(|fragment, _| !own.contains(fragment));
-    let mut anew = place(catalog, jobs, &others, nodes);
+    let mut anew = place(catalog, jobs, &others, &load(&others), nodes);
     anew.extend(others);
     cost(&anew, nodes) < cost(running, nodes)
 }
 
+/// The number of shards on each node.
+pub fn load(places: &ShardPlacement) -> BTreeMap<NodeId, usize> {
+    let mut load = BTreeMap::new();
+    places.values().flatten().for_each(|node| *load.entry(*node).or_default() += 1);
+    load
+}
+
 /// The number of shards on unusable nodes, and the imbalance of the rest.
 fn cost(places: &ShardPlacement, nodes: &BTreeSet<NodeId>) -> (usize, usize) {
-    let mut load: BTreeMap<NodeId, usize> = BTreeMap::new();
-    places.values().flatten().for_each(|node| *load.entry(*node).or_default() += 1);
+    let load = load(places);
     let outside = load.iter().filter(|(node, _)| !nodes.contains(node)).map(|(_, shards)| shards).sum();
     (outside, load.values().map(|shards| shards * shards).sum())
 }
@@ -163,10 +174,6 @@ fn outside_edges(job: &Job) -> impl Iterator<Item = &Edge> {
 
 fn find(job: &Job, id: FragmentId) -> Option<&Fragment> {
     job.graph.fragments.iter().find(|f| f.id == id)
-}
-
-fn owner(catalog: &Catalog, id: FragmentId) -> Option<(&Job, &Fragment)> {
-    catalog.jobs.values().find_map(|job| find(job, id).map(|f| (job.as_ref(), f)))
 }
 
 #[cfg(test)]

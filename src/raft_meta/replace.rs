@@ -50,8 +50,11 @@ pub(crate) fn inherit_from_predecessor(catalog: &mut Catalog, old: ObjectId, new
     catalog.comments.retain(|(of, _), _| *of != old);
     catalog.comments.extend(comments);
     let names_old = |r: &Relation| r.owning_table() == Some(old) || r.rules.foreign_keys.iter().any(|key| key.parent == old);
-    for relation in catalog.relations.values_mut().filter(|r| r.id != old && names_old(r)).map(Arc::make_mut) {
-        relation.sequence.iter_mut().flat_map(|sequence| &mut sequence.owner).for_each(|(table, _)| *table = new);
-        relation.rules.foreign_keys.iter_mut().filter(|key| key.parent == old).for_each(|key| key.parent = new);
-    }
+    catalog.relations.update_where(
+        |r| r.id != old && names_old(r),
+        |relation| {
+            relation.sequence.iter_mut().flat_map(|sequence| &mut sequence.owner).for_each(|(table, _)| *table = new);
+            relation.rules.foreign_keys.iter_mut().filter(|key| key.parent == old).for_each(|key| key.parent = new);
+        },
+    );
 }

@@ -8,7 +8,6 @@ use eddyline_protocol::Catalog;
 use eddyline_protocol::catalog::FIRST_OID;
 use eddyline_protocol::privileges::{DefaultPrivilege, PUBLIC_ROLE, Privilege, PrivilegeObject};
 use eddyline_protocol::role::{AccessToken, ROOT, ROOT_OID, RoleDef, RoleOptions};
-use std::sync::Arc;
 
 /// Tokens that a user may have.
 const MAX_TOKENS: usize = 100;
@@ -95,8 +94,9 @@ impl MetaState {
         let catalog = self.change_catalog();
         catalog.roles.retain(|name, _| !names.contains(name));
         catalog.roles.values_mut().for_each(|role| role.member_of.retain(|name| !names.contains(name)));
-        let privileges = catalog.grants.values_mut().chain(catalog.default_privileges.values_mut());
-        privileges.for_each(|privileges| privileges.given.retain(|name, _| !names.contains(name)));
+        let revoke = |acl: &mut eddyline_protocol::privileges::Acl| acl.given.retain(|name, _| !names.contains(name));
+        catalog.grants.update_where(|acl| acl.given.keys().any(|name| names.contains(name)), revoke);
+        catalog.default_privileges.values_mut().for_each(revoke);
         catalog.default_privileges.retain(|default_privileges, _| !names.contains(&default_privileges.owner));
         catalog.tokens.retain(|_, token| !names.contains(&token.user));
         Ok(ChangeOutcome::Done)
@@ -209,9 +209,7 @@ impl MetaState {
             PrivilegeObject::Schema(name) => drop(catalog.schema_owners.insert(name.clone(), owner.to_owned())),
             PrivilegeObject::Relation(id) => {
                 // Its indexes and column sequences change owner with it.
-                for relation in catalog.relations.values_mut().filter(|r| belongs(r, *id)) {
-                    Arc::make_mut(relation).owner = owner.to_owned();
-                }
+                catalog.relations.update_where(|r| belongs(r, *id), |relation| owner.clone_into(&mut relation.owner));
             }
             PrivilegeObject::Secret(name) => catalog.secrets.get_mut(name).into_iter().for_each(|s| s.owner = owner.to_owned()),
             PrivilegeObject::Connection(name) => catalog.connections.get_mut(name).into_iter().for_each(|c| c.owner = owner.to_owned()),

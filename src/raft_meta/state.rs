@@ -5,6 +5,7 @@
 
 use crate::command::{ChangeOutcome, ChangeRejection, EpochCommit, MetaChange, MetaCommand, NewRelation, RejectionCode};
 use eddyline_protocol::node::{NodeInfo, NodeRole};
+use eddyline_protocol::persistent::PersistentMap;
 use eddyline_protocol::plan::NextIds;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{
@@ -32,7 +33,7 @@ pub struct MetaState {
     /// The last committed epoch of each job's newest generations, oldest first. A generation ends with a rollback: epochs that were handed out in it and are
     /// later than its end are lost, whatever was committed since.
     #[serde(deserialize_with = "codec::since::<6, _, _>")]
-    pub generations: BTreeMap<JobId, Vec<(u64, Epoch)>>,
+    pub generations: PersistentMap<JobId, Vec<(u64, Epoch)>>,
     /// How many commands were applied: says which of two states is newer.
     #[serde(deserialize_with = "codec::since::<6, _, _>")]
     pub commands: u64,
@@ -84,7 +85,7 @@ impl Default for MetaState {
             next_object: 1,
             reserved: Epoch::ZERO,
             workers: BTreeMap::new(),
-            generations: BTreeMap::new(),
+            generations: PersistentMap::new(),
             commands: 0,
             leads: 0,
             leader: NodeId::default(),
@@ -184,14 +185,18 @@ impl MetaState {
         self.nodes.iter().filter(|(_, node)| node.has_role(NodeRole::Compute)).map(|(id, _)| *id).collect()
     }
 
-    /// The committed frontiers of all jobs.
-    pub fn frontiers(&self) -> Frontiers {
-        let frontier = |job: &Arc<Job>| {
+    /// Brings the committed frontiers of an earlier state up to this one.
+    pub fn advance_frontiers(&self, earlier: &MetaState, frontiers: &mut Frontiers) {
+        let committed = self.generations.changes_since(&earlier.generations).map(|(job, _)| job);
+        for id in self.catalog.jobs.changes_since(&earlier.catalog.jobs).map(|(job, _)| job).chain(committed) {
+            let Some(job) = self.catalog.jobs.get(&id) else {
+                frontiers.jobs.remove(&id);
+                continue;
+            };
             let committed = job.graph.tables.iter().map(|t| self.committed(t.id)).max().unwrap_or_default();
-            let generation = self.generations.get(&job.id).and_then(|ends| ends.last()).map_or(0, |(generation, _)| *generation);
-            (job.id, Frontier { collected: committed, committed, generation })
-        };
-        Frontiers { jobs: self.catalog.jobs.values().map(frontier).collect() }
+            let generation = self.generations.get(&id).and_then(|ends| ends.last()).map_or(0, |(generation, _)| *generation);
+            frontiers.jobs.insert(id, Frontier { collected: committed, committed, generation });
+        }
     }
 
     fn restore(&mut self, backup: &[u8], cluster: u64, key: &[u8]) -> Result<ChangeOutcome, ChangeRejection> {
@@ -363,15 +368,20 @@ impl MetaState {
 
     fn commit_epoch(&mut self, commit: &EpochCommit) -> Result<ChangeOutcome, ChangeRejection> {
         self.check_fence(&commit.delta)?;
-        let live = self.live_tables();
+        // Commands of the first release do not name their jobs.
+        let live = match commit.generations.as_slice() {
+            [] => tables_of(self.catalog.jobs.values()),
+            jobs => tables_of(jobs.iter().filter_map(|(job, _)| self.catalog.jobs.get(job))),
+        };
         let mut delta = commit.delta.clone();
         // Jobs may have been dropped while their last checkpoint was on its way.
         delta.committed.retain(|(table, _)| live.contains(table));
+        delta.logged.retain(|block| live.contains(&block.table));
         delta.dropped = delta
             .added
             .iter()
             .flat_map(|(_, sst)| sst.tables.iter().map(|t| t.table))
-            .filter(|table| !live.contains(table))
+            .filter(|table| !live.contains(table) && self.catalog.table(*table).is_none())
             .collect::<BTreeSet<_>>()
             .into_iter()
             .collect();
@@ -400,7 +410,7 @@ impl MetaState {
 
     fn commit_compaction(&mut self, delta: &VersionDelta) -> Result<ChangeOutcome, ChangeRejection> {
         self.check_fence(delta)?;
-        let live = self.live_tables();
+        let live = tables_of(self.catalog.jobs.values());
         let mut delta = delta.clone();
         delta.committed.clear();
         delta.dropped =
@@ -414,10 +424,6 @@ impl MetaState {
 
     pub(crate) fn committed(&self, table: TableId) -> Epoch {
         self.version.committed.get(&table).copied().unwrap_or(Epoch::ZERO)
-    }
-
-    fn live_tables(&self) -> BTreeSet<TableId> {
-        self.catalog.jobs.values().flat_map(|j| j.graph.tables.iter().map(|t| t.id)).collect()
     }
 
     pub(crate) fn change_catalog(&mut self) -> &mut Catalog {
@@ -435,6 +441,10 @@ impl MetaState {
             None => false,
         }
     }
+}
+
+fn tables_of<'j>(jobs: impl Iterator<Item = &'j Arc<Job>>) -> BTreeSet<TableId> {
+    jobs.flat_map(|job| &job.graph.tables).map(|table| table.id).collect()
 }
 
 fn dependents_rejection(relation: &Relation, dependents: &[&Arc<Relation>]) -> ChangeRejection {

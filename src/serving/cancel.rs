@@ -5,6 +5,7 @@
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use std::future::Future;
 use std::sync::Arc;
+use std::task::Poll;
 use tokio::sync::watch;
 
 /// Why a statement ends early.
@@ -78,11 +79,19 @@ impl CancelToken {
     }
 
     /// Runs a future until it is done or the handle is set; the future is then dropped.
-    pub async fn race<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
-        tokio::select! {
-            biased;
-            reason = self.cancelled() => Err(reason.error()),
-            result = work => result,
+    pub fn race<T>(&self, work: impl Future<Output = Result<T>>) -> impl Future<Output = Result<T>> {
+        // An `async fn` would hold the work twice, and so double the size of each caller's future.
+        let mut work = Box::pin(work);
+        async move {
+            let mut cancelled = std::pin::pin!(self.cancelled());
+            std::future::poll_fn(|context| {
+                self.check()?;
+                match work.as_mut().poll(context) {
+                    Poll::Pending => cancelled.as_mut().poll(context).map(|reason| Err(reason.error())),
+                    done @ Poll::Ready(_) => done,
+                }
+            })
+            .await
         }
     }
 }

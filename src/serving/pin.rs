@@ -42,6 +42,15 @@ pub enum ReadFreshness {
     Committed,
 }
 
+/// What the rows of a snapshot have in a column that was added later.
+#[derive(Clone, Debug)]
+pub struct MissingValue {
+    pub table: ObjectId,
+    pub column: usize,
+    /// An array of one.
+    pub value: arrow::array::ArrayRef,
+}
+
 /// The consistent state that a statement reads. It pins the snapshot's files and buffers.
 #[derive(Clone)]
 pub struct ReadPoint {
@@ -55,6 +64,7 @@ pub struct ReadPoint {
     log: Option<Arc<ReadLog>>,
     /// The changes, and the deletion of rows that others have locked.
     unlocked: Option<WriteSet>,
+    pub(crate) missing_values: Vec<MissingValue>,
 }
 
 impl ReadPoint {
@@ -77,6 +87,7 @@ impl ReadPoint {
                     newer: None,
                     log: None,
                     unlocked: None,
+                    missing_values: Vec::new(),
                 });
             }
         }
@@ -88,11 +99,17 @@ impl ReadPoint {
         ReadPoint { changes, ..self }
     }
 
+    /// Fills in columns that are newer than the snapshot.
+    pub fn with_missing_values(self, missing_values: Vec<MissingValue>) -> Self {
+        ReadPoint { missing_values, ..self }
+    }
+
     /// The point as a transaction's snapshot: without the relations that were not complete yet.
     pub fn frozen(self) -> Self {
         let is_complete = |job: &JobId| self.catalog.is_visible((*job).into()) && !self.catalog.staged.contains_key(&(*job).into());
-        let jobs = self.frontiers.jobs.iter().filter(|(job, _)| is_complete(job) && self.catalog.jobs.contains_key(job));
-        ReadPoint { frontiers: Arc::new(Frontiers { jobs: jobs.map(|(job, frontier)| (*job, *frontier)).collect() }), ..self }
+        let mut frontiers = Frontiers::clone(&self.frontiers);
+        frontiers.jobs.retain(|job, _| is_complete(job) && self.catalog.jobs.contains_key(job));
+        ReadPoint { frontiers: Arc::new(frontiers), ..self }
     }
 
     /// This snapshot with the catalog of a later point, which also gives the rows of relations that the transaction has `created`.
@@ -181,7 +198,7 @@ impl ReadPoint {
 
     /// Whether an index has the stored rows of its table.
     pub(crate) fn is_index_current(&self, index: ObjectId, table: ObjectId) -> bool {
-        self.epoch(index).is_ok_and(|epoch| self.epoch(table).ok() == Some(epoch))
+        self.epoch(index).is_ok_and(|epoch| self.epoch(table).is_ok_and(|of_table| of_table <= epoch))
     }
 
     /// A relation that has rows to read, with the description of its table.

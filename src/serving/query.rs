@@ -20,6 +20,7 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
 use datafusion::physical_plan::execute_stream;
 use datafusion::scalar::ScalarValue;
+use eddyline_env::clock::StatementTime;
 use eddyline_env::spawn;
 use eddyline_expr::bound::{BoundQuery, RelationSource, StepSource};
 use eddyline_expr::guard::guard_plan;
@@ -109,6 +110,8 @@ impl PlannerStates {
             (true, false) => self.all.clone(),
         };
         state.mark_start_execution();
+        state.execution_props_mut().query_execution_start_time =
+            arrow::temporal_conversions::timestamp_us_to_datetime(StatementTime::current().transaction as i64).map(|time| time.and_utc());
         state
     }
 }
@@ -175,7 +178,7 @@ pub async fn run(states: &PlannerStates, point: &ReadPoint, run: QueryRun<'_>) -
     let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
     let (cancel, profile) = (run.cancel.clone(), run.profile.cloned());
     let start = if is_deep(&plan) { spawn::deep_query } else { spawn::query };
-    let task = start(async move {
+    let task = start(StatementTime::current().scope(async move {
         let plan = match state.optimize(&plan).and_then(guard_plan) {
             Ok(plan) => plan,
             Err(e) => return drop(planned.send(Err(from_datafusion(e)))),
@@ -213,7 +216,7 @@ pub async fn run(states: &PlannerStates, point: &ReadPoint, run: QueryRun<'_>) -
             }
             next = rows.next().await;
         }
-    });
+    }));
     let mut task = QueryTask(Some(task));
     let started = run.cancel.race(async { Ok(started.await) }).await?;
     match started {

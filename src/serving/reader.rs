@@ -2,6 +2,7 @@
 //!
 //! A table without a key (`MaterializeMode::Multiset`) stores each row's multiplicity in an extra last column, `_weight`.
 
+use crate::pin::MissingValue;
 use crate::pin::ReadPoint;
 use crate::write::changes::{TableWriteSet, WriteSet};
 use crate::write::reads::ReadLog;
@@ -35,6 +36,7 @@ pub struct RelationReader {
     changes: Option<Arc<TableWriteSet>>,
     /// Where a serializable transaction records its reads.
     log: Option<Arc<ReadLog>>,
+    missing: Vec<MissingValue>,
 }
 
 impl std::fmt::Debug for RelationReader {
@@ -68,7 +70,18 @@ impl RelationReader {
         if !weighted {
             desc.schema = schema.clone();
         }
-        Ok(RelationReader { snapshot, epoch, relation, desc: Arc::new(desc), schema, weighted, changes, log: point.log().cloned() })
+        let missing = point.missing_values.iter().filter(|value| value.table == id).cloned().collect();
+        Ok(RelationReader {
+            snapshot,
+            epoch,
+            relation,
+            missing,
+            desc: Arc::new(desc),
+            schema,
+            weighted,
+            changes,
+            log: point.log().cloned(),
+        })
     }
 
     /// A reader of what a relation had at its last checkpoint at or before an epoch.
@@ -123,10 +136,15 @@ impl RelationReader {
         let batches = futures::stream::iter(ranges)
             .map(move |range| {
                 let options = ScanOptions { range, columns: Some(stored.clone()), reverse: false, limit, with_keys: false };
-                reader.snapshot.scan(reader.desc.id, reader.epoch, options)
+                reader.scan_stored(options)
             })
             .flatten();
         Ok(expand_all(shape, batches))
+    }
+
+    fn scan_stored(&self, options: ScanOptions) -> BoxStream<'static, Result<RecordBatch>> {
+        let (columns, missing) = (options.columns.clone().unwrap_or_default(), self.missing.clone());
+        self.snapshot.scan(self.desc.id, self.epoch, options).map(move |batch| filled(batch?, &columns, &missing)).boxed()
     }
 
     /// Scans the stored rows that the transaction has not changed, then the rows that it has written.
@@ -146,7 +164,7 @@ impl RelationReader {
         let (reader, changes) = (self.clone(), changes.clone());
         let stored = futures::stream::iter(ranges).flat_map(move |range| {
             let options = ScanOptions { range, columns: Some(columns.clone()), reverse: false, limit: None, with_keys: true };
-            reader.snapshot.scan(reader.desc.id, reader.epoch, options)
+            reader.scan_stored(options)
         });
         let untouched = stored.map(move |batch| {
             let batch = batch?;
@@ -173,7 +191,7 @@ impl RelationReader {
         if self.weighted {
             return Err(Error::internal("a multiset has no keys to look up"));
         }
-        Ok((positions, shape.rows(&batch, None)?))
+        Ok((positions, shape.rows(&filled(batch, &shape.stored, &self.missing)?, None)?))
     }
 
     async fn get_changed(&self, changes: &TableWriteSet, keys: &BinaryArray, columns: &[usize]) -> Result<(Vec<usize>, RecordBatch)> {
@@ -213,6 +231,20 @@ impl RelationReader {
     pub fn is_weighted(&self) -> bool {
         self.weighted
     }
+}
+
+/// Stored rows of the given columns, with the values that they lack.
+fn filled(rows: RecordBatch, columns: &[usize], missing: &[MissingValue]) -> Result<RecordBatch> {
+    if missing.iter().all(|value| !columns.contains(&value.column)) {
+        return Ok(rows);
+    }
+    let (schema, mut arrays, count) = rows.into_parts();
+    for (array, column) in arrays.iter_mut().zip(columns) {
+        if let Some(missing) = missing.iter().find(|value| value.column == *column) {
+            *array = take(&missing.value, &UInt32Array::from_value(0, count), None)?;
+        }
+    }
+    Ok(RecordBatch::try_new(schema, arrays)?)
 }
 
 /// Maps stored columns to output columns.

@@ -163,7 +163,7 @@ impl ServingFixture {
 
     fn frontier(&self, collected: u64, committed: u64, generation: u64) {
         let frontier = Frontier { collected: Epoch(collected), committed: Epoch(committed), generation };
-        let jobs: BTreeMap<JobId, Frontier> = [1, 2].map(|j| (JobId(j), frontier)).into();
+        let jobs = [1, 2].into_iter().map(|j| (JobId(j), frontier)).collect();
         *self.view.frontiers.lock() = Arc::new(Frontiers { jobs });
     }
 

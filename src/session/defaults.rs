@@ -1,6 +1,7 @@
 //! Records that lack a field: the defaults of their columns, and warnings about them.
 
 use crate::session::Session;
+use crate::write::request::CommitRequest;
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::Schema;
 use eddyline_connect::{ColumnDefaults, DefaultValues};
@@ -31,13 +32,8 @@ impl Session {
         if warnings.is_empty() || self.frontend.catalog().codec < EVENT_TIME_CODEC {
             return;
         }
-        if let Err(error) = crate::write::commit::write_staged(
-            self,
-            vec![(table, DmlChanges { warnings, ..DmlChanges::default() })],
-            &CancelToken::default(),
-        )
-        .await
-        {
+        let request = CommitRequest::unlocked(table, DmlChanges { warnings, ..DmlChanges::default() });
+        if let Err(error) = request.commit(self, &CancelToken::default()).await {
             tracing::warn!(%table, %error, "cannot record warnings about missing fields");
         }
     }

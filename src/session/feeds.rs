@@ -14,6 +14,9 @@ use eddyline_serving::feed::{FeedEvent, FeedMetaClient, FeedStart, FeedSubscribe
 use eddyline_types::{Epoch, Error, JobId, ObjectId, Result, SqlState};
 use futures::future::BoxFuture;
 use std::sync::Arc;
+use std::time::Duration;
+
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A change feed that ends when its user loses access.
 pub struct ChangeFeed {
@@ -106,6 +109,21 @@ impl ChangeFeed {
     /// Whether all commits up to an epoch were delivered.
     pub fn has_delivered(&self, upto: Epoch) -> bool {
         self.follower.has_delivered(upto)
+    }
+
+    /// Like `next`, for a feed that ends at an epoch. An idle relation reaches it only if it is asked to commit.
+    pub(crate) async fn next_up_to(&mut self, end: Epoch) -> Result<FeedEvent> {
+        if end == Epoch::MAX {
+            return self.next().await;
+        }
+        loop {
+            if let Some(event) = clock::timeout(IDLE_CHECK_INTERVAL, self.next()).await {
+                return event;
+            }
+            if end.millis() <= clock::unix_millis() && self.newest()? < end {
+                self.frontend.coordinator().request_checkpoint(self.relation.into()).await?;
+            }
+        }
     }
 
     /// Waits for the next event. Cancel-safe.

@@ -12,6 +12,7 @@ use crate::session::{CancelKey, Session};
 use crate::session_catalog::DatabaseCatalogs;
 use crate::tls::ServerTls;
 use crate::variables::SessionVariables;
+use crate::write::request::AsynchronousCommits;
 use eddyline_connect::SecretVault;
 use eddyline_connect::access::AccessPolicy;
 use eddyline_protocol::control::{DmlSink, StatsByJob};
@@ -156,6 +157,7 @@ struct FrontendInner {
     budget: ClientMemoryBudget,
     tls: Option<Arc<ServerTls>>,
     sweeps: IdempotencySweeps,
+    asynchronous_commits: AsynchronousCommits,
     projections: Arc<DatabaseCatalogs>,
     relay: NotificationRelay,
 }
@@ -192,6 +194,7 @@ impl Frontend {
             logins: LoginState::new()?,
             tls: parts.tls,
             sweeps: IdempotencySweeps::default(),
+            asynchronous_commits: AsynchronousCommits::default(),
             projections: Arc::default(),
             relay: NotificationRelay::default(),
         };
@@ -335,6 +338,10 @@ impl Frontend {
 
     pub(crate) fn sweeps(&self) -> &IdempotencySweeps {
         &self.inner.sweeps
+    }
+
+    pub(crate) fn asynchronous_commits(&self) -> &AsynchronousCommits {
+        &self.inner.asynchronous_commits
     }
 
     pub(crate) fn vault(&self) -> &SecretVault {

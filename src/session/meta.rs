@@ -62,8 +62,8 @@ impl MetaClient for RaftMetaClient {
         if self.meta.is_standalone() {
             return false;
         }
-        // The call returns only once this node has caught up with the leader's state.
-        let _ = clock::timeout(CATCH_UP_TIMEOUT, self.meta.status()).await;
+        // Any request returns only once this node has caught up with the leader's state.
+        let _ = clock::timeout(CATCH_UP_TIMEOUT, self.meta.dml_node_of(JobId::default())).await;
         true
     }
 
@@ -127,6 +127,9 @@ impl MetaClient for RaftMetaClient {
     }
 
     async fn wait_committed(&self, job: JobId, generation: u64, epoch: Epoch) -> Result<()> {
+        if self.meta.frontiers().jobs.get(&job).is_some_and(|frontier| frontier.generation == generation && frontier.committed >= epoch) {
+            return Ok(());
+        }
         self.meta.wait_committed(job, generation, epoch, self.wait).await
     }
 

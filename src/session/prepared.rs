@@ -58,6 +58,12 @@ impl PreparedStatement {
         matches!(&*self.plan, BoundStatement::Transaction(statement) if crate::run::control::ends_failure(statement))
     }
 
+    /// A new plan for a running statement. Its result may have other columns: a protocol that has described them checks that.
+    pub(crate) fn rebound(&self, session: &Session) -> Result<Arc<BoundStatement>> {
+        let again = BindEnvironment::of(session).prepare(&self.statement, &self.hints)?;
+        if again.parameters == self.parameters { Ok(again.plan) } else { Err(changed_type()) }
+    }
+
     /// The cached plan, or a new one if the catalog or the settings have changed.
     pub(crate) fn current_plan(&self, session: &Session) -> Result<Arc<BoundStatement>> {
         let unchanged = session.view.version() == self.catalog_version && Arc::ptr_eq(session.variables.all(), &self.settings);
@@ -74,10 +80,14 @@ impl PreparedStatement {
             _ => false,
         };
         if !same_result || again.parameters != self.parameters {
-            return Err(Error::unsupported("cached plan must not change result type").with_hint("Prepare the statement again."));
+            return Err(changed_type());
         }
         Ok(again.plan)
     }
+}
+
+fn changed_type() -> Error {
+    Error::unsupported("cached plan must not change result type").with_hint("Prepare the statement again.")
 }
 
 fn kind(bound: &BoundStatement) -> &'static str {

@@ -104,6 +104,7 @@ struct SessionActivity {
     cancel: CancelToken,
     running: bool,
     status: TransactionStatus,
+    /// Not yet redacted.
     statement: String,
 }
 
@@ -216,10 +217,8 @@ impl SessionEntry {
             activity.cancel = CancelToken::default();
         }
         activity.running = true;
-        let shown = eddyline_sql::without_secrets(&statement[..statement.floor_char_boundary(2 * MAX_STATEMENT_BYTES)]);
-        let end = if shown.len() <= MAX_STATEMENT_BYTES { shown.len() } else { shown.floor_char_boundary(MAX_STATEMENT_BYTES) };
         activity.statement.clear();
-        activity.statement.push_str(&shown[..end]);
+        activity.statement.push_str(&statement[..statement.floor_char_boundary(2 * MAX_STATEMENT_BYTES)]);
         activity.cancel.clone()
     }
 
@@ -232,6 +231,7 @@ impl SessionEntry {
 
     fn info(&self) -> SessionInfo {
         let activity = self.activity.lock();
+        let shown = eddyline_sql::without_secrets(&activity.statement);
         SessionInfo {
             id: self.key.process_id,
             protocol: self.options.protocol.name(),
@@ -245,7 +245,7 @@ impl SessionEntry {
                 (false, TransactionStatus::Open) => "idle in transaction",
                 (false, TransactionStatus::Failed) => "idle in transaction (aborted)",
             },
-            statement: activity.statement.clone(),
+            statement: shown[..shown.floor_char_boundary(MAX_STATEMENT_BYTES)].to_owned(),
         }
     }
 }

@@ -32,6 +32,7 @@ use eddyline_sql::statement::ParsedStatement;
 use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::text_style::{self, TextStyle};
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, Result, SqlState};
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -133,8 +134,10 @@ pub struct Session {
     /// Cursors over changes.
     pub(crate) feeds: BTreeMap<String, FeedCursor>,
     pub(crate) wire_statements: WireStatements,
-    /// The newest write of each job that the session has not waited for.
-    pub(crate) unseen_writes: BTreeMap<JobId, (u64, Epoch)>,
+    /// The catalog in which the running statement has resolved its names.
+    pub(crate) bound_in: Option<Arc<Catalog>>,
+    /// The COPY FROM STDIN that waits for its rows, with the catalog that it was bound in.
+    pub(crate) pending_copy: Option<(SessionStatement, Arc<Catalog>)>,
     /// The frontiers already read, to detect a rollback past them.
     pub(crate) seen: BTreeMap<JobId, Frontier>,
     /// Latency histograms by statement kind, cached because a lookup by labels costs as much as a point read.
@@ -188,7 +191,8 @@ impl Session {
             cursors: BTreeMap::new(),
             feeds: BTreeMap::new(),
             wire_statements: WireStatements::default(),
-            unseen_writes: BTreeMap::new(),
+            bound_in: None,
+            pending_copy: None,
             seen: BTreeMap::new(),
             times: Vec::new(),
         })
@@ -400,32 +404,39 @@ impl Session {
 
     /// Runs a prepared statement. `parameters`: one array of one row for each of `prepared.parameters`, of that type (a NULL array for NULL).
     /// An error inside a transaction block puts it into the failed state.
-    pub async fn execute(&mut self, prepared: &PreparedStatement, parameters: &[ArrayRef]) -> Result<StatementOutcome> {
-        let timer = self.timer(prepared.kind());
-        let cancel = self.entry.start(prepared.statement.text());
-        let deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-        let outcome = match cancel.check() {
-            Ok(()) => {
-                let protocol = self.protocol();
-                let work = async {
-                    if failpoint::hit_labelled("session.execute", prepared.kind()) {
-                        return Err(Error::internal("fail point"));
-                    }
-                    crate::run::run(self, prepared, &crate::time_zone::from_client(parameters, &prepared.parameters)?, &cancel).await
-                };
-                contained_future(protocol, work).await
+    pub fn execute<'a>(
+        &'a mut self,
+        prepared: &'a PreparedStatement,
+        parameters: &'a [ArrayRef],
+    ) -> BoxFuture<'a, Result<StatementOutcome>> {
+        Box::pin(async move {
+            let timer = self.timer(prepared.kind());
+            let cancel = self.entry.start(prepared.statement.text());
+            let deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
+            let outcome = match cancel.check() {
+                Ok(()) => {
+                    let time = self.transaction.statement_time();
+                    let protocol = self.protocol();
+                    let work = async {
+                        if failpoint::hit_labelled("session.execute", prepared.kind()) {
+                            return Err(Error::internal("fail point"));
+                        }
+                        crate::run::run(self, prepared, &crate::time_zone::from_client(parameters, &prepared.parameters)?, &cancel).await
+                    };
+                    contained_future(protocol, time.scope(work)).await
+                }
+                Err(e) => Err(e),
+            };
+            if let Err(error) = &outcome {
+                self.failed(error);
             }
-            Err(e) => Err(e),
-        };
-        if let Err(error) = &outcome {
-            self.failed(error);
-        }
-        self.entry.finish(self.transaction.status());
-        if matches!(prepared.kind(), "create" | "drop" | "store") {
-            self.frontend.audit().statement(self.entry.options(), prepared.statement.text(), outcome.as_ref().err());
-        }
-        let notices = std::mem::take(&mut self.notices);
-        outcome.map(|outcome| self.for_client(outcome.with_notices(notices)).contained(self.protocol()).guarded_by((timer, deadline)))
+            self.entry.finish(self.transaction.status());
+            if matches!(prepared.kind(), "create" | "drop" | "store") {
+                self.frontend.audit().statement(self.entry.options(), prepared.statement.text(), outcome.as_ref().err());
+            }
+            let notices = std::mem::take(&mut self.notices);
+            outcome.map(|outcome| self.for_client(outcome.with_notices(notices)).contained(self.protocol()).guarded_by((timer, deadline)))
+        })
     }
 
     /// Begins the implicit transaction of a multi-statement query, or of the messages up to a Sync.
@@ -444,16 +455,18 @@ impl Session {
     }
 
     /// Commits the implicit transaction, or rolls it back if a statement failed.
-    pub async fn end_text(&mut self) -> Result<()> {
-        if !self.transaction.is_implicit() {
-            return Ok(());
-        }
-        let cancel = self.entry.start("COMMIT");
-        let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-        let protocol = self.protocol();
-        let ended = contained_future(protocol, crate::write::commit::end_block(self, &cancel)).await;
-        self.entry.finish(self.transaction.status());
-        ended.map(|ended| self.notices.extend(ended.notices))
+    pub fn end_text(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            if !self.transaction.is_implicit() {
+                return Ok(());
+            }
+            let cancel = self.entry.start("COMMIT");
+            let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
+            let protocol = self.protocol();
+            let ended = contained_future(protocol, crate::write::commit::end_block(self, &cancel)).await;
+            self.entry.finish(self.transaction.status());
+            ended.map(|ended| self.notices.extend(ended.notices))
+        })
     }
 
     /// Prepares and runs a statement without parameters: the simple query protocol, statement by statement.
@@ -463,40 +476,51 @@ impl Session {
     }
 
     /// Finds rows by their whole keys: see [`crate::run::lookup`].
-    pub async fn lookup(&mut self, relation: &Relation, key: &[ArrayRef], columns: &[usize]) -> Result<Option<KeyLookupRows>> {
-        let cancel = self.entry.start(&format!("lookup in {}", relation.name));
-        let _timer = self.timer("lookup");
-        let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-        let result = contained_future(self.protocol(), crate::run::lookup::lookup(self, relation, key, columns, &cancel)).await;
-        self.entry.finish(self.transaction.status());
-        result
+    pub fn lookup<'a>(
+        &'a mut self,
+        relation: &'a Relation,
+        key: &'a [ArrayRef],
+        columns: &'a [usize],
+    ) -> BoxFuture<'a, Result<Option<KeyLookupRows>>> {
+        Box::pin(async move {
+            let cancel = self.entry.start(&format!("lookup in {}", relation.name));
+            let _timer = self.timer("lookup");
+            let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
+            let result = contained_future(self.protocol(), crate::run::lookup::lookup(self, relation, key, columns, &cancel)).await;
+            self.entry.finish(self.transaction.status());
+            result
+        })
     }
 
     /// Inserts rows into a table as INSERT would (defaults, coercion, constraints, commit): for REST ingestion. `columns` names the target column of each
     /// of the batch's columns. Returns the number of rows and their epoch.
-    pub async fn insert(&mut self, table: &str, columns: &[String], rows: RecordBatch) -> Result<(u64, Epoch)> {
-        let cancel = self.entry.start(&format!("INSERT INTO {table}"));
-        let _timer = self.timer("insert");
-        let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-        let result = contained_future(self.protocol(), crate::run::copy::insert(self, table, columns, rows, &cancel)).await;
-        self.entry.finish(self.transaction.status());
-        result
+    pub fn insert<'a>(&'a mut self, table: &'a str, columns: &'a [String], rows: RecordBatch) -> BoxFuture<'a, Result<(u64, Epoch)>> {
+        Box::pin(async move {
+            let cancel = self.entry.start(&format!("INSERT INTO {table}"));
+            let _timer = self.timer("insert");
+            let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
+            let result = contained_future(self.protocol(), crate::run::copy::insert(self, table, columns, rows, &cancel)).await;
+            self.entry.finish(self.transaction.status());
+            result
+        })
     }
 
     /// Like `insert`, but idempotent: a retried request inserts nothing.
-    pub async fn insert_once(
-        &mut self,
-        table: &Relation,
-        columns: &[String],
+    pub fn insert_once<'a>(
+        &'a mut self,
+        table: &'a Relation,
+        columns: &'a [String],
         rows: RecordBatch,
-        request: IdempotentRequest<'_>,
-    ) -> Result<IdempotentInsert> {
-        let cancel = self.entry.start(&format!("INSERT INTO {}", table.name));
-        let _timer = self.timer("insert");
-        let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-        let result = contained_future(self.protocol(), idempotency::insert(self, table, columns, rows, request, &cancel)).await;
-        self.entry.finish(self.transaction.status());
-        result
+        request: IdempotentRequest<'a>,
+    ) -> BoxFuture<'a, Result<IdempotentInsert>> {
+        Box::pin(async move {
+            let cancel = self.entry.start(&format!("INSERT INTO {}", table.name));
+            let _timer = self.timer("insert");
+            let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
+            let result = contained_future(self.protocol(), idempotency::insert(self, table, columns, rows, request, &cancel)).await;
+            self.entry.finish(self.transaction.status());
+            result
+        })
     }
 
     /// The epoch at which a relation would be read; equal epochs imply equal rows. `None` if it is not stored.
@@ -509,15 +533,18 @@ impl Session {
 
     /// Takes rows of a COPY FROM STDIN ([`StatementOutcome::copy_in`]), one array for each of the columns that are sent. All rows of the COPY are to be given in one call.
     /// An error inside a transaction block fails the block.
-    pub async fn copy_in(&mut self, copy: &eddyline_sql::statement::CopyIn, rows: RecordBatch) -> Result<(u64, Epoch)> {
-        let cancel = self.entry.start("COPY");
-        let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-        let result = contained_future(self.protocol(), crate::run::copy::copy_in(self, copy, rows, &cancel)).await;
-        if result.is_err() {
-            self.transaction.fail();
-        }
-        self.entry.finish(self.transaction.status());
-        result
+    pub fn copy_in<'a>(&'a mut self, copy: &'a eddyline_sql::statement::CopyIn, rows: RecordBatch) -> BoxFuture<'a, Result<(u64, Epoch)>> {
+        Box::pin(async move {
+            let cancel = self.entry.start("COPY");
+            let time = self.transaction.statement_time();
+            let _deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
+            let result = contained_future(self.protocol(), time.scope(crate::run::copy::copy_in(self, copy, rows, &cancel))).await;
+            if result.is_err() {
+                self.transaction.fail();
+            }
+            self.entry.finish(self.transaction.status());
+            result
+        })
     }
 }
 

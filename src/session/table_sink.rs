@@ -9,6 +9,7 @@
 use crate::frontend::Frontend;
 use crate::run::{copy, idempotency};
 use crate::session::Session;
+use crate::write::request::CommitRequest;
 use crate::write::{commit, constraints, locks, statement};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, Int64Array, RecordBatch, StringArray, UInt32Array};
 use arrow::compute::take_record_batch;
@@ -207,7 +208,7 @@ impl TableSinkWriter {
             session.transaction.keep(held);
             constraints::collect(session, table, &changes)?;
         }
-        statement::insert_for(session, table, prepared.inserts, *may_replace, cancel).await.map(drop)
+        statement::insert(session, table, &prepared.inserts, *may_replace, cancel).await.map(drop)
     }
 
     /// Writes a batch and its position in one transaction.
@@ -293,8 +294,8 @@ impl SinkWriter for TableSinkWriter {
         if let Some(batch) = self.latest.take() {
             self.apply(batch, watermark).await?;
         } else if self.defers && released < highest.min(event_time) {
-            let changes = vec![(self.table, DmlChanges { watermark, ..DmlChanges::default() })];
-            commit::write_staged(&self.target()?.session, changes, &CancelToken::default()).await?;
+            let request = CommitRequest::unlocked(self.table, DmlChanges { watermark, ..DmlChanges::default() });
+            request.commit(&self.target()?.session, &CancelToken::default()).await?;
         }
         self.progress.released = event_time;
         Ok(())

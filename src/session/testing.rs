@@ -414,9 +414,8 @@ async fn a_reader_is_told_once_when_what_it_saw_was_rolled_back() {
     let set = |committed, generation| {
         let mut state = cluster.state.lock();
         let epoch = Epoch(state.epoch);
-        for frontier in Arc::make_mut(&mut state.frontiers).jobs.values_mut() {
-            *frontier = Frontier { collected: epoch, committed: Epoch(committed), generation };
-        }
+        let new = Frontier { collected: epoch, committed: Epoch(committed), generation };
+        Arc::make_mut(&mut state.frontiers).jobs.update_where(|_| true, |frontier| *frontier = new);
     };
     set(1, 0);
     assert_eq!(rows(&mut s, "SELECT * FROM t").await, "1");

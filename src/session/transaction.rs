@@ -6,6 +6,7 @@
 use crate::budget::MemoryCharge;
 use crate::session::TransactionStatus;
 use crate::write::constraints::DeferredConstraints;
+use eddyline_env::clock::StatementTime;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::{Relation, TableDesc};
 use eddyline_serving::write::reads::ReadLog;
@@ -30,6 +31,8 @@ pub struct SessionTransaction {
     /// `None` outside a block: the session's default applies.
     read_only: Option<bool>,
     has_queried: bool,
+    /// When it began, in microseconds since the Unix epoch.
+    started_micros: Option<u64>,
     changes: WriteSet,
     /// Number of buffered writes.
     writes: u64,
@@ -96,12 +99,18 @@ impl SessionTransaction {
     pub fn begin_implicit(&mut self, read_only: bool, isolation: IsolationLevel) {
         if !self.open {
             (self.open, self.implicit, self.read_only, self.isolation) = (true, true, Some(read_only), isolation);
+            self.started_micros = Some(StatementTime::current().statement);
         }
     }
 
     /// Whether a block is open (failed or not).
     pub fn is_open(&self) -> bool {
         self.open
+    }
+
+    /// The times of a statement that starts now.
+    pub fn statement_time(&self) -> StatementTime {
+        StatementTime::starting(self.started_micros)
     }
 
     /// Whether it started without BEGIN.

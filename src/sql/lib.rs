@@ -23,4 +23,4 @@ pub use bind::{bind, catalog_without, plan_index, with_transitive_dependents, wi
 pub use parse::{parse, parse_within, weight};
 pub use statement::{BindContext, BoundStatement, NoSystemTables, ParsedStatement, SystemTables};
 pub use stream::explain::without_marks;
-pub use stream::table::column_default;
+pub use stream::table::{column_default, missing_value};

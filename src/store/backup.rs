@@ -1,5 +1,6 @@
 //! Backups: a snapshot of meta's state in the object store. SSTs are not copied; a backup only protects them from garbage collection.
 
+use crate::garbage::DeletionAuthority;
 use crate::store::{Store, StoreInner};
 use bytes::{BufMut, BytesMut};
 use eddyline_objects::ObjectStorage;
@@ -14,6 +15,9 @@ use std::sync::Arc;
 const FOLDER: &str = "backups/";
 /// The name with which [`read`] selects the newest backup.
 pub const LATEST: &str = "latest";
+
+/// A scheduled backup's name is this and its time in milliseconds.
+const SCHEDULED: &str = "scheduled-";
 
 /// How often a backup starts again because garbage collection ran meanwhile.
 const ATTEMPTS: usize = 5;
@@ -98,6 +102,24 @@ impl Store {
         }
         self.inner.objects.delete(&object).await?;
         Err(Error::unavailable("garbage collection ran during each attempt to write the backup").with_hint("Run it again."))
+    }
+
+    /// Takes a scheduled backup, then deletes the earlier ones.
+    pub async fn rotate_backup<F>(&self, authority: &dyn DeletionAuthority, snapshot: impl Fn() -> F) -> Result<()>
+    where
+        F: Future<Output = Result<(Arc<StoreVersion>, Vec<u8>)>>,
+    {
+        // Listed before ownership is verified, so none of them is a successor's.
+        let listed = self.inner.objects.list(FOLDER).await?;
+        authority.verify_ownership().await?;
+        let time_of = |object: &str| object.strip_prefix(FOLDER)?.strip_prefix(SCHEDULED).filter(|time| time.len() == 13)?.parse().ok();
+        let earlier: BTreeMap<u64, &str> = listed.iter().filter_map(|o| Some((time_of(&o.name)?, o.name.as_str()))).collect();
+        let time = earlier.keys().fold(eddyline_env::clock::unix_millis(), |time, earlier| time.max(earlier + 1));
+        self.back_up(&format!("{SCHEDULED}{time:013}"), snapshot).await?;
+        for object in earlier.into_values() {
+            self.inner.objects.delete(object).await?;
+        }
+        Ok(())
     }
 
     async fn put_backup(&self, object: &str, version: &StoreVersion, state: Vec<u8>) -> Result<Backup> {

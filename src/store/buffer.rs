@@ -4,6 +4,7 @@
 //! Invariant: uploads of a table cover disjoint, increasing spans of epochs, and one that fails takes all later ones of the table with it.
 
 use crate::block::SortedBlock;
+use eddyline_protocol::persistent::PersistentMap;
 use eddyline_types::{Epoch, Error, ErrorKind, Result, SqlState, TableId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,8 +26,8 @@ impl TableBuffer {
     }
 }
 
-/// All tables' buffers; shared with snapshots and copied when one is alive.
-pub(crate) type TableBuffers = Arc<BTreeMap<TableId, Arc<TableBuffer>>>;
+/// All tables' buffers; shared with snapshots.
+pub(crate) type TableBuffers = PersistentMap<TableId, Arc<TableBuffer>>;
 
 /// How far the uploads of one table are.
 #[derive(Clone, Debug, Default)]
@@ -70,8 +71,7 @@ impl SharedBuffer {
             return Err(Error::internal(format!("table {table} was written at epoch {epoch}, but {closed} is closed")));
         }
         self.bytes += block.memory_bytes();
-        let buffers = Arc::make_mut(&mut self.buffers);
-        let buffer = Arc::make_mut(buffers.entry(table).or_default());
+        let buffer = Arc::make_mut(self.buffers.entry(table).or_default());
         buffer.epochs.entry(epoch).or_default().push(Arc::new(block));
         Ok(())
     }
@@ -146,13 +146,12 @@ impl SharedBuffer {
         if self.buffers.get(&table).is_none_or(|b| b.epochs.first_key_value().is_none_or(|(first, _)| *first > epoch)) {
             return;
         }
-        let buffers = Arc::make_mut(&mut self.buffers);
-        if let Some(buffer) = buffers.get_mut(&table) {
+        if let Some(buffer) = self.buffers.get_mut(&table) {
             let buffer = Arc::make_mut(buffer);
             let kept = buffer.epochs.split_off(&Epoch(epoch.0.saturating_add(1)));
             self.bytes -= std::mem::replace(buffer, TableBuffer { epochs: kept }).bytes();
             if buffer.epochs.is_empty() {
-                buffers.remove(&table);
+                self.buffers.remove(&table);
             }
         }
     }
@@ -171,7 +170,7 @@ impl SharedBuffer {
     /// Frees a table's buffered rows. Uploads in flight stay valid for their other tables.
     pub(crate) fn release(&mut self, table: TableId) {
         if self.buffers.contains_key(&table)
-            && let Some(buffer) = Arc::make_mut(&mut self.buffers).remove(&table)
+            && let Some(buffer) = self.buffers.remove(&table)
         {
             self.bytes -= buffer.bytes();
         }

@@ -12,7 +12,7 @@ use crate::source::{BlockSource, FileChain, MergeReader};
 use crate::sst::read::SstFile;
 use crate::sst::write::SstBuilder;
 use crate::store::StoreInner;
-use crate::upload::SstOptions;
+use crate::upload::{SstOptions, send};
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_env::clock;
@@ -32,6 +32,7 @@ const MERGE_ROWS: usize = 4096;
 const READ_BLOCKS: usize = 16;
 /// Blocks that all inputs together read ahead.
 const AHEAD_BLOCKS: usize = 256;
+const CONCURRENT_OPENS: usize = 16;
 /// The fraction of one core that a throttled compaction uses.
 const CPU_SHARE: f64 = 0.5;
 /// With more sorted runs than this, compaction is not throttled.
@@ -130,6 +131,13 @@ impl CompactionJob {
     }
 
     async fn run(self, files: &mpsc::Sender<(Bytes, SstInfo)>) -> Result<()> {
+        // Opening a small file reads all of it.
+        let inputs: BTreeMap<&str, &Arc<SstFile>> =
+            self.tables.values().flatten().flatten().map(|file| (&*file.info.object, file)).collect();
+        let inputs: Vec<&Arc<SstFile>> = inputs.into_values().collect();
+        for files in inputs.chunks(CONCURRENT_OPENS) {
+            futures::future::try_join_all(files.iter().map(|file| file.footer())).await?;
+        }
         let mut output = CompactionOutput { builder: SstBuilder::new(self.sizes)?, sizes: self.sizes, files, table: None };
         for (table, chains) in &self.tables {
             self.table(*table, chains, &mut output).await?;
@@ -272,13 +280,4 @@ impl CompactionOutput<'_> {
     async fn end(self) -> Result<()> {
         send(self.builder, self.files).await
     }
-}
-
-/// Sends a finished file to the uploader. Backpressure bounds the number of files in memory.
-async fn send(builder: SstBuilder, files: &mpsc::Sender<(Bytes, SstInfo)>) -> Result<()> {
-    if let Some(file) = builder.finish(String::new())? {
-        // If the receiver is closed, the uploader has failed and reports its own error.
-        let _ = files.send(file).await;
-    }
-    Ok(())
 }

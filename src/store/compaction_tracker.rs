@@ -5,7 +5,7 @@ use crate::store::Store;
 use eddyline_protocol::SstInfo;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 const MAX_RECORDS: usize = 256;
@@ -44,6 +44,8 @@ pub(crate) struct CompactionTracker {
     newest: Mutex<VecDeque<CompactionRecord>>,
     /// Number of waiting callers of [`Store::compact_all`].
     full_requests: AtomicUsize,
+    /// Those callers wait for the flush of the memtable's blocks below this sequence number.
+    flush_below: AtomicU64,
 }
 
 impl CompactionTracker {
@@ -51,6 +53,10 @@ impl CompactionTracker {
         let mut newest = self.newest.lock();
         newest.truncate(MAX_RECORDS - 1);
         newest.push_front(compaction);
+    }
+
+    pub(crate) fn is_flush_requested(&self, block: u64) -> bool {
+        block < self.flush_below.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_full_requested(&self) -> bool {
@@ -83,8 +89,12 @@ impl Store {
     /// Requests that all committed data be merged into one run, without deleted and superseded rows, and waits until
     /// [`Store::compact_once`] has done so. Dropping the future withdraws the request.
     pub async fn compact_all(&self) {
-        let _wish = FullCompactionRequest::new(&self.inner.compactions.full_requests);
         let mut versions = self.versions();
+        let logged = || self.inner.levels().version.memtable.sequence();
+        let end = logged().end;
+        self.inner.compactions.flush_below.fetch_max(end, Ordering::Relaxed);
+        while logged().start < end && versions.changed().await.is_ok() {}
+        let _request = FullCompactionRequest::new(&self.inner.compactions.full_requests);
         let newest = self.snapshot().version().files().map(|f| f.epochs.1).max().unwrap_or_default();
         while !picker::is_one_run(self.snapshot().version(), newest) {
             if versions.changed().await.is_err() {

@@ -36,7 +36,10 @@ pub trait DeletionAuthority: Send + Sync {
 
 /// Runs one garbage collection pass and returns the number of deleted files.
 pub(crate) async fn collect(inner: &StoreInner, authority: &dyn DeletionAuthority) -> Result<usize> {
-    let advance_fence = || authority.advance_fence(inner.pending.oldest_base(&inner.levels().version));
+    let advance_fence = || {
+        let version = &inner.levels().version;
+        authority.advance_fence(inner.pending.oldest_base(version).min(inner.pending_flush.oldest_base(version)))
+    };
     let mut files: BTreeSet<String> = inner.objects.list(SST_FOLDER).await?.into_iter().map(|object| object.name).collect();
     remove_readable(inner, &mut files);
     let mut version = inner.levels().version.clone();
@@ -66,8 +69,8 @@ pub(crate) async fn collect(inner: &StoreInner, authority: &dyn DeletionAuthorit
 
 /// Removes the files of the current version and of pinned ones.
 fn remove_readable(inner: &StoreInner, files: &mut BTreeSet<String>) {
-    for levels in inner.live_levels() {
-        files.retain(|file| levels.file(file).is_none());
+    for live in inner.live_files() {
+        files.retain(|file| !live.contains(file));
     }
 }
 

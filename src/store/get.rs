@@ -2,10 +2,10 @@
 
 use crate::block::{self, SortedBlock};
 use crate::filter;
-use crate::levels::FilePart;
+use crate::levels::{FilePart, TableRun};
+use crate::snapshot::StoreSnapshot;
 use crate::source::check_schema;
 use crate::sst::read::{SstFile, SstSection};
-use crate::store::StoreSnapshot;
 use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatch, new_null_array};
 use arrow::compute::interleave;
 use arrow::datatypes::SchemaRef;
@@ -56,13 +56,14 @@ pub(crate) async fn get(
             lookup.search_open(block);
         }
     }
-    if let Some(files) = snapshot.levels().table(table) {
-        'chains: for chain in &files.chains {
-            for part in chain {
-                if lookup.open.is_empty() {
-                    break 'chains;
+    for run in snapshot.levels().runs(table) {
+        match run {
+            _ if lookup.open.is_empty() => break,
+            TableRun::Memtable(run) => lookup.search_open(&run.block()?),
+            TableRun::Files(chain) => {
+                for part in chain {
+                    Box::pin(lookup.search_file(table, part, &stored)).await?;
                 }
-                lookup.search_file(table, part, &stored).await?;
             }
         }
     }
@@ -144,7 +145,7 @@ impl<'a> MultiGet<'a> {
         self.keys.value(self.order[place as usize] as usize)
     }
 
-    /// Looks for all open keys in a block of the buffer.
+    /// Looks for all open keys in a block of the buffer or the memtable.
     fn search_open(&mut self, block: &Arc<SortedBlock>) {
         if block.len() == 0 || self.open.is_empty() {
             return;

@@ -4,7 +4,8 @@
 //! retain history, compaction keeps versions newer than the horizon, and the store version records the oldest readable epoch.
 
 use crate::picker::CompactionTask;
-use crate::store::{Store, StoreSnapshot};
+use crate::snapshot::StoreSnapshot;
+use crate::store::Store;
 use eddyline_protocol::StoreVersion;
 use eddyline_types::{Epoch, TableId};
 use parking_lot::Mutex;
@@ -17,7 +18,7 @@ type FeedHorizons = Arc<dyn Fn() -> BTreeMap<TableId, Epoch> + Send + Sync>;
 
 /// Which row versions compaction must keep.
 pub(crate) struct HistoryRetention {
-    tables: Mutex<Arc<BTreeSet<TableId>>>,
+    tables: Mutex<BTreeSet<TableId>>,
     horizon: AtomicU64,
     followed: Mutex<FeedHorizons>,
     /// The first retained key of each table; rows below it have expired.
@@ -43,8 +44,8 @@ impl HistoryRetention {
 
     /// The tables whose history starts with this commit.
     pub(crate) fn begins(&self, committed: &[(TableId, Epoch)], version: &StoreVersion) -> Vec<(TableId, Epoch)> {
-        let kept = self.tables.lock().clone();
         let followed = self.followed();
+        let kept = self.tables.lock();
         let is_kept = |table| kept.contains(table) || followed.contains_key(table);
         committed.iter().filter(|(table, _)| is_kept(table) && !version.history.contains_key(table)).copied().collect()
     }
@@ -74,7 +75,7 @@ impl HistoryRetention {
 impl Store {
     /// Retains a table's history from its next commit on.
     pub fn keep_history(&self, table: TableId) {
-        Arc::make_mut(&mut self.inner.history.tables.lock()).insert(table);
+        self.inner.history.tables.lock().insert(table);
     }
 
     /// Retains history, from the next commit on, for the tables that `of` returns. History up to the returned epochs may be discarded.

@@ -4,6 +4,7 @@
 //! In every other level, the files of one table are sorted and disjoint.
 
 use crate::cache::BlockCache;
+use crate::memtable::{MemtableRun, OpenSegment};
 use crate::sst::read::SstFile;
 use eddyline_objects::ObjectStorage;
 use eddyline_protocol::StoreVersion;
@@ -48,35 +49,52 @@ impl FilePart {
     }
 }
 
-/// One table's files as chains, newest first. The files of a chain are sorted and disjoint.
-#[derive(Clone, Default)]
-pub(crate) struct TableFiles {
-    pub chains: Vec<Vec<FilePart>>,
+/// Sorted, disjoint files of one table.
+struct TableChain {
+    /// Files of level 0 that are newer; the maximum for other levels.
+    newer_files: usize,
+    parts: Vec<FilePart>,
+}
+
+/// One sorted run of a table's committed rows.
+#[derive(Clone, Copy)]
+pub(crate) enum TableRun<'v> {
+    Memtable(&'v MemtableRun),
+    /// Sorted and disjoint.
+    Files(&'v [FilePart]),
 }
 
 /// A store version with open file handles, indexed by table.
 pub(crate) struct OpenVersion {
     pub version: Arc<StoreVersion>,
-    files: BTreeMap<String, Arc<SstFile>>,
-    tables: BTreeMap<TableId, TableFiles>,
+    /// Shared by consecutive versions with the same files.
+    pub files: Arc<OpenFiles>,
+    /// Oldest first.
+    pub memtable: Vec<OpenSegment>,
 }
 
-impl OpenVersion {
-    /// Opens a version; files that the previous one has are kept open.
-    pub(crate) fn open(version: Arc<StoreVersion>, previous: Option<&OpenVersion>, objects: &ObjectStorage, cache: &BlockCache) -> Self {
+/// The files of a version. None is deleted while this lives.
+pub(crate) struct OpenFiles {
+    files: BTreeMap<String, Arc<SstFile>>,
+    /// Newest first.
+    tables: BTreeMap<TableId, Vec<TableChain>>,
+}
+
+impl OpenFiles {
+    fn open(version: &StoreVersion, previous: Option<&OpenFiles>, objects: &ObjectStorage, cache: &BlockCache) -> Self {
         let mut files = BTreeMap::new();
-        let mut tables: BTreeMap<TableId, TableFiles> = BTreeMap::new();
+        let mut tables: BTreeMap<TableId, Vec<TableChain>> = BTreeMap::new();
         for (level, ssts) in version.levels.iter().enumerate() {
             let mut chains: BTreeMap<TableId, Vec<FilePart>> = BTreeMap::new();
             let newest_first: Box<dyn Iterator<Item = _>> = if level == 0 { Box::new(ssts.iter().rev()) } else { Box::new(ssts.iter()) };
-            for info in newest_first {
+            for (newer_files, info) in newest_first.enumerate() {
                 let open = previous.and_then(|p| p.files.get(&info.object)).cloned();
                 let file = open.unwrap_or_else(|| Arc::new(SstFile::new(info.clone(), objects.clone(), cache.clone())));
                 files.insert(info.object.clone(), file.clone());
                 for (entry, table) in info.tables.iter().enumerate() {
                     let part = FilePart { file: file.clone(), entry };
                     if level == 0 {
-                        tables.entry(table.table).or_default().chains.push(vec![part]);
+                        tables.entry(table.table).or_default().push(TableChain { newer_files, parts: vec![part] });
                     } else {
                         chains.entry(table.table).or_default().push(part);
                     }
@@ -84,18 +102,50 @@ impl OpenVersion {
             }
             for (table, mut chain) in chains {
                 chain.sort_by(|a, b| a.table().first_key.cmp(&b.table().first_key));
-                tables.entry(table).or_default().chains.push(chain);
+                tables.entry(table).or_default().push(TableChain { newer_files: usize::MAX, parts: chain });
             }
         }
-        OpenVersion { version, files, tables }
+        OpenFiles { files, tables }
     }
 
-    pub(crate) fn table(&self, table: TableId) -> Option<&TableFiles> {
-        self.tables.get(&table)
+    pub(crate) fn contains(&self, object: &str) -> bool {
+        self.files.contains_key(object)
+    }
+}
+
+impl OpenVersion {
+    /// Opens a version, and shares what has not changed with the previous one.
+    pub(crate) fn open(version: Arc<StoreVersion>, previous: Option<&OpenVersion>, objects: &ObjectStorage, cache: &BlockCache) -> Self {
+        let files = match previous {
+            Some(previous) if Arc::ptr_eq(&previous.version.levels, &version.levels) => previous.files.clone(),
+            _ => Arc::new(OpenFiles::open(&version, previous.map(|previous| &*previous.files), objects, cache)),
+        };
+        let earlier = previous.map_or(&[][..], |previous| &previous.memtable);
+        let memtable = version.memtable.segments().map(|segment| OpenSegment::open(&version, segment, earlier)).collect();
+        OpenVersion { version, files, memtable }
+    }
+
+    /// A table's committed rows, newest run first.
+    pub(crate) fn runs(&self, table: TableId) -> Vec<TableRun<'_>> {
+        let mut chains = self.files.tables.get(&table).into_iter().flatten().peekable();
+        let mut runs = Vec::new();
+        for open in self.memtable.iter().rev() {
+            while let Some(chain) = chains.next_if(|chain| chain.newer_files < open.segment.newer_files) {
+                runs.push(TableRun::Files(&chain.parts));
+            }
+            runs.extend(open.tables.get(&table).into_iter().flat_map(|runs| runs.iter().rev()).map(|run| TableRun::Memtable(run)));
+        }
+        runs.extend(chains.map(|chain| TableRun::Files(&chain.parts)));
+        runs
+    }
+
+    /// How many of a table's runs are files.
+    pub(crate) fn file_runs(&self, table: TableId) -> usize {
+        self.files.tables.get(&table).map_or(0, Vec::len)
     }
 
     pub(crate) fn file(&self, object: &str) -> Option<&Arc<SstFile>> {
-        self.files.get(object)
+        self.files.files.get(object)
     }
 
     /// The newest durable epoch of a table; zero if it has none.

@@ -4,6 +4,7 @@
 //! out a `VersionDelta` for an upload or a compaction, meta commits it through Raft, and [`Store::install`] makes the new version readable.
 //!
 //! Reading order: [`store`] (the handle), `block` (sorted rows in memory), `buffer` (what is not committed), `upload` (buffer to files),
+//! `memtable` and `flush` (small checkpoints), `snapshot` (reads),
 //! `sst` (the file format), `levels` (a version, opened), `merge` and `source` (the k-way merge), `scan`, `get`, `prefixes`, `cache`, `filter`,
 //! `picker` and `compact` (choosing and running compactions), [`compaction_tracker`], `history` (retention), `row_versions` (changes by commit),
 //! [`verify`], `pending` (the compaction in flight), `garbage` (unreferenced files).
@@ -15,10 +16,12 @@ mod cache;
 mod compact;
 pub mod compaction_tracker;
 mod filter;
+mod flush;
 mod garbage;
 mod get;
 mod history;
 mod levels;
+mod memtable;
 mod merge;
 mod ordered_keys;
 mod pending;
@@ -26,6 +29,7 @@ mod picker;
 mod prefixes;
 mod row_versions;
 mod scan;
+mod snapshot;
 mod source;
 mod sst;
 pub mod store;
@@ -35,4 +39,5 @@ pub mod verify;
 pub use garbage::{DeletionAuthority, MAX_DELETES_PER_PASS};
 pub use ordered_keys::KeyWindow;
 pub use row_versions::{RowVersionBlocks, RowVersions};
-pub use store::{ScanOptions, Store, StoreConfig, StoreSnapshot};
+pub use snapshot::{ScanOptions, StoreSnapshot};
+pub use store::{Store, StoreConfig};

@@ -2,8 +2,8 @@
 
 use crate::block::SortedBlock;
 use crate::get::load;
-use crate::levels::FilePart;
-use crate::store::StoreSnapshot;
+use crate::levels::{FilePart, TableRun};
+use crate::snapshot::StoreSnapshot;
 use eddyline_types::{Epoch, Result, TableId, TableKeyCodec, VNode};
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -43,14 +43,18 @@ pub(crate) async fn next_keys(
     snapshot.check(table, epoch)?;
     let mut selection = KeySelection { window, count, best: BTreeMap::new(), low: Bound::Unbounded, high: Bound::Unbounded };
     // The oldest files are the largest, so searching them first prunes most other keys.
-    for part in snapshot.levels().table(table).iter().flat_map(|files| files.chains.iter().rev().flatten()) {
-        selection.search_file(table, part).await?;
+    for run in snapshot.levels().runs(table).into_iter().rev() {
+        match run {
+            TableRun::Memtable(run) => selection.search_vnodes(&*run.block()?),
+            TableRun::Files(chain) => {
+                for part in chain {
+                    selection.search_file(table, part).await?;
+                }
+            }
+        }
     }
     for block in snapshot.buffer(table).iter().flat_map(|buffer| buffer.newest_first(epoch)).filter(|block| block.len() > 0) {
-        for vnode in selection.vnodes(block.key(0), block.key(block.len() - 1)) {
-            selection.enter(vnode);
-            selection.search(block, vnode);
-        }
+        selection.search_vnodes(block);
     }
     let mut keys: Vec<Vec<u8>> = selection.best.into_iter().map(|(key, vnode)| [&vnode.to_be_bytes()[..], &key].concat()).collect();
     if window.is_reversed {
@@ -64,6 +68,13 @@ impl KeySelection<'_> {
     fn vnodes(&self, first: &[u8], last: &[u8]) -> Range<VNode> {
         let (own, vnode) = (&self.window.vnodes, TableKeyCodec::vnode_of_key);
         vnode(first).unwrap_or(0).max(own.start)..vnode(last).map_or(own.end, |last| own.end.min(last + 1))
+    }
+
+    fn search_vnodes(&mut self, block: &SortedBlock) {
+        for vnode in self.vnodes(block.key(0), block.key(block.len() - 1)) {
+            self.enter(vnode);
+            self.search(block, vnode);
+        }
     }
 
     fn enter(&mut self, vnode: VNode) {

@@ -46,6 +46,10 @@ struct SortedRun {
 }
 
 impl SortedRun {
+    fn spans(&self, epoch: Option<Epoch>) -> bool {
+        epoch.is_some_and(|epoch| self.files.iter().any(|f| (f.epochs.0..=f.epochs.1).contains(&epoch)))
+    }
+
     fn newest(&self) -> Option<Epoch> {
         self.files.iter().map(|f| f.epochs.1).max()
     }
@@ -53,6 +57,11 @@ impl SortedRun {
 
 /// The most useful task, or `None` if none is needed. `file_bytes` is the target file size; `all` compacts until one run is left.
 pub(crate) fn pick(version: &StoreVersion, file_bytes: u64, all: bool) -> Option<CompactionTask> {
+    let mut version = version.clone();
+    if let Some(uploads) = Arc::make_mut(&mut version.levels).first_mut() {
+        uploads.truncate(uploads.len().saturating_sub(version.memtable.pinned_files()));
+    }
+    let version = &version;
     let dropped: BTreeSet<TableId> = version.dropped.iter().copied().collect();
     let deleted: Vec<_> = version.files().filter(|f| f.tables.iter().all(|t| dropped.contains(&t.table))).cloned().collect();
     if !deleted.is_empty() {
@@ -132,7 +141,7 @@ fn task(version: &StoreVersion, runs: &[SortedRun], mut count: usize, file_bytes
     // What is newest stays in level 0, above the output.
     let mut waiting = young.iter().take_while(|r| r.level == 0).count().min(count.saturating_sub(MAX_RUNS));
     // Merged rows all get the newest epoch among them, also those that another node's file of this epoch supersedes.
-    while waiting > 0 && young[waiting - 1].newest() == young[waiting].newest() {
+    while waiting > 0 && young[waiting].spans(young[waiting - 1].newest()) {
         waiting -= 1;
     }
     let inputs = &young[waiting..];

@@ -3,9 +3,9 @@
 use crate::block::SortedBlock;
 use crate::filter;
 use crate::get::{gather, load};
-use crate::levels::FilePart;
+use crate::levels::{FilePart, TableRun};
+use crate::snapshot::StoreSnapshot;
 use crate::source::check_schema;
-use crate::store::StoreSnapshot;
 use arrow::array::{Array, BinaryArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use eddyline_types::{Epoch, Result, TableId};
@@ -36,11 +36,16 @@ pub(crate) async fn prefixes(
     if let Some(buffer) = snapshot.buffer(table) {
         buffer.newest_first(epoch).for_each(|block| found.search(block, 0..prefixes.len()));
     }
-    if let Some(files) = snapshot.levels().table(table) {
-        for part in files.chains.iter().flatten() {
-            found.search_file(table, part, &stored).await?;
-            if found.room.is_none() {
-                return Ok(None);
+    for run in snapshot.levels().runs(table) {
+        match run {
+            TableRun::Memtable(run) => found.search(&run.block()?, 0..prefixes.len()),
+            TableRun::Files(chain) => {
+                for part in chain {
+                    found.search_file(table, part, &stored).await?;
+                    if found.room.is_none() {
+                        return Ok(None);
+                    }
+                }
             }
         }
     }

@@ -1,9 +1,10 @@
 //! Reads the row versions that commits wrote to a table. They are available within the table's retained history.
 
 use crate::block::{BlockEpochs, SortedBlock};
+use crate::levels::TableRun;
+use crate::snapshot::StoreSnapshot;
 use crate::source::{check_schema, project_block};
 use crate::sst::read::{SstFile, SstSection};
-use crate::store::StoreSnapshot;
 use arrow::array::{Array, BinaryArray, BooleanArray, RecordBatch, UInt64Array};
 use arrow::compute::{filter, filter_record_batch};
 use arrow::datatypes::SchemaRef;
@@ -64,6 +65,30 @@ async fn merge_step(inputs: &mut Vec<VersionCursor>) -> Result<Vec<RowVersions>>
     Ok(taken)
 }
 
+/// Blocks that are read at once.
+enum BlockRun {
+    File(Arc<SstFile>, Arc<SstSection>, Range<usize>),
+    Memtable(Arc<SortedBlock>),
+}
+
+impl BlockRun {
+    /// At least the given columns.
+    async fn read(&self, table: TableId, columns: Option<&[usize]>) -> Result<Vec<SortedBlock>> {
+        match self {
+            BlockRun::File(file, section, numbers) => file.blocks(table, section, numbers.clone(), columns).await,
+            BlockRun::Memtable(block) => Ok(vec![block.as_ref().clone()]),
+        }
+    }
+
+    fn may_have(&self, after: Epoch, upto: Epoch) -> bool {
+        let overlaps = |(oldest, newest): (Epoch, Epoch)| oldest <= upto && newest > after;
+        match self {
+            BlockRun::File(_, section, numbers) => section.index.blocks[numbers.clone()].iter().any(|block| overlaps(block.epochs)),
+            BlockRun::Memtable(block) => overlaps(block.epoch_range()),
+        }
+    }
+}
+
 /// The blocks that hold the row versions of a range of epochs.
 #[derive(Clone)]
 pub struct RowVersionBlocks {
@@ -71,7 +96,7 @@ pub struct RowVersionBlocks {
     _snapshot: StoreSnapshot,
     table: TableId,
     schema: SchemaRef,
-    runs: Arc<[(Arc<SstFile>, Arc<SstSection>, Range<usize>)]>,
+    runs: Arc<[BlockRun]>,
     /// The runs of each chain of files: their keys ascend.
     chains: Arc<[Range<usize>]>,
     rows: u64,
@@ -84,8 +109,18 @@ impl StoreSnapshot {
         let mut runs = Vec::new();
         let mut chains = Vec::new();
         let mut rows = 0;
-        for chain in self.levels().table(table).into_iter().flat_map(|files| &files.chains) {
+        for run in self.levels().runs(table) {
             let first_run = runs.len();
+            let chain = match run {
+                TableRun::Files(chain) => chain,
+                TableRun::Memtable(run) if run.newest <= after => continue,
+                TableRun::Memtable(run) => {
+                    let block = run.block()?;
+                    rows += block.len() as u64;
+                    runs.push(BlockRun::Memtable(block));
+                    &[]
+                }
+            };
             for part in chain.iter().filter(|part| part.file.info.epochs.1 > after) {
                 let Some(section) = part.file.section(table).await? else { continue };
                 check_schema(table, &part.file, &section, &schema)?;
@@ -97,7 +132,7 @@ impl StoreSnapshot {
                         .last()
                         .map_or(start, |n| n + 1);
                     rows += blocks[start..end].iter().map(|b| u64::from(b.rows)).sum::<u64>();
-                    runs.push((part.file.clone(), section.clone(), start..end));
+                    runs.push(BlockRun::File(part.file.clone(), section.clone(), start..end));
                     next = end;
                 }
             }
@@ -116,8 +151,8 @@ impl RowVersionBlocks {
     /// How many versions each commit after `after` has written.
     pub async fn epochs(&self, after: Epoch) -> Result<BTreeMap<Epoch, u64>> {
         let mut counts = BTreeMap::new();
-        for (file, section, run) in self.runs.iter() {
-            for block in file.blocks(self.table, section, run.clone(), Some(&[])).await? {
+        for run in self.runs.iter() {
+            for block in run.read(self.table, Some(&[])).await? {
                 (0..block.len()).map(|row| block.epoch(row)).filter(|e| *e > after).for_each(|e| *counts.entry(e).or_default() += 1);
             }
         }
@@ -142,11 +177,7 @@ impl RowVersionBlocks {
 
     fn read_runs(&self, runs: Range<usize>, after: Epoch, upto: Epoch) -> BoxStream<'static, Result<RowVersions>> {
         let blocks = self.clone();
-        let has_some = |run: &usize| {
-            let (_, section, numbers) = &self.runs[*run];
-            section.index.blocks[numbers.clone()].iter().any(|b| b.epochs.0 <= upto && b.epochs.1 > after)
-        };
-        let runs: Vec<usize> = runs.filter(has_some).collect();
+        let runs: Vec<usize> = runs.filter(|run| self.runs[*run].may_have(after, upto)).collect();
         futures::stream::iter(runs)
             .then(move |run| {
                 let blocks = blocks.clone();
@@ -162,9 +193,8 @@ impl RowVersionBlocks {
     }
 
     async fn run(&self, run: usize, after: Epoch, upto: Epoch) -> Result<Vec<RowVersions>> {
-        let (file, section, numbers) = &self.runs[run];
         let mut found = vec![];
-        for block in file.blocks(self.table, section, numbers.clone(), None).await? {
+        for block in self.runs[run].read(self.table, None).await? {
             let part = versions(project_block(Arc::new(block), None, &self.schema)?.as_ref(), after, upto)?;
             found.extend(part.filter(|part| part.keys.len() > 0));
         }

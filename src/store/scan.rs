@@ -1,9 +1,10 @@
 //! Range scans of a snapshot: which blocks take part, and the merge over them as a stream of batches.
 
 use crate::block::SortedBlock;
+use crate::levels::TableRun;
 use crate::merge::MergeOptions;
+use crate::snapshot::{ScanOptions, StoreSnapshot};
 use crate::source::{BlockSource, FileChain, KEEP_BLOCKS, MergeReader, project_block};
-use crate::store::{ScanOptions, StoreSnapshot};
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_types::{Epoch, Error, Result, TableId};
@@ -58,7 +59,7 @@ impl RangeScan {
             schema = Arc::new(Schema::new(fields));
         }
         let mut sources = memory_sources(snapshot, table, &stored, epoch, &options)?;
-        sources.extend(file_sources(snapshot, table, &stored, &options));
+        sources.extend(committed_sources(snapshot, table, &stored, &options)?);
         let left = options.limit.unwrap_or(usize::MAX);
         let merge = MergeOptions {
             visible: epoch,
@@ -135,11 +136,20 @@ pub(crate) fn chains(blocks: &[Arc<SortedBlock>]) -> Vec<Vec<Arc<SortedBlock>>> 
     chains
 }
 
-fn file_sources(snapshot: &StoreSnapshot, table: TableId, stored: &SchemaRef, options: &ScanOptions) -> Vec<BlockSource> {
-    let Some(files) = snapshot.levels().table(table) else { return vec![] };
+fn committed_sources(snapshot: &StoreSnapshot, table: TableId, stored: &SchemaRef, options: &ScanOptions) -> Result<Vec<BlockSource>> {
     let columns: Option<Arc<[usize]>> = options.columns.as_deref().map(Arc::from);
     let mut sources = vec![];
-    for chain in &files.chains {
+    for run in snapshot.levels().runs(table) {
+        let chain = match run {
+            TableRun::Files(chain) => chain,
+            TableRun::Memtable(run) => {
+                let block = run.block()?;
+                if !block.range(&options.range.0, &options.range.1).is_empty() {
+                    sources.push(BlockSource::Memory([project_block(block, columns.as_deref(), stored)?].into()));
+                }
+                continue;
+            }
+        };
         let mut files: VecDeque<_> = chain.iter().filter(|part| part.overlaps(&options.range)).map(|part| part.file.clone()).collect();
         if files.is_empty() {
             continue;
@@ -161,7 +171,7 @@ fn file_sources(snapshot: &StoreSnapshot, table: TableId, stored: &SchemaRef, op
             current: None,
         })));
     }
-    sources
+    Ok(sources)
 }
 
 fn is_empty(range: &(Bound<Vec<u8>>, Bound<Vec<u8>>)) -> bool {

@@ -4,50 +4,29 @@
 //! and then need no lock. The store decides nothing about commits: whoever calls it does.
 
 use crate::block::{self, BlockEpochs, SortedBlock};
-use crate::buffer::{SharedBuffer, TableBuffer, TableBuffers};
+use crate::buffer::{SealedTable, SharedBuffer};
 use crate::cache::BlockCache;
 use crate::compaction_tracker::CompactionTracker;
 use crate::history::HistoryRetention;
-use crate::levels::OpenVersion;
+use crate::levels::{OpenFiles, OpenVersion};
 use crate::pending::PendingCompaction;
+use crate::snapshot::{StoreSnapshot, unknown};
 use crate::upload::{self, SstOptions, UploadTable};
-use crate::{backup, compact, garbage, picker};
-use arrow::array::{BinaryArray, RecordBatch};
+use crate::{backup, compact, garbage, memtable, picker};
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_env::{clock, random, spawn};
 use eddyline_objects::ObjectStorage;
 use eddyline_protocol::fence::SstOrigin;
+use eddyline_protocol::persistent::PersistentMap;
 use eddyline_protocol::{SstInfo, StoreVersion, TableDesc, TableWrite, VersionDelta};
 use eddyline_types::{Epoch, Error, Result, TableId};
-use futures::stream::BoxStream;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
-
-#[derive(Clone, Debug)]
-pub struct ScanOptions {
-    /// Range of table keys (vnode and memcomparable key).
-    pub range: (Bound<Vec<u8>>, Bound<Vec<u8>>),
-    /// Columns wanted (positions in the table's schema); `None`: all.
-    pub columns: Option<Vec<usize>>,
-    /// Descending key order.
-    pub reverse: bool,
-    /// Maximum number of rows.
-    pub limit: Option<usize>,
-    /// Also return the table keys, as a last column `_key` of type Binary.
-    pub with_keys: bool,
-}
-
-impl Default for ScanOptions {
-    fn default() -> Self {
-        ScanOptions { range: (Bound::Unbounded, Bound::Unbounded), columns: None, reverse: false, limit: None, with_keys: false }
-    }
-}
 
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
@@ -61,6 +40,12 @@ pub struct StoreConfig {
     pub file_size_bytes: usize,
     /// How long dead files are kept for reads on other nodes. A read that takes longer may fail; committed data does not depend on it.
     pub reader_grace: Duration,
+    /// How long rows stay in the replicated memtable. Zero: every checkpoint is uploaded.
+    pub flush_interval: Duration,
+    /// A larger checkpoint is uploaded.
+    pub logged_checkpoint_bytes: usize,
+    /// While the memtable holds this much, every checkpoint is uploaded. So writers wait if the object store is down.
+    pub memtable_bytes: u64,
 }
 
 impl Default for StoreConfig {
@@ -71,6 +56,9 @@ impl Default for StoreConfig {
             shared_buffer_bytes: 512 << 20,
             file_size_bytes: 64 << 20,
             reader_grace: Duration::ZERO,
+            flush_interval: Duration::ZERO,
+            logged_checkpoint_bytes: 256 << 10,
+            memtable_bytes: 16 << 20,
         }
     }
 }
@@ -94,11 +82,17 @@ pub(crate) struct StoreInner {
     pub config: StoreConfig,
     pub cache: BlockCache,
     pub pending: PendingCompaction,
+    pub pending_flush: PendingCompaction,
     state: Mutex<StoreState>,
     /// Notified when the buffer shrinks.
     admitted: Notify,
     /// The newest version.
     installed: watch::Sender<u64>,
+    level_0_files: watch::Sender<usize>,
+    is_logging_suspended: AtomicBool,
+    logged_schemas: memtable::EncodedSchemas,
+    buffer_gauge: metrics::Gauge,
+    memtable_gauge: metrics::Gauge,
     /// Set at shutdown to cancel compactions.
     pub closing: Arc<AtomicBool>,
     /// Held by every encoder on a blocking thread.
@@ -112,22 +106,14 @@ pub(crate) struct StoreInner {
 
 struct StoreState {
     levels: Arc<OpenVersion>,
-    tables: Arc<BTreeMap<TableId, SchemaRef>>,
+    tables: PersistentMap<TableId, SchemaRef>,
     /// Prefix filter lengths of tables that are read by key prefix.
-    prefixes: Arc<BTreeMap<TableId, usize>>,
+    prefixes: BTreeMap<TableId, usize>,
     buffer: SharedBuffer,
-    /// Versions that readers may still hold.
-    pins: Vec<Weak<OpenVersion>>,
-}
-
-/// A pinned view of the store: a version and the shared buffer at one moment. Files of the version are not deleted while it lives.
-#[derive(Clone)]
-pub struct StoreSnapshot {
-    levels: Arc<OpenVersion>,
-    tables: Arc<BTreeMap<TableId, SchemaRef>>,
-    buffers: TableBuffers,
-    /// It is read below the committed epoch: see [`StoreSnapshot::at`].
-    pub(crate) is_past: bool,
+    /// Files that readers may still hold.
+    pins: Vec<Weak<OpenFiles>>,
+    /// See [`Store::commits`].
+    watchers: BTreeMap<TableId, watch::Sender<u64>>,
 }
 
 impl Store {
@@ -141,12 +127,21 @@ impl Store {
         for (table, epoch) in &levels.version.committed {
             buffer.committed(*table, *epoch);
         }
-        let state = StoreState { levels, tables: Arc::default(), prefixes: Arc::default(), buffer, pins: vec![] };
+        observe_version(&levels.version);
+        let level_0_files = levels.version.levels.first().map_or(0, Vec::len);
+        let state =
+            StoreState { levels, tables: PersistentMap::new(), prefixes: BTreeMap::new(), buffer, pins: vec![], watchers: BTreeMap::new() };
         let inner = StoreInner {
             objects,
             config,
             cache,
             pending: PendingCompaction::default(),
+            pending_flush: PendingCompaction::default(),
+            level_0_files: watch::channel(level_0_files).0,
+            is_logging_suspended: AtomicBool::new(false),
+            logged_schemas: memtable::EncodedSchemas::default(),
+            buffer_gauge: metrics::gauge!("eddyline_store_buffer_bytes"),
+            memtable_gauge: metrics::gauge!("eddyline_store_memtable_bytes"),
             state: Mutex::new(state),
             admitted: Notify::new(),
             installed: watch::channel(0).0,
@@ -157,6 +152,7 @@ impl Store {
             dead: garbage::DeadFiles::default(),
             backups: backup::BackupFileCache::default(),
         };
+        inner.memtable_gauge.set(inner.levels().version.memtable.bytes() as f64);
         Ok(Store { inner: Arc::new(inner) })
     }
 
@@ -164,13 +160,13 @@ impl Store {
     pub fn register(&self, table: &TableDesc) {
         let mut state = self.inner.state.lock();
         if state.tables.get(&table.id) != Some(&table.schema) {
-            Arc::make_mut(&mut state.tables).insert(table.id, table.schema.clone());
+            state.tables.insert(table.id, table.schema.clone());
         }
         // A key that cannot be encoded is an error where it is written.
         if let Some(bytes) = table.key_codec().ok().and_then(|codec| codec.distribution_bytes())
             && !state.prefixes.contains_key(&table.id)
         {
-            Arc::make_mut(&mut state.prefixes).insert(table.id, bytes);
+            state.prefixes.insert(table.id, bytes);
         }
     }
 
@@ -189,7 +185,7 @@ impl Store {
             return Err(Error::internal(format!("a write to table {} has other columns than the table", write.table)));
         }
         state.buffer.write(write.table, epoch, block)?;
-        metrics::gauge!("eddyline_store_buffer_bytes").set(state.buffer.bytes as f64);
+        self.inner.buffer_gauge.set(state.buffer.bytes as f64);
         Ok(())
     }
 
@@ -208,24 +204,19 @@ impl Store {
 
     /// Whether compaction should run without pauses: there is a backlog, or a full compaction was requested.
     pub fn is_behind(&self) -> bool {
-        let waiting = self.inner.state.lock().levels.version.levels.first().map_or(0, Vec::len);
-        waiting > UNTHROTTLED_RUNS || self.inner.compactions.is_full_requested()
+        *self.inner.level_0_files.borrow() > UNTHROTTLED_RUNS || self.inner.compactions.is_full_requested()
     }
 
     /// Waits until the compaction backlog is close to throttling writers.
     pub async fn wait_for_backlog(&self) {
-        let mut versions = self.versions();
-        while self.inner.state.lock().levels.version.levels.first().map_or(0, Vec::len) <= UNTHROTTLED_RUNS / 2 {
-            if versions.changed().await.is_err() {
-                return std::future::pending().await;
-            }
-        }
+        // The sender lives as long as the store.
+        let _ = self.inner.level_0_files.subscribe().wait_for(|files| *files > UNTHROTTLED_RUNS / 2).await;
     }
 
     /// The largest number of sorted runs of these tables, in excess of the unthrottled number.
     fn debt(&self, tables: &[TableId]) -> usize {
         let levels = self.inner.state.lock().levels.clone();
-        let runs = tables.iter().filter_map(|t| levels.table(*t)).map(|files| files.chains.len()).max();
+        let runs = tables.iter().map(|table| levels.file_runs(*table)).max();
         runs.unwrap_or(0).saturating_sub(UNTHROTTLED_RUNS)
     }
 
@@ -258,7 +249,7 @@ impl Store {
         }
     }
 
-    /// Writes all that the tables have buffered up to `epoch` into SSTs, durably. Rows of one key are merged: only the newest at or
+    /// Writes all that the tables have buffered up to `epoch` into SSTs, or into the delta itself if it is small. Rows of one key are merged: only the newest at or
     /// below `epoch` is kept. The buffer stays readable until the delta is installed. Nothing buffered: a delta without files.
     ///
     /// Several uploads of a table may run at once, in increasing epochs; their deltas must be committed in that order. When one fails,
@@ -275,59 +266,92 @@ impl Store {
         retry_delay: impl Fn(&Error, u32) -> Option<Duration>,
     ) -> Result<VersionDelta> {
         let start = clock::now();
-        let (shares, levels, prefixes) = {
+        let (mut shares, levels) = {
             let mut state = self.inner.state.lock();
-            (state.buffer.seal(tables, epoch)?, state.levels.clone(), state.prefixes.clone())
+            (state.buffer.seal(tables, epoch)?, state.levels.clone())
         };
         let tickets: Vec<_> = shares.iter().map(|s| s.ticket()).collect();
         let committed: Vec<_> = shares.iter().map(|s| (s.table, epoch)).collect();
         let history = self.inner.history.begins(&committed, &levels.version);
-        let shares = shares.into_iter().map(|s| {
-            let has_files = levels.table(s.table).is_some();
-            let prefix = prefixes.get(&s.table).copied();
-            UploadTable::new(s, has_files, prefix)
-        });
-        let shares: Vec<_> = shares.filter(|s| !s.blocks.is_empty()).collect();
+        shares.retain(|share| !share.blocks.is_empty());
         let mut guard = UploadGuard { store: self, tickets: Some(&tickets) };
+        let mut logged = Vec::new();
+        if self.fits_in_log(&shares, &levels.version) {
+            logged = shares
+                .drain(..)
+                .map(|share| memtable::encode(share.table, epoch, share.blocks, &self.inner.logged_schemas))
+                .collect::<Result<_>>()?;
+        }
+        let shares = shares.into_iter().map(|share| {
+            let table = share.table;
+            UploadTable::new(share, !levels.runs(table).is_empty(), self.inner.prefix_bytes(table))
+        });
+        let shares: Vec<_> = shares.collect();
         // A stalled upload must not pin files.
         drop(levels);
         let mut files = vec![];
         if !shares.is_empty() {
             let sizes = self.inner.sizes();
-            files = self
-                .inner
-                .put_files(SstOrigin::Checkpoint(epoch), retry_delay, |files| upload::encode(shares, epoch, sizes, files))
-                .await?;
+            let put = self.inner.put_files(SstOrigin::Checkpoint(epoch), retry_delay, |files| upload::encode(shares, epoch, sizes, files));
+            files = Box::pin(put).await?;
         }
         guard.tickets = None;
         self.inner.state.lock().buffer.uploaded(&tickets, epoch)?;
         metrics::histogram!("eddyline_store_upload_seconds").record(clock::now().duration_since(start).as_secs_f64());
-        Ok(VersionDelta { added: files.into_iter().map(|f| (0, f)).collect(), committed, history, ..VersionDelta::default() })
+        Ok(VersionDelta { added: files.into_iter().map(|f| (0, f)).collect(), committed, history, logged, ..VersionDelta::default() })
+    }
+
+    fn fits_in_log(&self, shares: &[SealedTable], version: &StoreVersion) -> bool {
+        let config = &self.inner.config;
+        let mut sizes = shares.iter().flat_map(|share| &share.blocks).map(|block| block.memory_bytes());
+        !config.flush_interval.is_zero()
+            && !self.inner.is_logging_suspended.load(Ordering::Relaxed)
+            && version.codec >= eddyline_protocol::codec::INCREMENTAL_COMMITS
+            && version.memtable.bytes() < config.memtable_bytes
+            && sizes.try_fold(config.logged_checkpoint_bytes, usize::checked_sub).is_some()
+    }
+
+    /// While set, every checkpoint needs the object store.
+    pub fn suspend_logging(&self, is_suspended: bool) {
+        self.inner.is_logging_suspended.store(is_suspended, Ordering::Relaxed);
     }
 
     /// Makes a committed version readable and forgets buffered writes that it covers. Versions come in increasing ids.
     pub fn install(&self, version: Arc<StoreVersion>) {
         let previous = self.inner.state.lock().levels.clone();
-        if version.id <= previous.version.id && version.id != 0 {
+        if !supersedes(&version, &previous.version) {
             return;
         }
         let levels = Arc::new(OpenVersion::open(version.clone(), Some(&previous), &self.inner.objects, &self.inner.cache));
         let mut state = self.inner.state.lock();
         // Another install may have come in between.
-        if version.id <= state.levels.version.id && version.id != 0 {
+        if !supersedes(&version, &state.levels.version) {
             return;
         }
-        for (table, epoch) in &version.committed {
-            state.buffer.committed(*table, *epoch);
-        }
-        state.pins.retain(|pin| pin.strong_count() > 0);
         let old = std::mem::replace(&mut state.levels, levels);
-        state.pins.push(Arc::downgrade(&old));
-        metrics::gauge!("eddyline_store_buffer_bytes").set(state.buffer.bytes as f64);
+        for (table, epoch) in version.committed.changes_since(&old.version.committed) {
+            epoch.into_iter().for_each(|epoch| state.buffer.committed(table, *epoch));
+            if state.watchers.get(&table).is_some_and(|watcher| watcher.send(version.id).is_err()) {
+                state.watchers.remove(&table);
+            }
+        }
+        if !Arc::ptr_eq(&old.files, &state.levels.files) {
+            state.pins.retain(|pin| pin.strong_count() > 0);
+            state.pins.push(Arc::downgrade(&old.files));
+            self.inner.level_0_files.send_replace(version.levels.first().map_or(0, Vec::len));
+            observe_version(&version);
+            self.inner.logged_schemas.clear();
+        }
+        self.inner.buffer_gauge.set(state.buffer.bytes as f64);
+        self.inner.memtable_gauge.set(version.memtable.bytes() as f64);
         drop(state);
         self.inner.admitted.notify_waiters();
         self.inner.installed.send_replace(version.id);
-        observe_version(&version);
+    }
+
+    /// Changes with every version that commits or drops a table.
+    pub fn commits(&self, table: TableId) -> watch::Receiver<u64> {
+        self.inner.state.lock().watchers.entry(table).or_insert_with(|| watch::channel(0).0).subscribe()
     }
 
     /// Changes with every version that is installed.
@@ -353,7 +377,7 @@ impl Store {
             for table in tables {
                 state.buffer.discard(*table);
             }
-            metrics::gauge!("eddyline_store_buffer_bytes").set(state.buffer.bytes as f64);
+            self.inner.buffer_gauge.set(state.buffer.bytes as f64);
         }
         self.inner.admitted.notify_waiters();
     }
@@ -425,6 +449,11 @@ impl StoreInner {
         self.state.lock().levels.clone()
     }
 
+    /// See [`crate::sst::write::SstBuilder::start_table`].
+    pub(crate) fn prefix_bytes(&self, table: TableId) -> Option<usize> {
+        self.state.lock().prefixes.get(&table).copied()
+    }
+
     pub(crate) fn sizes(&self) -> SstOptions {
         let packs = self.levels().version.codec >= eddyline_protocol::codec::PACKED;
         SstOptions { block_bytes: self.config.block_size_bytes, file_bytes: self.config.file_size_bytes, packs }
@@ -471,85 +500,16 @@ impl StoreInner {
         Ok(written)
     }
 
-    /// The current version, and those that readers hold.
-    pub(crate) fn live_levels(&self) -> Vec<Arc<OpenVersion>> {
+    /// The files of the current version, and of those that readers hold.
+    pub(crate) fn live_files(&self) -> Vec<Arc<OpenFiles>> {
         let state = self.state.lock();
-        state.pins.iter().filter_map(Weak::upgrade).chain([state.levels.clone()]).collect()
+        state.pins.iter().filter_map(Weak::upgrade).chain([state.levels.files.clone()]).collect()
     }
 }
 
-impl StoreSnapshot {
-    /// Rows of a table at an epoch, in key order, as batches of up to a few thousand rows. Tombstones and newer rows are not shown.
-    /// An epoch below the table's committed one (a commit came in between) is an error of kind `Conflict`: read the frontier again.
-    pub fn scan(&self, table: TableId, epoch: Epoch, options: ScanOptions) -> BoxStream<'static, Result<RecordBatch>> {
-        crate::scan::scan(self.clone(), table, epoch, options)
-    }
-
-    /// Rows of the given table keys at an epoch (any order, duplicates allowed): for each found key its position in `keys`, and its row. Positions ascend.
-    pub async fn get(
-        &self,
-        table: TableId,
-        epoch: Epoch,
-        keys: &BinaryArray,
-        columns: Option<&[usize]>,
-    ) -> Result<(Vec<usize>, RecordBatch)> {
-        crate::get::get(self, table, epoch, keys, columns).await
-    }
-
-    /// All rows whose table keys start with one of the prefixes, at an epoch, in key order. Prefixes ascend, and none is the beginning of another.
-    /// `None`: beyond the first block of each prefix in each file, they fill more than `max_blocks` blocks.
-    pub async fn get_prefixes(
-        &self,
-        table: TableId,
-        epoch: Epoch,
-        prefixes: &BinaryArray,
-        max_blocks: usize,
-    ) -> Result<Option<RecordBatch>> {
-        crate::prefixes::prefixes(self, table, epoch, prefixes, max_blocks).await
-    }
-
-    /// The first table keys of a window, in its order across vnodes. A key may be that of a deleted row: [`StoreSnapshot::get`] tells.
-    pub async fn next_keys(&self, table: TableId, epoch: Epoch, window: &crate::KeyWindow, count: usize) -> Result<Vec<Vec<u8>>> {
-        crate::ordered_keys::next_keys(self, table, epoch, window, count).await
-    }
-
-    /// The version that is pinned.
-    pub fn version(&self) -> &Arc<StoreVersion> {
-        &self.levels.version
-    }
-
-    /// The newest durable epoch of a table in this snapshot; zero if it has none. Reads must be at or above it.
-    pub fn committed(&self, table: TableId) -> Epoch {
-        self.levels.committed(table)
-    }
-
-    pub(crate) fn levels(&self) -> &OpenVersion {
-        &self.levels
-    }
-
-    pub(crate) fn buffer(&self, table: TableId) -> Option<&Arc<TableBuffer>> {
-        self.buffers.get(&table)
-    }
-
-    /// Reads a table with these columns: the catalog may know an altered table before its shards do.
-    pub fn register(&mut self, table: &TableDesc) {
-        if self.tables.get(&table.id).is_some_and(|schema| *schema != table.schema) {
-            Arc::make_mut(&mut self.tables).insert(table.id, table.schema.clone());
-        }
-    }
-
-    /// The table's schema, if it can be read at the epoch.
-    pub(crate) fn check(&self, table: TableId, epoch: Epoch) -> Result<SchemaRef> {
-        let committed = self.committed(table);
-        if epoch < committed && !self.is_past {
-            return Err(crate::scan::too_old(table, epoch, committed));
-        }
-        self.tables.get(&table).cloned().ok_or_else(|| unknown(table))
-    }
-}
-
-fn unknown(table: TableId) -> Error {
-    Error::internal(format!("table {table} was not registered with the store"))
+/// Enabling a codec version keeps the ID.
+fn supersedes(version: &StoreVersion, installed: &StoreVersion) -> bool {
+    (version.id, version.codec) > (installed.id, installed.codec) || version.id == 0
 }
 
 fn observe_version(version: &StoreVersion) {

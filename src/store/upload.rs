@@ -102,7 +102,7 @@ fn merge(table: &UploadTable, epoch: Epoch) -> (BlockMerger, Vec<VecDeque<Arc<So
 }
 
 /// Sends a finished file to the uploader. Backpressure bounds the number of files in memory.
-async fn send(builder: SstBuilder, files: &mpsc::Sender<(Bytes, SstInfo)>) -> Result<()> {
+pub(crate) async fn send(builder: SstBuilder, files: &mpsc::Sender<(Bytes, SstInfo)>) -> Result<()> {
     if let Some(file) = builder.finish(String::new())? {
         // If the receiver is closed, the uploader has failed and reports its own error.
         let _ = files.send(file).await;

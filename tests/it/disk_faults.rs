@@ -4,7 +4,9 @@
 #![cfg(target_os = "linux")]
 
 use crate::harness::cluster::{NodeProcess, TestCluster, connect};
-use crate::harness::{TIMEOUT, TestServer, exit_code, free_address, program, rows, run, run_with_retries, standalone, value};
+use crate::harness::{
+    TIMEOUT, TestServer, UPLOAD_EVERY_COMMIT, exit_code, free_address, program, rows, run, run_with_retries, standalone, value,
+};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -39,7 +41,8 @@ impl Disk {
     /// A server with 200 rows in two files.
     async fn server(&self) -> (TestServer, Client) {
         let (library, switches) = (self.path("faults.so").display().to_string(), self.path("").display().to_string());
-        let server = TestServer::start_with(&self.path("data"), &[], &[("LD_PRELOAD", &library), ("FAULT_DIR", &switches)]);
+        let server =
+            TestServer::start_with(&self.path("data"), &[], &[("LD_PRELOAD", &library), ("FAULT_DIR", &switches), UPLOAD_EVERY_COMMIT]);
         let client = server.connect().await;
         run(&client, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t SELECT generate_series(1, 100)").await;
         run(&client, "INSERT INTO t SELECT generate_series(101, 200)").await;
@@ -48,7 +51,7 @@ impl Disk {
 
     fn node(&self, cluster: &TestCluster, roles: &str, listen: &str) -> NodeProcess {
         let mut command = program();
-        command.env("LD_PRELOAD", self.path("faults.so")).env("FAULT_DIR", self.path(""));
+        command.env("LD_PRELOAD", self.path("faults.so")).env("FAULT_DIR", self.path("")).envs([UPLOAD_EVERY_COMMIT]);
         TestCluster::await_ready(cluster.spawn_command(command, "faulty", roles, listen, &[]))
     }
 }
@@ -93,7 +96,7 @@ async fn a_compaction_that_commits_after_its_timeout_keeps_its_files() {
     let (server, client) = disk.server().await;
     let other = server.connect().await;
     // The commit waits behind another write, well past the 30 s of its caller.
-    disk.set("slow", 26_000, "raft.redb");
+    disk.set("slow", 26_000, "meta/raft.");
     let vacuum = async {
         sleep(Duration::from_millis(200)).await;
         run(&client, "VACUUM FULL").await;
@@ -109,7 +112,7 @@ async fn a_compaction_that_commits_after_its_timeout_keeps_its_files() {
 async fn a_clock_step_during_a_compaction_deletes_nothing() {
     let disk = Disk::new();
     let (_server, client) = disk.server().await;
-    disk.set("slow", 25_000, "raft.redb");
+    disk.set("slow", 25_000, "meta/raft.");
     let step = async {
         sleep(Duration::from_secs(3)).await;
         disk.set("clock", 11 * 60, "");
@@ -125,7 +128,10 @@ async fn a_clock_step_during_a_compaction_deletes_nothing() {
 async fn a_checkpoint_that_waits_eleven_minutes_for_one_node_keeps_the_files_of_the_other() {
     let disk = Disk::new();
     let cluster = TestCluster::new(disk.0.path(), 1);
-    let _nodes = (cluster.start_metas(), cluster.start("healthy", "compute"), disk.node(&cluster, "compute", &free_address()));
+    let (metas, mut command) = (cluster.start_metas(), program());
+    command.envs([UPLOAD_EVERY_COMMIT]);
+    let healthy = TestCluster::await_ready(cluster.spawn_command(command, "healthy", "compute", &free_address(), &[]));
+    let _nodes = (metas, healthy, disk.node(&cluster, "compute", &free_address()));
     let frontend = cluster.start("frontend", "frontend,compactor");
     let client = connect(&frontend).await;
     run(&client, "CREATE TABLE t (id int PRIMARY KEY); SET statement_timeout = '20s'").await;
@@ -152,7 +158,7 @@ async fn a_member_whose_log_fails_exits_and_the_cluster_continues() {
         run_with_retries(&client, &format!("ALTER SYSTEM PROMOTE NODE {node}")).await;
     }
     run_with_retries(&client, "CREATE TABLE IF NOT EXISTS t (id int PRIMARY KEY)").await;
-    disk.set("fail-once", libc::ENOSPC, "raft.redb");
+    disk.set("fail-once", libc::ENOSPC, "meta/raft.");
     run_with_retries(&client, "INSERT INTO t VALUES (1)").await;
     assert_eq!(exit_code(&mut faulty.child).await, Some(1));
     let restarted = disk.node(&cluster, "meta,frontend", &cluster.meta[0]);

@@ -81,7 +81,7 @@ async fn check(server: &TestServer, suite: &str, release: &str) {
 
 #[tokio::test]
 async fn the_data_of_every_release_opens_and_its_views_follow_new_writes() {
-    for release in ["7d7718c", "b363a0d", "codec-11", "cabf067"] {
+    for release in ["7d7718c", "b363a0d", "codec-11", "cabf067", "meta-log-2"] {
         let dir = copy_of(&format!("releases/{release}"));
         check(&TestServer::start(dir.path()), "releases", release).await;
         let server = TestServer::start(dir.path());

@@ -20,9 +20,21 @@ from harness import connect, state, until
 
 SECONDS = float(os.environ.get("HISTORY_SECONDS", "8"))
 KEYS = 6
+VICTIMS = ("frontend-1", "compute-0", "meta-0", "frontend-0", "meta-1", "meta-2")
+ALLOWED = {"READ COMMITTED": {"read skew or lost update", "write skew"}, "REPEATABLE READ": {"write skew"}, "SERIALIZABLE": set()}
+DDL_SHARE = 0.1
+# None of these changes a list. Each statement is a transaction.
+DDL = [
+    ["ALTER TABLE {t} ADD c{n} int NOT NULL DEFAULT 4", "ALTER TABLE {t} DROP c{n}"],
+    ["CREATE INDEX i{n} ON {t} ((k + 1))", "DROP INDEX i{n}"],
+    ["ALTER TABLE {t} ADD CONSTRAINT c{n} CHECK (k >= 0)", "ALTER TABLE {t} DROP CONSTRAINT c{n}"],
+]
+# Only for READ COMMITTED: as in PostgreSQL, the new table is empty in an older snapshot.
+TABLE_SWAP = """ALTER TABLE {t} RENAME TO old{n}; CREATE TABLE {t} (k int PRIMARY KEY, v int[]);
+    INSERT INTO {t} SELECT k, v FROM old{n}; DROP TABLE old{n}"""
 
 
-def clients(cluster, work, count=6):
+def clients(cluster, work, count=6, victims=VICTIMS):
     """Runs `work(connection, chance)` again and again on both frontends while nodes are killed."""
     end = time.monotonic() + SECONDS
 
@@ -37,7 +49,7 @@ def clients(cluster, work, count=6):
                 time.sleep(0.05)
 
     def kills():
-        for victim in itertools.cycle(["frontend-1", "compute-0", "meta-0", "frontend-0", "meta-1", "meta-2"]):
+        for victim in itertools.cycle(victims):
             time.sleep(min(SECONDS / 3, 6))
             if time.monotonic() > end - 1:
                 return
@@ -96,11 +108,13 @@ def test_the_check_finds_each_anomaly():
     assert anomalies([(None, [(0, 1), (1, 2)], [])], {0: [1], 1: []}) == {"lost or partial write"}
 
 
+@pytest.mark.parametrize("level", ALLOWED)
 @pytest.mark.parametrize(
-    ("level", "allowed"),
-    [("READ COMMITTED", {"read skew or lost update", "write skew"}), ("REPEATABLE READ", {"write skew"}), ("SERIALIZABLE", set())],
+    "events", ["kills", "asynchronous commits and DDL", pytest.param("kills and DDL", marks=pytest.mark.nightly)]
 )
-def test_histories_have_no_anomaly_that_their_level_forbids(cluster, level, allowed):
+def test_histories_have_no_anomaly_that_their_level_forbids(cluster, level, events):
+    """Asynchronous commits run without kills, which may lose them."""
+    ddl, ddl_outcomes = [*DDL, [TABLE_SWAP]] if level == "READ COMMITTED" else DDL, []
     history, numbers, lock = [], itertools.count(1), threading.Lock()
     with connect(cluster.urls[0]) as connection:
         for table in range(2):
@@ -108,6 +122,11 @@ def test_histories_have_no_anomaly_that_their_level_forbids(cluster, level, allo
             connection.execute(f"INSERT INTO t{table} SELECT k, '{{}}' FROM generate_series({table}, {KEYS - 1}, 2) k")
 
     def work(connection, chance):
+        if "asynchronous" in events:
+            connection.execute(f"SET synchronous_commit = {chance.choice(['on', 'off', 'off'])}")
+        if "DDL" in events and chance.random() < DDL_SHARE:
+            names = {"t": f"t{chance.randrange(2)}", "n": next(numbers)}
+            ddl_outcomes.extend([state(connection, statement.format(**names)) for statement in chance.choice(ddl)])
         appends, reads, committed = [], [], False
         try:
             connection.execute(f"BEGIN ISOLATION LEVEL {level}")
@@ -121,15 +140,19 @@ def test_histories_have_no_anomaly_that_their_level_forbids(cluster, level, allo
             connection.execute("COMMIT")
             committed = True
         except psycopg.Error as error:
+            assert error.sqlstate != "XX000", error
             committed = False if error.sqlstate == "40001" else committed
             state(connection, "ROLLBACK")
         with lock:
             history.append((committed, appends, reads))
 
-    final = dict(clients(cluster, work).execute("TABLE t0 UNION ALL TABLE t1"))
+    connection = clients(cluster, work, victims=VICTIMS if "kills" in events else ())
+    final = dict(connection.execute("SELECT k, v FROM t0 UNION ALL SELECT k, v FROM t1"))
     found, commits = anomalies(history, final), sum(committed is True for committed, _, _ in history)
     print(f"{level}: {commits} of {len(history)} transactions committed; found {found or 'nothing'}")
-    assert found <= allowed and commits > 10
+    assert found <= ALLOWED[level] and commits > 10
+    if "DDL" in events:
+        assert None in ddl_outcomes and "XX000" not in ddl_outcomes
 
 
 def test_constraints_hold_on_several_frontends(cluster):

@@ -24,6 +24,7 @@ const LICENCES: &[&str] = &[
     "CDLA-Permissive-2.0",
     "BSL-1.0",
     "MPL-2.0",
+    "MPL-2.0+",
 ];
 
 #[derive(Deserialize)]

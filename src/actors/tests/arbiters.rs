@@ -83,7 +83,7 @@ impl ArbiterNode {
                 ExecutorEvent::Failed { operator, error, .. } | ExecutorEvent::OperatorFailed { operator, error, .. } => {
                     panic!("{operator}: {error}")
                 }
-                ExecutorEvent::Wake { .. } | ExecutorEvent::Stalled { .. } => {}
+                ExecutorEvent::Wake { .. } | ExecutorEvent::Write { .. } | ExecutorEvent::Stalled { .. } => {}
             }
         }
     }
@@ -123,7 +123,7 @@ fn views_follow_and_survive_a_restart() {
             let writer = node.worker.clone();
             let rows: Vec<(i64, i64)> = (0..17).map(|k| (k, k % 3 + round)).collect();
             let write = spawn::task("statement", async move { writer.write(vec![(TABLE.into(), insert(&rows))]).await });
-            while !matches!(node.event().await, ExecutorEvent::Wake { job: TABLE, .. }) {}
+            while !matches!(node.event().await, ExecutorEvent::Write { .. }) {}
             node.barrier(if round % 2 == 0 { BarrierKind::Plain } else { BarrierKind::Checkpoint }).await;
             assert_eq!(write.await.unwrap().unwrap().epoch, node.last, "the statement is in the epoch that was open");
             let table = read(&node.store, TABLE_ROWS, node.last).await;

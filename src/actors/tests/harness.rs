@@ -86,7 +86,7 @@ pub fn config(open_source: OpenSource) -> WorkerConfig {
 /// The build that meta would request: all shards on this node, or spread over several.
 pub fn build(attempt: u64, jobs: Vec<BuildJob>, running: &mut ShardPlacement, nodes: &[NodeId]) -> BuildRequest {
     let nodes = nodes.iter().copied().collect();
-    let places = eddyline_raft_meta::placement::place(&Catalog::default(), &jobs, running, &nodes);
+    let places = eddyline_raft_meta::placement::place(&Catalog::default(), &jobs, running, &Default::default(), &nodes);
     running.extend(places.clone());
     BuildRequest { domain: DOMAIN, attempt, jobs, places, version: 0 }
 }

@@ -172,7 +172,7 @@ impl WorkerCluster {
                 (node, ExecutorEvent::Failed { operator, error, .. } | ExecutorEvent::OperatorFailed { operator, error, .. }) => {
                     panic!("node {node}, {operator}: {error}")
                 }
-                (_, ExecutorEvent::Wake { .. } | ExecutorEvent::Stalled { .. }) => {}
+                (_, ExecutorEvent::Wake { .. } | ExecutorEvent::Write { .. } | ExecutorEvent::Stalled { .. }) => {}
             }
         }
         if kind == BarrierKind::Checkpoint {
@@ -202,9 +202,7 @@ fn spread_jobs_give_what_they_give_on_one_node() {
             let rows: Vec<(i64, i64)> = (0..17).map(|k| (k, k % 3 + round)).collect();
             let writer = writer.clone();
             let write = spawn::task("statement", async move { writer.write(vec![(TABLE.into(), insert(&rows))]).await });
-            while !matches!(clock::timeout(DEADLINE, cluster.events.recv()).await, Some(Some((_, ExecutorEvent::Wake { job: TABLE, .. }))))
-            {
-            }
+            while !matches!(clock::timeout(DEADLINE, cluster.events.recv()).await, Some(Some((_, ExecutorEvent::Write { .. })))) {}
             if round % 3 == 1 {
                 cluster.barrier(BarrierKind::Plain).await;
             }

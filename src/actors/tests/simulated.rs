@@ -136,6 +136,7 @@ impl EngineSimulation {
         let (shard_registry, build) = (self.shard_registry.clone(), harness::build(self.attempt, vec![job], &mut self.places, &[NODE]));
         self.sim.block_on(async move { shard_registry.build(build).await }).unwrap();
         self.jobs.push(AGG_VIEW);
+        self.jobs.sort();
         let kind = if self.random.random() { BarrierKind::Plain } else { BarrierKind::Checkpoint };
         self.inject(kind, Some(BarrierMutation::Attach { edges: vec![edge] }));
         self.agg_since = Some(self.last_epoch);
@@ -237,7 +238,7 @@ impl EngineSimulation {
                 ExecutorEvent::Failed { operator, error, .. } | ExecutorEvent::OperatorFailed { operator, error, .. } => {
                     panic!("seed {}: {operator} failed: {error}", self.seed)
                 }
-                ExecutorEvent::Wake { .. } | ExecutorEvent::Stalled { .. } => {}
+                ExecutorEvent::Wake { .. } | ExecutorEvent::Write { .. } | ExecutorEvent::Stalled { .. } => {}
             }
         }
     }

@@ -3,7 +3,7 @@
 mod connections;
 mod queries;
 
-use crate::server::{PgwireServer, serve};
+use crate::server::{PgwireServer, serve_sessions};
 use crate::session::{SessionFactory, StatementSignature, WireSession};
 use arrow::array::*;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
@@ -310,7 +310,7 @@ impl RunningWireServer {
 async fn start(fake: FakeSessionFactory) -> RunningWireServer {
     let stop = Arc::new(Notify::new());
     let stopped = stop.clone();
-    let server = serve("127.0.0.1:0", fake.clone(), async move { stopped.notified().await }).await.unwrap();
+    let server = serve_sessions("127.0.0.1:0", fake.clone(), async move { stopped.notified().await }).await.unwrap();
     RunningWireServer { fake, server, stop }
 }
 

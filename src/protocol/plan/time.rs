@@ -299,10 +299,9 @@ impl Catalog {
         let Some((source, def)) = source.and_then(|source| Some((source.id, source.time.watermark.as_ref()?))) else { return };
         let is_outdated =
             |kind: &OperatorKind| matches!(kind, OperatorKind::Watermark(node) if node.relation == source && node.def != *def);
-        for job in self.jobs.values_mut() {
-            if !job.graph.fragments.iter().flat_map(|fragment| &fragment.chain).any(|node| is_outdated(&node.kind)) {
-                continue;
-            }
+        let has_outdated =
+            |job: &Arc<crate::Job>| job.graph.fragments.iter().flat_map(|fragment| &fragment.chain).any(|node| is_outdated(&node.kind));
+        self.jobs.update_where(has_outdated, |job| {
             for node in Arc::make_mut(&mut Arc::make_mut(job).graph).fragments.iter_mut().flat_map(|fragment| &mut fragment.chain) {
                 match &mut node.kind {
                     OperatorKind::Watermark(node) if node.relation == source => node.def = def.clone(),
@@ -310,7 +309,7 @@ impl Catalog {
                     _ => {}
                 }
             }
-        }
+        });
     }
 }
 
@@ -336,5 +335,15 @@ impl TemporalJoinNode {
     pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
         self.edges.iter_mut().for_each(|edge| visit(PlanIdMut::Edge(edge)));
         self.emitted.iter_mut().for_each(|(_, table)| visit(PlanIdMut::Table(table)));
+    }
+}
+
+impl crate::FragmentGraph {
+    /// Whether its rows depend on the time of a barrier.
+    pub fn reads_clock(&self) -> bool {
+        self.fragments.iter().flat_map(|fragment| &fragment.chain).any(|node| match &node.kind {
+            OperatorKind::DynamicFilter(filter) => matches!(filter.bound, FilterBound::Clock(_)),
+            _ => false,
+        })
     }
 }

@@ -36,8 +36,12 @@ pub(crate) struct AppliedCommand {
 
 #[derive(Serialize, Deserialize)]
 enum StateFeedMessage {
-    State(Vec<u8>),
-    Command { term: u64, bytes: Vec<u8> },
+    State(#[serde(with = "codec::byte_string")] Vec<u8>),
+    Command {
+        term: u64,
+        #[serde(with = "codec::byte_string")]
+        bytes: Vec<u8>,
+    },
 }
 
 /// Serves one receiver while this member knows a leader.

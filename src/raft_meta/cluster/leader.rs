@@ -10,6 +10,7 @@ use eddyline_protocol::codec;
 use eddyline_protocol::node::NodeRole;
 use eddyline_rpc::{LocalEndpoint, RpcConnection, RpcHandler, RpcPeer, RpcStream};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +20,8 @@ use tokio::sync::watch;
 /// Before the next member is tried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Between connection attempts that run side by side.
+const CONNECT_STAGGER: Duration = Duration::from_millis(100);
 /// Time for a member to redirect or to accept a stream.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Stands in for an unlimited wait.
@@ -108,7 +111,7 @@ impl LeaderClient {
     }
 
     /// Runs `attempt` against members until it returns `Some` or `wait` has passed.
-    /// `again`: the attempt may be aborted and retried when the leader changes.
+    /// A change of leader ends the attempt: it is retried if `again`, and otherwise has an unknown outcome.
     async fn with_leader<T, F>(&self, wait: Duration, again: bool, attempt: impl Fn(RpcConnection) -> F) -> Result<T>
     where
         F: Future<Output = Option<Result<T>>>,
@@ -129,8 +132,12 @@ impl LeaderClient {
                 match connected {
                     Ok(connection) => {
                         let result = tokio::select! {
+                            biased;
                             result = attempt(connection) => result,
-                            () = self.moved_from(&address), if again => {
+                            () = self.moved_from(&address) => {
+                                if !again {
+                                    return Err(outcome_unknown());
+                                }
                                 has_moved = true;
                                 None
                             }
@@ -161,31 +168,33 @@ impl LeaderClient {
 
     /// Sends a request; a `wait` of `None` is unlimited. If the connection or leader is lost, an idempotent request is retried, and any
     /// other fails with an unknown outcome.
-    pub async fn ask(&self, ask: MetaRequest, wait: Option<Duration>) -> Result<(MetaResponse, u64)> {
-        let payload = Bytes::from(codec::encode(&ask)?);
-        let wait = wait.unwrap_or(NO_TIMEOUT);
-        let deadline = clock::now() + wait;
-        let attempt = |connection: RpcConnection| {
-            let (payload, repeatable) = (payload.clone(), ask.is_idempotent());
-            async move {
-                let left = deadline.saturating_duration_since(clock::now()).max(RETRY_DELAY);
-                match connection.call(method::REQUEST, payload, left).await {
-                    Ok(answer) => Some(codec::decode(&answer)),
-                    Err(error) if error.sqlstate() == NOT_LEADER => {
-                        // The error may carry the leader's address.
-                        *self.last.lock() = error.detail().map(str::to_owned);
-                        None
+    pub fn ask(&self, ask: MetaRequest, wait: Option<Duration>) -> BoxFuture<'_, Result<(MetaResponse, u64)>> {
+        Box::pin(async move {
+            let payload = Bytes::from(codec::encode(&ask)?);
+            let wait = wait.unwrap_or(NO_TIMEOUT);
+            let deadline = clock::now() + wait;
+            let attempt = |connection: RpcConnection| {
+                let (payload, repeatable) = (payload.clone(), ask.is_idempotent());
+                async move {
+                    let left = deadline.saturating_duration_since(clock::now()).max(RETRY_DELAY);
+                    match connection.call(method::REQUEST, payload, left).await {
+                        Ok(answer) => Some(codec::decode(&answer)),
+                        Err(error) if error.sqlstate() == NOT_LEADER => {
+                            // The error may carry the leader's address.
+                            *self.last.lock() = error.detail().map(str::to_owned);
+                            None
+                        }
+                        Err(error) if error.sqlstate() == INTERRUPTED || connection.ended().is_some() => {
+                            (!repeatable).then(|| Err(outcome_unknown()))
+                        }
+                        Err(error) => Some(Err(error)),
                     }
-                    Err(error) if error.sqlstate() == INTERRUPTED || connection.ended().is_some() => {
-                        (!repeatable).then(|| Err(outcome_unknown()))
-                    }
-                    Err(error) => Some(Err(error)),
                 }
-            }
-        };
-        clock::timeout(wait, self.with_leader(wait, ask.is_idempotent(), attempt))
-            .await
-            .unwrap_or_else(|| Err(Error::cancelled("timed out waiting for a response")))
+            };
+            clock::timeout(wait, self.with_leader(wait, ask.is_idempotent(), attempt))
+                .await
+                .unwrap_or_else(|| Err(Error::cancelled("timed out waiting for a response")))
+        })
     }
 
     /// Opens a stream to the leader.
@@ -201,17 +210,21 @@ impl LeaderClient {
         self.with_leader(wait, true, attempt).await
     }
 
-    /// Opens a stream to any member, another one each round.
+    /// Opens a stream to any member, preferably another one each round. One that accepts connections but is frozen delays it only briefly.
     pub async fn open_any(&self, method: u32, opening: Bytes, round: usize) -> Result<RpcStream> {
         let mut members = self.members.lock().clone();
-        let count = members.len().max(1);
-        members.rotate_left(round % count);
-        let address = members.first().ok_or_else(|| Error::internal("no meta node is known"))?;
-        let connection = clock::timeout(PROBE_TIMEOUT, self.peer(address).connection()).await;
-        connection
-            .unwrap_or_else(|| Err(Error::unavailable(format!("{address} does not answer"))))?
-            .open(method, opening, PROBE_TIMEOUT)
-            .await
+        let first = round.checked_rem(members.len()).ok_or_else(|| Error::internal("no meta node is known"))?;
+        members.rotate_left(first);
+        let attempts = members.into_iter().zip(0..).map(|(address, position)| {
+            let peer = self.peer(&address);
+            Box::pin(async move {
+                clock::sleep(CONNECT_STAGGER * position).await;
+                let connection = clock::timeout(PROBE_TIMEOUT, peer.connection()).await;
+                connection.unwrap_or_else(|| Err(Error::unavailable(format!("{address} does not answer"))))
+            })
+        });
+        let connection = futures::future::select_ok(attempts).await?.0;
+        connection.open(method, opening, PROBE_TIMEOUT).await
     }
 }
 

@@ -89,7 +89,7 @@ impl MetaMember {
             self.leader_state.send_replace(Some(LeaderState { requests, nodes }));
             let raft = self.raft.clone();
             tokio::select! {
-                () = driver.run(raft.deposed(term)) => {}
+                () = driver.run(Box::pin(raft.deposed(term))) => {}
                 () = reconcile_members(&self.raft) => {}
                 () = self.enable_codec(term) => {}
                 // The outcome of a write is unknown: the next coordinator learns it from the log.

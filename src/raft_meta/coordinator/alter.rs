@@ -147,7 +147,6 @@ impl BarrierCoordinator {
 
     /// Handles the outcome of the catalog change.
     pub(super) fn altered(&mut self, op: OpId, outcome: ChangeOutcome) {
-        self.reload_jobs();
         let held = match self.alters.get(&op).map(|a| &a.state) {
             Some(AlterState::Proposing(id)) => Some(*id),
             _ => None,

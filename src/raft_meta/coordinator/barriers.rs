@@ -1,6 +1,6 @@
 //! Barrier scheduling, and the handling of collected and uploaded barriers.
 
-use super::domain::{BarrierDomain, DomainPhase, InFlightBarrier, PendingCheckpoint};
+use super::domain::{BarrierDomain, DomainPhase, InFlightBarrier, JobState, PendingCheckpoint};
 use super::{BARRIER_HISTORY_LEN, BarrierCoordinator, OpId};
 use crate::placement;
 use crate::status::BarrierRecord;
@@ -15,19 +15,17 @@ struct BarrierPlan {
     mutation: Option<BarrierMutation>,
     attaches: Option<OpId>,
     drops: BTreeSet<JobId>,
+    is_periodic: bool,
 }
 
 impl BarrierPlan {
     fn of(kind: BarrierKind) -> Self {
-        BarrierPlan { kind, mutation: None, attaches: None, drops: BTreeSet::new() }
+        BarrierPlan { kind, mutation: None, attaches: None, drops: BTreeSet::new(), is_periodic: false }
     }
 }
 
 /// First gap between the barriers of a domain in which a job is being created; it doubles up to the barrier interval.
 const CREATING_GAP_US: u64 = 1_000;
-
-/// Minimum gap between barriers that only make DML visible.
-const EAGER_GAP_US: u64 = 1_000;
 
 /// After row contention, DML is made visible eagerly for this long.
 const CONTENDED_US: u64 = 100_000;
@@ -40,6 +38,7 @@ impl BarrierCoordinator {
     pub(super) fn inject_if_due(&mut self, id: DomainId) {
         let Some(plan) = self.next_barrier(id) else { return };
         let Some(epoch) = self.epochs.next(self.now.unix_ms) else {
+            self.schedule.without_epoch.insert(id);
             self.reserve_epochs_now();
             return;
         };
@@ -47,7 +46,13 @@ impl BarrierCoordinator {
         if plan.attaches.is_some() {
             domain.joining = None;
         }
-        let jobs = domain.barrier_jobs();
+        let is_flush = plan.kind == BarrierKind::Checkpoint && !domain.request_tickets.is_empty();
+        domain.scope.is_full |= is_flush || matches!(plan.mutation, Some(BarrierMutation::Pause | BarrierMutation::Resume));
+        let jobs = self.take_scope(id, plan.kind, plan.is_periodic);
+        for job in jobs.iter() {
+            self.jobs.get_mut(job).into_iter().for_each(|state| state.last_barrier = epoch);
+        }
+        let Some(domain) = self.domains.get_mut(&id) else { return };
         let barrier =
             Barrier { domain: id, epoch, prev: domain.last_epoch, term: self.term, kind: plan.kind, mutation: plan.mutation.map(Arc::new) };
         match barrier.mutation.as_deref() {
@@ -70,6 +75,7 @@ impl BarrierCoordinator {
         if checkpoint {
             (domain.requested, domain.last_checkpoint) = (false, false);
             domain.dirty = false;
+            domain.group.checkpoint_injected();
             domain.last_checkpoint_us = self.now.mono_us;
         }
         if plan.kind == BarrierKind::Initial {
@@ -106,7 +112,7 @@ impl BarrierCoordinator {
             | DomainPhase::Settling => return None,
         }
         if let Some((op, mutation)) = self.ready_to_attach(id).filter(|_| self.stopping.is_none()) {
-            return Some(BarrierPlan { kind: BarrierKind::Plain, mutation: Some(mutation), attaches: Some(op), drops: BTreeSet::new() });
+            return Some(BarrierPlan { mutation: Some(mutation), attaches: Some(op), ..BarrierPlan::of(BarrierKind::Plain) });
         }
         if domain.hold {
             return (domain.last_checkpoint && !domain.checkpoint_in_flight()).then(|| BarrierPlan::of(BarrierKind::Checkpoint));
@@ -114,38 +120,33 @@ impl BarrierCoordinator {
         if !domain.dropping.is_empty() && domain.locked.is_none() {
             let mutation = BarrierMutation::Drop { jobs: domain.dropping.iter().copied().collect() };
             let drops = domain.dropping.clone();
-            return Some(BarrierPlan { kind: BarrierKind::Plain, mutation: Some(mutation), attaches: None, drops });
+            return Some(BarrierPlan { mutation: Some(mutation), drops, ..BarrierPlan::of(BarrierKind::Plain) });
         }
         if domain.paused != self.should_pause(domain) {
             let mut plan = BarrierPlan::of(BarrierKind::Plain);
             plan.mutation = Some(if domain.paused { BarrierMutation::Resume } else { BarrierMutation::Pause });
             return Some(plan);
         }
-        if domain.requested && !domain.is_gated && !domain.checkpoint_in_flight() {
+        let is_delayed = domain.group.delayed_until_us(self.now.mono_us).is_some() && self.stopping.is_none();
+        if domain.requested && !domain.is_gated && !domain.checkpoint_in_flight() && !is_delayed {
             return Some(BarrierPlan::of(BarrierKind::Checkpoint));
         }
+        let is_checkpoint_due = self.checkpoint_due_us(id).is_some_and(|due| due <= self.now.mono_us);
+        let kind = if is_checkpoint_due { BarrierKind::Checkpoint } else { BarrierKind::Plain };
         // Do not wait for the checkpoint in flight: rows can be visible, and locks released, before they are durable.
-        if domain.eager && self.now.mono_us >= domain.last_barrier_us + EAGER_GAP_US && self.stopping.is_none() {
-            return Some(BarrierPlan::of(BarrierKind::Plain));
+        if domain.eager && self.stopping.is_none() {
+            return Some(BarrierPlan::of(kind));
         }
         if self.stopping.is_some() {
             return None;
         }
         let due = self.barrier_due_us(id)?;
-        (due <= self.now.mono_us).then(|| {
-            let checkpoint = self.checkpoint_due_us(id).is_some_and(|due| due <= self.now.mono_us);
-            BarrierPlan::of(if checkpoint { BarrierKind::Checkpoint } else { BarrierKind::Plain })
-        })
+        (due <= self.now.mono_us).then(|| BarrierPlan { is_periodic: true, ..BarrierPlan::of(kind) })
     }
 
     /// Sources pause on request and while uploads are stalled.
     fn should_pause(&self, domain: &BarrierDomain) -> bool {
         self.paused || domain.stalled.is_some()
-    }
-
-    /// Whether a domain only waits for input. A fast path: most domains are idle, and every event visits all of them.
-    pub(super) fn is_idle(&self, id: DomainId, domain: &BarrierDomain) -> bool {
-        domain.is_quiescent() && domain.paused == self.should_pause(domain) && !self.is_creating(id)
     }
 
     /// When the next periodic barrier is due in a running domain with none in flight.
@@ -157,8 +158,7 @@ impl BarrierCoordinator {
             let gap = CREATING_GAP_US << domain.creating_rounds.saturating_sub(1).min(20);
             domain.last_barrier_us + gap.min(interval)
         });
-        let eager = domain.eager.then_some(domain.last_barrier_us + EAGER_GAP_US);
-        plain.into_iter().chain(eager).chain(creating).chain(self.checkpoint_due_us(id)).min()
+        plain.into_iter().chain(creating).chain(self.checkpoint_due_us(id)).min()
     }
 
     /// The next time for a periodic action; aligned with the domain's group if there are many domains.
@@ -185,14 +185,9 @@ impl BarrierCoordinator {
 
     /// Whether a job of the domain waits for its backfill.
     fn is_creating(&self, id: DomainId) -> bool {
-        if self.creates.is_empty() {
-            return false;
-        }
-        let Some(domain) = self.domains.get(&id) else { return false };
-        domain
-            .jobs
-            .iter()
-            .any(|j| Some(*j) != domain.joining && self.jobs.get(j).is_some_and(|s| s.creating.is_some() && s.backfilled.is_none()))
+        let joining = self.domains.get(&id).and_then(|domain| domain.joining);
+        let mut jobs = self.creates.values().filter_map(|create| self.jobs.get(&create.job.filter(|job| Some(*job) != joining)?));
+        jobs.any(|job| job.domain == Some(id) && job.creating.is_some() && job.backfilled.is_none())
     }
 
     /// The create that is ready to attach its job, with the mutation.
@@ -220,6 +215,9 @@ impl BarrierCoordinator {
             domain.dirty |= !checkpoint;
         } else {
             domain.idle_rounds = domain.idle_rounds.saturating_add(1);
+            if !domain.active() {
+                domain.scope.busy_since_us = None;
+            }
         }
         if collecting.kind == BarrierKind::Initial {
             domain.phase = DomainPhase::Running;
@@ -229,6 +227,7 @@ impl BarrierCoordinator {
             domain.last_checkpoint_us = self.now.mono_us;
         }
         if checkpoint {
+            domain.group.checkpoint_collected(collect_us);
             domain.checkpoints.push_back(PendingCheckpoint {
                 epoch,
                 injected_us: collecting.injected_us,
@@ -307,28 +306,43 @@ impl BarrierCoordinator {
         }
     }
 
+    /// A job has input or a timer. It gets the next periodic barrier.
     pub(super) fn wake(&mut self, job: JobId, after: Option<Epoch>) {
-        // DML waits for its commit, so the barrier that ends its epoch should be a checkpoint.
-        let statements =
-            self.jobs.get(&job).is_some_and(|s| s.job.graph.fragments.iter().any(|f| matches!(f.head, FragmentHead::Dml { .. })));
-        let now_us = self.now.mono_us;
+        let is_table = |state: &JobState| state.job.graph.fragments.iter().any(|f| matches!(f.head, FragmentHead::Dml { .. }));
+        // A node of an earlier release reports statements in the same way.
+        if !self.has_scoped_barriers() && self.jobs.get(&job).is_some_and(is_table) {
+            return self.write_queued(&[job], after.unwrap_or(Epoch::MAX), true);
+        }
         if let Some(domain) = self.domain_of(job) {
             domain.idle_rounds = 0;
-            // Each table of a transaction wakes the domain. Another checkpoint would be empty, and delay the next commit.
-            let closes = |c: &InFlightBarrier| {
-                c.kind == BarrierKind::Checkpoint && after.is_some_and(|after| after < c.epoch) && c.jobs.contains(&job)
-            };
-            let statements = statements && !domain.collecting.as_ref().is_some_and(closes);
-            domain.requested |= statements;
-            domain.eager |= statements && (now_us < domain.contended_until_us || domain.is_gated);
+            domain.scope.wake([job]);
         }
     }
 
-    /// Requests a barrier that makes the job's rows visible, though not necessarily durable.
+    /// A statement waits for a barrier through its tables.
+    pub(super) fn write_queued(&mut self, jobs: &[JobId], after: Epoch, needs_checkpoint: bool) {
+        let now_us = self.now.mono_us;
+        for job in jobs {
+            let Some(domain) = self.domain_of(*job) else { continue };
+            domain.idle_rounds = 0;
+            // The barrier in flight may have taken the rows. Another checkpoint would then be empty, and delay the next commit.
+            if !jobs.iter().all(|job| domain.uncollected_epoch(*job).is_some_and(|epoch| after < epoch)) || !domain.is_running() {
+                domain.scope.wake([*job]);
+                domain.requested |= needs_checkpoint;
+                if needs_checkpoint && *job == jobs[0] {
+                    domain.group.write_queued();
+                }
+                domain.eager |= !needs_checkpoint || (now_us < domain.contended_until_us && domain.group.is_slow()) || domain.is_gated;
+            }
+        }
+    }
+
+    /// A session waits for a lock on the job's rows: writes should become visible without waiting for the checkpoint in flight.
     pub(super) fn request_barrier(&mut self, job: JobId) {
         let now_us = self.now.mono_us;
         if let Some(domain) = self.domain_of(job) {
-            domain.eager = true;
+            domain.group.expect_one_less();
+            domain.eager |= domain.requested && domain.scope.is_woken(job) && domain.group.is_slow();
             domain.contended_until_us = now_us + CONTENDED_US;
         }
     }
@@ -336,6 +350,7 @@ impl BarrierCoordinator {
     pub(super) fn request_checkpoint(&mut self, job: JobId) {
         if let Some(domain) = self.domain_of(job) {
             domain.requested = true;
+            domain.scope.wake([job]);
         }
     }
 

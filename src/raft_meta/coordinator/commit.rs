@@ -8,6 +8,9 @@ use eddyline_protocol::BarrierKind;
 use eddyline_types::{DomainId, Epoch, Error, JobId, Result};
 use std::collections::BTreeSet;
 
+/// A command with this many bytes of rows takes no more checkpoints: it must reach a follower within a heartbeat.
+const FULL_COMMAND_BYTES: usize = 512 << 10;
+
 /// The operation that receives a change's outcome.
 #[derive(Clone, Debug)]
 pub(super) enum ChangeOrigin {
@@ -64,9 +67,17 @@ impl BarrierCoordinator {
         }
         self.linger_until_us = None;
         let (mut changes, mut origins): (Vec<MetaChange>, Vec<ChangeOrigin>) = std::mem::take(&mut self.pending).into_iter().unzip();
-        let ids: Vec<DomainId> = self.domains.keys().copied().collect();
-        for id in ids {
+        // Oldest first, so that no domain starves when commands are full.
+        let mut waiting: Vec<_> = self.committing().filter_map(|(id, domain)| Some((domain.checkpoints.front()?.epoch, id))).collect();
+        waiting.sort_unstable();
+        let mut logged_bytes = 0;
+        for (_, id) in waiting {
+            let taken = changes.len();
             self.take_checkpoints(id, &mut changes, &mut origins);
+            logged_bytes += changes[taken..].iter().map(MetaChange::logged_bytes).sum::<usize>();
+            if logged_bytes >= FULL_COMMAND_BYTES {
+                break;
+            }
         }
         if changes.is_empty() {
             return;
@@ -80,13 +91,17 @@ impl BarrierCoordinator {
         self.effects.push(CoordinatorEffect::Propose { changes });
     }
 
+    fn committing(&self) -> impl Iterator<Item = (DomainId, &super::BarrierDomain)> {
+        self.schedule.committing.iter().filter_map(|id| Some((*id, self.domains.get(id)?)))
+    }
+
     fn must_linger(&mut self) -> bool {
-        let uploaded = self.domains.values().flat_map(|d| d.checkpoints.iter()).filter(|c| c.delta.is_some());
+        let uploaded = self.committing().flat_map(|(_, d)| d.checkpoints.iter()).filter(|c| c.delta.is_some());
         let (count, urgent) = uploaded.fold((0, !self.pending.is_empty()), |(n, u), c| (n + 1, u || c.urgent));
         if urgent || count == 0 {
             return false;
         }
-        let others = self.domains.values().any(|d| {
+        let others = self.committing().any(|(_, d)| {
             let collecting = d.collecting.as_ref().is_some_and(|c| c.kind == BarrierKind::Checkpoint);
             d.is_running() && (collecting || d.checkpoints.iter().any(|c| c.delta.is_none() && !c.proposed))
         });
@@ -108,7 +123,7 @@ impl BarrierCoordinator {
             checkpoint.jobs.iter().filter_map(detached).for_each(|state| delta.exclude(&state.tables));
             checkpoint.jobs = checkpoint.jobs.iter().copied().filter(|job| detached(job).is_none()).collect();
             let (mut ready, mut ready_jobs, mut generations) = (Vec::new(), Vec::new(), Vec::new());
-            // All tables of the domain move to this epoch, those without changes too.
+            // All tables of its jobs move to this epoch, those without changes too.
             for job in checkpoint.jobs.iter() {
                 let Some(state) = self.jobs.get_mut(job) else { continue };
                 state.proposed = Some((state.generation, checkpoint.epoch));
@@ -147,8 +162,11 @@ impl BarrierCoordinator {
             return self.halt(interrupted(), batch.origins);
         }
         let mut dropped = BTreeSet::new();
-        if self.catalog.version != state.catalog.version {
-            dropped.extend(self.catalog.jobs.keys().filter(|job| !state.catalog.jobs.contains_key(job)));
+        for (id, job) in state.catalog.jobs.changes_since(&self.catalog.jobs) {
+            match job {
+                Some(job) => self.jobs.get_mut(&id).into_iter().for_each(|known| known.job = job.clone()),
+                None => drop(dropped.insert(id)),
+            }
         }
         (self.catalog, self.version) = (state.catalog.clone(), state.version.id);
         self.note_drained(state);
@@ -175,6 +193,7 @@ impl BarrierCoordinator {
                 ChangeOrigin::Reserve(upto) => {
                     self.reserving = false;
                     self.epochs.reserved(upto);
+                    std::mem::take(&mut self.schedule.without_epoch).into_iter().for_each(|id| self.domains.mark(id));
                 }
                 ChangeOrigin::Commit { domain, epoch, ready, gate } => {
                     self.committed(domain, epoch, &ready, &outcome, gate.is_some());
@@ -187,17 +206,7 @@ impl BarrierCoordinator {
         self.settle_all();
     }
 
-    /// Reloads plans and options from the catalog for each job's next build.
-    pub(super) fn reload_jobs(&mut self) {
-        for (id, state) in &mut self.jobs {
-            if let Some(job) = self.catalog.jobs.get(id) {
-                state.job = job.clone();
-            }
-        }
-    }
-
     fn catalog_changed(&mut self, ticket: ReplyTicket, outcome: ChangeOutcome, dropped: &BTreeSet<JobId>) {
-        self.reload_jobs();
         match outcome {
             ChangeOutcome::Rejected(rejection) => self.reply(ticket, Err(rejection.to_error())),
             ChangeOutcome::Done | ChangeOutcome::Created(_) | ChangeOutcome::Registered(_) => {
@@ -231,6 +240,7 @@ impl BarrierCoordinator {
         }
         self.frontiers_changed = true;
         let micros = self.now.mono_us.saturating_sub(checkpoint.injected_us);
+        domain.group.committed(self.now.mono_us, micros);
         self.effects.push(CoordinatorEffect::Observe(MetricSample::Checkpoint { micros }));
         if let Some(record) = self.history.iter_mut().rev().find(|r| r.domain == id && r.epoch == epoch) {
             record.commit_us = Some(micros);

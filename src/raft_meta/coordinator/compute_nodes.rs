@@ -45,6 +45,8 @@ pub(super) struct ComputeNodes {
     expected: BTreeSet<NodeId>,
     expected_until_us: u64,
     places: ShardPlacement,
+    /// Shards in `places` by node.
+    load: BTreeMap<NodeId, usize>,
     /// The nodes that build a job and get its barriers: see [`placement::hosts`].
     hosts: BTreeMap<JobId, BTreeSet<NodeId>>,
     rounds: BTreeMap<Epoch, BarrierRound>,
@@ -67,6 +69,12 @@ impl ComputeNodes {
     /// Where the first shard of a fragment is.
     pub fn place(&self, fragment: FragmentId) -> Option<NodeId> {
         self.places.get(&fragment)?.first().copied()
+    }
+
+    fn set_place(&mut self, fragment: FragmentId, nodes: Option<Vec<NodeId>>) {
+        self.places.remove(&fragment).into_iter().flatten().for_each(|node| *self.load.entry(node).or_default() -= 1);
+        nodes.iter().flatten().for_each(|node| *self.load.entry(*node).or_default() += 1);
+        self.places.extend(nodes.map(|nodes| (fragment, nodes)));
     }
 
     /// Where all shards are.
@@ -134,13 +142,14 @@ impl BarrierCoordinator {
             self.compute_nodes.hosts.remove(job);
             let Some(state) = self.jobs.get(job) else { continue };
             for fragment in &state.job.graph.fragments {
-                self.compute_nodes.places.remove(&fragment.id);
+                self.compute_nodes.set_place(fragment.id, None);
             }
         }
         // Jobs that left the catalog are not known here any more.
         if jobs.iter().any(|job| !self.jobs.contains_key(job)) {
             let live: BTreeSet<_> = self.jobs.values().flat_map(|s| s.job.graph.fragments.iter().map(|f| f.id)).collect();
             self.compute_nodes.places.retain(|fragment, _| live.contains(fragment));
+            self.compute_nodes.load = placement::load(&self.compute_nodes.places);
         }
     }
 
@@ -148,19 +157,19 @@ impl BarrierCoordinator {
     pub(super) fn send_build(&mut self, target: BuildTarget, domain: DomainId, attempt: u64, jobs: Vec<BuildJob>) {
         let usable = self.compute_nodes.usable();
         let compute_nodes = &mut self.compute_nodes;
-        let places = placement::place(&self.catalog, &jobs, &compute_nodes.places, &usable);
+        let places = placement::place(&self.catalog, &jobs, &compute_nodes.places, &compute_nodes.load, &usable);
         for build in &jobs {
             compute_nodes.hosts.insert(build.job.id, placement::hosts(&build.job, &places));
         }
         let ids: Vec<JobId> = jobs.iter().map(|j| j.job.id).collect();
         let hosts = compute_nodes.hosts_of(&ids);
         for node in &hosts {
-            let here = compute_nodes.hosted_jobs(*node, &ids);
+            let here: BTreeSet<JobId> = compute_nodes.hosted_jobs(*node, &ids).into_iter().collect();
             let jobs = jobs.iter().filter(|j| here.contains(&j.job.id)).cloned().collect();
             let build = BuildRequest { domain, attempt, jobs, places: places.clone(), version: self.version };
             self.effects.push(CoordinatorEffect::Build { node: *node, target, build });
         }
-        compute_nodes.places.extend(places);
+        places.into_iter().for_each(|(fragment, nodes)| compute_nodes.set_place(fragment, Some(nodes)));
         if hosts.is_empty() {
             let error = Error::unavailable("there is no compute node");
             return self.deferred_events.push(CoordinatorEvent::BuildDone { node: NodeId::default(), target, result: Err(error) });
@@ -231,8 +240,8 @@ impl BarrierCoordinator {
 
     pub(super) fn node_reported(&mut self, node: NodeId, event: ExecutorEvent) {
         match event {
-            ExecutorEvent::Collected { attempt, epoch, backfilled, rows, .. } => {
-                self.node_collected(node, attempt, epoch, &backfilled, rows)
+            ExecutorEvent::Collected { attempt, epoch, backfilled, rows, awake, .. } => {
+                self.node_collected(node, attempt, epoch, &backfilled, rows, awake)
             }
             ExecutorEvent::Uploaded { attempt, epoch, delta, .. } => self.node_uploaded(node, attempt, epoch, delta),
             ExecutorEvent::Stalled { domain, attempt, error } => self.stalled(domain, attempt, error),
@@ -240,16 +249,20 @@ impl BarrierCoordinator {
             ExecutorEvent::OperatorFailed { attempt, job, operator, error, .. } => {
                 self.operator_failed(attempt, job, error.context(operator))
             }
+            ExecutorEvent::Write { jobs, after, needs_checkpoint } => self.write_queued(&jobs, after, needs_checkpoint),
             ExecutorEvent::Wake { job, after } => self.wake(job, after),
         }
     }
 
-    fn node_collected(&mut self, node: NodeId, attempt: u64, epoch: Epoch, backfilled: &[JobId], rows: u64) {
+    fn node_collected(&mut self, node: NodeId, attempt: u64, epoch: Epoch, backfilled: &[JobId], rows: u64, awake: Vec<JobId>) {
         let Some(round) = self.compute_nodes.rounds.get_mut(&epoch).filter(|r| r.attempt == attempt) else { return };
         if !round.collecting.remove(&node) {
             return;
         }
         round.rows += rows;
+        if let Some(domain) = self.domains.get_mut(&round.domain) {
+            domain.scope.wake(awake);
+        }
         for job in backfilled {
             *round.backfilled.entry(*job).or_default() += 1;
         }
@@ -275,11 +288,10 @@ impl BarrierCoordinator {
             return;
         }
         round.delta.added.extend(delta.added);
-        for begins in delta.history {
-            if !round.delta.history.contains(&begins) {
-                round.delta.history.push(begins);
-            }
-        }
+        round.delta.logged.extend(delta.logged);
+        round.delta.history.extend(delta.history);
+        round.delta.history.sort_unstable();
+        round.delta.history.dedup();
         // A node may be done before another has passed the barrier.
         if round.uploading.is_empty() && round.collecting.is_empty() {
             self.end_round(epoch);
@@ -303,6 +315,7 @@ impl BarrierCoordinator {
             self.balance_soon();
         }
         self.compute_nodes.nodes.insert(node);
+        self.domains.mark_all();
         self.progress = true;
     }
 
@@ -312,6 +325,7 @@ impl BarrierCoordinator {
             return;
         }
         tracing::warn!(%node, %error, "lost a compute node");
+        self.domains.mark_all();
         let waits = |orders: &BTreeMap<BuildTarget, PendingNodeRequest>| -> Vec<BuildTarget> {
             orders.iter().filter(|(_, order)| order.missing.contains(&node)).map(|(target, _)| *target).collect()
         };
@@ -326,7 +340,7 @@ impl BarrierCoordinator {
         for domain in hit {
             self.fail_domain(domain, None, error.clone());
             // Other nodes can take over at once. Only a commit resets the backoff, so that of an idle domain would grow with each loss.
-            self.domains.entry(domain).and_modify(|domain| domain.outages = domain.outages.min(1));
+            self.domains.get_mut(&domain).into_iter().for_each(|domain| domain.outages = domain.outages.min(1));
         }
         for target in resets {
             self.node_reset(node, target);

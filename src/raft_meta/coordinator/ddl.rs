@@ -146,7 +146,7 @@ impl BarrierCoordinator {
         let alone = upstream.is_empty();
         let mut state = JobState::new(job, upstream, Epoch::ZERO, self.lead << LEAD_SHIFT);
         state.creating = Some(op);
-        self.jobs.insert(job_id, state);
+        self.add_job(state);
         let own = alone.then(|| self.new_domain(BTreeSet::from([job_id])));
         if let Some(create) = self.creates.get_mut(&op) {
             create.job = Some(job_id);
@@ -322,6 +322,7 @@ impl BarrierCoordinator {
         if let Some(domain) = self.domain_of(job) {
             domain.locked = None;
             domain.creating_rounds = 0;
+            domain.scope.wake([job]);
         }
         if let Some(domain) = domain.filter(|_| nothing_to_fill) {
             self.note_backfilled(domain, epoch, &[job]);
@@ -345,7 +346,7 @@ impl BarrierCoordinator {
     /// Ends a CREATE whose job has no shards (any more): it leaves the catalog, then the statement gets the error.
     pub(super) fn abandon(&mut self, op: OpId, error: Error) {
         let Some(job) = self.creates.get(&op).and_then(|c| c.job) else { return };
-        self.jobs.remove(&job);
+        self.remove_job(job);
         self.settle_waiters(job);
         self.pending.push((MetaChange::DropRelations { ids: vec![job.into()] }, ChangeOrigin::Abandon(op)));
         self.frontiers_changed = true;
@@ -465,7 +466,7 @@ impl BarrierCoordinator {
         if self.finish_detach(job) {
             return;
         }
-        let Some(op) = self.jobs.remove(&job).and_then(|j| j.creating) else { return };
+        let Some(op) = self.remove_job(job).and_then(|j| j.creating) else { return };
         let locked: Vec<DomainId> = self.domains.iter().filter(|(_, d)| d.locked == Some(op)).map(|(id, _)| *id).collect();
         for id in locked {
             self.unlock(id, op);

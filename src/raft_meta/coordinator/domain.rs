@@ -1,11 +1,13 @@
 //! State of a domain and of a job. The sibling modules make the decisions.
 
+use super::group_commit::GroupCommit;
+use super::scope::BarrierScope;
 use super::{OpId, ReplyTicket};
 use crate::state::{KEPT_GENERATIONS, note_end};
 use crate::status::DomainStatus;
 use eddyline_protocol::{BarrierKind, Frontier, Job, VersionDelta};
 use eddyline_types::{DomainId, Epoch, Error, JobId, TableId};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// Lifecycle of a domain.
@@ -65,6 +67,8 @@ pub(super) struct PendingCheckpoint {
 pub(super) struct BarrierDomain {
     pub jobs: BTreeSet<JobId>,
     pub phase: DomainPhase,
+    pub scope: BarrierScope,
+    pub group: GroupCommit,
     /// The build attempt that injected barriers carry.
     pub attempt: u64,
     /// Numbers of all builds whose shards may live in this domain (several after merges).
@@ -130,6 +134,8 @@ impl BarrierDomain {
             jobs,
             phase: DomainPhase::Waiting { until_us: 0 },
             attempt: 0,
+            scope: BarrierScope::default(),
+            group: GroupCommit::default(),
             attempts: BTreeSet::new(),
             builds: 0,
             since_us: 0,
@@ -172,12 +178,6 @@ impl BarrierDomain {
         self.idle_rounds < IDLE_ROUNDS
     }
 
-    /// Running, with nothing in flight or requested.
-    pub fn is_quiescent(&self) -> bool {
-        let is_asked = self.requested || self.eager || self.hold || self.split || self.locked.is_some() || !self.dropping.is_empty();
-        self.is_running() && self.drained() && !self.active() && !self.dirty && !is_asked
-    }
-
     /// Nothing is between a barrier and its commit.
     pub fn drained(&self) -> bool {
         self.collecting.is_none() && self.checkpoints.is_empty()
@@ -194,12 +194,20 @@ impl BarrierDomain {
         next.filter(|_| self.stalled.is_none()).map(|c| c.injected_us.max(self.stall_ended_us))
     }
 
-    /// Jobs that a barrier goes to.
-    pub fn barrier_jobs(&self) -> Arc<[JobId]> {
-        self.jobs.iter().copied().filter(|j| Some(*j) != self.joining).collect()
+    /// The barrier that a job has not passed yet.
+    pub fn uncollected_epoch(&self, job: JobId) -> Option<Epoch> {
+        self.collecting.as_ref().filter(|barrier| barrier.jobs.binary_search(&job).is_ok()).map(|barrier| barrier.epoch)
     }
 
-    pub fn status(&self, id: DomainId) -> DomainStatus {
+    /// Whether a checkpoint on its way includes a job's epoch.
+    pub fn is_checkpointing(&self, job: JobId, epoch: Epoch) -> bool {
+        let collecting = self.collecting.iter().filter(|c| c.kind == BarrierKind::Checkpoint).map(|c| (c.epoch, &c.jobs));
+        collecting
+            .chain(self.checkpoints.iter().map(|c| (c.epoch, &c.jobs)))
+            .any(|(at, jobs)| at >= epoch && jobs.binary_search(&job).is_ok())
+    }
+
+    pub fn status(&self, id: DomainId, skipped: BTreeMap<JobId, Epoch>) -> DomainStatus {
         DomainStatus {
             id,
             jobs: self.jobs.iter().copied().collect(),
@@ -215,6 +223,7 @@ impl BarrierDomain {
             epoch: self.last_epoch,
             checkpoints_in_flight: self.checkpoints.len(),
             failures: self.failures,
+            skipped,
             last_error: self.stalled.as_ref().or(self.last_error.as_ref().map(|(_, e)| e)).map(Error::to_string),
         }
     }
@@ -227,6 +236,8 @@ pub(super) struct JobState {
     pub tables: Arc<[TableId]>,
     /// Its last durable epoch.
     pub committed: Epoch,
+    /// The newest barrier that included it.
+    pub last_barrier: Epoch,
     /// `None`: quarantined, or not placed yet.
     pub domain: Option<DomainId>,
     pub quarantined: Option<String>,
@@ -266,6 +277,7 @@ impl JobState {
             job,
             upstream,
             committed,
+            last_barrier: committed,
             domain: None,
             quarantined: None,
             creating: None,

@@ -132,7 +132,7 @@ impl BarrierCoordinator {
     }
 
     pub(super) fn settle_all(&mut self) {
-        let ids: Vec<DomainId> = self.domains.iter().filter(|(_, d)| d.phase == DomainPhase::Settling).map(|(id, _)| *id).collect();
+        let ids: Vec<DomainId> = self.domains.marked().filter(|(_, d)| d.phase == DomainPhase::Settling).map(|(id, _)| *id).collect();
         for id in ids {
             self.settle(id);
         }
@@ -298,9 +298,9 @@ impl BarrierCoordinator {
                 let collect = domain.collecting.as_ref().map(|c| c.injected_us + limit_us);
                 let upload = domain.upload_since_us().map(|since| since + limit_us);
                 let drop = domain.dropping_since_us.map(|since| since + DROP_TIMEOUT_US);
-                let idle = domain.collecting.is_none() && !domain.hold && !self.reserving && domain.is_running() && self.stopping.is_none();
+                let idle = domain.collecting.is_none() && !domain.hold && domain.is_running() && self.stopping.is_none();
                 let barrier = if idle { self.barrier_due_us(id) } else { None };
-                [collect, upload, drop, barrier].into_iter().flatten().min()
+                [collect, upload, drop, barrier, domain.group.delayed_until_us(self.now.mono_us)].into_iter().flatten().min()
             }
         }
     }

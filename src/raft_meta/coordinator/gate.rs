@@ -68,6 +68,7 @@ impl BarrierCoordinator {
                 (gate.ticket, gate.state) = (Some(ticket), GateState::Closed(id, changes));
                 if let Some(domain) = self.domains.get_mut(&id) {
                     (domain.hold, domain.last_checkpoint, domain.requested) = (true, true, true);
+                    domain.scope.wake(gate.jobs.iter().copied());
                 }
             }
             (_, Some(_)) => self.reply(ticket, Err(rolled_back(None))),
@@ -184,7 +185,6 @@ impl BarrierCoordinator {
         if let ChangeOutcome::Rejected(rejection) = outcome {
             return self.reply(ticket, Err(rejection.to_error()));
         }
-        self.reload_jobs();
         let is_held = self.domains.get(&id).is_some_and(|domain| domain.locked == Some(op) && domain.is_running());
         self.unlock(id, op);
         match jobs.difference(dropped).next().filter(|_| restarts && is_held) {

@@ -19,6 +19,7 @@ impl BarrierCoordinator {
                     state.domain = Some(target);
                 }
             }
+            domain.scope.wake(part.jobs.iter().copied());
             domain.jobs.extend(part.jobs);
             // A table of a transaction may be dropped at any time.
             domain.dropping.extend(part.dropping);
@@ -79,12 +80,15 @@ impl BarrierCoordinator {
         let model = (domain.attempt, domain.attempts.clone(), domain.phase, domain.last_epoch, domain.last_barrier_us);
         let flags = (domain.dirty, domain.idle_rounds, domain.requested, domain.paused, domain.last_checkpoint_us, domain.failures);
         let tickets = domain.request_tickets.clone();
+        let is_eager = domain.eager;
         for jobs in rest {
             let leaving = share(&jobs);
             let part = self.new_domain(jobs);
             if let Some(part) = self.domains.get_mut(&part) {
                 part.dropping_since_us = dropping_since_us.filter(|_| !leaving.is_empty());
                 part.dropping = leaving;
+                part.scope.wake(part.jobs.iter().copied());
+                part.eager = is_eager;
                 (part.attempt, part.attempts, part.phase, part.last_epoch, part.last_barrier_us) = model.clone();
                 (part.dirty, part.idle_rounds, part.requested, part.paused, part.last_checkpoint_us, part.failures) = flags;
                 part.request_tickets = tickets.clone();

@@ -10,9 +10,10 @@
 //! - a statement is answered after its effect is durable, or with an error.
 //!
 //! Reading order: `messages` (events, effects), this file (dispatch), `compute_nodes`, `domain` (state of one domain), `barriers`
-//! (inject, collect, upload), `failure` (reset, rebuild, quarantine), `detach` (quarantine without a rollback), `recovery` (RECOVER),
+//! (inject, collect, upload), `scope` (the jobs of a barrier), `schedule` (the domains that an event visits),
+//! `failure` (reset, rebuild, quarantine), `detach` (quarantine without a rollback), `recovery` (RECOVER),
 //! `ddl` (CREATE, DROP), `merge_split`, `alter` (ALTER TABLE), `rebalance`, `colocation` (multi-table transactions), `gate`
-//! (transactions with DDL), `commit` (the Raft command), `compactor` (its lease), `waiters`.
+//! (transactions with DDL), `group_commit`, `commit` (the Raft command), `compactor` (its lease), `waiters`.
 
 mod alter;
 mod barriers;
@@ -25,12 +26,16 @@ mod detach;
 mod domain;
 mod failure;
 mod gate;
+mod group_commit;
 mod merge_split;
 mod messages;
 mod rebalance;
 mod recovery;
+mod schedule;
+mod scope;
 #[cfg(test)]
 mod tests;
+mod tracked_map;
 mod waiters;
 
 use crate::command::MetaChange;
@@ -50,6 +55,7 @@ use eddyline_types::{DomainId, Epoch, Error, ErrorKind, JobId, NodeId, Result, S
 use gate::GateOp;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use tracked_map::TrackedMap;
 use waiters::{CommitWaiter, FlushWaiter};
 
 pub use messages::{
@@ -75,8 +81,12 @@ pub struct BarrierCoordinator {
     /// The newest version of the store.
     version: u64,
     compute_nodes: ComputeNodes,
-    domains: BTreeMap<DomainId, BarrierDomain>,
-    jobs: BTreeMap<JobId, JobState>,
+    domains: TrackedMap<DomainId, BarrierDomain>,
+    schedule: schedule::DomainSchedule,
+    jobs: TrackedMap<JobId, JobState>,
+    links: scope::JobLinks,
+    /// As last published.
+    frontiers: Frontiers,
     next_domain: u32,
     next_attempt: u64,
     next_op: OpId,
@@ -132,8 +142,11 @@ impl BarrierCoordinator {
             catalog: state.catalog.clone(),
             version: state.version.id,
             compute_nodes: ComputeNodes::new(state.compute_nodes(), now.mono_us + NODES_WAIT_US),
-            domains: BTreeMap::new(),
-            jobs: BTreeMap::new(),
+            domains: TrackedMap::new(),
+            schedule: schedule::DomainSchedule::default(),
+            jobs: TrackedMap::new(),
+            links: scope::JobLinks::default(),
+            frontiers: Frontiers::default(),
             next_domain: 1,
             next_attempt: (state.leads << LEAD_SHIFT) + 1,
             next_op: 1,
@@ -182,7 +195,7 @@ impl BarrierCoordinator {
             } else {
                 running.insert(job.id);
             }
-            self.jobs.insert(job.id, entry);
+            self.add_job(entry);
         }
         if !abandoned.is_empty() {
             self.pending.push((MetaChange::DropRelations { ids: abandoned }, commit::ChangeOrigin::Internal));
@@ -196,6 +209,7 @@ impl BarrierCoordinator {
     /// Handles an event and returns the effects to perform.
     pub fn step(&mut self, event: CoordinatorEvent, now: ClockReading) -> Vec<CoordinatorEffect> {
         self.now = now;
+        self.mark_due_domains();
         self.dispatch(event);
         while self.halted.is_none() {
             self.advance();
@@ -205,7 +219,7 @@ impl BarrierCoordinator {
         }
         if self.frontiers_changed {
             self.frontiers_changed = false;
-            self.effects.push(CoordinatorEffect::Publish(Arc::new(self.frontiers())));
+            self.publish_frontiers();
         }
         std::mem::take(&mut self.effects)
     }
@@ -258,6 +272,7 @@ impl BarrierCoordinator {
             CoordinatorEvent::Recover { ticket } => self.start_recovery(ticket),
             CoordinatorEvent::Pause { ticket, paused } => {
                 self.paused = paused;
+                self.domains.mark_all();
                 self.reply(ticket, Ok(MetaReply::Done));
             }
             CoordinatorEvent::Shutdown { ticket } => self.start_shutdown(ticket),
@@ -277,8 +292,7 @@ impl BarrierCoordinator {
             self.advance_alters();
             self.advance_gates();
             self.advance_moves();
-            let awake = |(id, d): (&DomainId, &BarrierDomain)| (!self.is_idle(*id, d)).then_some(*id);
-            let ids: Vec<DomainId> = self.domains.iter().filter_map(awake).collect();
+            let ids: Vec<DomainId> = self.domains.marked().map(|(id, _)| *id).collect();
             for id in ids {
                 self.advance_domain(id);
             }
@@ -286,8 +300,10 @@ impl BarrierCoordinator {
                 break;
             }
         }
+        self.update_schedule();
         self.advance_shutdown();
         self.flush_commands();
+        self.update_schedule();
     }
 
     fn advance_domain(&mut self, id: DomainId) {
@@ -302,7 +318,7 @@ impl BarrierCoordinator {
         if self.halted.is_some() {
             return None;
         }
-        let domains = self.domains.iter().filter(|(id, d)| !self.is_idle(**id, d)).filter_map(|(id, _)| self.domain_deadline(*id));
+        let domains = self.schedule.next_deadline_us().into_iter();
         let ddl = self.creates.values().filter_map(|op| op.deadline_us());
         domains
             .chain(ddl)
@@ -358,15 +374,19 @@ impl BarrierCoordinator {
         id
     }
 
-    fn frontiers(&self) -> Frontiers {
-        Frontiers { jobs: self.jobs.iter().map(|(id, j)| (*id, j.frontier)).collect() }
+    fn publish_frontiers(&mut self) {
+        for job in self.jobs.take_marked() {
+            let frontiers = &mut self.frontiers.jobs;
+            let _old = if let Some(state) = self.jobs.get(&job) { frontiers.insert(job, state.frontier) } else { frontiers.remove(&job) };
+        }
+        self.effects.push(CoordinatorEffect::Publish(Arc::new(self.frontiers.clone())));
     }
 
     /// How long each job's rows have waited to become visible; omits jobs without pending rows.
     pub fn lag_seconds(&self, now_ms: u64) -> impl Iterator<Item = (JobId, f64)> {
         self.jobs.iter().filter(|(_, j)| j.creating.is_none()).filter_map(move |(id, job)| {
             let domain = job.domain.and_then(|d| self.domains.get(&d));
-            let newest = domain.filter(|d| d.is_running() && d.stalled.is_none()).map(|d| d.last_epoch);
+            let newest = domain.filter(|d| d.is_running() && d.stalled.is_none()).map(|_| job.last_barrier);
             let behind = job.frontier.behind_ms(newest, now_ms);
             (behind > 0).then_some((*id, behind as f64 / 1e3))
         })
@@ -374,7 +394,7 @@ impl BarrierCoordinator {
 
     /// Whether every job that should run is running.
     pub fn is_ready(&self) -> bool {
-        self.halted.is_none() && self.domains.values().all(BarrierDomain::is_running)
+        self.halted.is_none() && self.schedule.not_running.is_empty() && self.domains.marked().all(|(_, domain)| domain.is_running())
     }
 
     /// The error that halted the coordinator, if any.
@@ -396,7 +416,11 @@ impl BarrierCoordinator {
 
     /// The status of all domains.
     pub fn domains(&self) -> Vec<DomainStatus> {
-        self.domains.iter().map(|(id, d)| d.status(*id)).collect()
+        let skipped = |domain: &BarrierDomain| {
+            let epochs = domain.jobs.iter().filter_map(|job| Some((*job, self.jobs.get(job)?.last_barrier)));
+            epochs.filter(|(_, epoch)| *epoch < domain.last_epoch && self.has_scoped_barriers()).collect()
+        };
+        self.domains.iter().map(|(id, domain)| domain.status(*id, skipped(domain))).collect()
     }
 
     /// The newest barriers, oldest first.

@@ -30,7 +30,7 @@ impl BarrierCoordinator {
         loop {
             let has_missed = |id: &JobId| {
                 let at = |job: &JobId| self.jobs.get(job).map(|j| j.committed);
-                self.upstream(*id).iter().any(|read| !found.contains(read) || at(read) != at(id))
+                self.upstream(*id).iter().any(|read| !found.contains(read) || at(read) > at(id))
             };
             let late: Vec<JobId> = found.iter().copied().filter(has_missed).collect();
             if late.is_empty() {

@@ -3,7 +3,6 @@
 use super::domain::{EpochOutcome, JobState};
 use super::recovery::quarantined;
 use super::{BarrierCoordinator, MetaReply, ReplyTicket};
-use eddyline_protocol::BarrierKind;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, Result, SqlState};
 
 /// A statement that waits for its epoch.
@@ -31,10 +30,8 @@ impl BarrierCoordinator {
             return self.reply(ticket, answer);
         }
         self.waiting.entry(job).or_default().push(CommitWaiter { ticket, generation, epoch });
-        if let Some(domain) = self.domain_of(job) {
-            let on_its_way = domain.checkpoints.back().is_some_and(|c| c.epoch >= epoch)
-                || domain.collecting.as_ref().is_some_and(|c| c.kind == BarrierKind::Checkpoint && c.epoch >= epoch);
-            domain.requested |= !on_its_way;
+        if self.domain_of(job).is_some_and(|domain| !domain.is_checkpointing(job, epoch)) {
+            self.request_checkpoint(job);
         }
     }
 

@@ -174,17 +174,15 @@ impl MetaHandle {
     /// Installs each committed version in the store and publishes its frontiers. For cluster nodes; runs until the process exits.
     pub async fn apply_versions(&self, store: impl VersionSink) {
         let mut state = self.inner.state.clone();
-        let mut applied: Option<Arc<MetaState>> = None;
+        let mut applied: Arc<MetaState> = Arc::default();
         loop {
             let now = state.borrow_and_update().clone();
-            if applied.as_ref().is_none_or(|s| s.catalog.version != now.catalog.version) {
-                now.catalog.jobs.values().flat_map(|j| &j.graph.tables).for_each(|table| store.register(table));
-            }
-            if applied.as_ref().is_none_or(|s| s.version.id != now.version.id) {
-                store.install(now.version.clone());
-            }
+            let changed = now.catalog.jobs.changes_since(&applied.catalog.jobs).filter_map(|(_, job)| job);
+            changed.flat_map(|job| &job.graph.tables).for_each(|table| store.register(table));
+            store.install(now.version.clone());
             // Publish frontiers only after installing the files that they need.
-            let frontiers = now.frontiers();
+            let mut frontiers = Frontiers::clone(&self.frontiers());
+            now.advance_frontiers(&applied, &mut frontiers);
             self.inner.frontiers.send_if_modified(|old| {
                 let is_new = **old != frontiers;
                 if is_new {
@@ -194,7 +192,7 @@ impl MetaHandle {
             });
             self.inner.ready.send_if_modified(|ready| !std::mem::replace(ready, true));
             self.inner.applied.send_replace(now.commands);
-            applied = Some(now);
+            applied = now;
             if state.changed().await.is_err() {
                 return;
             }
@@ -268,7 +266,7 @@ impl MetaHandle {
         let ahead = if self.inner.config.epochs_tell_time { epochs::ahead(state.reserved, now.unix_ms) } else { Duration::ZERO };
         spawn::task("coordinator", async move {
             clock::sleep(ahead).await;
-            driver.run(std::future::pending()).await;
+            driver.run(Box::pin(std::future::pending())).await;
         });
         Ok(())
     }
@@ -522,6 +520,7 @@ impl MetaHandle {
                 }
             }
         };
+        let work = std::pin::pin!(work);
         let result = match wait {
             Some(wait) => clock::timeout(wait, work).await.unwrap_or_else(|| Err(timed_out(wait))),
             // A backfill takes as long as the data need, and background work waits for a slow log.

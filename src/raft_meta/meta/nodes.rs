@@ -28,6 +28,9 @@ impl MetaHandle {
 
     /// Moves all shards of a compute node to others and gives it none until it starts again. Statements wait meanwhile, and nothing is lost.
     pub async fn drain(&self, node: NodeId, wait: Duration) -> Result<()> {
+        if self.is_standalone() {
+            return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, "cannot drain a standalone server"));
+        }
         let unknown = || Error::user(SqlState::UNDEFINED_OBJECT, format!("node {node} does not exist"));
         let mut info = self.nodes().get(&node).cloned().ok_or_else(unknown)?;
         info.is_drained = true;
@@ -57,6 +60,9 @@ impl MetaHandle {
 
     /// Removes a stopped node. A running node is rejected, since it would keep acting as part of the cluster.
     pub async fn remove(&self, node: NodeId) -> Result<()> {
+        if self.is_standalone() && node == crate::driver::OWN_NODE {
+            return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, "cannot remove a node from a standalone server"));
+        }
         let status = self.status().await?;
         if status.heard_ms.get(&node).is_some_and(|ago| *ago < LIVENESS_TIMEOUT_MS) {
             let error = Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, format!("node {node} is still running"));

@@ -1,52 +1,36 @@
-//! The Raft log, the vote and the current snapshot in one redb file.
+//! The Raft log as openraft sees it.
 //!
-//! All writes go through one thread, in order; each is one redb transaction with one fsync (purges ride along without). Entries
-//! are readable from memory as soon as `append` returns. Every stored value carries a checksum, and a mismatch is an error.
+//! All writes go through one thread, in order. Entries are readable from memory as soon as `append` returns.
 //! The log in memory is bounded by the snapshot policy.
 
 use super::TypeConfig;
+use super::log_files::{LogEntry, LogWriteResult, RaftLogCache, RaftLogFiles, SNAPSHOT, VOTE};
+use super::wal::EncodedEntries;
 use eddyline_env::simulation;
 use eddyline_protocol::codec;
 use eddyline_types::{Error, Result};
 use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{AnyError, Entry, LogId, LogState, RaftLogReader, StorageError, StorageIOError, Vote};
+use openraft::{AnyError, LogId, LogState, RaftLogReader, StorageError, StorageIOError, Vote};
 use parking_lot::Mutex;
-use redb::{Builder, Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::RangeBounds;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
-const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
-const VOTE: &str = "vote";
-const PURGED: &str = "purged";
-const SNAPSHOT: &str = "snapshot";
-const FORMAT: &str = "format";
-/// Version of the file's layout.
-const FORMAT_VERSION: &[u8] = b"eddyline-meta-1";
-/// redb's page cache; the log is read from memory.
-const CACHE_BYTES: usize = 4 << 20;
+/// A follower gets about this much at a time, because a request times out after one heartbeat interval.
+const REPLICATION_BYTES: usize = 256 << 10;
 /// Writes that may wait for the disk.
 const WRITE_QUEUE_CAPACITY: usize = 64;
 
-type LogEntry = Entry<TypeConfig>;
 type StorageResult<T> = std::result::Result<T, StorageError<u64>>;
 
-#[derive(Default)]
-struct RaftLogCache {
-    entries: BTreeMap<u64, LogEntry>,
-    vote: Option<Vote<u64>>,
-    purged: Option<LogId<u64>>,
-}
-
 enum RaftLogWrite {
-    Append { entries: Vec<(u64, Vec<u8>)>, done: LogFlushed<TypeConfig> },
+    Append { entries: EncodedEntries, done: LogFlushed<TypeConfig> },
     Truncate { from: u64, done: WriteAckSender },
     Purge { upto: u64, id: Vec<u8>, done: WriteAckSender },
     Put { key: &'static str, value: Vec<u8>, done: WriteAckSender },
+    EnableWal,
     Close { done: WriteAckSender },
 }
 
@@ -66,17 +50,9 @@ pub(super) struct RaftLogWriter(mpsc::Sender<RaftLogWrite>);
 impl LogStore {
     /// Opens or creates the file; returns the log and the bytes of the current snapshot. Blocks.
     pub fn open(path: &Path) -> Result<(Self, Option<Vec<u8>>)> {
-        if let Some(dir) = path.parent() {
-            std::fs::create_dir_all(dir).map_err(|e| Error::unavailable(format!("cannot create {}: {e}", dir.display())))?;
-        }
-        let damaged = |e: String| codec::unreadable(format_args!("meta file {}", path.display()), e);
-        let db = open_database(path)?;
-        let read = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| load(&db)))
-            .unwrap_or_else(|_| Err("it cannot be read".to_owned()))
-            .map_err(damaged)?;
-        let (cached, snapshot) = read;
+        let (files, cached, snapshot) = RaftLogFiles::open(path)?;
         let (sender, receiver) = mpsc::channel(WRITE_QUEUE_CAPACITY);
-        eddyline_env::spawn::dedicated("meta-log", write_loop(db, receiver))
+        eddyline_env::spawn::dedicated("meta-log", write_loop(files, receiver))
             .map_err(|e| Error::internal(format!("cannot start the meta log's thread: {e}")))?;
         Ok((LogStore { cached: Arc::new(Mutex::new(cached)), writer: RaftLogWriter(sender) }, snapshot))
     }
@@ -93,180 +69,46 @@ impl LogStore {
     }
 }
 
-fn open_database(path: &Path) -> Result<Database> {
-    let mut builder = Builder::new();
-    builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
-    // redb trusts the header of the file before it checks the rest: a foreign file may make it panic.
-    let opened = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| builder.create(path)));
-    match opened {
-        Ok(Ok(db)) => Ok(db),
-        Ok(Err(redb::DatabaseError::DatabaseAlreadyOpen)) => {
-            Err(Error::unavailable(format!("meta file {} is open in another process", path.display())))
-        }
-        Ok(Err(redb::DatabaseError::Storage(redb::StorageError::Io(e)))) if e.kind() != std::io::ErrorKind::InvalidData => {
-            Err(Error::unavailable(format!("cannot open meta file {}: {e}", path.display())))
-        }
-        Ok(Err(e)) => Err(Error::corruption(format!("meta file {} is damaged: {e}", path.display()))),
-        Err(_) => Err(Error::corruption(format!("meta file {} is damaged: it cannot be read", path.display()))),
-    }
-}
-
-/// Loads the whole file; errors are user-facing messages.
-fn load(db: &Database) -> std::result::Result<(RaftLogCache, Option<Vec<u8>>), String> {
-    let text = |e: redb::Error| e.to_string();
-    let txn = db.begin_write().map_err(|e| e.to_string())?;
-    {
-        let mut meta = txn.open_table(META).map_err(|e| text(e.into()))?;
-        let found = meta.get(FORMAT).map_err(|e| text(e.into()))?.map(|v| v.value().to_vec());
-        match found {
-            None => {
-                meta.insert(FORMAT, FORMAT_VERSION).map_err(|e| text(e.into()))?;
-            }
-            Some(v) if v == FORMAT_VERSION => {}
-            Some(v) if v.starts_with(b"eddyline-meta-") => return Err(format!("it {} ({})", codec::NEWER, String::from_utf8_lossy(&v))),
-            Some(v) => return Err(format!("format {:?} is not known to this program", String::from_utf8_lossy(&v))),
-        }
-        txn.open_table(LOG).map_err(|e| text(e.into()))?;
-    }
-    txn.commit().map_err(|e| e.to_string())?;
-    let txn = db.begin_read().map_err(|e| e.to_string())?;
-    let meta = txn.open_table(META).map_err(|e| text(e.into()))?;
-    let get = |key: &str| -> std::result::Result<Option<Vec<u8>>, String> {
-        match meta.get(key).map_err(|e| text(e.into()))? {
-            None => Ok(None),
-            Some(v) => verify_checksum(v.value()).map(|b| Some(b.to_vec())).ok_or_else(|| format!("{key} has a wrong checksum")),
-        }
-    };
-    let mut cached = RaftLogCache::default();
-    if let Some(bytes) = get(VOTE)? {
-        cached.vote = Some(codec::decode(&bytes).map_err(|e| format!("vote: {e}"))?);
-    }
-    if let Some(bytes) = get(PURGED)? {
-        cached.purged = Some(codec::decode(&bytes).map_err(|e| format!("purged: {e}"))?);
-    }
-    let snapshot = get(SNAPSHOT)?;
-    let log = txn.open_table(LOG).map_err(|e| text(e.into()))?;
-    let mut expected = None;
-    for item in log.iter().map_err(|e| text(e.into()))? {
-        let (index, value) = item.map_err(|e| text(e.into()))?;
-        let index = index.value();
-        if expected.is_some_and(|e| e != index) {
-            return Err(format!("log entry {} is missing", expected.unwrap_or_default()));
-        }
-        let bytes = verify_checksum(value.value()).ok_or_else(|| format!("log entry {index} has a wrong checksum"))?;
-        let entry: LogEntry = codec::decode(bytes).map_err(|e| format!("log entry {index}: {e}"))?;
-        if entry.log_id.index != index {
-            return Err(format!("log entry {index} says that it is {}", entry.log_id.index));
-        }
-        // Refuse a newer release's log before anything is appended to it.
-        if let openraft::EntryPayload::Normal(command) = &entry.payload
-            && let Err(error) = crate::command::MetaCommand::decode(&command.0)
-        {
-            return Err(format!("log entry {index}: {error}"));
-        }
-        cached.entries.insert(index, entry);
-        expected = Some(index + 1);
-    }
-    Ok((cached, snapshot))
-}
-
-/// Prefixes the bytes with their checksum.
-fn add_checksum(bytes: &[u8]) -> Vec<u8> {
-    let mut sealed = crc32fast::hash(bytes).to_le_bytes().to_vec();
-    sealed.extend_from_slice(bytes);
-    sealed
-}
-
-fn verify_checksum(sealed: &[u8]) -> Option<&[u8]> {
-    let (sum, bytes) = sealed.split_first_chunk::<4>()?;
-    (crc32fast::hash(bytes).to_le_bytes() == *sum).then_some(bytes)
-}
-
-/// The writer thread: ends when it is told to or all handles are gone, and closes the file.
-async fn write_loop(db: Database, mut queue: mpsc::Receiver<RaftLogWrite>) {
-    let mut closing = None;
+/// The writer thread: ends when it is told to or all handles are gone.
+async fn write_loop(mut files: RaftLogFiles, mut queue: mpsc::Receiver<RaftLogWrite>) {
+    let mut may_use_wal = false;
     while let Some(write) = queue.recv().await {
-        let db = &db;
         match write {
             RaftLogWrite::Close { done } => {
                 queue.close();
-                closing = Some(done);
-                break;
+                return finish(done, files.close());
             }
             RaftLogWrite::Append { entries, done } => {
                 if eddyline_env::failpoint::hit("meta.log_append") {
                     done.log_io_completed(Err(std::io::Error::other("fail point meta.log_append")));
                     continue;
                 }
-                let result = with_simulated_faults(|| append(db, &entries)).await.map_err(std::io::Error::other);
+                let start = eddyline_env::clock::now();
+                let result = with_simulated_faults(|| files.append(entries, may_use_wal)).await;
                 // Durable, but not yet acknowledged.
                 eddyline_env::failpoint::hit("meta.log_appended");
-                done.log_io_completed(result);
+                let elapsed = start.elapsed();
+                done.log_io_completed(result.map_err(std::io::Error::other));
+                metrics::histogram!("eddyline_raft_log_append_seconds").record(elapsed);
             }
-            RaftLogWrite::Truncate { from, done } => finish(done, transact(db, true, |log, _| log.retain_in(from.., |_, _| false))),
-            RaftLogWrite::Purge { upto, id, done } => finish(
-                done,
-                transact(db, false, |log, meta| {
-                    log.retain_in(..=upto, |_, _| false)?;
-                    meta.insert(PURGED, add_checksum(&id).as_slice()).map(|_| ())
-                }),
-            ),
-            RaftLogWrite::Put { key, value, done } => {
-                finish(
-                    done,
-                    with_simulated_faults(|| transact(db, true, |_, meta| meta.insert(key, add_checksum(&value).as_slice()).map(|_| ())))
-                        .await,
-                );
-            }
+            RaftLogWrite::Truncate { from, done } => finish(done, files.truncate(from)),
+            RaftLogWrite::Purge { upto, id, done } => finish(done, files.purge(upto, &id)),
+            RaftLogWrite::Put { key, value, done } => finish(done, with_simulated_faults(|| files.put(key, &value)).await),
+            RaftLogWrite::EnableWal => may_use_wal = true,
         }
-    }
-    drop(db);
-    if let Some(done) = closing {
-        finish(done, Ok(()));
     }
 }
 
 /// In a simulation a write may be slow, and may fail before or after it reaches the disk.
-async fn with_simulated_faults(write: impl FnOnce() -> std::result::Result<(), redb::Error>) -> std::result::Result<(), redb::Error> {
+async fn with_simulated_faults(write: impl FnOnce() -> LogWriteResult) -> LogWriteResult {
     simulation::fault_point("log.write").await?;
     write()?;
     Ok(simulation::fault_point("log.fsync").await?)
 }
 
-fn append(db: &Database, entries: &[(u64, Vec<u8>)]) -> std::result::Result<(), redb::Error> {
-    let started = eddyline_env::clock::monotonic_nanos();
-    let result = transact(db, true, |log, _| {
-        entries.iter().try_for_each(|(index, bytes)| log.insert(index, add_checksum(bytes).as_slice()).map(|_| ()))
-    });
-    let seconds = (eddyline_env::clock::monotonic_nanos() - started) as f64 / 1e9;
-    metrics::histogram!("eddyline_raft_log_append_seconds").record(seconds);
-    result
-}
-
-fn finish(done: WriteAckSender, result: std::result::Result<(), redb::Error>) {
+fn finish(done: WriteAckSender, result: LogWriteResult) {
     // The receiver may have given up; the write stands.
     let _ = done.send(result.map_err(std::io::Error::other));
-}
-
-type LogTable<'t> = redb::Table<'t, u64, &'static [u8]>;
-type MetaTable<'t> = redb::Table<'t, &'static str, &'static [u8]>;
-
-fn transact(
-    db: &Database,
-    durable: bool,
-    work: impl FnOnce(&mut LogTable<'_>, &mut MetaTable<'_>) -> std::result::Result<(), redb::StorageError>,
-) -> std::result::Result<(), redb::Error> {
-    let mut txn = db.begin_write()?;
-    if !durable {
-        txn.set_durability(Durability::None)?;
-    }
-    {
-        let mut log = txn.open_table(LOG)?;
-        let mut meta = txn.open_table(META)?;
-        work(&mut log, &mut meta)?;
-    }
-    txn.commit()?;
-    Ok(())
 }
 
 impl RaftLogWriter {
@@ -278,10 +120,15 @@ impl RaftLogWriter {
         wait.await.map_err(|_| gone())?
     }
 
+    /// Lets later appends use the write-ahead log. `false`: the queue is full.
+    pub fn try_enable_wal(&self) -> bool {
+        self.0.try_send(RaftLogWrite::EnableWal).is_ok()
+    }
+
     /// Closes the file; later writes fail.
     pub async fn close(&self) {
         if let Err(error) = self.run(|done| RaftLogWrite::Close { done }).await {
-            tracing::debug!(%error, "the meta log was closed already");
+            tracing::debug!(%error, "could not close the meta log");
         }
     }
 
@@ -297,6 +144,16 @@ impl RaftLogWriter {
 impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + Send>(&mut self, range: RB) -> StorageResult<Vec<LogEntry>> {
         Ok(self.cached.lock().entries.range(range).map(|(_, e)| e.clone()).collect())
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> StorageResult<Vec<LogEntry>> {
+        let mut bytes = 0;
+        let fits = |entry: &&LogEntry| {
+            let has_room = bytes < REPLICATION_BYTES;
+            bytes += if let openraft::EntryPayload::Normal(command) = &entry.payload { command.0.len() } else { 0 };
+            has_room
+        };
+        Ok(self.cached.lock().entries.range(start..end).map(|(_, entry)| entry).take_while(fits).cloned().collect())
     }
 }
 

@@ -1,15 +1,18 @@
 //! The openraft glue: everything generic of the Raft library stays in this module, behind [`RaftNode`].
 //!
 //! The log is durable before it is acknowledged; the state machine lives in memory and is rebuilt on start from the last
-//! snapshot and the log after it. Reading order: this file, `log_store` (redb), `state_machine` (apply, snapshots), `network` (RPC).
+//! snapshot and the log after it. Reading order: this file, `log_store`, `log_files`, `wal`,
+//! `state_machine` (apply, snapshots), `network` (RPC).
 
 mod leader_transfer;
+mod log_files;
 mod log_store;
 mod network;
 mod runtime;
 mod state_machine;
 #[cfg(test)]
 mod tests;
+mod wal;
 
 use crate::cluster::feed::{AppliedCommand, MAX_LAG_COMMANDS};
 use crate::command::{ChangeOutcome, MetaChange, MetaCommand};
@@ -18,6 +21,7 @@ use crate::state::MetaState;
 use eddyline_env::clock;
 use eddyline_rpc::{Hello, LocalEndpoint, RpcTransport};
 use eddyline_types::{Error, NodeId, Result};
+use futures::future::BoxFuture;
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers, Config, Raft, SnapshotPolicy};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +35,7 @@ pub use network::RaftService;
 
 /// Bytes of a [`MetaCommand`] in the log.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct CommandBytes(pub Vec<u8>);
+pub struct CommandBytes(#[serde(with = "eddyline_protocol::codec::byte_string")] pub Vec<u8>);
 
 /// The outcomes of an entry's changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -59,7 +63,7 @@ pub struct RaftSettings {
     pub founds: Option<BTreeMap<u64, String>>,
     /// There may be other members. A group of one sends no heartbeats, so that an idle server sleeps.
     pub has_others: bool,
-    /// Entries after which a snapshot is made.
+    /// Entries after which a snapshot is made, unless their size calls for one earlier.
     pub snapshot_after: u64,
     /// Longest wait for a leader at the start, if there are other members.
     pub election_timeout: Duration,
@@ -73,7 +77,7 @@ impl Default for RaftSettings {
             transport: RpcTransport::tcp(None),
             founds: Some(BTreeMap::from([(1, "127.0.0.1:4568".to_owned())])),
             has_others: false,
-            snapshot_after: 2000,
+            snapshot_after: 20_000,
             election_timeout: Duration::from_secs(20),
         }
     }
@@ -118,38 +122,46 @@ pub struct RaftNode {
 
 impl RaftNode {
     /// Opens the log and snapshot in `dir`, and bootstraps a new group. Damaged files are an error of kind `Corruption`.
-    pub async fn open(dir: &Path, settings: RaftSettings) -> Result<Self> {
-        let path = dir.join("raft.redb");
-        let opened = eddyline_env::spawn::blocking(move || log_store::LogStore::open(&path)).await;
-        let (log, snapshot) = opened.map_err(|e| Error::internal(format!("opening the meta log failed: {e}")))??;
-        let feed = broadcast::channel(MAX_LAG_COMMANDS).0;
-        let (machine, state) = state_machine::MetaStateMachine::new(log.writer(), snapshot, feed.clone())?;
-        let writer = log.writer();
-        let fresh = log.is_empty() && state.borrow().catalog.version == 0;
-        let config = Config {
-            cluster_name: "eddyline".into(),
-            heartbeat_interval: 100,
-            election_timeout_min: ELECTION_MAX_MS / 2,
-            election_timeout_max: ELECTION_MAX_MS,
-            install_snapshot_timeout: 10_000,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(settings.snapshot_after),
-            max_in_snapshot_log_to_keep: 100,
-            purge_batch_size: 64,
-            enable_heartbeat: settings.has_others,
-            ..Config::default()
-        };
-        let config = Arc::new(config.validate().map_err(|e| Error::internal(format!("raft settings: {e}")))?);
-        let network =
-            network::RaftPeerFactory::new(LocalEndpoint::new(Hello::new(&settings.cluster, settings.node), settings.transport.clone()));
-        let raft = Raft::new(settings.node, config, network, log, machine).await.map_err(|e| fatal(&e))?;
-        if let Some(voters) = settings.founds.as_ref().filter(|_| fresh) {
-            let voters: BTreeMap<u64, BasicNode> = voters.iter().map(|(id, a)| (*id, BasicNode::new(a))).collect();
-            match raft.initialize(voters).await {
-                Ok(()) | Err(RaftError::APIError(openraft::error::InitializeError::NotAllowed(_))) => {}
-                Err(e) => return Err(Error::internal(format!("could not bootstrap the meta group: {e}"))),
+    pub fn open(dir: &Path, settings: RaftSettings) -> BoxFuture<'_, Result<Self>> {
+        Box::pin(async move {
+            let path = dir.join("raft.redb");
+            let opened = eddyline_env::spawn::blocking(move || log_store::LogStore::open(&path)).await;
+            let (log, snapshot) = opened.map_err(|e| Error::internal(format!("opening the meta log failed: {e}")))??;
+            let feed = broadcast::channel(MAX_LAG_COMMANDS).0;
+            let (machine, state) = state_machine::MetaStateMachine::new(log.writer(), snapshot, feed.clone())?;
+            let writer = log.writer();
+            let mut snapshots_due = machine.snapshots_due();
+            let fresh = log.is_empty() && state.borrow().catalog.version == 0;
+            let config = Config {
+                cluster_name: "eddyline".into(),
+                heartbeat_interval: 100,
+                election_timeout_min: ELECTION_MAX_MS / 2,
+                election_timeout_max: ELECTION_MAX_MS,
+                snapshot_max_chunk_size: 1 << 20,
+                install_snapshot_timeout: 10_000,
+                snapshot_policy: SnapshotPolicy::LogsSinceLast(settings.snapshot_after),
+                max_in_snapshot_log_to_keep: 100,
+                purge_batch_size: 64,
+                enable_heartbeat: settings.has_others,
+                ..Config::default()
+            };
+            let config = Arc::new(config.validate().map_err(|e| Error::internal(format!("raft settings: {e}")))?);
+            let network =
+                network::RaftPeerFactory::new(LocalEndpoint::new(Hello::new(&settings.cluster, settings.node), settings.transport.clone()));
+            let raft = Raft::new(settings.node, config, network, log, machine).await.map_err(|e| fatal(&e))?;
+            let trigger = raft.clone();
+            eddyline_env::spawn::task("raft-snapshots", async move {
+                while snapshots_due.changed().await.is_ok() && trigger.trigger().snapshot().await.is_ok() {}
+            });
+            if let Some(voters) = settings.founds.as_ref().filter(|_| fresh) {
+                let voters: BTreeMap<u64, BasicNode> = voters.iter().map(|(id, a)| (*id, BasicNode::new(a))).collect();
+                match raft.initialize(voters).await {
+                    Ok(()) | Err(RaftError::APIError(openraft::error::InitializeError::NotAllowed(_))) => {}
+                    Err(e) => return Err(Error::internal(format!("could not bootstrap the meta group: {e}"))),
+                }
             }
-        }
-        Ok(RaftNode { raft, state, settings, writer, feed, writes: RwLock::default() })
+            Ok(RaftNode { raft, state, settings, writer, feed, writes: RwLock::default() })
+        })
     }
 
     /// Waits until this node leads and has applied all that was committed, however long it takes; `None`: Raft has ended.
@@ -314,6 +326,8 @@ impl RaftNode {
 
     /// Returns when Raft has stopped, as it does after any I/O error of its log. Only reopening the log tells what is durable.
     pub async fn wait_stopped(&self) -> Error {
+        // These change only with the role, and not with every commit. They close when Raft ends.
+        let _closed = self.raft.server_metrics().wait_for(|_| false).await.is_err();
         let mut metrics = self.raft.metrics();
         let cause = metrics.wait_for(|m| m.running_state.is_err()).await.ok().and_then(|m| m.running_state.clone().err());
         fatal(&cause.unwrap_or(openraft::error::Fatal::Stopped))

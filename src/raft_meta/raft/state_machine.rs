@@ -4,7 +4,7 @@
 //! `codec((last log id, membership, snapshot id, state bytes))`.
 
 use super::log_store::RaftLogWriter;
-use super::{CommandOutcomes, TypeConfig};
+use super::{CommandBytes, CommandOutcomes, TypeConfig};
 use crate::cluster::feed::AppliedCommand;
 use crate::command::MetaCommand;
 use crate::state::MetaState;
@@ -26,6 +26,9 @@ type RaftSnapshotMeta = SnapshotMeta<u64, BasicNode>;
 /// The newest durable snapshot, with its bytes: what a member that lags too far is sent.
 type CurrentSnapshot = Arc<Mutex<Option<(RaftSnapshotMeta, Arc<Vec<u8>>)>>>;
 
+/// A snapshot is due when the commands since the last one exceed both this and that snapshot.
+const SNAPSHOT_LOG_BYTES: usize = 16 << 20;
+
 pub(super) struct MetaStateMachine {
     state: MetaState,
     applied: Option<LogId<u64>>,
@@ -35,6 +38,10 @@ pub(super) struct MetaStateMachine {
     publish: watch::Sender<Arc<MetaState>>,
     /// For nodes that follow without being members.
     feed: broadcast::Sender<AppliedCommand>,
+    /// The size of the commands since the last snapshot.
+    log_bytes: usize,
+    is_wal_enabled: bool,
+    snapshots_due: watch::Sender<()>,
 }
 
 /// A frozen copy of the state, to be written.
@@ -61,13 +68,22 @@ impl MetaStateMachine {
             writer,
             publish,
             feed,
+            log_bytes: 0,
+            is_wal_enabled: false,
+            snapshots_due: watch::channel(()).0,
         };
         if let Some(bytes) = snapshot {
-            let (meta, state): (RaftSnapshotMeta, Vec<u8>) = codec::decode(&bytes).map_err(|e| codec::unreadable("meta snapshot", e))?;
+            let (meta, CommandBytes(state)): (RaftSnapshotMeta, _) =
+                codec::decode(&bytes).map_err(|e| codec::unreadable("meta snapshot", e))?;
             this.load(&meta, &state)?;
             *this.current.lock() = Some((meta, Arc::new(state)));
         }
         Ok((this, receiver))
+    }
+
+    /// Changes whenever the log has grown too large. openraft counts only entries.
+    pub fn snapshots_due(&self) -> watch::Receiver<()> {
+        self.snapshots_due.subscribe()
     }
 
     fn load(&mut self, meta: &RaftSnapshotMeta, state: &[u8]) -> Result<()> {
@@ -102,6 +118,7 @@ impl RaftStateMachine<TypeConfig> for MetaStateMachine {
                 }
                 EntryPayload::Normal(bytes) => {
                     let command = MetaCommand::decode(&bytes.0).map_err(|e| StorageIOError::apply(entry.log_id, AnyError::new(&e)))?;
+                    self.log_bytes += bytes.0.len();
                     let term = entry.log_id.leader_id.term;
                     let outcomes = CommandOutcomes(self.state.apply(&command, term));
                     if self.feed.receiver_count() > 0 {
@@ -112,6 +129,12 @@ impl RaftStateMachine<TypeConfig> for MetaStateMachine {
             });
         }
         self.publish.send_replace(Arc::new(self.state.clone()));
+        if !self.is_wal_enabled && self.state.codec >= codec::INCREMENTAL_COMMITS {
+            self.is_wal_enabled = self.writer.try_enable_wal();
+        }
+        if self.log_bytes > SNAPSHOT_LOG_BYTES && self.current.lock().as_ref().is_none_or(|(_, bytes)| self.log_bytes > bytes.len()) {
+            self.snapshots_due.send_replace(());
+        }
         for command in applied {
             // The feed may have no receivers.
             let _ = self.feed.send(command);
@@ -120,6 +143,7 @@ impl RaftStateMachine<TypeConfig> for MetaStateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> MetaSnapshotBuilder {
+        self.log_bytes = 0;
         let index = self.applied.map_or(0, |l| l.index);
         let term = self.applied.map_or(0, |l| l.leader_id.term);
         let meta =
@@ -163,6 +187,6 @@ impl RaftSnapshotBuilder<TypeConfig> for MetaSnapshotBuilder {
 
 async fn store_snapshot(writer: &RaftLogWriter, meta: &RaftSnapshotMeta, state: &[u8]) -> StorageResult<()> {
     let failed = |e: AnyError| StorageError::from(StorageIOError::write_snapshot(Some(meta.signature()), e));
-    let bytes = codec::encode(&(meta, state)).map_err(|e| failed(AnyError::new(&e)))?;
+    let bytes = codec::encode(&(meta, CommandBytes(state.to_vec()))).map_err(|e| failed(AnyError::new(&e)))?;
     writer.put_snapshot(bytes).await.map_err(|e| failed(AnyError::new(&e)))
 }

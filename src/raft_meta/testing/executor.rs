@@ -91,7 +91,7 @@ impl ShardExecutor for FakeExecutor {
                 return;
             }
             let backfilled = jobs.to_vec();
-            let _ = events.send(ExecutorEvent::Collected { domain, attempt, epoch, backfilled, rows });
+            let _ = events.send(ExecutorEvent::Collected { domain, attempt, epoch, backfilled, rows, awake: Vec::new() });
             if barrier.kind == BarrierKind::Checkpoint {
                 eddyline_env::clock::sleep(delay).await;
                 let _ = events.send(ExecutorEvent::Uploaded { domain, attempt, epoch, delta: upload(epoch) });

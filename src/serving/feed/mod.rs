@@ -88,6 +88,9 @@ impl FeedRegistry {
             }
         };
         tail.begin().await?;
+        if let FeedStart::After(epoch) = from {
+            tail.advance_to(epoch).await?;
+        }
         let (updates, reader) = (tail.watch(), tail.reader()?);
         let first = reader.snapshot().first_epoch(reader.desc().id).unwrap_or(reader.epoch());
         let position = match from {

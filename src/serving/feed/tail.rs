@@ -101,6 +101,19 @@ impl FeedTail {
         }
     }
 
+    /// Tries to bring an idle relation up to a past epoch, which a client may know from another relation.
+    pub(super) async fn advance_to(&self, epoch: Epoch) -> Result<()> {
+        let mut versions = self.store.versions();
+        let advance = async {
+            while self.reader()?.epoch() < epoch && epoch.millis() <= clock::unix_millis() {
+                self.meta.commit(self.relation).await?;
+                clock::timeout(POLL_INTERVAL, versions.changed()).await;
+            }
+            Ok(())
+        };
+        clock::timeout(FIRST_COMMIT_TIMEOUT, advance).await.unwrap_or(Ok(()))
+    }
+
     /// The relation at its newest commit.
     pub(super) fn reader(&self) -> Result<RelationReader> {
         if !self.view.catalog().relations.contains_key(&self.relation) {
@@ -193,7 +206,8 @@ pub(super) fn check_history(reader: &RelationReader, after: Epoch) -> Result<()>
 
 /// Reads new commits while there are subscribers.
 async fn run(tail: Weak<FeedTail>, store: Store, mut was_published: bool) {
-    let mut versions = store.versions();
+    let table = tail.upgrade().and_then(|tail| tail.view.catalog().relations.get(&tail.relation)?.table);
+    let mut versions = table.map_or_else(|| store.versions(), |table| store.commits(table));
     let mut kept = clock::now();
     loop {
         versions.borrow_and_update();

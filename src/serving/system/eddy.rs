@@ -126,7 +126,7 @@ fn jobs(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
 fn progress(job: &Job, read: u64, version: &StoreVersion) -> String {
     let is_read =
         |table: &TableId| job.graph.fragments.iter().any(|f| matches!(&f.head, FragmentHead::Backfill { table: t, .. } if t == table));
-    let all: u64 = version.files().flat_map(|f| &f.tables).filter(|part| is_read(&part.table)).map(|part| part.rows).sum();
+    let all: u64 = version.stored_rows().filter(|(table, _)| is_read(table)).map(|(_, rows)| rows).sum();
     match all {
         0 => format!("{read} rows"),
         // Changes that come meanwhile are read, too, and rows may be in several files.
@@ -323,8 +323,8 @@ fn state_tables(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("state_tables"), move |rows| {
         let (catalog, version) = (ctx.view.catalog(), ctx.system.version());
         let mut in_files: std::collections::BTreeMap<TableId, u64> = Default::default();
-        for part in version.files().flat_map(|f| &f.tables) {
-            *in_files.entry(part.table).or_default() += part.rows;
+        for (table, count) in version.stored_rows() {
+            *in_files.entry(table).or_default() += count;
         }
         for job in catalog.jobs.values() {
             for table in &job.graph.tables {
@@ -360,7 +360,7 @@ fn freshness(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 ("durable_epoch", long(frontier.committed.0)),
                 ("visible_time", time(frontier.collected.millis())),
                 ("durable_time", time(frontier.committed.millis())),
-                ("behind_ms", long(frontier.behind_ms(domain.map(|d| d.epoch), clock::unix_millis()))),
+                ("behind_ms", long(frontier.behind_ms(domain.map(|d| *d.skipped.get(job).unwrap_or(&d.epoch)), clock::unix_millis()))),
                 // The rest of it tells leaders apart.
                 ("rollbacks", long(u64::from(frontier.generation as u32))),
             ])?;

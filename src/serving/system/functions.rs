@@ -188,7 +188,9 @@ fn pretty_size(bytes: i64) -> String {
 /// Bytes of files that hold rows of a relation's tables; a file with several tables is shared by rows. `None`: of all relations.
 fn stored_bytes(ctx: &SystemTableContext, relation: Option<i32>) -> Option<i64> {
     let version = ctx.system.version();
-    let Some(oid) = relation else { return Some(version.files().map(|f| f.size_bytes as i64).sum()) };
+    let Some(oid) = relation else {
+        return Some(version.files().map(|f| f.size_bytes as i64).sum::<i64>() + version.memtable.bytes() as i64);
+    };
     let catalog = ctx.view.catalog();
     let relation = postgres::relation_of(&catalog, oid)?;
     let tables: Vec<_> = catalog.jobs.get(&relation.id.into()).iter().flat_map(|job| &job.graph.tables).map(|t| t.id).collect();
@@ -196,7 +198,8 @@ fn stored_bytes(ctx: &SystemTableContext, relation: Option<i32>) -> Option<i64> 
         let rows: u64 = file.tables.iter().filter(|t| tables.contains(&t.table)).map(|t| t.rows).sum();
         (file.size_bytes as f64 * rows as f64 / file.rows.max(1) as f64) as i64
     };
-    Some(version.files().map(|f| share(f)).sum())
+    let logged = version.memtable.blocks().filter(|block| tables.contains(&block.table)).map(|block| block.bytes.len() as i64);
+    Some(version.files().map(|f| share(f)).chain(logged).sum())
 }
 
 /// Functions that look an object up in the catalog.

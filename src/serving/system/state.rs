@@ -152,6 +152,8 @@ pub struct DomainRow {
     pub phase: String,
     /// Its newest barrier.
     pub epoch: Epoch,
+    /// The last barrier of each job that the newest one left out.
+    pub skipped: std::collections::BTreeMap<JobId, Epoch>,
     /// Failures since the last commit.
     pub failures: u32,
     /// What ended the last attempt.

@@ -176,7 +176,12 @@ impl TableWriteSet {
             }
             self.add_rows(columns, chunk)?;
         }
-        for chunk in &changes.changes {
+        // The new rows of an UPDATE that keeps its keys would only overwrite its deletes.
+        let has_same_keys = |old: &Chunk, new: &Chunk| {
+            self.desc.key.iter().all(|key| Arc::ptr_eq(old.batch().column(key.column), new.batch().column(key.column)))
+        };
+        let overwritten = usize::from(matches!(changes.changes.as_slice(), [old, new] if has_same_keys(old, new)));
+        for chunk in &changes.changes[overwritten..] {
             self.add_rows(chunk.batch().columns().to_vec(), chunk)?;
         }
         Ok(())
@@ -227,6 +232,11 @@ impl TableWriteSet {
         if rows.is_empty() {
             return Ok(RecordBatch::new_empty(Arc::new(self.schema.project(columns)?)));
         }
+        if let ([_], [(batch, _)]) = (rows, self.batches.as_slice())
+            && batch.num_rows() == 1
+        {
+            return Ok(batch.project(columns)?);
+        }
         let places: Vec<(usize, usize)> = rows
             .iter()
             .map(|left| {
@@ -275,7 +285,7 @@ impl TableWriteSet {
         let row_id = row_id_column(&self.relation);
         let all: Vec<usize> = (0..self.relation.columns.len()).collect();
         let (gone, stay): (Vec<WriteSetEntry>, Vec<WriteSetEntry>) = self.left.values().partition(|l| l.is_gone);
-        let mut changes = weighted(&self.gather(&gone, &all)?, -1)?;
+        let mut changes = if gone.is_empty() { Vec::new() } else { weighted(&self.gather(&gone, &all)?, -1)? };
         let rows = self.gather(&stay, &all)?;
         let Some(row_id) = row_id else {
             // A new row replaces the one with its key.
@@ -284,6 +294,9 @@ impl TableWriteSet {
         let ids = rows.column(row_id).as_any().downcast_ref::<Int64Array>().ok_or_else(|| Error::internal("row IDs are not integers"))?;
         let (new, old): (Vec<u32>, Vec<u32>) = (0..rows.num_rows() as u32).partition(|i| ids.value(*i as usize) < 0);
         let without_id: Vec<usize> = all.into_iter().filter(|c| *c != row_id).collect();
+        if old.is_empty() {
+            return Ok(DmlChanges::new(weighted(&rows.project(&without_id)?, 1)?, changes));
+        }
         let new = arrow::compute::take_record_batch(&rows.project(&without_id)?, &UInt32Array::from(new))?;
         changes.extend(weighted(&arrow::compute::take_record_batch(&rows, &UInt32Array::from(old))?, 1)?);
         Ok(DmlChanges::new(weighted(&new, 1)?, changes))
@@ -300,7 +313,7 @@ pub fn keys_of(desc: &TableDesc, rows: &RecordBatch) -> Result<BinaryArray> {
 pub(crate) fn weighted(rows: &RecordBatch, weight: i64) -> Result<Vec<Chunk>> {
     let mut chunks = Vec::new();
     for offset in (0..rows.num_rows()).step_by(CHUNK_ROWS) {
-        let part = rows.slice(offset, CHUNK_ROWS.min(rows.num_rows() - offset));
+        let part = if rows.num_rows() <= CHUNK_ROWS { rows.clone() } else { rows.slice(offset, CHUNK_ROWS.min(rows.num_rows() - offset)) };
         let weights = Int64Array::from(vec![weight; part.num_rows()]);
         chunks.push(Chunk::new(part, weights)?);
     }

@@ -2,7 +2,7 @@
 
 use crate::write::locks::LocalLockGuard;
 use eddyline_protocol::control::{DmlChanges, DmlSink, LockTarget, RemoteLocks, WriteReceipt};
-use eddyline_types::{ObjectId, Result};
+use eddyline_types::{Epoch, ObjectId, Result};
 
 /// Releases its locks on drop.
 pub enum LockGuard {
@@ -26,6 +26,14 @@ impl LockGuard {
         match self {
             LockGuard::Local(held) => held.lock(table, target).await.map(drop),
             LockGuard::Remote(keeper, _) => keeper.lock(table, target, true).await.map(drop),
+        }
+    }
+
+    /// See [`RemoteLocks::is_written_since`].
+    pub async fn is_written_since(&mut self, table: ObjectId, rows: Vec<u64>, since: (u64, Epoch)) -> Result<bool> {
+        match self {
+            LockGuard::Local(held) => Ok(held.locks.is_written_since(table, &rows, since)),
+            LockGuard::Remote(remote, _) => remote.is_written_since(table, rows, since).await,
         }
     }
 

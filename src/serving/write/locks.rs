@@ -2,9 +2,10 @@
 //!
 //! Locks belong to a session and are reentrant. A wait that would deadlock fails with 40P01. Many row locks escalate to a table lock.
 
+use super::versions::{RecentWrites, WrittenRows};
 use arrow::array::Array;
-use eddyline_protocol::control::{DEFINITION_LOCK, LockTarget};
-use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
+use eddyline_protocol::control::{DEFINITION_LOCK, LockTarget, WriteReceipt, key_hash};
+use eddyline_types::{Epoch, Error, ErrorKind, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -23,6 +24,8 @@ enum LockResource {
     /// Taken in shared mode together with row locks.
     AllRows,
     Row(Arc<[u8]>),
+    /// See [`LockTarget::Load`].
+    Load(Arc<[u64]>),
 }
 
 type LockTag = (ObjectId, LockResource);
@@ -35,25 +38,46 @@ struct LockTableState {
     /// Each holder with its mode and acquisition count.
     holders: HashMap<LockTag, Vec<(LockOwner, bool, usize)>>,
     waits: BTreeMap<LockOwner, LockClaim>,
+    /// Each waiter's signal, with the owner that it waits for. A release wakes only that owner's waiters.
+    wakers: BTreeMap<LockOwner, (LockOwner, Arc<Notify>)>,
+    /// The holders of loads, which are not in `holders`.
+    loads: Vec<(LockOwner, LockTag)>,
 }
 
 /// The locks of all tables. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct RowLocks {
     state: Arc<Mutex<LockTableState>>,
-    released: Arc<Notify>,
+    writes: Arc<Mutex<RecentWrites>>,
 }
 
 /// Releases its locks in this process on drop.
 pub struct LocalLockGuard {
-    locks: RowLocks,
+    pub(super) locks: RowLocks,
     owner: LockOwner,
     claims: Vec<LockClaim>,
 }
 
+/// Whether a load includes a row.
+fn includes(load: &LockTag, row: &LockTag) -> bool {
+    matches!((&load.1, &row.1), (LockResource::Load(rows), LockResource::Row(key)) if load.0 == row.0 && rows.binary_search(&key_hash(key)).is_ok())
+}
+
 impl LockTableState {
-    /// The owners that block a claim. A new shared claim on a named lock also queues behind exclusive waiters, which would otherwise starve.
+    fn row_holders<'a>(&'a self, load: &'a LockTag) -> impl Iterator<Item = LockOwner> {
+        self.holders.iter().filter(|(row, _)| includes(load, row)).flat_map(|(_, holders)| holders).map(|(holder, ..)| *holder)
+    }
+
+    fn wake_waiters_of(&self, owner: LockOwner) {
+        self.wakers.values().filter(|(blocker, _)| *blocker == owner).for_each(|(_, waker)| waker.notify_one());
+    }
+
+    /// The owners that block a claim. A new shared claim on a named lock also queues behind exclusive waiters, and a row
+    /// behind waiting loads, which would otherwise starve.
     fn blockers(&self, owner: LockOwner, (lockable, is_exclusive): &LockClaim) -> Vec<LockOwner> {
+        if matches!(lockable.1, LockResource::Load(_)) {
+            return self.row_holders(lockable).filter(|holder| *holder != owner).collect();
+        }
         let holders = self.holders.get(lockable).map_or(&[][..], Vec::as_slice);
         let conflicting = holders.iter().filter(|(holder, mode, _)| *holder != owner && (*mode || *is_exclusive));
         let mut blockers: Vec<LockOwner> = conflicting.map(|(holder, ..)| *holder).collect();
@@ -61,10 +85,16 @@ impl LockTableState {
             let is_ahead = |(other, claim): &(&LockOwner, &LockClaim)| **other != owner && claim.1 && claim.0 == *lockable;
             blockers.extend(self.waits.iter().filter(is_ahead).map(|(other, _)| *other));
         }
+        blockers.extend(self.loads.iter().filter(|(holder, load)| *holder != owner && includes(load, lockable)).map(|(holder, _)| *holder));
+        let is_ahead = |load: &LockTag| includes(load, lockable) && self.row_holders(load).all(|holder| holder != owner);
+        blockers.extend(self.waits.iter().filter(|(_, (load, _))| is_ahead(load)).map(|(waiter, _)| *waiter));
         blockers
     }
 
     fn take(&mut self, owner: LockOwner, (lockable, is_exclusive): &LockClaim) {
+        if matches!(lockable.1, LockResource::Load(_)) {
+            return self.loads.push((owner, lockable.clone()));
+        }
         let holders = self.holders.entry(lockable.clone()).or_default();
         match holders.iter_mut().find(|(holder, mode, _)| *holder == owner && mode == is_exclusive) {
             Some((.., count)) => *count += 1,
@@ -73,6 +103,9 @@ impl LockTableState {
     }
 
     fn release(&mut self, owner: LockOwner, (lockable, is_exclusive): LockClaim) {
+        if matches!(lockable.1, LockResource::Load(_)) {
+            return self.loads.retain(|(holder, load)| *holder != owner || *load != lockable);
+        }
         let Entry::Occupied(mut holders) = self.holders.entry(lockable) else { return };
         holders.get_mut().retain_mut(|(holder, mode, count)| {
             *count -= usize::from(*holder == owner && *mode == is_exclusive);
@@ -90,6 +123,7 @@ impl LockTableState {
         while let Some(other) = open.pop() {
             if other == owner {
                 self.waits.remove(&owner);
+                self.wake_waiters_of(owner);
                 let message = "deadlock detected: transactions wait for each other's locks";
                 return Err(Error::new(ErrorKind::Conflict, SqlState("40P01"), message).with_hint("Run the transaction again."));
             }
@@ -108,11 +142,15 @@ fn claims(table: ObjectId, target: LockTarget<'_>) -> Vec<LockClaim> {
         LockTarget::Shared(names) => names.iter().flatten().map(|name| named(name, false)).collect(),
         LockTarget::Exclusive(names) => names.iter().flatten().map(|name| named(name, true)).collect(),
         LockTarget::Rows(Some(keys)) if keys.is_empty() => vec![named(DEFINITION_LOCK, false)],
-        LockTarget::Rows(Some(keys)) if keys.len() <= MAX_ROWS => {
-            let rows = keys.iter().flatten().map(|key| ((table, LockResource::Row(key.into())), true));
+        LockTarget::Rows(Some(keys)) | LockTarget::SharedRows(keys) if keys.len() <= MAX_ROWS => {
+            let is_exclusive = matches!(target, LockTarget::Rows(_));
+            let rows = keys.iter().flatten().map(|key| ((table, LockResource::Row(key.into())), is_exclusive));
             [named(DEFINITION_LOCK, false), ((table, LockResource::AllRows), false)].into_iter().chain(rows).collect()
         }
-        LockTarget::Rows(_) => vec![named(DEFINITION_LOCK, false), ((table, LockResource::AllRows), true)],
+        LockTarget::Load(rows) => {
+            vec![named(DEFINITION_LOCK, false), ((table, LockResource::AllRows), false), ((table, LockResource::Load(rows.into())), true)]
+        }
+        LockTarget::Rows(_) | LockTarget::SharedRows(_) => vec![named(DEFINITION_LOCK, false), ((table, LockResource::AllRows), true)],
     };
     claims.sort_unstable();
     claims.dedup();
@@ -124,10 +162,11 @@ struct LockWaitGuard<'l>(&'l RowLocks, LockOwner);
 
 impl Drop for LockWaitGuard<'_> {
     fn drop(&mut self) {
-        let claim = self.0.state.lock().waits.remove(&self.1);
-        // Shared claims may be queued behind it.
-        if claim.is_some_and(|((_, resource), is_exclusive)| is_exclusive && matches!(resource, LockResource::Named(_))) {
-            self.0.released.notify_waiters();
+        let mut state = self.0.state.lock();
+        state.wakers.remove(&self.1);
+        // Claims may be queued behind one that was given up.
+        if state.waits.remove(&self.1).is_some() {
+            state.wake_waiters_of(self.1);
         }
     }
 }
@@ -138,24 +177,33 @@ impl RowLocks {
         LocalLockGuard { locks: self.clone(), owner, claims: Vec::new() }
     }
 
+    /// Records a write whose locks are still held.
+    pub fn record(&self, rows: WrittenRows, receipt: &WriteReceipt) {
+        self.writes.lock().record(rows, receipt);
+    }
+
+    /// Whether one of the rows is known to have been written after an epoch of a generation.
+    pub fn is_written_since(&self, table: ObjectId, rows: &[u64], since: (u64, Epoch)) -> bool {
+        self.writes.lock().is_written_since(table, rows, since)
+    }
+
     /// Waits for one claim. The statement's timeout bounds it, by dropping the call. Gives whether it had to wait.
     async fn acquire(&self, owner: LockOwner, claim: &LockClaim) -> Result<bool> {
         let mut waiting = None;
+        let released = Arc::new(Notify::new());
         loop {
-            let released = self.released.notified();
-            tokio::pin!(released);
-            released.as_mut().enable();
             {
                 let mut state = self.state.lock();
-                if state.blockers(owner, claim).is_empty() {
+                let Some(blocker) = state.blockers(owner, claim).into_iter().min() else {
                     state.take(owner, claim);
                     state.waits.remove(&owner);
                     return Ok(waiting.is_some());
-                }
+                };
                 state.wait(owner, claim)?;
+                state.wakers.insert(owner, (blocker, released.clone()));
             }
             waiting.get_or_insert_with(|| LockWaitGuard(self, owner));
-            released.await;
+            released.notified().await;
         }
     }
 }
@@ -202,8 +250,7 @@ impl Drop for LocalLockGuard {
         }
         let mut state = self.locks.state.lock();
         self.claims.drain(..).for_each(|claim| state.release(self.owner, claim));
-        drop(state);
-        self.locks.released.notify_waiters();
+        state.wake_waiters_of(self.owner);
     }
 }
 

@@ -12,3 +12,4 @@ pub mod lock_guard;
 pub mod locks;
 pub mod reads;
 pub mod rows;
+pub mod versions;

@@ -72,11 +72,15 @@ pub async fn all_rows(
     request: &DmlExecution<'_>,
     limit_bytes: usize,
 ) -> Result<(RecordBatch, usize)> {
+    let relation = point.relation(request.relation)?.0;
+    // The new rows start where the plan's old rows end.
+    if request.kind == DmlKind::Update && request.rows.output.fields().len() != 2 * relation.columns.len() {
+        return Err(altered(&relation));
+    }
     let (mut rows, bytes) = computed_rows(serving, point, request, limit_bytes).await?;
     if let Some((numbers, numbered)) = request.numbered {
         rows = numbers.fill(rows, numbered).await?;
     }
-    let relation = point.relation(request.relation)?.0;
     Ok((declared_types::fit(&relation, request.kind, rows)?, bytes))
 }
 
@@ -97,7 +101,7 @@ async fn computed_rows(
         without_rule: "",
         profile: None,
     };
-    let mut rows = serving.query(point, run).await?;
+    let mut rows = Box::pin(serving.query(point, run)).await?;
     let (mut batches, mut bytes) = (Vec::new(), 0);
     let held = serving.reserve("rows that a statement changes");
     while let Some(batch) = rows.rows.try_next().await? {
@@ -132,14 +136,13 @@ async fn short_rows(
     };
     let rows = stored.as_ref().map_or(1, RecordBatch::num_rows);
     let mut columns: Vec<ArrayRef> = stored.iter().flat_map(|b| b.columns()).cloned().collect();
-    let repeated = UInt32Array::from(vec![0; rows]);
-    columns
-        .extend(request.parameters.iter().map(|p| arrow::compute::take(p, &repeated, None)).collect::<std::result::Result<Vec<_>, _>>()?);
-    let now = arrow::array::TimestampMicrosecondArray::from_value(eddyline_env::clock::unix_micros() as i64, rows);
+    for parameter in request.parameters {
+        columns.push(if rows == 1 { parameter.clone() } else { arrow::compute::take(parameter, &UInt32Array::from(vec![0; rows]), None)? });
+    }
+    let now = arrow::array::TimestampMicrosecondArray::from_value(eddyline_env::clock::StatementTime::current().transaction as i64, rows);
     columns.push(Arc::new(now.with_timezone("UTC")));
-    let fields: Vec<Field> = columns.iter().enumerate().map(|(i, c)| Field::new(format!("c{i}"), c.data_type().clone(), true)).collect();
     let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(rows));
-    let input = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)?;
+    let input = positional(columns, rows)?;
     let output = exprs.iter().zip(request.rows.output.fields()).map(|(expr, field)| {
         let column = expr.evaluate_strict(&input)?;
         if column.data_type() == field.data_type() { Ok(column) } else { eddyline_expr::assignment::assign(&column, field.data_type()) }
@@ -160,10 +163,10 @@ pub async fn compute(serving: &ServingEngine, point: &ReadPoint, request: DmlExe
     }
     let returning = request.returning.map(|(exprs, output)| (exprs.to_vec(), output.clone()));
     let (kind, cancel) = (request.kind, request.cancel.clone());
-    let finish = spawn::query(async move {
+    let finish = spawn::query(eddyline_env::clock::StatementTime::current().scope(async move {
         let returning = returning.as_ref().map(|(exprs, output)| (exprs.as_slice(), output));
         from_rows(&relation, kind, all, returning, &cancel)
-    });
+    }));
     finish.await.map_err(task_failed)?
 }
 
@@ -191,10 +194,10 @@ pub fn all_touched(relation: &Relation, desc: &TableDesc, changes: &DmlChanges) 
 /// Whether rows of a table are the same at both points. Many rows (`None`) are not compared: then any new epoch counts.
 pub async fn are_unchanged(before: &ReadPoint, now: &ReadPoint, table: ObjectId, keys: Option<&BinaryArray>) -> Result<bool> {
     let stored = |point: &ReadPoint| RelationReader::new(&point.clone().with_changes(WriteSet::default()), table);
-    let (before, now) = (stored(before)?, stored(now)?);
-    if before.epoch() == now.epoch() {
+    if before.epoch(table)? == now.epoch(table)? {
         return Ok(true);
     }
+    let (before, now) = (stored(before)?, stored(now)?);
     let Some(keys) = keys else { return Ok(false) };
     let all: Vec<usize> = (0..before.schema().fields().len().min(now.schema().fields().len())).collect();
     let (before, now) = (before.get(keys, &all).await?, now.get(keys, &all).await?);
@@ -206,6 +209,9 @@ async fn check_keys_free(point: &ReadPoint, relation: &Relation, rows: &RecordBa
     let width = relation.columns.len();
     let key = |from: usize| relation.key.iter().map(|c| rows.column(from + c).clone()).collect::<Vec<_>>();
     let (old, new) = (key(0), key(width));
+    if old.iter().zip(&new).all(|(old, new)| Arc::ptr_eq(old, new) || old == new) {
+        return Ok(());
+    }
     let (old_bytes, new_bytes) = (row_bytes(&old)?, row_bytes(&new)?);
     let vacated: HashSet<&[u8]> = (0..rows.num_rows()).map(|i| old_bytes.row(i).data()).collect();
     let moved: Vec<u32> = (0..rows.num_rows()).filter(|i| !vacated.contains(new_bytes.row(*i).data())).map(|i| i as u32).collect();
@@ -313,18 +319,32 @@ fn insert(relation: &Relation, rows: RecordBatch, cancel: &CancelToken) -> Resul
     Ok((DmlChanges::new(weighted(&rows, 1)?, Vec::new()), visible))
 }
 
-/// The changes of an UPDATE: rows that do not change are left out.
+/// The changes of an UPDATE. A row that keeps its values is included, because it is locked and gets a new version.
 fn update(relation: &Relation, rows: &RecordBatch) -> Result<(DmlChanges, RecordBatch)> {
     let width = relation.columns.len();
     let stored: Vec<usize> = (0..width).collect();
     let old = renamed(relation, &stored, rows, 0)?;
-    let new = renamed(relation, &stored, rows, width)?;
+    let new = rows.columns().get(width..2 * width).ok_or_else(|| altered(relation))?;
+    let new = RecordBatch::try_new(old.schema(), new.to_vec())?;
     check_not_null(relation, &stored, &new)?;
     check_keys_differ(relation, &new)?;
-    let changed = rows_that_differ(&old, &new)?;
-    let mut changes = weighted(&filter_record_batch(&old, &changed)?, -1)?;
-    changes.extend(weighted(&filter_record_batch(&new, &changed)?, 1)?);
-    Ok((DmlChanges::new(Vec::new(), changes), new))
+    Ok((DmlChanges::new(Vec::new(), [weighted(&old, -1)?, weighted(&new, 1)?].concat()), new))
+}
+
+/// Drops the deletes of rows that an UPDATE writes back unchanged. The table then ignores those rows, and its readers see no change.
+pub fn without_redundant_deletes(mut changes: DmlChanges) -> Result<DmlChanges> {
+    let deletes = changes.changes.iter().take_while(|chunk| chunk.num_rows() > 0 && chunk.weight(0) < 0).count();
+    let rest = changes.changes.split_off(deletes);
+    for (at, old) in std::mem::take(&mut changes.changes).into_iter().enumerate() {
+        match rest.get(at).filter(|new| new.num_rows() == old.num_rows()) {
+            Some(new) => {
+                changes.changes.extend(weighted(&filter_record_batch(old.batch(), &rows_that_differ(old.batch(), new.batch())?)?, -1)?)
+            }
+            None => changes.changes.push(old),
+        }
+    }
+    changes.changes.extend(rest);
+    Ok(changes)
 }
 
 /// An all-nullable schema. NOT NULL is checked separately, for a better message than Arrow's.
@@ -393,7 +413,7 @@ fn last_of_each_key(relation: &Relation, rows: RecordBatch, cancel: &CancelToken
 
 /// An UPDATE that gives two rows one key is refused, as in Postgres.
 fn check_keys_differ(relation: &Relation, new: &RecordBatch) -> Result<()> {
-    if relation.key.is_empty() {
+    if relation.key.is_empty() || new.num_rows() < 2 {
         return Ok(());
     }
     let keys = row_bytes(&relation.key.iter().map(|i| new.column(*i).clone()).collect::<Vec<_>>())?;
@@ -529,8 +549,8 @@ mod tests {
         ]);
         let out = from_rows(&relation(vec![0]), DmlKind::Update, rows, None, &CancelToken::default()).expect("valid rows");
         assert_eq!(out.affected, 2);
-        let changes: Vec<(i64, i64)> = out
-            .changes
+        let changes: Vec<(i64, i64)> = without_redundant_deletes(out.changes)
+            .expect("valid rows")
             .changes
             .iter()
             .flat_map(|c| {
@@ -538,7 +558,7 @@ mod tests {
                 (0..c.num_rows()).map(|i| (keys.value(i), c.weight(i))).collect::<Vec<_>>()
             })
             .collect();
-        assert_eq!(changes, [(2, -1), (2, 1)]);
+        assert_eq!(changes, [(2, -1), (1, 1), (2, 1)]);
         let twice =
             batch(vec![longs(vec![Some(1), Some(2)]), texts(vec![None, None]), longs(vec![Some(3), Some(3)]), texts(vec![None, None])]);
         let error = from_rows(&relation(vec![0]), DmlKind::Update, twice, None, &CancelToken::default()).expect_err("two rows, one key");

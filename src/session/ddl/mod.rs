@@ -5,6 +5,7 @@
 
 pub(crate) mod create;
 pub(crate) mod database;
+mod locks;
 pub(crate) mod replace;
 mod rows;
 pub(crate) mod staging;
@@ -12,13 +13,12 @@ pub(crate) mod staging;
 use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::run::cdc;
 use crate::session::Session;
-use crate::write::{commit, constraints, locks};
+use crate::write::{commit, constraints};
 use arrow::array::ArrayRef;
 use eddyline_protocol::catalog::{CatalogChange, SecretDef};
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
 use eddyline_serving::CancelToken;
-use eddyline_serving::write::rows::altered;
-use eddyline_sql::statement::{CreateRelation, DdlStatement, DdlStep, NEW_RELATION, TableLock};
+use eddyline_sql::statement::{CreateRelation, DdlStatement, DdlStep, NEW_RELATION};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::sync::Arc;
 
@@ -108,30 +108,20 @@ pub(crate) async fn run(
     Ok(StatementOutcome::done(tag).with_notices(notices))
 }
 
-/// The catalog entries of a table that a statement's plan depends on.
-fn definition(catalog: &Catalog, table: ObjectId) -> Vec<Arc<Relation>> {
-    let others = catalog.dependents(table).chain(catalog.referencing(table).map(|(child, _)| child));
-    catalog.relations.get(&table).into_iter().chain(others).cloned().collect()
-}
-
 impl<'a> DdlRun<'a> {
     fn new(session: &'a mut Session, parameters: &'a [ArrayRef], cancel: &'a CancelToken) -> Self {
         DdlRun { session, parameters, cancel, new_table: NEW_RELATION, cdc_relations: Vec::new(), loaded: 0, notices: Vec::new() }
     }
 
     async fn steps(&mut self, steps: &[DdlStep]) -> Result<()> {
-        let bound_in = self.session.catalog();
+        let _locks = self.lock_tables(steps).await?;
+        // Its own steps may rename or replace the tables.
+        self.session.bound_in = None;
         for step in steps {
             self.cancel.check()?;
             commit::fail_point("statement")?;
             match step {
-                DdlStep::Lock(table) => {
-                    locks::table(self.session, *table, TableLock::Exclusive, false, self.cancel).await?;
-                    let seen = definition(&bound_in, *table);
-                    if let Some(table) = seen.first().filter(|_| seen != definition(&self.session.catalog(), *table)) {
-                        return Err(altered(table));
-                    }
-                }
+                DdlStep::Lock(_) => {}
                 DdlStep::Create(create) => Box::pin(self.create(create)).await?,
                 DdlStep::CreateIndex(index) => Box::pin(self.create_index(index)).await?,
                 DdlStep::Change(change) => Box::pin(self.change(change.clone())).await?,

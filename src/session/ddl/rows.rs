@@ -2,6 +2,7 @@
 
 use super::{DdlRun, staging};
 use crate::run::query;
+use crate::write::request::CommitRequest;
 use crate::write::{commit, constraints, statement};
 use arrow::array::{Array, RecordBatch};
 use arrow::compute::concat_batches;
@@ -69,7 +70,7 @@ impl DdlRun<'_> {
             InsertRequest { table, rows, on_conflict: None, on_duplicate, may_replace: false, parameters: &[], returning: None, cancel };
         let done = cancel.race(conflict::resolve(&point, insertion)).await.map_err(not_unique)?;
         commit::fail_point("load")?;
-        commit::write_staged(self.session, vec![(table, done.changes)], cancel).await.map(drop)
+        CommitRequest::unlocked(table, done.changes).commit(self.session, cancel).await.map(drop)
     }
 
     /// Adds an UPDATE or DELETE of all rows to the transaction.

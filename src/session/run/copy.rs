@@ -6,12 +6,13 @@ use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::prepared::BindEnvironment;
 use crate::run::query;
 use crate::session::{Session, SessionStatement};
+use crate::write::retry::{RetryReason, Retryable, StatementStart, with_retries};
 use crate::write::statement;
 use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, new_null_array};
 use arrow::datatypes::{Field, Schema};
 use eddyline_connect::UndecodedRecord;
 use eddyline_expr::{CompiledExpr, assignment};
-use eddyline_protocol::Relation;
+use eddyline_protocol::{Catalog, Relation};
 use eddyline_serving::CancelToken;
 use eddyline_sql::statement::{BoundStatement, CopyIn, CopyOptions, ReplaySpec, SelectQuery};
 use eddyline_types::{Epoch, Error, Result, SqlState};
@@ -43,16 +44,69 @@ pub(crate) async fn insert_rows(
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
     session.check_table_writable(into.relation, "INSERT")?;
-    let (count, epoch) = copy_in(session, into, rows.clone(), cancel).await?;
+    let (count, epoch) = write_rows(session, into, rows.clone(), cancel).await?;
     Ok(StatementOutcome::done(CommandTag::Affected("INSERT", count)).at(Some(epoch).filter(|e| *e != Epoch::default())))
 }
 
 /// The rows of a COPY: `rows` has one column for each of `copy.columns`.
 pub(crate) async fn copy_in(session: &mut Session, copy: &CopyIn, rows: RecordBatch, cancel: &CancelToken) -> Result<(u64, Epoch)> {
+    let (statement, catalog) = session.pending_copy.take().ok_or_else(|| Error::internal("no COPY is waiting for rows"))?;
+    let start = StatementStart::new(session, session.frontend.catalog().version);
+    let names = column_names(&catalog, copy);
+    with_retries(&mut RowInsert { session, statement, bound: Some((copy.clone(), catalog)), names, rows, start }, cancel).await
+}
+
+fn column_names(catalog: &Catalog, copy: &CopyIn) -> Vec<String> {
+    let columns = catalog.relations.get(&copy.relation).map_or(&[][..], |table| &table.columns);
+    copy.columns.iter().filter_map(|column| columns.get(*column)).map(|column| column.name.clone()).collect()
+}
+
+/// Rows that have arrived for a COPY statement, which is bound again for each retry.
+struct RowInsert<'a> {
+    session: &'a mut Session,
+    statement: SessionStatement,
+    bound: Option<(CopyIn, Arc<Catalog>)>,
+    /// The columns of `rows`.
+    names: Vec<String>,
+    rows: RecordBatch,
+    start: StatementStart,
+}
+
+impl Retryable for RowInsert<'_> {
+    type Output = (u64, Epoch);
+
+    async fn attempt(&mut self, cancel: &CancelToken) -> Result<(u64, Epoch)> {
+        let catalog = self.session.view.stored();
+        let copy = match self.bound.take() {
+            Some((copy, bound_in)) if Arc::ptr_eq(&bound_in, &catalog) => copy,
+            _ => bind_copy(self.session, &self.statement)?,
+        };
+        // Without a column list, the rows are for the columns that the table had when they were requested.
+        let copy = match catalog.relations.get(&copy.relation).filter(|_| column_names(&catalog, &copy) != self.names) {
+            Some(table) => {
+                let schema = eddyline_protocol::database::split_schema(&table.schema_name).1;
+                bind_columns(self.session, &format!("{}.{}", quoted(schema), quoted(&table.name)), &self.names)?
+            }
+            None => copy,
+        };
+        self.session.bound_in = Some(catalog);
+        let done = write_rows(self.session, &copy, self.rows.clone(), cancel).await;
+        self.session.bound_in = None;
+        done
+    }
+
+    async fn retry_reason(&mut self, error: &Error) -> Option<RetryReason> {
+        let reason = RetryReason::of(error, RetryReason::DefinitionChanged)?;
+        self.start.allows(self.session, reason).await.then_some(reason)
+    }
+}
+
+async fn write_rows(session: &mut Session, copy: &CopyIn, rows: RecordBatch, cancel: &CancelToken) -> Result<(u64, Epoch)> {
     session.transaction.check_alive()?;
     session.check_table_writable(copy.relation, "COPY FROM")?;
     let (relation, rows) = new_rows(session, copy, rows, cancel).await?;
-    let (count, epoch) = statement::insert(session, &relation, rows, cancel).await?;
+    let may_replace = session.may_replace(&relation);
+    let (count, epoch) = statement::insert(session, &relation, &rows, may_replace, cancel).await?;
     Ok((count, epoch.unwrap_or_default()))
 }
 
@@ -145,20 +199,27 @@ pub(crate) async fn insert(
     rows: RecordBatch,
     cancel: &CancelToken,
 ) -> Result<(u64, Epoch)> {
-    let copy = bind_columns(session, table, columns)?;
-    copy_in(session, &copy, rows, cancel).await
+    let statement = copy_statement(table, columns)?;
+    let start = StatementStart::new(session, session.frontend.catalog().version);
+    with_retries(&mut RowInsert { session, statement, bound: None, names: columns.to_vec(), rows, start }, cancel).await
 }
 
 /// Binds an insert into the named columns of a table.
 pub(crate) fn bind_columns(session: &Session, table: &str, columns: &[String]) -> Result<CopyIn> {
-    // COPY binds to exactly what is needed: an expression for each column over those that are given.
+    bind_copy(session, &copy_statement(table, columns)?)
+}
+
+/// COPY binds to exactly what is needed: an expression for each column over those that are given.
+fn copy_statement(table: &str, columns: &[String]) -> Result<SessionStatement> {
     let text = format!("COPY {table} ({}) FROM STDIN", columns.iter().map(|c| quoted(c)).collect::<Vec<_>>().join(", "));
     let parsed = eddyline_sql::parse(&text)?;
-    let statement = parsed.into_iter().next().map(SessionStatement::of).ok_or_else(|| Error::internal("COPY was not parsed"))?;
-    let bound = BindEnvironment::of(session).bind(&statement)?;
-    match &*bound {
+    parsed.into_iter().next().map(SessionStatement::of).ok_or_else(|| Error::internal("COPY was not parsed"))
+}
+
+fn bind_copy(session: &Session, statement: &SessionStatement) -> Result<CopyIn> {
+    match &*BindEnvironment::of(session).bind(statement)? {
         BoundStatement::CopyIn(copy) => Ok(CopyIn::clone(copy)),
-        _ => Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{table}\" is not a table"))),
+        _ => Err(Error::internal("COPY FROM was bound as another statement")),
     }
 }
 

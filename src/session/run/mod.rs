@@ -26,15 +26,15 @@ use crate::ddl;
 use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::prepared::{BindEnvironment, PreparedStatement};
 use crate::session::Session;
+use crate::write::retry::{RetryReason, Retryable, StatementStart, with_retries};
 use crate::write::{commit, compound, statement};
 use arrow::array::ArrayRef;
-use eddyline_env::clock;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_serving::CancelToken;
-use eddyline_sql::statement::{BoundStatement, DdlStep};
+use eddyline_sql::statement::{BoundStatement, DdlStep, TransactionStatement};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::future::BoxFuture;
-use std::time::Duration;
+use std::sync::Arc;
 
 /// Runs a prepared statement.
 pub(crate) async fn run(
@@ -47,6 +47,7 @@ pub(crate) async fn run(
     take_settings(session)?;
     session.publish_modes()?;
     let version = session.frontend.catalog().version;
+    let catalog = session.view.stored();
     let bound = match prepared.current_plan(session) {
         Ok(bound) => bound,
         // COMMIT and ROLLBACK must work in a failed block; binding them needs nothing that could have failed.
@@ -60,31 +61,11 @@ pub(crate) async fn run(
         let ended = Box::pin(commit::end_block(session, cancel)).await?;
         session.notices.extend(ended.notices);
     }
-    let progress = |session: &Session| (session.transaction.writes(), session.view.len());
-    let before = progress(session);
-    let mut done = run_bound(session, &bound, parameters, cancel).await;
-    while done.as_ref().is_err_and(eddyline_serving::pin::is_incomplete) && is_read_first(&bound) {
-        cancel.check()?;
-        clock::sleep(INCOMPLETE_WAIT).await;
-        let bound = prepared.current_plan(session)?;
-        done = run_bound(session, &bound, parameters, cancel).await;
-    }
-    for attempt in 0..MAX_ALTER_RETRIES {
-        match &done {
-            Err(e) if is_retryable(&bound, e) && progress(session) == before && is_outdated(session, version).await => {}
-            _ => break,
-        }
-        if attempt > 0 {
-            // The catalog is ahead of the table's shards until they are built again.
-            let pause = async {
-                clock::sleep(Duration::from_millis(5 << attempt)).await;
-                Ok(())
-            };
-            cancel.race(pause).await?;
-        }
-        let bound = prepared.current_plan(session)?;
-        done = run_bound(session, &bound, parameters, cancel).await;
-    }
+    session.pending_copy = matches!(*bound, BoundStatement::CopyIn(_)).then(|| (prepared.statement.clone(), catalog.clone()));
+    let start = StatementStart::new(session, version);
+    let mut statement = StatementRun { session, prepared, parameters, bound, catalog: Some(catalog), start };
+    let done = with_retries(&mut statement, cancel).await;
+    let StatementRun { session, bound, .. } = statement;
     let ignored = prepared.statement.parsed().ignored_options();
     if prepared.statement.parsed().recomputes_view() {
         return failures::of_verification(session, &bound, done);
@@ -93,60 +74,52 @@ pub(crate) async fn run(
     done.map(|outcome| outcome.with_notices(ignored.into_iter().map(|message| Notice::warning("01000", message))))
 }
 
-async fn run_bound(
-    session: &mut Session,
-    bound: &BoundStatement,
-    parameters: &[ArrayRef],
-    cancel: &CancelToken,
-) -> Result<StatementOutcome> {
-    match bound {
-        // Bypass `dispatch`, whose future is as large as that of its largest statement.
-        BoundStatement::Query(select) => Box::pin(query::select(session, select, parameters, cancel)).await,
-        bound => dispatch(session, bound, parameters, cancel).await,
-    }
+/// A statement that is bound again for each retry.
+struct StatementRun<'a> {
+    session: &'a mut Session,
+    prepared: &'a PreparedStatement,
+    parameters: &'a [ArrayRef],
+    bound: Arc<BoundStatement>,
+    /// The catalog of `bound`, until the first attempt.
+    catalog: Option<Arc<eddyline_protocol::Catalog>>,
+    start: StatementStart,
 }
 
-/// Between two attempts to read tables that have only part of a source's transaction.
-const INCOMPLETE_WAIT: Duration = Duration::from_millis(20);
+impl Retryable for StatementRun<'_> {
+    type Output = StatementOutcome;
 
-/// Whether a statement has changed nothing when it fails to read.
-fn is_read_first(bound: &BoundStatement) -> bool {
-    matches!(
-        bound,
-        BoundStatement::Query(_)
-            | BoundStatement::Declare { .. }
-            | BoundStatement::CopyOut { .. }
-            | BoundStatement::Analyze { .. }
-            | BoundStatement::Execute { .. }
-            | BoundStatement::Dml(_)
-    )
-}
-
-/// Retries after a concurrent ALTER, 2.5 s in total.
-const MAX_ALTER_RETRIES: usize = 9;
-
-/// Whether a failed statement had no effect and can be retried.
-fn is_retryable(bound: &BoundStatement, error: &Error) -> bool {
-    match bound {
-        _ if error.sqlstate() == SqlState("40P01") => false,
-        BoundStatement::Query(_) => matches!(error.kind(), ErrorKind::Internal | ErrorKind::Conflict),
-        BoundStatement::Dml(_) | BoundStatement::Compound(_) | BoundStatement::InsertRows { .. } => error.kind() == ErrorKind::Conflict,
-        // One of its objects was altered or dropped concurrently.
-        BoundStatement::Ddl(_) => error.kind() == ErrorKind::Conflict || error.sqlstate() == SqlState::UNDEFINED_TABLE,
-        _ => false,
-    }
-}
-
-/// Whether the catalog has changed since the statement began. The error may arrive shortly before the new catalog.
-async fn is_outdated(session: &Session, version: u64) -> bool {
-    for _ in 0..10 {
-        // A transaction gets many conflicts that are not about the catalog, and is run again by its client.
-        if session.frontend.catalog().version != version || session.transaction.is_open() {
-            return session.frontend.catalog().version != version;
+    async fn attempt(&mut self, cancel: &CancelToken) -> Result<StatementOutcome> {
+        if self.catalog.is_none() {
+            self.catalog = Some(self.session.view.stored());
+            self.bound = self.prepared.rebound(self.session)?;
         }
-        clock::sleep(Duration::from_millis(10)).await;
+        self.session.bound_in = self.catalog.take();
+        let done = match &*self.bound {
+            // Bypass `dispatch`, whose future is as large as that of its largest statement.
+            BoundStatement::Query(select) => Box::pin(query::select(self.session, select, self.parameters, cancel)).await,
+            BoundStatement::Dml(dml) => Box::pin(statement::run(self.session, dml, self.parameters, cancel)).await,
+            BoundStatement::Transaction(statement) => Box::pin(control::run(self.session, statement, cancel)).await,
+            bound => dispatch(self.session, bound, self.parameters, cancel).await,
+        };
+        self.session.bound_in = None;
+        done
     }
-    false
+
+    async fn retry_reason(&mut self, error: &Error) -> Option<RetryReason> {
+        use {BoundStatement as B, RetryReason as R};
+        let reason = match (&*self.bound, RetryReason::of(error, R::DefinitionChanged)) {
+            (B::Dml(_) | B::Compound(_) | B::InsertRows { .. } | B::Execute { .. }, reason) => reason?,
+            (B::Query(_) | B::Declare { .. } | B::CopyOut { .. } | B::Analyze { .. }, Some(R::SourceIncomplete)) => R::SourceIncomplete,
+            (B::Query(_) | B::Ddl(_) | B::Transaction(TransactionStatement::Lock { .. }), Some(R::DefinitionChanged)) => {
+                R::DefinitionChanged
+            }
+            // A plan for an outdated definition also fails in these ways.
+            (B::Query(_), None) if error.kind() == ErrorKind::Internal => R::DefinitionChanged,
+            (B::Ddl(_), None) if error.sqlstate() == SqlState::UNDEFINED_TABLE => R::DefinitionChanged,
+            _ => return None,
+        };
+        self.start.allows(self.session, reason).await.then_some(reason)
+    }
 }
 
 /// Applies the previous query's `set_config` calls.

@@ -1,9 +1,10 @@
-//! SELECT: waits for what the session itself wrote, pins a read point, and goes to the point read or to the query engine.
+//! SELECT: pins a read point, and goes to the point read or to the query engine.
 
 use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::run::{settings, vectors};
 use crate::session::Session;
 use crate::session_catalog::StoredView;
+use crate::write::request::{CommitLevel, settle_asynchronous};
 use crate::write::{commit, isolation, locks};
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use eddyline_env::clock;
@@ -140,7 +141,7 @@ pub(crate) fn freshness(session: &Session) -> ReadFreshness {
     if committed { ReadFreshness::Committed } else { ReadFreshness::Latest }
 }
 
-/// Pins a read point that includes the session's own writes. Fails if earlier reads were rolled back. Views in `reads` are already expanded.
+/// Pins a read point. Fails if earlier reads were rolled back. Views in `reads` are already expanded.
 pub(crate) async fn pin(session: &mut Session, reads: &[ObjectId], cancel: &CancelToken) -> Result<ReadPoint> {
     pin_at(session, reads, freshness(session), cancel).await
 }
@@ -165,7 +166,9 @@ async fn pin_at(session: &mut Session, reads: &[ObjectId], freshness: ReadFreshn
     if isolation::has_snapshot(session) {
         return Box::pin(isolation::snapshot(session, reads, cancel)).await;
     }
-    await_own_writes(session, reads, cancel).await?;
+    if freshness == ReadFreshness::Committed && CommitLevel::of(session) == CommitLevel::Visible {
+        Box::pin(settle_asynchronous(&session.frontend, |_| true, cancel)).await?;
+    }
     let point = session.frontend.serving().pin_in(&StoredView(&session.view), reads, freshness)?;
     for id in reads {
         let Some(frontier) = point.frontier(*id) else { continue };
@@ -199,37 +202,6 @@ fn reads_changed_view(session: &Session, reads: &[ObjectId]) -> bool {
 fn rolled_back() -> Error {
     Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, "results that this session has read were rolled back by a recovery")
         .with_hint("Run the statement again; SET read_freshness = committed reads only what survives a recovery.")
-}
-
-/// Waits until writes that returned before their commit are visible in what is read.
-async fn await_own_writes(session: &mut Session, reads: &[ObjectId], cancel: &CancelToken) -> Result<()> {
-    if session.unseen_writes.is_empty() {
-        return Ok(());
-    }
-    let catalog = session.frontend.catalog();
-    let writes: Vec<(JobId, (u64, Epoch))> = session.unseen_writes.iter().map(|(job, write)| (*job, *write)).collect();
-    let coordinator = session.frontend.coordinator().clone();
-    for (job, (generation, epoch)) in writes {
-        if !catalog.relations.contains_key(&job.into()) {
-            session.unseen_writes.remove(&job);
-        } else if upstream(&catalog, reads).contains(&job.into()) {
-            let seen = cancel.race(coordinator.wait_collected(job, generation, epoch)).await;
-            // Report a rolled-back write once. An automatic retry of this statement would hide the loss.
-            if seen.as_ref().err().is_none_or(|error| error.sqlstate() == SqlState::SERIALIZATION_FAILURE) {
-                session.unseen_writes.remove(&job);
-            }
-            seen.map_err(earlier_write)?;
-        }
-    }
-    Ok(())
-}
-
-fn earlier_write(error: Error) -> Error {
-    if error.sqlstate() != SqlState::SERIALIZATION_FAILURE {
-        return error;
-    }
-    let told = Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, "an earlier change of this session was rolled back");
-    told.with_detail(error.to_string()).with_hint("Run it again.")
 }
 
 /// The relations and their transitive inputs.

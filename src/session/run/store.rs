@@ -44,6 +44,7 @@ pub(crate) async fn compact(session: &Session, cancel: &CancelToken) -> Result<S
 pub(crate) async fn back_up(session: &Session, name: Option<&str>, cancel: &CancelToken) -> Result<StatementOutcome> {
     let name = name.map_or_else(|| chrono::Utc::now().format("%Y%m%dT%H%M%SZ").to_string(), str::to_owned);
     let (store, coordinator) = (session.frontend.serving().store().clone(), session.frontend.coordinator().clone());
+    crate::write::request::settle_asynchronous(&session.frontend, |_| true, cancel).await?;
     let made = cancel.race(store.back_up(&name, || coordinator.backup())).await?;
     texts("BACKUP", &BACKUP_COLUMNS, vec![vec![name], vec![made.objects.len().to_string()], vec![made.bytes.to_string()]])
 }

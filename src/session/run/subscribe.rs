@@ -193,7 +193,7 @@ fn rows(feed: ChangeFeed, shape: FeedRowLayout, cancel: CancelToken) -> RowStrea
                 if feed.has_delivered(shape.upto) {
                     return None;
                 }
-                let rows = match cancel.race(feed.next()).await {
+                let rows = match cancel.race(feed.next_up_to(shape.upto)).await {
                     Ok(news) => shape.rows(&news, feed.position()),
                     Err(error) => Err(error),
                 };
@@ -293,7 +293,7 @@ impl FeedCursor {
 
     async fn read(&mut self) -> Result<BufferedChanges> {
         let feed = self.feed.get_mut();
-        let rows = feed.next().await.and_then(|news| self.shape.rows(&news, feed.position()));
+        let rows = feed.next_up_to(self.shape.upto).await.and_then(|news| self.shape.rows(&news, feed.position()));
         // The feed resumes after an outage.
         let rows = rows.inspect_err(|error| self.failure = (error.kind() != ErrorKind::Unavailable).then(|| error.clone()))?;
         let rows = rows.unwrap_or_else(|| RecordBatch::new_empty(self.shape.output.clone()));

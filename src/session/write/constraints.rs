@@ -17,7 +17,7 @@ use eddyline_protocol::{Catalog, ColumnDef, Relation};
 use eddyline_serving::reader::RelationReader;
 use eddyline_serving::write::constraints::{ResolvedForeignKey, check_rows, check_unique};
 use eddyline_serving::write::keys::{EncodedKeyValues, KeySpec, table_keys};
-use eddyline_serving::write::rows::{all_touched, from_delete, from_update, with_row_id};
+use eddyline_serving::write::rows::{all_touched, altered, from_delete, from_update, with_row_id};
 use eddyline_serving::{CancelToken, ReadPoint};
 use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
@@ -159,9 +159,9 @@ pub(crate) async fn collect_enforced(session: &mut Session, changes: Vec<(Arc<Re
     for (table, changes) in &changes {
         statement.collect(session, table, changes).await?;
     }
-    while let Some(action) = statement.actions.pop_front() {
-        let ResolvedForeignKey { parent, child, .. } = &*action.reference;
+    while let Some(mut action) = statement.actions.pop_front() {
         let changes = action.changes(session, cancel).await;
+        let ResolvedForeignKey { parent, child, .. } = &*action.reference;
         let changes = changes.map_err(|error| without_values(session, parent.id, without_values(session, child.id, error)))?;
         statement.collect(session, &action.reference.child, &changes).await?;
     }
@@ -258,6 +258,7 @@ impl ConstraintEnforcer<'_> {
         for key in &table.rules.foreign_keys {
             let reference = Arc::new(ResolvedForeignKey::new(&point, table, key)?);
             let (removed, values) = rows.changed(&reference.parent_values(&rows.old)?, &reference.referenced_by(&rows.new)?)?;
+            locks::new_references(session, held, &reference.parent_spec, &values, self.cancel).await?;
             locks::values(session, held, &reference.parent_spec, &[&removed, &values], false, self.cancel).await?;
             self.checks.push(ConstraintCheck {
                 name: key.name.clone(),
@@ -300,18 +301,25 @@ struct ForeignKeyAction {
 
 impl ForeignKeyAction {
     /// Locks the referencing rows and computes their changes.
-    async fn changes(&self, session: &mut Session, cancel: &CancelToken) -> Result<DmlChanges> {
+    async fn changes(&mut self, session: &mut Session, cancel: &CancelToken) -> Result<DmlChanges> {
         let (reference, child) = (&self.reference, &self.reference.child);
         let point = query::latest(session, &[child.id])?;
         let rows = cancel.race(reference.children(&point, &self.values)).await?;
         if self.kind == ReferentialAction::Restrict || rows.num_rows() == 0 {
             return reference.refuse_referenced(&rows).map(|()| DmlChanges::default());
         }
-        let mut held = locks::none(session);
-        locks::rows(session, &mut held, child.id, Some(&table_keys(&point, child.id, &rows)?), cancel).await?;
+        let (keys, mut held) = (table_keys(&point, child.id, &rows)?, locks::none(session));
+        locks::rows(session, &mut held, child.id, Some(&keys), cancel).await?;
         session.transaction.keep(held);
-        // No row can have come to reference the values, but their other columns may have changed.
+        isolation::check_unchanged(session, child.id, &keys, cancel).await?;
+        // No row can have come to reference the values, but their other columns and the table's definition may have changed.
         let point = query::latest(session, &[child.id])?;
+        let keys = || point.catalog().referencing(reference.parent.id).filter(|(of, _)| of.id == child.id);
+        let Some((child, key)) = keys().find(|(_, key)| **key == reference.key) else {
+            return if keys().next().is_none() { Ok(DmlChanges::default()) } else { Err(altered(child)) };
+        };
+        self.reference = Arc::new(ResolvedForeignKey::new(&point, child, key)?);
+        let reference = &self.reference;
         let rows = cancel.race(reference.children(&point, &self.values)).await?;
         let mut new = rows.columns().to_vec();
         for (part, column) in reference.key.columns.iter().enumerate() {

@@ -4,13 +4,17 @@
 //! what it would read now. It holds a lock from then until its rows are visible, so the commits of such transactions are their serial order.
 
 use super::locks;
+use super::request::settle_asynchronous;
 use crate::run::query;
 use crate::session::Session;
 use crate::session_catalog::StoredView;
 use arrow::array::BinaryArray;
-use eddyline_protocol::RelationKind;
 use eddyline_protocol::control::LockTarget;
+use eddyline_protocol::{Catalog, ColumnDef, RelationKind};
+use eddyline_serving::pin::MissingValue;
+use eddyline_serving::reader::RelationReader;
 use eddyline_serving::write::rows::are_unchanged;
+use eddyline_serving::write::versions::key_hashes;
 use eddyline_serving::{CancelToken, ReadFreshness, ReadPoint};
 use eddyline_sql::statement::IsolationLevel;
 use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
@@ -40,11 +44,7 @@ pub(crate) fn refuse_concurrent_update(session: &Session) -> Result<()> {
 /// The transaction's snapshot, which its first query takes.
 pub(crate) async fn snapshot(session: &mut Session, reads: &[ObjectId], cancel: &CancelToken) -> Result<ReadPoint> {
     if session.transaction.snapshot.is_none() {
-        for (job, (generation, epoch)) in std::mem::take(&mut session.unseen_writes) {
-            if session.frontend.catalog().jobs.contains_key(&job) {
-                cancel.race(session.frontend.coordinator().wait_committed(job, generation, epoch)).await?;
-            }
-        }
+        settle_asynchronous(&session.frontend, |_| true, cancel).await?;
         // One version of the store is consistent for all relations.
         session.transaction.snapshot = Some(session.frontend.serving().pin(&[], ReadFreshness::Committed)?.frozen());
         session.transaction.read_log = (session.transaction.isolation == IsolationLevel::Serializable).then(Default::default);
@@ -56,15 +56,48 @@ pub(crate) async fn snapshot(session: &mut Session, reads: &[ObjectId], cancel: 
     if reads.iter().any(is_newer) {
         return Err(failure("a relation that is newer than the snapshot").with_hint("Run the transaction again."));
     }
-    Ok(point.logged(transaction.read_log.clone()).with_changes(transaction.changes().clone()))
+    let missing = missing_values(transaction.snapshot.as_ref().unwrap_or(&now).catalog(), &session.frontend.catalog(), reads)?;
+    Ok(point.with_missing_values(missing).logged(transaction.read_log.clone()).with_changes(transaction.changes().clone()))
+}
+
+/// The values that ADD COLUMN has given to the rows of a snapshot since it was taken.
+fn missing_values(then: &Catalog, now: &Catalog, reads: &[ObjectId]) -> Result<Vec<MissingValue>> {
+    let mut values = Vec::new();
+    for (old, new) in reads
+        .iter()
+        .filter_map(|id| then.relations.get(id).zip(now.relations.get(id)))
+        .filter(|(old, new)| old != new && new.index.is_none())
+    {
+        for (position, column) in new.columns.iter().enumerate().filter(|(at, _)| old.columns.get(*at).is_none_or(ColumnDef::is_reserved)) {
+            if column.missing_value.is_some() && !column.hidden {
+                let newer = || failure("a column that is newer than the snapshot").with_hint("Run the transaction again.");
+                values.push(MissingValue {
+                    table: new.id,
+                    column: position,
+                    value: eddyline_sql::missing_value(now, column).ok_or_else(newer)?,
+                });
+            }
+        }
+    }
+    Ok(values)
 }
 
 /// Refuses to write locked rows that have changed since the snapshot.
 pub(crate) async fn check_unchanged(session: &Session, table: ObjectId, keys: &BinaryArray, cancel: &CancelToken) -> Result<()> {
     let Some(snapshot) = session.transaction.snapshot.as_ref().filter(|snapshot| snapshot.frontier(table).is_some()) else { return Ok(()) };
     let now = query::latest(session, &[table])?;
-    let is_unchanged = cancel.race(are_unchanged(&snapshot.continued(now.clone(), Vec::new()), &now, table, Some(keys))).await?;
-    if is_unchanged { Ok(()) } else { Err(concurrent_update()) }
+    let since = (snapshot.frontier(table).unwrap_or_default().generation, snapshot.epoch(table)?);
+    if since.1 == now.epoch(table)? {
+        return Ok(());
+    }
+    let before = snapshot.continued(now.clone(), Vec::new());
+    if !cancel.race(are_unchanged(&before, &now, table, Some(keys))).await? {
+        return Err(concurrent_update());
+    }
+    // A row that has come and gone since is no conflict.
+    let (hashes, existing) = (key_hashes(keys), cancel.race(RelationReader::new(&before, table)?.get(keys, &[])).await?.0);
+    let rows = existing.into_iter().map(|row| hashes[row]).collect();
+    if cancel.race(locks::none(session).is_written_since(table, rows, since)).await? { Err(concurrent_update()) } else { Ok(()) }
 }
 
 /// Refuses the commit of a serializable transaction that writes, if it would not read the same now.

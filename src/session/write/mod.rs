@@ -1,7 +1,8 @@
 //! Writes: every row that a session changes passes here, whether a statement, COPY, REST or a sink brings it.
 //!
 //! Reading order: [`statement`] (INSERT, UPDATE, DELETE: compute, lock, check, hand over), [`compound`] (MERGE and data-modifying WITH),
-//! [`locks`], [`constraints`], [`isolation`] (snapshots, and what they forbid), [`commit`] (from a transaction to the tables and meta).
+//! [`locks`], [`constraints`], [`isolation`] (snapshots, and what they forbid), [`commit`] (the end of a transaction), [`request`] (its way to the
+//! tables and meta), [`retry`].
 //! The rows themselves are computed and compared by `eddyline_serving::write`.
 
 pub(crate) mod commit;
@@ -9,4 +10,6 @@ pub(crate) mod compound;
 pub(crate) mod constraints;
 pub(crate) mod isolation;
 pub(crate) mod locks;
+pub(crate) mod request;
+pub(crate) mod retry;
 pub(crate) mod statement;

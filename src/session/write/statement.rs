@@ -1,32 +1,26 @@
 //! INSERT, UPDATE and DELETE: computes rows, locks them, rechecks them, then writes them or buffers them for COMMIT.
 
-use super::commit::{self, is_moved};
-use super::{constraints, isolation, locks};
+use super::request::{CommitLevel, CommitRequest};
+use super::{commit, constraints, isolation, locks};
 use crate::outcome::{CommandTag, StatementOutcome};
 use crate::run::query;
 use crate::session::Session;
 use arrow::array::{ArrayRef, BinaryArray, RecordBatch};
-use eddyline_env::clock;
 use eddyline_protocol::constraint::OnDuplicate;
-use eddyline_protocol::control::{DmlChanges, DmlKind};
+use eddyline_protocol::control::{DmlChanges, DmlKind, LockTarget};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_serving::write::conflict::{self, InsertRequest, OnConflict};
 use eddyline_serving::write::keys::KeySpec;
-use eddyline_serving::write::rows::{all_touched, altered, are_unchanged, from_rows, touched, with_row_id};
+use eddyline_serving::write::rows::{all_touched, altered, are_unchanged, from_rows, touched, with_row_id, without_redundant_deletes};
+use eddyline_serving::write::versions::key_hashes;
 use eddyline_serving::{CancelToken, DmlExecution, DmlRows, LockGuard, ReadPoint};
 use eddyline_sql::statement::{ConflictClause, DmlStatement, IsolationLevel};
 use eddyline_types::{Epoch, ObjectId, Result};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Maximum attempts under concurrent updates.
 const ATTEMPTS: usize = 100;
-
-/// Attempts when the table's job moves or loses a node. Kept low because the rows themselves may crash the job.
-const MAX_RESTART_ATTEMPTS: u32 = 3;
-/// Initial backoff, doubled per attempt, which lets the old shards stop.
-const RESTART_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Runs a DML statement.
 pub(crate) async fn run(
@@ -36,18 +30,10 @@ pub(crate) async fn run(
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
     session.check_table_writable(dml.relation, dml.kind.command())?;
-    let mut pause = 1;
-    loop {
-        let is_own = session.isolation() >= IsolationLevel::RepeatableRead && session.begin_autocommit();
-        let done = run_once(session, dml, parameters, cancel).await;
-        match commit::end_autocommit(session, is_own, done, cancel).await {
-            Err(error) if is_moved(&error) && !session.transaction.is_open() && pause < MAX_RESTART_ATTEMPTS => {}
-            done => return done.map(|(outcome, epoch)| StatementOutcome { epoch: epoch.or(outcome.epoch), ..outcome }),
-        }
-        clock::sleep(RESTART_BACKOFF * pause).await;
-        cancel.check()?;
-        pause += 1;
-    }
+    let is_own = session.isolation() >= IsolationLevel::RepeatableRead && session.begin_autocommit();
+    let done = run_once(session, dml, parameters, cancel).await;
+    let (outcome, epoch) = commit::end_autocommit(session, is_own, done, cancel).await?;
+    Ok(StatementOutcome { epoch: epoch.or(outcome.epoch), ..outcome })
 }
 
 /// What the serving engine needs of a statement.
@@ -92,7 +78,8 @@ async fn run_once(session: &mut Session, dml: &DmlStatement, parameters: &[Array
         } else {
             let done = cancel.race(serving.compute_dml(&point, request)).await?;
             let keys = touched(&relation, &desc, &done.changes)?;
-            let waited = !done.changes.is_empty() && lock_written(session, &mut held, relation.id, keys.as_ref(), dml.kind, cancel).await?;
+            let needs_locks = !done.changes.is_empty() || session.transaction.is_open();
+            let waited = needs_locks && lock_written(session, &mut held, &relation, &done.changes, keys.as_ref(), cancel).await?;
             // Rows computed under a table lock need no recheck. Snapshot transactions are checked when their rows are buffered.
             let is_true = dml.kind == DmlKind::Insert || isolation::has_snapshot(session) || (keys.is_none() && attempt > 0);
             if !is_true && (waited || !is_current(session, &point, relation.id, keys.as_ref(), cancel).await?) {
@@ -124,21 +111,22 @@ async fn is_current(
     cancel.race(are_unchanged(point, &query::latest(session, &[table])?, table, keys)).await
 }
 
-/// Locks the written rows. A bulk insert outside a block locks none: it depends on no stored rows and must not block other loads.
+/// Locks the written rows. A bulk insert outside a block depends on no stored rows, so it blocks neither other rows nor other loads.
 async fn lock_written(
     session: &Session,
     held: &mut LockGuard,
-    table: ObjectId,
+    table: &Relation,
+    changes: &DmlChanges,
     keys: Option<&BinaryArray>,
-    kind: DmlKind,
     cancel: &CancelToken,
 ) -> Result<bool> {
-    let is_load = kind == DmlKind::Insert && keys.is_none() && !session.transaction.is_open() && {
-        let catalog = session.frontend.catalog();
-        !catalog.relations.get(&table).is_some_and(|table| catalog.has_constraints(table))
-    };
-    let none = BinaryArray::new_null(0);
-    locks::rows(session, held, table, if is_load { Some(&none) } else { keys }, cancel).await
+    if keys.is_some() || !changes.changes.is_empty() || session.transaction.is_open() || session.frontend.catalog().has_constraints(table) {
+        return locks::rows(session, held, table.id, keys, cancel).await;
+    }
+    let desc = query::latest(session, &[])?.relation(table.id)?.1;
+    let mut rows = key_hashes(&all_touched(table, &desc, changes)?);
+    rows.sort_unstable();
+    locks::take(session, held, table.id, LockTarget::Load(&rows), cancel).await
 }
 
 impl Session {
@@ -200,31 +188,8 @@ pub(super) async fn resolve(session: &Session, table: &Relation, insertion: Inse
 }
 
 /// Inserts rows that are already in storage form, without a row ID. Returns their count and epoch.
+/// `may_replace`: the writing role may replace stored rows.
 pub(crate) async fn insert(
-    session: &mut Session,
-    table: &Arc<Relation>,
-    rows: RecordBatch,
-    cancel: &CancelToken,
-) -> Result<(u64, Option<Epoch>)> {
-    let may_replace = session.may_replace(table);
-    insert_for(session, table, rows, may_replace, cancel).await
-}
-
-/// The same on behalf of another role, which `may_replace` stored rows or not.
-pub(crate) async fn insert_for(
-    session: &mut Session,
-    table: &Arc<Relation>,
-    rows: RecordBatch,
-    may_replace: bool,
-    cancel: &CancelToken,
-) -> Result<(u64, Option<Epoch>)> {
-    match insert_once(session, table, &rows, may_replace, cancel).await {
-        Err(error) if is_moved(&error) && !session.transaction.is_open() => insert_once(session, table, &rows, may_replace, cancel).await,
-        done => done,
-    }
-}
-
-async fn insert_once(
     session: &mut Session,
     table: &Arc<Relation>,
     rows: &RecordBatch,
@@ -238,7 +203,7 @@ async fn insert_once(
     let done = if on_duplicate == OnDuplicate::Overwrite && (may_replace || !table.has_primary_key()) {
         let done = from_rows(table, DmlKind::Insert, rows.clone(), None, cancel)?;
         let keys = touched(table, &query::latest(session, &[table.id])?.relation(table.id)?.1, &done.changes)?;
-        lock_written(session, &mut held, table.id, keys.as_ref(), DmlKind::Insert, cancel).await?;
+        lock_written(session, &mut held, table, &done.changes, keys.as_ref(), cancel).await?;
         done
     } else {
         let insertion =
@@ -271,7 +236,9 @@ pub(crate) async fn write(
     let catalog = session.view.stored();
     let table = current(&catalog, table)?;
     if !session.transaction.is_open() && !catalog.has_constraints(&table) {
-        return commit::apply(session, vec![(table.id, changes)], Some(held), false, cancel).await.map(Some);
+        let changes = without_redundant_deletes(changes)?;
+        let request = CommitRequest { locks: Some(held), level: CommitLevel::of(session), ..CommitRequest::unlocked(table.id, changes) };
+        return request.commit(session, cancel).await;
     }
     let is_own = session.begin_autocommit();
     session.transaction.keep(held);

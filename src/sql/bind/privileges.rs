@@ -12,6 +12,7 @@ use eddyline_protocol::RelationKind;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::database::DEFAULT_DATABASE;
 use eddyline_protocol::privileges::{DefaultPrivilege, Privilege, PrivilegeObject};
+use eddyline_protocol::role::ROOT;
 use eddyline_protocol::role::RoleOptions;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::sync::Arc;
@@ -324,6 +325,10 @@ pub(super) fn bind_privileges(binder: &Binder<'_>, tree: &PrivilegeTree) -> Resu
                 && let Some(index) = binder.context.catalog.relations.get(id).filter(|found| found.kind == RelationKind::Index)
             {
                 binder.check_relation_owner(index.id)?;
+                let owner = role(owner);
+                if owner != ROOT && owner != binder.context.user && !binder.context.catalog.roles.contains_key(&owner) {
+                    return Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("role \"{owner}\" does not exist")));
+                }
                 // ALTER INDEX gets its warning from `ignored_options`; ALTER TABLE does not tell that it names an index.
                 let notice = matches!(of, GrantTargets::Relations(None, _)).then(|| super::options::INDEX_OWNER_IGNORED.to_owned());
                 return Ok(DdlStatement { notices: notice.into_iter().collect(), ..DdlStatement::new(tag, Vec::new()) }.into());

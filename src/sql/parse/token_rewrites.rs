@@ -18,6 +18,8 @@ pub(super) const PART: &str = "\u{3}part";
 pub(crate) const AS_LIMIT: &str = "\u{3}limit";
 /// `ORDER BY t SESSION WITH GAP g` is `ORDER BY t, SESSION_GAP = g`.
 pub(crate) const SESSION_GAP: &str = "\u{3}session gap";
+/// `FOR NO KEY UPDATE` is `FOR UPDATE OF NO_KEY FOR SHARE`.
+pub(crate) const NO_KEY: &str = "\u{3}no key";
 /// The column that DO NOTHING sets in MERGE.
 const NOTHING: &str = "\u{3}nothing";
 
@@ -163,8 +165,7 @@ fn rule(before: &str, ahead: &[&str], next_is_name: bool, bracket: &mut BracketS
             (1, vec![Token::LBracket, Token::RBracket])
         }
         (_, ["using", sign @ ("<" | ">"), ..]) => (2, vec![key(if *sign == "<" { "ASC" } else { "DESC" })]),
-        // These take the stronger lock.
-        ("for", ["no", "key", "update", ..]) => (2, Vec::new()),
+        ("for", ["no", "key", "update", ..]) => (3, vec![key("UPDATE"), key("OF"), mark(NO_KEY), key("FOR"), key("SHARE")]),
         ("for", ["key", "share", ..]) => (1, Vec::new()),
         ("", ["::", "interval", "preceding" | "following", ..]) => (2, Vec::new()),
         (_, [":=", ..]) => (1, vec![Token::RArrow]),

@@ -373,6 +373,10 @@ pub struct LockingClause {
     pub relation: ObjectId,
     /// The query for the stored rows, including hidden columns. It has the parameters of the SELECT.
     pub rows: BoundQuery,
+    /// FOR UPDATE or FOR NO KEY UPDATE.
+    pub is_exclusive: bool,
+    /// FOR UPDATE: foreign keys cannot come to reference the rows either.
+    pub locks_keys: bool,
     /// NOWAIT: fail if another transaction has locked a row.
     pub nowait: bool,
     /// SKIP LOCKED: such rows are left out.

@@ -97,6 +97,18 @@ pub fn column_default(catalog: &Catalog, column: &ColumnDef) -> Result<eddyline_
     encode_expr(&stored_expr(text, &DFSchema::empty(), column, catalog, false)?, &DFSchema::empty())
 }
 
+/// The value that ADD COLUMN gave to existing rows, as an array of one; `None` if it cannot be computed again.
+pub fn missing_value(catalog: &Catalog, column: &ColumnDef) -> Option<arrow::array::ArrayRef> {
+    use datafusion::logical_expr::Volatility::Immutable;
+    let expr = stored_expr(column.missing_value.as_deref()?, &DFSchema::empty(), column, catalog, false).ok()?;
+    if expr.has(|part| matches!(part, Logical::ScalarFunction(call) if call.func.signature().volatility != Immutable)) {
+        return None;
+    }
+    let row = arrow::array::RecordBatch::try_from_iter([("", arrow::array::new_null_array(&column.data_type, 1))]).ok()?;
+    let encoded = encode_expr(&expr, &DFSchema::empty()).ok()?;
+    eddyline_expr::CompiledExpr::compile(&encoded.bytes, row.schema_ref()).ok()?.evaluate_strict(&row).ok()
+}
+
 /// Whether a column is generated from `proctime()` and no other column.
 pub(crate) fn is_processing_time(column: &ColumnDef) -> bool {
     let expr = column.generated.as_ref().and_then(|text| stored_expr(text, &DFSchema::empty(), column, &Catalog::default(), true).ok());

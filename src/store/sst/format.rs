@@ -170,7 +170,7 @@ impl SectionIndex {
     }
 }
 
-pub(super) fn put_u32(out: &mut Vec<u8>, value: u32) {
+pub(crate) fn put_u32(out: &mut Vec<u8>, value: u32) {
     out.extend_from_slice(&value.to_le_bytes());
 }
 
@@ -189,7 +189,7 @@ fn put_part(out: &mut Vec<u8>, part: &SstExtent) {
     put_u32(out, part.crc);
 }
 
-pub(super) struct SstByteReader<'a> {
+pub(crate) struct SstByteReader<'a> {
     pub bytes: &'a [u8],
 }
 

@@ -19,6 +19,9 @@ use tokio::sync::OnceCell;
 
 /// Bytes read from the end of a file when it is opened: usually all metadata of a small file.
 const TAIL_READ: u64 = 16 * 1024;
+/// A file up to this size is read whole if it has many tables, as a flush has: each would otherwise cost three requests.
+const WHOLE_READ: u64 = 1 << 20;
+const MANY_TABLES: usize = 4;
 /// Data can be corrupted in transit, so a failed checksum is final only after this many reads.
 const READ_ATTEMPTS: u32 = 3;
 
@@ -166,7 +169,8 @@ impl SstFile {
         if size < TAIL as u64 {
             return Err(self.corrupt("it is too short"));
         }
-        let end = self.read(size.saturating_sub(TAIL_READ)..size, again).await?;
+        let wanted = if size <= WHOLE_READ && self.info.tables.len() >= MANY_TABLES { size } else { TAIL_READ };
+        let end = self.read(size.saturating_sub(wanted)..size, again).await?;
         let (rest, tail) = end.split_at_checked(end.len().wrapping_sub(TAIL)).ok_or_else(|| self.corrupt("it is too short"))?;
         let (len, sum) = decode_tail(tail).map_err(|e| self.corrupt(e))?;
         let start = (size - TAIL as u64).checked_sub(len.into()).ok_or_else(|| self.corrupt("its footer is longer than the file"))?;

@@ -23,6 +23,8 @@ use std::time::Duration;
 
 /// The limit of every wait for a condition.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// The environment variable for tests that need a file, or the object store, for each commit.
+pub const UPLOAD_EVERY_COMMIT: (&str, &str) = ("EDDYLINE_FLUSH_INTERVAL", "0s");
 
 /// An input in the folder beside the checkout. Its test is marked `#[ignore = "needs ../shared"]`, and `cargo xtask test` runs it if the folder exists.
 pub fn shared(path: &str) -> PathBuf {

@@ -47,6 +47,8 @@ pub fn config(dir: &Path) -> Config {
         disk_cache_bytes: 0,
         barrier_interval: Duration::from_millis(100),
         checkpoint_interval: Duration::from_secs(1),
+        flush_interval: Duration::from_secs(1),
+        backup_interval: Duration::ZERO,
         time_travel_retention: Duration::ZERO,
         error_retention: Duration::from_secs(3600),
         backfill_rows: 64,

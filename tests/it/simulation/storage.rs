@@ -29,7 +29,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const SECOND: Duration = Duration::from_secs(1);
-const SCHEMA: &str = "CREATE TABLE t (n bigint PRIMARY KEY); CREATE MATERIALIZED VIEW v AS SELECT count(*) AS rows FROM t";
+const SCHEMA: &str = "CREATE TABLE t (n bigint PRIMARY KEY, padding text); CREATE MATERIALIZED VIEW v AS SELECT count(*) AS rows FROM t";
 
 thread_local! {
     static START: Cell<Option<Instant>> = const { Cell::new(None) };
@@ -52,6 +52,7 @@ struct World {
     faults: Arc<IoFaults>,
     listeners: PipeListeners,
     is_cluster: bool,
+    flush_interval: Duration,
     /// Of the database that owns the store.
     ledger: Mutex<Arc<Mutex<Ledger>>>,
     next_row: AtomicU64,
@@ -81,7 +82,13 @@ impl World {
         let cluster =
             ClusterConfig { roles, meta: vec!["main".into()], listen: ([0, 0, 0, 0], 0).into(), advertise: node.into(), tls: None };
         let (cluster, parallelism) = if self.is_cluster { (Some(cluster), 2) } else { (None, 1) };
-        let config = Config { cluster, parallelism, restore, ..super::nodes::config(&self.dir.path().join(node)) };
+        let config = Config {
+            cluster,
+            parallelism,
+            restore,
+            flush_interval: self.flush_interval,
+            ..super::nodes::config(&self.dir.path().join(node))
+        };
         std::fs::create_dir_all(&config.data_dir).expect("a directory");
         let (world, ledger) = (self.clone(), self.ledger.lock().clone());
         spawn::task("supervisor", async move {
@@ -121,7 +128,9 @@ impl World {
                 continue;
             }
             let n = self.next_row.fetch_add(1, Ordering::Relaxed);
-            match client.query(&format!("INSERT INTO t VALUES ({n})")).await {
+            // Some commits are too large for the log, so that files and logged rows of one table alternate.
+            let padding = if n % 9 == 4 { "repeat('x', 300000)" } else { "NULL" };
+            match client.query(&format!("INSERT INTO t VALUES ({n}, {padding})")).await {
                 Ok(_) => drop(ledger.lock().acknowledged.insert(n)),
                 Err(error) if error.sqlstate() == SqlState::SERIALIZATION_FAILURE => drop(ledger.lock().rolled_back.insert(n)),
                 Err(error) => self.note(node, &format!("row {n}: {error}")),
@@ -150,6 +159,7 @@ impl World {
             let missing = &(&before & &after) - &stored;
             assert!(missing.is_empty(), "a committed version names missing files: {missing:?}");
             self.committed.lock().extend(after);
+            self.faults.count("seconds with unflushed rows", self.core().is_some_and(|core| !core.version().memtable.is_empty()).into());
         }
     }
 
@@ -229,7 +239,9 @@ async fn play(seed: u64) -> FaultCounts {
     let faults = IoFaults::new(seed, [5, 15, 40][random.random_range(0..3)], longest);
     let (listeners, ledger, is_writing, committed, history) = Default::default();
     let (objects, is_cluster, next_row) = (ObjectStorage::open(&url).expect("a store"), seed.is_multiple_of(2), AtomicU64::new(1));
-    let world = Arc::new(World { dir, objects, faults, listeners, is_cluster, ledger, next_row, is_writing, committed, history });
+    let flush_interval = SECOND * [0, 1, 1, 2, 5][random.random_range(0..5)];
+    let world =
+        Arc::new(World { dir, flush_interval, objects, faults, listeners, is_cluster, ledger, next_row, is_writing, committed, history });
     let mut nodes = if is_cluster { vec!["main", "worker1", "worker2"] } else { vec!["main"] };
     nodes.iter().for_each(|node| world.supervise(node, None));
     world.eventually(async || world.query(SCHEMA).await.map(drop)).await;
@@ -274,7 +286,14 @@ fn no_committed_file_and_no_acknowledged_row_is_lost() {
         super::run(seed, world).into_iter().for_each(|(what, times)| *all.entry(what).or_default() += times);
     }
     println!("seeds {seeds:?}: {all:#?}");
-    for kind in ["takeover", "log.fsync failed", "file.rename failed", "store.reply failed", "committed files collected"] {
+    for kind in [
+        "takeover",
+        "log.fsync failed",
+        "file.rename failed",
+        "store.reply failed",
+        "committed files collected",
+        "seconds with unflushed rows",
+    ] {
         assert!(seeds.end - seeds.start < 100 || all.get(kind) > Some(&0), "no world had: {kind}");
     }
 }

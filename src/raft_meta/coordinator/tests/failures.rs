@@ -18,7 +18,7 @@ fn a_failure_resets_waits_for_the_commit_in_flight_and_starts_again_from_it() {
     rig.wait(1, job, committed);
     rig.wait(2, job, lost);
     assert_eq!(rig.failed(a, t), ["reset [1]"]);
-    let frontier = rig.coordinator.frontiers().jobs[&job];
+    let frontier = rig.coordinator.frontiers.jobs[&job];
     assert_eq!((frontier.collected, frontier.generation as u32), (frontier.committed, 1));
     let reset = BuildTarget::Domain(DomainId(d), a);
     assert_eq!(rig.reset(reset), [""; 0], "the commit decides where to start");
@@ -235,7 +235,7 @@ fn a_node_that_is_to_have_no_shards_gives_them_away_after_a_checkpoint() {
     rig.applied();
     assert_eq!(rig.step(CoordinatorEvent::WaitDrained { ticket: 7, node: other }), [""; 0]);
     let epoch = *rig.epochs.last().unwrap();
-    let event = ExecutorEvent::Collected { domain: DomainId(d), attempt: full(2), epoch, backfilled: vec![], rows: 0 };
+    let event = ExecutorEvent::Collected { domain: DomainId(d), attempt: full(2), epoch, backfilled: vec![], rows: 0, awake: Vec::new() };
     rig.step(CoordinatorEvent::Executor { node: other, event });
     assert_eq!(rig.injected_after_ms(1000), ["inject d1 a2 e3 Checkpoint [1]"], "it moves on");
 }

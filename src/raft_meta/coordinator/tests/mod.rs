@@ -1,6 +1,7 @@
 //! Tables of event -> effects. Effects print as short lines; epochs print as e1, e2, ... in the order of their injection.
 
 mod failures;
+mod scopes;
 
 use super::*;
 use crate::command::{MetaCommand, NewRelation};
@@ -83,7 +84,7 @@ impl CoordinatorFixture {
     fn collected(&mut self, domain: u32, attempt: u64, rows: u64, backfilled: &[u32]) -> Vec<String> {
         let epoch = *self.epochs.last().unwrap();
         let backfilled = backfilled.iter().map(|j| JobId(*j)).collect();
-        self.said(ExecutorEvent::Collected { domain: DomainId(domain), attempt: full(attempt), epoch, backfilled, rows })
+        self.said(ExecutorEvent::Collected { domain: DomainId(domain), attempt: full(attempt), epoch, backfilled, rows, awake: Vec::new() })
     }
 
     fn uploaded(&mut self, domain: u32, attempt: u64, epoch: usize) -> Vec<String> {
@@ -357,7 +358,7 @@ fn commits_of_several_domains_share_a_command() {
     let both = [(dt, at, 0), (du, au, 1)];
     for (d, a, e) in both {
         let epoch = rig.epochs[e];
-        rig.said(ExecutorEvent::Collected { domain: DomainId(d), attempt: full(a), epoch, backfilled: vec![], rows: 0 });
+        rig.said(ExecutorEvent::Collected { domain: DomainId(d), attempt: full(a), epoch, backfilled: vec![], rows: 0, awake: Vec::new() });
     }
     // The first goes at once, since somebody waits; what comes while it is in flight is packed.
     assert_eq!(rig.uploaded(dt, at, 1), ["propose commit d1 e1"]);

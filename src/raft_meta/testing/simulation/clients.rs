@@ -126,12 +126,13 @@ impl MetaSimulation {
             65..90 => {
                 if let Some(job) = running.choose(&mut self.rng).copied() {
                     let (node, job) = (NodeId(1), job.into());
-                    let wake = self.rng.random_bool(0.6);
-                    self.step(if wake {
-                        CoordinatorEvent::Executor { node, event: ExecutorEvent::Wake { job, after: None } }
-                    } else {
-                        CoordinatorEvent::RequestCheckpoint { job }
-                    });
+                    let (after, needs_checkpoint) = (self.last_epoch, self.rng.random_bool(0.7));
+                    let event = match self.rng.random_range(0..3) {
+                        0 => CoordinatorEvent::Executor { node, event: ExecutorEvent::Wake { job, after: None } },
+                        1 => CoordinatorEvent::Executor { node, event: ExecutorEvent::Write { jobs: vec![job], after, needs_checkpoint } },
+                        _ => CoordinatorEvent::RequestCheckpoint { job },
+                    };
+                    self.step(event);
                 }
             }
             90..92 => {

@@ -133,7 +133,11 @@ fn config(seed: u64) -> CoordinatorConfig {
 
 impl MetaSimulation {
     fn new(seed: u64) -> Self {
-        let state = MetaState::default();
+        let mut state = MetaState::default();
+        // The others are in a rolling upgrade, where every barrier includes all jobs of its domain.
+        if !seed.is_multiple_of(5) {
+            state.apply(&MetaCommand { term: 3, changes: vec![MetaChange::EnableCodec(eddyline_protocol::codec::VERSION)] }, 3);
+        }
         let now = ClockReading { mono_us: 0, unix_ms: 1_000_000 };
         let mut rng = eddyline_env::random::seeded(seed);
         let nodes = rng.random_range(1..=4);

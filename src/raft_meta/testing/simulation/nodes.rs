@@ -74,11 +74,7 @@ impl MetaSimulation {
             }
             let read = crate::placement::upstream_jobs(&self.state.catalog, &job.job);
             for other in build.jobs.iter().filter(|other| read.contains(&other.job.id)) {
-                assert_eq!(
-                    job.state_epoch, other.state_epoch,
-                    "job {id} and job {}, which it reads, start at different epochs",
-                    other.job.id
-                );
+                assert!(job.state_epoch >= other.state_epoch, "job {id} starts before job {}, which it reads", other.job.id);
             }
             let injected = self.injected.entry(id).or_default();
             let gone = injected.split_off(&Epoch(job.state_epoch.0 + 1));
@@ -107,6 +103,11 @@ impl MetaSimulation {
             self.not_uploaded.entry(epoch).or_default().insert(node);
         }
         let attaches = matches!(barrier.mutation.as_deref(), Some(BarrierMutation::Attach { .. }));
+        let started = self.nodes[&node].shards.iter().filter(|(job, shard)| shard.started && !jobs.contains(job));
+        for skipped in started.filter_map(|(job, _)| self.state.catalog.jobs.get(job)) {
+            let read = crate::placement::upstream_jobs(&self.state.catalog, skipped);
+            assert!(!jobs.iter().any(|job| read.contains(job)), "a barrier skips job {}, but not what it reads", skipped.id);
+        }
         let mut dead = self.node(node).is_dead;
         for job in jobs.iter() {
             let generation = self.generations[job];
@@ -230,6 +231,7 @@ impl MetaSimulation {
                 event: ExecutorEvent::OperatorFailed { domain, attempt, job, operator: "Sim".into(), error },
             });
         }
+        let awake = jobs.iter().copied().filter(|_| self.chance(20)).collect();
         let mut backfilled = Vec::new();
         for job in jobs.iter() {
             if barrier.drops(*job) {
@@ -248,7 +250,7 @@ impl MetaSimulation {
             let at = self.later(earliest, earliest + 40_000, ScheduledEvent::Upload { node, attempt, jobs, domain, epoch });
             self.node(node).last_upload_us.insert(domain, at);
         }
-        let event = ExecutorEvent::Collected { domain, attempt, epoch, backfilled, rows };
+        let event = ExecutorEvent::Collected { domain, attempt, epoch, backfilled, rows, awake };
         self.step(CoordinatorEvent::Executor { node, event });
     }
 
@@ -266,7 +268,7 @@ impl MetaSimulation {
             let event = match self.queue.remove(&key) {
                 Some(ScheduledEvent::Collect { attempt, jobs, barrier, rows, .. }) => {
                     let (domain, epoch) = (barrier.domain, barrier.epoch);
-                    ExecutorEvent::Collected { domain, attempt, epoch, backfilled: jobs.to_vec(), rows }
+                    ExecutorEvent::Collected { domain, attempt, epoch, backfilled: jobs.to_vec(), rows, awake: Vec::new() }
                 }
                 Some(ScheduledEvent::Upload { attempt, domain, epoch, .. }) => {
                     ExecutorEvent::Uploaded { domain, attempt, epoch, delta: upload(epoch) }

@@ -204,9 +204,9 @@ impl Binder<'_> {
             Some(schema) => vec![schema],
             None => self.lookup_order(name),
         };
-        let all = self.context.catalog.relations.values();
-        let named = all.filter_map(|r| Some((r, r.function.as_ref()?))).filter(move |(_, f)| f.name == name);
-        schemas.into_iter().flat_map(move |s| named.clone().filter(move |(r, _)| r.schema_name == s))
+        let all = &self.context.catalog.relations;
+        let named = move || all.values().filter_map(|r| Some((r, r.function.as_ref()?))).filter(move |(_, f)| f.name == name);
+        schemas.into_iter().flat_map(move |s| named().filter(move |(r, _)| r.schema_name == s))
     }
 
     /// Resolves a call to a user-defined function, if one matches.

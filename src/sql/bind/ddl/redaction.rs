@@ -17,7 +17,6 @@ use sqlparser::tokenizer::{Token, Tokenizer, Whitespace};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Arc;
 
 /// Maximum bytes shown of a statement that may hold credentials, because tokenizing it is not charged to a memory budget.
 const MAX_SHOWN: usize = 64 << 10;
@@ -386,7 +385,7 @@ pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
     let mut shown = catalog.clone();
     let may_have_credentials =
         |relation: &Relation| relation.spec.is_some() || relation.function.is_some() || mentions_embeddings(&relation.definition);
-    for relation in shown.relations.values_mut().filter(|relation| may_have_credentials(relation)).map(Arc::make_mut) {
+    shown.relations.update_where(may_have_credentials, |relation| {
         relation.definition = redacted_definition(relation);
         let of_function = relation.function.iter_mut().flat_map(|function| {
             function.arguments.iter_mut().filter_map(|argument| argument.default.as_mut()).chain([&mut function.body])
@@ -397,7 +396,7 @@ pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
         }
         let given = relation.spec.iter_mut().flat_map(|spec| spec.options.iter_mut().chain(&mut spec.encode_options));
         given.for_each(|(name, value)| *value = options::redacted(name, value).into_owned());
-    }
+    });
     for (name, value) in shown.connections.values_mut().flat_map(|connection| &mut connection.options) {
         *value = options::redacted(name, value).into_owned();
     }

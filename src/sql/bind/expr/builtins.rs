@@ -7,6 +7,7 @@ use arrow::datatypes::DataType;
 use eddyline_expr::functions::type_name;
 use eddyline_expr::functions::types::ArgType;
 use eddyline_expr::pg_types::{NUMERIC, TIMESTAMP};
+use eddyline_expr::statement_time::STATEMENT_TIME;
 use eddyline_expr::{ordering, registry};
 use eddyline_types::network::is_network;
 use eddyline_types::{Error, Result, sql_types};
@@ -136,7 +137,10 @@ impl QueryBinder<'_> {
             _ => None,
         };
         if let Some(to) = clock.filter(|_| args.len() <= 1 && args.iter().all(|digits| digits.integer().is_some())) {
-            let now = self.registered("now", Vec::new()).and_then(|now| self.convert(now, &to.arrow()))?;
+            // A view has no transaction, and a node of an earlier release could not evaluate a stored call.
+            let has_both = !self.binder.for_view && self.binder.context.catalog.codec >= eddyline_protocol::codec::INCREMENTAL_COMMITS;
+            let function = if has_both && matches!(name, "statement_timestamp" | "clock_timestamp") { STATEMENT_TIME } else { "now" };
+            let now = self.registered(function, Vec::new()).and_then(|now| self.convert(now, &to.arrow()))?;
             return self.with_precision(now, args.first().and_then(TypedExpr::integer).map(i64::unsigned_abs)).map(Some);
         }
         match (name, args.as_slice()) {

@@ -82,7 +82,7 @@ impl QueryBinder<'_> {
                 None => return Ok(None),
             },
             ("timeofday", []) => {
-                let now = self.call("now", Vec::new())?;
+                let now = self.call("statement_timestamp", Vec::new())?;
                 self.call("to_char", vec![now, TypedExpr::literal("Dy Mon DD HH24:MI:SS.US YYYY TZ")])?
             }
             _ => return Ok(None),

@@ -2,6 +2,7 @@
 
 use super::{lookup, origin};
 use crate::bind::Binder;
+use crate::parse::token_rewrites::NO_KEY;
 use crate::parse::{StatementTree, parse};
 use crate::statement::{LockingClause, SelectQuery};
 use crate::unnest::unnest;
@@ -132,9 +133,12 @@ fn locking(binder: &Binder<'_>, query: &Query, parameters: &[DataType]) -> Resul
     let listed = planned.names.drain(..planned.names.len() - relation.columns.len()).len();
     let stored = super::plans::columns(&planned.plan).split_off(listed);
     planned.plan = super::plans::project(planned.plan, stored)?;
+    let updates = || query.locks.iter().filter(|lock| lock.lock_type == ast::LockType::Update);
     Ok(LockingClause {
+        is_exclusive: updates().next().is_some(),
         relation: relation.id,
         rows: planned.bound(),
+        locks_keys: updates().any(|lock| lock.of.as_ref().is_none_or(|name| !name.to_string().contains(NO_KEY))),
         nowait: has(ast::NonBlock::Nowait),
         skips_locked: has(ast::NonBlock::SkipLocked),
     })

@@ -89,7 +89,7 @@ async fn cut_and_missing_objects_are_errors() {
         let mut version = version.as_ref().clone();
         let mut info = version.levels[0][0].as_ref().clone();
         info.size_bytes = len as u64;
-        version.levels[0][0] = Arc::new(info);
+        Arc::make_mut(&mut version.levels)[0][0] = Arc::new(info);
         let error = read_all(&damaged.open(Arc::new(version)).await).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Corruption, "{len}: {error}");
     }

@@ -85,6 +85,7 @@ impl StoreModel {
             40..55 => self.upload(domain).await,
             55..72 => self.commit(domain),
             72..76 => self.discard(domain),
+            76..81 if !self.version.memtable.is_empty() => self.flush().await,
             76..86 => self.compact().await,
             86..89 => self.reopen().await,
             89..92 => {
@@ -189,6 +190,25 @@ impl StoreModel {
                 self.store.install(self.version.clone());
             }
             Ok(None) => {}
+            Err(e) => assert!(self.faulty, "{e}"),
+        }
+    }
+
+    /// Checkpoints and a compaction may commit between the upload of a flush and its commit.
+    async fn flush(&mut self) {
+        let store = self.store.clone();
+        let Some(result) = self.unless_it_crashes(store.flush_once(async |delta| delta)).await else { return };
+        match result {
+            Ok(_) if self.chance(15) => {}
+            Ok(delta) => {
+                while self.chance(50) {
+                    let domain = self.rng.random_range(0..2usize);
+                    self.commit(domain);
+                    self.compact().await;
+                }
+                self.version = Arc::new(self.version.apply(&delta.expect("the memtable has rows")).expect("one flush runs at a time"));
+                self.store.install(self.version.clone());
+            }
             Err(e) => assert!(self.faulty, "{e}"),
         }
     }
@@ -390,6 +410,9 @@ fn config() -> StoreConfig {
         shared_buffer_bytes: 1 << 20,
         file_size_bytes: 2_500,
         reader_grace: std::time::Duration::ZERO,
+        flush_interval: std::time::Duration::from_secs(1),
+        logged_checkpoint_bytes: 6_000,
+        memtable_bytes: 12_000,
     }
 }
 

@@ -41,6 +41,9 @@ impl AlterTableBinder<'_, '_> {
         }
         let position = self.new.columns.len();
         self.fills |= is_computed;
+        if is_computed && self.binder.context.catalog.codec >= eddyline_protocol::codec::INCREMENTAL_COMMITS {
+            column.missing_value = Some(column.default.clone().unwrap_or_default());
+        }
         if column.required && !is_computed {
             self.validate(ValidationRule::NotNull(position));
         }

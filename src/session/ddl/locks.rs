@@ -1,0 +1,67 @@
+//! DDL locks the tables that it changes against writers, until its transaction ends. Readers take no locks.
+
+use super::DdlRun;
+use crate::write::locks;
+use arrow::array::BinaryArray;
+use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::control::{DEFINITION_LOCK, LockTarget};
+use eddyline_protocol::{Catalog, FragmentHead, JobStatus, Relation};
+use eddyline_serving::LockGuard;
+use eddyline_serving::write::rows::altered;
+use eddyline_sql::statement::DdlStep;
+use eddyline_types::{ErrorKind, JobId, ObjectId, Result};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The relations whose name or definition a step changes.
+fn changed_by(step: &DdlStep) -> Vec<ObjectId> {
+    match step {
+        DdlStep::Change(CatalogChange::AlterTable { relation, .. }) => vec![relation.id],
+        DdlStep::Change(CatalogChange::Rename { relation, .. }) => vec![*relation],
+        DdlStep::Change(CatalogChange::Swap { pairs }) => pairs.iter().flat_map(|(a, b)| [*a, *b]).collect(),
+        DdlStep::Drop { relations, .. } => relations.clone(),
+        _ => Vec::new(),
+    }
+}
+
+fn takes_writes(catalog: &Catalog, relation: ObjectId) -> bool {
+    let job = catalog.jobs.get(&JobId::from(relation)).filter(|job| job.status == JobStatus::Running);
+    job.is_some_and(|job| job.graph.fragments.iter().any(|fragment| matches!(fragment.head, FragmentHead::Dml { .. })))
+}
+
+/// The catalog entries of a table that a statement's plan depends on.
+fn definition(catalog: &Catalog, table: ObjectId) -> Vec<Arc<Relation>> {
+    let others = catalog.dependents(table).chain(catalog.referencing(table).map(|(child, _)| child));
+    catalog.relations.get(&table).into_iter().chain(others).cloned().collect()
+}
+
+impl DdlRun<'_> {
+    /// Takes a statement's locks in ID order. Outside a transaction, the caller holds them until its change is committed.
+    pub(super) async fn lock_tables(&mut self, steps: &[DdlStep]) -> Result<Option<LockGuard>> {
+        let bound_in = self.session.catalog();
+        let read: BTreeSet<ObjectId> =
+            steps.iter().filter_map(|step| if let DdlStep::Lock(table) = step { Some(*table) } else { None }).collect();
+        let changed: BTreeSet<ObjectId> = steps.iter().flat_map(changed_by).filter(|table| takes_writes(&bound_in, *table)).collect();
+        let name = BinaryArray::from_iter_values([DEFINITION_LOCK]);
+        let mut held = locks::none(self.session);
+        let mut locked = Vec::new();
+        for table in &read | &changed {
+            let waited = match locks::take(self.session, &mut held, table, LockTarget::Exclusive(&name), self.cancel).await {
+                // Nobody can write a table that does not run, and DROP must work on it.
+                Err(error) if error.kind() == ErrorKind::Unavailable && !read.contains(&table) => continue,
+                waited => waited?,
+            };
+            let seen = definition(&bound_in, table);
+            if (waited || read.contains(&table)) && !seen.is_empty() && seen != definition(&self.session.catalog(), table) {
+                return Err(altered(&seen[0]));
+            }
+            locked.push(table);
+        }
+        if !self.session.transaction.is_open() || locked.is_empty() {
+            return Ok(Some(held));
+        }
+        self.session.transaction.keep(held);
+        self.session.transaction.exclusive.extend(locked);
+        Ok(None)
+    }
+}

@@ -1,0 +1,208 @@
+//! The one way to commit: rows go to their tables' shards in one epoch, and catalog changes to meta in the same Raft command.
+
+use super::commit::fail_point;
+use super::retry::{RetryReason, Retryable, with_retries};
+use crate::frontend::Frontend;
+use crate::session::Session;
+use eddyline_env::{clock, random, spawn};
+use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::control::{DmlChanges, WriteReceipt};
+use eddyline_serving::write::versions::WrittenRows;
+use eddyline_serving::{CancelToken, LockGuard};
+use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(crate) type ChangesByTable = Vec<(ObjectId, DmlChanges)>;
+
+/// What a commit waits for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum CommitLevel {
+    /// `synchronous_commit = off`.
+    Visible,
+    #[default]
+    Durable,
+}
+
+impl CommitLevel {
+    pub fn of(session: &Session) -> Self {
+        if session.variables.get("synchronous_commit") == Some("off") { Self::Visible } else { Self::Durable }
+    }
+}
+
+/// Everything that is committed atomically.
+#[derive(Default)]
+pub(crate) struct CommitRequest {
+    pub rows: ChangesByTable,
+    /// A commit that has any is always durable.
+    pub catalog_changes: Vec<CatalogChange>,
+    /// Jobs that the catalog changes give another plan.
+    pub restarted: BTreeSet<JobId>,
+    /// Released when the rows are visible.
+    pub locks: Option<LockGuard>,
+    pub level: CommitLevel,
+}
+
+impl CommitRequest {
+    /// A durable write that needs no locks.
+    pub fn unlocked(table: ObjectId, changes: DmlChanges) -> Self {
+        CommitRequest { rows: vec![(table, changes)], ..CommitRequest::default() }
+    }
+
+    /// Commits and waits as its level says. Returns the epoch of its rows. Once they are in an epoch, only the waiting can be cancelled.
+    pub async fn commit(mut self, session: &Session, cancel: &CancelToken) -> Result<Option<Epoch>> {
+        let jobs: BTreeSet<JobId> = self.rows.iter().map(|(table, _)| JobId::from(*table)).chain(self.restarted.iter().copied()).collect();
+        if jobs.is_empty() {
+            if !self.catalog_changes.is_empty() {
+                session.frontend.coordinator().change_catalog(CatalogChange::Batch(self.catalog_changes)).await?;
+            }
+            return Ok(None);
+        }
+        self.rows.iter_mut().for_each(|(_, changes)| changes.is_asynchronous = self.level == CommitLevel::Visible);
+        let mut submission = CommitSubmission { frontend: &session.frontend, request: self, jobs: &jobs, gate: None };
+        let committed = async {
+            let receipt = with_retries(&mut submission, cancel).await?;
+            submission.wait(&receipt, cancel).await.map(|()| (!receipt.jobs.is_empty()).then_some(receipt.epoch))
+        };
+        committed.await.map_err(|error| with_cause(session, &jobs, error))
+    }
+}
+
+/// A request on its way.
+struct CommitSubmission<'a> {
+    frontend: &'a Frontend,
+    request: CommitRequest,
+    jobs: &'a BTreeSet<JobId>,
+    /// The token of the commit gate that may be open. It is aborted on drop.
+    gate: Option<u64>,
+}
+
+impl Drop for CommitSubmission<'_> {
+    fn drop(&mut self) {
+        if let Some(token) = self.gate {
+            let coordinator = self.frontend.coordinator().clone();
+            spawn::task("end of a commit", async move { coordinator.close_gate(token, None).await });
+        }
+    }
+}
+
+impl Retryable for CommitSubmission<'_> {
+    type Output = WriteReceipt;
+
+    async fn attempt(&mut self, cancel: &CancelToken) -> Result<WriteReceipt> {
+        let (coordinator, request) = (self.frontend.coordinator(), &mut self.request);
+        if self.jobs.len() > 1 {
+            cancel.race(coordinator.join(self.jobs.clone())).await?;
+        }
+        if !request.catalog_changes.is_empty() {
+            let token = *self.gate.get_or_insert_with(random::next_u64);
+            let generations = cancel.race(coordinator.open_gate(token, self.jobs.clone(), !request.restarted.is_empty())).await?;
+            for (table, changes) in &mut request.rows {
+                changes.generation = generations.iter().find(|(job, _)| *job == JobId::from(*table)).map(|(_, generation)| *generation);
+            }
+            fail_point("rows")?;
+        }
+        match &mut request.locks {
+            _ if request.rows.is_empty() => Ok(WriteReceipt::default()),
+            Some(locks) => cancel.race(locks.write(request.rows.clone(), &**self.frontend.dml())).await,
+            None => cancel.race(self.frontend.dml().write(request.rows.clone())).await,
+        }
+    }
+
+    async fn retry_reason(&mut self, error: &Error) -> Option<RetryReason> {
+        // Rows for an open gate are valid in its generation only.
+        if self.request.rows.iter().any(|(_, changes)| changes.generation.is_some()) {
+            return None;
+        }
+        RetryReason::of(error, RetryReason::DomainSplit).filter(|reason| *reason != RetryReason::DomainSplit || self.jobs.len() > 1)
+    }
+}
+
+impl CommitSubmission<'_> {
+    async fn wait(&mut self, receipt: &WriteReceipt, cancel: &CancelToken) -> Result<()> {
+        let (frontend, epoch) = (self.frontend, receipt.epoch);
+        if let Some(LockGuard::Local(_)) = self.request.locks {
+            frontend.serving().locks().record(WrittenRows::of(&frontend.catalog(), &self.request.rows), receipt);
+        }
+        self.request.rows.clear();
+        if let Some(token) = self.gate {
+            fail_point("catalog")?;
+            let changes = std::mem::take(&mut self.request.catalog_changes);
+            within_commit_timeout(frontend, frontend.coordinator().close_gate(token, Some(changes))).await?;
+            self.gate = None;
+            return Ok(());
+        }
+        // All its jobs share the epoch, and commit or roll back together.
+        let Some((job, generation)) = receipt.jobs.first().copied() else { return Ok(()) };
+        if self.request.level == CommitLevel::Visible {
+            frontend.asynchronous_commits().add(receipt);
+        }
+        let (owner, locks) = (frontend.clone(), self.request.locks.take());
+        let mut visible = Box::pin(async move {
+            let _locks = locks;
+            within_commit_timeout(&owner, owner.coordinator().wait_collected(job, generation, epoch)).await
+        });
+        tokio::select! {
+            biased;
+            result = &mut visible => result?,
+            reason = cancel.cancelled() => {
+                spawn::task("locks of a write", visible);
+                return Err(reason.error());
+            }
+        }
+        match self.request.level {
+            CommitLevel::Visible => Ok(()),
+            CommitLevel::Durable => {
+                cancel.race(within_commit_timeout(frontend, frontend.coordinator().wait_committed(job, generation, epoch))).await
+            }
+        }
+    }
+}
+
+pub(super) async fn within_commit_timeout(frontend: &Frontend, commit: impl Future<Output = Result<()>>) -> Result<()> {
+    let timeout = frontend.limits().commit_timeout;
+    clock::timeout(timeout, commit).await.unwrap_or_else(|| {
+        Err(Error::cancelled(format!("the change was not committed within {} s", timeout.as_secs()))
+            .with_hint("It may still be committed. eddy_catalog.barriers shows what the checkpoints wait for."))
+    })
+}
+
+/// Adds the jobs' last error to a write error that lacks a cause.
+fn with_cause(session: &Session, jobs: &BTreeSet<JobId>, error: Error) -> Error {
+    if error.detail().is_some() || error.kind() == ErrorKind::User {
+        let tables: Vec<_> = jobs.iter().map(|job| (*job).into()).collect();
+        return crate::run::failures::of_jobs(session, &tables, error);
+    }
+    match jobs.iter().find_map(|job| session.frontend.last_error(*job, session.user())) {
+        Some(reason) if error.kind() == ErrorKind::Cancelled => error.with_detail(format!("What keeps it: {reason}")),
+        Some(reason) => error.with_detail(reason),
+        None => error,
+    }
+}
+
+/// The generation and epoch of each table's last asynchronous commit on this node, which may not be durable yet.
+#[derive(Default)]
+pub(crate) struct AsynchronousCommits(Mutex<BTreeMap<JobId, (u64, Epoch)>>);
+
+impl AsynchronousCommits {
+    fn add(&self, receipt: &WriteReceipt) {
+        let mut commits = self.0.lock();
+        for (job, generation) in &receipt.jobs {
+            let last = commits.entry(*job).or_default();
+            *last = (*generation, receipt.epoch).max(*last);
+        }
+    }
+}
+
+/// Waits until the asynchronous commits into some tables are durable or rolled back.
+pub(crate) async fn settle_asynchronous(frontend: &Frontend, is_needed: impl Fn(ObjectId) -> bool, cancel: &CancelToken) -> Result<()> {
+    let commits = &frontend.asynchronous_commits().0;
+    let needed: Vec<_> = commits.lock().iter().filter(|(job, _)| is_needed((**job).into())).map(|(job, last)| (*job, *last)).collect();
+    for (job, (generation, epoch)) in needed {
+        match cancel.race(frontend.coordinator().wait_committed(job, generation, epoch)).await {
+            Err(error) if error.kind() == ErrorKind::Cancelled => return Err(error),
+            _ => commits.lock().retain(|other, last| (*other, *last) != (job, (generation, epoch))),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,116 @@
+//! Snapshots: the read interface of the store.
+
+use crate::buffer::{TableBuffer, TableBuffers};
+use crate::levels::OpenVersion;
+use arrow::array::{BinaryArray, RecordBatch};
+use arrow::datatypes::SchemaRef;
+use eddyline_protocol::persistent::PersistentMap;
+use eddyline_protocol::{StoreVersion, TableDesc};
+use eddyline_types::{Epoch, Error, Result, TableId};
+use futures::stream::BoxStream;
+use std::ops::Bound;
+use std::sync::Arc;
+
+#[derive(Clone, Debug)]
+pub struct ScanOptions {
+    /// Range of table keys (vnode and memcomparable key).
+    pub range: (Bound<Vec<u8>>, Bound<Vec<u8>>),
+    /// Columns wanted (positions in the table's schema); `None`: all.
+    pub columns: Option<Vec<usize>>,
+    /// Descending key order.
+    pub reverse: bool,
+    /// Maximum number of rows.
+    pub limit: Option<usize>,
+    /// Also return the table keys, as a last column `_key` of type Binary.
+    pub with_keys: bool,
+}
+
+impl Default for ScanOptions {
+    fn default() -> Self {
+        ScanOptions { range: (Bound::Unbounded, Bound::Unbounded), columns: None, reverse: false, limit: None, with_keys: false }
+    }
+}
+
+/// A pinned view of the store: a version and the shared buffer at one moment. Files of the version are not deleted while it lives.
+#[derive(Clone)]
+pub struct StoreSnapshot {
+    pub(crate) levels: Arc<OpenVersion>,
+    pub(crate) tables: PersistentMap<TableId, SchemaRef>,
+    pub(crate) buffers: TableBuffers,
+    /// It is read below the committed epoch: see [`StoreSnapshot::at`].
+    pub(crate) is_past: bool,
+}
+
+impl StoreSnapshot {
+    /// Rows of a table at an epoch, in key order, as batches of up to a few thousand rows. Tombstones and newer rows are not shown.
+    /// An epoch below the table's committed one (a commit came in between) is an error of kind `Conflict`: read the frontier again.
+    pub fn scan(&self, table: TableId, epoch: Epoch, options: ScanOptions) -> BoxStream<'static, Result<RecordBatch>> {
+        crate::scan::scan(self.clone(), table, epoch, options)
+    }
+
+    /// Rows of the given table keys at an epoch (any order, duplicates allowed): for each found key its position in `keys`, and its row. Positions ascend.
+    pub async fn get(
+        &self,
+        table: TableId,
+        epoch: Epoch,
+        keys: &BinaryArray,
+        columns: Option<&[usize]>,
+    ) -> Result<(Vec<usize>, RecordBatch)> {
+        crate::get::get(self, table, epoch, keys, columns).await
+    }
+
+    /// All rows whose table keys start with one of the prefixes, at an epoch, in key order. Prefixes ascend, and none is the beginning of another.
+    /// `None`: beyond the first block of each prefix in each file, they fill more than `max_blocks` blocks.
+    pub async fn get_prefixes(
+        &self,
+        table: TableId,
+        epoch: Epoch,
+        prefixes: &BinaryArray,
+        max_blocks: usize,
+    ) -> Result<Option<RecordBatch>> {
+        crate::prefixes::prefixes(self, table, epoch, prefixes, max_blocks).await
+    }
+
+    /// The first table keys of a window, in its order across vnodes. A key may be that of a deleted row: [`StoreSnapshot::get`] tells.
+    pub async fn next_keys(&self, table: TableId, epoch: Epoch, window: &crate::KeyWindow, count: usize) -> Result<Vec<Vec<u8>>> {
+        crate::ordered_keys::next_keys(self, table, epoch, window, count).await
+    }
+
+    /// The version that is pinned.
+    pub fn version(&self) -> &Arc<StoreVersion> {
+        &self.levels.version
+    }
+
+    /// The newest durable epoch of a table in this snapshot; zero if it has none. Reads must be at or above it.
+    pub fn committed(&self, table: TableId) -> Epoch {
+        self.levels.committed(table)
+    }
+
+    pub(crate) fn levels(&self) -> &OpenVersion {
+        &self.levels
+    }
+
+    pub(crate) fn buffer(&self, table: TableId) -> Option<&Arc<TableBuffer>> {
+        self.buffers.get(&table)
+    }
+
+    /// Reads a table with these columns: the catalog may know an altered table before its shards do.
+    pub fn register(&mut self, table: &TableDesc) {
+        if self.tables.get(&table.id).is_some_and(|schema| *schema != table.schema) {
+            self.tables.insert(table.id, table.schema.clone());
+        }
+    }
+
+    /// The table's schema, if it can be read at the epoch.
+    pub(crate) fn check(&self, table: TableId, epoch: Epoch) -> Result<SchemaRef> {
+        let committed = self.committed(table);
+        if epoch < committed && !self.is_past {
+            return Err(crate::scan::too_old(table, epoch, committed));
+        }
+        self.tables.get(&table).cloned().ok_or_else(|| unknown(table))
+    }
+}
+
+pub(crate) fn unknown(table: TableId) -> Error {
+    Error::internal(format!("table {table} was not registered with the store"))
+}
