@@ -74,13 +74,16 @@ impl NodeContext {
         };
         let (meta, member) =
             MetaHandle::in_cluster(&config.data_dir, meta_config(config), leader.clone(), membership).await.map_err(plain)?;
-        let services = Arc::new(NodeServices::new(member));
+        let services = Arc::new(NodeServices::new(member.clone()));
         let server = RpcServer::start(&cluster.listen.to_string(), local.clone(), services.clone()).await.map_err(plain)?;
         tokio::select! {
             established = identity.establish(&meta, &leader, objects, info, JOIN_WAIT) => established?,
             error = meta.wait_halted() => return Err(plain(error)),
         }
         meta.wait_known(JOIN_WAIT).await.map_err(plain)?;
+        if let Some(member) = member {
+            member.wait_voter().await;
+        }
         let vault = Arc::new(SecretVault::of_key(&meta.key()).map_err(plain)?);
         let ownership = StoreOwnership::of_cluster(objects, &meta);
         let peers = ClusterConnections { leader, nodes: Arc::new(PeerPool::new(meta.clone(), local)), services, _server: server };

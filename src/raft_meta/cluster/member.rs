@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 const REQUEST_QUEUE_CAPACITY: usize = 4096;
 /// Interval of membership reconciliation.
 const MEMBERS_INTERVAL: Duration = Duration::from_millis(500);
+const PROMOTION_WAIT: Duration = Duration::from_secs(10);
 
 /// Channels to the coordinator, while this node is leader.
 #[derive(Clone)]
@@ -164,6 +165,15 @@ async fn reconcile_members(raft: &RaftNode) {
 pub struct MemberService {
     member: Arc<MetaMember>,
     raft: RaftService,
+}
+
+impl MemberService {
+    /// Waits for a new member's promotion. Until then the group does not survive the loss of its leader.
+    pub async fn wait_voter(&self) {
+        if !self.member.raft.wait_voter(PROMOTION_WAIT).await {
+            tracing::warn!("this meta node is still a learner and cannot replace the leader yet");
+        }
+    }
 }
 
 #[async_trait]

@@ -230,6 +230,14 @@ impl RaftNode {
         self.feed.subscribe()
     }
 
+    /// Waits until this node votes, and no membership change is in progress. `false`: not in time.
+    pub async fn wait_voter(&self, wait: Duration) -> bool {
+        let mut metrics = self.raft.metrics();
+        let votes = metrics
+            .wait_for(|m| matches!(m.membership_config.membership().get_joint_config().as_slice(), [voters] if voters.contains(&m.id)));
+        clock::timeout(wait, votes).await.is_some_and(|voted| voted.is_ok())
+    }
+
     /// One step towards `wanted`: adds learners, promotes those that have caught up, removes other members. Call on the leader.
     pub async fn reconcile_members(&self, wanted: &BTreeMap<u64, String>) -> Result<()> {
         let failed = |e: &dyn std::fmt::Display| Error::unavailable(format!("changing the members failed: {e}"));
