@@ -15,6 +15,7 @@ const RAFT_COMMIT_BUCKETS: &[f64] = &[0.0025, 0.005, 0.0075, 0.01, 0.015, 0.02, 
 
 /// The help text of each metric. `xtask tidy` fails if one is missing.
 const HELP: &[(&str, &str)] = &[
+    ("eddyline_backup_timestamp_seconds", "Unix time at which the last successful scheduled backup began, in seconds"),
     ("eddyline_barrier_latency_seconds", "Time from barrier injection until all shards of its domain have processed it, in seconds"),
     ("eddyline_cdc_changes_total", "Number of row changes that a CDC source has applied from the replication log"),
     ("eddyline_cdc_lag_bytes", "Size of the replication log that a CDC source has not yet applied, in bytes"),
@@ -75,7 +76,7 @@ const HELP: &[(&str, &str)] = &[
     ("eddyline_store_write_stalls_total", "Number of times that writes were delayed by a full buffer or a compaction backlog"),
     ("eddyline_store_written_bytes_total", "Size of the SST files written by checkpoints and compactions, in bytes"),
     ("eddyline_store_written_rows_total", "Number of rows written to SST files by checkpoints and compactions"),
-    ("eddyline_upload_retries_total", "Number of retries of failed checkpoint uploads"),
+    ("eddyline_upload_retries_total", "Number of retries of failed checkpoint uploads and memtable flushes"),
 ];
 
 /// Installs the registry for the process; later calls give the same handle. Without it metrics cost nothing and go nowhere.

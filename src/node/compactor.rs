@@ -43,9 +43,12 @@ impl LeaseHolder {
     /// Takes scheduled backups while this node holds the lease, until the future is dropped.
     pub(super) async fn back_up(self: Arc<Self>, store: Store, interval: Duration) {
         loop {
-            let start = clock::now();
+            let (start, start_ms) = (clock::now(), clock::unix_millis());
             let failed = |error: &_| tracing::warn!(%error, "could not take the scheduled backup; retrying");
             let is_done = self.held().is_some() && store.rotate_backup(&*self, || self.meta.backup()).await.inspect_err(failed).is_ok();
+            if is_done {
+                metrics::gauge!("eddyline_backup_timestamp_seconds").set(start_ms as f64 / 1000.0);
+            }
             clock::sleep_until(start + if is_done { interval } else { interval.min(RENEW_INTERVAL) }).await;
         }
     }

@@ -158,6 +158,7 @@ def test_scheduled_backups_bound_what_a_restore_misses(start, bucket, tmp_path):
     expected = commit_each(server.connection, range(10))
     deleted = bucket.counts("backups/")["DELETE"]
     until(lambda: bucket.counts("backups/")["DELETE"] >= deleted + 2, True)
+    assert "eddyline_backup_timestamp_seconds " in server.metrics()
     server.kill()
     restored = Server(tmp_path / "restored", EDDYLINE_STORE_URL=bucket.url, EDDYLINE_RESTORE="latest")
     check(restored.connection, expected)
