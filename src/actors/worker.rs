@@ -158,13 +158,19 @@ impl StreamWorker {
 
     /// Passes the catalog's current options to running connectors.
     pub fn configure(&self, catalog: &Catalog, earlier: &Catalog) {
-        let mut registry = self.shard_registry.entries();
-        let mut specs = BTreeMap::new();
         if catalog.jobs.ptr_eq(&earlier.jobs) {
             return;
         }
-        for (id, entry) in &mut registry.jobs {
-            let Some(job) = catalog.jobs.get(id).filter(|job| !Arc::ptr_eq(&job.graph, &entry.job.graph)) else { continue };
+        // By address, because RESUME may replace a job with an equal one.
+        let mut old = earlier.jobs.iter().peekable();
+        let is_replaced = |(id, job): &(&JobId, &Arc<_>)| {
+            std::iter::from_fn(|| old.next_if(|(old, _)| old <= id)).last().is_none_or(|(_, old)| !Arc::ptr_eq(old, job))
+        };
+        let replaced: Vec<_> = catalog.jobs.iter().filter(is_replaced).collect();
+        let mut registry = self.shard_registry.entries();
+        let mut specs = BTreeMap::new();
+        for (id, job) in replaced {
+            let Some(entry) = registry.jobs.get_mut(id).filter(|entry| !Arc::ptr_eq(&job.graph, &entry.job.graph)) else { continue };
             entry.job = job.clone();
             specs.extend(job.graph.fragments.iter().filter_map(|f| Some((f.id, connector(f)?.clone()))));
         }

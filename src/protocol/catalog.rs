@@ -476,7 +476,13 @@ impl Catalog {
         self.relations.with_key(RelationKey::DependsOn(id))
     }
 
-    /// A state table of any job.
+    /// The table that holds a relation's rows.
+    pub fn rows_table(&self, relation: &Relation) -> Option<&TableDesc> {
+        let table = relation.table?;
+        self.jobs.get(&relation.id.into()).and_then(|job| job.graph.table(table)).or_else(|| self.table(table))
+    }
+
+    /// A state table of any job. Searches all of them.
     pub fn table(&self, id: TableId) -> Option<&TableDesc> {
         self.jobs.values().find_map(|j| j.graph.table(id))
     }

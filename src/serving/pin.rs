@@ -217,7 +217,7 @@ impl ReadPoint {
             )
             .with_hint("Create a materialized view over it and query that.")
         })?;
-        let desc = self.catalog.jobs.get(&JobId::from(id)).and_then(|j| j.graph.table(table)).or_else(|| self.catalog.table(table));
+        let desc = self.catalog.rows_table(relation);
         let desc = desc.ok_or_else(|| Error::internal(format!("table {table} of \"{}\" is not in the catalog", relation.name)))?;
         Ok((relation.clone(), desc.clone()))
     }

@@ -92,7 +92,7 @@ impl StreamPlanner<'_> {
         let mut candidates: Vec<&Arc<Relation>> = std::iter::once(base).chain(self.catalog.dependents(base.id).filter(is_usable)).collect();
         candidates.sort_by_key(|relation| relation.is_retired());
         let (relation, table, order) = candidates.into_iter().find_map(|relation| {
-            let table = self.catalog.table(relation.table?)?;
+            let table = self.catalog.rows_table(relation)?;
             let own = relation.index.as_ref().map_or(table.key.len(), |of| of.columns.len());
             let order =
                 table.key[..own].iter().map(|key| keys.iter().position(|at| read[*at] == key.column)).collect::<Option<Vec<_>>>()?;

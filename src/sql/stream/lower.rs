@@ -129,7 +129,7 @@ impl StreamPlanner<'_> {
             columns.extend(source.key.iter().flatten().copied());
             return Ok(source.select(columns));
         }
-        let table = relation.table.and_then(|t| self.catalog.table(t));
+        let table = self.catalog.rows_table(&relation);
         let table = table.ok_or_else(|| Error::internal(format!("relation {} has no table", relation.name)))?;
         let mut columns = if source.is_history { (0..relation.columns.len()).collect() } else { wanted };
         let has_key = !relation.key.is_empty() || table.key.is_empty();

@@ -114,7 +114,7 @@ impl<'q> DirectPlanner<'q> {
         let (own, catalog) = (self.query.relations[at].0, self.catalog);
         [own].into_iter().chain(catalog.indexes(own.id).map(AsRef::as_ref)).filter_map(move |relation| {
             // A view without a key has its multiplicities in a further column.
-            let desc = catalog.table(relation.table?).filter(|desc| desc.schema.fields().len() == relation.columns.len())?;
+            let desc = catalog.rows_table(relation).filter(|desc| desc.schema.fields().len() == relation.columns.len())?;
             let mut takes_list = takes_lists;
             let fixed = desc.key.iter().map_while(|key| {
                 let terms = || {

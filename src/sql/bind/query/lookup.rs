@@ -35,7 +35,7 @@ fn by_key(
     columns: &[usize],
     limit: Option<usize>,
 ) -> Option<KeyLookup> {
-    let table = catalog.table(relation.table?)?;
+    let table = catalog.rows_table(relation)?;
     let key: Vec<LookupValue> = table.key_columns().iter().map_while(|column| equal.get(column).cloned()).collect();
     // A condition that is left over, or a prefix that does not name its vnode, is for the query engine.
     if key.len() != equal.len() || key.is_empty() || key.len() < table.distribution {

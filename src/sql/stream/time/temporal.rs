@@ -98,7 +98,7 @@ impl StreamPlanner<'_> {
     fn lookup_path(&self, id: ObjectId, equated: &[(usize, Logical)]) -> Result<(Arc<Relation>, &TableDesc, Vec<Logical>)> {
         let table = self.catalog.relations.get(&id).ok_or_else(|| Error::internal(format!("relation {id} is not in the catalog")))?;
         let path = |relation: &Arc<Relation>| {
-            let desc = self.catalog.table(relation.table?).filter(|_| !relation.key.is_empty())?;
+            let desc = self.catalog.rows_table(relation).filter(|_| !relation.key.is_empty())?;
             let values: Vec<Logical> =
                 desc.key.iter().map_while(|key| equated.iter().find(|(at, _)| *at == key.column)).map(|(_, v)| v.clone()).collect();
             (values.len() >= desc.distribution.max(1)).then(|| (relation.clone(), desc, values))
