@@ -192,6 +192,8 @@ impl LockService {
                 return Err(error);
             }
         };
+        // The session asks meta for the outcome, which a dropped table no longer has.
+        *slot.lock() = Some(held.writer_locks());
         let (this, places) = (self.clone(), written.clone());
         spawn::task("locks of a write", async move {
             // An error means a rollback, which also ends the wait.

@@ -205,6 +205,7 @@ impl TableSinkWriter {
             let reader = RelationReader::new(&self.frontend.serving().pin(&[table.id], ReadFreshness::Latest)?, table.id)?;
             let (found, rows) = reader.get(&prepared.deletes, &(0..table.columns.len()).collect::<Vec<_>>()).await?;
             let changes = DmlChanges::new(Vec::new(), vec![Chunk::new(rows, vec![-1; found.len()].into())?]);
+            locks::removal(session, &mut held, table.id, &changes, cancel).await?;
             session.transaction.keep(held);
             constraints::collect(session, table, &changes)?;
         }

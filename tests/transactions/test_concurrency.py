@@ -430,13 +430,48 @@ def test_foreign_key_admits_weaker_locks(sessions, statement):
 
 
 @pytest.mark.parametrize(("held", "compatible"), [("KEY SHARE", 3), ("SHARE", 2), ("NO KEY UPDATE", 1), ("UPDATE", 0)])
-def test_row_lock_modes_conflict(sessions, system, held, compatible):
-    if system == "eddyline":
-        # KEY SHARE is as strong as SHARE, as docs/sessions.md says.
-        compatible = {"KEY SHARE": 2, "NO KEY UPDATE": 0}.get(held, compatible)
+def test_row_lock_modes_conflict(sessions, held, compatible):
     sessions.run(f"a: BEGIN; SELECT id FROM t WHERE id = 1 FOR {held}")
     for strength, mode in enumerate(["KEY SHARE", "SHARE", "NO KEY UPDATE", "UPDATE"]):
         sessions.step(f"b: SELECT id FROM t WHERE id = 1 FOR {mode} NOWAIT => {1 if strength < compatible else 'error 55P03'}")
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "DELETE FROM t WHERE id = 1",
+        "UPDATE t SET id = 9 WHERE id = 1",
+        "INSERT INTO t VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET id = 9",
+        "WITH d AS (DELETE FROM t WHERE id = 1 RETURNING id) SELECT * FROM d",
+    ],
+)
+def test_key_share_blocks_only_the_removal_of_its_key(sessions, statement):
+    sessions.run(f"""
+        a: BEGIN; SELECT id FROM t WHERE id = 1 FOR KEY SHARE
+        b: UPDATE t SET id = id, v = 7 WHERE id = 1; DELETE FROM t WHERE id = 2
+        b: {statement} => waits
+        a: COMMIT
+        b: ...
+        a: SELECT count(*) FROM t WHERE id < 3 => 0""")
+
+
+def test_key_share_holder_updates_while_a_delete_waits(sessions):
+    sessions.run("""
+        a: BEGIN; SELECT id FROM t WHERE id = 1 FOR KEY SHARE
+        b: DELETE FROM t WHERE id = 1 RETURNING v => waits
+        a: UPDATE t SET v = 7 WHERE id = 1; COMMIT
+        b: ... => 7""")
+
+
+@pytest.mark.parametrize(("held", "value"), [("SELECT id FROM t WHERE id = 1 FOR KEY SHARE", 9), ("DROP INDEX by_v", 2)])
+def test_update_of_a_unique_key_waits(sessions, held, value):
+    sessions.run(f"""
+        a: UPDATE t SET v = id
+        a: CREATE UNIQUE INDEX by_v ON t (v)
+        a: BEGIN; {held}
+        b: UPDATE t SET v = {value} WHERE id = 1 RETURNING v => waits
+        a: COMMIT
+        b: ... => {value}""")
 
 
 @pytest.mark.parametrize("clauses", ["FOR UPDATE SKIP LOCKED LIMIT 1", "LIMIT 1 FOR UPDATE SKIP LOCKED", "FOR UPDATE OF t SKIP LOCKED OFFSET 0 FETCH FIRST ROW ONLY"])

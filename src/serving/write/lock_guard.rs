@@ -52,6 +52,14 @@ impl LockGuard {
         }
     }
 
+    /// Once a write is visible: keeps only the locks that block DDL. A remote node releases the others by itself.
+    pub fn without_row_locks(self) -> LockGuard {
+        match self {
+            LockGuard::Local(held) => LockGuard::Local(held.writer_locks()),
+            remote @ LockGuard::Remote(..) => remote,
+        }
+    }
+
     /// Hands changes to their tables, which keep the locks until the changes are visible.
     pub async fn write(&mut self, changes: Vec<(ObjectId, DmlChanges)>, tables: &dyn DmlSink) -> Result<WriteReceipt> {
         match self {

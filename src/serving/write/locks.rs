@@ -236,6 +236,15 @@ impl LocalLockGuard {
         Ok(waited)
     }
 
+    /// A second guard for the locks that keep DDL off the written tables. A commit holds it until it knows its outcome.
+    pub fn writer_locks(&self) -> LocalLockGuard {
+        let is_writer = |claim: &&LockClaim| matches!(claim, ((_, LockResource::Named(name)), false) if **name == *DEFINITION_LOCK);
+        let claims: Vec<LockClaim> = self.claims.iter().filter(is_writer).cloned().collect();
+        let mut state = self.locks.state.lock();
+        claims.iter().for_each(|claim| state.take(self.owner, claim));
+        LocalLockGuard { locks: self.locks.clone(), owner: self.owner, claims }
+    }
+
     /// Takes over the locks of another guard with the same owner.
     pub fn merge(&mut self, mut other: LocalLockGuard) {
         debug_assert_eq!(self.owner, other.owner);
@@ -298,6 +307,19 @@ mod tests {
         assert!(!b.try_lock(TABLE, LockTarget::Rows(Some(&keys(&[b"w"])))) && b.try_lock(ObjectId(2), LockTarget::Rows(None)));
         drop(a);
         assert!(b.try_lock(TABLE, LockTarget::Rows(Some(&keys(&[b"w"])))));
+    }
+
+    #[test]
+    fn writer_locks_outlive_row_locks() {
+        let locks = RowLocks::default();
+        let (mut a, row, definition) = (locks.none(1), keys(&[b"x"]), keys(&[DEFINITION_LOCK]));
+        assert!(a.try_lock(TABLE, LockTarget::Rows(Some(&row))));
+        let writer = a.writer_locks();
+        drop(a);
+        assert!(locks.none(2).try_lock(TABLE, LockTarget::Rows(Some(&row))));
+        assert!(!locks.none(2).try_lock(TABLE, LockTarget::Exclusive(&definition)));
+        drop(writer);
+        assert!(locks.none(2).try_lock(TABLE, LockTarget::Exclusive(&definition)));
     }
 
     #[tokio::test]

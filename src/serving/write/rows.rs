@@ -191,6 +191,19 @@ pub fn all_touched(relation: &Relation, desc: &TableDesc, changes: &DmlChanges) 
     Ok(all.iter().flat_map(|keys| keys.iter()).collect())
 }
 
+/// The table keys of the rows that are deleted or get another key. An update has its old rows, then its new ones in the same order.
+pub fn removed_keys(desc: &TableDesc, changes: &DmlChanges) -> Result<BinaryArray> {
+    let (old, new): (Vec<_>, Vec<_>) = changes.changes.iter().filter(|chunk| chunk.num_rows() > 0).partition(|chunk| chunk.weight(0) < 0);
+    let same_keys = |a: &RecordBatch, b: &RecordBatch| desc.key_columns().iter().all(|column| a.column(*column) == b.column(*column));
+    if old.len() == new.len() && old.iter().zip(&new).all(|(old, new)| same_keys(old.batch(), new.batch())) {
+        return Ok(BinaryArray::new_null(0));
+    }
+    let [old, new] = [old, new].map(|chunks| chunks.iter().map(|chunk| keys_of(desc, chunk.batch())).collect::<Result<Vec<_>>>());
+    let (old, new) = (old?, new?);
+    let mut successors = new.iter().flatten();
+    Ok(old.iter().flatten().filter(|key| successors.next() != Some(*key)).collect())
+}
+
 /// Whether rows of a table are the same at both points. Many rows (`None`) are not compared: then any new epoch counts.
 pub async fn are_unchanged(before: &ReadPoint, now: &ReadPoint, table: ObjectId, keys: Option<&BinaryArray>) -> Result<bool> {
     let stored = |point: &ReadPoint| RelationReader::new(&point.clone().with_changes(WriteSet::default()), table);

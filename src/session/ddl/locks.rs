@@ -14,12 +14,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The relations whose name or definition a step changes.
-fn changed_by(step: &DdlStep) -> Vec<ObjectId> {
+fn changed_by(catalog: &Catalog, step: &DdlStep) -> Vec<ObjectId> {
+    let constrained =
+        |id: &ObjectId| catalog.relations.get(id)?.index.as_ref().filter(|index| index.details.is_unique).map(|index| index.table);
     match step {
         DdlStep::Change(CatalogChange::AlterTable { relation, .. }) => vec![relation.id],
         DdlStep::Change(CatalogChange::Rename { relation, .. }) => vec![*relation],
         DdlStep::Change(CatalogChange::Swap { pairs }) => pairs.iter().flat_map(|(a, b)| [*a, *b]).collect(),
-        DdlStep::Drop { relations, .. } => relations.clone(),
+        DdlStep::Drop { relations, .. } => relations.iter().map(|id| constrained(id).unwrap_or(*id)).collect(),
         _ => Vec::new(),
     }
 }
@@ -41,7 +43,8 @@ impl DdlRun<'_> {
         let bound_in = self.session.catalog();
         let read: BTreeSet<ObjectId> =
             steps.iter().filter_map(|step| if let DdlStep::Lock(table) = step { Some(*table) } else { None }).collect();
-        let changed: BTreeSet<ObjectId> = steps.iter().flat_map(changed_by).filter(|table| takes_writes(&bound_in, *table)).collect();
+        let changed: BTreeSet<ObjectId> =
+            steps.iter().flat_map(|step| changed_by(&bound_in, step)).filter(|table| takes_writes(&bound_in, *table)).collect();
         let name = BinaryArray::from_iter_values([DEFINITION_LOCK]);
         let mut held = locks::none(self.session);
         let mut locked = Vec::new();

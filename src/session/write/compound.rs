@@ -127,6 +127,7 @@ async fn collect(
     for (table, change) in changes {
         let (relation, desc) = point.relation(table)?;
         locks::rows(session, &mut held, table, touched(&relation, &desc, &change)?.as_ref(), cancel).await?;
+        locks::removal(session, &mut held, table, &change, cancel).await?;
         all.push((statement::current(&session.view.stored(), &relation)?, change));
     }
     let warnings = query::stale_warnings(&point, &reads);

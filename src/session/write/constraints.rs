@@ -163,6 +163,9 @@ pub(crate) async fn collect_enforced(session: &mut Session, changes: Vec<(Arc<Re
         let changes = action.changes(session, cancel).await;
         let ResolvedForeignKey { parent, child, .. } = &*action.reference;
         let changes = changes.map_err(|error| without_values(session, parent.id, without_values(session, child.id, error)))?;
+        let mut held = locks::none(session);
+        locks::removal(session, &mut held, child.id, &changes, cancel).await?;
+        session.transaction.keep(held);
         statement.collect(session, &action.reference.child, &changes).await?;
     }
     for check in statement.checks.into_iter().filter(|check| !check.values.bytes.is_empty()) {

@@ -5,13 +5,14 @@ use crate::run::query;
 use crate::session::Session;
 use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch};
 use eddyline_env::clock;
-use eddyline_protocol::control::{DEFINITION_LOCK, DmlKind, LockTarget};
+use eddyline_protocol::control::{DEFINITION_LOCK, DmlChanges, DmlKind, LockTarget};
+use eddyline_protocol::{Catalog, codec};
 use eddyline_serving::write::constraints::ResolvedForeignKey;
 use eddyline_serving::write::keys::{EncodedKeyValues, KeySpec, table_keys};
 use eddyline_serving::write::locks::MAX_ROWS;
-use eddyline_serving::write::rows::{altered, are_unchanged};
+use eddyline_serving::write::rows::{altered, are_unchanged, removed_keys};
 use eddyline_serving::{CancelToken, DmlExecution, LockGuard, ReadPoint};
-use eddyline_sql::statement::{LockingClause, TableLock};
+use eddyline_sql::statement::{LockingClause, RowLockMode, TableLock};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::collections::HashSet;
 use std::time::Duration;
@@ -104,6 +105,44 @@ pub(crate) async fn new_references(
     if names.is_empty() { Ok(()) } else { take(session, locks, spec.table, LockTarget::Shared(&names), cancel).await.map(drop) }
 }
 
+/// Shared by every FOR KEY SHARE on a table, and the prefix of its lock on each row.
+const KEY_LOCK: &[u8] = b"key ";
+
+/// Sessions of an earlier release remove keys without their locks.
+fn has_key_locks(catalog: &Catalog) -> bool {
+    catalog.codec >= codec::INCREMENTAL_COMMITS
+}
+
+/// The locks of FOR KEY SHARE on some table keys. Many escalate to one.
+fn key_locks(rows: &BinaryArray) -> Vec<Vec<u8>> {
+    if rows.len() > MAX_ROWS { vec![KEY_LOCK.to_vec()] } else { rows.iter().flatten().map(|key| [KEY_LOCK, key].concat()).collect() }
+}
+
+/// The locks that changes must take exclusively because they remove keys, if any.
+pub(crate) fn of_removal(point: &ReadPoint, table: ObjectId, changes: &DmlChanges) -> Result<Option<BinaryArray>> {
+    if changes.changes.is_empty() || !has_key_locks(point.catalog()) {
+        return Ok(None);
+    }
+    let names = key_locks(&removed_keys(&point.relation(table)?.1, changes)?);
+    Ok((!names.is_empty()).then(|| BinaryArray::from_iter_values(names)))
+}
+
+/// Waits for FOR KEY SHARE on the locked rows whose keys are removed.
+pub(crate) async fn removal(
+    session: &Session,
+    locks: &mut LockGuard,
+    table: ObjectId,
+    changes: &DmlChanges,
+    cancel: &CancelToken,
+) -> Result<()> {
+    if !changes.changes.is_empty()
+        && let Some(names) = of_removal(&query::latest(session, &[])?, table, changes)?
+    {
+        take(session, locks, table, LockTarget::Exclusive(&names), cancel).await?;
+    }
+    Ok(())
+}
+
 /// Locks a table until the transaction ends.
 pub(crate) async fn table(session: &mut Session, table: ObjectId, mode: TableLock, nowait: bool, cancel: &CancelToken) -> Result<()> {
     let (name, mut locks) = (BinaryArray::from_iter_values([DEFINITION_LOCK]), none(session));
@@ -127,42 +166,57 @@ fn not_available(session: &Session, what: &str, table: ObjectId) -> Error {
     Error::user(SqlState::LOCK_NOT_AVAILABLE, format!("could not obtain lock on {what} \"{name}\"")).with_hint("Try again later.")
 }
 
-/// The locks of a locking clause on some rows: the rows, and the key values that foreign keys lock when they reference them.
+/// The locks of a locking clause on some rows.
 struct SelectedLocks {
     table: ObjectId,
+    mode: RowLockMode,
     rows: BinaryArray,
-    is_exclusive: bool,
-    /// The referenced keys, which are locked in shared mode as in [`values`].
-    keys: BinaryArray,
-    values: BinaryArray,
+    /// Named locks on keys and their values.
+    shared: BinaryArray,
+    exclusive: BinaryArray,
 }
 
 impl SelectedLocks {
     fn of(point: &ReadPoint, clause: &LockingClause, found: &RecordBatch) -> Result<Self> {
-        let (mut keys, mut values) = (Vec::new(), Vec::new());
-        for (child, key) in point.catalog().referencing(clause.relation).filter(|_| clause.locks_keys) {
-            let spec = ResolvedForeignKey::new(point, child, key)?.parent_spec;
-            if found.num_rows() > MAX_ROWS {
-                values.push(spec.id);
-            } else if !keys.contains(&spec.id) {
-                values.extend(spec.values(found)?.bytes.iter().flatten().map(|value| reference_lock(&spec, value)));
-                keys.push(spec.id);
+        let (table, catalog) = (clause.relation, point.catalog());
+        let rows = table_keys(point, table, found)?;
+        let mode = if has_key_locks(catalog) && rows.len() <= MAX_ROWS { clause.mode } else { clause.mode.max(RowLockMode::Share) };
+        let (mut shared, mut exclusive) = (Vec::new(), Vec::new());
+        match mode {
+            RowLockMode::KeyShare => {
+                shared.extend(key_locks(&rows).into_iter().chain([KEY_LOCK.to_vec()]));
+                for (index, of) in catalog.unique_indexes(table).filter(|(_, of)| of.is_covering()) {
+                    let spec = KeySpec::of_index(index.id, of);
+                    shared.extend(spec.values(found)?.bytes.iter().flatten().map(|value| [&spec.id, value].concat()));
+                    shared.push(spec.id);
+                }
+            }
+            RowLockMode::Share | RowLockMode::NoKeyUpdate => {}
+            RowLockMode::Update => {
+                exclusive.extend(key_locks(&rows).into_iter().filter(|_| has_key_locks(catalog)));
+                for (child, key) in catalog.referencing(table) {
+                    let spec = ResolvedForeignKey::new(point, child, key)?.parent_spec;
+                    if rows.len() > MAX_ROWS {
+                        exclusive.push(spec.id);
+                    } else if !shared.contains(&spec.id) {
+                        exclusive.extend(spec.values(found)?.bytes.iter().flatten().map(|value| reference_lock(&spec, value)));
+                        shared.push(spec.id);
+                    }
+                }
             }
         }
-        let [keys, values] = [keys, values].map(BinaryArray::from_iter_values);
-        Ok(SelectedLocks {
-            table: clause.relation,
-            rows: table_keys(point, clause.relation, found)?,
-            is_exclusive: clause.is_exclusive,
-            keys,
-            values,
-        })
+        let [shared, exclusive] = [shared, exclusive].map(BinaryArray::from_iter_values);
+        Ok(SelectedLocks { table, mode, rows, shared, exclusive })
     }
 
     fn targets(&self) -> Vec<LockTarget<'_>> {
-        let mut targets = vec![if self.is_exclusive { LockTarget::Rows(Some(&self.rows)) } else { LockTarget::SharedRows(&self.rows) }];
-        targets
-            .extend([LockTarget::Shared(&self.keys), LockTarget::Exclusive(&self.values)].into_iter().filter(|_| !self.values.is_empty()));
+        let mut targets = match self.mode {
+            RowLockMode::KeyShare => Vec::new(),
+            RowLockMode::Share => vec![LockTarget::SharedRows(&self.rows)],
+            RowLockMode::NoKeyUpdate | RowLockMode::Update => vec![LockTarget::Rows(Some(&self.rows))],
+        };
+        targets.extend((!self.shared.is_empty()).then_some(LockTarget::Shared(&self.shared)));
+        targets.extend((!self.exclusive.is_empty()).then_some(LockTarget::Exclusive(&self.exclusive)));
         targets
     }
 

@@ -38,7 +38,7 @@ pub(crate) struct CommitRequest {
     pub catalog_changes: Vec<CatalogChange>,
     /// Jobs that the catalog changes give another plan.
     pub restarted: BTreeSet<JobId>,
-    /// Released when the rows are visible.
+    /// Released when the rows are visible, except for those that block DDL.
     pub locks: Option<LockGuard>,
     pub level: CommitLevel,
 }
@@ -47,6 +47,11 @@ impl CommitRequest {
     /// A durable write that needs no locks.
     pub fn unlocked(table: ObjectId, changes: DmlChanges) -> Self {
         CommitRequest { rows: vec![(table, changes)], ..CommitRequest::default() }
+    }
+
+    /// Whether the rows are for an open gate, and so valid in its generation only.
+    fn is_gated(&self) -> bool {
+        self.rows.iter().any(|(_, changes)| changes.generation.is_some())
     }
 
     /// Commits and waits as its level says. Returns the epoch of its rows. Once they are in an epoch, only the waiting can be cancelled.
@@ -91,10 +96,11 @@ impl Retryable for CommitSubmission<'_> {
 
     async fn attempt(&mut self, cancel: &CancelToken) -> Result<WriteReceipt> {
         let (coordinator, request) = (self.frontend.coordinator(), &mut self.request);
-        if self.jobs.len() > 1 {
+        let is_gated = request.is_gated();
+        if self.jobs.len() > 1 && !is_gated {
             cancel.race(coordinator.join(self.jobs.clone())).await?;
         }
-        if !request.catalog_changes.is_empty() {
+        if !request.catalog_changes.is_empty() && !is_gated {
             let token = *self.gate.get_or_insert_with(random::next_u64);
             let generations = cancel.race(coordinator.open_gate(token, self.jobs.clone(), !request.restarted.is_empty())).await?;
             for (table, changes) in &mut request.rows {
@@ -110,11 +116,11 @@ impl Retryable for CommitSubmission<'_> {
     }
 
     async fn retry_reason(&mut self, error: &Error) -> Option<RetryReason> {
-        // Rows for an open gate are valid in its generation only.
-        if self.request.rows.iter().any(|(_, changes)| changes.generation.is_some()) {
-            return None;
-        }
-        RetryReason::of(error, RetryReason::DomainSplit).filter(|reason| *reason != RetryReason::DomainSplit || self.jobs.len() > 1)
+        RetryReason::of(error, RetryReason::DomainSplit).filter(|reason| match reason {
+            // The rows may also have overtaken the barrier that announces the merge.
+            RetryReason::DomainSplit => self.jobs.len() > 1,
+            _ => !self.request.is_gated(),
+        })
     }
 }
 
@@ -139,12 +145,12 @@ impl CommitSubmission<'_> {
         }
         let (owner, locks) = (frontend.clone(), self.request.locks.take());
         let mut visible = Box::pin(async move {
-            let _locks = locks;
-            within_commit_timeout(&owner, owner.coordinator().wait_collected(job, generation, epoch)).await
+            within_commit_timeout(&owner, owner.coordinator().wait_collected(job, generation, epoch)).await?;
+            Ok::<_, Error>(locks.map(LockGuard::without_row_locks))
         });
         tokio::select! {
             biased;
-            result = &mut visible => result?,
+            result = &mut visible => self.request.locks = result?,
             reason = cancel.cancelled() => {
                 spawn::task("locks of a write", visible);
                 return Err(reason.error());

@@ -52,7 +52,8 @@ async fn run_once(session: &mut Session, dml: &DmlStatement, parameters: &[Array
     let mut reads = dml.reads.clone();
     reads.extend((!reads.contains(&dml.relation)).then_some(dml.relation));
     let (serving, numbers, mut held) = (session.frontend.serving().clone(), session.numbers.clone(), locks::none(session));
-    for attempt in 0..ATTEMPTS {
+    let mut has_table_lock = false;
+    for _ in 0..ATTEMPTS {
         // A change is computed from the newest rows, whatever the session's freshness is.
         let point = match dml.kind {
             _ if !dml.locking.is_empty() => {
@@ -81,8 +82,18 @@ async fn run_once(session: &mut Session, dml: &DmlStatement, parameters: &[Array
             let needs_locks = !done.changes.is_empty() || session.transaction.is_open();
             let waited = needs_locks && lock_written(session, &mut held, &relation, &done.changes, keys.as_ref(), cancel).await?;
             // Rows computed under a table lock need no recheck. Snapshot transactions are checked when their rows are buffered.
-            let is_true = dml.kind == DmlKind::Insert || isolation::has_snapshot(session) || (keys.is_none() && attempt > 0);
+            let is_true = dml.kind == DmlKind::Insert || isolation::has_snapshot(session) || has_table_lock;
+            has_table_lock |= keys.is_none();
             if !is_true && (waited || !is_current(session, &point, relation.id, keys.as_ref(), cancel).await?) {
+                continue;
+            }
+            if let Some(names) = locks::of_removal(&point, relation.id, &done.changes)?
+                && !session.transaction.created.contains(&relation.id)
+                && !cancel.race(held.try_lock(relation.id, LockTarget::Exclusive(&names))).await?
+            {
+                // The holder of FOR KEY SHARE may go on to update the rows, so they are not locked during the wait.
+                (held, has_table_lock) = (locks::none(session), false);
+                Box::pin(locks::take(session, &mut held, relation.id, LockTarget::Exclusive(&names), cancel)).await?;
                 continue;
             }
             done
@@ -180,6 +191,7 @@ pub(super) async fn resolve(session: &Session, table: &Relation, insertion: Inse
         // It may change rows with other primary keys than the new ones, or move rows to such keys.
         let (touched, known) = (all_touched(table, &desc, &done.changes)?, locked.iter().collect::<std::collections::HashSet<_>>());
         if touched.iter().all(|key| known.contains(&key)) {
+            locks::removal(session, held, table.id, &done.changes, cancel).await?;
             return Ok(done);
         }
         locks::rows(session, held, table.id, Some(&touched), cancel).await?;

@@ -20,6 +20,8 @@ pub(crate) const AS_LIMIT: &str = "\u{3}limit";
 pub(crate) const SESSION_GAP: &str = "\u{3}session gap";
 /// `FOR NO KEY UPDATE` is `FOR UPDATE OF NO_KEY FOR SHARE`.
 pub(crate) const NO_KEY: &str = "\u{3}no key";
+/// `FOR KEY SHARE` is `FOR SHARE OF KEY_ONLY FOR SHARE`.
+pub(crate) const KEY_ONLY: &str = "\u{3}key only";
 /// The column that DO NOTHING sets in MERGE.
 const NOTHING: &str = "\u{3}nothing";
 
@@ -166,7 +168,7 @@ fn rule(before: &str, ahead: &[&str], next_is_name: bool, bracket: &mut BracketS
         }
         (_, ["using", sign @ ("<" | ">"), ..]) => (2, vec![key(if *sign == "<" { "ASC" } else { "DESC" })]),
         ("for", ["no", "key", "update", ..]) => (3, vec![key("UPDATE"), key("OF"), mark(NO_KEY), key("FOR"), key("SHARE")]),
-        ("for", ["key", "share", ..]) => (1, Vec::new()),
+        ("for", ["key", "share", ..]) => (2, vec![key("SHARE"), key("OF"), mark(KEY_ONLY), key("FOR"), key("SHARE")]),
         ("", ["::", "interval", "preceding" | "following", ..]) => (2, Vec::new()),
         (_, [":=", ..]) => (1, vec![Token::RArrow]),
         (_, ["trim", "(", "from", ..]) => (3, vec![key("btrim"), Token::LParen]),

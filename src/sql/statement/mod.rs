@@ -366,6 +366,15 @@ pub struct QueryEmbedding {
     pub text: Arc<eddyline_expr::direct::DirectExpr>,
 }
 
+/// PostgreSQL's row-level lock modes, weakest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RowLockMode {
+    KeyShare,
+    Share,
+    NoKeyUpdate,
+    Update,
+}
+
 /// Rows that a SELECT locks in a transaction block.
 #[derive(Clone, Debug)]
 pub struct LockingClause {
@@ -373,10 +382,7 @@ pub struct LockingClause {
     pub relation: ObjectId,
     /// The query for the stored rows, including hidden columns. It has the parameters of the SELECT.
     pub rows: BoundQuery,
-    /// FOR UPDATE or FOR NO KEY UPDATE.
-    pub is_exclusive: bool,
-    /// FOR UPDATE: foreign keys cannot come to reference the rows either.
-    pub locks_keys: bool,
+    pub mode: RowLockMode,
     /// NOWAIT: fail if another transaction has locked a row.
     pub nowait: bool,
     /// SKIP LOCKED: such rows are left out.

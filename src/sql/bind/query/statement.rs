@@ -2,9 +2,9 @@
 
 use super::{lookup, origin};
 use crate::bind::Binder;
-use crate::parse::token_rewrites::NO_KEY;
+use crate::parse::token_rewrites::{KEY_ONLY, NO_KEY};
 use crate::parse::{StatementTree, parse};
-use crate::statement::{LockingClause, SelectQuery};
+use crate::statement::{LockingClause, RowLockMode, SelectQuery};
 use crate::unnest::unnest;
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::logical_expr::LogicalPlan;
@@ -102,6 +102,24 @@ pub(crate) fn locked_rows(binder: &Binder<'_>, parameters: &[DataType]) -> Resul
     binder.locking.take().iter().filter(has_rows).map(|query| locking(binder, query, parameters)).collect()
 }
 
+fn strongest_mode(locks: &[ast::LockClause]) -> RowLockMode {
+    let (mut strongest, mut locks) = (RowLockMode::KeyShare, locks.iter());
+    while let Some(lock) = locks.next() {
+        let is_marked = lock.of.as_ref().is_some_and(|name| [NO_KEY, KEY_ONLY].iter().any(|mark| name.to_string().contains(mark)));
+        if is_marked {
+            // The next clause only carries this one's options.
+            locks.next();
+        }
+        strongest = strongest.max(match (lock.lock_type, is_marked) {
+            (ast::LockType::Share, true) => RowLockMode::KeyShare,
+            (ast::LockType::Share, false) => RowLockMode::Share,
+            (ast::LockType::Update, true) => RowLockMode::NoKeyUpdate,
+            (ast::LockType::Update, false) => RowLockMode::Update,
+        });
+    }
+    strongest
+}
+
 /// The rows that one clause locks: those of one table.
 fn locking(binder: &Binder<'_>, query: &Query, parameters: &[DataType]) -> Result<LockingClause> {
     let refused = || {
@@ -133,12 +151,10 @@ fn locking(binder: &Binder<'_>, query: &Query, parameters: &[DataType]) -> Resul
     let listed = planned.names.drain(..planned.names.len() - relation.columns.len()).len();
     let stored = super::plans::columns(&planned.plan).split_off(listed);
     planned.plan = super::plans::project(planned.plan, stored)?;
-    let updates = || query.locks.iter().filter(|lock| lock.lock_type == ast::LockType::Update);
     Ok(LockingClause {
-        is_exclusive: updates().next().is_some(),
         relation: relation.id,
         rows: planned.bound(),
-        locks_keys: updates().any(|lock| lock.of.as_ref().is_none_or(|name| !name.to_string().contains(NO_KEY))),
+        mode: strongest_mode(&query.locks),
         nowait: has(ast::NonBlock::Nowait),
         skips_locked: has(ast::NonBlock::SkipLocked),
     })
