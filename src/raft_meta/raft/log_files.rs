@@ -50,14 +50,19 @@ impl RaftLogFiles {
             std::fs::create_dir_all(dir).map_err(|e| Error::unavailable(format!("cannot create {}: {e}", dir.display())))?;
         }
         let mut files = RaftLogFiles { db: open_database(path)?, wal_path: path.with_extension("wal"), wal: None, has_failed: false };
-        let (cached, snapshot) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| files.recover().and_then(|()| load(&files.db))))
-            .unwrap_or_else(|_| Err("it cannot be read".to_owned()))
-            .map_err(|e| codec::unreadable(format_args!("meta file {}", path.display()), e))?;
+        let entries = read_or_refuse(path, || files.unmoved_entries())?;
+        // A full disk is no damage.
+        let moved = read_or_refuse(path, || match files.transact(|log, _| insert_entries(log, &entries)) {
+            Err(redb::Error::Io(e)) => Ok(Err(e)),
+            other => other.map(Ok).map_err(|e| e.to_string()),
+        })?;
+        moved.map_err(|e| Error::unavailable(format!("cannot write meta file {}: {e}", path.display())))?;
+        let (cached, snapshot) = read_or_refuse(path, || load(&files.db))?;
         Ok((files, cached, snapshot))
     }
 
-    /// Checks the format, and moves the entries that a crash left in the write-ahead log.
-    fn recover(&mut self) -> std::result::Result<(), String> {
+    /// Checks the format, and reads the entries that a crash left in the write-ahead log.
+    fn unmoved_entries(&self) -> std::result::Result<EncodedEntries, String> {
         let entries = match read_meta(&self.db, FORMAT).map_err(|e| e.to_string())?.as_deref() {
             None | Some(FORMAT_WITHOUT_WAL) => Vec::new(),
             Some(FORMAT_WITH_WAL) => {
@@ -67,7 +72,7 @@ impl RaftLogFiles {
             Some(v) if v.starts_with(b"eddyline-meta-") => return Err(format!("it {} ({})", codec::NEWER, String::from_utf8_lossy(v))),
             Some(v) => return Err(format!("format {:?} is not known to this program", String::from_utf8_lossy(v))),
         };
-        self.transact(|log, _| insert_entries(log, &entries)).map_err(|e| e.to_string())
+        Ok(entries)
     }
 
     /// One fsync. `may_use_wal`: no release without a write-ahead log can follow this one any more.
@@ -123,6 +128,13 @@ impl RaftLogFiles {
         self.has_failed = false;
         Ok(())
     }
+}
+
+/// Reports an error, or a panic of redb, as an unreadable file.
+fn read_or_refuse<T>(path: &Path, read: impl FnOnce() -> std::result::Result<T, String>) -> Result<T> {
+    std::panic::catch_unwind(std::panic::AssertUnwindSafe(read))
+        .unwrap_or_else(|_| Err("it cannot be read".to_owned()))
+        .map_err(|e| codec::unreadable(format_args!("meta file {}", path.display()), e))
 }
 
 fn insert_entries(log: &mut LogTable<'_>, entries: &EncodedEntries) -> redb::Result {
