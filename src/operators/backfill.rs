@@ -85,7 +85,8 @@ pub struct BackfillSpec {
 impl BackfillOperator {
     /// A reader that has done nothing yet.
     pub fn new(spec: BackfillSpec) -> Result<Self> {
-        let weighted = spec.edge_columns < spec.upstream.schema.fields().len();
+        // The edge also lacks the columns that were added to a table after the plan was made. Those are stored as nullable.
+        let weighted = spec.upstream.schema.fields().get(spec.edge_columns).is_some_and(|field| !field.is_nullable());
         Ok(BackfillOperator {
             weighted,
             progress: spec.progress.id,

@@ -4,7 +4,7 @@ use super::driver::{MemoryTables, OperatorDriver};
 use super::rows::{ModelRow, TextBag, accumulate, chunk, random_row, schema, table};
 use crate::backfill::{BackfillOperator, BackfillSpec};
 use crate::materialize::{MultisetMaterializer, OverwriteMaterializer};
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Field, Schema};
 use eddyline_protocol::{BarrierKind, TableDesc};
 use eddyline_types::{Chunk, TableId};
 use rand::RngExt;
@@ -22,13 +22,15 @@ fn progress() -> TableDesc {
 }
 
 pub fn upstream(weighted: bool) -> OperatorDriver {
-    let mut columns = COLUMNS.to_vec();
     if weighted {
-        columns.push(("_weight", DataType::Int64));
-        let tables = MemoryTables::new([table(1, "up", &columns, &[0, 1], 2), progress()]);
+        let mut desc = table(1, "up", &COLUMNS, &[0, 1], 2);
+        let mut fields = desc.schema.fields().to_vec();
+        fields.push(Field::new("_weight", DataType::Int64, false).into());
+        desc.schema = Schema::new(fields).into();
+        let tables = MemoryTables::new([desc, progress()]);
         return OperatorDriver::started(tables, |tables| Box::new(MultisetMaterializer::new(tables.desc(TableId(1))).unwrap()));
     }
-    let tables = MemoryTables::new([table(1, "up", &columns, &[0], 1), progress()]);
+    let tables = MemoryTables::new([table(1, "up", &COLUMNS, &[0], 1), progress()]);
     OperatorDriver::started(tables, |tables| Box::new(OverwriteMaterializer::new(tables.desc(TableId(1))).unwrap()))
 }
 
@@ -84,6 +86,20 @@ impl BackfillFixture {
         accumulate(&mut bag, &chunk);
         bag
     }
+}
+
+#[test]
+fn a_column_added_after_planning_is_no_weight() {
+    let columns = [COLUMNS[0].clone(), COLUMNS[1].clone(), ("added", DataType::Int64)];
+    let tables = MemoryTables::new([table(1, "up", &columns, &[0], 1), progress()]);
+    let mut up = OperatorDriver::started(tables, |tables| Box::new(OverwriteMaterializer::new(tables.desc(TableId(1))).unwrap()));
+    up.push(0, chunk(&schema(&columns), &[(vec![Some(1), Some(2), Some(4)], 1)]));
+    up.barrier(BarrierKind::Checkpoint);
+    let (mut pair, mut output) = (BackfillFixture::attach(up), TextBag::new());
+    for _ in 0..3 {
+        pair.barrier(BarrierKind::Checkpoint).iter().chain(&pair.backfill.background()).for_each(|c| accumulate(&mut output, c));
+    }
+    assert_eq!(output.into_values().collect::<Vec<_>>(), [1]);
 }
 
 #[test]
