@@ -20,6 +20,7 @@ use crate::sequences::SessionSequenceAllocator;
 use crate::session_catalog::SessionCatalog;
 use crate::transaction::SessionTransaction;
 use crate::variables::{NO_ROLE, SessionVariables};
+use crate::write::plan_validity::PlanDependencies;
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_env::{clock, failpoint, spawn};
@@ -134,8 +135,8 @@ pub struct Session {
     /// Cursors over changes.
     pub(crate) feeds: BTreeMap<String, FeedCursor>,
     pub(crate) wire_statements: WireStatements,
-    /// The catalog in which the running statement has resolved its names.
-    pub(crate) bound_in: Option<Arc<Catalog>>,
+    /// Those of the running statement.
+    pub(crate) dependencies: Option<PlanDependencies>,
     /// The COPY FROM STDIN that waits for its rows, with the catalog that it was bound in.
     pub(crate) pending_copy: Option<(SessionStatement, Arc<Catalog>)>,
     /// The frontiers already read, to detect a rollback past them.
@@ -191,7 +192,7 @@ impl Session {
             cursors: BTreeMap::new(),
             feeds: BTreeMap::new(),
             wire_statements: WireStatements::default(),
-            bound_in: None,
+            dependencies: None,
             pending_copy: None,
             seen: BTreeMap::new(),
             times: Vec::new(),

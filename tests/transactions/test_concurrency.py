@@ -1,32 +1,13 @@
-"""Concurrent sessions have the results that they have in PostgreSQL. Every test runs on both, except where the design differs.
-
-A script has one step per line, and starts with the tables of `TABLES` that it names:
-
-    a: SQL                  session `a` runs a query, which must succeed
-    a: SQL => 1 10, 2 20    its rows in any order, or `no rows`, or `error 40001`
-    a: SQL => waits         it must not finish yet
-    a: ... => 1 10          it now finishes; the result is optional
-    a: COPY .. <<< 1,10     the input of COPY
-    a: prepared SQL         a named statement of the extended protocol, which is parsed only once
-"""
+"""Concurrent sessions have the results that they have in PostgreSQL. Every test runs on both, except where the design differs."""
 
 import contextlib
-import re
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import ThreadPoolExecutor
 
-import psycopg
 import pytest
 
-from harness import TIMEOUT, Server, connect, server_scope, unique_name
+from harness import TIMEOUT, Server, server_scope
+from transactions.interleaving import Sessions
 
-# On a loaded machine a missing lock can go unnoticed in this time. No expected result depends on it.
-WAIT_SECONDS = 0.1
-TABLES = {
-    "t": "CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 10), (2, 20)",
-    "spare": "CREATE TABLE spare (id int PRIMARY KEY, v int)",
-    "child": "CREATE TABLE child (parent int REFERENCES t ON DELETE CASCADE)",
-    "events": "CREATE TABLE events (id int PRIMARY KEY, at timestamptz DEFAULT now())",
-}
 WRITES = {
     "INSERT": "INSERT INTO t VALUES (3, 30)",
     "COPY": "COPY t (id, v) FROM STDIN (FORMAT csv) <<< 3,30",
@@ -45,61 +26,6 @@ DDL = {
     "UNIQUE": ("CREATE UNIQUE INDEX ON t (v)", "=> error 23505", "SELECT id FROM t => 1, 2, 3"),
 }
 eddyline_only = pytest.mark.parametrize("system", [pytest.param("eddyline", marks=pytest.mark.cluster_sample)], indirect=True)
-
-
-def execute(connection, statement):
-    try:
-        if statement.startswith("COPY"):
-            command, _, line = statement.partition(" <<< ")
-            with connection.cursor().copy(command) as copy:
-                copy.write(f"{line}\n")
-            return "no rows"
-        cursor = connection.execute(statement.removeprefix("prepared "), prepare=statement.startswith("prepared "))
-        return ", ".join(sorted(" ".join(map(str, row)) for row in (cursor if cursor.description else []))) or "no rows"
-    except psycopg.Error as error:
-        print(f"{statement}: {error}")
-        return f"error {error.sqlstate}"
-
-
-class Sessions:
-    """Named connections to a new schema."""
-
-    def __init__(self, url):
-        self.url, self.schema = url, unique_name("script")
-        self.connections, self.pending, self.pool = {}, {}, ThreadPoolExecutor(4)
-        self["a"].execute(f"CREATE SCHEMA {self.schema}")
-
-    def __getitem__(self, name):
-        if name not in self.connections:
-            options = f"-c search_path={self.schema} -c statement_timeout={TIMEOUT}s -c lock_timeout=10s"
-            self.connections[name] = connect(self.url, options=options, prepare_threshold=1000)
-        return self.connections[name]
-
-    def run(self, script):
-        for table, setup in TABLES.items():
-            if re.search(rf"\b{table}\b", script):
-                self["a"].execute(setup)
-        for line in script.strip().splitlines():
-            self.step(line.strip())
-        assert not self.pending
-
-    def step(self, line):
-        name, statement, expected = re.fullmatch(r"(\w+): (.*?)(?: => (.*))?", line).groups()
-        if statement != "...":
-            self.pending[name] = self.pool.submit(execute, self[name], statement)
-        if expected == "waits":
-            assert not wait([self.pending[name]], WAIT_SECONDS).done, f"{line}, but it ended with {self.pending[name].result()}"
-            return
-        found = self.pending.pop(name).result()
-        assert found == expected if expected else not found.startswith("error"), f"{line}, but found {found}"
-
-    def close(self):
-        # Idle sessions go first, since the others wait for their locks.
-        for name in sorted(self.connections, key=lambda name: name in self.pending):
-            if name in self.pending:
-                wait([self.pending[name]])
-            self[name].close()
-        self.pool.shutdown()
 
 
 @pytest.fixture(scope="module")
@@ -544,3 +470,74 @@ def test_old_snapshot_reads_with_the_new_catalog(sessions, ddl, check):
         a: BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE spare
         b: ALTER TABLE t {ddl}
         a: {check}""")
+
+
+@pytest.mark.parametrize("statement", ["DELETE FROM t WHERE id IN ({})", "MERGE INTO t USING ({}) s ON id = n WHEN MATCHED THEN DELETE"])
+@pytest.mark.parametrize(
+    ("kind", "change"),
+    [
+        ("TABLE", "ALTER TABLE picked RENAME TO replaced; CREATE TABLE picked AS SELECT 2 AS n"),
+        ("TABLE", "ALTER TABLE picked DROP n; ALTER TABLE picked ADD n int DEFAULT 2"),
+        ("VIEW", "CREATE OR REPLACE VIEW picked AS SELECT 0 AS other, 2 AS n"),
+    ],
+)
+def test_waiting_write_binds_what_it_reads(sessions, statement, kind, change):
+    sessions.run(f"""
+        a: CREATE {kind} picked AS SELECT 0 AS other, 1 AS n
+        a: BEGIN; LOCK t; {change}
+        b: {statement.format("SELECT n FROM picked")} => waits
+        a: COMMIT
+        b: ...
+        a: SELECT id FROM t => 1""")
+
+
+@pytest.mark.parametrize(
+    ("statement", "with_index", "without"),
+    [("INSERT INTO t VALUES (3, 10) ON CONFLICT DO NOTHING RETURNING id", "no rows", "3"), ("UPDATE t SET v = v WHERE v = 10 RETURNING id", "1", "1")],
+)
+def test_waiting_write_binds_to_the_current_indexes(sessions, statement, with_index, without):
+    sessions.run(f"""
+        a: BEGIN; CREATE UNIQUE INDEX by_v ON t (v)
+        b: {statement} => waits
+        a: COMMIT
+        b: ... => {with_index}
+        a: BEGIN; DROP INDEX by_v
+        b: {statement} => waits
+        c: SELECT id FROM t WHERE v = 20 FOR UPDATE => waits
+        a: COMMIT
+        b: ... => {without}
+        c: ... => 2""")
+
+
+@pytest.mark.parametrize("waiting", ["SELECT id FROM t WHERE id = 1 FOR UPDATE", "DELETE FROM t WHERE id = 1 RETURNING id"])
+def test_referencing_transaction_locks_the_parent_before_its_waiter(sessions, waiting):
+    sessions.run(f"""
+        a: BEGIN; INSERT INTO child VALUES (1)
+        b: {waiting} => waits
+        a: UPDATE t SET v = 0 WHERE id = 1; SELECT id FROM t WHERE id = 1 FOR UPDATE; COMMIT
+        b: ... => 1""")
+
+
+@pytest.mark.parametrize(("order", "first", "second"), [("ASC", 1, 2), ("DESC", 2, 1)])
+def test_ordered_locking_does_not_deadlock(sessions, order, first, second):
+    sessions.run(f"""
+        a: BEGIN; UPDATE t SET v = 3 WHERE id = {first}
+        b: SELECT v FROM t ORDER BY id {order} FOR UPDATE => waits
+        a: UPDATE t SET v = 4 WHERE id = {second}; COMMIT
+        b: ... => 3, 4""")
+
+
+@pytest.mark.parametrize(("change", "result"), [("UPDATE t SET v = 0", "10"), ("DELETE FROM t", "error 40001")])
+def test_key_share_in_a_snapshot_conflicts_only_with_a_removal(sessions, change, result):
+    sessions.run(f"""
+        a: BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t
+        b: {change}
+        a: SELECT v FROM t WHERE id = 1 FOR KEY SHARE => {result}""")
+
+
+def test_waiting_insert_does_not_copy_a_dropped_column(sessions):
+    sessions.run("""
+        a: BEGIN; LOCK spare; ALTER TABLE t DROP v; ALTER TABLE t ADD v int DEFAULT 8
+        b: INSERT INTO spare SELECT id, v FROM t RETURNING v => waits
+        a: COMMIT
+        b: ... => 8, 8""")

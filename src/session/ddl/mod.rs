@@ -116,7 +116,7 @@ impl<'a> DdlRun<'a> {
     async fn steps(&mut self, steps: &[DdlStep]) -> Result<()> {
         let _locks = self.lock_tables(steps).await?;
         // Its own steps may rename or replace the tables.
-        self.session.bound_in = None;
+        self.session.dependencies = None;
         for step in steps {
             self.cancel.check()?;
             commit::fail_point("statement")?;

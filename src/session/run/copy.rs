@@ -6,6 +6,7 @@ use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::prepared::BindEnvironment;
 use crate::run::query;
 use crate::session::{Session, SessionStatement};
+use crate::write::plan_validity::PlanDependencies;
 use crate::write::retry::{RetryReason, Retryable, StatementStart, with_retries};
 use crate::write::statement;
 use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, new_null_array};
@@ -89,9 +90,9 @@ impl Retryable for RowInsert<'_> {
             }
             None => copy,
         };
-        self.session.bound_in = Some(catalog);
+        self.session.dependencies = Some(PlanDependencies::new(catalog));
         let done = write_rows(self.session, &copy, self.rows.clone(), cancel).await;
-        self.session.bound_in = None;
+        self.session.dependencies = None;
         done
     }
 

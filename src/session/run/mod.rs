@@ -26,6 +26,7 @@ use crate::ddl;
 use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::prepared::{BindEnvironment, PreparedStatement};
 use crate::session::Session;
+use crate::write::plan_validity::PlanDependencies;
 use crate::write::retry::{RetryReason, Retryable, StatementStart, with_retries};
 use crate::write::{commit, compound, statement};
 use arrow::array::ArrayRef;
@@ -93,7 +94,7 @@ impl Retryable for StatementRun<'_> {
             self.catalog = Some(self.session.view.stored());
             self.bound = self.prepared.rebound(self.session)?;
         }
-        self.session.bound_in = self.catalog.take();
+        self.session.dependencies = self.catalog.take().map(PlanDependencies::new);
         let done = match &*self.bound {
             // Bypass `dispatch`, whose future is as large as that of its largest statement.
             BoundStatement::Query(select) => Box::pin(query::select(self.session, select, self.parameters, cancel)).await,
@@ -101,7 +102,7 @@ impl Retryable for StatementRun<'_> {
             BoundStatement::Transaction(statement) => Box::pin(control::run(self.session, statement, cancel)).await,
             bound => dispatch(self.session, bound, self.parameters, cancel).await,
         };
-        self.session.bound_in = None;
+        self.session.dependencies = None;
         done
     }
 

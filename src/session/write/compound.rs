@@ -106,6 +106,7 @@ async fn collect(
 ) -> Result<StatementOutcome> {
     let mut reads = statement.reads.clone();
     reads.extend(statement.modifications().map(|step| step.relation));
+    locks::depend_on(session, &reads);
     query::pin(session, &reads, cancel).await?;
     let mut held = locks::none(session);
     let locked = statement

@@ -155,6 +155,8 @@ pub(crate) async fn collect_checked(session: &mut Session, changes: Vec<(Arc<Rel
 
 /// The same for changes that were not computed from the transaction's snapshot.
 pub(crate) async fn collect_enforced(session: &mut Session, changes: Vec<(Arc<Relation>, DmlChanges)>, cancel: &CancelToken) -> Result<()> {
+    // Once rows are collected, the statement cannot be run again.
+    locks::depend_on(session, &[]);
     let mut statement = ConstraintEnforcer { checks: Vec::new(), actions: VecDeque::new(), cancel };
     for (table, changes) in &changes {
         statement.collect(session, table, changes).await?;

@@ -100,6 +100,15 @@ pub(crate) async fn check_unchanged(session: &Session, table: ObjectId, keys: &B
     if cancel.race(locks::none(session).is_written_since(table, rows, since)).await? { Err(concurrent_update()) } else { Ok(()) }
 }
 
+/// Refuses FOR KEY SHARE on rows that have lost their primary key or a unique key since the snapshot.
+pub(crate) async fn check_keys_unchanged(before: &ReadPoint, now: &ReadPoint, table: ObjectId, keys: &BinaryArray) -> Result<()> {
+    let unique = now.catalog().unique_indexes(table).filter(|(_, index)| index.is_covering());
+    let columns = Vec::from_iter(unique.flat_map(|(_, index)| index.columns.iter().copied()).collect::<BTreeSet<_>>());
+    let before = RelationReader::new(before, table)?.get(keys, &columns).await?;
+    let now = RelationReader::new(now, table)?.get(keys, &columns).await?;
+    if before.0 == now.0 && before.1.columns() == now.1.columns() { Ok(()) } else { Err(concurrent_update()) }
+}
+
 /// Refuses the commit of a serializable transaction that writes, if it would not read the same now.
 pub(crate) async fn validate_reads(session: &mut Session, cancel: &CancelToken) -> Result<()> {
     let Some((log, snapshot)) = session.transaction.read_log.clone().zip(session.transaction.snapshot.clone()) else { return Ok(()) };

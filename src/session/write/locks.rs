@@ -10,11 +10,11 @@ use eddyline_protocol::{Catalog, codec};
 use eddyline_serving::write::constraints::ResolvedForeignKey;
 use eddyline_serving::write::keys::{EncodedKeyValues, KeySpec, table_keys};
 use eddyline_serving::write::locks::MAX_ROWS;
-use eddyline_serving::write::rows::{altered, are_unchanged, removed_keys};
+use eddyline_serving::write::rows::{are_unchanged, removed_keys};
 use eddyline_serving::{CancelToken, DmlExecution, LockGuard, ReadPoint};
 use eddyline_sql::statement::{LockingClause, RowLockMode, TableLock};
-use eddyline_types::{Error, ObjectId, Result, SqlState};
-use std::collections::HashSet;
+use eddyline_types::{Chunk, Error, ObjectId, Result, SqlState};
+use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 pub(crate) fn none(session: &Session) -> LockGuard {
@@ -30,7 +30,7 @@ pub(crate) async fn wait(locks: &mut LockGuard, table: ObjectId, target: LockTar
     }
 }
 
-/// Acquires a lock within `lock_timeout`. Returns whether it waited. Fails if the statement must resolve the table's name again.
+/// Acquires a lock within `lock_timeout`. Returns whether it waited. Fails if the statement must be bound again.
 pub(crate) async fn take(
     session: &Session,
     locks: &mut LockGuard,
@@ -39,22 +39,47 @@ pub(crate) async fn take(
     cancel: &CancelToken,
 ) -> Result<bool> {
     if session.transaction.created.contains(&table) || cancel.race(locks.try_lock(table, target)).await? {
-        return check_name(session, table).map(|()| false);
+        return check_plan(session, table, false).map(|()| false);
     }
     // The holder may only be waiting for a barrier to make its write visible.
     session.frontend.coordinator().request_barrier(table.into()).await?;
     cancel.race(wait(locks, table, target, session.variables.millis("lock_timeout"))).await?;
     // It may have been DDL on another frontend.
     session.frontend.coordinator().catch_up().await;
-    check_name(session, table).map(|()| true)
+    check_plan(session, table, true).map(|()| true)
 }
 
-/// Fails if a table was renamed, replaced or dropped since the statement was bound.
-fn check_name(session: &Session, table: ObjectId) -> Result<()> {
-    let Some(bound) = session.bound_in.as_ref().and_then(|catalog| catalog.relations.get(&table)) else { return Ok(()) };
-    let catalog = session.view.stored();
-    let now = catalog.relations.get(&table).filter(|_| !catalog.staged.contains_key(&table));
-    if now.is_some_and(|now| now.name == bound.name && now.schema_name == bound.schema_name) { Ok(()) } else { Err(altered(bound)) }
+fn check_plan(session: &Session, locked: ObjectId, has_waited: bool) -> Result<()> {
+    session.dependencies.as_ref().map_or(Ok(()), |dependencies| dependencies.check(&session.view.stored(), locked, has_waited))
+}
+
+/// Sets the relations whose definitions are checked after each lock.
+pub(crate) fn depend_on(session: &mut Session, relations: &[ObjectId]) {
+    if let Some(dependencies) = &mut session.dependencies {
+        dependencies.relations = relations.to_vec();
+    }
+}
+
+/// After so many waits for single locks, a statement takes them in order and keeps them, so that it cannot starve.
+pub(crate) const SINGLE_WAITS: usize = 8;
+
+/// Waits for one lock of a target that another session holds. Taking the others meanwhile could deadlock with that session.
+pub(crate) async fn take_contended(session: &Session, table: ObjectId, target: LockTarget<'_>, cancel: &CancelToken) -> Result<LockGuard> {
+    let mut held = none(session);
+    let (names, of): (_, fn(&BinaryArray) -> LockTarget<'_>) = match target {
+        LockTarget::Rows(Some(keys)) if keys.len() <= MAX_ROWS => (keys, |keys| LockTarget::Rows(Some(keys))),
+        LockTarget::SharedRows(keys) if keys.len() <= MAX_ROWS => (keys, |keys| LockTarget::SharedRows(keys)),
+        LockTarget::Shared(names) => (names, |names| LockTarget::Shared(names)),
+        LockTarget::Exclusive(names) => (names, |names| LockTarget::Exclusive(names)),
+        _ => return take(session, &mut held, table, target, cancel).await.map(|_| held),
+    };
+    let mut names = names.clone();
+    while names.len() > 1 {
+        let first = names.slice(0, names.len() / 2);
+        let is_free = cancel.race(none(session).try_lock(table, of(&first))).await?;
+        names = if is_free { names.slice(first.len(), names.len() - first.len()) } else { first };
+    }
+    take(session, &mut held, table, of(&names), cancel).await.map(|_| held)
 }
 
 /// Locks rows by their table keys; `None`: all. Even without any, the session then counts as a writer of the table.
@@ -123,11 +148,22 @@ pub(crate) fn of_removal(point: &ReadPoint, table: ObjectId, changes: &DmlChange
     if changes.changes.is_empty() || !has_key_locks(point.catalog()) {
         return Ok(None);
     }
-    let names = key_locks(&removed_keys(&point.relation(table)?.1, changes)?);
+    let mut names = key_locks(&removed_keys(&point.relation(table)?.1, changes)?);
+    let is_small = changes.changes.iter().map(Chunk::num_rows).sum::<usize>() <= MAX_ROWS;
+    for (child, key) in point.catalog().referencing(table).filter(|_| is_small) {
+        let spec = ResolvedForeignKey::new(point, child, key)?.parent_spec;
+        let mut weights = BTreeMap::new();
+        for chunk in &changes.changes {
+            for (row, value) in spec.values(chunk.batch())?.bytes.iter().enumerate() {
+                *weights.entry(value.map(|value| reference_lock(&spec, value))).or_insert(0) += chunk.weight(row);
+            }
+        }
+        names.extend(weights.into_iter().filter(|(_, weight)| *weight < 0).filter_map(|(name, _)| name));
+    }
     Ok((!names.is_empty()).then(|| BinaryArray::from_iter_values(names)))
 }
 
-/// Waits for FOR KEY SHARE on the locked rows whose keys are removed.
+/// Waits for FOR KEY SHARE and new references on the locked rows whose keys are removed.
 pub(crate) async fn removal(
     session: &Session,
     locks: &mut LockGuard,
@@ -222,12 +258,15 @@ impl SelectedLocks {
 
     /// Takes all or none. It holds none while it waits: a writer may take the row and the value in either order.
     async fn acquire(&self, session: &Session, locks: &mut LockGuard, waits: bool, cancel: &CancelToken) -> Result<bool> {
-        let mut contended = None;
+        let (mut contended, mut rounds) = (None, 0);
         'again: loop {
             let mut held = none(session);
-            if let Some(target) = contended {
-                take(session, &mut held, self.table, target, cancel).await?;
+            match contended {
+                Some(target) if rounds <= SINGLE_WAITS => held = take_contended(session, self.table, target, cancel).await?,
+                Some(target) => drop(take(session, &mut held, self.table, target, cancel).await?),
+                None => {}
             }
+            rounds += 1;
             for target in self.targets() {
                 if !cancel.race(held.try_lock(self.table, target)).await? {
                     contended = Some(target);
@@ -235,7 +274,7 @@ impl SelectedLocks {
                 }
             }
             locks.merge(held);
-            return check_name(session, self.table).map(|()| true);
+            return check_plan(session, self.table, false).map(|()| true);
         }
     }
 }
@@ -250,12 +289,10 @@ pub(crate) async fn selected_rows(
     cancel: &CancelToken,
 ) -> Result<ReadPoint> {
     session.check_writable("SELECT FOR UPDATE")?;
+    depend_on(session, reads);
     // NOWAIT and SKIP LOCKED apply to rows only: DDL is waited for.
     for clause in clauses {
         rows(session, locks, clause.relation, Some(&BinaryArray::new_null(0)), cancel).await?;
-        if let Some(bound) = session.bound_in.as_ref().and_then(|catalog| catalog.relations.get(&clause.relation)) {
-            super::statement::current(&session.view.stored(), bound)?;
-        }
     }
     let serving = session.frontend.serving().clone();
     let (mut own, mut skipped) = (HashSet::new(), Vec::new());
@@ -286,6 +323,10 @@ pub(crate) async fn selected_rows(
                 continue 'again;
             }
             own.extend(new.iter().flatten().map(|key| (number, key.to_vec())));
+            if clause.mode == RowLockMode::KeyShare && isolation::has_snapshot(session) {
+                cancel.race(isolation::check_keys_unchanged(&point, &query::latest(session, &[relation])?, relation, &new)).await?;
+                continue;
+            }
             isolation::check_unchanged(session, relation, &new, cancel).await?;
             if !cancel.race(are_unchanged(&point, &query::latest(session, &[relation])?, relation, Some(&new))).await? {
                 isolation::refuse_concurrent_update(session)?;

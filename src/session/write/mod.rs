@@ -10,6 +10,7 @@ pub(crate) mod compound;
 pub(crate) mod constraints;
 pub(crate) mod isolation;
 pub(crate) mod locks;
+pub(crate) mod plan_validity;
 pub(crate) mod request;
 pub(crate) mod retry;
 pub(crate) mod statement;

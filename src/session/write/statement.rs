@@ -52,8 +52,9 @@ async fn run_once(session: &mut Session, dml: &DmlStatement, parameters: &[Array
     let mut reads = dml.reads.clone();
     reads.extend((!reads.contains(&dml.relation)).then_some(dml.relation));
     let (serving, numbers, mut held) = (session.frontend.serving().clone(), session.numbers.clone(), locks::none(session));
+    locks::depend_on(session, &reads);
     let mut has_table_lock = false;
-    for _ in 0..ATTEMPTS {
+    for attempt in 0..ATTEMPTS {
         // A change is computed from the newest rows, whatever the session's freshness is.
         let point = match dml.kind {
             _ if !dml.locking.is_empty() => {
@@ -91,9 +92,13 @@ async fn run_once(session: &mut Session, dml: &DmlStatement, parameters: &[Array
                 && !session.transaction.created.contains(&relation.id)
                 && !cancel.race(held.try_lock(relation.id, LockTarget::Exclusive(&names))).await?
             {
-                // The holder of FOR KEY SHARE may go on to update the rows, so they are not locked during the wait.
+                // The holder may go on to update the rows, so they are not locked during the wait.
                 (held, has_table_lock) = (locks::none(session), false);
-                Box::pin(locks::take(session, &mut held, relation.id, LockTarget::Exclusive(&names), cancel)).await?;
+                if attempt < locks::SINGLE_WAITS {
+                    Box::pin(locks::take_contended(session, relation.id, LockTarget::Exclusive(&names), cancel)).await?;
+                } else {
+                    Box::pin(locks::take(session, &mut held, relation.id, LockTarget::Exclusive(&names), cancel)).await?;
+                }
                 continue;
             }
             done
