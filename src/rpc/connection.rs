@@ -188,23 +188,22 @@ impl RpcConnection {
     }
 
     fn finish(&self, error: Error) {
-        {
-            let mut table = self.inner.table.lock();
-            if table.over {
-                return;
-            }
-            table.over = true;
-            for (_, call) in std::mem::take(&mut table.calls) {
-                let _ = call.send(Err(error.clone()));
-            }
-            for (_, entry) in std::mem::take(&mut table.streams) {
-                entry.shared.credit.close();
-                if let Some(inbox) = entry.inbox {
-                    let _ = inbox.send(Err(error.clone()));
-                }
+        let mut table = self.inner.table.lock();
+        if table.over {
+            return;
+        }
+        table.over = true;
+        // Set first: a failed caller asks `ended` whether its outcome is unknown.
+        self.inner.end.send_replace(Some(error.clone()));
+        for (_, call) in std::mem::take(&mut table.calls) {
+            let _ = call.send(Err(error.clone()));
+        }
+        for (_, entry) in std::mem::take(&mut table.streams) {
+            entry.shared.credit.close();
+            if let Some(inbox) = entry.inbox {
+                let _ = inbox.send(Err(error.clone()));
             }
         }
-        self.inner.end.send_replace(Some(error));
     }
 
     async fn write_loop<T>(self, mut sink: SplitSink<Framed<T, LengthDelimitedCodec>, Bytes>, mut queue: mpsc::Receiver<RpcFrame>)
