@@ -179,7 +179,12 @@ impl MemberService {
 #[async_trait]
 impl RpcHandler for MemberService {
     fn admit(&self, other: &Hello) -> Result<()> {
-        self.member.codecs.admit(other, &self.member.raft.state().borrow())
+        let state = self.member.raft.state().borrow().clone();
+        // The bootstrapping node is Raft node 1 already, so it must be the first to register.
+        if other.node == 0 && state.nodes.is_empty() {
+            return Err(Error::unavailable("the cluster is still bootstrapping"));
+        }
+        self.member.codecs.admit(other, &state)
     }
 
     async fn call(&self, method: u32, payload: Bytes) -> Result<Bytes> {
