@@ -4,6 +4,7 @@
 //! the vnodes, and backfill pages of three rows, so that backfills span barriers.
 //!
 //! A failure prints its seed. `EDDYLINE_SEED=n` repeats it and prints its statements; `n..m` runs a range.
+//! `EDDYLINE_VIEWS=n` compares that many views with PostgreSQL.
 
 mod expressions;
 mod generator;
@@ -197,7 +198,8 @@ async fn views_equal_their_batch_answers() {
 async fn random_views_equal_those_of_postgres() {
     let postgres = PostgresServer::start().await;
     let reference = postgres.connect("equivalence").await;
-    check_views(if nightly() { NIGHTLY_CASES } else { QUICK_POSTGRES_CASES }, Some(&reference)).await;
+    let given = std::env::var("EDDYLINE_VIEWS").ok().map(|count| count.parse().expect("a number"));
+    check_views(given.unwrap_or(if nightly() { NIGHTLY_CASES } else { QUICK_POSTGRES_CASES }), Some(&reference)).await;
 }
 
 async fn check_views(count: usize, reference: Option<&Client>) {
