@@ -325,6 +325,8 @@ impl BarrierCoordinator {
             return;
         }
         tracing::warn!(%node, %error, "lost a compute node");
+        // However its stream ended, this is an outage and must not count towards the quarantine of a job.
+        let error = Error::unavailable(error.message());
         self.domains.mark_all();
         let waits = |orders: &BTreeMap<BuildTarget, PendingNodeRequest>| -> Vec<BuildTarget> {
             orders.iter().filter(|(_, order)| order.missing.contains(&node)).map(|(target, _)| *target).collect()

@@ -2,7 +2,8 @@
 
 use super::domain::{EpochOutcome, JobState};
 use super::recovery::quarantined;
-use super::{BarrierCoordinator, MetaReply, ReplyTicket};
+use super::{BarrierCoordinator, LEAD_SHIFT, MetaReply, ReplyTicket};
+use crate::request::interrupted;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, Result, SqlState};
 
 /// A statement that waits for its epoch.
@@ -23,6 +24,8 @@ pub(super) struct FlushWaiter {
 impl BarrierCoordinator {
     pub(super) fn wait_committed(&mut self, ticket: ReplyTicket, job: JobId, generation: u64, epoch: Epoch) {
         let answer = match self.jobs.get(&job) {
+            // A later leader started that generation, so this one is deposed and cannot know its commits.
+            _ if generation >> LEAD_SHIFT > self.lead => Some(Err(interrupted())),
             None => Some(Err(dropped())),
             Some(state) => answer(state, generation, epoch),
         };

@@ -3,6 +3,18 @@
 use super::*;
 
 #[test]
+fn a_stale_leader_does_not_report_its_successors_commits_as_rolled_back() {
+    let mut rig = CoordinatorFixture::new();
+    let (table, domain, attempt) = rig.table("t");
+    rig.settle(domain, attempt);
+    // The successor may also have created the table.
+    for (job, lead, reply) in [(table, LEAD + 1, "refuse 7 ED002"), (99, LEAD + 1, "refuse 7 ED002"), (table, LEAD - 1, "refuse 7 40001")] {
+        let wait = CoordinatorEvent::WaitCommitted { ticket: 7, job: JobId(job), generation: lead << LEAD_SHIFT, epoch: Epoch::MAX };
+        assert_eq!(rig.step(wait), [reply]);
+    }
+}
+
+#[test]
 fn a_failure_resets_waits_for_the_commit_in_flight_and_starts_again_from_it() {
     let mut rig = CoordinatorFixture::new();
     let (t, d, a) = rig.table("t");
@@ -245,7 +257,7 @@ fn the_backoff_of_an_idle_domain_does_not_grow_with_lost_nodes() {
     let mut rig = CoordinatorFixture::new();
     let (_, d, first) = rig.table("t");
     for attempt in first + 1..first + 7 {
-        rig.step(CoordinatorEvent::NodeDown { node: NODE, error: Error::unavailable("killed") });
+        rig.step(CoordinatorEvent::NodeDown { node: NODE, error: Error::cancelled("the stream was dropped") });
         rig.step(CoordinatorEvent::NodeUp { node: NODE });
         assert!(rig.after_ms(100).iter().any(|line| line.starts_with("build")), "attempt {attempt}");
         rig.built(BuildTarget::Domain(DomainId(d), attempt));
