@@ -69,7 +69,7 @@ pub(super) fn errors(batches: &[SourceBatch]) -> Vec<ErrorRecord> {
 }
 
 fn data(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(name)
+    Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join("testdata").join(name)
 }
 
 /// Rows and `line: message` of a file of the test data.

@@ -125,7 +125,7 @@ fn run(script: &str, subject: &mut dyn ScriptTarget) -> String {
 }
 
 fn script(name: &str, subject: &mut dyn ScriptTarget) {
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts").join(name);
+    let path = std::path::Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join("scripts").join(name);
     let text = std::fs::read_to_string(&path).unwrap();
     let found = run(&text, subject);
     if std::env::var_os("BLESS").is_some() {

@@ -24,7 +24,7 @@ fn explain(sql: &str) -> String {
 
 #[test]
 fn plans_are_as_blessed() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/planner");
+    let folder = Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join("tests/planner");
     let mut files: Vec<_> = std::fs::read_dir(&folder).unwrap().map(|f| f.unwrap().path()).collect();
     files.sort();
     assert!(files.len() >= 3, "the goldens are there");

@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 fn path(version: u32) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/data/sst-v{version}.sst"))
+    PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").unwrap()).join(format!("tests/data/sst-v{version}.sst"))
 }
 
 /// Table 3: keys of one length, one epoch, a column of every kind. Table 8: keys of many lengths, many versions, tombstones.

@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// The values of all lines of the reference that start with `prefix`.
 fn documented(prefix: &str) -> BTreeSet<String> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("functions/reference");
+    let folder = Path::new(&std::env::var("CARGO_MANIFEST_DIR").unwrap()).join("functions/reference");
     let mut values = BTreeSet::new();
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
