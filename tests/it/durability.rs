@@ -76,7 +76,8 @@ async fn nothing_acknowledged_is_lost_by_kills() {
 #[ignore = "nightly"]
 async fn nothing_acknowledged_is_lost_by_kills_and_a_failing_bucket() {
     let bucket = FaultyBucket::start(20).await;
-    survive(50, &["--store-url", &bucket.url("kills"), "--disk-cache", "300MiB"]).await;
+    // Each server lives for less than a second, and must flush in that time.
+    survive(50, &["--store-url", &bucket.url("kills"), "--disk-cache", "300MiB", "--flush-interval", "50ms"]).await;
     println!("{} requests were made to fail", bucket.failed());
     assert!(bucket.failed() > 20, "only {} requests failed", bucket.failed());
 }
