@@ -179,6 +179,21 @@ def test_a_table_waits_for_the_slowest_split_of_its_sink(server, broker, time_ty
     value(server, "w", "w", 100 * 10**6)
 
 
+@pytest.mark.nightly
+def test_error_records_are_readable_while_jobs_are_created(server):
+    def create_jobs():
+        with psycopg.connect(server.url, autocommit=True) as connection:
+            for _ in range(200):
+                connection.execute("CREATE TABLE brief (n INT)")
+                connection.execute("DROP TABLE brief")
+
+    with ThreadPoolExecutor(1) as pool:
+        creating = pool.submit(create_jobs)
+        while not creating.done():
+            assert server.rows(LATE) == [("0",)]
+        creating.result()
+
+
 STAMPED = "CREATE TABLE stamped (n INT, at TIMESTAMPTZ AS {}, WATERMARK FOR at AS at) APPEND ONLY"
 
 

@@ -61,7 +61,8 @@ impl TableProvider for ErrorsTable {
             JobErrors { table: job.graph.errors_table, epoch, shows_values: catalog.may_see_inputs(&self.ctx.user, job.id.into()) }
         };
         let own = catalog.jobs.values().filter(|job| catalog.owns(&self.ctx.user, &PrivilegeObject::Relation(job.id.into())));
-        let tables = own.map(|job| read(job)).collect();
+        // A job that has passed no barrier has no records, and the store may not know its tables yet.
+        let tables = own.map(|job| read(job)).filter(|errors| errors.epoch > Epoch::ZERO).collect();
         let part = ErrorsPart { snapshot, tables, limit, schema: errors_schema() };
         Ok(Arc::new(StreamingTableExec::try_new(errors_schema(), vec![Arc::new(part)], projection, None, false, limit)?))
     }
