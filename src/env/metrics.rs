@@ -15,8 +15,7 @@ const RAFT_COMMIT_BUCKETS: &[f64] = &[0.0025, 0.005, 0.0075, 0.01, 0.015, 0.02, 
 
 /// The help text of each metric. `xtask tidy` fails if one is missing.
 const HELP: &[(&str, &str)] = &[
-    ("eddyline_backup_failures_total", "Number of automatic backups that failed"),
-    ("eddyline_backup_timestamp_seconds", "Unix time up to which automatic backups have all commits, in seconds"),
+    ("eddyline_backup_timestamp_seconds", "Unix time at which the last successful scheduled backup began, in seconds"),
     ("eddyline_barrier_latency_seconds", "Time from barrier injection until all shards of its domain have processed it, in seconds"),
     ("eddyline_cdc_changes_total", "Number of row changes that a CDC source has applied from the replication log"),
     ("eddyline_cdc_lag_bytes", "Size of the replication log that a CDC source has not yet applied, in bytes"),
@@ -46,9 +45,7 @@ const HELP: &[(&str, &str)] = &[
     ("eddyline_memory_limit_bytes", "Value of the memory_limit setting, in bytes"),
     ("eddyline_object_store_bytes_total", "Data read from and written to the object store, by operation, in bytes"),
     ("eddyline_object_store_hedged_reads_total", "Number of object store reads sent a second time because the first was slow"),
-    ("eddyline_object_store_monthly_cost_dollars", "This node's share of the estimated monthly bill of a remote store, in US dollars"),
     ("eddyline_object_store_requests_total", "Number of object store requests, by operation and outcome"),
-    ("eddyline_object_store_throttled_total", "Number of requests that got status 429 or 503 and were repeated at a lower rate"),
     ("eddyline_operator_rows_in_total", "Number of input rows, by job and operator"),
     ("eddyline_operator_rows_out_total", "Number of output rows, by job and operator"),
     ("eddyline_panics_total", "Number of panics in statements, shards and background tasks"),
@@ -73,7 +70,6 @@ const HELP: &[(&str, &str)] = &[
     ("eddyline_store_compaction_read_bytes_total", "Size of the SST files read by compactions, in bytes"),
     ("eddyline_store_compaction_seconds", "Duration of a compaction, in seconds"),
     ("eddyline_store_compaction_written_bytes_total", "Size of the SST files written by compactions, in bytes"),
-    ("eddyline_store_disk_cache_bytes", "Size of the disk cache, in bytes"),
     ("eddyline_store_files", "Number of SST files in each level"),
     ("eddyline_store_garbage_deleted_total", "Number of SST files deleted by garbage collection"),
     ("eddyline_store_upload_seconds", "Time to upload a checkpoint's state to the object store, in seconds"),

@@ -43,8 +43,7 @@ pub struct NodeIdentity {
     /// The backup to bootstrap from.
     restores: Option<String>,
     file: PathBuf,
-    /// The setting `secret_key`.
-    key: Option<Vec<u8>>,
+    key: PathBuf,
 }
 
 impl NodeIdentity {
@@ -62,7 +61,7 @@ impl NodeIdentity {
         info: &NodeInfo,
         wait: Duration,
     ) -> Result<Self> {
-        let (file, key) = (all.data_dir.join(FILE), all.secret_key.clone());
+        let (file, key) = (all.data_dir.join(FILE), all.data_dir.join("secret.key"));
         let marked = marks(objects).await.map_err(super::plain)?;
         if let Ok(text) = std::fs::read_to_string(&file) {
             let damaged = || anyhow!("{} is damaged; with an empty data directory the node joins as a new one", file.display());
@@ -159,9 +158,8 @@ impl NodeIdentity {
             return MetaHandle::register(leader, Some(self.node), info, wait).await.map(drop).map_err(super::plain);
         }
         if meta.cluster() == 0 {
-            // A generated key is kept in a file too: a backup does not have it.
-            let key =
-                self.key.clone().map_or_else(|| SecretVault::key_of(&self.file.with_file_name("secret.key")), Ok).map_err(super::plain)?;
+            // Kept in a file too: a backup does not have it.
+            let key = SecretVault::key_of(&self.key).map_err(super::plain)?;
             match &self.restores {
                 Some(backup) => restore(objects, meta, backup, self.cluster, key).await,
                 None => meta.bootstrap(self.cluster, key).await,

@@ -1,10 +1,9 @@
 //! A node: one process with some or all of the roles. A standalone server has all of them and no peers.
 //!
 //! This file adds the listeners to [`Core`], which assembles the engines. Reading order: `core`; `startup`, `identity` and `ownership` (who
-//! owns the data directory and the object store); `migration`; `compactor` and `backups`; `services`, `dml_router`, `locks`, `store_service` and `stats` (calls between nodes);
+//! owns the data directory and the object store); `migration`; `compactor`; `services`, `dml_router`, `locks` and `stats` (calls between nodes);
 //! `connectors`, `memory`, `retention` and `system` (background tasks).
 
-mod backups;
 mod compactor;
 mod connectors;
 mod core;
@@ -18,7 +17,6 @@ mod retention;
 mod services;
 mod startup;
 mod stats;
-mod store_service;
 mod system;
 
 pub use self::core::{Core, Infrastructure};
@@ -101,12 +99,8 @@ impl Node {
         create_data_dir(&config.data_dir)?;
         let tls = config.cluster.as_ref().and_then(|cluster| cluster.tls.as_ref());
         let tls = tls.map(|files| ClusterTls::load(&files.certificate, &files.key, &files.authority)).transpose().map_err(plain)?;
-        eddyline_objects::raise_open_file_limit();
-        let open = if config.read_only { ObjectStorage::open_to_read } else { ObjectStorage::open };
-        let objects = open(&config.store_url).map_err(plain)?;
-        if !config.read_only {
-            probe(&objects).await?;
-        }
+        let objects = ObjectStorage::open(&config.store_url).map_err(plain)?;
+        probe(&objects).await?;
         let core = Core::start(&config, Infrastructure::new(objects, RpcTransport::tcp(tls))).await?;
         // Histograms keep every sample until their upkeep, which otherwise runs only when they are scraped.
         let stop = core.stop.clone();

@@ -61,8 +61,7 @@ fn refused(message: &str) -> Error {
 }
 
 fn foreign() -> Error {
-    refused("the object store belongs to another database")
-        .with_hint("Use that database's data directory, --restore latest if it is lost, or an empty object store.")
+    refused("the object store belongs to another database").with_hint("Use that database's data directory, or an empty object store.")
 }
 
 /// The owners that have marked a store: one, or none.
@@ -82,7 +81,8 @@ pub(super) async fn mark(objects: &ObjectStorage, owner: u64, predecessors: &[u6
 
 /// The state in a backup whose files all exist, and the version id to continue from.
 pub(super) async fn restorable(objects: &ObjectStorage, name: &str) -> Result<(Vec<u8>, u64)> {
-    let (found, first_version) = with_retries(|| backup::read(objects, name)).await?;
+    let found = with_retries(|| backup::read(objects, name)).await?;
+    let first_version = with_retries(|| backup::check_restorable(objects, &found)).await?;
     Ok((found.state, first_version))
 }
 
@@ -128,11 +128,6 @@ impl StoreOwnership {
     /// For a node that has found its cluster's mark.
     pub(super) fn of_cluster(objects: &ObjectStorage, meta: &MetaHandle) -> Arc<Self> {
         Self::new(objects, meta, None, OwnershipStatus::Held)
-    }
-
-    /// For a server that only reads a backup.
-    pub(super) fn unclaimed(objects: &ObjectStorage, meta: &MetaHandle) -> Arc<Self> {
-        Self::new(objects, meta, None, OwnershipStatus::Unknown)
     }
 
     /// For a standalone server. An error: the store is not ours. An unavailable one is claimed later, by [`StoreOwnership::watch`].

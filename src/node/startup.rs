@@ -1,11 +1,11 @@
 //! The first step of startup: opens meta and claims the object store. A standalone server needs no network for that.
 
 use super::identity::NodeIdentity;
-use super::ownership::{StoreOwnership, restorable};
+use super::ownership::StoreOwnership;
 use super::services::{NodeServices, PeerPool};
 use super::{Infrastructure, migration, plain};
 use crate::config::{ClusterConfig, Config};
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use eddyline_connect::SecretVault;
 use eddyline_env::clock;
 use eddyline_protocol::node::{NodeInfo, NodeRole};
@@ -44,16 +44,10 @@ impl NodeContext {
         if let Some(cluster) = &config.cluster {
             return Self::join(config, cluster, infrastructure).await;
         }
-        if let Some(backup) = config.restore.as_ref().filter(|_| config.read_only) {
-            let (state, _) = restorable(&infrastructure.objects, backup).await.map_err(plain)?;
-            let meta = MetaHandle::open_backup(&config.data_dir, meta_config(config), &state).map_err(plain)?;
-            let (ownership, vault) = (StoreOwnership::unclaimed(&infrastructure.objects, &meta), open_vault(config, &meta)?);
-            return Ok(NodeContext { node: NodeId::default(), roles: vec![NodeRole::Frontend], meta, ownership, vault, peers: None });
-        }
         let meta = MetaHandle::open(&config.data_dir, meta_config(config)).await.map_err(plain)?;
         let ownership = StoreOwnership::claim(&infrastructure.objects, &meta, config).await.map_err(plain)?;
         migration::migrate(&meta, &infrastructure.objects).await.map_err(plain)?;
-        let vault = open_vault(config, &meta)?;
+        let vault = Arc::new(SecretVault::open(&config.data_dir.join("secret.key")).map_err(plain)?);
         Ok(NodeContext { node: NodeId::default(), roles: NodeRole::ALL.into(), meta, ownership, vault, peers: None })
     }
 
@@ -90,25 +84,11 @@ impl NodeContext {
         if let Some(member) = member {
             member.wait_voter().await;
         }
-        let vault = open_vault(config, &meta)?;
+        let vault = Arc::new(SecretVault::of_key(&meta.key()).map_err(plain)?);
         let ownership = StoreOwnership::of_cluster(objects, &meta);
         let peers = ClusterConnections { leader, nodes: Arc::new(PeerPool::new(meta.clone(), local)), services, _server: server };
         Ok(NodeContext { node: identity.node, roles: cluster.roles.clone(), meta, ownership, vault, peers: Some(peers) })
     }
-}
-
-/// The key of the secrets is the setting, else the cluster's, else a file in the data directory.
-fn open_vault(config: &Config, meta: &MetaHandle) -> Result<Arc<SecretVault>> {
-    let Some(key) = &config.secret_key else {
-        let vault =
-            if meta.is_standalone() { SecretVault::open(&config.data_dir.join("secret.key")) } else { SecretVault::of_key(&meta.key()) };
-        return Ok(Arc::new(vault.map_err(plain)?));
-    };
-    ensure!(meta.is_standalone() || meta.key() == *key, "secret_key is not the key that the cluster was created with");
-    let (vault, secrets) = (SecretVault::of_key(key).map_err(plain)?, &meta.catalog().secrets);
-    let fits = secrets.is_empty() || secrets.values().any(|secret| vault.can_decrypt(secret));
-    ensure!(fits, "secret_key is not the key that the database's secrets were encrypted with");
-    Ok(Arc::new(vault))
 }
 
 fn meta_config(config: &Config) -> MetaConfig {

@@ -5,7 +5,7 @@ use eddyline_types::{Error, ErrorKind, SqlState};
 /// Turns an error of an operation on an object into ours. The text of the store goes into the detail.
 pub(crate) fn map(operation: &str, name: &str, error: opendal::Error) -> Error {
     use opendal::ErrorKind as K;
-    let text = without_signatures(&error.to_string());
+    let text = format!("{error}");
     let full = std::error::Error::source(&error)
         .and_then(|s| s.downcast_ref::<std::io::Error>())
         .is_some_and(|e| e.kind() == std::io::ErrorKind::StorageFull)
@@ -26,13 +26,6 @@ pub(crate) fn map(operation: &str, name: &str, error: opendal::Error) -> Error {
         }
     };
     made.with_detail(text)
-}
-
-/// An error may quote the request's URL, which has the signature of an Azure SAS token.
-fn without_signatures(text: &str) -> String {
-    let mut parts = text.split("sig=");
-    let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |text, rest| text + "sig=***" + rest.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "%+/=".contains(c)))
 }
 
 /// The same for errors of the local filesystem.

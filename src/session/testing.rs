@@ -117,10 +117,6 @@ impl MetaClient for FakeCluster {
         Err(Error::unsupported("there is no meta"))
     }
 
-    async fn request_vacuum(&self) -> Result<()> {
-        Err(Error::unsupported("there is no meta"))
-    }
-
     async fn order(&self, _: NodeAdminCommand) -> Result<()> {
         Err(Error::unsupported("there is one node"))
     }

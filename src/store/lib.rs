@@ -6,14 +6,15 @@
 //! Reading order: [`store`] (the handle), `block` (sorted rows in memory), `buffer` (what is not committed), `upload` (buffer to files),
 //! `memtable` and `flush` (small checkpoints), `snapshot` (reads),
 //! `sst` (the file format), `levels` (a version, opened), `merge` and `source` (the k-way merge), `scan`, `get`, `prefixes`, `cache`, `filter`,
-//! `prefetch` and `refill` (hiding a remote store's latency), [`compaction`], `history` (retention), `row_versions` (changes by commit),
-//! [`verify`], [`backup`], `garbage` (unreferenced files), `stats`.
+//! `picker` and `compact` (choosing and running compactions), [`compaction_tracker`], `history` (retention), `row_versions` (changes by commit),
+//! [`verify`], `pending` (the compaction in flight), `garbage` (unreferenced files).
 
 pub mod backup;
 mod block;
 mod buffer;
 mod cache;
-pub mod compaction;
+mod compact;
+pub mod compaction_tracker;
 mod filter;
 mod flush;
 mod garbage;
@@ -23,23 +24,20 @@ mod levels;
 mod memtable;
 mod merge;
 mod ordered_keys;
-mod prefetch;
+mod pending;
+mod picker;
 mod prefixes;
-mod refill;
 mod row_versions;
 mod scan;
 mod snapshot;
 mod source;
 mod sst;
-mod stats;
 pub mod store;
 mod upload;
 pub mod verify;
 
 pub use garbage::{DeletionAuthority, MAX_DELETES_PER_PASS};
 pub use ordered_keys::KeyWindow;
-pub use prefetch::ReadAhead;
 pub use row_versions::{RowVersionBlocks, RowVersions};
 pub use snapshot::{ScanOptions, StoreSnapshot};
-pub use stats::StoreStats;
 pub use store::{Store, StoreConfig};

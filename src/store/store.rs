@@ -5,27 +5,28 @@
 
 use crate::block::{self, BlockEpochs, SortedBlock};
 use crate::buffer::{SealedTable, SharedBuffer};
-use crate::compaction::{CompactionLog, CompactionScheduler};
+use crate::cache::BlockCache;
+use crate::compaction_tracker::CompactionTracker;
 use crate::history::HistoryRetention;
 use crate::levels::{OpenFiles, OpenVersion};
+use crate::pending::PendingCompaction;
 use crate::snapshot::{StoreSnapshot, unknown};
-use crate::sst::read::ReadContext;
 use crate::upload::{self, SstOptions, UploadTable};
-use crate::{backup, garbage, memtable};
+use crate::{backup, compact, garbage, memtable, picker};
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_env::{clock, random, spawn};
 use eddyline_objects::ObjectStorage;
 use eddyline_protocol::fence::SstOrigin;
 use eddyline_protocol::persistent::PersistentMap;
-use eddyline_protocol::{SstInfo, StoreVersion, TableDesc, TableWrite, VersionDelta, codec};
+use eddyline_protocol::{SstInfo, StoreVersion, TableDesc, TableWrite, VersionDelta};
 use eddyline_types::{Epoch, Error, Result, TableId};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
@@ -45,10 +46,6 @@ pub struct StoreConfig {
     pub logged_checkpoint_bytes: usize,
     /// While the memtable holds this much, every checkpoint is uploaded. So writers wait if the object store is down.
     pub memtable_bytes: u64,
-    /// Memory for blocks that scans have fetched ahead.
-    pub prefetch_bytes: usize,
-    /// Subcompactions that this node runs at once.
-    pub compaction_slots: usize,
 }
 
 impl Default for StoreConfig {
@@ -62,8 +59,6 @@ impl Default for StoreConfig {
             flush_interval: Duration::ZERO,
             logged_checkpoint_bytes: 256 << 10,
             memtable_bytes: 16 << 20,
-            prefetch_bytes: 256 << 20,
-            compaction_slots: 2,
         }
     }
 }
@@ -71,15 +66,8 @@ impl Default for StoreConfig {
 /// The longest that [`Store::admit`] stalls a writer. One stuck domain must not block the others, and memory has other limits too.
 const ADMIT_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Shards and uploads of a dropped table may go on for a while.
-const DROPPED_TABLE_GRACE: Duration = Duration::from_secs(600);
-
 /// Sorted runs that a table may have before its writers are throttled.
 const UNTHROTTLED_RUNS: usize = 32;
-/// Files that level 0 may have before all writers are throttled. Four more count as one excess run.
-const UNTHROTTLED_FILES: usize = 4 * UNTHROTTLED_RUNS;
-/// With more sorted runs than this, read amplification costs more than throttling compaction saves.
-const URGENT_RUNS: usize = 24;
 /// The write delay per excess run, and its maximum.
 const DELAY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(500));
 
@@ -92,17 +80,15 @@ pub struct Store {
 pub(crate) struct StoreInner {
     pub objects: ObjectStorage,
     pub config: StoreConfig,
-    pub context: Arc<ReadContext>,
-    pub scheduler: Mutex<CompactionScheduler>,
-    pub compaction_slots: Semaphore,
-    pub costs: Mutex<crate::stats::CostEstimator>,
+    pub cache: BlockCache,
+    pub pending: PendingCompaction,
+    pub pending_flush: PendingCompaction,
     state: Mutex<StoreState>,
     /// Notified when the buffer shrinks.
     admitted: Notify,
     /// The newest version.
     installed: watch::Sender<u64>,
-    /// Changes whenever the set of files does.
-    pub level_0_files: watch::Sender<usize>,
+    level_0_files: watch::Sender<usize>,
     is_logging_suspended: AtomicBool,
     logged_schemas: memtable::EncodedSchemas,
     buffer_gauge: metrics::Gauge,
@@ -111,7 +97,7 @@ pub(crate) struct StoreInner {
     pub closing: Arc<AtomicBool>,
     /// Held by every encoder on a blocking thread.
     encoders: Arc<()>,
-    pub compactions: CompactionLog,
+    pub compactions: CompactionTracker,
     pub history: HistoryRetention,
     /// Files that other nodes may still read.
     pub dead: garbage::DeadFiles,
@@ -126,8 +112,6 @@ struct StoreState {
     buffer: SharedBuffer,
     /// Files that readers may still hold.
     pins: Vec<Weak<OpenFiles>>,
-    /// Tables that are still registered, with the time of their drop.
-    dropped: VecDeque<(TableId, clock::Instant)>,
     /// See [`Store::commits`].
     watchers: BTreeMap<TableId, watch::Sender<u64>>,
 }
@@ -137,30 +121,22 @@ impl Store {
     pub async fn open(objects: ObjectStorage, config: StoreConfig, version: Arc<StoreVersion>) -> Result<Self> {
         // Export the counter at 0, so that alerts see its first increase.
         metrics::counter!("eddyline_store_write_stalls_total").increment(0);
-        let context = ReadContext::new(objects.clone(), config.block_cache_bytes, config.prefetch_bytes);
-        let levels = Arc::new(OpenVersion::open(version, None, &context));
+        let cache = BlockCache::new(config.block_cache_bytes);
+        let levels = Arc::new(OpenVersion::open(version, None, &objects, &cache));
         let mut buffer = SharedBuffer::default();
         for (table, epoch) in &levels.version.committed {
             buffer.committed(*table, *epoch);
         }
         observe_version(&levels.version);
         let level_0_files = levels.version.levels.first().map_or(0, Vec::len);
-        let state = StoreState {
-            levels,
-            tables: PersistentMap::new(),
-            prefixes: BTreeMap::new(),
-            buffer,
-            pins: vec![],
-            dropped: VecDeque::new(),
-            watchers: BTreeMap::new(),
-        };
+        let state =
+            StoreState { levels, tables: PersistentMap::new(), prefixes: BTreeMap::new(), buffer, pins: vec![], watchers: BTreeMap::new() };
         let inner = StoreInner {
             objects,
-            compaction_slots: Semaphore::new(config.compaction_slots),
             config,
-            context,
-            scheduler: Mutex::default(),
-            costs: Mutex::default(),
+            cache,
+            pending: PendingCompaction::default(),
+            pending_flush: PendingCompaction::default(),
             level_0_files: watch::channel(level_0_files).0,
             is_logging_suspended: AtomicBool::new(false),
             logged_schemas: memtable::EncodedSchemas::default(),
@@ -171,7 +147,7 @@ impl Store {
             installed: watch::channel(0).0,
             closing: Arc::default(),
             encoders: Arc::default(),
-            compactions: CompactionLog::default(),
+            compactions: CompactionTracker::default(),
             history: HistoryRetention::default(),
             dead: garbage::DeadFiles::default(),
             backups: backup::BackupFileCache::default(),
@@ -227,10 +203,8 @@ impl Store {
     }
 
     /// Whether compaction should run without pauses: there is a backlog, or a full compaction was requested.
-    pub(crate) fn is_behind(&self) -> bool {
-        let StoreVersion { levels, vacuum, .. } = &*self.inner.levels().version;
-        let runs = *self.inner.level_0_files.borrow() + levels.iter().skip(1).filter(|files| !files.is_empty()).count();
-        runs > URGENT_RUNS || vacuum.requested > vacuum.completed
+    pub fn is_behind(&self) -> bool {
+        *self.inner.level_0_files.borrow() > UNTHROTTLED_RUNS || self.inner.compactions.is_full_requested()
     }
 
     /// Waits until the compaction backlog is close to throttling writers.
@@ -239,16 +213,15 @@ impl Store {
         let _ = self.inner.level_0_files.subscribe().wait_for(|files| *files > UNTHROTTLED_RUNS / 2).await;
     }
 
-    /// The largest number of sorted runs of these tables in excess of the unthrottled number, or the excess of the whole store.
+    /// The largest number of sorted runs of these tables, in excess of the unthrottled number.
     fn debt(&self, tables: &[TableId]) -> usize {
         let levels = self.inner.state.lock().levels.clone();
         let runs = tables.iter().map(|table| levels.file_runs(*table)).max();
-        let of_store = levels.version.levels.first().map_or(0, Vec::len).saturating_sub(UNTHROTTLED_FILES) / 4;
-        runs.unwrap_or(0).saturating_sub(UNTHROTTLED_RUNS).max(of_store)
+        runs.unwrap_or(0).saturating_sub(UNTHROTTLED_RUNS)
     }
 
     /// Throttles a writer between epochs. Waits up to a deadline while the shared buffer is over its limit, and in proportion to the compaction
-    /// debt, so that writes slow down before reads do. The writer's own tables count first, so one busy job does not slow the others.
+    /// debt of the writer's own tables, so that writes slow down before reads do and other jobs are unaffected.
     /// `since` is the start of the first epoch with waiting rows.
     pub async fn admit(&self, tables: &[TableId], since: clock::Instant) {
         self.room().await;
@@ -333,7 +306,7 @@ impl Store {
         let mut sizes = shares.iter().flat_map(|share| &share.blocks).map(|block| block.memory_bytes());
         !config.flush_interval.is_zero()
             && !self.inner.is_logging_suspended.load(Ordering::Relaxed)
-            && version.codec >= codec::INCREMENTAL_COMMITS
+            && version.codec >= eddyline_protocol::codec::INCREMENTAL_COMMITS
             && version.memtable.bytes() < config.memtable_bytes
             && sizes.try_fold(config.logged_checkpoint_bytes, usize::checked_sub).is_some()
     }
@@ -349,7 +322,7 @@ impl Store {
         if !supersedes(&version, &previous.version) {
             return;
         }
-        let levels = Arc::new(OpenVersion::open(version.clone(), Some(&previous), &self.inner.context));
+        let levels = Arc::new(OpenVersion::open(version.clone(), Some(&previous), &self.inner.objects, &self.inner.cache));
         let mut state = self.inner.state.lock();
         // Another install may have come in between.
         if !supersedes(&version, &state.levels.version) {
@@ -357,20 +330,10 @@ impl Store {
         }
         let old = std::mem::replace(&mut state.levels, levels);
         for (table, epoch) in version.committed.changes_since(&old.version.committed) {
-            match epoch {
-                Some(epoch) => state.buffer.committed(table, *epoch),
-                None => state.dropped.push_back((table, clock::now())),
-            }
+            epoch.into_iter().for_each(|epoch| state.buffer.committed(table, *epoch));
             if state.watchers.get(&table).is_some_and(|watcher| watcher.send(version.id).is_err()) {
                 state.watchers.remove(&table);
             }
-        }
-        while let Some((table, _)) = state.dropped.pop_front_if(|(_, at)| at.elapsed() > DROPPED_TABLE_GRACE) {
-            state.tables.remove(&table);
-            state.prefixes.remove(&table);
-            state.watchers.remove(&table);
-            state.buffer.forget(table);
-            self.inner.history.forget_table(table);
         }
         if !Arc::ptr_eq(&old.files, &state.levels.files) {
             state.pins.retain(|pin| pin.strong_count() > 0);
@@ -439,12 +402,25 @@ impl Store {
 
     /// Bytes of decoded blocks and metadata in memory.
     pub fn cached_bytes(&self) -> usize {
-        self.inner.context.cache.usage_bytes()
+        self.inner.cache.usage_bytes()
     }
 
-    /// The object store.
-    pub fn objects(&self) -> &ObjectStorage {
-        &self.inner.objects
+    /// Does one compaction if the picker finds one; `None`: nothing to do. The delta is to be committed and installed.
+    /// Superseded versions are dropped below the oldest epoch that a reader or a table's committed epoch needs.
+    ///
+    /// One compaction runs at a time, and the next starts when its delta was installed or [`abandoned`](Store::abandon).
+    pub async fn compact_once(&self) -> Result<Option<VersionDelta>> {
+        let Some((started, levels)) = self.inner.pending.start(|| self.inner.levels()) else { return Ok(None) };
+        let task = picker::pick(&levels.version, self.inner.config.file_size_bytes as u64, self.inner.compactions.is_full_requested());
+        let Some(task) = task else { return Ok(None) };
+        let delta = compact::run(&self.inner, levels, task).await?;
+        started.await_commit(&delta);
+        Ok(Some(delta))
+    }
+
+    /// Stops waiting for the commit of the last compaction. It may still land: its files stay until the fence has closed it.
+    pub fn abandon(&self) {
+        self.inner.pending.abandon();
     }
 
     /// Deletes files that no commit can name any more and that no reader or backup needs. Returns how many.
@@ -479,12 +455,8 @@ impl StoreInner {
     }
 
     pub(crate) fn sizes(&self) -> SstOptions {
-        let format = match self.levels().version.codec {
-            ..codec::PACKED => 1,
-            codec::PACKED..codec::COLUMN_GROUPS => 2,
-            codec::COLUMN_GROUPS.. => 3,
-        };
-        SstOptions { block_bytes: self.config.block_size_bytes, file_bytes: self.config.file_size_bytes, format }
+        let packs = self.levels().version.codec >= eddyline_protocol::codec::PACKED;
+        SstOptions { block_bytes: self.config.block_size_bytes, file_bytes: self.config.file_size_bytes, packs }
     }
 
     /// Runs an encoder on the blocking pool and puts its files as they come. Few are in memory at once.
@@ -512,7 +484,7 @@ impl StoreInner {
                 metrics::counter!("eddyline_store_written_bytes_total").increment(info.size_bytes);
                 metrics::counter!("eddyline_store_written_rows_total").increment(info.rows);
                 let mut failures = 0;
-                while let Err(error) = self.objects.put_cached(&info.object, bytes.clone()).await {
+                while let Err(error) = self.objects.put(&info.object, bytes.clone()).await {
                     failures += 1;
                     let Some(wait) = retry_delay(&error, failures) else { return Err(error) };
                     clock::sleep(wait).await;

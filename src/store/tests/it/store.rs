@@ -3,7 +3,6 @@
 use crate::common;
 use crate::common::{StoreFixture, table_desc};
 use eddyline_env::failpoint::FailpointAction;
-use eddyline_protocol::version::VacuumStep;
 use eddyline_protocol::{StoreVersion, VersionDelta};
 use eddyline_store::{ScanOptions, Store, StoreConfig};
 use eddyline_types::{Epoch, ErrorKind, TableId};
@@ -186,14 +185,10 @@ async fn garbage_waits_for_readers_and_for_the_fence() {
         commit(&store, &mut version, &delta);
     }
     let reader = store.snapshot();
-    let planned = store.plan_compaction().unwrap();
-    let delta = planned.run(&store).await.unwrap();
-    for _ in 0..2 {
-        assert_eq!(common::collect(&store, 8).await.unwrap(), 0, "compacted, not committed");
-    }
-    assert!(store.plan_compaction().is_none(), "its files are claimed");
+    let delta = store.compact_once().await.unwrap().unwrap();
+    assert_eq!(common::collect(&store, 8).await.unwrap(), 0, "compacted, not committed");
+    assert!(store.compact_once().await.unwrap().is_none(), "one at a time");
     commit(&store, &mut version, &delta);
-    drop(planned);
     assert_eq!(common::collect(&store, 8).await.unwrap(), 0, "a reader holds the old version");
     assert_eq!(common::scan(&reader, 1, 8, ScanOptions::default()).await.unwrap().len(), 8);
     drop(reader);
@@ -232,14 +227,12 @@ async fn full_compaction_runs_on_request() {
         commit(&store, &mut version, &delta);
     }
     assert!(store.compact_once().await.unwrap().is_none(), "three small files are in shape");
-    commit(&store, &mut version, &VersionDelta { vacuum: Some(VacuumStep::Request), ..Default::default() });
-    let all = store.wait_for_vacuum();
+    let all = store.compact_all();
     tokio::pin!(all);
     assert!(futures::poll!(&mut all).is_pending());
-    while let Some(delta) = store.compact_once().await.unwrap() {
-        commit(&store, &mut version, &delta);
-    }
-    assert!(futures::poll!(&mut all).is_ready());
+    let delta = store.compact_once().await.unwrap().unwrap();
+    commit(&store, &mut version, &delta);
+    all.await;
     assert_eq!(version.files().count(), 0, "the only key was deleted");
     let done = store.compactions();
     assert_eq!((done.len(), done[0].input.files, done[0].output.files), (1, 3, 0));
@@ -293,6 +286,7 @@ async fn compacted(fixture: &StoreFixture) -> (Store, VersionDelta) {
 #[tokio::test]
 async fn an_abandoned_compaction_is_fenced_before_its_files_are_deleted() {
     let (store, delta) = compacted(&fixture("late")).await;
+    store.abandon();
     let mut deleted = 0;
     for _ in 0..2 {
         deleted += common::collect(&store, 8).await.unwrap();
