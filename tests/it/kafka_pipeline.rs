@@ -71,14 +71,13 @@ async fn a_topic_of_sums_is_right_whatever_is_restarted() {
     }
     let wanted = expected(count);
     let lag = "SELECT sum(lag), sum(position::bigint) FROM eddy_catalog.sources WHERE name = 'orders'";
-    // Counted from here, because the broker takes minutes to reload a large topic.
-    let deadline = Instant::now() + Duration::from_secs(60 + count / 20_000);
+    let patience = Duration::from_secs(60 + count / 20_000);
     loop {
         let at = crate::harness::rows(&client, lag).await;
         if at[0][1] == count.to_string() {
             break;
         }
-        assert!(Instant::now() < deadline, "after {:?} the source is at {at:?}", start.elapsed());
+        assert!(start.elapsed() < patience, "after {:?} the source is at {at:?}", start.elapsed());
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     run(&client, "FLUSH").await;
