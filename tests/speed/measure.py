@@ -19,7 +19,6 @@ READS = {
     "100 keys": KEYS + f"SELECT aid, abalance FROM pgbench_accounts WHERE aid IN ({', '.join(f':k{n}' for n in range(100))})",
     "page": KEY + "SELECT aid, abalance FROM pgbench_accounts WHERE aid >= :aid ORDER BY aid LIMIT 20",
     "join": KEY + "SELECT abalance, bbalance FROM pgbench_accounts a JOIN pgbench_branches b ON b.bid = a.bid WHERE aid = :aid",
-    "TPC-B": None,
 }
 CONSTRUCTS = {
     "filter": "SELECT id, v + 1 AS v FROM {t} WHERE v > 0",
@@ -50,8 +49,7 @@ NEXMARK = ["q4", "q5", "q7", "q9", "q15", "q17", "q18", "q19", "q20"]
 
 
 def rate(postgres, url, script, clients):
-    files = ["-f", "-"] if script else []
-    command = [postgres.programs / "pgbench", "-n", "-M", "prepared", "-c", str(clients), "-T", "2", *files, url]
+    command = [postgres.programs / "pgbench", "-n", "-M", "prepared", "-c", str(clients), "-T", "2", "-f", "-", url]
     report = subprocess.run(command, input=f"{script};\n", capture_output=True, text=True, check=True).stdout
     return float(re.search(r"tps = ([\d.]+)", report)[1])
 
