@@ -15,6 +15,10 @@ use std::time::Duration;
 /// How long brokers may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(8);
 
+/// A fetch can be slow under a quota or from tiered storage. This is librdkafka's `socket.timeout.ms`, which bounds the reader's own
+/// fetches: with less, a topic that can be read could never be resumed.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Where a partition is read from.
 #[derive(Clone, Debug)]
 pub(crate) struct StartOffset {
@@ -173,7 +177,7 @@ fn compare(
     }
     probe.assign(&list).map_err(failed)?;
     while !open.is_empty() {
-        let (partition, seen) = match probe.poll(TIMEOUT).ok_or(KafkaError::NoMessageReceived).map_err(failed)? {
+        let (partition, seen) = match probe.poll(FETCH_TIMEOUT).ok_or(KafkaError::NoMessageReceived).map_err(failed)? {
             Ok(message) => (message.partition(), Some((message.offset(), MessageFingerprint::of(&message)))),
             Err(KafkaError::PartitionEOF(partition)) => (partition, None),
             Err(error) => return Err(failed(error)),
@@ -191,6 +195,31 @@ fn compare(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use eddyline_protocol::ConnectorSpec;
+    use rdkafka::message::{OwnedMessage, Timestamp};
+    use rdkafka::mocking::MockCluster;
+    use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+    use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
+
+    #[test]
+    fn a_fingerprint_is_checked_on_a_broker_with_slow_fetches() {
+        let cluster = MockCluster::new(1).expect("a mock broker");
+        cluster.create_topic("t", 1, 1).expect("a topic");
+        let options = [("topic".into(), "t".into()), ("properties.bootstrap.server".into(), cluster.bootstrap_servers())];
+        let source = ConnectorSpec { options: options.into(), format: "plain".into(), encode: "json".into(), ..Default::default() };
+        let spec = KafkaSpec::parse(&source).expect("valid options");
+        let producer: BaseProducer = settings(&spec.connection, &[]).expect("valid settings").create().expect("a producer");
+        producer.send(BaseRecord::<(), _>::to("t").payload("{}").timestamp(1)).expect("room in the queue");
+        producer.flush(TIMEOUT).expect("the message is delivered");
+        let message = OwnedMessage::new(Some("{}".into()), None, "t".into(), Timestamp::CreateTime(1), 0, 0, None);
+
+        // The client backs off for 500 ms after each error.
+        cluster.request_errors(RDKafkaApiKey::Fetch, &[RDKafkaRespErr::RD_KAFKA_RESP_ERR_REPLICA_NOT_AVAILABLE; 20]);
+        let start = eddyline_env::clock::now();
+        let found = compare(&spec, &[(0, (0, 1))].into(), [(0, 1, MessageFingerprint::of(&message))].into_iter());
+        assert_eq!(found.expect("the fetch succeeds"), [(0, true)].into());
+        assert!(start.elapsed() > TIMEOUT, "the fetch was not delayed");
+    }
 
     #[test]
     fn marks_tell_a_lost_tail_from_another_log() {
