@@ -164,8 +164,6 @@ pub(super) fn stateless() -> Vec<ScalarUDF> {
         all.push(function(name, DataType::Int64, |_| Some(ScalarValue::Int64(Some(0)))));
     }
     all.push(function("format_type", DataType::Utf8, |row| text(format_type(number(row.first())?, number(row.get(1))))));
-    // There are no partitions. psql expects at least the table itself.
-    all.push(function("pg_partition_ancestors", DataType::Utf8, |row| text(string(row.first())?)));
     all.push(function("pg_size_pretty", DataType::Utf8, |row| number(row.first()).and_then(|n| text(pretty_size(n)))));
     for name in ["getdatabaseencoding", "pg_encoding_to_char"] {
         all.push(function(name, DataType::Utf8, |_| text("UTF8")));

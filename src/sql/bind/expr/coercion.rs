@@ -317,7 +317,7 @@ impl QueryBinder<'_> {
         }
     }
 
-    fn object_id(&mut self, value: TypedExpr, kind: &'static str) -> Result<TypedExpr> {
+    pub(super) fn object_id(&mut self, value: TypedExpr, kind: &'static str) -> Result<TypedExpr> {
         let number = match kind {
             _ if value.ty.is_integer() => value,
             _ if value.text().is_some_and(|text| text.parse::<i32>().is_ok()) => self.convert(value, &DataType::Int32)?,

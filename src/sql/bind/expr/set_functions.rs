@@ -58,6 +58,12 @@ impl QueryBinder<'_> {
                 let columns = vec![("option_name".into(), key), ("option_value".into(), self.call("substr", vec![option, end])?)];
                 return self.row(columns).map(Some);
             }
+            // Only partitions and partitioned tables have ancestors.
+            "pg_partition_ancestors" if args.len() == 1 => {
+                let empty = self.convert(TypedExpr::untyped(Some("{}")), &DataType::new_list(DataType::Int32, true))?;
+                let ancestor = self.elements(name, empty)?;
+                return self.object_id(ancestor, "regclass").map(Some);
+            }
             "jsonb_populate_recordset" | "json_populate_recordset" if args.len() == 2 => {
                 let object = self.call("jsonb_array_elements", vec![args.remove(1)])?;
                 return self.populated(args.remove(0), object).map(Some);
