@@ -39,6 +39,8 @@ async fn a_topic_of_sums_is_right_whatever_is_restarted() {
     let given = std::env::var("EDDYLINE_KAFKA_MESSAGES").ok().map(|n| n.parse().expect("a number"));
     let count: u64 = given.unwrap_or(if nightly() { 10_000_000 } else { 100_000 });
     let mut broker = KafkaBroker::start();
+    // The broker rewrites its whole log as one JSON file, at 650 bytes per uncompressed message.
+    broker.compression = "zstd";
     broker.create_topic_of("orders", 4).await;
     let dir = tempfile::tempdir().expect("a directory");
     let mut server = TestServer::start(dir.path());

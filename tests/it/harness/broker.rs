@@ -30,6 +30,8 @@ fn program() -> PathBuf {
 pub struct KafkaBroker {
     child: Child,
     pub port: u16,
+    /// The `compression.type` of produced messages.
+    pub compression: &'static str,
     program: PathBuf,
     data: tempfile::TempDir,
 }
@@ -45,7 +47,7 @@ impl KafkaBroker {
         let program = program();
         let port = free_port();
         let data = tempfile::tempdir().expect("a directory");
-        KafkaBroker { child: launch(&program, port, data.path()), port, program, data }
+        KafkaBroker { child: launch(&program, port, data.path()), port, compression: "none", program, data }
     }
 
     /// Stops the broker with SIGTERM and restarts it on its data.
@@ -87,7 +89,7 @@ impl KafkaBroker {
 
     /// Sends messages with these keys and values.
     pub fn produce_pairs(&self, topic: &str, messages: impl Iterator<Item = (Vec<u8>, Option<Vec<u8>>)>) {
-        let producer: BaseProducer = self.config().create().expect("a producer");
+        let producer: BaseProducer = self.config().set("compression.type", self.compression).create().expect("a producer");
         for (key, value) in messages {
             let mut record = BaseRecord::to(topic).key(&key);
             record.payload = value.as_ref();
