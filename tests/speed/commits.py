@@ -3,45 +3,26 @@
 The options of a workload are the parameters of its function: `rate --clients 1 8 --scripts insert`.
 """
 
-import argparse
 import contextlib
-import inspect
 import itertools
 import re
 import signal
 import statistics
 import subprocess
-import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import psycopg
 
-from harness import TIMEOUT, Bucket, Cluster, Postgres, Server, at_scope_exit, connect, cpu_seconds, server_scope, state, until
+from harness import TIMEOUT, Bucket, Cluster, Postgres, Server, connect, cpu_seconds, server_scope, state, until
+from speed.driver import main, monthly_dollars, new_folder, print_header, print_row, seconds_of
 from speed.measure import settle
 
-DOLLARS_PER_MILLION = {"PUT": 5, "LIST": 5, "GET": 0.4, "HEAD": 0.4, "DELETE": 0}
-HOURS_PER_MONTH = 730
 PGBENCH_SCRIPTS = {"insert": "\\set k random(1, 100)\nINSERT INTO t0 VALUES (:k, 1);\n", "tpcb": None}
 TRICKLE = "WITH (connector = 'datagen', datagen.rows.per.second = '10', fields.k.max = '100') FORMAT PLAIN ENCODE JSON"
 INSERT_TABLES, INSERTS_PER_SECOND = 20, 100
 LAYOUTS = {"dedicated": Cluster.NODES, "combined": ("all-0", "all-1", "all-2")}
-
-
-def print_row(*cells):
-    print(f"| {' | '.join(map(str, cells))} |", flush=True)
-
-
-def print_header(*columns):
-    print(f"\n| {' | '.join(columns)} |\n|---|{'--:|' * (len(columns) - 1)}", flush=True)
-
-
-def new_folder():
-    folder = tempfile.TemporaryDirectory()
-    at_scope_exit(folder.cleanup)
-    return Path(folder.name)
 
 
 def pipeline(number, kind="TABLE", options="", join=""):
@@ -79,12 +60,6 @@ def rate(scripts=tuple(PGBENCH_SCRIPTS), clients=(1, 8, 64), seconds=5, runs=3, 
             rates = [float(re.search(r"tps = ([\d.]+)", report)[1]) for report in reports]
             ours, theirs = statistics.median(rates[::2]), statistics.median(rates[1::2])
             print_row(name, count, f"{ours:,.0f}", f"{theirs:,.0f}", f"{ours / theirs:.2f}")
-
-
-def seconds_of(server, statement):
-    start = time.monotonic()
-    server.run(statement)
-    return time.monotonic() - start
 
 
 def insert_latency(inserts):
@@ -135,7 +110,7 @@ def measure_load(server, store, title, writers, warmup, seconds):
         counts, hours = store.counts() - before, (time.monotonic() - start) / 3600
     if writers:
         title += f", {sum(writer.result() for writer in writing) / (warmup + seconds):.0f} done"
-    dollars = sum(DOLLARS_PER_MILLION[kind] * count for kind, count in counts.items()) / 1e6 / hours * HOURS_PER_MONTH
+    dollars = monthly_dollars(counts, hours)
     hourly = [f"{counts[kind] / hours:,.0f}" for kind in ("PUT", "GET", "LIST", "HEAD")]
     return title, *hourly, f"{dollars:.1f}", ", ".join(thirds)
 
@@ -279,25 +254,5 @@ def freeze(layouts=tuple(LAYOUTS), freezes=30, seconds=8, recovery=4, writers=4)
             print_row(layout, "all", "", f"{max(pauses):.1f}", f"{len(acknowledged):,}")
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    workloads = parser.add_subparsers(required=True)
-    for workload in (rate, bucket, views, restart, freeze):
-        options = workloads.add_parser(workload.__name__, description=workload.__doc__)
-        options.set_defaults(workload=workload)
-        for name, parameter in inspect.signature(workload).parameters.items():
-            match parameter.default:
-                case (str(), *_):
-                    form = {"nargs": "*", "choices": parameter.default}
-                case (int(), *_):
-                    form = {"nargs": "+", "type": int}
-                case _:
-                    form = {"type": int}
-            options.add_argument(f"--{name}", default=parameter.default, **form)
-    arguments = vars(parser.parse_args())
-    with server_scope():
-        arguments.pop("workload")(**arguments)
-
-
 if __name__ == "__main__":
-    main()
+    main(__doc__, rate, bucket, views, restart, freeze)

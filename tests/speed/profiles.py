@@ -9,7 +9,8 @@ from pathlib import Path
 from unittest import mock
 
 from harness import Server, cpu_seconds, server_scope
-from speed.commits import new_folder, pipeline, print_header, print_row
+from speed.commits import pipeline
+from speed.driver import main, new_folder, print_header, print_row
 from speed.measure import settle
 
 PAIRS = 5
@@ -68,4 +69,4 @@ def compare():
 
 
 if __name__ == "__main__":
-    compare()
+    main(__doc__, compare)
