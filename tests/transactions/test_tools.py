@@ -174,6 +174,12 @@ def test_a_dump_restores(origin, target, server, postgres):
     assert contents(second) == contents(oracle)
 
 
+def test_one_table_is_dumped(server, postgres):
+    server.run("CREATE TABLE wanted AS SELECT 4711 AS a", "CREATE TABLE unwanted (a int)")
+    dump = tool(postgres.programs / "pg_dump", "-t", "wanted", server.url)
+    assert ("4711" in dump, "unwanted" in dump) == (True, False)
+
+
 def test_psql_describes_every_kind_of_object(server, postgres):
     psql = [postgres.programs / "psql", "-X", "-v", "ON_ERROR_STOP=1", server.url]
     tool(*psql, given=(Path(__file__).parent / "dump.sql").read_text() + "CREATE ROLE a; CREATE ROLE b; GRANT a TO b; CREATE SOURCE feed (a int) WITH (connector = 'datagen');")

@@ -238,6 +238,9 @@ pub(super) fn rewritten(tokens: Vec<TokenWithSpan>, positions: &TextPositions) -
                 let found = nested_types::expects_type(&words[..at], &opener).then(|| nested_types::collapsed(ahead[0], rest.as_slice()));
                 replacement = found.flatten().map(|(count, name)| (count + 1, vec![mark(&name)]));
             }
+            (_, ["operator", "(", "pg_catalog", "", _, ")", "any" | "some" | "all", ..]) => {
+                replacement = Some((6, vec![rest.as_slice()[3].token.clone()]));
+            }
             (_, ["table", ..]) if expects_query(&words[..at]) => {
                 replacement = rule(";", ahead, ahead.len() > 1, &mut bracket);
             }
