@@ -46,6 +46,31 @@ groups:
         for: 5m
         annotations:
           summary: "more than a tenth of the requests to the object store fail"
+      - alert: EddylineObjectStoreThrottles
+        expr: sum(rate(eddyline_object_store_throttled_total[5m])) > 0.1
+        for: 15m
+        annotations:
+          summary: "the object store limits the request rate; see eddy_catalog.object_store"
+      - alert: EddylineObjectStoreCost
+        expr: sum(eddyline_object_store_monthly_cost_dollars) > 500
+        for: 1h
+        annotations:
+          summary: "the object store is set to cost more than $500 a month; see eddy_catalog.object_store"
+      - alert: EddylineCompactionBehind
+        expr: max(eddyline_store_files{level="0"}) > 64
+        for: 10m
+        annotations:
+          summary: "level 0 keeps more than 64 files; add a compactor"
+      - alert: EddylineBackupsFail
+        expr: sum(rate(eddyline_backup_failures_total[3m])) > 0
+        for: 5m
+        annotations:
+          summary: "automatic backups fail, so a restore would miss recent commits"
+      - alert: EddylineBackupsStale
+        expr: time() - (max(eddyline_backup_timestamp_seconds) or vector(0)) > 2 * max(eddyline_backup_interval_seconds > 0) + 60
+        for: 5m
+        annotations:
+          summary: "there is no recent automatic backup; check that a compactor runs"
       - alert: EddylineWritesStall
         expr: sum(rate(eddyline_store_write_stalls_total[5m])) > 0.5
         for: 10m

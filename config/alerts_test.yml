@@ -111,3 +111,28 @@ tests:
       - eval_time: 2m
         alertname: EddylineCdcTableStale
         exp_alerts: [{ exp_labels: { name: shop }, exp_annotations: { summary: "tables of shop have missed changes; see eddy_catalog.cdc_tables" } }]
+
+  - name: an overloaded bucket
+    interval: 1m
+    input_series:
+      - { series: "eddyline_object_store_throttled_total", values: "0+60x70" }
+      - { series: "eddyline_object_store_monthly_cost_dollars", values: "900x70" }
+      - { series: 'eddyline_store_files{level="0"}', values: "0+10x70" }
+      - { series: "eddyline_backup_failures_total", values: "0+1x70" }
+      - { series: "eddyline_backup_interval_seconds", values: "10x70" }
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: EddylineObjectStoreThrottles
+        exp_alerts: [{ exp_annotations: { summary: "the object store limits the request rate; see eddy_catalog.object_store" } }]
+      - eval_time: 65m
+        alertname: EddylineObjectStoreCost
+        exp_alerts: [{ exp_annotations: { summary: "the object store is set to cost more than $500 a month; see eddy_catalog.object_store" } }]
+      - eval_time: 65m
+        alertname: EddylineCompactionBehind
+        exp_alerts: [{ exp_annotations: { summary: "level 0 keeps more than 64 files; add a compactor" } }]
+      - eval_time: 65m
+        alertname: EddylineBackupsFail
+        exp_alerts: [{ exp_annotations: { summary: "automatic backups fail, so a restore would miss recent commits" } }]
+      - eval_time: 65m
+        alertname: EddylineBackupsStale
+        exp_alerts: [{ exp_annotations: { summary: "there is no recent automatic backup; check that a compactor runs" } }]

@@ -28,7 +28,7 @@ pub struct Flags {
     #[arg(long, value_name = "DIR")]
     #[serde(skip_serializing_if = "Option::is_none")]
     data_dir: Option<String>,
-    /// Object store for state: a path, fs:///dir, memory:// or s3://bucket/prefix?region=... [default: `store` in the data directory]
+    /// Object store for state: a path, memory://, s3://bucket/prefix?region=..., azblob://container/prefix?account_name=... or gcs://bucket/prefix [default: `store` in the data directory]
     #[arg(long, value_name = "URL")]
     #[serde(skip_serializing_if = "Option::is_none")]
     store_url: Option<String>,
@@ -52,11 +52,11 @@ pub struct Flags {
     #[arg(long, value_name = "DIRS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     file_roots: Option<String>,
-    /// S3 endpoints that sources of non-superusers may read besides Amazon's, comma-separated
+    /// Object store endpoints that connectors of non-superusers may use besides those of Amazon, Azure and Google, comma-separated
     #[arg(long, value_name = "URLS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     store_endpoints: Option<String>,
-    /// Let sources of superusers read S3 with the machine's own credentials
+    /// Let connectors of superusers reach object stores with the machine's own credentials
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     cloud_identity: bool,
@@ -72,7 +72,7 @@ pub struct Flags {
     #[arg(long, value_name = "SIZE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     memory_limit: Option<String>,
-    /// Size of the local cache for a remote object store, e.g. 50GiB; 0 disables it [default: 0]
+    /// Size of the local cache for a remote object store, e.g. 50GiB; 0 disables it [default: auto, half of the free space]
     #[arg(long, value_name = "SIZE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     disk_cache: Option<String>,
@@ -88,10 +88,14 @@ pub struct Flags {
     #[arg(long, value_name = "TIME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     flush_interval: Option<String>,
-    /// Interval between automatic backups to the object store; 0s takes none [default: 0s]
+    /// Interval between automatic backups to the object store; 0s takes none [default: auto, 10s if --store-url is set]
     #[arg(long, value_name = "TIME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     backup_interval: Option<String>,
+    /// How far back automatic backups can restore; 0s keeps only the newest [default: auto, 1h for a remote store and 0s for a directory]
+    #[arg(long, value_name = "TIME")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backup_retention: Option<String>,
     /// History kept for FOR SYSTEM_TIME AS OF, e.g. 1h; 0s disables time travel [default: 0s]
     #[arg(long, value_name = "TIME")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -148,14 +152,22 @@ pub struct Flags {
     #[arg(long, value_name = "PASSWORD")]
     #[serde(skip_serializing_if = "Option::is_none")]
     root_password: Option<String>,
+    /// Key that encrypts secrets, as 64 hexadecimal digits or @FILE [default: generated, in the data directory]
+    #[arg(long, value_name = "KEY")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secret_key: Option<String>,
     /// Allow listening on non-loopback addresses without authentication
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     allow_anybody: bool,
-    /// Restore a backup (a name or "latest") into an empty data directory; stop the old database first
+    /// Restore a backup (a name, "latest" or a time such as 2026-03-01T12:00:00Z) into an empty data directory; stop the old database first
     #[arg(long, value_name = "BACKUP")]
     #[serde(skip_serializing_if = "Option::is_none")]
     restore: Option<String>,
+    /// With --restore: serve the backup read-only, beside the running database
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    read_only: bool,
     /// Start with all sources paused
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -191,6 +203,8 @@ pub struct Config {
     pub tls: Option<ClientTls>,
     /// Initial password of root, used only if it has none.
     pub root_password: Option<String>,
+    /// The key that encrypts secrets; `None`: a generated one.
+    pub secret_key: Option<Vec<u8>>,
     /// Allows non-loopback listeners without authentication.
     pub allow_anybody: bool,
     /// Default values of session variables, by name.
@@ -201,14 +215,18 @@ pub struct Config {
     pub memory_limit_bytes: u64,
     /// Size of the local cache for a remote store; 0 disables it.
     pub disk_cache_bytes: u64,
+    /// With `disk_cache_bytes` 0: a remote store gets a cache that is sized from the free space.
+    pub is_disk_cache_automatic: bool,
     /// Interval between plain barriers while rows flow.
     pub barrier_interval: Duration,
     /// Interval between checkpoints while rows flow.
     pub checkpoint_interval: Duration,
     /// How long rows stay in the replicated memtable; zero disables it.
     pub flush_interval: Duration,
-    /// Interval between scheduled backups; zero disables them.
+    /// Interval between automatic backups; zero disables them.
     pub backup_interval: Duration,
+    /// How far back automatic backups can restore.
+    pub backup_retention: Duration,
     /// How long superseded rows of tables and views are kept; zero: they are not.
     pub time_travel_retention: Duration,
     /// Minimum retention of error records.
@@ -219,6 +237,8 @@ pub struct Config {
     pub cluster: Option<ClusterConfig>,
     /// The backup to restore into a new database.
     pub restore: Option<String>,
+    /// Serves the backup in `restore` without changing the object store.
+    pub read_only: bool,
     /// Starts with all sources paused.
     pub paused: bool,
     /// Log filter.
@@ -277,11 +297,12 @@ impl Config {
             ("session_defaults", self.session_defaults.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(";")),
             ("parallelism", self.parallelism.to_string()),
             ("memory_limit", self.memory_limit_bytes.to_string()),
-            ("disk_cache", self.disk_cache_bytes.to_string()),
+            ("disk_cache", if self.is_disk_cache_automatic { raw::AUTO.into() } else { self.disk_cache_bytes.to_string() }),
             ("barrier_interval", millis(self.barrier_interval)),
             ("checkpoint_interval", millis(self.checkpoint_interval)),
             ("flush_interval", millis(self.flush_interval)),
             ("backup_interval", millis(self.backup_interval)),
+            ("backup_retention", millis(self.backup_retention)),
             ("time_travel_retention", millis(self.time_travel_retention)),
             ("error_retention", millis(self.error_retention)),
             ("backfill_rows", self.backfill_rows.to_string()),
@@ -299,8 +320,10 @@ impl Config {
             ("tls_key", client_tls(|t| Some(&t.key))),
             ("tls_client_ca", client_tls(|t| t.authority.as_ref())),
             ("root_password", if self.root_password.is_some() { HIDDEN.into() } else { String::new() }),
+            ("secret_key", if self.secret_key.is_some() { HIDDEN.into() } else { String::new() }),
             ("allow_anybody", self.allow_anybody.to_string()),
             ("restore", self.restore.clone().unwrap_or_default()),
+            ("read_only", self.read_only.to_string()),
             ("paused", self.paused.to_string()),
             ("log", self.log.clone()),
         ]
@@ -413,7 +436,7 @@ impl Flags {
             }
         };
         let shown = |key: &str, value: &toml::Value| match (key, value.as_str()) {
-            ("root_password", Some(text)) if !text.is_empty() && !text.starts_with('@') => format!("\"{HIDDEN}\""),
+            ("root_password" | "secret_key", Some(text)) if !text.is_empty() && !text.starts_with('@') => format!("\"{HIDDEN}\""),
             ("store_url", Some(url)) => format!("{:?}", without_secrets(url)),
             _ => value.to_string(),
         };

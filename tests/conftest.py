@@ -2,7 +2,21 @@
 
 import pytest
 
-from harness import Broker, Cluster, Model, MySql, Postgres, Redis, Registry, Server, server_scope, start_pgvector, unique_name, until
+from harness import (
+    Broker,
+    Bucket,
+    Cluster,
+    Model,
+    MySql,
+    Postgres,
+    Redis,
+    Registry,
+    Server,
+    server_scope,
+    start_pgvector,
+    unique_name,
+    until,
+)
 
 
 @pytest.fixture(autouse=True)
@@ -20,6 +34,11 @@ def server(tmp_path):
 @pytest.fixture
 def cluster(tmp_path):
     return Cluster(tmp_path)
+
+
+@pytest.fixture
+def bucket():
+    return Bucket()
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ image:
   pullSecrets: []
 
 store:
-  # Required: s3://bucket/prefix?region=...
+  # Required: s3://bucket/prefix?region=..., or an azblob:// or gcs:// URL.
   url: ""
   # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Leave it empty for workload identity.
   existingSecret: ""
@@ -25,7 +25,9 @@ tls:
   clusterSecret: ""
 
 # Settings of config/eddyline.toml for all roles, e.g. `checkpoint_interval: 5s`. A role's own settings take precedence.
-settings: {}
+settings:
+  # The cache is in an emptyDir, whose free space all pods of a node share.
+  disk_cache: 10GiB
 
 # Host names of an ingress or load balancer. The Service's own names are always allowed.
 httpHosts: []

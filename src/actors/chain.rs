@@ -360,8 +360,10 @@ impl OperatorChain {
         requests: Vec<eddyline_operators::StateRequest>,
         ctx: &mut ShardContext,
     ) -> Result<(), ShardFailure> {
-        for request in requests {
-            let mut parts = ctx.reader.answer(request).await.map_err(|e| self.failure(level, e))?;
+        // On a remote store, each would otherwise wait for its own round of requests.
+        let answers: Vec<_> = requests.into_iter().map(|request| ctx.reader.answer(request)).collect();
+        let answers = futures::future::try_join_all(answers).await.map_err(|e| self.failure(level, e))?;
+        for mut parts in answers {
             while let Some(rows) = parts.next().await {
                 let rows = rows.map_err(|e| self.failure(level, e))?;
                 self.call(level, ctx, |operator, cx| operator.supply(rows, cx))?;

@@ -1,23 +1,29 @@
 //! `CompactionActor`: a shell that runs the store's compactions and garbage collection in the background.
 //!
-//! Ticks and the work itself run on the shared runtime, so the actor never blocks its arbiter. At most one compaction runs, followed by
-//! a pause proportional to its duration, which bounds its CPU share. Results are committed through meta.
+//! Ticks and the work itself run on the shared runtime, so the actor never blocks its arbiter. The node with the lease schedules
+//! tasks side by side, and commits their results through meta.
 
 use crate::shard::post_tick;
 use crate::worker::StreamWorker;
 use actix::{Actor, Addr, Context, Handler, Message};
 use eddyline_env::{clock, simulation, spawn};
 use eddyline_protocol::VersionDelta;
+use eddyline_store::compaction::{CompactionExecutor, PlannedCompaction};
 use eddyline_store::{DeletionAuthority, MAX_DELETES_PER_PASS, Store};
 use eddyline_types::{Epoch, ErrorKind, Result};
 use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The lease to compact and collect garbage, held by one node at a time.
+/// The lease to schedule compactions and collect garbage, held by one node at a time.
 pub trait CompactorLease: DeletionAuthority + 'static {
+    /// Where subcompactions run.
+    fn executor(&self) -> &dyn CompactionExecutor;
+
     /// The number of the lease, if this node holds it.
     fn held(&self) -> Option<u64>;
 
@@ -32,15 +38,13 @@ pub struct CompactionConfig {
     pub interval: Duration,
     /// Interval between deletions of unreferenced objects.
     pub garbage_interval: Duration,
-    /// Share of one core, 0 to 1.
-    pub cpu_share: f64,
     /// How long superseded rows are retained for time travel; `None`: until the next compaction.
     pub retention: Option<Duration>,
 }
 
 impl Default for CompactionConfig {
     fn default() -> Self {
-        CompactionConfig { interval: Duration::from_secs(1), garbage_interval: Duration::from_secs(15), cpu_share: 0.5, retention: None }
+        CompactionConfig { interval: Duration::from_secs(1), garbage_interval: Duration::from_secs(15), retention: None }
     }
 }
 
@@ -53,6 +57,9 @@ const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
 /// Applies however fast new files arrive.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// While tasks run, how often the scheduler looks for more.
+const SCHEDULE_INTERVAL: Duration = Duration::from_millis(100);
+
 struct CompactionTick {
     collect_garbage: bool,
 }
@@ -64,7 +71,6 @@ impl Message for CompactionTick {
 struct CompactionActor {
     store: Store,
     lease: Arc<dyn CompactorLease>,
-    cpu_share: f64,
     is_running: Arc<AtomicBool>,
     is_collecting: Arc<AtomicBool>,
 }
@@ -107,11 +113,12 @@ impl CompactionActor {
         if self.is_running.swap(true, Ordering::AcqRel) {
             return;
         }
-        let (store, share, running) = (self.store.clone(), self.cpu_share, RunningFlagGuard(self.is_running.clone()));
+        let store = self.store.clone();
+        let running = RunningFlagGuard(self.is_running.clone());
         let lease = self.lease.clone();
         spawn::task("compaction", async move {
             let _running = running;
-            compact(&store, lease.as_ref(), share).await;
+            compact(&store, lease.as_ref()).await;
         });
     }
 }
@@ -132,39 +139,36 @@ async fn collect_garbage(store: &Store, lease: &dyn CompactorLease) {
     clock::sleep((start.elapsed() * GC_PAUSE_FACTOR).min(MAX_GC_PAUSE)).await;
 }
 
-/// Compacts until there is nothing to do or something fails.
-async fn compact(store: &Store, lease: &dyn CompactorLease, cpu_share: f64) {
-    // A compaction can commit only under the lease that it started with.
-    while let Some(number) = lease.held() {
-        let start = clock::now();
-        let result = match store.compact_once().await {
-            Ok(Some(delta)) => {
-                let committed = lease.commit(number, delta).await;
-                if !matches!(committed, Ok(true)) {
-                    // The store starts no other compaction until this one is abandoned.
-                    store.abandon();
-                }
-                committed
-            }
-            Ok(None) => return,
-            Err(error) => Err(error),
-        };
-        if matches!(result, Ok(false)) {
-            return clock::sleep(FAILURE_BACKOFF).await;
+/// Schedules tasks until there is nothing to do.
+async fn compact(store: &Store, lease: &dyn CompactorLease) {
+    // The tasks are polled here, so none ends between the check of the lease and the next plan.
+    let mut running = FuturesUnordered::new();
+    loop {
+        while let Some(number) = lease.held()
+            && let Some(planned) = store.plan_compaction()
+        {
+            running.push(run_task(planned, lease, number));
         }
-        if let Err(error) = result {
-            if error.kind() == ErrorKind::Cancelled {
-                return;
-            }
-            tracing::warn!(%error, "a compaction failed; will retry");
-            return clock::sleep(FAILURE_BACKOFF).await;
-        }
-        let took = start.elapsed();
-        metrics::counter!("eddyline_compactions_total").increment(1);
-        if !store.is_behind() {
-            clock::sleep(took.mul_f64((1.0 / cpu_share.clamp(0.05, 1.0)) - 1.0)).await;
+        if let Some(None | Some(ControlFlow::Break(()))) = clock::timeout(SCHEDULE_INTERVAL, running.next()).await {
+            return;
         }
     }
+}
+
+/// A task can commit only under the lease that it started with. Breaks at shutdown.
+async fn run_task(planned: PlannedCompaction, lease: &dyn CompactorLease, number: u64) -> ControlFlow<()> {
+    let committed = match planned.run(lease.executor()).await {
+        Ok(delta) => lease.commit(number, delta).await,
+        Err(error) if error.kind() == ErrorKind::Cancelled => return ControlFlow::Break(()),
+        Err(error) => Err(error),
+    };
+    if committed.inspect_err(|error| tracing::warn!(%error, "a compaction failed; will retry")).unwrap_or(false) {
+        metrics::counter!("eddyline_compactions_total").increment(1);
+    } else {
+        // Its levels stay claimed meanwhile.
+        clock::sleep(FAILURE_BACKOFF).await;
+    }
+    ControlFlow::Continue(())
 }
 
 /// Flushes the memtable whenever that is due. It runs beside compaction, which may take far longer than the flush interval.
@@ -202,7 +206,7 @@ impl StreamWorker {
         let (store, is_running, is_collecting) = (self.shard_registry().store().clone(), Arc::default(), Arc::default());
         let stop = CancellationToken::new();
         spawn::task("flush", stop.clone().run_until_cancelled_owned(flush_memtable(store.clone(), lease.clone())));
-        let actor = CompactionActor { store, lease, cpu_share: config.cpu_share, is_running, is_collecting };
+        let actor = CompactionActor { store, lease, is_running, is_collecting };
         let deliver: Box<dyn Fn(CompactionTick) + Send> = match self.arbiters() {
             Some(arbiters) => {
                 let address: Addr<CompactionActor> = Actor::start_in_arbiter(arbiters.arbiter(u32::MAX), move |_| actor);

@@ -17,10 +17,10 @@ use eddyline_operators::SinkLogProgress;
 use eddyline_protocol::codec::{added_in, since};
 use eddyline_protocol::plan::{SinkLog, SinkNode, change};
 use eddyline_protocol::watermark::UNKNOWN;
-use eddyline_protocol::{ConnectorSpec, ErrorRecord, FragmentGraph, TableDesc};
-use eddyline_store::ScanOptions;
+use eddyline_protocol::{ConnectorSpec, ErrorRecord, FragmentGraph, OperatorKind, TableDesc};
+use eddyline_store::{ScanOptions, Store};
 use eddyline_types::chunk::slice_bytes;
-use eddyline_types::{Error, JobId, ObjectId, Result, SqlState};
+use eddyline_types::{Error, JobId, ObjectId, Result, SqlState, TableId};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -46,6 +46,9 @@ const SKIP_HINT: &str = "ALTER SINK ... SET on_error = 'record' skips such rows 
 
 /// Opens writers; `eddyline_connect::open_sink` unless a test brings its own.
 pub type OpenSink = Arc<dyn Fn(SinkWriterParams) -> BoxFuture<'static, Result<Box<dyn SinkWriter>>> + Send + Sync>;
+
+/// Durably records that a restored sink's target is not ahead of the backup.
+pub type ConfirmSink = Arc<dyn Fn(ObjectId) -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
 /// Opens writers with the connectors of `eddyline_connect`.
 pub fn default_sink_opener() -> OpenSink {
@@ -137,6 +140,27 @@ struct SinkProgressRow {
     first: i64,
     /// The epoch in which the sink began.
     created_epoch: i64,
+}
+
+impl SinkProgressRow {
+    async fn read(store: &Store, table: TableId) -> Result<Option<Self>> {
+        let snapshot = store.snapshot();
+        let mut rows = snapshot.scan(table, snapshot.committed(table), ScanOptions::default());
+        let Some(batch) = rows.next().await.transpose()?.filter(|b| b.num_rows() > 0) else { return Ok(None) };
+        let value = |column: usize| batch.column(column).as_primitive::<Int64Type>().value(0);
+        Ok(Some(SinkProgressRow { next: value(0), first: value(1), created_epoch: value(2) }))
+    }
+}
+
+/// The committed end of a job's sink log, if it has one.
+pub async fn sink_log_end(store: &Store, graph: &FragmentGraph) -> Result<Option<i64>> {
+    let progress = graph.fragments.iter().find_map(|fragment| match &fragment.chain.last()?.kind {
+        OperatorKind::Sink(sink) => graph.table(sink.log.as_ref()?.progress),
+        _ => None,
+    });
+    let Some(table) = progress else { return Ok(None) };
+    store.register(table);
+    Ok(SinkProgressRow::read(store, table.id).await?.map(|progress| progress.next))
 }
 
 impl SinkDelivery {
@@ -276,21 +300,29 @@ impl SinkDelivery {
             }
             self.next_version(versions).await?;
         };
+        let config = self.shard_registry.config();
+        let catalog = config.catalog.borrow().clone();
         let opening = SinkWriterParams {
+            timelines: catalog.timelines_of(self.relation),
             relation: self.relation,
             name: format!("eddyline-{}-{:x}", self.relation, progress.created_epoch),
             spec: self.node.spec.clone(),
             key: self.node.key.clone(),
             mode: self.log.mode,
         };
-        let mut writer = (self.shard_registry.config().open_sink)(opening).await?;
+        let mut writer = (config.open_sink)(opening).await?;
         let delivered = &self.stats.handover.delivered;
         let first = progress.first.max(delivered.load(Ordering::Relaxed));
         let taken = writer.position(first).await?;
-        if let Some(taken) = taken.filter(|taken| *taken > progress.next) {
-            let message = format!("the target has {taken} changes of this sink, which has written only {}", progress.next);
+        let restored_end = catalog.unconfirmed_log_end(self.relation);
+        let written = restored_end.unwrap_or(progress.next);
+        if let Some(taken) = taken.filter(|taken| *taken > written) {
+            let message = format!("the target has {taken} changes of this sink, which has written only {written}");
             let hint = "After a restore the target is ahead, and new changes would be skipped. Create the sink again.";
             return Err(Error::user(SqlState("55000"), message).with_hint(hint));
+        }
+        if restored_end.is_some() {
+            (config.confirm_sink)(self.relation).await?;
         }
         let next = taken.unwrap_or(first).max(first);
         delivered.store(next, Ordering::Relaxed);
@@ -410,12 +442,7 @@ impl SinkDelivery {
 
     /// `None`: the sink is not committed yet.
     async fn progress(&self) -> Result<Option<SinkProgressRow>> {
-        let snapshot = self.shard_registry.store().snapshot();
-        let epoch = snapshot.committed(self.progress.id);
-        let mut rows = snapshot.scan(self.progress.id, epoch, ScanOptions::default());
-        let Some(batch) = rows.next().await.transpose()?.filter(|b| b.num_rows() > 0) else { return Ok(None) };
-        let value = |column: usize| batch.column(column).as_primitive::<Int64Type>().value(0);
-        Ok(Some(SinkProgressRow { next: value(0), first: value(1), created_epoch: value(2) }))
+        SinkProgressRow::read(self.shard_registry.store(), self.progress.id).await
     }
 
     /// Committed changes from a position on, of which there is at least one.

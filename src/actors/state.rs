@@ -8,7 +8,7 @@ use arrow::compute;
 use eddyline_env::{clock, spawn};
 use eddyline_operators::{StateRequest, StateRows};
 use eddyline_protocol::TableDesc;
-use eddyline_store::{ScanOptions, Store};
+use eddyline_store::{ReadAhead, ScanOptions, Store};
 use eddyline_types::key::{KeyRange, prefix_range};
 use eddyline_types::{Epoch, Error, Result, TableId, VNode};
 use futures::stream::{BoxStream, StreamExt};
@@ -47,6 +47,8 @@ pub struct StateReader {
     tables: BTreeMap<TableId, Arc<TableDesc>>,
     vnodes: Range<VNode>,
     inline: bool,
+    /// Of the backfills in progress, by their progress tables.
+    read_aheads: parking_lot::Mutex<BTreeMap<TableId, ReadAhead>>,
     /// The epoch that the shard started from.
     pub base: Epoch,
     /// The last barrier that the shard passed, or is passing.
@@ -57,7 +59,7 @@ impl StateReader {
     /// A reader of `tables` for the shard that owns `vnodes`, starting from `base`. `inline`: no I/O on the shared runtime.
     pub fn new(store: Store, tables: BTreeMap<TableId, Arc<TableDesc>>, vnodes: Range<VNode>, inline: bool, base: Epoch) -> Self {
         let gate = WriteAdmission { store: store.clone(), tables: tables.keys().copied().collect() };
-        StateReader { store, gate, tables, vnodes, inline, base, last_barrier: base }
+        StateReader { store, gate, tables, vnodes, inline, read_aheads: Default::default(), base, last_barrier: base }
     }
 
     pub fn store(&self) -> &Store {
@@ -78,11 +80,21 @@ impl StateReader {
             StateRequest::Load(table) => self.load(table, self.range(None)),
             StateRequest::LoadShared(table) => self.load(table, (Bound::Unbounded, Bound::Unbounded)),
             StateRequest::Range { table, range, limit, reverse } => {
-                let rows = self.read(table, range, (limit, usize::MAX), reverse).await?;
+                let rows = self.read(table, ScanOptions { range, reverse, ..ScanOptions::default() }, (limit, usize::MAX)).await?;
                 Ok(futures::stream::once(async { Ok(rows) }).boxed())
             }
             StateRequest::Read { table, position, limit } => {
-                let rows = self.read(table, self.range(position), (limit, PAGE_BYTES), false).await?;
+                let rows =
+                    self.read(table, ScanOptions { range: self.range(position), ..ScanOptions::default() }, (limit, PAGE_BYTES)).await?;
+                Ok(futures::stream::once(async { Ok(rows) }).boxed())
+            }
+            StateRequest::Backfill { table, progress, columns, position, limit } => {
+                let read_ahead = (!self.inline).then(|| self.read_aheads.lock().entry(progress).or_default().clone());
+                let options = ScanOptions { range: self.range(position), columns: Some(columns), read_ahead, ..ScanOptions::default() };
+                let rows = self.read(table, options, (limit, PAGE_BYTES)).await?;
+                if rows.last {
+                    self.read_aheads.lock().remove(&progress);
+                }
                 Ok(futures::stream::once(async { Ok(rows) }).boxed())
             }
             StateRequest::Get { table, keys } => {
@@ -104,9 +116,10 @@ impl StateReader {
         Ok(rows.map(move |batch| batch.map(|rows| StateRows { table, rows, keys: None, last: false })).chain(end).boxed())
     }
 
-    async fn read(&self, table: TableId, range: KeyRange, (limit, max_bytes): (usize, usize), reverse: bool) -> Result<StateRows> {
-        let desc = self.table(table)?.clone();
-        let options = ScanOptions { range, reverse, limit: Some(limit), with_keys: true, ..ScanOptions::default() };
+    async fn read(&self, table: TableId, options: ScanOptions, (limit, max_bytes): (usize, usize)) -> Result<StateRows> {
+        let stored = &self.table(table)?.schema;
+        let schema = options.columns.as_ref().map_or_else(|| Ok(stored.clone()), |columns| stored.project(columns).map(Arc::new))?;
+        let options = ScanOptions { limit: Some(limit), with_keys: true, ..options };
         let mut scan = self.scan(table, self.last_barrier, options);
         let (mut batches, mut keys, mut bytes) = (Vec::new(), Vec::new(), 0);
         while bytes < max_bytes
@@ -116,9 +129,9 @@ impl StateReader {
             bytes += eddyline_types::chunk::slice_bytes(&batch);
             let columns = batch.num_columns() - 1;
             keys.push(batch.column(columns).clone());
-            batches.push(batch.project(&(0..columns).collect::<Vec<_>>())?.with_schema(desc.schema.clone())?);
+            batches.push(batch.project(&(0..columns).collect::<Vec<_>>())?.with_schema(schema.clone())?);
         }
-        let rows = compute::concat_batches(&desc.schema, &batches)?;
+        let rows = compute::concat_batches(&schema, &batches)?;
         let keys = match keys.as_slice() {
             [] => BinaryArray::from_iter_values(std::iter::empty::<&[u8]>()),
             keys => binary(compute::concat(&keys.iter().map(|k| k.as_ref() as &dyn Array).collect::<Vec<_>>())?)?,
@@ -161,15 +174,13 @@ impl StateReader {
         }
         let (snapshot, epoch) = (self.store.snapshot(), self.last_barrier);
         let reads = futures::stream::iter(parts(&prefixes)).then(move |part| {
-            let (snapshot, count) = (snapshot.clone(), part.len());
+            let snapshot = snapshot.clone();
             async move {
                 if let Some(rows) = snapshot.get_prefixes(table, epoch, &part, BLOCKS_PER_READ).await.transpose() {
                     return futures::stream::iter([rows]).boxed();
                 }
-                let scan = move |at: usize| {
-                    snapshot.scan(table, epoch, ScanOptions { range: prefix_range(part.value(at).to_vec()), ..ScanOptions::default() })
-                };
-                futures::stream::iter(0..count).flat_map(scan).boxed()
+                let ranges = part.iter().flatten().map(|prefix| prefix_range(prefix.to_vec())).collect();
+                snapshot.scan_ranges(table, epoch, ranges, ScanOptions::default())
             }
         });
         let rows = self.ahead("state-prefixes", reads.flatten().boxed());

@@ -273,6 +273,7 @@ async fn measure(args: &NexmarkArgs, query: &NexmarkQuery, node: &Node, client: 
         "bench": "nexmark", "query": name, "events": events, "seconds": seconds,
         "events_per_second": events as f64 / seconds, "cpu_seconds": cpu_seconds,
         "peak_rss_bytes": process::peak_rss_bytes(), "rss_bytes": process::rss_bytes(), "result_rows": result_rows,
+        "state_bytes": node.state_bytes(),
         "checkpoints": barriers.checkpoints, "barrier_p99_ms": barriers.p99_ms,
     }))
 }

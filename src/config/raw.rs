@@ -7,6 +7,9 @@ use eddyline_session::tls::ClientTls;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
+/// The value of a setting that follows from the others.
+pub(super) const AUTO: &str = "auto";
+
 /// Merged settings before validation.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -28,6 +31,7 @@ pub(super) struct RawSettings {
     checkpoint_interval: String,
     flush_interval: String,
     backup_interval: String,
+    backup_retention: String,
     time_travel_retention: String,
     error_retention: String,
     backfill_rows: Number,
@@ -42,8 +46,10 @@ pub(super) struct RawSettings {
     tls_key: String,
     tls_client_ca: String,
     root_password: String,
+    secret_key: String,
     allow_anybody: bool,
     restore: String,
+    read_only: bool,
     paused: bool,
     log: String,
 }
@@ -66,19 +72,29 @@ impl Number {
 }
 
 /// Reads a literal password, or the first line of `@FILE`.
-fn password(text: &str) -> Result<Option<String>, ConfigError> {
+fn password(name: &str, text: &str) -> Result<Option<String>, ConfigError> {
     let found = match text.strip_prefix('@') {
         None => text.to_owned(),
         Some(file) => {
-            let read = std::fs::read_to_string(file).map_err(|e| ConfigError(format!("root_password cannot be read from {file}: {e}")))?;
+            let read = std::fs::read_to_string(file).map_err(|e| ConfigError(format!("{name} cannot be read from {file}: {e}")))?;
             let line = read.lines().next().unwrap_or_default().to_owned();
             if line.is_empty() {
-                return Err(ConfigError(format!("root_password: the first line of {file} is empty")));
+                return Err(ConfigError(format!("{name}: the first line of {file} is empty")));
             }
             line
         }
     };
     Ok(Some(found).filter(|password| !password.is_empty()))
+}
+
+fn secret_key(text: &str) -> Result<Vec<u8>, ConfigError> {
+    let digits = text.trim_start_matches('\u{feff}').trim().chars().map(|digit| digit.to_digit(16)).collect::<Option<Vec<u32>>>();
+    let wrong = || ConfigError("secret_key must be 64 hexadecimal digits, as `openssl rand -hex 32` prints them".into());
+    Ok(digits.filter(|digits| digits.len() == 64).ok_or_else(wrong)?.chunks(2).map(|pair| (pair[0] * 16 + pair[1]) as u8).collect())
+}
+
+fn or_auto<'a>(value: &'a str, automatic: &'a str) -> &'a str {
+    if value == AUTO { automatic } else { value }
 }
 
 pub(super) fn defaults() -> RawSettings {
@@ -96,11 +112,12 @@ pub(super) fn defaults() -> RawSettings {
         session_defaults: String::new(),
         parallelism: Number::Plain(cores),
         memory_limit: Number::Plain(machine::memory_bytes("/".as_ref()) / 2),
-        disk_cache: Number::Plain(0),
+        disk_cache: Number::Text(AUTO.into()),
         barrier_interval: "100ms".into(),
         checkpoint_interval: "1s".into(),
         flush_interval: "5s".into(),
-        backup_interval: "0s".into(),
+        backup_interval: AUTO.into(),
+        backup_retention: AUTO.into(),
         time_travel_retention: "0s".into(),
         error_retention: "30d".into(),
         backfill_rows: Number::Plain(4096),
@@ -115,8 +132,10 @@ pub(super) fn defaults() -> RawSettings {
         tls_key: String::new(),
         tls_client_ca: String::new(),
         root_password: String::new(),
+        secret_key: String::new(),
         allow_anybody: false,
         restore: String::new(),
+        read_only: false,
         paused: false,
         log: "info".into(),
     }
@@ -159,6 +178,12 @@ impl RawSettings {
             "" => data_dir.join("store").display().to_string(),
             url => url.to_owned(),
         };
+        if self.read_only && (self.restore.is_empty() || cluster.is_some()) {
+            return Err(ConfigError("read_only needs restore, and a standalone server; that can also open the backup of a cluster".into()));
+        }
+        // A backup that is lost with the data directory is of no use. In a directory, retained files could fill the disk.
+        let backup_interval = if self.store_url.is_empty() || store_url.starts_with("memory:") { "0s" } else { "10s" };
+        let backup_retention = if eddyline_objects::CloudService::of(&store_url).is_some() { "1h" } else { "0s" };
         Ok(Config {
             store_url,
             data_dir,
@@ -172,21 +197,25 @@ impl RawSettings {
                 cloud_identity: self.cloud_identity,
             },
             tls: self.client_tls()?,
-            root_password: password(&self.root_password)?,
+            root_password: password("root_password", &self.root_password)?,
+            secret_key: password("secret_key", &self.secret_key)?.as_deref().map(secret_key).transpose()?,
             allow_anybody: self.allow_anybody,
             session_defaults: session_defaults(&self.session_defaults)?,
             parallelism: parallelism as u32,
             memory_limit_bytes,
-            disk_cache_bytes: size("disk_cache", &self.disk_cache.text())?,
+            disk_cache_bytes: size("disk_cache", or_auto(&self.disk_cache.text(), "0"))?,
+            is_disk_cache_automatic: self.disk_cache.text() == AUTO,
             barrier_interval: time("barrier_interval", &self.barrier_interval)?,
             checkpoint_interval: time("checkpoint_interval", &self.checkpoint_interval)?,
             flush_interval: duration("flush_interval", &self.flush_interval)?,
-            backup_interval: duration("backup_interval", &self.backup_interval)?,
+            backup_interval: duration("backup_interval", or_auto(&self.backup_interval, backup_interval))?,
+            backup_retention: duration("backup_retention", or_auto(&self.backup_retention, backup_retention))?,
             time_travel_retention: duration("time_travel_retention", &self.time_travel_retention)?,
             error_retention: duration("error_retention", &self.error_retention)?,
             backfill_rows: backfill_rows as usize,
             cluster,
             restore: (!self.restore.is_empty()).then(|| self.restore.clone()),
+            read_only: self.read_only,
             paused: self.paused,
             log: self.log.clone(),
         })

@@ -2,7 +2,7 @@
 
 use crate::file::FileLocation;
 use crate::grants::ConnectorOwner;
-use eddyline_objects::{check_store_host, url_options};
+use eddyline_objects::{CloudService, check_store_host, url_options};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::connector::options::{self, OptionType};
 use eddyline_types::{Error, Result, SqlState};
@@ -22,7 +22,7 @@ pub(crate) const MAX_WHOLE_BYTES: u64 = 16 << 20;
 pub struct AccessPolicy {
     /// Readable directories. If empty, everything except system directories and hidden files outside the temporary directory.
     pub file_roots: Vec<PathBuf>,
-    /// Object store endpoints that non-superusers may use, in addition to Amazon S3.
+    /// Object store endpoints that non-superusers may use, in addition to those of the clouds.
     pub store_endpoints: Vec<String>,
     /// Whether a URL without credentials may use the machine's cloud identity.
     pub cloud_identity: bool,
@@ -66,9 +66,12 @@ impl AccessPolicy {
         check_store_host(&place.store_url)?;
         let options = url_options(&place.store_url)?;
         let option = |name: &str| options.get(name).filter(|value| !value.is_empty());
-        if place.store_url.starts_with("s3:") && !has_own_credentials(&place)? && !self.cloud_identity {
+        if let Some(service) = CloudService::of(&place.store_url)
+            && !service.has_credentials(&options)
+            && !self.cloud_identity
+        {
             return Err(permission_denied("a path without credentials would use the server's own identity in the cloud").with_hint(
-                "Give access_key_id and secret_access_key, or anonymous=true for a public bucket; --cloud-identity allows it.",
+                format!("Give {}, or anonymous=true for a public bucket; --cloud-identity allows it.", service.credential_options()),
             ));
         }
         let is_known = |endpoint: &str| {
@@ -176,9 +179,7 @@ fn check_own_credentials(spec: &ConnectorSpec) -> Result<()> {
 
 fn has_own_credentials(place: &FileLocation) -> Result<bool> {
     let options = url_options(&place.store_url)?;
-    let has = |name: &str| options.get(name).is_some_and(|value| !value.is_empty());
-    let is_anonymous = options.get("anonymous").is_some_and(|value| value == "true");
-    Ok(place.store_url.starts_with("s3:") && (has("access_key_id") && has("secret_access_key") || is_anonymous))
+    Ok(CloudService::of(&place.store_url).is_some_and(|service| service.has_credentials(&options)))
 }
 
 pub(crate) fn permission_denied(message: &str) -> Error {

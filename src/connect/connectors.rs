@@ -74,9 +74,19 @@ const FILE_SINK: Connector = Connector {
         check_connection: Some(|spec| Box::pin(async move { file::FileSinkSpec::parse(&spec)?.check_connection().await })),
         open: Some(|opening| Box::pin(async move { Ok(Box::new(file::FileSinkWriter::open(opening)?) as _) })),
     }),
-    alterable: &["s3.credentials.", "rollover_seconds"],
+    alterable: &["s3.credentials.", "azblob.credentials.account_key", "azblob.credentials.sas_token", "gcs.credential", "rollover_seconds"],
     place: Some(file::file_location),
     ..EMPTY_CONNECTOR
+};
+
+const FILES: Connector = Connector {
+    source: Some(SourceConnector {
+        validate: |spec| file::FileSpec::parse(spec).map(drop),
+        open: Some(|spec, at| Ok(Box::new(file::FileReader::new(spec, at)?))),
+        replay: |spec, defaults, records, access| Box::pin(file::replay(spec, defaults, records, access)),
+        ..SOURCE
+    }),
+    ..FILE_SINK
 };
 
 const CDC_SOURCE: SourceConnector = SourceConnector {
@@ -103,8 +113,9 @@ const DATABASE_SINK: Connector = Connector {
     ..EMPTY_CONNECTOR
 };
 
-static CONNECTORS: [Connector; 18] = [
+static CONNECTORS: [Connector; 20] = [
     Connector { name: CDC_TABLE, source: Some(CDC_SOURCE), alterable: &["snapshot.batch_size", AUTO_SCHEMA_CHANGE], ..EMPTY_CONNECTOR },
+    Connector { name: "azblob", ..FILES },
     Connector { name: "blackhole", sink: Some(SinkConnector { validate: validate_blackhole, ..INTERNAL_SINK }), ..EMPTY_CONNECTOR },
     Connector {
         name: "datagen",
@@ -118,17 +129,9 @@ static CONNECTORS: [Connector; 18] = [
         }),
         ..EMPTY_CONNECTOR
     },
-    Connector {
-        name: "file",
-        source: Some(SourceConnector {
-            validate: |spec| file::FileSpec::parse(spec).map(drop),
-            open: Some(|spec, at| Ok(Box::new(file::FileReader::new(spec, at)?))),
-            replay: |spec, defaults, records, access| Box::pin(file::replay(spec, defaults, records, access)),
-            ..SOURCE
-        }),
-        ..FILE_SINK
-    },
+    Connector { name: "file", ..FILES },
     Connector { name: "fs", ..FILE_SINK },
+    Connector { name: "gcs", ..FILES },
     Connector {
         name: "http",
         sink: Some(SinkConnector {
@@ -190,7 +193,7 @@ static CONNECTORS: [Connector; 18] = [
         alterable: &["redis.url", "redis.password", "timeout", "ttl"],
         ..EMPTY_CONNECTOR
     },
-    Connector { name: "s3", ..FILE_SINK },
+    Connector { name: "s3", ..FILES },
     // The planner has checked the options of CREATE SINK .. INTO.
     Connector { name: TABLE_SINK, sink: Some(INTERNAL_SINK), ..EMPTY_CONNECTOR },
     Connector {

@@ -78,6 +78,7 @@ pub(crate) struct HttpWriter {
     spec: HttpSinkSpec,
     encoder: MessageEncoder,
     client: reqwest::Client,
+    timelines: Vec<(i64, eddyline_types::Epoch)>,
 }
 
 impl HttpWriter {
@@ -92,7 +93,7 @@ impl HttpWriter {
         let spec = HttpSinkSpec::parse(&opening.spec)?;
         let encoder =
             MessageEncoder { format: spec.format, value: RowEncoder::Json, key: RowEncoder::Json, key_columns: vec![], sink: opening.name };
-        Ok(HttpWriter { spec, encoder, client })
+        Ok(HttpWriter { spec, encoder, client, timelines: opening.timelines })
     }
 
     async fn post(&self, id: String, body: Vec<u8>) -> Result<SinkWriteOutcome> {
@@ -155,7 +156,10 @@ impl SinkWriter for HttpWriter {
             [one] if self.spec.batch_size == 1 => one.clone(),
             many => [b"[", many.join(&b","[..]).as_slice(), b"]"].concat(),
         };
-        let name = &self.encoder.sink;
+        let name = match self.timelines.iter().rfind(|(start, _)| *start < changes.end) {
+            Some((_, epoch)) => format!("{}.{:x}", self.encoder.sink, epoch.0),
+            None => self.encoder.sink.clone(),
+        };
         let id = if self.spec.batch_size == 1 { format!("{name}-{first}") } else { format!("{name}-{first}-{}", changes.end) };
         self.post(id, body).await
     }

@@ -89,7 +89,7 @@ impl<'a> IgnoredOptions<'a> {
                 self.when(true, &["sink_rate_limit", "paused", "on_error", "primary_key"], "rows are discarded");
                 self.encoding("rows are discarded");
             }
-            "file" | "fs" | "s3" => self.when(true, &["primary_key"], "rows are only appended to files"),
+            "file" | "fs" | "s3" | "azblob" | "gcs" => self.when(true, &["primary_key"], "rows are only appended to files"),
             "http" => self.when(is_plain, &["primary_key"], "a request has no key"),
             _ => {}
         }
@@ -103,7 +103,7 @@ pub fn ignored_options(spec: &ConnectorSpec, is_sink: bool) -> Vec<(String, Stri
         "kafka" => ignored.kafka(),
         "webhook" => ignored.webhook(),
         "datagen" => ignored.datagen(),
-        "file" if !is_sink => ignored.file_source(),
+        "file" | "s3" | "azblob" | "gcs" if !is_sink => ignored.file_source(),
         "nexmark" => ignored.encoding("events are generated, not decoded"),
         _ => {}
     }

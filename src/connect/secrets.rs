@@ -85,6 +85,11 @@ impl SecretVault {
         Ok([nonce.as_slice(), &sealed].concat())
     }
 
+    /// Whether a secret was encrypted with this key.
+    pub fn can_decrypt(&self, secret: &SecretDef) -> bool {
+        self.unseal(&secret.sealed).is_some()
+    }
+
     fn unseal(&self, sealed: &[u8]) -> Option<String> {
         let (nonce, rest) = sealed.split_first_chunk::<NONCE_LEN>()?;
         let mut rest = rest.to_vec();

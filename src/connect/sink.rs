@@ -17,6 +17,8 @@ pub struct SinkWriterParams {
     pub relation: ObjectId,
     /// The sink's name at its target, unique across clusters.
     pub name: String,
+    /// See [`eddyline_protocol::Catalog::timelines_of`].
+    pub timelines: Vec<(i64, eddyline_types::Epoch)>,
     /// Connector, format and columns.
     pub spec: ConnectorSpec,
     /// The key columns.

@@ -5,6 +5,7 @@
 
 pub mod clock;
 pub mod failpoint;
+mod job_series;
 pub mod metrics;
 pub mod random;
 pub mod simulation;

@@ -2,10 +2,12 @@
 //!
 //! Names have the prefix `eddyline_`, base units, `_total` for counters, few and bounded labels.
 
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use std::sync::OnceLock;
+use crate::job_series::JobRecorder;
+use metrics::Recorder;
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
+use std::sync::{Arc, OnceLock};
 
-static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
+static RECORDER: OnceLock<Arc<JobRecorder>> = OnceLock::new();
 
 /// Buckets of all histograms whose name ends in `_seconds`.
 const DURATION_BUCKETS: &[f64] = &[0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
@@ -15,7 +17,9 @@ const RAFT_COMMIT_BUCKETS: &[f64] = &[0.0025, 0.005, 0.0075, 0.01, 0.015, 0.02, 
 
 /// The help text of each metric. `xtask tidy` fails if one is missing.
 const HELP: &[(&str, &str)] = &[
-    ("eddyline_backup_timestamp_seconds", "Unix time at which the last successful scheduled backup began, in seconds"),
+    ("eddyline_backup_failures_total", "Number of automatic backups that failed"),
+    ("eddyline_backup_interval_seconds", "Value of the backup_interval setting, in seconds"),
+    ("eddyline_backup_timestamp_seconds", "Unix time up to which automatic backups have all commits, in seconds"),
     ("eddyline_barrier_latency_seconds", "Time from barrier injection until all shards of its domain have processed it, in seconds"),
     ("eddyline_cdc_changes_total", "Number of row changes that a CDC source has applied from the replication log"),
     ("eddyline_cdc_lag_bytes", "Size of the replication log that a CDC source has not yet applied, in bytes"),
@@ -45,7 +49,9 @@ const HELP: &[(&str, &str)] = &[
     ("eddyline_memory_limit_bytes", "Value of the memory_limit setting, in bytes"),
     ("eddyline_object_store_bytes_total", "Data read from and written to the object store, by operation, in bytes"),
     ("eddyline_object_store_hedged_reads_total", "Number of object store reads sent a second time because the first was slow"),
+    ("eddyline_object_store_monthly_cost_dollars", "This node's share of the estimated monthly bill of a remote store, in US dollars"),
     ("eddyline_object_store_requests_total", "Number of object store requests, by operation and outcome"),
+    ("eddyline_object_store_throttled_total", "Number of requests that got status 429 or 503 and were repeated at a lower rate"),
     ("eddyline_operator_rows_in_total", "Number of input rows, by job and operator"),
     ("eddyline_operator_rows_out_total", "Number of output rows, by job and operator"),
     ("eddyline_panics_total", "Number of panics in statements, shards and background tasks"),
@@ -70,6 +76,7 @@ const HELP: &[(&str, &str)] = &[
     ("eddyline_store_compaction_read_bytes_total", "Size of the SST files read by compactions, in bytes"),
     ("eddyline_store_compaction_seconds", "Duration of a compaction, in seconds"),
     ("eddyline_store_compaction_written_bytes_total", "Size of the SST files written by compactions, in bytes"),
+    ("eddyline_store_disk_cache_bytes", "Size of the disk cache, in bytes"),
     ("eddyline_store_files", "Number of SST files in each level"),
     ("eddyline_store_garbage_deleted_total", "Number of SST files deleted by garbage collection"),
     ("eddyline_store_upload_seconds", "Time to upload a checkpoint's state to the object store, in seconds"),
@@ -79,37 +86,48 @@ const HELP: &[(&str, &str)] = &[
     ("eddyline_upload_retries_total", "Number of retries of failed checkpoint uploads and memtable flushes"),
 ];
 
-/// Installs the registry for the process; later calls give the same handle. Without it metrics cost nothing and go nowhere.
-pub fn install() -> &'static PrometheusHandle {
-    HANDLE.get_or_init(|| {
-        let builder = PrometheusBuilder::new()
-            .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), DURATION_BUCKETS)
-            .and_then(|builder| builder.set_buckets_for_metric(Matcher::Full("eddyline_raft_commit_seconds".into()), RAFT_COMMIT_BUCKETS))
-            .expect("the bucket list is not empty");
-        let handle = builder.install_recorder().expect("only this function installs a recorder");
+fn new_exporter() -> PrometheusRecorder {
+    let exporter = PrometheusBuilder::new()
+        .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), DURATION_BUCKETS)
+        .and_then(|builder| builder.set_buckets_for_metric(Matcher::Full("eddyline_raft_commit_seconds".into()), RAFT_COMMIT_BUCKETS))
+        .expect("the bucket list is not empty")
+        .build_recorder();
+    for (name, help) in HELP {
+        // The text is the same whatever kind it is described as.
+        exporter.describe_gauge((*name).into(), None, (*help).into());
+    }
+    exporter
+}
+
+/// Installs the registry for the process, once. Without it metrics cost nothing and go nowhere.
+pub fn install() {
+    RECORDER.get_or_init(|| {
+        let recorder = Arc::new(JobRecorder::new(new_exporter()));
+        metrics::set_global_recorder(recorder.clone()).expect("only this function installs a recorder");
         metrics::counter!("eddyline_panics_total").increment(0);
         let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             metrics::counter!("eddyline_panics_total").increment(1);
             previous_hook(panic);
         }));
-        for (name, help) in HELP {
-            // The text is the same whatever kind it is described as.
-            metrics::describe_gauge!(*name, *help);
-        }
-        handle
-    })
+        recorder
+    });
+}
+
+/// Frees the samples of histograms and the series of dropped jobs.
+pub fn run_upkeep(job_exists: impl Fn(u32) -> bool) {
+    if let Some(recorder) = RECORDER.get() {
+        recorder.exporter.handle().run_upkeep();
+        recorder.retain(job_exists);
+    }
 }
 
 /// The text for `/metrics`; empty if nothing was installed.
 pub fn render() -> String {
-    HANDLE
-        .get()
-        .map(|h| {
-            h.run_upkeep();
-            as_counters(&h.render())
-        })
-        .unwrap_or_default()
+    let Some(recorder) = RECORDER.get() else { return String::new() };
+    let of_jobs = new_exporter();
+    recorder.copy_to(&of_jobs);
+    [&recorder.exporter, &of_jobs].map(|exporter| as_counters(&exporter.handle().render())).concat()
 }
 
 /// Declares `_total` gauges as counters. The facade's counters are integers, so sums of seconds are recorded as gauges.
@@ -124,6 +142,20 @@ fn as_counters(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_series_of_a_dropped_job_go_with_its_last_handle() {
+        install();
+        let state = |job: &'static str| metrics::gauge!("eddyline_job_state_bytes", "job" => job);
+        let shown = || ["1", "2", "3"].map(|job| render().contains(&format!("eddyline_job_state_bytes{{job=\"{job}\"}} 1.5")));
+        ["1", "2", "3"].into_iter().for_each(|job| state(job).set(1.5));
+        let held = state("2");
+        run_upkeep(|job| job == 1);
+        assert_eq!(shown(), [true, true, false]);
+        drop(held);
+        run_upkeep(|job| job == 1);
+        assert_eq!(shown(), [true, false, false]);
+    }
 
     #[test]
     fn totals_are_counters() {

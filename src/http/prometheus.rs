@@ -35,7 +35,7 @@ pub(crate) async fn metrics(app: web::Data<HttpState>) -> HttpResponse {
 }
 
 /// Adds a `name` label to each job's metrics, because Prometheus has its own `job` label and IDs are hard to read.
-/// Omits the series of dropped jobs and empty store levels, which stay registered until the process exits.
+/// Omits the series of dropped jobs and empty store levels.
 fn with_names(text: &str, names: &HashMap<String, String>) -> String {
     let is_empty_level = |line: &str| line.ends_with("\"} 0\n") && line.contains("{level=\"") && !line.contains("{level=\"0\"");
     let mut out = String::with_capacity(text.len() * 5 / 4);

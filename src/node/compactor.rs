@@ -1,11 +1,13 @@
 //! The compactor's lease, which one node holds at a time, and its calls to meta.
 
 use super::ownership::StoreOwnership;
+use super::store_service::StorePool;
 use eddyline_actors::CompactorLease;
 use eddyline_env::clock;
 use eddyline_protocol::VersionDelta;
 use eddyline_raft_meta::MetaHandle;
-use eddyline_store::{DeletionAuthority, Store};
+use eddyline_store::DeletionAuthority;
+use eddyline_store::compaction::CompactionExecutor;
 use eddyline_types::{NodeId, Result};
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -20,13 +22,14 @@ pub(super) struct LeaseHolder {
     meta: MetaHandle,
     node: NodeId,
     ownership: Arc<StoreOwnership>,
+    stores: Arc<StorePool>,
     /// 0: none.
     lease: AtomicU64,
 }
 
 impl LeaseHolder {
-    pub(super) fn new(meta: MetaHandle, node: NodeId, ownership: Arc<StoreOwnership>) -> Self {
-        LeaseHolder { meta, node, ownership, lease: AtomicU64::new(0) }
+    pub(super) fn new(meta: MetaHandle, node: NodeId, ownership: Arc<StoreOwnership>, stores: Arc<StorePool>) -> Self {
+        LeaseHolder { meta, node, ownership, stores, lease: AtomicU64::new(0) }
     }
 
     /// Renews the lease until the future is dropped.
@@ -37,19 +40,6 @@ impl LeaseHolder {
                 self.lease.store(0, Ordering::Release);
             }
             clock::sleep(RENEW_INTERVAL).await;
-        }
-    }
-
-    /// Takes scheduled backups while this node holds the lease, until the future is dropped.
-    pub(super) async fn back_up(self: Arc<Self>, store: Store, interval: Duration) {
-        loop {
-            let (start, start_ms) = (clock::now(), clock::unix_millis());
-            let failed = |error: &_| tracing::warn!(%error, "could not take the scheduled backup; retrying");
-            let is_done = self.held().is_some() && store.rotate_backup(&*self, || self.meta.backup()).await.inspect_err(failed).is_ok();
-            if is_done {
-                metrics::gauge!("eddyline_backup_timestamp_seconds").set(start_ms as f64 / 1000.0);
-            }
-            clock::sleep_until(start + if is_done { interval } else { interval.min(RENEW_INTERVAL) }).await;
         }
     }
 
@@ -67,13 +57,22 @@ impl LeaseHolder {
 }
 
 impl CompactorLease for LeaseHolder {
+    fn executor(&self) -> &dyn CompactionExecutor {
+        &*self.stores
+    }
+
     fn held(&self) -> Option<u64> {
         Some(self.lease.load(Ordering::Acquire)).filter(|lease| *lease != 0 && self.ownership.is_held())
     }
 
     fn commit(&self, lease: u64, delta: VersionDelta) -> BoxFuture<'_, Result<bool>> {
-        // Taking a new lease settles an unknown outcome.
-        Box::pin(async move { self.meta.commit_compaction(lease, delta).await.inspect_err(|_| self.lease.store(0, Ordering::Release)) })
+        Box::pin(async move {
+            let written = delta.added.iter().filter(|(_, file)| !delta.removed.contains(&file.object));
+            let written = written.map(|(_, file)| Arc::new(file.clone())).collect();
+            self.stores.refill(written).await;
+            // Taking a new lease settles an unknown outcome.
+            self.meta.commit_compaction(lease, delta).await.inspect_err(|_| self.lease.store(0, Ordering::Release))
+        })
     }
 }
 

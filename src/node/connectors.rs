@@ -1,11 +1,12 @@
 //! Authorizes the worker's connectors, and gives them their secrets, their column defaults and their changed options.
 
 use crate::config::Config;
-use eddyline_actors::{OpenEndpoint, OpenSink, OpenSource, SourceOpenParams, StreamWorker};
+use eddyline_actors::{ConfirmSink, OpenEndpoint, OpenSink, OpenSource, SourceOpenParams, StreamWorker};
 use eddyline_connect::access::AccessPolicy;
 use eddyline_connect::cdc::CdcContext;
 use eddyline_connect::{ReaderStart, SecretVault, SinkWriterParams, open_when_allowed};
 use eddyline_env::clock;
+use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_raft_meta::MetaHandle;
 use eddyline_session::{AuthorizedConnector, ConnectorAuthorizer, Frontend, cdc_host, column_defaults, open_table_sink};
@@ -87,6 +88,14 @@ pub(super) fn open_sink(vault: &Arc<SecretVault>, meta: &MetaHandle, frontend: w
             let AuthorizedConnector { spec, redactor } = authorizer.connector(relation_of(&catalog, opening.relation)?, &opening.spec)?;
             redactor.writer(eddyline_connect::open_sink(SinkWriterParams { spec, ..opening }).await)
         })
+    })
+}
+
+pub(super) fn confirm_sink(meta: &MetaHandle) -> ConfirmSink {
+    let meta = meta.clone();
+    Arc::new(move |sink| {
+        let meta = meta.clone();
+        Box::pin(async move { meta.change_catalog(CatalogChange::ConfirmSink(sink)).await })
     })
 }
 

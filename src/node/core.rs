@@ -3,12 +3,14 @@
 //! Start: meta (it knows the committed version), the store over that version, the worker, compaction, sessions. It has no listeners, and
 //! reaches the object store and other nodes through what it is given, so a simulation runs many on one thread.
 
+use super::backups::ContinuousBackup;
 use super::compactor::LeaseHolder;
-use super::connectors::{FrontendGuard, open_endpoint, open_sink, open_source, propagate_options};
+use super::connectors::{FrontendGuard, confirm_sink, open_endpoint, open_sink, open_source, propagate_options};
 use super::dml_router::DmlRouter;
 use super::locks::LockService;
 use super::ownership::StoreOwnership;
 use super::startup::{ClusterConnections, NodeContext};
+use super::store_service::StorePool;
 use super::system::NodeSystemState;
 use super::{COMMIT_WAIT, memory, plain, retention};
 use crate::config::Config;
@@ -17,7 +19,7 @@ use eddyline_actors::{CompactionConfig, StreamWorker, WorkerConfig};
 use eddyline_env::spawn;
 use eddyline_objects::ObjectStorage;
 use eddyline_protocol::StoreVersion;
-use eddyline_protocol::control::DmlSink;
+use eddyline_protocol::control::{DmlChanges, DmlSink, WriteReceipt};
 use eddyline_protocol::node::NodeRole;
 use eddyline_raft_meta::MetaHandle;
 use eddyline_raft_meta::cluster::control_stream::follow_leader;
@@ -25,7 +27,7 @@ use eddyline_rpc::RpcTransport;
 use eddyline_session::tls::ServerTls;
 use eddyline_session::{Frontend, FrontendLimits, FrontendParts, RaftMetaClient};
 use eddyline_store::{Store, StoreConfig};
-use eddyline_types::{Error, NodeId};
+use eddyline_types::{Error, NodeId, ObjectId, SqlState};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +38,8 @@ use tokio_util::sync::CancellationToken;
 const LAST_CHECKPOINT: Duration = Duration::from_secs(30);
 /// How long a shutdown waits for compactions to cancel.
 const CLOSE_WAIT: Duration = Duration::from_secs(10);
+/// How long the last backup of a shutdown may take.
+const LAST_BACKUP: Duration = Duration::from_secs(5);
 /// How long a shutdown waits for other nodes to take over this node's shards.
 const DRAIN_WAIT: Duration = Duration::from_secs(10);
 
@@ -69,7 +73,7 @@ pub struct Core {
     pub(super) worker: Option<StreamWorker>,
     frontend: Frontend,
     system: Arc<NodeSystemState>,
-    compaction: Option<CancellationToken>,
+    compaction: Option<(CancellationToken, ContinuousBackup)>,
     /// Ends the tasks of this node.
     pub(super) stop: CancellationToken,
     peers: Option<ClusterConnections>,
@@ -80,6 +84,7 @@ struct CoreBuilder<'a> {
     config: &'a Config,
     base: NodeContext,
     store: Store,
+    stores: Arc<StorePool>,
     stop: CancellationToken,
 }
 
@@ -95,6 +100,20 @@ impl CoreBuilder<'_> {
     fn follow_meta(&self) {
         let (meta, store) = (self.base.meta.clone(), self.store.clone());
         retention::keep_changes(&store, &meta);
+        if store.objects().is_remote() {
+            self.background("cache", Box::pin(store.clone().maintain_cache()));
+        }
+        self.background("store-monitor", Box::pin(store.clone().monitor()));
+        if self.config.read_only {
+            return self.background("apply-versions", Box::pin(async move { meta.apply_versions(store).await }));
+        }
+        // Every node exports it, so that an alert notices when none takes backups.
+        metrics::gauge!("eddyline_backup_interval_seconds").set(self.config.backup_interval.as_secs_f64());
+        let ownership = Arc::downgrade(&self.base.ownership);
+        store.guard_backups(Box::new(move || {
+            let ownership = ownership.upgrade().ok_or_else(|| Error::cancelled("the node is stopping"));
+            Box::pin(async move { ownership?.verify().await })
+        }));
         self.background("ownership", Box::pin(self.base.ownership.clone().watch()));
         if !self.base.ownership.is_held() {
             // The data directory may yet turn out to be an old copy, so its log alone must acknowledge nothing.
@@ -109,7 +128,8 @@ impl CoreBuilder<'_> {
             );
         }
         // A coordinator in this process installs versions itself.
-        if self.base.peers.is_some() {
+        if let Some(peers) = &self.base.peers {
+            peers.services.set_store(store.clone());
             self.background("apply-versions", Box::pin(async move { meta.apply_versions(store).await }));
         }
     }
@@ -123,6 +143,7 @@ impl CoreBuilder<'_> {
             catalog: meta.watch_catalog(),
             open_source: open_source(vault, meta, config, frontend.clone()),
             open_sink: open_sink(vault, meta, frontend),
+            confirm_sink: confirm_sink(meta),
             open_endpoint: open_endpoint(vault, meta),
             ..WorkerConfig::default()
         };
@@ -148,27 +169,29 @@ impl CoreBuilder<'_> {
         Ok(worker)
     }
 
-    fn start_compaction(&self, worker: &StreamWorker, garbage_interval: Duration) -> CancellationToken {
+    fn start_compaction(&self, worker: &StreamWorker, garbage_interval: Duration) -> (CancellationToken, ContinuousBackup) {
         let NodeContext { node, meta, ownership, .. } = &self.base;
-        let lease = Arc::new(LeaseHolder::new(meta.clone(), *node, ownership.clone()));
+        let lease = Arc::new(LeaseHolder::new(meta.clone(), *node, ownership.clone(), self.stores.clone()));
         self.background("compactor-lease", Box::pin(lease.clone().keep()));
-        if !self.config.backup_interval.is_zero() {
-            self.background("backups", Box::pin(lease.clone().back_up(self.store.clone(), self.config.backup_interval)));
-        }
+        let interval = self.config.backup_interval;
+        let retention = self.config.backup_retention;
+        let backups = ContinuousBackup { store: self.store.clone(), meta: meta.clone(), lease: lease.clone(), interval, retention };
+        self.background("backups", Box::pin(backups.clone().run()));
         self.background(
             "error-retention",
             Box::pin(retention::limit_errors(self.store.clone(), meta.clone(), self.config.error_retention)),
         );
         let retention = Some(self.config.time_travel_retention).filter(|r| !r.is_zero());
-        worker.start_compaction(CompactionConfig { retention, garbage_interval, ..CompactionConfig::default() }, lease)
+        (worker.start_compaction(CompactionConfig { retention, garbage_interval, ..CompactionConfig::default() }, lease), backups)
     }
 
     fn start_sessions(&self, worker: Option<&StreamWorker>) -> Result<(Frontend, Arc<NodeSystemState>)> {
         let (config, store, NodeContext { node, meta, vault, peers, .. }) = (self.config, &self.store, &self.base);
         let others = peers.as_ref().filter(|_| self.has(NodeRole::Frontend)).map(|peers| peers.nodes.clone());
-        let system = Arc::new(NodeSystemState::new(config, meta.clone(), worker.cloned(), store.clone(), others));
+        let system = Arc::new(NodeSystemState::new(config, meta.clone(), worker.cloned(), self.stores.clone(), others));
         let dml: Arc<dyn DmlSink> = match peers {
             Some(peers) => Arc::new(DmlRouter::new(*node, meta.clone(), store.clone(), peers.nodes.clone())),
+            None if config.read_only => Arc::new(ReadOnlyTables),
             None => Arc::new(worker.context("a standalone server has a worker")?.clone()),
         };
         let limits = FrontendLimits {
@@ -176,6 +199,7 @@ impl CoreBuilder<'_> {
             client_memory_bytes: (config.memory_limit_bytes / 4) as usize,
             session_defaults: config.session_defaults.clone(),
             access: config.access.clone(),
+            is_read_only: config.read_only,
             ..FrontendLimits::default()
         };
         let parts = FrontendParts {
@@ -192,31 +216,59 @@ impl CoreBuilder<'_> {
     }
 }
 
+/// Sessions refuse writes to a backup before they get here.
+struct ReadOnlyTables;
+
+#[async_trait::async_trait]
+impl DmlSink for ReadOnlyTables {
+    async fn write(&self, _: Vec<(ObjectId, DmlChanges)>) -> eddyline_types::Result<WriteReceipt> {
+        Err(Error::user(SqlState::READ_ONLY_TRANSACTION, "this server has opened a backup read-only"))
+    }
+}
+
+/// Only a cache that was asked for can fail the start.
+async fn with_disk_cache(objects: ObjectStorage, config: &Config) -> Result<ObjectStorage> {
+    let folder = config.data_dir.join("cache");
+    if config.disk_cache_bytes > 0 {
+        return objects.with_disk_cache(&folder, Some(config.disk_cache_bytes)).await.map_err(plain);
+    }
+    if !config.is_disk_cache_automatic || !objects.is_remote() {
+        return Ok(objects);
+    }
+    let cached = objects.clone().with_disk_cache(&folder, None).await;
+    Ok(cached.inspect_err(|error| tracing::warn!(%error, "running without a disk cache")).unwrap_or(objects))
+}
+
+/// The store's shares of memory and cores.
+fn store_config(config: &Config) -> StoreConfig {
+    let defaults = StoreConfig::default();
+    let eighth = (config.memory_limit_bytes / 8) as usize;
+    let has_shards = config.cluster.as_ref().is_none_or(|cluster| cluster.roles.contains(&NodeRole::Compute));
+    // A subcompaction holds up to four output files: one being built, one queued and two being uploaded.
+    let (cores, output_bytes) = if has_shards { (config.parallelism / 2, eighth / 2) } else { (config.parallelism, eighth) };
+    let compaction_slots = (cores as usize).min(output_bytes / defaults.file_size_bytes).max(defaults.compaction_slots);
+    StoreConfig {
+        file_size_bytes: defaults.file_size_bytes.min(output_bytes / compaction_slots),
+        compaction_slots,
+        block_cache_bytes: eighth,
+        shared_buffer_bytes: eighth,
+        prefetch_bytes: eighth / 2,
+        flush_interval: config.flush_interval,
+        memtable_bytes: defaults.memtable_bytes.min(config.memory_limit_bytes / 64),
+        ..defaults
+    }
+}
+
 impl Core {
     /// Starts the node's roles and returns once it has joined. The error is one line for the user.
     pub async fn start(config: &Config, infrastructure: Infrastructure) -> Result<Core> {
         let base = NodeContext::open(config, &infrastructure).await?;
-        let mut objects = infrastructure.objects;
-        if config.disk_cache_bytes > 0 {
-            objects = objects.with_disk_cache(&config.data_dir.join("cache"), config.disk_cache_bytes).await.map_err(plain)?;
-        }
-        let eighth = (config.memory_limit_bytes / 8) as usize;
+        let objects = with_disk_cache(infrastructure.objects, config).await?;
         // A standalone server knows all its readers.
         let reader_grace = if base.peers.is_some() { infrastructure.reader_grace } else { Duration::ZERO };
-        // A compaction holds up to three output files: one being built, one queued and one being uploaded.
-        let file_size_bytes = StoreConfig::default().file_size_bytes.min(eighth / 2);
-        let memtable_bytes = StoreConfig::default().memtable_bytes.min(config.memory_limit_bytes / 64);
-        let settings = StoreConfig {
-            file_size_bytes,
-            block_cache_bytes: eighth,
-            shared_buffer_bytes: eighth,
-            reader_grace,
-            flush_interval: config.flush_interval,
-            memtable_bytes,
-            ..StoreConfig::default()
-        };
-        let store = Store::open(objects, settings, base.meta.version()).await.map_err(plain)?;
-        let assembly = CoreBuilder { config, base, store, stop: CancellationToken::new() };
+        let store = Store::open(objects, StoreConfig { reader_grace, ..store_config(config) }, base.meta.version()).await.map_err(plain)?;
+        let stores = StorePool::new(base.node, store.clone(), base.meta.clone(), base.peers.as_ref().map(|peers| peers.nodes.clone()));
+        let assembly = CoreBuilder { config, base, store, stores, stop: CancellationToken::new() };
         assembly.follow_meta();
         let compacts = assembly.has(NodeRole::Compactor);
         let (lent, for_sinks) = watch::channel(None);
@@ -225,8 +277,10 @@ impl Core {
             worker.as_ref().filter(|_| compacts).map(|worker| assembly.start_compaction(worker, infrastructure.garbage_interval));
         let (frontend, system) = assembly.start_sessions(worker.as_ref())?;
         assembly.background("lend-frontend", Box::pin(FrontendGuard::new(lent, frontend.clone()).keep()));
-        frontend.drop_temporary(None);
-        if assembly.has(NodeRole::Frontend) {
+        if !config.read_only {
+            frontend.drop_temporary(None);
+        }
+        if assembly.has(NodeRole::Frontend) && !config.read_only {
             frontend.finish_upgrade().await.map_err(plain)?;
         }
         let CoreBuilder { base: NodeContext { node, roles, meta, ownership, peers, .. }, store, stop, .. } = assembly;
@@ -270,7 +324,12 @@ impl Core {
 
     /// Stops the engines. A standalone server writes a last checkpoint first.
     pub(super) async fn shutdown(self) -> Result<()> {
-        self.compaction.iter().for_each(CancellationToken::cancel);
+        if let Some((compaction, backups)) = &self.compaction {
+            compaction.cancel();
+            if self.peers.is_none() && !matches!(eddyline_env::clock::timeout(LAST_BACKUP, backups.finish()).await, Some(Ok(()))) {
+                tracing::warn!("could not take a last backup; the newest commits are only in the data directory");
+            }
+        }
         self.system.stop();
         let ended = self.meta.shutdown(LAST_CHECKPOINT).await;
         if let Some(worker) = &self.worker {

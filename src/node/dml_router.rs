@@ -73,7 +73,12 @@ impl DmlRouterInner {
         }
         let found = self.meta.dml_node_of(job).await?;
         if let Some(node) = found {
-            self.known.lock().insert(job, (node, lead));
+            let catalog = self.meta.catalog();
+            let mut known = self.known.lock();
+            if known.len() > 2 * catalog.jobs.len() {
+                known.retain(|job, _| catalog.jobs.contains_key(job));
+            }
+            known.insert(job, (node, lead));
         } else if !self.meta.catalog().jobs.contains_key(&job) {
             return Err(Error::new(ErrorKind::Conflict, SqlState::UNDEFINED_TABLE, "the table was dropped concurrently"));
         }

@@ -3,7 +3,8 @@
 //! The first meta node bootstraps the cluster if its data directory is empty and the object store has no owner. All others join; a node that
 //! lost its disk joins as a new one. Bootstrapping marks the store, so a new cluster never starts over the files of another.
 
-use super::ownership::{mark, marks, restorable, restore, take_over};
+use super::ownership::{mark, marks, take_over};
+use super::restore::{check_backup, restore, warn_if_ignored};
 use crate::config::{ClusterConfig, Config};
 use anyhow::{Context, Result, anyhow, bail};
 use eddyline_connect::SecretVault;
@@ -12,17 +13,21 @@ use eddyline_objects::ObjectStorage;
 use eddyline_protocol::node::{NodeInfo, NodeRole};
 use eddyline_raft_meta::MetaHandle;
 use eddyline_raft_meta::cluster::leader::LeaderClient;
+use eddyline_raft_meta::request::MetaRequest;
 use eddyline_rpc::{Hello, LocalEndpoint, RpcTransport};
 use eddyline_types::NodeId;
 use serde::{Deserialize, Serialize};
 use std::io::Write;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The file in the data directory.
 const FILE: &str = "node.toml";
 /// Interval between checks for the store's owner mark.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a restore waits for the old cluster to answer, which may have to elect a leader.
+const OLD_CLUSTER_WAIT: Duration = Duration::from_secs(6);
 
 #[derive(Serialize, Deserialize)]
 struct IdentityFile {
@@ -43,7 +48,13 @@ pub struct NodeIdentity {
     /// The backup to bootstrap from.
     restores: Option<String>,
     file: PathBuf,
-    key: PathBuf,
+    /// The setting `secret_key`.
+    key: Option<Vec<u8>>,
+}
+
+/// A client for a node that has no ID yet.
+fn leader_of(cluster: u64, config: &ClusterConfig, transport: &RpcTransport) -> Arc<LeaderClient> {
+    LeaderClient::new(LocalEndpoint::new(Hello::new(format!("{cluster:016x}"), 0), transport.clone()), config.meta.clone())
 }
 
 impl NodeIdentity {
@@ -61,7 +72,8 @@ impl NodeIdentity {
         info: &NodeInfo,
         wait: Duration,
     ) -> Result<Self> {
-        let (file, key) = (all.data_dir.join(FILE), all.data_dir.join("secret.key"));
+        let file = all.data_dir.join(FILE);
+        let key = all.secret_key.clone();
         let marked = marks(objects).await.map_err(super::plain)?;
         if let Ok(text) = std::fs::read_to_string(&file) {
             let damaged = || anyhow!("{} is damaged; with an empty data directory the node joins as a new one", file.display());
@@ -72,13 +84,24 @@ impl NodeIdentity {
             if !is_bootstrapping && marked != [cluster] {
                 bail!("the object store does not belong to cluster {}, which owns this data directory", stored.cluster);
             }
+            if stored.restores.is_none() {
+                warn_if_ignored(all);
+            }
             return Ok(NodeIdentity { cluster, node, is_bootstrapping, restores: stored.restores, file, key });
         }
         let is_first = info.has_role(NodeRole::Meta) && config.meta.first() == Some(&config.advertise);
         let restores = all.restore.clone().filter(|_| is_first);
         if let Some(backup) = &restores {
             // A mistake must not fence the running owner.
-            restorable(objects, backup).await.map_err(super::plain)?;
+            if all.data_dir.join("meta").read_dir().is_ok_and(|mut files| files.next().is_some()) {
+                bail!("a backup can be restored into an empty data directory only");
+            }
+            check_backup(objects, backup, all).await.map_err(super::plain)?;
+            if let ([old], [_, _, ..]) = (marked.as_slice(), config.meta.as_slice())
+                && leader_of(*old, config, transport).ask(MetaRequest::Confirm, Some(OLD_CLUSTER_WAIT)).await.is_ok()
+            {
+                bail!("the cluster is running: start this node without --restore to rejoin it, or stop the other meta nodes to restore");
+            }
         }
         let is_bootstrapping = is_first && (marked.is_empty() || restores.is_some());
         let (cluster, node) = if is_bootstrapping {
@@ -116,8 +139,7 @@ impl NodeIdentity {
                 ),
                 _ => bail!("the object store is marked by several clusters; it cannot be used"),
             };
-            let leader =
-                LeaderClient::new(LocalEndpoint::new(Hello::new(format!("{cluster:016x}"), 0), transport.clone()), config.meta.clone());
+            let leader = leader_of(cluster, config, transport);
             let left = deadline.saturating_duration_since(clock::now()).max(POLL_INTERVAL);
             let restored = async {
                 loop {
@@ -158,8 +180,9 @@ impl NodeIdentity {
             return MetaHandle::register(leader, Some(self.node), info, wait).await.map(drop).map_err(super::plain);
         }
         if meta.cluster() == 0 {
-            // Kept in a file too: a backup does not have it.
-            let key = SecretVault::key_of(&self.key).map_err(super::plain)?;
+            // A generated key is kept in a file too: a backup does not have it.
+            let key =
+                self.key.clone().map_or_else(|| SecretVault::key_of(&self.file.with_file_name("secret.key")), Ok).map_err(super::plain)?;
             match &self.restores {
                 Some(backup) => restore(objects, meta, backup, self.cluster, key).await,
                 None => meta.bootstrap(self.cluster, key).await,

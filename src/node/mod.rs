@@ -1,9 +1,10 @@
 //! A node: one process with some or all of the roles. A standalone server has all of them and no peers.
 //!
 //! This file adds the listeners to [`Core`], which assembles the engines. Reading order: `core`; `startup`, `identity` and `ownership` (who
-//! owns the data directory and the object store); `migration`; `compactor`; `services`, `dml_router`, `locks` and `stats` (calls between nodes);
+//! owns the data directory and the object store); `restore` and `migration`; `compactor` and `backups`; `services`, `dml_router`, `locks`, `store_service` and `stats` (calls between nodes);
 //! `connectors`, `memory`, `retention` and `system` (background tasks).
 
+mod backups;
 mod compactor;
 mod connectors;
 mod core;
@@ -13,10 +14,12 @@ mod locks;
 mod memory;
 mod migration;
 mod ownership;
+mod restore;
 mod retention;
 mod services;
 mod startup;
 mod stats;
+mod store_service;
 mod system;
 
 pub use self::core::{Core, Infrastructure};
@@ -94,19 +97,27 @@ pub async fn wait_for_signal() {
 impl Node {
     /// Starts the node and returns once it accepts requests. The error is one line for the user.
     pub async fn start(config: Config) -> Result<Node> {
-        let metrics = eddyline_env::metrics::install();
+        eddyline_env::metrics::install();
         eddyline_session::budget::set_process_limit(config.memory_limit_bytes as usize);
         create_data_dir(&config.data_dir)?;
         let tls = config.cluster.as_ref().and_then(|cluster| cluster.tls.as_ref());
         let tls = tls.map(|files| ClusterTls::load(&files.certificate, &files.key, &files.authority)).transpose().map_err(plain)?;
-        let objects = ObjectStorage::open(&config.store_url).map_err(plain)?;
-        probe(&objects).await?;
+        eddyline_objects::raise_open_file_limit();
+        let open = if config.read_only { ObjectStorage::open_to_read } else { ObjectStorage::open };
+        let objects = open(&config.store_url).map_err(plain)?;
+        if !config.read_only {
+            probe(&objects).await?;
+        }
+        if config.restore.is_some() {
+            restore::check_ports(&config)?;
+        }
         let core = Core::start(&config, Infrastructure::new(objects, RpcTransport::tcp(tls))).await?;
-        // Histograms keep every sample until their upkeep, which otherwise runs only when they are scraped.
+        let meta = core.meta.clone();
         let stop = core.stop.clone();
         spawn::task("metrics-upkeep", async move {
             while eddyline_env::clock::timeout(METRICS_UPKEEP_INTERVAL, stop.cancelled()).await.is_none() {
-                metrics.run_upkeep();
+                let catalog = meta.catalog();
+                eddyline_env::metrics::run_upkeep(|job| catalog.jobs.contains_key(&eddyline_types::JobId(job)));
             }
         });
         let pg_listen = core.roles.contains(&NodeRole::Frontend).then_some(config.pg_listen);
@@ -148,6 +159,11 @@ impl Node {
     /// Statistics by job.
     pub fn figures(&self) -> StatsByJob {
         self.core.worker.as_ref().map(StreamWorker::stats).unwrap_or_default()
+    }
+
+    /// The memory that operator state takes.
+    pub fn state_bytes(&self) -> u64 {
+        self.core.worker.as_ref().map_or(0, |worker| worker.state_memory().held())
     }
 
     /// Statistics of recent barriers.

@@ -3,12 +3,12 @@
 //! A server with another identity, or with an old copy of the owner's data directory, is refused. A successor deletes its predecessor's mark
 //! or start before it reads a backup or writes a file; the predecessor checks both before it deletes files, and exits when they are replaced.
 
+use super::restore::{check_backup, restore, warn_if_ignored};
 use crate::config::Config;
 use eddyline_env::{clock, random};
 use eddyline_objects::ObjectStorage;
 use eddyline_protocol::fence::SST_FOLDER;
 use eddyline_raft_meta::MetaHandle;
-use eddyline_store::backup;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ async fn replace(objects: &ObjectStorage, folder: &str, number: u64, earlier: &[
 }
 
 /// Repeats an idempotent step whose request or reply may have been lost.
-async fn with_retries<T, F: Future<Output = Result<T>>>(step: impl Fn() -> F) -> Result<T> {
+pub(super) async fn with_retries<T, F: Future<Output = Result<T>>>(step: impl Fn() -> F) -> Result<T> {
     for _ in 1..ATTEMPTS {
         match step().await {
             Err(error) if error.kind() == ErrorKind::Unavailable => clock::sleep(CHECK_INTERVAL / 10).await,
@@ -61,7 +61,8 @@ fn refused(message: &str) -> Error {
 }
 
 fn foreign() -> Error {
-    refused("the object store belongs to another database").with_hint("Use that database's data directory, or an empty object store.")
+    refused("the object store belongs to another database")
+        .with_hint("Use that database's data directory, --restore latest if it is lost, or an empty object store.")
 }
 
 /// The owners that have marked a store: one, or none.
@@ -79,25 +80,14 @@ pub(super) async fn mark(objects: &ObjectStorage, owner: u64, predecessors: &[u6
     Err(refused("another database was created in this object store at the same time"))
 }
 
-/// The state in a backup whose files all exist, and the version id to continue from.
-pub(super) async fn restorable(objects: &ObjectStorage, name: &str) -> Result<(Vec<u8>, u64)> {
-    let found = with_retries(|| backup::read(objects, name)).await?;
-    let first_version = with_retries(|| backup::check_restorable(objects, &found)).await?;
-    Ok((found.state, first_version))
-}
-
 /// Fences the store's previous owner.
 pub(super) async fn take_over(objects: &ObjectStorage, owner: u64) -> Result<()> {
     mark(objects, owner, &marks(objects).await?).await
 }
 
-/// Takes over the store and continues from a backup. Until the takeover the previous owner may change backups, so it is read afterwards.
-pub(super) async fn restore(objects: &ObjectStorage, meta: &MetaHandle, name: &str, owner: u64, key: Vec<u8>) -> Result<()> {
-    take_over(objects, owner).await?;
-    let (state, first_version) = restorable(objects, name).await?;
-    // Well above any start that the previous owner may be about to record.
-    let first_lead = with_retries(|| numbers(objects, STARTS_FOLDER)).await?.into_iter().max().unwrap_or(0) + 1000;
-    meta.restore(&state, first_version, first_lead, owner, key).await
+/// The number of the newest start that a standalone owner has recorded.
+pub(super) async fn last_start(objects: &ObjectStorage) -> Result<u64> {
+    Ok(with_retries(|| numbers(objects, STARTS_FOLDER)).await?.into_iter().max().unwrap_or(0))
 }
 
 #[derive(Clone)]
@@ -130,6 +120,11 @@ impl StoreOwnership {
         Self::new(objects, meta, None, OwnershipStatus::Held)
     }
 
+    /// For a server that only reads a backup.
+    pub(super) fn unclaimed(objects: &ObjectStorage, meta: &MetaHandle) -> Arc<Self> {
+        Self::new(objects, meta, None, OwnershipStatus::Unknown)
+    }
+
     /// For a standalone server. An error: the store is not ours. An unavailable one is claimed later, by [`StoreOwnership::watch`].
     pub(super) async fn claim(objects: &ObjectStorage, meta: &MetaHandle, config: &Config) -> Result<Arc<Self>> {
         if let Some(name) = config.restore.as_deref().filter(|_| meta.cluster() == 0) {
@@ -137,8 +132,10 @@ impl StoreOwnership {
             if !meta.catalog().relations.is_empty() {
                 return Err(refused("a backup can be restored into an empty data directory only"));
             }
-            restorable(objects, name).await?;
+            check_backup(objects, name, config).await?;
             restore(objects, meta, name, random::next_u64().max(1), Vec::new()).await?;
+        } else {
+            warn_if_ignored(config);
         }
         let this = Self::new(objects, meta, Some(config.data_dir.clone()), OwnershipStatus::Unknown);
         match this.try_claim().await {

@@ -2,6 +2,7 @@
 
 use super::locks::{LOCKS, LockService};
 use super::stats::ComputeStats;
+use super::store_service::{COMPACT, REFILL, STORE_STATS, serve_compaction, serve_refill};
 use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_actors::{EXCHANGE, PeerDirectory, StreamWorker};
@@ -10,6 +11,7 @@ use eddyline_protocol::{chunk_bytes, codec};
 use eddyline_raft_meta::MetaHandle;
 use eddyline_raft_meta::cluster::member::MemberService;
 use eddyline_rpc::{Hello, LocalEndpoint, RpcHandler, RpcPeer, RpcStream};
+use eddyline_store::Store;
 use eddyline_types::{Error, ErrorKind, NodeId, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -26,19 +28,29 @@ pub const WRONG_NODE: SqlState = SqlState("ED003");
 pub struct NodeServices {
     member: Option<MemberService>,
     worker: OnceLock<StreamWorker>,
+    store: OnceLock<Store>,
     locks: OnceLock<Arc<LockService>>,
 }
 
 impl NodeServices {
     /// `member`: if the node is a member of the meta group.
     pub fn new(member: Option<MemberService>) -> Self {
-        NodeServices { member, worker: OnceLock::new(), locks: OnceLock::new() }
+        NodeServices { member, worker: OnceLock::new(), store: OnceLock::new(), locks: OnceLock::new() }
     }
 
     /// Enables the RPCs of a compute node. Called once, at startup.
     pub fn set_worker(&self, worker: StreamWorker, locks: Arc<LockService>) {
         let _ = self.locks.set(locks);
         let _ = self.worker.set(worker);
+    }
+
+    /// Enables the RPCs of the store. Called once, at startup.
+    pub fn set_store(&self, store: Store) {
+        let _ = self.store.set(store);
+    }
+
+    fn store(&self) -> Result<&Store> {
+        self.store.get().ok_or_else(|| Error::unavailable("this node is starting"))
     }
 
     fn worker(&self) -> Result<&StreamWorker> {
@@ -61,6 +73,12 @@ impl RpcHandler for NodeServices {
             }
             return Ok(codec::encode(&worker.write(changes).await?)?.into());
         }
+        if method == REFILL {
+            return serve_refill(self.store()?, &payload).await;
+        }
+        if method == STORE_STATS {
+            return Ok(codec::encode(&self.store()?.stats())?.into());
+        }
         if method == STATS {
             return Ok(codec::encode(&ComputeStats::of(self.worker()?))?.into());
         }
@@ -73,6 +91,9 @@ impl RpcHandler for NodeServices {
     async fn stream(&self, method: u32, opening: Bytes, stream: &mut RpcStream) -> Result<()> {
         if method == EXCHANGE {
             return self.worker()?.serve_exchange(stream).await;
+        }
+        if method == COMPACT {
+            return serve_compaction(self.store()?, stream).await;
         }
         if method == LOCKS {
             let locks = self.locks.get().ok_or_else(|| Error::new(ErrorKind::Unavailable, WRONG_NODE, "this node runs no shards"))?;

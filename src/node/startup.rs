@@ -2,10 +2,11 @@
 
 use super::identity::NodeIdentity;
 use super::ownership::StoreOwnership;
+use super::restore::{read_backup, vault_for};
 use super::services::{NodeServices, PeerPool};
 use super::{Infrastructure, migration, plain};
 use crate::config::{ClusterConfig, Config};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use eddyline_connect::SecretVault;
 use eddyline_env::clock;
 use eddyline_protocol::node::{NodeInfo, NodeRole};
@@ -44,10 +45,17 @@ impl NodeContext {
         if let Some(cluster) = &config.cluster {
             return Self::join(config, cluster, infrastructure).await;
         }
+        if let Some(backup) = config.restore.as_ref().filter(|_| config.read_only) {
+            let (state, _) = read_backup(&infrastructure.objects, backup).await.map_err(plain)?;
+            let meta = MetaHandle::open_backup(&config.data_dir, meta_config(config), state).map_err(plain)?;
+            let ownership = StoreOwnership::unclaimed(&infrastructure.objects, &meta);
+            let vault = open_vault(config, &meta)?;
+            return Ok(NodeContext { node: NodeId::default(), roles: vec![NodeRole::Frontend], meta, ownership, vault, peers: None });
+        }
         let meta = MetaHandle::open(&config.data_dir, meta_config(config)).await.map_err(plain)?;
         let ownership = StoreOwnership::claim(&infrastructure.objects, &meta, config).await.map_err(plain)?;
         migration::migrate(&meta, &infrastructure.objects).await.map_err(plain)?;
-        let vault = Arc::new(SecretVault::open(&config.data_dir.join("secret.key")).map_err(plain)?);
+        let vault = open_vault(config, &meta)?;
         Ok(NodeContext { node: NodeId::default(), roles: NodeRole::ALL.into(), meta, ownership, vault, peers: None })
     }
 
@@ -84,11 +92,25 @@ impl NodeContext {
         if let Some(member) = member {
             member.wait_voter().await;
         }
-        let vault = Arc::new(SecretVault::of_key(&meta.key()).map_err(plain)?);
+        let vault = open_vault(config, &meta)?;
         let ownership = StoreOwnership::of_cluster(objects, &meta);
         let peers = ClusterConnections { leader, nodes: Arc::new(PeerPool::new(meta.clone(), local)), services, _server: server };
         Ok(NodeContext { node: identity.node, roles: cluster.roles.clone(), meta, ownership, vault, peers: Some(peers) })
     }
+}
+
+/// The key of the secrets is the setting, else the cluster's, else a file in the data directory.
+fn open_vault(config: &Config, meta: &MetaHandle) -> Result<Arc<SecretVault>> {
+    let Some(key) = &config.secret_key else {
+        let vault =
+            if meta.is_standalone() { SecretVault::open(&config.data_dir.join("secret.key")) } else { SecretVault::of_key(&meta.key()) };
+        return Ok(Arc::new(vault.map_err(plain)?));
+    };
+    ensure!(
+        meta.is_standalone() || meta.key() == *key,
+        "secret_key is not the key that the cluster was created with; to change it, restore a backup into empty data directories"
+    );
+    Ok(Arc::new(vault_for(&meta.catalog(), key).map_err(plain)?))
 }
 
 fn meta_config(config: &Config) -> MetaConfig {

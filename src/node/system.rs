@@ -4,6 +4,7 @@
 
 use super::services::PeerPool;
 use super::stats::ComputeStats;
+use super::store_service::StorePool;
 use crate::config::Config;
 use eddyline_actors::{OperatorDetail, ShardDetail, SinkDetail, SourceDetail, StreamWorker};
 use eddyline_env::{clock, spawn};
@@ -12,8 +13,8 @@ use eddyline_protocol::node::{NodeInfo, NodeRole};
 use eddyline_protocol::{BarrierKind, StoreVersion};
 use eddyline_raft_meta::{BarrierRecord, MetaHandle, MetaStatus};
 use eddyline_serving::system::{BarrierRow, DomainRow, NodeRow, OperatorRow, SettingRow, ShardRow, SinkRow, SourceRow, SystemState};
-use eddyline_store::Store;
-use eddyline_store::compaction_tracker::CompactionRecord;
+use eddyline_store::StoreStats;
+use eddyline_store::backup::{self, BackupInfo};
 use eddyline_types::NodeId;
 use futures::future::BoxFuture;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -43,7 +44,7 @@ pub struct NodeSystemState {
     worker: Option<StreamWorker>,
     /// Connections to the cluster's nodes.
     others: Option<Arc<PeerPool>>,
-    store: Store,
+    stores: Arc<StorePool>,
     cache: Arc<Mutex<StatusCache>>,
     settings: Vec<SettingRow>,
     address: String,
@@ -53,7 +54,13 @@ pub struct NodeSystemState {
 
 impl NodeSystemState {
     /// Starts the refresh task. With `others`, statistics cover the whole cluster.
-    pub fn new(config: &Config, meta: MetaHandle, worker: Option<StreamWorker>, store: Store, others: Option<Arc<PeerPool>>) -> Self {
+    pub(super) fn new(
+        config: &Config,
+        meta: MetaHandle,
+        worker: Option<StreamWorker>,
+        stores: Arc<StorePool>,
+        others: Option<Arc<PeerPool>>,
+    ) -> Self {
         let cache = Arc::new(Mutex::new(StatusCache::default()));
         let stop = CancellationToken::new();
         spawn::task("system-state", refresh(meta.clone(), others.clone(), cache.clone(), stop.clone()));
@@ -62,7 +69,7 @@ impl NodeSystemState {
             meta,
             worker,
             others,
-            store,
+            stores,
             cache,
             settings,
             address: config.pg_listen.to_string(),
@@ -215,8 +222,12 @@ impl SystemState for NodeSystemState {
         self.meta.version()
     }
 
-    fn compactions(&self) -> Vec<CompactionRecord> {
-        self.store.compactions()
+    fn store_stats(&self) -> BoxFuture<'_, Vec<(NodeId, StoreStats)>> {
+        Box::pin(self.stores.stats())
+    }
+
+    fn backups(&self) -> BoxFuture<'_, eddyline_types::Result<Vec<BackupInfo>>> {
+        Box::pin(backup::list(self.stores.local().objects()))
     }
 
     fn nodes(&self) -> Vec<NodeRow> {

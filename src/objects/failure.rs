@@ -5,7 +5,7 @@ use eddyline_types::{Error, ErrorKind, SqlState};
 /// Turns an error of an operation on an object into ours. The text of the store goes into the detail.
 pub(crate) fn map(operation: &str, name: &str, error: opendal::Error) -> Error {
     use opendal::ErrorKind as K;
-    let text = format!("{error}");
+    let text = without_signatures(&error.to_string());
     let full = std::error::Error::source(&error)
         .and_then(|s| s.downcast_ref::<std::io::Error>())
         .is_some_and(|e| e.kind() == std::io::ErrorKind::StorageFull)
@@ -13,6 +13,9 @@ pub(crate) fn map(operation: &str, name: &str, error: opendal::Error) -> Error {
     let made = if full {
         Error::new(ErrorKind::Unavailable, SqlState::DISK_FULL, format!("could not {operation} object \"{name}\": the disk is full"))
             .with_hint("Free space on the device that holds the object store.")
+    } else if is_missing_bucket(&error) {
+        // Jobs wait for it, as in an outage.
+        Error::new(ErrorKind::Unavailable, SqlState::INVALID_PARAMETER_VALUE, "the bucket or container does not exist")
     } else {
         match error.kind() {
             K::NotFound => Error::user(SqlState::UNDEFINED_OBJECT, format!("object \"{name}\" does not exist")),
@@ -26,6 +29,18 @@ pub(crate) fn map(operation: &str, name: &str, error: opendal::Error) -> Error {
         }
     };
     made.with_detail(text)
+}
+
+/// opendal has no kind for it. These are the words of S3, Azure and GCS.
+pub(crate) fn is_missing_bucket(error: &opendal::Error) -> bool {
+    ["NoSuchBucket", "ContainerNotFound", "specified bucket does not exist"].iter().any(|words| error.message().contains(words))
+}
+
+/// An error may quote the request's URL, which has the signature of an Azure SAS token.
+fn without_signatures(text: &str) -> String {
+    let mut parts = text.split("sig=");
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |text, rest| text + "sig=***" + rest.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "%+/=".contains(c)))
 }
 
 /// The same for errors of the local filesystem.

@@ -1,7 +1,7 @@
 //! Object stores: URLs, operators, durability, retry, timeout and concurrency layers, metrics. The sole home of opendal.
 //!
 //! Reading order: [`url`] (which store a URL names), [`durable`] (what a local filesystem needs beyond a write), [`remote`] (what a store behind a
-//! network needs), this file (the handle).
+//! network needs), this file (the handle), [`ranges`] and [`disk_cache`] (remote reads), [`transport`] and [`limiter`] (throttling).
 //! Objects are written once under unique names and never changed, so nothing here locks or overwrites.
 
 mod disk_cache;
@@ -9,12 +9,19 @@ mod durable;
 mod failure;
 mod faults;
 mod hedge;
+mod limiter;
 mod local;
+mod ranges;
 mod read_only;
 mod remote;
+mod service;
+mod transport;
 mod url;
 
-pub use local::LocalFile;
+pub use disk_cache::DiskCacheStats;
+pub use local::{LocalFile, raise_open_file_limit};
+pub use service::CloudService;
+pub use transport::RequestStats;
 pub use url::{check_store_host, install_tls, url_options};
 
 use bytes::Bytes;
@@ -35,6 +42,8 @@ pub struct ObjectStorage {
     directory: Option<Arc<durable::DurableDirectory>>,
     /// Only for stores behind a network.
     remote: Option<Arc<remote::RemoteStorage>>,
+    cache: Option<Arc<disk_cache::DiskCache>>,
+    is_read_only: bool,
     /// Names this store in fail points (`objects.put@label`), so that a test can make one of several stores fail.
     label: Arc<str>,
     /// Only in tests.
@@ -59,7 +68,11 @@ pub struct ObjectInfo {
 }
 
 impl ObjectStorage {
-    /// Opens `fs:///dir`, a plain path, `memory://label` or `s3://bucket/prefix?region=..&endpoint=..&access_key_id=..&secret_access_key=..`.
+    fn over(operator: opendal::Operator, label: &str) -> Self {
+        ObjectStorage { operator, directory: None, remote: None, cache: None, is_read_only: false, label: label.into(), faults: None }
+    }
+
+    /// Opens `fs:///dir`, a plain path, `memory://label`, or the URL of a [`CloudService`] such as `s3://bucket/prefix?region=..`.
     /// A local directory is created if it is missing; each `memory://` is a store of its own. Nothing is requested from a remote store.
     pub fn open(url: &str) -> Result<Self> {
         url::open(url)
@@ -67,6 +80,7 @@ impl ObjectStorage {
 
     /// Writes a new object durably (on a filesystem: fsync of file and directory). Never overwrites: names are unique.
     pub async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
+        self.check_writable()?;
         let size = bytes.len() as u64;
         let result = request("write", name, self.put_inner(name, bytes).boxed()).await;
         observe("put", size, &result);
@@ -75,6 +89,7 @@ impl ObjectStorage {
 
     /// Writes a small object durably, unless there is one of that name. Returns whether it did.
     pub async fn put_if_absent(&self, name: &str, bytes: Bytes) -> Result<bool> {
+        self.check_writable()?;
         let Some(directory) = &self.directory else {
             return match self.operator.write_with(name, bytes).if_not_exists(true).await {
                 Ok(_) => Ok(true),
@@ -140,9 +155,10 @@ impl ObjectStorage {
         Ok(bytes)
     }
 
-    /// Reads ranges of an object concurrently, through the disk cache. `again` bypasses the cache after a corrupt read.
+    /// Reads ranges of an object concurrently, through the disk cache. The caller verifies them, and sets `again` after a corrupt read.
     pub async fn get_ranges(&self, name: &str, size_bytes: u64, ranges: Vec<Range<u64>>, again: bool) -> Result<Vec<Bytes>> {
         match (&self.directory, &self.faults) {
+            _ if self.is_remote() => self.get_remote_ranges(name, size_bytes, ranges, again).boxed().await,
             (Some(directory), None) if ranges.len() > 1 => {
                 self.fail("objects.get", name)?;
                 let wanted = ranges.iter().map(|range| range.end - range.start).sum();
@@ -150,13 +166,13 @@ impl ObjectStorage {
                 observe("get", wanted, &result);
                 result
             }
-            _ => try_join_all(ranges.into_iter().map(|range| self.get_cached(name, size_bytes, range, again).boxed())).await,
+            _ => try_join_all(ranges.into_iter().map(|range| self.get_range(name, range).boxed())).await,
         }
     }
 
     /// Opens an object for [`ObjectStorage::get_resident`]. `None`: the store is not local, or too many files are open.
     pub async fn open_local(&self, name: &str) -> Option<LocalFile> {
-        let directory = self.directory.as_ref().filter(|_| self.faults.is_none() && !simulation::is_on())?;
+        let directory = self.directory.as_ref().filter(|_| self.faults.is_none() && !self.is_remote() && !simulation::is_on())?;
         LocalFile::open(directory.path(name)).await
     }
 
@@ -208,7 +224,7 @@ impl ObjectStorage {
         self.fail("objects.list", prefix)?;
         let entries = match self.operator.list_with(prefix).recursive(recursive).await {
             Ok(entries) => entries,
-            Err(e) if e.kind() == opendal::ErrorKind::NotFound => return Ok(vec![]),
+            Err(e) if e.kind() == opendal::ErrorKind::NotFound && !failure::is_missing_bucket(&e) => return Ok(vec![]),
             Err(e) => return Err(failure::map("list", prefix, e)),
         };
         let mut found = Vec::with_capacity(entries.len());
@@ -233,6 +249,7 @@ impl ObjectStorage {
 
     /// Deletes; a missing object is fine.
     pub async fn delete(&self, name: &str) -> Result<()> {
+        self.check_writable()?;
         let result = async {
             self.fail("objects.delete", name)?;
             let fault = self.fault().await;
@@ -252,12 +269,32 @@ impl ObjectStorage {
         let name = format!("probe/{:016x}", eddyline_env::random::next_u64());
         let bytes = Bytes::from_static(b"eddyline");
         self.put(&name, bytes.clone()).await?;
-        let (read, listed) = (self.get(&name).await, self.list("probe/").await);
+        let (read, listed, ()) =
+            futures::future::join3(self.get(&name), self.list("probe/"), self.probe_conditional_write(&name, bytes.clone())).await;
         self.delete(&name).await?;
         if read? != bytes || !listed?.iter().any(|o| o.name == name) {
             return Err(Error::corruption("the object store returned different data than was written"));
         }
         Ok(())
+    }
+
+    /// Checks that a remote store refuses to create an object that exists. See [`RequestStats::lacks_conditional_writes`].
+    pub async fn probe_conditional_write(&self, existing: &str, bytes: Bytes) {
+        let Some(remote) = &self.remote else { return };
+        // Retries would turn a temporary error, which proves nothing, into a persistent one.
+        let write = remote.operator.write_with(existing, bytes).if_not_exists(true).into_future();
+        let is_supported = match eddyline_env::clock::timeout(url::TIMEOUT, write).await {
+            Some(Ok(_)) => false,
+            Some(Err(error)) if !error.is_temporary() => error.kind() == opendal::ErrorKind::ConditionNotMatch,
+            _ => return,
+        };
+        remote.transport.set_conditional_writes(is_supported);
+        if !is_supported {
+            tracing::warn!(
+                bucket = &*self.label,
+                "the object store lacks conditional writes; state is safe, but a file sink into it may repeat rows after a failover"
+            );
+        }
     }
 
     async fn fault(&self) -> Option<RequestFault> {

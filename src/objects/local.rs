@@ -15,6 +15,12 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 /// Files that the process keeps open, well below the usual limit of 1,024 descriptors.
 static OPEN_FILES: Semaphore = Semaphore::const_new(128);
 
+/// Raises the soft limit on descriptors to the hard one, if possible. Each request to a remote store takes a socket.
+pub fn raise_open_file_limit() {
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
+    rustix::process::setrlimit(rustix::process::Resource::Nofile, rustix::process::Rlimit { current: limit.maximum, ..limit }).ok();
+}
+
 /// An open object.
 pub struct LocalFile {
     #[cfg_attr(not(target_os = "linux"), expect(dead_code))]

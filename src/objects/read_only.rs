@@ -1,12 +1,16 @@
-//! Read-only access to external stores, for sources: opening without side effects, and listing one folder.
+//! Read-only access for sources and trial restores: opening without side effects, and listing one folder.
 
 use crate::{ObjectInfo, ObjectStorage, observe, url};
-use eddyline_types::Result;
+use eddyline_types::{Error, Result, SqlState};
 
 impl ObjectStorage {
     /// Opens what [`ObjectStorage::open`] opens, for reading only: an existing local directory is not changed and may be read-only.
     pub fn open_to_read(url: &str) -> Result<Self> {
-        url::open_to_read(url)
+        Ok(ObjectStorage { is_read_only: true, ..url::open_to_read(url)? })
+    }
+
+    pub(crate) fn check_writable(&self) -> Result<()> {
+        if self.is_read_only { Err(Error::user(SqlState::READ_ONLY_TRANSACTION, "the object store is open read-only")) } else { Ok(()) }
     }
 
     /// The objects directly in a folder (with a trailing slash, or empty for the root), by name; a missing folder is empty.

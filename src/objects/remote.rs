@@ -1,14 +1,12 @@
-//! Remote stores: multipart uploads, hedged reads and the disk cache.
+//! Remote stores: multipart uploads and batched deletes.
 
-use crate::disk_cache::{DiskCache, MIN_CACHE_BYTES};
 use crate::hedge::ReadHedger;
+use crate::transport::{RequestStats, TransportLayer};
 use crate::url::{TIMEOUT, with_retries};
 use crate::{ObjectStorage, failure};
 use bytes::Bytes;
-use eddyline_types::{Error, Result, SqlState};
-use futures::FutureExt;
-use std::ops::Range;
-use std::path::Path;
+use eddyline_types::{Error, Result};
+use futures::{StreamExt, TryStreamExt};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -19,22 +17,24 @@ const PART_BYTES: usize = 8 << 20;
 const CONCURRENT_PARTS: usize = 4;
 /// The bandwidth that the timeout of an upload assumes: 1 Mbit/s.
 const SLOW_BYTES_PER_SECOND: usize = 125_000;
+/// Single deletes in flight, where a store has no batches.
+const CONCURRENT_DELETES: usize = 32;
 /// Limit on doublings of the upload timeout.
 const MAX_DOUBLINGS: u32 = 6;
 
 /// State that only remote stores have.
 pub(crate) struct RemoteStorage {
     pub hedge: ReadHedger,
-    cache: Option<DiskCache>,
+    pub transport: TransportLayer,
     /// Without timeout and retry: each upload adds its own.
-    operator: opendal::Operator,
+    pub operator: opendal::Operator,
     /// Uploads that timed out. Each halves the assumed bandwidth, so uploads finish over slower links too.
     timeouts: AtomicU32,
 }
 
 impl RemoteStorage {
-    pub(crate) fn new(operator: opendal::Operator, cache: Option<DiskCache>) -> Self {
-        RemoteStorage { hedge: ReadHedger::default(), cache, operator, timeouts: AtomicU32::new(0) }
+    pub(crate) fn new(operator: opendal::Operator, transport: TransportLayer) -> Self {
+        RemoteStorage { hedge: ReadHedger::default(), transport, operator, timeouts: AtomicU32::new(0) }
     }
 
     /// The timeout of each request of an upload. Its parts share the link.
@@ -45,32 +45,36 @@ impl RemoteStorage {
 }
 
 impl ObjectStorage {
-    /// Adds a persistent cache of up to `bytes` in a local folder. Fails if the store is local or the folder is unusable.
-    pub async fn with_disk_cache(mut self, folder: &Path, bytes: u64) -> Result<Self> {
-        let wrong = |what: String| Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("the disk cache {what}"));
-        if self.remote.is_none() {
-            return Err(wrong("requires a remote object store".into()));
-        }
-        if bytes < MIN_CACHE_BYTES {
-            return Err(wrong(format!("must have at least {} MiB", MIN_CACHE_BYTES >> 20)));
-        }
-        let info = self.operator.info();
-        let cache = DiskCache::open(folder, bytes, format!("{}{}", info.name(), info.root())).await?;
-        self.remote = self.remote.map(|remote| Arc::new(RemoteStorage::new(remote.operator.clone(), Some(cache))));
-        Ok(self)
+    /// Whether the store is behind a network.
+    pub fn is_remote(&self) -> bool {
+        self.remote.is_some()
     }
 
-    /// The same store without its disk cache.
-    pub fn without_disk_cache(mut self) -> Self {
-        self.remote = self.remote.map(|remote| Arc::new(RemoteStorage::new(remote.operator.clone(), None)));
-        self
+    /// Takes the code paths of a remote store, for tests.
+    pub fn as_if_remote(&self) -> Self {
+        ObjectStorage { remote: Some(Arc::new(RemoteStorage::new(self.operator.clone(), TransportLayer::default()))), ..self.clone() }
     }
 
-    pub(crate) async fn get_cached(&self, name: &str, size_bytes: u64, range: Range<u64>, again: bool) -> Result<Bytes> {
-        match self.remote.as_ref().and_then(|remote| remote.cache.as_ref()) {
-            Some(cache) => cache.read(self, name, size_bytes, range, again).boxed().await,
-            None => self.get_range(name, range).await,
+    /// All zero for a local store.
+    pub fn request_stats(&self) -> RequestStats {
+        self.remote.as_ref().map(|remote| remote.transport.stats()).unwrap_or_default()
+    }
+
+    /// Deletes objects, in batches where the store has them. Missing objects are fine.
+    pub async fn delete_all(&self, names: &[String]) -> Result<()> {
+        self.check_writable()?;
+        if self.is_remote() && names.len() > 1 {
+            self.fail("objects.delete", &names[0])?;
+            let batch = async { self.operator.delete_iter(names.to_vec()).await.map_err(|e| failure::map("delete", &names[0], e)) };
+            let result = crate::request("delete", &names[0], Box::pin(batch)).await;
+            crate::observe("delete", 0, &result);
+            // Some S3-compatible servers lack batches, and each says so in its own way.
+            if result.is_ok() {
+                return Ok(());
+            }
         }
+        let concurrency = if self.is_remote() { CONCURRENT_DELETES } else { 1 };
+        futures::stream::iter(0..names.len()).map(Ok).try_for_each_concurrent(concurrency, |at| self.delete(&names[at])).await
     }
 
     async fn upload_parts(&self, operator: &opendal::Operator, name: &str, bytes: &Bytes) -> Result<()> {
@@ -114,10 +118,6 @@ impl ObjectStorage {
             Ok(()) if bytes.len() > PART_BYTES && start.elapsed() < TIMEOUT => remote.timeouts.store(0, Ordering::Relaxed),
             _ => {}
         }
-        written?;
-        if let Some(cache) = &remote.cache {
-            cache.written(name, &bytes);
-        }
-        Ok(())
+        written
     }
 }

@@ -2,6 +2,8 @@
 
 use crate::durable::DurableDirectory;
 use crate::remote::RemoteStorage;
+use crate::service::{CloudService, bucket_and_prefix, is_host_label};
+use crate::transport::TransportLayer;
 use crate::{ObjectStorage, failure};
 use eddyline_types::{Error, Result, SqlState};
 use opendal::layers::{ConcurrentLimitLayer, RetryLayer, TimeoutLayer};
@@ -10,23 +12,27 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-/// Requests in flight per store. More only queue up in the device or run into the service's limits.
-const CONCURRENT_REQUESTS: usize = 64;
+/// Requests in flight to a directory. More only queue up in the device.
+const CONCURRENT_LOCAL_REQUESTS: usize = 64;
+/// Requests in flight to a remote store. A key range has two column groups in each of 256 vnodes.
+const CONCURRENT_REMOTE_REQUESTS: usize = 512;
 /// For a request without a large body, and for each piece of a response.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Opens the store that a URL names.
 pub(crate) fn open(url: &str) -> Result<ObjectStorage> {
+    if let Some(service) = CloudService::of(url) {
+        return open_remote(service, url);
+    }
     match url.split_once("://") {
         None => open_directory(url),
         Some(("fs" | "file", path)) => open_directory(path),
         Some(("memory", label)) => {
             let operator = Operator::new(services::Memory::default()).map_err(|e| failure::map("open", url, e))?;
-            Ok(ObjectStorage { operator, directory: None, remote: None, label: label.trim_matches('/').into(), faults: None })
+            Ok(ObjectStorage::over(operator, label.trim_matches('/')))
         }
-        Some(("s3", rest)) => open_s3(rest),
         Some((scheme, _)) => Err(invalid(format!("unknown object store scheme \"{scheme}\""))
-            .with_hint("Use a path, fs:///dir, memory:// or s3://bucket/prefix.")),
+            .with_hint("Use a path, fs:///dir, memory://, s3://bucket/prefix, azblob://container/prefix or gcs://bucket/prefix.")),
     }
 }
 
@@ -39,7 +45,7 @@ fn open_directory(path: &str) -> Result<ObjectStorage> {
     let text = root.to_str().ok_or_else(|| invalid("the object store's path is not valid UTF-8"))?;
     let builder = services::Fs::default().root(text);
     let operator = Operator::new(builder).map_err(|e| failure::map("open", text, e))?;
-    Ok(ObjectStorage { operator: layered(operator), directory: Some(Arc::new(directory)), remote: None, label: "".into(), faults: None })
+    Ok(ObjectStorage { directory: Some(Arc::new(directory)), ..ObjectStorage::over(layered(operator), "") })
 }
 
 /// Opens the store that a URL names without preparing a local directory for writes.
@@ -50,50 +56,19 @@ pub(crate) fn open_to_read(url: &str) -> Result<ObjectStorage> {
         Some(_) => return open(url),
     };
     let operator = Operator::new(services::Fs::default().root(path)).map_err(|e| failure::map("open", path, e))?;
-    Ok(ObjectStorage { operator: layered(operator), directory: None, remote: None, label: "".into(), faults: None })
+    Ok(ObjectStorage::over(layered(operator), ""))
 }
 
-fn open_s3(rest: &str) -> Result<ObjectStorage> {
+fn open_remote(service: CloudService, url: &str) -> Result<ObjectStorage> {
     install_transport();
-    let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
-    if bucket.is_empty() {
-        return Err(invalid("the object store's URL names no bucket").with_hint("Write s3://bucket/prefix?region=.."));
-    }
-    let mut options = parse_query(query)?;
-    let mut take = |name: &str| options.remove(name);
-    let mut builder =
-        services::S3::default().bucket(bucket).root(&format!("/{prefix}")).region(&take("region").unwrap_or("us-east-1".into()));
-    if let Some(endpoint) = take("endpoint") {
-        builder = builder.endpoint(&endpoint);
-    }
-    if let Some(key) = take("access_key_id") {
-        builder = builder.access_key_id(&key);
-    }
-    if let Some(key) = take("secret_access_key") {
-        builder = builder.secret_access_key(&key);
-    }
-    if let Some(token) = take("session_token") {
-        builder = builder.session_token(&token);
-    }
-    if take("anonymous").is_some_and(|v| v == "true") {
-        builder = builder.skip_signature();
-    }
-    if take("virtual_host_style").is_some_and(|v| v == "true") {
-        builder = builder.enable_virtual_host_style();
-    }
-    if let Some(name) = options.keys().next() {
-        return Err(invalid(format!("unknown option \"{name}\" in the object store's URL"))
-            .with_hint("Known: region, endpoint, access_key_id, secret_access_key, session_token, anonymous, virtual_host_style."));
-    }
-    let operator = Operator::new(builder).map_err(|e| failure::map("open", bucket, e))?;
-    let operator = operator.layer(ConcurrentLimitLayer::new(CONCURRENT_REQUESTS));
-    let remote = Some(Arc::new(RemoteStorage::new(operator.clone(), None)));
-    Ok(ObjectStorage { operator: with_retries(operator, TIMEOUT), directory: None, remote, label: bucket.into(), faults: None })
+    let transport = TransportLayer::default();
+    let operator = service.operator(url)?.layer(transport.clone()).layer(ConcurrentLimitLayer::new(CONCURRENT_REMOTE_REQUESTS));
+    let remote = Some(Arc::new(RemoteStorage::new(operator.clone(), transport)));
+    Ok(ObjectStorage { remote, ..ObjectStorage::over(with_retries(operator, TIMEOUT), bucket_and_prefix(url).0) })
 }
 
 fn layered(operator: Operator) -> Operator {
-    with_retries(operator.layer(ConcurrentLimitLayer::new(CONCURRENT_REQUESTS)), TIMEOUT)
+    with_retries(operator.layer(ConcurrentLimitLayer::new(CONCURRENT_LOCAL_REQUESTS)), TIMEOUT)
 }
 
 /// Timeout inside retry: a request that hangs is given up and tried again.
@@ -123,16 +98,15 @@ pub fn check_store_host(url: &str) -> Result<()> {
     let Some(rest) = url.strip_prefix("s3://") else { return Ok(()) };
     let bucket = rest.split(['/', '?']).next().unwrap_or_default();
     let options = url_options(url)?;
-    let is_label = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
     let endpoint = options.get("endpoint").filter(|endpoint| !endpoint.is_empty()).map_or("s3.amazonaws.com", String::as_str);
     let host = endpoint.split_once("://").map_or(endpoint, |(_, host)| host);
-    if host.to_ascii_lowercase().contains("amazonaws") && !options.get("region").is_none_or(|region| is_label(region)) {
+    if host.to_ascii_lowercase().contains("amazonaws") && !options.get("region").is_none_or(|region| is_host_label(region)) {
         return Err(invalid("the region in the object store's URL is not valid").with_hint("Use a name such as eu-west-1."));
     }
     let is_in_host = options.get("virtual_host_style").is_some_and(|value| value == "true");
     // The client takes a bucket's name off the beginning of the host. That is meant for `bucket.s3.region.amazonaws.com`.
     let is_cut_off = !is_in_host && host.strip_prefix(bucket).is_some_and(|rest| rest.starts_with('.') && !rest.starts_with(".s3"));
-    if bucket.contains(['@', '#', '\\']) || is_in_host && !is_label(bucket) || is_cut_off {
+    if bucket.contains(['@', '#', '\\']) || is_in_host && !is_host_label(bucket) || is_cut_off {
         return Err(invalid("the bucket in the object store's URL is not valid for its endpoint"));
     }
     Ok(())
@@ -170,7 +144,7 @@ fn percent_decode(text: &str) -> Result<String> {
     String::from_utf8(out).map_err(|_| bad())
 }
 
-fn invalid(message: impl Into<String>) -> Error {
+pub(crate) fn invalid(message: impl Into<String>) -> Error {
     Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
 }
 

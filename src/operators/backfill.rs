@@ -18,7 +18,7 @@ use eddyline_protocol::TableWrite;
 use eddyline_protocol::watermark::WatermarkHolder;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
 use eddyline_types::{Chunk, Error, Result, TableId, VNode};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -135,21 +135,28 @@ impl BackfillOperator {
         Ok(())
     }
 
+    /// The columns of a page, ascending.
+    fn stored_columns(&self) -> Vec<usize> {
+        let weight = self.weighted.then(|| self.upstream.desc.schema.fields().len() - 1);
+        self.columns.iter().copied().chain(weight).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
     fn take_page(&mut self, rows: StateRows) -> Result<()> {
         let keys = rows.keys.ok_or_else(|| Error::internal("a page came without keys"))?;
         if !keys.is_empty() {
             self.position = Some(keys.value(keys.len() - 1).to_vec());
             self.unsaved = true;
         }
-        let chunk = if self.weighted {
-            let (columns, weights) = split_weights(&rows.rows)?;
-            let fields = self.upstream.desc.schema.fields()[..columns.len()].to_vec();
-            let batch = arrow::array::RecordBatch::try_new(Arc::new(arrow::datatypes::Schema::new(fields)), columns)?;
-            Chunk::new(batch, Int64Array::from(weights))?
-        } else {
-            Chunk::append_only(rows.rows)
+        let stored = self.stored_columns();
+        let columns = self.columns.iter().map(|column| rows.rows.column(stored.partition_point(|other| other < column)).clone()).collect();
+        let weights = self.weighted.then(|| split_weights(&rows.rows)).transpose()?;
+        let chunk = match weights {
+            Some((_, weights)) => Chunk::new(rows.rows, Int64Array::from(weights))?,
+            None => Chunk::append_only(rows.rows),
         };
-        self.emit(&chunk)?;
+        if !chunk.is_empty() {
+            self.output.push_back(chunk.with_columns(self.schema.clone(), columns)?);
+        }
         self.phase = BackfillPhase::Reading;
         if rows.last {
             self.phase = BackfillPhase::Finished;
@@ -224,7 +231,13 @@ impl Operator for BackfillOperator {
             BackfillPhase::Reading if self.may_read => {
                 self.may_read = false;
                 self.phase = BackfillPhase::AwaitingPage;
-                let request = StateRequest::Read { table: self.upstream.desc.id, position: self.position.clone(), limit: self.page_rows };
+                let request = StateRequest::Backfill {
+                    table: self.upstream.desc.id,
+                    progress: self.progress,
+                    columns: self.stored_columns(),
+                    position: self.position.clone(),
+                    limit: self.page_rows,
+                };
                 Ok(OperatorStep::Need(vec![request]))
             }
             BackfillPhase::Reading

@@ -40,10 +40,23 @@ pub enum StateRequest {
         reverse: bool,
     },
     /// Rows of a table in the shard's vnodes after `position` (a table key, `None`: from the start), at most `limit`, in key order with their keys, at the last
-    /// barrier's epoch. For backfill: the table is another job's. Answered by one `supply`; `last` = the end of the table was reached.
+    /// barrier's epoch. Answered by one `supply`; `last` = the end of the table was reached.
     Read {
         /// The table to read.
         table: TableId,
+        /// Exclusive lower bound.
+        position: Option<Vec<u8>>,
+        /// Maximum number of rows.
+        limit: usize,
+    },
+    /// As `Read`, for the next page of a scan of another job's table. The pages after it are prefetched.
+    Backfill {
+        /// The table to read.
+        table: TableId,
+        /// Identifies the scan.
+        progress: TableId,
+        /// The columns of the answer.
+        columns: Vec<usize>,
         /// Exclusive lower bound.
         position: Option<Vec<u8>>,
         /// Maximum number of rows.

@@ -421,6 +421,9 @@ pub struct Catalog {
     /// The codec version that all nodes read, which decides what new plans may contain. 0 before version 16.
     #[serde(deserialize_with = "crate::codec::since::<16, _, _>", serialize_with = "crate::codec::added_in::<16, _, _>")]
     pub codec: u8,
+    /// The restores in this database's past, oldest first.
+    #[serde(deserialize_with = "crate::codec::since::<18, _, _>", serialize_with = "crate::codec::added_in::<18, _, _>")]
+    pub forks: Vec<Arc<crate::timeline::TimelineFork>>,
 }
 
 impl Catalog {

@@ -12,13 +12,19 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cell::Cell;
 
 /// The newest version. All from 1 on are read.
-pub const VERSION: u8 = 17;
+pub const VERSION: u8 = 18;
 /// From this version on, SSTs have packed blocks and plans may have partial and shared operators.
 pub const PACKED: u8 = 16;
 /// From this version on, each database has its own privileges and default privileges.
 pub const DATABASE_PRIVILEGES: u8 = 17;
 /// From this version on, small checkpoints travel in the Raft log, and a barrier skips the jobs that have not changed.
 pub const INCREMENTAL_COMMITS: u8 = 17;
+/// From this version on, SSTs have column groups and sizes per table.
+pub const COLUMN_GROUPS: u8 = 18;
+/// From this version on, nodes serve compactions, cache refills and store statistics, and VACUUM FULL goes through meta.
+pub const DISTRIBUTED_COMPACTION: u8 = 18;
+/// From this version on, backups have their time, and the catalog records restores.
+pub const TIMELINES: u8 = 18;
 /// The oldest that is written: that of the previous release.
 pub const BASELINE: u8 = 10;
 /// Part of every error about an unknown, higher format version.

@@ -31,6 +31,7 @@ pub mod sequence;
 pub mod staging;
 pub mod subscription;
 pub mod table;
+pub mod timeline;
 pub mod version;
 pub mod visibility;
 pub mod watermark;

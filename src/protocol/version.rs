@@ -19,19 +19,47 @@ pub struct SstInfo {
     pub rows: u64,
     /// Rows that are tombstones or were superseded when written (an estimate for the picker).
     pub tombstones: u64,
+    /// Ascending by table.
     pub tables: Vec<SstTable>,
     /// Smallest and largest epoch inside.
     pub epochs: (Epoch, Epoch),
 }
 
 /// The part of an SST that belongs to one table.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SstTable {
     pub table: TableId,
     /// First key (vnode and memcomparable key).
     pub first_key: Vec<u8>,
     pub last_key: Vec<u8>,
     pub rows: u64,
+    /// Read it with [`SstInfo::size_of`].
+    #[serde(deserialize_with = "crate::codec::since::<18, _, _>", serialize_with = "crate::codec::added_in::<18, _, _>")]
+    pub size: Option<SectionSize>,
+}
+
+/// One table's share of an SST.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SectionSize {
+    pub bytes: u64,
+    pub tombstones: u64,
+}
+
+/// The progress of full compactions. A request is numbered with the ID of the version that records it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VacuumProgress {
+    pub requested: u64,
+    pub completed: u64,
+    /// The last request includes the memtable's blocks below this sequence number.
+    pub flush_below: u64,
+}
+
+/// A change of [`VacuumProgress`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VacuumStep {
+    Request,
+    /// Completes the requests up to this one.
+    Complete(u64),
 }
 
 /// What one commit changes.
@@ -54,6 +82,8 @@ pub struct VersionDelta {
     /// The blocks that leave the memtable, because `added` has their rows.
     #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
     pub flushed: Option<Range<u64>>,
+    #[serde(deserialize_with = "crate::codec::since::<18, _, _>", serialize_with = "crate::codec::added_in::<18, _, _>")]
+    pub vacuum: Option<VacuumStep>,
 }
 
 /// The files and committed epochs at one point of the log. Applying the same deltas gives the same version everywhere.
@@ -79,9 +109,22 @@ pub struct StoreVersion {
     /// Committed rows that are in no file yet.
     #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
     pub memtable: Memtable,
+    #[serde(deserialize_with = "crate::codec::since::<18, _, _>", serialize_with = "crate::codec::added_in::<18, _, _>")]
+    pub vacuum: VacuumProgress,
 }
 
 impl SstInfo {
+    /// The file's part of a table.
+    pub fn part(&self, table: TableId) -> Option<&SstTable> {
+        self.tables.binary_search_by_key(&table, |part| part.table).ok().map(|at| &self.tables[at])
+    }
+
+    /// The size of one of its parts. Before codec version 18 it is estimated from the row counts.
+    pub fn size_of(&self, part: &SstTable) -> SectionSize {
+        let share = |total: u64| (u128::from(total) * u128::from(part.rows) / u128::from(self.rows.max(1))) as u64;
+        part.size.unwrap_or_else(|| SectionSize { bytes: share(self.size_bytes), tombstones: share(self.tombstones) })
+    }
+
     /// Removes some tables from the file's metadata. Returns whether others are left.
     fn exclude(&mut self, tables: &[TableId]) -> bool {
         self.tables.retain(|part| !tables.contains(&part.table));
@@ -131,6 +174,11 @@ impl StoreVersion {
         let mut next = self.clone();
         next.id += 1;
         delta.logged.iter().for_each(|block| next.memtable.push(block.clone()));
+        match delta.vacuum {
+            Some(VacuumStep::Request) => (next.vacuum.requested, next.vacuum.flush_below) = (next.id, next.memtable.sequence().end),
+            Some(VacuumStep::Complete(request)) => next.vacuum.completed = next.vacuum.completed.max(request),
+            None => {}
+        }
         let changes_files = !delta.added.is_empty() || !delta.removed.is_empty() || delta.flushed.is_some();
         if changes_files {
             next.apply_files(delta)?;

@@ -54,6 +54,9 @@ impl MetaState {
                 self.edit(|catalog| catalog.comments.insert((*relation, column.clone()), text.clone()))
             }
             C::Comment { relation, column, text: None } => self.edit(|catalog| catalog.comments.remove(&(*relation, column.clone()))),
+            C::ConfirmSink(sink) => {
+                self.edit(|catalog| catalog.forks.iter_mut().for_each(|fork| Arc::make_mut(fork).confirmed_sinks.extend([*sink])))
+            }
             C::SetIncomplete { source, is_incomplete: true } => {
                 self.edit(|catalog| catalog.incomplete.extend(catalog.relations.get(source).map(|r| r.id)))
             }

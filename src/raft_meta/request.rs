@@ -98,6 +98,8 @@ pub enum MetaRequest {
         token: u64,
         changes: Option<Vec<CatalogChange>>,
     },
+    /// Needs codec version 18.
+    Vacuum,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -137,6 +139,7 @@ impl MetaRequest {
             | MetaRequest::Status { .. }
             | MetaRequest::Promote { .. }
             | MetaRequest::Recover
+            | MetaRequest::Vacuum
             | MetaRequest::Barriers => true,
         }
     }
@@ -151,6 +154,7 @@ impl MetaRequest {
             MetaRequest::Compact { lease, delta } => (CoordinatorEvent::Compact { ticket, lease, delta }, true),
             MetaRequest::LeaseCompactor { node, lease } => (CoordinatorEvent::LeaseCompactor { ticket, node, lease }, true),
             MetaRequest::AdvanceFence { compactions_below } => (CoordinatorEvent::AdvanceFence { ticket, compactions_below }, true),
+            MetaRequest::Vacuum => (CoordinatorEvent::Vacuum { ticket }, true),
             MetaRequest::Confirm => (CoordinatorEvent::Confirm { ticket }, true),
             MetaRequest::Colocate { jobs } => (CoordinatorEvent::Colocate { ticket, jobs }, true),
             MetaRequest::OpenGate { token, jobs, restarts } => (CoordinatorEvent::OpenGate { ticket, token, jobs, restarts }, true),

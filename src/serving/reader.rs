@@ -131,20 +131,13 @@ impl RelationReader {
             return self.scan_changed(changes, ranges, columns);
         }
         let shape = Arc::new(ScanProjection::new(self, &columns)?);
-        let reader = self.clone();
-        let stored = shape.stored.clone();
-        let batches = futures::stream::iter(ranges)
-            .map(move |range| {
-                let options = ScanOptions { range, columns: Some(stored.clone()), reverse: false, limit, with_keys: false };
-                reader.scan_stored(options)
-            })
-            .flatten();
+        let batches = self.scan_stored(ranges, ScanOptions { columns: Some(shape.stored.clone()), limit, ..ScanOptions::default() });
         Ok(expand_all(shape, batches))
     }
 
-    fn scan_stored(&self, options: ScanOptions) -> BoxStream<'static, Result<RecordBatch>> {
+    fn scan_stored(&self, ranges: Vec<TableKeyRange>, options: ScanOptions) -> BoxStream<'static, Result<RecordBatch>> {
         let (columns, missing) = (options.columns.clone().unwrap_or_default(), self.missing.clone());
-        self.snapshot.scan(self.desc.id, self.epoch, options).map(move |batch| filled(batch?, &columns, &missing)).boxed()
+        self.snapshot.scan_ranges(self.desc.id, self.epoch, ranges, options).map(move |batch| filled(batch?, &columns, &missing)).boxed()
     }
 
     /// Scans the stored rows that the transaction has not changed, then the rows that it has written.
@@ -161,11 +154,8 @@ impl RelationReader {
             own.columns().to_vec(),
             &RecordBatchOptions::new().with_row_count(Some(own.num_rows())),
         )?;
-        let (reader, changes) = (self.clone(), changes.clone());
-        let stored = futures::stream::iter(ranges).flat_map(move |range| {
-            let options = ScanOptions { range, columns: Some(columns.clone()), reverse: false, limit: None, with_keys: true };
-            reader.scan_stored(options)
-        });
+        let changes = changes.clone();
+        let stored = self.scan_stored(ranges, ScanOptions { columns: Some(columns), with_keys: true, ..ScanOptions::default() });
         let untouched = stored.map(move |batch| {
             let batch = batch?;
             let (keys, rows) = batch.columns().split_last().ok_or_else(|| Error::internal("a scan gave no keys"))?;

@@ -64,6 +64,8 @@ pub struct FrontendLimits {
     pub session_defaults: Vec<(String, String)>,
     /// The local resources that connectors may access.
     pub access: AccessPolicy,
+    /// Every transaction is read-only.
+    pub is_read_only: bool,
 }
 
 impl Default for FrontendLimits {
@@ -76,6 +78,7 @@ impl Default for FrontendLimits {
             commit_timeout: Duration::from_secs(60),
             session_defaults: Vec::new(),
             access: AccessPolicy::default(),
+            is_read_only: false,
         }
     }
 }
@@ -406,8 +409,12 @@ impl SystemState for FrontendSystemState {
         self.system.version()
     }
 
-    fn compactions(&self) -> Vec<eddyline_store::compaction_tracker::CompactionRecord> {
-        self.system.compactions()
+    fn store_stats(&self) -> futures::future::BoxFuture<'_, Vec<(NodeId, eddyline_store::StoreStats)>> {
+        self.system.store_stats()
+    }
+
+    fn backups(&self) -> futures::future::BoxFuture<'_, Result<Vec<eddyline_store::backup::BackupInfo>>> {
+        self.system.backups()
     }
 
     fn nodes(&self) -> Vec<eddyline_serving::system::NodeRow> {

@@ -137,6 +137,10 @@ impl MetaClient for RaftMetaClient {
         self.meta.backup().await
     }
 
+    async fn request_vacuum(&self) -> Result<()> {
+        self.meta.request_vacuum().await
+    }
+
     async fn order(&self, order: NodeAdminCommand) -> Result<()> {
         match order {
             NodeAdminCommand::Drain(node) => self.meta.drain(node, self.wait).await,

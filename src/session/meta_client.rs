@@ -71,6 +71,9 @@ pub trait MetaClient: Send + Sync + 'static {
     /// The store version and the matching snapshot of meta's state, for a backup.
     async fn backup(&self) -> Result<(Arc<StoreVersion>, Vec<u8>)>;
 
+    /// Requests a full compaction, and waits until this node's store shows the request.
+    async fn request_vacuum(&self) -> Result<()>;
+
     /// Resumes the quarantined jobs that have missed no input, and waits for the catalog to show it.
     async fn recover(&self) -> Result<()>;
 

@@ -117,6 +117,10 @@ impl MetaClient for FakeCluster {
         Err(Error::unsupported("there is no meta"))
     }
 
+    async fn request_vacuum(&self) -> Result<()> {
+        Err(Error::unsupported("there is no meta"))
+    }
+
     async fn order(&self, _: NodeAdminCommand) -> Result<()> {
         Err(Error::unsupported("there is one node"))
     }

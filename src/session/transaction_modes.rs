@@ -10,7 +10,8 @@ pub(crate) const ISOLATION: &str = "transaction_isolation";
 
 impl Session {
     pub(crate) fn is_read_only(&self) -> bool {
-        self.transaction.read_only().unwrap_or_else(|| self.variables.is_on("default_transaction_read_only"))
+        self.frontend.limits().is_read_only
+            || self.transaction.read_only().unwrap_or_else(|| self.variables.is_on("default_transaction_read_only"))
     }
 
     /// Refuses a command in a read-only transaction.

@@ -167,6 +167,14 @@ impl SharedBuffer {
         self.release(table);
     }
 
+    /// Frees all that is known of a dropped table, unless a stalled upload still has it.
+    pub(crate) fn forget(&mut self, table: TableId) {
+        self.release(table);
+        if self.progress.get(&table).is_some_and(|progress| progress.running.is_empty()) {
+            self.progress.remove(&table);
+        }
+    }
+
     /// Frees a table's buffered rows. Uploads in flight stay valid for their other tables.
     pub(crate) fn release(&mut self, table: TableId) {
         if self.buffers.contains_key(&table)

@@ -5,6 +5,7 @@ use crate::sst::read::SstSection;
 use foyer::{Cache as Foyer, CacheBuilder};
 use metrics::{Counter, counter};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A process-local file ID, which is never reused, and an offset in the file.
 pub(crate) type CacheKey = (u64, u64);
@@ -28,6 +29,8 @@ struct CacheCounters {
     block_misses: Counter,
     section_hits: Counter,
     section_misses: Counter,
+    /// Block misses and hits, which counters cannot be asked for.
+    block_lookups: [AtomicU64; 2],
 }
 
 impl BlockCache {
@@ -46,6 +49,7 @@ impl BlockCache {
             block_misses: lookups("block", "miss"),
             section_hits: lookups("meta", "hit"),
             section_misses: lookups("meta", "miss"),
+            block_lookups: Default::default(),
         };
         BlockCache { foyer, counters: Arc::new(counters) }
     }
@@ -56,6 +60,7 @@ impl BlockCache {
             BlockCacheEntry::Section(_) => None,
         });
         let counter = if found.is_some() { &self.counters.block_hits } else { &self.counters.block_misses };
+        self.counters.block_lookups[usize::from(found.is_some())].fetch_add(1, Ordering::Relaxed);
         counter.increment(1);
         found
     }
@@ -76,6 +81,16 @@ impl BlockCache {
 
     pub(crate) fn insert_section(&self, key: CacheKey, section: &Arc<SstSection>) {
         self.foyer.insert(key, BlockCacheEntry::Section(section.clone()));
+    }
+
+    /// Does not count as a lookup.
+    pub(crate) fn contains(&self, key: CacheKey) -> bool {
+        self.foyer.contains(&key)
+    }
+
+    /// Block misses and hits.
+    pub(crate) fn lookups(&self) -> [u64; 2] {
+        self.counters.block_lookups.each_ref().map(|count| count.load(Ordering::Relaxed))
     }
 
     pub(crate) fn usage_bytes(&self) -> usize {

@@ -1,11 +1,12 @@
 //! Flushes the replicated memtable: the rows of all tables in its oldest segment become one SST of level 0.
 
+use crate::compaction::claims::MEMTABLE_LEVEL;
 use crate::memtable::MemtableRun;
 use crate::sst::write::SstBuilder;
 use crate::store::Store;
 use eddyline_env::clock;
-use eddyline_protocol::VersionDelta;
 use eddyline_protocol::fence::SstOrigin;
+use eddyline_protocol::{StoreVersion, VersionDelta};
 use eddyline_types::Result;
 use std::time::Duration;
 
@@ -21,10 +22,10 @@ impl Store {
         while self.inner.levels().version.memtable.is_empty() && versions.changed().await.is_ok() {}
         let start = clock::now();
         let is_due = || {
-            let memtable = &self.inner.levels().version.memtable;
+            let StoreVersion { memtable, vacuum, .. } = &*self.inner.levels().version;
             memtable.bytes() * DUE_FRACTION >= self.inner.config.memtable_bytes
                 || memtable.pinned_files() > 0
-                || self.inner.compactions.is_flush_requested(memtable.sequence().start)
+                || memtable.sequence().start < vacuum.flush_below
         };
         while start.elapsed() < self.inner.config.flush_interval && !is_due() {
             clock::sleep(POLL_INTERVAL).await;
@@ -36,7 +37,14 @@ impl Store {
     where
         T: Future,
     {
-        let Some((_in_flight, levels)) = self.inner.pending_flush.start(|| self.inner.levels()) else { return Ok(None) };
+        let (_claim, levels) = {
+            let claims = &mut self.inner.scheduler.lock().claims;
+            if claims.busy_levels().contains(&MEMTABLE_LEVEL) {
+                return Ok(None);
+            }
+            let levels = self.inner.levels();
+            (claims.claim(&levels.version, [MEMTABLE_LEVEL].into()), levels)
+        };
         let Some(oldest) = levels.memtable.first() else { return Ok(None) };
         let live = oldest.tables.iter().filter(|(table, _)| levels.version.committed.contains_key(*table));
         let tables: Vec<_> =

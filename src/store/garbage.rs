@@ -38,9 +38,12 @@ pub trait DeletionAuthority: Send + Sync {
 pub(crate) async fn collect(inner: &StoreInner, authority: &dyn DeletionAuthority) -> Result<usize> {
     let advance_fence = || {
         let version = &inner.levels().version;
-        authority.advance_fence(inner.pending.oldest_base(version).min(inner.pending_flush.oldest_base(version)))
+        let oldest = inner.scheduler.lock().claims.oldest_base(version);
+        authority.advance_fence(oldest)
     };
-    let mut files: BTreeSet<String> = inner.objects.list(SST_FOLDER).await?.into_iter().map(|object| object.name).collect();
+    let listed = inner.objects.list(SST_FOLDER).await?;
+    inner.costs.lock().listed(listed.iter().map(|object| object.size_bytes).sum());
+    let mut files: BTreeSet<String> = listed.into_iter().map(|object| object.name).collect();
     remove_readable(inner, &mut files);
     let mut version = inner.levels().version.clone();
     if files.iter().any(|file| version.fence.admits(file)) {
@@ -50,21 +53,19 @@ pub(crate) async fn collect(inner: &StoreInner, authority: &dyn DeletionAuthorit
     files.retain(|file| !version.fence.admits(file));
     // Again, because a file may have been committed just before its writer was closed.
     remove_readable(inner, &mut files);
-    let due = inner.dead.past_grace(files, inner.config.reader_grace);
+    let mut due = inner.dead.past_grace(files, inner.config.reader_grace);
     // An idle server whose dead files all belong to backups writes nothing to the log.
-    if due.is_empty() || due.is_subset(&backup::needed(inner).await?) {
+    backup::remove_needed(inner, &mut due).await?;
+    if due.is_empty() {
         return Ok(0);
     }
     advance_fence().await?;
-    let backed_up = backup::needed(inner).await?;
+    backup::remove_needed(inner, &mut due).await?;
     authority.verify_ownership().await?;
-    let mut deleted = 0;
-    for file in due.difference(&backed_up).take(MAX_DELETES_PER_PASS) {
-        inner.objects.delete(file).await?;
-        deleted += 1;
-        metrics::counter!("eddyline_store_garbage_deleted_total").increment(1);
-    }
-    Ok(deleted)
+    let deleted: Vec<String> = due.into_iter().take(MAX_DELETES_PER_PASS).collect();
+    inner.objects.delete_all(&deleted).await?;
+    metrics::counter!("eddyline_store_garbage_deleted_total").increment(deleted.len() as u64);
+    Ok(deleted.len())
 }
 
 /// Removes the files of the current version and of pinned ones.

@@ -10,14 +10,16 @@ use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatch, new_null_array};
 use arrow::compute::interleave;
 use arrow::datatypes::SchemaRef;
 use eddyline_types::{Epoch, Result, TableId};
+use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
-use std::ops::Range;
 use std::sync::Arc;
 
-/// Concurrent load tasks per call.
+/// A local file's blocks are read in concurrent batches of this many.
+const BLOCKS_PER_LOAD: usize = 32;
 const CONCURRENT_LOADS: usize = 4;
-const REQUESTS_PER_LOAD: usize = 16;
-const BLOCKS_PER_REQUEST: usize = 16;
+
+/// Blocks, each with the places of the keys that it may hold.
+type CandidateBlocks = Vec<(Arc<SortedBlock>, Vec<u32>)>;
 
 /// The lookup result of a key so far.
 #[derive(Clone, Copy, PartialEq)]
@@ -56,17 +58,7 @@ pub(crate) async fn get(
             lookup.search_open(block);
         }
     }
-    for run in snapshot.levels().runs(table) {
-        match run {
-            _ if lookup.open.is_empty() => break,
-            TableRun::Memtable(run) => lookup.search_open(&run.block()?),
-            TableRun::Files(chain) => {
-                for part in chain {
-                    Box::pin(lookup.search_file(table, part, &stored)).await?;
-                }
-            }
-        }
-    }
+    lookup.search_runs(table, &snapshot.levels().runs(table), &stored).await?;
     let mut positions: Vec<(usize, (usize, usize))> = vec![];
     let mut put = |position: usize, found: KeyStatus| {
         if let KeyStatus::At { block, row } = found {
@@ -193,52 +185,95 @@ impl<'a> MultiGet<'a> {
         self.open.retain(|place| found[*place as usize] == KeyStatus::Open);
     }
 
-    /// Looks for all open keys in one table's part of a file.
-    async fn search_file(&mut self, table: TableId, part: &FilePart, stored: &SchemaRef) -> Result<()> {
-        let first = self.open.partition_point(|place| self.key(*place) < &*part.table().first_key);
-        let open: Vec<u32> = self.open[first..].iter().copied().take_while(|place| part.may_hold(self.key(*place))).collect();
-        if open.is_empty() {
-            return Ok(());
+    /// Searches local runs one by one, since a newer one may spare the others. From the first remote run on, all are probed at once.
+    async fn search_runs(&mut self, table: TableId, runs: &[TableRun<'_>], stored: &SchemaRef) -> Result<()> {
+        let mut probed: Option<std::vec::IntoIter<CandidateBlocks>> = None;
+        for (at, run) in runs.iter().enumerate() {
+            if self.open.is_empty() {
+                break;
+            }
+            match run {
+                TableRun::Memtable(run) => self.search_open(&run.block()?),
+                TableRun::Files(_) if self.hashes.is_empty() => {
+                    self.hashes = self.order.iter().map(|position| filter::hash(self.keys.value(*position as usize))).collect();
+                }
+                TableRun::Files(_) => {}
+            }
+            if probed.is_none() && run.parts().iter().any(|part| !self.open_in(part).is_empty() && !part.file.is_local()) {
+                let probes: Vec<_> = runs[at..].iter().map(|run| self.probe_run(table, run.parts(), stored)).collect();
+                probed = Some(try_join_all(probes).await?.into_iter());
+            }
+            match &mut probed {
+                Some(probed) => self.search_candidates(probed.next().unwrap_or_default()),
+                None => {
+                    for part in run.parts() {
+                        if !self.open_in(part).is_empty() {
+                            let candidates = Box::pin(self.probe(table, part, stored)).await?;
+                            self.search_candidates(candidates);
+                        }
+                    }
+                }
+            }
         }
-        if self.hashes.is_empty() {
-            self.hashes = self.order.iter().map(|position| filter::hash(self.keys.value(*position as usize))).collect();
+        Ok(())
+    }
+
+    fn search_candidates(&mut self, candidates: CandidateBlocks) {
+        for (block, mut places) in candidates {
+            places.retain(|place| self.found[*place as usize] == KeyStatus::Open);
+            self.search(&block, &places);
         }
-        let Some(section) = part.file.section(table).await? else { return Ok(()) };
+        self.close();
+    }
+
+    /// The open keys within the key range of a file.
+    fn open_in(&self, part: &FilePart) -> &[u32] {
+        let from = &self.open[self.open.partition_point(|place| self.key(*place) < &*part.table().first_key)..];
+        &from[..from.partition_point(|place| part.may_hold(self.key(*place)))]
+    }
+
+    async fn probe_run(&self, table: TableId, parts: &[FilePart], stored: &SchemaRef) -> Result<CandidateBlocks> {
+        let probes: Vec<_> =
+            parts.iter().filter(|part| !self.open_in(part).is_empty()).map(|part| self.probe(table, part, stored)).collect();
+        Ok(try_join_all(probes).await?.into_iter().flatten().collect())
+    }
+
+    /// Loads the blocks of a file that may hold open keys.
+    async fn probe(&self, table: TableId, part: &FilePart, stored: &SchemaRef) -> Result<CandidateBlocks> {
+        let Some(section) = part.file.section(table).await? else { return Ok(Vec::new()) };
         check_schema(table, &part.file, &section, stored)?;
         let mut wanted: Vec<(usize, Vec<u32>)> = vec![];
-        for place in section.filter.passing(open, |place| self.hashes[place as usize]) {
+        for place in section.filter.passing(self.open_in(part).to_vec(), |place| self.hashes[place as usize]) {
             let Some(number) = section.block_of(self.key(place)) else { continue };
             match wanted.last_mut() {
                 Some((last, places)) if *last == number => places.push(place),
                 _ => wanted.push((number, vec![place])),
             }
         }
-        let numbers: Vec<usize> = wanted.iter().map(|(number, _)| *number).collect();
-        let blocks = load(table, &part.file, &section, &numbers).await?;
-        for (block, (_, places)) in blocks.iter().zip(&wanted) {
-            self.search(block, places);
-        }
-        self.close();
-        Ok(())
+        let (numbers, places): (Vec<usize>, Vec<Vec<u32>>) = wanted.into_iter().unzip();
+        Ok(load(&part.file, &section, &numbers).await?.into_iter().zip(places).collect())
     }
 }
 
-/// Loads blocks by ascending number. Cache misses are read concurrently, adjacent blocks in one request.
-pub(crate) async fn load(table: TableId, file: &Arc<SstFile>, section: &SstSection, wanted: &[usize]) -> Result<Vec<Arc<SortedBlock>>> {
+/// Loads blocks by ascending number, through the cache. On a remote store all misses take one round of requests.
+pub(crate) async fn load(file: &Arc<SstFile>, section: &SstSection, wanted: &[usize]) -> Result<Vec<Arc<SortedBlock>>> {
     let mut blocks: Vec<Option<Arc<SortedBlock>>> = wanted.iter().map(|number| file.cached_block(section, *number)).collect();
-    let mut missing: Vec<Range<usize>> = vec![];
-    for (number, _) in wanted.iter().zip(&blocks).filter(|(_, block)| block.is_none()) {
-        match missing.last_mut() {
-            Some(run) if run.end == *number && run.len() < BLOCKS_PER_REQUEST => run.end += 1,
-            _ => missing.push(*number..number + 1),
-        }
-    }
+    let missing: Vec<usize> = wanted.iter().zip(&blocks).filter(|(_, block)| block.is_none()).map(|(number, _)| *number).collect();
     if !missing.is_empty() {
-        let tasks: Vec<Vec<Range<usize>>> = missing.chunks(REQUESTS_PER_LOAD).map(<[_]>::to_vec).collect();
-        let loads = tasks.into_iter().map(|runs| file.blocks_to_keep(table, section, runs));
+        let is_local = file.is_local();
+        if !is_local {
+            file.count_misses(section, &missing);
+        }
+        let batches = missing.chunks(if is_local { BLOCKS_PER_LOAD } else { usize::MAX });
+        let loads: Vec<_> = batches.map(|numbers| load_missing(file, section, numbers)).collect();
         let loaded: Vec<Vec<Arc<SortedBlock>>> = futures::stream::iter(loads).buffered(CONCURRENT_LOADS).try_collect().await?;
         let mut loaded = loaded.into_iter().flatten();
         blocks.iter_mut().filter(|block| block.is_none()).for_each(|block| *block = loaded.next());
     }
     Ok(blocks.into_iter().flatten().collect())
+}
+
+async fn load_missing(file: &SstFile, section: &SstSection, numbers: &[usize]) -> Result<Vec<Arc<SortedBlock>>> {
+    let encoded = file.fetch(section, numbers, true).await?;
+    numbers.iter().zip(encoded).map(|(number, block)| file.decode_and_cache(section, *number, &block)).collect()
 }

@@ -3,7 +3,7 @@
 //! Uploads write one version of a row per commit, with that commit's epoch, so history exists until compaction removes it. For tables that
 //! retain history, compaction keeps versions newer than the horizon, and the store version records the oldest readable epoch.
 
-use crate::picker::CompactionTask;
+use crate::compaction::picker::CompactionTask;
 use crate::snapshot::StoreSnapshot;
 use crate::store::Store;
 use eddyline_protocol::StoreVersion;
@@ -54,14 +54,23 @@ impl HistoryRetention {
         self.first_keys.lock().clone()
     }
 
-    /// The oldest readable epoch of each table after a compaction.
-    pub(crate) fn left(&self, task: &CompactionTask, version: &StoreVersion) -> BTreeMap<TableId, Epoch> {
+    /// For each table that retains history, the epoch up to which it may be discarded.
+    pub(crate) fn horizons(&self, version: &StoreVersion) -> BTreeMap<TableId, Epoch> {
         let followed = self.followed();
         let of_all = Epoch(self.horizon.load(Ordering::Relaxed));
+        version.history.keys().map(|table| (*table, followed.get(table).map_or(of_all, |followed| of_all.min(*followed)))).collect()
+    }
+
+    pub(crate) fn forget_table(&self, table: TableId) {
+        self.tables.lock().remove(&table);
+    }
+
+    /// The oldest readable epoch of each table after a compaction.
+    pub(crate) fn left(&self, task: &CompactionTask, version: &StoreVersion) -> BTreeMap<TableId, Epoch> {
+        let horizons = self.horizons(version);
         let mut left = BTreeMap::new();
         for file in task.merged.iter().flatten() {
-            for part in file.tables.iter().filter(|t| version.history.contains_key(&t.table)) {
-                let horizon = followed.get(&part.table).map_or(of_all, |followed| of_all.min(*followed));
+            for (part, horizon) in file.tables.iter().filter_map(|part| Some((part, *horizons.get(&part.table)?))) {
                 // The file's newest epoch may be another table's: a reader at this table's newest commit has missed nothing.
                 let newest = version.committed.get(&part.table).map_or(file.epochs.1, |committed| file.epochs.1.min(*committed));
                 let first: &mut Epoch = left.entry(part.table).or_default();

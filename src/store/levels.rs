@@ -3,10 +3,8 @@
 //! Invariant: for one key, a lower level has newer data than a higher one, and in level 0 later files are newer.
 //! In every other level, the files of one table are sorted and disjoint.
 
-use crate::cache::BlockCache;
 use crate::memtable::{MemtableRun, OpenSegment};
-use crate::sst::read::SstFile;
-use eddyline_objects::ObjectStorage;
+use crate::sst::read::{ReadContext, SstFile};
 use eddyline_protocol::StoreVersion;
 use eddyline_protocol::version::SstTable;
 use eddyline_types::{Epoch, TableId};
@@ -64,6 +62,15 @@ pub(crate) enum TableRun<'v> {
     Files(&'v [FilePart]),
 }
 
+impl<'v> TableRun<'v> {
+    pub(crate) fn parts(self) -> &'v [FilePart] {
+        match self {
+            TableRun::Memtable(_) => &[],
+            TableRun::Files(parts) => parts,
+        }
+    }
+}
+
 /// A store version with open file handles, indexed by table.
 pub(crate) struct OpenVersion {
     pub version: Arc<StoreVersion>,
@@ -75,13 +82,14 @@ pub(crate) struct OpenVersion {
 
 /// The files of a version. None is deleted while this lives.
 pub(crate) struct OpenFiles {
+    pub context: Arc<ReadContext>,
     files: BTreeMap<String, Arc<SstFile>>,
     /// Newest first.
     tables: BTreeMap<TableId, Vec<TableChain>>,
 }
 
 impl OpenFiles {
-    fn open(version: &StoreVersion, previous: Option<&OpenFiles>, objects: &ObjectStorage, cache: &BlockCache) -> Self {
+    fn open(version: &StoreVersion, previous: Option<&OpenFiles>, context: &Arc<ReadContext>) -> Self {
         let mut files = BTreeMap::new();
         let mut tables: BTreeMap<TableId, Vec<TableChain>> = BTreeMap::new();
         for (level, ssts) in version.levels.iter().enumerate() {
@@ -89,7 +97,7 @@ impl OpenFiles {
             let newest_first: Box<dyn Iterator<Item = _>> = if level == 0 { Box::new(ssts.iter().rev()) } else { Box::new(ssts.iter()) };
             for (newer_files, info) in newest_first.enumerate() {
                 let open = previous.and_then(|p| p.files.get(&info.object)).cloned();
-                let file = open.unwrap_or_else(|| Arc::new(SstFile::new(info.clone(), objects.clone(), cache.clone())));
+                let file = open.unwrap_or_else(|| Arc::new(SstFile::new(info.clone(), context.clone())));
                 files.insert(info.object.clone(), file.clone());
                 for (entry, table) in info.tables.iter().enumerate() {
                     let part = FilePart { file: file.clone(), entry };
@@ -105,7 +113,7 @@ impl OpenFiles {
                 tables.entry(table).or_default().push(TableChain { newer_files: usize::MAX, parts: chain });
             }
         }
-        OpenFiles { files, tables }
+        OpenFiles { context: context.clone(), files, tables }
     }
 
     pub(crate) fn contains(&self, object: &str) -> bool {
@@ -115,10 +123,10 @@ impl OpenFiles {
 
 impl OpenVersion {
     /// Opens a version, and shares what has not changed with the previous one.
-    pub(crate) fn open(version: Arc<StoreVersion>, previous: Option<&OpenVersion>, objects: &ObjectStorage, cache: &BlockCache) -> Self {
+    pub(crate) fn open(version: Arc<StoreVersion>, previous: Option<&OpenVersion>, context: &Arc<ReadContext>) -> Self {
         let files = match previous {
             Some(previous) if Arc::ptr_eq(&previous.version.levels, &version.levels) => previous.files.clone(),
-            _ => Arc::new(OpenFiles::open(&version, previous.map(|previous| &*previous.files), objects, cache)),
+            _ => Arc::new(OpenFiles::open(&version, previous.map(|previous| &*previous.files), context)),
         };
         let earlier = previous.map_or(&[][..], |previous| &previous.memtable);
         let memtable = version.memtable.segments().map(|segment| OpenSegment::open(&version, segment, earlier)).collect();
@@ -142,6 +150,11 @@ impl OpenVersion {
     /// How many of a table's runs are files.
     pub(crate) fn file_runs(&self, table: TableId) -> usize {
         self.files.tables.get(&table).map_or(0, Vec::len)
+    }
+
+    /// The file from this version, with what is cached of it, or else a newly opened one.
+    pub(crate) fn open_file(&self, info: &Arc<eddyline_protocol::SstInfo>) -> Arc<SstFile> {
+        self.file(&info.object).cloned().unwrap_or_else(|| Arc::new(SstFile::new(info.clone(), self.files.context.clone())))
     }
 
     pub(crate) fn file(&self, object: &str) -> Option<&Arc<SstFile>> {

@@ -6,15 +6,14 @@
 //! Reading order: [`store`] (the handle), `block` (sorted rows in memory), `buffer` (what is not committed), `upload` (buffer to files),
 //! `memtable` and `flush` (small checkpoints), `snapshot` (reads),
 //! `sst` (the file format), `levels` (a version, opened), `merge` and `source` (the k-way merge), `scan`, `get`, `prefixes`, `cache`, `filter`,
-//! `picker` and `compact` (choosing and running compactions), [`compaction_tracker`], `history` (retention), `row_versions` (changes by commit),
-//! [`verify`], `pending` (the compaction in flight), `garbage` (unreferenced files).
+//! `prefetch` and `refill` (hiding a remote store's latency), [`compaction`], `history` (retention), `row_versions` (changes by commit),
+//! [`verify`], [`backup`], `garbage` (unreferenced files), `stats`.
 
 pub mod backup;
 mod block;
 mod buffer;
 mod cache;
-mod compact;
-pub mod compaction_tracker;
+pub mod compaction;
 mod filter;
 mod flush;
 mod garbage;
@@ -24,20 +23,23 @@ mod levels;
 mod memtable;
 mod merge;
 mod ordered_keys;
-mod pending;
-mod picker;
+mod prefetch;
 mod prefixes;
+mod refill;
 mod row_versions;
 mod scan;
 mod snapshot;
 mod source;
 mod sst;
+mod stats;
 pub mod store;
 mod upload;
 pub mod verify;
 
 pub use garbage::{DeletionAuthority, MAX_DELETES_PER_PASS};
 pub use ordered_keys::KeyWindow;
+pub use prefetch::ReadAhead;
 pub use row_versions::{RowVersionBlocks, RowVersions};
 pub use snapshot::{ScanOptions, StoreSnapshot};
+pub use stats::StoreStats;
 pub use store::{Store, StoreConfig};

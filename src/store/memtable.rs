@@ -6,7 +6,7 @@
 use crate::block::{BlockEpochs, SortedBlock};
 use crate::merge::{BlockMerger, MergeOptions, MergeStep};
 use crate::source::project_block;
-use crate::sst::encode::{BlockEncoder, check_schema, decode, decode_schema, encode_schema};
+use crate::sst::encode::{BlockEncoder, EncodedBlock, check_schema, decode, decode_schema, encode_schema};
 use crate::sst::format::{SectionIndex, SstByteReader, put_u32};
 use crate::sst::write::join;
 use arrow::datatypes::SchemaRef;
@@ -50,6 +50,7 @@ pub(crate) fn encode(table: TableId, epoch: Epoch, blocks: Vec<Arc<SortedBlock>>
         blocks: vec![BlockEncoder::new(true)?.encode(&block, &mut body)?],
         first_keys: vec![block.key(0).into()],
         last_keys: vec![block.key(block.len() - 1).into()],
+        ..SectionIndex::default()
     }
     .encode();
     let mut bytes = Vec::with_capacity(size_of::<u32>() + index.len() + body.len());
@@ -71,7 +72,7 @@ impl LoggedBlockDecoder {
             Some((encoded, schema)) if *encoded == index.schema => schema,
             _ => &self.0.insert((index.schema.clone(), decode_schema(&index.schema)?)).1,
         };
-        decode(index.blocks.first().ok_or("it is empty")?, schema, None, Bytes::copy_from_slice(reader.bytes))
+        decode(&index, 0, schema, None, &EncodedBlock { bytes: Bytes::copy_from_slice(reader.bytes), wide: None })
     }
 }
 

@@ -41,16 +41,23 @@ pub(crate) async fn next_keys(
     count: usize,
 ) -> Result<Vec<Vec<u8>>> {
     snapshot.check(table, epoch)?;
-    let mut selection = KeySelection { window, count, best: BTreeMap::new(), low: Bound::Unbounded, high: Bound::Unbounded };
+    let new_selection = || KeySelection { window, count, best: BTreeMap::new(), low: Bound::Unbounded, high: Bound::Unbounded };
+    let runs = snapshot.levels().runs(table);
+    let (local, remote): (Vec<&FilePart>, Vec<&FilePart>) =
+        runs.iter().rev().flat_map(|run| run.parts()).partition(|part| part.file.is_local());
+    // Remote files are searched at once, so they cannot prune for each other.
+    let searches: Vec<_> = remote.into_iter().map(|part| new_selection().with_file(table, part)).collect();
+    let mut selection = new_selection();
+    for (key, vnode) in futures::future::try_join_all(searches).await?.into_iter().flat_map(|other| other.best) {
+        selection.insert(key, vnode);
+    }
     // The oldest files are the largest, so searching them first prunes most other keys.
-    for run in snapshot.levels().runs(table).into_iter().rev() {
-        match run {
-            TableRun::Memtable(run) => selection.search_vnodes(&*run.block()?),
-            TableRun::Files(chain) => {
-                for part in chain {
-                    selection.search_file(table, part).await?;
-                }
-            }
+    for part in local {
+        selection = selection.with_file(table, part).await?;
+    }
+    for run in runs {
+        if let TableRun::Memtable(run) = run {
+            selection.search_vnodes(&*run.block()?);
         }
     }
     for block in snapshot.buffer(table).iter().flat_map(|buffer| buffer.newest_first(epoch)).filter(|block| block.len() > 0) {
@@ -105,17 +112,21 @@ impl KeySelection<'_> {
             if !self.is_better(key) {
                 return false;
             }
-            self.best.insert(key.to_vec(), vnode);
-            if self.best.len() > self.count {
-                let _worst = if self.window.is_reversed { self.best.pop_first() } else { self.best.pop_last() };
-            }
+            self.insert(key.to_vec(), vnode);
         }
         true
     }
 
-    async fn search_file(&mut self, table: TableId, part: &FilePart) -> Result<()> {
+    fn insert(&mut self, key: Vec<u8>, vnode: VNode) {
+        self.best.insert(key, vnode);
+        if self.best.len() > self.count {
+            let _worst = if self.window.is_reversed { self.best.pop_first() } else { self.best.pop_last() };
+        }
+    }
+
+    async fn with_file(mut self, table: TableId, part: &FilePart) -> Result<Self> {
         let vnodes = self.vnodes(&part.table().first_key, &part.table().last_key);
-        let Some(section) = (if vnodes.is_empty() { None } else { part.file.section(table).await? }) else { return Ok(()) };
+        let Some(section) = (if vnodes.is_empty() { None } else { part.file.section(table).await? }) else { return Ok(self) };
         let mut open: Vec<(VNode, Range<usize>)> = Vec::with_capacity(vnodes.len());
         for vnode in vnodes {
             self.enter(vnode);
@@ -132,9 +143,9 @@ impl KeySelection<'_> {
             numbers.sort_unstable();
             numbers.dedup();
             if numbers.is_empty() {
-                return Ok(());
+                return Ok(self);
             }
-            let blocks = load(table, &part.file, &section, &numbers).await?;
+            let blocks = load(&part.file, &section, &numbers).await?;
             open = Vec::new();
             for (vnode, number, rest) in next {
                 self.enter(vnode);

@@ -6,9 +6,11 @@ use crate::get::{gather, load};
 use crate::levels::{FilePart, TableRun};
 use crate::snapshot::StoreSnapshot;
 use crate::source::check_schema;
+use crate::sst::read::{SstFile, SstSection};
 use arrow::array::{Array, BinaryArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use eddyline_types::{Epoch, Result, TableId};
+use futures::future::try_join_all;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -19,8 +21,19 @@ struct PrefixMatches<'a> {
     blocks: Vec<Arc<SortedBlock>>,
     /// Block and row.
     rows: Vec<(usize, usize)>,
-    /// Further blocks that may be read; `None`: there were too many.
-    room: Option<usize>,
+}
+
+/// The blocks of a file that may hold rows of the prefixes.
+struct FileProbe<'v> {
+    /// The position of its run.
+    run: usize,
+    file: &'v Arc<SstFile>,
+    section: Arc<SstSection>,
+    numbers: Vec<usize>,
+    /// By block.
+    prefixes: Vec<Range<usize>>,
+    /// Blocks beyond the first of each prefix.
+    extra_blocks: usize,
 }
 
 /// See [`StoreSnapshot::get_prefixes`].
@@ -32,21 +45,27 @@ pub(crate) async fn prefixes(
     max_blocks: usize,
 ) -> Result<Option<RecordBatch>> {
     let stored = snapshot.check(table, epoch)?;
-    let mut found = PrefixMatches { prefixes, epoch, blocks: vec![], rows: vec![], room: Some(max_blocks) };
+    let mut found = PrefixMatches { prefixes, epoch, blocks: vec![], rows: vec![] };
     if let Some(buffer) = snapshot.buffer(table) {
         buffer.newest_first(epoch).for_each(|block| found.search(block, 0..prefixes.len()));
     }
-    for run in snapshot.levels().runs(table) {
-        match run {
-            TableRun::Memtable(run) => found.search(&run.block()?, 0..prefixes.len()),
-            TableRun::Files(chain) => {
-                for part in chain {
-                    found.search_file(table, part, &stored).await?;
-                    if found.room.is_none() {
-                        return Ok(None);
-                    }
-                }
-            }
+    let runs = snapshot.levels().runs(table);
+    let mut planned = Vec::new();
+    for (at, run) in runs.iter().enumerate() {
+        planned.extend(run.parts().iter().filter(|part| !found.within(part).is_empty()).map(|part| found.plan(at, part, &stored)));
+    }
+    let probes: Vec<FileProbe<'_>> = try_join_all(planned).await?.into_iter().flatten().collect();
+    if probes.iter().map(|probe| probe.extra_blocks).sum::<usize>() > max_blocks {
+        return Ok(None);
+    }
+    let loads: Vec<_> = probes.iter().map(|probe| load(probe.file, &probe.section, &probe.numbers)).collect();
+    let mut loaded = try_join_all(loads).await?.into_iter().zip(probes).peekable();
+    for (at, run) in runs.iter().enumerate() {
+        if let TableRun::Memtable(run) = run {
+            found.search(&run.block()?, 0..prefixes.len());
+        }
+        while let Some((blocks, probe)) = loaded.next_if(|(_, probe)| probe.run == at) {
+            blocks.iter().zip(probe.prefixes).for_each(|(block, prefixes)| found.search(block, prefixes));
         }
     }
     let rows = found.newest();
@@ -76,14 +95,15 @@ impl PrefixMatches<'_> {
         }
     }
 
-    async fn search_file(&mut self, table: TableId, part: &FilePart, stored: &SchemaRef) -> Result<()> {
+    /// The prefixes within the key range of a file.
+    fn within(&self, part: &FilePart) -> Range<usize> {
         let (first_key, last_key) = (&*part.table().first_key, &*part.table().last_key);
-        let from = self.first_that(|prefix| prefix >= first_key || first_key.starts_with(prefix));
-        let to = self.first_that(|prefix| prefix > last_key);
-        if from >= to {
-            return Ok(());
-        }
-        let Some(section) = part.file.section(table).await? else { return Ok(()) };
+        self.first_that(|prefix| prefix >= first_key || first_key.starts_with(prefix))..self.first_that(|prefix| prefix > last_key)
+    }
+
+    async fn plan<'v>(&self, run: usize, part: &'v FilePart, stored: &SchemaRef) -> Result<Option<FileProbe<'v>>> {
+        let (table, Range { start: from, end: to }, mut extra_blocks) = (part.table().table, self.within(part), 0);
+        let Some(section) = part.file.section(table).await? else { return Ok(None) };
         check_schema(table, &part.file, &section, stored)?;
         let first_keys = &section.index.first_keys;
         let mut wanted: Vec<(usize, Range<usize>)> = vec![];
@@ -104,17 +124,10 @@ impl PrefixMatches<'_> {
                 }
                 number += 1;
             }
-            self.room = self.room.and_then(|room| room.checked_sub((number - first).saturating_sub(1)));
+            extra_blocks += (number - first).saturating_sub(1);
         }
-        if self.room.is_none() {
-            return Ok(());
-        }
-        let numbers: Vec<usize> = wanted.iter().map(|(number, _)| *number).collect();
-        let blocks = load(table, &part.file, &section, &numbers).await?;
-        for (block, (_, places)) in blocks.iter().zip(wanted) {
-            self.search(block, places);
-        }
-        Ok(())
+        let (numbers, prefixes) = wanted.into_iter().unzip();
+        Ok(Some(FileProbe { run, file: &part.file, section, numbers, prefixes, extra_blocks }))
     }
 
     fn first_that(&self, holds: impl Fn(&[u8]) -> bool) -> usize {

@@ -16,6 +16,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 const BLOCKS_PER_REQUEST: usize = 32;
+const CONCURRENT_REQUESTS: usize = 16;
 
 /// Versions of rows, in no order. A key is there once for each epoch that has written it.
 #[derive(Clone, Debug)]
@@ -73,9 +74,9 @@ enum BlockRun {
 
 impl BlockRun {
     /// At least the given columns.
-    async fn read(&self, table: TableId, columns: Option<&[usize]>) -> Result<Vec<SortedBlock>> {
+    async fn read(&self, columns: Option<&[usize]>) -> Result<Vec<SortedBlock>> {
         match self {
-            BlockRun::File(file, section, numbers) => file.blocks(table, section, numbers.clone(), columns).await,
+            BlockRun::File(file, section, numbers) => file.blocks(section, numbers.clone(), columns).await,
             BlockRun::Memtable(block) => Ok(vec![block.as_ref().clone()]),
         }
     }
@@ -94,7 +95,6 @@ impl BlockRun {
 pub struct RowVersionBlocks {
     /// Pins the files.
     _snapshot: StoreSnapshot,
-    table: TableId,
     schema: SchemaRef,
     runs: Arc<[BlockRun]>,
     /// The runs of each chain of files: their keys ascend.
@@ -138,7 +138,7 @@ impl StoreSnapshot {
             }
             chains.push(first_run..runs.len());
         }
-        Ok(RowVersionBlocks { _snapshot: self.clone(), table, schema, runs: runs.into(), chains: chains.into(), rows })
+        Ok(RowVersionBlocks { _snapshot: self.clone(), schema, runs: runs.into(), chains: chains.into(), rows })
     }
 }
 
@@ -151,8 +151,9 @@ impl RowVersionBlocks {
     /// How many versions each commit after `after` has written.
     pub async fn epochs(&self, after: Epoch) -> Result<BTreeMap<Epoch, u64>> {
         let mut counts = BTreeMap::new();
-        for run in self.runs.iter() {
-            for block in run.read(self.table, Some(&[])).await? {
+        for runs in self.runs.chunks(CONCURRENT_REQUESTS) {
+            let reads: Vec<_> = runs.iter().map(|run| run.read(Some(&[]))).collect();
+            for block in futures::future::try_join_all(reads).await?.into_iter().flatten() {
                 (0..block.len()).map(|row| block.epoch(row)).filter(|e| *e > after).for_each(|e| *counts.entry(e).or_default() += 1);
             }
         }
@@ -194,7 +195,7 @@ impl RowVersionBlocks {
 
     async fn run(&self, run: usize, after: Epoch, upto: Epoch) -> Result<Vec<RowVersions>> {
         let mut found = vec![];
-        for block in self.runs[run].read(self.table, None).await? {
+        for block in self.runs[run].read(None).await? {
             let part = versions(project_block(Arc::new(block), None, &self.schema)?.as_ref(), after, upto)?;
             found.extend(part.filter(|part| part.keys.len() > 0));
         }

@@ -3,13 +3,15 @@
 use crate::block::SortedBlock;
 use crate::levels::TableRun;
 use crate::merge::MergeOptions;
+use crate::prefetch::{PrefetchPlan, RunPrefetcher};
 use crate::snapshot::{ScanOptions, StoreSnapshot};
 use crate::source::{BlockSource, FileChain, KEEP_BLOCKS, MergeReader, project_block};
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use eddyline_types::key::KeyRange;
 use eddyline_types::{Epoch, Error, Result, TableId};
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -19,7 +21,65 @@ const BATCH_ROWS: usize = 4096;
 
 /// See [`StoreSnapshot::scan`].
 pub(crate) fn scan(snapshot: StoreSnapshot, table: TableId, epoch: Epoch, options: ScanOptions) -> BoxStream<'static, Result<RecordBatch>> {
-    let scan = match RangeScan::start(&snapshot, table, epoch, options) {
+    let prefetchers = prefetch(&snapshot, table, std::slice::from_ref(&options.range), &options);
+    scan_range(snapshot, table, epoch, options, &prefetchers)
+}
+
+/// See [`StoreSnapshot::scan_ranges`].
+pub(crate) fn scan_ranges(
+    snapshot: StoreSnapshot,
+    table: TableId,
+    epoch: Epoch,
+    ranges: Vec<KeyRange>,
+    options: ScanOptions,
+) -> BoxStream<'static, Result<RecordBatch>> {
+    let precedes = |a: &KeyRange, b: &KeyRange| is_empty(&(b.0.clone(), a.1.clone())) && !is_empty(a) && !is_empty(b);
+    let is_remote = snapshot.levels().files.context.objects.is_remote();
+    let shares_prefetchers = is_remote && ranges.is_sorted_by(precedes);
+    // Nothing is read until the stream is polled.
+    let scans = futures::future::lazy(move |_| {
+        let prefetchers = shares_prefetchers.then(|| prefetch(&snapshot, table, &ranges, &options));
+        futures::stream::iter(ranges).flat_map(move |range| {
+            let options = ScanOptions { range, ..options.clone() };
+            match &prefetchers {
+                Some(prefetchers) => scan_range(snapshot.clone(), table, epoch, options, prefetchers),
+                None => scan(snapshot.clone(), table, epoch, options),
+            }
+        })
+    });
+    scans.flatten_stream().boxed()
+}
+
+/// Starts or resumes the prefetching of ascending ranges: of all runs for a paged scan, and otherwise of those that need the network.
+fn prefetch(snapshot: &StoreSnapshot, table: TableId, ranges: &[KeyRange], options: &ScanOptions) -> Vec<Arc<RunPrefetcher>> {
+    let is_paged = options.read_ahead.is_some();
+    let may_be_long = options.limit.is_none_or(|rows| rows > BATCH_ROWS) || ranges.len() > 1;
+    if options.reverse || !(is_paged || may_be_long && snapshot.levels().files.context.objects.is_remote()) {
+        return Vec::new();
+    }
+    let files_of = |run: TableRun<'_>| -> Vec<_> {
+        run.parts().iter().filter(|part| ranges.iter().any(|range| part.overlaps(range))).map(|part| part.file.clone()).collect()
+    };
+    let mut runs: Vec<_> = snapshot.levels().runs(table).into_iter().map(files_of).collect();
+    runs.retain(|files| files.iter().any(|file| is_paged || !file.is_local()));
+    let max_rows = options.limit.filter(|_| !is_paged && ranges.len() == 1).unwrap_or(usize::MAX);
+    let plan = Arc::new(PrefetchPlan { table, ranges: ranges.to_vec(), columns: options.columns.clone(), max_rows, runs: runs.len() });
+    let read_ahead = options.read_ahead.clone().unwrap_or_default();
+    let mut running = read_ahead.0.lock();
+    let resume =
+        |files: Vec<_>| running.iter().find(|known| known.ends_with(&files)).cloned().unwrap_or_else(|| RunPrefetcher::start(&plan, files));
+    *running = runs.into_iter().map(resume).collect();
+    running.clone()
+}
+
+fn scan_range(
+    snapshot: StoreSnapshot,
+    table: TableId,
+    epoch: Epoch,
+    options: ScanOptions,
+    prefetchers: &[Arc<RunPrefetcher>],
+) -> BoxStream<'static, Result<RecordBatch>> {
+    let scan = match RangeScan::start(&snapshot, table, epoch, options, prefetchers) {
         Ok(Some(scan)) => scan,
         Ok(None) => return Box::pin(futures::stream::empty()),
         Err(error) => return Box::pin(futures::stream::once(std::future::ready(Err(error)))),
@@ -45,7 +105,13 @@ struct RangeScan {
 
 impl RangeScan {
     /// `None` if the result is known to be empty.
-    fn start(snapshot: &StoreSnapshot, table: TableId, epoch: Epoch, options: ScanOptions) -> Result<Option<RangeScan>> {
+    fn start(
+        snapshot: &StoreSnapshot,
+        table: TableId,
+        epoch: Epoch,
+        options: ScanOptions,
+        prefetchers: &[Arc<RunPrefetcher>],
+    ) -> Result<Option<RangeScan>> {
         let stored = snapshot.check(table, epoch)?;
         let mut schema = match &options.columns {
             None => stored.clone(),
@@ -59,7 +125,7 @@ impl RangeScan {
             schema = Arc::new(Schema::new(fields));
         }
         let mut sources = memory_sources(snapshot, table, &stored, epoch, &options)?;
-        sources.extend(committed_sources(snapshot, table, &stored, &options)?);
+        sources.extend(committed_sources(snapshot, table, &stored, &options, prefetchers)?);
         let left = options.limit.unwrap_or(usize::MAX);
         let merge = MergeOptions {
             visible: epoch,
@@ -136,7 +202,13 @@ pub(crate) fn chains(blocks: &[Arc<SortedBlock>]) -> Vec<Vec<Arc<SortedBlock>>> 
     chains
 }
 
-fn committed_sources(snapshot: &StoreSnapshot, table: TableId, stored: &SchemaRef, options: &ScanOptions) -> Result<Vec<BlockSource>> {
+fn committed_sources(
+    snapshot: &StoreSnapshot,
+    table: TableId,
+    stored: &SchemaRef,
+    options: &ScanOptions,
+    prefetchers: &[Arc<RunPrefetcher>],
+) -> Result<Vec<BlockSource>> {
     let columns: Option<Arc<[usize]>> = options.columns.as_deref().map(Arc::from);
     let mut sources = vec![];
     for run in snapshot.levels().runs(table) {
@@ -158,17 +230,12 @@ fn committed_sources(snapshot: &StoreSnapshot, table: TableId, stored: &SchemaRe
             files.make_contiguous().reverse();
         }
         sources.push(BlockSource::Files(Box::new(FileChain {
-            table,
-            files,
-            range: options.range.clone(),
             columns: columns.clone(),
             schema: Some(stored.clone()),
             reverse: options.reverse,
-            ahead: 1,
-            max_ahead: crate::source::MAX_REQUEST_BLOCKS,
-            keep: KEEP_BLOCKS,
-            ready: VecDeque::new(),
-            current: None,
+            keep: if options.read_ahead.is_some() { 0 } else { KEEP_BLOCKS },
+            prefetcher: prefetchers.iter().find(|prefetcher| prefetcher.position(&files[0]).is_some()).cloned(),
+            ..FileChain::new(table, files, options.range.clone())
         })));
     }
     Ok(sources)

@@ -6,6 +6,7 @@ use arrow::array::{BinaryArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::persistent::PersistentMap;
 use eddyline_protocol::{StoreVersion, TableDesc};
+use eddyline_types::key::KeyRange;
 use eddyline_types::{Epoch, Error, Result, TableId};
 use futures::stream::BoxStream;
 use std::ops::Bound;
@@ -23,11 +24,20 @@ pub struct ScanOptions {
     pub limit: Option<usize>,
     /// Also return the table keys, as a last column `_key` of type Binary.
     pub with_keys: bool,
+    /// Set for a page of a longer scan.
+    pub read_ahead: Option<crate::ReadAhead>,
 }
 
 impl Default for ScanOptions {
     fn default() -> Self {
-        ScanOptions { range: (Bound::Unbounded, Bound::Unbounded), columns: None, reverse: false, limit: None, with_keys: false }
+        ScanOptions {
+            range: (Bound::Unbounded, Bound::Unbounded),
+            columns: None,
+            reverse: false,
+            limit: None,
+            with_keys: false,
+            read_ahead: None,
+        }
     }
 }
 
@@ -46,6 +56,17 @@ impl StoreSnapshot {
     /// An epoch below the table's committed one (a commit came in between) is an error of kind `Conflict`: read the frontier again.
     pub fn scan(&self, table: TableId, epoch: Epoch, options: ScanOptions) -> BoxStream<'static, Result<RecordBatch>> {
         crate::scan::scan(self.clone(), table, epoch, options)
+    }
+
+    /// Scans one range after the other, in place of `options.range`. Ascending ranges are fetched concurrently from a remote store.
+    pub fn scan_ranges(
+        &self,
+        table: TableId,
+        epoch: Epoch,
+        ranges: Vec<KeyRange>,
+        options: ScanOptions,
+    ) -> BoxStream<'static, Result<RecordBatch>> {
+        crate::scan::scan_ranges(self.clone(), table, epoch, ranges, options)
     }
 
     /// Rows of the given table keys at an epoch (any order, duplicates allowed): for each found key its position in `keys`, and its row. Positions ascend.
@@ -106,6 +127,10 @@ impl StoreSnapshot {
         let committed = self.committed(table);
         if epoch < committed && !self.is_past {
             return Err(crate::scan::too_old(table, epoch, committed));
+        }
+        let context = &self.levels.files.context;
+        if context.objects.is_remote() {
+            context.recent_reads.record(table);
         }
         self.tables.get(&table).cloned().ok_or_else(|| unknown(table))
     }

@@ -2,6 +2,8 @@
 
 use crate::block::{self, SortedBlock};
 use crate::merge::{BlockMerger, MergeOptions, MergeStep};
+use crate::prefetch::RunPrefetcher;
+use crate::sst::encode::EncodedBlock;
 use crate::sst::read::{SstFile, SstSection};
 use arrow::array::{RecordBatch, new_null_array};
 use arrow::datatypes::{FieldRef, SchemaRef};
@@ -11,8 +13,8 @@ use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 /// Bytes that one request of a long scan reads.
-const READ_BYTES: u64 = 1 << 20;
-pub(crate) const MAX_REQUEST_BLOCKS: usize = 256;
+const READ_BYTES: usize = 1 << 20;
+const MAX_REQUEST_BLOCKS: usize = 256;
 /// Blocks of one chain that a scan puts into the cache.
 pub(crate) const KEEP_BLOCKS: usize = 16;
 
@@ -44,94 +46,124 @@ pub(crate) struct FileChain {
     /// What the table's columns must be; `None`: whatever the file says.
     pub schema: Option<SchemaRef>,
     pub reverse: bool,
-    /// Blocks of the next request, doubled each time.
+    /// Blocks of the next request; it grows each time.
     pub ahead: usize,
-    /// Limit of `ahead`. It counts blocks, because they are held decoded.
+    /// Limit of `ahead`.
     pub max_ahead: usize,
     /// Number of blocks to cache. The rest of a long scan decodes only the wanted columns and bypasses the cache.
     pub keep: usize,
-    pub ready: VecDeque<Arc<SortedBlock>>,
-    pub current: Option<(Arc<SstFile>, Arc<SstSection>, Range<usize>)>,
+    pub prefetcher: Option<Arc<RunPrefetcher>>,
+    pub current: Option<FileCursor>,
+}
+
+/// The position of a chain in one of its files.
+pub(crate) struct FileCursor {
+    file: Arc<SstFile>,
+    section: Arc<SstSection>,
+    /// Blocks that the merge has not got yet.
+    left: Range<usize>,
+    /// The next ones of those, in order of reading.
+    fetched: VecDeque<EncodedBlock>,
+    /// The file's position for the prefetcher.
+    position: Option<usize>,
 }
 
 impl FileChain {
+    /// Reads all columns, forward, past the block cache.
+    pub(crate) fn new(table: TableId, files: VecDeque<Arc<SstFile>>, range: (Bound<Vec<u8>>, Bound<Vec<u8>>)) -> Self {
+        let (columns, schema, prefetcher, current) = Default::default();
+        FileChain {
+            table,
+            files,
+            range,
+            columns,
+            schema,
+            reverse: false,
+            ahead: 1,
+            max_ahead: MAX_REQUEST_BLOCKS,
+            keep: 0,
+            prefetcher,
+            current,
+        }
+    }
+
     async fn next(&mut self) -> Result<Option<Arc<SortedBlock>>> {
         loop {
-            if let Some(block) = self.ready.pop_front() {
-                return Ok(Some(block));
+            if let Some(mut cursor) = self.current.take().filter(|cursor| !cursor.left.is_empty()) {
+                let block = self.read(&mut cursor).await;
+                self.current = Some(cursor);
+                return block.map(Some);
             }
-            if self.current.as_ref().is_none_or(|(_, _, left)| left.is_empty()) {
-                let Some(file) = self.files.pop_front() else { return Ok(None) };
-                self.current = self.open(file).await?;
-                continue;
+            let Some(file) = self.files.pop_front() else { return Ok(None) };
+            let Some(section) = file.section(self.table).await? else { continue };
+            if let Some(schema) = &self.schema {
+                check_schema(self.table, &file, &section, schema)?;
             }
-            self.fill().await?;
+            let left = section.blocks_in(&self.range.0, &self.range.1);
+            let position = self.prefetcher.as_ref().and_then(|prefetcher| prefetcher.position(&file));
+            self.current = Some(FileCursor { file, section, left, fetched: VecDeque::new(), position });
         }
     }
 
-    async fn open(&self, file: Arc<SstFile>) -> Result<Option<(Arc<SstFile>, Arc<SstSection>, Range<usize>)>> {
-        let Some(section) = file.section(self.table).await? else { return Ok(None) };
-        if let Some(schema) = &self.schema {
-            check_schema(self.table, &file, &section, schema)?;
+    async fn read(&mut self, cursor: &mut FileCursor) -> Result<Arc<SortedBlock>> {
+        let number = if self.reverse { cursor.left.end - 1 } else { cursor.left.start };
+        let mut whole = cursor.fetched.is_empty().then(|| cursor.file.cached_block(&cursor.section, number)).flatten();
+        if whole.is_none() && cursor.fetched.is_empty() {
+            self.fetch(cursor, number).await?;
         }
-        let blocks = section.blocks_in(&self.range.0, &self.range.1);
-        Ok(Some((file, section, blocks)))
-    }
-
-    /// Reads the next one or more blocks into `ready`.
-    async fn fill(&mut self) -> Result<()> {
-        let Some((file, section, left)) = &mut self.current else { return Ok(()) };
+        let FileCursor { file, section, left, fetched, .. } = cursor;
+        *left = if self.reverse { left.start..number } else { number + 1..left.end };
+        let encoded = fetched.pop_front();
         let schema = self.schema.as_ref().unwrap_or(&section.schema);
-        let wanted = |block: Arc<SortedBlock>| project_block(block, self.columns.as_deref(), schema);
-        let first = if self.reverse { left.end - 1 } else { left.start };
-        if let Some(block) = file.cached_block(section, first) {
-            *left = if self.reverse { left.start..first } else { first + 1..left.end };
-            self.keep = self.keep.saturating_sub(1);
-            self.ready.push_back(wanted(block)?);
+        if let Some(encoded) = encoded.as_ref().filter(|block| self.keep > 0 && (block.wide.is_some() || !section.has_wide(None))) {
+            whole = Some(file.decode_and_cache(section, number, encoded)?);
+        }
+        self.keep = self.keep.saturating_sub(1);
+        if let Some(block) = whole {
+            return project_block(block, self.columns.as_deref(), schema);
+        }
+        let encoded = encoded.ok_or_else(|| Error::internal("a block was not fetched"))?;
+        // The file lacks columns that were added after it was written.
+        let there = section.schema.fields().len();
+        match self.columns.as_deref() {
+            None => project_block(Arc::new(file.decode(section, number, None, &encoded)?), None, schema),
+            Some(columns) if columns.iter().all(|column| *column < there) => {
+                file.decode(section, number, Some(columns), &encoded).map(Arc::new)
+            }
+            Some(columns) => {
+                let stored: Vec<usize> = columns.iter().copied().filter(|column| *column < there).collect();
+                let places: Vec<usize> =
+                    columns.iter().map(|column| stored.iter().position(|at| at == column).unwrap_or(usize::MAX)).collect();
+                let block = file.decode(section, number, Some(&stored), &encoded)?;
+                Ok(Arc::new(SortedBlock { rows: spread(&block.rows, &places, &Arc::new(schema.project(columns)?))?, ..block }))
+            }
+        }
+    }
+
+    /// Fetches the next block, and perhaps some after it.
+    async fn fetch(&mut self, cursor: &mut FileCursor, next: usize) -> Result<()> {
+        if let Some((prefetcher, position)) = self.prefetcher.as_ref().zip(cursor.position)
+            && let Some(block) = prefetcher.block(position, next).await
+        {
+            cursor.fetched.push_back(block);
             return Ok(());
         }
-        let mut total = 0;
-        let mut fits = |n: &usize| {
-            total += u64::from(section.index.blocks[*n].part.len);
-            total <= READ_BYTES
-        };
-        let most = self.ahead.min(left.len());
-        let count = match self.reverse {
-            false => left.clone().take(most).take_while(&mut fits).count().max(1),
-            true => left.clone().rev().take(most).take_while(&mut fits).count().max(1),
-        };
-        let numbers = if self.reverse { left.end - count..left.end } else { left.start..left.start + count };
-        *left = if self.reverse { left.start..numbers.start } else { numbers.end..left.end };
-        self.ahead = (self.ahead * 2).min(self.max_ahead);
-        let mut blocks = vec![];
-        if self.keep > 0 {
-            self.keep = self.keep.saturating_sub(count);
-            for block in file.blocks_to_keep(self.table, section, vec![numbers]).await? {
-                blocks.push(wanted(block)?);
-            }
-        } else {
-            // The file lacks columns that were added after it was written.
-            let there = section.schema.fields().len();
-            let read: Option<Vec<usize>> = self.columns.as_ref().map(|c| c.iter().copied().filter(|c| *c < there).collect());
-            let places: Option<Vec<usize>> = self.columns.as_ref().map(|columns| {
-                let mut next = 0..;
-                columns.iter().map(|c| if *c < there { next.next().unwrap_or(*c) } else { usize::MAX }).collect()
-            });
-            for block in file.blocks(self.table, section, numbers, read.as_deref()).await? {
-                blocks.push(match (&self.columns, &places) {
-                    (Some(columns), Some(places)) if places.contains(&usize::MAX) => {
-                        let rows = spread(&block.rows, places, &Arc::new(schema.project(columns)?))?;
-                        Arc::new(SortedBlock { rows, ..block })
-                    }
-                    (None, _) => project_block(Arc::new(block), None, schema)?,
-                    _ => Arc::new(block),
-                });
-            }
+        let with_wide = self.keep > 0 || cursor.section.has_wide(self.columns.as_deref());
+        let mut numbers = Vec::new();
+        let mut bytes = 0;
+        while numbers.len() < self.ahead.min(cursor.left.len()) && bytes < READ_BYTES {
+            let number = if self.reverse { next - numbers.len() } else { next + numbers.len() };
+            bytes += cursor.section.block_bytes(number, with_wide);
+            numbers.push(number);
         }
+        numbers.sort_unstable();
+        // On a remote store a request costs far more than its bytes.
+        self.ahead = (self.ahead * if cursor.file.is_local() { 2 } else { 16 }).min(self.max_ahead);
+        let mut blocks = Box::pin(cursor.file.fetch(&cursor.section, &numbers, with_wide)).await?;
         if self.reverse {
             blocks.reverse();
         }
-        self.ready.extend(blocks);
+        cursor.fetched = blocks.into();
         Ok(())
     }
 }

@@ -5,28 +5,28 @@
 
 use crate::block::{self, BlockEpochs, SortedBlock};
 use crate::buffer::{SealedTable, SharedBuffer};
-use crate::cache::BlockCache;
-use crate::compaction_tracker::CompactionTracker;
+use crate::compaction::{CompactionLog, CompactionScheduler};
 use crate::history::HistoryRetention;
 use crate::levels::{OpenFiles, OpenVersion};
-use crate::pending::PendingCompaction;
 use crate::snapshot::{StoreSnapshot, unknown};
+use crate::sst::read::ReadContext;
 use crate::upload::{self, SstOptions, UploadTable};
-use crate::{backup, compact, garbage, memtable, picker};
+use crate::{backup, garbage, memtable};
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_env::{clock, random, spawn};
 use eddyline_objects::ObjectStorage;
 use eddyline_protocol::fence::SstOrigin;
 use eddyline_protocol::persistent::PersistentMap;
-use eddyline_protocol::{SstInfo, StoreVersion, TableDesc, TableWrite, VersionDelta};
+use eddyline_protocol::{SstInfo, StoreVersion, TableDesc, TableWrite, VersionDelta, codec};
 use eddyline_types::{Epoch, Error, Result, TableId};
+use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
@@ -46,6 +46,10 @@ pub struct StoreConfig {
     pub logged_checkpoint_bytes: usize,
     /// While the memtable holds this much, every checkpoint is uploaded. So writers wait if the object store is down.
     pub memtable_bytes: u64,
+    /// Memory for blocks that scans have fetched ahead.
+    pub prefetch_bytes: usize,
+    /// Subcompactions that this node runs at once.
+    pub compaction_slots: usize,
 }
 
 impl Default for StoreConfig {
@@ -59,6 +63,8 @@ impl Default for StoreConfig {
             flush_interval: Duration::ZERO,
             logged_checkpoint_bytes: 256 << 10,
             memtable_bytes: 16 << 20,
+            prefetch_bytes: 256 << 20,
+            compaction_slots: 2,
         }
     }
 }
@@ -66,10 +72,21 @@ impl Default for StoreConfig {
 /// The longest that [`Store::admit`] stalls a writer. One stuck domain must not block the others, and memory has other limits too.
 const ADMIT_DEADLINE: Duration = Duration::from_secs(10);
 
+/// Shards and uploads of a dropped table may go on for a while.
+const DROPPED_TABLE_GRACE: Duration = Duration::from_secs(600);
+
 /// Sorted runs that a table may have before its writers are throttled.
 const UNTHROTTLED_RUNS: usize = 32;
+/// Files that level 0 may have before all writers are throttled. Four more count as one excess run.
+const UNTHROTTLED_FILES: usize = 4 * UNTHROTTLED_RUNS;
+/// With more sorted runs than this, read amplification costs more than throttling compaction saves.
+const URGENT_RUNS: usize = 24;
 /// The write delay per excess run, and its maximum.
 const DELAY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(500));
+
+/// Files in flight to a remote store. Those of a checkpoint are together smaller than the rows that it frees.
+const CHECKPOINT_UPLOADS: usize = 4;
+const COMPACTION_UPLOADS: usize = 2;
 
 /// A handle to the LSM state store. Cheap to clone.
 #[derive(Clone)]
@@ -80,15 +97,17 @@ pub struct Store {
 pub(crate) struct StoreInner {
     pub objects: ObjectStorage,
     pub config: StoreConfig,
-    pub cache: BlockCache,
-    pub pending: PendingCompaction,
-    pub pending_flush: PendingCompaction,
+    pub context: Arc<ReadContext>,
+    pub scheduler: Mutex<CompactionScheduler>,
+    pub compaction_slots: Semaphore,
+    pub costs: Mutex<crate::stats::CostEstimator>,
     state: Mutex<StoreState>,
     /// Notified when the buffer shrinks.
     admitted: Notify,
     /// The newest version.
     installed: watch::Sender<u64>,
-    level_0_files: watch::Sender<usize>,
+    /// Changes whenever the set of files does.
+    pub level_0_files: watch::Sender<usize>,
     is_logging_suspended: AtomicBool,
     logged_schemas: memtable::EncodedSchemas,
     buffer_gauge: metrics::Gauge,
@@ -97,11 +116,12 @@ pub(crate) struct StoreInner {
     pub closing: Arc<AtomicBool>,
     /// Held by every encoder on a blocking thread.
     encoders: Arc<()>,
-    pub compactions: CompactionTracker,
+    pub compactions: CompactionLog,
     pub history: HistoryRetention,
     /// Files that other nodes may still read.
     pub dead: garbage::DeadFiles,
     pub backups: backup::BackupFileCache,
+    pub ownership_check: OnceLock<backup::OwnershipCheck>,
 }
 
 struct StoreState {
@@ -112,6 +132,8 @@ struct StoreState {
     buffer: SharedBuffer,
     /// Files that readers may still hold.
     pins: Vec<Weak<OpenFiles>>,
+    /// Tables that are still registered, with the time of their drop.
+    dropped: VecDeque<(TableId, clock::Instant)>,
     /// See [`Store::commits`].
     watchers: BTreeMap<TableId, watch::Sender<u64>>,
 }
@@ -121,22 +143,30 @@ impl Store {
     pub async fn open(objects: ObjectStorage, config: StoreConfig, version: Arc<StoreVersion>) -> Result<Self> {
         // Export the counter at 0, so that alerts see its first increase.
         metrics::counter!("eddyline_store_write_stalls_total").increment(0);
-        let cache = BlockCache::new(config.block_cache_bytes);
-        let levels = Arc::new(OpenVersion::open(version, None, &objects, &cache));
+        let context = ReadContext::new(objects.clone(), config.block_cache_bytes, config.prefetch_bytes);
+        let levels = Arc::new(OpenVersion::open(version, None, &context));
         let mut buffer = SharedBuffer::default();
         for (table, epoch) in &levels.version.committed {
             buffer.committed(*table, *epoch);
         }
         observe_version(&levels.version);
         let level_0_files = levels.version.levels.first().map_or(0, Vec::len);
-        let state =
-            StoreState { levels, tables: PersistentMap::new(), prefixes: BTreeMap::new(), buffer, pins: vec![], watchers: BTreeMap::new() };
+        let state = StoreState {
+            levels,
+            tables: PersistentMap::new(),
+            prefixes: BTreeMap::new(),
+            buffer,
+            pins: vec![],
+            dropped: VecDeque::new(),
+            watchers: BTreeMap::new(),
+        };
         let inner = StoreInner {
             objects,
+            compaction_slots: Semaphore::new(config.compaction_slots),
             config,
-            cache,
-            pending: PendingCompaction::default(),
-            pending_flush: PendingCompaction::default(),
+            context,
+            scheduler: Mutex::default(),
+            costs: Mutex::default(),
             level_0_files: watch::channel(level_0_files).0,
             is_logging_suspended: AtomicBool::new(false),
             logged_schemas: memtable::EncodedSchemas::default(),
@@ -147,10 +177,11 @@ impl Store {
             installed: watch::channel(0).0,
             closing: Arc::default(),
             encoders: Arc::default(),
-            compactions: CompactionTracker::default(),
+            compactions: CompactionLog::default(),
             history: HistoryRetention::default(),
             dead: garbage::DeadFiles::default(),
             backups: backup::BackupFileCache::default(),
+            ownership_check: OnceLock::new(),
         };
         inner.memtable_gauge.set(inner.levels().version.memtable.bytes() as f64);
         Ok(Store { inner: Arc::new(inner) })
@@ -203,8 +234,10 @@ impl Store {
     }
 
     /// Whether compaction should run without pauses: there is a backlog, or a full compaction was requested.
-    pub fn is_behind(&self) -> bool {
-        *self.inner.level_0_files.borrow() > UNTHROTTLED_RUNS || self.inner.compactions.is_full_requested()
+    pub(crate) fn is_behind(&self) -> bool {
+        let StoreVersion { levels, vacuum, .. } = &*self.inner.levels().version;
+        let runs = *self.inner.level_0_files.borrow() + levels.iter().skip(1).filter(|files| !files.is_empty()).count();
+        runs > URGENT_RUNS || vacuum.requested > vacuum.completed
     }
 
     /// Waits until the compaction backlog is close to throttling writers.
@@ -213,15 +246,16 @@ impl Store {
         let _ = self.inner.level_0_files.subscribe().wait_for(|files| *files > UNTHROTTLED_RUNS / 2).await;
     }
 
-    /// The largest number of sorted runs of these tables, in excess of the unthrottled number.
+    /// The largest number of sorted runs of these tables in excess of the unthrottled number, or the excess of the whole store.
     fn debt(&self, tables: &[TableId]) -> usize {
         let levels = self.inner.state.lock().levels.clone();
         let runs = tables.iter().map(|table| levels.file_runs(*table)).max();
-        runs.unwrap_or(0).saturating_sub(UNTHROTTLED_RUNS)
+        let of_store = levels.version.levels.first().map_or(0, Vec::len).saturating_sub(UNTHROTTLED_FILES) / 4;
+        runs.unwrap_or(0).saturating_sub(UNTHROTTLED_RUNS).max(of_store)
     }
 
     /// Throttles a writer between epochs. Waits up to a deadline while the shared buffer is over its limit, and in proportion to the compaction
-    /// debt of the writer's own tables, so that writes slow down before reads do and other jobs are unaffected.
+    /// debt, so that writes slow down before reads do. The writer's own tables count first, so one busy job does not slow the others.
     /// `since` is the start of the first epoch with waiting rows.
     pub async fn admit(&self, tables: &[TableId], since: clock::Instant) {
         self.room().await;
@@ -306,7 +340,7 @@ impl Store {
         let mut sizes = shares.iter().flat_map(|share| &share.blocks).map(|block| block.memory_bytes());
         !config.flush_interval.is_zero()
             && !self.inner.is_logging_suspended.load(Ordering::Relaxed)
-            && version.codec >= eddyline_protocol::codec::INCREMENTAL_COMMITS
+            && version.codec >= codec::INCREMENTAL_COMMITS
             && version.memtable.bytes() < config.memtable_bytes
             && sizes.try_fold(config.logged_checkpoint_bytes, usize::checked_sub).is_some()
     }
@@ -322,7 +356,7 @@ impl Store {
         if !supersedes(&version, &previous.version) {
             return;
         }
-        let levels = Arc::new(OpenVersion::open(version.clone(), Some(&previous), &self.inner.objects, &self.inner.cache));
+        let levels = Arc::new(OpenVersion::open(version.clone(), Some(&previous), &self.inner.context));
         let mut state = self.inner.state.lock();
         // Another install may have come in between.
         if !supersedes(&version, &state.levels.version) {
@@ -330,10 +364,20 @@ impl Store {
         }
         let old = std::mem::replace(&mut state.levels, levels);
         for (table, epoch) in version.committed.changes_since(&old.version.committed) {
-            epoch.into_iter().for_each(|epoch| state.buffer.committed(table, *epoch));
+            match epoch {
+                Some(epoch) => state.buffer.committed(table, *epoch),
+                None => state.dropped.push_back((table, clock::now())),
+            }
             if state.watchers.get(&table).is_some_and(|watcher| watcher.send(version.id).is_err()) {
                 state.watchers.remove(&table);
             }
+        }
+        while let Some((table, _)) = state.dropped.pop_front_if(|(_, at)| at.elapsed() > DROPPED_TABLE_GRACE) {
+            state.tables.remove(&table);
+            state.prefixes.remove(&table);
+            state.watchers.remove(&table);
+            state.buffer.forget(table);
+            self.inner.history.forget_table(table);
         }
         if !Arc::ptr_eq(&old.files, &state.levels.files) {
             state.pins.retain(|pin| pin.strong_count() > 0);
@@ -402,25 +446,12 @@ impl Store {
 
     /// Bytes of decoded blocks and metadata in memory.
     pub fn cached_bytes(&self) -> usize {
-        self.inner.cache.usage_bytes()
+        self.inner.context.cache.usage_bytes()
     }
 
-    /// Does one compaction if the picker finds one; `None`: nothing to do. The delta is to be committed and installed.
-    /// Superseded versions are dropped below the oldest epoch that a reader or a table's committed epoch needs.
-    ///
-    /// One compaction runs at a time, and the next starts when its delta was installed or [`abandoned`](Store::abandon).
-    pub async fn compact_once(&self) -> Result<Option<VersionDelta>> {
-        let Some((started, levels)) = self.inner.pending.start(|| self.inner.levels()) else { return Ok(None) };
-        let task = picker::pick(&levels.version, self.inner.config.file_size_bytes as u64, self.inner.compactions.is_full_requested());
-        let Some(task) = task else { return Ok(None) };
-        let delta = compact::run(&self.inner, levels, task).await?;
-        started.await_commit(&delta);
-        Ok(Some(delta))
-    }
-
-    /// Stops waiting for the commit of the last compaction. It may still land: its files stay until the fence has closed it.
-    pub fn abandon(&self) {
-        self.inner.pending.abandon();
+    /// The object store.
+    pub fn objects(&self) -> &ObjectStorage {
+        &self.inner.objects
     }
 
     /// Deletes files that no commit can name any more and that no reader or backup needs. Returns how many.
@@ -455,8 +486,12 @@ impl StoreInner {
     }
 
     pub(crate) fn sizes(&self) -> SstOptions {
-        let packs = self.levels().version.codec >= eddyline_protocol::codec::PACKED;
-        SstOptions { block_bytes: self.config.block_size_bytes, file_bytes: self.config.file_size_bytes, packs }
+        let format = match self.levels().version.codec {
+            ..codec::PACKED => 1,
+            codec::PACKED..codec::COLUMN_GROUPS => 2,
+            codec::COLUMN_GROUPS.. => 3,
+        };
+        SstOptions { block_bytes: self.config.block_size_bytes, file_bytes: self.config.file_size_bytes, format }
     }
 
     /// Runs an encoder on the blocking pool and puts its files as they come. Few are in memory at once.
@@ -477,27 +512,33 @@ impl StoreInner {
             let _running = running;
             encode.await
         });
-        let mut written = vec![];
-        let put = async {
-            while let Some((bytes, mut info)) = receiver.recv().await {
-                info.object = writer.object_name(random::next_u64());
-                metrics::counter!("eddyline_store_written_bytes_total").increment(info.size_bytes);
-                metrics::counter!("eddyline_store_written_rows_total").increment(info.rows);
-                let mut failures = 0;
-                while let Err(error) = self.objects.put(&info.object, bytes.clone()).await {
-                    failures += 1;
-                    let Some(wait) = retry_delay(&error, failures) else { return Err(error) };
-                    clock::sleep(wait).await;
-                }
-                written.push(info);
-            }
-            Ok(())
-        }
-        .await;
-        drop(receiver);
+        let concurrency = match writer {
+            _ if !self.objects.is_remote() => 1,
+            SstOrigin::Compaction(_) => COMPACTION_UPLOADS,
+            _ => CHECKPOINT_UPLOADS,
+        };
+        let files = futures::stream::poll_fn(move |cx| receiver.poll_recv(cx));
+        let written = files.map(|file| self.put_file(writer, file, &retry_delay)).buffered(concurrency).try_collect::<Vec<_>>().await;
         let encoded = encoder.await.unwrap_or_else(|e| Err(Error::internal(format!("the encoder of a file ended: {e}"))));
-        put.and(encoded)?;
-        Ok(written)
+        written.and_then(|written| encoded.map(|()| written))
+    }
+
+    async fn put_file(
+        &self,
+        writer: SstOrigin,
+        (bytes, mut info): (Bytes, SstInfo),
+        retry_delay: &impl Fn(&Error, u32) -> Option<Duration>,
+    ) -> Result<SstInfo> {
+        info.object = writer.object_name(random::next_u64());
+        metrics::counter!("eddyline_store_written_bytes_total").increment(info.size_bytes);
+        metrics::counter!("eddyline_store_written_rows_total").increment(info.rows);
+        let mut failures = 0;
+        while let Err(error) = self.objects.put_cached(&info.object, bytes.clone()).await {
+            failures += 1;
+            let Some(wait) = retry_delay(&error, failures) else { return Err(error) };
+            clock::sleep(wait).await;
+        }
+        Ok(info)
     }
 
     /// The files of the current version, and of those that readers hold.

@@ -35,12 +35,12 @@ impl UploadTable {
 }
 
 /// Sizes and format of what is written.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, serde::Serialize, serde::Deserialize)]
 pub(crate) struct SstOptions {
     pub block_bytes: usize,
     pub file_bytes: usize,
-    /// All nodes read format 2.
-    pub packs: bool,
+    /// The newest SST format that all nodes read.
+    pub format: u32,
 }
 
 /// Merges and encodes the tables (ascending ids) into files, which go out one by one. Runs on a blocking thread.

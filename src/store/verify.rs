@@ -3,10 +3,9 @@
 //! This finds corruption before queries do, while a copy to restore from may still exist.
 
 use crate::block::SortedBlock;
-use crate::cache::BlockCache;
 use crate::filter::hash;
 use crate::levels::OpenVersion;
-use crate::sst::read::{SstFile, SstSection};
+use crate::sst::read::{ReadContext, SstFile, SstSection};
 use crate::store::Store;
 use eddyline_protocol::SstInfo;
 use eddyline_protocol::fence::SST_FOLDER;
@@ -16,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Blocks of one request.
-const BLOCKS: usize = 16;
+const BLOCKS: usize = 256;
 
 /// One finding of a verification.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +68,7 @@ impl Store {
 
     async fn verify_file(&self, info: &Arc<SstInfo>, found: &mut impl FnMut(Option<TableId>, String)) -> Result<()> {
         // Bypass the caches.
-        let file = SstFile::new(info.clone(), self.inner.objects.clone().without_disk_cache(), BlockCache::new(0));
+        let file = SstFile::new(info.clone(), ReadContext::new(self.inner.objects.clone().without_disk_cache(), 0, 0));
         let sections = match damage(file.footer().await)? {
             Ok(sections) => sections,
             Err(problem) => {
@@ -104,7 +103,7 @@ async fn verify_table(file: &SstFile, table: &SstTable) -> Result<()> {
     let (mut last, mut rows) = (None::<Vec<u8>>, 0);
     for start in (0..count).step_by(BLOCKS) {
         let numbers = start..count.min(start + BLOCKS);
-        for (number, block) in numbers.clone().zip(file.blocks(table.table, &section, numbers, None).await?) {
+        for (number, block) in numbers.clone().zip(file.blocks(&section, numbers, None).await?) {
             check(&section, number, &block, last.as_deref()).map_err(|e| Error::corruption(format!("block {number}: {e}")))?;
             rows += block.len() as u64;
             last = Some(block.key(block.len() - 1).to_vec());

@@ -1,5 +1,6 @@
 """Starts every server of the Python tests. A server that a test creates is stopped when the test ends."""
 
+from harness.azurite import Azurite
 from harness.bucket import Bucket
 from harness.cluster import Cluster
 from harness.databases import POSTGRES_USER, MySql, Postgres, Redis, start_pgvector
@@ -18,6 +19,7 @@ __all__ = [
     "ROOT",
     "SHARED",
     "TIMEOUT",
+    "Azurite",
     "Broker",
     "Bucket",
     "Cluster",

@@ -1,6 +1,7 @@
-"""A mock of an S3 bucket, with S3's latency, request counts and outages."""
+"""A mock of an S3 bucket, with S3's latency, request counts, throttling and outages."""
 
 import collections
+import contextlib
 import email.utils
 import http.server
 import random
@@ -19,6 +20,8 @@ LOG_NORMAL_SIGMA = 0.3
 SLOW_SHARE, SLOW_FACTOR = 0.01, 6
 BYTES_PER_SECOND = 80e6
 KEYS_PER_PAGE = 1000
+# A round of requests is complete when no further one has arrived for this long.
+ROUND_SECONDS = 0.3
 
 
 class StoredObject(NamedTuple):
@@ -50,16 +53,40 @@ def request_kind(method, query):
     return method
 
 
-class Bucket(http.server.ThreadingHTTPServer):
-    """Keeps objects in memory and checks no signature. `url` is for `--store-url`. While `is_down` is set, every request gets 503."""
+class Rounds:
+    """Counts requests that depend on each other, by answering all that are in flight together."""
 
-    request_queue_size = 512
+    def __init__(self):
+        self.count, self.waiting, self.last_arrival, self.changed = 0, 0, 0, threading.Condition()
+
+    def wait(self):
+        with self.changed:
+            own, self.last_arrival = self.count, time.monotonic()
+            self.waiting += 1
+            if self.waiting == 1:
+                while (left := self.last_arrival + ROUND_SECONDS - time.monotonic()) > 0:
+                    self.changed.wait(left)
+                self.count, self.waiting = own + 1, 0
+                self.changed.notify_all()
+            self.changed.wait_for(lambda: self.count > own)
+
+
+class Bucket(http.server.ThreadingHTTPServer):
+    """Keeps objects in memory and checks no signature. `url` is for `--store-url`. While `is_down` is set, every request gets 503.
+
+    Requests beyond `quota` a second get `throttle_status`.
+    """
+
+    request_queue_size = 1024
 
     def __init__(self, has_latency=False, seed=0):
         super().__init__(("127.0.0.1", 0), BucketHandler)
         self.url = f"s3://bucket?region=us-east-1&endpoint=http://127.0.0.1:{self.server_port}&access_key_id=key&secret_access_key=secret"
         self.has_latency, self.is_down = has_latency, False
         self.objects, self.uploads, self.requests = {}, {}, []
+        self.has_conditional_writes = self.has_batch_deletes = True
+        self.quota, self.throttle_status, self.admitted = None, 429, collections.deque()
+        self.rounds, self.sent_bytes, self.last_put_headers = None, 0, {}
         self.chance, self.lock = random.Random(seed), threading.Lock()
         serve(self)
 
@@ -67,6 +94,29 @@ class Bucket(http.server.ThreadingHTTPServer):
         """The requests so far for keys with a prefix, by kind. Refused requests count too."""
         with self.lock:
             return collections.Counter(kind for kind, key in self.requests if key.startswith(prefix))
+
+    def stored_bytes(self, prefix):
+        with self.lock:
+            return sum(len(stored.data) for key, stored in self.objects.items() if key.startswith(prefix))
+
+    @contextlib.contextmanager
+    def counting_rounds(self):
+        """Counts the rounds of reads of SST files."""
+        self.rounds = Rounds()
+        try:
+            yield self.rounds
+        finally:
+            self.rounds = None
+
+    def refusal(self):
+        if self.is_down:
+            return failure(503, "ServiceUnavailable")
+        while self.admitted and self.admitted[0] < time.monotonic() - 1:
+            self.admitted.popleft()
+        if self.quota is not None and len(self.admitted) >= self.quota:
+            return failure(self.throttle_status, "SlowDown")
+        self.admitted.append(time.monotonic())
+        return None
 
     def latency(self, kind):
         factor = SLOW_FACTOR if self.chance.random() < SLOW_SHARE else 1
@@ -79,9 +129,12 @@ class Bucket(http.server.ThreadingHTTPServer):
         kind = request_kind(method, query)
         with self.lock:
             self.requests.append((kind, key))
-            response = failure(503, "ServiceUnavailable") if self.is_down else self.execute(method, key, query, headers, body)
+            response = self.refusal() or self.execute(method, key, query, headers, body)
             seconds = self.latency(kind)
-        if self.has_latency:
+            self.sent_bytes += len(response.body) if kind == "GET" else 0
+        if (rounds := self.rounds) and kind == "GET" and key.startswith("sst/"):
+            rounds.wait()
+        elif self.has_latency:
             time.sleep(seconds + len(response.body if method == "GET" else body) / BYTES_PER_SECOND)
         return response
 
@@ -93,15 +146,16 @@ class Bucket(http.server.ThreadingHTTPServer):
                 return self.list_objects(query)
             case "GET" | "HEAD":
                 return self.read(key, headers["range"])
-            case "PUT" if headers["if-none-match"] == "*" and key in self.objects:
+            case "PUT" if headers["if-none-match"] == "*" and key in self.objects and self.has_conditional_writes:
                 return failure(412, "PreconditionFailed")
             case "PUT":
+                self.last_put_headers = headers
                 self.objects[key] = StoredObject(body, time.time())
                 return Response(200)
             case "DELETE":
                 self.objects.pop(key, None)
                 return Response(204)
-            case "POST" if "delete" in query:
+            case "POST" if "delete" in query and self.has_batch_deletes:
                 names = [found.text for found in ElementTree.fromstring(body).findall(".//{*}Key")]
                 for name in names:
                     self.objects.pop(name, None)
@@ -117,7 +171,7 @@ class Bucket(http.server.ThreadingHTTPServer):
             return Response(200, data, (date,))
         first, _, last = byte_range.removeprefix("bytes=").partition("-")
         start = int(first) if first else max(len(data) - int(last), 0)
-        part = data[start : int(last) + 1 if first and last else None]
+        part = memoryview(data)[start : int(last) + 1 if first and last else None]
         if not part:
             return failure(416, "InvalidRange")
         return Response(206, part, (date, ("content-range", f"bytes {start}-{start + len(part) - 1}/{len(data)}")))

@@ -5,7 +5,14 @@ from harness.processes import at_scope_exit, free_port
 from harness.sql import connect
 from harness.waiting import TIMEOUT, until
 
-ROLES_BY_PREFIX = {"meta": "meta", "compute": "compute,compactor", "frontend": "frontend", "all": "meta,compute,compactor,frontend"}
+ROLES_BY_PREFIX = {
+    "meta": "meta",
+    "compute": "compute,compactor",
+    "compactor": "compactor",
+    "frontend": "frontend",
+    "server": "meta,compute,frontend",
+    "all": "meta,compute,compactor,frontend",
+}
 
 
 def roles_of(name):

@@ -4,6 +4,7 @@ import collections
 import contextlib
 import os
 import re
+import shutil
 from pathlib import Path
 
 import psycopg
@@ -42,6 +43,13 @@ class Server:
     def restart(self):
         """Kills the server, and starts it with the variables that it was created with."""
         self.kill()
+        self.start(**self.variables)
+
+    def restart_cold(self):
+        """Restarts without the disk caches."""
+        self.kill()
+        for cache in list(Path(self.folder).glob("**/cache")):
+            shutil.rmtree(cache)
         self.start(**self.variables)
 
     def metrics(self):

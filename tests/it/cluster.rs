@@ -148,7 +148,7 @@ async fn shards_move_without_a_failed_statement_and_a_new_cluster_goes_on_from_a
         std::fs::remove_dir_all(entry.path()).expect("removes");
     }
     let cluster = TestCluster::new(dir.path(), 1);
-    let meta = cluster.spawn_with("meta-0", "meta", &cluster.meta[0], &["--restore", "latest"]);
+    let meta = cluster.spawn_with("meta-0", "meta", &cluster.meta[0], &["--restore", "before"]);
     let _meta = TestCluster::await_ready(meta);
     let _compute = cluster.start("compute-2", "compute,compactor");
     let frontend = cluster.start("frontend-2", "frontend");

@@ -123,7 +123,7 @@ async fn a_rolling_restart_loses_no_row() {
         sleep(Duration::from_secs(2)).await;
         run(&client, "ALTER SYSTEM BACKUP").await;
         let objects = eddyline_objects::ObjectStorage::open(&dir.path().join("store").display().to_string()).expect("the store");
-        let state = eddyline_store::backup::read(&objects, "latest").await.expect("the backup").state;
+        let state = eddyline_store::backup::read(&objects, "latest").await.expect("the backup").0.state;
         let state: eddyline_raft_meta::state::MetaState = eddyline_protocol::codec::decode(&state).expect("the meta state");
         assert_eq!(state.codec, eddyline_protocol::codec::VERSION, "the current codec version is enabled");
     }

@@ -129,6 +129,15 @@ async fn packed_blocks_index_joins_and_shared_values_are_stored() {
 }
 
 #[tokio::test]
+async fn wide_columns_and_automatic_backups_are_stored() {
+    let dir = copy_of("storage/codec-18");
+    check(&TestServer::start(dir.path()), "storage", "codec-18").await;
+    let dir = copy_of("storage/codec-18");
+    std::fs::remove_dir_all(dir.path().join("meta")).expect("the meta log");
+    check(&TestServer::start_with(dir.path(), &["--restore", "latest"], &[]), "storage", "codec-18").await;
+}
+
+#[tokio::test]
 async fn vector_indexes_embeddings_and_histories_are_stored() {
     let dir = copy_of("models/codec-16");
     check(&TestServer::start(dir.path()), "models", "codec-16").await;

@@ -6,17 +6,12 @@ from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
-from harness import IS_CLUSTER, TIMEOUT, Bucket, Cluster, Server, connect, state, texts, until
+from harness import IS_CLUSTER, TIMEOUT, Cluster, Server, connect, state, texts, until
 
 MAX_CHECKPOINT_BYTES, FLUSH_BYTES, MAX_MEMTABLE_BYTES = 256 << 10, 4 << 20, 16 << 20
 PADDING_BYTES = 96 << 10
 TOTALS = "SELECT k % 3 AS g, count(*), sum(v), max(v) FROM t GROUP BY 1"
 SETUP = ["CREATE TABLE t (k int PRIMARY KEY, v int, padding bytea)", f"CREATE MATERIALIZED VIEW totals AS {TOTALS}"]
-
-
-@pytest.fixture
-def bucket():
-    return Bucket()
 
 
 @pytest.fixture
@@ -149,20 +144,6 @@ def test_a_backup_holds_unflushed_rows(start, bucket, tmp_path):
     restored = Server(tmp_path / "restored", EDDYLINE_STORE_URL=bucket.url, EDDYLINE_RESTORE="unflushed")
     check(restored.connection, expected)
     check(restored.connection, expected | commit_each(restored.connection, range(3), 2))
-
-
-@pytest.mark.cluster_sample
-def test_scheduled_backups_bound_what_a_restore_misses(start, bucket, tmp_path):
-    server = start(EDDYLINE_BACKUP_INTERVAL="100ms")
-    server.run("ALTER SYSTEM BACKUP 'scheduled-1'")
-    expected = commit_each(server.connection, range(10))
-    deleted = bucket.counts("backups/")["DELETE"]
-    until(lambda: bucket.counts("backups/")["DELETE"] >= deleted + 2, True)
-    assert "eddyline_backup_timestamp_seconds " in server.metrics()
-    server.kill()
-    restored = Server(tmp_path / "restored", EDDYLINE_STORE_URL=bucket.url, EDDYLINE_RESTORE="latest")
-    check(restored.connection, expected)
-    restored.run("ALTER SYSTEM DROP BACKUP 'scheduled-1'")
 
 
 @pytest.mark.cluster_sample

@@ -50,7 +50,9 @@ impl FileLocation {
                 let absolute = absolute.to_str().ok_or_else(|| wrong("a path in UTF-8"))?.trim_end_matches('/');
                 ("fs:///".to_owned(), "/".to_owned(), format!("{}{}", absolute.trim_start_matches('/'), if folder { "/" } else { "" }))
             }
-            Some((scheme, _)) if !matches!(scheme, "s3" | "memory") => return Err(wrong("a path, fs:///dir/.. or s3://bucket/..")),
+            Some((scheme, _)) if scheme != "memory" && eddyline_objects::CloudService::of(text).is_none() => {
+                return Err(wrong("a path, fs:///dir/.., s3://bucket/.., azblob://container/.. or gcs://bucket/.."));
+            }
             Some((scheme, rest)) => {
                 let (place, query) = rest.split_at(query_start(rest));
                 let (bucket, names) = place.split_once('/').ok_or_else(|| wrong("a URL with a path after the bucket"))?;
@@ -68,7 +70,7 @@ impl FileLocation {
 }
 
 /// Where `?name=value` begins in a URL; a question mark before anything else is a wildcard.
-fn query_start(url: &str) -> usize {
+pub(super) fn query_start(url: &str) -> usize {
     let is_query = |at: &usize| {
         let rest = &url[at + 1..];
         let name = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len());

@@ -19,6 +19,7 @@ mod replay;
 mod sink;
 mod sink_spec;
 mod spec;
+mod store_options;
 mod text;
 mod thrift;
 
@@ -34,5 +35,6 @@ pub(crate) use output::FileOutput;
 pub(crate) use reader::FileReader;
 pub(crate) use replay::replay;
 pub(crate) use sink::FileSinkWriter;
-pub(crate) use sink_spec::{FileSinkSpec, file_location};
+pub(crate) use sink_spec::FileSinkSpec;
 pub(crate) use spec::{FileEncoding, FileSpec};
+pub(crate) use store_options::file_location;

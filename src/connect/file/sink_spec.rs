@@ -1,4 +1,4 @@
-//! The options of a file sink, in our spelling (`file`) and in RisingWave's (`fs`, `s3`).
+//! The options of a file sink.
 
 use super::location::FileLocation;
 use super::output::FileOutput;
@@ -7,18 +7,10 @@ use crate::encodings;
 use crate::options::{OptionReader, invalid};
 use crate::sink::planner_options;
 use chrono::format::{Item, StrftimeItems};
-use eddyline_objects::ObjectStorage;
+use eddyline_objects::{CloudService, ObjectStorage};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
 use std::time::Duration;
-
-/// RisingWave's option names, and the corresponding URL parameters.
-const S3_OPTIONS: [(&str, &str); 4] = [
-    ("s3.region_name", "region"),
-    ("s3.endpoint_url", "endpoint"),
-    ("s3.credentials.access", "access_key_id"),
-    ("s3.credentials.secret", "secret_access_key"),
-];
 
 /// The settings of a sink.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,29 +23,6 @@ pub(crate) struct FileSinkSpec {
     pub(super) prefix: String,
     pub(super) max_rows: usize,
     pub(super) rollover: Duration,
-}
-
-/// The path or URL of a source or sink.
-fn path(spec: &ConnectorSpec, options: &mut OptionReader<'_>) -> Result<String> {
-    Ok(match spec.connector.as_str() {
-        "fs" => options.required("fs.path", "the folder")?.to_owned(),
-        "s3" => {
-            let (bucket, folder) = (options.required("s3.bucket_name", "the bucket")?, options.text("s3.path").unwrap_or_default());
-            let encoded = |value: &str| form_urlencoded::byte_serialize(value.as_bytes()).collect::<String>().replace('+', "%20");
-            let query: Vec<String> =
-                S3_OPTIONS.iter().filter_map(|(given, name)| Some(format!("{name}={}", encoded(options.text(given)?)))).collect();
-            if format!("{bucket}{folder}").contains('?') {
-                return Err(invalid("s3.path", folder, "a bucket and a folder without a question mark"));
-            }
-            format!("s3://{bucket}/{}{}{}", folder.trim_start_matches('/'), if query.is_empty() { "" } else { "?" }, query.join("&"))
-        }
-        _ => options.required("path", "a path or URL such as '/dir/' or 's3://bucket/prefix/?region=..'")?.to_owned(),
-    })
-}
-
-/// The location of a source's or sink's files.
-pub(crate) fn file_location(spec: &ConnectorSpec) -> Result<FileLocation> {
-    FileLocation::parse(&path(spec, &mut OptionReader::new(&spec.options))?)
 }
 
 impl FileSinkSpec {
@@ -69,8 +38,8 @@ impl FileSinkSpec {
         encodings::finish(spec, encode)?;
         let mut options = OptionReader::new(&spec.options);
         planner_options(&mut options);
-        let url = path(spec, &mut options)?;
-        let folder = if url.starts_with("s3://") { url.split('?').next().unwrap_or_default() } else { &url };
+        let url = super::store_options::path(spec, &mut options, false)?;
+        let folder = if CloudService::of(&url).is_some() { url.split('?').next().unwrap_or_default() } else { &url };
         if folder.contains(['*', '?', '[', '{', '\\']) || url.starts_with("memory:") {
             return Err(invalid("path", folder, "a folder, without wildcards"));
         }
@@ -91,6 +60,7 @@ impl FileSinkSpec {
         let (objects, name) =
             (ObjectStorage::open(&self.url)?, format!("{}probe-{:016x}", super::sink::MANIFESTS, eddyline_env::random::next_u64()));
         objects.put_if_absent(&name, "eddyline".into()).await?;
+        objects.probe_conditional_write(&name, "eddyline".into()).await;
         objects.delete(&name).await
     }
 }

@@ -58,7 +58,7 @@ impl FileSpec {
         if !matches!(spec.format.as_str(), "" | "plain") {
             return Err(Error::user(
                 SqlState::INVALID_PARAMETER_VALUE,
-                format!("connector \"file\" cannot read FORMAT {}", spec.format.to_uppercase()),
+                format!("connector \"{}\" cannot read FORMAT {}", spec.connector, spec.format.to_uppercase()),
             )
             .with_hint("Use FORMAT PLAIN."));
         }
@@ -68,9 +68,7 @@ impl FileSpec {
         let charset = if is_text { encodings::charset(&mut encode)? } else { None };
         encodings::finish(spec, encode)?;
         let mut options = OptionReader::new(&spec.options);
-        let place = FileLocation::parse(
-            options.required("path", "a path or URL such as '/dir/flights-*.csv' or 's3://bucket/prefix/*.parquet?region=..'")?,
-        )?;
+        let place = FileLocation::parse(&super::store_options::path(spec, &mut options, true)?)?;
         let mode = match options.text("mode").unwrap_or("immutable") {
             "immutable" => FileReadMode::Immutable,
             "append" if encoding == FileEncoding::Parquet => {
@@ -88,7 +86,7 @@ impl FileSpec {
         let bounded = options.flag("bounded", false)?;
         let max_record_bytes = options.number("max_record_bytes", 1, 16 << 20)? as usize;
         let max_decompressed_bytes = options.parse("max_decompressed_bytes", "a number of bytes")?;
-        options.finish("connector \"file\"")?;
+        options.finish(&format!("connector \"{}\"", spec.connector))?;
         Ok(FileSpec { place, encoding, charset, mode, poll_interval, settle, bounded, max_record_bytes, max_decompressed_bytes })
     }
 

@@ -164,6 +164,10 @@ impl OperatorDriver {
                 let page = self.tables.page(table, position.as_deref(), limit.min(self.page_rows));
                 self.operator.supply(page, cx).unwrap();
             }
+            StateRequest::Backfill { table, columns, position, limit, .. } => {
+                let page = self.tables.page(table, position.as_deref(), limit.min(self.page_rows));
+                self.operator.supply(StateRows { rows: page.rows.project(&columns).unwrap(), ..page }, cx).unwrap();
+            }
             StateRequest::Get { table, keys } => {
                 let rows = self.tables.get(table, &keys);
                 self.operator.supply(rows, cx).unwrap();

@@ -175,4 +175,6 @@ pub enum CatalogChange {
         /// Acknowledged rows of the next commit.
         rows: u64,
     },
+    /// Records that a restored sink's target is not ahead of the backup.
+    ConfirmSink(#[serde(serialize_with = "crate::codec::needs::<18, _, _>")] ObjectId),
 }

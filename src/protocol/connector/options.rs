@@ -75,7 +75,8 @@ const fn transport(name: &'static str) -> OptionDef {
 const PLAIN_URL: OptionType = Url(&[]);
 
 /// The parameters of an object store's URL that may be shown.
-const STORE_PARAMETERS: &[&str] = &["region", "endpoint", "anonymous", "virtual_host_style"];
+const STORE_PARAMETERS: &[&str] =
+    &["region", "endpoint", "anonymous", "virtual_host_style", "role_arn", "kms_key_id", "account_name", "service_account"];
 
 const COMMON: &[OptionDef] = &[
     option("connector", Text),
@@ -138,6 +139,21 @@ const FILES: &[OptionDef] = &[
     address("s3.endpoint_url", PLAIN_URL),
     option("s3.credentials.access", Secret),
     option("s3.credentials.secret", Secret),
+    option("s3.assume_role", Text),
+    option("s3.external_id", Secret),
+    option("s3.kms_key_id", Text),
+    option("azblob.container_name", Text),
+    option("azblob.path", Text),
+    address("azblob.endpoint_url", PLAIN_URL),
+    address("azblob.credentials.account_name", Text),
+    option("azblob.credentials.account_key", Secret),
+    option("azblob.credentials.sas_token", Secret),
+    option("gcs.bucket_name", Text),
+    option("gcs.path", Text),
+    address("gcs.endpoint_url", PLAIN_URL),
+    option("gcs.credential", Secret),
+    option("gcs.service_account", Text),
+    option("match_pattern", Text),
 ];
 
 const KAFKA: &[OptionDef] = &[

@@ -31,7 +31,7 @@ pub(super) fn credentials(url: &str, public: &[&str]) -> Vec<Range<usize>> {
 
 /// The position of the `?` or `;` before the parameters, or the length. In an object store's path, a `?` without `name=` is a wildcard.
 fn query_start(url: &str) -> usize {
-    let has_wildcards = url.starts_with("s3:");
+    let has_wildcards = ["s3:", "azblob:", "gcs:"].iter().any(|scheme| url.starts_with(scheme));
     let is_start = |(at, mark): &(usize, &str)| {
         let rest = &url[at + 1..];
         let is_named = rest.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "_-.".contains(c)).starts_with('=');

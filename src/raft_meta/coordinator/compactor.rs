@@ -1,4 +1,4 @@
-//! The compactor lease: one node at a time compacts and collects garbage.
+//! The compactor lease: one node at a time schedules compactions and collects garbage.
 //!
 //! A lease expires unless renewed. A compaction under an expired lease is rejected, since the next holder plans without it.
 
@@ -7,6 +7,7 @@ use super::{BarrierCoordinator, LEAD_SHIFT, MetaReply, ReplyTicket};
 use crate::command::MetaChange;
 use eddyline_protocol::VersionDelta;
 use eddyline_protocol::fence::CommitFence;
+use eddyline_protocol::version::VacuumStep;
 use eddyline_types::NodeId;
 
 /// Lease duration without renewal.
@@ -49,6 +50,11 @@ impl BarrierCoordinator {
             ..CommitFence::default()
         };
         self.pending.push((MetaChange::AdvanceFence(fence), ChangeOrigin::Confirm(ticket)));
+    }
+
+    pub(super) fn request_vacuum(&mut self, ticket: ReplyTicket) {
+        let delta = VersionDelta { vacuum: Some(VacuumStep::Request), ..VersionDelta::default() };
+        self.pending.push((MetaChange::CommitCompaction { delta }, ChangeOrigin::Confirm(ticket)));
     }
 
     pub(super) fn compact(&mut self, ticket: ReplyTicket, lease: u64, delta: VersionDelta) {

@@ -119,6 +119,8 @@ pub enum CoordinatorEvent {
         /// Inputs and outputs.
         delta: VersionDelta,
     },
+    /// Records a request for a full compaction in the version, where the compactors see it.
+    Vacuum { ticket: ReplyTicket },
     /// Acquires or renews the compactor lease.
     LeaseCompactor {
         ticket: ReplyTicket,
@@ -273,6 +275,7 @@ impl CoordinatorEvent {
             | CoordinatorEvent::CloseGate { ticket, .. }
             | CoordinatorEvent::Catalog { ticket, .. }
             | CoordinatorEvent::Compact { ticket, .. }
+            | CoordinatorEvent::Vacuum { ticket }
             | CoordinatorEvent::WaitCommitted { ticket, .. }
             | CoordinatorEvent::Flush { ticket }
             | CoordinatorEvent::Recover { ticket }

@@ -252,6 +252,7 @@ impl BarrierCoordinator {
                 _ => self.pending.push((MetaChange::Catalog(change), commit::ChangeOrigin::Catalog(ticket))),
             },
             CoordinatorEvent::Compact { ticket, lease, delta } => self.compact(ticket, lease, delta),
+            CoordinatorEvent::Vacuum { ticket } => self.request_vacuum(ticket),
             CoordinatorEvent::LeaseCompactor { ticket, node, lease } => self.lease_compactor(ticket, node, lease),
             CoordinatorEvent::AdvanceFence { ticket, compactions_below } => self.advance_fence(ticket, compactions_below),
             CoordinatorEvent::Confirm { ticket } => {

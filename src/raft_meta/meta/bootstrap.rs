@@ -4,7 +4,7 @@ use super::MetaHandle;
 use crate::command::{ChangeOutcome, MetaChange, MetaCommand, MetaMigration};
 use crate::state::MetaState;
 use eddyline_env::clock;
-use eddyline_protocol::{Catalog, StoreVersion, codec};
+use eddyline_protocol::{Catalog, StoreVersion};
 use eddyline_types::{Error, Result};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +18,8 @@ impl MetaHandle {
             .or_else(|e| if self.cluster() == cluster { Ok(()) } else { Err(e) })
     }
 
-    /// As [`MetaHandle::bootstrap`], with the state of a backup. Version ids and [`MetaHandle::leads`] continue from the given numbers or above.
-    pub async fn restore(&self, state: &[u8], first_version: u64, first_lead: u64, cluster: u64, key: Vec<u8>) -> Result<()> {
-        let mut state = MetaState::decode(state).map_err(|e| codec::unreadable("the backup", e))?;
-        Arc::make_mut(&mut state.version).id = state.version.id.max(first_version);
-        state.leads = state.leads.max(first_lead);
+    /// As [`MetaHandle::bootstrap`], with the state of a backup.
+    pub async fn restore(&self, state: &MetaState, cluster: u64, key: Vec<u8>) -> Result<()> {
         self.write_at_start(MetaChange::Restore { state: state.encode()?, cluster, key }).await
     }
 

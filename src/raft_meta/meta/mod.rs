@@ -1,6 +1,7 @@
 //! The handle of the meta service: plain async methods, no Raft or channel types.
 
 mod bootstrap;
+mod compaction;
 mod nodes;
 
 use crate::cluster::feed;
@@ -18,7 +19,7 @@ use crate::status::{BarrierRecord, MetaStatus};
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::control::{ExecutorEvent, ShardExecutor};
-use eddyline_protocol::{Catalog, Frontiers, StoreVersion, VersionDelta, codec};
+use eddyline_protocol::{Catalog, Frontiers, StoreVersion, codec};
 use eddyline_rpc::RpcTransport;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState};
 use futures::stream::FuturesUnordered;
@@ -81,6 +82,8 @@ enum MetaTransport {
     Local(mpsc::Sender<QueuedMetaRequest>),
     /// Cluster: RPC to the leader.
     Leader(Arc<LeaderClient>),
+    /// A backup that is open read-only has no coordinator.
+    ReadOnly,
 }
 
 /// A node's identity and role in its cluster.
@@ -109,21 +112,41 @@ impl MetaHandle {
         let term = raft.await_leadership().await?;
         raft.lead(term).await?;
         let (requests, unstarted) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
+        let handle = MetaHandle::new(NodeId::default(), raft.state(), Some(raft), config, MetaTransport::Local(requests), lock);
+        *handle.inner.unstarted.lock() = Some(unstarted);
+        Ok(handle)
+    }
+
+    /// Serves the state of a backup, which never changes.
+    pub fn open_backup(dir: &Path, config: MetaConfig, backup: MetaState) -> Result<MetaHandle> {
+        let state = MetaState { nodes: BTreeMap::new(), ..backup };
+        let lock = DirectoryLock::acquire(dir)?;
+        Ok(MetaHandle::new(NodeId::default(), watch::channel(Arc::new(state)).1, None, config, MetaTransport::ReadOnly, lock))
+    }
+
+    fn new(
+        node: NodeId,
+        state: watch::Receiver<Arc<MetaState>>,
+        raft: Option<Arc<RaftNode>>,
+        config: MetaConfig,
+        transport: MetaTransport,
+        lock: DirectoryLock,
+    ) -> Self {
         let inner = MetaInner {
-            node: NodeId::default(),
-            catalog: watch_catalog(raft.state()),
-            state: raft.state(),
-            raft: Some(raft),
+            node,
+            catalog: watch_catalog(state.clone()),
+            state,
+            raft,
             config,
-            transport: MetaTransport::Local(requests),
-            unstarted: Mutex::new(Some(unstarted)),
+            transport,
+            unstarted: Mutex::new(None),
             frontiers: watch::channel(Arc::default()).0,
             ready: watch::channel(false).0,
             halted: watch::channel(None).0,
             applied: watch::channel(0).0,
             _lock: lock,
         };
-        Ok(MetaHandle { inner: Arc::new(inner) })
+        MetaHandle { inner: Arc::new(inner) }
     }
 
     /// Joins a cluster. A Raft member also returns the RPC handler to serve; any other node follows the state feed.
@@ -154,24 +177,10 @@ impl MetaHandle {
             (None, state, None)
         };
         spawn::task("leader-known", follow_state(state.clone(), leader.clone()));
-        let inner = MetaInner {
-            node: membership.node,
-            catalog: watch_catalog(state.clone()),
-            state,
-            raft,
-            config,
-            transport: MetaTransport::Leader(leader),
-            unstarted: Mutex::new(None),
-            frontiers: watch::channel(Arc::default()).0,
-            ready: watch::channel(false).0,
-            halted: watch::channel(None).0,
-            applied: watch::channel(0).0,
-            _lock: lock,
-        };
-        Ok((MetaHandle { inner: Arc::new(inner) }, service))
+        Ok((MetaHandle::new(membership.node, state, raft, config, MetaTransport::Leader(leader), lock), service))
     }
 
-    /// Installs each committed version in the store and publishes its frontiers. For cluster nodes; runs until the process exits.
+    /// Installs each committed version in the store and publishes its frontiers. For nodes without a coordinator; runs while the state can change.
     pub async fn apply_versions(&self, store: impl VersionSink) {
         let mut state = self.inner.state.clone();
         let mut applied: Arc<MetaState> = Arc::default();
@@ -200,7 +209,7 @@ impl MetaHandle {
     }
 
     pub fn is_standalone(&self) -> bool {
-        matches!(self.inner.transport, MetaTransport::Local(_))
+        !matches!(self.inner.transport, MetaTransport::Leader(_))
     }
 
     /// The identity of the cluster; 0: it has none yet.
@@ -401,35 +410,6 @@ impl MetaHandle {
         self.ask(MetaRequest::Recover, Some(REQUEST_TIMEOUT)).await.map(drop)
     }
 
-    /// Commits a compaction made under a lease (0: nobody else compacts); false: it was rejected. After an error it may still be committed.
-    pub async fn commit_compaction(&self, lease: u64, delta: VersionDelta) -> Result<bool> {
-        match self.ask(MetaRequest::Compact { lease, delta }, Some(REQUEST_TIMEOUT)).await? {
-            MetaReply::Compacted(won) => Ok(won),
-            _ => Err(unexpected_response()),
-        }
-    }
-
-    /// Closes all checkpoints that are not in flight, and compactions of versions below an id. Waits as long as the log takes.
-    pub async fn advance_fence(&self, compactions_below: u64) -> Result<()> {
-        if self.state().codec < 11 {
-            return Err(Error::unavailable("files are kept until every node in eddy_catalog.nodes is upgraded or removed"));
-        }
-        self.ask(MetaRequest::AdvanceFence { compactions_below }, None).await.map(drop)
-    }
-
-    /// As [`MetaHandle::confirm`], without a timeout.
-    pub async fn settle(&self) -> Result<()> {
-        self.ask(MetaRequest::Confirm, None).await.map(drop)
-    }
-
-    /// Acquires or renews the compactor lease; returns 0 if another node holds it.
-    pub async fn lease_compactor(&self, node: NodeId, lease: u64) -> Result<u64> {
-        match self.ask(MetaRequest::LeaseCompactor { node, lease }, Some(REQUEST_TIMEOUT)).await? {
-            MetaReply::Lease(lease) => Ok(lease),
-            _ => Err(unexpected_response()),
-        }
-    }
-
     /// Waits until all earlier changes are visible on this node.
     pub async fn confirm(&self) -> Result<()> {
         self.ask(MetaRequest::Confirm, Some(REQUEST_TIMEOUT)).await.map(drop)
@@ -511,6 +491,10 @@ impl MetaHandle {
                     requests.send(QueuedMetaRequest { ask, answer }).await.map_err(|_| stopped())?;
                     receiver.await.map_err(|_| stopped())?
                 }
+                MetaTransport::ReadOnly if matches!(ask, MetaRequest::Flush | MetaRequest::Confirm) => {
+                    Ok(MetaResponse::Plain(MetaReply::Done))
+                }
+                MetaTransport::ReadOnly => Err(Error::user(SqlState::READ_ONLY_TRANSACTION, "this server has opened a backup read-only")),
                 MetaTransport::Leader(leader) => {
                     let (answer, commands) = leader.ask(ask, wait).await?;
                     // Read your writes: wait until the local state includes the request's effects.

@@ -23,6 +23,8 @@ use std::collections::HashSet;
 /// Rows and bytes that a run may read.
 const MAX_ROWS: usize = 8192;
 const MAX_BYTES: usize = 8 << 20;
+/// Prefixes that are read at once, so that they share rounds of requests to a remote store.
+const CONCURRENT_SCANS: usize = 256;
 
 /// Why a run ends early.
 enum DirectAbort {
@@ -179,12 +181,20 @@ impl DirectRun<'_> {
         }
         let mut parts = vec![JoinedColumns { columns: read.columns.iter().map(|(_, of)| new_empty_array(of)).collect(), rows: 0 }];
         let mut owners = Vec::new();
-        for at in wanted {
-            let mut batches = reader.scan(vec![prefix_range(keys.value(at).to_vec())], columns.clone(), None)?;
-            while let Some(batch) = batches.try_next().await? {
+        for group in wanted.chunks(CONCURRENT_SCANS) {
+            let mut batches: Vec<Vec<RecordBatch>> = vec![Vec::new(); group.len()];
+            let mut merged = futures::stream::SelectAll::new();
+            for (place, at) in group.iter().enumerate() {
+                let scan = reader.scan(vec![prefix_range(keys.value(*at).to_vec())], columns.clone(), None)?;
+                merged.push(scan.map_ok(move |batch| (place, batch)));
+            }
+            while let Some((place, batch)) = merged.try_next().await? {
                 self.spend(batch.num_rows(), Some(&batch))?;
-                owners.resize(owners.len() + batch.num_rows(), at as u32);
-                parts.push(JoinedColumns::of(&batch));
+                batches[place].push(batch);
+            }
+            for (at, batches) in group.iter().zip(batches) {
+                owners.resize(owners.len() + batches.iter().map(RecordBatch::num_rows).sum::<usize>(), *at as u32);
+                parts.extend(batches.iter().map(JoinedColumns::of));
             }
         }
         Ok((owners, JoinedColumns::together(parts)?))

@@ -93,6 +93,13 @@ impl FeedRegistry {
         }
         let (updates, reader) = (tail.watch(), tail.reader()?);
         let first = reader.snapshot().first_epoch(reader.desc().id).unwrap_or(reader.epoch());
+        if let FeedStart::After(epoch) = from
+            && self.view.catalog().is_abandoned(reader.desc().id, epoch)
+        {
+            return Err(changes_expired(&reader, epoch)
+                .with_detail("The database was restored to an earlier state.")
+                .with_hint("Start from a snapshot."));
+        }
         let position = match from {
             FeedStart::Now | FeedStart::Snapshot => reader.epoch(),
             FeedStart::Oldest(start) => start.max(first),

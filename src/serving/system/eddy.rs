@@ -1,9 +1,9 @@
 //! `eddy_catalog`: what runs, how far it is, which files it has, what failed.
 
-use super::SystemTableContext;
 use super::eddy_columns::columns_of;
 use super::state::ShardRow;
 use super::table::{LazyTable, LiveTable, flag, int, long, maybe_text, text, time};
+use super::{SystemTableContext, storage};
 use datafusion::catalog::TableProvider;
 use datafusion::scalar::ScalarValue;
 use eddyline_env::clock;
@@ -30,6 +30,8 @@ pub const NAMES: &[&str] = &[
     "barriers",
     "sst_files",
     "compactions",
+    "object_store",
+    "backups",
     "nodes",
     "sessions",
     "settings",
@@ -55,8 +57,10 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
         "freshness" => freshness(ctx),
         "errors" => super::errors::table(ctx),
         "barriers" => barriers(ctx),
-        "sst_files" => sst_files(ctx),
-        "compactions" => compactions(ctx),
+        "sst_files" => storage::sst_files(ctx),
+        "compactions" => LazyTable::fetched(columns_of(name), move |rows| storage::compactions(ctx.system.clone(), rows)),
+        "object_store" => LazyTable::fetched(columns_of(name), move |rows| storage::object_store(ctx.system.clone(), rows)),
+        "backups" => LazyTable::fetched(columns_of(name), move |rows| storage::backups(ctx.system.clone(), rows)),
         "nodes" => nodes(ctx),
         "sessions" => sessions(ctx),
         "settings" => settings(ctx),
@@ -382,45 +386,6 @@ fn barriers(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 ("collect_us", micros(b.collect_us)),
                 ("upload_us", micros(b.upload_us)),
                 ("commit_us", micros(b.commit_us)),
-            ])?;
-        }
-        Ok(())
-    })
-}
-
-fn sst_files(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("sst_files"), move |rows| {
-        let version = ctx.system.version();
-        for (level, files) in version.levels.iter().enumerate() {
-            for file in files {
-                let tables: Vec<String> = file.tables.iter().map(|t| t.table.to_string()).collect();
-                rows.push(&[
-                    ("object", text(&file.object)),
-                    ("level", int(level as i32)),
-                    ("size_bytes", long(file.size_bytes)),
-                    ("rows", long(file.rows)),
-                    ("tombstones", long(file.tombstones)),
-                    ("tables", text(tables.join(", "))),
-                    ("first_epoch", long(file.epochs.0.0)),
-                    ("last_epoch", long(file.epochs.1.0)),
-                ])?;
-            }
-        }
-        Ok(())
-    })
-}
-
-fn compactions(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("compactions"), move |rows| {
-        for c in ctx.system.compactions() {
-            rows.push(&[
-                ("finished_at", time(c.finished_ms)),
-                ("duration_ms", long(c.duration.as_millis() as u64)),
-                ("level", int(c.level as i32)),
-                ("input_files", long(c.input.files)),
-                ("output_files", long(c.output.files)),
-                ("input_bytes", long(c.input.bytes)),
-                ("output_bytes", long(c.output.bytes)),
             ])?;
         }
         Ok(())

@@ -183,7 +183,7 @@ fn pretty_size(bytes: i64) -> String {
     format!("{value} TB")
 }
 
-/// Bytes of files that hold rows of a relation's tables; a file with several tables is shared by rows. `None`: of all relations.
+/// Bytes of a relation's tables in files and in the memtable. `None`: of all relations.
 fn stored_bytes(ctx: &SystemTableContext, relation: Option<i32>) -> Option<i64> {
     let version = ctx.system.version();
     let Some(oid) = relation else {
@@ -192,12 +192,17 @@ fn stored_bytes(ctx: &SystemTableContext, relation: Option<i32>) -> Option<i64> 
     let catalog = ctx.view.catalog();
     let relation = postgres::relation_of(&catalog, oid)?;
     let tables: Vec<_> = catalog.jobs.get(&relation.id.into()).iter().flat_map(|job| &job.graph.tables).map(|t| t.id).collect();
-    let share = |file: &eddyline_protocol::version::SstInfo| {
-        let rows: u64 = file.tables.iter().filter(|t| tables.contains(&t.table)).map(|t| t.rows).sum();
-        (file.size_bytes as f64 * rows as f64 / file.rows.max(1) as f64) as i64
+    let share = |file: &eddyline_protocol::SstInfo| {
+        tables.iter().filter_map(|table| file.part(*table)).map(|part| file.size_of(part).bytes as i64).sum()
     };
     let logged = version.memtable.blocks().filter(|block| tables.contains(&block.table)).map(|block| block.bytes.len() as i64);
     Some(version.files().map(|f| share(f)).chain(logged).sum())
+}
+
+fn index_bytes(ctx: &SystemTableContext, oid: i32) -> Option<i64> {
+    let catalog = ctx.view.catalog();
+    let indexes = catalog.dependents(postgres::relation_of(&catalog, oid)?.id).filter(|dependent| dependent.index.is_some());
+    indexes.map(|index| stored_bytes(ctx, Some(postgres::oid(index)))).sum()
 }
 
 /// Functions that look an object up in the catalog.
@@ -289,8 +294,10 @@ fn of_regclass(ctx: &SystemTableContext, search_path: &[String]) -> Vec<ScalarUD
         define("eddy_to_regclass", DataType::Int32, |_, oid| ScalarValue::Int32(Some(oid))),
         define("pg_table_size", DataType::Int64, size),
         define("pg_relation_size", DataType::Int64, size),
-        define("pg_total_relation_size", DataType::Int64, size),
-        define("pg_indexes_size", DataType::Int64, |_, _| ScalarValue::Int64(Some(0))),
+        define("pg_total_relation_size", DataType::Int64, |ctx, oid| {
+            stored_bytes(ctx, Some(oid)).map(|own| own + index_bytes(ctx, oid).unwrap_or(0)).into()
+        }),
+        define("pg_indexes_size", DataType::Int64, |ctx, oid| index_bytes(ctx, oid).unwrap_or(0).into()),
         define("pg_relation_is_publishable", DataType::Boolean, |_, _| ScalarValue::Boolean(Some(true))),
     ]
 }

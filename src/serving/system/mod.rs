@@ -26,6 +26,7 @@ mod risingwave;
 mod routines;
 mod sequences;
 pub mod state;
+mod storage;
 pub mod table;
 mod types;
 pub mod watermarks;

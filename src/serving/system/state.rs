@@ -3,14 +3,16 @@
 use eddyline_protocol::control::StatsByJob;
 use eddyline_protocol::visibility::HIDDEN;
 use eddyline_protocol::{Catalog, StoreVersion};
-use eddyline_store::compaction_tracker::CompactionRecord;
+use eddyline_store::StoreStats;
+use eddyline_store::backup::BackupInfo;
 use eddyline_types::{DomainId, Epoch, JobId, NodeId, ObjectId, ShardId};
+use futures::future::BoxFuture;
 use std::sync::Arc;
 
-/// Runtime statistics. Methods read memory without blocking, and return nothing for roles that the node lacks.
+/// Runtime statistics. Methods never block, and return nothing for roles that the node lacks.
 pub trait SystemState: Send + Sync + 'static {
-    /// The one method that waits: it fetches the statistics of other nodes' shards, so that a query sees the effects of earlier statements.
-    fn refresh(&self) -> futures::future::BoxFuture<'_, ()> {
+    /// Fetches the statistics of other nodes' shards, so that a query sees the effects of earlier statements.
+    fn refresh(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 
@@ -48,9 +50,14 @@ pub trait SystemState: Send + Sync + 'static {
         Arc::default()
     }
 
-    /// The newest compactions.
-    fn compactions(&self) -> Vec<CompactionRecord> {
-        Vec::new()
+    /// Of every node that answers.
+    fn store_stats(&self) -> BoxFuture<'_, Vec<(NodeId, StoreStats)>> {
+        Box::pin(async { Vec::new() })
+    }
+
+    /// Lists the backups in the object store.
+    fn backups(&self) -> BoxFuture<'_, eddyline_types::Result<Vec<BackupInfo>>> {
+        Box::pin(async { Ok(Vec::new()) })
     }
 
     fn nodes(&self) -> Vec<NodeRow> {

@@ -12,10 +12,11 @@ use datafusion::logical_expr::Expr;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::scalar::ScalarValue;
 use eddyline_types::{Error, Result};
+use futures::future::BoxFuture;
 use std::sync::Arc;
 
 /// Makes all rows of a table.
-type RowGenerator = Arc<dyn Fn(&mut SystemRows) -> Result<()> + Send + Sync>;
+type RowGenerator = Arc<dyn Fn(SystemRows) -> BoxFuture<'static, Result<SystemRows>> + Send + Sync>;
 
 /// A table whose rows are made when it is scanned.
 pub struct LazyTable {
@@ -38,7 +39,15 @@ impl LazyTable {
 
     /// A table of fixed rows, followed by those that `make` pushes.
     pub fn extending(fixed: RecordBatch, make: impl Fn(&mut SystemRows) -> Result<()> + Send + Sync + 'static) -> Arc<dyn TableProvider> {
-        Arc::new(LazyTable { fixed, make: Arc::new(make) })
+        Arc::new(LazyTable { fixed, make: Arc::new(move |mut rows| Box::pin(std::future::ready(make(&mut rows).map(|()| rows)))) })
+    }
+
+    /// A table whose rows need I/O.
+    pub(super) fn fetched<F>(schema: SchemaRef, fetch: impl Fn(SystemRows) -> F + Send + Sync + 'static) -> Arc<dyn TableProvider>
+    where
+        F: Future<Output = Result<SystemRows>> + Send + 'static,
+    {
+        Arc::new(LazyTable { fixed: RecordBatch::new_empty(schema), make: Arc::new(move |rows| Box::pin(fetch(rows))) })
     }
 }
 
@@ -59,8 +68,7 @@ impl TableProvider for LazyTable {
         _: &[Expr],
         _: Option<usize>,
     ) -> DfResult<Arc<dyn ExecutionPlan>> {
-        let mut rows = SystemRows::new(self.schema());
-        (self.make)(&mut rows).map_err(into_datafusion)?;
+        let rows = (self.make)(SystemRows::new(self.schema())).await.map_err(into_datafusion)?;
         let batch = rows.finish().map_err(into_datafusion)?;
         let batches = if self.fixed.num_rows() == 0 { vec![batch] } else { vec![self.fixed.clone(), batch] };
         Ok(MemorySourceConfig::try_new_exec(&[batches], self.schema(), projection.cloned())?)

@@ -66,6 +66,9 @@ pub(crate) async fn first_rows(session: &Session, id: ObjectId) {
 
 /// WAIT: for backfills, and for the snapshots of captured tables.
 pub(crate) async fn wait(session: &mut Session, cancel: &CancelToken) -> Result<StatementOutcome> {
+    if session.frontend.limits().is_read_only {
+        return Err(Error::user(SqlState::READ_ONLY_TRANSACTION, "cannot execute WAIT on a read-only backup, where no jobs run"));
+    }
     let is_busy = |catalog: &Catalog| catalog.jobs.values().any(|job| job.status == JobStatus::Creating);
     while is_busy(&session.catalog()) {
         cancel.check()?;

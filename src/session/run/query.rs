@@ -170,6 +170,10 @@ async fn pin_at(session: &mut Session, reads: &[ObjectId], freshness: ReadFreshn
         Box::pin(settle_asynchronous(&session.frontend, |_| true, cancel)).await?;
     }
     let point = session.frontend.serving().pin_in(&StoredView(&session.view), reads, freshness)?;
+    // A pooled connection outlives the relations that it reads.
+    if session.seen.len() > 2 * point.catalog().relations.len() && !session.transaction.is_open() {
+        session.seen.retain(|job, _| point.catalog().relations.contains_key(&ObjectId::from(*job)));
+    }
     for id in reads {
         let Some(frontier) = point.frontier(*id) else { continue };
         let job = JobId::from(*id);

@@ -31,9 +31,11 @@ pub(crate) async fn verify(session: &Session, cancel: &CancelToken) -> Result<St
 /// Waits for a full compaction of all committed data.
 pub(crate) async fn compact(session: &Session, cancel: &CancelToken) -> Result<StatementOutcome> {
     let store = session.frontend.serving().store().clone();
+    let coordinator = session.frontend.coordinator();
     cancel
         .race(async {
-            store.compact_all().await;
+            coordinator.request_vacuum().await?;
+            store.wait_for_vacuum().await;
             Ok(())
         })
         .await?;

@@ -212,6 +212,7 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
         | CatalogChange::SetCursor { relation, .. }
         | CatalogChange::AdvanceCursor { relation, .. }
         | CatalogChange::SetParallelism { relation, .. } => binder.check_relation_owner(*relation),
+        CatalogChange::ConfirmSink(sink) => binder.check_relation_owner(*sink),
         CatalogChange::SetIncomplete { source, .. } => binder.check_relation_owner(*source),
         CatalogChange::Swap { pairs } => pairs.iter().try_for_each(|(old, _)| binder.check_relation_owner(*old)),
         CatalogChange::Follow { relation, .. } => binder.check_privilege(Privilege::Select, &PrivilegeObject::Relation(*relation)),

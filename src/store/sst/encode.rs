@@ -3,8 +3,8 @@
 //! An IPC block is one encapsulated IPC RecordBatch message: `_key`, then `_epoch` and `_tombstone` if it needs them, then the table's columns.
 //! Keys of one length are stored as FixedSizeBinary: offsets would only repeat that length, and they compress badly.
 
-use super::format::{BlockEntry, HAS_EPOCHS, HAS_TOMBSTONES, IS_PACKED, SstExtent, crc};
-use super::packed::{self, BlockPacker};
+use super::format::{BlockEntry, HAS_EPOCHS, HAS_TOMBSTONES, IS_PACKED, SectionIndex, SstExtent, crc};
+use super::packed::{self, BlockPacker, WideColumns};
 use crate::block::{self, BlockEpochs, SortedBlock};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, FixedSizeBinaryArray, UInt64Array};
 use arrow::buffer::{Buffer, OffsetBuffer};
@@ -15,6 +15,14 @@ use arrow_ipc::{Block as IpcBlock, CompressionType, MetadataVersion};
 use bytes::Bytes;
 use eddyline_types::{Error, Result};
 use std::sync::Arc;
+
+/// The verified bytes of a block.
+#[derive(Clone)]
+pub(crate) struct EncodedBlock {
+    pub bytes: Bytes,
+    /// Its wide columns, if it has any and they were read.
+    pub wide: Option<Bytes>,
+}
 
 /// Encodes blocks; keeps buffers between them.
 pub(crate) struct BlockEncoder {
@@ -60,6 +68,11 @@ impl BlockEncoder {
         })
     }
 
+    /// Where the columns of the last packed block are in the output.
+    pub(crate) fn packed_columns(&self) -> &[std::ops::Range<usize>] {
+        self.packer.as_ref().map_or(&[], |packer| &packer.columns)
+    }
+
     /// Appends an IPC message; returns the length of its metadata.
     fn message(&mut self, block: &SortedBlock, key_len: u32, flags: u8, out: &mut Vec<u8>) -> Result<usize> {
         let mut columns: Vec<ArrayRef> = Vec::with_capacity(block.rows.num_columns() + 3);
@@ -79,9 +92,17 @@ impl BlockEncoder {
 }
 
 /// Decodes a block whose checksum was verified. `columns`: positions in the table's schema, or all. The error says what is wrong.
-pub(crate) fn decode(entry: &BlockEntry, schema: &SchemaRef, columns: Option<&[usize]>, bytes: Bytes) -> Result<SortedBlock, String> {
+pub(crate) fn decode(
+    index: &SectionIndex,
+    number: usize,
+    schema: &SchemaRef,
+    columns: Option<&[usize]>,
+    block: &EncodedBlock,
+) -> Result<SortedBlock, String> {
+    let entry = index.blocks.get(number).ok_or("it is not in the index")?;
+    let bytes = &block.bytes;
     if entry.flags & IS_PACKED != 0 {
-        return packed::decode(entry, schema, columns, &bytes);
+        return packed::decode(entry, schema, columns, bytes, WideColumns { positions: &index.wide_columns, bytes: block.wide.as_deref() });
     }
     let stored = stored_schema(schema, entry.key_len, entry.flags);
     let leading = stored.fields().len() - schema.fields().len();
@@ -91,7 +112,8 @@ pub(crate) fn decode(entry: &BlockEntry, schema: &SchemaRef, columns: Option<&[u
     }
     let body = bytes.len().checked_sub(entry.metadata_len as usize).ok_or("its metadata is longer than the block")?;
     let place = IpcBlock::new(0, entry.metadata_len as i32, body as i64);
-    let batch = decoder.read_record_batch(&place, &Buffer::from(bytes)).map_err(|e| e.to_string())?.ok_or("it holds no rows")?;
+    // Copied: a buffer that is stored uncompressed would keep all bytes of the request alive.
+    let batch = decoder.read_record_batch(&place, &Buffer::from(&bytes[..])).map_err(|e| e.to_string())?.ok_or("it holds no rows")?;
     if batch.num_rows() != entry.rows as usize || batch.num_rows() == 0 {
         return Err(format!("it holds {} rows instead of {}", batch.num_rows(), entry.rows));
     }

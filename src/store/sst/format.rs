@@ -6,8 +6,8 @@ use eddyline_types::{Epoch, TableId};
 
 /// The last eight bytes of a file.
 pub(crate) const MAGIC: [u8; 8] = *b"EDDYSST\n";
-/// The newest version; a reader refuses higher ones by name. Version 1 has no packed blocks.
-pub(crate) const VERSION: u32 = 2;
+/// The newest version; a reader refuses higher ones by name. Version 2 added packed blocks, and version 3 column groups.
+pub(crate) const VERSION: u32 = 3;
 /// Bytes of the tail: footer length, footer checksum, version, magic.
 pub(crate) const TAIL: usize = 4 + 4 + 4 + 8;
 
@@ -17,6 +17,12 @@ pub(crate) struct SstExtent {
     pub offset: u64,
     pub len: u32,
     pub crc: u32,
+}
+
+impl SstExtent {
+    pub(crate) fn range(&self) -> std::ops::Range<u64> {
+        self.offset..self.offset.saturating_add(self.len.into())
+    }
 }
 
 /// The footer's entry for one table.
@@ -64,6 +70,10 @@ pub(crate) struct SectionIndex {
     /// First and last key of each block.
     pub first_keys: Vec<Box<[u8]>>,
     pub last_keys: Vec<Box<[u8]>>,
+    /// Columns that are stored apart from their blocks, so that scans of the others can skip them. Ascending.
+    pub wide_columns: Vec<usize>,
+    /// Where each block has those columns. Empty if there are none.
+    pub wide_parts: Vec<SstExtent>,
 }
 
 /// Checksum of a part.
@@ -141,6 +151,11 @@ impl SectionIndex {
             put_bytes(&mut out, &self.first_keys[i]);
             put_bytes(&mut out, &self.last_keys[i]);
         }
+        if !self.wide_columns.is_empty() {
+            put_u32(&mut out, self.wide_columns.len() as u32);
+            self.wide_columns.iter().for_each(|column| put_u32(&mut out, *column as u32));
+            self.wide_parts.iter().for_each(|part| put_part(&mut out, part));
+        }
         out
     }
 
@@ -160,13 +175,17 @@ impl SectionIndex {
             index.first_keys.push(reader.bytes()?.into());
             index.last_keys.push(reader.bytes()?.into());
         }
+        if !reader.bytes.is_empty() {
+            index.wide_columns = (0..reader.count(4)?).map(|_| reader.u32().map(|column| column as usize)).collect::<Result<_, _>>()?;
+            index.wide_parts = index.blocks.iter().map(|_| reader.part()).collect::<Result<_, _>>()?;
+        }
         reader.end()?;
         Ok(index)
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
         let keys = self.first_keys.iter().chain(&self.last_keys).map(|k| k.len() + 32).sum::<usize>();
-        self.schema.len() + self.blocks.len() * size_of::<BlockEntry>() + keys
+        self.schema.len() + self.blocks.len() * size_of::<BlockEntry>() + size_of_val(&self.wide_parts[..]) + keys
     }
 }
 
@@ -266,6 +285,7 @@ mod tests {
             }],
             first_keys: vec![b"a".to_vec().into()],
             last_keys: vec![b"bc".to_vec().into()],
+            ..SectionIndex::default()
         };
         let bytes = index.encode();
         assert_eq!(SectionIndex::decode(&bytes).unwrap(), index);

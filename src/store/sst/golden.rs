@@ -1,9 +1,8 @@
 //! Golden files: what an earlier version of the program wrote must open for ever. `EDDYLINE_BLESS=1` writes the file of a new format version.
 
-use super::read::SstFile;
+use super::read::{ReadContext, SstFile};
 use super::write::SstBuilder;
 use crate::block::{BlockEpochs, SortedBlock};
-use crate::cache::BlockCache;
 use crate::merge::MergeOptions;
 use crate::source::{BlockSource, FileChain, MergeReader};
 use arrow::array::*;
@@ -68,10 +67,26 @@ fn flat() -> SortedBlock {
     SortedBlock { keys: BinaryArray::from_iter_values((0..120u64).map(u64::to_be_bytes)), rows, ..wide }
 }
 
+/// Table 10, since version 3: two columns that do not compress, around a narrow one.
+fn with_wide_columns() -> SortedBlock {
+    let noise = |seed| -> ArrayRef {
+        let hash = move |row: u8| format!("{:x}", xxhash_rust::xxh3::xxh3_128(&[seed, row]));
+        Arc::new(StringArray::from_iter_values((0..120).map(hash)))
+    };
+    SortedBlock {
+        rows: RecordBatch::try_from_iter([("a", noise(0)), ("n", flat().rows.column(0).clone()), ("b", noise(1))]).unwrap(),
+        ..flat()
+    }
+}
+
 fn build(version: u32) -> (Bytes, SstInfo) {
-    let sizes = crate::upload::SstOptions { block_bytes: if version == 1 { 64 } else { 4096 }, file_bytes: 1 << 20, packs: version > 1 };
+    let sizes = crate::upload::SstOptions { block_bytes: if version == 1 { 64 } else { 4096 }, file_bytes: 1 << 20, format: version };
     let mut builder = SstBuilder::new(sizes).unwrap();
-    for (table, block) in blocks().into_iter().chain((version > 1).then(|| (TableId(9), flat()))) {
+    for (table, block) in blocks()
+        .into_iter()
+        .chain((version > 1).then(|| (TableId(9), flat())))
+        .chain((version > 2).then(|| (TableId(10), with_wide_columns())))
+    {
         builder.start_table(table, &block.rows.schema(), None).unwrap();
         builder.add(block).unwrap();
     }
@@ -81,24 +96,12 @@ fn build(version: u32) -> (Bytes, SstInfo) {
 async fn open(bytes: Bytes, info: SstInfo) -> Arc<SstFile> {
     let objects = ObjectStorage::open("memory://").unwrap();
     objects.put("sst/golden", bytes).await.unwrap();
-    Arc::new(SstFile::new(Arc::new(info), objects, BlockCache::new(1 << 20)))
+    Arc::new(SstFile::new(Arc::new(info), ReadContext::new(objects, 1 << 20, 0)))
 }
 
 async fn values_at(file: &Arc<SstFile>, epoch: u64, reverse: bool, keep_tombstones: bool) -> Vec<(Vec<u8>, i64, bool)> {
     let range = (Bound::Unbounded, Bound::Unbounded);
-    let chain = FileChain {
-        table: TableId(8),
-        files: VecDeque::from([file.clone()]),
-        range: range.clone(),
-        columns: None,
-        schema: None,
-        reverse,
-        ahead: 1,
-        max_ahead: crate::source::MAX_REQUEST_BLOCKS,
-        keep: 1,
-        ready: VecDeque::new(),
-        current: None,
-    };
+    let chain = FileChain { reverse, keep: 1, ..FileChain::new(TableId(8), VecDeque::from([file.clone()]), range.clone()) };
     let visible = Epoch(epoch);
     let options =
         MergeOptions { visible, range, keep_tombstones, reverse, keys: true, batch_rows: 2, slice_rows: 2, epoch: visible, history: None };
@@ -112,21 +115,29 @@ async fn values_at(file: &Arc<SstFile>, epoch: u64, reverse: bool, keep_tombston
 }
 
 async fn check(file: Arc<SstFile>, version: u32) {
+    if version > 2 {
+        let section = file.section(TableId(10)).await.unwrap().unwrap();
+        assert_eq!(section.index.wide_columns, [0, 2]);
+        for columns in [&[0, 1, 2][..], &[1], &[2, 1]] {
+            let read = super::write::join(&file.blocks(&section, 0..section.index.blocks.len(), Some(columns)).await.unwrap()).unwrap();
+            assert_eq!(read.rows, with_wide_columns().rows.project(columns).unwrap());
+        }
+    }
     if version > 1 {
         let section = file.section(TableId(9)).await.unwrap().unwrap();
         assert!(section.index.blocks.iter().all(|block| block.flags & super::format::IS_PACKED != 0));
-        let read = super::write::join(&file.blocks(TableId(9), &section, 0..section.index.blocks.len(), None).await.unwrap()).unwrap();
+        let read = super::write::join(&file.blocks(&section, 0..section.index.blocks.len(), None).await.unwrap()).unwrap();
         assert_eq!((read.keys, read.rows), (flat().keys, flat().rows));
     }
     let expected = &blocks()[0].1;
     let section = file.section(TableId(3)).await.unwrap().unwrap();
     assert_eq!(section.schema, expected.rows.schema());
     let numbers = 0..section.index.blocks.len();
-    let read = file.blocks(TableId(3), &section, numbers, None).await.unwrap();
+    let read = file.blocks(&section, numbers, None).await.unwrap();
     let read = super::write::join(&read).unwrap();
     assert_eq!((&read.keys, &read.rows), (&expected.keys, &expected.rows));
     assert_eq!(read.epoch_range(), (Epoch(77), Epoch(77)));
-    let projected = file.blocks(TableId(3), &section, 0..1, Some(&[10, 0])).await.unwrap();
+    let projected = file.blocks(&section, 0..1, Some(&[10, 0])).await.unwrap();
     assert_eq!(projected[0].rows, expected.rows.slice(0, projected[0].len()).project(&[10, 0]).unwrap());
     assert!(file.section(TableId(4)).await.unwrap().is_none());
 
@@ -151,7 +162,7 @@ async fn check(file: Arc<SstFile>, version: u32) {
 
 #[tokio::test]
 async fn what_is_written_is_read() {
-    for (version, rows) in [(1, 8), (2, 128)] {
+    for (version, rows) in [(1, 8), (2, 128), (3, 248)] {
         let (bytes, info) = build(version);
         assert_eq!((info.rows, info.tombstones, info.epochs), (rows, 1, (Epoch(2), Epoch(77))));
         assert_eq!(bytes[bytes.len() - 12], version as u8);

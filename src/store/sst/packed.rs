@@ -42,6 +42,8 @@ pub(crate) struct BlockPacker {
     skips: Vec<u8>,
     planes: Vec<u8>,
     compressed: Vec<u8>,
+    /// Where the last block's columns are in the output.
+    pub columns: Vec<std::ops::Range<usize>>,
 }
 
 /// Appends the byte at one position of every value. With a constant width this compiles to vector instructions.
@@ -61,6 +63,7 @@ fn half(value: &[u8; 8], at: usize) -> [u8; 4] {
 impl BlockPacker {
     /// Appends a block that is not empty; `key_len` as in [`BlockEntry`].
     pub(crate) fn encode(&mut self, block: &SortedBlock, key_len: usize, out: &mut Vec<u8>) {
+        self.columns.clear();
         self.skips.resize(block.rows.num_columns() + 2, 0);
         match key_len {
             0 => self.variable(&block.keys, 0, out),
@@ -76,6 +79,7 @@ impl BlockPacker {
             self.column(column, number, out);
             let length = (out.len() - start - 4) as u32;
             out[start..start + 4].copy_from_slice(&length.to_le_bytes());
+            self.columns.push(start..out.len());
         }
     }
 
@@ -148,8 +152,21 @@ fn put_bits(bits: &BooleanBuffer, out: &mut Vec<u8>) {
     out.extend_from_slice(&bits.sliced()[..bits.len().div_ceil(8)]);
 }
 
+/// The columns of a block that are stored apart, with their bytes if those were read.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct WideColumns<'a> {
+    pub positions: &'a [usize],
+    pub bytes: Option<&'a [u8]>,
+}
+
 /// Decodes a block whose checksum was verified. `columns`: positions in the table's schema, or all. Nothing refers to `bytes` afterwards.
-pub(crate) fn decode(entry: &BlockEntry, schema: &SchemaRef, columns: Option<&[usize]>, bytes: &[u8]) -> DecodeResult<SortedBlock> {
+pub(crate) fn decode(
+    entry: &BlockEntry,
+    schema: &SchemaRef,
+    columns: Option<&[usize]>,
+    bytes: &[u8],
+    wide: WideColumns<'_>,
+) -> DecodeResult<SortedBlock> {
     let (mut reader, rows) = (SstByteReader { bytes }, entry.rows as usize);
     if rows == 0 || rows > bytes.len().saturating_mul(MAX_RATIO) {
         return Err(format!("it cannot hold {rows} rows"));
@@ -165,7 +182,12 @@ pub(crate) fn decode(entry: &BlockEntry, schema: &SchemaRef, columns: Option<&[u
         _ => BlockEpochs::Each(fixed(&mut reader, rows, size_of::<u64>())?.into()),
     };
     let tombstones = (entry.flags & HAS_TOMBSTONES != 0).then(|| bits(&mut reader, rows)).transpose()?;
-    let stored: Vec<&[u8]> = schema.fields().iter().map(|_| reader.bytes()).collect::<DecodeResult<_>>()?;
+    let mut wide_reader = wide.bytes.map(|bytes| SstByteReader { bytes });
+    let next = |column| match wide.positions.binary_search(&column) {
+        Ok(_) => wide_reader.as_mut().map_or(Ok(&[][..]), SstByteReader::bytes),
+        Err(_) => reader.bytes(),
+    };
+    let stored: Vec<&[u8]> = (0..schema.fields().len()).map(next).collect::<DecodeResult<_>>()?;
     reader.end()?;
     let shown = columns.map_or(Ok(schema.clone()), |columns| schema.project(columns).map(Arc::new)).map_err(|e| e.to_string())?;
     let array = |at: usize| column(stored[columns.map_or(at, |columns| columns[at])], shown.field(at).data_type(), rows);
@@ -273,14 +295,17 @@ mod tests {
         for seed in 0..300 {
             let (block, mut bytes) = (random_block(seed), Vec::new());
             let (entry, schema) = (encoder.encode(&block, &mut bytes).unwrap(), block.rows.schema());
-            let read = decode(&entry, &schema, None, &bytes).unwrap();
+            let read = decode(&entry, &schema, None, &bytes, WideColumns::default()).unwrap();
             assert_eq!((&read.keys, &read.rows, &read.tombstones), (&block.keys, &block.rows, &block.tombstones), "seed {seed}");
             assert!((0..block.len()).all(|row| read.epoch(row) == block.epoch(row)));
-            assert_eq!(decode(&entry, &schema, Some(&[5, 0]), &bytes).unwrap().rows, block.rows.project(&[5, 0]).unwrap());
+            assert_eq!(
+                decode(&entry, &schema, Some(&[5, 0]), &bytes, WideColumns::default()).unwrap().rows,
+                block.rows.project(&[5, 0]).unwrap()
+            );
             for at in (0..bytes.len()).step_by(bytes.len() / 20 + 1) {
-                assert!(decode(&entry, &schema, None, &bytes[..at]).is_err());
+                assert!(decode(&entry, &schema, None, &bytes[..at], WideColumns::default()).is_err());
                 bytes[at] ^= 0x55;
-                assert!(decode(&entry, &schema, None, &bytes).ok().is_none_or(|other| other.len() == block.len()));
+                assert!(decode(&entry, &schema, None, &bytes, WideColumns::default()).ok().is_none_or(|other| other.len() == block.len()));
                 bytes[at] ^= 0x55;
             }
         }

@@ -2,36 +2,68 @@
 //!
 //! An error of kind `Corruption` names object, table and block. Nothing is trusted before its checksum was verified.
 
-use super::encode::{decode, decode_schema};
-use super::format::{FULL_KEY, IS_PACKED, SectionEntry, SectionIndex, SstExtent, TAIL, crc, decode_footer, decode_tail};
+use super::encode::{EncodedBlock, decode, decode_schema};
+use super::format::{FULL_KEY, SectionEntry, SectionIndex, SstExtent, TAIL, crc, decode_footer, decode_tail};
 use crate::block::{SortedBlock, key_prefix};
 use crate::cache::BlockCache;
 use crate::filter::BloomFilter;
+use crate::prefetch::PrefetchBudget;
+use crate::refill::RecentReads;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
+use eddyline_env::{clock, spawn};
 use eddyline_objects::{LocalFile, ObjectStorage};
 use eddyline_protocol::SstInfo;
 use eddyline_types::{Error, ErrorKind, Result, SqlState, TableId};
 use std::ops::{Bound, Range};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::sync::OnceCell;
 
 /// Bytes read from the end of a file when it is opened: usually all metadata of a small file.
 const TAIL_READ: u64 = 16 * 1024;
-/// A file up to this size is read whole if it has many tables, as a flush has: each would otherwise cost three requests.
+/// A file up to this size is read whole if it is remote or has many tables, as a flush has.
 const WHOLE_READ: u64 = 1 << 20;
 const MANY_TABLES: usize = 4;
+/// The same with a disk cache, where it takes no memory.
+pub(crate) const CACHED_WHOLE_READ: u64 = 4 << 20;
+/// Filters and index take about this fraction of a section, and are at its end.
+const METADATA_DIVISOR: u64 = 24;
+/// Adjacent parts are read together up to this size.
+const MAX_READ_BYTES: u64 = 2 << 20;
+/// A remote point read is taken to cost as much as downloading this much. Once a file's misses have cost its size, it is downloaded.
+const MISS_COST_BYTES: u64 = 128 << 10;
 /// Data can be corrupted in transit, so a failed checksum is final only after this many reads.
 const READ_ATTEMPTS: u32 = 3;
+/// How long a reader waits for another one's load of a section.
+const SHARED_LOAD_WAIT: Duration = Duration::from_millis(500);
+
+/// What all files of a store are read with.
+pub(crate) struct ReadContext {
+    pub objects: ObjectStorage,
+    pub cache: BlockCache,
+    pub prefetch: PrefetchBudget,
+    pub recent_reads: RecentReads,
+}
+
+impl ReadContext {
+    pub(crate) fn new(objects: ObjectStorage, cache_bytes: usize, prefetch_bytes: usize) -> Arc<Self> {
+        let cache = BlockCache::new(cache_bytes);
+        let prefetch = PrefetchBudget::new(prefetch_bytes);
+        Arc::new(ReadContext { objects, cache, prefetch, recent_reads: RecentReads::default() })
+    }
+}
 
 /// An open file.
 pub(crate) struct SstFile {
     /// A process-local ID for cache keys.
     id: u64,
     pub info: Arc<SstInfo>,
-    objects: ObjectStorage,
-    cache: BlockCache,
+    pub context: Arc<ReadContext>,
+    misses: AtomicU64,
+    /// Held while a section is loaded, so that concurrent readers share one load.
+    section_loads: Box<[tokio::sync::Mutex<()>]>,
     footer: OnceCell<Vec<SectionEntry>>,
     /// The contents of a small file, which the footer read fetches entirely.
     whole: OnceLock<Bytes>,
@@ -40,6 +72,7 @@ pub(crate) struct SstFile {
 
 /// One table's metadata in a file.
 pub(crate) struct SstSection {
+    pub table: TableId,
     pub schema: SchemaRef,
     pub index: SectionIndex,
     pub filter: BloomFilter,
@@ -53,6 +86,17 @@ impl SstSection {
     pub(crate) fn memory_bytes(&self) -> usize {
         let prefix = self.prefix.as_ref().map_or(0, |(_, filter)| filter.memory_bytes());
         self.index.memory_bytes() + self.filter.memory_bytes() + prefix + size_of_val(&self.last_prefixes[..]) + 1024
+    }
+
+    /// Whether some of these columns (`None`: all) are stored apart.
+    pub(crate) fn has_wide(&self, columns: Option<&[usize]>) -> bool {
+        self.index.wide_columns.iter().any(|wide| columns.is_none_or(|columns| columns.contains(wide)))
+    }
+
+    /// The stored size of a block, with or without its wide columns.
+    pub(crate) fn block_bytes(&self, number: usize, with_wide: bool) -> usize {
+        self.index.blocks[number].part.len as usize
+            + self.index.wide_parts.get(number).filter(|_| with_wide).map_or(0, |part| part.len as usize)
     }
 
     /// The block that holds the key, if any does.
@@ -87,16 +131,51 @@ impl SstSection {
 }
 
 impl SstFile {
-    pub(crate) fn new(info: Arc<SstInfo>, objects: ObjectStorage, cache: BlockCache) -> Self {
+    pub(crate) fn new(info: Arc<SstInfo>, context: Arc<ReadContext>) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         SstFile {
             id: NEXT.fetch_add(1, Ordering::Relaxed),
+            section_loads: (0..=info.tables.len()).map(|_| tokio::sync::Mutex::new(())).collect(),
             info,
-            objects,
-            cache,
+            context,
+            misses: AtomicU64::new(0),
             footer: OnceCell::new(),
             whole: OnceLock::new(),
             local: OnceCell::new(),
+        }
+    }
+
+    /// Whether no read of this file needs the network.
+    pub(crate) fn is_local(&self) -> bool {
+        self.whole.get().is_some() || self.context.objects.is_local(&self.info.object, &(0..self.info.size_bytes))
+    }
+
+    /// Copies the sections of some tables into the disk cache.
+    pub(crate) async fn download(&self, is_wanted: impl Fn(TableId) -> bool) -> Result<()> {
+        if self.is_local() {
+            return Ok(());
+        }
+        let mut ranges = vec![0..self.info.size_bytes];
+        if self.info.size_bytes <= CACHED_WHOLE_READ || !self.info.tables.iter().all(|part| is_wanted(part.table)) {
+            let sections = self.footer().await?;
+            let mut start = 0;
+            let all = sections.iter().map(|entry| (entry.table, std::mem::replace(&mut start, entry.index.range().end)..start));
+            ranges = all.filter(|(table, _)| is_wanted(*table)).map(|(_, range)| range).collect();
+        }
+        self.context.objects.download(&self.info.object, self.info.size_bytes, &ranges).await.map_err(|e| self.missing(e))
+    }
+
+    /// Counts the blocks that point reads fetch from a remote store. See [`MISS_COST_BYTES`].
+    pub(crate) fn count_misses(self: &Arc<Self>, section: &SstSection, numbers: &[usize]) {
+        let objects = &self.context.objects;
+        let size = self.info.size_bytes;
+        let misses = numbers.iter().filter(|number| !objects.is_local(&self.info.object, &section.index.blocks[**number].part.range()));
+        let cost = misses.count() as u64 * MISS_COST_BYTES;
+        let has_room = || objects.disk_cache_stats().is_some_and(|cache| cache.used_bytes + size <= cache.capacity_bytes);
+        if self.misses.fetch_add(cost, Ordering::Relaxed) % size + cost >= size && has_room() {
+            let file = self.clone();
+            // After a failure, reads go on fetching what they need.
+            spawn::task("sst-download", async move { file.download(|_| true).await.ok() });
         }
     }
 
@@ -131,23 +210,40 @@ impl SstFile {
         }
         if !again
             && self.info.size_bytes > TAIL_READ
-            && let Some(file) = self.local.get_or_init(|| self.objects.open_local(&self.info.object)).await
-            && let Some(resident) = self.objects.get_resident(&self.info.object, file, &ranges)?
+            && let Some(file) = self.local.get_or_init(|| self.context.objects.open_local(&self.info.object)).await
+            && let Some(resident) = self.context.objects.get_resident(&self.info.object, file, &ranges)?
         {
             return Ok(resident);
         }
-        self.objects.get_ranges(&self.info.object, self.info.size_bytes, ranges, again).await.map_err(|e| self.missing(e))
+        self.context.objects.get_ranges(&self.info.object, self.info.size_bytes, ranges, again).await.map_err(|e| self.missing(e))
     }
 
-    /// Reads a part and verifies its checksum.
-    async fn part(&self, part: &SstExtent, what: impl Fn() -> String) -> Result<Bytes> {
-        for read in 0..READ_ATTEMPTS {
-            let bytes = self.read(part.offset..part.offset.saturating_add(part.len.into()), read > 0).await?;
-            if crc(&bytes) == part.crc {
-                return Ok(bytes);
+    /// Reads parts concurrently, adjacent ones together, and verifies their checksums. `what` names the part at a position.
+    async fn parts(&self, parts: &[SstExtent], what: impl Fn(usize) -> String) -> Result<Vec<Bytes>> {
+        let mut ranges = Vec::<Range<u64>>::new();
+        let mut places = Vec::with_capacity(parts.len());
+        for part in parts {
+            match ranges.last_mut() {
+                Some(last) if last.end == part.offset && part.range().end - last.start <= MAX_READ_BYTES => last.end = part.range().end,
+                _ => ranges.push(part.range()),
             }
+            let last = ranges.len() - 1;
+            places.push((last, (part.offset - ranges[last].start) as usize));
         }
-        Err(self.corrupt(format!("the checksum of {} is wrong", what())))
+        let read = self.read_all(ranges, false).await?;
+        let mut verified = Vec::with_capacity(parts.len());
+        for (part, (range, at)) in parts.iter().zip(places) {
+            let mut bytes = read[range].slice(at..at + part.len as usize);
+            let mut reads = 1;
+            while crc(&bytes) != part.crc {
+                if reads == READ_ATTEMPTS {
+                    return Err(self.corrupt(format!("the checksum of {} is wrong", what(verified.len()))));
+                }
+                (bytes, reads) = (self.read(part.range(), true).await?, reads + 1);
+            }
+            verified.push(bytes);
+        }
+        Ok(verified)
     }
 
     /// The footer, read once.
@@ -169,7 +265,14 @@ impl SstFile {
         if size < TAIL as u64 {
             return Err(self.corrupt("it is too short"));
         }
-        let wanted = if size <= WHOLE_READ && self.info.tables.len() >= MANY_TABLES { size } else { TAIL_READ };
+        let objects = &self.context.objects;
+        let fills_disk_cache = objects.disk_cache_stats().is_some() && !self.is_local();
+        let wanted = match size {
+            ..=WHOLE_READ if !self.is_local() || self.info.tables.len() >= MANY_TABLES => size,
+            ..=CACHED_WHOLE_READ if fills_disk_cache => size,
+            _ if fills_disk_cache => size / METADATA_DIVISOR,
+            _ => TAIL_READ,
+        };
         let end = self.read(size.saturating_sub(wanted)..size, again).await?;
         let (rest, tail) = end.split_at_checked(end.len().wrapping_sub(TAIL)).ok_or_else(|| self.corrupt("it is too short"))?;
         let (len, sum) = decode_tail(tail).map_err(|e| self.corrupt(e))?;
@@ -182,7 +285,7 @@ impl SstFile {
             return Err(self.corrupt("the checksum of its footer is wrong"));
         }
         let sections = decode_footer(&bytes).map_err(|e| self.corrupt(format!("its footer cannot be read, {e}")))?;
-        if end.len() as u64 == size {
+        if end.len() as u64 == size && size <= WHOLE_READ {
             // If the cell is already set, it has the same bytes.
             let _ = self.whole.set(end);
         }
@@ -191,17 +294,32 @@ impl SstFile {
 
     /// A table's metadata, through the cache; `None` if the file has nothing of the table.
     pub(crate) async fn section(&self, table: TableId) -> Result<Option<Arc<SstSection>>> {
-        let Some(entry) = self.footer().await?.iter().find(|s| s.table == table) else { return Ok(None) };
+        let sections = self.footer().await?;
+        let Ok(at) = sections.binary_search_by_key(&table, |entry| entry.table) else { return Ok(None) };
+        let entry = &sections[at];
         let key = (self.id, entry.index.offset);
-        if let Some(section) = self.cache.section(key) {
+        if let Some(section) = self.context.cache.section(key) {
             return Ok(Some(section));
         }
-        let bytes = self.part(&entry.index, || format!("the index of table {table}")).await?;
+        let lock = &self.section_loads[at % self.section_loads.len()];
+        // The holder may be a stream that nobody polls.
+        let _loading = match lock.try_lock() {
+            Ok(guard) => Some(guard),
+            Err(_) => Box::pin(clock::timeout(SHARED_LOAD_WAIT, lock.lock())).await,
+        };
+        if self.context.cache.contains(key)
+            && let Some(section) = self.context.cache.section(key)
+        {
+            return Ok(Some(section));
+        }
+        let parts: Vec<SstExtent> = entry.filters.iter().map(|(_, part)| *part).chain([entry.index]).collect();
+        let what = |at| format!("{} of table {table}", if at < entry.filters.len() { "a filter" } else { "the index" });
+        let mut read = Box::pin(self.parts(&parts, what)).await?;
+        let bytes = read.pop().unwrap_or_default();
         let index = SectionIndex::decode(&bytes).map_err(|e| self.corrupt(format!("the index of table {table} cannot be read, {e}")))?;
         let schema = decode_schema(&index.schema).map_err(|e| self.corrupt(format!("the schema of table {table} cannot be read: {e}")))?;
         let (mut full, mut prefix) = (None, None);
-        for (covers, part) in &entry.filters {
-            let bytes = self.part(part, || format!("a filter of table {table}")).await?;
+        for ((covers, _), bytes) in entry.filters.iter().zip(read) {
             let filter =
                 BloomFilter::from_bytes(&bytes).ok_or_else(|| self.corrupt(format!("a filter of table {table} cannot be read")))?;
             match *covers {
@@ -211,86 +329,50 @@ impl SstFile {
         }
         let filter = full.ok_or_else(|| self.corrupt(format!("table {table} has no filter")))?;
         let last_prefixes = index.last_keys.iter().map(|key| key_prefix(key)).collect();
-        let section = Arc::new(SstSection { schema, index, filter, prefix, last_prefixes });
-        self.cache.insert_section(key, &section);
+        let section = Arc::new(SstSection { table, schema, index, filter, prefix, last_prefixes });
+        self.context.cache.insert_section(key, &section);
         Ok(Some(section))
-    }
-
-    /// Reads whole blocks and keeps them in memory; each run of them is one request.
-    pub(crate) async fn blocks_to_keep(
-        &self,
-        table: TableId,
-        section: &SstSection,
-        runs: Vec<Range<usize>>,
-    ) -> Result<Vec<Arc<SortedBlock>>> {
-        let mut kept = vec![];
-        for (run, pieces) in runs.iter().zip(self.pieces(table, section, &runs).await?) {
-            for (number, bytes) in run.clone().zip(pieces) {
-                // A copy of its own: a buffer that is stored uncompressed would keep the whole request's bytes alive.
-                let is_copied = section.index.blocks[number].flags & IS_PACKED != 0;
-                let bytes = if run.len() == 1 || is_copied { bytes } else { Bytes::copy_from_slice(&bytes) };
-                let block = Arc::new(self.decode(table, section, number, None, bytes)?);
-                self.cache.insert_block((self.id, section.index.blocks[number].part.offset), &block);
-                kept.push(block);
-            }
-        }
-        Ok(kept)
     }
 
     /// A whole block if it is in memory.
     pub(crate) fn cached_block(&self, section: &SstSection, number: usize) -> Option<Arc<SortedBlock>> {
-        self.cache.block((self.id, section.index.blocks[number].part.offset))
+        self.context.cache.block((self.id, section.index.blocks[number].part.offset))
     }
 
-    /// Reads columns of adjacent blocks in one request, bypassing the cache.
-    pub(crate) async fn blocks(
+    pub(crate) fn is_block_cached(&self, section: &SstSection, number: usize) -> bool {
+        self.context.cache.contains((self.id, section.index.blocks[number].part.offset))
+    }
+
+    /// Reads columns of adjacent blocks, bypassing the block cache.
+    pub(crate) async fn blocks(&self, section: &SstSection, numbers: Range<usize>, columns: Option<&[usize]>) -> Result<Vec<SortedBlock>> {
+        let encoded = self.fetch(section, &Vec::from_iter(numbers.clone()), section.has_wide(columns)).await?;
+        numbers.zip(encoded).map(|(number, block)| self.decode(section, number, columns, &block)).collect()
+    }
+
+    /// Reads blocks by ascending number, in one round of requests.
+    pub(crate) async fn fetch(&self, section: &SstSection, numbers: &[usize], with_wide: bool) -> Result<Vec<EncodedBlock>> {
+        let wide = numbers.iter().filter(|_| with_wide).filter_map(|number| section.index.wide_parts.get(*number).copied());
+        let parts: Vec<SstExtent> = numbers.iter().map(|number| section.index.blocks[*number].part).chain(wide).collect();
+        let mut read = self.parts(&parts, |at| format!("block {} of table {}", numbers[at % numbers.len()], section.table)).await?;
+        let mut wide = read.split_off(numbers.len()).into_iter();
+        Ok(read.into_iter().map(|bytes| EncodedBlock { bytes, wide: wide.next() }).collect())
+    }
+
+    /// Decodes a whole block and puts it into the cache.
+    pub(crate) fn decode_and_cache(&self, section: &SstSection, number: usize, block: &EncodedBlock) -> Result<Arc<SortedBlock>> {
+        let block = Arc::new(self.decode(section, number, None, block)?);
+        self.context.cache.insert_block((self.id, section.index.blocks[number].part.offset), &block);
+        Ok(block)
+    }
+
+    pub(crate) fn decode(
         &self,
-        table: TableId,
         section: &SstSection,
-        numbers: Range<usize>,
+        number: usize,
         columns: Option<&[usize]>,
-    ) -> Result<Vec<SortedBlock>> {
-        let pieces = self.pieces(table, section, std::slice::from_ref(&numbers)).await?;
-        numbers.zip(pieces.into_iter().flatten()).map(|(number, bytes)| self.decode(table, section, number, columns, bytes)).collect()
-    }
-
-    /// The bytes of each block of runs of blocks, verified.
-    async fn pieces(&self, table: TableId, section: &SstSection, runs: &[Range<usize>]) -> Result<Vec<Vec<Bytes>>> {
-        let range = |run: &Range<usize>| match &section.index.blocks[run.clone()] {
-            [first, .., last] => first.part.offset..last.part.offset.saturating_add(last.part.len.into()),
-            [only] => only.part.offset..only.part.offset.saturating_add(only.part.len.into()),
-            [] => 0..0,
-        };
-        let read = self.read_all(runs.iter().map(range).collect(), false).await?;
-        let mut pieces = Vec::with_capacity(runs.len());
-        for (run, bytes) in runs.iter().zip(read) {
-            pieces.push(self.cut(table, section, run.clone(), &bytes).await?);
-        }
-        Ok(pieces)
-    }
-
-    /// Splits `bytes` into adjacent blocks and verifies their checksums.
-    async fn cut(&self, table: TableId, section: &SstSection, numbers: Range<usize>, bytes: &Bytes) -> Result<Vec<Bytes>> {
-        let parts = &section.index.blocks[numbers.clone()];
-        let start = parts.first().map_or(0, |first| first.part.offset);
-        let mut pieces = Vec::with_capacity(parts.len());
-        for (number, entry) in numbers.zip(parts) {
-            let at = entry.part.offset.checked_sub(start).and_then(|at| usize::try_from(at).ok());
-            let end = at.and_then(|at| at.checked_add(entry.part.len as usize)).filter(|end| *end <= bytes.len());
-            let (Some(at), Some(end)) = (at, end) else {
-                return Err(self.corrupt(format!("block {number} of table {table} is out of order")));
-            };
-            let piece = bytes.slice(at..end);
-            pieces.push(match crc(&piece) == entry.part.crc {
-                true => piece,
-                false => self.part(&entry.part, || format!("block {number} of table {table}")).await?,
-            });
-        }
-        Ok(pieces)
-    }
-
-    fn decode(&self, table: TableId, section: &SstSection, number: usize, columns: Option<&[usize]>, bytes: Bytes) -> Result<SortedBlock> {
-        decode(&section.index.blocks[number], &section.schema, columns, bytes)
-            .map_err(|e| self.corrupt(format!("block {number} of table {table} cannot be read: {e}")))
+        block: &EncodedBlock,
+    ) -> Result<SortedBlock> {
+        decode(&section.index, number, &section.schema, columns, block)
+            .map_err(|e| self.corrupt(format!("block {number} of table {} cannot be read: {e}", section.table)))
     }
 }

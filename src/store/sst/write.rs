@@ -1,7 +1,8 @@
 //! Building a file: sections in table order, rows in key order, cut into blocks.
 
 use super::encode::{BlockEncoder, check_schema, encode_schema};
-use super::format::{FULL_KEY, SectionEntry, SectionIndex, SstExtent, VERSION, crc, encode_footer};
+use super::format::{FULL_KEY, IS_PACKED, SectionEntry, SectionIndex, SstExtent, crc, encode_footer};
+use super::wide::WideColumnWriter;
 use crate::block::{BlockEpochs, SortedBlock};
 use crate::filter::{self, BloomFilter};
 use crate::upload::SstOptions;
@@ -9,7 +10,7 @@ use arrow::compute::{concat, concat_batches};
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_protocol::SstInfo;
-use eddyline_protocol::version::SstTable;
+use eddyline_protocol::version::{SectionSize, SstTable};
 use eddyline_types::{Epoch, Error, Result, TableId};
 
 /// Rows of a block at most, however narrow they are: point reads pay for the whole block.
@@ -31,6 +32,9 @@ pub(crate) struct SstBuilder {
 struct SectionBuilder {
     table: TableId,
     index: SectionIndex,
+    /// The file's size and tombstones before this section.
+    start: SectionSize,
+    wide: WideColumnWriter,
     hashes: Vec<u64>,
     /// The prefix length and the hashes for the prefix filter.
     prefix: Option<(usize, Vec<u64>)>,
@@ -51,7 +55,7 @@ impl SstBuilder {
     pub(crate) fn with_room(sizes: SstOptions, room: usize) -> Result<Self> {
         Ok(SstBuilder {
             sizes,
-            encoder: BlockEncoder::new(sizes.packs)?,
+            encoder: BlockEncoder::new(sizes.format >= 2)?,
             out: Vec::with_capacity(room),
             sections: vec![],
             tables: vec![],
@@ -72,6 +76,8 @@ impl SstBuilder {
             table,
             index: SectionIndex { schema: encode_schema(schema), ..SectionIndex::default() },
             hashes: vec![],
+            start: SectionSize { bytes: self.out.len() as u64, tombstones: self.tombstones },
+            wide: WideColumnWriter::default(),
             prefix: prefix.map(|bytes| (bytes, vec![])),
             rows: 0,
             pending: vec![],
@@ -101,7 +107,7 @@ impl SstBuilder {
 
     /// Bytes written so far: tells when to begin another file.
     pub(crate) fn size(&self) -> usize {
-        self.out.len()
+        self.out.len() + self.current.as_ref().map_or(0, |section| section.wide.buffered_bytes())
     }
 
     /// Writes one block of about `block_rows` rows from the front of the pending rows.
@@ -141,7 +147,11 @@ impl SstBuilder {
         if section.index.last_keys.last().is_some_and(|k| **k >= *block.key(0)) {
             return Err(Error::internal(format!("keys of table {} are not ascending in a new file", section.table)));
         }
-        let entry = self.encoder.encode(block, &mut self.out)?;
+        let mut entry = self.encoder.encode(block, &mut self.out)?;
+        if self.sizes.format >= 3 && entry.flags & IS_PACKED != 0 && section.index.blocks.is_empty() && block.len() >= section.block_rows {
+            section.wide.choose(&entry, self.encoder.packed_columns());
+        }
+        section.wide.split(&mut entry, self.encoder.packed_columns(), &mut self.out);
         section.index.first_keys.push(block.key(0).into());
         section.index.last_keys.push(block.key(last).into());
         section.hashes.extend((0..block.len()).map(|row| filter::hash(block.key(row))));
@@ -164,14 +174,19 @@ impl SstBuilder {
         while self.current.as_ref().is_some_and(|s| s.pending_rows > 0) {
             self.cut()?;
         }
-        let Some(section) = self.current.take() else { return Ok(()) };
+        let Some(mut section) = self.current.take() else { return Ok(()) };
+        section.wide.flush(&mut self.out);
+        (section.index.wide_columns, section.index.wide_parts) = (section.wide.columns, section.wide.parts);
         let (Some(first), Some(last)) = (section.index.first_keys.first(), section.index.last_keys.last()) else { return Ok(()) };
-        self.tables.push(SstTable { table: section.table, first_key: first.to_vec(), last_key: last.to_vec(), rows: section.rows });
         let mut filters = vec![(FULL_KEY, self.append(&BloomFilter::build(&section.hashes).to_bytes()))];
         if let Some((bytes, hashes)) = &section.prefix {
             filters.push((*bytes as u32, self.append(&BloomFilter::build(hashes).to_bytes())));
         }
         let index = self.append(&section.index.encode());
+        let size =
+            SectionSize { bytes: self.out.len() as u64 - section.start.bytes, tombstones: self.tombstones - section.start.tombstones };
+        let size = (self.sizes.format >= 3).then_some(size);
+        self.tables.push(SstTable { table: section.table, first_key: first.to_vec(), last_key: last.to_vec(), rows: section.rows, size });
         self.sections.push(SectionEntry { table: section.table, rows: section.rows, index, filters });
         Ok(())
     }
@@ -186,7 +201,7 @@ impl SstBuilder {
     pub(crate) fn finish(mut self, object: String) -> Result<Option<(Bytes, SstInfo)>> {
         self.finish_table()?;
         let Some(epochs) = self.epochs else { return Ok(None) };
-        self.out.extend_from_slice(&encode_footer(&self.sections, if self.sizes.packs { VERSION } else { 1 }));
+        self.out.extend_from_slice(&encode_footer(&self.sections, self.sizes.format));
         let info = SstInfo {
             object,
             size_bytes: self.out.len() as u64,

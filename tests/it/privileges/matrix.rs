@@ -184,6 +184,8 @@ const TABLES: &[(&str, Visible)] = &[
     ("barriers", Visible::All),
     ("sst_files", Visible::All),
     ("compactions", Visible::All),
+    ("object_store", Visible::All),
+    ("backups", Visible::All),
     ("nodes", Visible::All),
     ("sessions", Visible::Rows("\"user\" = 'u'")),
     ("settings", Visible::All),

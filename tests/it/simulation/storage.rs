@@ -1,4 +1,4 @@
-//! Small worlds for the durability invariant: a standalone server, or one meta node with two compute and compactor nodes.
+//! Small worlds for the durability invariant: a standalone server, or one meta node with two compute and compactor nodes and a third compactor.
 //!
 //! Garbage collection runs every second with no grace period, so only the fence protects files. Besides [`IoFaults`], processes are killed
 //! and frozen, clocks step, and a frozen server is replaced from its backup. No committed version may name a missing file, no acknowledged
@@ -16,6 +16,7 @@ use eddyline_env::{clock, spawn};
 use eddyline_objects::ObjectStorage;
 use eddyline_protocol::node::NodeRole;
 use eddyline_rpc::RpcTransport;
+use eddyline_store::backup;
 use eddyline_types::{Error, Result, SqlState};
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -78,7 +79,11 @@ impl World {
 
     /// Starts a node, and starts it again whenever it exits.
     fn supervise(self: &Arc<Self>, node: &'static str, restore: Option<String>) {
-        let roles = if node == "main" { vec![NodeRole::Meta, NodeRole::Frontend] } else { vec![NodeRole::Compute, NodeRole::Compactor] };
+        let roles = match node {
+            "main" => vec![NodeRole::Meta, NodeRole::Frontend],
+            "worker3" => vec![NodeRole::Compactor],
+            _ => vec![NodeRole::Compute, NodeRole::Compactor],
+        };
         let cluster =
             ClusterConfig { roles, meta: vec!["main".into()], listen: ([0, 0, 0, 0], 0).into(), advertise: node.into(), tls: None };
         let (cluster, parallelism) = if self.is_cluster { (Some(cluster), 2) } else { (None, 1) };
@@ -87,6 +92,7 @@ impl World {
             parallelism,
             restore,
             flush_interval: self.flush_interval,
+            backup_interval: SECOND * 3,
             ..super::nodes::config(&self.dir.path().join(node))
         };
         std::fs::create_dir_all(&config.data_dir).expect("a directory");
@@ -138,7 +144,7 @@ impl World {
             if n % 11 == 3 && client.query(&format!("ALTER SYSTEM BACKUP 'b{n}'")).await.is_ok() {
                 let mut ledger = ledger.lock();
                 ledger.backup = Some((format!("b{n}"), ledger.acknowledged.clone()));
-            } else if n % 7 == 5 && !self.is_cluster {
+            } else if n % 7 == 5 {
                 let _ = client.query("VACUUM FULL").await;
             }
         }
@@ -214,6 +220,15 @@ impl World {
         Ok(())
     }
 
+    /// The last automatic backup catches up with the files of the committed version.
+    async fn check_automatic_backup(&self) -> Result<()> {
+        let newest = backup::list(&self.objects).await?.into_iter().rfind(|backup| backup.is_automatic);
+        let (saved, _) = backup::read(&self.objects, &newest.ok_or_else(|| Error::unavailable("no automatic backup"))?.name).await?;
+        let version = self.core().ok_or_else(|| Error::unavailable("the server is not running"))?.version();
+        let is_current = version.files().all(|file| saved.objects.contains(&file.object));
+        is_current.then_some(()).ok_or_else(|| Error::unavailable("the automatic backup is behind"))
+    }
+
     async fn check_no_garbage(&self) -> Result<()> {
         for backup in self.names("backups/").await {
             self.objects.delete(&backup).await?;
@@ -239,10 +254,11 @@ async fn play(seed: u64) -> FaultCounts {
     let faults = IoFaults::new(seed, [5, 15, 40][random.random_range(0..3)], longest);
     let (listeners, ledger, is_writing, committed, history) = Default::default();
     let (objects, is_cluster, next_row) = (ObjectStorage::open(&url).expect("a store"), seed.is_multiple_of(2), AtomicU64::new(1));
+    let objects = if seed % 7 > 3 { objects.as_if_remote() } else { objects };
     let flush_interval = SECOND * [0, 1, 1, 2, 5][random.random_range(0..5)];
     let world =
         Arc::new(World { dir, flush_interval, objects, faults, listeners, is_cluster, ledger, next_row, is_writing, committed, history });
-    let mut nodes = if is_cluster { vec!["main", "worker1", "worker2"] } else { vec!["main"] };
+    let mut nodes = if is_cluster { vec!["main", "worker1", "worker2", "worker3"] } else { vec!["main"] };
     nodes.iter().for_each(|node| world.supervise(node, None));
     world.eventually(async || world.query(SCHEMA).await.map(drop)).await;
 
@@ -262,9 +278,9 @@ async fn play(seed: u64) -> FaultCounts {
     world.eventually(async || world.check_rows().await).await;
     let backup = world.ledger.lock().lock().backup.clone();
     if let Some((name, _)) = backup {
-        let needed = eddyline_store::backup::read(&world.objects, &name).await.expect("an acknowledged backup").objects;
-        assert!(needed.is_subset(&world.names("sst/").await), "backup {name} names missing files");
+        backup::read(&world.objects, &name).await.expect("an acknowledged backup with all its files");
     }
+    world.eventually(async || world.check_automatic_backup().await).await;
     // A predecessor goes on writing until it notices the takeover, with numbers that the fence reaches only later.
     if !nodes.contains(&"successor") {
         world.eventually(async || world.check_no_garbage().await).await;

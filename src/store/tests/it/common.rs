@@ -29,7 +29,8 @@ pub fn table_desc(id: u32) -> TableDesc {
 }
 
 pub fn text(value: i64) -> String {
-    format!("text of {value}")
+    // Incompressible, so that it often is a wide column.
+    format!("text {:x}", xxhash_rust::xxh3::xxh3_128(&value.to_le_bytes()))
 }
 
 pub fn keys(keys: &[Vec<u8>]) -> BinaryArray {
@@ -54,16 +55,32 @@ pub struct StoreFixture {
     pub objects: ObjectStorage,
     faulty: Option<ObjectStorage>,
     label: String,
+    disk_cache: Option<(tempfile::TempDir, u64)>,
     config: StoreConfig,
     tables: Vec<TableDesc>,
+}
+
+/// With `EDDYLINE_TEST_STORE`, a URL with options such as that of an emulator, each store in memory becomes a new folder there.
+fn replaced(url: &str) -> String {
+    match std::env::var("EDDYLINE_TEST_STORE") {
+        Ok(store) if url.starts_with("memory:") => store.replacen('?', &format!("/{:x}?", eddyline_env::random::next_u64()), 1),
+        _ => url.to_owned(),
+    }
 }
 
 const POINTS: [&str; 5] = ["objects.put", "objects.put.done", "objects.get", "objects.list", "objects.delete"];
 
 impl StoreFixture {
     pub fn new(url: &str, config: StoreConfig, tables: Vec<TableDesc>) -> Self {
-        let label = url.strip_prefix("memory://").unwrap_or_default().to_owned();
-        StoreFixture { objects: ObjectStorage::open(url).unwrap(), faulty: None, label, config, tables }
+        let url = replaced(url);
+        let label = url.split_once("://").and_then(|(_, rest)| rest.split('/').next()).unwrap_or_default().to_owned();
+        StoreFixture { objects: ObjectStorage::open(&url).unwrap(), faulty: None, disk_cache: None, label, config, tables }
+    }
+
+    /// The same as a remote store, perhaps with a disk cache of some size.
+    pub fn remote(self, cache_bytes: Option<u64>) -> Self {
+        let objects = if self.objects.is_remote() { self.objects.clone() } else { self.objects.as_if_remote() };
+        StoreFixture { objects, disk_cache: cache_bytes.map(|bytes| (tempfile::tempdir().unwrap(), bytes)), ..self }
     }
 
     /// The same, with faults in a share (of 1000) of all requests.
@@ -81,7 +98,11 @@ impl StoreFixture {
 
     pub async fn open(&self, version: Arc<StoreVersion>) -> Store {
         let objects = self.faulty.as_ref().unwrap_or(&self.objects);
-        let store = Store::open(objects.clone(), self.config.clone(), version).await.unwrap();
+        let objects = match &self.disk_cache {
+            Some((folder, bytes)) => objects.clone().with_disk_cache(folder.path(), Some(*bytes)).await.unwrap(),
+            None => objects.clone(),
+        };
+        let store = Store::open(objects, self.config.clone(), version).await.unwrap();
         self.tables.iter().for_each(|t| store.register(t));
         store
     }
@@ -152,6 +173,7 @@ pub fn random_scan(
         reverse: rng.random_range(0..2) == 0,
         limit: [None, None, Some(rng.random_range(0..30))][rng.random_range(0..3usize)],
         with_keys: rng.random_range(0..2) == 0,
+        read_ahead: None,
     };
     let low = |key: &Vec<u8>| match &options.range.0 {
         Bound::Unbounded => true,

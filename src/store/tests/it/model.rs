@@ -3,16 +3,22 @@
 
 use crate::common;
 use crate::common::{KeyValueRow, StoreFixture, table_desc};
+use arrow::array::AsArray;
+use arrow::datatypes::Int64Type;
 use eddyline_env::failpoint::{self, FailpointAction};
 use eddyline_env::random::seeded;
 use eddyline_objects::ObjectStorage;
+use eddyline_protocol::version::VacuumStep;
 use eddyline_protocol::{StoreVersion, VersionDelta};
-use eddyline_store::{Store, StoreConfig, StoreSnapshot};
+use eddyline_store::compaction::PlannedCompaction;
+use eddyline_store::{ReadAhead, ScanOptions, Store, StoreConfig, StoreSnapshot};
 use eddyline_types::{Epoch, ErrorKind, Result, TableId};
+use futures::TryStreamExt;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::Future;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -42,6 +48,10 @@ struct StoreModel {
     /// Snapshots that must not change, with what they show.
     held: Vec<(StoreSnapshot, ModelRows, [u64; 2], [Vec<u64>; 2])>,
     faulty: bool,
+    /// Compactions that have run. They commit in any order.
+    compactions: Vec<(PlannedCompaction, VersionDelta)>,
+    /// Of the paged scan of each table: its prefetching and the last key.
+    pages: BTreeMap<u32, (ReadAhead, Option<Vec<u8>>)>,
 }
 
 impl StoreModel {
@@ -62,6 +72,8 @@ impl StoreModel {
             commits: Default::default(),
             horizon: 0,
             held: vec![],
+            compactions: vec![],
+            pages: BTreeMap::new(),
             faulty,
         }
     }
@@ -105,6 +117,7 @@ impl StoreModel {
                 self.horizon = self.rng.random_range(self.horizon..=self.clock);
                 self.store.forget_before(Epoch(self.horizon));
             }
+            98 => self.apply(&VersionDelta { vacuum: Some(VacuumStep::Request), ..VersionDelta::default() }),
             _ => {}
         }
         self.fixture.clear();
@@ -180,18 +193,36 @@ impl StoreModel {
         self.forget_uncommitted(domain);
     }
 
+    fn apply(&mut self, delta: &VersionDelta) {
+        self.version = common::commit(&self.store, delta);
+    }
+
     async fn compact(&mut self) {
         let store = self.store.clone();
-        let Some(result) = self.unless_it_crashes(store.compact_once()).await else { return };
-        match result {
-            Ok(Some(_)) if self.chance(15) => self.store.abandon(),
-            Ok(Some(delta)) => {
-                self.version = Arc::new(self.version.apply(&delta).expect("only compactions remove files, and one runs at a time"));
-                self.store.install(self.version.clone());
+        if let Some(planned) = store.plan_compaction() {
+            match self.unless_it_crashes(planned.run(&store)).await {
+                Some(Ok(delta)) if self.chance(85) => self.compactions.push((planned, delta)),
+                Some(Err(e)) => assert!(self.faulty, "{e}"),
+                _ => {}
             }
-            Ok(None) => {}
-            Err(e) => assert!(self.faulty, "{e}"),
         }
+        for (planned, delta) in std::mem::take(&mut self.compactions).into_iter().rev() {
+            // Long merges take longer.
+            let has_level_0 = self.version.levels.iter().take(1).flatten().any(|file| delta.removed.contains(&file.object));
+            if self.chance(if has_level_0 { 80 } else { 30 }) { self.apply(&delta) } else { self.compactions.push((planned, delta)) }
+        }
+    }
+
+    /// Reads the next page of a scan that goes on through all changes.
+    async fn check_page(&mut self, table: u32, epoch: u64) {
+        let (read_ahead, after) = self.pages.remove(&table).unwrap_or_default();
+        let expected: Vec<_> = shown(&self.rows, table, epoch).into_iter().filter(|(key, _)| Some(key) > after.as_ref()).take(17).collect();
+        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let snapshot = self.store.snapshot();
+        let options =
+            ScanOptions { range, limit: Some(17), with_keys: true, read_ahead: Some(read_ahead.clone()), ..ScanOptions::default() };
+        assert_eq!(with_retries(|| common::scan(&snapshot, table, epoch, options.clone())).await, expected);
+        self.pages.extend(expected.last().map(|(key, _)| (table, (read_ahead, Some(key.clone())))));
     }
 
     /// Checkpoints and a compaction may commit between the upload of a flush and its commit.
@@ -238,6 +269,7 @@ impl StoreModel {
         // Reopen from the committed version alone.
         self.version = Arc::new(self.version.as_ref().clone());
         self.held.clear();
+        self.compactions.clear();
         self.store = open(&self.fixture, &self.version, self.horizon).await;
         self.forget_uncommitted(0);
         self.forget_uncommitted(1);
@@ -262,6 +294,9 @@ impl StoreModel {
         let epoch = pick_epoch(&mut self.rng, self.committed[domain], &self.open[domain]);
         let snapshot = self.store.snapshot();
         check_read(&mut self.rng, &snapshot, &shown(&self.rows, table, epoch), table, epoch).await;
+        if self.chance(20) {
+            self.check_page(table, epoch).await;
+        }
         if self.committed[domain] > 0 {
             let old = snapshot.get(TableId(table), Epoch(self.committed[domain] - 1), &common::keys(&[]), None).await;
             assert_eq!(old.unwrap_err().kind(), eddyline_types::ErrorKind::Conflict);
@@ -355,8 +390,15 @@ async fn check_read(rng: &mut SmallRng, snapshot: &StoreSnapshot, all: &[(Vec<u8
     let expected: Vec<i64> = all.iter().filter(|(key, _)| prefixes.iter().any(|p| key.starts_with(p))).map(|(_, value)| *value).collect();
     let keys = common::keys(&prefixes);
     let got = with_retries(|| snapshot.get_prefixes(TableId(table), Epoch(epoch), &keys, usize::MAX)).await.unwrap();
-    let got = arrow::array::AsArray::as_primitive::<arrow::datatypes::Int64Type>(got.column(0)).values().to_vec();
+    let got = got.column(0).as_primitive::<Int64Type>().values().to_vec();
     assert_eq!(got, expected, "rows of table {table} at {epoch} by {prefixes:?}");
+
+    let ranges: Vec<_> = prefixes.iter().cloned().map(eddyline_types::key::prefix_range).collect();
+    let options = ScanOptions { columns: Some(vec![0]), ..ScanOptions::default() };
+    let batches: Vec<_> =
+        with_retries(|| snapshot.scan_ranges(TableId(table), Epoch(epoch), ranges.clone(), options.clone()).try_collect()).await;
+    let got: Vec<i64> = batches.iter().flat_map(|batch| batch.column(0).as_primitive::<Int64Type>().values().to_vec()).collect();
+    assert_eq!(got, expected, "ranges of table {table} at {epoch} by {prefixes:?}");
 }
 
 async fn run(seed: u64, steps: usize, fixture: StoreFixture, faulty: bool) {
@@ -366,6 +408,7 @@ async fn run(seed: u64, steps: usize, fixture: StoreFixture, faulty: bool) {
     }
     // In the end: no garbage but what is pending, and every file of the version is there.
     world.held.clear();
+    world.compactions.clear();
     world.discard(0);
     world.discard(1);
     // The first pass cannot close compactions of the current version.
@@ -413,6 +456,8 @@ fn config() -> StoreConfig {
         flush_interval: std::time::Duration::from_secs(1),
         logged_checkpoint_bytes: 6_000,
         memtable_bytes: 12_000,
+        prefetch_bytes: 6_000,
+        compaction_slots: 3,
     }
 }
 
@@ -431,6 +476,14 @@ fn agrees_with_the_model_when_the_object_store_fails() {
     all_seeds("faulty", 1000, 50, true, |seed| {
         let tables = vec![table_desc(1), table_desc(2), table_desc(3)];
         StoreFixture::new(&format!("memory://faulty-{seed}"), config(), tables).with_faults(seed, 10)
+    });
+}
+
+#[test]
+fn agrees_with_the_model_on_a_remote_store() {
+    all_seeds("remote", 120, 200, true, |seed| {
+        let fixture = StoreFixture::new(&format!("memory://remote-{seed}"), config(), vec![table_desc(1), table_desc(2), table_desc(3)]);
+        fixture.remote([None, Some(20_000), Some(1 << 30)][seed as usize % 3]).with_faults(seed, 5)
     });
 }
 

@@ -3,6 +3,7 @@
 use crate::common;
 use crate::common::{StoreFixture, table_desc};
 use eddyline_env::failpoint::FailpointAction;
+use eddyline_protocol::version::VacuumStep;
 use eddyline_protocol::{StoreVersion, VersionDelta};
 use eddyline_store::{ScanOptions, Store, StoreConfig};
 use eddyline_types::{Epoch, ErrorKind, TableId};
@@ -185,10 +186,14 @@ async fn garbage_waits_for_readers_and_for_the_fence() {
         commit(&store, &mut version, &delta);
     }
     let reader = store.snapshot();
-    let delta = store.compact_once().await.unwrap().unwrap();
-    assert_eq!(common::collect(&store, 8).await.unwrap(), 0, "compacted, not committed");
-    assert!(store.compact_once().await.unwrap().is_none(), "one at a time");
+    let planned = store.plan_compaction().unwrap();
+    let delta = planned.run(&store).await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(common::collect(&store, 8).await.unwrap(), 0, "compacted, not committed");
+    }
+    assert!(store.plan_compaction().is_none(), "its files are claimed");
     commit(&store, &mut version, &delta);
+    drop(planned);
     assert_eq!(common::collect(&store, 8).await.unwrap(), 0, "a reader holds the old version");
     assert_eq!(common::scan(&reader, 1, 8, ScanOptions::default()).await.unwrap().len(), 8);
     drop(reader);
@@ -227,12 +232,14 @@ async fn full_compaction_runs_on_request() {
         commit(&store, &mut version, &delta);
     }
     assert!(store.compact_once().await.unwrap().is_none(), "three small files are in shape");
-    let all = store.compact_all();
+    commit(&store, &mut version, &VersionDelta { vacuum: Some(VacuumStep::Request), ..Default::default() });
+    let all = store.wait_for_vacuum();
     tokio::pin!(all);
     assert!(futures::poll!(&mut all).is_pending());
-    let delta = store.compact_once().await.unwrap().unwrap();
-    commit(&store, &mut version, &delta);
-    all.await;
+    while let Some(delta) = store.compact_once().await.unwrap() {
+        commit(&store, &mut version, &delta);
+    }
+    assert!(futures::poll!(&mut all).is_ready());
     assert_eq!(version.files().count(), 0, "the only key was deleted");
     let done = store.compactions();
     assert_eq!((done.len(), done[0].input.files, done[0].output.files), (1, 3, 0));
@@ -286,7 +293,6 @@ async fn compacted(fixture: &StoreFixture) -> (Store, VersionDelta) {
 #[tokio::test]
 async fn an_abandoned_compaction_is_fenced_before_its_files_are_deleted() {
     let (store, delta) = compacted(&fixture("late")).await;
-    store.abandon();
     let mut deleted = 0;
     for _ in 0..2 {
         deleted += common::collect(&store, 8).await.unwrap();

@@ -1,0 +1,75 @@
+//! Continuous backups, taken by the node with the compactor lease.
+
+use super::compactor::LeaseHolder;
+use eddyline_actors::CompactorLease;
+use eddyline_env::clock;
+use eddyline_protocol::Catalog;
+use eddyline_raft_meta::MetaHandle;
+use eddyline_store::Store;
+use eddyline_store::backup::BackupSchedule;
+use eddyline_types::Result;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// After a failure, and between checks for the lease.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+#[derive(Clone)]
+pub(super) struct ContinuousBackup {
+    pub store: Store,
+    pub meta: MetaHandle,
+    pub lease: Arc<LeaseHolder>,
+    /// Zero: backups are off.
+    pub interval: Duration,
+    pub retention: Duration,
+}
+
+impl ContinuousBackup {
+    pub(super) async fn run(self) {
+        metrics::counter!("eddyline_backup_failures_total").increment(0);
+        loop {
+            if let Some(lease) = self.lease.held() {
+                match self.run_under(lease).await {
+                    Ok(()) if self.interval.is_zero() => return,
+                    Ok(()) => {}
+                    Err(error) => {
+                        metrics::counter!("eddyline_backup_failures_total").increment(1);
+                        tracing::warn!(%error, "could not take the automatic backup; retrying");
+                        clock::sleep(self.interval.min(RETRY_DELAY * 10)).await;
+                    }
+                }
+            }
+            clock::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn run_under(&self, lease: u64) -> Result<()> {
+        let mut schedule = BackupSchedule::resume(self.store.clone(), self.retention).await?;
+        if self.interval.is_zero() {
+            return schedule.clear(&*self.lease).await;
+        }
+        let mut saved: Option<(u64, Arc<Catalog>)> = None;
+        while self.lease.held() == Some(lease) {
+            let start = clock::now();
+            let start_ms = clock::unix_millis();
+            let version = self.meta.version().id;
+            let catalog = self.meta.catalog();
+            if saved.as_ref().is_none_or(|saved| saved.0 != version || !Arc::ptr_eq(&saved.1, &catalog)) {
+                schedule.back_up(&*self.lease, || self.meta.backup()).await?;
+                saved = Some((version, catalog));
+            }
+            metrics::gauge!("eddyline_backup_timestamp_seconds").set(start_ms as f64 / 1000.0);
+            schedule.expire(&self.meta.catalog().forks).await?;
+            clock::sleep_until(start + self.interval).await;
+        }
+        Ok(())
+    }
+
+    /// Takes a last backup at shutdown.
+    pub(super) async fn finish(&self) -> Result<()> {
+        if self.interval.is_zero() || self.lease.held().is_none() {
+            return Ok(());
+        }
+        BackupSchedule::resume(self.store.clone(), self.retention).await?.back_up(&*self.lease, || self.meta.backup()).await
+    }
+}

@@ -1,0 +1,88 @@
+//! Restores a backup. The takeover ends a server that still runs, so mistakes are looked for before it.
+
+use super::ownership::{last_start, take_over, with_retries};
+use crate::config::Config;
+use anyhow::Context;
+use eddyline_actors::sink_log_end;
+use eddyline_connect::SecretVault;
+use eddyline_env::clock;
+use eddyline_objects::ObjectStorage;
+use eddyline_protocol::node::NodeRole;
+use eddyline_protocol::timeline::TimelineFork;
+use eddyline_protocol::{Catalog, codec};
+use eddyline_raft_meta::MetaHandle;
+use eddyline_raft_meta::state::MetaState;
+use eddyline_session::tls::ServerTls;
+use eddyline_store::{Store, StoreConfig, backup};
+use eddyline_types::{Epoch, Error, ObjectId, Result, SqlState};
+use std::sync::Arc;
+
+/// Well above the number of starts that the previous owner may be about to record.
+const SKIPPED_STARTS: u64 = 1000;
+
+/// The state in a backup whose files all exist, with the version ID to continue from, and the backup's time.
+pub(super) async fn read_backup(objects: &ObjectStorage, target: &str) -> Result<(MetaState, u64)> {
+    let (found, first_version) = with_retries(|| backup::read(objects, target)).await?;
+    let mut state = MetaState::decode(&found.state).map_err(|error| codec::unreadable("the backup", error))?;
+    Arc::make_mut(&mut state.version).id = state.version.id.max(first_version);
+    Ok((state, found.created_ms))
+}
+
+/// Checks that the backup can be restored with these settings.
+pub(super) async fn check_backup(objects: &ObjectStorage, target: &str, config: &Config) -> Result<()> {
+    let (state, _) = read_backup(objects, target).await?;
+    config.tls.clone().map(ServerTls::load).transpose()?;
+    config.secret_key.as_ref().map_or(Ok(()), |key| vault_for(&state.catalog, key).map(drop))
+}
+
+/// Checks that the node's ports are free.
+pub(super) fn check_ports(config: &Config) -> anyhow::Result<()> {
+    let cluster = config.cluster.as_ref();
+    let postgres = cluster.is_none_or(|cluster| cluster.roles.contains(&NodeRole::Frontend)).then_some(config.pg_listen);
+    for address in [postgres, Some(config.http_listen), cluster.map(|cluster| cluster.listen)].into_iter().flatten() {
+        std::net::TcpListener::bind(address).with_context(|| format!("cannot listen on {address}, so nothing was restored"))?;
+    }
+    Ok(())
+}
+
+/// The vault of the setting `secret_key`, if it opens the catalog's secrets.
+pub(super) fn vault_for(catalog: &Catalog, key: &[u8]) -> Result<SecretVault> {
+    let vault = SecretVault::of_key(key)?;
+    if catalog.secrets.is_empty() || catalog.secrets.values().any(|secret| vault.can_decrypt(secret)) {
+        return Ok(vault);
+    }
+    Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "secret_key is not the key that the database's secrets were encrypted with"))
+}
+
+/// A restored node may be restarted with the same settings, so this is no error.
+pub(super) fn warn_if_ignored(config: &Config) {
+    if config.restore.is_some() {
+        tracing::warn!(
+            "--restore has no effect, because the data directory holds a database; remove the setting, or use an empty directory"
+        );
+    }
+}
+
+/// Takes over the store and continues from a backup. Until the takeover the previous owner may change backups, so it is read afterwards.
+pub(super) async fn restore(objects: &ObjectStorage, meta: &MetaHandle, target: &str, owner: u64, key: Vec<u8>) -> Result<()> {
+    take_over(objects, owner).await?;
+    let (mut state, backup_ms) = read_backup(objects, target).await?;
+    state.leads = state.leads.max(last_start(objects).await? + SKIPPED_STARTS);
+    state.reserved = state.reserved.max(Epoch::from_millis(clock::unix_millis()));
+    let fork = with_retries(|| fork_of(objects, &state, backup_ms)).await?;
+    Arc::make_mut(&mut state.catalog).forks.push(Arc::new(fork));
+    meta.restore(&state, owner, key).await
+}
+
+async fn fork_of(objects: &ObjectStorage, state: &MetaState, backup_ms: u64) -> Result<TimelineFork> {
+    let version = &state.version;
+    let committed = version.history.keys().filter_map(|table| Some((*table, *version.committed.get(table)?))).collect();
+    let mut fork =
+        TimelineFork { backup_ms, restored_ms: clock::unix_millis(), epoch: state.reserved, committed, ..TimelineFork::default() };
+    let store = Store::open(objects.clone(), StoreConfig::default(), version.clone()).await?;
+    let jobs: Vec<_> = state.catalog.jobs.values().collect();
+    for job in jobs {
+        fork.log_ends.extend(sink_log_end(&store, &job.graph).await?.map(|end| (ObjectId::from(job.id), end)));
+    }
+    Ok(fork)
+}
