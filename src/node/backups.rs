@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// After a failure, and between checks for the lease.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Between searches for the late backups of earlier lease holders.
+const LISTING_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
 pub(super) struct ContinuousBackup {
@@ -49,7 +51,14 @@ impl ContinuousBackup {
             return schedule.clear(&*self.lease).await;
         }
         let mut saved: Option<(u64, Arc<Catalog>)> = None;
+        let mut listed_at = clock::now();
         while self.lease.held() == Some(lease) {
+            if listed_at.elapsed() >= LISTING_INTERVAL {
+                if schedule.is_outdated().await? {
+                    return Ok(());
+                }
+                listed_at = clock::now();
+            }
             let start = clock::now();
             let start_ms = clock::unix_millis();
             let version = self.meta.version().id;

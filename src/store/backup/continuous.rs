@@ -34,6 +34,13 @@ impl BackupSchedule {
         Ok(BackupSchedule { store, retention, backups, has_complete: false })
     }
 
+    /// Whether the store has an automatic backup that this schedule does not know. An earlier lease holder's write may land late, and
+    /// passes for the newest if its clock was ahead. A new schedule then continues after it.
+    pub async fn is_outdated(&self) -> Result<bool> {
+        let is_known = |backup: &BackupInfo| self.backups.binary_search(&(backup.created_ms, backup.object())).is_ok();
+        Ok(list(&self.store.inner.objects).await?.iter().any(|backup| backup.is_automatic && !is_known(backup)))
+    }
+
     /// Takes a backup; `snapshot` is as for [`Store::back_up`]. An error may leave one behind, which the next schedule finds.
     pub async fn back_up<F>(&mut self, authority: &dyn DeletionAuthority, snapshot: impl Fn() -> F) -> Result<()>
     where
