@@ -35,7 +35,7 @@ fn names(text: &str) -> BTreeSet<String> {
 }
 
 async fn busy_server(dir: &Path) -> TestServer {
-    let server = TestServer::start(dir);
+    let server = TestServer::start_with(dir, &["--backup-interval", "1s"], &[]);
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT)").await;
     run(&client, "CREATE MATERIALIZED VIEW s AS SELECT v, count(*) AS n FROM t GROUP BY v").await;

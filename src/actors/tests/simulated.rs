@@ -285,6 +285,9 @@ impl EngineSimulation {
 
     /// Waits until nothing moves, then for a checkpoint and its commit.
     fn settle(&mut self, mutation: Option<BarrierMutation>) {
+        // Nothing compacts here, so a statement may be throttled on a real timer, which the scheduler does not see.
+        block_on(self.store.admit(&[TABLE_ROWS], eddyline_env::clock::now()));
+        self.poll_clients();
         while !self.sim.is_idle() {
             self.sim.step();
             self.handle_events();

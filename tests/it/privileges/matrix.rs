@@ -111,6 +111,7 @@ const CHANGES: &[(&str, &str, Rule)] = &[
     ("Swap", "", Internal),
     ("AddLabel", "ALTER TYPE private.mood ADD VALUE 'glad'", OWNER),
     ("SetIncomplete", "", Internal),
+    ("ConfirmSink", "", Internal),
     ("Batch", "", Internal),
     ("Publish", "", Internal),
     ("Drop", "DROP SEQUENCE private.counter", OWNER),
