@@ -73,6 +73,8 @@ def test_scans_and_backfills_skip_wide_columns(start, bucket):
     server = start()
     for statement in ["SELECT sum(v) FROM t", "CREATE MATERIALIZED VIEW total AS SELECT sum(v) FROM t"]:
         server.restart_cold()
+        # In a cluster the table may still be loading its rows; a write waits for that.
+        server.run("INSERT INTO t VALUES (-1, 0, '')")
         requests, sent = reads(bucket), bucket.sent_bytes
         server.run(statement)
         assert 0 < reads(bucket) - requests < 30
