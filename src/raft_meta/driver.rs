@@ -203,13 +203,12 @@ impl CoordinatorDriver {
             MetaRequest::DmlNodeOf { job } => MetaResponse::Queue(self.coordinator.dml_node_of(job)),
             ask => {
                 self.next_ticket += 1;
-                let Some((event, is_answered)) = ask.event(self.next_ticket) else { return };
-                if is_answered {
+                if ask.is_answered() {
                     self.answers.insert(self.next_ticket, answer);
                 } else {
                     let _ = answer.send(Ok(MetaResponse::Plain(MetaReply::Done)));
                 }
-                return self.step(event);
+                return self.step(ask.with_ticket(self.next_ticket));
             }
         };
         // The caller may have been cancelled.

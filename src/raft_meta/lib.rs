@@ -30,8 +30,10 @@ mod transactions;
 mod types;
 
 pub use coordinator::CoordinatorConfig;
+pub use coordinator::MetaReply;
 pub use driver::VersionSink;
 pub use meta::{ClusterMembership, MetaConfig, MetaHandle};
 pub use raft::{RaftService, RaftSettings};
+pub use request::MetaRequest;
 pub use status::{BarrierRecord, DomainStatus, MetaStatus};
 pub use transactions::preview_catalog;

@@ -5,100 +5,79 @@ use crate::coordinator::{CoordinatorEvent, MetaReply, ReplyTicket};
 use crate::status::{BarrierRecord, MetaStatus};
 use eddyline_protocol::VersionDelta;
 use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::codec::needs;
 use eddyline_protocol::node::NodeInfo;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, SqlState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// The node is not the leader; the error's detail is the leader's address, if known. Never shown to users.
 pub(crate) const NOT_LEADER: SqlState = SqlState("ED001");
 /// Leadership changed during the request. Never shown to users.
 pub(crate) const INTERRUPTED: SqlState = SqlState("ED002");
 
-/// A request to the coordinator. Most variants are documented at [`CoordinatorEvent`].
+/// A request to the coordinator. Variants are sent by position, so new ones go at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum MetaRequest {
-    Create {
-        token: u64,
-        new: Box<NewRelation>,
-    },
-    CancelCreate {
-        token: u64,
-    },
-    Drop {
-        ids: Vec<ObjectId>,
-    },
-    Catalog {
-        change: Box<CatalogChange>,
-    },
-    Compact {
-        lease: u64,
-        delta: VersionDelta,
-    },
-    LeaseCompactor {
-        node: NodeId,
-        lease: u64,
-    },
+    /// CREATE. `token` identifies it for `CancelCreate`.
+    Create { token: u64, new: Box<NewRelation> },
+    /// Cancels a CREATE, which fails unless it is about to complete.
+    CancelCreate { token: u64 },
+    /// DROP. A cascade is listed in full.
+    Drop { ids: Vec<ObjectId> },
+    /// A change of the catalog without rows.
+    Catalog { change: Box<CatalogChange> },
+    /// Commits a compaction. A `lease` of 0: there is no other compactor.
+    Compact { lease: u64, delta: VersionDelta },
+    /// Acquires or renews the compactor lease. `lease` is the node's current one, or 0.
+    LeaseCompactor { node: NodeId, lease: u64 },
+    /// Replies when all earlier changes are applied.
     Confirm,
-    Colocate {
-        jobs: BTreeSet<JobId>,
-    },
-    RequestCheckpoint {
-        job: JobId,
-    },
-    RequestBarrier {
-        job: JobId,
-    },
-    WaitCommitted {
-        job: JobId,
-        generation: u64,
-        epoch: Epoch,
-    },
+    /// Brings jobs into one domain for a while, so that one epoch commits them atomically.
+    Colocate { jobs: BTreeSet<JobId> },
+    /// Starts a checkpoint of the job's domain: at once, or when the one in flight is committed.
+    RequestCheckpoint { job: JobId },
+    /// Injects a barrier that makes the job's rows visible, though not necessarily durable.
+    RequestBarrier { job: JobId },
+    /// Replies when an epoch that the job was given in this generation is durable, or lost.
+    WaitCommitted { job: JobId, generation: u64, epoch: Epoch },
+    /// FLUSH: a checkpoint of every running domain.
     Flush,
-    Pause {
-        paused: bool,
-    },
+    /// Pauses or resumes all sources.
+    Pause { paused: bool },
+    /// A last checkpoint of all domains, then the end of all shards.
     Shutdown,
-    Register {
-        node: Option<NodeId>,
-        info: Box<NodeInfo>,
-    },
-    Remove {
-        node: NodeId,
-    },
-    WaitDrained {
-        node: NodeId,
-    },
+    /// Adds a node, or updates the description of a registered one.
+    Register { node: Option<NodeId>, info: Box<NodeInfo> },
+    /// Removes a node from the cluster.
+    Remove { node: NodeId },
+    /// Replies when a draining node has no shards left.
+    WaitDrained { node: NodeId },
     /// Which node holds a table's DML queue.
-    DmlNodeOf {
-        job: JobId,
-    },
+    DmlNodeOf { job: JobId },
     /// Doubles as the heartbeat of `node`.
-    Status {
-        node: NodeId,
-    },
+    Status { node: NodeId },
+    /// The newest barriers.
     Barriers,
     /// Transfers leadership. Handled by the Raft member, not the coordinator.
-    Promote {
-        node: NodeId,
-    },
+    Promote { node: NodeId },
+    /// Resumes quarantined jobs that have missed no input. Replies when that is committed.
     Recover,
-    /// Needs codec version 11.
-    AdvanceFence {
-        compactions_below: u64,
-    },
-    /// Needs codec version 15.
+    /// Closes the writers that are not in flight, and compactions of versions below this ID. Needs codec version 11.
+    AdvanceFence { compactions_below: u64 },
+    /// Holds back the checkpoints of the jobs' domain while a transaction with catalog changes writes its rows. Replies with the jobs' generations.
     OpenGate {
+        #[serde(serialize_with = "needs::<15, _, _>")]
         token: u64,
         jobs: BTreeSet<JobId>,
+        /// The changes replace some of their plans.
         restarts: bool,
     },
-    CloseGate {
-        token: u64,
-        changes: Option<Vec<CatalogChange>>,
-    },
-    /// Needs codec version 18.
+    /// Commits what was written since the gate opened, with the changes. `None` rolls it back.
+    CloseGate { token: u64, changes: Option<Vec<CatalogChange>> },
+    /// Records a request for a full compaction in the version, where the compactors see it. Needs codec version 18.
     Vacuum,
 }
 
@@ -144,37 +123,23 @@ impl MetaRequest {
         }
     }
 
-    /// The coordinator event for this request, and whether a reply follows; `None`: the driver handles it.
-    pub(crate) fn event(self, ticket: ReplyTicket) -> Option<(CoordinatorEvent, bool)> {
-        Some(match self {
-            MetaRequest::Create { token, new } => (CoordinatorEvent::Create { ticket, token, new }, true),
-            MetaRequest::CancelCreate { token } => (CoordinatorEvent::CancelCreate { token }, false),
-            MetaRequest::Drop { ids } => (CoordinatorEvent::Drop { ticket, ids }, true),
-            MetaRequest::Catalog { change } => (CoordinatorEvent::Catalog { ticket, change }, true),
-            MetaRequest::Compact { lease, delta } => (CoordinatorEvent::Compact { ticket, lease, delta }, true),
-            MetaRequest::LeaseCompactor { node, lease } => (CoordinatorEvent::LeaseCompactor { ticket, node, lease }, true),
-            MetaRequest::AdvanceFence { compactions_below } => (CoordinatorEvent::AdvanceFence { ticket, compactions_below }, true),
-            MetaRequest::Vacuum => (CoordinatorEvent::Vacuum { ticket }, true),
-            MetaRequest::Confirm => (CoordinatorEvent::Confirm { ticket }, true),
-            MetaRequest::Colocate { jobs } => (CoordinatorEvent::Colocate { ticket, jobs }, true),
-            MetaRequest::OpenGate { token, jobs, restarts } => (CoordinatorEvent::OpenGate { ticket, token, jobs, restarts }, true),
-            MetaRequest::CloseGate { token, changes } => (CoordinatorEvent::CloseGate { ticket, token, changes }, true),
-            MetaRequest::RequestCheckpoint { job } => (CoordinatorEvent::RequestCheckpoint { job }, false),
-            MetaRequest::RequestBarrier { job } => (CoordinatorEvent::RequestBarrier { job }, false),
-            MetaRequest::WaitCommitted { job, generation, epoch } => {
-                (CoordinatorEvent::WaitCommitted { ticket, job, generation, epoch }, true)
-            }
-            MetaRequest::Flush => (CoordinatorEvent::Flush { ticket }, true),
-            MetaRequest::Recover => (CoordinatorEvent::Recover { ticket }, true),
-            MetaRequest::Pause { paused } => (CoordinatorEvent::Pause { ticket, paused }, true),
-            MetaRequest::Shutdown => (CoordinatorEvent::Shutdown { ticket }, true),
-            MetaRequest::Register { node, info } => (CoordinatorEvent::Register { ticket, node, info }, true),
-            MetaRequest::Remove { node } => (CoordinatorEvent::Remove { ticket, node }, true),
-            MetaRequest::WaitDrained { node } => (CoordinatorEvent::WaitDrained { ticket, node }, true),
-            MetaRequest::DmlNodeOf { .. } | MetaRequest::Status { .. } | MetaRequest::Barriers | MetaRequest::Promote { .. } => {
-                return None;
-            }
-        })
+    /// Whether the coordinator replies. Otherwise the request is acknowledged on arrival.
+    pub fn is_answered(&self) -> bool {
+        !matches!(self, MetaRequest::CancelCreate { .. } | MetaRequest::RequestCheckpoint { .. } | MetaRequest::RequestBarrier { .. })
+    }
+
+    /// How long a caller waits by default. `None`: the duration depends on the amount of data.
+    pub(crate) fn timeout(&self) -> Option<Duration> {
+        match self {
+            MetaRequest::Create { .. } | MetaRequest::OpenGate { .. } | MetaRequest::CloseGate { .. } => None,
+            MetaRequest::Drop { .. } | MetaRequest::Catalog { .. } | MetaRequest::Colocate { .. } => Some(Duration::from_secs(60)),
+            _ => Some(crate::meta::REQUEST_TIMEOUT),
+        }
+    }
+
+    /// The request as an input of the coordinator.
+    pub fn with_ticket(self, ticket: ReplyTicket) -> CoordinatorEvent {
+        CoordinatorEvent::Request { ticket, request: self }
     }
 }
 

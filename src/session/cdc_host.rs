@@ -9,6 +9,7 @@ use eddyline_connect::cdc::CdcHost;
 use eddyline_env::spawn;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::{Catalog, FragmentHead};
+use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::ReadFreshness;
 use eddyline_store::{ScanOptions, StoreSnapshot};
 use eddyline_types::{Error, ObjectId, Result};
@@ -58,7 +59,7 @@ impl CdcHost for FrontendCdcHost {
     }
 
     async fn request_checkpoint(&self) -> Result<()> {
-        self.frontend().await?.coordinator().request_checkpoint(self.source.into()).await
+        self.frontend().await?.coordinator().request(MetaRequest::RequestCheckpoint { job: self.source.into() }).await.map(drop)
     }
 
     async fn execute(&self, statement: String) -> Result<()> {

@@ -10,6 +10,7 @@ use eddyline_protocol::database::split_schema;
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::subscription::FEED_RETENTION_MS;
 use eddyline_protocol::{Relation, RelationKind};
+use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::feed::{FeedEvent, FeedMetaClient, FeedStart, FeedSubscriber};
 use eddyline_types::{Epoch, Error, JobId, ObjectId, Result, SqlState};
 use futures::future::BoxFuture;
@@ -45,7 +46,7 @@ impl FeedMetaClient for FeedMetaAdapter {
     }
 
     fn commit(&self, relation: ObjectId) -> BoxFuture<'_, Result<()>> {
-        self.0.request_checkpoint(JobId::from(relation))
+        Box::pin(async move { self.0.request(MetaRequest::RequestCheckpoint { job: JobId::from(relation) }).await.map(drop) })
     }
 }
 
@@ -121,7 +122,7 @@ impl ChangeFeed {
                 return event;
             }
             if end.millis() <= clock::unix_millis() && self.newest()? < end {
-                self.frontend.coordinator().request_checkpoint(self.relation.into()).await?;
+                self.frontend.coordinator().request(MetaRequest::RequestCheckpoint { job: self.relation.into() }).await?;
             }
         }
     }

@@ -6,8 +6,8 @@ use eddyline_env::clock;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::node::NodeAdminCommand;
 use eddyline_protocol::{Catalog, Frontiers, StoreVersion};
-use eddyline_raft_meta::MetaHandle;
 use eddyline_raft_meta::command::NewRelation;
+use eddyline_raft_meta::{MetaHandle, MetaReply, MetaRequest};
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,20 +42,16 @@ impl MetaClient for RaftMetaClient {
         self.meta.frontiers()
     }
 
+    async fn request(&self, request: MetaRequest) -> Result<MetaReply> {
+        self.meta.request(request).await
+    }
+
     async fn create(&self, token: u64, new: NewRelation) -> Result<ObjectId> {
         self.meta.create(token, new).await
     }
 
     fn parallelism(&self) -> u32 {
         self.meta.parallelism()
-    }
-
-    async fn open_gate(&self, token: u64, jobs: BTreeSet<JobId>, restarts: bool) -> Result<Vec<(JobId, u64)>> {
-        self.meta.open_gate(token, jobs, restarts).await
-    }
-
-    async fn close_gate(&self, token: u64, changes: Option<Vec<CatalogChange>>) -> Result<()> {
-        self.meta.close_gate(token, changes).await
     }
 
     async fn catch_up(&self) -> bool {
@@ -65,10 +61,6 @@ impl MetaClient for RaftMetaClient {
         // Any request returns only once this node has caught up with the leader's state.
         let _ = clock::timeout(CATCH_UP_TIMEOUT, self.meta.dml_node_of(JobId::default())).await;
         true
-    }
-
-    async fn cancel_create(&self, token: u64) -> Result<()> {
-        self.meta.cancel_create(token).await
     }
 
     async fn drop_relations(&self, relations: Vec<ObjectId>, cascade: bool) -> Result<()> {
@@ -90,18 +82,6 @@ impl MetaClient for RaftMetaClient {
 
     async fn change_catalog(&self, change: CatalogChange) -> Result<()> {
         self.meta.change_catalog(change).await
-    }
-
-    async fn join(&self, jobs: BTreeSet<JobId>) -> Result<()> {
-        self.meta.join(jobs).await
-    }
-
-    async fn request_checkpoint(&self, job: JobId) -> Result<()> {
-        self.meta.request_checkpoint(job).await
-    }
-
-    async fn request_barrier(&self, job: JobId) -> Result<()> {
-        self.meta.request_barrier(job).await
     }
 
     async fn wait_collected(&self, job: JobId, generation: u64, epoch: Epoch) -> Result<()> {
@@ -147,10 +127,6 @@ impl MetaClient for RaftMetaClient {
             NodeAdminCommand::Remove(node) => self.meta.remove(node).await,
             NodeAdminCommand::Promote(node) => self.meta.promote(node).await,
         }
-    }
-
-    async fn recover(&self) -> Result<()> {
-        self.meta.recover().await
     }
 
     async fn flush(&self) -> Result<()> {

@@ -5,8 +5,8 @@ use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::node::NodeAdminCommand;
 use eddyline_protocol::{Catalog, Frontiers, StoreVersion};
 use eddyline_raft_meta::command::NewRelation;
+use eddyline_raft_meta::{MetaReply, MetaRequest};
 use eddyline_types::{Epoch, JobId, ObjectId, Result};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Meta, as sessions see it.
@@ -27,12 +27,12 @@ pub trait MetaClient: Send + Sync + 'static {
     /// The frontiers of all jobs.
     fn frontiers(&self) -> Arc<Frontiers>;
 
-    /// Creates a relation and its job. Fails with 42P07 if the name exists.
-    /// `token` names it to `cancel_create`.
-    async fn create(&self, token: u64, new: NewRelation) -> Result<ObjectId>;
+    /// Sends a request, and waits until this node shows its effects.
+    async fn request(&self, request: MetaRequest) -> Result<MetaReply>;
 
-    /// Cancels and rolls back a `create`, unless it is about to complete.
-    async fn cancel_create(&self, token: u64) -> Result<()>;
+    /// Creates a relation and its job. Fails with 42P07 if the name exists.
+    /// `token` names it to [`MetaRequest::CancelCreate`].
+    async fn create(&self, token: u64, new: NewRelation) -> Result<ObjectId>;
 
     /// Drops relations, dependents first. `cascade` includes dependents that were created concurrently.
     async fn drop_relations(&self, relations: Vec<ObjectId>, cascade: bool) -> Result<()>;
@@ -42,22 +42,6 @@ pub trait MetaClient: Send + Sync + 'static {
 
     /// The default number of shards per job.
     fn parallelism(&self) -> u32;
-
-    /// Begins a commit of rows together with catalog changes: the jobs' domain takes no checkpoint. Returns their generations.
-    /// `restarts`: the changes give some of them other plans.
-    async fn open_gate(&self, token: u64, jobs: BTreeSet<JobId>, restarts: bool) -> Result<Vec<(JobId, u64)>>;
-
-    /// Commits what was written since, with the changes; without any, rolls it back.
-    async fn close_gate(&self, token: u64, changes: Option<Vec<CatalogChange>>) -> Result<()>;
-
-    /// Brings the jobs of tables into one domain, so that a transaction over them is one epoch of it.
-    async fn join(&self, jobs: BTreeSet<JobId>) -> Result<()>;
-
-    /// Asks for an early checkpoint of a job's domain; requests that meet one in flight share the next.
-    async fn request_checkpoint(&self, job: JobId) -> Result<()>;
-
-    /// Requests an immediate barrier, because a session waits for the job's rows to become visible.
-    async fn request_barrier(&self, job: JobId) -> Result<()>;
 
     /// Waits until an epoch that the job was given in this generation is visible.
     async fn wait_collected(&self, job: JobId, generation: u64, epoch: Epoch) -> Result<()>;
@@ -73,9 +57,6 @@ pub trait MetaClient: Send + Sync + 'static {
 
     /// Requests a full compaction, and waits until this node's store shows the request.
     async fn request_vacuum(&self) -> Result<()>;
-
-    /// Resumes the quarantined jobs that have missed no input, and waits for the catalog to show it.
-    async fn recover(&self) -> Result<()>;
 
     /// Returns when everything that was written before the call is durable.
     async fn flush(&self) -> Result<()>;

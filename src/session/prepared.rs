@@ -114,19 +114,14 @@ fn kind(bound: &BoundStatement) -> &'static str {
         | BoundStatement::SetRole(_)
         | BoundStatement::CreateToken(_)
         | BoundStatement::SetSecret { .. } => "create",
-        BoundStatement::DropDatabase { .. } | BoundStatement::CancelJobs(_) => "drop",
+        BoundStatement::DropDatabase { .. } => "drop",
         BoundStatement::CopyIn(_) | BoundStatement::CopyOut { .. } | BoundStatement::Replay { .. } => "copy",
         BoundStatement::Explain { .. } | BoundStatement::ExplainExecute { .. } | BoundStatement::Analyze { .. } => "explain",
         BoundStatement::SetVariable { .. }
         | BoundStatement::ResetVariable { .. }
         | BoundStatement::ShowVariable { .. }
         | BoundStatement::Discard(_) => "set",
-        BoundStatement::Flush | BoundStatement::Wait | BoundStatement::Recover => "flush",
-        BoundStatement::VerifyStore
-        | BoundStatement::Compact
-        | BoundStatement::Node(_)
-        | BoundStatement::BackUp { .. }
-        | BoundStatement::DropBackup { .. } => "store",
+        BoundStatement::Admin(command) => command.description().kind,
         BoundStatement::Transaction(_) => "transaction",
         BoundStatement::Prepare { .. }
         | BoundStatement::Execute { .. }
@@ -271,9 +266,10 @@ impl<'a> BindEnvironment<'a> {
             }
             BoundStatement::ShowVariable { name } if name == "all" => (Vec::new(), Some(text_columns(&["name", "setting", "description"]))),
             BoundStatement::ShowVariable { name } => (Vec::new(), Some(text_columns(&[name]))),
-            BoundStatement::BackUp { .. } => (Vec::new(), Some(text_columns(&crate::run::store::BACKUP_COLUMNS))),
+            BoundStatement::Admin(command) => {
+                (Vec::new(), Some(command.description().columns).filter(|names| !names.is_empty()).map(text_columns))
+            }
             BoundStatement::CreateToken(_) => (Vec::new(), Some(text_columns(&crate::tokens::COLUMNS))),
-            BoundStatement::VerifyStore => (Vec::new(), Some(text_columns(&crate::run::store::VERIFY_STORE_COLUMNS))),
             BoundStatement::Cdc(statement) => {
                 let is_verify = matches!(**statement, eddyline_sql::statement::CdcStatement::Verify { .. });
                 (Vec::new(), is_verify.then(|| text_columns(&crate::run::cdc::VERIFY_TABLE_COLUMNS)))
@@ -296,13 +292,6 @@ impl<'a> BindEnvironment<'a> {
             | BoundStatement::CopyOut { .. }
             | BoundStatement::SetVariable { .. }
             | BoundStatement::ResetVariable { .. }
-            | BoundStatement::Flush
-            | BoundStatement::CancelJobs(_)
-            | BoundStatement::Wait
-            | BoundStatement::Recover
-            | BoundStatement::Compact
-            | BoundStatement::Node(_)
-            | BoundStatement::DropBackup { .. }
             | BoundStatement::Transaction(_)
             | BoundStatement::Prepare { .. }
             | BoundStatement::Deallocate { .. }

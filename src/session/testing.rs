@@ -17,12 +17,13 @@ use eddyline_protocol::node::NodeAdminCommand;
 use eddyline_protocol::{Catalog, Frontier, Frontiers, StoreVersion, VersionDelta};
 use eddyline_raft_meta::command::{ChangeOutcome as MetaOutcome, MetaChange, MetaCommand, NewRelation};
 use eddyline_raft_meta::state::MetaState;
+use eddyline_raft_meta::{MetaReply, MetaRequest};
 use eddyline_serving::system::SystemState;
 use eddyline_store::{Store, StoreConfig};
 use eddyline_types::{Epoch, Error, JobId, NodeId, ObjectId, Result, SqlState};
 use futures::TryStreamExt;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Meta, actors and their clock in one.
@@ -63,8 +64,13 @@ impl MetaClient for FakeCluster {
         self.state.lock().frontiers.clone()
     }
 
-    async fn cancel_create(&self, _: u64) -> Result<()> {
-        Ok(())
+    async fn request(&self, request: MetaRequest) -> Result<MetaReply> {
+        match request {
+            MetaRequest::OpenGate { jobs, .. } => return Ok(MetaReply::Generations(jobs.into_iter().map(|job| (job, 0)).collect())),
+            MetaRequest::CloseGate { changes, .. } => self.change_catalog(CatalogChange::Batch(changes.unwrap_or_default())).await?,
+            _ => {}
+        }
+        Ok(MetaReply::Done)
     }
 
     async fn create(&self, _: u64, new: NewRelation) -> Result<ObjectId> {
@@ -85,26 +91,6 @@ impl MetaClient for FakeCluster {
         1
     }
 
-    async fn open_gate(&self, _: u64, jobs: BTreeSet<JobId>, _: bool) -> Result<Vec<(JobId, u64)>> {
-        Ok(jobs.into_iter().map(|job| (job, 0)).collect())
-    }
-
-    async fn close_gate(&self, _: u64, changes: Option<Vec<CatalogChange>>) -> Result<()> {
-        self.change_catalog(CatalogChange::Batch(changes.unwrap_or_default())).await
-    }
-
-    async fn join(&self, _: BTreeSet<JobId>) -> Result<()> {
-        Ok(())
-    }
-
-    async fn request_checkpoint(&self, _: JobId) -> Result<()> {
-        Ok(())
-    }
-
-    async fn request_barrier(&self, _: JobId) -> Result<()> {
-        Ok(())
-    }
-
     async fn wait_collected(&self, _: JobId, _: u64, _: Epoch) -> Result<()> {
         Ok(())
     }
@@ -123,10 +109,6 @@ impl MetaClient for FakeCluster {
 
     async fn order(&self, _: NodeAdminCommand) -> Result<()> {
         Err(Error::unsupported("there is one node"))
-    }
-
-    async fn recover(&self) -> Result<()> {
-        Ok(())
     }
 
     async fn flush(&self) -> Result<()> {

@@ -2,15 +2,13 @@
 //!
 //! Plain data. The driver performs each effect and feeds its result, if any, back as one event.
 
-use crate::command::{ChangeOutcome, MetaChange, NewRelation};
+use crate::command::{ChangeOutcome, MetaChange};
+use crate::request::MetaRequest;
 use crate::state::MetaState;
-use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::control::{BuildRequest, ExecutorEvent};
-use eddyline_protocol::node::NodeInfo;
-use eddyline_protocol::{Barrier, Frontiers, VersionDelta};
-use eddyline_types::{DomainId, Epoch, Error, JobId, NodeId, ObjectId, Result};
+use eddyline_protocol::{Barrier, Frontiers};
+use eddyline_types::{DomainId, Error, JobId, NodeId, ObjectId, Result};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Identifies a request that awaits a reply.
@@ -63,7 +61,7 @@ impl Default for CoordinatorConfig {
     }
 }
 
-/// An input of the coordinator. An event with a `ticket` gets a reply under that ticket.
+/// An input of the coordinator.
 #[derive(Debug)]
 pub enum CoordinatorEvent {
     /// Time passed.
@@ -94,100 +92,8 @@ pub enum CoordinatorEvent {
         /// The state after the command.
         state: Arc<MetaState>,
     },
-    /// CREATE.
-    Create {
-        ticket: ReplyTicket,
-        /// Identifies it for [`CoordinatorEvent::CancelCreate`].
-        token: u64,
-        new: Box<NewRelation>,
-    },
-    /// Cancels a CREATE, which fails unless it is about to complete.
-    CancelCreate { token: u64 },
-    /// DROP.
-    Drop {
-        ticket: ReplyTicket,
-        /// A cascade is listed in full.
-        ids: Vec<ObjectId>,
-    },
-    /// A change of the catalog that needs no shard.
-    Catalog { ticket: ReplyTicket, change: Box<CatalogChange> },
-    /// A compaction is to be committed.
-    Compact {
-        ticket: ReplyTicket,
-        /// The lease under which it was made; 0: there is no other compactor.
-        lease: u64,
-        /// Inputs and outputs.
-        delta: VersionDelta,
-    },
-    /// Records a request for a full compaction in the version, where the compactors see it.
-    Vacuum { ticket: ReplyTicket },
-    /// Acquires or renews the compactor lease.
-    LeaseCompactor {
-        ticket: ReplyTicket,
-        node: NodeId,
-        /// The lease that it has; 0: none.
-        lease: u64,
-    },
-    /// Garbage collection asks to close the writers that are not in flight.
-    AdvanceFence {
-        ticket: ReplyTicket,
-        /// Compactions of versions below this id are closed.
-        compactions_below: u64,
-    },
-    /// Reply when all earlier changes are applied.
-    Confirm { ticket: ReplyTicket },
-    /// Start a checkpoint of the job's domain as soon as possible.
-    RequestCheckpoint { job: JobId },
-    /// Answer when the epoch is durable in the job's domain, or lost.
-    WaitCommitted {
-        ticket: ReplyTicket,
-        /// The job that the epoch was handed out for.
-        job: JobId,
-        /// Its generation then.
-        generation: u64,
-        epoch: Epoch,
-    },
-    /// FLUSH: a checkpoint of every running domain.
-    Flush { ticket: ReplyTicket },
-    /// RECOVER: resumes quarantined jobs that have missed no input. Replies when that is committed.
-    Recover { ticket: ReplyTicket },
-    /// Inject a barrier as soon as possible, to make the job's rows visible.
-    RequestBarrier { job: JobId },
-    /// A transaction with catalog changes is about to write its rows. Answered by [`MetaReply::Generations`].
-    OpenGate {
-        ticket: ReplyTicket,
-        /// Names the gate.
-        token: u64,
-        /// Jobs of one domain.
-        jobs: BTreeSet<JobId>,
-        /// The changes replace some of their plans.
-        restarts: bool,
-    },
-    /// The transaction has written its rows.
-    CloseGate {
-        ticket: ReplyTicket,
-        /// Names the gate.
-        token: u64,
-        /// `None`: the rows are to be rolled back.
-        changes: Option<Vec<CatalogChange>>,
-    },
-    /// Bring jobs into one domain: a transaction writes the tables of all of them.
-    Colocate { ticket: ReplyTicket, jobs: BTreeSet<JobId> },
-    /// Removes a node from the cluster.
-    Remove { ticket: ReplyTicket, node: NodeId },
-    /// Reply when a draining node has no shards left.
-    WaitDrained { ticket: ReplyTicket, node: NodeId },
-    /// Adds a node or updates its description.
-    Register {
-        ticket: ReplyTicket,
-        /// Its id, if it has registered before.
-        node: Option<NodeId>,
-        info: Box<NodeInfo>,
-    },
-    /// Pause or resume all sources.
-    Pause { ticket: ReplyTicket, paused: bool },
-    /// A last checkpoint of all domains, then the end of all shards.
-    Shutdown { ticket: ReplyTicket },
+    /// If the request [is answered](MetaRequest::is_answered), its reply has this ticket.
+    Request { ticket: ReplyTicket, request: MetaRequest },
 }
 
 /// What a build or reset is for.
@@ -262,41 +168,4 @@ pub enum MetricSample {
     Rollback,
     /// Jobs were quarantined.
     Quarantine,
-}
-
-impl CoordinatorEvent {
-    /// The ticket of an event that expects a reply.
-    pub(super) fn ticket(&self) -> Option<ReplyTicket> {
-        match self {
-            CoordinatorEvent::Create { ticket, .. }
-            | CoordinatorEvent::Drop { ticket, .. }
-            | CoordinatorEvent::Colocate { ticket, .. }
-            | CoordinatorEvent::OpenGate { ticket, .. }
-            | CoordinatorEvent::CloseGate { ticket, .. }
-            | CoordinatorEvent::Catalog { ticket, .. }
-            | CoordinatorEvent::Compact { ticket, .. }
-            | CoordinatorEvent::Vacuum { ticket }
-            | CoordinatorEvent::WaitCommitted { ticket, .. }
-            | CoordinatorEvent::Flush { ticket }
-            | CoordinatorEvent::Recover { ticket }
-            | CoordinatorEvent::LeaseCompactor { ticket, .. }
-            | CoordinatorEvent::Confirm { ticket }
-            | CoordinatorEvent::AdvanceFence { ticket, .. }
-            | CoordinatorEvent::Register { ticket, .. }
-            | CoordinatorEvent::WaitDrained { ticket, .. }
-            | CoordinatorEvent::Remove { ticket, .. }
-            | CoordinatorEvent::Pause { ticket, .. }
-            | CoordinatorEvent::Shutdown { ticket } => Some(*ticket),
-            CoordinatorEvent::Tick
-            | CoordinatorEvent::NodeUp { .. }
-            | CoordinatorEvent::NodeDown { .. }
-            | CoordinatorEvent::Executor { .. }
-            | CoordinatorEvent::BuildDone { .. }
-            | CoordinatorEvent::ResetDone { .. }
-            | CoordinatorEvent::Proposed { .. }
-            | CoordinatorEvent::CancelCreate { .. }
-            | CoordinatorEvent::RequestBarrier { .. }
-            | CoordinatorEvent::RequestCheckpoint { .. } => None,
-        }
-    }
 }

@@ -41,6 +41,7 @@ mod waiters;
 use crate::command::MetaChange;
 use crate::epochs::EpochAllocator;
 use crate::placement;
+use crate::request::MetaRequest;
 use crate::state::MetaState;
 use crate::status::{BarrierRecord, DomainStatus};
 use alter::AlterOp;
@@ -227,7 +228,9 @@ impl BarrierCoordinator {
     fn dispatch(&mut self, event: CoordinatorEvent) {
         if let Some(error) = &self.halted {
             let error = error.clone();
-            if let Some(ticket) = event.ticket() {
+            if let CoordinatorEvent::Request { ticket, request } = event
+                && request.is_answered()
+            {
                 self.reply(ticket, Err(error));
             }
             return;
@@ -240,43 +243,50 @@ impl BarrierCoordinator {
             CoordinatorEvent::BuildDone { node, target, result } => self.node_built(node, target, result),
             CoordinatorEvent::ResetDone { node, target } => self.node_reset(node, target),
             CoordinatorEvent::Proposed { result, state } => self.proposed(result, &state),
-            CoordinatorEvent::Create { ticket, token, new } => self.start_create(ticket, token, new),
-            CoordinatorEvent::CancelCreate { token } => self.cancel_create(token),
-            CoordinatorEvent::Drop { ticket, ids } => self.start_drop(ticket, ids),
-            CoordinatorEvent::Colocate { ticket, jobs } => self.start_colocation(ticket, jobs),
-            CoordinatorEvent::OpenGate { ticket, token, jobs, restarts } => self.open_gate(ticket, token, jobs, restarts),
-            CoordinatorEvent::CloseGate { ticket, token, changes } => self.close_gate(ticket, token, changes),
-            CoordinatorEvent::Catalog { ticket, change } => match change.as_ref() {
+            CoordinatorEvent::Request { ticket, request } => self.handle_request(ticket, request),
+        }
+    }
+
+    fn handle_request(&mut self, ticket: ReplyTicket, request: MetaRequest) {
+        match request {
+            MetaRequest::Create { token, new } => self.start_create(ticket, token, new),
+            MetaRequest::CancelCreate { token } => self.cancel_create(token),
+            MetaRequest::Drop { ids } => self.start_drop(ticket, ids),
+            MetaRequest::Colocate { jobs } => self.start_colocation(ticket, jobs),
+            MetaRequest::OpenGate { token, jobs, restarts } => self.open_gate(ticket, token, jobs, restarts),
+            MetaRequest::CloseGate { token, changes } => self.close_gate(ticket, token, changes),
+            MetaRequest::Catalog { change } => match change.as_ref() {
                 CatalogChange::SetParallelism { relation, .. } => self.start_alter(ticket, (*relation).into(), change),
                 CatalogChange::AlterTable { relation, graph: Some(_), .. } => self.start_alter(ticket, relation.id.into(), change),
                 _ => self.pending.push((MetaChange::Catalog(change), commit::ChangeOrigin::Catalog(ticket))),
             },
-            CoordinatorEvent::Compact { ticket, lease, delta } => self.compact(ticket, lease, delta),
-            CoordinatorEvent::Vacuum { ticket } => self.request_vacuum(ticket),
-            CoordinatorEvent::LeaseCompactor { ticket, node, lease } => self.lease_compactor(ticket, node, lease),
-            CoordinatorEvent::AdvanceFence { ticket, compactions_below } => self.advance_fence(ticket, compactions_below),
-            CoordinatorEvent::Confirm { ticket } => {
+            MetaRequest::Compact { lease, delta } => self.compact(ticket, lease, delta),
+            MetaRequest::Vacuum => self.request_vacuum(ticket),
+            MetaRequest::LeaseCompactor { node, lease } => self.lease_compactor(ticket, node, lease),
+            MetaRequest::AdvanceFence { compactions_below } => self.advance_fence(ticket, compactions_below),
+            MetaRequest::Confirm => {
                 let upto = self.epochs.last();
                 self.pending.push((MetaChange::ReserveEpochs { upto }, commit::ChangeOrigin::Confirm(ticket)));
             }
-            CoordinatorEvent::Register { ticket, node, info } => {
+            MetaRequest::Register { node, info } => {
                 self.pending.push((MetaChange::Register { node, info }, commit::ChangeOrigin::Register(ticket)));
             }
-            CoordinatorEvent::Remove { ticket, node } => {
-                self.pending.push((MetaChange::Remove { node }, commit::ChangeOrigin::Catalog(ticket)))
-            }
-            CoordinatorEvent::WaitDrained { ticket, node } => self.add_drain_waiter(ticket, node),
-            CoordinatorEvent::RequestBarrier { job } => self.request_barrier(job),
-            CoordinatorEvent::RequestCheckpoint { job } => self.request_checkpoint(job),
-            CoordinatorEvent::WaitCommitted { ticket, job, generation, epoch } => self.wait_committed(ticket, job, generation, epoch),
-            CoordinatorEvent::Flush { ticket } => self.flush(ticket),
-            CoordinatorEvent::Recover { ticket } => self.start_recovery(ticket),
-            CoordinatorEvent::Pause { ticket, paused } => {
+            MetaRequest::Remove { node } => self.pending.push((MetaChange::Remove { node }, commit::ChangeOrigin::Catalog(ticket))),
+            MetaRequest::WaitDrained { node } => self.add_drain_waiter(ticket, node),
+            MetaRequest::RequestBarrier { job } => self.request_barrier(job),
+            MetaRequest::RequestCheckpoint { job } => self.request_checkpoint(job),
+            MetaRequest::WaitCommitted { job, generation, epoch } => self.wait_committed(ticket, job, generation, epoch),
+            MetaRequest::Flush => self.flush(ticket),
+            MetaRequest::Recover => self.start_recovery(ticket),
+            MetaRequest::Pause { paused } => {
                 self.paused = paused;
                 self.domains.mark_all();
                 self.reply(ticket, Ok(MetaReply::Done));
             }
-            CoordinatorEvent::Shutdown { ticket } => self.start_shutdown(ticket),
+            MetaRequest::Shutdown => self.start_shutdown(ticket),
+            MetaRequest::DmlNodeOf { .. } | MetaRequest::Status { .. } | MetaRequest::Barriers | MetaRequest::Promote { .. } => {
+                self.reply(ticket, Err(Error::internal("the coordinator does not handle this request")));
+            }
         }
     }
 

@@ -24,7 +24,7 @@ use eddyline_rpc::RpcTransport;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState};
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 const REQUEST_QUEUE_CAPACITY: usize = 1024;
 /// Timeout of requests that need no work from a domain.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]
 pub struct MetaConfig {
@@ -316,18 +316,24 @@ impl MetaHandle {
     /// Creates a relation and, with a graph, its job; returns when it is durable and readable. Dropping the future does not cancel the
     /// backfill. The relation's id is ignored; its `table` and all ids in the graph are local, and relation 0 is the new one.
     /// Errors: 42P07 for a taken name, 42P01 if something it reads is gone, or what made the job fail.
-    /// `token`: any number that no other CREATE has at the moment, for [`MetaHandle::cancel_create`].
+    /// `token`: any number that no other CREATE has at the moment, for [`MetaRequest::CancelCreate`].
     /// A parallelism of 0 is the default one.
     pub async fn create(&self, token: u64, mut new: NewRelation) -> Result<ObjectId> {
         if new.parallelism == 0 {
             new.parallelism = self.inner.config.parallelism;
         }
-        self.check_codec(&new)?;
         let new = Box::new(new);
-        match self.ask(MetaRequest::Create { token, new }, None).await? {
+        match self.request(MetaRequest::Create { token, new }).await? {
             MetaReply::Created(id) => Ok(id),
             _ => Err(unexpected_response()),
         }
+    }
+
+    /// Sends a request with its default timeout, and waits until this node shows its effects.
+    pub async fn request(&self, request: MetaRequest) -> Result<MetaReply> {
+        self.check_codec(&request)?;
+        let timeout = request.timeout();
+        self.ask(request, timeout).await
     }
 
     /// Refuses a definition that a node of an earlier release could not read.
@@ -349,50 +355,15 @@ impl MetaHandle {
         self.inner.config.parallelism
     }
 
-    /// Holds back the checkpoints of the jobs' domain for [`MetaHandle::close_gate`]. Returns the generations for which rows are to be written.
-    pub async fn open_gate(&self, token: u64, jobs: BTreeSet<JobId>, restarts: bool) -> Result<Vec<(JobId, u64)>> {
-        self.check_codec(&CatalogChange::Batch(Vec::new()))?;
-        match self.ask(MetaRequest::OpenGate { token, jobs, restarts }, None).await? {
-            MetaReply::Generations(generations) => Ok(generations),
-            _ => Err(unexpected_response()),
-        }
-    }
-
-    /// Commits what was written since the gate opened together with catalog changes; without any, rolls it back.
-    pub async fn close_gate(&self, token: u64, changes: Option<Vec<CatalogChange>>) -> Result<()> {
-        self.ask(MetaRequest::CloseGate { token, changes }, None).await.map(drop)
-    }
-
-    /// Cancels and cleans up a CREATE, unless it is about to complete.
-    pub async fn cancel_create(&self, token: u64) -> Result<()> {
-        self.ask(MetaRequest::CancelCreate { token }, Some(REQUEST_TIMEOUT)).await.map(drop)
-    }
-
     /// Drops relations, all or none; returns when they are gone from the catalog and their shards have ended. Relations that depend on them
     /// and are not listed: 2BP01.
     pub async fn drop_relations(&self, ids: Vec<ObjectId>) -> Result<()> {
-        self.ask(MetaRequest::Drop { ids }, Some(Duration::from_secs(60))).await.map(drop)
+        self.request(MetaRequest::Drop { ids }).await.map(drop)
     }
 
     /// Changes the catalog where no shard has to take part.
     pub async fn change_catalog(&self, change: CatalogChange) -> Result<()> {
-        self.check_codec(&change)?;
-        self.ask(MetaRequest::Catalog { change: Box::new(change) }, Some(Duration::from_secs(60))).await.map(drop)
-    }
-
-    /// Colocates jobs in one domain for a while, so that writes to their tables in one epoch commit and become visible atomically.
-    pub async fn join(&self, jobs: BTreeSet<JobId>) -> Result<()> {
-        self.ask(MetaRequest::Colocate { jobs }, Some(Duration::from_secs(60))).await.map(drop)
-    }
-
-    /// Starts a checkpoint of the job's domain as soon as possible: at once, or when the one on its way is committed.
-    pub async fn request_checkpoint(&self, job: JobId) -> Result<()> {
-        self.ask(MetaRequest::RequestCheckpoint { job }, Some(REQUEST_TIMEOUT)).await.map(drop)
-    }
-
-    /// Requests a barrier that makes the job's rows visible, though not necessarily durable.
-    pub async fn request_barrier(&self, job: JobId) -> Result<()> {
-        self.ask(MetaRequest::RequestBarrier { job }, Some(REQUEST_TIMEOUT)).await.map(drop)
+        self.request(MetaRequest::Catalog { change: Box::new(change) }).await.map(drop)
     }
 
     /// Waits until an epoch that DML of the job was given in this generation is durable. 40001: a failure rolled it back.
@@ -405,19 +376,14 @@ impl MetaHandle {
         self.ask(MetaRequest::Flush, Some(wait)).await.map(drop)
     }
 
-    /// Resumes quarantined jobs that have missed no input; returns when that is committed.
-    pub async fn recover(&self) -> Result<()> {
-        self.ask(MetaRequest::Recover, Some(REQUEST_TIMEOUT)).await.map(drop)
-    }
-
     /// Waits until all earlier changes are visible on this node.
     pub async fn confirm(&self) -> Result<()> {
-        self.ask(MetaRequest::Confirm, Some(REQUEST_TIMEOUT)).await.map(drop)
+        self.request(MetaRequest::Confirm).await.map(drop)
     }
 
     /// Pauses or resumes all sources, with their next barrier.
     pub async fn pause(&self, paused: bool) -> Result<()> {
-        self.ask(MetaRequest::Pause { paused }, Some(REQUEST_TIMEOUT)).await.map(drop)
+        self.request(MetaRequest::Pause { paused }).await.map(drop)
     }
 
     pub async fn status(&self) -> Result<MetaStatus> {

@@ -1,6 +1,7 @@
 //! The whole service over a real log in a temporary directory, with an executor without actors.
 
 use super::{FakeExecutor, FakeStore, graph, relation};
+use crate::MetaRequest;
 use crate::{CoordinatorConfig, MetaConfig, MetaHandle};
 use eddyline_protocol::control::ExecutorEvent;
 use eddyline_protocol::{BarrierKind, BarrierMutation, JobStatus, VersionDelta};
@@ -74,7 +75,7 @@ async fn commits_are_waited_for_and_idle_domains_are_left_alone() {
     assert_eq!(executor.calls.lock().barriers.len(), idle, "an idle domain gets no barriers");
 
     executor.calls.lock().rows = 5;
-    meta.request_checkpoint(t.into()).await.unwrap();
+    meta.request(MetaRequest::RequestCheckpoint { job: t.into() }).await.unwrap();
     meta.flush(LONG).await.unwrap();
     let epoch = executor.calls.lock().barriers.last().unwrap().0.epoch;
     let generation = meta.frontiers().jobs[&JobId::from(t)].generation;
@@ -158,7 +159,7 @@ async fn quarantined_jobs_go_on_unless_they_have_missed_something() {
     // Both stood still.
     fail(t).await;
     assert!(!runs(v));
-    meta.recover().await.unwrap();
+    meta.request(MetaRequest::Recover).await.unwrap();
     assert!(runs(t) && runs(v) && meta.wait_ready(LONG).await);
     meta.flush(LONG).await.unwrap();
 
@@ -166,10 +167,10 @@ async fn quarantined_jobs_go_on_unless_they_have_missed_something() {
     fail(v).await;
     assert!(runs(t) && meta.wait_ready(LONG).await);
     meta.flush(LONG).await.unwrap();
-    meta.recover().await.unwrap();
+    meta.request(MetaRequest::Recover).await.unwrap();
     assert!(!runs(v));
     fail(t).await;
-    meta.recover().await.unwrap();
+    meta.request(MetaRequest::Recover).await.unwrap();
     assert!(runs(t) && !runs(v) && meta.wait_ready(LONG).await);
     assert_eq!(executor.calls.lock().running.keys().copied().collect::<Vec<_>>(), [JobId::from(t)]);
     meta.flush(LONG).await.unwrap();

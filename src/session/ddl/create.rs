@@ -14,6 +14,7 @@ use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::database::stored_schema;
 use eddyline_protocol::plan::FragmentHead;
 use eddyline_protocol::{ConnectorSpec, FragmentGraph, Relation, RelationKind};
+use eddyline_raft_meta::MetaRequest;
 use eddyline_raft_meta::command::NewRelation;
 use eddyline_serving::CancelToken;
 use eddyline_sql::statement::{CreateRelation, NEW_RELATION};
@@ -101,7 +102,7 @@ async fn create_or_cancel(coordinator: &Arc<dyn MetaClient>, new: &NewRelation, 
         && cancel.reason().is_some()
     {
         // Unless the CREATE has just completed, it is rolled back before the client gets a response.
-        let _ = coordinator.cancel_create(token).await;
+        let _ = coordinator.request(MetaRequest::CancelCreate { token }).await;
         created = match clock::timeout(CANCEL_TIMEOUT, creating).await {
             Some(Ok(id)) => Ok(id),
             Some(Err(_)) | None => Err(e.clone()),
@@ -145,7 +146,7 @@ impl Drop for CancelCreateOnDrop {
     fn drop(&mut self) {
         if !self.is_over {
             let (coordinator, token) = (self.coordinator.clone(), self.token);
-            spawn::task("cancel of a CREATE", async move { coordinator.cancel_create(token).await });
+            spawn::task("cancel of a CREATE", async move { coordinator.request(MetaRequest::CancelCreate { token }).await });
         }
     }
 }

@@ -1,13 +1,14 @@
 //! Background DDL, WAIT and CANCEL JOBS.
 
 use crate::ddl::create;
-use crate::outcome::{CommandTag, Notice, StatementOutcome};
+use crate::outcome::Notice;
 use crate::run::cdc;
 use crate::session::Session;
 use crate::write::commit;
 use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::visibility::HIDDEN;
 use eddyline_protocol::{Catalog, JobStatus};
+use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::CancelToken;
 use eddyline_sql::statement::CreateRelation;
 use eddyline_types::{Error, JobId, ObjectId, Result, SqlState};
@@ -65,7 +66,7 @@ pub(crate) async fn first_rows(session: &Session, id: ObjectId) {
 }
 
 /// WAIT: for backfills, and for the snapshots of captured tables.
-pub(crate) async fn wait(session: &mut Session, cancel: &CancelToken) -> Result<StatementOutcome> {
+pub(crate) async fn wait(session: &mut Session, cancel: &CancelToken) -> Result<()> {
     if session.frontend.limits().is_read_only {
         return Err(Error::user(SqlState::READ_ONLY_TRANSACTION, "cannot execute WAIT on a read-only backup, where no jobs run"));
     }
@@ -88,18 +89,18 @@ pub(crate) async fn wait(session: &mut Session, cancel: &CancelToken) -> Result<
         // The last rows of a snapshot can be read after the next barrier.
         commit::flush(session, cancel).await?;
     }
-    Ok(StatementOutcome::done(CommandTag::Plain("WAIT".into())))
+    Ok(())
 }
 
 /// CANCEL JOBS.
-pub(crate) async fn cancel(session: &Session, jobs: &[ObjectId], cancel: &CancelToken) -> Result<StatementOutcome> {
+pub(crate) async fn cancel(session: &Session, jobs: &[ObjectId], cancel: &CancelToken) -> Result<()> {
     let catalog = session.catalog();
     if let Some(other) = jobs.iter().find(|job| !is_being_created(&catalog, **job)) {
         let error = Error::user(SqlState::UNDEFINED_OBJECT, format!("job {other} is not being created"));
         return Err(error.with_hint("SHOW JOBS lists jobs that can be cancelled. Use DROP for an existing relation."));
     }
     for job in jobs {
-        session.frontend.coordinator().cancel_create(u64::from(job.0)).await?;
+        session.frontend.coordinator().request(MetaRequest::CancelCreate { token: job.0.into() }).await?;
     }
     let is_left = || jobs.iter().any(|job| session.catalog().relations.contains_key(job));
     let gone = async {
@@ -112,5 +113,5 @@ pub(crate) async fn cancel(session: &Session, jobs: &[ObjectId], cancel: &Cancel
     clock::timeout(CANCEL_TIMEOUT, gone)
         .await
         .unwrap_or_else(|| Err(Error::unavailable("could not cancel job: it was about to complete or did not stop in time")))?;
-    Ok(StatementOutcome::done(CommandTag::Plain("CANCEL JOBS".into())))
+    Ok(())
 }

@@ -1,10 +1,11 @@
 //! Executes bound statements, with one module per kind.
 //!
-//! `query` (SELECT), `jobs` (background DDL), `recover`, `failures` (redaction of job errors), `cdc`, `copy`, `settings` (SET, SHOW, EXPLAIN),
+//! `query` (SELECT), `admin` (commands without a plan), `jobs` (background DDL), `recover`, `failures` (redaction of job errors), `cdc`, `copy`, `settings` (SET, SHOW, EXPLAIN),
 //! `control` (transaction control), `named_statements` (PREPARE, EXECUTE), `cursor`, `subscribe`, `lookup` (reads by key),
 //! `idempotency` (retried inserts), `store` (VERIFY STORE, VACUUM FULL).
 //! Writes are in `crate::write`, DDL is in `crate::ddl`.
 
+mod admin;
 pub mod cdc;
 pub(crate) mod control;
 pub mod copy;
@@ -138,18 +139,7 @@ fn runs_alone(session: &Session, bound: &BoundStatement) -> bool {
         BoundStatement::CreateRelation(create) => ddl::create::is_in_background(session, create),
         BoundStatement::Ddl(ddl) => matches!(ddl.steps.as_slice(), [DdlStep::Change(CatalogChange::CreateDatabase { .. })]),
         BoundStatement::Cdc(statement) => matches!(**statement, eddyline_sql::statement::CdcStatement::Verify { .. }),
-        BoundStatement::DropDatabase { .. }
-        | BoundStatement::Flush
-        | BoundStatement::Wait
-        | BoundStatement::Recover
-        | BoundStatement::CancelJobs(_)
-        | BoundStatement::Subscribe(_)
-        | BoundStatement::Discard(_)
-        | BoundStatement::VerifyStore
-        | BoundStatement::Compact
-        | BoundStatement::Node(_)
-        | BoundStatement::BackUp { .. }
-        | BoundStatement::DropBackup { .. } => true,
+        BoundStatement::DropDatabase { .. } | BoundStatement::Subscribe(_) | BoundStatement::Discard(_) | BoundStatement::Admin(_) => true,
         BoundStatement::FindColumns { .. }
         | BoundStatement::RefreshSchema(_)
         | BoundStatement::SetSecret { .. }
@@ -225,22 +215,7 @@ pub(crate) fn dispatch<'a>(
             BoundStatement::SetVariable { name, value, local } => settings::set(session, name, value.as_deref(), *local),
             BoundStatement::ShowVariable { name } => settings::show(session, name),
             BoundStatement::ResetVariable { name } => settings::reset(session, name.as_deref()),
-            BoundStatement::Flush => commit::flush(session, cancel).await,
-            BoundStatement::CancelJobs(jobs) => jobs::cancel(session, jobs, cancel).await,
-            BoundStatement::Wait => jobs::wait(session, cancel).await,
-            BoundStatement::Recover => recover::recover(session, cancel).await,
-            BoundStatement::VerifyStore => store::verify(session, cancel).await,
-            BoundStatement::Compact => store::compact(session, cancel).await,
-            BoundStatement::BackUp { name } => store::back_up(session, name.as_deref(), cancel).await,
-            BoundStatement::DropBackup { name } => {
-                let store = session.frontend.serving().store().clone();
-                cancel.race(store.drop_backup(name)).await?;
-                Ok(StatementOutcome::done(CommandTag::Plain("ALTER SYSTEM".into())))
-            }
-            BoundStatement::Node(order) => {
-                cancel.race(session.frontend.coordinator().order(*order)).await?;
-                Ok(StatementOutcome::done(CommandTag::Plain("ALTER SYSTEM".into())))
-            }
+            BoundStatement::Admin(command) => Box::pin(admin::run(session, command, cancel)).await,
             BoundStatement::Transaction(statement) => control::run(session, statement, cancel).await,
             BoundStatement::Prepare { name, types, statement } => named_statements::prepare(session, name, types, statement).await,
             BoundStatement::Execute { name, values } => {

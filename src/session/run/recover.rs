@@ -1,18 +1,18 @@
 //! RECOVER restarts quarantined jobs. Those that missed no input resume; views that missed input are rebuilt.
 
 use crate::ddl::replace;
-use crate::outcome::{CommandTag, StatementOutcome};
 use crate::session::Session;
 use eddyline_protocol::{Catalog, JobStatus, RelationKind};
+use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::CancelToken;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::collections::BTreeSet;
 
 /// Recovers all quarantined jobs. One failure does not stop the others.
-pub(crate) async fn recover(session: &mut Session, cancel: &CancelToken) -> Result<StatementOutcome> {
+pub(crate) async fn recover(session: &mut Session, cancel: &CancelToken) -> Result<()> {
     session.check_writable("RECOVER")?;
     let coordinator = session.frontend.coordinator().clone();
-    cancel.race(coordinator.recover()).await?;
+    cancel.race(coordinator.request(MetaRequest::Recover)).await?;
     let mut first = None;
     for relations in left(&session.catalog()) {
         cancel.check()?;
@@ -20,7 +20,7 @@ pub(crate) async fn recover(session: &mut Session, cancel: &CancelToken) -> Resu
             first.get_or_insert(error);
         }
     }
-    first.map_or_else(|| Ok(StatementOutcome::done(CommandTag::Plain("RECOVER".into()))), Err)
+    first.map_or(Ok(()), Err)
 }
 
 /// The quarantined relations and their dependents, grouped by dependency graph, in creation order.

@@ -1,18 +1,13 @@
 //! Store maintenance: VERIFY STORE, VACUUM FULL and backups.
 
-use super::settings::texts;
-use crate::outcome::{CommandTag, Notice, StatementOutcome};
+use super::admin::CommandOutput;
+use crate::outcome::Notice;
 use crate::session::Session;
 use eddyline_serving::CancelToken;
 use eddyline_types::Result;
 
-/// `table_id` refers to `eddy_catalog.state_tables`.
-pub(crate) const VERIFY_STORE_COLUMNS: [&str; 3] = ["object", "table_id", "problem"];
-
-pub(crate) const BACKUP_COLUMNS: [&str; 3] = ["backup", "objects", "bytes"];
-
 /// Returns one row per problem, and a notice with the totals checked.
-pub(crate) async fn verify(session: &Session, cancel: &CancelToken) -> Result<StatementOutcome> {
+pub(crate) async fn verify(session: &Session, cancel: &CancelToken) -> Result<CommandOutput> {
     let store = session.frontend.serving().store().clone();
     let found = cancel.race(store.verify()).await?;
     let summary = format!(
@@ -25,11 +20,11 @@ pub(crate) async fn verify(session: &Session, cancel: &CancelToken) -> Result<St
         found.problems.iter().map(table).collect(),
         found.problems.iter().map(|p| p.problem.clone()).collect(),
     ];
-    Ok(texts("VERIFY", &VERIFY_STORE_COLUMNS, columns)?.with_notices([Notice::notice(summary)]))
+    Ok(CommandOutput { columns, notices: vec![Notice::notice(summary)] })
 }
 
 /// Waits for a full compaction of all committed data.
-pub(crate) async fn compact(session: &Session, cancel: &CancelToken) -> Result<StatementOutcome> {
+pub(crate) async fn compact(session: &Session, cancel: &CancelToken) -> Result<()> {
     let store = session.frontend.serving().store().clone();
     let coordinator = session.frontend.coordinator();
     cancel
@@ -39,14 +34,14 @@ pub(crate) async fn compact(session: &Session, cancel: &CancelToken) -> Result<S
             Ok(())
         })
         .await?;
-    Ok(StatementOutcome::done(CommandTag::Plain("VACUUM".into())))
+    Ok(())
 }
 
 /// Backs up the committed state.
-pub(crate) async fn back_up(session: &Session, name: Option<&str>, cancel: &CancelToken) -> Result<StatementOutcome> {
+pub(crate) async fn back_up(session: &Session, name: Option<&str>, cancel: &CancelToken) -> Result<CommandOutput> {
     let name = name.map_or_else(|| chrono::Utc::now().format("%Y%m%dT%H%M%SZ").to_string(), str::to_owned);
     let (store, coordinator) = (session.frontend.serving().store().clone(), session.frontend.coordinator().clone());
     crate::write::request::settle_asynchronous(&session.frontend, |_| true, cancel).await?;
     let made = cancel.race(store.back_up(&name, || coordinator.backup())).await?;
-    texts("BACKUP", &BACKUP_COLUMNS, vec![vec![name], vec![made.objects.len().to_string()], vec![made.bytes.to_string()]])
+    Ok(CommandOutput { notices: Vec::new(), columns: vec![vec![name], vec![made.objects.len().to_string()], vec![made.bytes.to_string()]] })
 }

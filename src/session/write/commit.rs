@@ -3,7 +3,7 @@
 use super::request::{ChangesByTable, CommitLevel, CommitRequest, settle_asynchronous, within_commit_timeout};
 use super::{constraints, isolation};
 use crate::ddl::staging;
-use crate::outcome::{CommandTag, Notice, StatementOutcome};
+use crate::outcome::Notice;
 use crate::session::Session;
 use crate::transaction::SessionTransaction;
 use eddyline_env::failpoint;
@@ -146,7 +146,7 @@ async fn commit(
 }
 
 /// FLUSH.
-pub(crate) async fn flush(session: &Session, cancel: &CancelToken) -> Result<StatementOutcome> {
+pub(crate) async fn flush(session: &Session, cancel: &CancelToken) -> Result<()> {
     cancel.race(within_commit_timeout(&session.frontend, session.frontend.coordinator().flush())).await?;
-    Ok(StatementOutcome::done(CommandTag::Plain("FLUSH".into())))
+    Ok(())
 }

@@ -7,6 +7,7 @@ use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch};
 use eddyline_env::clock;
 use eddyline_protocol::control::{DEFINITION_LOCK, DmlChanges, DmlKind, LockTarget};
 use eddyline_protocol::{Catalog, codec};
+use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::write::constraints::ResolvedForeignKey;
 use eddyline_serving::write::keys::{EncodedKeyValues, KeySpec, table_keys};
 use eddyline_serving::write::locks::MAX_ROWS;
@@ -42,7 +43,7 @@ pub(crate) async fn take(
         return check_plan(session, table, false).map(|()| false);
     }
     // The holder may only be waiting for a barrier to make its write visible.
-    session.frontend.coordinator().request_barrier(table.into()).await?;
+    session.frontend.coordinator().request(MetaRequest::RequestBarrier { job: table.into() }).await?;
     cancel.race(wait(locks, table, target, session.variables.millis("lock_timeout"))).await?;
     // It may have been DDL on another frontend.
     session.frontend.coordinator().catch_up().await;

@@ -7,6 +7,7 @@ use crate::session::Session;
 use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::control::{DmlChanges, WriteReceipt};
+use eddyline_raft_meta::{MetaReply, MetaRequest};
 use eddyline_serving::write::versions::WrittenRows;
 use eddyline_serving::{CancelToken, LockGuard};
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result};
@@ -86,7 +87,7 @@ impl Drop for CommitSubmission<'_> {
     fn drop(&mut self) {
         if let Some(token) = self.gate {
             let coordinator = self.frontend.coordinator().clone();
-            spawn::task("end of a commit", async move { coordinator.close_gate(token, None).await });
+            spawn::task("end of a commit", async move { coordinator.request(MetaRequest::CloseGate { token, changes: None }).await });
         }
     }
 }
@@ -98,11 +99,14 @@ impl Retryable for CommitSubmission<'_> {
         let (coordinator, request) = (self.frontend.coordinator(), &mut self.request);
         let is_gated = request.is_gated();
         if self.jobs.len() > 1 && !is_gated {
-            cancel.race(coordinator.join(self.jobs.clone())).await?;
+            cancel.race(coordinator.request(MetaRequest::Colocate { jobs: self.jobs.clone() })).await?;
         }
         if !request.catalog_changes.is_empty() && !is_gated {
             let token = *self.gate.get_or_insert_with(random::next_u64);
-            let generations = cancel.race(coordinator.open_gate(token, self.jobs.clone(), !request.restarted.is_empty())).await?;
+            let open = MetaRequest::OpenGate { token, jobs: self.jobs.clone(), restarts: !request.restarted.is_empty() };
+            let MetaReply::Generations(generations) = cancel.race(coordinator.request(open)).await? else {
+                return Err(Error::internal("meta opened a gate without generations"));
+            };
             for (table, changes) in &mut request.rows {
                 changes.generation = generations.iter().find(|(job, _)| *job == JobId::from(*table)).map(|(_, generation)| *generation);
             }
@@ -134,7 +138,8 @@ impl CommitSubmission<'_> {
         if let Some(token) = self.gate {
             fail_point("catalog")?;
             let changes = std::mem::take(&mut self.request.catalog_changes);
-            within_commit_timeout(frontend, frontend.coordinator().close_gate(token, Some(changes))).await?;
+            within_commit_timeout(frontend, frontend.coordinator().request(MetaRequest::CloseGate { token, changes: Some(changes) }))
+                .await?;
             self.gate = None;
             return Ok(());
         }
@@ -165,7 +170,7 @@ impl CommitSubmission<'_> {
     }
 }
 
-pub(super) async fn within_commit_timeout(frontend: &Frontend, commit: impl Future<Output = Result<()>>) -> Result<()> {
+pub(super) async fn within_commit_timeout<T>(frontend: &Frontend, commit: impl Future<Output = Result<T>>) -> Result<T> {
     let timeout = frontend.limits().commit_timeout;
     clock::timeout(timeout, commit).await.unwrap_or_else(|| {
         Err(Error::cancelled(format!("the change was not committed within {} s", timeout.as_secs()))

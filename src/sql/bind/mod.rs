@@ -11,7 +11,7 @@ pub(crate) mod expr;
 mod names;
 mod options;
 mod output;
-mod privileges;
+pub(crate) mod privileges;
 mod query;
 mod stored_names;
 mod types;
@@ -140,14 +140,7 @@ impl<'a> Binder<'a> {
             StatementTree::Drop { kind, if_exists, names, cascade } => drop::bind_drop(self, *kind, *if_exists, names, *cascade),
             StatementTree::Show(tree) => show::bind_show(self, tree),
             StatementTree::Object(tree) => objects::bind_object(self, tree),
-            StatementTree::Flush => Ok(BoundStatement::Flush),
-            StatementTree::CancelJobs(jobs) => {
-                Ok(BoundStatement::CancelJobs(jobs.iter().map(|job| eddyline_types::ObjectId(*job)).collect()))
-            }
-            StatementTree::Wait => Ok(BoundStatement::Wait),
-            StatementTree::Recover => Ok(BoundStatement::Recover),
-            StatementTree::VerifyStore => Ok(BoundStatement::VerifyStore),
-            StatementTree::Compact => Ok(BoundStatement::Compact),
+            StatementTree::Admin(command) => Ok(BoundStatement::Admin(command.clone())),
             StatementTree::Verify { view } => verify::bind_verify(self, view),
             StatementTree::Transaction(tree) => session::bind_transaction(self, tree),
             StatementTree::Database(tree) => ddl::databases::bind(self, tree),

@@ -71,7 +71,7 @@ impl Binder<'_> {
     }
 }
 
-fn superuser_required(to: &str) -> Result<()> {
+pub(crate) fn superuser_required(to: &str) -> Result<()> {
     Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied to {to}")).with_hint("This requires a superuser."))
 }
 
@@ -106,13 +106,9 @@ pub(super) fn check(binder: &Binder<'_>, bound: &BoundStatement) -> Result<()> {
             check_numbered(binder, copy.relation, &copy.numbered)
         }
         BoundStatement::Query(query) | BoundStatement::Declare { query, .. } => check_locking(binder, &query.locking),
-        BoundStatement::CancelJobs(jobs) => jobs.iter().try_for_each(|job| check_owner_if_exists(binder, PrivilegeObject::Relation(*job))),
         BoundStatement::Subscribe(follow) => binder.check_privilege(Privilege::Select, &PrivilegeObject::Relation(follow.relation)),
-        BoundStatement::BackUp { .. } | BoundStatement::DropBackup { .. } => superuser_required("create or drop backups"),
-        BoundStatement::Node(_) => superuser_required("change the cluster"),
-        BoundStatement::VerifyStore | BoundStatement::Compact => superuser_required("verify or compact the store"),
+        BoundStatement::Admin(command) => command.check_privileges(binder),
         BoundStatement::Cdc(_) => Ok(()),
-        BoundStatement::Recover => superuser_required("recover quarantined jobs"),
         // The relations were checked when their names were looked up.
         BoundStatement::Transaction(_)
         | BoundStatement::CopyOut { .. }
@@ -128,8 +124,6 @@ pub(super) fn check(binder: &Binder<'_>, bound: &BoundStatement) -> Result<()> {
         BoundStatement::SetVariable { .. }
         | BoundStatement::ShowVariable { .. }
         | BoundStatement::ResetVariable { .. }
-        | BoundStatement::Flush
-        | BoundStatement::Wait
         | BoundStatement::Deallocate { .. }
         | BoundStatement::Fetch { .. }
         | BoundStatement::Close { .. }
@@ -177,7 +171,7 @@ fn check_step(binder: &Binder<'_>, step: &DdlStep, ddl: &DdlStatement) -> Result
 }
 
 /// A missing object is reported later, when it is looked up.
-fn check_owner_if_exists(binder: &Binder<'_>, object: PrivilegeObject) -> Result<()> {
+pub(crate) fn check_owner_if_exists(binder: &Binder<'_>, object: PrivilegeObject) -> Result<()> {
     if binder.context.catalog.owner_of(&object).is_none() { Ok(()) } else { binder.check_owner(&object) }
 }
 

@@ -62,7 +62,7 @@ pub(crate) use walk::{has_query, walk, walk_mut};
 pub use weight::of_parsed as weight;
 pub(crate) use words::SqlWords;
 
-use crate::statement::{CursorOptions, FeedDestination, FetchDirection, ParsedStatement};
+use crate::statement::{AdminCommand, CursorOptions, FeedDestination, FetchDirection, ParsedStatement};
 use eddyline_protocol::RelationKind;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, ObjectName, Statement};
@@ -90,18 +90,8 @@ pub(crate) enum StatementTree {
     },
     /// SHOW of catalog objects and jobs; DESCRIBE.
     Show(ShowTree),
-    /// FLUSH.
-    Flush,
-    /// CANCEL JOBS.
-    CancelJobs(Vec<u32>),
-    /// WAIT.
-    Wait,
-    /// RECOVER.
-    Recover,
-    /// VERIFY STORE.
-    VerifyStore,
-    /// VACUUM FULL.
-    Compact,
+    /// A command that needs no plan.
+    Admin(AdminCommand),
     /// VERIFY MATERIALIZED VIEW.
     Verify {
         view: ObjectName,
@@ -246,6 +236,9 @@ pub(crate) fn parse_one(text: &str, positions: &Arc<TextPositions>, tokens: &[To
 }
 
 fn parse_tree(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
+    if let Some(command) = AdminCommand::parse(c)? {
+        return Ok(StatementTree::Admin(command));
+    }
     if let Some(tree) = objects::parse_object(c)? {
         return Ok(tree);
     }
@@ -270,22 +263,8 @@ fn parse_tree(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
         }
     } else if c.at_words(&["explain"]) {
         return parse_explain(c);
-    } else if c.eat_words(&["flush"]) {
-        return Ok(StatementTree::Flush);
-    } else if c.eat_words(&["cancel", "job"]) || c.eat_words(&["cancel", "jobs"]) {
-        let mut jobs = Vec::new();
-        while jobs.is_empty() || c.eat(&Token::Comma) {
-            jobs.push(c.eat_number().and_then(|n| u32::try_from(n).ok()).ok_or_else(|| c.syntax_error())?);
-        }
-        return Ok(StatementTree::CancelJobs(jobs));
-    } else if c.eat_words(&["wait"]) {
-        return Ok(StatementTree::Wait);
-    } else if c.eat_words(&["recover"]) {
-        return Ok(StatementTree::Recover);
     } else if c.eat_words(&["verify", "materialized", "view"]) {
         return Ok(StatementTree::Verify { view: c.sqlparser(|p| p.parse_object_name(false))? });
-    } else if c.eat_words(&["verify", "store"]) {
-        return Ok(StatementTree::VerifyStore);
     } else if let Some(tree) = transaction::parse(c)? {
         return Ok(StatementTree::Transaction(tree));
     } else if c.at_words(&["prepare"]) {
@@ -307,7 +286,7 @@ fn parse_tree(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
         // Background compaction covers plain VACUUM. Only FULL forces the compactions that it skips.
         let all = c.at_words(&["vacuum", "full"]) || c.rest().iter().take_while(|t| t.token != Token::RParen).any(|t| word(t) == "full");
         c.skip_all();
-        return Ok(if all { StatementTree::Compact } else { StatementTree::Nothing { tag: "VACUUM" } });
+        return Ok(if all { StatementTree::Admin(AdminCommand::Compact) } else { StatementTree::Nothing { tag: "VACUUM" } });
     } else if c.at_words(&["copy"]) {
         return copy::parse_copy(c);
     }

@@ -9,14 +9,13 @@ use super::roles::{self, RoleTree};
 use super::sequences::{SequenceOptions, parse_options};
 use super::{StatementTree, TokenCursor};
 use eddyline_protocol::RelationKind;
-use eddyline_protocol::node::NodeAdminCommand;
 use eddyline_types::vnode::VNODE_COUNT;
-use eddyline_types::{Error, NodeId, Result, SqlState};
+use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::ObjectName;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::collections::BTreeMap;
 
-/// A statement about a catalog object or the system.
+/// A statement about a catalog object.
 #[derive(Clone, Debug)]
 pub(crate) enum ObjectTree {
     /// `CREATE SECRET name [WITH (backend = 'meta')] AS 'value'`; `ALTER SECRET name AS 'value'`.
@@ -62,16 +61,6 @@ pub(crate) enum ObjectTree {
         shards: u64,
         if_exists: bool,
     },
-    /// `ALTER SYSTEM BACKUP ['name']`; `None`: named by the time.
-    BackUp {
-        name: Option<String>,
-    },
-    /// `ALTER SYSTEM DROP BACKUP 'name'`.
-    DropBackup {
-        name: String,
-    },
-    /// `ALTER SYSTEM DRAIN | REMOVE | PROMOTE NODE n`.
-    Node(NodeAdminCommand),
     /// ALTER TABLE of columns and constraints.
     AlterTable(AlterTree),
     /// CREATE INDEX.
@@ -286,24 +275,6 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
     }
     if let Some(altered) = parse_parallelism(c)? {
         return Ok(tree(altered));
-    }
-    if c.eat_words(&["alter", "system", "backup"]) {
-        let name = if c.rest().is_empty() { None } else { Some(c.string()?) };
-        return Ok(tree(ObjectTree::BackUp { name }));
-    }
-    if c.eat_words(&["alter", "system", "drop", "backup"]) {
-        return Ok(tree(ObjectTree::DropBackup { name: c.string()? }));
-    }
-    let orders = [
-        ("drain", NodeAdminCommand::Drain as fn(NodeId) -> NodeAdminCommand),
-        ("remove", NodeAdminCommand::Remove),
-        ("promote", NodeAdminCommand::Promote),
-    ];
-    for (what, order) in orders {
-        if c.eat_words(&["alter", "system", what, "node"]) {
-            let number = c.eat_number().and_then(|n| u32::try_from(n).ok()).ok_or_else(|| c.syntax_error())?;
-            return Ok(tree(ObjectTree::Node(order(NodeId(number)))));
-        }
     }
     if let Some(index) = index::parse_index(c)? {
         return Ok(tree(ObjectTree::CreateIndex(index)));

@@ -3,10 +3,12 @@
 //! A bound statement holds IDs and plans of one catalog snapshot, so a prepared statement is bound again when [`Catalog::version`]
 //! changes. A relation being created has no ID yet. Its entry and graph use [`NEW_RELATION`] and local table numbers, which meta replaces.
 
+mod admin;
 mod copy;
 mod ddl;
 mod transaction;
 
+pub use admin::{AdminCommand, CommandDescription};
 pub use copy::{CopyColumns, CopyIn, CopyOptions};
 pub use ddl::{CreateRelation, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition, TableLoad, ValidationRule};
 pub use eddyline_protocol::control::DmlKind;
@@ -19,7 +21,6 @@ use datafusion::logical_expr::{ScalarUDF, TableSource};
 use datafusion::scalar::ScalarValue;
 use eddyline_expr::CompiledExpr;
 use eddyline_expr::bound::BoundQuery;
-use eddyline_protocol::node::NodeAdminCommand;
 use eddyline_protocol::plan::Expr;
 use eddyline_protocol::role::RoleOptions;
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
@@ -192,24 +193,8 @@ pub enum BoundStatement {
     ShowVariable { name: String },
     /// RESET name; `None`: RESET ALL.
     ResetVariable { name: Option<String> },
-    /// FLUSH: returns when everything written before is committed.
-    Flush,
-    /// CANCEL JOBS: aborts the creation of relations.
-    CancelJobs(Vec<ObjectId>),
-    /// WAIT: returns when nothing is being created any more.
-    Wait,
-    /// RECOVER: restarts quarantined jobs.
-    Recover,
-    /// ALTER SYSTEM BACKUP.
-    BackUp { name: Option<String> },
-    /// ALTER SYSTEM DROP BACKUP.
-    DropBackup { name: String },
-    /// ALTER SYSTEM about a node.
-    Node(NodeAdminCommand),
-    /// VERIFY STORE: checks the integrity of the store's objects.
-    VerifyStore,
-    /// VACUUM FULL: returns when the space of deleted and superseded rows is reclaimed.
-    Compact,
+    /// A command that needs no plan.
+    Admin(AdminCommand),
     /// Transaction control.
     Transaction(TransactionStatement),
     /// PREPARE name (types) AS statement; bound when executed.

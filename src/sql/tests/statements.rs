@@ -169,7 +169,7 @@ fn session_statements_are_recognised() {
         matches!(session.bind("SHOW TRANSACTION ISOLATION LEVEL").unwrap(), BoundStatement::ShowVariable { name } if name == "transaction_isolation")
     );
     assert!(matches!(session.bind("RESET ALL").unwrap(), BoundStatement::ResetVariable { name: None }));
-    assert!(matches!(session.bind("FLUSH").unwrap(), BoundStatement::Flush));
+    assert!(matches!(session.bind("FLUSH").unwrap(), BoundStatement::Admin(crate::statement::AdminCommand::Flush)));
     let modes = TransactionModes { read_only: Some(true), isolation: Some(IsolationLevel::Serializable) };
     for (sql, expected) in [
         ("START TRANSACTION ISOLATION LEVEL SERIALIZABLE, READ ONLY", TransactionStatement::Begin(modes)),

@@ -9,7 +9,7 @@ fn a_stale_leader_does_not_report_its_successors_commits_as_rolled_back() {
     rig.settle(domain, attempt);
     // The successor may also have created the table.
     for (job, lead, reply) in [(table, LEAD + 1, "refuse 7 ED002"), (99, LEAD + 1, "refuse 7 ED002"), (table, LEAD - 1, "refuse 7 40001")] {
-        let wait = CoordinatorEvent::WaitCommitted { ticket: 7, job: JobId(job), generation: lead << LEAD_SHIFT, epoch: Epoch::MAX };
+        let wait = MetaRequest::WaitCommitted { job: JobId(job), generation: lead << LEAD_SHIFT, epoch: Epoch::MAX }.with_ticket(7);
         assert_eq!(rig.step(wait), [reply]);
     }
 }
@@ -21,7 +21,7 @@ fn a_failure_resets_waits_for_the_commit_in_flight_and_starts_again_from_it() {
     rig.settle(d, a);
     rig.epochs.clear();
     let job = JobId(t);
-    rig.step(CoordinatorEvent::RequestCheckpoint { job });
+    rig.step(MetaRequest::RequestCheckpoint { job }.with_ticket(0));
     rig.collected(d, a, 1, &[]);
     assert_eq!(rig.uploaded(d, a, 1), ["propose commit d1 e1"]);
     assert_eq!(rig.after_ms(100), ["inject d1 a1 e2 Plain [1]"]);
@@ -84,7 +84,7 @@ fn repeated_failures_cut_off_the_culprit_and_what_reads_it() {
     let refused = rig.create(9, "x", &[2]);
     assert_eq!(refused, ["propose create x"]);
     assert!(rig.applied().contains(&"refuse 9 55000".to_owned()));
-    rig.step(CoordinatorEvent::Drop { ticket: 10, ids: vec![ObjectId(2), ObjectId(3)] });
+    rig.step(MetaRequest::Drop { ids: vec![ObjectId(2), ObjectId(3)] }.with_ticket(10));
     assert_eq!(rig.applied(), ["reply 10 Done"], "a quarantined job has no shards to end");
 }
 
@@ -140,7 +140,7 @@ fn a_drop_that_no_barrier_reaches_ends_in_a_reset() {
     let mut rig = CoordinatorFixture::new();
     let (t, d, a) = rig.table("t");
     rig.settle(d, a);
-    rig.step(CoordinatorEvent::Drop { ticket: 1, ids: vec![ObjectId(t)] });
+    rig.step(MetaRequest::Drop { ids: vec![ObjectId(t)] }.with_ticket(1));
     let lines = rig.applied();
     assert!(lines[0].ends_with("drop 1"), "{lines:?}");
     assert_eq!(rig.after_ms(9_000), [""; 0]);
@@ -154,9 +154,9 @@ fn pausing_and_shutting_down_send_one_last_barrier() {
     let (_, d, a) = rig.table("t");
     rig.settle(d, a);
     rig.epochs.clear();
-    assert_eq!(rig.step(CoordinatorEvent::Pause { ticket: 1, paused: true }), ["reply 1 Done", "inject d1 a1 e1 Plain [1] pause"]);
+    assert_eq!(rig.step(MetaRequest::Pause { paused: true }.with_ticket(1)), ["reply 1 Done", "inject d1 a1 e1 Plain [1] pause"]);
     rig.collected(d, a, 5, &[]);
-    let lines = rig.step(CoordinatorEvent::Shutdown { ticket: 2 });
+    let lines = rig.step(MetaRequest::Shutdown.with_ticket(2));
     assert_eq!(lines, ["inject d1 a1 e2 Checkpoint [1]"]);
     assert_eq!(rig.create(3, "late", &[]), ["refuse 3 57P01"]);
     rig.collected(d, a, 0, &[]);
@@ -170,12 +170,12 @@ fn pausing_and_shutting_down_send_one_last_barrier() {
 fn a_log_that_cannot_be_written_stops_everything_with_an_error() {
     let mut rig = CoordinatorFixture::new();
     rig.table("t");
-    rig.step(CoordinatorEvent::Flush { ticket: 4 });
+    rig.step(MetaRequest::Flush.with_ticket(4));
     rig.create(1, "u", &[]);
     let result = Err(Error::unavailable("disk gone"));
     let lines = rig.step(CoordinatorEvent::Proposed { result, state: Arc::new(rig.state.clone()) });
     assert_eq!(lines, ["refuse 4 57P03", "refuse 1 57P03"]);
-    assert_eq!(rig.step(CoordinatorEvent::Flush { ticket: 5 }), ["refuse 5 57P03"]);
+    assert_eq!(rig.step(MetaRequest::Flush.with_ticket(5)), ["refuse 5 57P03"]);
     assert!(!rig.coordinator.is_ready() && rig.coordinator.halted().is_some());
 }
 
@@ -186,7 +186,7 @@ fn a_store_that_is_away_stalls_its_domains_and_fails_no_job() {
     rig.settle(d, a);
     rig.epochs.clear();
     let job = JobId(t);
-    assert_eq!(rig.step(CoordinatorEvent::RequestCheckpoint { job }), ["inject d1 a1 e1 Checkpoint [1]"]);
+    assert_eq!(rig.step(MetaRequest::RequestCheckpoint { job }.with_ticket(0)), ["inject d1 a1 e1 Checkpoint [1]"]);
     assert_eq!(rig.collected(d, a, 1, &[]), [""; 0]);
     let epoch = rig.epochs[0];
     rig.wait(1, job, epoch);
@@ -216,17 +216,17 @@ fn a_node_that_is_to_have_no_shards_gives_them_away_after_a_checkpoint() {
         let (address, version) = (address.to_owned(), String::new());
         Box::new(NodeInfo { address, roles: vec![NodeRole::Compute], version, client_address: None, started_ms: 0, is_drained })
     };
-    rig.step(CoordinatorEvent::Register { ticket: 1, node: None, info: info("here", false) });
+    rig.step(MetaRequest::Register { node: None, info: info("here", false) }.with_ticket(1));
     rig.applied();
     rig.settle(d, a);
     rig.epochs.clear();
-    rig.step(CoordinatorEvent::Register { ticket: 2, node: Some(NODE), info: info("here", true) });
+    rig.step(MetaRequest::Register { node: Some(NODE), info: info("here", true) }.with_ticket(2));
     assert_eq!(rig.applied(), ["reply 2 Registered(NodeId(1))"]);
-    assert_eq!(rig.step(CoordinatorEvent::WaitDrained { ticket: 3, node: NODE }), ["refuse 3 55000"], "there is nowhere to go");
+    assert_eq!(rig.step(MetaRequest::WaitDrained { node: NODE }.with_ticket(3)), ["refuse 3 55000"], "there is nowhere to go");
 
     let other = NodeId(2);
     rig.step(CoordinatorEvent::NodeUp { node: other });
-    assert_eq!(rig.step(CoordinatorEvent::WaitDrained { ticket: 4, node: NODE }), [""; 0]);
+    assert_eq!(rig.step(MetaRequest::WaitDrained { node: NODE }.with_ticket(4)), [""; 0]);
     assert_eq!(rig.after_ms(1000), ["inject d1 a1 e1 Checkpoint [1]"]);
     assert_eq!(rig.collected(d, a, 0, &[]), [""; 0], "no barrier follows");
     assert_eq!(rig.uploaded(d, a, 1), ["propose commit d1 e1"]);
@@ -241,11 +241,11 @@ fn a_node_that_is_to_have_no_shards_gives_them_away_after_a_checkpoint() {
     // The next one is to go too, before the shards run there.
     let third = NodeId(3);
     rig.step(CoordinatorEvent::NodeUp { node: third });
-    rig.step(CoordinatorEvent::Register { ticket: 5, node: None, info: info("there", false) });
+    rig.step(MetaRequest::Register { node: None, info: info("there", false) }.with_ticket(5));
     assert!(rig.applied().contains(&"reply 5 Registered(NodeId(2))".to_owned()));
-    rig.step(CoordinatorEvent::Register { ticket: 6, node: Some(other), info: info("there", true) });
+    rig.step(MetaRequest::Register { node: Some(other), info: info("there", true) }.with_ticket(6));
     rig.applied();
-    assert_eq!(rig.step(CoordinatorEvent::WaitDrained { ticket: 7, node: other }), [""; 0]);
+    assert_eq!(rig.step(MetaRequest::WaitDrained { node: other }.with_ticket(7)), [""; 0]);
     let epoch = *rig.epochs.last().unwrap();
     let event = ExecutorEvent::Collected { domain: DomainId(d), attempt: full(2), epoch, backfilled: vec![], rows: 0, awake: Vec::new() };
     rig.step(CoordinatorEvent::Executor { node: other, event });
@@ -269,7 +269,7 @@ fn the_backoff_of_an_idle_domain_does_not_grow_with_lost_nodes() {
 fn the_fence_spares_a_checkpoint_in_flight_and_rejects_one_that_was_rolled_back() {
     let mut rig = CoordinatorFixture::new();
     let (t, d, a) = rig.table("t");
-    rig.step(CoordinatorEvent::RequestCheckpoint { job: JobId(t) });
+    rig.step(MetaRequest::RequestCheckpoint { job: JobId(t) }.with_ticket(0));
     let epoch = *rig.epochs.last().unwrap();
     let object = eddyline_protocol::fence::SstOrigin::Checkpoint(epoch).object_name(1);
     let file = eddyline_protocol::SstInfo { object, size_bytes: 1, rows: 1, tombstones: 0, tables: vec![], epochs: (epoch, epoch) };
@@ -284,7 +284,7 @@ fn the_fence_spares_a_checkpoint_in_flight_and_rejects_one_that_was_rolled_back(
     };
     let late = MetaCommand { term: TERM, changes: vec![MetaChange::CommitEpoch(Box::new(commit)), MetaChange::CommitCompaction { delta }] };
     let accepted = |rig: &mut CoordinatorFixture| {
-        rig.step(CoordinatorEvent::AdvanceFence { ticket: 1, compactions_below: 0 });
+        rig.step(MetaRequest::AdvanceFence { compactions_below: 0 }.with_ticket(1));
         rig.applied();
         rig.state.clone().apply(&late, TERM).iter().filter(|outcome| **outcome == crate::command::ChangeOutcome::Done).count()
     };

@@ -108,7 +108,7 @@ impl CoordinatorFixture {
 
     /// A statement of the first generation waits.
     fn wait(&mut self, ticket: ReplyTicket, job: JobId, epoch: Epoch) -> Vec<String> {
-        self.step(CoordinatorEvent::WaitCommitted { ticket, job, generation: LEAD << LEAD_SHIFT, epoch })
+        self.step(MetaRequest::WaitCommitted { job, generation: LEAD << LEAD_SHIFT, epoch }.with_ticket(ticket))
     }
 
     fn built(&mut self, target: BuildTarget) -> Vec<String> {
@@ -118,7 +118,7 @@ impl CoordinatorFixture {
     fn create(&mut self, ticket: ReplyTicket, name: &str, reads: &[u32]) -> Vec<String> {
         let reads: Vec<ObjectId> = reads.iter().map(|r| ObjectId(*r)).collect();
         let new = Box::new(NewRelation::new(relation(name, &reads), Some(graph(&reads)), 1));
-        self.step(CoordinatorEvent::Create { ticket, token: ticket, new })
+        self.step(MetaRequest::Create { token: ticket, new }.with_ticket(ticket))
     }
 
     /// A running table with a domain and an attempt of its own.
@@ -261,7 +261,7 @@ fn a_view_over_two_domains_drains_and_merges_them_and_a_drop_splits_them() {
     let (u, du, au) = rig.table("u");
     rig.settle(du, au);
     rig.epochs.clear();
-    assert_eq!(rig.step(CoordinatorEvent::RequestCheckpoint { job: JobId(t) }), ["inject d1 a1 e1 Checkpoint [1]"]);
+    assert_eq!(rig.step(MetaRequest::RequestCheckpoint { job: JobId(t) }.with_ticket(0)), ["inject d1 a1 e1 Checkpoint [1]"]);
     rig.create(1, "v", &[t, u]);
     assert_eq!(rig.applied(), [""; 0], "one domain has a barrier on its way");
     assert_eq!(rig.collected(dt, at, 0, &[]), [""; 0]);
@@ -274,7 +274,7 @@ fn a_view_over_two_domains_drains_and_merges_them_and_a_drop_splits_them() {
     rig.applied();
     // A failure of a shard that was built in the other attempt counts for the merged domain.
     assert!(rig.coordinator.domains[&DomainId(dt)].attempts.contains(&full(au)));
-    assert_eq!(rig.step(CoordinatorEvent::Drop { ticket: 2, ids: vec![ObjectId(3)] }), ["propose drop [3]"]);
+    assert_eq!(rig.step(MetaRequest::Drop { ids: vec![ObjectId(3)] }.with_ticket(2)), ["propose drop [3]"]);
     assert_eq!(rig.applied(), ["inject d1 a1 e4 Plain [1, 2, 3] drop 3"]);
     assert_eq!(rig.collected(dt, at, 0, &[]), ["reply 2 Done"]);
     assert_eq!(rig.coordinator.domains.len(), 2);
@@ -287,10 +287,10 @@ fn one_requested_checkpoint_is_in_flight_and_the_rest_join_the_next() {
     rig.settle(d, a);
     rig.epochs.clear();
     let job = JobId(t);
-    assert_eq!(rig.step(CoordinatorEvent::RequestCheckpoint { job }), ["inject d1 a1 e1 Checkpoint [1]"]);
-    assert_eq!(rig.step(CoordinatorEvent::RequestCheckpoint { job }), [""; 0]);
+    assert_eq!(rig.step(MetaRequest::RequestCheckpoint { job }.with_ticket(0)), ["inject d1 a1 e1 Checkpoint [1]"]);
+    assert_eq!(rig.step(MetaRequest::RequestCheckpoint { job }.with_ticket(0)), [""; 0]);
     assert_eq!(rig.collected(d, a, 3, &[]), [""; 0]);
-    assert_eq!(rig.step(CoordinatorEvent::RequestCheckpoint { job }), [""; 0]);
+    assert_eq!(rig.step(MetaRequest::RequestCheckpoint { job }.with_ticket(0)), [""; 0]);
     let epoch = rig.epochs[0];
     assert_eq!(rig.wait(7, job, epoch), [""; 0]);
     assert_eq!(rig.uploaded(d, a, 1), ["propose commit d1 e1"]);
@@ -353,7 +353,7 @@ fn commits_of_several_domains_share_a_command() {
     let (_, du, au) = rig.table("u");
     rig.settle(du, au);
     rig.epochs.clear();
-    let lines = rig.step(CoordinatorEvent::Flush { ticket: 5 });
+    let lines = rig.step(MetaRequest::Flush.with_ticket(5));
     assert_eq!(lines, ["inject d1 a1 e1 Checkpoint [1]", "inject d2 a2 e2 Checkpoint [2]"]);
     let both = [(dt, at, 0), (du, au, 1)];
     for (d, a, e) in both {
@@ -363,7 +363,7 @@ fn commits_of_several_domains_share_a_command() {
     // The first goes at once, since somebody waits; what comes while it is in flight is packed.
     assert_eq!(rig.uploaded(dt, at, 1), ["propose commit d1 e1"]);
     assert_eq!(rig.uploaded(du, au, 2), [""; 0]);
-    rig.step(CoordinatorEvent::Compact { ticket: 6, lease: 0, delta: VersionDelta::default() });
+    rig.step(MetaRequest::Compact { lease: 0, delta: VersionDelta::default() }.with_ticket(6));
     assert_eq!(rig.applied(), ["propose compaction + commit d2 e2"]);
     assert_eq!(rig.applied(), ["reply 6 Compacted(true)", "reply 5 Done"]);
 }

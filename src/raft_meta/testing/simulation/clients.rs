@@ -3,6 +3,7 @@
 use super::MetaSimulation;
 use crate::command::NewRelation;
 use crate::coordinator::{CoordinatorEvent, MetaReply, ReplyTicket};
+use crate::request::MetaRequest;
 use crate::testing::{graph, relation};
 use arrow::datatypes::DataType;
 use eddyline_protocol::catalog::CatalogChange;
@@ -115,13 +116,13 @@ impl MetaSimulation {
             23..59 => {
                 if let Some((job, generation, epoch)) = self.some_epoch() {
                     let ticket = self.ask(SimRequest::Wait(job, generation, epoch));
-                    self.step(CoordinatorEvent::WaitCommitted { ticket, job, generation, epoch });
+                    self.step(MetaRequest::WaitCommitted { job, generation, epoch }.with_ticket(ticket));
                 }
             }
             59 => self.lose_node(),
             60..65 => {
                 let ticket = self.ask(SimRequest::Other);
-                self.step(CoordinatorEvent::Flush { ticket });
+                self.step(MetaRequest::Flush.with_ticket(ticket));
             }
             65..90 => {
                 if let Some(job) = running.choose(&mut self.rng).copied() {
@@ -130,21 +131,21 @@ impl MetaSimulation {
                     let event = match self.rng.random_range(0..3) {
                         0 => CoordinatorEvent::Executor { node, event: ExecutorEvent::Wake { job, after: None } },
                         1 => CoordinatorEvent::Executor { node, event: ExecutorEvent::Write { jobs: vec![job], after, needs_checkpoint } },
-                        _ => CoordinatorEvent::RequestCheckpoint { job },
+                        _ => MetaRequest::RequestCheckpoint { job }.with_ticket(0),
                     };
                     self.step(event);
                 }
             }
             90..92 => {
                 let (ticket, paused) = (self.ask(SimRequest::Other), self.rng.random_bool(0.5));
-                self.step(CoordinatorEvent::Pause { ticket, paused });
+                self.step(MetaRequest::Pause { paused }.with_ticket(ticket));
             }
             92 if self.rng.random_bool(0.5) => self.crash(),
             92 => self.depose(),
             94 if running.len() > 1 => {
                 let jobs: BTreeSet<JobId> = running.sample(&mut self.rng, 2).map(|id| JobId::from(*id)).collect();
                 let ticket = self.ask(SimRequest::Join(jobs.clone()));
-                self.step(CoordinatorEvent::Colocate { ticket, jobs });
+                self.step(MetaRequest::Colocate { jobs }.with_ticket(ticket));
             }
             95..97 => {
                 let Some(table) = running.choose(&mut self.rng).and_then(|id| self.state.catalog.relations.get(id)) else { return };
@@ -154,11 +155,11 @@ impl MetaSimulation {
             }
             93 if !self.unwanted.is_empty() => {
                 let token = self.unwanted.swap_remove(0);
-                self.step(CoordinatorEvent::CancelCreate { token });
+                self.step(MetaRequest::CancelCreate { token }.with_ticket(0));
             }
             97..99 => {
                 let ticket = self.ask(SimRequest::Other);
-                self.step(CoordinatorEvent::Recover { ticket });
+                self.step(MetaRequest::Recover.with_ticket(ticket));
             }
             _ => self.step(CoordinatorEvent::Tick),
         }
@@ -170,7 +171,7 @@ impl MetaSimulation {
         let parallelism = self.rng.random_range(1..6);
         let new = Box::new(NewRelation::new(relation(&name, reads), Some(graph(reads)), parallelism));
         let ticket = self.ask(SimRequest::Create(name));
-        self.step(CoordinatorEvent::Create { ticket, token: ticket, new });
+        self.step(MetaRequest::Create { token: ticket, new }.with_ticket(ticket));
         if self.rng.random_range(0..4) == 0 {
             self.unwanted.push(ticket);
         }
@@ -184,7 +185,7 @@ impl MetaSimulation {
         let ticket = self.ask(SimRequest::Alter(table.id, name));
         let (relation, graph) = (Box::new(altered), Some(Box::new(graph(&[]))));
         let change = Box::new(CatalogChange::AlterTable { relation, graph, from: table.columns.clone() });
-        self.step(CoordinatorEvent::Catalog { ticket, change });
+        self.step(MetaRequest::Catalog { change }.with_ticket(ticket));
     }
 
     fn drop_some(&mut self, running: &[ObjectId]) {
@@ -199,7 +200,7 @@ impl MetaSimulation {
         }
         ids.iter().for_each(|id| *self.dropping.entry(*id).or_default() += 1);
         let ticket = self.ask(SimRequest::Drop(ids.clone()));
-        self.step(CoordinatorEvent::Drop { ticket, ids });
+        self.step(MetaRequest::Drop { ids }.with_ticket(ticket));
     }
 
     /// A recent epoch of a job: committed, rolled back or in flight.

@@ -13,6 +13,7 @@ use crate::command::{ChangeOutcome, MetaChange, MetaCommand, RejectionCode};
 use crate::coordinator::{
     BarrierCoordinator, BuildTarget, ClockReading, CoordinatorConfig, CoordinatorEffect, CoordinatorEvent, ReplyTicket,
 };
+use crate::request::MetaRequest;
 use crate::state::MetaState;
 use clients::SimRequest;
 use eddyline_protocol::control::{BuildRequest, ExecutorEvent};
@@ -352,7 +353,7 @@ impl MetaSimulation {
         for ticket in waiting {
             if let Some(SimRequest::Wait(job, generation, epoch)) = self.asks.get(&ticket) {
                 let (job, generation, epoch) = (*job, *generation, *epoch);
-                self.step(CoordinatorEvent::WaitCommitted { ticket, job, generation, epoch });
+                self.step(MetaRequest::WaitCommitted { job, generation, epoch }.with_ticket(ticket));
             }
         }
     }
@@ -386,11 +387,11 @@ impl MetaSimulation {
     fn finish(&mut self) {
         self.chaos = false;
         let ticket = self.ask(SimRequest::Other);
-        self.step(CoordinatorEvent::Pause { ticket, paused: false });
+        self.step(MetaRequest::Pause { paused: false }.with_ticket(ticket));
         self.run(60_000_000);
         assert!(self.coordinator.is_ready(), "not ready: {:?}", self.coordinator.domains());
         let ticket = self.ask(SimRequest::Other);
-        self.step(CoordinatorEvent::Flush { ticket });
+        self.step(MetaRequest::Flush.with_ticket(ticket));
         self.run(5_000_000);
         let open: Vec<_> = self.asks.iter().filter(|(_, a)| !matches!(a, SimRequest::Wait(..))).collect();
         assert!(open.is_empty(), "statements without an answer: {open:?}, {:?}", self.coordinator.domains());
@@ -410,7 +411,7 @@ impl MetaSimulation {
         }
         assert_eq!(running.len(), self.state.catalog.jobs.values().filter(|j| j.status == JobStatus::Running).count());
         let ticket = self.ask(SimRequest::Other);
-        self.step(CoordinatorEvent::Shutdown { ticket });
+        self.step(MetaRequest::Shutdown.with_ticket(ticket));
         self.run(5_000_000);
         assert!(self.coordinator.is_stopped() && self.running_jobs().is_empty());
     }

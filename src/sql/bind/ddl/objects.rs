@@ -58,9 +58,6 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
         ObjectTree::Rename { name, new, if_exists } => super::rename::bind_rename(binder, name, new, *if_exists),
         ObjectTree::Swap { name, other } => super::rename::bind_swap(binder, name, other),
         ObjectTree::Parallelism { kind, name, shards, if_exists } => set_parallelism(binder, *kind, name, *shards as u32, *if_exists),
-        ObjectTree::BackUp { name } => Ok(BoundStatement::BackUp { name: name.clone() }),
-        ObjectTree::DropBackup { name } => Ok(BoundStatement::DropBackup { name: name.clone() }),
-        ObjectTree::Node(order) => Ok(BoundStatement::Node(*order)),
         ObjectTree::Configure { kind, name, changes } => {
             super::alter::bind_options(binder, *kind, name, changes, |rest| configure(binder, *kind, name, rest))
         }

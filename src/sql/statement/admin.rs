@@ -1,0 +1,104 @@
+//! Administrative commands: statements that need no plan. Each has its syntax, privileges, tag and columns here, and one arm in the session.
+
+use crate::bind::Binder;
+use crate::bind::privileges::{check_owner_if_exists, superuser_required};
+use crate::parse::TokenCursor;
+use eddyline_protocol::node::NodeAdminCommand;
+use eddyline_protocol::privileges::PrivilegeObject;
+use eddyline_types::{NodeId, ObjectId, Result};
+use sqlparser::tokenizer::Token;
+
+/// A command that acts on, or waits for, what is committed.
+#[derive(Clone, Debug)]
+pub enum AdminCommand {
+    /// FLUSH: returns when everything written before is committed.
+    Flush,
+    /// CANCEL JOBS: aborts the creation of relations.
+    CancelJobs(Vec<ObjectId>),
+    /// WAIT: returns when nothing is being created any more.
+    Wait,
+    /// RECOVER: restarts quarantined jobs.
+    Recover,
+    /// `ALTER SYSTEM BACKUP ['name']`; `None`: named by the time.
+    BackUp(Option<String>),
+    /// `ALTER SYSTEM DROP BACKUP 'name'`.
+    DropBackup(String),
+    /// `ALTER SYSTEM DRAIN | REMOVE | PROMOTE NODE n`.
+    Node(NodeAdminCommand),
+    /// VERIFY STORE: checks the integrity of the store's objects.
+    VerifyStore,
+    /// VACUUM FULL: returns when the space of deleted and superseded rows is reclaimed.
+    Compact,
+}
+
+/// Parses what follows a command's keywords.
+type ParseArguments = fn(&mut TokenCursor<'_>) -> Result<AdminCommand>;
+
+const SYNTAX: &[(&[&str], ParseArguments)] = &[
+    (&["flush"], |_| Ok(AdminCommand::Flush)),
+    (&["cancel", "job"], cancel_jobs),
+    (&["cancel", "jobs"], cancel_jobs),
+    (&["wait"], |_| Ok(AdminCommand::Wait)),
+    (&["recover"], |_| Ok(AdminCommand::Recover)),
+    (&["alter", "system", "backup"], |c| Ok(AdminCommand::BackUp(c.peek().map(|_| c.string()).transpose()?))),
+    (&["alter", "system", "drop", "backup"], |c| Ok(AdminCommand::DropBackup(c.string()?))),
+    (&["alter", "system", "drain", "node"], |c| Ok(AdminCommand::Node(NodeAdminCommand::Drain(NodeId(id(c)?))))),
+    (&["alter", "system", "remove", "node"], |c| Ok(AdminCommand::Node(NodeAdminCommand::Remove(NodeId(id(c)?))))),
+    (&["alter", "system", "promote", "node"], |c| Ok(AdminCommand::Node(NodeAdminCommand::Promote(NodeId(id(c)?))))),
+    (&["verify", "store"], |_| Ok(AdminCommand::VerifyStore)),
+];
+
+fn id(c: &mut TokenCursor<'_>) -> Result<u32> {
+    c.eat_number().and_then(|number| u32::try_from(number).ok()).ok_or_else(|| c.syntax_error())
+}
+
+fn cancel_jobs(c: &mut TokenCursor<'_>) -> Result<AdminCommand> {
+    let mut jobs = Vec::new();
+    while jobs.is_empty() || c.eat(&Token::Comma) {
+        jobs.push(ObjectId(id(c)?));
+    }
+    Ok(AdminCommand::CancelJobs(jobs))
+}
+
+impl AdminCommand {
+    /// `None` if this is another statement.
+    pub(crate) fn parse(c: &mut TokenCursor<'_>) -> Result<Option<Self>> {
+        SYNTAX.iter().find(|(keywords, _)| c.eat_words(keywords)).map(|(_, arguments)| arguments(c)).transpose()
+    }
+
+    /// Checks a user who is no superuser.
+    pub(crate) fn check_privileges(&self, binder: &Binder<'_>) -> Result<()> {
+        match self {
+            Self::Flush | Self::Wait => Ok(()),
+            Self::CancelJobs(jobs) => jobs.iter().try_for_each(|job| check_owner_if_exists(binder, PrivilegeObject::Relation(*job))),
+            Self::Recover => superuser_required("recover quarantined jobs"),
+            Self::BackUp(_) | Self::DropBackup(_) => superuser_required("create or drop backups"),
+            Self::Node(_) => superuser_required("change the cluster"),
+            Self::VerifyStore | Self::Compact => superuser_required("verify or compact the store"),
+        }
+    }
+
+    /// Its tag, metric label and result columns.
+    pub fn description(&self) -> CommandDescription {
+        let (tag, kind, columns): (_, _, &[&str]) = match self {
+            Self::Flush => ("FLUSH", "flush", &[]),
+            Self::CancelJobs(_) => ("CANCEL JOBS", "drop", &[]),
+            Self::Wait => ("WAIT", "flush", &[]),
+            Self::Recover => ("RECOVER", "flush", &[]),
+            Self::BackUp(_) => ("BACKUP", "store", &["backup", "objects", "bytes"]),
+            Self::DropBackup(_) | Self::Node(_) => ("ALTER SYSTEM", "store", &[]),
+            Self::VerifyStore => ("VERIFY", "store", &["object", "table_id", "problem"]),
+            Self::Compact => ("VACUUM", "store", &[]),
+        };
+        CommandDescription { tag, kind, columns }
+    }
+}
+
+/// What clients and metrics see of a command.
+pub struct CommandDescription {
+    pub tag: &'static str,
+    /// The label in statement metrics.
+    pub kind: &'static str,
+    /// The result's columns, all of type text.
+    pub columns: &'static [&'static str],
+}
