@@ -47,6 +47,10 @@ enum Command {
     Sql(shell::SqlArgs),
     /// Administer a running server
     Ctl(shell::CtlArgs),
+    /// Print all definitions of a database as SQL, without credentials
+    Dump(shell::deploy::DumpArgs),
+    /// Bring a database to what SQL files define, in one transaction
+    Apply(shell::deploy::ApplyArgs),
     /// Run benchmarks
     Bench(bench::BenchArgs),
     /// Print the effective settings and the source of each
@@ -68,7 +72,8 @@ fn main() -> ExitCode {
         return ExitCode::from(EXIT_USAGE);
     }
     eddyline_session::budget::install_meter(heap_unsafe::held_by_thread);
-    if !matches!(cli.command, Some(Command::Sql(_) | Command::Ctl(_) | Command::Completions { .. })) {
+    if !matches!(cli.command, Some(Command::Sql(_) | Command::Ctl(_) | Command::Dump(_) | Command::Apply(_) | Command::Completions { .. }))
+    {
         let unknown = eddyline::config::unknown_variables();
         if !unknown.is_empty() {
             eprintln!("eddyline: warning: ignoring environment variables that are not settings: {}", unknown.join(", "));
@@ -84,6 +89,8 @@ fn main() -> ExitCode {
         Some(Command::Demo(args)) => demo::run(args),
         Some(Command::Sql(args)) => shell::run(args),
         Some(Command::Ctl(args)) => shell::ctl(args),
+        Some(Command::Dump(args)) => shell::deploy::dump(&args),
+        Some(Command::Apply(args)) => shell::deploy::apply(&args),
         Some(Command::Bench(args)) => bench::run(args),
         Some(Command::Completions { shell }) => {
             let mut script = Vec::new();

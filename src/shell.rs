@@ -1,6 +1,7 @@
 //! `eddyline sql` and `eddyline ctl`: clients of a running server, for machines without psql.
 
 mod backslash;
+pub mod deploy;
 mod diagnose;
 mod line_editor;
 mod output;

@@ -4,8 +4,10 @@
 //! state. Remote shards get only a route. Tasks connect their output edges at their first barrier, when all receivers are registered.
 
 use crate::aligner::BarrierAligner;
+use crate::backfill_throttle::BackfillThrottle;
 use crate::chain::{OperatorChain, ShardContext, ShardFailure};
 use crate::collector::BarrierCollector;
+use crate::difference::ShardDifference;
 use crate::dispatch::{ShardOutputs, is_connected};
 use crate::dml::DmlQueue;
 use crate::embedder::EmbeddingWorker;
@@ -20,7 +22,7 @@ use crate::task::{ShardIdentity, ShardTask, SourceActivity};
 use eddyline_operators::{ShardSpec, SinkLogProgress, chain_operator, head_operator};
 use eddyline_protocol::control::{BuildJob, BuildRequest, ShardPlacement};
 use eddyline_protocol::plan::OperatorKind;
-use eddyline_protocol::{ConnectorSpec, Edge, EdgeFrom, Fragment, FragmentGraph, FragmentHead, TableDesc};
+use eddyline_protocol::{ConnectorSpec, Edge, EdgeFrom, Fragment, FragmentGraph, FragmentHead, JobStatus, TableDesc};
 use eddyline_types::{DomainId, EdgeId, Epoch, Error, FragmentId, JobId, NodeId, Result, ShardId, TableId, vnode};
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -289,6 +291,10 @@ impl ShardRegistry {
             (ShardInput::Source(input), FragmentHead::Source { relation, .. }) => Some((*relation, input.stats.clone())),
             _ => None,
         };
+        if dml.is_some() {
+            let catalog = self.config().catalog.borrow().clone();
+            self.entries().note_tenure(build, &catalog);
+        }
         if let Some(port) = dml
             && let Some(entry) = self.entries().jobs.get_mut(&job.id)
         {
@@ -320,6 +326,9 @@ impl ShardRegistry {
         let (started, entered, woke) = (false, 0, false);
         let memory = self.memory.share();
         let task = ShardTask {
+            throttle: (identity.is_backfill && job.status == JobStatus::Creating)
+                .then(|| BackfillThrottle::new(self.backfill_budget.clone(), &job.id.to_string())),
+            difference: ShardDifference::of(build, fragment, vnode::range_of_shard(shard.index, count)),
             identity,
             inbox: messages,
             aligner,
@@ -381,7 +390,14 @@ impl ShardRegistry {
     ) -> (ShardInput, Option<Arc<DmlQueue>>) {
         match &fragment.head {
             FragmentHead::Source { relation, spec, offsets } => {
-                let opening = SourceOpenParams { relation: *relation, spec: spec.clone(), index, count, offsets: BTreeMap::new() };
+                let opening = SourceOpenParams {
+                    relation: *relation,
+                    fragment: fragment.id,
+                    spec: spec.clone(),
+                    index,
+                    count,
+                    offsets: BTreeMap::new(),
+                };
                 let (open, rows) = (self.config().open_source.clone(), self.config().source_rows);
                 (ShardInput::Source(Box::new(SourceInput::new(job, opening, open, *offsets, rows, self.host().is_inline(), options))), None)
             }

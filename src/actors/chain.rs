@@ -243,7 +243,12 @@ impl OperatorChain {
 
     /// Whether the head operator has work that waits for no input.
     pub fn has_background_work(&self) -> bool {
-        self.levels.first().is_some_and(|l| l.operator.has_background_work())
+        self.levels.first().is_some_and(|l| l.operator.has_background_work() && l.cx.scan.allowed_rows != Some(0))
+    }
+
+    /// The credit of the backfill at the head.
+    pub fn scan_credit(&mut self) -> &mut eddyline_operators::ScanCredit {
+        &mut self.levels[0].cx.scan
     }
 
     /// Whether the head operator has emitted all of the snapshot that it reads.

@@ -3,6 +3,8 @@
 
 use crate::shard_registry::{RegistryEntries, ShardRegistry};
 use eddyline_env::clock;
+use eddyline_protocol::Catalog;
+use eddyline_protocol::control::BuildJob;
 use eddyline_protocol::control::{DmlChanges, ExecutorEvent, WriteReceipt};
 use eddyline_types::{Chunk, Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState, TableId};
 use parking_lot::Mutex;
@@ -100,7 +102,26 @@ impl PendingWrite {
     }
 }
 
+/// A period in which only this node has taken a table's writes. Row locks are valid within one.
+pub struct WriteTenure {
+    pub first_generation: u64,
+    pub last_generation: u64,
+    /// The last barrier before the table's latest stop.
+    pub last_barrier: Epoch,
+}
+
 impl RegistryEntries {
+    /// Continues the tenure of a table that is built here, unless it may have committed on another node.
+    pub(crate) fn note_tenure(&mut self, build: &BuildJob, catalog: &Catalog) {
+        if self.tenures.len() > 2 * catalog.jobs.len() {
+            self.tenures.retain(|job, _| catalog.jobs.contains_key(job) || self.jobs.contains_key(job));
+        }
+        let continues = |old: &&WriteTenure| build.generation <= old.last_generation + 1 || build.state_epoch <= old.last_barrier;
+        let first_generation = self.tenures.get(&build.job.id).filter(continues).map_or(build.generation, |old| old.first_generation);
+        self.tenures
+            .insert(build.job.id, WriteTenure { first_generation, last_generation: build.generation, last_barrier: build.state_epoch });
+    }
+
     /// Releases the writes whose tables all pass a barrier. Returns those that it reaches only in part, or before their shards have started.
     pub(crate) fn release_writes(&mut self, jobs: &[JobId], barrier: Epoch) -> Vec<PendingWrite> {
         let passes = |job: JobId| jobs.binary_search(&job).is_ok();

@@ -27,6 +27,8 @@ const BATCHES_AHEAD: usize = 2;
 pub struct SourceOpenParams {
     /// The source or table.
     pub relation: ObjectId,
+    /// Its shards share a rate limit.
+    pub fragment: eddyline_types::FragmentId,
     /// Its connector.
     pub spec: ConnectorSpec,
     /// Position of the shard.
@@ -202,6 +204,8 @@ pub struct SourceInput {
     changed: Offsets,
     /// No rows until `Resume`.
     pub paused: bool,
+    /// No rows until then.
+    resumes_at: Option<clock::Instant>,
     /// Start of the wait for write admission; `None`: admitted.
     waiting_since: Option<clock::Instant>,
     /// Receives changed connector options.
@@ -234,6 +238,7 @@ impl SourceInput {
             feed,
             changed,
             paused: false,
+            resumes_at: None,
             waiting_since: None,
             options,
             stale: false,
@@ -308,6 +313,10 @@ impl SourceInput {
         if self.paused {
             return std::future::pending().await;
         }
+        if let Some(at) = self.resumes_at {
+            clock::sleep_until(at).await;
+            self.resumes_at = None;
+        }
         if let Some(since) = self.waiting_since {
             gate.admit(since).await;
             self.waiting_since = None;
@@ -326,6 +335,12 @@ impl SourceInput {
                 batch = self.feed.next(self.max_rows) => return batch,
             }
         }
+    }
+
+    /// Takes no rows before a time in Unix milliseconds. Returns whether that is in the future.
+    pub fn pause_until(&mut self, until_ms: u64) -> bool {
+        self.resumes_at = until_ms.checked_sub(clock::unix_millis()).map(|ms| clock::now() + std::time::Duration::from_millis(ms));
+        self.resumes_at.is_some()
     }
 
     /// Notes where a batch ended; its rows are in the current epoch.

@@ -7,11 +7,13 @@
 
 pub mod aligner;
 mod arbiters;
+mod backfill_throttle;
 pub mod builder;
 pub mod chain;
 pub mod collector;
 pub mod compaction;
 pub mod credit;
+mod difference;
 pub mod dispatch;
 mod dml;
 mod embedder;

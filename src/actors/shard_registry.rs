@@ -4,6 +4,7 @@
 //! entries. It is never held across an await, and messages are posted under it only where their order matters (barriers).
 //! Invariant: a job's shards are either all registered or none is.
 
+use crate::backfill_throttle::BackfillBudget;
 use crate::chain::ShardFailure;
 use crate::collector::{BarrierCollector, CollectedBarrier};
 use crate::credit::ChannelCredits;
@@ -20,6 +21,7 @@ use crate::uploads::{CheckpointUpload, CheckpointUploader};
 use crate::worker::WorkerConfig;
 use arrow::datatypes::SchemaRef;
 use eddyline_env::clock;
+use eddyline_protocol::backfill::JobOptions;
 use eddyline_protocol::control::ExecutorEvent;
 use eddyline_protocol::{Barrier, BarrierMutation, ConnectorSpec, Edge, EdgeFrom, Job, VersionDelta};
 use eddyline_store::Store;
@@ -140,6 +142,7 @@ pub struct RegistryEntries {
     early: Vec<BarrierAck>,
     /// Transactions that wait for a barrier.
     pub writes: Vec<PendingWrite>,
+    pub tenures: BTreeMap<JobId, crate::dml::WriteTenure>,
 }
 
 impl RegistryEntries {
@@ -150,7 +153,10 @@ impl RegistryEntries {
     /// Unregisters a job and returns its shards.
     pub fn remove(&mut self, job: JobId) -> Vec<Arc<ShardEntry>> {
         let Some(entry) = self.jobs.remove(&job) else { return Vec::new() };
-        entry.dml.iter().for_each(|queue| queue.close());
+        if let Some(queue) = &entry.dml {
+            queue.close();
+            self.tenures.entry(job).and_modify(|tenure| tenure.last_barrier = tenure.last_barrier.max(entry.last_barrier));
+        }
         self.writes.retain(|write| write.jobs().all(|written| written != job));
         entry.job.graph.fragments.iter().filter_map(|fragment| self.fragments.remove(&fragment.id)).flat_map(|f| f.shards).collect()
     }
@@ -202,6 +208,7 @@ pub struct ShardRegistry {
     pub(crate) exchange: RemoteExchange,
     /// Memory for the state of all shards.
     pub(crate) memory: Arc<StateMemory>,
+    pub(crate) backfill_budget: Arc<BackfillBudget>,
     /// Changes whenever jobs were built: DML for a job that is being rebuilt waits for it.
     pub(crate) built: watch::Sender<u64>,
 }
@@ -210,8 +217,19 @@ impl ShardRegistry {
     /// An empty registry. `events` needs no bound: each barrier in flight causes a bounded number.
     pub fn new(store: Store, config: WorkerConfig, events: mpsc::UnboundedSender<ExecutorEvent>, host: Box<dyn TaskHost>) -> Arc<Self> {
         let memory = StateMemory::new(config.state_bytes);
+        let backfill_budget = BackfillBudget::new(config.backfill_bytes);
         let exchange = RemoteExchange::new(config.directory.clone());
-        Arc::new(ShardRegistry { store, config, events, host, registry: Mutex::default(), exchange, memory, built: watch::channel(0).0 })
+        Arc::new(ShardRegistry {
+            store,
+            config,
+            events,
+            host,
+            registry: Mutex::default(),
+            exchange,
+            memory,
+            backfill_budget,
+            built: watch::channel(0).0,
+        })
     }
 
     pub fn store(&self) -> &Store {
@@ -224,6 +242,12 @@ impl ShardRegistry {
 
     pub fn host(&self) -> &dyn TaskHost {
         self.host.as_ref()
+    }
+
+    /// A job's current options. It may reach this node before its catalog entry does.
+    pub fn options_of(&self, job: JobId) -> JobOptions {
+        let current = self.config.catalog.borrow().jobs.get(&job).map(|job| job.options);
+        current.or_else(|| self.entries().jobs.get(&job).map(|entry| entry.job.options)).unwrap_or_default()
     }
 
     /// Locks the entries.

@@ -208,7 +208,11 @@ impl StateReader {
     }
 
     /// Reads on the shared runtime, a few batches ahead.
-    fn ahead(&self, what: &'static str, mut batches: BoxStream<'static, Result<RecordBatch>>) -> BoxStream<'static, Result<RecordBatch>> {
+    pub fn ahead<T: Send + 'static>(
+        &self,
+        what: &'static str,
+        mut batches: BoxStream<'static, Result<T>>,
+    ) -> BoxStream<'static, Result<T>> {
         if self.inline {
             return batches;
         }

@@ -27,6 +27,7 @@ pub struct OperatorStats {
 /// Counters of one shard since it was built. All durations in nanoseconds.
 #[derive(Debug, Default)]
 pub struct ShardStats {
+    pub backfill: parking_lot::Mutex<eddyline_protocol::backfill::BackfillStats>,
     /// Its operators, in order.
     pub operators: Vec<Arc<OperatorStats>>,
     /// Rows that entered from a source, from DML, from the backfilled table or from channels.

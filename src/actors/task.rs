@@ -5,7 +5,9 @@
 //! edges of dropped jobs removed, the worker told.
 
 use crate::aligner::{AlignedInput, BarrierAligner};
+use crate::backfill_throttle::BackfillThrottle;
 use crate::chain::{OperatorChain, ShardContext, ShardFailure, yield_once};
+use crate::difference::ShardDifference;
 use crate::dml::QueuedDml;
 use crate::input::{InputEvent, ShardInput};
 use crate::memory::ShardMemory;
@@ -15,6 +17,7 @@ use crate::stats::{JobMetrics, add, get};
 use eddyline_env::{clock, failpoint};
 use eddyline_operators::IngestEvent;
 use eddyline_operators::time::splits::STATEMENTS;
+use eddyline_protocol::control::ExecutorEvent;
 use eddyline_protocol::watermark::{ReadProgress, Watermark, WatermarkEffect};
 use eddyline_protocol::{Barrier, BarrierMutation, Edge, ErrorRecord};
 use eddyline_types::{Chunk, Epoch, JobId, Result, ShardId};
@@ -74,6 +77,9 @@ pub struct ShardTask {
     pub activity: SourceActivity,
     pub metrics: JobMetrics,
     pub memory: ShardMemory,
+    /// Set until its backfill is complete.
+    pub throttle: Option<BackfillThrottle>,
+    pub difference: Option<Box<ShardDifference>>,
 }
 
 enum ShardEvent {
@@ -101,6 +107,7 @@ impl ShardTask {
             self.ctx.slice_started = start;
             let (blocked, away) = (self.ctx.outputs.blocked_nanos, self.ctx.yielded_nanos);
             let goes_on = self.handle(event).await?;
+            self.charge_backfill();
             let blocked = self.ctx.outputs.blocked_nanos - blocked;
             let away = self.ctx.yielded_nanos - away;
             let stats = &self.ctx.stats;
@@ -241,7 +248,10 @@ impl ShardTask {
         }
         match input_event {
             InputEvent::Restarted => self.chain.observe(IngestEvent::Interrupted),
-            InputEvent::Ended => self.chain.observe(IngestEvent::Ended),
+            InputEvent::Ended => {
+                self.ctx.stats.backfill.lock().caught_up_readers = 1;
+                self.chain.observe(IngestEvent::Ended);
+            }
             InputEvent::Batch(mut batch, read_at) => {
                 let rows = batch.rows.num_rows();
                 // A heartbeat needs no barrier.
@@ -265,6 +275,7 @@ impl ShardTask {
                 if let ShardInput::Source(source) = &mut self.input {
                     source.advance(batch.offsets, batch.ends, batch.outage);
                     source.is_open = batch.is_open;
+                    self.ctx.stats.backfill.lock().caught_up_readers |= u64::from(batch.is_caught_up);
                     if source.is_cdc() {
                         // These rows are few but large, so they must not be buffered.
                         self.ctx.outputs.flush().await.map_err(ShardFailure::of_shard("Dispatch"))?;
@@ -329,6 +340,7 @@ impl ShardTask {
         let replies = self.waiting_input(barrier.epoch).await?;
         // What is upstream of the barrier is readable at its epoch: a backfill reads its first page in here.
         self.ctx.reader.last_barrier = barrier.epoch;
+        self.apply_options(barrier);
         let closed = self.chain.barrier(barrier, watermarks, &mut self.ctx).await;
         let watermarks = closed.or_else(|failure| self.isolate_failure(failure).map(|()| Vec::new()))?;
         if self.chain.take_changed() {
@@ -350,7 +362,36 @@ impl ShardTask {
             self.measure(barrier.is_checkpoint()).or_else(|failure| self.isolate_failure(failure))?;
         }
         self.report(&injected);
+        if let Some(difference) = self.difference.take() {
+            Box::pin(difference.apply(&mut self.chain, &mut self.ctx)).await?;
+        }
         Ok(!barrier.drops(self.identity.job))
+    }
+
+    /// Follows the job's rate limit and pause.
+    fn apply_options(&mut self, barrier: &Barrier) {
+        let options = || self.shard_registry.options_of(self.identity.job);
+        if let ShardInput::Source(source) = &mut self.input
+            && source.pause_until(options().sources_paused_until_ms)
+        {
+            self.chain.observe(IngestEvent::Interrupted);
+        }
+        let Some(throttle) = &mut self.throttle else { return };
+        let rate = options().backfill_rate_limit.map(|rows| rows as f64 / f64::from(self.identity.shards));
+        *self.ctx.stats.backfill.lock() = throttle.refill(rate, self.chain.scan_credit().progress, clock::monotonic_nanos());
+        if barrier.is_checkpoint() {
+            throttle.checkpoint();
+            self.throttle.take_if(|_| self.chain.is_backfilled());
+        }
+        self.charge_backfill();
+    }
+
+    fn charge_backfill(&mut self) {
+        if let Some(throttle) = &mut self.throttle
+            && throttle.charge(self.chain.scan_credit(), self.ctx.reader.store().buffered_bytes() as u64)
+        {
+            self.shard_registry.report(ExecutorEvent::Write { jobs: vec![self.identity.job], after: Epoch::MAX, needs_checkpoint: true });
+        }
     }
 
     /// Puts the epoch's writes into the store: from here on they are readable at the epoch.

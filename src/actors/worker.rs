@@ -37,6 +37,8 @@ pub struct WorkerConfig {
     pub source_rows: usize,
     /// Rows that a backfill reads at a time.
     pub backfill_rows: usize,
+    /// Bytes that all backfills together may read between two checkpoints.
+    pub backfill_bytes: u64,
     /// Bytes of statements that may wait at one table.
     pub dml_queue_bytes: usize,
     /// How long a statement waits for a table whose job is being rebuilt.
@@ -67,6 +69,7 @@ impl Default for WorkerConfig {
             budget: ChannelBudget::default(),
             source_rows: 4096,
             backfill_rows: 4096,
+            backfill_bytes: u64::MAX,
             dml_queue_bytes: 16 << 20,
             dml_wait: Duration::from_secs(10),
             state_bytes: u64::MAX,
@@ -141,6 +144,11 @@ impl StreamWorker {
     pub fn has_queues(&self, tables: &[ObjectId]) -> bool {
         let registry = self.shard_registry.entries();
         tables.iter().all(|table| registry.jobs.get(&JobId::from(*table)).is_some_and(|e| e.is_built && e.dml.is_some()))
+    }
+
+    /// A number that changes when a table has taken writes on another node.
+    pub fn write_tenure(&self, table: ObjectId) -> Option<u64> {
+        self.shard_registry.entries().tenures.get(&table.into()).map(|tenure| tenure.first_generation)
     }
 
     /// Statistics by job.
@@ -279,11 +287,13 @@ impl ShardRegistry {
 
     /// Statistics by job.
     pub fn stats(&self) -> StatsByJob {
+        let has_backfill_stats = self.config().catalog.borrow().codec >= eddyline_protocol::codec::ONLINE_CHANGES;
         let registry = self.entries();
         let mut stats = StatsByJob::new();
         for fragment in registry.fragments.values() {
             let job = stats.entry(fragment.job).or_default();
             fragment.shards.iter().for_each(|s| add_to_job(job, &s.stats, fragment.is_entry, fragment.is_output));
+            fragment.shards.iter().filter(|_| has_backfill_stats).for_each(|s| job.backfill.merge(*s.stats.backfill.lock()));
         }
         stats
     }

@@ -1,12 +1,13 @@
 //! Options that all connectors have: `source_rate_limit` and `sink_rate_limit` (rows per second; 0 is a pause), `paused`, `on_error`.
 
 use crate::options::invalid;
-use crate::rate_limit::RowRateLimiter;
+use crate::rate_limit::{RowRateLimiter, SharedPace};
 use crate::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SourceBatch, SourceReader};
 use async_trait::async_trait;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 const SOURCE_LIMIT: &str = "source_rate_limit";
 const SINK_LIMIT: &str = "sink_rate_limit";
@@ -111,24 +112,41 @@ impl SourceReader for PausedReader {
 /// A rate-limited reader.
 pub(crate) struct ThrottledReader {
     reader: Box<dyn SourceReader>,
-    pace: RowRateLimiter,
+    pace: Arc<SharedPace>,
+    limit: u64,
+    /// What this reader adds to the pace, in rows per second.
+    rate: f64,
 }
 
 impl ThrottledReader {
-    /// One of `count` readers that share a limit.
-    pub(crate) fn new(reader: Box<dyn SourceReader>, limit: u64, count: u32) -> Self {
-        let pace = RowRateLimiter::new(Some(limit as f64 / f64::from(count.max(1))));
-        ThrottledReader { reader, pace }
+    /// One of `count` readers that share a limit. Those with the same pace use what the others leave.
+    pub(crate) fn new(reader: Box<dyn SourceReader>, limit: u64, count: u32, pace: Arc<SharedPace>) -> Self {
+        let mut this = ThrottledReader { reader, pace, limit, rate: 0.0 };
+        this.set_share(1.0 / f64::from(count.max(1)));
+        this
+    }
+
+    fn set_share(&mut self, share: f64) {
+        let rate = self.limit as f64 * share;
+        self.pace.add_rate(rate - std::mem::replace(&mut self.rate, rate));
+    }
+}
+
+impl Drop for ThrottledReader {
+    fn drop(&mut self) {
+        self.set_share(0.0);
     }
 }
 
 #[async_trait]
 impl SourceReader for ThrottledReader {
     async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
-        let due = self.pace.due(max_rows).await;
+        // A reader without splits only looks for new ones.
+        let due = if self.rate > 0.0 { self.pace.due(max_rows).await } else { 1 };
         let batch = self.reader.next(due).await?;
         if let Some(batch) = &batch {
             self.pace.give(batch.rows.num_rows());
+            batch.share.into_iter().for_each(|share| self.set_share(share));
         }
         Ok(batch)
     }

@@ -148,7 +148,7 @@ static CONNECTORS: [Connector; 20] = [
         source: Some(SourceConnector {
             validate: |spec| kafka::KafkaSpec::parse(spec).map(drop),
             check_connection: Some(|spec| Box::pin(kafka::check_connection(spec))),
-            open: Some(|spec, at| Ok(Box::new(kafka::shared(spec, at)?))),
+            open: Some(kafka::shared),
             ..SOURCE
         }),
         sink: Some(SinkConnector {
@@ -269,10 +269,11 @@ pub fn open(spec: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn SourceRe
         // A paused reader holds no shared connection: on resume, the saved offsets are validated again.
         return Ok(Box::new(PausedReader));
     }
+    let pace = start.pace.clone();
     let reader = open(&common.own, start)?;
     let reader = if common.on_error == common::OnError::Stop { Box::new(StrictReader(reader)) } else { reader };
     Ok(match common.limit {
-        Some(limit) => Box::new(ThrottledReader::new(reader, limit, count)),
+        Some(limit) => Box::new(ThrottledReader::new(reader, limit, count, pace)),
         None => reader,
     })
 }
@@ -290,6 +291,28 @@ pub async fn replay_records(
 /// Whether a new view over the source is expected to have rows immediately.
 pub fn gives_rows_at_once(spec: &ConnectorSpec) -> bool {
     source(spec).is_ok_and(|source| source.gives_rows_at_once)
+}
+
+/// Whether a source has stored messages to catch up with. A generator has none.
+pub fn has_backlog(spec: &ConnectorSpec) -> bool {
+    spec.connector == "kafka" || find(spec).is_some_and(|connector| connector.place.is_some())
+}
+
+/// Whether a reader of a replaced source can continue at its offsets.
+pub fn has_same_offsets(old: &ConnectorSpec, new: &ConnectorSpec) -> bool {
+    let mut new = new.clone();
+    // These describe columns, or only say where a reader without offsets begins.
+    let is_irrelevant = |name: &String| ["fields.", "include.", "scan.startup."].iter().any(|prefix| name.starts_with(prefix));
+    new.options.retain(|name, _| !is_irrelevant(name));
+    new.options.extend(old.options.clone().into_iter().filter(|(name, _)| is_irrelevant(name)));
+    old.connector == new.connector
+        && (old.encode == new.encode || old.connector == "kafka")
+        && changed_immutable_option(old, &new.options).is_none()
+}
+
+/// Whether a source or sink is paused.
+pub fn is_paused(spec: &ConnectorSpec) -> bool {
+    [common::of_source(spec), common::of_sink(spec)].into_iter().flatten().any(|common| common.limit == Some(0))
 }
 
 /// Rejects a name that is not a sink connector.

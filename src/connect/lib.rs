@@ -37,8 +37,8 @@ mod webhook;
 
 pub use common::{OnError, needs_connection_check, throttled};
 pub use connectors::{
-    changed_immutable_option, check_connection, check_sink_connection, check_sink_connector, gives_rows_at_once, open, open_sink,
-    replay_records, validate, validate_sink,
+    changed_immutable_option, check_connection, check_sink_connection, check_sink_connector, gives_rows_at_once, has_backlog,
+    has_same_offsets, is_paused, open, open_sink, replay_records, validate, validate_sink,
 };
 pub use database::cdc;
 pub use deferred_open::open_when_allowed;
@@ -48,6 +48,7 @@ pub use embeddings::{EmbeddingEndpoint, EmbeddingOutcome};
 pub use grants::ConnectorOwner;
 pub use ignored::ignored_options;
 pub use messages::UndecodedRecord;
+pub use rate_limit::{SharedPace, SharedPaces};
 pub use redact::Redactor;
 pub use schema_registry::registered_columns;
 pub use secrets::SecretVault;
@@ -70,6 +71,11 @@ pub fn is_note(split: &str) -> bool {
     split.starts_with('-')
 }
 
+/// How far into its split an offset is, for comparison with other offsets of that split.
+pub fn offset_position(offset: &str) -> Option<u64> {
+    offset.parse().ok().or_else(|| file::offset::FileOffset::parse("", offset).ok().map(|offset| offset.at))
+}
+
 /// The parameters for opening one shard's reader.
 #[derive(Clone, Default)]
 pub struct ReaderStart {
@@ -85,13 +91,26 @@ pub struct ReaderStart {
     pub capture: Option<cdc::CdcContext>,
     /// The files that it may read.
     pub access: access::AccessPolicy,
+    /// Shared with the fragment's other readers on this node.
+    pub pace: std::sync::Arc<SharedPace>,
+    /// It does not share its fetches with other readers.
+    pub is_private: bool,
 }
 
 impl ReaderStart {
     /// Without defaults, and with access to all files: for tests and benchmarks.
     pub fn new(index: u32, count: u32, offsets: Offsets) -> Self {
         let access = access::AccessPolicy { file_roots: vec!["/".into()], ..access::AccessPolicy::default() };
-        ReaderStart { index, count, offsets, defaults: ColumnDefaults::new(), capture: None, access }
+        ReaderStart {
+            index,
+            count,
+            offsets,
+            defaults: ColumnDefaults::new(),
+            capture: None,
+            access,
+            pace: Default::default(),
+            is_private: false,
+        }
     }
 }
 
@@ -117,6 +136,10 @@ pub struct SourceBatch {
     pub progress: ReadProgress,
     /// The next batch belongs to the same epoch, and is available without waiting for an external system.
     pub is_open: bool,
+    /// All that existed when the reader started has been read. Kafka and file readers emit a batch when this becomes true.
+    pub is_caught_up: bool,
+    /// The fraction of the source's splits that this reader has, if it knows.
+    pub share: Option<f64>,
 }
 
 impl SourceBatch {
@@ -131,6 +154,8 @@ impl SourceBatch {
             outage: None,
             progress: ReadProgress::default(),
             is_open: false,
+            is_caught_up: false,
+            share: None,
         }
     }
 

@@ -1,6 +1,10 @@
 //! Rate limiting in rows per second.
 
 use eddyline_env::clock::{self, Instant};
+use eddyline_types::FragmentId;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// Unused budget expires after this long, so a stalled source resumes at its normal rate.
@@ -39,6 +43,55 @@ impl RowRateLimiter {
     /// Consumes the budget for `rows` rows.
     pub(crate) fn give(&mut self, rows: usize) {
         self.meter.given += rows as u64;
+    }
+}
+
+/// A rate limit that the readers of one fragment on one node draw from.
+#[derive(Default)]
+pub struct SharedPace {
+    limiter: Mutex<Option<RowRateLimiter>>,
+    /// Readers wait in order, so that none starves.
+    queue: tokio::sync::Mutex<()>,
+}
+
+impl SharedPace {
+    pub(crate) fn add_rate(&self, per_second: f64) {
+        if per_second != 0.0 {
+            let mut limiter = self.limiter.lock();
+            let before = limiter.as_ref().and_then(|limiter| limiter.meter.per_second).unwrap_or(0.0);
+            *limiter = Some(RowRateLimiter::new(Some(before + per_second)));
+        }
+    }
+
+    /// As [`RowRateLimiter::due`].
+    pub(crate) async fn due(&self, max_rows: usize) -> usize {
+        let _place = self.queue.lock().await;
+        loop {
+            let due = |limiter: &mut RowRateLimiter| limiter.meter.due(limiter.start.elapsed(), max_rows).map_err(|at| limiter.start + at);
+            let due = self.limiter.lock().as_mut().map_or(Ok(max_rows), due);
+            match due {
+                Ok(rows) => return rows,
+                Err(at) => clock::sleep_until(at).await,
+            }
+        }
+    }
+
+    pub(crate) fn give(&self, rows: usize) {
+        self.limiter.lock().iter_mut().for_each(|limiter| limiter.give(rows));
+    }
+}
+
+/// The paces of a node's fragments.
+#[derive(Default)]
+pub struct SharedPaces(Mutex<BTreeMap<FragmentId, Weak<SharedPace>>>);
+
+impl SharedPaces {
+    pub fn of(&self, fragment: FragmentId) -> Arc<SharedPace> {
+        let mut all = self.0.lock();
+        all.retain(|_, pace| pace.strong_count() > 0);
+        let pace = all.get(&fragment).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert(fragment, Arc::downgrade(&pace));
+        pace
     }
 }
 

@@ -4,9 +4,11 @@
 //! chain, that starts at the slowest member. The member at the tail reads and appends the next batch. A member at other offsets, such as
 //! a new or lagging view, uses a private reader until it reaches a link of the chain, and joins there.
 
+use crate::common::PausedReader;
 use crate::{Offsets, SourceBatch, SourceReader};
 use async_trait::async_trait;
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::watermark::ReadProgress;
 use eddyline_types::{Error, Result};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -24,6 +26,10 @@ const JOIN_DISTANCE: u64 = 200_000;
 pub(crate) trait BoundedReader: SourceReader {
     /// Sets exclusive stop offsets for the named splits. No split may have passed its stop offset.
     fn stop_at(&mut self, bound: &Offsets);
+}
+
+impl BoundedReader for PausedReader {
+    fn stop_at(&mut self, _bound: &Offsets) {}
 }
 
 /// Opens readers at offsets.
@@ -106,6 +112,8 @@ pub(crate) struct SharedReader {
     open: OpenReaderFn,
     offsets: Offsets,
     mode: SharingMode,
+    /// As reported in the last batch.
+    is_caught_up: bool,
 }
 
 enum SharingMode {
@@ -135,7 +143,7 @@ impl SharedReader {
     pub(crate) fn new(spec: &ConnectorSpec, index: u32, count: u32, offsets: Offsets, open: OpenReaderFn) -> Result<Self> {
         let key = ChainKey(format!("{spec:?}"), index, count);
         let mode = Self::find(&key, &offsets, &open)?;
-        Ok(SharedReader { key, open, offsets, mode })
+        Ok(SharedReader { key, open, offsets, mode, is_caught_up: false })
     }
 
     /// Joins the chain if it ends at these offsets, or creates it if there is none.
@@ -159,13 +167,23 @@ impl SharedReader {
     }
 
     fn take(&mut self, batch: &SourceBatch) {
+        self.is_caught_up = batch.is_caught_up;
         self.offsets.extend(batch.offsets.iter().map(|(split, offset)| (split.clone(), offset.clone())));
     }
 
     /// Picks a link shortly ahead of a private reader.
     fn choose_join_point(&mut self) {
         let SharingMode::Private(reader, goal @ None) = &mut self.mode else { return };
-        let Some(chain) = CHAINS.lock().get(&self.key).and_then(Weak::upgrade) else { return };
+        let mut chains = CHAINS.lock();
+        let Some(chain) = chains.get(&self.key).and_then(Weak::upgrade) else {
+            // The chain's last member has left, so this reader begins the next one.
+            let chain = BatchChain::new(std::mem::replace(reader, Box::new(PausedReader)), self.offsets.clone());
+            chains.insert(self.key.clone(), Arc::downgrade(&chain));
+            let cursor = chain.join(chain.last.lock().clone());
+            self.mode = SharingMode::Shared(chain, cursor);
+            return;
+        };
+        drop(chains);
         let last = chain.last.lock().clone();
         if distance(&self.offsets, &last.offsets).is_some_and(|d| d <= JOIN_DISTANCE) {
             reader.stop_at(&last.offsets);
@@ -208,6 +226,19 @@ impl SourceReader for SharedReader {
                         let batch = next.batch.clone().ok_or_else(|| Error::internal("a link of a source's chain is empty"))?;
                         self.take(&batch);
                         return Ok(Some(batch));
+                    }
+                    // A member that has joined an idle chain has not seen its last report.
+                    if let Some(last) = at.batch.as_ref().filter(|last| last.is_caught_up && !self.is_caught_up) {
+                        self.is_caught_up = true;
+                        let progress = ReadProgress { runs: Vec::new(), ..last.progress.clone() };
+                        let nothing = SourceBatch::new(last.rows.slice(0, 0), Vec::new(), Offsets::new());
+                        return Ok(Some(SourceBatch {
+                            is_caught_up: true,
+                            share: last.share,
+                            outage: last.outage.clone(),
+                            progress,
+                            ..nothing
+                        }));
                     }
                     let chain = chain.clone();
                     let mut reader = chain.reader.lock().await;

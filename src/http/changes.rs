@@ -275,8 +275,15 @@ mod tests {
     fn a_commit_is_one_event_with_an_id() {
         let epoch = Epoch::from_millis(1_766_000_000_123);
         let kinds = vec![change::PUT, change::BEFORE, change::AFTER, change::DELETE];
-        let part =
-            ChangeBatch { epoch, is_last: true, kinds, rows: batch(vec![1, 2, 3, 4]), columns: vec![0, 1], text: Default::default() };
+        let part = ChangeBatch {
+            relation: Default::default(),
+            epoch,
+            is_last: true,
+            kinds,
+            rows: batch(vec![1, 2, 3, 4]),
+            columns: vec![0, 1],
+            text: Default::default(),
+        };
         let text = String::from_utf8(changed(&part).to_vec()).unwrap();
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 4, "{text}");

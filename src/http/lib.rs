@@ -12,6 +12,7 @@ mod arrow_stream;
 mod auth;
 mod body;
 mod changes;
+mod deploy;
 mod etag;
 mod failure;
 mod format;

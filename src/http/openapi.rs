@@ -3,7 +3,7 @@
 //! A path such as `/v1/{views|tables}/{name}/rows` expands to one path per alternative. `*` in its operation ID becomes the resource kind:
 //! `getViewRows`, `getTableRows`.
 
-use crate::{changes, ingest, prometheus, resources, rows, sql, status, webhooks};
+use crate::{changes, deploy, ingest, prometheus, resources, rows, sql, status, webhooks};
 use actix_web::HttpResponse;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -25,6 +25,8 @@ use utoipa::{Modify, OpenApi, ToSchema};
         status::readyz,
         prometheus::metrics,
         sql::post,
+        deploy::apply,
+        deploy::definitions,
         status::jobs,
         status::job,
         status::graph,

@@ -1,7 +1,7 @@
 //! The route table and request metrics.
 
 use crate::failure::HttpError;
-use crate::{changes, ingest, openapi, prometheus, resources, rows, sql, status, webhooks};
+use crate::{changes, deploy, ingest, openapi, prometheus, resources, rows, sql, status, webhooks};
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{ALLOW, HeaderValue, UPGRADE, VARY};
@@ -22,6 +22,8 @@ pub(crate) fn configure(config: &mut web::ServiceConfig) {
         .service(read("/metrics", prometheus::metrics))
         .service(read("/openapi.json", openapi::get))
         .service(post("/v1/sql", sql::post))
+        .service(post("/v1/apply", deploy::apply))
+        .service(read("/v1/definitions", deploy::definitions))
         .service(read("/v1/jobs", status::jobs))
         .service(read("/v1/jobs/{id}", status::job))
         .service(read("/v1/graph", status::graph))

@@ -407,6 +407,7 @@ pub(crate) mod tests {
             index: None,
             subscription: None,
             needs_migration: false,
+            inputs: Vec::new(),
             time: Default::default(),
             rules: Default::default(),
         }

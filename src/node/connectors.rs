@@ -43,8 +43,9 @@ pub(super) fn open_source(
     let (vault, meta) = (vault.clone(), meta.clone());
     let (spool_dir, limit) = (config.data_dir.clone(), config.memory_limit_bytes);
     let access = config.access.clone();
+    let paces = eddyline_connect::SharedPaces::default();
     Arc::new(move |opening: SourceOpenParams| {
-        let SourceOpenParams { relation, spec, index, count, offsets } = opening;
+        let SourceOpenParams { relation, fragment, spec, index, count, offsets } = opening;
         let capture = spec.is_cdc().then(|| CdcContext {
             source: relation,
             catalog: meta.watch_catalog(),
@@ -54,7 +55,8 @@ pub(super) fn open_source(
             host: cdc_host(frontend.clone(), relation),
         });
         let defaults = column_defaults(&meta.catalog(), &spec.columns);
-        let start = ReaderStart { index, count, offsets, defaults, capture, access: access.clone() };
+        let start =
+            ReaderStart { index, count, offsets, defaults, capture, access: access.clone(), pace: paces.of(fragment), is_private: false };
         let vault = vault.clone();
         let meta = meta.clone();
         Box::pin(async move {

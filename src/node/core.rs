@@ -138,6 +138,7 @@ impl CoreBuilder<'_> {
         let (config, store, NodeContext { node, meta, vault, peers, .. }) = (self.config, &self.store, &self.base);
         let mut settings = WorkerConfig {
             backfill_rows: config.backfill_rows,
+            backfill_bytes: config.memory_limit_bytes / memory::BACKFILL_SHARE,
             keeps_past: !config.time_travel_retention.is_zero(),
             state_bytes: memory::state_share(config.memory_limit_bytes),
             catalog: meta.watch_catalog(),

@@ -7,6 +7,9 @@ use eddyline_env::clock;
 use eddyline_store::Store;
 use std::time::Duration;
 
+/// Between two checkpoints, all backfills together read the memory limit divided by this. Operators hold several copies of a row.
+pub(super) const BACKFILL_SHARE: u64 = 32;
+
 /// Interval between budget adjustments.
 const TICK: Duration = Duration::from_millis(500);
 /// Samples per tick while the resident size changes.

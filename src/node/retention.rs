@@ -3,6 +3,7 @@
 use arrow::array::{ArrayRef, Int64Array};
 use eddyline_env::clock;
 use eddyline_protocol::Catalog;
+use eddyline_protocol::catalog::CatalogChange;
 use eddyline_raft_meta::MetaHandle;
 use eddyline_store::Store;
 use eddyline_types::{Epoch, Result, TableId};
@@ -19,13 +20,19 @@ pub(crate) fn keep_changes(store: &Store, meta: &MetaHandle) {
     store.keep_changes(move || catalog().map(|catalog| catalog.kept_changes(clock::unix_millis())).unwrap_or_default());
 }
 
-/// Expires error records until the future is dropped. Runs on compactors.
+/// Expires error records and the tables of replaced relations until the future is dropped. Runs on compactors.
 pub(crate) async fn limit_errors(store: Store, meta: MetaHandle, retention: Duration) {
     loop {
         let oldest = Epoch::from_millis(clock::unix_millis().saturating_sub(retention.as_millis() as u64));
         match first_keys(&meta.catalog(), oldest) {
             Ok(keys) => store.forget_rows_below(keys),
             Err(error) => tracing::warn!(%error, "could not expire old error records"),
+        }
+        let now_ms = clock::unix_millis();
+        if !meta.catalog().expired_predecessors(now_ms).is_empty()
+            && let Err(error) = meta.change_catalog(CatalogChange::ExpirePredecessors(now_ms)).await
+        {
+            tracing::warn!(%error, "could not free the tables of replaced relations");
         }
         clock::sleep(TICK).await;
     }

@@ -38,6 +38,7 @@ impl ComputeStats {
             figure.rows_out += more.rows_out;
             figure.errors += more.errors;
             figure.shards += more.shards;
+            figure.backfill.merge(more.backfill);
             figure.outage = figure.outage.take().or(more.outage);
         }
         self.shards.extend(other.shards);

@@ -15,6 +15,7 @@ use super::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Int32Array, Int64Array};
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::TableWrite;
+use eddyline_protocol::backfill::COMPLETE;
 use eddyline_protocol::watermark::WatermarkHolder;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
 use eddyline_types::{Chunk, Error, Result, TableId, VNode};
@@ -228,7 +229,7 @@ impl Operator for BackfillOperator {
                 self.phase = BackfillPhase::Loading;
                 Ok(OperatorStep::Need(vec![StateRequest::Load(self.progress)]))
             }
-            BackfillPhase::Reading if self.may_read => {
+            BackfillPhase::Reading if self.may_read && cx.scan.allowed_rows != Some(0) => {
                 self.may_read = false;
                 self.phase = BackfillPhase::AwaitingPage;
                 let request = StateRequest::Backfill {
@@ -236,7 +237,7 @@ impl Operator for BackfillOperator {
                     progress: self.progress,
                     columns: self.stored_columns(),
                     position: self.position.clone(),
-                    limit: self.page_rows,
+                    limit: cx.scan.allowed_rows.map_or(self.page_rows, |rows| self.page_rows.min(rows as usize)),
                 };
                 Ok(OperatorStep::Need(vec![request]))
             }
@@ -260,8 +261,21 @@ impl Operator for BackfillOperator {
         }
     }
 
-    fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
-        if rows.table == self.progress { self.take_progress(&rows) } else { self.take_page(rows) }
+    fn supply(&mut self, rows: StateRows, cx: &mut OpContext) -> Result<()> {
+        if rows.table == self.progress {
+            self.take_progress(&rows)?;
+        } else {
+            let count = rows.rows.num_rows() as u64;
+            cx.scan.allowed_rows = cx.scan.allowed_rows.map(|allowed| allowed.saturating_sub(count));
+            cx.scan.rows += count;
+            cx.scan.bytes += eddyline_types::chunk::slice_bytes(&rows.rows) as u64;
+            self.take_page(rows)?;
+        }
+        // Keys begin with their vnode, and vnodes are about equally large.
+        let vnode = self.position.as_ref().and_then(|key| key.first_chunk()).map_or(0, |bytes| VNode::from_be_bytes(*bytes));
+        let passed = COMPLETE * u64::from(vnode.saturating_sub(self.vnodes.start)) / self.vnodes.len() as u64;
+        cx.scan.progress = if self.is_backfilled() { COMPLETE } else { passed };
+        Ok(())
     }
 
     fn barrier(&mut self, barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {

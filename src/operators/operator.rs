@@ -107,6 +107,19 @@ pub struct OpContext {
     pub exceeded_memory_limit: Option<u64>,
     /// When the last barrier reached the operator, in microseconds since 1970.
     pub now_micros: u64,
+    pub scan: ScanCredit,
+}
+
+/// What a backfill may read, and what it has read.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ScanCredit {
+    /// `None`: any number.
+    pub allowed_rows: Option<u64>,
+    /// Since the task last reset them.
+    pub rows: u64,
+    pub bytes: u64,
+    /// Up to [`eddyline_protocol::backfill::COMPLETE`].
+    pub progress: u64,
 }
 
 /// An event of a shard's source reader or DML input.

@@ -1,9 +1,11 @@
 //! The catalog of relations, jobs and roles. Replicated by Raft, read everywhere as an immutable snapshot.
 
 mod change;
+mod dependencies;
 mod relations;
 
 pub use change::CatalogChange;
+pub use dependencies::BoundInput;
 pub(crate) use relations::RelationKey;
 pub use relations::RelationMap;
 
@@ -29,6 +31,9 @@ pub const ROW_ID: &str = "_row_id";
 
 /// The schema (namespace) of user relations unless they name another.
 pub const DEFAULT_SCHEMA: &str = "public";
+
+/// The schema of the tables that hold idempotency keys.
+pub const REQUESTS_SCHEMA: &str = "eddyline_requests";
 
 /// Name prefix of temporary schemas; the suffix identifies the session.
 pub const TEMPORARY: &str = "pg_temp_";
@@ -59,7 +64,7 @@ pub struct ColumnDef {
     /// SET NOT NULL: new writes reject NULL. The column stays `nullable`, because existing plans may still see one.
     #[serde(deserialize_with = "crate::codec::since::<4, _, _>")]
     pub required: bool,
-    /// Earlier names, ascending by ID. Relations with a smaller ID bind the column by that name, or (`None`) do not see it, so their queries keep their meaning.
+    /// Earlier names, ascending by ID. When a relation with a smaller ID was created, the column had that name, or (`None`) did not exist.
     #[serde(deserialize_with = "crate::codec::since::<4, _, _>")]
     pub history: Vec<(ObjectId, Option<String>)>,
     /// Details of the declared type beyond `data_type` and `length`.
@@ -314,6 +319,9 @@ pub struct Relation {
     /// A table's constraints.
     #[serde(deserialize_with = "crate::codec::since::<15, _, _>", serialize_with = "crate::codec::added_in::<15, _, _>")]
     pub rules: TableConstraints,
+    /// What the names in `query` refer to. Read it with [`Catalog::inputs_of`].
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    pub inputs: Vec<BoundInput>,
 }
 
 impl Relation {
@@ -350,7 +358,7 @@ pub fn schema_of(columns: &[ColumnDef]) -> SchemaRef {
 /// The lifecycle state of a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobStatus {
-    /// Backfilling; not visible to readers; gone after a crash.
+    /// Backfilling; not visible to readers.
     Creating,
     /// Visible.
     Running,
@@ -370,6 +378,8 @@ pub struct Job {
     /// Number of shards of its parallel fragments.
     pub parallelism: u32,
     pub graph: Arc<FragmentGraph>,
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    pub options: crate::backfill::JobOptions,
 }
 
 /// A snapshot of the catalog at one applied index of the Raft log.
@@ -424,6 +434,12 @@ pub struct Catalog {
     /// The restores in this database's past, oldest first.
     #[serde(deserialize_with = "crate::codec::since::<18, _, _>", serialize_with = "crate::codec::added_in::<18, _, _>")]
     pub forks: Vec<Arc<crate::timeline::TimelineFork>>,
+    /// Replaced tables and materialized views, by their IDs, while statements or change feeds may read them.
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    pub replaced: BTreeMap<ObjectId, Arc<crate::replacement::ReplacedRelation>>,
+    /// The newest failures of background jobs.
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    pub failed_jobs: BTreeMap<ObjectId, Arc<crate::backfill::FailedJob>>,
 }
 
 impl Catalog {
@@ -487,7 +503,10 @@ impl Catalog {
 
     /// A state table of any job. Searches all of them.
     pub fn table(&self, id: TableId) -> Option<&TableDesc> {
-        self.jobs.values().find_map(|j| j.graph.table(id))
+        self.jobs
+            .values()
+            .find_map(|j| j.graph.table(id))
+            .or_else(|| self.replaced.values().map(|old| &old.table).find(|table| table.id == id))
     }
 
     /// The fragment that other jobs attach to.

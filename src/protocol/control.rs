@@ -57,6 +57,9 @@ pub struct BuildJob {
     pub state_epoch: Epoch,
     /// Changes with every rollback of the job: an epoch counts only together with the generation in which it was handed out.
     pub generation: u64,
+    /// To be processed right after the first barrier.
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    pub differences: Vec<crate::replacement::InputDifference>,
 }
 
 /// An event that the executor reports to meta.
@@ -302,4 +305,6 @@ pub struct JobStats {
     /// The current error of its embedding endpoint, if any.
     #[serde(deserialize_with = "crate::codec::since::<16, _, _>", serialize_with = "crate::codec::added_in::<16, _, _>")]
     pub outage: Option<String>,
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    pub backfill: crate::backfill::BackfillStats,
 }

@@ -5,6 +5,7 @@
 //! [`role`], [`privileges`] and [`visibility`] (access control); [`error_record`] (rows in error); [`codec`] and [`chunk_bytes`] (serialization).
 //! This crate does no I/O and knows no planner: scalar expressions are opaque bytes here.
 
+pub mod backfill;
 pub mod barrier;
 pub mod catalog;
 pub mod cdc;
@@ -26,6 +27,7 @@ pub mod node;
 pub mod persistent;
 pub mod plan;
 pub mod privileges;
+pub mod replacement;
 pub mod role;
 pub mod sequence;
 pub mod staging;

@@ -61,11 +61,23 @@ impl Catalog {
         let followed = self.followed.iter().filter(|(_, until_ms)| **until_ms > now_ms).map(|(of, _)| (*of, FEED_RETENTION_MS));
         let mut kept: BTreeMap<TableId, Epoch> = BTreeMap::new();
         for (of, retention_ms) in subscriptions.chain(followed) {
-            if let Some(table) = self.relations.get(&of).and_then(|r| r.table) {
-                let oldest = Epoch::from_millis(now_ms.saturating_sub(retention_ms));
+            let oldest = Epoch::from_millis(now_ms.saturating_sub(retention_ms));
+            let replaced = std::iter::successors(self.predecessor(of), |later| self.predecessor(later.relation.id));
+            let replaced = replaced.take_while(|old| old.continues_feed && old.epoch > oldest).map(|old| old.table.id);
+            for table in self.relations.get(&of).and_then(|r| r.table).into_iter().chain(replaced) {
                 kept.entry(table).and_modify(|epoch| *epoch = oldest.min(*epoch)).or_insert(oldest);
             }
         }
         kept
+    }
+
+    /// Dropped predecessors whose tables no feed needs any more.
+    pub fn expired_predecessors(&self, now_ms: u64) -> Vec<ObjectId> {
+        let kept = std::cell::LazyCell::new(|| self.kept_changes(now_ms));
+        self.replaced
+            .iter()
+            .filter(|(id, old)| !self.relations.contains_key(id) && !kept.contains_key(&old.table.id))
+            .map(|(id, _)| *id)
+            .collect()
     }
 }

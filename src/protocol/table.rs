@@ -55,6 +55,11 @@ impl TableDesc {
         TableKeyCodec::new(fields, self.distribution)
     }
 
+    /// Where the distribution key is among some columns; `None` if a part of it is missing.
+    pub fn distribution_among(&self, columns: &[usize]) -> Option<Vec<usize>> {
+        self.key[..self.distribution].iter().map(|key| columns.iter().position(|column| *column == key.column)).collect()
+    }
+
     /// Positions of the key columns.
     pub fn key_columns(&self) -> Vec<usize> {
         self.key.iter().map(|k| k.column).collect()

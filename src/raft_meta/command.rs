@@ -122,12 +122,17 @@ pub struct NewRelation {
         serialize_with = "eddyline_protocol::codec::added_in::<15, _, _>"
     )]
     pub staging: Option<StagingOwner>,
+    #[serde(
+        deserialize_with = "eddyline_protocol::codec::since::<19, _, _>",
+        serialize_with = "eddyline_protocol::codec::added_in::<19, _, _>"
+    )]
+    pub options: eddyline_protocol::backfill::JobOptions,
 }
 
 impl NewRelation {
     /// A relation without sequences that is created outside a transaction.
     pub fn new(relation: Relation, graph: Option<FragmentGraph>, parallelism: u32) -> Self {
-        NewRelation { relation, graph, parallelism, sequences: Vec::new(), staging: None }
+        NewRelation { relation, graph, parallelism, sequences: Vec::new(), staging: None, options: Default::default() }
     }
 }
 

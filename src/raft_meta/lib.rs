@@ -36,4 +36,4 @@ pub use meta::{ClusterMembership, MetaConfig, MetaHandle};
 pub use raft::{RaftService, RaftSettings};
 pub use request::MetaRequest;
 pub use status::{BarrierRecord, DomainStatus, MetaStatus};
-pub use transactions::preview_catalog;
+pub use transactions::{preview_catalog, preview_relation};

@@ -2,12 +2,16 @@
 
 use crate::command::{ChangeOutcome, ChangeRejection, RejectionCode};
 use crate::state::MetaState;
+use eddyline_protocol::backfill::JobOptions;
 use eddyline_protocol::catalog::{CatalogChange, SecretDef, secret_reference};
 use eddyline_protocol::sequence::Sequence;
 use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Relation};
 use eddyline_types::{JobId, ObjectId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// Entries of `Catalog::failed_jobs`.
+const KEPT_FAILURES: usize = 100;
 
 fn duplicate(kind: &str, name: &str) -> ChangeRejection {
     ChangeRejection::new(RejectionCode::DuplicateObject, format!("{kind} \"{name}\" already exists"))
@@ -88,6 +92,18 @@ impl MetaState {
             C::CreateDatabase { name, owner } => self.create_database(name, owner),
             C::DropDatabase(name) => self.drop_database(name),
             C::Notify(notifications) => Ok(self.notify(notifications)),
+            C::Rewire { relation, graphs } => self.rewire(relation, graphs.as_ref()),
+            C::SetBackfillRateLimit { relation, rows_per_second } => {
+                let replacements = catalog.pending_replacements().filter(|(_, pending)| pending.old == *relation).map(|(new, _)| new.id);
+                let jobs: Vec<ObjectId> = replacements.chain([*relation]).collect();
+                self.set_job_options(&jobs, |options| options.backfill_rate_limit = *rows_per_second)
+            }
+            C::PauseSources { jobs, until_ms } => self.set_job_options(jobs, |options| options.sources_paused_until_ms = *until_ms),
+            C::SetFailedJob(id, failed) => self.edit(|catalog| {
+                catalog.failed_jobs.insert(*id, failed.clone());
+                (catalog.failed_jobs.len() > KEPT_FAILURES).then(|| catalog.failed_jobs.pop_first())
+            }),
+            C::ExpirePredecessors(now_ms) => Ok(self.expire_predecessors(*now_ms)),
         }
     }
 
@@ -97,6 +113,10 @@ impl MetaState {
         change(catalog);
         catalog.remove_orphaned_acls();
         Ok(ChangeOutcome::Done)
+    }
+
+    fn set_job_options(&mut self, jobs: &[ObjectId], change: impl Fn(&mut JobOptions)) -> Result<ChangeOutcome, ChangeRejection> {
+        self.edit(|catalog| catalog.jobs.update_where(|job| jobs.contains(&job.id.into()), |job| change(&mut Arc::make_mut(job).options)))
     }
 
     fn drop_schema(&mut self, name: &String) -> Result<ChangeOutcome, ChangeRejection> {

@@ -52,7 +52,13 @@ pub fn place(
                 Parallelism::Single => vec![order[0]],
                 Parallelism::Default => {
                     let shards = job.parallelism.clamp(1, vnode::VNODE_COUNT as u32);
-                    order.iter().copied().cycle().take(shards as usize).collect()
+                    match &fragment.head {
+                        // Readers of a source share their fetches if each partition is read on one node.
+                        FragmentHead::Source { relation, spec, .. } if spec.connector == "kafka" && JobId::from(*relation) != job.id => {
+                            nodes.iter().copied().cycle().skip(relation.0 as usize % nodes.len()).take(shards as usize).collect()
+                        }
+                        _ => order.iter().copied().cycle().take(shards as usize).collect(),
+                    }
                 }
                 // Placed below: the fragment that it follows may be in a later job.
                 Parallelism::SameAs(_) => continue,

@@ -2,12 +2,63 @@
 
 use crate::command::{ChangeOutcome, ChangeRejection, RejectionCode};
 use crate::state::MetaState;
+use crate::transactions::concurrent;
 use eddyline_protocol::privileges::PrivilegeObject;
-use eddyline_protocol::{Catalog, Relation};
+use eddyline_protocol::replacement::ReplacedRelation;
+use eddyline_protocol::{Catalog, FragmentGraph, JobStatus, Relation, VersionDelta};
 use eddyline_types::ObjectId;
 use std::sync::Arc;
 
 impl MetaState {
+    pub(crate) fn rewire(&mut self, new: &Relation, graphs: Option<&[Arc<FragmentGraph>; 2]>) -> Result<ChangeOutcome, ChangeRejection> {
+        let mut relation = Relation::clone(self.published(new.id)?);
+        let catalog = self.change_catalog();
+        if let Some([from, to]) = graphs {
+            let job = catalog.jobs.get_mut(&new.id.into()).filter(|job| job.graph == *from && job.status == JobStatus::Running);
+            let job = job.ok_or_else(|| concurrent(format!("{} \"{}\" was altered or has failed", new.kind.name(), new.name)))?;
+            Arc::make_mut(job).graph = to.clone();
+        }
+        relation.subscription.iter_mut().zip(&new.subscription).for_each(|(known, new)| known.of = new.of);
+        relation.spec.iter_mut().zip(&new.spec).for_each(|(known, new)| known.columns.clone_from(&new.columns));
+        let Relation { columns, depends_on, inputs, index, .. } = new.clone();
+        catalog.relations.insert(new.id, Arc::new(Relation { columns, depends_on, inputs, index, ..relation }));
+        Ok(ChangeOutcome::Done)
+    }
+
+    /// Records the swap of a table or materialized view, and moves its change feeds to the successor.
+    pub(crate) fn record_swap(&mut self, old: ObjectId, new: ObjectId) -> Option<()> {
+        let successor = self.catalog.relations.get(&new).filter(|new| new.index.is_none())?.clone();
+        let newest = (successor.table?, self.committed(successor.table?));
+        let epoch = newest.1;
+        // Nobody has seen a relation that one transaction swaps in and out.
+        let (relation, table) = match self.catalog.predecessor(old).filter(|earlier| earlier.epoch == epoch) {
+            Some(earlier) => (earlier.relation.clone(), earlier.table.clone()),
+            None => self.catalog.relations.get(&old).and_then(|old| Some((old.clone(), self.catalog.rows_table(old)?.clone())))?,
+        };
+        let continues_feed = relation.feed_continues_in(&successor);
+        if [table.id, newest.0].iter().any(|table| self.version.history.contains_key(table)) {
+            // The successor's backfill is not part of its history.
+            self.change_version(&VersionDelta { history: vec![newest], ..VersionDelta::default() });
+        }
+        let catalog = self.change_catalog();
+        let followed = catalog.followed.get(&old).map(|until_ms| (new, *until_ms));
+        catalog.followed.extend(followed);
+        catalog.replaced.insert(relation.id, Arc::new(ReplacedRelation { relation, table, successor: new, epoch, continues_feed }));
+        if !continues_feed {
+            self.catalog.clone().dependents(new).for_each(|dependent| self.restart_subscription(dependent.id));
+        }
+        Some(())
+    }
+
+    /// Frees the tables of predecessors that no feed needs at this time.
+    pub(crate) fn expire_predecessors(&mut self, now_ms: u64) -> ChangeOutcome {
+        for id in self.catalog.expired_predecessors(now_ms) {
+            let dropped = Arc::make_mut(&mut self.catalog).replaced.remove(&id).map(|old| old.table.id).into_iter().collect();
+            self.change_version(&VersionDelta { dropped, ..VersionDelta::default() });
+        }
+        ChangeOutcome::Done
+    }
+
     /// Atomically swaps the names of each pair; the new relation inherits the owner, privileges and comments. Rejected while an old
     /// relation has a dependent that is not replaced with it.
     pub(crate) fn swap(&mut self, pairs: &[(ObjectId, ObjectId)]) -> Result<ChangeOutcome, ChangeRejection> {

@@ -5,7 +5,7 @@ use crate::coordinator::{CoordinatorEvent, MetaReply, ReplyTicket};
 use crate::status::{BarrierRecord, MetaStatus};
 use eddyline_protocol::VersionDelta;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::codec::needs;
+use eddyline_protocol::codec::{added_in, needs, since};
 use eddyline_protocol::node::NodeInfo;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, SqlState};
 use serde::{Deserialize, Serialize};
@@ -74,6 +74,9 @@ pub enum MetaRequest {
         jobs: BTreeSet<JobId>,
         /// The changes replace some of their plans.
         restarts: bool,
+        /// The transaction's changes, if they rewire jobs. The domain runs the new plans before the gate opens.
+        #[serde(deserialize_with = "since::<19, _, _>", serialize_with = "added_in::<19, _, _>")]
+        rewiring: Vec<CatalogChange>,
     },
     /// Commits what was written since the gate opened, with the changes. `None` rolls it back.
     CloseGate { token: u64, changes: Option<Vec<CatalogChange>> },

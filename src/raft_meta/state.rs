@@ -143,6 +143,9 @@ impl MetaState {
                 if self.codec < codec::DATABASE_PRIVILEGES && *version >= codec::DATABASE_PRIVILEGES && !self.catalog.databases.is_empty() {
                     self.change_catalog().separate_database_privileges();
                 }
+                if self.codec < codec::ONLINE_CHANGES && *version >= codec::ONLINE_CHANGES && !self.catalog.relations.is_empty() {
+                    self.change_catalog().store_bound_inputs();
+                }
                 self.codec = self.codec.max(*version);
                 if self.codec >= codec::PACKED {
                     Arc::make_mut(&mut self.catalog).codec = self.codec;
@@ -230,7 +233,7 @@ impl MetaState {
         Ok(ChangeOutcome::Registered(NodeId(self.last_node)))
     }
 
-    fn create(&mut self, new: &NewRelation) -> Result<ChangeOutcome, ChangeRejection> {
+    pub(crate) fn create(&mut self, new: &NewRelation) -> Result<ChangeOutcome, ChangeRejection> {
         let mut relation = new.relation.clone();
         for id in &relation.depends_on {
             self.check_readable(*id)?;
@@ -253,12 +256,19 @@ impl MetaState {
                 table.0 += first_table - 1;
             }
             self.next = next;
-            job = Some(Job { id: id.into(), status: JobStatus::Creating, parallelism: new.parallelism.max(1), graph: Arc::new(graph) });
+            job = Some(Job {
+                id: id.into(),
+                status: JobStatus::Creating,
+                parallelism: new.parallelism.max(1),
+                graph: Arc::new(graph),
+                options: new.options,
+            });
         }
         let first_sequence = self.next_object + 1;
         self.next_object = first_sequence + new.sequences.len() as u32;
         let ids = (id.0..self.next_object).map(ObjectId);
         let catalog = self.change_catalog();
+        catalog.failed_jobs.retain(|_, failed| (&failed.schema_name, &failed.name) != (&relation.schema_name, &relation.name));
         if let Some(staging) = &new.staging {
             catalog.staged.extend(ids.map(|id| (id, staging.clone())));
         } else if let Some(privileges) = catalog.initial_acl(&relation) {
@@ -300,7 +310,7 @@ impl MetaState {
         }
     }
 
-    fn set_status(&mut self, jobs: &[JobId], status: &JobStatus) {
+    pub(crate) fn set_status(&mut self, jobs: &[JobId], status: &JobStatus) {
         let changed: Vec<JobId> =
             jobs.iter().copied().filter(|id| self.catalog.jobs.get(id).is_some_and(|j| j.status != *status)).collect();
         if changed.is_empty() {
@@ -317,11 +327,9 @@ impl MetaState {
     /// Also drops staged relations that depend on them, whose transactions will fail.
     pub(crate) fn drop_relations(&mut self, ids: &[ObjectId]) -> Result<ChangeOutcome, ChangeRejection> {
         let mut ids: BTreeSet<ObjectId> = ids.iter().copied().collect();
-        // One pass suffices: a dependent has a greater id than its dependencies.
-        for staged in self.catalog.staged.keys().filter_map(|id| self.catalog.relations.get(id)) {
-            if staged.depends_on.iter().any(|on| ids.contains(on)) {
-                ids.insert(staged.id);
-            }
+        let mut open = Vec::from_iter(ids.iter().copied());
+        while let Some(id) = open.pop() {
+            open.extend(self.catalog.dependents(id).map(|r| r.id).filter(|id| self.catalog.staged.contains_key(id) && ids.insert(*id)));
         }
         for id in &ids {
             let Some(relation) = self.catalog.relations.get(id) else {
@@ -349,11 +357,12 @@ impl MetaState {
             }
         }
         catalog.remove_orphaned_acls();
+        tables.retain(|table| catalog.replaced.values().all(|old| old.table.id != *table));
         self.generations.retain(|job, _| !ids.contains(&ObjectId::from(*job)));
         if !tables.is_empty() {
             self.change_version(&VersionDelta { dropped: tables, ..VersionDelta::default() });
         }
-        Ok(ChangeOutcome::Done)
+        Ok(self.expire_predecessors(0))
     }
 
     /// Rejects a commit that names a file which garbage collection may have deleted.
@@ -410,7 +419,8 @@ impl MetaState {
 
     fn commit_compaction(&mut self, delta: &VersionDelta) -> Result<ChangeOutcome, ChangeRejection> {
         self.check_fence(delta)?;
-        let live = tables_of(self.catalog.jobs.values());
+        let mut live = tables_of(self.catalog.jobs.values());
+        live.extend(self.catalog.replaced.values().map(|old| old.table.id));
         let mut delta = delta.clone();
         delta.committed.clear();
         delta.dropped =

@@ -18,6 +18,7 @@ fn role_of(cursor: &str) -> Option<&str> {
 impl MetaState {
     /// Records that a relation has a change feed reader, and removes expired entries.
     pub(crate) fn follow(&mut self, relation: ObjectId, now_ms: u64, until_ms: u64) -> Result<ChangeOutcome, ChangeRejection> {
+        let relation = self.catalog.feed_successor(relation);
         if self.catalog.relations.get(&relation).is_none_or(|r| r.table.is_none()) {
             return Err(ChangeRejection::new(RejectionCode::UndefinedTable, format!("relation with ID {relation} does not exist")));
         }

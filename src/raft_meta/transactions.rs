@@ -2,12 +2,13 @@
 //!
 //! A session applies the same list to its own copy of the catalog ([`preview_catalog`]), so it sees exactly what its commit will produce.
 
-use crate::command::{ChangeOutcome, ChangeRejection, RejectionCode};
+use crate::command::{ChangeOutcome, ChangeRejection, NewRelation, RejectionCode};
 use crate::state::MetaState;
 use eddyline_protocol::catalog::{CatalogChange, Notification};
+use eddyline_protocol::plan::NextIds;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::staging::StagingOwner;
-use eddyline_protocol::{Catalog, Relation};
+use eddyline_protocol::{Catalog, JobStatus, Relation};
 use eddyline_types::{ObjectId, Result};
 use std::sync::Arc;
 
@@ -22,7 +23,21 @@ pub fn preview_catalog(catalog: &Arc<Catalog>, changes: &[CatalogChange]) -> Res
     Ok(state.catalog)
 }
 
-fn concurrent(what: String) -> ChangeRejection {
+/// A catalog with a further relation whose job counts as running, and its ID. Nothing is built.
+pub fn preview_relation(catalog: &Arc<Catalog>, new: &NewRelation) -> Result<(Arc<Catalog>, ObjectId)> {
+    let id = ObjectId(catalog.relations.keys().next_back().map_or(1, |id| id.0 + 1));
+    let mut next = NextIds::default();
+    for graph in catalog.jobs.values().map(|job| &job.graph) {
+        next.fragment = graph.fragments.iter().map(|fragment| fragment.id.0 + 1).fold(next.fragment, u32::max);
+        next.table = graph.tables.iter().map(|table| table.id.0 + 1).fold(next.table, u32::max);
+    }
+    let mut state = MetaState { catalog: catalog.clone(), next_object: id.0, next, ..MetaState::default() };
+    state.create(new).map_err(|rejection| rejection.to_error())?;
+    state.set_status(&[id.into()], &JobStatus::Running);
+    Ok((state.catalog, id))
+}
+
+pub(crate) fn concurrent(what: String) -> ChangeRejection {
     let hint = Some("Run the transaction again.".to_owned());
     ChangeRejection { hint, ..ChangeRejection::new(RejectionCode::Changed, format!("could not serialize access: {what}")) }
 }
@@ -75,7 +90,7 @@ impl MetaState {
         Ok(ChangeOutcome::Done)
     }
 
-    fn published(&self, id: ObjectId) -> Result<&Arc<Relation>, ChangeRejection> {
+    pub(crate) fn published(&self, id: ObjectId) -> Result<&Arc<Relation>, ChangeRejection> {
         self.catalog.relations.get(&id).filter(|_| !self.catalog.staged.contains_key(&id)).ok_or_else(dropped)
     }
 
@@ -109,9 +124,16 @@ impl MetaState {
             crate::replace::inherit_from_predecessor(catalog, *old, *new);
             match catalog.relations.get_mut(old).filter(|_| retires).map(Arc::make_mut) {
                 Some(index) => index.name = index.retired_name(),
-                None => drop(catalog.staged.insert(*old, staging)),
+                None => drop(catalog.staged.insert(*old, StagingOwner { replaces: None, ..staging })),
             }
             self.restart_subscription(*new);
+            if self.catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES {
+                self.record_swap(*old, *new);
+                let relation = self.published(*new)?;
+                if self.catalog.with_dependents([*new]).iter().any(|dependent| relation.depends_on.contains(dependent)) {
+                    return Err(concurrent(format!("\"{}\" would depend on itself", relation.name)));
+                }
+            }
         }
         pairs.iter().try_for_each(|(_, new)| self.check_references(self.published(*new)?)).map(|()| ChangeOutcome::Done)
     }

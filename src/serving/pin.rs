@@ -30,6 +30,11 @@ pub trait ClusterView: Send + Sync {
     /// The frontiers of all jobs. A rollback must show here before the store discards the rolled-back rows, and a newly
     /// collected epoch only after all its rows are in the store.
     fn frontiers(&self) -> Arc<Frontiers>;
+
+    /// The replacements that are being built, which `catalog` may hide.
+    fn replacements(&self) -> Vec<(Arc<Relation>, Arc<eddyline_protocol::Job>)> {
+        Vec::new()
+    }
 }
 
 /// `read_freshness`.

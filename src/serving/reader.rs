@@ -84,6 +84,21 @@ impl RelationReader {
         })
     }
 
+    /// A replaced relation just before its swap, for reading its changes.
+    pub(crate) fn of_replaced(snapshot: &StoreSnapshot, old: &eddyline_protocol::replacement::ReplacedRelation) -> Self {
+        RelationReader {
+            snapshot: snapshot.clone(),
+            epoch: snapshot.committed(old.table.id).min(Epoch(old.epoch.0.saturating_sub(1))),
+            relation: old.relation.clone(),
+            desc: Arc::new(old.table.clone()),
+            schema: old.relation.schema(),
+            weighted: old.table.schema.fields().len() > old.relation.columns.len(),
+            changes: None,
+            log: None,
+            missing: Vec::new(),
+        }
+    }
+
     /// A reader of what a relation had at its last checkpoint at or before an epoch.
     pub fn at(point: &ReadPoint, id: ObjectId, epoch: Epoch) -> Result<Self> {
         let now = Self::new(&point.clone().with_changes(WriteSet::default()), id)?;

@@ -91,6 +91,7 @@ fn relation(id: u32, name: &str, kind: RelationKind, keyed: bool) -> (Relation, 
         index: None,
         subscription: None,
         needs_migration: false,
+        inputs: Vec::new(),
         time: Default::default(),
         rules: Default::default(),
     };
@@ -133,7 +134,8 @@ impl ServingFixture {
             distribution: 0,
         };
         self.store.register(&errors);
-        let job = Job { id: relation.id.into(), status: JobStatus::Running, parallelism: 1, graph: Arc::new(graph) };
+        let job =
+            Job { id: relation.id.into(), status: JobStatus::Running, parallelism: 1, graph: Arc::new(graph), options: Default::default() };
         catalog.jobs.insert(job.id, Arc::new(job));
         catalog.relations.insert(relation.id, Arc::new(relation));
         catalog.version += 1;

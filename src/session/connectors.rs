@@ -7,6 +7,7 @@ use crate::session_catalog::SessionCatalog;
 use eddyline_connect::access::AccessPolicy;
 use eddyline_connect::{ConnectorOwner, EmbeddingEndpoint, Redactor, SecretVault};
 use eddyline_protocol::{Catalog, ConnectorSpec, Frontiers, Relation, RelationKind};
+use eddyline_protocol::{Job, JobStatus};
 use eddyline_serving::ClusterView;
 use eddyline_types::{ObjectId, Result};
 use parking_lot::Mutex;
@@ -98,7 +99,7 @@ impl Frontend {
     }
 }
 
-/// A session's catalog as the system tables see it: without credentials.
+/// A session's catalog as the system tables see it: with today's names in definitions, and without credentials.
 pub(crate) struct RedactedView {
     view: Arc<SessionCatalog>,
     /// The last catalog, and the same redacted.
@@ -116,7 +117,23 @@ impl ClusterView for RedactedView {
         let catalog = self.view.catalog();
         let mut last = self.last.lock();
         last.take_if(|(known, _)| !Arc::ptr_eq(known, &catalog));
-        last.get_or_insert_with(|| (catalog.clone(), Arc::new(eddyline_sql::redacted_catalog(&catalog)))).1.clone()
+        last.get_or_insert_with(|| (catalog.clone(), Arc::new(eddyline_sql::redacted_catalog(&self.view.with_current_names(&catalog)))))
+            .1
+            .clone()
+    }
+
+    fn replacements(&self) -> Vec<(Arc<Relation>, Arc<Job>)> {
+        let stored = self.view.stored();
+        let own = self.view.catalog();
+        let shown = stored.pending_replacements().filter_map(|(new, pending)| {
+            let relation = Relation {
+                definition: eddyline_sql::redacted_definition(new),
+                created_ms: new.created_ms,
+                ..Relation::clone(own.relations.get(&pending.old)?)
+            };
+            Some((Arc::new(relation), Arc::new(Job { status: JobStatus::Creating, ..Job::clone(stored.jobs.get(&new.id.into())?) })))
+        });
+        shown.collect()
     }
 
     fn frontiers(&self) -> Arc<Frontiers> {

@@ -23,7 +23,6 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub struct ChangeFeed {
     follower: FeedSubscriber,
     frontend: Frontend,
-    relation: ObjectId,
     user: String,
     /// The catalog version of the last privilege check.
     checked: u64,
@@ -70,7 +69,7 @@ impl Session {
         check(&self.frontend, &user, relation.id, &relation.name)?;
         let keeper = Arc::new(FeedMetaAdapter(self.frontend.coordinator().clone()));
         let follower = self.frontend.serving().feeds().follow(relation.id, from, keeper).await?;
-        Ok(ChangeFeed { follower, frontend: self.frontend.clone(), relation: relation.id, user, checked: catalog.version })
+        Ok(ChangeFeed { follower, frontend: self.frontend.clone(), user, checked: catalog.version })
     }
 
     /// The name under which a subscription keeps this user's cursor. A role that does not own the subscription has cursors of its own.
@@ -85,7 +84,11 @@ impl Session {
 
 fn check(frontend: &Frontend, user: &str, relation: ObjectId, name: &str) -> Result<()> {
     let catalog = frontend.catalog();
-    if catalog.relations.get(&relation).map_or(catalog.is_superuser(user), |relation| catalog.may_select(user, relation)) {
+    if catalog
+        .relations
+        .get(&catalog.feed_successor(relation))
+        .map_or(catalog.is_superuser(user), |relation| catalog.may_select(user, relation))
+    {
         return Ok(());
     }
     Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for relation {name}")))
@@ -122,7 +125,7 @@ impl ChangeFeed {
                 return event;
             }
             if end.millis() <= clock::unix_millis() && self.newest()? < end {
-                self.frontend.coordinator().request(MetaRequest::RequestCheckpoint { job: self.relation.into() }).await?;
+                self.frontend.coordinator().request(MetaRequest::RequestCheckpoint { job: self.follower.relation().into() }).await?;
             }
         }
     }
@@ -132,8 +135,9 @@ impl ChangeFeed {
         let news = self.follower.next().await?;
         let catalog = self.frontend.catalog();
         if catalog.version != self.checked {
-            let name = catalog.relations.get(&self.relation).map_or("", |r| r.name.as_str());
-            check(&self.frontend, &self.user, self.relation, name)?;
+            let relation = self.follower.relation();
+            let name = catalog.relations.get(&relation).map_or("", |r| r.name.as_str());
+            check(&self.frontend, &self.user, relation, name)?;
             self.checked = catalog.version;
         }
         Ok(news)

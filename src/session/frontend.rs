@@ -296,6 +296,12 @@ impl Frontend {
         cdc::table_status(&self.catalog(), &self.inner.system.sources(), table)
     }
 
+    /// The state of jobs, sources and sinks, fetched from their nodes.
+    pub(crate) async fn refreshed_system(&self) -> &dyn SystemState {
+        self.inner.system.refresh().await;
+        &*self.inner.system
+    }
+
     /// A job's output row count, as last reported to this node.
     pub(crate) fn rows_out(&self, job: JobId) -> u64 {
         self.inner.system.job_stats().get(&job).map_or(0, |figures| figures.rows_out)

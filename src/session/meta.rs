@@ -9,7 +9,6 @@ use eddyline_protocol::{Catalog, Frontiers, StoreVersion};
 use eddyline_raft_meta::command::NewRelation;
 use eddyline_raft_meta::{MetaHandle, MetaReply, MetaRequest};
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,7 +67,7 @@ impl MetaClient for RaftMetaClient {
         for _ in 0..CASCADE_ATTEMPTS {
             match self.meta.drop_relations(relations.clone()).await {
                 Err(e) if cascade && e.sqlstate() == SqlState::DEPENDENT_OBJECTS => {
-                    relations = with_dependents(&self.meta.catalog(), &relations)
+                    relations = self.meta.catalog().with_dependents(relations)
                 }
                 other => return other,
             }
@@ -132,22 +131,4 @@ impl MetaClient for RaftMetaClient {
     async fn flush(&self) -> Result<()> {
         self.meta.flush(self.wait).await
     }
-}
-
-/// The relations and all that depend on them, dependents first.
-fn with_dependents(catalog: &Catalog, relations: &[ObjectId]) -> Vec<ObjectId> {
-    let mut found: BTreeSet<ObjectId> = relations.iter().copied().collect();
-    let mut order: Vec<ObjectId> = relations.to_vec();
-    let mut next = 0;
-    while next < order.len() {
-        for dependent in catalog.dependents(order[next]) {
-            if found.insert(dependent.id) {
-                order.push(dependent.id);
-            }
-        }
-        next += 1;
-    }
-    // A dependent is created after its inputs, so it has a larger ID.
-    order.sort_unstable_by(|a, b| b.cmp(a));
-    order
 }

@@ -231,7 +231,7 @@ impl<'a> BindEnvironment<'a> {
             system: &system,
         };
         let bound = match self.rebuilt {
-            Some(relation) => context.rebind(parsed, relation, &self.session.catalog())?,
+            Some(relation) => context.rebind(parsed, relation)?,
             None => eddyline_sql::bind(parsed, &context, hints)?,
         };
         // The current role may have been dropped or revoked. SET must still work, to leave it.
@@ -346,6 +346,17 @@ impl SystemTables for SessionSystemTables<'_> {
     fn sequence(&self, sequence: eddyline_types::ObjectId) -> Option<Arc<dyn TableSource>> {
         let (view, sequence_cache) = (self.session.view.clone(), self.session.frontend.sequence_cache().clone());
         Some(SystemSchemas::sequence(move || sequence_cache.position(&eddyline_serving::ClusterView::catalog(&*view), sequence)))
+    }
+
+    fn source(&self, source: &Relation) -> Result<Arc<dyn TableSource>> {
+        let schema = eddyline_protocol::catalog::schema_of(source.spec.as_ref().map_or(&[], |spec| &spec.columns));
+        let frontend = self.session.frontend.clone();
+        let catalog = self.session.view.stored();
+        let source = source.clone();
+        eddyline_serving::system::stream_table::stream_table(
+            schema,
+            Box::new(move || crate::source_preview::messages(&frontend, &catalog, &source)),
+        )
     }
 
     fn table_names(&self, schema: &str) -> Vec<String> {

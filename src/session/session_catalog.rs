@@ -5,7 +5,7 @@
 use crate::meta_client::MetaClient;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::sequence::Sequence;
-use eddyline_protocol::{Catalog, Frontiers};
+use eddyline_protocol::{Catalog, Frontiers, Relation};
 use eddyline_serving::ClusterView;
 use eddyline_types::{Error, ObjectId, Result};
 use parking_lot::{Mutex, MutexGuard};
@@ -14,14 +14,25 @@ use std::sync::Arc;
 
 /// The committed catalog by database. Shared by all sessions.
 #[derive(Default)]
-pub(crate) struct DatabaseCatalogs(Mutex<(Arc<Catalog>, HashMap<String, Arc<Catalog>>)>);
+pub(crate) struct DatabaseCatalogs {
+    projected: Mutex<(Arc<Catalog>, HashMap<String, Arc<Catalog>>)>,
+    /// By database. Printing a definition may plan it twice.
+    printed: Mutex<HashMap<String, HashMap<ObjectId, PrintedDefinition>>>,
+}
+
+/// A relation with today's names.
+struct PrintedDefinition {
+    /// The stored relation and its inputs when it was printed.
+    basis: Vec<Arc<Relation>>,
+    relation: Arc<Relation>,
+}
 
 impl DatabaseCatalogs {
     pub fn of(&self, committed: Arc<Catalog>, database: &str) -> Arc<Catalog> {
         if committed.databases.is_empty() && committed.staged.is_empty() {
             return committed.projected(database);
         }
-        let mut known = self.0.lock();
+        let mut known = self.projected.lock();
         if !Arc::ptr_eq(&known.0, &committed) {
             *known = (committed.clone(), HashMap::new());
         }
@@ -46,6 +57,8 @@ struct UncommittedDdl {
     /// `None`: there are no changes.
     applied: Option<AppliedDdl>,
     conflict: Option<Error>,
+    /// During a dry run, this stands for the committed catalog. It has the relations that would have been built.
+    simulated: Option<Arc<Catalog>>,
 }
 
 struct AppliedDdl {
@@ -64,7 +77,7 @@ impl SessionCatalog {
         let mut guard = self.draft.lock();
         let draft = &mut *guard;
         if let Some(applied) = &mut draft.applied {
-            let base = self.coordinator.catalog();
+            let base = draft.simulated.clone().unwrap_or_else(|| self.coordinator.catalog());
             if applied.base.as_ref().is_none_or(|known| !Arc::ptr_eq(known, &base)) {
                 match eddyline_raft_meta::preview_catalog(&base, &draft.changes) {
                     Ok(stored) => (applied.stored, applied.projected, draft.conflict) = (stored, None, None),
@@ -101,13 +114,58 @@ impl SessionCatalog {
 
     fn apply(&self, draft: &mut UncommittedDdl, change: CatalogChange) -> Result<()> {
         draft.conflict.clone().map_or(Ok(()), Err)?;
-        let committed = self.coordinator.catalog();
+        let committed = draft.simulated.clone().unwrap_or_else(|| self.coordinator.catalog());
         let (base, before) =
             draft.applied.as_ref().map_or((Some(&committed), &committed), |applied| (applied.base.as_ref(), &applied.stored));
         let (base, stored) = (base.cloned(), eddyline_raft_meta::preview_catalog(before, std::slice::from_ref(&change))?);
         draft.applied = Some(AppliedDdl { base, stored, projected: None });
         draft.changes.push(change);
         Ok(())
+    }
+
+    /// Begins a dry run. Its changes are undone when the guard is dropped.
+    pub fn dry_run(self: &Arc<Self>) -> Result<DryRunGuard> {
+        let guard = DryRunGuard { catalog: self.clone(), kept: self.len() };
+        self.draft.lock().simulated = Some(self.coordinator.catalog());
+        // Without any change, the session would read the committed catalog.
+        self.push(CatalogChange::Batch(Vec::new())).map(|()| guard)
+    }
+
+    pub fn is_dry_run(&self) -> bool {
+        self.draft.lock().simulated.is_some()
+    }
+
+    /// In a dry run, changes what stands for the committed catalog.
+    pub fn edit_simulated(&self, edit: impl FnOnce(&mut Catalog)) {
+        if let Some(simulated) = &mut self.draft.lock().simulated {
+            edit(Arc::make_mut(simulated));
+        }
+    }
+
+    /// In a dry run, adds a relation as if it had been built.
+    pub fn simulate(&self, new: &eddyline_raft_meta::command::NewRelation) -> Result<ObjectId> {
+        let mut draft = self.draft.lock();
+        let simulated = draft.simulated.as_mut().ok_or_else(|| Error::internal("there is no dry run"))?;
+        let (catalog, id) = eddyline_raft_meta::preview_relation(simulated, new)?;
+        *simulated = catalog;
+        Ok(id)
+    }
+
+    /// A catalog of this database with its definitions as SHOW CREATE prints them.
+    pub fn with_current_names(&self, catalog: &Catalog) -> Catalog {
+        let mut known = self.projections.printed.lock().remove(&self.database).unwrap_or_default();
+        let mut printed = HashMap::new();
+        let mut shown = catalog.clone();
+        for relation in catalog.relations.values().filter(|relation| relation.query.is_some()) {
+            let basis: Vec<_> = relation.depends_on.iter().filter_map(|id| catalog.relations.get(id)).chain([relation]).cloned().collect();
+            let cached = known.remove(&relation.id).filter(|known| known.basis == basis).map(|known| known.relation);
+            if let Some(relation) = cached.or_else(|| eddyline_sql::with_current_names(relation, catalog, &self.database).map(Arc::new)) {
+                shown.relations.insert(relation.id, relation.clone());
+                printed.insert(relation.id, PrintedDefinition { basis, relation });
+            }
+        }
+        self.projections.printed.lock().extend((!printed.is_empty()).then(|| (self.database.clone(), printed)));
+        shown
     }
 
     /// How many changes there are.
@@ -147,6 +205,19 @@ impl SessionCatalog {
             }
             Ok(result)
         }))
+    }
+}
+
+/// See [`SessionCatalog::dry_run`].
+pub(crate) struct DryRunGuard {
+    catalog: Arc<SessionCatalog>,
+    kept: usize,
+}
+
+impl Drop for DryRunGuard {
+    fn drop(&mut self) {
+        self.catalog.draft.lock().simulated = None;
+        self.catalog.truncate(self.kept);
     }
 }
 

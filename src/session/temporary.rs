@@ -22,8 +22,7 @@ pub(crate) async fn drop_schema(coordinator: &dyn MetaClient, schema: &str) -> R
     if !catalog.schemas.iter().any(|s| s == schema) {
         return Ok(());
     }
-    // Dependents have larger IDs.
-    let relations: Vec<ObjectId> = catalog.relations.values().rev().filter(|r| r.schema_name == schema).map(|r| r.id).collect();
+    let relations: Vec<ObjectId> = catalog.relations.values().filter(|r| r.schema_name == schema).map(|r| r.id).collect();
     if !relations.is_empty() {
         coordinator.drop_relations(relations, true).await?;
     }
@@ -35,6 +34,7 @@ impl Frontend {
     pub fn drop_temporary(&self, of: Option<&str>) {
         if of.is_none() {
             self.discard_staged(None, std::time::Duration::ZERO);
+            self.resume_replacements();
         }
         let catalog = self.catalog();
         let prefix = prefix(self.node());

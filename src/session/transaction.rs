@@ -55,6 +55,10 @@ pub struct SessionTransaction {
     pub(crate) created: Vec<ObjectId>,
     /// Tables with ON COMMIT DROP.
     pub(crate) dropped_at_commit: Vec<ObjectId>,
+    /// What its replacements do to each relation.
+    pub(crate) effects: Vec<crate::ddl::replace::ObjectEffect>,
+    /// The definitions that APPLY has for dependents of what it replaces, by qualified name.
+    pub(crate) redefinitions: BTreeMap<String, crate::ddl::replace::Redefinition>,
     /// Tables locked against other writers.
     pub(crate) exclusive: BTreeSet<ObjectId>,
     /// What its rows do to the watermarks of their tables.

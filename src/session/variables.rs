@@ -48,7 +48,9 @@ const ISOLATION: VariableKind = VariableKind::Choice(&["read committed", "read u
 
 /// By lower-case name.
 const SPECS: &[VariableSpec] = &[
+    spec("allow_state_loss", "off", VariableKind::Bool, "A change may rebuild dependents whose state cannot be computed again."),
     reported("application_name", "", VariableKind::Text, "Name of the client application."),
+    spec("backfill_rate_limit", "default", VariableKind::Text, "Rows per second that a new job reads from each existing table; 0 pauses."),
     spec("background_ddl", "off", VariableKind::Bool, "CREATE MATERIALIZED VIEW returns when its job has begun."),
     spec("batch_parallelism", "default", VariableKind::Text, NO_EFFECT),
     spec("bytea_output", "hex", VariableKind::Choice(&["hex", "escape"]), "Text form of bytea."),
@@ -132,7 +134,7 @@ const SPECS: &[VariableSpec] = &[
     ),
     spec("streaming_max_parallelism", "256", VariableKind::Integer, NO_EFFECT),
     spec("streaming_parallelism", "default", VariableKind::Text, "Shards of the parallel fragments of new jobs; default: --parallelism."),
-    spec("streaming_rate_limit", "default", VariableKind::Text, NO_EFFECT),
+    spec("streaming_rate_limit", "default", VariableKind::Text, "Used if backfill_rate_limit is default; 0: no limit."),
     spec("streaming_use_arrangement_backfill", "on", VariableKind::Bool, NO_EFFECT),
     spec("streaming_use_snapshot_backfill", "on", VariableKind::Bool, NO_EFFECT),
     spec(
@@ -303,6 +305,12 @@ impl SessionVariables {
         }
     }
 
+    /// Rows per second for the backfills of new jobs.
+    pub fn backfill_rate_limit(&self) -> Option<u64> {
+        let limit = |name: &str| self.get(name)?.trim().parse::<u64>().ok();
+        limit("backfill_rate_limit").or_else(|| limit("streaming_rate_limit").filter(|rows| *rows > 0))
+    }
+
     /// Schemas in which names are looked up; `$user` counts only if there is such a schema.
     pub fn search_path(&self, user: &str, exists: impl Fn(&str) -> bool) -> Vec<String> {
         let path = self.get("search_path").unwrap_or_default();
@@ -444,6 +452,7 @@ pub(crate) fn checked(name: &str, value: &str) -> Result<String> {
             let mut known = eddyline_expr::rules::LOGICAL.into_iter().chain(eddyline_expr::rules::PHYSICAL).chain([""]);
             known.find(|rule| rule.eq_ignore_ascii_case(value)).map(str::to_owned).ok_or_else(invalid)
         }
+        VariableKind::Text if name == "backfill_rate_limit" && value != "default" && value.trim().parse::<i64>().is_err() => Err(invalid()),
         VariableKind::Text => Ok(value.to_owned()),
         VariableKind::ReadOnly => Err(Error::user(SqlState::CANT_CHANGE_PARAM, format!("parameter \"{name}\" cannot be changed"))),
         VariableKind::Integer => value.trim().parse::<i64>().map(|v| v.to_string()).map_err(|_| invalid()),

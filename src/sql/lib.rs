@@ -16,11 +16,14 @@ pub mod upgrade;
 #[cfg(test)]
 mod tests;
 
+pub use bind::ddl::current_names::with_current_names;
+pub use bind::ddl::deploy;
 pub use bind::ddl::qualify::qualified;
 pub use bind::ddl::redaction::{connection_of, mentions_embeddings, redacted_catalog, redacted_definition, unparsed_without_secrets};
 pub(crate) use bind::shown as bind_output_name;
-pub use bind::{bind, catalog_without, plan_index, with_transitive_dependents, without_secrets};
+pub use bind::{bind, catalog_without, plan_index, without_secrets};
 pub use parse::{parse, parse_within, weight};
 pub use statement::{BindContext, BoundStatement, NoSystemTables, ParsedStatement, SystemTables};
 pub use stream::explain::without_marks;
+pub use stream::rewire;
 pub use stream::table::{column_default, missing_value};

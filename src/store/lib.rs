@@ -14,6 +14,7 @@ mod block;
 mod buffer;
 mod cache;
 pub mod compaction;
+pub mod difference;
 mod filter;
 mod flush;
 mod garbage;

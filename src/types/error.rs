@@ -173,6 +173,12 @@ impl Error {
         self
     }
 
+    /// For an error in a text that the client has not sent as a statement.
+    pub fn without_position(mut self) -> Self {
+        self.0.position = None;
+        self
+    }
+
     /// Puts `context: ` before the message.
     pub fn context(mut self, context: impl fmt::Display) -> Self {
         self.0.message = format!("{context}: {}", self.0.message);

@@ -71,7 +71,7 @@ async fn readers_never_see_an_error_or_an_empty_view() {
     assert_eq!(refused(&client, "CREATE OR REPLACE VIEW m AS SELECT 1").await.0, "42809");
     assert_eq!(value(&client, "SELECT count(*) FROM eddy_catalog.jobs").await, "4");
     run(&client, "CREATE SINK gone FROM m WITH (connector = 'blackhole')").await;
-    assert_eq!(refused(&client, "CREATE OR REPLACE MATERIALIZED VIEW m AS SELECT v, 1 AS n FROM t GROUP BY v").await.0, "2BP01");
+    run(&client, "CREATE OR REPLACE MATERIALIZED VIEW m AS SELECT v, count(*) AS n FROM t GROUP BY v").await;
     run(&client, "CREATE OR REPLACE MATERIALIZED VIEW fresh AS SELECT 1 AS one").await;
     // A server that is killed in the middle starts with the old one.
     let slow = server.connect().await;

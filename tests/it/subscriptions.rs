@@ -68,7 +68,7 @@ async fn a_cursor_ends_when_its_relation_is_rebuilt_or_dropped() {
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
     commit_each(&client, &["CREATE TABLE t (k INT)", "CREATE SUBSCRIPTION s FROM t"]).await;
-    for (since, statement) in [("now()", "ALTER TABLE t ALTER k TYPE BIGINT"), ("last", "DROP TABLE t CASCADE")] {
+    for (since, statement) in [("now()", "ALTER TABLE t ALTER k TYPE TEXT"), ("last", "DROP TABLE t CASCADE")] {
         commit_each(&client, &[&format!("DECLARE c SUBSCRIPTION CURSOR FOR s SINCE {since}"), "INSERT INTO t VALUES (1)"]).await;
         assert_eq!(fetch(&client, "FETCH ALL FROM c").await, ["1 Insert"]);
         run(&client, statement).await;
@@ -184,7 +184,7 @@ async fn a_cursor_keeps_its_columns_and_fails_rather_than_skip() {
     commit_each(&client, &["DECLARE c SUBSCRIPTION CURSOR FOR s SINCE last", "ALTER TABLE t ADD COLUMN c TEXT"]).await;
     run(&client, "INSERT INTO t VALUES (1, 'a', 'b', 'c')").await;
     assert_eq!(fetch(&client, "FETCH ALL FROM c").await, ["1 a b Insert"]);
-    commit_each(&client, &["CLOSE c", "ALTER TABLE t ALTER COLUMN k TYPE BIGINT"]).await;
+    commit_each(&client, &["CLOSE c", "ALTER TABLE t ALTER COLUMN k TYPE TEXT"]).await;
     assert_eq!(refused(&client, "DECLARE c SUBSCRIPTION CURSOR FOR s SINCE last").await.0, "72000", "the table was rewritten");
     run(&client, "DELETE FROM t").await;
     assert_eq!(changes(&client, "s", "begin()").await, ["1 a b c Delete"]);

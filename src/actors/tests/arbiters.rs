@@ -47,7 +47,11 @@ impl ArbiterNode {
 
     async fn build(&mut self) -> Result<()> {
         self.attempt += 1;
-        let jobs = self.jobs.iter().map(|j| BuildJob { job: j.clone(), state_epoch: self.committed.epoch, generation: 0 }).collect();
+        let jobs = self
+            .jobs
+            .iter()
+            .map(|j| BuildJob { job: j.clone(), state_epoch: self.committed.epoch, generation: 0, differences: Vec::new() })
+            .collect();
         self.worker.build(harness::build(self.attempt, jobs, &mut ShardPlacement::new(), &[NODE])).await?;
         self.barrier(BarrierKind::Initial).await;
         Ok(())
@@ -226,7 +230,7 @@ fn a_failure_is_told_once_and_a_restart_helps() {
 fn a_job_whose_build_fails_leaves_nothing() {
     super::runtime().block_on(async {
         let mut node = ArbiterNode::start(harness::repeating(0, 1), ChannelBudget::default(), 4096, all_jobs(2)).await;
-        let twice = vec![BuildJob { job: graphs::join_job(2), state_epoch: Epoch::ZERO, generation: 0 }];
+        let twice = vec![BuildJob { job: graphs::join_job(2), state_epoch: Epoch::ZERO, generation: 0, differences: Vec::new() }];
         let shards = node.worker.shards().len();
         // The join is there already; its running shards must not be touched by the failed build.
         assert!(node.worker.build(harness::build(1, twice, &mut ShardPlacement::new(), &[NODE])).await.is_err());

@@ -54,7 +54,7 @@ fn materialize(id: u32, relation: JobId, table: TableId, mode: MaterializeMode, 
 }
 
 fn job(id: JobId, parallelism: u32, graph: FragmentGraph) -> Arc<Job> {
-    Arc::new(Job { id, status: JobStatus::Running, parallelism, graph: Arc::new(graph) })
+    Arc::new(Job { id, status: JobStatus::Running, parallelism, graph: Arc::new(graph), options: Default::default() })
 }
 
 /// `CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT)`

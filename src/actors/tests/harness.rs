@@ -76,6 +76,7 @@ pub fn config(open_source: OpenSource) -> WorkerConfig {
         dml_wait: Duration::from_secs(5),
         uploads_in_flight: 2,
         backfill_rows: 4,
+        backfill_bytes: u64::MAX,
         keeps_past: false,
         catalog: WorkerConfig::default().catalog,
         open_sink: crate::sink_delivery::default_sink_opener(),

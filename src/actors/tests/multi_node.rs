@@ -116,7 +116,7 @@ impl WorkerCluster {
         self.places.clear();
         let nodes: Vec<NodeId> = self.nodes.iter().map(|n| n.id).collect();
         let state_epoch = self.committed[0].epoch;
-        let jobs = self.jobs.iter().map(|job| BuildJob { job: job.clone(), state_epoch, generation: 0 }).collect();
+        let jobs = self.jobs.iter().map(|job| BuildJob { job: job.clone(), state_epoch, generation: 0, differences: Vec::new() }).collect();
         let build = harness::build(self.attempt, jobs, &mut self.places, &nodes);
         let builds = self.nodes.iter().map(|node| {
             let (mut build, here) = (build.clone(), self.here(node.id));

@@ -89,7 +89,7 @@ impl EngineSimulation {
             _ => graphs::join_job(self.parallelism),
         };
         let is_new = id == AGG_VIEW && self.agg_since.is_none_or(|since| since > self.committed.epoch);
-        BuildJob { job, state_epoch: if is_new { Epoch::ZERO } else { self.committed.epoch }, generation: 0 }
+        BuildJob { job, state_epoch: if is_new { Epoch::ZERO } else { self.committed.epoch }, generation: 0, differences: Vec::new() }
     }
 
     fn start(&mut self) {

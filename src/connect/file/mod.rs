@@ -8,7 +8,7 @@ mod avro;
 mod content;
 mod fetch;
 mod location;
-mod offset;
+pub(crate) mod offset;
 mod open;
 mod output;
 mod parquet;

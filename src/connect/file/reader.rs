@@ -53,6 +53,7 @@ pub(crate) struct FileReader {
     has_watermark: bool,
     /// Unsettled files from the first listing. Later files do not hold back the watermark, or a steady writer would stall it.
     settling: Vec<String>,
+    is_caught_up: bool,
     missing_columns: MissingColumns,
 }
 
@@ -85,6 +86,7 @@ impl FileReader {
             is_unfinished: false,
             has_watermark: source.has_watermark,
             settling: Vec::new(),
+            is_caught_up: false,
             missing_columns: MissingColumns::default(),
         })
     }
@@ -112,7 +114,7 @@ impl FileReader {
                 (_, FileReadMode::Immutable) => {
                     let settled = self.is_unchanged_for(&info, self.spec.settle);
                     self.unsettled |= !settled;
-                    if !settled && self.has_watermark && (self.next_listing.is_none() || settling.contains(&split)) {
+                    if !settled && (self.next_listing.is_none() || settling.contains(&split)) {
                         self.settling.push(split);
                     }
                     settled
@@ -257,6 +259,14 @@ impl FileReader {
             }
             if self.spec.bounded && self.next_listing.is_some() && !self.unsettled {
                 return Ok(None);
+            }
+            if self.next_listing.is_some()
+                && self.settling.is_empty()
+                && !self.spec.bounded
+                && !std::mem::replace(&mut self.is_caught_up, true)
+            {
+                let nothing = SourceBatch::new(RecordBatch::new_empty(schema_of(&self.columns)), Vec::new(), Offsets::new());
+                return Ok(Some(SourceBatch { is_caught_up: true, ..nothing }));
             }
             self.refresh_listing().await?;
             if self.has_watermark && self.queue.is_empty() {

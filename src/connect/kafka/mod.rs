@@ -28,7 +28,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A reader that shares its work with others of the same source.
-pub(crate) fn shared(spec: &ConnectorSpec, start: ReaderStart) -> Result<SharedReader> {
+pub(crate) fn shared(spec: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn crate::SourceReader>> {
+    if start.is_private {
+        return Ok(Box::new(KafkaReader::new(spec, &start, false)?));
+    }
     let (source, index, count) = (spec.clone(), start.index, start.count);
     // Offsets of other shards show that the source has already started.
     let has_begun = !start.offsets.is_empty();
@@ -37,7 +40,7 @@ pub(crate) fn shared(spec: &ConnectorSpec, start: ReaderStart) -> Result<SharedR
         let start = ReaderStart { offsets: offsets.clone(), ..start.clone() };
         Ok(Box::new(KafkaReader::new(&source, &start, has_begun || !offsets.is_empty())?) as Box<dyn BoundedReader>)
     };
-    SharedReader::new(spec, index, count, own, Arc::new(open))
+    Ok(Box::new(SharedReader::new(spec, index, count, own, Arc::new(open))?))
 }
 
 /// Where partitions are read from when the source is new.

@@ -22,6 +22,8 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Where a partition is read from.
 #[derive(Clone, Debug)]
 pub(crate) struct StartOffset {
+    /// The partition's end offset at this moment.
+    pub(crate) end: i64,
     pub(crate) partition: i32,
     pub(crate) offset: i64,
     /// Why the offset differs from the saved one.
@@ -111,7 +113,7 @@ pub(super) fn start_offsets(
     let mut start_offsets = Vec::new();
     for (partition, saved) in wanted.iter().copied() {
         let (low, high) = ends[&partition];
-        let place = |offset, gap| StartOffset { partition, offset, gap, fingerprints: LogFingerprint::default() };
+        let place = |offset, gap| StartOffset { partition, offset, end: high, gap, fingerprints: LogFingerprint::default() };
         start_offsets.push(match (saved, start) {
             (Some(SavedOffset { offset, fingerprints }), _) => {
                 match verdict(

@@ -67,6 +67,12 @@ pub(crate) struct KafkaReader {
     runs: Option<Vec<(i32, usize)>>,
     /// Rows since the client's queue was last empty; `None` if it was just drained.
     undrained: Option<usize>,
+    /// The end offsets when the partitions were assigned.
+    first_ends: BTreeMap<i32, i64>,
+    /// See [`SourceBatch::share`].
+    share: Option<f64>,
+    /// As reported in the last batch.
+    was_caught_up: bool,
 }
 
 impl KafkaReader {
@@ -102,6 +108,9 @@ impl KafkaReader {
             reported: Default::default(),
             runs: source.has_watermark.then(Vec::new),
             undrained: Some(0),
+            first_ends: BTreeMap::new(),
+            share: None,
+            was_caught_up: false,
         })
     }
 
@@ -147,7 +156,8 @@ impl KafkaReader {
         (self.rows.is_ordered, self.has_discovered) = (partitions == 1, true);
         let failed = |e| Error::internal(format!("could not assign a Kafka partition: {e}"));
         let mut list = TopicPartitionList::new();
-        for StartOffset { partition, offset, gap, fingerprints } in found {
+        for StartOffset { partition, offset, end, gap, fingerprints } in found {
+            self.first_ends.insert(partition, end);
             list.add_partition_offset(&self.spec.topic, partition, Offset::Offset(offset)).map_err(failed)?;
             if let Some(gap) = gap {
                 let error = Error::user(SqlState::IO_ERROR, gap);
@@ -159,6 +169,7 @@ impl KafkaReader {
         if list.count() > 0 {
             self.consumer()?.incremental_assign(&list).map_err(failed)?;
         }
+        self.share = Some(self.assigned.len() as f64 / partitions.max(1) as f64);
         if !std::mem::replace(&mut self.has_begun, true) && self.positions.is_empty() && self.spec.start != StartupMode::Earliest {
             self.changed.extend([fingerprints::started_note(self.index)]);
         }
@@ -325,12 +336,27 @@ impl KafkaReader {
         self.consumer.as_ref().map(|consumer| consumer.context().ends()).unwrap_or_default()
     }
 
+    fn is_caught_up(&self) -> bool {
+        let has_reached = |(partition, end): (&i32, &i64)| self.positions.get(partition).is_some_and(|saved| saved.offset >= *end);
+        self.was_caught_up || self.has_discovered && self.first_ends.iter().all(has_reached)
+    }
+
     fn emit(&mut self) -> Result<Option<SourceBatch>> {
+        self.was_caught_up = self.is_caught_up();
         let (errors, offsets) = (self.rows.take_errors(), std::mem::take(&mut self.changed));
         let (rows, weights) = self.rows.decoder.columns.finish_changes()?;
+        metrics::counter!("eddyline_kafka_fetched_rows_total").increment((rows.num_rows() + errors.len()) as u64);
         self.reported = (self.ends(), self.outage.clone());
         let (progress, ends) = (self.progress(), self.reported.0.clone());
-        Ok(Some(SourceBatch { weights, ends, progress, outage: self.outage.clone(), ..SourceBatch::new(rows, errors, offsets) }))
+        Ok(Some(SourceBatch {
+            weights,
+            ends,
+            progress,
+            outage: self.outage.clone(),
+            is_caught_up: self.was_caught_up,
+            share: self.share,
+            ..SourceBatch::new(rows, errors, offsets)
+        }))
     }
 }
 
@@ -366,7 +392,11 @@ fn commit_group_offsets(consumer: &Consumer, topic: &str, positions: &BTreeMap<i
 impl SourceReader for KafkaReader {
     async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
         loop {
-            if !self.changed.is_empty() || !self.rows.errors.is_empty() || self.outage != self.reported.1 {
+            if !self.changed.is_empty()
+                || !self.rows.errors.is_empty()
+                || self.outage != self.reported.1
+                || self.is_caught_up() != self.was_caught_up
+            {
                 return self.emit();
             }
             if let Some((_, id)) = self.held {

@@ -8,6 +8,7 @@ use crate::sequence::Sequence;
 use eddyline_types::{Epoch, NodeId, ObjectId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// A catalog change that needs no action from shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -177,4 +178,28 @@ pub enum CatalogChange {
     },
     /// Records that a restored sink's target is not ahead of the backup.
     ConfirmSink(#[serde(serialize_with = "crate::codec::needs::<18, _, _>")] ObjectId),
+    /// Makes a dependent read the replacements of its inputs. Occurs in a batch, before their `Supersede`.
+    Rewire {
+        /// The dependent with its new inputs and columns.
+        #[serde(serialize_with = "crate::codec::needs::<19, _, _>")]
+        relation: Box<Relation>,
+        /// Its job's current plan and the new one, both with final IDs.
+        graphs: Option<[Arc<FragmentGraph>; 2]>,
+    },
+    /// Sets the limit of a relation's backfill, or that of its pending replacement.
+    SetBackfillRateLimit {
+        #[serde(serialize_with = "crate::codec::needs::<19, _, _>")]
+        relation: ObjectId,
+        rows_per_second: Option<u64>,
+    },
+    /// Sets [`crate::backfill::JobOptions::sources_paused_until_ms`].
+    PauseSources {
+        #[serde(serialize_with = "crate::codec::needs::<19, _, _>")]
+        jobs: Vec<ObjectId>,
+        until_ms: u64,
+    },
+    /// Adds or updates an entry of `Catalog::failed_jobs`.
+    SetFailedJob(#[serde(serialize_with = "crate::codec::needs::<19, _, _>")] ObjectId, Arc<crate::backfill::FailedJob>),
+    /// Frees the tables of replaced relations that no feed needs at this time, in Unix milliseconds.
+    ExpirePredecessors(#[serde(serialize_with = "crate::codec::needs::<19, _, _>")] u64),
 }

@@ -119,6 +119,12 @@ impl FragmentGraph {
     /// Gives an altered table's new plan the IDs of the old one, so that it keeps its state. Returns `false` if the plans differ in
     /// structure; the graph must then be discarded.
     pub fn take_over(&mut self, job: JobId, old: &FragmentGraph, output_of: impl Fn(ObjectId) -> Option<FragmentId>) -> bool {
+        let lengths = |graph: &FragmentGraph| graph.fragments.iter().map(|f| f.chain.len()).collect::<Vec<_>>();
+        self.adopt_ids(job, old, output_of) && lengths(self) == lengths(old)
+    }
+
+    /// The same for a plan that may have other stateless operators.
+    pub fn adopt_ids(&mut self, job: JobId, old: &FragmentGraph, output_of: impl Fn(ObjectId) -> Option<FragmentId>) -> bool {
         let operators = old.fragments.iter().flat_map(|f| f.chain.iter().map(|n| n.id).chain([f.head_id]));
         let mut first = NextIds {
             fragment: old.fragments.iter().map(|f| f.id.0).min().unwrap_or(1),
@@ -129,9 +135,21 @@ impl FragmentGraph {
         self.renumber(job, &mut first, output_of) && self.parts() == old.parts() && self.output == old.output
     }
 
+    /// Makes the operators that name an input name its replacement.
+    pub fn rename_input(&mut self, old: ObjectId, new: ObjectId) {
+        let mut visit = |id: PlanIdMut<'_>| match id {
+            PlanIdMut::Relation(id) if *id == old => *id = new,
+            _ => {}
+        };
+        for fragment in &mut self.fragments {
+            fragment.head.ids_mut(&mut visit);
+            fragment.chain.iter_mut().for_each(|node| node.kind.ids_mut(&mut visit));
+        }
+    }
+
     /// What must not change while its state is kept.
     fn parts(&self) -> impl PartialEq + use<> {
-        let fragments: Vec<_> = self.fragments.iter().map(|f| (f.id, f.head.name(), f.chain.len())).collect();
+        let fragments: Vec<_> = self.fragments.iter().map(|f| (f.id, f.head.name())).collect();
         let edges: Vec<_> = self.edges.iter().map(|e| (e.id, e.from, e.to)).collect();
         let tables: Vec<_> = self.tables.iter().map(|t| (t.id, t.key.clone(), t.distribution)).collect();
         (fragments, edges, tables)

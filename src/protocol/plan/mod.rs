@@ -319,6 +319,7 @@ impl FragmentGraph {
                 && sink.relation == relation
             {
                 sink.spec.options.clone_from(&spec.options);
+                sink.spec.encode_options.clone_from(&spec.encode_options);
                 found = true;
             }
         }

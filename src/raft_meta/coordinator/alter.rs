@@ -110,7 +110,10 @@ impl BarrierCoordinator {
                 }
                 let id = job.domain?;
                 let creates = |d: &super::BarrierDomain| d.jobs.iter().any(|j| self.jobs.get(j).is_some_and(|s| s.creating.is_some()));
-                if !self.are_free(&[id].into()) || self.domains.get(&id).is_none_or(creates) {
+                // A backfill resumes only with the vnodes that its shards had.
+                let ends_backfills = matches!(alter.change.as_deref(), Some(CatalogChange::SetParallelism { .. }))
+                    || self.catalog.codec < eddyline_protocol::codec::ONLINE_CHANGES;
+                if !self.are_free(&[id].into()) || ends_backfills && self.domains.get(&id).is_none_or(creates) {
                     return None;
                 }
                 let domain = self.domains.get_mut(&id)?;
@@ -178,7 +181,7 @@ impl BarrierCoordinator {
     }
 
     /// Resets and rebuilds a domain whose epochs are all committed.
-    fn restart_domain(&mut self, id: DomainId) {
+    pub(super) fn restart_domain(&mut self, id: DomainId) {
         let Some(domain) = self.domains.get_mut(&id) else { return };
         (domain.phase, domain.since_us) = (DomainPhase::Failing, self.now.mono_us);
         (domain.requested, domain.dirty, domain.stalled) = (false, false, None);

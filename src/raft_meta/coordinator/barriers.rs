@@ -323,6 +323,7 @@ impl BarrierCoordinator {
     pub(super) fn write_queued(&mut self, jobs: &[JobId], after: Epoch, needs_checkpoint: bool) {
         let now_us = self.now.mono_us;
         for job in jobs {
+            self.release_for_write(*job);
             let Some(domain) = self.domain_of(*job) else { continue };
             domain.idle_rounds = 0;
             // The barrier in flight may have taken the rows. Another checkpoint would then be empty, and delay the next commit.

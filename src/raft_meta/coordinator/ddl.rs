@@ -7,13 +7,16 @@
 use super::commit::ChangeOrigin;
 use super::domain::{DomainPhase, JobState};
 use super::recovery::quarantined;
-use super::{BarrierCoordinator, BuildTarget, LEAD_SHIFT, MetaReply, OpId, ReplyTicket, shutting_down};
+use super::{BarrierCoordinator, BuildTarget, CoordinatorEffect, LEAD_SHIFT, MetaReply, OpId, ReplyTicket, shutting_down};
 use crate::command::{ChangeOutcome, MetaChange, NewRelation};
 use crate::placement;
-use eddyline_protocol::JobStatus;
+use eddyline_protocol::backfill::FailedJob;
+use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::control::BuildJob;
+use eddyline_protocol::{JobStatus, codec};
 use eddyline_types::{DomainId, Epoch, Error, JobId, ObjectId, Result, SqlState};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// A CREATE in progress.
 pub(super) struct CreateOp {
@@ -102,6 +105,34 @@ impl BarrierCoordinator {
         self.pending.push((MetaChange::CreateRelation(new), ChangeOrigin::Create(op)));
     }
 
+    /// Continues the backfill of an earlier leader.
+    pub(super) fn resume_create(&mut self, job: JobId) -> OpId {
+        let op = self.next_op;
+        self.next_op += 1;
+        let state = CreateState::Backfilling;
+        self.creates.insert(op, CreateOp { ticket: None, job: Some(job), token: job.0.into(), cancelled: false, state, deadline_us: 0 });
+        op
+    }
+
+    /// Lets a new job restart with its domain, from its last checkpoint. Returns `false` if it cannot.
+    pub(super) fn continue_create(&mut self, op: OpId, job: JobId) -> bool {
+        let is_background = self.catalog.is_background(job.into());
+        let can_continue = |create: &CreateOp| !create.cancelled && (is_background || matches!(create.state, CreateState::Backfilling));
+        let continues = self.catalog.codec >= codec::ONLINE_CHANGES && self.creates.get(&op).is_some_and(can_continue);
+        if continues {
+            self.set_create(op, CreateState::Backfilling);
+        }
+        continues
+    }
+
+    /// Keeps the failure of a background job for WAIT.
+    pub(super) fn record_failure(&mut self, job: JobId, error: &Error) {
+        if let Some(relation) = self.catalog.relations.get(&job.into()).filter(|relation| self.catalog.is_background(relation.id)) {
+            let change = CatalogChange::SetFailedJob(relation.id, Arc::new(FailedJob::new(relation, error)));
+            self.pending.push((MetaChange::Catalog(Box::new(change)), ChangeOrigin::Internal));
+        }
+    }
+
     /// Cancels a CREATE at the next safe point. `token` is its token or its job id; tokens are always larger than job ids.
     pub(super) fn cancel_create(&mut self, token: u64) {
         let is_meant = |c: &CreateOp| c.token == token || c.job.is_some_and(|job| u64::from(job.0) == token);
@@ -151,6 +182,8 @@ impl BarrierCoordinator {
         if let Some(create) = self.creates.get_mut(&op) {
             create.job = Some(job_id);
             create.state = own.map_or(CreateState::Waiting, CreateState::Starting);
+            let ticket = create.ticket.take_if(|_| self.catalog.is_background(id));
+            self.effects.extend(ticket.map(|ticket| CoordinatorEffect::Reply { ticket, result: Ok(MetaReply::Created(id)) }));
             if create.cancelled {
                 let token = create.token;
                 self.cancel_create(token);
@@ -276,15 +309,18 @@ impl BarrierCoordinator {
         domain.builds += 1;
         state.domain = Some(id);
         let attempt = domain.attempt;
-        let jobs = vec![BuildJob { job: state.job.clone(), state_epoch: Epoch::ZERO, generation: state.generation }];
+        let jobs =
+            vec![BuildJob { job: state.job.clone(), state_epoch: Epoch::ZERO, generation: state.generation, differences: Vec::new() }];
         self.set_create(op, CreateState::Building(id));
         self.send_build(BuildTarget::Job(op), id, attempt, jobs);
     }
 
     pub(super) fn job_built(&mut self, op: OpId, id: DomainId, result: Result<()>) {
+        let is_background = self.creates.get(&op).and_then(|c| c.job).is_some_and(|job| self.catalog.is_background(job.into()));
         let is_unwanted = self.creates.get(&op).is_some_and(|c| c.cancelled);
         match if is_unwanted { Err(cancelled()) } else { result } {
             Ok(()) => self.set_create(op, CreateState::Attaching),
+            Err(error) if is_background && error.kind() == eddyline_types::ErrorKind::Unavailable => self.fail_domain(id, None, error),
             Err(error) => {
                 self.unlock(id, op);
                 let Some(job) = self.creates.get(&op).and_then(|c| c.job) else { return };
@@ -348,6 +384,9 @@ impl BarrierCoordinator {
         let Some(job) = self.creates.get(&op).and_then(|c| c.job) else { return };
         self.remove_job(job);
         self.settle_waiters(job);
+        if self.creates.get(&op).is_some_and(|create| !create.cancelled) {
+            self.record_failure(job, &error);
+        }
         self.pending.push((MetaChange::DropRelations { ids: vec![job.into()] }, ChangeOrigin::Abandon(op)));
         self.frontiers_changed = true;
         self.set_create(op, CreateState::Abandoning(error));

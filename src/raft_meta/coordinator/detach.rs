@@ -14,7 +14,8 @@ impl BarrierCoordinator {
         let Some(domain) = self.domains.get(&id).filter(|d| d.attempts.contains(&attempt) && !d.dropping.contains(&job)) else { return };
         let cut = &placement::downstream(&domain.jobs, job, |j| self.upstream(j)) - &domain.dropping;
         let is_joining = domain.joining.is_some_and(|joining| cut.contains(&joining));
-        if !domain.is_running() || error.kind() == ErrorKind::Unavailable || is_joining || self.is_needed_by_create(&cut) {
+        let is_tentative = self.rewired_catalog(id).is_some();
+        if is_tentative || !domain.is_running() || error.kind() == ErrorKind::Unavailable || is_joining || self.is_needed_by_create(&cut) {
             return self.fail_domain(id, Some(job), error);
         }
         for (_, state) in self.jobs.iter_mut().filter(|(job, _)| cut.contains(job)) {

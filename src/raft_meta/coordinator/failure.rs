@@ -4,14 +4,14 @@
 //! in flight is awaited, and only then are the lost epochs and the restart epoch determined.
 
 use super::commit::ChangeOrigin;
-use super::domain::{BarrierDomain, DomainPhase};
+use super::domain::{BarrierDomain, DomainPhase, JobState};
 use super::waiters::rolled_back;
 use super::{BarrierCoordinator, BuildTarget, CoordinatorEffect, MetaReply, MetricSample, ShutdownPhase};
 use crate::command::MetaChange;
 use crate::placement;
 use eddyline_protocol::JobStatus;
 use eddyline_protocol::control::BuildJob;
-use eddyline_types::{DomainId, Epoch, Error, ErrorKind, JobId, Result};
+use eddyline_types::{DomainId, Error, ErrorKind, JobId, Result};
 use std::collections::BTreeSet;
 
 /// A drop that has not reached its shards within this time stops them by a reset.
@@ -30,11 +30,11 @@ impl BarrierCoordinator {
         }
     }
 
-    /// Rolls a domain back. Counts towards quarantine unless the cause is an outage or a job that is being created.
+    /// Rolls a domain back. Counts towards quarantine unless the cause is an outage, a new job or an uncommitted plan.
     pub(super) fn fail_domain(&mut self, id: DomainId, job: Option<JobId>, error: Error) {
         let creating = job.and_then(|j| self.jobs.get(&j)).is_some_and(|s| s.creating.is_some());
         let away = error.kind() == ErrorKind::Unavailable;
-        self.roll_back(id, job, error, !creating && !away);
+        self.roll_back(id, job, error, !creating && !away && self.rewired_catalog(id).is_none());
     }
 
     fn roll_back(&mut self, id: DomainId, job: Option<JobId>, error: Error, counts: bool) {
@@ -119,7 +119,9 @@ impl BarrierCoordinator {
             BuildTarget::Domain(id, attempt) => {
                 if let Some(domain) = self.domains.get_mut(&id).filter(|d| d.attempt == attempt && d.phase == DomainPhase::Resetting) {
                     domain.phase = DomainPhase::Settling;
-                    self.settle(id);
+                    if !self.keep_rewiring_domain(id) {
+                        self.settle(id);
+                    }
                 }
             }
             BuildTarget::Job(op) => self.job_reset(op),
@@ -151,6 +153,7 @@ impl BarrierCoordinator {
             }
         }
         let all = domain.jobs.clone();
+        self.set_plans(&all, &self.catalog.clone());
         for job in std::mem::take(&mut domain.dropping) {
             domain.jobs.remove(&job);
             self.forget_dropped(job);
@@ -160,8 +163,12 @@ impl BarrierCoordinator {
             // Once `Running` is proposed, others may read the job, so it is treated as an ordinary failed job.
             let creating = self.jobs.get(&job).and_then(|s| s.creating);
             if let Some(op) = creating.filter(|op| !self.creates.get(op).is_some_and(|c| c.is_activating())) {
-                domain.jobs.remove(&job);
-                self.abandon(op, error.clone());
+                // If no job is blamed, the new one is the likely cause.
+                let is_suspect = culprit.map_or(domain.failures > 0, |culprit| culprit == job && error.kind() != ErrorKind::Unavailable);
+                if is_suspect || domain.failures >= self.config.max_failures || !self.continue_create(op, job) {
+                    domain.jobs.remove(&job);
+                    self.abandon(op, error.clone());
+                }
             }
         }
         if domain.failures >= self.config.max_failures && !domain.jobs.is_empty() {
@@ -250,17 +257,18 @@ impl BarrierCoordinator {
         domain.builds = 1;
         domain.phase = DomainPhase::Building;
         domain.since_us = self.now.mono_us;
-        let mut jobs = Vec::new();
-        domain.last_epoch = Epoch::ZERO;
-        for id in &domain.jobs {
-            let Some(state) = self.jobs.get_mut(id) else { continue };
-            if let Some(current) = self.catalog.jobs.get(id) {
-                state.job = current.clone();
-            }
-            domain.last_epoch = domain.last_epoch.max(state.committed);
-            jobs.push(BuildJob { job: state.job.clone(), state_epoch: state.committed, generation: state.generation });
-        }
+        domain.last_epoch = domain.jobs.iter().filter_map(|job| self.jobs.get(job)).map(|state| state.committed).max().unwrap_or_default();
         let attempt = domain.attempt;
+        let members = domain.jobs.clone();
+        let rewired = self.rewired_catalog(id);
+        self.set_plans(&members, &rewired.clone().unwrap_or_else(|| self.catalog.clone()));
+        let build = |state: &JobState| BuildJob {
+            job: state.job.clone(),
+            state_epoch: state.committed,
+            generation: state.generation,
+            differences: rewired.iter().flat_map(|after| self.catalog.input_differences(after, state.job.id.into())).collect(),
+        };
+        let jobs = members.iter().filter_map(|job| self.jobs.get(job)).map(build).collect();
         self.send_build(BuildTarget::Domain(id, attempt), id, attempt, jobs);
     }
 

@@ -3,15 +3,21 @@
 //! Open: the domain takes no checkpoint and shows no new epoch -> the session writes its rows -> close: the next checkpoint carries the catalog changes.
 //! A gate that is not closed in time, or whose changes are refused, rolls the domain back. The rows are written for one generation, so they
 //! cannot arrive after such a rollback.
+//!
+//! If the changes rewire jobs, the domain first takes a last checkpoint and restarts behind the gate with their new plans. They process the
+//! differences of their inputs, which the closing checkpoint commits with the swap. A rollback returns to the old plans.
 
 use super::ddl::not_running;
+use super::domain::BarrierDomain;
 use super::recovery::quarantined;
 use super::waiters::rolled_back;
 use super::{BarrierCoordinator, MetaReply, OpId, ReplyTicket, shutting_down};
 use crate::command::ChangeOutcome;
+use eddyline_protocol::Catalog;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_types::{DomainId, Error, ErrorKind, JobId, Result, SqlState};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// A commit in progress.
 pub(super) struct GateOp {
@@ -21,6 +27,10 @@ pub(super) struct GateOp {
     jobs: BTreeSet<JobId>,
     /// The changes replace job plans.
     restarts: bool,
+    /// The changes, if they rewire jobs.
+    rewiring: Vec<CatalogChange>,
+    /// The catalog with the plans that run behind the gate.
+    rewired: Option<Arc<Catalog>>,
     state: GateState,
     deadline_us: u64,
 }
@@ -30,6 +40,8 @@ enum GateState {
     Waiting,
     /// Waiting for earlier checkpoints.
     Draining(DomainId),
+    /// The domain restarts with rewired plans.
+    Restarting(DomainId),
     /// The session writes.
     Open(DomainId),
     /// Waiting for the checkpoint.
@@ -42,7 +54,7 @@ impl GateState {
     /// The domain, while the commit can still be aborted.
     fn held(&self) -> Option<DomainId> {
         match self {
-            GateState::Draining(id) | GateState::Open(id) | GateState::Closed(id, _) => Some(*id),
+            GateState::Draining(id) | GateState::Restarting(id) | GateState::Open(id) | GateState::Closed(id, _) => Some(*id),
             GateState::Waiting | GateState::Proposed(_) => None,
         }
     }
@@ -53,9 +65,19 @@ fn abandoned() -> Error {
 }
 
 impl BarrierCoordinator {
-    pub(super) fn open_gate(&mut self, ticket: ReplyTicket, token: u64, jobs: BTreeSet<JobId>, restarts: bool) {
+    pub(super) fn open_gate(
+        &mut self,
+        ticket: ReplyTicket,
+        token: u64,
+        jobs: BTreeSet<JobId>,
+        restarts: bool,
+        rewiring: Vec<CatalogChange>,
+    ) {
         let deadline_us = self.now.mono_us + self.config.ddl_timeout_ms * 1000;
-        self.gates.insert(self.next_op, GateOp { ticket: Some(ticket), token, jobs, restarts, state: GateState::Waiting, deadline_us });
+        self.gates.insert(
+            self.next_op,
+            GateOp { ticket: Some(ticket), token, jobs, restarts, rewiring, rewired: None, state: GateState::Waiting, deadline_us },
+        );
         self.next_op += 1;
     }
 
@@ -82,7 +104,7 @@ impl BarrierCoordinator {
     }
 
     pub(super) fn gate_deadline_us(&self) -> Option<u64> {
-        let waits = |gate: &&GateOp| !matches!(gate.state, GateState::Closed(..) | GateState::Proposed(_));
+        let waits = |gate: &&GateOp| matches!(gate.state, GateState::Waiting | GateState::Draining(_) | GateState::Open(_));
         self.gates.values().filter(waits).map(|gate| gate.deadline_us).min()
     }
 
@@ -100,24 +122,84 @@ impl BarrierCoordinator {
             GateState::Proposed(_) => return Ok(()),
             _ if self.stopping.is_some() => return Err(shutting_down()),
             GateState::Closed(..) => return Ok(()),
+            GateState::Restarting(id) if self.domains.get(&id).is_none_or(|domain| !domain.is_running()) => return Ok(()),
+            GateState::Restarting(id) => self.admit_rows(op, id),
             _ if gate.deadline_us <= self.now.mono_us => return Err(not_running()),
             GateState::Open(_) => return Ok(()),
             GateState::Waiting => {
                 let Some(id) = self.free_domain(gate)? else { return Ok(()) };
                 let Some(domain) = self.domains.get_mut(&id) else { return Ok(()) };
-                (domain.locked, domain.is_gated) = (Some(op), true);
+                domain.locked = Some(op);
+                domain.is_gated = gate.rewiring.is_empty();
+                domain.hold |= !domain.is_gated;
+                domain.last_checkpoint |= !domain.is_gated;
                 GateState::Draining(id)
             }
             GateState::Draining(id) if self.domains.get(&id).is_none_or(|domain| domain.checkpoint_in_flight()) => return Ok(()),
+            GateState::Draining(id) if gate.rewiring.is_empty() => self.admit_rows(op, id),
+            GateState::Draining(id) if self.domains.get(&id).is_none_or(|d| d.last_checkpoint || !d.drained()) => return Ok(()),
             GateState::Draining(id) => {
-                let generations = gate.jobs.iter().filter_map(|job| Some((*job, self.jobs.get(job)?.generation))).collect();
-                self.answer_gate(op, Ok(MetaReply::Generations(generations)));
-                GateState::Open(id)
+                let rewired = self.with_rewired_plans(&gate.rewiring)?;
+                self.gates.entry(op).and_modify(|gate| gate.rewired = Some(rewired));
+                self.restart_domain(id);
+                GateState::Restarting(id)
             }
         };
         self.gates.entry(op).and_modify(|gate| gate.state = state);
         self.progress = true;
         Ok(())
+    }
+
+    /// A rewired domain gets no barrier until the transaction writes, so that its rows and the differences are one epoch.
+    pub(super) fn release_for_write(&mut self, job: JobId) {
+        for gate in self.gates.values().filter(|gate| gate.rewired.is_some() && gate.jobs.contains(&job)) {
+            if let GateState::Open(id) = gate.state
+                && let Some(domain) = self.domains.get_mut(&id)
+            {
+                domain.hold = false;
+                domain.scope.wake(gate.jobs.iter().copied());
+            }
+        }
+    }
+
+    fn admit_rows(&mut self, op: OpId, id: DomainId) -> GateState {
+        if let Some(gate) = self.gates.get_mut(&op) {
+            gate.deadline_us = self.now.mono_us + self.config.ddl_timeout_ms * 1000;
+            let generations = gate.jobs.iter().filter_map(|job| Some((*job, self.jobs.get(job)?.generation))).collect();
+            self.answer_gate(op, Ok(MetaReply::Generations(generations)));
+        }
+        GateState::Open(id)
+    }
+
+    /// The catalog in which only the rewiring among some changes has taken effect.
+    fn with_rewired_plans(&self, changes: &[CatalogChange]) -> Result<Arc<Catalog>> {
+        let after = crate::preview_catalog(&self.catalog, changes)?;
+        let mut catalog = Catalog::clone(&self.catalog);
+        for change in changes {
+            if let CatalogChange::Rewire { relation, .. } = change
+                && let Some((relation, job)) = after.relations.get(&relation.id).zip(after.jobs.get(&relation.id.into()))
+            {
+                catalog.relations.insert(relation.id, relation.clone());
+                catalog.jobs.insert(job.id, job.clone());
+            }
+        }
+        Ok(Arc::new(catalog))
+    }
+
+    /// The uncommitted plans that a domain runs behind its gate.
+    pub(super) fn rewired_catalog(&self, id: DomainId) -> Option<Arc<Catalog>> {
+        self.gates.get(&self.domains.get(&id)?.locked?)?.rewired.clone()
+    }
+
+    /// Schedules the rebuild of a domain that was reset for rewiring: whole, locked and gated. Returns `false` for any other domain.
+    pub(super) fn keep_rewiring_domain(&mut self, id: DomainId) -> bool {
+        let Some(old) = self.rewired_catalog(id).and_then(|_| self.domains.remove(&id)) else { return false };
+        let BarrierDomain { jobs, locked, dropping, request_tickets, .. } = old;
+        self.domains.insert(
+            id,
+            BarrierDomain { locked, dropping, request_tickets, is_gated: true, hold: true, split: true, ..BarrierDomain::new(jobs) },
+        );
+        true
     }
 
     /// The domain of a gate's jobs, if it can be locked now.
@@ -138,7 +220,7 @@ impl BarrierCoordinator {
                 "could not serialize access: the transaction's tables are no longer in one domain",
             ));
         }
-        // A restart would end a backfill.
+        // The changes may set a parallelism, which a backfill cannot follow.
         let creates = |id: &DomainId| self.jobs.values().any(|job| job.domain == Some(*id) && job.creating.is_some());
         Ok(domains.first().copied().filter(|id| self.are_free(&domains) && !(gate.restarts && creates(id))))
     }
@@ -157,15 +239,20 @@ impl BarrierCoordinator {
         self.progress = true;
         match self.gates.remove(&op).map(|gate| gate.state) {
             Some(GateState::Draining(id)) => self.unlock(id, op),
-            Some(GateState::Open(id) | GateState::Closed(id, _)) => self.fail_domain(id, None, abandoned()),
+            Some(GateState::Restarting(id) | GateState::Open(id) | GateState::Closed(id, _)) => {
+                self.fail_domain(id, None, abandoned());
+                // A domain without shards does not fail.
+                self.unlock(id, op);
+            }
             Some(GateState::Waiting | GateState::Proposed(_)) | None => {}
         }
     }
 
     /// The gate's domain has failed.
     pub(super) fn release_gate(&mut self, op: OpId) {
-        if self.gates.get(&op).is_some_and(|gate| gate.state.held().is_some()) {
-            self.answer_gate(op, Err(rolled_back(None)));
+        if let Some(id) = self.gates.get(&op).and_then(|gate| gate.state.held()) {
+            let error = rolled_back(self.domains.get(&id).and_then(|domain| domain.last_error.as_ref()).map(|(_, error)| error));
+            self.answer_gate(op, Err(error));
             self.gates.remove(&op);
         }
     }

@@ -130,7 +130,7 @@ enum ShutdownPhase {
 }
 
 impl BarrierCoordinator {
-    /// The coordinator of a leader that has applied its whole log. Jobs that were being created are dropped with the first
+    /// The coordinator of a leader that has applied its whole log. Jobs of interrupted statements are dropped with the first
     /// command; quarantined ones stay so; the rest is built by the first `step`.
     pub fn new(config: CoordinatorConfig, term: u64, state: &MetaState, now: ClockReading) -> Self {
         let mut this = BarrierCoordinator {
@@ -183,13 +183,17 @@ impl BarrierCoordinator {
         let mut running = BTreeSet::new();
         let mut abandoned = Vec::new();
         for job in state.catalog.jobs.values() {
-            if job.status == JobStatus::Creating {
+            let upstream = placement::upstream_jobs(&state.catalog, job);
+            let is_running = |id: &JobId| state.catalog.jobs.get(id).is_some_and(|job| job.status == JobStatus::Running);
+            if job.status == JobStatus::Creating && !(job.options.is_background && upstream.iter().all(is_running)) {
+                self.record_failure(job.id, &ddl::not_running());
                 abandoned.push(job.id.into());
                 continue;
             }
             let committed = job.graph.tables.iter().filter_map(|t| state.version.committed.get(&t.id)).max().copied();
             let committed = committed.unwrap_or(Epoch::ZERO);
-            let mut entry = JobState::new(job.clone(), placement::upstream_jobs(&state.catalog, job), committed, self.lead << LEAD_SHIFT);
+            let mut entry = JobState::new(job.clone(), upstream, committed, self.lead << LEAD_SHIFT);
+            entry.creating = (job.status == JobStatus::Creating).then(|| self.resume_create(job.id));
             entry.ends = state.generations.get(&job.id).cloned().unwrap_or_default();
             if let JobStatus::Quarantined { reason } = &job.status {
                 entry.quarantined = Some(reason.clone());
@@ -253,7 +257,7 @@ impl BarrierCoordinator {
             MetaRequest::CancelCreate { token } => self.cancel_create(token),
             MetaRequest::Drop { ids } => self.start_drop(ticket, ids),
             MetaRequest::Colocate { jobs } => self.start_colocation(ticket, jobs),
-            MetaRequest::OpenGate { token, jobs, restarts } => self.open_gate(ticket, token, jobs, restarts),
+            MetaRequest::OpenGate { token, jobs, restarts, rewiring } => self.open_gate(ticket, token, jobs, restarts, rewiring),
             MetaRequest::CloseGate { token, changes } => self.close_gate(ticket, token, changes),
             MetaRequest::Catalog { change } => match change.as_ref() {
                 CatalogChange::SetParallelism { relation, .. } => self.start_alter(ticket, (*relation).into(), change),

@@ -82,7 +82,12 @@ impl BarrierCoordinator {
         let would_gain = |domain: &BarrierDomain| {
             let build = |job: &JobId| {
                 let state = self.jobs.get(job)?;
-                Some(BuildJob { job: state.job.clone(), state_epoch: state.committed, generation: state.generation })
+                Some(BuildJob {
+                    job: state.job.clone(),
+                    state_epoch: state.committed,
+                    generation: state.generation,
+                    differences: Vec::new(),
+                })
             };
             let jobs: Vec<BuildJob> = domain.jobs.iter().filter_map(build).collect();
             placement::would_improve(&self.catalog, &jobs, self.compute_nodes.places(), &self.compute_nodes.usable())

@@ -4,7 +4,7 @@
 
 use super::BarrierCoordinator;
 use super::domain::{IDLE_ROUNDS, JobState};
-use eddyline_protocol::{BarrierKind, codec};
+use eddyline_protocol::{BarrierKind, Catalog, codec};
 use eddyline_types::{DomainId, JobId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -96,6 +96,15 @@ impl BarrierCoordinator {
         }
         self.links.clocked.remove(&job);
         Some(state)
+    }
+
+    /// Gives jobs the plans and inputs that they have in a catalog.
+    pub(super) fn set_plans(&mut self, jobs: &BTreeSet<JobId>, catalog: &Catalog) {
+        for job in jobs.iter().filter_map(|job| catalog.jobs.get(job)) {
+            if let Some(state) = self.remove_job(job.id) {
+                self.add_job(JobState { job: job.clone(), upstream: crate::placement::upstream_jobs(catalog, job), ..state });
+            }
+        }
     }
 
     /// Whether every node can run a barrier that skips jobs.

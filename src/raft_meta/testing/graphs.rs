@@ -31,6 +31,7 @@ pub(crate) fn relation(name: &str, reads: &[ObjectId]) -> Relation {
         index: None,
         subscription: None,
         needs_migration: false,
+        inputs: Vec::new(),
         time: Default::default(),
         rules: Default::default(),
     }

@@ -9,7 +9,7 @@ use arrow::datatypes::SchemaRef;
 use arrow_row::{RowConverter, SortField};
 use eddyline_protocol::plan::change;
 use eddyline_store::{RowVersionBlocks, RowVersions};
-use eddyline_types::{Epoch, Error, Result};
+use eddyline_types::{Epoch, Error, ObjectId, Result};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use std::collections::VecDeque;
@@ -22,6 +22,8 @@ const CHANGE_BATCH_ROWS: usize = 4096;
 /// Some or all of the changes of one commit.
 #[derive(Debug)]
 pub struct ChangeBatch {
+    /// The relation that `columns` refers to. It changes with a replacement.
+    pub relation: ObjectId,
     /// The commit.
     pub epoch: Epoch,
     /// Whether this is the commit's last batch.
@@ -37,14 +39,14 @@ pub struct ChangeBatch {
 }
 
 impl ChangeBatch {
-    pub(super) fn new(epoch: Epoch, is_last: bool, kinds: Vec<i16>, rows: RecordBatch, columns: Vec<usize>) -> Self {
-        ChangeBatch { epoch, is_last, kinds, rows, columns, text: OnceLock::new() }
+    pub(super) fn new(relation: ObjectId, epoch: Epoch, is_last: bool, kinds: Vec<i16>, rows: RecordBatch, columns: Vec<usize>) -> Self {
+        ChangeBatch { relation, epoch, is_last, kinds, rows, columns, text: OnceLock::new() }
     }
 
     /// Drops the first `count` changes.
     pub(super) fn skip(&self, count: usize) -> Self {
         let rows = self.rows.slice(count, self.kinds.len() - count);
-        ChangeBatch::new(self.epoch, self.is_last, self.kinds[count..].to_vec(), rows, self.columns.clone())
+        ChangeBatch::new(self.relation, self.epoch, self.is_last, self.kinds[count..].to_vec(), rows, self.columns.clone())
     }
 }
 
@@ -108,7 +110,8 @@ fn large(work: Arc<(RelationReader, RowVersionBlocks)>, span: CommitSpan) -> Box
             Ok(futures::stream::iter(parts.into_iter().map(Ok)))
         }
     });
-    let end = visible(&work.0).map(|(schema, shown)| ChangeBatch::new(span.upto, true, vec![], RecordBatch::new_empty(schema), shown));
+    let end = visible(&work.0)
+        .map(|(schema, shown)| ChangeBatch::new(work.0.relation().id, span.upto, true, vec![], RecordBatch::new_empty(schema), shown));
     parts.try_flatten().chain(futures::stream::once(async move { end })).boxed()
 }
 
@@ -120,6 +123,7 @@ pub(super) fn visible(reader: &RelationReader) -> Result<(SchemaRef, Vec<usize>)
 
 /// Written row versions with their before images.
 struct ChangedVersions {
+    relation: ObjectId,
     schema: SchemaRef,
     shown: Vec<usize>,
     keys: BinaryArray,
@@ -142,12 +146,14 @@ impl ChangedVersions {
     async fn new(reader: &RelationReader, after: Epoch, all: Vec<RowVersions>) -> Result<Self> {
         let (schema, shown) = visible(reader)?;
         let stored = &reader.desc().schema;
+        let relation = reader.relation().id;
         let each = |column: &dyn Fn(&RowVersions) -> &dyn Array| concat(&all.iter().map(column).collect::<Vec<_>>());
         if all.is_empty() {
             let empty = || RecordBatch::new_empty(stored.clone());
             let keys = BinaryArray::from_vec(vec![]);
             let (rows, before, weights) = (empty(), empty(), None);
             return Ok(ChangedVersions {
+                relation,
                 schema,
                 shown,
                 keys,
@@ -185,7 +191,7 @@ impl ChangedVersions {
         let weight = |batch: &RecordBatch| batch.columns().last().and_then(|c| c.as_any().downcast_ref::<Int64Array>()).cloned();
         let weights = reader.is_weighted().then(|| weight(&rows).zip(weight(&before)));
         let weights = weights.map(|w| w.ok_or_else(|| Error::corruption("a multiset's rows have no weights"))).transpose()?;
-        Ok(ChangedVersions { schema, shown, keys, epochs, is_deleted, rows, before, order, old, weights })
+        Ok(ChangedVersions { relation, schema, shown, keys, epochs, is_deleted, rows, before, order, old, weights })
     }
 
     /// Splits the changes into batches by commit. With `of`, they are only a part of that commit.
@@ -209,6 +215,7 @@ impl ChangedVersions {
                 let kinds = now.iter().map(|(_, kind, _)| *kind).collect();
                 let places: Vec<DeltaRowIndex> = now.iter().map(|(_, _, place)| *place).collect();
                 parts.push(ChangeBatch::new(
+                    self.relation,
                     Epoch(*epoch),
                     later.is_empty() && of.is_none(),
                     kinds,

@@ -5,6 +5,7 @@
 //! and pins nothing in that buffer.
 
 mod changes;
+mod lineage;
 mod tail;
 
 pub use changes::ChangeBatch;
@@ -16,9 +17,9 @@ use arrow::datatypes::SchemaRef;
 use eddyline_protocol::subscription::FeedPosition;
 use eddyline_store::Store;
 use eddyline_types::{Epoch, Error, ErrorKind, ObjectId, Result, SqlState};
+use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -91,8 +92,10 @@ impl FeedRegistry {
         if let FeedStart::After(epoch) = from {
             tail.advance_to(epoch).await?;
         }
-        let (updates, reader) = (tail.watch(), tail.reader()?);
-        let first = reader.snapshot().first_epoch(reader.desc().id).unwrap_or(reader.epoch());
+        let updates = tail.watch();
+        let lineage = tail.lineage()?;
+        let reader = lineage.current.clone();
+        let first = lineage.first_epoch();
         if let FeedStart::After(epoch) = from
             && self.view.catalog().is_abandoned(reader.desc().id, epoch)
         {
@@ -109,7 +112,7 @@ impl FeedRegistry {
                 return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message));
             }
             FeedStart::After(epoch) | FeedStart::Stored(FeedPosition { epoch, .. }) | FeedStart::Moment { after: epoch, .. } => {
-                tail::check_history(&reader, epoch)?;
+                lineage.check_history(epoch)?;
                 epoch
             }
         };
@@ -176,6 +179,11 @@ impl FeedSubscriber {
     /// Visible columns of the relation when the feed began.
     pub fn schema(&self) -> &SchemaRef {
         &self.schema
+    }
+
+    /// The relation that the feed reads today.
+    pub fn relation(&self) -> ObjectId {
+        self.tail.relation()
     }
 
     /// The last epoch that was delivered completely.
@@ -262,9 +270,8 @@ impl FeedSubscriber {
 
     /// Reads evicted changes from the store. The work is in the stream, so a cancelled call does not lose it.
     fn catch_up(&mut self) -> Result<()> {
-        let reader = self.tail.reader()?;
-        tail::check_history(&reader, self.position)?;
-        self.missed = Some((reader.epoch(), futures::stream::once(changes::changes(reader, self.position)).try_flatten().boxed()));
+        let lineage = self.tail.lineage()?;
+        self.missed = Some((lineage.current.epoch(), lineage.changes(self.position)?));
         self.next = None;
         self.read = 0;
         Ok(())

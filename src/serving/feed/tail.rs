@@ -1,7 +1,8 @@
 //! A buffer of one relation's recent changes, shared by its subscribers.
 
-use super::changes::{ChangeBatch, changes};
-use super::{FeedMetaClient, changes_expired};
+use super::FeedMetaClient;
+use super::changes::ChangeBatch;
+use super::lineage::FeedLineage;
 use crate::pin::{ClusterView, ReadFreshness, ReadPoint};
 use crate::reader::RelationReader;
 use eddyline_env::{clock, spawn};
@@ -29,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reads each new commit once and buffers its changes.
 pub(super) struct FeedTail {
-    relation: ObjectId,
+    relation: Mutex<ObjectId>,
     store: Store,
     view: Arc<dyn ClusterView>,
     meta: Arc<dyn FeedMetaClient>,
@@ -65,13 +66,13 @@ pub(super) enum TailLookup {
 impl FeedTail {
     pub(super) fn new(relation: ObjectId, store: Store, view: Arc<dyn ClusterView>, meta: Arc<dyn FeedMetaClient>) -> Self {
         let (recent, updates) = (Mutex::default(), watch::channel(0).0);
-        FeedTail { relation, store, view, meta, recent, updates, begun: OnceCell::new() }
+        FeedTail { relation: Mutex::new(relation), store, view, meta, recent, updates, begun: OnceCell::new() }
     }
 
     /// Waits until history is retained and the reader task runs.
     pub(super) async fn begin(self: &Arc<Self>) -> Result<()> {
         let begin = async {
-            self.meta.keep(self.relation).await?;
+            self.meta.keep(self.relation()).await?;
             let reader = clock::timeout(FIRST_COMMIT_TIMEOUT, self.with_history()).await.unwrap_or_else(|| {
                 let message = "could not start change feed: timed out waiting for the relation to commit";
                 Err(Error::unavailable(message).with_hint("Check its status in eddy_catalog.jobs."))
@@ -95,7 +96,7 @@ impl FeedTail {
             if reader.snapshot().first_epoch(reader.desc().id).is_some() {
                 return Ok(reader);
             }
-            self.meta.commit(self.relation).await?;
+            self.meta.commit(self.relation()).await?;
             // The commit may have been in flight when retention was requested.
             clock::timeout(POLL_INTERVAL, versions.changed()).await;
         }
@@ -106,7 +107,7 @@ impl FeedTail {
         let mut versions = self.store.versions();
         let advance = async {
             while self.reader()?.epoch() < epoch && epoch.millis() <= clock::unix_millis() {
-                self.meta.commit(self.relation).await?;
+                self.meta.commit(self.relation()).await?;
                 clock::timeout(POLL_INTERVAL, versions.changed()).await;
             }
             Ok(())
@@ -116,15 +117,27 @@ impl FeedTail {
 
     /// The relation at its newest commit.
     pub(super) fn reader(&self) -> Result<RelationReader> {
-        if !self.view.catalog().relations.contains_key(&self.relation) {
-            return Err(relation_gone());
-        }
-        RelationReader::new(&ReadPoint::pin(self.view.as_ref(), &self.store, &[self.relation], ReadFreshness::Committed)?, self.relation)
+        self.lineage().map(|lineage| lineage.current)
+    }
+
+    pub(super) fn lineage(&self) -> Result<FeedLineage> {
+        let relation = self.relation();
+        let point = ReadPoint::pin(self.view.as_ref(), &self.store, &[relation], ReadFreshness::Committed)?;
+        FeedLineage::of(&point, relation)?.ok_or_else(relation_gone)
+    }
+
+    /// The followed relation, or its latest replacement.
+    pub(super) fn relation(&self) -> ObjectId {
+        let mut relation = self.relation.lock();
+        *relation = self.view.catalog().feed_successor(*relation);
+        *relation
     }
 
     /// A relation is staged until its creation commits, and again after it was replaced.
     fn is_staged(&self) -> bool {
-        self.view.catalog().staged.contains_key(&self.relation)
+        let relation = self.relation();
+        let catalog = self.view.catalog();
+        catalog.staged.contains_key(&catalog.feed_successor(relation))
     }
 
     /// Notifies of new changes and of the feed's end.
@@ -159,14 +172,14 @@ impl FeedTail {
 
     /// Buffers the commits since the last call.
     async fn read_new_commits(&self) -> Result<()> {
-        let (reader, after) = (self.reader()?, self.recent.lock().upto);
-        let upto = reader.epoch();
+        let lineage = self.lineage()?;
+        let after = self.recent.lock().upto;
+        let upto = lineage.current.epoch();
         if upto <= after {
             return Ok(());
         }
-        check_history(&reader, after)?;
         let (mut news, mut bytes) = (vec![], 0);
-        let mut parts = changes(reader, after).await?;
+        let mut parts = lineage.changes(after)?;
         while let Some(part) = parts.next().await {
             let part = part?;
             bytes += slice_bytes(&part.rows);
@@ -198,25 +211,18 @@ impl FeedTail {
     }
 }
 
-/// Fails unless all changes after an epoch are retained.
-pub(super) fn check_history(reader: &RelationReader, after: Epoch) -> Result<()> {
-    let first = reader.snapshot().first_epoch(reader.desc().id);
-    if after >= reader.epoch() || first.is_some_and(|first| first <= after) { Ok(()) } else { Err(changes_expired(reader, after)) }
-}
-
 /// Reads new commits while there are subscribers.
 async fn run(tail: Weak<FeedTail>, store: Store, mut was_published: bool) {
-    let table = tail.upgrade().and_then(|tail| tail.view.catalog().relations.get(&tail.relation)?.table);
-    let mut versions = table.map_or_else(|| store.versions(), |table| store.commits(table));
     let mut kept = clock::now();
     loop {
-        versions.borrow_and_update();
+        let table = tail.upgrade().and_then(|tail| tail.view.catalog().relations.get(&tail.relation())?.table);
+        let mut versions = table.map_or_else(|| store.versions(), |table| store.commits(table));
         {
             let Some(tail) = tail.upgrade() else { return };
             if kept.elapsed() >= RETENTION_RENEWAL {
-                match tail.meta.keep(tail.relation).await {
+                match tail.meta.keep(tail.relation()).await {
                     Ok(()) => kept = clock::now(),
-                    Err(error) => tracing::warn!(relation = %tail.relation, %error, "could not extend change feed retention"),
+                    Err(error) => tracing::warn!(relation = %tail.relation(), %error, "could not extend change feed retention"),
                 }
             }
             let is_staged = tail.is_staged();

@@ -85,8 +85,9 @@ fn jobs(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
         let catalog = ctx.view.catalog();
         let (stats, domains) = (ctx.system.job_stats(), ctx.system.domains());
         let sources = ctx.system.sources();
-        for job in catalog.jobs.values() {
-            let relation = catalog.relations.get(&job.id.into());
+        let replacements = ctx.view.replacements();
+        let published = catalog.jobs.values().map(|job| (catalog.relations.get(&job.id.into()), job));
+        for (relation, job) in published.chain(replacements.iter().map(|(relation, job)| (Some(relation), job))) {
             let job_stats = stats.get(&job.id);
             let domain = domains.iter().find(|d| d.jobs.contains(&job.id));
             let (state, reason) = match (status(&job.status), domain) {
@@ -104,13 +105,7 @@ fn jobs(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 ("name", maybe_text(relation.map(|r| r.name.clone()))),
                 ("kind", maybe_text(relation.map(|r| r.kind.name()))),
                 ("status", text(state)),
-                (
-                    "progress",
-                    maybe_text(
-                        (job.status == JobStatus::Creating)
-                            .then(|| progress(job, job_stats.map_or(0, |f| f.rows_in), &ctx.system.version())),
-                    ),
-                ),
+                ("progress", maybe_text((job.status == JobStatus::Creating).then(|| progress(job, job_stats, &ctx.system.version())))),
                 ("domain", ScalarValue::Int32(domain.map(|d| d.id.0 as i32))),
                 ("parallelism", int(job.parallelism as i32)),
                 ("shards", ScalarValue::Int32(job_stats.map(|f| f.shards as i32))),
@@ -127,15 +122,21 @@ fn jobs(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
 }
 
 /// How much of its upstream tables a job has read that is being created.
-fn progress(job: &Job, read: u64, version: &StoreVersion) -> String {
+fn progress(job: &Job, stats: Option<&eddyline_protocol::control::JobStats>, version: &StoreVersion) -> String {
+    let (read, backfill) = stats.map(|stats| (stats.rows_in, stats.backfill)).unwrap_or_default();
     let is_read =
         |table: &TableId| job.graph.fragments.iter().any(|f| matches!(&f.head, FragmentHead::Backfill { table: t, .. } if t == table));
     let all: u64 = version.stored_rows().filter(|(table, _)| is_read(table)).map(|(_, rows)| rows).sum();
-    match all {
-        0 => format!("{read} rows"),
-        // Changes that come meanwhile are read, too, and rows may be in several files.
-        _ => format!("{read} rows, {} %", (100 * read / all).min(99)),
-    }
+    // The scans' positions survive a restart. A table on one vnode has only the row count, which includes concurrent changes.
+    let percent = match backfill.progress {
+        0 => (100 * read).checked_div(all),
+        progress => (100 * progress).checked_div(backfill.scans * eddyline_protocol::backfill::COMPLETE),
+    };
+    let mut parts = vec![format!("{read} rows")];
+    parts.extend(percent.map(|percent| format!("{} %", percent.min(99))));
+    parts.extend(backfill.remaining_seconds.map(|seconds| format!("about {seconds} s left")));
+    parts.extend((job.options.backfill_rate_limit == Some(0)).then(|| "paused".to_owned()));
+    parts.join(", ")
 }
 
 /// How many shards a fragment has.

@@ -27,6 +27,7 @@ mod routines;
 mod sequences;
 pub mod state;
 mod storage;
+pub mod stream_table;
 pub mod table;
 mod types;
 pub mod watermarks;

@@ -37,6 +37,7 @@ pub const NAMES: &[&str] = &[
     "pg_stat_activity",
     "pg_foreign_table",
     "pg_foreign_server",
+    "pg_foreign_data_wrapper",
     "pg_depend",
     "pg_rewrite",
     "pg_description",
@@ -177,6 +178,7 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
         "pg_roles" | "pg_authid" => from_catalog(role_rows),
         "pg_foreign_table" => from_catalog(foreign_tables),
         "pg_foreign_server" => from_catalog(foreign_servers),
+        "pg_foreign_data_wrapper" => from_catalog(foreign_data_wrappers),
         "pg_indexes" => from_catalog(keys::definitions),
         "pg_user" => from_catalog(users),
         "pg_auth_members" => from_catalog(members),
@@ -293,6 +295,7 @@ static SYSTEM_RELATIONS: LazyLock<Vec<(i32, &'static str, &'static str)>> = Lazy
         "pg_description" => Some(2609),
         "pg_extension" => Some(3079),
         "pg_foreign_server" => Some(1417),
+        "pg_foreign_data_wrapper" => Some(2328),
         "pg_language" => Some(2612),
         "pg_operator" => Some(2617),
         "pg_publication" => Some(6104),
@@ -528,19 +531,35 @@ fn foreign_tables(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
         let options = r.spec.iter().flat_map(|s| &s.options).map(|(name, value)| format!("{name}={value}"));
         let options: Vec<ScalarValue> = options.map(|o| ScalarValue::Utf8(Some(o))).collect();
         let options = ScalarValue::List(ScalarValue::new_list_nullable(&options, &DataType::Utf8));
-        rows.push(&[("ftrelid", int(oid(r))), ("ftserver", int(oid(r))), ("ftoptions", options)])?;
+        rows.push(&[("ftrelid", int(oid(r))), ("ftserver", int(server_oid(catalog, r))), ("ftoptions", options)])?;
     }
     Ok(())
 }
 
+/// The wrapper of all sources.
+const WRAPPER_OID: i32 = 16_000;
+
+fn foreign_data_wrappers(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
+    let owner = int(role_oid(catalog, eddyline_protocol::role::ROOT));
+    let row =
+        [("oid", int(WRAPPER_OID)), ("fdwname", text("eddyline")), ("fdwowner", owner), ("fdwhandler", int(0)), ("fdwvalidator", int(0))];
+    of_kind(catalog, RelationKind::Source).take(1).try_for_each(|_| rows.push(&row))
+}
+
+/// A connector is a server, with the OID of its first source.
+fn server_oid(catalog: &Catalog, source: &Relation) -> i32 {
+    let connector = |of: &Relation| of.spec.as_ref().map(|spec| spec.connector.clone());
+    of_kind(catalog, RelationKind::Source).find(|other| connector(other) == connector(source)).map_or(0, |first| oid(first))
+}
+
 fn foreign_servers(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
-    for r in of_kind(catalog, RelationKind::Source) {
+    for r in of_kind(catalog, RelationKind::Source).filter(|source| server_oid(catalog, source) == oid(source)) {
         let connector = r.spec.as_ref().map_or("", |s| s.connector.as_str());
         rows.push(&[
             ("oid", int(oid(r))),
             ("srvname", text(connector)),
             ("srvowner", int(role_oid(catalog, &r.owner))),
-            ("srvfdw", int(0)),
+            ("srvfdw", int(WRAPPER_OID)),
         ])?;
     }
     Ok(())

@@ -493,6 +493,7 @@ mod tests {
             index: None,
             subscription: None,
             needs_migration: false,
+            inputs: Vec::new(),
             time: Default::default(),
             rules: Default::default(),
         }

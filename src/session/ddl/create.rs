@@ -10,9 +10,13 @@ use crate::session::Session;
 use crate::write::commit;
 use eddyline_connect::Redactor;
 use eddyline_env::{clock, spawn};
+use eddyline_protocol::backfill::JobOptions;
 use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_protocol::database::stored_schema;
 use eddyline_protocol::plan::FragmentHead;
+use eddyline_protocol::replacement::PendingReplacement;
+use eddyline_protocol::staging::StagingOwner;
 use eddyline_protocol::{ConnectorSpec, FragmentGraph, Relation, RelationKind};
 use eddyline_raft_meta::MetaRequest;
 use eddyline_raft_meta::command::NewRelation;
@@ -36,7 +40,9 @@ pub(crate) fn new_relation(session: &Session, create: &CreateRelation) -> Result
         ..relation.clone()
     };
     let new = NewRelation::new(stored(&create.relation), create.graph.clone(), session.variables.shards()?);
-    Ok(NewRelation { sequences: create.sequences.iter().map(stored).collect(), ..new })
+    let options = JobOptions { backfill_rate_limit: session.variables.backfill_rate_limit(), ..JobOptions::default() };
+    let options = Some(options).filter(|_| session.frontend.catalog().codec >= ONLINE_CHANGES).unwrap_or_default();
+    Ok(NewRelation { options, sequences: create.sequences.iter().map(stored).collect(), ..new })
 }
 
 impl DdlRun<'_> {
@@ -54,7 +60,7 @@ impl DdlRun<'_> {
             self.notices.push(Notice::notice("background_ddl has no effect inside a transaction block"));
         }
         let named = cdc::with_generated_names(&self.session.view.stored(), create)?;
-        let (id, relation) = (self.build(named.as_ref().unwrap_or(create)).await?, &create.relation);
+        let (id, relation) = (self.build(named.as_ref().unwrap_or(create), None).await?, &create.relation);
         if self.session.transaction.is_open() {
             self.session.view.push(CatalogChange::Publish((id.0..=id.0 + create.sequences.len() as u32).map(ObjectId).collect()))?;
         }
@@ -66,16 +72,21 @@ impl DdlRun<'_> {
     }
 
     /// Creates a relation and waits for its backfill. In a transaction the relation is staged.
-    pub(super) async fn build(&mut self, create: &CreateRelation) -> Result<ObjectId> {
+    pub(super) async fn build(&mut self, create: &CreateRelation, replaces: Option<PendingReplacement>) -> Result<ObjectId> {
         let (session, cancel, relation) = (&mut *self.session, self.cancel, &create.relation);
         self.notices.extend(create.notices.iter().map(Notice::notice));
+        if session.view.is_dry_run() {
+            let new = new_relation(session, create)?;
+            let staging = Some(staging::begin(session, &new, cancel).await?);
+            return session.view.simulate(&NewRelation { staging, ..new });
+        }
         self.notices.extend(check_connector(session, relation, None, cancel).await?);
         if relation.cdc_source().is_some() {
             self.notices.extend(cdc::attach(session, relation, true, cancel).await?);
         }
         let mut new = new_relation(session, create)?;
         if session.transaction.is_open() {
-            new.staging = Some(staging::begin(session, &new, cancel).await?);
+            new.staging = Some(StagingOwner { replaces, ..staging::begin(session, &new, cancel).await? });
         }
         let id = create_or_cancel(session.frontend.coordinator(), &new, cancel).await?;
         session.transaction.created.extend(new.staging.map(|_| id));

@@ -1,7 +1,7 @@
 //! Runs statements that change the catalog.
 //!
 //! A single-step statement outside a transaction is one request to meta. Any other runs in a transaction: [`staging`] builds new relations
-//! invisibly, and `session_catalog` holds the changes until commit. [`create`] has CREATE, [`rows`] the steps over existing rows, [`replace`] the rebuilds.
+//! invisibly, and `session_catalog` holds the changes until commit. [`create`] has CREATE, [`rows`] the steps over existing rows, [`replace`] the replacements.
 
 pub(crate) mod create;
 pub(crate) mod database;
@@ -32,6 +32,8 @@ pub(crate) struct DdlRun<'a> {
     /// Sources and tables of change data capture that it has created.
     cdc_relations: Vec<ObjectId>,
     loaded: u64,
+    /// The statement is a transaction of its own.
+    is_autocommit: bool,
     notices: Vec<Notice>,
 }
 
@@ -91,6 +93,7 @@ pub(crate) async fn run(
     }
     let is_own = !is_one_request(&session.catalog(), &ddl.steps) && session.begin_autocommit();
     let mut run = DdlRun::new(session, parameters, cancel);
+    run.is_autocommit = is_own;
     run.notices.extend(ddl.notices.iter().map(Notice::notice));
     let done = run.steps(&ddl.steps).await;
     let DdlRun { session, cdc_relations, loaded, mut notices, .. } = run;
@@ -110,11 +113,21 @@ pub(crate) async fn run(
 
 impl<'a> DdlRun<'a> {
     fn new(session: &'a mut Session, parameters: &'a [ArrayRef], cancel: &'a CancelToken) -> Self {
-        DdlRun { session, parameters, cancel, new_table: NEW_RELATION, cdc_relations: Vec::new(), loaded: 0, notices: Vec::new() }
+        DdlRun {
+            session,
+            parameters,
+            cancel,
+            new_table: NEW_RELATION,
+            cdc_relations: Vec::new(),
+            loaded: 0,
+            is_autocommit: false,
+            notices: Vec::new(),
+        }
     }
 
     async fn steps(&mut self, steps: &[DdlStep]) -> Result<()> {
-        let _locks = self.lock_tables(steps).await?;
+        let is_dry_run = self.session.view.is_dry_run();
+        let _locks = if is_dry_run { None } else { self.lock_tables(steps).await? };
         // Its own steps may rename or replace the tables.
         self.session.dependencies = None;
         for step in steps {
@@ -122,6 +135,7 @@ impl<'a> DdlRun<'a> {
             commit::fail_point("statement")?;
             match step {
                 DdlStep::Lock(_) => {}
+                DdlStep::Load(_) | DdlStep::Fill(_) | DdlStep::Clear(_) | DdlStep::Validate { .. } if is_dry_run => {}
                 DdlStep::Create(create) => Box::pin(self.create(create)).await?,
                 DdlStep::CreateIndex(index) => Box::pin(self.create_index(index)).await?,
                 DdlStep::Change(change) => Box::pin(self.change(change.clone())).await?,

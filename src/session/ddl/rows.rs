@@ -9,6 +9,7 @@ use arrow::compute::concat_batches;
 use eddyline_expr::assignment::assign;
 use eddyline_protocol::Relation;
 use eddyline_protocol::constraint::OnDuplicate;
+use eddyline_protocol::control::DmlChanges;
 use eddyline_serving::QueryRun;
 use eddyline_serving::reader::RelationReader;
 use eddyline_serving::write::conflict::{self, InsertRequest};
@@ -17,7 +18,7 @@ use eddyline_serving::write::keys::KeySpec;
 use eddyline_serving::write::rows::fitted;
 use eddyline_sql::statement::{DmlStatement, TableLoad, ValidationRule};
 use eddyline_types::chunk::slice_bytes;
-use eddyline_types::{Error, ObjectId, Result, SqlState};
+use eddyline_types::{Chunk, Error, ObjectId, Result, SqlState};
 use futures::TryStreamExt;
 use std::ops::Bound::Unbounded;
 use std::sync::Arc;
@@ -58,6 +59,9 @@ impl DdlRun<'_> {
         let point = query::latest(self.session, &[table])?;
         let (relation, rows) = (point.relation(table)?.0, concat_batches(first.schema_ref(), &batches)?);
         let mut columns = Vec::new();
+        let mut rows = rows;
+        let row_id = relation.columns.iter().position(|column| column.is_row_id()).filter(|_| rows.num_columns() == relation.columns.len());
+        let row_ids = row_id.map(|at| (at, rows.remove_column(at)));
         for (values, column) in rows.columns().iter().zip(relation.columns.iter().filter(|column| !column.is_row_id())) {
             if column.is_required() && values.logical_null_count() > 0 {
                 return Err(contains_nulls(&relation, &column.name));
@@ -65,6 +69,12 @@ impl DdlRun<'_> {
             columns.push((&column.name, assign(values, &column.data_type)?, true));
         }
         let rows = &fitted(&relation, RecordBatch::try_from_iter_with_nullable(columns)?)?;
+        if let Some((at, ids)) = row_ids {
+            let rows = RecordBatch::try_new(relation.schema(), [&rows.columns()[..at], &[ids], &rows.columns()[at..]].concat())?;
+            let changes = DmlChanges::new(Vec::new(), vec![Chunk::append_only(rows)]);
+            commit::fail_point("load")?;
+            return CommitRequest::unlocked(table, changes).commit(self.session, self.cancel).await.map(drop);
+        }
         let (on_duplicate, cancel) = (OnDuplicate::Error, self.cancel);
         let insertion =
             InsertRequest { table, rows, on_conflict: None, on_duplicate, may_replace: false, parameters: &[], returning: None, cancel };
@@ -127,7 +137,7 @@ impl DdlRun<'_> {
 
     /// Fails if a unique index has duplicates. The index has the committed rows; the transaction's own may add or remove duplicates.
     pub(super) async fn validate_unique(&self, index: &Arc<Relation>) -> Result<()> {
-        let Some(of) = index.index.as_ref().filter(|of| of.details.is_unique) else { return Ok(()) };
+        let Some(of) = index.index.as_ref().filter(|of| of.details.is_unique && !self.session.view.is_dry_run()) else { return Ok(()) };
         let (point, spec) = (query::latest(self.session, &[of.table, index.id])?, KeySpec::of_index(index.id, of));
         let own = RelationReader::new(&point, of.table)?.own_rows()?.map(|rows| spec.values(&rows)?.distinct(|_, _| true));
         let mut suspects = futures::StreamExt::chain(spec.repeated_in(&point, index.id)?, futures::stream::iter(own));

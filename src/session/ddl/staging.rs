@@ -11,8 +11,9 @@ use crate::session::Session;
 use crate::write::commit::fail_point;
 use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::catalog::{CatalogChange, secret_name};
+use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_protocol::staging::StagingOwner;
-use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
+use eddyline_protocol::{Catalog, ColumnDef, JobStatus, Relation, RelationKind};
 use eddyline_raft_meta::command::NewRelation;
 use eddyline_serving::CancelToken;
 use eddyline_sql::statement::NEW_RELATION;
@@ -22,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Grace period for statements that have resolved a replaced relation and not yet read it.
-const GRACE: Duration = Duration::from_secs(3);
+pub(super) const GRACE: Duration = Duration::from_secs(3);
 /// How long a rollback waits for meta; what is staged is invisible anyway.
 const DISCARD_WAIT: Duration = Duration::from_secs(5);
 /// Retry interval for discarding staged relations.
@@ -58,17 +59,19 @@ pub(super) fn record(session: &Session, mut change: CatalogChange) -> Result<()>
 pub(super) async fn begin(session: &mut Session, new: &NewRelation, cancel: &CancelToken) -> Result<StagingOwner> {
     for id in &new.relation.depends_on {
         expect(session, *id, false)?;
-        if new.graph.is_some() {
+        if new.graph.is_some() && !session.view.is_dry_run() {
             reserve_columns(session, *id, cancel).await?;
         }
     }
-    fail_point("staging")?;
+    if !session.view.is_dry_run() {
+        fail_point("staging")?;
+    }
     let (own, committed) = (session.catalog(), session.frontend.catalog());
     let options = new.relation.spec.iter().flat_map(|spec| spec.options.values().chain(spec.encode_options.values()));
     let uncommitted = options.filter_map(|value| own.secrets.get_key_value(secret_name(value)?));
     let secrets = uncommitted.filter(|(name, secret)| committed.secrets.get(*name) != Some(secret)).map(|(n, s)| (n.clone(), s.clone()));
     let transaction = *session.transaction.staging.get_or_insert_with(random::next_u64);
-    Ok(StagingOwner { node: session.frontend.node(), transaction, secrets: secrets.collect() })
+    Ok(StagingOwner { node: session.frontend.node(), transaction, secrets: secrets.collect(), replaces: None })
 }
 
 /// Whether `columns` are compatible with the stored ones.
@@ -105,7 +108,7 @@ pub(super) async fn reserve_columns(session: &Session, table: ObjectId, cancel: 
 pub(crate) async fn prepare_commit(session: &mut Session, cancel: &CancelToken) -> Result<()> {
     session.view.check()?;
     for table in std::mem::take(&mut session.transaction.dropped_at_commit) {
-        let relations = eddyline_sql::with_transitive_dependents(&session.catalog(), table);
+        let relations = session.catalog().with_dependents([table]);
         DdlRun::new(session, &[], cancel).drop(&relations, true).await?;
     }
     let altered = |change: CatalogChange| match change {
@@ -121,13 +124,14 @@ pub(crate) async fn prepare_commit(session: &mut Session, cancel: &CancelToken) 
             stored.len() < width || stored.iter().zip(&table.columns).any(|(field, column)| column.nullable && !field.is_nullable())
         };
         for index in catalog.indexes(table.id).filter(is_outdated) {
-            let new = run.build(&eddyline_sql::plan_index(index, table)?).await?;
+            let new = run.build(&eddyline_sql::plan_index(index, table)?, None).await?;
             run.session.view.push(CatalogChange::Supersede { pairs: vec![(index.id, new)] })?;
         }
         if run.session.transaction.changes().of(table.id).is_some() {
             reserve_columns(run.session, table.id, cancel).await?;
         }
     }
+    super::replace::catch_up::before_commit(session, cancel).await?;
     session.view.check()
 }
 
@@ -158,6 +162,20 @@ pub(crate) fn restarted_jobs(committed: &Catalog, draft: &Catalog, changes: &[Ca
         .collect()
 }
 
+/// The running jobs that must commit together with the swaps among some changes.
+pub(crate) fn swapped_jobs(committed: &Catalog, changes: &[CatalogChange]) -> BTreeSet<JobId> {
+    let has_feed = |id: &ObjectId| committed.relations.get(id).is_some_and(|relation| relation.table.is_some() && relation.index.is_none());
+    let relations = |change: &CatalogChange| match change {
+        CatalogChange::Rewire { relation, graphs: Some(_) } => vec![relation.id],
+        CatalogChange::Supersede { pairs } if committed.codec >= ONLINE_CHANGES => {
+            pairs.iter().flat_map(|(old, new)| [*old, *new]).filter(has_feed).collect()
+        }
+        _ => Vec::new(),
+    };
+    let is_running = |job: &JobId| committed.jobs.get(job).is_some_and(|job| job.status == JobStatus::Running);
+    changes.iter().flat_map(relations).map(JobId::from).filter(is_running).collect()
+}
+
 /// After DDL: discards what a transaction has left staged, and releases what the dropped relations held outside the catalog. Returns warnings.
 pub(crate) async fn clean_up(frontend: &Frontend, before: &Catalog, transaction: Option<u64>, has_replaced: bool) -> Vec<Notice> {
     if transaction.is_some() {
@@ -174,7 +192,14 @@ impl Frontend {
     /// Drops the staged relations of one transaction, or of all on this node, in the background.
     pub(crate) fn discard_staged(&self, transaction: Option<u64>, pause: Duration) -> spawn::JoinHandle<()> {
         let (frontend, node) = (self.clone(), self.node());
-        let staged = self.catalog().staged.values().filter(|of| of.node == node).map(|of| of.transaction).collect::<BTreeSet<_>>();
+        let catalog = self.catalog();
+        let resumes = |id: ObjectId, of: &StagingOwner| transaction.is_none() && of.replaces.is_some() && catalog.is_background(id);
+        let staged = catalog
+            .staged
+            .iter()
+            .filter(|(id, of)| of.node == node && !resumes(**id, of))
+            .map(|(_, of)| of.transaction)
+            .collect::<BTreeSet<_>>();
         let meant = staged.into_iter().filter(|own| transaction.is_none_or(|meant| *own == meant));
         let changes: Vec<CatalogChange> = meant.map(|own| CatalogChange::Discard { node, transaction: Some(own) }).collect();
         spawn::task("discard of staged relations", async move {

@@ -27,6 +27,8 @@ pub(super) async fn run(session: &mut Session, command: &AdminCommand, cancel: &
         AdminCommand::DropBackup(name) => cancel.race(session.frontend.serving().store().drop_backup(name)).await?,
         AdminCommand::Node(order) => cancel.race(session.frontend.coordinator().order(*order)).await?,
         AdminCommand::VerifyStore => output = store::verify(session, cancel).await?,
+        AdminCommand::ShowDefinitions => output = crate::deploy::dump(session)?,
+        AdminCommand::Apply(request) => output = Box::pin(crate::deploy::apply(session, request, cancel)).await?,
         AdminCommand::Compact => store::compact(session, cancel).await?,
     }
     let outcome = match command.description() {

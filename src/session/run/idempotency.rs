@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The schema of the key tables.
-const SCHEMA: &str = "eddyline_requests";
+const SCHEMA: &str = eddyline_protocol::catalog::REQUESTS_SCHEMA;
 /// Minimum retention of a key.
 const KEY_RETENTION: &str = "24 hours";
 /// How often expired keys are deleted while a table receives new ones.

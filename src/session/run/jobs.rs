@@ -6,12 +6,17 @@ use crate::run::cdc;
 use crate::session::Session;
 use crate::write::commit;
 use eddyline_env::{clock, random, spawn};
+use eddyline_protocol::backfill::FailedJob;
+use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::database::split_schema;
+use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::visibility::HIDDEN;
 use eddyline_protocol::{Catalog, JobStatus};
 use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::CancelToken;
 use eddyline_sql::statement::CreateRelation;
 use eddyline_types::{Error, JobId, ObjectId, Result, SqlState};
+use std::sync::Arc;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -20,13 +25,39 @@ const FIRST_ROWS_TIMEOUT: Duration = Duration::from_millis(500);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn is_being_created(catalog: &Catalog, id: ObjectId) -> bool {
-    catalog.jobs.get(&JobId::from(id)).is_some_and(|job| job.status == JobStatus::Creating)
+    !catalog.is_visible(id) || catalog.staged.get(&id).is_some_and(|staging| staging.replaces.is_some())
+}
+
+pub(crate) fn background_notice(job: ObjectId) -> Notice {
+    Notice::notice(format!("job {job} continues in the background; use SHOW JOBS to monitor it or WAIT to wait for it"))
+}
+
+/// Fails for background jobs of the user's that no WAIT has reported, or that have failed during this one.
+async fn report_failures(session: &Session, before: &Catalog) -> Result<()> {
+    let catalog = session.frontend.catalog();
+    let roles = catalog.roles_of(session.user());
+    let mut lines = Vec::new();
+    for (id, failed) in catalog.failed_jobs.iter().filter(|(_, failed)| split_schema(&failed.schema_name).0 == session.database()) {
+        let is_own = failed.owner == session.user() || roles.contains(failed.owner.as_str());
+        let is_new = !before.failed_jobs.contains_key(id);
+        if is_own && !failed.is_reported {
+            let reported = Arc::new(FailedJob { is_reported: true, ..FailedJob::clone(failed) });
+            session.frontend.coordinator().change_catalog(CatalogChange::SetFailedJob(*id, reported)).await?;
+        } else if !is_new || !is_own && !catalog.is_superuser(session.user()) {
+            continue;
+        }
+        let may_see = failed.depends_on.iter().all(|input| catalog.may_see_failure(session.user(), *input));
+        lines.push(format!("job {id} for \"{}\" has failed: {}", failed.name, if may_see { &failed.error } else { HIDDEN }));
+    }
+    if lines.is_empty() { Ok(()) } else { Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, lines.join("; "))) }
 }
 
 /// CREATE with `background_ddl`: returns when the job has begun, or has failed before that.
 pub(crate) async fn in_background(session: &Session, create: &CreateRelation, cancel: &CancelToken) -> Result<Vec<Notice>> {
-    let (coordinator, new, relation) = (session.frontend.coordinator().clone(), create::new_relation(session, create)?, &create.relation);
+    let (coordinator, mut new, relation) =
+        (session.frontend.coordinator().clone(), create::new_relation(session, create)?, &create.relation);
     let mut notices: Vec<Notice> = create.notices.iter().map(Notice::notice).collect();
+    new.options.is_background = session.frontend.catalog().codec >= eddyline_protocol::codec::ONLINE_CHANGES;
     let mut task = spawn::task("CREATE in the background", async move {
         let created = create::create_on_nodes(&*coordinator, random::next_u64(), &new, &CancelToken::default()).await;
         if let Err(error) = &created {
@@ -36,12 +67,13 @@ pub(crate) async fn in_background(session: &Session, create: &CreateRelation, ca
     });
     loop {
         if let Some(ended) = clock::timeout(POLL_INTERVAL, &mut task).await {
-            return ended.map_err(|e| Error::internal(format!("CREATE task failed: {e}")))?.map(|_| notices);
+            return ended
+                .map_err(|e| Error::internal(format!("CREATE task failed: {e}")))?
+                .map(|id| notices.into_iter().chain([background_notice(id)]).collect());
         }
         cancel.check()?;
         if let Some(found) = session.catalog().find_any(&relation.schema_name, &relation.name) {
-            let text = format!("job {} continues in the background; use SHOW JOBS to monitor it or WAIT to wait for it", found.id);
-            notices.push(Notice::notice(text));
+            notices.push(background_notice(found.id));
             return Ok(notices);
         }
     }
@@ -71,10 +103,16 @@ pub(crate) async fn wait(session: &mut Session, cancel: &CancelToken) -> Result<
         return Err(Error::user(SqlState::READ_ONLY_TRANSACTION, "cannot execute WAIT on a read-only backup, where no jobs run"));
     }
     let is_busy = |catalog: &Catalog| catalog.jobs.values().any(|job| job.status == JobStatus::Creating);
-    while is_busy(&session.catalog()) {
+    let is_replacing = |all: &Catalog| {
+        all.pending_replacements().any(|(new, _)| all.is_background(new.id) && split_schema(&new.schema_name).0 == session.database())
+    };
+    session.frontend.coordinator().catch_up().await;
+    let before = session.frontend.catalog();
+    while is_busy(&session.catalog()) || is_replacing(&session.frontend.catalog()) {
         cancel.check()?;
         clock::sleep(POLL_INTERVAL).await;
     }
+    report_failures(session, &before).await?;
     let tables: Vec<_> = session.catalog().relations.values().filter(|table| table.cdc_source().is_some()).cloned().collect();
     for table in &tables {
         let hide = |error: Error| match error.sqlstate() {
@@ -94,13 +132,20 @@ pub(crate) async fn wait(session: &mut Session, cancel: &CancelToken) -> Result<
 
 /// CANCEL JOBS.
 pub(crate) async fn cancel(session: &Session, jobs: &[ObjectId], cancel: &CancelToken) -> Result<()> {
-    let catalog = session.catalog();
-    if let Some(other) = jobs.iter().find(|job| !is_being_created(&catalog, **job)) {
+    let catalog = session.view.stored();
+    let named = |job: ObjectId| catalog.staged.get(&job).and_then(|staging| staging.replaces).map_or(job, |pending| pending.old);
+    let is_own =
+        |id: ObjectId| session.catalog().relations.contains_key(&id) && catalog.owns(session.user(), &PrivilegeObject::Relation(id));
+    if let Some(other) = jobs.iter().find(|job| !is_being_created(&catalog, **job) || !is_own(named(**job))) {
         let error = Error::user(SqlState::UNDEFINED_OBJECT, format!("job {other} is not being created"));
         return Err(error.with_hint("SHOW JOBS lists jobs that can be cancelled. Use DROP for an existing relation."));
     }
     for job in jobs {
         session.frontend.coordinator().request(MetaRequest::CancelCreate { token: job.0.into() }).await?;
+        if let Some(staging) = catalog.staged.get(job) {
+            let discard = CatalogChange::Discard { node: staging.node, transaction: Some(staging.transaction) };
+            session.frontend.coordinator().change_catalog(CatalogChange::Batch(vec![discard])).await?;
+        }
     }
     let is_left = || jobs.iter().any(|job| session.catalog().relations.contains_key(job));
     let gone = async {

@@ -5,7 +5,7 @@
 //! `idempotency` (retried inserts), `store` (VERIFY STORE, VACUUM FULL).
 //! Writes are in `crate::write`, DDL is in `crate::ddl`.
 
-mod admin;
+pub(crate) mod admin;
 pub mod cdc;
 pub(crate) mod control;
 pub mod copy;
@@ -137,7 +137,10 @@ fn take_settings(session: &mut Session) -> Result<()> {
 fn runs_alone(session: &Session, bound: &BoundStatement) -> bool {
     match bound {
         BoundStatement::CreateRelation(create) => ddl::create::is_in_background(session, create),
-        BoundStatement::Ddl(ddl) => matches!(ddl.steps.as_slice(), [DdlStep::Change(CatalogChange::CreateDatabase { .. })]),
+        BoundStatement::Ddl(ddl) => match ddl.steps.as_slice() {
+            [DdlStep::Replace(replace)] => ddl::replace::background::is_requested(session, replace),
+            steps => matches!(steps, [DdlStep::Change(CatalogChange::CreateDatabase { .. })]),
+        },
         BoundStatement::Cdc(statement) => matches!(**statement, eddyline_sql::statement::CdcStatement::Verify { .. }),
         BoundStatement::DropDatabase { .. } | BoundStatement::Subscribe(_) | BoundStatement::Discard(_) | BoundStatement::Admin(_) => true,
         BoundStatement::FindColumns { .. }

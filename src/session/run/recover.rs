@@ -23,17 +23,17 @@ pub(crate) async fn recover(session: &mut Session, cancel: &CancelToken) -> Resu
     first.map_or(Ok(()), Err)
 }
 
-/// The quarantined relations and their dependents, grouped by dependency graph, in creation order.
+/// The quarantined relations and their dependents, grouped by dependency graph, each after its inputs.
 pub(crate) fn left(catalog: &Catalog) -> Vec<Vec<ObjectId>> {
     let mut groups: Vec<BTreeSet<ObjectId>> = vec![];
     for job in catalog.jobs.values().filter(|job| matches!(job.status, JobStatus::Quarantined { .. })) {
-        let mut group = BTreeSet::from_iter(eddyline_sql::with_transitive_dependents(catalog, job.id.into()));
+        let mut group = BTreeSet::from_iter(catalog.with_dependents([job.id.into()]));
         let (apart, together): (Vec<_>, Vec<_>) = groups.into_iter().partition(|other| other.is_disjoint(&group));
         group.extend(together.into_iter().flatten());
         groups = apart;
         groups.push(group);
     }
-    groups.into_iter().map(|group| group.into_iter().collect()).collect()
+    groups.into_iter().map(|group| catalog.with_dependents(group)).collect()
 }
 
 async fn rebuild_group(session: &mut Session, relations: Vec<ObjectId>, cancel: &CancelToken) -> Result<()> {
@@ -58,5 +58,8 @@ async fn rebuild_group(session: &mut Session, relations: Vec<ObjectId>, cancel: 
         return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint(hint));
     }
     let what = format!("{} \"{}\"", first.kind.name(), first.name);
-    replace::rebuild(session, relations, cancel).await.map(drop).map_err(|error| error.context(format_args!("{what} cannot be rebuilt")))
+    let rebuilt =
+        replace::rebuild(session, relations, cancel).await.map_err(|error| error.context(format_args!("{what} cannot be rebuilt")))?;
+    session.notices.extend(rebuilt.notices);
+    Ok(())
 }

@@ -30,6 +30,7 @@ const BACKLOG_WAIT: Duration = Duration::from_secs(2);
 /// How changes become rows.
 #[derive(Clone)]
 struct FeedRowLayout {
+    relation: ObjectId,
     output: SchemaRef,
     /// The relation's columns in the output, by number.
     columns: Vec<usize>,
@@ -42,6 +43,7 @@ struct FeedRowLayout {
 impl FeedRowLayout {
     fn of(follow: &SubscribeStatement, relation: &Relation) -> Self {
         FeedRowLayout {
+            relation: relation.id,
             output: follow.output.clone(),
             columns: (0..relation.columns.len()).filter(|c| !relation.columns[*c].hidden).collect(),
             has_op: follow.subscription.is_some()
@@ -59,7 +61,7 @@ impl FeedRowLayout {
             FeedEvent::Changes(part) if part.epoch > self.upto => Ok(None),
             FeedEvent::Changes(part) if part.kinds.is_empty() && !self.has_progress => Ok(None),
             FeedEvent::Changes(part) => {
-                let rows = self.batch(part.epoch, &part.kinds, self.declared_columns(part), false)?;
+                let rows = self.batch(part.epoch, &part.kinds, self.declared_columns(part)?, false)?;
                 Ok(Some(if self.has_progress && part.is_last {
                     concat_batches(&self.output, [&rows, &self.progress(part.epoch)?])?
                 } else {
@@ -73,12 +75,16 @@ impl FeedRowLayout {
     }
 
     /// Projects to the columns at the feed's start: added ones are omitted, dropped ones are NULL.
-    fn declared_columns(&self, part: &ChangeBatch) -> Vec<ArrayRef> {
+    fn declared_columns(&self, part: &ChangeBatch) -> Result<Vec<ArrayRef>> {
         let first = if self.has_op { 0 } else { 2 + usize::from(self.has_progress) };
         let fields = self.columns.iter().zip(&self.output.fields()[first..]);
-        let columns = fields.map(|(number, field)| match part.columns.iter().position(|c| c == number) {
-            Some(at) => part.rows.column(at).clone(),
-            None => new_null_array(field.data_type(), part.kinds.len()),
+        let columns = fields.map(|(number, field)| {
+            // A replacement has other column numbers, and may have wider integers.
+            let by_number = || part.columns.iter().position(|c| c == number).map(|at| part.rows.column(at));
+            match if part.relation == self.relation { by_number() } else { part.rows.column_by_name(field.name()) } {
+                Some(values) => eddyline_expr::assignment::assign(values, field.data_type()),
+                None => Ok(new_null_array(field.data_type(), part.kinds.len())),
+            }
         });
         columns.collect()
     }

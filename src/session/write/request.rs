@@ -57,7 +57,11 @@ impl CommitRequest {
 
     /// Commits and waits as its level says. Returns the epoch of its rows. Once they are in an epoch, only the waiting can be cancelled.
     pub async fn commit(mut self, session: &Session, cancel: &CancelToken) -> Result<Option<Epoch>> {
-        let jobs: BTreeSet<JobId> = self.rows.iter().map(|(table, _)| JobId::from(*table)).chain(self.restarted.iter().copied()).collect();
+        let mut jobs: BTreeSet<JobId> =
+            self.rows.iter().map(|(table, _)| JobId::from(*table)).chain(self.restarted.iter().copied()).collect();
+        if !self.catalog_changes.is_empty() {
+            jobs.extend(crate::ddl::staging::swapped_jobs(&session.frontend.catalog(), &self.catalog_changes));
+        }
         if jobs.is_empty() {
             if !self.catalog_changes.is_empty() {
                 session.frontend.coordinator().change_catalog(CatalogChange::Batch(self.catalog_changes)).await?;
@@ -72,6 +76,10 @@ impl CommitRequest {
         };
         committed.await.map_err(|error| with_cause(session, &jobs, error))
     }
+}
+
+fn rewires(changes: &[CatalogChange]) -> bool {
+    changes.iter().any(|change| matches!(change, CatalogChange::Rewire { graphs: Some(_), .. }))
 }
 
 /// A request on its way.
@@ -103,7 +111,8 @@ impl Retryable for CommitSubmission<'_> {
         }
         if !request.catalog_changes.is_empty() && !is_gated {
             let token = *self.gate.get_or_insert_with(random::next_u64);
-            let open = MetaRequest::OpenGate { token, jobs: self.jobs.clone(), restarts: !request.restarted.is_empty() };
+            let rewiring = if rewires(&request.catalog_changes) { request.catalog_changes.clone() } else { Vec::new() };
+            let open = MetaRequest::OpenGate { token, jobs: self.jobs.clone(), restarts: !request.restarted.is_empty(), rewiring };
             let MetaReply::Generations(generations) = cancel.race(coordinator.request(open)).await? else {
                 return Err(Error::internal("meta opened a gate without generations"));
             };
@@ -138,8 +147,10 @@ impl CommitSubmission<'_> {
         if let Some(token) = self.gate {
             fail_point("catalog")?;
             let changes = std::mem::take(&mut self.request.catalog_changes);
-            within_commit_timeout(frontend, frontend.coordinator().request(MetaRequest::CloseGate { token, changes: Some(changes) }))
-                .await?;
+            // A difference takes as long as its rows need.
+            let has_difference = rewires(&changes);
+            let closing = frontend.coordinator().request(MetaRequest::CloseGate { token, changes: Some(changes) });
+            if has_difference { closing.await } else { within_commit_timeout(frontend, closing).await }?;
             self.gate = None;
             return Ok(());
         }

@@ -19,7 +19,7 @@ mod utility;
 
 pub use ddl::index::plan_index;
 pub use ddl::redaction::without_secrets;
-pub use ddl::replace::{catalog_without, with_transitive_dependents};
+pub use ddl::replace::catalog_without;
 pub(crate) use dml::parse_expr as parse_stored_expr;
 pub(crate) use expr::{check_collation, pack, unpack};
 pub(crate) use output::shown;
@@ -45,13 +45,8 @@ pub fn bind(parsed: &ParsedStatement, context: &BindContext<'_>, types: &[Option
 }
 
 impl BindContext<'_> {
-    /// Binds the definition of a relation that is rebuilt. Its names mean what they meant in the catalog `before`.
-    pub fn rebind(
-        &self,
-        definition: &ParsedStatement,
-        relation: &eddyline_protocol::Relation,
-        before: &eddyline_protocol::Catalog,
-    ) -> Result<BoundStatement> {
+    /// Binds the definition of a relation that is rebuilt. Its names mean its bound inputs.
+    pub fn rebind(&self, definition: &ParsedStatement, relation: &eddyline_protocol::Relation) -> Result<BoundStatement> {
         on_big_stack(|| {
             let mut definition = definition.clone();
             if let StatementTree::CreateView(view) = &mut definition.tree {
@@ -60,7 +55,10 @@ impl BindContext<'_> {
                 // A rebuild is no restore, and checks the owners of the views that it reads.
                 view.has_no_data = false;
             }
-            Binder { dependencies: DependencyNames::of(relation, before), ..Binder::new(&definition, self, &[], false) }.bind()
+            if let StatementTree::Create(sink) = &mut definition.tree {
+                sink.or_replace = false;
+            }
+            Binder { dependencies: DependencyNames::of(relation, self.catalog), ..Binder::new(&definition, self, &[], false) }.bind()
         })
     }
 }
@@ -78,9 +76,11 @@ pub(crate) struct Binder<'a> {
     bare: std::cell::Cell<Option<eddyline_types::ObjectId>>,
     /// Queries with FOR UPDATE. Their rows are bound when the parameter types are final.
     locking: RefCell<Vec<sqlparser::ast::Query>>,
-    /// The view being expanded. It sees tables with the columns that they had when it was created.
+    /// Where the text names relations.
+    mentions: RefCell<Vec<(sqlparser::tokenizer::Location, eddyline_types::ObjectId)>>,
+    /// The view being expanded.
     viewing: Option<eddyline_types::ObjectId>,
-    /// What unqualified names mean in the stored definition that is being bound.
+    /// What names mean in the stored definition that is being bound.
     dependencies: DependencyNames,
     /// The user of the statement. Inside a view, `context.user` is the view's owner.
     invoker: &'a str,
@@ -101,6 +101,7 @@ impl<'a> Binder<'a> {
             bare: std::cell::Cell::default(),
             locking: RefCell::default(),
             viewing: None,
+            mentions: RefCell::default(),
             dependencies: DependencyNames::default(),
             invoker: context.user,
             expanding: 0,

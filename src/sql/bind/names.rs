@@ -47,9 +47,16 @@ impl Binder<'_> {
     /// The user relation of a name.
     pub(crate) fn find(&self, name: &QualifiedName) -> Option<&Arc<Relation>> {
         match &name.schema {
-            Some(schema) => self.context.catalog.find(self.schema_named(schema), &name.name),
-            None => self.lookup_order(&name.name).into_iter().find_map(|s| self.context.catalog.find(s, &name.name)),
+            Some(schema) => self.dependencies.find(self.context.catalog, self.schema_named(schema), &name.name),
+            None => self.lookup_order(&name.name).into_iter().find_map(|s| self.dependencies.find(self.context.catalog, s, &name.name)),
         }
+    }
+
+    /// The relation of a name whose backfill is not complete.
+    pub(crate) fn find_backfilling(&self, name: &QualifiedName) -> Option<&Arc<Relation>> {
+        let catalog = self.context.catalog;
+        let schemas = name.schema.as_deref().map_or_else(|| self.lookup_order(&name.name), |schema| vec![schema]);
+        schemas.into_iter().find_map(|schema| catalog.find_any(schema, &name.name)).filter(|found| !catalog.is_visible(found.id))
     }
 
     /// The user relation of a name, or the error that there is none, with the name's position.
@@ -71,6 +78,10 @@ impl Binder<'_> {
                 return Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{schema}.{}\" does not exist", name.name))
                     .with_detail(format!("There is no schema \"{schema}\"."));
             }
+        }
+        if let Some(found) = self.find_backfilling(name) {
+            return Error::user(SqlState::UNDEFINED_TABLE, format!("{} \"{}\" is still being created", found.kind.name(), found.name))
+                .with_hint("SHOW JOBS shows its progress, and WAIT waits for it.");
         }
         let shown = match &name.schema {
             Some(schema) => format!("{schema}.{}", name.name),
@@ -124,10 +135,10 @@ impl Binder<'_> {
                 return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("source \"{}\" has no rows of its own", relation.name))
                     .with_hint(format!("Read one of its tables: CREATE TABLE t (*) FROM {} TABLE 'schema.table'.", relation.name)));
             }
-            RelationKind::Source if !self.for_view => {
+            RelationKind::Source if !self.for_view && !self.parsed.tree.has_limit() => {
                 return Err(Error::user(SqlState::FEATURE_NOT_SUPPORTED, format!("\"{}\" is a source: it keeps no rows", relation.name))
                     .with_hint(format!(
-                        "Create a materialized view over it, or a table with the same connector, and select from that: CREATE MATERIALIZED VIEW v AS SELECT * FROM {}.",
+                        "Add LIMIT to see its messages. Create a materialized view over it, or a table with the same connector, to keep them: CREATE MATERIALIZED VIEW v AS SELECT * FROM {}.",
                         relation.name
                     )));
             }

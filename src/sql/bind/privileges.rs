@@ -184,6 +184,10 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
         CatalogChange::CreateDatabase { .. } => superuser_required("create databases"),
         CatalogChange::Batch(_)
         | CatalogChange::Publish(_)
+        | CatalogChange::Rewire { .. }
+        | CatalogChange::PauseSources { .. }
+        | CatalogChange::SetFailedJob(..)
+        | CatalogChange::ExpirePredecessors(_)
         | CatalogChange::Drop(_)
         | CatalogChange::Expect { .. }
         | CatalogChange::Supersede { .. }
@@ -203,6 +207,7 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
         | CatalogChange::SetSequence { relation, .. }
         | CatalogChange::AddLabel { relation, .. }
         | CatalogChange::Comment { relation, .. }
+        | CatalogChange::SetBackfillRateLimit { relation, .. }
         | CatalogChange::SetCursor { relation, .. }
         | CatalogChange::AdvanceCursor { relation, .. }
         | CatalogChange::SetParallelism { relation, .. } => binder.check_relation_owner(*relation),

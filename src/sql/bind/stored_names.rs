@@ -1,34 +1,40 @@
-//! Unqualified names in stored definitions keep the meaning that they had when the relation was created.
+//! Names in stored definitions keep the meaning that they had when the relation was created.
 //!
-//! A definition is SQL text that is bound again at each use of a view and at each rebuild. Its names are looked up among the relations
-//! that it depends on, so that neither a later object nor another search path redirects them. Where two of those share a name, the
-//! definition has the creator's search path as the option `search_path`.
+//! A definition is its text as written and its [`BoundInput`]s, which map the text's names to object IDs and column positions. Where two
+//! inputs share a name, the definition has the creator's search path as the option `search_path`.
 
-use super::names::QualifiedName;
 use crate::parse::fold;
-use eddyline_protocol::catalog::DEFAULT_SCHEMA;
+use eddyline_protocol::catalog::{BoundInput, DEFAULT_SCHEMA};
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::identifier::quote_ident;
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::tokenizer::{Token, Tokenizer};
 
-/// The schemas and names of what a stored definition depends on.
+/// The inputs of the stored definition that is being bound.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct DependencyNames(Vec<QualifiedName>);
+pub(crate) struct DependencyNames(pub Vec<BoundInput>);
 
 impl DependencyNames {
-    /// Those of a relation in its catalog. A function has the name that it is called by.
     pub fn of(relation: &Relation, catalog: &Catalog) -> Self {
-        let named = |found: &Relation| QualifiedName {
-            schema: Some(found.schema_name.clone()),
-            name: found.function.as_ref().map_or(&found.name, |function| &function.name).clone(),
-        };
-        DependencyNames(relation.depends_on.iter().filter_map(|id| catalog.relations.get(id)).map(|found| named(found)).collect())
+        DependencyNames(catalog.inputs_of(relation).into_owned())
+    }
+
+    /// The relation that a name meant. The body of a function may name others, which are looked up as they are now.
+    pub fn find<'c>(&self, catalog: &'c Catalog, schema: &str, name: &str) -> Option<&'c std::sync::Arc<Relation>> {
+        let bound = self.0.iter().filter(|input| input.name == name && input.schema == schema);
+        let mut bound = bound.filter_map(|input| catalog.relations.get(&input.id));
+        bound.find(|found| found.function.is_none()).or_else(|| catalog.find(schema, name))
+    }
+
+    /// The names and positions of the columns that the definition sees in a relation.
+    pub fn columns_of(&self, relation: &Relation) -> Vec<(String, usize)> {
+        let Some(input) = self.0.iter().find(|input| input.id == relation.id) else { return BoundInput::of(relation, None).columns };
+        input.columns.iter().filter(|(_, at)| relation.columns.get(*at).is_some_and(|column| !column.hidden)).cloned().collect()
     }
 
     /// The schemas in which an unqualified name is looked up, in order.
     pub(crate) fn lookup_order<'a>(&'a self, name: &str, path: &'a [String]) -> Vec<&'a str> {
-        let pinned: Vec<&str> = self.0.iter().filter(|known| known.name == name).filter_map(|known| known.schema.as_deref()).collect();
+        let pinned: Vec<&str> = self.0.iter().filter(|known| known.name == name).map(|known| known.schema.as_str()).collect();
         let path = path.iter().map(String::as_str);
         path.clone().filter(|schema| pinned.contains(schema)).chain(pinned.iter().copied()).chain(path).collect()
     }
@@ -36,7 +42,7 @@ impl DependencyNames {
     /// Whether two search paths give some name different meanings.
     pub(crate) fn differ(&self, written: &[String], stored: &[String]) -> bool {
         self.0.iter().any(|known| {
-            let is_on_path = known.schema.as_ref().is_some_and(|schema| written.contains(schema));
+            let is_on_path = written.contains(&known.schema);
             is_on_path && self.lookup_order(&known.name, written).first() != self.lookup_order(&known.name, stored).first()
         })
     }
@@ -65,7 +71,15 @@ mod tests {
 
     fn dependencies(names: &[(&str, &str)]) -> DependencyNames {
         DependencyNames(
-            names.iter().map(|(schema, name)| QualifiedName { schema: Some((*schema).to_owned()), name: (*name).to_owned() }).collect(),
+            names
+                .iter()
+                .map(|(schema, name)| BoundInput {
+                    id: Default::default(),
+                    schema: (*schema).to_owned(),
+                    name: (*name).to_owned(),
+                    columns: Vec::new(),
+                })
+                .collect(),
         )
     }
 

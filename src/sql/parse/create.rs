@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 /// CREATE SOURCE, TABLE or SINK.
 #[derive(Clone, Debug)]
 pub(crate) struct CreateTree {
+    pub or_replace: bool,
     /// For a sink, as in [`CreateViewTree`].
     pub zone: Option<String>,
     pub options_at: Option<usize>,
@@ -161,10 +162,10 @@ pub(crate) fn parse_create(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
     let kind = [("source", RelationKind::Source), ("table", RelationKind::Table), ("sink", RelationKind::Sink)];
     if let Some((word, kind)) = kind.into_iter().find(|(word, _)| at(c, &[word])) {
         c.eat_words(&[after, &[word]].concat());
-        if or_replace {
+        if or_replace && kind == RelationKind::Table {
             return Err(c.refuse(&format!("CREATE OR REPLACE {}", word.to_uppercase())));
         }
-        return Ok(Some(StatementTree::Create(Box::new(parse_relation(c, kind, false)?))));
+        return Ok(Some(StatementTree::Create(Box::new(CreateTree { or_replace, ..parse_relation(c, kind, false)? }))));
     }
     let materialized = at(c, &["materialized", "view"]);
     if !materialized && !at(c, &["view"]) {
@@ -267,6 +268,7 @@ fn parse_relation(c: &mut TokenCursor<'_>, kind: RelationKind, temporary: bool) 
     let if_not_exists = c.if_not_exists();
     let name = c.object_name()?;
     let mut tree = CreateTree {
+        or_replace: false,
         kind,
         temporary,
         is_dropped_at_commit: false,

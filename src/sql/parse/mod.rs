@@ -60,6 +60,7 @@ pub(crate) use transaction::TransactionTree;
 pub(crate) use using::JOIN_ALIAS;
 pub(crate) use walk::{has_query, walk, walk_mut};
 pub use weight::of_parsed as weight;
+pub(crate) use weight::of_text as weight_of_text;
 pub(crate) use words::SqlWords;
 
 use crate::statement::{AdminCommand, CursorOptions, FeedDestination, FetchDirection, ParsedStatement};
@@ -161,6 +162,13 @@ impl StatementTree {
             StatementTree::Create(sink) => sink.zone.as_deref(),
             _ => None,
         }
+    }
+
+    /// Whether it is a query that ends in LIMIT or FETCH.
+    pub(crate) fn has_limit(&self) -> bool {
+        let StatementTree::Sql(statement) = self else { return false };
+        let Statement::Query(query) = statement.as_ref() else { return false };
+        query.fetch.is_some() || matches!(query.limit_clause, Some(ast::LimitClause::LimitOffset { limit: Some(_), .. }))
     }
 
     /// Whether the statement says EMIT ON WINDOW CLOSE.

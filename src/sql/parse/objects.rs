@@ -61,6 +61,11 @@ pub(crate) enum ObjectTree {
         shards: u64,
         if_exists: bool,
     },
+    /// `ALTER MATERIALIZED VIEW | SINK | INDEX name SET backfill_rate_limit = n | DEFAULT`.
+    BackfillRateLimit {
+        name: ObjectName,
+        rows_per_second: Option<u64>,
+    },
     /// ALTER TABLE of columns and constraints.
     AlterTable(AlterTree),
     /// CREATE INDEX.
@@ -135,6 +140,22 @@ fn parse_rename(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
     };
     *c = ahead;
     Ok(Some(found))
+}
+
+fn parse_backfill_rate_limit(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
+    let mut ahead = c.clone();
+    if !ahead.eat_words(&["alter"])
+        || ![&["materialized", "view"][..], &["sink"], &["index"]].into_iter().any(|words| ahead.eat_words(words))
+    {
+        return Ok(None);
+    }
+    let Some(name) = ahead.object_name().ok().filter(|_| ahead.eat_words(&["set", "backfill_rate_limit"])) else { return Ok(None) };
+    *c = ahead;
+    if !c.eat_words(&["to"]) {
+        c.expect(&Token::Eq)?;
+    }
+    let rows_per_second = if c.eat_words(&["default"]) { None } else { Some(c.eat_number().ok_or_else(|| c.syntax_error())?) };
+    Ok(Some(ObjectTree::BackfillRateLimit { name, rows_per_second }))
 }
 
 fn parse_parallelism(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
@@ -272,6 +293,9 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
         let if_exists = c.eat_words(&["if", "exists"]);
         let name = c.object_name()?;
         return Ok(tree(ObjectTree::AlterSequence { name, options: parse_options(c)?, if_exists }));
+    }
+    if let Some(altered) = parse_backfill_rate_limit(c)? {
+        return Ok(tree(altered));
     }
     if let Some(altered) = parse_parallelism(c)? {
         return Ok(tree(altered));

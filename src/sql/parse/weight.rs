@@ -17,7 +17,7 @@ pub fn of_parsed(parsed: &ParsedStatement) -> usize {
 }
 
 /// Bytes that parsing a text takes at most, roughly.
-pub(super) fn of_text(text: &str) -> usize {
+pub(crate) fn of_text(text: &str) -> usize {
     4 * text.len() + PARSED * tokens(text)
 }
 

@@ -2,6 +2,7 @@
 
 use crate::bind::Binder;
 use crate::bind::privileges::{check_owner_if_exists, superuser_required};
+use crate::deploy::ApplyRequest;
 use crate::parse::TokenCursor;
 use eddyline_protocol::node::NodeAdminCommand;
 use eddyline_protocol::privileges::PrivilegeObject;
@@ -29,6 +30,10 @@ pub enum AdminCommand {
     VerifyStore,
     /// VACUUM FULL: returns when the space of deleted and superseded rows is reclaimed.
     Compact,
+    /// SHOW DEFINITIONS: the database as statements.
+    ShowDefinitions,
+    /// APPLY: brings the database to what files define.
+    Apply(Box<ApplyRequest>),
 }
 
 /// Parses what follows a command's keywords.
@@ -46,6 +51,8 @@ const SYNTAX: &[(&[&str], ParseArguments)] = &[
     (&["alter", "system", "remove", "node"], |c| Ok(AdminCommand::Node(NodeAdminCommand::Remove(NodeId(id(c)?))))),
     (&["alter", "system", "promote", "node"], |c| Ok(AdminCommand::Node(NodeAdminCommand::Promote(NodeId(id(c)?))))),
     (&["verify", "store"], |_| Ok(AdminCommand::VerifyStore)),
+    (&["show", "definitions"], |_| Ok(AdminCommand::ShowDefinitions)),
+    (&["apply"], |c| Ok(AdminCommand::Apply(Box::new(ApplyRequest::parse(c)?)))),
 ];
 
 fn id(c: &mut TokenCursor<'_>) -> Result<u32> {
@@ -69,7 +76,8 @@ impl AdminCommand {
     /// Checks a user who is no superuser.
     pub(crate) fn check_privileges(&self, binder: &Binder<'_>) -> Result<()> {
         match self {
-            Self::Flush | Self::Wait => Ok(()),
+            // APPLY checks each statement that it runs.
+            Self::Flush | Self::Wait | Self::ShowDefinitions | Self::Apply(_) => Ok(()),
             Self::CancelJobs(jobs) => jobs.iter().try_for_each(|job| check_owner_if_exists(binder, PrivilegeObject::Relation(*job))),
             Self::Recover => superuser_required("recover quarantined jobs"),
             Self::BackUp(_) | Self::DropBackup(_) => superuser_required("create or drop backups"),
@@ -89,6 +97,8 @@ impl AdminCommand {
             Self::DropBackup(_) | Self::Node(_) => ("ALTER SYSTEM", "store", &[]),
             Self::VerifyStore => ("VERIFY", "store", &["object", "table_id", "problem"]),
             Self::Compact => ("VACUUM", "store", &[]),
+            Self::ShowDefinitions => ("SHOW", "show", &["statement"]),
+            Self::Apply(_) => ("APPLY", "create", &["action", "kind", "name", "loses", "reason", "statement"]),
         };
         CommandDescription { tag, kind, columns }
     }

@@ -56,7 +56,7 @@ pub enum DdlStep {
 /// The rows of a new table.
 #[derive(Clone, Debug)]
 pub struct TableLoad {
-    /// All its columns but a row id.
+    /// All its columns. Only a rewrite gives the row id.
     pub rows: BoundQuery,
     /// Relations that they are read from.
     pub reads: Vec<ObjectId>,
@@ -71,10 +71,10 @@ pub enum ValidationRule {
     Constraint(String),
 }
 
-/// Relations that are rebuilt and then swapped in.
+/// A relation that is built anew and swapped in.
 #[derive(Clone, Debug)]
 pub struct ReplaceRelations {
-    /// The replaced relation and its dependents, in creation order.
+    /// The replaced relation and its dependents, each after its inputs.
     pub relations: Vec<ObjectId>,
     /// The new definition of the first relation. The others keep theirs.
     pub successor: ReplacementDefinition,
@@ -83,10 +83,12 @@ pub struct ReplaceRelations {
 /// The definition of a replacement relation.
 #[derive(Clone, Debug)]
 pub enum ReplacementDefinition {
-    /// The stored definition.
+    /// The stored definition. All dependents are rebuilt too.
     Same,
     /// That of CREATE OR REPLACE.
-    View(Box<ParsedStatement>),
+    Statement(Box<ParsedStatement>),
+    /// A staged relation that was built in the background.
+    Staged(ObjectId),
     /// A table with other types or another key, and its rows.
     Table(Box<CreateRelation>, Box<TableLoad>),
 }

@@ -92,6 +92,11 @@ pub trait SystemTables: Send + Sync {
         None
     }
 
+    /// The messages of a source, with the columns that its connector fills.
+    fn source(&self, source: &Relation) -> eddyline_types::Result<Arc<dyn TableSource>> {
+        Err(eddyline_types::Error::unsupported(format!("source \"{}\" cannot be read here", source.name)))
+    }
+
     /// Refuses a connector that cannot be a sink, before its query is planned for it.
     fn check_sink_connector(&self, name: &str) -> eddyline_types::Result<()> {
         let _ = name;

@@ -20,6 +20,7 @@ pub(crate) mod ordered;
 mod panes;
 pub(crate) mod plan;
 pub(crate) mod recursion;
+pub mod rewire;
 mod sharing;
 pub(crate) mod sink;
 pub(crate) mod table;

@@ -87,7 +87,13 @@ impl PlannerFixture {
                     if let Some(table) = &mut relation.table {
                         table.0 += first - 1;
                     }
-                    let job = Job { id: JobId(id.0), status: JobStatus::Running, parallelism: 2, graph: Arc::new(graph) };
+                    let job = Job {
+                        id: JobId(id.0),
+                        status: JobStatus::Running,
+                        parallelism: 2,
+                        graph: Arc::new(graph),
+                        options: Default::default(),
+                    };
                     self.catalog.jobs.insert(job.id, Arc::new(job));
                 }
                 self.catalog.relations.insert(id, Arc::new(relation));

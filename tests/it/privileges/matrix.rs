@@ -62,6 +62,7 @@ const STATEMENTS: &[(&str, &str, Rule)] = &[
     ("SetVariable", "SET ROLE keeper", OWNER),
     ("ShowVariable", "SHOW ALL", Anyone),
     ("ResetVariable", "RESET ALL", Anyone),
+    ("Admin", "", Internal),
     ("Flush", "FLUSH", Anyone),
     ("CancelJobs", "CANCEL JOBS {job}", OWNER),
     ("Wait", "WAIT", Anyone),
@@ -70,6 +71,8 @@ const STATEMENTS: &[(&str, &str, Rule)] = &[
     ("DropBackup", "ALTER SYSTEM DROP BACKUP 'b'", Superuser),
     ("Node", "ALTER SYSTEM REMOVE NODE 77", Superuser),
     ("VerifyStore", "VERIFY STORE", Superuser),
+    ("ShowDefinitions", "SHOW DEFINITIONS", Anyone),
+    ("Apply", "APPLY FILES ('a.sql' = 'CREATE MATERIALIZED VIEW u.applied AS SELECT id FROM private.secrets')", SELECT),
     ("Compact", "VACUUM FULL", Superuser),
     ("Transaction", "BEGIN; LOCK private.secrets; COMMIT", Granted("GRANT UPDATE ON private.secrets TO u")),
     ("Prepare", "DEALLOCATE ALL; PREPARE p AS SELECT id FROM private.secrets", SELECT),
@@ -112,6 +115,11 @@ const CHANGES: &[(&str, &str, Rule)] = &[
     ("AddLabel", "ALTER TYPE private.mood ADD VALUE 'glad'", OWNER),
     ("SetIncomplete", "", Internal),
     ("ConfirmSink", "", Internal),
+    ("Rewire", "", Internal),
+    ("PauseSources", "", Internal),
+    ("SetFailedJob", "", Internal),
+    ("ExpirePredecessors", "", Internal),
+    ("SetBackfillRateLimit", "ALTER MATERIALIZED VIEW private.copy SET backfill_rate_limit = 1", OWNER),
     ("Batch", "", Internal),
     ("Publish", "", Internal),
     ("Drop", "DROP SEQUENCE private.counter", OWNER),
@@ -133,6 +141,8 @@ const ROUTES: &[(&str, &str, &str, Rule)] = &[
     ("/metrics", "GET /metrics", "", Open),
     ("/openapi.json", "GET /openapi.json", "", Anyone),
     ("/v1/sql", "POST /v1/sql", r#"{"sql": "SELECT id FROM private.secrets"}"#, SELECT),
+    ("/v1/apply", "POST /v1/apply", r#"{"files": {"a": "CREATE MATERIALIZED VIEW u.posted AS SELECT id FROM private.secrets"}}"#, SELECT),
+    ("/v1/definitions", "GET /v1/definitions", "", Anyone),
     ("/v1/jobs", "GET /v1/jobs", "", Anyone),
     ("/v1/jobs/{id}", "GET /v1/jobs/{job}", "", Anyone),
     ("/v1/graph", "GET /v1/graph", "", Anyone),
@@ -288,7 +298,9 @@ fn names<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn every_statement_has_a_rule_that_holds() {
-    assert_eq!(variants(include_str!("../../../src/sql/statement/mod.rs"), "BoundStatement"), names(STATEMENTS.iter().map(|rule| rule.0)));
+    let mut statements = variants(include_str!("../../../src/sql/statement/mod.rs"), "BoundStatement");
+    statements.extend(variants(include_str!("../../../src/sql/statement/admin.rs"), "AdminCommand"));
+    assert_eq!(statements, names(STATEMENTS.iter().map(|rule| rule.0)));
     assert_eq!(
         variants(include_str!("../../../src/protocol/catalog/change.rs"), "CatalogChange"),
         names(CHANGES.iter().map(|rule| rule.0))

@@ -81,6 +81,7 @@ impl Binder<'_> {
             index: None,
             subscription: None,
             needs_migration: false,
+            inputs: Vec::new(),
             time: Default::default(),
             rules: Default::default(),
         }
@@ -99,8 +100,14 @@ impl Binder<'_> {
         })
     }
 
-    fn depends_on(&self) -> Vec<eddyline_types::ObjectId> {
-        self.reads.borrow().iter().copied().collect()
+    /// Records what the query of a view or sink has read. A definition that is bound again keeps its inputs.
+    fn set_inputs(&self, relation: &mut Relation) {
+        let catalog = self.context.catalog;
+        relation.depends_on = self.reads.borrow().iter().copied().collect();
+        if catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES {
+            relation.inputs = self.dependencies.0.iter().filter(|input| relation.depends_on.contains(&input.id)).cloned().collect();
+            relation.inputs = catalog.inputs_of(relation).into_owned();
+        }
     }
 }
 
@@ -128,6 +135,11 @@ pub(super) fn created(relation: Relation, graph: Option<FragmentGraph>, if_not_e
 
 /// CREATE SOURCE, TABLE, SINK.
 pub(crate) fn bind_relation(binder: &Binder<'_>, tree: &CreateTree) -> Result<BoundStatement> {
+    if tree.or_replace
+        && let CreateTarget::Taken(existing) = binder.place(&tree.name, true)?
+    {
+        return super::replace::bind_replace(binder, tree.kind, &existing);
+    }
     let place = match binder.place(&tree.name, tree.if_not_exists)? {
         CreateTarget::Taken(existing) => return Ok(taken(&existing)),
         CreateTarget::Free(place) => place,
@@ -265,8 +277,17 @@ pub(crate) fn stream_job(binder: &Binder<'_>) -> Result<Option<stream::StreamJob
 fn bind_sink(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -> Result<BoundStatement> {
     let planned = sink_planned(binder, tree, &mut relation)?;
     let stream = stream::plan_query(binder, planned, &relation)?;
-    relation.depends_on = binder.depends_on();
+    binder.set_inputs(&mut relation);
+    forget_shadowed_inputs(binder, &mut relation);
     Ok(created(relation, Some(stream.graph), tree.if_not_exists, stream.notices))
+}
+
+/// A sink has no option for its search path. Of inputs with one name, it keeps those that its own text names.
+fn forget_shadowed_inputs(binder: &Binder<'_>, sink: &mut Relation) {
+    let target = sink.target_table();
+    let is_named = |id| Some(id) == target || binder.mentions.borrow().iter().any(|(_, named)| *named == id);
+    let all = sink.inputs.clone();
+    sink.inputs.retain(|input| is_named(input.id) || !all.iter().any(|other| other.name == input.name && is_named(other.id)));
 }
 
 /// The columns of a query's result.
@@ -296,21 +317,25 @@ pub(super) fn view_query(binder: &Binder<'_>, query: &Query) -> Result<PlannedQu
         );
     }
     binder.reads.borrow_mut().extend(inner.reads.borrow().iter().copied());
+    binder.mentions.borrow_mut().extend(inner.mentions.take());
     Ok(planned)
 }
 
 /// CREATE VIEW, CREATE MATERIALIZED VIEW.
 pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<BoundStatement> {
+    let kind = if tree.materialized { RelationKind::MaterializedView } else { RelationKind::View };
     if tree.or_replace
         && let Ok(existing) = binder.relation(&tree.name)
     {
-        return super::replace::bind_replace(binder, tree, &existing);
+        if !tree.materialized && existing.kind == kind {
+            check_kept_columns(binder, tree, &existing)?;
+        }
+        return super::replace::bind_replace(binder, kind, &existing);
     }
     let place = match binder.place(&tree.name, tree.if_not_exists)? {
         CreateTarget::Taken(existing) => return Ok(taken(&existing)),
         CreateTarget::Free(place) => place,
     };
-    let kind = if tree.materialized { RelationKind::MaterializedView } else { RelationKind::View };
     let mut relation = binder.new_relation(place, kind);
     let planned = view_planned(binder, tree)?;
     relation.query = Some(tree.query_text.clone());
@@ -335,7 +360,7 @@ pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Bo
 
 /// Records what a view reads. Its definition gets the session's search path if its names need that.
 fn set_dependencies(binder: &Binder<'_>, tree: &CreateViewTree, view: &mut Relation) {
-    view.depends_on = binder.depends_on();
+    binder.set_inputs(view);
     let written: Vec<String> =
         binder.context.search_path.iter().filter(|schema| tree.temporary || !is_temporary(schema)).cloned().collect();
     let stored = stored_names::search_path(&view.schema_name, None);
@@ -346,7 +371,7 @@ fn set_dependencies(binder: &Binder<'_>, tree: &CreateViewTree, view: &mut Relat
 }
 
 /// As in Postgres, a view that is replaced keeps its columns and may get more.
-pub(crate) fn check_kept_columns(binder: &Binder<'_>, tree: &CreateViewTree, existing: &Relation) -> Result<()> {
+fn check_kept_columns(binder: &Binder<'_>, tree: &CreateViewTree, existing: &Relation) -> Result<()> {
     let new = query_columns(&view_planned(binder, tree)?);
     // An earlier release may have given the same query other types.
     let inner = Binder::new(binder.parsed, &binder.context, &[], true);

@@ -26,7 +26,7 @@ pub(crate) fn bind_drop(
     for name in names {
         let qualified = binder.qualified(name)?;
         let at = |e: Error| e.with_position(binder.parsed.positions.of_location(name.span().start));
-        match binder.find(&qualified) {
+        match binder.find(&qualified).or_else(|| binder.find_backfilling(&qualified)) {
             Some(relation) if relation.kind == kind => named.push(relation.clone()),
             Some(relation) => {
                 return Err(at(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a {}", relation.name, kind.name()))

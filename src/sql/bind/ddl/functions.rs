@@ -132,7 +132,7 @@ fn defined(name: String, create: &ast::CreateFunction) -> Result<FunctionDef> {
 
 /// Binds a function's body and checks its return type. Returns its dependencies.
 fn checked(binder: &Binder<'_>, function: &FunctionDef) -> Result<Vec<eddyline_types::ObjectId>> {
-    let inner = Binder::new(binder.parsed, &binder.context, &[], false);
+    let inner = Binder { dependencies: binder.dependencies.clone(), ..Binder::new(binder.parsed, &binder.context, &[], false) };
     let any = function.arguments.iter().map(|a| Ok(TypedExpr::new(null(&a.data_type)?, a.data_type.clone())));
     let any = any.collect::<Result<Vec<_>>>()?;
     let declared = match &function.returns {

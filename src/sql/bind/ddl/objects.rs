@@ -58,6 +58,14 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
         ObjectTree::Rename { name, new, if_exists } => super::rename::bind_rename(binder, name, new, *if_exists),
         ObjectTree::Swap { name, other } => super::rename::bind_swap(binder, name, other),
         ObjectTree::Parallelism { kind, name, shards, if_exists } => set_parallelism(binder, *kind, name, *shards as u32, *if_exists),
+        ObjectTree::BackfillRateLimit { name, rows_per_second } => {
+            let relation = binder.find_backfilling(&binder.qualified(name)?).cloned().map_or_else(|| binder.relation(name), Ok)?;
+            change(
+                CatalogChange::SetBackfillRateLimit { relation: relation.id, rows_per_second: *rows_per_second },
+                alter_tag(relation.kind),
+                false,
+            )
+        }
         ObjectTree::Configure { kind, name, changes } => {
             super::alter::bind_options(binder, *kind, name, changes, |rest| configure(binder, *kind, name, rest))
         }

@@ -188,6 +188,11 @@ impl<'a> Redaction<'a> {
 
     /// The options of connectors, and the values of secrets and passwords.
     fn options(&mut self, statement: &[Lexeme]) {
+        if let Some(at) =
+            statement.iter().position(|lexeme| lexeme.is("files")).filter(|at| statement[..*at].iter().any(|verb| verb.is("apply")))
+        {
+            return self.hide(&statement[at + 1..], REDACTED);
+        }
         let Some(object) = from_noun(statement).or(statement.first().filter(|verb| verb.is("set")).map(|_| statement)) else { return };
         let noun = &object[0];
         if noun.is_any(&["secret", "user", "role"]) {
@@ -297,7 +302,7 @@ fn statements(lexemes: &[Lexeme]) -> impl Iterator<Item = &[Lexeme]> {
     lexemes.split(|lexeme| lexeme.token == Token::SemiColon)
 }
 
-fn redacted_with(text: &str, has_bodies: bool) -> Cow<'_, str> {
+pub(super) fn redacted_with(text: &str, has_bodies: bool) -> Cow<'_, str> {
     let (mut redaction, lexemes) = Redaction::of(text);
     for statement in statements(&lexemes) {
         redaction.options(statement);
@@ -314,14 +319,14 @@ fn beginning(text: &str) -> &str {
 /// Statements that have been parsed, as they may be shown or logged. They may be cut off.
 pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let verb = SqlWords { text, at: 0 }.next();
-    let has_options = verb.is_some_and(|(verb, _)| matches!(verb.as_str(), "create" | "alter" | "explain" | "prepare" | "set"));
+    let has_options = verb.is_some_and(|(verb, _)| matches!(verb.as_str(), "create" | "alter" | "explain" | "prepare" | "set" | "apply"));
     if has_options || text.contains(';') || mentions_embeddings(text) { redacted_with(beginning(text), true) } else { Cow::Borrowed(text) }
 }
 
 /// Whether a text that does not parse may hold credentials: it is anything but queries and DML without embeddings.
 fn may_hold_credentials(text: &str) -> bool {
     let mut words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
-    let marks = ["create", "alter", "secret", "password", "connector", "connection", "source", "sink", "user", "role"];
+    let marks = ["create", "alter", "secret", "password", "connector", "connection", "source", "sink", "user", "role", "apply"];
     let verb = SqlWords { text, at: 0 }.next();
     let is_query = verb.is_some_and(|(verb, _)| matches!(verb.as_str(), "select" | "insert" | "update" | "delete" | "with" | "values"));
     let marks = &marks[..if is_query { 2 } else { marks.len() }];
@@ -360,7 +365,7 @@ pub(crate) fn may_be_credential(text: &str, at: usize) -> bool {
     let statement = beginning(&text[start..]);
     let words: Vec<String> = SqlWords { text: statement, at: 0 }.map(|(word, _)| word).collect();
     let has = |any: &[&str]| words.iter().any(|word| any.contains(&word.as_str()));
-    let nouns = ["secret", "user", "role", "source", "sink", "connection", "connector", "password"];
+    let nouns = ["secret", "user", "role", "source", "sink", "connection", "connector", "password", "apply"];
     let takes_credentials = has(&[EMBEDDING]) || may_hold_credentials(statement) && has(&nouns);
     takes_credentials && first_value(statement).is_some_and(|value| start + value <= at)
 }

@@ -1,4 +1,4 @@
-//! ALTER ... RENAME TO. Dependents refer to the relation by ID, but their stored SQL has its name and is rewritten.
+//! ALTER ... RENAME TO. Dependents refer to the relation by ID. Those without bound inputs get their stored SQL rewritten.
 
 use super::sequences;
 use crate::bind::Binder;
@@ -58,7 +58,7 @@ pub(super) fn renaming(catalog: &mut Catalog, id: ObjectId, new: &str) -> Result
     }
     let indexed = relation.index.as_ref().and_then(|of| Some(of.definition(new, catalog.relations.get(&of.table)?)));
     let own = indexed.map_or_else(|| with_own_name(&relation.definition, new), Ok)?;
-    let readers = catalog.dependents(id).map(|reader| reading(reader, &relation, new));
+    let readers = catalog.dependents(id).filter(|reader| reader.inputs.is_empty()).map(|reader| reading(reader, &relation, new));
     let texts = std::iter::once(Ok((id, relation.query.clone(), own))).chain(readers).collect::<Result<Vec<_>>>()?;
     for (of, query, definition) in &texts {
         if let Some(known) = catalog.relations.get_mut(of).map(Arc::make_mut) {
@@ -158,7 +158,7 @@ enum OldAlias {
 }
 
 /// The length of a text up to the end of that parenthesis.
-fn through_parenthesis(text: &str, mut open: usize) -> usize {
+pub(super) fn through_parenthesis(text: &str, mut open: usize) -> usize {
     let mut quote = None;
     for (at, sign) in text.char_indices() {
         match sign {

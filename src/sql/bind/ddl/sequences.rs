@@ -72,17 +72,14 @@ fn defined(options: &SequenceOptions, before: Option<&Sequence>, default_type: D
 }
 
 /// The statement that would make a sequence.
-fn definition(name: &str, s: &Sequence) -> String {
+fn definition(name: &str, sequence: &Sequence) -> String {
+    format!("CREATE SEQUENCE {name} AS {} {}", sql_types::short_name(&sequence.data_type), options_clause(sequence))
+}
+
+/// All options but the type.
+pub(super) fn options_clause(s: &Sequence) -> String {
     let cycle = if s.cycles { " CYCLE" } else { "" };
-    format!(
-        "CREATE SEQUENCE {name} AS {} INCREMENT BY {} MINVALUE {} MAXVALUE {} START WITH {} CACHE {}{cycle}",
-        sql_types::short_name(&s.data_type),
-        s.increment,
-        s.min,
-        s.max,
-        s.start,
-        s.cache
-    )
+    format!("INCREMENT BY {} MINVALUE {} MAXVALUE {} START WITH {} CACHE {}{cycle}", s.increment, s.min, s.max, s.start, s.cache)
 }
 
 pub(crate) fn bind_create(

@@ -193,10 +193,11 @@ pub(super) fn replay_late_rows(
     };
     let columns = || into.columns.iter().filter(|column| !column.hidden && column.generated.is_none());
     let names: Vec<String> = columns().map(|column| quoted(&column.name)).collect();
+    let row = with_current_keys(&from, "e.\"row\"::jsonb")?;
     let typed: Vec<String> = columns().map(|column| format!("{} {}", quoted(&column.name), column.type_name())).collect();
     let text = format!(
         "INSERT INTO {}.{} ({}) SELECT r.* FROM (SELECT \"row\" FROM eddy_catalog.errors WHERE kind IN ('late', 'future') AND job = {job} AND ({}\n)) e, \
-         jsonb_to_record(e.\"row\"::jsonb) AS r({})",
+         jsonb_to_record({row}) AS r({})",
         quoted(&into.schema_name),
         quoted(&into.name),
         names.join(", "),
@@ -205,4 +206,31 @@ pub(super) fn replay_late_rows(
     );
     let parsed = crate::parse::parse(&text)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
     crate::bind(&parsed, &binder.context, &[])
+}
+
+/// SQL for a recorded row under today's column names. A row has the names of the plan that recorded it.
+fn with_current_keys(table: &Relation, row: &str) -> Result<String> {
+    let literal = |name: &String| format!("'{}'", name.replace('\'', "''"));
+    // Newest first.
+    let names_of = |column: &ColumnDef| {
+        std::iter::once(&column.name).chain(column.history.iter().rev().flat_map(|(_, name)| name)).map(literal).collect::<Vec<_>>()
+    };
+    let all: Vec<Vec<String>> = table.columns.iter().filter(|column| !column.hidden && !column.history.is_empty()).map(names_of).collect();
+    let has_any = |names: &[String]| format!("{row} ?| ARRAY[{}]", names.join(", "));
+    let mut sql = row.to_owned();
+    for names in &all {
+        let others = || all.iter().filter(|other| other[0] != names[0]);
+        if others().any(|other| other.contains(&names[0]) && names.contains(&other[0])) {
+            return Err(Error::unsupported(format!("columns of \"{}\" have exchanged names, so its late rows are ambiguous", table.name))
+                .with_hint("Insert them from the column \"row\" of eddy_catalog.errors."));
+        }
+        let case = |name: &String| {
+            // A name that another column had counts only if the row has a later name for that one.
+            let later = others().filter_map(|other| Some(&other[..other.iter().position(|old| old == name).filter(|at| *at > 0)?]));
+            let conditions: Vec<String> = later.chain([std::slice::from_ref(name)]).map(has_any).collect();
+            format!("WHEN {} THEN {row} -> {name} ", conditions.join(" AND "))
+        };
+        sql += &format!(" || jsonb_build_object({}, CASE {}END)", names[0], names.iter().map(case).collect::<String>());
+    }
+    Ok(sql)
 }

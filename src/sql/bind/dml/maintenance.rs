@@ -10,6 +10,8 @@ use crate::encode::encode_expr;
 use crate::parse::walk_mut;
 use crate::statement::{DmlKind, DmlStatement, TableLoad};
 use datafusion::logical_expr::{Case, Expr};
+use eddyline_expr::processing_time::PROCTIME;
+use eddyline_expr::walk::WalkTree;
 use eddyline_protocol::constraint::RowExpr;
 use eddyline_protocol::{ColumnDef, Relation};
 use eddyline_types::{Error, Result, SqlState};
@@ -111,6 +113,8 @@ pub(crate) fn fill_new_columns(binder: &Binder<'_>, table: &Arc<Relation>, first
         new.insert(position, Expr::Case(Case::new(None, when, Some(Box::new(old[position].clone())))));
     }
     add_generated(binder, table, &mut new)?;
+    // A stored value may be a processing time.
+    new.extend(old.iter().cloned().enumerate().take(first_new));
     TableModification::new(table, DmlKind::Update, plan, old.into_iter().chain(new.into_values()).collect()).finish(binder, &[])
 }
 
@@ -136,7 +140,17 @@ pub(crate) fn converted_rows(
     })?;
     refuse(&[(values.values().any(plans::has_subquery), "a subquery in USING")])?;
     add_generated(binder, new, &mut values)?;
-    let rows = TableModification::new(new, DmlKind::Insert, plan, values.into_values().collect()).finish(binder, &[])?.rows;
+    let stored = plans::columns(&plan);
+    for (position, column) in new.columns.iter().enumerate().take(old.columns.len()) {
+        // Neither can be computed again, and dependents know rows by their IDs.
+        let is_processing_time = |expr: &Expr| expr.has(|part| matches!(part, Expr::ScalarFunction(call) if call.name() == PROCTIME));
+        if column.is_row_id() || column.generated.is_some() && values.get(&position).is_some_and(is_processing_time) {
+            values.insert(position, datafusion::logical_expr::cast(stored[position].clone(), column.data_type.clone()));
+        }
+    }
+    // DELETE has the shape of stored rows, with their IDs.
+    let shape = if values.len() == new.columns.len() { DmlKind::Delete } else { DmlKind::Insert };
+    let rows = TableModification::new(new, shape, plan, values.into_values().collect()).finish(binder, &[])?.rows;
     Ok(TableLoad { rows, reads: vec![old.id] })
 }
 

@@ -5,12 +5,15 @@
 
 use super::{QueryBinder, plans};
 use crate::bind::expr::null;
+use crate::stream::lower::plain_column;
 use datafusion::common::{Column, DFSchema, JoinType};
 use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, SortExpr, lit};
+use eddyline_expr::bound::RelationSource;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::time_frames;
+use eddyline_protocol::RelationKind;
 use eddyline_types::{Error, Result, SqlState, key};
 
 /// The parts of an ON condition.
@@ -61,15 +64,39 @@ fn null_like(expr: &Expr, schema: &DFSchema) -> Result<Expr> {
 }
 
 impl QueryBinder<'_> {
-    /// `key` are the columns that tell right rows apart, if any are known. Among rows of equal time they decide, or else all columns do.
-    pub(super) fn as_of_join(
-        &mut self,
-        left: LogicalPlan,
-        right: LogicalPlan,
-        key: &[Column],
-        kind: JoinType,
-        on: Option<Expr>,
-    ) -> Result<LogicalPlan> {
+    /// The key of the table below filters and projections, if they keep it.
+    fn table_key(&self, plan: &LogicalPlan) -> Option<Vec<usize>> {
+        match plan {
+            LogicalPlan::TableScan(scan) => {
+                let table = self.binder.context.catalog.relations.get(&scan.source.downcast_ref::<RelationSource>()?.relation)?;
+                (table.kind == RelationKind::Table).then(|| table.key.clone())
+            }
+            LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_) => self.table_key(plan.inputs()[0]),
+            LogicalPlan::Projection(projection) => {
+                let kept = |key: usize| projection.expr.iter().position(|expr| plain_column(expr, projection.input.schema()) == Some(key));
+                self.table_key(&projection.input)?.into_iter().map(kept).collect()
+            }
+            _ => None,
+        }
+    }
+
+    /// Adds a table's key to the projections above it.
+    fn with_table_key(&mut self, plan: &LogicalPlan) -> Option<LogicalPlan> {
+        match plan {
+            _ if self.table_key(plan).is_some() => Some(plan.clone()),
+            LogicalPlan::Filter(filter) => plans::filter(self.with_table_key(&filter.input)?, Some(filter.predicate.clone())).ok(),
+            LogicalPlan::Projection(projection) => {
+                let input = self.with_table_key(&projection.input)?;
+                let columns = plans::columns(&input);
+                let key = self.table_key(&input)?.into_iter().map(|at| columns[at].clone().alias(self.fresh("key").name));
+                plans::project(input, projection.expr.iter().cloned().chain(key).collect()).ok()
+            }
+            _ => None,
+        }
+    }
+
+    /// Among right rows of equal time the key of their table decides, or else all columns do.
+    pub(super) fn as_of_join(&mut self, left: LogicalPlan, right: LogicalPlan, kind: JoinType, on: Option<Expr>) -> Result<LogicalPlan> {
         super::refuse(&[
             (!matches!(kind, JoinType::Inner | JoinType::Left), "this kind of ASOF JOIN"),
             (on.as_ref().is_some_and(plans::has_subquery), "a subquery in the condition of ASOF JOIN"),
@@ -79,13 +106,15 @@ impl QueryBinder<'_> {
             return Err(Error::user(SqlState::SYNTAX_ERROR, "ASOF JOIN needs an inequality between its sides")
                 .with_hint("Write ON l.key = r.key AND l.ts >= r.ts for the latest right row at or before each left row."));
         };
+        let right = self.with_table_key(&right).unwrap_or(right);
+        let key: Vec<Column> = self.table_key(&right).into_iter().flatten().map(|at| right.schema().qualified_field(at).into()).collect();
         let is_sortable = |column: &Column| {
             right
                 .schema()
                 .qualified_field_from_column(column)
                 .is_ok_and(|(_, field)| !field.data_type().is_nested() && key::is_supported(field.data_type()))
         };
-        let ties: Vec<Column> = if key.is_empty() || !key.iter().all(is_sortable) { right.schema().columns() } else { key.to_vec() };
+        let ties: Vec<Column> = if key.is_empty() || !key.iter().all(is_sortable) { right.schema().columns() } else { key };
         let ties: Vec<Column> = ties.into_iter().filter(is_sortable).collect();
         let is_backward = matches!(op, Operator::Gt | Operator::GtEq);
         if !parts.both.is_empty() {

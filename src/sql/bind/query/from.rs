@@ -143,13 +143,41 @@ impl QueryBinder<'_> {
             return self.system_table(&name, source);
         }
         binder.read(relation)?;
+        self.note_mention(written, relation);
         let is_target = self.nesting == 1 && binder.bare.get() == Some(relation.id);
         let mut item = match relation.kind {
-            RelationKind::View => FromItem::named(self.view(relation)?, &name.name),
+            RelationKind::View => {
+                let rows = self.view(relation)?;
+                FromItem::named(RowSet { columns: self.bound_columns(relation, &rows.columns), ..rows }, &name.name)
+            }
+            RelationKind::Source if !binder.for_view => FromItem::named(self.messages(relation)?, &name.name),
             _ => self.stored(relation, &name.name, is_target)?,
         };
         item.scope.tables[0].schema = Some(relation.schema_name.clone());
         Ok(item)
+    }
+
+    pub(super) fn note_mention(&self, written: &ObjectName, relation: &Relation) {
+        let name = written.0.last().and_then(|part| part.as_ident()).filter(|_| self.function.is_none());
+        self.binder.mentions.borrow_mut().extend(name.map(|name| (name.span.start, relation.id)));
+    }
+
+    /// Of all columns of a relation, those that the query sees, under the names that it knows.
+    pub(super) fn bound_columns(&self, relation: &Relation, all: &[ScopeColumn]) -> Vec<ScopeColumn> {
+        self.binder.dependencies.columns_of(relation).into_iter().map(|(name, at)| ScopeColumn { name, ..all[at].clone() }).collect()
+    }
+
+    /// A source's messages, read for this query.
+    fn messages(&mut self, source: &Relation) -> Result<RowSet> {
+        let read = scan(&self.fresh(&source.name).name, self.binder.context.system.source(source)?)?;
+        let mut values = read.columns.iter().filter_map(|column| Some((source.position_of(&column.name)?, column.value().expr))).collect();
+        crate::bind::dml::add_generated(self.binder, source, &mut values)?;
+        let item = |(name, at): (String, usize)| {
+            let column = &source.columns[at];
+            Some((name, TypedExpr { expr: values.remove(&at)?, ty: column.data_type.clone(), flavor: TypeDetail::of(column) }))
+        };
+        let items = self.binder.dependencies.columns_of(source).into_iter().filter_map(item).collect();
+        self.project(read.plan, items, RowOrder::default())
     }
 
     /// A scan of all stored columns. Hidden ones have a name only if `shows_hidden`.
@@ -158,12 +186,10 @@ impl QueryBinder<'_> {
             RelationSource { skips_locked: std::mem::take(&mut self.skips_locked), ..RelationSource::new(relation.id, relation.schema()) };
         let mut rows = scan(&self.fresh(&relation.name).name, Arc::new(source))?;
         let key = relation.key.iter().filter(|_| relation.kind == RelationKind::Table).map(|at| rows.columns[*at].column.clone()).collect();
-        let visible = rows.columns.into_iter().zip(&relation.columns).filter_map(|(column, definition)| {
-            let name =
-                if shows_hidden { &definition.name } else { definition.name_for(self.binder.viewing).filter(|_| !definition.hidden)? };
-            Some(ScopeColumn { name: name.to_owned(), flavor: TypeDetail::of(definition), ..column })
-        });
-        rows.columns = visible.collect();
+        rows.columns.iter_mut().zip(&relation.columns).for_each(|(column, definition)| column.flavor = TypeDetail::of(definition));
+        if !shows_hidden {
+            rows.columns = self.bound_columns(relation, &rows.columns);
+        }
         let mut item = FromItem::named(rows, name);
         item.scope.tables[0].key = key;
         Ok(item)

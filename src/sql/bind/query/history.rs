@@ -1,7 +1,7 @@
 //! `history(relation)` in FROM.
 
 use super::from::scan;
-use super::scope::{FromItem, ScopeColumn};
+use super::scope::FromItem;
 use super::{QueryBinder, refuse, unsupported};
 use crate::bind::expr::{TypeDetail, call_syntax, plain_arguments};
 use arrow::datatypes::{DataType, Schema};
@@ -38,14 +38,9 @@ impl QueryBinder<'_> {
         let fields: Vec<_> = relation.schema().fields().iter().map(|field| field.as_ref().clone()).chain(period).collect();
         let source = RelationSource { is_history: true, ..RelationSource::new(relation.id, Arc::new(Schema::new(fields))) };
         let mut rows = scan(&self.fresh(&relation.name).name, Arc::new(source))?;
-        let visible = rows.columns.into_iter().enumerate().filter_map(|(at, column)| match relation.columns.get(at) {
-            Some(definition) => {
-                let name = definition.name_for(self.binder.viewing).filter(|_| !definition.hidden)?;
-                Some(ScopeColumn { name: name.to_owned(), flavor: TypeDetail::of(definition), ..column })
-            }
-            None => Some(column),
-        });
-        rows.columns = visible.collect();
-        Ok(FromItem::named(rows, &relation.name))
+        rows.columns.iter_mut().zip(&relation.columns).for_each(|(column, definition)| column.flavor = TypeDetail::of(definition));
+        rows.columns = [&self.bound_columns(&relation, &rows.columns), &rows.columns[relation.columns.len()..]].concat();
+        self.note_mention(&name, &relation);
+        Ok(FromItem::named(rows, &self.binder.qualified(&name)?.name))
     }
 }

@@ -153,8 +153,7 @@ impl QueryBinder<'_> {
             }
         };
         if is_as_of {
-            let key = if let [table] = &right.scope.tables[..] { &table.key[..] } else { &[] };
-            return Ok(FromItem { plan: self.as_of_join(left.plan, right.plan, key, kind, condition)?, scope, order: RowOrder::default() });
+            return Ok(FromItem { plan: self.as_of_join(left.plan, right.plan, kind, condition)?, scope, order: RowOrder::default() });
         }
         let (plan, is_lateral) = self.join_plans(&left, right.plan, kind, condition)?;
         Ok(match kind {

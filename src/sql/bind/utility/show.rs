@@ -17,6 +17,12 @@ use std::sync::Arc;
 pub(crate) fn bind_show(binder: &Binder<'_>, tree: &ShowTree) -> Result<BoundStatement> {
     let catalog = binder.context.catalog;
     match tree {
+        ShowTree::Relations { kind: eddyline_protocol::RelationKind::Index, schema: Some(table), like: None }
+            if !binder.schema_exists(table) =>
+        {
+            let table = binder.relation(&sqlparser::ast::Ident::with_quote('"', table).into())?;
+            sorted_names(catalog.all_indexes(table.id).map(|(index, _)| &index.name))
+        }
         ShowTree::Relations { kind, schema, like } => {
             let like = like.as_deref().map(like_pattern).transpose()?;
             let in_path = |s: &str| match schema {
@@ -57,6 +63,7 @@ pub(crate) fn bind_show(binder: &Binder<'_>, tree: &ShowTree) -> Result<BoundSta
             if relation.kind != *kind {
                 return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is not a {}", relation.name, kind.name())));
             }
+            let relation = crate::with_current_names(&relation, catalog, binder.context.database).map_or(relation, Arc::new);
             let full = format!("{}.{}", relation.schema_name, relation.name);
             rows(&["Name", "Create Sql"], vec![vec![full, crate::redacted_definition(&relation)]])
         }

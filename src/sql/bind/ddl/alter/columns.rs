@@ -249,9 +249,12 @@ impl AlterTableBinder<'_, '_> {
         if keeps_values {
             return Ok(());
         }
-        if let Some(reader) = self.readers_of(position, self.without(position)).first() {
+        let may_rebuild = self.binder.context.settings.get("allow_state_loss").is_some_and(|setting| setting == "on");
+        if let Some(reader) = self.readers_of(position, self.without(position)).first().filter(|_| !may_rebuild) {
             let detail = format!("{} {} depends on column \"{}\"", reader.kind.name(), reader.name, old.name);
-            return Err(Error::unsupported("cannot alter type of a column used by a view or rule").with_detail(detail));
+            return Err(Error::unsupported("cannot alter type of a column used by a view or rule")
+                .with_detail(detail)
+                .with_hint("With allow_state_loss, the views that read it are rebuilt."));
         }
         let (column, catalog) = (&self.new.columns[position], self.binder.context.catalog);
         dml::stored_default(self.binder, column).map_err(|error| error.context(format_args!("default for column \"{}\"", old.name)))?;
@@ -273,7 +276,7 @@ impl AlterTableBinder<'_, '_> {
 }
 
 /// Gives a column another name in the text of an expression.
-pub(super) fn rename_in(text: &mut String, old: &str, new: &str) -> Result<()> {
+pub(crate) fn rename_in(text: &mut String, old: &str, new: &str) -> Result<()> {
     if let Some(renamed) = replaced(text, old, Some(new))? {
         *text = renamed;
     }

@@ -1,15 +1,16 @@
 //! ALTER TABLE and ALTER SOURCE for columns and constraints.
 //!
 //! New columns are appended in storage and dropped ones stay as unnamed columns, so positions in stored rows and running jobs are stable.
-//! A view sees the columns and names from when it was created ([`ColumnDef::name_for`]). Changing a type or the key rewrites the table.
+//! A view sees the columns and names from when it was created. Changing a type or the key rewrites the table.
 
 mod columns;
 mod constraints;
 mod options;
 
+pub(super) use columns::rename_in;
 pub(crate) use options::bind_options;
 
-use super::{create, drop, index, replace};
+use super::{create, drop, index};
 use crate::bind::{Binder, dml};
 use crate::parse::{AlterAction, AlterTree, LocatedName};
 use crate::statement::{
@@ -78,7 +79,7 @@ fn bind_source(binder: &Binder<'_>, tree: &AlterTree, old: &Relation) -> Result<
     for action in &tree.actions {
         let AlterAction::Add { column, if_not_exists, constraints } = action else {
             return Err(Error::unsupported("dropping, renaming or changing a column of a source is not supported")
-                .with_hint("Create another source, or a view."));
+                .with_hint("Use CREATE OR REPLACE SOURCE."));
         };
         crate::bind::query::refuse(&[(!constraints.is_empty(), "a constraint on a source")])?;
         let at = |e: Error| e.with_position(column.name.position);
@@ -270,7 +271,7 @@ impl AlterTableBinder<'_, '_> {
             }
         }
         Ok(vec![DdlStep::Replace(Box::new(ReplaceRelations {
-            relations: replace::rebuilt_with(self.binder, self.old, "rewrite")?,
+            relations: self.binder.context.catalog.with_dependents([self.old.id]),
             successor,
         }))])
     }

@@ -1,0 +1,115 @@
+//! Paces a shard's backfill: by its job's rate limit, and by one memory budget for all backfills of the node.
+//!
+//! Operators hold what was read until a checkpoint lets them evict it. So the budget counts the bytes read since each shard's last one.
+
+use eddyline_operators::ScanCredit;
+use eddyline_protocol::backfill::{BackfillStats, COMPLETE};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Unused rows of a rate limit expire after this long.
+const MAX_BURST_SECONDS: f64 = 1.0;
+
+/// The memory budget of a node's backfills.
+pub struct BackfillBudget {
+    limit: u64,
+    used: AtomicU64,
+}
+
+impl BackfillBudget {
+    pub fn new(limit: u64) -> Arc<Self> {
+        Arc::new(BackfillBudget { limit, used: AtomicU64::new(0) })
+    }
+}
+
+/// One shard's share of the rate and the budget.
+pub struct BackfillThrottle {
+    budget: Arc<BackfillBudget>,
+    /// Bytes read since the last checkpoint.
+    held: u64,
+    /// Rows that the rate limit allows now.
+    tokens: Option<f64>,
+    refilled_nanos: Option<u64>,
+    /// The rate limit, and the time and progress when it took effect.
+    baseline: Option<(Option<f64>, u64, u64)>,
+    has_requested_checkpoint: bool,
+    rows_read: metrics::Counter,
+}
+
+impl BackfillThrottle {
+    pub fn new(budget: Arc<BackfillBudget>, job: &str) -> Self {
+        let rows_read = metrics::counter!("eddyline_backfill_rows_total", "job" => job.to_owned());
+        BackfillThrottle { budget, held: 0, tokens: None, refilled_nanos: None, baseline: None, has_requested_checkpoint: false, rows_read }
+    }
+
+    /// Adds the rows that this shard's rate allows since the last call. Returns its progress with an estimate.
+    pub fn refill(&mut self, rate: Option<f64>, progress: u64, now_nanos: u64) -> BackfillStats {
+        let seconds = self.refilled_nanos.replace(now_nanos).map_or(0.0, |last| (now_nanos - last) as f64 / 1e9);
+        self.tokens = rate.map(|rate| (self.tokens.unwrap_or(0.0) + rate * seconds).min((rate * MAX_BURST_SECONDS).ceil()));
+        self.baseline.take_if(|(known, ..)| *known != rate);
+        let (_, since_nanos, first) = *self.baseline.get_or_insert((rate, now_nanos, progress));
+        let remaining_ms = ((now_nanos - since_nanos) / 1_000_000 * (COMPLETE - progress)).checked_div(progress - first);
+        BackfillStats { scans: 1, progress, remaining_seconds: remaining_ms.map(|ms| ms.div_ceil(1000)), caught_up_readers: 0 }
+    }
+
+    /// Charges what was read, and sets the next allowance. `buffered`: bytes that wait for their upload.
+    /// Returns whether a checkpoint must be requested to free the budget.
+    pub fn charge(&mut self, scan: &mut ScanCredit, buffered: u64) -> bool {
+        let rows = std::mem::take(&mut scan.rows);
+        let bytes = std::mem::take(&mut scan.bytes);
+        self.rows_read.increment(rows);
+        self.tokens = self.tokens.map(|tokens| tokens - rows as f64);
+        self.held += bytes;
+        let used = self.budget.used.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        // Every scan gets a page per checkpoint.
+        let is_full = self.held > 0 && used + buffered / 2 > self.budget.limit;
+        scan.allowed_rows = if is_full { Some(0) } else { self.tokens.map(|tokens| tokens as u64) };
+        is_full && !std::mem::replace(&mut self.has_requested_checkpoint, true)
+    }
+
+    /// Returns the shard's bytes to the budget.
+    pub fn checkpoint(&mut self) {
+        self.budget.used.fetch_sub(std::mem::take(&mut self.held), Ordering::Relaxed);
+        self.has_requested_checkpoint = false;
+    }
+}
+
+impl Drop for BackfillThrottle {
+    fn drop(&mut self) {
+        self.checkpoint();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(throttle: &mut BackfillThrottle, rows: u64, bytes: u64) -> (bool, Option<u64>) {
+        let mut scan = ScanCredit { rows, bytes, ..ScanCredit::default() };
+        (throttle.charge(&mut scan, 0), scan.allowed_rows)
+    }
+
+    #[test]
+    fn scans_share_the_budget_until_a_checkpoint() {
+        let budget = BackfillBudget::new(100);
+        let [mut a, mut b] = ["1", "2"].map(|job| BackfillThrottle::new(budget.clone(), job));
+        assert_eq!(read(&mut a, 1, 101), (true, Some(0)));
+        assert_eq!(read(&mut a, 0, 0), (false, Some(0)));
+        assert_eq!(read(&mut b, 0, 0), (false, None));
+        assert_eq!(read(&mut b, 1, 10), (true, Some(0)));
+        drop(a);
+        assert_eq!(read(&mut b, 1, 10), (false, None));
+    }
+
+    #[test]
+    fn the_rate_limits_rows_and_gives_the_estimate() {
+        let mut throttle = BackfillThrottle::new(BackfillBudget::new(u64::MAX), "1");
+        assert_eq!(throttle.refill(Some(100.0), 5000, 0).remaining_seconds, None);
+        throttle.refill(Some(100.0), 5000, 500_000_000);
+        assert_eq!(read(&mut throttle, 20, 0), (false, Some(30)));
+        assert_eq!(throttle.refill(Some(100.0), 6000, 10_000_000_000).remaining_seconds, Some(40));
+        assert_eq!(read(&mut throttle, 0, 0), (false, Some(100)));
+        throttle.refill(Some(0.0), 6000, 11_000_000_000);
+        assert_eq!(read(&mut throttle, 0, 0), (false, Some(0)));
+    }
+}

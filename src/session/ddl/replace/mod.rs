@@ -1,0 +1,242 @@
+//! CREATE OR REPLACE, table rewrites and RECOVER: a new relation is built beside the old one, and swapped in at commit.
+//!
+//! `dependents` decides for each dependent whether it keeps running or is rebuilt. `catch_up` waits for sources and sinks, and
+//! `background` finishes a replacement that no statement waits for. Decision 0038 has the reasons.
+
+pub(crate) mod background;
+pub(super) mod catch_up;
+mod dependents;
+
+use super::DdlRun;
+use crate::outcome::{Notice, StatementOutcome};
+use crate::prepared::BindEnvironment;
+use crate::session::{Session, SessionStatement};
+use crate::write::constraints;
+use dependents::{ReplacementCatalogs, created};
+use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::codec::ONLINE_CHANGES;
+use eddyline_protocol::replacement::PendingReplacement;
+use eddyline_protocol::{Relation, RelationKind};
+use eddyline_serving::CancelToken;
+use eddyline_sql::rewire::{RewireObstacle, irrecoverable_state};
+use eddyline_sql::statement::{CreateRelation, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
+
+/// What a replacement does to a relation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ObjectAction {
+    /// The statement names it.
+    Replace,
+    Keep,
+    Rebuild,
+}
+
+/// One relation that a replacement affects.
+#[derive(Clone, Debug)]
+pub(crate) struct ObjectEffect {
+    pub action: ObjectAction,
+    pub kind: RelationKind,
+    pub qualified_name: String,
+    pub name: String,
+    /// Why it is rebuilt.
+    pub reason: String,
+    /// State that starts anew.
+    pub lost: Vec<String>,
+}
+
+impl ObjectEffect {
+    fn new(action: ObjectAction, relation: &Relation) -> Self {
+        ObjectEffect {
+            action,
+            kind: relation.kind,
+            qualified_name: relation.qualified_name(),
+            name: relation.name.clone(),
+            reason: String::new(),
+            lost: Vec::new(),
+        }
+    }
+
+    pub fn notice(&self) -> Option<Notice> {
+        let object = format!("{} \"{}\"", self.kind.name(), self.name);
+        if !self.lost.is_empty() {
+            return Some(Notice::warning("01000", format!("{object} starts anew, without {}", self.lost.join(" and "))));
+        }
+        let is_noteworthy = self.action == ObjectAction::Rebuild && self.kind == RelationKind::MaterializedView;
+        is_noteworthy.then(|| Notice::notice(format!("{object} is rebuilt, because {}", self.reason)))
+    }
+}
+
+/// A definition that a dependent gets in the same transaction.
+pub(crate) struct Redefinition {
+    pub sql: String,
+    /// It differs from the stored one. Otherwise it is used only if the dependent must be rebuilt.
+    pub is_named: bool,
+}
+
+/// Refuses the loss of state in relations that the statement does not name.
+pub(crate) fn check_losses(effects: &[ObjectEffect]) -> Result<()> {
+    let losers = || effects.iter().filter(|effect| effect.action == ObjectAction::Rebuild && !effect.lost.is_empty());
+    let names: Vec<String> = losers().map(|effect| format!("{} {}", effect.kind.name(), effect.name)).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let line = |of: &ObjectEffect| format!("{} must be rebuilt because {}, and would lose {}.", of.name, of.reason, of.lost.join(" and "));
+    Err(Error::user(SqlState::DEPENDENT_OBJECTS, format!("the change would lose state of {}", names.join(", ")))
+        .with_detail(losers().map(line).collect::<Vec<_>>().join("\n"))
+        .with_hint("Keep what they read unchanged, or SET allow_state_loss = on."))
+}
+
+/// Rebuilds relations of the session's database from their definitions.
+pub(crate) async fn rebuild(session: &mut Session, relations: Vec<ObjectId>, cancel: &CancelToken) -> Result<StatementOutcome> {
+    let step = DdlStep::Replace(Box::new(ReplaceRelations { relations, successor: ReplacementDefinition::Same }));
+    super::run(session, &DdlStatement::new("RECOVER", vec![step]), &[], cancel).await
+}
+
+/// CREATE OR REPLACE VIEW by the view's owner, which may also remove and retype columns.
+pub(crate) async fn redefine_view(session: &mut Session, name: &str, sql: &str, cancel: &CancelToken) -> Result<StatementOutcome> {
+    let catalog = session.catalog();
+    let view = catalog.named(name, &[]).ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the view was dropped concurrently"))?;
+    let successor = ReplacementDefinition::Statement(Box::new(session.parse(sql)?[0].parsed().clone()));
+    let step = DdlStep::Replace(Box::new(ReplaceRelations { relations: catalog.with_dependents([view.id]), successor }));
+    super::run(session, &DdlStatement::new("CREATE VIEW", vec![step]), &[], cancel).await
+}
+
+impl DdlRun<'_> {
+    pub(super) async fn replace(&mut self, replace: &ReplaceRelations) -> Result<()> {
+        if !self.session.view.is_dry_run() {
+            // What can be refused is refused before anything is built.
+            let notices = std::mem::take(&mut self.notices);
+            let dry_run = self.session.view.dry_run()?;
+            let effects = Box::pin(self.swap(replace)).await?;
+            drop(dry_run);
+            self.notices = notices;
+            self.check_allowed(&effects)?;
+            if background::is_requested(self.session, replace) {
+                if self.is_autocommit {
+                    self.notices.extend(effects.iter().filter_map(ObjectEffect::notice));
+                    return self.replace_in_background(replace).await;
+                }
+                self.notices.push(Notice::notice("background_ddl has no effect inside a transaction block"));
+            }
+        }
+        let effects = Box::pin(self.swap(replace)).await?;
+        self.notices.extend(effects.iter().filter_map(ObjectEffect::notice));
+        self.session.transaction.effects.extend(effects);
+        Ok(())
+    }
+
+    fn check_allowed(&self, effects: &[ObjectEffect]) -> Result<()> {
+        if self.session.variables.is_on("allow_state_loss") { Ok(()) } else { check_losses(effects) }
+    }
+
+    /// Builds what must be built, and adds the swap to the transaction.
+    async fn swap(&mut self, replace: &ReplaceRelations) -> Result<Vec<ObjectEffect>> {
+        let before = self.session.catalog();
+        let is_dry_run = self.session.view.is_dry_run();
+        let mut catalogs = ReplacementCatalogs::new(before.clone(), replace);
+        let mut effects = Vec::new();
+        let mut pairs = Vec::new();
+        let mut rewired = Vec::new();
+        self.relation(replace.relations[0])?;
+        // An earlier step may have dropped some.
+        for old in replace.relations.iter().filter_map(|id| before.relations.get(id)) {
+            let mut effect = ObjectEffect { lost: irrecoverable_state(&before, old), ..ObjectEffect::new(ObjectAction::Replace, old) };
+            let is_recovered = matches!(replace.successor, ReplacementDefinition::Same) && old.subscription.is_none();
+            let redefined = if pairs.is_empty() { None } else { self.redefinition(&catalogs, old) };
+            if !pairs.is_empty() && !is_recovered && !matches!(redefined, Some((_, true))) {
+                let mut kept = match catalogs.keep(self.session, old) {
+                    Err(error) if redefined.is_some() => Err(RewireObstacle::new(error.message())),
+                    kept => kept?,
+                };
+                if let (Ok(plan), false) = (&kept, is_dry_run) {
+                    let differences = catalogs.differences(plan);
+                    kept = catch_up::check_differences(self.session, &pairs, differences, self.cancel).await?.and(kept);
+                }
+                match kept {
+                    Ok(kept) => {
+                        effects.push(ObjectEffect { lost: catalogs.lost_changes(old), ..ObjectEffect::new(ObjectAction::Keep, old) });
+                        rewired.extend(catalogs.add_kept(kept));
+                        continue;
+                    }
+                    Err(obstacle) => (effect.action, effect.reason) = (ObjectAction::Rebuild, obstacle.reason),
+                }
+            }
+            effects.push(effect);
+            if !is_dry_run {
+                self.check_allowed(&effects)?;
+            }
+            let definition = if pairs.is_empty() { Some(&replace.successor) } else { redefined.as_ref().map(|(new, _)| new) };
+            let id = self.build_successor(&catalogs, old, definition).await?;
+            catalogs.add_successor(&self.session.view.stored(), old, id)?;
+            pairs.push((old.id, id));
+        }
+        rewired
+            .into_iter()
+            .chain([CatalogChange::Supersede { pairs: pairs.clone() }])
+            .try_for_each(|change| self.session.view.push(change))?;
+        if matches!(replace.successor, ReplacementDefinition::Table(..)) {
+            self.new_table = pairs[0].1;
+            for (_, new) in pairs {
+                self.validate_unique(&self.relation(new)?).await?;
+            }
+        }
+        Ok(effects)
+    }
+
+    /// A dependent's [`Redefinition`] and whether it is named, if all that it reads exists by now.
+    fn redefinition(&self, catalogs: &ReplacementCatalogs, old: &Relation) -> Option<(ReplacementDefinition, bool)> {
+        let new = self.session.transaction.redefinitions.get(&old.qualified_name())?;
+        let definition = ReplacementDefinition::Statement(Box::new(self.session.parse(&new.sql).ok()?.pop()?.parsed().clone()));
+        let fits = self.bind_successor(catalogs, old, Some(&definition)).is_ok_and(|create| create.relation.kind == old.kind);
+        fits.then_some((definition, new.is_named))
+    }
+
+    /// The relation that takes the place of `old`. `definition` is `None` for a dependent.
+    fn bind_successor(
+        &self,
+        catalogs: &ReplacementCatalogs,
+        old: &Relation,
+        definition: Option<&ReplacementDefinition>,
+    ) -> Result<CreateRelation> {
+        let mut create = match definition {
+            Some(ReplacementDefinition::Table(create, _)) => CreateRelation::clone(create),
+            Some(ReplacementDefinition::Statement(parsed)) => {
+                created(&BindEnvironment::in_catalog(self.session, catalogs.after.clone()), &SessionStatement::of(parsed.as_ref().clone()))?
+            }
+            Some(_) => catalogs.rebuild(self.session, old)?,
+            None => catalogs.rebuild(self.session, old).map_err(|error| dependents::incompatible(old, &error))?,
+        };
+        let new = &mut create.relation;
+        (new.schema_name, new.name, new.owner) = (old.schema_name.clone(), old.name.clone(), old.owner.clone());
+        new.subscription.iter_mut().zip(&old.subscription).for_each(|(new, old)| new.cursors = old.cursors.clone());
+        new.index.iter_mut().zip(&old.index).for_each(|(new, old)| new.details.constraint = old.details.constraint);
+        catch_up::check_not_paused(&catalogs.after, &create, matches!(definition, Some(ReplacementDefinition::Statement(_))))?;
+        Ok(create)
+    }
+
+    async fn build_successor(
+        &mut self,
+        catalogs: &ReplacementCatalogs,
+        old: &Relation,
+        definition: Option<&ReplacementDefinition>,
+    ) -> Result<ObjectId> {
+        let id = match definition {
+            Some(ReplacementDefinition::Staged(id)) => *id,
+            _ => {
+                let pending = (catalogs.after.codec >= ONLINE_CHANGES).then_some(PendingReplacement { old: old.id, allows_loss: false });
+                self.build(&self.bind_successor(catalogs, old, definition)?, pending).await?
+            }
+        };
+        if self.session.view.is_dry_run() {
+            return Ok(id);
+        }
+        if let Some(ReplacementDefinition::Table(_, load)) = definition {
+            constraints::check_deferred(self.session, Some(old.id), self.cancel).await?;
+            self.load(id, load).await?;
+            self.session.transaction.forget(old.id);
+        }
+        catch_up::read_backlog(&self.session.frontend, id, self.cancel).await?;
+        self.notices.extend(catch_up::drain_sink(self.session, old, self.cancel).await?);
+        Ok(id)
+    }
+}

@@ -1,0 +1,43 @@
+//! Pipelines as code: the catalog as SQL, and the statements that lead from one catalog to another.
+//!
+//! `request` is the APPLY statement, `files` sorts its statements, `definition` describes an object in a canonical form, `dump` prints
+//! those, and `migration` compares them.
+
+mod definition;
+mod dump;
+mod files;
+mod migration;
+mod request;
+mod tables;
+
+pub use definition::{DefinitionReader, ObjectDefinition};
+pub use files::{DefinedName, FileStatement, StatementRole, check_variables};
+pub use migration::{MigrationPhase, MigrationStep};
+pub use request::ApplyRequest;
+
+use sqlparser::dialect::PostgreSqlDialect;
+use sqlparser::tokenizer::{Token, Tokenizer};
+use std::ops::Range;
+
+fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+/// The tokens of a text with their bytes, without white space and comments. They end at a lexical error.
+fn tokens(text: &str) -> Vec<(Token, Range<usize>)> {
+    let positions = crate::parse::TextPositions::new(text);
+    let mut all = Vec::new();
+    let _ = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize_with_location_into_buf(&mut all);
+    all.retain(|token| !matches!(token.token, Token::Whitespace(_) | Token::EOF));
+    all.into_iter().map(|token| (token.token, positions.byte_of(token.span.start)..positions.byte_of(token.span.end))).collect()
+}
+
+/// Whether two texts differ at most in layout, comments, case and needless quotes.
+fn is_same_sql(one: &str, other: &str) -> bool {
+    let normalized = |(token, _): (Token, Range<usize>)| match token {
+        Token::Word(word) if word.quote_style.is_some() => Token::make_word(&eddyline_types::identifier::quote_ident(&word.value), None),
+        Token::Word(word) => Token::make_word(&crate::parse::fold(&word.value, false), None),
+        other => other,
+    };
+    one == other || tokens(one).into_iter().map(normalized).eq(tokens(other).into_iter().map(normalized))
+}
