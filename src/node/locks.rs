@@ -6,7 +6,7 @@
 use super::services::WRONG_NODE;
 use arrow::array::BinaryArray;
 use eddyline_actors::StreamWorker;
-use eddyline_env::spawn;
+use eddyline_env::{clock, spawn};
 use eddyline_protocol::control::{DmlChanges, DmlSink, LockTarget, WriteReceipt};
 use eddyline_protocol::{chunk_bytes, codec};
 use eddyline_raft_meta::MetaHandle;
@@ -14,10 +14,10 @@ use eddyline_rpc::{ReceiveHalf, RpcStream, SendHalf};
 use eddyline_serving::write::versions::WrittenRows;
 use eddyline_serving::{LocalLockGuard, LockOwner, RowLocks};
 use eddyline_store::Store;
-use eddyline_types::{Epoch, Error, ErrorKind, ObjectId, Result, SqlState};
+use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +27,8 @@ pub const LOCKS: u32 = 0x202;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longer than any statement waits for its commit.
 const COMMIT_WAIT: Duration = Duration::from_secs(600);
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The first message of a lock stream, which identifies its locks.
 #[derive(Serialize, Deserialize)]
@@ -84,7 +86,14 @@ pub fn locks_lost() -> Error {
     Error::new(ErrorKind::Unavailable, SqlState::SERIALIZATION_FAILURE, message).with_hint("Run the transaction again.")
 }
 
-type LockSlot = Arc<Mutex<Option<LocalLockGuard>>>;
+/// The locks of one stream.
+struct LockSet {
+    guard: Option<LocalLockGuard>,
+    /// See [`StreamWorker::write_tenure`]: that of each table at its first lock.
+    tenures: BTreeMap<ObjectId, Option<u64>>,
+}
+
+type LockSlot = Arc<Mutex<LockSet>>;
 
 /// The locks of the tables of this node.
 pub struct LockService {
@@ -104,7 +113,7 @@ impl LockService {
     /// Serves the locks of one statement, or of a part of a transaction, until the session ends them.
     pub async fn serve(self: &Arc<Self>, opening: &[u8], stream: &mut RpcStream) -> Result<()> {
         let LockStreamHeader { owner, number } = codec::decode(opening)?;
-        let slot: LockSlot = Arc::new(Mutex::new(Some(self.locks.none(owner))));
+        let slot: LockSlot = Arc::new(Mutex::new(LockSet { guard: Some(self.locks.none(owner)), tenures: BTreeMap::new() }));
         self.held.lock().insert((owner, number), slot.clone());
         let (sending, mut receiving) = stream.split();
         let ended = self.answer(owner, &slot, &sending, &mut receiving).await;
@@ -150,7 +159,8 @@ impl LockService {
             if !self.worker.has_queues(&[table]) {
                 return Err(Error::new(ErrorKind::Unavailable, WRONG_NODE, "the table is on another node"));
             }
-            let mut held = slot.lock().take().ok_or_else(locks_lost)?;
+            slot.lock().tenures.entry(table).or_insert_with(|| self.worker.write_tenure(table));
+            let mut held = slot.lock().guard.take().ok_or_else(locks_lost)?;
             let mut is_locked = held.try_lock(table, target);
             if !is_locked && waits {
                 tokio::select! {
@@ -160,11 +170,26 @@ impl LockService {
                 }
                 is_locked = true;
             }
-            *slot.lock() = Some(held);
+            slot.lock().guard = Some(held);
             let answer = RemoteLockResponse { is_locked, version: *self.store.versions().borrow() };
             sending.send_long(&[&codec::encode(&answer)?], RESPONSE_TIMEOUT).await?;
         }
         Ok(())
+    }
+
+    /// Waits until a write is rolled back or this node has its commit. Returns whether it may have committed.
+    async fn settle(&self, job: JobId, generation: u64, epoch: Epoch) -> bool {
+        loop {
+            let Err(error) = self.meta.wait_committed(job, generation, epoch, COMMIT_WAIT).await else { return true };
+            if [SqlState::SERIALIZATION_FAILURE, SqlState::UNDEFINED_TABLE].contains(&error.sqlstate()) {
+                return false;
+            }
+            // The outcome is unknown. A later checkpoint includes it.
+            if self.meta.flush(RESPONSE_TIMEOUT).await.is_ok() {
+                return true;
+            }
+            clock::sleep(RETRY_INTERVAL).await;
+        }
     }
 
     async fn write(
@@ -174,13 +199,18 @@ impl LockService {
         others: &[u64],
         changes: Vec<(ObjectId, DmlChanges)>,
     ) -> Result<WriteReceipt> {
-        let mut held = slot.lock().take().ok_or_else(locks_lost)?;
+        let mut held = slot.lock().guard.take().ok_or_else(locks_lost)?;
         for number in others {
-            let other = self.held.lock().get(&(owner, *number)).and_then(|slot| slot.lock().take());
-            held.merge(other.ok_or_else(locks_lost)?);
+            let other = self.held.lock().get(&(owner, *number)).cloned().ok_or_else(locks_lost)?;
+            held.merge(other.lock().guard.take().ok_or_else(locks_lost)?);
+            let tenures = other.lock().tenures.clone();
+            for (table, tenure) in tenures {
+                slot.lock().tenures.entry(table).and_modify(|own| *own = tenure.min(*own)).or_insert(tenure);
+            }
         }
         let tables: Vec<ObjectId> = changes.iter().map(|(table, _)| *table).collect();
-        if !self.worker.has_queues(&tables) {
+        let was_away = |table: &ObjectId| slot.lock().tenures.get(table).is_some_and(|tenure| *tenure != self.worker.write_tenure(*table));
+        if !self.worker.has_queues(&tables) || tables.iter().any(was_away) {
             return Err(locks_lost());
         }
         let rows = WrittenRows::of(&self.meta.catalog(), &changes);
@@ -188,17 +218,16 @@ impl LockService {
             Ok(written) => written,
             Err(error) => {
                 // Nothing was written: the session may try again under the same locks.
-                *slot.lock() = Some(held);
+                slot.lock().guard = Some(held);
                 return Err(error);
             }
         };
         // The session asks meta for the outcome, which a dropped table no longer has.
-        *slot.lock() = Some(held.writer_locks());
+        slot.lock().guard = Some(held.writer_locks());
         let (this, places) = (self.clone(), written.clone());
         spawn::task("locks of a write", async move {
-            // An error means a rollback, which also ends the wait.
             if let Some((job, generation)) = places.jobs.first()
-                && this.meta.wait_committed(*job, *generation, places.epoch, COMMIT_WAIT).await.is_ok()
+                && clock::timeout(COMMIT_WAIT, this.settle(*job, *generation, places.epoch)).await != Some(false)
             {
                 this.locks.record(rows, &places);
             }
