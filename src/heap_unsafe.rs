@@ -2,12 +2,16 @@
 
 use tikv_jemalloc_ctl::thread::{self, ThreadLocal};
 
-/// Returns freed memory to the system after 500 ms, also for idle threads, and uses transparent huge pages.
+/// Returns freed memory to the system after 500 ms, also for idle threads.
+///
+/// Only metadata and allocations from 2 MiB use transparent huge pages: the kernel would fill the gaps between small ones.
 // SAFETY: jemalloc declares this symbol as a weak `const char *`. This is a pointer to a static, NUL-terminated string.
 #[allow(unsafe_code)]
 #[unsafe(export_name = "_rjem_malloc_conf")]
 #[used]
-static OPTIONS: &u8 = &b"background_thread:true,dirty_decay_ms:500,muzzy_decay_ms:0,thp:always\0"[0];
+static OPTIONS: &u8 =
+    &b"background_thread:true,dirty_decay_ms:500,muzzy_decay_ms:0,metadata_thp:always,huge_arena_pac_thp:true,oversize_threshold:2097152\0"
+        [0];
 
 /// Bytes allocated minus bytes freed by this thread.
 pub(crate) fn held_by_thread() -> i64 {
