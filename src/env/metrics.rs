@@ -17,6 +17,7 @@ const RAFT_COMMIT_BUCKETS: &[f64] = &[0.0025, 0.005, 0.0075, 0.01, 0.015, 0.02, 
 
 /// The help text of each metric. `xtask tidy` fails if one is missing.
 const HELP: &[(&str, &str)] = &[
+    ("eddyline_backfill_rows_total", "Number of stored rows that backfills have read"),
     ("eddyline_backup_failures_total", "Number of automatic backups that failed"),
     ("eddyline_backup_interval_seconds", "Value of the backup_interval setting, in seconds"),
     ("eddyline_backup_timestamp_seconds", "Unix time up to which automatic backups have all commits, in seconds"),
@@ -34,6 +35,7 @@ const HELP: &[(&str, &str)] = &[
     ("eddyline_domain_failures_total", "Number of failures in domains (groups of jobs that checkpoint together)"),
     ("eddyline_domain_quarantines_total", "Number of times that a domain was quarantined after repeated failures"),
     ("eddyline_domain_rollbacks_total", "Number of times that a domain was rolled back to its last checkpoint"),
+    ("eddyline_kafka_fetched_rows_total", "Number of rows and bad messages read from Kafka, once for all views that share a reader"),
     ("eddyline_late_rows_total", "Number of rows rejected for being below the watermark or too far ahead of the clock"),
     ("eddyline_vector_index_unused_total", "Number of vector searches that used a scan because the index did not fit in memory"),
     ("eddyline_freshness_seconds", "Delay until a job's newest rows became readable, or the age of rows still pending, in seconds"),

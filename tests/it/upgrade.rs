@@ -138,6 +138,12 @@ async fn wide_columns_and_automatic_backups_are_stored() {
 }
 
 #[tokio::test]
+async fn bound_names_and_replacements_are_stored() {
+    let dir = copy_of("changes/codec-19");
+    check(&TestServer::start(dir.path()), "changes", "codec-19").await;
+}
+
+#[tokio::test]
 async fn vector_indexes_embeddings_and_histories_are_stored() {
     let dir = copy_of("models/codec-16");
     check(&TestServer::start(dir.path()), "models", "codec-16").await;

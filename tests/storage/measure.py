@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import json
+import multiprocessing
 import os
 import random
 import shutil
@@ -150,6 +151,17 @@ def recovery(rows=1_400_000, changes=20_000):
         print_row(title, f"{state:.0f}", rounds.count, f"{recover(restart):.1f}")
 
 
+def look_up(url, keys, seconds):
+    """Latencies in ms. It runs in a process of its own, where it cannot wait for the mock's interpreter lock."""
+    times = []
+    with connect(url) as connection:
+        for _, key in zip(during(seconds), itertools.cycle(keys), strict=False):
+            start = time.monotonic()
+            connection.execute("SELECT v FROM t WHERE k = %s", [key], prepare=True)
+            times.append((time.monotonic() - start) * 1000)
+    return times
+
+
 def hot(rows=1_500_000, keys=200, seconds=60):
     """Lookups of a few keys by one client, while another upserts 50 times 10 of them a second."""
     print_header("Nodes", "Store", "p99 without writes, ms", "With writes", "Ratio", "Upserts/s")
@@ -157,12 +169,6 @@ def hot(rows=1_500_000, keys=200, seconds=60):
 
     def upsert(n):
         return "INSERT INTO t VALUES " + ", ".join(f"({hot_keys[(10 * n + at) % keys]}, {n}, '')" for at in range(10))
-
-    def look_up(connection, seconds):
-        for _, key in zip(during(seconds), itertools.cycle(hot_keys), strict=False):
-            start = time.monotonic()
-            connection.execute("SELECT v FROM t WHERE k = %s", [key], prepare=True)
-            yield (time.monotonic() - start) * 1000
 
     for nodes, store in itertools.product([1, 3], ["bucket", "local disk"]):
         with server_scope():
@@ -174,10 +180,13 @@ def hot(rows=1_500_000, keys=200, seconds=60):
             )
             with connect(url) as connection:
                 load(connection, rows)
-                list(look_up(connection, 15))
-                idle = p99(look_up(connection, seconds / 4))
+                # Compaction of the load would inflate the baseline.
+                connection.execute("VACUUM FULL")
+            with multiprocessing.get_context("spawn").Pool(1) as client:
+                _, before = (client.apply(look_up, (url, hot_keys, seconds / 4)) for _ in range(2))
                 with writing(url, upsert, 50) as written:
-                    busy = p99(look_up(connection, seconds))
+                    busy = p99(client.apply(look_up, (url, hot_keys, seconds)))
+            idle = p99(before)
             print_row(nodes, store, f"{idle:.2f}", f"{busy:.2f}", f"{busy / idle:.1f}", f"{len(written) * 10 / seconds:.0f}")
 
 
