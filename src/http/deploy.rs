@@ -32,8 +32,18 @@ pub(crate) struct ApplyBody {
     allow_state_loss: bool,
 }
 
+/// Ignoring `?dry_run=true` would apply the files.
+fn refuse_parameters(request: &HttpRequest) -> Result<(), HttpError> {
+    if request.query_string().is_empty() {
+        Ok(())
+    } else {
+        Err(HttpError::bad_request(format!("{} takes no query parameters", request.path())))
+    }
+}
+
 #[utoipa::path(post, path = "/v1/apply", operation_id = "applyDefinitions", summary = "Bring a database to what SQL files define", request_body = ApplyBody, responses((status = 200, description = "A row for each object and statement", body = StatementResult)))]
 pub(crate) async fn apply(request: HttpRequest, payload: web::Payload, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
+    refuse_parameters(&request)?;
     let body = app.body(&request, payload).await?;
     let ApplyBody { files, variables, database, dry_run, prune, allow_state_loss } = query::body(&body)?;
     let sql = ApplyRequest { files, variables, dry_run, prune, allow_state_loss }.to_sql();
@@ -52,6 +62,7 @@ pub(crate) async fn apply(request: HttpRequest, payload: web::Payload, app: web:
 
 #[utoipa::path(get, path = "/v1/definitions", operation_id = "getDefinitions", summary = "All definitions as SQL, without credentials", responses((status = 200, description = "The statements", body = String, content_type = "text/plain")))]
 pub(crate) async fn definitions(request: HttpRequest, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
+    refuse_parameters(&request)?;
     let slot = app.admit().await?;
     let mut session = app.session(&request, None, Vec::new())?;
     let text = app.work(async move {

@@ -32,10 +32,10 @@ pub struct ApplyArgs {
     /// Print what would be kept, rebuilt and lost, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Drop your relations, columns and constraints that the files lack, in the schemas that they use
+    /// Drop the relations, columns and constraints that the files lack, in the schemas that they use
     #[arg(long)]
     prune: bool,
-    /// Rebuild dependents even if they lose state that cannot be recomputed
+    /// Allow the loss of state that cannot be recomputed, and conversions that round values
     #[arg(long)]
     allow_state_loss: bool,
     /// The value of :'NAME'; without =VALUE, that of the environment variable; can be repeated

@@ -7,7 +7,8 @@ import subprocess
 
 import pytest
 import requests
-from harness import ROOT, TIMEOUT, Model, Postgres, Server, sql_blocks
+
+from harness import ROOT, TIMEOUT, Model, Postgres, Server, new_database, sql_blocks
 
 pytestmark = pytest.mark.cluster_sample
 
@@ -37,7 +38,9 @@ PIPELINE = {
 
 
 def cli(url, *arguments, succeeds=True):
-    done = subprocess.run([os.environ["TESTED_PROGRAM"], *arguments, "--url", url], capture_output=True, text=True, timeout=TIMEOUT, check=False)
+    done = subprocess.run(
+        [os.environ["TESTED_PROGRAM"], *arguments, "--url", url], capture_output=True, text=True, timeout=TIMEOUT, check=False
+    )
     assert (done.returncode == 0) == succeeds, done.stderr
     return done.stdout if succeeds else done.stderr
 
@@ -84,7 +87,11 @@ def test_every_kind_of_object_is_dumped_and_applied(server, tmp_path):
 
 def test_the_examples_are_dumped_and_applied(server, broker, tmp_path, folder):
     postgres = Postgres()
-    for database, setup in [("reporting", []), ("shop", sql_blocks("examples/cdc/README.md")), ("library", sql_blocks("examples/retrieval/README.md")[:1])]:
+    for database, setup in [
+        ("reporting", []),
+        ("shop", sql_blocks("examples/cdc/README.md")),
+        ("library", sql_blocks("examples/retrieval/README.md")[:1]),
+    ]:
         postgres.use(database)
         postgres.run(*setup)
     broker.topic(name="purchases")
@@ -101,7 +108,11 @@ def test_only_the_difference_is_made(server):
     assert len(apply(server, PIPELINE)) == 5
     server.run("INSERT INTO items VALUES (1, 10); FLUSH", "CREATE ROLE reader; GRANT SELECT ON listed TO reader")
     assert apply(server, edited(("SELECT id, price", "select /* same */ ID,\\n price"))) == []
-    files = edited(("note text", "note text, tax int DEFAULT 2"), ("id, price FROM", "id, price + tax AS price, note FROM"), ("sum(price)", "sum(price), count(note)"))
+    files = edited(
+        ("note text", "note text, tax int DEFAULT 2"),
+        ("id, price FROM", "id, price + tax AS price, note FROM"),
+        ("sum(price)", "sum(price), count(note)"),
+    )
     plan = apply(server, files, dry_run=True)
     assert {"alter items", "replace listed", "replace total"} <= set(plan) and server.rows("SELECT * FROM total") == [("10",)]
     assert apply(server, files) == plan and apply(server, files) == []
@@ -117,7 +128,10 @@ def test_nothing_is_lost_without_a_flag(server):
     server.run("INSERT INTO items VALUES (1, 10)")
     before = cli(server.url, "dump")
     for files, message in [
-        (edited(("id, price FROM", "id, price::numeric FROM")), "would lose state of materialized view versions"),
+        (edited(("id, price FROM", "id, price::numeric FROM")), "would lose state of materialized view public.versions"),
+        (edited(("SELECT *", "SELECT id")), "would lose state of materialized view public.versions"),
+        (edited(("price int", "price real")), "would lose state of table public.items"),
+        (edited(("id int", "id serial")), "could repeat the values"),
         (edited(("FROM items", "FROM itms")), 'b.sql:1: relation "itms" does not exist'),
         (edited(("SELECT *", "SELEC *")), "a.sql:2: syntax error"),
         (edited(("note text", "note text NOT NULL, more int")), "contains null values"),
@@ -129,6 +143,24 @@ def test_nothing_is_lost_without_a_flag(server):
         assert cli(server.url, "dump") == before
     assert "rebuild versions" in apply(server, edited(("price int", "price numeric")), allow_state_loss=True)
     assert "drop versions" in apply(server, PIPELINE | {"a.sql": ""}, prune=True, allow_state_loss=True)
+
+
+@pytest.mark.parametrize("key", ["serial", "int GENERATED ALWAYS AS IDENTITY"])
+def test_a_rename_keeps_the_sequence_and_the_history(server, key):
+    text = f"CREATE TABLE old (id {key} PRIMARY KEY, v int); CREATE MATERIALIZED VIEW m AS SELECT id, v w FROM history(old)"
+    apply(server, {"a": text})
+    server.run("INSERT INTO old (v) VALUES (1)", "UPDATE old SET v = 2", "ALTER TABLE old RENAME TO new")
+    assert apply(server, {"a": text.replace("old", "new").replace("v w", "v AS w")}) == ["alter new_id_seq"]
+    server.run("INSERT INTO new (v) VALUES (3); FLUSH")
+    assert server.rows("SELECT count(DISTINCT id), count(*) FROM m") == [("2", "3")]
+    assert server.post("/v1/apply?dry_run=true", '{"files": {}}').status_code == 400
+
+
+def test_pg_dump_restores_a_key_under_a_history(server):
+    server.run("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)", "CREATE MATERIALIZED VIEW m AS SELECT * FROM history(t)")
+    url, dump = new_database(server), subprocess.check_output(["pg_dump", server.url])
+    subprocess.run(["psql", url, "-vON_ERROR_STOP=1"], input=dump, check=True)
+    assert b"REVOKE USAGE" not in dump and "PRIMARY KEY" in cli(url, "dump")
 
 
 def test_an_ordinary_user_applies_files_as_editors_save_them(server, folder):

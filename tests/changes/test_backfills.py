@@ -41,7 +41,12 @@ def test_a_replacement_in_the_background_survives_a_kill(server):
 
 
 def test_a_cancelled_replacement_leaves_the_old_view(server):
-    server.run(TABLE, "CREATE MATERIALIZED VIEW v AS SELECT max(id) FROM t", SLOWLY % 10, "CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT min(id) FROM t")
+    server.run(
+        TABLE,
+        "CREATE MATERIALIZED VIEW v AS SELECT max(id) FROM t",
+        SLOWLY % 10,
+        "CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT min(id) FROM t",
+    )
     server.run(f"CANCEL JOBS {server.rows('SHOW JOBS')[0][0]}", f"INSERT INTO t VALUES ({ROWS + 1}); FLUSH")
     assert server.rows("SELECT * FROM v") == [(str(ROWS + 1),)] and server.rows("SHOW JOBS") == []
 

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
+
 from harness import connect, state, texts, until
 
 pytestmark = pytest.mark.cluster_sample
@@ -18,9 +19,18 @@ KEYS = range(12)
 SHAPES = [
     ("SELECT {columns} FROM (SELECT k, v + {c} AS v FROM {a}) q", lambda k, a, _b, c: a[k] + c),
     ("SELECT {columns} FROM (SELECT k, max(v) % ({c} + 2) AS v FROM {a} GROUP BY k) q", lambda k, a, _b, c: a[k] % (c + 2)),
-    ("SELECT {columns} FROM (SELECT x.k, min(x.v + y.v) AS v FROM {a} x JOIN {b} y ON y.k = x.k / 2 GROUP BY x.k) q", lambda k, a, b, _c: a[k] + b[k // 2]),
-    ("SELECT {columns} FROM (SELECT k, max(v) AS v FROM (SELECT k, v FROM {a} UNION ALL SELECT k, v FROM {b}) u GROUP BY k) q", lambda k, a, b, _c: max(a[k], b[k])),
-    ("SELECT {columns} FROM (SELECT k, max(v) OVER (PARTITION BY k % 3) AS v FROM {a}) q", lambda k, a, _b, _c: max(a[j] for j in KEYS if j % 3 == k % 3)),
+    (
+        "SELECT {columns} FROM (SELECT x.k, min(x.v + y.v) AS v FROM {a} x JOIN {b} y ON y.k = x.k / 2 GROUP BY x.k) q",
+        lambda k, a, b, _c: a[k] + b[k // 2],
+    ),
+    (
+        "SELECT {columns} FROM (SELECT k, max(v) AS v FROM (SELECT k, v FROM {a} UNION ALL SELECT k, v FROM {b}) u GROUP BY k) q",
+        lambda k, a, b, _c: max(a[k], b[k]),
+    ),
+    (
+        "SELECT {columns} FROM (SELECT k, max(v) OVER (PARTITION BY k % 3) AS v FROM {a}) q",
+        lambda k, a, _b, _c: max(a[j] for j in KEYS if j % 3 == k % 3),
+    ),
 ]
 COLUMNS = ["k, v", "v, k", "k, v * 2 AS more, v", "'x' AS more, k, v"]
 
@@ -29,7 +39,11 @@ class Pipeline:
     def __init__(self, server, seed):
         self.server, self.random = server, random.Random(seed)
         self.views, self.models, self.tags = [f"m{number}" for number in range(self.random.randint(2, 4))], {}, iter(range(1000))
-        server.run("DROP TABLE IF EXISTS t, orders CASCADE", "CREATE TABLE t (k int PRIMARY KEY, v int, unused int)", "CREATE TABLE orders (k int) APPEND ONLY")
+        server.run(
+            "DROP TABLE IF EXISTS t, orders CASCADE",
+            "CREATE TABLE t (k int PRIMARY KEY, v int, unused int)",
+            "CREATE TABLE orders (k int) APPEND ONLY",
+        )
         server.run(f"INSERT INTO t SELECT k, k, 0 FROM generate_series(0, {KEYS[-1]}) k", *map(self.definition, self.views))
         self.watched = self.random.choice(["t", *self.views])
         server.run(

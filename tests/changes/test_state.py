@@ -3,6 +3,7 @@
 import json
 
 import pytest
+
 from harness import Web, until
 
 pytestmark = pytest.mark.cluster_sample
@@ -37,9 +38,22 @@ def receiver():
 
 
 def test_names_keep_their_meaning(server):
-    server.run("CREATE SCHEMA raw; CREATE TABLE raw.p (price int, n int); CREATE TABLE p (price int)", "INSERT INTO raw.p VALUES (1, 1); INSERT INTO p VALUES (2)")
-    server.run("SET search_path = raw, public", "CREATE VIEW public.v AS SELECT price FROM p", "CREATE MATERIALIZED VIEW public.m AS SELECT price FROM p", "RESET ALL")
-    server.run(*(f"ALTER TABLE raw.p {change}" for change in ["RENAME price TO old_price", "ADD price int DEFAULT 7", "ALTER n TYPE bigint", "RENAME TO q"]))
+    server.run(
+        "CREATE SCHEMA raw; CREATE TABLE raw.p (price int, n int); CREATE TABLE p (price int)",
+        "INSERT INTO raw.p VALUES (1, 1); INSERT INTO p VALUES (2)",
+    )
+    server.run(
+        "SET search_path = raw, public",
+        "CREATE VIEW public.v AS SELECT price FROM p",
+        "CREATE MATERIALIZED VIEW public.m AS SELECT price FROM p",
+        "RESET ALL",
+    )
+    server.run(
+        *(
+            f"ALTER TABLE raw.p {change}"
+            for change in ["RENAME price TO old_price", "ADD price int DEFAULT 7", "ALTER n TYPE bigint", "RENAME TO q"]
+        )
+    )
     server.restart()
     assert column(server, "SELECT price FROM v UNION ALL SELECT price FROM m") == ["1", "1"]
     assert "SELECT old_price AS price FROM" in server.rows("SHOW CREATE VIEW v")[0][1]
@@ -77,7 +91,10 @@ def test_a_change_keeps_history_lookups_and_processing_times(server):
         assert (column(server, "SELECT price FROM versions"), column(server, "SELECT price FROM sold")) == (["10", "99"], ["10"]), change
         assert server.rows("SELECT o.at, p.at FROM orders o, prices p") == times, change
     server.restart()
-    server.run("CREATE OR REPLACE MATERIALIZED VIEW listed AS SELECT id, price + 1 AS price FROM prices", "INSERT INTO orders (id, item) VALUES (2, 1)")
+    server.run(
+        "CREATE OR REPLACE MATERIALIZED VIEW listed AS SELECT id, price + 1 AS price FROM prices",
+        "INSERT INTO orders (id, item) VALUES (2, 1)",
+    )
     assert (column(server, "SELECT price FROM versions"), column(server, "SELECT price FROM sold")) == (["10", "99", "100"], ["10", "99"])
 
 
@@ -112,11 +129,22 @@ def test_a_new_column_costs_no_embedding_and_no_message(server, model, rows):
     server.run("CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT id, CASE id WHEN 7 THEN 'new' ELSE body END AS body FROM t")
     until(lambda: (received, model.texts()), ([{"id": 7, "body": "new"}], ["new"]))
     assert column(server, "SELECT count(*) FROM versions") == [str(rows + 1)]
+    server.run(
+        f"CREATE OR REPLACE MATERIALIZED VIEW vectors AS SELECT openai_embedding({model.options()}, body) AS e FROM v WHERE id <= 200"
+    )
+    assert server.rows("SELECT count(e) FROM vectors") == [("200",)]
 
 
 def test_a_feed_gets_the_difference(server):
-    server.run("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2), (3)", "CREATE MATERIALIZED VIEW v AS SELECT id FROM t WHERE id < 3")
-    server.run("CREATE SUBSCRIPTION s FROM v", "DECLARE c SUBSCRIPTION CURSOR FOR s", "CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT id FROM t WHERE id > 1")
+    server.run(
+        "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2), (3)",
+        "CREATE MATERIALIZED VIEW v AS SELECT id FROM t WHERE id < 3",
+    )
+    server.run(
+        "CREATE SUBSCRIPTION s FROM v",
+        "DECLARE c SUBSCRIPTION CURSOR FOR s",
+        "CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT id FROM t WHERE id > 1",
+    )
     server.run("INSERT INTO t VALUES (4); FLUSH")
     fetched = [server.rows("FETCH 1 FROM c WITH (timeout = '20s')")[0] for _ in range(3)]
     assert sorted(row[:2] for row in fetched) == [("1", "Delete"), ("3", "Insert"), ("4", "Insert")] and fetched[0][2] == fetched[1][2]
@@ -124,7 +152,12 @@ def test_a_feed_gets_the_difference(server):
 
 def test_a_sink_is_replaced(server):
     (old, old_rows), (new, new_rows) = receiver(), receiver()
-    server.run("CREATE TABLE t (id int)", f"CREATE SINK out FROM t {old}", "INSERT INTO t VALUES (1)", f"CREATE OR REPLACE SINK out AS SELECT -id AS id FROM t {new}")
+    server.run(
+        "CREATE TABLE t (id int)",
+        f"CREATE SINK out FROM t {old}",
+        "INSERT INTO t VALUES (1)",
+        f"CREATE OR REPLACE SINK out AS SELECT -id AS id FROM t {new}",
+    )
     server.run("INSERT INTO t VALUES (2)")
     until(lambda: (old_rows, new_rows), ([{"id": 1}], [{"id": -1}, {"id": -2}]))
 
@@ -140,3 +173,62 @@ def test_a_source_is_replaced_under_its_views(server, folder):
     (folder / "b.json").write_text('{"n": 4}\n')
     server.expect("SELECT * FROM total", [("7",)])
     assert server.refusal(source % "n double precision")[0] == "2BP01"
+
+
+def test_a_replaced_source_keeps_its_watermark(server, folder):
+    (folder / "a.json").write_text('{"at": 1}\n{"at": 1}\n{"at": 50}\n')
+    source = f"CREATE OR REPLACE SOURCE s (%s, WATERMARK FOR at AS at) WITH (connector = 'file', path = '{folder}/*.json') FORMAT PLAIN ENCODE JSON"
+    server.run(
+        source % "at int, g int AS at + 1", "CREATE MATERIALIZED VIEW v AS SELECT at, sum(g) FROM s GROUP BY at EMIT ON WINDOW CLOSE"
+    )
+    server.expect("SELECT * FROM v", [("1", "4")])
+    assert "computed differently" in server.refusal(source % "at int, g int AS at + 2")[1]
+    server.run(source % "more int, at int, g int AS at + 1")
+    (folder / "b.json").write_text('{"at": 1}\n{"at": 70}\n')
+    server.expect("SELECT * FROM v ORDER BY at", [("1", "4"), ("50", "51")])
+
+
+def test_an_earlier_watermark_rebuilds_the_dependents(server):
+    server.run(*(f"CREATE TABLE {name} (at int, WATERMARK FOR at AS at) APPEND ONLY" for name in "ab"))
+    server.run("CREATE MATERIALIZED VIEW v AS SELECT at FROM a", "CREATE MATERIALIZED VIEW m AS SELECT at, count(*) FROM v GROUP BY at")
+    server.run("INSERT INTO a VALUES (1), (50); FLUSH")
+    assert server.notices("CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT 1 AS more, at FROM a") == ""
+    server.run("CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT at FROM a UNION ALL SELECT at FROM b", "INSERT INTO b VALUES (1)")
+    assert column(server, "SELECT count FROM m") == ["1", "2"]
+
+
+def test_other_hidden_keys_do_not_reprice_a_temporal_join(server):
+    server.run(
+        *SALES,
+        "CREATE TABLE o (id int PRIMARY KEY, n int, item int); INSERT INTO o VALUES (1, 5, 1)",
+        "CREATE MATERIALIZED VIEW v AS SELECT n, item FROM o",
+    )
+    server.run(
+        "CREATE MATERIALIZED VIEW s AS SELECT n, price FROM v JOIN prices FOR SYSTEM_TIME AS OF proctime() ON item = id",
+        "UPDATE prices SET price = 0",
+    )
+    server.run("CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT n, item, 1 AS more FROM o")
+    assert server.refusal("CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT n, max(item) AS item FROM o GROUP BY n")[0] == "2BP01"
+    assert column(server, "SELECT price FROM s") == ["99"]
+
+
+def test_indexes_have_the_rows_of_a_rewrite_before_its_commit(server):
+    server.run(
+        "CREATE TABLE t (id int PRIMARY KEY, x text UNIQUE, n int); CREATE INDEX ON t (n); INSERT INTO t VALUES (1, 'a', 1), (2, 'A', 2)"
+    )
+    assert server.refusal("ALTER TABLE t ALTER x TYPE text USING lower(x)")[0] == "23505"
+    server.run("BEGIN", "ALTER TABLE t ALTER n TYPE int USING n + 1")
+    assert server.rows("SELECT id FROM t WHERE n = 2") == [("1",)]
+
+
+def test_a_table_beyond_the_limit_of_a_statement_is_truncated(server):
+    server.run(
+        "CREATE TABLE t (id serial PRIMARY KEY, body text)", "CREATE TABLE child (id int REFERENCES t)", "CREATE UNIQUE INDEX ON t ((-id))"
+    )
+    server.run(*["INSERT INTO t (body) SELECT repeat('x', 10000) FROM generate_series(1, 3000)"] * 10, "INSERT INTO child VALUES (1)")
+    server.run("CREATE MATERIALIZED VIEW n AS SELECT count(*) FROM t", "BEGIN; TRUNCATE t CASCADE; ROLLBACK")
+    assert column(server, "SELECT * FROM n") == ["30000"]
+    server.run("BEGIN; TRUNCATE t RESTART IDENTITY CASCADE; INSERT INTO t (body) VALUES ('new'); COMMIT")
+    server.restart()
+    assert server.rows("SELECT *, (SELECT count(*) FROM child) FROM t, n") == [("1", "new", "1", "0")]
+    assert server.refusal("INSERT INTO child VALUES (2)")[0] == "23503"

@@ -230,8 +230,14 @@ impl Operator for LateRowFilter {
     }
 
     fn supply(&mut self, StateRows { rows, .. }: StateRows, _cx: &mut OpContext) -> Result<()> {
+        // A replaced source may have its column at another position.
+        let is_only = self.columns.len() == 1;
         for (position, time) in integers(rows.column(0))?.values().iter().zip(integers(rows.column(1))?.values()) {
-            for column in self.columns.iter_mut().filter(|column| column.plan.position as i64 == *position) {
+            for column in self
+                .columns
+                .iter_mut()
+                .filter(|column| if is_only { *time >= column.time } else { column.plan.position as i64 == *position })
+            {
                 column.was_reset = column.unit_check.as_ref().map_or(Ok(false), |check| check.has_wrong_unit(*time))?;
                 column.time = if column.was_reset { UNKNOWN } else { *time };
                 column.saved = *time;

@@ -31,7 +31,9 @@ pub(super) fn role_oid(catalog: &Catalog, name: &str) -> i32 {
 /// `aclitem[]`, as text; NULL: nothing was granted or revoked.
 pub(super) fn acl(catalog: &Catalog, object: &PrivilegeObject) -> ScalarValue {
     let owner = catalog.owner_of(object).unwrap_or(ROOT);
-    catalog.grants.get(object).map_or(ScalarValue::Null, |privileges| acl_items(owner, catalog.applicable_privileges(object), privileges))
+    // NULL would say that only its owner may use the default schema.
+    let is_listed = catalog.grants.contains_key(object) || matches!(object, PrivilegeObject::Schema(name) if name == "public");
+    if is_listed { acl_items(owner, catalog.applicable_privileges(object), &catalog.privileges(object)) } else { ScalarValue::Null }
 }
 
 /// `acldefault`: what an object of a kind has before any GRANT or REVOKE.

@@ -86,7 +86,7 @@ pub(crate) async fn run(
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
     let is_temporary = |step: &DdlStep| {
-        matches!(step, DdlStep::Lock(_)) || matches!(step, DdlStep::Clear(dml) if session.check_table_writable(dml.relation, "").is_ok())
+        matches!(step, DdlStep::Lock(_)) || matches!(step, DdlStep::Clear(dml, _) if session.check_table_writable(dml.relation, "").is_ok())
     };
     if ddl.steps.is_empty() || !ddl.steps.iter().all(is_temporary) {
         session.check_writable(if ddl.tag == "SELECT" { "CREATE TABLE AS" } else { &ddl.tag })?;
@@ -135,14 +135,14 @@ impl<'a> DdlRun<'a> {
             commit::fail_point("statement")?;
             match step {
                 DdlStep::Lock(_) => {}
-                DdlStep::Load(_) | DdlStep::Fill(_) | DdlStep::Clear(_) | DdlStep::Validate { .. } if is_dry_run => {}
+                DdlStep::Load(_) | DdlStep::Fill(_) | DdlStep::Clear(..) | DdlStep::Validate { .. } if is_dry_run => {}
                 DdlStep::Create(create) => Box::pin(self.create(create)).await?,
                 DdlStep::CreateIndex(index) => Box::pin(self.create_index(index)).await?,
                 DdlStep::Change(change) => Box::pin(self.change(change.clone())).await?,
                 DdlStep::Drop { relations, cascade } => Box::pin(self.drop(relations, *cascade)).await?,
                 DdlStep::Load(load) => self.loaded = Box::pin(self.load(self.new_table, load)).await?,
                 DdlStep::Fill(dml) => Box::pin(self.change_all_rows(dml, true)).await?,
-                DdlStep::Clear(dml) => Box::pin(self.change_all_rows(dml, false)).await?,
+                DdlStep::Clear(dml, graph) => Box::pin(self.truncate(dml, graph.as_deref())).await?,
                 DdlStep::Validate { table, rule } => Box::pin(self.validate(*table, rule)).await?,
                 DdlStep::DropAtCommit => self.session.transaction.dropped_at_commit.push(self.new_table),
                 DdlStep::Replace(replace) => Box::pin(self.replace(replace)).await?,

@@ -7,16 +7,18 @@ use crate::write::{commit, constraints, statement};
 use arrow::array::{Array, RecordBatch};
 use arrow::compute::concat_batches;
 use eddyline_expr::assignment::assign;
-use eddyline_protocol::Relation;
 use eddyline_protocol::constraint::OnDuplicate;
 use eddyline_protocol::control::DmlChanges;
+use eddyline_protocol::{FragmentGraph, Relation};
 use eddyline_serving::QueryRun;
 use eddyline_serving::reader::RelationReader;
 use eddyline_serving::write::conflict::{self, InsertRequest};
 use eddyline_serving::write::constraints::{ResolvedForeignKey, check_rows, check_unique, contains_nulls, not_unique, violation};
 use eddyline_serving::write::keys::KeySpec;
 use eddyline_serving::write::rows::fitted;
-use eddyline_sql::statement::{DmlStatement, TableLoad, ValidationRule};
+use eddyline_sql::statement::{
+    CreateRelation, DmlStatement, NEW_RELATION, ReplaceRelations, ReplacementDefinition, TableLoad, ValidationRule,
+};
 use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Chunk, Error, ObjectId, Result, SqlState};
 use futures::TryStreamExt;
@@ -25,6 +27,8 @@ use std::sync::Arc;
 
 /// Bytes of a new table that are written at a time.
 const LOAD_BYTES: usize = 32 << 20;
+/// No statement can buffer the rows of this many stored bytes.
+const LARGE_TABLE_BYTES: u64 = 256 << 20;
 
 impl DdlRun<'_> {
     /// Writes the rows of a query into a staged table, and counts them.
@@ -99,6 +103,23 @@ impl DdlRun<'_> {
             return constraints::collect_enforced(self.session, vec![(table, done.changes)], self.cancel).await;
         }
         if done.changes.is_empty() { Ok(()) } else { constraints::collect(self.session, &table, &done.changes) }
+    }
+
+    /// Deletes a table's rows, which keeps its ID and its past. If they are too many, an empty table with this plan replaces it.
+    pub(super) async fn truncate(&mut self, dml: &DmlStatement, graph: Option<&FragmentGraph>) -> Result<()> {
+        let Some(graph) = graph else { return self.change_all_rows(dml, false).await };
+        let old = self.relation(dml.relation)?;
+        let version = self.session.frontend.serving().store().snapshot().version().clone();
+        if version.files().filter_map(|file| Some(file.size_of(file.part(old.table?)?).bytes)).sum::<u64>() < LARGE_TABLE_BYTES {
+            match self.change_all_rows(dml, false).await {
+                Err(error) if error.sqlstate() == SqlState::OUT_OF_MEMORY => {}
+                done => return done,
+            }
+        }
+        let mut empty = Relation { id: NEW_RELATION, table: graph.materialized(), ..Relation::clone(&old) };
+        empty.columns.iter_mut().for_each(|column| column.history.clear());
+        let successor = ReplacementDefinition::Table(Box::new(CreateRelation::new(empty, Some(graph.clone()))), None);
+        self.replace(&ReplaceRelations { relations: self.session.catalog().with_dependents([old.id]), successor }).await
     }
 
     /// Checks all rows of a table.

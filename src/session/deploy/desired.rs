@@ -3,10 +3,10 @@
 use crate::outcome::Notice;
 use crate::run::run_text;
 use crate::session::Session;
-use eddyline_protocol::Catalog;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::staging::StagingOwner;
+use eddyline_protocol::{Catalog, Relation};
 use eddyline_serving::CancelToken;
 use eddyline_sql::deploy::{ApplyRequest, DefinedName, DefinitionReader, FileStatement, ObjectDefinition, StatementRole, check_variables};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
@@ -136,6 +136,8 @@ pub(super) struct DesiredObjects<'a> {
     pub objects: Vec<DesiredObject<'a>>,
     /// Relations that they read and do not define.
     pub external: BTreeSet<ObjectId>,
+    /// Each with its table.
+    pub owned_sequences: Vec<(Arc<Relation>, Arc<Relation>)>,
     pub notices: Vec<Notice>,
 }
 
@@ -151,7 +153,9 @@ impl<'a> DesiredObjects<'a> {
         let origins = define_all(session, statements, cancel).await?;
         let catalog = session.catalog();
         let reader = DefinitionReader { catalog: &catalog, database: session.database() };
-        let mut desired = DesiredObjects { objects: Vec::new(), external: BTreeSet::new(), notices: Vec::new() };
+        let with_table = |sequence: &Arc<Relation>| Some((sequence.clone(), catalog.relations.get(&sequence.owning_table()?)?.clone()));
+        let owned_sequences = origins.keys().filter_map(|id| catalog.relations.get(id)).filter_map(with_table).collect();
+        let mut desired = DesiredObjects { owned_sequences, objects: Vec::new(), external: BTreeSet::new(), notices: Vec::new() };
         for origin in statements {
             desired
                 .objects

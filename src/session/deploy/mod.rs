@@ -6,7 +6,6 @@
 mod desired;
 mod reconcile;
 
-use crate::ddl::replace::check_losses;
 use crate::run::admin::CommandOutput;
 use crate::run::run_text;
 use crate::session::Session;
@@ -57,14 +56,18 @@ async fn passes(
     let mut plan = Reconciliation::new(session, request.prune, cancel).run(statements, &desired).await?;
     drop(dry_run);
     session.transaction.staging = None;
-    if let Some(error) = check_losses(&plan.effects).err().filter(|_| !allows_loss) {
+    if let Some(error) = plan.check_losses().err().filter(|_| !allows_loss) {
         if !request.dry_run {
-            return Err(error.with_hint("Keep what they read unchanged, or pass --allow-state-loss."));
+            return Err(error);
         }
         plan.notices.push(crate::Notice::warning("01000", format!("{}, so it needs --allow-state-loss", error.message())));
     }
     if !request.dry_run && plan.has_changes() {
         plan = Reconciliation::new(session, request.prune, cancel).run(statements, &desired).await?;
+        // The rows may have forced further rebuilds.
+        if !allows_loss {
+            plan.check_losses()?;
+        }
     }
     Ok(plan.into_output())
 }

@@ -42,13 +42,24 @@ impl PlanRow {
 #[derive(Default)]
 pub(super) struct ApplyPlan {
     rows: Vec<PlanRow>,
-    pub effects: Vec<ObjectEffect>,
     pub notices: Vec<Notice>,
 }
 
 impl ApplyPlan {
     pub fn has_changes(&self) -> bool {
         self.rows.iter().any(|row| ![KEEP, SKIP].contains(&row.action))
+    }
+
+    /// Refuses every loss but that of what is dropped on request.
+    pub fn check_losses(&self) -> Result<()> {
+        let losers = || self.rows.iter().filter(|row| row.action != "drop" && !row.lost.is_empty());
+        let names: Vec<_> = losers().map(|row| format!("{} {}", row.kind, row.name)).collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        Err(Error::user(SqlState::DEPENDENT_OBJECTS, format!("the change would lose state of {}", names.join(", ")))
+            .with_detail(losers().map(|row| format!("{} would lose {}.", row.name, row.lost.join(" and "))).collect::<Vec<_>>().join("\n"))
+            .with_hint("--dry-run shows the plan, and --allow-state-loss allows it."))
     }
 
     pub fn into_output(self) -> CommandOutput {
@@ -86,6 +97,7 @@ impl<'a> Reconciliation<'a> {
                 self.run_as_written(scoped, PlanRow { action: "create", kind, name: name.clone(), ..PlanRow::default() }).await?;
             }
         }
+        self.adopt_sequences(desired).await?;
         let unwanted = self.unwanted(statements, desired)?;
         // They may stand in the way of a change. Others have dependents until those are changed.
         let unwanted = self.drop_unused(unwanted).await?;
@@ -110,6 +122,28 @@ impl<'a> Reconciliation<'a> {
         }
         self.set_attributes(statements).await?;
         Ok(self.plan)
+    }
+
+    /// A column's sequence is known by its column: a new one would repeat the values that exist.
+    async fn adopt_sequences(&mut self, desired: &DesiredObjects<'_>) -> Result<()> {
+        for (wanted, table) in &desired.owned_sequences {
+            let catalog = self.session.catalog();
+            let Some((start, (_, column))) = wanted.sequence.as_ref().and_then(|of| Some((of.start, of.owner.as_ref()?))) else { continue };
+            let table = catalog.find_any(&table.schema_name, &table.name).filter(|table| table.position_of(column).is_some());
+            let Some(table) = table.filter(|_| catalog.find_any(&wanted.schema_name, &wanted.name).is_none()) else { continue };
+            let owner = Some((table.id, column.clone()));
+            if let Some(old) = catalog.relations.values().find(|old| old.sequence.as_ref().is_some_and(|of| of.owner == owner)) {
+                let sql = format!("ALTER SEQUENCE {} RENAME TO {}", old.qualified_name(), crate::run::copy::quoted(&wanted.name));
+                self.execute(PlanRow::new("alter", &ObjectDefinition::named(wanted), &sql)).await.map_err(Error::without_position)?;
+            } else if start == 1 {
+                return Err(Error::unsupported(format!(
+                    "a new sequence could repeat the values of column {column} of {}",
+                    table.qualified_name()
+                ))
+                .with_hint("Define it with START WITH above them."));
+            }
+        }
+        Ok(())
     }
 
     fn steps(&self, object: &DesiredObject<'_>) -> Result<Vec<MigrationStep>> {
@@ -145,8 +179,13 @@ impl<'a> Reconciliation<'a> {
         let variables = &mut self.session.variables;
         variables.restore(object.origin.settings.clone());
         variables.set("search_path", "public")?;
-        variables.set("timezone", "UTC")?;
-        let lost = Vec::from_iter((step.action == "drop" && step.sql.contains(" DROP COLUMN ")).then(|| "the column's values".to_owned()));
+        // The plan is checked as a whole before it is committed.
+        variables.set("allow_state_loss", "on")?;
+        // A definition names its zone unless that is UTC.
+        if step.action != "alter" {
+            variables.set("timezone", "UTC")?;
+        }
+        let lost = Vec::from_iter(step.loses.map(String::from));
         self.execute(PlanRow { lost, ..PlanRow::new(step.action, &object.definition, &step.sql) })
             .await
             .map_err(|error| object.origin.located(error))
@@ -190,7 +229,6 @@ impl<'a> Reconciliation<'a> {
             };
             self.plan.rows.push(PlanRow { action, kind: kind.name(), name, lost, reason, statement: statement.unwrap_or_default() });
         }
-        self.plan.effects.extend(effects);
         Ok(())
     }
 

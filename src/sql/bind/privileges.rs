@@ -162,7 +162,7 @@ fn check_step(binder: &Binder<'_>, step: &DdlStep, ddl: &DdlStatement) -> Result
             check_member(binder, owner)
         }
         DdlStep::Change(change) => check_change(binder, change),
-        DdlStep::Clear(dml) => check_dml(binder, dml),
+        DdlStep::Clear(dml, _) => check_dml(binder, dml),
         DdlStep::Fill(dml) => check_numbered(binder, dml.relation, &dml.numbered),
         DdlStep::Replace(replace) => replace.relations.first().map_or(Ok(()), |old| binder.check_relation_owner(*old)),
         // Their relations were checked when they were looked up, or with the step that they serve.

@@ -42,8 +42,8 @@ pub enum DdlStep {
     Load(Box<TableLoad>),
     /// Fills new columns: an UPDATE of all rows.
     Fill(Box<DmlStatement>),
-    /// TRUNCATE: a DELETE of all rows that foreign keys do not act on.
-    Clear(Box<DmlStatement>),
+    /// TRUNCATE: a DELETE of all rows that foreign keys do not act on. With the table's plan, if an empty table can take its place.
+    Clear(Box<DmlStatement>, Option<Box<eddyline_protocol::FragmentGraph>>),
     /// Checks all rows of a table.
     #[allow(missing_docs)]
     Validate { table: ObjectId, rule: ValidationRule },
@@ -89,8 +89,8 @@ pub enum ReplacementDefinition {
     Statement(Box<ParsedStatement>),
     /// A staged relation that was built in the background.
     Staged(ObjectId),
-    /// A table with other types or another key, and its rows.
-    Table(Box<CreateRelation>, Box<TableLoad>),
+    /// A table with other types or another key, and its rows. TRUNCATE has none.
+    Table(Box<CreateRelation>, Option<Box<TableLoad>>),
 }
 
 /// A relation to be created.

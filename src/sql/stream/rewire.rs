@@ -32,6 +32,7 @@ type RewireResult<T> = Result<T, RewireObstacle>;
 /// A table, materialized view or index, as the plans of its readers know it.
 #[derive(Clone, Copy)]
 pub struct StoredInput<'a> {
+    catalog: &'a Catalog,
     relation: &'a Relation,
     table: &'a TableDesc,
     output: FragmentId,
@@ -41,7 +42,21 @@ impl<'a> StoredInput<'a> {
     /// `None` for a relation without rows.
     pub fn of(catalog: &'a Catalog, id: ObjectId) -> Option<Self> {
         let relation = catalog.relations.get(&id)?;
-        Some(StoredInput { relation, table: catalog.rows_table(relation)?, output: catalog.output_of(id)? })
+        Some(StoredInput { catalog, relation, table: catalog.rows_table(relation)?, output: catalog.output_of(id)? })
+    }
+
+    /// What holds the watermark of a column back: the inputs that have one, and the delays.
+    fn watermark_limits(&self, column: usize) -> BTreeSet<String> {
+        let inputs = self.relation.depends_on.iter().filter_map(|id| self.catalog.relations.get(id));
+        let inputs = inputs.filter(|input| !input.watermarked_columns().is_empty()).map(|input| input.qualified_name());
+        let operators = self.catalog.jobs.get(&self.relation.id.into()).into_iter().flat_map(|job| job.graph.operators());
+        let published = operators.filter_map(|kind| if let OperatorKind::DeriveWatermarks(all) = kind { Some(all) } else { None }).last();
+        let terms = published
+            .into_iter()
+            .flatten()
+            .filter(|watermark| watermark.origin as usize == column)
+            .flat_map(|watermark| &watermark.bound.0);
+        inputs.chain(terms.map(|term| format!("{:?}", term.steps))).collect()
     }
 
     /// `None` if rows may repeat.
@@ -157,6 +172,8 @@ impl InputRewirer<'_> {
                 for mut watermark in std::mem::take(adopted) {
                     let column = self.column(watermark.bound.0[0].origin as usize)?;
                     self.require(published.contains(&column) || !are_used, "has lost a watermark")?;
+                    let limits = self.old.watermark_limits(watermark.bound.0[0].origin as usize);
+                    self.require(!are_used || self.new.watermark_limits(column).is_subset(&limits), "has a watermark that may be earlier")?;
                     watermark.bound.0[0].origin = column as u32;
                     watermark.label.iter_mut().for_each(|label| label.column = column);
                     adopted.extend(published.contains(&column).then_some(watermark));

@@ -42,7 +42,8 @@ impl DdlRun<'_> {
             return Err(Error::user(SqlState("55006"), format!("job {} is already replacing \"{}\"", other.id, old.name))
                 .with_hint("Use WAIT or CANCEL JOBS first."));
         }
-        let successor = self.bind_successor(&ReplacementCatalogs::new(self.session.catalog(), replace), &old, Some(&replace.successor))?;
+        let successor =
+            self.bind_successor(&ReplacementCatalogs::new(self.session.catalog(), replace, true), &old, Some(&replace.successor))?;
         let replaces = Some(PendingReplacement { old: old.id, allows_loss: self.session.variables.is_on("allow_state_loss") });
         let transaction = random::next_u64();
         let mut new = create::new_relation(self.session, &successor)?;

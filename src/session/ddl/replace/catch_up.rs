@@ -6,6 +6,7 @@ use crate::session::Session;
 use crate::write::commit;
 use eddyline_connect::{has_backlog, is_paused, offset_position};
 use eddyline_env::clock;
+use eddyline_protocol::OperatorKind;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_protocol::replacement::{AcceptedChanges, InputDifference};
@@ -14,6 +15,7 @@ use eddyline_serving::CancelToken;
 use eddyline_serving::system::SourceRow;
 use eddyline_sql::rewire::RewireObstacle;
 use eddyline_sql::statement::CreateRelation;
+use eddyline_store::ScanOptions;
 use eddyline_store::difference::TableDifference;
 use eddyline_types::{Error, JobId, ObjectId, Result, SqlState};
 use futures::TryStreamExt;
@@ -143,6 +145,7 @@ pub(crate) async fn before_commit(session: &Session, cancel: &CancelToken) -> Re
 pub(super) async fn check_differences(
     session: &Session,
     pairs: &[(ObjectId, ObjectId)],
+    reader: ObjectId,
     differences: Vec<InputDifference>,
     cancel: &CancelToken,
 ) -> Result<std::result::Result<(), RewireObstacle>> {
@@ -158,7 +161,73 @@ pub(super) async fn check_differences(
             }
         }
     }
+    let catalog = session.view.stored();
+    let remembers_rows = |id: &ObjectId| {
+        let Some(job) = catalog.jobs.get(&(*id).into()) else { return false };
+        job.graph.fragments.iter().any(|fragment| matches!(fragment.head, FragmentHead::TemporalJoin(_)))
+            || job.graph.operators().any(|kind| matches!(kind, OperatorKind::History(_)))
+    };
+    for difference in differences.iter().filter(|_| catalog.with_dependents([reader]).iter().any(remembers_rows)) {
+        if changes_hidden_keys(session, difference, cancel).await? {
+            return Ok(Err(RewireObstacle::new("unchanged rows of its input get other keys")));
+        }
+    }
     Ok(Ok(()))
+}
+
+/// Whether some rows would be retracted and inserted only because their hidden keys differ.
+async fn changes_hidden_keys(session: &Session, difference: &InputDifference, cancel: &CancelToken) -> Result<bool> {
+    let catalog = session.view.stored();
+    let [old, _] = &difference.sides;
+    let view = catalog.relations.values().find(|of| of.table == Some(old.table) && of.kind == RelationKind::MaterializedView);
+    let is_hidden = |at: &usize| view.zip(old.columns[*at]).is_some_and(|(view, column)| view.columns[column].hidden);
+    let (hidden, visible): (Vec<_>, Vec<_>) = (0..old.columns.len()).partition(is_hidden);
+    if hidden.is_empty() {
+        return Ok(false);
+    }
+    commit::flush(session, cancel).await?;
+    let snapshot = session.frontend.serving().store().snapshot();
+    // For each set of columns: how many retractions an insert could make up for.
+    let mut exchanged = [0; 3];
+    for (positions, count) in [hidden, visible, (0..old.columns.len()).collect()].into_iter().zip(&mut exchanged) {
+        if positions.is_empty() {
+            continue;
+        }
+        let mut sides = difference.sides.clone();
+        sides.iter_mut().for_each(|side| side.columns = positions.iter().map(|at| side.columns[*at]).collect());
+        let mut changes = TableDifference::of_committed(&snapshot, &sides)?.changes();
+        let mut by_sign = [0; 2];
+        while let Some(chunk) = cancel.race(changes.try_next()).await? {
+            (0..chunk.num_rows()).for_each(|row| by_sign[usize::from(chunk.weight(row) > 0)] += chunk.weight(row).abs());
+        }
+        *count = by_sign[0].min(by_sign[1]);
+    }
+    let [keys, values, rows] = exchanged;
+    Ok(keys > 0 && rows > values)
+}
+
+/// Waits for the embeddings of a new view while fewer and fewer are missing. Warns if some remain.
+pub(super) async fn embed_backlog(session: &Session, id: ObjectId, cancel: &CancelToken) -> Result<Option<Notice>> {
+    let Some(graph) = session.frontend.catalog().jobs.get(&id.into()).map(|job| job.graph.clone()) else { return Ok(None) };
+    let waiting: Vec<_> =
+        graph.operators().filter_map(|kind| if let OperatorKind::Embed(node) = kind { Some(node.waiting) } else { None }).collect();
+    for table in waiting {
+        let mut fewest = (usize::MAX, clock::now());
+        while fewest.0 > 0 {
+            let start = clock::now();
+            commit::flush(session, cancel).await?;
+            let snapshot = session.frontend.serving().store().snapshot();
+            let rows = snapshot.scan(table, snapshot.committed(table), ScanOptions { columns: Some(vec![0]), ..ScanOptions::default() });
+            let missing = cancel.race(rows.try_fold(0, |count, rows| std::future::ready(Ok(count + rows.num_rows())))).await?;
+            if missing < fewest.0 {
+                fewest = (missing, clock::now());
+            } else if fewest.1.elapsed() > STALL_TIMEOUT {
+                return Ok(Some(Notice::warning("01000", format!("{missing} rows of the replacement have no embedding yet"))));
+            }
+            clock::sleep(POLL_INTERVAL + start.elapsed() * 4).await;
+        }
+    }
+    Ok(None)
 }
 
 /// Lets a replaced sink deliver the changes from before its successor's backfill. Warns if it cannot.
@@ -168,6 +237,7 @@ pub(super) async fn drain_sink(session: &Session, old: &Relation, cancel: &Cance
     };
     commit::flush(session, cancel).await?;
     let mut end = None;
+    let start = clock::now();
     loop {
         let sinks = session.frontend.refreshed_system().await.sinks();
         let Some(sink) = sinks.iter().find(|sink| sink.job == old.id.into()) else { return Ok(None) };
@@ -175,6 +245,10 @@ pub(super) async fn drain_sink(session: &Session, old: &Relation, cancel: &Cance
         if left == 0 || sink.error.is_some() || sink.is_stopped || is_paused(spec) {
             return Ok((left > 0)
                 .then(|| Notice::warning("01000", format!("sink \"{}\" drops {left} changes that it has not delivered", old.name))));
+        }
+        if old.target_table().is_some_and(|table| session.transaction.exclusive.contains(&table)) && start.elapsed() > PAUSE {
+            let message = format!("sink \"{}\" cannot deliver its last changes, because this transaction has locked its table", old.name);
+            return Err(Error::user(SqlState::OBJECT_IN_USE, message).with_hint("Alter the table in a transaction of its own."));
         }
         cancel.check()?;
         clock::sleep(POLL_INTERVAL).await;

@@ -33,16 +33,19 @@ pub(super) struct ReplacementCatalogs {
     /// The relation that the statement names.
     root: ObjectId,
     is_rewrite: bool,
+    /// A kept index has the old rows until the commit, so later statements must not read it. After TRUNCATE, a new one costs nothing.
+    rebuilds_indexes: bool,
 }
 
 impl ReplacementCatalogs {
-    pub fn new(before: Arc<Catalog>, replace: &ReplaceRelations) -> Self {
+    pub fn new(before: Arc<Catalog>, replace: &ReplaceRelations, is_autocommit: bool) -> Self {
         ReplacementCatalogs {
             after: eddyline_sql::catalog_without(&before, &replace.relations),
             loosened: Catalog::clone(&before),
             before,
             successors: BTreeMap::new(),
             root: replace.relations[0],
+            rebuilds_indexes: !is_autocommit || matches!(replace.successor, ReplacementDefinition::Table(_, None)),
             is_rewrite: matches!(replace.successor, ReplacementDefinition::Table(..)),
         }
     }
@@ -149,6 +152,9 @@ impl ReplacementCatalogs {
             let message = format!("cannot rewrite the table: sink {} writes into it", old.name);
             return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint("Drop the sink first, then create it again."));
         }
+        if old.index.as_ref().is_some_and(|index| index.details.is_unique || self.rebuilds_indexes) && !old.is_retired() {
+            return Ok(Err(RewireObstacle::new("its rows are needed before the commit")));
+        }
         let job = self.before.jobs.get(&old.id.into());
         if old.query.is_none() {
             if old.function.is_some() {
@@ -192,6 +198,14 @@ impl ReplacementCatalogs {
         let is_same_data = old.spec.as_ref().zip(new.spec.as_ref()).is_some_and(|(old, new)| eddyline_connect::has_same_offsets(old, new));
         if !is_same_data {
             return Err(RewireObstacle::new(format!("source \"{}\" reads other data", old.name)));
+        }
+        let differs = |column: &&ColumnDef| new.position_of(&column.name).is_some_and(|at| new.columns[at].generated != column.generated);
+        if let Some(column) = old.columns.iter().find(differs) {
+            return Err(RewireObstacle::new(format!("column \"{}\" of \"{}\" is computed differently", column.name, old.name)));
+        }
+        let event_time = |of: &Relation| of.time.watermark.as_ref().map(|watermark| of.columns[watermark.column].name.clone());
+        if event_time(old) != event_time(new) && job.graph.uses_watermarks(&relation) {
+            return Err(RewireObstacle::new(format!("\"{}\" has its watermark on another column", old.name)));
         }
         check_running(job)?;
         let is_same = replanned.relation.schema() == relation.schema() && replanned.relation.time == relation.time;

@@ -74,7 +74,7 @@ pub(crate) struct Redefinition {
 }
 
 /// Refuses the loss of state in relations that the statement does not name.
-pub(crate) fn check_losses(effects: &[ObjectEffect]) -> Result<()> {
+fn check_losses(effects: &[ObjectEffect]) -> Result<()> {
     let losers = || effects.iter().filter(|effect| effect.action == ObjectAction::Rebuild && !effect.lost.is_empty());
     let names: Vec<String> = losers().map(|effect| format!("{} {}", effect.kind.name(), effect.name)).collect();
     if names.is_empty() {
@@ -133,7 +133,7 @@ impl DdlRun<'_> {
     async fn swap(&mut self, replace: &ReplaceRelations) -> Result<Vec<ObjectEffect>> {
         let before = self.session.catalog();
         let is_dry_run = self.session.view.is_dry_run();
-        let mut catalogs = ReplacementCatalogs::new(before.clone(), replace);
+        let mut catalogs = ReplacementCatalogs::new(before.clone(), replace, self.is_autocommit);
         let mut effects = Vec::new();
         let mut pairs = Vec::new();
         let mut rewired = Vec::new();
@@ -150,7 +150,7 @@ impl DdlRun<'_> {
                 };
                 if let (Ok(plan), false) = (&kept, is_dry_run) {
                     let differences = catalogs.differences(plan);
-                    kept = catch_up::check_differences(self.session, &pairs, differences, self.cancel).await?.and(kept);
+                    kept = catch_up::check_differences(self.session, &pairs, old.id, differences, self.cancel).await?.and(kept);
                 }
                 match kept {
                     Ok(kept) => {
@@ -160,6 +160,10 @@ impl DdlRun<'_> {
                     }
                     Err(obstacle) => (effect.action, effect.reason) = (ObjectAction::Rebuild, obstacle.reason),
                 }
+            }
+            // A script of pg_dump creates its views, loads the rows, and only then adds primary keys.
+            if !self.session.variables.is_on("check_function_bodies") && old.definition.ends_with("WITH NO DATA") {
+                effect.lost.clear();
             }
             effects.push(effect);
             if !is_dry_run {
@@ -232,10 +236,13 @@ impl DdlRun<'_> {
         }
         if let Some(ReplacementDefinition::Table(_, load)) = definition {
             constraints::check_deferred(self.session, Some(old.id), self.cancel).await?;
-            self.load(id, load).await?;
+            if let Some(load) = load {
+                self.load(id, load).await?;
+            }
             self.session.transaction.forget(old.id);
         }
         catch_up::read_backlog(&self.session.frontend, id, self.cancel).await?;
+        self.notices.extend(catch_up::embed_backlog(self.session, id, self.cancel).await?);
         self.notices.extend(catch_up::drain_sink(self.session, old, self.cancel).await?);
         Ok(id)
     }

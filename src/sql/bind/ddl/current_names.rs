@@ -38,6 +38,18 @@ pub fn with_current_names(relation: &Relation, catalog: &Catalog, database: &str
     Some(Relation { definition: printer.definition(relation, &query)?, query: Some(query), inputs: Vec::new(), ..relation.clone() })
 }
 
+/// Whether a query, on the default search path, has the plan of a relation's own.
+pub(super) fn has_plan_of(query: &str, relation: &Relation, catalog: &Catalog, database: &str) -> bool {
+    let option = ViewOptions::of(relation).search_path;
+    let plan = |text: &str, schema: &str, inputs: DependencyNames| {
+        let printer = DefinitionPrinter { catalog, database, path: stored_names::search_path(schema, option.as_deref()), inputs, text };
+        let (plan, mentions) = on_big_stack(|| printer.plan(text, printer.inputs.clone()))?;
+        Some((plan, Vec::from_iter(mentions.into_iter().map(|(_, id)| id))))
+    };
+    let own = relation.query.as_ref().and_then(|text| plan(text, &relation.schema_name, DependencyNames::of(relation, catalog)));
+    own.is_some() && own == plan(query, eddyline_protocol::catalog::DEFAULT_SCHEMA, DependencyNames::default())
+}
+
 /// Replaces a range of bytes.
 type TextEdit = (Range<usize>, String);
 

@@ -1,9 +1,10 @@
 //! TRUNCATE: deletes all rows of tables that no other table references.
 
 use crate::bind::{Binder, dml};
-use crate::statement::{BoundStatement, DdlStatement, DdlStep};
+use crate::statement::{BoundStatement, DdlStatement, DdlStep, NEW_RELATION};
 use eddyline_protocol::Relation;
 use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_protocol::sequence::Sequence;
 use eddyline_types::{Error, Result};
 use sqlparser::ast;
@@ -30,7 +31,13 @@ pub(crate) fn bind(binder: &Binder<'_>, truncate: &ast::Truncate) -> Result<Boun
     tables.dedup_by_key(|table| table.id);
     let mut steps: Vec<DdlStep> = tables.iter().map(|table| DdlStep::Lock(table.id)).collect();
     for table in &tables {
-        steps.push(DdlStep::Clear(Box::new(dml::delete_all(binder, table)?)));
+        // A connector's offsets and a sink's position belong to the table.
+        let is_replaceable = catalog.codec >= ONLINE_CHANGES
+            && table.spec.is_none()
+            && catalog.dependents(table.id).all(|sink| sink.target_table() != Some(table.id));
+        let empty = Relation { id: NEW_RELATION, table: Some(crate::stream::MAIN_TABLE), ..Relation::clone(table) };
+        let graph = is_replaceable.then(|| crate::stream::table::plan_table(binder, &empty).ok()).flatten();
+        steps.push(DdlStep::Clear(Box::new(dml::delete_all(binder, table)?), graph.map(Box::new)));
         if !matches!(truncate.identity, Some(ast::TruncateIdentityOption::Restart)) {
             continue;
         }
@@ -41,5 +48,7 @@ pub(crate) fn bind(binder: &Binder<'_>, truncate: &ast::Truncate) -> Result<Boun
             steps.push(DdlStep::Change(CatalogChange::SetSequence { relation: id, from: Box::new(from), to }));
         }
     }
+    // A replacement gives sequences another owner.
+    steps.sort_by_key(|step| matches!(step, DdlStep::Clear(..)));
     Ok(DdlStatement { notices, ..DdlStatement::new("TRUNCATE TABLE", steps) }.into())
 }

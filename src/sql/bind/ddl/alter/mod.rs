@@ -262,7 +262,7 @@ impl AlterTableBinder<'_, '_> {
         table.columns.iter_mut().for_each(|column| column.history.clear());
         let load = dml::converted_rows(self.binder, self.old, &Arc::new(table.clone()), &self.conversions)?;
         let graph = plan_table(self.binder, &table)?;
-        let successor = ReplacementDefinition::Table(Box::new(CreateRelation::new(table, Some(graph))), Box::new(load));
+        let successor = ReplacementDefinition::Table(Box::new(CreateRelation::new(table, Some(graph))), Some(Box::new(load)));
         for step in &mut self.steps {
             match step {
                 DdlStep::Validate { table, .. } if *table == self.old.id => *table = NEW_RELATION,

@@ -30,6 +30,8 @@ pub struct ObjectDefinition {
     pub(super) watermark: Option<String>,
     /// What follows the name and the columns. Of an index or a function, what follows CREATE. Of a secret, its value.
     pub(super) body: String,
+    /// The part of the body that is a query.
+    pub(super) query: Option<String>,
     /// Without those of its connection.
     pub(super) options: BTreeMap<String, String>,
     pub(super) format: String,
@@ -161,6 +163,7 @@ impl DefinitionReader<'_> {
         let mut object = ObjectDefinition::named(relation);
         let inputs = relation.depends_on.iter().filter_map(|id| self.catalog.relations.get(id));
         object.inputs = inputs.filter(|input| input.index.is_none()).map(|input| input.qualified_name()).collect();
+        object.query = relation.query.as_ref().map(|text| self.qualified(text, relation));
         if let Some(index) = &relation.index {
             let table = self.get(index.table)?;
             object.body = self.qualified(index.definition(&relation.name, table).trim_start_matches("CREATE "), table);

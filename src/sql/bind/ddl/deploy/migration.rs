@@ -3,12 +3,17 @@
 use super::definition::{option_name, option_value};
 use super::dump::is_credential;
 use super::files::UNSET;
-use super::{DefinitionReader, ObjectDefinition, is_same_sql, literal};
+use super::{DefinitionReader, ObjectDefinition, is_same_sql, literal, tokens};
+use crate::bind::ddl::current_names::has_plan_of;
 use crate::bind::ddl::time::is_time_option;
 use eddyline_protocol::{ConnectorSpec, Relation};
 use eddyline_types::{Error, Result};
+use sqlparser::tokenizer::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+const MODIFIERS: [&str; 12] =
+    ["history", "tumble", "hop", "session", "system_time", "asof", "left", "desc", "first", "ties", "all", "distinct"];
 
 /// When a step runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,10 +33,24 @@ pub struct MigrationStep {
     /// `create`, `alter`, `replace` or `drop`.
     pub action: &'static str,
     pub sql: String,
+    /// What it may destroy.
+    pub loses: Option<&'static str>,
 }
 
 fn step(action: &'static str, sql: String) -> MigrationStep {
-    MigrationStep { phase: MigrationPhase::Define, action, sql }
+    MigrationStep { phase: MigrationPhase::Define, action, sql, loses: None }
+}
+
+/// Whether a conversion keeps each value or fails.
+fn is_lossless(from: &str, to: &str) -> bool {
+    let scale = |name: &str| match name {
+        "INT2" | "INT4" | "INT8" => Some(0),
+        "NUMERIC" => Some(i32::MAX),
+        _ => name.strip_prefix("NUMERIC(")?.strip_suffix(')')?.split_once(',')?.1.parse().ok(),
+    };
+    scale(from).zip(scale(to)).is_some_and(|(from, to)| from <= to)
+        || to.starts_with("CHARACTER VARYING")
+        || matches!((from, to), (_, "TEXT") | ("INT2" | "INT4" | "FLOAT4", "FLOAT8") | ("DATE" | "TIMESTAMP", "TIMESTAMP" | "TIMESTAMPTZ"))
 }
 
 type OptionMap = BTreeMap<String, String>;
@@ -42,7 +61,7 @@ type IsAlterable = fn(&ConnectorSpec, &OptionMap) -> bool;
 impl ObjectDefinition {
     fn alter(&self, phase: MigrationPhase, clause: &str) -> MigrationStep {
         let action = if phase == MigrationPhase::Prune { "drop" } else { "alter" };
-        MigrationStep { phase, action, sql: format!("ALTER {} {clause}", self.reference()) }
+        MigrationStep { phase, action, loses: None, sql: format!("ALTER {} {clause}", self.reference()) }
     }
 
     fn refuse(&self, what: &str) -> Error {
@@ -151,9 +170,18 @@ impl ObjectDefinition {
             if !is_same_sql(&column.generation, &was.generation) {
                 return Err(self.refuse(&format!("the GENERATED clause in column {}", column.name)));
             }
+            if column.data_type != was.data_type {
+                let name = &column.name;
+                let is_outdated = !was.default.is_empty() && !is_same_sql(&column.default, &was.default);
+                steps.extend(is_outdated.then(|| self.alter(MigrationPhase::Define, &format!("ALTER COLUMN {name} DROP DEFAULT"))));
+                let loses = (!is_lossless(&was.data_type, &column.data_type)).then_some("what the column's new type cannot hold");
+                steps.push(MigrationStep {
+                    loses,
+                    ..self.alter(MigrationPhase::Define, &format!("ALTER COLUMN {name} TYPE {}", column.data_type))
+                });
+            }
             let default = if column.default.is_empty() { "DROP DEFAULT".into() } else { format!("SET{}", column.default) };
             let changes = [
-                (column.data_type != was.data_type, format!("TYPE {}", column.data_type)),
                 (!is_same_sql(&column.default, &was.default), default),
                 (column.is_required != was.is_required, format!("{} NOT NULL", if column.is_required { "SET" } else { "DROP" })),
             ];
@@ -161,7 +189,10 @@ impl ObjectDefinition {
             steps.extend(changes.map(|(_, change)| self.alter(MigrationPhase::Define, &format!("ALTER COLUMN {} {change}", column.name))));
         }
         let gone = old.columns.iter().filter(|was| self.columns.iter().all(|column| column.name != was.name));
-        steps.extend(gone.map(|column| self.alter(MigrationPhase::Prune, &format!("DROP COLUMN {}", column.name))));
+        steps.extend(gone.map(|column| MigrationStep {
+            loses: Some("the column's values"),
+            ..self.alter(MigrationPhase::Prune, &format!("DROP COLUMN {}", column.name))
+        }));
         Ok(steps)
     }
 
@@ -224,6 +255,28 @@ impl DefinitionReader<'_> {
                 return Ok(written);
             }
         }
-        self.definition(existing)
+        let mut current = self.definition(existing)?;
+        // A plan's text may omit constants and modifiers.
+        let skeleton = |text: &str| {
+            let is_kept = |token: &Token| match token {
+                Token::Word(word) => MODIFIERS.contains(&word.value.to_lowercase().as_str()),
+                other => !matches!(other, Token::Period | Token::Comma | Token::LParen | Token::RParen | Token::Mul),
+            };
+            Vec::from_iter(
+                tokens(text)
+                    .into_iter()
+                    .map(|(token, _)| token)
+                    .filter(is_kept)
+                    .map(|token| if let Token::Word(word) = token { word.value.to_lowercase() } else { token.to_string() }),
+            )
+        };
+        if let Some((old, new)) = current.query.as_ref().zip(wanted.query.as_ref())
+            && !is_same_sql(old, new)
+            && skeleton(old) == skeleton(new)
+            && has_plan_of(new, existing, self.catalog, self.database)
+        {
+            current.body = current.body.replacen(old, new, 1);
+        }
+        Ok(current)
     }
 }
