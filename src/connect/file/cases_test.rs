@@ -197,7 +197,9 @@ async fn new_files_are_picked_up_and_rewritten_ones_are_recorded() {
     let path = folder.path().join("*.csv");
     let spec = spec(path.to_str().unwrap(), "csv", &[], &[]);
     let mut reader = crate::open(&spec, crate::ReaderStart::new(0, 1, Offsets::new())).unwrap();
-    assert!(drain(&mut *reader, 0, 0).await.is_empty());
+    assert!(
+        drain(&mut *reader, 0, 0).await.iter().all(|batch| batch.is_caught_up && batch.rows.num_rows() == 0 && batch.errors.is_empty())
+    );
     let mut offsets = Offsets::new();
     for (n, name) in ["clean.csv", "reordered-header.csv", "missing-column.csv"].into_iter().enumerate() {
         std::fs::copy(data(name), folder.path().join(format!("{n}.csv"))).unwrap();

@@ -73,7 +73,9 @@ impl MetaSimulation {
                 assert_eq!(job.state_epoch, self.durable(id), "job {id} starts from its durable epoch");
             }
             let read = crate::placement::upstream_jobs(&self.state.catalog, &job.job);
-            for other in build.jobs.iter().filter(|other| read.contains(&other.job.id)) {
+            // A backfill that has committed nothing starts over.
+            let is_new = job.state_epoch == Epoch::ZERO && job.job.status == eddyline_protocol::JobStatus::Creating;
+            for other in build.jobs.iter().filter(|other| read.contains(&other.job.id) && !is_new) {
                 assert!(job.state_epoch >= other.state_epoch, "job {id} starts before job {}, which it reads", other.job.id);
             }
             let injected = self.injected.entry(id).or_default();

@@ -134,8 +134,8 @@ impl ReplacementCatalogs {
     /// Plans a dependent anew, with its owner's privileges.
     pub fn rebuild(&self, session: &Session, old: &Relation) -> Result<CreateRelation> {
         // A rewrite of a table changes no definition, so a dependent goes on reading what it reads now.
-        // pg_dump relies on that: it adds primary keys before it grants.
-        plan(session, &self.after, &self.redirected(old), !self.is_rewrite)
+        // pg_dump relies on that: it adds primary keys before it grants. A function has the privileges of its callers.
+        plan(session, &self.after, &self.redirected(old), !self.is_rewrite && old.function.is_none())
     }
 
     /// The outer error: the dependent can be neither kept nor rebuilt.
