@@ -180,6 +180,9 @@ def test_an_ordinary_user_applies_files_as_editors_save_them(server, folder):
 
 def test_pg_dump_runs_beside_sources(server):
     server.run(EVERYTHING, "CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM numbers")
+    # A new sink creates the table for its position, which a snapshot from before cannot read.
+    server.run("INSERT INTO staff (name) VALUES ('a')")
+    server.expect("SELECT * FROM copy", [("1", "A")])
     for options, has_log in [([], True), (["-t", "log"], True), (["-T", "log"], False)]:
         dump = subprocess.run(["pg_dump", server.url, *options], stdout=subprocess.PIPE, text=True, check=True).stdout
         assert ("CREATE TABLE public.log" in dump) == has_log
