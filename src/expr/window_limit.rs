@@ -6,6 +6,7 @@ use arrow::datatypes::DataType;
 use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, WindowFunctionDefinition};
+use eddyline_types::{Error, SqlState};
 use std::sync::Arc;
 
 /// Makes the function fail with 53200 when its results for one partition are too large. Its name, which stored plans hold, stays.
@@ -24,7 +25,12 @@ pub(crate) fn count_result(total: &mut usize, value: &ScalarValue, rows: usize) 
         other => other.size() - size_of::<ScalarValue>(),
     };
     *total = total.saturating_add(bytes.saturating_mul(rows));
-    if *total > memory::row_allowance() { Err(DataFusionError::External(Box::new(memory::exceeded()))) } else { Ok(()) }
+    if *total <= memory::row_allowance() {
+        return Ok(());
+    }
+    // Not `memory::exceeded`, which restarts the query with smaller batches: the partition would be as large.
+    let error = Error::user(SqlState::OUT_OF_MEMORY, "out of memory: the results of a window function are too large");
+    Err(DataFusionError::External(Box::new(error.with_hint("Use smaller partitions or frames, or raise --memory-limit."))))
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
