@@ -390,7 +390,7 @@ impl ShardRegistry {
                 // Their shards exit by themselves; only the entries are removed here.
                 dropped.iter().for_each(|job| drop(registry.remove(*job)));
             }
-            if !barrier.is_checkpoint() {
+            if !barrier.writes_state() {
                 continue;
             }
             let tables: Vec<TableId> =
@@ -398,7 +398,7 @@ impl ShardRegistry {
             let job = jobs.first().copied().unwrap_or_default();
             if let Some(domain) = registry.domains.get_mut(&barrier.domain) {
                 let uploads = domain.uploads.get_or_insert_with(|| CheckpointUploader::start(self, barrier.domain, attempt));
-                uploads.push(CheckpointUpload { epoch: barrier.epoch, tables, job });
+                uploads.push(CheckpointUpload { epoch: barrier.epoch, tables, job, is_spill: !barrier.is_checkpoint() });
             }
         }
     }

@@ -359,7 +359,7 @@ impl ShardTask {
         let first = !std::mem::replace(&mut self.started, true);
         self.begin_epoch(barrier, first).await.map_err(ShardFailure::of_shard(&self.identity.head))?;
         if !self.ctx.is_cancelled() {
-            self.measure(barrier.is_checkpoint()).or_else(|failure| self.isolate_failure(failure))?;
+            self.measure(barrier.writes_state()).or_else(|failure| self.isolate_failure(failure))?;
         }
         self.report(&injected);
         if let Some(difference) = self.difference.take() {
@@ -379,7 +379,7 @@ impl ShardTask {
         let Some(throttle) = &mut self.throttle else { return };
         let rate = options().backfill_rate_limit.map(|rows| rows as f64 / f64::from(self.identity.shards));
         *self.ctx.stats.backfill.lock() = throttle.refill(rate, self.chain.scan_credit().progress, clock::monotonic_nanos());
-        if barrier.is_checkpoint() {
+        if barrier.writes_state() {
             throttle.checkpoint();
             self.throttle.take_if(|_| self.chain.is_backfilled());
         }
@@ -398,7 +398,7 @@ impl ShardTask {
     fn write(&mut self, barrier: &Barrier) -> Result<()> {
         let mut writes = self.chain.take_writes();
         if let ShardInput::Source(source) = &mut self.input
-            && barrier.is_checkpoint()
+            && barrier.writes_state()
         {
             let table = self.ctx.reader.table(source.offsets_table())?;
             writes.extend(source.seal(table)?);
@@ -449,10 +449,10 @@ impl ShardTask {
     }
 
     /// Records the state size, and evicts if the node is over its limit.
-    fn measure(&mut self, is_checkpoint: bool) -> Result<(), ShardFailure> {
+    fn measure(&mut self, is_state_written: bool) -> Result<(), ShardFailure> {
         let mut bytes = self.chain.measure_state();
         if let Some(share) = self.memory.report(bytes).or_else(|| failpoint::hit("actors_evict").then_some(0.3))
-            && is_checkpoint
+            && is_state_written
         {
             self.chain.evict(share, &mut self.ctx)?;
             bytes = self.chain.measure_state();

@@ -27,6 +27,8 @@ pub struct CheckpointUpload {
     pub tables: Vec<TableId>,
     /// The job to which a failure is attributed.
     pub job: JobId,
+    /// The rows go to temporary files, and a later checkpoint uploads them.
+    pub is_spill: bool,
 }
 
 /// Handle of the upload task.
@@ -81,6 +83,12 @@ async fn run(
                 }
             }
             next = checkpoints.recv(), if running.len() < shard_registry.config().uploads_in_flight => match next {
+                Some(part) if part.is_spill => {
+                    if let Err(error) = shard_registry.store().spill(&part.tables, part.epoch).await {
+                        // A full disk is no job's fault.
+                        return shard_registry.fail_domain(domain, attempt, part.job, "Spill".into(), Error::unavailable(error.message()));
+                    }
+                }
                 Some(checkpoint) => running.push_back(upload(shard_registry, domain, attempt, checkpoint)),
                 None if running.is_empty() => return,
                 None => while let Some((checkpoint, result)) = running.next().await {

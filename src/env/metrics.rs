@@ -70,6 +70,7 @@ const HELP: &[(&str, &str)] = &[
     ("eddyline_sql_errors_total", "Number of failed statements, by protocol and SQLSTATE class"),
     ("eddyline_sql_seconds", "Time from the start of a statement until its last row is sent, in seconds"),
     ("eddyline_statement_panics_total", "Number of statements that ended in a panic"),
+    ("eddyline_spilled_bytes", "Size of the temporary files of large transactions, in bytes"),
     ("eddyline_store_buffer_bytes", "Size of the buffered state that is not yet committed, in bytes"),
     ("eddyline_store_memtable_bytes", "Size of the committed rows that are in the meta log and not yet in the object store, in bytes"),
     ("eddyline_store_bytes", "Size of the SST files in each level, in bytes"),

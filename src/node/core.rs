@@ -254,6 +254,8 @@ fn store_config(config: &Config) -> StoreConfig {
         block_cache_bytes: eighth,
         shared_buffer_bytes: eighth,
         prefetch_bytes: eighth / 2,
+        spill_bytes: defaults.spill_bytes.min(eighth / 4),
+        spill_folder: config.data_dir.to_path_buf(),
         flush_interval: config.flush_interval,
         memtable_bytes: defaults.memtable_bytes.min(config.memory_limit_bytes / 64),
         ..defaults

@@ -25,7 +25,7 @@ use std::time::Duration;
 pub const LOCKS: u32 = 0x202;
 /// Timeout for sending a response to a frontend.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longer than any statement waits for its commit.
+/// After this long, meta is asked again for the outcome of a write.
 const COMMIT_WAIT: Duration = Duration::from_secs(600);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -227,7 +227,7 @@ impl LockService {
         let (this, places) = (self.clone(), written.clone());
         spawn::task("locks of a write", async move {
             if let Some((job, generation)) = places.jobs.first()
-                && clock::timeout(COMMIT_WAIT, this.settle(*job, *generation, places.epoch)).await != Some(false)
+                && this.settle(*job, *generation, places.epoch).await
             {
                 this.locks.record(rows, &places);
             }

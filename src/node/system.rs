@@ -198,6 +198,7 @@ impl SystemState for NodeSystemState {
         let kind = |k: BarrierKind| match k {
             BarrierKind::Initial => "initial",
             BarrierKind::Plain => "plain",
+            BarrierKind::Spill => "spill",
             BarrierKind::Checkpoint => "checkpoint",
         };
         self.with(|cache| {

@@ -15,12 +15,14 @@ mod ranges;
 mod read_only;
 mod remote;
 mod service;
+mod temporary;
 mod transport;
 mod url;
 
 pub use disk_cache::DiskCacheStats;
 pub use local::{LocalFile, raise_open_file_limit};
 pub use service::CloudService;
+pub use temporary::TemporaryFile;
 pub use transport::RequestStats;
 pub use url::{check_store_host, install_tls, url_options};
 

@@ -23,7 +23,6 @@ pub fn raise_open_file_limit() {
 
 /// An open object.
 pub struct LocalFile {
-    #[cfg_attr(not(target_os = "linux"), expect(dead_code))]
     file: File,
     _permit: SemaphorePermit<'static>,
 }
@@ -34,19 +33,23 @@ impl LocalFile {
         Some(LocalFile { file: spawn::blocking(move || File::open(path)).await.ok()?.ok()?, _permit: permit })
     }
 
-    /// After any failure the caller makes a blocking read, which reports the cause.
-    #[cfg(target_os = "linux")]
     pub(crate) fn read_resident(&self, range: &Range<u64>) -> Option<Bytes> {
-        let mut bytes = vec![0; range.end.saturating_sub(range.start) as usize];
-        let buffers = &mut [std::io::IoSliceMut::new(&mut bytes)];
-        let read = rustix::io::preadv2(&self.file, buffers, range.start, rustix::io::ReadWriteFlags::NOWAIT).ok()?;
-        (read == bytes.len()).then(|| bytes.into())
+        read_resident(&self.file, range)
     }
+}
 
-    #[cfg(not(target_os = "linux"))]
-    pub(crate) fn read_resident(&self, _: &Range<u64>) -> Option<Bytes> {
-        None
-    }
+/// Reads from the page cache. After any failure the caller makes a blocking read, which reports the cause.
+#[cfg(target_os = "linux")]
+pub(crate) fn read_resident(file: &File, range: &Range<u64>) -> Option<Bytes> {
+    let mut bytes = vec![0; range.end.saturating_sub(range.start) as usize];
+    let buffers = &mut [std::io::IoSliceMut::new(&mut bytes)];
+    let read = rustix::io::preadv2(file, buffers, range.start, rustix::io::ReadWriteFlags::NOWAIT).ok()?;
+    (read == bytes.len()).then(|| bytes.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn read_resident(_: &File, _: &Range<u64>) -> Option<Bytes> {
+    None
 }
 
 /// Reads ranges of an object.

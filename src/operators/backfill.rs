@@ -287,7 +287,7 @@ impl Operator for BackfillOperator {
         } else {
             self.release()?;
         }
-        self.save_due = barrier.is_checkpoint();
+        self.save_due = barrier.writes_state();
         Ok(())
     }
 

@@ -4,7 +4,7 @@
 //! In a table without a key they count duplicate rows, which numbers them. A count is negative if the log deletes a row before the
 //! snapshot delivers it.
 
-use crate::state::write::{StateTable, sorted};
+use crate::state::write::StateTable;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, new_null_array};
 use arrow::datatypes::Int64Type;
@@ -14,6 +14,7 @@ use eddyline_protocol::connector::action;
 use eddyline_protocol::plan::CdcNode;
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{Barrier, TableDesc};
+use eddyline_types::key::sorted;
 use eddyline_types::{Chunk, Error, Result};
 use hashbrown::HashMap;
 use std::sync::Arc;

@@ -268,7 +268,8 @@ impl Operator for SinkLogWriter {
     }
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
-        if barrier.kind != BarrierKind::Checkpoint {
+        let may_cancel_out = barrier.kind == BarrierKind::Spill && self.mode != SinkMode::Appends;
+        if !barrier.writes_state() || may_cancel_out && ConsolidatedChunk::hold(&self.rows, &self.schema, &mut self.changes)? {
             return self.note_event_times(cx);
         }
         // Delivered rows are committed, so they precede this checkpoint's rows in the log.

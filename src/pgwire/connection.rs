@@ -3,7 +3,7 @@
 //! Invariant: after an error in the extended protocol everything up to Sync is skipped; every Query and every Sync is answered with exactly one
 //! ReadyForQuery.
 
-use crate::copy;
+use crate::copy_in::{self, CopyDecoder};
 use crate::encode::WireFormat;
 use crate::extended::ExtendedQueryState;
 use crate::message::{self, FrontendMessage, StartupPacket};
@@ -11,10 +11,10 @@ use crate::reply::ReplyBuffer;
 use crate::session::{SessionFactory, StatementSignature, WireSession};
 use crate::wire::{Disconnect, PortalRows, WireStream};
 use bytes::Bytes;
-use eddyline_env::{clock, spawn};
+use eddyline_env::clock;
 use eddyline_session::scram::ScramExchange;
 use eddyline_session::tls::TlsIdentity;
-use eddyline_session::{CancelKey, ClientProtocol, CommandTag, CopyIn, MemoryCharge, SessionOptions, StatementOutcome, TransactionStatus};
+use eddyline_session::{CancelKey, ClientProtocol, CommandTag, CopyIn, SessionOptions, StatementOutcome, TransactionStatus};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::FutureExt;
 use socket2::{SockRef, TcpKeepalive};
@@ -35,10 +35,6 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_RETRIES: u32 = 6;
-/// Rows of one COPY are kept until they are complete, since they are one change.
-const MAX_COPY_BYTES: usize = 512 << 20;
-/// Smallest and largest block of a COPY.
-const COPY_BLOCK: (usize, usize) = (64 << 10, 4 << 20);
 /// Delay before reading from a client after an out-of-memory error.
 const OUT_OF_MEMORY_PAUSE: Duration = Duration::from_millis(100);
 /// Throttles the reading of COPY data that is discarded.
@@ -483,46 +479,14 @@ impl<C: WireSession> WireConnection<'_, C> {
             Err(e) => return Ok(Err(e)),
         };
         self.wire.replies.copy_response(b'G', columns.len(), copy.options.binary);
-        let received = match self.client.statement_limit() {
-            Some(limit) => clock::timeout(limit.time, self.copied()).await.unwrap_or(Ok(Err(limit.error))),
-            None => self.copied().await,
-        };
-        let (data, _held) = match received? {
-            Ok(received) => received,
-            Err(e) => return Ok(Err(e)),
-        };
-        let encoding = self.wire.replies.text_settings.encoding;
-        let rows = match spawn::heavy(false, move || copy::read(&copy.options, encoding, &columns, &data.whole())) {
-            Ok(rows) => rows,
-            Err(e) => return Ok(Err(e)),
-        };
-        self.wire.watch(self.client.copy_in(copy, rows)).await
-    }
-
-    /// Receives the data of a COPY FROM STDIN, with the memory charge for it and its decoded form.
-    async fn copied(&mut self) -> Result<Result<(CopyInBuffer, MemoryCharge)>, Disconnect> {
-        let mut data = CopyInBuffer::default();
-        let mut held = self.client.account().charge();
-        loop {
-            match self.wire.next(None).await? {
-                Ok(FrontendMessage::CopyData(bytes)) => data.add(&bytes),
-                Ok(FrontendMessage::CopyDone) => return Ok(Ok((data, held))),
-                Ok(FrontendMessage::CopyFail(reason)) => return Ok(Err(Error::cancelled(format!("COPY from stdin failed: {reason}")))),
-                // Ignored as in Postgres: clients send them unaware that a COPY has begun.
-                Ok(FrontendMessage::Flush | FrontendMessage::Sync) => {}
-                Ok(FrontendMessage::Terminate) => return Err(Disconnect::Closed),
-                Ok(_) => return Ok(Err(message::violation("unexpected message type during COPY from stdin"))),
-                Err((_, e)) => return Ok(Err(e)),
-            }
-            if 2 * data.len > held.bytes()
-                && let Err(e) = held.resize_or_wait((2 * data.len).next_multiple_of(4 << 20)).await
-            {
-                return Ok(Err(e.with_hint("Send the rows with several COPY statements, or raise memory_limit.")));
-            }
-            if data.len > MAX_COPY_BYTES {
-                let error = Error::user(SqlState::LIMIT_EXCEEDED, format!("COPY data exceeds the limit of {} MiB", MAX_COPY_BYTES >> 20));
-                return Ok(Err(error.with_hint("Send the rows with several COPY statements.")));
-            }
+        let decoder = CopyDecoder::new(&copy.options, self.wire.replies.text_settings.encoding, &columns);
+        let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
+        let receiving = copy_in::receive(&mut self.wire, decoder, self.client.account().charge(), sender);
+        let rows = futures::stream::poll_fn(move |context| receiver.poll_recv(context));
+        tokio::select! {
+            biased;
+            Err(disconnect) = receiving => Err(disconnect),
+            written = self.client.copy_in(copy, Box::pin(rows)) => Ok(written),
         }
     }
 
@@ -538,31 +502,6 @@ impl<C: WireSession> WireConnection<'_, C> {
             CommandTag::Empty => self.wire.replies.bare(b'I'),
             tag => self.wire.replies.command_complete(&tag.text(sent)),
         }
-    }
-}
-
-/// Received COPY data. Kept in blocks: regrowing one buffer would stall the thread's other connections.
-#[derive(Default)]
-struct CopyInBuffer {
-    blocks: Vec<Vec<u8>>,
-    len: usize,
-}
-
-impl CopyInBuffer {
-    fn add(&mut self, bytes: &[u8]) {
-        match self.blocks.last_mut() {
-            Some(last) if last.capacity() - last.len() >= bytes.len() => last.extend_from_slice(bytes),
-            _ => {
-                let mut block = Vec::with_capacity(bytes.len().max(self.len.clamp(COPY_BLOCK.0, COPY_BLOCK.1)));
-                block.extend_from_slice(bytes);
-                self.blocks.push(block);
-            }
-        }
-        self.len += bytes.len();
-    }
-
-    fn whole(mut self) -> Vec<u8> {
-        if self.blocks.len() == 1 { self.blocks.remove(0) } else { self.blocks.concat() }
     }
 }
 

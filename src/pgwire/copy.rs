@@ -3,7 +3,6 @@
 //! [`CopyOptions`] selects the format. Records end at `\n` or `\r\n` outside quotes. Parse errors name their line and column.
 
 use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions};
-use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, Field, Schema};
 use eddyline_session::CopyOptions;
 use eddyline_types::client_encoding::ClientEncoding;
@@ -13,41 +12,56 @@ use eddyline_types::{Error, Result, SqlState};
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// Records that are parsed into columns at a time.
-const BLOCK_RECORDS: usize = 8192;
+/// So much data without a line feed has carriage returns for line ends, if it has any (classic Mac OS).
+const MAX_FIRST_LINE_BYTES: usize = 4 << 20;
 
 fn bad_copy_format(message: impl Into<String>) -> Error {
     Error::user(SqlState::BAD_COPY_FORMAT, message)
 }
 
-/// Reads all rows of a COPY. `columns`: name and type of what is sent.
-pub(crate) fn read(format: &CopyOptions, client: ClientEncoding, columns: &[(String, DataType)], data: &[u8]) -> Result<RecordBatch> {
-    if format.binary {
-        return crate::copy_binary::read(columns, client, data);
-    }
-    let text = format.encoding.unwrap_or(client).decode(data)?;
+/// How far text or CSV data has been read.
+#[derive(Default)]
+pub(crate) struct TextPosition {
+    newline: Option<u8>,
+    lines: usize,
+    /// The end marker was read.
+    has_ended: bool,
+}
+
+/// Reads the complete records at the start of some data. Also returns their length.
+pub(crate) fn read(
+    format: &CopyOptions,
+    encoding: ClientEncoding,
+    columns: &[(String, DataType)],
+    data: &[u8],
+    position: &mut TextPosition,
+    is_last: bool,
+) -> Result<(RecordBatch, usize)> {
     let schema = Arc::new(Schema::new(columns.iter().map(|(n, t)| Field::new(n, t.clone(), true)).collect::<Vec<_>>()));
+    if position.has_ended {
+        return Ok((RecordBatch::new_empty(schema), data.len()));
+    }
+    let is_newline = |byte: &u8| data.contains(byte) && (*byte == b'\n' || is_last || data.len() > MAX_FIRST_LINE_BYTES);
+    position.newline = position.newline.or_else(|| b"\n\r".iter().copied().find(is_newline));
+    let newline = position.newline.unwrap_or(b'\n');
+    let data = if is_last { data } else { &data[..memchr::memrchr(newline, data).map_or(0, |at| at + 1)] };
+    let text = encoding.decode(data)?;
     let names: Vec<&str> = columns.iter().map(|(name, _)| name.as_str()).collect();
     let forced = format.force_null.among(&names)?.into_iter().zip(format.force_not_null.among(&names)?).collect();
-    // A carriage return ends lines only in data without any line feed (classic Mac OS).
-    let newline = if text.contains('\n') || !text.contains('\r') { '\n' } else { '\r' };
-    let mut records = CopyRecordReader { format, forced, newline, rest: &text, line: 0 };
-    if format.header {
-        let names = records.next_record()?.unwrap_or_default();
-        if format.header_match {
-            check_header(&names, columns)?;
+    let mut records = CopyRecordReader { format, forced, newline, rest: &text, is_last, position, fields: Vec::new() };
+    if format.header && records.position.lines == 0 {
+        let is_complete = records.next_record()? || is_last;
+        if is_complete && format.header_match {
+            check_header(&records.fields, columns)?;
         }
     }
-    let mut batches = Vec::new();
     let mut block = CopyRecordBlock::new(columns.len());
-    while let Some(fields) = records.next_record()? {
-        block.push(fields, columns, records.line)?;
-        if block.lines.len() == BLOCK_RECORDS {
-            batches.push(block.finish(&schema, columns)?);
-        }
+    while records.next_record()? {
+        block.push(&mut records.fields, columns, records.position.lines)?;
     }
-    batches.push(block.finish(&schema, columns)?);
-    Ok(concat_batches(&schema, &batches)?)
+    // The other encodings have one byte for each character.
+    let left = if encoding.is_utf8() { records.rest.len() } else { records.rest.chars().count() };
+    Ok((block.finish(&schema, columns)?, data.len() - left))
 }
 
 /// HEADER MATCH.
@@ -79,7 +93,7 @@ impl<'a> CopyRecordBlock<'a> {
         CopyRecordBlock { fields: vec![Vec::new(); columns], lines: Vec::new() }
     }
 
-    fn push(&mut self, fields: Vec<Option<Cow<'a, str>>>, columns: &[(String, DataType)], line: usize) -> Result<()> {
+    fn push(&mut self, fields: &mut Vec<Option<Cow<'a, str>>>, columns: &[(String, DataType)], line: usize) -> Result<()> {
         // A table without columns is sent as empty lines.
         if columns.is_empty() && fields.len() == 1 {
             self.lines.push(line);
@@ -91,12 +105,12 @@ impl<'a> CopyRecordBlock<'a> {
         if let Some((name, _)) = columns.get(fields.len()) {
             return Err(bad_copy_format(format!("missing data for column \"{name}\"")).with_detail(format!("COPY, line {line}")));
         }
-        self.fields.iter_mut().zip(fields).for_each(|(column, field)| column.push(field));
+        self.fields.iter_mut().zip(fields.drain(..)).for_each(|(column, field)| column.push(field));
         self.lines.push(line);
         Ok(())
     }
 
-    fn finish(&mut self, schema: &Arc<Schema>, columns: &[(String, DataType)]) -> Result<RecordBatch> {
+    fn finish(self, schema: &Arc<Schema>, columns: &[(String, DataType)]) -> Result<RecordBatch> {
         let mut arrays: Vec<ArrayRef> = Vec::with_capacity(columns.len());
         for ((name, data_type), fields) in columns.iter().zip(&self.fields) {
             let texts: Vec<Option<&str>> = fields.iter().map(Option::as_deref).collect();
@@ -107,9 +121,7 @@ impl<'a> CopyRecordBlock<'a> {
             })?);
         }
         let options = RecordBatchOptions::new().with_row_count(Some(self.lines.len()));
-        let batch = RecordBatch::try_new_with_options(schema.clone(), arrays, &options)?;
-        *self = CopyRecordBlock::new(columns.len());
-        Ok(batch)
+        Ok(RecordBatch::try_new_with_options(schema.clone(), arrays, &options)?)
     }
 }
 
@@ -118,38 +130,75 @@ struct CopyRecordReader<'a, 'f> {
     format: &'f CopyOptions,
     /// FORCE_NULL and FORCE_NOT_NULL of each column.
     forced: Vec<(bool, bool)>,
-    newline: char,
+    newline: u8,
     rest: &'a str,
-    /// Lines taken so far.
-    line: usize,
+    /// No data follows `rest`.
+    is_last: bool,
+    position: &'f mut TextPosition,
+    /// Of the last record.
+    fields: Vec<Option<Cow<'a, str>>>,
 }
 
 impl<'a> CopyRecordReader<'a, '_> {
-    fn next_record(&mut self) -> Result<Option<Vec<Option<Cow<'a, str>>>>> {
-        if self.rest.is_empty() {
-            return Ok(None);
+    /// Returns `false` if no complete record is left.
+    fn next_record(&mut self) -> Result<bool> {
+        self.fields.clear();
+        if self.rest.strip_prefix("\\.").is_some_and(|rest| rest.is_empty() || rest.starts_with(['\n', '\r'])) {
+            self.rest = "";
+            self.position.has_ended = true;
         }
+        if self.rest.is_empty() {
+            return Ok(false);
+        }
+        if self.simple_record().is_some() {
+            return Ok(true);
+        }
+        self.fields.clear();
         if self.format.csv { self.csv_record() } else { self.text_record() }
     }
 
-    /// Takes one line, without its terminator. A line end after a backslash is data.
-    fn line(&mut self) -> &'a str {
-        let rest = self.rest;
-        let is_end = |at: &usize| rest[..*at].bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 0;
-        let end = rest.match_indices(self.newline).map(|(at, _)| at).find(is_end).unwrap_or(rest.len());
-        self.rest = rest.get(end + 1..).unwrap_or("");
-        self.line += 1;
-        let line = &rest[..end];
-        line.strip_suffix('\r').unwrap_or(line)
+    fn advance(&mut self, end: usize, lines: usize) {
+        self.rest = self.rest.get(end + 1..).unwrap_or("");
+        self.position.lines += lines;
     }
 
-    fn text_record(&mut self) -> Result<Option<Vec<Option<Cow<'a, str>>>>> {
-        let line = self.line();
-        if line == "\\." {
-            self.rest = "";
-            return Ok(None);
+    /// The fast path: one line whose fields need no unescaping.
+    fn simple_record(&mut self) -> Option<()> {
+        let format = self.format;
+        let ascii = |character: char| u8::try_from(character).ok().filter(u8::is_ascii);
+        let delimiter = ascii(format.delimiter)?;
+        let special = if format.csv { ascii(format.quote)? } else { b'\\' };
+        let end = memchr::memchr(self.newline, self.rest.as_bytes()).unwrap_or(self.rest.len());
+        let mut line = self.rest[..end].strip_suffix('\r').unwrap_or(&self.rest[..end]);
+        loop {
+            let mut length = memchr::memchr2(delimiter, special, line.as_bytes()).unwrap_or(line.len());
+            let mut text = &line[..length];
+            let is_special = line.as_bytes().get(length) == Some(&special);
+            if is_special && format.csv && length == 0 {
+                length = 2 + memchr::memchr2(special, ascii(format.escape)?, &line.as_bytes()[1..])?;
+                text = line[1..length].strip_suffix(format.quote)?;
+            } else if is_special && !format.csv && line.starts_with("\\N") && format.null == "\\N" {
+                length = 2;
+                text = &line[..length];
+            }
+            self.fields.push(self.unless_null(Cow::Borrowed(text), is_special && format.csv));
+            if length == line.len() {
+                self.advance(end, 1);
+                return Some(());
+            }
+            line = line[length..].strip_prefix(format.delimiter)?;
         }
-        let mut fields = Vec::new();
+    }
+
+    fn text_record(&mut self) -> Result<bool> {
+        let rest = self.rest;
+        // A line end after a backslash is data.
+        let is_end = |at: &usize| rest[..*at].bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 0;
+        let Some(end) = memchr::memchr_iter(self.newline, rest.as_bytes()).find(is_end).or(self.is_last.then_some(rest.len())) else {
+            return Ok(false);
+        };
+        self.advance(end, 1);
+        let line = rest[..end].strip_suffix('\r').unwrap_or(&rest[..end]);
         let mut start = 0;
         let mut escaped = false;
         for (at, c) in line.char_indices() {
@@ -158,12 +207,12 @@ impl<'a> CopyRecordReader<'a, '_> {
             } else if c == '\\' {
                 escaped = true;
             } else if c == self.format.delimiter {
-                fields.push(self.text_field(&line[start..at])?);
+                self.fields.push(self.text_field(&line[start..at])?);
                 start = at + c.len_utf8();
             }
         }
-        fields.push(self.text_field(&line[start..])?);
-        Ok(Some(fields))
+        self.fields.push(self.text_field(&line[start..])?);
+        Ok(true)
     }
 
     fn text_field(&self, field: &'a str) -> Result<Option<Cow<'a, str>>> {
@@ -197,13 +246,10 @@ impl<'a> CopyRecordReader<'a, '_> {
         Ok(Some(Cow::Owned(text)))
     }
 
-    fn csv_record(&mut self) -> Result<Option<Vec<Option<Cow<'a, str>>>>> {
-        if self.rest.strip_prefix("\\.").is_some_and(|r| r.is_empty() || r.starts_with(['\n', '\r'])) {
-            self.rest = "";
-            return Ok(None);
-        }
+    fn csv_record(&mut self) -> Result<bool> {
         let format = self.format;
-        let (mut fields, mut current, mut quoted, mut in_quotes) = (Vec::new(), String::new(), false, false);
+        let (mut current, mut quoted, mut in_quotes) = (String::new(), false, false);
+        let mut lines = 1;
         let mut chars = self.rest.char_indices().peekable();
         let mut end = self.rest.len();
         while let Some((at, c)) = chars.next() {
@@ -215,34 +261,38 @@ impl<'a> CopyRecordReader<'a, '_> {
                 } else if c == format.quote {
                     in_quotes = false;
                 } else {
-                    self.line += usize::from(c == '\n');
+                    lines += usize::from(c == '\n');
                     current.push(c);
                 }
             } else if c == format.quote {
                 in_quotes = true;
                 quoted = true;
             } else if c == format.delimiter {
-                fields.push(self.csv_field(fields.len(), &mut current, &mut quoted));
-            } else if c == self.newline {
-                end = at + 1;
+                self.fields.push(self.unless_null(std::mem::take(&mut current).into(), std::mem::take(&mut quoted)));
+            } else if c == char::from(self.newline) {
+                end = at;
                 break;
             } else if !(c == '\r' && chars.peek().is_none_or(|(_, n)| *n == '\n')) {
                 current.push(c);
             }
         }
         if in_quotes {
-            return Err(bad_copy_format("unterminated CSV quoted field").with_detail(format!("COPY, line {}", self.line + 1)));
+            let error = bad_copy_format("unterminated CSV quoted field").with_detail(format!("COPY, line {}", self.position.lines + lines));
+            return if self.is_last { Err(error) } else { Ok(false) };
         }
-        self.line += 1;
-        fields.push(self.csv_field(fields.len(), &mut current, &mut quoted));
-        self.rest = &self.rest[end..];
-        Ok(Some(fields))
+        self.fields.push(self.unless_null(current.into(), quoted));
+        self.advance(end, lines);
+        Ok(true)
     }
 
-    fn csv_field(&self, column: usize, current: &mut String, quoted: &mut bool) -> Option<Cow<'a, str>> {
-        let (text, (force_null, force_not_null)) = (std::mem::take(current), self.forced.get(column).copied().unwrap_or_default());
-        let may_be_null = if std::mem::take(quoted) { force_null } else { !force_not_null };
-        if may_be_null && text == self.format.null { None } else { Some(Cow::Owned(text)) }
+    /// The record's next field.
+    fn unless_null(&self, text: Cow<'a, str>, is_quoted: bool) -> Option<Cow<'a, str>> {
+        if text != self.format.null {
+            return Some(text);
+        }
+        let (force_null, force_not_null) = self.forced.get(self.fields.len()).copied().unwrap_or_default();
+        let may_be_null = if is_quoted { force_null } else { !force_not_null };
+        (!may_be_null).then_some(text)
     }
 }
 
@@ -348,6 +398,7 @@ impl<'a> CopyLineWriter<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::copy_in::read_all;
     use arrow::array::AsArray;
     use eddyline_env::random;
     use rand::RngExt;
@@ -365,7 +416,7 @@ mod tests {
     }
 
     fn rows(format: &CopyOptions, data: &str) -> Vec<(Option<i32>, Option<String>)> {
-        let batch = read(format, Default::default(), &columns(), data.as_bytes()).unwrap_or_else(|e| panic!("{e}"));
+        let batch = read_all(format, &columns(), data.as_bytes()).unwrap_or_else(|e| panic!("{e}"));
         let (a, b) = (batch.column(0).as_primitive::<arrow::datatypes::Int32Type>(), batch.column(1).as_string::<i32>());
         (0..batch.num_rows()).map(|r| (a.is_valid(r).then(|| a.value(r)), b.is_valid(r).then(|| b.value(r).to_owned()))).collect()
     }
@@ -388,11 +439,7 @@ mod tests {
         let matched = CopyOptions { header_match: true, ..header };
         assert_eq!(rows(&matched, "a;b\n7;x"), [(Some(7), Some("x".into()))]);
         for wrong in ["b;a\n7;x", "a\n7;x", ""] {
-            assert_eq!(
-                read(&matched, Default::default(), &columns(), wrong.as_bytes()).unwrap_err().sqlstate(),
-                SqlState::BAD_COPY_FORMAT,
-                "{wrong}"
-            );
+            assert_eq!(read_all(&matched, &columns(), wrong.as_bytes()).unwrap_err().sqlstate(), SqlState::BAD_COPY_FORMAT, "{wrong}");
         }
     }
 
@@ -404,10 +451,10 @@ mod tests {
             (text(), "1\t2\t3\n", "extra data after last expected column", "COPY, line 1"),
             (csv(), "1,\"a\nb\"\n2,\"c", "unterminated CSV quoted field", "COPY, line 3"),
         ] {
-            let error = read(&format, Default::default(), &columns(), data.as_bytes()).unwrap_err();
+            let error = read_all(&format, &columns(), data.as_bytes()).unwrap_err();
             assert_eq!((error.message(), error.detail()), (message, Some(detail)));
         }
-        assert!(read(&text(), Default::default(), &columns(), b"1\t\xff\n").is_err());
+        assert!(read_all(&text(), &columns(), b"1\t\xff\n").is_err());
     }
 
     #[test]

@@ -2,7 +2,9 @@
 
 use crate::encode::{ColumnEncoder, TextSettings, WireFormat};
 use crate::parameters::{BinaryDecodeError, binary, convert};
-use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, new_empty_array, new_null_array};
+use arrow::array::{
+    Array, ArrayRef, Float64Array, Int32Array, Int64Array, RecordBatch, RecordBatchOptions, StringArray, new_empty_array, new_null_array,
+};
 use arrow::compute::concat;
 use arrow::datatypes::{DataType, Field, Schema};
 use eddyline_types::client_encoding::ClientEncoding;
@@ -35,64 +37,133 @@ pub(crate) fn columns(arrays: &[ArrayRef], text_settings: TextSettings) -> Vec<C
     arrays.iter().map(|a| ColumnEncoder::new(a.as_ref(), WireFormat::Binary, text_settings)).collect()
 }
 
-fn take<'a>(rest: &mut &'a [u8], count: usize) -> Result<&'a [u8]> {
-    let (head, tail) = rest.split_at_checked(count).ok_or_else(|| bad_copy_format("unexpected EOF in COPY data"))?;
-    *rest = tail;
-    Ok(head)
+/// How far binary data has been read.
+#[derive(Default)]
+pub(crate) struct BinaryPosition {
+    has_header: bool,
+    rows: usize,
+    has_ended: bool,
 }
 
-fn word(rest: &mut &[u8]) -> Result<i32> {
-    Ok(i32::from_be_bytes(take(rest, 4)?.try_into().map_err(|_| bad_copy_format("unexpected EOF in COPY data"))?))
+/// Why the next item cannot be read.
+enum Interruption {
+    Incomplete,
+    Invalid(Error),
 }
 
-/// Reads all rows of a COPY. `sent`: name and type of each column.
-pub(crate) fn read(sent: &[(String, DataType)], encoding: ClientEncoding, data: &[u8]) -> Result<RecordBatch> {
-    let mut rest = data.strip_prefix(SIGNATURE).ok_or_else(|| bad_copy_format("COPY file signature not recognized"))?;
-    let flags = word(&mut rest)?;
-    if flags as u32 >> 16 != 0 {
-        return Err(bad_copy_format("unrecognized critical flags in COPY file header"));
+fn invalid(message: &str) -> Interruption {
+    Interruption::Invalid(bad_copy_format(message))
+}
+
+fn take<'a>(rest: &mut &'a [u8], count: usize) -> Result<&'a [u8], Interruption> {
+    rest.split_off(..count).ok_or(Interruption::Incomplete)
+}
+
+fn fixed<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], Interruption> {
+    take(rest, N)?.try_into().map_err(|_| Interruption::Incomplete)
+}
+
+impl BinaryPosition {
+    /// Reads the header, a row or the trailer, and returns what follows it.
+    fn next<'a>(&mut self, mut rest: &'a [u8], columns: &mut [Vec<Option<&'a [u8]>>]) -> Result<&'a [u8], Interruption> {
+        if self.has_ended {
+            return Err(invalid("received copy data after EOF marker"));
+        }
+        if !self.has_header {
+            take(&mut rest, SIGNATURE.len())?;
+            if u32::from_be_bytes(fixed(&mut rest)?) >> 16 != 0 {
+                return Err(invalid("unrecognized critical flags in COPY file header"));
+            }
+            let extension = usize::try_from(i32::from_be_bytes(fixed(&mut rest)?));
+            take(&mut rest, extension.map_err(|_| invalid("invalid COPY file header (missing length)"))?)?;
+            self.has_header = true;
+            return Ok(rest);
+        }
+        let count = i16::from_be_bytes(fixed(&mut rest)?);
+        self.has_ended = count == -1;
+        if self.has_ended {
+            return Ok(rest);
+        }
+        if count as usize != columns.len() {
+            let error = bad_copy_format(format!("row field count is {count}, expected {}", columns.len()));
+            return Err(Interruption::Invalid(error.with_detail(format!("COPY, line {}", self.rows + 1))));
+        }
+        for column in columns {
+            column.push(match i32::from_be_bytes(fixed(&mut rest)?) {
+                -1 => None,
+                length => Some(take(&mut rest, usize::try_from(length).map_err(|_| invalid("invalid field size"))?)?),
+            });
+        }
+        self.rows += 1;
+        Ok(rest)
     }
-    let extension = usize::try_from(word(&mut rest)?).map_err(|_| bad_copy_format("invalid COPY file header (missing length)"))?;
-    take(&mut rest, extension)?;
-    let mut values: Vec<Vec<ArrayRef>> = vec![Vec::new(); sent.len()];
-    let mut rows = 0;
+}
+
+/// Reads the complete rows at the start of some data. Also returns their length. `sent`: name and type of each column.
+pub(crate) fn read(
+    sent: &[(String, DataType)],
+    encoding: ClientEncoding,
+    data: &[u8],
+    position: &mut BinaryPosition,
+    is_last: bool,
+) -> Result<(RecordBatch, usize)> {
+    if !position.has_header && !data.starts_with(SIGNATURE) && (is_last || data.len() >= SIGNATURE.len()) {
+        return Err(bad_copy_format("COPY file signature not recognized"));
+    }
+    let first_line = position.rows + 1;
+    let mut fields = vec![Vec::new(); sent.len()];
+    let mut rest = data;
     // The trailer is optional.
     while !rest.is_empty() {
-        let count = i16::from_be_bytes(take(&mut rest, 2)?.try_into().map_err(|_| bad_copy_format("unexpected EOF in COPY data"))?);
-        if count == -1 {
-            break;
-        }
-        rows += 1;
-        if count as usize != sent.len() {
-            return Err(
-                bad_copy_format(format!("row field count is {count}, expected {}", sent.len())).with_detail(format!("COPY, line {rows}"))
-            );
-        }
-        for ((name, of), column) in sent.iter().zip(&mut values) {
-            let length = word(&mut rest)?;
-            if length == -1 {
-                column.push(new_null_array(of, 1));
-                continue;
-            }
-            let field = take(&mut rest, usize::try_from(length).map_err(|_| bad_copy_format("invalid field size"))?)?;
-            let read = binary(field, sql_types::oid(of), encoding).and_then(|array| Ok(convert(array, of)?));
-            let place = || format!("COPY, line {rows}, column {name}");
-            column.push(read.map_err(|e| match e {
-                BinaryDecodeError::Format => Error::user(SqlState::INVALID_BINARY, "incorrect binary data format").with_detail(place()),
-                BinaryDecodeError::Value(e) => e.with_detail(place()),
-            })?);
-        }
+        rest = match position.next(rest, &mut fields) {
+            Ok(rest) => rest,
+            Err(Interruption::Invalid(error)) => return Err(error),
+            Err(Interruption::Incomplete) if is_last => return Err(bad_copy_format("unexpected EOF in COPY data")),
+            Err(Interruption::Incomplete) => break,
+        };
     }
-    if !rest.is_empty() {
-        return Err(bad_copy_format("received copy data after EOF marker"));
-    }
-    let arrays = sent.iter().zip(&values).map(|((_, of), column)| {
-        let parts: Vec<&dyn Array> = column.iter().map(AsRef::as_ref).collect();
-        if parts.is_empty() { Ok(new_empty_array(of)) } else { Ok(concat(&parts)?) }
-    });
+    let rows = position.rows + 1 - first_line;
+    let arrays = sent.iter().zip(&fields).map(|((name, of), fields)| column(name, of, &fields[..rows], encoding, first_line));
     let schema = Schema::new(sent.iter().map(|(name, of)| Field::new(name, of.clone(), true)).collect::<Vec<_>>());
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
-    Ok(RecordBatch::try_new_with_options(Arc::new(schema), arrays.collect::<Result<_>>()?, &options)?)
+    Ok((RecordBatch::try_new_with_options(Arc::new(schema), arrays.collect::<Result<_>>()?, &options)?, data.len() - rest.len()))
+}
+
+fn column(name: &str, of: &DataType, fields: &[Option<&[u8]>], encoding: ClientEncoding, first_line: usize) -> Result<ArrayRef> {
+    if let Some(array) = simple_column(of, fields, encoding) {
+        return Ok(array);
+    }
+    let oid = sql_types::oid(of);
+    let value = |(field, line): (&Option<&[u8]>, usize)| {
+        let Some(field) = field else { return Ok(new_null_array(of, 1)) };
+        binary(field, oid, encoding).and_then(|array| Ok(convert(array, of)?)).map_err(|error| {
+            let error = match error {
+                BinaryDecodeError::Format => Error::user(SqlState::INVALID_BINARY, "incorrect binary data format"),
+                BinaryDecodeError::Value(error) => error,
+            };
+            error.with_detail(format!("COPY, line {line}, column {name}"))
+        })
+    };
+    let values = fields.iter().zip(first_line..).map(value).collect::<Result<Vec<_>>>()?;
+    if values.is_empty() { Ok(new_empty_array(of)) } else { Ok(concat(&values.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>())?) }
+}
+
+/// The fast path for valid values of the most common types.
+fn simple_column(of: &DataType, fields: &[Option<&[u8]>], encoding: ClientEncoding) -> Option<ArrayRef> {
+    fn all<'a, T, A>(fields: &[Option<&'a [u8]>], read: impl Fn(&'a [u8]) -> Option<T>) -> Option<ArrayRef>
+    where
+        A: Array + FromIterator<Option<T>> + 'static,
+    {
+        let values: Option<Vec<_>> = fields.iter().map(|field| field.map_or(Some(None), |field| read(field).map(Some))).collect();
+        Some(Arc::new(A::from_iter(values?)))
+    }
+    match of {
+        DataType::Int32 => all::<_, Int32Array>(fields, |field| field.try_into().ok().map(i32::from_be_bytes)),
+        DataType::Int64 => all::<_, Int64Array>(fields, |field| field.try_into().ok().map(i64::from_be_bytes)),
+        DataType::Float64 => all::<_, Float64Array>(fields, |field| Some(f64::from_be_bytes(field.try_into().ok()?) + 0.0)),
+        DataType::Utf8 => all::<_, StringArray>(fields, |field| encoding.decode(field).ok()),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -118,12 +189,13 @@ mod tests {
         write_header(&mut out);
         (0..3).for_each(|row| write_row(&columns(&arrays, Default::default()), row, &mut out).unwrap());
         write_trailer(&mut out);
-        let back = read(&sent, Default::default(), &out).unwrap();
+        let read = |data| crate::copy_in::read_all(&eddyline_session::CopyOptions { binary: true, ..Default::default() }, &sent, data);
+        let back = read(&out).unwrap();
         assert_eq!(back.columns(), arrays);
-        assert_eq!(read(&sent, Default::default(), &out[..out.len() - 2]).unwrap(), back);
+        assert_eq!(read(&out[..out.len() - 2]).unwrap(), back);
         for cut in 0..out.len() {
             // Truncation is an error unless it falls between rows.
-            let rows = read(&sent, Default::default(), &out[..cut]).map_or(0, |b| b.num_rows());
+            let rows = read(&out[..cut]).map_or(0, |b| b.num_rows());
             assert!(rows < 3 || cut == out.len() - 2, "{cut}");
         }
     }

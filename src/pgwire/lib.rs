@@ -9,6 +9,7 @@
 mod connection;
 mod copy;
 mod copy_binary;
+mod copy_in;
 mod encode;
 mod extended;
 pub mod message;

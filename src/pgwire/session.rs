@@ -1,7 +1,7 @@
 //! The interface to the session crate, as traits so that connections can be tested without an engine.
 
 use crate::encode::TextSettings;
-use arrow::array::{ArrayRef, RecordBatch};
+use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_session::scram::ScramExchange;
 use eddyline_session::tls::ServerTls;
@@ -64,10 +64,6 @@ pub trait WireSession: Send + 'static {
     fn idle_timeout(&self) -> Option<TimeLimit> {
         None
     }
-    /// The statement timeout.
-    fn statement_limit(&self) -> Option<TimeLimit> {
-        None
-    }
     /// A statement failed after it had begun to run: a transaction block fails with it.
     fn statement_failed(&mut self);
     /// For ParameterStatus: what has changed.
@@ -114,7 +110,7 @@ pub trait WireSession: Send + 'static {
     /// Names and types of the columns that a COPY FROM STDIN is sent.
     fn copy_columns(&self, copy: &CopyIn) -> Result<Vec<(String, DataType)>>;
     /// Writes the rows of a COPY FROM STDIN; gives their number.
-    fn copy_in(&mut self, copy: &CopyIn, rows: RecordBatch) -> impl Future<Output = Result<u64>> + Send;
+    fn copy_in(&mut self, copy: &CopyIn, rows: eddyline_session::CopyRows) -> impl Future<Output = Result<u64>> + Send;
 }
 
 /// Parameter and result types of a prepared statement.
@@ -179,10 +175,6 @@ impl WireSession for Session {
 
     fn idle_timeout(&self) -> Option<TimeLimit> {
         Session::idle_timeout(self)
-    }
-
-    fn statement_limit(&self) -> Option<TimeLimit> {
-        Session::statement_limit(self)
     }
 
     fn statement_failed(&mut self) {
@@ -257,7 +249,7 @@ impl WireSession for Session {
         copy.columns.iter().map(|c| relation.columns.get(*c).map(|c| (c.name.clone(), c.data_type.clone())).ok_or_else(dropped)).collect()
     }
 
-    async fn copy_in(&mut self, copy: &CopyIn, rows: RecordBatch) -> Result<u64> {
+    async fn copy_in(&mut self, copy: &CopyIn, rows: eddyline_session::CopyRows) -> Result<u64> {
         Ok(Session::copy_in(self, copy, rows).await?.0)
     }
 }

@@ -15,6 +15,9 @@ pub enum BarrierKind {
     Plain,
     /// State of all operators is written at this epoch and uploaded.
     Checkpoint,
+    /// Ends one part of a large commit. Operators write their state, which may go to temporary files. Nothing becomes visible or durable,
+    /// and no watermark advances. Needs codec version 19.
+    Spill,
 }
 
 /// A change of the graph that takes effect at a barrier, everywhere at the same epoch.
@@ -54,6 +57,11 @@ pub struct Barrier {
 
 impl Barrier {
     /// Whether all operators write their state.
+    pub fn writes_state(&self) -> bool {
+        matches!(self.kind, BarrierKind::Checkpoint | BarrierKind::Spill)
+    }
+
+    /// Whether the epoch is uploaded and committed.
     pub fn is_checkpoint(&self) -> bool {
         self.kind == BarrierKind::Checkpoint
     }

@@ -73,6 +73,9 @@ pub struct ColumnDef {
     /// Set if ADD COLUMN gave existing rows a value: its SQL text, which is empty unless it was a default. Older snapshots read it.
     #[serde(deserialize_with = "crate::codec::since::<17, _, _>", serialize_with = "crate::codec::added_in::<17, _, _>")]
     pub missing_value: Option<String>,
+    /// Set instead if ADD COLUMN wrote no rows: see [`crate::initial_default`].
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    pub initial_default: Option<String>,
 }
 
 /// Whether INSERT may give an identity column a value.
@@ -116,6 +119,7 @@ impl ColumnDef {
             history: Vec::new(),
             declared: None,
             missing_value: None,
+            initial_default: None,
         }
     }
 
@@ -137,7 +141,11 @@ impl ColumnDef {
 
     /// DROP COLUMN: the column stays in storage, hidden, and is NULL in new rows.
     pub fn drop_as(&mut self, number: usize) {
-        *self = ColumnDef { hidden: true, ..ColumnDef::new(format!("........dropped.{number}........"), self.data_type.clone()) };
+        *self = ColumnDef {
+            hidden: true,
+            initial_default: self.initial_default.take(),
+            ..ColumnDef::new(format!("........dropped.{number}........"), self.data_type.clone())
+        };
     }
 }
 

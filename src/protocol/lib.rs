@@ -22,6 +22,7 @@ pub mod error_record;
 pub mod fence;
 pub mod frontier;
 pub mod function;
+pub mod initial_default;
 pub mod memtable;
 pub mod node;
 pub mod persistent;

@@ -24,7 +24,11 @@ pub struct StagingOwner {
 impl ColumnDef {
     /// The storage for this column at a position, before the transaction that adds it commits.
     pub fn reserved(&self, position: usize) -> Self {
-        ColumnDef { hidden: true, ..ColumnDef::new(format!("{RESERVED}{}........", position + 1), self.data_type.clone()) }
+        ColumnDef {
+            hidden: true,
+            initial_default: self.initial_default.clone(),
+            ..ColumnDef::new(format!("{RESERVED}{}........", position + 1), self.data_type.clone())
+        }
     }
 
     /// See [`ColumnDef::reserved`]. After a rollback it stays, like a dropped column.

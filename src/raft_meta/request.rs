@@ -77,11 +77,16 @@ pub enum MetaRequest {
         /// The transaction's changes, if they rewire jobs. The domain runs the new plans before the gate opens.
         #[serde(deserialize_with = "since::<19, _, _>", serialize_with = "added_in::<19, _, _>")]
         rewiring: Vec<CatalogChange>,
+        /// The rows come in parts, each with a spill barrier.
+        #[serde(deserialize_with = "since::<19, _, _>", serialize_with = "added_in::<19, _, _>")]
+        spills: bool,
     },
     /// Commits what was written since the gate opened, with the changes. `None` rolls it back.
     CloseGate { token: u64, changes: Option<Vec<CatalogChange>> },
     /// Records a request for a full compaction in the version, where the compactors see it. Needs codec version 18.
     Vacuum,
+    /// Shows that the session behind a gate is alive. Needs codec version 19.
+    ExtendGate { token: u64 },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -122,6 +127,7 @@ impl MetaRequest {
             | MetaRequest::Promote { .. }
             | MetaRequest::Recover
             | MetaRequest::Vacuum
+            | MetaRequest::ExtendGate { .. }
             | MetaRequest::Barriers => true,
         }
     }

@@ -8,6 +8,7 @@ use crate::system::{SystemSchemas, SystemState};
 use crate::vector_index_cache::VectorIndexCache;
 use crate::write::locks::RowLocks;
 use crate::write::rows::{DmlExecution, DmlRows};
+use crate::write::statement_rows::StatementRows;
 use arrow::array::RecordBatch;
 use datafusion::execution::memory_pool::{FairSpillPool, MemoryConsumer, MemoryReservation, TrackConsumersPool};
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
@@ -94,12 +95,23 @@ impl ServingEngine {
 
     /// Computes the rows that a DML statement writes.
     pub async fn compute_dml(&self, point: &ReadPoint, request: DmlExecution<'_>) -> Result<DmlRows> {
-        crate::write::rows::compute(self, point, request, self.inner.config.dml_bytes).await
+        crate::write::rows::compute(point, &request, self.new_rows(point, &request).await?).await
     }
 
     /// The rows of a statement's query, as their columns store them.
     pub async fn new_rows(&self, point: &ReadPoint, request: &DmlExecution<'_>) -> Result<RecordBatch> {
-        Ok(crate::write::rows::all_rows(self, point, request, self.inner.config.dml_bytes).await?.0)
+        Ok(self.statement_rows(point, request, None).await?.rows)
+    }
+
+    /// The same in parts of some size; `None`: in one part.
+    pub async fn statement_rows(&self, point: &ReadPoint, request: &DmlExecution<'_>, part_bytes: Option<usize>) -> Result<StatementRows> {
+        let limit = self.inner.config.dml_bytes;
+        let rows = StatementRows::start(self, point, request, part_bytes.unwrap_or(limit)).await?;
+        if part_bytes.is_none() && rows.has_more() {
+            return Err(Error::user(eddyline_types::SqlState::OUT_OF_MEMORY, format!("statement changes more than {limit} bytes of rows"))
+                .with_hint("Split it into statements that change fewer rows each."));
+        }
+        Ok(rows)
     }
 
     /// The state store.

@@ -66,6 +66,9 @@ impl RelationReader {
         changes.iter_mut().try_for_each(|changes| TableWriteSet::fit(changes, &relation))?;
         let mut snapshot = point.holding(id).snapshot().clone();
         snapshot.register(&desc);
+        if let Some(spilled) = changes.as_ref().and_then(|changes| changes.spilled.as_ref()) {
+            snapshot.set_overlay(spilled.rows.clone());
+        }
         // Filters name columns, and a table's plan keeps the names from before a RENAME.
         if !weighted {
             desc.schema = schema.clone();
@@ -142,7 +145,7 @@ impl RelationReader {
         if let Some(log) = &self.log {
             log.record(self.relation.id, ranges.iter().cloned());
         }
-        if let Some(changes) = &self.changes {
+        if let Some(changes) = self.changes.as_ref().filter(|changes| !changes.is_all_spilled()) {
             return self.scan_changed(changes, ranges, columns);
         }
         let shape = Arc::new(ScanProjection::new(self, &columns)?);
@@ -185,7 +188,7 @@ impl RelationReader {
 
     /// Rows of some table keys: position in `keys` and row, positions ascending. A key of a multiset gives as many rows as it has.
     pub async fn get(&self, keys: &BinaryArray, columns: &[usize]) -> Result<(Vec<usize>, RecordBatch)> {
-        if let Some(changes) = &self.changes {
+        if let Some(changes) = self.changes.as_ref().filter(|changes| !changes.is_all_spilled()) {
             return self.get_changed(changes, keys, columns).await;
         }
         if let Some(log) = &self.log {
@@ -226,10 +229,15 @@ impl RelationReader {
         self.snapshot.next_keys(self.desc.id, self.epoch, window, count).await
     }
 
-    /// The rows that the transaction has written, with all columns; `None`: it has changed none.
+    /// The rows in memory that the transaction has written, with all columns; `None`: it has changed none.
     pub fn own_rows(&self) -> Result<Option<RecordBatch>> {
         let all: Vec<usize> = (0..self.relation.columns.len()).collect();
         self.changes.as_ref().map(|changes| changes.rows_in(&[(Bound::Unbounded, Bound::Unbounded)], &all)).transpose()
+    }
+
+    /// Whether the transaction has rows of this relation in temporary files.
+    pub fn has_spilled_rows(&self) -> bool {
+        self.changes.as_ref().is_some_and(|changes| changes.spilled.is_some())
     }
 
     /// Whether rows have multiplicities (then there is no key to look up).

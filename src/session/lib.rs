@@ -67,6 +67,7 @@ pub use meta_client::MetaClient;
 pub use outcome::{CommandTag, Notice, NoticeSeverity, RowStream, StatementOutcome};
 pub use prepared::PreparedStatement;
 pub use registry::SessionInbox;
+pub use run::copy::CopyRows;
 pub use run::idempotency::{IdempotentInsert, IdempotentRequest};
 pub use run::lookup::{KeyLookupRows, has_lookup};
 pub use session::{CancelKey, Session, SessionStatement, TimeLimit, TransactionStatus};

@@ -261,11 +261,6 @@ impl Session {
         })
     }
 
-    /// The statement timeout, if any.
-    pub fn statement_limit(&self) -> Option<TimeLimit> {
-        self.limit("statement_timeout", || CancelReason::Timeout.error())
-    }
-
     fn limit(&self, variable: &str, error: impl FnOnce() -> Error) -> Option<TimeLimit> {
         let millis = self.variables.millis(variable);
         (millis > 0).then(|| TimeLimit { time: Duration::from_millis(millis), error: error() })
@@ -532,9 +527,13 @@ impl Session {
         epoch
     }
 
-    /// Takes rows of a COPY FROM STDIN ([`StatementOutcome::copy_in`]), one array for each of the columns that are sent. All rows of the COPY are to be given in one call.
+    /// Takes rows of a COPY FROM STDIN ([`StatementOutcome::copy_in`]).
     /// An error inside a transaction block fails the block.
-    pub fn copy_in<'a>(&'a mut self, copy: &'a eddyline_sql::statement::CopyIn, rows: RecordBatch) -> BoxFuture<'a, Result<(u64, Epoch)>> {
+    pub fn copy_in<'a>(
+        &'a mut self,
+        copy: &'a eddyline_sql::statement::CopyIn,
+        rows: crate::CopyRows,
+    ) -> BoxFuture<'a, Result<(u64, Epoch)>> {
         Box::pin(async move {
             let cancel = self.entry.start("COPY");
             let time = self.transaction.statement_time();

@@ -192,7 +192,7 @@ impl TableSinkWriter {
         let row = [("key", key.clone()), ("body", key), ("rows", number(value(before))), ("at", number(Some(i64::MAX)))];
         let written = from_given(&keys, RecordBatch::try_from_iter(row)?, &target.cancel)?;
         target.session.transaction.keep(held);
-        constraints::collect(&mut target.session, &keys, &written.changes)?;
+        constraints::collect(&mut target.session, &keys, &written.changes).await?;
         Ok(before)
     }
 
@@ -207,7 +207,7 @@ impl TableSinkWriter {
             let changes = DmlChanges::new(Vec::new(), vec![Chunk::new(rows, vec![-1; found.len()].into())?]);
             locks::removal(session, &mut held, table.id, &changes, cancel).await?;
             session.transaction.keep(held);
-            constraints::collect(session, table, &changes)?;
+            constraints::collect(session, table, &changes).await?;
         }
         statement::insert(session, table, &prepared.inserts, *may_replace, cancel).await.map(drop)
     }

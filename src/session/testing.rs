@@ -436,7 +436,7 @@ async fn rows_come_in_without_sql_too() {
     let schema = Arc::new(Schema::new(vec![Field::new("v", DataType::Utf8, true), Field::new("id", DataType::Int64, true)]));
     let columns: Vec<ArrayRef> = vec![Arc::new(StringArray::from(vec![Some("x"), None])), Arc::new(Int64Array::from(vec![3, 4]))];
     let batch = RecordBatch::try_new(schema, columns).expect("rows");
-    assert_eq!(s.copy_in(&copy, batch).await.expect("copied").0, 2);
+    assert_eq!(s.copy_in(&copy, Box::pin(futures::stream::iter([Ok(batch)]))).await.expect("copied").0, 2);
     assert_eq!(rows(&mut s, "SELECT v FROM t WHERE id > 2 ORDER BY id").await, "x\nNULL");
 }
 

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Bytes of changes that a block may collect.
+/// Bytes of changes that a block may collect during a rolling upgrade, when they cannot spill.
 const MAX_BYTES: usize = 512 << 20;
 
 /// The state of a session's transaction.
@@ -194,6 +194,20 @@ impl SessionTransaction {
             )
             .with_hint("COMMIT more often."));
         }
+        Ok(())
+    }
+
+    /// Collects changes, and moves all rows to temporary files.
+    pub async fn spill(
+        &mut self,
+        store: &eddyline_store::Store,
+        relation: &Arc<Relation>,
+        desc: &TableDesc,
+        changes: &DmlChanges,
+    ) -> Result<()> {
+        self.writes += 1;
+        self.changes.add_spilled(store, relation, desc, changes).await?;
+        self.held.clear();
         Ok(())
     }
 

@@ -4,15 +4,19 @@
 //! Invariant: uploads of a table cover disjoint, increasing spans of epochs, and one that fails takes all later ones of the table with it.
 
 use crate::block::SortedBlock;
+use crate::spill::SpilledRuns;
 use eddyline_protocol::persistent::PersistentMap;
 use eddyline_types::{Epoch, Error, ErrorKind, Result, SqlState, TableId};
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 /// The buffered blocks of one table, by epoch. Blocks of one epoch have disjoint keys.
 #[derive(Clone, Default)]
 pub(crate) struct TableBuffer {
     pub epochs: BTreeMap<Epoch, Vec<Arc<SortedBlock>>>,
+    /// Older than all blocks.
+    pub spilled: SpilledRuns,
 }
 
 impl TableBuffer {
@@ -57,6 +61,7 @@ pub(crate) struct SealedTable {
     pub table: TableId,
     /// Oldest epoch first.
     pub blocks: Vec<Arc<SortedBlock>>,
+    pub spilled: SpilledRuns,
     /// An earlier upload of the table has not been installed yet.
     pub behind: bool,
     generation: u64,
@@ -91,14 +96,42 @@ impl SharedBuffer {
     }
 
     fn seal_table(&mut self, table: TableId, epoch: Epoch) -> SealedTable {
+        let share = self.unsealed(table, epoch);
         let progress = self.progress.entry(table).or_default();
-        let from = progress.sealed.max(progress.committed);
-        let behind = from > progress.committed;
         progress.sealed = epoch;
         progress.running.push((epoch, false));
-        let range = (std::ops::Bound::Excluded(from), std::ops::Bound::Included(epoch));
-        let blocks = self.buffers.get(&table).map(|b| b.epochs.range(range).flat_map(|(_, blocks)| blocks.clone()).collect());
-        SealedTable { table, blocks: blocks.unwrap_or_default(), behind, generation: progress.generation }
+        share
+    }
+
+    fn unsealed(&mut self, table: TableId, epoch: Epoch) -> SealedTable {
+        let progress = self.progress.entry(table).or_default();
+        let from = progress.sealed.max(progress.committed);
+        let range = (Bound::Excluded(from), Bound::Included(epoch.max(from)));
+        let buffer = self.buffers.get(&table).into_iter();
+        let blocks = buffer.clone().flat_map(|buffer| buffer.epochs.range(range)).flat_map(|(_, blocks)| blocks.clone()).collect();
+        let spilled = SpilledRuns(buffer.flat_map(|buffer| &buffer.spilled.0).filter(|run| run.epoch > from).cloned().collect());
+        SealedTable { table, blocks, spilled, behind: from > progress.committed, generation: progress.generation }
+    }
+
+    /// The rows up to an epoch of those tables that have no upload in flight.
+    pub(crate) fn spillable(&mut self, tables: &[TableId], epoch: Epoch) -> Vec<SealedTable> {
+        tables.iter().map(|table| self.unsealed(*table, epoch)).filter(|share| !share.behind).collect()
+    }
+
+    /// Replaces a table's rows up to an epoch, unless they were rolled back.
+    pub(crate) fn set_spilled(&mut self, (table, generation): (TableId, u64), epoch: Epoch, spilled: SpilledRuns) {
+        if self.progress.get(&table).is_some_and(|progress| progress.generation == generation) {
+            self.replace_upto(table, epoch, spilled);
+        }
+    }
+
+    fn replace_upto(&mut self, table: TableId, epoch: Epoch, spilled: SpilledRuns) {
+        let Some(buffer) = self.buffers.get_mut(&table).map(Arc::make_mut) else { return };
+        let epochs = buffer.epochs.split_off(&Epoch(epoch.0.saturating_add(1)));
+        self.bytes -= std::mem::replace(buffer, TableBuffer { epochs, spilled }).bytes();
+        if buffer.epochs.is_empty() && buffer.spilled.0.is_empty() {
+            self.buffers.remove(&table);
+        }
     }
 
     /// An upload succeeded. An error if it was made void meanwhile.
@@ -143,16 +176,9 @@ impl SharedBuffer {
         progress.uploaded = progress.uploaded.max(epoch);
         progress.sealed = progress.sealed.max(epoch);
         progress.running.retain(|(e, _)| *e > epoch);
-        if self.buffers.get(&table).is_none_or(|b| b.epochs.first_key_value().is_none_or(|(first, _)| *first > epoch)) {
-            return;
-        }
-        if let Some(buffer) = self.buffers.get_mut(&table) {
-            let buffer = Arc::make_mut(buffer);
-            let kept = buffer.epochs.split_off(&Epoch(epoch.0.saturating_add(1)));
-            self.bytes -= std::mem::replace(buffer, TableBuffer { epochs: kept }).bytes();
-            if buffer.epochs.is_empty() {
-                self.buffers.remove(&table);
-            }
+        let Some(buffer) = self.buffers.get(&table) else { return };
+        if buffer.spilled.0.iter().map(|run| &run.epoch).chain(buffer.epochs.keys()).next().is_some_and(|first| *first <= epoch) {
+            self.replace_upto(table, epoch, SpilledRuns(buffer.spilled.0.iter().filter(|run| run.epoch > epoch).cloned().collect()));
         }
     }
 

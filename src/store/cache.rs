@@ -93,6 +93,10 @@ impl BlockCache {
         self.counters.block_lookups.each_ref().map(|count| count.load(Ordering::Relaxed))
     }
 
+    pub(crate) fn capacity_bytes(&self) -> usize {
+        self.foyer.capacity()
+    }
+
     pub(crate) fn usage_bytes(&self) -> usize {
         self.foyer.usage()
     }

@@ -6,9 +6,10 @@ use crate::levels::{FilePart, TableRun};
 use crate::snapshot::StoreSnapshot;
 use crate::source::check_schema;
 use crate::sst::read::{SstFile, SstSection};
-use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatch, new_null_array};
+use arrow::array::{Array, BinaryArray, RecordBatch};
 use arrow::compute::interleave;
 use arrow::datatypes::SchemaRef;
+use eddyline_protocol::initial_default;
 use eddyline_types::{Epoch, Result, TableId};
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
@@ -17,6 +18,11 @@ use std::sync::Arc;
 /// A local file's blocks are read in concurrent batches of this many.
 const BLOCKS_PER_LOAD: usize = 32;
 const CONCURRENT_LOADS: usize = 4;
+/// Bounds memory: the blocks of all keys of one pass are held together.
+pub(crate) const KEYS_PER_PASS: usize = 2048;
+
+/// A larger cache allows larger passes: one key for so many of its bytes.
+const BLOCK_BYTES: usize = 32 << 10;
 
 /// Blocks, each with the places of the keys that it may hold.
 type CandidateBlocks = Vec<(Arc<SortedBlock>, Vec<u32>)>;
@@ -53,12 +59,18 @@ pub(crate) async fn get(
 ) -> Result<(Vec<usize>, RecordBatch)> {
     let stored = snapshot.check(table, epoch)?;
     let (mut lookup, duplicates) = MultiGet::new(keys, epoch);
+    if let Some(overlay) = &snapshot.overlay {
+        overlay.is_probed.store(true, std::sync::atomic::Ordering::Relaxed);
+        lookup.epoch = Epoch::MAX;
+        Box::pin(lookup.search_runs(table, &snapshot.overlay_runs(), &stored)).await?;
+        lookup.epoch = epoch;
+    }
     if let Some(buffer) = snapshot.buffer(table) {
         for block in buffer.newest_first(epoch) {
             lookup.search_open(block);
         }
     }
-    lookup.search_runs(table, &snapshot.levels().runs(table), &stored).await?;
+    lookup.search_runs(table, &snapshot.runs(table, epoch), &stored).await?;
     let mut positions: Vec<(usize, (usize, usize))> = vec![];
     let mut put = |position: usize, found: KeyStatus| {
         if let KeyStatus::At { block, row } = found {
@@ -77,6 +89,30 @@ pub(crate) async fn get(
     Ok((positions.into_iter().map(|(position, _)| position).collect(), rows))
 }
 
+/// [`get`] for any number of keys.
+pub(crate) async fn get_in_passes(
+    snapshot: &StoreSnapshot,
+    table: TableId,
+    epoch: Epoch,
+    keys: &BinaryArray,
+    columns: Option<&[usize]>,
+) -> Result<(Vec<usize>, RecordBatch)> {
+    let (keys, origins) = eddyline_types::key::sorted(keys)?;
+    let size = KEYS_PER_PASS.max(snapshot.levels().files.context.cache.capacity_bytes() / BLOCK_BYTES);
+    let mut batches = Vec::new();
+    let mut found = Vec::new();
+    for (pass, origins) in origins.chunks(size).enumerate() {
+        let (positions, rows) = get(snapshot, table, epoch, &keys.slice(pass * size, origins.len()), columns).await?;
+        found.extend(positions.into_iter().enumerate().map(|(row, at)| (origins[at] as usize, (pass, row))));
+        batches.push(rows);
+    }
+    found.sort_unstable();
+    let (positions, places): (Vec<usize>, Vec<_>) = found.into_iter().unzip();
+    let column = |at| interleave(&batches.iter().map(|rows| rows.column(at).as_ref()).collect::<Vec<_>>(), &places);
+    let arrays = (0..batches[0].num_columns()).map(column).collect::<Result<_, _>>()?;
+    Ok((positions, block::batch(batches[0].schema(), arrays, places.len())?))
+}
+
 /// Gathers rows given as (block, row). `columns` are positions in the table's schema `stored`; `None` selects all.
 pub(crate) fn gather(
     blocks: &[Arc<SortedBlock>],
@@ -91,13 +127,16 @@ pub(crate) fn gather(
     let wanted: Vec<usize> = columns.map_or_else(|| (0..stored.fields().len()).collect(), <[usize]>::to_vec);
     let mut arrays = Vec::with_capacity(wanted.len());
     for column in wanted {
-        // Rows written before the column was added read as NULL.
-        let missing = |b: &Arc<SortedBlock>| new_null_array(stored.field(column).data_type(), b.len());
-        let sources: Vec<ArrayRef> = blocks.iter().map(|b| b.rows.columns().get(column).cloned().unwrap_or_else(|| missing(b))).collect();
-        let sources: Vec<&dyn Array> = sources.iter().map(AsRef::as_ref).collect();
-        arrays.push(match sources.is_empty() {
-            true => arrow::array::new_empty_array(stored.field(column).data_type()),
-            false => interleave(&sources, rows)?,
+        let mut sources: Vec<&dyn Array> = blocks.iter().filter_map(|block| Some(block.rows.columns().get(column)?.as_ref())).collect();
+        arrays.push(if sources.is_empty() {
+            initial_default::column(stored.field(column), rows.len())?
+        } else if sources.len() == blocks.len() {
+            interleave(&sources, rows)?
+        } else {
+            let default = initial_default::column(stored.field(column), 1)?;
+            sources = blocks.iter().map(|block| block.rows.columns().get(column).unwrap_or(&default).as_ref()).collect();
+            let place = |(block, row): &(usize, usize)| (*block, if column < blocks[*block].rows.num_columns() { *row } else { 0 });
+            interleave(&sources, &rows.iter().map(place).collect::<Vec<_>>())?
         });
     }
     block::batch(shown, arrays, rows.len())

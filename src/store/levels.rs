@@ -6,6 +6,7 @@
 use crate::memtable::{MemtableRun, OpenSegment};
 use crate::sst::read::{ReadContext, SstFile};
 use eddyline_protocol::StoreVersion;
+use eddyline_protocol::fence::SstOrigin;
 use eddyline_protocol::version::SstTable;
 use eddyline_types::{Epoch, TableId};
 use std::collections::BTreeMap;
@@ -21,6 +22,19 @@ pub(crate) struct FilePart {
 }
 
 impl FilePart {
+    /// Of a file with one table.
+    pub(crate) fn whole(file: SstFile) -> Self {
+        FilePart { file: Arc::new(file), entry: 0 }
+    }
+
+    /// Whether one checkpoint wrote both, and this one has the lower keys.
+    fn precedes(&self, next: &FilePart) -> bool {
+        let origin = SstOrigin::of(&self.file.info.object);
+        matches!(origin, Some(SstOrigin::Checkpoint(_)))
+            && origin == SstOrigin::of(&next.file.info.object)
+            && self.table().last_key < next.table().first_key
+    }
+
     pub(crate) fn table(&self) -> &SstTable {
         &self.file.info.tables[self.entry]
     }
@@ -102,7 +116,11 @@ impl OpenFiles {
                 for (entry, table) in info.tables.iter().enumerate() {
                     let part = FilePart { file: file.clone(), entry };
                     if level == 0 {
-                        tables.entry(table.table).or_default().push(TableChain { newer_files, parts: vec![part] });
+                        let runs = tables.entry(table.table).or_default();
+                        match runs.last_mut() {
+                            Some(run) if part.precedes(&run.parts[0]) => run.parts.insert(0, part),
+                            _ => runs.push(TableChain { newer_files, parts: vec![part] }),
+                        }
                     } else {
                         chains.entry(table.table).or_default().push(part);
                     }

@@ -4,7 +4,7 @@
 //! out a `VersionDelta` for an upload or a compaction, meta commits it through Raft, and [`Store::install`] makes the new version readable.
 //!
 //! Reading order: [`store`] (the handle), `block` (sorted rows in memory), `buffer` (what is not committed), `upload` (buffer to files),
-//! `memtable` and `flush` (small checkpoints), `snapshot` (reads),
+//! `memtable` and `flush` (small checkpoints), `spill` (large transactions), `snapshot` (reads),
 //! `sst` (the file format), `levels` (a version, opened), `merge` and `source` (the k-way merge), `scan`, `get`, `prefixes`, `cache`, `filter`,
 //! `prefetch` and `refill` (hiding a remote store's latency), [`compaction`], `history` (retention), `row_versions` (changes by commit),
 //! [`verify`], [`backup`], `garbage` (unreferenced files), `stats`.
@@ -31,6 +31,7 @@ mod row_versions;
 mod scan;
 mod snapshot;
 mod source;
+mod spill;
 mod sst;
 mod stats;
 pub mod store;
@@ -42,5 +43,6 @@ pub use ordered_keys::KeyWindow;
 pub use prefetch::ReadAhead;
 pub use row_versions::{RowVersionBlocks, RowVersions};
 pub use snapshot::{ScanOptions, StoreSnapshot};
+pub use spill::rows::{KeyedRows, SpilledRows};
 pub use stats::StoreStats;
 pub use store::{Store, StoreConfig};

@@ -42,7 +42,7 @@ pub(crate) async fn next_keys(
 ) -> Result<Vec<Vec<u8>>> {
     snapshot.check(table, epoch)?;
     let new_selection = || KeySelection { window, count, best: BTreeMap::new(), low: Bound::Unbounded, high: Bound::Unbounded };
-    let runs = snapshot.levels().runs(table);
+    let runs = snapshot.runs(table, epoch);
     let (local, remote): (Vec<&FilePart>, Vec<&FilePart>) =
         runs.iter().rev().flat_map(|run| run.parts()).partition(|part| part.file.is_local());
     // Remote files are searched at once, so they cannot prune for each other.

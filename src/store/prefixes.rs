@@ -49,7 +49,7 @@ pub(crate) async fn prefixes(
     if let Some(buffer) = snapshot.buffer(table) {
         buffer.newest_first(epoch).for_each(|block| found.search(block, 0..prefixes.len()));
     }
-    let runs = snapshot.levels().runs(table);
+    let runs = snapshot.runs(table, epoch);
     let mut planned = Vec::new();
     for (at, run) in runs.iter().enumerate() {
         planned.extend(run.parts().iter().filter(|part| !found.within(part).is_empty()).map(|part| found.plan(at, part, &stored)));

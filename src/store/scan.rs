@@ -5,7 +5,7 @@ use crate::levels::TableRun;
 use crate::merge::MergeOptions;
 use crate::prefetch::{PrefetchPlan, RunPrefetcher};
 use crate::snapshot::{ScanOptions, StoreSnapshot};
-use crate::source::{BlockSource, FileChain, KEEP_BLOCKS, MergeReader, project_block};
+use crate::source::{BlockSource, FileChain, KEEP_BLOCKS, MAX_REQUEST_BLOCKS, MergeReader, project_block};
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_types::key::KeyRange;
@@ -18,6 +18,8 @@ use std::sync::Arc;
 
 /// Approximate number of rows per batch.
 const BATCH_ROWS: usize = 4096;
+/// Blocks that all local runs together read ahead.
+const AHEAD_BLOCKS: usize = 1024;
 
 /// See [`StoreSnapshot::scan`].
 pub(crate) fn scan(snapshot: StoreSnapshot, table: TableId, epoch: Epoch, options: ScanOptions) -> BoxStream<'static, Result<RecordBatch>> {
@@ -125,10 +127,11 @@ impl RangeScan {
             schema = Arc::new(Schema::new(fields));
         }
         let mut sources = memory_sources(snapshot, table, &stored, epoch, &options)?;
-        sources.extend(committed_sources(snapshot, table, &stored, &options, prefetchers)?);
+        sources.extend(run_sources(snapshot, table, &stored, epoch, &options, prefetchers)?);
         let left = options.limit.unwrap_or(usize::MAX);
         let merge = MergeOptions {
-            visible: epoch,
+            // Later epochs of the buffer are not among the sources.
+            visible: if snapshot.overlay.is_some() { Epoch::MAX } else { epoch },
             range: options.range,
             keep_tombstones: false,
             reverse: options.reverse,
@@ -202,16 +205,20 @@ pub(crate) fn chains(blocks: &[Arc<SortedBlock>]) -> Vec<Vec<Arc<SortedBlock>>> 
     chains
 }
 
-fn committed_sources(
+fn run_sources(
     snapshot: &StoreSnapshot,
     table: TableId,
     stored: &SchemaRef,
+    epoch: Epoch,
     options: &ScanOptions,
     prefetchers: &[Arc<RunPrefetcher>],
 ) -> Result<Vec<BlockSource>> {
     let columns: Option<Arc<[usize]>> = options.columns.as_deref().map(Arc::from);
     let mut sources = vec![];
-    for run in snapshot.levels().runs(table) {
+    let mut runs = snapshot.runs(table, epoch);
+    runs.extend(snapshot.overlay_runs());
+    let max_ahead = (AHEAD_BLOCKS / runs.len().max(1)).max(2);
+    for run in runs {
         let chain = match run {
             TableRun::Files(chain) => chain,
             TableRun::Memtable(run) => {
@@ -232,6 +239,7 @@ fn committed_sources(
         sources.push(BlockSource::Files(Box::new(FileChain {
             columns: columns.clone(),
             schema: Some(stored.clone()),
+            max_ahead: if files[0].is_local() { max_ahead.min(MAX_REQUEST_BLOCKS) } else { MAX_REQUEST_BLOCKS },
             reverse: options.reverse,
             keep: if options.read_ahead.is_some() { 0 } else { KEEP_BLOCKS },
             prefetcher: prefetchers.iter().find(|prefetcher| prefetcher.position(&files[0]).is_some()).cloned(),

@@ -1,7 +1,8 @@
 //! Snapshots: the read interface of the store.
 
 use crate::buffer::{TableBuffer, TableBuffers};
-use crate::levels::OpenVersion;
+use crate::levels::{OpenVersion, TableRun};
+use crate::spill::rows::SpilledRows;
 use arrow::array::{BinaryArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::persistent::PersistentMap;
@@ -49,6 +50,7 @@ pub struct StoreSnapshot {
     pub(crate) buffers: TableBuffers,
     /// It is read below the committed epoch: see [`StoreSnapshot::at`].
     pub(crate) is_past: bool,
+    pub(crate) overlay: Option<Arc<SpilledRows>>,
 }
 
 impl StoreSnapshot {
@@ -77,6 +79,9 @@ impl StoreSnapshot {
         keys: &BinaryArray,
         columns: Option<&[usize]>,
     ) -> Result<(Vec<usize>, RecordBatch)> {
+        if arrow::array::Array::len(keys) > crate::get::KEYS_PER_PASS {
+            return Box::pin(crate::get::get_in_passes(self, table, epoch, keys, columns)).await;
+        }
         crate::get::get(self, table, epoch, keys, columns).await
     }
 
@@ -105,6 +110,25 @@ impl StoreSnapshot {
     /// The newest durable epoch of a table in this snapshot; zero if it has none. Reads must be at or above it.
     pub fn committed(&self, table: TableId) -> Epoch {
         self.levels.committed(table)
+    }
+
+    /// Makes scans and gets read a transaction's rows above the stored ones. The snapshot is then for their table only.
+    pub fn set_overlay(&mut self, rows: SpilledRows) {
+        self.overlay = Some(Arc::new(rows));
+    }
+
+    /// Newest first.
+    pub(crate) fn overlay_runs(&self) -> Vec<TableRun<'_>> {
+        self.overlay.iter().flat_map(|rows| rows.runs.0.iter().rev()).map(|run| TableRun::Files(&run.parts)).collect()
+    }
+
+    /// What is below a table's buffered blocks at an epoch, newest run first.
+    pub(crate) fn runs(&self, table: TableId, epoch: Epoch) -> Vec<TableRun<'_>> {
+        let mut runs = self.levels.runs(table);
+        for run in self.buffer(table).iter().flat_map(|buffer| &buffer.spilled.0).filter(|run| run.epoch <= epoch) {
+            runs.insert(0, TableRun::Files(&run.parts));
+        }
+        runs
     }
 
     pub(crate) fn levels(&self) -> &OpenVersion {

@@ -5,8 +5,9 @@ use crate::merge::{BlockMerger, MergeOptions, MergeStep};
 use crate::prefetch::RunPrefetcher;
 use crate::sst::encode::EncodedBlock;
 use crate::sst::read::{SstFile, SstSection};
-use arrow::array::{RecordBatch, new_null_array};
+use arrow::array::RecordBatch;
 use arrow::datatypes::{FieldRef, SchemaRef};
+use eddyline_protocol::initial_default;
 use eddyline_types::{Error, Result, TableId};
 use std::collections::VecDeque;
 use std::ops::{Bound, Range};
@@ -14,7 +15,7 @@ use std::sync::Arc;
 
 /// Bytes that one request of a long scan reads.
 const READ_BYTES: usize = 1 << 20;
-const MAX_REQUEST_BLOCKS: usize = 256;
+pub(crate) const MAX_REQUEST_BLOCKS: usize = 256;
 /// Blocks of one chain that a scan puts into the cache.
 pub(crate) const KEEP_BLOCKS: usize = 16;
 
@@ -180,13 +181,13 @@ pub(crate) fn project_block(block: Arc<SortedBlock>, columns: Option<&[usize]>, 
     Ok(Arc::new(SortedBlock { keys: block.keys.clone(), epochs: block.epochs.clone(), tombstones: block.tombstones.clone(), rows }))
 }
 
-/// Selects columns by position. Columns that were added later are NULL.
+/// Selects columns by position. Columns that were added later have their initial defaults.
 fn spread(rows: &RecordBatch, places: &[usize], schema: &SchemaRef) -> Result<RecordBatch> {
     let column = |(place, field): (&usize, &FieldRef)| match rows.columns().get(*place) {
-        Some(column) => column.clone(),
-        None => new_null_array(field.data_type(), rows.num_rows()),
+        Some(column) => Ok(column.clone()),
+        None => initial_default::column(field, rows.num_rows()),
     };
-    block::batch(schema.clone(), places.iter().zip(schema.fields()).map(column).collect(), rows.num_rows())
+    block::batch(schema.clone(), places.iter().zip(schema.fields()).map(column).collect::<Result<_>>()?, rows.num_rows())
 }
 
 /// A file's schema must be a prefix of its table's schema.

@@ -50,6 +50,9 @@ pub struct StoreConfig {
     pub prefetch_bytes: usize,
     /// Subcompactions that this node runs at once.
     pub compaction_slots: usize,
+    /// See [`Store::spill_bytes`].
+    pub spill_bytes: usize,
+    pub spill_folder: std::path::PathBuf,
 }
 
 impl Default for StoreConfig {
@@ -65,6 +68,8 @@ impl Default for StoreConfig {
             memtable_bytes: 16 << 20,
             prefetch_bytes: 256 << 20,
             compaction_slots: 2,
+            spill_bytes: 64 << 20,
+            spill_folder: std::env::temp_dir(),
         }
     }
 }
@@ -307,7 +312,7 @@ impl Store {
         let tickets: Vec<_> = shares.iter().map(|s| s.ticket()).collect();
         let committed: Vec<_> = shares.iter().map(|s| (s.table, epoch)).collect();
         let history = self.inner.history.begins(&committed, &levels.version);
-        shares.retain(|share| !share.blocks.is_empty());
+        shares.retain(|share| !share.blocks.is_empty() || !share.spilled.0.is_empty());
         let mut guard = UploadGuard { store: self, tickets: Some(&tickets) };
         let mut logged = Vec::new();
         if self.fits_in_log(&shares, &levels.version) {
@@ -342,6 +347,7 @@ impl Store {
             && !self.inner.is_logging_suspended.load(Ordering::Relaxed)
             && version.codec >= codec::INCREMENTAL_COMMITS
             && version.memtable.bytes() < config.memtable_bytes
+            && shares.iter().all(|share| share.spilled.0.is_empty())
             && sizes.try_fold(config.logged_checkpoint_bytes, usize::checked_sub).is_some()
     }
 
@@ -416,27 +422,33 @@ impl Store {
 
     /// Forgets what the tables have buffered and not committed (their domain was rolled back). Uploads of them that still run will fail.
     pub fn discard(&self, tables: &[TableId]) {
-        {
-            let mut state = self.inner.state.lock();
-            for table in tables {
-                state.buffer.discard(*table);
-            }
-            self.inner.buffer_gauge.set(state.buffer.bytes as f64);
-        }
+        self.with_buffer(|buffer| tables.iter().for_each(|table| buffer.discard(*table)));
+    }
+
+    /// Changes the shared buffer, and wakes the writers that wait for room.
+    pub(crate) fn with_buffer<T>(&self, change: impl FnOnce(&mut SharedBuffer) -> T) -> T {
+        let buffer = &mut self.inner.state.lock().buffer;
+        let result = change(buffer);
+        self.inner.buffer_gauge.set(buffer.bytes as f64);
         self.inner.admitted.notify_waiters();
+        result
     }
 
     /// Frees what the tables have buffered: their job has left a domain that continues.
     pub fn release(&self, tables: impl Iterator<Item = TableId>) {
-        let mut state = self.inner.state.lock();
-        tables.for_each(|table| state.buffer.release(table));
-        self.inner.admitted.notify_waiters();
+        self.with_buffer(|buffer| tables.for_each(|table| buffer.release(table)));
     }
 
     /// Pins the current version and buffer.
     pub fn snapshot(&self) -> StoreSnapshot {
         let state = self.inner.state.lock();
-        StoreSnapshot { levels: state.levels.clone(), tables: state.tables.clone(), buffers: state.buffer.buffers.clone(), is_past: false }
+        StoreSnapshot {
+            levels: state.levels.clone(),
+            tables: state.tables.clone(),
+            buffers: state.buffer.buffers.clone(),
+            is_past: false,
+            overlay: None,
+        }
     }
 
     /// Bytes in the shared buffer.

@@ -2,19 +2,16 @@
 
 use crate::block::{BlockEpochs, SortedBlock};
 use crate::buffer::SealedTable;
-use crate::merge::{BlockMerger, MergeOptions, MergeStep};
 use crate::scan::chains;
+use crate::source::BlockSource;
+use crate::spill::{SpilledRuns, merge};
 use crate::sst::write::SstBuilder;
+use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_protocol::SstInfo;
 use eddyline_types::{Epoch, Result, TableId};
-use std::collections::VecDeque;
-use std::ops::Bound;
 use std::sync::Arc;
 use tokio::sync::mpsc;
-
-/// Rows that the merge gathers at once.
-const MERGE_ROWS: usize = 4096;
 
 /// One table of an upload.
 #[derive(Clone)]
@@ -22,6 +19,7 @@ pub(crate) struct UploadTable {
     pub table: TableId,
     /// Oldest epoch first.
     pub blocks: Vec<Arc<SortedBlock>>,
+    pub spilled: SpilledRuns,
     /// Deleted keys may have rows in older files.
     pub keep_tombstones: bool,
     /// See [`SstBuilder::start_table`].
@@ -30,7 +28,20 @@ pub(crate) struct UploadTable {
 
 impl UploadTable {
     pub(crate) fn new(sealed: SealedTable, has_files: bool, prefix: Option<usize>) -> Self {
-        UploadTable { table: sealed.table, keep_tombstones: sealed.behind || has_files, blocks: sealed.blocks, prefix }
+        UploadTable {
+            table: sealed.table,
+            keep_tombstones: sealed.behind || has_files,
+            blocks: sealed.blocks,
+            spilled: sealed.spilled,
+            prefix,
+        }
+    }
+
+    async fn schema(&self) -> Result<Option<SchemaRef>> {
+        match self.spilled.0.last() {
+            Some(run) => Ok(run.parts[0].file.section(self.table).await?.map(|section| section.schema.clone())),
+            None => Ok(self.blocks.first().map(|block| block.rows.schema())),
+        }
     }
 }
 
@@ -47,58 +58,41 @@ pub(crate) struct SstOptions {
 /// Every row gets `epoch`: nobody reads below an epoch that is committed, and one epoch per file lets readers pass blocks through.
 pub(crate) async fn encode(tables: Vec<UploadTable>, epoch: Epoch, sizes: SstOptions, files: mpsc::Sender<(Bytes, SstInfo)>) -> Result<()> {
     let mut left: usize = tables.iter().flat_map(|t| &t.blocks).map(|b| b.memory_bytes()).sum();
+    if tables.iter().any(|table| !table.spilled.0.is_empty()) {
+        left = usize::MAX;
+    }
     // An upper bound: compression shrinks the data, but a file may overshoot its target by a block.
     let room = |left: usize| left.min(sizes.file_bytes + sizes.file_bytes / 8);
     let mut builder = SstBuilder::with_room(sizes, room(left))?;
     for table in tables {
-        let Some(schema) = table.blocks.iter().find(|b| b.len() > 0).map(|b| b.rows.schema()) else { continue };
+        let Some(schema) = table.schema().await? else { continue };
         builder.start_table(table.table, &schema, table.prefix)?;
-        let mut merge = merge(&table, epoch);
-        loop {
-            match merge.0.step()? {
-                MergeStep::Need => {
-                    for input in merge.0.take_needed() {
-                        merge.0.feed(input, merge.1[input].pop_front());
-                    }
-                }
-                MergeStep::Out(block) => {
-                    builder.add(block)?;
-                    if builder.size() >= sizes.file_bytes {
-                        left = left.saturating_sub(builder.size());
-                        send(std::mem::replace(&mut builder, SstBuilder::with_room(sizes, room(left))?), &files).await?;
-                        builder.start_table(table.table, &schema, table.prefix)?;
-                    }
-                }
-                MergeStep::Done => break,
+        let mut sources = memory_sources(table.blocks);
+        sources.extend(table.spilled.sources(table.table, &schema));
+        let mut rows = merge(sources, epoch, table.keep_tombstones);
+        while let Some(block) = rows.next().await?.filter(|_| !files.is_closed()) {
+            builder.add(block)?;
+            if builder.size() >= sizes.file_bytes {
+                left = left.saturating_sub(builder.size());
+                send(std::mem::replace(&mut builder, SstBuilder::with_room(sizes, room(left))?), &files).await?;
+                builder.start_table(table.table, &schema, table.prefix)?;
             }
         }
     }
     send(builder, &files).await
 }
 
-/// The merge of a table's buffered blocks and the inputs that feed it.
-fn merge(table: &UploadTable, epoch: Epoch) -> (BlockMerger, Vec<VecDeque<Arc<SortedBlock>>>) {
+/// The inputs of a merge of buffered blocks, which are in epoch order.
+pub(crate) fn memory_sources(blocks: Vec<Arc<SortedBlock>>) -> Vec<BlockSource> {
     let mut epochs: Vec<Vec<Arc<SortedBlock>>> = vec![];
-    for block in &table.blocks {
+    for block in blocks {
         let same = |other: &Vec<Arc<SortedBlock>>| matches!((&other[0].epochs, &block.epochs), (BlockEpochs::Same(a), BlockEpochs::Same(b)) if a == b);
         match epochs.last_mut() {
-            Some(last) if same(last) => last.push(block.clone()),
-            _ => epochs.push(vec![block.clone()]),
+            Some(last) if same(last) => last.push(block),
+            _ => epochs.push(vec![block]),
         }
     }
-    let inputs: Vec<VecDeque<Arc<SortedBlock>>> = epochs.iter().flat_map(|blocks| chains(blocks)).map(VecDeque::from).collect();
-    let options = MergeOptions {
-        visible: epoch,
-        range: (Bound::Unbounded, Bound::Unbounded),
-        keep_tombstones: table.keep_tombstones,
-        reverse: false,
-        keys: true,
-        batch_rows: MERGE_ROWS,
-        slice_rows: 1 << 16,
-        epoch,
-        history: None,
-    };
-    (BlockMerger::new(inputs.len(), options), inputs)
+    epochs.iter().flat_map(|blocks| chains(blocks)).map(|chain| BlockSource::Memory(chain.into())).collect()
 }
 
 /// Sends a finished file to the uploader. Backpressure bounds the number of files in memory.

@@ -7,6 +7,7 @@
 
 mod decode;
 mod encode;
+mod sort;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ use std::borrow::Cow;
 use std::ops::Bound;
 
 pub(crate) use encode::{BYTES_END, ESCAPE, VALUE, hash_bytes};
+pub use sort::{KeyOrder, key_order, sorted, take_keys};
 pub use table::TableKeyCodec;
 
 /// A range of keys: lower and upper bound.

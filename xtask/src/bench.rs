@@ -43,6 +43,8 @@ const BENCHMARKS: &[(&str, Driver)] = &[
     ("storage.nexmark", Driver::Script("storage.measure", "nexmark")),
     ("storage.restore", Driver::Script("storage.measure", "restore")),
     ("storage.soak", Driver::Script("storage.measure", "soak")),
+    ("changes.large", Driver::Script("changes.measure", "large")),
+    ("changes.load", Driver::Script("changes.measure", "load")),
     ("event_time.closing", Driver::BuiltIn(closing_windows)),
     ("event_time.windows", Driver::Script("event_time.measure", "windows")),
     ("event_time.expiry", Driver::Script("event_time.measure", "expiry")),

@@ -7,8 +7,9 @@
 use super::{CHANGED_AT, FLAGS, HashAgg, PERSISTED, USED};
 use crate::StateRequest;
 use crate::state::eviction::EvictionOrder;
-use crate::state::write::{StateTable, sorted};
+use crate::state::write::StateTable;
 use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatch};
+use eddyline_types::key::sorted;
 use eddyline_types::{Chunk, Result};
 
 /// Groups read from the table at a time.

@@ -416,7 +416,7 @@ impl Operator for HashAgg {
         }
         self.closer.iter_mut().try_for_each(|closer| closer.advance(&cx.watermarks))?;
         self.waiting.close();
-        self.phase = AggPhase::Emitting { next: 0, checkpoint: barrier.is_checkpoint() };
+        self.phase = AggPhase::Emitting { next: 0, checkpoint: barrier.writes_state() };
         Ok(())
     }
 

@@ -6,7 +6,7 @@
 use super::{HEADS, HashJoin};
 use crate::StateRequest;
 use crate::state::column::NIL;
-use crate::state::write::sorted;
+use eddyline_types::key::sorted;
 use eddyline_types::{Chunk, Result};
 
 /// Rows of each side that are read when the shard starts: smaller tables are all in memory.

@@ -9,13 +9,14 @@ use crate::linear::{FilterOperator, ProjectOperator};
 use crate::materialize::KeyedMaterializer;
 use crate::state::column::NIL;
 use crate::state::keys::KeyTable;
-use crate::state::write::{StateTable, key_order};
+use crate::state::write::StateTable;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_errors};
 use arrow::array::{ArrayRef, BinaryArray, BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::plan::{IndexJoinNode, IndexJoinSide, IndexJoinTable};
 use eddyline_protocol::{Barrier, BarrierKind, OperatorKind, TableDesc};
+use eddyline_types::key::key_order;
 use eddyline_types::{Chunk, Error, Result, TableId};
 use std::collections::VecDeque;
 
@@ -273,7 +274,7 @@ impl Operator for IndexJoin {
             return Ok(step);
         }
         match (self.barrier.take(), &mut self.stored) {
-            (Some(barrier), LookupTable::Backfilled(streamed)) => cx.writes.extend(streamed.close(barrier.is_checkpoint())?),
+            (Some(barrier), LookupTable::Backfilled(streamed)) => cx.writes.extend(streamed.close(barrier.writes_state())?),
             // Written last, so the lookups saw the table as it was before the epoch.
             (Some(barrier), LookupTable::Private(writer)) => writer.barrier(&barrier, cx)?,
             _ => {}

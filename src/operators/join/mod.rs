@@ -507,7 +507,7 @@ impl Operator for HashJoin {
     fn barrier(&mut self, barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {
         self.waiting.close();
         self.skew.close_epoch();
-        if barrier.is_checkpoint() {
+        if barrier.writes_state() {
             self.phase = JoinPhase::Checkpoint;
         }
         Ok(())

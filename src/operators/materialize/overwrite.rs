@@ -10,12 +10,13 @@ use crate::state::arena::RowArena;
 use crate::state::column::NIL;
 use crate::state::eviction::EvictionOrder;
 use crate::state::keys::KeyTable;
-use crate::state::write::{StateTable, sorted};
+use crate::state::write::StateTable;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::datatypes::DataType;
 use eddyline_protocol::connector::action;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
+use eddyline_types::key::sorted;
 use eddyline_types::{Chunk, Error, Result};
 use std::collections::{HashMap, VecDeque};
 

@@ -11,7 +11,7 @@ use arrow::compute::take_arrays;
 use arrow::datatypes::{SchemaRef, TimestampMicrosecondType};
 use eddyline_protocol::plan::HistoryNode;
 use eddyline_protocol::table::KeyColumn;
-use eddyline_protocol::{Barrier, TableDesc};
+use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
 use eddyline_types::{Chunk, Error, Result};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -30,6 +30,10 @@ pub struct HistoryOperator {
     piece: std::ops::Range<usize>,
     /// The time of the last epoch, in microseconds.
     now: i64,
+    /// A large commit has versions at `now`, and more parts of it may follow.
+    is_commit_open: bool,
+    /// The closing epoch is a later part of such a commit.
+    continues_commit: bool,
     output: VecDeque<Chunk>,
 }
 
@@ -50,6 +54,8 @@ impl HistoryOperator {
             closing: None,
             piece: 0..0,
             now: 0,
+            is_commit_open: false,
+            continues_commit: false,
             output: VecDeque::new(),
         })
     }
@@ -84,10 +90,12 @@ impl Operator for HistoryOperator {
         let (mut versions, mut changed) = (Vec::new(), Vec::new());
         for ConsolidatedRow { row, weight, .. } in order[self.piece.clone()].iter().copied() {
             let start = starts.get(keys.value(row as usize)).copied();
+            let is_intermediate = self.continues_commit && start == Some(self.now);
             // The clock may have been set back across a restart.
-            let now = start.map_or(self.now, |start| self.now.max(start + 1));
+            let now = start.filter(|_| !is_intermediate).map_or(self.now, |start| self.now.max(start + 1));
             match weight > 0 {
                 true => versions.push((row, 1, Some(now), None)),
+                false if is_intermediate => versions.push((row, -1, start, None)),
                 false => versions.extend([(row, -1, start, None), (row, 1, start, Some(now))]),
             }
             changed.push((row, now, weight < 0));
@@ -101,12 +109,21 @@ impl Operator for HistoryOperator {
         emit(&mut self.output, &self.schema, columns, versions.iter().map(|v| v.1).collect())
     }
 
-    fn barrier(&mut self, _barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
+    fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         // Closing a version changes a row of any age.
         cx.watermarks.clear();
+        let is_part = barrier.kind == BarrierKind::Spill;
+        self.continues_commit = self.is_commit_open;
+        self.is_commit_open &= is_part;
+        if is_part && ConsolidatedChunk::hold(&self.identities, &self.identities.desc.schema, &mut self.input)? {
+            return Ok(());
+        }
         if !self.input.is_empty() {
-            // Not the epoch, which is ahead of the clock after a restart.
-            self.now = (cx.now_micros as i64).max(self.now + 1);
+            if !self.continues_commit {
+                // Not the epoch, which is ahead of the clock after a restart.
+                self.now = (cx.now_micros as i64).max(self.now + 1);
+            }
+            self.is_commit_open = is_part;
             self.closing = Some(ConsolidatedChunk::of(&self.identities, &self.identities.desc.schema, std::mem::take(&mut self.input))?);
             self.piece = 0..0;
         }

@@ -271,7 +271,7 @@ impl Operator for OrderedOperator {
         if self.phase != OrderedPhase::Input {
             return Err(Error::internal("a barrier arrived before the previous one was processed"));
         }
-        self.phase = OrderedPhase::Closing { checkpoint: barrier.is_checkpoint() };
+        self.phase = OrderedPhase::Closing { checkpoint: barrier.writes_state() };
         Ok(())
     }
 

@@ -145,7 +145,7 @@ impl Operator for RecursionOperator {
                 }
             },
             RecursionPhase::Closing => {
-                if self.barrier.take().is_some_and(|b| b.is_checkpoint()) {
+                if self.barrier.take().is_some_and(|b| b.writes_state()) {
                     cx.writes.extend(self.rows.checkpoint()?);
                 }
                 self.phase = RecursionPhase::Open;

@@ -1,10 +1,11 @@
 //! Consolidation: sorts an epoch's deltas by table key, sums the weights of equal rows and drops rows whose weight is zero.
 
-use super::write::{StateTable, key_order};
+use super::write::StateTable;
 use arrow::array::{BinaryArray, UInt32Array};
 use arrow::compute;
 use arrow::datatypes::SchemaRef;
 use arrow_row::{RowConverter, SortField};
+use eddyline_types::key::key_order;
 use eddyline_types::{Chunk, Error, Result};
 use std::collections::BTreeMap;
 
@@ -42,6 +43,19 @@ impl ConsolidatedChunk {
             order = sum_equal_rows(&rows, &order)?;
         }
         Ok(ConsolidatedChunk { rows, keys, order })
+    }
+
+    /// Consolidates what has come of a large commit so far. Returns whether it is small enough to wait for the rest.
+    pub fn hold(table: &StateTable, schema: &SchemaRef, chunks: &mut Vec<Chunk>) -> Result<bool> {
+        let limit = (crate::process_memory_limit() / 64).min(256 << 20);
+        let bytes = |chunks: &[Chunk]| chunks.iter().map(Chunk::size_bytes).sum::<usize>();
+        if bytes(chunks) <= 2 * limit {
+            return Ok(true);
+        }
+        let net = Self::of(table, schema, std::mem::take(chunks))?;
+        let rows = compute::take_record_batch(net.rows.batch(), &net.order.iter().map(|left| left.row).collect::<UInt32Array>())?;
+        chunks.push(Chunk::compacted(rows, net.order.iter().map(|left| left.weight).collect())?);
+        Ok(bytes(chunks) <= limit)
     }
 }
 

@@ -243,7 +243,7 @@ impl Operator for ExpiringOperator {
                 table.bound = (self.now as i64).saturating_sub_unsigned(seconds * 1_000_000);
             }
         }
-        self.expire_due(barrier.is_checkpoint(), cx)?;
+        self.expire_due(barrier.writes_state(), cx)?;
         for table in &mut self.tables {
             table.bound = table.bound.max(table.watermark.as_ref().map_or(Ok(UNKNOWN), |bound| bound.low(&cx.watermarks))?);
         }

@@ -248,7 +248,8 @@ impl Operator for LateRowFilter {
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         self.now = barrier_micros(barrier);
-        for column in &mut self.columns {
+        // The rows of one commit are never late because of each other.
+        for column in self.columns.iter_mut().filter(|_| barrier.kind != BarrierKind::Spill) {
             let before = column.time;
             column.settle(&cx.watermarks, self.now, self.advances_after)?;
             if barrier.kind == BarrierKind::Initial {
@@ -261,7 +262,7 @@ impl Operator for LateRowFilter {
             cx.is_changed |= column.time != before;
         }
         cx.watermarks = self.columns.iter().map(SettledWatermark::watermark).collect();
-        if barrier.is_checkpoint() && self.writes { self.save(cx) } else { Ok(()) }
+        if barrier.writes_state() && self.writes { self.save(cx) } else { Ok(()) }
     }
 
     fn next_timer(&self) -> Option<u64> {

@@ -4,13 +4,13 @@
 //! A *cut* is any byte string: it divides the keys below it from the others.
 
 use crate::state::arena::{RowArena, split_weights};
-use crate::state::write::{key_order, sorted};
 use crate::{StateRequest, StateRows};
 use arrow::array::{Array, ArrayRef, BinaryArray, BinaryBuilder, Int64Array, RecordBatch, UInt32Array, new_null_array};
 use arrow::compute::{take, take_record_batch};
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::plan::DynamicFilterNode;
 use eddyline_protocol::{TableDesc, TableWrite};
+use eddyline_types::key::{key_order, sorted};
 use eddyline_types::{Chunk, Error, KeyCodec, KeyField, Result, VNode, vnode};
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};

@@ -240,7 +240,7 @@ impl Operator for SplitWatermarks {
             }
             self.drop_idle(now);
         }
-        if barrier.is_checkpoint() {
+        if barrier.writes_state() {
             self.save(cx)?;
         }
         cx.watermarks = vec![self.last_emitted.insert(self.watermark()).clone()];

@@ -284,7 +284,9 @@ impl WireSession for FakeSession {
         Ok(vec![("a".into(), DataType::Int64), ("b".into(), DataType::Utf8)])
     }
 
-    async fn copy_in(&mut self, _: &CopyIn, rows: RecordBatch) -> Result<u64> {
+    async fn copy_in(&mut self, _: &CopyIn, rows: eddyline_session::CopyRows) -> Result<u64> {
+        let batches: Vec<RecordBatch> = futures::TryStreamExt::try_collect(rows).await?;
+        let rows = arrow::compute::concat_batches(batches[0].schema_ref(), &batches)?;
         self.shared.copied.lock().push(rows.clone());
         Ok(rows.num_rows() as u64)
     }

@@ -36,7 +36,10 @@ const TICK_GROUPS: u64 = 20;
 
 impl BarrierCoordinator {
     pub(super) fn inject_if_due(&mut self, id: DomainId) {
-        let Some(plan) = self.next_barrier(id) else { return };
+        let Some(mut plan) = self.next_barrier(id) else { return };
+        if plan.kind == BarrierKind::Plain && self.is_spilling(id) {
+            plan.kind = BarrierKind::Spill;
+        }
         let Some(epoch) = self.epochs.next(self.now.unix_ms) else {
             self.schedule.without_epoch.insert(id);
             self.reserve_epochs_now();

@@ -6,6 +6,8 @@
 //!
 //! If the changes rewire jobs, the domain first takes a last checkpoint and restarts behind the gate with their new plans. They process the
 //! differences of their inputs, which the closing checkpoint commits with the swap. A rollback returns to the old plans.
+//!
+//! A large commit also begins with a last checkpoint. All barriers behind its gate are spill barriers (decision 0039).
 
 use super::ddl::not_running;
 use super::domain::BarrierDomain;
@@ -31,6 +33,8 @@ pub(super) struct GateOp {
     rewiring: Vec<CatalogChange>,
     /// The catalog with the plans that run behind the gate.
     rewired: Option<Arc<Catalog>>,
+    /// The rows come in parts.
+    spills: bool,
     state: GateState,
     deadline_us: u64,
 }
@@ -72,11 +76,12 @@ impl BarrierCoordinator {
         jobs: BTreeSet<JobId>,
         restarts: bool,
         rewiring: Vec<CatalogChange>,
+        spills: bool,
     ) {
         let deadline_us = self.now.mono_us + self.config.ddl_timeout_ms * 1000;
         self.gates.insert(
             self.next_op,
-            GateOp { ticket: Some(ticket), token, jobs, restarts, rewiring, rewired: None, state: GateState::Waiting, deadline_us },
+            GateOp { ticket: Some(ticket), token, jobs, restarts, rewiring, rewired: None, spills, state: GateState::Waiting, deadline_us },
         );
         self.next_op += 1;
     }
@@ -101,6 +106,26 @@ impl BarrierCoordinator {
                 self.reply(ticket, Ok(MetaReply::Done));
             }
         }
+    }
+
+    /// Renews the deadlines of a gate and of those that wait behind it.
+    pub(super) fn extend_gate(&mut self, ticket: ReplyTicket, token: u64) {
+        if let Some(id) = self.gates.values().find(|gate| gate.token == token).and_then(|gate| gate.state.held()) {
+            let is_member = |job: &JobId| self.jobs.get(job).is_some_and(|job| job.domain == Some(id));
+            for gate in self.gates.values_mut().filter(|gate| gate.jobs.iter().any(is_member)) {
+                gate.deadline_us = self.now.mono_us + self.config.ddl_timeout_ms * 1000;
+            }
+        }
+        self.reply(ticket, Ok(MetaReply::Done));
+    }
+
+    /// Whether a domain is in the middle of a large commit.
+    pub(super) fn is_spilling(&self, id: DomainId) -> bool {
+        self.domains
+            .get(&id)
+            .filter(|domain| domain.is_gated)
+            .and_then(|domain| self.gates.get(&domain.locked?))
+            .is_some_and(|gate| gate.spills)
     }
 
     pub(super) fn gate_deadline_us(&self) -> Option<u64> {
@@ -130,14 +155,21 @@ impl BarrierCoordinator {
                 let Some(id) = self.free_domain(gate)? else { return Ok(()) };
                 let Some(domain) = self.domains.get_mut(&id) else { return Ok(()) };
                 domain.locked = Some(op);
-                domain.is_gated = gate.rewiring.is_empty();
+                domain.is_gated = gate.rewiring.is_empty() && !gate.spills;
                 domain.hold |= !domain.is_gated;
                 domain.last_checkpoint |= !domain.is_gated;
                 GateState::Draining(id)
             }
             GateState::Draining(id) if self.domains.get(&id).is_none_or(|domain| domain.checkpoint_in_flight()) => return Ok(()),
-            GateState::Draining(id) if gate.rewiring.is_empty() => self.admit_rows(op, id),
+            GateState::Draining(id) if gate.rewiring.is_empty() && !gate.spills => self.admit_rows(op, id),
             GateState::Draining(id) if self.domains.get(&id).is_none_or(|d| d.last_checkpoint || !d.drained()) => return Ok(()),
+            GateState::Draining(id) if gate.rewiring.is_empty() => {
+                if let Some(domain) = self.domains.get_mut(&id) {
+                    domain.hold = false;
+                    domain.is_gated = true;
+                }
+                self.admit_rows(op, id)
+            }
             GateState::Draining(id) => {
                 let rewired = self.with_rewired_plans(&gate.rewiring)?;
                 self.gates.entry(op).and_modify(|gate| gate.rewired = Some(rewired));

@@ -257,7 +257,10 @@ impl BarrierCoordinator {
             MetaRequest::CancelCreate { token } => self.cancel_create(token),
             MetaRequest::Drop { ids } => self.start_drop(ticket, ids),
             MetaRequest::Colocate { jobs } => self.start_colocation(ticket, jobs),
-            MetaRequest::OpenGate { token, jobs, restarts, rewiring } => self.open_gate(ticket, token, jobs, restarts, rewiring),
+            MetaRequest::OpenGate { token, jobs, restarts, rewiring, spills } => {
+                self.open_gate(ticket, token, jobs, restarts, rewiring, spills)
+            }
+            MetaRequest::ExtendGate { token } => self.extend_gate(ticket, token),
             MetaRequest::CloseGate { token, changes } => self.close_gate(ticket, token, changes),
             MetaRequest::Catalog { change } => match change.as_ref() {
                 CatalogChange::SetParallelism { relation, .. } => self.start_alter(ticket, (*relation).into(), change),

@@ -1,15 +1,17 @@
 //! A transaction's write set: uncommitted changes that overlay the stored rows for its own statements.
 //!
 //! Only the final state of each key is kept: a row or a tombstone. New rows of a table without a key get temporary negative row IDs,
-//! so that later statements can address them.
+//! so that later statements can address them. The older changes of a large transaction are in temporary files.
 
 use super::keys::KeySpec;
 use super::rows::altered;
-use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array, new_null_array};
+use super::spilled::SpilledChanges;
+use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute::{concat_batches, interleave};
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::control::DmlChanges;
-use eddyline_protocol::{Catalog, ColumnDef, Relation, TableDesc};
+use eddyline_protocol::{Catalog, ColumnDef, Relation, TableDesc, initial_default};
+use eddyline_store::{KeyedRows, SpilledRows, Store};
 use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Chunk, Error, ObjectId, Result};
 use parking_lot::Mutex;
@@ -42,19 +44,46 @@ impl WriteSet {
         self.tables.keys().copied()
     }
 
-    /// Bytes of rows.
+    /// Bytes of rows in memory.
     pub fn bytes(&self) -> usize {
         self.tables.values().map(|t| t.bytes).sum()
     }
 
     /// Adds what a statement changes.
     pub fn add(&mut self, relation: &Arc<Relation>, desc: &TableDesc, changes: &DmlChanges) -> Result<()> {
-        let table = self.tables.entry(relation.id).or_insert_with(|| Arc::new(TableWriteSet::new(relation.clone(), desc.clone())));
-        TableWriteSet::fit(table, relation)?;
-        Arc::make_mut(table).add(changes)
+        let table = self.table_mut(relation, desc)?;
+        table.with_row_ids(changes)?.iter().try_for_each(|chunk| table.add_rows(chunk))
     }
 
-    /// Pads the rows with NULL for columns that were added since.
+    fn table_mut(&mut self, relation: &Arc<Relation>, desc: &TableDesc) -> Result<&mut TableWriteSet> {
+        let table = self.tables.entry(relation.id).or_insert_with(|| Arc::new(TableWriteSet::new(relation.clone(), desc.clone())));
+        TableWriteSet::fit(table, relation)?;
+        Ok(Arc::make_mut(table))
+    }
+
+    /// Adds changes, and moves all rows to temporary files.
+    pub async fn add_spilled(&mut self, store: &Store, relation: &Arc<Relation>, desc: &TableDesc, changes: &DmlChanges) -> Result<()> {
+        self.table_mut(relation, desc)?.spill(store, changes).await?;
+        for table in self.tables.values_mut().filter(|table| table.bytes > 0) {
+            Arc::make_mut(table).spill(store, &DmlChanges::default()).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the tables that have spilled rows, and returns all their changes.
+    pub async fn take_spilled(&mut self) -> Result<Vec<(ObjectId, SpilledChanges)>> {
+        let mut all = Vec::new();
+        let tables: Vec<_> = self.tables.extract_if(.., |_, table| table.spilled.is_some()).collect();
+        for (id, table) in tables {
+            let mut table = Arc::unwrap_or_clone(table);
+            let Some(store) = table.spilled.as_ref().map(|spilled| spilled.rows.store().clone()) else { continue };
+            Box::pin(table.spill(&store, &DmlChanges::default())).await?;
+            all.extend(table.spilled.map(|spilled| (id, spilled)));
+        }
+        Ok(all)
+    }
+
+    /// Pads the rows for columns that were added since.
     pub fn fit(&mut self, catalog: &Catalog) -> Result<()> {
         self.tables.iter_mut().try_for_each(|(id, table)| catalog.relations.get(id).map_or(Ok(()), |now| TableWriteSet::fit(table, now)))
     }
@@ -64,7 +93,7 @@ impl WriteSet {
         self.tables.remove(&table);
     }
 
-    /// For `DmlSink::write`.
+    /// For `DmlSink::write`, after [`WriteSet::take_spilled`].
     pub fn into_dml(self) -> Result<Vec<(ObjectId, DmlChanges)>> {
         let all = self.tables.into_iter().map(|(id, table)| Ok((id, table.to_dml()?)));
         let all: Vec<_> = all.collect::<Result<_>>()?;
@@ -99,6 +128,8 @@ pub struct TableWriteSet {
     serials: Vec<u64>,
     /// Shared with the copies that savepoints hold.
     secondary: Arc<Mutex<SecondaryKeys>>,
+    /// Older than the rows in memory.
+    pub(crate) spilled: Option<SpilledChanges>,
 }
 
 /// Table keys by the values of other columns. Entries are never removed: the caller checks the rows.
@@ -117,7 +148,7 @@ pub(crate) fn row_id_column(relation: &Relation) -> Option<usize> {
 impl TableWriteSet {
     fn new(relation: Arc<Relation>, desc: TableDesc) -> Self {
         let columns: Vec<ColumnDef> = relation.columns.iter().map(|c| ColumnDef { nullable: true, ..c.clone() }).collect();
-        let schema = eddyline_protocol::catalog::schema_of(&columns);
+        let schema = initial_default::stored_schema(&columns);
         let (left, batches, additions) = (BTreeMap::new(), Vec::new(), Vec::new());
         TableWriteSet {
             relation,
@@ -130,6 +161,7 @@ impl TableWriteSet {
             bytes: 0,
             serials: Vec::new(),
             secondary: Arc::default(),
+            spilled: None,
         }
     }
 
@@ -142,14 +174,15 @@ impl TableWriteSet {
         let this = Arc::make_mut(this);
         let schema = TableWriteSet::new(relation.clone(), this.desc.clone()).schema;
         for (batch, _) in &mut this.batches {
-            let nulls = more.iter().map(|column| new_null_array(&column.data_type, batch.num_rows()));
-            *batch = RecordBatch::try_new(schema.clone(), batch.columns().iter().cloned().chain(nulls).collect())?;
+            let added = schema.fields()[batch.num_columns()..].iter().map(|field| initial_default::column(field, batch.num_rows()));
+            *batch = RecordBatch::try_new(schema.clone(), batch.columns().iter().cloned().map(Ok).chain(added).collect::<Result<_>>()?)?;
         }
+        this.spilled.iter_mut().for_each(|spilled| spilled.rows.widen(schema.clone()));
         (this.relation, this.schema) = (relation.clone(), schema);
         Ok(())
     }
 
-    /// The table keys of rows that may have some values.
+    /// The table keys of rows in memory that may have some values.
     pub(super) fn candidates(&self, spec: &KeySpec, values: &BinaryArray) -> Result<Vec<Vec<u8>>> {
         let mut secondary = self.secondary.lock();
         let (entered, map) = secondary.maps.entry(spec.map_name()).or_default();
@@ -166,7 +199,29 @@ impl TableWriteSet {
         Ok(values.iter().flatten().filter_map(|value| map.get(value)).flatten().cloned().collect())
     }
 
-    fn add(&mut self, changes: &DmlChanges) -> Result<()> {
+    async fn spill(&mut self, store: &Store, changes: &DmlChanges) -> Result<()> {
+        let all: Vec<usize> = (0..self.relation.columns.len()).collect();
+        let (gone, stay): (Vec<WriteSetEntry>, Vec<WriteSetEntry>) = self.left.values().partition(|entry| entry.is_gone);
+        let mut batches = vec![(self.gather(&gone, &all)?, true), (self.gather(&stay, &all)?, false)];
+        batches.extend(self.with_row_ids(changes)?.iter().map(|chunk| (chunk.batch().clone(), !chunk.is_empty() && chunk.weight(0) < 0)));
+        batches.retain(|(rows, _)| rows.num_rows() > 0);
+        let keyed = |(rows, are_tombstones)| Ok(KeyedRows { keys: keys_of(&self.desc, &rows)?, rows, are_tombstones });
+        let batches = batches.into_iter().map(keyed).collect::<Result<_>>()?;
+        let empty = || SpilledChanges::new(&self.relation, SpilledRows::new(store, Some(self.desc.id), self.schema.clone()));
+        self.spilled.get_or_insert_with(empty).rows.add(batches).await?;
+        let spilled = self.spilled.take();
+        *self = TableWriteSet { spilled, next_row_id: self.next_row_id, ..TableWriteSet::new(self.relation.clone(), self.desc.clone()) };
+        Ok(())
+    }
+
+    /// Whether all its changes are in temporary files.
+    pub(crate) fn is_all_spilled(&self) -> bool {
+        self.left.is_empty() && self.spilled.is_some()
+    }
+
+    /// Changes with all stored columns, in the order in which they apply. Each chunk has one weight.
+    fn with_row_ids(&mut self, changes: &DmlChanges) -> Result<Vec<Chunk>> {
+        let mut chunks = Vec::new();
         for chunk in &changes.inserts {
             let mut columns = chunk.batch().columns().to_vec();
             if let Some(position) = row_id_column(&self.relation) {
@@ -174,29 +229,27 @@ impl TableWriteSet {
                 self.next_row_id -= chunk.num_rows() as i64;
                 columns.insert(position, Arc::new(Int64Array::from_iter_values((0..chunk.num_rows() as i64).map(|i| first - i))));
             }
-            self.add_rows(columns, chunk)?;
+            chunks.push(chunk.with_columns(self.schema.clone(), columns)?);
         }
         // The new rows of an UPDATE that keeps its keys would only overwrite its deletes.
-        let has_same_keys = |old: &Chunk, new: &Chunk| {
-            self.desc.key.iter().all(|key| Arc::ptr_eq(old.batch().column(key.column), new.batch().column(key.column)))
-        };
-        let overwritten = usize::from(matches!(changes.changes.as_slice(), [old, new] if has_same_keys(old, new)));
-        for chunk in &changes.changes[overwritten..] {
-            self.add_rows(chunk.batch().columns().to_vec(), chunk)?;
+        let is_kept = |(old, new): (&Chunk, &Chunk)| self.desc.key.iter().all(|key| old.column(key.column) == new.column(key.column));
+        let (old, new) = changes.changes.split_at(changes.changes.len() / 2);
+        for chunk in if old.iter().zip(new).all(is_kept) { new } else { &changes.changes } {
+            chunks.push(chunk.with_columns(self.schema.clone(), chunk.batch().columns().to_vec())?);
         }
-        Ok(())
+        Ok(chunks)
     }
 
-    fn add_rows(&mut self, columns: Vec<ArrayRef>, weights: &Chunk) -> Result<()> {
-        let rows = weights.num_rows();
-        let batch = RecordBatch::try_new_with_options(self.schema.clone(), columns, &RecordBatchOptions::new().with_row_count(Some(rows)))?;
+    fn add_rows(&mut self, chunk: &Chunk) -> Result<()> {
+        let rows = chunk.num_rows();
+        let batch = chunk.batch().clone();
         let keys = keys_of(&self.desc, &batch)?;
         let row_ids = row_id_column(&self.relation).and_then(|c| batch.column(c).as_any().downcast_ref::<Int64Array>().cloned());
         let addition = self.additions.len() as u32;
         for i in 0..rows {
-            let is_gone = weights.weight(i) < 0;
+            let is_gone = chunk.weight(i) < 0;
             let is_new = row_ids.as_ref().is_some_and(|ids| ids.value(i) < 0);
-            if is_gone && is_new {
+            if is_gone && is_new && self.spilled.is_none() {
                 self.left.remove(keys.value(i));
             } else {
                 self.left.insert(keys.value(i).to_vec(), WriteSetEntry { addition, row: i as u32, is_gone });

@@ -74,6 +74,12 @@ impl ConflictingRows {
     }
 }
 
+/// Two new rows of ON CONFLICT DO UPDATE have the same key.
+pub fn affected_twice() -> Error {
+    Error::user(SqlState::CARDINALITY_VIOLATION, "ON CONFLICT DO UPDATE command cannot affect row a second time")
+        .with_hint("Ensure that no rows proposed for insertion within the same command have duplicate constrained values.")
+}
+
 /// What the statement writes and returns.
 pub async fn resolve(point: &ReadPoint, insertion: InsertRequest<'_>) -> Result<DmlRows> {
     let InsertRequest { table, rows, returning, cancel, .. } = insertion;
@@ -90,8 +96,7 @@ pub async fn resolve(point: &ReadPoint, insertion: InsertRequest<'_>) -> Result<
         let values = || all.iter().enumerate().filter_map(|(arbiter, matches)| Some((arbiter, matches.value(row)?)));
         let (is_repeated, stored) = (values().any(|value| seen.contains(&value)), all.iter().find_map(|matches| matches.stored_row(row)));
         if is_repeated && on.update.is_some() {
-            return Err(Error::user(SqlState::CARDINALITY_VIOLATION, "ON CONFLICT DO UPDATE command cannot affect row a second time")
-                .with_hint("Ensure that no rows proposed for insertion within the same command have duplicate constrained values."));
+            return Err(affected_twice());
         }
         free.push(!is_repeated && stored.is_none());
         pairs.extend(stored.map(|stored| (stored, row as u32)));

@@ -1,15 +1,20 @@
 //! Constraint checks with PostgreSQL's errors. The caller holds the locks that keep the results valid.
 
-use super::keys::{EncodedKeyValues, KeySpec, evaluate};
+use super::keys::{EncodedKeyValues, KeySpec, MatchingRows, evaluate};
+use super::sorter::{RowSorter, SortedRows};
 use crate::pin::ReadPoint;
+use crate::reader::RelationReader;
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use eddyline_expr::assignment::assign;
 use eddyline_protocol::Relation;
 use eddyline_protocol::constraint::{CheckConstraint, ForeignKey};
 use eddyline_protocol::database::split_schema;
+use eddyline_store::Store;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, ErrorObject, Result, SqlState};
+use futures::TryStreamExt;
 use std::collections::HashSet;
+use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 
 /// Characters of a value in an error's detail.
@@ -85,6 +90,26 @@ pub async fn check_unique(point: &ReadPoint, spec: &KeySpec, constraint: &str, v
     Err(duplicate(&table, constraint, &spec.describe(&table, &found, row)))
 }
 
+/// Fails if any two rows of the table have the same value.
+pub async fn check_all_unique(store: &Store, point: &ReadPoint, spec: &KeySpec, constraint: &str) -> Result<()> {
+    let reader = RelationReader::new(point, spec.table)?;
+    let mut batches = reader.scan(vec![(Unbounded, Unbounded)], (0..reader.schema().fields().len()).collect(), None)?;
+    let mut sorter = RowSorter::new(store);
+    while let Some(rows) = batches.try_next().await? {
+        let values = spec.values(&rows)?;
+        sorter.add(&values.bytes, &values.rows()?).await?;
+        tokio::task::yield_now().await;
+    }
+    let mut sorted = sorter.sorted().await?;
+    while let Some(SortedRows { keys, rows, repeated }) = sorted.try_next().await? {
+        if let Some(row) = repeated {
+            let values = EncodedKeyValues { columns: rows.columns().to_vec(), bytes: keys };
+            return Err(duplicate(reader.relation(), constraint, &spec.describe(reader.relation(), &values, row)));
+        }
+    }
+    Ok(())
+}
+
 /// A foreign key with both its tables. Values are those of the parent's columns unless a name says otherwise.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
@@ -133,16 +158,20 @@ impl ResolvedForeignKey {
     }
 
     /// The rows of the child that reference some values.
-    pub async fn children(&self, point: &ReadPoint, values: &EncodedKeyValues) -> Result<RecordBatch> {
+    pub async fn children(&self, point: &ReadPoint, values: &EncodedKeyValues) -> Result<MatchingRows> {
         let own = self.child_spec.given(&converted(self.parent_spec.declared(values), &self.child, &self.key.columns)?)?;
-        self.child_spec.find(point, &own.distinct(|_, _| true)?).await
+        self.child_spec.matches(point, &own.distinct(|_, _| true)?).await
     }
 
-    /// The child rows that reference one of the values and have no parent.
+    /// The first child rows that reference one of the values and have no parent.
     pub async fn orphans(&self, point: &ReadPoint, values: &EncodedKeyValues) -> Result<RecordBatch> {
-        let parents = self.parent_spec.values(&self.parent_spec.find(point, values).await?)?;
-        let present = parents.set();
-        self.children(point, &values.distinct(|_, value| !present.contains(value))?).await
+        let mut parents = self.parent_spec.matches(point, values).await?;
+        let mut found = Vec::new();
+        while parents.has_more() {
+            found.push(self.parent_spec.values(&parents.next_part(eddyline_expr::memory::batch_bytes()).await?)?);
+        }
+        let present: HashSet<&[u8]> = found.iter().flat_map(|values| &values.bytes).flatten().collect();
+        self.children(point, &values.distinct(|_, value| !present.contains(value))?).await?.next_part(0).await
     }
 
     fn on_child(&self) -> Error {

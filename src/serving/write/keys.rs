@@ -20,6 +20,9 @@ use std::ops::Bound::Unbounded;
 
 /// Above this many values, a table scan is cheaper than index probes.
 const MAX_PROBES: usize = 100_000;
+/// The same for the rows that they find.
+const MAX_CANDIDATES: usize = 500_000;
+const KEYS_PER_READ: usize = 8192;
 
 /// The columns or expressions of a lookup key.
 #[derive(Clone, Debug)]
@@ -55,6 +58,24 @@ impl EncodedKeyValues {
         let rows = UInt32Array::from_iter_values(rows.map(|(row, _)| row as u32));
         let columns = self.columns.iter().map(|column| take(column, &rows, None)).collect::<Result<_, _>>()?;
         Ok(EncodedKeyValues { columns, bytes: take(&self.bytes, &rows, None)?.as_binary().clone() })
+    }
+
+    /// Several sets of one key, one after the other.
+    pub fn concat(all: &[&EncodedKeyValues]) -> Result<EncodedKeyValues> {
+        let joined =
+            |of: &dyn Fn(&EncodedKeyValues) -> &dyn Array| arrow::compute::concat(&all.iter().map(|values| of(values)).collect::<Vec<_>>());
+        let columns = (0..all[0].columns.len()).map(|part| joined(&|values| &values.columns[part])).collect::<Result<_, _>>()?;
+        Ok(EncodedKeyValues { columns, bytes: joined(&|values| &values.bytes)?.as_binary().clone() })
+    }
+
+    /// The columns as a batch.
+    pub fn rows(&self) -> Result<RecordBatch> {
+        positional(self.columns.clone(), self.bytes.len())
+    }
+
+    /// Approximate, with what looking them up takes.
+    pub fn memory_bytes(&self) -> usize {
+        2 * self.bytes.value_data().len() + 32 * self.bytes.len()
     }
 
     /// The values that can match.
@@ -155,25 +176,28 @@ impl KeySpec {
 
     /// The rows with one of some distinct values, with all stored columns.
     pub async fn find(&self, point: &ReadPoint, wanted: &EncodedKeyValues) -> Result<RecordBatch> {
+        self.matches(point, wanted).await?.next_part(usize::MAX).await
+    }
+
+    /// The same in parts.
+    pub async fn matches(&self, point: &ReadPoint, wanted: &EncodedKeyValues) -> Result<MatchingRows> {
         let reader = RelationReader::new(point, self.table)?;
-        let all: Vec<usize> = (0..reader.schema().fields().len()).collect();
-        let (set, mut found) = (wanted.set(), Vec::new());
-        let mut keep = |rows: RecordBatch| {
-            let matches = self.values(&rows)?.bytes.iter().map(|value| Some(value.is_some_and(|value| set.contains(value)))).collect();
-            found.push(filter_record_batch(&rows, &matches)?);
-            Ok::<_, eddyline_types::Error>(())
-        };
-        match self.candidates(point, &reader, wanted).await? {
-            Some(keys) => keep(reader.get(&BinaryArray::from_iter_values(keys), &all).await?.1)?,
-            None => {
-                let mut batches = reader.scan(vec![(Unbounded, Unbounded)], all, None)?;
-                while let Some(rows) = batches.try_next().await? {
-                    keep(rows)?;
-                }
+        let schema = reader.schema().clone();
+        let all: Vec<usize> = (0..schema.fields().len()).collect();
+        let candidates = match self.candidates(point, &reader, wanted).await? {
+            None => reader.scan(vec![(Unbounded, Unbounded)], all, None)?,
+            Some(keys) => {
+                let state = (reader, all, keys.into_iter());
+                Box::pin(futures::stream::try_unfold(state, |(reader, all, mut keys)| async move {
+                    if keys.len() == 0 {
+                        return Ok(None);
+                    }
+                    let next = BinaryArray::from_iter_values(keys.by_ref().take(KEYS_PER_READ));
+                    Ok(Some((reader.get(&next, &all).await?.1, (reader, all, keys))))
+                }))
             }
-        }
-        let found = concat_batches(reader.schema(), &found)?;
-        positional(found.columns().to_vec(), found.num_rows())
+        };
+        Ok(MatchingRows { spec: self.clone(), wanted: wanted.clone(), schema, candidates: candidates.fuse() })
     }
 
     /// Table keys that include those of the matching rows; `None`: the table has to be scanned.
@@ -206,11 +230,18 @@ impl KeySpec {
         let mut batches = index.scan(ranges.collect(), columns, None)?;
         while let Some(rows) = batches.try_next().await? {
             keys.extend(table.desc().key_codec()?.encode(rows.columns(), rows.num_rows())?.iter().flatten().map(<[u8]>::to_vec));
+            if keys.len() > MAX_CANDIDATES {
+                return Ok(None);
+            }
         }
         if let Some(changes) = point.changes().of(self.table) {
             let mut changes = changes.clone();
             super::changes::TableWriteSet::fit(&mut changes, table.relation())?;
             keys.extend(changes.candidates(self, &wanted.bytes)?);
+            if let Some(spilled) = &changes.spilled {
+                let Some(more) = Box::pin(spilled.candidates(self, &wanted.bytes)).await? else { return Ok(None) };
+                keys.extend(more);
+            }
         }
         Ok(Some(keys))
     }
@@ -223,6 +254,40 @@ impl KeySpec {
             let repeats = |_, value: &[u8]| std::mem::replace(&mut last, value.to_vec()) == value;
             self.encoded(rows?.columns().to_vec(), None)?.distinct(repeats)
         })))
+    }
+}
+
+/// See [`KeySpec::matches`].
+pub struct MatchingRows {
+    spec: KeySpec,
+    wanted: EncodedKeyValues,
+    schema: arrow::datatypes::SchemaRef,
+    candidates: futures::stream::Fuse<BoxStream<'static, Result<RecordBatch>>>,
+}
+
+impl MatchingRows {
+    /// The next rows, until they exceed a size. Empty only at the end.
+    pub async fn next_part(&mut self, max_bytes: usize) -> Result<RecordBatch> {
+        let set = self.wanted.set();
+        let mut found = Vec::new();
+        let mut bytes = 0;
+        while bytes <= max_bytes
+            && let Some(rows) = self.candidates.try_next().await?
+        {
+            let matches = self.spec.values(&rows)?.bytes.iter().map(|value| Some(value.is_some_and(|value| set.contains(value)))).collect();
+            let rows = filter_record_batch(&rows, &matches)?;
+            if rows.num_rows() > 0 {
+                bytes += super::spilled::working_bytes(&rows);
+                found.push(rows);
+            }
+        }
+        let found = concat_batches(&self.schema, &found)?;
+        positional(found.columns().to_vec(), found.num_rows())
+    }
+
+    /// Whether more rows may follow.
+    pub fn has_more(&self) -> bool {
+        !self.candidates.is_done()
     }
 }
 

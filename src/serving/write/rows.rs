@@ -5,18 +5,15 @@
 
 use super::constraints::{self, row_text};
 use crate::cancel::CancelToken;
-use crate::engine::ServingEngine;
-use crate::failure::from_datafusion;
-use crate::lookup::{self, PointRead};
+use crate::lookup::PointRead;
 use crate::pin::ReadPoint;
-use crate::query::QueryRun;
 use crate::reader::RelationReader;
 use crate::sequences::SessionSequences;
 use crate::write::changes::{WriteSet, keys_of, row_id_column, weighted};
 use crate::write::declared_types;
 use crate::write::locks::MAX_ROWS;
 use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch, UInt32Array, new_null_array};
-use arrow::compute::{concat_batches, filter_record_batch};
+use arrow::compute::filter_record_batch;
 use arrow::datatypes::{Field, Schema};
 use arrow_row::{RowConverter, SortField};
 use eddyline_env::spawn;
@@ -26,13 +23,13 @@ use eddyline_protocol::control::{DmlChanges, DmlKind};
 use eddyline_protocol::plan::Expr;
 use eddyline_protocol::{ColumnDef, Relation, TableDesc};
 use eddyline_types::chunk::slice_bytes;
+use eddyline_types::key::{KeyCodec, KeyField, KeyOrder, key_order};
 use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
-use futures::TryStreamExt;
 use std::collections::HashSet;
 use std::sync::Arc;
 
 /// Larger inputs are processed off the async workers, so that they do not stall other sessions.
-const HEAVY_BYTES: usize = 1 << 20;
+pub(super) const HEAVY_BYTES: usize = 1 << 20;
 
 /// A bound DML statement.
 pub struct DmlExecution<'a> {
@@ -65,100 +62,18 @@ pub struct DmlRows {
     pub returning: Option<RecordBatch>,
 }
 
-/// The rows of a statement's query and their bytes: at most `limit_bytes`. Texts have the lengths of their columns.
-pub async fn all_rows(
-    serving: &ServingEngine,
-    point: &ReadPoint,
-    request: &DmlExecution<'_>,
-    limit_bytes: usize,
-) -> Result<(RecordBatch, usize)> {
-    let relation = point.relation(request.relation)?.0;
-    // The new rows start where the plan's old rows end.
-    if request.kind == DmlKind::Update && request.rows.output.fields().len() != 2 * relation.columns.len() {
-        return Err(altered(&relation));
-    }
-    let (mut rows, bytes) = computed_rows(serving, point, request, limit_bytes).await?;
-    if let Some((numbers, numbered)) = request.numbered {
-        rows = numbers.fill(rows, numbered).await?;
-    }
-    Ok((declared_types::fit(&relation, request.kind, rows)?, bytes))
-}
-
-async fn computed_rows(
-    serving: &ServingEngine,
-    point: &ReadPoint,
-    request: &DmlExecution<'_>,
-    limit_bytes: usize,
-) -> Result<(RecordBatch, usize)> {
-    if let Some((read, exprs)) = &request.short {
-        return Ok((short_rows(point, read.as_ref(), exprs, request).await?, 0));
-    }
-    let run = QueryRun {
-        query: request.rows,
-        parameters: request.parameters,
-        cancel: request.cancel,
-        optimize: true,
-        without_rule: "",
-        profile: None,
-    };
-    let mut rows = Box::pin(serving.query(point, run)).await?;
-    let (mut batches, mut bytes) = (Vec::new(), 0);
-    let held = serving.reserve("rows that a statement changes");
-    while let Some(batch) = rows.rows.try_next().await? {
-        bytes += slice_bytes(&batch);
-        held.try_grow(slice_bytes(&batch)).map_err(from_datafusion)?;
-        if bytes > limit_bytes {
-            return Err(Error::new(
-                ErrorKind::User,
-                SqlState::OUT_OF_MEMORY,
-                format!("statement changes more than {limit_bytes} bytes of rows"),
-            )
-            .with_hint("Split it into statements that change fewer rows each."));
-        }
-        batches.push(batch);
-    }
-    let schema = rows.schema.clone();
-    let join = move || concat_batches(&schema, &batches);
-    let all = if bytes < HEAVY_BYTES { join()? } else { spawn::query(async move { join() }).await.map_err(task_failed)?? };
-    Ok((all, bytes))
-}
-
-/// See [`DmlExecution::short`].
-async fn short_rows(
-    point: &ReadPoint,
-    read: Option<&PointRead<'_>>,
-    exprs: &[CompiledExpr],
-    request: &DmlExecution<'_>,
-) -> Result<RecordBatch> {
-    let stored = match read {
-        Some(read) => Some(lookup::read(point, read).await?),
-        None => None,
-    };
-    let rows = stored.as_ref().map_or(1, RecordBatch::num_rows);
-    let mut columns: Vec<ArrayRef> = stored.iter().flat_map(|b| b.columns()).cloned().collect();
-    for parameter in request.parameters {
-        columns.push(if rows == 1 { parameter.clone() } else { arrow::compute::take(parameter, &UInt32Array::from(vec![0; rows]), None)? });
-    }
-    let now = arrow::array::TimestampMicrosecondArray::from_value(eddyline_env::clock::StatementTime::current().transaction as i64, rows);
-    columns.push(Arc::new(now.with_timezone("UTC")));
-    let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(rows));
-    let input = positional(columns, rows)?;
-    let output = exprs.iter().zip(request.rows.output.fields()).map(|(expr, field)| {
-        let column = expr.evaluate_strict(&input)?;
-        if column.data_type() == field.data_type() { Ok(column) } else { eddyline_expr::assignment::assign(&column, field.data_type()) }
-    });
-    let output = output.collect::<Result<Vec<_>>>()?;
-    Ok(RecordBatch::try_new_with_options(request.rows.output.clone(), output, &options)?)
-}
-
-/// Computes what a statement writes. At most `limit_bytes` of rows.
-pub async fn compute(serving: &ServingEngine, point: &ReadPoint, request: DmlExecution<'_>, limit_bytes: usize) -> Result<DmlRows> {
-    let (all, bytes) = all_rows(serving, point, &request, limit_bytes).await?;
+/// Computes what a statement writes from all rows of its query.
+pub async fn compute(point: &ReadPoint, request: &DmlExecution<'_>, all: RecordBatch) -> Result<DmlRows> {
     let relation = point.relation(request.relation)?.0;
     if request.kind == DmlKind::Update && !relation.key.is_empty() {
         check_keys_free(point, &relation, &all).await?;
     }
-    if bytes < HEAVY_BYTES {
+    compute_part(relation, request, all).await
+}
+
+/// The same for some of the rows. The caller checks that new keys are free.
+pub async fn compute_part(relation: Arc<Relation>, request: &DmlExecution<'_>, all: RecordBatch) -> Result<DmlRows> {
+    if request.short.is_some() || slice_bytes(&all) < HEAVY_BYTES {
         return from_rows(&relation, request.kind, all, request.returning, request.cancel);
     }
     let returning = request.returning.map(|(exprs, output)| (exprs.to_vec(), output.clone()));
@@ -170,7 +85,7 @@ pub async fn compute(serving: &ServingEngine, point: &ReadPoint, request: DmlExe
     finish.await.map_err(task_failed)?
 }
 
-fn task_failed(error: impl std::fmt::Display) -> Error {
+pub(super) fn task_failed(error: impl std::fmt::Display) -> Error {
     Error::internal(format!("DML task failed: {error}"))
 }
 
@@ -340,7 +255,9 @@ fn update(relation: &Relation, rows: &RecordBatch) -> Result<(DmlChanges, Record
     let new = rows.columns().get(width..2 * width).ok_or_else(|| altered(relation))?;
     let new = RecordBatch::try_new(old.schema(), new.to_vec())?;
     check_not_null(relation, &stored, &new)?;
-    check_keys_differ(relation, &new)?;
+    if relation.key.iter().any(|column| old.column(*column) != new.column(*column)) {
+        check_keys_differ(relation, &new)?;
+    }
     Ok((DmlChanges::new(Vec::new(), [weighted(&old, -1)?, weighted(&new, 1)?].concat()), new))
 }
 
@@ -406,21 +323,14 @@ fn last_of_each_key(relation: &Relation, rows: RecordBatch, cancel: &CancelToken
     if relation.key.is_empty() || rows.num_rows() < 2 {
         return Ok(rows);
     }
-    let keys = row_bytes(&relation.key.iter().map(|i| rows.column(*i).clone()).collect::<Vec<_>>())?;
-    let mut seen = HashSet::with_capacity(rows.num_rows());
-    let mut kept: Vec<u32> = Vec::with_capacity(rows.num_rows());
-    for i in (0..rows.num_rows()).rev() {
-        if i % 65536 == 0 {
-            cancel.check()?;
-        }
-        if seen.insert(keys.row(i).data()) {
-            kept.push(i as u32);
-        }
-    }
-    if kept.len() == rows.num_rows() {
+    cancel.check()?;
+    let order = order_by_key(relation, &rows)?;
+    if order.repeats.is_none() {
         return Ok(rows);
     }
-    kept.reverse();
+    let is_last = |at: &usize| at + 1 == rows.num_rows() || !order.repeats(at + 1);
+    let mut kept: Vec<u32> = (0..rows.num_rows()).filter(is_last).map(|at| order.rows[at]).collect();
+    kept.sort_unstable();
     Ok(arrow::compute::take_record_batch(&rows, &UInt32Array::from(kept))?)
 }
 
@@ -429,18 +339,21 @@ fn check_keys_differ(relation: &Relation, new: &RecordBatch) -> Result<()> {
     if relation.key.is_empty() || new.num_rows() < 2 {
         return Ok(());
     }
-    let keys = row_bytes(&relation.key.iter().map(|i| new.column(*i).clone()).collect::<Vec<_>>())?;
-    let mut seen = HashSet::with_capacity(new.num_rows());
-    for i in 0..new.num_rows() {
-        if !seen.insert(keys.row(i).data().to_vec()) {
-            return Err(duplicate_key(relation, &new.project(&relation.key)?, i));
-        }
+    let order = order_by_key(relation, new)?;
+    match (0..new.num_rows()).filter(|at| order.repeats(*at)).map(|at| order.rows[at]).min() {
+        Some(row) => Err(duplicate_key(relation, &new.project(&relation.key)?, row as usize)),
+        None => Ok(()),
     }
-    Ok(())
+}
+
+fn order_by_key(relation: &Relation, rows: &RecordBatch) -> Result<KeyOrder> {
+    let key = rows.project(&relation.key)?;
+    let codec = KeyCodec::new(key.columns().iter().map(|column| KeyField::ascending(column.data_type().clone())).collect())?;
+    Ok(key_order(&codec.encode(key.columns(), rows.num_rows())?))
 }
 
 /// 23505; `values` are key columns.
-pub(crate) fn duplicate_key(relation: &Relation, values: &RecordBatch, row: usize) -> Error {
+pub fn duplicate_key(relation: &Relation, values: &RecordBatch, row: usize) -> Error {
     let names: Vec<&str> = relation.key.iter().map(|c| relation.columns[*c].name.as_str()).collect();
     constraints::duplicate(relation, &relation.key_name(), &format!("({})=({})", names.join(", "), row_text(values.columns(), row)))
 }

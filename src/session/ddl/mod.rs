@@ -13,6 +13,7 @@ pub(crate) mod staging;
 use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::run::cdc;
 use crate::session::Session;
+use crate::write::bulk::WriteChecks;
 use crate::write::{commit, constraints};
 use arrow::array::ArrayRef;
 use eddyline_protocol::catalog::{CatalogChange, SecretDef};
@@ -141,7 +142,7 @@ impl<'a> DdlRun<'a> {
                 DdlStep::Change(change) => Box::pin(self.change(change.clone())).await?,
                 DdlStep::Drop { relations, cascade } => Box::pin(self.drop(relations, *cascade)).await?,
                 DdlStep::Load(load) => self.loaded = Box::pin(self.load(self.new_table, load)).await?,
-                DdlStep::Fill(dml) => Box::pin(self.change_all_rows(dml, true)).await?,
+                DdlStep::Fill(dml) => Box::pin(self.change_all_rows(dml, WriteChecks::Constraints)).await?,
                 DdlStep::Clear(dml, graph) => Box::pin(self.truncate(dml, graph.as_deref())).await?,
                 DdlStep::Validate { table, rule } => Box::pin(self.validate(*table, rule)).await?,
                 DdlStep::DropAtCommit => self.session.transaction.dropped_at_commit.push(self.new_table),

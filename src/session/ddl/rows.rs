@@ -2,6 +2,7 @@
 
 use super::{DdlRun, staging};
 use crate::run::query;
+use crate::write::bulk::{self, BulkWrite, WriteChecks};
 use crate::write::request::CommitRequest;
 use crate::write::{commit, constraints, statement};
 use arrow::array::{Array, RecordBatch};
@@ -13,7 +14,9 @@ use eddyline_protocol::{FragmentGraph, Relation};
 use eddyline_serving::QueryRun;
 use eddyline_serving::reader::RelationReader;
 use eddyline_serving::write::conflict::{self, InsertRequest};
-use eddyline_serving::write::constraints::{ResolvedForeignKey, check_rows, check_unique, contains_nulls, not_unique, violation};
+use eddyline_serving::write::constraints::{
+    ResolvedForeignKey, check_all_unique, check_rows, check_unique, contains_nulls, not_unique, violation,
+};
 use eddyline_serving::write::keys::KeySpec;
 use eddyline_serving::write::rows::fitted;
 use eddyline_sql::statement::{
@@ -27,7 +30,9 @@ use std::sync::Arc;
 
 /// Bytes of a new table that are written at a time.
 const LOAD_BYTES: usize = 32 << 20;
-/// No statement can buffer the rows of this many stored bytes.
+/// Deleting more rows takes longer than replacing their table.
+const MAX_DELETED_ROWS: u64 = 50_000;
+/// TRUNCATE of a larger table also ends its history.
 const LARGE_TABLE_BYTES: u64 = 256 << 20;
 
 impl DdlRun<'_> {
@@ -88,34 +93,35 @@ impl DdlRun<'_> {
     }
 
     /// Adds an UPDATE or DELETE of all rows to the transaction.
-    pub(super) async fn change_all_rows(&mut self, dml: &DmlStatement, is_checked: bool) -> Result<()> {
+    pub(super) async fn change_all_rows(&mut self, dml: &DmlStatement, checks: WriteChecks) -> Result<()> {
         if self.relation(dml.relation)?.spec.is_some() {
             // From here on its connector fills the new columns itself.
             staging::reserve_columns(self.session, dml.relation, self.cancel).await?;
         }
         constraints::check_deferred(self.session, Some(dml.relation), self.cancel).await?;
         let point = query::latest(self.session, &[dml.relation])?;
-        let request = statement::request(dml, &self.session.numbers, &[], self.cancel);
-        let (done, table) =
-            (self.cancel.race(self.session.frontend.serving().compute_dml(&point, request)).await?, point.relation(dml.relation)?.0);
+        let numbers = self.session.numbers.clone();
+        let request = statement::request(dml, &numbers, &[], self.cancel);
+        let parts =
+            self.cancel.race(self.session.frontend.serving().statement_rows(&point, &request, bulk::part_bytes(self.session))).await?;
+        let table = point.relation(dml.relation)?.0;
         drop(point);
-        if is_checked {
-            return constraints::collect_enforced(self.session, vec![(table, done.changes)], self.cancel).await;
-        }
-        if done.changes.is_empty() { Ok(()) } else { constraints::collect(self.session, &table, &done.changes) }
+        BulkWrite::begin(self.session, &table, false, checks, self.cancel).await?.run(self.session, &request, None, parts).await.map(drop)
     }
 
-    /// Deletes a table's rows, which keeps its ID and its past. If they are too many, an empty table with this plan replaces it.
+    /// Replaces a table by an empty one with this plan. The rows are deleted instead if they are few, or if views or its history need that.
     pub(super) async fn truncate(&mut self, dml: &DmlStatement, graph: Option<&FragmentGraph>) -> Result<()> {
-        let Some(graph) = graph else { return self.change_all_rows(dml, false).await };
         let old = self.relation(dml.relation)?;
+        let catalog = self.session.catalog();
         let version = self.session.frontend.serving().store().snapshot().version().clone();
-        if version.files().filter_map(|file| Some(file.size_of(file.part(old.table?)?).bytes)).sum::<u64>() < LARGE_TABLE_BYTES {
-            match self.change_all_rows(dml, false).await {
-                Err(error) if error.sqlstate() == SqlState::OUT_OF_MEMORY => {}
-                done => return done,
-            }
-        }
+        let has_stream = |id: &ObjectId| *id != old.id && catalog.jobs.contains_key(&(*id).into()) && catalog.relations[id].index.is_none();
+        let rows: u64 = version.stored_rows().filter(|(table, _)| Some(*table) == old.table).map(|(_, rows)| rows).sum();
+        let bytes: u64 = version.files().filter_map(|file| Some(file.size_of(file.part(old.table?)?).bytes)).sum();
+        let is_large =
+            bytes > LARGE_TABLE_BYTES || rows > MAX_DELETED_ROWS && old.table.is_none_or(|id| !version.history.contains_key(&id));
+        let Some(graph) = graph.filter(|_| is_large && !catalog.with_dependents([old.id]).iter().any(has_stream)) else {
+            return self.change_all_rows(dml, WriteChecks::None).await;
+        };
         let mut empty = Relation { id: NEW_RELATION, table: graph.materialized(), ..Relation::clone(&old) };
         empty.columns.iter_mut().for_each(|column| column.history.clear());
         let successor = ReplacementDefinition::Table(Box::new(CreateRelation::new(empty, Some(graph.clone()))), None);
@@ -160,6 +166,13 @@ impl DdlRun<'_> {
     pub(super) async fn validate_unique(&self, index: &Arc<Relation>) -> Result<()> {
         let Some(of) = index.index.as_ref().filter(|of| of.details.is_unique && !self.session.view.is_dry_run()) else { return Ok(()) };
         let (point, spec) = (query::latest(self.session, &[of.table, index.id])?, KeySpec::of_index(index.id, of));
+        if RelationReader::new(&point, of.table)?.has_spilled_rows() {
+            return self
+                .cancel
+                .race(check_all_unique(self.session.frontend.serving().store(), &point, &spec, &index.name))
+                .await
+                .map_err(not_unique);
+        }
         let own = RelationReader::new(&point, of.table)?.own_rows()?.map(|rows| spec.values(&rows)?.distinct(|_, _| true));
         let mut suspects = futures::StreamExt::chain(spec.repeated_in(&point, index.id)?, futures::stream::iter(own));
         while let Some(values) = self.cancel.race(suspects.try_next()).await? {

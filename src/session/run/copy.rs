@@ -1,23 +1,28 @@
 //! COPY and REST ingestion, which share the write path of INSERT.
 
+use crate::budget::MemoryCharge;
 use crate::connectors::AuthorizedConnector;
 use crate::defaults::column_defaults;
 use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::prepared::BindEnvironment;
 use crate::run::query;
 use crate::session::{Session, SessionStatement};
+use crate::write::bulk::{self, BulkWrite, WriteChecks};
 use crate::write::plan_validity::PlanDependencies;
 use crate::write::retry::{RetryReason, Retryable, StatementStart, with_retries};
-use crate::write::statement;
+use crate::write::{commit, statement};
 use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, new_null_array};
 use arrow::datatypes::{Field, Schema};
 use eddyline_connect::UndecodedRecord;
 use eddyline_expr::{CompiledExpr, assignment};
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_serving::CancelToken;
+use eddyline_serving::write::spilled::working_bytes;
 use eddyline_sql::statement::{BoundStatement, CopyIn, CopyOptions, ReplaySpec, SelectQuery};
+use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Epoch, Error, Result, SqlState};
-use futures::StreamExt;
+use futures::stream::{BoxStream, Fuse};
+use futures::{StreamExt, TryStreamExt};
 use std::sync::Arc;
 
 /// COPY table FROM STDIN: asks the protocol for the rows.
@@ -49,12 +54,44 @@ pub(crate) async fn insert_rows(
     Ok(StatementOutcome::done(CommandTag::Affected("INSERT", count)).at(Some(epoch).filter(|e| *e != Epoch::default())))
 }
 
-/// The rows of a COPY: `rows` has one column for each of `copy.columns`.
-pub(crate) async fn copy_in(session: &mut Session, copy: &CopyIn, rows: RecordBatch, cancel: &CancelToken) -> Result<(u64, Epoch)> {
+/// The rows of a COPY as they arrive: at least one batch, with a column for each of `CopyIn::columns`.
+pub type CopyRows = BoxStream<'static, Result<RecordBatch>>;
+
+/// Gathers the rows of a COPY into parts.
+struct CopyParts {
+    batches: Fuse<CopyRows>,
+    held: MemoryCharge,
+    max_bytes: Option<usize>,
+}
+
+impl CopyParts {
+    async fn next(&mut self) -> Result<Option<RecordBatch>> {
+        let mut part = Vec::new();
+        let mut bytes = 0;
+        while self.max_bytes.is_none_or(|limit| bytes <= limit)
+            && let Some(batch) = self.batches.try_next().await?
+        {
+            bytes += if self.max_bytes.is_some() { working_bytes(&batch) } else { slice_bytes(&batch) };
+            part.push(batch);
+            // Concurrent loads make do with smaller parts.
+            if self.held.resize(2 * bytes).is_err() && self.max_bytes.is_some() && part.len() > 1 {
+                break;
+            }
+            self.held.resize_or_wait(2 * bytes).await?;
+        }
+        Ok(part.first().map(|first| arrow::compute::concat_batches(first.schema_ref(), &part)).transpose()?)
+    }
+}
+
+pub(crate) async fn copy_in(session: &mut Session, copy: &CopyIn, rows: CopyRows, cancel: &CancelToken) -> Result<(u64, Epoch)> {
     let (statement, catalog) = session.pending_copy.take().ok_or_else(|| Error::internal("no COPY is waiting for rows"))?;
+    let mut parts = CopyParts { batches: rows.fuse(), held: session.account.charge(), max_bytes: bulk::part_bytes(session) };
+    let rows = cancel.race(parts.next()).await?.ok_or_else(|| Error::internal("a COPY has no batch"))?;
     let start = StatementStart::new(session, session.frontend.catalog().version);
     let names = column_names(&catalog, copy);
-    with_retries(&mut RowInsert { session, statement, bound: Some((copy.clone(), catalog)), names, rows, start }, cancel).await
+    let rest = Some(&mut parts).filter(|parts| !parts.batches.is_done());
+    with_retries(&mut RowInsert { session, statement, bound: Some((copy.clone(), catalog)), names, rows: Some(rows), rest, start }, cancel)
+        .await
 }
 
 fn column_names(catalog: &Catalog, copy: &CopyIn) -> Vec<String> {
@@ -69,8 +106,27 @@ struct RowInsert<'a> {
     bound: Option<(CopyIn, Arc<Catalog>)>,
     /// The columns of `rows`.
     names: Vec<String>,
-    rows: RecordBatch,
+    /// `None` once the first of several parts is written, after which there is no retry.
+    rows: Option<RecordBatch>,
+    rest: Option<&'a mut CopyParts>,
     start: StatementStart,
+}
+
+impl RowInsert<'_> {
+    async fn write_parts(&mut self, copy: &CopyIn, cancel: &CancelToken) -> Result<u64> {
+        let session = &mut *self.session;
+        session.check_table_writable(copy.relation, "COPY FROM")?;
+        let table = query::pin(session, &[copy.relation], cancel).await?.relation(copy.relation)?.0;
+        let mut write = BulkWrite::begin(session, &table, true, WriteChecks::All, cancel).await?;
+        let mut next = self.rows.take();
+        while let Some((rows, rest)) = next.zip(self.rest.as_mut()) {
+            let rows = new_rows(session, copy, rows, cancel).await?.1;
+            write.insert(session, statement::insertion(session, &table, &rows, cancel)).await?;
+            drop(rows);
+            next = cancel.race(rest.next()).await?;
+        }
+        Ok(write.finish(session).await?.affected)
+    }
 }
 
 impl Retryable for RowInsert<'_> {
@@ -91,13 +147,19 @@ impl Retryable for RowInsert<'_> {
             None => copy,
         };
         self.session.dependencies = Some(PlanDependencies::new(catalog));
-        let done = write_rows(self.session, &copy, self.rows.clone(), cancel).await;
+        let done = if let Some(rows) = self.rows.clone().filter(|_| self.rest.is_none()) {
+            write_rows(self.session, &copy, rows, cancel).await
+        } else {
+            let is_own = self.session.begin_autocommit();
+            let written = Box::pin(self.write_parts(&copy, cancel)).await;
+            commit::end_autocommit(self.session, is_own, written, cancel).await.map(|(rows, epoch)| (rows, epoch.unwrap_or_default()))
+        };
         self.session.dependencies = None;
         done
     }
 
     async fn retry_reason(&mut self, error: &Error) -> Option<RetryReason> {
-        let reason = RetryReason::of(error, RetryReason::DefinitionChanged)?;
+        let reason = RetryReason::of(error, RetryReason::DefinitionChanged).filter(|_| self.rows.is_some())?;
         self.start.allows(self.session, reason).await.then_some(reason)
     }
 }
@@ -202,7 +264,8 @@ pub(crate) async fn insert(
 ) -> Result<(u64, Epoch)> {
     let statement = copy_statement(table, columns)?;
     let start = StatementStart::new(session, session.frontend.catalog().version);
-    with_retries(&mut RowInsert { session, statement, bound: None, names: columns.to_vec(), rows, start }, cancel).await
+    with_retries(&mut RowInsert { session, statement, bound: None, names: columns.to_vec(), rows: Some(rows), rest: None, start }, cancel)
+        .await
 }
 
 /// Binds an insert into the named columns of a table.

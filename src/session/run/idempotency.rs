@@ -113,7 +113,7 @@ pub(crate) async fn insert(
         ])?;
         let written = eddyline_serving::write::rows::from_given(&keys, row, cancel)?;
         session.transaction.keep(held);
-        constraints::collect(session, &keys, &written.changes)?;
+        constraints::collect(session, &keys, &written.changes).await?;
         Ok::<_, Error>(count)
     };
     let inserted = inserted.await;

@@ -11,6 +11,7 @@ use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_serving::{CancelToken, LockGuard};
 use eddyline_types::{Epoch, Error, JobId, ObjectId, Result, SqlState};
+use std::collections::BTreeMap;
 
 /// Fails where a test has asked for it.
 pub(crate) fn fail_point(step: &str) -> Result<()> {
@@ -117,12 +118,22 @@ async fn commit(
         return Err(Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently"));
     }
     rows.fit(draft)?;
-    let (unseen, mut rows): (ChangesByTable, ChangesByTable) = rows.into_dml()?.into_iter().partition(|(table, _)| created.contains(table));
+    let mut spilled = BTreeMap::from_iter(rows.take_spilled().await?);
+    let all = rows.into_dml()?.into_iter().chain(spilled.keys().map(|table| (*table, DmlChanges::default())));
+    let (mut unseen, mut rows): (ChangesByTable, ChangesByTable) = all.partition(|(table, _)| created.contains(table));
     rows.iter_mut().for_each(|(_, changes)| changes.watermark = watermark.clone());
     if changes.is_empty() {
-        return CommitRequest { rows, locks, level: CommitLevel::of(session), ..CommitRequest::default() }.commit(session, cancel).await;
+        return CommitRequest { rows, spilled, locks, level: CommitLevel::of(session), ..CommitRequest::default() }
+            .commit(session, cancel)
+            .await;
     }
     fail_point("rows of new tables")?;
+    for table in created.iter() {
+        if let Some(changes) = spilled.remove_entry(table) {
+            let rows = unseen.extract_if(.., |(of, _)| of == table).collect();
+            Box::pin(CommitRequest { rows, spilled: [changes].into(), ..CommitRequest::default() }.commit(session, cancel)).await?;
+        }
+    }
     let staged: Vec<_> =
         unseen.into_iter().map(|(table, changes)| CommitRequest::unlocked(table, changes).commit(session, cancel)).collect();
     let staged_epoch = futures::future::try_join_all(staged).await?.into_iter().flatten().max();
@@ -139,8 +150,9 @@ async fn commit(
     let restarted = staging::restarted_jobs(&session.frontend.catalog(), draft, &changes);
     fail_point("commit")?;
     cancel.check()?;
-    let committed =
-        CommitRequest { rows, catalog_changes: changes, restarted, locks, level: CommitLevel::Durable }.commit(session, cancel).await;
+    let committed = CommitRequest { rows, spilled, catalog_changes: changes, restarted, locks, level: CommitLevel::Durable }
+        .commit(session, cancel)
+        .await;
     sequences.into_iter().for_each(|sequence| session.frontend.sequence_cache().forget(sequence));
     committed.map(|epoch| epoch.or(staged_epoch))
 }

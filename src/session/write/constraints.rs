@@ -3,83 +3,33 @@
 //! A write locks the key values that it adds or removes: exclusively in a unique key, in shared mode where it references one. It is then collected,
 //! and checked against the newest rows together with the transaction's own. So a check stays true until the commit is visible.
 
-use super::{isolation, locks};
+use super::actions::ForeignKeyAction;
+use super::checks::{ConstraintCheck, ConstraintCheckKind, PendingChecks, without_values};
+use super::{bulk, isolation, locks};
+use crate::budget::MemoryCharge;
 use crate::run::query;
 use crate::session::Session;
-use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
-use arrow::compute::{concat_batches, take, take_record_batch};
-use eddyline_expr::CompiledExpr;
-use eddyline_expr::assignment::assign;
+use arrow::array::{Array, RecordBatch, UInt32Array};
+use arrow::compute::{concat_batches, take_record_batch};
 use eddyline_protocol::constraint::{Deferral, ReferentialAction};
 use eddyline_protocol::control::DmlChanges;
-use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Catalog, ColumnDef, Relation};
 use eddyline_serving::reader::RelationReader;
-use eddyline_serving::write::constraints::{ResolvedForeignKey, check_rows, check_unique};
+use eddyline_serving::write::constraints::{ResolvedForeignKey, check_rows};
 use eddyline_serving::write::keys::{EncodedKeyValues, KeySpec, table_keys};
-use eddyline_serving::write::rows::{all_touched, altered, from_delete, from_update, with_row_id};
+use eddyline_serving::write::rows::{all_touched, with_row_id};
 use eddyline_serving::{CancelToken, ReadPoint};
 use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// The checks that a transaction has yet to make.
 #[derive(Clone, Default)]
 pub(crate) struct DeferredConstraints {
-    checks: Vec<Arc<ConstraintCheck>>,
+    pending: PendingChecks,
     /// SET CONSTRAINTS: whether they are deferred, by name; `None`: all.
     modes: BTreeMap<Option<String>, bool>,
-}
-
-/// Distinct values that a constraint has to be checked for.
-struct ConstraintCheck {
-    name: String,
-    deferral: Deferral,
-    kind: ConstraintCheckKind,
-    values: EncodedKeyValues,
-}
-
-enum ConstraintCheckKind {
-    Unique(KeySpec),
-    /// The values were added to the child.
-    Referencing(Arc<ResolvedForeignKey>),
-    /// The values were removed from the parent.
-    Referenced(Arc<ResolvedForeignKey>),
-}
-
-impl ConstraintCheck {
-    fn tables(&self) -> [ObjectId; 2] {
-        match &self.kind {
-            ConstraintCheckKind::Unique(spec) => [spec.table; 2],
-            ConstraintCheckKind::Referencing(reference) | ConstraintCheckKind::Referenced(reference) => {
-                [reference.child.id, reference.parent.id]
-            }
-        }
-    }
-
-    async fn run(&self, session: &Session) -> Result<()> {
-        let point = query::latest(session, &self.tables())?;
-        // The table whose key values a violation shows.
-        let shown = self.tables()[usize::from(matches!(self.kind, ConstraintCheckKind::Referenced(_)))];
-        let checked = match &self.kind {
-            ConstraintCheckKind::Unique(spec) => check_unique(&point, spec, &self.name, &self.values).await,
-            ConstraintCheckKind::Referencing(reference) => reference.refuse_missing(&reference.orphans(&point, &self.values).await?),
-            ConstraintCheckKind::Referenced(reference) => reference.refuse_referenced(&reference.orphans(&point, &self.values).await?),
-        };
-        checked.map_err(|error| without_values(session, shown, error))
-    }
-}
-
-/// As in PostgreSQL, a violation shows the values of a table's row only to a user with SELECT on that table.
-fn without_values(session: &Session, table: ObjectId, error: Error) -> Error {
-    if !error.sqlstate().0.starts_with("23")
-        || session.view.stored().has_privilege(session.user(), Privilege::Select, &PrivilegeObject::Relation(table))
-    {
-        return error;
-    }
-    let bare = Error::new(error.kind(), error.sqlstate(), error.message());
-    error.object().cloned().into_iter().fold(bare, Error::with_object)
 }
 
 impl DeferredConstraints {
@@ -90,7 +40,7 @@ impl DeferredConstraints {
 
     /// Forgets the checks of a table that is dropped.
     pub fn forget(&mut self, table: ObjectId) {
-        self.checks.retain(|check| !check.tables().contains(&table));
+        self.pending.checks.retain(|check| !check.tables().contains(&table));
     }
 }
 
@@ -99,9 +49,9 @@ async fn run_deferred(
     is_due: impl Fn(&DeferredConstraints, &ConstraintCheck) -> bool,
     cancel: &CancelToken,
 ) -> Result<()> {
-    let all = std::mem::take(&mut session.transaction.deferred.checks);
+    let all = std::mem::take(&mut session.transaction.deferred.pending).checks;
     let (due, later): (Vec<_>, Vec<_>) = all.into_iter().partition(|check| is_due(&session.transaction.deferred, check));
-    session.transaction.deferred.checks = later;
+    later.into_iter().for_each(|check| session.transaction.deferred.pending.push(check));
     for check in due {
         cancel.race(check.run(session)).await?;
     }
@@ -138,46 +88,36 @@ pub(crate) async fn set_deferred(session: &mut Session, names: &[String], are_de
 }
 
 /// Adds locked changes to the open transaction, without a check.
-pub(crate) fn collect(session: &mut Session, table: &Arc<Relation>, changes: &DmlChanges) -> Result<()> {
+pub(crate) async fn collect(session: &mut Session, table: &Arc<Relation>, changes: &DmlChanges) -> Result<()> {
+    let bytes = changes.inserts.iter().chain(&changes.changes).map(|chunk| slice_bytes(chunk.batch())).sum();
+    let held = session.account.hold(bytes);
+    if bulk::part_bytes(session).is_some_and(|limit| held.is_err() || session.transaction.changes().bytes() + bytes > limit) {
+        return Box::pin(bulk::spill(session, table, changes)).await;
+    }
     let desc = query::latest(session, &[])?.relation(table.id)?.1;
-    let held = session.account.hold(changes.inserts.iter().chain(&changes.changes).map(|c| slice_bytes(c.batch())).sum())?;
-    session.transaction.collect(table, &desc, changes, held)
+    session.transaction.collect(table, &desc, changes, held?)
+}
+
+/// Refuses changes of rows that were written since the transaction's snapshot.
+pub(super) async fn check_snapshot(session: &Session, table: &Relation, changes: &DmlChanges, cancel: &CancelToken) -> Result<()> {
+    if session.transaction.snapshot.is_none() {
+        return Ok(());
+    }
+    let desc = query::latest(session, &[])?.relation(table.id)?.1;
+    isolation::check_unchanged(session, table.id, &all_touched(table, &desc, changes)?, cancel).await
 }
 
 /// Buffers a statement's locked changes, applies referential actions, and checks the constraints.
 pub(crate) async fn collect_checked(session: &mut Session, changes: Vec<(Arc<Relation>, DmlChanges)>, cancel: &CancelToken) -> Result<()> {
-    for (table, changes) in changes.iter().filter(|_| session.transaction.snapshot.is_some()) {
-        let desc = query::latest(session, &[])?.relation(table.id)?.1;
-        isolation::check_unchanged(session, table.id, &all_touched(table, &desc, changes)?, cancel).await?;
-    }
-    collect_enforced(session, changes, cancel).await
-}
-
-/// The same for changes that were not computed from the transaction's snapshot.
-pub(crate) async fn collect_enforced(session: &mut Session, changes: Vec<(Arc<Relation>, DmlChanges)>, cancel: &CancelToken) -> Result<()> {
-    // Once rows are collected, the statement cannot be run again.
-    locks::depend_on(session, &[]);
-    let mut statement = ConstraintEnforcer { checks: Vec::new(), actions: VecDeque::new(), cancel };
     for (table, changes) in &changes {
-        statement.collect(session, table, changes).await?;
+        check_snapshot(session, table, changes, cancel).await?;
     }
-    while let Some(mut action) = statement.actions.pop_front() {
-        let changes = action.changes(session, cancel).await;
-        let ResolvedForeignKey { parent, child, .. } = &*action.reference;
-        let changes = changes.map_err(|error| without_values(session, parent.id, without_values(session, child.id, error)))?;
-        let mut held = locks::none(session);
-        locks::removal(session, &mut held, child.id, &changes, cancel).await?;
-        session.transaction.keep(held);
-        statement.collect(session, &action.reference.child, &changes).await?;
+    let mut statement = ConstraintEnforcer::new(session, cancel);
+    for (table, changes) in changes.iter().filter(|(_, changes)| !changes.is_empty()) {
+        statement.observe(session, table, changes).await?;
+        collect(session, table, changes).await?;
     }
-    for check in statement.checks.into_iter().filter(|check| !check.values.bytes.is_empty()) {
-        if session.transaction.deferred.defers(&check) {
-            session.transaction.deferred.checks.push(Arc::new(check));
-        } else {
-            cancel.race(check.run(session)).await?;
-        }
-    }
-    Ok(())
+    statement.finish(session).await
 }
 
 /// Before and after images, with all stored columns. The first `updated` rows of each form pairs.
@@ -188,7 +128,7 @@ struct RowImages {
 }
 
 impl RowImages {
-    async fn of(point: &ReadPoint, table: &Relation, changes: &DmlChanges) -> Result<Self> {
+    async fn of(point: &ReadPoint, table: &Relation, changes: &DmlChanges, finds_replaced: bool) -> Result<Self> {
         let loose: Vec<ColumnDef> = table.columns.iter().map(ColumnDef::loosened).collect();
         let schema = eddyline_protocol::catalog::schema_of(&loose);
         let halves = |is_old: bool| {
@@ -200,7 +140,7 @@ impl RowImages {
         let inserted = concat_batches(&schema, &inserted)?;
         // An inserted row may replace a stored one.
         let (mut replacing, mut replaced) = (Vec::new(), RecordBatch::new_empty(schema.clone()));
-        if table.has_primary_key() && inserted.num_rows() > 0 {
+        if finds_replaced && table.has_primary_key() && inserted.num_rows() > 0 {
             let all: Vec<usize> = (0..table.columns.len()).collect();
             (replacing, replaced) = RelationReader::new(point, table.id)?.get(&table_keys(point, table.id, &inserted)?, &all).await?;
         }
@@ -220,24 +160,94 @@ impl RowImages {
 }
 
 /// The pending checks and referential actions of one statement.
-struct ConstraintEnforcer<'a> {
-    checks: Vec<ConstraintCheck>,
+pub(super) struct ConstraintEnforcer<'a> {
+    checks: PendingChecks,
     actions: VecDeque<ForeignKeyAction>,
+    /// The memory of the actions of a statement that comes in parts; `None` for any other.
+    held: Option<MemoryCharge>,
     cancel: &'a CancelToken,
 }
 
-impl ConstraintEnforcer<'_> {
-    async fn collect(&mut self, session: &mut Session, table: &Arc<Relation>, changes: &DmlChanges) -> Result<()> {
-        if changes.is_empty() {
+impl<'a> ConstraintEnforcer<'a> {
+    fn new(session: &mut Session, cancel: &'a CancelToken) -> Self {
+        // Once rows are collected, the statement cannot be run again.
+        locks::depend_on(session, &[]);
+        ConstraintEnforcer { checks: PendingChecks::default(), actions: VecDeque::new(), held: None, cancel }
+    }
+
+    /// For a statement whose rows come in parts.
+    pub fn in_parts(session: &mut Session, cancel: &'a CancelToken) -> Self {
+        ConstraintEnforcer { held: Some(session.account.charge()), ..Self::new(session, cancel) }
+    }
+
+    /// Takes changes that are about to be collected.
+    pub async fn observe(&mut self, session: &mut Session, table: &Arc<Relation>, changes: &DmlChanges) -> Result<()> {
+        let catalog = session.view.stored();
+        if changes.is_empty() || !catalog.has_constraints(table) {
             return Ok(());
         }
-        let catalog = session.view.stored();
-        if catalog.has_constraints(table) {
-            let mut held = locks::none(session);
-            self.prepare(session, &catalog, table, changes, &mut held).await?;
-            session.transaction.keep(held);
+        let mut held = locks::none(session);
+        self.prepare(session, &catalog, table, changes, &mut held).await?;
+        session.transaction.keep(held);
+        self.checks.limit_memory(session.frontend.serving().store()).await
+    }
+
+    /// After a part is collected: runs the actions of deletes if they are many. Those of updates wait for the statement's end.
+    pub async fn end_part(&mut self, session: &mut Session) -> Result<()> {
+        let bytes = |actions: &VecDeque<ForeignKeyAction>| actions.iter().map(ForeignKeyAction::memory_bytes).sum::<usize>();
+        let are_deletes = self.actions.iter().all(|action| action.successors.is_none());
+        if are_deletes && bulk::part_bytes(session).is_some_and(|limit| bytes(&self.actions) > limit) {
+            Box::pin(self.run_actions(session)).await?;
         }
-        collect(session, table, changes)
+        self.held.iter_mut().try_for_each(|held| held.resize(bytes(&self.actions)))
+    }
+
+    fn push_action(&mut self, action: ForeignKeyAction) -> Result<()> {
+        for earlier in self.actions.iter_mut().filter(|_| self.held.is_some()) {
+            if earlier.absorb(&action)? {
+                return Ok(());
+            }
+        }
+        self.actions.push_back(action);
+        Ok(())
+    }
+
+    async fn run_actions(&mut self, session: &mut Session) -> Result<()> {
+        let cancel = self.cancel;
+        while let Some(mut action) = self.actions.pop_front() {
+            let tables = [action.reference.child.id, action.reference.parent.id];
+            let redacted = |session: &Session, error| tables.iter().fold(error, |error, table| without_values(session, *table, error));
+            let Some(mut children) = action.lock_rows(session, cancel).await.map_err(|error| redacted(session, error))? else { continue };
+            let child = &action.reference.child;
+            while children.has_more() {
+                let rows = cancel.race(children.next_part(action.part_bytes(session))).await?;
+                if children.has_more() {
+                    self.held.get_or_insert_with(|| session.account.charge());
+                }
+                let changes = action.changes(session, rows, cancel).await.map_err(|error| redacted(session, error))?;
+                let mut held = locks::none(session);
+                locks::removal(session, &mut held, child.id, &changes, cancel).await?;
+                session.transaction.keep(held);
+                self.observe(session, child, &changes).await?;
+                collect(session, child, &changes).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the actions, and the checks that are not deferred.
+    pub async fn finish(mut self, session: &mut Session) -> Result<()> {
+        if !self.actions.is_empty() {
+            Box::pin(self.run_actions(session)).await?;
+        }
+        for check in self.checks.checks {
+            if session.transaction.deferred.defers(&check) {
+                session.transaction.deferred.pending.push(check);
+            } else {
+                self.cancel.race(check.run(session)).await?;
+            }
+        }
+        session.transaction.deferred.pending.limit_memory(session.frontend.serving().store()).await
     }
 
     /// Checks single rows, locks values, and notes what is to be done once the changes are collected.
@@ -250,27 +260,28 @@ impl ConstraintEnforcer<'_> {
         held: &mut eddyline_serving::LockGuard,
     ) -> Result<()> {
         let point = query::latest(session, &[table.id])?;
-        let rows = self.cancel.race(RowImages::of(&point, table, changes)).await?;
+        // Under a table lock, the rows that inserts replace matter only if a referenced value may go with them.
+        let finds_replaced = self.held.is_none() || catalog.referencing(table.id).any(|(_, key)| key.parent_columns != table.key);
+        let rows = self.cancel.race(RowImages::of(&point, table, changes, finds_replaced)).await?;
         let checked = table.rules.checks.iter().try_for_each(|check| check_rows(table, check, &rows.new));
         checked.map_err(|error| without_values(session, table.id, error))?;
         for (index, of) in catalog.unique_indexes(table.id) {
             let spec = KeySpec::of_index(index.id, of);
             let (removed, values) = rows.changed(&spec.values(&rows.old)?, &spec.values(&rows.new)?)?;
             locks::values(session, held, &spec, &[&removed, &values], true, self.cancel).await?;
-            let (name, deferral) = (index.name.clone(), of.details.constraint.unwrap_or_default());
-            self.checks.push(ConstraintCheck { name, deferral, kind: ConstraintCheckKind::Unique(spec), values });
+            self.checks.push(ConstraintCheck::new(
+                &index.name,
+                of.details.constraint.unwrap_or_default(),
+                ConstraintCheckKind::Unique(spec),
+                values,
+            ));
         }
         for key in &table.rules.foreign_keys {
             let reference = Arc::new(ResolvedForeignKey::new(&point, table, key)?);
             let (removed, values) = rows.changed(&reference.parent_values(&rows.old)?, &reference.referenced_by(&rows.new)?)?;
             locks::new_references(session, held, &reference.parent_spec, &values, self.cancel).await?;
             locks::values(session, held, &reference.parent_spec, &[&removed, &values], false, self.cancel).await?;
-            self.checks.push(ConstraintCheck {
-                name: key.name.clone(),
-                deferral: key.deferral,
-                kind: ConstraintCheckKind::Referencing(reference),
-                values,
-            });
+            self.checks.push(ConstraintCheck::new(&key.name, key.deferral, ConstraintCheckKind::Referencing(reference), values));
         }
         for (child, key) in catalog.referencing(table.id).filter(|_| rows.old.num_rows() > 0) {
             let reference = Arc::new(ResolvedForeignKey::new(&point, child, key)?);
@@ -279,78 +290,23 @@ impl ConstraintEnforcer<'_> {
             locks::values(session, held, &reference.parent_spec, &[&values], true, self.cancel).await?;
             // A statement that deletes rows of a table updates none in the same step.
             let (kind, successors) = if rows.updated == 0 { (key.on_delete, None) } else { (key.on_update, Some((old, new))) };
+            if kind == ReferentialAction::Restrict && successors.is_none() && self.held.is_some() {
+                // A later part may delete the referencing rows.
+                self.checks.push(ConstraintCheck::new(
+                    &key.name,
+                    Deferral::NotDeferrable,
+                    ConstraintCheckKind::Referenced(reference),
+                    values,
+                ));
+                continue;
+            }
             if kind != ReferentialAction::NoAction && !values.bytes.is_empty() {
-                self.actions.push_back(ForeignKeyAction { reference: reference.clone(), kind, values: values.clone(), successors });
+                self.push_action(ForeignKeyAction { reference: reference.clone(), kind, values: values.clone(), successors })?;
             }
             if matches!(kind, ReferentialAction::NoAction | ReferentialAction::SetDefault) {
-                self.checks.push(ConstraintCheck {
-                    name: key.name.clone(),
-                    deferral: key.deferral,
-                    kind: ConstraintCheckKind::Referenced(reference),
-                    values,
-                });
+                self.checks.push(ConstraintCheck::new(&key.name, key.deferral, ConstraintCheckKind::Referenced(reference), values));
             }
         }
         Ok(())
-    }
-}
-
-/// An ON DELETE or ON UPDATE action for values that were removed from the parent.
-struct ForeignKeyAction {
-    reference: Arc<ResolvedForeignKey>,
-    kind: ReferentialAction,
-    values: EncodedKeyValues,
-    /// Of an UPDATE: the values of each row before and after.
-    successors: Option<(EncodedKeyValues, EncodedKeyValues)>,
-}
-
-impl ForeignKeyAction {
-    /// Locks the referencing rows and computes their changes.
-    async fn changes(&mut self, session: &mut Session, cancel: &CancelToken) -> Result<DmlChanges> {
-        let (reference, child) = (&self.reference, &self.reference.child);
-        let point = query::latest(session, &[child.id])?;
-        let rows = cancel.race(reference.children(&point, &self.values)).await?;
-        if self.kind == ReferentialAction::Restrict || rows.num_rows() == 0 {
-            return reference.refuse_referenced(&rows).map(|()| DmlChanges::default());
-        }
-        let (keys, mut held) = (table_keys(&point, child.id, &rows)?, locks::none(session));
-        locks::rows(session, &mut held, child.id, Some(&keys), cancel).await?;
-        session.transaction.keep(held);
-        isolation::check_unchanged(session, child.id, &keys, cancel).await?;
-        // No row can have come to reference the values, but their other columns and the table's definition may have changed.
-        let point = query::latest(session, &[child.id])?;
-        let keys = || point.catalog().referencing(reference.parent.id).filter(|(of, _)| of.id == child.id);
-        let Some((child, key)) = keys().find(|(_, key)| **key == reference.key) else {
-            return if keys().next().is_none() { Ok(DmlChanges::default()) } else { Err(altered(child)) };
-        };
-        self.reference = Arc::new(ResolvedForeignKey::new(&point, child, key)?);
-        let reference = &self.reference;
-        let rows = cancel.race(reference.children(&point, &self.values)).await?;
-        let mut new = rows.columns().to_vec();
-        for (part, column) in reference.key.columns.iter().enumerate() {
-            let definition = &child.columns[*column];
-            new[*column] = match (self.kind, &self.successors) {
-                (ReferentialAction::Cascade, None) => return from_delete(&rows),
-                (ReferentialAction::Cascade, Some((old, new))) => assign(&self.successor(&rows, old, new, part)?, &definition.data_type)?,
-                (ReferentialAction::SetDefault, _) => {
-                    let default = eddyline_sql::column_default(&session.catalog(), definition)?;
-                    CompiledExpr::compile(&default.bytes, rows.schema_ref())?.evaluate_strict(&rows)?
-                }
-                _ => new_null_array(&definition.data_type, rows.num_rows()),
-            };
-        }
-        let changes = cancel.race(from_update(&point, child, &rows, new)).await?;
-        // The columns may be part of the primary key.
-        let (keys, mut held) = (all_touched(child, &point.relation(child.id)?.1, &changes)?, locks::none(session));
-        locks::rows(session, &mut held, child.id, Some(&keys), cancel).await?;
-        session.transaction.keep(held);
-        Ok(changes)
-    }
-
-    /// For each child row, the new value of one parent key column.
-    fn successor(&self, rows: &RecordBatch, old: &EncodedKeyValues, new: &EncodedKeyValues, part: usize) -> Result<ArrayRef> {
-        let by_value: HashMap<Option<&[u8]>, u32> = old.bytes.iter().zip(0..).collect();
-        let parents: UInt32Array = self.reference.parent_values(rows)?.bytes.iter().map(|value| by_value.get(&value).copied()).collect();
-        Ok(take(&self.reference.parent_spec.declared(new)[part], &parents, None)?)
     }
 }

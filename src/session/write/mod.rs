@@ -1,10 +1,14 @@
 //! Writes: every row that a session changes passes here, whether a statement, COPY, REST or a sink brings it.
 //!
 //! Reading order: [`statement`] (INSERT, UPDATE, DELETE: compute, lock, check, hand over), [`compound`] (MERGE and data-modifying WITH),
-//! [`locks`], [`constraints`], [`isolation`] (snapshots, and what they forbid), [`commit`] (the end of a transaction), [`request`] (its way to the
+//! [`bulk`] (statements that are larger than memory), [`locks`], [`constraints`] with `checks` and `actions`,
+//! [`isolation`] (snapshots, and what they forbid), [`commit`] (the end of a transaction), [`request`] (its way to the
 //! tables and meta), [`retry`].
 //! The rows themselves are computed and compared by `eddyline_serving::write`.
 
+mod actions;
+pub(crate) mod bulk;
+mod checks;
 pub(crate) mod commit;
 pub(crate) mod compound;
 pub(crate) mod constraints;

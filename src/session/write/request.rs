@@ -8,11 +8,16 @@ use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::control::{DmlChanges, WriteReceipt};
 use eddyline_raft_meta::{MetaReply, MetaRequest};
+use eddyline_serving::write::spilled::SpilledChanges;
 use eddyline_serving::write::versions::WrittenRows;
 use eddyline_serving::{CancelToken, LockGuard};
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result};
+use futures::TryStreamExt;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Well within the time after which meta aborts a gate.
+const GATE_HEARTBEAT: std::time::Duration = std::time::Duration::from_secs(3);
 
 pub(crate) type ChangesByTable = Vec<(ObjectId, DmlChanges)>;
 
@@ -35,6 +40,8 @@ impl CommitLevel {
 #[derive(Default)]
 pub(crate) struct CommitRequest {
     pub rows: ChangesByTable,
+    /// The changes of those tables in `rows` that have too many for memory. They follow in parts, behind a gate.
+    pub spilled: BTreeMap<ObjectId, SpilledChanges>,
     /// A commit that has any is always durable.
     pub catalog_changes: Vec<CatalogChange>,
     /// Jobs that the catalog changes give another plan.
@@ -68,10 +75,15 @@ impl CommitRequest {
             }
             return Ok(None);
         }
-        self.rows.iter_mut().for_each(|(_, changes)| changes.is_asynchronous = self.level == CommitLevel::Visible);
+        self.rows
+            .iter_mut()
+            .for_each(|(_, changes)| changes.is_asynchronous = self.level == CommitLevel::Visible && self.spilled.is_empty());
         let mut submission = CommitSubmission { frontend: &session.frontend, request: self, jobs: &jobs, gate: None };
         let committed = async {
             let receipt = with_retries(&mut submission, cancel).await?;
+            if let Some(token) = submission.gate.filter(|_| !submission.request.spilled.is_empty()) {
+                return Box::pin(submission.commit_spilled(token, cancel)).await;
+            }
             submission.wait(&receipt, cancel).await.map(|()| (!receipt.jobs.is_empty()).then_some(receipt.epoch))
         };
         committed.await.map_err(|error| with_cause(session, &jobs, error))
@@ -109,10 +121,11 @@ impl Retryable for CommitSubmission<'_> {
         if self.jobs.len() > 1 && !is_gated {
             cancel.race(coordinator.request(MetaRequest::Colocate { jobs: self.jobs.clone() })).await?;
         }
-        if !request.catalog_changes.is_empty() && !is_gated {
+        let spills = !request.spilled.is_empty();
+        if (spills || !request.catalog_changes.is_empty()) && !is_gated {
             let token = *self.gate.get_or_insert_with(random::next_u64);
             let rewiring = if rewires(&request.catalog_changes) { request.catalog_changes.clone() } else { Vec::new() };
-            let open = MetaRequest::OpenGate { token, jobs: self.jobs.clone(), restarts: !request.restarted.is_empty(), rewiring };
+            let open = MetaRequest::OpenGate { token, jobs: self.jobs.clone(), restarts: !request.restarted.is_empty(), rewiring, spills };
             let MetaReply::Generations(generations) = cancel.race(coordinator.request(open)).await? else {
                 return Err(Error::internal("meta opened a gate without generations"));
             };
@@ -138,6 +151,49 @@ impl Retryable for CommitSubmission<'_> {
 }
 
 impl CommitSubmission<'_> {
+    /// Sends the spilled rows through the open gate, and closes it.
+    async fn commit_spilled(&mut self, token: u64, cancel: &CancelToken) -> Result<Option<Epoch>> {
+        let coordinator = self.frontend.coordinator();
+        let heartbeats = async {
+            loop {
+                clock::sleep(GATE_HEARTBEAT).await;
+                // If the gate is lost, the next write fails.
+                coordinator.request(MetaRequest::ExtendGate { token }).await.ok();
+            }
+        };
+        let commit = async {
+            let epoch = cancel.race(self.write_parts()).await?;
+            fail_point("catalog")?;
+            coordinator.request(MetaRequest::CloseGate { token, changes: Some(std::mem::take(&mut self.request.catalog_changes)) }).await?;
+            self.gate = None;
+            Ok(epoch)
+        };
+        tokio::select! {
+            biased;
+            result = commit => result,
+            never = heartbeats => never,
+        }
+    }
+
+    async fn write_parts(&mut self) -> Result<Option<Epoch>> {
+        let CommitRequest { rows, spilled, .. } = &mut self.request;
+        // The smaller table is more often the one that a temporal join looks up.
+        rows.sort_by_key(|(table, _)| spilled.get(table).map(SpilledChanges::bytes));
+        let mut epoch = None;
+        for (table, DmlChanges { generation, watermark, .. }) in std::mem::take(rows) {
+            let Some(changes) = spilled.remove(&table) else { continue };
+            // Each dependent may hold a copy of a part.
+            let copies = self.frontend.catalog().with_dependents([table]).len() + 1;
+            let mut parts = changes.into_parts((self.frontend.serving().store().spill_bytes() / copies).max(1));
+            while let Some(part) = parts.try_next().await? {
+                let part = DmlChanges { generation, watermark: watermark.clone(), ..part };
+                epoch = Some(self.frontend.dml().write(vec![(table, part)]).await?.epoch);
+                fail_point("part")?;
+            }
+        }
+        Ok(epoch)
+    }
+
     async fn wait(&mut self, receipt: &WriteReceipt, cancel: &CancelToken) -> Result<()> {
         let (frontend, epoch) = (self.frontend, receipt.epoch);
         if let Some(LockGuard::Local(_)) = self.request.locks {

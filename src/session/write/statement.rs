@@ -1,5 +1,6 @@
 //! INSERT, UPDATE and DELETE: computes rows, locks them, rechecks them, then writes them or buffers them for COMMIT.
 
+use super::bulk::{self, BulkOutcome, BulkWrite, WriteChecks};
 use super::request::{CommitLevel, CommitRequest};
 use super::{commit, constraints, isolation, locks};
 use crate::outcome::{CommandTag, StatementOutcome};
@@ -12,7 +13,10 @@ use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_serving::write::conflict::{self, InsertRequest, OnConflict};
 use eddyline_serving::write::keys::KeySpec;
-use eddyline_serving::write::rows::{all_touched, altered, are_unchanged, from_rows, touched, with_row_id, without_redundant_deletes};
+use eddyline_serving::write::rows::{
+    all_touched, altered, are_unchanged, compute, from_rows, touched, with_row_id, without_redundant_deletes,
+};
+use eddyline_serving::write::statement_rows::StatementRows;
 use eddyline_serving::write::versions::key_hashes;
 use eddyline_serving::{CancelToken, DmlExecution, DmlRows, LockGuard, ReadPoint};
 use eddyline_sql::statement::{ConflictClause, DmlStatement, IsolationLevel};
@@ -68,17 +72,26 @@ async fn run_once(session: &mut Session, dml: &DmlStatement, parameters: &[Array
         if let Some(short) = &dml.short {
             request.short = Some((short.read.as_ref().map(|lookup| query::read_of(lookup, parameters)).transpose()?, &*short.exprs));
         }
+        let parts = cancel.race(serving.statement_rows(&point, &request, bulk::part_bytes(session))).await?;
+        if parts.has_more() {
+            if dml.kind != DmlKind::Insert && !isolation::has_snapshot(session) && !std::mem::replace(&mut has_table_lock, true) {
+                let waited = locks::rows(session, &mut held, relation.id, None, cancel).await?;
+                if waited || !is_current(session, &point, relation.id, None, cancel).await? {
+                    continue;
+                }
+            }
+            let warnings = query::stale_warnings(&point, &reads);
+            drop(point);
+            return Ok(Box::pin(run_in_parts(session, &relation, dml, &request, parts, held)).await?.with_notices(warnings));
+        }
+        let rows = parts.rows;
         let done = if dml.kind == DmlKind::Insert && (dml.conflict.is_some() || !session.overwrites(&relation)) {
-            let on_duplicate = session.on_duplicate(&relation);
-            let may_replace = session.may_replace(&relation);
-            let rows = cancel.race(serving.new_rows(&point, &request)).await?;
             let arbiters = arbiters(point.catalog(), &relation, dml.conflict.as_ref())?;
             let (on_conflict, returning) = (on_conflict(dml.conflict.as_ref(), &arbiters), request.returning);
-            let insertion =
-                InsertRequest { table: relation.id, rows: &rows, on_conflict, on_duplicate, may_replace, parameters, returning, cancel };
+            let insertion = InsertRequest { on_conflict, parameters, returning, ..insertion(session, &relation, &rows, cancel) };
             Box::pin(resolve(session, &relation, insertion, &mut held)).await?
         } else {
-            let done = cancel.race(serving.compute_dml(&point, request)).await?;
+            let done = cancel.race(compute(&point, &request, rows)).await?;
             let keys = touched(&relation, &desc, &done.changes)?;
             let needs_locks = !done.changes.is_empty() || session.transaction.is_open();
             let waited = needs_locks && lock_written(session, &mut held, &relation, &done.changes, keys.as_ref(), cancel).await?;
@@ -115,6 +128,38 @@ async fn run_once(session: &mut Session, dml: &DmlStatement, parameters: &[Array
             .with_notices(warnings));
     }
     Err(isolation::concurrent_update())
+}
+
+async fn run_in_parts(
+    session: &mut Session,
+    table: &Relation,
+    dml: &DmlStatement,
+    request: &DmlExecution<'_>,
+    parts: StatementRows,
+    held: LockGuard,
+) -> Result<StatementOutcome> {
+    let is_own = session.begin_autocommit();
+    session.transaction.keep(held);
+    let write = async {
+        let is_plain_insert = dml.kind == DmlKind::Insert && dml.conflict.is_none();
+        let write = BulkWrite::begin(session, table, is_plain_insert, WriteChecks::All, request.cancel).await?;
+        write.run(session, request, dml.conflict.as_ref(), parts).await
+    };
+    let written = write.await;
+    let (BulkOutcome { affected, returned }, epoch) = commit::end_autocommit(session, is_own, written, request.cancel).await?;
+    let tag = CommandTag::Affected(dml.kind.command(), affected);
+    let outcome = match request.returning {
+        Some((_, schema)) => StatementOutcome { rows: returned, ..StatementOutcome::batch(tag, RecordBatch::new_empty(schema.clone())) },
+        None => StatementOutcome::done(tag),
+    };
+    Ok(outcome.at(epoch))
+}
+
+/// The session's INSERT of some rows, without clauses.
+pub(crate) fn insertion<'a>(session: &Session, table: &Relation, rows: &'a RecordBatch, cancel: &'a CancelToken) -> InsertRequest<'a> {
+    let on_duplicate = session.on_duplicate(table);
+    let may_replace = session.may_replace(table);
+    InsertRequest { table: table.id, rows, on_conflict: None, on_duplicate, may_replace, parameters: &[], returning: None, cancel }
 }
 
 async fn is_current(

@@ -10,7 +10,7 @@ use crate::encode::encode_expr;
 use crate::statement::{NEW_RELATION, NoSystemTables, ROW_ID};
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::DFSchema;
-use datafusion::logical_expr::Expr as Logical;
+use datafusion::logical_expr::{Expr as Logical, Volatility};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::processing_time::PROCTIME;
 use eddyline_expr::walk::WalkTree;
@@ -18,7 +18,7 @@ use eddyline_protocol::catalog::{DEFAULT_SCHEMA, IndexDef};
 use eddyline_protocol::constraint::{IndexMethod, KeyPart};
 use eddyline_protocol::plan::{LateColumn, MaterializeMode, MaterializeNode, Parallelism};
 use eddyline_protocol::role::ROOT;
-use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, FragmentHead, OperatorKind, Relation};
+use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, FragmentHead, OperatorKind, Relation, initial_default};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -99,13 +99,17 @@ pub fn column_default(catalog: &Catalog, column: &ColumnDef) -> Result<eddyline_
 
 /// The value that ADD COLUMN gave to existing rows, as an array of one; `None` if it cannot be computed again.
 pub fn missing_value(catalog: &Catalog, column: &ColumnDef) -> Option<arrow::array::ArrayRef> {
-    use datafusion::logical_expr::Volatility::Immutable;
     let expr = stored_expr(column.missing_value.as_deref()?, &DFSchema::empty(), column, catalog, false).ok()?;
-    if expr.has(|part| matches!(part, Logical::ScalarFunction(call) if call.func.signature().volatility != Immutable)) {
+    evaluate_once(&expr, Volatility::Immutable)
+}
+
+/// An expression without columns as an array of one; `None` if it fails or is more volatile than allowed.
+pub(crate) fn evaluate_once(expr: &Logical, allowed: Volatility) -> Option<arrow::array::ArrayRef> {
+    if expr.has(|part| matches!(part, Logical::ScalarFunction(call) if call.func.signature().volatility > allowed)) {
         return None;
     }
-    let row = arrow::array::RecordBatch::try_from_iter([("", arrow::array::new_null_array(&column.data_type, 1))]).ok()?;
-    let encoded = encode_expr(&expr, &DFSchema::empty()).ok()?;
+    let row = arrow::array::RecordBatch::try_from_iter([("", arrow::array::new_null_array(&DataType::Null, 1))]).ok()?;
+    let encoded = encode_expr(expr, &DFSchema::empty()).ok()?;
     eddyline_expr::CompiledExpr::compile(&encoded.bytes, row.schema_ref()).ok()?.evaluate_strict(&row).ok()
 }
 
@@ -178,7 +182,13 @@ pub(crate) fn table_graph(relation: &Relation) -> Result<FragmentGraph> {
         builder.push_late_rows(&mut open, relation, vec![column], None)?;
     }
     builder.expiries.extend(retention(relation));
-    builder.push_table(MAIN_TABLE, relation.name.clone(), stored.clone(), relation.key.clone(), relation.key.len());
+    builder.push_table(
+        MAIN_TABLE,
+        relation.name.clone(),
+        initial_default::stored_schema(&relation.columns),
+        relation.key.clone(),
+        relation.key.len(),
+    );
     // Append-only rows with generated IDs never overwrite an existing row.
     let mode = if relation.append_only && has_row_id { MaterializeMode::Keyed } else { MaterializeMode::Overwrite };
     let node = MaterializeNode { relation: NEW_RELATION, table: MAIN_TABLE, mode };

@@ -12,7 +12,7 @@ use crate::refill::RecentReads;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_env::{clock, spawn};
-use eddyline_objects::{LocalFile, ObjectStorage};
+use eddyline_objects::{LocalFile, ObjectStorage, TemporaryFile};
 use eddyline_protocol::SstInfo;
 use eddyline_types::{Error, ErrorKind, Result, SqlState, TableId};
 use std::ops::{Bound, Range};
@@ -68,6 +68,8 @@ pub(crate) struct SstFile {
     /// The contents of a small file, which the footer read fetches entirely.
     whole: OnceLock<Bytes>,
     local: OnceCell<Option<LocalFile>>,
+    /// The file and offset that hold it in place of an object.
+    spilled: Option<(Arc<TemporaryFile>, u64)>,
 }
 
 /// One table's metadata in a file.
@@ -142,12 +144,17 @@ impl SstFile {
             footer: OnceCell::new(),
             whole: OnceLock::new(),
             local: OnceCell::new(),
+            spilled: None,
         }
+    }
+
+    pub(crate) fn spilled_to(self, file: Arc<TemporaryFile>, offset: u64) -> Self {
+        SstFile { spilled: Some((file, offset)), ..self }
     }
 
     /// Whether no read of this file needs the network.
     pub(crate) fn is_local(&self) -> bool {
-        self.whole.get().is_some() || self.context.objects.is_local(&self.info.object, &(0..self.info.size_bytes))
+        self.whole.get().is_some() || self.spilled.is_some() || self.context.objects.is_local(&self.info.object, &(0..self.info.size_bytes))
     }
 
     /// Copies the sections of some tables into the disk cache.
@@ -207,6 +214,10 @@ impl SstFile {
         }
         if let Some(whole) = self.whole.get().filter(|_| !again) {
             return Ok(ranges.into_iter().map(|range| whole.slice(range.start as usize..range.end as usize)).collect());
+        }
+        if let Some((file, offset)) = &self.spilled {
+            let reads: Vec<_> = ranges.iter().map(|range| file.read(offset + range.start..offset + range.end)).collect();
+            return futures::future::try_join_all(reads).await;
         }
         if !again
             && self.info.size_bytes > TAIL_READ

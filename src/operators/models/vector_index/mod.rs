@@ -7,7 +7,7 @@
 mod segments;
 
 use super::{emit, numbers};
-use crate::state::write::{StateTable, sorted};
+use crate::state::write::StateTable;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_errors};
 use arrow::array::{AsArray, BinaryArray};
 use arrow::datatypes::{Int64Type, SchemaRef};
@@ -15,6 +15,7 @@ use eddyline_expr::RowError;
 use eddyline_hnsw::{HnswParams, vector_hash};
 use eddyline_protocol::plan::{SegmentHead, VectorIndexNode};
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
+use eddyline_types::key::sorted;
 use eddyline_types::vector::{VectorColumn, check_length};
 use eddyline_types::{Chunk, KeyCodec, KeyField, Result, TableId};
 use segments::{EntryLocation, WriterSegments};

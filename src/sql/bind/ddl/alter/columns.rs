@@ -5,9 +5,13 @@ use crate::bind::ddl::{constraints, create, functions, sequences};
 use crate::bind::{Binder, dml};
 use crate::parse::{ColumnTree, SequenceColumn, fold, walk_mut};
 use crate::statement::{BindContext, DdlStep, ValidationRule};
+use crate::stream::table::evaluate_once;
+use arrow::array::{ArrayRef, AsArray, StringArray};
+use datafusion::common::DFSchema;
+use datafusion::logical_expr::Volatility;
 use eddyline_protocol::catalog::IdentityGeneration;
 use eddyline_protocol::plan::EdgeFrom;
-use eddyline_protocol::{ColumnDef, ConnectorSpec, Edge, FragmentHead, Relation};
+use eddyline_protocol::{ColumnDef, ConnectorSpec, Edge, FragmentHead, Relation, initial_default};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, Ident, VisitorMut};
 use std::ops::ControlFlow;
@@ -35,13 +39,17 @@ impl AlterTableBinder<'_, '_> {
         if self.new.cdc_source().is_some() && is_computed {
             return Err(Error::unsupported("a new column of a captured table gets its values from the source, and has no default"));
         }
-        if self.new.append_only && is_computed {
-            return Err(Error::unsupported("a column with a default cannot be added to an append-only table: its rows do not change")
-                .with_hint("Add the column without a default, then use ALTER COLUMN ... SET DEFAULT. Existing rows keep NULL."));
+        column.initial_default = self.constant_default(&column, tree).map(initial_default::encode).transpose()?;
+        let fills = is_computed && column.initial_default.is_none();
+        if self.new.append_only && fills {
+            return Err(Error::unsupported(
+                "a column with a value for each row cannot be added to an append-only table: its rows do not change",
+            )
+            .with_hint("Add the column without a default, then use ALTER COLUMN ... SET DEFAULT. Existing rows keep NULL."));
         }
         let position = self.new.columns.len();
-        self.fills |= is_computed;
-        if is_computed && self.binder.context.catalog.codec >= eddyline_protocol::codec::INCREMENTAL_COMMITS {
+        self.fills |= fills;
+        if fills && self.binder.context.catalog.codec >= eddyline_protocol::codec::INCREMENTAL_COMMITS {
             column.missing_value = Some(column.default.clone().unwrap_or_default());
         }
         if column.required && !is_computed {
@@ -49,6 +57,21 @@ impl AlterTableBinder<'_, '_> {
         }
         self.new.columns.push(column);
         tree.numbered.iter().try_for_each(|numbered| self.number(position, numbered)).map(|()| true)
+    }
+
+    /// A new column's default, if all rows get the same value. Otherwise the rows are written, which also reports any error.
+    fn constant_default(&self, column: &ColumnDef, tree: &ColumnTree) -> Option<ArrayRef> {
+        let mut text = column.default.clone().filter(|_| self.binder.context.catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES)?;
+        if let Some(declared) = &column.declared {
+            // A cast would cut the texts in a row's fields.
+            text = declared.fields.is_empty().then_some(format!("CAST(({text}) AS {})", tree.data_type))?;
+        }
+        let expr = self.binder.standalone(&dml::parse_expr(&text).ok()?, &DFSchema::empty(), Some(column)).ok()?;
+        let value = evaluate_once(&expr, Volatility::Stable).filter(|value| value.logical_null_count() == 0)?;
+        match column.length {
+            Some(length) => Some(Arc::new(StringArray::from_iter_values([length.fit(value.as_string_opt::<i32>()?.value(0)).ok()?]))),
+            None => eddyline_expr::assignment::assign(&value, &column.data_type).ok(),
+        }
     }
 
     /// Gives a column a sequence of its own.
