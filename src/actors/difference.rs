@@ -1,4 +1,6 @@
 //! Feeds a rewired shard the difference between its old and its new input.
+//!
+//! A large difference goes a few vnodes at a time, with spill barriers in between. Changes of the new input wait until it is complete.
 
 use crate::chain::{OperatorChain, ShardContext, ShardFailure};
 use arrow::array::BooleanArray;
@@ -11,13 +13,26 @@ use eddyline_types::{Chunk, Error, Result, SqlState, VNode, vnode};
 use futures::TryStreamExt;
 use std::ops::{Bound, Range};
 
+/// What operators add to a row.
+const ROW_OVERHEAD_BYTES: usize = 64;
+/// Ranges without many changes that are compared between two barriers.
+const MAX_RANGES: usize = 16;
+
 /// One shard's part of an [`InputDifference`].
 pub struct ShardDifference {
     difference: InputDifference,
     schema: SchemaRef,
+    /// Those that are left.
     vnodes: Range<VNode>,
     /// For an index join: the columns by which rows are dispatched to it.
     hashed: Option<Vec<usize>>,
+    /// Changes of the new input.
+    waiting: Vec<Chunk>,
+    waiting_bytes: usize,
+}
+
+fn failure(error: Error) -> ShardFailure {
+    ShardFailure::of_shard("Difference")(error)
 }
 
 impl ShardDifference {
@@ -25,33 +40,86 @@ impl ShardDifference {
         let difference = build.differences.iter().find(|difference| difference.fragment == fragment.id)?.clone();
         let FragmentHead::IndexJoin(join) = &fragment.head else {
             let takes_part = difference.is_partitioned || vnodes.start == 0;
-            return takes_part
-                .then(|| Box::new(ShardDifference { difference, schema: fragment.head_schema.clone(), vnodes, hashed: None }));
+            return takes_part.then(|| {
+                Box::new(ShardDifference {
+                    difference,
+                    schema: fragment.head_schema.clone(),
+                    vnodes,
+                    hashed: None,
+                    waiting: Vec::new(),
+                    waiting_bytes: 0,
+                })
+            });
         };
         let hashed = build.job.graph.edges.iter().find_map(|edge| match &edge.dispatch {
             Dispatch::Hash(columns) if edge.id == join.edges[0] => Some(columns.clone()),
             _ => None,
         });
-        Some(Box::new(ShardDifference { difference, schema: join.sides[1 - join.stored].schema.clone(), vnodes, hashed }))
+        Some(Box::new(ShardDifference {
+            difference,
+            schema: join.sides[1 - join.stored].schema.clone(),
+            vnodes,
+            hashed,
+            waiting: Vec::new(),
+            waiting_bytes: 0,
+        }))
     }
 
-    /// Must run before any commit of the rebuilt domain.
-    pub async fn apply(&self, chain: &mut OperatorChain, ctx: &mut ShardContext) -> Result<(), ShardFailure> {
-        let failure = |error| ShardFailure::of_shard("Difference")(error);
-        let mut tables = TableDifference::of_committed(&ctx.reader.store().snapshot(), &self.difference.sides).map_err(failure)?;
-        if self.difference.is_partitioned && self.hashed.is_none() {
-            tables.range = (Bound::Included(self.vnodes.start.to_be_bytes().into()), Bound::Excluded(self.vnodes.end.to_be_bytes().into()));
+    /// Holds back a chunk of the new input. Returns the size of all such chunks.
+    pub fn defer(&mut self, chunk: Chunk) -> usize {
+        self.waiting_bytes += chunk.size_bytes();
+        self.waiting.push(chunk);
+        self.waiting_bytes
+    }
+
+    /// Applies about `part_bytes` of changes, or else all, and returns the rest. None may be left at the domain's next checkpoint.
+    pub async fn apply(
+        mut self: Box<Self>,
+        part_bytes: Option<usize>,
+        chain: &mut OperatorChain,
+        ctx: &mut ShardContext,
+    ) -> Result<Option<Box<Self>>, ShardFailure> {
+        let snapshot = ctx.reader.store().snapshot();
+        let mut tables = TableDifference::of_committed(&snapshot, &self.difference.sides).map_err(failure)?;
+        if !self.difference.is_partitioned || self.hashed.is_some() {
+            return self.push(tables, chain, ctx).await.map(|_| None);
         }
+        let part_bytes = part_bytes.filter(|_| self.difference.is_divisible).unwrap_or(usize::MAX);
+        let sizes = self.difference.sides.iter().map(|side| snapshot.version().estimated_memory(side.table));
+        let vnode_bytes = sizes.sum::<usize>() / vnode::VNODE_COUNT;
+        let mut pushed = 0;
+        for _ in 0..MAX_RANGES {
+            let end = self.vnodes.start + (part_bytes / vnode_bytes.max(1)).max(1).min(self.vnodes.len()) as VNode;
+            tables.range = (Bound::Included(self.vnodes.start.to_be_bytes().into()), Bound::Excluded(end.to_be_bytes().into()));
+            pushed += self.push(tables.clone(), chain, ctx).await?;
+            self.vnodes.start = end;
+            if self.vnodes.is_empty() {
+                for chunk in self.waiting {
+                    chain.push(0, 0, chunk, ctx).await?;
+                }
+                return Ok(None);
+            }
+            if pushed >= part_bytes / 2 {
+                break;
+            }
+        }
+        Ok(Some(self))
+    }
+
+    /// Returns the size of the changes.
+    async fn push(&self, tables: TableDifference, chain: &mut OperatorChain, ctx: &mut ShardContext) -> Result<usize, ShardFailure> {
+        let mut bytes = 0;
         let mut changes = ctx.reader.ahead("input-difference", tables.changes());
         // A backfill operator takes all columns of its table, so the rows enter behind it.
         let level = usize::from(self.hashed.is_none());
         while let Some(chunk) = changes.try_next().await.map_err(failure)? {
             let chunk = self.own_rows(&chunk).map_err(failure)?;
             if !chunk.is_empty() {
+                bytes += chunk.size_bytes() + chunk.num_rows() * ROW_OVERHEAD_BYTES;
                 chain.push(level, 0, chunk, ctx).await?;
             }
         }
-        Ok(())
+        Ok(bytes)
     }
 
     fn own_rows(&self, chunk: &Chunk) -> Result<Chunk> {

@@ -19,7 +19,7 @@ use eddyline_operators::IngestEvent;
 use eddyline_operators::time::splits::STATEMENTS;
 use eddyline_protocol::control::ExecutorEvent;
 use eddyline_protocol::watermark::{ReadProgress, Watermark, WatermarkEffect};
-use eddyline_protocol::{Barrier, BarrierMutation, Edge, ErrorRecord};
+use eddyline_protocol::{Barrier, BarrierKind, BarrierMutation, Edge, ErrorRecord};
 use eddyline_types::{Chunk, Epoch, JobId, Result, ShardId};
 use futures::StreamExt;
 use std::sync::Arc;
@@ -205,7 +205,13 @@ impl ShardTask {
         match event {
             ShardEvent::Aligned(AlignedInput::Chunk { port, chunk, permit }) => {
                 add(&self.ctx.stats.rows_in, chunk.num_rows() as u64);
-                self.chain.push(0, port, chunk, &mut self.ctx).await.or_else(|failure| self.isolate_failure(failure))?;
+                if let Some(difference) = self.difference.as_mut().filter(|_| self.started) {
+                    if difference.defer(chunk) > self.ctx.reader.store().spill_bytes() {
+                        self.apply_difference(None).await?;
+                    }
+                } else {
+                    self.chain.push(0, port, chunk, &mut self.ctx).await.or_else(|failure| self.isolate_failure(failure))?;
+                }
                 drop(permit);
             }
             ShardEvent::Barrier(injected) => return self.barrier(injected, Vec::new()).await,
@@ -337,6 +343,10 @@ impl ShardTask {
     async fn barrier(&mut self, injected: Arc<InjectedBarrier>, watermarks: Vec<Watermark>) -> Result<bool, ShardFailure> {
         let barrier = &injected.barrier;
         failpoint::hit_labelled("actors_barrier", &self.identity.job.to_string());
+        // A watermark would make the rest late.
+        if self.started && (barrier.kind != BarrierKind::Spill || !watermarks.is_empty()) {
+            self.apply_difference(None).await?;
+        }
         let replies = self.waiting_input(barrier.epoch).await?;
         // What is upstream of the barrier is readable at its epoch: a backfill reads its first page in here.
         self.ctx.reader.last_barrier = barrier.epoch;
@@ -362,10 +372,18 @@ impl ShardTask {
             self.measure(barrier.writes_state()).or_else(|failure| self.isolate_failure(failure))?;
         }
         self.report(&injected);
-        if let Some(difference) = self.difference.take() {
-            Box::pin(difference.apply(&mut self.chain, &mut self.ctx)).await?;
-        }
+        self.apply_difference(Some(self.ctx.reader.store().spill_bytes() / self.identity.shards as usize)).await?;
         Ok(!barrier.drops(self.identity.job))
+    }
+
+    async fn apply_difference(&mut self, part_bytes: Option<usize>) -> Result<(), ShardFailure> {
+        if let Some(difference) = self.difference.take() {
+            self.difference = Box::pin(difference.apply(part_bytes, &mut self.chain, &mut self.ctx)).await?;
+            if self.difference.is_some() {
+                self.ctx.reader.gate().admit(clock::now()).await;
+            }
+        }
+        Ok(())
     }
 
     /// Follows the job's rate limit and pause.
@@ -483,7 +501,7 @@ impl ShardTask {
             shard: self.identity.shard,
             rows: std::mem::take(&mut self.entered),
             is_awake,
-            is_backfilled: self.identity.is_backfill && self.chain.is_backfilled(),
+            is_backfilled: self.identity.is_backfill && self.chain.is_backfilled() && self.difference.is_none(),
         });
     }
 }

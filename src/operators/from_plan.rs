@@ -83,7 +83,9 @@ pub fn chain_operator(spec: &ShardSpec<'_>, node: &OperatorNode, input: &SchemaR
             MaterializeMode::Overwrite => {
                 let table = spec.table(m.table)?;
                 let partial = PartialRows::of(spec.graph, &table)?;
-                Box::new(OverwriteMaterializer::new(table)?.completing(partial))
+                let has_row_ids =
+                    partial.is_none() && spec.graph.operators().filter(|kind| matches!(kind, OperatorKind::RowId)).count() == 1;
+                Box::new(OverwriteMaterializer::new(table)?.completing(partial).with_row_ids(has_row_ids))
             }
             MaterializeMode::Multiset => Box::new(MultisetMaterializer::new(spec.table(m.table)?)?),
         },

@@ -140,7 +140,7 @@ impl RowIdGenerator {
         RowIdGenerator { schema: output, position, next: None, shard, shards, pending: None }
     }
 
-    fn first_id(epoch: Epoch) -> u64 {
+    pub(crate) fn first_id(epoch: Epoch) -> u64 {
         epoch.millis() << BITS_PER_MILLI | (epoch.0 & 0xffff) << (BITS_PER_MILLI - 16)
     }
 }

@@ -103,6 +103,8 @@ pub struct InputDifference {
     pub accepted: AcceptedChanges,
     /// Each shard compares its own vnodes.
     pub is_partitioned: bool,
+    /// The rows keep their keys unique if barriers pass between vnodes.
+    pub is_divisible: bool,
 }
 
 impl FragmentGraph {
@@ -176,6 +178,7 @@ impl Catalog {
                 accepted,
                 // Otherwise equal rows may be in different vnodes, and would be retracted and inserted again.
                 is_partitioned: accepted == AcceptedChanges::All || placed.is_some() && placed == new_table.distribution_among(now_read),
+                is_divisible: placed.is_none() || placed == new_table.distribution_among(now_read),
             })
         };
         job.graph.fragments.iter().filter_map(difference).collect()

@@ -235,6 +235,18 @@ impl StoreVersion {
         self.files().flat_map(|file| &file.tables).map(|part| (part.table, part.rows)).chain(logged)
     }
 
+    /// A table's [`StoreVersion::stored_rows`], and its bytes in files.
+    pub fn table_size(&self, table: TableId) -> (u64, u64) {
+        let rows = self.stored_rows().filter(|(of, _)| *of == table).map(|(_, rows)| rows).sum();
+        (rows, self.files().filter_map(|file| Some(file.size_of(file.part(table)?).bytes)).sum())
+    }
+
+    /// Roughly the bytes that operators would need for all rows of a table.
+    pub fn estimated_memory(&self, table: TableId) -> usize {
+        let (rows, compressed_bytes) = self.table_size(table);
+        (64 * rows + 3 * compressed_bytes) as usize
+    }
+
     pub fn files(&self) -> impl Iterator<Item = &Arc<SstInfo>> {
         self.levels.iter().flatten()
     }

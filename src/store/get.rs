@@ -59,8 +59,7 @@ pub(crate) async fn get(
 ) -> Result<(Vec<usize>, RecordBatch)> {
     let stored = snapshot.check(table, epoch)?;
     let (mut lookup, duplicates) = MultiGet::new(keys, epoch);
-    if let Some(overlay) = &snapshot.overlay {
-        overlay.is_probed.store(true, std::sync::atomic::Ordering::Relaxed);
+    if snapshot.overlay.is_some() {
         lookup.epoch = Epoch::MAX;
         Box::pin(lookup.search_runs(table, &snapshot.overlay_runs(), &stored)).await?;
         lookup.epoch = epoch;

@@ -119,14 +119,14 @@ impl StoreSnapshot {
 
     /// Newest first.
     pub(crate) fn overlay_runs(&self) -> Vec<TableRun<'_>> {
-        self.overlay.iter().flat_map(|rows| rows.runs.0.iter().rev()).map(|run| TableRun::Files(&run.parts)).collect()
+        self.overlay.iter().flat_map(|rows| rows.runs.0.iter().rev()).map(crate::spill::SpilledRun::probe).collect()
     }
 
     /// What is below a table's buffered blocks at an epoch, newest run first.
     pub(crate) fn runs(&self, table: TableId, epoch: Epoch) -> Vec<TableRun<'_>> {
         let mut runs = self.levels.runs(table);
         for run in self.buffer(table).iter().flat_map(|buffer| &buffer.spilled.0).filter(|run| run.epoch <= epoch) {
-            runs.insert(0, TableRun::Files(&run.parts));
+            runs.insert(0, run.probe());
         }
         runs
     }

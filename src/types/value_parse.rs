@@ -224,6 +224,11 @@ fn parse_decimal<T: Mantissa>(text: &str, precision: u8, scale: i8) -> Result<T>
     }
     // The value is `digits * 10^-(fraction - exponent)`; it is wanted times 10^scale.
     let shift = i64::from(exponent) - fraction.len() as i64 + i64::from(scale);
+    if shift >= 0 && (whole.len() + fraction.len()) as i64 + shift <= precision.into() {
+        // Nothing is rounded, and nothing overflows.
+        let mut digits = whole.bytes().chain(fraction.bytes()).map(|digit| digit - b'0').chain(std::iter::repeat_n(0, shift as usize));
+        return digits.try_fold(T::ZERO, T::push).map(|value| if negative { -value } else { value }).ok_or_else(overflow);
+    }
     let digits: Vec<u8> = whole.bytes().chain(fraction.bytes()).map(|b| b - b'0').skip_while(|d| *d == 0).collect();
     let keep = digits.len() as i64 + shift.min(0);
     let mut kept: Vec<u8> = digits[..keep.clamp(0, digits.len() as i64) as usize].to_vec();

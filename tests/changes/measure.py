@@ -70,6 +70,19 @@ def large(rows=(1_000_000, 10_000_000, 50_000_000), shapes=tuple(SHAPES), mebiby
             print_row(shape, f"{count:,}", *cells)
 
 
+def replace(rows=5_000_000, mebibytes=512, bucket=0):
+    """Replaces a view under an index and a copy of it."""
+    print_header("Changed rows", "Seconds", "Peak RSS, MiB")
+    server = limited(mebibytes, bucket)
+    server.run(*SHAPES["key"])
+    copy(server.connection, rows)
+    view = "CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT id, {} AS account, note FROM t"
+    server.run(view.format("account"), "CREATE INDEX ON v (account)", "CREATE MATERIALIZED VIEW w AS SELECT * FROM v")
+    for changed, account in [(0, "abs(account)"), (rows, "-1 - account")]:
+        print_row(f"{changed:,}", f"{seconds_of(server, view.format(account)):.1f}", server.resident_peak() >> 20)
+        assert server.rows("SELECT count(*) FROM w WHERE account < 0") == [(str(changed),)]
+
+
 def load(rows=10_000_000, shapes=tuple(SHAPES), mebibytes=512):
     """CPU seconds of one COPY, until compaction has settled here and a checkpoint has ended in PostgreSQL."""
     print_header("Table", "Eddyline", "PostgreSQL", "Ratio")
@@ -88,4 +101,4 @@ def load(rows=10_000_000, shapes=tuple(SHAPES), mebibytes=512):
 
 
 if __name__ == "__main__":
-    main(__doc__, large, load)
+    main(__doc__, large, replace, load)

@@ -135,7 +135,7 @@ def test_nothing_sees_a_part_of_a_commit(tmp_path):
             seen.update(texts(reader, "SELECT count(*), coalesce(sum(v), 0), (SELECT coalesce(max(n), 0) FROM total) FROM t")[0])
         done.result()
     assert seen <= {"0", str(ROWS)}
-    assert int(server.rows("SELECT count(*) FROM eddy_catalog.barriers WHERE kind = 'spill'")[0][0]) > 4
+    server.expect("SELECT count(*) > 4 FROM eddy_catalog.barriers WHERE kind = 'spill'", [("t",)])
     assert server.rows("SELECT n FROM versions") == [(str(ROWS),)] * 2
     assert [server.rows("FETCH 1 FROM c WITH (timeout = '20s')")[0][1] for _ in range(3)] == [str(ROWS)] * 3
     until(lambda: received, [{"v": 0, "n": ROWS}, {"v": 1, "n": ROWS}])
@@ -249,3 +249,9 @@ def test_a_table_larger_than_memory_is_loaded_and_changed(tmp_path):
     server.run("TRUNCATE t")
     assert server.rows("SELECT count(*) FROM t") == [("0",)]
     assert server.resident_peak() < 512 << 20
+
+
+def test_rows_that_a_transaction_inserts_before_a_rewrite_can_be_changed(server):
+    server.run("CREATE TABLE t (v int)", "BEGIN; INSERT INTO t VALUES (1), (2); ALTER TABLE t ALTER v TYPE bigint; COMMIT")
+    server.run("BEGIN; DELETE FROM t WHERE v = 1; UPDATE t SET v = 3; COMMIT")
+    assert server.rows("SELECT * FROM t") == [("3",)]

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from harness import connect, state, texts, until
+from harness import Server, connect, state, texts, until
 
 pytestmark = pytest.mark.cluster_sample
 
@@ -116,7 +116,9 @@ class Pipeline:
 
 @pytest.mark.timeout(7200)
 @pytest.mark.parametrize("seeds", ["0-8", pytest.param("0-2000", marks=pytest.mark.nightly)])
-def test_views_equal_their_models_and_keep_their_state(server, seeds):
+@pytest.mark.parametrize("fail_points", ["", "store.spill_early=error"], ids=["whole", "parts"])
+def test_views_equal_their_models_and_keep_their_state(tmp_path, seeds, fail_points):
+    server = Server(tmp_path, EDDYLINE_FAILPOINTS=fail_points)
     for seed in range(*map(int, os.environ.get("SEEDS", seeds).split("-"))):
         print("seed", seed)
         pipeline = Pipeline(server, seed)

@@ -167,10 +167,17 @@ async fn queries_stream_large_values() {
         "SELECT replace(repeat('x', n), 'x', repeat('y', 5000)) FROM t WHERE id = 1".into(),
         "SELECT array_fill(repeat('x', n), ARRAY[n]) FROM t".into(),
         format!("SELECT x, count(*) OVER () FROM {wide}"),
-        format!("CREATE TABLE u (id INT, x TEXT); INSERT INTO u SELECT * FROM {wide}"),
     ] {
         limited.refuses(&sql).await;
     }
+}
+
+#[tokio::test]
+async fn large_values_are_written_in_parts() {
+    let limited = LimitedServer::start().await;
+    run(&limited.client, "CREATE TABLE u (id INT, x TEXT)").await;
+    run(&limited.client, "INSERT INTO u SELECT id, repeat('x', n) FROM t").await;
+    limited.gives("SELECT count(*) FROM u", "4000").await;
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 """The store on a bucket with S3's latency, for `docs/benchmarks.md`. Usage: tests/run.py --binary PATH --module storage.measure WORKLOAD."""
 
 import contextlib
+import functools
 import itertools
 import json
 import multiprocessing
@@ -163,8 +164,11 @@ def look_up(url, keys, seconds):
 
 
 def hot(rows=1_500_000, keys=200, seconds=60):
-    """Lookups of a few keys by one client, while another upserts 50 times 10 of them a second."""
-    print_header("Nodes", "Store", "p99 without writes, ms", "With writes", "Ratio", "Upserts/s")
+    """Lookups of a few keys by one client, while another upserts 50 times 10 of them a second. Medians of five alternating runs.
+
+    The control sends the upserts to a second server on the same cores.
+    """
+    print_header("Nodes", "Store", "p99 without writes, ms", "With writes", "Ratio", "Control", "Upserts/s")
     hot_keys = random.Random(0).sample(range(rows), keys)
 
     def upsert(n):
@@ -182,12 +186,20 @@ def hot(rows=1_500_000, keys=200, seconds=60):
                 load(connection, rows)
                 # Compaction of the load would inflate the baseline.
                 connection.execute("VACUUM FULL")
+            other = Server(new_folder())
+            load(other.connection, keys)
+            runs = []
             with multiprocessing.get_context("spawn").Pool(1) as client:
-                _, before = (client.apply(look_up, (url, hot_keys, seconds / 4)) for _ in range(2))
-                with writing(url, upsert, 50) as written:
-                    busy = p99(client.apply(look_up, (url, hot_keys, seconds)))
-            idle = p99(before)
-            print_row(nodes, store, f"{idle:.2f}", f"{busy:.2f}", f"{busy / idle:.1f}", f"{len(written) * 10 / seconds:.0f}")
+                lookups = functools.partial(client.apply, look_up, (url, hot_keys, seconds / 15))
+                lookups()
+                for _ in range(5):
+                    idle = p99(lookups())
+                    with writing(other.url, upsert, 50):
+                        control = p99(lookups())
+                    with writing(url, upsert, 50) as written:
+                        runs.append((idle, p99(lookups()), control, len(written) * 150 / seconds))
+            idle, busy, control, rate = map(statistics.median, zip(*runs, strict=True))
+            print_row(nodes, store, f"{idle:.2f}", f"{busy:.2f}", f"{busy / idle:.1f}", f"{control:.2f}", f"{rate:.0f}")
 
 
 def nexmark(queries=("q4", "q9", "q20"), events=10_000_000):

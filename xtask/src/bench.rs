@@ -44,6 +44,7 @@ const BENCHMARKS: &[(&str, Driver)] = &[
     ("storage.restore", Driver::Script("storage.measure", "restore")),
     ("storage.soak", Driver::Script("storage.measure", "soak")),
     ("changes.large", Driver::Script("changes.measure", "large")),
+    ("changes.replace", Driver::Script("changes.measure", "replace")),
     ("changes.load", Driver::Script("changes.measure", "load")),
     ("event_time.closing", Driver::BuiltIn(closing_windows)),
     ("event_time.windows", Driver::Script("event_time.measure", "windows")),

@@ -6,14 +6,15 @@
 //! A row from a connector may also be partial or stand for TRUNCATE: see [`action`].
 
 use super::PartialRows;
+use crate::linear::RowIdGenerator;
 use crate::state::arena::RowArena;
 use crate::state::column::NIL;
 use crate::state::eviction::EvictionOrder;
 use crate::state::keys::KeyTable;
 use crate::state::write::StateTable;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
-use arrow::array::{ArrayRef, BooleanArray};
-use arrow::datatypes::DataType;
+use arrow::array::{ArrayRef, AsArray, BooleanArray};
+use arrow::datatypes::{DataType, Int64Type};
 use eddyline_protocol::connector::action;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
 use eddyline_types::key::sorted;
@@ -57,6 +58,14 @@ pub struct OverwriteMaterializer {
     /// All rows of the table are in memory, so a miss needs no read.
     resident: bool,
     barriers: u64,
+    /// The key is a generated ID.
+    has_row_ids: bool,
+    /// No row has a higher such ID.
+    highest_id: Option<u64>,
+    /// A large commit is passing. Its rows are not cached.
+    is_spilling: bool,
+    /// Its rows with new IDs, which nothing can change in this epoch.
+    appended: Vec<Chunk>,
     loaded: bool,
 }
 
@@ -77,13 +86,33 @@ impl OverwriteMaterializer {
             vacant: Vec::new(),
             resident: true,
             barriers: 0,
+            has_row_ids: false,
+            highest_id: None,
+            is_spilling: false,
+            appended: Vec::new(),
             loaded: false,
         })
+    }
+
+    /// Declares that the key is an ID that only statements generate.
+    pub fn with_row_ids(self, has_row_ids: bool) -> Self {
+        OverwriteMaterializer { has_row_ids, ..self }
     }
 
     /// Enables the completion of partial rows.
     pub fn completing(self, partial: Option<PartialRows>) -> Self {
         OverwriteMaterializer { partial, ..self }
+    }
+
+    /// Whether a chunk only inserts rows whose generated IDs are above all earlier ones.
+    fn has_new_ids(&mut self, chunk: &Chunk) -> bool {
+        let Some(highest) = &mut self.highest_id else { return false };
+        let mut are_new = chunk.weights().is_none();
+        for id in chunk.column(self.key_columns[0]).as_primitive::<Int64Type>().values() {
+            are_new &= id.cast_unsigned() > *highest;
+            *highest = id.cast_unsigned().max(*highest);
+        }
+        are_new
     }
 
     /// Makes the rows up to the first TRUNCATE the input.
@@ -235,6 +264,10 @@ impl OverwriteMaterializer {
         let changes = self.rows.changes();
         cx.writes.extend(self.table.write_rows(&changes.rows, &changes.deleted, &|column, rows| self.rows.gather(column, rows))?);
         self.rows.checkpointed();
+        if !self.appended.is_empty() {
+            let rows = Chunk::concat(&self.table.desc.schema, &std::mem::take(&mut self.appended))?;
+            cx.writes.extend(self.table.write(rows.batch().columns().to_vec(), &vec![false; rows.num_rows()])?);
+        }
         for slot in std::mem::take(&mut self.vacant) {
             let record = self.keys.record_mut(slot);
             if record[ROW] == 0 {
@@ -272,6 +305,12 @@ fn has_row(record: &[u64]) -> bool {
 
 impl Operator for OverwriteMaterializer {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
+        if self.has_new_ids(&chunk) && self.is_spilling {
+            let chunk = Chunk::append_only(self.table.batch(chunk.batch().columns().to_vec(), chunk.num_rows())?);
+            self.appended.push(chunk.clone());
+            self.output.push_back(chunk);
+            return Ok(());
+        }
         // A weight of more than 1 is the same row several times: one upsert.
         self.accept(chunk);
         Ok(())
@@ -316,7 +355,19 @@ impl Operator for OverwriteMaterializer {
     }
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
-        if barrier.kind == BarrierKind::Initial { Ok(()) } else { self.write(cx) }
+        if self.highest_id.is_none() && self.has_row_ids {
+            self.highest_id = Some(RowIdGenerator::first_id(barrier.epoch));
+        }
+        if barrier.kind != BarrierKind::Initial {
+            self.write(cx)?;
+        }
+        self.is_spilling = barrier.kind == BarrierKind::Spill;
+        if self.is_spilling {
+            self.keys = Self::key_table(&self.table.desc, &self.key_columns)?;
+            self.rows = RowArena::new(&self.table.desc.schema)?;
+            self.resident = false;
+        }
+        Ok(())
     }
 
     fn evict(&mut self, bytes: usize) -> Result<()> {

@@ -147,9 +147,9 @@ impl BarrierCoordinator {
         (due <= self.now.mono_us).then(|| BarrierPlan { is_periodic: true, ..BarrierPlan::of(kind) })
     }
 
-    /// Sources pause on request and while uploads are stalled.
+    /// Sources pause on request, while uploads are stalled, and during a large replacement.
     fn should_pause(&self, domain: &BarrierDomain) -> bool {
-        self.paused || domain.stalled.is_some()
+        self.paused || domain.stalled.is_some() || self.has_unfinished_differences(domain)
     }
 
     /// When the next periodic barrier is due in a running domain with none in flight.
@@ -259,6 +259,7 @@ impl BarrierCoordinator {
             commit_us: None,
         });
         self.note_backfilled(id, epoch, backfilled);
+        self.pace_differences(id, backfilled);
         if let Some(op) = collecting.attaches {
             self.attached(op, epoch);
         }

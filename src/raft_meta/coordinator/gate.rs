@@ -35,6 +35,8 @@ pub(super) struct GateOp {
     rewired: Option<Arc<Catalog>>,
     /// The rows come in parts.
     spills: bool,
+    /// Rewired jobs that need more spill barriers for their differences.
+    unfinished: BTreeSet<JobId>,
     state: GateState,
     deadline_us: u64,
 }
@@ -81,7 +83,18 @@ impl BarrierCoordinator {
         let deadline_us = self.now.mono_us + self.config.ddl_timeout_ms * 1000;
         self.gates.insert(
             self.next_op,
-            GateOp { ticket: Some(ticket), token, jobs, restarts, rewiring, rewired: None, spills, state: GateState::Waiting, deadline_us },
+            GateOp {
+                ticket: Some(ticket),
+                token,
+                jobs,
+                restarts,
+                rewiring,
+                rewired: None,
+                unfinished: BTreeSet::new(),
+                spills,
+                state: GateState::Waiting,
+                deadline_us,
+            },
         );
         self.next_op += 1;
     }
@@ -128,6 +141,24 @@ impl BarrierCoordinator {
             .is_some_and(|gate| gate.spills)
     }
 
+    /// After a barrier: asks for the next one while differences are unfinished. A job reports their end as that of a backfill.
+    pub(super) fn pace_differences(&mut self, id: DomainId, backfilled: &[JobId]) {
+        let Some(domain) = self.domains.get_mut(&id) else { return };
+        let Some(gate) = domain.locked.and_then(|op| self.gates.get_mut(&op)).filter(|gate| !gate.unfinished.is_empty()) else { return };
+        gate.unfinished.retain(|job| {
+            !backfilled.contains(job) && self.jobs.get(job).is_some_and(|job| job.quarantined.is_none() && job.creating.is_none())
+        });
+        domain.hold = false;
+        domain.eager = true;
+        domain.scope.wake(gate.jobs.iter().copied());
+        self.progress = true;
+    }
+
+    /// Whether new rows would have to wait in memory for a difference.
+    pub(super) fn has_unfinished_differences(&self, domain: &BarrierDomain) -> bool {
+        domain.locked.and_then(|op| self.gates.get(&op)).is_some_and(|gate| !gate.unfinished.is_empty())
+    }
+
     pub(super) fn gate_deadline_us(&self) -> Option<u64> {
         let waits = |gate: &&GateOp| matches!(gate.state, GateState::Waiting | GateState::Draining(_) | GateState::Open(_));
         self.gates.values().filter(waits).map(|gate| gate.deadline_us).min()
@@ -148,6 +179,7 @@ impl BarrierCoordinator {
             _ if self.stopping.is_some() => return Err(shutting_down()),
             GateState::Closed(..) => return Ok(()),
             GateState::Restarting(id) if self.domains.get(&id).is_none_or(|domain| !domain.is_running()) => return Ok(()),
+            GateState::Restarting(_) if !gate.unfinished.is_empty() => return Ok(()),
             GateState::Restarting(id) => self.admit_rows(op, id),
             _ if gate.deadline_us <= self.now.mono_us => return Err(not_running()),
             GateState::Open(_) => return Ok(()),
@@ -172,7 +204,9 @@ impl BarrierCoordinator {
             }
             GateState::Draining(id) => {
                 let rewired = self.with_rewired_plans(&gate.rewiring)?;
-                self.gates.entry(op).and_modify(|gate| gate.rewired = Some(rewired));
+                let is_rewired = |job: &JobId| gate.spills && rewired.jobs.get(job) != self.catalog.jobs.get(job);
+                let unfinished = gate.jobs.iter().copied().filter(is_rewired).collect();
+                self.gates.entry(op).and_modify(|gate| (gate.rewired, gate.unfinished) = (Some(rewired), unfinished));
                 self.restart_domain(id);
                 GateState::Restarting(id)
             }

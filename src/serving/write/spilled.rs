@@ -90,14 +90,15 @@ impl SpilledChanges {
                 && let Some(batch) = batches.try_next().await?
             {
                 bytes += working_bytes(&batch.rows);
-                append(&mut part, batch, row_id)?;
+                append(&mut part, batch.rows, batch.tombstones, row_id)?;
             }
             Ok((bytes > 0).then_some((part, batches)))
         }))
     }
 }
 
-fn append(part: &mut DmlChanges, TableWrite { rows, tombstones, .. }: TableWrite, row_id: Option<usize>) -> Result<()> {
+/// Adds rows with all stored columns to a write. Those with temporary row IDs become inserts.
+pub fn append(part: &mut DmlChanges, rows: RecordBatch, tombstones: Option<BooleanArray>, row_id: Option<usize>) -> Result<()> {
     let is_gone = tombstones.map_or_else(|| BooleanBuffer::new_unset(rows.num_rows()), |bits| bits.values().clone());
     let chosen = |rows: &RecordBatch, mask: BooleanBuffer, weight| weighted(&filter_record_batch(rows, &BooleanArray::from(mask))?, weight);
     let Some(row_id) = row_id else {

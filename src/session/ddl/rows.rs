@@ -23,7 +23,7 @@ use eddyline_sql::statement::{
     CreateRelation, DmlStatement, NEW_RELATION, ReplaceRelations, ReplacementDefinition, TableLoad, ValidationRule,
 };
 use eddyline_types::chunk::slice_bytes;
-use eddyline_types::{Chunk, Error, ObjectId, Result, SqlState};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
 use futures::TryStreamExt;
 use std::ops::Bound::Unbounded;
 use std::sync::Arc;
@@ -80,7 +80,8 @@ impl DdlRun<'_> {
         let rows = &fitted(&relation, RecordBatch::try_from_iter_with_nullable(columns)?)?;
         if let Some((at, ids)) = row_ids {
             let rows = RecordBatch::try_new(relation.schema(), [&rows.columns()[..at], &[ids], &rows.columns()[at..]].concat())?;
-            let changes = DmlChanges::new(Vec::new(), vec![Chunk::append_only(rows)]);
+            let mut changes = DmlChanges::default();
+            eddyline_serving::write::spilled::append(&mut changes, rows, None, Some(at))?;
             commit::fail_point("load")?;
             return CommitRequest::unlocked(table, changes).commit(self.session, self.cancel).await.map(drop);
         }
@@ -115,8 +116,7 @@ impl DdlRun<'_> {
         let catalog = self.session.catalog();
         let version = self.session.frontend.serving().store().snapshot().version().clone();
         let has_stream = |id: &ObjectId| *id != old.id && catalog.jobs.contains_key(&(*id).into()) && catalog.relations[id].index.is_none();
-        let rows: u64 = version.stored_rows().filter(|(table, _)| Some(*table) == old.table).map(|(_, rows)| rows).sum();
-        let bytes: u64 = version.files().filter_map(|file| Some(file.size_of(file.part(old.table?)?).bytes)).sum();
+        let (rows, bytes) = version.table_size(old.table.unwrap_or_default());
         let is_large =
             bytes > LARGE_TABLE_BYTES || rows > MAX_DELETED_ROWS && old.table.is_none_or(|id| !version.history.contains_key(&id));
         let Some(graph) = graph.filter(|_| is_large && !catalog.with_dependents([old.id]).iter().any(has_stream)) else {

@@ -94,6 +94,13 @@ fn rewires(changes: &[CatalogChange]) -> bool {
     changes.iter().any(|change| matches!(change, CatalogChange::Rewire { graphs: Some(_), .. }))
 }
 
+fn may_have_large_difference(frontend: &Frontend, changes: &[CatalogChange]) -> bool {
+    let store = frontend.serving().store();
+    let swapped = changes.iter().flat_map(|change| if let CatalogChange::Supersede { pairs } = change { pairs.as_slice() } else { &[] });
+    let mut tables = swapped.flat_map(|(old, new)| [old, new]).filter_map(|id| frontend.catalog().relations.get(id)?.table);
+    rewires(changes) && tables.any(|table| store.snapshot().version().estimated_memory(table) > store.spill_bytes() / 2)
+}
+
 /// A request on its way.
 struct CommitSubmission<'a> {
     frontend: &'a Frontend,
@@ -121,7 +128,7 @@ impl Retryable for CommitSubmission<'_> {
         if self.jobs.len() > 1 && !is_gated {
             cancel.race(coordinator.request(MetaRequest::Colocate { jobs: self.jobs.clone() })).await?;
         }
-        let spills = !request.spilled.is_empty();
+        let spills = !request.spilled.is_empty() || may_have_large_difference(self.frontend, &request.catalog_changes);
         if (spills || !request.catalog_changes.is_empty()) && !is_gated {
             let token = *self.gate.get_or_insert_with(random::next_u64);
             let rewiring = if rewires(&request.catalog_changes) { request.catalog_changes.clone() } else { Vec::new() };

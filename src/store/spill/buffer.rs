@@ -1,6 +1,6 @@
 //! Moves the epochs of a large commit from the shared buffer to temporary files. Its checkpoint merges them into SSTs of one epoch.
 
-use super::{PROBED_FAN_IN, SpillTarget, merge, on_blocking_thread};
+use super::{SpillTarget, merge, on_blocking_thread};
 use crate::buffer::SealedTable;
 use crate::store::Store;
 use crate::upload::memory_sources;
@@ -23,7 +23,7 @@ impl Store {
                 let target = SpillTarget { store: store.clone(), table, schema };
                 spilled.push(target.write(&file, merge(memory_sources(blocks), epoch, true), epoch).await?);
                 store.with_buffer(|buffer| buffer.set_spilled(ticket, epoch, spilled.clone()));
-                spilled.compact(&target, PROBED_FAN_IN).await?;
+                spilled.compact(&target).await?;
                 store.with_buffer(|buffer| buffer.set_spilled(ticket, epoch, spilled));
             }
             Ok(())

@@ -6,7 +6,7 @@ mod buffer;
 pub(crate) mod rows;
 
 use crate::block::SortedBlock;
-use crate::levels::FilePart;
+use crate::levels::{FilePart, TableRun};
 use crate::merge::MergeOptions;
 use crate::source::{BlockSource, FileChain, MergeReader};
 use crate::sst::read::SstFile;
@@ -19,10 +19,12 @@ use eddyline_objects::TemporaryFile;
 use eddyline_types::{Epoch, Error, Result, TableId};
 use std::ops::Bound::Unbounded;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Runs of one size class that are merged, if keys are looked up in them.
 const PROBED_FAN_IN: usize = 8;
+/// The same if they are only read in order.
+const SCANNED_FAN_IN: usize = 128;
 /// Blocks that all inputs of a merge together read ahead.
 const AHEAD_BLOCKS: usize = 256;
 /// A merge holds the index and filter of one SST for each input.
@@ -37,6 +39,15 @@ pub(crate) struct SpilledRun {
     pub epoch: Epoch,
     /// The number of spills that it holds.
     spills: usize,
+    /// It was read since the last spill.
+    is_probed: Arc<AtomicBool>,
+}
+
+impl SpilledRun {
+    pub(crate) fn probe(&self) -> TableRun<'_> {
+        self.is_probed.store(true, Ordering::Relaxed);
+        TableRun::Files(&self.parts)
+    }
 }
 
 /// The runs of one table, oldest first.
@@ -49,15 +60,16 @@ impl SpilledRuns {
         let Some(first) = run.parts.first() else { return };
         match self.0.last_mut() {
             Some(last) if last.parts[last.parts.len() - 1].table().last_key < first.table().first_key => {
-                *last =
-                    SpilledRun { parts: [&*last.parts, &*run.parts].concat().into(), epoch: run.epoch, spills: last.spills + run.spills };
+                *last = SpilledRun { parts: [&*last.parts, &*run.parts].concat().into(), spills: last.spills + run.spills, ..run };
             }
             _ => self.0.push(run),
         }
     }
 
-    /// Merges the newest runs while `fan_in` of them are of one size class.
-    async fn compact(&mut self, target: &SpillTarget, fan_in: usize) -> Result<()> {
+    /// Merges the newest runs while enough of them are of one size class.
+    async fn compact(&mut self, target: &SpillTarget) -> Result<()> {
+        let is_probed = self.0.first().is_some_and(|run| run.is_probed.swap(false, Ordering::Relaxed));
+        let fan_in = if is_probed { PROBED_FAN_IN } else { SCANNED_FAN_IN };
         let class = |run: &SpilledRun| run.spills.ilog(fan_in);
         while let Some(newest) = self.0.last().cloned() {
             let count = self.0.iter().rev().take_while(|run| class(run) <= class(&newest)).count();
@@ -160,7 +172,7 @@ impl RunWriter<'_> {
 
     fn finish(mut self, epoch: Epoch) -> Result<SpilledRun> {
         self.flush()?;
-        Ok(SpilledRun { parts: self.parts.into(), epoch, spills: 1 })
+        Ok(SpilledRun { parts: self.parts.into(), epoch, spills: 1, is_probed: Arc::default() })
     }
 }
 

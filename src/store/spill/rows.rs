@@ -1,6 +1,6 @@
 //! A private table in temporary files.
 
-use super::{MERGE_ROWS, PROBED_FAN_IN, SpillTarget, SpilledRun, SpilledRuns, merge, on_blocking_thread};
+use super::{MERGE_ROWS, SpillTarget, SpilledRun, SpilledRuns, merge, on_blocking_thread};
 use crate::block::{self, BlockEpochs, SortedBlock};
 use crate::buffer::{TableBuffer, TableBuffers};
 use crate::snapshot::StoreSnapshot;
@@ -15,12 +15,10 @@ use eddyline_types::{Epoch, Result, TableId};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Numbers the runs of all private tables, above any epoch of stored rows.
 static NEXT_EPOCH: AtomicU64 = AtomicU64::new(u64::MAX - (1 << 48));
-/// Runs of one size class that are merged, if they are only read in order.
-const SCANNED_FAN_IN: usize = 128;
 /// Bytes of sorted rows that are gathered at once.
 const GATHER_BYTES: usize = 512 << 10;
 
@@ -38,8 +36,6 @@ pub struct SpilledRows {
     pub(crate) runs: SpilledRuns,
     /// The epoch of each addition.
     additions: Vec<Epoch>,
-    /// Keys were looked up since rows were last added.
-    pub(crate) is_probed: Arc<AtomicBool>,
 }
 
 impl std::fmt::Debug for SpilledRows {
@@ -52,7 +48,7 @@ impl SpilledRows {
     /// `table`: the stored table that these rows overlay, if any.
     pub fn new(store: &Store, table: Option<TableId>, schema: SchemaRef) -> Self {
         let target = SpillTarget { store: store.clone(), table: table.unwrap_or(TableId(u32::MAX)), schema };
-        SpilledRows { target, runs: SpilledRuns::default(), additions: Vec::new(), is_probed: Arc::default() }
+        SpilledRows { target, runs: SpilledRuns::default(), additions: Vec::new() }
     }
 
     pub fn store(&self) -> &Store {
@@ -82,14 +78,13 @@ impl SpilledRows {
     /// Sorts rows and writes them as one run.
     pub fn add(&mut self, batches: Vec<KeyedRows>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let SpilledRows { target, mut runs, is_probed, .. } = self.clone();
-            let fan_in = if is_probed.swap(false, Ordering::Relaxed) { PROBED_FAN_IN } else { SCANNED_FAN_IN };
+            let SpilledRows { target, mut runs, .. } = self.clone();
             if batches.iter().all(|batch| batch.keys.is_empty()) {
                 return Ok(());
             }
             let write = async move {
                 runs.push(write_sorted(&target, batches)?);
-                runs.compact(&target, fan_in).await.map(|()| runs)
+                runs.compact(&target).await.map(|()| runs)
             };
             self.runs = on_blocking_thread(write).await?;
             self.additions.push(self.epoch());
@@ -111,7 +106,6 @@ impl SpilledRows {
 
     /// See [`StoreSnapshot::get_prefixes`]. Only for rows that overlay no table.
     pub async fn get_prefixes(&self, prefixes: &BinaryArray, max_blocks: usize) -> Result<Option<RecordBatch>> {
-        self.is_probed.store(true, Ordering::Relaxed);
         let SpillTarget { store, table, schema } = &self.target;
         let mut snapshot = StoreSnapshot { buffers: TableBuffers::new(), ..store.snapshot() };
         snapshot.tables.insert(*table, schema.clone());

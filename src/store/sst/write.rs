@@ -119,6 +119,12 @@ impl SstBuilder {
                 rows += section.pending[many].len();
                 many += 1;
             }
+            // A long block gives only the rows that are needed, so that the others are not copied.
+            let last = section.pending[many - 1].clone();
+            let extra = rows.saturating_sub(section.block_rows);
+            if extra > section.block_rows && matches!(last.epochs, BlockEpochs::Same(_)) {
+                drop(section.pending.splice(many - 1..many, [last.slice(0, last.len() - extra), last.slice(last.len() - extra, extra)]));
+            }
             let joined = join(&section.pending[..many])?;
             drop(section.pending.splice(..many, [joined]));
         }

@@ -213,8 +213,34 @@ fn special(text: &str) -> Option<i64> {
     all.into_iter().find(|(name, _)| text.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value)
 }
 
+fn decimal(digits: &[u8]) -> Option<u32> {
+    digits.iter().try_fold(0, |value, digit| digit.is_ascii_digit().then(|| value * 10 + u32::from(digit - b'0')))
+}
+
+/// The fast path for a valid `2024-03-01`.
+fn iso_date(text: &[u8]) -> Option<i64> {
+    let [_, _, _, _, b'-', _, _, b'-', _, _] = text else { return None };
+    days_from_civil(decimal(&text[..4]).filter(|year| *year > 0)?.into(), decimal(&text[5..7])?, decimal(&text[8..])?)
+}
+
+/// The same for `2024-03-01 10:00:00`, with up to six decimals.
+fn iso_timestamp(text: &[u8]) -> Option<i64> {
+    let (date, time @ [b' ' | b'T', _, _, b':', _, _, b':', _, _, fraction @ ..]) = text.split_at_checked(10)? else { return None };
+    let field = |at: usize, limit: u32| decimal(&time[at..at + 2]).filter(|value| *value < limit);
+    let micros = match fraction {
+        [] => 0,
+        [b'.', digits @ ..] if (1..=6).contains(&digits.len()) => decimal(digits)? * 10u32.pow(6 - digits.len() as u32),
+        _ => return None,
+    };
+    let seconds = field(1, 24)? * 3600 + field(4, 60)? * 60 + field(7, 60)?;
+    Some(iso_date(date)? * DAY + i64::from(seconds) * 1_000_000 + i64::from(micros))
+}
+
 /// Days since the Unix epoch. `data_type` is named in errors.
 pub fn parse_date(data_type: &DataType, text: &str) -> Result<i32> {
+    if let Some(days) = iso_date(text.as_bytes()) {
+        return Ok(days as i32);
+    }
     if let Some(special) = special(text) {
         return Ok(special.clamp(i32::MIN.into(), i32::MAX.into()) as i32);
     }
@@ -231,6 +257,10 @@ pub fn parse_time(data_type: &DataType, text: &str) -> Result<i64> {
 
 /// `zone` applies to a text that names none. Without it the type has no time zone, and that of the text is ignored.
 pub fn parse_timestamp(data_type: &DataType, text: &str, zone: Option<Zone>) -> Result<i64> {
+    let in_utc = text.strip_suffix('Z').or_else(|| text.strip_suffix("+00"));
+    if let Some(local) = iso_timestamp(in_utc.unwrap_or(text).as_bytes()) {
+        return Ok(zone.filter(|_| in_utc.is_none()).map_or(local, |zone| zone.to_instant(local)));
+    }
     if let Some(special) = special(text) {
         return Ok(special);
     }

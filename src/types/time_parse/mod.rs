@@ -54,5 +54,5 @@ pub fn days_from_civil(year: i64, month: u32, day: u32) -> Option<i64> {
     let of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + of_year;
     let days = era * 146_097 + of_era - 719_468;
     // Days that a month does not have come out in the next one.
-    (civil_from_days(days) == (year, month, day)).then_some(days)
+    (day <= 28 || civil_from_days(days) == (year, month, day)).then_some(days)
 }
