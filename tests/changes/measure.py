@@ -42,7 +42,9 @@ def cpu_seconds(pids):
     """Of processes and their children."""
     stats = [Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split() for pid in pids]
     children = [child for pid in pids for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
-    return sum(int(ticks) for fields in stats for ticks in fields[11:15]) / os.sysconf("SC_CLK_TCK") + (cpu_seconds(children) if children else 0)
+    return sum(int(ticks) for fields in stats for ticks in fields[11:15]) / os.sysconf("SC_CLK_TCK") + (
+        cpu_seconds(children) if children else 0
+    )
 
 
 def limited(mebibytes, bucket):

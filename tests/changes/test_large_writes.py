@@ -214,7 +214,12 @@ def test_a_constant_default_writes_no_rows(server, postgres):
     ]
 
     def both(*statements):
-        for statement in [*statements, "SELECT t::text FROM t", "SELECT t::text FROM t WHERE id IN (1, 2, 9)", "SELECT * FROM t WHERE v = 3"]:
+        for statement in [
+            *statements,
+            "SELECT t::text FROM t",
+            "SELECT t::text FROM t WHERE id IN (1, 2, 9)",
+            "SELECT * FROM t WHERE v = 3",
+        ]:
             assert outcome(server.connection, statement) == outcome(postgres.connection, statement), statement
 
     both(

@@ -34,7 +34,10 @@ def receiver():
         received.extend(row for some in rows for row in (some if isinstance(some, list) else [some]))
         return 200, {}
 
-    return f"WITH (connector = 'http', url = '{Web(handle).url}', batch.rows = 1000, force_append_only = 'true') FORMAT PLAIN ENCODE JSON", received
+    return (
+        f"WITH (connector = 'http', url = '{Web(handle).url}', batch.rows = 1000, force_append_only = 'true') FORMAT PLAIN ENCODE JSON",
+        received,
+    )
 
 
 def test_names_keep_their_meaning(server):

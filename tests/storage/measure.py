@@ -125,7 +125,15 @@ def cold(rows=10_000_000, runs=3):
         there, here, cached = map(statistics.median, zip(*times, strict=True))
         before = bucket.sent_bytes
         rounds = run_cold(remote, statement, bucket.counting_rounds())
-        print_row(title, rounds, f"{(bucket.sent_bytes - before) / 1e6:.0f}", f"{there:.2f}", f"{here:.2f}", f"{there / here:.2f}", f"{cached:.2f}")
+        print_row(
+            title,
+            rounds,
+            f"{(bucket.sent_bytes - before) / 1e6:.0f}",
+            f"{there:.2f}",
+            f"{here:.2f}",
+            f"{there / here:.2f}",
+            f"{cached:.2f}",
+        )
 
 
 def recovery(rows=1_400_000, changes=20_000):
