@@ -481,7 +481,7 @@ impl<C: WireSession> WireConnection<'_, C> {
         self.wire.replies.copy_response(b'G', columns.len(), copy.options.binary);
         let decoder = CopyDecoder::new(&copy.options, self.wire.replies.text_settings.encoding, &columns);
         let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
-        let receiving = copy_in::receive(&mut self.wire, decoder, self.client.account().charge(), sender);
+        let receiving = copy_in::receive(self.wire, decoder, self.client.account().charge(), sender);
         let rows = futures::stream::poll_fn(move |context| receiver.poll_recv(context));
         tokio::select! {
             biased;

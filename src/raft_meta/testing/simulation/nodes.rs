@@ -118,7 +118,9 @@ impl MetaSimulation {
             let shard = shard.unwrap_or_else(|| panic!("barrier for job {job} that has no shards on node {node}"));
             match barrier.kind {
                 BarrierKind::Initial => assert!(!shard.started, "second Initial for job {job}"),
-                BarrierKind::Plain | BarrierKind::Checkpoint => assert!(shard.started || attaches, "first barrier of job {job}"),
+                BarrierKind::Plain | BarrierKind::Spill | BarrierKind::Checkpoint => {
+                    assert!(shard.started || attaches, "first barrier of job {job}")
+                }
             }
             shard.started = true;
             dead |= shard.dead;

@@ -458,6 +458,7 @@ fn config() -> StoreConfig {
         memtable_bytes: 12_000,
         prefetch_bytes: 6_000,
         compaction_slots: 3,
+        ..StoreConfig::default()
     }
 }
 
