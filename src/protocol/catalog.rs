@@ -76,6 +76,9 @@ pub struct ColumnDef {
     /// Set instead if ADD COLUMN wrote no rows: see [`crate::initial_default`].
     #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
     pub initial_default: Option<String>,
+    /// When a column with an initial default was committed, in Unix milliseconds. Time travel reads NULL before that.
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    pub added_ms: u64,
 }
 
 /// Whether INSERT may give an identity column a value.
@@ -120,6 +123,7 @@ impl ColumnDef {
             declared: None,
             missing_value: None,
             initial_default: None,
+            added_ms: 0,
         }
     }
 

@@ -139,7 +139,14 @@ impl MetaState {
     }
 
     pub(crate) fn discard(&mut self, is_meant: impl Fn(&StagingOwner) -> bool) -> Result<ChangeOutcome, ChangeRejection> {
-        let ids: Vec<ObjectId> = self.catalog.staged.iter().filter(|(_, staging)| is_meant(staging)).map(|(id, _)| *id).collect();
+        let catalog = &self.catalog;
+        let mut ids: Vec<ObjectId> = catalog.staged.iter().filter(|(_, staging)| is_meant(staging)).map(|(id, _)| *id).collect();
+        if catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES {
+            // A retired index goes with its last reader.
+            let retired = catalog.relations.values().filter(|index| index.is_retired() && !catalog.staged.contains_key(&index.id));
+            let unread = retired.map(|index| index.id).filter(|index| catalog.dependents(*index).all(|reader| ids.contains(&reader.id)));
+            ids.extend(unread.collect::<Vec<_>>());
+        }
         if ids.is_empty() { Ok(ChangeOutcome::Done) } else { self.drop_relations(&ids) }
     }
 

@@ -6,6 +6,7 @@ use crate::pin::MissingValue;
 use crate::pin::ReadPoint;
 use crate::write::changes::{TableWriteSet, WriteSet};
 use crate::write::reads::ReadLog;
+use arrow::array::new_null_array;
 use arrow::array::{Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute::take;
 use arrow::datatypes::{FieldRef, SchemaRef};
@@ -105,8 +106,10 @@ impl RelationReader {
     /// A reader of what a relation had at its last checkpoint at or before an epoch.
     pub fn at(point: &ReadPoint, id: ObjectId, epoch: Epoch) -> Result<Self> {
         let now = Self::new(&point.clone().with_changes(WriteSet::default()), id)?;
+        let added_later = now.relation.columns.iter().enumerate().filter(|(_, column)| epoch.millis() < column.added_ms);
+        let missing = added_later.map(|(column, of)| MissingValue { table: id, column, value: new_null_array(&of.data_type, 1) }).collect();
         match now.snapshot.clone().at(now.desc.id, epoch) {
-            Some((snapshot, epoch)) => Ok(RelationReader { snapshot, epoch, ..now }),
+            Some((snapshot, epoch)) => Ok(RelationReader { snapshot, epoch, missing, ..now }),
             None => Err(crate::time_travel::snapshot_too_old(&now.relation.name, epoch, now.snapshot.first_epoch(now.desc.id))),
         }
     }

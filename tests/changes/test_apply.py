@@ -26,6 +26,7 @@ CREATE VIEW everyone AS SELECT * FROM people; CREATE INDEX ON people (lower(name
 CREATE TABLE copy (k int PRIMARY KEY, loud text); CREATE SINK fill INTO copy AS SELECT k, loud FROM names; CREATE SINK void FROM names WITH (connector = 'blackhole');
 CREATE SOURCE numbers (n int) WITH (connector = 'datagen') FORMAT PLAIN ENCODE JSON; ALTER SOURCE numbers SET (source_rate_limit = 5);
 ALTER TABLE people RENAME boss TO chief; ALTER TABLE people ADD "select" date; ALTER TABLE people RENAME TO staff;
+ALTER TABLE staff ADD CHECK (id > 0) NOT VALID;
 GRANT SELECT ON names TO reader; REVOKE ALL ON FUNCTION shout FROM public; ALTER VIEW everyone OWNER TO reader; COMMENT ON COLUMN staff.name IS 'it''s';
 ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO reader
 """

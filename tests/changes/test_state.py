@@ -235,3 +235,18 @@ def test_a_table_beyond_the_limit_of_a_statement_is_truncated(server):
     server.restart()
     assert server.rows("SELECT *, (SELECT count(*) FROM child) FROM t, n") == [("1", "new", "1", "0")]
     assert server.refusal("INSERT INTO child VALUES (2)")[0] == "23503"
+
+
+@pytest.mark.parametrize("then", ["SELECT 1", "CREATE OR REPLACE MATERIALIZED VIEW listed AS SELECT id FROM items"])
+def test_a_dropped_index_goes_when_its_join_is_replaced(server, then):
+    retired = "SELECT count(*) FROM eddy_catalog.jobs WHERE name LIKE '%retired%'"
+    server.run(
+        "CREATE TABLE items (id int PRIMARY KEY, kind int); CREATE TABLE kinds (kind int)",
+        "CREATE MATERIALIZED VIEW listed AS SELECT * FROM items",
+        "CREATE INDEX by_kind ON listed (kind)",
+        "CREATE MATERIALIZED VIEW joined AS SELECT id FROM kinds JOIN listed USING (kind)",
+        "DROP INDEX by_kind",
+    )
+    assert column(server, retired) == ["1"]
+    server.run("CREATE OR REPLACE MATERIALIZED VIEW joined AS SELECT id FROM items", then)
+    server.expect(retired, [("0",)])

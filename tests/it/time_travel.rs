@@ -69,6 +69,13 @@ async fn tables_and_views_are_read_as_they_were() {
         "0",
         "a column that was not there"
     );
+    run(&client, "BEGIN; ALTER TABLE t ADD x int NOT NULL DEFAULT 8; UPDATE t SET x = 9 WHERE id = 1; ALTER TABLE t RENAME x TO y").await;
+    let uncommitted = moment(&client).await;
+    run(&client, "COMMIT").await;
+    run(&client, "VACUUM FULL").await;
+    for (moment, sums) in [(uncommitted, "21,"), (moment(&client).await, "21,25")] {
+        assert_eq!(value(&client, &format!("SELECT concat(sum(w), ',', sum(y)) FROM t FOR SYSTEM_TIME AS OF '{moment}'")).await, sums);
+    }
 
     for now in ["now()", "INTERVAL '0 seconds'", "now() - INTERVAL '0 seconds'", "9000000000000000000"] {
         assert_eq!(value(&client, &format!("SELECT count(*) FROM t FOR SYSTEM_TIME AS OF {now}")).await, "3", "{now}");

@@ -135,6 +135,24 @@ pub(crate) async fn prepare_commit(session: &mut Session, cancel: &CancelToken) 
     session.view.check()
 }
 
+/// Gives the columns that a commit adds with an initial default their [`ColumnDef::added_ms`], in each change that lists them.
+pub(crate) fn stamp_added_columns(committed: &Catalog, changes: &mut [CatalogChange]) {
+    let now = clock::unix_millis();
+    for change in changes {
+        let (relation, from) = match change {
+            CatalogChange::AlterTable { relation, from, .. } => (relation, from.as_mut_slice()),
+            CatalogChange::Expect { relation, .. } => (relation, Default::default()),
+            _ => continue,
+        };
+        let Some(stored) = committed.relations.get(&relation.id) else { continue };
+        for (position, column) in relation.columns.iter_mut().enumerate().chain(from.iter_mut().enumerate()) {
+            if column.initial_default.is_some() && !column.hidden && stored.columns.get(position).is_none_or(ColumnDef::is_reserved) {
+                column.added_ms = now;
+            }
+        }
+    }
+}
+
 /// Whether a relation is a source that gets other watermark options.
 pub(super) fn changes_watermark(catalog: &Catalog, new: &Relation) -> bool {
     new.kind == RelationKind::Source && catalog.relations.get(&new.id).is_some_and(|old| old.time != new.time)

@@ -67,6 +67,7 @@ impl CommitRequest {
         let mut jobs: BTreeSet<JobId> =
             self.rows.iter().map(|(table, _)| JobId::from(*table)).chain(self.restarted.iter().copied()).collect();
         if !self.catalog_changes.is_empty() {
+            crate::ddl::staging::stamp_added_columns(&session.frontend.catalog(), &mut self.catalog_changes);
             jobs.extend(crate::ddl::staging::swapped_jobs(&session.frontend.catalog(), &self.catalog_changes));
         }
         if jobs.is_empty() {

@@ -140,6 +140,10 @@ impl DdlRun<'_> {
         self.relation(replace.relations[0])?;
         // An earlier step may have dropped some.
         for old in replace.relations.iter().filter_map(|id| before.relations.get(id)) {
+            if old.is_retired() && !pairs.is_empty() && before.dependents(old.id).next().is_none() {
+                self.session.view.push(CatalogChange::Drop(vec![old.id]))?;
+                continue;
+            }
             let mut effect = ObjectEffect { lost: irrecoverable_state(&before, old), ..ObjectEffect::new(ObjectAction::Replace, old) };
             let is_recovered = matches!(replace.successor, ReplacementDefinition::Same) && old.subscription.is_none();
             let redefined = if pairs.is_empty() { None } else { self.redefinition(&catalogs, old) };

@@ -260,7 +260,7 @@ impl AlterTableBinder<'_, '_> {
         names.into_iter().for_each(|name| self.validate(ValidationRule::Constraint(name)));
         (table.id, table.table) = (NEW_RELATION, Some(crate::stream::MAIN_TABLE));
         table.columns.iter_mut().for_each(|column| column.history.clear());
-        table.columns.iter_mut().for_each(|column| column.initial_default = None);
+        table.columns.iter_mut().for_each(|column| (column.initial_default, column.added_ms) = (None, 0));
         let load = dml::converted_rows(self.binder, self.old, &Arc::new(table.clone()), &self.conversions)?;
         let graph = plan_table(self.binder, &table)?;
         let successor = ReplacementDefinition::Table(Box::new(CreateRelation::new(table, Some(graph))), Some(Box::new(load)));

@@ -13,6 +13,9 @@ use sqlparser::ast::Statement;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+/// Only ALTER TABLE can add a constraint that ends with this.
+pub(super) const NOT_VALID: &str = " NOT VALID";
+
 /// The parts of a CREATE statement. Unqualified names in them are in the default schema.
 #[derive(Clone, Debug, Default)]
 pub struct ObjectDefinition {
@@ -88,7 +91,8 @@ impl ObjectDefinition {
             "index" | "function" => return format!("{verb} {}", self.body),
             _ => {}
         }
-        let constraints = self.constraints.iter().map(|(name, text)| format!("CONSTRAINT {name} {text}"));
+        let validated = self.constraints.iter().filter(|(_, text)| !text.ends_with(NOT_VALID));
+        let constraints = validated.map(|(name, text)| format!("CONSTRAINT {name} {text}"));
         let items = self.columns.iter().map(ColumnClause::to_string).chain(constraints).chain(self.watermark.clone());
         let [options, encode_options] = [(" WITH", &self.options), ("", &self.encode_options)].map(|(prefix, options)| {
             list(prefix, options.iter().map(|(name, text)| format!("{} = {}", option_name(name), value(name, text))).collect())

@@ -1,6 +1,6 @@
 //! The statements that give an object another definition.
 
-use super::definition::{option_name, option_value};
+use super::definition::{NOT_VALID, option_name, option_value};
 use super::dump::is_credential;
 use super::files::UNSET;
 use super::{DefinitionReader, ObjectDefinition, is_same_sql, literal, tokens};
@@ -71,7 +71,9 @@ impl ObjectDefinition {
 
     /// The steps that create it.
     pub fn creation(&self) -> Vec<MigrationStep> {
-        [vec![step("create", self.statement("CREATE"))], self.links(&ObjectDefinition::default())].concat()
+        let unvalidated = self.constraints.clone().into_iter().filter(|(_, text)| text.ends_with(NOT_VALID)).collect();
+        let checks = self.constraint_changes(&BTreeMap::new(), &unvalidated, MigrationPhase::Link);
+        [vec![step("create", self.statement("CREATE"))], checks, self.links(&ObjectDefinition::default())].concat()
     }
 
     fn links(&self, old: &ObjectDefinition) -> Vec<MigrationStep> {
@@ -204,7 +206,7 @@ impl ObjectDefinition {
     ) -> Vec<MigrationStep> {
         // Generated names depend on the order of creation, and on former names of columns.
         let is_in = |all: &BTreeMap<String, String>, text: &str| {
-            all.values().any(|other| is_same_sql(other.trim_end_matches(" NOT VALID"), text.trim_end_matches(" NOT VALID")))
+            all.values().any(|other| is_same_sql(other.trim_end_matches(NOT_VALID), text.trim_end_matches(NOT_VALID)))
         };
         let mut gone: BTreeSet<&String> = old.iter().filter(|(_, text)| !is_in(new, text)).map(|(name, _)| name).collect();
         let mut steps = Vec::new();
