@@ -2,6 +2,7 @@
 
 mod change;
 mod dependencies;
+mod lookups;
 mod relations;
 
 pub use change::CatalogChange;

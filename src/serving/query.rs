@@ -11,6 +11,7 @@ use crate::reader::RelationReader;
 use crate::time_travel::AsOfResolver;
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::SchemaRef;
+use datafusion::common::DataFusionError;
 use datafusion::common::ParamValues;
 use datafusion::common::tree_node::Transformed;
 use datafusion::datasource::provider_as_source;
@@ -94,7 +95,10 @@ pub struct PlannerStates {
 impl PlannerStates {
     /// States with the settings of this one.
     pub fn new(all: SessionState) -> Self {
-        PlannerStates { simple: with_rules(&all, &|rule| SIMPLE_PLAN_RULES.contains(&rule)), all: with_rules(&all, &|_| true) }
+        let mut simple = with_rules(&all, &|rule| SIMPLE_PLAN_RULES.contains(&rule));
+        // As in PostgreSQL, the rows of a function or of VALUES keep their order.
+        simple.config_mut().options_mut().optimizer.enable_round_robin_repartition = false;
+        PlannerStates { simple, all: with_rules(&all, &|_| true) }
     }
 
     /// The memory pool of all queries.
@@ -164,6 +168,20 @@ fn is_deep(plan: &LogicalPlan) -> bool {
     walked.is_err() || weight > LIMIT
 }
 
+/// After a sort has run out of memory: switches to one partition and small batches, unless that was tried.
+///
+/// Each partition's merge of spilled runs takes all memory that it can get, which may leave none for the others.
+fn fall_back_to_serial_sort(state: &mut SessionState, first: Option<&datafusion::common::Result<RecordBatch>>) -> bool {
+    const BATCH_ROWS: usize = 512;
+    let Some(Err(error)) = first else { return false };
+    let DataFusionError::ResourcesExhausted(message) = error.find_root() else { return false };
+    let retries = message.lines().take(1).any(|line| line.contains("Sort")) && state.config().batch_size() > BATCH_ROWS;
+    if retries {
+        *state.config_mut() = state.config().clone().with_target_partitions(1).with_batch_size(BATCH_ROWS);
+    }
+    retries
+}
+
 /// Batches buffered between a query and its consumer.
 const BATCHES_AHEAD: usize = 2;
 
@@ -171,7 +189,7 @@ const BATCHES_AHEAD: usize = 2;
 pub async fn run(states: &PlannerStates, point: &ReadPoint, run: QueryRun<'_>) -> Result<QueryRows> {
     let plan = resolve(run.query.plan.clone(), point)?;
     let plan = bind_parameters(plan, run.parameters)?;
-    let state = states.for_plan(&plan, &run);
+    let mut state = states.for_plan(&plan, &run);
     let plan =
         if run.optimize && run.without_rule != "simplify_expressions" { plan } else { without_coalesce(plan).map_err(from_datafusion)? };
     let (planned, started) = oneshot::channel();
@@ -184,15 +202,15 @@ pub async fn run(states: &PlannerStates, point: &ReadPoint, run: QueryRun<'_>) -
             Err(e) => return drop(planned.send(Err(from_datafusion(e)))),
         };
         let sizes = BatchSizes::default();
-        let attempt = || async {
-            let physical = state.query_planner().create_physical_plan(&plan, &state).await?;
+        let attempt = async |state: &SessionState| {
+            let physical = state.query_planner().create_physical_plan(&plan, state).await?;
             let physical = physical::finish(interruptible(physical, &cancel)?, &sizes)?;
             if let Some(profile) = &profile {
                 profile.keep(&physical);
             }
             execute_stream(physical, state.task_ctx())
         };
-        let mut rows = match attempt().await {
+        let mut rows = match attempt(&state).await {
             Ok(rows) => rows,
             Err(e) => return drop(planned.send(Err(from_datafusion(e)))),
         };
@@ -201,9 +219,9 @@ pub async fn run(states: &PlannerStates, point: &ReadPoint, run: QueryRun<'_>) -
             return;
         }
         let mut next = rows.next().await;
-        while sizes.should_restart() {
+        while sizes.should_restart() || fall_back_to_serial_sort(&mut state, next.as_ref()) {
             drop(rows);
-            rows = match attempt().await {
+            rows = match attempt(&state).await {
                 Ok(rows) => rows,
                 Err(e) => return drop(sender.send(Err(from_datafusion(e))).await),
             };

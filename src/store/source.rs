@@ -96,7 +96,7 @@ impl FileChain {
                 return block.map(Some);
             }
             let Some(file) = self.files.pop_front() else { return Ok(None) };
-            let Some(section) = file.section(self.table).await? else { continue };
+            let Some(section) = file.scanned_section(self.table).await? else { continue };
             if let Some(schema) = &self.schema {
                 check_schema(self.table, &file, &section, schema)?;
             }

@@ -47,7 +47,7 @@ impl ConsolidatedChunk {
 
     /// Consolidates what has come of a large commit so far. Returns whether it is small enough to wait for the rest.
     pub fn hold(table: &StateTable, schema: &SchemaRef, chunks: &mut Vec<Chunk>) -> Result<bool> {
-        let limit = (crate::process_memory_limit() / 64).min(256 << 20);
+        let limit = Self::hold_limit();
         let bytes = |chunks: &[Chunk]| chunks.iter().map(Chunk::size_bytes).sum::<usize>();
         if bytes(chunks) <= 2 * limit {
             return Ok(true);
@@ -56,6 +56,11 @@ impl ConsolidatedChunk {
         let rows = compute::take_record_batch(net.rows.batch(), &net.order.iter().map(|left| left.row).collect::<UInt32Array>())?;
         chunks.push(Chunk::compacted(rows, net.order.iter().map(|left| left.weight).collect())?);
         Ok(bytes(chunks) <= limit)
+    }
+
+    /// The bytes of input that an operator holds back at a spill barrier.
+    pub fn hold_limit() -> usize {
+        (crate::process_memory_limit() / 64).min(256 << 20)
     }
 }
 

@@ -15,6 +15,7 @@ use arrow::compute::{concat_batches, take, take_record_batch};
 use arrow::datatypes::SchemaRef;
 use eddyline_expr::memory;
 use eddyline_expr::time_frames::integers;
+use eddyline_protocol::BarrierKind;
 use eddyline_protocol::plan::TemporalJoinNode;
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{Barrier, TableDesc};
@@ -87,6 +88,13 @@ impl TemporalJoin {
             requested: None,
             output: VecDeque::new(),
         })
+    }
+
+    fn holds_input(&mut self) -> Result<bool> {
+        match &self.emitted {
+            Some(emitted) => ConsolidatedChunk::hold(&emitted.identities, &row_errors::nullable(&self.node.schema), &mut self.input),
+            None => Ok(self.memory_bytes() <= ConsolidatedChunk::hold_limit()),
+        }
     }
 
     fn request_state(&mut self, piece: Chunk) -> Result<StateRequest> {
@@ -215,8 +223,12 @@ impl Operator for TemporalJoin {
         Ok(())
     }
 
-    fn barrier(&mut self, barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {
+    fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         self.epoch = barrier.epoch.0 as i64;
+        // The rest of a large commit may change the table, or cancel these rows out. A watermark would make them late.
+        if barrier.kind == BarrierKind::Spill && cx.watermarks.is_empty() && self.holds_input()? {
+            return Ok(());
+        }
         let input = std::mem::take(&mut self.input);
         let Some(emitted) = &mut self.emitted else {
             self.pieces.extend(input.into_iter().filter(|chunk| !chunk.is_empty()));

@@ -9,9 +9,11 @@ use super::spilled::SpilledChanges;
 use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute::{concat_batches, interleave};
 use arrow::datatypes::SchemaRef;
+use eddyline_protocol::catalog::ROW_ID;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::{Catalog, ColumnDef, Relation, TableDesc, initial_default};
 use eddyline_store::{KeyedRows, SpilledRows, Store};
+use eddyline_types::VNode;
 use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Chunk, Error, ObjectId, Result};
 use parking_lot::Mutex;
@@ -70,13 +72,12 @@ impl WriteSet {
         Ok(())
     }
 
-    /// Removes the tables that have spilled rows, and returns all their changes.
+    /// If any table has spilled rows, removes and returns the changes of all.
     pub async fn take_spilled(&mut self) -> Result<Vec<(ObjectId, SpilledChanges)>> {
         let mut all = Vec::new();
-        let tables: Vec<_> = self.tables.extract_if(.., |_, table| table.spilled.is_some()).collect();
-        for (id, table) in tables {
+        let Some(store) = self.tables.values().find_map(|table| Some(table.spilled.as_ref()?.rows.store().clone())) else { return Ok(all) };
+        for (id, table) in std::mem::take(&mut self.tables) {
             let mut table = Arc::unwrap_or_clone(table);
-            let Some(store) = table.spilled.as_ref().map(|spilled| spilled.rows.store().clone()) else { continue };
             Box::pin(table.spill(&store, &DmlChanges::default())).await?;
             all.extend(table.spilled.map(|spilled| (id, spilled)));
         }
@@ -142,7 +143,7 @@ struct SecondaryKeys {
 
 /// The hidden row id, if the table has one.
 pub(crate) fn row_id_column(relation: &Relation) -> Option<usize> {
-    relation.columns.iter().position(|c| c.hidden && c.name == eddyline_protocol::catalog::ROW_ID)
+    relation.columns.iter().position(|c| c.hidden && c.name == ROW_ID)
 }
 
 impl TableWriteSet {
@@ -157,7 +158,7 @@ impl TableWriteSet {
             left,
             batches,
             additions,
-            next_row_id: -1,
+            next_row_id: i64::MIN,
             bytes: 0,
             serials: Vec::new(),
             secondary: Arc::default(),
@@ -226,8 +227,8 @@ impl TableWriteSet {
             let mut columns = chunk.batch().columns().to_vec();
             if let Some(position) = row_id_column(&self.relation) {
                 let first = self.next_row_id;
-                self.next_row_id -= chunk.num_rows() as i64;
-                columns.insert(position, Arc::new(Int64Array::from_iter_values((0..chunk.num_rows() as i64).map(|i| first - i))));
+                self.next_row_id += chunk.num_rows() as i64;
+                columns.insert(position, Arc::new(Int64Array::from_iter_values(first..self.next_row_id)));
             }
             chunks.push(chunk.with_columns(self.schema.clone(), columns)?);
         }
@@ -356,10 +357,18 @@ impl TableWriteSet {
     }
 }
 
-/// Table keys of rows with all columns.
+/// Table keys of rows with all columns. Temporary row IDs are all in the first vnode, so a commit keeps the order of their insertion.
 pub fn keys_of(desc: &TableDesc, rows: &RecordBatch) -> Result<BinaryArray> {
     let columns: Vec<ArrayRef> = desc.key_columns().iter().map(|c| rows.column(*c).clone()).collect();
-    desc.key_codec()?.encode(&columns, rows.num_rows())
+    let keys = desc.key_codec()?.encode(&columns, rows.num_rows())?;
+    let has_row_id = matches!(desc.key.as_slice(), [key] if desc.schema.field(key.column).name() == ROW_ID);
+    let ids = columns.first().filter(|_| has_row_id).and_then(|ids| ids.as_any().downcast_ref::<Int64Array>());
+    let Some(ids) = ids.map(Int64Array::values).filter(|ids| ids.iter().any(|id| *id < 0)) else { return Ok(keys) };
+    let mut bytes = keys.values().to_vec();
+    for (start, _) in keys.value_offsets().iter().zip(ids).filter(|(_, id)| **id < 0) {
+        bytes[*start as usize..][..size_of::<VNode>()].fill(0);
+    }
+    Ok(BinaryArray::new(keys.offsets().clone(), bytes.into(), None))
 }
 
 /// Rows as chunks of one weight.

@@ -48,11 +48,6 @@ impl SpilledChanges {
         SpilledChanges { rows, row_id: row_id_column(relation), secondary: Arc::default() }
     }
 
-    /// The size of its files.
-    pub fn bytes(&self) -> u64 {
-        self.rows.bytes()
-    }
-
     /// The table keys of rows that may have some distinct values; `None`: too many.
     pub(super) async fn candidates(&self, spec: &KeySpec, values: &BinaryArray) -> Result<Option<Vec<Vec<u8>>>> {
         let mut all = self.secondary.lock().await;

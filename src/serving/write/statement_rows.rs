@@ -71,6 +71,8 @@ impl StatementRows {
             bytes += if is_part { super::spilled::working_bytes(&batch) } else { size };
             batches.push(batch);
             match held.try_grow(size) {
+                // A sort may hold the whole pool, and each part is a file.
+                Err(_) if is_part && bytes < self.part_bytes / 4 => {}
                 Err(_) if is_part => break,
                 reserved => reserved.map_err(from_datafusion)?,
             }

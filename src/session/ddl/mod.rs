@@ -191,6 +191,9 @@ impl<'a> DdlRun<'a> {
     }
 
     async fn drop(&mut self, relations: &[ObjectId], cascade: bool) -> Result<()> {
+        if !cascade {
+            replace::background::check_unread(self.session, relations)?;
+        }
         if self.session.transaction.is_open() {
             // Two parts of a statement may name the same one.
             let catalog = self.session.catalog();

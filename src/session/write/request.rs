@@ -2,6 +2,7 @@
 
 use super::commit::fail_point;
 use super::retry::{RetryReason, Retryable, with_retries};
+use crate::budget::MemoryCharge;
 use crate::frontend::Frontend;
 use crate::session::Session;
 use eddyline_env::{clock, random, spawn};
@@ -11,6 +12,7 @@ use eddyline_raft_meta::{MetaReply, MetaRequest};
 use eddyline_serving::write::spilled::SpilledChanges;
 use eddyline_serving::write::versions::WrittenRows;
 use eddyline_serving::{CancelToken, LockGuard};
+use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result};
 use futures::TryStreamExt;
 use parking_lot::Mutex;
@@ -62,6 +64,46 @@ impl CommitRequest {
         self.rows.iter().any(|(_, changes)| changes.generation.is_some())
     }
 
+    /// Puts the tables that temporal joins look up first. If no order does, reads the spilled rows back, and returns their memory.
+    async fn order_for_lookups(&mut self, session: &Session) -> Result<Option<MemoryCharge>> {
+        let before = session.frontend.catalog();
+        let after = eddyline_raft_meta::preview_catalog(&before, &self.catalog_changes)?;
+        let tables: Vec<ObjectId> = self.rows.iter().map(|(table, _)| *table).collect();
+        // Differences pass first, all at once. A swapped relation itself is complete by then, but its dependents are not.
+        let rewired = |change: &CatalogChange| match change {
+            CatalogChange::Rewire { relation, .. } if !before.input_differences(&after, relation.id).is_empty() => Some(relation.id),
+            _ => None,
+        };
+        let differing = after.with_dependents(self.catalog_changes.iter().filter_map(rewired));
+        let changing = after.with_dependents(differing.iter().chain(&tables).copied());
+        let early = after.temporal_lookups(&differing).into_iter().find(|lookup| changing.contains(&lookup.table));
+        let view = match early.map_or_else(|| after.lookup_order(&tables), |lookup| Err(lookup.view)) {
+            Err(view) => &after.relations[&view].name,
+            Ok(order) => {
+                self.rows.sort_by_key(|(table, _)| order.iter().position(|id| id == table));
+                return Ok(None);
+            }
+        };
+        let explained = |error: Error| {
+            error
+                .with_detail(format!("The transaction changes both sides of a temporal join in \"{view}\", so it cannot spill."))
+                .with_hint("Use smaller transactions.")
+        };
+        let mut memory = session.account.charge();
+        for (table, changes) in &mut self.rows {
+            let Some(spilled) = self.spilled.remove(table) else { continue };
+            let mut parts = spilled.into_parts(1);
+            while let Some(part) = parts.try_next().await? {
+                let bytes: usize = part.inserts.iter().chain(&part.changes).map(|chunk| slice_bytes(chunk.batch())).sum();
+                memory.resize(memory.bytes() + bytes).map_err(explained)?;
+                changes.inserts.extend(part.inserts);
+                changes.changes.extend(part.changes);
+            }
+            changes.changes.sort_by_key(|chunk| chunk.weight(0));
+        }
+        Ok(Some(memory))
+    }
+
     /// Commits and waits as its level says. Returns the epoch of its rows. Once they are in an epoch, only the waiting can be cancelled.
     pub async fn commit(mut self, session: &Session, cancel: &CancelToken) -> Result<Option<Epoch>> {
         let mut jobs: BTreeSet<JobId> =
@@ -76,10 +118,15 @@ impl CommitRequest {
             }
             return Ok(None);
         }
+        let mut memory = None;
+        if !self.spilled.is_empty() || may_have_large_difference(&session.frontend, &self.catalog_changes) {
+            memory = cancel.race(Box::pin(self.order_for_lookups(session))).await?;
+        }
         self.rows
             .iter_mut()
             .for_each(|(_, changes)| changes.is_asynchronous = self.level == CommitLevel::Visible && self.spilled.is_empty());
-        let mut submission = CommitSubmission { frontend: &session.frontend, request: self, jobs: &jobs, gate: None };
+        let mut submission =
+            CommitSubmission { frontend: &session.frontend, request: self, jobs: &jobs, gate: None, is_indivisible: memory.is_some() };
         let committed = async {
             let receipt = with_retries(&mut submission, cancel).await?;
             if let Some(token) = submission.gate.filter(|_| !submission.request.spilled.is_empty()) {
@@ -109,6 +156,8 @@ struct CommitSubmission<'a> {
     jobs: &'a BTreeSet<JobId>,
     /// The token of the commit gate that may be open. It is aborted on drop.
     gate: Option<u64>,
+    /// It must pass in one epoch.
+    is_indivisible: bool,
 }
 
 impl Drop for CommitSubmission<'_> {
@@ -129,7 +178,8 @@ impl Retryable for CommitSubmission<'_> {
         if self.jobs.len() > 1 && !is_gated {
             cancel.race(coordinator.request(MetaRequest::Colocate { jobs: self.jobs.clone() })).await?;
         }
-        let spills = !request.spilled.is_empty() || may_have_large_difference(self.frontend, &request.catalog_changes);
+        let spills =
+            !request.spilled.is_empty() || !self.is_indivisible && may_have_large_difference(self.frontend, &request.catalog_changes);
         if (spills || !request.catalog_changes.is_empty()) && !is_gated {
             let token = *self.gate.get_or_insert_with(random::next_u64);
             let rewiring = if rewires(&request.catalog_changes) { request.catalog_changes.clone() } else { Vec::new() };
@@ -185,8 +235,6 @@ impl CommitSubmission<'_> {
 
     async fn write_parts(&mut self) -> Result<Option<Epoch>> {
         let CommitRequest { rows, spilled, .. } = &mut self.request;
-        // The smaller table is more often the one that a temporal join looks up.
-        rows.sort_by_key(|(table, _)| spilled.get(table).map(SpilledChanges::bytes));
         let mut epoch = None;
         for (table, DmlChanges { generation, watermark, .. }) in std::mem::take(rows) {
             let Some(changes) = spilled.remove(&table) else { continue };

@@ -60,11 +60,6 @@ impl SpilledRows {
         self.target.schema = schema;
     }
 
-    /// The stored size.
-    pub fn bytes(&self) -> u64 {
-        self.runs.0.iter().flat_map(|run| run.parts.iter()).map(|part| part.file.info.size_bytes).sum()
-    }
-
     /// Grows with every addition, also across clones.
     pub fn epoch(&self) -> Epoch {
         self.runs.0.last().map_or(Epoch::ZERO, |run| run.epoch)

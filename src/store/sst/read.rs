@@ -305,6 +305,15 @@ impl SstFile {
 
     /// A table's metadata, through the cache; `None` if the file has nothing of the table.
     pub(crate) async fn section(&self, table: TableId) -> Result<Option<Arc<SstSection>>> {
+        self.load_section(table, true).await
+    }
+
+    /// The same for a scan. That of a temporary file would only evict entries that are read again.
+    pub(crate) async fn scanned_section(&self, table: TableId) -> Result<Option<Arc<SstSection>>> {
+        self.load_section(table, self.spilled.is_none()).await
+    }
+
+    async fn load_section(&self, table: TableId, fills_cache: bool) -> Result<Option<Arc<SstSection>>> {
         let sections = self.footer().await?;
         let Ok(at) = sections.binary_search_by_key(&table, |entry| entry.table) else { return Ok(None) };
         let entry = &sections[at];
@@ -341,7 +350,9 @@ impl SstFile {
         let filter = full.ok_or_else(|| self.corrupt(format!("table {table} has no filter")))?;
         let last_prefixes = index.last_keys.iter().map(|key| key_prefix(key)).collect();
         let section = Arc::new(SstSection { table, schema, index, filter, prefix, last_prefixes });
-        self.context.cache.insert_section(key, &section);
+        if fills_cache {
+            self.context.cache.insert_section(key, &section);
+        }
         Ok(Some(section))
     }
 

@@ -24,6 +24,7 @@ use std::time::Duration;
 /// Attempts at a swap that fails for a passing reason.
 const ATTEMPTS: usize = 10;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether the statement should return before the backfill ends.
 pub(crate) fn is_requested(session: &Session, replace: &ReplaceRelations) -> bool {
@@ -32,6 +33,18 @@ pub(crate) fn is_requested(session: &Session, replace: &ReplaceRelations) -> boo
         && catalog.codec >= ONLINE_CHANGES
         && matches!(replace.successor, ReplacementDefinition::Statement(_))
         && catalog.relations.get(&replace.relations[0]).is_some_and(|old| old.kind == RelationKind::MaterializedView)
+}
+
+/// Refuses to drop relations, or columns of one, that a replacement in the background reads. Statements do not see it as a dependent.
+pub(crate) fn check_unread(session: &Session, relations: &[ObjectId]) -> Result<()> {
+    let catalog = session.frontend.catalog();
+    for (new, _) in catalog.pending_replacements().filter(|(new, of)| catalog.is_background(new.id) && !relations.contains(&of.old)) {
+        if let Some(input) = new.depends_on.iter().find(|id| relations.contains(id)).and_then(|id| catalog.relations.get(id)) {
+            let message = format!("job {} reads \"{}\" to replace \"{}\"", new.id, input.name, new.name);
+            return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint("Use WAIT or CANCEL JOBS first."));
+        }
+    }
+    Ok(())
 }
 
 impl DdlRun<'_> {
@@ -99,7 +112,16 @@ fn finish(frontend: Frontend, id: ObjectId) -> futures::future::BoxFuture<'stati
 
 async fn swap_in(frontend: &Frontend, new: &Relation, pending: PendingReplacement) -> Result<()> {
     let cancel = CancelToken::default();
-    catch_up::read_backlog(frontend, new.id, &cancel).await?;
+    let orphaned = async {
+        while frontend.catalog().relations.contains_key(&pending.old) {
+            clock::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = orphaned => return Err(Error::user(SqlState::UNDEFINED_TABLE, "the view was dropped or replaced meanwhile")),
+        result = catch_up::read_backlog(frontend, new.id, &cancel) => result?,
+    }
     // The statement's privileges were checked when it began, and dependents are bound with those of their owners.
     let settings = [("default_transaction_read_only", false), ("allow_state_loss", pending.allows_loss)];
     let mut session = frontend.open(SessionOptions {

@@ -19,7 +19,7 @@ use eddyline_store::ScanOptions;
 use eddyline_store::difference::TableDifference;
 use eddyline_types::{Error, JobId, ObjectId, Result, SqlState};
 use futures::TryStreamExt;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -146,7 +146,7 @@ pub(super) async fn check_differences(
     session: &Session,
     pairs: &[(ObjectId, ObjectId)],
     reader: ObjectId,
-    differences: Vec<InputDifference>,
+    differences: &[InputDifference],
     cancel: &CancelToken,
 ) -> Result<std::result::Result<(), RewireObstacle>> {
     for difference in differences.iter().filter(|difference| difference.accepted != AcceptedChanges::All) {
@@ -173,6 +173,36 @@ pub(super) async fn check_differences(
         }
     }
     Ok(Ok(()))
+}
+
+/// The views whose temporal joins would look rows up again, because a reader's differences update them.
+pub(super) async fn repeated_lookups(
+    session: &Session,
+    reader: ObjectId,
+    differences: &[InputDifference],
+    cancel: &CancelToken,
+) -> Result<BTreeSet<ObjectId>> {
+    let catalog = session.catalog();
+    let reached = catalog.with_dependents([reader]);
+    let mut views = BTreeSet::new();
+    for difference in differences {
+        let mut lookups = catalog.temporal_lookups(&reached);
+        lookups.retain(|of| of.fragments.contains(&difference.fragment) || of.inputs.iter().any(|input| reached.contains(input)));
+        if lookups.is_empty() {
+            continue;
+        }
+        commit::flush(session, cancel).await?;
+        let mut changes = TableDifference::of_committed(&session.frontend.serving().store().snapshot(), &difference.sides)?.changes();
+        let mut signs = BTreeSet::new();
+        while let Some(chunk) = cancel.race(changes.try_next()).await? {
+            signs.extend((0..chunk.num_rows()).map(|row| chunk.weight(row) > 0));
+            if signs.len() == 2 {
+                views.extend(lookups.iter().map(|lookup| lookup.view));
+                break;
+            }
+        }
+    }
+    Ok(views)
 }
 
 /// Whether some rows would be retracted and inserted only because their hidden keys differ.

@@ -59,7 +59,8 @@ impl ObjectEffect {
     pub fn notice(&self) -> Option<Notice> {
         let object = format!("{} \"{}\"", self.kind.name(), self.name);
         if !self.lost.is_empty() {
-            return Some(Notice::warning("01000", format!("{object} starts anew, without {}", self.lost.join(" and "))));
+            let verb = if self.action == ObjectAction::Keep { "loses" } else { "starts anew, without" };
+            return Some(Notice::warning("01000", format!("{object} {verb} {}", self.lost.join(" and "))));
         }
         let is_noteworthy = self.action == ObjectAction::Rebuild && self.kind == RelationKind::MaterializedView;
         is_noteworthy.then(|| Notice::notice(format!("{object} is rebuilt, because {}", self.reason)))
@@ -75,12 +76,18 @@ pub(crate) struct Redefinition {
 
 /// Refuses the loss of state in relations that the statement does not name.
 fn check_losses(effects: &[ObjectEffect]) -> Result<()> {
-    let losers = || effects.iter().filter(|effect| effect.action == ObjectAction::Rebuild && !effect.lost.is_empty());
+    // A subscription's cursors fail, so nobody reads wrong rows.
+    let is_silent =
+        |of: &ObjectEffect| of.action == ObjectAction::Rebuild || of.action == ObjectAction::Keep && of.kind != RelationKind::Subscription;
+    let losers = || effects.iter().filter(|effect| is_silent(effect) && !effect.lost.is_empty());
     let names: Vec<String> = losers().map(|effect| format!("{} {}", effect.kind.name(), effect.name)).collect();
     if names.is_empty() {
         return Ok(());
     }
-    let line = |of: &ObjectEffect| format!("{} must be rebuilt because {}, and would lose {}.", of.name, of.reason, of.lost.join(" and "));
+    let line = |of: &ObjectEffect| match of.action {
+        ObjectAction::Keep => format!("{} would lose {}.", of.name, of.lost.join(" and ")),
+        _ => format!("{} must be rebuilt because {}, and would lose {}.", of.name, of.reason, of.lost.join(" and ")),
+    };
     Err(Error::user(SqlState::DEPENDENT_OBJECTS, format!("the change would lose state of {}", names.join(", ")))
         .with_detail(losers().map(line).collect::<Vec<_>>().join("\n"))
         .with_hint("Keep what they read unchanged, or SET allow_state_loss = on."))
@@ -137,6 +144,7 @@ impl DdlRun<'_> {
         let mut effects = Vec::new();
         let mut pairs = Vec::new();
         let mut rewired = Vec::new();
+        let mut repeating = Vec::new();
         self.relation(replace.relations[0])?;
         // An earlier step may have dropped some.
         for old in replace.relations.iter().filter_map(|id| before.relations.get(id)) {
@@ -154,11 +162,18 @@ impl DdlRun<'_> {
                 };
                 if let (Ok(plan), false) = (&kept, is_dry_run) {
                     let differences = catalogs.differences(plan);
-                    kept = catch_up::check_differences(self.session, &pairs, old.id, differences, self.cancel).await?.and(kept);
+                    kept = catch_up::check_differences(self.session, &pairs, old.id, &differences, self.cancel).await?.and(kept);
+                    if kept.is_ok() {
+                        repeating.extend(catch_up::repeated_lookups(self.session, old.id, &differences, self.cancel).await?);
+                    }
                 }
                 match kept {
                     Ok(kept) => {
-                        effects.push(ObjectEffect { lost: catalogs.lost_changes(old), ..ObjectEffect::new(ObjectAction::Keep, old) });
+                        let mut lost = catalogs.lost_changes(old);
+                        lost.extend(
+                            repeating.contains(&old.id).then(|| "the results of its temporal join for rows that change".to_owned()),
+                        );
+                        effects.push(ObjectEffect { lost, ..ObjectEffect::new(ObjectAction::Keep, old) });
                         rewired.extend(catalogs.add_kept(kept));
                         continue;
                     }
@@ -177,6 +192,9 @@ impl DdlRun<'_> {
             let id = self.build_successor(&catalogs, old, definition).await?;
             catalogs.add_successor(&self.session.view.stored(), old, id)?;
             pairs.push((old.id, id));
+        }
+        if !is_dry_run {
+            self.check_allowed(&effects)?;
         }
         rewired
             .into_iter()
