@@ -2,23 +2,28 @@
 //!
 //! Operators hold what was read until a checkpoint lets them evict it. So the budget counts the bytes read since each shard's last one.
 
+use eddyline_env::clock;
 use eddyline_operators::ScanCredit;
 use eddyline_protocol::backfill::{BackfillStats, COMPLETE};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 /// Unused rows of a rate limit expire after this long.
 const MAX_BURST_SECONDS: f64 = 1.0;
+/// A waiting reader gets no barriers, so it polls for a new rate limit.
+const RATE_POLL_SECONDS: f64 = 0.1;
 
 /// The memory budget of a node's backfills.
 pub struct BackfillBudget {
     limit: u64,
     used: AtomicU64,
+    scans: AtomicU64,
 }
 
 impl BackfillBudget {
     pub fn new(limit: u64) -> Arc<Self> {
-        Arc::new(BackfillBudget { limit, used: AtomicU64::new(0) })
+        Arc::new(BackfillBudget { limit, used: AtomicU64::new(0), scans: AtomicU64::new(0) })
     }
 }
 
@@ -39,6 +44,7 @@ pub struct BackfillThrottle {
 impl BackfillThrottle {
     pub fn new(budget: Arc<BackfillBudget>, job: &str) -> Self {
         let rows_read = metrics::counter!("eddyline_backfill_rows_total", "job" => job.to_owned());
+        budget.scans.fetch_add(1, Ordering::Relaxed);
         BackfillThrottle { budget, held: 0, tokens: None, refilled_nanos: None, baseline: None, has_requested_checkpoint: false, rows_read }
     }
 
@@ -61,7 +67,8 @@ impl BackfillThrottle {
         self.tokens = self.tokens.map(|tokens| tokens - rows as f64);
         self.held += bytes;
         let used = self.budget.used.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        // Every scan gets a page per checkpoint.
+        // Every scan gets a page per checkpoint, so the pages of all must fit.
+        scan.page_bytes = Some(self.budget.limit / self.budget.scans.load(Ordering::Relaxed) / 2);
         let is_full = self.held > 0 && used + buffered / 2 > self.budget.limit;
         scan.allowed_rows = if is_full { Some(0) } else { self.tokens.map(|tokens| tokens as u64) };
         is_full && !std::mem::replace(&mut self.has_requested_checkpoint, true)
@@ -77,6 +84,36 @@ impl BackfillThrottle {
 impl Drop for BackfillThrottle {
     fn drop(&mut self) {
         self.checkpoint();
+        self.budget.scans.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Paces a source reader until it has caught up.
+pub struct BacklogThrottle {
+    /// Rows per second.
+    rate: Box<dyn Fn() -> Option<f64> + Send + Sync>,
+    /// The size and time of the last batch.
+    last: (usize, clock::Instant),
+}
+
+impl BacklogThrottle {
+    pub fn new(rate: impl Fn() -> Option<f64> + Send + Sync + 'static) -> Self {
+        BacklogThrottle { rate: Box::new(rate), last: (0, clock::now()) }
+    }
+
+    pub fn charge(&mut self, rows: usize) {
+        self.last = (rows, clock::now());
+    }
+
+    /// Waits until the next batch may be read.
+    pub async fn admit(&self) {
+        while let Some(rate) = (self.rate)() {
+            let seconds = if rate > 0.0 { self.last.0 as f64 / rate - self.last.1.elapsed().as_secs_f64() } else { RATE_POLL_SECONDS };
+            if seconds <= 0.0 {
+                return;
+            }
+            clock::sleep(Duration::from_secs_f64(seconds.clamp(0.001, RATE_POLL_SECONDS))).await;
+        }
     }
 }
 

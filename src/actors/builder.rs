@@ -326,6 +326,7 @@ impl ShardRegistry {
         let (started, entered, woke) = (false, 0, false);
         let memory = self.memory.share();
         let task = ShardTask {
+            is_state_written: false,
             throttle: (identity.is_backfill && job.status == JobStatus::Creating)
                 .then(|| BackfillThrottle::new(self.backfill_budget.clone(), &job.id.to_string())),
             difference: ShardDifference::of(build, fragment, vnode::range_of_shard(shard.index, count)),

@@ -3,6 +3,7 @@
 //! A source's reader runs on the shared runtime a few batches ahead of the shard; its offsets are state, written at checkpoints in the
 //! epoch of the rows that they stand for.
 
+use crate::backfill_throttle::BacklogThrottle;
 use crate::dml::DmlQueue;
 use crate::error_log::sorted_write;
 use crate::state::WriteAdmission;
@@ -206,6 +207,7 @@ pub struct SourceInput {
     pub paused: bool,
     /// No rows until then.
     resumes_at: Option<clock::Instant>,
+    backlog: Option<BacklogThrottle>,
     /// Start of the wait for write admission; `None`: admitted.
     waiting_since: Option<clock::Instant>,
     /// Receives changed connector options.
@@ -239,6 +241,7 @@ impl SourceInput {
             changed,
             paused: false,
             resumes_at: None,
+            backlog: None,
             waiting_since: None,
             options,
             stale: false,
@@ -313,6 +316,9 @@ impl SourceInput {
         if self.paused {
             return std::future::pending().await;
         }
+        if let Some(backlog) = &self.backlog {
+            backlog.admit().await;
+        }
         if let Some(at) = self.resumes_at {
             clock::sleep_until(at).await;
             self.resumes_at = None;
@@ -335,6 +341,17 @@ impl SourceInput {
                 batch = self.feed.next(self.max_rows) => return batch,
             }
         }
+    }
+
+    /// Limits the rows per second until the reader has caught up.
+    pub fn throttle_backlog(&mut self, rate: impl Fn() -> Option<f64> + Send + Sync + 'static) {
+        self.backlog = eddyline_connect::has_backlog(&self.opening.spec).then(|| BacklogThrottle::new(rate));
+    }
+
+    /// Counts a batch against that limit.
+    pub fn charge_backlog(&mut self, rows: usize, is_caught_up: bool) {
+        self.backlog.take_if(|_| is_caught_up);
+        self.backlog.iter_mut().for_each(|backlog| backlog.charge(rows));
     }
 
     /// Takes no rows before a time in Unix milliseconds. Returns whether that is in the future.

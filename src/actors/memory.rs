@@ -8,9 +8,14 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::Notify;
 
 /// Fraction of the limit to evict down to. Eviction rewrites the retained state, so it should not run at every checkpoint.
 const EVICTION_TARGET: f64 = 0.75;
+const IDLE_AFTER: Duration = Duration::from_millis(200);
+/// Less is not worth waking a shard for.
+const MIN_IDLE_BYTES: u64 = 64 << 10;
 
 /// State memory accounting for all shards of a node.
 pub struct StateMemory {
@@ -18,6 +23,8 @@ pub struct StateMemory {
     held: AtomicU64,
     /// The process's memory limit while it is exceeded, otherwise 0.
     exceeded: AtomicU64,
+    /// Wakes idle shards while the limit is exceeded.
+    pressure: Notify,
     /// By job.
     expansions: Mutex<BTreeMap<String, Weak<JobExpansion>>>,
 }
@@ -35,6 +42,7 @@ impl StateMemory {
             limit: AtomicU64::new(limit),
             held: AtomicU64::new(0),
             exceeded: AtomicU64::new(0),
+            pressure: Notify::new(),
             expansions: Mutex::default(),
         })
     }
@@ -44,9 +52,12 @@ impl StateMemory {
         self.limit.load(Ordering::Relaxed)
     }
 
-    /// Takes effect at each shard's next checkpoint.
+    /// Takes effect at each shard's next checkpoint, and at once in idle shards.
     pub fn set_limit(&self, bytes: u64) {
         self.limit.store(bytes, Ordering::Relaxed);
+        if self.held() > bytes {
+            self.pressure.notify_waiters();
+        }
     }
 
     /// Records the memory limit that the process exceeds or is about to exceed, if any.
@@ -82,6 +93,15 @@ impl StateMemory {
 }
 
 impl ShardMemory {
+    /// Waits until an idle shard should evict. It gets no checkpoints, so its state would otherwise crowd out that of busy ones.
+    pub async fn idle_eviction(&self) {
+        if self.held < MIN_IDLE_BYTES {
+            return std::future::pending().await;
+        }
+        eddyline_env::clock::sleep(IDLE_AFTER).await;
+        self.all.pressure.notified().await;
+    }
+
     /// Records the shard's usage. Returns the fraction to retain; `None`: no eviction is needed.
     pub fn report(&mut self, bytes: u64) -> Option<f64> {
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.held, bytes));

@@ -250,6 +250,16 @@ impl ShardRegistry {
         current.or_else(|| self.entries().jobs.get(&job).map(|entry| entry.job.options)).unwrap_or_default()
     }
 
+    /// A job's `backfill_rate_limit`, while it is a pending replacement.
+    pub fn replacement_rate_limit(&self, job: JobId) -> Option<u64> {
+        let is_pending = |catalog: &eddyline_protocol::Catalog| {
+            // The build may have overtaken the catalog.
+            !catalog.jobs.contains_key(&job) || catalog.staged.get(&job.into()).is_some_and(|staging| staging.replaces.is_some())
+        };
+        let is_pending = is_pending(&self.config.catalog.borrow());
+        is_pending.then(|| self.options_of(job).backfill_rate_limit).flatten()
+    }
+
     /// Locks the entries.
     pub fn entries(&self) -> parking_lot::MutexGuard<'_, RegistryEntries> {
         self.registry.lock()

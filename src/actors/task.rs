@@ -77,6 +77,8 @@ pub struct ShardTask {
     pub activity: SourceActivity,
     pub metrics: JobMetrics,
     pub memory: ShardMemory,
+    /// Its state tables hold all that its operators do.
+    pub is_state_written: bool,
     /// Set until its backfill is complete.
     pub throttle: Option<BackfillThrottle>,
     pub difference: Option<Box<ShardDifference>>,
@@ -90,6 +92,7 @@ enum ShardEvent {
     Timer,
     Input(InputEvent),
     Background,
+    Evict,
     /// All senders were dropped.
     Closed,
 }
@@ -181,6 +184,7 @@ impl ShardTask {
                     return input_event.map(ShardEvent::Input).map_err(ShardFailure::of_shard(&self.identity.head));
                 }
                 () = sleep_until_wall_clock(next_timer) => return Ok(ShardEvent::Timer),
+                () = self.memory.idle_eviction(), if self.is_state_written && !self.ctx.is_cancelled() => return Ok(ShardEvent::Evict),
             }
         }
     }
@@ -202,6 +206,8 @@ impl ShardTask {
         // passed that barrier. All shards of the job are registered by now.
         let edges = std::mem::take(&mut self.edges);
         self.connect(edges).map_err(ShardFailure::of_shard("Dispatch"))?;
+        self.is_state_written &=
+            !matches!(event, ShardEvent::Aligned(AlignedInput::Chunk { .. }) | ShardEvent::Input(_) | ShardEvent::Background);
         match event {
             ShardEvent::Aligned(AlignedInput::Chunk { port, chunk, permit }) => {
                 add(&self.ctx.stats.rows_in, chunk.num_rows() as u64);
@@ -216,6 +222,7 @@ impl ShardTask {
             }
             ShardEvent::Barrier(injected) => return self.barrier(injected, Vec::new()).await,
             ShardEvent::Aligned(AlignedInput::Barrier(injected, watermarks)) => return self.barrier(injected, watermarks).await,
+            ShardEvent::Evict => self.measure(true).or_else(|failure| self.isolate_failure(failure))?,
             ShardEvent::Timer => self.enter(0, true),
             ShardEvent::Relay(injected, jobs) => {
                 let mutation = injected.barrier.mutation.as_deref();
@@ -281,6 +288,7 @@ impl ShardTask {
                 if let ShardInput::Source(source) = &mut self.input {
                     source.advance(batch.offsets, batch.ends, batch.outage);
                     source.is_open = batch.is_open;
+                    source.charge_backlog(rows, batch.is_caught_up);
                     self.ctx.stats.backfill.lock().caught_up_readers |= u64::from(batch.is_caught_up);
                     if source.is_cdc() {
                         // These rows are few but large, so they must not be buffered.
@@ -357,6 +365,7 @@ impl ShardTask {
             // Meta takes a checkpoint after an epoch with rows.
             self.entered = self.entered.max(1);
         }
+        self.is_state_written = barrier.is_checkpoint() && self.difference.is_none();
         self.ctx.outputs.flush().await.map_err(ShardFailure::of_shard("Dispatch"))?;
         self.write(barrier).map_err(ShardFailure::of_shard("Store"))?;
         self.connect(self.attached(barrier.mutation.as_deref())).map_err(ShardFailure::of_shard("Dispatch"))?;
@@ -459,6 +468,9 @@ impl ShardTask {
                 source.next_epoch();
                 if first {
                     self.activity = SourceActivity::Awake(clock::monotonic_nanos());
+                    let registry = Arc::downgrade(&self.shard_registry);
+                    let ShardIdentity { job, shards, .. } = self.identity;
+                    source.throttle_backlog(move || Some(registry.upgrade()?.replacement_rate_limit(job)? as f64 / f64::from(shards)));
                     source.start().await?;
                 }
             }

@@ -23,6 +23,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
+/// For the size of the first page.
+const ASSUMED_ROW_BYTES: u64 = 1024;
+
 /// The state of the snapshot scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BackfillPhase {
@@ -52,6 +55,8 @@ pub struct BackfillOperator {
     progress_schema: SchemaRef,
     vnodes: Range<VNode>,
     page_rows: usize,
+    /// The mean of the last page.
+    row_bytes: u64,
     phase: BackfillPhase,
     position: Option<Vec<u8>>,
     /// The epoch's changes, until its barrier.
@@ -98,6 +103,7 @@ impl BackfillOperator {
             schema: spec.schema,
             vnodes: spec.vnodes,
             page_rows: spec.page_rows.max(1),
+            row_bytes: ASSUMED_ROW_BYTES,
             phase: BackfillPhase::Start,
             position: None,
             held: Vec::new(),
@@ -232,12 +238,13 @@ impl Operator for BackfillOperator {
             BackfillPhase::Reading if self.may_read && cx.scan.allowed_rows != Some(0) => {
                 self.may_read = false;
                 self.phase = BackfillPhase::AwaitingPage;
+                let fitting = cx.scan.page_bytes.map(|bytes| bytes / self.row_bytes + 1);
                 let request = StateRequest::Backfill {
                     table: self.upstream.desc.id,
                     progress: self.progress,
                     columns: self.stored_columns(),
                     position: self.position.clone(),
-                    limit: cx.scan.allowed_rows.map_or(self.page_rows, |rows| self.page_rows.min(rows as usize)),
+                    limit: cx.scan.allowed_rows.into_iter().chain(fitting).fold(self.page_rows as u64, u64::min) as usize,
                 };
                 Ok(OperatorStep::Need(vec![request]))
             }
@@ -268,7 +275,9 @@ impl Operator for BackfillOperator {
             let count = rows.rows.num_rows() as u64;
             cx.scan.allowed_rows = cx.scan.allowed_rows.map(|allowed| allowed.saturating_sub(count));
             cx.scan.rows += count;
-            cx.scan.bytes += eddyline_types::chunk::slice_bytes(&rows.rows) as u64;
+            let bytes = eddyline_types::chunk::slice_bytes(&rows.rows) as u64;
+            cx.scan.bytes += bytes;
+            self.row_bytes = bytes / count.max(1) + 1;
             self.take_page(rows)?;
         }
         // Keys begin with their vnode, and vnodes are about equally large.

@@ -115,6 +115,8 @@ pub struct OpContext {
 pub struct ScanCredit {
     /// `None`: any number.
     pub allowed_rows: Option<u64>,
+    /// About the largest page.
+    pub page_bytes: Option<u64>,
     /// Since the task last reset them.
     pub rows: u64,
     pub bytes: u64,

@@ -4,6 +4,7 @@
 //! applied the same log are equal byte by byte. Every refusal leaves the state as it was.
 
 use crate::command::{ChangeOutcome, ChangeRejection, EpochCommit, MetaChange, MetaCommand, NewRelation, RejectionCode};
+use eddyline_protocol::backfill::FailedJob;
 use eddyline_protocol::node::{NodeInfo, NodeRole};
 use eddyline_protocol::persistent::PersistentMap;
 use eddyline_protocol::plan::NextIds;
@@ -11,7 +12,7 @@ use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{
     Catalog, Frontier, Frontiers, Job, JobStatus, Relation, StoreVersion, VersionDelta, catalog::DEFAULT_SCHEMA, codec,
 };
-use eddyline_types::{Epoch, JobId, NodeId, ObjectId, Result, TableId};
+use eddyline_types::{Epoch, Error, JobId, NodeId, ObjectId, Result, SqlState, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -326,6 +327,7 @@ impl MetaState {
 
     /// Also drops staged relations that depend on them, whose transactions will fail.
     pub(crate) fn drop_relations(&mut self, ids: &[ObjectId]) -> Result<ChangeOutcome, ChangeRejection> {
+        let named = ids;
         let mut ids: BTreeSet<ObjectId> = ids.iter().copied().collect();
         let mut open = Vec::from_iter(ids.iter().copied());
         while let Some(id) = open.pop() {
@@ -345,6 +347,12 @@ impl MetaState {
         let owned: Vec<ObjectId> = self.catalog.relations.values().filter(is_owned).map(|r| r.id).collect();
         ids.extend(owned);
         let catalog = self.change_catalog();
+        let error = Error::user(SqlState::UNDEFINED_OBJECT, "an object that it reads was dropped or replaced");
+        let orphans = catalog.pending_replacements().filter(|(new, pending)| {
+            catalog.is_background(new.id) && ids.contains(&new.id) && !named.contains(&new.id) && !ids.contains(&pending.old)
+        });
+        let failures: Vec<_> = orphans.map(|(new, _)| (new.id, Arc::new(FailedJob::new(new, &error)))).collect();
+        catalog.failed_jobs.extend(failures);
         catalog.staged.retain(|id, _| !ids.contains(id));
         catalog.followed.retain(|relation, _| !ids.contains(relation));
         catalog.incomplete.retain(|source| !ids.contains(source));

@@ -23,6 +23,8 @@ CREATE FUNCTION shout(t text) RETURNS text LANGUAGE sql AS $$ SELECT upper(t) $$
 CREATE MATERIALIZED VIEW public.names (k) AS SELECT id, shout(name) AS loud, boss FROM people -- all of them
 ;
 CREATE VIEW everyone AS SELECT * FROM people; CREATE INDEX ON people (lower(name)) WHERE id > 0; CREATE SUBSCRIPTION changes FROM names WITH (retention = '1 hour');
+CREATE VIEW whole AS TABLE people; CREATE VIEW ids AS SELECT "Raw".people.id FROM "Raw".people;
+CREATE MATERIALIZED VIEW costs AS SELECT c FROM people, unnest(cost) c WITH NO DATA;
 CREATE TABLE copy (k int PRIMARY KEY, loud text); CREATE SINK fill INTO copy AS SELECT k, loud FROM names; CREATE SINK void FROM names WITH (connector = 'blackhole');
 CREATE SOURCE numbers (n int) WITH (connector = 'datagen') FORMAT PLAIN ENCODE JSON; ALTER SOURCE numbers SET (source_rate_limit = 5);
 ALTER TABLE people RENAME boss TO chief; ALTER TABLE people ADD "select" date; ALTER TABLE people RENAME TO staff;

@@ -5,6 +5,8 @@ import re
 
 import pytest
 
+from harness import Server
+
 pytestmark = pytest.mark.cluster_sample
 
 ROWS = 30_000
@@ -67,3 +69,31 @@ def test_views_share_a_topic_and_a_replacement_catches_up(server, broker):
     assert counter(server, "eddyline_kafka_fetched_rows_total") - before == len(messages)
     server.run("CREATE OR REPLACE MATERIALIZED VIEW v0 AS SELECT count(*), max(n) FROM s")
     assert server.rows("SELECT * FROM v0") == [("30000", "9999")]
+    server.run(SLOWLY % 0, "CREATE OR REPLACE MATERIALIZED VIEW v0 AS SELECT count(*), min(n) FROM s", "SET statement_timeout = '1s'")
+    assert server.refusal("WAIT")[0] == "57014"
+    server.run("RESET statement_timeout", "ALTER MATERIALIZED VIEW v0 SET backfill_rate_limit = 100000", "WAIT")
+    assert server.rows("SELECT * FROM v0") == [("30000", "0")]
+
+
+def test_other_changes_do_not_undermine_a_pending_replacement(server):
+    function = "CREATE OR REPLACE FUNCTION f(n int) RETURNS int LANGUAGE sql AS 'SELECT n + %d'"
+    view = "CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT %s"
+    server.run(TABLE, "ALTER TABLE t ADD u int", function % 0, view % 1)
+    for change in [function % 1, view % 2, "DROP MATERIALIZED VIEW v"]:
+        server.run(SLOWLY % 0, view % "f(u) FROM t", "RESET ALL")
+        for drop in ["ALTER TABLE t DROP u", "DROP TABLE t", "DROP FUNCTION f"]:
+            assert server.refusal(drop)[0] == "2BP01"
+        server.run(change)
+        assert "dropped or replaced" in server.refusal("WAIT")[1]
+    server.expect("SELECT name FROM eddy_catalog.jobs", [("t",)])
+
+
+@pytest.mark.parametrize("in_background", ["on", "off"])
+def test_twelve_backfills_stay_within_the_memory_limit(tmp_path, in_background):
+    server = Server(tmp_path, EDDYLINE_MEMORY_LIMIT="512MiB")
+    server.run("CREATE TABLE t AS SELECT repeat(md5(n::text), 8) AS x FROM generate_series(1, 100000) n")
+    server.run(f"SET background_ddl = {in_background}")
+    server.run(*(f"CREATE MATERIALIZED VIEW v{n} AS SELECT x, count(*) FROM t GROUP BY x" for n in range(12)), "WAIT")
+    assert server.resident_peak() < 512 << 20
+    server.run("INSERT INTO t SELECT * FROM t LIMIT 100; FLUSH")
+    assert server.rows("SELECT count(*) FROM v0 WHERE count = 2") == [("100",)]

@@ -260,3 +260,33 @@ def test_rows_that_a_transaction_inserts_before_a_rewrite_can_be_changed(server)
     server.run("CREATE TABLE t (v int)", "BEGIN; INSERT INTO t VALUES (1), (2); ALTER TABLE t ALTER v TYPE bigint; COMMIT")
     server.run("BEGIN; DELETE FROM t WHERE v = 1; UPDATE t SET v = 3; COMMIT")
     assert server.rows("SELECT * FROM t") == [("3",)]
+
+
+def test_temporal_joins_see_the_whole_commit(tmp_path):
+    # A join holds back 2 MiB, which the padded rows exceed.
+    server = Server(tmp_path, EDDYLINE_FAILPOINTS="store.spill_early=error", EDDYLINE_MEMORY_LIMIT="128MiB")
+    joined = "CREATE MATERIALIZED VIEW {} AS SELECT l.pad, r.v FROM {} l JOIN {} FOR SYSTEM_TIME AS OF proctime() r ON r.id = l.v"
+    load = f"INSERT INTO {{}} SELECT n, {ROWS + 1} - n, repeat('x', {{}}) FROM {SERIES}"
+    server.run(*(f"CREATE TABLE {name} (id int PRIMARY KEY, v int, pad text)" for name in ["orders", "prices", "tree"]))
+    server.run("CREATE MATERIALIZED VIEW total AS SELECT sum(v) AS pad, min(id) AS v FROM orders")
+    server.run(*(joined.format(*names.split()) for names in ["sold orders prices", "parents tree tree", "once total prices"]))
+    server.run("BEGIN", load.format("orders", 1200), load.format("prices", 1300), "COMMIT", load.format("tree", 1200))
+    assert server.rows("SELECT count(*) FROM sold UNION SELECT count(*) FROM parents") == [(str(ROWS),)]
+    server.run("UPDATE prices SET v = 0", "UPDATE orders SET v = id")
+    assert server.rows("SELECT v FROM once") == [(str(ROWS),)]
+    server.run("BEGIN; UPDATE prices SET v = -1; INSERT INTO orders VALUES (-1, 7, 'new'); COMMIT")
+    assert server.rows("SELECT v FROM sold WHERE pad = 'new'") == [("-1",)]
+    assert server.refusal(load.format("tree", 5000))[0] == "53200"
+
+
+def test_rows_without_a_key_keep_their_order(server):
+    server.run("CREATE TABLE quotes (id serial, at int, n int); CREATE TABLE trades AS SELECT 1 AS at")
+    server.run(f"INSERT INTO quotes (at, n) SELECT 0, n FROM {SERIES}")
+    assert server.rows("SELECT id, n FROM trades t ASOF JOIN quotes q ON t.at >= q.at") == [(str(ROWS), str(ROWS))]
+
+
+def test_an_insert_sorts_more_rows_than_fit_in_memory(tmp_path):
+    server = Server(tmp_path, EDDYLINE_MEMORY_LIMIT="256MiB")
+    server.run("CREATE TABLE t (id serial, n int, pad text)")
+    server.run("INSERT INTO t (n, pad) SELECT n, repeat('x', 500) FROM generate_series(1, 200000) n ORDER BY n DESC")
+    assert server.rows("SELECT count(*) FROM t WHERE id + n = 200001") == [("200000",)]

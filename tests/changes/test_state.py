@@ -250,3 +250,21 @@ def test_a_dropped_index_goes_when_its_join_is_replaced(server, then):
     assert column(server, retired) == ["1"]
     server.run("CREATE OR REPLACE MATERIALIZED VIEW joined AS SELECT id FROM items", then)
     server.expect(retired, [("0",)])
+
+
+@pytest.mark.parametrize("reads", ["notes", "copied"])
+def test_a_difference_does_not_reprice_a_temporal_join(server, reads):
+    notes = "CREATE OR REPLACE MATERIALIZED VIEW notes AS SELECT id, %s AS note FROM orders WHERE id < %d"
+    server.run(
+        "CREATE TABLE prices (id int PRIMARY KEY, price int); INSERT INTO prices VALUES (1, 10), (2, 20), (3, 30)",
+        "CREATE TABLE orders (id int PRIMARY KEY, note text); INSERT INTO orders VALUES (1, 'a'), (2, 'B'), (3, 'c')",
+        notes % ("note", 4),
+        "CREATE MATERIALIZED VIEW copied AS SELECT * FROM notes",
+        f"CREATE MATERIALIZED VIEW sold AS SELECT note, price FROM {reads} JOIN prices FOR SYSTEM_TIME AS OF proctime() USING (id)",
+        "UPDATE prices SET price = 99",
+        notes % ("note", 3),
+    )
+    assert server.refusal(notes % ("upper(note)", 3))[0] == "2BP01"
+    assert column(server, "SELECT price FROM sold") == ["10", "20"]
+    server.run("SET allow_state_loss = on", notes % ("upper(note)", 3))
+    assert column(server, "SELECT price FROM sold") == ["20", "99"]

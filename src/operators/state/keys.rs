@@ -39,6 +39,9 @@ pub struct KeyTable {
     scratch: LookupBuffers,
 }
 
+/// The capacity for keys that survives [`KeyTable::clear`].
+const KEPT_ARENA_BYTES: usize = 256 << 10;
+
 #[derive(Default)]
 struct LookupBuffers {
     keys: Vec<u64>,
@@ -406,6 +409,7 @@ impl KeyTable {
             KeyStorage::Integer { null_slot, .. } => *null_slot = None,
             KeyStorage::Bytes { arena, garbage, .. } => {
                 arena.clear();
+                arena.shrink_to(KEPT_ARENA_BYTES);
                 *garbage = 0;
             }
         }

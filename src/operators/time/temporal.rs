@@ -45,6 +45,8 @@ pub struct TemporalJoin {
     schema: SchemaRef,
     input: Vec<Chunk>,
     epoch: i64,
+    /// Those of the last barrier.
+    watermarks: Vec<i64>,
     /// Each piece has only insertions or only retractions.
     pieces: VecDeque<Chunk>,
     /// The piece whose rows were asked for, the key prefix of each, and the answer so far.
@@ -84,6 +86,7 @@ impl TemporalJoin {
             schema: row_errors::nullable(output),
             input: Vec::new(),
             epoch: 0,
+            watermarks: Vec::new(),
             pieces: VecDeque::new(),
             requested: None,
             output: VecDeque::new(),
@@ -225,8 +228,9 @@ impl Operator for TemporalJoin {
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         self.epoch = barrier.epoch.0 as i64;
-        // The rest of a large commit may change the table, or cancel these rows out. A watermark would make them late.
-        if barrier.kind == BarrierKind::Spill && cx.watermarks.is_empty() && self.holds_input()? {
+        // The rest of a large commit may change the table, or cancel these rows out. A higher watermark would make them late.
+        let before = std::mem::replace(&mut self.watermarks, cx.watermarks.iter().map(|watermark| watermark.low).collect());
+        if barrier.kind == BarrierKind::Spill && before == self.watermarks && self.holds_input()? {
             return Ok(());
         }
         let input = std::mem::take(&mut self.input);

@@ -67,7 +67,7 @@ impl GateState {
 }
 
 fn abandoned() -> Error {
-    Error::unavailable("a transaction with catalog changes did not finish its commit")
+    Error::unavailable("a transaction did not finish its commit")
 }
 
 impl BarrierCoordinator {

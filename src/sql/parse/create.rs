@@ -236,7 +236,11 @@ fn parse_emit(c: &mut TokenCursor<'_>) -> bool {
 
 /// A query up to EMIT or the end of the statement, and its text.
 fn parse_query(c: &mut TokenCursor<'_>) -> Result<(Box<ast::Query>, String)> {
-    if let Some(end) = emit_position(c.rest()) {
+    // After UNNEST, sqlparser takes WITH for the start of WITH OFFSET.
+    let data_clause = [&["with", "data"][..], &["with", "no", "data"]].into_iter().find_map(|words| {
+        c.rest().len().checked_sub(words.len()).filter(|at| c.rest()[*at..].iter().map(super::word).eq(words.iter().copied()))
+    });
+    if let Some(end) = emit_position(c.rest()).or(data_clause) {
         return query_of(c, end);
     }
     let start = c.byte();

@@ -253,6 +253,11 @@ impl DdlRun<'_> {
                 self.build(&self.bind_successor(catalogs, old, definition)?, pending).await?
             }
         };
+        let is_paused = |relation: &Relation| relation.spec.as_ref().is_some_and(eddyline_connect::is_paused);
+        if is_paused(old) && self.session.view.stored().relations.get(&id).is_some_and(|new| !is_paused(new)) {
+            let message = format!("{} \"{}\" resumes, because its new definition lacks paused = true", old.kind.name(), old.name);
+            self.notices.push(Notice::warning("01000", message));
+        }
         if self.session.view.is_dry_run() {
             return Ok(id);
         }

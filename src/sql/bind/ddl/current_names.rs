@@ -292,6 +292,20 @@ impl DefinitionPrinter<'_> {
         }
         if table.alias.is_none() && (is_wrapped || folded(table.own_name()) != relation.name) {
             edits.push((end..end, format!(" AS {}", table.own_name())));
+            // Neither `TABLE name` nor `schema.name.column` works with an alias.
+            let keyword = super::deploy::tokens(&self.text[..start]).pop().map(|(_, bytes)| bytes);
+            edits.extend(
+                keyword.filter(|at| self.text[at.clone()].eq_ignore_ascii_case("table")).map(|at| (at, "SELECT * FROM".to_owned())),
+            );
+            for reference in &names.references {
+                if let [.., schema, of, _] = reference.as_slice()
+                    && folded(schema) == relation.schema_name
+                    && folded(of) == folded(table.own_name())
+                    && !(start..end).contains(&positions.byte_of(of.span.start))
+                {
+                    edits.push((positions.byte_of(reference[0].span.start)..positions.byte_of(of.span.start), String::new()));
+                }
+            }
         }
         edits
     }

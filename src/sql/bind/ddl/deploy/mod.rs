@@ -24,7 +24,7 @@ fn literal(text: &str) -> String {
 }
 
 /// The tokens of a text with their bytes, without white space and comments. They end at a lexical error.
-fn tokens(text: &str) -> Vec<(Token, Range<usize>)> {
+pub(super) fn tokens(text: &str) -> Vec<(Token, Range<usize>)> {
     let positions = crate::parse::TextPositions::new(text);
     let mut all = Vec::new();
     let _ = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize_with_location_into_buf(&mut all);
