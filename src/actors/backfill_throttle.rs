@@ -16,14 +16,23 @@ const RATE_POLL_SECONDS: f64 = 0.1;
 
 /// The memory budget of a node's backfills.
 pub struct BackfillBudget {
-    limit: u64,
+    limit: AtomicU64,
     used: AtomicU64,
     scans: AtomicU64,
 }
 
 impl BackfillBudget {
     pub fn new(limit: u64) -> Arc<Self> {
-        Arc::new(BackfillBudget { limit, used: AtomicU64::new(0), scans: AtomicU64::new(0) })
+        Arc::new(BackfillBudget { limit: AtomicU64::new(limit), used: AtomicU64::new(0), scans: AtomicU64::new(0) })
+    }
+
+    pub fn set_limit(&self, bytes: u64) {
+        self.limit.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Whether any backfill has read rows since its last checkpoint.
+    pub fn is_in_use(&self) -> bool {
+        self.used.load(Ordering::Relaxed) > 0
     }
 }
 
@@ -67,9 +76,10 @@ impl BackfillThrottle {
         self.tokens = self.tokens.map(|tokens| tokens - rows as f64);
         self.held += bytes;
         let used = self.budget.used.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let limit = self.budget.limit.load(Ordering::Relaxed);
         // Every scan gets a page per checkpoint, so the pages of all must fit.
-        scan.page_bytes = Some(self.budget.limit / self.budget.scans.load(Ordering::Relaxed) / 2);
-        let is_full = self.held > 0 && used + buffered / 2 > self.budget.limit;
+        scan.page_bytes = Some(limit / self.budget.scans.load(Ordering::Relaxed) / 2);
+        let is_full = self.held > 0 && used + buffered / 2 > limit;
         scan.allowed_rows = if is_full { Some(0) } else { self.tokens.map(|tokens| tokens as u64) };
         is_full && !std::mem::replace(&mut self.has_requested_checkpoint, true)
     }

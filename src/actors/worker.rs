@@ -1,6 +1,7 @@
 //! The worker: the handle of a node's stream engine. Meta commands it as an `ShardExecutor`, statements enter it as a `DmlSink`.
 
 use crate::arbiters::ArbiterPool;
+use crate::backfill_throttle::BackfillBudget;
 use crate::builder::connector;
 use crate::credit::ChannelBudget;
 use crate::exchange::{NoPeers, PeerDirectory};
@@ -159,6 +160,11 @@ impl StreamWorker {
     /// Memory of all operators' state.
     pub fn state_memory(&self) -> &StateMemory {
         &self.shard_registry.memory
+    }
+
+    /// Memory of the rows that backfills have read.
+    pub fn backfill_budget(&self) -> &BackfillBudget {
+        &self.shard_registry.backfill_budget
     }
 
     /// All shards, for the system catalog.

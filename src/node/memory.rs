@@ -9,6 +9,10 @@ use std::time::Duration;
 
 /// Between two checkpoints, all backfills together read the memory limit divided by this. Operators hold several copies of a row.
 pub(super) const BACKFILL_SHARE: u64 = 32;
+/// The same near the limit.
+const SCARCE_BACKFILL_SHARE: u64 = 128;
+/// Backfills keep uploads and compactions busy, so they need further headroom: a sixth of the limit, up to this.
+const MAX_BACKFILL_HEADROOM: u64 = 256 << 20;
 
 /// Interval between budget adjustments.
 const TICK: Duration = Duration::from_millis(500);
@@ -27,6 +31,8 @@ pub(crate) fn state_share(limit: u64) -> u64 {
 /// Adjusts the budget until the future is dropped.
 pub(crate) async fn watch(worker: StreamWorker, store: Store, limit: u64) {
     metrics::gauge!("eddyline_memory_limit_bytes").set(limit as f64);
+    let backfills = worker.backfill_budget();
+    let headroom = MAX_BACKFILL_HEADROOM.min(limit / 6);
     let mut before = 0;
     loop {
         let state = worker.state_memory();
@@ -44,7 +50,7 @@ pub(crate) async fn watch(worker: StreamWorker, store: Store, limit: u64) {
             metrics::gauge!("eddyline_memory_bytes", "component" => part).set(bytes as f64);
         }
         // While the process grows, it is sampled often enough to act before the limit.
-        let samples = if resident.unwrap_or(0).abs_diff(before) > limit / 256 { BURST_SAMPLES } else { 1 };
+        let samples = if resident.unwrap_or(0).abs_diff(before) > limit / 256 || backfills.is_in_use() { BURST_SAMPLES } else { 1 };
         before = resident.unwrap_or(0);
         let mut last = before;
         for _ in 0..samples {
@@ -52,6 +58,10 @@ pub(crate) async fn watch(worker: StreamWorker, store: Store, limit: u64) {
             let now = resident_bytes().unwrap_or(0);
             let expected = now + now.saturating_sub(last) * u64::from(samples);
             state.set_exceeded(Some(limit).filter(|limit| expected > *limit));
+            backfills.set_limit(limit / if now + 3 * headroom > limit { SCARCE_BACKFILL_SHARE } else { BACKFILL_SHARE });
+            if backfills.is_in_use() {
+                state.set_limit(state.limit().min(next_share(limit, now + headroom, state.limit(), state.held())));
+            }
             last = now;
         }
     }

@@ -175,7 +175,12 @@ impl<'a> DdlRun<'a> {
             }
             CatalogChange::Comment { relation, .. } => *relation = self.relation(*relation)?.id,
             CatalogChange::SetParallelism { shards: shards @ 0, .. } => *shards = self.session.frontend.coordinator().parallelism(),
-            CatalogChange::AlterTable { relation, .. } => constraints::check_deferred(self.session, Some(relation.id), self.cancel).await?,
+            CatalogChange::AlterTable { relation, from, .. } => {
+                if relation.columns.iter().zip(from).any(|(new, old)| new.hidden && !old.hidden) {
+                    replace::background::check_unread(self.session, &[relation.id])?;
+                }
+                constraints::check_deferred(self.session, Some(relation.id), self.cancel).await?;
+            }
             CatalogChange::CreateDatabase { .. } => return database::change(self.session, change, "CREATE DATABASE", self.cancel).await,
             _ => {}
         }
@@ -183,6 +188,7 @@ impl<'a> DdlRun<'a> {
             return staging::record(self.session, change);
         }
         let frontend = &self.session.frontend;
+        staging::stamp_added_columns(&frontend.catalog(), std::slice::from_mut(&mut change));
         let changed = self.cancel.race(frontend.coordinator().change_catalog(change.clone().stored_for(self.session.database()))).await;
         if let CatalogChange::SetSequence { relation, .. } = change {
             frontend.sequence_cache().forget(relation);

@@ -42,10 +42,7 @@ fn expect(session: &Session, id: ObjectId, readers: bool) -> Result<()> {
 /// Adds a change to the transaction.
 pub(super) fn record(session: &Session, mut change: CatalogChange) -> Result<()> {
     match &mut change {
-        CatalogChange::AlterTable { relation, from, .. } => {
-            if relation.columns.iter().zip(from).any(|(new, old)| new.hidden && !old.hidden) {
-                super::replace::background::check_unread(session, &[relation.id])?;
-            }
+        CatalogChange::AlterTable { relation, .. } => {
             expect(session, relation.id, true)?;
             // Views that the transaction creates from here on know the columns as they are now.
             let next = session.frontend.catalog().relations.keys().next_back().map_or(1, |id| id.0 + 1);
