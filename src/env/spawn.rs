@@ -249,25 +249,27 @@ pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) ->
         return simulated(Box::pin(async move { work() }));
     }
     let shared = handle();
-    blocking_pool(&shared).spawn_blocking(move || {
+    static POOL: OnceLock<Runtime> = OnceLock::new();
+    blocking_pool(&POOL, &shared).spawn_blocking(move || {
         let _entered = shared.enter();
         work()
     })
 }
 
 /// The shared runtime's own pool would give each of its hundreds of threads a deep stack.
-fn blocking_pool(shared: &Handle) -> Handle {
-    static POOL: OnceLock<Runtime> = OnceLock::new();
+fn blocking_pool(pool: &OnceLock<Runtime>, shared: &Handle) -> Handle {
     // A test's paused clock waits only for blocking work of its own runtime.
     if shared.runtime_flavor() != RuntimeFlavor::MultiThread {
         return shared.clone();
     }
     let build =
         || Builder::new_current_thread().thread_name("blocking").thread_stack_size(8 << 20).build().expect("a runtime without threads");
-    POOL.get_or_init(build).handle().clone()
+    pool.get_or_init(build).handle().clone()
 }
 
-/// Runs a CPU-bound future on the blocking pool, so that the shared runtime stays free for I/O.
+/// Runs a CPU-bound future on a pool of its own, so that the shared runtime stays free for I/O.
+///
+/// A pool uses its idle threads in turn. Among the many that a burst of reads starts, this work would fill the allocator's cache in each.
 pub fn computing<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -277,7 +279,8 @@ where
     if simulation::is_on() {
         return simulated(Box::pin(future));
     }
-    blocking_pool(&handle).spawn_blocking(move || handle.block_on(future))
+    static POOL: OnceLock<Runtime> = OnceLock::new();
+    blocking_pool(&POOL, &handle).spawn_blocking(move || handle.block_on(future))
 }
 
 /// Runs a future that may block on its own thread. There is no runtime, so it cannot use timers or sockets.
