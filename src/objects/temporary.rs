@@ -45,10 +45,9 @@ impl TemporaryFile {
             return Ok(bytes);
         }
         let this = self.clone();
-        let read = spawn::blocking(move || {
-            let mut bytes = vec![0; (range.end - range.start) as usize];
-            this.file.read_exact_at(&mut bytes, range.start).map(|()| bytes.into())
-        });
+        // Allocated here, because each of the pool's many threads would keep an allocator cache.
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        let read = spawn::blocking(move || this.file.read_exact_at(&mut bytes, range.start).map(|()| bytes.into()));
         read.await.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(failed)
     }
 }

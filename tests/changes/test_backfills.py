@@ -76,16 +76,17 @@ def test_views_share_a_topic_and_a_replacement_catches_up(server, broker):
 
 
 def test_other_changes_do_not_undermine_a_pending_replacement(server):
-    function = "CREATE OR REPLACE FUNCTION f(n int) RETURNS int LANGUAGE sql AS 'SELECT n + %d'"
+    function = "CREATE OR REPLACE FUNCTION f(n int) RETURNS int LANGUAGE sql AS 'SELECT n'"
+    factor = "CREATE OR REPLACE MATERIALIZED VIEW factor AS SELECT %d AS n"
     view = "CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT %s"
-    server.run(TABLE, "ALTER TABLE t ADD u int", function % 0, view % 1)
-    for change in [function % 1, view % 2, "DROP MATERIALIZED VIEW v"]:
-        server.run(SLOWLY % 0, view % "f(u) FROM t", "RESET ALL")
-        for drop in ["ALTER TABLE t DROP u", "DROP TABLE t", "DROP FUNCTION f"]:
+    server.run(TABLE, "ALTER TABLE t ADD u int", function, factor % 0, view % 1)
+    for change in [factor % 1, view % 2, "DROP MATERIALIZED VIEW v"]:
+        server.run(SLOWLY % 0, view % "f(u) * n FROM t, factor", "RESET ALL")
+        for drop in ["ALTER TABLE t DROP u", "DROP TABLE t", "DROP FUNCTION f", function]:
             assert server.refusal(drop)[0] == "2BP01"
         server.run(change)
         assert "dropped or replaced" in server.refusal("WAIT")[1]
-    server.expect("SELECT name FROM eddy_catalog.jobs", [("t",)])
+    server.expect("SELECT name FROM eddy_catalog.jobs ORDER BY 1", [("factor",), ("t",)])
 
 
 @pytest.mark.parametrize("in_background", ["on", "off"])
