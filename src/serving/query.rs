@@ -168,16 +168,18 @@ fn is_deep(plan: &LogicalPlan) -> bool {
     walked.is_err() || weight > LIMIT
 }
 
+const SERIAL_BATCH_ROWS: usize = 512;
+const RELEASE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+
 /// After a sort has run out of memory: switches to one partition and small batches, unless that was tried.
 ///
 /// Each partition's merge of spilled runs takes all memory that it can get, which may leave none for the others.
 fn fall_back_to_serial_sort(state: &mut SessionState, first: Option<&datafusion::common::Result<RecordBatch>>) -> bool {
-    const BATCH_ROWS: usize = 512;
     let Some(Err(error)) = first else { return false };
     let DataFusionError::ResourcesExhausted(message) = error.find_root() else { return false };
-    let retries = message.lines().take(1).any(|line| line.contains("Sort")) && state.config().batch_size() > BATCH_ROWS;
+    let retries = message.lines().take(1).any(|line| line.contains("Sort")) && state.config().batch_size() > SERIAL_BATCH_ROWS;
     if retries {
-        *state.config_mut() = state.config().clone().with_target_partitions(1).with_batch_size(BATCH_ROWS);
+        *state.config_mut() = state.config().clone().with_target_partitions(1).with_batch_size(SERIAL_BATCH_ROWS);
     }
     retries
 }
@@ -202,6 +204,8 @@ pub async fn run(states: &PlannerStates, point: &ReadPoint, run: QueryRun<'_>) -
             Err(e) => return drop(planned.send(Err(from_datafusion(e)))),
         };
         let sizes = BatchSizes::default();
+        let pool = state.runtime_env().memory_pool.clone();
+        let reserved = pool.reserved();
         let attempt = async |state: &SessionState| {
             let physical = state.query_planner().create_physical_plan(&plan, state).await?;
             let physical = physical::finish(interruptible(physical, &cancel)?, &sizes)?;
@@ -221,6 +225,11 @@ pub async fn run(states: &PlannerStates, point: &ReadPoint, run: QueryRun<'_>) -
         let mut next = rows.next().await;
         while sizes.should_restart() || fall_back_to_serial_sort(&mut state, next.as_ref()) {
             drop(rows);
+            // The tasks of the failed attempt release their memory only when they next yield.
+            let deadline = eddyline_env::clock::now() + RELEASE_TIMEOUT;
+            while state.config().batch_size() == SERIAL_BATCH_ROWS && pool.reserved() > reserved && eddyline_env::clock::now() < deadline {
+                eddyline_env::clock::sleep(RELEASE_TIMEOUT / 200).await;
+            }
             rows = match attempt(&state).await {
                 Ok(rows) => rows,
                 Err(e) => return drop(sender.send(Err(from_datafusion(e))).await),
