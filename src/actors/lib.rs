@@ -38,7 +38,7 @@ pub use credit::ChannelBudget;
 pub use embedder::OpenEndpoint;
 pub use exchange::{EXCHANGE, PeerDirectory};
 pub use input::{OpenSource, SourceOpenParams};
-pub use sink_delivery::{ConfirmSink, OpenSink, SinkDetail, sink_log_end};
+pub use sink_delivery::{AlterSink, OpenSink, SinkDetail, SinkRequest, sink_log_end};
 pub use stats::{OperatorDetail, ShardDetail};
 pub use worker::{SourceDetail, StreamWorker, WorkerConfig};
 

@@ -14,7 +14,9 @@ use arrow::datatypes::{Int16Type, Int64Type};
 use eddyline_connect::{OnError, SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, with_hint};
 use eddyline_env::clock;
 use eddyline_operators::SinkLogProgress;
-use eddyline_protocol::codec::{added_in, since};
+use eddyline_protocol::cdc::AUTO_SCHEMA_CHANGE;
+use eddyline_protocol::codec::{ONLINE_CHANGES, added_in, since};
+use eddyline_protocol::fault::{RelationFault, TARGET_DIVERGED};
 use eddyline_protocol::plan::{SinkLog, SinkNode, change};
 use eddyline_protocol::watermark::UNKNOWN;
 use eddyline_protocol::{ConnectorSpec, ErrorRecord, FragmentGraph, OperatorKind, TableDesc};
@@ -47,8 +49,18 @@ const SKIP_HINT: &str = "ALTER SINK ... SET on_error = 'record' skips such rows 
 /// Opens writers; `eddyline_connect::open_sink` unless a test brings its own.
 pub type OpenSink = Arc<dyn Fn(SinkWriterParams) -> BoxFuture<'static, Result<Box<dyn SinkWriter>>> + Send + Sync>;
 
-/// Durably records that a restored sink's target is not ahead of the backup.
-pub type ConfirmSink = Arc<dyn Fn(ObjectId) -> BoxFuture<'static, Result<()>> + Send + Sync>;
+/// A change of the catalog that a sink's delivery needs.
+pub enum SinkRequest {
+    /// A restored sink's target is not ahead of the backup.
+    Confirm,
+    /// See [`RelationFault::Diverged`].
+    Diverged(String),
+    /// Replaces the sink by [`eddyline_protocol::Catalog::sink_with_new_columns`].
+    AddColumns,
+}
+
+/// Applies a [`SinkRequest`] durably.
+pub type AlterSink = Arc<dyn Fn(ObjectId, SinkRequest) -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
 /// Opens writers with the connectors of `eddyline_connect`.
 pub fn default_sink_opener() -> OpenSink {
@@ -179,7 +191,11 @@ impl SinkDelivery {
     }
 
     /// Delivers until it is dropped.
-    pub async fn run(mut self) {
+    pub async fn run(self) {
+        tokio::join!(follow_columns(self.shard_registry.clone(), self.relation, self.options.clone(), self.stats.clone()), self.retry());
+    }
+
+    async fn retry(mut self) {
         // Dashboards show the counter before the first failure.
         self.failures().increment(0);
         let mut wait = INITIAL_BACKOFF;
@@ -198,6 +214,12 @@ impl SinkDelivery {
                 }
                 Err(error) = self.deliver() => error,
             };
+            let config = self.shard_registry.config();
+            if error.sqlstate() == TARGET_DIVERGED && config.catalog.borrow().codec >= ONLINE_CHANGES {
+                while (config.alter_sink)(self.relation, SinkRequest::Diverged(with_hint(&error))).await.is_err() {
+                    clock::sleep(INITIAL_BACKOFF).await;
+                }
+            }
             self.note_failure(error);
             if get(&self.stats.delivered) > before {
                 wait = INITIAL_BACKOFF;
@@ -269,10 +291,12 @@ impl SinkDelivery {
         let end = target.next + count;
         while target.next < end {
             let batching = target.writer.batching();
-            let changes = self.read(target.next, SinkBatching { linger: Duration::ZERO, ..batching }).await?;
+            let changes = self
+                .read(target.next, SinkBatching { linger: Duration::ZERO, exact_end: batching.is_whole.then_some(end), ..batching })
+                .await?;
             let (mut given, wanted) = (0, changes.kinds.len().min((end - target.next) as usize));
             while given < wanted {
-                let part = changes.part(given, batching.rows.min(wanted - given));
+                let part = changes.part(given, if batching.is_whole { wanted } else { batching.rows.min(wanted - given) });
                 given += part.kinds.len();
                 self.send(target, part, rows).await?;
             }
@@ -302,6 +326,9 @@ impl SinkDelivery {
         };
         let config = self.shard_registry.config();
         let catalog = config.catalog.borrow().clone();
+        if let Some(RelationFault::Diverged(reason)) = catalog.faults.get(&self.relation) {
+            return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, reason));
+        }
         let opening = SinkWriterParams {
             timelines: catalog.timelines_of(self.relation),
             relation: self.relation,
@@ -319,10 +346,10 @@ impl SinkDelivery {
         if let Some(taken) = taken.filter(|taken| *taken > written) {
             let message = format!("the target has {taken} changes of this sink, which has written only {written}");
             let hint = "After a restore the target is ahead, and new changes would be skipped. Create the sink again.";
-            return Err(Error::user(SqlState("55000"), message).with_hint(hint));
+            return Err(Error::user(TARGET_DIVERGED, message).with_hint(hint));
         }
         if restored_end.is_some() {
-            (config.confirm_sink)(self.relation).await?;
+            (config.alter_sink)(self.relation, SinkRequest::Confirm).await?;
         }
         let next = taken.unwrap_or(first).max(first);
         delivered.store(next, Ordering::Relaxed);
@@ -478,6 +505,20 @@ impl SinkDelivery {
         let columns: Vec<usize> = (SinkLog::OWN_COLUMNS..all.num_columns()).collect();
         let rows = all.project(&columns)?.slice(0, whole);
         Ok(SinkChanges { kinds: kinds.slice(0, whole), rows, end: from + whole as i64 })
+    }
+}
+
+/// Replaces a sink with `auto.schema.change` when its relation gets a column.
+async fn follow_columns(registry: Arc<ShardRegistry>, sink: ObjectId, mut options: watch::Receiver<ConnectorSpec>, stats: Arc<SinkStats>) {
+    let mut catalog = registry.config().catalog.clone();
+    while options.wait_for(|spec| spec.options.contains_key(AUTO_SCHEMA_CHANGE)).await.is_ok()
+        && catalog.wait_for(|catalog| catalog.sink_with_new_columns(sink).is_some()).await.is_ok()
+    {
+        let began = clock::now();
+        if let Err(error) = (registry.config().alter_sink)(sink, SinkRequest::AddColumns).await {
+            stats.last_error.lock().get_or_insert(error.context("a new column is not delivered yet"));
+        }
+        clock::sleep((INITIAL_BACKOFF + began.elapsed()) * 4).await;
     }
 }
 

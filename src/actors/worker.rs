@@ -9,7 +9,7 @@ use crate::host::SingleThreadHost;
 use crate::input::{OpenSource, default_source_opener};
 use crate::memory::StateMemory;
 use crate::shard_registry::ShardRegistry;
-use crate::sink_delivery::{ConfirmSink, OpenSink, SinkDetail, default_sink_opener};
+use crate::sink_delivery::{AlterSink, OpenSink, SinkDetail, default_sink_opener};
 use crate::stats::{ShardDetail, add_to_job, get};
 use async_trait::async_trait;
 use eddyline_env::{simulation, spawn};
@@ -56,7 +56,7 @@ pub struct WorkerConfig {
     pub open_source: OpenSource,
     /// Opens the writers of sinks.
     pub open_sink: OpenSink,
-    pub confirm_sink: ConfirmSink,
+    pub alter_sink: AlterSink,
     /// Opens the endpoints that give embeddings.
     pub open_endpoint: crate::OpenEndpoint,
 }
@@ -79,7 +79,7 @@ impl Default for WorkerConfig {
             uploads_in_flight: 4,
             open_source: default_source_opener(),
             open_sink: default_sink_opener(),
-            confirm_sink: Arc::new(|_| Box::pin(async { Ok(()) })),
+            alter_sink: Arc::new(|_, _| Box::pin(async { Ok(()) })),
             open_endpoint: Arc::new(|_, spec| eddyline_connect::EmbeddingEndpoint::open(spec, spec)),
         }
     }

@@ -160,7 +160,9 @@ fn named_files(spec: &ConnectorSpec) -> Vec<(&str, PathBuf)> {
     let given = spec.options.iter().chain(&spec.encode_options).filter(|(name, _)| is_file(name));
     let mut files: Vec<(&str, String)> = given.map(|(name, path)| (name.as_str(), path.clone())).collect();
     files.extend(crate::database::sink::jdbc_root_certificates(spec).map(|path| ("jdbc.url", path)));
-    files.retain(|(name, path)| !path.is_empty() && !(matches!(*name, "ssl.root.cert" | "jdbc.url") && path.contains("-----BEGIN")));
+    files.retain(|(name, path)| {
+        !path.is_empty() && !(matches!(*name, "ssl.root.cert" | "ssl.cert" | "jdbc.url") && path.contains("-----BEGIN"))
+    });
     let path_of =
         |name: &str, path: &str| PathBuf::from(path.strip_prefix("file://").filter(|_| name == "schema.location").unwrap_or(path));
     files.into_iter().map(|(name, path)| (name, path_of(name, &path))).collect()

@@ -99,7 +99,18 @@ const CDC_SOURCE: SourceConnector = SourceConnector {
 
 const CDC: Connector = Connector {
     source: Some(SourceConnector { validate: cdc::validate, check_connection: Some(|spec| Box::pin(cdc::set_up(spec))), ..CDC_SOURCE }),
-    alterable: &["hostname", "port", "username", "password", "ssl.", "ssl_mode", "timeout", "server.id", AUTO_SCHEMA_CHANGE],
+    alterable: &[
+        "hostname",
+        "port",
+        "username",
+        "password",
+        "ssl.",
+        "ssl_mode",
+        "timeout",
+        "server.id",
+        "auto.import.",
+        AUTO_SCHEMA_CHANGE,
+    ],
     ..EMPTY_CONNECTOR
 };
 
@@ -109,12 +120,17 @@ const DATABASE_SINK: Connector = Connector {
         check_connection: Some(|spec| Box::pin(database_sink::check_connection(spec))),
         open: Some(|opening| Box::pin(async move { Ok(Box::new(database_sink::DatabaseWriter::open(opening).await?) as _) })),
     }),
-    alterable: &["host", "port", "user", "password", "ssl.", "ssl_mode", "timeout", "jdbc.url"],
+    alterable: &["host", "port", "user", "password", "ssl.", "ssl_mode", "timeout", "jdbc.url", AUTO_SCHEMA_CHANGE],
     ..EMPTY_CONNECTOR
 };
 
 static CONNECTORS: [Connector; 20] = [
-    Connector { name: CDC_TABLE, source: Some(CDC_SOURCE), alterable: &["snapshot.batch_size", AUTO_SCHEMA_CHANGE], ..EMPTY_CONNECTOR },
+    Connector {
+        name: CDC_TABLE,
+        source: Some(CDC_SOURCE),
+        alterable: &["snapshot.batch_size", "inherit", AUTO_SCHEMA_CHANGE],
+        ..EMPTY_CONNECTOR
+    },
     Connector { name: "azblob", ..FILES },
     Connector { name: "blackhole", sink: Some(SinkConnector { validate: validate_blackhole, ..INTERNAL_SINK }), ..EMPTY_CONNECTOR },
     Connector {

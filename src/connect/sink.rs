@@ -68,11 +68,13 @@ pub struct SinkBatching {
     pub exact_end: Option<i64>,
     /// Writes take effect only at [`SinkWriter::commit`], which is called at checkpoint boundaries.
     pub is_transactional: bool,
+    /// A transaction is one batch, because the writer reorders its changes.
+    pub is_whole: bool,
 }
 
 impl Default for SinkBatching {
     fn default() -> Self {
-        SinkBatching { rows: 100_000, linger: Duration::ZERO, exact_end: None, is_transactional: false }
+        SinkBatching { rows: 100_000, linger: Duration::ZERO, exact_end: None, is_transactional: false, is_whole: false }
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! A packet is a value with the column names, each followed by a zero byte, then records. A record is one of [`record`], then a value for each
 //! column (none after TRUNCATE). A value is its length as a big-endian `i32`, then its bytes, as in PostgreSQL's DataRow.
+//!
+//! On the way to a table's job the names are replaced by [`positional_name`]s, which stay valid through renames.
 
 use crate::convert::{Datum, RecordError, RowBatchBuilder, RowBuilder, shown};
 use arrow::array::RecordBatch;
@@ -9,14 +11,17 @@ use eddyline_protocol::connector::action;
 use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_protocol::{ConnectorSpec, ErrorRecord};
 use eddyline_types::{Error, Result};
+use std::collections::BTreeMap;
 
 /// The kinds of records.
 pub mod record {
-    /// A new row, or a new version.
+    /// A new row.
     pub const PUT: u8 = b'P';
+    /// A new version of a row.
+    pub const UPDATE: u8 = b'U';
     /// A deleted row: its key, or all its values.
     pub const DELETE: u8 = b'D';
-    /// The before image of the next PUT: its key, or all its values.
+    /// The before image of the next UPDATE: its key, or all its values.
     pub const BEFORE: u8 = b'B';
     /// The table was truncated.
     pub const TRUNCATE: u8 = b'T';
@@ -24,6 +29,10 @@ pub mod record {
 
 const NULL: i32 = -1;
 const UNCHANGED: i32 = -2;
+/// The first character of a [`positional_name`].
+const POSITIONAL: char = '\u{1}';
+/// The first character of a [`constant_name`].
+const CONSTANT: char = '\u{2}';
 
 /// One value of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +57,36 @@ pub fn header(names: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<u8> {
     let (names, mut out): (String, _) = (names.into_iter().map(|name| format!("{}\0", name.as_ref())).collect(), Vec::new());
     push_value(&mut out, Some(names.as_bytes()));
     out
+}
+
+/// The name of values that go to the stored columns at these positions.
+pub fn positional_name(positions: impl Iterator<Item = usize>) -> String {
+    format!("{POSITIONAL}{}", positions.map(|at| format!("{at},")).collect::<String>())
+}
+
+/// A last name that has no values in the records: it gives a stored column the same value in all rows.
+pub fn constant_name(position: usize, value: &str) -> String {
+    format!("{CONSTANT}{position}={value}")
+}
+
+/// Calls `visit` with the kind and the values of each record of a packet.
+pub fn for_each_record<'a>(mut packet: &'a [u8], mut visit: impl FnMut(u8, &[CdcValue<'a>])) -> Result<()> {
+    let names = next_value(&mut packet)?.text().unwrap_or_default();
+    let count = names.split_inclusive(|byte| *byte == 0).filter(|name| name[0] != CONSTANT as u8).count();
+    let mut values = Vec::with_capacity(count);
+    while let Some(kind) = packet.split_off_first() {
+        values.clear();
+        for _ in 0..if *kind == record::TRUNCATE { 0 } else { count } {
+            values.push(next_value(&mut packet)?);
+        }
+        visit(*kind, &values);
+    }
+    Ok(())
+}
+
+/// A packet without its header.
+pub fn records(mut packet: &[u8]) -> Result<&[u8]> {
+    next_value(&mut packet).map(|_| packet)
 }
 
 /// Appends a text or NULL.
@@ -85,19 +124,32 @@ pub struct ChangeDecoder {
     columns: RowBatchBuilder,
     ours: Vec<String>,
     key: Vec<usize>,
-    /// The last packet's raw header; `names` is its parsed form.
+    /// The stored position of each local column.
+    positions: Vec<usize>,
+    /// The last packet's raw header; `sources` and `constant` are its parsed form.
     header: Vec<u8>,
-    names: Vec<String>,
     /// The record position of each local column. A column missing upstream is NULL.
     sources: Vec<Option<usize>>,
+    constant: Option<(usize, String)>,
+    /// Set when a value is rejected.
+    pub has_rejected: bool,
 }
 
 impl ChangeDecoder {
-    /// For a table with this connector.
-    pub fn new(spec: &ConnectorSpec) -> Self {
-        let ours: Vec<String> = spec.columns.iter().map(|column| column.name.clone()).collect();
-        let (columns, sources) = (RowBatchBuilder::of_source(spec, &Default::default(), &[]), vec![None; ours.len()]);
-        ChangeDecoder { columns, ours, key: spec.key.clone(), header: Vec::new(), names: Vec::new(), sources }
+    /// For a table with this connector, whose columns are stored at `positions`.
+    pub fn new(spec: &ConnectorSpec, positions: Vec<usize>) -> Self {
+        let mut spec = spec.clone();
+        spec.columns.iter_mut().for_each(|column| column.required = false);
+        ChangeDecoder {
+            columns: RowBatchBuilder::of_source(&spec, &Default::default(), &[]),
+            ours: spec.columns.into_iter().map(|column| column.name).collect(),
+            key: spec.key,
+            sources: vec![None; positions.len()],
+            positions,
+            header: Vec::new(),
+            constant: None,
+            has_rejected: false,
+        }
     }
 
     /// Rows that are decoded.
@@ -105,72 +157,110 @@ impl ChangeDecoder {
         self.columns.rows()
     }
 
-    /// Adds the rows of a packet. A change that our columns cannot hold becomes an error record.
-    /// `is_copying`: a change that leaves out values may be dropped if its row is missing.
-    pub fn decode(&mut self, mut packet: &[u8], is_copying: bool, errors: &mut Vec<ErrorRecord>) -> Result<()> {
-        let header = next_value(&mut packet)?.text().unwrap_or_default();
-        if header != self.header {
-            self.header = header.to_vec();
-            self.names = String::from_utf8_lossy(header).split_terminator('\0').map(str::to_owned).collect();
-            self.sources = self.ours.iter().map(|ours| find_column(self.names.iter().map(String::as_str), ours)).collect();
-        }
-        let (mut values, mut before) = (Vec::with_capacity(self.names.len()), Vec::new());
-        while let Some(kind) = packet.split_off_first() {
-            values.clear();
-            for _ in 0..if *kind == record::TRUNCATE { 0 } else { self.names.len() } {
-                values.push(next_value(&mut packet)?);
+    fn read_header(&mut self, header: &[u8]) -> Result<()> {
+        let names = String::from_utf8_lossy(header);
+        let names = names.split_terminator('\0');
+        let column = |position: &str| {
+            let found = position.parse().ok().and_then(|position| self.positions.binary_search(&position).ok());
+            found.ok_or_else(|| Error::unavailable("the table was altered, and its job has not restarted yet"))
+        };
+        let is_positional = header.starts_with(&[POSITIONAL as u8]);
+        self.sources = self.ours.iter().map(|ours| if is_positional { None } else { find_column(names.clone(), ours) }).collect();
+        self.constant = None;
+        for (source, name) in names.enumerate() {
+            for position in name.strip_prefix(POSITIONAL).unwrap_or_default().split_terminator(',') {
+                self.sources[column(position)?] = Some(source);
             }
-            match *kind {
-                record::BEFORE => std::mem::swap(&mut values, &mut before),
-                record::DELETE => drop(self.append(&values, action::DELETE, is_copying, errors)),
-                record::TRUNCATE => drop(self.append(&values, action::TRUNCATE, is_copying, errors)),
-                _ => {
-                    let is_same = |at: &usize| self.sources[*at].is_none_or(|source| before[source] == values[source]);
-                    let is_replaced = !before.is_empty() && (self.key.is_empty() || !self.key.iter().all(is_same));
-                    let is_deleted = is_replaced && self.append(&before, action::DELETE, is_copying, errors);
-                    if self.append(&values, action::PUT, is_copying, errors) && is_deleted && values.contains(&CdcValue::Unchanged) {
-                        self.columns.set_action(self.columns.rows() - 2, action::MOVE);
-                    }
-                    before.clear();
-                }
+            if let Some((position, value)) = name.strip_prefix(CONSTANT).and_then(|rest| rest.split_once('=')) {
+                self.constant = Some((column(position)?, value.to_owned()));
             }
         }
+        self.header = header.to_vec();
         Ok(())
+    }
+
+    /// Adds the rows of a packet. A value that its column cannot hold becomes NULL and an error record.
+    /// `is_copying`: a change that leaves out values may be dropped if its row is missing.
+    pub fn decode(&mut self, packet: &[u8], is_copying: bool, errors: &mut Vec<ErrorRecord>) -> Result<()> {
+        let header = next_value(&mut { packet })?.text().unwrap_or_default();
+        if header != self.header {
+            self.read_header(header)?;
+        }
+        let mut before = Vec::new();
+        for_each_record(packet, |kind, values| match kind {
+            record::BEFORE => before.extend_from_slice(values),
+            record::DELETE => drop(self.append(values, action::DELETE, is_copying, errors)),
+            record::TRUNCATE => drop(self.append(values, action::TRUNCATE, is_copying, errors)),
+            _ => {
+                let is_same = |at: &usize| self.sources[*at].is_none_or(|source| before[source] == values[source]);
+                let is_replaced = !before.is_empty() && (self.key.is_empty() || !self.key.iter().all(is_same));
+                let old_row = self.rows();
+                let is_deleted = is_replaced && self.append(&before, action::DELETE, is_copying, errors);
+                let is_put = self.append(values, action::PUT, is_copying, errors);
+                if is_put && is_deleted && values.contains(&CdcValue::Unchanged) {
+                    self.columns.set_action(old_row, action::MOVE);
+                } else if !is_put && !self.key.is_empty() {
+                    // A column cannot be NULL. The row must not stay as it was.
+                    self.append(values, action::DELETE, is_copying, errors);
+                }
+                before.clear();
+            }
+        })
     }
 
     /// Returns whether the row was accepted.
     fn append(&mut self, values: &[CdcValue<'_>], what: i64, is_copying: bool, errors: &mut Vec<ErrorRecord>) -> bool {
-        let (sources, key) = (&self.sources, &self.key);
-        let fill = |row: &mut RowBuilder<'_>| {
+        let mut rejected = Vec::new();
+        let mut also_kept = BTreeMap::new();
+        let appended = self.columns.append(|row: &mut RowBuilder<'_>| {
             row.set_action(what);
-            for (at, source) in sources.iter().enumerate() {
+            for (at, source) in self.sources.iter().enumerate() {
                 match source.and_then(|source| values.get(source)) {
-                    Some(_) if what == action::DELETE && !key.is_empty() && !key.contains(&at) => {}
-                    Some(CdcValue::Text(text)) => row.set_text(at, text)?,
+                    Some(_) if what == action::DELETE && !self.key.is_empty() && !self.key.contains(&at) => {}
+                    Some(CdcValue::Text(text)) => match row.set_text(at, text) {
+                        Err(error) if row.set(at, &Datum::Null).is_ok() => rejected.push(error),
+                        set => set?,
+                    },
                     Some(CdcValue::Null) => row.set(at, &Datum::Null)?,
-                    Some(CdcValue::Unchanged) => row.keep(at)?,
+                    Some(CdcValue::Unchanged) if row.can_keep(at) || self.key.is_empty() || self.key.contains(&at) => row.keep(at)?,
+                    Some(CdcValue::Unchanged) => {
+                        *also_kept.entry(at / action::KEPT_GROUP).or_default() |= 1 << (at % action::KEPT_GROUP);
+                        row.set_blank(at);
+                    }
                     None => {}
                 }
             }
             if is_copying {
                 row.set_action(action::optional(row.action()));
             }
-            Ok::<(), RecordError>(())
-        };
-        let Err((error, column)) = self.columns.append(fill) else { return true };
-        if errors.len() <= MAX_RECORDS_PER_EPOCH {
-            let known = self.names.iter().zip(values).filter(|(_, value)| **value != CdcValue::Unchanged);
-            let row: serde_json::Map<_, _> = known.map(|(name, value)| (name.clone(), value.text().map(shown).into())).collect();
-            errors.push(ErrorRecord {
-                kind: "decode".into(),
-                expression: column,
-                row: Some(serde_json::Value::from(row).to_string()),
-                sqlstate: error.sqlstate().0.to_owned(),
-                message: error.message().to_owned(),
-                ..ErrorRecord::default()
-            });
+            self.constant.iter().try_for_each(|(at, value)| row.set_text(*at, value.as_bytes()))
+        });
+        let is_accepted = appended.map_err(|error| rejected.push(error)).is_ok();
+        for (group, columns) in also_kept.into_iter().filter(|_| is_accepted) {
+            self.append(&[], action::TRUNCATE, false, errors);
+            self.columns.set_action(self.rows() - 1, action::also_keeping(group, columns, is_copying));
         }
-        false
+        rejected.into_iter().filter(|_| what == action::PUT).for_each(|error| self.record(values, error, errors));
+        is_accepted
+    }
+
+    /// The record has only the captured columns.
+    fn record(&mut self, values: &[CdcValue<'_>], (error, column): RecordError, errors: &mut Vec<ErrorRecord>) {
+        self.has_rejected = true;
+        if errors.len() > MAX_RECORDS_PER_EPOCH {
+            return;
+        }
+        let known = self.ours.iter().zip(&self.sources).filter_map(|(name, source)| Some((name, values[(*source)?])));
+        let known = known.filter(|(_, value)| *value != CdcValue::Unchanged);
+        let row: serde_json::Map<_, _> = known.map(|(name, value)| (name.clone(), value.text().map(shown).into())).collect();
+        errors.push(ErrorRecord {
+            kind: "decode".into(),
+            expression: column,
+            row: Some(serde_json::Value::from(row).to_string()),
+            sqlstate: error.sqlstate().0.to_owned(),
+            message: error.message().to_owned(),
+            ..ErrorRecord::default()
+        });
     }
 
     /// The rows, with their actions unless all are [`action::PUT`]. The decoder is empty again.

@@ -1,12 +1,13 @@
 //! Authorizes the worker's connectors, and gives them their secrets, their column defaults and their changed options.
 
 use crate::config::Config;
-use eddyline_actors::{ConfirmSink, OpenEndpoint, OpenSink, OpenSource, SourceOpenParams, StreamWorker};
+use eddyline_actors::{AlterSink, OpenEndpoint, OpenSink, OpenSource, SinkRequest, SourceOpenParams, StreamWorker};
 use eddyline_connect::access::AccessPolicy;
 use eddyline_connect::cdc::CdcContext;
 use eddyline_connect::{ReaderStart, SecretVault, SinkWriterParams, open_when_allowed};
 use eddyline_env::clock;
 use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_raft_meta::MetaHandle;
 use eddyline_session::{AuthorizedConnector, ConnectorAuthorizer, Frontend, cdc_host, column_defaults, open_table_sink};
@@ -93,11 +94,20 @@ pub(super) fn open_sink(vault: &Arc<SecretVault>, meta: &MetaHandle, frontend: w
     })
 }
 
-pub(super) fn confirm_sink(meta: &MetaHandle) -> ConfirmSink {
+pub(super) fn alter_sink(meta: &MetaHandle, frontend: watch::Receiver<Option<Frontend>>) -> AlterSink {
     let meta = meta.clone();
-    Arc::new(move |sink| {
+    Arc::new(move |sink, request| {
         let meta = meta.clone();
-        Box::pin(async move { meta.change_catalog(CatalogChange::ConfirmSink(sink)).await })
+        let frontend = frontend.borrow().clone();
+        Box::pin(async move {
+            match request {
+                SinkRequest::Confirm => meta.change_catalog(CatalogChange::ConfirmSink(sink)).await,
+                SinkRequest::Diverged(reason) => {
+                    meta.change_catalog(CatalogChange::SetFaults(vec![(sink, Some(RelationFault::Diverged(reason)))])).await
+                }
+                SinkRequest::AddColumns => frontend.ok_or_else(|| Error::unavailable("the node is starting"))?.add_sink_columns(sink).await,
+            }
+        })
     })
 }
 

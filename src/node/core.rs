@@ -5,7 +5,7 @@
 
 use super::backups::ContinuousBackup;
 use super::compactor::LeaseHolder;
-use super::connectors::{FrontendGuard, confirm_sink, open_endpoint, open_sink, open_source, propagate_options};
+use super::connectors::{FrontendGuard, alter_sink, open_endpoint, open_sink, open_source, propagate_options};
 use super::dml_router::DmlRouter;
 use super::locks::LockService;
 use super::ownership::StoreOwnership;
@@ -143,8 +143,8 @@ impl CoreBuilder<'_> {
             state_bytes: memory::state_share(config.memory_limit_bytes),
             catalog: meta.watch_catalog(),
             open_source: open_source(vault, meta, config, frontend.clone()),
-            open_sink: open_sink(vault, meta, frontend),
-            confirm_sink: confirm_sink(meta),
+            open_sink: open_sink(vault, meta, frontend.clone()),
+            alter_sink: alter_sink(meta, frontend),
             open_endpoint: open_endpoint(vault, meta),
             ..WorkerConfig::default()
         };

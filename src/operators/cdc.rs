@@ -8,10 +8,10 @@ use crate::state::write::StateTable;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, new_null_array};
 use arrow::datatypes::Int64Type;
-use eddyline_formats::changes::ChangeDecoder;
-use eddyline_protocol::cdc::{CdcEnvelope, ROW_KEY};
+use eddyline_formats::changes::{ChangeDecoder, records};
+use eddyline_protocol::cdc::{COMMIT_TIME, CdcEnvelope, REJECTED_VALUE_MARK, ROW_KEY};
 use eddyline_protocol::connector::action;
-use eddyline_protocol::plan::CdcNode;
+use eddyline_protocol::plan::{CdcNode, INGESTED_AT};
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{Barrier, TableDesc};
 use eddyline_types::key::sorted;
@@ -81,13 +81,19 @@ pub struct CdcOperator {
 impl CdcOperator {
     /// The operator for a table and its marks.
     pub fn new(node: &CdcNode, table: TableDesc, marks: TableDesc) -> Result<Self> {
-        let position = |name: &String| node.spec.columns.iter().position(|column| column.name == *name);
+        let is_ingestion_time = |name: &str| name == INGESTED_AT && node.spec.has_cdc_events();
+        let position = |name: &str| {
+            node.spec.columns.iter().position(|column| column.name == if is_ingestion_time(name) { COMMIT_TIME } else { name })
+        };
         let decoded: Vec<Option<usize>> = table.schema.fields().iter().map(|field| position(field.name())).collect();
         let has_key = !node.spec.key.is_empty();
         let identifying = if has_key { table.key_columns() } else { (0..decoded.len()).filter(|at| decoded[*at].is_some()).collect() };
         let key = identifying.into_iter().map(KeyColumn::ascending).collect();
         Ok(CdcOperator {
-            decoder: ChangeDecoder::new(&node.spec),
+            decoder: ChangeDecoder::new(
+                &node.spec,
+                node.spec.columns.iter().map(|column| table.schema.index_of(&column.name)).collect::<Result<_, _>>()?,
+            ),
             identity: StateTable::new(TableDesc { key, distribution: 0, ..table.clone() })?,
             row_key: if has_key { None } else { Some(table.schema.index_of(ROW_KEY)?) },
             table: StateTable::new(table)?,
@@ -126,6 +132,10 @@ impl CdcOperator {
                 break;
             }
             self.decoder.decode(packet, envelope.is_copying, &mut cx.errors)?;
+            let has_rejected = std::mem::take(&mut self.decoder.has_rejected);
+            if has_rejected || records(packet)?.is_empty() {
+                self.changed.insert(REJECTED_VALUE_MARK, SnapshotMark { generation: 0, count: has_rejected.into() });
+            }
         }
         self.packets = (next < packets.num_rows()).then_some((packets, next));
         let (rows, actions) = self.decoder.finish()?;

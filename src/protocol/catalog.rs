@@ -453,6 +453,8 @@ pub struct Catalog {
     /// The newest failures of background jobs.
     #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
     pub failed_jobs: BTreeMap<ObjectId, Arc<crate::backfill::FailedJob>>,
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
+    pub faults: BTreeMap<ObjectId, crate::fault::RelationFault>,
 }
 
 impl Catalog {

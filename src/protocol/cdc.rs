@@ -8,7 +8,6 @@ use arrow::array::{ArrayRef, AsArray, BooleanBuilder, Int64Builder, LargeBinaryB
 use arrow::datatypes::{DataType, Int64Type, SchemaRef};
 use eddyline_types::{ObjectId, Result};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 /// The connector of PostgreSQL sources.
@@ -21,7 +20,28 @@ pub const CDC_TABLE: &str = "cdc-table";
 pub const SOURCE_TABLE: &str = "table.name";
 /// Its option that RESNAPSHOT gives a new value.
 pub const SNAPSHOT_REQUEST: &str = "snapshot.request";
-/// The option of sources and tables for following added and dropped columns.
+/// Its option with the ID of the table that it was rewritten from.
+pub const REWRITE_OF: &str = "rewrite.of";
+/// Its option that says whether that rewrite converted the rows. Otherwise a snapshot fills the table before the swap.
+pub const REWRITE_CONVERTED: &str = "rewrite.converted";
+/// Its option that makes it an append-only table of change events.
+pub const EVENTS: &str = "events";
+/// Its option with the column of `INCLUDE TIMESTAMP`.
+pub const INCLUDE_TIMESTAMP: &str = "include.timestamp";
+/// The column that an event's retention counts from.
+pub const COMMIT_TIME: &str = "commit_time";
+/// Names and types of the columns of a table of change events. The first is its key.
+pub const EVENT_COLUMNS: [(&str, &str); 6] = [
+    ("event_id", "int8"),
+    ("operation", "text"),
+    (COMMIT_TIME, "timestamptz"),
+    ("transaction_id", "text"),
+    ("before", "jsonb"),
+    ("after", "jsonb"),
+];
+/// The digest in a table's marks that records a value which the table could not hold.
+pub const REJECTED_VALUE_MARK: [u8; 16] = [0xff; 16];
+/// The option of sources, tables and sinks for following schema changes.
 pub const AUTO_SCHEMA_CHANGE: &str = "auto.schema.change";
 /// The hidden key of a captured table without one: 16 bytes of the row's digest, then which of the equal rows it is.
 pub const ROW_KEY: &str = "_row_key";
@@ -34,6 +54,11 @@ pub fn table_split(table: ObjectId) -> String {
 }
 
 impl ConnectorSpec {
+    /// Whether it fills a table with change events.
+    pub fn has_cdc_events(&self) -> bool {
+        self.options.get(EVENTS).is_some_and(|value| eddyline_types::value_parse::parse_bool(value).unwrap_or(false))
+    }
+
     /// Whether it reads the log of a database.
     pub fn is_cdc(&self) -> bool {
         [POSTGRES_CDC, MYSQL_CDC].contains(&self.connector.as_str())
@@ -63,16 +88,13 @@ impl Catalog {
         if self.incomplete.is_empty() {
             return None;
         }
-        let (mut seen, mut open) = (BTreeSet::from([relation]), vec![relation]);
-        while let Some(id) = open.pop() {
-            open.extend(self.relations.get(&id).into_iter().flat_map(|relation| &relation.depends_on).filter(|id| seen.insert(**id)));
-        }
-        self.incomplete.intersection(&seen).next().copied()
+        self.incomplete.intersection(&self.with_inputs(&[relation])).next().copied()
     }
 }
 
 /// The columns of a source's stream: an [`CdcEnvelope`] and a packet of `eddyline_formats::changes`.
 /// An empty packet asks for the sweep: rows that were not seen in the envelope's generation are deleted.
+/// A packet without records says that a snapshot of the whole table begins.
 pub fn stream_columns() -> Vec<ColumnDef> {
     let columns =
         [("table", DataType::Int64), ("generation", DataType::Int64), ("is_copying", DataType::Boolean), ("packet", DataType::LargeBinary)];
@@ -147,6 +169,8 @@ pub struct CdcLogStatus {
     pub measured_ms: u64,
     /// The log has a gap.
     pub is_lost: bool,
+    /// Why a new upstream table is not captured.
+    pub import_error: Option<String>,
 }
 
 /// The replication state of a captured table.

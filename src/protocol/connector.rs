@@ -35,6 +35,22 @@ pub mod action {
         action > 0 && action & 1 == 0
     }
 
+    /// Columns that one action of [`also_keeping`] covers.
+    pub const KEPT_GROUP: usize = 48;
+
+    /// A row without values, which names further columns that the [`PUT`] before it keeps. Bit `n` is the connector's column
+    /// `group * KEPT_GROUP + n`.
+    pub fn also_keeping(group: usize, columns: u64, is_optional: bool) -> i64 {
+        MOVE - (((group as u64) << KEPT_GROUP | columns) << 1 | u64::from(is_optional)) as i64
+    }
+
+    /// The columns of [`also_keeping`], and whether the row is optional.
+    pub fn also_kept(action: i64) -> Option<(impl Iterator<Item = usize>, bool)> {
+        let bits = (action < MOVE && action != TRUNCATE).then(|| (MOVE - action) as u64)?;
+        let first = (bits >> 1 >> KEPT_GROUP) as usize * KEPT_GROUP;
+        Some(((0..KEPT_GROUP).filter(move |bit| bits >> 1 >> bit & 1 == 1).map(move |bit| first + bit), bits & 1 == 1))
+    }
+
     /// The inverse of [`keeping`].
     pub fn kept(action: i64) -> u64 {
         action.max(0) as u64 >> 1

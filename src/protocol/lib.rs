@@ -19,6 +19,7 @@ pub mod database;
 pub mod declared_type;
 mod definitions;
 pub mod error_record;
+pub mod fault;
 pub mod fence;
 pub mod frontier;
 pub mod function;

@@ -103,6 +103,12 @@ impl MetaState {
                 catalog.failed_jobs.insert(*id, failed.clone());
                 (catalog.failed_jobs.len() > KEPT_FAILURES).then(|| catalog.failed_jobs.pop_first())
             }),
+            C::SetFaults(faults) => self.edit(|catalog| {
+                for (id, fault) in faults {
+                    catalog.faults.remove(id);
+                    catalog.faults.extend(fault.clone().filter(|_| catalog.relations.contains_key(id)).map(|fault| (*id, fault)));
+                }
+            }),
             C::ExpirePredecessors(now_ms) => Ok(self.expire_predecessors(*now_ms)),
         }
     }

@@ -355,6 +355,7 @@ impl MetaState {
         catalog.failed_jobs.extend(failures);
         catalog.staged.retain(|id, _| !ids.contains(id));
         catalog.followed.retain(|relation, _| !ids.contains(relation));
+        catalog.faults.retain(|relation, _| !ids.contains(relation));
         catalog.incomplete.retain(|source| !ids.contains(source));
         catalog.comments.retain(|(relation, _), _| !ids.contains(relation));
         let mut tables = Vec::new();

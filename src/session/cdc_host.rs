@@ -1,14 +1,15 @@
 //! The node's services for a CDC reader: durable offsets, schema changes, and blocking reads of a partly applied transaction.
 
-use crate::frontend::Frontend;
-use crate::run::idempotency;
-use arrow::array::AsArray;
+use crate::frontend::{ClientProtocol, Frontend, SessionOptions};
+use arrow::array::{AsArray, BinaryArray};
 use async_trait::async_trait;
 use eddyline_connect::Offsets;
-use eddyline_connect::cdc::CdcHost;
+use eddyline_connect::cdc::{CdcHost, TableMigration};
 use eddyline_env::spawn;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::{Catalog, FragmentHead};
+use eddyline_protocol::cdc::REJECTED_VALUE_MARK;
+use eddyline_protocol::fault::RelationFault;
+use eddyline_protocol::{Catalog, FragmentHead, Relation};
 use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::ReadFreshness;
 use eddyline_store::{ScanOptions, StoreSnapshot};
@@ -62,15 +63,44 @@ impl CdcHost for FrontendCdcHost {
         self.frontend().await?.coordinator().request(MetaRequest::RequestCheckpoint { job: self.source.into() }).await.map(drop)
     }
 
-    async fn execute(&self, statement: String) -> Result<()> {
+    async fn migrate(&self, table: Arc<Relation>, migration: TableMigration) -> Result<()> {
+        self.frontend().await?.migrate_cdc_table(table, migration).await
+    }
+
+    async fn execute_as_owner(&self, statement: String) -> Result<()> {
         let frontend = self.frontend().await?;
-        let schema = frontend.catalog().relations.get(&self.source).map(|source| source.schema_name.clone()).unwrap_or_default();
-        let mut session = idempotency::internal_session(&frontend, eddyline_protocol::database::split_schema(&schema).0)?;
+        let source = frontend.catalog().relations.get(&self.source).cloned().ok_or_else(|| Error::cancelled("the source was dropped"))?;
+        let mut session = frontend.open(SessionOptions {
+            protocol: ClientProtocol::Http,
+            user: source.owner.clone(),
+            database: eddyline_protocol::database::split_schema(&source.schema_name).0.into(),
+            peer: "background".into(),
+            settings: vec![("background_ddl".into(), "on".into())],
+        })?;
         let running = spawn::task("statement of change data capture", async move {
             let statement = session.parse(&statement)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
             session.run(&statement).await.map(drop)
         });
         running.await.map_err(|e| Error::internal(format!("a statement ended: {e}")))?
+    }
+
+    async fn has_rejected_values(&self, table: ObjectId) -> Result<bool> {
+        let point = self.frontend().await?.serving().pin(&[], ReadFreshness::Committed)?;
+        let marks = point.catalog().jobs.get(&table.into()).and_then(|job| {
+            job.graph
+                .fragments
+                .iter()
+                .find_map(|fragment| if let FragmentHead::Cdc(node) = &fragment.head { job.graph.table(node.marks) } else { None })
+        });
+        let Some(marks) = marks else { return Ok(false) };
+        let mut snapshot = point.snapshot().clone();
+        snapshot.register(marks);
+        let key = marks.key_codec()?.encode(&[Arc::new(BinaryArray::from_iter_values([REJECTED_VALUE_MARK]))], 1)?;
+        Ok(snapshot.get(marks.id, snapshot.committed(marks.id), &key, None).await?.1.num_rows() > 0)
+    }
+
+    async fn set_faults(&self, faults: Vec<(ObjectId, Option<RelationFault>)>) -> Result<()> {
+        self.frontend().await?.coordinator().change_catalog(CatalogChange::SetFaults(faults)).await
     }
 
     async fn set_incomplete(&self, is_incomplete: bool) -> Result<()> {

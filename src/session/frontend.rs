@@ -160,6 +160,8 @@ struct FrontendInner {
     budget: ClientMemoryBudget,
     tls: Option<Arc<ServerTls>>,
     sweeps: IdempotencySweeps,
+    /// Relations that the server itself is altering.
+    altering: parking_lot::Mutex<std::collections::BTreeSet<ObjectId>>,
     asynchronous_commits: AsynchronousCommits,
     projections: Arc<DatabaseCatalogs>,
     relay: NotificationRelay,
@@ -196,6 +198,7 @@ impl Frontend {
             sequence_cache,
             logins: LoginState::new()?,
             tls: parts.tls,
+            altering: Default::default(),
             sweeps: IdempotencySweeps::default(),
             asynchronous_commits: AsynchronousCommits::default(),
             projections: Arc::default(),
@@ -343,6 +346,10 @@ impl Frontend {
 
     pub(crate) fn dml(&self) -> &Arc<dyn DmlSink> {
         &self.inner.dml
+    }
+
+    pub(crate) fn altering(&self) -> &parking_lot::Mutex<std::collections::BTreeSet<ObjectId>> {
+        &self.inner.altering
     }
 
     pub(crate) fn sweeps(&self) -> &IdempotencySweeps {

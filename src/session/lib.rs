@@ -29,6 +29,7 @@ mod panic_guard;
 pub mod prepared;
 mod registry;
 pub mod run;
+mod schema_following;
 pub mod scram;
 mod sequences;
 pub mod session;

@@ -64,7 +64,7 @@ pub fn repeating(limit: u64, batch: u64) -> OpenSource {
 
 pub fn config(open_source: OpenSource) -> WorkerConfig {
     WorkerConfig {
-        confirm_sink: WorkerConfig::default().confirm_sink,
+        alter_sink: WorkerConfig::default().alter_sink,
         node: NODE,
         directory: Arc::new(crate::exchange::NoPeers),
         // Small enough to force evictions and cache misses.

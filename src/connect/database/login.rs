@@ -10,6 +10,7 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Several times the bundle of all public authorities.
 const MAX_PEM_BYTES: u64 = 4 << 20;
+const PEM_START: &str = "-----BEGIN";
 
 /// The database product.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +54,8 @@ pub(crate) struct DatabaseLogin {
     pub tls: TlsMode,
     /// PEM text, or the path of a PEM file.
     root_certificates: Option<String>,
+    /// The client certificate and its key, in the same forms.
+    identity: Option<[String; 2]>,
     /// The response timeout.
     pub timeout: Duration,
 }
@@ -61,7 +64,21 @@ impl DatabaseLogin {
     /// Parses the options. The option names for host, user and database differ between sources and sinks.
     pub fn parse(options: &mut OptionReader<'_>, dialect: DatabaseDialect, [host, user, database]: [&str; 3]) -> Result<Self> {
         let default_port = if dialect == DatabaseDialect::Postgres { 5432 } else { 3306 };
+        let identity = match (options.text("ssl.cert"), options.text("ssl.key"), options.text("ssl.key.location")) {
+            (None, None, None) => None,
+            (_, Some(key), _) if !key.contains(PEM_START) => {
+                return Err(invalid("ssl.key", "...", "PEM text; ssl.key.location takes a path"));
+            }
+            (Some(certificate), Some(key), None) | (Some(certificate), None, Some(key)) => Some([certificate, key].map(str::to_owned)),
+            _ => {
+                return Err(Error::user(
+                    SqlState::INVALID_PARAMETER_VALUE,
+                    "a client certificate needs ssl.cert, and either ssl.key or ssl.key.location",
+                ));
+            }
+        };
         let login = DatabaseLogin {
+            identity,
             host: options.required(host, "the server's name or address")?.to_owned(),
             port: options.parse("port", "a port number")?.unwrap_or(default_port),
             user: options.required(user, "the user to log in as")?.to_owned(),
@@ -73,6 +90,9 @@ impl DatabaseLogin {
         };
         if login.timeout < Duration::from_secs(1) {
             return Err(invalid("timeout", options.text("timeout").unwrap_or_default(), "at least '1s'"));
+        }
+        if login.identity.is_some() && login.tls == TlsMode::Disabled {
+            return Err(invalid("ssl.mode", "disabled", "a mode with TLS, for the client certificate"));
         }
         if login.root_certificates.is_some() && login.tls < TlsMode::VerifyCa {
             let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, "option \"ssl.root.cert\" has no effect without verification");
@@ -89,24 +109,29 @@ impl DatabaseLogin {
 
     /// The trusted certificate authorities as PEM; `None` means the public ones.
     pub fn root_certificates(&self) -> Result<Option<Vec<u8>>> {
-        let is_small_file = |path: &str| std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() <= MAX_PEM_BYTES);
-        let read = |given: &String| match given.contains("-----BEGIN") {
-            true => Ok(given.clone().into_bytes()),
-            false => {
-                let pem = is_small_file(given)
-                    .then(|| std::fs::read(given).ok())
-                    .flatten()
-                    .filter(|pem| pem.windows(10).any(|w| w == b"-----BEGIN"));
-                pem.ok_or_else(|| invalid("ssl.root.cert", given, "PEM text, or the path of a readable PEM file"))
-            }
-        };
-        self.root_certificates.as_ref().map(read).transpose()
+        self.root_certificates.as_ref().map(|given| read_pem("ssl.root.cert", given)).transpose()
+    }
+
+    /// The client certificate chain and its private key, as PEM.
+    pub fn identity(&self) -> Result<Option<[Vec<u8>; 2]>> {
+        self.identity.as_ref().map(|[chain, key]| Ok([read_pem("ssl.cert", chain)?, read_pem("ssl.key.location", key)?])).transpose()
     }
 
     /// The error for a connection that cannot be made or is lost.
     pub fn unreachable(&self, reason: impl Display) -> Error {
         connection_failed(format!("connection to {}:{} failed: {reason}", self.host, self.port))
     }
+}
+
+fn read_pem(option: &str, given: &str) -> Result<Vec<u8>> {
+    if given.contains(PEM_START) {
+        return Ok(given.into());
+    }
+    let is_small_file = std::fs::metadata(given).is_ok_and(|file| file.is_file() && file.len() <= MAX_PEM_BYTES);
+    let pem = is_small_file.then(|| std::fs::read(given).ok()).flatten();
+    // A byte order mark may precede the first line.
+    let pem = pem.and_then(|mut pem| Some(pem.split_off(memchr::memmem::find(&pem, PEM_START.as_bytes())?)));
+    pem.ok_or_else(|| invalid(option, given, "PEM text, or the path of a readable PEM file in UTF-8"))
 }
 
 /// The error for a lost connection.

@@ -140,6 +140,7 @@ impl SinkWriter for FileSinkWriter {
             rows: self.spec.max_rows,
             linger: self.spec.rollover,
             exact_end: self.repeated.as_ref().map(|(manifest, _)| manifest.end),
+            is_whole: false,
             is_transactional: false,
         }
     }

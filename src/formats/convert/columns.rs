@@ -328,6 +328,16 @@ impl<'a> RowBuilder<'a> {
         })
     }
 
+    /// Whether [`RowBuilder::keep`] works for a column.
+    pub(crate) fn can_keep(&self, at: usize) -> bool {
+        self.slots[at].kept_bit != 0
+    }
+
+    /// Gives a column a value that is not read.
+    pub(crate) fn set_blank(&mut self, at: usize) {
+        self.slots[at].column.push_blank();
+    }
+
     /// Values equal to this one stand for "unchanged".
     pub(crate) fn expect_placeholder(&mut self, placeholder: ToastPlaceholder) {
         self.placeholder = Some(placeholder);

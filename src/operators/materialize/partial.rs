@@ -8,14 +8,16 @@ use eddyline_protocol::connector::action;
 use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_protocol::{ErrorRecord, FragmentGraph, FragmentHead, OperatorKind, TableDesc};
 use eddyline_types::{Chunk, Error, Result, SqlState};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 /// Completes the partial rows of one table.
 pub struct PartialRows {
     /// Stored columns, in the order of the bits of [`action::keeping`].
     keepable: Vec<usize>,
+    /// The stored position of each of the connector's columns.
+    read: Vec<usize>,
     /// Computes generated columns again, from the stored columns that the connector reads.
-    generated: Option<(Vec<usize>, ProjectOperator)>,
+    generated: Option<ProjectOperator>,
 }
 
 impl PartialRows {
@@ -33,12 +35,14 @@ impl PartialRows {
             OperatorKind::Project { exprs } => Some(ProjectOperator::new(exprs, &fragment.head_schema, node.schema.clone())),
             _ => None,
         });
-        Ok(Some(PartialRows { keepable, generated: project.transpose()?.map(|project| (read, project)) }))
+        Ok(Some(PartialRows { keepable, read, generated: project.transpose()? }))
     }
 
     /// Whether a chunk has a partial row.
     pub fn are_in(chunk: &Chunk) -> bool {
-        chunk.weights().is_some_and(|weights| weights.iter().any(|weight| action::kept(*weight) != 0))
+        chunk
+            .weights()
+            .is_some_and(|weights| weights.iter().any(|weight| action::kept(*weight) != 0 || action::also_kept(*weight).is_some()))
     }
 
     /// The chunk with whole rows. A partial row that replaces none becomes an error record.
@@ -52,25 +56,36 @@ impl PartialRows {
         before: &[ArrayRef],
         cx: &mut OpContext,
     ) -> Result<Chunk> {
+        let further = |row: usize| action::also_kept(chunk.weight(row));
+        let others: BTreeSet<usize> =
+            (0..keys.len()).filter_map(further).flat_map(|(columns, _)| columns).map(|at| self.read[at]).collect();
+        let keepable = Vec::from_iter(self.keepable.iter().copied().chain(others));
         // For each keepable column and row, the array and position of the value.
-        let mut picks: Vec<Vec<(usize, usize)>> = vec![Vec::with_capacity(keys.len()); self.keepable.len()];
+        let mut picks: Vec<Vec<(usize, usize)>> = vec![Vec::with_capacity(keys.len()); keepable.len()];
         // The last row of a key in this chunk; `None`: it deleted the key.
         let mut last: HashMap<u32, Option<usize>> = HashMap::new();
         // The key that the next row has moved from, with its entry in `last`.
         let mut moved = None;
-        let mut is_whole = vec![true; keys.len()];
+        let mut is_whole = Vec::from_iter((0..keys.len()).map(|row| further(row).is_none()));
         for (row, key) in keys.iter().enumerate() {
             let kept = action::kept(chunk.weight(row));
+            let mut is_optional = action::is_optional(chunk.weight(row));
+            let mut also_kept = BTreeSet::new();
+            for (columns, may_be_missing) in (row + 1..keys.len()).map_while(further) {
+                also_kept.extend(columns.map(|at| self.read[at]));
+                is_optional = may_be_missing;
+            }
             let (old_key, old_row) = moved.take().unwrap_or((key, last.get(key).copied()));
             moved = (chunk.weight(row) == action::MOVE).then_some((old_key, old_row));
             for (bit, picks) in picks.iter_mut().enumerate() {
+                let is_kept = if bit < self.keepable.len() { kept >> bit & 1 == 1 } else { also_kept.contains(&keepable[bit]) };
                 let pick = match old_row {
-                    _ if kept >> bit & 1 == 0 => Some((0, row)),
+                    _ if !is_kept => Some((0, row)),
                     Some(earlier) => earlier.map(|earlier| picks[earlier]),
                     None => stored.get(old_key).map(|at| (1, *at)),
                 };
-                if pick.is_none() && std::mem::take(&mut is_whole[row]) && !action::is_optional(chunk.weight(row)) {
-                    record_missing(chunk, row, self.keepable[bit], cx);
+                if pick.is_none() && std::mem::take(&mut is_whole[row]) && !is_optional {
+                    record_missing(chunk, row, keepable[bit], cx);
                 }
                 picks.push(pick.unwrap_or((0, row)));
             }
@@ -79,12 +94,12 @@ impl PartialRows {
             }
         }
         let mut columns = chunk.batch().columns().to_vec();
-        for (column, picks) in self.keepable.iter().zip(&picks) {
+        for (column, picks) in keepable.iter().zip(&picks) {
             columns[*column] = interleave(&[columns[*column].as_ref(), before[*column].as_ref()], picks)?;
         }
         let whole = chunk.with_columns(chunk.schema(), columns)?.filter(&BooleanArray::from(is_whole))?;
-        let Some((read, project)) = self.generated.as_mut().filter(|_| !whole.is_empty()) else { return Ok(whole) };
-        project.push(0, whole.project(read)?, cx)?;
+        let Some(project) = self.generated.as_mut().filter(|_| !whole.is_empty()) else { return Ok(whole) };
+        project.push(0, whole.project(&self.read)?, cx)?;
         match project.step(cx)? {
             OperatorStep::Emit(computed) => Ok(computed),
             other => Err(Error::internal(format!("a projection answered {other:?}"))),

@@ -202,4 +202,6 @@ pub enum CatalogChange {
     SetFailedJob(#[serde(serialize_with = "crate::codec::needs::<19, _, _>")] ObjectId, Arc<crate::backfill::FailedJob>),
     /// Frees the tables of replaced relations that no feed needs at this time, in Unix milliseconds.
     ExpirePredecessors(#[serde(serialize_with = "crate::codec::needs::<19, _, _>")] u64),
+    /// Sets or clears entries of `Catalog::faults`.
+    SetFaults(#[serde(serialize_with = "crate::codec::needs::<19, _, _>")] Vec<(ObjectId, Option<crate::fault::RelationFault>)>),
 }

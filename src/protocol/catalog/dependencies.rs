@@ -51,6 +51,16 @@ impl Catalog {
             .update_where(|relation| relation.query.is_some(), |relation| relation.inputs = before.inputs_of(relation).into_owned());
     }
 
+    /// Relations and their transitive inputs.
+    pub fn with_inputs(&self, roots: &[ObjectId]) -> BTreeSet<ObjectId> {
+        let mut found = BTreeSet::from_iter(roots.iter().copied());
+        let mut open = roots.to_vec();
+        while let Some(id) = open.pop() {
+            open.extend(self.relations.get(&id).into_iter().flat_map(|relation| &relation.depends_on).filter(|id| found.insert(**id)));
+        }
+        found
+    }
+
     /// Relations and their transitive dependents, each after those that it depends on.
     pub fn with_dependents(&self, roots: impl IntoIterator<Item = ObjectId>) -> Vec<ObjectId> {
         let mut found = BTreeSet::new();

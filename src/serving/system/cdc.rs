@@ -8,12 +8,16 @@ use datafusion::catalog::TableProvider;
 use datafusion::scalar::ScalarValue;
 use eddyline_env::clock;
 use eddyline_protocol::cdc::{CdcLogStatus, CdcTablePhase, CdcTableStatus, LOG_SPLIT, SNAPSHOT_REQUEST, table_split};
+use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, JobStatus, Relation};
 use eddyline_types::ObjectId;
 use std::sync::Arc;
 
 /// A reader that has reported nothing for longer is held up, and its lag grows.
 const REPORT_SECONDS: f64 = 3.0;
+
+const DEGRADED: &str = "the table could not hold some values; see eddy_catalog.errors. \
+                        Change the column's type, or correct them at the source and run ALTER TABLE ... RESNAPSHOT.";
 
 /// The status of a CDC source.
 #[derive(Clone, Debug, Default)]
@@ -95,7 +99,7 @@ pub(super) fn sources(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 ("retained_bytes", maybe_long(row.log.retained_bytes)),
                 ("slot", maybe_text(option(source, "slot.name"))),
                 ("publication", maybe_text(option(source, "publication.name"))),
-                ("last_error", maybe_text(ctx.failure(&catalog, source.id, row.error.as_deref()))),
+                ("last_error", maybe_text(ctx.failure(&catalog, source.id, row.error.or(row.log.import_error).as_deref()))),
             ])?;
         }
         Ok(())
@@ -106,9 +110,13 @@ pub(super) fn tables(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::provider(columns_of("cdc_tables"), move |rows| {
         let (catalog, splits) = (ctx.view.catalog(), ctx.system.sources());
         for (table, source) in catalog.relations.values().filter_map(|table| Some((table, catalog.relations.get(&table.cdc_source()?)?))) {
-            let status = table_status(&catalog, &splits, table);
+            let mut status = table_status(&catalog, &splits, table);
             let phase = match status.phase {
                 CdcTablePhase::Snapshot => "snapshot",
+                CdcTablePhase::Streaming if catalog.faults.get(&table.id) == Some(&RelationFault::Degraded) => {
+                    status.message = Some(DEGRADED.to_owned());
+                    "degraded"
+                }
                 CdcTablePhase::Streaming => "streaming",
                 CdcTablePhase::Stale => "stale",
             };

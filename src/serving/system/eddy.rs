@@ -90,12 +90,13 @@ fn jobs(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
         for (relation, job) in published.chain(replacements.iter().map(|(relation, job)| (Some(relation), job))) {
             let job_stats = stats.get(&job.id);
             let domain = domains.iter().find(|d| d.jobs.contains(&job.id));
+            let fault = catalog.upstream_faults(&[job.id.into()]).pop();
             let (state, reason) = match (status(&job.status), domain) {
                 // It is to run and does not, or what it does cannot be made durable.
                 (("running", None), Some(d)) if d.phase != "running" => (d.phase.as_str(), d.last_error_for(&catalog, &ctx.user)),
                 (("running", None), _) => {
                     let of_source = sources.iter().filter(|s| s.job == job.id).find_map(|s| s.outage.as_deref());
-                    ("running", of_source.or_else(|| job_stats?.outage.as_deref()))
+                    ("running", of_source.or_else(|| job_stats?.outage.as_deref()).or(fault.as_deref()))
                 }
                 (told, _) => told,
             };

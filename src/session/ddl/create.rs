@@ -82,7 +82,7 @@ impl DdlRun<'_> {
         }
         self.notices.extend(check_connector(session, relation, None, cancel).await?);
         if relation.cdc_source().is_some() {
-            self.notices.extend(cdc::attach(session, relation, true, cancel).await?);
+            self.notices.extend(self.upstream.attach(session, relation, replaces.is_none(), cancel).await?);
         }
         let mut new = new_relation(session, create)?;
         if session.transaction.is_open() {

@@ -32,6 +32,10 @@ pub(crate) struct DdlRun<'a> {
     new_table: ObjectId,
     /// Sources and tables of change data capture that it has created.
     cdc_relations: Vec<ObjectId>,
+    /// The connection that they share.
+    upstream: cdc::UpstreamConnection,
+    /// See [`DdlStatement::resends_upserts`].
+    resends_upserts: bool,
     loaded: u64,
     /// The statement is a transaction of its own.
     is_autocommit: bool,
@@ -95,6 +99,7 @@ pub(crate) async fn run(
     let is_own = !is_one_request(&session.catalog(), &ddl.steps) && session.begin_autocommit();
     let mut run = DdlRun::new(session, parameters, cancel);
     run.is_autocommit = is_own;
+    run.resends_upserts = ddl.resends_upserts;
     run.notices.extend(ddl.notices.iter().map(Notice::notice));
     let done = run.steps(&ddl.steps).await;
     let DdlRun { session, cdc_relations, loaded, mut notices, .. } = run;
@@ -120,6 +125,8 @@ impl<'a> DdlRun<'a> {
             cancel,
             new_table: NEW_RELATION,
             cdc_relations: Vec::new(),
+            upstream: Default::default(),
+            resends_upserts: false,
             loaded: 0,
             is_autocommit: false,
             notices: Vec::new(),

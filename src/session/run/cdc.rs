@@ -11,11 +11,12 @@ use crate::session::Session;
 use crate::write::commit;
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
-use eddyline_connect::cdc::{self, StoredCopy};
+use eddyline_connect::cdc::{self, StoredCopy, UpstreamAdmin};
 use eddyline_connect::{Offsets, Redactor, with_hint};
 use eddyline_env::{clock, random};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::cdc::{CdcTablePhase, SNAPSHOT_REQUEST};
+use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
 use eddyline_serving::reader::RelationReader;
 use eddyline_serving::{CancelToken, ReadFreshness};
@@ -59,47 +60,79 @@ impl ResolvedCdcSource {
     }
 }
 
+/// A statement's connection to the database of a source, opened on first use.
+#[derive(Default)]
+pub(crate) struct UpstreamConnection(Option<(ObjectId, ResolvedCdcSource, UpstreamAdmin)>);
+
+impl UpstreamConnection {
+    async fn of(&mut self, session: &Session, source: &Relation, cancel: &CancelToken) -> Result<(&ResolvedCdcSource, &mut UpstreamAdmin)> {
+        let open = match self.0.take().filter(|(id, ..)| *id == source.id) {
+            Some(open) => open,
+            None => {
+                let revealed = ResolvedCdcSource::of(&session.frontend, &session.catalog(), source)?;
+                let admin = revealed.ask(cancel, UpstreamAdmin::connect(&revealed.spec)).await?;
+                (source.id, revealed, admin)
+            }
+        };
+        let (_, revealed, admin) = self.0.insert(open);
+        Ok((revealed, admin))
+    }
+
+    /// Enables the replication of a CDC table. A new one is validated against the source database.
+    pub async fn attach(&mut self, session: &Session, table: &Relation, is_new: bool, cancel: &CancelToken) -> Result<Vec<Notice>> {
+        let (revealed, admin) = self.of(session, &*source_of(&session.catalog(), table)?, cancel).await?;
+        let warnings = revealed.ask(cancel, admin.attach(&spec_of(table), is_new)).await?;
+        Ok(warnings.into_iter().map(|warning| Notice::warning("01000", warning)).collect())
+    }
+}
+
 pub(crate) async fn run(session: &mut Session, statement: &CdcStatement, cancel: &CancelToken) -> Result<StatementOutcome> {
+    let upstream = &mut UpstreamConnection::default();
     match statement {
         CdcStatement::FindColumns { .. } => {
-            let create = resolve(session, statement, cancel).await?;
+            let create = resolve(session, upstream, statement, cancel).await?;
             ddl::create_one(session, &create, cancel).await
         }
         CdcStatement::Import { source, schema, listed, are_excluded, into } => {
             session.check_writable("IMPORT FOREIGN SCHEMA")?;
-            let revealed = ResolvedCdcSource::of(&session.frontend, &session.catalog(), source)?;
-            let mut names = revealed.ask(cancel, cdc::schema_tables(&revealed.spec, schema)).await?;
+            let (revealed, admin) = upstream.of(session, source, cancel).await?;
+            let mut names = revealed.ask(cancel, admin.tables(schema)).await?;
             if let Some(missing) = listed.iter().find(|name| !are_excluded && !names.contains(name)) {
                 return Err(Error::user(
                     SqlState::UNDEFINED_TABLE,
                     format!("schema \"{schema}\" of the source has no table \"{missing}\""),
                 ));
             }
-            names.retain(|name| listed.contains(name) != *are_excluded);
-            let statement = |name: &String| {
-                let (from, table) =
-                    (format!("{}.{}", quoted(&source.schema_name), quoted(&source.name)), format!("{}.{}", quoted(schema), quoted(name)));
-                format!("CREATE TABLE {}.{} (*) FROM {from} TABLE '{}'", quoted(into), quoted(name), table.replace('\'', "''"))
-            };
-            import(session, names.iter().map(statement).collect(), cancel).await
+            let catalog = session.catalog();
+            let present = Vec::from_iter(
+                catalog.cdc_tables(source.id).filter(|table| table.schema_name == *into).filter_map(|table| table.spec.as_ref()),
+            );
+            names.retain(|name| listed.contains(name) != *are_excluded && !present.iter().any(|table| admin.copies(table, schema, name)));
+            let statement = |name: &String| cdc::import_statement(source, schema, name, into);
+            import(session, upstream, names.iter().map(statement).collect(), cancel).await
         }
         CdcStatement::Resnapshot { tables, tag } => resnapshot(session, tables, tag, cancel).await,
         CdcStatement::Verify { table } => verify(session, table, cancel).await,
     }
 }
 
-fn bind(session: &Session, text: &str) -> Result<Arc<BoundStatement>> {
+pub(crate) fn bind(session: &Session, text: &str) -> Result<Arc<BoundStatement>> {
     let statement = session.parse(text)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
     BindEnvironment::of(session).bind(&statement)
 }
 
 /// The table that a statement with `(*)` creates.
-async fn resolve(session: &Session, statement: &CdcStatement, cancel: &CancelToken) -> Result<CreateRelation> {
+async fn resolve(
+    session: &Session,
+    upstream: &mut UpstreamConnection,
+    statement: &CdcStatement,
+    cancel: &CancelToken,
+) -> Result<CreateRelation> {
     let CdcStatement::FindColumns { source, table, before, after, has_key } = statement else {
         return Err(Error::internal("no table is created"));
     };
-    let revealed = ResolvedCdcSource::of(&session.frontend, &session.catalog(), source)?;
-    let found = revealed.ask(cancel, cdc::columns(&revealed.spec, table)).await?;
+    let (revealed, admin) = upstream.of(session, source, cancel).await?;
+    let found = revealed.ask(cancel, admin.columns(table)).await?;
     let mut items: Vec<String> = found.columns.iter().map(|(name, data_type)| format!("{} {data_type}", quoted(name))).collect();
     if items.is_empty() {
         return Err(Error::unsupported("a table without columns cannot be captured"));
@@ -114,12 +147,17 @@ async fn resolve(session: &Session, statement: &CdcStatement, cancel: &CancelTok
 }
 
 /// Creates all tables, or none.
-async fn import(session: &mut Session, statements: Vec<String>, cancel: &CancelToken) -> Result<StatementOutcome> {
+async fn import(
+    session: &mut Session,
+    upstream: &mut UpstreamConnection,
+    statements: Vec<String>,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
     let mut tables = Vec::new();
     for text in statements {
         let bound = bind(session, &text)?;
         let BoundStatement::Cdc(statement) = bound.as_ref() else { return Err(Error::internal("no table is created")) };
-        tables.push(resolve(session, statement, cancel).await?);
+        tables.push(resolve(session, upstream, statement, cancel).await?);
     }
     let steps = tables.into_iter().map(|create| DdlStep::Create(Box::new(create))).collect();
     ddl::run(session, &DdlStatement::new("IMPORT FOREIGN SCHEMA", steps), &[], cancel).await
@@ -140,13 +178,6 @@ pub(crate) fn with_generated_names(catalog: &Catalog, create: &CreateRelation) -
     }
     create.relation.spec = Some(spec);
     Ok(Some(create))
-}
-
-/// Validates a CDC table against the source database and enables its replication.
-pub(crate) async fn attach(session: &Session, table: &Relation, is_new: bool, cancel: &CancelToken) -> Result<Vec<Notice>> {
-    let revealed = ResolvedCdcSource::of(&session.frontend, &session.catalog(), &*source_of(&session.catalog(), table)?)?;
-    let warnings = revealed.ask(cancel, cdc::attach(&revealed.spec, &spec_of(table), is_new)).await?;
-    Ok(warnings.into_iter().map(|warning| Notice::warning("01000", warning)).collect())
 }
 
 /// Cleans up the source databases for relations dropped since `before`. An unreachable server only causes a warning.
@@ -189,17 +220,24 @@ fn is_starting(frontend: &Frontend, relation: &Relation) -> Result<bool> {
     let table = frontend.table_status(relation);
     match table.phase {
         CdcTablePhase::Stale => Err(stopped(table.message.unwrap_or_default())),
-        phase => Ok(phase == CdcTablePhase::Snapshot),
+        CdcTablePhase::Snapshot => Ok(true),
+        // Queries warn until the reader has cleared the fault.
+        CdcTablePhase::Streaming => {
+            Ok(matches!(frontend.catalog().faults.get(&relation.id), Some(RelationFault::Copying | RelationFault::Stale)))
+        }
     }
 }
 
 /// Waits for a table's snapshot. Fails if its source needs user action.
-pub(crate) async fn wait_for_snapshot(frontend: &Frontend, table: ObjectId, cancel: &CancelToken) -> Result<()> {
+pub(crate) async fn wait_for_snapshot(frontend: &Frontend, mut id: ObjectId, cancel: &CancelToken) -> Result<()> {
     // RESUME and RESNAPSHOT reach the reader a moment after their statement has returned.
     let mut running_at = clock::now();
     loop {
         let catalog = frontend.catalog();
-        let Some(table) = catalog.relations.get(&table).filter(|table| is_starting(frontend, table).unwrap_or(false)) else {
+        while let Some(old) = catalog.replaced.get(&id) {
+            id = old.successor;
+        }
+        let Some(table) = catalog.relations.get(&id).filter(|table| is_starting(frontend, table).unwrap_or(false)) else {
             return Ok(());
         };
         match frontend.capture_row(&*source_of(&catalog, table)?).status {
@@ -213,6 +251,24 @@ pub(crate) async fn wait_for_snapshot(frontend: &Frontend, table: ObjectId, canc
         cancel.check()?;
         clock::sleep(5 * POLL_INTERVAL).await;
     }
+}
+
+/// Waits until the source has filled the successor of a rewritten table.
+pub(crate) async fn wait_for_copy(session: &Session, id: ObjectId, cancel: &CancelToken) -> Result<()> {
+    wait_for_snapshot(&session.frontend, id, cancel).await?;
+    let table = session.frontend.catalog().relations.get(&id).cloned().ok_or_else(|| Error::cancelled("the rewrite was cancelled"))?;
+    is_starting(&session.frontend, &table)?;
+    commit::flush(session, cancel).await
+}
+
+/// The table that has the name of `table` now. Following a migration may have replaced it.
+fn current(session: &Session, table: &Relation) -> Result<Arc<Relation>> {
+    let found = session
+        .catalog()
+        .find(&table.schema_name, &table.name)
+        .filter(|now| now.cdc_source() == table.cdc_source() && now.owner == table.owner)
+        .cloned();
+    found.ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently"))
 }
 
 /// Gives new sources and small snapshots the time to finish, so that the next statement finds their rows.
@@ -249,16 +305,36 @@ pub(crate) async fn wait_briefly(session: &mut Session, relations: &[ObjectId], 
 async fn resnapshot(session: &mut Session, tables: &[Arc<Relation>], tag: &str, cancel: &CancelToken) -> Result<StatementOutcome> {
     session.check_writable(tag)?;
     let mut notices = Vec::new();
+    let mut upstream = UpstreamConnection::default();
     for table in tables {
-        notices.extend(attach(session, table, false, cancel).await?);
+        notices.extend(upstream.attach(session, table, false, cancel).await?);
     }
+    let mut copied = Vec::new();
     for table in tables {
+        let table = &current(session, table)?;
+        if session.frontend.table_status(table).phase == CdcTablePhase::Stale {
+            let source = source_of(&session.catalog(), table)?;
+            commit::flush(session, cancel).await?;
+            let point = session.frontend.serving().pin(&[], ReadFreshness::Committed)?;
+            let offsets = crate::cdc_host::committed_offsets(point.snapshot().clone(), point.catalog(), source.id).await?;
+            drop(point);
+            let (revealed, admin) = upstream.of(session, &source, cancel).await?;
+            if let Some(migration) = revealed.ask(cancel, admin.required_migration(table, &offsets)).await? {
+                notices.extend(crate::schema_following::migrate(session, table, &migration, cancel).await?);
+            }
+        }
+        let now = current(session, table)?;
+        copied.push(now.id);
+        if now.id != table.id {
+            continue;
+        }
+        let table = &now;
         let mut options = spec_of(table).options;
         options.insert(SNAPSHOT_REQUEST.to_owned(), format!("{:x}", random::next_u64()));
         let change = CatalogChange::Configure { relation: table.id, options, definition: table.definition.clone() };
         ddl::change_one(session, change, tag, false, cancel).await?;
     }
-    notices.extend(wait_briefly(session, &tables.iter().map(|table| table.id).collect::<Vec<_>>(), cancel).await);
+    notices.extend(wait_briefly(session, &copied, cancel).await);
     Ok(StatementOutcome::done(CommandTag::Plain(tag.to_owned())).with_notices(notices))
 }
 
@@ -274,6 +350,11 @@ struct PinnedCdcTable<'a> {
 impl StoredCopy for PinnedCdcTable<'_> {
     async fn pin(&mut self) -> Result<Offsets> {
         let point = self.frontend.serving().pin(&[self.table.id], ReadFreshness::Committed)?;
+        if point.catalog().staged.contains_key(&self.table.id)
+            || point.catalog().relations.get(&self.table.id).is_none_or(|now| now.columns != self.table.columns)
+        {
+            return Err(Error::user(SqlState::SERIALIZATION_FAILURE, "the table is being altered"));
+        }
         if point.catalog().incomplete_source(self.table.id).is_some() {
             return Ok(Offsets::new());
         }
@@ -292,15 +373,14 @@ impl StoredCopy for PinnedCdcTable<'_> {
 async fn verify(session: &Session, table: &Relation, cancel: &CancelToken) -> Result<StatementOutcome> {
     let frontend = &session.frontend;
     let source = source_of(&frontend.catalog(), table)?;
-    let (revealed, mut copy) = (
-        ResolvedCdcSource::of(frontend, &frontend.catalog(), &source)?,
-        PinnedCdcTable { frontend, table, source: source.id, reader: None },
-    );
+    let revealed = ResolvedCdcSource::of(frontend, &frontend.catalog(), &source)?;
     let mut attempts = 1;
     let found = loop {
-        wait_for_snapshot(frontend, table.id, cancel).await?;
+        wait_for_snapshot(frontend, current(session, table)?.id, cancel).await?;
+        let table = &current(session, table)?;
+        let mut copy = PinnedCdcTable { frontend, table, source: source.id, reader: None };
         let is_following = is_starting(frontend, table).is_ok() && frontend.capture_row(&source).status == "streaming";
-        match revealed.ask(cancel, cdc::verify(&revealed.spec, table.id, &spec_of(table), &mut copy, is_following)).await {
+        match revealed.ask(cancel, cdc::verify(&revealed.spec, table, &mut copy, is_following)).await {
             Err(error) if error.sqlstate() == SqlState::SERIALIZATION_FAILURE && attempts < VERIFY_ATTEMPTS => attempts += 1,
             done => break done?,
         }

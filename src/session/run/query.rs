@@ -105,7 +105,11 @@ pub(crate) fn stale_warnings(point: &ReadPoint, reads: &[ObjectId]) -> Vec<Notic
         let (kind, name) = (relation.kind.name(), &relation.name);
         Some(Notice::warning("01000", format!("{kind} \"{name}\" is quarantined; its rows are as of {time} (see eddy_catalog.jobs)")))
     };
-    reads.iter().filter_map(warning).collect()
+    reads
+        .iter()
+        .filter_map(warning)
+        .chain(catalog.upstream_faults(reads).into_iter().map(|fault| Notice::warning("01000", fault)))
+        .collect()
 }
 
 /// False only for an index that is out of sync with its table.

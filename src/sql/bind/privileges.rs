@@ -187,6 +187,7 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
         | CatalogChange::Rewire { .. }
         | CatalogChange::PauseSources { .. }
         | CatalogChange::SetFailedJob(..)
+        | CatalogChange::SetFaults(_)
         | CatalogChange::ExpirePredecessors(_)
         | CatalogChange::Drop(_)
         | CatalogChange::Expect { .. }

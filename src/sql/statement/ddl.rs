@@ -20,6 +20,8 @@ pub struct DdlStatement {
     pub notices: Vec<String>,
     /// IF EXISTS or IF NOT EXISTS applies to an object that only meta resolves.
     pub is_lenient: bool,
+    /// A replacement changes no row, so an upsert sink may send all rows again. It must first deliver what it has.
+    pub resends_upserts: bool,
     /// Types of `$1`, `$2`, ... in what is loaded.
     pub parameters: Vec<DataType>,
 }
@@ -85,11 +87,13 @@ pub struct ReplaceRelations {
 pub enum ReplacementDefinition {
     /// The stored definition. All dependents are rebuilt too.
     Same,
+    /// The stored definition, with the inputs of this entry.
+    Rebound(Box<Relation>),
     /// That of CREATE OR REPLACE.
     Statement(Box<ParsedStatement>),
     /// A staged relation that was built in the background.
     Staged(ObjectId),
-    /// A table with other types or another key, and its rows. TRUNCATE has none.
+    /// A table with other types or another key, and its rows. TRUNCATE has none, nor a table that its source fills.
     Table(Box<CreateRelation>, Option<Box<TableLoad>>),
 }
 
@@ -120,7 +124,7 @@ impl CreateRelation {
 impl DdlStatement {
     /// A statement without notices and parameters.
     pub fn new(tag: impl Into<String>, steps: Vec<DdlStep>) -> Self {
-        DdlStatement { tag: tag.into(), steps, notices: Vec::new(), is_lenient: false, parameters: Vec::new() }
+        DdlStatement { tag: tag.into(), steps, notices: Vec::new(), is_lenient: false, resends_upserts: false, parameters: Vec::new() }
     }
 
     /// A statement that is one change.

@@ -22,7 +22,7 @@ pub(crate) fn plan_source(source: &Relation) -> Result<FragmentGraph> {
 pub(crate) fn plan_table(table: &Relation, source: ObjectId) -> Result<FragmentGraph> {
     let (mut builder, stored, spec) = (GraphBuilder::new(table), table.schema(), table.spec.clone().unwrap_or_default());
     let mut statements = None;
-    if !spec.key.is_empty() {
+    if !spec.key.is_empty() && !table.append_only {
         let open = builder.begin(stored.clone(), Parallelism::Single, |_, _| Ok((FragmentHead::Dml { relation: NEW_RELATION }, None)))?;
         statements = Some(builder.close(open));
     }
@@ -35,7 +35,9 @@ pub(crate) fn plan_table(table: &Relation, source: ObjectId) -> Result<FragmentG
         Ok((FragmentHead::Cdc(Box::new(CdcNode { edges, spec, table: MAIN_TABLE, marks })), None))
     })?;
     builder.push_table(MAIN_TABLE, table.name.clone(), stored.clone(), table.key.clone(), table.key.len());
-    let node = MaterializeNode { relation: NEW_RELATION, table: MAIN_TABLE, mode: MaterializeMode::Overwrite };
+    builder.expiries.extend(super::time::inputs::retention(table));
+    let mode = if table.append_only { MaterializeMode::Keyed } else { MaterializeMode::Overwrite };
+    let node = MaterializeNode { relation: NEW_RELATION, table: MAIN_TABLE, mode };
     builder.push(&mut open, OperatorKind::Materialize(node), stored);
     let output = builder.close(open);
     Ok(builder.finish(Some(output)))

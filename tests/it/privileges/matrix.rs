@@ -118,6 +118,7 @@ const CHANGES: &[(&str, &str, Rule)] = &[
     ("Rewire", "", Internal),
     ("PauseSources", "", Internal),
     ("SetFailedJob", "", Internal),
+    ("SetFaults", "", Internal),
     ("ExpirePredecessors", "", Internal),
     ("SetBackfillRateLimit", "ALTER MATERIALIZED VIEW private.copy SET backfill_rate_limit = 1", OWNER),
     ("Batch", "", Internal),

@@ -1,14 +1,17 @@
 //! The upstream side of CREATE, DROP and RESNAPSHOT.
 
 use super::contract::{CdcAdmin, CdcDatabase, UpstreamTable};
+use super::migration::{TableMigration, rounds, sql_name};
 use super::options::{CdcSourceOptions, CdcTableOptions, PUBLICATION, SERVER_ID, SLOT};
-use super::table::{check_key, source_column};
-use crate::common;
+use super::table::CdcTableState;
 use crate::database::login::DatabaseDialect;
 use crate::database::{mysql, postgres};
-use eddyline_protocol::ConnectorSpec;
-use eddyline_protocol::cdc::POSTGRES_CDC;
-use eddyline_types::{Error, Result, SqlState};
+use crate::{Offsets, common};
+use eddyline_formats::quoted;
+use eddyline_protocol::cdc::{EVENT_COLUMNS, POSTGRES_CDC};
+use eddyline_protocol::{ConnectorSpec, Relation};
+use eddyline_types::{Error, Result, SqlState, sql_types};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The upstream columns that `(*)` expands to.
@@ -30,14 +33,6 @@ async fn connect(options: &Arc<CdcSourceOptions>) -> Result<Box<dyn CdcAdmin>> {
         DatabaseDialect::Postgres => Box::new(postgres::PostgresSource::connect(options).await?),
         DatabaseDialect::MySql => Box::new(mysql::MySqlSource::connect(options).await?),
     })
-}
-
-async fn describe(source: &ConnectorSpec, table: &ConnectorSpec) -> Result<(Box<dyn CdcAdmin>, UpstreamTable)> {
-    let options = source_options(source)?;
-    let name = CdcTableOptions::parse(table)?.table(&options)?;
-    let mut admin = connect(&options).await?;
-    let definition = admin.describe(&name, false).await??;
-    Ok((admin, definition))
 }
 
 /// Generates the slot name, publication name or server ID of a new source, where the user gave none.
@@ -64,7 +59,16 @@ pub(crate) fn validate(spec: &ConnectorSpec) -> Result<()> {
 }
 
 pub(crate) fn validate_table(spec: &ConnectorSpec) -> Result<()> {
-    if !CdcTableOptions::parse(spec)?.snapshot && spec.key.is_empty() {
+    let options = CdcTableOptions::parse(spec)?;
+    let declared = spec.columns.iter().map(|column| (column.name.clone(), sql_types::short_name(&column.data_type)));
+    if options.has_events && (!declared.eq(event_columns()) || spec.key != [0] || options.snapshot || options.changes_schema.is_some()) {
+        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "a table of change events has fixed columns, and no snapshot")
+            .with_hint("Write CREATE TABLE name (*) WITH (events = 'true') FROM ..."));
+    }
+    if options.timestamp.is_some() && spec.key.is_empty() {
+        return Err(Error::unsupported("INCLUDE TIMESTAMP needs a table with a key"));
+    }
+    if !options.snapshot && spec.key.is_empty() {
         return Err(Error::unsupported("snapshot = 'false' needs a table with a key")
             .with_detail("Without a key, the deletion of a row that was never copied would cancel a later equal row."));
     }
@@ -73,7 +77,12 @@ pub(crate) fn validate_table(spec: &ConnectorSpec) -> Result<()> {
 
 /// Checks the server, and creates the publication. The reader creates the slot.
 pub(crate) async fn set_up(spec: ConnectorSpec) -> Result<()> {
-    connect(&Arc::new(CdcSourceOptions::parse(&spec)?)).await?.set_up().await
+    let options = Arc::new(CdcSourceOptions::parse(&spec)?);
+    let mut admin = connect(&options).await?;
+    if let Some(import) = &options.import {
+        admin.tables(&import.schema).await?;
+    }
+    admin.set_up().await
 }
 
 /// Removes the slot and the publication of a source that is dropped. MySQL keeps nothing for a replica.
@@ -85,28 +94,104 @@ pub async fn tear_down(source: &ConnectorSpec) -> Result<()> {
     postgres::PostgresSource::connect(&options).await?.tear_down().await
 }
 
-/// The names of the tables in a schema of the source.
-pub async fn schema_tables(source: &ConnectorSpec, schema: &str) -> Result<Vec<String>> {
-    connect(&source_options(source)?).await?.tables(schema).await
+fn event_columns() -> [(String, String); 6] {
+    EVENT_COLUMNS.map(|(name, data_type)| (name.to_owned(), data_type.to_owned()))
 }
 
-/// The columns of a table at the source.
-pub async fn columns(source: &ConnectorSpec, table: &ConnectorSpec) -> Result<TableColumns> {
-    let (_, UpstreamTable { columns, key, .. }) = describe(source, table).await?;
-    Ok(TableColumns { columns: columns.into_iter().map(|column| (column.name, column.sql_type)).collect(), key })
+/// The statement that captures an upstream table under its own name.
+pub fn import_statement(source: &Relation, schema: &str, table: &str, into: &str) -> String {
+    let upstream = format!("{}.{}", quoted(schema), quoted(table)).replace('\'', "''");
+    format!("CREATE TABLE {}.{} (*) FROM {} TABLE '{upstream}'", quoted(into), quoted(table), sql_name(source))
 }
 
-/// Validates a table against the upstream table and enables its replication. Returns warnings.
-/// If `is_new`, all its columns must exist upstream.
-pub async fn attach(source: &ConnectorSpec, table: &ConnectorSpec, is_new: bool) -> Result<Vec<String>> {
-    let (mut admin, definition) = describe(source, table).await?;
-    if let Some(column) = table.columns.iter().find(|column| is_new && source_column(&definition, &column.name).is_none()) {
-        let known: Vec<&str> = definition.columns.iter().map(|column| column.name.as_str()).collect();
-        let message = format!("the log of table {} has no column \"{}\"", definition.name, column.name);
-        return Err(Error::user(SqlState::UNDEFINED_COLUMN, message).with_hint(format!("It has: {}.", known.join(", "))));
+/// Checks that the table's key matches the upstream replica identity.
+fn check_key(spec: &ConnectorSpec, definition: &UpstreamTable) -> Result<()> {
+    let ours = spec.key.iter().map(|at| definition.named(&spec.columns[*at].name).map(|column| &column.name));
+    if ours.collect::<BTreeSet<_>>() == definition.key.iter().map(Some).collect() {
+        return Ok(());
     }
-    check_key(table, &definition)?;
-    admin.attach(&definition).await
+    let (message, remedy) = match definition.key.join(", ") {
+        key if key.is_empty() => (format!("table {} has no key at the source", definition.name), "without a PRIMARY KEY".to_owned()),
+        key => (format!("the key of table {} at the source is ({key})", definition.name), format!("with PRIMARY KEY ({key})")),
+    };
+    Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, message).with_hint(format!("Create the table {remedy}, or with (*).")))
+}
+
+/// A connection for the statements on a source's tables.
+pub struct UpstreamAdmin {
+    options: Arc<CdcSourceOptions>,
+    connection: Box<dyn CdcAdmin>,
+}
+
+impl UpstreamAdmin {
+    pub async fn connect(source: &ConnectorSpec) -> Result<Self> {
+        let options = source_options(source)?;
+        Ok(UpstreamAdmin { connection: connect(&options).await?, options })
+    }
+
+    async fn describe(&mut self, table: &CdcTableOptions) -> Result<UpstreamTable> {
+        self.connection.describe(&table.table(&self.options)?, false, table.inherits).await?
+    }
+
+    /// The names of the tables in a schema.
+    pub async fn tables(&mut self, schema: &str) -> Result<Vec<String>> {
+        self.connection.tables(schema).await
+    }
+
+    /// Whether one of our tables is a copy of an upstream table.
+    pub fn copies(&self, table: &ConnectorSpec, schema: &str, name: &str) -> bool {
+        let upstream = CdcTableOptions::parse(table).and_then(|options| options.table(&self.options));
+        !table.has_cdc_events() && upstream.is_ok_and(|upstream| upstream.schema == schema && upstream.name == name)
+    }
+
+    /// The columns that are published and readable.
+    pub async fn columns(&mut self, table: &ConnectorSpec) -> Result<TableColumns> {
+        if table.has_cdc_events() {
+            return Ok(TableColumns { columns: event_columns().into(), key: vec![EVENT_COLUMNS[0].0.to_owned()] });
+        }
+        let found = self.describe(&CdcTableOptions::parse(table)?).await?;
+        // Without any privilege, the first read gives the server's error.
+        let UpstreamTable { columns, key, .. } =
+            found.project(|column| !column.is_private || found.columns.iter().all(|other| other.is_private));
+        Ok(TableColumns { columns: columns.into_iter().map(|column| (column.name, column.sql_type)).collect(), key })
+    }
+
+    /// Enables a table's replication, and returns warnings. If `is_new`, its columns and its key must match the upstream table.
+    pub async fn attach(&mut self, table: &ConnectorSpec, is_new: bool) -> Result<Vec<String>> {
+        let options = CdcTableOptions::parse(table)?;
+        let definition = self.describe(&options).await?;
+        let mut numbers = Vec::new();
+        let mut warnings = Vec::new();
+        if is_new && !options.has_events {
+            for ours in table.columns.iter().filter(|column| options.timestamp.as_ref() != Some(&column.name)) {
+                let Some(theirs) = definition.named(&ours.name) else {
+                    let known: Vec<&str> =
+                        definition.columns.iter().filter(|column| !column.is_private).map(|column| column.name.as_str()).collect();
+                    let message = format!("the log of table {} has no column \"{}\"", definition.name, ours.name);
+                    return Err(Error::user(SqlState::UNDEFINED_COLUMN, message).with_hint(format!("It has: {}.", known.join(", "))));
+                };
+                numbers.push(theirs.number);
+                warnings.extend(
+                    rounds(ours, &theirs.sql_type)
+                        .then(|| format!("column \"{}\" rounds the source's values of type {}", ours.name, theirs.source_type)),
+                );
+            }
+            check_key(table, &definition)?;
+        }
+        warnings
+            .extend(self.connection.attach(&definition.project(|column| !column.is_private || numbers.contains(&column.number))).await?);
+        Ok(warnings)
+    }
+
+    /// The statement that a stale table needs before it can be copied again, given its source's offsets.
+    pub async fn required_migration(&mut self, table: &Relation, offsets: &Offsets) -> Result<Option<TableMigration>> {
+        let options = CdcTableOptions::parse(&table.spec.clone().unwrap_or_default())?;
+        let mut schema = CdcTableState::load(offsets, table)?.unwrap_or_default().schema;
+        schema.observe(self.describe(&options).await?);
+        schema.bind(table);
+        schema.settle(table, options.changes_schema.unwrap_or(self.options.changes_schema));
+        Ok(schema.rewrite(table))
+    }
 }
 
 /// Stops replicating a dropped table, unless one of the `others` reads the same upstream table.

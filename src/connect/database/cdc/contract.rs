@@ -2,10 +2,10 @@
 
 use super::options::CdcSourceOptions;
 use super::spool::PacketSpool;
+pub(crate) use super::upstream::{SourceColumn, StoragePart, UpstreamTable};
 use crate::database::{OwnedTask, TableName};
 use async_trait::async_trait;
 use eddyline_types::{Error, Result, SqlState};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -26,37 +26,14 @@ pub(crate) fn gap(reason: impl Display) -> Error {
         .with_hint("ALTER SOURCE ... RESNAPSHOT copies all its tables again, and ALTER TABLE ... RESNAPSHOT one of them.")
 }
 
+/// The error for a log that has other commits before our position than those that were read.
+pub(crate) fn diverged() -> Error {
+    gap("the server's history differs from what was read; it was restored, or has failed over to a replica that was behind")
+}
+
 /// The error for a server or table that is not set up for capture.
 pub(crate) fn not_ready(message: impl Into<String>, remedy: impl Into<String>) -> Error {
     Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint(remedy)
-}
-
-/// An upstream column.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SourceColumn {
-    pub name: String,
-    /// The upstream type name.
-    pub source_type: String,
-    /// MySQL's character set.
-    pub charset: Option<String>,
-    /// The corresponding Eddyline type.
-    pub sql_type: String,
-}
-
-/// The definition of an upstream table.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct UpstreamTable {
-    pub name: TableName,
-    /// The replicated columns.
-    pub columns: Vec<SourceColumn>,
-    /// The replica identity, in index order. Empty means all columns.
-    pub key: Vec<String>,
-    pub is_partitioned: bool,
-    /// If this changes, the log may have left out changes.
-    pub identity: String,
-    /// If this changes, rows may have changed without an entry in the log.
-    pub layout: String,
-    pub estimated_rows: Option<u64>,
 }
 
 /// Key values by column, as text.
@@ -98,6 +75,15 @@ pub(crate) trait LogPosition: Clone + Display + FromStr<Err = Error> + Send + Sy
 
     /// The offset in the current server's log, comparable to [`ReplicationLag::end`].
     fn offset(&self) -> u64;
+
+    /// Identifies the last commit before this position. A restored server reuses positions, but cannot repeat that commit.
+    fn last_commit(&self) -> String;
+
+    /// The inverse of [`LogPosition::last_commit`].
+    fn with_last_commit(self, text: &str) -> Self;
+
+    /// A commit's time in Unix microseconds, and its transaction ID.
+    fn commit_of(step: &Self::LogStep) -> (i64, String);
 }
 
 /// The position of a snapshot relative to the log.
@@ -114,17 +100,50 @@ pub(crate) trait SnapshotPosition<P: LogPosition>: Send + Sync {
 /// A log event that affects a table but cannot be applied as row changes.
 #[derive(Clone, Debug)]
 pub(crate) enum TableInvalidation {
-    /// The table needs a new snapshot, for this reason.
+    /// Row changes are missing, for this reason.
     Changed(&'static str),
+    /// DDL may have changed rows. `is_understood`: the new definition follows from the statement.
+    Altered { is_understood: bool },
     /// The table can no longer be replicated.
     Unsupported(Error),
+}
+
+/// A statement in the log.
+pub(crate) trait LoggedStatement: Send + Sync {
+    /// Whether it may name a table, view or function.
+    fn names(&self, table: &TableName) -> bool;
+
+    /// Whether it is DML, which may also change tables that it does not name.
+    fn is_dml(&self) -> bool;
+
+    /// Applies it to the definition of a table that it names. `None`: it changes no row.
+    fn apply(&self, table: &mut UpstreamTable) -> Option<TableInvalidation>;
+}
+
+/// What a transaction has besides rows.
+#[derive(Default)]
+pub(crate) struct TransactionEffects {
+    pub invalidated: Vec<(TableName, TableInvalidation)>,
+    pub statements: Vec<Box<dyn LoggedStatement>>,
+}
+
+impl TransactionEffects {
+    pub fn is_empty(&self) -> bool {
+        self.invalidated.is_empty() && self.statements.is_empty()
+    }
+
+    pub fn invalidate(&mut self, table: &TableName, reason: &'static str) {
+        if self.invalidated.iter().all(|(name, _)| name != table) {
+            self.invalidated.push((table.clone(), TableInvalidation::Changed(reason)));
+        }
+    }
 }
 
 /// One committed transaction, or only progress.
 pub(crate) struct CdcTransaction<S> {
     pub step: S,
     pub rows: PacketSpool,
-    pub invalidated: Vec<(TableName, TableInvalidation)>,
+    pub effects: TransactionEffects,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -142,11 +161,11 @@ impl<S> LogSender<S> {
     }
 
     /// Waits while the queue is full.
-    pub async fn send(&self, step: S, rows: PacketSpool, invalidated: Vec<(TableName, TableInvalidation)>) -> Result<()> {
+    pub async fn send(&self, step: S, rows: PacketSpool, effects: TransactionEffects) -> Result<()> {
         let bytes = (rows.bytes(|_| true) + TRANSACTION_BYTES).min(QUEUE_BYTES / 2);
         let closed = || Error::cancelled("the log is closed");
         let permits = self.permits.clone().acquire_many_owned(bytes as u32).await.map_err(|_| closed())?;
-        self.transactions.send(Ok(CdcTransaction { step, rows, invalidated, _permit: permits })).map_err(|_| closed())
+        self.transactions.send(Ok(CdcTransaction { step, rows, effects, _permit: permits })).map_err(|_| closed())
     }
 }
 
@@ -265,7 +284,21 @@ pub(crate) trait CdcDatabase: UpstreamCatalog + Sized + 'static {
 #[async_trait]
 pub(crate) trait UpstreamCatalog: Send {
     /// The inner error says why the table cannot be replicated. If `is_attached`, it must already be published.
-    async fn describe(&mut self, table: &TableName, is_attached: bool) -> Result<Result<UpstreamTable>>;
+    /// `inherits`: the rows of inheritance children belong to it.
+    async fn describe(&mut self, table: &TableName, is_attached: bool, inherits: bool) -> Result<Result<UpstreamTable>>;
+
+    /// The [`LogPosition::offset`] from which on the definitions that were just read may be used.
+    async fn described_offset(&mut self) -> Result<u64> {
+        Ok(0)
+    }
+
+    /// The names of a schema's tables.
+    async fn tables(&mut self, schema: &str) -> Result<Vec<String>>;
+
+    /// Tables with triggers, updatable views and functions.
+    async fn indirect_writers(&mut self) -> Result<Vec<TableName>> {
+        Ok(Vec::new())
+    }
 
     /// Open transactions that may have written to the table before it was published.
     async fn writers(&mut self, _table: &UpstreamTable) -> Result<Vec<String>> {
@@ -275,12 +308,9 @@ pub(crate) trait UpstreamCatalog: Send {
 
 /// The upstream operations of DDL statements.
 #[async_trait]
-pub(crate) trait CdcAdmin: UpstreamCatalog {
+pub(crate) trait CdcAdmin: UpstreamCatalog + Sync {
     /// Checks settings and privileges, and creates what the source needs.
     async fn set_up(&mut self) -> Result<()>;
-
-    /// The names of a schema's tables.
-    async fn tables(&mut self, schema: &str) -> Result<Vec<String>>;
 
     /// Ensures that a table is readable and published. Returns warnings.
     async fn attach(&mut self, table: &UpstreamTable) -> Result<Vec<String>>;

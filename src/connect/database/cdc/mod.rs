@@ -4,28 +4,39 @@
 //! in chunks, and each chunk enters the stream at the log position of its snapshot.
 //!
 //! Reading order: `contract` (what a server provides), `options`, `reader` with `outbox` and `spool`, `table` (one table's state), `snapshot`,
-//! `monitor`, `admin` (what DDL does at the source), `verify`.
+//! `monitor`, `faults`; for schema changes `upstream`, `schema`, `migration`, `evolution` and `following`; then `events`,
+//! `admin` (what DDL does at the source), `verify` with `canonical`.
 
 mod admin;
+mod canonical;
 pub(super) mod contract;
+pub(super) mod events;
+mod evolution;
+mod faults;
+mod following;
+mod migration;
 mod monitor;
 pub(super) mod options;
 mod outbox;
 mod reader;
+mod schema;
 mod snapshot;
 pub(super) mod spool;
 mod table;
+mod upstream;
 mod verify;
 
-pub use admin::{TableColumns, attach, columns, detach, schema_tables, share_replication_identity, tear_down, with_generated_names};
+pub use admin::{TableColumns, UpstreamAdmin, detach, import_statement, share_replication_identity, tear_down, with_generated_names};
 pub(crate) use admin::{set_up, validate, validate_table};
+pub use migration::{RowConversion, TableMigration};
 pub use verify::{RowDifference, StoredCopy, TableComparison, verify};
 
 use super::login::DatabaseDialect;
 use super::{mysql, postgres};
 use crate::{Offsets, ReaderStart, SourceReader};
 use async_trait::async_trait;
-use eddyline_protocol::{Catalog, ConnectorSpec};
+use eddyline_protocol::fault::RelationFault;
+use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
 use eddyline_types::{Error, ObjectId, Result};
 use options::CdcSourceOptions;
 use std::path::PathBuf;
@@ -58,8 +69,17 @@ pub trait CdcHost: Send + Sync {
     /// Starts the next checkpoint immediately.
     async fn request_checkpoint(&self) -> Result<()>;
 
-    /// Runs a statement to completion, even if the future is dropped.
-    async fn execute(&self, statement: String) -> Result<()>;
+    /// Alters a table, unless it has changed. The statement completes even if the future is dropped.
+    async fn migrate(&self, table: Arc<Relation>, migration: TableMigration) -> Result<()>;
+
+    /// Runs a statement to completion with the privileges of the source's owner.
+    async fn execute_as_owner(&self, statement: String) -> Result<()>;
+
+    /// Whether a table has rejected a value since its snapshot began, as of the last durable checkpoint.
+    async fn has_rejected_values(&self, table: ObjectId) -> Result<bool>;
+
+    /// Sets or clears entries in [`Catalog::faults`].
+    async fn set_faults(&self, faults: Vec<(ObjectId, Option<RelationFault>)>) -> Result<()>;
 
     /// Sets or clears the source's entry in [`Catalog::incomplete`].
     async fn set_incomplete(&self, is_incomplete: bool) -> Result<()>;

@@ -1,7 +1,8 @@
 //! Polls the upstream database every second for table definitions and replication lag.
 
-use super::contract::{CdcDatabase, LogPosition, UpstreamTable};
+use super::contract::{CdcDatabase, LogPosition};
 use super::options::CdcSourceOptions;
+use super::table::TableDescription;
 use crate::database::{OwnedTask, TableName};
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::cdc::CdcLogStatus;
@@ -21,10 +22,12 @@ const MAX_SAMPLES: usize = 4096;
 pub(super) struct MonitorState<P> {
     /// The applied position.
     pub position: Option<P>,
-    /// The tables to describe, each with its version.
-    pub tables: Vec<(ObjectId, u64, TableName)>,
+    /// The tables to describe, each with its version and whether it includes its children.
+    pub tables: Vec<(ObjectId, u64, TableName, bool)>,
     /// The results for `tables`.
-    pub definitions: Vec<(ObjectId, u64, Result<UpstreamTable>)>,
+    pub definitions: Vec<(ObjectId, TableDescription)>,
+    /// The tables of `auto.import.schema`.
+    pub schema_tables: Vec<String>,
     pub status: CdcLogStatus,
 }
 
@@ -36,12 +39,18 @@ pub(super) struct CdcMonitor<P> {
 
 impl<P: LogPosition> CdcMonitor<P> {
     pub fn start<D: CdcDatabase<Position = P>>(options: Arc<CdcSourceOptions>, source: ObjectId, position: Option<P>) -> Self {
-        let shared =
-            Arc::new(Mutex::new(MonitorState { position, tables: Vec::new(), definitions: Vec::new(), status: CdcLogStatus::default() }));
+        let shared = Arc::new(Mutex::new(MonitorState {
+            position,
+            tables: Vec::new(),
+            definitions: Vec::new(),
+            schema_tables: Vec::new(),
+            status: CdcLogStatus::default(),
+        }));
         let mut polling = UpstreamPoller {
             shared: shared.clone(),
             samples: VecDeque::new(),
             definitions_at: clock::now(),
+            last_round: Duration::ZERO,
             gauges: LagGauges::new(source),
         };
         let task = spawn::source(async move {
@@ -65,6 +74,7 @@ struct UpstreamPoller<P> {
     /// Log end offsets not yet reached, with the time each was observed. An outage counts as an unknown end.
     samples: VecDeque<(u64, clock::Instant)>,
     definitions_at: clock::Instant,
+    last_round: Duration,
     gauges: LagGauges,
 }
 
@@ -86,11 +96,25 @@ impl<P: LogPosition> UpstreamPoller<P> {
         let began = clock::now();
         if began >= self.definitions_at {
             let mut definitions = Vec::new();
-            for (id, version, name) in tables {
-                definitions.push((id, version, database.describe(&name, true).await?));
+            let mut blocked = Duration::ZERO;
+            for (id, version, name, inherits) in tables {
+                let asked = clock::now();
+                match database.describe(&name, true, inherits).await {
+                    Err(error) if error.sqlstate().0 == "55P03" => blocked += asked.elapsed(),
+                    found => definitions.push((id, TableDescription { version, offset: 0, found: found? })),
+                }
             }
+            let offset = database.described_offset().await?;
+            definitions.iter_mut().for_each(|(_, description)| description.offset = offset);
             self.shared.lock().definitions = definitions;
-            self.definitions_at = began + (began.elapsed() * DUTY).min(Duration::from_secs(60));
+            if let Some(import) = &options.import {
+                let names = database.tables(&import.schema).await.unwrap_or_default();
+                self.shared.lock().schema_tables = names;
+            }
+            // One slow round, as during a migration, must not delay the next.
+            let spent = began.elapsed() - blocked;
+            let usual = std::mem::replace(&mut self.last_round, spent).min(spent);
+            self.definitions_at = began + (usual * DUTY).min(Duration::from_secs(60));
         }
         Ok(())
     }

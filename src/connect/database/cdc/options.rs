@@ -4,8 +4,10 @@ use crate::database::TableName;
 use crate::database::login::{DatabaseDialect, DatabaseLogin};
 use crate::options::{OptionReader, invalid};
 use eddyline_protocol::ConnectorSpec;
-use eddyline_protocol::cdc::{AUTO_SCHEMA_CHANGE, POSTGRES_CDC, SNAPSHOT_REQUEST, SOURCE_TABLE};
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_protocol::cdc::{
+    AUTO_SCHEMA_CHANGE, EVENTS, INCLUDE_TIMESTAMP, POSTGRES_CDC, REWRITE_CONVERTED, REWRITE_OF, SNAPSHOT_REQUEST, SOURCE_TABLE,
+};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
 
 /// Options that name what a source creates at the server. Missing ones are generated at CREATE.
 pub(super) const SLOT: &str = "slot.name";
@@ -24,6 +26,26 @@ pub(crate) struct CdcSourceOptions {
     pub manages_publication: bool,
     pub server_id: u32,
     pub changes_schema: bool,
+    pub import: Option<AutoImport>,
+}
+
+/// The upstream schema whose tables are captured as they appear.
+pub(crate) struct AutoImport {
+    pub schema: String,
+    pub into: Option<String>,
+    pub except: Vec<String>,
+}
+
+impl AutoImport {
+    fn parse(options: &mut OptionReader<'_>) -> Result<Option<Self>> {
+        let into = options.text("auto.import.into").map(str::to_owned);
+        let except = options.text("auto.import.except");
+        if options.text("auto.import.schema").is_none() && into.is_none() && except.is_none() {
+            return Ok(None);
+        }
+        let schema = options.required("auto.import.schema", "the schema at the source")?.to_owned();
+        Ok(Some(AutoImport { schema, into, except: except.unwrap_or_default().split(',').map(|name| name.trim().to_owned()).collect() }))
+    }
 }
 
 impl CdcSourceOptions {
@@ -52,6 +74,7 @@ impl CdcSourceOptions {
             publication: String::new(),
             manages_publication: true,
             server_id: 0,
+            import: AutoImport::parse(&mut options)?,
             changes_schema: options.flag(AUTO_SCHEMA_CHANGE, false)?,
         };
         if dialect == DatabaseDialect::Postgres {
@@ -85,6 +108,15 @@ pub(super) struct CdcTableOptions {
     pub request: String,
     /// `None` inherits the source's setting.
     pub changes_schema: Option<bool>,
+    /// The table has change events instead of rows.
+    pub has_events: bool,
+    /// The rows of inheritance children belong to the table.
+    pub inherits: bool,
+    /// The column for the commit time.
+    pub timestamp: Option<String>,
+    /// See [`REWRITE_OF`] and [`REWRITE_CONVERTED`].
+    pub rewrite_of: Option<ObjectId>,
+    pub is_converted: bool,
 }
 
 impl CdcTableOptions {
@@ -94,9 +126,15 @@ impl CdcTableOptions {
             return Err(Error::unsupported("option \"backfill.parallelism\" above 1 is not supported")
                 .with_detail("A snapshot is read over one connection, in step with the log."));
         }
+        let has_events = options.flag(EVENTS, false)?;
         let parsed = CdcTableOptions {
+            has_events,
+            inherits: options.flag("inherit", true)?,
+            timestamp: options.text(INCLUDE_TIMESTAMP).map(str::to_owned),
+            rewrite_of: options.parse(REWRITE_OF, "the ID of a table")?.map(ObjectId),
+            is_converted: options.flag(REWRITE_CONVERTED, false)?,
             name: options.required(SOURCE_TABLE, "the table at the source")?.to_owned(),
-            snapshot: options.flag("snapshot", true)?,
+            snapshot: options.flag("snapshot", !has_events)?,
             batch_size: options.number("snapshot.batch_size", 1, 1 << 17)? as usize,
             request: options.text(SNAPSHOT_REQUEST).unwrap_or_default().to_owned(),
             changes_schema: options.text(AUTO_SCHEMA_CHANGE).map(|_| options.flag(AUTO_SCHEMA_CHANGE, false)).transpose()?,

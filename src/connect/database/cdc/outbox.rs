@@ -6,6 +6,7 @@ use super::contract::CdcPacket;
 use crate::rate_limit::RowRateLimiter;
 use crate::{Offsets, SourceBatch};
 use eddyline_env::clock;
+use eddyline_formats::changes::records;
 use eddyline_protocol::cdc::{CdcEnvelope, CdcStreamBuilder};
 use eddyline_types::{Error, Result};
 use std::time::Duration;
@@ -44,6 +45,11 @@ impl CdcOutbox {
             is_inside: false,
             outage: None,
         }
+    }
+
+    /// Adds the records of a packet under another header.
+    pub async fn push_as(&mut self, envelope: CdcEnvelope, header: &[u8], packet: &CdcPacket) -> Result<()> {
+        self.push(envelope, &CdcPacket { bytes: [header, records(&packet.bytes)?].concat(), rows: packet.rows }).await
     }
 
     /// Adds a packet. A full buffer is flushed first, as a batch that no barrier may follow.

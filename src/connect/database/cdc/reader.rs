@@ -4,20 +4,23 @@
 
 use super::CdcContext;
 use super::contract::{CdcDatabase, CdcPacket, CdcTransaction, GAP, LogPosition, LogStart, ReplicationLog, UpstreamTable};
+use super::events::{CommitText, events};
+use super::faults::{LogGap, SnapshotCount};
+use super::following::{RunningMigration, TableImports};
 use super::monitor::CdcMonitor;
 use super::options::CdcSourceOptions;
 use super::outbox::CdcOutbox;
 use super::snapshot::SnapshotReader;
 use super::spool::TablePacket;
-use super::table::{CdcTable, CdcTableState, SnapshotPhase};
+use super::table::{CdcTable, CdcTableState, SchemaMode, SnapshotPhase};
 use crate::database::{OwnedTask, TableName};
-use crate::in_flight::InFlightRequest;
-use crate::{Offsets, SourceBatch, SourceReader, with_hint};
+use crate::{Offsets, SourceBatch, SourceReader};
 use async_trait::async_trait;
 use eddyline_env::{clock, spawn};
+use eddyline_protocol::Relation;
 use eddyline_protocol::cdc::{LOG_SPLIT, table_split};
+use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_types::{Error, ErrorKind, ObjectId, Result};
-use futures::FutureExt;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -26,23 +29,31 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// The interval between checks of the durable offsets and the monitor's results.
-const TICK: Duration = Duration::from_millis(250);
+pub(super) const TICK: Duration = Duration::from_millis(250);
 /// The minimum interval between stored positions while idle: each costs a checkpoint.
 const IDLE_PROGRESS: Duration = Duration::from_secs(2);
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-const SHORT_WAIT: Duration = Duration::from_millis(20);
+pub(super) const SHORT_WAIT: Duration = Duration::from_millis(20);
 const MEMORY_WAIT: Duration = Duration::from_millis(500);
 const BATCHES_AHEAD: usize = 8;
 /// The note with a [`PartialTransaction`]; empty if there is none.
 pub(super) const PARTIAL_NOTE: &str = "-partial";
+/// The note with [`LogPosition::last_commit`].
+const COMMIT_NOTE: &str = "-commit";
+/// The note with a [`LogGap`]; empty if there is none.
+const GAP_NOTE: &str = "-gap";
+/// The note with [`TableImports::done`].
+const IMPORTS_NOTE: &str = "-imports";
+/// Not empty while the slot must be replaced.
+const NEW_SLOT_NOTE: &str = "-new slot";
 
 /// A step of a database's log.
 pub(super) type LogStep<D> = <<D as CdcDatabase>::Position as LogPosition>::LogStep;
 
 /// How much of a large transaction is applied.
 #[derive(Default, Serialize, Deserialize)]
-struct PartialTransaction {
+pub(super) struct PartialTransaction {
     commit: String,
     /// Applied packets per upstream table.
     packets: BTreeMap<String, u64>,
@@ -73,7 +84,11 @@ pub(super) fn stored<T: serde::de::DeserializeOwned>(offsets: &Offsets, name: &s
 
 /// The stored position in the log.
 pub(super) fn stored_position<P: LogPosition>(offsets: &Offsets) -> Result<Option<P>> {
-    offsets.get(LOG_SPLIT).filter(|text| !text.is_empty()).map(|text| text.parse()).transpose()
+    let commit = offsets.get(COMMIT_NOTE).map_or("", String::as_str);
+    // An earlier release moves the position without the note.
+    let parse =
+        |text: &String| Ok(text.parse::<P>()?.with_last_commit(commit.strip_suffix(&format!(" before {text}")).unwrap_or_default()));
+    offsets.get(LOG_SPLIT).filter(|text| !text.is_empty()).map(parse).transpose()
 }
 
 fn json(value: &impl Serialize) -> String {
@@ -90,7 +105,12 @@ pub(super) fn open<D: CdcDatabase>(
     let (sender, batches) = mpsc::channel(BATCHES_AHEAD);
     let position: Option<D::Position> = stored_position(&offsets)?;
     let label = [("relation", context.source.to_string())];
+    let mut imports = TableImports::default();
+    imports.done = stored(&offsets, IMPORTS_NOTE)?.unwrap_or_default();
     let capture = CdcReader::<D> {
+        gap: stored::<LogGap>(&offsets, GAP_NOTE)?.filter(|gap| gap.address == (options.login.host.clone(), options.login.port)),
+        imports,
+        replaces_slot: offsets.get(NEW_SLOT_NOTE).is_some_and(|note| !note.is_empty()),
         monitor: CdcMonitor::start::<D>(options.clone(), context.source, position.clone()),
         partial: stored(&offsets, PARTIAL_NOTE)?,
         changes: metrics::counter!("eddyline_cdc_changes_total", &label),
@@ -104,12 +124,14 @@ pub(super) fn open<D: CdcDatabase>(
         sent: Offsets::new(),
         restored: offsets,
         rate_limit,
-        is_lost: false,
-        replaces_slot: false,
         tick_at: clock::now(),
         progress_at: clock::now(),
-        altering: InFlightRequest::idle(),
-        altered: None,
+        durable: Offsets::new(),
+        upstream: None,
+        migrations: BTreeMap::new(),
+        has_schema_changes: true,
+        decoded: Vec::new(),
+        must_reopen: false,
     };
     Ok(Box::new(CdcBatchReceiver { batches, _task: OwnedTask(spawn::source(capture.run())) }))
 }
@@ -120,25 +142,32 @@ pub(super) struct CdcReader<D: CdcDatabase> {
     pub context: CdcContext,
     /// The position after the last fully applied transaction.
     pub position: Option<D::Position>,
-    partial: Option<PartialTransaction>,
+    pub partial: Option<PartialTransaction>,
     pub tables: BTreeMap<ObjectId, CdcTable<LogStep<D>>>,
     /// Local tables by upstream table.
-    targets: BTreeMap<TableName, Vec<ObjectId>>,
+    pub targets: BTreeMap<TableName, Vec<ObjectId>>,
     pub outbox: CdcOutbox,
     /// The initial offsets, minus those of tables already loaded.
     restored: Offsets,
-    /// The position and the partial transaction as they were last sent.
+    /// The offsets as they were last sent, and as they were last seen in a checkpoint.
     sent: Offsets,
+    durable: Offsets,
     monitor: CdcMonitor<D::Position>,
     pub rate_limit: Option<u64>,
-    /// The log has a gap.
-    is_lost: bool,
-    replaces_slot: bool,
+    pub gap: Option<LogGap>,
+    pub replaces_slot: bool,
     tick_at: clock::Instant,
     progress_at: clock::Instant,
-    /// A running ALTER TABLE that mirrors an upstream schema change; `altered` has its table and column.
-    altering: InFlightRequest<Result<()>>,
-    altered: Option<(ObjectId, String)>,
+    /// For queries of the upstream catalog, until the next tick.
+    pub upstream: Option<D>,
+    pub migrations: BTreeMap<ObjectId, RunningMigration>,
+    pub imports: TableImports,
+    /// A definition may have changed since [`CdcReader::follow_schemas`].
+    pub has_schema_changes: bool,
+    /// The definitions that the log was opened with.
+    pub decoded: Vec<UpstreamTable>,
+    /// They are outdated, so transactions are discarded until the log is opened again.
+    pub must_reopen: bool,
     changes: metrics::Counter,
     stale_tables: metrics::Gauge,
 }
@@ -159,53 +188,19 @@ impl<D: CdcDatabase> CdcReader<D> {
                 break error;
             }
             wait = if began.elapsed() > MAX_BACKOFF { MIN_BACKOFF } else { (wait * 2).min(MAX_BACKOFF) };
-            if let Err(error) = self.recover(&error, wait).await {
+            if let Err(error) = self.recover(error, wait).await {
                 break error;
             }
         };
         self.outbox.fail(failure).await;
     }
 
-    /// Reports an error and backs off. After a gap, starts a new log if no table depends on the old one or the user requests it.
-    async fn recover(&mut self, error: &Error, wait: Duration) -> Result<()> {
-        let outage = Some(with_hint(error));
-        if self.outbox.outage != outage {
-            tracing::warn!(source = %self.context.source, error = crate::redact::for_log(error), "change data capture is interrupted");
-        }
-        self.tables.values_mut().for_each(CdcTable::interrupt);
-        (self.outbox.outage, self.is_lost) = (outage, error.sqlstate() == GAP);
-        let until = clock::now() + wait;
-        while clock::now() < until {
-            self.read_catalog()?;
-            let states = || self.tables.values().map(|table| &table.state);
-            if self.is_lost && self.position.is_some() && (states().any(|state| state.is_requested) || states().all(|state| !state.follows))
-            {
-                for table in self.tables.values_mut() {
-                    match table.is_copying() {
-                        true => table.invalidate(&super::contract::TableInvalidation::Changed("a gap in the log")),
-                        false => table.make_stale(error),
-                    }
-                }
-                (self.position, self.partial, self.replaces_slot, self.is_lost, self.outbox.outage) = (None, None, true, false, None);
-                return self.flush(true).await;
-            }
-            self.flush(true).await?;
-            if self.is_lost && self.is_incomplete() {
-                // The rest of the transaction will never come.
-                self.context
-                    .host
-                    .set_incomplete(false)
-                    .await
-                    .unwrap_or_else(|error| tracing::warn!(%error, "could not release waiting readers"));
-            }
-            clock::sleep(TICK.min(wait)).await;
-        }
-        Ok(())
-    }
-
     /// Follows the log and copies tables, for as long as the log's connection works.
     async fn follow(&mut self) -> Result<Infallible> {
         self.read_catalog()?;
+        if let Some(gap) = &self.gap {
+            return Err(Error::user(GAP, &gap.reason));
+        }
         self.flush(true).await?;
         if self.partial.is_none() && self.is_incomplete() {
             self.release_readers().await?;
@@ -216,24 +211,18 @@ impl<D: CdcDatabase> CdcReader<D> {
             self.flush(false).await?;
         }
         let mut snapshots = SnapshotReader::new(D::connect(&self.options).await?);
-        let mut definitions = self.definitions();
         let mut log = self.open_log(&mut snapshots).await?;
         loop {
-            if self.context.catalog.has_changed().unwrap_or(false) {
-                self.read_catalog()?;
-            }
             if clock::now() >= self.tick_at {
                 self.tick(&log).await?;
             }
-            let due = self.prepare_copy(&mut snapshots).await?;
-            if D::NEEDS_DEFINITIONS && self.tables.values().any(|table| table.is_dirty) || due.is_some() {
-                let now = self.definitions();
-                if D::NEEDS_DEFINITIONS && !now.iter().map(|d| (&d.name, &d.layout)).eq(definitions.iter().map(|d| (&d.name, &d.layout))) {
-                    drop(log);
-                    (definitions, log) = (now, self.open_log(&mut snapshots).await?);
-                }
+            self.take_descriptions();
+            self.follow_schemas().await?;
+            if self.must_reopen {
+                drop(log);
+                log = self.open_log(&mut snapshots).await?;
             }
-            if let Some(table) = due {
+            if let Some(table) = self.prepare_copy(&mut snapshots).await? {
                 self.copy_chunk(table, &mut snapshots, &mut log).await?;
             }
             if self.tables.values().any(|table| table.is_dirty) {
@@ -250,7 +239,7 @@ impl<D: CdcDatabase> CdcReader<D> {
         loop {
             // Queued transactions go first, up to a bound that prevents starvation.
             for _ in 0..1024 {
-                if log.is_empty() {
+                if log.is_empty() || self.must_reopen {
                     break;
                 }
                 self.apply(log.next().await?).await?;
@@ -259,7 +248,7 @@ impl<D: CdcDatabase> CdcReader<D> {
             if self.outbox.deadline().is_some_and(|deadline| deadline <= now) {
                 self.flush(false).await?;
             }
-            if now >= until {
+            if now >= until || self.must_reopen || self.has_schema_changes {
                 return Ok(());
             }
             let flush_at = self.outbox.deadline();
@@ -273,9 +262,11 @@ impl<D: CdcDatabase> CdcReader<D> {
         }
     }
 
-    fn definitions(&self) -> Vec<UpstreamTable> {
-        let by_name: BTreeMap<_, _> =
-            self.tables.values().filter_map(|table| Some((&table.name, table.state.definition.as_ref()?))).collect();
+    /// The definitions that are valid at the current position. Those of tables that follow the log take precedence.
+    pub fn definitions(&self) -> Vec<UpstreamTable> {
+        let described = self.tables.values().filter(|table| table.is_described && !table.is_stale());
+        let tables = described.chain(self.tables.values().filter(|table| table.state.follows));
+        let by_name: BTreeMap<_, _> = tables.filter_map(|table| Some((&table.name, table.state.schema.definition.as_ref()?))).collect();
         by_name.into_values().cloned().collect()
     }
 
@@ -285,65 +276,91 @@ impl<D: CdcDatabase> CdcReader<D> {
             None if self.replaces_slot => LogStart::NewSlot,
             None => LogStart::Anywhere,
         };
-        let opened = snapshots.database(&self.options).await?.open_log(start, self.definitions(), self.context.spool_dir.clone()).await?;
-        (self.position, self.replaces_slot, self.is_lost, self.outbox.outage) = (Some(opened.position), false, false, None);
+        self.decoded = self.definitions();
+        let opened = snapshots.database(&self.options).await?.open_log(start, self.decoded.clone(), self.context.spool_dir.clone()).await?;
+        (self.position, self.replaces_slot, self.must_reopen, self.outbox.outage) = (Some(opened.position), false, false, None);
         self.flush(true).await?;
         Ok(opened.log)
     }
 
     /// Adds, updates and removes tables to match the catalog.
-    fn read_catalog(&mut self) -> Result<()> {
+    pub fn read_catalog(&mut self) -> Result<()> {
         let catalog = self.context.catalog.borrow_and_update().clone();
         // A table that is visible is attached to the source, and stays so after a crash.
         for relation in catalog.cdc_tables(self.context.source).filter(|relation| catalog.is_visible(relation.id)) {
-            match self.tables.get_mut(&relation.id) {
-                Some(table) if Arc::ptr_eq(&table.relation, relation) => {}
-                Some(table) => table.take_relation(relation)?,
-                None => {
-                    let state = stored::<CdcTableState>(&self.restored, &state_note(relation.id))?;
-                    self.restored.remove(&state_note(relation.id));
-                    self.tables.insert(relation.id, CdcTable::new(relation, &self.options, state)?);
-                }
+            let is_new = !self.tables.contains_key(&relation.id);
+            if is_new {
+                self.add_table(relation)?;
+            }
+            let is_staged = catalog.staged.contains_key(&relation.id);
+            let mode =
+                SchemaMode { changes_schema: self.options.changes_schema, is_staged, is_positional: catalog.codec >= ONLINE_CHANGES };
+            if let Some(table) =
+                self.tables.get_mut(&relation.id).filter(|table| is_new || table.mode != mode || table.relation != *relation)
+            {
+                table.take_relation(relation, mode)?;
+                self.has_schema_changes = true;
             }
         }
-        self.tables.retain(|id, _| catalog.relations.contains_key(id));
-        self.targets.clear();
-        self.tables.iter().for_each(|(id, table)| self.targets.entry(table.name.clone()).or_default().push(*id));
+        for id in Vec::from_iter(self.tables.keys().copied().filter(|id| !catalog.relations.contains_key(id))) {
+            self.tables.remove(&id);
+            self.targets.values_mut().for_each(|ids| ids.retain(|other| *other != id));
+        }
+        Ok(())
+    }
+
+    fn add_table(&mut self, relation: &Arc<Relation>) -> Result<()> {
+        let state = CdcTableState::load(&self.restored, relation)?;
+        let is_new = state.is_none();
+        let mut table = CdcTable::new(relation, &self.options, state)?;
+        if let Some(old) = table.options.rewrite_of.filter(|_| is_new) {
+            let running = self.tables.get(&old).map(|old| old.state.clone());
+            table.inherit(running.or(stored(&self.restored, &state_note(old))?).unwrap_or_default().schema);
+        }
+        self.restored.remove(&state_note(relation.id));
+        self.tables.insert(relation.id, table);
         Ok(())
     }
 
     /// Acknowledges the durable position and applies the monitor's results.
     async fn tick(&mut self, log: &ReplicationLog<D::Position>) -> Result<()> {
         self.tick_at = clock::now() + TICK;
-        let is_sweeping = self.tables.values().any(|table| table.state.phase == SnapshotPhase::Sweeping);
-        let is_durable = log.acknowledged.borrow().as_ref().map(ToString::to_string).as_ref() == self.sent.get(LOG_SPLIT);
-        if is_sweeping || !is_durable {
+        self.upstream = None;
+        if !self.is_sent_in(&self.durable) {
             let durable = self.context.host.durable_offsets().await?;
-            log.acknowledged.send_replace(stored_position(&durable)?);
-            self.sweep(&durable).await?;
-        }
-        let found = std::mem::take(&mut self.monitor.shared.lock().definitions);
-        for (id, version, definition) in found {
-            if let Some(table) =
-                self.tables.get_mut(&id).filter(|table| table.version == version && table.state.phase != SnapshotPhase::Pending)
-            {
-                table.observe(definition, D::NEEDS_DEFINITIONS);
+            if durable != self.durable {
+                self.sweep(&durable).await?;
+                self.read_rejections(&durable).await?;
+                self.durable = durable;
             }
         }
-        let live = self.tables.iter().filter(|(_, table)| !matches!(table.state.phase, SnapshotPhase::Stale(_) | SnapshotPhase::Pending));
-        self.monitor.shared.lock().tables = live.map(|(id, table)| (*id, table.version, table.name.clone())).collect();
-        self.change_schemas();
-        if self.tables.values().any(|table| table.is_dirty) && D::NEEDS_DEFINITIONS {
-            // The caller looks at their definitions first.
-            return Ok(());
+        // The position before a gap belongs to another history.
+        log.acknowledged
+            .send_replace(stored_position(&self.durable)?.filter(|durable| self.position.as_ref().is_some_and(|at| at.includes(durable))));
+        let shared = self.monitor.shared.clone();
+        {
+            let mut shared = shared.lock();
+            for (id, description) in std::mem::take(&mut shared.definitions) {
+                // One that waits already is reached first.
+                self.tables.get_mut(&id).map(|table| table.description.get_or_insert(description));
+            }
+            self.take_descriptions();
+            let live = self.tables.iter().filter(|(_, table)| !table.is_stale() || table.state.may_recover);
+            shared.tables = live.map(|(id, table)| (*id, table.version, table.name.clone(), table.options.inherits)).collect();
+            shared.status.import_error = self.import_tables(shared.schema_tables.clone());
         }
+        self.publish_faults().await;
         self.flush(false).await
+    }
+
+    fn is_sent_in(&self, durable: &Offsets) -> bool {
+        self.sent.iter().all(|(name, sent)| durable.get(name) == Some(sent))
     }
 
     /// Finishes snapshots that only need their sweep. The sweep reads the table as of a barrier, so one must follow the snapshot's rows.
     async fn sweep(&mut self, durable: &Offsets) -> Result<()> {
         for (id, table) in self.tables.iter_mut().filter(|(_, table)| table.state.phase == SnapshotPhase::Sweeping) {
-            let stored = stored::<CdcTableState>(durable, &state_note(*id))?;
+            let stored = stored::<SnapshotCount>(durable, &state_note(*id))?;
             if stored.is_some_and(|stored| stored.generation == table.state.generation) {
                 self.outbox.push(table.envelope(), &CdcPacket { bytes: Vec::new(), rows: 0 }).await?;
                 (table.state.phase, table.is_dirty) = (SnapshotPhase::Streaming, true);
@@ -351,26 +368,6 @@ impl<D: CdcDatabase> CdcReader<D> {
         }
         self.outbox.end_transaction();
         Ok(())
-    }
-
-    /// Mirrors added and dropped columns, one at a time. A successful statement restarts this reader.
-    fn change_schemas(&mut self) {
-        if let Some((id, column)) = self.altered.take() {
-            match (self.altering.wait().now_or_never(), self.tables.get_mut(&id)) {
-                (None, _) => self.altered = Some((id, column)),
-                (Some(Ok(Err(error))), Some(table)) if error.kind() == ErrorKind::User => table.skip_schema_change(column, &error),
-                (Some(_), _) => {}
-            }
-            return;
-        }
-        for (id, table) in &mut self.tables {
-            if let Some((statement, column)) = table.schema_change(table.options.changes_schema.unwrap_or(self.options.changes_schema)) {
-                let host = self.context.host.clone();
-                self.altering.start("schema change of a captured table", || async move { host.execute(statement).await });
-                self.altered = Some((*id, column));
-                return;
-            }
-        }
     }
 
     /// Whether a transaction is applied over several epochs.
@@ -383,6 +380,18 @@ impl<D: CdcDatabase> CdcReader<D> {
 
     /// Applies the next transaction of the log.
     pub async fn apply(&mut self, transaction: CdcTransaction<LogStep<D>>) -> Result<()> {
+        if transaction.rows.new_layouts().next().is_some() {
+            Box::pin(self.check_layouts(&transaction)).await?;
+        }
+        if self.has_schema_changes {
+            Box::pin(self.follow_schemas()).await?;
+        }
+        if self.must_reopen {
+            return Ok(());
+        }
+        if !transaction.effects.statements.is_empty() {
+            Box::pin(self.apply_statements(&transaction)).await?;
+        }
         if self.is_large(&transaction) {
             return self.apply_large(transaction).await;
         }
@@ -400,7 +409,7 @@ impl<D: CdcDatabase> CdcReader<D> {
     pub async fn forward(&mut self, transaction: CdcTransaction<LogStep<D>>) -> Result<()> {
         self.note(&transaction);
         for packet in transaction.rows.into_packets() {
-            self.forward_packet(packet?).await?;
+            self.forward_packet(packet?, &transaction.step).await?;
         }
         self.position.iter_mut().for_each(|position| position.advance(&transaction.step));
         Ok(())
@@ -408,7 +417,7 @@ impl<D: CdcDatabase> CdcReader<D> {
 
     /// Updates the tables' snapshot state for a transaction.
     fn note(&mut self, transaction: &CdcTransaction<LogStep<D>>) {
-        for (name, invalidation) in &transaction.invalidated {
+        for (name, invalidation) in &transaction.effects.invalidated {
             self.tables.values_mut().filter(|table| table.name == *name).for_each(|table| table.invalidate(invalidation));
         }
         for (name, moved) in transaction.rows.tables() {
@@ -421,13 +430,32 @@ impl<D: CdcDatabase> CdcReader<D> {
         }
     }
 
-    async fn forward_packet(&mut self, TablePacket { layout, packet, truncates }: TablePacket) -> Result<()> {
+    async fn forward_packet(&mut self, TablePacket { layout, packet, truncates }: TablePacket, step: &LogStep<D>) -> Result<()> {
         for id in self.targets.get(&layout.table).into_iter().flatten() {
             let Some(table) = self.tables.get_mut(id).filter(|table| table.state.follows) else { continue };
-            if truncates {
-                table.note_truncate();
+            let commit = || CommitText::new(D::Position::commit_of(step));
+            let state = &mut table.state;
+            match &state.schema.definition {
+                Some(definition) if table.options.has_events => {
+                    let events = events(&packet, &layout, definition, &commit(), &mut state.last_event)?;
+                    table.is_dirty = true;
+                    self.outbox.push(table.envelope(), &events).await?;
+                }
+                Some(definition) if truncates && !definition.children.is_empty() => table.suspend("a TRUNCATE of a parent or child table"),
+                _ => {
+                    table.resolve(&layout);
+                    if truncates && table.state.follows {
+                        table.note_truncate();
+                    }
+                    let Some((_, numbers, header)) = &table.resolved else { continue };
+                    if table.state.schema.check_labels(numbers, &packet)? {
+                        table.version += 1;
+                        table.is_dirty = true;
+                    }
+                    let stamped = table.options.timestamp.as_ref().map(|_| table.header(numbers.iter().copied(), Some(&commit().time)));
+                    self.outbox.push_as(table.envelope(), stamped.as_ref().unwrap_or(header), &packet).await?;
+                }
             }
-            self.outbox.push(table.envelope(), &packet).await?;
             self.changes.increment(packet.rows as u64);
         }
         Ok(())
@@ -451,7 +479,7 @@ impl<D: CdcDatabase> CdcReader<D> {
                 continue;
             }
             undurable_bytes += packet.packet.bytes.len();
-            self.forward_packet(packet).await?;
+            self.forward_packet(packet, &transaction.step).await?;
             *self.partial.get_or_insert_default().packets.entry(name).or_default() += 1;
             self.end_transaction().await?;
             if undurable_bytes > self.context.transaction_bytes {
@@ -469,17 +497,17 @@ impl<D: CdcDatabase> CdcReader<D> {
         self.release_readers().await
     }
 
-    fn is_incomplete(&self) -> bool {
+    pub fn is_incomplete(&self) -> bool {
         self.context.catalog.borrow().incomplete.contains(&self.context.source)
     }
 
     /// Returns when everything that was applied is durable.
-    async fn wait_durable(&mut self) -> Result<()> {
+    pub async fn wait_durable(&mut self) -> Result<()> {
         self.flush(true).await?;
         loop {
             self.context.host.request_checkpoint().await?;
             let durable = self.context.host.durable_offsets().await?;
-            if self.sent.iter().all(|(name, sent)| durable.get(name) == Some(sent)) {
+            if self.is_sent_in(&durable) {
                 return Ok(());
             }
             clock::sleep(SHORT_WAIT).await;
@@ -498,22 +526,30 @@ impl<D: CdcDatabase> CdcReader<D> {
             table.is_dirty = false;
             offsets.extend([(state_note(*id), json(&table.state)), (table_split(*id), json(&table.status()))]);
         }
+        offsets.retain(|name, value| self.sent.get(name) != Some(value));
         let now = clock::now();
         if is_urgent || !offsets.is_empty() || self.outbox.deadline().is_some() || now >= self.progress_at {
-            let position = self.position.as_ref().map(ToString::to_string).unwrap_or_default();
-            for (name, value) in [(LOG_SPLIT, position), (PARTIAL_NOTE, self.partial.as_ref().map(json).unwrap_or_default())] {
-                if self.sent.insert(name.to_owned(), value.clone()).as_ref() != Some(&value) {
-                    offsets.insert(name.to_owned(), value);
-                    self.progress_at = now + IDLE_PROGRESS;
-                }
-            }
+            let own = [
+                (LOG_SPLIT, self.position.as_ref().map(ToString::to_string)),
+                (COMMIT_NOTE, self.position.as_ref().map(|position| format!("{} before {position}", position.last_commit()))),
+                (PARTIAL_NOTE, self.partial.as_ref().map(json)),
+                (GAP_NOTE, self.gap.as_ref().map(json)),
+                (NEW_SLOT_NOTE, self.replaces_slot.then(|| json(&true))),
+                (IMPORTS_NOTE, Some(json(&self.imports.done))),
+            ];
+            let own = own.map(|(name, value)| (name.to_owned(), value.unwrap_or_default()));
+            offsets.extend(own.into_iter().filter(|(name, value)| self.sent.get(name) != Some(value)));
         }
-        let stale = self.tables.values().filter(|table| self.is_lost || matches!(table.state.phase, SnapshotPhase::Stale(_))).count();
+        if !offsets.is_empty() {
+            self.sent.extend(offsets.clone());
+            self.progress_at = now + IDLE_PROGRESS;
+        }
+        let stale = self.tables.values().filter(|table| self.gap.is_some() || table.is_stale()).count();
         self.stale_tables.set(stale as f64);
         let status = {
             let mut shared = self.monitor.shared.lock();
             shared.position.clone_from(&self.position);
-            shared.status.is_lost = self.is_lost;
+            shared.status.is_lost = self.gap.is_some();
             json(&shared.status)
         };
         self.outbox.close(offsets, Offsets::from([(LOG_SPLIT.to_owned(), status)])).await

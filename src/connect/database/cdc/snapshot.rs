@@ -13,7 +13,7 @@ use super::contract::{
 use super::options::CdcSourceOptions;
 use super::reader::{CdcReader, LogStep};
 use super::spool::{PacketLayout, PacketSpool};
-use super::table::{CdcTable, SnapshotPhase};
+use super::table::{CdcTable, SnapshotPhase, TableDescription};
 use crate::database::OwnedTask;
 use crate::with_hint;
 use eddyline_env::{clock, spawn};
@@ -41,6 +41,8 @@ pub(super) struct SnapshotReader<D> {
 struct KeylessScan {
     table: ObjectId,
     generation: u64,
+    /// The upstream columns that it reads.
+    numbers: Vec<u32>,
     packets: mpsc::Receiver<CdcPacket>,
     task: OwnedTask<Result<()>>,
 }
@@ -104,17 +106,24 @@ impl<S: Clone> CdcTable<S> {
         self.applied.push(step.clone());
     }
 
+    /// The columns and partitions that its snapshot reads.
+    fn snapshot_definition(&self) -> Result<UpstreamTable> {
+        let captured = self.state.schema.captured().ok_or_else(|| Error::internal("a table is copied without its definition"))?;
+        Ok(UpstreamTable { selected_parts: self.state.partitions.clone(), ..captured })
+    }
+
     fn fail_chunk(&mut self, error: &Error) {
         self.set_last_error(Some(with_hint(error)));
-        self.next_chunk_at = clock::now() + LONG_WAIT;
         self.interrupt();
+        self.next_chunk_at = clock::now() + LONG_WAIT;
     }
 }
 
 impl<D: CdcDatabase> CdcReader<D> {
     /// Picks tables round-robin. Tables without a key are scanned one at a time.
     fn next_table(&self, snapshots: &SnapshotReader<D>) -> Option<&CdcTable<LogStep<D>>> {
-        let waiting = self.tables.values().filter(|table| table.is_copying() && (table.has_key() || snapshots.scan.is_none()));
+        let waiting =
+            self.tables.values().filter(|table| table.is_copying() && !table.is_waiting() && (table.has_key() || snapshots.scan.is_none()));
         waiting.min_by_key(|table| table.next_chunk_at)
     }
 
@@ -128,15 +137,30 @@ impl<D: CdcDatabase> CdcReader<D> {
         snapshots.scan.take_if(|scan| self.scanned_table(scan).is_none());
         let due = self.next_table(snapshots).filter(|table| table.next_chunk_at <= clock::now()).map(|table| table.relation.id);
         let Some(table) = due.and_then(|id| self.tables.get_mut(&id)) else { return Ok(None) };
+        if !table.is_described {
+            table.next_chunk_at = clock::now() + SHORT_WAIT * u32::from(table.description.is_some());
+            let describing = async {
+                let database = snapshots.database(&self.options).await?;
+                let found = database.describe(&table.name, true, table.options.inherits).await?;
+                Ok(TableDescription { version: table.version, offset: database.described_offset().await?, found })
+            };
+            if table.description.is_none() {
+                match describing.await {
+                    Ok(description) => table.description = Some(description),
+                    Err(error) => {
+                        snapshots.database = None;
+                        table.fail_chunk(&error);
+                    }
+                }
+            }
+            return Ok(None);
+        }
         if table.writers.as_ref().is_some_and(Vec::is_empty) {
             return Ok(due);
         }
         let asking = async {
             let database = snapshots.database(&self.options).await?;
-            if table.writers.is_none() {
-                table.observe(database.describe(&table.name, true).await?, D::NEEDS_DEFINITIONS);
-            }
-            match table.state.definition.as_ref().filter(|_| table.is_copying()) {
+            match table.state.schema.definition.as_ref().filter(|_| table.is_copying()) {
                 Some(definition) => database.writers(definition).await,
                 None => Ok(Vec::new()),
             }
@@ -246,25 +270,29 @@ impl<D: CdcDatabase> CdcReader<D> {
             is_unknown = visibility == SnapshotVisibility::Unknown;
             if visibility == SnapshotVisibility::Visible && held.is_empty() {
                 self.apply(transaction).await?;
+                if self.has_schema_changes || self.must_reopen {
+                    return Ok(false);
+                }
                 continue;
             }
             let is_ambiguous = is_unknown && !has_key && transaction.touches(&name);
             let bytes: usize = held.iter().map(|(_, held)| held.rows.bytes(|_| true)).sum::<usize>() + transaction.rows.bytes(|_| true);
             let is_too_much = held.len() == MAX_HELD || bytes > self.context.transaction_bytes || self.is_large(&transaction);
-            let is_usable = !is_ambiguous && !is_too_much && transaction.invalidated.is_empty();
+            let is_usable =
+                !is_ambiguous && !is_too_much && transaction.effects.is_empty() && transaction.rows.new_layouts().next().is_none();
             transaction.leave_queue();
             held.push((visibility, transaction));
             if !is_usable {
                 return Ok(false);
             }
         }
-        Ok(self.tables[&id].version == version && self.tables[&id].is_copying())
+        Ok(self.tables.get(&id).is_some_and(|table| table.version == version && table.is_copying() && !table.is_waiting()))
     }
 
     /// `None`: nothing is read here.
     async fn read_chunk(&mut self, id: ObjectId, snapshots: &mut SnapshotReader<D>) -> Result<Option<SnapshotChunk>> {
         let (table, database) = (&self.tables[&id], snapshots.database(&self.options).await?);
-        let definition = table.state.definition.as_ref().ok_or_else(|| Error::internal("a table is copied without its definition"))?;
+        let definition = &table.snapshot_definition()?;
         if !table.has_key() {
             return Ok(None);
         }
@@ -276,7 +304,7 @@ impl<D: CdcDatabase> CdcReader<D> {
             rereads: 0,
         };
         if table.state.copies {
-            let layout = Arc::new(PacketLayout { table: table.name.clone(), header: Vec::new() });
+            let layout = Arc::new(PacketLayout::default());
             let after = if let SnapshotPhase::Copying(after) = &table.state.phase { after.as_slice() } else { &[] };
             let paced = self.rate_limit.map_or(usize::MAX, |limit| (limit as usize / 4).max(1));
             let limit = table.chunk_rows.min(table.options.batch_size).min(paced);
@@ -300,24 +328,30 @@ impl<D: CdcDatabase> CdcReader<D> {
 
     async fn forward_chunk(&mut self, id: ObjectId, chunk: Option<SnapshotChunk>, snapshots: &mut SnapshotReader<D>) -> Result<()> {
         let table = self.tables.get_mut(&id).ok_or_else(|| Error::internal("a table was removed during a snapshot chunk"))?;
+        let definition = table.snapshot_definition()?;
+        let numbers = Vec::from_iter(definition.columns.iter().map(|column| column.number));
+        let header = table.header(numbers.iter().copied(), None);
         if table.state.phase == SnapshotPhase::Pending {
             let state = &mut table.state;
             (state.phase, state.follows, state.is_requested) = (SnapshotPhase::Copying(Vec::new()), true, false);
-            state.generation += 1;
+            if state.partitions.is_empty() {
+                state.generation += 1;
+                table.has_rejected = Some(false);
+                self.outbox.push(table.envelope(), &CdcPacket { bytes: header.clone(), rows: 0 }).await?;
+            }
         }
         (table.is_dirty, table.last_error, table.next_chunk_at) = (true, None, clock::now());
         let Some(chunk) = chunk else {
-            let (mut database, definition) =
-                snapshots.database.take().zip(table.state.definition.clone()).ok_or_else(|| Error::internal("a scan has no snapshot"))?;
+            let mut database = snapshots.database.take().ok_or_else(|| Error::internal("a scan has no snapshot"))?;
             let (sender, packets) = mpsc::channel(4);
             let task = OwnedTask(spawn::source(async move { database.read(&definition, SnapshotRows::All, sender).await.map(drop) }));
-            snapshots.scan = Some(KeylessScan { table: id, generation: table.state.generation, packets, task });
+            snapshots.scan = Some(KeylessScan { table: id, generation: table.state.generation, numbers, packets, task });
             return Ok(());
         };
         let bytes = chunk.rows.bytes(|_| true);
         table.chunk_rows = (chunk.count * CHUNK_BYTES / bytes.max(1)).min(table.chunk_rows * 8).max(1);
         for packet in chunk.rows.into_packets() {
-            self.outbox.push(table.envelope(), &packet?.packet).await?;
+            self.outbox.push_as(table.envelope(), &header, &packet?.packet).await?;
         }
         table.state.rows += chunk.count as u64;
         table.state.rereads.drain(..chunk.rereads);
@@ -342,7 +376,8 @@ impl<D: CdcDatabase> CdcReader<D> {
             Ok(Some(packet)) => {
                 (table.state.rows, table.is_dirty) = (table.state.rows + packet.rows as u64, true);
                 let envelope = table.envelope();
-                self.outbox.push(envelope, &packet).await?;
+                let header = table.header(scan.iter().flat_map(|scan| &scan.numbers).copied(), None);
+                self.outbox.push_as(envelope, &header, &packet).await?;
                 self.end_transaction().await?;
                 snapshots.scan = scan;
             }

@@ -1,20 +1,23 @@
 //! The state of one CDC table: snapshot progress, and the events that restart a snapshot.
 
 use super::contract::{TableInvalidation, UpstreamKey, UpstreamTable};
+use super::migration::{TableMigration, rounds};
 use super::options::{CdcSourceOptions, CdcTableOptions};
-use super::spool::MAX_MOVED_KEYS;
+use super::reader::{state_note, stored};
+use super::schema::{ColumnBinding, TrackedSchema, captured_columns};
+use super::spool::{MAX_MOVED_KEYS, PacketLayout};
 use crate::database::TableName;
-use crate::with_hint;
+use crate::{Offsets, with_hint};
 use eddyline_env::clock;
 use eddyline_protocol::cdc::{CdcEnvelope, CdcTablePhase, CdcTableStatus};
 use eddyline_protocol::{ConnectorSpec, Relation};
 use eddyline_types::{Error, Result};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Rows of a snapshot's first chunk. Later ones are sized by their bytes.
 const FIRST_CHUNK_ROWS: usize = 256;
+pub(super) const SCHEMA_CHANGE: &str = "a schema change";
 
 /// The progress of a table's snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +36,7 @@ pub(super) enum SnapshotPhase {
 
 /// A table's persistent state, stored among the source's offsets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct CdcTableState {
     pub phase: SnapshotPhase,
     /// Counts snapshots, and TRUNCATEs of a table without a key.
@@ -49,11 +53,16 @@ pub(super) struct CdcTableState {
     pub request: String,
     /// That RESNAPSHOT has not started yet.
     pub is_requested: bool,
-    pub definition: Option<UpstreamTable>,
-    /// Our columns when the snapshot began.
+    #[serde(flatten)]
+    pub schema: TrackedSchema,
+    /// Our columns when the catalog was last read.
     pub columns: Vec<String>,
-    /// Upstream columns whose addition or removal has been handled.
-    pub known: Option<BTreeSet<String>>,
+    /// If there are any, the snapshot reads only these partitions, and deletes nothing.
+    pub partitions: Vec<String>,
+    /// It is stale only until the upstream table is set up for capture again.
+    pub may_recover: bool,
+    /// The ID of the last change event.
+    pub last_event: u64,
     /// The reason for the last new snapshot, or for a skipped schema change.
     pub note: Option<String>,
 }
@@ -76,29 +85,62 @@ pub(super) struct CdcTable<S> {
     pub chunk_rows: usize,
     /// Why the snapshot is stalled.
     pub last_error: Option<String>,
+    pub mode: SchemaMode,
+    /// Whether the upstream catalog was read for the snapshot that is pending.
+    pub is_described: bool,
+    /// A definition that waits for the log to reach it.
+    pub description: Option<TableDescription>,
+    /// The statement that the table waits for.
+    pub migration: Option<TableMigration>,
+    /// The last statement that was refused, and when the next may start.
+    pub refused: Option<String>,
+    pub next_migration_at: clock::Instant,
+    /// The last layout of the log, with its column numbers and our header for it.
+    pub resolved: Option<(Arc<PacketLayout>, Vec<u32>, Vec<u8>)>,
+    /// Whether the table has rejected a value; `None` until its job's state was read.
+    pub has_rejected: Option<bool>,
 }
 
-/// The index of an upstream column. An exact match wins over a case-insensitive one.
-pub(super) fn source_column(definition: &UpstreamTable, name: &str) -> Option<usize> {
-    eddyline_formats::changes::find_column(definition.columns.iter().map(|column| column.name.as_str()), name)
+/// What the catalog allows a table to do about upstream changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct SchemaMode {
+    /// The source's `auto.schema.change`.
+    pub changes_schema: bool,
+    /// It belongs to an open transaction, so it cannot be altered.
+    pub is_staged: bool,
+    /// All nodes read headers with positions.
+    pub is_positional: bool,
 }
 
-/// Checks that the table's key matches the upstream replica identity.
-pub(super) fn check_key(spec: &ConnectorSpec, definition: &UpstreamTable) -> Result<()> {
-    let ours = spec.key.iter().map(|at| source_column(definition, &spec.columns[*at].name).map(|at| &definition.columns[at].name));
-    if ours.collect::<BTreeSet<_>>() == definition.key.iter().map(Some).collect() {
-        return Ok(());
+/// What the upstream catalog says of a table, from a [`super::contract::LogPosition::offset`] on.
+pub(super) struct TableDescription {
+    /// [`CdcTable::version`] before the catalog was read.
+    pub version: u64,
+    pub offset: u64,
+    pub found: Result<UpstreamTable>,
+}
+
+impl CdcTableState {
+    /// A table's stored state. That of an earlier release gets column numbers.
+    pub fn load(offsets: &Offsets, table: &Relation) -> Result<Option<Self>> {
+        let Some(mut state) = stored::<Self>(offsets, &state_note(table.id))? else { return Ok(None) };
+        let schema = &mut state.schema;
+        if let Some(definition) = schema.definition.as_mut().filter(|of| of.last_number == 0 && schema.bindings.is_empty()) {
+            definition.columns.iter_mut().zip(1..).for_each(|(column, number)| column.number = number);
+            schema.bind(table);
+            schema.bindings.retain(|binding| state.columns.contains(&table.columns[binding.position].name));
+            // That release did not follow changes of types in a table with `(*)`.
+            let is_discovered = CdcTableOptions::parse(&table.spec.clone().unwrap_or_default())?.changes_schema == Some(true);
+            for binding in schema.bindings.iter_mut().filter(|of| is_discovered && rounds(&table.columns[of.position], &of.sql_type)) {
+                binding.sql_type.clear();
+            }
+        }
+        Ok(Some(state))
     }
-    let (message, remedy) = match definition.key.join(", ") {
-        key if key.is_empty() => (format!("table {} has no key at the source", definition.name), "without a PRIMARY KEY".to_owned()),
-        key => (format!("the key of table {} at the source is ({key})", definition.name), format!("with PRIMARY KEY ({key})")),
-    };
-    Err(Error::user(eddyline_types::SqlState::INVALID_TABLE_DEFINITION, message)
-        .with_hint(format!("Create the table {remedy}, or with (*).")))
 }
 
 impl<S> CdcTable<S> {
-    /// A table as it was stored, or a new one.
+    /// A table as it was stored, or a new one. [`CdcTable::take_relation`] must follow.
     pub fn new(relation: &Arc<Relation>, source: &CdcSourceOptions, stored: Option<CdcTableState>) -> Result<Self> {
         let options = CdcTableOptions::parse(&relation.spec.clone().unwrap_or_default())?;
         let mut table = CdcTable {
@@ -113,9 +155,16 @@ impl<S> CdcTable<S> {
             next_chunk_at: clock::now(),
             chunk_rows: FIRST_CHUNK_ROWS,
             last_error: None,
+            mode: SchemaMode::default(),
+            is_described: false,
+            description: None,
+            migration: None,
+            refused: None,
+            next_migration_at: clock::now(),
+            resolved: None,
+            has_rejected: None,
         };
         table.interrupt();
-        table.take_relation(relation)?;
         Ok(table)
     }
 
@@ -131,35 +180,80 @@ impl<S> CdcTable<S> {
         matches!(self.state.phase, SnapshotPhase::Pending | SnapshotPhase::Copying(_))
     }
 
+    pub fn is_stale(&self) -> bool {
+        matches!(self.state.phase, SnapshotPhase::Stale(_))
+    }
+
+    /// Whether its snapshot must wait for DDL.
+    pub fn is_waiting(&self) -> bool {
+        self.migration.is_some() || self.mode.is_staged && self.options.is_converted
+    }
+
+    /// Takes the definition and the bindings of the table that this one is rewritten from.
+    pub fn inherit(&mut self, schema: TrackedSchema) {
+        self.state = CdcTableState {
+            schema,
+            copies: true,
+            is_requested: true,
+            // A second snapshot deletes the rows that it does not find.
+            generation: self.options.is_converted.into(),
+            request: self.options.request.clone(),
+            note: Some("copied again after a change of a type or the key".to_owned()),
+            ..CdcTableState::default()
+        };
+    }
+
     /// Applies ALTER TABLE.
-    pub fn take_relation(&mut self, relation: &Arc<Relation>) -> Result<()> {
+    pub fn take_relation(&mut self, relation: &Arc<Relation>, mode: SchemaMode) -> Result<()> {
         self.relation = relation.clone();
+        self.mode = mode;
         self.options = CdcTableOptions::parse(self.spec())?;
         if self.state.request != self.options.request {
             let state = &mut self.state;
-            (state.request, state.is_requested, state.copies) = (self.options.request.clone(), true, true);
-            (state.definition, state.phase, state.note) = (None, SnapshotPhase::Pending, None);
+            (state.request, state.is_requested, state.copies) = (self.options.request.clone(), true, !self.options.has_events);
+            (state.phase, state.note, self.refused) = (SnapshotPhase::Pending, None, None);
             self.restart();
         }
         let columns: Vec<String> = self.spec().columns.iter().map(|column| column.name.clone()).collect();
-        if columns != self.state.columns {
-            // Rows without a key are identified by all their values.
-            let needs_copy = !self.has_key() || columns.iter().any(|name| !self.state.columns.contains(name));
-            (self.state.columns, self.is_dirty) = (columns, true);
-            if needs_copy && self.state.copies {
-                self.restart();
-            }
+        let is_dropped = |binding: &ColumnBinding| relation.columns.get(binding.position).is_some_and(|column| column.hidden);
+        // Rows without a key are identified by all their values.
+        if !self.has_key() && (columns.len() != self.state.columns.len() || self.state.schema.bindings.iter().any(is_dropped)) {
+            self.suspend(SCHEMA_CHANGE);
         }
+        self.state.columns = columns;
+        self.plan();
         Ok(())
     }
 
     /// Restarts the snapshot, unless the table is stale.
     pub fn restart(&mut self) {
-        if !matches!(self.state.phase, SnapshotPhase::Stale(_)) {
+        if !self.is_stale() {
             (self.state.phase, self.state.rows) = (SnapshotPhase::Pending, 0);
             self.state.rereads.clear();
-            (self.is_dirty, self.writers, self.next_chunk_at) = (true, None, clock::now());
+            self.state.partitions.clear();
+            self.state.schema.blank.clear();
+            (self.is_dirty, self.is_described, self.writers, self.next_chunk_at) = (true, false, None, clock::now());
             self.version += 1;
+        }
+    }
+
+    /// Copies the table again, while the log is still applied.
+    pub fn copy_again(&mut self, reason: &str) {
+        if self.options.has_events {
+            return;
+        }
+        if self.state.follows {
+            self.state.copies = true;
+            self.state.note = Some(format!("copied again after {reason}"));
+        }
+        self.restart();
+    }
+
+    /// Copies the table again, and skips the log until that begins.
+    pub fn suspend(&mut self, reason: &str) {
+        if self.state.follows && !self.options.has_events {
+            self.copy_again(reason);
+            self.state.follows = false;
         }
     }
 
@@ -168,6 +262,10 @@ impl<S> CdcTable<S> {
         if !self.has_key() && matches!(self.state.phase, SnapshotPhase::Copying(_)) {
             self.restart();
         }
+        // The next connection may reach another server.
+        self.applied.clear();
+        (self.writers, self.is_described) = (None, false);
+        self.version += 1;
     }
 
     pub fn make_stale(&mut self, reason: &Error) {
@@ -175,45 +273,26 @@ impl<S> CdcTable<S> {
         let reason = format!("{}.", with_hint(reason).trim_end_matches('.'));
         let remedy = if reason.contains("RESNAPSHOT") { "" } else { " ALTER TABLE ... RESNAPSHOT copies it again." };
         (self.state.phase, self.state.follows, self.state.is_requested) = (SnapshotPhase::Stale(format!("{reason}{remedy}")), false, false);
-        (self.is_dirty, self.last_error) = (true, None);
+        (self.is_dirty, self.last_error, self.migration, self.state.may_recover) = (true, None, None, false);
     }
 
     /// Handles a log event that cannot be applied as row changes.
     pub fn invalidate(&mut self, invalidation: &TableInvalidation) {
         match invalidation {
-            TableInvalidation::Changed(reason) => {
-                let note = self.state.follows.then(|| format!("copied again after {reason}"));
-                (self.state.follows, self.state.copies) = (false, self.state.copies || self.state.follows);
-                self.state.note = note.or(self.state.note.take());
-                self.restart();
+            _ if self.is_stale() => return,
+            TableInvalidation::Changed(reason) if self.options.has_events && self.state.follows => {
+                self.make_stale(
+                    &Error::unavailable(format!("events are missing after {reason}"))
+                        .with_hint("ALTER TABLE ... RESNAPSHOT continues without them."),
+                );
             }
+            TableInvalidation::Changed(reason) => self.suspend(reason),
+            TableInvalidation::Altered { .. } => self.suspend(SCHEMA_CHANGE),
             TableInvalidation::Unsupported(reason) => self.make_stale(reason),
         }
-    }
-
-    /// Handles the current upstream definition. For `needs_definitions`, see [`super::contract::CdcDatabase`].
-    pub fn observe(&mut self, found: Result<UpstreamTable>, needs_definitions: bool) {
-        if matches!(self.state.phase, SnapshotPhase::Stale(_)) {
-            return;
+        if self.is_copying() {
+            self.restart();
         }
-        let new = match found.and_then(|new| check_key(self.spec(), &new).map(|()| new)) {
-            Ok(new) => new,
-            Err(reason) => return self.make_stale(&reason),
-        };
-        match &self.state.definition {
-            Some(old) if old.identity != new.identity => {
-                let message = format!("table {} was replaced at the source, or its publication was changed", self.name);
-                return self.make_stale(&Error::unavailable(message));
-            }
-            Some(old) if old.layout == new.layout && self.state.phase != SnapshotPhase::Pending => return,
-            Some(old) if old.layout != new.layout && needs_definitions => self.invalidate(&TableInvalidation::Changed("a schema change")),
-            Some(old) if old.layout != new.layout && self.state.copies => self.restart(),
-            Some(_) | None => {}
-        }
-        self.state.known.get_or_insert_with(|| new.columns.iter().map(|column| column.name.clone()).collect());
-        self.is_dirty |= self.state.definition.as_ref() != Some(&new);
-        self.state.definition = Some(new);
-        self.version += 1;
     }
 
     /// Records the new keys of rows whose key change was logged without all values.
@@ -223,7 +302,8 @@ impl<S> CdcTable<S> {
         }
         self.state.rereads.extend_from_slice(keys);
         self.is_dirty = true;
-        if self.state.rereads.len() > MAX_MOVED_KEYS {
+        let mut key = self.state.schema.definition.iter().flat_map(|definition| &definition.key);
+        if self.state.rereads.len() > MAX_MOVED_KEYS || key.any(|name| !keys[0].contains_key(name)) {
             self.restart();
         }
     }
@@ -242,7 +322,8 @@ impl<S> CdcTable<S> {
 
     /// All rows of the snapshot are sent.
     pub fn finish_copy(&mut self) {
-        self.state.phase = if self.state.generation > 1 { SnapshotPhase::Sweeping } else { SnapshotPhase::Streaming };
+        let is_whole = std::mem::take(&mut self.state.partitions).is_empty() && self.state.copies;
+        self.state.phase = if self.state.generation > 1 && is_whole { SnapshotPhase::Sweeping } else { SnapshotPhase::Streaming };
         self.is_dirty = true;
     }
 
@@ -253,19 +334,21 @@ impl<S> CdcTable<S> {
 
     /// The current envelope of its packets.
     pub fn envelope(&self) -> CdcEnvelope {
-        let is_marking = self.state.generation > 1 && matches!(self.state.phase, SnapshotPhase::Copying(_) | SnapshotPhase::Sweeping);
+        let is_marking = self.state.generation > 1
+            && self.state.partitions.is_empty()
+            && matches!(self.state.phase, SnapshotPhase::Copying(_) | SnapshotPhase::Sweeping);
         let generation = if is_marking || !self.has_key() { self.state.generation } else { 0 };
         CdcEnvelope { table: self.relation.id, generation, is_copying: self.is_copying() }
     }
 
     /// The status shown in the system catalog.
     pub fn status(&self) -> CdcTableStatus {
-        let definition = self.state.definition.as_ref();
-        let is_gone = |name: &&String| definition.is_some_and(|definition| source_column(definition, name).is_none());
-        let gone =
-            self.state.columns.iter().find(is_gone).map(|name| format!("column \"{name}\" no longer exists at the source, and is NULL"));
+        let definition = self.state.schema.definition.as_ref();
+        let gone = self.missing_columns().next();
+        let gone = gone.map(|at| format!("column \"{}\" no longer exists at the source, and is NULL", self.relation.columns[at].name));
         let (phase, reason) = match &self.state.phase {
             SnapshotPhase::Pending | SnapshotPhase::Copying(_) | SnapshotPhase::Sweeping => (CdcTablePhase::Snapshot, None),
+            SnapshotPhase::Streaming if self.migration.is_some() => (CdcTablePhase::Snapshot, None),
             SnapshotPhase::Streaming => (CdcTablePhase::Streaming, None),
             SnapshotPhase::Stale(reason) => (CdcTablePhase::Stale, Some(reason.clone())),
         };
@@ -279,42 +362,9 @@ impl<S> CdcTable<S> {
         }
     }
 
-    /// The ALTER TABLE for the next column added or dropped upstream, and the column's name.
-    pub fn schema_change(&mut self, is_wanted: bool) -> Option<(String, String)> {
-        let (definition, known) = (self.state.definition.as_ref()?, self.state.known.as_mut()?);
-        let ours = |name: &str| {
-            self.state
-                .columns
-                .iter()
-                .find(|ours| source_column(definition, ours).map_or(ours.as_str(), |at| &definition.columns[at].name) == name)
-        };
-        let quoted = eddyline_formats::quoted;
-        let alter = format!("ALTER TABLE {}.{}", quoted(&self.relation.schema_name), quoted(&self.relation.name));
-        for column in &definition.columns {
-            if is_wanted && !known.contains(&column.name) && ours(&column.name).is_none() {
-                return Some((
-                    format!("{alter} ADD COLUMN IF NOT EXISTS {} {}", quoted(&column.name), column.sql_type),
-                    column.name.clone(),
-                ));
-            }
-            self.is_dirty |= known.insert(column.name.clone());
-        }
-        for name in known.clone().into_iter().filter(|name| definition.columns.iter().all(|column| column.name != *name)) {
-            if let Some(ours) = ours(&name).filter(|_| is_wanted) {
-                return Some((format!("{alter} DROP COLUMN IF EXISTS {}", quoted(ours)), name));
-            }
-            self.is_dirty |= known.remove(&name);
-        }
-        None
-    }
-
-    /// Records that a schema change failed permanently.
-    pub fn skip_schema_change(&mut self, column: String, error: &Error) {
-        self.state.note = Some(format!("the change of column \"{column}\" was not followed: {}", error.message()));
-        let known = self.state.known.get_or_insert_default();
-        if !known.remove(&column) {
-            known.insert(column);
-        }
-        self.is_dirty = true;
+    /// The positions of the columns that no upstream column fills.
+    pub fn missing_columns(&self) -> impl Iterator<Item = usize> {
+        let schema = &self.state.schema;
+        captured_columns(&self.relation).map(|(at, _)| at).filter(|at| schema.definition.is_some() && schema.source_of(*at).is_none())
     }
 }

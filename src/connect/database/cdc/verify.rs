@@ -3,24 +3,28 @@
 //! The upstream table is read in a snapshot, and the copy at a later checkpoint. A second log reader rolls the snapshot's rows forward
 //! to that checkpoint. The first pass sums row digests by bucket, so memory does not grow with the table. A second pass lists the keys
 //! in the buckets that differ.
+//!
+//! The source's side is the text that the source prints from its own types. It does not pass through the decoder that fills the copy.
 
 use super::admin::source_options;
-use super::contract::{CdcDatabase, CdcPacket, LogPosition, LogStart, OpenLog, SnapshotRows, UpstreamTable};
+use super::canonical::Notation;
+use super::contract::{CdcDatabase, CdcPacket, LogPosition, LogStart, OpenLog, SnapshotRows, TransactionEffects, UpstreamTable};
 use super::options::{CdcSourceOptions, CdcTableOptions};
-use super::reader::{PARTIAL_NOTE, state_note, stored, stored_position};
+use super::reader::{PARTIAL_NOTE, stored_position};
+use super::schema::{RowImpact, TrackedSchema, captured_columns};
 use super::snapshot::read;
-use super::table::{CdcTableState, SnapshotPhase, check_key, source_column};
+use super::table::{CdcTableState, SnapshotPhase};
 use crate::Offsets;
 use crate::database::login::DatabaseDialect;
 use crate::database::{mysql, postgres};
 use arrow::array::{Array, RecordBatch};
 use async_trait::async_trait;
 use eddyline_env::clock;
-use eddyline_formats::changes::ChangeDecoder;
-use eddyline_protocol::connector::action;
-use eddyline_protocol::{ConnectorSpec, ErrorRecord};
+use eddyline_formats::changes::{CdcValue, for_each_record, next_value, push_value, record};
+use eddyline_formats::convert::DatumColumn;
+use eddyline_protocol::{ColumnDef, ConnectorSpec, Relation};
 use eddyline_types::value_text::TextColumn;
-use eddyline_types::{Error, ObjectId, Result, SqlState};
+use eddyline_types::{Error, Result, SqlState};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -70,122 +74,187 @@ pub struct TableComparison {
 
 /// Compares a table with its upstream table. `is_running` says whether the source is streaming.
 /// Fails with 40001 if the table is about to be snapshotted again.
-pub async fn verify(
-    source: &ConnectorSpec,
-    id: ObjectId,
-    table: &ConnectorSpec,
-    copy: &mut dyn StoredCopy,
-    is_running: bool,
-) -> Result<TableComparison> {
+pub async fn verify(source: &ConnectorSpec, table: &Relation, copy: &mut dyn StoredCopy, is_running: bool) -> Result<TableComparison> {
+    if table.append_only {
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "a table of change events has no counterpart to be verified against"));
+    }
     let options = source_options(source)?;
     match options.dialect {
-        DatabaseDialect::Postgres => compare::<postgres::PostgresSource>(&options, id, table, copy, is_running).await,
-        DatabaseDialect::MySql => compare::<mysql::MySqlSource>(&options, id, table, copy, is_running).await,
+        DatabaseDialect::Postgres => compare::<postgres::PostgresSource>(&options, table, copy, is_running).await,
+        DatabaseDialect::MySql => compare::<mysql::MySqlSource>(&options, table, copy, is_running).await,
     }
 }
 
-/// Values as text; `None` is NULL.
+/// The normalized text of the compared columns; `None` is NULL.
 type TextValues = Vec<Option<Vec<u8>>>;
+
+/// One of our columns that the source has.
+struct ComparedColumn {
+    ours: ColumnDef,
+    /// Its position among the connector's columns.
+    scanned: usize,
+    /// The upstream name.
+    theirs: String,
+    notation: Notation,
+}
 
 /// Turns rows into bytes that are equal if their values are.
 struct RowDigester {
+    columns: Vec<ComparedColumn>,
+    /// Positions among `columns`. Without a key, all of them.
     key: Vec<usize>,
-    /// Columns that the source has.
-    compared: Vec<usize>,
+    has_key: bool,
 }
 
 impl RowDigester {
-    fn encode<'a>(columns: &[usize], value: impl Fn(usize) -> Option<&'a [u8]>, out: &mut Vec<u8>) {
-        out.clear();
-        columns.iter().for_each(|at| eddyline_formats::changes::push_value(out, value(*at)));
+    fn new(table: &Relation, schema: &TrackedSchema, key: &[String]) -> Self {
+        let compared = |(at, ours): (usize, &ColumnDef)| {
+            let theirs = schema.source_of(at)?;
+            let scanned = table.columns[..at].iter().filter(|column| !column.hidden).count();
+            Some(ComparedColumn { ours: ours.clone(), scanned, theirs: theirs.name.clone(), notation: Notation::of(ours, theirs) })
+        };
+        let columns = Vec::from_iter(captured_columns(table).filter_map(compared));
+        let key = key
+            .iter()
+            .map(|name| columns.iter().position(|column| column.theirs == *name))
+            .collect::<Option<Vec<_>>>()
+            .filter(|key| !key.is_empty());
+        RowDigester { has_key: key.is_some(), key: key.unwrap_or_else(|| (0..columns.len()).collect()), columns }
     }
 
-    /// Calls `visit` with each row's position, key and values.
-    fn rows(&self, batch: &RecordBatch, mut visit: impl FnMut(usize, &[u8], &TextValues)) {
-        let texts: Vec<TextColumn> = batch.columns().iter().map(|column| TextColumn::new(column.as_ref())).collect();
-        let (mut values, mut key): (TextValues, _) = (vec![None; texts.len()], Vec::new());
+    fn encode<'a>(values: impl Iterator<Item = &'a Option<Vec<u8>>>) -> Vec<u8> {
+        let mut out = Vec::with_capacity(128);
+        values.for_each(|value| push_value(&mut out, value.as_deref()));
+        out
+    }
+
+    fn key_of(&self, values: &TextValues) -> Vec<u8> {
+        Self::encode(self.key.iter().map(|at| &values[*at]))
+    }
+
+    fn copy_rows(&self, batch: &RecordBatch, mut visit: impl FnMut(TextValues)) {
+        let texts = Vec::from_iter(self.columns.iter().map(|column| TextColumn::new(batch.column(column.scanned).as_ref())));
         for row in 0..batch.num_rows() {
-            for at in &self.compared {
-                values[*at] = batch.column(*at).is_valid(row).then(|| {
-                    let mut text = values[*at].take().unwrap_or_default();
-                    text.clear();
-                    texts[*at].write(row, &mut text);
-                    text
-                });
-            }
-            Self::encode(&self.key, |at| values[at].as_deref(), &mut key);
-            visit(row, &key, &values);
+            let value = |(column, text): (&ComparedColumn, &TextColumn)| {
+                batch.column(column.scanned).is_valid(row).then(|| column.notation.normalize(text.text(row).as_bytes()).into_owned())
+            };
+            visit(self.columns.iter().zip(&texts).map(value).collect());
         }
     }
 
-    fn digest(&self, values: &TextValues, scratch: &mut Vec<u8>) -> u64 {
-        Self::encode(&self.compared, |at| values[at].as_deref(), scratch);
-        xxh3_64(scratch)
+    fn source_rows(&self, packet: &CdcPacket, mut visit: impl FnMut(SourceRecord)) -> Result<()> {
+        let names = next_value(&mut packet.bytes.as_slice())?.text().unwrap_or_default();
+        let position = |column: &ComparedColumn| names.split(|byte| *byte == 0).position(|name| name == column.theirs.as_bytes());
+        let positions = self.columns.iter().map(position).collect::<Option<Vec<_>>>().ok_or_else(changing)?;
+        for_each_record(&packet.bytes, |kind, logged| {
+            let value = |(column, at): (&ComparedColumn, &usize)| Some(column.notation.normalize(logged.get(*at)?.text()?).into_owned());
+            let unchanged = (0..positions.len()).filter(|at| logged.get(positions[*at]) == Some(&CdcValue::Unchanged)).collect();
+            let raw = positions.iter().filter_map(|at| logged.get(*at)).copied().collect();
+            visit(SourceRecord {
+                change: SourceChange { kind, values: self.columns.iter().zip(&positions).map(value).collect(), unchanged },
+                raw,
+            });
+        })
     }
+
+    /// Why the table cannot hold a row of the source.
+    fn rejection(&self, raw: &[CdcValue<'_>]) -> Option<String> {
+        self.columns.iter().zip(raw).find_map(|(column, value)| {
+            let mut ours = DatumColumn::new(&column.ours);
+            let error = ours.push_text(value.text()?).err()?;
+            Some(ours.problem(error).0.message().to_owned())
+        })
+    }
+}
+
+/// A record of a packet, with the compared values as the source has sent them.
+struct SourceRecord<'a> {
+    change: SourceChange,
+    raw: Vec<CdcValue<'a>>,
+}
+
+struct SourceChange {
+    kind: u8,
+    values: TextValues,
+    /// The columns that keep their values.
+    unchanged: Vec<usize>,
 }
 
 /// The changes between the snapshot and the copy's checkpoint.
 #[derive(Default)]
 struct ChangeOverlay {
-    /// Key, values and action, in log order.
-    changes: Vec<(Vec<u8>, TextValues, i64)>,
+    changes: Vec<SourceChange>,
     /// The table was truncated after the snapshot.
     is_truncated: bool,
 }
+
+/// The rows of one key, or of one bucket of keys.
+#[derive(Clone, Copy, Default)]
+struct RowTally {
+    /// The sum of the source's digests minus the copy's.
+    digests: u64,
+    source: i64,
+    copy: i64,
+}
+
+/// Takes a row's key, its tally, and its values at the source if it is from the snapshot.
+type RowVisitor<'a> = dyn FnMut(Vec<u8>, RowTally, &[CdcValue<'_>]) + Send + 'a;
 
 /// Reads both sides of one table.
 struct TableVerifier<'a, D> {
     database: D,
     definition: UpstreamTable,
-    table: &'a ConnectorSpec,
-    encoder: RowDigester,
+    table: &'a Relation,
+    encoder: &'a RowDigester,
     overlay: ChangeOverlay,
     copy: &'a mut dyn StoredCopy,
 }
 
 async fn compare<D: CdcDatabase>(
     options: &Arc<CdcSourceOptions>,
-    id: ObjectId,
-    table: &ConnectorSpec,
+    table: &Relation,
     copy: &mut dyn StoredCopy,
     is_running: bool,
 ) -> Result<TableComparison> {
     let mut database = D::connect(options).await?;
-    let definition = database.describe(&CdcTableOptions::parse(table)?.table(options)?, false).await??;
-    check_key(table, &definition)?;
-    let compared: Vec<usize> =
-        (0..table.columns.len()).filter(|at| source_column(&definition, &table.columns[*at].name).is_some()).collect();
-    let encoder = RowDigester { key: if table.key.is_empty() { compared.clone() } else { table.key.clone() }, compared };
+    let own = CdcTableOptions::parse(&table.spec.clone().unwrap_or_default())?;
+    let definition = database.describe(&own.table(options)?, false, own.inherits).await??;
+    let mut schema = CdcTableState::load(&copy.pin().await?, table)?.unwrap_or_default().schema;
+    schema.observe(definition.clone());
+    schema.bind(table);
+    let encoder = &RowDigester::new(table, &schema, &definition.key);
     let mut sides = TableVerifier { database, definition, table, encoder, overlay: ChangeOverlay::default(), copy };
     let mut comparison = TableComparison::default();
     if is_running {
-        comparison.position = Some(sides.align(id).await?.to_string());
+        comparison.position = Some(sides.align(&own).await?.to_string());
     } else {
-        sides.copy.pin().await?;
         sides.database.begin().await?;
     }
     let bucket = |key: &[u8]| xxh3_64(key) as usize % BUCKETS;
     let mut sums = vec![0_u64; BUCKETS];
-    let mut add = |key: &[u8], digest: u64, source: i64, copy: i64| {
-        comparison.rows += source;
-        sums[bucket(key)] = sums[bucket(key)].wrapping_add(digest.wrapping_mul((source - copy) as u64));
+    let mut add = |key: Vec<u8>, row: RowTally, _: &[CdcValue<'_>]| {
+        comparison.rows += row.source;
+        sums[bucket(&key)] = sums[bucket(&key)].wrapping_add(row.digests);
     };
-    let unreadable = sides.visit(&mut add).await?;
-    let describe = |record: ErrorRecord| format!("{}: {}", record.row.unwrap_or_default(), record.message);
-    comparison.differences = unreadable.into_iter().map(|record| RowDifference { kind: "unreadable", key: describe(record) }).collect();
+    sides.visit(&mut add).await?;
     let differing: HashSet<usize> = (0..BUCKETS).filter(|at| sums[*at] != 0).take(MAX_DIFFERENCES + 1).collect();
     if !differing.is_empty() {
-        let mut rows: BTreeMap<Vec<u8>, (u64, i64, i64)> = BTreeMap::new();
-        let mut add = |key: &[u8], digest: u64, source: i64, copy: i64| {
-            if differing.contains(&bucket(key)) {
-                let row = rows.entry(key.to_vec()).or_default();
-                *row = (row.0.wrapping_add(digest.wrapping_mul((source - copy) as u64)), row.1 + source, row.2 + copy);
+        let mut rows: BTreeMap<Vec<u8>, (RowTally, Option<String>)> = BTreeMap::new();
+        let mut add = |key: Vec<u8>, row: RowTally, raw: &[CdcValue<'_>]| {
+            if differing.contains(&bucket(&key)) {
+                let (all, rejection) = rows.entry(key).or_default();
+                *all =
+                    RowTally { digests: all.digests.wrapping_add(row.digests), source: all.source + row.source, copy: all.copy + row.copy };
+                *rejection = rejection.take().or_else(|| encoder.rejection(raw));
             }
         };
         sides.visit(&mut add).await?;
-        for (key, (_, source, copy)) in rows.into_iter().filter(|(_, (sum, ..))| *sum != 0) {
-            let kind = ["extra", "different", "missing"][((source - copy).signum() + 1) as usize];
-            comparison.differences.push(RowDifference { kind, key: sides.show(&key)? });
+        for (key, (tally, rejection)) in rows.into_iter().filter(|(_, (tally, _))| tally.digests != 0) {
+            let key = sides.show(&key)?;
+            comparison.differences.push(match rejection {
+                Some(reason) => RowDifference { kind: "unreadable", key: format!("{key}: {reason}") },
+                None => RowDifference { kind: ["extra", "different", "missing"][((tally.source - tally.copy).signum() + 1) as usize], key },
+            });
         }
     }
     comparison.is_cut = comparison.differences.len() > MAX_DIFFERENCES;
@@ -204,15 +273,18 @@ fn try_again(reason: &str) -> Error {
 
 impl<D: CdcDatabase> TableVerifier<'_, D> {
     /// Takes the snapshot, pins a later checkpoint of the copy, and collects the changes between them. Returns the copy's position.
-    async fn align(&mut self, id: ObjectId) -> Result<D::Position> {
+    async fn align(&mut self, options: &CdcTableOptions) -> Result<D::Position> {
         'attempts: for _ in 0..ATTEMPTS {
             let opening = self.database.open_log(LogStart::WithSnapshot, vec![self.definition.clone()], std::env::temp_dir());
             let OpenLog { mut log, mut position, uncertain_until } = opening.await?;
             self.overlay = ChangeOverlay::default();
+            if self.database.describe(&self.definition.name, false, options.inherits).await??.columns != self.definition.columns {
+                return Err(changing());
+            }
             let mut goal: Option<D::Position> = None;
             loop {
                 if goal.is_none() && position.offset() >= uncertain_until {
-                    goal = Some(self.pin_behind(id, &position).await?);
+                    goal = Some(self.pin_behind(&position).await?);
                 }
                 if let Some(goal) = goal.as_ref().filter(|goal| position.includes(goal)) {
                     return Ok(goal.clone());
@@ -222,16 +294,22 @@ impl<D: CdcDatabase> TableVerifier<'_, D> {
                 if let Some(goal) = goal.as_ref().filter(|goal| !goal.includes(&position)) {
                     return Ok(goal.clone());
                 }
-                if transaction.invalidated.iter().any(|(name, _)| *name == self.definition.name) {
+                let TransactionEffects { invalidated, statements } = &transaction.effects;
+                if invalidated.iter().any(|(name, _)| *name == self.definition.name)
+                    || statements.iter().any(|of| of.names(&self.definition.name))
+                {
                     return Err(changing());
                 }
                 // Keyed changes are idempotent; changes without a key are not.
-                if goal.is_none() && self.table.key.is_empty() && transaction.touches(&self.definition.name) {
+                if goal.is_none() && !self.encoder.has_key && transaction.touches(&self.definition.name) {
                     continue 'attempts;
                 }
                 for packet in transaction.rows.into_packets() {
                     let packet = packet?;
-                    if packet.layout.table == self.definition.name {
+                    if self.definition.logged_names().any(|name| *name == packet.layout.table) {
+                        if packet.truncates && !self.definition.children.is_empty() {
+                            return Err(changing());
+                        }
                         self.collect(&packet.packet)?;
                     }
                 }
@@ -240,14 +318,16 @@ impl<D: CdcDatabase> TableVerifier<'_, D> {
         Err(try_again("it has no key and is written continuously"))
     }
 
-    async fn pin_behind(&mut self, id: ObjectId, snapshot: &D::Position) -> Result<D::Position> {
+    async fn pin_behind(&mut self, snapshot: &D::Position) -> Result<D::Position> {
         let (mut last, mut deadline) = (Offsets::new(), clock::now() + STALL_TIMEOUT);
         loop {
             let offsets = self.copy.pin().await?;
             let is_whole = offsets.get(PARTIAL_NOTE).is_none_or(String::is_empty);
-            let state = stored::<CdcTableState>(&offsets, &state_note(id))?.unwrap_or_default();
+            let mut state = CdcTableState::load(&offsets, self.table)?.unwrap_or_default();
             if let Some(position) = stored_position::<D::Position>(&offsets)?.filter(|at| is_whole && at.includes(snapshot)) {
-                let is_current = state.definition.is_some_and(|known| known.layout == self.definition.layout);
+                let is_known = state.schema.definition.as_ref().is_some_and(|known| known.decodes_like(&self.definition));
+                let is_current =
+                    is_known && state.schema.observe(self.definition.clone()) == RowImpact::None && !state.schema.bind(self.table);
                 return if state.phase == SnapshotPhase::Streaming && is_current { Ok(position) } else { Err(changing()) };
             }
             if offsets != last {
@@ -260,67 +340,61 @@ impl<D: CdcDatabase> TableVerifier<'_, D> {
     }
 
     fn collect(&mut self, packet: &CdcPacket) -> Result<()> {
-        let mut decoder = ChangeDecoder::new(self.table);
-        decoder.decode(&packet.bytes, false, &mut Vec::new())?;
-        let ((rows, actions), overlay) = (decoder.finish()?, &mut self.overlay);
-        self.encoder.rows(&rows, |row, key, values| match actions.as_ref().map_or(action::PUT, |actions| actions[row]) {
-            action::TRUNCATE => *overlay = ChangeOverlay { changes: Vec::new(), is_truncated: true },
-            action => overlay.changes.push((key.to_vec(), values.clone(), action)),
-        });
-        Ok(())
+        self.encoder.source_rows(packet, |SourceRecord { change, .. }| match change.kind {
+            record::TRUNCATE => self.overlay = ChangeOverlay { changes: Vec::new(), is_truncated: true },
+            _ => self.overlay.changes.push(change),
+        })
     }
 
-    /// Calls `add` with each row's key, digest, and multiplicity upstream and in the copy. Returns the upstream rows that fail conversion.
-    async fn visit(&mut self, add: &mut (dyn FnMut(&[u8], u64, i64, i64) + Send)) -> Result<Vec<ErrorRecord>> {
-        let (encoder, has_key) = (&self.encoder, !self.table.key.is_empty());
-        let changed = self.overlay.changes.iter().filter(|_| has_key);
-        let mut changed: HashMap<&[u8], Option<TextValues>> = changed.map(|(key, ..)| (key.as_slice(), None)).collect();
-        let (mut decoder, mut unreadable, mut scratch) = (ChangeDecoder::new(self.table), Vec::new(), Vec::new());
+    /// Visits the rows of both sides.
+    async fn visit(&mut self, visit: &mut RowVisitor<'_>) -> Result<()> {
+        let encoder = self.encoder;
+        let mut add = |values: &TextValues, source: i64, copy: i64, raw: &[CdcValue<'_>]| {
+            let digests = xxh3_64(&RowDigester::encode(values.iter())).wrapping_mul((source - copy) as u64);
+            visit(encoder.key_of(values), RowTally { digests, source, copy }, raw);
+        };
+        let changed = self.overlay.changes.iter().filter(|_| encoder.has_key);
+        let mut changed: HashMap<Vec<u8>, Option<TextValues>> = changed.map(|change| (encoder.key_of(&change.values), None)).collect();
         let take = |packet: CdcPacket| {
-            decoder.decode(&packet.bytes, false, &mut unreadable)?;
-            encoder.rows(&decoder.finish()?.0, |_, key, values| match changed.get_mut(key) {
-                Some(row) => *row = Some(values.clone()),
-                None => add(key, encoder.digest(values, &mut scratch), 1, 0),
-            });
-            Ok(())
+            encoder.source_rows(&packet, |SourceRecord { change, raw }| match changed.get_mut(&encoder.key_of(&change.values)) {
+                Some(row) => *row = Some(change.values),
+                None => add(&change.values, 1, 0, &raw),
+            })
         };
         if !self.overlay.is_truncated {
-            read(&mut self.database, &self.definition, SnapshotRows::All, take).await?;
+            let compared = self.definition.project(|theirs| encoder.columns.iter().any(|column| column.theirs == theirs.name));
+            read(&mut self.database, &compared, SnapshotRows::All, take).await?;
         }
-        let keepable: Vec<usize> = self.table.keepable_columns().map(|(at, _)| at).collect();
-        let mut moved = None;
-        for (key, values, what) in &self.overlay.changes {
-            let Some(row) = changed.get_mut(key.as_slice()) else {
-                add(key, encoder.digest(values, &mut scratch), what.signum(), 0);
+        let mut before = None;
+        for SourceChange { kind, values, unchanged } in &self.overlay.changes {
+            let is_removal = matches!(*kind, record::BEFORE | record::DELETE);
+            let Some(row) = changed.get_mut(&encoder.key_of(values)) else {
+                add(values, if is_removal { -1 } else { 1 }, 0, &[]);
                 continue;
             };
-            let old = moved.take().or(row.take());
-            if *what == action::MOVE {
-                moved = old;
-            } else if *what > 0 {
-                let mut new = values.clone();
-                let kept = keepable.iter().enumerate().filter(|(bit, _)| action::kept(*what) >> bit & 1 == 1);
-                kept.for_each(|(_, at)| new[*at] = old.as_ref().and_then(|old| old[*at].clone()));
-                *row = Some(new);
+            let old = before.take().or(row.take());
+            if *kind == record::BEFORE {
+                before = old;
+            } else if !is_removal {
+                let new = row.insert(values.clone());
+                unchanged.iter().for_each(|at| new[*at] = old.as_ref().and_then(|old| old[*at].clone()));
             }
         }
-        for (key, values) in changed {
-            values.iter().for_each(|values| add(key, encoder.digest(values, &mut scratch), 1, 0));
-        }
+        changed.values().flatten().for_each(|values| add(values, 1, 0, &[]));
         let mut batches = self.copy.scan()?;
         while let Some(batch) = batches.next().await {
-            encoder.rows(&batch?, |_, key, values| add(key, encoder.digest(values, &mut scratch), 0, 1));
+            encoder.copy_rows(&batch?, |values| add(&values, 0, 1, &[]));
             tokio::task::yield_now().await;
         }
-        Ok(unreadable)
+        Ok(())
     }
 
     /// A key as PostgreSQL's messages show it.
     fn show(&self, mut key: &[u8]) -> Result<String> {
-        let names: Vec<&str> = self.encoder.key.iter().map(|at| self.table.columns[*at].name.as_str()).collect();
+        let names: Vec<&str> = self.encoder.key.iter().map(|at| self.encoder.columns[*at].ours.name.as_str()).collect();
         let mut values = Vec::new();
         while !key.is_empty() {
-            values.push(eddyline_formats::changes::next_value(&mut key)?.text().map_or("null".into(), String::from_utf8_lossy));
+            values.push(next_value(&mut key)?.text().map_or("null".into(), String::from_utf8_lossy));
         }
         Ok(format!("({})=({})", names.join(", "), values.join(", ")))
     }

@@ -1,27 +1,31 @@
 //! Decodes binary log events into transactions.
 //!
-//! Row events carry no column names by default, so they are decoded with the table's definition from the start of its snapshot. Any
-//! statement on the table invalidates that definition: its changes are dropped until a new snapshot begins. No other event is skipped
-//! unless it is known to change nothing.
+//! Row events carry no column names by default, so they are decoded with the table's definition. The reader applies DDL to that,
+//! and opens the log again. No event is skipped unless it is known to change nothing.
 
+use super::charsets::Charset;
 use super::client::{MySqlClient, convert, with_timeout};
-use super::position::{BinlogCommit, FILE_BITS, GtidPosition, offset};
+use super::mariadb::{self, MariaDbEvent, decompress};
+use super::position::{BinlogCommit, FILE_BITS, Gtid, GtidPosition, LastCommit, offset};
 use super::statements::{BinlogStatement, StatementEffect};
-use super::values::{MySqlType, hex, kinds, undecodable};
-use crate::database::TableName;
-use crate::database::cdc::contract::{LogSender, TableInvalidation, UpstreamTable, gap, not_ready};
-use crate::database::cdc::spool::{PacketLayout, PacketSpool};
+use super::values::{MySqlType, kinds, undecodable, uuid};
+use crate::database::cdc::contract::{LogSender, SourceColumn, TableInvalidation, TransactionEffects, UpstreamTable, diverged, gap};
+use crate::database::cdc::events::ImageKind;
+use crate::database::cdc::spool::{LoggedColumn, PacketLayout, PacketSpool};
 use crate::database::login::connection_failed;
-use eddyline_formats::changes::{header, push_value, record};
-use eddyline_types::{Error, Result};
+use eddyline_formats::changes::{push_value, record};
+use eddyline_types::{Error, Result, SqlState};
 use futures::StreamExt;
-use mysql_async::binlog::events::{Event, EventData, QueryEvent, RowsEventData, TableMapEvent};
+use mysql_async::binlog::events::{Event, EventData, RowsEventData};
 use mysql_async::binlog::{EventFlags, EventType};
+use mysql_async::consts::ColumnType;
 use mysql_async::{BinlogStream, BinlogStreamRequest, Sid};
 use mysql_common::io::ParseBuf;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Sets a heartbeat of half a second (in nanoseconds) under both the old and the new variable name.
 const SESSION: &str = "SET @master_heartbeat_period = 500000000, @source_heartbeat_period = 500000000, @source_binlog_checksum = 'ALL'";
@@ -29,15 +33,55 @@ const SESSION: &str = "SET @master_heartbeat_period = 500000000, @source_heartbe
 /// Requests all transactions outside a GTID set.
 pub(super) async fn request(mut client: MySqlClient, server_id: u32, position: &GtidPosition) -> Result<BinlogStream> {
     client.query(SESSION).await?;
+    if client.is_mariadb {
+        // Capability 4 asks for GTID events. Without it they arrive as dummy events.
+        let state = position.parts().collect::<Vec<_>>().join(",");
+        client.query(&format!("SET @mariadb_slave_capability = 4, @slave_connect_state = '{state}'")).await?;
+        return with_timeout(client.timeout, client.connection.get_binlog_stream(BinlogStreamRequest::new(server_id))).await;
+    }
     let known = position.parts().map(|part| part.parse::<Sid<'_>>().map_err(undecodable)).collect::<Result<Vec<_>>>()?;
     with_timeout(client.timeout, client.connection.get_binlog_stream(BinlogStreamRequest::new(server_id).with_gtid().with_gtid_set(known)))
         .await
 }
 
 /// A replicated table.
-struct BinlogTable {
+pub(super) struct BinlogTable {
     layout: Arc<PacketLayout>,
     kinds: Vec<MySqlType>,
+    charsets: Vec<Option<Arc<Charset>>>,
+    has_hidden_columns: bool,
+}
+
+impl BinlogTable {
+    pub fn new(table: &UpstreamTable, charsets: &BTreeMap<String, Option<Arc<Charset>>>) -> Self {
+        let kinds = kinds(&table.columns);
+        let logged = |(column, kind): (&SourceColumn, &MySqlType)| {
+            let json = match kind {
+                _ if column.sql_type == "bool" => ImageKind::Boolean,
+                MySqlType::Number { .. } | MySqlType::Float | MySqlType::Bits | MySqlType::Year | MySqlType::Json => ImageKind::Verbatim,
+                _ => ImageKind::String,
+            };
+            LoggedColumn { name: column.name.clone(), type_id: column.type_id.clone(), is_identity: false, json }
+        };
+        let layout = PacketLayout::new(table.name.clone(), None, table.columns.iter().zip(&kinds).map(logged).collect());
+        layout.checked.get_or_init(|| ());
+        let charsets = table.columns.iter().map(|column| charsets.get(column.charset.as_ref()?)?.clone()).collect();
+        BinlogTable { layout, kinds, charsets, has_hidden_columns: table.has_hidden_columns }
+    }
+
+    /// Takes one row image from the log, and appends the columns that the definition has.
+    fn push_row<'a>(&self, out: &mut Vec<u8>, stored: &[(ColumnType, &'a [u8])], rest: &mut ParseBuf<'a>) -> Result<()> {
+        let nulls = rest.checked_eat(stored.len().div_ceil(8)).ok_or_else(|| undecodable("a row ends too early"))?;
+        for (at, stored) in stored.iter().enumerate() {
+            match (self.kinds.get(at), nulls[at / 8] >> (at % 8) & 1) {
+                (Some(_), 1) => push_value(out, None),
+                (Some(kind), _) => kind.push_logged(out, *stored, self.charsets[at].as_deref(), rest)?,
+                (None, 1) => {}
+                (None, _) => MySqlType::Text.push_logged(&mut Vec::new(), *stored, None, rest)?,
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Reads one connection's events.
@@ -45,47 +89,92 @@ pub(super) struct BinlogDecoder {
     tables: Vec<BinlogTable>,
     sender: LogSender<BinlogCommit>,
     offset: u64,
-    /// The GTID of the current transaction.
-    gtid: Option<(Arc<str>, u64)>,
+    /// The current transaction.
+    commit: BinlogCommit,
     /// The transaction ends with a commit, not with its first statement.
     has_begun: bool,
     /// The transaction's events come from a compressed payload and have no offsets of their own.
     is_compressed: bool,
     rows: PacketSpool,
-    invalidated: Vec<(TableName, TableInvalidation)>,
+    effects: TransactionEffects,
 }
 
 impl BinlogDecoder {
-    pub fn new(definitions: &[UpstreamTable], sender: LogSender<BinlogCommit>) -> Self {
-        let followed = |table: &UpstreamTable| BinlogTable {
-            layout: Arc::new(PacketLayout { table: table.name.clone(), header: header(table.columns.iter().map(|column| &column.name)) }),
-            kinds: kinds(&table.columns),
-        };
-        let tables = definitions.iter().map(followed).collect();
+    pub fn new(tables: Vec<BinlogTable>, sender: LogSender<BinlogCommit>) -> Self {
         BinlogDecoder {
             tables,
             rows: sender.spool(),
             sender,
             offset: 0,
-            gtid: None,
+            commit: BinlogCommit::default(),
             has_begun: false,
             is_compressed: false,
-            invalidated: Vec::new(),
+            effects: TransactionEffects::default(),
         }
     }
 
-    pub async fn run(mut self, mut events: BinlogStream, timeout: Duration) -> Result<Infallible> {
+    /// `repeated` was applied already, and is only compared. With it, the first step has no rows, and says that the log has begun.
+    pub async fn run(mut self, mut events: BinlogStream, timeout: Duration, mut repeated: Option<LastCommit>) -> Result<Infallible> {
+        let mut is_starting = repeated.is_some();
         loop {
             let event = with_timeout(timeout, async { Ok(events.next().await) }).await?;
             let event =
                 event.ok_or_else(|| connection_failed("MySQL has ended the binary log; it is shutting down".into()))?.map_err(convert)?;
             if self.decode(&event, &events)? {
                 (self.has_begun, self.is_compressed) = (false, false);
-                let (commit, rows) =
-                    (BinlogCommit { gtid: self.gtid.take(), offset: self.offset }, std::mem::replace(&mut self.rows, self.sender.spool()));
-                self.sender.send(commit, rows, std::mem::take(&mut self.invalidated)).await?;
+                let commit = BinlogCommit { offset: self.offset, ..std::mem::take(&mut self.commit) };
+                let rows = std::mem::replace(&mut self.rows, self.sender.spool());
+                let effects = std::mem::take(&mut self.effects);
+                if let Some(last) = repeated.take_if(|last| {
+                    commit.gtid.as_ref().is_some_and(|gtid| gtid.origin == last.gtid.origin && gtid.number == last.gtid.number)
+                }) {
+                    if last.fingerprint.is_some_and(|known| known != commit.fingerprint) {
+                        return Err(diverged());
+                    }
+                    is_starting = false;
+                    self.sender.send(commit, self.sender.spool(), TransactionEffects::default()).await?;
+                    continue;
+                }
+                // A replica may have logged transactions in another order.
+                if commit.gtid.is_some() && std::mem::take(&mut is_starting) {
+                    self.sender.send(BinlogCommit::default(), self.sender.spool(), TransactionEffects::default()).await?;
+                }
+                if !is_starting {
+                    self.sender.send(commit, rows, effects).await?;
+                }
             }
         }
+    }
+
+    fn is_mariadb(&self) -> bool {
+        self.commit.gtid.as_ref().is_some_and(|gtid| gtid.server.is_some())
+    }
+
+    fn begin(&mut self, gtid: Gtid, micros: u64) -> Result<()> {
+        let open =
+            std::mem::replace(&mut self.commit, BinlogCommit { gtid: Some(gtid), micros: micros as i64, fingerprint: micros, offset: 0 });
+        open.gtid.map_or(Ok(()), |_| Err(undecodable("a transaction has no end")))
+    }
+
+    fn decode_mariadb(&mut self, event: &Event, events: &BinlogStream) -> Result<bool> {
+        let header = event.header();
+        match mariadb::read(event).map_err(undecodable)? {
+            Some(MariaDbEvent::Gtid { gtid, begins }) => {
+                self.begin(gtid, u64::from(header.timestamp()) * 1_000_000)?;
+                // A replica gives this event a time of its own, so the contents identify the transaction.
+                self.commit.fingerprint = 0;
+                self.has_begun = begins;
+            }
+            Some(MariaDbEvent::Query(query)) => {
+                return self.statement(&String::from_utf8_lossy(&decompress(query.query_raw())?), &query.schema());
+            }
+            Some(MariaDbEvent::Rows(rows)) => self.change(&rows, &decompress(rows.rows_data())?, events)?,
+            None if !header.flags().contains(EventFlags::LOG_EVENT_IGNORABLE_F) => {
+                return Err(gap(format_args!("the binary log has an event of the unknown type {}", header.event_type_raw())));
+            }
+            Some(MariaDbEvent::Information) | None => {}
+        }
+        Ok(self.commit.gtid.is_none())
     }
 
     /// Events carry only the low 32 bits of their offset.
@@ -98,15 +187,14 @@ impl BinlogDecoder {
     /// Returns whether the event ends a transaction, or stands between two.
     fn decode(&mut self, event: &Event, events: &BinlogStream) -> Result<bool> {
         let header = event.header();
-        let kind = match header.event_type() {
-            Ok(kind) => kind,
-            Err(_) if header.flags().contains(EventFlags::LOG_EVENT_IGNORABLE_F) => return Ok(false),
-            Err(_) => return Err(undecodable(format_args!("its type {} is not known", header.event_type_raw()))),
-        };
         self.move_to(header.log_pos());
+        if self.is_mariadb() && header.event_type_raw() == EventType::TABLE_MAP_EVENT as u8 {
+            self.commit.fingerprint = self.commit.fingerprint.wrapping_add(header.timestamp().into());
+        }
+        let Ok(kind) = header.event_type() else { return self.decode_mariadb(event, events) };
         match kind {
             EventType::HEARTBEAT_EVENT | EventType::FORMAT_DESCRIPTION_EVENT | EventType::PREVIOUS_GTIDS_EVENT | EventType::STOP_EVENT => {
-                return Ok(self.gtid.is_none());
+                return Ok(self.commit.gtid.is_none());
             }
             EventType::XID_EVENT => return Ok(true),
             EventType::TRANSACTION_PAYLOAD_EVENT => self.is_compressed = true,
@@ -121,27 +209,23 @@ impl BinlogDecoder {
             // The library keeps table maps. The others only belong to a statement that follows, or to group replication.
             EventType::TABLE_MAP_EVENT | EventType::ROWS_QUERY_EVENT | EventType::IGNORABLE_EVENT | EventType::VIEW_CHANGE_EVENT => {}
             EventType::INTVAR_EVENT | EventType::RAND_EVENT | EventType::USER_VAR_EVENT | EventType::TRANSACTION_CONTEXT_EVENT => {}
+            EventType::BEGIN_LOAD_QUERY_EVENT | EventType::APPEND_BLOCK_EVENT | EventType::DELETE_FILE_EVENT => {}
             _ => match event.read_data().map_err(undecodable)? {
                 Some(EventData::RotateEvent(rotate)) => {
-                    self.offset = offset(&rotate.name(), rotate.position() & ((1 << FILE_BITS) - 1));
-                    return Ok(self.gtid.is_none());
+                    // MariaDB's first one has a checksum, which the library learns of only from the next event.
+                    let unchecked = rotate.name_raw().split_last_chunk::<4>().filter(|(_, last)| !last.iter().all(u8::is_ascii_digit));
+                    let name = String::from_utf8_lossy(unchecked.map_or(rotate.name_raw(), |(name, _)| name));
+                    self.offset = offset(&name, rotate.position() & ((1 << FILE_BITS) - 1));
+                    return Ok(self.commit.gtid.is_none());
                 }
-                Some(EventData::GtidEvent(_)) if self.gtid.is_some() => return Err(undecodable("a transaction has no end")),
                 Some(EventData::GtidEvent(gtid)) => {
-                    let (id, tag) = (hex(&gtid.sid()), gtid.tag().map(|tag| format!(":{}", tag.as_str())).unwrap_or_default());
-                    let origin = format!("{}-{}-{}-{}-{}{tag}", &id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]);
-                    self.gtid = Some((origin.into(), gtid.gno()));
+                    let origin = uuid(gtid.sid()) + &gtid.tag().map(|tag| format!(":{}", tag.as_str())).unwrap_or_default();
+                    self.begin(Gtid { origin, server: None, number: gtid.gno() }, gtid.original_commit_timestamp())?;
                 }
-                Some(EventData::QueryEvent(query)) => return self.statement(&query),
-                Some(EventData::RowsEvent(rows)) => {
-                    self.change(&rows, events.get_tme(rows.table_id()).ok_or_else(|| undecodable("a row event has no table map"))?)?;
-                }
-                _ => {
-                    return Err(not_ready(
-                        format!("the binary log has an event of type {kind:?}"),
-                        "Set binlog_format = ROW in all sessions.",
-                    ));
-                }
+                Some(EventData::QueryEvent(query)) => return self.statement(&query.query(), &query.schema()),
+                Some(EventData::ExecuteLoadQueryEvent(load)) => return self.statement(&load.query(), &load.schema()),
+                Some(EventData::RowsEvent(rows)) => self.change(&rows, rows.rows_data(), events)?,
+                _ => return Err(gap(format_args!("the binary log has an event of type {kind:?}"))),
             },
         }
         Ok(false)
@@ -149,12 +233,15 @@ impl BinlogDecoder {
 
     fn invalidate_written(&mut self, invalidation: &TableInvalidation) {
         let written = self.tables.iter().map(|table| &table.layout.table).filter(|table| self.rows.bytes(|name| name == *table) > 0);
-        self.invalidated.extend(written.map(|table| (table.clone(), invalidation.clone())));
+        self.effects.invalidated.extend(written.map(|table| (table.clone(), invalidation.clone())));
     }
 
-    fn statement(&mut self, query: &QueryEvent<'_>) -> Result<bool> {
-        let database = query.schema();
-        let statement = BinlogStatement::new(&query.query(), &database);
+    fn statement(&mut self, text: &str, database: &str) -> Result<bool> {
+        let mut statement = BinlogStatement::new(text, database);
+        statement.is_mariadb = self.is_mariadb();
+        if statement.is_mariadb && statement.word(0) == "ALTER" {
+            self.commit.fingerprint = xxh3_64_with_seed(text.as_bytes(), self.commit.fingerprint);
+        }
         self.has_begun |= statement.opens();
         match statement.effect() {
             StatementEffect::Begin | StatementEffect::Nothing => {}
@@ -163,54 +250,54 @@ impl BinlogDecoder {
             StatementEffect::Truncate(name) if self.tables.iter().any(|table| table.layout.table == name) => {
                 self.tables.iter().filter(|table| table.layout.table == name).try_for_each(|table| self.rows.truncate(&table.layout))?;
             }
-            StatementEffect::Truncate(_) | StatementEffect::Unknown => {
-                let reason = if self.has_begun { "a change that was logged as a statement (binlog_format)" } else { "a schema change" };
-                let named = self.tables.iter().map(|table| &table.layout.table).filter(|table| statement.names(table));
-                self.invalidated.extend(named.map(|table| (table.clone(), TableInvalidation::Changed(reason))));
-            }
+            StatementEffect::Truncate(_) | StatementEffect::Unknown => self.effects.statements.push(Box::new(statement)),
         }
         Ok(!self.has_begun)
     }
 
-    fn change(&mut self, event: &RowsEventData<'_>, map: &TableMapEvent<'_>) -> Result<()> {
+    fn change(&mut self, event: &RowsEventData<'_>, rows: &[u8], events: &BinlogStream) -> Result<()> {
+        let map = events.get_tme(event.table_id()).ok_or_else(|| undecodable("a row event has no table map"))?;
+        if self.is_mariadb() {
+            self.commit.fingerprint = xxh3_64_with_seed(rows, self.commit.fingerprint);
+        }
         let is_it = |table: &&BinlogTable| {
             (map.table_name_raw(), map.database_name_raw()) == (table.layout.table.name.as_bytes(), table.layout.table.schema.as_bytes())
         };
         let Some(table) = self.tables.iter().find(is_it) else { return Ok(()) };
         let (before, after) = (event.columns_before_image(), event.columns_after_image());
-        let count = table.kinds.len();
+        let count = map.columns_count() as usize;
         let reason = match event {
             RowsEventData::PartialUpdateRowsEvent(_) => Some("a partial update of JSON (binlog_row_value_options)"),
-            _ if map.columns_count() != count as u64 => Some("a schema change"),
+            _ if count < table.kinds.len() || count > table.kinds.len() && !table.has_hidden_columns => Some("a schema change"),
             _ if before.iter().chain(&after).any(|image| image.count_ones() < count) => {
                 Some("a change without all columns (binlog_row_image)")
             }
             _ => None,
         };
         if let Some(reason) = reason {
-            if self.invalidated.iter().all(|(name, _)| *name != table.layout.table) {
-                self.invalidated.push((table.layout.table.clone(), TableInvalidation::Changed(reason)));
-            }
+            self.effects.invalidate(&table.layout.table, reason);
             return Ok(());
         }
         let stored = |at: usize| Some((map.get_column_type(at).ok()??, map.get_column_metadata(at).unwrap_or_default()));
-        let stored: Vec<_> = (0..count).map(stored).collect::<Option<_>>().ok_or_else(|| undecodable("a column has an unknown type"))?;
-        let first = if after.is_some() { record::BEFORE } else { record::DELETE };
-        let mut rest = ParseBuf(event.rows_data());
+        let stored: Option<Vec<_>> = (0..count).map(stored).collect();
+        let images: &[u8] = match (before, after) {
+            (Some(_), Some(_)) => &[record::BEFORE, record::UPDATE],
+            (Some(_), None) => &[record::DELETE],
+            (None, _) => &[record::PUT],
+        };
+        let mut rest = ParseBuf(rows);
         while !rest.is_empty() {
-            self.rows.push(&table.layout, |out| {
-                for kind in [before.map(|_| first), after.map(|_| record::PUT)].into_iter().flatten() {
-                    out.push(kind);
-                    let nulls = rest.checked_eat(count.div_ceil(8)).ok_or_else(|| undecodable("a row ends too early"))?;
-                    for (at, (column, stored)) in table.kinds.iter().zip(&stored).enumerate() {
-                        match nulls[at / 8] >> (at % 8) & 1 {
-                            1 => push_value(out, None),
-                            _ => column.push_logged(out, *stored, &mut rest)?,
-                        }
-                    }
-                }
-                Ok(())
-            })?;
+            let pushed = self.rows.push(&table.layout, |out| {
+                images.iter().try_for_each(|kind| {
+                    out.push(*kind);
+                    table.push_row(out, stored.as_ref().ok_or_else(|| undecodable("a column has an unknown type"))?, &mut rest)
+                })
+            });
+            if pushed.as_ref().is_err_and(|error| error.sqlstate() == SqlState::PROTOCOL_VIOLATION) {
+                self.effects.invalidate(&table.layout.table, "a row that could not be decoded");
+                break;
+            }
+            pushed?;
         }
         Ok(())
     }

@@ -1,11 +1,11 @@
 //! A connection to MySQL, with timeouts and our errors.
 
-use crate::database::TextRows;
 use crate::database::login::{CONNECT_TIMEOUT, DatabaseLogin, TlsMode, connection_failed};
+use crate::database::{TextRows, first};
 use eddyline_env::clock;
 use eddyline_types::{Error, Result, SqlState};
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, DriverError, OptsBuilder, Row, SslOpts, Value};
+use mysql_async::{ClientIdentity, Conn, DriverError, OptsBuilder, Row, SslOpts, Value};
 use std::time::Duration;
 
 /// ER_SOURCE_FATAL_ERROR_READING_BINLOG.
@@ -18,6 +18,7 @@ const SESSION: &str = "SET NAMES utf8mb4, time_zone = '+00:00', autocommit = 1, 
 pub(crate) struct MySqlClient {
     pub(super) connection: Conn,
     pub(super) timeout: Duration,
+    pub is_mariadb: bool,
 }
 
 /// Converts a client error. Server errors keep their SQLSTATE.
@@ -27,10 +28,15 @@ pub(super) fn convert(error: mysql_async::Error) -> Error {
             let state = match error.code {
                 // Access denied, to a database, table, column or command.
                 1044 | 1142 | 1143 | 1227 => SqlState::INSUFFICIENT_PRIVILEGE,
+                // Lock wait timeout.
+                1205 => SqlState("55P03"),
                 // Data errors without an SQLSTATE class of their own: truncation, missing default, invalid string, CHECK.
                 1265 | 1364 | 1366 | 3819 => SqlState::DATA_EXCEPTION,
                 // The same code says that another replica has our server ID, or that the server is stopping.
-                BINLOG_UNREADABLE if error.message.contains("purged") => return crate::database::cdc::contract::gap(error.message),
+                BINLOG_UNREADABLE if ["purged", "not in the master's binlog"].iter().any(|part| error.message.contains(part)) => {
+                    return crate::database::cdc::contract::gap(error.message);
+                }
+                BINLOG_UNREADABLE if !error.message.contains("same server_") => SqlState::PROTOCOL_VIOLATION,
                 _ => SqlState::of_code(&error.state),
             };
             Error::user(state, format!("MySQL: {}", error.message))
@@ -59,6 +65,7 @@ impl MySqlClient {
         let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
         let roots = login.root_certificates()?;
         let tls = SslOpts::default()
+            .with_client_identity(login.identity()?.map(|[chain, key]| ClientIdentity::new(chain.into(), key.into())))
             .with_disable_built_in_roots(roots.is_some())
             .with_root_certs(roots.into_iter().map(Into::into).collect())
             .with_danger_accept_invalid_certs(login.tls < TlsMode::VerifyFull);
@@ -81,7 +88,11 @@ impl MySqlClient {
             }
         };
         match clock::timeout(CONNECT_TIMEOUT, connecting).await {
-            Some(Ok(connection)) => Ok(MySqlClient { connection, timeout: login.timeout }),
+            Some(Ok(connection)) => {
+                let mut client = MySqlClient { connection, timeout: login.timeout, is_mariadb: false };
+                client.is_mariadb = first(&client.query("SELECT version()").await?, 0).contains("MariaDB");
+                Ok(client)
+            }
             Some(Err(error @ mysql_async::Error::Server(_))) => Err(convert(error)),
             // For an unknown user the server names a random plugin, to prevent user enumeration.
             Some(Err(mysql_async::Error::Driver(DriverError::UnknownAuthPlugin { name }))) => Err(Error::user(

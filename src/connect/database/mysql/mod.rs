@@ -1,58 +1,102 @@
-//! MySQL as a source of changes.
+//! MySQL and MariaDB as sources of changes.
 //!
-//! Reading order: `client`, `position`, `binlog` with `statements` and `values` (the log), this file (snapshots), `catalog`.
+//! Reading order: `client`, `position`, `binlog` with `mariadb`, `statements`, `alter`, `values` and `charsets` (the log),
+//! this file (snapshots), `catalog`.
 
+mod alter;
 mod binlog;
 mod catalog;
+mod charsets;
 mod client;
+mod mariadb;
 mod position;
 mod statements;
 mod values;
 
 pub(super) use client::MySqlClient;
+pub(super) use values::sql_type;
 
 use super::cdc::contract::{
-    CdcDatabase, CdcPacket, LogPosition, LogStart, OpenLog, ReplicationLag, ReplicationLog, SnapshotRows, UpstreamTable, gap,
+    CdcDatabase, CdcPacket, LogPosition, LogStart, OpenLog, ReplicationLag, ReplicationLog, SnapshotRows, UpstreamCatalog, UpstreamTable,
+    gap,
 };
 use super::cdc::options::CdcSourceOptions;
 use super::cdc::spool::PACKET_BYTES;
 use super::login::DatabaseDialect::MySql;
 use super::{TextRows, field, first};
 use async_trait::async_trait;
+use charsets::Charset;
 use client::{bytes, with_timeout};
 use eddyline_formats::changes::{header, record};
 use eddyline_types::{Error, Result};
 use futures::FutureExt;
 use mysql_async::prelude::Queryable;
 use position::{GtidBounds, GtidPosition, offset};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use values::MySqlType;
 
 /// Lock waits are short because they stall the log.
-const SESSION: &str = "SET lock_wait_timeout = 2, transaction_isolation = 'REPEATABLE-READ'";
+const SESSION: &str = "SET lock_wait_timeout = 2";
 
 /// A connection to the server that is captured.
 pub(crate) struct MySqlSource {
     options: Arc<CdcSourceOptions>,
     client: MySqlClient,
+    is_in_snapshot: bool,
+    charsets: BTreeMap<String, Option<Arc<Charset>>>,
 }
 
 impl MySqlSource {
     /// One row of file, position, included and ignored databases.
     async fn log_status(&mut self) -> Result<TextRows> {
-        let is_new = self.client.connection.server_version() >= (8, 2, 0);
+        let is_new = !self.client.is_mariadb && self.client.connection.server_version() >= (8, 2, 0);
         self.client.query(if is_new { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" }).await
     }
 
     async fn executed(&mut self) -> Result<GtidPosition> {
-        first(&self.client.query("SELECT @@GLOBAL.gtid_executed").await?, 0).parse()
+        let sql = if self.client.is_mariadb { "SELECT @@GLOBAL.gtid_binlog_pos" } else { "SELECT @@GLOBAL.gtid_executed" };
+        first(&self.client.query(sql).await?, 0).parse()
+    }
+
+    /// MariaDB's position at an offset in a file.
+    async fn position_at(&mut self, file: &str, offset: u64) -> Result<GtidPosition> {
+        let rows = self.client.query(&format!("SELECT binlog_gtid_pos({}, {offset})", MySql.literal(file))).await?;
+        rows.concat().pop().flatten().ok_or_else(|| Error::unavailable(format!("binary log {file} was purged meanwhile")))?.parse()
+    }
+
+    async fn purged(&mut self) -> Result<GtidPosition> {
+        if !self.client.is_mariadb {
+            return first(&self.client.query("SELECT @@GLOBAL.gtid_purged").await?, 0).parse();
+        }
+        let files = self.client.query("SHOW BINARY LOGS").await?;
+        self.position_at(first(&files, 0), 4).await
+    }
+
+    /// The file and the offset of MariaDB's snapshot.
+    async fn snapshot_place(&mut self) -> Result<(String, u64)> {
+        let rows = self.client.query("SHOW STATUS LIKE 'binlog_snapshot_%'").await?;
+        let value = |name: &str| rows.iter().find(|row| field(row, 0).ends_with(name)).map_or("", |row| field(row, 1));
+        Ok((value("file").to_owned(), value("position").parse().unwrap_or(0)))
+    }
+
+    /// The position from which the log repeats our last transaction, if the server still has that.
+    async fn before_last(&mut self, position: &mut GtidPosition) -> Result<Option<GtidPosition>> {
+        let sql = if self.client.is_mariadb {
+            "SELECT @@gtid_domain_id FROM dual WHERE @@gtid_binlog_state NOT LIKE '%,%'"
+        } else {
+            "SELECT @@server_uuid"
+        };
+        position.assume_last(first(&self.client.query(sql).await?, 0));
+        let purged = self.purged().await?;
+        Ok(position.without_last().filter(|before| before.includes(&purged)))
     }
 
     /// Fails unless the server retains all changes after a position and has executed all before it.
     async fn check_continues(&mut self, ours: &GtidPosition) -> Result<()> {
-        if !ours.includes(&first(&self.client.query("SELECT @@GLOBAL.gtid_purged").await?, 0).parse()?) {
+        if !ours.includes(&self.purged().await?) {
             return Err(gap("the server has purged binary logs that were not read (binlog_expire_logs_seconds)"));
         }
         // A transaction is in the log a moment before it counts as executed.
@@ -61,6 +105,9 @@ impl MySqlSource {
                 return Ok(());
             }
             eddyline_env::clock::sleep(std::time::Duration::from_millis(100)).await;
+        }
+        if !self.client.is_mariadb && !first(&self.client.query("SELECT @@GLOBAL.gtid_owned").await?, 0).is_empty() {
+            return Err(Error::unavailable("the server has not committed all transactions that were read"));
         }
         Err(gap("the server lacks transactions that were read; it was restored, or has failed over to a replica that was behind"))
     }
@@ -95,9 +142,13 @@ fn select(table: &UpstreamTable, kinds: &[MySqlType], key: &[usize], rows: &Snap
 fn constant(kind: &MySqlType, value: &[u8]) -> String {
     match kind {
         MySqlType::Bytes { .. } => format!("X'{}'", values::hex(value)),
-        MySqlType::Text(_) | MySqlType::Date | MySqlType::Timestamp | MySqlType::Time | MySqlType::Json => {
-            MySql.literal(&String::from_utf8_lossy(value))
-        }
+        MySqlType::Text
+        | MySqlType::Uuid
+        | MySqlType::Inet { .. }
+        | MySqlType::Date
+        | MySqlType::Timestamp
+        | MySqlType::Time
+        | MySqlType::Json => MySql.literal(&String::from_utf8_lossy(value)),
         MySqlType::Number { .. } | MySqlType::Float | MySqlType::Bits | MySqlType::Year | MySqlType::Enum(_) | MySqlType::Set(_) => {
             String::from_utf8_lossy(value).into_owned()
         }
@@ -113,11 +164,9 @@ impl CdcDatabase for MySqlSource {
 
     async fn connect(options: &Arc<CdcSourceOptions>) -> Result<Self> {
         let mut client = MySqlClient::connect(&options.login).await?;
-        if first(&client.query("SELECT version()").await?, 0).contains("MariaDB") {
-            return Err(Error::unsupported("change data capture from MariaDB is not supported: its GTIDs are not MySQL's"));
-        }
+        client.query("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ").await?;
         client.query(SESSION).await?;
-        Ok(MySqlSource { options: options.clone(), client })
+        Ok(MySqlSource { options: options.clone(), client, is_in_snapshot: false, charsets: BTreeMap::new() })
     }
 
     async fn open_log(
@@ -126,26 +175,48 @@ impl CdcDatabase for MySqlSource {
         tables: Vec<UpstreamTable>,
         spool_dir: PathBuf,
     ) -> Result<OpenLog<GtidPosition>> {
-        let (position, uncertain_until, server_id) = match start {
-            // The saved offset belongs to another connection, possibly to another server.
-            LogStart::At(ours) => (self.check_continues(&ours).await.and_then(|()| ours.to_string().parse())?, 0, self.options.server_id),
-            LogStart::Anywhere | LogStart::NewSlot => (self.executed().await?, 0, self.options.server_id),
-            LogStart::WithSnapshot => {
-                let GtidBounds { before, end } = self.begin().await?;
-                (before, end, eddyline_env::random::next_u64() as u32 | 1 << 31)
+        for name in tables.iter().flat_map(|table| &table.columns).filter_map(|column| column.charset.as_ref()) {
+            if !self.charsets.contains_key(name) {
+                self.charsets.insert(name.clone(), Charset::load(&mut self.client, name).await?.map(Arc::new));
             }
+        }
+        let is_own = !matches!(start, LogStart::WithSnapshot);
+        let (mut position, uncertain_until) = match start {
+            LogStart::At(ours) => self.check_continues(&ours).await.map(|()| (ours, 0))?,
+            LogStart::Anywhere | LogStart::NewSlot => (self.executed().await?, 0),
+            LogStart::WithSnapshot => match self.begin().await? {
+                GtidBounds { before: Some(before), end } => (before, end),
+                GtidBounds { before: None, .. } => {
+                    let (file, place) = self.snapshot_place().await?;
+                    (self.position_at(&file, place).await?, 0)
+                }
+            },
         };
-        let events = binlog::request(MySqlClient::connect(&self.options.login).await?, server_id, &position).await?;
+        // The saved offset belongs to another connection, possibly to another server.
+        position.offset = 0;
+        let earlier = if is_own { self.before_last(&mut position).await? } else { None };
+        let repeated = earlier.as_ref().and(position.last.clone());
+        let server_id = if is_own { self.options.server_id } else { eddyline_env::random::next_u64() as u32 | 1 << 31 };
+        let events =
+            binlog::request(MySqlClient::connect(&self.options.login).await?, server_id, earlier.as_ref().unwrap_or(&position)).await?;
+        let tables = tables.iter().map(|table| binlog::BinlogTable::new(table, &self.charsets)).collect();
         let timeout = self.options.login.timeout;
-        let log = ReplicationLog::start(spool_dir, |sender, _| binlog::BinlogDecoder::new(&tables, sender).run(events, timeout));
+        let mut log =
+            ReplicationLog::start(spool_dir, |sender, _| binlog::BinlogDecoder::new(tables, sender).run(events, timeout, repeated));
+        if earlier.is_some() {
+            position.advance(&log.next().await?.step);
+        }
         Ok(OpenLog { log, position, uncertain_until })
     }
 
     async fn begin(&mut self) -> Result<GtidBounds> {
         let before = self.executed().await?;
         self.client.query("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY").await?;
-        let status = self.log_status().await?;
-        Ok(GtidBounds { before, end: offset(first(&status, 0), first(&status, 1).parse().unwrap_or(0)) })
+        self.is_in_snapshot = true;
+        if self.client.is_mariadb {
+            return self.snapshot_place().await.map(|(file, place)| GtidBounds { before: None, end: offset(&file, place) });
+        }
+        Ok(GtidBounds { before: Some(before), end: self.described_offset().await? })
     }
 
     async fn read(&mut self, table: &UpstreamTable, rows: SnapshotRows<'_>, out: mpsc::Sender<CdcPacket>) -> Result<Vec<String>> {
@@ -180,6 +251,7 @@ impl CdcDatabase for MySqlSource {
     }
 
     async fn end(&mut self) -> Result<()> {
+        self.is_in_snapshot = false;
         self.client.query("ROLLBACK").await.map(drop)
     }
 

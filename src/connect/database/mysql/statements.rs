@@ -1,14 +1,23 @@
 //! Statements in the binary log: which tables they may have changed.
 //!
-//! Statements are only tokenized. One that is not known to be harmless triggers a new snapshot of every table whose name it contains.
+//! Only ALTER TABLE is parsed. Any other that is not known to be harmless triggers a new snapshot of every table whose name it contains.
 
+use super::alter;
 use crate::database::TableName;
+use crate::database::cdc::contract::{LoggedStatement, TableInvalidation, UpstreamTable};
 
-/// A word, a quoted identifier, or one other character.
+/// A word, a quoted identifier, a string, or one other character.
 #[derive(Debug, PartialEq, Eq)]
-struct BinlogToken {
-    text: String,
-    is_quoted: bool,
+pub(super) struct BinlogToken {
+    pub text: String,
+    pub quote: Option<char>,
+}
+
+impl BinlogToken {
+    /// In upper case; empty if it is quoted.
+    pub fn word(&self) -> String {
+        if self.quote.is_some() { String::new() } else { self.text.to_ascii_uppercase() }
+    }
 }
 
 /// What a statement does.
@@ -25,9 +34,10 @@ pub(super) enum StatementEffect {
 }
 
 /// A statement with the database that it ran in.
-pub(super) struct BinlogStatement<'a> {
+pub(super) struct BinlogStatement {
     tokens: Vec<BinlogToken>,
-    database: &'a str,
+    database: String,
+    pub is_mariadb: bool,
 }
 
 fn tokens(mut rest: &str) -> Vec<BinlogToken> {
@@ -38,6 +48,8 @@ fn tokens(mut rest: &str) -> Vec<BinlogToken> {
         let length = match c {
             // MySQL executes the contents of these comments.
             '/' if rest.starts_with("/*!") => 3 + rest[3..].bytes().take_while(u8::is_ascii_digit).count(),
+            '/' if rest.starts_with("/*M!") => 4 + rest[4..].bytes().take_while(u8::is_ascii_digit).count(),
+            '*' if rest.starts_with("*/") => 2,
             '/' if rest.starts_with("/*") => after(rest, "*/"),
             '-' if rest.starts_with("-- ") => after(rest, "\n"),
             '#' => after(rest, "\n"),
@@ -46,13 +58,13 @@ fn tokens(mut rest: &str) -> Vec<BinlogToken> {
                 while let Some(next) = chars.next().filter(|next| *next != c || chars.as_str().starts_with(c) && chars.next().is_some()) {
                     text.extend(if next == '\\' && c == '\'' { chars.next() } else { Some(next) });
                 }
-                tokens.extend((c != '\'').then_some(BinlogToken { text, is_quoted: true }));
+                tokens.push(BinlogToken { text, quote: Some(c) });
                 rest.len() - chars.as_str().len()
             }
             c if c.is_whitespace() => c.len_utf8(),
             c => {
                 let length = if is_word(c) { rest.find(|c| !is_word(c)).unwrap_or(rest.len()) } else { 1 };
-                tokens.push(BinlogToken { text: rest[..length].to_owned(), is_quoted: false });
+                tokens.push(BinlogToken { text: rest[..length].to_owned(), quote: None });
                 length
             }
         };
@@ -61,13 +73,18 @@ fn tokens(mut rest: &str) -> Vec<BinlogToken> {
     tokens
 }
 
-impl<'a> BinlogStatement<'a> {
-    pub fn new(text: &str, database: &'a str) -> Self {
-        BinlogStatement { tokens: tokens(text), database }
+impl BinlogStatement {
+    pub fn new(text: &str, database: &str) -> Self {
+        let mut statement = BinlogStatement { tokens: tokens(text), database: database.to_owned(), is_mariadb: false };
+        if statement.word(0) == "SET" && statement.word(1) == "STATEMENT" {
+            let end = statement.tokens.iter().position(|token| token.word() == "FOR").unwrap_or(0);
+            statement.tokens.drain(..=end);
+        }
+        statement
     }
 
-    fn word(&self, at: usize) -> String {
-        self.tokens.get(at).filter(|token| !token.is_quoted).map(|token| token.text.to_ascii_uppercase()).unwrap_or_default()
+    pub fn word(&self, at: usize) -> String {
+        self.tokens.get(at).map(BinlogToken::word).unwrap_or_default()
     }
 
     /// Whether it begins a multi-statement transaction.
@@ -86,20 +103,57 @@ impl<'a> BinlogStatement<'a> {
                     self.tokens.iter().skip(if second == "TABLE" { 2 } else { 1 }).map(|token| token.text.as_str()).collect();
                 match names[..] {
                     [schema, ".", name, ..] => StatementEffect::Truncate(TableName { schema: schema.into(), name: name.into() }),
-                    [name, ..] => StatementEffect::Truncate(TableName { schema: self.database.into(), name: name.into() }),
+                    [name, ..] => StatementEffect::Truncate(TableName { schema: self.database.clone(), name: name.into() }),
                     [] => StatementEffect::Unknown,
                 }
             }
             ("SAVEPOINT" | "RELEASE" | "XA" | "ANALYZE" | "OPTIMIZE" | "FLUSH" | "GRANT" | "REVOKE" | "SET", _) => StatementEffect::Nothing,
+            ("CREATE", "OR") if ["TABLE", "DATABASE", "SCHEMA"].contains(&self.word(3).as_str()) => StatementEffect::Unknown,
             // Views, triggers, routines, users and indexes change no rows, and a new table has none.
             ("CREATE", _) | ("DROP", "INDEX" | "VIEW" | "TRIGGER" | "USER") => StatementEffect::Nothing,
             _ => StatementEffect::Unknown,
         }
     }
 
-    /// Whether it may name a table, or drops its database.
-    pub fn names(&self, table: &TableName) -> bool {
-        let is = |at: usize, name: &str| self.tokens.get(at).is_some_and(|token| token.text.to_lowercase() == name.to_lowercase());
+    /// The table of an ALTER TABLE, and the tokens after it.
+    fn altered(&self) -> Option<(TableName, &[BinlogToken])> {
+        let start = (1..4).find(|at| self.word(0) == "ALTER" && self.word(*at) == "TABLE")? + 1;
+        match &self.tokens[start + if self.word(start) == "IF" && self.word(start + 1) == "EXISTS" { 2 } else { 0 }..] {
+            [schema, dot, name, rest @ ..] if dot.word() == "." => {
+                Some((TableName { schema: schema.text.clone(), name: name.text.clone() }, rest))
+            }
+            [name, rest @ ..] => Some((TableName { schema: self.database.clone(), name: name.text.clone() }, rest)),
+            [] => None,
+        }
+    }
+}
+
+impl LoggedStatement for BinlogStatement {
+    fn is_dml(&self) -> bool {
+        ["INSERT", "UPDATE", "DELETE", "REPLACE", "LOAD", "WITH", "SELECT", "DO"].contains(&self.word(0).as_str())
+    }
+
+    fn apply(&self, table: &mut UpstreamTable) -> Option<TableInvalidation> {
+        match self.altered() {
+            _ if self.is_dml() => Some(TableInvalidation::Changed("a change that was logged as a statement (binlog_format)")),
+            Some((name, clauses)) if name == table.name && self.word(1) != "IGNORE" && self.word(2) != "IGNORE" => {
+                alter::apply(table, clauses, self.is_mariadb)
+            }
+            // Another table refers to it, or has a column of its name.
+            Some((name, clauses))
+                if name.to_string().to_lowercase() != table.name.to_string().to_lowercase() && !alter::moves_rows(clauses) =>
+            {
+                None
+            }
+            _ => Some(TableInvalidation::Altered { is_understood: false }),
+        }
+    }
+
+    /// Dropping a database names its tables.
+    fn names(&self, table: &TableName) -> bool {
+        let is = |at: usize, name: &str| {
+            self.tokens.get(at).is_some_and(|token| token.quote != Some('\'') && token.text.to_lowercase() == name.to_lowercase())
+        };
         if self.word(0) == "DROP" && matches!(self.word(1).as_str(), "DATABASE" | "SCHEMA") {
             return is(self.tokens.len() - 1, &table.schema);
         }

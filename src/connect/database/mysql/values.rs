@@ -1,9 +1,9 @@
 //! Converts MySQL values to PostgreSQL text format, consistently for snapshots and the binary log.
 
+use super::charsets::Charset;
 use crate::database::cdc::contract::SourceColumn;
 use eddyline_formats::changes::push_value;
 use eddyline_types::{Error, Result, SqlState};
-use encoding_rs::Encoding;
 use mysql_async::Value;
 use mysql_async::binlog::jsonb::{JsonContainer, JsonDom, JsonNumber, JsonScalar};
 use mysql_async::binlog::value::BinlogValue;
@@ -21,8 +21,12 @@ pub(super) enum MySqlType {
     Float,
     Bits,
     Year,
-    /// `None`: UTF-8.
-    Text(Option<&'static Encoding>),
+    Text,
+    /// MariaDB's UUID, INET4 and INET6. The log has their bytes, without trailing zeros.
+    Uuid,
+    Inet {
+        length: usize,
+    },
     /// The log strips trailing zeros from `BINARY(n)`.
     Bytes {
         length: usize,
@@ -53,25 +57,8 @@ fn labels(list: &str) -> Vec<String> {
     labels
 }
 
-fn encoding(charset: &str) -> Option<Option<&'static Encoding>> {
-    let label = match charset {
-        "utf8mb4" | "utf8mb3" | "utf8" | "ascii" => return Some(None),
-        "utf16" | "ucs2" => "utf-16be",
-        "utf16le" => "utf-16le",
-        "cp932" => "shift_jis",
-        "ujis" | "eucjpms" => "euc-jp",
-        "euckr" => "euc-kr",
-        "koi8r" => "koi8-r",
-        "koi8u" => "koi8-u",
-        "latin7" => "iso-8859-13",
-        "tis620" => "tis-620",
-        other => other,
-    };
-    Encoding::for_label(label.as_bytes()).map(Some)
-}
-
-/// How a column of a type such as `int unsigned` is read, and our type for it. `None`: its character set is not known.
-pub(super) fn classify(source_type: &str, charset: Option<&str>) -> Option<(MySqlType, String)> {
+/// How a column of a type such as `int unsigned` is read, and our type for it.
+fn classify(source_type: &str, charset: Option<&str>) -> (MySqlType, String) {
     let (name, rest) = source_type.split_at(source_type.find(['(', ' ']).unwrap_or(source_type.len()));
     let numbers: Vec<usize> = rest.split(['(', ',', ')']).filter_map(|number| number.parse().ok()).collect();
     let is_unsigned = rest.contains(" unsigned");
@@ -85,7 +72,7 @@ pub(super) fn classify(source_type: &str, charset: Option<&str>) -> Option<(MySq
             };
             (MySqlType::Number { is_unsigned }, sql_type)
         }
-        ("decimal", [digits @ ..=38, scale]) => return Some((MySqlType::Number { is_unsigned }, format!("numeric({digits}, {scale})"))),
+        ("decimal", [digits @ ..=38, scale]) => return (MySqlType::Number { is_unsigned }, format!("numeric({digits}, {scale})")),
         ("decimal", [digits, scale]) => (MySqlType::Number { is_unsigned }, if digits - scale <= 38 { "numeric" } else { "text" }),
         ("float", _) => (MySqlType::Float, "float4"),
         ("double", _) => (MySqlType::Float, "float8"),
@@ -101,21 +88,54 @@ pub(super) fn classify(source_type: &str, charset: Option<&str>) -> Option<(MySq
         ("json", _) => (MySqlType::Json, "jsonb"),
         ("enum", _) => (MySqlType::Enum(labels(rest)), "text"),
         ("set", _) => (MySqlType::Set(labels(rest)), "text"),
+        ("uuid", _) => (MySqlType::Uuid, "uuid"),
+        ("inet4", _) => (MySqlType::Inet { length: 4 }, "inet"),
+        ("inet6", _) => (MySqlType::Inet { length: 16 }, "inet"),
         ("binary", [length]) => (MySqlType::Bytes { length: *length }, "bytea"),
         _ => match charset {
-            Some(charset) => (MySqlType::Text(encoding(charset)?), "text"),
+            Some(_) => (MySqlType::Text, "text"),
             None => (MySqlType::Bytes { length: 0 }, "bytea"),
         },
     };
-    Some((kind, sql_type.to_owned()))
+    (kind, sql_type.to_owned())
 }
 
-/// The kinds of columns that [`classify`] has accepted.
+/// Our type for a type such as `int unsigned`.
+pub(crate) fn sql_type(source_type: &str, charset: Option<&str>) -> String {
+    classify(source_type, charset).1
+}
+
+/// A column of a type as `information_schema` prints it.
+pub(super) fn column(name: &str, source_type: &str, charset: Option<String>) -> SourceColumn {
+    let (kind, sql_type) = classify(source_type, charset.as_deref());
+    let base = source_type.split(['(', ' ']).next().unwrap_or_default();
+    // Display widths and the lengths of strings say nothing about the values.
+    let (type_id, labels) = match kind {
+        MySqlType::Enum(labels) | MySqlType::Set(labels) => (base.to_owned(), labels),
+        MySqlType::Number { is_unsigned } if base != "decimal" => {
+            (format!("{base}{}", if is_unsigned { " unsigned" } else { "" }), Vec::new())
+        }
+        MySqlType::Text | MySqlType::Year | MySqlType::Bytes { length: 0 } => (base.to_owned(), Vec::new()),
+        _ => (source_type.to_owned(), Vec::new()),
+    };
+    SourceColumn {
+        name: name.to_owned(),
+        source_type: source_type.to_owned(),
+        type_id,
+        charset,
+        sql_type,
+        labels,
+        ..SourceColumn::default()
+    }
+}
+
 pub(super) fn kinds(columns: &[SourceColumn]) -> Vec<MySqlType> {
-    columns
-        .iter()
-        .map(|column| classify(&column.source_type, column.charset.as_deref()).map_or(MySqlType::Text(None), |(kind, _)| kind))
-        .collect()
+    let kind = |column: &SourceColumn| match classify(&column.source_type, column.charset.as_deref()).0 {
+        MySqlType::Enum(_) if !column.labels.is_empty() => MySqlType::Enum(column.labels.clone()),
+        MySqlType::Set(_) if !column.labels.is_empty() => MySqlType::Set(column.labels.clone()),
+        kind => kind,
+    };
+    columns.iter().map(kind).collect()
 }
 
 pub(super) fn undecodable(reason: impl std::fmt::Display) -> Error {
@@ -125,6 +145,14 @@ pub(super) fn undecodable(reason: impl std::fmt::Display) -> Error {
 /// Bytes as hexadecimal digits.
 pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]).map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
+}
+
+pub(super) fn uuid(bytes: [u8; 16]) -> String {
+    [0..4, 4..6, 6..8, 8..10, 10..16].map(|part| hex(&bytes[part])).join("-")
+}
+
+fn padded<const N: usize>(bytes: &[u8]) -> [u8; N] {
+    std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0))
 }
 
 impl MySqlType {
@@ -137,14 +165,9 @@ impl MySqlType {
         }
     }
 
-    /// Appends a value that a snapshot has selected. A date with a zero month or day is NULL.
+    /// Appends a value that a snapshot has selected.
     pub fn push_selected(&self, out: &mut Vec<u8>, text: Option<&[u8]>) {
         match (self, text) {
-            (MySqlType::Date | MySqlType::Timestamp, Some(text))
-                if text.starts_with(b"0000") || [text.get(5..7), text.get(8..10)].contains(&Some(b"00")) =>
-            {
-                push_value(out, None)
-            }
             (MySqlType::Timestamp, Some(text)) => push_value(out, Some(&[text, b"+00"].concat())),
             (MySqlType::Bytes { length }, Some(bytes)) => {
                 push_value(out, Some(format!("\\x{}{}", hex(bytes), "00".repeat(length.saturating_sub(bytes.len()))).as_bytes()));
@@ -154,13 +177,23 @@ impl MySqlType {
     }
 
     /// Takes a value from a row of the log, and appends it.
-    pub fn push_logged<'a>(&self, out: &mut Vec<u8>, (stored, metadata): (ColumnType, &'a [u8]), row: &mut ParseBuf<'a>) -> Result<()> {
+    pub fn push_logged<'a>(
+        &self,
+        out: &mut Vec<u8>,
+        (stored, metadata): (ColumnType, &'a [u8]),
+        charset: Option<&Charset>,
+        row: &mut ParseBuf<'a>,
+    ) -> Result<()> {
         if stored == ColumnType::MYSQL_TYPE_TIME2 {
             push_value(out, Some(time(metadata.first().copied().unwrap_or(0), row)?.as_bytes()));
             return Ok(());
         }
         let is_unsigned = matches!(self, MySqlType::Number { is_unsigned: true });
         let value = match row.parse::<BinlogValue<'_>>((stored, metadata, is_unsigned, false)).map_err(undecodable)? {
+            BinlogValue::Value(Value::Bytes(bytes)) if matches!(self, MySqlType::Text) => match charset {
+                Some(charset) => Value::Bytes(charset.decode(&bytes).into_bytes()),
+                None => Value::Bytes(bytes),
+            },
             BinlogValue::Value(value) => value,
             BinlogValue::Jsonb(document) => {
                 let mut text = String::new();
@@ -177,7 +210,10 @@ impl MySqlType {
     /// A value of the log as a snapshot would have selected it.
     fn logged_text(&self, stored: ColumnType, value: Value) -> Option<Vec<u8>> {
         let text = match (self, value) {
-            (MySqlType::Text(Some(encoding)), Value::Bytes(bytes)) => encoding.decode_without_bom_handling(&bytes).0.into_owned(),
+            (MySqlType::Uuid, Value::Bytes(bytes)) => uuid(padded(&bytes)),
+            (MySqlType::Inet { length: 4 }, Value::Bytes(bytes)) => std::net::Ipv4Addr::from(padded::<4>(&bytes)).to_string(),
+            (MySqlType::Inet { .. }, Value::Bytes(bytes)) => std::net::Ipv6Addr::from(padded::<16>(&bytes)).to_string(),
+            (MySqlType::Timestamp, Value::Bytes(text)) if text.starts_with(b"0") => "0000-00-00 00:00:00".into(),
             (MySqlType::Bits, Value::Bytes(bytes)) => bytes.iter().fold(0_u64, |bits, byte| bits << 8 | u64::from(*byte)).to_string(),
             (MySqlType::Year, Value::Bytes(year)) if year == b"1900" => "0".into(),
             (MySqlType::Enum(labels), Value::Int(number)) => labels.get((number as usize).wrapping_sub(1)).cloned().unwrap_or_default(),
@@ -188,7 +224,7 @@ impl MySqlType {
             (MySqlType::Timestamp, Value::Bytes(text)) => {
                 let text = String::from_utf8_lossy(&text);
                 let (seconds, micros) = text.split_once('.').unwrap_or((&text, "0"));
-                let time = chrono::DateTime::from_timestamp(seconds.parse().ok().filter(|seconds| *seconds != 0)?, 0)?;
+                let time = chrono::DateTime::from_timestamp(seconds.parse().ok()?, 0)?;
                 format!("{}.{micros}", time.format("%Y-%m-%d %H:%M:%S"))
             }
             (_, Value::Bytes(bytes)) => return Some(bytes),

@@ -1,9 +1,10 @@
 //! Reads table definitions from PostgreSQL's catalog, and checks that the WAL records every change.
 //!
-//! The queries read catalogs only, so they wait for no lock on a user's table.
+//! The queries lock a user's table only to print a row filter, and to see whether an attached partition is empty.
 
+use super::publication::PublicationMembership;
 use super::{PostgresSource, literal};
-use crate::database::cdc::contract::{SourceColumn, UpstreamCatalog, UpstreamTable, not_ready};
+use crate::database::cdc::contract::{SourceColumn, StoragePart, UpstreamCatalog, UpstreamTable, not_ready};
 use crate::database::login::DatabaseDialect::Postgres;
 use crate::database::{TableName, TextRows, field, first};
 use async_trait::async_trait;
@@ -21,13 +22,28 @@ pub(super) fn oid_of(table: &TableName) -> String {
     )
 }
 
-/// `tree(oid)`: a table and its partitions at all levels.
-fn tree(oid: &str) -> String {
+/// `tree(oid, links, is_native)`: a table and its partitions at all levels, or with `inherits` its children.
+///
+/// `links` changes when one is detached and attached again. `is_native` says that it was created in its place: ATTACH PARTITION updates
+/// the catalog row of each user column, so none is left from the command that made the system columns.
+fn tree(oid: &str, inherits: bool) -> String {
     format!(
-        "WITH RECURSIVE tree(oid) AS (SELECT {oid}::oid UNION ALL \
-         SELECT i.inhrelid FROM pg_inherits i JOIN tree ON tree.oid = i.inhparent JOIN pg_class c ON c.oid = i.inhrelid AND c.relispartition)"
+        "WITH RECURSIVE tree(oid, links, is_native) AS (SELECT {oid}::oid, '', true UNION ALL
+         SELECT c.oid, links || ' ' || i.xmin, is_native AND EXISTS (SELECT FROM pg_attribute a JOIN pg_attribute s USING (attrelid)
+           WHERE attrelid = c.oid AND a.attnum > 0 AND s.attnum = -1 AND a.xmin = s.xmin AND a.cmin = s.cmin)
+         FROM pg_inherits i JOIN tree ON tree.oid = i.inhparent
+         JOIN pg_class c ON c.oid = i.inhrelid AND (c.relispartition OR {inherits} AND c.relpersistence <> 't'))"
     )
 }
+
+/// The enum labels and composite fields within the type of attribute `a`, as [`SourceColumn::type_versions`].
+const TYPE_VERSIONS: &str = "CASE WHEN a.atttypid >= 16384 THEN (
+    WITH RECURSIVE used(id) AS (SELECT a.atttypid UNION SELECT part FROM used JOIN pg_type u ON u.oid = id, LATERAL (
+      SELECT u.typbasetype UNION ALL SELECT u.typelem UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = u.typrelid
+      UNION ALL SELECT rngsubtype FROM pg_range r WHERE id::text IN (rngtypid::text, to_jsonb(r) ->> 'rngmultitypid')) parts(part) WHERE part >= 16384)
+    SELECT json_agg(version) FROM used JOIN pg_type u ON u.oid = id, LATERAL (
+      SELECT e.oid || ' ' || e.xmin FROM pg_enum e WHERE enumtypid = id UNION ALL
+      SELECT id || ' ' || string_agg(attisdropped::int::text, '' ORDER BY attnum) FROM pg_attribute WHERE attrelid = u.typrelid HAVING count(*) > 0) versions(version)) END";
 
 /// Our type for a built-in one, by its name in `pg_type` and its modifier. Anything else is kept as its text.
 fn sql_type(name: &str, modifier: i64) -> String {
@@ -48,7 +64,8 @@ fn sql_type(name: &str, modifier: i64) -> String {
 }
 
 impl PostgresSource {
-    /// Rows of name, type, built-in base type, modifier, is an array, generated, number, place in the key.
+    /// Rows of name, type, built-in base type, modifier, is an array, generated, number, place in the key, type ID,
+    /// is private, has an initial value, labels, type versions.
     async fn attributes(&mut self, oid: &str) -> Result<TextRows> {
         let sql = format!(
             "WITH RECURSIVE base(attnum, type, modifier, is_array, depth) AS (
@@ -63,20 +80,59 @@ impl PostgresSource {
                     a.attgenerated, a.attnum,
                     (SELECT k.n FROM pg_index i JOIN pg_class c ON c.oid = i.indrelid, unnest(i.indkey) WITH ORDINALITY k(attnum, n)
                      WHERE c.oid = {oid} AND k.attnum = a.attnum AND k.n <= i.indnkeyatts AND i.indimmediate AND i.indisvalid
-                       AND CASE c.relreplident WHEN 'i' THEN i.indisreplident ELSE i.indisprimary END)
+                       AND CASE c.relreplident WHEN 'i' THEN i.indisreplident ELSE i.indisprimary END),
+                    a.atttypid || ' ' || a.atttypmod, NOT has_column_privilege(a.attrelid, a.attnum, 'SELECT'),
+                    a.attname IN ({} SELECT attname FROM tree JOIN pg_attribute ON attrelid = tree.oid WHERE atthasmissing),
+                    (SELECT json_agg(enumlabel ORDER BY enumlabel) FROM pg_enum WHERE enumtypid = t.oid AND NOT is_array), {TYPE_VERSIONS}
              FROM base JOIN pg_attribute a ON a.attrelid = {oid} AND a.attnum = base.attnum JOIN pg_type t ON t.oid = type
-             ORDER BY a.attnum, depth DESC"
+             ORDER BY a.attnum, depth DESC",
+ tree(oid, true)
         );
         self.client.query(&sql).await
     }
 
-    /// Rows of name, replica identity, persistence, kind, OID with file node, estimated rows: the table itself, or its partitions.
-    async fn leaves(&mut self, oid: &str) -> Result<TextRows> {
-        let columns = "c.oid::regclass, c.relreplident, c.relpersistence, c.relkind, c.oid || ':' || c.relfilenode, c.reltuples::int8";
-        self.client
-            .query(&format!("{} SELECT {columns} FROM tree JOIN pg_class c USING (oid) WHERE relkind <> 'p' ORDER BY c.oid", tree(oid)))
-            .await
+    /// The table itself and its children, or its partitions. Rows of qualified name, replica identity, persistence, kind, OID, file node,
+    /// estimated rows, links, whether all its rows are in the log, schema, name.
+    async fn leaves(&mut self, oid: &str, inherits: bool) -> Result<TextRows> {
+        let sql = format!(
+            "{} SELECT DISTINCT ON (c.oid) c.oid::regclass, relreplident, relpersistence, relkind, c.oid, relfilenode, reltuples::int8, links,
+                    CASE WHEN is_native THEN true WHEN reltuples <= 0 THEN pg_relation_size(c.oid) = 0 END, nspname, relname
+             FROM tree JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind <> 'p' ORDER BY c.oid, links",
+            tree(oid, inherits)
+        );
+        self.client.query(&sql).await
     }
+
+    /// Checks that the log has the changes of a table's inheritance children, and adds their memberships to its version.
+    async fn check_children(&mut self, table: &mut UpstreamTable) -> Result<Result<()>> {
+        for child in &table.children {
+            let membership = self.membership(child).await?;
+            if membership.row_filter != table.filter {
+                return Ok(Err(not_ready(
+                    format!("table {child} has another row filter than its parent"),
+                    "Publish both with the same one.",
+                )));
+            }
+            if let Err(error) = membership.check(child, &self.options.publication, false) {
+                return Ok(Err(error));
+            }
+            table.version += &membership.identity;
+        }
+        Ok(Ok(()))
+    }
+}
+
+/// A key is unique only within one table, so a parent with children is captured as a table without a key.
+fn check_inheritance(table: &UpstreamTable, leaves: &TextRows) -> Result<()> {
+    let lacking =
+        Vec::from_iter(leaves.iter().filter(|leaf| !table.children.is_empty() && field(leaf, 1) != "f").map(|leaf| field(leaf, 0)));
+    if lacking.is_empty() {
+        return Ok(());
+    }
+    Err(not_ready(
+        format!("table {} has inheritance children, so no key identifies its rows", table.name),
+        format!("Set REPLICA IDENTITY FULL on {}, or leave the children out with the table option inherit = 'false'.", lacking.join(", ")),
+    ))
 }
 
 /// Publishing a table without a replica identity would make the owner's UPDATE and DELETE fail.
@@ -100,8 +156,8 @@ fn check_leaves(leaves: &TextRows, root_identity: &str, has_key: bool) -> Result
     Ok(())
 }
 
-/// Columns and key. `has_stored`: the log has stored generated columns.
-fn columns(attributes: &TextRows, has_stored: bool) -> (Vec<SourceColumn>, Vec<String>) {
+/// Columns and key.
+fn columns(attributes: &TextRows, membership: &PublicationMembership) -> (Vec<SourceColumn>, Vec<String>) {
     let column = |row: &Vec<Option<String>>| {
         let element = sql_type(field(row, 2), field(row, 3).parse().unwrap_or(-1));
         let sql_type = match field(row, 4) {
@@ -111,21 +167,36 @@ fn columns(attributes: &TextRows, has_stored: bool) -> (Vec<SourceColumn>, Vec<S
             _ if element.starts_with("vector") && !field(row, 7).is_empty() => "text".into(),
             _ => element,
         };
-        SourceColumn { name: field(row, 0).to_owned(), source_type: field(row, 1).to_owned(), charset: None, sql_type }
+        SourceColumn {
+            name: field(row, 0).to_owned(),
+            source_type: field(row, 1).to_owned(),
+            sql_type,
+            number: field(row, 6).parse().unwrap_or(0),
+            type_id: field(row, 8).to_owned(),
+            is_private: field(row, 9) == "t",
+            has_initial_value: field(row, 10) == "t",
+            labels: serde_json::from_str(field(row, 11)).unwrap_or_default(),
+            type_versions: serde_json::from_str(field(row, 12)).unwrap_or_default(),
+            ..SourceColumn::default()
+        }
     };
     let mut key: Vec<(u32, String)> =
         attributes.iter().filter_map(|row| Some((field(row, 7).parse().ok()?, field(row, 0).to_owned()))).collect();
     key.sort();
-    let is_logged = |row: &&Vec<Option<String>>| field(row, 5).is_empty() || field(row, 5) == "s" && has_stored;
+    let is_logged = |row: &&Vec<Option<String>>| match &membership.column_list {
+        Some(listed) => listed.iter().any(|number| number == field(row, 6)),
+        None => field(row, 5).is_empty() || field(row, 5) == "s" && membership.has_stored_columns,
+    };
     (attributes.iter().filter(is_logged).map(column).collect(), key.into_iter().map(|(_, name)| name).collect())
 }
 
 #[async_trait]
 impl UpstreamCatalog for PostgresSource {
-    async fn describe(&mut self, table: &TableName, is_attached: bool) -> Result<Result<UpstreamTable>> {
+    async fn describe(&mut self, table: &TableName, is_attached: bool, inherits: bool) -> Result<Result<UpstreamTable>> {
         // Renaming a table renames its row type. Changes made under another name were not applied.
         let sql = format!(
-            "SELECT c.oid, c.relkind, c.relreplident, t.xmin FROM pg_class c LEFT JOIN pg_type t ON t.oid = c.reltype WHERE c.oid = {}",
+            "SELECT c.oid, c.relkind, c.relreplident, t.xmin, c.relnatts, (SELECT oid FROM pg_constraint WHERE conrelid = c.oid AND contype = 'p')
+             FROM pg_class c LEFT JOIN pg_type t ON t.oid = c.reltype WHERE c.oid = {}",
             oid_of(table)
         );
         let class = self.client.query(&sql).await?;
@@ -137,8 +208,9 @@ impl UpstreamCatalog for PostgresSource {
         if !matches!(kind, "r" | "p") {
             return Ok(Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{table} is not a table, so its changes are not in the WAL"))));
         }
-        let (attributes, leaves, membership) = (self.attributes(oid).await?, self.leaves(oid).await?, self.membership(table).await?);
-        let (columns, key) = columns(&attributes, membership.has_stored_columns);
+        let (attributes, leaves, membership) =
+            (self.attributes(oid).await?, self.leaves(oid, inherits).await?, self.membership(table).await?);
+        let (columns, key) = columns(&attributes, &membership);
         let is_full = leaves.iter().any(|leaf| field(leaf, 1) == "f");
         let is_needed = |name: &str| key.iter().any(|column| column == name) || is_full && self.client.version >= 18;
         let unlogged =
@@ -146,23 +218,50 @@ impl UpstreamCatalog for PostgresSource {
         let check = || {
             check_leaves(&leaves, first(&class, 2), !key.is_empty())?;
             if let Some(name) = unlogged {
-                let message = format!("the replica identity of table {table} has the generated column \"{name}\", which is not published");
-                return Err(not_ready(message, "Use a replica identity without it."));
+                let message = format!("the replica identity of table {table} has the column \"{name}\", which is not published");
+                return Err(not_ready(message, "Publish it, or use a replica identity without it."));
             }
             if is_attached { membership.check(table, &self.options.publication, kind == "p") } else { Ok(()) }
         };
         let shape = columns.iter().map(|column| format!("{} {}", column.name, column.source_type));
         let numbers = attributes.iter().map(|row| field(row, 6).to_owned());
-        let layout: Vec<String> = shape.chain(numbers).chain(leaves.iter().map(|leaf| field(leaf, 4).to_owned())).collect();
-        Ok(check().map(|()| UpstreamTable {
+        let layout: Vec<String> =
+            shape.chain(numbers).chain(leaves.iter().map(|leaf| format!("{}:{}", field(leaf, 4), field(leaf, 5)))).collect();
+        let checked = check();
+        let children = leaves.iter().filter(|leaf| kind == "r" && field(leaf, 4) != oid);
+        let children = Vec::from_iter(children.map(|leaf| TableName { schema: field(leaf, 9).into(), name: field(leaf, 10).into() }));
+        let part = |leaf: &[_]| StoragePart { version: [field(leaf, 5), field(leaf, 7)].concat(), is_logged: field(leaf, 8) == "t" };
+        let mut found = UpstreamTable {
             name: table.clone(),
+            oid: oid.parse().ok(),
+            last_number: columns.iter().map(|column| column.number).chain(first(&class, 4).parse()).max().unwrap_or(0),
             is_partitioned: kind == "p",
             identity: format!("{oid} {}", membership.identity),
+            version: format!("{} {}", first(&class, 3), first(&class, 5)),
             layout: format!("{:x} {}", xxhash_rust::xxh3::xxh3_64(layout.join("\0").as_bytes()), first(&class, 3)),
-            estimated_rows: leaves.iter().filter_map(|leaf| field(leaf, 5).parse::<u64>().ok()).reduce(|all, rows| all + rows),
+            estimated_rows: leaves.iter().filter_map(|leaf| field(leaf, 6).parse::<u64>().ok()).reduce(|all, rows| all + rows),
+            parts: leaves.iter().map(|leaf| (field(leaf, 4).to_owned(), part(leaf))).collect(),
+            filter: membership.row_filter,
+            key: if children.is_empty() { key } else { Vec::new() },
             columns,
-            key,
-        }))
+            children,
+            ..UpstreamTable::default()
+        };
+        let published = self.check_children(&mut found).await?;
+        Ok(check_inheritance(&found, &leaves).and(checked).and(if is_attached { published } else { Ok(()) }).map(|()| found))
+    }
+
+    async fn tables(&mut self, schema: &str) -> Result<Vec<String>> {
+        let sql = format!(
+            "SELECT relname FROM pg_namespace n LEFT JOIN pg_class c ON c.relnamespace = n.oid AND relkind IN ('r', 'p') AND NOT relispartition
+             WHERE nspname = {} ORDER BY 1",
+            literal(schema)
+        );
+        let rows = self.client.query(&sql).await?;
+        if rows.is_empty() {
+            return Err(Error::user(SqlState::INVALID_SCHEMA_NAME, format!("schema \"{schema}\" does not exist at the source")));
+        }
+        Ok(rows.into_iter().flatten().flatten().collect())
     }
 
     /// Changes that these transactions made before the table was published are neither in the log nor in a concurrent snapshot.
@@ -171,7 +270,7 @@ impl UpstreamCatalog for PostgresSource {
             "{} SELECT DISTINCT coalesce('process ' || pid, 'prepared') || ', ' || virtualtransaction FROM pg_locks JOIN tree ON relation = tree.oid
              WHERE granted AND mode IN ('RowExclusiveLock', 'AccessExclusiveLock')
                AND database = (SELECT oid FROM pg_database WHERE datname = current_database())",
-            tree(&oid_of(&table.name))
+            tree(&oid_of(&table.name), !table.children.is_empty())
         );
         Ok(self.client.query(&sql).await?.iter().map(|row| field(row, 0).to_owned()).collect())
     }

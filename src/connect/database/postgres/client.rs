@@ -146,6 +146,14 @@ impl FrontendWriter {
 impl PostgresClient {
     /// Logs in. `is_replication`: as a client of logical replication.
     pub async fn connect(login: &DatabaseLogin, is_replication: bool) -> Result<Self> {
+        let mut client = Self::connect_unconfigured(login, is_replication).await?;
+        let settings: String = SETTINGS[STARTUP_SETTINGS..].iter().map(|(name, value)| format!("SET {name} = '{value}';")).collect();
+        client.query(&settings).await?;
+        Ok(client)
+    }
+
+    /// Logs in and runs no SET, which a transaction pooler would pass on to other clients.
+    pub async fn connect_unconfigured(login: &DatabaseLogin, is_replication: bool) -> Result<Self> {
         let connecting = async {
             let (reading, writing) = tokio::io::split(Self::open(login).await?);
             let messages = BackendReader {
@@ -158,8 +166,6 @@ impl PostgresClient {
             let mut client = PostgresClient { messages, requests: FrontendWriter(writing), version: 0 };
             client.log_in(login, is_replication).await?;
             client.messages.max_bytes = MAX_MESSAGE_BYTES;
-            let later: String = SETTINGS[STARTUP_SETTINGS..].iter().map(|(name, value)| format!("SET {name} = '{value}';")).collect();
-            client.query(&later).await?;
             Ok(client)
         };
         clock::timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|| Err(login.unreachable("timeout")))

@@ -30,6 +30,10 @@ const BEGIN: &str = "ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY"
 const SESSION: &str = "SET row_security = off; SET lock_timeout = '2s'; SET idle_in_transaction_session_timeout = 0; \
                        SET synchronous_commit = local; SET jit = off; SELECT pg_is_in_recovery()";
 
+/// The end of the WAL, and the position up to which it can be streamed. A standby may be promoted while we are connected.
+const WAL_END: &str = "CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_insert_lsn() END";
+const WAL_FLUSHED: &str = "CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END";
+
 fn identifier(name: &str) -> String {
     Postgres.identifier(name)
 }
@@ -38,9 +42,9 @@ fn literal(text: &str) -> String {
     Postgres.literal(text)
 }
 
-/// A table in SQL, without the tables that inherit from it.
+/// A table in SQL, with the tables that inherit from it only if they are captured.
 fn only(table: &UpstreamTable) -> String {
-    format!("{}{}", if table.is_partitioned { "" } else { "ONLY " }, Postgres.table(&table.name))
+    format!("{}{}", if table.is_partitioned || !table.children.is_empty() { "" } else { "ONLY " }, Postgres.table(&table.name))
 }
 
 /// A connection to the database that is captured.
@@ -65,29 +69,38 @@ impl PostgresSource {
         if std::mem::replace(&mut self.is_in_snapshot, true) { BEGIN } else { BEGIN.trim_start_matches("ROLLBACK;") }
     }
 
-    /// The functions that return the end of the WAL and the position up to which it can be streamed.
-    fn wal_functions(&self) -> [&'static str; 2] {
-        if self.is_standby { ["pg_last_wal_replay_lsn()"; 2] } else { ["pg_current_wal_insert_lsn()", "pg_current_wal_flush_lsn()"] }
+    /// The condition for the rows of some partitions, in a form that lets the server skip the others.
+    async fn partition_filter(&mut self, oids: &[String]) -> Result<String> {
+        let oids = oids.join(", ");
+        let sql = format!(
+            "SELECT string_agg(coalesce(pg_get_partition_constraintdef(part), 'true'), ' OR ') FROM unnest(ARRAY[{oids}]::oid[]) part"
+        );
+        Ok(format!("({}) AND tableoid = ANY (ARRAY[{oids}]::oid[])", first(&self.client.query(&sql).await?, 0)))
     }
 }
 
 /// The query for some rows of a table.
-fn select(table: &UpstreamTable, rows: &SnapshotRows<'_>) -> String {
+fn select(table: &UpstreamTable, rows: &SnapshotRows<'_>, partitions: &str) -> String {
     let key = Postgres.identifiers(&table.key);
     let condition = match rows {
         SnapshotRows::All => String::new(),
         SnapshotRows::After([], limit) => format!("ORDER BY {key} LIMIT {limit}"),
-        SnapshotRows::After(after, limit) => format!("WHERE ({key}) > ({}) ORDER BY {key} LIMIT {limit}", after.join(", ")),
+        SnapshotRows::After(after, limit) => format!("AND ({key}) > ({}) ORDER BY {key} LIMIT {limit}", after.join(", ")),
         SnapshotRows::Keys(keys) => {
             let values = |values: &super::cdc::contract::UpstreamKey| {
                 let values: Vec<String> =
                     table.key.iter().map(|name| values.get(name).map_or("NULL".into(), |value| literal(value))).collect();
                 format!("({})", values.join(", "))
             };
-            format!("WHERE ({key}) IN ({})", keys.iter().map(values).collect::<Vec<_>>().join(", "))
+            format!("AND ({key}) IN ({})", keys.iter().map(values).collect::<Vec<_>>().join(", "))
         }
     };
-    format!("SELECT {} FROM {} {condition}", Postgres.identifiers(table.columns.iter().map(|column| &column.name)), only(table))
+    let filter = table.filter.as_deref().unwrap_or("true");
+    format!(
+        "SELECT {} FROM {} WHERE ({filter}) AND {partitions} {condition}",
+        Postgres.identifiers(table.columns.iter().map(|column| &column.name)),
+        only(table)
+    )
 }
 
 #[async_trait]
@@ -112,8 +125,7 @@ impl CdcDatabase for PostgresSource {
     }
 
     async fn begin(&mut self) -> Result<XidSnapshot> {
-        let [end, flushed] = self.wal_functions();
-        let sql = format!("{}; SELECT pg_current_snapshot(), {end}, {flushed}", self.begin_statement());
+        let sql = format!("{}; SELECT pg_current_snapshot(), {WAL_END}, {WAL_FLUSHED}", self.begin_statement());
         let rows = self.client.query(&sql).await?;
         let end: Lsn = first(&rows, 1).parse()?;
         if first(&rows, 2).parse::<Lsn>()? < end {
@@ -135,7 +147,9 @@ impl CdcDatabase for PostgresSource {
             CdcPacket { bytes, rows: 0 }
         };
         let (mut packet, mut last_row) = (empty(), Vec::new());
-        self.client.start(&select(table, &rows)).await?;
+        let is_whole = table.selected_parts.is_empty() || matches!(rows, SnapshotRows::Keys(_));
+        let partitions = if is_whole { "true".to_owned() } else { self.partition_filter(&table.selected_parts).await? };
+        self.client.start(&select(table, &rows, &partitions)).await?;
         loop {
             let has_row = self.client.next_row(|values| {
                 packet.bytes.push(record::PUT);
@@ -163,10 +177,10 @@ impl CdcDatabase for PostgresSource {
     }
 
     async fn backlog(&mut self, position: Option<&WalPosition>) -> Result<ReplicationLag> {
-        let ([_, flushed], slot) = (self.wal_functions(), literal(&self.options.slot));
+        let slot = literal(&self.options.slot);
         let rows = self
             .client
-            .query(&format!("SELECT {flushed}, (SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = {slot})"))
+            .query(&format!("SELECT {WAL_FLUSHED}, (SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = {slot})"))
             .await?;
         let end: Lsn = first(&rows, 0).parse()?;
         let behind = |lsn: Lsn| end.0.saturating_sub(lsn.0);

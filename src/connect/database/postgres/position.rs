@@ -35,6 +35,15 @@ pub(crate) struct WalPosition {
     pub timeline: u32,
     /// The cluster's system identifier.
     pub system: u64,
+    /// The last commit with rows before `lsn`; `None` in the position of an earlier release.
+    pub last_commit: Option<CommitRecord>,
+}
+
+/// Where a commit record starts, and its time in Unix microseconds. With time 0 it says that no commit with rows has followed `start`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CommitRecord {
+    pub start: Lsn,
+    pub micros: i64,
 }
 
 impl fmt::Display for WalPosition {
@@ -49,15 +58,17 @@ impl FromStr for WalPosition {
     fn from_str(text: &str) -> Result<Self> {
         let [lsn, "timeline", timeline, "system", system] = text.split(' ').collect::<Vec<_>>()[..] else { return Err(unreadable(text)) };
         let (timeline, system) = timeline.parse().ok().zip(system.parse().ok()).ok_or_else(|| unreadable(text))?;
-        Ok(WalPosition { lsn: lsn.parse()?, timeline, system })
+        Ok(WalPosition { lsn: lsn.parse()?, timeline, system, last_commit: None })
     }
 }
 
 /// A commit, or progress without one.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct WalCommit {
     pub xid: Option<u32>,
     pub end: Lsn,
+    /// Set if the transaction has rows.
+    pub record: Option<CommitRecord>,
 }
 
 impl fmt::Display for WalCommit {
@@ -71,6 +82,7 @@ impl LogPosition for WalPosition {
 
     fn advance(&mut self, step: &WalCommit) {
         self.lsn = self.lsn.max(step.end);
+        self.last_commit = step.record.filter(|record| self.last_commit.is_none_or(|last| last.start <= record.start)).or(self.last_commit);
     }
 
     fn includes(&self, other: &Self) -> bool {
@@ -79,6 +91,19 @@ impl LogPosition for WalPosition {
 
     fn offset(&self) -> u64 {
         self.lsn.0
+    }
+
+    fn last_commit(&self) -> String {
+        self.last_commit.map(|record| format!("{} {}", record.start, record.micros)).unwrap_or_default()
+    }
+
+    fn with_last_commit(self, text: &str) -> Self {
+        let record = |(start, micros): (&str, &str)| Some(CommitRecord { start: start.parse().ok()?, micros: micros.parse().ok()? });
+        WalPosition { last_commit: text.split_once(' ').and_then(record), ..self }
+    }
+
+    fn commit_of(step: &WalCommit) -> (i64, String) {
+        (step.record.map_or(0, |record| record.micros), step.xid.unwrap_or(0).to_string())
     }
 }
 
@@ -123,7 +148,7 @@ mod tests {
     #[test]
     fn a_snapshot_knows_its_transactions_across_a_wraparound() {
         let snapshot = XidSnapshot::new("4294967290:4294967301:4294967290,4294967299", Lsn(0)).unwrap();
-        let is_visible = |xid: u32| snapshot.sees(&WalCommit { xid: Some(xid), end: Lsn(0) }) == SnapshotVisibility::Visible;
+        let is_visible = |xid: u32| snapshot.sees(&WalCommit { xid: Some(xid), ..WalCommit::default() }) == SnapshotVisibility::Visible;
         assert_eq!([4294967289, 4294967290, 4294967295, 3, 4, 5, 6].map(is_visible), [true, false, true, false, true, false, false]);
     }
 }

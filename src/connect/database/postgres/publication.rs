@@ -2,7 +2,7 @@
 
 use super::catalog::oid_of;
 use super::client::{APPLICATION, PostgresClient};
-use super::{PostgresSource, identifier, literal, only, select};
+use super::{PostgresSource, identifier, literal, select};
 use crate::database::cdc::contract::{CdcAdmin, SnapshotRows, UpstreamTable, not_ready};
 use crate::database::login::DatabaseDialect::Postgres;
 use crate::database::{TableName, field, first};
@@ -19,8 +19,9 @@ pub(super) struct PublicationMembership {
     is_member: bool,
     has_all_operations: bool,
     is_via_root: bool,
-    /// It has a row filter or a column list.
-    is_filtered: bool,
+    pub row_filter: Option<String>,
+    /// The numbers of the columns in its column list.
+    pub column_list: Option<Vec<String>>,
     /// The table is a partition of a published table.
     has_published_ancestor: bool,
     pub has_stored_columns: bool,
@@ -49,12 +50,6 @@ impl PublicationMembership {
                 format!("publishes the partitions of {table} separately"),
                 format!("ALTER PUBLICATION {name} SET (publish_via_partition_root = true)"),
             ),
-            PublicationMembership { is_filtered: true, .. } => {
-                return Err(not_ready(
-                    format!("publication {name} has a row filter or column list for table {table}"),
-                    "Publish the whole table.",
-                ));
-            }
             _ => return Ok(()),
         };
         Err(not_ready(format!("publication {name} {problem}"), format!("Run {remedy} at the source.")))
@@ -65,6 +60,9 @@ impl PostgresSource {
     pub(super) async fn membership(&mut self, table: &TableName) -> Result<PublicationMembership> {
         let oid = oid_of(table);
         let by_schema = "OR EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = p.oid AND pnnspid = c.relnamespace)";
+        // A row filter does not apply if the table's schema is published too.
+        let filter = format!("(SELECT pg_get_expr(prqual, prrelid) FROM pg_class c WHERE c.oid = prrelid AND NOT (false {by_schema}))");
+        let [filter, columns] = if self.client.version >= 15 { [filter.as_str(), "prattrs"] } else { ["NULL"; 2] };
         let published = |tables: &str| {
             format!(
                 "EXISTS (SELECT FROM pg_class c WHERE c.oid IN ({tables}) AND (p.puballtables
@@ -74,8 +72,8 @@ impl PostgresSource {
         };
         let sql = format!(
             "SELECT {}, pubinsert AND pubupdate AND pubdelete AND pubtruncate, pubviaroot,
-                    coalesce(to_jsonb(r) ->> 'prqual', to_jsonb(r) ->> 'prattrs') IS NOT NULL, {}, to_jsonb(p) ->> 'pubgencols' = 's',
-                    concat_ws(' ', p.oid, p.xmin, r.oid)
+                    {filter}, {}, to_jsonb(p) ->> 'pubgencols' = 's',
+                    concat_ws(' ', p.oid, p.xmin, r.oid), {columns}
              FROM pg_publication p LEFT JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = {oid} WHERE pubname = {}",
             published(&oid),
             published(&format!("SELECT relid FROM pg_partition_ancestors({oid}) WHERE relid <> {oid}")),
@@ -88,7 +86,8 @@ impl PostgresSource {
             is_member: flag(0),
             has_all_operations: flag(1),
             is_via_root: flag(2),
-            is_filtered: flag(3),
+            row_filter: rows.first().and_then(|row| row[3].clone()),
+            column_list: rows.first().and_then(|row| Some(row[7].as_ref()?.split(' ').map(str::to_owned).collect())),
             has_published_ancestor: flag(4),
             has_stored_columns: flag(5),
             identity: first(&rows, 6).to_owned(),
@@ -194,30 +193,22 @@ impl CdcAdmin for PostgresSource {
         self.create_publication().await
     }
 
-    async fn tables(&mut self, schema: &str) -> Result<Vec<String>> {
-        let sql = format!(
-            "SELECT relname FROM pg_namespace n LEFT JOIN pg_class c ON c.relnamespace = n.oid AND relkind IN ('r', 'p') AND NOT relispartition
-             WHERE nspname = {} ORDER BY 1",
-            literal(schema)
-        );
-        let rows = self.client.query(&sql).await?;
-        if rows.is_empty() {
-            return Err(Error::user(SqlState::INVALID_SCHEMA_NAME, format!("schema \"{schema}\" does not exist at the source")));
-        }
-        Ok(rows.into_iter().flatten().flatten().collect())
-    }
-
     async fn attach(&mut self, table: &UpstreamTable) -> Result<Vec<String>> {
         let remedy = "Grant the user SELECT on the table, and BYPASSRLS if it has row security.";
-        self.client.query(&format!("{} LIMIT 0", select(table, &SnapshotRows::All))).await.map_err(|error| with_remedy(error, remedy))?;
+        self.client
+            .query(&format!("{} LIMIT 0", select(table, &SnapshotRows::All, "true")))
+            .await
+            .map_err(|error| with_remedy(error, remedy))?;
         self.create_publication().await?;
-        let mut membership = self.membership(&table.name).await?;
-        let is_added = !membership.is_member && self.options.manages_publication;
-        membership.is_member |= is_added;
-        membership.check(&table.name, &self.options.publication, table.is_partitioned)?;
-        if is_added {
-            let sql = format!("ALTER PUBLICATION {} ADD TABLE {}", identifier(&self.options.publication), only(table));
-            self.client.query(&sql).await.map_err(|error| with_remedy(error, &format!("Run {sql} as the owner of the table.")))?;
+        for name in table.logged_names() {
+            let mut membership = self.membership(name).await?;
+            let is_added = !membership.is_member && self.options.manages_publication;
+            membership.is_member |= is_added;
+            membership.check(name, &self.options.publication, table.is_partitioned)?;
+            if is_added {
+                let sql = format!("ALTER PUBLICATION {} ADD TABLE ONLY {}", identifier(&self.options.publication), Postgres.table(name));
+                self.client.query(&sql).await.map_err(|error| with_remedy(error, &format!("Run {sql} as the owner of the table.")))?;
+            }
         }
         Ok(Vec::new())
     }

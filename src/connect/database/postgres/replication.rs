@@ -1,13 +1,13 @@
 //! The replication connection: finds or creates the slot, checks that the log continues our position, and reads it.
 
 use super::client::{BackendReader, FrontendWriter, PostgresClient, malformed, server_error, take};
-use super::pgoutput::PgOutputDecoder;
-use super::position::{Lsn, WalCommit, WalPosition};
+use super::pgoutput::{POSTGRES_EPOCH, PgOutputDecoder};
+use super::position::{CommitRecord, Lsn, WalCommit, WalPosition};
 use super::{PostgresSource, identifier, literal};
-use crate::database::cdc::contract::{GAP, LogSender, LogStart, OpenLog, ReplicationLog, gap};
+use crate::database::cdc::contract::{GAP, LogSender, LogStart, OpenLog, ReplicationLog, TransactionEffects, diverged, gap};
 use crate::database::{field, first};
 use eddyline_env::{clock, random};
-use eddyline_types::{Result, SqlState};
+use eddyline_types::{Error, Result, SqlState};
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,8 +16,6 @@ use tokio::sync::{Notify, watch};
 
 /// Far below any usable `wal_sender_timeout`.
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
-/// Microseconds from 1970 to 2000, where PostgreSQL's time starts.
-const POSTGRES_EPOCH: u64 = 946_684_800_000_000;
 /// A slot stays active for a moment after its reader has gone.
 const BUSY_ATTEMPTS: usize = 30;
 const BUSY_WAIT: Duration = Duration::from_millis(100);
@@ -56,8 +54,8 @@ impl PostgresSource {
         self.client.query(&sql).await.map(drop)
     }
 
-    /// Fails unless the server retains all changes after a position and shares our history before it.
-    async fn check_continues(&mut self, replication: &mut PostgresClient, ours: &WalPosition, server: &WalPosition) -> Result<()> {
+    /// Fails unless the server retains all changes after a position. Returns the slot's confirmed position.
+    async fn check_continues(&mut self, replication: &mut PostgresClient, ours: &WalPosition, server: &WalPosition) -> Result<Lsn> {
         if ours.system != server.system {
             return Err(gap("the server is another PostgreSQL cluster: its system identifier has changed"));
         }
@@ -78,10 +76,15 @@ impl PostgresSource {
                 "replication slot \"{name}\" is at {confirmed}, past our position {}; it was recreated or read by another client",
                 ours.lsn
             ))),
-            Some(Ok(_)) if fork < ours.lsn => {
+            Some(Ok(_)) if server.lsn < ours.lsn && self.is_standby => {
+                Err(Error::unavailable("the standby has not replayed up to our position yet"))
+            }
+            Some(Ok(_)) if server.lsn < ours.lsn => Err(diverged()),
+            // A reader that stays connected through a promotion passes the fork under the old timeline's number.
+            Some(Ok(confirmed)) if fork == Lsn(0) || fork < ours.lsn && confirmed <= fork && ours.last_commit.is_none() => {
                 Err(gap(format_args!("the server's timeline diverges at {fork}, before our position {}", ours.lsn)))
             }
-            Some(Ok(_)) => Ok(()),
+            Some(Ok(confirmed)) => Ok(confirmed),
         }
     }
 
@@ -104,8 +107,14 @@ impl PostgresSource {
         let mut position: WalPosition =
             format!("{} timeline {} system {}", first(&identity, 2), first(&identity, 1), first(&identity, 0)).parse()?;
         let mut slot = self.options.slot.clone();
+        let mut replay = None;
         position.lsn = match start {
-            LogStart::At(ours) => self.check_continues(&mut replication, &ours, &position).await.map(|()| ours.lsn)?,
+            LogStart::At(ours) => {
+                let confirmed = self.check_continues(&mut replication, &ours, &position).await?;
+                replay = HistoryCheck::new(&ours, confirmed);
+                position.last_commit = ours.last_commit;
+                ours.lsn
+            }
             LogStart::WithSnapshot => {
                 slot = format!("eddyline_verify_{:016x}", random::next_u64());
                 let (lsn, snapshot) = self.create_slot(&mut replication, &slot, true).await?;
@@ -122,20 +131,27 @@ impl PostgresSource {
             },
         };
         let publication = literal(&identifier(&self.options.publication));
+        position.last_commit.get_or_insert(CommitRecord { start: position.lsn, micros: 0 });
+        let lsn = replay.map_or(position.lsn, |replay| replay.from);
+        let protocol = if self.client.version >= 14 { "'2', streaming 'on'" } else { "'1'" };
         let command = format!(
-            "START_REPLICATION SLOT {} LOGICAL {} (proto_version '1', publication_names {publication})",
-            identifier(&slot),
-            position.lsn
+            "START_REPLICATION SLOT {} LOGICAL {lsn} (proto_version {protocol}, publication_names {publication})",
+            identifier(&slot)
         );
         start_copy(&mut replication, &command).await?;
-        let (PostgresClient { messages, requests, .. }, lsn, timeout) = (replication, position.lsn, self.options.login.timeout);
-        let log = ReplicationLog::start(spool_dir, move |sender, durable| async move {
+        let PostgresClient { messages, requests, .. } = replication;
+        let timeout = self.options.login.timeout;
+        let mut log = ReplicationLog::start(spool_dir, move |sender, durable| async move {
             let feedback = StandbyFeedback { received: AtomicU64::new(lsn.0), is_asked: Notify::new() };
             tokio::select! {
-                ended = receive(messages, &sender, &feedback) => ended,
+                ended = receive(messages, &sender, &feedback, replay) => ended,
                 ended = send_status(requests, durable, &feedback, timeout) => ended,
             }
         });
+        if replay.is_some() {
+            // Nothing may be acknowledged before the check has passed.
+            log.next().await?;
+        }
         Ok(OpenLog { log, position, uncertain_until: 0 })
     }
 }
@@ -160,24 +176,53 @@ async fn start_copy(replication: &mut PostgresClient, command: &str) -> Result<(
     }
 }
 
+/// Reads the unacknowledged log before our position again. It must end with the commit that we have read last.
+#[derive(Clone, Copy)]
+struct HistoryCheck {
+    from: Lsn,
+    until: Lsn,
+    expected: Option<CommitRecord>,
+}
+
+impl HistoryCheck {
+    fn new(ours: &WalPosition, confirmed: Lsn) -> Option<Self> {
+        let last = ours.last_commit?;
+        let expected = Some(last).filter(|last| last.micros != 0 && last.start >= confirmed);
+        Some(HistoryCheck { from: confirmed.max(last.start), until: ours.lsn, expected }).filter(|check| check.from < check.until)
+    }
+
+    /// Returns whether the check is complete.
+    fn take(&mut self, commit: &WalCommit) -> Result<bool> {
+        let is_other = commit.record.is_some_and(|record| record.start < self.until && self.expected.take() != Some(record));
+        let is_complete = commit.end >= self.until;
+        if is_other || is_complete && self.expected.is_some() { Err(diverged()) } else { Ok(is_complete) }
+    }
+}
+
 /// State that the receiving task passes to the status task.
 struct StandbyFeedback {
     received: AtomicU64,
     is_asked: Notify,
 }
 
-async fn receive(mut messages: BackendReader, sender: &LogSender<WalCommit>, feedback: &StandbyFeedback) -> Result<Infallible> {
-    let (mut decoder, mut rows) = (PgOutputDecoder::default(), sender.spool());
+async fn receive(
+    mut messages: BackendReader,
+    sender: &LogSender<WalCommit>,
+    feedback: &StandbyFeedback,
+    mut check: Option<HistoryCheck>,
+) -> Result<Infallible> {
+    let mut decoder = PgOutputDecoder::new(sender);
     loop {
         let commit = match messages.next().await? {
-            (b'd', [b'w', data @ ..]) => decoder.decode(data.get(24..).unwrap_or_default(), &mut rows)?,
+            (b'd', [b'w', data @ ..]) => decoder.decode(data.get(24..).unwrap_or_default()).await?,
             (b'd', [b'k', keepalive @ ..]) => {
                 let end = Lsn(u64::from_be_bytes(take(&mut &*keepalive)?));
                 if keepalive.last() == Some(&1) {
                     feedback.is_asked.notify_one();
                 }
                 // All earlier commits have been sent, so the slot can advance while our tables are idle.
-                (decoder.xid.is_none() && end.0 > feedback.received.load(Ordering::Relaxed)).then_some(WalCommit { xid: None, end })
+                (decoder.xid.is_none() && end.0 > feedback.received.load(Ordering::Relaxed))
+                    .then_some(WalCommit { end, ..WalCommit::default() })
             }
             (b'E', body) => {
                 let error = server_error(body);
@@ -192,7 +237,15 @@ async fn receive(mut messages: BackendReader, sender: &LogSender<WalCommit>, fee
         };
         if let Some(commit) = commit {
             feedback.received.fetch_max(commit.end.0, Ordering::Relaxed);
-            sender.send(commit, std::mem::replace(&mut rows, sender.spool()), Vec::new()).await?;
+            let (rows, effects) = decoder.finish();
+            let is_new = check.is_none_or(|check| commit.end > check.until);
+            if check.as_mut().map_or(Ok(false), |check| check.take(&commit))? {
+                check = None;
+                sender.send(WalCommit::default(), sender.spool(), TransactionEffects::default()).await?;
+            }
+            if is_new {
+                sender.send(commit, rows, effects).await?;
+            }
         }
     }
 }

@@ -10,7 +10,7 @@ use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVe
 use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use tokio_rustls::rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::{self, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
@@ -94,7 +94,15 @@ pub(super) async fn start(login: &DatabaseLogin, socket: TcpStream) -> Result<Tl
     let verifier = SslModeVerifier { mode: login.tls, roots: roots(login)?, algorithms: provider.signature_verification_algorithms };
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().map_err(|e| Error::internal(e.to_string()))?;
-    let config = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+    let config = match login.identity()? {
+        Some([chain, key]) => {
+            let key = PrivateKeyDer::from_pem_slice(&key).map_err(|_| invalid("ssl.key", "...", "an unencrypted private key in PEM"))?;
+            let config = builder.with_client_auth_cert(CertificateDer::pem_slice_iter(&chain).flatten().collect(), key);
+            config.map_err(|e| invalid("ssl.cert", "...", &format!("an X.509 version 3 certificate for the key ({e})")))?
+        }
+        None => builder.with_no_client_auth(),
+    };
     let name = ServerName::try_from(login.host.clone()).map_err(|e| login.unreachable(e))?;
     tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, socket).await.map_err(|e| login.unreachable(format_args!("TLS: {e}")))
 }

@@ -3,8 +3,10 @@
 //! Whole checkpoints are written in one transaction, together with the sink's position in a progress table. Locking that row first
 //! fences replaced writers. After a commit with an unknown outcome, the position is read back before anything is sent.
 
+mod changes;
 mod options;
 mod statements;
+mod target;
 
 pub(crate) use options::jdbc_root_certificates;
 
@@ -33,6 +35,8 @@ pub(crate) struct DatabaseWriter {
     name: String,
     /// The position in the progress table.
     position: i64,
+    /// The identity of the target table at the last commit, or 0.
+    identity: i64,
     is_in_transaction: bool,
 }
 
@@ -47,8 +51,8 @@ pub(crate) async fn check_connection(spec: ConnectorSpec) -> Result<()> {
 
 /// Whether an error is caused by a row's data, so that a retry cannot help.
 fn rejects_row(error: &Error) -> bool {
-    // Data exceptions, constraints, WITH CHECK OPTION, exceptions of triggers, and an index entry that is too large.
-    ["22", "23", "44", "45", "P0", "54000"].iter().any(|class| error.sqlstate().0.starts_with(class))
+    // Two rows for one key, data exceptions, constraints, WITH CHECK OPTION, exceptions of triggers, and an index entry that is too large.
+    ["21", "22", "23", "44", "45", "P0", "54000"].iter().any(|class| error.sqlstate().0.starts_with(class))
 }
 
 impl DatabaseWriter {
@@ -59,12 +63,17 @@ impl DatabaseWriter {
     async fn connect(spec: &ConnectorSpec, name: String) -> Result<Self> {
         let options = TargetOptions::parse(spec)?;
         let connection = match options.dialect {
-            DatabaseDialect::Postgres => TargetConnection::Postgres(postgres::PostgresClient::connect(&options.login, false).await?),
+            DatabaseDialect::Postgres => {
+                TargetConnection::Postgres(postgres::PostgresClient::connect_unconfigured(&options.login, false).await?)
+            }
             DatabaseDialect::MySql => TargetConnection::MySql(mysql::MySqlClient::connect(&options.login).await?),
         };
-        let statements = SinkSqlBuilder::new(options, spec.columns.clone());
-        let mut writer = DatabaseWriter { connection, statements, name, position: 0, is_in_transaction: false };
-        writer.query(&writer.statements.session()).await?;
+        let is_mariadb = matches!(&connection, TargetConnection::MySql(client) if client.is_mariadb);
+        let statements = SinkSqlBuilder { options, columns: spec.columns.clone(), is_mariadb, rules: Default::default() };
+        let mut writer = DatabaseWriter { connection, statements, name, position: 0, identity: 0, is_in_transaction: false };
+        if !writer.statements.is_postgres() {
+            writer.query(&writer.statements.settings()).await?;
+        }
         writer.prepare_target().await?;
         writer.prepare_progress().await?;
         Ok(writer)
@@ -80,6 +89,10 @@ impl DatabaseWriter {
     async fn prepare_target(&mut self) -> Result<()> {
         let table = self.statements.options.table.clone();
         let mut kind = self.query(&self.statements.kind_of(&table)).await?;
+        if kind.is_empty() && !self.name.is_empty() && self.stored(&self.name.clone()).await.is_ok_and(|position| position > 0) {
+            let message = format!("table {table} no longer exists at the target");
+            return Err(Error::user(SqlState::UNDEFINED_TABLE, message).with_hint(target::RESEND_HINT));
+        }
         if kind.is_empty() && !self.statements.options.creates_table {
             return Err(Error::user(SqlState::UNDEFINED_TABLE, format!("table {table} does not exist at the target"))
                 .with_hint("Create it, or add create_table_if_not_exists = 'true'."));
@@ -88,6 +101,10 @@ impl DatabaseWriter {
             self.query(&self.statements.create_target()).await?;
             kind = self.query(&self.statements.kind_of(&table)).await?;
         }
+        if self.statements.options.changes_schema {
+            self.migrate_target().await?;
+        }
+        self.statements.rules = self.read_rules().await?;
         let remedy = "The target needs the sink's columns, and for upserts a primary key or unique constraint on exactly primary_key.";
         for probe in self.statements.probes() {
             self.query(&probe).await.map_err(|error| if error.sqlstate().0.starts_with("42") { error.with_hint(remedy) } else { error })?;
@@ -115,17 +132,15 @@ impl DatabaseWriter {
 
     /// The stored position, which stays locked until the transaction ends.
     async fn begin(&mut self) -> Result<i64> {
-        self.query(self.statements.begin()).await?;
+        self.query(&self.statements.begin()).await?;
         self.is_in_transaction = true;
         let rows = self.query(&self.statements.read_position(&self.name)).await?;
         first(&rows, 0).parse().map_err(|_| Error::unavailable("the sink's row in the progress table is gone"))
     }
 
-    async fn execute(&mut self, changes: &SinkChanges) -> Result<()> {
-        for statement in self.statements.changes(changes)? {
-            self.query(&statement).await?;
-        }
-        Ok(())
+    /// A number in the progress table, or 0.
+    async fn stored(&mut self, row: &str) -> Result<i64> {
+        Ok(first(&self.query(&self.statements.read_position(row)).await?, 0).parse().unwrap_or(0))
     }
 }
 
@@ -135,6 +150,8 @@ impl SinkWriter for DatabaseWriter {
         self.query(&self.statements.enter_position(&self.name, first)).await?;
         self.position = self.begin().await?;
         self.rollback().await;
+        self.identity = self.stored(&self.identity_row()).await?;
+        self.check_identity().await?;
         if self.position < first {
             let message = format!("the target has {} changes of this sink, but {first} were delivered", self.position);
             return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint(
@@ -145,27 +162,42 @@ impl SinkWriter for DatabaseWriter {
     }
 
     fn batching(&self) -> SinkBatching {
-        SinkBatching { rows: BATCH_ROWS, is_transactional: true, ..SinkBatching::default() }
+        SinkBatching {
+            rows: BATCH_ROWS,
+            is_transactional: true,
+            is_whole: !self.statements.rules.self_references.is_empty(),
+            ..SinkBatching::default()
+        }
     }
 
     async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
-        if !self.is_in_transaction && self.begin().await? != self.position {
-            return Err(Error::unavailable("another writer of this sink has committed concurrently"));
-        }
-        self.query("SAVEPOINT batch").await?;
-        let written = match self.execute(&changes).await {
-            Ok(()) => SinkWriteOutcome::All,
-            Err(error) if rejects_row(&error) => {
-                self.query("ROLLBACK TO SAVEPOINT batch").await.map(|_| SinkWriteOutcome::RejectedBatch(error))?
+        if !self.is_in_transaction {
+            if self.begin().await? != self.position {
+                return Err(Error::unavailable("another writer of this sink has committed concurrently"));
             }
-            Err(error) => return Err(error),
-        };
-        self.query("RELEASE SAVEPOINT batch").await?;
-        Ok(written)
+            self.check_identity().await?;
+            let was_whole = self.batching().is_whole;
+            self.statements.rules = self.read_rules().await?;
+            if self.batching().is_whole && !was_whole {
+                return Err(Error::unavailable("the target has a new foreign key"));
+            }
+        }
+        let mut rejected = self.statements.null_keys(&changes);
+        if rejected.is_empty() {
+            let rows = self.statements.row_changes(&changes);
+            match self.try_rows(&rows).await? {
+                Ok(()) => {}
+                // Halves of the batch would fail for lack of each other.
+                Err(_) if self.batching().is_whole => rejected = self.try_each_row(rows).await?,
+                Err(error) => return Ok(SinkWriteOutcome::RejectedBatch(error)),
+            }
+        }
+        Ok(if rejected.is_empty() { SinkWriteOutcome::All } else { SinkWriteOutcome::RejectedRows(rejected) })
     }
 
     async fn commit(&mut self, end: i64) -> Result<()> {
         self.query(&self.statements.write_position(&self.name, end)).await?;
+        self.store_identity().await?;
         self.query("COMMIT").await?;
         (self.position, self.is_in_transaction) = (end, false);
         Ok(())

@@ -4,6 +4,7 @@ use crate::database::TableName;
 use crate::database::login::{DatabaseDialect, DatabaseLogin};
 use crate::options::{OptionReader, invalid};
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::cdc::AUTO_SCHEMA_CHANGE;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 
@@ -18,6 +19,8 @@ pub(super) struct TargetOptions {
     /// Positions among the sink's columns. Empty: rows are appended.
     pub key: Vec<usize>,
     pub creates_table: bool,
+    /// Missing columns are added to the target, and narrow ones widened.
+    pub changes_schema: bool,
 }
 
 /// Translates the options of a `jdbc` sink to those of `postgres` or `mysql`.
@@ -28,7 +31,7 @@ fn from_jdbc(given: &BTreeMap<String, String>) -> Result<(DatabaseDialect, BTree
     let url = text.strip_prefix("jdbc:").and_then(|url| reqwest::Url::parse(url).ok()).ok_or_else(wrong)?;
     let dialect = match url.scheme() {
         "postgresql" => DatabaseDialect::Postgres,
-        "mysql" => DatabaseDialect::MySql,
+        "mysql" | "mariadb" => DatabaseDialect::MySql,
         _ => return Err(wrong()),
     };
     let decoded = |text: &str| form_urlencoded::parse(text.as_bytes()).map(|(name, _)| name).collect::<String>();
@@ -36,18 +39,45 @@ fn from_jdbc(given: &BTreeMap<String, String>) -> Result<(DatabaseDialect, BTree
     let mut options =
         BTreeMap::from([("host".to_owned(), host.to_owned()), ("database".to_owned(), decoded(url.path().trim_start_matches('/')))]);
     options.extend(url.port().map(|port| ("port".to_owned(), port.to_string())));
+    let flag = |wanted: &str| {
+        url.query_pairs().find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| !value.eq_ignore_ascii_case("false"))
+    };
+    // As in the drivers, `sslmode` overrides these older parameters.
+    let mode = match (flag("ssl"), flag("useSSL"), flag("requireSSL"), flag("verifyServerCertificate")) {
+        (Some(false), ..) | (_, Some(false), ..) => Some("disabled"),
+        (Some(true), ..) | (.., Some(true)) => Some("verify-full"),
+        (_, Some(true), ..) | (_, _, Some(true), _) => Some("required"),
+        _ => None,
+    };
+    options.extend(mode.map(|mode| ("ssl.mode".to_owned(), mode.to_owned())));
     for (name, value) in url.query_pairs() {
+        let is = |values: &[&str]| values.iter().any(|known| value.eq_ignore_ascii_case(known));
         let option = match name.to_lowercase().as_str() {
             "user" => "user",
             "password" => "password",
             "sslmode" => "ssl.mode",
             "sslrootcert" => "ssl.root.cert",
             "currentschema" => "schema",
+            "ssl" | "usessl" | "requiressl" | "verifyservercertificate" if is(&["true", "false", ""]) => continue,
+            // These ask for what the sink does in any case.
+            "allowpublickeyretrieval"
+            | "useunicode"
+            | "autoreconnect"
+            | "rewritebatchedstatements"
+            | "rewritebatchedinserts"
+            | "tcpkeepalive"
+                if is(&["true"]) =>
+            {
+                continue;
+            }
+            "characterencoding" if is(&["utf8", "utf-8"]) => continue,
+            "servertimezone" | "connectiontimezone" if is(&["UTC"]) => continue,
+            "stringtype" if is(&["unspecified"]) => continue,
             _ => {
                 return Err(invalid(
                     URL,
                     &format!("...{name}=..."),
-                    "only the parameters user, password, sslmode, sslrootcert and currentSchema",
+                    "parameters such as user, password, sslmode, useSSL, sslrootcert and currentSchema",
                 ));
             }
         };
@@ -98,7 +128,11 @@ impl TargetOptions {
             return Err(invalid("primary_key", "", "columns of the sink"));
         }
         let creates_table = options.flag("create_table_if_not_exists", false)?;
+        let changes_schema = options.flag(AUTO_SCHEMA_CHANGE, false)?;
+        if changes_schema && spec.format != "upsert" {
+            return Err(Error::unsupported("auto.schema.change needs type = 'upsert': a new column is filled by sending all rows again"));
+        }
         options.finish(&format!("connector \"{}\"", spec.connector))?;
-        Ok(TargetOptions { dialect, login, table: target, progress, key, creates_table })
+        Ok(TargetOptions { dialect, login, table: target, progress, key, creates_table, changes_schema })
     }
 }

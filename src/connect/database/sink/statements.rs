@@ -3,96 +3,84 @@
 //! Values are string constants, which the target reads as the type of its own column.
 
 use super::options::TargetOptions;
-use crate::SinkChanges;
+use super::target::TargetRules;
 use crate::database::TableName;
 use crate::database::cdc::contract::not_ready;
 use crate::database::login::DatabaseDialect;
-use arrow::array::Array;
 use arrow::datatypes::DataType;
 use eddyline_protocol::ColumnDef;
-use eddyline_protocol::plan::change;
-use eddyline_types::value_text::TextColumn;
-use eddyline_types::{Error, Result, SqlState, sql_types};
-use std::collections::{BTreeSet, HashSet};
+use eddyline_types::{Result, sql_types};
+use std::collections::BTreeSet;
 
-/// A statement ends with the row that makes it this long. MySQL's smallest default for `max_allowed_packet` is 4 MiB.
-const STATEMENT_BYTES: usize = 512 << 10;
+/// InnoDB's limit on the length of a key.
+const MYSQL_KEY_BYTES: usize = 3072;
 
 /// Builds the statements for one target table.
 pub(super) struct SinkSqlBuilder {
     pub options: TargetOptions,
-    columns: Vec<ColumnDef>,
-}
-
-/// The type of a column in a table that we create.
-fn column_type(dialect: DatabaseDialect, data_type: &DataType, is_key: bool) -> String {
-    let name = sql_types::sql_name(data_type);
-    if dialect == DatabaseDialect::Postgres {
-        return if name.starts_with("struct") || name.starts_with("map") { "text".into() } else { name };
-    }
-    let text = match data_type {
-        DataType::Boolean | DataType::Int16 | DataType::Int32 | DataType::Int64 | DataType::Float64 | DataType::Date32 => return name,
-        DataType::Decimal128(digits, scale @ 0..=30) => return format!("decimal({digits}, {scale})"),
-        DataType::Decimal128(..) | DataType::Decimal256(..) => return "decimal(65, 30)".into(),
-        DataType::Float32 => return "float".into(),
-        DataType::Time64(_) => return "time(6)".into(),
-        DataType::Timestamp(..) => return "datetime(6)".into(),
-        DataType::LargeBinary if !is_key => return "json".into(),
-        DataType::Binary => return if is_key { "varbinary(255)" } else { "longblob" }.into(),
-        _ if is_key => "varchar(255)",
-        _ => "longtext",
-    };
-    // In the default collation, keys that differ in case or accents would be one row.
-    format!("{text} CHARACTER SET utf8mb4 COLLATE utf8mb4_0900_bin")
-}
-
-/// As many `head row, row, .. tail` statements as the rows need.
-fn batched(head: &str, rows: Vec<String>, tail: &str) -> Vec<String> {
-    let mut statements: Vec<String> = Vec::new();
-    for row in rows {
-        match statements.last_mut().filter(|open| open.len() < STATEMENT_BYTES) {
-            Some(open) => open.extend([",", &row]),
-            None => statements.push(format!("{head}{row}")),
-        }
-    }
-    statements.into_iter().map(|statement| statement + tail).collect()
+    pub columns: Vec<ColumnDef>,
+    pub is_mariadb: bool,
+    pub rules: TargetRules,
 }
 
 impl SinkSqlBuilder {
-    pub fn new(options: TargetOptions, columns: Vec<ColumnDef>) -> Self {
-        SinkSqlBuilder { options, columns }
+    /// The type of a column that we create.
+    pub fn column_type(&self, at: usize) -> String {
+        let data_type = &self.columns[at].data_type;
+        let is_key = self.options.key.contains(&at);
+        let texts = self.options.key.iter().map(|at| &self.columns[*at].data_type).filter(|of| !of.is_numeric()).count().max(1);
+        let key_chars = (MYSQL_KEY_BYTES.saturating_sub(self.options.key.len().saturating_sub(texts) * 30) / 4 / texts).min(255);
+        let name = sql_types::sql_name(data_type);
+        if self.is_postgres() {
+            return if name.starts_with("struct") || name.starts_with("map") { "text".into() } else { name };
+        }
+        let text = match data_type {
+            DataType::Boolean | DataType::Int16 | DataType::Int32 | DataType::Int64 | DataType::Float64 | DataType::Date32 => return name,
+            DataType::Decimal128(digits, scale @ 0..=30) => return format!("decimal({digits}, {scale})"),
+            DataType::Decimal128(..) | DataType::Decimal256(..) => return "decimal(65, 30)".into(),
+            DataType::Float32 => return "float".into(),
+            DataType::Time64(_) => return "time(6)".into(),
+            DataType::Timestamp(..) => return "datetime(6)".into(),
+            DataType::LargeBinary if !is_key => return "json".into(),
+            DataType::Binary => return if is_key { "varbinary(255)" } else { "longblob" }.into(),
+            _ if is_key => &format!("varchar({key_chars})"),
+            _ => "longtext",
+        };
+        // In the default collation, keys that differ in case or accents would be one row.
+        format!("{text} CHARACTER SET utf8mb4 COLLATE {}", if self.is_mariadb { "utf8mb4_nopad_bin" } else { "utf8mb4_0900_bin" })
     }
 
-    fn is_postgres(&self) -> bool {
+    pub fn is_postgres(&self) -> bool {
         self.options.dialect == DatabaseDialect::Postgres
     }
 
-    fn target(&self) -> String {
+    pub fn target(&self) -> String {
         self.options.dialect.table(&self.options.table)
     }
 
-    fn progress(&self) -> String {
+    pub fn progress(&self) -> String {
         self.options.dialect.table(&self.options.progress)
     }
 
-    fn name(&self, at: usize) -> String {
+    pub fn name(&self, at: usize) -> String {
         self.options.dialect.identifier(&self.columns[at].name)
     }
 
-    fn list(columns: impl IntoIterator<Item = usize>, item: impl Fn(usize) -> String) -> String {
+    pub fn list(columns: impl IntoIterator<Item = usize>, item: impl Fn(usize) -> String) -> String {
         columns.into_iter().map(item).collect::<Vec<_>>().join(", ")
     }
 
-    fn key(&self, item: impl Fn(usize) -> String) -> String {
+    pub fn key(&self, item: impl Fn(usize) -> String) -> String {
         Self::list(self.options.key.iter().copied(), item)
     }
 
-    /// Session timeouts: the server times out before the client, which releases its locks, and aborts a lost writer's transaction.
-    pub fn session(&self) -> String {
+    /// Timeouts: the server times out before the client, which releases its locks, and aborts a lost writer's transaction.
+    pub fn settings(&self) -> String {
         let millis = self.options.login.timeout.as_millis().min(i32::MAX as u128);
         match self.options.dialect {
             DatabaseDialect::Postgres => format!(
-                "SET statement_timeout = {}; SET idle_in_transaction_session_timeout = {millis}; SET synchronous_commit = on",
+                "SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {millis}; \
+                 SET LOCAL synchronous_commit = on; SET LOCAL IntervalStyle = postgres",
                 millis * 9 / 10
             ),
             DatabaseDialect::MySql => {
@@ -102,8 +90,12 @@ impl SinkSqlBuilder {
         }
     }
 
-    pub fn begin(&self) -> &'static str {
-        if self.is_postgres() { "BEGIN ISOLATION LEVEL READ COMMITTED; SET CONSTRAINTS ALL DEFERRED" } else { "START TRANSACTION" }
+    pub fn begin(&self) -> String {
+        if self.is_postgres() {
+            format!("BEGIN ISOLATION LEVEL READ COMMITTED; SET CONSTRAINTS ALL DEFERRED; {}", self.settings())
+        } else {
+            "START TRANSACTION".into()
+        }
     }
 
     /// One row if a table exists, with its engine in MySQL.
@@ -117,15 +109,13 @@ impl SinkSqlBuilder {
         }
     }
 
-    fn is_table(&self, table: &TableName) -> String {
+    pub fn is_table(&self, table: &TableName) -> String {
         let dialect = self.options.dialect;
         format!("table_schema = {} AND table_name = {}", dialect.literal(&table.schema), dialect.literal(&table.name))
     }
 
     pub fn create_target(&self) -> String {
-        let column = |at: usize| {
-            format!("{} {}", self.name(at), column_type(self.options.dialect, &self.columns[at].data_type, self.options.key.contains(&at)))
-        };
+        let column = |at: usize| format!("{} {}", self.name(at), self.column_type(at));
         let key = if self.options.key.is_empty() { String::new() } else { format!(", PRIMARY KEY ({})", self.key(|at| self.name(at))) };
         format!("CREATE TABLE IF NOT EXISTS {} ({}{key})", self.target(), Self::list(0..self.columns.len(), column))
     }
@@ -194,7 +184,7 @@ impl SinkSqlBuilder {
     }
 
     /// The SQL before and after the rows of an INSERT.
-    fn insert(&self) -> (String, String) {
+    pub fn insert(&self) -> (String, String) {
         let all = 0..self.columns.len();
         let values: Vec<usize> = all.clone().filter(|at| !self.options.key.contains(at)).collect();
         let tail = match (self.options.dialect, &self.options.key[..], values.is_empty()) {
@@ -207,26 +197,16 @@ impl SinkSqlBuilder {
                     Self::list(values, |at| format!("{0} = excluded.{0}", self.name(at)))
                 )
             }
+            (DatabaseDialect::MySql, [key, ..], true) => format!(" ON DUPLICATE KEY UPDATE {0} = {0}", self.name(*key)),
             (DatabaseDialect::MySql, ..) => {
-                format!(" ON DUPLICATE KEY UPDATE {}", Self::list(all.clone(), |at| format!("{0} = VALUES({0})", self.name(at))))
+                format!(" ON DUPLICATE KEY UPDATE {}", Self::list(values, |at| format!("{0} = VALUES({0})", self.name(at))))
             }
         };
         let overriding = if self.is_postgres() { " OVERRIDING SYSTEM VALUE" } else { "" };
         (format!("INSERT INTO {} ({}){overriding} VALUES ", self.target(), Self::list(all, |at| self.name(at))), tail)
     }
 
-    /// The SQL before the keys of a DELETE.
-    fn delete(&self) -> String {
-        // In PostgreSQL a first row of NULLs gives the constants the types of the target's columns.
-        let types = if self.is_postgres() {
-            format!("VALUES ({}),", self.key(|at| format!("(NULL::{}).{}", self.target(), self.name(at))))
-        } else {
-            String::new()
-        };
-        format!("DELETE FROM {} WHERE ({}) IN ({types}", self.target(), self.key(|at| self.name(at)))
-    }
-
-    fn constant(&self, data_type: &DataType, text: &str) -> String {
+    pub fn constant(&self, data_type: &DataType, text: &str) -> String {
         match (self.options.dialect, data_type) {
             (DatabaseDialect::MySql, DataType::Boolean) => (text == "t").to_string(),
             (DatabaseDialect::MySql, DataType::Binary) => format!("X'{}'", &text[2..]),
@@ -235,34 +215,5 @@ impl SinkSqlBuilder {
             (DatabaseDialect::MySql, numeric) if numeric.is_numeric() && !numeric.is_floating() => text.to_owned(),
             (dialect, _) => dialect.literal(text),
         }
-    }
-
-    /// The deletes, then the inserts. Only the last change of each key is sent.
-    pub fn changes(&self, changes: &SinkChanges) -> Result<Vec<String>> {
-        let texts: Vec<TextColumn> = changes.rows.columns().iter().map(|column| TextColumn::new(column.as_ref())).collect();
-        let value = |at: usize, row: usize| match changes.rows.column(at) {
-            column if column.is_null(row) => "NULL".to_owned(),
-            column => self.constant(column.data_type(), &texts[at].text(row)),
-        };
-        let (mut seen, mut deletes, mut inserts) = (HashSet::new(), Vec::new(), Vec::new());
-        for row in (0..changes.kinds.len()).rev().filter(|row| changes.kinds.value(*row) != change::SKIPPED) {
-            let key = format!("({})", self.key(|at| value(at, row)));
-            if !self.options.key.is_empty() && !seen.insert(key.clone()) {
-                continue;
-            }
-            if let Some(at) = self.options.key.iter().find(|at| changes.rows.column(**at).is_null(row)) {
-                return Err(Error::user(
-                    SqlState::NOT_NULL_VIOLATION,
-                    format!("column \"{}\" of primary_key is NULL", self.columns[*at].name),
-                ));
-            }
-            match changes.kinds.value(row) {
-                change::DELETE => deletes.push(key),
-                _ => inserts.push(format!("({})", Self::list(0..texts.len(), |at| value(at, row)))),
-            }
-        }
-        inserts.reverse();
-        let (head, tail) = self.insert();
-        Ok([batched(&self.delete(), deletes, ")"), batched(&head, inserts, &tail)].concat())
     }
 }

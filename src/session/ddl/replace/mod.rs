@@ -18,7 +18,7 @@ use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_protocol::replacement::PendingReplacement;
 use eddyline_protocol::{Relation, RelationKind};
 use eddyline_serving::CancelToken;
-use eddyline_sql::rewire::{RewireObstacle, irrecoverable_state};
+use eddyline_sql::rewire::{RewireObstacle, SINK_POSITION, irrecoverable_state};
 use eddyline_sql::statement::{CreateRelation, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 
@@ -184,6 +184,9 @@ impl DdlRun<'_> {
             if !self.session.variables.is_on("check_function_bodies") && old.definition.ends_with("WITH NO DATA") {
                 effect.lost.clear();
             }
+            if self.resends_upserts && catalogs.keeps_upsert_keys(self.session, old) {
+                effect.lost.retain(|lost| lost != SINK_POSITION);
+            }
             effects.push(effect);
             if !is_dry_run {
                 self.check_allowed(&effects)?;
@@ -229,6 +232,7 @@ impl DdlRun<'_> {
             Some(ReplacementDefinition::Statement(parsed)) => {
                 created(&BindEnvironment::in_catalog(self.session, catalogs.after.clone()), &SessionStatement::of(parsed.as_ref().clone()))?
             }
+            Some(ReplacementDefinition::Rebound(entry)) => catalogs.rebuild(self.session, entry)?,
             Some(_) => catalogs.rebuild(self.session, old)?,
             None => catalogs.rebuild(self.session, old).map_err(|error| dependents::incompatible(old, &error))?,
         };
@@ -265,12 +269,18 @@ impl DdlRun<'_> {
             constraints::check_deferred(self.session, Some(old.id), self.cancel).await?;
             if let Some(load) = load {
                 self.load(id, load).await?;
+            } else if old.cdc_source().is_some() {
+                crate::run::cdc::wait_for_copy(self.session, id, self.cancel).await?;
             }
             self.session.transaction.forget(old.id);
         }
         catch_up::read_backlog(&self.session.frontend, id, self.cancel).await?;
         self.notices.extend(catch_up::embed_backlog(self.session, id, self.cancel).await?);
-        self.notices.extend(catch_up::drain_sink(self.session, old, self.cancel).await?);
+        let undelivered = catch_up::drain_sink(self.session, old, self.cancel).await?;
+        if self.resends_upserts && undelivered.is_some() {
+            return Err(Error::unavailable(format!("sink \"{}\" must first deliver its changes", old.name)));
+        }
+        self.notices.extend(undelivered);
         Ok(id)
     }
 }

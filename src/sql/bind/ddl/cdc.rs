@@ -6,7 +6,10 @@ use crate::parse::{CdcTree, CreateTree};
 use crate::statement::{BoundStatement, CdcStatement};
 use crate::stream;
 use arrow::datatypes::DataType;
-use eddyline_protocol::cdc::{AUTO_SCHEMA_CHANGE, CDC_TABLE, ROW_KEY, SNAPSHOT_REQUEST, SOURCE_TABLE, stream_columns};
+use eddyline_protocol::cdc::{
+    AUTO_SCHEMA_CHANGE, CDC_TABLE, INCLUDE_TIMESTAMP, REWRITE_CONVERTED, REWRITE_OF, ROW_KEY, SNAPSHOT_REQUEST, SOURCE_TABLE,
+    stream_columns,
+};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{ColumnDef, ConnectorSpec, Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
@@ -56,30 +59,33 @@ pub(super) fn bind_source(tree: &CreateTree, mut relation: Relation, spec: Conne
 
 /// The connector of `CREATE TABLE .. FROM source TABLE name`, which has no columns yet.
 fn table_spec(tree: &CreateTree, table: &str) -> Result<ConnectorSpec> {
+    let mut spec = ConnectorSpec { connector: CDC_TABLE.to_owned(), options: tree.options.clone(), ..ConnectorSpec::default() };
+    let included = usize::from(tree.options.contains_key(INCLUDE_TIMESTAMP));
     let refused = [
-        (tree.append_only, "APPEND ONLY"),
+        (tree.append_only && !spec.has_cdc_events(), "APPEND ONLY without events = 'true'"),
         (tree.temporary, "TEMPORARY"),
         (tree.watermark.is_some(), "WATERMARK"),
-        (!tree.time_options.is_empty(), "a retention period"),
+        (!tree.time_options.is_empty() && !spec.has_cdc_events(), "a retention period"),
         (!tree.format.is_empty(), "FORMAT"),
         (tree.query.is_some(), "AS"),
-        (tree.has_star && !tree.columns.is_empty(), "* beside other columns"),
+        (tree.has_star && tree.columns.len() > included, "* beside other columns"),
         (
             tree.columns.iter().any(|column| column.generated.is_some() || column.numbered.is_some()),
             "a generated, serial or identity column",
         ),
         (tree.columns.iter().any(|column| column.name.name == ROW_KEY), "a column named _row_key"),
         (
-            ["connector", SOURCE_TABLE, SNAPSHOT_REQUEST].iter().any(|name| tree.options.contains_key(*name)),
+            ["connector", SOURCE_TABLE, SNAPSHOT_REQUEST, REWRITE_OF, REWRITE_CONVERTED]
+                .iter()
+                .any(|name| tree.options.contains_key(*name)),
             "an option that names a connector or table",
         ),
     ];
     if let Some((_, what)) = refused.into_iter().find(|(is_there, _)| *is_there) {
         return Err(Error::unsupported(format!("{what} is not supported in a captured table")));
     }
-    let mut options = tree.options.clone();
-    options.insert(SOURCE_TABLE.to_owned(), table.to_owned());
-    Ok(ConnectorSpec { connector: CDC_TABLE.to_owned(), options, ..ConnectorSpec::default() })
+    spec.options.insert(SOURCE_TABLE.to_owned(), table.to_owned());
+    Ok(spec)
 }
 
 /// `CREATE TABLE name (*) FROM ..`: columns are discovered from the source. Such a table follows schema changes by default.
@@ -92,7 +98,7 @@ pub(super) fn bind_star(
     let (source, spec) = (source(binder, from)?, table_spec(tree, table)?);
     let is_specified = |spec: &ConnectorSpec| spec.options.contains_key(AUTO_SCHEMA_CHANGE);
     // On a line of its own: the statement may end in a comment.
-    let option = if is_specified(&spec) || source.spec.as_ref().is_some_and(is_specified) {
+    let option = if spec.has_cdc_events() || is_specified(&spec) || source.spec.as_ref().is_some_and(is_specified) {
         String::new()
     } else {
         format!("\nWITH ({AUTO_SCHEMA_CHANGE} = 'true')")
@@ -109,15 +115,57 @@ pub(super) fn bind_table(
     mut relation: Relation,
 ) -> Result<BoundStatement> {
     relation.depends_on = vec![source(binder, from)?.id];
-    relation.spec = Some(ConnectorSpec { columns: read_columns(&relation), key: relation.key.clone(), ..table_spec(tree, table)? });
+    let spec = table_spec(tree, table)?;
+    if spec.has_cdc_events() || spec.options.contains_key(INCLUDE_TIMESTAMP) {
+        check_upgraded(binder)?;
+    }
+    relation.append_only = spec.has_cdc_events();
+    allow_nulls(&mut relation);
+    relation.spec = Some(ConnectorSpec { columns: read_columns(&relation), key: relation.key.clone(), ..spec });
     if relation.key.is_empty() {
-        relation.key = vec![relation.columns.len()];
-        relation.columns.push(ColumnDef { nullable: false, hidden: true, ..ColumnDef::new(ROW_KEY, DataType::Binary) });
+        add_row_key(&mut relation);
     }
     check_columns(&relation)?;
+    super::time::bind_time(binder, tree, &mut relation)?;
     relation.table = Some(stream::MAIN_TABLE);
     let graph = stream::table::plan_table(binder, &relation)?;
     Ok(created(relation, Some(graph), tree.if_not_exists, Vec::new()))
+}
+
+/// The hidden key of a captured table without one.
+pub(super) fn add_row_key(table: &mut Relation) {
+    table.key = vec![table.columns.len()];
+    table.columns.push(ColumnDef { nullable: false, hidden: true, ..ColumnDef::new(ROW_KEY, DataType::Binary) });
+}
+
+/// NOT NULL holds only for statements: an upstream value that a column cannot hold becomes NULL.
+fn allow_nulls(table: &mut Relation) {
+    for (_, column) in table.columns.iter_mut().enumerate().filter(|(at, _)| !table.key.contains(at)) {
+        column.required = column.is_required();
+        column.nullable = true;
+    }
+}
+
+pub(super) fn check_upgraded(binder: &Binder<'_>) -> Result<()> {
+    match binder.context.catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES {
+        true => Ok(()),
+        false => Err(Error::unsupported("this is not supported in a captured table until all nodes are upgraded")),
+    }
+}
+
+/// Prepares the successor of a table that gets other types or another key.
+pub(super) fn prepare_rewrite(table: &mut Relation, is_converted: bool) -> Result<()> {
+    if is_converted && !table.has_primary_key() {
+        return Err(Error::unsupported("USING is not supported in a captured table without a key")
+            .with_hint("Without it, the rows are read from the source."));
+    }
+    allow_nulls(table);
+    let columns = read_columns(table);
+    if let Some(spec) = &mut table.spec {
+        spec.columns = columns;
+        spec.options.extend([(REWRITE_OF.to_owned(), table.id.to_string()), (REWRITE_CONVERTED.to_owned(), is_converted.to_string())]);
+    }
+    Ok(())
 }
 
 /// Refuses columns that the source cannot fill.

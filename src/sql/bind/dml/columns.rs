@@ -22,6 +22,9 @@ impl Binder<'_> {
             RelationKind::Table if relation.cdc_source().is_some() && relation.spec.as_ref().is_some_and(|spec| spec.key.is_empty()) => {
                 "A captured table without a key is changed only at its source."
             }
+            RelationKind::Table if relation.cdc_source().is_some() && relation.append_only => {
+                "A table of change events is filled only by its source."
+            }
             RelationKind::Table => return Ok(self.with_qualified_defaults(relation)),
             RelationKind::Source => "A source is filled by its connector. Use a table to insert rows.",
             RelationKind::View | RelationKind::MaterializedView => "Change the tables that it reads.",

@@ -1,7 +1,7 @@
 //! ALTER TABLE of columns.
 
 use super::{AlterTableBinder, NOW, is_new_column};
-use crate::bind::ddl::{constraints, create, functions, sequences};
+use crate::bind::ddl::{cdc, constraints, create, functions, sequences};
 use crate::bind::{Binder, dml};
 use crate::parse::{ColumnTree, SequenceColumn, fold, walk_mut};
 use crate::statement::{BindContext, DdlStep, ValidationRule};
@@ -10,6 +10,7 @@ use arrow::array::{ArrayRef, AsArray, StringArray};
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::Volatility;
 use eddyline_protocol::catalog::IdentityGeneration;
+use eddyline_protocol::cdc::INCLUDE_TIMESTAMP;
 use eddyline_protocol::plan::EdgeFrom;
 use eddyline_protocol::{ColumnDef, ConnectorSpec, Edge, FragmentHead, Relation, initial_default};
 use eddyline_types::{Error, Result, SqlState};
@@ -18,8 +19,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 impl AlterTableBinder<'_, '_> {
-    fn no_connector(&self, what: &str) -> Result<()> {
-        if self.new.spec.is_none() {
+    fn check_unread_by_name(&self, position: usize, what: &str) -> Result<()> {
+        let Some(spec) = &self.new.spec else { return Ok(()) };
+        if self.new.cdc_source().is_some() && spec.options.get(INCLUDE_TIMESTAMP) != Some(&self.new.columns[position].name) {
             return Ok(());
         }
         Err(Error::unsupported(format!("{what} a column of a table with a connector is not supported"))
@@ -118,9 +120,7 @@ impl AlterTableBinder<'_, '_> {
                 format!("column \"{}\" has the table's watermark and cannot be dropped", column.name),
             ));
         }
-        if self.new.cdc_source().is_none() {
-            self.no_connector("dropping")?;
-        }
+        self.check_unread_by_name(position, "dropping")?;
         if self.new.columns.iter().filter(|c| !c.hidden).count() == 1 {
             return Err(Error::unsupported("the only column of a table cannot be dropped").with_hint("Drop the table."));
         }
@@ -186,7 +186,8 @@ impl AlterTableBinder<'_, '_> {
     }
 
     pub(super) fn rename(&mut self, position: usize, new: &str) -> Result<()> {
-        self.no_connector("renaming")?;
+        self.check_unread_by_name(position, "renaming")?;
+        self.new.cdc_source().map_or(Ok(()), |_| cdc::check_upgraded(self.binder))?;
         if self.has(new) {
             let message = format!("column \"{new}\" of relation \"{}\" already exists", self.new.name);
             return Err(Error::user(SqlState::DUPLICATE_COLUMN, message));
@@ -272,7 +273,8 @@ impl AlterTableBinder<'_, '_> {
         if keeps_values {
             return Ok(());
         }
-        let may_rebuild = self.binder.context.settings.get("allow_state_loss").is_some_and(|setting| setting == "on");
+        let may_rebuild =
+            self.new.cdc_source().is_some() || self.binder.context.settings.get("allow_state_loss").is_some_and(|setting| setting == "on");
         if let Some(reader) = self.readers_of(position, self.without(position)).first().filter(|_| !may_rebuild) {
             let detail = format!("{} {} depends on column \"{}\"", reader.kind.name(), reader.name, old.name);
             return Err(Error::unsupported("cannot alter type of a column used by a view or rule")

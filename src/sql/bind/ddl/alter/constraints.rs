@@ -1,7 +1,7 @@
 //! ALTER TABLE of constraints.
 
 use super::AlterTableBinder;
-use crate::bind::ddl::{constraints, create, index, rename};
+use crate::bind::ddl::{cdc, constraints, create, index, rename};
 use crate::parse::{ConstraintKind, ConstraintTree};
 use crate::statement::{DdlStep, ValidationRule};
 use eddyline_protocol::Relation;
@@ -32,7 +32,10 @@ impl AlterTableBinder<'_, '_> {
     }
 
     pub(super) fn drop_primary_key(&mut self) -> Result<()> {
-        create::add_row_id(&mut self.new);
+        match self.new.cdc_source() {
+            Some(_) => cdc::add_row_key(&mut self.new),
+            None => create::add_row_id(&mut self.new),
+        }
         (self.new.rules.key_name, self.new.rules.on_duplicate) = (None, None);
         self.rewrite("dropping the primary key")
     }

@@ -18,6 +18,7 @@ use crate::statement::{
 };
 use crate::stream::table::{check_generated, plan_table};
 use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::cdc::CDC_TABLE;
 use eddyline_protocol::constraint::KeyPart;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{ColumnDef, Relation, RelationKind};
@@ -50,6 +51,9 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, tree: &AlterTree) -> Result<BoundS
         } else {
             "Drop it and create it again."
         }));
+    }
+    if old.cdc_source().is_some() && old.append_only {
+        return Err(Error::unsupported("the columns of a table of change events cannot be altered"));
     }
     let mut altering = AlterTableBinder {
         binder,
@@ -114,7 +118,8 @@ fn finish_relation(binder: &Binder<'_>, new: &mut Relation) -> Result<()> {
     let read = create::read_columns(new);
     if let Some(spec) = &mut new.spec {
         // Dropping a column shifts the later ones.
-        spec.key = spec.key.iter().filter_map(|at| read.iter().position(|column| column.name == spec.columns[*at].name)).collect();
+        let (key, columns) = if spec.connector == CDC_TABLE { (&new.key, &new.columns) } else { (&spec.key, &spec.columns) };
+        spec.key = key.iter().filter_map(|at| read.iter().position(|column| column.name == columns[*at].name)).collect();
         spec.columns = read;
     }
     new.cdc_source().map_or(Ok(()), |_| super::cdc::check_columns(new))?;
@@ -191,7 +196,9 @@ impl AlterTableBinder<'_, '_> {
     }
 
     fn rewrite(&mut self, what: &str) -> Result<()> {
-        if self.new.spec.is_some() || self.new.time != Default::default() {
+        if self.new.cdc_source().is_some() {
+            super::cdc::check_upgraded(self.binder)?;
+        } else if self.new.spec.is_some() || self.new.time != Default::default() {
             return Err(Error::unsupported(format!(
                 "{what} is not supported in a table with a connector, a watermark or a retention period"
             ))
@@ -258,12 +265,16 @@ impl AlterTableBinder<'_, '_> {
             names.extend((!key.is_unvalidated).then(|| key.name.clone()));
         }
         names.into_iter().for_each(|name| self.validate(ValidationRule::Constraint(name)));
+        let has_load = table.cdc_source().is_none() || self.conversions.values().any(Option::is_some);
+        if table.cdc_source().is_some() {
+            super::cdc::prepare_rewrite(&mut table, has_load)?;
+        }
         (table.id, table.table) = (NEW_RELATION, Some(crate::stream::MAIN_TABLE));
         table.columns.iter_mut().for_each(|column| column.history.clear());
         table.columns.iter_mut().for_each(|column| (column.initial_default, column.added_ms) = (None, 0));
-        let load = dml::converted_rows(self.binder, self.old, &Arc::new(table.clone()), &self.conversions)?;
+        let load = has_load.then(|| dml::converted_rows(self.binder, self.old, &Arc::new(table.clone()), &self.conversions)).transpose()?;
         let graph = plan_table(self.binder, &table)?;
-        let successor = ReplacementDefinition::Table(Box::new(CreateRelation::new(table, Some(graph))), Some(Box::new(load)));
+        let successor = ReplacementDefinition::Table(Box::new(CreateRelation::new(table, Some(graph))), load.map(Box::new));
         for step in &mut self.steps {
             match step {
                 DdlStep::Validate { table, .. } if *table == self.old.id => *table = NEW_RELATION,

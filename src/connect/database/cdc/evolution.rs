@@ -1,0 +1,188 @@
+//! How a table reacts to changes of its upstream definition: it goes on, waits for a migration, is copied again, or becomes stale.
+
+use super::contract::{LoggedStatement, TableInvalidation, UpstreamTable};
+use super::migration::{MigrationKind, TableMigration};
+use super::schema::RowImpact;
+use super::spool::PacketLayout;
+use super::table::{CdcTable, SCHEMA_CHANGE, SnapshotPhase};
+use crate::with_hint;
+use eddyline_env::clock;
+use eddyline_formats::changes::{constant_name, header, positional_name};
+use eddyline_types::{Error, ErrorKind, Result, SqlState};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The least delay between two statements, in which the node's catalog catches up.
+const MIGRATION_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_MIGRATION_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Whether a statement may succeed later without anybody's help.
+fn is_transient(error: &Error) -> bool {
+    error.kind() != ErrorKind::User
+        || ["08", "40", "53", "55006", "55P03", "57", "58"].iter().any(|code| error.sqlstate().0.starts_with(code))
+}
+
+impl<S> CdcTable<S> {
+    /// Handles the current upstream definition.
+    pub fn observe(&mut self, found: Result<UpstreamTable>) {
+        let mut new = match found {
+            _ if self.is_stale() && !self.state.may_recover => return,
+            Err(_) if self.is_stale() => return,
+            Ok(new) => new,
+            Err(reason) => {
+                self.make_stale(&reason);
+                // A migration may leave a table without a key for a moment.
+                self.state.may_recover = reason.sqlstate() == SqlState::NOT_IN_PREREQUISITE_STATE && !self.options.has_events;
+                return;
+            }
+        };
+        let old = self.state.schema.definition.as_ref();
+        let is_replaced = old.is_some_and(|old| old.identity != new.identity);
+        if is_replaced && !self.state.is_requested {
+            let message = format!("table {} was replaced at the source, or its publication was changed", self.name);
+            return self.make_stale(&Error::unavailable(message));
+        }
+        if let Some(old) = old.filter(|_| self.state.phase != SnapshotPhase::Pending) {
+            new.estimated_rows = old.estimated_rows;
+        }
+        let is_same = old == Some(&new) && self.state.schema.unknown_labels.is_empty();
+        if is_same && self.is_described && !self.is_stale() {
+            return;
+        }
+        if self.is_stale() {
+            (self.state.phase, self.state.copies) = (SnapshotPhase::Pending, true);
+            self.restart();
+        }
+        if !is_same {
+            let impact = self.state.schema.observe(new);
+            self.take_impact(if is_replaced { RowImpact::Ambiguous } else { impact });
+        }
+        self.is_described = true;
+        self.plan();
+    }
+
+    /// Handles a statement of the log that names the table. Returns whether the definition is still known.
+    pub fn take_statement(&mut self, statement: &dyn LoggedStatement) -> bool {
+        self.version += 1;
+        let Some(old) = self.state.schema.definition.clone() else { return true };
+        let mut new = old.clone();
+        let invalidation = statement.apply(&mut new);
+        if new != old {
+            let impact = self.state.schema.advance(&old, new);
+            self.take_impact(impact);
+        }
+        invalidation.iter().for_each(|invalidation| self.invalidate(invalidation));
+        self.plan();
+        !matches!(invalidation, Some(TableInvalidation::Altered { is_understood: false }))
+    }
+
+    fn take_impact(&mut self, impact: RowImpact) {
+        self.version += 1;
+        match impact {
+            // They have the old names of the key.
+            RowImpact::None if !self.state.rereads.is_empty() => self.restart(),
+            RowImpact::None => {}
+            RowImpact::Attached(new) => {
+                let is_rest_copied = self.state.phase == SnapshotPhase::Streaming || !self.state.partitions.is_empty();
+                let partitions = [new, self.state.partitions.clone()].concat();
+                self.copy_again("a partition was attached");
+                if is_rest_copied && self.has_key() && self.is_copying() {
+                    self.state.partitions = partitions;
+                }
+            }
+            RowImpact::Changed(reason) => self.copy_again(reason),
+            RowImpact::Ambiguous => self.suspend(SCHEMA_CHANGE),
+        }
+    }
+
+    /// Decides what follows from the definitions on both sides.
+    pub fn plan(&mut self) {
+        (self.is_dirty, self.resolved, self.migration) = (true, None, None);
+        let is_automatic = self.options.changes_schema.unwrap_or(self.mode.changes_schema) && !self.options.has_events;
+        if !self.state.follows {
+            self.state.schema.blank.clear();
+        }
+        if self.state.schema.bind(&self.relation) && self.state.follows {
+            self.copy_again("a column was added");
+        }
+        self.state.schema.settle(&self.relation, is_automatic);
+        for orphan in Vec::from_iter(self.state.schema.orphans().filter(|_| !is_automatic)) {
+            self.decline(&MigrationKind::DropOrRename(orphan));
+        }
+        let rewrite = self.state.schema.rewrite(&self.relation);
+        if rewrite.is_some() {
+            self.suspend(SCHEMA_CHANGE);
+        }
+        if self.is_stale() || !self.state.follows && !self.is_described {
+            return;
+        }
+        let is_awaited = self.mode.is_staged && self.options.rewrite_of.is_some() && !self.options.is_converted;
+        match rewrite {
+            Some(rewrite) if !is_automatic || is_awaited => self.make_stale(
+                &Error::unavailable(format!("table {} has changed at the source, and the copy needs {}", self.name, rewrite.actions))
+                    .with_hint("ALTER TABLE ... RESNAPSHOT does that, and copies it again."),
+            ),
+            rewrite => self.migration = self.state.schema.column_migration(&self.relation).filter(|_| !self.mode.is_staged).or(rewrite),
+        }
+    }
+
+    fn decline(&mut self, kind: &MigrationKind) {
+        match self.state.schema.decline(kind) {
+            true if self.has_key() => self.copy_again("a column was dropped"),
+            true => self.suspend("a column was dropped"),
+            false => {}
+        }
+    }
+
+    /// Handles the result of a statement that has run for `duration`.
+    pub fn finish_migration(&mut self, migration: &TableMigration, result: Result<()>, duration: Duration) {
+        self.next_migration_at = clock::now() + MIGRATION_INTERVAL;
+        let Some(error) = result.err().filter(|_| self.migration.as_ref() == Some(migration)) else { return self.set_last_error(None) };
+        let message = format!("the change at the source was not followed ({}): {}", migration.actions, error.message());
+        if is_transient(&error) {
+            self.next_migration_at += (duration * 4).min(MAX_MIGRATION_INTERVAL);
+            return self.set_last_error(Some(format!("waiting to run {}: {}", migration.actions, with_hint(&error))));
+        }
+        self.state.schema.planned.retain(|change| !migration.changes.contains(change));
+        if migration.kind != MigrationKind::Rewrite {
+            self.decline(&migration.kind);
+            (self.state.note, self.last_error) = (Some(message), None);
+        } else if self.refused.replace(migration.statement.clone()).as_ref() != Some(&migration.statement) {
+            // The source may have changed again meanwhile.
+            self.restart();
+        } else {
+            self.make_stale(
+                &Error::unavailable(message)
+                    .with_hint(format!("{} Then run ALTER TABLE ... RESNAPSHOT.", error.hint().unwrap_or("Remove the cause."))),
+            );
+        }
+        self.plan();
+    }
+
+    /// The header for packets with these upstream columns. It does not name those that are not captured.
+    pub fn header(&self, numbers: impl Iterator<Item = u32>, commit_time: Option<&str>) -> Vec<u8> {
+        let name = |number: u32| {
+            let is_live = |at: &usize| self.state.schema.source_of(*at).is_some() && *at < self.relation.columns.len();
+            let mut positions = self.state.schema.positions(number).filter(is_live);
+            match self.mode.is_positional {
+                true => positional_name(positions),
+                false => positions.next().map(|at| self.relation.columns[at].name.clone()).unwrap_or_default(),
+            }
+        };
+        let timestamp = self.options.timestamp.as_ref().and_then(|name| self.relation.position_of(name));
+        header(numbers.map(name).chain(timestamp.zip(commit_time).map(|(at, time)| constant_name(at, time))))
+    }
+
+    /// Sets [`CdcTable::resolved`] for a layout, or suspends the table.
+    pub fn resolve(&mut self, layout: &Arc<PacketLayout>) {
+        if self.resolved.as_ref().is_some_and(|(known, ..)| Arc::ptr_eq(known, layout)) {
+            return;
+        }
+        self.is_dirty = true;
+        self.resolved =
+            self.state.schema.resolve(layout).map(|numbers| (layout.clone(), numbers.clone(), self.header(numbers.into_iter(), None)));
+        if self.resolved.is_none() {
+            self.suspend("several schema changes");
+        }
+    }
+}

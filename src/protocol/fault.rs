@@ -1,0 +1,70 @@
+//! Why a CDC table or a sink differs from its external counterpart. Faults are in the catalog, so that every query can warn of them.
+
+use crate::catalog::BoundInput;
+use crate::cdc::AUTO_SCHEMA_CHANGE;
+use crate::{Catalog, FragmentHead, Relation};
+use eddyline_types::{ObjectId, SqlState};
+use serde::{Deserialize, Serialize};
+
+/// An error of a sink writer that becomes [`RelationFault::Diverged`].
+pub const TARGET_DIVERGED: SqlState = SqlState("55E01");
+
+/// An entry of [`Catalog::faults`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RelationFault {
+    /// The table's snapshot is running.
+    Copying,
+    /// The table has missed changes.
+    Stale,
+    /// The table could not hold some values since its last snapshot began.
+    Degraded,
+    /// The columns at these positions no longer exist upstream.
+    MissingColumns(Vec<usize>),
+    /// The sink's target does not have what the sink has delivered. This lasts until the sink is replaced.
+    Diverged(String),
+}
+
+impl Catalog {
+    /// Describes the faults of the CDC tables that some relations get their rows from.
+    pub fn upstream_faults(&self, relations: &[ObjectId]) -> Vec<String> {
+        if self.faults.is_empty() {
+            return Vec::new();
+        }
+        let upstream = self.with_inputs(relations);
+        let describe = |id: &ObjectId| {
+            let table = self.relations.get(id)?;
+            let problem = match self.faults.get(id)? {
+                RelationFault::Copying => "is being copied from its source".to_owned(),
+                RelationFault::Stale => "is stale".to_owned(),
+                RelationFault::Degraded => "lacks values that it cannot hold".to_owned(),
+                RelationFault::MissingColumns(missing) => {
+                    let fragments = upstream.iter().filter_map(|id| self.jobs.get(&(*id).into())).flat_map(|job| &job.graph.fragments);
+                    let mut read = fragments.flat_map(|fragment| match &fragment.head {
+                        FragmentHead::Backfill { upstream, columns, .. } if upstream == id => columns.as_slice(),
+                        _ => &[],
+                    });
+                    format!("has lost column \"{}\" at its source", table.columns.get(*read.find(|at| missing.contains(at))?)?.name)
+                }
+                RelationFault::Diverged(_) => return None,
+            };
+            Some(format!("table \"{}\" {problem} (see eddy_catalog.cdc_tables)", table.name))
+        };
+        upstream.iter().filter_map(describe).collect()
+    }
+
+    /// A sink with `auto.schema.change` whose `*` includes the new columns of its relation; `None` if there are none.
+    pub fn sink_with_new_columns(&self, id: ObjectId) -> Option<Relation> {
+        let sink = self.relations.get(&id).filter(|_| self.is_visible(id) && !self.staged.contains_key(&id))?;
+        let option = sink.spec.as_ref()?.options.get(AUTO_SCHEMA_CHANGE)?;
+        let [input] = sink.inputs.as_slice() else { return None };
+        let reads_all = sink.query.as_ref()?.starts_with("SELECT * FROM")
+            && sink.columns.iter().map(|c| &c.name).eq(input.columns.iter().map(|(name, _)| name));
+        if !reads_all || !eddyline_types::value_parse::parse_bool(option).unwrap_or(false) || self.faults.contains_key(&id) {
+            return None;
+        }
+        let mut added = BoundInput::of(self.relations.get(&input.id).filter(|input| input.table.is_some())?, None).columns;
+        added.retain(|new| input.columns.iter().all(|old| old.0 != new.0 && old.1 != new.1));
+        let columns = [input.columns.as_slice(), &added].concat();
+        (!added.is_empty()).then(|| Relation { inputs: vec![BoundInput { columns, ..input.clone() }], ..Relation::clone(sink) })
+    }
+}

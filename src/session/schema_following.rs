@@ -1,0 +1,90 @@
+//! The DDL with which CDC tables and sinks follow the schemas of their inputs.
+
+use crate::ddl;
+use crate::frontend::Frontend;
+use crate::outcome::Notice;
+use crate::run::{cdc, idempotency, run_text};
+use crate::session::Session;
+use eddyline_connect::cdc::TableMigration;
+use eddyline_env::spawn;
+use eddyline_protocol::Relation;
+use eddyline_protocol::database::split_schema;
+use eddyline_serving::CancelToken;
+use eddyline_sql::statement::{BoundStatement, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
+use futures::TryStreamExt;
+use std::sync::Arc;
+
+fn concurrent() -> Error {
+    Error::user(SqlState::SERIALIZATION_FAILURE, "the relation is being altered")
+}
+
+impl Frontend {
+    /// Alters a relation in a task of its own, because the change may restart the job that asks for it. One runs per relation.
+    async fn alter_detached<F>(&self, id: ObjectId, alter: impl FnOnce(Session) -> F) -> Result<()>
+    where
+        F: Future<Output = Result<()>> + Send + 'static,
+    {
+        let relation = self.catalog().relations.get(&id).cloned().ok_or_else(concurrent)?;
+        let session = idempotency::internal_session(self, split_schema(&relation.schema_name).0)?;
+        if !self.altering().lock().insert(id) {
+            return Err(concurrent());
+        }
+        let frontend = self.clone();
+        let altering = alter(session);
+        let task = spawn::task("automatic schema change", async move {
+            let result = altering.await;
+            frontend.altering().lock().remove(&id);
+            result
+        });
+        task.await.map_err(|e| Error::internal(format!("a schema change ended: {e}")))?
+    }
+
+    /// Applies a migration, unless the table has changed since it was planned.
+    pub(crate) async fn migrate_cdc_table(&self, table: Arc<Relation>, migration: TableMigration) -> Result<()> {
+        self.alter_detached(table.id, |mut session| async move {
+            migrate(&mut session, &table, &migration, &CancelToken::default()).await.map(drop)
+        })
+        .await
+    }
+
+    /// Replaces a sink by one that has the new columns of its relation.
+    pub async fn add_sink_columns(&self, sink: ObjectId) -> Result<()> {
+        self.alter_detached(sink, |mut session| async move {
+            let Some(entry) = session.catalog().sink_with_new_columns(sink) else { return Ok(()) };
+            let replace = ReplaceRelations { relations: vec![sink], successor: ReplacementDefinition::Rebound(Box::new(entry)) };
+            let statement =
+                DdlStatement { resends_upserts: true, ..DdlStatement::new("ALTER SINK", vec![DdlStep::Replace(Box::new(replace))]) };
+            ddl::run(&mut session, &statement, &[], &CancelToken::default()).await.map(drop)
+        })
+        .await
+    }
+}
+
+/// Converts the rows of the copy if that changes no value. Otherwise a rewritten table gets its rows from the source.
+pub(crate) async fn migrate(
+    session: &mut Session,
+    table: &Relation,
+    migration: &TableMigration,
+    cancel: &CancelToken,
+) -> Result<Vec<Notice>> {
+    let mut conversion = migration.conversion.as_ref().filter(|_| !session.transaction.is_open());
+    if let Some(planned) = conversion {
+        let has_obstacle = async {
+            Box::pin(run_text(session, &planned.obstacles, cancel)).await?.rows.try_any(|rows| async move { rows.num_rows() > 0 }).await
+        };
+        match has_obstacle.await {
+            Ok(false) => {}
+            Err(error) if !["22", "42", "0A"].contains(&&error.sqlstate().0[..2]) => return Err(error),
+            Ok(true) | Err(_) => conversion = None,
+        }
+    }
+    let bound = cdc::bind(session, conversion.map_or(&migration.statement, |conversion| &conversion.statement));
+    if session.catalog().relations.get(&table.id).is_none_or(|now| now.name != table.name || !now.has_columns(&table.columns)) {
+        return Err(concurrent());
+    }
+    let bound = bound?;
+    let BoundStatement::Ddl(statement) = bound.as_ref() else { return Ok(Vec::new()) };
+    let statement = DdlStatement { resends_upserts: conversion.is_some(), ..DdlStatement::clone(statement) };
+    Ok(Box::pin(ddl::run(session, &statement, &[], cancel)).await?.notices)
+}
