@@ -6,6 +6,7 @@ from harness import (
     Broker,
     Bucket,
     Cluster,
+    MariaDb,
     Model,
     MySql,
     Postgres,
@@ -112,6 +113,17 @@ def mysql(mysql_server):
     return mysql_server
 
 
-@pytest.fixture(params=["postgres", "mysql"])
+@pytest.fixture(scope="module")
+def mariadb_server(request):
+    return start_for_fixture(request, MariaDb, innodb_flush_log_at_trx_commit=2, sync_binlog=0)
+
+
+@pytest.fixture
+def mariadb(mariadb_server):
+    mariadb_server.use(unique_name("test"))
+    return mariadb_server
+
+
+@pytest.fixture(params=["postgres", "mysql", pytest.param("mariadb", marks=pytest.mark.nightly)])
 def database(request):
     return request.getfixturevalue(request.param)

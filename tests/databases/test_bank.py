@@ -12,7 +12,7 @@ import pymysql
 import pytest
 
 from databases.test_capture import numbers
-from harness import IS_CLUSTER, MySql, Postgres
+from harness import IS_CLUSTER, MariaDb, MySql, Postgres
 
 pytestmark = [pytest.mark.cluster_nightly, pytest.mark.long]
 
@@ -64,7 +64,7 @@ def transfer(database, stop, seed):
                         INSERT INTO pgbench_history VALUES ({teller}, {branch}, {account}, {delta}, now(6)); COMMIT""")
 
 
-@pytest.mark.parametrize("kind", [Postgres, MySql])
+@pytest.mark.parametrize("kind", [Postgres, MySql, pytest.param(MariaDb, marks=pytest.mark.nightly)])
 def test_balances_agree_at_every_read(kind, server):
     database = kind()
     database.use("bank")

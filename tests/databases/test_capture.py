@@ -152,7 +152,7 @@ def test_without_a_snapshot_only_later_changes_arrive(database, server):
     database.run("CREATE TABLE t (id INT PRIMARY KEY, v TEXT)", "INSERT INTO t VALUES (1, 'a'), (2, 'b')")
     server.run(database.source(), "CREATE TABLE t (id INT PRIMARY KEY, v INT) WITH (snapshot = 'false') FROM shop TABLE 't'")
     database.run("DELETE FROM t WHERE id = 1", "INSERT INTO t VALUES (3, 'three'), (4, '4')")
-    server.expect("SELECT * FROM t", [("4", "4")])
+    server.expect("SELECT * FROM t ORDER BY 1", [("3", None), ("4", "4")])
     server.expect(server.errors("t"), [("v", 'column "v": invalid input syntax for type integer: "three"')])
     assert [kind for kind, _ in server.verified("t")] == ["unreadable", "unreadable"]
 

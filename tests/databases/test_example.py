@@ -1,5 +1,6 @@
 """`examples/cdc`, and the statements of `docs/databases.md`."""
 
+import json
 import subprocess
 
 import pytest
@@ -20,11 +21,12 @@ def shop_and_reporting():
     return shop, reporting
 
 
-def test_the_example_keeps_its_totals(server):
+def test_the_example_keeps_its_totals_and_sends_its_outbox(server, broker):
     shop, reporting = shop_and_reporting()
     variables = {"user": "root", "password": "unused", "shop_port": shop.port, "reporting_port": reporting.port}
-    variables |= {"shop_host": "127.0.0.1", "reporting_host": "127.0.0.1", "ON_ERROR_STOP": 1}
-    subprocess.run(["psql", server.url, "-f", ROOT / "examples/cdc/shop.sql", *(f"-v{name}={value}" for name, value in variables.items())], check=True)
+    variables |= {"shop_host": "127.0.0.1", "reporting_host": "127.0.0.1", "brokers": f"127.0.0.1:{broker.port}", "ON_ERROR_STOP": 1}
+    files = [f"--file={ROOT}/examples/cdc/{name}.sql" for name in ("shop", "outbox")]
+    subprocess.run(["psql", server.url, *files, *(f"-v{name}={value}" for name, value in variables.items())], check=True)
     for change in [
         "INSERT INTO orders VALUES (3, 1); INSERT INTO order_lines VALUES (3, 1, 5, 1.25)",
         "UPDATE customers SET country = 'BR' WHERE id = 2",
@@ -32,6 +34,9 @@ def test_the_example_keeps_its_totals(server):
     ]:
         shop.run(change)
         until(lambda: reporting.rows("SELECT * FROM totals ORDER BY 1"), shop.rows(TOTALS))
+    for end in ["ROLLBACK", "COMMIT"]:
+        shop.run(f"BEGIN; INSERT INTO outbox (order_id, message) SELECT 3, to_jsonb(n) FROM generate_series(1, 500) n; DELETE FROM outbox; {end}")
+    until(lambda: [json.loads(value)["message"] for _, value in broker.read("orders")], list(range(1, 501)))
     server.run("DROP SOURCE shop CASCADE")
     assert shop.rows("SELECT * FROM pg_replication_slots") == []
 

@@ -39,7 +39,9 @@ def test_every_type_is_the_same_in_the_snapshot_and_in_the_log(mysql, server):
     server.expect("SELECT count(*) FROM t", [("3",)])
     copied, logged, empty = (row[1:] for row in server.rows("SELECT * FROM t ORDER BY id"))
     assert [(value, one, other) for (_, value, shown), one, other in zip(VALUES, copied, logged, strict=True) if not shown == one == other] == []
-    assert set(empty) == {None} and server.verified("t") == []
+    assert set(empty) == {None} and [kind for kind, _ in server.verified("t")] == ["unreadable"] * 2
+    mysql.run("UPDATE t SET " + ", ".join(f"`C {at}` = NULL" for at, (_, _, shown) in enumerate(VALUES) if shown is None))
+    assert server.verified("t") == []
 
 
 @pytest.mark.parametrize(
@@ -129,3 +131,65 @@ def test_settings_and_privileges_are_checked_and_cascades_are_named(server):
     server.run(source, mysql.source("encrypted", ssl__mode="required"))
     assert "InnoDB" in server.refusal("CREATE TABLE old (*) FROM shop TABLE 'old'")[1]
     assert '"owner"' in server.notices("CREATE TABLE c (*) FROM shop TABLE 'shop.c'")
+
+
+@pytest.fixture(params=["mysql", pytest.param("mariadb", marks=pytest.mark.nightly)])
+def family(request):
+    return request.getfixturevalue(request.param)
+
+
+def test_the_log_has_the_characters_of_the_snapshot(family, server):
+    texts = {"sjis": "5C7E8160815F817C8191", "ujis": "A1C18FB0A18EB1", "latin1": "8081E9", "cp850": "82", "big5": "A145A440", "utf32": "0001F600"}
+    columns = ", ".join(f"{name}_text VARCHAR(9) CHARSET {name}" for name in texts)
+    values = ", ".join(f"_{name} X'{text}'" for name, text in texts.items())
+    family.run(f"CREATE TABLE t (id INT PRIMARY KEY, e ENUM('😀', 'b😁', 'a?'), s SET('x', '😀'), {columns})", f"INSERT INTO t VALUES (1, 2, 3, {values})")
+    server.run(family.source())
+    server.capture("t")
+    family.run(f"INSERT INTO t VALUES (2, 2, 3, {values}), (3, 3, 2, {values})")
+    server.follows(family, "SELECT * FROM t")
+
+
+def test_statement_format_stops_nothing_and_loses_nothing(family, server, tmp_path):
+    family.run("SET GLOBAL local_infile = ON", *(f"CREATE TABLE {name} (id INT PRIMARY KEY)" for name in ("t", "other", "triggering")))
+    family.run("CREATE TRIGGER copies AFTER INSERT ON triggering FOR EACH ROW INSERT INTO t VALUES (-NEW.id)")
+    server.run(family.source())
+    server.capture("t")
+    (tmp_path / "rows").write_text("7\n8\n")
+    cursor = family.connect(local_infile=True).cursor()
+    cursor.execute("SET binlog_format = STATEMENT")
+    for number, table in enumerate(["other", "t", "triggering"]):
+        cursor.execute(f"LOAD DATA LOCAL INFILE '{tmp_path}/rows' INTO TABLE {table}")
+        family.run(f"INSERT INTO t VALUES ({number})")
+        server.follows(family, "SELECT * FROM t")
+        server.expect("SELECT message IS NULL FROM eddy_catalog.cdc_tables", [("t" if table == "other" else "f",)])
+
+
+def test_a_replica_that_does_not_log_is_not_called_streaming(mysql, server):
+    replica = MySql(log_replica_updates="OFF", server_id=2)
+    replica.use("shop")
+    replica.run("CREATE TABLE t (id INT PRIMARY KEY)")
+    server.run(replica.source())
+    server.capture("t")
+    replica.run(f"CHANGE REPLICATION SOURCE TO source_host = '127.0.0.1', source_port = {mysql.port}, source_user = 'root'")
+    server.status("t", "stale", "log_replica_updates")
+    assert "log_replica_updates" in server.refusal(replica.source("other"))[1]
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("is_compressed", [False, True])
+def test_the_types_and_events_of_mariadb(mariadb, server, is_compressed):
+    own = {"123e4567-e89b-12d3-a456-426655440000": "UUID", "018f0000-0000-7000-8000-000000000100": "UUID", "2001:db8::": "INET6", "10.1.0.0": "INET4"}
+    own |= {'{"b": 1,"a": 2}': "JSON"}
+    types = [row for row in VALUES if row[0] != "JSON" and row[2] is not None] + [(name, f"'{text}'", text) for text, name in own.items()]
+    columns = ", ".join(f"c{at} {name}" for at, (name, _, _) in enumerate(types))
+    values = ", ".join(value for _, value, _ in types)
+    mariadb.run(f"SET GLOBAL log_bin_compress = {is_compressed}, GLOBAL log_bin_compress_min_len = 10")
+    mariadb.run(f"CREATE TABLE t (id INT PRIMARY KEY, hashed TEXT UNIQUE, {columns})", f"INSERT INTO t VALUES (1, 'a', {values})")
+    server.run(mariadb.source())
+    server.capture("t")
+    mariadb.run(f"INSERT INTO t VALUES (2, 'b', {values}), (3, 'c', {values})", "SET gtid_domain_id = 5", "UPDATE t SET id = 4 WHERE id = 2")
+    server.restart()
+    mariadb.run("FLUSH BINARY LOGS", "ALTER TABLE t COMMENT 'a comment'", "DELETE FROM t WHERE id = 3")
+    server.follows(mariadb, "SELECT id FROM t")
+    assert [row[2:] for row in server.rows("SELECT * FROM t")] == [tuple(shown for _, _, shown in types)] * 2
+    assert server.verified("t") == [] and server.rows("SELECT message FROM eddy_catalog.cdc_tables") == [(None,)]

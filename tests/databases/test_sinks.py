@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from harness import MySql, Postgres, until
+from harness import MySql, Postgres, connect, start_pgbouncer, until
 
 pytestmark = [pytest.mark.cluster_nightly, pytest.mark.long]
 
@@ -41,7 +41,7 @@ def test_every_type_arrives_in_a_table_that_is_created(database, server):
 def test_a_target_with_only_key_columns_and_other_types_through_jdbc(database, server):
     database.run("CREATE TABLE pairs (a BIGINT, b VARCHAR(9), since INT DEFAULT 5, PRIMARY KEY (a, b))", "INSERT INTO pairs VALUES (1, 'x', 0)")
     scheme = "postgresql" if database.connector == "postgres-cdc" else "mysql"
-    url = f"jdbc:{scheme}://127.0.0.1:{database.port}/{database.database}?user=root"
+    url = f"jdbc:{scheme}://127.0.0.1:{database.port}/{database.database}?user=root&useSSL=false"
     server.run("CREATE TABLE t (a INT, b TEXT)", "INSERT INTO t VALUES (1, 'x'), (2, 'y'), (3, 'z')")
     server.run(f"CREATE SINK s AS SELECT DISTINCT a, b FROM t WITH (connector = 'jdbc', jdbc.url = '{url}', table.name = 'pairs', type = 'upsert', primary_key = 'a,b')")
     server.run("DELETE FROM t WHERE a = 3")
@@ -127,3 +127,55 @@ def test_each_change_arrives_once_through_kills_and_an_outage(kind, server):
     server.run("FLUSH")
     arrives(server, database, "SELECT * FROM totals", "SELECT * FROM totals")
     arrives(server, database, *["SELECT count(*), count(DISTINCT n), sum(n) FROM events"] * 2)
+
+
+@pytest.mark.parametrize("kind", ["collation", "padding", "scale"])
+def test_keys_that_the_target_would_merge_are_rejected(database, server, kind):
+    insensitive = "VARCHAR(9)"
+    if database.connector == "postgres-cdc":
+        database.run("CREATE COLLATION loose (provider = icu, locale = 'und-u-ks-level1', deterministic = false)")
+        insensitive += " COLLATE loose"
+    cases = {"collation": ("TEXT", insensitive, "Rene", "René"), "padding": ("TEXT", "CHAR(1)", "a", "a "), "scale": ("NUMERIC", "NUMERIC(5,1)", "1.5", "1.51")}
+    ours, theirs, first, second = cases[kind]
+    database.run(f"CREATE TABLE target (id {theirs} PRIMARY KEY, v INT)")
+    server.run(f"CREATE TABLE t (id {ours} PRIMARY KEY, v INT)", f"INSERT INTO t VALUES ('{first}', 1)", f"CREATE SINK s FROM t {database.sink('target', **UPSERT)}")
+    arrives(server, database, "SELECT * FROM t", "SELECT * FROM target")
+    server.run(f"INSERT INTO t VALUES ('{second}', 2)")
+    server.expect(SINKS, lambda rows: "merged with another" in rows[0][1])
+    server.run("ALTER SINK s SET on_error = 'record'", "DELETE FROM t WHERE v = 2", f"INSERT INTO t VALUES ('{7.5 if kind == 'scale' else 7}', 3)")
+    arrives(server, database, "SELECT * FROM t", "SELECT * FROM target")
+
+
+@pytest.mark.parametrize("action", ["CASCADE", "RESTRICT"])
+def test_a_target_that_references_itself_keeps_its_tree(database, server, action):
+    database.run(f"CREATE TABLE target (id INT PRIMARY KEY, parent INT, FOREIGN KEY (parent) REFERENCES target (id) ON DELETE {action})")
+    database.run("CREATE INDEX parents ON target (parent)")
+    server.run("CREATE TABLE t (id INT PRIMARY KEY, parent INT)", "INSERT INTO t SELECT n, nullif(n / 2, 0) FROM generate_series(1, 40000) n")
+    server.run(f"CREATE SINK s FROM t {database.sink('target', on_error='record', **UPSERT)}")
+    for change in [
+        "DELETE FROM t WHERE id > 30",
+        "DELETE FROM t WHERE id = 2; UPDATE t SET parent = 99 WHERE parent = 2; INSERT INTO t VALUES (99, 1)",
+        "INSERT INTO t VALUES (50, 51), (-1, 1234), (51, 52), (52, 1)",
+    ]:
+        arrives(server, database, "SELECT * FROM t", "SELECT * FROM target")
+        server.run(f"BEGIN; {change}; COMMIT")
+    arrives(server, database, "SELECT * FROM t WHERE id > 0", "SELECT * FROM target")
+
+
+def test_a_sink_with_four_text_keys_follows_a_new_column(database, server):
+    server.run("CREATE TABLE t (a TEXT, b TEXT, c TEXT, d TEXT, PRIMARY KEY (a, b, c, d))", "INSERT INTO t VALUES ('a', 'b', 'c', 'd')")
+    server.run(f"CREATE SINK s FROM t {database.sink('target', auto__schema__change='true', **UPSERT | {'primary_key': 'a,b,c,d'})}")
+    for change in ["ALTER TABLE t ADD n INT DEFAULT 5", "ALTER TABLE t RENAME n TO m", "ALTER TABLE t ADD note TEXT", "UPDATE t SET a = 'A', note = 'x'"]:
+        server.run(change)
+        arrives(server, database, "SELECT * FROM t", "SELECT * FROM target")
+
+
+@pytest.mark.nightly
+def test_a_pooled_connection_keeps_its_settings(postgres, server):
+    port = start_pgbouncer(postgres)
+    other = connect(f"postgresql://root@127.0.0.1:{port}/{postgres.database}")
+    settings = "SELECT name, setting FROM pg_settings WHERE name <> 'application_name'"
+    before = other.execute(settings).fetchall()
+    server.run("CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)", f"CREATE SINK s FROM t {postgres.sink('target', port=port, **UPSERT)}")
+    arrives(server, postgres, "SELECT * FROM t", "SELECT * FROM target")
+    assert other.execute(settings).fetchall() == before

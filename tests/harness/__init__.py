@@ -3,7 +3,7 @@
 from harness.azurite import Azurite
 from harness.bucket import Bucket
 from harness.cluster import Cluster
-from harness.databases import POSTGRES_USER, MySql, Postgres, Redis, start_pgvector
+from harness.databases import POSTGRES_USER, MariaDb, MySql, Postgres, Redis, start_pgbouncer, start_pgvector
 from harness.files import ROOT, SHARED, sql_blocks
 from harness.kafka import Broker
 from harness.mocks import Model, Registry, Web, serve
@@ -23,6 +23,7 @@ __all__ = [
     "Broker",
     "Bucket",
     "Cluster",
+    "MariaDb",
     "Model",
     "MySql",
     "Postgres",
@@ -43,6 +44,7 @@ __all__ = [
     "server_scope",
     "spawn",
     "sql_blocks",
+    "start_pgbouncer",
     "start_pgvector",
     "state",
     "texts",

@@ -1,4 +1,4 @@
-"""Real PostgreSQL, MySQL and Redis servers in temporary folders.
+"""Real PostgreSQL, MySQL, MariaDB, PgBouncer and Redis servers in temporary folders.
 
 `TESTED_POSTGRES`, `TESTED_PGVECTOR`, `TESTED_MYSQL` and `TESTED_REDIS` can name the folders of their programs.
 """
@@ -14,7 +14,7 @@ import psycopg
 import pymysql
 
 from harness.processes import at_scope_exit, free_port, is_running, spawn
-from harness.programs import program_folder
+from harness.programs import debian_program, program_folder
 from harness.sql import connect, texts
 from harness.waiting import until
 
@@ -53,6 +53,19 @@ class Database:
     def kill(self):
         self.process.kill()
         self.process.wait()
+
+    def save_disk(self):
+        """Takes a snapshot of the disk, as of a crash."""
+        self.kill()
+        shutil.rmtree(self.folder / "saved", ignore_errors=True)
+        subprocess.run(["cp", "-a", "data", "saved"], cwd=self.folder, check=True)
+        self.start()
+
+    def restore_disk(self):
+        self.kill()
+        shutil.rmtree(self.folder / "data")
+        (self.folder / "saved").rename(self.folder / "data")
+        self.start()
 
     def source(self, name="shop", **options):
         """CREATE SOURCE; a double underscore in an option stands for a dot."""
@@ -125,6 +138,7 @@ def start_pgvector(**settings):
 
 class MySql(Database):
     connector = "mysql-cdc"
+    environment = None
 
     def __init__(self, **settings):
         self.programs, self.folder, self.port = program_folder("TESTED_MYSQL", "mysqld", "mysql-server"), new_folder(), free_port()
@@ -135,9 +149,9 @@ class MySql(Database):
         at_scope_exit(self.kill)
 
     def start(self):
-        options = [f"--port={self.port}", f"--socket={self.folder}/socket", "--bind-address=127.0.0.1", "--mysqlx=OFF"]
+        options = [f"--port={self.port}", f"--socket={self.folder}/socket", "--bind-address=127.0.0.1", "--loose-mysqlx=OFF"]
         options += [f"--{name}={value}" for name, value in self.settings.items()]
-        self.process = spawn([*self.command, *options], start_new_session=True)
+        self.process = spawn([*self.command, *options], env=self.environment, start_new_session=True)
         self.connection = connected(self.connect)
 
     def connect(self, **options):
@@ -153,6 +167,31 @@ class MySql(Database):
         cursor = self.connection.cursor()
         cursor.execute(query)
         return list(cursor.fetchall())
+
+
+class MariaDb(MySql):
+    def __init__(self, **settings):
+        program, self.environment = debian_program("mariadbd", "mariadb-server-core", "mariadb-client-core")
+        self.folder, self.port, self.database = new_folder(), free_port(), "mysql"
+        self.settings = {"log_bin": "binlog", "binlog_format": "ROW", "sync_binlog": 1, "character_set_server": "utf8mb4"} | settings
+        options = ["--no-defaults", f"--basedir={program.parents[1]}", f"--datadir={self.folder}/data", "--innodb-log-file-size=8M"]
+        self.command = [program, *options, "--user=root", f"--log-error={self.folder}/log"]
+        install = [program.parents[1] / "bin/mariadb-install-db", *options, "--force", "--auth-root-authentication-method=normal", "--skip-test-db"]
+        subprocess.run(install, env=self.environment, check=True, stdout=subprocess.DEVNULL)
+        self.start()
+        at_scope_exit(self.kill)
+
+
+def start_pgbouncer(postgres):
+    """A pool of one connection in transaction mode. Returns its port."""
+    program, environment = debian_program("pgbouncer", "pgbouncer")
+    port = free_port()
+    lines = ["[databases]", f"* = host=127.0.0.1 port={postgres.port} user=root", "[pgbouncer]", "listen_addr = 127.0.0.1", f"listen_port = {port}"]
+    lines += ["unix_socket_dir =", "auth_type = any", "pool_mode = transaction", "default_pool_size = 1"]
+    (postgres.folder / "pgbouncer.ini").write_text("\n".join(lines))
+    at_scope_exit(spawn([program, "-q", "pgbouncer.ini"], user=POSTGRES_USER, cwd=postgres.folder, env=environment).kill)
+    connected(lambda: connect(f"postgresql://root@127.0.0.1:{port}/{postgres.database}")).close()
+    return port
 
 
 class Redis:
