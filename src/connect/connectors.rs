@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 /// Checks options and columns; its errors name option and value, with SQLSTATE 22023.
 type ValidateFn = fn(&ConnectorSpec) -> Result<()>;
 /// Checks that the external system is reachable. Takes a few seconds at most.
-type CheckConnectionFn = fn(ConnectorSpec) -> BoxFuture<'static, Result<()>>;
+type CheckConnectionFn<T = ()> = fn(ConnectorSpec) -> BoxFuture<'static, Result<T>>;
 /// Decodes error records again. Returns the decoded rows and the remaining errors.
 type ReplayFn = for<'a> fn(
     &'a ConnectorSpec,
@@ -51,7 +51,7 @@ struct SourceConnector {
 
 struct SinkConnector {
     validate: ValidateFn,
-    check_connection: Option<CheckConnectionFn>,
+    check_connection: Option<CheckConnectionFn<Vec<String>>>,
     /// `None`: the engine is the target.
     open: Option<fn(SinkWriterParams) -> BoxFuture<'static, Result<Box<dyn SinkWriter>>>>,
 }
@@ -71,7 +71,9 @@ const INTERNAL_SINK: SinkConnector = SinkConnector { validate: |_| Ok(()), check
 const FILE_SINK: Connector = Connector {
     sink: Some(SinkConnector {
         validate: |spec| file::FileSinkSpec::parse(spec).map(drop),
-        check_connection: Some(|spec| Box::pin(async move { file::FileSinkSpec::parse(&spec)?.check_connection().await })),
+        check_connection: Some(|spec| {
+            Box::pin(async move { file::FileSinkSpec::parse(&spec)?.check_connection().await.map(|()| Vec::new()) })
+        }),
         open: Some(|opening| Box::pin(async move { Ok(Box::new(file::FileSinkWriter::open(opening)?) as _) })),
     }),
     alterable: &["s3.credentials.", "azblob.credentials.account_key", "azblob.credentials.sas_token", "gcs.credential", "rollover_seconds"],
@@ -169,7 +171,7 @@ static CONNECTORS: [Connector; 20] = [
         }),
         sink: Some(SinkConnector {
             validate: |spec| kafka::KafkaSinkSpec::parse(spec).map(drop),
-            check_connection: Some(|spec| Box::pin(kafka::check_sink_connection(spec))),
+            check_connection: Some(|spec| Box::pin(async move { kafka::check_sink_connection(spec).await.map(|()| Vec::new()) })),
             open: Some(|opening| Box::pin(async move { Ok(Box::new(kafka::KafkaWriter::open(opening).await?) as _) })),
         }),
         alterable: &["properties."],
@@ -203,7 +205,7 @@ static CONNECTORS: [Connector; 20] = [
         name: "redis",
         sink: Some(SinkConnector {
             validate: |spec| redis::RedisSpec::parse(spec).map(drop),
-            check_connection: Some(|spec| Box::pin(async move { redis::RedisWriter::open(&spec, "").await.map(drop) })),
+            check_connection: Some(|spec| Box::pin(async move { redis::RedisWriter::open(&spec, "").await.map(|_| Vec::new()) })),
             open: Some(|opening| Box::pin(async move { Ok(Box::new(redis::RedisWriter::open(&opening.spec, &opening.name).await?) as _) })),
         }),
         alterable: &["redis.url", "redis.password", "timeout", "ttl"],
@@ -342,9 +344,14 @@ pub fn validate_sink(spec: &ConnectorSpec) -> Result<()> {
 }
 
 /// Checks that a sink's target is reachable and accepts its rows. Takes a few seconds at most.
-pub async fn check_sink_connection(spec: &ConnectorSpec) -> Result<()> {
-    let Some(check_connection) = sink(spec)?.check_connection else { return Ok(()) };
-    check_connection(common::of_sink(spec)?.own).await
+/// Returns warnings.
+pub async fn check_sink_connection(spec: &ConnectorSpec) -> Result<Vec<String>> {
+    let connector = sink(spec)?;
+    let own = common::of_sink(spec)?.own;
+    match connector.check_connection {
+        Some(check_connection) => check_connection(own).await,
+        None => Ok(Vec::new()),
+    }
 }
 
 /// Opens the writer of a sink.

@@ -61,7 +61,7 @@ impl Frontend {
     }
 }
 
-/// Converts the rows of the copy if that changes no value. Otherwise a rewritten table gets its rows from the source.
+/// Converts the rows of the copy if all values convert and no key changes. Otherwise a rewritten table gets its rows from the source.
 pub(crate) async fn migrate(
     session: &mut Session,
     table: &Relation,

@@ -107,6 +107,28 @@ def test_a_column_that_replaces_another_fills_its_views(database, server):
     server.expect("SELECT * FROM total", [("1.5",)])
 
 
+def test_a_view_finds_the_successor_of_a_column_that_was_renamed_away(postgres, server):
+    postgres.run("CREATE TABLE t (id INT PRIMARY KEY, v INT, w INT)", "INSERT INTO t VALUES (1, 1, 2)")
+    server.run(postgres.source())
+    server.capture("t")
+    server.run("CREATE MATERIALIZED VIEW total AS SELECT sum(v) FROM t")
+    postgres.run("ALTER TABLE t RENAME v TO old; ALTER TABLE t RENAME w TO v")
+    has_columns(server, "t", "id old v")
+    postgres.run("ALTER TABLE t DROP old")
+    server.expect("SELECT * FROM total", [("2",)])
+
+
+def test_a_sink_is_rebuilt_only_if_it_keeps_its_keys(postgres, server):
+    postgres.run("CREATE TABLE t (id INT PRIMARY KEY, a INT, v NUMERIC(6,2), doc TEXT)", "INSERT INTO t VALUES (1, 1, 1, '[1,2]')")
+    server.run(postgres.source())
+    server.capture("t")
+    server.run(f"CREATE SINK s AS SELECT * FROM t WHERE a / 2 = 0 {postgres.sink('target', auto__schema__change='true', **UPSERT)}")
+    postgres.run(retype(postgres, "v", "FLOAT8"), retype(postgres, "doc", "JSONB"), "UPDATE t SET v = 0.0049")
+    until(lambda: postgres.rows("SELECT * FROM target"), postgres.rows("SELECT * FROM t"))
+    postgres.run(retype(postgres, "a", "NUMERIC"))
+    server.status("t", "stale", "sink s")
+
+
 def test_what_cannot_be_followed_is_stale_and_its_remedy_works(database, server):
     database.run("CREATE TABLE t (id INT PRIMARY KEY, v NUMERIC(10,2))", "INSERT INTO t VALUES (1, 1)")
     server.run(database.source(), "CREATE TABLE fixed (id INT PRIMARY KEY, v NUMERIC(10,2)) FROM shop TABLE 't'")
@@ -135,6 +157,11 @@ def test_verify_finds_what_a_declared_type_has_rounded(database, server):
         "ALTER TYPE mood ADD VALUE 'new'; UPDATE t SET m = 'new'; ALTER TYPE mood RENAME VALUE 'new' TO 'newer'",
         "ALTER TYPE size RENAME VALUE 's' TO 'small'",
         "ALTER TYPE pair ADD ATTRIBUTE more INT",
+        "ALTER TYPE size ADD VALUE 'm'; UPDATE t SET p = '({m})'; ALTER TYPE size RENAME VALUE 'm' TO 'medium'",
+        "CREATE TABLE two PARTITION OF t FOR VALUES IN (2); INSERT INTO t VALUES (2); TRUNCATE two",
+        "CREATE TABLE two PARTITION OF t DEFAULT; INSERT INTO t VALUES (2), (3); ALTER TABLE t DETACH PARTITION two; "
+        + "DELETE FROM two WHERE id = 2; ALTER TABLE t ATTACH PARTITION two DEFAULT",
+        "ALTER TABLE t DROP p; ALTER TABLE t ADD p INT; UPDATE t SET p = 1; ALTER TABLE t RENAME p TO q",
         "BEGIN; ALTER TABLE t DETACH PARTITION one; UPDATE one SET a = 9; ALTER TABLE t ATTACH PARTITION one FOR VALUES IN (1); COMMIT",
         "BEGIN; CREATE TABLE two (LIKE t); INSERT INTO two VALUES (2); ALTER TABLE t ATTACH PARTITION two FOR VALUES IN (2); COMMIT",
         "CREATE TABLE two PARTITION OF t FOR VALUES IN (2); INSERT INTO t VALUES (2); DROP TABLE two; UPDATE t SET a = 9",

@@ -193,3 +193,23 @@ def test_the_types_and_events_of_mariadb(mariadb, server, is_compressed):
     server.follows(mariadb, "SELECT id FROM t")
     assert [row[2:] for row in server.rows("SELECT * FROM t")] == [tuple(shown for _, _, shown in types)] * 2
     assert server.verified("t") == [] and server.rows("SELECT message FROM eddy_catalog.cdc_tables") == [(None,)]
+
+
+def test_an_xa_transaction_that_was_prepared_before_the_snapshot_arrives(family, server):
+    family.run("CREATE TABLE t (id INT PRIMARY KEY)", "XA START 'c'", "INSERT INTO t VALUES (1)", "XA END 'c'", "XA PREPARE 'c'")
+    server.run(family.source())
+    server.capture("t")
+    family.run("XA COMMIT 'c'", r"""ALTER TABLE t ADD x VARCHAR(5) COMMENT "a\"b" DEFAULT 'q'""")
+    server.follows(family, "SELECT * FROM t")
+
+
+def test_events_stop_where_their_columns_are_unknown(family, server):
+    family.run("CREATE TABLE t (id INT PRIMARY KEY, a TEXT, b TEXT)")
+    server.run(family.source(), "CREATE TABLE events (*) WITH (events = 'true') FROM shop TABLE 't'", "WAIT", "FLUSH")
+    server.kill()
+    family.run("ALTER TABLE t DEFAULT CHARSET utf8mb4", "INSERT INTO t VALUES (1, 'a', 'b')", "ALTER TABLE t DROP a, ADD c TEXT")
+    server.restart()
+    server.status("events", "stale", "events are missing")
+    server.run("ALTER TABLE events RESNAPSHOT", "WAIT")
+    family.run("INSERT INTO t VALUES (2, 'b', 'c')")
+    server.expect("SELECT after FROM events", [('{"b": "b", "c": "c", "id": 2}',)])

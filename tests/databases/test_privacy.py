@@ -48,6 +48,13 @@ def test_column_grants_work_and_other_values_are_not_recorded(database, server):
     server.expect(server.errors("narrow", "row::jsonb"), [('{"v": "two", "id": "2"}',)])
     assert server.rows("SELECT after FROM events") == [('{"v": "two", "id": 2, "other": "x"}',)] and server.verified("t") == []
     assert server.refusal("CREATE TABLE x (id INT PRIMARY KEY, secret TEXT) FROM shop TABLE 't'")[0] in ("42501", "42703")
+    database.run("ALTER TABLE t ADD ssn TEXT", "INSERT INTO t (id, ssn) VALUES (3, 'hush')")
+    server.expect("SELECT after FROM events WHERE event_id = 2", [('{"v": null, "id": 3, "other": null}',)])
+    if is_postgres(database):
+        database.run(f"REVOKE SELECT (other) ON t FROM {user}")
+        server.status("t", "stale", 'no longer read column "other"')
+        server.run("ALTER TABLE t DROP other")
+        server.status("t", "streaming")
 
 
 @pytest.mark.parametrize("kind", [Postgres, MySql])

@@ -179,3 +179,12 @@ def test_a_pooled_connection_keeps_its_settings(postgres, server):
     server.run("CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)", f"CREATE SINK s FROM t {postgres.sink('target', port=port, **UPSERT)}")
     arrives(server, postgres, "SELECT * FROM t", "SELECT * FROM target")
     assert other.execute(settings).fetchall() == before
+
+
+def test_keys_of_other_types_are_deleted_or_warned_of(database, server):
+    database.run("CREATE TABLE dates (id DATE PRIMARY KEY)")
+    server.run("CREATE TABLE t (id REAL PRIMARY KEY)", "CREATE TABLE u (id TEXT PRIMARY KEY)", f"CREATE SINK s FROM t {database.sink('target', **UPSERT)}")
+    assert "may be one key" in server.notices(f"CREATE SINK dates FROM u {database.sink('dates', **UPSERT)}")
+    for change in ["INSERT INTO t VALUES (0.1), (2)", "DELETE FROM t WHERE id < 1"]:
+        server.run(change)
+        arrives(server, database, "SELECT * FROM t", "SELECT * FROM target")

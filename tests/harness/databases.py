@@ -174,7 +174,7 @@ class MariaDb(MySql):
         program, self.environment = debian_program("mariadbd", "mariadb-server-core", "mariadb-client-core")
         self.folder, self.port, self.database = new_folder(), free_port(), "mysql"
         self.settings = {"log_bin": "binlog", "binlog_format": "ROW", "sync_binlog": 1, "character_set_server": "utf8mb4"} | settings
-        options = ["--no-defaults", f"--basedir={program.parents[1]}", f"--datadir={self.folder}/data", "--innodb-log-file-size=8M"]
+        options = ["--no-defaults", f"--basedir={program.parents[1]}", f"--datadir={self.folder}/data", f"--tmpdir={self.folder}", "--innodb-log-file-size=8M"]
         self.command = [program, *options, "--user=root", f"--log-error={self.folder}/log"]
         install = [program.parents[1] / "bin/mariadb-install-db", *options, "--force", "--auth-root-authentication-method=normal", "--skip-test-db"]
         subprocess.run(install, env=self.environment, check=True, stdout=subprocess.DEVNULL)

@@ -4,6 +4,9 @@ use crate::options::{OptionReader, invalid};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use std::fmt::Display;
 use std::time::Duration;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::server::ParsedCertificate;
 
 /// For the connection, TLS and authentication together.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -66,6 +69,9 @@ impl DatabaseLogin {
         let default_port = if dialect == DatabaseDialect::Postgres { 5432 } else { 3306 };
         let identity = match (options.text("ssl.cert"), options.text("ssl.key"), options.text("ssl.key.location")) {
             (None, None, None) => None,
+            (Some(chain), ..) if chain.contains("PRIVATE KEY") => {
+                return Err(invalid("ssl.cert", "...", "only certificates; the key belongs in ssl.key"));
+            }
             (_, Some(key), _) if !key.contains(PEM_START) => {
                 return Err(invalid("ssl.key", "...", "PEM text; ssl.key.location takes a path"));
             }
@@ -114,7 +120,13 @@ impl DatabaseLogin {
 
     /// The client certificate chain and its private key, as PEM.
     pub fn identity(&self) -> Result<Option<[Vec<u8>; 2]>> {
-        self.identity.as_ref().map(|[chain, key]| Ok([read_pem("ssl.cert", chain)?, read_pem("ssl.key.location", key)?])).transpose()
+        let Some([chain, key]) = &self.identity else { return Ok(None) };
+        let [chain, key] = [read_pem("ssl.cert", chain)?, read_pem("ssl.key.location", key)?];
+        // The errors of the libraries may quote the key.
+        PrivateKeyDer::from_pem_slice(&key)
+            .map_err(|_| invalid("ssl.key", "...", "an unencrypted private key in PEM, with its line breaks"))?;
+        let is_valid = CertificateDer::from_pem_slice(&chain).is_ok_and(|first| ParsedCertificate::try_from(&first).is_ok());
+        if is_valid { Ok(Some([chain, key])) } else { Err(invalid("ssl.cert", "...", "an X.509 version 3 certificate in PEM")) }
     }
 
     /// The error for a connection that cannot be made or is lost.
@@ -124,8 +136,8 @@ impl DatabaseLogin {
 }
 
 fn read_pem(option: &str, given: &str) -> Result<Vec<u8>> {
-    if given.contains(PEM_START) {
-        return Ok(given.into());
+    if let Some(start) = given.find(PEM_START) {
+        return Ok(given[start..].lines().flat_map(|line| [line.trim(), "\n"]).collect::<String>().into());
     }
     let is_small_file = std::fs::metadata(given).is_ok_and(|file| file.is_file() && file.len() <= MAX_PEM_BYTES);
     let pem = is_small_file.then(|| std::fs::read(given).ok()).flatten();

@@ -39,7 +39,7 @@ fn digits(of: &DataType) -> Option<(i8, i8)> {
 }
 
 /// Whether one type holds all values of another exactly.
-fn holds(wide: &DataType, narrow: &DataType) -> bool {
+pub fn holds(wide: &DataType, narrow: &DataType) -> bool {
     use DataType as T;
     match (wide, narrow) {
         _ if wide == narrow => true,

@@ -176,15 +176,19 @@ pub(super) async fn check_connector(
     let check = async {
         if is_sink { eddyline_connect::validate_sink(&revealed) } else { eddyline_connect::validate(&revealed) }?;
         if before.is_some_and(|before| !eddyline_connect::needs_connection_check(before, &spec.options)) {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let allowed = session.frontend.authorizer(&session.view.stored()).altered(relation, spec, before)?.spec;
-        if is_sink { eddyline_connect::check_sink_connection(&allowed).await } else { eddyline_connect::check_connection(&allowed).await }
+        if is_sink {
+            eddyline_connect::check_sink_connection(&allowed).await
+        } else {
+            eddyline_connect::check_connection(&allowed).await.map(|()| Vec::new())
+        }
     };
-    Redactor::new(spec, &revealed).result(cancel.race(check).await)?;
+    let warnings = Redactor::new(spec, &revealed).result(cancel.race(check).await)?;
     let ignored = eddyline_connect::ignored_options(&revealed, is_sink).into_iter();
     let new = ignored.filter(|(name, _)| before.is_none_or(|before| before.get(name) != spec.options.get(name)));
-    Ok(new.map(|(_, warning)| Notice::warning("01000", warning)).collect())
+    Ok(new.map(|(_, warning)| warning).chain(warnings).map(|warning| Notice::warning("01000", warning)).collect())
 }
 
 /// Names and types of the columns that a connector's schema has.

@@ -48,7 +48,11 @@ impl DdlRun<'_> {
         let name = BinaryArray::from_iter_values([DEFINITION_LOCK]);
         let mut held = locks::none(self.session);
         let mut locked = Vec::new();
-        for table in &read | &changed {
+        // A captured table without a key has no writers, and no node that holds its locks.
+        let is_lockable = |id: &ObjectId| {
+            bound_in.relations.get(id).is_none_or(|of| of.cdc_source().is_none() || of.has_primary_key() && !of.append_only)
+        };
+        for table in Vec::from_iter(read.union(&changed).copied().filter(is_lockable)) {
             let waited = match locks::take(self.session, &mut held, table, LockTarget::Exclusive(&name), self.cancel).await {
                 // Nobody can write a table that does not run, and DROP must work on it.
                 Err(error) if error.kind() == ErrorKind::Unavailable && !read.contains(&table) => continue,

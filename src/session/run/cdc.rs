@@ -17,7 +17,7 @@ use eddyline_env::{clock, random};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::cdc::{CdcTablePhase, SNAPSHOT_REQUEST};
 use eddyline_protocol::fault::RelationFault;
-use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
+use eddyline_protocol::{Catalog, ConnectorSpec, JobStatus, Relation};
 use eddyline_serving::reader::RelationReader;
 use eddyline_serving::{CancelToken, ReadFreshness};
 use eddyline_sql::statement::{BoundStatement, CdcStatement, CreateRelation, DdlStatement, DdlStep};
@@ -380,6 +380,10 @@ async fn verify(session: &Session, table: &Relation, cancel: &CancelToken) -> Re
         let table = &current(session, table)?;
         let mut copy = PinnedCdcTable { frontend, table, source: source.id, reader: None };
         let is_following = is_starting(frontend, table).is_ok() && frontend.capture_row(&source).status == "streaming";
+        if !is_following && frontend.catalog().jobs.get(&table.id.into()).is_some_and(|job| job.status == JobStatus::Running) {
+            // The checkpoint that is compared must have what queries see.
+            commit::flush(session, cancel).await?;
+        }
         match revealed.ask(cancel, cdc::verify(&revealed.spec, table, &mut copy, is_following)).await {
             Err(error) if error.sqlstate() == SqlState::SERIALIZATION_FAILURE && attempts < VERIFY_ATTEMPTS => attempts += 1,
             done => break done?,

@@ -20,7 +20,7 @@ pub struct DdlStatement {
     pub notices: Vec<String>,
     /// IF EXISTS or IF NOT EXISTS applies to an object that only meta resolves.
     pub is_lenient: bool,
-    /// A replacement changes no row, so an upsert sink may send all rows again. It must first deliver what it has.
+    /// An upsert sink that keeps its keys may send all rows again. It must first deliver what it has.
     pub resends_upserts: bool,
     /// Types of `$1`, `$2`, ... in what is loaded.
     pub parameters: Vec<DataType>,

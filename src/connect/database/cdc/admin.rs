@@ -162,6 +162,12 @@ impl UpstreamAdmin {
         let definition = self.describe(&options).await?;
         let mut numbers = Vec::new();
         let mut warnings = Vec::new();
+        for ours in table.columns.iter().filter(|_| is_new || options.rewrite_of.is_some()) {
+            let rounded = definition.named(&ours.name).filter(|theirs| rounds(ours, &theirs.sql_type));
+            warnings.extend(
+                rounded.map(|theirs| format!("column \"{}\" rounds the source's values of type {}", ours.name, theirs.source_type)),
+            );
+        }
         if is_new && !options.has_events {
             for ours in table.columns.iter().filter(|column| options.timestamp.as_ref() != Some(&column.name)) {
                 let Some(theirs) = definition.named(&ours.name) else {
@@ -171,10 +177,6 @@ impl UpstreamAdmin {
                     return Err(Error::user(SqlState::UNDEFINED_COLUMN, message).with_hint(format!("It has: {}.", known.join(", "))));
                 };
                 numbers.push(theirs.number);
-                warnings.extend(
-                    rounds(ours, &theirs.sql_type)
-                        .then(|| format!("column \"{}\" rounds the source's values of type {}", ours.name, theirs.source_type)),
-                );
             }
             check_key(table, &definition)?;
         }

@@ -52,7 +52,7 @@ pub(super) fn events(
     commit: &CommitText,
     last_id: &mut u64,
 ) -> Result<CdcPacket> {
-    let has_private = table.columns.iter().any(|column| column.is_private);
+    let has_private = table.has_hidden_columns;
     let is_shown =
         |logged: &LoggedColumn| !has_private || table.columns.iter().any(|column| column.name == logged.name && !column.is_private);
     let is_old_whole = layout.columns.iter().all(|column| !column.is_identity);

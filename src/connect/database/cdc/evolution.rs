@@ -1,6 +1,6 @@
 //! How a table reacts to changes of its upstream definition: it goes on, waits for a migration, is copied again, or becomes stale.
 
-use super::contract::{LoggedStatement, TableInvalidation, UpstreamTable};
+use super::contract::{LoggedStatement, SourceColumn, TableInvalidation, UpstreamTable, not_ready};
 use super::migration::{MigrationKind, TableMigration};
 use super::schema::RowImpact;
 use super::spool::PacketLayout;
@@ -25,6 +25,7 @@ fn is_transient(error: &Error) -> bool {
 impl<S> CdcTable<S> {
     /// Handles the current upstream definition.
     pub fn observe(&mut self, found: Result<UpstreamTable>) {
+        let found = found.and_then(|new| self.check_granted(&new).map(|()| new));
         let mut new = match found {
             _ if self.is_stale() && !self.state.may_recover => return,
             Err(_) if self.is_stale() => return,
@@ -61,6 +62,16 @@ impl<S> CdcTable<S> {
         self.plan();
     }
 
+    fn check_granted(&self, new: &UpstreamTable) -> Result<()> {
+        let schema = &self.state.schema;
+        let is_revoked =
+            |old: &&SourceColumn| new.column(old.number).is_some_and(|now| now.is_private && (new.oid.is_some() || now.name == old.name));
+        let revoked = schema.bindings.iter().filter_map(|binding| schema.source_of(binding.position)).find(is_revoked);
+        revoked.map_or(Ok(()), |column| {
+            Err(not_ready(format!("the source's user may no longer read column \"{}\"", column.name), "Grant it again, or drop it here."))
+        })
+    }
+
     /// Handles a statement of the log that names the table. Returns whether the definition is still known.
     pub fn take_statement(&mut self, statement: &dyn LoggedStatement) -> bool {
         self.version += 1;
@@ -76,12 +87,37 @@ impl<S> CdcTable<S> {
         !matches!(invalidation, Some(TableInvalidation::Altered { is_understood: false }))
     }
 
+    /// Handles the first logged change of a partition, made by transaction `xid`. `is_keyed`: its old rows have only their key.
+    pub fn note_partition(&mut self, oid: u32, is_keyed: bool, xid: u32) {
+        let oid = oid.to_string();
+        let attached_by = self.state.schema.definition.as_ref().and_then(|definition| definition.parts.get(&oid)?.attached_by);
+        if is_keyed && !self.has_key() {
+            self.suspend("changes of a partition without REPLICA IDENTITY FULL");
+        }
+        // Rows that were logged before a detach or a rewrite may be gone, and only a whole snapshot deletes rows.
+        if self.state.phase == SnapshotPhase::Pending
+            && self.state.partitions.contains(&oid)
+            && attached_by.is_none_or(|by| xid.wrapping_sub(by) as i32 <= 0)
+        {
+            self.restart();
+        }
+    }
+
     fn take_impact(&mut self, impact: RowImpact) {
         self.version += 1;
         match impact {
             // They have the old names of the key.
             RowImpact::None if !self.state.rereads.is_empty() => self.restart(),
             RowImpact::None => {}
+            RowImpact::Ambiguous
+                if self.options.has_events
+                    && self.state.schema.definition.as_ref().is_some_and(|of| of.has_hidden_columns && of.oid.is_some()) =>
+            {
+                self.invalidate(&TableInvalidation::Changed("a schema change that leaves unclear which columns are private"));
+            }
+            RowImpact::Changed(reason) if self.options.has_events => {
+                self.state.note = Some(format!("rows may have changed without events in {reason}"))
+            }
             RowImpact::Attached(new) => {
                 let is_rest_copied = self.state.phase == SnapshotPhase::Streaming || !self.state.partitions.is_empty();
                 let partitions = [new, self.state.partitions.clone()].concat();

@@ -39,7 +39,7 @@ fn result_of(task: &mut OwnedTask<Result<()>>) -> Option<Result<()>> {
 }
 
 fn has_partition(definition: &UpstreamTable, layout: &PacketLayout) -> bool {
-    !definition.is_partitioned || layout.partition.get().is_none_or(|oid| definition.parts.contains_key(oid))
+    !definition.is_partitioned || layout.partition.get().is_none_or(|(oid, _)| definition.parts.contains_key(&oid.to_string()))
 }
 
 /// Whether the log describes a table as the catalog does.
@@ -85,11 +85,15 @@ impl<D: CdcDatabase> CdcReader<D> {
                 table.copy_again("the removal of a partition");
             }
             table.observe(found);
+            let xid = D::Position::commit_of(&transaction.step).1.parse::<u32>().unwrap_or(0);
+            own.iter().filter_map(|layout| layout.partition.get()).for_each(|(oid, is_keyed)| table.note_partition(*oid, *is_keyed, xid));
             self.has_schema_changes = true;
         }
         for table in self.tables.values_mut() {
             let oid = table.state.schema.definition.as_ref().and_then(|definition| definition.oid);
-            if layouts.iter().any(|layout| oid.is_some() && layout.oid == oid && layout.table != table.name) {
+            if layouts.iter().any(|layout| {
+                oid.is_some() && [layout.oid, layout.partition.get().map(|(oid, _)| *oid)].contains(&oid) && layout.table != table.name
+            }) {
                 table.invalidate(&TableInvalidation::Changed("writes under another name"));
             }
         }
@@ -104,11 +108,20 @@ impl<D: CdcDatabase> CdcReader<D> {
         if statements.iter().any(|statement| statement.is_dml()) {
             indirect = self.upstream().await?.indirect_writers().await?;
         }
-        // Events cannot be copied again, so their table takes today's definition after DDL that is not understood.
+        // Events cannot be copied again, so after DDL that is not understood they continue only if today's definition applies.
         let named = self.tables.values().filter(|table| table.options.has_events && statements.iter().any(|of| of.names(&table.name)));
         let mut current = BTreeMap::new();
         for id in Vec::from_iter(named.map(|table| table.relation.id)) {
-            current.insert(id, self.describe(id).await?);
+            let found = self.describe(id).await?;
+            let end = self.upstream().await?.described_offset().await?;
+            let mut after = self.position.clone();
+            after.iter_mut().for_each(|position| position.advance(&transaction.step));
+            let known = self.tables[&id].state.schema.definition.as_ref();
+            if after.is_some_and(|after| after.offset() >= end)
+                || found.as_ref().ok().zip(known).is_none_or(|(found, known)| found.decodes_like(known))
+            {
+                current.insert(id, found);
+            }
         }
         for statement in statements {
             let is_indirect = statement.is_dml() && indirect.iter().any(|writer| statement.names(writer));
@@ -116,7 +129,10 @@ impl<D: CdcDatabase> CdcReader<D> {
                 if is_indirect {
                     table.invalidate(&TableInvalidation::Changed("a trigger, view or function ran with binlog_format = STATEMENT"));
                 } else if statement.names(&table.name) && !table.take_statement(statement.as_ref()) {
-                    current.remove(id).into_iter().for_each(|found| table.observe(found));
+                    match current.remove(id) {
+                        Some(found) => table.observe(found),
+                        None => table.invalidate(&TableInvalidation::Changed("DDL that was not understood")),
+                    }
                 }
             }
         }

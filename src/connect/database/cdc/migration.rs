@@ -29,7 +29,7 @@ pub struct TableMigration {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowConversion {
     pub statement: String,
-    /// A query that fails or has rows if the statement would lose a value.
+    /// A query that fails or has rows if a value does not convert, or a key would change.
     pub obstacles: String,
 }
 
@@ -237,11 +237,11 @@ impl TrackedSchema {
             retyped.push((first_key, same));
         }
         for (column, to) in &retyped {
-            obstacles.push(format!(
-                "WHERE {0}::{to}::{1} IS DISTINCT FROM {0}",
-                quoted(&column.name),
-                sql_types::sql_name(&column.data_type)
-            ));
+            let name = quoted(&column.name);
+            obstacles.push(match key.iter().any(|theirs| ours(theirs) == Some(column)) {
+                true => format!("WHERE {name}::{to}::{} IS DISTINCT FROM {name}", sql_types::sql_name(&column.data_type)),
+                false => format!("WHERE length({name}::{to}::text) < 0"),
+            });
         }
         let obstacles =
             obstacles.iter().map(|rest| format!("SELECT 1 FROM {} {rest}", sql_name(table))).collect::<Vec<_>>().join(" UNION ALL ");

@@ -3,6 +3,7 @@
 //! Our columns are identified by their stored position and upstream ones by their number, so renames on either side change nothing.
 
 use super::contract::{CdcPacket, SourceColumn, UpstreamTable};
+use super::events::ImageKind;
 use super::migration::ColumnChange;
 use super::spool::PacketLayout;
 use eddyline_formats::changes::for_each_record;
@@ -88,10 +89,14 @@ impl TrackedSchema {
         let mut lacks_values = self.take_committed(table);
         self.bindings.retain(|binding| table.columns.get(binding.position).is_none_or(|column| !column.hidden));
         for (position, ours) in captured_columns(table) {
-            let theirs = self.definition.as_ref().filter(|_| self.source_of(position).is_none()).and_then(|of| of.named(&ours.name));
+            // A dropped column that stays for a view may have had a successor under the name that the view knows.
+            let is_kept = self.bindings.iter().any(|binding| binding.position == position && binding.name.is_empty());
+            let former = ours.history.iter().rev().filter_map(|(_, name)| name.as_ref().filter(|_| is_kept));
+            let definition = self.definition.as_ref().filter(|_| self.source_of(position).is_none());
+            let theirs = std::iter::once(&ours.name).chain(former).find_map(|name| definition?.named(name));
             // A name that differs in case must not take another column's values.
-            let Some(theirs) =
-                theirs.filter(|theirs| !theirs.is_private && (theirs.name == ours.name || table.position_of(&theirs.name).is_none()))
+            let Some(theirs) = theirs
+                .filter(|theirs| !theirs.is_private && (is_kept || theirs.name == ours.name || table.position_of(&theirs.name).is_none()))
             else {
                 continue;
             };
@@ -146,7 +151,8 @@ impl TrackedSchema {
         let are_next =
             added.iter().map(|column| column.number).collect::<BTreeSet<_>>().into_iter().eq(old.last_number + 1..=new.last_number);
         if !added.is_empty() && !std::mem::take(&mut self.has_unknown_columns) && are_next {
-            self.blank.extend(added.iter().filter(|column| !column.has_initial_value).map(|column| column.number));
+            self.blank
+                .extend(added.iter().filter(|column| !column.has_initial_value && !column.has_nested_types()).map(|column| column.number));
         }
         let impact = if reused > 0 && new.oid.is_some() { RowImpact::Ambiguous } else { self.impact(old, &new) };
         self.unknown_labels.clear();
@@ -165,6 +171,7 @@ impl TrackedSchema {
                 kept().any(|(old, new)| old.sql_type != new.sql_type || !old.type_versions.is_subset(&new.type_versions)),
                 "a change of a type",
             ),
+            (kept().any(|(old, new)| new.has_nested_types() && old.type_versions != new.type_versions), "a change of a type"),
             (self.unknown_labels.iter().any(is_label_gone), "a change of a type"),
             (
                 old.parts.iter().any(|(oid, old)| new.parts.get(oid).is_none_or(|new| new.version != old.version)),
@@ -190,7 +197,13 @@ impl TrackedSchema {
             layout.columns.iter().map(|logged| *current(&logged.name).or(self.former_names.get(&logged.name)).unwrap_or(&0)),
         );
         let is_own = definition.oid.is_some() && layout.table == definition.name;
-        let is_later = |number: u32| numbers.iter().all(|logged| (1..number).contains(logged));
+        // A new column may have had the name of a dropped one for a while. Then it is last, and its type needed no rewrite.
+        let dropped = layout.columns.iter().zip(&numbers).rev().take_while(|(_, number)| definition.column(**number).is_none());
+        let may_be_logged = |number: u32| {
+            let type_oid = definition.column(number).and_then(|column| column.type_id.split(' ').next());
+            dropped.clone().any(|(logged, _)| logged.json == ImageKind::String || logged.type_id.split(' ').next() == type_oid)
+        };
+        let is_later = |number: u32| !may_be_logged(number) && numbers.iter().all(|logged| (1..number).contains(logged));
         let mut captured = self.bindings.iter().map(|binding| binding.number).filter(|number| definition.column(*number).is_some());
         let identity: BTreeSet<u32> =
             layout.columns.iter().zip(&numbers).filter(|(logged, _)| logged.is_identity).map(|(_, n)| *n).collect();
@@ -201,7 +214,7 @@ impl TrackedSchema {
             self.former_names.retain(|_, number| definition.column(*number).is_none());
         }
         self.has_unknown_columns |= numbers.contains(&0);
-        self.blank.retain(|number| !numbers.contains(number) && !self.has_unknown_columns);
+        self.blank.retain(|number| !numbers.contains(number) && !may_be_logged(*number) && !self.has_unknown_columns);
         is_certain.then_some(numbers)
     }
 

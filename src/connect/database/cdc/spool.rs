@@ -32,8 +32,8 @@ pub(crate) struct PacketLayout {
     pub columns: Vec<LoggedColumn>,
     /// PostgreSQL's OID of the table.
     pub oid: Option<u32>,
-    /// The partition whose first change made the log describe the table.
-    pub partition: OnceLock<String>,
+    /// The partition whose first change made the log describe the table, and whether it logs only its key.
+    pub partition: OnceLock<(u32, bool)>,
     /// Set when the reader has compared it with the upstream catalog.
     pub checked: OnceLock<()>,
 }

@@ -31,6 +31,13 @@ pub(crate) struct SourceColumn {
     pub is_private: bool,
 }
 
+impl SourceColumn {
+    /// Whether it is a composite or has enums inside. Logged values are not checked against those.
+    pub fn has_nested_types(&self) -> bool {
+        self.labels.is_empty() && !self.type_versions.is_empty()
+    }
+}
+
 /// A PostgreSQL table that stores rows: the table itself, a partition, or an inheritance child.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoragePart {
@@ -38,6 +45,8 @@ pub(crate) struct StoragePart {
     pub version: String,
     /// It is empty, or was created as a partition: the log has all its rows.
     pub is_logged: bool,
+    /// The transaction that has attached it; `None` if it was ever rewritten.
+    pub attached_by: Option<u32>,
 }
 
 /// The definition of an upstream table.
@@ -58,11 +67,11 @@ pub(crate) struct UpstreamTable {
     pub children: Vec<TableName>,
     /// By OID.
     pub parts: BTreeMap<String, StoragePart>,
-    /// The publication's row filter, as SQL.
+    /// The publication's row filter, as the OID of its catalog row.
     pub filter: Option<String>,
     /// MySQL's character set for new columns.
     pub charset: Option<String>,
-    /// Rows of the binary log may have more columns than the catalog shows.
+    /// The log may have columns that the user cannot read or see.
     pub has_hidden_columns: bool,
     /// If this changes, the log may have left out changes.
     pub identity: String,

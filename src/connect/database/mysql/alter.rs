@@ -7,9 +7,8 @@ use super::values;
 use crate::database::cdc::contract::{SourceColumn, TableInvalidation, UpstreamTable};
 
 /// Table options and clauses that change no row.
-const HARMLESS: [&str; 21] = [
+const HARMLESS: [&str; 20] = [
     "ALGORITHM",
-    "ALTER",
     "ANALYZE",
     "AUTO_INCREMENT",
     "COALESCE",
@@ -163,11 +162,13 @@ impl TableAlteration<'_> {
         match (verb.as_str(), clause.peek().as_str()) {
             ("ADD" | "DROP" | "RENAME", _) if is_index => {}
             ("ADD", "PARTITION") => {}
+            // MariaDB gives existing rows the default that the same statement sets for a new column.
+            ("ALTER", _) => self.changes_rows |= self.new.last_number > self.old.last_number,
             ("ADD" | "DROP" | "TRUNCATE" | "EXCHANGE", "PRIMARY" | "CONSTRAINT" | "PARTITION") => self.changes_rows = true,
             ("RENAME", "COLUMN") | ("ADD" | "DROP" | "CHANGE" | "MODIFY", _) => {
                 clause.eat("COLUMN");
                 let is_conditional = clause.is_conditional();
-                if !is_conditional || self.old.named(&clause.0.first()?.text).is_some() != (verb == "ADD") {
+                if !is_conditional || self.new.named(&clause.0.first()?.text).is_some() != (verb == "ADD") {
                     self.alter_column(&verb, clause)?;
                 }
             }
@@ -188,9 +189,10 @@ impl TableAlteration<'_> {
                 let ColumnClause { column, is_computed, position } = self.column(clause.name()?, clause)?;
                 self.changes_rows |= is_computed;
                 self.new.last_number += 1;
-                self.new
-                    .columns
-                    .insert(position.unwrap_or(self.new.columns.len()), SourceColumn { number: self.new.last_number, ..column });
+                self.new.columns.insert(
+                    position.unwrap_or(self.new.columns.len()),
+                    SourceColumn { number: self.new.last_number, is_private: self.old.has_hidden_columns, ..column },
+                );
             }
             return Some(());
         }

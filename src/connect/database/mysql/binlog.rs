@@ -9,6 +9,7 @@ use super::mariadb::{self, MariaDbEvent, decompress};
 use super::position::{BinlogCommit, FILE_BITS, Gtid, GtidPosition, LastCommit, offset};
 use super::statements::{BinlogStatement, StatementEffect};
 use super::values::{MySqlType, kinds, undecodable, uuid};
+use crate::database::TableName;
 use crate::database::cdc::contract::{LogSender, SourceColumn, TableInvalidation, TransactionEffects, UpstreamTable, diverged, gap};
 use crate::database::cdc::events::ImageKind;
 use crate::database::cdc::spool::{LoggedColumn, PacketLayout, PacketSpool};
@@ -97,6 +98,10 @@ pub(super) struct BinlogDecoder {
     is_compressed: bool,
     rows: PacketSpool,
     effects: TransactionEffects,
+    /// The replicated tables that each prepared XA transaction has written, by its XID.
+    prepared: BTreeMap<String, Vec<TableName>>,
+    /// The XID of the current transaction.
+    xa: String,
 }
 
 impl BinlogDecoder {
@@ -110,6 +115,8 @@ impl BinlogDecoder {
             has_begun: false,
             is_compressed: false,
             effects: TransactionEffects::default(),
+            prepared: BTreeMap::new(),
+            xa: String::new(),
         }
     }
 
@@ -202,6 +209,7 @@ impl BinlogDecoder {
             EventType::XA_PREPARE_LOG_EVENT => {
                 let reason = Error::unsupported("a two-phase XA transaction has changed the table, and these are not supported");
                 self.invalidate_written(&TableInvalidation::Unsupported(reason));
+                self.prepared.insert(std::mem::take(&mut self.xa), self.effects.invalidated.iter().map(|(name, _)| name.clone()).collect());
                 return Ok(true);
             }
             EventType::ANONYMOUS_GTID_EVENT => return Err(gap("the binary log has a transaction without a GTID (gtid_mode)")),
@@ -243,6 +251,19 @@ impl BinlogDecoder {
             self.commit.fingerprint = xxh3_64_with_seed(text.as_bytes(), self.commit.fingerprint);
         }
         self.has_begun |= statement.opens();
+        match text.strip_prefix("XA ").and_then(|rest| rest.split_once(' ')) {
+            Some(("END", xid)) => xid.clone_into(&mut self.xa),
+            Some(("ROLLBACK", xid)) => drop(self.prepared.remove(xid)),
+            // A snapshot since the first phase has not seen its rows.
+            Some(("COMMIT", xid)) => {
+                for table in
+                    self.prepared.remove(xid).unwrap_or_else(|| self.tables.iter().map(|table| table.layout.table.clone()).collect())
+                {
+                    self.effects.invalidate(&table, "the commit of a prepared XA transaction");
+                }
+            }
+            _ => {}
+        }
         match statement.effect() {
             StatementEffect::Begin | StatementEffect::Nothing => {}
             StatementEffect::Commit => return Ok(true),

@@ -72,7 +72,9 @@ impl MySqlSource {
             return first(&self.client.query("SELECT @@GLOBAL.gtid_purged").await?, 0).parse();
         }
         let files = self.client.query("SHOW BINARY LOGS").await?;
-        self.position_at(first(&files, 0), 4).await
+        let mut purged = self.position_at(first(&files, 0), 4).await?;
+        purged.retain_domains(&self.executed().await?);
+        Ok(purged)
     }
 
     /// The file and the offset of MariaDB's snapshot.
@@ -182,7 +184,13 @@ impl CdcDatabase for MySqlSource {
         }
         let is_own = !matches!(start, LogStart::WithSnapshot);
         let (mut position, uncertain_until) = match start {
-            LogStart::At(ours) => self.check_continues(&ours).await.map(|()| (ours, 0))?,
+            LogStart::At(ours) => {
+                let mut current = ours.clone();
+                current.retain_domains(&self.executed().await?);
+                // If the last commit's domain is gone, that may also be a restore.
+                let ours = if current.without_last().is_some() { current } else { ours };
+                self.check_continues(&ours).await.map(|()| (ours, 0))?
+            }
             LogStart::Anywhere | LogStart::NewSlot => (self.executed().await?, 0),
             LogStart::WithSnapshot => match self.begin().await? {
                 GtidBounds { before: Some(before), end } => (before, end),

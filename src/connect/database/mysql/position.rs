@@ -87,6 +87,11 @@ impl GtidPosition {
         }
     }
 
+    /// Leaves out the domains that MariaDB has deleted, and that `executed` therefore lacks.
+    pub fn retain_domains(&mut self, executed: &GtidPosition) {
+        self.ranges.retain(|origin, _| !self.servers.contains_key(origin) || executed.ranges.contains_key(origin));
+    }
+
     /// The position before the last transaction.
     pub fn without_last(&self) -> Option<GtidPosition> {
         let LastCommit { gtid, previous, .. } = self.last.as_ref()?;

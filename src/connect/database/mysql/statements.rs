@@ -40,6 +40,15 @@ pub(super) struct BinlogStatement {
     pub is_mariadb: bool,
 }
 
+fn unescape(escaped: char) -> char {
+    match escaped {
+        'n' => '\n',
+        'r' => '\r',
+        't' => '\t',
+        other => other,
+    }
+}
+
 fn tokens(mut rest: &str) -> Vec<BinlogToken> {
     let mut tokens = Vec::new();
     let after = |rest: &str, end: &str| rest.find(end).map_or(rest.len(), |at| at + end.len());
@@ -56,7 +65,7 @@ fn tokens(mut rest: &str) -> Vec<BinlogToken> {
             '`' | '"' | '\'' => {
                 let (mut text, mut chars) = (String::new(), rest[1..].chars());
                 while let Some(next) = chars.next().filter(|next| *next != c || chars.as_str().starts_with(c) && chars.next().is_some()) {
-                    text.extend(if next == '\\' && c == '\'' { chars.next() } else { Some(next) });
+                    text.extend(if next == '\\' && c != '`' { chars.next().map(unescape) } else { Some(next) });
                 }
                 tokens.push(BinlogToken { text, quote: Some(c) });
                 rest.len() - chars.as_str().len()

@@ -1,6 +1,6 @@
 //! Reads table definitions from PostgreSQL's catalog, and checks that the WAL records every change.
 //!
-//! The queries lock a user's table only to print a row filter, and to see whether an attached partition is empty.
+//! The queries lock a user's table only to see whether an attached partition is empty, and only if nobody has locked it.
 
 use super::publication::PublicationMembership;
 use super::{PostgresSource, literal};
@@ -96,7 +96,9 @@ impl PostgresSource {
     async fn leaves(&mut self, oid: &str, inherits: bool) -> Result<TextRows> {
         let sql = format!(
             "{} SELECT DISTINCT ON (c.oid) c.oid::regclass, relreplident, relpersistence, relkind, c.oid, relfilenode, reltuples::int8, links,
-                    CASE WHEN is_native THEN true WHEN reltuples <= 0 THEN pg_relation_size(c.oid) = 0 END, nspname, relname
+                    CASE WHEN relfilenode <> c.oid THEN false WHEN is_native THEN true WHEN reltuples > 0 THEN false
+                         WHEN c.oid NOT IN (SELECT relation FROM pg_locks WHERE locktype = 'relation' AND mode = 'AccessExclusiveLock')
+                         THEN pg_relation_size(c.oid) = 0 END, nspname, relname
              FROM tree JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind <> 'p' ORDER BY c.oid, links",
             tree(oid, inherits)
         );
@@ -108,10 +110,7 @@ impl PostgresSource {
         for child in &table.children {
             let membership = self.membership(child).await?;
             if membership.row_filter != table.filter {
-                return Ok(Err(not_ready(
-                    format!("table {child} has another row filter than its parent"),
-                    "Publish both with the same one.",
-                )));
+                return Ok(Err(not_ready(format!("table {child} or its parent has a row filter"), "Publish both without one.")));
             }
             if let Err(error) = membership.check(child, &self.options.publication, false) {
                 return Ok(Err(error));
@@ -195,7 +194,8 @@ impl UpstreamCatalog for PostgresSource {
     async fn describe(&mut self, table: &TableName, is_attached: bool, inherits: bool) -> Result<Result<UpstreamTable>> {
         // Renaming a table renames its row type. Changes made under another name were not applied.
         let sql = format!(
-            "SELECT c.oid, c.relkind, c.relreplident, t.xmin, c.relnatts, (SELECT oid FROM pg_constraint WHERE conrelid = c.oid AND contype = 'p')
+            "SELECT c.oid, c.relkind, c.relreplident, t.xmin, c.relnatts, (SELECT oid FROM pg_constraint WHERE conrelid = c.oid AND contype = 'p'),
+                    has_table_privilege(c.oid, 'SELECT')
              FROM pg_class c LEFT JOIN pg_type t ON t.oid = c.reltype WHERE c.oid = {}",
             oid_of(table)
         );
@@ -230,11 +230,16 @@ impl UpstreamCatalog for PostgresSource {
         let checked = check();
         let children = leaves.iter().filter(|leaf| kind == "r" && field(leaf, 4) != oid);
         let children = Vec::from_iter(children.map(|leaf| TableName { schema: field(leaf, 9).into(), name: field(leaf, 10).into() }));
-        let part = |leaf: &[_]| StoragePart { version: [field(leaf, 5), field(leaf, 7)].concat(), is_logged: field(leaf, 8) == "t" };
+        let part = |leaf: &[_]| StoragePart {
+            version: [field(leaf, 5), field(leaf, 7)].concat(),
+            is_logged: field(leaf, 8) == "t",
+            attached_by: field(leaf, 7).split(' ').filter_map(|xid| xid.parse().ok()).max().filter(|_| field(leaf, 4) == field(leaf, 5)),
+        };
         let mut found = UpstreamTable {
             name: table.clone(),
             oid: oid.parse().ok(),
             last_number: columns.iter().map(|column| column.number).chain(first(&class, 4).parse()).max().unwrap_or(0),
+            has_hidden_columns: first(&class, 6) != "t",
             is_partitioned: kind == "p",
             identity: format!("{oid} {}", membership.identity),
             version: format!("{} {}", first(&class, 3), first(&class, 5)),

@@ -80,7 +80,7 @@ impl PostgresSource {
 }
 
 /// The query for some rows of a table.
-fn select(table: &UpstreamTable, rows: &SnapshotRows<'_>, partitions: &str) -> String {
+fn select(table: &UpstreamTable, rows: &SnapshotRows<'_>, filter: &str) -> String {
     let key = Postgres.identifiers(&table.key);
     let condition = match rows {
         SnapshotRows::All => String::new(),
@@ -95,9 +95,8 @@ fn select(table: &UpstreamTable, rows: &SnapshotRows<'_>, partitions: &str) -> S
             format!("AND ({key}) IN ({})", keys.iter().map(values).collect::<Vec<_>>().join(", "))
         }
     };
-    let filter = table.filter.as_deref().unwrap_or("true");
     format!(
-        "SELECT {} FROM {} WHERE ({filter}) AND {partitions} {condition}",
+        "SELECT {} FROM {} WHERE {filter} {condition}",
         Postgres.identifiers(table.columns.iter().map(|column| &column.name)),
         only(table)
     )
@@ -148,8 +147,13 @@ impl CdcDatabase for PostgresSource {
         };
         let (mut packet, mut last_row) = (empty(), Vec::new());
         let is_whole = table.selected_parts.is_empty() || matches!(rows, SnapshotRows::Keys(_));
-        let partitions = if is_whole { "true".to_owned() } else { self.partition_filter(&table.selected_parts).await? };
-        self.client.start(&select(table, &rows, &partitions)).await?;
+        let mut filter = if is_whole { "true".to_owned() } else { self.partition_filter(&table.selected_parts).await? };
+        if let Some(oid) = &table.filter {
+            let text = self.client.query(&format!("SELECT pg_get_expr(prqual, prrelid) FROM pg_publication_rel WHERE oid = {oid}")).await?;
+            filter +=
+                &format!(" AND ({})", text.concat().pop().flatten().ok_or_else(|| Error::unavailable("the publication was changed"))?);
+        }
+        self.client.start(&select(table, &rows, &filter)).await?;
         loop {
             let has_row = self.client.next_row(|values| {
                 packet.bytes.push(record::PUT);

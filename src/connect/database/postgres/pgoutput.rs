@@ -172,7 +172,9 @@ impl<'a> PgOutputDecoder<'a> {
                 let layout = self.relations.get(&oid).ok_or_else(undescribed)?;
                 // A partition's first change follows descriptions of its root and of itself.
                 if let Some(partition) = described.filter(|other| *other != oid) {
-                    layout.partition.get_or_init(|| partition.to_string());
+                    layout
+                        .partition
+                        .get_or_init(|| (partition, self.relations[&partition].columns.iter().any(|column| column.is_identity)));
                 }
                 Self::change(layout, kind, body, &mut self.rows, &mut self.effects)
             }

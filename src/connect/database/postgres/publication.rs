@@ -61,7 +61,7 @@ impl PostgresSource {
         let oid = oid_of(table);
         let by_schema = "OR EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = p.oid AND pnnspid = c.relnamespace)";
         // A row filter does not apply if the table's schema is published too.
-        let filter = format!("(SELECT pg_get_expr(prqual, prrelid) FROM pg_class c WHERE c.oid = prrelid AND NOT (false {by_schema}))");
+        let filter = format!("(SELECT r.oid FROM pg_class c WHERE prqual IS NOT NULL AND c.oid = prrelid AND NOT (false {by_schema}))");
         let [filter, columns] = if self.client.version >= 15 { [filter.as_str(), "prattrs"] } else { ["NULL"; 2] };
         let published = |tables: &str| {
             format!(

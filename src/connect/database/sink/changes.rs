@@ -36,6 +36,9 @@ impl SinkSqlBuilder {
         for index in (0..changes.kinds.len()).rev().filter(|row| changes.kinds.value(*row) != change::SKIPPED) {
             let value = |at: usize| match changes.rows.column(at) {
                 column if column.is_null(index) => "NULL".to_owned(),
+                column if column.data_type().is_numeric() && self.rules.float_keys.contains(&at) => {
+                    format!("'{:e}'", f64::from(texts[at].text(index).parse().unwrap_or(f32::NAN)))
+                }
                 column => self.constant(column.data_type(), &texts[at].text(index)),
             };
             let tuple = |columns: &Vec<usize>| format!("({})", Self::list(columns.iter().copied(), value));

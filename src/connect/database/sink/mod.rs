@@ -38,15 +38,21 @@ pub(crate) struct DatabaseWriter {
     /// The identity of the target table at the last commit, or 0.
     identity: i64,
     is_in_transaction: bool,
+    /// The target table was missing when this writer connected.
+    has_created: bool,
 }
 
 pub(crate) fn validate(spec: &ConnectorSpec) -> Result<()> {
     TargetOptions::parse(spec).map(drop)
 }
 
-/// Checks that the target can take the sink's rows, and creates its tables.
-pub(crate) async fn check_connection(spec: ConnectorSpec) -> Result<()> {
-    DatabaseWriter::connect(&spec, String::new()).await.map(drop)
+/// Checks that the target can take the sink's rows, and creates its tables. Returns warnings.
+pub(crate) async fn check_connection(spec: ConnectorSpec) -> Result<Vec<String>> {
+    let writer = DatabaseWriter::connect(&spec, String::new()).await?;
+    let warning = |at: &usize| {
+        format!("key column \"{}\" has another type at the target, where two of its values may be one key", spec.columns[*at].name)
+    };
+    Ok(writer.statements.rules.unchecked_keys.iter().map(warning).collect())
 }
 
 /// Whether an error is caused by a row's data, so that a retry cannot help.
@@ -70,7 +76,8 @@ impl DatabaseWriter {
         };
         let is_mariadb = matches!(&connection, TargetConnection::MySql(client) if client.is_mariadb);
         let statements = SinkSqlBuilder { options, columns: spec.columns.clone(), is_mariadb, rules: Default::default() };
-        let mut writer = DatabaseWriter { connection, statements, name, position: 0, identity: 0, is_in_transaction: false };
+        let mut writer =
+            DatabaseWriter { connection, statements, name, position: 0, identity: 0, has_created: false, is_in_transaction: false };
         if !writer.statements.is_postgres() {
             writer.query(&writer.statements.settings()).await?;
         }
@@ -99,6 +106,7 @@ impl DatabaseWriter {
         }
         if kind.is_empty() {
             self.query(&self.statements.create_target()).await?;
+            self.has_created = true;
             kind = self.query(&self.statements.kind_of(&table)).await?;
         }
         if self.statements.options.changes_schema {
@@ -147,6 +155,9 @@ impl DatabaseWriter {
 #[async_trait]
 impl SinkWriter for DatabaseWriter {
     async fn position(&mut self, first: i64) -> Result<Option<i64>> {
+        if self.has_created && first > 0 {
+            return Err(self.recreated());
+        }
         self.query(&self.statements.enter_position(&self.name, first)).await?;
         self.position = self.begin().await?;
         self.rollback().await;

@@ -70,8 +70,9 @@ fn from_jdbc(given: &BTreeMap<String, String>) -> Result<(DatabaseDialect, BTree
             {
                 continue;
             }
-            "characterencoding" if is(&["utf8", "utf-8"]) => continue,
-            "servertimezone" | "connectiontimezone" if is(&["UTC"]) => continue,
+            "characterencoding" if is(&["utf8", "utf-8", "utf8mb4"]) => continue,
+            "servertimezone" | "connectiontimezone" if is(&["UTC", "GMT"]) => continue,
+            "preparethreshold" if is(&["0"]) => continue,
             "stringtype" if is(&["unspecified"]) => continue,
             _ => {
                 return Err(invalid(

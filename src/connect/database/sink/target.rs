@@ -13,7 +13,11 @@ pub(super) const RESEND_HINT: &str = "CREATE OR REPLACE SINK delivers all rows a
 #[derive(Default)]
 pub(super) struct TargetRules {
     /// Key columns in which the target may merge values, with the SQL around the column that compares it exactly.
-    pub inexact_keys: BTreeMap<usize, [&'static str; 2]>,
+    pub inexact_keys: BTreeMap<usize, [String; 2]>,
+    /// Key columns whose two types allow no exact comparison.
+    pub unchecked_keys: Vec<usize>,
+    /// MySQL's FLOAT key columns, which it compares in double precision.
+    pub float_keys: Vec<usize>,
     /// The referencing and the referenced columns of each foreign key that is checked or cascades before the commit.
     pub self_references: Vec<[Vec<usize>; 2]>,
 }
@@ -42,14 +46,15 @@ impl DatabaseWriter {
         let sql = match is_postgres {
             true => format!(
                 "SELECT attname, CASE typcategory WHEN 'S' THEN 'text' ELSE format_type(coalesce(nullif(typbasetype, 0), atttypid), greatest(atttypmod, typtypmod)) END,
-                        CASE typcategory WHEN 'S' THEN typname NOT IN ('text', 'varchar') OR to_jsonb(c) ->> 'collisdeterministic' = 'false'
+                        CASE typcategory WHEN 'S' THEN typname NOT IN ('text', 'varchar') OR atttypmod > 0 OR to_jsonb(c) ->> 'collisdeterministic' = 'false'
                                          WHEN 'D' THEN greatest(atttypmod, typtypmod) BETWEEN 0 AND 5 END::int, ''
                  FROM pg_attribute JOIN pg_type t ON t.oid = atttypid LEFT JOIN pg_collation c ON c.oid = attcollation WHERE attrelid = {} AND attnum > 0",
                 self.regclass(&self.statements.target())
             ),
             false => format!(
                 "SELECT column_name, column_type,
-                        collation_name NOT IN ('utf8mb4_0900_bin', 'utf8mb4_nopad_bin') OR data_type IN ('char', 'binary') OR datetime_precision < 6
+                        collation_name NOT IN ('utf8mb4_0900_bin', 'utf8mb4_nopad_bin') OR data_type IN ('char', 'varchar', 'binary') OR datetime_precision < 6
+                          OR data_type = 'double' AND numeric_scale >= 0
                           OR column_name IN (SELECT column_name FROM information_schema.statistics WHERE {0} AND non_unique = 0 AND sub_part > 0),
                         CASE WHEN coalesce(column_default, 'NULL') = 'NULL' AND extra = '' AND column_comment = '' THEN if(is_nullable = 'NO', ' NOT NULL', '') END,
                         character_set_name
@@ -74,11 +79,17 @@ impl DatabaseWriter {
     /// A type that holds the values of both sides, if the target's does not.
     fn widened(&self, at: usize, theirs: &DataType) -> Option<String> {
         let ours = &self.statements.columns[at].data_type;
+        let is_zone_new = matches!((ours, theirs), (DataType::Timestamp(_, Some(_)), DataType::Timestamp(_, None)));
+        if self.statements.is_postgres() && (is_zone_new || *ours == DataType::Boolean && *theirs == DataType::Int32) {
+            return Some(self.statements.column_type(at));
+        }
         if holds(theirs, ours) || !theirs.is_numeric() && *theirs != DataType::Date32 {
             return None;
         }
         let wanted = match digits(ours).zip(digits(theirs)) {
-            _ if holds(ours, theirs) => self.statements.column_type(at),
+            _ if holds(ours, theirs) || ours.is_floating() && theirs.is_numeric() || *theirs == DataType::Float32 && ours.is_numeric() => {
+                self.statements.column_type(at)
+            }
             Some((own, other)) => {
                 format!("decimal({}, {})", (i32::from(own.0.max(other.0)) + i32::from(own.1.max(other.1))).min(65), own.1.max(other.1))
             }
@@ -100,7 +111,7 @@ impl DatabaseWriter {
             };
             let Some(wanted) = theirs.data_type.as_ref().and_then(|theirs| self.widened(at, theirs)) else { continue };
             actions.push(match &theirs.attributes {
-                _ if sql.is_postgres() => format!("ALTER COLUMN {name} TYPE {wanted}"),
+                _ if sql.is_postgres() => format!("ALTER COLUMN {name} TYPE {wanted} USING {name}::{wanted}"),
                 Some(attributes) => format!("MODIFY {name} {wanted}{attributes}"),
                 None => {
                     let message = format!("column {name} of the target must become {wanted}, which would remove its other attributes");
@@ -120,22 +131,33 @@ impl DatabaseWriter {
         let mut rules = TargetRules::default();
         let is_postgres = self.statements.is_postgres();
         for (at, column) in self.target_columns().await?.into_iter().filter(|(at, _)| self.statements.options.key.contains(at)) {
-            let Some(theirs) = &column.data_type else { continue };
-            let exact = match (&self.statements.columns[at].data_type, theirs) {
-                (DataType::Utf8, _) if *theirs == DataType::Utf8 && column.is_inexact || theirs.is_integer() => {
-                    if is_postgres {
-                        ["", "::text COLLATE \"C\""]
-                    } else {
-                        ["CAST(CONVERT(", " USING utf8mb4) AS BINARY)"]
-                    }
+            let ours = &self.statements.columns[at].data_type;
+            let theirs = column.data_type.as_ref().unwrap_or(&DataType::Null);
+            rules.float_keys.extend((!is_postgres && *theirs == DataType::Float32).then_some(at));
+            let converted_back = format!("::text::{}", sql_types::sql_name(ours));
+            let is_time = |of: &DataType| matches!(of, DataType::Timestamp(..) | DataType::Date32);
+            let exact = match (ours, theirs) {
+                (DataType::Utf8, DataType::Utf8) if column.is_inexact && is_postgres => ["", "::text COLLATE \"C\""],
+                (DataType::Utf8, DataType::Utf8) if column.is_inexact => ["CAST(CONVERT(", " USING utf8mb4) AS BINARY)"],
+                (_, DataType::Utf8) => continue,
+                _ if holds(theirs, ours) && !column.is_inexact
+                    || (ours.is_integer() || *ours == DataType::Boolean) && theirs.is_integer() =>
+                {
+                    continue;
                 }
-                (DataType::Timestamp(..), DataType::Date32) if is_postgres => ["", "::timestamp"],
+                _ if is_postgres && (ours.is_numeric() && theirs.is_floating() || ours.is_floating() && theirs.is_numeric()) => {
+                    ["", "::text::numeric"]
+                }
+                _ if is_postgres && is_time(ours) && is_time(theirs) => ["", &converted_back],
                 (DataType::Timestamp(..), DataType::Date32) => ["CAST(", " AS DATETIME(6))"],
-                (ours, _) if ours.is_integer() && theirs.is_integer() => continue,
-                (ours, _) if column.is_inexact || ours.is_numeric() && theirs.is_numeric() && !holds(theirs, ours) => ["", ""],
-                _ => continue,
+                _ if ours == theirs || ours.is_numeric() && digits(theirs).is_some() || is_time(ours) && is_time(theirs) => ["", ""],
+                (DataType::Time64(_), _) if theirs.is_temporal() => ["", ""],
+                _ => {
+                    rules.unchecked_keys.push(at);
+                    continue;
+                }
             };
-            rules.inexact_keys.insert(at, exact);
+            rules.inexact_keys.insert(at, exact.map(str::to_owned));
         }
         let sql = match is_postgres {
             true => format!(
@@ -189,8 +211,12 @@ impl DatabaseWriter {
             // ALTER TABLE changes the time too.
             false => self.identity > 0 && now < 0 && now != -self.identity,
         };
-        let message = format!("table {} was recreated at the target, without the rows that were delivered", self.statements.options.table);
-        if is_recreated { Err(Error::user(TARGET_DIVERGED, message).with_hint(RESEND_HINT)) } else { Ok(()) }
+        if is_recreated { Err(self.recreated()) } else { Ok(()) }
+    }
+
+    pub(super) fn recreated(&self) -> Error {
+        let message = format!("table {} was recreated at the target, and may lack rows that were delivered", self.statements.options.table);
+        Error::user(TARGET_DIVERGED, message).with_hint(RESEND_HINT)
     }
 
     pub(super) async fn store_identity(&mut self) -> Result<()> {

@@ -4,11 +4,9 @@ use crate::prepared::BindEnvironment;
 use crate::session::{Session, SessionStatement};
 use eddyline_protocol::catalog::{BoundInput, CatalogChange};
 use eddyline_protocol::codec::ONLINE_CHANGES;
-use eddyline_protocol::connector::TABLE_SINK;
-use eddyline_protocol::plan::SinkMode;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::replacement::InputDifference;
-use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Job, JobStatus, OperatorKind, Relation, RelationKind};
+use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Job, JobStatus, Relation, RelationKind};
 use eddyline_sql::rewire::{InputRewirer, RewireObstacle, StoredInput, has_same_state, is_same_plan};
 use eddyline_sql::statement::{BoundStatement, CreateRelation, DdlStep, NEW_RELATION, ReplaceRelations, ReplacementDefinition};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
@@ -25,7 +23,7 @@ type KeepOutcome = std::result::Result<KeptRelation, RewireObstacle>;
 
 /// The catalog before a replacement, and as far as it has come.
 pub(super) struct ReplacementCatalogs {
-    before: Arc<Catalog>,
+    pub before: Arc<Catalog>,
     /// Has the relations that are decided, and none of those that are still to come.
     pub after: Catalog,
     /// `before`, with the columns nullable that are so in `after`.
@@ -121,7 +119,7 @@ impl ReplacementCatalogs {
     }
 
     /// A dependent's entry with the successors in the place of its inputs.
-    fn redirected(&self, old: &Relation) -> Relation {
+    pub fn redirected(&self, old: &Relation) -> Relation {
         let input = |input: &BoundInput| {
             let Some((old, new)) = self.pair(input.id) else { return input.clone() };
             let columns = input.columns.iter().filter_map(|(name, at)| Some((name.clone(), old.counterpart(*at, new)?))).collect();
@@ -188,28 +186,6 @@ impl ReplacementCatalogs {
             }
             (Some(job), _) => self.rewired(session, old, relation, job),
         })
-    }
-
-    /// Whether a relation is an upsert sink whose target sees the same keys after a rebuild.
-    pub fn keeps_upsert_keys(&self, session: &Session, old: &Relation) -> bool {
-        let key = |graph: &FragmentGraph| {
-            let sink = graph.operators().find_map(|kind| if let OperatorKind::Sink(sink) = kind { Some(sink) } else { None })?;
-            // A database converts keys to its own types. Elsewhere their encoding identifies them.
-            let converts = ["postgres", "mysql", "jdbc", TABLE_SINK].contains(&sink.spec.connector.as_str());
-            let column = |at: &usize| {
-                let column = sink.spec.columns.get(*at)?;
-                let is_same_text = column.data_type.is_integer() && sink.spec.encode == "json";
-                Some((column.name.clone(), (!converts && !is_same_text).then(|| column.data_type.clone())))
-            };
-            sink.key
-                .iter()
-                .map(column)
-                .collect::<Option<Vec<_>>>()
-                .filter(|_| sink.log.as_ref().is_some_and(|log| log.mode == SinkMode::Upserts))
-        };
-        let before =
-            self.before.jobs.get(&old.id.into()).and_then(|job| key(&job.graph)).filter(|_| !self.before.faults.contains_key(&old.id));
-        before.is_some() && before == self.rebuild(session, old).ok().and_then(|new| key(&new.graph?))
     }
 
     fn has_same_query(&self, session: &Session, old: &Relation, new: &CreateRelation) -> bool {

@@ -6,6 +6,7 @@
 pub(crate) mod background;
 pub(super) mod catch_up;
 mod dependents;
+mod resend;
 
 use super::DdlRun;
 use crate::outcome::{Notice, StatementOutcome};
@@ -184,7 +185,7 @@ impl DdlRun<'_> {
             if !self.session.variables.is_on("check_function_bodies") && old.definition.ends_with("WITH NO DATA") {
                 effect.lost.clear();
             }
-            if self.resends_upserts && catalogs.keeps_upsert_keys(self.session, old) {
+            if self.resends_upserts && !pairs.is_empty() && resend::keeps_keys(self.session, &catalogs, old, self.cancel).await? {
                 effect.lost.retain(|lost| lost != SINK_POSITION);
             }
             effects.push(effect);
