@@ -187,6 +187,13 @@ async fn every_file_that_an_option_names_follows_the_file_rules() {
                  jdbc.url = 'jdbc:postgresql://{host}:{port}/d?user=a&sslmode=verify-full&sslrootcert={path}')"
             ),
         ],
+        "ssl.cert" | "ssl.key.location" => {
+            let inline = if option == "ssl.cert" { "ssl.key" } else { "ssl.cert" };
+            vec![format!(
+                "CREATE SOURCE u.s WITH (connector = 'postgres-cdc', hostname = '{host}', port = {port}, username = 'a', database.name = 'd', \
+                 {inline} = '-----BEGIN', {option} = '{path}')"
+            )]
+        }
         _ => vec![format!("CREATE SOURCE u.s (a int) WITH ({kafka}, {option} = '{path}') FORMAT PLAIN ENCODE JSON")],
     };
     for option in options::all().filter(|option| option.value == OptionType::File) {

@@ -464,7 +464,7 @@ mod tests {
         let new = weighted(&rows(0, 3, None), 1).expect("chunks");
         changes.add(&relation, &desc, &DmlChanges::new(new, vec![])).expect("added");
         // Delete the second new row and a stored row.
-        let gone = [rows(1, 1, Some(-2)), rows(7, 1, Some(70))].iter().flat_map(|r| weighted(r, -1).expect("chunks")).collect();
+        let gone = [rows(1, 1, Some(i64::MIN + 1)), rows(7, 1, Some(70))].iter().flat_map(|r| weighted(r, -1).expect("chunks")).collect();
         changes.add(&relation, &desc, &DmlChanges::new(vec![], gone)).expect("added");
         assert_eq!(all(&changes).num_rows(), 2);
         let dml = changes.into_dml().expect("changes").remove(0).1;
