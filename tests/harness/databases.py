@@ -6,6 +6,7 @@
 import json
 import os
 import shutil
+import signal
 import subprocess
 import tempfile
 from pathlib import Path
@@ -109,6 +110,8 @@ class Postgres(Database):
         """Every process of the server has a session of its own."""
         if self.process.poll() is not None:
             return
+        # A backend that it forked after the listing would keep the next server from starting.
+        self.process.send_signal(signal.SIGSTOP)
         children = subprocess.run(["pgrep", "-P", str(self.process.pid)], capture_output=True, text=True, check=False).stdout.split()
         subprocess.run(["kill", "-9", str(self.process.pid), *children], check=False, stderr=subprocess.DEVNULL)
         self.process.wait()
