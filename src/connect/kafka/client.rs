@@ -120,6 +120,8 @@ pub(crate) async fn wait_for_persistent_error(consumer: &Consumer, grace_period:
 
 /// Builds and validates a client configuration. The connection's settings override `ours`.
 pub(crate) fn settings(connection: &KafkaConnection, ours: &[(&str, &str)]) -> Result<ClientConfig> {
+    // Without this, OpenSSL frees its state at exit, and a client thread that is still running crashes the process.
+    openssl_sys::init();
     let mut config = ClientConfig::new();
     config
         .set("socket.connection.setup.timeout.ms", "5000")
