@@ -40,7 +40,7 @@ pub use connectors::{
     changed_immutable_option, check_connection, check_sink_connection, check_sink_connector, gives_rows_at_once, has_backlog,
     has_same_offsets, is_paused, open, open_sink, replay_records, validate, validate_sink,
 };
-pub use database::{cdc, holds};
+pub use database::cdc;
 pub use deferred_open::open_when_allowed;
 pub use eddyline_formats::ColumnDefaults;
 pub use eddyline_formats::convert::DefaultValues;

@@ -226,6 +226,30 @@ fn parse_struct(fields: &str) -> Option<DataType> {
     Some(DataType::Struct(parsed.into()))
 }
 
+/// The digits of an exact number before and after the point.
+pub fn digits(of: &DataType) -> Option<(i8, i8)> {
+    match of {
+        DataType::Int16 => Some((5, 0)),
+        DataType::Int32 => Some((10, 0)),
+        DataType::Int64 => Some((19, 0)),
+        DataType::Decimal128(precision, scale) | DataType::Decimal256(precision, scale) => Some((*precision as i8 - scale, *scale)),
+        _ => None,
+    }
+}
+
+/// Whether one type holds all values of another exactly.
+pub fn holds(wide: &DataType, narrow: &DataType) -> bool {
+    use DataType as T;
+    match (wide, narrow) {
+        _ if wide == narrow => true,
+        (T::Utf8, _) | (T::Float64, T::Float32 | T::Int16 | T::Int32) | (T::Timestamp(..), T::Date32) => true,
+        (T::List(wide), T::List(narrow)) => holds(wide.data_type(), narrow.data_type()),
+        _ => {
+            digits(wide).zip(digits(narrow)).is_some_and(|(own, other)| own.0 >= other.0 + i8::from(wide.is_integer()) && own.1 >= other.1)
+        }
+    }
+}
+
 /// A type's entry in `pg_type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PgType {

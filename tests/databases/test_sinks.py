@@ -129,13 +129,14 @@ def test_each_change_arrives_once_through_kills_and_an_outage(kind, server):
     arrives(server, database, *["SELECT count(*), count(DISTINCT n), sum(n) FROM events"] * 2)
 
 
-@pytest.mark.parametrize("kind", ["collation", "padding", "scale"])
+@pytest.mark.parametrize("kind", ["collation", "padding", "scale", "spelling"])
 def test_keys_that_the_target_would_merge_are_rejected(database, server, kind):
     insensitive = "VARCHAR(9)"
     if database.connector == "postgres-cdc":
         database.run("CREATE COLLATION loose (provider = icu, locale = 'und-u-ks-level1', deterministic = false)")
         insensitive += " COLLATE loose"
     cases = {"collation": ("TEXT", insensitive, "Rene", "René"), "padding": ("TEXT", "CHAR(1)", "a", "a "), "scale": ("NUMERIC", "NUMERIC(5,1)", "1.5", "1.51")}
+    cases["spelling"] = ("TEXT", "INT", "1", "01")
     ours, theirs, first, second = cases[kind]
     database.run(f"CREATE TABLE target (id {theirs} PRIMARY KEY, v INT)")
     server.run(f"CREATE TABLE t (id {ours} PRIMARY KEY, v INT)", f"INSERT INTO t VALUES ('{first}', 1)", f"CREATE SINK s FROM t {database.sink('target', **UPSERT)}")
@@ -182,9 +183,53 @@ def test_a_pooled_connection_keeps_its_settings(postgres, server):
 
 
 def test_keys_of_other_types_are_deleted_or_warned_of(database, server):
-    database.run("CREATE TABLE dates (id DATE PRIMARY KEY)")
+    database.run("CREATE TABLE dates (id DATE PRIMARY KEY)", "INSERT INTO dates VALUES ('2020-01-01')")
     server.run("CREATE TABLE t (id REAL PRIMARY KEY)", "CREATE TABLE u (id TEXT PRIMARY KEY)", f"CREATE SINK s FROM t {database.sink('target', **UPSERT)}")
     assert "may be one key" in server.notices(f"CREATE SINK dates FROM u {database.sink('dates', **UPSERT)}")
     for change in ["INSERT INTO t VALUES (0.1), (2)", "DELETE FROM t WHERE id < 1"]:
         server.run(change)
         arrives(server, database, "SELECT * FROM t", "SELECT * FROM target")
+
+
+@pytest.mark.parametrize(("theirs", "written"), [("CHAR(5)", "1  "), ("INT", "001")])
+def test_a_converted_key_keeps_its_row_in_any_spelling(database, server, theirs, written):
+    database.run(f"CREATE TABLE target (id {theirs} PRIMARY KEY, v INT)")
+    server.run("CREATE TABLE t (id TEXT PRIMARY KEY, v INT)")
+    assert server.notices(f"CREATE SINK s FROM t {database.sink('target', on_error='record', **UPSERT)}") == ""
+    for change in [
+        f"INSERT INTO t VALUES ('{written}', 1), ('2', 2)",
+        "UPDATE t SET v = v + 10",
+        "INSERT INTO t VALUES ('1', -1), ('3', 3)",
+        "DELETE FROM t WHERE id IN ('1', '3')",
+        "UPDATE t SET id = '1', v = 5 WHERE v = 11",
+        f"UPDATE t SET id = '{written}', v = 6 WHERE v = 5",
+        "DELETE FROM t",
+    ]:
+        server.run(change)
+        arrives(server, database, "SELECT v FROM t WHERE v > 0", "SELECT v FROM target")
+    assert len(server.rows(server.errors("s"))) == 1
+    assert database.rows("SELECT * FROM eddyline_sink_progress WHERE sink LIKE 'table % %'") == []
+
+
+def test_a_foreign_key_between_two_targets_holds(database, server):
+    database.run("CREATE TABLE parents (id INT PRIMARY KEY)")
+    deferred = "INITIALLY DEFERRED" if database.connector == "postgres-cdc" else ""
+    database.run(f"CREATE TABLE children (id INT PRIMARY KEY, parent INT, FOREIGN KEY (parent) REFERENCES parents (id) {deferred})")
+    server.run("CREATE TABLE parents (id INT PRIMARY KEY)", "CREATE TABLE children (id INT PRIMARY KEY, parent INT)")
+    server.run(*(f"CREATE SINK to_{name} FROM {name} {database.sink(name, **UPSERT)}" for name in ["children", "parents"]))
+    for change in [
+        "INSERT INTO children VALUES (1, 1); INSERT INTO parents VALUES (1)",
+        "UPDATE parents SET id = 2; UPDATE children SET parent = 2",
+        "DELETE FROM parents; DELETE FROM children",
+    ]:
+        server.run(f"BEGIN; {change}; COMMIT")
+        arrives(server, database, *["SELECT id, 0 FROM parents UNION ALL SELECT * FROM children"] * 2)
+
+
+def test_a_target_that_is_dropped_with_its_progress_table_is_not_refilled(database, server):
+    server.run("CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)", f"CREATE SINK s FROM t {database.sink('target', **UPSERT)}")
+    arrives(server, database, "SELECT * FROM t", "SELECT * FROM target")
+    database.run("DROP TABLE target, eddyline_sink_progress")
+    server.run("INSERT INTO t VALUES (2)")
+    server.expect(SINKS, lambda rows: "was recreated" in rows[0][1])
+    assert database.rows("SELECT * FROM target") == []

@@ -4,12 +4,11 @@
 
 use super::contract::SourceColumn;
 use super::schema::{ColumnBinding, TrackedSchema};
-use crate::database::holds;
 use arrow::datatypes::DataType;
 use eddyline_formats::quoted;
 use eddyline_protocol::database::split_schema;
 use eddyline_protocol::{ColumnDef, Relation};
-use eddyline_types::sql_types;
+use eddyline_types::sql_types::{self, holds};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 

@@ -28,6 +28,7 @@ pub(super) fn convert(error: mysql_async::Error) -> Error {
             let state = match error.code {
                 // Access denied, to a database, table, column or command.
                 1044 | 1142 | 1143 | 1227 => SqlState::INSUFFICIENT_PRIVILEGE,
+                1451 | 1452 => SqlState::FOREIGN_KEY_VIOLATION,
                 // Lock wait timeout.
                 1205 => SqlState("55P03"),
                 // Data errors without an SQLSTATE class of their own: truncation, missing default, invalid string, CHECK.

@@ -1,10 +1,12 @@
 //! Writes a batch of changes, in an order that the target's foreign keys accept, and without merging keys.
 
+use super::spellings::{KeySpelling, SpellingCheck};
 use super::statements::SinkSqlBuilder;
 use super::{DatabaseWriter, rejects_row};
 use crate::SinkChanges;
 use crate::database::first;
 use arrow::array::Array;
+use arrow::datatypes::DataType;
 use eddyline_protocol::plan::change;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState};
@@ -16,6 +18,7 @@ const STATEMENT_BYTES: usize = 512 << 10;
 const LONG_STATEMENT_BYTES: usize = 16 << 20;
 
 /// The last change of a key in a batch.
+#[derive(Clone)]
 pub(super) struct RowChange {
     /// Its position in the batch.
     index: usize,
@@ -24,6 +27,20 @@ pub(super) struct RowChange {
     values: Option<String>,
     /// For each self-referencing foreign key, the referencing and the referenced values.
     references: Vec<[String; 2]>,
+    pub spelling: KeySpelling,
+}
+
+impl RowChange {
+    pub fn is_upsert(&self) -> bool {
+        self.values.is_some()
+    }
+}
+
+pub(super) fn merged_key(sql: &SinkSqlBuilder) -> Error {
+    let columns = sql.key(|at| sql.name(at));
+    let message =
+        format!("its key would be rounded, or merged with another; give {columns} a binary collation or a wider type at the target");
+    Error::user(SqlState::UNIQUE_VIOLATION, message)
 }
 
 impl SinkSqlBuilder {
@@ -39,17 +56,21 @@ impl SinkSqlBuilder {
                 column if column.data_type().is_numeric() && self.rules.float_keys.contains(&at) => {
                     format!("'{:e}'", f64::from(texts[at].text(index).parse().unwrap_or(f32::NAN)))
                 }
+                _ if self.rules.converted_keys.get(&at) == Some(&DataType::Utf8) => {
+                    self.options.dialect.literal(texts[at].text(index).trim_end_matches(' '))
+                }
                 column => self.constant(column.data_type(), &texts[at].text(index)),
             };
             let tuple = |columns: &Vec<usize>| format!("({})", Self::list(columns.iter().copied(), value));
             let key = tuple(&self.options.key);
-            if self.options.key.is_empty() || seen.insert(key.clone()) {
+            let spelling = self.spelling(&texts, index);
+            if self.options.key.is_empty() || seen.insert((key.clone(), spelling)) {
                 let values = (changes.kinds.value(index) != change::DELETE).then(|| tuple(&all));
                 let references = self.rules.self_references.iter().map(|sides| sides.each_ref().map(tuple)).collect();
-                rows.push(RowChange { index, key, values, references });
+                rows.push(RowChange { index, key, values, references, spelling });
             }
         }
-        let (upserts, deletes): (Vec<_>, Vec<_>) = rows.into_iter().rev().partition(|row| row.values.is_some());
+        let (upserts, deletes): (Vec<_>, Vec<_>) = rows.into_iter().rev().partition(RowChange::is_upsert);
         parents_first(upserts).chain(deletes).collect()
     }
 
@@ -162,8 +183,8 @@ impl DatabaseWriter {
             }
             // A delete that has run before an upsert may have cascaded to the upsert's descendants.
             if rows.is_empty() || rows.len() == count || rows[0].values.is_some() {
-                if rows.first().is_some_and(|row| row.values.is_some()) {
-                    rejected.truncate(rows.partition_point(|row| row.values.is_some()));
+                if rows.first().is_some_and(RowChange::is_upsert) {
+                    rejected.truncate(rows.partition_point(RowChange::is_upsert));
                 }
                 self.query(if rows.is_empty() { "RELEASE SAVEPOINT each_row" } else { "ROLLBACK TO SAVEPOINT each_row" }).await?;
                 rejected.sort_by_key(|(index, _)| *index);
@@ -174,7 +195,9 @@ impl DatabaseWriter {
 
     /// Deletes go first, because they free unique values. A referenced row waits until the upserts have moved its children.
     async fn write_rows(&mut self, rows: &[RowChange]) -> Result<()> {
-        let (upserts, deletes) = rows.split_at(rows.partition_point(|row| row.values.is_some()));
+        let (upserts, deletes) = rows.split_at(rows.partition_point(RowChange::is_upsert));
+        let is_checked = self.spellings != SpellingCheck::Off && !self.statements.rules.converted_keys.is_empty();
+        let deletes = if is_checked { &self.record_spellings(upserts, deletes).await? } else { deletes };
         if self.statements.rules.self_references.is_empty() {
             self.delete(deletes).await?;
             return self.upsert(upserts).await;
@@ -210,19 +233,17 @@ impl DatabaseWriter {
         for rows in self.statements.statements_of(rows) {
             let values: Vec<&str> = rows.iter().filter_map(|row| row.values.as_deref()).collect();
             self.query(&format!("{head}{}{tail}", values.join(","))).await?;
-            if self.statements.rules.inexact_keys.is_empty() {
-                continue;
-            }
-            let found =
-                self.query(&format!("SELECT count(*) FROM {} WHERE {}", self.statements.target(), self.statements.has_keys(rows))).await?;
-            if first(&found, 0) != rows.len().to_string() {
-                let columns = SinkSqlBuilder::list(self.statements.rules.inexact_keys.keys().copied(), |at| self.statements.name(at));
-                let message = format!(
-                    "its key would be rounded, or merged with another; give {columns} a binary collation or a wider type at the target"
-                );
-                return Err(Error::user(SqlState::UNIQUE_VIOLATION, message));
+            if !self.statements.rules.inexact_keys.is_empty() && self.count_keys(rows).await? != rows.len() {
+                return Err(merged_key(&self.statements));
             }
         }
         Ok(())
+    }
+
+    /// The number of the target's rows that have exactly these keys.
+    pub(super) async fn count_keys(&mut self, rows: &[RowChange]) -> Result<usize> {
+        let found =
+            self.query(&format!("SELECT count(*) FROM {} WHERE {}", self.statements.target(), self.statements.has_keys(rows))).await?;
+        Ok(first(&found, 0).parse().unwrap_or(0))
     }
 }

@@ -5,6 +5,8 @@
 
 mod changes;
 mod options;
+mod references;
+mod spellings;
 mod statements;
 mod target;
 
@@ -17,7 +19,9 @@ use async_trait::async_trait;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
 use options::TargetOptions;
+use spellings::SpellingCheck;
 use statements::SinkSqlBuilder;
+use std::time::Duration;
 
 /// Changes per savepoint, which bounds the search for a rejected row.
 const BATCH_ROWS: usize = 1 << 15;
@@ -40,6 +44,11 @@ pub(crate) struct DatabaseWriter {
     is_in_transaction: bool,
     /// The target table was missing when this writer connected.
     has_created: bool,
+    spellings: SpellingCheck,
+    /// The last wait of this transaction for another sink.
+    pause: Duration,
+    /// The transaction has rows that must not be repeated.
+    has_appended: bool,
 }
 
 pub(crate) fn validate(spec: &ConnectorSpec) -> Result<()> {
@@ -52,7 +61,9 @@ pub(crate) async fn check_connection(spec: ConnectorSpec) -> Result<Vec<String>>
     let warning = |at: &usize| {
         format!("key column \"{}\" has another type at the target, where two of its values may be one key", spec.columns[*at].name)
     };
-    Ok(writer.statements.rules.unchecked_keys.iter().map(warning).collect())
+    let rules = &writer.statements.rules;
+    let converted = rules.converted_keys.keys().filter(|_| writer.spellings != SpellingCheck::Complete);
+    Ok(rules.unchecked_keys.iter().chain(converted).map(warning).collect())
 }
 
 /// Whether an error is caused by a row's data, so that a retry cannot help.
@@ -76,13 +87,24 @@ impl DatabaseWriter {
         };
         let is_mariadb = matches!(&connection, TargetConnection::MySql(client) if client.is_mariadb);
         let statements = SinkSqlBuilder { options, columns: spec.columns.clone(), is_mariadb, rules: Default::default() };
-        let mut writer =
-            DatabaseWriter { connection, statements, name, position: 0, identity: 0, has_created: false, is_in_transaction: false };
+        let mut writer = DatabaseWriter {
+            connection,
+            statements,
+            name,
+            position: 0,
+            identity: 0,
+            has_created: false,
+            spellings: SpellingCheck::Off,
+            pause: Duration::ZERO,
+            has_appended: false,
+            is_in_transaction: false,
+        };
         if !writer.statements.is_postgres() {
             writer.query(&writer.statements.settings()).await?;
         }
         writer.prepare_target().await?;
         writer.prepare_progress().await?;
+        writer.spellings = writer.prepare_spellings().await?;
         Ok(writer)
     }
 
@@ -146,6 +168,14 @@ impl DatabaseWriter {
         first(&rows, 0).parse().map_err(|_| Error::unavailable("the sink's row in the progress table is gone"))
     }
 
+    async fn begin_at_position(&mut self) -> Result<()> {
+        match self.begin().await? == self.position {
+            true if self.statements.is_postgres() => self.check_shared_keys_immediately().await,
+            true => Ok(()),
+            false => Err(Error::unavailable("another writer of this sink has committed concurrently")),
+        }
+    }
+
     /// A number in the progress table, or 0.
     async fn stored(&mut self, row: &str) -> Result<i64> {
         Ok(first(&self.query(&self.statements.read_position(row)).await?, 0).parse().unwrap_or(0))
@@ -183,9 +213,9 @@ impl SinkWriter for DatabaseWriter {
 
     async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
         if !self.is_in_transaction {
-            if self.begin().await? != self.position {
-                return Err(Error::unavailable("another writer of this sink has committed concurrently"));
-            }
+            self.begin_at_position().await?;
+            self.pause = Duration::ZERO;
+            self.has_appended = false;
             self.check_identity().await?;
             let was_whole = self.batching().is_whole;
             self.statements.rules = self.read_rules().await?;
@@ -196,7 +226,7 @@ impl SinkWriter for DatabaseWriter {
         let mut rejected = self.statements.null_keys(&changes);
         if rejected.is_empty() {
             let rows = self.statements.row_changes(&changes);
-            match self.try_rows(&rows).await? {
+            match self.try_rows_in_order(&rows).await? {
                 Ok(()) => {}
                 // Halves of the batch would fail for lack of each other.
                 Err(_) if self.batching().is_whole => rejected = self.try_each_row(rows).await?,

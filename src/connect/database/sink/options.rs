@@ -72,6 +72,8 @@ fn from_jdbc(given: &BTreeMap<String, String>) -> Result<(DatabaseDialect, BTree
             }
             "characterencoding" if is(&["utf8", "utf-8", "utf8mb4"]) => continue,
             "servertimezone" | "connectiontimezone" if is(&["UTC", "GMT"]) => continue,
+            // It concerns only reads.
+            "zerodatetimebehavior" => continue,
             "preparethreshold" if is(&["0"]) => continue,
             "stringtype" if is(&["unspecified"]) => continue,
             _ => {

@@ -1,10 +1,11 @@
 //! What a sink reads from its target's catalog: how keys compare, foreign keys to the table itself, and whether it is still the same table.
 
 use super::DatabaseWriter;
-use crate::database::{digits, field, first, holds, mysql};
+use crate::database::{field, first, mysql};
 use arrow::datatypes::DataType;
 use eddyline_protocol::fault::TARGET_DIVERGED;
-use eddyline_types::{Error, Result, SqlState, sql_types};
+use eddyline_types::sql_types::{self, digits, holds};
+use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 
 pub(super) const RESEND_HINT: &str = "CREATE OR REPLACE SINK delivers all rows again.";
@@ -14,6 +15,8 @@ pub(super) const RESEND_HINT: &str = "CREATE OR REPLACE SINK delivers all rows a
 pub(super) struct TargetRules {
     /// Key columns in which the target may merge values, with the SQL around the column that compares it exactly.
     pub inexact_keys: BTreeMap<usize, [String; 2]>,
+    /// Text key columns that the target converts to this type. `Utf8` stands for `char(n)`, which removes trailing spaces.
+    pub converted_keys: BTreeMap<usize, DataType>,
     /// Key columns whose two types allow no exact comparison.
     pub unchecked_keys: Vec<usize>,
     /// MySQL's FLOAT key columns, which it compares in double precision.
@@ -27,6 +30,7 @@ struct TargetColumn {
     data_type: Option<DataType>,
     /// Its collation, precision or index prefix makes different values of that type equal.
     is_inexact: bool,
+    is_padded: bool,
     /// What MySQL's MODIFY must repeat; `None` if that is more than NOT NULL.
     attributes: Option<String>,
 }
@@ -37,7 +41,7 @@ impl DatabaseWriter {
         self.statements.columns.iter().position(|column| is_same(&column.name))
     }
 
-    fn regclass(&self, table: &str) -> String {
+    pub(super) fn regclass(&self, table: &str) -> String {
         format!("{}::regclass", self.statements.options.dialect.literal(table))
     }
 
@@ -47,7 +51,8 @@ impl DatabaseWriter {
             true => format!(
                 "SELECT attname, CASE typcategory WHEN 'S' THEN 'text' ELSE format_type(coalesce(nullif(typbasetype, 0), atttypid), greatest(atttypmod, typtypmod)) END,
                         CASE typcategory WHEN 'S' THEN typname NOT IN ('text', 'varchar') OR atttypmod > 0 OR to_jsonb(c) ->> 'collisdeterministic' = 'false'
-                                         WHEN 'D' THEN greatest(atttypmod, typtypmod) BETWEEN 0 AND 5 END::int, ''
+                                         WHEN 'D' THEN greatest(atttypmod, typtypmod) BETWEEN 0 AND 5 END::int, '', NULL,
+                        ('bpchar'::regtype IN (atttypid, typbasetype))::int
                  FROM pg_attribute JOIN pg_type t ON t.oid = atttypid LEFT JOIN pg_collation c ON c.oid = attcollation WHERE attrelid = {} AND attnum > 0",
                 self.regclass(&self.statements.target())
             ),
@@ -57,7 +62,7 @@ impl DatabaseWriter {
                           OR data_type = 'double' AND numeric_scale >= 0
                           OR column_name IN (SELECT column_name FROM information_schema.statistics WHERE {0} AND non_unique = 0 AND sub_part > 0),
                         CASE WHEN coalesce(column_default, 'NULL') = 'NULL' AND extra = '' AND column_comment = '' THEN if(is_nullable = 'NO', ' NOT NULL', '') END,
-                        character_set_name
+                        character_set_name, data_type = 'char'
                  FROM information_schema.columns WHERE {0}",
                 self.statements.is_table(&self.statements.options.table)
             ),
@@ -69,8 +74,12 @@ impl DatabaseWriter {
             } else {
                 mysql::sql_type(field(row, 1), row[4].as_deref())
             };
-            let column =
-                TargetColumn { data_type: sql_types::parse_name(&name), is_inexact: field(row, 2) == "1", attributes: row[3].clone() };
+            let column = TargetColumn {
+                data_type: sql_types::parse_name(&name),
+                is_inexact: field(row, 2) == "1",
+                is_padded: field(row, 5) == "1",
+                attributes: row[3].clone(),
+            };
             Some((self.position_of(field(row, 0))?, column))
         };
         Ok(rows.iter().filter_map(column).collect())
@@ -136,10 +145,17 @@ impl DatabaseWriter {
             rules.float_keys.extend((!is_postgres && *theirs == DataType::Float32).then_some(at));
             let converted_back = format!("::text::{}", sql_types::sql_name(ours));
             let is_time = |of: &DataType| matches!(of, DataType::Timestamp(..) | DataType::Date32);
+            let is_padded = self.statements.columns[at].length.is_some_and(|length| length.blanks_ignored);
+            if *ours == DataType::Utf8
+                && (column.is_padded && !is_padded || !matches!(theirs, DataType::Utf8 | DataType::Null | DataType::Binary))
+            {
+                rules.converted_keys.insert(at, theirs.clone());
+            }
             let exact = match (ours, theirs) {
                 (DataType::Utf8, DataType::Utf8) if column.is_inexact && is_postgres => ["", "::text COLLATE \"C\""],
                 (DataType::Utf8, DataType::Utf8) if column.is_inexact => ["CAST(CONVERT(", " USING utf8mb4) AS BINARY)"],
                 (_, DataType::Utf8) => continue,
+                _ if rules.converted_keys.contains_key(&at) => continue,
                 _ if holds(theirs, ours) && !column.is_inexact
                     || (ours.is_integer() || *ours == DataType::Boolean) && theirs.is_integer() =>
                 {

@@ -48,9 +48,8 @@ fn key_digests(session: &Session, catalogs: &ReplacementCatalogs, sink: &Relatio
     };
     old.iter().map(identity).eq(new.iter().map(identity)).then_some(())?;
     // The old keys stay as they are unless the new type holds them, so that rounding shows as a difference.
-    let common = Vec::from_iter(
-        old.into_iter().zip(new).map(|(old, new)| if eddyline_connect::holds(&new.data_type, &old.data_type) { new } else { old }),
-    );
+    let common =
+        Vec::from_iter(old.into_iter().zip(new).map(|(old, new)| if sql_types::holds(&new.data_type, &old.data_type) { new } else { old }));
     Some([
         key_digest(session, &catalogs.before, sink, &common)?,
         key_digest(session, &catalogs.after, &catalogs.redirected(sink), &common)?,
