@@ -14,7 +14,7 @@ use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::ReadFreshness;
 use eddyline_store::{ScanOptions, StoreSnapshot};
 use eddyline_types::{Error, ObjectId, Result};
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -97,6 +97,19 @@ impl CdcHost for FrontendCdcHost {
         snapshot.register(marks);
         let key = marks.key_codec()?.encode(&[Arc::new(BinaryArray::from_iter_values([REJECTED_VALUE_MARK]))], 1)?;
         Ok(snapshot.get(marks.id, snapshot.committed(marks.id), &key, None).await?.1.num_rows() > 0)
+    }
+
+    async fn has_error_records(&self, table: ObjectId) -> Result<bool> {
+        let point = self.frontend().await?.serving().pin(&[], ReadFreshness::Committed)?;
+        let Some(errors) = point.catalog().jobs.get(&table.into()).and_then(|job| job.graph.table(job.graph.errors_table)) else {
+            return Ok(false);
+        };
+        let mut snapshot = point.snapshot().clone();
+        snapshot.register(errors);
+        snapshot
+            .scan(errors.id, snapshot.committed(errors.id), ScanOptions::default())
+            .try_any(|rows| async move { rows.num_rows() > 0 })
+            .await
     }
 
     async fn set_faults(&self, faults: Vec<(ObjectId, Option<RelationFault>)>) -> Result<()> {

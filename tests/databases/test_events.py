@@ -35,6 +35,9 @@ def test_a_row_has_the_time_of_its_last_commit(database, server):
     server.run(database.source(), "CREATE TABLE t (*) INCLUDE TIMESTAMP AS at FROM shop TABLE 't'")
     database.run("ALTER TABLE t ADD COLUMN v INT", "INSERT INTO t VALUES (2, 2)")
     server.expect("SELECT id, now() - at BETWEEN '0s' AND '5min' FROM t ORDER BY 1", [("1", None), ("2", "t")])
+    before = server.rows("SELECT * FROM t ORDER BY 1")
+    server.run("ALTER TABLE t RESNAPSHOT", "WAIT")
+    assert server.rows("SELECT * FROM t ORDER BY 1") == before
     assert server.verified("t") == []
 
 

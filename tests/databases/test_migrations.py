@@ -5,6 +5,7 @@ import time
 
 import pytest
 
+from changes.test_apply import apply, cli
 from databases.test_capture import keyless
 from databases.test_sinks import UPSERT
 from harness import until
@@ -233,3 +234,37 @@ def test_new_tables_are_imported_again_or_by_themselves(database, server):
     server.expect(names, [("bce",)])
     time.sleep(1)
     assert server.rows(names) == [("bce",)] and server.rows("SELECT * FROM c") == [("1",)]
+
+
+def test_a_join_whose_two_sides_are_retyped_continues_after_a_cast(postgres, server):
+    postgres.run("CREATE TABLE t (id INT PRIMARY KEY)", "CREATE TABLE u (id INT PRIMARY KEY)")
+    server.run(postgres.source())
+    server.capture("t", "u")
+    server.run("CREATE MATERIALIZED VIEW pairs AS SELECT count(*) FROM t JOIN u ON t.id = u.id")
+    postgres.run(*(f"{retype(postgres, 'id', 'TEXT', name)}; INSERT INTO {name} VALUES ('a')" for name in "tu"))
+    for name in "tu":
+        server.status(name, "stale", "a query that fits both")
+    server.run("CREATE OR REPLACE MATERIALIZED VIEW pairs AS SELECT count(*) FROM t JOIN u ON t.id::text = u.id::text")
+    server.run("ALTER SOURCE shop RESNAPSHOT")
+    server.expect("SELECT * FROM pairs", [("1",)])
+
+
+def test_files_from_before_a_rename_are_refused(postgres, server):
+    postgres.run("CREATE TABLE t (id INT PRIMARY KEY, price INT)")
+    server.run(postgres.source())
+    server.capture("t")
+    dump = cli(server.url, "dump")
+    postgres.run("ALTER TABLE t RENAME price TO amount")
+    has_columns(server, "t", "id amount")
+    assert "renamed to amount" in apply(server, {"a.sql": dump})
+    assert apply(server, {"a.sql": dump.replace("price", "amount")}) == []
+
+
+def test_a_table_that_was_briefly_a_partition_is_copied_again(postgres, server):
+    postgres.run("CREATE TABLE t (id INT PRIMARY KEY)", "CREATE TABLE parent (id INT PRIMARY KEY) PARTITION BY LIST (id)")
+    server.run(postgres.source())
+    server.capture("t", "parent")
+    server.kill()
+    postgres.run("ALTER TABLE parent ATTACH PARTITION t DEFAULT", "INSERT INTO t VALUES (1)", "ALTER TABLE parent DETACH PARTITION t")
+    server.restart()
+    server.follows(postgres, "SELECT id FROM t UNION ALL SELECT -id FROM parent")

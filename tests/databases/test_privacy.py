@@ -23,6 +23,13 @@ def test_a_publication_selects_columns_and_rows(postgres, server):
         postgres.run(change)
         server.follows(postgres, "SELECT * FROM t", "SELECT id, v FROM t WHERE id > 0")
     assert server.verified("t") == []
+    postgres.run("CREATE TABLE other (id INT PRIMARY KEY)")
+    server.capture("other")
+    with postgres.connect(autocommit=False) as locker:
+        locker.execute("LOCK t")
+        server.restart()
+        postgres.run("INSERT INTO other VALUES (1)")
+        server.follows(postgres, "SELECT * FROM other")
 
 
 def test_column_grants_work_and_other_values_are_not_recorded(database, server):
@@ -51,6 +58,8 @@ def test_column_grants_work_and_other_values_are_not_recorded(database, server):
     database.run("ALTER TABLE t ADD ssn TEXT", "INSERT INTO t (id, ssn) VALUES (3, 'hush')")
     server.expect("SELECT after FROM events WHERE event_id = 2", [('{"v": null, "id": 3, "other": null}',)])
     if is_postgres(database):
+        database.run("ALTER TABLE t ADD brief TEXT; INSERT INTO t (id, brief) VALUES (4, 'hush'); ALTER TABLE t DROP brief")
+        server.expect("SELECT after FROM events WHERE event_id = 3", [('{"v": null, "id": 4, "other": null}',)])
         database.run(f"REVOKE SELECT (other) ON t FROM {user}")
         server.status("t", "stale", 'no longer read column "other"')
         server.run("ALTER TABLE t DROP other")
@@ -76,6 +85,7 @@ def test_a_client_certificate_logs_in(kind, server):
     database.run("CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
     assert server.refusal(database.source(username="cdc"))[0] == "28000"
     key = (folder / "cdc.key").read_text()
+    assert key.splitlines()[3] not in server.refusal(database.source(username="cdc", ssl__cert=key, ssl__key=key))[1]
     server.run(database.source(username="cdc", ssl__cert=(folder / "cdc.crt").read_text(), ssl__key=key))
     server.capture("t")
     server.run(

@@ -114,6 +114,8 @@ async fn watermarks_open_windows_and_timers_are_stored() {
 async fn cdc_tables_and_their_positions_are_stored() {
     let dir = copy_of("capture/codec-14");
     check(&TestServer::start(dir.path()), "capture", "codec-14").await;
+    let dir = copy_of("migrations/codec-19");
+    check(&TestServer::start(dir.path()), "migrations", "codec-19").await;
 }
 
 #[tokio::test]

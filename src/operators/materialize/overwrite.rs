@@ -162,7 +162,7 @@ impl OverwriteMaterializer {
 
     /// The chunk with its partial rows completed. The rows of its keys are in memory.
     fn completed(&mut self, chunk: Chunk, cx: &mut OpContext) -> Result<Chunk> {
-        if self.partial.is_none() || !PartialRows::are_in(&chunk) {
+        if self.partial.as_ref().is_none_or(|partial| !partial.are_in(&chunk)) {
             return Ok(chunk);
         }
         let slots = self.slots(chunk.batch().columns(), chunk.num_rows())?;

@@ -4,6 +4,7 @@ use crate::linear::ProjectOperator;
 use crate::{OpContext, Operator, OperatorStep, row_errors};
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::compute::interleave;
+use eddyline_protocol::cdc::INCLUDE_TIMESTAMP;
 use eddyline_protocol::connector::action;
 use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_protocol::{ErrorRecord, FragmentGraph, FragmentHead, OperatorKind, TableDesc};
@@ -16,6 +17,8 @@ pub struct PartialRows {
     keepable: Vec<usize>,
     /// The stored position of each of the connector's columns.
     read: Vec<usize>,
+    /// The column of `INCLUDE TIMESTAMP` in a CDC table. A snapshot has no commit time, so its rows keep the stored one.
+    commit_time: Option<usize>,
     /// Computes generated columns again, from the stored columns that the connector reads.
     generated: Option<ProjectOperator>,
 }
@@ -35,14 +38,17 @@ impl PartialRows {
             OperatorKind::Project { exprs } => Some(ProjectOperator::new(exprs, &fragment.head_schema, node.schema.clone())),
             _ => None,
         });
-        Ok(Some(PartialRows { keepable, read, generated: project.transpose()? }))
+        let commit_time = spec.options.get(INCLUDE_TIMESTAMP).filter(|_| matches!(fragment.head, FragmentHead::Cdc(_)));
+        let commit_time = commit_time.and_then(|name| table.schema.index_of(name).ok());
+        Ok(Some(PartialRows { keepable, read, commit_time, generated: project.transpose()? }))
     }
 
     /// Whether a chunk has a partial row.
-    pub fn are_in(chunk: &Chunk) -> bool {
-        chunk
-            .weights()
-            .is_some_and(|weights| weights.iter().any(|weight| action::kept(*weight) != 0 || action::also_kept(*weight).is_some()))
+    pub fn are_in(&self, chunk: &Chunk) -> bool {
+        self.commit_time.is_some_and(|at| chunk.batch().column(at).null_count() > 0)
+            || chunk
+                .weights()
+                .is_some_and(|weights| weights.iter().any(|weight| action::kept(*weight) != 0 || action::also_kept(*weight).is_some()))
     }
 
     /// The chunk with whole rows. A partial row that replaces none becomes an error record.
@@ -59,7 +65,7 @@ impl PartialRows {
         let further = |row: usize| action::also_kept(chunk.weight(row));
         let others: BTreeSet<usize> =
             (0..keys.len()).filter_map(further).flat_map(|(columns, _)| columns).map(|at| self.read[at]).collect();
-        let keepable = Vec::from_iter(self.keepable.iter().copied().chain(others));
+        let keepable = Vec::from_iter(self.keepable.iter().copied().chain(others).chain(self.commit_time));
         // For each keepable column and row, the array and position of the value.
         let mut picks: Vec<Vec<(usize, usize)>> = vec![Vec::with_capacity(keys.len()); keepable.len()];
         // The last row of a key in this chunk; `None`: it deleted the key.
@@ -79,12 +85,13 @@ impl PartialRows {
             moved = (chunk.weight(row) == action::MOVE).then_some((old_key, old_row));
             for (bit, picks) in picks.iter_mut().enumerate() {
                 let is_kept = if bit < self.keepable.len() { kept >> bit & 1 == 1 } else { also_kept.contains(&keepable[bit]) };
+                let lacks_time = self.commit_time == Some(keepable[bit]) && chunk.batch().column(keepable[bit]).is_null(row);
                 let pick = match old_row {
-                    _ if !is_kept => Some((0, row)),
+                    _ if !is_kept && !lacks_time => Some((0, row)),
                     Some(earlier) => earlier.map(|earlier| picks[earlier]),
                     None => stored.get(old_key).map(|at| (1, *at)),
                 };
-                if pick.is_none() && std::mem::take(&mut is_whole[row]) && !is_optional {
+                if is_kept && pick.is_none() && std::mem::take(&mut is_whole[row]) && !is_optional {
                     record_missing(chunk, row, keepable[bit], cx);
                 }
                 picks.push(pick.unwrap_or((0, row)));

@@ -82,6 +82,22 @@ impl<D: CdcDatabase> CdcReader<D> {
         Ok(())
     }
 
+    /// Copies the tables again that an earlier release may have left wrong.
+    pub(super) async fn check_upgraded_tables(&mut self) -> Result<()> {
+        for (id, table) in
+            self.tables.iter_mut().filter(|(_, table)| table.state.is_unchecked && table.is_described && table.mode.is_positional)
+        {
+            let columns = table.state.schema.captured().unwrap_or_default().columns;
+            let has_user_types = table.options.snapshot && columns.iter().any(|column| !column.type_versions.is_empty());
+            if has_user_types || self.context.host.has_error_records(*id).await? {
+                table.copy_again("an upgrade");
+            }
+            table.state.is_unchecked = false;
+            table.is_dirty = true;
+        }
+        Ok(())
+    }
+
     /// Brings the catalog's faults up to date. The next call repeats what fails.
     pub(super) async fn publish_faults(&mut self) {
         let catalog = self.context.catalog.borrow().clone();

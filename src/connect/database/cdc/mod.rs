@@ -78,6 +78,9 @@ pub trait CdcHost: Send + Sync {
     /// Whether a table has rejected a value since its snapshot began, as of the last durable checkpoint.
     async fn has_rejected_values(&self, table: ObjectId) -> Result<bool>;
 
+    /// Whether a table has rows in `eddy_catalog.errors`.
+    async fn has_error_records(&self, table: ObjectId) -> Result<bool>;
+
     /// Sets or clears entries in [`Catalog::faults`].
     async fn set_faults(&self, faults: Vec<(ObjectId, Option<RelationFault>)>) -> Result<()>;
 

@@ -349,6 +349,7 @@ impl<D: CdcDatabase> CdcReader<D> {
             shared.tables = live.map(|(id, table)| (*id, table.version, table.name.clone(), table.options.inherits)).collect();
             shared.status.import_error = self.import_tables(shared.schema_tables.clone());
         }
+        self.check_upgraded_tables().await?;
         self.publish_faults().await;
         self.flush(false).await
     }

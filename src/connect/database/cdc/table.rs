@@ -61,6 +61,8 @@ pub(super) struct CdcTableState {
     pub partitions: Vec<String>,
     /// It is stale only until the upstream table is set up for capture again.
     pub may_recover: bool,
+    /// An earlier release has captured it, and may have left out rows or missed renamed labels.
+    pub is_unchecked: bool,
     /// The ID of the last change event.
     pub last_event: u64,
     /// The reason for the last new snapshot, or for a skipped schema change.
@@ -127,6 +129,7 @@ impl CdcTableState {
         let schema = &mut state.schema;
         if let Some(definition) = schema.definition.as_mut().filter(|of| of.last_number == 0 && schema.bindings.is_empty()) {
             definition.columns.iter_mut().zip(1..).for_each(|(column, number)| column.number = number);
+            state.is_unchecked = true;
             schema.bind(table);
             schema.bindings.retain(|binding| state.columns.contains(&table.columns[binding.position].name));
             // That release did not follow changes of types in a table with `(*)`.

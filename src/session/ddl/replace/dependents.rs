@@ -293,5 +293,6 @@ pub(super) fn incompatible(reader: &Relation, error: &Error) -> Error {
     }
     let message =
         format!("{} {} reads the relation, and is incompatible with its replacement: {}", reader.kind.name(), reader.name, error.message());
-    Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint("Drop it first, or keep the columns that it reads.")
+    Error::user(SqlState::DEPENDENT_OBJECTS, message)
+        .with_hint("Drop it first, replace it by a query that fits both, or keep the columns that it reads.")
 }

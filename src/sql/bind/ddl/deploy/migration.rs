@@ -7,7 +7,8 @@ use super::{DefinitionReader, ObjectDefinition, is_same_sql, literal, tokens};
 use crate::bind::ddl::current_names::has_plan_of;
 use crate::bind::ddl::time::is_time_option;
 use eddyline_protocol::{ConnectorSpec, Relation};
-use eddyline_types::{Error, Result};
+use eddyline_types::identifier::quote_ident;
+use eddyline_types::{Error, Result, SqlState};
 use sqlparser::tokenizer::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -161,11 +162,26 @@ impl ObjectDefinition {
         kept.peek().is_none().then_some(steps)
     }
 
+    /// A CDC table follows upstream renames, so a file with the former name would add a column that nothing fills.
+    fn check_not_renamed(&self, old: &ObjectDefinition, name: &str) -> Result<()> {
+        let columns = old.relation.iter().filter(|table| table.cdc_source().is_some()).flat_map(|table| &table.columns);
+        let mut unlisted = columns.filter(|now| !now.hidden && self.columns.iter().all(|listed| listed.name != quote_ident(&now.name)));
+        match unlisted.find(|now| now.history.iter().flat_map(|(_, former)| former).any(|former| quote_ident(former) == name)) {
+            Some(now) => Err(Error::user(
+                SqlState::UNDEFINED_COLUMN,
+                format!("column {name} of table {} was renamed to {}", self.name, quote_ident(&now.name)),
+            )
+            .with_hint("Use the new name in the files.")),
+            None => Ok(()),
+        }
+    }
+
     /// Columns are matched by name, so their order does not count.
     fn column_changes(&self, old: &ObjectDefinition) -> Result<Vec<MigrationStep>> {
         let mut steps = Vec::new();
         for column in &self.columns {
             let Some(was) = old.columns.iter().find(|was| was.name == column.name) else {
+                self.check_not_renamed(old, &column.name)?;
                 steps.push(self.alter(MigrationPhase::Define, &format!("ADD COLUMN {column}")));
                 continue;
             };
