@@ -38,6 +38,8 @@ def test_a_row_has_the_time_of_its_last_commit(database, server):
     before = server.rows("SELECT * FROM t ORDER BY 1")
     server.run("ALTER TABLE t RESNAPSHOT", "WAIT")
     assert server.rows("SELECT * FROM t ORDER BY 1") == before
+    server.run("UPDATE t SET v = 9", "ALTER TABLE t RESNAPSHOT", "WAIT")
+    assert server.rows("SELECT count(at) FROM t") == [("0",)]
     assert server.verified("t") == []
 
 

@@ -244,6 +244,7 @@ def test_a_join_whose_two_sides_are_retyped_continues_after_a_cast(postgres, ser
     postgres.run(*(f"{retype(postgres, 'id', 'TEXT', name)}; INSERT INTO {name} VALUES ('a')" for name in "tu"))
     for name in "tu":
         server.status(name, "stale", "a query that fits both")
+    assert 'table "u" stays stale' in server.notices("ALTER SOURCE shop RESNAPSHOT")
     server.run("CREATE OR REPLACE MATERIALIZED VIEW pairs AS SELECT count(*) FROM t JOIN u ON t.id::text = u.id::text")
     server.run("ALTER SOURCE shop RESNAPSHOT")
     server.expect("SELECT * FROM pairs", [("1",)])

@@ -129,7 +129,7 @@ def test_each_change_arrives_once_through_kills_and_an_outage(kind, server):
     arrives(server, database, *["SELECT count(*), count(DISTINCT n), sum(n) FROM events"] * 2)
 
 
-@pytest.mark.parametrize("kind", ["collation", "padding", "scale", "spelling"])
+@pytest.mark.parametrize("kind", ["collation", "padding", "scale", "spelling", "rounded text"])
 def test_keys_that_the_target_would_merge_are_rejected(database, server, kind):
     insensitive = "VARCHAR(9)"
     if database.connector == "postgres-cdc":
@@ -137,13 +137,15 @@ def test_keys_that_the_target_would_merge_are_rejected(database, server, kind):
         insensitive += " COLLATE loose"
     cases = {"collation": ("TEXT", insensitive, "Rene", "René"), "padding": ("TEXT", "CHAR(1)", "a", "a "), "scale": ("NUMERIC", "NUMERIC(5,1)", "1.5", "1.51")}
     cases["spelling"] = ("TEXT", "INT", "1", "01")
+    cases["rounded text"] = ("TEXT", "TIME(0)", "10:00:00", "10:00:00.2")
+    other = {"scale": "7.5", "rounded text": "07:00:00"}.get(kind, "7")
     ours, theirs, first, second = cases[kind]
     database.run(f"CREATE TABLE target (id {theirs} PRIMARY KEY, v INT)")
     server.run(f"CREATE TABLE t (id {ours} PRIMARY KEY, v INT)", f"INSERT INTO t VALUES ('{first}', 1)", f"CREATE SINK s FROM t {database.sink('target', **UPSERT)}")
     arrives(server, database, "SELECT * FROM t", "SELECT * FROM target")
     server.run(f"INSERT INTO t VALUES ('{second}', 2)")
     server.expect(SINKS, lambda rows: "merged with another" in rows[0][1])
-    server.run("ALTER SINK s SET on_error = 'record'", "DELETE FROM t WHERE v = 2", f"INSERT INTO t VALUES ('{7.5 if kind == 'scale' else 7}', 3)")
+    server.run("ALTER SINK s SET on_error = 'record'", "DELETE FROM t WHERE v = 2", f"INSERT INTO t VALUES ('{other}', 3)")
     arrives(server, database, "SELECT * FROM t", "SELECT * FROM target")
 
 
@@ -233,3 +235,26 @@ def test_a_target_that_is_dropped_with_its_progress_table_is_not_refilled(databa
     server.run("INSERT INTO t VALUES (2)")
     server.expect(SINKS, lambda rows: "was recreated" in rows[0][1])
     assert database.rows("SELECT * FROM target") == []
+
+
+def test_a_cascade_waits_for_the_sink_that_moves_the_children(database, server):
+    database.run(*(f"CREATE TABLE {name} (id INT PRIMARY KEY, parent INT)" for name in "abc"))
+    database.run(*(f"ALTER TABLE {child} ADD FOREIGN KEY (parent) REFERENCES {parent} (id) ON DELETE CASCADE" for child, parent in ["ba", "cb", "ab"]))
+    for name in "abc":
+        server.run(f"CREATE TABLE {name} (id TEXT PRIMARY KEY, parent INT)", f"CREATE SINK to_{name} FROM {name} {database.sink(name, **UPSERT)}")
+    everything = "SELECT {0}, parent FROM a UNION ALL SELECT {0}, parent FROM b UNION ALL SELECT {0}, parent FROM c"
+    for change in [
+        "INSERT INTO a VALUES ('1', NULL), ('3', 10); INSERT INTO b VALUES ('10', 1); INSERT INTO c VALUES ('100', 10)",
+        "UPDATE a SET id = '02' WHERE id = '1'; UPDATE b SET parent = 2",
+        "UPDATE a SET id = '2' WHERE id = '02'; INSERT INTO a VALUES ('4')",
+    ]:
+        server.run(f"BEGIN; {change}; COMMIT")
+        arrives(server, database, everything.format("id::int"), everything.format("id"))
+
+
+def test_the_delete_of_a_rejected_key_deletes_nothing(database, server):
+    database.run("CREATE TABLE target (id INT PRIMARY KEY)")
+    server.run("CREATE TABLE t (id TEXT PRIMARY KEY)", f"CREATE SINK s FROM t {database.sink('target', on_error='record', **UPSERT)}")
+    for change in ["INSERT INTO t VALUES ('0'), ('abc')", "UPDATE t SET id = '1' WHERE id = 'abc'"]:
+        server.run(change)
+        arrives(server, database, "SELECT * FROM t WHERE id < 'a'", "SELECT * FROM target")

@@ -17,7 +17,7 @@ pub struct PartialRows {
     keepable: Vec<usize>,
     /// The stored position of each of the connector's columns.
     read: Vec<usize>,
-    /// The column of `INCLUDE TIMESTAMP` in a CDC table. A snapshot has no commit time, so its rows keep the stored one.
+    /// The column of `INCLUDE TIMESTAMP` in a CDC table. A snapshot has no commit time, so a row that it leaves as it is keeps the stored one.
     commit_time: Option<usize>,
     /// Computes generated columns again, from the stored columns that the connector reads.
     generated: Option<ProjectOperator>,
@@ -94,7 +94,13 @@ impl PartialRows {
                 if is_kept && pick.is_none() && std::mem::take(&mut is_whole[row]) && !is_optional {
                     record_missing(chunk, row, keepable[bit], cx);
                 }
-                picks.push(pick.unwrap_or((0, row)));
+                let is_same_row = |(side, at): &(usize, usize)| {
+                    let old = [chunk.batch().columns(), before][*side];
+                    let mut others = self.read.iter().filter(|column| **column != keepable[bit]);
+                    old[keepable[bit]].is_valid(*at)
+                        && others.all(|column| *old[*column].slice(*at, 1) == *chunk.batch().column(*column).slice(row, 1))
+                };
+                picks.push(pick.filter(|pick| is_kept || lacks_time && is_same_row(pick)).unwrap_or((0, row)));
             }
             if is_whole[row] {
                 last.insert(*key, (chunk.weight(row) > 0).then_some(row));

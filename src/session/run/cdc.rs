@@ -320,7 +320,19 @@ async fn resnapshot(session: &mut Session, tables: &[Arc<Relation>], tag: &str, 
             drop(point);
             let (revealed, admin) = upstream.of(session, &source, cancel).await?;
             if let Some(migration) = revealed.ask(cancel, admin.required_migration(table, &offsets)).await? {
-                notices.extend(crate::schema_following::migrate(session, table, &migration, cancel).await?);
+                match crate::schema_following::migrate(session, table, &migration, cancel).await {
+                    // The source's other tables are still copied.
+                    Err(error)
+                        if tables.len() > 1 && !session.transaction.is_open() && ["0A", "2B"].contains(&&error.sqlstate().0[..2]) =>
+                    {
+                        notices.push(Notice::warning(
+                            error.sqlstate().0,
+                            format!("table \"{}\" stays stale: {}", table.name, with_hint(&error)),
+                        ));
+                        continue;
+                    }
+                    migrated => notices.extend(migrated?),
+                }
             }
         }
         let now = current(session, table)?;

@@ -53,18 +53,24 @@ impl SinkSqlBuilder {
         for index in (0..changes.kinds.len()).rev().filter(|row| changes.kinds.value(*row) != change::SKIPPED) {
             let value = |at: usize| match changes.rows.column(at) {
                 column if column.is_null(index) => "NULL".to_owned(),
-                column if column.data_type().is_numeric() && self.rules.float_keys.contains(&at) => {
-                    format!("'{:e}'", f64::from(texts[at].text(index).parse().unwrap_or(f32::NAN)))
+                _ if self.rules.float_keys.contains(&at) => {
+                    format!("'{:e}'", f64::from(texts[at].text(index).trim().parse().unwrap_or(f32::NAN)))
                 }
                 _ if self.rules.converted_keys.get(&at) == Some(&DataType::Utf8) => {
                     self.options.dialect.literal(texts[at].text(index).trim_end_matches(' '))
+                }
+                // MySQL would compare a string with the text of a TIME.
+                _ if !self.is_postgres() && matches!(self.rules.converted_keys.get(&at), Some(DataType::Interval(_))) => {
+                    format!("CAST({} AS TIME(6))", self.options.dialect.literal(&texts[at].text(index)))
                 }
                 column => self.constant(column.data_type(), &texts[at].text(index)),
             };
             let tuple = |columns: &Vec<usize>| format!("({})", Self::list(columns.iter().copied(), value));
             let key = tuple(&self.options.key);
             let spelling = self.spelling(&texts, index);
-            if self.options.key.is_empty() || seen.insert((key.clone(), spelling)) {
+            // MariaDB would compare it as 0.
+            let is_void = || changes.kinds.value(index) == change::DELETE && !self.is_postgres() && self.has_invalid_number(&texts, index);
+            if self.options.key.is_empty() || seen.insert((key.clone(), spelling)) && !is_void() {
                 let values = (changes.kinds.value(index) != change::DELETE).then(|| tuple(&all));
                 let references = self.rules.self_references.iter().map(|sides| sides.each_ref().map(tuple)).collect();
                 rows.push(RowChange { index, key, values, references, spelling });
@@ -84,7 +90,7 @@ impl SinkSqlBuilder {
     }
 
     /// Splits rows into those of one statement each.
-    fn statements_of<'a>(&self, rows: &'a [RowChange]) -> Vec<&'a [RowChange]> {
+    pub fn statements_of<'a>(&self, rows: &'a [RowChange]) -> Vec<&'a [RowChange]> {
         let limit = if self.is_postgres() && !self.rules.self_references.is_empty() { LONG_STATEMENT_BYTES } else { STATEMENT_BYTES };
         let mut bytes = 0;
         let is_last = |row: &RowChange| {
@@ -95,7 +101,7 @@ impl SinkSqlBuilder {
     }
 
     /// The condition for the target's rows that have exactly these keys.
-    fn has_keys(&self, rows: &[RowChange]) -> String {
+    pub fn has_keys(&self, rows: &[RowChange]) -> String {
         let keys = rows.iter().map(|row| row.key.as_str()).collect::<Vec<_>>().join(",");
         let condition = |is_exact: bool| {
             let columns = |of: &str| {

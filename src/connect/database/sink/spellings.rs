@@ -7,10 +7,11 @@ use super::changes::{RowChange, merged_key};
 use super::statements::SinkSqlBuilder;
 use crate::database::{TableName, field};
 use arrow::datatypes::DataType;
+use eddyline_types::sql_types::NUMERIC;
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Result, SqlState};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 /// Rows of the progress table per statement.
@@ -48,7 +49,9 @@ impl SinkSqlBuilder {
             let text = texts[*at].text(row);
             let canonical = self.rules.converted_keys.get(at).and_then(|to| match to {
                 DataType::Utf8 => Some(text.trim_end_matches(' ').to_owned()),
-                _ => Some(TextColumn::new(parse_column(to, &[Some(&text)]).ok()?.as_ref()).text(0)),
+                _ => {
+                    Some(TextColumn::new(parse_column(if to.is_integer() { &NUMERIC } else { to }, &[Some(&text)]).ok()?.as_ref()).text(0))
+                }
             });
             (canonical.unwrap_or_else(|| text.clone()) + "\0", text + "\0")
         };
@@ -57,6 +60,18 @@ impl SinkSqlBuilder {
             canonical: xxh3_128(canonical.as_bytes()),
             written: (written != canonical).then(|| xxh3_64(written.as_bytes()).cast_signed()),
         }
+    }
+
+    pub fn has_invalid_number(&self, texts: &[TextColumn], row: usize) -> bool {
+        let is_number = |text: String| text.trim().parse::<f64>().is_ok_and(f64::is_finite);
+        self.rules.converted_keys.iter().any(|(at, to)| to.is_numeric() && !is_number(texts[*at].text(row)))
+    }
+
+    /// The changes after which the target has the row, and the other deletes. A key that only changes its spelling keeps its row.
+    pub fn split_removals(&self, rows: &[RowChange]) -> (Vec<RowChange>, Vec<RowChange>) {
+        let upserted = rows.iter().filter(|row| row.is_upsert() && !self.rules.converted_keys.is_empty());
+        let upserted: HashSet<u128> = upserted.map(|row| row.spelling.canonical).collect();
+        rows.iter().cloned().partition(|row| row.is_upsert() || upserted.contains(&row.spelling.canonical))
     }
 
     /// The clauses that select all spellings of the target.
@@ -90,7 +105,7 @@ impl DatabaseWriter {
         Ok(if self.stored(&row).await? == 1 { SpellingCheck::Complete } else { SpellingCheck::Partial })
     }
 
-    /// Records the spellings of the upserts, and fails if a row has another one. Returns the deletes whose rows have no other one.
+    /// Records the spellings of the upserts, and fails if a row has another one. Returns the deletes that remove a row.
     pub(super) async fn record_spellings(&mut self, upserts: &[RowChange], deletes: &[RowChange]) -> Result<Vec<RowChange>> {
         let is_complete = self.spellings == SpellingCheck::Complete;
         let stored = self.stored_spellings([upserts, deletes]).await?;
@@ -98,7 +113,7 @@ impl DatabaseWriter {
             Some(owner) => row.spelling.written == Some(*owner),
             None => row.spelling.written.is_none() || !is_complete,
         };
-        let deletes = Vec::from_iter(deletes.iter().filter(is_own).cloned());
+        let mut deletes = Vec::from_iter(deletes.iter().filter(is_own).cloned());
         let mut changed: HashMap<u128, Option<KeySpelling>> = deletes.iter().map(|row| (row.spelling.canonical, None)).collect();
         let mut new = Vec::new();
         for row in upserts {
@@ -113,6 +128,7 @@ impl DatabaseWriter {
                 return Err(merged_key(&self.statements));
             }
         }
+        deletes.retain(|row| changed[&row.spelling.canonical].is_none());
         let changed = changed.into_iter().map(|(key, now)| (key, now.and_then(|now| now.written)));
         for changed in Vec::from_iter(changed.filter(|(key, now)| stored.get(key) != now.as_ref())).chunks(STATEMENT_ROWS) {
             let outdated = Vec::from_iter(changed.iter().map(|(key, _)| *key).filter(|key| stored.contains_key(key)));

@@ -155,6 +155,8 @@ impl DatabaseWriter {
                 (DataType::Utf8, DataType::Utf8) if column.is_inexact && is_postgres => ["", "::text COLLATE \"C\""],
                 (DataType::Utf8, DataType::Utf8) if column.is_inexact => ["CAST(CONVERT(", " USING utf8mb4) AS BINARY)"],
                 (_, DataType::Utf8) => continue,
+                (DataType::Utf8, DataType::Interval(_)) if !is_postgres => ["CAST(", " AS TIME(6))"],
+                (DataType::Utf8, _) if theirs.is_numeric() || theirs.is_temporal() => ["", ""],
                 _ if rules.converted_keys.contains_key(&at) => continue,
                 _ if holds(theirs, ours) && !column.is_inexact
                     || (ours.is_integer() || *ours == DataType::Boolean) && theirs.is_integer() =>
