@@ -1,11 +1,22 @@
 """Generates the reference of `eddy_catalog` from the file that declares its tables to the server."""
 
+import re
 from dataclasses import dataclass
 
 from harness import ROOT
 from manual.generated import page, table
 
-SOURCE = "src/serving/system/eddy_catalog.txt"
+SOURCE = "src/serving/system/eddy_rows.rs"
+SQL_TYPES = {
+    "bool": "boolean",
+    "i32": "integer",
+    "i64": "bigint",
+    "u64": "bigint",
+    "f64": "double precision",
+    "String": "text",
+    "Vec<u8>": "bytea",
+    "TimestampValue": "timestamptz",
+}
 INTRODUCTION = """# Catalog tables
 
 The read-only tables of the schema `eddy_catalog` show what runs, how far it is and what has failed. \
@@ -29,20 +40,14 @@ class CatalogTable:
     columns: list[CatalogColumn]
 
 
-def parse_column(line: str) -> CatalogColumn:
-    declaration, description = line.split(": ", 1)
-    name, sql_type = declaration.split()
-    return CatalogColumn(name, "double precision" if sql_type == "double" else sql_type, description)
+def parse_columns(body: str) -> list[CatalogColumn]:
+    fields = re.findall(r"/// (.*)\n +(\w+): (?:Option<(.*)>|(.*)),", body)
+    return [CatalogColumn(name, SQL_TYPES[optional or required], description) for description, name, optional, required in fields]
 
 
 def read_tables() -> list[CatalogTable]:
-    _comment, *sections = (ROOT / SOURCE).read_text("utf-8").split("\n\n")
-    tables = []
-    for section in sections:
-        heading, *columns = section.splitlines()
-        name, description = heading.split(": ", 1)
-        tables.append(CatalogTable(name, description, [parse_column(line) for line in columns]))
-    return tables
+    structs = re.findall(r"\n    /// (.*)\n(?: +#.*\n)? +(\w+): \w+ \{\n((?: {8}.*\n)+)", (ROOT / SOURCE).read_text("utf-8"))
+    return [CatalogTable(name, description, parse_columns(body)) for description, name, body in structs]
 
 
 def catalog_page(tables: list[CatalogTable]) -> str:

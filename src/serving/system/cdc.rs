@@ -1,11 +1,10 @@
 //! `eddy_catalog.cdc_sources` and `eddy_catalog.cdc_tables`: the progress of change data capture.
 
 use super::SystemTableContext;
-use super::eddy_columns::columns_of;
+use super::eddy_rows::{CdcSourcesRow, CdcTablesRow};
 use super::state::SourceRow;
-use super::table::{LazyTable, int, long, maybe_text, text};
+use super::table::LazyTable;
 use datafusion::catalog::TableProvider;
-use datafusion::scalar::ScalarValue;
 use eddyline_env::clock;
 use eddyline_protocol::cdc::{CdcLogStatus, CdcTablePhase, CdcTableStatus, LOG_SPLIT, SNAPSHOT_REQUEST, table_split};
 use eddyline_protocol::fault::RelationFault;
@@ -80,34 +79,29 @@ pub fn table_status(catalog: &Catalog, splits: &[SourceRow], table: &Relation) -
     }
 }
 
-fn maybe_long(value: Option<u64>) -> ScalarValue {
-    value.map_or(ScalarValue::Null, long)
-}
-
 pub(super) fn sources(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("cdc_sources"), move |rows| {
+    LazyTable::of_rows(move |rows| {
         let (catalog, splits) = (ctx.view.catalog(), ctx.system.sources());
         for source in catalog.relations.values().filter(|relation| relation.is_cdc()) {
             let row = cdc_source_row(&catalog, &splits, source);
-            rows.push(&[
-                ("id", int(source.id.0 as i32)),
-                ("name", text(&source.name)),
-                ("status", text(row.status)),
-                ("position", maybe_text(row.position)),
-                ("lag_bytes", maybe_long(row.log.lag_bytes)),
-                ("lag_seconds", ScalarValue::Float64((row.log.measured_ms > 0).then_some(row.log.lag_seconds))),
-                ("retained_bytes", maybe_long(row.log.retained_bytes)),
-                ("slot", maybe_text(option(source, "slot.name"))),
-                ("publication", maybe_text(option(source, "publication.name"))),
-                ("last_error", maybe_text(ctx.failure(&catalog, source.id, row.error.or(row.log.import_error).as_deref()))),
-            ])?;
+            rows.push(CdcSourcesRow {
+                id: source.id.0 as i32,
+                name: source.name.clone(),
+                status: row.status.into(),
+                position: row.position,
+                lag_bytes: row.log.lag_bytes,
+                lag_seconds: (row.log.measured_ms > 0).then_some(row.log.lag_seconds),
+                retained_bytes: row.log.retained_bytes,
+                slot: option(source, "slot.name").map(Into::into),
+                publication: option(source, "publication.name").map(Into::into),
+                last_error: ctx.failure(&catalog, source.id, row.error.or(row.log.import_error).as_deref()).map(Into::into),
+            });
         }
-        Ok(())
     })
 }
 
 pub(super) fn tables(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("cdc_tables"), move |rows| {
+    LazyTable::of_rows(move |rows| {
         let (catalog, splits) = (ctx.view.catalog(), ctx.system.sources());
         for (table, source) in catalog.relations.values().filter_map(|table| Some((table, catalog.relations.get(&table.cdc_source()?)?))) {
             let mut status = table_status(&catalog, &splits, table);
@@ -120,18 +114,17 @@ pub(super) fn tables(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 CdcTablePhase::Streaming => "streaming",
                 CdcTablePhase::Stale => "stale",
             };
-            rows.push(&[
-                ("id", int(table.id.0 as i32)),
-                ("schema", text(&table.schema_name)),
-                ("name", text(&table.name)),
-                ("source", text(&source.name)),
-                ("source_table", maybe_text(Some(status.source_table).filter(|name| !name.is_empty()))),
-                ("status", text(phase)),
-                ("snapshot_rows", long(status.snapshot_rows)),
-                ("estimated_rows", maybe_long(status.estimated_rows)),
-                ("message", maybe_text(ctx.failure(&catalog, table.id, status.message.as_deref()))),
-            ])?;
+            rows.push(CdcTablesRow {
+                id: table.id.0 as i32,
+                schema: table.schema_name.clone(),
+                name: table.name.clone(),
+                source: source.name.clone(),
+                source_table: Some(status.source_table).filter(|name| !name.is_empty()),
+                status: phase.into(),
+                snapshot_rows: status.snapshot_rows,
+                estimated_rows: status.estimated_rows,
+                message: ctx.failure(&catalog, table.id, status.message.as_deref()).map(Into::into),
+            });
         }
-        Ok(())
     })
 }

@@ -1,11 +1,14 @@
 //! `eddy_catalog`: what runs, how far it is, which files it has, what failed.
 
-use super::eddy_columns::columns_of;
+use super::eddy_rows::{
+    BarriersRow, FragmentsRow, FreshnessRow, JobsRow, NodesRow, OperatorsRow, SessionsRow, SettingsRow, ShardsRow, SinksRow, SourcesRow,
+    StateTablesRow,
+};
+use super::row::TimestampValue;
 use super::state::ShardRow;
-use super::table::{LazyTable, LiveTable, flag, int, long, maybe_text, text, time};
+use super::table::{LazyTable, LiveTable};
 use super::{SystemTableContext, storage};
 use datafusion::catalog::TableProvider;
-use datafusion::scalar::ScalarValue;
 use eddyline_env::clock;
 use eddyline_protocol::plan::{EdgeFrom, FragmentHead, Parallelism};
 use eddyline_protocol::{Catalog, FragmentGraph, Job, JobStatus, Relation, RelationKind, StoreVersion};
@@ -13,31 +16,7 @@ use eddyline_types::{FragmentId, ShardId, TableId, VNODE_COUNT, vnode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// All tables.
-pub const NAMES: &[&str] = &[
-    "jobs",
-    "fragments",
-    "shards",
-    "operators",
-    "sources",
-    "sinks",
-    "cdc_sources",
-    "cdc_tables",
-    "watermarks",
-    "state_tables",
-    "freshness",
-    "errors",
-    "barriers",
-    "sst_files",
-    "compactions",
-    "object_store",
-    "backups",
-    "nodes",
-    "sessions",
-    "settings",
-    "audit",
-    "tokens",
-];
+pub(super) use super::eddy_rows::NAMES;
 
 /// A table by its name.
 pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn TableProvider>> {
@@ -58,9 +37,9 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
         "errors" => super::errors::table(ctx),
         "barriers" => barriers(ctx),
         "sst_files" => storage::sst_files(ctx),
-        "compactions" => LazyTable::fetched(columns_of(name), move |rows| storage::compactions(ctx.system.clone(), rows)),
-        "object_store" => LazyTable::fetched(columns_of(name), move |rows| storage::object_store(ctx.system.clone(), rows)),
-        "backups" => LazyTable::fetched(columns_of(name), move |rows| storage::backups(ctx.system.clone(), rows)),
+        "compactions" => LazyTable::of_fetched_rows(move || storage::compactions(ctx.system.clone())),
+        "object_store" => LazyTable::of_fetched_rows(move || storage::object_store(ctx.system.clone())),
+        "backups" => LazyTable::of_fetched_rows(move || storage::backups(ctx.system.clone())),
         "nodes" => nodes(ctx),
         "sessions" => sessions(ctx),
         "settings" => settings(ctx),
@@ -81,7 +60,7 @@ fn status(status: &JobStatus) -> (&'static str, Option<&str>) {
 }
 
 fn jobs(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("jobs"), move |rows| {
+    LazyTable::of_rows(move |rows| {
         let catalog = ctx.view.catalog();
         let (stats, domains) = (ctx.system.job_stats(), ctx.system.domains());
         let sources = ctx.system.sources();
@@ -100,25 +79,24 @@ fn jobs(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 }
                 (told, _) => told,
             };
-            rows.push(&[
-                ("id", int(job.id.0 as i32)),
-                ("schema", maybe_text(relation.map(|r| r.schema_name.clone()))),
-                ("name", maybe_text(relation.map(|r| r.name.clone()))),
-                ("kind", maybe_text(relation.map(|r| r.kind.name()))),
-                ("status", text(state)),
-                ("progress", maybe_text((job.status == JobStatus::Creating).then(|| progress(job, job_stats, &ctx.system.version())))),
-                ("domain", ScalarValue::Int32(domain.map(|d| d.id.0 as i32))),
-                ("parallelism", int(job.parallelism as i32)),
-                ("shards", ScalarValue::Int32(job_stats.map(|f| f.shards as i32))),
-                ("rows_in", job_stats.map_or(ScalarValue::Null, |f| long(f.rows_in))),
-                ("rows_out", job_stats.map_or(ScalarValue::Null, |f| long(f.rows_out))),
-                ("errors", job_stats.map_or(ScalarValue::Null, |f| long(f.errors))),
-                ("reason", maybe_text(ctx.failure(&catalog, job.id.into(), reason))),
-                ("definition", maybe_text(relation.map(|r| r.definition.clone()))),
-                ("created_at", relation.map_or(ScalarValue::Null, |r| time(r.created_ms))),
-            ])?;
+            rows.push(JobsRow {
+                id: job.id.0 as i32,
+                schema: relation.map(|r| r.schema_name.clone()),
+                name: relation.map(|r| r.name.clone()),
+                kind: relation.map(|r| r.kind.name()).map(Into::into),
+                status: state.into(),
+                progress: (job.status == JobStatus::Creating).then(|| progress(job, job_stats, &ctx.system.version())),
+                domain: domain.map(|d| d.id.0 as i32),
+                parallelism: job.parallelism as i32,
+                shards: job_stats.map(|f| f.shards as i32),
+                rows_in: job_stats.map(|f| f.rows_in),
+                rows_out: job_stats.map(|f| f.rows_out),
+                errors: job_stats.map(|f| f.errors),
+                reason: ctx.failure(&catalog, job.id.into(), reason).map(Into::into),
+                definition: relation.map(|r| r.definition.clone()),
+                created_at: TimestampValue::of_millis(relation.map_or(0, |r| r.created_ms)),
+            });
         }
-        Ok(())
     })
 }
 
@@ -162,7 +140,7 @@ fn fragment_shards(catalog: &Catalog, id: FragmentId) -> u32 {
 }
 
 fn fragments(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("fragments"), move |rows| {
+    LazyTable::of_rows(move |rows| {
         let catalog = ctx.view.catalog();
         for job in catalog.jobs.values() {
             for fragment in &job.graph.fragments {
@@ -178,21 +156,20 @@ fn fragments(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                         EdgeFrom::Relation(id) => format!("relation {id}"),
                     })
                     .collect();
-                rows.push(&[
-                    ("id", int(fragment.id.0 as i32)),
-                    ("job", int(job.id.0 as i32)),
-                    ("operators", text(operators.join(" -> "))),
-                    ("shards", int(shard_count(job, &job.graph, &catalog, fragment.parallelism) as i32)),
-                    ("inputs", text(inputs.join(", "))),
-                ])?;
+                rows.push(FragmentsRow {
+                    id: fragment.id.0 as i32,
+                    job: job.id.0 as i32,
+                    operators: operators.join(" -> "),
+                    shards: shard_count(job, &job.graph, &catalog, fragment.parallelism) as i32,
+                    inputs: inputs.join(", "),
+                });
             }
         }
-        Ok(())
     })
 }
 
 fn shards(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("shards"), move |rows| {
+    LazyTable::of_rows(move |rows| {
         let catalog = ctx.view.catalog();
         let running: BTreeMap<ShardId, ShardRow> = ctx.system.shards().into_iter().map(|s| (s.shard, s)).collect();
         let nodes = ctx.system.nodes();
@@ -203,48 +180,46 @@ fn shards(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 for index in 0..count.min(VNODE_COUNT as u32) {
                     let range = if fragment.parallelism == Parallelism::Single { 0..1 } else { vnode::range_of_shard(index, count) };
                     let stats = running.get(&ShardId { fragment: fragment.id, index });
-                    let job_stats = |of: fn(&ShardRow) -> u64| stats.map_or(ScalarValue::Null, |f| long(of(f)));
-                    rows.push(&[
-                        ("operators", maybe_text(stats.map(|f| f.operators.clone()))),
-                        ("rows_in", job_stats(|f| f.rows_in)),
-                        ("rows_out", job_stats(|f| f.rows_out)),
-                        ("busy_us", job_stats(|f| f.busy_us)),
-                        ("blocked_us", job_stats(|f| f.blocked_us)),
-                        ("queued", job_stats(|f| f.queued)),
-                        ("state_bytes", job_stats(|f| f.state_bytes)),
-                        ("job", int(job.id.0 as i32)),
-                        ("fragment", int(fragment.id.0 as i32)),
-                        ("shard", int(index as i32)),
-                        ("node", only.or(stats.map(|f| f.node.0.into())).map_or(ScalarValue::Null, long)),
-                        ("first_vnode", int(range.start as i32)),
-                        ("last_vnode", int(range.end as i32 - 1)),
-                    ])?;
+                    let job_stats = |of: fn(&ShardRow) -> u64| stats.map(of);
+                    rows.push(ShardsRow {
+                        operators: stats.map(|f| f.operators.clone()),
+                        rows_in: job_stats(|f| f.rows_in),
+                        rows_out: job_stats(|f| f.rows_out),
+                        busy_us: job_stats(|f| f.busy_us),
+                        blocked_us: job_stats(|f| f.blocked_us),
+                        queued: job_stats(|f| f.queued),
+                        state_bytes: job_stats(|f| f.state_bytes),
+                        job: job.id.0 as i32,
+                        fragment: fragment.id.0 as i32,
+                        shard: index as i32,
+                        node: only.or(stats.map(|f| f.node.0.into())),
+                        first_vnode: range.start as i32,
+                        last_vnode: range.end as i32 - 1,
+                    });
                 }
             }
         }
-        Ok(())
     })
 }
 
 fn operators(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("operators"), move |rows| {
+    LazyTable::of_rows(move |rows| {
         for shard in ctx.system.shards() {
             for (place, part) in shard.parts.iter().enumerate() {
-                rows.push(&[
-                    ("job", int(shard.job.0 as i32)),
-                    ("fragment", int(shard.shard.fragment.0 as i32)),
-                    ("shard", int(shard.shard.index as i32)),
-                    ("place", int(place as i32 + 1)),
-                    ("operator", text(&*part.name)),
-                    ("rows_in", long(part.rows_in)),
-                    ("rows_out", long(part.rows_out)),
-                    ("busy_us", long(part.busy_us)),
-                    ("state_rows", long(part.state_rows)),
-                    ("state_bytes", long(part.state_bytes)),
-                ])?;
+                rows.push(OperatorsRow {
+                    job: shard.job.0 as i32,
+                    fragment: shard.shard.fragment.0 as i32,
+                    shard: shard.shard.index as i32,
+                    place: place as i32 + 1,
+                    operator: part.name.to_string(),
+                    rows_in: part.rows_in,
+                    rows_out: part.rows_out,
+                    busy_us: part.busy_us,
+                    state_rows: part.state_rows,
+                    state_bytes: part.state_bytes,
+                });
             }
         }
-        Ok(())
     })
 }
 
@@ -258,45 +233,43 @@ pub(super) fn is_paused(relation: &Relation) -> bool {
 }
 
 fn sources(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("sources"), move |rows| {
+    LazyTable::of_rows(move |rows| {
         let (catalog, running) = (ctx.view.catalog(), ctx.system.sources());
         for relation in catalog.relations.values().filter(|r| r.kind != RelationKind::Sink && r.spec.is_some()) {
-            let head = [
-                ("id", int(relation.id.0 as i32)),
-                ("schema", text(&relation.schema_name)),
-                ("name", text(&relation.name)),
-                ("connector", maybe_text(relation.spec.as_ref().map(|s| s.connector.clone()))),
-            ];
+            let unread = SourcesRow {
+                id: relation.id.0 as i32,
+                schema: relation.schema_name.clone(),
+                name: relation.name.clone(),
+                connector: relation.spec.as_ref().map(|s| s.connector.clone()),
+                status: is_paused(relation).then(|| "paused".into()),
+                ..SourcesRow::default()
+            };
             let mut splits = running.iter().filter(|s| s.source == relation.id).peekable();
-            if splits.peek().is_none() {
-                rows.push(&[head.as_slice(), &[("status", maybe_text(is_paused(relation).then_some("paused")))]].concat())?;
-            }
+            rows.extend(splits.peek().is_none().then(|| unread.clone()));
             for split in splits {
                 let reader = catalog.relations.get(&split.job.into()).map(|r| r.name.clone());
                 let numbers = (split.offset.parse::<u64>().ok(), split.end.as_ref().and_then(|e| e.parse::<u64>().ok()));
-                let lag = if let (Some(at), Some(end)) = numbers { long(end.saturating_sub(at)) } else { ScalarValue::Null };
                 // File names and snapshot keys are values of the source.
                 let is_visible = catalog.may_see_inputs(&ctx.user, relation.id);
                 let is_split = !split.split.is_empty() && is_visible;
-                let rest = [
-                    ("job", int(split.job.0 as i32)),
-                    ("read_by", maybe_text(reader)),
-                    ("split", maybe_text(is_split.then_some(&split.split))),
-                    ("position", maybe_text(is_split.then_some(&split.offset))),
-                    ("end_position", maybe_text(split.end.as_ref().filter(|_| is_visible))),
-                    ("lag", lag),
-                    ("status", text(if split.outage.is_some() { "retrying" } else { running_or_paused(relation) })),
-                    ("last_error", maybe_text(ctx.failure(&catalog, relation.id, split.outage.as_deref()))),
-                ];
-                rows.push(&[head.clone().as_slice(), &rest].concat())?;
+                rows.push(SourcesRow {
+                    job: Some(split.job.0 as i32),
+                    read_by: reader,
+                    split: is_split.then(|| split.split.clone()),
+                    position: is_split.then(|| split.offset.clone()),
+                    end_position: split.end.clone().filter(|_| is_visible),
+                    lag: numbers.0.zip(numbers.1).map(|(at, end)| end.saturating_sub(at)),
+                    status: Some(if split.outage.is_some() { "retrying" } else { running_or_paused(relation) }.into()),
+                    last_error: ctx.failure(&catalog, relation.id, split.outage.as_deref()).map(Into::into),
+                    ..unread.clone()
+                });
             }
         }
-        Ok(())
     })
 }
 
 fn sinks(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("sinks"), move |rows| {
+    LazyTable::of_rows(move |rows| {
         let (catalog, running) = (ctx.view.catalog(), ctx.system.sinks());
         for relation in catalog.relations.values().filter(|r| r.kind == RelationKind::Sink) {
             let sink = running.iter().find(|s| s.job == relation.id.into());
@@ -308,25 +281,23 @@ fn sinks(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
             // A blackhole sink has no delivery task to report a status.
             let discards = relation.spec.as_ref().is_some_and(|spec| spec.discards());
             let status = status.or(discards.then_some(running_or_paused(relation)));
-            let caught_up = sink.filter(|s| s.caught_up_ms > 0).map_or(ScalarValue::Null, |s| time(s.caught_up_ms));
-            rows.push(&[
-                ("id", int(relation.id.0 as i32)),
-                ("schema", text(&relation.schema_name)),
-                ("name", text(&relation.name)),
-                ("connector", maybe_text(relation.spec.as_ref().map(|s| s.connector.clone()))),
-                ("status", maybe_text(status)),
-                ("delivered", sink.map_or(ScalarValue::Null, |s| long(s.delivered))),
-                ("backlog", sink.map_or(ScalarValue::Null, |s| long(s.backlog))),
-                ("caught_up_at", caught_up),
-                ("last_error", maybe_text(ctx.failure(&catalog, relation.id, sink.and_then(|s| s.error.as_deref())))),
-            ])?;
+            rows.push(SinksRow {
+                id: relation.id.0 as i32,
+                schema: relation.schema_name.clone(),
+                name: relation.name.clone(),
+                connector: relation.spec.as_ref().map(|s| s.connector.clone()),
+                status: status.map(Into::into),
+                delivered: sink.map(|s| s.delivered),
+                backlog: sink.map(|s| s.backlog),
+                caught_up_at: TimestampValue::of_millis(sink.map_or(0, |s| s.caught_up_ms)),
+                last_error: ctx.failure(&catalog, relation.id, sink.and_then(|s| s.error.as_deref())).map(Into::into),
+            });
         }
-        Ok(())
     })
 }
 
 fn state_tables(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("state_tables"), move |rows| {
+    LazyTable::of_rows(move |rows| {
         let (catalog, version) = (ctx.view.catalog(), ctx.system.version());
         let mut in_files: std::collections::BTreeMap<TableId, u64> = Default::default();
         for (table, count) in version.stored_rows() {
@@ -337,105 +308,97 @@ fn state_tables(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 let name = |i: usize| table.schema.field(i).name().as_str();
                 let key: Vec<&str> = table.key.iter().map(|k| name(k.column)).collect();
                 let all: Vec<&str> = (0..table.schema.fields().len()).map(name).collect();
-                rows.push(&[
-                    ("id", int(table.id.0 as i32)),
-                    ("job", int(job.id.0 as i32)),
-                    ("name", text(&table.name)),
-                    ("key", text(key.join(", "))),
-                    ("distribution", text(key[..table.distribution].join(", "))),
-                    ("columns", text(all.join(", "))),
-                    ("committed_epoch", version.committed.get(&table.id).map_or(ScalarValue::Null, |e| long(e.0))),
-                    ("rows_in_files", long(in_files.get(&table.id).copied().unwrap_or(0))),
-                ])?;
+                rows.push(StateTablesRow {
+                    id: table.id.0 as i32,
+                    job: job.id.0 as i32,
+                    name: table.name.clone(),
+                    key: key.join(", "),
+                    distribution: key[..table.distribution].join(", "),
+                    columns: all.join(", "),
+                    committed_epoch: version.committed.get(&table.id).map(|e| e.0),
+                    rows_in_files: in_files.get(&table.id).copied().unwrap_or(0),
+                });
             }
         }
-        Ok(())
     })
 }
 
 fn freshness(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("freshness"), move |rows| {
+    LazyTable::of_rows(move |rows| {
         let (catalog, frontiers, domains) = (ctx.view.catalog(), ctx.view.frontiers(), ctx.system.domains());
         for (job, frontier) in &frontiers.jobs {
             let domain = domains.iter().find(|d| d.jobs.contains(job) && d.phase == "running");
             let name = catalog.relations.get(&(*job).into()).map(|r| r.name.clone());
-            rows.push(&[
-                ("job", int(job.0 as i32)),
-                ("name", maybe_text(name)),
-                ("visible_epoch", long(frontier.collected.0)),
-                ("durable_epoch", long(frontier.committed.0)),
-                ("visible_time", time(frontier.collected.millis())),
-                ("durable_time", time(frontier.committed.millis())),
-                ("behind_ms", long(frontier.behind_ms(domain.map(|d| *d.skipped.get(job).unwrap_or(&d.epoch)), clock::unix_millis()))),
-                // The rest of it tells leaders apart.
-                ("rollbacks", long(u64::from(frontier.generation as u32))),
-            ])?;
+            rows.push(FreshnessRow {
+                job: job.0 as i32,
+                name,
+                visible_epoch: frontier.collected.0,
+                durable_epoch: frontier.committed.0,
+                visible_time: TimestampValue::of_millis(frontier.collected.millis()),
+                durable_time: TimestampValue::of_millis(frontier.committed.millis()),
+                behind_ms: frontier.behind_ms(domain.map(|d| *d.skipped.get(job).unwrap_or(&d.epoch)), clock::unix_millis()),
+                rollbacks: u64::from(frontier.generation as u32),
+            });
         }
-        Ok(())
     })
 }
 
 fn barriers(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("barriers"), move |rows| {
+    LazyTable::of_rows(move |rows| {
         for b in ctx.system.barriers() {
-            let micros = |us: Option<u64>| us.map_or(ScalarValue::Null, long);
-            rows.push(&[
-                ("domain", int(b.domain.0 as i32)),
-                ("epoch", long(b.epoch.0)),
-                ("kind", text(b.kind)),
-                ("injected_at", time(b.injected_ms)),
-                ("rows", long(b.rows)),
-                ("collect_us", micros(b.collect_us)),
-                ("upload_us", micros(b.upload_us)),
-                ("commit_us", micros(b.commit_us)),
-            ])?;
+            rows.push(BarriersRow {
+                domain: b.domain.0 as i32,
+                epoch: b.epoch.0,
+                kind: b.kind,
+                injected_at: TimestampValue::of_millis(b.injected_ms),
+                rows: b.rows,
+                collect_us: b.collect_us,
+                upload_us: b.upload_us,
+                commit_us: b.commit_us,
+            });
         }
-        Ok(())
     })
 }
 
 fn nodes(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("nodes"), move |rows| {
+    LazyTable::of_rows(move |rows| {
         for n in ctx.system.nodes() {
-            rows.push(&[
-                ("id", long(n.id)),
-                ("address", text(n.address)),
-                ("roles", text(n.roles)),
-                ("state", text(n.state)),
-                ("started_at", time(n.started_ms)),
-                ("version", text(n.version)),
-            ])?;
+            rows.push(NodesRow {
+                id: n.id,
+                address: n.address,
+                roles: n.roles,
+                state: n.state,
+                started_at: TimestampValue::of_millis(n.started_ms),
+                version: n.version,
+            });
         }
-        Ok(())
     })
 }
 
 fn sessions(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("sessions"), move |rows| {
+    LazyTable::of_rows(move |rows| {
         let catalog = ctx.view.catalog();
         for s in ctx.system.sessions().into_iter().filter(|s| ctx.may_see_role(&catalog, &s.user)) {
             let active = s.state == "active";
-            rows.push(&[
-                ("id", int(s.id)),
-                ("protocol", text(s.protocol)),
-                ("user", text(s.user)),
-                ("database", text(s.database)),
-                ("peer", text(s.peer)),
-                ("started_at", time(s.started_ms)),
-                ("state", text(s.state)),
-                ("statement", text(s.statement)),
-                ("active", flag(active)),
-            ])?;
+            rows.push(SessionsRow {
+                id: s.id,
+                protocol: s.protocol,
+                user: s.user,
+                database: s.database,
+                peer: s.peer,
+                started_at: TimestampValue::of_millis(s.started_ms),
+                state: s.state,
+                statement: s.statement,
+                active,
+            });
         }
-        Ok(())
     })
 }
 
 fn settings(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("settings"), move |rows| {
+    LazyTable::of_rows(move |rows| {
         for s in ctx.system.settings() {
-            rows.push(&[("name", text(s.name)), ("value", text(s.value)), ("source", text(s.source))])?;
+            rows.push(SettingsRow { name: s.name, value: s.value, source: s.source });
         }
-        Ok(())
     })
 }

@@ -1,9 +1,10 @@
 //! Roles and privileges in system tables and functions.
 
-use super::eddy_columns::columns_of;
+use super::eddy_rows::TokensRow;
 use super::functions::{class_of, fallible, number, string};
 use super::postgres::{database_oid, namespace_oid, namespaces, relation_of};
-use super::table::{LazyTable, SystemRows, flag, int, text, time};
+use super::row::TimestampValue;
+use super::table::{LazyTable, SystemRows, flag, int, text};
 use super::{DATABASE, SessionFunctionContext, SystemTableContext};
 use arrow::datatypes::DataType;
 use datafusion::catalog::TableProvider;
@@ -90,17 +91,16 @@ pub(super) fn default_privileges(catalog: &Catalog, rows: &mut SystemRows) -> Re
 
 /// `eddy_catalog.tokens`.
 pub(super) fn tokens(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("tokens"), move |rows| {
+    LazyTable::of_rows(move |rows| {
         let catalog = ctx.view.catalog();
         for (name, token) in catalog.tokens.iter().filter(|(_, token)| ctx.may_see_role(&catalog, &token.user)) {
-            rows.push(&[
-                ("name", text(name)),
-                ("user", text(&token.user)),
-                ("created_at", time(token.created_ms)),
-                ("valid_until", time(token.expires_ms.unwrap_or(0))),
-            ])?;
+            rows.push(TokensRow {
+                name: name.into(),
+                user: token.user.clone(),
+                created_at: TimestampValue::of_millis(token.created_ms),
+                valid_until: TimestampValue::of_millis(token.expires_ms.unwrap_or(0)),
+            });
         }
-        Ok(())
     })
 }
 

@@ -1,5 +1,6 @@
 //! Tables whose rows are made when they are scanned, and the small row builder that they share.
 
+use super::row::SystemRow;
 use crate::failure::into_datafusion;
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
@@ -12,6 +13,7 @@ use datafusion::logical_expr::Expr;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::scalar::ScalarValue;
 use eddyline_types::{Error, Result};
+use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
@@ -42,12 +44,28 @@ impl LazyTable {
         Arc::new(LazyTable { fixed, make: Arc::new(move |mut rows| Box::pin(std::future::ready(make(&mut rows).map(|()| rows)))) })
     }
 
-    /// A table whose rows need I/O.
-    pub(super) fn fetched<F>(schema: SchemaRef, fetch: impl Fn(SystemRows) -> F + Send + Sync + 'static) -> Arc<dyn TableProvider>
+    /// A table of the structs that `make` pushes.
+    pub(super) fn of_rows<R: SystemRow>(make: impl Fn(&mut Vec<R>) + Send + Sync + 'static) -> Arc<dyn TableProvider> {
+        Self::provider(R::schema(), move |rows| {
+            let mut made = Vec::new();
+            make(&mut made);
+            rows.extend(made);
+            Ok(())
+        })
+    }
+
+    /// The same for rows that need I/O.
+    pub(super) fn of_fetched_rows<R: SystemRow + 'static, F>(fetch: impl Fn() -> F + Send + Sync + 'static) -> Arc<dyn TableProvider>
     where
-        F: Future<Output = Result<SystemRows>> + Send + 'static,
+        F: Future<Output = Result<Vec<R>>> + Send + 'static,
     {
-        Arc::new(LazyTable { fixed: RecordBatch::new_empty(schema), make: Arc::new(move |rows| Box::pin(fetch(rows))) })
+        let make: RowGenerator = Arc::new(move |mut rows| {
+            Box::pin(fetch().map_ok(|fetched| {
+                rows.extend(fetched);
+                rows
+            }))
+        });
+        Arc::new(LazyTable { fixed: RecordBatch::new_empty(R::schema()), make })
     }
 }
 
@@ -133,6 +151,13 @@ impl SystemRows {
         }
         self.count += 1;
         Ok(())
+    }
+
+    fn extend(&mut self, rows: Vec<impl SystemRow>) {
+        self.count += rows.len();
+        for row in rows {
+            self.columns.iter_mut().zip(row.into_values()).for_each(|(column, value)| column.push(value));
+        }
     }
 
     /// Gives all rows the same value in a column.

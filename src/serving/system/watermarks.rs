@@ -1,12 +1,12 @@
 //! `eddy_catalog.watermarks`: how far event time is in each job, and which input holds it back.
 
 use super::SystemTableContext;
-use super::eddy_columns::columns_of;
+use super::eddy_rows::WatermarksRow;
+use super::row::TimestampValue;
 use super::state::ShardRow;
-use super::table::{LazyTable, int, long, maybe_text, text};
+use super::table::LazyTable;
 use arrow::datatypes::DataType;
 use datafusion::catalog::TableProvider;
-use datafusion::scalar::ScalarValue;
 use eddyline_env::clock;
 use eddyline_protocol::Catalog;
 use eddyline_protocol::watermark::{ENDED, UNKNOWN};
@@ -91,27 +91,26 @@ impl WatermarkRow {
 }
 
 pub(super) fn table(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
-    LazyTable::provider(columns_of("watermarks"), move |rows| {
+    LazyTable::of_rows(move |rows| {
         let catalog = ctx.view.catalog();
         for row in watermark_rows(&catalog, &ctx.system.shards()) {
             // A watermark is a value of a column upstream.
             let is_visible = catalog.may_see_failure(&ctx.user, row.job.into());
             let row = if is_visible { row } else { WatermarkRow { value: None, micros: None, held_by: None, ..row } };
             let (held_by, split) = row.held_by.clone().unzip();
-            rows.push(&[
-                ("job", int(row.job.0 as i32)),
-                ("name", maybe_text(catalog.relations.get(&row.job.into()).map(|relation| &relation.name))),
-                ("relation", text(&row.relation)),
-                ("column_name", text(&row.column)),
-                ("watermark", ScalarValue::TimestampMicrosecond(row.micros, Some("UTC".into()))),
-                ("value", ScalarValue::Int64(row.value)),
-                ("lag_seconds", ScalarValue::Float64(row.lag_seconds())),
-                ("status", text(row.status)),
-                ("held_by", maybe_text(held_by)),
-                ("held_by_split", maybe_text(split)),
-                ("late_rows", long(row.late_rows)),
-            ])?;
+            rows.push(WatermarksRow {
+                job: row.job.0 as i32,
+                name: catalog.relations.get(&row.job.into()).map(|relation| &relation.name).map(Into::into),
+                relation: row.relation.clone(),
+                column_name: row.column.clone(),
+                watermark: TimestampValue(row.micros),
+                value: row.value,
+                lag_seconds: row.lag_seconds(),
+                status: row.status.into(),
+                held_by,
+                held_by_split: split,
+                late_rows: row.late_rows,
+            });
         }
-        Ok(())
     })
 }
