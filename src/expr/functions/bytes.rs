@@ -168,14 +168,7 @@ pub(super) fn all() -> Vec<Overload> {
             utf8_only(encoding)?;
             text.as_bytes()
         }
-        "gen_random_uuid"() -> Uuid {
-            let random = [eddyline_env::random::next_u64(), eddyline_env::random::next_u64()];
-            let mut bytes = (u128::from(random[0]) << 64 | u128::from(random[1])).to_be_bytes();
-            // Version 4, variant 1.
-            bytes[6] = bytes[6] & 0x0f | 0x40;
-            bytes[8] = bytes[8] & 0x3f | 0x80;
-            bytes
-        }
+        "gen_random_uuid"() -> Uuid { super::extensions::random_uuid() }
         "md5"(text: Text) -> Text { hex(&Md5::digest(text)) }
         "md5"(bytes: Bytea) -> Text { hex(&Md5::digest(bytes)) }
         "sha224"(bytes: Bytea) -> Bytea { Sha224::digest(bytes).to_vec() }

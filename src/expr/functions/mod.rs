@@ -14,6 +14,7 @@ mod bytes;
 mod containers;
 mod dates;
 pub mod enums;
+pub mod extensions;
 mod finalizers;
 mod format_numbers;
 mod format_times;
@@ -123,7 +124,7 @@ pub fn chapters() -> Vec<(&'static str, Vec<Overload>)> {
     vec![
         ("Numbers", [math::all(), numerics::all(), bits::all()].concat()),
         ("Text", [text::all(), variadic::all()].concat()),
-        ("Bytes", bytes::all()),
+        ("Bytes", bytes::all().into_iter().chain(extensions::all()).collect()),
         ("Regular expressions", regexes::all()),
         ("Formatting", [format_times::all(), parse_times::all(), format_numbers::all()].concat()),
         ("Dates and times", dates::all()),
@@ -193,7 +194,17 @@ impl Hash for OverloadedFunction {
 }
 
 /// Functions whose result can differ between calls.
-const VOLATILE: [&str; 5] = ["random", "gen_random_uuid", "clock_timestamp", "timeofday", EMBEDDING];
+const VOLATILE: [&str; 9] = [
+    "random",
+    "gen_random_uuid",
+    "gen_random_bytes",
+    "uuid_generate_v1",
+    "uuid_generate_v1mc",
+    "uuid_generate_v4",
+    "clock_timestamp",
+    "timeofday",
+    EMBEDDING,
+];
 
 fn external(error: Error) -> DataFusionError {
     DataFusionError::External(Box::new(error))

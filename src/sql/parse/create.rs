@@ -425,10 +425,7 @@ fn sink_query(c: &mut TokenCursor<'_>) -> Result<(Box<ast::Query>, String)> {
 
 fn parse_columns(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<()> {
     c.expect(&Token::LParen)?;
-    if c.eat(&Token::RParen) {
-        return Ok(());
-    }
-    loop {
+    while !c.eat(&Token::RParen) {
         if c.eat(&Token::Mul) {
             // `(*, PRIMARY KEY (id))`: the columns are the registry's.
             tree.has_star = true;
@@ -462,6 +459,7 @@ fn parse_columns(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<()> {
         }
         c.expect(&Token::Comma)?;
     }
+    Ok(())
 }
 
 fn parse_like(c: &mut TokenCursor<'_>, after: usize) -> Result<LikeTree> {

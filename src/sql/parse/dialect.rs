@@ -33,6 +33,12 @@ fn is_word(token: &Token, word: &str) -> bool {
     matches!(token, Token::Word(w) if w.quote_style.is_none() && w.value.eq_ignore_ascii_case(word))
 }
 
+/// Whether a token may follow an item of a select list.
+fn ends_item(token: &Token) -> bool {
+    matches!(token, Token::Comma | Token::RParen | Token::SemiColon | Token::EOF)
+        || matches!(token, Token::Word(word) if NEEDS_AS.contains(&word.keyword))
+}
+
 /// Whether a word before a string names a type that sqlparser does not know.
 fn is_custom_type(token: &Token) -> bool {
     #[rustfmt::skip]
@@ -112,6 +118,15 @@ fn keyword_prefix(parser: &mut Parser<'_>) -> Result<Option<Expr>, ParserError> 
     Ok(None)
 }
 
+/// The right operand of an operator of some precedence, after its sign was consumed.
+fn signed_operand(parser: &mut Parser<'_>, op: UnaryOperator, precedence: u8) -> Result<Expr, ParserError> {
+    let mut operand = Expr::UnaryOp { op, expr: Box::new(parser.parse_subexpr(ABOVE_SIGNS)?) };
+    while let Some(next) = Some(parser.get_next_precedence()?).filter(|next| *next > precedence) {
+        operand = parser.parse_infix(operand, next)?;
+    }
+    Ok(operand)
+}
+
 macro_rules! as_stock {
     ($($name:ident)*) => {
         $(fn $name(&self) -> bool {
@@ -174,6 +189,19 @@ impl Dialect for PostgresDialect {
             let (left, op) = (Box::new(left.clone()), BinaryOperator::Custom("<+>".into()));
             return Some(parser.parse_subexpr(precedence).map(|right| Expr::BinaryOp { left, op, right: Box::new(right) }));
         }
+        // An operator without one of ~!@#%^&|`? cannot end in a sign, but the tokenizer reads `->-1` that way.
+        if let Token::CustomBinaryOperator(written) = &parser.peek_token_ref().token
+            && let Some(arrow @ ("->" | "->>")) = written.strip_suffix(['-', '+'])
+        {
+            let sign = if written.ends_with('-') { UnaryOperator::Minus } else { UnaryOperator::Plus };
+            let op = if arrow == "->" { BinaryOperator::Arrow } else { BinaryOperator::LongArrow };
+            parser.advance_token();
+            return Some(signed_operand(parser, sign, precedence).map(|right| Expr::BinaryOp {
+                left: Box::new(left.clone()),
+                op,
+                right: Box::new(right),
+            }));
+        }
         // The parser takes ANY and ALL behind comparisons only.
         if let [op @ (Token::CustomBinaryOperator(_) | Token::ShiftLeft | Token::ShiftRight | Token::Overlap), word, Token::LParen] =
             parser.peek_tokens_ref().map(|token| &token.token)
@@ -206,6 +234,15 @@ impl Dialect for PostgresDialect {
                 Some(Ok(STOCK.prec_value(Precedence::PgOther)))
             }
             Token::Word(w) if w.keyword == Keyword::OPERATOR => Some(Ok(STOCK.prec_value(Precedence::PgOther))),
+            // Operators of other dialects, which PostgreSQL takes for an alias.
+            Token::Word(w)
+                if matches!(
+                    w.keyword,
+                    Keyword::MEMBER | Keyword::MATCH | Keyword::DIV | Keyword::REGEXP | Keyword::RLIKE | Keyword::XOR
+                ) && ends_item(&parser.peek_nth_token_ref(1).token) =>
+            {
+                Some(Ok(STOCK.prec_unknown()))
+            }
             token if is_word(token, "isnull") => Some(Ok(STOCK.prec_value(Precedence::Is))),
             _ if is_computed_escape(parser) => Some(Ok(STOCK.prec_value(Precedence::Like) + 1)),
             _ => STOCK.get_next_precedence(parser),

@@ -303,16 +303,21 @@ fn parse_tree(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     Ok(StatementTree::Sql(Box::new(statement)))
 }
 
-/// pgvector's type and index are built in, in the schema `public`.
+/// These extensions are built in. PostgreSQL has `plpgsql` from the start, so dumps name it even if nothing uses it.
 fn parse_extension(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     c.if_not_exists();
     let name = c.identifier()?;
-    if name != "vector" {
-        return Err(Error::unsupported(format!("extension \"{name}\" is not supported")).with_hint("The only extension is vector."));
-    }
+    let schema = match name.as_str() {
+        "vector" | "pgcrypto" | "uuid-ossp" => "public",
+        "plpgsql" => "pg_catalog",
+        _ => {
+            return Err(Error::unsupported(format!("extension \"{name}\" is not supported"))
+                .with_hint("The extensions are vector, pgcrypto and uuid-ossp."));
+        }
+    };
     c.eat_words(&["with"]);
-    if c.eat_words(&["schema"]) && c.identifier()? != "public" {
-        return Err(Error::unsupported("extension \"vector\" in a schema other than public is not supported"));
+    if c.eat_words(&["schema"]) && c.identifier()? != schema {
+        return Err(Error::unsupported(format!("extension \"{name}\" in a schema other than {schema} is not supported")));
     }
     c.eat_words(&["cascade"]);
     Ok(StatementTree::Nothing { tag: "CREATE EXTENSION" })

@@ -15,10 +15,7 @@ pub(super) fn options(c: &mut TokenCursor<'_>) -> Result<BTreeMap<String, String
 pub(super) fn option_list(c: &mut TokenCursor<'_>, takes_flags: bool) -> Result<BTreeMap<String, String>> {
     c.expect(&Token::LParen)?;
     let mut options = BTreeMap::new();
-    if c.eat(&Token::RParen) {
-        return Ok(options);
-    }
-    loop {
+    while !c.eat(&Token::RParen) {
         let start = c.peek().map(|t| t.span.start);
         let mut name = match c.peek().map(|t| &t.token) {
             Some(Token::SingleQuotedString(s)) => {
@@ -59,4 +56,5 @@ pub(super) fn option_list(c: &mut TokenCursor<'_>, takes_flags: bool) -> Result<
         }
         c.expect(&Token::Comma)?;
     }
+    Ok(options)
 }

@@ -7,7 +7,7 @@ use eddyline_types::Error;
 use sqlparser::tokenizer::Token;
 
 // The lists are comma-separated. The first match counts, so a phrase stands before its prefixes.
-const STATEMENTS: &str = "alter system set, alter system reset, checkpoint, cluster, reindex, drop owned, reassign owned, \
+const STATEMENTS: &str = "alter system set, alter system reset, checkpoint, do, cluster, reindex, drop owned, reassign owned, \
     create recursive view, create temp recursive view, create temporary recursive view, create or replace recursive view, \
     create or replace temp recursive view, create or replace temporary recursive view";
 const OBJECT_KINDS: &str =

@@ -4,6 +4,7 @@ use crate::bind::names::folded;
 use crate::bind::options::ViewOptions;
 use crate::bind::{Binder, DependencyNames, stored_names};
 use crate::parse::{StatementTree, fold, parse, walk};
+use eddyline_expr::functions::extensions;
 use eddyline_expr::registry;
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::{Catalog, Relation, RelationKind};
@@ -101,7 +102,9 @@ fn qualified_as_written(text: &str, catalog: &Catalog, written: &[String], depen
                 let found = match () {
                     () if tables.places.contains(&token.span.start) => named(&name, None).filter(|_| !tables.common.contains(&name)),
                     // A built-in function comes first on every path.
-                    () if word(at + 1) == "(" && registry::callable(&name).is_none() => named(&name, Some(RelationKind::Function)),
+                    () if word(at + 1) == "(" && (registry::callable(&name).is_none() || extensions::has_function(&name)) => {
+                        named(&name, Some(RelationKind::Function))
+                    }
                     () if before == "::" || before == "as" && word(at + 1) == ")" => named(&name, Some(RelationKind::Type)),
                     () => None,
                 };

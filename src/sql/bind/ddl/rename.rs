@@ -3,6 +3,7 @@
 use super::sequences;
 use crate::bind::Binder;
 use crate::bind::names::quoted;
+use crate::parse::{AlterAction, AlterTree};
 use crate::parse::{ObjectTree, StatementTree, fold, parse, walk};
 use crate::statement::{BoundStatement, DdlStatement, DdlStep};
 use eddyline_protocol::catalog::CatalogChange;
@@ -14,6 +15,11 @@ use std::sync::Arc;
 
 pub(crate) fn bind_rename(binder: &Binder<'_>, name: &ObjectName, new: &str, if_exists: bool) -> Result<BoundStatement> {
     const TAG: &str = "ALTER TABLE";
+    if let Some(table) = table_of_key(binder, name) {
+        let actions = vec![AlterAction::RenameConstraint { name: table.key_name(), new: new.to_owned() }];
+        let name = ObjectName::from([&table.schema_name, &table.name].map(|part| sqlparser::ast::Ident::with_quote('"', part)).to_vec());
+        return super::alter::bind_alter(binder, &AlterTree { kind: table.kind, name, if_exists, actions });
+    }
     let relation = match binder.relation(name) {
         Ok(relation) => relation,
         Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => return Ok(BoundStatement::Nothing { tag: TAG }),
@@ -32,6 +38,14 @@ pub(crate) fn bind_rename(binder: &Binder<'_>, name: &ObjectName, new: &str, if_
         steps,
     )
     .into())
+}
+
+/// The table whose primary key has a name. That index is no relation of its own.
+fn table_of_key<'a>(binder: &Binder<'a>, name: &ObjectName) -> Option<&'a eddyline_protocol::Relation> {
+    let name = binder.qualified(name).ok().filter(|name| binder.find(name).is_none())?;
+    let schemas = if name.schema.is_some() { name.schema.as_slice() } else { binder.context.search_path };
+    let tables = || binder.context.catalog.relations.values().filter(|table| table.has_primary_key() && table.key_name() == name.name);
+    schemas.iter().find_map(|schema| tables().find(|table| table.schema_name == *schema)).map(AsRef::as_ref)
 }
 
 /// `ALTER .. SWAP WITH`: two relations exchange names. Dependents keep reading the same relation.
