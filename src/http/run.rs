@@ -58,5 +58,5 @@ fn bind(session: &Session, prepared: &PreparedStatement, parameters: &[Option<St
         let text = text.as_deref().map(|text| for_type(data_type, text));
         parse_column(data_type, &[text.as_deref()]).map_err(|e| e.context(format_args!("parameter ${}", i + 1)))
     };
-    parameters.iter().enumerate().map(array).collect()
+    session.text_settings().1.dates.order.scope(|| parameters.iter().enumerate().map(array).collect())
 }

@@ -479,7 +479,7 @@ impl<C: WireSession> WireConnection<'_, C> {
             Err(e) => return Ok(Err(e)),
         };
         self.wire.replies.copy_response(b'G', columns.len(), copy.options.binary);
-        let decoder = CopyDecoder::new(&copy.options, self.wire.replies.text_settings.encoding, &columns);
+        let decoder = CopyDecoder::new(&copy.options, self.wire.replies.text_settings, &columns);
         let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
         let receiving = copy_in::receive(self.wire, decoder, self.client.account().charge(), sender);
         let rows = futures::stream::poll_fn(move |context| receiver.poll_recv(context));

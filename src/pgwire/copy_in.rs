@@ -2,12 +2,14 @@
 
 use crate::copy::{self, TextPosition};
 use crate::copy_binary::{self, BinaryPosition};
+use crate::encode::TextSettings;
 use crate::message::{self, FrontendMessage};
 use crate::wire::{Disconnect, WireStream};
 use arrow::array::RecordBatch;
 use arrow::datatypes::DataType;
 use eddyline_session::{CopyOptions, MemoryCharge};
 use eddyline_types::client_encoding::ClientEncoding;
+use eddyline_types::date_style::DateOrder;
 use eddyline_types::{Error, Result, SqlState};
 use std::convert::Infallible;
 use tokio::sync::mpsc;
@@ -19,6 +21,7 @@ const MAX_RECORD_BYTES: usize = 512 << 20;
 pub(crate) struct CopyDecoder<'a> {
     format: &'a CopyOptions,
     encoding: ClientEncoding,
+    date_order: DateOrder,
     /// Name and type of what is sent.
     columns: &'a [(String, DataType)],
     /// Begins with a record.
@@ -28,9 +31,17 @@ pub(crate) struct CopyDecoder<'a> {
 }
 
 impl<'a> CopyDecoder<'a> {
-    pub fn new(format: &'a CopyOptions, client: ClientEncoding, columns: &'a [(String, DataType)]) -> Self {
-        let encoding = format.encoding.filter(|_| !format.binary).unwrap_or(client);
-        CopyDecoder { format, encoding, columns, pending: Vec::new(), text: TextPosition::default(), binary: BinaryPosition::default() }
+    pub fn new(format: &'a CopyOptions, client: TextSettings, columns: &'a [(String, DataType)]) -> Self {
+        let encoding = format.encoding.filter(|_| !format.binary).unwrap_or(client.encoding);
+        CopyDecoder {
+            format,
+            encoding,
+            columns,
+            date_order: client.style.dates.order,
+            pending: Vec::new(),
+            text: TextPosition::default(),
+            binary: BinaryPosition::default(),
+        }
     }
 
     /// Takes the complete records from the pending data.
@@ -38,7 +49,7 @@ impl<'a> CopyDecoder<'a> {
         let (rows, taken) = if self.format.binary {
             copy_binary::read(self.columns, self.encoding, &self.pending, &mut self.binary, is_last)?
         } else {
-            copy::read(self.format, self.encoding, self.columns, &self.pending, &mut self.text, is_last)?
+            self.date_order.scope(|| copy::read(self.format, self.encoding, self.columns, &self.pending, &mut self.text, is_last))?
         };
         self.pending.drain(..taken);
         if self.pending.len() > MAX_RECORD_BYTES {
@@ -102,7 +113,7 @@ pub(crate) async fn receive(
 #[cfg(test)]
 pub(crate) fn read_all(format: &CopyOptions, columns: &[(String, DataType)], data: &[u8]) -> Result<RecordBatch> {
     let cut_at = |at: usize| -> Result<RecordBatch> {
-        let mut decoder = CopyDecoder::new(format, ClientEncoding::default(), columns);
+        let mut decoder = CopyDecoder::new(format, TextSettings::default(), columns);
         decoder.pending.extend_from_slice(&data[..at]);
         let first = decoder.decode(false)?;
         decoder.pending.extend_from_slice(&data[at..]);

@@ -11,7 +11,9 @@ use eddyline_types::sql_types::NUMERIC;
 use eddyline_types::text_style::TextStyle;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::vector::{self, VectorColumn};
-use eddyline_types::{Error, Result, SqlState, sql_types};
+use eddyline_types::wire_column::{WireColumn, nested_oids};
+use eddyline_types::{Error, Result, SqlState, SqlType, sql_types};
+use std::borrow::Cow;
 
 /// Days from the Unix epoch to 2000-01-01, where Postgres counts from.
 pub(crate) const EPOCH_DAYS: i64 = 10_957;
@@ -62,12 +64,28 @@ pub(crate) struct ColumnEncoder<'a> {
     text: TextColumn<'a>,
     format: WireFormat,
     text_settings: TextSettings,
+    /// Empty, or the [`nested_oids`] of its declared type.
+    oids: Cow<'a, [u32]>,
 }
 
 impl<'a> ColumnEncoder<'a> {
     /// `array` must have passed [`plain`].
     pub fn new(array: &'a dyn Array, format: WireFormat, text_settings: TextSettings) -> Self {
-        ColumnEncoder { array, text: TextColumn::new(array).styled(text_settings.style), format, text_settings }
+        ColumnEncoder { array, text: TextColumn::new(array).styled(text_settings.style), format, text_settings, oids: Cow::default() }
+    }
+
+    /// For a column of a result, which may have a declared type.
+    pub fn of_field(self, field: &Field) -> Self {
+        if self.format == WireFormat::Binary { ColumnEncoder { oids: WireColumn::binary_oids(field).into(), ..self } } else { self }
+    }
+
+    /// For the elements or a field of a binary value.
+    fn nested(array: &'a dyn Array, oids: &'a [u32], text_settings: TextSettings) -> Self {
+        ColumnEncoder { oids: oids.into(), ..Self::new(array, WireFormat::Binary, text_settings) }
+    }
+
+    fn oid(&self) -> u32 {
+        self.oids.first().copied().unwrap_or_else(|| sql_types::oid(self.array.data_type()))
     }
 
     /// Appends length and value, or -1 for NULL.
@@ -80,7 +98,7 @@ impl<'a> ColumnEncoder<'a> {
         out.extend_from_slice(&[0; 4]);
         match self.format {
             WireFormat::Text => self.text.write(row, out),
-            WireFormat::Binary => write_binary(self.array, row, self.text_settings, out)?,
+            WireFormat::Binary => write_binary(self.array, row, &self.oids, self.text_settings, out)?,
         }
         if self.format == WireFormat::Text || self.array.data_type().is_string() || matches!(self.text, TextColumn::Json(_)) {
             self.text_settings.encoding.encode_from(out, start + 4)?;
@@ -92,7 +110,7 @@ impl<'a> ColumnEncoder<'a> {
 }
 
 /// The value of a row in Postgres' binary form, without its length.
-fn write_binary(array: &dyn Array, row: usize, text_settings: TextSettings, out: &mut Vec<u8>) -> Result<()> {
+fn write_binary(array: &dyn Array, row: usize, oids: &[u32], text_settings: TextSettings, out: &mut Vec<u8>) -> Result<()> {
     use DataType as T;
     macro_rules! value {
         ($t:ty) => {
@@ -127,7 +145,7 @@ fn write_binary(array: &dyn Array, row: usize, text_settings: TextSettings, out:
         T::Utf8View => out.extend_from_slice(array.as_string_view().value(row).as_bytes()),
         T::Binary => out.extend_from_slice(array.as_binary::<i32>().value(row)),
         T::LargeBinary => {
-            out.push(1);
+            out.extend((oids != [sql_types::PG_JSON.oid]).then_some(1));
             TextColumn::new(array).write(row, out);
         }
         T::BinaryView => out.extend_from_slice(array.as_binary_view().value(row)),
@@ -170,15 +188,20 @@ fn write_binary(array: &dyn Array, row: usize, text_settings: TextSettings, out:
             put!(micros.ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, "interval out of range"))?);
             put!(0i64);
         }
-        T::List(_) if eddyline_types::map::parts(array.data_type()).is_none() => write_list(array, row, text_settings, out)?,
+        T::List(_) if eddyline_types::map::parts(array.data_type()).is_none() => {
+            write_list(array, row, oids.get(1..).unwrap_or_default(), text_settings, out)?
+        }
         of if vector::is_vector(of) => vector::write_wire(VectorColumn::new(array).value(row), out),
         T::Struct(_) => {
             let fields = array.as_struct();
             put!(fields.num_columns() as i32);
+            let mut rest = oids.get(1..).unwrap_or_default();
             for field in fields.columns() {
-                put!(sql_types::oid(field.data_type()));
+                let count = if field.data_type().is_nested() { nested_oids(&SqlType::of(field.data_type())).len() } else { 1 };
                 let field = plain(field)?;
-                ColumnEncoder::new(field.as_ref(), WireFormat::Binary, text_settings).write(row, out)?;
+                let column = ColumnEncoder::nested(field.as_ref(), rest.split_off(..count).unwrap_or_default(), text_settings);
+                put!(column.oid());
+                column.write(row, out)?;
             }
         }
         // Types without an SQL form go as text.
@@ -222,7 +245,7 @@ fn write_numeric(text: &str, scale: u16, out: &mut Vec<u8>) {
 }
 
 /// Dimensions, whether NULLs occur, element type, then the elements. Lists of lists must be rectangular, as in Postgres.
-fn write_list(array: &dyn Array, row: usize, text_settings: TextSettings, out: &mut Vec<u8>) -> Result<()> {
+fn write_list(array: &dyn Array, row: usize, oids: &[u32], text_settings: TextSettings, out: &mut Vec<u8>) -> Result<()> {
     let mut level = array.as_list::<i32>().value(row);
     let mut dimensions = vec![level.len()];
     while let DataType::List(_) = level.data_type() {
@@ -243,12 +266,12 @@ fn write_list(array: &dyn Array, row: usize, text_settings: TextSettings, out: &
     }
     out.extend_from_slice(&(dimensions.len() as i32).to_be_bytes());
     out.extend_from_slice(&i32::from(level.null_count() > 0).to_be_bytes());
-    out.extend_from_slice(&sql_types::oid(level.data_type()).to_be_bytes());
+    let column = ColumnEncoder::nested(level.as_ref(), oids, text_settings);
+    out.extend_from_slice(&column.oid().to_be_bytes());
     for length in dimensions {
         out.extend_from_slice(&(length as i32).to_be_bytes());
         out.extend_from_slice(&1i32.to_be_bytes());
     }
-    let column = ColumnEncoder::new(level.as_ref(), WireFormat::Binary, text_settings);
     (0..level.len()).try_for_each(|i| column.write(i, out))
 }
 

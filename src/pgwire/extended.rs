@@ -12,6 +12,7 @@ use crate::wire::{Disconnect, PortalRows};
 use arrow::array::ArrayRef;
 use eddyline_session::{CommandTag, MemoryCharge, StatementOutcome, TransactionStatus};
 use eddyline_types::identifier::quote_ident;
+use eddyline_types::wire_column::WireColumn;
 use eddyline_types::{Error, Result, SqlState, sql_types};
 use futures::StreamExt;
 use std::collections::HashMap;
@@ -136,7 +137,8 @@ impl<C: WireSession> WireConnection<'_, C> {
         let statement = self.extended.statement(&bind.statement)?.clone();
         let wanted = statement.prepared.as_ref().map_or(&[][..], |p| p.parameters());
         let wanted: Vec<_> = wanted.iter().map(|data_type| self.client.client_type(data_type)).collect();
-        let values = parameters::decode(&bind, &statement.oids, &wanted, self.wire.replies.text_settings.encoding)?;
+        let settings = self.wire.replies.text_settings;
+        let values = settings.style.dates.order.scope(|| parameters::decode(&bind, &statement.oids, &wanted, settings.encoding))?;
         let columns = statement.prepared.as_ref().and_then(|p| p.result()).map_or(0, |s| s.fields().len());
         if bind.result_formats.len() > 1 && bind.result_formats.len() != columns {
             let message = format!("bind message has {} result formats but query has {columns} columns", bind.result_formats.len());
@@ -311,8 +313,8 @@ impl<C: WireSession> WireConnection<'_, C> {
             && !told
                 .fields()
                 .iter()
-                .map(|field| self.client.client_type(field.data_type()))
-                .eq(got.fields().iter().map(|field| self.client.client_type(field.data_type())))
+                .map(|field| (self.client.client_type(field.data_type()), WireColumn::binary_oids(field)))
+                .eq(got.fields().iter().map(|field| (self.client.client_type(field.data_type()), WireColumn::binary_oids(field))))
         {
             return Ok(Err(Error::unsupported("cached plan must not change result type")));
         }

@@ -70,7 +70,7 @@ fn text(text: &str, oid: u32, wanted: &DataType) -> Result<ArrayRef> {
 
 /// A numeric without a scale must not round what the wanted scale could keep.
 fn same_family(a: &DataType, b: &DataType) -> bool {
-    sql_types::pg_type(a) == sql_types::pg_type(b)
+    SqlType::of(a).pg_type() == SqlType::of(b).pg_type()
 }
 
 pub(crate) fn convert(array: ArrayRef, wanted: &DataType) -> Result<ArrayRef> {
@@ -174,7 +174,8 @@ pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result
             Arc::new(FixedSizeBinaryArray::try_from_iter(std::iter::once(bytes))?)
         }
         PG_JSONB | PG_JSON => {
-            let text = if *known == PG_JSONB { value.strip_prefix(&[1]).ok_or(BinaryDecodeError::Format)? } else { value };
+            // Only `jsonb` has this version byte. COPY knows a column by its storage, which the two share.
+            let text = value.strip_prefix(&[1]).unwrap_or(value);
             parse_column(&JSONB, &[Some(&encoding.decode(text)?)])?
         }
         PG_VECTOR => {
@@ -224,7 +225,8 @@ fn list(value: &[u8], element: u32, encoding: ClientEncoding) -> Result<ArrayRef
         Ok(i32::from_be_bytes(*head))
     };
     let (dimensions, _nulls, sent) = (word()?, word()?, word()? as u32);
-    if !(0..=6).contains(&dimensions) || sent != element {
+    let storage = |oid: u32| sql_types::from_oid(oid).or((oid >= FIRST_OID).then_some(DataType::Utf8));
+    if !(0..=6).contains(&dimensions) || storage(sent) != storage(element) {
         return Err(BinaryDecodeError::Format);
     }
     let mut lengths = Vec::new();

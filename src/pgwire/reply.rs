@@ -3,11 +3,11 @@
 //! Every message is written whole; lengths are filled in at its end.
 
 use crate::encode::{ColumnEncoder, TextSettings, WireFormat};
-use arrow::datatypes::{DataType, Schema};
+use arrow::datatypes::Schema;
 use eddyline_session::{Notice, NoticeSeverity, TransactionStatus};
 use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::wire_column::WireColumn;
-use eddyline_types::{Error, Result, SqlState, sql_types};
+use eddyline_types::{Error, Result, SqlState, SqlType};
 
 /// Bytes that wait to be written to the socket.
 #[derive(Default)]
@@ -143,16 +143,16 @@ impl ReplyBuffer {
         self.message(b'T', |b| {
             b.extend_from_slice(&(schema.fields().len() as u16).to_be_bytes());
             for (i, field) in schema.fields().iter().enumerate() {
-                let data_type: &DataType = field.data_type();
+                let stored = SqlType::of(field.data_type());
                 users_text(b, field.name(), encoding);
                 let told = WireColumn::of(field);
                 let (table, column) = told.map_or((0, 0), |t| (t.table, t.column));
-                let type_oid = told.and_then(|t| t.type_oid).unwrap_or_else(|| sql_types::oid(data_type));
-                let modifier = told.and_then(|t| t.modifier).unwrap_or_else(|| sql_types::type_modifier(data_type));
+                let type_oid = told.and_then(|t| t.type_oid).unwrap_or_else(|| stored.oid());
+                let modifier = told.and_then(|t| t.modifier).unwrap_or_else(|| stored.modifier());
                 b.extend_from_slice(&table.to_be_bytes());
                 b.extend_from_slice(&column.to_be_bytes());
                 b.extend_from_slice(&type_oid.to_be_bytes());
-                b.extend_from_slice(&sql_types::type_length(data_type).to_be_bytes());
+                b.extend_from_slice(&told.and_then(|t| t.length).unwrap_or_else(|| stored.length()).to_be_bytes());
                 b.extend_from_slice(&modifier.to_be_bytes());
                 b.extend_from_slice(&(format(i) as u16).to_be_bytes());
             }

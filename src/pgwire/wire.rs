@@ -332,7 +332,8 @@ impl WireStream {
                 Err(e) => return Ok(Err(e)),
             };
             let columns: Vec<TextColumn<'_>> = arrays.iter().map(|a| TextColumn::new(a.as_ref()).styled(text_settings.style)).collect();
-            let sent = copy_binary::columns(&arrays, text_settings);
+            let sent = copy_binary::columns(&arrays, text_settings).into_iter().zip(schema.fields());
+            let sent = Vec::from_iter(sent.map(|(column, field)| column.of_field(field)));
             let count = arrays.first().map_or(0, |a| a.len());
             for row in 0..count {
                 let written = self.replies.copy_data(|out| {
@@ -366,8 +367,11 @@ impl WireStream {
             Ok(arrays) => arrays,
             Err(e) => return Ok(Err(e)),
         };
-        let columns: Vec<ColumnEncoder<'_>> =
-            arrays.iter().enumerate().map(|(i, a)| ColumnEncoder::new(a.as_ref(), format(i), self.replies.text_settings)).collect();
+        let columns: Vec<ColumnEncoder<'_>> = arrays
+            .iter()
+            .enumerate()
+            .map(|(i, a)| ColumnEncoder::new(a.as_ref(), format(i), self.replies.text_settings).of_field(batch.schema_ref().field(i)))
+            .collect();
         for row in 0..batch.num_rows() {
             if let Err(e) = self.replies.data_row(&columns, row) {
                 return Ok(Err(e));

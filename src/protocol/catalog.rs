@@ -39,15 +39,14 @@ pub const REQUESTS_SCHEMA: &str = "eddyline_requests";
 /// Name prefix of temporary schemas; the suffix identifies the session.
 pub const TEMPORARY: &str = "pg_temp_";
 
-/// A relation's PostgreSQL OID is its ID plus this.
-pub const FIRST_OID: u32 = 16384;
+pub use eddyline_types::sql_types::FIRST_OID;
 
 /// One column of a relation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnDef {
     /// Name, as folded or quoted.
     pub name: String,
-    /// Arrow type; the SQL name is derived (types are listed in docs/sql.md).
+    /// How its values are stored.
     pub data_type: DataType,
     pub nullable: bool,
     /// Not shown by `SELECT *`, DESCRIBE or `\d`: row ids and other internal keys.
@@ -80,6 +79,9 @@ pub struct ColumnDef {
     /// When a column with an initial default was committed, in Unix milliseconds. Time travel reads NULL before that.
     #[serde(deserialize_with = "crate::codec::since::<19, _, _>", serialize_with = "crate::codec::added_in::<19, _, _>")]
     pub added_ms: u64,
+    /// The built-in type of its values or elements, where the other fields do not imply it. Read it through [`ColumnDef::sql_type`].
+    #[serde(deserialize_with = "crate::codec::since::<20, _, _>", serialize_with = "crate::codec::added_in::<20, _, _>")]
+    pub scalar_type: Option<eddyline_types::SqlType>,
 }
 
 /// Whether INSERT may give an identity column a value.
@@ -125,6 +127,7 @@ impl ColumnDef {
             missing_value: None,
             initial_default: None,
             added_ms: 0,
+            scalar_type: None,
         }
     }
 
@@ -478,6 +481,8 @@ impl Catalog {
                 '"' => is_quoted = !is_quoted,
                 '.' if !is_quoted => parts.push(String::new()),
                 _ if is_quoted => parts.last_mut()?.push(ch),
+                _ if ch.is_whitespace()
+                    && (parts.last()?.is_empty() || chars.peek().is_some_and(|next| *next == '.' || next.is_whitespace())) => {}
                 _ => parts.last_mut()?.extend(ch.to_lowercase()),
             }
         }

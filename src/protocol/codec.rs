@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cell::Cell;
 
 /// The newest version. All from 1 on are read.
-pub const VERSION: u8 = 19;
+pub const VERSION: u8 = 20;
 /// From this version on, SSTs have packed blocks and plans may have partial and shared operators.
 pub const PACKED: u8 = 16;
 /// From this version on, each database has its own privileges and default privileges.
@@ -27,6 +27,8 @@ pub const DISTRIBUTED_COMPACTION: u8 = 18;
 pub const TIMELINES: u8 = 18;
 /// From this version on, definitions have bound inputs, dependents survive a replacement, and backfills resume.
 pub const ONLINE_CHANGES: u8 = 19;
+/// From this version on, a column keeps a type that shares its storage with another, such as `varchar` or `json`.
+pub const SCALAR_TYPES: u8 = 20;
 /// The oldest that is written: that of the previous release.
 pub const BASELINE: u8 = 10;
 /// Part of every error about an unknown, higher format version.

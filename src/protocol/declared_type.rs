@@ -6,7 +6,8 @@
 use crate::codec::{added_in, since};
 use crate::{Catalog, ColumnDef, Fragment, FragmentHead, TextLength};
 use arrow::datatypes::DataType;
-use eddyline_types::{Error, ObjectId, Result, SqlState, sql_types};
+use eddyline_types::sql_types::{self, UserType};
+use eddyline_types::{Error, ObjectId, Result, SqlState, SqlType};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -58,7 +59,47 @@ impl TextLength {
 }
 
 impl ColumnDef {
-    /// Its type as DESCRIBE shows it.
+    /// A column with only this one's type.
+    pub fn with_same_type(&self, name: &str) -> ColumnDef {
+        ColumnDef {
+            length: self.length,
+            declared: self.declared.clone(),
+            scalar_type: self.scalar_type.clone(),
+            ..ColumnDef::new(name, self.data_type.clone())
+        }
+    }
+
+    /// Its type as it was declared.
+    pub fn sql_type(&self) -> SqlType {
+        self.refined(SqlType::of(&self.data_type))
+    }
+
+    fn refined(&self, stored: SqlType) -> SqlType {
+        if let Some(scalar) = self.scalar_type.as_ref().filter(|scalar| scalar.storage().is_ok_and(|of| SqlType::of(&of) == stored)) {
+            return scalar.clone();
+        }
+        let user_type = |of: &DeclaredType| Some(UserType { id: of.id?, name: of.name.clone() });
+        match (stored, self.declared.as_deref(), self.length) {
+            (SqlType::Array(element), ..) => self.refined(*element).array(),
+            (SqlType::Text, Some(of), _) if of.labels.is_some() => user_type(of).map_or(SqlType::Text, SqlType::Enum),
+            (SqlType::Text, _, Some(TextLength { chars, blanks_ignored: true })) => SqlType::Char(Some(chars)),
+            (SqlType::Text, _, Some(length)) => SqlType::Varchar(Some(length.chars)),
+            (SqlType::Time(_), Some(of), _) => SqlType::Time(of.precision),
+            (SqlType::Timestamp(_), Some(of), _) => SqlType::Timestamp(of.precision),
+            (SqlType::Timestamptz(_), Some(of), _) => SqlType::Timestamptz(of.precision),
+            (SqlType::Interval(_), Some(of), _) => SqlType::Interval(of.precision),
+            (SqlType::Vector(_), Some(of), _) => SqlType::Vector(of.dimensions),
+            (SqlType::Composite(_, fields), Some(of), _) if fields.len() == of.fields.len() => {
+                // A union with a row may have widened a field.
+                let is_same = fields.iter().zip(&of.fields).all(|((_, stored), field)| stored.oid() == sql_types::oid(&field.data_type));
+                let fields = fields.into_iter().zip(&of.fields).map(|((name, stored), field)| (name, field.refined(stored)));
+                SqlType::Composite(user_type(of).filter(|_| is_same), fields.collect())
+            }
+            (stored, ..) => stored,
+        }
+    }
+
+    /// The name of its type in REST and in messages, where all strings are `text` and all documents `jsonb`.
     pub fn type_name(&self) -> String {
         match self.declared.as_ref().filter(|declared| declared.id.is_some()) {
             Some(named) => format!("{}{}", named.name, if matches!(self.data_type, DataType::List(_)) { "[]" } else { "" }),

@@ -11,6 +11,7 @@ use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_serving::system::{CatalogReader, ScalarUDF, SessionFunctionContext, SystemSchemas, TableFunction, TableSource};
 use eddyline_sql::statement::{BindContext, BoundStatement, DdlStep, DmlKind, FeedDestination, ParsedStatement, SystemTables};
+use eddyline_types::wire_column::WireColumn;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -74,8 +75,9 @@ impl PreparedStatement {
         }
         let binder = BindEnvironment::of(session);
         let again = binder.prepare(&self.statement, &self.hints)?;
+        let format = |field: &arrow::datatypes::FieldRef| (field.data_type().clone(), WireColumn::binary_oids(field));
         let same_result = match (&self.result, &again.result) {
-            (Some(a), Some(b)) => a.fields().iter().map(|f| f.data_type()).eq(b.fields().iter().map(|f| f.data_type())),
+            (Some(a), Some(b)) => a.fields().iter().map(format).eq(b.fields().iter().map(format)),
             (None, None) => true,
             _ => false,
         };
@@ -177,7 +179,7 @@ impl<'a> BindEnvironment<'a> {
         catalog.grants.insert(schema, privileges);
         let mut binder = BindEnvironment { search_path, user, rebuilt: Some(relation), ..BindEnvironment::in_catalog(session, catalog) };
         // A definition names its zone unless that is UTC.
-        Arc::make_mut(&mut binder.settings).remove("timezone");
+        Arc::make_mut(&mut binder.settings).retain(|name, _| name != "timezone" && name != "datestyle");
         binder
     }
 

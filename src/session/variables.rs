@@ -2,6 +2,7 @@
 //!
 //! A variable that is listed here without being read anywhere is accepted so that drivers and scripts work; what has an effect is documented in docs/sql.md.
 
+use eddyline_types::date_style::DateStyle;
 use eddyline_types::vnode::VNODE_COUNT;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
@@ -57,7 +58,7 @@ const SPECS: &[VariableSpec] = &[
     spec("check_function_bodies", "on", VariableKind::Bool, NO_EFFECT),
     reported("client_encoding", "UTF8", VariableKind::Text, "Encoding of the client."),
     spec("client_min_messages", "notice", VariableKind::Text, "Accepted; all notices are sent."),
-    reported("datestyle", "ISO, MDY", VariableKind::Text, "Text form of dates; only ISO, MDY."),
+    reported("datestyle", "ISO, MDY", VariableKind::Text, "Text form of dates, and the order of their fields."),
     spec("default_transaction_isolation", "read committed", ISOLATION, "The isolation level that transactions start with."),
     reported("default_transaction_read_only", "off", VariableKind::Bool, "Transactions start read only."),
     spec("enable_share_plan", "on", VariableKind::Bool, NO_EFFECT),
@@ -318,10 +319,17 @@ impl SessionVariables {
         parts.map(|part| if part == "$user" { user.to_owned() } else { part.to_owned() }).filter(|part| exists(part)).collect()
     }
 
+    /// The value after SET. That of `DateStyle` depends on the one before.
+    fn assigned(&self, name: &str, value: &str) -> Result<String> {
+        let value = checked(name, value)?;
+        let style = self.values.get(name).filter(|_| name == "datestyle").and_then(|before| DateStyle::of(before).with(&value));
+        Ok(style.map_or(value, |style| style.to_string()))
+    }
+
     /// Sets a variable until the session ends.
     pub fn set(&mut self, name: &str, value: &str) -> Result<()> {
         let name = canonical(name);
-        let value = checked(&name, value)?;
+        let value = self.assigned(&name, value)?;
         self.local.remove(&name);
         Arc::make_mut(self.values_mut()).insert(name, value);
         Ok(())
@@ -330,7 +338,7 @@ impl SessionVariables {
     /// Sets a variable until the transaction ends.
     pub fn set_local(&mut self, name: &str, value: &str) -> Result<()> {
         let name = canonical(name);
-        let value = checked(&name, value)?;
+        let value = self.assigned(&name, value)?;
         let before = self.values.get(&name).cloned();
         self.local.entry(name.clone()).or_insert(before);
         Arc::make_mut(self.values_mut()).insert(name, value);
@@ -442,7 +450,7 @@ pub(crate) fn checked(name: &str, value: &str) -> Result<String> {
         VariableKind::Text if name == "client_encoding" => {
             Ok(eddyline_types::client_encoding::ClientEncoding::named(value)?.name().to_owned())
         }
-        VariableKind::Text if name == "datestyle" => date_style(value).ok_or_else(invalid)?,
+        VariableKind::Text if name == "datestyle" => DateStyle::default().with(value).map(|_| value.to_owned()).ok_or_else(invalid),
         VariableKind::Integer
             if name == "extra_float_digits" && !value.trim().parse().is_ok_and(|digits: i8| (-15..=3).contains(&digits)) =>
         {
@@ -480,22 +488,6 @@ pub(crate) fn checked(name: &str, value: &str) -> Result<String> {
             found.ok_or_else(|| invalid().with_hint(format!("Available values: {}.", choices.join(", "))))
         }
     }
-}
-
-/// Only the default is implemented: another style or order would change results.
-fn date_style(value: &str) -> Option<Result<String>> {
-    for word in value.to_lowercase().split([',', ' ']).filter(|word| !word.is_empty()) {
-        match word {
-            "iso" | "mdy" | "us" | "noneuro" | "noneuropean" | "default" => {}
-            "sql" | "postgres" | "german" | "dmy" | "ymd" | "euro" | "european" => {
-                return Some(Err(
-                    Error::unsupported(format!("DateStyle \"{value}\" is not supported")).with_hint("Use to_char and to_date.")
-                ));
-            }
-            _ => return None,
-        }
-    }
-    Some(Ok("ISO, MDY".to_owned()))
 }
 
 fn parse_millis(value: &str) -> Option<u64> {

@@ -9,6 +9,7 @@
 pub mod chunk;
 pub mod chunk_text;
 pub mod client_encoding;
+pub mod date_style;
 pub mod epoch;
 pub mod error;
 pub mod identifier;
@@ -32,4 +33,5 @@ pub use epoch::Epoch;
 pub use error::{Error, ErrorKind, ErrorObject, Result, SqlState};
 pub use ids::{DomainId, EdgeId, FragmentId, JobId, NodeId, ObjectId, OperatorId, ShardId, TableId};
 pub use key::{KeyCodec, KeyField, KeyRange, TableKeyCodec};
+pub use sql_types::SqlType;
 pub use vnode::{VNODE_COUNT, VNode};

@@ -1,14 +1,16 @@
-//! The text forms that `IntervalStyle`, `bytea_output` and `extra_float_digits` choose. The default ones are in [`crate::value_text`].
+//! The text forms that `DateStyle`, `IntervalStyle`, `bytea_output` and `extra_float_digits` choose. The default ones are in [`crate::value_text`].
 
-use crate::value_text::{TextColumn, put, write_float};
-use arrow::datatypes::{DataType, IntervalMonthDayNano};
+use crate::date_style::DateStyle;
+use crate::value_text::{IntColumn, TextColumn, put, write_float};
+use arrow::datatypes::{DataType, IntervalMonthDayNano, TimeUnit};
 
 /// The settings that make a [`TextStyle`], in the order of [`TextStyle::parse`].
-pub const SETTINGS: [&str; 3] = ["intervalstyle", "bytea_output", "extra_float_digits"];
+pub const SETTINGS: [&str; 4] = ["intervalstyle", "bytea_output", "extra_float_digits", "datestyle"];
 
 /// How a session wants values printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TextStyle {
+    pub dates: DateStyle,
     interval: IntervalStyle,
     escapes_bytes: bool,
     /// Added to the digits of a float's type; `None`: the shortest text that reads back the same.
@@ -26,20 +28,26 @@ enum IntervalStyle {
 
 impl TextStyle {
     /// From the values of [`SETTINGS`].
-    pub fn parse([interval, bytes, digits]: [&str; 3]) -> Self {
+    pub fn parse([interval, bytes, digits, dates]: [&str; 4]) -> Self {
         let interval = match interval {
             "postgres_verbose" => IntervalStyle::Verbose,
             "sql_standard" => IntervalStyle::Standard,
             "iso_8601" => IntervalStyle::Iso8601,
             _ => IntervalStyle::Postgres,
         };
-        TextStyle { interval, escapes_bytes: bytes == "escape", float_digits: digits.parse().ok().filter(|digits| *digits <= 0) }
+        TextStyle {
+            interval,
+            dates: DateStyle::of(dates),
+            escapes_bytes: bytes == "escape",
+            float_digits: digits.parse().ok().filter(|digits| *digits <= 0),
+        }
     }
 
     /// Whether values of a type print differently than by default.
     pub fn changes(self, of: &DataType) -> bool {
         match of {
             DataType::Interval(_) => self.interval != IntervalStyle::Postgres,
+            DataType::Date32 | DataType::Timestamp(..) => !self.dates.is_iso(),
             DataType::Binary => self.escapes_bytes,
             DataType::Float32 | DataType::Float64 => self.float_digits.is_some(),
             DataType::List(element) => self.changes(element.data_type()),
@@ -67,6 +75,12 @@ impl TextStyle {
             }),
             TextColumn::Float32(values) if self.float_digits.is_some() => rounded(values.value(row).into(), 6, out),
             TextColumn::Float64(values) if self.float_digits.is_some() => rounded(values.value(row), 15, out),
+            TextColumn::Date(IntColumn::I32(days), _) if !matches!(days[row], i32::MIN | i32::MAX) => {
+                self.dates.write(days[row].into(), "", "", out)
+            }
+            TextColumn::Timestamp(IntColumn::I64(micros), TimeUnit::Microsecond, zone) if !matches!(micros[row], i64::MIN | i64::MAX) => {
+                self.dates.write_timestamp(micros[row], *zone, out)
+            }
             _ => column.write(row, out),
         }
     }
@@ -84,6 +98,7 @@ impl TextColumn<'_> {
             TextColumn::Interval(_) | TextColumn::Bytes(_) | TextColumn::Float32(_) | TextColumn::Float64(_) => {
                 TextColumn::Styled(Box::new(self), style)
             }
+            TextColumn::Date(..) | TextColumn::Timestamp(..) if !style.dates.is_iso() => TextColumn::Styled(Box::new(self), style),
             other => other,
         }
     }

@@ -414,7 +414,7 @@ fn infinite(value: i64, first: i64, last: i64) -> Option<&'static [u8]> {
 }
 
 /// `HH:MM:SS` and the fraction without trailing zeros; more than 24 hours are allowed.
-fn write_clock(nanos: i128, out: &mut Vec<u8>) {
+pub(crate) fn write_clock(nanos: i128, out: &mut Vec<u8>) {
     let second = i128::from(SECOND);
     let (seconds, fraction) = (nanos.div_euclid(second), nanos.rem_euclid(second));
     put(out, format_args!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60));

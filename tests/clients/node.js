@@ -52,13 +52,23 @@ async function sequelize() {
 
 async function typeorm() {
   const columns = { id: { type: Number, primary: true, generated: true }, title: { type: 'varchar', length: 50 }, at: { type: 'timestamptz', createDate: true } };
+  Object.assign(columns, {
+    state: { type: String, default: 'open' },
+    doc: { type: 'json', default: { a: 1 } },
+    mood: { type: 'enum', enum: ['ok', 'bad'], default: 'ok' },
+    tags: { type: 'varchar', array: true, default: [] },
+    price: { type: 'numeric', precision: 8, scale: 2, default: 0 },
+    seen: { type: 'timestamp', precision: 3, nullable: true },
+    key: { type: 'uuid', generated: 'uuid', unique: true },
+  });
   const entities = [new EntitySchema({ name: 'CPost', tableName: 'c_post', columns })];
-  const source = await new DataSource({ type: 'postgres', url, entities, installExtensions: false }).initialize();
+  const source = await new DataSource({ type: 'postgres', url, entities }).initialize();
   await source.query('DROP TABLE IF EXISTS c_post');
   await source.synchronize();
   const posts = source.getRepository('CPost');
   const post = await posts.save({ title: 'a' });
   assert.ok(post.id === 1 && post.at instanceof Date);
+  assert.deepStrictEqual((await source.driver.createSchemaBuilder().log()).upQueries, []);
   await posts.save({ ...post, title: 'b' });
   assert.strictEqual((await posts.findAndCount({ where: { title: 'b' }, take: 1 }))[1], 1);
   await posts.delete({ title: 'b' });

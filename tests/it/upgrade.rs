@@ -146,6 +146,12 @@ async fn bound_names_and_replacements_are_stored() {
 }
 
 #[tokio::test]
+async fn types_that_share_their_storage_are_stored() {
+    let dir = copy_of("declarations/codec-20");
+    check(&TestServer::start(dir.path()), "declarations", "codec-20").await;
+}
+
+#[tokio::test]
 async fn vector_indexes_embeddings_and_histories_are_stored() {
     let dir = copy_of("models/codec-16");
     check(&TestServer::start(dir.path()), "models", "codec-16").await;

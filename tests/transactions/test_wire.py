@@ -140,7 +140,7 @@ def test_encodings_and_options_of_copy(server):
         with pytest.raises(psycopg.Error) as raised:
             copied(own, statement)
         assert raised.value.sqlstate == code
-    assert state(own, "SET datestyle = German") == "0A000"
+    assert state(own, "SET datestyle = German, SQL") == "22023"
 
 
 def test_policies_for_an_existing_key(server):

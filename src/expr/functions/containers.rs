@@ -18,6 +18,7 @@ use arrow::compute::{is_null, nullif, take};
 use arrow::datatypes::{DataType, Field, TimestampMicrosecondType};
 use datafusion::logical_expr::Expr;
 use datafusion::scalar::ScalarValue;
+use eddyline_types::date_style::DateStyle;
 use eddyline_types::time_zone::Zone;
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
@@ -237,6 +238,18 @@ pub(super) fn all() -> Vec<Overload> {
         new("eddy_field", &[Any, Any, Int4], false, ResultType::Like, field),
         new("eddy_cast_in_zone", &[Any, Any, Text], false, ResultType::Like, |call| {
             cast_in_zone(&column(call, 1)?, call.result, Zone::named(call.args[2].as_string::<i32>().value(0))?)
+        }),
+        new("eddy_cast_in_style", &[Any, Any, Text, Text], false, ResultType::Like, |call| {
+            let [style, zone] = [2, 3].map(|at| call.args[at].as_string::<i32>().value(0));
+            let local = eddyline_types::time_zone::labelled(call.result, &zone.into());
+            let parsed = DateStyle::of(style).order.scope(|| crate::assignment::assign(&column(call, 1)?, &local))?;
+            crate::assignment::assign(&parsed, call.result)
+        }),
+        new("eddy_trimmed", &[AnyArray], false, ResultType::List, |call| {
+            let (field, offsets, values, nulls) = call.args[0].as_list::<i32>().clone().into_parts();
+            let trimmed =
+                arrow::array::StringArray::from_iter(values.as_string::<i32>().iter().map(|text| Some(text?.trim_end_matches(' '))));
+            Ok(Arc::new(arrow::array::ListArray::try_new(field, offsets, Arc::new(trimmed), nulls)?))
         }),
         new("eddy_truncated", &[AnyArray, Int4], false, ResultType::List, truncated),
         new("eddy_sort_key", &[Any], false, ResultType::Type(Bytea), |call| Ok(Arc::new(ordering::sort_keys(&call.args[0])?))),

@@ -208,8 +208,10 @@ pub(super) fn all() -> Vec<Overload> {
             texts(call, |t, row| t.get(0, row).map(|template| format(&template, t, row)).transpose())
         }),
         new("eddy_format", &[ArgType::Text, ArgType::AnyArray], false, text, format_array),
-        new("eddy_styled", &[ArgType::Any, ArgType::Text, ArgType::Text, ArgType::Text], false, text, |call| {
-            let style = TextStyle::parse([1, 2, 3].map(|at| call.args[at].as_string::<i32>().value(0)));
+        new("eddy_styled", &[ArgType::Any, ArgType::Text], true, text, |call| {
+            // Stored constraints of earlier releases have fewer settings.
+            let style =
+                TextStyle::parse([1, 2, 3, 4].map(|at| call.args.get(at).map_or("", |setting| setting.as_string::<i32>().value(0))));
             let column = TextColumn::new(call.args[0].as_ref()).styled(style);
             texts(call, |_, row| Ok((!call.is_null(0, row)).then(|| column.text(call.at(0, row)))))
         }),

@@ -37,6 +37,7 @@ fn sql_name(name: &str, modifier: Option<i64>) -> String {
         "bit" if modifier == Some(-1) => "\"bit\"".into(),
         "bpchar" => format!("character{}", size(HEADER_BYTES)),
         "varchar" => format!("character varying{}", size(HEADER_BYTES)),
+        "interval" => declared(0).map_or(name.into(), |bits| format!("interval({})", bits & 0xffff)),
         "bit" => format!("bit{}", size(0)),
         "varbit" => format!("bit varying{}", size(0)),
         "time" | "timestamp" => format!("{name}{} without time zone", size(0)),

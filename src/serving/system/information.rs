@@ -3,12 +3,11 @@
 use super::SystemTableContext;
 use super::pg_columns;
 use super::table::{LazyTable, SystemRows, int, maybe_text, text};
-use arrow::datatypes::DataType;
 use datafusion::catalog::TableProvider;
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::catalog::IdentityGeneration;
-use eddyline_protocol::{Catalog, Relation, RelationKind};
-use eddyline_types::Result;
+use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
+use eddyline_types::{Result, SqlType};
 use std::sync::Arc;
 
 /// All views. Those without rows tell of what does not exist here.
@@ -123,73 +122,64 @@ fn sequences(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
 fn column_rows(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for relation in visible(catalog) {
         for (number, column) in relation.columns.iter().filter(|c| !c.hidden).enumerate() {
-            let (precision, scale) = match column.data_type {
-                DataType::Decimal256(..) => (None, None),
-                DataType::Decimal128(p, s) => (Some(i32::from(p)), Some(i32::from(s))),
-                DataType::Int16 => (Some(16), Some(0)),
-                DataType::Int32 => (Some(32), Some(0)),
-                DataType::Int64 => (Some(64), Some(0)),
-                DataType::Float32 => (Some(24), None),
-                DataType::Float64 => (Some(53), None),
-                _ => (None, None),
-            };
-            let user_type = super::types::of_column(catalog, column);
-            let full = column.type_name();
-            let digits = column.declared.as_ref().and_then(|of| of.precision).map_or(6, i32::from);
-            let name = match column.text_length() {
-                Some(length) => length.type_name(),
-                None if full.ends_with("[]") => "ARRAY",
-                None if user_type.is_some() => "USER-DEFINED",
-                None => full.split('(').next().unwrap_or(&full),
-            };
             let identity = column.identity.map(|i| if i == IdentityGeneration::Always { "ALWAYS" } else { "BY DEFAULT" }.to_owned());
             let mut row = place(relation).to_vec();
             row.extend([
                 ("column_name", text(&column.name)),
                 ("ordinal_position", int(number as i32 + 1)),
-                ("column_default", maybe_text(column.default.clone().filter(|_| column.identity.is_none()))),
+                ("column_default", maybe_text(super::defaults::printed(column))),
                 ("is_identity", yes_no(column.identity.is_some())),
                 ("identity_generation", maybe_text(identity)),
                 ("is_nullable", yes_no(!column.is_required())),
-                ("data_type", text(name)),
-                ("character_maximum_length", ScalarValue::Int32(column.text_length().map(|l| l.chars as i32))),
-                ("numeric_precision", ScalarValue::Int32(precision)),
-                ("numeric_scale", ScalarValue::Int32(scale)),
-                ("datetime_precision", ScalarValue::Int32(column.data_type.is_temporal().then_some(digits))),
-                ("udt_schema", text(user_type.map_or("pg_catalog", |of| &of.schema_name))),
-                (
-                    "udt_name",
-                    user_type.map_or(text(short_name(&full)), |of| text(if name == "ARRAY" { "_" } else { "" }.to_owned() + &of.name)),
-                ),
                 ("is_generated", text(if column.generated.is_some() { "ALWAYS" } else { "NEVER" })),
                 ("generation_expression", maybe_text(column.generated.clone())),
                 ("is_updatable", yes_no(relation.kind == RelationKind::Table)),
             ]);
+            row.extend(type_columns(catalog, column));
             rows.push(&row)?;
         }
     }
     Ok(())
 }
 
-/// The name in `pg_type` of a type's SQL name.
-fn short_name(name: &str) -> String {
-    if let Some(item) = name.strip_suffix("[]") {
-        return format!("_{}", short_name(item));
-    }
-    match name.split('(').next().unwrap_or(name) {
-        "boolean" => "bool",
-        "smallint" => "int2",
-        "integer" => "int4",
-        "bigint" => "int8",
-        "real" => "float4",
-        "double precision" => "float8",
-        "character varying" => "varchar",
-        "timestamp without time zone" => "timestamp",
-        "timestamp with time zone" => "timestamptz",
-        "time without time zone" => "time",
-        other => other,
-    }
-    .to_owned()
+/// The part of a row of `columns` that describes the type.
+fn type_columns(catalog: &Catalog, column: &ColumnDef) -> Vec<(&'static str, ScalarValue)> {
+    use SqlType as S;
+    let sql_type = column.sql_type();
+    let number = |radix: i32, precision: Option<i32>, scale: Option<i32>| {
+        vec![("numeric_precision_radix", int(radix)), ("numeric_precision", precision.into()), ("numeric_scale", scale.into())]
+    };
+    let mut row = match sql_type {
+        S::SmallInt | S::Integer | S::BigInt => number(2, Some(i32::from(sql_type.length()) * 8), Some(0)),
+        S::Real => number(2, Some(24), None),
+        S::Double => number(2, Some(53), None),
+        S::Numeric(digits) => number(10, digits.map(|(precision, _)| precision.into()), digits.map(|(_, scale)| scale.into())),
+        S::Varchar(Some(chars)) | S::Char(Some(chars)) => {
+            vec![("character_maximum_length", int(chars as i32)), ("character_octet_length", int(chars as i32 * 4))]
+        }
+        S::Text | S::Varchar(None) | S::Char(None) => vec![("character_octet_length", int(1 << 30))],
+        S::Date => vec![("datetime_precision", int(0))],
+        S::Time(digits) | S::Timestamp(digits) | S::Timestamptz(digits) | S::Interval(digits) => {
+            vec![("datetime_precision", int(digits.map_or(6, i32::from)))]
+        }
+        S::Unknown | S::Boolean | S::Oid | S::Bytea | S::Json | S::Jsonb | S::Uuid | S::Inet | S::Cidr => Vec::new(),
+        S::InternalChar | S::Vector(_) | S::Array(_) | S::Map(_) | S::Enum(_) | S::Composite(..) => Vec::new(),
+    };
+    let user_type = super::types::of_column(catalog, column);
+    let (name, udt_name) = match (user_type, sql_type.element()) {
+        (Some(of), _) => ("USER-DEFINED".into(), of.name.clone()),
+        (_, S::Map(_)) => ("map".into(), "map".into()),
+        (_, S::Char(_)) => ("character".into(), "bpchar".into()),
+        (_, of @ S::Composite(..)) => (of.to_string(), of.to_string()),
+        (_, of) => (of.clone().unmodified().to_string(), of.pg_type().name.into()),
+    };
+    let (name, udt_name) = if let S::Array(_) = sql_type { ("ARRAY".into(), format!("_{udt_name}")) } else { (name, udt_name) };
+    row.extend([
+        ("data_type", text(name)),
+        ("udt_name", text(udt_name)),
+        ("udt_schema", text(user_type.map_or("pg_catalog", |of| &of.schema_name))),
+    ]);
+    row
 }
 
 fn schemata(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {

@@ -105,7 +105,7 @@ pub(super) fn attributes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()>
                     ColumnDef::new("expr", relation_of(catalog, shown.oid).map_or(DataType::Utf8, |own| own.columns[at].data_type.clone()))
                 }
             };
-            attribute(catalog, shown.oid, at, &column, false, rows)?;
+            attribute(shown.oid, at, &column, false, rows)?;
         }
     }
     Ok(())

@@ -6,6 +6,7 @@
 mod audit;
 mod builtin;
 pub mod cdc;
+mod defaults;
 mod definitions;
 pub mod eddy;
 mod eddy_rows;

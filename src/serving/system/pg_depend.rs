@@ -60,7 +60,8 @@ pub(super) fn rules(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
 /// Whether a default, generated column or check of a table names a function. One that reads the table is left out, to avoid a cycle.
 fn is_called_by(function: &Relation, table: &Relation) -> bool {
     let Some(definition) = function.function.as_ref().filter(|_| !function.depends_on.contains(&table.id)) else { return false };
-    let mut expressions = table.columns.iter().filter_map(default_of).chain(table.rules.checks.iter().map(|check| &check.condition.sql));
+    let mut expressions =
+        table.columns.iter().filter_map(default_of).chain(table.rules.checks.iter().map(|check| check.condition.sql.clone()));
     expressions.any(|sql| sql.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word.eq_ignore_ascii_case(&definition.name)))
 }
 
@@ -97,7 +98,8 @@ pub(super) fn dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<(
             needs(int(CLASS), oid(relation), function)?;
         }
         for (number, (_, column)) in shown(relation).enumerate() {
-            let names = default_of(column).into_iter().flat_map(|default| default.split("nextval('").skip(1));
+            let default = default_of(column);
+            let names = default.iter().flat_map(|default| default.split("nextval('").skip(1));
             for sequence in names.filter_map(|rest| catalog.named(rest.split('\'').next()?, std::slice::from_ref(&relation.schema_name))) {
                 needs(int(DEFAULT), default_oid(relation, number), sequence)?;
             }

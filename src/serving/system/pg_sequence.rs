@@ -1,6 +1,6 @@
 //! `pg_sequence` and `pg_sequences`.
 
-use super::postgres::{oid, type_oid, visible};
+use super::postgres::{oid, visible};
 use super::table::{SystemRows, flag, int, signed, text};
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::Catalog;
@@ -12,7 +12,7 @@ pub(super) fn sequences(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> 
         let Some(s) = &relation.sequence else { continue };
         rows.push(&[
             ("seqrelid", int(oid(relation))),
-            ("seqtypid", int(type_oid(&s.data_type).0)),
+            ("seqtypid", int(eddyline_types::sql_types::oid(&s.data_type) as i32)),
             ("seqstart", signed(s.start)),
             ("seqincrement", signed(s.increment)),
             ("seqmax", signed(s.max)),
@@ -39,7 +39,7 @@ pub(super) fn sequence_rows(ctx: &super::SystemTableContext, rows: &mut SystemRo
             ("schemaname", text(&relation.schema_name)),
             ("sequencename", text(&relation.name)),
             ("sequenceowner", text(&relation.owner)),
-            ("data_type", int(type_oid(&s.data_type).0)),
+            ("data_type", int(eddyline_types::sql_types::oid(&s.data_type) as i32)),
             ("start_value", signed(s.start)),
             ("min_value", signed(s.min)),
             ("max_value", signed(s.max)),

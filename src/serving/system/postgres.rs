@@ -14,7 +14,7 @@ use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::role::{ROOT, ROOT_OID};
 use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
 use eddyline_types::identifier::quote_ident;
-use eddyline_types::{Result, sql_types};
+use eddyline_types::{Result, SqlType};
 use std::sync::{Arc, LazyLock};
 
 /// The tables that are made here.
@@ -232,6 +232,7 @@ fn classes(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()> {
             ("relowner", int(role_oid(catalog, &relation.owner))),
             ("relacl", acl(catalog, &PrivilegeObject::Relation(relation.id))),
             ("relam", int(access_method(relation))),
+            ("reltype", int(if relation.kind == RelationKind::Type { oid(relation) } else { 0 })),
             ("reloptions", options(ctx, relation)),
             ("reloftype", int(0)),
             ("reltuples", ScalarValue::Float64(Some(-1.0))),
@@ -320,27 +321,18 @@ fn attributes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for relation in visible(catalog).filter(|r| r.index.is_none()) {
         for (number, (position, column)) in shown(relation).enumerate() {
             let is_required = column.is_required() || relation.has_primary_key() && relation.key.contains(&position);
-            attribute(catalog, oid(relation), number, column, is_required && relation.query.is_none(), rows)?;
+            attribute(oid(relation), number, column, is_required && relation.query.is_none(), rows)?;
         }
     }
     keys::attributes(catalog, rows)
 }
 
 /// A row of `pg_attribute`; `number` counts from 0.
-pub(super) fn attribute(
-    catalog: &Catalog,
-    of: i32,
-    number: usize,
-    column: &ColumnDef,
-    is_required: bool,
-    rows: &mut SystemRows,
-) -> Result<()> {
-    let (type_oid, length) = match column.text_length() {
-        Some(limited) => (if limited.blanks_ignored { 1042 } else { 1043 }, -1),
-        None => types::oid_of_column(catalog, column).map_or_else(|| type_oid(&column.data_type), |oid| (oid, -1)),
-    };
-    let modifier = column.text_length().map_or_else(|| sql_types::type_modifier(&column.data_type), |l| l.chars as i32 + 4);
-    let is_text = matches!(type_oid, 25 | 1009 | 1042 | 1043);
+pub(super) fn attribute(of: i32, number: usize, column: &ColumnDef, is_required: bool, rows: &mut SystemRows) -> Result<()> {
+    let sql_type = column.sql_type();
+    let type_oid = sql_type.oid() as i32;
+    let length = i32::from(sql_type.length());
+    let is_text = matches!(sql_type.element(), SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Map(_));
     rows.push(&[
         ("attrelid", int(of)),
         ("attname", text(&column.name)),
@@ -349,7 +341,7 @@ pub(super) fn attribute(
         ("attlen", int(length)),
         ("attnum", int(number as i32 + 1)),
         ("attcacheoff", int(-1)),
-        ("atttypmod", int(column.declared.as_ref().and_then(|of| of.modifier()).unwrap_or(modifier))),
+        ("atttypmod", int(sql_type.modifier())),
         ("attndims", int(i32::from(matches!(column.data_type, DataType::List(_))))),
         ("attbyval", flag(length > 0)),
         ("attalign", text("i")),
@@ -373,11 +365,6 @@ fn storage(type_oid: i32, length: i32) -> &'static str {
     }
 }
 
-/// Postgres' number and length of a type.
-pub fn type_oid(data_type: &DataType) -> (i32, i32) {
-    (sql_types::oid(data_type) as i32, sql_types::type_length(data_type).into())
-}
-
 fn namespace_rows(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     namespaces(catalog).iter().try_for_each(|(oid, name)| {
         let schema = PrivilegeObject::Schema(name.clone());
@@ -387,8 +374,8 @@ fn namespace_rows(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
 }
 
 /// What is shown as a column's default: that of an identity column is said otherwise.
-pub fn default_of(column: &ColumnDef) -> Option<&String> {
-    column.default.as_ref().filter(|_| column.identity.is_none()).or(column.generated.as_ref())
+pub fn default_of(column: &ColumnDef) -> Option<String> {
+    super::defaults::printed(column).or_else(|| column.generated.clone())
 }
 
 fn identity_letter(column: &ColumnDef) -> &'static str {

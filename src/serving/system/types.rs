@@ -3,15 +3,13 @@
 use super::postgres;
 use super::privileges::role_oid;
 use super::table::{SystemRows, flag, int, text};
-use arrow::datatypes::DataType;
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
 use eddyline_types::sql_types::PG_VECTOR;
-use eddyline_types::{Result, sql_types};
+use eddyline_types::{Result, SqlType, sql_types};
 
-/// Added to the object id of a user-defined type, gives that of its array type.
-const ARRAY_OFFSET: i32 = 500_000_000;
+const ARRAY_OFFSET: i32 = sql_types::USER_ARRAY_OFFSET as i32;
 
 /// Those of `vector` and `vector[]`.
 pub(super) const VECTOR_OIDS: [i32; 2] = [PG_VECTOR.oid as i32, PG_VECTOR.array_oid as i32];
@@ -27,10 +25,6 @@ pub(super) fn of_column<'c>(catalog: &'c Catalog, column: &ColumnDef) -> Option<
     catalog.relations.get(&column.declared.as_ref()?.id?).map(AsRef::as_ref)
 }
 
-pub(super) fn oid_of_column(catalog: &Catalog, column: &ColumnDef) -> Option<i32> {
-    Some(postgres::oid(of_column(catalog, column)?) + if matches!(column.data_type, DataType::List(_)) { ARRAY_OFFSET } else { 0 })
-}
-
 pub(super) fn rows(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let namespaces = postgres::namespaces(catalog);
     let own = user_types(catalog).map(|relation| {
@@ -43,19 +37,18 @@ pub(super) fn rows(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
         let common = [
             ("typnamespace", int(postgres::namespace_oid(&namespaces, schema))),
             ("typowner", int(role_oid(catalog, owner))),
-            ("typlen", int(-1)),
             ("typisdefined", flag(true)),
             ("typnotnull", flag(false)),
-            ("typstorage", text("x")),
             ("typdelim", text(",")),
             ("typbasetype", int(0)),
             ("typcollation", int(0)),
             ("typtypmod", int(-1)),
         ];
-        let names = ["oid", "typname", "typtype", "typcategory", "typrelid", "typelem", "typarray"];
+        let names = ["oid", "typname", "typtype", "typcategory", "typrelid", "typelem", "typarray", "typlen", "typstorage"];
+        let (length, storage) = if kind == "e" { (4, "p") } else { (-1, "x") };
         for values in [
-            [int(oid), text(name), text(kind), text(category), int(class), int(0), int(array_oid)],
-            [int(array_oid), text(format!("_{name}")), text("b"), text("A"), int(0), int(oid), int(0)],
+            [int(oid), text(name), text(kind), text(category), int(class), int(0), int(array_oid), int(length), text(storage)],
+            [int(array_oid), text(format!("_{name}")), text("b"), text("A"), int(0), int(oid), int(0), int(-1), text("x")],
         ] {
             rows.push(&names.into_iter().zip(values).chain(common.clone()).collect::<Vec<_>>())?;
         }
@@ -86,10 +79,19 @@ pub(super) fn name(catalog: &Catalog, oid: i32, modifier: Option<i32>, search_pa
     Some(format!("{name}{}", if oid > ARRAY_OFFSET { "[]" } else { "" }))
 }
 
+/// In `pg_type` an array has the name of its element behind an underscore.
 pub(super) fn oid(catalog: &Catalog, name: &str, search_path: &[String]) -> Option<i32> {
-    let builtin = sql_types::parse_name(name.replace('"', "").trim_start_matches("pg_catalog.")).map(|of| sql_types::oid(&of) as i32);
+    oid_as_written(catalog, name, search_path).or_else(|| {
+        let (schema, own) = name.split_at(name.rfind('.').map_or(0, |dot| dot + 1));
+        let is_array = own.trim_start_matches('"').starts_with('_');
+        oid_as_written(catalog, &format!("{schema}{}[]", own.replacen('_', "", 1)), search_path).filter(|_| is_array)
+    })
+}
+
+fn oid_as_written(catalog: &Catalog, name: &str, search_path: &[String]) -> Option<i32> {
+    let builtin = SqlType::named(name.replace('"', "").trim_start_matches("pg_catalog.")).map(|of| of.oid() as i32);
     let (element, offset) = name.strip_suffix("[]").map_or((name, 0), |element| (element, ARRAY_OFFSET));
-    let for_pgvector = [("public.vector", VECTOR_OIDS[0]), ("_vector", VECTOR_OIDS[1]), ("bit", BIT_OID)];
+    let for_pgvector = [("public.vector", VECTOR_OIDS[0]), ("bit", BIT_OID)];
     let builtin = builtin.or_else(|| for_pgvector.iter().find(|(known, _)| *known == name).map(|(_, oid)| *oid));
     builtin.or_else(|| catalog.named(element, search_path).filter(|of| of.kind == RelationKind::Type).map(|of| postgres::oid(of) + offset))
 }

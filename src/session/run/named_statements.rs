@@ -39,7 +39,7 @@ pub(crate) async fn execute(session: &mut Session, name: &str, values: Vec<Array
             let message = format!("parameter ${} of type {from} cannot be coerced to the expected type {to}", i + 1);
             return Err(Error::user(SqlState::DATATYPE_MISMATCH, message).with_hint("You will need to rewrite or cast the expression."));
         }
-        assignment::assign(&assignment::assign(value, &session.client_type(to))?, to)
+        session.text_settings().1.dates.order.scope(|| assignment::assign(&assignment::assign(value, &session.client_type(to))?, to))
     });
     let parameters: Vec<ArrayRef> = assigned.collect::<Result<_>>()?;
     let bound = prepared.current_plan(session)?;

@@ -7,7 +7,7 @@ use crate::parse::nested_types::SEPARATOR;
 use arrow::datatypes::{DataType, Field};
 use eddyline_protocol::declared_type::DeclaredType;
 use eddyline_protocol::{ColumnDef, RelationKind, TextLength};
-use eddyline_types::{Error, Result, SqlState, map, sql_types, vector};
+use eddyline_types::{Error, Result, SqlState, SqlType, map, sql_types, vector};
 use sqlparser::ast::{self, ArrayElemTypeDef, DataType as Sql};
 use std::sync::Arc;
 
@@ -49,7 +49,19 @@ impl Binder<'_> {
         Ok(ColumnDef { name: name.to_owned(), ..self.type_at(sql, 0)? })
     }
 
+    /// Whether all nodes read [`ColumnDef::scalar_type`].
+    pub(super) fn keeps_scalar_types(&self) -> bool {
+        self.context.catalog.codec >= eddyline_protocol::codec::SCALAR_TYPES
+    }
+
     fn type_at(&self, sql: &Sql, depth: usize) -> Result<ColumnDef> {
+        let column = self.stored_type(sql, depth)?;
+        let is_lost = |written: &SqlType| self.keeps_scalar_types() && column.declared.is_none() && *written != column.sql_type();
+        let lost = types::builtin_type(sql).ok().filter(is_lost).map(|written| written.element().clone());
+        Ok(ColumnDef { scalar_type: lost.or(column.scalar_type), ..column })
+    }
+
+    fn stored_type(&self, sql: &Sql, depth: usize) -> Result<ColumnDef> {
         match (sql, types::arrow_type(sql)) {
             _ if depth > MAX_DEPTH => Err(too_complex()),
             (Sql::Array(ArrayElemTypeDef::AngleBracket(inner) | ArrayElemTypeDef::SquareBracket(inner, _)), _) => {
@@ -112,18 +124,15 @@ impl Binder<'_> {
             return Ok(None);
         }
         let relation = self.relation(name)?;
-        let bare = |name: &str, of: &ColumnDef| ColumnDef {
-            length: of.length,
-            declared: of.declared.clone(),
-            ..ColumnDef::new(name, of.data_type.clone())
-        };
         if relation.kind != RelationKind::Type {
             refuse(&[(self.for_view, "the row type of a table in a view")]).map_err(|e| e.with_hint("Use CREATE TYPE."))?;
-            return composite(relation.columns.iter().filter(|column| !column.hidden).map(|column| bare(&column.name, column)).collect())
-                .map(Some);
+            return composite(
+                relation.columns.iter().filter(|column| !column.hidden).map(|column| column.with_same_type(&column.name)).collect(),
+            )
+            .map(Some);
         }
         self.reads.borrow_mut().insert(relation.id);
-        let mut column = bare("", &relation.columns[0]);
+        let mut column = relation.columns[0].with_same_type("");
         Arc::make_mut(column.declared.get_or_insert_default()).id = Some(relation.id);
         Ok(Some(column))
     }

@@ -83,24 +83,15 @@ fn first_item(query: &Query) -> Option<(String, bool)> {
 
 /// A type's name as Postgres uses it for a column.
 fn type_name(sql: &sqlparser::ast::DataType) -> String {
-    use arrow::datatypes::DataType as A;
-    match super::types::arrow_type(sql) {
-        Ok(A::Boolean) => "bool".into(),
-        Ok(A::Int16) => "int2".into(),
-        Ok(A::Int32) => "int4".into(),
-        Ok(A::Int64) => "int8".into(),
-        Ok(A::Float32) => "float4".into(),
-        Ok(A::Float64) => "float8".into(),
-        Ok(A::Utf8) if matches!(sql, sqlparser::ast::DataType::Text) => "text".into(),
-        Ok(A::Utf8) if matches!(sql, sqlparser::ast::DataType::Char(_) | sqlparser::ast::DataType::Character(_)) => "bpchar".into(),
-        Ok(A::Utf8) if !matches!(sql, sqlparser::ast::DataType::Custom(..)) => "varchar".into(),
-        Ok(A::Decimal128(..) | A::Decimal256(..)) => "numeric".into(),
-        Ok(A::Binary) => "bytea".into(),
-        Ok(A::Date32) => "date".into(),
-        Ok(A::Time64(_)) => "time".into(),
-        Ok(A::Timestamp(_, None)) => "timestamp".into(),
-        Ok(A::Timestamp(_, Some(_))) => "timestamptz".into(),
-        Ok(A::Interval(_)) => "interval".into(),
+    match super::types::builtin_type(sql) {
+        Ok(of)
+            if !matches!(
+                sql,
+                sqlparser::ast::DataType::Array(_) | sqlparser::ast::DataType::Custom(..) | sqlparser::ast::DataType::Regclass
+            ) =>
+        {
+            of.pg_type().name.into()
+        }
         _ => match sql {
             sqlparser::ast::DataType::Array(sqlparser::ast::ArrayElemTypeDef::SquareBracket(element, _)) => type_name(element),
             sqlparser::ast::DataType::Custom(name, _) => {

@@ -1,46 +1,44 @@
-//! SQL types to Arrow types. Timestamps are microseconds, strings are `Utf8`, NUMERIC without precision has 38 digits, 10 after the point.
+//! The built-in type that a type name in a statement means.
 
-use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
-use eddyline_expr::pg_types;
+use arrow::datatypes::DataType;
 use eddyline_protocol::TextLength;
-use eddyline_types::{Error, Result, SqlState, network, sql_types, vector};
+use eddyline_types::{Error, Result, SqlState, SqlType, vector};
 use sqlparser::ast::{ArrayElemTypeDef, CharacterLength, DataType as Sql, ExactNumberInfo, TimezoneInfo};
-use std::sync::Arc;
 
 /// Characters at most, as in Postgres.
 const MAX_LENGTH: u64 = 10_485_760;
 
 /// The Arrow type of a built-in type. `Binder::declared_type` knows the others.
 pub(crate) fn arrow_type(sql: &Sql) -> Result<DataType> {
+    builtin_type(sql)?.storage()
+}
+
+pub(crate) fn builtin_type(sql: &Sql) -> Result<SqlType> {
+    let chars = text_length(sql)?.map(|length| length.chars);
+    let digits = |precision: &Option<u64>| precision.map(|digits| digits.min(6) as u8);
     Ok(match sql {
-        Sql::Boolean | Sql::Bool => DataType::Boolean,
-        Sql::SmallInt(_) | Sql::Int2(_) => DataType::Int16,
-        Sql::Int(_) | Sql::Integer(_) | Sql::Int4(_) => DataType::Int32,
-        Sql::BigInt(_) | Sql::Int8(_) => DataType::Int64,
-        Sql::Real | Sql::Float4 => DataType::Float32,
-        Sql::Float(ExactNumberInfo::Precision(p)) if *p <= 24 => DataType::Float32,
-        Sql::Float(_) | Sql::Double(_) | Sql::DoublePrecision | Sql::Float8 => DataType::Float64,
+        Sql::Boolean | Sql::Bool => SqlType::Boolean,
+        Sql::SmallInt(_) | Sql::Int2(_) => SqlType::SmallInt,
+        Sql::Int(_) | Sql::Integer(_) | Sql::Int4(_) => SqlType::Integer,
+        Sql::BigInt(_) | Sql::Int8(_) => SqlType::BigInt,
+        Sql::Real | Sql::Float4 => SqlType::Real,
+        Sql::Float(ExactNumberInfo::Precision(p)) if *p <= 24 => SqlType::Real,
+        Sql::Float(_) | Sql::Double(_) | Sql::DoublePrecision | Sql::Float8 => SqlType::Double,
         Sql::Numeric(info) | Sql::Decimal(info) | Sql::Dec(info) => decimal(info)?,
-        Sql::Varchar(_)
-        | Sql::CharacterVarying(_)
-        | Sql::CharVarying(_)
-        | Sql::Nvarchar(_)
-        | Sql::Char(_)
-        | Sql::Character(_)
-        | Sql::Text
-        | Sql::String(_) => DataType::Utf8,
-        Sql::Bytea => DataType::Binary,
-        Sql::JSON | Sql::JSONB => sql_types::JSONB,
-        Sql::Uuid => sql_types::UUID,
-        Sql::Date => DataType::Date32,
-        Sql::Time(_, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => DataType::Time64(TimeUnit::Microsecond),
-        Sql::Timestamp(_, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => pg_types::TIMESTAMP,
-        Sql::Timestamp(_, TimezoneInfo::Tz | TimezoneInfo::WithTimeZone) => pg_types::timestamptz(),
-        Sql::Interval { .. } => DataType::Interval(IntervalUnit::MonthDayNano),
-        Sql::Array(ArrayElemTypeDef::AngleBracket(inner) | ArrayElemTypeDef::SquareBracket(inner, _)) => {
-            DataType::List(Arc::new(Field::new_list_field(arrow_type(inner)?, true)))
-        }
-        Sql::Regclass => DataType::Int64,
+        Sql::Varchar(_) | Sql::CharacterVarying(_) | Sql::CharVarying(_) | Sql::Nvarchar(_) => SqlType::Varchar(chars),
+        Sql::Char(_) | Sql::Character(_) => SqlType::Char(chars),
+        Sql::Text | Sql::String(_) => SqlType::Text,
+        Sql::Bytea => SqlType::Bytea,
+        Sql::JSON => SqlType::Json,
+        Sql::JSONB => SqlType::Jsonb,
+        Sql::Uuid => SqlType::Uuid,
+        Sql::Date => SqlType::Date,
+        Sql::Time(precision, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => SqlType::Time(digits(precision)),
+        Sql::Timestamp(precision, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => SqlType::Timestamp(digits(precision)),
+        Sql::Timestamp(precision, TimezoneInfo::Tz | TimezoneInfo::WithTimeZone) => SqlType::Timestamptz(digits(precision)),
+        Sql::Interval { precision, .. } => SqlType::Interval(digits(precision)),
+        Sql::Array(ArrayElemTypeDef::AngleBracket(inner) | ArrayElemTypeDef::SquareBracket(inner, _)) => builtin_type(inner)?.array(),
+        Sql::Regclass => SqlType::BigInt,
         Sql::Custom(name, _) => {
             let parts: Vec<String> = name.0.iter().filter_map(|p| p.as_ident()).map(|i| i.value.to_lowercase()).collect();
             custom(&parts.join("."))?
@@ -80,31 +78,34 @@ pub(crate) fn dimensions(modifiers: &[String]) -> Result<Option<u16>> {
 }
 
 /// Names that the parser does not know as types: those of the system catalog.
-fn custom(name: &str) -> Result<DataType> {
+fn custom(name: &str) -> Result<SqlType> {
     Ok(match name.strip_prefix("pg_catalog.").unwrap_or(name) {
-        "name" | "bpchar" | "char" | "\"char\"" | "text" | "varchar" => DataType::Utf8,
-        "oid" => DataType::UInt32,
-        "regclass" | "regtype" | "regproc" | "regnamespace" | "xid" => DataType::Int64,
-        "int2" => DataType::Int16,
-        "int4" => DataType::Int32,
-        "int8" => DataType::Int64,
-        "float4" => DataType::Float32,
-        "float8" => DataType::Float64,
-        "date" => DataType::Date32,
-        "time" => DataType::Time64(TimeUnit::Microsecond),
-        "interval" => DataType::Interval(IntervalUnit::MonthDayNano),
-        "numeric" => pg_types::NUMERIC,
-        "bool" => DataType::Boolean,
-        "timestamptz" => pg_types::timestamptz(),
-        "timestamp" => pg_types::TIMESTAMP,
-        "bytea" => DataType::Binary,
-        "json" | "jsonb" => sql_types::JSONB,
-        "uuid" => sql_types::UUID,
-        "vector" | "public.vector" => vector::data_type(),
-        "inet" => network::INET,
-        "cidr" => network::CIDR,
+        "name" | "char" | "\"char\"" | "text" => SqlType::Text,
+        "bpchar" => SqlType::Char(None),
+        "varchar" => SqlType::Varchar(None),
+        "oid" => SqlType::Oid,
+        "regclass" | "regtype" | "regproc" | "regnamespace" | "xid" => SqlType::BigInt,
+        "int2" => SqlType::SmallInt,
+        "int4" => SqlType::Integer,
+        "int8" => SqlType::BigInt,
+        "float4" => SqlType::Real,
+        "float8" => SqlType::Double,
+        "date" => SqlType::Date,
+        "time" => SqlType::Time(None),
+        "interval" => SqlType::Interval(None),
+        "numeric" => SqlType::Numeric(None),
+        "bool" => SqlType::Boolean,
+        "timestamptz" => SqlType::Timestamptz(None),
+        "timestamp" => SqlType::Timestamp(None),
+        "bytea" => SqlType::Bytea,
+        "json" => SqlType::Json,
+        "jsonb" => SqlType::Jsonb,
+        "uuid" => SqlType::Uuid,
+        "vector" | "public.vector" => SqlType::Vector(None),
+        "inet" => SqlType::Inet,
+        "cidr" => SqlType::Cidr,
         other => match other.strip_prefix('_').filter(|element| !element.starts_with('_')).map(custom) {
-            Some(Ok(element)) => DataType::new_list(element, true),
+            Some(Ok(element)) => element.array(),
             _ => return Err(unknown(other)),
         },
     })
@@ -121,9 +122,9 @@ fn unknown(name: &str) -> Error {
     }
 }
 
-fn decimal(info: &ExactNumberInfo) -> Result<DataType> {
+fn decimal(info: &ExactNumberInfo) -> Result<SqlType> {
     let (precision, scale) = match *info {
-        ExactNumberInfo::None => return Ok(pg_types::NUMERIC),
+        ExactNumberInfo::None => return Ok(SqlType::Numeric(None)),
         ExactNumberInfo::Precision(p) => (p, 0),
         ExactNumberInfo::PrecisionAndScale(p, s) => (p, s),
     };
@@ -133,5 +134,5 @@ fn decimal(info: &ExactNumberInfo) -> Result<DataType> {
     if scale < 0 || scale as u64 > precision {
         return Err(Error::unsupported(format!("NUMERIC scale {scale} is not supported: it must be between 0 and precision {precision}")));
     }
-    Ok(DataType::Decimal128(precision as u8, scale as i8))
+    Ok(SqlType::Numeric(Some((precision as u16, scale as i16))))
 }

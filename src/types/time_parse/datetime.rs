@@ -1,6 +1,7 @@
-//! Text to dates, times and timestamps, by the rules of appendix B of PostgreSQL's manual with `DateStyle` MDY.
+//! Text to dates, times and timestamps, by the rules of appendix B of PostgreSQL's manual.
 
 use super::days_from_civil;
+use crate::date_style::DateOrder;
 use crate::time_zone::{Zone, offset_seconds};
 use crate::value_parse::invalid;
 use crate::{Error, Result, SqlState};
@@ -26,6 +27,7 @@ struct DateTimeFields<'t> {
     /// The numbers of the date in written order.
     numbers: [&'t str; 3],
     count: usize,
+    order: DateOrder,
     month_name: Option<i64>,
     julian_day: Option<i64>,
     micros: Option<i64>,
@@ -80,7 +82,7 @@ fn clock(text: &str) -> ScanResult<i64> {
 
 impl<'t> DateTimeFields<'t> {
     fn scan(text: &'t str, time_only: bool) -> ScanResult<Self> {
-        let mut fields = DateTimeFields { time_only, ..Self::default() };
+        let mut fields = DateTimeFields { time_only, order: DateOrder::current(), ..Self::default() };
         let mut rest = text;
         while let Some(first) = rest.bytes().next() {
             let is_inside_date = (fields.count > 0 || fields.month_name.is_some()) && !fields.has_date();
@@ -118,6 +120,7 @@ impl<'t> DateTimeFields<'t> {
         if is_first && matches!(digits.len(), 6 | 8) && !after.starts_with(['-', '/', '.']) {
             let (year, rest) = digits.split_at(digits.len() - 4);
             (self.numbers, self.count) = ([&rest[..2], &rest[2..], year], 3);
+            self.order = DateOrder::Mdy;
         } else {
             self.numbers[self.count] = digits;
             self.count += 1;
@@ -178,9 +181,10 @@ impl<'t> DateTimeFields<'t> {
             ([year, day], None) if self.is_day_of_year() && (1..=366).contains(&number(day)?) => {
                 return Ok(days_from_civil(self.year(year)?, 1, 1).ok_or(DateTimeError::Range)? + number(day)? - 1);
             }
-            ([year, month, day], None) if year.len() > 2 => (year, number(month)?, day),
+            ([year, month, day], None) if year.len() > 2 || self.order == DateOrder::Ymd => (year, number(month)?, day),
+            ([day, month, year], None) if self.order == DateOrder::Dmy => (year, number(month)?, day),
             ([month, day, year], None) => (year, number(month)?, day),
-            ([year, day], Some(month)) if year.len() > 2 => (year, month, day),
+            ([year, day], Some(month)) if year.len() > 2 || self.order == DateOrder::Ymd && day.len() <= 2 => (year, month, day),
             ([day, year], Some(month)) => (year, month, day),
             _ => return Err(DateTimeError::Syntax),
         };

@@ -348,7 +348,7 @@ pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Bo
     let stream = stream::plan_query(binder, planned, &relation)?;
     relation.columns = stream.columns;
     for (column, of) in relation.columns.iter_mut().filter(|column| !column.hidden).zip(types) {
-        (column.length, column.declared) = (of.length, of.declared);
+        (column.length, column.declared, column.scalar_type) = (of.length, of.declared, of.scalar_type);
     }
     relation.key = stream.key;
     relation.time.derived = stream.watermarked;

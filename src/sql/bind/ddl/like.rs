@@ -24,6 +24,7 @@ pub(super) fn type_of(binder: &Binder<'_>, column: &ColumnDef) -> Result<ast::Da
     let (whole, own) =
         (binder.type_text(&column.data_type, column.declared.as_deref()), binder.type_text(element, column.declared.as_deref()));
     let modified = match (column.length, column.declared.as_ref().and_then(|declared| declared.modifier())) {
+        _ if column.scalar_type.as_ref() == Some(column.sql_type().element()) => column.sql_type().element().to_string(),
         (Some(length), _) if *element == DataType::Utf8 => format!("{}({})", length.type_name(), length.chars),
         (_, Some(precision)) => format!("{own}({precision})"),
         _ => own.clone(),

@@ -37,6 +37,8 @@ pub(super) fn sink_planned(binder: &Binder<'_>, tree: &CreateTree, relation: &mu
     }
     apply_type(&mut spec)?;
     relation.columns = query_columns(&planned);
+    // They become part of the plan, which must equal that of an earlier release.
+    relation.columns.iter_mut().for_each(|column| column.scalar_type = None);
     relation.spec = Some(ConnectorSpec { columns: relation.columns.clone(), ..spec });
     Ok(planned)
 }

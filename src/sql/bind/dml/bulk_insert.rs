@@ -24,7 +24,7 @@ pub(crate) fn bind_rows(binder: &Binder<'_>, tree: &BulkInsertTree) -> Result<Bo
         let of = &relation.columns[*target];
         let read_as =
             binder.zone.as_ref().map_or_else(|| of.data_type.clone(), |zone| eddyline_types::time_zone::labelled(&of.data_type, zone));
-        match tree.rows.column(column, &read_as) {
+        match binder.date_style().order.scope(|| tree.rows.column(column, &read_as)) {
             Ok(array) => arrays.push(eddyline_expr::assignment::assign(&array, &of.data_type)?),
             Err(row) => return planned(binder, tree, row),
         }

@@ -62,6 +62,7 @@ impl Binder<'_> {
         let input =
             FromItem { plan, scope: NameScope { tables: Vec::new(), columns: ScopeColumn::all(schema) }, order: RowOrder::default() };
         let (value, _) = self.infer(|binder| {
+            binder.inference.is_of_column = column.is_some();
             binder.enter(&input, "this context");
             match (binder.expr(expr)?, column) {
                 (value, Some(column)) => binder.assign(value, column),

@@ -33,7 +33,7 @@ fn encoded(items: &[(String, TypedExpr)], schema: &DFSchema, relation: &Relation
             Some(position) if !relation.columns[position].hidden => origin::from(field, relation, position),
             _ => field,
         };
-        origin::with_padding(field, &value.definition(name))
+        origin::with_type(field, &value.definition(name))
     });
     Ok(ReturningClause { output: Arc::new(Schema::new(fields.collect::<Vec<_>>())), exprs })
 }

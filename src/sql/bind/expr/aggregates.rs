@@ -107,10 +107,10 @@ impl QueryBinder<'_> {
             input.order = self.rely_on(&self.levels[depth].order.clone());
         }
         let keeps_values = matches!(name, "array_agg" | "max_by" | "min_by" | "first_value" | "last_value");
-        let declared = args.first().and_then(TypedExpr::declared).filter(|_| keeps_values);
+        let detail = args.first().and_then(TypedExpr::member_detail).filter(|_| keeps_values);
         match args.first().and_then(TypedExpr::enum_type).filter(|_| matches!(name, "min" | "max")) {
             Some(of) => enums::labelled(self.aggregate_of(name, args.into_iter().map(enums::ranked).collect::<Result<_>>()?, &input)?, of),
-            None => Ok(self.aggregate_of(name, args, &input)?.declared_as(declared)),
+            None => Ok(self.aggregate_of(name, args, &input)?.with_detail(detail)),
         }
     }
 
@@ -141,6 +141,7 @@ impl QueryBinder<'_> {
                 let extreme = self.primitive(name, vec![TypedExpr::new(pack(value.expr.clone()), DataType::Binary)], input)?;
                 Ok(TypedExpr::new(unpack(extreme.expr, &value.ty)?, value.ty.clone()))
             }
+            ("min" | "max", [TypedExpr { flavor: TypeDetail::Scalar(_), .. }]) => self.primitive(name, args, input),
             ("min" | "max", [value]) => Ok(TypedExpr { flavor: value.flavor.clone(), ..self.primitive(name, args, input)? }),
             ("bool_and" | "bool_or", [value]) if value.is_untyped() => {
                 self.convert(args.remove(0), &DataType::Boolean).and_then(|value| self.primitive(name, vec![value], input))

@@ -39,6 +39,7 @@ impl QueryBinder<'_> {
             ("pg_typeof", [value]) => TypedExpr::literal(match value.flavor {
                 TypeDetail::Char(_) => "character".to_owned(),
                 TypeDetail::ObjectId(kind) => kind.to_owned(),
+                TypeDetail::Scalar(_) => value.definition("").sql_type().unmodified().to_string().replace("bpchar", "character"),
                 TypeDetail::Declared(ref declared) if declared.id.is_some() => value.definition("").type_name(),
                 _ => type_name(&value.ty),
             }),
@@ -76,6 +77,14 @@ impl QueryBinder<'_> {
         // These cast to text, which spells an address differently from its output.
         if matches!(name, "||" | "quote_literal" | "quote_nullable") && args.iter().all(|arg| arg.element_type().is_none()) {
             for arg in args.iter_mut().filter(|arg| is_network(&arg.ty)) {
+                *arg = self.convert(arg.clone(), &DataType::Utf8)?;
+            }
+        }
+        if matches!(name, "concat" | "concat_ws" | "format" | "quote_literal" | "quote_nullable")
+            || name == "||" && args.iter().all(|arg| arg.element_type().is_none())
+        {
+            let is_styled = !self.binder.date_style().is_iso();
+            for arg in args.iter_mut().filter(|arg| is_styled && matches!(arg.ty, DataType::Date32 | DataType::Timestamp(..))) {
                 *arg = self.convert(arg.clone(), &DataType::Utf8)?;
             }
         }

@@ -143,6 +143,7 @@ fn returns_its_input(function: &str, args: &[TypedExpr]) -> bool {
         "array_append" | "array_prepend" | "array_cat" | "array_remove" | "array_replace" | "array_fill" | "trim_array" => true,
         "eddy_element" | "eddy_slice" | "nullif" => true,
         "unnest" => args.len() == 1,
+        "->" | "#>" => args.iter().all(|arg| arg.declared().is_none()),
         "||" => args.iter().any(|arg| arg.element_type().is_some()),
         _ => false,
     }
@@ -195,7 +196,8 @@ impl QueryBinder<'_> {
         if name.starts_with("eddy_") && functions::find(name).is_some() {
             return Err(unknown(name, &types_of(&args)));
         }
-        if let Some(schema) = qualified.schema.as_deref().filter(|schema| !SYSTEM_SCHEMAS.contains(schema)) {
+        let is_of_extension = |schema: &str| schema == "public" && (functions::extensions::has_function(name) || name == "gen_random_uuid");
+        if let Some(schema) = qualified.schema.as_deref().filter(|schema| !SYSTEM_SCHEMAS.contains(schema) && !is_of_extension(schema)) {
             return Err(unknown(&format!("{schema}.{name}"), &types_of(&args)));
         }
         let is_window = registry::window(name).is_some() && syntax.within_group.is_empty() && !name.starts_with("eddy_");
@@ -205,7 +207,7 @@ impl QueryBinder<'_> {
                 if syntax.over.is_none() {
                     self.level().references.truncate(references);
                 }
-                self.aggregate_function(name, args, &syntax)
+                self.aggregate_function(name, args, &syntax).map(|value| value.returned_by(name))
             }
             None if is_window => Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("window function {name} requires an OVER clause"))),
             // `f(row)` is `row.f`.
@@ -263,9 +265,10 @@ impl QueryBinder<'_> {
 
     /// Calls a built-in scalar or set-returning function, or an operator.
     pub fn call(&mut self, name: &str, mut args: Vec<TypedExpr>) -> Result<TypedExpr> {
-        let declared = args.iter().find_map(TypedExpr::declared).filter(|_| returns_its_input(name, &args));
+        let declared = args.iter().find_map(TypedExpr::declared).map(TypeDetail::Declared);
+        let detail = declared.or_else(|| args.iter().find_map(TypedExpr::member_detail)).filter(|_| returns_its_input(name, &args));
         let value = self.builtin(name, &mut args)?.map_or_else(|| self.registered(name, args), Ok)?;
-        Ok(value.declared_as(declared))
+        Ok(value.with_detail(detail).returned_by(name))
     }
 
     /// [`QueryBinder::call`] without the special forms.

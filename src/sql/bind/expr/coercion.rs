@@ -7,6 +7,7 @@ use super::{TypeDetail, TypedExpr, constant, enums, null, when};
 use crate::bind::names::path;
 use crate::bind::query::{QueryBinder, unsupported};
 use crate::bind::types;
+use arrow::array::AsArray;
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::Expr;
 use eddyline_expr::assignment::is_assignable;
@@ -18,13 +19,17 @@ use eddyline_expr::{casts, pg_types};
 use eddyline_protocol::ColumnDef;
 use eddyline_types::text_style::{self, TextStyle};
 use eddyline_types::time_zone::labelled;
-use eddyline_types::value_parse::{has_bounds, is_not_finite};
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_types::value_parse::{has_bounds, is_not_finite, parse_column};
+use eddyline_types::{Error, Result, SqlState, SqlType};
 use sqlparser::ast::{self, ArrayElemTypeDef};
 
 /// The catalog's `regproc` columns. They hold names here, and built-in functions have no object identifiers.
 const FUNCTION_COLUMNS: [&str; 9] =
     ["oprcode", "prsstart", "prstoken", "prsend", "prsheadline", "prslextype", "tmplinit", "tmpllexize", "amhandler"];
+
+fn is_object_id(of: &ast::DataType) -> bool {
+    matches!(of.to_string().to_lowercase().trim_start_matches("pg_catalog."), "regclass" | "regtype" | "regnamespace")
+}
 
 fn is_padded(column: &ColumnDef) -> bool {
     matches!(TypeDetail::of(column), TypeDetail::Char(_)) || column.declared.as_ref().is_some_and(|row| row.fields.iter().any(is_padded))
@@ -40,7 +45,7 @@ fn plain_cast(value: TypedExpr, to: &DataType) -> Result<TypedExpr> {
 }
 
 /// The type of an array's innermost elements.
-fn leaf(ty: &DataType) -> &DataType {
+pub(super) fn leaf(ty: &DataType) -> &DataType {
     if let DataType::List(element) = ty { leaf(element.data_type()) } else { ty }
 }
 
@@ -85,12 +90,15 @@ impl QueryBinder<'_> {
             _ if to.is_string() => self.displayed(value)?,
             _ => value,
         };
-        if *to == DataType::Utf8 && !self.binder.for_view {
+        if *to == DataType::Utf8 && !self.binder.for_view && !self.inference.is_of_column {
             let settings = text_style::SETTINGS.map(|name| self.binder.context.settings.get(name).map_or("", String::as_str));
             if TextStyle::parse(settings).changes(&value.ty) {
                 let args = [self.in_session_zone(value)?.expr].into_iter().chain(settings.map(|setting| TypedExpr::literal(setting).expr));
                 return Ok(TypedExpr::new(internal("eddy_styled", args.collect()), DataType::Utf8));
             }
+        }
+        if let Some(parsed) = self.cast_in_date_style(&value, to)? {
+            return Ok(parsed);
         }
         let Some(zone) = self.binder.zone.clone() else { return plain_cast(value, to) };
         let shifted = |binder: &mut Self, value: TypedExpr| binder.call("timezone", vec![TypedExpr::literal(&*zone), value]);
@@ -181,6 +189,10 @@ impl QueryBinder<'_> {
         let shared = |a: TypeDetail, b: TypeDetail| match (a, b) {
             (TypeDetail::Char(a), TypeDetail::Char(b)) => TypeDetail::Char(if a == b { a } else { 0 }),
             (TypeDetail::ObjectId(a), TypeDetail::ObjectId(b)) if a == b => TypeDetail::ObjectId(a),
+            (TypeDetail::Scalar(a), TypeDetail::Scalar(b)) => TypeDetail::Scalar(if a == b { a } else { a.unmodified() }),
+            (TypeDetail::Scalar(SqlType::Varchar(_)), TypeDetail::Plain | TypeDetail::Char(_)) => {
+                TypeDetail::Scalar(SqlType::Varchar(None))
+            }
             (TypeDetail::Declared(a), TypeDetail::Declared(b)) if a.dimensions != b.dimensions => TypeDetail::Plain,
             (TypeDetail::Declared(of), TypeDetail::Plain) | (TypeDetail::Plain, TypeDetail::Declared(of)) if of.dimensions.is_some() => {
                 TypeDetail::Plain
@@ -190,15 +202,20 @@ impl QueryBinder<'_> {
             (TypeDetail::Vector, TypeDetail::Vector) => TypeDetail::Vector,
             _ => TypeDetail::Plain,
         };
-        let known = values
-            .iter()
-            .filter(|value| !value.is_untyped() && !matches!((&value.expr, &value.flavor), (Expr::Placeholder(_), TypeDetail::Plain)));
+        let known = values.iter().filter(|value| {
+            !value.is_untyped()
+                && !matches!(
+                    (&value.expr, &value.flavor),
+                    (Expr::Placeholder(_), TypeDetail::Plain | TypeDetail::Scalar(SqlType::Varchar(_)))
+                )
+        });
         let whole = |value: &TypedExpr| {
             if let TypeDetail::Row(_) = value.flavor { value.clone().into_whole().flavor } else { value.flavor.clone() }
         };
         let flavor = match known.map(whole).reduce(shared).unwrap_or(TypeDetail::Plain) {
             // A string of another length is neither padded nor cut.
             TypeDetail::Char(length) if values.iter().any(|value| may_differ_in_length(value, length)) => TypeDetail::Char(0),
+            other if values.iter().any(|value| value.is_untyped() || matches!(value.expr, Expr::Placeholder(_))) => other.unmodified(),
             other => other,
         };
         let one = |value: TypedExpr| {
@@ -266,6 +283,16 @@ impl QueryBinder<'_> {
                 let elements = array.elem.iter().map(|item| self.cast_of(item, if is_deeper(item) { to } else { element }));
                 return elements.collect::<Result<_>>().and_then(|elements| self.array(elements));
             }
+            (ast::Expr::Value(value), ast::DataType::Array(ArrayElemTypeDef::SquareBracket(element, _))) if is_object_id(element) => {
+                let value = self.literal(&value.value)?;
+                let names = parse_column(&DataType::new_list(DataType::Utf8, true), &[value.text()])?.as_list::<i32>().value(0);
+                if !names.is_empty() {
+                    let ids =
+                        names.as_string::<i32>().iter().map(|name| self.cast(TypedExpr::untyped(name), element)).collect::<Result<_>>()?;
+                    return self.array(ids);
+                }
+                value
+            }
             (ast::Expr::Value(value), _) => match bits(&value.value).and_then(|digits| i64::from_str_radix(&digits, 2).ok()) {
                 Some(number) if types::arrow_type(to)?.is_integer() => TypedExpr::literal(number),
                 _ => self.expr(expr)?,
@@ -276,6 +303,16 @@ impl QueryBinder<'_> {
     }
 
     pub fn cast(&mut self, value: TypedExpr, to: &ast::DataType) -> Result<TypedExpr> {
+        let value = self.cast_to_storage(value, to)?;
+        let is_lost = |written: &SqlType| {
+            matches!(value.flavor, TypeDetail::Plain) && written.storage().is_ok_and(|stored| SqlType::of(&stored) != *written)
+        };
+        let lost = types::builtin_type(to).ok().filter(is_lost);
+        Ok(value.with_detail(lost.map(|written| TypeDetail::Scalar(written.element().clone()))))
+    }
+
+    fn cast_to_storage(&mut self, value: TypedExpr, to: &ast::DataType) -> Result<TypedExpr> {
+        let value = if let TypeDetail::Scalar(_) = value.flavor { TypedExpr::new(value.expr, value.ty) } else { value };
         let custom = if let ast::DataType::Custom(name, _) = to { path(name)?.pop().unwrap_or_default() } else { String::new() };
         let is_function = value.expr.try_as_col().is_some_and(|column| FUNCTION_COLUMNS.contains(&column.name.as_str()));
         let precision = match (to, custom.as_str()) {

@@ -6,7 +6,7 @@ use arrow::datatypes::DataType;
 use datafusion::logical_expr::{Expr, Operator, binary_expr, lit, try_cast};
 use eddyline_expr::operators::no_operator;
 use eddyline_expr::pg_types::NUMERIC;
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_types::{Error, Result, SqlState, SqlType};
 use sqlparser::ast::Expr as Sql;
 
 pub(super) fn comparison(symbol: &str) -> Option<Operator> {
@@ -45,9 +45,20 @@ fn or_equal(op: Operator) -> Option<Operator> {
     }
 }
 
+/// Whether a value's trailing spaces are insignificant beside `char(n)`. Those of `text` count.
+fn is_compared_as_char(value: &TypedExpr) -> bool {
+    value.is_untyped() || matches!(value.flavor, TypeDetail::Scalar(SqlType::Varchar(_) | SqlType::Char(_)))
+}
+
 impl QueryBinder<'_> {
     /// Values in one type, as the keys by which they compare.
-    pub(super) fn comparable(&mut self, symbol: &str, values: Vec<TypedExpr>) -> Result<Vec<Expr>> {
+    pub(super) fn comparable(&mut self, symbol: &str, mut values: Vec<TypedExpr>) -> Result<Vec<Expr>> {
+        if values.iter().any(|value| matches!(value.flavor, TypeDetail::Char(_))) {
+            for value in values.iter_mut().filter(|value| value.ty.is_string() && is_compared_as_char(value)) {
+                *value =
+                    TypedExpr { flavor: TypeDetail::Char(0), ..self.call("rtrim", vec![value.clone()]).and_then(super::coercion::folded)? };
+            }
+        }
         // Unlike in PostgreSQL, a text constant is read as a value of the other type.
         let loosened = || {
             values.iter().map(|value| value.text().map_or_else(|| value.clone(), |text| TypedExpr::untyped(Some(text)))).collect::<Vec<_>>()
@@ -136,9 +147,13 @@ impl QueryBinder<'_> {
             return self.quantified_subquery(left, symbol, query, all);
         }
         let mut array = self.expr(right)?;
+        let is_trimmed = matches!(left.flavor, TypeDetail::Char(_)) && is_compared_as_char(&array) && comparison(symbol).is_some();
         if array.is_untyped() {
             let element = if left.ty.is_decimal() { NUMERIC } else { self.typed(left.clone())?.ty };
             array = self.convert(array, &DataType::new_list(element, true))?;
+        }
+        if is_trimmed && array.element_type().is_some() {
+            array = self.flattened(array).and_then(|array| self.call("eddy_trimmed", vec![array])).and_then(super::coercion::folded)?;
         }
         self.quantified_array(left, symbol, array, all)
     }

@@ -102,8 +102,8 @@ impl QueryBinder<'_> {
             return Ok(TypedExpr::untyped(Some("{}")));
         }
         let elements = self.unify("ARRAY", elements)?;
-        let (ty, declared) = (DataType::new_list(elements[0].ty.clone(), true), elements[0].declared());
-        Ok(TypedExpr::new(internal("eddy_array", elements.into_iter().map(|element| element.expr).collect()), ty).declared_as(declared))
+        let (ty, detail) = (DataType::new_list(elements[0].ty.clone(), true), elements[0].member_detail());
+        Ok(TypedExpr::new(internal("eddy_array", elements.into_iter().map(|element| element.expr).collect()), ty).with_detail(detail))
     }
 
     /// The elements of all dimensions as one array.

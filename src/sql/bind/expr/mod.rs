@@ -6,6 +6,7 @@ mod calls;
 mod coercion;
 mod comparisons;
 mod containers;
+mod date_input;
 pub(crate) mod embeddings;
 mod enums;
 mod frames;

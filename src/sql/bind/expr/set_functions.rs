@@ -14,7 +14,7 @@ impl QueryBinder<'_> {
     pub fn elements(&mut self, name: &str, array: TypedExpr) -> Result<TypedExpr> {
         let element = array.element_type().cloned().ok_or_else(|| unknown(name, std::slice::from_ref(&array.ty)))?;
         self.hoist(self.levels.len() - 1, CallKind::SetReturning, name, array.expr.clone(), element)
-            .map(|value| value.declared_as(array.declared()))
+            .map(|value| value.with_detail(array.member_detail()))
     }
 
     /// The row number of the set-returning calls so far.

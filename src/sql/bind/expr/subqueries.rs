@@ -84,14 +84,14 @@ impl QueryBinder<'_> {
     /// `ARRAY(query)`.
     pub(super) fn array_of(&mut self, rows: RowSet) -> Result<TypedExpr> {
         let value = only_column(&rows).and_then(|value| self.displayed(value))?;
-        let declared = value.declared();
+        let detail = value.member_detail();
         let mut call = aggregate_call("array_agg", vec![value.expr])?;
         if let Expr::AggregateFunction(function) = &mut call {
             function.params.order_by = self.rely_on(&rows.order);
         }
         let column = self.fresh("array");
         let plan = plans::aggregate(rows.plan, Vec::new(), vec![call.alias(&column.name)])?;
-        let array = TypedExpr::new(Expr::Column(column), DataType::new_list(value.ty, true)).declared_as(declared);
+        let array = TypedExpr::new(Expr::Column(column), DataType::new_list(value.ty, true)).with_detail(detail);
         let array = self.call("coalesce", vec![array, TypedExpr::untyped(Some("{}"))])?;
         self.project(plan, vec![("array".into(), array)], Default::default()).and_then(|rows| self.scalar(rows))
     }

@@ -10,7 +10,7 @@ use eddyline_expr::walk::WalkTree;
 use eddyline_expr::{CompiledExpr, functions, intervals, ordering};
 use eddyline_protocol::declared_type::DeclaredType;
 use eddyline_protocol::{ColumnDef, TextLength};
-use eddyline_types::Result;
+use eddyline_types::{Result, SqlType};
 use sqlparser::ast::{OrderByExpr, OrderByOptions};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -40,6 +40,8 @@ pub(crate) enum TypeDetail {
     Row(Rc<[TypedExpr]>),
     /// An enum or a composite value, or an array of them.
     Declared(Arc<DeclaredType>),
+    /// A type that computes like the default one of its storage, such as `varchar(n)`, or an array of it.
+    Scalar(SqlType),
 }
 
 impl TypeDetail {
@@ -47,8 +49,14 @@ impl TypeDetail {
         match (&column.declared, column.length) {
             (Some(declared), _) if declared.precision.is_none() => TypeDetail::Declared(declared.clone()),
             (_, Some(TextLength { chars, blanks_ignored: true })) => TypeDetail::Char(chars),
-            _ => TypeDetail::Plain,
+            (None, None) if column.scalar_type.is_none() => TypeDetail::Plain,
+            _ => TypeDetail::Scalar(column.sql_type().element().clone()),
         }
+    }
+
+    /// As the result of a function has it.
+    pub fn unmodified(self) -> TypeDetail {
+        if let TypeDetail::Scalar(of) = self { TypeDetail::Scalar(of.unmodified()) } else { self }
     }
 }
 
@@ -99,9 +107,9 @@ impl TypedExpr {
     pub fn declared(&self) -> Option<Arc<DeclaredType>> {
         match &self.flavor {
             TypeDetail::Declared(declared) => Some(declared.clone()),
-            TypeDetail::Row(values) if values.iter().any(|value| !matches!(value.flavor, TypeDetail::Plain)) => {
+            TypeDetail::Row(values) if values.iter().any(|value| !matches!(value.flavor, TypeDetail::Plain | TypeDetail::Scalar(_))) => {
                 Some(Arc::new(DeclaredType {
-                    fields: values.iter().map(|value| value.definition("")).collect(),
+                    fields: values.iter().map(|value| ColumnDef { scalar_type: None, ..value.definition("") }).collect(),
                     ..DeclaredType::default()
                 }))
             }
@@ -112,12 +120,36 @@ impl TypedExpr {
     /// A column for such values: the inverse of [`TypeDetail::of`].
     pub fn definition(&self, name: &str) -> ColumnDef {
         let length = if let TypeDetail::Char(chars @ 1..) = self.flavor { Some(TextLength { chars, blanks_ignored: true }) } else { None };
-        ColumnDef { length, declared: self.declared(), ..ColumnDef::new(name, self.ty.clone()) }
+        let scalar_type = match &self.flavor {
+            TypeDetail::Scalar(of) => Some(of.clone()),
+            TypeDetail::Char(0) => Some(SqlType::Char(None)),
+            _ => None,
+        };
+        ColumnDef { length, declared: self.declared(), scalar_type, ..ColumnDef::new(name, self.ty.clone()) }
     }
 
     /// With the declared type of another value, or of its elements.
     pub fn declared_as(self, declared: Option<Arc<DeclaredType>>) -> Self {
         TypedExpr { flavor: declared.map_or(self.flavor, TypeDetail::Declared), ..self }
+    }
+
+    /// What a function that returns this value, an element of it or an array of it passes on.
+    pub fn member_detail(&self) -> Option<TypeDetail> {
+        if let TypeDetail::Scalar(_) = self.flavor {
+            Some(self.flavor.clone().unmodified())
+        } else {
+            self.declared().map(TypeDetail::Declared)
+        }
+    }
+
+    pub fn with_detail(self, detail: Option<TypeDetail>) -> Self {
+        TypedExpr { flavor: detail.unwrap_or(self.flavor), ..self }
+    }
+
+    /// The functions that are named for `json` return it instead of `jsonb`.
+    pub(super) fn returned_by(self, function: &str) -> Self {
+        let is_json = self.ty == eddyline_types::sql_types::JSONB && (function.starts_with("json_") || function.ends_with("to_json"));
+        self.with_detail(is_json.then_some(TypeDetail::Scalar(SqlType::Json)))
     }
 
     /// A row constructor as an ordinary composite value.

@@ -72,7 +72,7 @@ impl QueryBinder<'_> {
             }
             _ => return Err(mismatch),
         };
-        let flavor = args.first().map_or(super::TypeDetail::Plain, |value| value.clone().into_whole().flavor);
+        let flavor = args.first().map_or(super::TypeDetail::Plain, |value| value.clone().into_whole().flavor.unmodified());
         let (function, args) = (registry::window(name).ok_or(mismatch)?, args.into_iter().map(|arg| arg.expr).collect());
         let value = self.over_frames(function.into(), args, ty, &window, None, syntax.ignores_nulls)?;
         if name == "ntile" { self.convert(value, &DataType::Int32) } else { self.in_sql_type(TypedExpr { flavor, ..value }) }

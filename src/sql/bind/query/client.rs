@@ -28,7 +28,7 @@ fn with_names(query: &Query, output: &SchemaRef) -> SchemaRef {
     if select.projection.len() != output.fields().len() || !select.projection.iter().any(of_names) {
         return output.clone();
     }
-    let name_array = WireColumn { table: 0, column: 0, type_oid: Some(1003), modifier: None };
+    let name_array = WireColumn { type_oid: Some(1003), ..WireColumn::default() };
     let fields = output.fields().iter().zip(&select.projection).map(|(field, item)| match of_names(item) {
         true => Arc::new(Field::clone(field).with_metadata(name_array.to_metadata())),
         false => field.clone(),

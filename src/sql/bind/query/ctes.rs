@@ -220,7 +220,7 @@ impl QueryBinder<'_> {
         let mut rows = super::from::scan(name, provider_as_source(Arc::new(CteWorkTable::new(name, Arc::new(Schema::new(fields))))))?;
         for (column, first) in rows.columns.iter_mut().zip(columns) {
             // The recursive term may return longer text.
-            let flavor = first.value().declared().map_or(TypeDetail::Plain, TypeDetail::Declared);
+            let flavor = first.value().member_detail().unwrap_or(TypeDetail::Plain);
             (column.name, column.flavor) = (first.name.clone(), flavor);
         }
         Ok(rows)

@@ -192,6 +192,7 @@ impl QueryBinder<'_> {
         }
         let mut item = FromItem::named(rows, name);
         item.scope.tables[0].key = key;
+        item.scope.tables[0].schema = (name == relation.name).then(|| relation.schema_name.clone());
         Ok(item)
     }
 
@@ -203,6 +204,10 @@ impl QueryBinder<'_> {
         let mut rows = scan(&self.fresh(&name.name).name, source)?;
         for column in rows.columns.iter_mut().filter(|column| VECTORS.contains(&column.name.as_str()) && column.ty.is_nested()) {
             column.flavor = TypeDetail::Vector;
+        }
+        // asyncpg compares the kind of a type as bytes.
+        for column in rows.columns.iter_mut().filter(|column| column.name == "typtype") {
+            column.flavor = TypeDetail::Scalar(eddyline_types::SqlType::InternalChar);
         }
         rows.columns.iter_mut().for_each(|column| column.hidden = column.name == "tableoid");
         let key = rows.columns.iter().filter(|column| column.name == "oid").map(|column| column.column.clone()).collect();

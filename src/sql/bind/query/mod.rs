@@ -53,6 +53,8 @@ pub(crate) struct StatementInference {
     pub correlated: bool,
     /// A system table is read. Its `oid`, `regproc` and `"char"` columns are numbers or text here, so they compare loosely.
     pub reads_catalog: bool,
+    /// The expression is a column's default, generation or watermark.
+    pub is_of_column: bool,
     /// The nullable side of an outer join is referred to as a whole row, which is NULL where there is no match.
     pub marks_matches: bool,
     /// The order in which a function returns its rows matters.
@@ -262,7 +264,9 @@ impl<'b> QueryBinder<'b> {
         if source == OrderSource::Clause || (source == OrderSource::Inherited && !self.binder.for_view) {
             rows.plan = plans::sort(rows.plan, keys);
         }
-        if rows.columns.iter().all(|column| matches!(column.flavor, TypeDetail::Plain | TypeDetail::Char(_) | TypeDetail::Declared(_))) {
+        if rows.columns.iter().all(|column| {
+            matches!(column.flavor, TypeDetail::Plain | TypeDetail::Char(_) | TypeDetail::Scalar(_) | TypeDetail::Declared(_))
+        }) {
             return Ok(rows);
         }
         let items = rows.items().into_iter().map(|(name, value)| Ok((name, self.displayed(value)?))).collect::<Result<_>>()?;

@@ -52,7 +52,10 @@ impl Binder<'_> {
 
     pub(crate) fn planned(&self, rows: super::RowSet, parameters: Vec<DataType>) -> Result<PlannedQuery> {
         let names = rows.columns.iter().map(|column| column.name.clone()).collect();
-        let types = rows.columns.iter().map(|column| column.value().definition(&column.name)).collect();
+        let mut types = Vec::from_iter(rows.columns.iter().map(|column| column.value().definition(&column.name)));
+        if self.for_view && !self.keeps_scalar_types() {
+            types.iter_mut().for_each(|column| column.scalar_type = None);
+        }
         let plan = self.decorrelated(rows.into_plan()?)?;
         if self.for_view {
             super::plans::visit_plan(&plan, &mut |part| self.reads.borrow_mut().extend(crate::bind::expr::ranked_type(part)));

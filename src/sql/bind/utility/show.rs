@@ -97,7 +97,7 @@ fn describe(binder: &Binder<'_>, relation: &Relation) -> Vec<Vec<String>> {
                 notes.push(format!("generated always as ({generated})"));
             }
             notes.extend(binder.context.catalog.comments.get(&(relation.id, Some(c.name.clone()))).cloned());
-            vec![c.name.clone(), c.type_name(), "false".to_string(), notes.join(", ")]
+            vec![c.name.clone(), c.sql_type().to_string(), "false".to_string(), notes.join(", ")]
         })
         .collect();
     let key: Vec<&str> =

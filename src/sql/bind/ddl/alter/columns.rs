@@ -262,14 +262,14 @@ impl AlterTableBinder<'_, '_> {
 
     pub(super) fn set_type(&mut self, position: usize, data_type: &ast::DataType, using: Option<&ast::Expr>) -> Result<()> {
         let old = self.new.columns[position].clone();
-        let ColumnDef { length, declared, data_type: stored, .. } = self.binder.declared_type("", data_type)?;
+        let ColumnDef { length, declared, scalar_type, data_type: stored, .. } = self.binder.declared_type("", data_type)?;
         let fits = match (old.length, length) {
             (old, None) => old.is_none_or(|old| !old.blanks_ignored),
             (None, Some(_)) => false,
             (Some(old), Some(new)) => old.chars <= new.chars && old.blanks_ignored == new.blanks_ignored,
         };
         let keeps_values = stored == old.data_type && fits && (declared.is_none() || declared == old.declared) && using.is_none();
-        self.new.columns[position] = ColumnDef { length, declared, data_type: stored, ..old.clone() };
+        self.new.columns[position] = ColumnDef { length, declared, scalar_type, data_type: stored, ..old.clone() };
         if keeps_values {
             return Ok(());
         }

@@ -8,7 +8,7 @@ use crate::bind::ddl::current_names::has_plan_of;
 use crate::bind::ddl::time::is_time_option;
 use eddyline_protocol::{ConnectorSpec, Relation};
 use eddyline_types::identifier::quote_ident;
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_types::{Error, Result, SqlState, SqlType};
 use sqlparser::tokenizer::Token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,6 +51,8 @@ fn is_lossless(from: &str, to: &str) -> bool {
     };
     scale(from).zip(scale(to)).is_some_and(|(from, to)| from <= to)
         || to.starts_with("CHARACTER VARYING")
+        || to.starts_with("JSON") && from.starts_with("JSON")
+        || to.contains("(6)") && to.starts_with("TIME") && SqlType::named(from) == SqlType::named(to)
         || matches!((from, to), (_, "TEXT") | ("INT2" | "INT4" | "FLOAT4", "FLOAT8") | ("DATE" | "TIMESTAMP", "TIMESTAMP" | "TIMESTAMPTZ"))
 }
 

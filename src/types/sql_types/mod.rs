@@ -1,9 +1,16 @@
-//! SQL names and PostgreSQL OIDs of Arrow types, for DESCRIBE, `\d`, REST, EXPLAIN, error messages and the wire protocol.
+//! SQL types, and the Arrow types that store them.
 //!
-//! One Arrow type has one SQL name; several SQL names may mean one Arrow type (`text` and `varchar` are both `Utf8`).
+//! [`SqlType`] is what a user has declared. Several share one Arrow type, such as `text` and `varchar`. The functions here name an Arrow
+//! type by its default SQL type, where no declaration is known.
+
+mod declaration;
+mod pg_types;
+
+pub use declaration::{FIRST_OID, SqlType, USER_ARRAY_OFFSET, UserType};
+pub use pg_types::*;
 
 use crate::map;
-use crate::network::{CIDR, CIDR_BYTES, INET, INET_BYTES};
+use crate::network::{CIDR, INET};
 use crate::vector::{self, is_vector};
 use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use std::sync::Arc;
@@ -32,44 +39,7 @@ pub fn timestamptz() -> DataType {
 
 /// The name that Postgres' `format_type` gives: `bigint`, `character varying`, `timestamp without time zone`, `integer[]`.
 pub fn sql_name(data_type: &DataType) -> String {
-    use DataType as T;
-    if let Some([key, value]) = map::parts(data_type) {
-        return format!("map({}, {})", sql_name(key), sql_name(value));
-    }
-    match data_type {
-        T::Null => "unknown".into(),
-        _ if is_vector(data_type) => "vector".into(),
-        T::FixedSizeBinary(INET_BYTES | CIDR_BYTES) => pg_type(data_type).name.into(),
-        T::Boolean => "boolean".into(),
-        T::Int8 | T::UInt8 | T::Int16 => "smallint".into(),
-        T::UInt16 | T::Int32 => "integer".into(),
-        T::UInt32 => "oid".into(),
-        T::Int64 => "bigint".into(),
-        T::UInt64 => "numeric(20,0)".into(),
-        T::Float16 | T::Float32 => "real".into(),
-        T::Float64 => "double precision".into(),
-        T::Decimal32(p, s) | T::Decimal64(p, s) | T::Decimal128(p, s) | T::Decimal256(p, s) => numeric_name(*p, *s),
-        T::Utf8 | T::LargeUtf8 | T::Utf8View => "text".into(),
-        T::LargeBinary => "jsonb".into(),
-        T::FixedSizeBinary(16) => "uuid".into(),
-        T::Binary | T::BinaryView | T::FixedSizeBinary(_) => "bytea".into(),
-        T::Date32 | T::Date64 => "date".into(),
-        T::Time32(unit) | T::Time64(unit) => format!("time{} without time zone", precision(unit)),
-        T::Timestamp(unit, None) => format!("timestamp{} without time zone", precision(unit)),
-        T::Timestamp(unit, Some(_)) => format!("timestamp{} with time zone", precision(unit)),
-        T::Interval(_) | T::Duration(_) => "interval".into(),
-        T::List(f) | T::LargeList(f) | T::ListView(f) | T::LargeListView(f) | T::FixedSizeList(f, _) => match f.data_type() {
-            nested if is_list(nested) => sql_name(nested),
-            element => format!("{}[]", sql_name(element)),
-        },
-        T::Struct(fields) => {
-            let fields: Vec<String> = fields.iter().map(|f| format!("{} {}", f.name(), sql_name(f.data_type()))).collect();
-            format!("struct<{}>", fields.join(", "))
-        }
-        T::Dictionary(_, value) => sql_name(value),
-        T::RunEndEncoded(_, value) => sql_name(value.data_type()),
-        T::Map(..) | T::Union(..) => format!("{data_type}").to_lowercase(),
-    }
+    SqlType::of(data_type).to_string()
 }
 
 /// The short name, without blanks: `int8`, `text`, `timestamptz`, `numeric(10,2)`, `int4[]`. What differs in Arrow and has a name of its own
@@ -111,10 +81,6 @@ fn is_list(data_type: &DataType) -> bool {
     matches!(data_type, T::List(_) | T::LargeList(_) | T::ListView(_) | T::LargeListView(_) | T::FixedSizeList(..))
         && map::parts(data_type).is_none()
         && !is_vector(data_type)
-}
-
-fn numeric_name(precision: u8, scale: i8) -> String {
-    if (precision, scale) == DEFAULT_NUMERIC { "numeric".into() } else { format!("numeric({precision},{scale})") }
 }
 
 /// Microseconds are the default of Postgres and not written.
@@ -250,140 +216,9 @@ pub fn holds(wide: &DataType, narrow: &DataType) -> bool {
     }
 }
 
-/// A type's entry in `pg_type`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PgType {
-    /// `pg_type.oid`.
-    pub oid: u32,
-    /// `pg_type.typarray`; 0: none.
-    pub array_oid: u32,
-    /// `pg_type.typlen`: bytes, -1 for variable.
-    pub length: i16,
-    /// `pg_type.typname`.
-    pub name: &'static str,
-}
-
-macro_rules! pg_types {
-    ($($(#[$doc:meta])* $constant:ident = $oid:literal, $array:literal, $length:literal, $name:literal;)*) => {
-        $($(#[$doc])* pub const $constant: PgType = PgType { oid: $oid, array_oid: $array, length: $length, name: $name };)*
-        /// All scalar types that a client may meet.
-        pub const PG_TYPES: &[PgType] = &[$($constant),*];
-    };
-}
-
-pg_types! {
-    /// `boolean`
-    PG_BOOL = 16, 1000, 1, "bool";
-    /// `bytea`
-    PG_BYTEA = 17, 1001, -1, "bytea";
-    /// `name`
-    PG_NAME = 19, 1003, 64, "name";
-    /// `bigint`
-    PG_INT8 = 20, 1016, 8, "int8";
-    /// `smallint`
-    PG_INT2 = 21, 1005, 2, "int2";
-    /// `integer`
-    PG_INT4 = 23, 1007, 4, "int4";
-    /// `text`
-    PG_TEXT = 25, 1009, -1, "text";
-    /// `oid`
-    PG_OID = 26, 1028, 4, "oid";
-    /// `json`
-    PG_JSON = 114, 199, -1, "json";
-    /// `cidr`
-    PG_CIDR = 650, 651, -1, "cidr";
-    /// `inet`
-    PG_INET = 869, 1041, -1, "inet";
-    /// `real`
-    PG_FLOAT4 = 700, 1021, 4, "float4";
-    /// `double precision`
-    PG_FLOAT8 = 701, 1022, 8, "float8";
-    /// `unknown`
-    PG_UNKNOWN = 705, 0, -2, "unknown";
-    /// `character`
-    PG_BPCHAR = 1042, 1014, -1, "bpchar";
-    /// `character varying`
-    PG_VARCHAR = 1043, 1015, -1, "varchar";
-    /// `date`
-    PG_DATE = 1082, 1182, 4, "date";
-    /// `time`
-    PG_TIME = 1083, 1183, 8, "time";
-    /// `timestamp`
-    PG_TIMESTAMP = 1114, 1115, 8, "timestamp";
-    /// `timestamptz`
-    PG_TIMESTAMPTZ = 1184, 1185, 8, "timestamptz";
-    /// `interval`
-    PG_INTERVAL = 1186, 1187, 16, "interval";
-    /// `numeric`
-    PG_NUMERIC = 1700, 1231, -1, "numeric";
-    /// `record`
-    PG_RECORD = 2249, 2287, -1, "record";
-    /// `uuid`
-    PG_UUID = 2950, 2951, 16, "uuid";
-    /// `jsonb`
-    PG_JSONB = 3802, 3807, -1, "jsonb";
-    /// `vector`. In PostgreSQL an extension's type has no fixed number, so clients look it up by name.
-    PG_VECTOR = 14_500, 14_501, -1, "vector";
-}
-
-/// The Postgres type of a value (of the elements, for a list: see [`oid`]).
-pub fn pg_type(data_type: &DataType) -> PgType {
-    use DataType as T;
-    match data_type {
-        T::Boolean => PG_BOOL,
-        T::Int8 | T::UInt8 | T::Int16 => PG_INT2,
-        T::UInt16 | T::Int32 => PG_INT4,
-        // Numbers of catalog objects.
-        T::UInt32 => PG_OID,
-        T::Int64 => PG_INT8,
-        T::UInt64 | T::Decimal32(..) | T::Decimal64(..) | T::Decimal128(..) | T::Decimal256(..) => PG_NUMERIC,
-        T::Float16 | T::Float32 => PG_FLOAT4,
-        T::Float64 => PG_FLOAT8,
-        T::Utf8 | T::LargeUtf8 | T::Utf8View => PG_TEXT,
-        T::Null => PG_TEXT,
-        T::LargeBinary => PG_JSONB,
-        T::FixedSizeBinary(16) => PG_UUID,
-        T::FixedSizeBinary(INET_BYTES) => PG_INET,
-        T::FixedSizeBinary(CIDR_BYTES) => PG_CIDR,
-        _ if map::parts(data_type).is_some() => PG_TEXT,
-        _ if is_vector(data_type) => PG_VECTOR,
-        T::Binary | T::BinaryView | T::FixedSizeBinary(_) => PG_BYTEA,
-        T::Date32 | T::Date64 => PG_DATE,
-        T::Time32(_) | T::Time64(_) => PG_TIME,
-        T::Timestamp(_, None) => PG_TIMESTAMP,
-        T::Timestamp(_, Some(_)) => PG_TIMESTAMPTZ,
-        T::Interval(_) | T::Duration(_) => PG_INTERVAL,
-        T::List(f) | T::LargeList(f) | T::ListView(f) | T::LargeListView(f) | T::FixedSizeList(f, _) => pg_type(f.data_type()),
-        T::Struct(_) | T::Map(..) | T::Union(..) => PG_RECORD,
-        T::Dictionary(_, value) => pg_type(value),
-        T::RunEndEncoded(_, value) => pg_type(value.data_type()),
-    }
-}
-
-/// `pg_type.oid` of a type: that of the array type for lists.
+/// `pg_type.oid` of the SQL type that an Arrow type stands for.
 pub fn oid(data_type: &DataType) -> u32 {
-    if is_list(data_type) { pg_type(data_type).array_oid } else { pg_type(data_type).oid }
-}
-
-/// `pg_type.typlen` of a type.
-pub fn type_length(data_type: &DataType) -> i16 {
-    if is_list(data_type) { -1 } else { pg_type(data_type).length }
-}
-
-/// `pg_attribute.atttypmod`: precision and scale of a numeric, digits of a second; -1: none.
-pub fn type_modifier(data_type: &DataType) -> i32 {
-    use DataType as T;
-    match data_type {
-        T::Decimal32(p, s) | T::Decimal64(p, s) | T::Decimal128(p, s) | T::Decimal256(p, s) if (*p, *s) != DEFAULT_NUMERIC => {
-            ((i32::from(*p) << 16) | (i32::from(*s) & 0xFFFF)) + 4
-        }
-        T::Time32(unit) | T::Time64(unit) | T::Timestamp(unit, _) => match unit {
-            TimeUnit::Second => 0,
-            TimeUnit::Millisecond => 3,
-            TimeUnit::Microsecond | TimeUnit::Nanosecond => -1,
-        },
-        _ => -1,
-    }
+    SqlType::of(data_type).oid()
 }
 
 /// The Arrow type for a parameter's type OID; `None` if it is unspecified or unknown.
@@ -466,9 +301,9 @@ mod tests {
     #[test]
     fn numbers_are_those_of_postgres() {
         let list = parse_name("int8[]").unwrap();
-        assert_eq!((oid(&DataType::Int64), oid(&list), type_length(&list)), (20, 1016, -1));
+        assert_eq!((oid(&DataType::Int64), oid(&list), SqlType::of(&list).length()), (20, 1016, -1));
         assert_eq!(from_oid(1016), Some(list));
         assert_eq!((from_oid(0), from_oid(705), from_oid(1043)), (None, None, Some(DataType::Utf8)));
-        assert_eq!(type_modifier(&DataType::Decimal128(10, 2)), 655_366);
+        assert_eq!(SqlType::of(&DataType::Decimal128(10, 2)).modifier(), 655_366);
     }
 }
