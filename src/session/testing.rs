@@ -482,7 +482,7 @@ async fn psql_finds_relations_columns_and_indexes() {
           (SELECT pg_catalog.pg_get_expr(d.adbin, d.adrelid, true) FROM pg_catalog.pg_attrdef d
            WHERE d.adrelid = a.attrelid AND d.adnum = a.attnum AND a.atthasdef), a.attnotnull
         FROM pg_catalog.pg_attribute a WHERE a.attrelid = '16385' AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum";
-    assert_eq!(rows(&mut s, describe).await, "k|bigint|NULL|true\ns|text|'x'|true\nv|integer|NULL|false");
+    assert_eq!(rows(&mut s, describe).await, "k|bigint|NULL|true\ns|text|'x'::text|true\nv|integer|NULL|false");
     let indexes = "SELECT c2.relname, i.indisprimary, pg_catalog.pg_get_indexdef(i.indexrelid, 0, true),
           pg_catalog.pg_get_constraintdef(con.oid, true), contype
         FROM pg_catalog.pg_class c, pg_catalog.pg_class c2, pg_catalog.pg_index i

@@ -20,7 +20,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("SELECT (1", "42601", "syntax error at end of input", ""),
     ("SELECT * FROM users WHERE", "42601", "syntax error at end of input", ""),
     ("SELECT 1; SELECT 2 FROM ) x", "42601", "syntax error at or near \")\"", ") x"),
-    ("CREATE TABLE t (a INT,)", "42601", "syntax error at or near \")\"", ")"),
+    ("CREATE TABLE t (,)", "42601", "syntax error at or near \",\"", ","),
     ("SELECT 'abc", "42601", "unterminated quoted string at or near \"'abc\"", "'abc"),
     ("SELECT * FROM user", "42P01", "relation \"user\" does not exist", "user"),
     ("SELECT * FROM nowhere.users", "42P01", "relation \"nowhere.users\" does not exist", "nowhere.users"),
