@@ -28,6 +28,7 @@ NIGHTLY_SIZES = {
         "DDL_SEEDS": "0:1000",
         "HISTORY_SECONDS": "60",
         "LABELS": "1000000",
+        "NUMERIC_EXPRESSIONS": "10000",
         "SINK_OUTAGE_SECONDS": "60",
         "TIME_SEEDS": "0:40",
     }

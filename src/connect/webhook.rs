@@ -10,7 +10,7 @@ use eddyline_formats::convert::FieldMapping;
 use eddyline_formats::json::{self, JsonOptions, JsonReader, JsonRecord};
 use eddyline_formats::{ColumnDefaults, Datum, RowBatchBuilder, base64, hexadecimal};
 use eddyline_protocol::ConnectorSpec;
-use eddyline_types::sql_types::JSONB;
+use eddyline_types::sql_types::is_json;
 use eddyline_types::{Error, Result, SqlState};
 use ring::hmac;
 use std::collections::BTreeSet;
@@ -203,7 +203,7 @@ pub fn webhook_rows<'h>(
 fn body_column(spec: &ConnectorSpec) -> Option<usize> {
     let mut without_default = spec.columns.iter().enumerate().filter(|(_, column)| column.default.is_none());
     let (at, column) = without_default.next()?;
-    (column.data_type == JSONB && without_default.next().is_none()).then_some(at)
+    (is_json(&column.data_type) && without_default.next().is_none()).then_some(at)
 }
 
 /// GitHub and Slack put their JSON into the field `payload`. Any other form is an object of its fields.

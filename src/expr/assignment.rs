@@ -3,7 +3,6 @@
 
 use crate::errors::from_arrow;
 use crate::operators;
-use crate::operators::numeric::to_double;
 use crate::pg_types::NUMERIC;
 use arrow::array::{
     Array, ArrayRef, AsArray, Date32Array, Float32Array, Float64Array, IntervalMonthDayNanoArray, StringArray, Time64MicrosecondArray,
@@ -11,13 +10,16 @@ use arrow::array::{
 };
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{
-    DataType, Date32Type, Decimal256Type, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, Time64MicrosecondType,
-    TimeUnit, TimestampMicrosecondType,
+    DataType, Date32Type, Decimal128Type, Float64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, Time64MicrosecondType, TimeUnit,
+    TimestampMicrosecondType,
 };
+use eddyline_types::conversion::{cast_or_null, through_text};
 use eddyline_types::json::{Json, JsonKind};
 use eddyline_types::map;
 use eddyline_types::network::{self, InetValue};
-use eddyline_types::sql_types::JSONB;
+use eddyline_types::numeric::{self, DECIMAL_NAN, NumberType};
+use eddyline_types::sql_types::{JSON, JSONB, TIMETZ, is_composite, is_json, is_text};
+use eddyline_types::timetz::{self, ZonedTime};
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState, vector};
@@ -25,12 +27,8 @@ use std::sync::Arc;
 
 const DAY_MICROS: i64 = 86_400_000_000;
 
-fn is_text(of: &DataType) -> bool {
-    matches!(of, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View)
-}
-
 fn has_numbers(array: &DataType) -> bool {
-    matches!(array, DataType::List(element) if element.data_type().is_numeric() || has_numbers(element.data_type()))
+    matches!(array, DataType::List(element) if element.data_type().is_number() || has_numbers(element.data_type()))
 }
 
 /// Whether PostgreSQL has an assignment cast: among numbers, among date/time types, from any type to text, or from a `literal`.
@@ -42,14 +40,17 @@ pub fn is_assignable(from: &DataType, to: &DataType, literal: bool) -> bool {
     }
     from == to
         || *from == DataType::Null
-        || (from.is_numeric() && to.is_numeric())
+        || (from.is_number() && to.is_number())
         || (time(from) && time(to))
         || (is_text(to) && !matches!(from, DataType::Binary))
         || (literal && is_text(from))
         || (list(from) && list(to))
         || (network::is_network(from) && network::is_network(to))
         || matches!((from, to), (DataType::Timestamp(..) | DataType::Interval(_), DataType::Time64(_)))
-        || matches!((from, to), (DataType::Time64(_), DataType::Interval(_)) | (DataType::Struct(_), DataType::Struct(_)))
+        || matches!((from, to), (DataType::Time64(_), DataType::Interval(_)))
+        || (is_composite(from) && is_composite(to))
+        || (is_json(from) && is_json(to))
+        || matches!((from, to), (DataType::Time64(_) | DataType::Timestamp(_, Some(_)), &TIMETZ) | (&TIMETZ, DataType::Time64(_)))
         || matches!((from, to), (DataType::Time64(_), DataType::Time64(_)) | (DataType::Interval(_), DataType::Interval(_)))
 }
 
@@ -68,27 +69,35 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
         let spelt = (0..array.len()).map(|row| array.is_valid(row).then(|| spelling(&texts, row)));
         return strict(&(Arc::new(StringArray::from_iter(spelt)) as ArrayRef), to);
     }
-    if *from == JSONB {
-        return from_json(array, to);
-    }
-    if to.is_integer() {
-        match from {
-            // Halves to even, as `rint` does.
-            DataType::Float32 | DataType::Float64 => {
-                let wide = strict(array, &DataType::Float64)?;
-                let rounded: Float64Array = wide.as_primitive::<Float64Type>().unary(f64::round_ties_even);
-                return strict(&(Arc::new(rounded) as ArrayRef), to);
-            }
-            DataType::Decimal256(..) if *from == NUMERIC => {
-                let values = array.as_primitive::<Decimal256Type>().try_unary::<_, Int64Type, Error>(operators::numeric::to_integer)?;
-                return strict(&(Arc::new(values) as ArrayRef), to);
-            }
-            // Changing the scale rounds halves away from zero.
-            DataType::Decimal128(..) | DataType::Decimal256(..) => return strict(&strict(array, &DataType::Decimal128(38, 0))?, to),
-            _ => {}
-        }
-    }
     match (from, to) {
+        (&JSON | &JSONB, &JSON | &JSONB) => through_text(array, to),
+        (&JSON, _) => from_json(&through_text(array, &JSONB)?, to),
+        (&JSONB, _) => from_json(array, to),
+        // Halves to even, as `rint` does.
+        _ if from.is_floating() && to.is_integer() => {
+            let rounded: Float64Array = strict(array, &DataType::Float64)?.as_primitive::<Float64Type>().unary(f64::round_ties_even);
+            strict(&(Arc::new(rounded) as ArrayRef), to)
+        }
+        // Correctly rounded for the precisions that the binder leaves to it.
+        (DataType::Decimal128(_, scale), _) if to.is_floating() => {
+            let unit = 10f64.powi((*scale).into());
+            let double = |value: i128| if value == DECIMAL_NAN { f64::NAN } else { value as f64 / unit };
+            strict(&(Arc::new(array.as_primitive::<Decimal128Type>().unary::<_, Float64Type>(double)) as ArrayRef), to)
+        }
+        // As stored plans of earlier releases round.
+        (DataType::Decimal256(..), DataType::Float32) => assign(&assign(array, &DataType::Float64)?, to),
+        (DataType::Decimal256(_, ..38), DataType::Float64) => strict(array, to),
+        _ if from.is_integer() && to.is_decimal() => strict(array, to),
+        _ if from.is_number() && to.is_number() && (from.is_sql_numeric() || to.is_sql_numeric()) => numeric::cast(array, to),
+        (DataType::Time64(_) | DataType::Timestamp(..), &TIMETZ) => {
+            let times = assign(array, &DataType::Time64(TimeUnit::Microsecond))?;
+            timetz::column(
+                times.as_primitive::<Time64MicrosecondType>().iter().map(|micros| Some(ZonedTime { micros: micros?, offset: 0 })),
+            )
+        }
+        (&TIMETZ, DataType::Time64(_)) => Ok(Arc::new(
+            array.as_fixed_size_binary().iter().map(|bytes| Some(ZonedTime::decode(bytes?).micros)).collect::<Time64MicrosecondArray>(),
+        )),
         (DataType::List(_), _) if vector::is_vector(to) => vector::from_arrays(array),
         (DataType::List(_), DataType::List(element)) => {
             // A slice shares its elements with other rows, whose values must not fail the cast.
@@ -108,13 +117,6 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
         (DataType::Timestamp(TimeUnit::Microsecond, _), DataType::Timestamp(TimeUnit::Microsecond, zone)) => {
             Ok(Arc::new(array.as_primitive::<TimestampMicrosecondType>().clone().with_timezone_opt(zone.clone())))
         }
-        // Floats convert by their printed digits, not their exact binary value.
-        (DataType::Float32 | DataType::Float64, DataType::Decimal128(..) | DataType::Decimal256(..)) => digits_of_floats(array, to),
-        (DataType::Decimal256(..), DataType::Float64) if *from == NUMERIC => {
-            let values: Float64Array = array.as_primitive::<Decimal256Type>().unary(to_double);
-            Ok(Arc::new(values))
-        }
-        (DataType::Decimal256(..), DataType::Float32) => assign(&assign(array, &DataType::Float64)?, to),
         (DataType::Float64, DataType::Float32) => {
             let narrow = |wide: f64| match wide as f32 {
                 narrow if narrow.is_infinite() && wide.is_finite() => {
@@ -187,12 +189,9 @@ fn from_json(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     if wanted == JsonKind::True { parse_column(to, &texts) } else { assign(&parse_column(&NUMERIC, &texts)?, to) }
 }
 
-/// 15 digits of a DOUBLE PRECISION, 6 of a REAL, as Postgres takes them into NUMERIC.
-fn digits_of_floats(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
-    let digits = if *array.data_type() == DataType::Float32 { 5 } else { 14 };
-    let wide = strict(array, &DataType::Float64)?;
-    let texts: Vec<Option<String>> = wide.as_primitive::<Float64Type>().iter().map(|v| v.map(|v| format!("{v:.digits$e}"))).collect();
-    parse_column(to, &texts.iter().map(Option::as_deref).collect::<Vec<_>>())
+/// [`assign`], with NULL for a value that does not fit.
+pub fn assign_or_null(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
+    cast_or_null(array, to, assign)
 }
 
 /// The result of a cast to text. Unlike the wire format, it spells out booleans and always includes an address's prefix length.

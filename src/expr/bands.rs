@@ -10,6 +10,7 @@ use datafusion::common::{Column, ScalarValue};
 use datafusion::logical_expr::expr::Case;
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, Operator};
 use eddyline_types::Result;
+use eddyline_types::numeric::NumberType;
 
 /// `lower <= upper`, each over the columns of its own side. Both have one type: a number or a time.
 pub struct BandComparison {
@@ -65,7 +66,7 @@ pub fn comparisons(condition: &[u8], left: &Schema, right: &Schema) -> Result<Ve
         };
         let of = lower.data_type();
         let is_ordered =
-            of.is_signed_integer() || of.is_floating() || of.is_decimal() || matches!(of, DataType::Timestamp(..) | DataType::Date32);
+            of.is_signed_integer() || of.is_floating() || of.is_sql_numeric() || matches!(of, DataType::Timestamp(..) | DataType::Date32);
         let is_new = found.iter().all(|other| other.lower_side != lower_side && other.lower.data_type() == of);
         if is_ordered && is_new && lower_side != upper_side && of == upper.data_type() {
             found.push(BandComparison { lower_side, lower, upper });

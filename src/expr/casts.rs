@@ -6,7 +6,7 @@
 use crate::assignment::{assign, is_assignable};
 use crate::functions::type_name;
 use crate::functions::types::ArgType;
-use crate::operators::types::common_type;
+use crate::operators::types::{common_type, comparison_type};
 use arrow::array::new_empty_array;
 use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::Result;
@@ -15,6 +15,8 @@ use datafusion::logical_expr::{
     Cast, ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use datafusion::scalar::ScalarValue;
+use eddyline_types::range::is_range;
+use eddyline_types::sql_types::{NUMERIC, SqlType, is_text};
 use eddyline_types::vector::is_vector;
 use eddyline_types::{Error, SqlState};
 use std::sync::{Arc, LazyLock};
@@ -42,13 +44,29 @@ pub fn cast(expr: Expr, from: &DataType, to: &DataType) -> Result<Expr> {
     if is_lossless(from, to) {
         return Ok(Expr::Cast(Cast::new(Box::new(expr), to.clone())));
     }
+    // A float holds few decimal digits exactly. Longer numbers would be rounded twice.
+    let is_long =
+        matches!((from, to), (DataType::Decimal128(16.., 1..), DataType::Float64) | (DataType::Decimal128(16.., _), DataType::Float32));
+    opaque(if is_long { opaque(expr, &NUMERIC)? } else { expr }, to)
+}
+
+pub(crate) fn opaque(expr: Expr, to: &DataType) -> Result<Expr> {
     Ok(CAST.call(vec![expr, Expr::Literal(ScalarValue::try_from(to)?, None)]))
+}
+
+/// A cast that gives NULL for a value that does not fit.
+pub fn or_null(expr: Expr, to: &DataType) -> Result<Expr> {
+    let function = crate::functions::find("eddy_try_cast").ok_or_else(wrong_call)?;
+    Ok(function.call(vec![Expr::Literal(ScalarValue::try_from(to)?, None), expr]))
 }
 
 /// Whether PostgreSQL has this cast, where both types are PostgreSQL types.
 fn is_castable(from: &DataType, to: &DataType) -> bool {
     if let (DataType::List(from), DataType::List(to)) = (from, to) {
         return is_castable(from.data_type(), to.data_type());
+    }
+    if is_range(from) || is_range(to) {
+        return SqlType::of(from) == SqlType::of(to) || from.is_null() || is_text(from) || is_text(to);
     }
     if let (DataType::Struct(from), DataType::Struct(to)) = (from, to) {
         return from.len() == to.len() && from.iter().zip(to).all(|(from, to)| is_castable(from.data_type(), to.data_type()));
@@ -69,7 +87,8 @@ fn is_castable(from: &DataType, to: &DataType) -> bool {
         | (ArgType::Bool, ArgType::Int4)
         | (ArgType::Inet, ArgType::Cidr)
         | (ArgType::Cidr, ArgType::Inet) => true,
-        (ArgType::Jsonb, to) => is_number(to) || to == ArgType::Bool,
+        (ArgType::Jsonb | ArgType::JsonText, to) => is_number(to) || matches!(to, ArgType::Bool | ArgType::Jsonb | ArgType::JsonText),
+        (ArgType::Time | ArgType::Timestamptz, ArgType::TimeTz) | (ArgType::TimeTz, ArgType::Time) => true,
         (ArgType::Date, to) => matches!(to, ArgType::Timestamp | ArgType::Timestamptz),
         (ArgType::Timestamp | ArgType::Timestamptz, to) => {
             matches!(to, ArgType::Date | ArgType::Time | ArgType::Timestamp | ArgType::Timestamptz)
@@ -105,11 +124,13 @@ pub fn as_cast(expr: &Expr) -> Option<(&Expr, DataType)> {
     }
 }
 
-/// Whether `to` holds every value of the exact numeric type `from`.
+/// Whether Arrow's cast keeps every value. It would multiply NaN like a number to change a scale.
 fn is_lossless(from: &DataType, to: &DataType) -> bool {
     let is_exact = |t: &DataType| t.is_integer() || matches!(t, DataType::Decimal128(..));
     *from == DataType::Null
-        || (is_exact(from) && is_exact(to) && common_type(from, to).as_ref() == Some(to))
+        || (is_exact(from)
+            && is_exact(to)
+            && if from.is_integer() { comparison_type(from, to) } else { common_type(from, to) }.as_ref() == Some(to))
         || matches!((from, to), (DataType::Float32, DataType::Float64))
 }
 
@@ -208,7 +229,7 @@ mod tests {
             ("{1,NULL,3}", ints, "{1,NULL,3}"),
             ("\\x00FF", DataType::Binary, "\\x00ff"),
             ("1e3", DataType::Decimal128(38, 10), "1000.0000000000"),
-            ("1.50", crate::pg_types::NUMERIC, "1.5"),
+            ("1.50", NUMERIC, "1.50"),
             ("05:00:00", DataType::Interval(IntervalUnit::MonthDayNano), "05:00:00"),
             ("2024-01-01 10:00", DataType::Timestamp(micros, None), "2024-01-01 10:00:00"),
             ("2024-01-01 10:00:00.5+02", DataType::Timestamp(micros, Some("UTC".into())), "2024-01-01 08:00:00.5+00"),

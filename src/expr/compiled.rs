@@ -16,7 +16,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::Case;
 use datafusion::logical_expr::execution_props::ExecutionProps;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
-use datafusion::logical_expr::{ColumnarValue, Expr};
+use datafusion::logical_expr::{ColumnarValue, Expr, ExprSchemable};
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 use datafusion::scalar::ScalarValue;
 use eddyline_env::clock;
@@ -73,6 +73,57 @@ pub fn executable(expr: Expr) -> datafusion::common::Result<Expr> {
     Ok(replaced?.data)
 }
 
+/// Stored plans of earlier releases rescale and negate decimals with Arrow's kernels, which would take NaN for a number.
+fn with_nan(expr: Expr, input: &Schema) -> Result<Expr> {
+    if !expr.has(|part| matches!(part, Expr::Cast(_) | Expr::Negative(_))) {
+        return Ok(expr);
+    }
+    let schema = positional_schema(input)?;
+    let is_decimal = |operand: &Expr| matches!(operand.get_type(&schema), Ok(DataType::Decimal128(..)));
+    let replaced = expr.map_up(|part| {
+        Ok(match (part, crate::functions::find("eddy_numeric_negate")) {
+            (Expr::Cast(cast), _) if !cast.field.data_type().is_integer() && is_decimal(&cast.expr) => {
+                Transformed::yes(crate::casts::opaque(*cast.expr, cast.field.data_type())?)
+            }
+            (Expr::Negative(operand), Some(negate)) if is_decimal(&operand) => Transformed::yes(negate.call(vec![*operand])),
+            (other, _) => Transformed::no(other),
+        })
+    });
+    Ok(replaced.map_err(from_datafusion)?.data)
+}
+
+/// Stored plans of release 7d7718c pass text to functions in the layout that `json` has now.
+fn with_plain_text(expr: Expr, input: &Schema) -> Result<Expr> {
+    if !expr.has(|part| matches!(part, Expr::ScalarFunction(_))) {
+        return Ok(expr);
+    }
+    let schema = positional_schema(input)?;
+    let is_view = |arg: &Expr| matches!(arg.get_type(&schema), Ok(DataType::Utf8View));
+    let is_source = |part: &Expr| match part {
+        Expr::Cast(cast) => *cast.field.data_type() == DataType::Utf8View,
+        _ => matches!(part, Expr::Column(_) | Expr::Literal(..)) && is_view(part),
+    };
+    if !expr.has(is_source) {
+        return Ok(expr);
+    }
+    let replaced = expr.map_up(|mut part| {
+        let is_unresolved = matches!(part, Expr::ScalarFunction(_)) && part.get_type(&schema).is_err();
+        if is_unresolved && let Expr::ScalarFunction(call) = &mut part {
+            call.args
+                .iter_mut()
+                .filter(|arg| is_view(arg))
+                .for_each(|arg| *arg = datafusion::logical_expr::cast(arg.clone(), DataType::Utf8));
+        }
+        Ok(Transformed::new_transformed(part, is_unresolved))
+    });
+    Ok(replaced.map_err(from_datafusion)?.data)
+}
+
+/// Decodes an expression of any release.
+fn restore(bytes: &[u8], input: &Schema) -> Result<Expr> {
+    with_nan(with_plain_text(decode(bytes)?, input)?, input)
+}
+
 /// The result of an expression with one value per row, if it fits into the current allowance of memory.
 pub fn into_column(value: ColumnarValue, rows: usize) -> Result<ArrayRef> {
     match value {
@@ -87,7 +138,7 @@ pub fn into_column(value: ColumnarValue, rows: usize) -> Result<ArrayRef> {
 impl CompiledExpr {
     /// Compiles an encoded expression (`protocol::plan::Expr::bytes`) for input columns `input` (columns are referred to by position).
     pub fn compile(expr: &[u8], input: &Schema) -> Result<Self> {
-        Self::from_logical(&decode(expr)?, input)
+        Self::from_logical(&restore(expr, input)?, input)
     }
 
     /// Compiles a logical expression whose columns are named by position ([`crate::encode::column_name`]).
@@ -122,7 +173,7 @@ impl CompiledExpr {
     /// Compiles an encoded expression for batches that hold only the columns that it refers to: returns their positions in `input`, in
     /// the order in which a batch must have them. For expressions over rows that are costly to put together (join conditions).
     pub fn compile_narrow(expr: &[u8], input: &Schema) -> Result<(Self, Vec<usize>)> {
-        let (narrow, positions) = narrowed(decode(expr)?, input)?;
+        let (narrow, positions) = narrowed(restore(expr, input)?, input)?;
         let compiled = Self::from_logical(&narrow, &input.project(&positions)?)?;
         Ok((compiled, positions))
     }

@@ -8,8 +8,10 @@ use datafusion::common::Result;
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::{ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 use datafusion::scalar::ScalarValue;
+use eddyline_types::numeric::{self, NUMERIC, Numeric, Rounding};
 use eddyline_types::time_parse::{days_from_civil, unit};
 use eddyline_types::time_zone::Zone;
+use eddyline_types::timetz::{TIMETZ, ZonedTime};
 use eddyline_types::value_text::civil_from_days;
 use eddyline_types::{Error, SqlState};
 use std::sync::Arc;
@@ -22,6 +24,7 @@ pub fn all() -> Vec<Arc<ScalarUDF>> {
     let function = |name, kind| Arc::new(ScalarUDF::from(DateFunction { name, kind, signature: Signature::any(2, Volatility::Immutable) }));
     vec![
         function("eddy_extract", DateFunctionKind::Extract),
+        function("eddy_numeric_extract", DateFunctionKind::ExtractNumeric),
         function("date_part", DateFunctionKind::Part),
         function("date_trunc", DateFunctionKind::Trunc),
         function("timezone", DateFunctionKind::Zone),
@@ -36,6 +39,8 @@ pub fn extract() -> Arc<ScalarUDF> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum DateFunctionKind {
     Extract,
+    /// With a scale per value.
+    ExtractNumeric,
     Part,
     Trunc,
     Zone,
@@ -64,14 +69,16 @@ fn text(value: &ScalarValue) -> Option<String> {
 impl DateFunction {
     fn unknown(&self, types: &[DataType]) -> DataFusionError {
         let types: Vec<String> = types.iter().map(pg_types::name).collect();
-        let name = self.name.trim_start_matches("eddy_");
+        let name = self.name.trim_start_matches("eddy_").trim_start_matches("numeric_");
         external(Error::user(SqlState::UNDEFINED_FUNCTION, format!("function {name}({}) does not exist", types.join(", "))))
     }
 
     fn result(&self, types: &[DataType], first: Option<&ScalarValue>) -> Result<DataType> {
         let Some(of) = types.get(1) else { return Err(self.unknown(types)) };
-        let is_time =
-            matches!(of, DataType::Date32 | DataType::Timestamp(..) | DataType::Interval(_) | DataType::Time64(_) | DataType::Null);
+        let is_time = matches!(
+            of,
+            DataType::Date32 | DataType::Timestamp(..) | DataType::Interval(_) | DataType::Time64(_) | DataType::Null | &TIMETZ
+        );
         match self.kind {
             DateFunctionKind::Zone => match of {
                 DataType::Timestamp(_, Some(_)) | DataType::Date32 => Ok(TIMESTAMP),
@@ -85,12 +92,13 @@ impl DateFunction {
                 DataType::Interval(_) => Ok(of.clone()),
                 _ => Err(self.unknown(types)),
             },
+            DateFunctionKind::ExtractNumeric if is_time => Ok(NUMERIC),
             DateFunctionKind::Part if is_time => Ok(DataType::Float64),
             DateFunctionKind::Extract if is_time => {
                 let field = first.and_then(text).unwrap_or_default();
                 Ok(DataType::Decimal128(38, extracted_scale(&field, of)))
             }
-            DateFunctionKind::Part | DateFunctionKind::Extract => Err(self.unknown(types)),
+            DateFunctionKind::Part | DateFunctionKind::Extract | DateFunctionKind::ExtractNumeric => Err(self.unknown(types)),
         }
     }
 }
@@ -152,6 +160,23 @@ impl DateFunction {
         to: &DataType,
     ) -> Result<ArrayRef, Error> {
         let rows = values.len();
+        let numbers = |millionths: &dyn Fn(usize) -> Result<Option<i128>, Error>| match self.kind {
+            DateFunctionKind::ExtractNumeric => {
+                let value = |row: usize| {
+                    millionths(row)?.zip(name(row)).map(|(value, field)| extracted(value, extracted_scale(field, of))).transpose()
+                };
+                numeric::collect((0..rows).map(value), to)
+            }
+            _ => self.numbers(rows, to, millionths),
+        };
+        if let Some(times) = values.as_fixed_size_binary_opt() {
+            return numbers(&|row| {
+                name(row)
+                    .filter(|_| times.is_valid(row))
+                    .map(|field| zoned_time_part(field, ZonedTime::decode(times.value(row))))
+                    .transpose()
+            });
+        }
         let is_interval = matches!(of, DataType::Interval(_) | DataType::Time64(_));
         if is_interval {
             let values = assign(values, &DataType::Interval(arrow::datatypes::IntervalUnit::MonthDayNano))?;
@@ -161,15 +186,18 @@ impl DateFunction {
                 let cut = (0..rows).map(|row| each(row).map(|(n, v)| trunc_interval(n, v)).transpose());
                 return Ok(Arc::new(cut.collect::<Result<IntervalMonthDayNanoArray, Error>>()?));
             }
-            return self.numbers(rows, to, |row| each(row).map(|(n, v)| interval_part(n, v)).transpose());
+            return numbers(&|row| each(row).map(|(n, v)| interval_part(n, v)).transpose());
         }
         let values = assign(values, &TIMESTAMP)?;
         let values = values.as_primitive::<TimestampMicrosecondType>();
         let each = |row: usize| name(row).filter(|_| values.is_valid(row)).map(|n| (n, values.value(row)));
         match self.kind {
-            DateFunctionKind::Part | DateFunctionKind::Extract => {
+            DateFunctionKind::Part | DateFunctionKind::Extract | DateFunctionKind::ExtractNumeric => {
                 let zone = if let DataType::Timestamp(_, Some(name)) = of { Zone::named(name)? } else { Zone::UTC };
-                self.numbers(rows, to, |row| each(row).map_or(Ok(None), |(field, instant)| part_in(zone, field, instant)))
+                if *to == NUMERIC && *of != DataType::Date32 && (0..rows).all(|row| name(row) == Some("julian")) {
+                    return numeric::collect(values.iter().map(|instant| instant.map(|instant| julian_day(zone, instant)).transpose()), to);
+                }
+                numbers(&|row| each(row).map_or(Ok(None), |(field, instant)| part_in(zone, field, instant)))
             }
             DateFunctionKind::Trunc => {
                 let cut = (0..rows).map(|row| each(row).map(|(n, v)| trunc(n, v)).transpose());
@@ -189,7 +217,7 @@ impl DateFunction {
         Ok(match to {
             DataType::Decimal128(_, scale) => {
                 if all.iter().any(|value| matches!(*value, Some(i128::MIN | i128::MAX))) {
-                    let error = Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "infinite values of type numeric are not supported");
+                    let error = Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "extract() of an infinite column value is not supported");
                     return Err(error.with_hint("Use date_part(), which returns double precision."));
                 }
                 let unit = 10i128.pow(6 - *scale as u32);
@@ -197,6 +225,33 @@ impl DateFunction {
             }
             _ => Arc::new(Float64Array::from_iter(all.into_iter().map(|v| v.map(from_millionths)))),
         })
+    }
+}
+
+/// Millionths at a scale.
+fn extracted(value: i128, scale: i8) -> Result<Numeric, Error> {
+    match value {
+        i128::MIN => Ok(Numeric::NegativeInfinity),
+        i128::MAX => Ok(Numeric::Infinity),
+        _ => Numeric::Small(value, 6).round(scale.into(), Rounding::TowardZero),
+    }
+}
+
+fn julian_day(zone: Zone, instant: i64) -> Result<Numeric, Error> {
+    let day = extracted(part_in(zone, "julian", instant)?.unwrap_or_default(), 0)?;
+    if day.is_finite() { day.add(&Numeric::from(zone.to_local(instant).rem_euclid(DAY)).divide(&DAY.into())?) } else { Ok(day) }
+}
+
+/// In millionths.
+fn zoned_time_part(field: &str, time: ZonedTime) -> Result<i128, Error> {
+    match field {
+        "hour" | "minute" | "second" | "millisecond" | "microsecond" => {
+            interval_part(field, IntervalMonthDayNano::new(0, 0, time.micros * 1000))
+        }
+        "epoch" | "timezone" | "timezone_hour" | "timezone_minute" => {
+            Ok(part_in(Zone::Fixed(time.offset), field, time.utc())?.unwrap_or_default())
+        }
+        _ => Err(Error::unsupported(format!("unit \"{field}\" not supported for type time with time zone"))),
     }
 }
 

@@ -14,8 +14,20 @@ use datafusion::logical_expr::Expr;
 use datafusion_proto::bytes::Serializeable;
 use eddyline_types::{Error, Result, SqlState};
 
-/// Version of the encoding.
-const VERSION: u8 = 1;
+/// The newest version of the encoding. It has more types and functions than the first, which is written where it suffices.
+const VERSION: u8 = 2;
+/// Parts of the names of the functions that came with version 2.
+const NEWER_FUNCTIONS: [&str; 7] =
+    [crate::functions::REVISED, "eddy_numeric_", "eddy_canonical", "eddy_try_cast", "eddy_json_", "timetz", "range"];
+
+fn version_of(expr: &Expr) -> u8 {
+    let is_newer = |part: &Expr| match part {
+        Expr::Literal(value, _) => eddyline_types::sql_types::is_extended(&value.data_type()),
+        Expr::ScalarFunction(call) => NEWER_FUNCTIONS.iter().any(|name| call.name().contains(name)),
+        _ => false,
+    };
+    if expr.has(is_newer) { VERSION } else { 1 }
+}
 
 /// The name of the column at a position in an encoded expression.
 pub fn column_name(position: usize) -> String {
@@ -52,7 +64,7 @@ pub fn encode_positional(expr: &Expr) -> Result<Vec<u8>> {
         }
     })?;
     let mut bytes = Vec::with_capacity(body.len() + 1);
-    bytes.push(VERSION);
+    bytes.push(version_of(expr));
     bytes.extend_from_slice(&body);
     Ok(bytes)
 }
@@ -63,7 +75,7 @@ pub fn decode(bytes: &[u8]) -> Result<Expr> {
     if *version > VERSION {
         return Err(Error::corruption(format!("an expression was written by a newer release of Eddyline (version {version})")));
     }
-    if *version != VERSION {
+    if *version == 0 {
         return Err(Error::corruption(format!("an expression has version {version}, this program reads {VERSION}")));
     }
     Expr::from_bytes_with_ctx(body, &registry::task_context()).map_err(|e| Error::corruption(format!("cannot decode an expression: {e}")))

@@ -81,7 +81,8 @@ fn in_order(op: Operator, mut risky: Vec<Expr>) -> Option<Expr> {
 /// Functions that reject some values of their argument types.
 const PARTIAL: &str = "ln log log10 sqrt exp power pow div asin acos acosh atanh factorial chr decode convert_from to_date to_timestamp \
     eddy_to_timestamp to_number make_date make_time make_timestamp make_timestamptz timezone jsonb_array_length json_array_length \
-    jsonb_set jsonb_insert eddy_jsonb_array_elements eddy_jsonb_array_elements_text eddy_jsonb_object_keys eddy_enum_label";
+    jsonb_set jsonb_insert eddy_jsonb_array_elements eddy_jsonb_array_elements_text eddy_jsonb_object_keys eddy_enum_label \
+    eddy_numeric_fit int4range int8range numrange daterange tsrange tstzrange";
 
 /// Combines terms into a tree of logarithmic depth.
 fn balanced(op: Operator, mut chain: Vec<Expr>) -> Option<Expr> {
@@ -98,10 +99,13 @@ fn may_fail(expr: &Expr) -> bool {
         let Expr::ScalarFunction(f) = e else { return false };
         match (Arithmetic::of(&f.func), f.args.as_slice()) {
             (Some(Arithmetic::Divide | Arithmetic::Modulo), [_, Expr::Literal(by, _)]) => {
-                by.is_null() || ScalarValue::new_zero(&by.data_type()).is_ok_and(|zero| zero == *by)
+                !matches!(crate::casts::constant(by, &DataType::Float64), Ok(ScalarValue::Float64(Some(by))) if by != 0.0)
             }
             (Some(Arithmetic::Divide | Arithmetic::Modulo | Arithmetic::Power), _) => true,
-            _ => as_cast(e).is_some_and(|(_, to)| to != DataType::Utf8) || PARTIAL.split(' ').any(|name| name == f.name()),
+            _ => {
+                as_cast(e).is_some_and(|(_, to)| to != DataType::Utf8)
+                    || PARTIAL.split(' ').any(|name| name == f.name().trim_start_matches(crate::functions::REVISED))
+            }
         }
     };
     expr.has(fails)

@@ -2,11 +2,12 @@
 //!
 //! Reading order: [`bound`] (bound queries), [`encode`] (serialization), [`compiled`] (evaluation), [`registry`] (function lookup).
 //! Scalar functions are in [`operators`], [`casts`], [`assignment`], [`rounding`], [`dates`], [`intervals`], `like_escape`,
-//! [`time_windows`] and [`functions`]. Aggregates are in [`extremes`], [`statistics`], [`ordered_sets`] and [`vector_totals`].
+//! [`time_windows`] and [`functions`]. Aggregates are in [`extremes`], `sums`, [`statistics`], [`ordered_sets`] and [`vector_totals`].
 //! [`windows`], [`running`] and [`aggregates`] evaluate calls over a partition or group. [`guard`] short-circuits AND and OR,
 //! [`pg_types`] names types, [`errors`] assigns SQLSTATEs, and [`walk`] traverses expressions and plans.
 //! [`ordering`] has the sort keys of nested types, [`frames`] the window frames that DataFusion lacks, and [`rules`] the optimizer rules that may run.
 //! [`memory`] bounds what one batch allocates, and [`unnest`] gives the rows of set-returning functions in parts.
+//! `legacy` has the arithmetic that stored plans of earlier releases call.
 //! This crate does no I/O and parses no SQL.
 
 pub mod aggregates;
@@ -24,6 +25,7 @@ pub mod frames;
 pub mod functions;
 pub mod guard;
 pub mod intervals;
+mod legacy;
 pub mod like_escape;
 pub mod memory;
 pub mod operators;
@@ -39,6 +41,7 @@ pub mod running;
 pub mod scalar_subquery;
 pub mod statement_time;
 pub mod statistics;
+mod sums;
 pub mod time_frames;
 pub mod time_windows;
 pub mod unnest;

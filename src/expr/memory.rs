@@ -211,6 +211,7 @@ pub fn value_bytes(array: &dyn Array, rows: Range<usize>) -> usize {
         DataType::Binary => offsets + span(array.as_binary::<i32>().value_offsets(), &rows).len(),
         DataType::LargeUtf8 => 2 * offsets + span(array.as_string::<i64>().value_offsets(), &rows).len(),
         DataType::LargeBinary => 2 * offsets + span(array.as_binary::<i64>().value_offsets(), &rows).len(),
+        DataType::BinaryView | DataType::Utf8View => eddyline_types::chunk::column_bytes(&array.slice(rows.start, rows.len())),
         DataType::List(_) => {
             let lists = array.as_list::<i32>();
             offsets + value_bytes(lists.values(), span(lists.value_offsets(), &rows))

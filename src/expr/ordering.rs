@@ -6,19 +6,38 @@ use crate::operators::time::span;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, Decimal128Array, ListArray, StructArray, UInt32Array};
 use arrow::compute::take;
 use arrow::datatypes::{DataType, Field, IntervalMonthDayNanoType, IntervalUnit};
+use datafusion::logical_expr::{Expr, lit};
+use datafusion::scalar::ScalarValue;
 use eddyline_types::json::{Json, order};
-use eddyline_types::sql_types::JSONB;
-use eddyline_types::{KeyCodec, KeyField, Result};
+use eddyline_types::sql_types::{JSON, JSONB, NUMERIC, is_json};
+use eddyline_types::{KeyCodec, KeyField, Result, key};
 use std::sync::Arc;
 
 /// Whether values of a type compare by a key rather than directly.
 pub fn needs_key(data_type: &DataType) -> bool {
-    matches!(data_type, DataType::Interval(_) | DataType::List(_) | DataType::LargeList(_) | DataType::Struct(_)) || *data_type == JSONB
+    matches!(data_type, DataType::Interval(_) | DataType::List(_) | DataType::LargeList(_) | DataType::Struct(_)) || is_json(data_type)
+}
+
+/// The function of [`canonical`].
+pub const CANONICAL: &str = "eddy_canonical";
+
+/// The representative of all values that equal one. Numbers are compared in this form.
+pub fn canonical(value: Expr) -> Expr {
+    let constant = value.as_literal().and_then(|value| ScalarValue::try_from_array(&key::canonical(&value.to_array().ok()?).ok()?, 0).ok());
+    constant.map_or_else(|| crate::functions::find(CANONICAL).expect("the function is registered").call(vec![value]), lit)
+}
+
+/// The argument of [`canonical`], or else the expression itself.
+pub fn without_canonical(expr: &Expr) -> &Expr {
+    match expr {
+        Expr::ScalarFunction(call) if call.name() == CANONICAL => &call.args[0],
+        other => other,
+    }
 }
 
 /// Values that Arrow's kernels compare as PostgreSQL compares the given ones.
 pub(crate) fn comparable(values: ArrayRef) -> Result<ArrayRef> {
-    Ok(if needs_key(values.data_type()) { Arc::new(sort_keys(&values)?) } else { values })
+    Ok(if needs_key(values.data_type()) { Arc::new(sort_keys(&values)?) } else { key::canonical(&values)? })
 }
 
 fn with_ordered_leaves(values: &ArrayRef) -> Result<ArrayRef> {
@@ -36,6 +55,8 @@ fn with_ordered_leaves(values: &ArrayRef) -> Result<ArrayRef> {
             let columns = values.as_struct().columns().iter().map(with_ordered_leaves).collect::<Result<Vec<_>>>()?;
             Arc::new(StructArray::try_new(columns.iter().map(field).collect(), columns, values.nulls().cloned())?)
         }
+        &NUMERIC => key::canonical(values)?,
+        &JSON => with_ordered_leaves(&crate::assignment::assign(values, &JSONB)?)?,
         other if *other == JSONB => {
             Arc::new(values.as_binary::<i64>().iter().map(|value| value.map(|v| order::sort_key(Json(v)))).collect::<BinaryArray>())
         }

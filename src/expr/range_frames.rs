@@ -11,6 +11,7 @@ use datafusion::logical_expr::{Expr, WindowFrameBound, WindowFrameUnits, WindowF
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::window::WindowExpr;
 use eddyline_types::Result;
+use eddyline_types::numeric;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -44,6 +45,7 @@ fn doubles(expr: &Arc<dyn PhysicalExpr>, rows: &RecordBatch) -> Result<Option<(F
     let values: ArrayRef = expr.evaluate(rows).and_then(|values| values.into_array(rows.num_rows())).map_err(from_datafusion)?;
     let numbers = match values.data_type() {
         DataType::Timestamp(..) | DataType::Date32 => cast(&values, &DataType::Int64)?,
+        &numeric::NUMERIC => Arc::new(numeric::approximate(&values)?),
         of if of.is_numeric() => values.clone(),
         _ => return Ok(None),
     };

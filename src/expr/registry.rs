@@ -2,7 +2,6 @@
 //!
 //! One registry for planning, for decoding stored expressions and for batch execution, so that a view and its batch oracle call the same code.
 
-use crate::operators::Arithmetic;
 use crate::{casts, dates, extremes, functions, intervals, like_escape, ordered_sets, rounding, scalar_subquery, statistics, time_windows};
 use arrow::datatypes::DataType;
 use datafusion::config::ConfigOptions;
@@ -30,7 +29,7 @@ static STATE: LazyLock<SessionState> = LazyLock::new(|| {
     for function in native_functions() {
         state.register_udf(function).expect("the registry takes every function");
     }
-    for function in extremes::all() {
+    for function in extremes::all().into_iter().chain([crate::sums::function()]) {
         state.deregister_udaf(function.name()).expect("the registry forgets every function");
         state.register_udaf(function).expect("the registry takes every function");
     }
@@ -103,7 +102,7 @@ impl ScalarUDFImpl for IdentityFunction {
 
 /// The functions that DataFusion lacks or implements differently.
 pub fn native_functions() -> Vec<Arc<ScalarUDF>> {
-    let mut all: Vec<_> = Arithmetic::ALL.into_iter().map(Arithmetic::function).collect();
+    let mut all = crate::operators::FUNCTIONS.clone();
     all.extend([casts::function(), cell(), scalar_subquery::function()]);
     all.extend(intervals::all());
     all.extend(like_escape::all());
@@ -120,7 +119,7 @@ pub fn native_functions() -> Vec<Arc<ScalarUDF>> {
 pub fn native_function(name: &str) -> Option<Arc<ScalarUDF>> {
     static ALL: LazyLock<HashMap<String, Arc<ScalarUDF>>> =
         LazyLock::new(|| native_functions().into_iter().map(|f| (f.name().to_owned(), f)).collect());
-    ALL.get(name).cloned()
+    functions::find(name).or_else(|| ALL.get(name).cloned())
 }
 
 /// DataFusion functions that match PostgreSQL, or that the planner generates for SQL syntax.

@@ -1,6 +1,7 @@
 //! Cumulative window functions, whose frame starts with the partition: ranks, counts, sums, minimums and maximums.
 
 use crate::encode::column_name;
+use crate::pg_types::NUMERIC;
 use arrow::datatypes::{DataType, Schema};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{Expr, WindowFrameBound, WindowFrameUnits};
@@ -39,11 +40,11 @@ pub enum CumulativeFrameEnd {
     End,
 }
 
-/// Whether values add up (or compare) as integers of 128 bits or as doubles.
+/// Whether values add up (or compare) exactly or as doubles.
 fn is_number(data_type: &DataType, sum: &DataType) -> bool {
     match (data_type, sum) {
         (DataType::Decimal128(_, a), DataType::Decimal128(_, b)) => a == b,
-        (DataType::Float64, DataType::Float64) => true,
+        (DataType::Float64, DataType::Float64) | (&NUMERIC, &NUMERIC) => true,
         (DataType::Int16 | DataType::Int32 | DataType::Int64, DataType::Int16 | DataType::Int32 | DataType::Int64) => true,
         _ => false,
     }

@@ -1,12 +1,12 @@
 //! Variance and standard deviation from an exact count, sum and sum of squares, so retractions cause no rounding drift.
 
-use crate::operators::numeric::{divide, multiply, root, subtract, whole};
-use crate::pg_types::NUMERIC;
-use arrow::array::{ArrayRef, AsArray, Decimal256Array};
-use arrow::datatypes::{DataType, Decimal256Type, Int64Type, i256};
-use arrow::error::ArrowError;
+use crate::legacy;
+use arrow::array::{Array, ArrayRef, AsArray, Decimal256Array};
+use arrow::datatypes::{DataType, Decimal256Type, Int64Type};
 use datafusion::common::{Result, exec_err};
+use datafusion::error::DataFusionError;
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use eddyline_types::numeric::{self, LEGACY_NUMERIC, NUMERIC, Numeric};
 use std::sync::{Arc, LazyLock};
 
 /// A variance or standard deviation aggregate.
@@ -46,20 +46,21 @@ impl VarianceKind {
         FUNCTIONS[VarianceKind::ALL.iter().position(|s| *s == self).unwrap_or(0)].clone()
     }
 
-    fn compute(self, count: i64, sum: i256, squares: i256) -> std::result::Result<Option<i256>, ArrowError> {
-        let sample = matches!(self, VarianceKind::Variance | VarianceKind::Deviation);
-        if count < if sample { 2 } else { 1 } {
-            return Ok(None);
+    fn is_root(self) -> bool {
+        matches!(self, VarianceKind::Deviation | VarianceKind::PopulationDeviation)
+    }
+
+    fn degrees_of_freedom(self, count: i64) -> i64 {
+        count - i64::from(matches!(self, VarianceKind::Variance | VarianceKind::Deviation))
+    }
+
+    fn compute(self, count: i64, sum: &Numeric, squares: &Numeric) -> eddyline_types::Result<Numeric> {
+        let spread = squares.multiply(&count.into())?.subtract(&sum.multiply(sum)?)?;
+        if spread.signum() <= 0 {
+            return Ok(Numeric::ZERO);
         }
-        let spread = subtract(multiply(whole(count)?, squares)?, multiply(sum, sum)?)?;
-        let divisor = multiply(whole(count)?, whole(if sample { count - 1 } else { count })?)?;
-        if spread <= i256::ZERO {
-            return Ok(Some(i256::ZERO));
-        }
-        match self {
-            VarianceKind::Variance | VarianceKind::PopulationVariance => divide(spread, divisor).map(Some),
-            VarianceKind::Deviation | VarianceKind::PopulationDeviation => root(spread, divisor).map(Some),
-        }
+        let variance = spread.divide(&Numeric::from(count).multiply(&self.degrees_of_freedom(count).into())?)?;
+        Ok(if self.is_root() && variance.is_finite() { variance.root_at(variance.scale()) } else { variance })
     }
 }
 
@@ -88,23 +89,29 @@ impl ScalarUDFImpl for VarianceFunction {
         &self.signature
     }
 
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(NUMERIC)
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        Ok(if types.contains(&LEGACY_NUMERIC) { LEGACY_NUMERIC } else { NUMERIC })
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let arrays = args.args.iter().map(|a| a.to_array(args.number_rows)).collect::<Result<Vec<ArrayRef>>>()?;
         let [count, sum, squares] = arrays.as_slice() else { return exec_err!("{} takes three sums", self.name()) };
-        let (Some(count), Some(sum), Some(squares)) =
-            (count.as_primitive_opt::<Int64Type>(), sum.as_primitive_opt::<Decimal256Type>(), squares.as_primitive_opt::<Decimal256Type>())
-        else {
-            return exec_err!("{} takes a count and two sums of type numeric", self.name());
+        let Some(counts) = count.as_primitive_opt::<Int64Type>() else { return exec_err!("{} takes a count", self.name()) };
+        let kind = self.statistic;
+        let is_defined = |row: usize| arrays.iter().all(|array| array.is_valid(row)) && kind.degrees_of_freedom(counts.value(row)) > 0;
+        let rows = (0..counts.len()).map(|row| is_defined(row).then(|| (row, counts.value(row))));
+        if let Some((sum, squares)) = sum.as_primitive_opt::<Decimal256Type>().zip(squares.as_primitive_opt::<Decimal256Type>()) {
+            let value = |(row, count)| {
+                legacy::arithmetic::variance(count, kind.degrees_of_freedom(count), sum.value(row), squares.value(row), kind.is_root())
+            };
+            let all = rows.map(|row| row.map(value).transpose()).collect::<std::result::Result<Decimal256Array, _>>()?;
+            return Ok(ColumnarValue::Array(Arc::new(all.with_data_type(LEGACY_NUMERIC))));
+        }
+        let Some((sum, squares)) = sum.as_binary_view_opt().zip(squares.as_binary_view_opt()) else {
+            return exec_err!("{} takes sums of type numeric", self.name());
         };
-        let value = |((count, sum), squares): ((Option<i64>, Option<i256>), Option<i256>)| match (count, sum, squares) {
-            (Some(count), Some(sum), Some(squares)) => self.statistic.compute(count, sum, squares),
-            _ => Ok(None),
-        };
-        let all = count.iter().zip(sum).zip(squares).map(value).collect::<std::result::Result<Decimal256Array, _>>()?;
-        Ok(ColumnarValue::Array(Arc::new(all.with_data_type(NUMERIC))))
+        let value = |(row, count)| kind.compute(count, &Numeric::at(sum, row), &Numeric::at(squares, row));
+        let all = numeric::collect(rows.map(|row| row.map(value).transpose()), &NUMERIC);
+        all.map(ColumnarValue::Array).map_err(|error| DataFusionError::External(Box::new(error)))
     }
 }

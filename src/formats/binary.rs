@@ -1,7 +1,6 @@
 //! Binary data as text, and decimals as big-endian bytes, as Avro and Kafka Connect write them.
 
-/// Longest number that is read. NUMERIC holds half as much, but decimals beyond its scale are rounded away.
-const MAX_BYTES: usize = 64;
+use eddyline_types::numeric::{Numeric, Rounding};
 
 /// Decodes Base64, with padding.
 pub fn base64(text: &str) -> Option<Vec<u8>> {
@@ -48,52 +47,14 @@ pub fn to_base64(bytes: &[u8]) -> String {
 }
 
 /// The unscaled value in minimal two's complement; `None` if the text is not a number or exceeds the precision.
-pub(crate) fn unscaled(digits: &str, precision: u8, scale: i8) -> Option<Vec<u8>> {
-    let all = eddyline_types::value_parse::parse_decimal256(digits, precision, scale).ok()?.to_be_bytes();
-    let sign = if all[0] < 0x80 { 0 } else { 0xff };
-    Some(all[all.windows(2).take_while(|pair| pair[0] == sign && pair[1] & 0x80 == sign & 0x80).count()..].to_vec())
+pub(crate) fn unscaled(digits: &str, precision: u16, scale: i16) -> Option<Vec<u8>> {
+    let unit = Numeric::Small(1, scale.min(0).unsigned_abs().into());
+    Numeric::parse(digits).ok()?.fit(precision, scale).ok()?.times(&unit).round(scale.max(0).into(), Rounding::TowardZero).ok()?.unscaled()
 }
 
 /// Formats a two's complement number with a scale; `None` if it is too long.
 pub(crate) fn text(bytes: &[u8], scale: i32) -> Option<String> {
-    if bytes.len() > MAX_BYTES || !(-400..=400).contains(&scale) {
-        return None;
-    }
-    let negative = bytes.first().is_some_and(|b| b & 0x80 != 0);
-    let mut magnitude: Vec<u8> = bytes.iter().map(|b| if negative { !b } else { *b }).collect();
-    if negative {
-        for b in magnitude.iter_mut().rev() {
-            let (sum, carry) = b.overflowing_add(1);
-            *b = sum;
-            if !carry {
-                break;
-            }
-        }
-    }
-    let mut digits = Vec::new();
-    while magnitude.iter().any(|b| *b != 0) {
-        let mut rest = 0u16;
-        for b in &mut magnitude {
-            let value = rest << 8 | u16::from(*b);
-            *b = (value / 10) as u8;
-            rest = value % 10;
-        }
-        digits.push(b'0' + rest as u8);
-    }
-    let decimals = scale.max(0) as usize;
-    while digits.len() <= decimals {
-        digits.push(b'0');
-    }
-    digits.reverse();
-    let mut text = if negative { "-".to_owned() } else { String::new() };
-    let point = digits.len() - decimals;
-    text.extend(digits[..point].iter().map(|b| *b as char));
-    text.extend(std::iter::repeat_n('0', (-scale).max(0) as usize));
-    if decimals > 0 {
-        text.push('.');
-        text.extend(digits[point..].iter().map(|b| *b as char));
-    }
-    Some(text)
+    Some(Numeric::from_unscaled(bytes, scale.into()).ok()?.to_string())
 }
 
 #[cfg(test)]
@@ -115,7 +76,7 @@ mod tests {
         assert_eq!(text(&[0x80, 0], 0).unwrap(), "-32768");
         assert_eq!(text(&[5], -2).unwrap(), "500");
         assert_eq!(text(&[], 1).unwrap(), "0.0");
-        assert_eq!(text(&[0; 70], 0), None);
+        assert_eq!(text(&vec![1; 200_000], 0), None);
         assert_eq!(text(&i128::MAX.to_be_bytes(), 0).unwrap(), i128::MAX.to_string());
         assert_eq!(text(&i128::MIN.to_be_bytes(), 0).unwrap(), i128::MIN.to_string());
     }

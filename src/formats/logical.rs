@@ -105,6 +105,11 @@ impl LogicalAnnotation {
             }
             (LogicalAnnotation::Duration(ticks), Datum::Integer(count)) => Datum::Duration(count, ticks, true),
             (LogicalAnnotation::Interval, Datum::Bytes(bytes)) => months_days_millis(&bytes).unwrap_or(Datum::Bytes(bytes)),
+            // Sinks write a NUMERIC without a scale as this type, so its trailing zeros are padding.
+            (LogicalAnnotation::Decimal { precision: 76, scale: 38 }, Datum::Bytes(bytes)) => match decimal(&bytes, 38)? {
+                Datum::Decimal(text) => Datum::Decimal(text.trim_end_matches('0').trim_end_matches('.').to_owned()),
+                other => other,
+            },
             (LogicalAnnotation::Decimal { scale, .. }, Datum::Bytes(bytes)) => decimal(&bytes, scale.into())?,
             (LogicalAnnotation::BigDecimal, Datum::Bytes(bytes)) => {
                 let (unscaled, scale) = crate::avro::bytes_and_integer(&bytes)?;

@@ -1,18 +1,20 @@
-//! Arrow responses. `jsonb`, `inet` and `cidr` have internal encodings, so they are sent as text.
+//! Arrow responses. Types with an internal encoding are sent as text, and `numeric` as a decimal.
 
-use arrow::array::{Array, ArrayRef, AsArray, ListArray, RecordBatch, RecordBatchOptions, StringArray, StructArray};
+use arrow::array::{Array, ArrayRef, AsArray, ListArray, RecordBatch, RecordBatchOptions, StructArray};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
 use eddyline_formats::convert::from_arrow::EXTENSION;
-use eddyline_types::sql_types::JSONB;
-use eddyline_types::value_text::TextColumn;
-use eddyline_types::{Result, network};
+use eddyline_types::Result;
+use eddyline_types::conversion::{exported_numbers, is_exported_as_text, texts};
+use eddyline_types::nested::map_leaves;
+use eddyline_types::sql_types::{LEGACY_NUMERIC, NUMERIC, is_json};
 use std::sync::Arc;
 
 fn field(own: &FieldRef) -> FieldRef {
     let sent = Field::clone(own);
     Arc::new(match own.data_type() {
-        of if *of == JSONB => sent.with_data_type(DataType::Utf8).with_metadata([(EXTENSION.to_owned(), "arrow.json".to_owned())].into()),
-        of if network::is_network(of) => sent.with_data_type(DataType::Utf8),
+        of if is_json(of) => sent.with_data_type(DataType::Utf8).with_metadata([(EXTENSION.to_owned(), "arrow.json".to_owned())].into()),
+        &NUMERIC => sent.with_data_type(LEGACY_NUMERIC),
+        of if is_exported_as_text(of) => sent.with_data_type(DataType::Utf8),
         DataType::List(element) => sent.with_data_type(DataType::List(field(element))),
         DataType::Struct(parts) => sent.with_data_type(DataType::Struct(parts.iter().map(field).collect())),
         _ => sent,
@@ -25,7 +27,8 @@ fn columns(values: &[ArrayRef], sent: &Fields) -> Result<Vec<ArrayRef>> {
 
 fn column(values: &ArrayRef, sent: &Field) -> Result<ArrayRef> {
     Ok(match sent.data_type() {
-        same if same == values.data_type() => values.clone(),
+        decimal if decimal.is_decimal() => exported_numbers(values)?,
+        same if same == values.data_type() => map_leaves(values, &exported_numbers)?,
         DataType::List(element) => {
             let lists = values.as_list::<i32>();
             Arc::new(ListArray::try_new(
@@ -38,10 +41,7 @@ fn column(values: &ArrayRef, sent: &Field) -> Result<ArrayRef> {
         DataType::Struct(parts) => {
             Arc::new(StructArray::try_new(parts.clone(), columns(values.as_struct().columns(), parts)?, values.nulls().cloned())?)
         }
-        _ => {
-            let texts = TextColumn::new(values.as_ref());
-            Arc::new((0..values.len()).map(|row| values.is_valid(row).then(|| texts.text(row))).collect::<StringArray>())
-        }
+        _ => Arc::new(texts(values)),
     })
 }
 

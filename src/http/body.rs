@@ -12,7 +12,8 @@ use eddyline_formats::json::{self, each_item};
 use eddyline_formats::{ColumnDefaults, Datum, RecordError, RowBatchBuilder, transcode};
 use eddyline_protocol::{ColumnDef, Relation};
 use eddyline_types::json::scan::{JsonScanner, RawJson};
-use eddyline_types::sql_types::JSONB;
+use eddyline_types::sql_types::is_extended;
+use eddyline_types::sql_types::is_json;
 use eddyline_types::{Error, Result, SqlState};
 use serde::Deserialize;
 use std::collections::{BTreeSet, HashMap};
@@ -216,7 +217,9 @@ impl<'a> BodyDecoder<'a> {
     fn arrow(&self, batch: &RecordBatch) -> Result<RecordBatch> {
         let definitions = self.columns(batch.schema_ref().fields().iter().map(|field| field.name()))?;
         // Our own responses use the column's exact type.
-        let is_own = |field: &Field| self.column(field.name()).is_ok_and(|at| self.visible[at].data_type == *field.data_type());
+        let is_own = |field: &Field| {
+            self.column(field.name()).is_ok_and(|at| self.visible[at].data_type == *field.data_type() && !is_extended(field.data_type()))
+        };
         let origin = |field: &Field| if is_own(field) { ArrayOrigin::Own } else { ArrayOrigin::Foreign };
         let (rows, rejected) = BatchConverter::new(&definitions, self.defaults).convert(batch.schema_ref(), batch, origin)?;
         rejected.into_iter().next().map_or(Ok(rows), |(at, problem)| Err(in_row(at, problem)))
@@ -240,7 +243,7 @@ fn set(row: &mut RowBuilder<'_>, at: usize, value: RawJson<'_>) -> Result<(), Re
     let column = row.column(at);
     let datum = match (Datum::of_json(value).map_err(|error| column.problem(error))?, column.data_type()) {
         (Datum::Json(text), DataType::Utf8) => Datum::text(text),
-        (Datum::Quoted(text), of) if *of == JSONB && matches!(Datum::parse_json(&text), Ok(Datum::Json(_))) => {
+        (Datum::Quoted(text), of) if is_json(of) && matches!(Datum::parse_json(&text), Ok(Datum::Json(_))) => {
             Datum::Document(text.into_owned().into_bytes().into())
         }
         (datum, _) => datum,

@@ -87,8 +87,11 @@ impl CdcOperator {
         };
         let decoded: Vec<Option<usize>> = table.schema.fields().iter().map(|field| position(field.name())).collect();
         let has_key = !node.spec.key.is_empty();
-        let identifying = if has_key { table.key_columns() } else { (0..decoded.len()).filter(|at| decoded[*at].is_some()).collect() };
-        let key = identifying.into_iter().map(KeyColumn::ascending).collect();
+        let key = if has_key {
+            table.key.clone()
+        } else {
+            (0..decoded.len()).filter(|at| decoded[*at].is_some()).map(KeyColumn::ascending).collect()
+        };
         Ok(CdcOperator {
             decoder: ChangeDecoder::new(
                 &node.spec,

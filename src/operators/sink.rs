@@ -15,6 +15,7 @@ use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_protocol::plan::{SinkLog, SinkMode, change};
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{Barrier, BarrierKind, ErrorRecord, TableDesc, TableWrite};
+use eddyline_types::sql_types::NUMERIC;
 use eddyline_types::{Chunk, Epoch, Error, Result};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -124,12 +125,15 @@ impl SinkLogWriter {
     /// A writer of a sink whose rows have the given schema.
     pub fn new(
         node: &SinkLog,
+        target_is_table: bool,
         schema: SchemaRef,
         table: &dyn Fn(eddyline_types::TableId) -> Result<TableDesc>,
         handover: Arc<SinkLogProgress>,
     ) -> Result<Self> {
         let log = table(node.changes)?;
-        let key = node.key.iter().map(|c| KeyColumn::ascending(*c)).collect();
+        // A table would apply the deletion of key 1.00 to the new row of key 1.0.
+        let is_canonical = |at: usize| target_is_table && node.mode == SinkMode::Upserts && *schema.field(at).data_type() == NUMERIC;
+        let key = node.key.iter().map(|at| KeyColumn { is_canonical: is_canonical(*at), ..KeyColumn::ascending(*at) }).collect();
         let rows = TableDesc { schema: schema.clone(), key, distribution: 0, ..log.clone() };
         Ok(SinkLogWriter {
             log: StateTable::new(log)?,

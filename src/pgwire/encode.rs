@@ -7,8 +7,10 @@ use arrow::compute::cast;
 use arrow::datatypes::*;
 use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::network::{self, InetValue};
-use eddyline_types::sql_types::NUMERIC;
+use eddyline_types::numeric::NumberType;
+use eddyline_types::range;
 use eddyline_types::text_style::TextStyle;
+use eddyline_types::timetz::{TIMETZ, ZonedTime};
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::vector::{self, VectorColumn};
 use eddyline_types::wire_column::{WireColumn, nested_oids};
@@ -109,6 +111,9 @@ impl<'a> ColumnEncoder<'a> {
     }
 }
 
+/// The sign words of `numeric` that stand for a whole value.
+pub(crate) const SPECIAL_NUMBERS: [(u16, &str); 3] = [(0xC000, "NaN"), (0xD000, "Infinity"), (0xF000, "-Infinity")];
+
 /// The value of a row in Postgres' binary form, without its length.
 fn write_binary(array: &dyn Array, row: usize, oids: &[u32], text_settings: TextSettings, out: &mut Vec<u8>) -> Result<()> {
     use DataType as T;
@@ -131,15 +136,10 @@ fn write_binary(array: &dyn Array, row: usize, oids: &[u32], text_settings: Text
         T::Int32 => put!(value!(Int32Type)),
         T::UInt32 => put!(value!(UInt32Type)),
         T::Int64 => put!(value!(Int64Type)),
-        T::UInt64 => write_numeric(&value!(UInt64Type).to_string(), 0, out),
+        T::UInt64 => write_numeric(&value!(UInt64Type).to_string(), out),
         T::Float32 => put!(value!(Float32Type)),
         T::Float64 => put!(value!(Float64Type)),
-        T::Decimal32(_, s) | T::Decimal64(_, s) | T::Decimal128(_, s) | T::Decimal256(_, s) => {
-            let text = TextColumn::new(array).text(row);
-            // An unconstrained NUMERIC has the scale of its text form.
-            let display_scale = text.split_once('.').map_or(0, |(_, digits)| digits.len() as u16);
-            write_numeric(&text, if *array.data_type() == NUMERIC { display_scale } else { (*s).max(0) as u16 }, out);
-        }
+        of if of.is_sql_numeric() => write_numeric(&TextColumn::new(array).text(row), out),
         T::Utf8 => out.extend_from_slice(array.as_string::<i32>().value(row).as_bytes()),
         T::LargeUtf8 => out.extend_from_slice(array.as_string::<i64>().value(row).as_bytes()),
         T::Utf8View => out.extend_from_slice(array.as_string_view().value(row).as_bytes()),
@@ -148,7 +148,7 @@ fn write_binary(array: &dyn Array, row: usize, oids: &[u32], text_settings: Text
             out.extend((oids != [sql_types::PG_JSON.oid]).then_some(1));
             TextColumn::new(array).write(row, out);
         }
-        T::BinaryView => out.extend_from_slice(array.as_binary_view().value(row)),
+        &TIMETZ => out.extend(ZonedTime::decode(array.as_fixed_size_binary().value(row)).to_wire()),
         of if network::is_network(of) => InetValue::decode(array.as_fixed_size_binary().value(row)).write_wire(*of == network::CIDR, out),
         T::FixedSizeBinary(_) => out.extend_from_slice(array.as_fixed_size_binary().value(row)),
         T::Date32 => match value!(Date32Type) {
@@ -192,6 +192,18 @@ fn write_binary(array: &dyn Array, row: usize, oids: &[u32], text_settings: Text
             write_list(array, row, oids.get(1..).unwrap_or_default(), text_settings, out)?
         }
         of if vector::is_vector(of) => vector::write_wire(VectorColumn::new(array).value(row), out),
+        of if range::is_range(of) => {
+            let flags = range::wire_flags(array.as_struct(), row);
+            out.push(flags);
+            for (bounds, _) in
+                range::bounds(array.as_struct()).into_iter().zip(range::from_wire_flags(flags).1).filter(|(_, is_sent)| *is_sent)
+            {
+                let mut bytes = Vec::new();
+                write_binary(bounds, row, &[], text_settings, &mut bytes)?;
+                put!(bytes.len() as i32);
+                out.extend(bytes);
+            }
+        }
         T::Struct(_) => {
             let fields = array.as_struct();
             put!(fields.num_columns() as i32);
@@ -219,14 +231,18 @@ fn in_range(days: i64) -> Result<i32> {
 }
 
 /// Postgres' numeric: groups of four digits around the decimal point. `text`: `-123.4500`.
-fn write_numeric(text: &str, scale: u16, out: &mut Vec<u8>) {
+fn write_numeric(text: &str, out: &mut Vec<u8>) {
+    if let Some((sign, _)) = SPECIAL_NUMBERS.iter().find(|(_, name)| *name == text) {
+        // PostgreSQL sends a scale of 32 with an infinity.
+        return out.extend([0, 0, *sign, if text == "NaN" { 0 } else { 32 }].into_iter().flat_map(u16::to_be_bytes));
+    }
     let (negative, digits) = text.strip_prefix('-').map_or((false, text), |d| (true, d));
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     let whole = whole.trim_start_matches('0');
     // The point falls between groups: pad the whole part on the left and the fraction on the right.
     let padded = format!("{}{whole}{fraction}{}", &"000"[..(4 - whole.len() % 4) % 4], &"000"[..(4 - fraction.len() % 4) % 4]);
     let mut groups: Vec<i16> = padded.as_bytes().chunks(4).map(|g| g.iter().fold(0, |n, d| n * 10 + i16::from(d - b'0'))).collect();
-    let mut weight = whole.len().div_ceil(4) as i16 - 1;
+    let mut weight = (whole.len().div_ceil(4) as i32 - 1) as i16;
     let leading = groups.iter().take_while(|g| **g == 0).count();
     groups.drain(..leading);
     weight -= leading as i16;
@@ -240,7 +256,7 @@ fn write_numeric(text: &str, scale: u16, out: &mut Vec<u8>) {
     out.extend_from_slice(&(groups.len() as u16).to_be_bytes());
     out.extend_from_slice(&weight.to_be_bytes());
     out.extend_from_slice(&sign.to_be_bytes());
-    out.extend_from_slice(&scale.to_be_bytes());
+    out.extend_from_slice(&(fraction.len() as u16).to_be_bytes());
     groups.iter().for_each(|g| out.extend_from_slice(&g.to_be_bytes()));
 }
 
@@ -279,19 +295,19 @@ fn write_list(array: &dyn Array, row: usize, oids: &[u32], text_settings: TextSe
 mod tests {
     use super::*;
 
-    fn numeric(text: &str, scale: u16) -> Vec<i16> {
+    fn numeric(text: &str) -> Vec<i16> {
         let mut out = Vec::new();
-        write_numeric(text, scale, &mut out);
+        write_numeric(text, &mut out);
         out.chunks(2).map(|b| i16::from_be_bytes([b[0], b[1]])).collect()
     }
 
     #[test]
     fn numeric_groups_are_those_of_postgres() {
-        assert_eq!(numeric("12345.678", 3), [3, 1, 0, 3, 1, 2345, 6780]);
-        assert_eq!(numeric("-0.0001", 4), [1, -1, 0x4000, 4, 1]);
-        assert_eq!(numeric("0.00", 2), [0, 0, 0, 2]);
-        assert_eq!(numeric("10000", 0), [1, 1, 0, 0, 1]);
-        assert_eq!(numeric("0.00001", 5), [1, -2, 0, 5, 1000]);
+        assert_eq!(numeric("12345.678"), [3, 1, 0, 3, 1, 2345, 6780]);
+        assert_eq!(numeric("-0.0001"), [1, -1, 0x4000, 4, 1]);
+        assert_eq!(numeric("0.00"), [0, 0, 0, 2]);
+        assert_eq!(numeric("10000"), [1, 1, 0, 0, 1]);
+        assert_eq!(numeric("0.00001"), [1, -2, 0, 5, 1000]);
     }
 
     #[test]

@@ -9,7 +9,10 @@ use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::*;
 use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::network::{self, InetValue};
+use eddyline_types::numeric::{MAX_SCALE, Numeric, Rounding, collect};
+use eddyline_types::range;
 use eddyline_types::sql_types::{self, *};
+use eddyline_types::timetz::{self, ZonedTime};
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::{Error, Result, SqlState, vector};
 use std::sync::Arc;
@@ -82,6 +85,9 @@ pub(crate) fn convert(array: ArrayRef, wanted: &DataType) -> Result<ArrayRef> {
     }
     if vector::is_vector(wanted) && matches!(array.data_type(), DataType::List(_)) {
         return vector::from_arrays(&array);
+    }
+    if is_extended(array.data_type()) || is_extended(wanted) {
+        return eddyline_types::conversion::cast(&array, wanted);
     }
     let options = CastOptions { safe: false, ..CastOptions::default() };
     cast_with_options(&array, wanted, &options).map_err(|e| {
@@ -165,6 +171,10 @@ pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result
             array!(IntervalMonthDayNanoArray, IntervalMonthDayNano::new(months, days, nanos))
         }
         PG_NUMERIC => numeric(value)?,
+        PG_TIMETZ => timetz::column([Some(ZonedTime::from_wire(value).ok_or(BinaryDecodeError::Format)?)])?,
+        PG_INT4RANGE | PG_INT8RANGE | PG_NUMRANGE | PG_DATERANGE | PG_TSRANGE | PG_TSTZRANGE => {
+            range_of(value, sql_types::from_oid(oid).as_ref().and_then(range::element).ok_or(BinaryDecodeError::Format)?, encoding)?
+        }
         PG_INET | PG_CIDR => {
             let of = if *known == PG_INET { network::INET } else { network::CIDR };
             parse_column(&of, &[Some(&InetValue::from_wire(value).ok_or(BinaryDecodeError::Format)?.text(true))])?
@@ -174,9 +184,9 @@ pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result
             Arc::new(FixedSizeBinaryArray::try_from_iter(std::iter::once(bytes))?)
         }
         PG_JSONB | PG_JSON => {
-            // Only `jsonb` has this version byte. COPY knows a column by its storage, which the two share.
+            // Only `jsonb` has this version byte. COPY knows a column by its storage, which the two share in older tables.
             let text = value.strip_prefix(&[1]).unwrap_or(value);
-            parse_column(&JSONB, &[Some(&encoding.decode(text)?)])?
+            parse_column(if *known == PG_JSON { &JSON } else { &JSONB }, &[Some(&encoding.decode(text)?)])?
         }
         PG_VECTOR => {
             let elements = vector::from_wire(value).ok_or(BinaryDecodeError::Format)?;
@@ -187,33 +197,42 @@ pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result
     })
 }
 
-/// A numeric with exactly its digits as precision and scale, so that nothing is rounded before the cast to the wanted type.
 fn numeric(value: &[u8]) -> Result<ArrayRef, BinaryDecodeError> {
     let words: Vec<u16> = value.chunks(2).map(|w| Ok(u16::from_be_bytes(fixed(w)?))).collect::<Result<_, BinaryDecodeError>>()?;
     let [count, weight, sign, scale, groups @ ..] = &words[..] else { return Err(BinaryDecodeError::Format) };
     if groups.len() != usize::from(*count) || groups.iter().any(|g| *g > 9999) {
         return Err(BinaryDecodeError::Format);
     }
-    match sign {
-        0 | 0x4000 => {}
-        0xC000 | 0xD000 | 0xF000 => return Err(Error::unsupported("numeric NaN and infinity are not supported").into()),
-        _ => return Err(BinaryDecodeError::Format),
+    if let Some((_, name)) = crate::encode::SPECIAL_NUMBERS.iter().find(|(word, _)| word == sign) {
+        return Ok(parse_column(&NUMERIC, &[Some(name)])?);
     }
-    let overflow = || Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "value overflows numeric format");
-    let (weight, scale) = (i32::from(*weight as i16), i32::from(*scale));
-    if scale > 76 || weight.abs() > 20 {
-        return Err(overflow().into());
+    if !matches!(sign, 0 | 0x4000) || i64::from(*scale) > MAX_SCALE {
+        return Err(BinaryDecodeError::Format);
     }
+    let weight = i32::from(*weight as i16);
     // Digits as text, then the one parser for decimals.
     let mut text = String::from(if *sign == 0x4000 { "-" } else { "" });
     if groups.is_empty() {
         text.push('0');
     }
     groups.iter().for_each(|g| text.push_str(&format!("{g:04}")));
-    text.push_str(&format!("e{}", (weight - i32::from(*count) + 1) * 4));
-    let scale = scale.min(38) as i8;
-    let exact = parse_column(&DataType::Decimal128(38, scale), &[Some(&text)]);
-    Ok(exact.or_else(|_| parse_column(&NUMERIC, &[Some(&text)]))?)
+    // The last group may reach one digit beyond the largest scale.
+    let zeros = if text.len() > 2 && text.ends_with('0') { text.pop().map_or(0, |_| 1) } else { 0 };
+    text.push_str(&format!("e{}", (weight - i32::from(*count) + 1) * 4 + zeros));
+    Ok(collect([Numeric::parse(&text)?.round((*scale).into(), Rounding::TowardZero).map(Some)], &NUMERIC)?)
+}
+
+fn range_of(value: &[u8], element: &DataType, encoding: ClientEncoding) -> Result<ArrayRef, BinaryDecodeError> {
+    let (flags, mut rest) = value.split_first().ok_or(BinaryDecodeError::Format)?;
+    let (shape, are_sent) = range::from_wire_flags(*flags);
+    let [lower, upper] = are_sent.map(|is_sent| {
+        if !is_sent {
+            return Ok(new_null_array(element, 1));
+        }
+        let length = u32::from_be_bytes(fixed(rest.split_off(..4).ok_or(BinaryDecodeError::Format)?)?);
+        binary(rest.split_off(..length as usize).ok_or(BinaryDecodeError::Format)?, sql_types::oid(element), encoding)
+    });
+    if rest.is_empty() { Ok(range::column([lower?, upper?], vec![Some(shape)])?) } else { Err(BinaryDecodeError::Format) }
 }
 
 /// An array of one or no dimension; more dimensions nest.

@@ -148,7 +148,7 @@ impl ReplyBuffer {
                 let told = WireColumn::of(field);
                 let (table, column) = told.map_or((0, 0), |t| (t.table, t.column));
                 let type_oid = told.and_then(|t| t.type_oid).unwrap_or_else(|| stored.oid());
-                let modifier = told.and_then(|t| t.modifier).unwrap_or_else(|| stored.modifier());
+                let modifier = told.and_then(|t| t.modifier.or(t.type_oid.map(|_| -1))).unwrap_or_else(|| stored.modifier());
                 b.extend_from_slice(&table.to_be_bytes());
                 b.extend_from_slice(&column.to_be_bytes());
                 b.extend_from_slice(&type_oid.to_be_bytes());

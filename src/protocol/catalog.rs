@@ -47,6 +47,7 @@ pub struct ColumnDef {
     /// Name, as folded or quoted.
     pub name: String,
     /// How its values are stored.
+    #[serde(serialize_with = "crate::codec::data_type")]
     pub data_type: DataType,
     pub nullable: bool,
     /// Not shown by `SELECT *`, DESCRIBE or `\d`: row ids and other internal keys.
@@ -82,6 +83,9 @@ pub struct ColumnDef {
     /// The built-in type of its values or elements, where the other fields do not imply it. Read it through [`ColumnDef::sql_type`].
     #[serde(deserialize_with = "crate::codec::since::<20, _, _>", serialize_with = "crate::codec::added_in::<20, _, _>")]
     pub scalar_type: Option<eddyline_types::SqlType>,
+    /// In the relation's key, equal values such as `1.0` and `1.00` are one. Columns of earlier releases tell them apart.
+    #[serde(deserialize_with = "crate::codec::since::<21, _, _>", serialize_with = "crate::codec::added_in::<21, _, _>")]
+    pub has_canonical_keys: bool,
 }
 
 /// Whether INSERT may give an identity column a value.
@@ -128,6 +132,7 @@ impl ColumnDef {
             initial_default: None,
             added_ms: 0,
             scalar_type: None,
+            has_canonical_keys: false,
         }
     }
 

@@ -27,7 +27,8 @@ pub fn encode(chunk: &Chunk, out: &mut Vec<u8>) -> Result<()> {
         }
     };
     let mut writer = StreamWriter::try_new(out, &batch.schema())?;
-    writer.write(&batch)?;
+    let columns = batch.columns().iter().map(eddyline_types::numeric::compacted).collect::<Result<Vec<_>>>()?;
+    writer.write(&if columns.is_empty() { batch } else { RecordBatch::try_new(batch.schema(), columns)? })?;
     Ok(writer.finish()?)
 }
 

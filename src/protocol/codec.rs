@@ -6,13 +6,14 @@
 //!
 //! bincode 2 is no longer maintained: it is used in this one module only, so that it can be replaced by a version bump.
 
-use eddyline_types::{Error, Result};
+use arrow::datatypes::DataType;
+use eddyline_types::{Error, Result, sql_types};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cell::Cell;
 
 /// The newest version. All from 1 on are read.
-pub const VERSION: u8 = 20;
+pub const VERSION: u8 = 21;
 /// From this version on, SSTs have packed blocks and plans may have partial and shared operators.
 pub const PACKED: u8 = 16;
 /// From this version on, each database has its own privileges and default privileges.
@@ -29,6 +30,8 @@ pub const TIMELINES: u8 = 18;
 pub const ONLINE_CHANGES: u8 = 19;
 /// From this version on, a column keeps a type that shares its storage with another, such as `varchar` or `json`.
 pub const SCALAR_TYPES: u8 = 20;
+/// From this version on, `numeric` has a scale per value, `json` keeps its text, keys use SQL equality, and `timetz` and ranges exist.
+pub const EXTENDED_TYPES: u8 = 21;
 /// The oldest that is written: that of the previous release.
 pub const BASELINE: u8 = 10;
 /// Part of every error about an unknown, higher format version.
@@ -63,6 +66,16 @@ where
 pub fn needs<const FIRST: u8, T: Serialize, S: Serializer>(value: &T, serializer: S) -> std::result::Result<S::Ok, S::Error> {
     WRITING.set(WRITING.get().max(FIRST));
     value.serialize(serializer)
+}
+
+/// For `#[serde(serialize_with = "...")]`: a type, which may need [`EXTENDED_TYPES`].
+pub fn data_type<S: Serializer>(of: &DataType, serializer: S) -> std::result::Result<S::Ok, S::Error> {
+    if sql_types::is_extended(of) { needs::<EXTENDED_TYPES, _, _>(of, serializer) } else { of.serialize(serializer) }
+}
+
+/// The same for an encoded expression, whose first byte is its own version.
+pub fn expression<S: Serializer>(bytes: &[u8], serializer: S) -> std::result::Result<S::Ok, S::Error> {
+    if bytes.first() > Some(&1) { needs::<EXTENDED_TYPES, _, _>(&bytes, serializer) } else { bytes.serialize(serializer) }
 }
 
 /// The error for a file that cannot be decoded: it is damaged, unless the reason says that it is [`NEWER`].

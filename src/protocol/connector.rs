@@ -76,6 +76,11 @@ impl ConnectorSpec {
         Some((ObjectId(id?.parse().ok()?), columns?.split(',').map(|at| at.parse().ok()).collect::<Option<_>>()?))
     }
 
+    /// Whether a sink writes into a table, here or in another database.
+    pub fn writes_table(&self) -> bool {
+        ["postgres", "mysql", "jdbc", TABLE_SINK].contains(&self.connector.as_str())
+    }
+
     /// Whether rows arrive as requests, so that no shard reads them.
     pub fn is_pushed(&self) -> bool {
         self.connector == "webhook"
@@ -88,7 +93,8 @@ impl ConnectorSpec {
 
     /// Columns that a change event may leave out as unchanged, with their positions: those whose values can be large.
     pub fn keepable_columns(&self) -> impl Iterator<Item = (usize, &ColumnDef)> {
-        let is_large = |of: &DataType| of.is_nested() || matches!(of, DataType::Utf8 | DataType::Binary | DataType::LargeBinary);
+        let is_large =
+            |of: &DataType| of.is_nested() || matches!(of, DataType::Utf8 | DataType::Utf8View | DataType::Binary | DataType::LargeBinary);
         let columns = self.columns.iter().enumerate().filter(move |(at, column)| !self.key.contains(at) && is_large(&column.data_type));
         columns.take(action::KEPT_COLUMNS)
     }

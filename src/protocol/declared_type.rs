@@ -65,6 +65,7 @@ impl ColumnDef {
             length: self.length,
             declared: self.declared.clone(),
             scalar_type: self.scalar_type.clone(),
+            has_canonical_keys: self.has_canonical_keys,
             ..ColumnDef::new(name, self.data_type.clone())
         }
     }
@@ -75,7 +76,13 @@ impl ColumnDef {
     }
 
     fn refined(&self, stored: SqlType) -> SqlType {
-        if let Some(scalar) = self.scalar_type.as_ref().filter(|scalar| scalar.storage().is_ok_and(|of| SqlType::of(&of) == stored)) {
+        let describes = |scalar: &&SqlType| {
+            matches!(
+                (scalar, &stored),
+                (SqlType::Numeric(None), SqlType::Numeric(_)) | (SqlType::Json, SqlType::Jsonb) | (SqlType::Text, SqlType::Json)
+            ) || scalar.storage().is_ok_and(|of| SqlType::of(&of) == stored)
+        };
+        if let Some(scalar) = self.scalar_type.as_ref().filter(describes) {
             return scalar.clone();
         }
         let user_type = |of: &DeclaredType| Some(UserType { id: of.id?, name: of.name.clone() });
@@ -85,6 +92,7 @@ impl ColumnDef {
             (SqlType::Text, _, Some(TextLength { chars, blanks_ignored: true })) => SqlType::Char(Some(chars)),
             (SqlType::Text, _, Some(length)) => SqlType::Varchar(Some(length.chars)),
             (SqlType::Time(_), Some(of), _) => SqlType::Time(of.precision),
+            (SqlType::TimeTz(_), Some(of), _) => SqlType::TimeTz(of.precision),
             (SqlType::Timestamp(_), Some(of), _) => SqlType::Timestamp(of.precision),
             (SqlType::Timestamptz(_), Some(of), _) => SqlType::Timestamptz(of.precision),
             (SqlType::Interval(_), Some(of), _) => SqlType::Interval(of.precision),
@@ -99,7 +107,7 @@ impl ColumnDef {
         }
     }
 
-    /// The name of its type in REST and in messages, where all strings are `text` and all documents `jsonb`.
+    /// The name of its type in REST and in messages, where all strings are `text`.
     pub fn type_name(&self) -> String {
         match self.declared.as_ref().filter(|declared| declared.id.is_some()) {
             Some(named) => format!("{}{}", named.name, if matches!(self.data_type, DataType::List(_)) { "[]" } else { "" }),
@@ -108,6 +116,12 @@ impl ColumnDef {
                 None => sql_types::sql_name(&self.data_type),
             },
         }
+    }
+
+    /// The precision and scale of its numbers, if their Arrow type does not enforce them.
+    pub fn numeric_modifier(&self) -> Option<(u16, i16)> {
+        let Some(scalar @ SqlType::Numeric(modifier)) = &self.scalar_type else { return None };
+        modifier.filter(|_| scalar.storage().is_ok_and(|of| of == sql_types::NUMERIC))
     }
 
     /// The declared length of its vectors.
@@ -135,7 +149,24 @@ fn set_labels(columns: &mut [ColumnDef], id: Option<ObjectId>, labels: &[String]
     }
 }
 
+fn has_text_view(relation: &crate::Relation) -> bool {
+    relation.columns.iter().any(|column| column.data_type == sql_types::JSON)
+}
+
 impl Catalog {
+    /// Whether a column has the layout of `json`.
+    pub fn has_text_views(&self) -> bool {
+        self.relations.values().any(|relation| has_text_view(relation))
+    }
+
+    /// Before codec 21 such a column is text: release 7d7718c stored the results of `md5`, `left` and others that way.
+    pub fn label_text_views(&mut self) {
+        self.relations.update_where(has_text_view, |relation| {
+            let columns = relation.columns.iter_mut();
+            columns.filter(|column| column.data_type == sql_types::JSON).for_each(|column| column.scalar_type = Some(SqlType::Text));
+        });
+    }
+
     /// The labels of an enum type.
     pub fn labels(&self, id: ObjectId) -> Option<&Vec<String>> {
         self.relations.get(&id)?.columns.first()?.declared.as_ref()?.labels.as_ref()

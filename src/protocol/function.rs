@@ -20,6 +20,7 @@ pub struct FunctionDef {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArgumentDef {
     pub name: Option<String>,
+    #[serde(serialize_with = "crate::codec::data_type")]
     pub data_type: DataType,
     /// The default value, as SQL.
     pub default: Option<String>,
@@ -29,7 +30,7 @@ pub struct ArgumentDef {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FunctionReturns {
     /// One value: the first column of the first row, or NULL.
-    Value(DataType),
+    Value(#[serde(serialize_with = "crate::codec::data_type")] DataType),
     /// Rows with these columns: SETOF and TABLE.
     Rows(Vec<(String, DataType)>),
 }

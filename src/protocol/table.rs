@@ -14,12 +14,15 @@ pub struct KeyColumn {
     pub descending: bool,
     /// NULLs before all values.
     pub nulls_first: bool,
+    /// See [`KeyField::is_canonical`].
+    #[serde(deserialize_with = "crate::codec::since::<21, _, _>", serialize_with = "crate::codec::added_in::<21, _, _>")]
+    pub is_canonical: bool,
 }
 
 impl KeyColumn {
     /// Ascending, NULLS LAST.
     pub fn ascending(column: usize) -> Self {
-        KeyColumn { column, descending: false, nulls_first: false }
+        KeyColumn { column, descending: false, nulls_first: false, is_canonical: false }
     }
 }
 
@@ -50,9 +53,15 @@ impl TableDesc {
                 data_type: self.schema.field(k.column).data_type().clone(),
                 descending: k.descending,
                 nulls_first: k.nulls_first,
+                is_canonical: k.is_canonical,
             })
             .collect();
         TableKeyCodec::new(fields, self.distribution)
+    }
+
+    /// Whether a `numeric` of any scale finds the keys that equal it.
+    pub fn has_canonical_numbers(&self) -> bool {
+        self.key.iter().all(|key| key.is_canonical || *self.schema.field(key.column).data_type() != eddyline_types::sql_types::NUMERIC)
     }
 
     /// Where the distribution key is among some columns; `None` if a part of it is missing.

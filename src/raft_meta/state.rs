@@ -147,6 +147,9 @@ impl MetaState {
                 if self.codec < codec::ONLINE_CHANGES && *version >= codec::ONLINE_CHANGES && !self.catalog.relations.is_empty() {
                     self.change_catalog().store_bound_inputs();
                 }
+                if self.codec < codec::EXTENDED_TYPES && *version >= codec::EXTENDED_TYPES && self.catalog.has_text_views() {
+                    self.change_catalog().label_text_views();
+                }
                 self.codec = self.codec.max(*version);
                 if self.codec >= codec::PACKED {
                     Arc::make_mut(&mut self.catalog).codec = self.codec;

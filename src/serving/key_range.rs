@@ -7,6 +7,7 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
 use datafusion::scalar::ScalarValue;
+use eddyline_expr::ordering::CANONICAL;
 use eddyline_protocol::TableDesc;
 use eddyline_types::{Result, VNODE_COUNT, VNode, vnode};
 use std::ops::Bound;
@@ -282,6 +283,7 @@ fn key_position(desc: &TableDesc, expr: &Expr) -> Option<usize> {
     match expr {
         Expr::Column(column) => desc.key.iter().position(|k| desc.schema.field(k.column).name() == column.name()),
         Expr::Alias(alias) => key_position(desc, &alias.expr),
+        Expr::ScalarFunction(call) if call.name() == CANONICAL => key_position(desc, &call.args[0]).filter(|at| desc.key[*at].is_canonical),
         // A widening cast of the column compares like the column with a value that fits into its type.
         Expr::Cast(cast) => {
             let position = key_position(desc, &cast.expr)?;

@@ -3,10 +3,15 @@
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable, Operator};
 use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::functions::REVISED;
 use eddyline_expr::operators::Arithmetic;
+use eddyline_expr::ordering::CANONICAL;
 use eddyline_expr::{casts, encode, pg_types};
 use eddyline_protocol::plan;
 use eddyline_types::Result;
+use eddyline_types::numeric::NumberType;
+use eddyline_types::sql_types::is_extended;
+use eddyline_types::value_text::TextColumn;
 
 /// An expression over the columns of `schema`, for a plan.
 pub(crate) fn encode_expr(expr: &Expr, schema: &DFSchema) -> Result<plan::Expr> {
@@ -59,6 +64,8 @@ fn write(expr: &Expr, strength: u8) -> String {
             let op = if l.case_insensitive { "ILIKE" } else { "LIKE" };
             wrap(format!("{} {not}{op} {}", write(&l.expr, 4), write(&l.pattern, 4)), strength > 3)
         }
+        Expr::ScalarFunction(f) if f.name() == CANONICAL => write(&f.args[0], strength),
+        Expr::ScalarFunction(f) if f.name() == "eddy_numeric_negate" => format!("-{}", write(&f.args[0], 7)),
         Expr::ScalarFunction(f) => {
             if let Some((value, to)) = casts::as_cast(expr) {
                 return format!("{}::{}", write(value, 8), pg_types::name(&to));
@@ -72,7 +79,7 @@ fn write(expr: &Expr, strength: u8) -> String {
                 return wrap(format!("{} {} {}", write(left, own), op.symbol(), write(right, own + 1)), own < strength);
             }
             let args: Vec<String> = f.args.iter().map(|e| write(e, 0)).collect();
-            format!("{}({})", f.func.name(), args.join(", "))
+            format!("{}({})", f.name().trim_start_matches(REVISED).trim_start_matches("eddy_numeric_"), args.join(", "))
         }
         Expr::Case(Case { expr, when_then_expr, else_expr }) => {
             let mut out = String::from("CASE");
@@ -110,8 +117,9 @@ fn literal(value: &datafusion::scalar::ScalarValue) -> String {
                 None => value.to_string(),
             }
         }
-        A::Decimal128(..) => {
-            value.to_array().ok().and_then(|a| arrow::util::display::array_value_to_string(&a, 0).ok()).unwrap_or_else(|| value.to_string())
+        of if of.is_decimal() || is_extended(&of) => {
+            let text = value.to_array().map_or_else(|_| value.to_string(), |array| TextColumn::new(&array).text(0));
+            if of.is_number() { text } else { format!("'{}'", text.replace('\'', "''")) }
         }
         _ => value.to_string(),
     }

@@ -122,7 +122,7 @@ fn retyped(catalog: &Catalog, old: &Relation) -> Result<(Relation, Option<Fragme
     let mut new = old.clone();
     for column in new.columns.iter_mut().chain(new.spec.iter_mut().flat_map(|spec| &mut spec.columns)) {
         if let Some(declared) = today.relation.columns.iter().find(|c| c.name == column.name) {
-            column.data_type = declared.data_type.clone();
+            column.data_type = eddyline_types::sql_types::legacy_storage(&declared.data_type);
         }
     }
     if let (Some(spec), Some(declared)) = (&mut new.spec, &today.relation.spec) {

@@ -5,6 +5,7 @@
 use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow::buffer::{BooleanBuffer, ScalarBuffer};
 use arrow::datatypes::SchemaRef;
+pub(crate) use eddyline_types::chunk::column_bytes as data_bytes;
 use eddyline_types::{Epoch, Error, Result};
 use std::ops::Bound;
 
@@ -157,11 +158,6 @@ pub(crate) fn prefix(keys: &BinaryArray, row: usize) -> u128 {
         (Some(bytes), 1..) => u128::from_be_bytes(*bytes) & (u128::MAX << (128 - 8 * len)),
         _ => key_prefix(keys.value(row)),
     }
-}
-
-/// The bytes that an array's own rows take, offsets and validity included (not of the buffers that it is a slice of).
-pub(crate) fn data_bytes(array: &dyn Array) -> usize {
-    array.to_data().get_slice_memory_size().unwrap_or_else(|_| array.get_array_memory_size())
 }
 
 /// Validates a write: equal lengths, no null keys, strictly ascending keys.

@@ -9,7 +9,9 @@ use arrow::array::{ArrayRef, AsArray, BinaryArray, RecordBatch, RecordBatchOptio
 use arrow::datatypes::{Int64Type, SchemaRef};
 use arrow::row::{RowConverter, SortField};
 use eddyline_protocol::replacement::TableProjection;
+use eddyline_types::conversion;
 use eddyline_types::key::KeyRange;
+use eddyline_types::sql_types::is_extended;
 use eddyline_types::{Chunk, Epoch, Error, Result};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
@@ -151,7 +153,12 @@ impl TableDifference {
             let count = batch.num_rows();
             let stored = |column: usize| batch.column(read.partition_point(|other| *other < column));
             let columns = projection.columns.iter().zip(schema.fields()).map(|(column, field)| match column {
-                Some(column) => arrow::compute::cast(stored(*column), field.data_type()),
+                Some(column)
+                    if [stored(*column).data_type(), field.data_type()].into_iter().any(|of| is_extended(of) || of.is_decimal()) =>
+                {
+                    conversion::cast_or_null(stored(*column), field.data_type(), conversion::cast)
+                }
+                Some(column) => Ok(arrow::compute::cast(stored(*column), field.data_type())?),
                 None => Ok(new_null_array(field.data_type(), count)),
             });
             let columns = columns.collect::<Result<Vec<_>, _>>()?;

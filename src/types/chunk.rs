@@ -5,7 +5,7 @@
 //! reordering of chunks between two barriers means the same.
 
 use crate::{Error, Result};
-use arrow::array::{Array, ArrayRef, BooleanArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute;
 use arrow::datatypes::SchemaRef;
 
@@ -170,6 +170,16 @@ impl Chunk {
 
 /// Bytes of memory that a batch's own rows take: a slice counts what it shows, not the buffers that it shares with others.
 pub fn slice_bytes(batch: &RecordBatch) -> usize {
-    let bytes = |column: &ArrayRef| column.to_data().get_slice_memory_size().unwrap_or_else(|_| column.get_array_memory_size());
-    batch.columns().iter().map(bytes).sum()
+    batch.columns().iter().map(|column| column_bytes(column)).sum()
+}
+
+/// The same for one column, with offsets and validity.
+pub fn column_bytes(column: &dyn Array) -> usize {
+    if let Some(texts) = column.as_string_view_opt() {
+        return size_of_val(&texts.views()[..]) + texts.total_buffer_bytes_used();
+    }
+    match column.as_binary_view_opt() {
+        Some(numbers) => size_of_val(&numbers.views()[..]) + numbers.total_buffer_bytes_used(),
+        None => column.to_data().get_slice_memory_size().unwrap_or_else(|_| column.get_array_memory_size()),
+    }
 }

@@ -8,7 +8,7 @@
 //! ```
 //! Columns are separated by blanks and aligned for the eye only. Without the column `w` every row counts +1. Texts that are empty, read `NULL`, or hold
 //! blanks, quotes or control characters stand in double quotes with backslash escapes. Types are the short names of
-//! [`crate::sql_types`], so types that share an SQL name (`Utf8` and `Utf8View`) read back as the usual one.
+//! [`crate::sql_types`], so types that share an SQL name (`Utf8` and `LargeUtf8`) read back as the usual one.
 
 use crate::sql_types::{parse_name, short_name};
 use crate::value_parse::parse_column;

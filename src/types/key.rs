@@ -5,6 +5,7 @@
 //! Two properties that readers rely on: the bytes of the first k columns are a prefix of the whole key, and no key of k columns
 //! is a proper prefix of another key of the same k columns, so an equality on a key prefix is one byte range.
 
+mod canonical;
 mod decode;
 mod encode;
 mod sort;
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::ops::Bound;
 
+pub use canonical::{canonical, has_variants, hashes_by_value};
 pub(crate) use encode::{BYTES_END, ESCAPE, VALUE, hash_bytes};
 pub use sort::{KeyOrder, key_order, sorted, take_keys};
 pub use table::TableKeyCodec;
@@ -35,12 +37,19 @@ pub struct KeyField {
     pub descending: bool,
     /// NULLs before all values; independent of `descending`.
     pub nulls_first: bool,
+    /// Values are encoded in their [`canonical()`] form, so that equal ones are one key.
+    pub is_canonical: bool,
 }
 
 impl KeyField {
     /// Ascending, NULLS LAST: Postgres' default, and the order of every key that the user did not order.
     pub fn ascending(data_type: DataType) -> Self {
-        KeyField { data_type, descending: false, nulls_first: false }
+        KeyField { data_type, descending: false, nulls_first: false, is_canonical: false }
+    }
+
+    /// Ascending, with SQL equality.
+    pub fn canonical(data_type: DataType) -> Self {
+        KeyField { is_canonical: has_variants(&data_type), ..KeyField::ascending(data_type) }
     }
 
     fn order(&self) -> encode::KeyColumnOrder {
@@ -59,8 +68,7 @@ impl KeyCodec {
     pub fn new(fields: Vec<KeyField>) -> Result<Self> {
         for field in &fields {
             if !is_supported(&field.data_type) {
-                let message = format!("a column of type {} cannot be part of a key", field.data_type);
-                return Err(Error::user(SqlState::FEATURE_NOT_SUPPORTED, message));
+                return Err(unsupported(&field.data_type));
             }
         }
         Ok(KeyCodec { fields })
@@ -75,7 +83,7 @@ impl KeyCodec {
     /// String and binary columns may come in any of Arrow's layouts.
     pub fn encode(&self, columns: &[ArrayRef], rows: usize) -> Result<BinaryArray> {
         self.check(columns, rows)?;
-        encode::encode(&without_vectors(columns)?, &self.orders(), rows)
+        encode::encode(&self.stored(columns)?, &self.orders(), rows)
     }
 
     /// The key columns back from keys, with the declared types. Malformed bytes are an error of kind `Corruption`, never a panic.
@@ -92,6 +100,16 @@ impl KeyCodec {
             self.fields.iter().map(|field| KeyField { data_type: stored_type(&field.data_type), ..*field }).collect();
         let columns = decode::decode(&stored, keys, skipped)?;
         columns.iter().zip(&self.fields).map(|(column, field)| Ok(arrow::compute::cast(column, &field.data_type)?)).collect()
+    }
+
+    /// The columns as they are encoded.
+    #[inline]
+    fn stored<'c>(&self, columns: &'c [ArrayRef]) -> Result<Cow<'c, [ArrayRef]>> {
+        let mut stored = without_vectors(columns)?;
+        for at in (0..columns.len()).filter(|at| self.fields[*at].is_canonical) {
+            stored.to_mut()[at] = canonical(&stored[at])?;
+        }
+        Ok(stored)
     }
 
     fn orders(&self) -> Vec<encode::KeyColumnOrder> {
@@ -112,6 +130,10 @@ impl KeyCodec {
         }
         Ok(())
     }
+}
+
+fn unsupported(of: &DataType) -> Error {
+    Error::user(SqlState::FEATURE_NOT_SUPPORTED, format!("a column of type {} cannot be part of a key", crate::sql_types::sql_name(of)))
 }
 
 /// A vector has the key bytes of a `real[]`.

@@ -94,6 +94,7 @@ impl TextColumn<'_> {
             _ if style == TextStyle::default() => self,
             TextColumn::List(lists, element) => TextColumn::List(lists, Box::new(element.styled(style))),
             TextColumn::Map(maps, parts) => TextColumn::Map(maps, all(parts)),
+            TextColumn::Range(ranges, bounds) => TextColumn::Range(ranges, all(bounds)),
             TextColumn::Struct(rows, fields) => TextColumn::Struct(rows, all(fields)),
             TextColumn::Interval(_) | TextColumn::Bytes(_) | TextColumn::Float32(_) | TextColumn::Float64(_) => {
                 TextColumn::Styled(Box::new(self), style)

@@ -4,7 +4,10 @@
 
 use crate::map;
 use crate::network::{self, InetValue};
-use crate::time_parse::{parse_date, parse_interval, parse_time, parse_timestamp};
+use crate::numeric::{self, Numeric};
+use crate::range;
+use crate::time_parse::{parse_date, parse_interval, parse_time, parse_timestamp, parse_timetz};
+use crate::timetz::{self, TIMETZ};
 use crate::{Error, Result, SqlState, sql_types, vector};
 use arrow::array::*;
 use arrow::compute::{CastOptions, cast, cast_with_options, concat};
@@ -23,8 +26,11 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
     Ok(match data_type {
         T::Null => Arc::new(NullArray::new(texts.len())),
         T::Utf8 => Arc::new(StringArray::from_iter(texts.iter().copied())),
+        T::Utf8View => {
+            texts.iter().flatten().try_for_each(|text| crate::json::parse(text).map(drop))?;
+            Arc::new(StringViewArray::from_iter(texts.iter().copied()))
+        }
         T::LargeUtf8 => Arc::new(LargeStringArray::from_iter(texts.iter().copied())),
-        T::Utf8View => Arc::new(StringViewArray::from_iter(texts.iter().copied())),
         T::Boolean => {
             let values = texts.iter().map(|t| t.map(parse_bool).transpose()).collect::<Result<Vec<_>>>()?;
             Arc::new(BooleanArray::from(values))
@@ -49,7 +55,9 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
             primitive!(TimestampMicrosecondType, |t| parse_timestamp(data_type, t, zone))
         }
         T::Interval(IntervalUnit::MonthDayNano) => primitive!(IntervalMonthDayNanoType, |t| parse_interval(data_type, t)),
-        T::Decimal128(p, s) => primitive!(Decimal128Type, |t| parse_decimal(t, *p, *s)),
+        T::Decimal128(p, s) => primitive!(Decimal128Type, |t| parse_decimal_or_nan(t, *p, *s)),
+        T::BinaryView => numeric::collect(texts.iter().map(|t| t.map(Numeric::parse).transpose()), data_type)?,
+        &TIMETZ => timetz::column(texts.iter().map(|t| t.map(|t| parse_timetz(t, 0)).transpose()).collect::<Result<Vec<_>>>()?)?,
         T::Decimal256(p, s) => primitive!(Decimal256Type, |t| parse_decimal(t, *p, *s)),
         T::LargeBinary => {
             let values = texts.iter().map(|t| t.map(crate::json::parse).transpose()).collect::<Result<Vec<_>>>()?;
@@ -69,9 +77,9 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
             }
             Arc::new(values.finish())
         }
-        T::Binary | T::BinaryView => {
+        T::Binary => {
             let values = texts.iter().map(|t| t.map(parse_bytes).transpose()).collect::<Result<Vec<_>>>()?;
-            cast(&BinaryArray::from_iter(values), data_type)?
+            Arc::new(BinaryArray::from_iter(values))
         }
         T::Time32(_) | T::Time64(_) => cast(&parse_column(&T::Time64(TimeUnit::Microsecond), texts)?, data_type)?,
         T::Timestamp(_, zone) => cast(&parse_column(&T::Timestamp(TimeUnit::Microsecond, zone.clone()), texts)?, data_type)?,
@@ -86,7 +94,9 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
         _ if vector::is_vector(data_type) => {
             vector::column(texts.iter().map(|t| t.map(vector::parse).transpose()).collect::<Result<Vec<_>>>()?)
         }
-        T::Struct(fields) => parse_structs(fields, texts)?,
+        T::Struct(fields) => {
+            range::element(data_type).map_or_else(|| parse_structs(fields, texts), |element| range::parse(element, texts))?
+        }
         _ => {
             let options = CastOptions { safe: false, ..CastOptions::default() };
             cast_with_options(&StringArray::from_iter(texts.iter().copied()), data_type, &options)?
@@ -100,7 +110,7 @@ pub(crate) fn invalid(data_type: &DataType, text: &str) -> Error {
         DataType::Date32 | DataType::Date64 | DataType::Time32(_) | DataType::Time64(_) | DataType::Timestamp(..) => {
             SqlState::INVALID_DATETIME
         }
-        DataType::Interval(_) => SqlState::INVALID_DATETIME,
+        DataType::Interval(_) | &TIMETZ => SqlState::INVALID_DATETIME,
         _ => SqlState::INVALID_TEXT,
     };
     Error::user(state, format!("invalid input syntax for type {name}: \"{text}\""))
@@ -181,9 +191,9 @@ impl Mantissa for i256 {
     }
 }
 
-/// A NUMERIC without precision.
-pub fn parse_numeric(text: &str) -> Result<i256> {
-    parse_decimal(text, sql_types::DEFAULT_NUMERIC.0, sql_types::DEFAULT_NUMERIC.1)
+/// A value of a `Decimal128` column.
+pub fn parse_decimal_or_nan(text: &str, precision: u8, scale: i8) -> Result<i128> {
+    parse_decimal(text, precision, scale).or_else(|_| Numeric::parse(text)?.to_decimal(precision, scale))
 }
 
 /// A NUMERIC of up to 38 digits, times `10^scale`.
@@ -199,15 +209,11 @@ pub fn parse_decimal256(text: &str, precision: u8, scale: i8) -> Result<i256> {
 /// Rounds half away from zero to the scale, as Postgres does.
 fn parse_decimal<T: Mantissa>(text: &str, precision: u8, scale: i8) -> Result<T> {
     let wrong = || match is_not_finite(text) {
-        true => invalid(&sql_types::NUMERIC, text).with_hint("NaN and infinity are not supported in numeric. Use double precision."),
+        true => Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("a fixed-point number cannot be {}", text.trim()))
+            .with_hint("If the column is from an earlier release, convert it with ALTER COLUMN ... TYPE numeric."),
         false => invalid(&sql_types::NUMERIC, text),
     };
-    let overflow = || {
-        Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "numeric field overflow").with_detail(format!(
-            "A field with precision {precision}, scale {scale} must round to an absolute value less than 10^{}.",
-            i16::from(precision) - i16::from(scale)
-        ))
-    };
+    let overflow = || numeric::field_overflow(precision.into(), scale.into(), false);
     let trimmed = text.trim();
     let (negative, unsigned) = match trimmed.as_bytes().first() {
         Some(b'-') => (true, &trimmed[1..]),
@@ -508,7 +514,7 @@ mod tests {
             ("bool", "maybe", r#"22P02 invalid input syntax for type boolean: "maybe""#),
             ("numeric(3,1)", "100", "22003 numeric field overflow"),
             ("numeric(3,1)", "1.2.3", r#"22P02 invalid input syntax for type numeric: "1.2.3""#),
-            ("numeric(3,1)", "1e999999999", "22003 numeric field overflow"),
+            ("numeric(3,1)", "1e999999999", "22003 value overflows numeric format"),
             ("date", "today-ish", r#"22007 invalid input syntax for type date: "today-ish""#),
             ("date", "2013-02-30", r#"22008 date/time field value out of range: "2013-02-30""#),
             ("timestamp", "2013-01-31 25:00", r#"22008 date/time field value out of range: "2013-01-31 25:00""#),

@@ -4,7 +4,10 @@
 //! text back.
 
 use crate::network::{CIDR_BYTES, INET_BYTES, InetValue};
+use crate::numeric::{DECIMAL_NAN, LEGACY_NUMERIC, NumericReader};
+use crate::range;
 use crate::time_zone::{Zone, offset_text};
+use crate::timetz::{TIMETZ_BYTES, ZonedTime};
 use crate::vector::{self, VectorColumn};
 use arrow::array::*;
 use arrow::datatypes::*;
@@ -24,14 +27,14 @@ pub enum TextColumn<'a> {
     Float64(&'a Float64Array),
     /// Digits and scale.
     Decimal(DecimalColumn<'a>, i8),
-    /// NUMERIC without precision: no zeros at the end.
-    Numeric(DecimalColumn<'a>, i8),
+    /// With a scale per value.
+    Numeric(NumericReader),
     /// Strings as they are.
     Utf8(&'a StringArray),
-    /// Strings as they are.
+    /// `json`, as it was written.
     LargeUtf8(&'a LargeStringArray),
     /// Strings as they are.
-    Utf8View(&'a StringViewArray),
+    JsonText(&'a StringViewArray),
     /// `\x` and hexadecimal digits.
     Bytes(BytesColumn<'a>),
     /// `{"a": 1}`.
@@ -56,6 +59,10 @@ pub enum TextColumn<'a> {
     Vector(VectorColumn<'a>),
     /// `10.0.0.0/8`.
     Network(&'a FixedSizeBinaryArray),
+    /// `12:30:00+02`.
+    TimeTz(&'a FixedSizeBinaryArray),
+    /// `[1,5)`: the lower and the upper bounds.
+    Range(&'a StructArray, Vec<TextColumn<'a>>),
     /// `(1,a,)`.
     Struct(&'a StructArray, Vec<TextColumn<'a>>),
     /// In another style than the default one.
@@ -113,7 +120,6 @@ pub enum DecimalColumn<'a> {
 #[allow(missing_docs)]
 pub enum BytesColumn<'a> {
     Binary(&'a BinaryArray),
-    View(&'a BinaryViewArray),
     Fixed(&'a FixedSizeBinaryArray),
 }
 
@@ -122,7 +128,6 @@ impl BytesColumn<'_> {
     pub fn get(&self, row: usize) -> &[u8] {
         match self {
             BytesColumn::Binary(a) => a.value(row),
-            BytesColumn::View(a) => a.value(row),
             BytesColumn::Fixed(a) => a.value(row),
         }
     }
@@ -175,16 +180,17 @@ impl<'a> TextColumn<'a> {
             T::Decimal32(_, s) => TextColumn::Decimal(DecimalColumn::D32(column.as_primitive::<Decimal32Type>().values()), *s),
             T::Decimal64(_, s) => TextColumn::Decimal(DecimalColumn::D64(column.as_primitive::<Decimal64Type>().values()), *s),
             T::Decimal128(_, s) => TextColumn::Decimal(DecimalColumn::D128(column.as_primitive::<Decimal128Type>().values()), *s),
-            T::Decimal256(_, s) if *column.data_type() == crate::sql_types::NUMERIC => {
-                TextColumn::Numeric(DecimalColumn::D256(column.as_primitive::<Decimal256Type>().values()), *s)
+            T::Decimal256(_, s) if *column.data_type() == LEGACY_NUMERIC => {
+                TextColumn::Numeric(NumericReader::Wide(column.as_primitive::<Decimal256Type>().values().clone(), *s, true))
             }
             T::Decimal256(_, s) => TextColumn::Decimal(DecimalColumn::D256(column.as_primitive::<Decimal256Type>().values()), *s),
             T::Utf8 => TextColumn::Utf8(column.as_string()),
             T::LargeUtf8 => TextColumn::LargeUtf8(column.as_string()),
-            T::Utf8View => TextColumn::Utf8View(column.as_string_view()),
+            T::Utf8View => TextColumn::JsonText(column.as_string_view()),
             T::Binary => TextColumn::Bytes(BytesColumn::Binary(column.as_binary())),
             T::LargeBinary => TextColumn::Json(column.as_binary()),
-            T::BinaryView => TextColumn::Bytes(BytesColumn::View(column.as_binary_view())),
+            T::BinaryView => TextColumn::Numeric(NumericReader::Variable(column.as_binary_view().clone())),
+            T::FixedSizeBinary(TIMETZ_BYTES) => TextColumn::TimeTz(column.as_fixed_size_binary()),
             T::FixedSizeBinary(INET_BYTES | CIDR_BYTES) => TextColumn::Network(column.as_fixed_size_binary()),
             T::FixedSizeBinary(16) => TextColumn::Uuid(column.as_fixed_size_binary()),
             T::FixedSizeBinary(_) => TextColumn::Bytes(BytesColumn::Fixed(column.as_fixed_size_binary())),
@@ -213,6 +219,10 @@ impl<'a> TextColumn<'a> {
                 let list = column.as_list::<i32>();
                 TextColumn::List(list, Box::new(TextColumn::new(list.values().as_ref())))
             }
+            of if range::is_range(of) => TextColumn::Range(
+                column.as_struct(),
+                range::bounds(column.as_struct()).map(|bounds| TextColumn::new(bounds.as_ref())).into(),
+            ),
             T::Struct(_) => {
                 let array = column.as_struct();
                 TextColumn::Struct(array, array.columns().iter().map(|c| TextColumn::new(c.as_ref())).collect())
@@ -230,16 +240,12 @@ impl<'a> TextColumn<'a> {
             TextColumn::Float32(a) => write_float(f64::from(a.value(row)), &format!("{:e}", a.value(row)), 6, out),
             TextColumn::Float64(a) => write_float(a.value(row), &format!("{:e}", a.value(row)), 15, out),
             TextColumn::Decimal(a, scale) => write_decimal(a, row, *scale, out),
-            TextColumn::Numeric(a, scale) => {
-                write_decimal(a, row, *scale, out);
-                out.truncate(out.iter().rposition(|b| *b != b'0').map_or(0, |at| at + 1));
-                if out.last() == Some(&b'.') {
-                    out.pop();
-                }
-            }
+            TextColumn::Numeric(a) => a.get(row).write(out),
+            TextColumn::TimeTz(a) => ZonedTime::decode(a.value(row)).write(out),
+            TextColumn::Range(a, bounds) => range::write(a, bounds, row, out),
             TextColumn::Utf8(a) => out.extend_from_slice(a.value(row).as_bytes()),
             TextColumn::LargeUtf8(a) => out.extend_from_slice(a.value(row).as_bytes()),
-            TextColumn::Utf8View(a) => out.extend_from_slice(a.value(row).as_bytes()),
+            TextColumn::JsonText(a) => out.extend_from_slice(a.value(row).as_bytes()),
             TextColumn::Bytes(a) => {
                 out.extend_from_slice(b"\\x");
                 write_hex(a.get(row), out);
@@ -331,6 +337,7 @@ fn write_decimal(column: &DecimalColumn<'_>, row: usize, scale: i8, out: &mut Ve
     let value = match column {
         DecimalColumn::D32(v) => v[row].into(),
         DecimalColumn::D64(v) => v[row].into(),
+        DecimalColumn::D128(v) if v[row].unsigned_abs() >= DECIMAL_NAN as u128 => return out.extend_from_slice(b"NaN"),
         DecimalColumn::D128(v) => v[row],
         DecimalColumn::D256(v) => match v[row].to_i128() {
             Some(small) => small,
@@ -530,7 +537,7 @@ fn write_struct(array: &StructArray, fields: &[TextColumn<'_>], row: usize, out:
 }
 
 /// Puts the text from `start` into double quotes; `escape` goes before quotes (a backslash is always doubled).
-fn quote(out: &mut Vec<u8>, start: usize, escape: u8) {
+pub(crate) fn quote(out: &mut Vec<u8>, start: usize, escape: u8) {
     let text = out.split_off(start);
     out.push(b'"');
     for byte in text {

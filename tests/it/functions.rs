@@ -15,7 +15,18 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 const CALLS: usize = 40;
 
 /// Signatures that PostgreSQL lacks, or that are not deterministic.
-const OURS: [&str; 6] = ["random", "gen_random_uuid", "similar_to", "overlaps", "position", "row_to_json"];
+const OURS: [&str; 10] = [
+    "gen_random_bytes",
+    "uuid_generate_v1",
+    "uuid_generate_v1mc",
+    "uuid_generate_v4",
+    "random",
+    "gen_random_uuid",
+    "similar_to",
+    "overlaps",
+    "position",
+    "row_to_json",
+];
 
 /// What differs on purpose; docs/functions.md says why.
 const KNOWN: [&str; 20] = [
@@ -81,7 +92,7 @@ fn samples(of: ArgType) -> &'static [&'static str] {
             "45::float8",
             "60::float8",
         ],
-        ArgType::Numeric | ArgType::Decimal => &[
+        ArgType::Numeric | ArgType::LegacyNumeric | ArgType::Decimal => &[
             "0.0",
             "1.0",
             "-1.0",
@@ -151,6 +162,11 @@ fn samples(of: ArgType) -> &'static [&'static str] {
             "'12.50'::jsonb",
             "'true'::jsonb",
         ],
+        ArgType::JsonText => {
+            &["'{\"b\":  [1, 2.50], \"a\": 1, \"a\": null}'::json", "'[1,\"a\", [2]]'::json", "'null'::json", "' 12.50'::json"]
+        }
+        ArgType::TimeTz => &["timetz '00:00+00'", "timetz '13:45:30.5-03:30'"],
+        ArgType::AnyRange => &["'[1,3)'::int4range", "'[3,)'::int4range", "'(,2]'::int4range", "'empty'::int4range"],
         ArgType::List(ArgType::Text) => &["array['a', 'b']", "'{}'::text[]", "array['b', NULL, 'c']", "array['0', '-1']", "array['a']"],
         ArgType::List(_) => &["array[1, 2]", "array[3]", "'{}'::int[]"],
         ArgType::Vector => unreachable!("tests/models compares vectors with pgvector"),
@@ -216,6 +232,7 @@ fn argument(overload: &Overload, position: usize) -> &'static [&'static str] {
 fn typed_null(of: ArgType) -> String {
     match of {
         ArgType::AnyArray => "NULL::int[]".into(),
+        ArgType::AnyRange => "NULL::int4range".into(),
         // Constants in quotes have no type of their own here, with a cast or without.
         ArgType::Text => "NULL".into(),
         ArgType::AnyElement | ArgType::AnyNonArray | ArgType::Any => "NULL::int".into(),
@@ -346,6 +363,7 @@ async fn functions_are_those_of_postgres() {
     let dir = tempfile::tempdir().unwrap();
     let server = TestServer::start(dir.path());
     let ours = server.connect().await;
+    theirs.batch_execute("CREATE EXTENSION pgcrypto; CREATE EXTENSION \"uuid-ossp\"").await.unwrap();
     // PostgreSQL takes its time for the factorial of a large number.
     theirs.batch_execute("SET statement_timeout = 300").await.unwrap();
     ours.batch_execute("SET statement_timeout = 2000").await.unwrap();

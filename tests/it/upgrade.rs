@@ -152,6 +152,23 @@ async fn types_that_share_their_storage_are_stored() {
 }
 
 #[tokio::test]
+async fn stored_strings_of_every_layout_are_text() {
+    let dir = copy_of("data");
+    let server = TestServer::start(dir.path());
+    assert_eq!(rows(&server.connect().await, "SELECT DISTINCT pg_typeof(s) FROM listed").await, [["text"]]);
+    assert_eq!(rows(&server.connect().await, "SELECT count(*) FROM information_schema.columns WHERE data_type = 'json'").await, [["0"]]);
+}
+
+/// The plans of codec 20 keep their own arithmetic and JSON functions.
+#[tokio::test]
+async fn numbers_and_documents_are_stored() {
+    for (suite, release) in [("fixed-scale", "codec-20"), ("extended-types", "codec-21")] {
+        let dir = copy_of(&format!("{suite}/{release}"));
+        check(&TestServer::start(dir.path()), suite, release).await;
+    }
+}
+
+#[tokio::test]
 async fn vector_indexes_embeddings_and_histories_are_stored() {
     let dir = copy_of("models/codec-16");
     check(&TestServer::start(dir.path()), "models", "codec-16").await;

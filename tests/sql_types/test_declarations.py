@@ -1,6 +1,7 @@
 """The catalog and the wire show a column's type as it was declared. PostgreSQL gives the expected results."""
 
 import asyncio
+import re
 
 import asyncpg
 import pytest
@@ -18,14 +19,17 @@ SCALARS = {
     "oid": "1",
     "real": "1.5",
     "float8": "1.5",
-    "numeric": "1.5",
+    "numeric": "1.50",
+    "decimal(65,30)": "-1.5",
+    "numeric(3,-1)": "155",
+    "numeric(4)": "NaN",
     "numeric(6,2)": "1.50",
     "text": "it''s",
     "varchar": "a",
     "varchar(5)": "a",
     "char(3)": "abc",
     "bytea": "a",
-    "json": "[1, 2]",
+    "json": "[1,  2]",
     "jsonb": "[1,2]",
     "uuid": "A0EEBC999C0B4EF8BB6D6BB9BD380A11",
     "inet": "10.0.0.1",
@@ -37,6 +41,14 @@ SCALARS = {
     "timestamp(6)": "2024-02-03",
     "timestamptz(6)": "2024-02-03 00:00:00+00",
     "interval(2)": "1 day",
+    "timetz": "10:00+02",
+    "timetz(1)": "10:00:00.5-02:30",
+    "int4range": "(1,5]",
+    "int8range": "empty",
+    "numrange": "(,1.50]",
+    "daterange": "[2024-02-03,)",
+    "tsrange": "[2024-02-03,infinity]",
+    "tstzrange": "(2024-02-03 00:00+00,)",
     "mood": "ok",
     "pair": "({a},1,b)",
 }
@@ -81,6 +93,36 @@ def test_tables_and_views_keep_every_type(postgres, server):
     assert apply(server, {"a.sql": cli(server.url, "dump")}) == []
 
 
+def test_captured_tables_keep_every_built_in_type(postgres, server):
+    """Except for the lengths of `varchar` and the precisions of times, which are not captured."""
+    columns = [
+        (at, column) for at, column in enumerate(COLUMNS) if not re.match(r"\w+ (mood|pair|oid|varchar|(time\w*|interval)\()", column)
+    ]
+    postgres.run("SET timezone = 'UTC'", f"CREATE TABLE t (id int PRIMARY KEY, {', '.join(column for _, column in columns)})")
+    postgres.run("INSERT INTO t (id) VALUES (1)")
+    server.run(postgres.source())
+    server.capture("t")
+    server.follows(postgres, "SELECT * FROM t")
+    postgres.run("UPDATE t SET " + ", ".join(f"a{at} = ARRAY[c{at}, NULL]" for at, _ in columns))
+    server.follows(postgres, "SELECT * FROM t")
+    for query in [ATTRIBUTES.replace(", pg_get_expr(adbin, adrelid)", ""), INFORMATION.replace(" column_default,", "")]:
+        assert differences(server.rows(query.format("t")), postgres.rows(query.format("t"))) == []
+    assert differences(*(on_the_wire(side, "SELECT * FROM t", True) for side in (server, postgres))) == []
+    assert server.verified("t") == []
+
+
+def test_binary_copy_reads_every_built_in_type(postgres, server):
+    columns = [column for column in COLUMNS if not {"mood", "pair"} & set(column.split())]
+    for side in (postgres, server):
+        side.run("SET timezone = 'UTC'", f"CREATE TABLE t ({', '.join(columns)})")
+    postgres.run("INSERT INTO t DEFAULT VALUES")
+    with postgres.connection.cursor().copy("COPY t TO STDOUT (FORMAT binary)") as copy:
+        data = b"".join(copy)
+    with server.connection.cursor().copy("COPY t FROM STDIN (FORMAT binary)") as copy:
+        copy.write(data)
+    assert server.rows("SELECT * FROM t") == postgres.rows("SELECT * FROM t")
+
+
 def test_expressions_have_the_types_of_postgres(postgres, server):
     for side in (postgres, server):
         side.run("CREATE TABLE t (v varchar(5), w varchar, s text, c char(3), j json, at timestamp(3))")
@@ -88,6 +130,7 @@ def test_expressions_have_the_types_of_postgres(postgres, server):
     for items in [
         "v::text, s::varchar, s::varchar(1), v || w, upper(v), coalesce(v, v), coalesce(v, w), coalesce(v, 'x'), coalesce(s, v), ARRAY[w]",
         "j -> 0, j ->> 0, j::jsonb, to_json(1), to_jsonb(1), at::timestamp, at + '1 day', lag(v) OVER (), (SELECT v), pg_typeof(v)::text",
+        "1.5, 1.5::numeric(3,1), 1.5::numeric(3,1) * 2, 'inf'::numeric, '-inf'::numeric, 1e-100, sum(1::int8), round(1.55, 1)",
         "max(v), max(at), array_agg(v), json_agg(1)",
         """c = v, c = s, v IN (c), c = ANY ('{"a  "}'), c = ANY (ARRAY[v]), c = ANY (ARRAY[s]), c < v""",
     ]:
@@ -106,8 +149,10 @@ def test_a_column_gets_another_declaration_under_a_view(server):
     server.run(
         "CREATE TABLE t (s text, j jsonb, at timestamp)", "INSERT INTO t VALUES ('a', '1')", "CREATE MATERIALIZED VIEW m AS SELECT * FROM t"
     )
-    files = {"a.sql": "CREATE TABLE t (s varchar, j json, at timestamp(6)); CREATE MATERIALIZED VIEW m AS SELECT * FROM t"}
+    files = {"a.sql": "CREATE TABLE t (s varchar, j jsonb, at timestamp(6)); CREATE MATERIALIZED VIEW m AS SELECT * FROM t"}
     assert set(apply(server, files)) == {"alter t"} and apply(server, files) == []
+    files["a.sql"] = files["a.sql"].replace("jsonb", "json")
+    assert set(apply(server, files)) == {"alter t", "rebuild m"} and apply(server, files) == []
     assert server.rows("SELECT pg_typeof(s), pg_typeof(j), s, j FROM t") == [("character varying", "json", "a", "1")]
 
 

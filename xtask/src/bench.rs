@@ -30,6 +30,7 @@ const BENCHMARKS: &[(&str, Driver)] = &[
     ("speed.shared", Driver::Table("shared", "Index shared | M rows stored, one view | MB in memory | Ten views | MB in memory")),
     ("speed.large", Driver::Table("large", "Rows per side | Seconds | CPU-seconds | Peak RSS, MiB")),
     ("speed.nexmark", Driver::Table("nexmark", "Query | CPU-seconds | DBSP | Ratio | Peak RSS, MiB | DBSP")),
+    ("speed.decimals", Driver::Script("speed.decimals", "tpch")),
     ("speed.profiles", Driver::Script("speed.profiles", "compare")),
     ("commits.rate", Driver::Script("speed.commits", "rate")),
     ("commits.bucket", Driver::Script("speed.commits", "bucket")),

@@ -9,7 +9,8 @@ use arrow::array::{
 use arrow::datatypes::{DataType, IntervalMonthDayNano};
 use eddyline_formats::convert::{MICROS_PER_DAY, of_micros, timestamps};
 use eddyline_protocol::ColumnDef;
-use eddyline_types::sql_types::NUMERIC;
+use eddyline_types::numeric::{self, Numeric, NumericReader};
+use eddyline_types::sql_types::{LEGACY_NUMERIC, NUMERIC};
 use eddyline_types::time_parse::parse_timestamp;
 use eddyline_types::time_zone::Zone;
 use eddyline_types::value_parse::parse_decimal128;
@@ -31,6 +32,8 @@ pub(crate) struct FieldGenerator {
     /// The type of the generated values, before the cast to `column_type`.
     data_type: DataType,
     column_type: DataType,
+    /// See [`ColumnDef::numeric_modifier`].
+    modifier: Option<(u16, i16)>,
     seed: u64,
     kind: GeneratorKind,
 }
@@ -85,11 +88,17 @@ impl FieldGenerator {
             other => return Err(invalid(&name("kind"), other, "'random' or 'sequence'")),
         };
         let mut generated = column.clone();
-        if generated.data_type == NUMERIC {
+        if matches!(generated.data_type, NUMERIC | LEGACY_NUMERIC) {
             generated.data_type = NUMBERS;
         }
         let kind = if sequence { Self::sequence(&generated, options, &name)? } else { Self::random(&generated, options, &name)? };
-        Ok(FieldGenerator { data_type: generated.data_type, column_type: column.data_type.clone(), seed, kind })
+        Ok(FieldGenerator {
+            data_type: generated.data_type,
+            column_type: column.data_type.clone(),
+            modifier: column.numeric_modifier(),
+            seed,
+            kind,
+        })
     }
 
     fn sequence(column: &ColumnDef, options: &mut OptionReader, name: &dyn Fn(&str) -> String) -> Result<GeneratorKind> {
@@ -193,6 +202,11 @@ impl FieldGenerator {
     /// The values of some rows.
     pub(crate) fn array(&self, rows: GeneratedRowRange) -> Result<ArrayRef> {
         let values = self.generated(rows)?;
+        if self.column_type == NUMERIC {
+            let numbers = NumericReader::new(&values)?;
+            let fit = |value: Numeric| self.modifier.map_or_else(|| Ok(value.trimmed()), |(precision, scale)| value.fit(precision, scale));
+            return numeric::collect((0..values.len()).map(|row| fit(numbers.get(row)).map(Some)), &NUMERIC);
+        }
         Ok(if self.column_type == self.data_type { values } else { arrow::compute::cast(&values, &self.column_type)? })
     }
 

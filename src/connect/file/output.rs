@@ -1,13 +1,15 @@
 //! Rows as the bytes of one file.
 
-use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, RecordBatch, StringArray, StructArray};
+use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, RecordBatch, StructArray};
 use arrow::datatypes::{DataType, Field, Fields, Schema};
 use eddyline_formats::convert::from_arrow::EXTENSION;
 use eddyline_formats::csv::CsvWriter;
 use eddyline_formats::json_rows::JsonRows;
-use eddyline_types::sql_types::{JSONB, UUID};
-use eddyline_types::value_text::TextColumn;
-use eddyline_types::{Error, Result, map, network};
+use eddyline_types::conversion::{exported_numbers, is_exported_as_text, texts};
+use eddyline_types::nested::{has_leaf, map_leaves};
+use eddyline_types::numeric::NumberType;
+use eddyline_types::sql_types::UUID;
+use eddyline_types::{Error, Result, map};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
@@ -30,6 +32,15 @@ impl FileOutput {
             FileOutput::Json => "json",
             FileOutput::Parquet => "parquet",
         }
+    }
+
+    /// The rows with a number that the format cannot hold.
+    pub(super) fn unfit_rows(self, rows: &RecordBatch) -> Vec<(usize, Error)> {
+        let problem = |values: &ArrayRef| portable("", &map_leaves(values, &|leaf| Ok(leaf.clone())).ok()?).err();
+        let has_numbers =
+            |values: &&ArrayRef| matches!(self, FileOutput::Parquet) && has_leaf(values.data_type(), &DataType::is_sql_numeric);
+        let unfit = Vec::from_iter(rows.columns().iter().filter(has_numbers).filter(|values| problem(values).is_some()));
+        (0..rows.num_rows()).filter_map(|row| Some((row, unfit.iter().find_map(|values| problem(&values.slice(row, 1)))?))).collect()
     }
 
     pub(super) fn encode(self, rows: &RecordBatch) -> Result<Vec<u8>> {
@@ -71,14 +82,7 @@ fn portable_fields(fields: &Fields, arrays: &[ArrayRef]) -> Result<(Fields, Vec<
 fn portable(name: &str, array: &ArrayRef) -> Result<(Field, ArrayRef)> {
     let of = array.data_type();
     let converted: ArrayRef = match of {
-        _ if *of == JSONB || network::is_network(of) || matches!(of, DataType::Interval(_) | DataType::Null) => {
-            let (texts, nulls) = (TextColumn::new(array.as_ref()), array.logical_nulls());
-            Arc::new(
-                (0..array.len())
-                    .map(|row| nulls.as_ref().is_none_or(|n| n.is_valid(row)).then(|| texts.text(row)))
-                    .collect::<StringArray>(),
-            )
-        }
+        _ if is_exported_as_text(of) || matches!(of, DataType::Interval(_) | DataType::Null) => Arc::new(texts(array)),
         DataType::List(_) if map::parts(of).is_some() => {
             let (_, ends, pairs, nulls) = array.as_list::<i32>().clone().into_parts();
             let ((key, keys), (value, values)) =
@@ -99,7 +103,7 @@ fn portable(name: &str, array: &ArrayRef) -> Result<(Field, ArrayRef)> {
         DataType::Timestamp(unit, Some(_)) => {
             arrow::array::make_array(array.to_data().into_builder().data_type(DataType::Timestamp(*unit, Some("UTC".into()))).build()?)
         }
-        _ => array.clone(),
+        _ => exported_numbers(array)?,
     };
     let extension = (*of == UUID).then(|| (EXTENSION.to_owned(), "arrow.uuid".to_owned()));
     Ok((Field::new(name, converted.data_type().clone(), true).with_metadata(extension.into_iter().collect()), converted))

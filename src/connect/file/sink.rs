@@ -167,6 +167,10 @@ impl SinkWriter for FileSinkWriter {
                     .map_or_else(|error| rejected.push((row, error)), |folder| folders.entry(folder).or_default().push(row as u32));
             }
         }
+        if rejected.is_empty() {
+            rejected = self.spec.output.unfit_rows(&changes.rows);
+            rejected.retain(|(row, _)| changes.kinds.value(*row) != change::SKIPPED);
+        }
         if !rejected.is_empty() {
             return Ok(SinkWriteOutcome::RejectedRows(rejected));
         }

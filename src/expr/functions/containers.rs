@@ -176,8 +176,9 @@ pub(super) fn as_in_list(function: &str, args: &[Expr]) -> Option<Expr> {
         _ => return None,
     };
     let items = array.iter().next()?.filter(|items| !items.is_empty() && !ordering::needs_key(items.data_type()))?;
-    let list = (0..items.len()).map(|at| Some(Expr::Literal(ScalarValue::try_from_array(&items, at).ok()?, None)));
-    Some(value.clone().in_list(list.collect::<Option<_>>()?, negated))
+    let key = |value: Expr| if *items.data_type() == crate::pg_types::NUMERIC { ordering::canonical(value) } else { value };
+    let list = (0..items.len()).map(|at| Some(key(Expr::Literal(ScalarValue::try_from_array(&items, at).ok()?, None))));
+    Some(key(value.clone()).in_list(list.collect::<Option<_>>()?, negated))
 }
 
 fn row(call: &KernelCall<'_>) -> Result<ArrayRef> {
@@ -253,6 +254,7 @@ pub(super) fn all() -> Vec<Overload> {
         }),
         new("eddy_truncated", &[AnyArray, Int4], false, ResultType::List, truncated),
         new("eddy_sort_key", &[Any], false, ResultType::Type(Bytea), |call| Ok(Arc::new(ordering::sort_keys(&call.args[0])?))),
+        new(ordering::CANONICAL, &[Any], false, ResultType::Like, |call| eddyline_types::key::canonical(&call.args[0])),
         new("eddy_pack", &[Any], false, ResultType::Type(Bytea), |call| ordering::pack(&call.args[0])),
         new("eddy_pack_by", &[Any], true, ResultType::Type(Bytea), |call| ordering::pack_by(&call.args[0], &call.args[1..])),
         new("eddy_unpack", &[Any, Bytea], false, ResultType::Like, |call| ordering::unpack(call.args[1].as_binary(), call.result)),

@@ -1,12 +1,8 @@
 //! `to_char` and `to_number`: templates for numbers (Postgres' chapter 9.8), in the C locale.
 
 use super::Overload;
-use super::kernel::{Float4, Float8, Int4, Int8, Numeric, Text, functions};
-use crate::pg_types::NUMERIC;
-use arrow::array::Decimal256Array;
-use arrow::datatypes::i256;
-use eddyline_types::value_parse::parse_numeric;
-use eddyline_types::value_text::TextColumn;
+use super::kernel::{Float4, Float8, Int4, Int8, NumericKind, Text, functions};
+use eddyline_types::numeric::{Numeric, Rounding};
 use eddyline_types::{Error, Result, SqlState};
 
 /// A piece of a template.
@@ -240,6 +236,7 @@ impl NumberWriter<'_> {
                 NumberToken::Comma if begun => out.push(','),
                 NumberToken::Comma if !t.plain => out.push(' '),
                 NumberToken::Comma => {}
+                NumberToken::Point | NumberToken::Digit { .. } if self.whole == "NaN" && !is_overflow && place >= t.before => {}
                 NumberToken::Point if t.after == 0 && !is_overflow && t.plain => {}
                 NumberToken::Point => {
                     begin(&mut out, &mut begun);
@@ -285,13 +282,11 @@ impl NumberWriter<'_> {
 }
 
 /// The text of a NUMERIC with `digits` fractional digits.
-fn decimal(value: i256, digits: usize) -> String {
-    let rounded = crate::operators::numeric::rounded(value, digits as u32);
-    let array = Decimal256Array::from(vec![rounded]).with_data_type(NUMERIC);
-    let text = TextColumn::new(&array).text(0);
-    let has = text.split_once('.').map_or(0, |(_, fraction)| fraction.len());
-    let point = if has == 0 && digits > 0 { "." } else { "" };
-    format!("{text}{point}{}", "0".repeat(digits.saturating_sub(has)))
+fn decimal(value: &Numeric, digits: usize) -> String {
+    match value.round(digits as i64, Rounding::HalfAwayFromZero) {
+        Ok(rounded) if rounded.is_finite() || rounded.is_nan() => rounded.to_string(),
+        _ => double(value.to_double(), digits, 0),
+    }
 }
 
 fn whole(value: i64, digits: usize) -> String {
@@ -311,7 +306,7 @@ fn double(value: f64, digits: usize, certain: usize) -> String {
     format!("{text}{point}{}", "0".repeat(digits - digits_shown))
 }
 
-fn to_number(text: &str, pattern: &str) -> Result<i256> {
+pub(crate) fn to_number(text: &str, pattern: &str) -> Result<Numeric> {
     let t = parse(pattern)?;
     let (mut number, mut rest) = (String::new(), text);
     let mut negative = false;
@@ -363,10 +358,10 @@ fn to_number(text: &str, pattern: &str) -> Result<i256> {
             format!("invalid input syntax for type numeric: \"{}\"", if number.is_empty() { " " } else { &number }),
         ));
     }
-    let value = parse_numeric(&number)?;
-    let value = if negative { value.wrapping_neg() } else { value };
+    let value = Numeric::parse(&number)?;
+    let value = if negative { value.negated() } else { value };
     Ok(match t.shift {
-        Some(shift) => value.wrapping_div(i256::from_i128(10).wrapping_pow(shift as u32)),
+        Some(shift) => value.multiply(&Numeric::from(10).power(&Numeric::from(-(shift as i64)))?)?,
         None => value,
     })
 }
@@ -377,10 +372,10 @@ pub(super) fn all() -> Vec<Overload> {
         "to_char"(value: Int8, pattern: Text) -> Text { format(pattern, &|digits| whole(value, digits), value as f64) }
         "to_char"(value: Float4, pattern: Text) -> Text { format(pattern, &|digits| double(value.into(), digits, 6), value.into()) }
         "to_char"(value: Float8, pattern: Text) -> Text { format(pattern, &|digits| double(value, digits, 15), value) }
-        "to_char"(value: Numeric, pattern: Text) -> Text {
-            format(pattern, &|digits| decimal(value, digits), crate::operators::numeric::to_double(value))
+        "to_char"(value: NumericKind, pattern: Text) -> Text {
+            format(pattern, &|digits| decimal(&value, digits), value.to_double())
         }
-        "to_number"(text: Text, pattern: Text) -> Numeric { to_number(text, pattern) }
+        "to_number"(text: Text, pattern: Text) -> NumericKind { to_number(text, pattern) }
     }
 }
 
@@ -426,8 +421,8 @@ mod tests {
             ("1234", "99", " ##"),
             ("0.0004859", "9.99EEEE", " 4.86e-04"),
         ] {
-            let number = parse_numeric(value).unwrap();
-            assert_eq!(format(pattern, &|d| decimal(number, d), value.parse().unwrap()).unwrap(), expected, "{value} {pattern}");
+            let number = Numeric::parse(value).unwrap();
+            assert_eq!(format(pattern, &|d| decimal(&number, d), value.parse().unwrap()).unwrap(), expected, "{value} {pattern}");
         }
     }
 
@@ -439,7 +434,7 @@ mod tests {
             ("<564646.654564>", "999999.999999PR", "-564646.654564"),
             ("5.01-", "9.99MI", "-5.01"),
         ] {
-            assert_eq!(to_number(text, pattern).unwrap(), parse_numeric(expected).unwrap(), "{text}");
+            assert_eq!(to_number(text, pattern).unwrap(), Numeric::parse(expected).unwrap(), "{text}");
         }
     }
 }

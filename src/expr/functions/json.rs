@@ -1,4 +1,4 @@
-//! Functions of JSONB (Postgres' chapter 9.16). `json_...` are the same functions: JSON is kept as JSONB.
+//! Functions of JSONB (Postgres' chapter 9.16).
 
 use super::json_modify::{PathEdit, concat, edit_at_path, invalid, padded, strings, without_element, without_keys, without_nulls};
 use super::kernel::{Bool, Bytea, Emit, Int4, Jsonb, JsonbList, KernelCall, KernelType, Text, TextList, functions};
@@ -29,7 +29,7 @@ impl<'a> JsonColumn<'a> {
     }
 
     /// A value as the key of an object: scalars are spelt as in JSON.
-    fn key(&self, row: usize) -> Result<String> {
+    pub(super) fn key(&self, row: usize) -> Result<String> {
         if !matches!(self.text, TextColumn::Bool(_) | TextColumn::Timestamp(..)) {
             return Ok(self.text.text(row));
         }
@@ -46,17 +46,14 @@ fn write(column: &TextColumn<'_>, array: &dyn Array, row: usize, out: &mut Vec<u
     match column {
         TextColumn::Bool(values) => boolean(values.value(row), out),
         TextColumn::Json(values) => out.extend_from_slice(values.value(row)),
+        TextColumn::JsonText(values) => out.extend(json::parse(values.value(row))?),
         TextColumn::Utf8(values) => string(values.value(row), out),
         TextColumn::Int(_) | TextColumn::Decimal(..) | TextColumn::Numeric(..) | TextColumn::Float32(_) | TextColumn::Float64(_) => {
             let text = column.text(row);
             // JSON numbers cannot represent NaN or infinity.
             if text.ends_with(|c: char| c.is_ascii_digit()) { number(&text, out)? } else { string(&text, out) }
         }
-        TextColumn::Timestamp(..) => {
-            let text = column.text(row).replacen(' ', "T", 1);
-            let ends_with_hours = matches!(text.as_bytes(), [.., b'+' | b'-', _, _]);
-            string(&if ends_with_hours { text + ":00" } else { text }, out);
-        }
+        TextColumn::Timestamp(..) => string(&timestamp_text(column, row), out),
         TextColumn::List(list, element) => {
             let (values, offsets) = (list.values(), list.value_offsets());
             let mut elements = ArrayBuilder::default();
@@ -83,6 +80,12 @@ fn write(column: &TextColumn<'_>, array: &dyn Array, row: usize, out: &mut Vec<u
         _ => string(&column.text(row), out),
     }
     Ok(())
+}
+
+/// ISO 8601.
+pub(super) fn timestamp_text(column: &TextColumn<'_>, row: usize) -> String {
+    let text = column.text(row).replacen(' ', "T", 1);
+    if matches!(text.as_bytes(), [.., b'+' | b'-', _, _]) { text + ":00" } else { text }
 }
 
 /// As `->>` gives it: strings without quotes, and NULL for null.
@@ -321,8 +324,6 @@ pub(super) fn all() -> Vec<Overload> {
         new("jsonb_build_object", &[ArgType::Any], true, jsonb, build_object),
         new("jsonb_build_object", &[], false, jsonb, build_object),
         new("to_jsonb", &[ArgType::AnyElement], false, jsonb, to_jsonb),
-        new("array_to_json", &[ArgType::AnyArray], false, jsonb, to_jsonb),
-        new("row_to_json", &[ArgType::Any], false, jsonb, to_jsonb),
         new("jsonb_extract_path", &[ArgType::Jsonb, ArgType::Text], true, jsonb, |call| {
             let mut out = Jsonb::builder(call.rows);
             extract_path(call)?.into_iter().try_for_each(|found| Emit::<Jsonb>::emit(found, &mut out))?;
@@ -334,23 +335,30 @@ pub(super) fn all() -> Vec<Overload> {
             Ok(Text::finish(out))
         }),
     ]);
-    let twins = JSON_ALIASES
-        .iter()
-        .flat_map(|(jsonb, json)| all.iter().filter(|o| o.name == *jsonb).map(|o| Overload { name: json, ..*o }).collect::<Vec<_>>());
-    let twins: Vec<Overload> = twins.collect();
-    all.extend(twins);
+    // A `json` argument is cast for these.
+    all.extend(aliases(&all, &[("jsonb_array_length", "json_array_length"), ("jsonb_typeof", "json_typeof")]));
+    // Earlier releases stored `json` as `jsonb`.
+    all.extend(aliases(&all, &[("jsonb_extract_path", "json_extract_path"), ("jsonb_extract_path_text", "json_extract_path_text")]));
     all
 }
 
-/// The `json_*` aliases of functions.
-const JSON_ALIASES: [(&str, &str); 9] = [
-    ("jsonb_array_length", "json_array_length"),
-    ("jsonb_typeof", "json_typeof"),
-    ("jsonb_strip_nulls", "json_strip_nulls"),
-    ("jsonb_object", "json_object"),
-    ("jsonb_build_array", "json_build_array"),
-    ("jsonb_build_object", "json_build_object"),
-    ("to_jsonb", "to_json"),
-    ("jsonb_extract_path", "json_extract_path"),
-    ("jsonb_extract_path_text", "json_extract_path_text"),
-];
+fn aliases(all: &[Overload], names: &[(&str, &'static str)]) -> Vec<Overload> {
+    names
+        .iter()
+        .flat_map(|(own, name)| all.iter().filter(|overload| overload.name == *own).map(|overload| Overload { name, ..*overload }))
+        .collect()
+}
+
+/// The functions of `json` that return `jsonb` in stored plans of earlier releases.
+pub(super) fn legacy() -> Vec<Overload> {
+    let names = [
+        ("jsonb_strip_nulls", "json_strip_nulls"),
+        ("jsonb_object", "json_object"),
+        ("jsonb_build_array", "json_build_array"),
+        ("jsonb_build_object", "json_build_object"),
+        ("to_jsonb", "to_json"),
+        ("to_jsonb", "array_to_json"),
+        ("to_jsonb", "row_to_json"),
+    ];
+    aliases(&all(), &names)
+}

@@ -4,8 +4,11 @@ use super::types::ArgType;
 use arrow::array::*;
 use arrow::datatypes::*;
 use eddyline_types::json::Json;
+use eddyline_types::numeric::Numeric;
+use eddyline_types::timetz::{TIMETZ_BYTES, ZonedTime};
 use eddyline_types::{Error, Result};
 use std::borrow::Cow;
+use std::convert::identity;
 use std::sync::Arc;
 
 /// Arguments of a call, all of the types that the signature names.
@@ -128,7 +131,7 @@ primitives! {
     Int8: Int64Type, i64;
     Float4: Float32Type, f32;
     Float8: Float64Type, f64;
-    Numeric: Decimal256Type, i256;
+    LegacyNumeric: Decimal256Type, i256;
     Date: Date32Type, i32;
     Time: Time64MicrosecondType, i64;
     Timestamp: TimestampMicrosecondType, i64;
@@ -158,7 +161,7 @@ macro_rules! variable {
                 }
 
                 fn builder(rows: usize) -> Self::Builder {
-                    <$builder>::with_capacity(rows, rows * 8)
+                    <$builder as VariableBuilder>::for_rows(rows)
                 }
 
                 fn null(builder: &mut Self::Builder) {
@@ -181,8 +184,26 @@ macro_rules! variable {
     };
 }
 
+/// A builder of values of variable length.
+trait VariableBuilder {
+    fn for_rows(rows: usize) -> Self;
+}
+
+impl<T: arrow::datatypes::ByteArrayType> VariableBuilder for arrow::array::GenericByteBuilder<T> {
+    fn for_rows(rows: usize) -> Self {
+        Self::with_capacity(rows, rows * 8)
+    }
+}
+
+impl VariableBuilder for StringViewBuilder {
+    fn for_rows(rows: usize) -> Self {
+        Self::with_capacity(rows)
+    }
+}
+
 variable! {
     Text: StringArray, StringBuilder, |a, row| a.value(row) => &'a str, |value| value => &str, String, Cow<'_, str>;
+    JsonText: StringViewArray, StringViewBuilder, |a, row| a.value(row) => &'a str, |value| value => &str, String;
     Bytea: BinaryArray, BinaryBuilder, |a, row| a.value(row) => &'a [u8], |value| value => &[u8], Vec<u8>, Cow<'_, [u8]>;
     Jsonb: LargeBinaryArray, LargeBinaryBuilder, |a, row| Json(a.value(row)) => Json<'a>, |value| &value[..] => Vec<u8>;
 }
@@ -232,40 +253,91 @@ impl Emit<Bool> for bool {
     }
 }
 
-/// UUID.
+macro_rules! fixed_size {
+    ($($kind:ident: $bytes:expr, $decode:expr => $item:ty, $encode:expr => $given:ty;)*) => {
+        $(
+            #[derive(Debug)]
+            pub struct $kind;
+
+            impl KernelType for $kind {
+                const TYPE: ArgType = ArgType::$kind;
+                type Item<'a> = $item;
+                type Column<'a> = &'a FixedSizeBinaryArray;
+                type Builder = FixedSizeBinaryBuilder;
+
+                fn column(array: &ArrayRef) -> &FixedSizeBinaryArray {
+                    array.as_fixed_size_binary()
+                }
+
+                fn get<'a>(column: &Self::Column<'a>, row: usize) -> Self::Item<'a> {
+                    $decode(column.value(row))
+                }
+
+                fn builder(rows: usize) -> FixedSizeBinaryBuilder {
+                    FixedSizeBinaryBuilder::with_capacity(rows, $bytes)
+                }
+
+                fn null(builder: &mut FixedSizeBinaryBuilder) {
+                    builder.append_null();
+                }
+
+                fn finish(mut builder: FixedSizeBinaryBuilder) -> ArrayRef {
+                    Arc::new(builder.finish())
+                }
+            }
+
+            impl Emit<$kind> for $given {
+                fn emit(self, out: &mut FixedSizeBinaryBuilder) -> Result<()> {
+                    Ok(out.append_value($encode(self))?)
+                }
+            }
+        )*
+    };
+}
+
+fixed_size! {
+    Uuid: 16, identity => &'a [u8], identity => [u8; 16];
+    TimeTz: TIMETZ_BYTES, ZonedTime::decode => ZonedTime, ZonedTime::encode => ZonedTime;
+}
+
+/// `numeric`.
 #[derive(Debug)]
-pub struct Uuid;
+pub struct NumericKind;
 
-impl KernelType for Uuid {
-    const TYPE: ArgType = ArgType::Uuid;
-    type Item<'a> = &'a [u8];
-    type Column<'a> = &'a FixedSizeBinaryArray;
-    type Builder = FixedSizeBinaryBuilder;
+impl KernelType for NumericKind {
+    const TYPE: ArgType = ArgType::Numeric;
+    const IS_VARIABLE: bool = true;
+    type Item<'a> = Numeric;
+    type Column<'a> = &'a BinaryViewArray;
+    type Builder = BinaryViewBuilder;
 
-    fn column(array: &ArrayRef) -> &FixedSizeBinaryArray {
-        array.as_fixed_size_binary()
+    fn column(array: &ArrayRef) -> &BinaryViewArray {
+        array.as_binary_view()
     }
 
     fn get<'a>(column: &Self::Column<'a>, row: usize) -> Self::Item<'a> {
-        column.value(row)
+        Numeric::at(column, row)
     }
 
-    fn builder(rows: usize) -> FixedSizeBinaryBuilder {
-        FixedSizeBinaryBuilder::with_capacity(rows, 16)
+    fn builder(rows: usize) -> Self::Builder {
+        BinaryViewBuilder::with_capacity(rows)
     }
 
-    fn null(builder: &mut FixedSizeBinaryBuilder) {
+    fn null(builder: &mut Self::Builder) {
         builder.append_null();
     }
 
-    fn finish(mut builder: FixedSizeBinaryBuilder) -> ArrayRef {
+    fn finish(mut builder: Self::Builder) -> ArrayRef {
         Arc::new(builder.finish())
     }
 }
 
-impl Emit<Uuid> for [u8; 16] {
-    fn emit(self, out: &mut FixedSizeBinaryBuilder) -> Result<()> {
-        Ok(out.append_value(self)?)
+impl Emit<NumericKind> for Numeric {
+    fn emit(self, out: &mut BinaryViewBuilder) -> Result<()> {
+        let mut bytes = Vec::new();
+        self.encode(&mut bytes);
+        out.append_value(bytes);
+        Ok(())
     }
 }
 
@@ -319,6 +391,7 @@ macro_rules! lists {
 
 lists! {
     TextList of Text: Option<String>;
+    JsonTextList of JsonText: &str;
     Int4List of Int4: i32;
     JsonbList of Jsonb: Json<'_>;
 }

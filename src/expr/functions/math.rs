@@ -28,7 +28,7 @@ fn bounded(value: f64) -> Result<f64> {
 }
 
 /// Rejects zero and negative arguments of a logarithm (2201E).
-pub(super) fn logarithm(value: f64) -> Result<f64> {
+pub(crate) fn logarithm(value: f64) -> Result<f64> {
     match value {
         0.0 => Err(Error::user(SqlState("2201E"), "cannot take logarithm of zero")),
         v if v < 0.0 => Err(Error::user(SqlState("2201E"), "cannot take logarithm of a negative number")),

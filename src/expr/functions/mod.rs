@@ -20,6 +20,7 @@ mod format_numbers;
 mod format_times;
 mod json;
 mod json_modify;
+mod json_text;
 mod jsonpath;
 mod maps;
 mod matcher;
@@ -27,18 +28,22 @@ mod math;
 mod networks;
 mod numerics;
 mod parse_times;
+mod ranges;
 #[cfg(test)]
 mod reference;
 mod regexes;
 mod series;
 mod text;
 mod time_template;
+mod timetz;
 mod type_of;
 mod variadic;
 mod vectors;
 
+pub(crate) use format_numbers::to_number;
 pub use jsonpath::check as check_path;
-pub(crate) use numerics::{exp, ln};
+pub(crate) use math::logarithm;
+pub use numerics::fit_numbers;
 pub use series::{SERIES, SeriesRows};
 pub use vectors::EMBEDDING;
 
@@ -74,6 +79,8 @@ pub enum ResultType {
     Like,
     /// An array of elements with their numbers: `x` and `n`.
     Numbered,
+    /// A range of the first argument's type.
+    Range,
 }
 
 /// A signature and what it computes.
@@ -109,6 +116,7 @@ impl Overload {
             ResultType::Element => ArgType::AnyElement.name(),
             ResultType::List => ArgType::AnyArray.name(),
             ResultType::Numbered => "record[]".into(),
+            ResultType::Range => self.name.into(),
             ResultType::Like => args.first().cloned().unwrap_or_default(),
         };
         match (self.name.starts_with(|c: char| c.is_alphabetic()), args.as_slice()) {
@@ -127,25 +135,44 @@ pub fn chapters() -> Vec<(&'static str, Vec<Overload>)> {
         ("Bytes", bytes::all().into_iter().chain(extensions::all()).collect()),
         ("Regular expressions", regexes::all()),
         ("Formatting", [format_times::all(), parse_times::all(), format_numbers::all()].concat()),
-        ("Dates and times", dates::all()),
-        ("JSON", [json::all(), jsonpath::all()].concat()),
+        ("Dates and times", [dates::all(), timetz::all()].concat()),
+        ("Ranges", ranges::all()),
+        ("JSON", [json::all(), json_text::all(), jsonpath::all()].concat()),
         ("Arrays", [arrays::all(), containers::all(), finalizers::all(), series::all(), maps::all(), enums::all()].concat()),
         ("Network addresses", networks::all()),
         ("Vectors", vectors::all()),
     ]
 }
 
+/// Marks a function that has another result type in stored plans of earlier releases, which call it by its plain name.
+pub const REVISED: &str = "eddy_v2_";
+
+type OverloadsByName = BTreeMap<&'static str, Vec<Overload>>;
+
+fn by_name(overloads: impl Iterator<Item = Overload>) -> OverloadsByName {
+    let mut found = OverloadsByName::new();
+    overloads.for_each(|overload| found.entry(overload.name).or_default().push(overload));
+    found
+}
+
+static LEGACY: LazyLock<OverloadsByName> =
+    LazyLock::new(|| by_name([crate::legacy::functions::all(), series::legacy(), json::legacy()].into_iter().flatten()));
+
+/// Whether a legacy function needs a name of its own. The others are told from today's by the storage of their `numeric` arguments.
+fn is_revised(name: &str) -> bool {
+    LEGACY.get(name).is_some_and(|overloads| !overloads[0].args.contains(&ArgType::LegacyNumeric))
+}
+
 static BY_NAME: LazyLock<BTreeMap<&'static str, Arc<ScalarUDF>>> = LazyLock::new(|| {
-    let mut found: BTreeMap<&'static str, Vec<Overload>> = BTreeMap::new();
-    for overload in chapters().into_iter().flat_map(|(_, all)| all) {
-        found.entry(overload.name).or_default().push(overload);
-    }
-    found.into_iter().map(|(name, overloads)| (name, Arc::new(ScalarUDF::from(OverloadedFunction::new(name, overloads))))).collect()
+    let function = |(name, overloads)| (name, OverloadedFunction::udf(name, if is_revised(name) { REVISED } else { "" }, overloads));
+    by_name(chapters().into_iter().flat_map(|(_, all)| all)).into_iter().map(function).collect()
 });
 
 /// All functions.
 pub fn all() -> Vec<Arc<ScalarUDF>> {
-    BY_NAME.values().cloned().chain([type_of::function()]).collect()
+    let legacy =
+        LEGACY.iter().filter(|(name, _)| is_revised(name)).map(|(name, overloads)| OverloadedFunction::udf(name, "", overloads.clone()));
+    BY_NAME.values().cloned().chain(legacy).chain([type_of::function()]).collect()
 }
 
 /// An operator or function of the registry.
@@ -175,13 +202,15 @@ pub fn evaluate(name: &str, args: Vec<ArrayRef>) -> Result<ArrayRef> {
 #[derive(Debug)]
 struct OverloadedFunction {
     name: &'static str,
+    /// The name in plans.
+    stored_name: String,
     overloads: Vec<Overload>,
     signature: Signature,
 }
 
 impl PartialEq for OverloadedFunction {
     fn eq(&self, other: &Self) -> bool {
-        self.name == other.name
+        self.stored_name == other.stored_name
     }
 }
 
@@ -211,10 +240,13 @@ fn external(error: Error) -> DataFusionError {
 }
 
 impl OverloadedFunction {
-    fn new(name: &'static str, overloads: Vec<Overload>) -> Self {
+    fn udf(name: &'static str, prefix: &str, overloads: Vec<Overload>) -> Arc<ScalarUDF> {
         let volatility = if VOLATILE.contains(&name) { Volatility::Volatile } else { Volatility::Immutable };
         let forms = vec![TypeSignature::VariadicAny, TypeSignature::Nullary];
-        OverloadedFunction { name, overloads, signature: Signature::one_of(forms, volatility) }
+        Arc::new(
+            OverloadedFunction { name, stored_name: format!("{prefix}{name}"), overloads, signature: Signature::one_of(forms, volatility) }
+                .into(),
+        )
     }
 
     /// In plans of older versions a call may have wider types than the signature.
@@ -227,13 +259,20 @@ impl OverloadedFunction {
             }
         }
         let found = resolve(self.name, &self.overloads, args);
+        // The binder casts every argument, so only an earlier release has left a number in another storage.
+        if found.as_ref().is_ok_and(|found| found.args.contains(&pg_types::NUMERIC))
+            && !args.contains(&pg_types::NUMERIC)
+            && let Some(legacy) = LEGACY.get(self.name)
+        {
+            return resolve(self.name, legacy, args);
+        }
         found.or_else(|e| resolve(self.name, &self.overloads, &args.iter().map(narrow).collect::<Vec<_>>()).map_err(|_| e))
     }
 }
 
 impl ScalarUDFImpl for OverloadedFunction {
     fn name(&self) -> &str {
-        self.name
+        &self.stored_name
     }
 
     fn schema_name(&self, args: &[Expr]) -> DfResult<String> {
@@ -304,7 +343,7 @@ impl OverloadedFunction {
 
 /// `pg_typeof` of a type: its name without type modifiers.
 pub fn type_name(of: &DataType) -> String {
-    if let DataType::Struct(_) = of {
+    if eddyline_types::sql_types::is_composite(of) {
         return "record".into();
     }
     let name = pg_types::name(of);

@@ -4,7 +4,7 @@ use super::types::{ArgType, TypeCategory, common_element, list_of, numbered_fiel
 use super::{Overload, ResultType};
 use crate::pg_types;
 use arrow::datatypes::DataType;
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_types::{Error, Result, SqlState, range};
 
 /// The chosen overload, with its argument and result types.
 #[derive(Clone, Debug)]
@@ -123,12 +123,15 @@ impl Overload {
         for (i, of) in args.iter().enumerate().filter(|(_, a)| !is_untyped(a)) {
             match (self.parameter(i), of) {
                 (ArgType::AnyArray, DataType::List(f)) => element = Some(common_element(element, f.data_type())?),
+                (ArgType::AnyRange, _) => element = Some(common_element(element, range::element(of)?)?),
                 (ArgType::AnyElement, other) => element = Some(common_element(element, other)?),
                 _ => {}
             }
         }
         let element = element.unwrap_or(DataType::Utf8);
+        let range = if self.args.contains(&ArgType::AnyRange) { range::of(&element)? } else { DataType::Null };
         let types = args.iter().enumerate().map(|(i, of)| match self.parameter(i) {
+            ArgType::AnyRange => range.clone(),
             ArgType::AnyArray => list_of(element.clone()),
             ArgType::AnyElement => element.clone(),
             // Arguments that remain untyped become text.
@@ -140,6 +143,7 @@ impl Overload {
         let args: Vec<DataType> = types.collect();
         let result = match self.returns {
             ResultType::Type(of) => of.arrow(),
+            ResultType::Range => range::of(args.first()?)?,
             ResultType::Element => element,
             ResultType::List => list_of(element),
             ResultType::Numbered => list_of(DataType::Struct(numbered_fields(&element))),

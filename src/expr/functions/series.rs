@@ -7,9 +7,10 @@ use super::types::ArgType;
 use super::{Overload, OverloadedFunction, ResultType};
 use crate::memory;
 use crate::operators::time::span;
-use arrow::array::{Array, ArrayRef, ArrowNativeTypeOp, ArrowPrimitiveType, AsArray, PrimitiveArray};
+use arrow::array::{Array, ArrayRef, ArrowNativeTypeOp, ArrowPrimitiveType, AsArray, BinaryViewArray, PrimitiveArray};
 use arrow::datatypes::{DataType, Decimal256Type, Int32Type, Int64Type, IntervalMonthDayNanoType, TimestampMicrosecondType};
 use datafusion::logical_expr::ColumnarValue;
+use eddyline_types::numeric::{self, Numeric};
 use eddyline_types::time_zone::Zone;
 use eddyline_types::{Error, Result, SqlState};
 use std::cmp::Ordering;
@@ -21,50 +22,97 @@ pub const SERIES: &str = "eddy_generate_series";
 /// Values generated between memory checks.
 const STEP: usize = 1 << 16;
 
+/// The values of an argument.
+trait SeriesColumn: Array + Clone + 'static {
+    type Value: Clone + Send;
+
+    fn at(&self, row: usize) -> Result<Self::Value>;
+
+    fn compare(left: &Self::Value, right: &Self::Value) -> Ordering;
+
+    /// A column of the same type.
+    fn with_values(&self, values: Vec<Self::Value>) -> Result<ArrayRef>;
+}
+
+impl<T: ArrowPrimitiveType> SeriesColumn for PrimitiveArray<T> {
+    type Value = T::Native;
+
+    fn at(&self, row: usize) -> Result<T::Native> {
+        Ok(self.value(row))
+    }
+
+    fn compare(left: &T::Native, right: &T::Native) -> Ordering {
+        left.compare(*right)
+    }
+
+    fn with_values(&self, values: Vec<T::Native>) -> Result<ArrayRef> {
+        Ok(Arc::new(Self::new(values.into(), None).with_data_type(self.data_type().clone())))
+    }
+}
+
+impl SeriesColumn for BinaryViewArray {
+    type Value = Numeric;
+
+    fn at(&self, row: usize) -> Result<Numeric> {
+        let invalid = || Error::user(SqlState::INVALID_PARAMETER_VALUE, "the bounds and the step of a series cannot be NaN or infinity");
+        Some(Numeric::at(self, row)).filter(Numeric::is_finite).ok_or_else(invalid)
+    }
+
+    fn compare(left: &Numeric, right: &Numeric) -> Ordering {
+        left.compare(right)
+    }
+
+    fn with_values(&self, values: Vec<Numeric>) -> Result<ArrayRef> {
+        numeric::collect(values.into_iter().map(Some).map(Ok), self.data_type())
+    }
+}
+
 /// The iteration state over the series of all rows of a call.
-struct SeriesCursor<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A> {
-    start: PrimitiveArray<T>,
-    stop: PrimitiveArray<T>,
-    step: PrimitiveArray<S>,
+struct SeriesCursor<T: SeriesColumn, S: SeriesColumn, A> {
+    start: T,
+    stop: T,
+    step: S,
     rows: usize,
-    sign: fn(S::Native) -> Ordering,
+    sign: fn(S::Value) -> Ordering,
     advance: A,
     row: usize,
     /// The next value of the current row's series, once started.
-    resume: Option<T::Native>,
+    resume: Option<T::Value>,
 }
 
 /// The value of an argument, which may be one for all rows.
-fn argument<T: ArrowPrimitiveType>(values: &PrimitiveArray<T>, row: usize) -> Option<T::Native> {
+fn argument<T: SeriesColumn>(values: &T, row: usize) -> Result<Option<T::Value>> {
     let at = if values.len() == 1 { 0 } else { row };
-    values.is_valid(at).then(|| values.value(at))
+    values.is_valid(at).then(|| values.at(at)).transpose()
 }
 
-impl<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A: Fn(T::Native, S::Native) -> Option<T::Native>> SeriesCursor<T, S, A> {
-    fn new(args: &[ArrayRef], rows: usize, sign: fn(S::Native) -> Ordering, advance: A) -> Self {
-        let bound = |at: usize| args[at].as_primitive::<T>().clone();
-        SeriesCursor { start: bound(0), stop: bound(1), step: args[2].as_primitive().clone(), rows, sign, advance, row: 0, resume: None }
+impl<T: SeriesColumn, S: SeriesColumn, A: Fn(T::Value, S::Value) -> Option<T::Value>> SeriesCursor<T, S, A> {
+    fn new(args: &[ArrayRef], rows: usize, sign: fn(S::Value) -> Ordering, advance: A) -> Self {
+        fn typed<C: SeriesColumn>(values: &ArrayRef) -> C {
+            values.as_any().downcast_ref::<C>().expect("arguments are cast to the signature's types").clone()
+        }
+        SeriesCursor { start: typed(&args[0]), stop: typed(&args[1]), step: typed(&args[2]), rows, sign, advance, row: 0, resume: None }
     }
 
     /// Appends the current row's values until its series ends or there are `most`. Returns `false` if the series is NULL.
-    fn fill(&mut self, values: &mut Vec<T::Native>, most: usize) -> Result<bool> {
-        let bounds = argument(&self.start, self.row).zip(argument(&self.stop, self.row));
-        let Some(((start, stop), step)) = bounds.zip(argument(&self.step, self.row)) else {
+    fn fill(&mut self, values: &mut Vec<T::Value>, most: usize) -> Result<bool> {
+        let bounds = argument(&self.start, self.row)?.zip(argument(&self.stop, self.row)?);
+        let Some(((start, stop), step)) = bounds.zip(argument(&self.step, self.row)?) else {
             self.row += 1;
             return Ok(false);
         };
-        let direction = (self.sign)(step);
+        let direction = (self.sign)(step.clone());
         if direction.is_eq() {
             return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "step size cannot equal zero"));
         }
         let mut next = self.resume.take().or(Some(start));
-        while let Some(value) = next.filter(|value| value.compare(stop) != direction) {
+        while let Some(value) = next.filter(|value| T::compare(value, &stop) != direction) {
             if values.len() >= most {
                 self.resume = Some(value);
                 return Ok(true);
             }
-            values.push(value);
-            next = (self.advance)(value, step);
+            values.push(value.clone());
+            next = (self.advance)(value, step.clone());
         }
         self.row += 1;
         Ok(true)
@@ -81,10 +129,6 @@ impl<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A: Fn(T::Native, S::Native) -
         }
         Ok(count > most)
     }
-
-    fn finish(&self, values: Vec<T::Native>) -> ArrayRef {
-        Arc::new(PrimitiveArray::<T>::new(values.into(), None).with_data_type(self.start.data_type().clone()))
-    }
 }
 
 /// The values of `generate_series` for the rows of a batch.
@@ -96,9 +140,7 @@ pub trait SeriesRows: Send {
     fn arrays(&mut self) -> Result<ArrayRef>;
 }
 
-impl<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A: Fn(T::Native, S::Native) -> Option<T::Native> + Send> SeriesRows
-    for SeriesCursor<T, S, A>
-{
+impl<T: SeriesColumn, S: SeriesColumn, A: Fn(T::Value, S::Value) -> Option<T::Value> + Send> SeriesRows for SeriesCursor<T, S, A> {
     fn next_part(&mut self, most: usize) -> Result<(Vec<u32>, ArrayRef)> {
         let mut owners = Vec::new();
         let mut values = Vec::new();
@@ -107,7 +149,7 @@ impl<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A: Fn(T::Native, S::Native) -
             self.fill(&mut values, most)?;
             owners.resize(values.len(), row);
         }
-        Ok((owners, self.finish(values)))
+        Ok((owners, self.start.with_values(values)?))
     }
 
     fn arrays(&mut self) -> Result<ArrayRef> {
@@ -129,7 +171,7 @@ impl<T: ArrowPrimitiveType, S: ArrowPrimitiveType, A: Fn(T::Native, S::Native) -
                 before = values.len();
             }
         }
-        lists(self.finish(values), &lengths)
+        lists(self.start.with_values(values)?, &lengths)
     }
 }
 
@@ -142,18 +184,22 @@ impl dyn SeriesRows {
 
 fn numbers<T: ArrowPrimitiveType>(args: &[ArrayRef], rows: usize) -> Box<dyn SeriesRows> {
     let advance = |value: T::Native, step: T::Native| value.add_checked(step).ok();
-    Box::new(SeriesCursor::<T, T, _>::new(args, rows, |step| step.compare(T::Native::ZERO), advance))
+    Box::new(SeriesCursor::<PrimitiveArray<T>, PrimitiveArray<T>, _>::new(args, rows, |step| step.compare(T::Native::ZERO), advance))
 }
 
 fn cursor(args: &[ArrayRef], rows: usize) -> Result<Box<dyn SeriesRows>> {
     Ok(match args[0].data_type() {
         DataType::Int32 => numbers::<Int32Type>(args, rows),
         DataType::Int64 => numbers::<Int64Type>(args, rows),
+        DataType::BinaryView => {
+            let advance = |value: Numeric, step: Numeric| value.add(&step).ok();
+            Box::new(SeriesCursor::<BinaryViewArray, BinaryViewArray, _>::new(args, rows, |step| step.signum().cmp(&0), advance))
+        }
         DataType::Decimal256(..) => numbers::<Decimal256Type>(args, rows),
         _ => {
             let zone = args.get(3).and_then(|zone| zone.as_string::<i32>().iter().next()?).map_or(Ok(Zone::UTC), Zone::named)?;
             let advance = move |at, step| add_in(zone, at, step).ok();
-            Box::new(SeriesCursor::<TimestampMicrosecondType, IntervalMonthDayNanoType, _>::new(
+            Box::new(SeriesCursor::<PrimitiveArray<TimestampMicrosecondType>, PrimitiveArray<IntervalMonthDayNanoType>, _>::new(
                 args,
                 rows,
                 |step| span(step).cmp(&0),
@@ -181,4 +227,9 @@ pub(super) fn all() -> Vec<Overload> {
         new(&[Timestamptz, Timestamptz, Interval]),
         new(&[Timestamptz, Timestamptz, Interval, Text]),
     ]
+}
+
+pub(super) fn legacy() -> Vec<Overload> {
+    let returns = ResultType::Type(ArgType::List(&ArgType::LegacyNumeric));
+    vec![Overload { args: &[ArgType::LegacyNumeric; 3], returns, ..all()[0] }]
 }

@@ -4,8 +4,9 @@ use crate::operators::types::common_type;
 use crate::pg_types::{NUMERIC, TIMESTAMP, timestamptz};
 use arrow::datatypes::{DataType, Field, Fields, IntervalUnit, TimeUnit};
 use eddyline_types::network::{CIDR, INET};
-use eddyline_types::sql_types::{JSONB, UUID};
-use eddyline_types::vector;
+use eddyline_types::numeric::NumberType;
+use eddyline_types::sql_types::{JSON, JSONB, LEGACY_NUMERIC, TIMETZ, UUID};
+use eddyline_types::{range, vector};
 use std::sync::Arc;
 
 /// The type of a parameter or result.
@@ -22,19 +23,25 @@ pub enum ArgType {
     Numeric,
     /// NUMERIC that keeps its precision and scale.
     Decimal,
+    /// Only in the overloads that stored plans of earlier releases call.
+    LegacyNumeric,
     Text,
     Bytea,
     Date,
     Time,
+    TimeTz,
     Timestamp,
     Timestamptz,
     Interval,
     Uuid,
     Inet,
     Cidr,
+    JsonText,
     Jsonb,
     Vector,
     List(&'static ArgType),
+    /// `anyrange`.
+    AnyRange,
     /// `anyarray`.
     AnyArray,
     /// `anyelement`.
@@ -69,8 +76,10 @@ impl ArgType {
             DataType::Float16 | DataType::Float32 => ArgType::Float4,
             DataType::Float64 => ArgType::Float8,
             DataType::UInt64 => ArgType::Numeric,
-            t if t.is_decimal() => ArgType::Numeric,
-            DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View => ArgType::Text,
+            t if t.is_sql_numeric() => ArgType::Numeric,
+            &JSON => ArgType::JsonText,
+            &TIMETZ => ArgType::TimeTz,
+            DataType::Utf8 | DataType::LargeUtf8 => ArgType::Text,
             DataType::Binary => ArgType::Bytea,
             DataType::Date32 => ArgType::Date,
             DataType::Time32(_) | DataType::Time64(_) => ArgType::Time,
@@ -107,9 +116,12 @@ impl ArgType {
             ArgType::Inet => INET,
             ArgType::Cidr => CIDR,
             ArgType::Jsonb => JSONB,
+            ArgType::JsonText => JSON,
+            ArgType::TimeTz => TIMETZ,
+            ArgType::LegacyNumeric => LEGACY_NUMERIC,
             ArgType::Vector => vector::data_type(),
             ArgType::List(element) => list_of(element.arrow()),
-            ArgType::AnyArray | ArgType::AnyElement | ArgType::AnyNonArray | ArgType::Any => DataType::Null,
+            ArgType::AnyRange | ArgType::AnyArray | ArgType::AnyElement | ArgType::AnyNonArray | ArgType::Any => DataType::Null,
         }
     }
 
@@ -117,6 +129,7 @@ impl ArgType {
     pub fn name(self) -> String {
         match self {
             ArgType::AnyArray => "anyarray".into(),
+            ArgType::AnyRange => "anyrange".into(),
             ArgType::AnyElement => "anyelement".into(),
             ArgType::AnyNonArray => "anynonarray".into(),
             ArgType::Any => "\"any\"".into(),
@@ -127,17 +140,24 @@ impl ArgType {
     pub(crate) fn category(self) -> TypeCategory {
         match self {
             ArgType::Bool => TypeCategory::Boolean,
-            ArgType::Int2 | ArgType::Int4 | ArgType::Int8 | ArgType::Float4 | ArgType::Float8 | ArgType::Numeric | ArgType::Decimal => {
-                TypeCategory::Number
-            }
+            ArgType::Int2
+            | ArgType::Int4
+            | ArgType::Int8
+            | ArgType::Float4
+            | ArgType::Float8
+            | ArgType::Numeric
+            | ArgType::Decimal
+            | ArgType::LegacyNumeric => TypeCategory::Number,
             ArgType::Text => TypeCategory::String,
-            ArgType::Date | ArgType::Time | ArgType::Timestamp | ArgType::Timestamptz => TypeCategory::Time,
+            ArgType::Date | ArgType::Time | ArgType::TimeTz | ArgType::Timestamp | ArgType::Timestamptz => TypeCategory::Time,
             ArgType::Interval => TypeCategory::Span,
             ArgType::Inet | ArgType::Cidr => TypeCategory::Network,
             ArgType::List(_) | ArgType::AnyArray => TypeCategory::Array,
             ArgType::Bytea
             | ArgType::Uuid
             | ArgType::Jsonb
+            | ArgType::JsonText
+            | ArgType::AnyRange
             | ArgType::Vector
             | ArgType::AnyElement
             | ArgType::AnyNonArray
@@ -146,7 +166,10 @@ impl ArgType {
     }
 
     pub(crate) fn is_preferred(self) -> bool {
-        matches!(self, ArgType::Bool | ArgType::Float8 | ArgType::Text | ArgType::Timestamptz | ArgType::Interval | ArgType::Inet)
+        matches!(
+            self,
+            ArgType::Bool | ArgType::Float8 | ArgType::Text | ArgType::Timestamptz | ArgType::Interval | ArgType::Inet | ArgType::Jsonb
+        )
     }
 
     /// Whether `from` casts implicitly to this type.
@@ -155,12 +178,13 @@ impl ArgType {
         match self {
             T::Any | T::AnyElement => return true,
             T::AnyArray => return matches!(from, DataType::List(_)) && eddyline_types::map::parts(from).is_none(),
+            T::AnyRange => return range::is_range(from),
             T::AnyNonArray => return !matches!(from, DataType::List(_)),
             T::List(element) => return matches!(from, DataType::List(f) if element.takes(f.data_type())),
             _ => {}
         }
         let Some(from) = ArgType::of(from) else { return false };
-        if self == T::Decimal {
+        if matches!(self, T::Decimal | T::LegacyNumeric) {
             return T::Numeric.takes(&from.arrow());
         }
         from == self
@@ -173,7 +197,9 @@ impl ArgType {
                 T::Date => matches!(self, T::Timestamp | T::Timestamptz),
                 T::Timestamp => self == T::Timestamptz,
                 T::Cidr => self == T::Inet,
-                T::Time => self == T::Interval,
+                T::Time => matches!(self, T::Interval | T::TimeTz),
+                // Earlier releases had one type for both.
+                T::JsonText | T::Jsonb => matches!(self, T::JsonText | T::Jsonb),
                 _ => false,
             }
     }
@@ -182,6 +208,7 @@ impl ArgType {
     pub(crate) fn is(self, data_type: &DataType) -> bool {
         match (self, data_type) {
             (ArgType::List(element), DataType::List(f)) => element.is(f.data_type()),
+            (ArgType::AnyRange, _) => range::is_range(data_type),
             (ArgType::Decimal, _) => ArgType::Numeric.is(data_type),
             _ => ArgType::of(data_type) == Some(self),
         }

@@ -3,25 +3,27 @@
 //! DataFusion's operators wrap on integer overflow, return infinity for `1.0 / 0`, and are rewritten by rules that ignore overflow,
 //! rounding and errors. The SQL front end therefore plans `+ - * / % ^` as opaque functions.
 //!
-//! Reading order: [`types`] (type resolution), [`numeric`], [`time`], this file (the functions).
+//! Reading order: [`types`] (type resolution), `numeric`, [`time`], this file (the functions).
 
-pub mod numeric;
+mod numeric;
 pub mod time;
 pub mod types;
 
 use crate::assignment::assign;
+use crate::legacy;
 use crate::pg_types::{self, NUMERIC};
 use arrow::array::{Array, ArrayRef, ArrowPrimitiveType, AsArray, Datum, PrimitiveArray, Scalar};
 use arrow::compute::kernels::numeric as kernels;
 use arrow::datatypes::{
     DataType, Date32Type, Decimal128Type, Decimal256Type, Float32Type, Float64Type, Int32Type, IntervalMonthDayNanoType,
-    Time64MicrosecondType, TimestampMicrosecondType, i256,
+    Time64MicrosecondType, TimestampMicrosecondType,
 };
 use arrow::error::ArrowError;
 use datafusion::common::Result;
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 use datafusion::scalar::ScalarValue;
+use eddyline_types::numeric::{LEGACY_NUMERIC, NumberType};
 use eddyline_types::{Error, SqlState};
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
@@ -44,14 +46,15 @@ impl Arithmetic {
     pub const ALL: [Arithmetic; 6] =
         [Arithmetic::Add, Arithmetic::Subtract, Arithmetic::Multiply, Arithmetic::Divide, Arithmetic::Modulo, Arithmetic::Power];
 
-    fn name(self) -> &'static str {
+    /// Stored plans of earlier releases call the first function, whose results beyond 38 digits are [`LEGACY_NUMERIC`].
+    fn names(self) -> [&'static str; 2] {
         match self {
-            Arithmetic::Add => "eddy_add",
-            Arithmetic::Subtract => "eddy_subtract",
-            Arithmetic::Multiply => "eddy_multiply",
-            Arithmetic::Divide => "eddy_divide",
-            Arithmetic::Modulo => "eddy_modulo",
-            Arithmetic::Power => "eddy_power",
+            Arithmetic::Add => ["eddy_add", "eddy_numeric_add"],
+            Arithmetic::Subtract => ["eddy_subtract", "eddy_numeric_subtract"],
+            Arithmetic::Multiply => ["eddy_multiply", "eddy_numeric_multiply"],
+            Arithmetic::Divide => ["eddy_divide", "eddy_numeric_divide"],
+            Arithmetic::Modulo => ["eddy_modulo", "eddy_numeric_modulo"],
+            Arithmetic::Power => ["eddy_power", "eddy_numeric_power"],
         }
     }
 
@@ -69,23 +72,26 @@ impl Arithmetic {
 
     /// `left op right`.
     pub fn call(self, left: Expr, right: Expr) -> Expr {
-        self.function().call(vec![left, right])
+        FUNCTIONS[2 * self as usize].call(vec![left, right])
+    }
+
+    /// The same where the result is [`NUMERIC`].
+    pub fn call_numeric(self, left: Expr, right: Expr) -> Expr {
+        FUNCTIONS[2 * self as usize + 1].call(vec![left, right])
     }
 
     /// The operator that a function implements.
     pub fn of(function: &ScalarUDF) -> Option<Arithmetic> {
-        Arithmetic::ALL.into_iter().find(|op| op.name() == function.name())
-    }
-
-    /// The function that implements the operator.
-    pub fn function(self) -> Arc<ScalarUDF> {
-        static ALL: LazyLock<Vec<Arc<ScalarUDF>>> = LazyLock::new(|| {
-            let function = |op| Arc::new(ScalarUDF::from(ArithmeticFunction { op, signature: Signature::any(2, Volatility::Immutable) }));
-            Arithmetic::ALL.into_iter().map(function).collect()
-        });
-        ALL[self as usize].clone()
+        function.inner().downcast_ref::<ArithmeticFunction>().map(|function| function.op)
     }
 }
+
+pub(crate) static FUNCTIONS: LazyLock<Vec<Arc<ScalarUDF>>> = LazyLock::new(|| {
+    let function = |op, is_numeric| {
+        Arc::new(ScalarUDF::from(ArithmeticFunction { op, is_numeric, signature: Signature::any(2, Volatility::Immutable) }))
+    };
+    Arithmetic::ALL.into_iter().flat_map(|op| [function(op, false), function(op, true)]).collect()
+});
 
 /// A decimal that holds any integer type.
 const WHOLE: DataType = DataType::Decimal128(38, 0);
@@ -93,6 +99,7 @@ const WHOLE: DataType = DataType::Decimal128(38, 0);
 #[derive(Debug, PartialEq, Eq)]
 struct ArithmeticFunction {
     op: Arithmetic,
+    is_numeric: bool,
     signature: Signature,
 }
 
@@ -133,13 +140,18 @@ pub fn no_operator(left: &DataType, symbol: &str, right: &DataType) -> Error {
 impl ArithmeticFunction {
     fn resolve(&self, types: &[DataType]) -> Result<OperatorTypes> {
         let [left, right] = types else { return Err(DataFusionError::Internal("an operator needs two operands".into())) };
-        resolve(self.op, left, right).ok_or_else(|| external(no_operator(left, self.op.symbol(), right)))
+        let resolved = resolve(self.op, left, right).ok_or_else(|| external(no_operator(left, self.op.symbol(), right)))?;
+        Ok(match resolved.result {
+            _ if self.is_numeric => OperatorTypes { result: NUMERIC, ..resolved },
+            NUMERIC => OperatorTypes { left: LEGACY_NUMERIC, right: LEGACY_NUMERIC, result: LEGACY_NUMERIC },
+            _ => resolved,
+        })
     }
 }
 
 impl ScalarUDFImpl for ArithmeticFunction {
     fn name(&self) -> &str {
-        self.op.name()
+        self.op.names()[usize::from(self.is_numeric)]
     }
 
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
@@ -171,10 +183,10 @@ impl ScalarUDFImpl for ArithmeticFunction {
         };
         let constant = matches!((left, right), (ColumnarValue::Scalar(_), ColumnarValue::Scalar(_)));
         let is_whole = |t: &DataType| t.is_integer() || matches!(t, DataType::Decimal128(_, 0));
-        let quotients = if self.op == Arithmetic::Divide && resolved.result == NUMERIC && types.iter().all(is_whole) {
+        let quotients = if self.op == Arithmetic::Divide && resolved.result == LEGACY_NUMERIC && types.iter().all(is_whole) {
             let (left, right) = (Operand::new(left, &WHOLE)?, Operand::new(right, &WHOLE)?);
-            let quotients = zip::<Decimal128Type, Decimal128Type, Decimal256Type>(&left, &right, numeric::divide_whole);
-            quotients.map(|q| Arc::new(q.with_data_type(NUMERIC)) as ArrayRef)
+            let quotients = zip::<Decimal128Type, Decimal128Type, Decimal256Type>(&left, &right, legacy::arithmetic::divide_whole);
+            quotients.map(|q| Arc::new(q.with_data_type(LEGACY_NUMERIC)) as ArrayRef)
         } else {
             let (left, right) = (Operand::new(left, &resolved.left)?, Operand::new(right, &resolved.right)?);
             apply(self.op, &left, &right, &resolved.result)
@@ -218,10 +230,11 @@ impl Operand {
 fn apply(op: Arithmetic, left: &Operand, right: &Operand, result: &DataType) -> Result<ArrayRef, ArrowError> {
     use DataType as T;
     match (left.array.data_type(), right.array.data_type()) {
-        (l, _) if *l == NUMERIC => {
-            let array = zip::<Decimal256Type, Decimal256Type, Decimal256Type>(left, right, |a, b| exact(op, a, b))?;
-            Ok(Arc::new(array.with_data_type(NUMERIC)))
+        _ if *result == LEGACY_NUMERIC => {
+            let array = zip::<Decimal256Type, Decimal256Type, Decimal256Type>(left, right, |a, b| legacy::arithmetic::apply(op, a, b))?;
+            Ok(Arc::new(array.with_data_type(LEGACY_NUMERIC)))
         }
+        _ if result.is_sql_numeric() => numeric::apply(op, left, right, result).map_err(|error| ArrowError::ExternalError(Box::new(error))),
         (T::Date32, T::Int32) => Ok(Arc::new(zip::<Date32Type, Int32Type, Date32Type>(left, right, |a, b| {
             if matches!(a, i32::MIN | i32::MAX) {
                 return Ok(a);
@@ -299,25 +312,7 @@ fn vectorised(op: Arithmetic, left: &Operand, right: &Operand, result: &DataType
         drop(array);
         return Ok(Arc::new(values.unary_mut(|v| v + 0.0).unwrap_or_else(|shared| shared.unary(|v| v + 0.0))));
     }
-    // Arrow's precision of a decimal result may be wider than ours; the scale is the same.
-    match (array.data_type(), result) {
-        (DataType::Decimal128(_, from), DataType::Decimal128(_, to)) if from == to => {
-            Ok(Arc::new(array.as_primitive::<Decimal128Type>().clone().with_data_type(result.clone())))
-        }
-        _ => Ok(array),
-    }
-}
-
-fn exact(op: Arithmetic, a: i256, b: i256) -> Result<i256, ArrowError> {
-    let overflow = || ArrowError::ArithmeticOverflow("numeric".into());
-    match op {
-        Arithmetic::Add => a.checked_add(b).ok_or_else(overflow).and_then(numeric::checked),
-        Arithmetic::Subtract => a.checked_sub(b).ok_or_else(overflow).and_then(numeric::checked),
-        Arithmetic::Multiply => numeric::multiply(a, b),
-        Arithmetic::Divide => numeric::divide(a, b),
-        Arithmetic::Modulo => numeric::modulo(a, b),
-        Arithmetic::Power => numeric::power(a, b),
-    }
+    Ok(array)
 }
 
 /// Row by row; NULL on either side gives NULL.

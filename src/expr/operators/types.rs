@@ -3,7 +3,9 @@
 use super::Arithmetic;
 use crate::pg_types::{NUMERIC, TIMESTAMP};
 use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
-use eddyline_types::{map, network};
+use eddyline_types::numeric::{LEGACY_NUMERIC, NumberType, Numeric};
+use eddyline_types::sql_types::{JSON, JSONB, TIMETZ};
+use eddyline_types::{map, network, range};
 
 const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 const TIME: DataType = DataType::Time64(TimeUnit::Microsecond);
@@ -22,7 +24,7 @@ impl OperatorTypes {
     }
 }
 
-/// The integer and fractional digits of an exact numeric type; `None` for other types. Unconstrained NUMERIC has 38 of each.
+/// The integer and fractional digits of an exact numeric type; `None` for other types.
 fn digits(of: &DataType) -> Option<(i16, i16)> {
     Some(match of {
         DataType::Int8 | DataType::UInt8 => (3, 0),
@@ -45,15 +47,22 @@ fn decimal(before: i16, after: i16) -> DataType {
     }
 }
 
-/// An exact number as a decimal that holds all its values.
-fn as_decimal(of: &DataType) -> Option<DataType> {
-    match of {
-        DataType::Decimal128(..) => Some(of.clone()),
-        other => digits(other).map(|(before, after)| decimal(before, after)),
-    }
+/// An integer type as a decimal that holds all its values.
+fn as_decimal(of: &DataType) -> DataType {
+    digits(of).filter(|_| of.is_integer()).map_or_else(|| of.clone(), |(before, after)| decimal(before, after))
 }
 
-/// The type that holds the values of both, as operators, UNION, CASE and their like choose it. `None`: Postgres has none.
+/// The type in which values compare. Unlike [`common_type`], it may give a number another scale.
+pub fn comparison_type(left: &DataType, right: &DataType) -> Option<DataType> {
+    let common = common_type(left, right)?;
+    Some(match digits(left).zip(digits(right)).map(|(l, r)| (l.0.max(r.0), l.1.max(r.1))).filter(|_| common == NUMERIC) {
+        Some((38, 38)) if [left, right].contains(&&LEGACY_NUMERIC) => LEGACY_NUMERIC,
+        Some((before, after)) => decimal(before, after),
+        None => common,
+    })
+}
+
+/// The type that holds the values of both with their scales, as UNION, CASE and their like choose it. `None`: Postgres has none.
 pub fn common_type(left: &DataType, right: &DataType) -> Option<DataType> {
     use DataType as T;
     if left == right {
@@ -62,22 +71,24 @@ pub fn common_type(left: &DataType, right: &DataType) -> Option<DataType> {
     let is_float = |t: &T| matches!(t, T::Float16 | T::Float32 | T::Float64);
     Some(match (left, right) {
         (T::Null, other) | (other, T::Null) => other.clone(),
-        (l, r) if (is_float(l) && r.is_numeric()) || (is_float(r) && l.is_numeric()) => T::Float64,
+        (l, r) if (is_float(l) && r.is_number()) || (is_float(r) && l.is_number()) => T::Float64,
         (l, r) if l.is_integer() && r.is_integer() => match digits(l)?.0.max(digits(r)?.0) {
             ..=5 => T::Int16,
             6..=10 => T::Int32,
             11..=19 => T::Int64,
             _ => decimal(20, 0),
         },
-        (l, r) if l.is_numeric() && r.is_numeric() => {
-            let (l, r) = (digits(l)?, digits(r)?);
-            decimal(l.0.max(r.0), l.1.max(r.1))
-        }
+        (l, r) if l.is_number() && r.is_number() => match digits(l).zip(digits(r)) {
+            Some((l, r)) if l.1 == r.1 => decimal(l.0.max(r.0), l.1),
+            _ => NUMERIC,
+        },
+        (&JSON | &JSONB, &JSON | &JSONB) => JSONB,
+        (&TIMETZ, T::Time64(_)) | (T::Time64(_), &TIMETZ) => TIMETZ,
+        (l, r) if range::is_range(l) || range::is_range(r) => return None,
         (T::Date32, T::Timestamp(..)) => right.clone(),
         (T::Timestamp(..), T::Date32) => left.clone(),
         (T::Timestamp(unit, l), T::Timestamp(_, r)) => T::Timestamp(*unit, l.clone().or(r.clone())),
-        (T::Utf8 | T::LargeUtf8 | T::Utf8View, T::Utf8 | T::LargeUtf8 | T::Utf8View) => T::Utf8,
-        (T::Binary | T::BinaryView, T::Binary | T::BinaryView) => T::Binary,
+        (T::Utf8 | T::LargeUtf8, T::Utf8 | T::LargeUtf8) => T::Utf8,
         (l, r) if network::is_network(l) && network::is_network(r) => network::INET,
         (T::List(l), T::List(r)) if map::parts(left).is_some() == map::parts(right).is_some() => {
             let element = common_type(l.data_type(), r.data_type())?;
@@ -92,16 +103,10 @@ pub fn common_type(left: &DataType, right: &DataType) -> Option<DataType> {
     })
 }
 
-/// The type of a string literal whose other operand has type `of`. An exact number keeps its own precision and scale.
-pub fn literal_type_for(text: &str, of: &DataType) -> DataType {
-    let DataType::Decimal128(..) = of else { return of.clone() };
-    let number = text.trim().trim_start_matches(['-', '+']);
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if !whole.bytes().chain(fraction.bytes()).all(|b| b.is_ascii_digit()) {
-        return NUMERIC;
-    }
-    let own = decimal(whole.len().min(100) as i16, fraction.len().min(100) as i16);
-    common_type(of, &own).unwrap_or(NUMERIC)
+/// The narrowest type that holds a number with its scale.
+pub fn literal_type(value: &Numeric) -> DataType {
+    let scale = value.scale().min(100) as i16;
+    if value.is_finite() { decimal(value.exponent().clamp((scale == 0).into(), 100) as i16, scale) } else { NUMERIC }
 }
 
 /// Resolves an operator for two operand types; `None` if it does not exist.
@@ -116,7 +121,7 @@ pub fn resolve(op: Arithmetic, left: &DataType, right: &DataType) -> Option<Oper
         (other, T::Null) => (other, other),
         both => both,
     };
-    if left.is_numeric() && right.is_numeric() {
+    if left.is_number() && right.is_number() {
         return numbers(op, left, right);
     }
     times(op, left, right).or_else(|| match op {
@@ -131,7 +136,7 @@ pub fn resolve(op: Arithmetic, left: &DataType, right: &DataType) -> Option<Oper
 fn numbers(op: Arithmetic, left: &DataType, right: &DataType) -> Option<OperatorTypes> {
     let common = common_type(left, right)?;
     if op == Arithmetic::Power {
-        let of = if matches!(common, DataType::Decimal128(..) | DataType::Decimal256(..)) { NUMERIC } else { DataType::Float64 };
+        let of = if common.is_sql_numeric() { NUMERIC } else { DataType::Float64 };
         return OperatorTypes::new(of.clone(), of.clone(), of);
     }
     if common.is_floating() && op == Arithmetic::Modulo {
@@ -140,8 +145,8 @@ fn numbers(op: Arithmetic, left: &DataType, right: &DataType) -> Option<Operator
     if common.is_integer() || common.is_floating() {
         return OperatorTypes::new(common.clone(), common.clone(), common);
     }
-    let (l, r) = (as_decimal(left)?, as_decimal(right)?);
-    let ((lb, la), (rb, ra)) = (digits(&l)?, digits(&r)?);
+    let (l, r) = (as_decimal(left), as_decimal(right));
+    let Some(((lb, la), (rb, ra))) = digits(&l).zip(digits(&r)) else { return OperatorTypes::new(l, r, NUMERIC) };
     let result = match op {
         Arithmetic::Add | Arithmetic::Subtract => decimal(lb.max(rb) + 1, la.max(ra)),
         Arithmetic::Multiply => decimal(lb + rb, la + ra),
@@ -149,9 +154,6 @@ fn numbers(op: Arithmetic, left: &DataType, right: &DataType) -> Option<Operator
         Arithmetic::Divide | Arithmetic::Power => NUMERIC,
         Arithmetic::Modulo => decimal(lb.max(rb), la.max(ra)),
     };
-    if result == NUMERIC {
-        return OperatorTypes::new(NUMERIC, NUMERIC, NUMERIC);
-    }
     OperatorTypes::new(l, r, result)
 }
 
@@ -181,7 +183,7 @@ fn times(op: Arithmetic, left: &DataType, right: &DataType) -> Option<OperatorTy
             OperatorTypes::new(common.clone(), common, INTERVAL)
         }
         (Arithmetic::Subtract, T::Time64(_), T::Time64(_)) => OperatorTypes::new(TIME, TIME, INTERVAL),
-        (Arithmetic::Multiply | Arithmetic::Divide, T::Interval(_) | T::Time64(_), r) if r.is_numeric() => {
+        (Arithmetic::Multiply | Arithmetic::Divide, T::Interval(_) | T::Time64(_), r) if r.is_number() => {
             OperatorTypes::new(INTERVAL, T::Float64, INTERVAL)
         }
         _ => None,

@@ -37,7 +37,7 @@ pub(super) fn push_leakproof(
 
 /// Comparisons of stored columns and constants cannot fail.
 fn is_leakproof(condition: &Expr, input: &LogicalPlan) -> bool {
-    let check = |part: &Expr| is_leakproof(part, input);
+    let check = |part: &Expr| is_leakproof(crate::ordering::without_canonical(part), input);
     match condition {
         Expr::Literal(..) | Expr::Placeholder(_) => true,
         Expr::Column(column) => is_stored(column, input),

@@ -7,6 +7,7 @@ use crate::logical::LogicalAnnotation;
 use crate::message::check_field_name;
 use arrow::datatypes::{DataType, Fields};
 use eddyline_types::sql_types::UUID;
+use eddyline_types::sql_types::{LEGACY_NUMERIC, NUMERIC, is_composite};
 use eddyline_types::{Error, Result, SqlState, map};
 use serde_json::{Value, json};
 
@@ -48,6 +49,7 @@ fn avro_type(name: &str, of: &DataType) -> Result<Value> {
         DataType::Decimal128(precision, scale @ 0..) | DataType::Decimal256(precision, scale @ 0..) => {
             json!({ "type": "bytes", "logicalType": "decimal", "precision": precision, "scale": scale })
         }
+        &NUMERIC => avro_type(name, &LEGACY_NUMERIC)?,
         DataType::Binary => json!("bytes"),
         uuid if *uuid == UUID => logical("string", "uuid"),
         DataType::Date32 => logical("int", "date"),
@@ -56,7 +58,7 @@ fn avro_type(name: &str, of: &DataType) -> Result<Value> {
         DataType::Timestamp(_, None) => logical("long", "local-timestamp-micros"),
         DataType::List(item) => json!({ "type": "array", "items": ["null", avro_type(name, item.data_type())?] }),
         DataType::LargeList(_) => json!({ "type": "array", "items": "float" }),
-        DataType::Struct(fields) => record_schema(name, fields)?,
+        DataType::Struct(fields) if is_composite(of) => record_schema(name, fields)?,
         // Avro's `duration` has no sign and no microseconds.
         _ => json!("string"),
     })
@@ -192,7 +194,7 @@ fn scalar(of: &AvroType, datum: &Datum<'_>, out: &mut Vec<u8>) -> Option<()> {
         (AvroKind::Float, ..) => out.extend_from_slice(&datum.to_real()?.to_le_bytes()),
         (AvroKind::Double, ..) => out.extend_from_slice(&datum.to_double()?.to_le_bytes()),
         (AvroKind::Bytes | AvroKind::Fixed(..), LogicalAnnotation::Decimal { precision, scale }, _) => {
-            let precision = u8::try_from(precision).ok().filter(|digits| (1..=76).contains(digits)).unwrap_or(76);
+            let precision = u16::try_from(precision).ok().filter(|digits| *digits > 0).unwrap_or(u16::MAX);
             let unscaled = crate::binary::unscaled(&datum.to_text().ok()?, precision, scale.try_into().ok()?)?;
             match of.kind {
                 AvroKind::Fixed(_, size) => {

@@ -10,7 +10,8 @@ use arrow::datatypes::{DataType, IntervalMonthDayNano};
 use eddyline_protocol::declared_type::DeclaredType;
 use eddyline_protocol::{ColumnDef, TextLength};
 use eddyline_types::network::InetValue;
-use eddyline_types::time_parse::{POSTGRES_EPOCH, parse_date, parse_interval, parse_time, parse_timestamp, round_micros};
+use eddyline_types::numeric::{NumberType, Numeric};
+use eddyline_types::time_parse::{POSTGRES_EPOCH, parse_date, parse_interval, parse_time, parse_timestamp, parse_timetz, round_micros};
 use eddyline_types::time_zone::Zone;
 use eddyline_types::value_parse::{self as input, out_of_range};
 use eddyline_types::{Error, Result, SqlState, json, sql_types, vector};
@@ -68,6 +69,15 @@ impl DatumColumn {
         self.declared.as_ref().and_then(|declared| declared.precision)
     }
 
+    /// The declared precision and scale of a `numeric`.
+    pub fn numeric_modifier(&self) -> Option<(u16, i16)> {
+        match self.values {
+            ValueBuffer::Decimal(_, precision, scale) => Some((precision.into(), scale.into())),
+            ValueBuffer::Numeric(_, modifier) => modifier,
+            _ => None,
+        }
+    }
+
     /// The elements of an array.
     pub fn items(&self) -> Option<&DatumColumn> {
         if let ValueBuffer::List(_, items) = &self.values { Some(items) } else { None }
@@ -99,16 +109,18 @@ impl DatumColumn {
             (Datum::Null, _) => self.push_null(),
             (Datum::Text(text) | Datum::Document(text), _) => self.push_text(text),
             (Datum::Bytes(bytes), _) => self.push_bytes(bytes),
-            (_, ValueBuffer::Json(_)) => self.push_text(document::text(datum)?.as_bytes()),
+            (_, ValueBuffer::Json(_) | ValueBuffer::JsonText(_)) => self.push_text(document::text(datum)?.as_bytes()),
             (Datum::Integer(value), _) => self.push_integer(*value),
             (Datum::Quoted(text), _) => self.push_str(text),
             (Datum::Number(text), _) => self.push_number(text),
             (Datum::Json(_) | Datum::List(_) | Datum::Record(_), _) => self.push_nested(datum),
             (Datum::Symbol(_, number), _) if self.data_type.is_integer() => self.push_integer(*number),
             (Datum::Symbol(label, _), _) => self.push_text(label.as_bytes()),
-            (_, ValueBuffer::Text(_) | ValueBuffer::Other(_)) => self.push_str(&datum.to_text()?),
+            (_, ValueBuffer::Text(_) | ValueBuffer::Other(_) | ValueBuffer::TimeTz(_)) => self.push_str(&datum.to_text()?),
             (Datum::Boolean(value), _) => self.push_boolean(*value),
-            (Datum::Real(value), ValueBuffer::Decimal(..) | ValueBuffer::Numeric(..)) => self.push_str(&value.to_string()),
+            (Datum::Real(value), ValueBuffer::Decimal(..) | ValueBuffer::Numeric(..) | ValueBuffer::WideDecimal(..)) => {
+                self.push_str(&value.to_string())
+            }
             (Datum::Real(value), _) => self.push_double(f64::from(*value)),
             (Datum::Double(value), _) => self.push_double(*value),
             (Datum::Decimal(digits), _) if self.data_type.is_integer() => {
@@ -192,8 +204,10 @@ impl DatumColumn {
             ValueBuffer::Int32(values) => values.push(input::parse_int(of, text)?),
             ValueBuffer::Int64(values) => values.push(input::parse_int(of, text)?),
             ValueBuffer::Float32(_) | ValueBuffer::Float64(_) => return self.push_double(input::parse_float(of, text)?),
-            ValueBuffer::Decimal(values, precision, scale) => values.push(input::parse_decimal128(text, *precision, *scale)?),
-            ValueBuffer::Numeric(values, precision, scale) => values.push(input::parse_decimal256(text, *precision, *scale)?),
+            ValueBuffer::Decimal(values, precision, scale) => values.push(input::parse_decimal_or_nan(text, *precision, *scale)?),
+            ValueBuffer::Numeric(values, None) => values.push(&Numeric::parse(text)?),
+            ValueBuffer::Numeric(values, Some((precision, scale))) => values.push(&Numeric::parse(text)?.fit(*precision, *scale)?),
+            ValueBuffer::WideDecimal(values, precision, scale) => values.push(input::parse_decimal256(text, *precision, *scale)?),
             ValueBuffer::Text(values) => {
                 let is_unknown =
                     |of: &&Arc<DeclaredType>| of.labels.as_ref().is_some_and(|labels| labels.iter().all(|label| label != text));
@@ -204,6 +218,12 @@ impl DatumColumn {
             }
             ValueBuffer::Binary(values) => values.push(&input::parse_bytes(text)?)?,
             ValueBuffer::Json(values) => values.push(&json::parse(text)?)?,
+            ValueBuffer::JsonText(values) => json::parse(text).and_then(|_| values.push(text.as_bytes()))?,
+            ValueBuffer::TimeTz(values) => {
+                let mut time = parse_timetz(text, 0)?;
+                time.micros = round_micros(time.micros, self.declared.as_ref().and_then(|of| of.precision).unwrap_or(6).into(), 0);
+                values.push(time.encode());
+            }
             ValueBuffer::Uuid(values) => values.push(input::parse_uuid(text)?),
             ValueBuffer::Network(values) => values.push(Some(InetValue::parse(text, of)?)),
             ValueBuffer::Date(values) => values.push(parse_date(of, text)?),
@@ -376,7 +396,7 @@ impl DatumColumn {
                 values.push(IntervalMonthDayNano { nanoseconds, ..*value });
             }
             (Datum::Date(count) | Datum::Time(count, _) | Datum::Timestamp(count, ..) | Datum::Duration(count, ..), _)
-                if self.data_type.is_numeric() =>
+                if self.data_type.is_number() =>
             {
                 return self.push_integer(*count);
             }

@@ -53,6 +53,7 @@ fn is_bare(datum: &Datum<'_>) -> bool {
     match datum {
         Datum::Real(value) => value.is_finite(),
         Datum::Double(value) => value.is_finite(),
-        other => matches!(other, Datum::Boolean(_) | Datum::Integer(_) | Datum::Number(_) | Datum::Decimal(_) | Datum::Json(_)),
+        Datum::Decimal(digits) => digits.ends_with(|c: char| c.is_ascii_digit()),
+        other => matches!(other, Datum::Boolean(_) | Datum::Integer(_) | Datum::Number(_) | Datum::Json(_)),
     }
 }

@@ -6,8 +6,9 @@ use arrow::compute::cast;
 use arrow::datatypes::*;
 use eddyline_protocol::ColumnDef;
 use eddyline_protocol::catalog::schema_of;
+use eddyline_types::conversion::is_exported_as_text;
 use eddyline_types::value_text::TextColumn;
-use eddyline_types::{Error, Result, SqlState, map, network};
+use eddyline_types::{Error, Result, SqlState, map};
 use std::borrow::Cow;
 
 /// The key of a field's metadata that names its extension type.
@@ -18,7 +19,7 @@ pub const EXTENSIONS: [&str; 3] = ["arrow.uuid", "arrow.json", "parquet.interval
 /// The producer of an array, which determines how binary types are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArrayOrigin {
-    /// Eddyline: some binary types represent JSONB, UUID, INET and CIDR.
+    /// Eddyline: some Arrow types stand for SQL types such as `jsonb` and `numeric`.
     Own,
     /// Another program: binary types are plain bytes.
     Foreign,
@@ -106,10 +107,11 @@ fn values(array: &dyn Array, origin: ArrayOrigin) -> Result<DatumReader<'_>> {
         T::Float64 => primitive::<Float64Type>(array, Datum::Double),
         T::Decimal32(..) | T::Decimal64(..) | T::Decimal128(..) | T::Decimal256(..) => printed(Datum::Decimal),
         T::Utf8 => each!(array.as_string::<i32>(), text),
+        T::BinaryView if is_own => printed(Datum::Decimal),
+        T::Utf8View | T::LargeBinary if is_own => printed(|json| Datum::Document(json.into_bytes().into())),
         T::LargeUtf8 => each!(array.as_string::<i64>(), text),
         T::Utf8View => each!(array.as_string_view(), text),
-        T::LargeBinary if is_own => printed(|json| Datum::Document(json.into_bytes().into())),
-        own if is_own && network::is_network(own) => printed(|address| Datum::Text(address.into_bytes().into())),
+        own if is_own && is_exported_as_text(own) => printed(|text| Datum::Text(text.into_bytes().into())),
         T::FixedSizeBinary(16) if is_own => each!(array.as_fixed_size_binary(), |value| extended("arrow.uuid", bytes(value))),
         T::Binary => each!(array.as_binary::<i32>(), bytes),
         T::LargeBinary => each!(array.as_binary::<i64>(), bytes),

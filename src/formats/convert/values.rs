@@ -13,7 +13,10 @@ use arrow::datatypes::{
 };
 use eddyline_protocol::ColumnDef;
 use eddyline_types::network::{self, InetValue};
-use eddyline_types::sql_types::{JSONB, UUID};
+use eddyline_types::numeric::{NUMERIC, Numeric, NumericBuilder};
+use eddyline_types::range::is_range;
+use eddyline_types::sql_types::{JSON, JSONB, UUID};
+use eddyline_types::timetz::{TIMETZ, TIMETZ_BYTES, ZonedTime};
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::vector::{self, VectorBuilder};
 use eddyline_types::{Error, Result, SqlState, map};
@@ -27,14 +30,18 @@ pub(super) enum ValueBuffer {
     Float32(Vec<f32>),
     Float64(Vec<f64>),
     Decimal(Vec<i128>, u8, i8),
-    Numeric(Vec<i256>, u8, i8),
+    WideDecimal(Vec<i256>, u8, i8),
+    /// With the declared precision and scale.
+    Numeric(NumericBuilder, Option<(u16, i16)>),
     Text(VarLenBuffer),
     Binary(VarLenBuffer),
     Json(VarLenBuffer),
+    JsonText(VarLenBuffer),
     Uuid(Vec<[u8; 16]>),
     Network(Vec<Option<InetValue>>),
     Date(Vec<i32>),
     Time(Vec<i64>),
+    TimeTz(Vec<[u8; TIMETZ_BYTES as usize]>),
     /// `true`: with time zone.
     Timestamp(Vec<i64>, TimeUnit, bool),
     Interval(Vec<IntervalMonthDayNano>),
@@ -90,9 +97,13 @@ impl ValueBuffer {
             DataType::Float32 => ValueBuffer::Float32(vec![]),
             DataType::Float64 => ValueBuffer::Float64(vec![]),
             DataType::Decimal128(p, s) => ValueBuffer::Decimal(vec![], *p, *s),
-            DataType::Decimal256(p, s) => ValueBuffer::Numeric(vec![], *p, *s),
+            DataType::Decimal256(p, s) => ValueBuffer::WideDecimal(vec![], *p, *s),
             DataType::Utf8 => ValueBuffer::Text(VarLenBuffer::new()),
             DataType::Binary => ValueBuffer::Binary(VarLenBuffer::new()),
+            &NUMERIC => ValueBuffer::Numeric(NumericBuilder::default(), definition.numeric_modifier()),
+            &JSON => ValueBuffer::JsonText(VarLenBuffer::new()),
+            &TIMETZ => ValueBuffer::TimeTz(vec![]),
+            t if is_range(t) => ValueBuffer::Other(vec![]),
             t if *t == JSONB => ValueBuffer::Json(VarLenBuffer::new()),
             t if network::is_network(t) => ValueBuffer::Network(vec![]),
             t if vector::is_vector(t) => ValueBuffer::Vector(VectorBuilder::default()),
@@ -103,17 +114,17 @@ impl ValueBuffer {
             DataType::Interval(IntervalUnit::MonthDayNano) => ValueBuffer::Interval(vec![]),
             DataType::List(item) => {
                 // A length or a declared type describes the elements.
-                let (length, declared) = (definition.length, definition.declared.clone());
-                ValueBuffer::List(
-                    vec![0],
-                    Box::new(DatumColumn::new(&ColumnDef { length, declared, ..ColumnDef::new("", item.data_type().clone()) })),
-                )
+                let element = ColumnDef { data_type: item.data_type().clone(), ..definition.with_same_type("") };
+                ValueBuffer::List(vec![0], Box::new(DatumColumn::new(&element)))
             }
             DataType::Struct(fields) => {
                 let field = |(at, field): (usize, &arrow::datatypes::FieldRef)| {
                     let declared = definition.declared.as_ref().and_then(|of| of.fields.get(at));
-                    let (length, declared) = declared.map(|of| (of.length, of.declared.clone())).unwrap_or_default();
-                    DatumColumn::new(&ColumnDef { length, declared, ..ColumnDef::new(field.name(), field.data_type().clone()) })
+                    let plain = ColumnDef::new(field.name(), field.data_type().clone());
+                    DatumColumn::new(&ColumnDef {
+                        data_type: plain.data_type.clone(),
+                        ..declared.unwrap_or(&plain).with_same_type(field.name())
+                    })
                 };
                 ValueBuffer::Struct(fields.iter().enumerate().map(field).collect())
             }
@@ -131,8 +142,14 @@ impl ValueBuffer {
             ValueBuffer::Float32(v) => v.push(0.0),
             ValueBuffer::Float64(v) => v.push(0.0),
             ValueBuffer::Decimal(v, ..) => v.push(0),
-            ValueBuffer::Numeric(v, ..) => v.push(i256::ZERO),
+            ValueBuffer::WideDecimal(v, ..) => v.push(i256::ZERO),
             ValueBuffer::Text(v) | ValueBuffer::Binary(v) => v.ends.push(v.bytes.len() as i32),
+            ValueBuffer::Numeric(v, _) => v.push(&Numeric::ZERO),
+            ValueBuffer::TimeTz(v) => v.push(ZonedTime::at(0, 0).encode()),
+            ValueBuffer::JsonText(v) => {
+                v.bytes.extend_from_slice(b"null");
+                v.ends.push(v.bytes.len() as i32);
+            }
             ValueBuffer::Json(v) => {
                 v.bytes.extend_from_slice(eddyline_types::json::NULL.0);
                 v.ends.push(v.bytes.len() as i32);
@@ -157,11 +174,13 @@ impl ValueBuffer {
             ValueBuffer::Float32(v) => v.truncate(rows),
             ValueBuffer::Float64(v) => v.truncate(rows),
             ValueBuffer::Decimal(v, ..) => v.truncate(rows),
-            ValueBuffer::Numeric(v, ..) => v.truncate(rows),
-            ValueBuffer::Text(v) | ValueBuffer::Binary(v) | ValueBuffer::Json(v) => {
+            ValueBuffer::WideDecimal(v, ..) => v.truncate(rows),
+            ValueBuffer::Text(v) | ValueBuffer::Binary(v) | ValueBuffer::Json(v) | ValueBuffer::JsonText(v) => {
                 v.ends.truncate(rows + 1);
                 v.bytes.truncate(v.ends[rows] as usize);
             }
+            ValueBuffer::Numeric(v, _) => v.truncate(rows),
+            ValueBuffer::TimeTz(v) => v.truncate(rows),
             ValueBuffer::Network(v) => v.truncate(rows),
             ValueBuffer::Uuid(v) => v.truncate(rows),
             ValueBuffer::Interval(v) => v.truncate(rows),
@@ -185,8 +204,10 @@ impl ValueBuffer {
             ValueBuffer::Float32(v) => v[a].to_bits() == v[b].to_bits(),
             ValueBuffer::Float64(v) => v[a].to_bits() == v[b].to_bits(),
             ValueBuffer::Decimal(v, ..) => v[a] == v[b],
-            ValueBuffer::Numeric(v, ..) => v[a] == v[b],
-            ValueBuffer::Text(v) | ValueBuffer::Binary(v) | ValueBuffer::Json(v) => v.get(a) == v.get(b),
+            ValueBuffer::WideDecimal(v, ..) => v[a] == v[b],
+            ValueBuffer::Text(v) | ValueBuffer::Binary(v) | ValueBuffer::Json(v) | ValueBuffer::JsonText(v) => v.get(a) == v.get(b),
+            ValueBuffer::Numeric(v, _) => v.get(a).compare(&v.get(b)).is_eq(),
+            ValueBuffer::TimeTz(v) => v[a] == v[b],
             ValueBuffer::Network(v) => v[a] == v[b],
             ValueBuffer::Uuid(v) => v[a] == v[b],
             ValueBuffer::Interval(v) => v[a] == v[b],
@@ -208,7 +229,7 @@ impl ValueBuffer {
             (ValueBuffer::Float32(v), _) => Arc::new(Float32Array::new(take(v), valid)),
             (ValueBuffer::Float64(v), _) => Arc::new(Float64Array::new(take(v), valid)),
             (ValueBuffer::Decimal(v, ..), _) => Arc::new(Decimal128Array::new(take(v), valid).with_data_type(data_type.clone())),
-            (ValueBuffer::Numeric(v, ..), _) => Arc::new(Decimal256Array::new(take(v), valid).with_data_type(data_type.clone())),
+            (ValueBuffer::WideDecimal(v, ..), _) => Arc::new(Decimal256Array::new(take(v), valid).with_data_type(data_type.clone())),
             (ValueBuffer::Text(v), _) => {
                 let (ends, bytes) = v.take();
                 Arc::new(StringArray::try_new(ends, bytes, valid)?)
@@ -220,6 +241,18 @@ impl ValueBuffer {
             (ValueBuffer::Json(v), _) => {
                 let (ends, bytes) = v.take();
                 Arc::new(LargeBinaryArray::try_new(OffsetBuffer::new(ends.iter().map(|end| i64::from(*end)).collect()), bytes, valid)?)
+            }
+            (ValueBuffer::JsonText(v), _) => {
+                let (ends, bytes) = v.take();
+                Arc::new(arrow::array::StringViewArray::from(&arrow::array::StringArray::try_new(
+                    OffsetBuffer::new(ends.iter().copied().collect()),
+                    bytes,
+                    valid,
+                )?))
+            }
+            (ValueBuffer::Numeric(v, _), _) => std::mem::take(v).finish(valid)?,
+            (ValueBuffer::TimeTz(v), _) => {
+                Arc::new(FixedSizeBinaryArray::try_new(TIMETZ_BYTES, Buffer::from_vec(std::mem::take(v).into_flattened()), valid)?)
             }
             (ValueBuffer::Network(v), _) => {
                 let is_valid = |row: usize| valid.as_ref().is_none_or(|valid| valid.is_valid(row));
@@ -244,7 +277,14 @@ impl ValueBuffer {
                 let (field, ends, elements, _) = std::mem::take(v).finish().into_parts();
                 Arc::new(arrow::array::LargeListArray::try_new(field, ends, elements, valid)?)
             }
-            (ValueBuffer::Other(v), _) => parse_column(data_type, &std::mem::take(v).iter().map(Option::as_deref).collect::<Vec<_>>())?,
+            (ValueBuffer::Other(v), _) => {
+                let filler =
+                    |row: usize| (is_range(data_type) && valid.as_ref().is_none_or(|valid| valid.is_valid(row))).then_some("empty");
+                parse_column(
+                    data_type,
+                    &Vec::from_iter(std::mem::take(v).iter().enumerate().map(|(row, text)| text.as_deref().or_else(|| filler(row)))),
+                )?
+            }
             (ValueBuffer::Timestamp(..) | ValueBuffer::List(..) | ValueBuffer::Struct(_), _) => {
                 return Err(Error::internal("a column has changed its type"));
             }

@@ -1,6 +1,7 @@
 //! Rows as CSV: double quotes, LF, and PostgreSQL's text. An empty unquoted field is NULL.
 
 use arrow::array::{Array, RecordBatch};
+use eddyline_types::numeric::NumberType;
 use eddyline_types::value_text::TextColumn;
 
 /// How rows are written.
@@ -39,7 +40,7 @@ impl CsvWriter {
                     text.clear();
                     column.write(row, &mut text);
                     // A negative number stays a number.
-                    self.field(&text, !array.data_type().is_numeric(), out);
+                    self.field(&text, !array.data_type().is_number(), out);
                 }
             }
             out.push(b'\n');

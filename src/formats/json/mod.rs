@@ -18,7 +18,7 @@ pub use untyped::{BinaryMode, DecimalMode, JsonOptions};
 use crate::convert::{Datum, RecordError, RowBuilder, record_error};
 use connect::ConnectType;
 use eddyline_types::json::scan::{JsonScanner, RawJson, syntax};
-use eddyline_types::sql_types::JSONB;
+use eddyline_types::sql_types::is_json;
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
@@ -153,7 +153,7 @@ impl JsonRecord<'_> {
                 match value {
                     _ if !row.wants(at) || !is_exact && row.has(at) => {}
                     RawJson::Number(text) if is_plain => row.set_by(at, |column| column.push_number(text))?,
-                    RawJson::Text(text, false) if is_plain && !matches!(*row.column(at).data_type(), JSONB) => {
+                    RawJson::Text(text, false) if is_plain && !is_json(row.column(at).data_type()) => {
                         row.set_by(at, |column| column.push_str(text))?;
                     }
                     _ => self.set(row, at, value, declared)?,

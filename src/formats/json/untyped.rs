@@ -7,8 +7,9 @@ use crate::binary::{base64, hexadecimal};
 use crate::convert::{Datum, DatumColumn, TickUnit};
 use crate::logical::{self, LogicalAnnotation};
 use arrow::datatypes::DataType;
-use eddyline_types::sql_types::JSONB;
-use eddyline_types::value_parse::{parse_decimal256, parse_numeric};
+use eddyline_types::numeric::{NumberType, Numeric};
+use eddyline_types::sql_types::is_json;
+
 use eddyline_types::{Error, Result, SqlState};
 use std::ops::Range;
 
@@ -80,8 +81,10 @@ impl JsonOptions {
             }
             (Datum::Number(_), DataType::Interval(_)) if is_debezium => LogicalAnnotation::Duration(TickUnit::Micros),
             (Datum::Quoted(_), DataType::Date32 | DataType::Timestamp(..)) if is_debezium => LogicalAnnotation::Iso("TIMESTAMP"),
-            (Datum::Json(_), of) if of.is_numeric() && (is_debezium || self.decimals.is_some()) => LogicalAnnotation::VariableDecimal,
-            (Datum::Quoted(text), of) if of.is_decimal() => return Ok(self.decimal(text, of, is_debezium)?.unwrap_or(datum)),
+            (Datum::Json(_), of) if of.is_number() && (is_debezium || self.decimals.is_some()) => LogicalAnnotation::VariableDecimal,
+            (Datum::Quoted(text), of) if of.is_sql_numeric() => {
+                return Ok(self.decimal(text, column.numeric_modifier(), is_debezium)?.unwrap_or(datum));
+            }
             (Datum::Quoted(text), DataType::Binary) => return Ok(self.bytes(text, is_debezium)?.map_or(datum, |b| Datum::Bytes(b.into()))),
             (Datum::Json(text), _) if text.starts_with('[') && (is_debezium || *self != JsonOptions::default()) => {
                 return match (datum.expanded()?, column.items()) {
@@ -97,21 +100,17 @@ impl JsonOptions {
     }
 
     /// `None` if the text is a plain decimal number.
-    fn decimal(&self, text: &str, of: &DataType, is_debezium: bool) -> Result<Option<Datum<'static>>> {
+    fn decimal(&self, text: &str, modifier: Option<(u16, i16)>, is_debezium: bool) -> Result<Option<Datum<'static>>> {
         if self.decimals == Some(DecimalMode::Digits) || self.decimals.is_none() && !is_debezium {
             return Ok(None);
         }
-        let is_digits = self.decimals.is_none() && parse_numeric(text).is_ok();
+        let is_digits = self.decimals.is_none() && Numeric::parse(text).is_ok();
         let Some(unscaled) = base64(text).filter(|_| !text.is_empty() && text.len().is_multiple_of(4) && !text.starts_with('-')) else {
             return if self.decimals.is_some() { Err(not_base64(text)) } else { Ok(None) };
         };
         let wrong = |why: &str, hint: &str| Err(Error::user(SqlState::INVALID_TEXT, format!("{why}: \"{text}\"")).with_hint(hint));
-        let (precision, scale) = match of {
-            DataType::Decimal128(precision, scale) | DataType::Decimal256(precision, scale)
-                if *of != eddyline_types::sql_types::NUMERIC =>
-            {
-                (*precision, *scale)
-            }
+        let (precision, scale) = match modifier {
+            Some(declared) => declared,
             _ if is_digits => return Ok(None),
             _ => {
                 return wrong(
@@ -123,7 +122,7 @@ impl JsonOptions {
         let decimal = logical::decimal(&unscaled, scale.into())?;
         match is_digits {
             false => Ok(Some(decimal)),
-            true if parse_decimal256(&decimal.to_text()?, precision, scale).is_err() => Ok(None),
+            true if Numeric::parse(&decimal.to_text()?)?.fit(precision, scale).is_err() => Ok(None),
             true => wrong("a decimal can be digits or Base64", "Add decimal.handling.mode = 'precise' or 'string' after ENCODE JSON."),
         }
     }
@@ -160,7 +159,7 @@ fn timestamp_unit(count: i64, producer: JsonProducer) -> Result<TickUnit> {
 /// Debezium sends a JSON column as a string that holds the document.
 pub(super) fn as_document<'a>(datum: Datum<'a>, column: &DatumColumn, producer: JsonProducer) -> Datum<'a> {
     match datum {
-        Datum::Quoted(text) if producer != JsonProducer::Any && *column.data_type() == JSONB && Datum::parse_json(&text).is_ok() => {
+        Datum::Quoted(text) if producer != JsonProducer::Any && is_json(column.data_type()) && Datum::parse_json(&text).is_ok() => {
             Datum::Document(logical::into_bytes(text))
         }
         other => other,

@@ -132,8 +132,8 @@ impl WellKnownType {
             }
             (WellKnownType::Decimal, Datum::Decimal(_) | Datum::Integer(_)) => {
                 let digits = datum.to_text().ok()?;
-                let scale = digits.split_once('.').map_or(0, |(_, fraction)| fraction.len() as i8);
-                let unscaled = crate::binary::unscaled(&digits, 76, scale)?;
+                let scale = digits.split_once('.').map_or(0, |(_, fraction)| fraction.len() as i16);
+                let unscaled = crate::binary::unscaled(&digits, u16::MAX, scale)?;
                 Some(vec![Datum::Bytes(unscaled.into()), Datum::Null, Datum::Integer(scale.into())])
             }
             (WellKnownType::Wrapper | WellKnownType::Container, _) => Some(vec![datum.clone()]),

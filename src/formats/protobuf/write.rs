@@ -35,7 +35,7 @@ fn message_text(name: &str, fields: &Fields, indent: &str) -> Result<String> {
             DataType::Float64 => "double",
             DataType::Binary => "bytes",
             DataType::Timestamp(..) => ".google.protobuf.Timestamp",
-            DataType::Struct(fields) => {
+            DataType::Struct(fields) if eddyline_types::sql_types::is_composite(element) => {
                 text += &message_text(&nested, fields, &format!("{indent}  "))?;
                 &nested
             }

@@ -12,6 +12,7 @@ use eddyline_expr::CompiledExpr;
 use eddyline_expr::bands::{BandComparison, comparisons};
 use eddyline_protocol::Expr;
 use eddyline_types::Result;
+use eddyline_types::numeric::{NUMERIC, NumberType, approximate};
 use hashbrown::HashMap;
 use std::collections::BTreeSet;
 
@@ -39,10 +40,15 @@ pub struct BandIndex {
 
 /// Maps values to integers monotonically. Close values may collide.
 fn ordinals(values: &ArrayRef) -> Result<Int64Array> {
-    if !values.data_type().is_floating() && !values.data_type().is_decimal() {
+    if !values.data_type().is_floating() && !values.data_type().is_sql_numeric() {
         return Ok(cast(values, &DataType::Int64)?.as_primitive::<Int64Type>().clone());
     }
-    Ok(cast(values, &DataType::Float64)?.as_primitive::<Float64Type>().unary(|value| {
+    let doubles = if *values.data_type() == NUMERIC {
+        approximate(values)?
+    } else {
+        cast(values, &DataType::Float64)?.as_primitive::<Float64Type>().clone()
+    };
+    Ok(doubles.unary(|value| {
         let bits = if value.is_nan() { f64::NAN } else { value + 0.0 }.to_bits() as i64;
         bits ^ (((bits >> 63) as u64) >> 1) as i64
     }))

@@ -17,7 +17,7 @@ use arrow::array::{ArrayRef, AsArray, BooleanArray};
 use arrow::datatypes::{DataType, Int64Type};
 use eddyline_protocol::connector::action;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
-use eddyline_types::key::sorted;
+use eddyline_types::key::{canonical, sorted};
 use eddyline_types::{Chunk, Error, Result};
 use std::collections::{HashMap, VecDeque};
 
@@ -187,7 +187,13 @@ impl OverwriteMaterializer {
     }
 
     fn slots(&mut self, columns: &[ArrayRef], count: usize) -> Result<Vec<u32>> {
-        let keys: Vec<ArrayRef> = self.key_columns.iter().map(|c| columns[*c].clone()).collect();
+        let keys = self
+            .table
+            .desc
+            .key
+            .iter()
+            .map(|key| if key.is_canonical { canonical(&columns[key.column]) } else { Ok(columns[key.column].clone()) });
+        let keys = keys.collect::<Result<Vec<_>>>()?;
         let mut slots = Vec::new();
         self.keys.find_or_insert(&keys, count, &mut slots)?;
         Ok(slots)

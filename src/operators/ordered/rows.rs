@@ -84,6 +84,7 @@ impl SortedPartitions {
             data_type: desc.schema.field(k.column).data_type().clone(),
             descending: k.descending,
             nulls_first: k.nulls_first,
+            is_canonical: k.is_canonical,
         });
         let codec = TableKeyCodec::new(fields.collect(), desc.distribution)?;
         Ok(SortedPartitions {

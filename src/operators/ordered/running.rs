@@ -1,11 +1,12 @@
 //! Cumulative window functions. They resume from a state saved at most [`STRIDE`] rows earlier, so cost is proportional to the changed output.
 
 use super::rows::{PartitionChange, SortedPartitions};
-use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array, Float64Array, Int64Array};
+use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array};
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, Decimal128Type, Float64Type, Int64Type};
+use arrow::datatypes::{DataType, Float64Type, Int64Type};
 use eddyline_expr::running::{CumulativeFrameEnd, CumulativeFunction, CumulativeWindow};
 use eddyline_expr::windows::CompiledWindow;
+use eddyline_types::numeric::{self, NUMERIC, Numeric, NumericReader, NumericSum};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
@@ -16,10 +17,10 @@ const STRIDE: usize = if cfg!(test) { 3 } else { 512 };
 const EXTREME_MARGIN: usize = if cfg!(test) { 1 } else { 16 };
 
 /// A value of a column, or a sum of them.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum RunningValue {
-    /// Integers and decimals.
     Int(i128),
+    Exact(Numeric),
     /// Doubles.
     Float(f64),
 }
@@ -27,7 +28,7 @@ pub enum RunningValue {
 /// A column's values.
 enum NumericColumn {
     Int(Int64Array),
-    Decimal(Decimal128Array),
+    Exact(ArrayRef, NumericReader),
     Float(Float64Array),
     /// Only nullness matters.
     Any(ArrayRef),
@@ -37,7 +38,7 @@ impl NumericColumn {
     fn of(column: ArrayRef, counted: bool) -> Result<Self> {
         Ok(match column.data_type() {
             _ if counted => NumericColumn::Any(column),
-            DataType::Decimal128(..) => NumericColumn::Decimal(column.as_primitive::<Decimal128Type>().clone()),
+            DataType::Decimal128(..) | &NUMERIC => NumericColumn::Exact(column.clone(), NumericReader::new(&column)?),
             DataType::Float64 => NumericColumn::Float(column.as_primitive::<Float64Type>().clone()),
             _ => NumericColumn::Int(cast(&column, &DataType::Int64)?.as_primitive::<Int64Type>().clone()),
         })
@@ -45,22 +46,23 @@ impl NumericColumn {
 
     /// Whether these values, with their weights, may alter a sum or a count.
     fn alter_sum(&self, weights: &[i64]) -> bool {
-        let (mut count, mut sum) = (0, 0i128);
+        let (mut count, mut sum, mut exact) = (0, 0i128, NumericSum::default());
         for (i, weight) in weights.iter().enumerate() {
             match self.get(i) {
                 // Floating-point sums depend on order.
                 Some(RunningValue::Float(_)) => return true,
                 Some(RunningValue::Int(v)) => (count, sum) = (count + weight, sum.saturating_add(v.saturating_mul((*weight).into()))),
+                Some(RunningValue::Exact(v)) => exact.add(&v, *weight),
                 None => {}
             }
         }
-        count != 0 || sum != 0
+        count != 0 || sum != 0 || !exact.is_empty()
     }
 
     fn get(&self, i: usize) -> Option<RunningValue> {
         match self {
             NumericColumn::Int(a) => a.is_valid(i).then(|| RunningValue::Int(a.value(i).into())),
-            NumericColumn::Decimal(a) => a.is_valid(i).then(|| RunningValue::Int(a.value(i))),
+            NumericColumn::Exact(a, numbers) => a.is_valid(i).then(|| RunningValue::Exact(numbers.get(i))),
             NumericColumn::Float(a) => a.is_valid(i).then(|| RunningValue::Float(a.value(i))),
             NumericColumn::Any(a) => a.is_valid(i).then_some(RunningValue::Int(0)),
         }
@@ -68,7 +70,7 @@ impl NumericColumn {
 }
 
 /// A call's accumulator over the rows so far.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct RunningTotal {
     count: i64,
     total: Option<RunningValue>,
@@ -78,7 +80,15 @@ impl RunningTotal {
     fn add(&mut self, what: CumulativeFunction, value: Option<RunningValue>, times: i64) {
         let Some(value) = value else { return };
         self.count += times;
-        self.total = Some(match (what, self.total, value) {
+        self.total = Some(match (what, self.total.take(), value) {
+            (CumulativeFunction::Sum(_), before, RunningValue::Exact(v)) => {
+                let before = if let Some(RunningValue::Exact(before)) = before { before } else { Numeric::ZERO };
+                RunningValue::Exact(if times == 0 { before } else { before.plus(&v.times(&times.into())) })
+            }
+            (CumulativeFunction::Min(_) | CumulativeFunction::Max(_), Some(RunningValue::Exact(a)), RunningValue::Exact(b)) => {
+                let is_less = a.compare(&b).then(a.scale().cmp(&b.scale())).is_lt();
+                RunningValue::Exact(if is_less == matches!(what, CumulativeFunction::Min(_)) { a } else { b })
+            }
             (CumulativeFunction::Sum(_), before, RunningValue::Int(v)) => {
                 let before = if let Some(RunningValue::Int(before)) = before { before } else { 0 };
                 RunningValue::Int(before.saturating_add(v.saturating_mul(times.into())))
@@ -100,13 +110,13 @@ impl RunningTotal {
 
     /// Whether this extreme is strictly beyond a value.
     fn is_beyond(&self, what: CumulativeFunction, value: Option<RunningValue>) -> bool {
-        let mut with = *self;
-        with.add(what, value, 1);
+        let mut with = self.clone();
+        with.add(what, value.clone(), 1);
         value.is_none() || with.total == self.total && value != self.total
     }
 
     fn value(&self, what: CumulativeFunction) -> Option<RunningValue> {
-        if let CumulativeFunction::Count(_) = what { Some(RunningValue::Int(self.count.into())) } else { self.total }
+        if let CumulativeFunction::Count(_) = what { Some(RunningValue::Int(self.count.into())) } else { self.total.clone() }
     }
 }
 
@@ -201,7 +211,7 @@ impl RunningCalls {
                 }
                 (CumulativeFunction::Min(_) | CumulativeFunction::Max(_), Some(changed)) => {
                     // Later values are unaffected if an unchanged row is at least as extreme as all inserted and retracted rows.
-                    let (kept, mut rest) = (near.iter().filter(stays).copied().collect::<Vec<_>>(), state.folded[at]);
+                    let (kept, mut rest) = (near.iter().filter(stays).copied().collect::<Vec<_>>(), state.folded[at].clone());
                     numbers(&kept)?.iter().for_each(|kept_values| (0..kept.len()).for_each(|i| rest.add(what, kept_values.get(i), 1)));
                     let with_changed = |mut folded: RunningTotal| {
                         (0..rows.len()).for_each(|i| folded.add(what, changed.get(i), 1));
@@ -211,7 +221,7 @@ impl RunningCalls {
                     // Saved states may then hold a retracted value, but never one as extreme as the total.
                     match state.totals.as_ref().filter(|_| call.is.until == CumulativeFrameEnd::End) {
                         Some(totals) => !is_inside(&totals[at]),
-                        None => with_changed(rest) != rest.total,
+                        None => with_changed(rest.clone()) != rest.total,
                     }
                 }
                 (_, None) => weights.iter().sum::<i64>() != 0,
@@ -326,7 +336,7 @@ impl RunningCalls {
                 .map(|c| NumericColumn::of(partitions.gather(c, list)?, matches!(what, CumulativeFunction::Count(_))))
                 .transpose()?;
             let value = |i: usize| numbers.as_ref().map_or(Some(RunningValue::Int(0)), |n| n.get(i));
-            let mut folded = *folded;
+            let mut folded = folded.clone();
             let mut i = 0;
             while i < list.len() {
                 let end = match call.is.until {
@@ -358,9 +368,11 @@ pub fn column(values: &[Option<RunningValue>], data_type: &DataType) -> Result<A
             let float = |v: &Option<RunningValue>| if let Some(RunningValue::Float(v)) = v { Some(*v) } else { None };
             Ok(std::sync::Arc::new(values.iter().map(float).collect::<Float64Array>()))
         }
-        DataType::Decimal128(precision, scale) => {
-            let array: Decimal128Array = values.iter().map(int).collect();
-            Ok(std::sync::Arc::new(array.with_precision_and_scale(*precision, *scale)?))
+        DataType::Decimal128(..) | &NUMERIC => {
+            let exact = |v: &Option<RunningValue>| {
+                if let Some(RunningValue::Exact(v)) = v { v.clone().within_limits().map(Some) } else { Ok(None) }
+            };
+            numeric::collect(values.iter().map(exact), data_type)
         }
         _ => {
             let out_of_range = |_| Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "bigint out of range");

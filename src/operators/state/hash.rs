@@ -64,6 +64,8 @@ fn combine(column: &ArrayRef, out: &mut [u64]) -> Result<()> {
         DataType::LargeUtf8 => variable(out, column, |i| column.as_string::<i64>().value(i).as_bytes()),
         DataType::Binary => variable(out, column, |i| column.as_binary::<i32>().value(i)),
         DataType::LargeBinary => variable(out, column, |i| column.as_binary::<i64>().value(i)),
+        DataType::Utf8View => variable(out, column, |i| column.as_string_view().value(i).as_bytes()),
+        DataType::BinaryView => variable(out, column, |i| column.as_binary_view().value(i)),
         other => match other.primitive_width() {
             Some(1) => fixed!(column.to_data(), nulls, out, u8, u64::from),
             Some(2) => fixed!(column.to_data(), nulls, out, u16, u64::from),

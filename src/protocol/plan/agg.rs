@@ -80,7 +80,9 @@ impl AggCall {
                 let float = |name: &str| field(name, DataType::Float64, false);
                 Some(vec![float("sum"), float("rest"), int("nan"), int("inf"), int("neg_inf"), int("count"), int("carry")])
             }
-            t if eddyline_types::vector::is_vector(t) => Some(vec![field("sums", DataType::Binary, false)]),
+            t if eddyline_types::vector::is_vector(t) || *t == eddyline_types::sql_types::NUMERIC => {
+                Some(vec![field("sums", DataType::Binary, false)])
+            }
             _ => None,
         };
         let fields = match self.function {

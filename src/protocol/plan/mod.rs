@@ -43,6 +43,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expr {
     /// Encoded by `eddyline_expr`; columns are referred to by position.
+    #[serde(serialize_with = "crate::codec::expression")]
     pub bytes: Vec<u8>,
     /// SQL text, for display and error records.
     pub text: String,

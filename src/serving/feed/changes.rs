@@ -5,7 +5,7 @@
 use crate::reader::RelationReader;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions};
 use arrow::compute::{concat, concat_batches, interleave};
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{DataType, Schema, SchemaRef};
 use arrow_row::{RowConverter, SortField};
 use eddyline_protocol::plan::change;
 use eddyline_store::{RowVersionBlocks, RowVersions};
@@ -118,7 +118,15 @@ fn large(work: Arc<(RelationReader, RowVersionBlocks)>, span: CommitSpan) -> Box
 /// Columns that a client sees.
 pub(super) fn visible(reader: &RelationReader) -> Result<(SchemaRef, Vec<usize>)> {
     let shown: Vec<usize> = (0..reader.relation().columns.len()).filter(|c| !reader.relation().columns[*c].hidden).collect();
-    Ok((Arc::new(reader.schema().project(&shown)?), shown))
+    let stored = reader.schema();
+    let field = |at: &usize| match reader.relation().columns[*at].scalar_type {
+        // See `Catalog::label_text_views`.
+        Some(eddyline_types::SqlType::Text) if *stored.field(*at).data_type() == DataType::Utf8View => {
+            stored.field(*at).clone().with_data_type(DataType::Utf8)
+        }
+        _ => stored.field(*at).clone(),
+    };
+    Ok((Arc::new(Schema::new(Vec::from_iter(shown.iter().map(field)))), shown))
 }
 
 /// Written row versions with their before images.
@@ -288,9 +296,15 @@ impl ChangedVersions {
         let column =
             |c: &usize| -> Result<ArrayRef> { Ok(interleave(&[self.rows.column(*c).as_ref(), self.before.column(*c).as_ref()], places)?) };
         let columns = self.shown.iter().map(column).collect::<Result<Vec<_>>>()?;
-        let options = RecordBatchOptions::new().with_row_count(Some(places.len()));
-        Ok(RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)?)
+        in_schema(&self.schema, &columns, places.len())
     }
+}
+
+/// Stored columns in the schema of [`visible`].
+pub(super) fn in_schema(schema: &SchemaRef, columns: &[ArrayRef], rows: usize) -> Result<RecordBatch> {
+    let columns = columns.iter().zip(schema.fields()).map(|(column, field)| arrow::compute::cast(column, field.data_type()));
+    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+    Ok(RecordBatch::try_new_with_options(schema.clone(), columns.collect::<Result<_, _>>()?, &options)?)
 }
 
 #[cfg(test)]

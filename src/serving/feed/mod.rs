@@ -205,7 +205,7 @@ impl FeedSubscriber {
     pub async fn next(&mut self) -> Result<FeedEvent> {
         if let Some(rows) = &mut self.snapshot {
             return match rows.next().await {
-                Some(Ok(rows)) => Ok(FeedEvent::Rows(rows)),
+                Some(Ok(rows)) => changes::in_schema(&self.schema, rows.columns(), rows.num_rows()).map(FeedEvent::Rows),
                 Some(Err(error)) => {
                     // A scan cannot be resumed.
                     self.snapshot = Some(futures::stream::repeat(Err(error.clone())).boxed());

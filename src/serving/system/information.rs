@@ -153,17 +153,17 @@ fn type_columns(catalog: &Catalog, column: &ColumnDef) -> Vec<(&'static str, Sca
         S::SmallInt | S::Integer | S::BigInt => number(2, Some(i32::from(sql_type.length()) * 8), Some(0)),
         S::Real => number(2, Some(24), None),
         S::Double => number(2, Some(53), None),
-        S::Numeric(digits) => number(10, digits.map(|(precision, _)| precision.into()), digits.map(|(_, scale)| scale.into())),
+        S::Numeric(digits) => number(10, digits.map(|(precision, _)| precision.into()), digits.map(|(_, scale)| i32::from(scale) & 0x7ff)),
         S::Varchar(Some(chars)) | S::Char(Some(chars)) => {
             vec![("character_maximum_length", int(chars as i32)), ("character_octet_length", int(chars as i32 * 4))]
         }
         S::Text | S::Varchar(None) | S::Char(None) => vec![("character_octet_length", int(1 << 30))],
         S::Date => vec![("datetime_precision", int(0))],
-        S::Time(digits) | S::Timestamp(digits) | S::Timestamptz(digits) | S::Interval(digits) => {
+        S::Time(digits) | S::TimeTz(digits) | S::Timestamp(digits) | S::Timestamptz(digits) | S::Interval(digits) => {
             vec![("datetime_precision", int(digits.map_or(6, i32::from)))]
         }
         S::Unknown | S::Boolean | S::Oid | S::Bytea | S::Json | S::Jsonb | S::Uuid | S::Inet | S::Cidr => Vec::new(),
-        S::InternalChar | S::Vector(_) | S::Array(_) | S::Map(_) | S::Enum(_) | S::Composite(..) => Vec::new(),
+        S::Range(_) | S::InternalChar | S::Vector(_) | S::Array(_) | S::Map(_) | S::Enum(_) | S::Composite(..) => Vec::new(),
     };
     let user_type = super::types::of_column(catalog, column);
     let (name, udt_name) = match (user_type, sql_type.element()) {

@@ -7,6 +7,7 @@ use datafusion::scalar::ScalarValue;
 use eddyline_protocol::catalog::IndexDef;
 use eddyline_protocol::constraint::{CheckConstraint, Deferral, ForeignKey, IndexKey, KeyPart, ReferentialAction, is_same_set};
 use eddyline_protocol::{Catalog, ColumnDef, Relation};
+use eddyline_types::sql_types::is_text;
 use eddyline_types::{ObjectId, Result};
 
 /// The index of a primary key has its table's number above this.
@@ -72,7 +73,7 @@ pub(super) fn indexes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     all_indexes(catalog).try_for_each(|shown| {
         let (table, details, keys, parts) = (shown.table, &shown.index.details, shown.index.keys(), shown.parts());
         let expressions: Vec<String> = parts.iter().filter(|part| part.column().is_none()).map(|part| part.sql(table)).collect();
-        let collation = |key: &IndexKey| if key.value.column().is_some_and(|at| table.columns[at].data_type.is_string()) { 100 } else { 0 };
+        let collation = |key: &IndexKey| if key.value.column().is_some_and(|at| is_text(&table.columns[at].data_type)) { 100 } else { 0 };
         rows.push(&[
             ("indexrelid", int(shown.oid)),
             ("indrelid", int(oid(table))),

@@ -10,6 +10,7 @@ use eddyline_protocol::Relation;
 use eddyline_protocol::constraint::{CheckConstraint, ForeignKey};
 use eddyline_protocol::database::split_schema;
 use eddyline_store::Store;
+use eddyline_types::sql_types::LEGACY_NUMERIC;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, ErrorObject, Result, SqlState};
 use futures::TryStreamExt;
@@ -125,6 +126,7 @@ pub struct ResolvedForeignKey {
 fn converted(values: Vec<ArrayRef>, table: &Relation, columns: &[usize]) -> Result<Vec<ArrayRef>> {
     let convert = |(values, column): (ArrayRef, &usize)| match &table.columns[*column].data_type {
         to if to.is_integer() && values.data_type().is_integer() => Ok(arrow::compute::cast(&values, to)?),
+        &LEGACY_NUMERIC => eddyline_expr::assignment::assign_or_null(&values, &LEGACY_NUMERIC),
         to => assign(&values, to),
     };
     values.into_iter().zip(columns).map(convert).collect()

@@ -1,4 +1,4 @@
-//! Written values must fit their columns' declared types: text lengths, time precisions, vector lengths and enum labels, also in arrays and fields.
+//! Written values must fit their columns' declared types: text lengths, precisions, vector lengths and enum labels, also in arrays and fields.
 
 use arrow::array::{Array, Int32Array, StructArray};
 use arrow::array::{ArrayRef, AsArray, RecordBatch, StringArray};
@@ -11,7 +11,9 @@ use std::sync::Arc;
 
 /// Rows that a statement writes (as for [`crate::write::rows::DmlExecution::rows`]) as their columns store them. Errors: 22001, 22P02.
 pub fn fit(relation: &Relation, kind: DmlKind, rows: RecordBatch) -> Result<RecordBatch> {
-    if kind == DmlKind::Delete || relation.columns.iter().all(|c| c.length.is_none() && c.declared.is_none()) {
+    if kind == DmlKind::Delete
+        || relation.columns.iter().all(|c| c.length.is_none() && c.declared.is_none() && c.numeric_modifier().is_none())
+    {
         return Ok(rows);
     }
     let first = if kind == DmlKind::Update { relation.columns.len() } else { 0 };
@@ -24,6 +26,9 @@ pub fn fit(relation: &Relation, kind: DmlKind, rows: RecordBatch) -> Result<Reco
 }
 
 fn conforming(column: &ArrayRef, definition: &ColumnDef) -> Result<ArrayRef> {
+    if let Some((precision, scale)) = definition.numeric_modifier() {
+        return eddyline_expr::functions::fit_numbers(column, precision, scale);
+    }
     let Some(declared) = &definition.declared else {
         return definition.length.map_or_else(|| Ok(column.clone()), |length| map_elements(column, &|texts| fitted(texts, length)));
     };

@@ -145,7 +145,7 @@ impl KeySpec {
     }
 
     fn encoded(&self, columns: Vec<ArrayRef>, passes: Option<&BooleanArray>) -> Result<EncodedKeyValues> {
-        let codec = KeyCodec::new(columns.iter().map(|column| KeyField::ascending(column.data_type().clone())).collect())?;
+        let codec = KeyCodec::new(columns.iter().map(|column| KeyField::canonical(column.data_type().clone())).collect())?;
         let bytes = codec.encode(&columns, columns.first().map_or(0, |column| column.len()))?;
         let can_match = |row: usize| {
             passes.is_none_or(|passes| passes.is_valid(row) && passes.value(row))

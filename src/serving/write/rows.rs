@@ -140,9 +140,9 @@ async fn check_keys_free(point: &ReadPoint, relation: &Relation, rows: &RecordBa
     if old.iter().zip(&new).all(|(old, new)| Arc::ptr_eq(old, new) || old == new) {
         return Ok(());
     }
-    let (old_bytes, new_bytes) = (row_bytes(&old)?, row_bytes(&new)?);
-    let vacated: HashSet<&[u8]> = (0..rows.num_rows()).map(|i| old_bytes.row(i).data()).collect();
-    let moved: Vec<u32> = (0..rows.num_rows()).filter(|i| !vacated.contains(new_bytes.row(*i).data())).map(|i| i as u32).collect();
+    let (old_bytes, new_bytes) = (key_bytes(relation, &old)?, key_bytes(relation, &new)?);
+    let vacated: HashSet<&[u8]> = (0..rows.num_rows()).map(|i| old_bytes.value(i)).collect();
+    let moved: Vec<u32> = (0..rows.num_rows()).filter(|i| !vacated.contains(new_bytes.value(*i))).map(|i| i as u32).collect();
     if moved.is_empty() {
         return Ok(());
     }
@@ -347,9 +347,16 @@ fn check_keys_differ(relation: &Relation, new: &RecordBatch) -> Result<()> {
 }
 
 fn order_by_key(relation: &Relation, rows: &RecordBatch) -> Result<KeyOrder> {
-    let key = rows.project(&relation.key)?;
-    let codec = KeyCodec::new(key.columns().iter().map(|column| KeyField::ascending(column.data_type().clone())).collect())?;
-    Ok(key_order(&codec.encode(key.columns(), rows.num_rows())?))
+    Ok(key_order(&key_bytes(relation, rows.project(&relation.key)?.columns())?))
+}
+
+/// Bytes that are equal for the values that a table takes as one key.
+fn key_bytes(relation: &Relation, key: &[ArrayRef]) -> Result<BinaryArray> {
+    let field = |(values, at): (&ArrayRef, &usize)| KeyField {
+        is_canonical: relation.columns[*at].has_canonical_keys,
+        ..KeyField::ascending(values.data_type().clone())
+    };
+    KeyCodec::new(key.iter().zip(&relation.key).map(field).collect())?.encode(key, key.first().map_or(0, |values| values.len()))
 }
 
 /// 23505; `values` are key columns.

@@ -46,7 +46,9 @@ pub(super) fn composite(fields: Vec<ColumnDef>) -> Result<ColumnDef> {
 impl Binder<'_> {
     /// A nullable column of a type.
     pub(super) fn declared_type(&self, name: &str, sql: &Sql) -> Result<ColumnDef> {
-        Ok(ColumnDef { name: name.to_owned(), ..self.type_at(sql, 0)? })
+        let column = self.type_at(sql, 0)?;
+        let has_canonical_keys = self.has_extended_types() && eddyline_types::key::has_variants(&column.data_type);
+        Ok(ColumnDef { name: name.to_owned(), has_canonical_keys, ..column })
     }
 
     /// Whether all nodes read [`ColumnDef::scalar_type`].
@@ -54,9 +56,17 @@ impl Binder<'_> {
         self.context.catalog.codec >= eddyline_protocol::codec::SCALAR_TYPES
     }
 
+    pub(super) fn has_extended_types(&self) -> bool {
+        self.context.catalog.codec >= eddyline_protocol::codec::EXTENDED_TYPES
+    }
+
     fn type_at(&self, sql: &Sql, depth: usize) -> Result<ColumnDef> {
         let column = self.stored_type(sql, depth)?;
-        let is_lost = |written: &SqlType| self.keeps_scalar_types() && column.declared.is_none() && *written != column.sql_type();
+        let is_lost = |written: &SqlType| {
+            (self.keeps_scalar_types() || sql_types::is_extended(&column.data_type))
+                && column.declared.is_none()
+                && *written != column.sql_type()
+        };
         let lost = types::builtin_type(sql).ok().filter(is_lost).map(|written| written.element().clone());
         Ok(ColumnDef { scalar_type: lost.or(column.scalar_type), ..column })
     }
@@ -144,7 +154,7 @@ impl Binder<'_> {
             (_, Some([key, value]), _) => format!("MAP({}, {})", self.type_text(key, None), self.type_text(value, None)),
             (DataType::List(element), ..) => self.type_text(element.data_type(), declared) + "[]",
             (_, _, Some(named)) => format!("{}.{}", quoted(&named.schema_name), quoted(&named.name)),
-            (DataType::Struct(fields), ..) => {
+            (DataType::Struct(fields), ..) if sql_types::is_composite(data_type) => {
                 let inner = |at: usize| declared?.fields.get(at)?.declared.as_deref();
                 let fields =
                     fields.iter().enumerate().map(|(at, f)| format!("{} {}", quoted(f.name()), self.type_text(f.data_type(), inner(at))));

@@ -2,6 +2,7 @@
 
 use arrow::datatypes::DataType;
 use eddyline_protocol::TextLength;
+use eddyline_types::numeric::MAX_PRECISION;
 use eddyline_types::{Error, Result, SqlState, SqlType, vector};
 use sqlparser::ast::{ArrayElemTypeDef, CharacterLength, DataType as Sql, ExactNumberInfo, TimezoneInfo};
 
@@ -34,6 +35,7 @@ pub(crate) fn builtin_type(sql: &Sql) -> Result<SqlType> {
         Sql::Uuid => SqlType::Uuid,
         Sql::Date => SqlType::Date,
         Sql::Time(precision, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => SqlType::Time(digits(precision)),
+        Sql::Time(precision, TimezoneInfo::Tz | TimezoneInfo::WithTimeZone) => SqlType::TimeTz(digits(precision)),
         Sql::Timestamp(precision, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => SqlType::Timestamp(digits(precision)),
         Sql::Timestamp(precision, TimezoneInfo::Tz | TimezoneInfo::WithTimeZone) => SqlType::Timestamptz(digits(precision)),
         Sql::Interval { precision, .. } => SqlType::Interval(digits(precision)),
@@ -92,6 +94,10 @@ fn custom(name: &str) -> Result<SqlType> {
         "float8" => SqlType::Double,
         "date" => SqlType::Date,
         "time" => SqlType::Time(None),
+        "timetz" => SqlType::TimeTz(None),
+        range @ ("int4range" | "int8range" | "numrange" | "daterange" | "tsrange" | "tstzrange") => {
+            SqlType::named(range).ok_or_else(|| unknown(range))?
+        }
         "interval" => SqlType::Interval(None),
         "numeric" => SqlType::Numeric(None),
         "bool" => SqlType::Boolean,
@@ -113,8 +119,11 @@ fn custom(name: &str) -> Result<SqlType> {
 
 fn unknown(name: &str) -> Error {
     match name {
-        "serial" | "bigserial" | "timetz" | "money" | "xml" | "hstore" => {
+        "serial" | "bigserial" | "money" | "xml" | "hstore" => {
             Error::unsupported(format!("type {name} is not supported")).with_hint("Use VARCHAR or BIGINT.")
+        }
+        _ if name.ends_with("multirange") => {
+            Error::unsupported(format!("type {name} is not supported")).with_hint("Use an array of ranges.")
         }
         "halfvec" | "sparsevec" => Error::unsupported(format!("type {name} is not supported")).with_hint("Use vector."),
         _ if name.starts_with(crate::parse::nested_types::SEPARATOR) => Error::unsupported("STRUCT and MAP are not supported here"),
@@ -128,11 +137,12 @@ fn decimal(info: &ExactNumberInfo) -> Result<SqlType> {
         ExactNumberInfo::Precision(p) => (p, 0),
         ExactNumberInfo::PrecisionAndScale(p, s) => (p, s),
     };
-    if precision == 0 || precision > 38 {
-        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("NUMERIC precision {precision} must be between 1 and 38")));
+    let invalid = |message: String| Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message));
+    if !(1..=MAX_PRECISION as u64).contains(&precision) {
+        return invalid(format!("NUMERIC precision {precision} must be between 1 and {MAX_PRECISION}"));
     }
-    if scale < 0 || scale as u64 > precision {
-        return Err(Error::unsupported(format!("NUMERIC scale {scale} is not supported: it must be between 0 and precision {precision}")));
+    if !(-MAX_PRECISION..=MAX_PRECISION).contains(&scale) {
+        return invalid(format!("NUMERIC scale {scale} must be between -{MAX_PRECISION} and {MAX_PRECISION}"));
     }
     Ok(SqlType::Numeric(Some((precision as u16, scale as i16))))
 }

@@ -61,7 +61,7 @@ impl LiteralRows {
         let LiteralColumn { texts, kinds: [whole, numbers, booleans] } = &self.columns[column];
         let (takes_whole, takes_numbers) = match to {
             T::Int16 | T::Int32 | T::Int64 | T::Utf8 => (true, false),
-            T::Float32 | T::Float64 | T::Decimal128(..) => (true, true),
+            T::Float32 | T::Float64 | T::Decimal128(..) | &eddyline_types::sql_types::NUMERIC => (true, true),
             _ => (false, false),
         };
         if (*whole && !takes_whole) || (*numbers && !takes_numbers) || (*booleans && *to != T::Boolean) {

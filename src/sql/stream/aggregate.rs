@@ -8,9 +8,11 @@ use datafusion::logical_expr::expr::{AggregateFunction, GroupingSet};
 use datafusion::logical_expr::{Aggregate, Expr as Logical, ExprSchemable, lit};
 use eddyline_expr::encode::{column_name, encode_positional};
 use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::ordering::without_canonical;
 use eddyline_expr::vector_totals;
 use eddyline_protocol::codec::PACKED;
 use eddyline_protocol::plan::{AggFunction, Expr, OrderedSetCall, OrderedSetKind};
+use eddyline_types::key::hashes_by_value;
 use eddyline_types::{Error, Result};
 
 /// The columns below an aggregate: group expressions, arguments and filters, each once.
@@ -105,7 +107,15 @@ impl StreamPlanner<'_> {
             return Ok(plan.select(positions));
         }
         let outputs = outputs(&input);
-        let plan = agg_plan(input, groups, &constants, &calls, outputs);
+        let mut plan = agg_plan(input, groups, &constants, &calls, outputs);
+        for (group, key) in logical[..groups].iter().enumerate().filter(|(_, key)| without_canonical(key) != *key) {
+            let represents = |call: &&AggregateFunction| {
+                call.func.name() == "min"
+                    && call.params.filter.is_none()
+                    && unalias(&call.params.args[0]) == unalias(without_canonical(key))
+            };
+            functions.iter().position(represents).into_iter().for_each(|call| key_by_representative(&mut plan, group, groups + call));
+        }
         if shown == groups {
             return Ok(plan);
         }
@@ -113,6 +123,15 @@ impl StreamPlanner<'_> {
         positions.extend(groups..plan.schema.len());
         Ok(plan.select(positions))
     }
+}
+
+/// The value that a query shows for a group identifies it as its canonical form does.
+fn key_by_representative(plan: &mut StreamPlan, canonical: usize, shown: usize) {
+    let hashed = match &mut plan.dist {
+        RowDistribution::Hash(hash) if hashes_by_value(plan.schema[shown].data_type()) => Some(hash),
+        _ => None,
+    };
+    plan.key.iter_mut().chain(hashed).flatten().filter(|at| **at == canonical).for_each(|at| *at = shown);
 }
 
 fn function(expr: &Logical) -> Result<&AggregateFunction> {

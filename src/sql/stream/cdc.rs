@@ -34,11 +34,19 @@ pub(crate) fn plan_table(table: &Relation, source: ObjectId) -> Result<FragmentG
         );
         Ok((FragmentHead::Cdc(Box::new(CdcNode { edges, spec, table: MAIN_TABLE, marks })), None))
     })?;
-    builder.push_table(MAIN_TABLE, table.name.clone(), stored.clone(), table.key.clone(), table.key.len());
+    builder.push_table(
+        MAIN_TABLE,
+        table.name.clone(),
+        stored.clone(),
+        table.key.clone(),
+        super::keys::distribution(&table.columns, &table.key).len(),
+    );
     builder.expiries.extend(super::time::inputs::retention(table));
     let mode = if table.append_only { MaterializeMode::Keyed } else { MaterializeMode::Overwrite };
     let node = MaterializeNode { relation: NEW_RELATION, table: MAIN_TABLE, mode };
     builder.push(&mut open, OperatorKind::Materialize(node), stored);
     let output = builder.close(open);
-    Ok(builder.finish(Some(output)))
+    let mut graph = builder.finish(Some(output));
+    super::keys::set_equality(&mut graph, &table.columns);
+    Ok(graph)
 }

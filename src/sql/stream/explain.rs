@@ -78,6 +78,10 @@ pub(crate) fn lookup(lookup: &KeyLookup, catalog: &Catalog) -> String {
         .iter()
         .zip(table.map(|t| t.key_columns()).unwrap_or_default())
         .map(|(value, c)| match value {
+            LookupValue::Constant(v) if v.data_type() == eddyline_types::sql_types::NUMERIC => {
+                let text = v.to_array().map(|number| eddyline_types::value_text::TextColumn::new(&number).text(0));
+                format!("{} = {}", column(c), text.unwrap_or_default())
+            }
             LookupValue::Constant(v) => format!("{} = {v}", column(c)),
             LookupValue::Parameter(n) => format!("{} = ${}", column(c), n + 1),
         })

@@ -13,6 +13,7 @@ pub(crate) mod fragment;
 pub(crate) mod hash_agg;
 mod index_join;
 mod join;
+mod keys;
 pub(crate) mod lower;
 mod models;
 pub(crate) mod optimize;
@@ -92,7 +93,7 @@ pub(crate) fn plan_query(binder: &Binder<'_>, planned: PlannedQuery, relation: &
         time::filter::check_closed(&tree)?;
     }
     let job = match target {
-        None => fragment::view_job(tree, &names, relation, binder.context.catalog.codec)?,
+        None => fragment::view_job(tree, &names, relation, binder.context.catalog.codec)?.with_canonical_numbers(),
         Some(target) => {
             if target.is_ambiguous(&tree)? {
                 (logical, tree) = lower(target.one_row_per_key(planned.plan)?)?;

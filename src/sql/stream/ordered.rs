@@ -86,7 +86,7 @@ impl StreamPlanner<'_> {
         let mut by: Vec<KeyColumn> = Vec::new();
         for (sort, column) in order.iter().zip(ordered) {
             if !first.contains(column) && by.iter().all(|k| k.column != *column) {
-                by.push(KeyColumn { column: *column, descending: !sort.asc, nulls_first: sort.nulls_first });
+                by.push(KeyColumn { descending: !sort.asc, nulls_first: sort.nulls_first, ..KeyColumn::ascending(*column) });
             }
         }
         for column in first.iter().copied().chain(by.iter().map(|k| k.column)) {

@@ -9,6 +9,7 @@ use crate::bind::plans::first_rows;
 use crate::statement::NEW_RELATION;
 use arrow::datatypes::Schema;
 use datafusion::logical_expr::{Expr, LogicalPlan};
+use eddyline_expr::ordering::canonical;
 use eddyline_protocol::plan::{EVENT_TIME_CODEC, SinkLog, SinkMode, SinkNode};
 use eddyline_protocol::{ConnectorSpec, OperatorKind, Relation};
 use eddyline_types::{Error, Result, SqlState};
@@ -85,7 +86,8 @@ impl<'a> SinkPlanner<'a> {
     /// The query with one row for each key.
     pub(crate) fn one_row_per_key(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
         let columns: Vec<Expr> = plan.schema().columns().into_iter().map(Expr::Column).collect();
-        let on = self.key.iter().map(|c| columns[*c].clone()).collect();
+        let is_number = |at: usize| *plan.schema().field(at).data_type() == eddyline_types::sql_types::NUMERIC;
+        let on = self.key.iter().map(|at| if is_number(*at) { canonical(columns[*at].clone()) } else { columns[*at].clone() }).collect();
         first_rows(plan, on, Vec::new(), datafusion::common::Column::new_unqualified("first"))
     }
 

@@ -4,7 +4,7 @@ use super::fragment::{GraphBuilder, PlannedJob, view_job};
 use super::lower::project_plan;
 use super::plan::{RowDistribution, StreamOp, StreamPlan, column_expr};
 use super::time::inputs::retention;
-use super::{MAIN_TABLE, lower};
+use super::{MAIN_TABLE, keys, lower};
 use crate::bind::{Binder, parse_stored_expr};
 use crate::encode::encode_expr;
 use crate::statement::{NEW_RELATION, NoSystemTables, ROW_ID};
@@ -15,10 +15,12 @@ use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::processing_time::PROCTIME;
 use eddyline_expr::walk::WalkTree;
 use eddyline_protocol::catalog::{DEFAULT_SCHEMA, IndexDef};
-use eddyline_protocol::constraint::{IndexMethod, KeyPart};
+use eddyline_protocol::constraint::{IndexMethod, KeyPart, RowExpr};
 use eddyline_protocol::plan::{LateColumn, MaterializeMode, MaterializeNode, Parallelism};
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, FragmentHead, OperatorKind, Relation, initial_default};
+use eddyline_types::key::has_variants;
+use eddyline_types::sql_types::NUMERIC;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -176,7 +178,8 @@ pub(crate) fn table_graph(relation: &Relation) -> Result<FragmentGraph> {
         watermark.map_or(Ok(()), |(def, origin)| builder.push_watermark(&mut open, relation, def, origin))?;
         feeds.push(builder.close(open));
     }
-    let mut open = builder.receive(&feeds, stored.clone(), relation.key.clone())?;
+    let distribution = keys::distribution(&relation.columns, &relation.key);
+    let mut open = builder.receive(&feeds, stored.clone(), distribution.clone())?;
     if let Some((def, origin)) = watermark {
         let column = LateColumn { column: def.column, position: def.column, origin, follows: Vec::new() };
         builder.push_late_rows(&mut open, relation, vec![column], None)?;
@@ -187,14 +190,16 @@ pub(crate) fn table_graph(relation: &Relation) -> Result<FragmentGraph> {
         relation.name.clone(),
         initial_default::stored_schema(&relation.columns),
         relation.key.clone(),
-        relation.key.len(),
+        distribution.len(),
     );
     // Append-only rows with generated IDs never overwrite an existing row.
     let mode = if relation.append_only && has_row_id { MaterializeMode::Keyed } else { MaterializeMode::Overwrite };
     let node = MaterializeNode { relation: NEW_RELATION, table: MAIN_TABLE, mode };
     builder.push(&mut open, OperatorKind::Materialize(node), stored);
     let output = builder.close(open);
-    Ok(builder.finish(Some(output)))
+    let mut graph = builder.finish(Some(output));
+    keys::set_equality(&mut graph, &relation.columns);
+    Ok(graph)
 }
 
 /// The job of an index. It stores every column as nullable, so it can stay when its table drops NOT NULL or a column.
@@ -206,8 +211,18 @@ pub(crate) fn plan_index(index: &Relation, table: &Arc<Relation>, of: &IndexDef)
         return super::models::plan_index(index, table, of, rows);
     }
     let mut key: Vec<usize> = of.columns.iter().chain(table.key.iter().filter(|k| !of.columns.contains(k))).copied().collect();
+    let mut columns = table.columns.clone();
     if !of.is_covering() {
         let parts = of.keys().into_iter().map(|key| key.value).chain(table.key.iter().copied().map(KeyPart::Column));
+        let is_exact = table.columns.iter().any(|column| has_variants(&column.data_type) && !column.has_canonical_keys);
+        let column = |part: KeyPart| match part {
+            KeyPart::Column(column) => table.columns[column].clone(),
+            KeyPart::Expression(RowExpr { expr, .. }) => {
+                let has_canonical_keys = expr.data_type == NUMERIC || of.details.is_unique && !is_exact && has_variants(&expr.data_type);
+                ColumnDef { has_canonical_keys, ..ColumnDef::new("", expr.data_type) }
+            }
+        };
+        columns = parts.clone().map(column).collect();
         let value = |part: KeyPart| match part {
             KeyPart::Column(column) => column_expr(column, &rows.schema[column]),
             KeyPart::Expression(expr) => Ok(expr.expr),
@@ -221,8 +236,10 @@ pub(crate) fn plan_index(index: &Relation, table: &Arc<Relation>, of: &IndexDef)
         }
         rows = project_plan(rows, exprs, vec![None; key.len()], fields, false)?;
     }
-    let (names, first): (Vec<String>, _) = (rows.schema.iter().map(|field| field.name().clone()).collect(), key[0]);
-    let mut job = view_job(StreamPlan { key: Some(key), ..rows }.exchange(vec![first]), &names, index, 0)?;
+    let (names, first): (Vec<String>, _) =
+        (rows.schema.iter().map(|field| field.name().clone()).collect(), keys::distribution(&columns, &key[..1]));
+    let mut job = view_job(StreamPlan { key: Some(key), ..rows }.exchange(first), &names, index, 0)?;
+    keys::set_equality(&mut job.graph, &columns);
     job.graph.expiries = retention(table).into_iter().collect();
     Ok(job)
 }

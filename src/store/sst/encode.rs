@@ -83,7 +83,7 @@ impl BlockEncoder {
         if let Some(tombstones) = &block.tombstones {
             columns.push(Arc::new(BooleanArray::new(tombstones.clone(), None)));
         }
-        columns.extend(block.rows.columns().iter().cloned());
+        columns.extend(block.rows.columns().iter().map(eddyline_types::numeric::compacted).collect::<Result<Vec<_>>>()?);
         let schema = stored_schema(block.rows.schema().as_ref(), key_len, flags);
         let batch = block::batch(schema, columns, block.len())?;
         let (_, encoded) = self.generator.encode(&batch, &mut DictionaryTracker::new(false), &self.options, &mut self.context)?;

@@ -4,7 +4,9 @@
 
 use super::format::{BlockEntry, HAS_EPOCHS, HAS_TOMBSTONES, SstByteReader, put_u32};
 use crate::block::{self, BlockEpochs, SortedBlock};
-use arrow::array::{Array, ArrayData, ArrayRef, AsArray, BinaryArray, BooleanArray, GenericByteArray, make_array};
+use arrow::array::{
+    Array, ArrayData, ArrayRef, AsArray, BinaryArray, BinaryViewArray, BooleanArray, GenericByteArray, StringViewArray, make_array,
+};
 use arrow::buffer::{BooleanBuffer, Buffer, MutableBuffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::{ArrowNativeType, BinaryType, ByteArrayType, DataType, LargeBinaryType, LargeUtf8Type, Schema, SchemaRef, Utf8Type};
 use eddyline_types::key::varying_bytes;
@@ -27,12 +29,12 @@ type DecodeResult<T> = Result<T, String>;
 
 /// Whether a table's blocks can be packed. Those with nested columns are Arrow IPC messages.
 pub(crate) fn is_flat(schema: &Schema) -> bool {
-    use DataType::{Binary, Boolean, LargeBinary, LargeUtf8, Utf8};
+    use DataType::{Binary, BinaryView, Boolean, LargeBinary, LargeUtf8, Utf8, Utf8View};
     schema
         .fields()
         .iter()
         .map(|field| field.data_type())
-        .all(|of| of.is_primitive() || matches!(of, Boolean | Utf8 | LargeUtf8 | Binary | LargeBinary))
+        .all(|of| of.is_primitive() || matches!(of, Boolean | Utf8 | LargeUtf8 | Binary | LargeBinary | BinaryView | Utf8View))
 }
 
 /// Encodes the blocks of one table.
@@ -93,6 +95,16 @@ impl BlockPacker {
             DataType::LargeUtf8 => self.variable(column.as_string::<i64>(), number, out),
             DataType::Binary => self.variable(column.as_binary::<i32>(), number, out),
             DataType::LargeBinary => self.variable(column.as_binary::<i64>(), number, out),
+            DataType::Utf8View => self.variable(&GenericByteArray::<LargeUtf8Type>::from_iter(column.as_string_view()), number, out),
+            DataType::BinaryView => {
+                let numbers = column.as_binary_view();
+                let are_inline = numbers.total_buffer_bytes_used() == 0;
+                out.push(are_inline.into());
+                match are_inline {
+                    true => self.fixed(numbers.views().inner(), size_of::<u128>(), number, out),
+                    false => self.variable(&GenericByteArray::<BinaryType>::from_iter(numbers), number, out),
+                }
+            }
             primitive => {
                 let (data, width) = (column.to_data(), primitive.primitive_width().expect("the schema is flat"));
                 self.fixed(&data.buffers()[0][data.offset() * width..][..data.len() * width], width, number, out);
@@ -204,6 +216,11 @@ fn column(bytes: &[u8], of: &DataType, rows: usize) -> DecodeResult<ArrayRef> {
         DataType::LargeUtf8 => Arc::new(variable::<LargeUtf8Type>(reader, rows, nulls)?),
         DataType::Binary => Arc::new(variable::<BinaryType>(reader, rows, nulls)?),
         DataType::LargeBinary => Arc::new(variable::<LargeBinaryType>(reader, rows, nulls)?),
+        DataType::Utf8View => Arc::new(StringViewArray::from(&variable::<LargeUtf8Type>(reader, rows, nulls)?)),
+        DataType::BinaryView => Arc::new(match reader.u8()? {
+            0 => BinaryViewArray::from(&variable::<BinaryType>(reader, rows, nulls)?),
+            _ => BinaryViewArray::try_new(fixed(reader, rows, size_of::<u128>())?.into(), Vec::new(), nulls).map_err(|e| e.to_string())?,
+        }),
         other => {
             let values = fixed(reader, rows, other.primitive_width().ok_or("a nested column is packed")?)?;
             make_array(ArrayData::builder(of.clone()).len(rows).add_buffer(values).nulls(nulls).build().map_err(|e| e.to_string())?)

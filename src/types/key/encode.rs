@@ -73,7 +73,7 @@ pub(crate) fn fixed_width(data_type: &DataType, purpose: KeyPurpose) -> Option<u
 pub(crate) fn hashes_as_key(data_type: &DataType) -> bool {
     use DataType as T;
     match data_type {
-        T::Decimal32(..) | T::Decimal64(..) | T::Decimal128(..) | T::Decimal256(..) | T::Interval(_) => false,
+        T::Decimal32(..) | T::Decimal64(..) | T::Decimal128(..) | T::Decimal256(..) | T::Interval(_) | T::BinaryView => false,
         T::List(element) => hashes_as_key(element.data_type()),
         T::Struct(fields) => fields.iter().all(|f| hashes_as_key(f.data_type())),
         _ => true,
@@ -91,6 +91,10 @@ pub(crate) fn hash_bytes(columns: &[ArrayRef], rows: usize) -> Result<BinaryArra
 }
 
 fn encode_after(columns: &[ArrayRef], orders: &[KeyColumnOrder], rows: usize, reserved: usize, purpose: KeyPurpose) -> Result<KeyWriter> {
+    let is_scaled = |column: &ArrayRef| purpose == KeyPurpose::Hash && *column.data_type() == crate::numeric::NUMERIC;
+    let without_scale = |column: &ArrayRef| if is_scaled(column) { super::canonical(column) } else { Ok(column.clone()) };
+    let unscaled = columns.iter().any(is_scaled).then(|| columns.iter().map(without_scale).collect::<Result<Vec<_>>>()).transpose()?;
+    let columns = unscaled.as_deref().unwrap_or(columns);
     let parts = columns.iter().map(|c| ColumnLayout::new(c, purpose)).collect::<Result<Vec<_>>>()?;
     let mut writer = KeyWriter::new(columns, &parts, rows, reserved)?;
     for ((column, part), order) in columns.iter().zip(&parts).zip(orders) {
@@ -151,7 +155,7 @@ impl ColumnLayout {
                 let orders = vec![KeyColumnOrder::ASCENDING; fields.len()];
                 return Ok(ColumnLayout::Nested(encode_after(column.as_struct().columns(), &orders, column.len(), 0, purpose)?.finish()?));
             }
-            other => return Err(Error::unsupported(format!("a column of type {other} cannot be part of a key"))),
+            other => return Err(super::unsupported(other)),
         };
         Ok(ColumnLayout::Bytes { has_zeros })
     }
@@ -382,7 +386,7 @@ impl KeyWriter {
                 let array = column.as_fixed_size_binary();
                 self.fixed_bytes(|row| array.value(row), array.value_length() as usize, column.len(), nulls, order);
             }
-            other => return Err(Error::unsupported(format!("a column of type {other} cannot be part of a key"))),
+            other => return Err(super::unsupported(other)),
         }
         Ok(())
     }
@@ -546,7 +550,7 @@ fn f32_bytes(v: f32) -> [u8; 4] {
 }
 
 /// Length of an interval in nanoseconds with months of 30 days and days of 24 hours: what Postgres compares.
-fn interval_span(v: IntervalMonthDayNano) -> i128 {
+pub(super) fn interval_span(v: IntervalMonthDayNano) -> i128 {
     (i128::from(v.months) * 30 + i128::from(v.days)) * DAY_NANOS + i128::from(v.nanoseconds)
 }
 

@@ -3,7 +3,7 @@
 //! The vnode is always that of [`crate::vnode::of_columns`] over the distribution columns, whatever order the key has.
 
 use super::encode::{self, hashes_as_key};
-use super::{KeyCodec, KeyField, KeyRange, prefix_range, stored_type, without_vectors};
+use super::{KeyCodec, KeyField, KeyRange, prefix_range, stored_type};
 use crate::vnode::{self, VNODE_COUNT, VNode};
 use crate::{Error, Result};
 use arrow::array::{Array, ArrayRef, BinaryArray};
@@ -59,7 +59,7 @@ impl TableKeyCodec {
             return Err(Error::internal("a table key needs all its distribution columns"));
         }
         self.codec.check(columns, rows)?;
-        let (orders, columns) = (self.codec.orders(), &*without_vectors(columns)?);
+        let (orders, columns) = (self.codec.orders(), &*self.codec.stored(columns)?);
         if self.distribution > 0 && self.hashes_key {
             return encode::encode_hashed(columns, &orders, rows, self.distribution);
         }

@@ -218,7 +218,7 @@ fn order_is_that_of_arrow_and_values_come_back() {
         let fields: Vec<KeyField> = (0..rng.random_range(1..4))
             .map(|i| {
                 let t = if i == 0 { &types[seed as usize % types.len()] } else { &types[rng.random_range(0..types.len())] };
-                KeyField { data_type: t.clone(), descending: rng.random(), nulls_first: rng.random() }
+                KeyField { is_canonical: false, data_type: t.clone(), descending: rng.random(), nulls_first: rng.random() }
             })
             .collect();
         let rows = rng.random_range(0..20);
@@ -234,8 +234,10 @@ fn lists_and_structs_order_like_arrow_with_nulls_as_the_largest_elements() {
         let mut rng = SmallRng::seed_from_u64(seed);
         // NULL elements are the largest in both codecs only with these pairs of options.
         let descending = rng.random();
-        let nested = KeyField { data_type: types[seed as usize % types.len()].clone(), descending, nulls_first: descending };
-        let fields = vec![nested, KeyField { data_type: DataType::Int32, descending: rng.random(), nulls_first: rng.random() }];
+        let nested =
+            KeyField { is_canonical: false, data_type: types[seed as usize % types.len()].clone(), descending, nulls_first: descending };
+        let fields =
+            vec![nested, KeyField { is_canonical: false, data_type: DataType::Int32, descending: rng.random(), nulls_first: rng.random() }];
         let rows = rng.random_range(0..20);
         let columns: Vec<ArrayRef> = fields.iter().map(|f| random_column(&mut rng, &f.data_type, rows)).collect();
         check(seed, fields.clone(), columns.clone(), rows, |a, b| compare_rows(&columns, &fields, a, b));
@@ -269,7 +271,8 @@ fn floats_have_one_zero_and_one_nan_above_infinity() {
     let column: ArrayRef =
         Arc::new(Float64Array::from(vec![f64::NEG_INFINITY, -1.5, -0.0, 0.0, 1e-300, f64::INFINITY, f64::NAN, negative_nan]));
     for descending in [false, true] {
-        let codec = KeyCodec::new(vec![KeyField { data_type: DataType::Float64, descending, nulls_first: false }]).unwrap();
+        let codec =
+            KeyCodec::new(vec![KeyField { is_canonical: false, data_type: DataType::Float64, descending, nulls_first: false }]).unwrap();
         let keys = codec.encode(std::slice::from_ref(&column), 8).unwrap();
         let order = |a: usize, b: usize| if descending { keys.value(b).cmp(keys.value(a)) } else { keys.value(a).cmp(keys.value(b)) };
         for (a, b) in [(0, 1), (1, 2), (3, 4), (4, 5), (5, 6)] {
@@ -292,7 +295,7 @@ fn hex(bytes: &[u8]) -> String {
 /// The bytes of one value and of NULL, ascending NULLS LAST and descending NULLS FIRST.
 fn golden(column: ArrayRef) -> [String; 4] {
     let encode = |descending, nulls_first| {
-        let field = KeyField { data_type: column.data_type().clone(), descending, nulls_first };
+        let field = KeyField { is_canonical: false, data_type: column.data_type().clone(), descending, nulls_first };
         let keys = KeyCodec::new(vec![field]).unwrap().encode(std::slice::from_ref(&column), 2).unwrap();
         [hex(keys.value(0)), hex(keys.value(1))]
     };
@@ -367,6 +370,7 @@ fn table_keys_start_with_the_vnode_of_their_distribution() {
         let mut rng = SmallRng::seed_from_u64(seed);
         let fields: Vec<KeyField> = (0..rng.random_range(1..4))
             .map(|_| KeyField {
+                is_canonical: false,
                 data_type: types[rng.random_range(0..types.len())].clone(),
                 descending: rng.random_bool(0.2),
                 nulls_first: rng.random_bool(0.2),
@@ -413,6 +417,7 @@ fn random_and_damaged_bytes_never_panic() {
         let mut rng = SmallRng::seed_from_u64(seed);
         let fields: Vec<KeyField> = (0..rng.random_range(1..3))
             .map(|_| KeyField {
+                is_canonical: false,
                 data_type: types[rng.random_range(0..types.len())].clone(),
                 descending: rng.random(),
                 nulls_first: rng.random(),
@@ -448,7 +453,7 @@ fn wrong_columns_and_unordered_types_are_refused() {
     let map = DataType::Map(Arc::new(Field::new("entries", DataType::Struct(Fields::empty()), false)), false);
     let refusal = KeyCodec::new(vec![KeyField::ascending(map)]).unwrap_err();
     assert_eq!(refusal.kind(), ErrorKind::User);
-    assert!(refusal.message().contains("Map"), "{refusal}");
+    assert!(refusal.message().ends_with("cannot be part of a key"), "{refusal}");
     let codec = KeyCodec::new(vec![KeyField::ascending(DataType::Int64)]).unwrap();
     let narrow: ArrayRef = Arc::new(Int32Array::from(vec![1]));
     assert!(codec.encode(std::slice::from_ref(&narrow), 1).is_err());

@@ -1,9 +1,9 @@
 //! A SQL type with its modifiers. Its methods match all variants, so that the compiler finds what a new type needs.
 
 use super::pg_types::*;
-use super::{DEFAULT_NUMERIC, JSONB, NUMERIC, UUID, parse_name, split_arguments, timestamp, timestamptz};
+use super::{JSON, JSONB, LEGACY_NUMERIC, NUMERIC, TIMETZ, UUID, parse_name, split_arguments, timestamp, timestamptz};
 use crate::network::{CIDR, CIDR_BYTES, INET, INET_BYTES};
-use crate::{ObjectId, Result, map, vector};
+use crate::{Error, ObjectId, Result, map, range, vector};
 use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -62,6 +62,9 @@ pub enum SqlType {
     Composite(Option<UserType>, Vec<(String, SqlType)>),
     /// The single byte `"char"` of the system catalog.
     InternalChar,
+    TimeTz(Option<u8>),
+    /// By its element type.
+    Range(Box<SqlType>),
 }
 
 use SqlType as S;
@@ -85,15 +88,18 @@ impl SqlType {
             T::UInt64 => S::Numeric(Some((20, 0))),
             T::Float16 | T::Float32 => S::Real,
             T::Float64 => S::Double,
+            &NUMERIC | &LEGACY_NUMERIC => S::Numeric(None),
             T::Decimal32(p, s) | T::Decimal64(p, s) | T::Decimal128(p, s) | T::Decimal256(p, s) => {
-                S::Numeric(((*p, *s) != DEFAULT_NUMERIC).then_some(((*p).into(), (*s).into())))
+                S::Numeric(Some(((*p).into(), (*s).into())))
             }
-            T::Utf8 | T::LargeUtf8 | T::Utf8View | T::Map(..) | T::Union(..) => S::Text,
+            &JSON => S::Json,
+            &TIMETZ => S::TimeTz(None),
+            T::Utf8 | T::LargeUtf8 | T::Map(..) | T::Union(..) => S::Text,
             T::LargeBinary => S::Jsonb,
             T::FixedSizeBinary(16) => S::Uuid,
             T::FixedSizeBinary(INET_BYTES) => S::Inet,
             T::FixedSizeBinary(CIDR_BYTES) => S::Cidr,
-            T::Binary | T::BinaryView | T::FixedSizeBinary(_) => S::Bytea,
+            T::Binary | T::FixedSizeBinary(_) => S::Bytea,
             T::Date32 | T::Date64 => S::Date,
             T::Time32(unit) | T::Time64(unit) => S::Time(digits(unit)),
             T::Timestamp(unit, None) => S::Timestamp(digits(unit)),
@@ -106,7 +112,10 @@ impl SqlType {
                     None => S::of(of.data_type()).array(),
                 }
             }
-            T::Struct(fields) => S::Composite(None, fields.iter().map(|field| (field.name().clone(), S::of(field.data_type()))).collect()),
+            T::Struct(fields) => match range::element(data_type) {
+                Some(element) => S::Range(Box::new(S::of(element))),
+                None => S::Composite(None, fields.iter().map(|field| (field.name().clone(), S::of(field.data_type()))).collect()),
+            },
             T::Dictionary(_, value) => S::of(value),
             T::RunEndEncoded(_, value) => S::of(value.data_type()),
         }
@@ -119,7 +128,6 @@ impl SqlType {
         let found = match split_arguments(&element.to_ascii_lowercase())?.0.as_str() {
             "varchar" | "character varying" => S::Varchar(None),
             "bpchar" | "char" | "character" => S::Char(None),
-            "json" => S::Json,
             _ => S::of(&parse_name(element)?).unmodified(),
         };
         Some(if element == name { found } else { found.array() })
@@ -145,11 +153,16 @@ impl SqlType {
             S::Oid => DataType::UInt32,
             S::Real => DataType::Float32,
             S::Double => DataType::Float64,
-            S::Numeric(Some((precision @ ..=38, scale))) => DataType::Decimal128(*precision as u8, *scale as i8),
+            S::Numeric(Some((precision @ ..=38, scale @ 0..))) if *scale as u16 <= *precision => {
+                DataType::Decimal128(*precision as u8, *scale as i8)
+            }
             S::Numeric(_) => NUMERIC,
             S::Text | S::Varchar(_) | S::Char(_) | S::InternalChar | S::Enum(_) => DataType::Utf8,
             S::Bytea => DataType::Binary,
-            S::Json | S::Jsonb => JSONB,
+            S::Json => JSON,
+            S::Jsonb => JSONB,
+            S::TimeTz(_) => TIMETZ,
+            S::Range(element) => range::of(&element.storage()?).ok_or_else(|| Error::internal(format!("a range of {element}")))?,
             S::Uuid => UUID,
             S::Inet => INET,
             S::Cidr => CIDR,
@@ -196,6 +209,15 @@ impl SqlType {
             S::Cidr => PG_CIDR,
             S::Date => PG_DATE,
             S::Time(_) => PG_TIME,
+            S::TimeTz(_) => PG_TIMETZ,
+            S::Range(element) => match **element {
+                S::Integer => PG_INT4RANGE,
+                S::BigInt => PG_INT8RANGE,
+                S::Date => PG_DATERANGE,
+                S::Timestamp(_) => PG_TSRANGE,
+                S::Timestamptz(_) => PG_TSTZRANGE,
+                _ => PG_NUMRANGE,
+            },
             S::Timestamp(_) => PG_TIMESTAMP,
             S::Timestamptz(_) => PG_TIMESTAMPTZ,
             S::Interval(_) => PG_INTERVAL,
@@ -223,11 +245,21 @@ impl SqlType {
                 digits.map_or(-1, |(precision, scale)| (i32::from(precision) << 16 | i32::from(scale) & 0x7ff) + HEADER_BYTES)
             }
             S::Varchar(chars) | S::Char(chars) => chars.map_or(-1, |chars| chars as i32 + HEADER_BYTES),
-            S::Time(digits) | S::Timestamp(digits) | S::Timestamptz(digits) => digits.map_or(-1, i32::from),
+            S::Time(digits) | S::TimeTz(digits) | S::Timestamp(digits) | S::Timestamptz(digits) => digits.map_or(-1, i32::from),
             S::Interval(digits) => digits.map_or(-1, |digits| ALL_INTERVAL_FIELDS | i32::from(digits)),
             S::Vector(dimensions) => dimensions.map_or(-1, i32::from),
             S::Array(element) => element.modifier(),
-            S::Unknown | S::Boolean | S::SmallInt | S::Integer | S::BigInt | S::Oid | S::Real | S::Double | S::Text | S::Bytea => -1,
+            S::Unknown
+            | S::Boolean
+            | S::SmallInt
+            | S::Integer
+            | S::BigInt
+            | S::Oid
+            | S::Real
+            | S::Double
+            | S::Text
+            | S::Bytea
+            | S::Range(_) => -1,
             S::Json | S::Jsonb | S::Uuid | S::Inet | S::Cidr | S::Date | S::Map(_) | S::Enum(_) | S::Composite(..) | S::InternalChar => -1,
         }
     }
@@ -237,10 +269,20 @@ impl SqlType {
         match &mut self {
             S::Numeric(digits) => *digits = None,
             S::Varchar(chars) | S::Char(chars) => *chars = None,
-            S::Time(digits) | S::Timestamp(digits) | S::Timestamptz(digits) | S::Interval(digits) => *digits = None,
+            S::Time(digits) | S::TimeTz(digits) | S::Timestamp(digits) | S::Timestamptz(digits) | S::Interval(digits) => *digits = None,
             S::Vector(dimensions) => *dimensions = None,
             S::Array(element) => **element = element.clone().unmodified(),
-            S::Unknown | S::Boolean | S::SmallInt | S::Integer | S::BigInt | S::Oid | S::Real | S::Double | S::Text | S::Bytea => {}
+            S::Unknown
+            | S::Boolean
+            | S::SmallInt
+            | S::Integer
+            | S::BigInt
+            | S::Oid
+            | S::Real
+            | S::Double
+            | S::Text
+            | S::Bytea
+            | S::Range(_) => {}
             S::Json | S::Jsonb | S::Uuid | S::Inet | S::Cidr | S::Date | S::Map(_) | S::Enum(_) | S::Composite(..) | S::InternalChar => {}
         }
         self
@@ -270,6 +312,8 @@ impl fmt::Display for SqlType {
             S::Varchar(chars) => write!(f, "character varying{}", bracketed(*chars)),
             S::Char(Some(chars)) => write!(f, "character({chars})"),
             S::Time(digits) => write!(f, "time{} without time zone", bracketed(*digits)),
+            S::TimeTz(digits) => write!(f, "time{} with time zone", bracketed(*digits)),
+            S::Range(_) => f.write_str(self.pg_type().name),
             S::Timestamp(digits) => write!(f, "timestamp{} without time zone", bracketed(*digits)),
             S::Timestamptz(digits) => write!(f, "timestamp{} with time zone", bracketed(*digits)),
             S::Interval(digits) => write!(f, "interval{}", bracketed(*digits)),

@@ -6,20 +6,20 @@
 mod declaration;
 mod pg_types;
 
+pub use crate::numeric::{LEGACY_NUMERIC, NUMERIC};
+pub use crate::timetz::TIMETZ;
 pub use declaration::{FIRST_OID, SqlType, USER_ARRAY_OFFSET, UserType};
 pub use pg_types::*;
 
-use crate::map;
+use crate::nested::{has_leaf, map_leaf_types};
 use crate::network::{CIDR, INET};
 use crate::vector::{self, is_vector};
+use crate::{map, range};
 use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use std::sync::Arc;
 
-/// Precision and scale of an unconstrained `numeric`.
-pub(crate) const DEFAULT_NUMERIC: (u8, i8) = (76, 38);
-
-/// NUMERIC without precision: 38 digits before and 38 after the point. It is shown without zeros at its end.
-pub const NUMERIC: DataType = DataType::Decimal256(DEFAULT_NUMERIC.0, DEFAULT_NUMERIC.1);
+/// `json`: valid JSON as it was written. Nothing else is kept in this Arrow type.
+pub const JSON: DataType = DataType::Utf8View;
 
 /// `jsonb`: the bytes of [`crate::json`]. Nothing else is kept in this Arrow type.
 pub const JSONB: DataType = DataType::LargeBinary;
@@ -37,6 +37,35 @@ pub fn timestamptz() -> DataType {
     DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
 }
 
+/// Whether a type is `text`. Arrow's `is_string` includes [`JSON`].
+pub fn is_text(of: &DataType) -> bool {
+    matches!(of, DataType::Utf8 | DataType::LargeUtf8)
+}
+
+/// Whether a type is `json` or `jsonb`.
+pub fn is_json(of: &DataType) -> bool {
+    matches!(*of, JSON | JSONB)
+}
+
+/// Whether a type is a row, a STRUCT or a composite type.
+pub fn is_composite(of: &DataType) -> bool {
+    matches!(of, DataType::Struct(_)) && !range::is_range(of)
+}
+
+/// Whether a type is or contains one that releases up to cabf067 cannot read.
+pub fn is_extended(of: &DataType) -> bool {
+    has_leaf(of, &|part| matches!(*part, NUMERIC | JSON | TIMETZ) || range::is_range(part))
+}
+
+/// The Arrow type in which releases up to cabf067 stored a type.
+pub fn legacy_storage(of: &DataType) -> DataType {
+    map_leaf_types(of, &|leaf| match *leaf {
+        NUMERIC => LEGACY_NUMERIC,
+        JSON => JSONB,
+        _ => leaf.clone(),
+    })
+}
+
 /// The name that Postgres' `format_type` gives: `bigint`, `character varying`, `timestamp without time zone`, `integer[]`.
 pub fn sql_name(data_type: &DataType) -> String {
     SqlType::of(data_type).to_string()
@@ -47,7 +76,8 @@ pub fn sql_name(data_type: &DataType) -> String {
 pub fn short_name(data_type: &DataType) -> String {
     use DataType as T;
     match data_type {
-        _ if map::parts(data_type).is_some() || is_vector(data_type) => sql_name(data_type),
+        _ if map::parts(data_type).is_some() || is_vector(data_type) || range::is_range(data_type) => sql_name(data_type),
+        &TIMETZ => "timetz".into(),
         T::Boolean => "bool".into(),
         T::Int8 => "int1".into(),
         T::Int16 => "int2".into(),
@@ -59,7 +89,7 @@ pub fn short_name(data_type: &DataType) -> String {
         T::UInt64 => "uint8".into(),
         T::Float16 | T::Float32 => "float4".into(),
         T::Float64 => "float8".into(),
-        T::Utf8 | T::LargeUtf8 | T::Utf8View => "text".into(),
+        T::Utf8 | T::LargeUtf8 => "text".into(),
         T::Time32(unit) | T::Time64(unit) => format!("time{}", precision(unit)),
         T::Timestamp(unit, None) => format!("timestamp{}", precision(unit)),
         T::Timestamp(unit, Some(_)) => format!("timestamptz{}", precision(unit)),
@@ -135,12 +165,21 @@ pub fn parse_name(name: &str) -> Option<DataType> {
             [p @ 1..=38] => Some(DataType::Decimal128(p as u8, 0)),
             [p @ 1..=38, s] if (0..=p).contains(&s) => Some(DataType::Decimal128(p as u8, s as i8)),
             [p @ 39..=76, s] if (0..=p).contains(&s) => Some(DataType::Decimal256(p as u8, s as i8)),
+            [1..=1000] | [1..=1000, -1000..=1000] => Some(NUMERIC),
             _ => None,
         },
         "text" | "string" | "varchar" | "character varying" | "bpchar" | "char" | "character" | "name" => {
             (arguments.len() <= 1).then_some(DataType::Utf8)
         }
-        "json" | "jsonb" => plain(JSONB),
+        "json" => plain(JSON),
+        "jsonb" => plain(JSONB),
+        "timetz" | "time with time zone" => unit(&arguments).map(|_| TIMETZ),
+        "int4range" => range::of(&DataType::Int32),
+        "int8range" => range::of(&DataType::Int64),
+        "numrange" => range::of(&NUMERIC),
+        "daterange" => range::of(&DataType::Date32),
+        "tsrange" => range::of(&timestamp()),
+        "tstzrange" => range::of(&timestamptz()),
         "uuid" => plain(UUID),
         "vector" => (arguments.len() <= 1).then(vector::data_type),
         "inet" => plain(INET),
@@ -192,7 +231,7 @@ fn parse_struct(fields: &str) -> Option<DataType> {
     Some(DataType::Struct(parsed.into()))
 }
 
-/// The digits of an exact number before and after the point.
+/// The digits of an exact number before and after the point; `None` if they are not limited.
 pub fn digits(of: &DataType) -> Option<(i8, i8)> {
     match of {
         DataType::Int16 => Some((5, 0)),
@@ -209,6 +248,8 @@ pub fn holds(wide: &DataType, narrow: &DataType) -> bool {
     match (wide, narrow) {
         _ if wide == narrow => true,
         (T::Utf8, _) | (T::Float64, T::Float32 | T::Int16 | T::Int32) | (T::Timestamp(..), T::Date32) => true,
+        (&NUMERIC, _) => digits(narrow).is_some(),
+        (&JSON, &JSONB) => true,
         (T::List(wide), T::List(narrow)) => holds(wide.data_type(), narrow.data_type()),
         _ => {
             digits(wide).zip(digits(narrow)).is_some_and(|(own, other)| own.0 >= other.0 + i8::from(wide.is_integer()) && own.1 >= other.1)
@@ -293,7 +334,7 @@ mod tests {
         ] {
             assert_eq!(sql_name(&parse_name(spelling).unwrap_or_else(|| panic!("{spelling}"))), name);
         }
-        for wrong in ["", "integr", "int(3)", "numeric(0)", "numeric(5,6)", "numeric(", "struct<a>", "timestamp(x)"] {
+        for wrong in ["", "integr", "int(3)", "numeric(0)", "numeric(5,1001)", "numeric(", "struct<a>", "timestamp(x)"] {
             assert_eq!(parse_name(wrong), None, "{wrong}");
         }
     }

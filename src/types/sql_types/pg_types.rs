@@ -66,6 +66,8 @@ pg_types! {
     PG_TIMESTAMPTZ = 1184, 1185, 8, "timestamptz";
     /// `interval`
     PG_INTERVAL = 1186, 1187, 16, "interval";
+    /// `timetz`
+    PG_TIMETZ = 1266, 1270, 12, "timetz";
     /// `numeric`
     PG_NUMERIC = 1700, 1231, -1, "numeric";
     /// `record`
@@ -74,6 +76,18 @@ pg_types! {
     PG_UUID = 2950, 2951, 16, "uuid";
     /// `jsonb`
     PG_JSONB = 3802, 3807, -1, "jsonb";
+    /// `int4range`
+    PG_INT4RANGE = 3904, 3905, -1, "int4range";
+    /// `numrange`
+    PG_NUMRANGE = 3906, 3907, -1, "numrange";
+    /// `tsrange`
+    PG_TSRANGE = 3908, 3909, -1, "tsrange";
+    /// `tstzrange`
+    PG_TSTZRANGE = 3910, 3911, -1, "tstzrange";
+    /// `daterange`
+    PG_DATERANGE = 3912, 3913, -1, "daterange";
+    /// `int8range`
+    PG_INT8RANGE = 3926, 3927, -1, "int8range";
     /// `vector`. In PostgreSQL an extension's type has no fixed number, so clients look it up by name.
     PG_VECTOR = 14_500, 14_501, -1, "vector";
 }

@@ -3,6 +3,7 @@
 use super::days_from_civil;
 use crate::date_style::DateOrder;
 use crate::time_zone::{Zone, offset_seconds};
+use crate::timetz::{TIMETZ, ZonedTime};
 use crate::value_parse::invalid;
 use crate::{Error, Result, SqlState};
 use arrow::datatypes::DataType;
@@ -272,5 +273,18 @@ pub fn parse_timestamp(data_type: &DataType, text: &str, zone: Option<Zone>) -> 
         let time = fields.time()?;
         let local = fields.days()?.checked_mul(DAY).and_then(|start| start.checked_add(time)).ok_or(DateTimeError::Range)?;
         Ok(zone.map_or(local, |default| fields.zone.unwrap_or(default).to_instant(local)))
+    })
+}
+
+/// `default_offset` applies to a text that names no zone. A zone with daylight saving time needs a date.
+pub fn parse_timetz(text: &str, default_offset: i32) -> Result<ZonedTime> {
+    let micros = parse_time(&TIMETZ, text)?;
+    parse(&TIMETZ, text, |fields| {
+        let offset = match fields.zone {
+            None => default_offset,
+            Some(Zone::Fixed(offset)) => offset,
+            Some(zone) => zone.offset_at(zone.to_instant(fields.days()?.saturating_mul(DAY).saturating_add(micros))),
+        };
+        Ok(ZonedTime { micros, offset })
     })
 }

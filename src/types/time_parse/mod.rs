@@ -3,7 +3,7 @@
 mod datetime;
 mod interval;
 
-pub use datetime::{parse_date, parse_time, parse_timestamp};
+pub use datetime::{parse_date, parse_time, parse_timestamp, parse_timetz};
 pub use interval::parse_interval;
 
 use crate::value_text::civil_from_days;

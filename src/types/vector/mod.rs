@@ -196,7 +196,7 @@ pub fn from_arrays(arrays: &dyn Array) -> Result<ArrayRef> {
         if elements.data_type().is_nested() {
             return Err(wrong("array must be 1-D"));
         }
-        let reals = cast(&cast(&elements, &DataType::Float64)?, &DataType::Float32)?;
+        let reals = cast(&crate::conversion::cast(&elements, &DataType::Float64)?, &DataType::Float32)?;
         let reals = Some(reals.as_primitive::<Float32Type>()).filter(|reals| reals.null_count() == 0).ok_or_else(null_element)?;
         check(reals.values()).map(|()| reals.values().clone())
     };

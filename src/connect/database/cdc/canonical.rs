@@ -6,6 +6,7 @@ use super::contract::SourceColumn;
 use arrow::datatypes::DataType;
 use eddyline_formats::convert::DatumColumn;
 use eddyline_protocol::ColumnDef;
+use eddyline_types::numeric::NumberType;
 use eddyline_types::sql_types;
 use eddyline_types::value_text::TextColumn;
 use serde_json::Value;
@@ -64,12 +65,12 @@ fn parsed(text: &str, data_type: &DataType) -> Option<String> {
 impl Notation {
     pub fn of(ours: &ColumnDef, theirs: &SourceColumn) -> Self {
         let element = |of: &DataType| if let DataType::List(item) = of { item.data_type().clone() } else { of.clone() };
-        let upstream = sql_types::parse_name(&theirs.sql_type).unwrap_or(DataType::Utf8);
+        let upstream = sql_types::parse_name(&theirs.sql_type).map_or(DataType::Utf8, |of| sql_types::legacy_storage(&of));
         let is_mixed = upstream != ours.data_type;
         match (&ours.data_type, element(&upstream)) {
             _ if theirs.sql_type.starts_with("vector") => Notation::Number { is_real: true },
             (DataType::Boolean, DataType::Boolean | DataType::Int16 | DataType::Int32) => Notation::Boolean,
-            (_, number) if number.is_numeric() => Notation::Number { is_real: number == DataType::Float32 },
+            (_, number) if number.is_number() => Notation::Number { is_real: number == DataType::Float32 },
             (DataType::Utf8, DataType::Utf8) if ours.length.is_some_and(|length| length.blanks_ignored) => Notation::Padded,
             (DataType::Utf8, DataType::Utf8) => Notation::Verbatim,
             (DataType::List(_), _) if ours.length.is_some() => Notation::Padded,

@@ -8,6 +8,7 @@ use arrow::datatypes::DataType;
 use eddyline_formats::quoted;
 use eddyline_protocol::database::split_schema;
 use eddyline_protocol::{ColumnDef, Relation};
+use eddyline_types::numeric::{NUMERIC, NumberType};
 use eddyline_types::sql_types::{self, holds};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -69,6 +70,26 @@ fn add_column(column: &SourceColumn) -> String {
     format!("ADD COLUMN {} {}", quoted(&column.name), column.sql_type)
 }
 
+/// The precision and scale in a [`SourceColumn::sql_type`].
+fn numeric_modifier(sql_type: &str) -> Option<(u16, i16)> {
+    let (precision, scale) = sql_type.strip_prefix("numeric(")?.split_once(')')?.0.split_once(", ")?;
+    precision.parse().ok().zip(scale.parse().ok())
+}
+
+/// The type that releases up to cabf067 chose in place of a [`SourceColumn::sql_type`]. Their columns keep it.
+fn earlier_type(sql_type: &str) -> String {
+    let element = sql_type.trim_end_matches("[]");
+    let earlier = match (element, numeric_modifier(element).map(|(precision, scale)| (precision as i16, scale))) {
+        ("json", _) => "jsonb",
+        (_, Some((precision @ ..=38, scale @ 0..))) if scale <= precision => element,
+        (_, Some((precision, scale @ 0..=38))) if precision - scale <= 38 => "numeric",
+        ("timetz", _) | (_, Some(_)) => "text",
+        _ if element.ends_with("range") => "text",
+        _ => element,
+    };
+    sql_type.replacen(element, earlier, 1)
+}
+
 /// The length of `char(n)`, `varchar(n)` or `vector(n)`.
 fn length(column: &ColumnDef) -> Option<u32> {
     column.length.map(|length| length.chars).or_else(|| column.declared.as_ref()?.dimensions.map(u32::from))
@@ -76,6 +97,9 @@ fn length(column: &ColumnDef) -> Option<u32> {
 
 /// Whether a column has a [`SourceColumn::sql_type`].
 fn has_type(column: &ColumnDef, sql_type: &str) -> bool {
+    if let Some(own) = column.numeric_modifier() {
+        return numeric_modifier(sql_type) == Some(own) && sql_type.ends_with("[]") == column.data_type.is_nested();
+    }
     let wanted = ["char(", "vector("].iter().find_map(|name| sql_type.strip_prefix(name)?.split(')').next()?.parse().ok());
     sql_types::parse_name(sql_type).is_some_and(|parsed| sql_types::sql_name(&parsed) == sql_types::sql_name(&column.data_type))
         && (length(column) == wanted || sql_type.ends_with("[]") && length(column).is_none())
@@ -84,7 +108,10 @@ fn has_type(column: &ColumnDef, sql_type: &str) -> bool {
 /// Whether a column holds all values of a [`SourceColumn::sql_type`].
 fn holds_type(column: &ColumnDef, sql_type: &str) -> bool {
     has_type(column, sql_type)
-        || length(column).is_none() && sql_types::parse_name(sql_type).is_some_and(|of| holds(&column.data_type, &of))
+        || length(column).is_none()
+            && column.numeric_modifier().is_none()
+            && sql_types::parse_name(sql_type)
+                .is_some_and(|of| holds(&column.data_type, &of) || holds(&column.data_type, &sql_types::legacy_storage(&of)))
 }
 
 /// Whether a column rounds the values of an upstream type instead of rejecting them.
@@ -92,6 +119,10 @@ pub(super) fn rounds(column: &ColumnDef, sql_type: &str) -> bool {
     use DataType as T;
     match (&column.data_type, sql_types::parse_name(sql_type)) {
         (T::Decimal128(_, ours), Some(T::Decimal128(_, theirs) | T::Decimal256(_, theirs))) => *ours < theirs,
+        (T::Decimal128(..), Some(NUMERIC)) => true,
+        (&NUMERIC, Some(theirs)) if theirs.is_sql_numeric() => {
+            column.numeric_modifier().is_some_and(|ours| numeric_modifier(sql_type).is_none_or(|theirs| ours.1 < theirs.1))
+        }
         (T::Date32, Some(T::Timestamp(..))) | (T::Decimal128(..) | T::Float32, Some(T::Float64)) => true,
         _ => false,
     }
@@ -133,7 +164,9 @@ impl TrackedSchema {
             // A type that the user has chosen stays for as long as it holds the values.
             let is_chosen = || !is_automatic || !has_type(ours, &binding.sql_type);
             if binding.sql_type != theirs.sql_type
-                && (has_type(ours, &theirs.sql_type) || is_chosen() && holds_type(ours, &theirs.sql_type))
+                && (binding.sql_type == earlier_type(&theirs.sql_type)
+                    || has_type(ours, &theirs.sql_type)
+                    || is_chosen() && holds_type(ours, &theirs.sql_type))
             {
                 binding.sql_type.clone_from(&theirs.sql_type);
             }

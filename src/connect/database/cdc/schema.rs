@@ -168,7 +168,9 @@ impl TrackedSchema {
         }
         let reasons = [
             (
-                kept().any(|(old, new)| old.sql_type != new.sql_type || !old.type_versions.is_subset(&new.type_versions)),
+                kept().any(|(old, new)| {
+                    old.sql_type != new.sql_type && old.source_type != new.source_type || !old.type_versions.is_subset(&new.type_versions)
+                }),
                 "a change of a type",
             ),
             (kept().any(|(old, new)| new.has_nested_types() && old.type_versions != new.type_versions), "a change of a type"),

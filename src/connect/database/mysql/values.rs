@@ -72,8 +72,7 @@ fn classify(source_type: &str, charset: Option<&str>) -> (MySqlType, String) {
             };
             (MySqlType::Number { is_unsigned }, sql_type)
         }
-        ("decimal", [digits @ ..=38, scale]) => return (MySqlType::Number { is_unsigned }, format!("numeric({digits}, {scale})")),
-        ("decimal", [digits, scale]) => (MySqlType::Number { is_unsigned }, if digits - scale <= 38 { "numeric" } else { "text" }),
+        ("decimal", [digits, scale]) => return (MySqlType::Number { is_unsigned }, format!("numeric({digits}, {scale})")),
         ("float", _) => (MySqlType::Float, "float4"),
         ("double", _) => (MySqlType::Float, "float8"),
         ("bit", [1]) => (MySqlType::Bits, "bool"),

@@ -10,9 +10,6 @@ use crate::database::{TableName, TextRows, field, first};
 use async_trait::async_trait;
 use eddyline_types::{Error, Result, SqlState};
 
-/// Digits that a NUMERIC column holds, on each side of the point if it has no precision.
-const NUMERIC_DIGITS: i64 = 38;
-
 /// The OID of a table, as SQL.
 pub(super) fn oid_of(table: &TableName) -> String {
     format!(
@@ -47,15 +44,14 @@ const TYPE_VERSIONS: &str = "CASE WHEN a.atttypid >= 16384 THEN (
 
 /// Our type for a built-in one, by its name in `pg_type` and its modifier. Anything else is kept as its text.
 fn sql_type(name: &str, modifier: i64) -> String {
-    let (precision, scale) = ((modifier - 4) >> 16, (modifier - 4) & 0xffff);
+    let (precision, scale) = ((modifier - 4) >> 16, (((modifier - 4) & 0x7ff) ^ 1024) - 1024);
     match name {
         "numeric" if modifier < 0 => "numeric".into(),
-        "numeric" if precision <= NUMERIC_DIGITS && scale <= precision => format!("numeric({precision}, {scale})"),
-        "numeric" if precision - scale <= NUMERIC_DIGITS && scale <= NUMERIC_DIGITS => "numeric".into(),
+        "numeric" => format!("numeric({precision}, {scale})"),
         "bpchar" if modifier >= 0 => format!("char({})", modifier - 4),
         "vector" if modifier > 0 => format!("vector({modifier})"),
         "vector" => name.into(),
-        "json" => "jsonb".into(),
+        "json" | "timetz" | "int4range" | "int8range" | "numrange" | "daterange" | "tsrange" | "tstzrange" => name.into(),
         "oid" => "int8".into(),
         "bool" | "int2" | "int4" | "int8" | "float4" | "float8" | "bytea" | "jsonb" | "uuid" | "inet" | "cidr" => name.into(),
         "date" | "time" | "timestamp" | "timestamptz" | "interval" => name.into(),

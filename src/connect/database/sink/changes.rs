@@ -8,6 +8,7 @@ use crate::database::first;
 use arrow::array::Array;
 use arrow::datatypes::DataType;
 use eddyline_protocol::plan::change;
+use eddyline_types::numeric::NUMERIC;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::{HashMap, HashSet};
@@ -66,11 +67,27 @@ impl SinkSqlBuilder {
                 column => self.constant(column.data_type(), &texts[at].text(index)),
             };
             let tuple = |columns: &Vec<usize>| format!("({})", Self::list(columns.iter().copied(), value));
-            let key = tuple(&self.options.key);
+            let key_value = |at: usize| match changes.rows.column(at) {
+                // 1.0 and 1.00 are one key.
+                column
+                    if *column.data_type() == NUMERIC
+                        && column.is_valid(index)
+                        && self.rules.converted_keys.get(&at) != Some(&DataType::Utf8) =>
+                {
+                    let text = texts[at].text(index);
+                    if text.contains('.') && text.ends_with('0') {
+                        self.constant(&NUMERIC, text.trim_end_matches('0').trim_end_matches('.'))
+                    } else {
+                        value(at)
+                    }
+                }
+                _ => value(at),
+            };
+            let (key, identity) = (tuple(&self.options.key), Self::list(self.options.key.iter().copied(), key_value));
             let spelling = self.spelling(&texts, index);
             // MariaDB would compare it as 0.
             let is_void = || changes.kinds.value(index) == change::DELETE && !self.is_postgres() && self.has_invalid_number(&texts, index);
-            if self.options.key.is_empty() || seen.insert((key.clone(), spelling)) && !is_void() {
+            if self.options.key.is_empty() || seen.insert((identity, spelling)) && !is_void() {
                 let values = (changes.kinds.value(index) != change::DELETE).then(|| tuple(&all));
                 let references = self.rules.self_references.iter().map(|sides| sides.each_ref().map(tuple)).collect();
                 rows.push(RowChange { index, key, values, references, spelling });

@@ -7,7 +7,8 @@ use super::changes::{RowChange, merged_key};
 use super::statements::SinkSqlBuilder;
 use crate::database::{TableName, field};
 use arrow::datatypes::DataType;
-use eddyline_types::sql_types::NUMERIC;
+use eddyline_types::numeric::NumberType;
+use eddyline_types::sql_types::{LEGACY_NUMERIC, NUMERIC};
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Result, SqlState};
@@ -49,9 +50,12 @@ impl SinkSqlBuilder {
             let text = texts[*at].text(row);
             let canonical = self.rules.converted_keys.get(at).and_then(|to| match to {
                 DataType::Utf8 => Some(text.trim_end_matches(' ').to_owned()),
-                _ => {
-                    Some(TextColumn::new(parse_column(if to.is_integer() { &NUMERIC } else { to }, &[Some(&text)]).ok()?.as_ref()).text(0))
-                }
+                _ => Some(
+                    TextColumn::new(
+                        parse_column(if to.is_integer() || *to == NUMERIC { &LEGACY_NUMERIC } else { to }, &[Some(&text)]).ok()?.as_ref(),
+                    )
+                    .text(0),
+                ),
             });
             (canonical.unwrap_or_else(|| text.clone()) + "\0", text + "\0")
         };
@@ -64,7 +68,7 @@ impl SinkSqlBuilder {
 
     pub fn has_invalid_number(&self, texts: &[TextColumn], row: usize) -> bool {
         let is_number = |text: String| text.trim().parse::<f64>().is_ok_and(f64::is_finite);
-        self.rules.converted_keys.iter().any(|(at, to)| to.is_numeric() && !is_number(texts[*at].text(row)))
+        self.rules.converted_keys.iter().any(|(at, to)| to.is_number() && !is_number(texts[*at].text(row)))
     }
 
     /// The changes after which the target has the row, and the other deletes. A key that only changes its spelling keeps its row.

@@ -9,6 +9,7 @@ use crate::database::cdc::contract::not_ready;
 use crate::database::login::DatabaseDialect;
 use arrow::datatypes::DataType;
 use eddyline_protocol::ColumnDef;
+use eddyline_types::numeric::NumberType;
 use eddyline_types::{Result, sql_types};
 use std::collections::BTreeSet;
 
@@ -28,20 +29,23 @@ impl SinkSqlBuilder {
     pub fn column_type(&self, at: usize) -> String {
         let data_type = &self.columns[at].data_type;
         let is_key = self.options.key.contains(&at);
-        let texts = self.options.key.iter().map(|at| &self.columns[*at].data_type).filter(|of| !of.is_numeric()).count().max(1);
+        let texts = self.options.key.iter().map(|at| &self.columns[*at].data_type).filter(|of| !of.is_number()).count().max(1);
         let key_chars = (MYSQL_KEY_BYTES.saturating_sub(self.options.key.len().saturating_sub(texts) * 30) / 4 / texts).min(255);
         let name = sql_types::sql_name(data_type);
         if self.is_postgres() {
+            if is_key && *data_type == sql_types::JSON {
+                return "jsonb".into();
+            }
             return if name.starts_with("struct") || name.starts_with("map") { "text".into() } else { name };
         }
         let text = match data_type {
             DataType::Boolean | DataType::Int16 | DataType::Int32 | DataType::Int64 | DataType::Float64 | DataType::Date32 => return name,
             DataType::Decimal128(digits, scale @ 0..=30) => return format!("decimal({digits}, {scale})"),
-            DataType::Decimal128(..) | DataType::Decimal256(..) => return "decimal(65, 30)".into(),
+            DataType::Decimal128(..) | DataType::Decimal256(..) | &sql_types::NUMERIC => return "decimal(65, 30)".into(),
             DataType::Float32 => return "float".into(),
             DataType::Time64(_) => return "time(6)".into(),
             DataType::Timestamp(..) => return "datetime(6)".into(),
-            DataType::LargeBinary if !is_key => return "json".into(),
+            &sql_types::JSON | &sql_types::JSONB if !is_key => return "json".into(),
             DataType::Binary => return if is_key { "varbinary(255)" } else { "longblob" }.into(),
             _ if is_key => &format!("varchar({key_chars})"),
             _ => "longtext",
@@ -212,7 +216,9 @@ impl SinkSqlBuilder {
             (DatabaseDialect::MySql, DataType::Binary) => format!("X'{}'", &text[2..]),
             (DatabaseDialect::MySql, DataType::Timestamp(_, Some(_))) => DatabaseDialect::MySql.literal(text.trim_end_matches("+00")),
             // As a string it would be compared as a double.
-            (DatabaseDialect::MySql, numeric) if numeric.is_numeric() && !numeric.is_floating() => text.to_owned(),
+            (DatabaseDialect::MySql, numeric) if numeric.is_exact_number() && text.ends_with(|c: char| c.is_ascii_digit()) => {
+                text.to_owned()
+            }
             (dialect, _) => dialect.literal(text),
         }
     }

@@ -4,6 +4,7 @@ use super::DatabaseWriter;
 use crate::database::{field, first, mysql};
 use arrow::datatypes::DataType;
 use eddyline_protocol::fault::TARGET_DIVERGED;
+use eddyline_types::numeric::NumberType;
 use eddyline_types::sql_types::{self, digits, holds};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
@@ -92,11 +93,11 @@ impl DatabaseWriter {
         if self.statements.is_postgres() && (is_zone_new || *ours == DataType::Boolean && *theirs == DataType::Int32) {
             return Some(self.statements.column_type(at));
         }
-        if holds(theirs, ours) || !theirs.is_numeric() && *theirs != DataType::Date32 {
+        if holds(theirs, ours) || !theirs.is_number() && *theirs != DataType::Date32 {
             return None;
         }
         let wanted = match digits(ours).zip(digits(theirs)) {
-            _ if holds(ours, theirs) || ours.is_floating() && theirs.is_numeric() || *theirs == DataType::Float32 && ours.is_numeric() => {
+            _ if holds(ours, theirs) || ours.is_floating() && theirs.is_number() || *theirs == DataType::Float32 && ours.is_number() => {
                 self.statements.column_type(at)
             }
             Some((own, other)) => {
@@ -156,19 +157,19 @@ impl DatabaseWriter {
                 (DataType::Utf8, DataType::Utf8) if column.is_inexact => ["CAST(CONVERT(", " USING utf8mb4) AS BINARY)"],
                 (_, DataType::Utf8) => continue,
                 (DataType::Utf8, DataType::Interval(_)) if !is_postgres => ["CAST(", " AS TIME(6))"],
-                (DataType::Utf8, _) if theirs.is_numeric() || theirs.is_temporal() => ["", ""],
+                (DataType::Utf8, _) if theirs.is_number() || theirs.is_temporal() => ["", ""],
                 _ if rules.converted_keys.contains_key(&at) => continue,
                 _ if holds(theirs, ours) && !column.is_inexact
                     || (ours.is_integer() || *ours == DataType::Boolean) && theirs.is_integer() =>
                 {
                     continue;
                 }
-                _ if is_postgres && (ours.is_numeric() && theirs.is_floating() || ours.is_floating() && theirs.is_numeric()) => {
+                _ if is_postgres && (ours.is_number() && theirs.is_floating() || ours.is_floating() && theirs.is_number()) => {
                     ["", "::text::numeric"]
                 }
                 _ if is_postgres && is_time(ours) && is_time(theirs) => ["", &converted_back],
                 (DataType::Timestamp(..), DataType::Date32) => ["CAST(", " AS DATETIME(6))"],
-                _ if ours == theirs || ours.is_numeric() && digits(theirs).is_some() || is_time(ours) && is_time(theirs) => ["", ""],
+                _ if ours == theirs || ours.is_number() && theirs.is_exact_number() || is_time(ours) && is_time(theirs) => ["", ""],
                 (DataType::Time64(_), _) if theirs.is_temporal() => ["", ""],
                 _ => {
                     rules.unchecked_keys.push(at);

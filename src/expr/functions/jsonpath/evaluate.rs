@@ -2,17 +2,12 @@
 
 use super::datetime;
 use super::syntax::{JsonPath, PathAccessor, PathExpr, PathPredicate};
-use crate::errors::{from_arrow, is_data_error};
+use crate::errors::is_data_error;
 use crate::functions::parse_times::TemplateValue;
 use crate::functions::regexes::is_match;
-use crate::operators::numeric;
-use arrow::array::Decimal256Array;
-use arrow::datatypes::i256;
 use eddyline_types::json::{self, Json, JsonKind, ObjectBuilder, order};
-use eddyline_types::sql_types::NUMERIC;
+use eddyline_types::numeric::{Numeric, Rounding};
 use eddyline_types::time_zone::Zone;
-use eddyline_types::value_parse::parse_numeric;
-use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState};
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -106,8 +101,8 @@ fn computed<'a>(text: &str) -> Result<PathItem<'a>> {
     json::parse(text).map(PathItem::owned)
 }
 
-fn number<'a>(value: i256) -> Result<PathItem<'a>> {
-    computed(&TextColumn::new(&Decimal256Array::from(vec![value]).with_data_type(NUMERIC)).text(0))
+fn number<'a>(value: Numeric) -> Result<PathItem<'a>> {
+    computed(&value.to_string())
 }
 
 fn descendants<'a>(item: PathItem<'a>, level: usize, levels: &std::ops::RangeInclusive<usize>, out: &mut Vec<PathItem<'a>>) {
@@ -152,9 +147,7 @@ fn numeric_method<'a>(method: &str, item: Json<'_>) -> Result<PathItem<'a>> {
         ("double", JsonKind::Number) => computed(item.text()),
         ("abs", JsonKind::Number) => computed(item.text().trim_start_matches('-')),
         (_, JsonKind::Number) => {
-            let (value, one) = (parse_numeric(item.text())?, parse_numeric("1")?);
-            let above_floor = (value % one + one) % one;
-            number(value - above_floor + if method == "ceiling" && above_floor != i256::ZERO { one } else { i256::ZERO })
+            number(Numeric::parse(item.text())?.round(0, if method == "ceiling" { Rounding::Ceiling } else { Rounding::Floor })?)
         }
         _ => Err(wrong()),
     }
@@ -180,9 +173,9 @@ impl<'a> PathEvaluator<'a, '_> {
         self.select(expr, &mut items).map(|()| self.unwrapped(items))
     }
 
-    fn single_number(self, expr: &PathExpr, state: &'static str) -> Result<i256> {
+    fn single_number(self, expr: &PathExpr, state: &'static str) -> Result<Numeric> {
         match self.operands(expr)?.as_slice() {
-            [one] if one.is(JsonKind::Number) => parse_numeric(one.json().text()),
+            [one] if one.is(JsonKind::Number) => Numeric::parse(one.json().text()),
             _ => Err(error(state, "jsonpath operand is not a single numeric value")),
         }
     }
@@ -206,7 +199,7 @@ impl<'a> PathEvaluator<'a, '_> {
             PathExpr::Sign(sign, inner) => {
                 for item in self.operands(inner)? {
                     out.push(match (item.json().kind(), *sign) {
-                        (JsonKind::Number, "-") => number(-parse_numeric(item.json().text())?)?,
+                        (JsonKind::Number, "-") => number(Numeric::parse(item.json().text())?.negated())?,
                         (JsonKind::Number, _) => item,
                         _ => return Err(error("2203B", format!("operand of unary jsonpath operator {sign} is not a numeric value"))),
                     });
@@ -216,13 +209,13 @@ impl<'a> PathEvaluator<'a, '_> {
             PathExpr::Arithmetic(left, operator, right) => {
                 let (left, right) = (self.single_number(left, "22038")?, self.single_number(right, "22038")?);
                 let value = match *operator {
-                    "+" => numeric::subtract(left, -right),
-                    "-" => numeric::subtract(left, right),
-                    "*" => numeric::multiply(left, right),
-                    "/" => numeric::divide(left, right),
-                    _ => numeric::modulo(left, right),
+                    "+" => left.add(&right),
+                    "-" => left.subtract(&right),
+                    "*" => left.multiply(&right),
+                    "/" => left.divide(&right),
+                    _ => left.modulo(&right),
                 };
-                number(value.map_err(from_arrow)?)?
+                number(value?)?
             }
         };
         out.push(item);
@@ -303,8 +296,8 @@ impl<'a> PathEvaluator<'a, '_> {
     }
 
     fn index(self, subscript: &PathExpr, size: i64) -> Result<i64> {
-        let (value, one) = (PathEvaluator { last: Some(size - 1), ..self }.single_number(subscript, "22033")?, parse_numeric("1")?);
-        let index = (value / one).to_i128().and_then(|index| i32::try_from(index).ok());
+        let value = PathEvaluator { last: Some(size - 1), ..self }.single_number(subscript, "22033")?;
+        let index = value.round(0, Rounding::TowardZero)?.to_integer::<i32>("integer").ok();
         index.map(i64::from).ok_or_else(|| error("22033", "jsonpath array subscript is out of integer range"))
     }
 

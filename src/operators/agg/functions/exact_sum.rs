@@ -5,13 +5,19 @@ use crate::agg::records::{AggRows, GroupRecords, GroupRecordsMut, add, read128, 
 use crate::state::keys::widen;
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array, Decimal256Array, Float64Array, Int32Array, Int64Array, UInt64Array};
 use arrow::datatypes::{DataType, Decimal128Type, Decimal256Type, Int64Type, i256};
+use eddyline_types::numeric::DECIMAL_NAN;
 use eddyline_types::{Error, Result};
 use std::sync::Arc;
+
+/// What a NaN adds to a sum of 128-bit decimals: 2^200, which numbers cannot reach.
+const NAN_TERM: i256 = i256::from_parts(0, 1 << 72);
 
 /// The sum in two words, or in four for decimals; then the count.
 pub struct ExactSum {
     /// The argument's scale; `None` for integers.
     pub decimal_scale: Option<i8>,
+    /// The argument has 128 bits, and so may be NaN.
+    pub counts_nan: bool,
     pub is_average: bool,
     pub output: DataType,
 }
@@ -80,7 +86,8 @@ impl IncrementalAggregate for ExactSum {
             add(&mut words[4], weight);
         };
         if let Some(narrow) = column.as_primitive_opt::<Decimal128Type>() {
-            input.each(|row, slot, weight| fold(slot, i256::from_i128(narrow.value(row)), weight));
+            let term = |value: i128| if value == DECIMAL_NAN { NAN_TERM } else { i256::from_i128(value) };
+            input.each(|row, slot, weight| fold(slot, term(narrow.value(row)), weight));
         } else {
             let values = column.as_primitive::<Decimal256Type>().values();
             input.each(|row, slot, weight| fold(slot, values[row], weight));
@@ -123,6 +130,11 @@ impl IncrementalAggregate for ExactSum {
         let (shift, range) = (i32::from(scale) - i32::from(self.decimal_scale.unwrap_or(0)), range(output)?);
         let exact = records.iter().enumerate().map(|(position, words)| {
             let (sum, count) = self.total(words)?;
+            if self.counts_nan && sum > NAN_TERM >> 1u8 {
+                let nan = matches!(output, DataType::Decimal128(..)).then(|| i256::from_i128(DECIMAL_NAN));
+                overflows.extend(nan.is_none().then_some(position));
+                return nan;
+            }
             let value =
                 if shift == 0 && !self.is_average { Some(sum) } else { rescale(sum, shift, if self.is_average { count } else { 1 }) };
             let value = value.filter(|value| range.contains(value));

@@ -9,6 +9,7 @@ mod exact_sum;
 mod float_sum;
 mod min_max;
 mod moments;
+mod numeric_sum;
 mod ordered_set;
 mod vector_sum;
 
@@ -59,12 +60,14 @@ pub trait IncrementalAggregate: Send {
 pub fn of_call(call: &AggCall, argument: Option<&DataType>) -> Result<Option<Box<dyn IncrementalAggregate>>> {
     use AggFunction::{Avg, BoolAnd, BoolOr, CoMoment, Count, Max, Min, OrderedSet, Sum};
     let (is_average, output) = (call.function == Avg, call.output.clone());
+    let counts_nan = matches!(argument, Some(DataType::Decimal128(..)));
     Ok(Some(match (call.function, argument) {
         (Count, _) => Box::new(count::CountAggregate { is_row_count: argument.is_none() && call.filter.is_none() }),
-        (Sum | Avg, Some(of)) if of.is_integer() => Box::new(exact_sum::ExactSum { decimal_scale: None, is_average, output }),
+        (Sum | Avg, Some(of)) if of.is_integer() => Box::new(exact_sum::ExactSum { decimal_scale: None, counts_nan, is_average, output }),
         (Sum | Avg, Some(DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale))) => {
-            Box::new(exact_sum::ExactSum { decimal_scale: Some(*scale), is_average, output })
+            Box::new(exact_sum::ExactSum { decimal_scale: Some(*scale), counts_nan, is_average, output })
         }
+        (Sum, Some(&eddyline_types::sql_types::NUMERIC)) => Box::new(numeric_sum::NumericSumAggregate::default()),
         (Sum | Avg, Some(DataType::Float32 | DataType::Float64)) => Box::new(float_sum::FloatSum { is_average, output }),
         (Sum | Avg, Some(DataType::LargeList(_))) => Box::new(vector_sum::VectorSum::new(is_average)),
         (BoolAnd | BoolOr, Some(DataType::Boolean)) => Box::new(boolean::BooleanAggregate { is_or: call.function == BoolOr }),

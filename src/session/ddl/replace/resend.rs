@@ -7,7 +7,6 @@ use crate::run::query;
 use crate::session::Session;
 use crate::write::commit;
 use arrow::array::RecordBatch;
-use eddyline_protocol::connector::TABLE_SINK;
 use eddyline_protocol::plan::SinkMode;
 use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, OperatorKind, Relation};
 use eddyline_serving::{CancelToken, QueryRun};
@@ -41,7 +40,7 @@ fn key_digests(session: &Session, catalogs: &ReplacementCatalogs, sink: &Relatio
     let old = upsert_key(&catalogs.before.jobs.get(&sink.id.into())?.graph)?;
     let new = upsert_key(&catalogs.rebuild(session, sink).ok()?.graph?)?;
     // A database converts keys to its own types. Elsewhere their encoding identifies them.
-    let converts = ["postgres", "mysql", "jdbc", TABLE_SINK].contains(&spec.connector.as_str());
+    let converts = spec.writes_table();
     let identity = |column: &ColumnDef| {
         let is_same_text = column.data_type.is_integer() && spec.encode == "json";
         (column.name.clone(), (!converts && !is_same_text).then(|| column.data_type.clone()))

@@ -11,6 +11,7 @@ use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::constraint::{CheckConstraint, ForeignKey, ReferentialAction, is_same_set};
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{Catalog, Relation, RelationKind};
+use eddyline_types::sql_types::legacy_storage;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast::ObjectName;
 
@@ -186,7 +187,9 @@ fn foreign_key(
 /// Refuses a foreign key whose values cannot be compared exactly.
 pub(super) fn check_types(child: &Relation, key: &ForeignKey, parent: &Relation) -> Result<()> {
     for (own, other) in key.columns.iter().zip(&key.parent_columns).map(|(own, other)| (&child.columns[*own], &parent.columns[*other])) {
-        if own.data_type != other.data_type && !(own.data_type.is_integer() && other.data_type.is_integer()) {
+        if legacy_storage(&own.data_type) != legacy_storage(&other.data_type)
+            && !(own.data_type.is_integer() && other.data_type.is_integer())
+        {
             let types = format!("{} and {}", pg_types::name(&own.data_type), pg_types::name(&other.data_type));
             return Err(Error::user(SqlState::DATATYPE_MISMATCH, format!("foreign key constraint \"{}\" cannot be implemented", key.name))
                 .with_detail(format!("Key columns \"{}\" and \"{}\" are of incompatible types: {types}.", own.name, other.name)));

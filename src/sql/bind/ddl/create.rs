@@ -496,5 +496,6 @@ fn spec(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation) -> Result<O
 }
 
 pub(crate) fn is_key_type(data_type: &DataType) -> bool {
-    !matches!(data_type, DataType::Map(..) | DataType::Struct(_) | DataType::List(_) | DataType::LargeList(_) | DataType::Null)
+    eddyline_types::range::is_range(data_type)
+        || !matches!(data_type, DataType::Map(..) | DataType::Struct(_) | DataType::List(_) | DataType::LargeList(_) | DataType::Null)
 }

@@ -11,6 +11,7 @@ use eddyline_expr::{pg_types, registry};
 use eddyline_protocol::function::{ArgumentDef, FunctionDef, FunctionReturns};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Relation, RelationKind};
+use eddyline_types::sql_types::legacy_storage;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, Expr, Ident, ObjectName, Query, Statement};
 use std::sync::Arc;
@@ -31,10 +32,17 @@ pub(crate) fn bind_create(binder: &Binder<'_>, create: &ast::CreateFunction) -> 
         SqlState::UNDEFINED_OBJECT => error.with_hint("User-defined types are not supported as arguments and results."),
         _ => error,
     })?;
-    let mut place = create.name.clone();
-    place.0.pop();
-    place.0.push(ast::ObjectNamePart::Identifier(Ident::with_quote('"', signature(&function.name, &function.arguments))));
-    let existing = binder.relation(&place).ok().filter(|r| r.function.is_some());
+    let name_with = |arguments: &[ArgumentDef]| {
+        let mut place = create.name.clone();
+        place.0.pop();
+        place.0.push(ast::ObjectNamePart::Identifier(Ident::with_quote('"', signature(&function.name, arguments))));
+        place
+    };
+    let place = name_with(&function.arguments);
+    // Earlier releases named a `json` argument `jsonb`.
+    let earlier = function.arguments.iter().map(|a| ArgumentDef { data_type: legacy_storage(&a.data_type), ..a.clone() });
+    let existing =
+        binder.relation(&place).or_else(|_| binder.relation(&name_with(&Vec::from_iter(earlier)))).ok().filter(|r| r.function.is_some());
     let planned = checked(binder, &function)?;
     if let Some(existing) = &existing
         && create.or_replace
@@ -170,7 +178,9 @@ pub(crate) fn still_binds(binder: &Binder<'_>, function: &FunctionDef) -> bool {
 pub(crate) fn named(binder: &Binder<'_>, name: &ObjectName, types: Option<&[ast::DataType]>) -> Result<Arc<Relation>> {
     let qualified = binder.qualified(name)?;
     let types = types.map(|types| types.iter().map(crate::bind::types::arrow_type).collect::<Result<Vec<_>>>()).transpose()?;
-    let has_types = |f: &FunctionDef| types.as_ref().is_none_or(|types| f.arguments.iter().map(|a| &a.data_type).eq(types));
+    let has_types = |f: &FunctionDef| {
+        types.as_ref().is_none_or(|types| f.arguments.iter().map(|a| legacy_storage(&a.data_type)).eq(types.iter().map(legacy_storage)))
+    };
     let found: Vec<&Arc<Relation>> =
         binder.functions(qualified.schema.as_deref(), &qualified.name).filter(|(_, f)| has_types(f)).map(|(r, _)| r).collect();
     let shown = match &types {

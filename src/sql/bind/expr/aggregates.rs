@@ -17,6 +17,8 @@ use eddyline_expr::functions::resolve::unknown;
 use eddyline_expr::pg_types::NUMERIC;
 use eddyline_expr::statistics::VarianceKind;
 use eddyline_expr::{casts, ordering, registry, vector_totals};
+use eddyline_types::numeric::NumberType;
+use eddyline_types::sql_types::{JSON, LEGACY_NUMERIC};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::OrderByExpr;
 
@@ -48,8 +50,6 @@ fn canonical(name: &str) -> &str {
         "every" => "bool_and",
         "any_value" => "min",
         "mean" => "avg",
-        "json_agg" => "jsonb_agg",
-        "json_object_agg" => "jsonb_object_agg",
         "arg_max" => "max_by",
         "arg_min" => "min_by",
         "approx_count_distinct" => "approx_distinct",
@@ -60,7 +60,7 @@ fn canonical(name: &str) -> &str {
 
 pub(super) fn is_aggregate(name: &str, syntax: &CallSyntax<'_>) -> bool {
     match canonical(name) {
-        "jsonb_agg" | "jsonb_object_agg" | "max_by" | "min_by" => true,
+        "json_agg" | "json_object_agg" | "jsonb_agg" | "jsonb_object_agg" | "max_by" | "min_by" => true,
         "rank" | "dense_rank" | "percent_rank" | "cume_dist" => !syntax.within_group.is_empty(),
         other => registry::aggregate(other).is_some(),
     }
@@ -70,8 +70,8 @@ pub(crate) fn aggregate_call(name: &str, args: Vec<Expr>) -> Result<Expr> {
     Ok(registry::aggregate(name).ok_or_else(|| Error::internal(format!("{name} is not registered")))?.call(args))
 }
 
-fn is_exact(ty: &DataType) -> bool {
-    ty.is_integer() || ty.is_decimal()
+fn without_scale(number: &TypedExpr) -> TypedExpr {
+    TypedExpr::new(ordering::canonical(number.expr.clone()), NUMERIC)
 }
 
 impl QueryBinder<'_> {
@@ -92,7 +92,7 @@ impl QueryBinder<'_> {
                 return enums::labelled(self.ordered_set(name, args, ranks, items, &input)?, of);
             }
             let is_member = name == "mode" || (name == "percentile_disc" && args.iter().all(|arg| arg.element_type().is_none()));
-            let flavor = if is_member { sorted[0].clone().into_whole().flavor } else { TypeDetail::Plain };
+            let flavor = if is_member { sorted[0].clone().into_whole().flavor.unmodified() } else { TypeDetail::Plain };
             return self
                 .ordered_set(name, args, sorted, items, &input)
                 .map(|value| if is_member { TypedExpr { flavor, ..value } } else { value });
@@ -136,6 +136,12 @@ impl QueryBinder<'_> {
                 let key = self.call("eddy_sort_key", args)?;
                 self.primitive(name, vec![key], input)
             }
+            ("count" | "approx_distinct", [value]) if value.ty == NUMERIC && (input.distinct || name != "count") => {
+                self.primitive(name, vec![without_scale(value)], input)
+            }
+            ("median", [value]) if value.ty == NUMERIC => {
+                self.convert(args.remove(0), &LEGACY_NUMERIC).and_then(|value| self.primitive(name, vec![value], input))
+            }
             ("sum" | "avg", [_]) => self.total(name, args.remove(0), input),
             ("min" | "max", [value]) if ordering::needs_key(&value.ty) => {
                 let extreme = self.primitive(name, vec![TypedExpr::new(pack(value.expr.clone()), DataType::Binary)], input)?;
@@ -147,17 +153,20 @@ impl QueryBinder<'_> {
                 self.convert(args.remove(0), &DataType::Boolean).and_then(|value| self.primitive(name, vec![value], input))
             }
             ("array_agg", [_]) => self.collected(args.remove(0), input),
-            ("jsonb_agg", [_]) => {
+            ("json_agg" | "jsonb_agg", [_]) => {
                 let array = self.padded(args.remove(0)).and_then(|value| self.collected(value, input))?;
-                self.call("to_jsonb", vec![array])
+                self.call(if name == "json_agg" { "eddy_json_agg" } else { "to_jsonb" }, vec![array])
             }
-            ("jsonb_object_agg", [_, _]) => {
+            ("json_object_agg", [_, _]) if input.distinct => {
+                self.aggregate_of("jsonb_object_agg", args, input).and_then(|object| self.convert(object, &JSON))
+            }
+            ("json_object_agg" | "jsonb_object_agg", [_, _]) => {
                 // Repeated pairs change nothing.
                 let input = &AggregateInput { distinct: false, ..input.clone() };
                 let (key, value) = (self.padded(args.remove(0))?, self.padded(args.remove(0))?);
                 let key = if key.ty.is_nested() { self.convert(key, &DataType::Utf8)? } else { key };
                 let arrays = vec![self.collected(key, input)?, self.collected(value, input)?];
-                self.call("eddy_jsonb_object", arrays)
+                self.call(if name == "json_object_agg" { "eddy_json_object" } else { "eddy_jsonb_object" }, arrays)
             }
             ("string_agg", [_, _]) => self.concatenated(args.remove(0), args.remove(0), input),
             ("max_by" | "min_by", [_, _]) if input.window.is_none() => {
@@ -178,7 +187,9 @@ impl QueryBinder<'_> {
         let written = types_of(&args);
         let mismatch = || unknown(name, &written);
         let function = registry::aggregate(name).ok_or_else(mismatch)?;
-        let args = args.into_iter().map(|arg| self.typed(arg)).collect::<Result<Vec<_>>>()?;
+        let is_estimate = name == "approx_median" || name.starts_with("approx_percentile");
+        let typed = |arg: TypedExpr| if is_estimate && arg.ty == NUMERIC { self.convert(arg, &DataType::Float64) } else { self.typed(arg) };
+        let args = args.into_iter().map(typed).collect::<Result<Vec<_>>>()?;
         let fields = fields_with_udf(&fields_of(&args), function.as_ref()).map_err(|_| mismatch())?;
         let ty = function.return_field(&fields).map_err(|_| mismatch())?.data_type().clone();
         let args = as_fields(args, &fields);
@@ -231,13 +242,30 @@ impl QueryBinder<'_> {
             DataType::Float32 | DataType::Float64 => return self.primitive(name, vec![value], input),
             DataType::Int16 | DataType::Int32 if name == "sum" => DataType::Int64,
             DataType::Decimal128(..=28, scale) => DataType::Decimal128(38, scale),
-            DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale) => DataType::Decimal256(76, scale),
-            DataType::Null => return self.convert(value, &NUMERIC).and_then(|value| self.total(name, value, input)),
+            NUMERIC => NUMERIC,
+            DataType::Decimal128(..) | DataType::Decimal256(..) | DataType::Null => {
+                return self.convert(value, &NUMERIC).and_then(|value| self.total(name, value, input));
+            }
             _ if value.ty.is_integer() => DataType::Decimal128(38, 0),
             _ => return Err(unknown(name, &[value.ty])),
         };
-        let sum = self.primitive("sum", vec![TypedExpr::new(casts::widen(value.expr.clone(), &value.ty, &wide), wide)], input)?;
-        if name == "sum" { Ok(sum) } else { self.primitive("count", vec![value], input).and_then(|count| self.operator("/", sum, count)) }
+        let sum = match wide == NUMERIC && input.distinct {
+            true => self.over_equal_numbers("sum", "max", &value, input)?,
+            false => self.primitive("sum", vec![TypedExpr::new(casts::widen(value.expr.clone(), &value.ty, &wide), wide)], input)?,
+        };
+        if name == "sum" {
+            Ok(sum)
+        } else {
+            self.aggregate_of("count", vec![value], input).and_then(|count| self.operator("/", sum, count))
+        }
+    }
+
+    /// An aggregate that takes `1.0` and `1.00` as one value. Its result is padded to the `min` or `max` of their scales.
+    fn over_equal_numbers(&mut self, name: &str, extreme: &str, value: &TypedExpr, input: &AggregateInput) -> Result<TypedExpr> {
+        let (result, scales) = (self.primitive(name, vec![without_scale(value)], input)?, self.call("scale", vec![value.clone()])?);
+        let scale = self.primitive(extreme, vec![scales], &AggregateInput { distinct: false, ..input.unordered() })?;
+        let scale = self.call("coalesce", vec![scale, TypedExpr::literal(0)])?;
+        self.call("round", vec![TypedExpr::literal(0), scale]).and_then(|zero| self.operator("+", result, zero))
     }
 
     fn interval_total(&mut self, name: &str, value: TypedExpr, input: &AggregateInput) -> Result<TypedExpr> {
@@ -256,11 +284,11 @@ impl QueryBinder<'_> {
     }
 
     fn statistic(&mut self, name: &str, args: Vec<TypedExpr>, input: &AggregateInput) -> Result<TypedExpr> {
-        if !args.iter().all(|arg| arg.is_untyped() || arg.ty.is_numeric()) {
+        if !args.iter().all(|arg| arg.is_untyped() || arg.ty.is_number()) {
             return Err(unknown(name, &types_of(&args)));
         }
         if let (Some(statistic), [value]) = (VarianceKind::of(name), args.as_slice())
-            && is_exact(&value.ty)
+            && value.ty.is_exact_number()
         {
             let number = self.convert(value.clone(), &NUMERIC)?;
             let square = self.operator("*", number.clone(), number.clone())?;
@@ -275,7 +303,7 @@ impl QueryBinder<'_> {
                 let (negative, positive) = (of_sign("<")?, of_sign(">")?);
                 squares = self.operator("+", negative, positive)?;
             }
-            let sums = vec![self.primitive("count", args, input)?, self.total("sum", number, input)?, squares];
+            let sums = vec![self.aggregate_of("count", args, input)?, self.total("sum", number, input)?, squares];
             return self.apply(&statistic.function(), sums);
         }
         let mut args = args.into_iter().map(|arg| self.convert(arg, &DataType::Float64)).collect::<Result<Vec<_>>>()?;
@@ -347,9 +375,19 @@ impl QueryBinder<'_> {
                 self.hypothetical(name, direct, sorted, input)
             }
             ("percentile_cont" | "percentile_disc", [_], [_]) => self.percentile(name, direct.remove(0), sorted.remove(0), input),
+            ("mode", [], [value]) if value.ty == NUMERIC => self.over_equal_numbers(name, "min", value, input),
             ("mode", [], [value]) if ordering::needs_key(&value.ty) => {
                 let packed = self.primitive(name, vec![TypedExpr::new(pack(value.expr.clone()), DataType::Binary)], input)?;
                 Ok(TypedExpr::new(unpack(packed.expr, &value.ty)?, value.ty.clone()))
+            }
+            // RisingWave's form. The exact value is within any relative error.
+            ("approx_percentile_cont", [_, error], [_]) if !error.ty.is_integer() => {
+                let error = folded(self.convert(direct.remove(1), &DataType::Float64)?)?.expr;
+                if !(lit(0f64) < error && error < lit(1f64)) {
+                    return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, "the relative error must be a constant between 0 and 1"));
+                }
+                self.convert(sorted.remove(0), &DataType::Float64)
+                    .and_then(|value| self.percentile("percentile_disc", direct.remove(0), value, input))
             }
             _ if registry::aggregate(name).is_some_and(|function| !function.supports_within_group_clause()) => Err(Error::user(
                 SqlState::WRONG_OBJECT_TYPE,
@@ -364,7 +402,7 @@ impl QueryBinder<'_> {
             value = self.convert(value, &eddyline_expr::functions::types::ArgType::Interval.arrow())?;
         }
         if name == "percentile_cont" && !matches!(value.ty, DataType::Interval(_)) {
-            if !value.ty.is_numeric() {
+            if !value.ty.is_number() {
                 return Err(unknown(name, &[fraction.ty, value.ty]));
             }
             value = self.convert(value, &DataType::Float64)?;

@@ -1,6 +1,8 @@
 //! Built-in functions that the binder expands or types itself: conditionals, casts written as calls, and what depends on the time zone.
 
 use super::coercion::folded;
+use super::json_type;
+use super::value::internal;
 use super::{TypeDetail, TypedExpr, null, pack, unpack, when};
 use crate::bind::query::QueryBinder;
 use arrow::datatypes::DataType;
@@ -10,8 +12,15 @@ use eddyline_expr::pg_types::{NUMERIC, TIMESTAMP};
 use eddyline_expr::statement_time::STATEMENT_TIME;
 use eddyline_expr::{ordering, registry};
 use eddyline_types::network::is_network;
+use eddyline_types::numeric::NumberType;
+use eddyline_types::sql_types::{LEGACY_NUMERIC, TIMETZ};
 use eddyline_types::{Error, Result, sql_types};
 use std::mem::take;
+
+/// Whether the result of `extract` needs more than a decimal. One of a constant may be infinite.
+fn has_variable_scale(field: &TypedExpr, value: &TypedExpr) -> bool {
+    field.text().is_none_or(|field| field.eq_ignore_ascii_case("julian")) || value.expr.as_literal().is_some()
+}
 
 impl QueryBinder<'_> {
     /// `None`: the registry has the function; its arguments may have been converted.
@@ -28,7 +37,10 @@ impl QueryBinder<'_> {
             ("nullif", [_, _]) => self.null_if(args.remove(0), args.remove(0))?,
             ("mod", [_, _]) => self.operator("%", args.remove(0), args.remove(0))?,
             _ if name.starts_with("map_") => self.map_function(name, args)?,
-            ("jsonb_populate_record" | "json_populate_record", [_, _]) => self.populated(args.remove(0), args.remove(0))?,
+            ("jsonb_populate_record" | "json_populate_record", [_, _]) => {
+                let json = self.convert(args.remove(1), &json_type(name))?;
+                self.populated(args.remove(0), json)?
+            }
             ("format_type", [oid, _]) => {
                 let (oid, modifier) = (self.convert(oid.clone(), &DataType::Int64)?, args.remove(1));
                 let stock = self.registered(name, vec![oid.clone(), modifier.clone()])?;
@@ -51,11 +63,10 @@ impl QueryBinder<'_> {
                 let to = sql_types::parse_name(name).ok_or_else(|| Error::internal("an unknown type"))?;
                 TypedExpr::new(self.convert(args.remove(0), &to)?.expr, to)
             }
-            ("round" | "trunc", [_, _]) => self.rounded(name, args.remove(0), folded(args.remove(0))?)?,
-            ("scale", [value]) if value.ty.is_decimal() || value.ty.is_integer() => {
-                let text = self.convert(args.remove(0), &DataType::Utf8)?;
-                let fraction = self.call("split_part", vec![text, TypedExpr::literal("."), TypedExpr::literal(2)])?;
-                self.call("length", vec![fraction])?
+            ("round" | "trunc" | "ceil" | "ceiling" | "floor", [_, ..]) => self.rounded(name, take(args))?,
+            ("eddy_extract", [field, value]) if has_variable_scale(field, value) => {
+                args[1] = self.in_session_zone(value.clone())?;
+                self.registered("eddy_numeric_extract", take(args))?
             }
             _ => return self.set_function(name, args).transpose().or_else(|| self.time_function(name, args).transpose()).transpose(),
         }))
@@ -103,6 +114,9 @@ impl QueryBinder<'_> {
         let function = registry::scalar(name).ok_or_else(|| Error::internal(format!("{name} is not registered")))?;
         let expr = match args.len() {
             1 => args.remove(0).expr,
+            _ if name != "coalesce" && ty == NUMERIC => {
+                internal(&format!("eddy_numeric_{name}"), args.into_iter().map(|arg| arg.expr).collect())
+            }
             _ if name != "coalesce" && ordering::needs_key(&ty) => {
                 unpack(function.call(args.into_iter().map(|arg| pack(arg.expr)).collect()), &ty)?
             }
@@ -115,26 +129,25 @@ impl QueryBinder<'_> {
         let equal = self.operator("=", value.clone(), other.clone())?;
         let both = self.unify("NULLIF", vec![value.clone(), other])?;
         // The first argument keeps its type unless the comparison converts it.
-        let is_kept = (value.ty.is_integer() && both[0].ty.is_integer()) || (value.ty.is_decimal() && both[0].ty.is_decimal());
+        let is_kept = (value.ty.is_integer() && both[0].ty.is_integer()) || (value.ty.is_sql_numeric() && both[0].ty.is_sql_numeric());
         let result = if is_kept { value } else { both[0].clone() };
-        if result.ty == both[0].ty && !ordering::needs_key(&result.ty) {
+        if result.ty == both[0].ty && result.ty != NUMERIC && !ordering::needs_key(&result.ty) {
             return self.registered("nullif", both);
         }
         Ok(TypedExpr { expr: when(equal.expr, null(&result.ty)?, Some(result.expr)), ..result })
     }
 
-    /// With a constant number of digits the result has that scale, so that it prints trailing zeros.
-    fn rounded(&mut self, name: &str, mut value: TypedExpr, digits: TypedExpr) -> Result<TypedExpr> {
-        let scale = digits.integer();
-        if digits.expr.as_literal().is_none() && (value.ty.is_decimal() || value.ty.is_integer()) {
-            // The result type of any other number would change when a parameter becomes a constant.
-            value = self.convert(value, &NUMERIC)?;
+    /// The result is a decimal if its scale is constant and its digits fit one.
+    fn rounded(&mut self, name: &str, mut args: Vec<TypedExpr>) -> Result<TypedExpr> {
+        if let [_, digits] = &mut args[..] {
+            *digits = folded(if digits.ty == NUMERIC { self.convert(digits.clone(), &DataType::Int32)? } else { digits.clone() })?;
         }
-        let result = self.registered(name, vec![value, digits])?;
-        match scale {
-            Some(scale @ 1..38) if result.ty == NUMERIC => self.convert(result, &DataType::Decimal256(76, scale as i8)),
-            _ => Ok(result),
+        let result = self.registered(name, args.clone())?;
+        if result.ty != LEGACY_NUMERIC {
+            return Ok(result);
         }
+        args[0] = self.convert(args[0].clone(), &NUMERIC)?;
+        self.registered(name, args)
     }
 
     fn time_function(&mut self, name: &str, args: &mut Vec<TypedExpr>) -> Result<Option<TypedExpr>> {
@@ -167,6 +180,9 @@ impl QueryBinder<'_> {
             // An interval counts east of Greenwich, the text of an offset west.
             let west = self.operator("*", args[0].clone(), TypedExpr::literal(-1))?;
             args[0] = self.convert(west, &DataType::Utf8)?;
+        }
+        if let ("timezone", [zone, time @ TypedExpr { ty: TIMETZ | DataType::Time64(_), .. }]) = (name, args.as_slice()) {
+            return self.at_present_offset("eddy_timetz_in_zone", time.clone(), zone.clone()).map(Some);
         }
         self.binder.zone.clone().map_or(Ok(None), |zone| self.zoned_function(name, args, TypedExpr::literal(&*zone)))
     }

@@ -12,7 +12,8 @@ use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::functions::resolve::unknown;
 use eddyline_expr::functions::types::ArgType;
 use eddyline_expr::{functions, registry};
-use eddyline_types::sql_types::JSONB;
+use eddyline_types::nested::map_leaf_types;
+use eddyline_types::sql_types::{NUMERIC, is_json, legacy_storage};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, Expr as Sql, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, OrderByExpr};
 use std::borrow::Cow;
@@ -165,6 +166,11 @@ pub(super) fn as_fields(args: Vec<TypedExpr>, fields: &[FieldRef]) -> Vec<Expr> 
     args.into_iter().zip(fields).map(one).collect()
 }
 
+/// A type whose numbers have no declared scale.
+pub(super) fn with_any_scale(of: &DataType) -> DataType {
+    map_leaf_types(of, &|leaf| if leaf.is_decimal() { NUMERIC } else { leaf.clone() })
+}
+
 impl QueryBinder<'_> {
     pub(super) fn function_call(&mut self, call: &ast::Function) -> Result<TypedExpr> {
         let qualified = self.binder.qualified(&call.name)?;
@@ -193,7 +199,7 @@ impl QueryBinder<'_> {
         let references = self.level().references.len();
         let args = self.arguments(name, syntax.args, &if is_positional { Vec::new() } else { named_parameters(name) })?;
         // The binder's own functions trust their arguments.
-        if name.starts_with("eddy_") && functions::find(name).is_some() {
+        if name.starts_with("eddy_") && (functions::find(name).is_some() || name.starts_with("eddy_numeric_")) {
             return Err(unknown(name, &types_of(&args)));
         }
         let is_of_extension = |schema: &str| schema == "public" && (functions::extensions::has_function(name) || name == "gen_random_uuid");
@@ -207,7 +213,7 @@ impl QueryBinder<'_> {
                 if syntax.over.is_none() {
                     self.level().references.truncate(references);
                 }
-                self.aggregate_function(name, args, &syntax).map(|value| value.returned_by(name))
+                self.aggregate_function(name, args, &syntax)
             }
             None if is_window => Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("window function {name} requires an OVER clause"))),
             // `f(row)` is `row.f`.
@@ -255,7 +261,8 @@ impl QueryBinder<'_> {
         match (name, args.pop(), args.is_empty()) {
             ("concat", None, _) => self.call("array_to_string", vec![array, TypedExpr::literal("")]),
             ("format", Some(template), true) => self.call("eddy_format", vec![template, array]),
-            ("jsonb_build_array" | "json_build_array", None, _) => self.flattened(array).and_then(|all| self.call("to_jsonb", vec![all])),
+            ("json_build_array", None, _) => self.flattened(array).and_then(|all| self.call("eddy_json_build_array", vec![all])),
+            ("jsonb_build_array", None, _) => self.flattened(array).and_then(|all| self.call("to_jsonb", vec![all])),
             ("concat_ws", Some(separator), true) => self.call("array_to_string", vec![array, separator]),
             ("jsonb_extract_path" | "json_extract_path", Some(json), true) => self.call("#>", vec![json, array]),
             ("jsonb_extract_path_text" | "json_extract_path_text", Some(json), true) => self.call("#>>", vec![json, array]),
@@ -268,7 +275,7 @@ impl QueryBinder<'_> {
         let declared = args.iter().find_map(TypedExpr::declared).map(TypeDetail::Declared);
         let detail = declared.or_else(|| args.iter().find_map(TypedExpr::member_detail)).filter(|_| returns_its_input(name, &args));
         let value = self.builtin(name, &mut args)?.map_or_else(|| self.registered(name, args), Ok)?;
-        Ok(value.with_detail(detail).returned_by(name))
+        Ok(value.with_detail(detail))
     }
 
     /// [`QueryBinder::call`] without the special forms.
@@ -286,7 +293,7 @@ impl QueryBinder<'_> {
     }
 
     pub(super) fn apply(&mut self, function: &Arc<ScalarUDF>, mut args: Vec<TypedExpr>) -> Result<TypedExpr> {
-        if functions::find(function.name()).is_some() {
+        if functions::is_registered(function) {
             for arg in args.iter_mut().filter(|arg| matches!(arg.flavor, TypeDetail::ObjectId(_))) {
                 *arg = self.displayed(arg.clone())?;
             }
@@ -294,7 +301,15 @@ impl QueryBinder<'_> {
         let Some(choice) = functions::resolve_call(function, &types_of(&args)).transpose()? else {
             return self.apply_by_signature(function, args);
         };
-        let prints = choice.result == DataType::Utf8 || choice.result == JSONB;
+        // An untyped argument keeps its own scale, whatever that of the others is.
+        let is_rounded = |(arg, to): (&TypedExpr, &DataType)| arg.is_untyped() && with_any_scale(to) != *to;
+        if args.iter().zip(&choice.args).any(is_rounded) && args.iter().any(|arg| with_any_scale(&arg.ty) != arg.ty) {
+            for arg in args.iter_mut().filter(|arg| with_any_scale(&arg.ty) != arg.ty) {
+                *arg = self.convert(arg.clone(), &with_any_scale(&arg.ty))?;
+            }
+            return self.apply(function, args);
+        }
+        let prints = choice.result == DataType::Utf8 || is_json(&choice.result);
         let one = |(arg, to): (TypedExpr, &DataType)| {
             let arg = self.convert(arg, to)?;
             Ok(if prints { self.in_session_zone(arg)?.expr } else { arg.expr })
@@ -321,7 +336,17 @@ impl QueryBinder<'_> {
         let open_null = |arg: TypedExpr| {
             if arg.is_untyped() && arg.is_null() { Ok(TypedExpr::new(Expr::default(), DataType::Null)) } else { self.typed(arg) }
         };
-        let args = args.into_iter().map(open_null).collect::<Result<Vec<_>>>()?;
+        let mut args = args.into_iter().map(open_null).collect::<Result<Vec<_>>>()?;
+        // DataFusion's own functions take a NUMERIC for bytes. Those that compute or compare get a decimal instead.
+        let name = function.name();
+        let compares = name.strip_prefix("array_").is_some_and(|rest| {
+            ["distinct", "union", "intersect", "except", "has", "remove", "replace"].iter().any(|verb| rest.starts_with(*verb))
+        });
+        if !name.starts_with("eddy_") && (compares || fields_with_udf(&fields_of(&args), function.as_ref()).is_err()) {
+            for arg in args.iter_mut().filter(|arg| legacy_storage(&arg.ty) != arg.ty) {
+                *arg = self.convert(arg.clone(), &legacy_storage(&arg.ty))?;
+            }
+        }
         let arg_fields = &fields_with_udf(&fields_of(&args), function.as_ref()).map_err(mismatch)?;
         let args = as_fields(args, arg_fields);
         let scalar_arguments = &args.iter().map(Expr::as_literal).collect::<Vec<_>>();
@@ -336,7 +361,7 @@ impl QueryBinder<'_> {
             DataType::UInt32 => ArgType::Int4,
             DataType::Timestamp(_, Some(_)) => ArgType::Timestamptz,
             DataType::Timestamp(_, None) => ArgType::Timestamp,
-            DataType::LargeUtf8 | DataType::Utf8View => ArgType::Text,
+            DataType::LargeUtf8 => ArgType::Text,
             _ => return Ok(value),
         };
         self.convert(value, &to.arrow())

@@ -9,17 +9,23 @@ use crate::bind::query::{QueryBinder, unsupported};
 use crate::bind::types;
 use arrow::array::AsArray;
 use arrow::datatypes::DataType;
-use datafusion::logical_expr::Expr;
+use datafusion::logical_expr::{Expr, lit};
+use datafusion::scalar::ScalarValue;
 use eddyline_expr::assignment::is_assignable;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::functions::check_path;
-use eddyline_expr::operators::types::{common_type, literal_type_for};
+use eddyline_expr::operators::types::{common_type, comparison_type, literal_type};
 use eddyline_expr::pg_types::{NUMERIC, TIMESTAMP};
-use eddyline_expr::{casts, pg_types};
+use eddyline_expr::{casts, ordering, pg_types};
 use eddyline_protocol::ColumnDef;
+use eddyline_types::nested::map_leaf_types;
+use eddyline_types::numeric::{NumberType, Numeric};
+use eddyline_types::sql_types::TIMETZ;
+use eddyline_types::sql_types::is_composite;
+use eddyline_types::sql_types::is_text;
 use eddyline_types::text_style::{self, TextStyle};
 use eddyline_types::time_zone::labelled;
-use eddyline_types::value_parse::{has_bounds, is_not_finite, parse_column};
+use eddyline_types::value_parse::{has_bounds, parse_column};
 use eddyline_types::{Error, Result, SqlState, SqlType};
 use sqlparser::ast::{self, ArrayElemTypeDef};
 
@@ -53,8 +59,8 @@ pub(super) fn leaf(ty: &DataType) -> &DataType {
 pub(super) fn type_beside(value: &TypedExpr, other: &DataType) -> DataType {
     match (value.text(), other) {
         _ if !value.is_untyped() || value.is_null() => other.clone(),
-        (Some(text), DataType::Decimal128(..)) => literal_type_for(text, other),
-        (_, DataType::Decimal128(..) | DataType::Decimal256(..)) => NUMERIC,
+        (Some(text), of) if of.is_decimal() => Numeric::parse(text).map_or(NUMERIC, |number| literal_type(&number)),
+        (_, of) if leaf(of).is_decimal() => map_leaf_types(of, &|_| NUMERIC),
         _ => other.clone(),
     }
 }
@@ -81,13 +87,12 @@ impl QueryBinder<'_> {
                 parameter(&untyped.id, Some(known.clone()))
             }
             _ if value.is_untyped() && value.is_null() => return Ok(TypedExpr::new(null(to)?, to.clone())),
-            _ if to.is_decimal() && value.text().is_some_and(is_not_finite) => return Err(unsupported("NaN or infinity as a numeric")),
             _ if to.is_nested() && value.text().is_some_and(has_bounds) => return Err(unsupported("an array with explicit bounds")),
             Expr::Literal(text, _) if value.is_untyped() => {
                 self.relative_time(&value, to)?.unwrap_or_else(|| TypedExpr::literal(text.clone()))
             }
-            _ if to.is_string() && matches!(value.ty, DataType::Struct(_)) => self.padded(value)?,
-            _ if to.is_string() => self.displayed(value)?,
+            _ if is_text(to) && is_composite(&value.ty) => self.padded(value)?,
+            _ if is_text(to) => self.displayed(value)?,
             _ => value,
         };
         if *to == DataType::Utf8 && !self.binder.for_view && !self.inference.is_of_column {
@@ -103,6 +108,7 @@ impl QueryBinder<'_> {
         let Some(zone) = self.binder.zone.clone() else { return plain_cast(value, to) };
         let shifted = |binder: &mut Self, value: TypedExpr| binder.call("timezone", vec![TypedExpr::literal(&*zone), value]);
         let value = match (&value.ty, to) {
+            (DataType::Utf8 | DataType::Time64(_) | DataType::Timestamp(_, Some(_)), &TIMETZ) => self.zoned_time(value, &zone)?,
             (DataType::Utf8, _) => plain_cast(value, &labelled(to, &zone))?,
             (_, DataType::Utf8) => self.in_session_zone(value)?,
             (DataType::Timestamp(_, Some(_)), DataType::Timestamp(_, None) | DataType::Date32 | DataType::Time64(_)) => {
@@ -163,7 +169,7 @@ impl QueryBinder<'_> {
     pub(super) fn padded(&mut self, value: TypedExpr) -> Result<TypedExpr> {
         match value.flavor {
             TypeDetail::Char(length) if length > 0 => self.call("rpad", vec![value, TypedExpr::literal(length as i32)]),
-            _ if matches!(value.ty, DataType::Struct(_)) && value.declared().is_some_and(|row| row.fields.iter().any(is_padded)) => {
+            _ if is_composite(&value.ty) && value.declared().is_some_and(|row| row.fields.iter().any(is_padded)) => {
                 let fields =
                     field_values(&value)?.into_iter().map(|(name, field)| Ok((name, self.padded(field).and_then(|f| self.typed(f))?)));
                 let row = row_of(fields.collect::<Result<_>>()?)?;
@@ -175,13 +181,36 @@ impl QueryBinder<'_> {
 
     /// The type that holds all values, or the first pair of types that have none.
     pub(super) fn common_type(&self, values: &[TypedExpr]) -> std::result::Result<DataType, (DataType, DataType)> {
+        self.joint_type(values, common_type)
+    }
+
+    /// The type in which values compare. Constants take that of a decimal if they fit it exactly, so that it needs no cast.
+    pub(super) fn comparison_type(&self, values: &[TypedExpr]) -> std::result::Result<DataType, (DataType, DataType)> {
+        let joint = self.joint_type(values, comparison_type)?;
+        let fits = |value: &TypedExpr, to: &DataType| {
+            let key = |number: &ScalarValue| casts::constant(number, &NUMERIC).ok().map(|number| ordering::canonical(lit(number)));
+            value.ty == *to
+                || value.expr.as_literal().is_some_and(|number| casts::constant(number, to).is_ok_and(|cast| key(&cast) == key(number)))
+        };
+        let own = values.iter().find(|value| value.expr.as_literal().is_none()).map(|value| &value.ty);
+        Ok(own
+            .filter(|own| own.is_decimal() && joint.is_sql_numeric() && values.iter().all(|value| fits(value, own)))
+            .cloned()
+            .unwrap_or(joint))
+    }
+
+    fn joint_type(
+        &self,
+        values: &[TypedExpr],
+        common_type: fn(&DataType, &DataType) -> Option<DataType>,
+    ) -> std::result::Result<DataType, (DataType, DataType)> {
         let is_loose = self.inference.reads_catalog || values.iter().any(|value| matches!(value.flavor, TypeDetail::ObjectId(_)));
         let mut found = DataType::Null;
         for value in values {
-            let as_text = (is_loose && (found.is_string() || value.ty.is_string())).then_some(DataType::Utf8);
+            let as_text = (is_loose && (is_text(&found) || is_text(&value.ty))).then_some(DataType::Utf8);
             found = common_type(&found, &value.ty).or(as_text).ok_or((found, value.ty.clone()))?;
         }
-        Ok(values.iter().fold(found, |found, value| type_beside(value, &found)))
+        Ok(values.iter().fold(found, |found, value| common_type(&found, &type_beside(value, &found)).unwrap_or(found)))
     }
 
     /// Converts values to one type. They keep a flavor that all typed ones share.
@@ -269,6 +298,7 @@ impl QueryBinder<'_> {
             return Err(Error::user(SqlState::DATATYPE_MISMATCH, message).with_hint("You will need to rewrite or cast the expression."));
         }
         let value = self.convert(value, &column.data_type)?;
+        let value = self.fitted_number(value, column)?;
         if column.declared.is_some() {
             enums::check_constant(&value.clone().declared_as(column.declared.clone()))?;
         }
@@ -305,7 +335,8 @@ impl QueryBinder<'_> {
     pub fn cast(&mut self, value: TypedExpr, to: &ast::DataType) -> Result<TypedExpr> {
         let value = self.cast_to_storage(value, to)?;
         let is_lost = |written: &SqlType| {
-            matches!(value.flavor, TypeDetail::Plain) && written.storage().is_ok_and(|stored| SqlType::of(&stored) != *written)
+            matches!(value.flavor, TypeDetail::Plain)
+                && written.storage().is_ok_and(|stored| SqlType::of(&stored) != *written || leaf(&stored).is_decimal())
         };
         let lost = types::builtin_type(to).ok().filter(is_lost);
         Ok(value.with_detail(lost.map(|written| TypeDetail::Scalar(written.element().clone()))))
@@ -330,7 +361,7 @@ impl QueryBinder<'_> {
         };
         let column = self.binder.declared_type("", to)?;
         let target = with_dimensions_of(&value, column.data_type.clone());
-        let mut value = self.convert(value, &target)?;
+        let mut value = self.convert(value, &target).and_then(|value| self.fitted_number(value, &column))?;
         if let Some(length) = column.dimensions() {
             value = self.call("eddy_vector_of", vec![value, TypedExpr::literal(i32::from(length))]).and_then(folded)?;
         }
@@ -345,6 +376,13 @@ impl QueryBinder<'_> {
         } else {
             cut
         })
+    }
+
+    /// Applies a precision and scale that the Arrow type does not enforce.
+    fn fitted_number(&mut self, value: TypedExpr, column: &ColumnDef) -> Result<TypedExpr> {
+        let Some((precision, scale)) = column.numeric_modifier() else { return Ok(value) };
+        self.call("eddy_numeric_fit", vec![value, TypedExpr::literal(i32::from(precision)), TypedExpr::literal(i32::from(scale))])
+            .and_then(folded)
     }
 
     pub(super) fn with_precision(&mut self, value: TypedExpr, digits: Option<u64>) -> Result<TypedExpr> {
@@ -385,5 +423,5 @@ fn with_dimensions_of(value: &TypedExpr, mut to: DataType) -> DataType {
 
 /// A constant as a literal, so that a key lookup recognises it.
 pub(super) fn folded(value: TypedExpr) -> Result<TypedExpr> {
-    Ok(TypedExpr { expr: constant(&value.expr)?.map_or(value.expr, datafusion::logical_expr::lit), ..value })
+    Ok(TypedExpr { expr: constant(&value.expr)?.map_or(value.expr, lit), ..value })
 }

@@ -3,9 +3,14 @@
 use super::{TypeDetail, TypedExpr, enums, equality_key, order_key};
 use crate::bind::query::QueryBinder;
 use arrow::datatypes::DataType;
-use datafusion::logical_expr::{Expr, Operator, binary_expr, lit, try_cast};
+use datafusion::logical_expr::{Expr, Operator, binary_expr, lit};
+use eddyline_expr::casts;
+use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::operators::no_operator;
+use eddyline_expr::ordering::without_canonical;
 use eddyline_expr::pg_types::NUMERIC;
+use eddyline_types::sql_types::is_composite;
+use eddyline_types::sql_types::is_text;
 use eddyline_types::{Error, Result, SqlState, SqlType};
 use sqlparser::ast::Expr as Sql;
 
@@ -54,7 +59,7 @@ impl QueryBinder<'_> {
     /// Values in one type, as the keys by which they compare.
     pub(super) fn comparable(&mut self, symbol: &str, mut values: Vec<TypedExpr>) -> Result<Vec<Expr>> {
         if values.iter().any(|value| matches!(value.flavor, TypeDetail::Char(_))) {
-            for value in values.iter_mut().filter(|value| value.ty.is_string() && is_compared_as_char(value)) {
+            for value in values.iter_mut().filter(|value| is_text(&value.ty) && is_compared_as_char(value)) {
                 *value =
                     TypedExpr { flavor: TypeDetail::Char(0), ..self.call("rtrim", vec![value.clone()]).and_then(super::coercion::folded)? };
             }
@@ -64,8 +69,8 @@ impl QueryBinder<'_> {
             values.iter().map(|value| value.text().map_or_else(|| value.clone(), |text| TypedExpr::untyped(Some(text)))).collect::<Vec<_>>()
         };
         let to = self
-            .common_type(&values)
-            .or_else(|_| self.common_type(&loosened()))
+            .comparison_type(&values)
+            .or_else(|_| self.comparison_type(&loosened()))
             .map_err(|(left, right)| no_operator(&left, symbol, &right))?;
         let declared = values.iter().find_map(TypedExpr::declared).filter(|_| is_ordering(symbol));
         let key =
@@ -77,15 +82,15 @@ impl QueryBinder<'_> {
         if let (TypeDetail::Row(left), TypeDetail::Row(right)) = (&left.flavor, &right.flavor) {
             return self.compare_rows(op, left, right);
         }
-        let column = (matches!(left.ty, DataType::Decimal128(..)) && left.expr.try_as_col().is_some()).then(|| left.clone());
+        let column = (left.ty.is_decimal() && left.expr.try_as_col().is_some()).then(|| left.clone());
         let mut sides = self.comparable(&op.to_string(), vec![left, right])?;
         let (right, left) = (sides.remove(1), sides.remove(0));
         // A parameter keeps all its digits, so the column is cast. An implied condition on the bare column gives a key range.
-        let range = column.zip(or_equal(op)).filter(|_| matches!(right, Expr::Placeholder(_))).map(|(column, op)| {
-            let rounded = try_cast(right.clone(), column.ty);
-            binary_expr(column.expr, op, rounded.clone()).or(rounded.is_null())
+        let range = column.zip(or_equal(op)).filter(|_| matches!(without_canonical(&right), Expr::Placeholder(_))).map(|(column, op)| {
+            let rounded = casts::or_null(right.clone(), &column.ty).map_err(from_datafusion)?;
+            Ok::<_, Error>(binary_expr(column.expr, op, rounded.clone()).or(rounded.is_null()))
         });
-        Ok(range.into_iter().fold(binary_expr(left, op, right), Expr::and))
+        Ok(range.transpose()?.into_iter().fold(binary_expr(left, op, right), Expr::and))
     }
 
     /// Row constructors compare field by field, and NULL in a deciding field gives NULL.
@@ -111,7 +116,7 @@ impl QueryBinder<'_> {
     /// A row is null if all its fields are, and not null if none is.
     pub(super) fn null_test(&mut self, operand: &Sql, test: fn(Expr) -> Expr) -> Result<TypedExpr> {
         let value = self.expr(operand)?;
-        let values = if matches!(value.ty, DataType::Struct(_)) { self.fields(value)? } else { vec![(String::new(), value)] };
+        let values = if is_composite(&value.ty) { self.fields(value)? } else { vec![(String::new(), value)] };
         let terms = values.into_iter().map(|(_, value)| Ok(test(self.typed(value)?.expr))).collect::<Result<_>>()?;
         Ok(TypedExpr::boolean(combined(Operator::And, terms)))
     }
@@ -164,9 +169,9 @@ impl QueryBinder<'_> {
         let element = array.element_type().ok_or_else(not_an_array)?;
         let pair = [left.clone(), TypedExpr::new(super::null(element)?, element.clone())];
         let to = self
-            .common_type(&pair)
+            .comparison_type(&pair)
             .ok()
-            .filter(|to| to.is_string() || eddyline_types::network::is_network(to) || comparison(symbol).is_some());
+            .filter(|to| is_text(to) || eddyline_types::network::is_network(to) || comparison(symbol).is_some());
         let to = to.ok_or_else(|| no_operator(&left.ty, symbol, element))?;
         let declared = left.declared().or(array.declared());
         let mut operand = |value: TypedExpr, to: &DataType| {

@@ -8,7 +8,10 @@ use arrow::datatypes::{DataType, Field};
 use datafusion::logical_expr::lit;
 use eddyline_expr::{pg_types, registry};
 use eddyline_protocol::ColumnDef;
-use eddyline_types::sql_types::JSONB;
+use eddyline_types::numeric::NumberType;
+use eddyline_types::range::is_range;
+use eddyline_types::sql_types::is_json;
+use eddyline_types::sql_types::is_text;
 use eddyline_types::{Error, Result, SqlState, map};
 use sqlparser::ast::{AccessExpr, Expr as Sql, Subscript};
 
@@ -28,7 +31,7 @@ pub(super) fn row_of(items: Vec<(String, TypedExpr)>) -> Result<TypedExpr> {
 }
 
 pub(super) fn field_values(row: &TypedExpr) -> Result<Vec<(String, TypedExpr)>> {
-    let DataType::Struct(fields) = &row.ty else {
+    let (DataType::Struct(fields), false) = (&row.ty, is_range(&row.ty)) else {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("type {} is not composite", pg_types::name(&row.ty))));
     };
     let value = |at: usize, ty: &DataType| {
@@ -61,13 +64,13 @@ impl QueryBinder<'_> {
     /// A field of a JSON object as a value of a type.
     pub fn json_field(&mut self, object: TypedExpr, name: &str, to: &DataType) -> Result<TypedExpr> {
         let key = vec![object, TypedExpr::literal(name)];
-        if *to != JSONB && !to.is_nested() {
+        if !is_json(to) && !to.is_nested() || is_range(to) {
             return self.call("->>", key).and_then(|text| self.convert(text, to));
         }
         let json = self.call("->", key).and_then(|json| self.call("nullif", vec![json, TypedExpr::untyped(Some("null"))]))?;
         let value = match to {
             DataType::Struct(_) => self.populated(TypedExpr::new(null(to)?, to.clone()), json)?,
-            DataType::List(element) if *element.data_type() == JSONB => self.call("eddy_jsonb_array_elements", vec![json])?,
+            DataType::List(element) if is_json(element.data_type()) => self.call("eddy_jsonb_array_elements", vec![json])?,
             DataType::List(element) if element.data_type().is_nested() => {
                 return Err(unsupported(format!("reading {} from JSON", pg_types::name(to))));
             }
@@ -79,7 +82,7 @@ impl QueryBinder<'_> {
 
     /// `jsonb_populate_record`: a row with the fields replaced that an object has.
     pub(super) fn populated(&mut self, base: TypedExpr, json: TypedExpr) -> Result<TypedExpr> {
-        let (json, base) = (self.convert(json, &JSONB)?, base.into_whole());
+        let base = base.into_whole();
         let mut fields = field_values(&base)?;
         for (name, value) in &mut fields {
             let given = super::enums::checked(self.json_field(json.clone(), name, &value.ty)?.declared_as(value.declared()))?;
@@ -142,11 +145,11 @@ impl QueryBinder<'_> {
     }
 
     fn array_index(&mut self, index: TypedExpr, of: &TypedExpr) -> Result<TypedExpr> {
-        if !index.is_untyped() && !index.ty.is_numeric() {
+        if !index.is_untyped() && !index.ty.is_number() {
             return Err(Error::user(SqlState::DATATYPE_MISMATCH, "array subscript must have type integer"));
         }
         let index = self.convert(index, &DataType::Int32)?;
-        if matches!(of.flavor, TypeDetail::Vector) || of.ty.is_string() {
+        if matches!(of.flavor, TypeDetail::Vector) || is_text(&of.ty) {
             self.operator("+", index, TypedExpr::literal(1))
         } else {
             Ok(index)
@@ -191,7 +194,7 @@ impl QueryBinder<'_> {
                 (DataType::Utf8, _) => {
                     self.array_index(index, &value).and_then(|at| self.call("substr", vec![value, at, TypedExpr::literal(1)]))?
                 }
-                (ty, _) if *ty == JSONB => self.json_path(index).and_then(|path| self.call("#>", vec![value, path]))?,
+                (ty, _) if is_json(ty) => self.json_path(index).and_then(|path| self.call("#>", vec![value, path]))?,
                 (ty, _) => return Err(not_subscriptable(ty)),
             };
         }
@@ -206,10 +209,10 @@ impl QueryBinder<'_> {
     pub fn with_part(&mut self, whole: TypedExpr, chain: &[AccessExpr], part: TypedExpr, column: &str) -> Result<TypedExpr> {
         let Some((step, rest)) = chain.split_first() else { return self.assign(part, &ColumnDef::new(column, whole.ty)) };
         let changed = match step {
-            AccessExpr::Subscript(subscript @ Subscript::Index { index }) if whole.ty == JSONB || whole.element_type().is_some() => {
+            AccessExpr::Subscript(subscript @ Subscript::Index { index }) if is_json(&whole.ty) || whole.element_type().is_some() => {
                 let old = self.subscripted(whole.clone(), &[subscript])?;
                 let (index, new) = (self.expr(index)?, self.with_part(old, rest, part, column)?);
-                if whole.ty == JSONB {
+                if is_json(&whole.ty) {
                     let empty = TypedExpr::untyped(Some(if index.ty.is_integer() { "[]" } else { "{}" }));
                     let whole = self.call("coalesce", vec![whole, empty])?;
                     let args = [whole, self.json_path(index)?, self.call("coalesce", vec![new, TypedExpr::untyped(Some("null"))])?];

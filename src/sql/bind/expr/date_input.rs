@@ -9,6 +9,7 @@ use crate::parse::StatementTree;
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::lit;
 use eddyline_types::date_style::{DateOrder, DateStyle};
+use eddyline_types::sql_types::is_text;
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::{Error, Result, SqlState};
 
@@ -36,7 +37,7 @@ impl QueryBinder<'_> {
     /// `None` if the ordinary cast applies.
     pub(super) fn cast_in_date_style(&self, value: &TypedExpr, to: &DataType) -> Result<Option<TypedExpr>> {
         let binder = self.binder;
-        if !leaf(&value.ty).is_string() || !has_dates(to) || binder.viewing.is_some() || binder.date_style().order == DateOrder::Mdy {
+        if !is_text(leaf(&value.ty)) || !has_dates(to) || binder.viewing.is_some() || binder.date_style().order == DateOrder::Mdy {
             return Ok(None);
         }
         let style = binder.date_style();

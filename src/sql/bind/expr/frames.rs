@@ -11,6 +11,8 @@ use datafusion::logical_expr::{Expr, SortExpr, WindowFrame, WindowFrameBound, Wi
 use datafusion::scalar::ScalarValue;
 use eddyline_expr::functions::types::ArgType;
 use eddyline_expr::pg_types::{self, TIMESTAMP};
+use eddyline_types::numeric::NumberType;
+use eddyline_types::sql_types::is_text;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, NamedWindowDefinition, NamedWindowExpr, WindowSpec, WindowType};
 
@@ -79,7 +81,7 @@ impl BoundWindow {
             (WindowFrameUnits::Range, Some(DataType::Timestamp(_, zone))) if zone.is_none() || is_utc => self.units,
             (WindowFrameUnits::Range, Some(DataType::Int64 | DataType::Float64)) => self.units,
             (WindowFrameUnits::Range, Some(ty)) if !self.has_range_offset() => {
-                if ty.is_numeric() || ty.is_string() {
+                if ty.is_numeric() || is_text(ty) {
                     self.units
                 } else {
                     WindowFrameUnits::Groups
@@ -248,14 +250,14 @@ impl QueryBinder<'_> {
 /// The types of key and offset in which `key ± offset` neither wraps nor rounds.
 fn range_types(key: &DataType, offset: &TypedExpr) -> Result<(DataType, DataType)> {
     let interval = ArgType::Interval.arrow();
-    let (is_span, is_number) = (offset.is_untyped() || offset.ty == interval, offset.is_untyped() || offset.ty.is_numeric());
+    let (is_span, is_number) = (offset.is_untyped() || offset.ty == interval, offset.is_untyped() || offset.ty.is_number());
     Ok(match key {
         DataType::Date32 if is_span => (TIMESTAMP, interval),
         DataType::Timestamp(..) if is_span => (key.clone(), interval),
         DataType::Time64(_) | DataType::Interval(_) if is_span => (interval.clone(), interval),
         _ if key.is_integer() && (offset.is_untyped() || offset.ty.is_integer()) => (DataType::Int64, DataType::Int64),
         _ if key.is_floating() && is_number => (DataType::Float64, DataType::Float64),
-        _ if key.is_decimal() && is_number => (pg_types::NUMERIC, pg_types::NUMERIC),
+        _ if key.is_sql_numeric() && is_number => (pg_types::NUMERIC, pg_types::NUMERIC),
         _ => {
             let types = format!("column type {} and offset type {}", pg_types::name(key), pg_types::name(&offset.ty));
             return Err(Error::unsupported(format!("RANGE with offset PRECEDING/FOLLOWING is not supported for {types}")));

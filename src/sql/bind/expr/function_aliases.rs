@@ -58,11 +58,6 @@ impl QueryBinder<'_> {
                 let zone = TypedExpr::literal(self.binder.zone.as_deref().unwrap_or("UTC"));
                 self.call(&format!("eddy_{name}"), [with_defaults(args, 2, &["{}", "false"]), vec![zone]].concat())?
             }
-            ("row_to_json" | "array_to_json", [_, pretty])
-                if pretty.ty == DataType::Boolean && pretty.expr == TypedExpr::literal(false).expr =>
-            {
-                self.call(name, vec![args.remove(0)])?
-            }
             ("jsonb_object" | "json_object", [pairs]) if pairs.text().is_some_and(|text| text.replace(' ', "").starts_with("{{")) => {
                 let matrix = self.convert(args.remove(0), &DataType::new_list(DataType::new_list(DataType::Utf8, true), true))?;
                 self.call(name, vec![matrix])?

@@ -7,7 +7,8 @@ use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr::Placeholder;
 use datafusion::scalar::ScalarValue;
 use eddyline_expr::functions::types::ArgType;
-use eddyline_expr::pg_types::NUMERIC;
+use eddyline_expr::operators::types::literal_type;
+use eddyline_types::numeric::{NumberType, Numeric};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, DateTimeField, Value};
 use std::sync::Arc;
@@ -76,22 +77,13 @@ impl QueryBinder<'_> {
         })
     }
 
-    /// The first of `integer`, `bigint` and `numeric` that holds a number. Beyond the range of `numeric` it is a double.
+    /// The first of `integer`, `bigint` and `numeric` that holds a number.
     pub(super) fn number(&mut self, written: &str) -> Result<TypedExpr> {
         let text = written.replace('_', "");
         if let Ok(whole) = text.parse::<i64>() {
             return Ok(i32::try_from(whole).map_or_else(|_| TypedExpr::literal(whole), TypedExpr::literal));
         }
-        let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((&text, "0"));
-        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-        let exponent = i64::from(exponent.parse().unwrap_or(i32::MAX));
-        let before = (whole.trim_start_matches(['-', '0']).len() as i64 + exponent).max(0);
-        let scale = (fraction.len() as i64 - exponent).max(0);
-        let ty = match before + scale {
-            digits @ ..=38 => DataType::Decimal128(digits.max(1) as u8, scale as i8),
-            _ if before <= 38 && (scale <= 38 || exponent == 0) => NUMERIC,
-            _ => DataType::Float64,
-        };
+        let ty = literal_type(&Numeric::parse(&text)?);
         self.convert(TypedExpr::literal(ScalarValue::from(text)), &ty)
     }
 
@@ -100,7 +92,7 @@ impl QueryBinder<'_> {
         let precision = fractional_seconds_precision.or(leading_precision.filter(|_| *leading_field == Some(DateTimeField::Second)));
         let fields: Vec<String> = leading_field.iter().chain(last_field).map(ToString::to_string).collect();
         let mut value = self.expr(value)?;
-        if value.ty.is_numeric() {
+        if value.ty.is_number() {
             let unit = self.interval_with(TypedExpr::untyped(Some("1")), &fields.join(" "), None)?;
             value = self.operator("*", value, unit)?;
         }

@@ -18,6 +18,7 @@ mod operators;
 mod set_functions;
 mod sql_functions;
 mod subqueries;
+mod timetz;
 mod value;
 mod windows;
 
@@ -33,7 +34,10 @@ use super::names::path;
 use super::query::{QueryBinder, refuse, unsupported};
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::{Case, Expr, try_cast};
+use eddyline_expr::casts;
+use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::pg_types;
+use eddyline_types::sql_types::{JSON, JSONB, is_extended};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, CastKind, CeilFloorKind, DateTimeField, Expr as Sql, TrimWhereField};
 
@@ -180,7 +184,10 @@ impl QueryBinder<'_> {
             CastKind::Cast | CastKind::DoubleColon => self.cast_of(expr, to),
             CastKind::TryCast | CastKind::SafeCast => {
                 let (value, to) = (self.expr(expr).and_then(|value| self.typed(value))?, super::types::arrow_type(to)?);
-                if !arrow::compute::can_cast_types(&value.ty, &to) || to == eddyline_types::sql_types::JSONB {
+                if [&value.ty, &to].into_iter().any(|ty| is_extended(ty) || ty.is_decimal() && self.binder.has_extended_types()) {
+                    return Ok(TypedExpr::new(casts::or_null(value.expr, &to).map_err(from_datafusion)?, to));
+                }
+                if !arrow::compute::can_cast_types(&value.ty, &to) || to == JSONB {
                     return Err(unsupported(format!("TRY_CAST from {} to {}", pg_types::name(&value.ty), pg_types::name(&to))));
                 }
                 Ok(TypedExpr::new(try_cast(value.expr, to.clone()), to))
@@ -202,4 +209,9 @@ impl QueryBinder<'_> {
         let branches = tests.into_iter().zip(results).map(|(test, result)| (Box::new(test), Box::new(result.expr))).collect();
         Ok(TypedExpr { expr: Expr::Case(Case::new(operand, branches, otherwise)), ty, flavor })
     }
+}
+
+/// The type of the documents that a function such as `json_to_record` or `jsonb_to_record` takes.
+pub(super) fn json_type(function: &str) -> DataType {
+    if function.starts_with("jsonb") { JSONB } else { JSON }
 }

@@ -1,6 +1,7 @@
 //! Prefix and infix operators, by their symbols.
 
-use super::coercion::type_beside;
+use super::calls::with_any_scale;
+use super::coercion::{folded, type_beside};
 use super::comparisons::comparison;
 use super::{TypeDetail, TypedExpr, plain_arguments};
 use crate::bind::query::{QueryBinder, refuse};
@@ -10,10 +11,13 @@ use datafusion::scalar::ScalarValue;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::functions::resolve::unknown;
 use eddyline_expr::functions::types::ArgType;
-use eddyline_expr::operators::numeric::constant_quotient;
 use eddyline_expr::operators::types::resolve;
 use eddyline_expr::operators::{Arithmetic, no_operator};
-use eddyline_types::sql_types::JSONB;
+use eddyline_types::network::is_network;
+use eddyline_types::numeric::NumberType;
+use eddyline_types::range::is_range;
+use eddyline_types::sql_types::is_text;
+use eddyline_types::sql_types::{JSON, JSONB, NUMERIC, TIMETZ, is_json};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, BinaryOperator, Expr as Sql, UnaryOperator};
 
@@ -44,12 +48,12 @@ impl QueryBinder<'_> {
             }
             _ => self.expr(operand)?,
         };
-        let is_signed = value.is_untyped() || value.ty.is_numeric() || matches!(value.ty, DataType::Interval(_));
+        let is_signed = value.is_untyped() || value.ty.is_number() || matches!(value.ty, DataType::Interval(_));
         let function = match op {
             UnaryOperator::Plus if is_signed => return Ok(value),
             UnaryOperator::Minus if is_signed => return self.negative(value),
             UnaryOperator::PGAbs => "abs",
-            UnaryOperator::PGSquareRoot if value.ty.is_decimal() => {
+            UnaryOperator::PGSquareRoot if value.ty.is_sql_numeric() => {
                 return self.convert(value, &DataType::Float64).and_then(|value| self.call("sqrt", vec![value]));
             }
             UnaryOperator::PGSquareRoot => "sqrt",
@@ -63,8 +67,8 @@ impl QueryBinder<'_> {
 
     /// Subtraction from zero checks for overflow, and gives no negative zero.
     fn negative(&mut self, value: TypedExpr) -> Result<TypedExpr> {
-        if value.ty.is_decimal() {
-            return Ok(TypedExpr::new(Expr::Negative(Box::new(value.expr)), value.ty));
+        if value.ty.is_sql_numeric() {
+            return self.call("eddy_numeric_negate", vec![value]).and_then(folded);
         }
         let zero = ScalarValue::new_zero(if value.is_untyped() { &DataType::Int32 } else { &value.ty }).map_err(from_datafusion)?;
         self.arithmetic(Arithmetic::Subtract, TypedExpr::literal(zero), value)
@@ -86,21 +90,29 @@ impl QueryBinder<'_> {
         if let Some(op) = comparison(symbol).filter(|_| !has_vector || symbol != "<=>") {
             return self.compare(op, left, right).map(TypedExpr::boolean);
         }
-        let is_overloaded = has_vector || left.ty == JSONB || [&left.ty, &right.ty].into_iter().any(eddyline_types::network::is_network);
+        let is_overloaded = has_vector || is_json(&left.ty) || [&left.ty, &right.ty].into_iter().any(|ty| is_network(ty) || is_range(ty));
         if let Some(op) = Arithmetic::ALL.into_iter().find(|op| op.symbol() == symbol && !is_overloaded) {
-            return self.arithmetic(op, left, right);
+            return if left.ty == TIMETZ || right.ty == TIMETZ {
+                self.zoned_time_operator(symbol, left, right)
+            } else {
+                self.arithmetic(op, left, right)
+            };
         }
         match symbol {
             "||" if left.is_untyped() && right.element_type().is_some() => {
-                self.convert(left, &right.ty).and_then(|left| self.call(symbol, vec![left, right]))
+                self.convert(left, &with_any_scale(&right.ty)).and_then(|left| self.call(symbol, vec![left, right]))
             }
             "||" if right.is_untyped() && left.element_type().is_some() => {
-                self.convert(right, &left.ty).and_then(|right| self.call(symbol, vec![left, right]))
+                self.convert(right, &with_any_scale(&left.ty)).and_then(|right| self.call(symbol, vec![left, right]))
+            }
+            // Earlier releases had one type for `json` and `jsonb`.
+            "||" if [&left, &right].iter().all(|side| side.is_untyped() || is_json(&side.ty)) && (left.ty == JSON || right.ty == JSON) => {
+                self.converted(vec![left, right], &JSONB).and_then(|both| self.call(symbol, both))
             }
             "ESCAPE" => self.call("like_escape", vec![left, right]),
             "OVERLAPS" => self.overlaps(left, right),
             "~~" | "~~*" | "!~~" | "!~~*" => {
-                if ![&left, &right].iter().all(|side| side.is_untyped() || side.ty.is_string() || side.ty == DataType::Binary) {
+                if ![&left, &right].iter().all(|side| side.is_untyped() || is_text(&side.ty) || side.ty == DataType::Binary) {
                     return Err(no_operator(&left.ty, symbol, &right.ty));
                 }
                 let mut text = |side: TypedExpr| {
@@ -136,12 +148,10 @@ impl QueryBinder<'_> {
         if op == Arithmetic::Power {
             return self.converted(vec![left, right], &resolved.result).and_then(|both| self.call("power", both));
         }
-        if let (Arithmetic::Divide, Some(dividend), Some(divisor)) = (op, left.expr.as_literal(), right.expr.as_literal())
-            && let Some(quotient) = constant_quotient(dividend, divisor)
-        {
-            return Ok(TypedExpr::literal(quotient));
+        if resolved.result == NUMERIC {
+            return Ok(TypedExpr::new(op.call_numeric(left.expr, right.expr), NUMERIC));
         }
-        if let Some(zone) = self.binder.zone.clone().filter(|_| !resolved.result.is_numeric()) {
+        if let Some(zone) = self.binder.zone.clone().filter(|_| !resolved.result.is_number()) {
             (left, right) = (self.convert(left, &resolved.left)?, self.convert(right, &resolved.right)?);
             if let DataType::Timestamp(_, Some(_)) = resolved.result {
                 let (time, step) = if left.ty == resolved.result { (left, right) } else { (right, left) };

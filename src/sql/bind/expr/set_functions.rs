@@ -1,7 +1,6 @@
 //! Set-returning functions. Each is a function that returns an array, whose elements a plan node then expands.
 
 use super::TypedExpr;
-use super::calls::types_of;
 use crate::bind::query::QueryBinder;
 use crate::bind::query::scope::CallKind;
 use arrow::datatypes::DataType;
@@ -42,12 +41,9 @@ impl QueryBinder<'_> {
                 return if columns.len() == 1 { Ok(Some(columns.remove(0).1)) } else { self.row(columns).map(Some) };
             }
             "jsonb_each" | "json_each" | "jsonb_each_text" | "json_each_text" => {
-                let values = self.call(
-                    if name.ends_with("text") { "eddy_jsonb_object_values_text" } else { "eddy_jsonb_object_values" },
-                    args.clone(),
-                )?;
-                let columns =
-                    vec![("key".into(), self.call("jsonb_object_keys", take(args))?), ("value".into(), self.elements("value", values)?)];
+                let values = self.call(&format!("eddy_{}", name.replace("each", "object_values")), args.clone())?;
+                let keys = self.call(&name.trim_end_matches("_text").replace("each", "object_keys"), take(args))?;
+                let columns = vec![("key".into(), keys), ("value".into(), self.elements("value", values)?)];
                 return self.row(columns).map(Some);
             }
             "pg_options_to_table" if args.len() == 1 => {
@@ -65,7 +61,7 @@ impl QueryBinder<'_> {
                 return self.object_id(ancestor, "regclass").map(Some);
             }
             "jsonb_populate_recordset" | "json_populate_recordset" if args.len() == 2 => {
-                let object = self.call("jsonb_array_elements", vec![args.remove(1)])?;
+                let object = self.call(&name.replace("populate_recordset", "array_elements"), vec![args.remove(1)])?;
                 return self.populated(args.remove(0), object).map(Some);
             }
             "jsonb_path_query" | "jsonb_path_query_tz" => {
@@ -73,9 +69,12 @@ impl QueryBinder<'_> {
                 "eddy_jsonb_array_elements"
             }
             "_pg_expandarray" => "eddy_expandarray",
-            "jsonb_array_elements" | "json_array_elements" => "eddy_jsonb_array_elements",
-            "jsonb_array_elements_text" | "json_array_elements_text" => "eddy_jsonb_array_elements_text",
-            "jsonb_object_keys" | "json_object_keys" => "eddy_jsonb_object_keys",
+            "jsonb_array_elements"
+            | "json_array_elements"
+            | "jsonb_array_elements_text"
+            | "json_array_elements_text"
+            | "jsonb_object_keys"
+            | "json_object_keys" => &format!("eddy_{name}"),
             "string_to_table" => "string_to_array",
             "regexp_split_to_table" => "regexp_split_to_array",
             "regexp_matches" => "eddy_regexp_matches",
@@ -99,16 +98,9 @@ impl QueryBinder<'_> {
             args.push(TypedExpr::literal(1));
         }
         let mut array = self.registered("eddy_generate_series", args.clone())?;
-        match (array.element_type(), self.binder.zone.clone()) {
-            (Some(DataType::Timestamp(_, Some(_))), Some(zone)) if args.len() == 3 => {
-                args.push(TypedExpr::literal(&*zone));
-                array = self.registered("eddy_generate_series", args)?;
-            }
-            (Some(DataType::Decimal256(..)), _) if types_of(&args).iter().all(DataType::is_numeric) => {
-                let scaled = self.unify("generate_series", args)?.remove(0).ty;
-                array = self.convert(array, &DataType::new_list(scaled, true))?;
-            }
-            _ => {}
+        if let (Some(DataType::Timestamp(_, Some(_))), Some(zone), 3) = (array.element_type(), self.binder.zone.clone(), args.len()) {
+            args.push(TypedExpr::literal(&*zone));
+            array = self.registered("eddy_generate_series", args)?;
         }
         self.elements("generate_series", array)
     }

@@ -1,5 +1,6 @@
 //! A bound expression with its type, and the keys by which values compare.
 
+use super::coercion::leaf;
 use crate::bind::query::{plans, refuse};
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{DataType, Schema};
@@ -10,6 +11,7 @@ use eddyline_expr::walk::WalkTree;
 use eddyline_expr::{CompiledExpr, functions, intervals, ordering};
 use eddyline_protocol::declared_type::DeclaredType;
 use eddyline_protocol::{ColumnDef, TextLength};
+use eddyline_types::sql_types::NUMERIC;
 use eddyline_types::{Result, SqlType};
 use sqlparser::ast::{OrderByExpr, OrderByOptions};
 use std::rc::Rc;
@@ -49,7 +51,7 @@ impl TypeDetail {
         match (&column.declared, column.length) {
             (Some(declared), _) if declared.precision.is_none() => TypeDetail::Declared(declared.clone()),
             (_, Some(TextLength { chars, blanks_ignored: true })) => TypeDetail::Char(chars),
-            (None, None) if column.scalar_type.is_none() => TypeDetail::Plain,
+            (None, None) if column.scalar_type.is_none() && !leaf(&column.data_type).is_decimal() => TypeDetail::Plain,
             _ => TypeDetail::Scalar(column.sql_type().element().clone()),
         }
     }
@@ -123,6 +125,8 @@ impl TypedExpr {
         let scalar_type = match &self.flavor {
             TypeDetail::Scalar(of) => Some(of.clone()),
             TypeDetail::Char(0) => Some(SqlType::Char(None)),
+            // A computed number has a precision here, but no declared one.
+            _ if leaf(&self.ty).is_decimal() => Some(SqlType::Numeric(None)),
             _ => None,
         };
         ColumnDef { length, declared: self.declared(), scalar_type, ..ColumnDef::new(name, self.ty.clone()) }
@@ -144,12 +148,6 @@ impl TypedExpr {
 
     pub fn with_detail(self, detail: Option<TypeDetail>) -> Self {
         TypedExpr { flavor: detail.unwrap_or(self.flavor), ..self }
-    }
-
-    /// The functions that are named for `json` return it instead of `jsonb`.
-    pub(super) fn returned_by(self, function: &str) -> Self {
-        let is_json = self.ty == eddyline_types::sql_types::JSONB && (function.starts_with("json_") || function.ends_with("to_json"));
-        self.with_detail(is_json.then_some(TypeDetail::Scalar(SqlType::Json)))
     }
 
     /// A row constructor as an ordinary composite value.
@@ -201,6 +199,7 @@ pub(crate) fn unpack(packed: Expr, ty: &DataType) -> Result<Expr> {
 pub(crate) fn equality_key(value: TypedExpr) -> Expr {
     match value.ty {
         DataType::Interval(_) => intervals::span(value.expr),
+        NUMERIC => ordering::canonical(value.expr),
         ty if ordering::needs_key(&ty) => internal("eddy_sort_key", vec![value.expr]),
         _ => value.expr,
     }

@@ -14,6 +14,7 @@ use datafusion::datasource::provider_as_source;
 use datafusion::logical_expr::{LogicalPlan, RecursiveQuery};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::walk::WalkTree;
+use eddyline_types::numeric::{NUMERIC, NumberType};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, SetExpr, SetOperator, SetQuantifier};
 use std::collections::BTreeSet;
@@ -202,16 +203,23 @@ impl QueryBinder<'_> {
             1 => {}
             _ => return Err(invalid_recursion(format!("recursive reference to query \"{name}\" must not appear more than once"))),
         }
-        let (start, step) = (self.term(first.clone(), &first.columns, &types)?, self.term(term, &first.columns, &types)?);
+        let is_distinct = quantifier != SetQuantifier::All;
+        let start = self.term(first.clone(), &first.columns, &types, is_distinct)?;
+        let step = self.term(term, &first.columns, &types, is_distinct)?;
         let (start, step) = if self.binder.for_view { (start, step) } else { (with_plain_fields(start)?, with_plain_fields(step)?) };
-        let plan = RecursiveQuery::try_new(work_name, start, step, quantifier != SetQuantifier::All).map_err(from_datafusion)?;
+        let plan = RecursiveQuery::try_new(work_name, start, step, is_distinct).map_err(from_datafusion)?;
         let columns = first.columns.into_iter().zip(types).map(|(column, ty)| ScopeColumn { ty, ..column }).collect();
         Ok(RowSet { plan: LogicalPlan::RecursiveQuery(plan), columns, order: RowOrder::default() })
     }
 
-    fn term(&mut self, rows: RowSet, names: &[ScopeColumn], types: &[DataType]) -> Result<Arc<LogicalPlan>> {
+    fn term(&mut self, rows: RowSet, names: &[ScopeColumn], types: &[DataType], is_distinct: bool) -> Result<Arc<LogicalPlan>> {
         let cells = rows.columns.iter().zip(names).zip(types);
-        let exprs = cells.map(|((column, name), ty)| Ok(self.convert(column.as_written(), ty)?.expr.alias(&name.column.name)));
+        let exprs = cells.map(|((column, name), ty)| {
+            let value = self.convert(column.as_written(), ty)?;
+            // Duplicates are found by their bytes, and a growing scale would never end a cycle.
+            let value = if is_distinct && *ty == NUMERIC { self.call("trim_scale", vec![value])? } else { value };
+            Ok(value.expr.alias(&name.column.name))
+        });
         plans::project(rows.plan, exprs.collect::<Result<_>>()?).map(Arc::new)
     }
 
@@ -230,11 +238,11 @@ impl QueryBinder<'_> {
 fn widened(current: &DataType, returned: &DataType) -> DataType {
     use eddyline_expr::operators::types::common_type;
     match (current, returned) {
-        (DataType::Decimal128(20.., scale), DataType::Decimal128(_, other)) if scale >= other => current.clone(),
-        // Leaves room for a sum, which then keeps its scale.
-        (DataType::Decimal128(_, scale), DataType::Decimal128(_, other)) if scale >= other => DataType::Decimal128(36, *scale),
-        _ if current.is_numeric() && !current.is_floating() && returned.is_decimal() => eddyline_expr::pg_types::NUMERIC,
-        _ if current.is_numeric() => common_type(current, returned).unwrap_or_else(|| current.clone()),
+        _ if current.is_exact_number() && returned.is_sql_numeric() && current != returned => NUMERIC,
+        _ if current.is_number() => common_type(current, returned).unwrap_or_else(|| current.clone()),
+        (DataType::List(own), DataType::List(other)) if own.data_type().is_sql_numeric() => {
+            DataType::new_list(widened(own.data_type(), other.data_type()), true)
+        }
         _ => current.clone(),
     }
 }

@@ -6,6 +6,7 @@ use arrow::datatypes::DataType;
 use datafusion::common::Column;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 use eddyline_expr::direct::{DirectAccess, DirectExpr, DirectKeyValues, DirectPlan, DirectRead, KeyJoin, KeyRangeRead, NearestRead};
+use eddyline_expr::ordering::without_canonical;
 use eddyline_protocol::constraint::IndexMethod;
 use eddyline_protocol::{Catalog, Relation, TableDesc};
 use std::collections::BTreeSet;
@@ -71,7 +72,7 @@ fn is_signed(of: &DataType) -> bool {
 
 /// Equal intervals and JSON numbers can differ as keys: '1 day' and '24 hours', 1 and 1.0. Operators compare those through a function.
 fn has_one_key_per_value(of: &DataType) -> bool {
-    !matches!(of, DataType::Interval(_) | DataType::LargeBinary)
+    !matches!(of, DataType::Interval(_) | DataType::LargeBinary | DataType::Utf8View)
 }
 
 impl<'q> DirectPlanner<'q> {
@@ -81,7 +82,7 @@ impl<'q> DirectPlanner<'q> {
 
     /// Whether an expression is a column, or that integer column as a wider one.
     fn is_column(&self, expr: &Expr, place: (usize, usize)) -> bool {
-        let own = self.type_of(place);
+        let (own, expr) = (self.type_of(place), without_canonical(expr));
         let widens = |to: &DataType| is_signed(own) && is_signed(to) && to.primitive_width() >= own.primitive_width();
         let column =
             if let Expr::Cast(cast) = expr { cast.expr.try_as_col().filter(|_| widens(cast.field.data_type())) } else { expr.try_as_col() };
@@ -114,7 +115,9 @@ impl<'q> DirectPlanner<'q> {
         let (own, catalog) = (self.query.relations[at].0, self.catalog);
         [own].into_iter().chain(catalog.indexes(own.id).map(AsRef::as_ref)).filter_map(move |relation| {
             // A view without a key has its multiplicities in a further column.
-            let desc = catalog.rows_table(relation).filter(|desc| desc.schema.fields().len() == relation.columns.len())?;
+            let desc = catalog
+                .rows_table(relation)
+                .filter(|desc| desc.schema.fields().len() == relation.columns.len() && desc.has_canonical_numbers())?;
             let mut takes_list = takes_lists;
             let fixed = desc.key.iter().map_while(|key| {
                 let terms = || {

@@ -10,6 +10,8 @@ use datafusion::common::Column;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{Aggregate, Distinct, Expr, GroupingSet, Limit, LogicalPlan, bitwise_and, cast, lit};
 use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::ordering::canonical;
+use eddyline_types::key::has_variants;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, GroupByExpr};
 use std::collections::BTreeSet;
@@ -33,11 +35,6 @@ fn product(left: &[KeySet], right: &[KeySet]) -> Result<Vec<KeySet>> {
         return Err(Error::user(SqlState::STATEMENT_TOO_COMPLEX, format!("too many grouping sets present (maximum {MAX_SETS})")));
     }
     Ok(left.iter().flat_map(|left| right.iter().map(move |right| left | right)).collect())
-}
-
-/// Equal intervals may be spelt differently: they are grouped by length, and one of them represents the group.
-fn needs_representative(ty: &DataType) -> bool {
-    matches!(ty, DataType::Interval(_))
 }
 
 /// Replaces group keys by their columns. A constant key stands for whole items only: `round(x, 1)` keeps its literal.
@@ -194,13 +191,19 @@ impl QueryBinder<'_> {
         let results: Vec<Expr> = calls.iter().map(output_of).collect();
         let (mut keys, mut outputs) = (Vec::new(), Vec::new());
         for (key, column) in clause.keys.iter().zip(columns) {
-            let is_final = clause.sets.len() == 1 && !needs_representative(&key.ty);
+            let is_final = clause.sets.len() == 1 && !has_variants(&key.ty);
             let inner = if is_final { column.clone() } else { self.fresh(plans::label(&key.expr)) };
             let (mut by, mut shown) = (key.expr.clone(), Expr::Column(inner.clone()));
-            if needs_representative(&key.ty) {
+            // Equal values may be written differently, and one of them represents the group.
+            if let DataType::Interval(_) = key.ty {
                 let least = self.fresh("min");
                 calls.push(aggregate_call("min", vec![pack(by)])?.alias(&least.name));
                 (by, shown) = (equality_key(key.clone()), when(shown.is_not_null(), unpack(Expr::Column(least), &key.ty)?, None));
+            } else if has_variants(&key.ty) {
+                let (least, is_packed) = (self.fresh("min"), key.ty.is_nested());
+                calls.push(aggregate_call("min", vec![if is_packed { pack(by.clone()) } else { by.clone() }])?.alias(&least.name));
+                let least = if is_packed { unpack(Expr::Column(least), &key.ty)? } else { Expr::Column(least) };
+                (by, shown) = (canonical(by), if clause.sets.len() == 1 { least } else { when(shown.is_not_null(), least, None) });
             }
             keys.push(named(by, &inner));
             outputs.push(named(shown, column));
@@ -257,7 +260,7 @@ impl QueryBinder<'_> {
             refuse(&[(self.binder.for_view, "removing duplicates from rows without columns in a view or sink")])?;
             return Ok(LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(1i64))), input: Arc::new(plan) }));
         }
-        if !all.iter().any(|column| needs_representative(&column.ty)) {
+        if !all.iter().any(|column| has_variants(&column.ty)) {
             return Ok(LogicalPlan::Distinct(Distinct::All(Arc::new(plan))));
         }
         let clause = GroupClause { keys: all.iter().map(ScopeColumn::value).collect(), sets: vec![(0..all.len()).collect()] };

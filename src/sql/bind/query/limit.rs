@@ -9,6 +9,7 @@ use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{Expr, Limit, LogicalPlan, lit};
 use datafusion::scalar::ScalarValue;
 use eddyline_expr::pg_types;
+use eddyline_types::numeric::NumberType;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, Fetch, LimitClause};
 use std::sync::Arc;
@@ -68,7 +69,7 @@ impl QueryBinder<'_> {
         self.enter(&FromItem::one_row(), clause);
         let value = self.expr(written)?;
         self.leave();
-        if !value.is_untyped() && !value.ty.is_numeric() {
+        if !value.is_untyped() && !value.ty.is_number() {
             let message = format!("argument of {clause} must be type bigint, not type {}", pg_types::name(&value.ty));
             return Err(self.locate(Error::user(SqlState::DATATYPE_MISMATCH, message), written));
         }

@@ -6,6 +6,7 @@ use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 use datafusion::scalar::ScalarValue;
 use eddyline_expr::bound::RelationSource;
+use eddyline_expr::ordering::without_canonical;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::ObjectId;
 use std::collections::BTreeMap;
@@ -35,7 +36,7 @@ fn by_key(
     columns: &[usize],
     limit: Option<usize>,
 ) -> Option<KeyLookup> {
-    let table = catalog.rows_table(relation)?;
+    let table = catalog.rows_table(relation).filter(|table| table.has_canonical_numbers())?;
     let key: Vec<LookupValue> = table.key_columns().iter().map_while(|column| equal.get(column).cloned()).collect();
     // A condition that is left over, or a prefix that does not name its vnode, is for the query engine.
     if key.len() != equal.len() || key.is_empty() || key.len() < table.distribution {
@@ -84,14 +85,15 @@ fn walk<'c>(plan: &LogicalPlan, catalog: &'c Catalog, equal: &mut BTreeMap<usize
             let schema = filter.input.schema();
             for condition in split_conjunction(&filter.predicate) {
                 let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) = condition else { return None };
+                let (left, right) = (without_canonical(left), without_canonical(right));
                 let (column, value) = match (column_of(left), column_of(right)) {
-                    (Some(c), None) => (c, right.as_ref()),
-                    (None, Some(c)) => (c, left.as_ref()),
+                    (Some(c), None) => (c, right),
+                    (None, Some(c)) => (c, left),
                     _ => return None,
                 };
                 let position = input[schema.index_of_column(column).ok()?];
                 let data_type = &relation.columns[position].data_type;
-                let cast = !matches!(left.as_ref(), Expr::Column(_)) && !matches!(right.as_ref(), Expr::Column(_));
+                let cast = !matches!(left, Expr::Column(_)) && !matches!(right, Expr::Column(_));
                 if cast && !data_type.is_integer() {
                     return None;
                 }

@@ -7,6 +7,7 @@ use crate::bind::output;
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::{Column, DFSchema, DFSchemaRef};
 use datafusion::logical_expr::{Expr, LogicalPlan, Subquery};
+use eddyline_types::sql_types::is_composite;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, Ident};
 use std::sync::Arc;
@@ -35,6 +36,10 @@ impl ScopeColumn {
     }
 
     pub fn value(&self) -> TypedExpr {
+        // See `Catalog::label_text_views`.
+        if self.ty == DataType::Utf8View && matches!(self.flavor, TypeDetail::Scalar(eddyline_types::SqlType::Text)) {
+            return TypedExpr::new(datafusion::logical_expr::cast(Expr::Column(self.column.clone()), DataType::Utf8), DataType::Utf8);
+        }
         TypedExpr { expr: Expr::Column(self.column.clone()), ty: self.ty.clone(), flavor: self.flavor.clone() }
     }
 
@@ -371,7 +376,7 @@ impl QueryBinder<'_> {
             return if is_function { self.call(name, Vec::new()) } else { Err(self.missing_column(None, name)) };
         }
         match self.reference(&parts[..qualifier.len()]) {
-            Ok(row) if matches!(row.ty, DataType::Struct(_)) => self.field(row, name),
+            Ok(row) if is_composite(&row.ty) => self.field(row, name),
             _ => Err(self.missing_table(qualifier)),
         }
     }

@@ -14,7 +14,7 @@ use datafusion::logical_expr::{Expr, lit};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::functions::resolve::unknown;
 use eddyline_expr::registry;
-use eddyline_types::sql_types::JSONB;
+use eddyline_types::sql_types::is_composite;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, FunctionArg, ObjectName, TableAlias};
 
@@ -85,7 +85,7 @@ impl QueryBinder<'_> {
         let mut items = Vec::new();
         for written in &values {
             match self.expr(written)? {
-                row if matches!(row.ty, DataType::Struct(_)) => items.extend(self.fields(row)?),
+                row if is_composite(&row.ty) => items.extend(self.fields(row)?),
                 value => items.push((output::column_name(written), value)),
             }
         }
@@ -94,8 +94,8 @@ impl QueryBinder<'_> {
 
     fn json_record(&mut self, name: &str, args: &[ast::Expr], columns: Vec<ast::TableAliasColumnDef>) -> Result<Vec<(String, TypedExpr)>> {
         let [json] = args else { return Err(unknown(name, &vec![DataType::Null; args.len()])) };
-        let json = self.expr(json).and_then(|json| self.convert(json, &JSONB))?;
-        let object = if name.ends_with("set") { self.call("jsonb_array_elements", vec![json])? } else { json };
+        let json = self.expr(json).and_then(|json| self.convert(json, &crate::bind::expr::json_type(name)))?;
+        let object = if name.ends_with("set") { self.call(&name.replace("to_recordset", "array_elements"), vec![json])? } else { json };
         let missing = || Error::user(SqlState::SYNTAX_ERROR, "a column definition list is required for functions returning \"record\"");
         let mut items = Vec::new();
         for ast::TableAliasColumnDef { name, data_type } in columns {

@@ -6,9 +6,11 @@ use datafusion::common::{Column, DFSchema, ScalarValue};
 use datafusion::logical_expr::{Expr as Logical, ExprSchemable};
 use eddyline_expr::encode::{column_name, encode_positional};
 use eddyline_expr::operators::Arithmetic;
+use eddyline_expr::ordering;
 use eddyline_expr::time_frames::is_time;
 use eddyline_expr::{casts, registry, time_windows};
 use eddyline_protocol::plan::{Expr, TimeStep};
+use eddyline_types::numeric::NumberType;
 
 /// How a function follows its variable.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,7 +39,7 @@ fn cast_slope(from: &DataType, to: &DataType) -> Option<Monotonicity> {
     match () {
         () if matches!((from, to), (DataType::Timestamp(_, Some(_)), DataType::Timestamp(_, Some(_)))) => Some(Monotonicity::Shift(0)),
         () if is_utc(from) && is_utc(to) || from.is_integer() && to.is_integer() => Some(Monotonicity::Shift(0)),
-        () => (is_day(from) && is_day(to) || from.is_numeric() && to.is_numeric()).then_some(Monotonicity::Rising),
+        () => (is_day(from) && is_day(to) || from.is_number() && to.is_number()).then_some(Monotonicity::Rising),
     }
 }
 
@@ -47,7 +49,7 @@ fn sum_slope(ty: &DataType, result: &DataType, constant: &ScalarValue, sign: i64
     match fixed_length(constant).and_then(|length| length.checked_mul(sign)) {
         Some(length) if is_shift => Some(Monotonicity::Shift(length)),
         None if is_span && is_shift => Some(Monotonicity::Calendar),
-        _ => (ty.is_numeric() || matches!(ty, DataType::Timestamp(..) | DataType::Date32)).then_some(Monotonicity::Rising),
+        _ => (ty.is_number() || matches!(ty, DataType::Timestamp(..) | DataType::Date32)).then_some(Monotonicity::Rising),
     }
 }
 
@@ -66,13 +68,14 @@ fn variable<'e>(expr: &'e Logical, schema: &DFSchema) -> Option<(&'e Logical, Mo
     let ((at, value), None) = (variables.next()?, variables.next()) else { return None };
     let (ty, result) = (value.get_type(schema).ok()?, expr.get_type(schema).ok()?);
     let constant = call.args.get(usize::from(at == 0)).and_then(Logical::as_literal);
-    let is_positive = || matches!(constant.map(|c| c.cast_to(&DataType::Float64)), Some(Ok(ScalarValue::Float64(Some(c)))) if c > 0.0);
+    let is_positive =
+        || matches!(constant.map(|c| casts::constant(c, &DataType::Float64)), Some(Ok(ScalarValue::Float64(Some(c)))) if c > 0.0);
     let text = || constant.and_then(|c| c.try_as_str()?).map(str::to_lowercase);
     let is_day = matches!(ty, DataType::Timestamp(..) | DataType::Date32);
     let slope = match (Arithmetic::of(&call.func), call.func.name(), at) {
         (Some(Arithmetic::Add), ..) => sum_slope(&ty, &result, constant?, 1)?,
         (Some(Arithmetic::Subtract), _, 0) => sum_slope(&ty, &result, constant?, -1)?,
-        (Some(Arithmetic::Multiply), ..) | (Some(Arithmetic::Divide), _, 0) if ty.is_numeric() && is_positive() => Monotonicity::Rising,
+        (Some(Arithmetic::Multiply), ..) | (Some(Arithmetic::Divide), _, 0) if ty.is_number() && is_positive() => Monotonicity::Rising,
         (_, "eddy_add_in_zone", 0) => match constant? {
             span @ ScalarValue::IntervalMonthDayNano(Some(parts)) if parts.days == 0 => {
                 fixed_length(span).map_or(Monotonicity::Calendar, Monotonicity::Shift)
@@ -81,7 +84,9 @@ fn variable<'e>(expr: &'e Logical, schema: &DFSchema) -> Option<(&'e Logical, Mo
         },
         (_, registry::CELL, 0) => Monotonicity::Shift(0),
         (_, "eddy_tumble" | "eddy_hop" | time_windows::WINDOW_END, 0) | (_, "date_trunc" | "date_bin", 1) if is_day => Monotonicity::Rising,
-        (_, "to_timestamp" | "floor" | "ceil" | "ceiling" | "round" | "trunc", 0) if ty.is_numeric() => Monotonicity::Rising,
+        (_, ordering::CANONICAL | "to_timestamp" | "floor" | "ceil" | "ceiling" | "round" | "trunc", 0) if ty.is_number() => {
+            Monotonicity::Rising
+        }
         (_, "date_part" | "eddy_extract", 1) if is_day && text()? == "epoch" => Monotonicity::Rising,
         (_, "timezone", 1) if is_day && text()? == "utc" => Monotonicity::Rising,
         (_, "timezone" | "eddy_date_trunc", 1) if is_day => Monotonicity::Calendar,

@@ -7,15 +7,17 @@ use crate::stream::plan::{RowDistribution, StreamOp, StreamPlan};
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, JoinType, NullEquality};
-use datafusion::logical_expr::utils::conjunction;
-use datafusion::logical_expr::{Expr as Logical, ExprSchemable, Join, LogicalPlan, try_cast};
+use datafusion::logical_expr::utils::{conjunction, split_conjunction};
+use datafusion::logical_expr::{BinaryExpr, Expr as Logical, ExprSchemable, Join, LogicalPlan, Operator, try_cast};
 use eddyline_expr::bound::RelationSource;
 use eddyline_expr::casts;
 use eddyline_expr::encode::{column_name, encode_positional};
 use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::ordering::without_canonical;
 use eddyline_expr::walk::WalkTree;
 use eddyline_protocol::plan::{Expr, Parallelism, TemporalJoinNode};
 use eddyline_protocol::{Dispatch, EdgeFrom, FragmentHead, Relation, TableDesc};
+use eddyline_types::numeric::NumberType;
 use eddyline_types::{Error, ObjectId, Result};
 use std::sync::Arc;
 
@@ -76,21 +78,30 @@ fn renumbered(expr: &Logical, schema: &DFSchema, positions: &[usize]) -> Result<
     Ok(renamed.map_err(from_datafusion)?.data)
 }
 
-/// The table's columns that the condition equates with a value of the left row, each with that value in the column's type.
+/// The table's columns that the condition equates with a constant or a value of the left row, each with that value in the column's type.
 fn equated(join: &Join, right: &LookupSide<'_>) -> Vec<(usize, Logical)> {
     let schema = join.right.schema();
     let one = |(value, column): &(Logical, Logical)| {
+        let column = without_canonical(column);
         let inner = if let Logical::Cast(cast) = column { &*cast.expr } else { casts::as_cast(column).map_or(column, |(inner, _)| inner) };
         let at = plain_column(inner, schema)?;
         let (from, to) = (value.get_type(join.left.schema()).ok()?, schema.field(at).data_type());
         let value = if from == *to {
             value.clone()
+        } else if from.is_sql_numeric() && to.is_exact_number() {
+            casts::or_null(value.clone(), to).ok()?
         } else {
             (from.is_integer() && to.is_integer()).then(|| try_cast(value.clone(), to.clone()))?
         };
         Some((right.columns[at], value))
     };
-    join.on.iter().filter(|_| join.null_equality == NullEquality::NullEqualsNothing).filter_map(one).collect()
+    let constants = right.conditions.iter().flat_map(|(condition, schema, columns)| {
+        split_conjunction(condition).into_iter().filter_map(|term| {
+            let Logical::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right: value }) = term else { return None };
+            value.as_literal().and(Some((columns[plain_column(without_canonical(left), schema)?], Logical::clone(value))))
+        })
+    });
+    join.on.iter().filter(|_| join.null_equality == NullEquality::NullEqualsNothing).filter_map(one).chain(constants).collect()
 }
 
 impl StreamPlanner<'_> {
@@ -98,7 +109,7 @@ impl StreamPlanner<'_> {
     fn lookup_path(&self, id: ObjectId, equated: &[(usize, Logical)]) -> Result<(Arc<Relation>, &TableDesc, Vec<Logical>)> {
         let table = self.catalog.relations.get(&id).ok_or_else(|| Error::internal(format!("relation {id} is not in the catalog")))?;
         let path = |relation: &Arc<Relation>| {
-            let desc = self.catalog.rows_table(relation).filter(|_| !relation.key.is_empty())?;
+            let desc = self.catalog.rows_table(relation).filter(|desc| !relation.key.is_empty() && desc.has_canonical_numbers())?;
             let values: Vec<Logical> =
                 desc.key.iter().map_while(|key| equated.iter().find(|(at, _)| *at == key.column)).map(|(_, v)| v.clone()).collect();
             (values.len() >= desc.distribution.max(1)).then(|| (relation.clone(), desc, values))

@@ -262,19 +262,30 @@ impl AlterTableBinder<'_, '_> {
 
     pub(super) fn set_type(&mut self, position: usize, data_type: &ast::DataType, using: Option<&ast::Expr>) -> Result<()> {
         let old = self.new.columns[position].clone();
-        let ColumnDef { length, declared, scalar_type, data_type: stored, .. } = self.binder.declared_type("", data_type)?;
+        let mut new = self.binder.declared_type("", data_type)?;
+        let may_rebuild =
+            self.new.cdc_source().is_some() || self.binder.context.settings.get("allow_state_loss").is_some_and(|setting| setting == "on");
+        // Where a rewrite may be refused, `numeric` and `json` stay in the storage of earlier releases.
+        let is_pinned = || self.new.append_only || self.new.spec.is_some() || !self.readers_of(position, self.without(position)).is_empty();
+        let is_newer = new.data_type != old.data_type && eddyline_types::sql_types::legacy_storage(&new.data_type) == old.data_type;
+        if is_newer && using.is_none() && new.numeric_modifier().is_none() && !may_rebuild && is_pinned() {
+            new = ColumnDef { scalar_type: Some(new.sql_type().element().clone()), data_type: old.data_type.clone(), ..new };
+        }
+        let keeps_numbers = new.numeric_modifier().is_none_or(|modifier| old.numeric_modifier() == Some(modifier));
+        let ColumnDef { length, declared, scalar_type, data_type: stored, has_canonical_keys, .. } = new;
         let fits = match (old.length, length) {
             (old, None) => old.is_none_or(|old| !old.blanks_ignored),
             (None, Some(_)) => false,
             (Some(old), Some(new)) => old.chars <= new.chars && old.blanks_ignored == new.blanks_ignored,
         };
-        let keeps_values = stored == old.data_type && fits && (declared.is_none() || declared == old.declared) && using.is_none();
-        self.new.columns[position] = ColumnDef { length, declared, scalar_type, data_type: stored, ..old.clone() };
+        let keeps_values =
+            stored == old.data_type && fits && keeps_numbers && (declared.is_none() || declared == old.declared) && using.is_none();
+        // Stored keys change their form only in a rewrite.
+        let has_canonical_keys = if keeps_values { old.has_canonical_keys } else { has_canonical_keys };
+        self.new.columns[position] = ColumnDef { length, has_canonical_keys, declared, scalar_type, data_type: stored, ..old.clone() };
         if keeps_values {
             return Ok(());
         }
-        let may_rebuild =
-            self.new.cdc_source().is_some() || self.binder.context.settings.get("allow_state_loss").is_some_and(|setting| setting == "on");
         if let Some(reader) = self.readers_of(position, self.without(position)).first().filter(|_| !may_rebuild) {
             let detail = format!("{} {} depends on column \"{}\"", reader.kind.name(), reader.name, old.name);
             return Err(Error::unsupported("cannot alter type of a column used by a view or rule")

@@ -1,0 +1,43 @@
+//! Keys with SQL equality, under which `1.0` and `1.00` are one value.
+
+use super::MAIN_TABLE;
+use super::fragment::PlannedJob;
+use super::plan::{StreamOp, StreamPlan};
+use eddyline_protocol::{ColumnDef, FragmentGraph};
+use eddyline_types::key::hashes_by_value;
+use eddyline_types::sql_types::NUMERIC;
+
+/// The leading key columns by which rows can be distributed, so that equal keys meet on one shard.
+pub(super) fn distribution(columns: &[ColumnDef], key: &[usize]) -> Vec<usize> {
+    key.iter().copied().take_while(|at| !columns[*at].has_canonical_keys || hashes_by_value(&columns[*at].data_type)).collect()
+}
+
+/// Gives the key of a job's table the equality that its columns ask for.
+pub(super) fn set_equality(graph: &mut FragmentGraph, columns: &[ColumnDef]) {
+    for key in graph.tables.iter_mut().filter(|table| table.id == MAIN_TABLE).flat_map(|table| &mut table.key) {
+        key.is_canonical = columns[key.column].has_canonical_keys;
+    }
+}
+
+/// Whether two rows may have keys that differ only in the scale of a number.
+fn tells_scales_apart(plan: &StreamPlan) -> bool {
+    match &plan.op {
+        StreamOp::Recursion { .. } => true,
+        StreamOp::Backfill { relation, .. } => {
+            relation.key.iter().map(|at| &relation.columns[*at]).any(|of| of.data_type == NUMERIC && !of.has_canonical_keys)
+        }
+        _ => plan.inputs.iter().any(tells_scales_apart),
+    }
+}
+
+impl PlannedJob {
+    /// Lets a view's rows be looked up by numbers of any scale.
+    pub(super) fn with_canonical_numbers(mut self) -> Self {
+        let is_unique = !tells_scales_apart(&self.tree);
+        for (at, column) in self.columns.iter_mut().enumerate() {
+            column.has_canonical_keys = column.data_type == NUMERIC && !self.key.is_empty() && (is_unique || !self.key.contains(&at));
+        }
+        set_equality(&mut self.graph, &self.columns);
+        self
+    }
+}
