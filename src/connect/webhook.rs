@@ -184,7 +184,7 @@ pub fn webhook_rows<'h>(
         records = vec![(text, None, true)];
     }
     let is_only = |at: usize| binding.matched() == 0 && body_column.is_none() && at == 0;
-    let is_wanted = |at: &usize| spec.columns[*at].default.is_none() || binding.source_of(*at).is_some() || is_only(*at);
+    let is_wanted = |at: &usize| spec.columns[*at].effective_default().is_none() || binding.source_of(*at).is_some() || is_only(*at);
     let wanted: Vec<_> = (0..names.len()).filter(is_wanted).map(|at| spec.columns[at].clone()).collect();
     let body_column = body_column.map(|column| (0..column).filter(is_wanted).count());
     let mut columns = RowBatchBuilder::new(&wanted, defaults);
@@ -201,7 +201,7 @@ pub fn webhook_rows<'h>(
 
 /// The column that takes a body without a field of its name, as in RisingWave's `(data JSONB)`: the only one without a default, if it is JSONB.
 fn body_column(spec: &ConnectorSpec) -> Option<usize> {
-    let mut without_default = spec.columns.iter().enumerate().filter(|(_, column)| column.default.is_none());
+    let mut without_default = spec.columns.iter().enumerate().filter(|(_, column)| column.effective_default().is_none());
     let (at, column) = without_default.next()?;
     (is_json(&column.data_type) && without_default.next().is_none()).then_some(at)
 }

@@ -85,9 +85,9 @@ pub fn is_data_error(error: &Error) -> bool {
     error.kind() == ErrorKind::User && (code.0.starts_with("22") || code == SqlState::CARDINALITY_VIOLATION)
 }
 
-/// A data error, or a syntax or limit error in a value, such as a JSON path in a column.
+/// A data error, a failed cast to a domain, or a syntax or limit error in a value, such as a JSON path in a column.
 pub fn is_row_error(error: &Error) -> bool {
-    is_data_error(error) || matches!(error.sqlstate().0, "42601" | "42704" | "54000" | "54001")
+    is_data_error(error) || matches!(error.sqlstate().0, "23502" | "23514" | "42601" | "42704" | "54000" | "54001")
 }
 
 /// `invalid input syntax for type bigint: "abc"`.

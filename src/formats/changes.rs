@@ -139,7 +139,9 @@ impl ChangeDecoder {
     /// For a table with this connector, whose columns are stored at `positions`.
     pub fn new(spec: &ConnectorSpec, positions: Vec<usize>) -> Self {
         let mut spec = spec.clone();
-        spec.columns.iter_mut().for_each(|column| column.required = false);
+        spec.columns
+            .iter_mut()
+            .for_each(|column| *column = eddyline_protocol::ColumnDef { required: false, ..column.without_shown_type() });
         ChangeDecoder {
             columns: RowBatchBuilder::of_source(&spec, &Default::default(), &[]),
             ours: spec.columns.into_iter().map(|column| column.name).collect(),

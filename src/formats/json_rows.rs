@@ -108,7 +108,9 @@ fn write(column: &TextColumn, array: &dyn Array, row: usize, out: &mut Vec<u8>) 
         TextColumn::Utf8(a) => quote(a.value(row), out),
         // A line break is white space in a document, but would end the row.
         // Release 7d7718c stored the text of `md5` in this layout.
-        TextColumn::JsonText(a) if a.value(row).starts_with(['{', '[', '"']) || eddyline_types::json::parse(a.value(row)).is_ok() => {
+        TextColumn::JsonText(a)
+            if a.value(row).starts_with(['{', '[', '"']) || eddyline_types::json::scan::validate(a.value(row)).is_ok() =>
+        {
             out.extend(a.value(row).bytes().filter(|byte| !matches!(byte, b'\n' | b'\r')))
         }
         TextColumn::Json(_) | TextColumn::Vector(_) => column.write(row, out),

@@ -114,7 +114,7 @@ impl MessageEncoder {
         millis: u64,
         mut send: impl FnMut(EncodedMessage<'_>) -> Result<()>,
     ) -> Result<Vec<(usize, Error)>> {
-        let key_rows = rows.project(&self.key_columns)?;
+        let key_rows = with_trimmed_numbers(&rows.project(&self.key_columns)?)?;
         let (keys, values) = (PreparedEncoder::new(&self.key, &key_rows)?, PreparedEncoder::new(&self.value, rows)?);
         let source = serde_json::json!({ "connector": "eddyline", "name": self.sink, "ts_ms": millis }).to_string();
         let (mut key, mut value, mut rejected) = (Vec::new(), Vec::new(), Vec::new());
@@ -166,6 +166,15 @@ fn event(values: &PreparedEncoder<'_>, row: usize, kind: i16, source: &str, mill
     }
     out.extend_from_slice(format!(",\"op\":\"{op}\",\"source\":{source},\"ts_ms\":{millis}}}").as_bytes());
     Ok(())
+}
+
+/// `1.0` and `1.00` are one key, so they must have one partition and replace each other in a compacted topic.
+fn with_trimmed_numbers(keys: &RecordBatch) -> Result<RecordBatch> {
+    let trimmed = |column: &arrow::array::ArrayRef| {
+        if *column.data_type() == eddyline_types::numeric::NUMERIC { eddyline_types::key::canonical(column) } else { Ok(column.clone()) }
+    };
+    let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(keys.num_rows()));
+    Ok(RecordBatch::try_new_with_options(keys.schema(), keys.columns().iter().map(trimmed).collect::<Result<_>>()?, &options)?)
 }
 
 #[cfg(test)]

@@ -191,6 +191,10 @@ pub(crate) async fn stream(
     let StatementOutcome { schema, mut rows, epoch, notices, .. } = outcome;
     let schema = schema.unwrap_or_else(|| std::sync::Arc::new(arrow::datatypes::Schema::empty()));
     let first = rows.next().await.transpose()?;
+    if let (ResponseFormat::Arrow, Some(first)) = (format, &first) {
+        // It rejects some values.
+        crate::arrow_response::batch(first)?;
+    }
     let (sender, parts) = mpsc::channel(RESPONSE_QUEUE_LEN);
     let task = spawn::task("http rows", async move {
         let _held = (session, slot);

@@ -87,6 +87,7 @@ pub fn chain_operator(spec: &ShardSpec<'_>, node: &OperatorNode, input: &SchemaR
                     partial.is_none() && spec.graph.operators().filter(|kind| matches!(kind, OperatorKind::RowId)).count() == 1;
                 Box::new(OverwriteMaterializer::new(table)?.completing(partial).with_row_ids(has_row_ids))
             }
+            MaterializeMode::KeepFirst => Box::new(OverwriteMaterializer::new(spec.table(m.table)?)?.keeping_first()),
             MaterializeMode::Multiset => Box::new(MultisetMaterializer::new(spec.table(m.table)?)?),
         },
         OperatorKind::Sink(sink) => match &sink.log {

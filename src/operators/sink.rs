@@ -217,6 +217,11 @@ impl SinkLogWriter {
         if self.mode == SinkMode::Puts {
             changes = vec![change::PUT; picks.len()];
         }
+        if self.rows.desc.key.iter().any(|key| eddyline_types::key::has_variants(self.schema.field(key.column).data_type())) {
+            // The target may take a deleted key and a new one for equal, such as 1 day and 24 hours.
+            let (deletes, others): (Vec<_>, Vec<_>) = picks.into_iter().zip(changes).partition(|(_, kind)| *kind == change::DELETE);
+            (picks, changes) = deletes.into_iter().chain(others).unzip();
+        }
         self.append_picked(&net.rows, &picks, changes, cx)
     }
 

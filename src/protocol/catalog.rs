@@ -86,6 +86,9 @@ pub struct ColumnDef {
     /// In the relation's key, equal values such as `1.0` and `1.00` are one. Columns of earlier releases tell them apart.
     #[serde(deserialize_with = "crate::codec::since::<21, _, _>", serialize_with = "crate::codec::added_in::<21, _, _>")]
     pub has_canonical_keys: bool,
+    /// The domain of its values or elements. The other fields describe the base type.
+    #[serde(deserialize_with = "crate::codec::since::<22, _, _>", serialize_with = "crate::codec::added_in::<22, _, _>")]
+    pub domain: Option<Arc<crate::domain_type::DomainType>>,
 }
 
 /// Whether INSERT may give an identity column a value.
@@ -133,6 +136,7 @@ impl ColumnDef {
             added_ms: 0,
             scalar_type: None,
             has_canonical_keys: false,
+            domain: None,
         }
     }
 

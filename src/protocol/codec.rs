@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cell::Cell;
 
 /// The newest version. All from 1 on are read.
-pub const VERSION: u8 = 21;
+pub const VERSION: u8 = 22;
 /// From this version on, SSTs have packed blocks and plans may have partial and shared operators.
 pub const PACKED: u8 = 16;
 /// From this version on, each database has its own privileges and default privileges.
@@ -32,6 +32,8 @@ pub const ONLINE_CHANGES: u8 = 19;
 pub const SCALAR_TYPES: u8 = 20;
 /// From this version on, `numeric` has a scale per value, `json` keeps its text, keys use SQL equality, and `timetz` and ranges exist.
 pub const EXTENDED_TYPES: u8 = 21;
+/// From this version on, domains exist, objects move between schemas, and plans may pad arrays of `char(n)`.
+pub const DOMAINS: u8 = 22;
 /// The oldest that is written: that of the previous release.
 pub const BASELINE: u8 = 10;
 /// Part of every error about an unknown, higher format version.
@@ -68,9 +70,23 @@ pub fn needs<const FIRST: u8, T: Serialize, S: Serializer>(value: &T, serializer
     value.serialize(serializer)
 }
 
+/// The same on a variant without fields.
+pub fn variant<const FIRST: u8, S: Serializer>(serializer: S) -> std::result::Result<S::Ok, S::Error> {
+    needs::<FIRST, _, _>(&(), serializer)
+}
+
 /// For `#[serde(serialize_with = "...")]`: a type, which may need [`EXTENDED_TYPES`].
 pub fn data_type<S: Serializer>(of: &DataType, serializer: S) -> std::result::Result<S::Ok, S::Error> {
     if sql_types::is_extended(of) { needs::<EXTENDED_TYPES, _, _>(of, serializer) } else { of.serialize(serializer) }
+}
+
+/// The same for several types.
+pub fn named_types<S: Serializer>(all: &[(String, DataType)], serializer: S) -> std::result::Result<S::Ok, S::Error> {
+    if all.iter().any(|(_, of)| sql_types::is_extended(of)) {
+        needs::<EXTENDED_TYPES, _, _>(&all, serializer)
+    } else {
+        all.serialize(serializer)
+    }
 }
 
 /// The same for an encoded expression, whose first byte is its own version.

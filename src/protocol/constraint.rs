@@ -18,6 +18,9 @@ pub struct TableConstraints {
     pub on_duplicate: Option<OnDuplicate>,
     pub checks: Vec<CheckConstraint>,
     pub foreign_keys: Vec<ForeignKey>,
+    /// DISABLE TRIGGER ALL: writes to the table neither check foreign keys nor run their actions.
+    #[serde(deserialize_with = "crate::codec::since::<22, _, _>", serialize_with = "crate::codec::added_in::<22, _, _>")]
+    pub skips_foreign_keys: bool,
 }
 
 /// What an INSERT does with an existing primary key.

@@ -89,6 +89,7 @@ impl CatalogChange {
         };
         match &mut self {
             CatalogChange::CreateSchema(schema) | CatalogChange::DropSchema(schema) => store(schema),
+            CatalogChange::Relocate { schemas, .. } => schemas.iter_mut().for_each(store),
             CatalogChange::Grant { privileges, .. } => privileges.iter_mut().for_each(|(object, _)| store_object(object)),
             CatalogChange::SetOwner { object, .. } => store_object(object),
             CatalogChange::GrantDefault { on, .. } => on.iter_mut().flat_map(|entry| &mut entry.schema).for_each(store),

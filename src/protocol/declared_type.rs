@@ -65,6 +65,7 @@ impl ColumnDef {
             length: self.length,
             declared: self.declared.clone(),
             scalar_type: self.scalar_type.clone(),
+            domain: self.domain.clone(),
             has_canonical_keys: self.has_canonical_keys,
             ..ColumnDef::new(name, self.data_type.clone())
         }
@@ -124,6 +125,29 @@ impl ColumnDef {
         modifier.filter(|_| scalar.storage().is_ok_and(|of| of == sql_types::NUMERIC))
     }
 
+    /// A captured column without the length or precision that it shows for its source, and does not enforce.
+    pub fn without_shown_type(&self) -> ColumnDef {
+        use SqlType as S;
+        let is_shown = |of: &SqlType| {
+            self.length.is_none()
+                && matches!(
+                    of,
+                    S::Varchar(_)
+                        | S::Time(_)
+                        | S::TimeTz(_)
+                        | S::Timestamp(_)
+                        | S::Timestamptz(_)
+                        | S::Interval(_)
+                        | S::QualifiedInterval(..)
+                )
+        };
+        ColumnDef { scalar_type: self.scalar_type.clone().filter(|of| !is_shown(of)), ..self.clone() }
+    }
+
+    pub fn interval_fields(&self) -> Option<sql_types::IntervalFields> {
+        if let Some(SqlType::QualifiedInterval(fields, _)) = self.scalar_type { Some(fields) } else { None }
+    }
+
     /// The declared length of its vectors.
     pub fn dimensions(&self) -> Option<u16> {
         self.declared.as_ref()?.dimensions
@@ -134,9 +158,15 @@ impl ColumnDef {
         self.length.filter(|_| self.data_type == DataType::Utf8)
     }
 
-    /// Whether its type is or contains a type of CREATE TYPE.
+    /// The user-defined types that its type is or contains.
+    pub fn user_types(&self) -> Vec<ObjectId> {
+        let domains = self.domain.iter().flat_map(|domain| domain.lineage()).map(|domain| domain.of.id).filter(|id| id.0 > 0);
+        let fields = self.declared.iter().flat_map(|declared| &declared.fields).flat_map(ColumnDef::user_types);
+        domains.chain(self.declared.iter().filter_map(|declared| declared.id)).chain(fields).collect()
+    }
+
     pub fn uses_type(&self, id: ObjectId) -> bool {
-        self.declared.as_ref().is_some_and(|declared| declared.has(&|inner| inner.id == Some(id)))
+        self.user_types().contains(&id)
     }
 }
 
@@ -169,7 +199,7 @@ impl Catalog {
 
     /// The labels of an enum type.
     pub fn labels(&self, id: ObjectId) -> Option<&Vec<String>> {
-        self.relations.get(&id)?.columns.first()?.declared.as_ref()?.labels.as_ref()
+        self.relations.get(&id)?.columns.first().filter(|of| of.domain.is_none())?.declared.as_ref()?.labels.as_ref()
     }
 
     /// Sets the labels of an enum type and of all columns of that type.
@@ -196,8 +226,8 @@ impl Catalog {
 
     /// Whether the columns' copies of their types are those in the catalog.
     pub fn has_types_of(&self, columns: &[ColumnDef]) -> bool {
-        let is_stale =
-            |copy: &DeclaredType| copy.id.is_some_and(|id| !self.relations.contains_key(&id) || self.labels(id) != copy.labels.as_ref());
+        let is_stale = |copy: &DeclaredType| copy.id.is_some_and(|id| self.labels(id) != copy.labels.as_ref());
         !columns.iter().flat_map(|column| &column.declared).any(|declared| declared.has(&is_stale))
+            && columns.iter().flat_map(ColumnDef::user_types).all(|id| self.relations.contains_key(&id))
     }
 }

@@ -32,7 +32,7 @@ pub enum FunctionReturns {
     /// One value: the first column of the first row, or NULL.
     Value(#[serde(serialize_with = "crate::codec::data_type")] DataType),
     /// Rows with these columns: SETOF and TABLE.
-    Rows(Vec<(String, DataType)>),
+    Rows(#[serde(serialize_with = "crate::codec::named_types")] Vec<(String, DataType)>),
 }
 
 impl FunctionDef {

@@ -4,6 +4,8 @@ use crate::command::{ChangeOutcome, ChangeRejection, RejectionCode};
 use crate::state::MetaState;
 use eddyline_protocol::backfill::JobOptions;
 use eddyline_protocol::catalog::{CatalogChange, SecretDef, secret_reference};
+use eddyline_protocol::database::split_schema;
+use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::sequence::Sequence;
 use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Relation};
 use eddyline_types::{JobId, ObjectId};
@@ -48,6 +50,7 @@ impl MetaState {
             C::Configure { relation, options, definition } => {
                 self.edit(|catalog| configure(catalog, *relation, options.clone(), definition.clone()))
             }
+            C::Relocate { schemas, moved, rewritten } => self.relocate(schemas, moved.as_deref(), rewritten),
             C::Rename { relation, name, texts } => self.rename(*relation, name, texts),
             C::SetParallelism { relation, .. } if !catalog.jobs.contains_key(&JobId::from(*relation)) => Err(missing(*relation)),
             C::SetParallelism { relation, shards } => {
@@ -186,6 +189,42 @@ impl MetaState {
         })
     }
 
+    fn relocate(
+        &mut self,
+        [old, new]: &[String; 2],
+        moved: Option<&[ObjectId]>,
+        rewritten: &[Relation],
+    ) -> Result<ChangeOutcome, ChangeRejection> {
+        let catalog = &self.catalog;
+        let exists =
+            |schema: &String| catalog.schemas.contains(schema) || split_schema(schema).1 == eddyline_protocol::catalog::DEFAULT_SCHEMA;
+        let is_moved = |relation: &Relation| relation.schema_name == *old && moved.is_none_or(|ids| ids.contains(&relation.id));
+        let is_unplanned = |r: &Relation| {
+            !catalog.staged.contains_key(&r.id)
+                && (catalog.find_any(new, &r.name).is_some() || rewritten.iter().all(|known| known.id != r.id))
+        };
+        if !exists(old) || exists(new) != moved.is_some() || catalog.relations.values().any(|r| is_moved(r) && is_unplanned(r)) {
+            return Err(ChangeRejection::new(RejectionCode::Changed, "a schema was changed concurrently"));
+        }
+        self.edit(|catalog| {
+            catalog.relations.update_where(is_moved, |relation| relation.schema_name.clone_from(new));
+            for Relation { id, definition, columns, rules, index, .. } in rewritten.iter().cloned() {
+                if let Some(known) = catalog.relations.get_mut(&id).map(Arc::make_mut) {
+                    (known.definition, known.rules, known.index) = (definition, rules, index);
+                    // Storage that a transaction has reserved stays.
+                    known
+                        .columns
+                        .iter_mut()
+                        .zip(columns)
+                        .for_each(|(own, new)| *own = ColumnDef { nullable: own.nullable, required: own.required, ..new });
+                }
+            }
+            if moved.is_none() {
+                rename_schema(catalog, old, new);
+            }
+        })
+    }
+
     /// Plans refer to a sequence only by id, so the catalog version is unchanged.
     fn set_sequence(&mut self, id: ObjectId, from: &Sequence, to: &Sequence) -> Result<ChangeOutcome, ChangeRejection> {
         let known = self.catalog.relations.get(&id).and_then(|r| r.sequence.as_ref());
@@ -282,6 +321,26 @@ impl MetaState {
             Arc::make_mut(job).graph = graph;
         }
         Ok(ChangeOutcome::Done)
+    }
+}
+
+/// Gives a schema's place, owner and privileges to a new name.
+fn rename_schema(catalog: &mut Catalog, old: &str, new: &str) {
+    let rename = |name: &mut String| {
+        if name == old {
+            new.clone_into(name)
+        }
+    };
+    catalog.schemas.iter_mut().for_each(rename);
+    if let Some(owner) = catalog.schema_owners.remove(old) {
+        catalog.schema_owners.insert(new.to_owned(), owner);
+    }
+    if let Some(acl) = catalog.grants.remove(&PrivilegeObject::Schema(old.to_owned())) {
+        catalog.grants.insert(PrivilegeObject::Schema(new.to_owned()), acl);
+    }
+    for (mut on, acl) in std::mem::take(&mut catalog.default_privileges) {
+        on.schema.iter_mut().for_each(rename);
+        catalog.default_privileges.insert(on, acl);
     }
 }
 

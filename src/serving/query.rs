@@ -199,7 +199,7 @@ pub async fn run(states: &PlannerStates, point: &ReadPoint, run: QueryRun<'_>) -
     let (cancel, profile) = (run.cancel.clone(), run.profile.cloned());
     let start = if is_deep(&plan) { spawn::deep_query } else { spawn::query };
     let task = start(StatementTime::current().scope(async move {
-        let plan = match state.optimize(&plan).and_then(guard_plan) {
+        let plan = match state.optimize(&plan).and_then(guard_plan).and_then(physical::recursion::with_shared_work_tables) {
             Ok(plan) => plan,
             Err(e) => return drop(planned.send(Err(from_datafusion(e)))),
         };

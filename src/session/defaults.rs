@@ -23,7 +23,7 @@ pub fn column_defaults(catalog: &Arc<Catalog>, columns: &[ColumnDef]) -> ColumnD
             CompiledExpr::compile(&eddyline_sql::column_default(&catalog, &column)?.bytes, rows.schema_ref())?.evaluate_strict(&rows)
         })
     };
-    columns.iter().filter(|column| column.default.is_some()).map(|column| (column.name.clone(), values(column))).collect()
+    columns.iter().filter(|column| column.effective_default().is_some()).map(|column| (column.name.clone(), values(column))).collect()
 }
 
 impl Session {

@@ -219,8 +219,13 @@ impl<'a> BindEnvironment<'a> {
             qualify: eddyline_sql::qualified,
             database: self.session.database(),
         };
-        let reader =
-            CatalogReader { database: self.session.database(), user: self.session.user(), view_options: ParsedStatement::view_options };
+        let reader = CatalogReader {
+            database: self.session.database(),
+            user: self.session.user(),
+            view_options: ParsedStatement::view_options,
+            deparse: eddyline_sql::deparsed,
+            is_standard: self.session.variables.get("standard_catalog") == Some("on"),
+        };
         let schemas = self.frontend.serving().system().seen_through(crate::connectors::RedactedView::of(&self.session.view), reader);
         let system = SessionSystemTables { schemas, facts, session: self.session, functions: OnceLock::new() };
         let context = BindContext {

@@ -68,6 +68,19 @@ pub(crate) async fn migrate(
     migration: &TableMigration,
     cancel: &CancelToken,
 ) -> Result<Vec<Notice>> {
+    if !migration.shown_types.is_empty() {
+        if session.catalog().codec < eddyline_protocol::codec::DOMAINS {
+            return Err(Error::unsupported("some nodes are not upgraded yet"));
+        }
+        let now =
+            session.catalog().relations.get(&table.id).filter(|now| now.has_columns(&table.columns)).cloned().ok_or_else(concurrent)?;
+        let mut relation = Box::new(Relation::clone(&now));
+        migration.shown_types.iter().for_each(|(at, shown)| relation.columns[*at].scalar_type.clone_from(shown));
+        let change = eddyline_protocol::catalog::CatalogChange::AlterTable { relation, graph: None, from: now.columns.clone() };
+        return Ok(Box::pin(ddl::run(session, &DdlStatement::new("ALTER TABLE", vec![DdlStep::Change(change)]), &[], cancel))
+            .await?
+            .notices);
+    }
     let mut conversion = migration.conversion.as_ref().filter(|_| !session.transaction.is_open());
     if let Some(planned) = conversion {
         let has_obstacle = async {

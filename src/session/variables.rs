@@ -99,6 +99,12 @@ const SPECS: &[VariableSpec] = &[
     spec("lc_time", "C", VariableKind::Text, NO_EFFECT),
     spec("eddy_disabled_rule", "", VariableKind::Text, "An optimizer rule that SELECT leaves out."),
     spec("eddy_optimizer", "on", VariableKind::Bool, "Enables the optional optimizer rules for SELECT."),
+    spec(
+        "standard_catalog",
+        "off",
+        VariableKind::Bool,
+        "Leaves materialized views out of information_schema, and eddy_catalog out of the lists of tables.",
+    ),
     spec("lock_timeout", "0", VariableKind::Millis, "Maximum wait for a lock; 0 disables."),
     spec("max_identifier_length", "63", VariableKind::ReadOnly, "Longest name in bytes."),
     spec("max_index_keys", "32", VariableKind::ReadOnly, "Most columns of a key that drivers may expect."),

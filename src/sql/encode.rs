@@ -1,11 +1,13 @@
 //! Serializes the scalar expressions of plans, and formats them for EXPLAIN.
 
 use datafusion::common::DFSchema;
-use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable, Operator};
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, Operator};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::functions::REVISED;
 use eddyline_expr::operators::Arithmetic;
 use eddyline_expr::ordering::CANONICAL;
+use eddyline_expr::walk::WalkPlan;
 use eddyline_expr::{casts, encode, pg_types};
 use eddyline_protocol::plan;
 use eddyline_types::Result;
@@ -27,6 +29,19 @@ pub(crate) fn encode_expr(expr: &Expr, schema: &DFSchema) -> Result<plan::Expr> 
 /// Formats an expression as SQL.
 pub(crate) fn text(expr: &Expr) -> String {
     write(expr, 0)
+}
+
+/// A plan for display only, whose constants and casts read as SQL and not as Arrow's types.
+pub(crate) fn with_sql_constants(plan: LogicalPlan) -> Option<LogicalPlan> {
+    let is_typed = |part: &Expr| matches!(part, Expr::Literal(..) | Expr::Cast(_)) || casts::as_cast(part).is_some();
+    let shown = |part: Expr| {
+        Ok(if is_typed(&part) && !crate::bind::plans::has_subquery(&part) {
+            Transformed::yes(datafusion::logical_expr::ident(text(&part)))
+        } else {
+            Transformed::no(part)
+        })
+    };
+    plan.map_all_up(|node| node.map_own(|expr| expr.transform_down(shown))).ok().map(|plan| plan.data)
 }
 
 /// `strength` is the precedence of the enclosing operator. Operators with a lower one get parentheses.

@@ -27,7 +27,7 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
         T::Null => Arc::new(NullArray::new(texts.len())),
         T::Utf8 => Arc::new(StringArray::from_iter(texts.iter().copied())),
         T::Utf8View => {
-            texts.iter().flatten().try_for_each(|text| crate::json::parse(text).map(drop))?;
+            texts.iter().flatten().try_for_each(|text| crate::json::scan::validate(text))?;
             Arc::new(StringViewArray::from_iter(texts.iter().copied()))
         }
         T::LargeUtf8 => Arc::new(LargeStringArray::from_iter(texts.iter().copied())),

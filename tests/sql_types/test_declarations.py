@@ -94,10 +94,7 @@ def test_tables_and_views_keep_every_type(postgres, server):
 
 
 def test_captured_tables_keep_every_built_in_type(postgres, server):
-    """Except for the lengths of `varchar` and the precisions of times, which are not captured."""
-    columns = [
-        (at, column) for at, column in enumerate(COLUMNS) if not re.match(r"\w+ (mood|pair|oid|varchar|(time\w*|interval)\()", column)
-    ]
+    columns = [(at, column) for at, column in enumerate(COLUMNS) if not re.match(r"\w+ (mood|pair|oid)", column)]
     postgres.run("SET timezone = 'UTC'", f"CREATE TABLE t (id int PRIMARY KEY, {', '.join(column for _, column in columns)})")
     postgres.run("INSERT INTO t (id) VALUES (1)")
     server.run(postgres.source())
@@ -108,6 +105,21 @@ def test_captured_tables_keep_every_built_in_type(postgres, server):
     for query in [ATTRIBUTES.replace(", pg_get_expr(adbin, adrelid)", ""), INFORMATION.replace(" column_default,", "")]:
         assert differences(server.rows(query.format("t")), postgres.rows(query.format("t"))) == []
     assert differences(*(on_the_wire(side, "SELECT * FROM t", True) for side in (server, postgres))) == []
+    assert server.verified("t") == []
+
+
+@pytest.mark.parametrize("is_automatic", ["true", "false"])
+def test_captured_modifiers_follow_the_source(postgres, server, is_automatic):
+    postgres.run("CREATE TABLE t (id int PRIMARY KEY, v varchar(2), at timestamp(0))", "INSERT INTO t VALUES (1, 'ab', '2024-01-01')")
+    server.run(postgres.source())
+    server.capture("t", options=f"WITH (auto.schema.change = '{is_automatic}')")
+    server.run("CREATE MATERIALIZED VIEW m AS SELECT id, v, at FROM t")
+    types = "SELECT attname, format_type(atttypid, atttypmod) FROM pg_attribute WHERE attrelid = 't'::regclass AND attnum > 0 ORDER BY 1"
+    changes = ["ALTER v TYPE varchar(9), ALTER at TYPE timestamp(3)", "ALTER v TYPE text", "ALTER v TYPE varchar(7)"]
+    for at, change in enumerate(changes + ["ADD w varchar(4)"] * (is_automatic == "true")):
+        postgres.run(f"ALTER TABLE t {change}", f"INSERT INTO t VALUES ({at + 2}, 'longer', '2024-01-01 00:00:00.123')")
+        server.follows(postgres, "SELECT * FROM m ORDER BY id", "SELECT id, v, at FROM t ORDER BY id")
+        server.follows(postgres, types)
     assert server.verified("t") == []
 
 

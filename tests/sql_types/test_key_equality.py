@@ -91,3 +91,16 @@ def test_a_sink_keeps_a_row_whose_key_changes_its_scale(postgres, server):
         server.run(f"INSERT INTO t VALUES ({key}, {n})")
     server.expect("SELECT * FROM copied", [("1.0", "4")])
     until(lambda: postgres.rows("SELECT n FROM copied"), [("4",)])
+
+
+@pytest.mark.parametrize("envelope", ["UPSERT", "DEBEZIUM"])
+def test_a_key_keeps_its_row_through_kafka_when_its_scale_changes(server, broker, envelope):
+    options = broker.options(broker.topic(3))
+    server.run(
+        "CREATE TABLE t (k numeric PRIMARY KEY, n int)",
+        f"CREATE SINK s FROM t WITH ({options}, primary_key = 'k') FORMAT {envelope} ENCODE JSON",
+        f"CREATE TABLE back (k numeric PRIMARY KEY, n int) WITH ({options}) FORMAT {envelope} ENCODE JSON",
+    )
+    for scale in [2, 1, 3, 0]:
+        server.run(f"INSERT INTO t SELECT round(g, {scale}), {scale} FROM generate_series(1, 20) g")
+        server.expect("SELECT * FROM back ORDER BY k", server.rows("SELECT * FROM t ORDER BY k"))

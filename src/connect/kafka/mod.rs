@@ -58,6 +58,8 @@ pub(crate) enum StartupMode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum MessageMetadata {
     Key,
+    /// The value, as a JSON document.
+    Payload,
     Partition,
     Offset,
     Timestamp,
@@ -122,6 +124,8 @@ impl KafkaSpec {
             options.text(&format!("include.{name}"));
             let part = match name {
                 "key" => MessageMetadata::Key,
+                "payload" if spec.format == "plain" && matches!(spec.encode.as_str(), "json" | "") => MessageMetadata::Payload,
+                "payload" => return Err(Error::unsupported("INCLUDE PAYLOAD needs FORMAT PLAIN ENCODE JSON")),
                 "partition" => MessageMetadata::Partition,
                 "offset" => MessageMetadata::Offset,
                 "timestamp" => MessageMetadata::Timestamp,

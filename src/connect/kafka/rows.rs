@@ -125,6 +125,11 @@ fn part_of<'a>(message: &'a impl Message, part: &MessageMetadata) -> Datum<'a> {
     let bytes = |bytes: Option<&'a [u8]>| bytes.map_or(Datum::Null, |bytes| Datum::Bytes(bytes.into()));
     match part {
         MessageMetadata::Key => bytes(message.key()),
+        MessageMetadata::Payload => match message.payload() {
+            // A registry's framing and a byte order mark are not part of the document.
+            Some([0, _, _, _, _, document @ ..] | [0xef, 0xbb, 0xbf, document @ ..] | document) => Datum::Text(document.into()),
+            None => Datum::Null,
+        },
         MessageMetadata::Partition => Datum::Integer(message.partition().into()),
         MessageMetadata::Offset => Datum::Integer(message.offset()),
         MessageMetadata::Timestamp => {

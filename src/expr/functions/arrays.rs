@@ -28,10 +28,7 @@ pub(super) fn elements(call: &KernelCall<'_>, argument: usize) -> ArrayRef {
 }
 
 fn comparator(left: &ArrayRef, right: &ArrayRef) -> Result<DynComparator> {
-    let by_value = |values: &ArrayRef| {
-        if eddyline_types::sql_types::is_extended(values.data_type()) { eddyline_types::key::canonical(values) } else { Ok(values.clone()) }
-    };
-    let (left, right) = (by_value(left)?, by_value(right)?);
+    let (left, right) = (eddyline_types::key::canonical(left)?, eddyline_types::key::canonical(right)?);
     Ok(make_comparator(left.as_ref(), right.as_ref(), SortOptions::default())?)
 }
 

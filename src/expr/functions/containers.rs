@@ -224,6 +224,19 @@ fn truncated(call: &KernelCall<'_>) -> Result<ArrayRef> {
     super::enums::map_elements(&column(call, 0)?, &left)
 }
 
+/// Arrays of texts that have trailing blanks only up to a width.
+fn with_width(arrays: &ArrayRef, width: usize) -> Result<ArrayRef> {
+    super::enums::map_elements(arrays, &|texts| {
+        let trimmed = texts.as_string::<i32>().iter().map(|text| Some(text?.trim_end_matches(' ')));
+        let texts: ArrayRef = Arc::new(arrow::array::StringArray::from_iter(trimmed));
+        if width == 0 || texts.is_empty() {
+            Ok(texts)
+        } else {
+            super::evaluate("rpad", vec![texts, Arc::new(arrow::array::Int32Array::from(vec![width as i32]))])
+        }
+    })
+}
+
 pub(super) fn all() -> Vec<Overload> {
     use ArgType::{Any, AnyArray, AnyElement, Bool, Bytea, Int4, Text};
     let new = |name, args, variadic, returns, kernel| Overload { name, args, variadic, returns, kernel };
@@ -246,11 +259,17 @@ pub(super) fn all() -> Vec<Overload> {
             let parsed = DateStyle::of(style).order.scope(|| crate::assignment::assign(&column(call, 1)?, &local))?;
             crate::assignment::assign(&parsed, call.result)
         }),
-        new("eddy_trimmed", &[AnyArray], false, ResultType::List, |call| {
-            let (field, offsets, values, nulls) = call.args[0].as_list::<i32>().clone().into_parts();
-            let trimmed =
-                arrow::array::StringArray::from_iter(values.as_string::<i32>().iter().map(|text| Some(text?.trim_end_matches(' '))));
-            Ok(Arc::new(arrow::array::ListArray::try_new(field, offsets, Arc::new(trimmed), nulls)?))
+        new("eddy_timetz_parse_all", &[Any, Any, Text, Any], false, ResultType::Like, |call| {
+            super::enums::map_elements(&column(call, 1)?, &|texts| {
+                if texts.is_empty() {
+                    return Ok(arrow::array::new_empty_array(&eddyline_types::sql_types::TIMETZ));
+                }
+                super::evaluate("eddy_timetz_parse", vec![texts.clone(), call.args[2].slice(0, 1), call.args[3].slice(0, 1)])
+            })
+        }),
+        new("eddy_trimmed", &[AnyArray], false, ResultType::List, |call| with_width(&call.args[0], 0)),
+        new("eddy_padded", &[AnyArray, Int4], false, ResultType::List, |call| {
+            with_width(&column(call, 0)?, call.args[1].as_primitive::<arrow::datatypes::Int32Type>().value(0) as usize)
         }),
         new("eddy_truncated", &[AnyArray, Int4], false, ResultType::List, truncated),
         new("eddy_sort_key", &[Any], false, ResultType::Type(Bytea), |call| Ok(Arc::new(ordering::sort_keys(&call.args[0])?))),

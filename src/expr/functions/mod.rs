@@ -13,6 +13,7 @@ mod bits;
 mod bytes;
 mod containers;
 mod dates;
+pub mod domains;
 pub mod enums;
 pub mod extensions;
 mod finalizers;
@@ -138,7 +139,10 @@ pub fn chapters() -> Vec<(&'static str, Vec<Overload>)> {
         ("Dates and times", [dates::all(), timetz::all()].concat()),
         ("Ranges", ranges::all()),
         ("JSON", [json::all(), json_text::all(), jsonpath::all()].concat()),
-        ("Arrays", [arrays::all(), containers::all(), finalizers::all(), series::all(), maps::all(), enums::all()].concat()),
+        (
+            "Arrays",
+            [arrays::all(), containers::all(), finalizers::all(), series::all(), maps::all(), enums::all(), domains::all()].concat(),
+        ),
         ("Network addresses", networks::all()),
         ("Vectors", vectors::all()),
     ]

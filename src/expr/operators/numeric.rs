@@ -23,30 +23,56 @@ pub(super) fn apply(op: Arithmetic, left: &Operand, right: &Operand, result: &Da
             return Ok(Arc::new(Decimal128Array::new(coefficients.into(), nulls).with_data_type(result.clone())));
         }
         let mut out = NumericBuilder::with_capacity(rows);
-        coefficients.into_iter().for_each(|coefficient| out.push(&Numeric::Small(coefficient, scale)));
+        coefficients.into_iter().for_each(|coefficient| out.push_small(coefficient, scale));
         return out.finish(nulls);
     }
     let values = match op {
-        Arithmetic::Add => by_row([left, right], rows, nulls, Numeric::add),
-        Arithmetic::Subtract => by_row([left, right], rows, nulls, Numeric::subtract),
-        Arithmetic::Multiply => by_row([left, right], rows, nulls, Numeric::multiply),
-        Arithmetic::Divide => by_row([left, right], rows, nulls, Numeric::divide),
-        Arithmetic::Modulo => by_row([left, right], rows, nulls, Numeric::modulo),
-        Arithmetic::Power => by_row([left, right], rows, nulls, Numeric::power),
+        Arithmetic::Add => by_row([left, right], rows, nulls, |a, b| narrow_sum(a, b, 1), Numeric::add),
+        Arithmetic::Subtract => by_row([left, right], rows, nulls, |a, b| narrow_sum(a, b, -1), Numeric::subtract),
+        Arithmetic::Multiply => by_row([left, right], rows, nulls, narrow_product, Numeric::multiply),
+        Arithmetic::Divide => by_row([left, right], rows, nulls, |_, _| None, Numeric::divide),
+        Arithmetic::Modulo => by_row([left, right], rows, nulls, |_, _| None, Numeric::modulo),
+        Arithmetic::Power => by_row([left, right], rows, nulls, |_, _| None, Numeric::power),
     }?;
     if *result == NUMERIC { Ok(values) } else { numeric::cast(&values, result) }
 }
 
+/// A coefficient and its scale.
+type Narrow = (i64, u32);
+/// Larger scales take the general path, which knows the limit.
+const MAX_NARROW_SCALE: u32 = 1000;
+
+#[inline(always)]
+fn narrow_sum(left: Narrow, right: Narrow, sign: i64) -> Option<Narrow> {
+    let scale = left.1.max(right.1);
+    let aligned = |(value, own): Narrow| value.checked_mul(*POWERS_OF_TEN[..=18].get((scale - own) as usize)? as i64);
+    Some((aligned(left)?.checked_add(aligned(right)?.checked_mul(sign)?)?, scale))
+}
+
+#[inline(always)]
+fn narrow_product(left: Narrow, right: Narrow) -> Option<Narrow> {
+    Some((left.0.checked_mul(right.0)?, left.1 + right.1)).filter(|(_, scale)| *scale <= MAX_NARROW_SCALE)
+}
+
+/// `compute` takes the rows for which `in_64_bits` has no result.
 fn by_row(
     operands: [&Operand; 2],
     rows: usize,
     nulls: Option<NullBuffer>,
+    in_64_bits: impl Fn(Narrow, Narrow) -> Option<Narrow>,
     compute: impl Fn(&Numeric, &Numeric) -> Result<Numeric>,
 ) -> Result<ArrayRef> {
     let (left, right) = (NumericReader::new(&operands[0].array)?, NumericReader::new(&operands[1].array)?);
     let masks = operands.map(|operand| if operand.is_constant { 0 } else { usize::MAX });
     let mut out = NumericBuilder::with_capacity(rows);
     for row in 0..rows {
+        if let Some(a) = left.narrow(row & masks[0])
+            && let Some(b) = right.narrow(row & masks[1])
+            && let Some((coefficient, scale)) = in_64_bits(a, b)
+        {
+            out.push_small(coefficient.into(), scale);
+            continue;
+        }
         let is_null = nulls.as_ref().is_some_and(|nulls| nulls.is_null(row));
         let value = if is_null { Numeric::ZERO } else { compute(&left.get(row & masks[0]), &right.get(row & masks[1]))? };
         if let Numeric::Big(..) = value {

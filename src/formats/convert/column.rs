@@ -218,7 +218,7 @@ impl DatumColumn {
             }
             ValueBuffer::Binary(values) => values.push(&input::parse_bytes(text)?)?,
             ValueBuffer::Json(values) => values.push(&json::parse(text)?)?,
-            ValueBuffer::JsonText(values) => json::parse(text).and_then(|_| values.push(text.as_bytes()))?,
+            ValueBuffer::JsonText(values) => json::scan::validate(text).and_then(|()| values.push(text.as_bytes()))?,
             ValueBuffer::TimeTz(values) => {
                 let mut time = parse_timetz(text, 0)?;
                 time.micros = round_micros(time.micros, self.declared.as_ref().and_then(|of| of.precision).unwrap_or(6).into(), 0);

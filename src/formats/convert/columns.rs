@@ -30,6 +30,7 @@ pub type ColumnDefaults = BTreeMap<String, DefaultValues>;
 struct ColumnSlot {
     column: DatumColumn,
     is_key: bool,
+    interval_fields: Option<eddyline_types::sql_types::IntervalFields>,
     /// Its bit in [`action::keeping`], or 0.
     kept_bit: u64,
     default: Option<DefaultValues>,
@@ -73,6 +74,7 @@ impl RowBatchBuilder {
         let slot = |of: &ColumnDef| ColumnSlot {
             column: DatumColumn::new(of),
             is_key: false,
+            interval_fields: of.interval_fields(),
             kept_bit: 0,
             default: defaults.get(&of.name).cloned(),
             unused: Vec::new(),
@@ -182,7 +184,11 @@ impl RowBatchBuilder {
         let options = RecordBatchOptions::new().with_row_count(Some(std::mem::take(&mut self.rows)));
         // Cached defaults such as `now()` must not go stale.
         self.slots.iter_mut().for_each(|slot| slot.unused.clear());
-        let arrays = self.slots.iter_mut().map(|slot| slot.column.finish()).collect::<Result<Vec<_>>>()?;
+        let arrays = self
+            .slots
+            .iter_mut()
+            .map(|slot| slot.interval_fields.into_iter().try_fold(slot.column.finish()?, |values, fields| fields.truncate(&values)))
+            .collect::<Result<Vec<_>>>()?;
         let actions = Some(std::mem::take(&mut self.actions)).filter(|actions| !actions.is_empty());
         Ok((RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options)?, actions))
     }

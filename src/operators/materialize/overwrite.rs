@@ -67,6 +67,7 @@ pub struct OverwriteMaterializer {
     /// Its rows with new IDs, which nothing can change in this epoch.
     appended: Vec<Chunk>,
     loaded: bool,
+    keeps_first: bool,
 }
 
 impl OverwriteMaterializer {
@@ -91,12 +92,18 @@ impl OverwriteMaterializer {
             is_spilling: false,
             appended: Vec::new(),
             loaded: false,
+            keeps_first: false,
         })
     }
 
     /// Declares that the key is an ID that only statements generate.
     pub fn with_row_ids(self, has_row_ids: bool) -> Self {
         OverwriteMaterializer { has_row_ids, ..self }
+    }
+
+    /// Drops a row whose key exists, instead of replacing the old one.
+    pub fn keeping_first(self) -> Self {
+        OverwriteMaterializer { keeps_first: true, ..self }
     }
 
     /// Enables the completion of partial rows.
@@ -232,7 +239,7 @@ impl OverwriteMaterializer {
             record[STATE] = now;
             let old = (record[ROW] as u32).wrapping_sub(1);
             let put = chunk.weight(i) > 0;
-            if put && old != NIL && self.rows.equal(old, *number) {
+            if put && old != NIL && (self.keeps_first || self.rows.equal(old, *number)) {
                 self.rows.forget(*number);
                 continue;
             }

@@ -204,4 +204,14 @@ pub enum CatalogChange {
     ExpirePredecessors(#[serde(serialize_with = "crate::codec::needs::<19, _, _>")] u64),
     /// Sets or clears entries of `Catalog::faults`.
     SetFaults(#[serde(serialize_with = "crate::codec::needs::<19, _, _>")] Vec<(ObjectId, Option<crate::fault::RelationFault>)>),
+    /// SET SCHEMA, or ALTER SCHEMA .. RENAME.
+    Relocate {
+        /// The old and the new schema.
+        #[serde(serialize_with = "crate::codec::needs::<22, _, _>")]
+        schemas: [String; 2],
+        /// `None` renames the schema. It must hold no relation besides those in `rewritten`.
+        moved: Option<Vec<ObjectId>>,
+        /// The moved relations and those that name them, for their definitions, columns and constraints.
+        rewritten: Vec<Relation>,
+    },
 }

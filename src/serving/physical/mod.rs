@@ -2,12 +2,14 @@
 //!
 //! `sort_orders` places sorts and exchanges without trusting operators' declared properties. `projection` and `unnest` replace the operators
 //! whose output can be far larger than their input, and `batch_sizes` shrinks the batches of the others where rows are wide.
-//! `pushdown` keeps computed columns above the operators that drop rows. All of them insert the node of `adapter`.
+//! `pushdown` keeps computed columns above the operators that drop rows. `recursion` runs WITH RECURSIVE.
+//! All of them insert the node of `adapter`.
 
 mod adapter;
 mod batch_sizes;
 mod projection;
 mod pushdown;
+pub(crate) mod recursion;
 mod sort_orders;
 mod unnest;
 
@@ -28,5 +30,5 @@ pub(crate) fn optimizer_rules(is_chosen: &dyn Fn(&str) -> bool) -> Vec<PhysicalR
 
 /// The steps after the last optimizer rule, which would reject or undo them.
 pub(crate) fn finish(plan: Plan, sizes: &BatchSizes) -> datafusion::common::Result<Plan> {
-    projection::split_all(sizes.apply(sort_orders::hide_from_aggregates(plan)?)?)
+    recursion::take_over(projection::split_all(sizes.apply(sort_orders::hide_from_aggregates(plan)?)?)?)
 }

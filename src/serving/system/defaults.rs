@@ -27,7 +27,7 @@ fn number(written: &str) -> Option<String> {
         Ok(_) => SqlType::BigInt,
         Err(_) => written.parse::<f64>().ok().map(|_| SqlType::Numeric(None))?,
     };
-    Some(constant(written, &of))
+    Some(of.constant(written))
 }
 
 /// A string, alone or with a cast to the column's type.
@@ -46,15 +46,5 @@ fn string(written: &str, column: &ColumnDef) -> Option<String> {
         _ => parse_column(&column.data_type, &[Some(&text)]).map_or(text, |value| TextColumn::new(value.as_ref()).text(0)),
     };
     // PostgreSQL reads only an interval with its modifier.
-    Some(constant(&value, &if matches!(of, SqlType::Interval(_)) && rest.is_empty() { column.sql_type() } else { of }))
-}
-
-/// A constant has a cast unless it would be read as its type without one.
-fn constant(value: &str, of: &SqlType) -> String {
-    match of {
-        SqlType::Boolean => (value == "t").to_string(),
-        SqlType::Integer if !value.starts_with('-') => value.to_owned(),
-        SqlType::Numeric(_) if !value.starts_with('-') && value.contains('.') => value.to_owned(),
-        _ => format!("'{}'::{of}", value.replace('\'', "''")),
-    }
+    Some(if matches!(of, SqlType::Interval(_)) && rest.is_empty() { column.sql_type() } else { of }.constant(&value))
 }

@@ -11,11 +11,15 @@ use eddyline_protocol::{Catalog, Relation};
 /// Gives the names in stored SQL of a relation their own schemas, unless a search path finds them.
 pub type QualifyNames = fn(&str, &Catalog, Option<&Relation>, &[String]) -> String;
 
+/// Prints an expression of a relation as PostgreSQL does, plainly or in the pretty form. `None`: it is shown as it was written.
+pub type Deparse = fn(&str, &Catalog, &Relation, bool) -> Option<String>;
+
 /// A call whose first argument is an object id.
 struct DefinitionLookup<'a> {
     catalog: &'a Catalog,
     path: &'a [String],
     qualify: QualifyNames,
+    deparse: Deparse,
     arguments: &'a [ScalarValue],
 }
 
@@ -33,18 +37,24 @@ impl DefinitionLookup<'_> {
         postgres::relation_of(self.catalog, id?).map(AsRef::as_ref)
     }
 
+    fn is_true(&self, at: usize) -> bool {
+        self.arguments.get(at) == Some(&true.into())
+    }
+
     fn view(&self) -> Option<String> {
         let view = self.relation(0)?;
         Some(format!("{};", self.qualified(view.query.as_deref()?, Some(view))))
     }
 
     fn expression(&self) -> Option<String> {
-        Some(self.qualified(&string(self.arguments.first())?, self.relation(1)))
+        let (written, of) = (string(self.arguments.first())?, self.relation(1));
+        let printed = of.and_then(|of| (self.deparse)(&written, self.catalog, of, self.is_true(2)));
+        Some(self.qualified(&printed.unwrap_or(written), of))
     }
 
     /// The whole definition, or one column's.
     fn index(&self) -> Option<String> {
-        let shown = keys::index_of(self.catalog, self.number(0)?)?;
+        let shown = keys::index_of(self.catalog, self.number(0)?)?.deparsed(self.catalog, self.deparse, self.is_true(2));
         let sql = match self.number(1).unwrap_or(0) {
             0 => shown.definition(),
             column => shown.parts().get(column as usize - 1).map(|part| part.sql(shown.table)).unwrap_or_default(),
@@ -54,8 +64,20 @@ impl DefinitionLookup<'_> {
 
     fn constraint(&self) -> Option<String> {
         let oid = self.number(0)?;
+        let print = |check: &eddyline_protocol::constraint::CheckConstraint, of: &Relation| match (self.deparse)(
+            &check.condition.sql,
+            self.catalog,
+            of,
+            self.is_true(1),
+        ) {
+            Some(condition) => format!("CHECK ({condition}){}", if check.is_unvalidated { " NOT VALID" } else { "" }),
+            None => check.definition(self.is_true(1)),
+        };
+        if let Some((_, domain, check)) = super::domains::checks(self.catalog).find(|(own, ..)| *own == oid) {
+            return Some(self.qualified(&print(check, domain), Some(domain)));
+        }
         let shown = keys::all_constraints(self.catalog).find(|shown| shown.oid == oid)?;
-        Some(self.qualified(&shown.definition(self.arguments.get(1) == Some(&true.into()), self.path), Some(shown.table)))
+        Some(self.qualified(&shown.definition(print, self.path), Some(shown.table)))
     }
 
     fn class_name(&self) -> Option<String> {
@@ -94,8 +116,9 @@ pub(super) fn functions(facts: &SessionFunctionContext<'_>, ctx: &SystemTableCon
     ];
     let function = |name: &str, data_type: DataType, answer: Answer| {
         let (view, path, qualify) = (ctx.view.clone(), facts.search_path.to_vec(), facts.qualify);
+        let deparse = ctx.deparse;
         fallible(name, data_type, move |arguments| {
-            Ok(answer(&DefinitionLookup { catalog: &view.catalog(), path: &path, qualify, arguments }))
+            Ok(answer(&DefinitionLookup { catalog: &view.catalog(), path: &path, qualify, deparse, arguments }))
         })
     };
     let type_oid = function("to_regtype", DataType::Int32, |call| {

@@ -3,6 +3,7 @@
 use super::builtin;
 use arrow::array::AsArray;
 use arrow::datatypes::UInt32Type;
+use eddyline_types::sql_types::{IntervalFields, SqlType};
 
 /// The modifiers of character types and of `numeric` include the size of a varlena header.
 const HEADER_BYTES: i64 = 4;
@@ -37,7 +38,14 @@ fn sql_name(name: &str, modifier: Option<i64>) -> String {
         "bit" if modifier == Some(-1) => "\"bit\"".into(),
         "bpchar" => format!("character{}", size(HEADER_BYTES)),
         "varchar" => format!("character varying{}", size(HEADER_BYTES)),
-        "interval" => declared(0).map_or(name.into(), |bits| format!("interval({})", bits & 0xffff)),
+        "interval" => declared(0).map_or(name.into(), |bits| {
+            let digits = u8::try_from(bits & 0xffff).ok();
+            match IntervalFields((bits >> 16) as u16) {
+                all if all.name().is_empty() => SqlType::Interval(digits),
+                fields => SqlType::QualifiedInterval(fields, digits),
+            }
+            .to_string()
+        }),
         "bit" => format!("bit{}", size(0)),
         "varbit" => format!("bit varying{}", size(0)),
         "time" | "timestamp" => format!("{name}{} without time zone", size(0)),

@@ -153,13 +153,8 @@ pub(super) fn stateless() -> Vec<ScalarUDF> {
     ] {
         all.push(function(name, DataType::Boolean, |_| Some(ScalarValue::Boolean(Some(true)))));
     }
-    for name in ["pg_is_in_recovery", "pg_is_other_temp_schema"] {
-        all.push(function(name, DataType::Boolean, |_| Some(ScalarValue::Boolean(Some(false)))));
-    }
-    for name in ["pg_my_temp_schema", "pg_char_to_encoding"] {
-        let value = if name == "pg_my_temp_schema" { 0 } else { 6 };
-        all.push(function(name, DataType::Int32, move |_| Some(ScalarValue::Int32(Some(value)))));
-    }
+    all.push(function("pg_is_in_recovery", DataType::Boolean, |_| Some(false.into())));
+    all.push(function("pg_char_to_encoding", DataType::Int32, |_| Some(6.into())));
     for name in ["pg_tablespace_size", "pg_stat_get_numscans"] {
         all.push(function(name, DataType::Int64, |_| Some(ScalarValue::Int64(Some(0)))));
     }
@@ -350,6 +345,22 @@ pub(crate) fn of_session(facts: &SessionFunctionContext<'_>, ctx: &SystemTableCo
         all.push(function(name, DataType::Utf8, move |_| text(database.clone())));
     }
     let is_named = |s: &&String| !s.starts_with(eddyline_protocol::catalog::TEMPORARY);
+    let (view, path) = (ctx.view.clone(), facts.search_path.to_vec());
+    let temporary = move || {
+        Vec::from_iter(
+            postgres::namespaces(&view.catalog())
+                .iter()
+                .filter(|(_, name)| !is_named(&name))
+                .map(|(oid, name)| (*oid, path.contains(name))),
+        )
+    };
+    let others = temporary.clone();
+    all.push(function("pg_my_temp_schema", DataType::UInt32, move |_| {
+        Some(temporary().iter().find(|(_, is_own)| *is_own).map_or(0, |(oid, _)| *oid).into())
+    }));
+    all.push(function("pg_is_other_temp_schema", DataType::Boolean, move |row| {
+        Some(others().contains(&(number(row.first())? as i32, false)).into())
+    }));
     let first = facts.search_path.iter().find(is_named).cloned();
     all.push(function("current_schema", DataType::Utf8, move |_| first.clone().and_then(text)));
     let path = facts.search_path.to_vec();

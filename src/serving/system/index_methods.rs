@@ -2,19 +2,20 @@
 
 use super::postgres::OWNER_OID;
 use super::table::{SystemRows, int, text};
-use arrow::datatypes::DataType;
+use arrow::array::AsArray;
+use arrow::datatypes::{DataType, UInt32Type};
 use datafusion::scalar::ScalarValue;
-use eddyline_protocol::Catalog;
-use eddyline_protocol::constraint::{IndexKey, IndexMethod};
-use eddyline_types::Result;
+use eddyline_protocol::constraint::{IndexKey, IndexMethod, KeyPart};
+use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::sql_types::PG_VECTOR;
 use eddyline_types::vector::DistanceMetric;
+use eddyline_types::{Result, SqlType};
 
 pub(super) const BTREE: i32 = 403;
 const GIN: i32 = 2742;
 /// The methods that PostgreSQL does not have itself.
 const METHODS: [(&str, i32); 2] = [("hnsw", 14_010), ("flat", 14_011)];
-/// Operator classes that an index may name, in PostgreSQL 15's numbers. Any other column has the default class, for which `text_ops` stands.
+/// Operator classes that an index may name, in PostgreSQL 15's numbers. Any other column has the default class of its type.
 const CLASSES: [(&str, i32); 4] =
     [("text_ops", 3126), ("text_pattern_ops", 4217), ("varchar_pattern_ops", 4218), ("bpchar_pattern_ops", 4219)];
 
@@ -37,8 +38,32 @@ pub(super) fn options(method: &IndexMethod) -> ScalarValue {
 }
 
 /// An element of `indclass`.
-pub(super) fn class(key: &IndexKey) -> i32 {
-    CLASSES.into_iter().chain(vector_classes()).find(|(name, _)| key.class.as_deref() == Some(name)).unwrap_or(CLASSES[0]).1
+pub(super) fn class(key: &IndexKey, table: &Relation) -> i32 {
+    let of = match &key.value {
+        KeyPart::Column(column) => table.columns[*column].sql_type(),
+        KeyPart::Expression(expr) => SqlType::of(&expr.expr.data_type),
+    };
+    let named = CLASSES.into_iter().chain(vector_classes()).find(|(name, _)| key.class.as_deref() == Some(name));
+    named.map(|(_, oid)| oid).or_else(|| default_class(&of)).unwrap_or(CLASSES[0].1)
+}
+
+/// The default B-tree class of a type.
+fn default_class(of: &SqlType) -> Option<i32> {
+    let family = match of {
+        SqlType::Varchar(_) => "text",
+        SqlType::Cidr => "inet",
+        SqlType::Enum(_) => "enum",
+        SqlType::Array(_) => "array",
+        SqlType::Range(_) => "range",
+        SqlType::Composite(..) => "record",
+        other => other.pg_type().name,
+    };
+    let classes = super::builtin::rows("pg_opclass")?;
+    let number = |column: &str, row: usize| classes[column].as_primitive::<UInt32Type>().value(row) as i32;
+    let is_default = |row: &usize| {
+        number("opcmethod", *row) == BTREE && classes["opcname"].as_string::<i32>().value(*row).strip_suffix("_ops") == Some(family)
+    };
+    (0..classes.num_rows()).find(is_default).map(|row| number("oid", row))
 }
 
 /// Our rows of `pg_am`.

@@ -18,8 +18,9 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 /// A view by its name.
 pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn TableProvider>> {
     let make: fn(&Catalog, &mut SystemRows) -> Result<()> = match name {
-        "tables" => tables,
-        "columns" => column_rows,
+        "tables" if ctx.is_standard => |catalog, rows| tables(catalog, &["information_schema"], rows),
+        "tables" => |catalog, rows| tables(catalog, &["information_schema", "eddy_catalog"], rows),
+        "domains" => super::domains::information,
         "schemata" => schemata,
         "sequences" => sequences,
         "views" => views,
@@ -29,9 +30,12 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
     };
     let (ctx, schema, name) = (ctx.clone(), pg_columns::of_information(name)?, name.to_owned());
     Some(LazyTable::provider(schema, move |rows| {
-        let catalog = ctx.view.catalog();
-        make(&catalog, rows)?;
-        super::keys::information(&name, &catalog, rows)?;
+        let mut catalog = ctx.view.catalog();
+        if ctx.is_standard {
+            Arc::make_mut(&mut catalog).relations.retain(|_, relation| relation.kind != RelationKind::MaterializedView);
+        }
+        if name == "columns" { column_rows(&catalog, ctx.deparse, rows) } else { make(&catalog, rows) }?;
+        super::keys::information(&name, &catalog, ctx.deparse, rows)?;
         let databases =
             ["catalog_name", "table_catalog", "sequence_catalog", "udt_catalog", "constraint_catalog", "unique_constraint_catalog"];
         databases.into_iter().try_for_each(|column| rows.fill(column, &text(&*ctx.database)))
@@ -61,7 +65,7 @@ pub(super) fn yes_no(value: bool) -> ScalarValue {
     text(if value { "YES" } else { "NO" })
 }
 
-fn tables(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
+fn tables(catalog: &Catalog, system_schemas: &[&str], rows: &mut SystemRows) -> Result<()> {
     for relation in visible(catalog) {
         let kind = match relation.kind {
             RelationKind::Table if relation.is_temporary() => "LOCAL TEMPORARY",
@@ -86,7 +90,7 @@ fn tables(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
         ]);
         rows.push(&row)?;
     }
-    for schema in ["information_schema", "eddy_catalog"] {
+    for &schema in system_schemas {
         let names: Vec<&str> = if schema == "information_schema" { names().collect() } else { super::eddy::NAMES.to_vec() };
         for name in names {
             rows.push(&[("table_schema", text(schema)), ("table_name", text(name)), ("table_type", text("VIEW"))])?;
@@ -119,23 +123,43 @@ fn sequences(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     Ok(())
 }
 
-fn column_rows(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
+fn column_rows(catalog: &Catalog, deparse: super::definitions::Deparse, rows: &mut SystemRows) -> Result<()> {
+    let sequences = catalog.relations.values().filter_map(|relation| relation.sequence.as_ref());
+    let by_owner = std::collections::BTreeMap::from_iter(sequences.filter_map(|sequence| Some((sequence.owner.as_ref()?, sequence))));
     for relation in visible(catalog) {
+        let printed = |written: Option<String>| maybe_text(written.map(|text| deparse(&text, catalog, relation, false).unwrap_or(text)));
         for (number, column) in relation.columns.iter().filter(|c| !c.hidden).enumerate() {
             let identity = column.identity.map(|i| if i == IdentityGeneration::Always { "ALWAYS" } else { "BY DEFAULT" }.to_owned());
             let mut row = place(relation).to_vec();
             row.extend([
                 ("column_name", text(&column.name)),
                 ("ordinal_position", int(number as i32 + 1)),
-                ("column_default", maybe_text(super::defaults::printed(column))),
+                ("column_default", printed(super::defaults::printed(column))),
                 ("is_identity", yes_no(column.identity.is_some())),
                 ("identity_generation", maybe_text(identity)),
-                ("is_nullable", yes_no(!column.is_required())),
+                ("is_nullable", yes_no(!column.is_required() && column.own_domain().is_none_or(|domain| !domain.is_required))),
                 ("is_generated", text(if column.generated.is_some() { "ALWAYS" } else { "NEVER" })),
-                ("generation_expression", maybe_text(column.generated.clone())),
+                ("generation_expression", printed(column.generated.clone())),
                 ("is_updatable", yes_no(relation.kind == RelationKind::Table)),
             ]);
-            row.extend(type_columns(catalog, column));
+            let sequence = column.identity.and_then(|_| by_owner.get(&(relation.id, column.name.clone())));
+            row.push(("identity_cycle", yes_no(sequence.is_some_and(|of| of.cycles))));
+            let bounds = sequence.iter().flat_map(|of| {
+                [
+                    ("identity_start", of.start),
+                    ("identity_increment", of.increment),
+                    ("identity_minimum", of.min),
+                    ("identity_maximum", of.max),
+                ]
+            });
+            row.extend(bounds.map(|(name, number)| (name, text(number.to_string()))));
+            match column.own_domain().and_then(|domain| catalog.relations.get(&domain.of.id)).and_then(|of| Some((of, of.as_domain()?.1))) {
+                Some((domain, base)) => {
+                    row.extend([("domain_schema", text(&domain.schema_name)), ("domain_name", text(&domain.name))]);
+                    row.extend(type_columns(catalog, &base));
+                }
+                None => row.extend(type_columns(catalog, column)),
+            }
             rows.push(&row)?;
         }
     }
@@ -143,7 +167,7 @@ fn column_rows(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
 }
 
 /// The part of a row of `columns` that describes the type.
-fn type_columns(catalog: &Catalog, column: &ColumnDef) -> Vec<(&'static str, ScalarValue)> {
+pub(super) fn type_columns(catalog: &Catalog, column: &ColumnDef) -> Vec<(&'static str, ScalarValue)> {
     use SqlType as S;
     let sql_type = column.sql_type();
     let number = |radix: i32, precision: Option<i32>, scale: Option<i32>| {
@@ -158,6 +182,10 @@ fn type_columns(catalog: &Catalog, column: &ColumnDef) -> Vec<(&'static str, Sca
             vec![("character_maximum_length", int(chars as i32)), ("character_octet_length", int(chars as i32 * 4))]
         }
         S::Text | S::Varchar(None) | S::Char(None) => vec![("character_octet_length", int(1 << 30))],
+        S::QualifiedInterval(_, digits) => vec![
+            ("datetime_precision", int(digits.map_or(6, i32::from))),
+            ("interval_type", text(sql_type.to_string().trim_start_matches("interval ").to_uppercase())),
+        ],
         S::Date => vec![("datetime_precision", int(0))],
         S::Time(digits) | S::TimeTz(digits) | S::Timestamp(digits) | S::Timestamptz(digits) | S::Interval(digits) => {
             vec![("datetime_precision", int(digits.map_or(6, i32::from)))]

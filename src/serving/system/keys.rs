@@ -1,5 +1,6 @@
 //! Indexes and constraints in `pg_catalog` and `information_schema`. A primary key appears as the unique index that clients expect.
 
+use super::definitions::Deparse;
 use super::postgres::{attribute, namespace_oid, namespaces, oid, relation_of, shown, visible};
 use super::table::{SystemRows, flag, int, maybe_text, text};
 use arrow::datatypes::DataType;
@@ -50,6 +51,25 @@ impl PgIndex<'_> {
         self.index.keys().into_iter().map(|key| key.value).chain(self.index.details.included.iter().copied().map(KeyPart::Column)).collect()
     }
 
+    /// With its expressions as PostgreSQL prints them.
+    pub fn deparsed(mut self, catalog: &Catalog, deparse: Deparse, is_pretty: bool) -> Self {
+        let details = &mut self.index.details;
+        for key in &mut details.keys {
+            if let KeyPart::Expression(expr) = &mut key.value
+                && let Some(text) = deparse(&expr.sql, catalog, self.table, is_pretty)
+            {
+                expr.sql = if expr.sql.starts_with('(') { format!("({text})") } else { text };
+            }
+        }
+        if let Some(predicate) = &mut details.predicate
+            && let Some(text) = deparse(&predicate.sql, catalog, self.table, false)
+        {
+            // The definition adds the outer parentheses.
+            predicate.sql = text.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')).unwrap_or(&text).to_owned();
+        }
+        self
+    }
+
     pub fn definition(&self) -> String {
         self.index.definition(&self.name, self.table)
     }
@@ -88,7 +108,7 @@ pub(super) fn indexes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
             ("indislive", flag(true)),
             ("indkey", list(parts.iter().map(|part| part.column().map_or(0, |at| number(table, at))))),
             ("indcollation", list(keys.iter().map(collation))),
-            ("indclass", list(keys.iter().map(super::index_methods::class))),
+            ("indclass", list(keys.iter().map(|key| super::index_methods::class(key, table)))),
             ("indoption", list(keys.iter().map(|key| i32::from(key.is_descending) + 2 * i32::from(key.are_nulls_first)))),
             ("indexprs", maybe_text(Some(expressions.join(", ")).filter(|all| !all.is_empty()))),
             ("indpred", maybe_text(details.predicate.as_ref().map(|predicate| format!("({})", predicate.sql)))),
@@ -113,10 +133,23 @@ pub(super) fn attributes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()>
 }
 
 /// `pg_indexes`.
-pub(super) fn definitions(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
-    all_indexes(catalog).try_for_each(|shown| {
+pub(super) fn definitions(catalog: &Catalog, deparse: Deparse, rows: &mut SystemRows) -> Result<()> {
+    all_indexes(catalog).map(|shown| shown.deparsed(catalog, deparse, false)).try_for_each(|shown| {
         let (schema, table) = (text(&shown.table.schema_name), text(&shown.table.name));
         rows.push(&[("schemaname", schema), ("tablename", table), ("indexname", text(&shown.name)), ("indexdef", text(shown.definition()))])
+    })
+}
+
+/// `pg_stat_user_indexes`: nothing is counted.
+pub(super) fn statistics(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
+    all_indexes(catalog).try_for_each(|PgIndex { oid: index, name, table, .. }| {
+        rows.push(&[
+            ("relid", int(oid(table))),
+            ("indexrelid", int(index)),
+            ("schemaname", text(&table.schema_name)),
+            ("relname", text(&table.name)),
+            ("indexrelname", text(name)),
+        ])
     })
 }
 
@@ -135,6 +168,10 @@ pub(super) struct PgConstraint<'c> {
     kind: ConstraintKind<'c>,
 }
 
+pub(super) fn first_rule_oid(of: &Relation) -> i32 {
+    FIRST_RULE_OID + (of.id.0 % (1 << 18) * 1024) as i32
+}
+
 pub(super) fn all_constraints(catalog: &Catalog) -> impl Iterator<Item = PgConstraint<'_>> {
     let keys = all_indexes(catalog).filter(|shown| shown.index.details.constraint.is_some());
     let keys = keys.map(|shown| PgConstraint {
@@ -147,18 +184,18 @@ pub(super) fn all_constraints(catalog: &Catalog) -> impl Iterator<Item = PgConst
         let checks = table.rules.checks.iter().map(|check| (&check.name, ConstraintKind::Check(check)));
         let foreign = table.rules.foreign_keys.iter();
         let foreign = foreign.filter_map(move |key| Some((&key.name, ConstraintKind::Foreign(key, catalog.relations.get(&key.parent)?))));
-        let first = FIRST_RULE_OID + (table.id.0 % (1 << 18) * 1024) as i32;
+        let first = first_rule_oid(table);
         checks.chain(foreign).zip(first..).map(move |((name, kind), oid)| PgConstraint { oid, name: name.clone(), table, kind })
     }))
 }
 
 impl<'c> PgConstraint<'c> {
     /// As `pg_get_constraintdef` gives it.
-    pub fn definition(&self, pretty: bool, search_path: &[String]) -> String {
+    pub fn definition(&self, print_check: impl Fn(&CheckConstraint, &Relation) -> String, search_path: &[String]) -> String {
         match &self.kind {
             ConstraintKind::Key(key) if key.is_primary => format!("PRIMARY KEY ({})", self.table.column_list(&self.table.key)),
             ConstraintKind::Key(key) => key.index.constraint_definition(self.table),
-            ConstraintKind::Check(check) => check.definition(pretty),
+            ConstraintKind::Check(check) => print_check(check, self.table),
             ConstraintKind::Foreign(key, parent) => key.definition(self.table, parent, search_path.contains(&parent.schema_name)),
         }
     }
@@ -255,7 +292,7 @@ pub(super) fn constraints(catalog: &Catalog, rows: &mut SystemRows) -> Result<()
 }
 
 /// One of the views of `information_schema` about constraints.
-pub(super) fn information(view: &str, catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
+pub(super) fn information(view: &str, catalog: &Catalog, deparse: Deparse, rows: &mut SystemRows) -> Result<()> {
     let yes_no = super::information::yes_no;
     for shown in all_constraints(catalog) {
         let (table, referenced) = (shown.table, shown.referenced(catalog));
@@ -276,7 +313,9 @@ pub(super) fn information(view: &str, catalog: &Catalog, rows: &mut SystemRows) 
                 shown.push(table, &row, rows)?;
             }
             ("check_constraints", ConstraintKind::Check(check)) => {
-                shown.push(table, &[("check_clause", text(format!("(({}))", check.condition.sql)))], rows)?
+                let condition =
+                    deparse(&check.condition.sql, catalog, table, false).unwrap_or_else(|| format!("({})", check.condition.sql));
+                shown.push(table, &[("check_clause", text(format!("({condition})")))], rows)?
             }
             ("referential_constraints", ConstraintKind::Foreign(key, parent)) => {
                 let row = [

@@ -8,6 +8,7 @@ mod builtin;
 pub mod cdc;
 mod defaults;
 mod definitions;
+mod domains;
 pub mod eddy;
 mod eddy_rows;
 mod errors;
@@ -58,6 +59,8 @@ pub(crate) struct SystemTableContext {
     pub database: Arc<str>,
     /// Who reads the tables. Rows and values are withheld when a table is scanned, so that no condition of a query sees them.
     pub user: Arc<str>,
+    pub deparse: definitions::Deparse,
+    pub is_standard: bool,
     pub view_options: fn(&Relation) -> Vec<String>,
     pub view: Arc<dyn ClusterView>,
     pub system: Arc<dyn SystemState>,
@@ -69,6 +72,9 @@ pub struct CatalogReader<'a> {
     pub database: &'a str,
     /// Its current role.
     pub user: &'a str,
+    pub deparse: definitions::Deparse,
+    /// The setting `standard_catalog`.
+    pub is_standard: bool,
     /// Finds a view's `reloptions` in its definition.
     pub view_options: fn(&Relation) -> Vec<String>,
 }
@@ -105,14 +111,31 @@ impl SystemSchemas {
 
     /// The schemas as `root` sees them in the default database.
     pub fn new(store: Store, view: Arc<dyn ClusterView>, system: Arc<dyn SystemState>) -> Self {
-        let ctx = SystemTableContext { store, view, system, database: DATABASE.into(), user: ROOT.into(), view_options: |_| Vec::new() };
+        let ctx = SystemTableContext {
+            store,
+            view,
+            system,
+            database: DATABASE.into(),
+            user: ROOT.into(),
+            deparse: |_, _, _, _| None,
+            is_standard: false,
+            view_options: |_| Vec::new(),
+        };
         SystemSchemas { ctx }
     }
 
     /// The same schemas over a session's catalog.
     pub fn seen_through(&self, view: Arc<dyn ClusterView>, reader: CatalogReader<'_>) -> Self {
-        let CatalogReader { database, user, view_options } = reader;
-        let ctx = SystemTableContext { view, database: database.into(), user: user.into(), view_options, ..self.ctx.clone() };
+        let CatalogReader { database, user, is_standard, deparse, view_options } = reader;
+        let ctx = SystemTableContext {
+            view,
+            database: database.into(),
+            user: user.into(),
+            deparse,
+            is_standard,
+            view_options,
+            ..self.ctx.clone()
+        };
         SystemSchemas { ctx }
     }
 

@@ -30,7 +30,17 @@ pub(super) fn extensions(_: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let (name, version) = (("extname", text("eddyline")), ("extversion", text(env!("CARGO_PKG_VERSION"))));
     rows.push(&[("oid", int(OWN_EXTENSION)), name, ("extowner", int(OWNER_OID)), ("extnamespace", int(11)), version])?;
     let (name, version) = (("extname", text("vector")), ("extversion", text(VECTOR_VERSION)));
-    rows.push(&[("oid", int(VECTOR_EXTENSION)), name, ("extowner", int(OWNER_OID)), ("extnamespace", int(2200)), version])
+    rows.push(&[("oid", int(VECTOR_EXTENSION)), name, ("extowner", int(OWNER_OID)), ("extnamespace", int(2200)), version])?;
+    let others = [("plpgsql", "1.0", 11), ("pgcrypto", "1.3", 2200), ("uuid-ossp", "1.1", 2200)];
+    others.into_iter().zip(VECTOR_EXTENSION + 1..).try_for_each(|((name, version, schema), oid)| {
+        rows.push(&[
+            ("oid", int(oid)),
+            ("extname", text(name)),
+            ("extowner", int(OWNER_OID)),
+            ("extnamespace", int(schema)),
+            ("extversion", text(version)),
+        ])
+    })
 }
 
 /// The table of `pg_catalog` that lists an object.
@@ -91,7 +101,8 @@ pub(super) fn dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<(
     let functions: Vec<_> = catalog.relations.values().filter(|relation| relation.function.is_some()).collect();
     for relation in catalog.relations.values() {
         let is_own = matches!(relation.kind, RelationKind::Function | RelationKind::Type);
-        for on in relation.depends_on.iter().filter(|_| is_own).filter_map(|id| catalog.relations.get(id)) {
+        let types = relation.columns.iter().flat_map(|column| column.user_types());
+        for on in relation.depends_on.iter().copied().chain(types).filter(|_| is_own).filter_map(|id| catalog.relations.get(&id)) {
             needs(class_of(relation), oid(relation), on)?;
         }
         for function in functions.iter().filter(|function| is_called_by(function, relation)) {

@@ -137,11 +137,14 @@ fn relkind(kind: RelationKind) -> &'static str {
     }
 }
 
-/// What psql and drivers may see as relations: everything but those that are being created, functions, subscriptions and enum types.
+/// What psql and drivers may see as relations: everything but those that are being created, functions, subscriptions, enum types and domains.
 pub(super) fn visible(catalog: &Catalog) -> impl Iterator<Item = &Arc<Relation>> {
     let is_shown = |kind| !matches!(kind, RelationKind::Function | RelationKind::Subscription);
     catalog.relations.values().filter(move |r| {
-        catalog.is_visible(r.id) && !r.is_retired() && is_shown(r.kind) && (r.kind != RelationKind::Type || catalog.labels(r.id).is_none())
+        catalog.is_visible(r.id)
+            && !r.is_retired()
+            && is_shown(r.kind)
+            && (r.kind != RelationKind::Type || catalog.labels(r.id).is_none() && r.as_domain().is_none())
     })
 }
 
@@ -167,9 +170,11 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
     Some(match name {
         "pg_class" => for_reader(Box::new(classes)),
         "pg_attribute" => from_catalog(attributes),
-        "pg_namespace" => from_catalog(namespace_rows),
+        "pg_namespace" => for_reader(Box::new(namespace_rows)),
         "pg_index" => from_catalog(keys::indexes),
-        "pg_constraint" => from_catalog(keys::constraints),
+        "pg_constraint" => {
+            from_catalog(|catalog, rows| keys::constraints(catalog, rows).and_then(|()| super::domains::constraints(catalog, rows)))
+        }
         "pg_attrdef" => from_catalog(defaults),
         "pg_database" => from_catalog(databases),
         "pg_tables" => from_catalog(tables),
@@ -179,7 +184,8 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
         "pg_foreign_table" => from_catalog(foreign_tables),
         "pg_foreign_server" => from_catalog(foreign_servers),
         "pg_foreign_data_wrapper" => from_catalog(foreign_data_wrappers),
-        "pg_indexes" => from_catalog(keys::definitions),
+        "pg_indexes" => for_reader(Box::new(|ctx, rows| keys::definitions(&ctx.view.catalog(), ctx.deparse, rows))),
+        "pg_stat_user_indexes" | "pg_stat_all_indexes" => from_catalog(keys::statistics),
         "pg_user" => from_catalog(users),
         "pg_auth_members" => from_catalog(members),
         "pg_default_acl" => from_catalog(default_privileges),
@@ -232,7 +238,7 @@ fn classes(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()> {
             ("relowner", int(role_oid(catalog, &relation.owner))),
             ("relacl", acl(catalog, &PrivilegeObject::Relation(relation.id))),
             ("relam", int(access_method(relation))),
-            ("reltype", int(if relation.kind == RelationKind::Type { oid(relation) } else { 0 })),
+            ("reltype", int(if matches!(relation.kind, RelationKind::Index | RelationKind::Sequence) { 0 } else { oid(relation) })),
             ("reloptions", options(ctx, relation)),
             ("reloftype", int(0)),
             ("reltuples", ScalarValue::Float64(Some(-1.0))),
@@ -262,7 +268,7 @@ fn classes(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()> {
             ])?;
         }
     }
-    for (oid, schema, name) in system_relations() {
+    for (oid, schema, name) in system_relations().filter(|(_, schema, _)| !ctx.is_standard || *schema != "eddy_catalog") {
         rows.push(&[
             ("oid", int(oid)),
             ("relname", text(name)),
@@ -330,9 +336,8 @@ fn attributes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
 /// A row of `pg_attribute`; `number` counts from 0.
 pub(super) fn attribute(of: i32, number: usize, column: &ColumnDef, is_required: bool, rows: &mut SystemRows) -> Result<()> {
     let sql_type = column.sql_type();
-    let type_oid = sql_type.oid() as i32;
+    let (type_oid, modifier) = types::identity(column);
     let length = i32::from(sql_type.length());
-    let is_text = matches!(sql_type.element(), SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Map(_));
     rows.push(&[
         ("attrelid", int(of)),
         ("attname", text(&column.name)),
@@ -341,23 +346,27 @@ pub(super) fn attribute(of: i32, number: usize, column: &ColumnDef, is_required:
         ("attlen", int(length)),
         ("attnum", int(number as i32 + 1)),
         ("attcacheoff", int(-1)),
-        ("atttypmod", int(sql_type.modifier())),
+        ("atttypmod", int(modifier)),
         ("attndims", int(i32::from(matches!(column.data_type, DataType::List(_))))),
         ("attbyval", flag(length > 0)),
         ("attalign", text("i")),
-        ("attstorage", text(storage(type_oid, length))),
+        ("attstorage", text(storage(sql_type.oid() as i32, length))),
         ("attcompression", text("")),
         ("attnotnull", flag(is_required)),
         ("atthasdef", flag(default_of(column).is_some())),
         ("attidentity", text(identity_letter(column))),
         ("attgenerated", text(if column.generated.is_some() { "s" } else { "" })),
         ("attislocal", flag(true)),
-        ("attcollation", int(if is_text { 100 } else { 0 })),
+        ("attcollation", int(collation(&sql_type))),
     ])
 }
 
+pub(super) fn collation(of: &SqlType) -> i32 {
+    if matches!(of.element(), SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Map(_)) { 100 } else { 0 }
+}
+
 /// What `pg_type` says of a type's storage: `pg_dump` sets that of a column that differs.
-fn storage(type_oid: i32, length: i32) -> &'static str {
+pub(super) fn storage(type_oid: i32, length: i32) -> &'static str {
     match type_oid {
         1700 | 869 | 650 => "m",
         _ if length > 0 => "p",
@@ -365,8 +374,9 @@ fn storage(type_oid: i32, length: i32) -> &'static str {
     }
 }
 
-fn namespace_rows(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
-    namespaces(catalog).iter().try_for_each(|(oid, name)| {
+fn namespace_rows(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()> {
+    let catalog = &*ctx.view.catalog();
+    namespaces(catalog).iter().filter(|(_, name)| !ctx.is_standard || name != "eddy_catalog").try_for_each(|(oid, name)| {
         let schema = PrivilegeObject::Schema(name.clone());
         let owner = role_oid(catalog, catalog.owner_of(&schema).unwrap_or(ROOT));
         rows.push(&[("oid", int(*oid)), ("nspname", text(name)), ("nspowner", int(owner)), ("nspacl", acl(catalog, &schema))])

@@ -22,7 +22,15 @@ fn user_types(catalog: &Catalog) -> impl Iterator<Item = &Relation> {
 
 /// The user-defined type of a column or of its elements.
 pub(super) fn of_column<'c>(catalog: &'c Catalog, column: &ColumnDef) -> Option<&'c Relation> {
-    catalog.relations.get(&column.declared.as_ref()?.id?).map(AsRef::as_ref)
+    catalog.relations.get(&column.domain.as_ref().map(|domain| domain.of.id).or_else(|| column.declared.as_ref()?.id)?).map(AsRef::as_ref)
+}
+
+/// The OID and the modifier of a column's type.
+pub(super) fn identity(column: &ColumnDef) -> (i32, i32) {
+    match (&column.domain, column.sql_type()) {
+        (Some(domain), _) => ((sql_types::FIRST_OID + domain.of.id.0) as i32 + column.own_domain().map_or(ARRAY_OFFSET, |_| 0), -1),
+        (None, of) => (of.oid() as i32, of.modifier()),
+    }
 }
 
 pub(super) fn rows(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
@@ -30,10 +38,15 @@ pub(super) fn rows(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let own = user_types(catalog).map(|relation| {
         let oid = postgres::oid(relation);
         let kind = if catalog.labels(relation.id).is_some() { ("e", "E", 0) } else { ("c", "C", oid) };
-        ([oid, oid + ARRAY_OFFSET], [&relation.schema_name, &relation.name, &relation.owner].map(String::as_str), kind)
+        (
+            [oid, oid + ARRAY_OFFSET],
+            [&relation.schema_name, &relation.name, &relation.owner].map(String::as_str),
+            kind,
+            super::domains::type_row(relation),
+        )
     });
-    let vector = (VECTOR_OIDS, [DEFAULT_SCHEMA, PG_VECTOR.name, ROOT], ("b", "U", 0));
-    for ([oid, array_oid], [schema, name, owner], (kind, category, class)) in own.chain([vector]) {
+    let vector = (VECTOR_OIDS, [DEFAULT_SCHEMA, PG_VECTOR.name, ROOT], ("b", "U", 0), Vec::new());
+    for ([oid, array_oid], [schema, name, owner], (kind, category, class), mut of_domain) in own.chain([vector]) {
         let common = [
             ("typnamespace", int(postgres::namespace_oid(&namespaces, schema))),
             ("typowner", int(role_oid(catalog, owner))),
@@ -50,7 +63,8 @@ pub(super) fn rows(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
             [int(oid), text(name), text(kind), text(category), int(class), int(0), int(array_oid), int(length), text(storage)],
             [int(array_oid), text(format!("_{name}")), text("b"), text("A"), int(0), int(oid), int(0), int(-1), text("x")],
         ] {
-            rows.push(&names.into_iter().zip(values).chain(common.clone()).collect::<Vec<_>>())?;
+            // The first value of a column counts.
+            rows.push(&of_domain.drain(..).chain(names.into_iter().zip(values)).chain(common.clone()).collect::<Vec<_>>())?;
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Written values must fit their columns' declared types: text lengths, precisions, vector lengths and enum labels, also in arrays and fields.
+//! Written values must fit their columns' declared types: text lengths, precisions, vector lengths, enum labels and domains, also in arrays and fields.
 
 use arrow::array::{Array, Int32Array, StructArray};
 use arrow::array::{ArrayRef, AsArray, RecordBatch, StringArray};
@@ -12,7 +12,13 @@ use std::sync::Arc;
 /// Rows that a statement writes (as for [`crate::write::rows::DmlExecution::rows`]) as their columns store them. Errors: 22001, 22P02.
 pub fn fit(relation: &Relation, kind: DmlKind, rows: RecordBatch) -> Result<RecordBatch> {
     if kind == DmlKind::Delete
-        || relation.columns.iter().all(|c| c.length.is_none() && c.declared.is_none() && c.numeric_modifier().is_none())
+        || relation.columns.iter().all(|c| {
+            c.length.is_none()
+                && c.declared.is_none()
+                && c.domain.is_none()
+                && c.interval_fields().is_none()
+                && c.numeric_modifier().is_none()
+        })
     {
         return Ok(rows);
     }
@@ -21,16 +27,35 @@ pub fn fit(relation: &Relation, kind: DmlKind, rows: RecordBatch) -> Result<Reco
     let mut columns = rows.columns().to_vec();
     for (column, definition) in columns.iter_mut().skip(first).zip(written) {
         *column = conforming(column, definition)?;
+        check_domains(column, definition)?;
     }
     Ok(RecordBatch::try_new(rows.schema(), columns)?)
 }
 
+fn check_domains(column: &ArrayRef, definition: &ColumnDef) -> Result<()> {
+    for (of, condition, message) in definition.domain.iter().flat_map(|domain| domain.constraints()) {
+        eddyline_expr::functions::domains::check(column, of, condition, &message)?;
+    }
+    let Some(declared) = definition.declared.as_ref().filter(|of| of.fields.iter().any(ColumnDef::has_domain_constraints)) else {
+        return Ok(());
+    };
+    let check_fields = |rows: &ArrayRef| {
+        let present = arrow::compute::filter(rows, &arrow::compute::is_not_null(rows)?)?;
+        present.as_struct().columns().iter().zip(&declared.fields).try_for_each(|(field, definition)| check_domains(field, definition))?;
+        Ok(rows.clone())
+    };
+    map_elements(column, &check_fields).map(drop)
+}
+
 fn conforming(column: &ArrayRef, definition: &ColumnDef) -> Result<ArrayRef> {
+    let column = &definition.interval_fields().map_or_else(|| Ok(column.clone()), |fields| fields.truncate(column))?;
     if let Some((precision, scale)) = definition.numeric_modifier() {
         return eddyline_expr::functions::fit_numbers(column, precision, scale);
     }
     let Some(declared) = &definition.declared else {
-        return definition.length.map_or_else(|| Ok(column.clone()), |length| map_elements(column, &|texts| fitted(texts, length)));
+        let is_char = matches!(definition.sql_type().element(), eddyline_types::SqlType::Char(_));
+        let length = definition.length.map(|length| TextLength { blanks_ignored: is_char, ..length });
+        return length.map_or_else(|| Ok(column.clone()), |length| map_elements(column, &|texts| fitted(texts, length)));
     };
     map_elements(column, &|values| {
         if let Some((labels, texts)) = declared.labels.as_ref().zip(values.as_string_opt::<i32>()) {

@@ -19,6 +19,7 @@ fn changed_by(catalog: &Catalog, step: &DdlStep) -> Vec<ObjectId> {
         |id: &ObjectId| catalog.relations.get(id)?.index.as_ref().filter(|index| index.details.is_unique).map(|index| index.table);
     match step {
         DdlStep::Change(CatalogChange::AlterTable { relation, .. }) => vec![relation.id],
+        DdlStep::Change(CatalogChange::Relocate { rewritten, .. }) => rewritten.iter().map(|relation| relation.id).collect(),
         DdlStep::Change(CatalogChange::Rename { relation, .. }) => vec![*relation],
         DdlStep::Change(CatalogChange::Swap { pairs }) => pairs.iter().flat_map(|(a, b)| [*a, *b]).collect(),
         DdlStep::Drop { relations, .. } => relations.iter().map(|id| constrained(id).unwrap_or(*id)).collect(),

@@ -49,6 +49,7 @@ pub(super) fn record(session: &Session, mut change: CatalogChange) -> Result<()>
             let history = relation.columns.iter_mut().flat_map(|column| &mut column.history);
             history.filter(|(until, _)| *until == NEW_RELATION).for_each(|(until, _)| *until = ObjectId(next));
         }
+        CatalogChange::Relocate { rewritten, .. } => rewritten.iter().try_for_each(|relation| expect(session, relation.id, true))?,
         CatalogChange::Rename { relation, .. } => expect(session, *relation, true)?,
         _ => {}
     }

@@ -141,7 +141,15 @@ async fn resolve(
         items.push(format!("PRIMARY KEY ({})", found.key.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(", ")));
     }
     match bind(session, &format!("{before}{}{after}", items.join(", ")))?.as_ref() {
-        BoundStatement::CreateRelation(create) => Ok(create.as_ref().clone()),
+        BoundStatement::CreateRelation(create) => {
+            let mut create = create.as_ref().clone();
+            if session.catalog().codec >= eddyline_protocol::codec::DOMAINS {
+                for (column, shown) in create.relation.columns.iter_mut().zip(found.shown_types).filter(|(_, shown)| shown.is_some()) {
+                    column.scalar_type = shown;
+                }
+            }
+            Ok(create)
+        }
         _ => Err(Error::internal("no table is created")),
     }
 }

@@ -276,6 +276,9 @@ impl<'a> ConstraintEnforcer<'a> {
                 values,
             ));
         }
+        if table.rules.skips_foreign_keys {
+            return Ok(());
+        }
         for key in &table.rules.foreign_keys {
             let reference = Arc::new(ResolvedForeignKey::new(&point, table, key)?);
             let (removed, values) = rows.changed(&reference.parent_values(&rows.old)?, &reference.referenced_by(&rows.new)?)?;

@@ -63,6 +63,9 @@ impl Binder<'_> {
     fn type_at(&self, sql: &Sql, depth: usize) -> Result<ColumnDef> {
         let column = self.stored_type(sql, depth)?;
         let is_lost = |written: &SqlType| {
+            if let SqlType::QualifiedInterval(..) = written.element() {
+                return self.context.catalog.codec >= eddyline_protocol::codec::DOMAINS;
+            }
             (self.keeps_scalar_types() || sql_types::is_extended(&column.data_type))
                 && column.declared.is_none()
                 && *written != column.sql_type()
@@ -143,7 +146,10 @@ impl Binder<'_> {
         }
         self.reads.borrow_mut().insert(relation.id);
         let mut column = relation.columns[0].with_same_type("");
-        Arc::make_mut(column.declared.get_or_insert_default()).id = Some(relation.id);
+        match &mut column.domain {
+            Some(domain) => Arc::make_mut(domain).of.id = relation.id,
+            None => Arc::make_mut(column.declared.get_or_insert_default()).id = Some(relation.id),
+        }
         Ok(Some(column))
     }
 

@@ -164,9 +164,22 @@ impl Binder<'_> {
         }
     }
 
-    /// A built-in scalar function. Those of the session and the catalog are not for views.
+    /// Whether a session runs the query, as it does that of a plain view. ALTER binds existing views to see what they read.
+    pub(super) fn may_read_catalog(&self) -> bool {
+        match &self.parsed.tree {
+            _ if !self.for_view => true,
+            crate::parse::StatementTree::CreateView(view) => !view.materialized,
+            crate::parse::StatementTree::Object(_) => self.viewing.is_some(),
+            _ => false,
+        }
+    }
+
+    /// A built-in scalar function. Those of the session are not for jobs, and those with an effect on it not for views.
     pub(super) fn scalar_function(&self, name: &str) -> Option<Arc<ScalarUDF>> {
-        registry::callable(name).or_else(|| self.context.system.scalar_function(name).filter(|_| !self.for_view))
+        let is_allowed = |function: &Arc<ScalarUDF>| {
+            !self.for_view || self.may_read_catalog() && function.signature().volatility != datafusion::logical_expr::Volatility::Volatile
+        };
+        registry::callable(name).or_else(|| self.context.system.scalar_function(name).filter(is_allowed))
     }
 }
 

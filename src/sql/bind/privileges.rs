@@ -198,6 +198,14 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
         CatalogChange::CreateSchema(_) | CatalogChange::CreateConnection(..) => {
             binder.check_privilege(Privilege::Create, &binder.database())
         }
+        CatalogChange::Relocate { schemas: [old, _], moved: None, .. } => {
+            binder.check_owner(&PrivilegeObject::Schema(old.clone()))?;
+            binder.check_privilege(Privilege::Create, &binder.database())
+        }
+        CatalogChange::Relocate { schemas: [_, new], moved: Some(moved), .. } => {
+            moved.iter().take(1).try_for_each(|named| binder.check_relation_owner(*named))?;
+            binder.check_privilege(Privilege::Create, &PrivilegeObject::Schema(new.clone()))
+        }
         CatalogChange::DropSchema(name) => check_owner_if_exists(binder, PrivilegeObject::Schema(name.clone())),
         CatalogChange::SetSecret(name, ..) | CatalogChange::DropSecret(name) => {
             check_owner_if_exists(binder, PrivilegeObject::Secret(name.clone()))

@@ -38,7 +38,12 @@ pub(crate) fn builtin_type(sql: &Sql) -> Result<SqlType> {
         Sql::Time(precision, TimezoneInfo::Tz | TimezoneInfo::WithTimeZone) => SqlType::TimeTz(digits(precision)),
         Sql::Timestamp(precision, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => SqlType::Timestamp(digits(precision)),
         Sql::Timestamp(precision, TimezoneInfo::Tz | TimezoneInfo::WithTimeZone) => SqlType::Timestamptz(digits(precision)),
-        Sql::Interval { precision, .. } => SqlType::Interval(digits(precision)),
+        Sql::Interval { precision, fields } => {
+            match fields.and_then(|fields| eddyline_types::sql_types::IntervalFields::named(&fields.to_string())) {
+                Some(fields) => SqlType::QualifiedInterval(fields, digits(precision)),
+                None => SqlType::Interval(digits(precision)),
+            }
+        }
         Sql::Array(ArrayElemTypeDef::AngleBracket(inner) | ArrayElemTypeDef::SquareBracket(inner, _)) => builtin_type(inner)?.array(),
         Sql::Regclass => SqlType::BigInt,
         Sql::Custom(name, _) => {

@@ -74,6 +74,8 @@ pub(crate) enum AlterAction {
         new: String,
     },
     ValidateConstraint(String),
+    /// ENABLE or DISABLE TRIGGER ALL. `None` for USER, as there are no such triggers.
+    EnableTriggers(Option<bool>),
     /// ALTER CONSTRAINT.
     Defer {
         name: String,
@@ -87,7 +89,7 @@ pub(super) fn parse_alter(c: &mut TokenCursor<'_>) -> Result<Option<AlterTree>> 
     let Some((_, kind)) = kinds.into_iter().find(|(word, _)| c.at_words(&["alter", word])) else { return Ok(None) };
     let mut ahead = c.clone();
     let (name, if_exists) = target(&mut ahead)?;
-    if !["add", "drop", "rename", "alter", "validate"].iter().any(|word| ahead.at_words(&[word])) {
+    if !["add", "drop", "rename", "alter", "validate"].iter().any(|word| ahead.at_words(&[word])) && triggers(&mut ahead).is_none() {
         return Ok(None);
     }
     target(c)?;
@@ -111,7 +113,15 @@ fn is_cascading(c: &mut TokenCursor<'_>) -> bool {
     !c.eat_words(&["restrict"]) && c.eat_words(&["cascade"])
 }
 
+fn triggers(c: &mut TokenCursor<'_>) -> Option<AlterAction> {
+    let forms = [("enable", "all", Some(true)), ("disable", "all", Some(false)), ("enable", "user", None), ("disable", "user", None)];
+    forms.into_iter().find(|(verb, which, _)| c.eat_words(&[verb, "trigger", which])).map(|(.., state)| AlterAction::EnableTriggers(state))
+}
+
 fn action(c: &mut TokenCursor<'_>, kind: RelationKind) -> Result<AlterAction> {
+    if let Some(action) = triggers(c) {
+        return Ok(action);
+    }
     if c.eat_words(&["add"]) {
         if !c.eat_words(&["column"]) && constraints::is_at_constraint(c) {
             return constraints::parse_of_table(c).map(AlterAction::AddConstraint);

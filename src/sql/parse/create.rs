@@ -147,10 +147,8 @@ pub(crate) fn parse_create(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
         return Ok(Some(StatementTree::Create(Box::new(parse_relation(c, RelationKind::Table, true)?))));
     }
     let at = |c: &TokenCursor<'_>, words: &[&str]| c.at_words(&[after, words].concat());
-    for (words, name) in [(&["aggregate"][..], "CREATE AGGREGATE"), (&["domain"][..], "CREATE DOMAIN")] {
-        if at(c, words) {
-            return Err(c.refuse(name));
-        }
+    if at(c, &["aggregate"]) {
+        return Err(c.refuse("CREATE AGGREGATE"));
     }
     // Its rows are as durable as any: UNLOGGED only permits their loss.
     if c.eat_words(&["create", "unlogged", "table"]) {
@@ -390,12 +388,13 @@ fn include(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<()> {
             }
         }
         "key" => ast::DataType::Bytea,
+        "payload" => ast::DataType::JSONB,
         "partition" => ast::DataType::Int(None),
         "offset" => ast::DataType::BigInt(None),
         "timestamp" => ast::DataType::Timestamp(None, ast::TimezoneInfo::WithTimeZone),
         _ => {
             return Err(Error::unsupported(format!("INCLUDE {} is not supported", what.to_uppercase()))
-                .with_hint("Known are KEY, PARTITION, OFFSET, TIMESTAMP and HEADER 'name'.")
+                .with_hint("Known are KEY, PAYLOAD, PARTITION, OFFSET, TIMESTAMP and HEADER 'name'.")
                 .with_position(position));
         }
     };
@@ -499,6 +498,11 @@ fn parse_watermark(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<()>
 pub(super) fn parse_column(c: &mut TokenCursor<'_>, table: &mut Vec<ConstraintTree>) -> Result<ColumnTree> {
     let position = c.peek().map_or(0, |t| c.positions().of_location(t.span.start));
     let name = LocatedName { name: c.identifier()?, position };
+    parse_column_type(c, name, table)
+}
+
+/// What follows the name of a column or a domain.
+pub(super) fn parse_column_type(c: &mut TokenCursor<'_>, name: LocatedName, table: &mut Vec<ConstraintTree>) -> Result<ColumnTree> {
     let data_type = c.sqlparser_element(|p| p.parse_data_type())?;
     let serial = sequences::serial(&data_type);
     let numbered = serial.as_ref().map(|_| SequenceColumn { identity: None, options: SequenceOptions::default() });

@@ -17,6 +17,7 @@ pub(crate) fn parse_drop(c: &mut TokenCursor<'_>) -> Result<Option<StatementTree
         (&["drop", "index"][..], RelationKind::Index),
         (&["drop", "subscription"][..], RelationKind::Subscription),
         (&["drop", "type"][..], RelationKind::Type),
+        (&["drop", "domain"][..], RelationKind::Type),
     ];
     let Some((words, kind)) = kinds.into_iter().find(|(words, _)| c.at_words(words)) else {
         return Ok(None);

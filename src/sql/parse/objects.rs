@@ -71,6 +71,23 @@ pub(crate) enum ObjectTree {
     /// CREATE INDEX.
     CreateIndex(IndexTree),
     CreateSubscription(SubscriptionTree),
+    /// CREATE DOMAIN, as a column named `value`.
+    CreateDomain {
+        name: ObjectName,
+        column: Box<super::ColumnTree>,
+        constraints: Vec<super::ConstraintTree>,
+    },
+    /// `ALTER kind [IF EXISTS] name SET SCHEMA schema`.
+    SetSchema {
+        name: ObjectName,
+        schema: String,
+        if_exists: bool,
+    },
+    /// `ALTER SCHEMA name RENAME TO new`.
+    RenameSchema {
+        name: String,
+        new: String,
+    },
     /// CREATE SEQUENCE.
     CreateSequence {
         name: ObjectName,
@@ -123,7 +140,7 @@ fn tree(object: ObjectTree) -> Option<StatementTree> {
 }
 
 fn parse_rename(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
-    let kinds = [&["materialized", "view"][..], &["table"], &["view"], &["source"], &["sink"], &["index"], &["sequence"]];
+    let kinds = [&["materialized", "view"][..], &["table"], &["view"], &["source"], &["sink"], &["index"], &["sequence"], &["type"], &["domain"]];
     let mut ahead = c.clone();
     if !ahead.eat_words(&["alter"]) || !kinds.into_iter().any(|words| ahead.eat_words(words)) {
         return Ok(None);
@@ -140,6 +157,25 @@ fn parse_rename(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
     };
     *c = ahead;
     Ok(Some(found))
+}
+
+fn parse_relocation(c: &mut TokenCursor<'_>) -> Option<ObjectTree> {
+    const KINDS: [&str; 9] = ["materialized view", "table", "view", "source", "sink", "sequence", "subscription", "type", "domain"];
+    let mut ahead = c.clone();
+    ahead.eat_words(&["alter"]).then_some(())?;
+    let found = if ahead.eat_words(&["schema"]) {
+        let name = ahead.identifier().ok().filter(|_| ahead.eat_words(&["rename", "to"]))?;
+        ObjectTree::RenameSchema { name, new: ahead.identifier().ok()? }
+    } else {
+        KINDS.iter().find(|kind| ahead.eat_words(&Vec::from_iter(kind.split(' '))))?;
+        let if_exists = ahead.eat_words(&["if", "exists"]);
+        ahead.eat_words(&["only"]);
+        let name =
+            ahead.object_name().ok().filter(|_| super::unsupported::is_at_set_action(&ahead) && ahead.eat_words(&["set", "schema"]))?;
+        ObjectTree::SetSchema { name, schema: ahead.identifier().ok()?, if_exists }
+    };
+    *c = ahead;
+    Some(found)
 }
 
 fn parse_backfill_rate_limit(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
@@ -190,7 +226,7 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
     if let Some(capture) = super::cdc::parse_cdc(c)? {
         return Ok(tree(ObjectTree::Cdc(capture)));
     }
-    if let Some(renamed) = parse_rename(c)? {
+    if let Some(renamed) = parse_rename(c)?.or_else(|| parse_relocation(c)) {
         return Ok(tree(renamed));
     }
     if let Some(privileges) = privileges::parse_privileges(c)? {
@@ -271,6 +307,7 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
             (&["index"], Some(RelationKind::Index)),
             (&["subscription"], Some(RelationKind::Subscription)),
             (&["type"], Some(RelationKind::Type)),
+            (&["domain"], Some(RelationKind::Type)),
             (&["column"], None),
         ];
         let Some((_, kind)) = kinds.into_iter().find(|(words, _)| c.eat_words(words)) else {
@@ -283,6 +320,13 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
     }
     if c.eat_words(&["create", "subscription"]) {
         return Ok(tree(ObjectTree::CreateSubscription(parse_subscription(c)?)));
+    }
+    if c.eat_words(&["create", "domain"]) {
+        let name = c.object_name()?;
+        c.eat_words(&["as"]);
+        let mut constraints = Vec::new();
+        let column = super::create::parse_column_type(c, super::LocatedName { name: "value".into(), position: 0 }, &mut constraints)?;
+        return Ok(tree(ObjectTree::CreateDomain { name, column: Box::new(column), constraints }));
     }
     if c.eat_words(&["create", "sequence"]) {
         let if_not_exists = c.if_not_exists();

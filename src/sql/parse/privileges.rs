@@ -51,6 +51,7 @@ const RELATIONS: &[(&[&str], RelationKind)] = &[
     (&["index"], RelationKind::Index),
     (&["subscription"], RelationKind::Subscription),
     (&["type"], RelationKind::Type),
+    (&["domain"], RelationKind::Type),
 ];
 
 /// As in PostgreSQL, ALL TABLES covers every relation that has rows.

@@ -11,7 +11,7 @@ const STATEMENTS: &str = "alter system set, alter system reset, checkpoint, do, 
     create recursive view, create temp recursive view, create temporary recursive view, create or replace recursive view, \
     create or replace temp recursive view, create or replace temporary recursive view";
 const OBJECT_KINDS: &str =
-    "table, materialized view, view, index, source, sink, subscription, function, routine, schema, database, connection";
+    "table, materialized view, view, index, source, sink, subscription, function, routine, schema, database, connection, domain";
 const SET_ACTIONS: &str = "set schema, set tablespace, set logged, set unlogged, set access method, set without cluster, set without oids";
 const ACTIONS: &str = "replica identity, enable row level security, disable row level security, force row level security, \
     no force row level security, enable trigger, enable always trigger, enable replica trigger, disable trigger, enable rule, \
@@ -19,7 +19,7 @@ const ACTIONS: &str = "replica identity, enable row level security, disable row 
     rename to, rename, alter column, alter, add column, add, drop column, drop, set parallelism, set, reset, refresh, \
     depends on extension, no depends on extension, connection limit, connection, allow_connections, is_template, with, skip, as, \
     immutable, stable, volatile, strict, called on null input, returns null on null input, leakproof, not leakproof, \
-    security definer, security invoker, external security, parallel, cost, rows, support, pause, resume, swap with";
+    security definer, security invoker, external security, parallel, cost, rows, support, pause, resume, swap with, validate constraint";
 
 /// Consumes the first matching phrase of a list, and returns it in upper case.
 fn eat_phrase(c: &mut TokenCursor<'_>, list: &str) -> Option<String> {

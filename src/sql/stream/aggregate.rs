@@ -58,6 +58,9 @@ impl AggStrategy {
 
 impl StreamPlanner<'_> {
     pub(super) fn aggregate(&mut self, aggregate: &Aggregate) -> Result<StreamPlan> {
+        if let Some(split) = super::time::clock_rewrites::without_timed_filters(aggregate).map_err(from_datafusion)? {
+            return self.aggregate(&split);
+        }
         let input = self.lower(&aggregate.input, false)?;
         let mut below = AggProjection { schema: aggregate.input.schema(), logical: vec![], exprs: vec![], plain: vec![], fields: vec![] };
         let sets = match aggregate.group_expr.as_slice() {

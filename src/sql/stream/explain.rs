@@ -92,7 +92,9 @@ pub(crate) fn lookup(lookup: &KeyLookup, catalog: &Catalog) -> String {
 
 /// DataFusion's plan without the marks of unique names.
 fn logical(plan: &datafusion::logical_expr::LogicalPlan, depth: usize, lines: &mut Vec<String>) {
-    let plan = crate::bind::ddl::redaction::redacted_plan(plan).map_or_else(String::new, |plan| plan.display_indent().to_string());
+    let plan = crate::bind::ddl::redaction::redacted_plan(plan)
+        .and_then(crate::encode::with_sql_constants)
+        .map_or_else(String::new, |plan| plan.display_indent().to_string());
     lines.extend(plan.lines().map(|line| format!("{}{}", "  ".repeat(depth), without_marks(line))));
 }
 

@@ -4,7 +4,7 @@ use super::aggregate::{AggStrategy, agg_plan};
 use super::ordered::without_rank;
 use super::plan::{RowDistribution, StreamAggCall, StreamOp, StreamPlan, column_expr};
 use super::table::source_plan;
-use super::time::filter::{clock_filter, has_now};
+use super::time::filter::{arrival_condition, clock_filter, has_now};
 use super::time::inputs::with_watermarks;
 use super::time::temporal;
 use crate::bind::expr::embeddings;
@@ -58,9 +58,12 @@ impl StreamPlanner<'_> {
                     ),
                     None => filter.input.as_ref().clone(),
                 };
-                timed
-                    .iter()
-                    .try_fold(self.lower(&below, true)?, |input, condition| clock_filter(input, filter.input.schema(), condition, None))
+                timed.iter().try_fold(self.lower(&below, true)?, |input, condition| {
+                    match arrival_condition(&input, filter.input.schema(), condition).filter(|_| self.closes) {
+                        Some(predicate) => Ok(filter_plan(input, predicate)),
+                        None => clock_filter(input, filter.input.schema(), condition, None),
+                    }
+                })
             }
             LogicalPlan::Filter(filter) => {
                 if let Some(ranked) = self.ranked(filter, need_key)? {

@@ -91,7 +91,7 @@ pub(crate) fn source_plan(relation: &Arc<Relation>, need_key: bool) -> Result<St
 
 /// The DEFAULT of a column, for rows that a connector reads. `now()` is the time of the call.
 pub fn column_default(catalog: &Catalog, column: &ColumnDef) -> Result<eddyline_protocol::Expr> {
-    let text = column.default.as_deref().unwrap_or("NULL");
+    let text = column.effective_default().unwrap_or("NULL");
     if text.contains("nextval") {
         return Err(Error::unsupported("the record has no value, and a DEFAULT from a sequence cannot fill in single values")
             .with_hint("Give the column a value in every record."));
@@ -193,7 +193,11 @@ pub(crate) fn table_graph(relation: &Relation) -> Result<FragmentGraph> {
         distribution.len(),
     );
     // Append-only rows with generated IDs never overwrite an existing row.
-    let mode = if relation.append_only && has_row_id { MaterializeMode::Keyed } else { MaterializeMode::Overwrite };
+    let mode = match (relation.append_only, has_row_id) {
+        (true, true) => MaterializeMode::Keyed,
+        (true, false) => MaterializeMode::KeepFirst,
+        (false, _) => MaterializeMode::Overwrite,
+    };
     let node = MaterializeNode { relation: NEW_RELATION, table: MAIN_TABLE, mode };
     builder.push(&mut open, OperatorKind::Materialize(node), stored);
     let output = builder.close(open);

@@ -28,6 +28,12 @@ pub fn syntax(what: impl Into<String>) -> Error {
     Error::user(SqlState::INVALID_TEXT, "invalid input syntax for type json").with_detail(what)
 }
 
+/// Checks the syntax of a `json` value. Unlike `jsonb`, it may have any escape in a string, and any number.
+pub fn validate(text: &str) -> Result<()> {
+    let mut scanner = JsonScanner::new(text);
+    scanner.value(0).and_then(|_| scanner.end())
+}
+
 /// A cursor over JSON text.
 #[derive(Debug)]
 pub struct JsonScanner<'a> {

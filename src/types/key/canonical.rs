@@ -37,7 +37,10 @@ pub fn canonical(values: &ArrayRef) -> Result<ArrayRef> {
                 Arc::new(documents.collect::<Result<LargeBinaryArray>>()?)
             }
             JSON => {
-                let printed = |text: &str| Ok(json::print::text(Json(&document(Json(&json::parse(text)?))?)));
+                // What `jsonb` cannot hold equals only itself.
+                let printed = |text: &str| {
+                    json::parse(text).map_or_else(|_| Ok(text.to_owned()), |parsed| Ok(json::print::text(Json(&document(Json(&parsed))?))))
+                };
                 Arc::new(leaf.as_string_view().iter().map(|text| text.map(printed).transpose()).collect::<Result<StringViewArray>>()?)
             }
             _ => leaf.clone(),

@@ -172,7 +172,9 @@ impl KeyReader<'_> {
                 let (offsets, values, nulls) = self.bytes(order)?;
                 compute::cast(&BinaryArray::try_new(offsets, values, nulls).map_err(wrong_type)?, data_type)?
             }
-            other => return Err(Error::unsupported(format!("a column of type {other} cannot be part of a key"))),
+            other => {
+                return Err(Error::unsupported(format!("a column of type {} cannot be part of a key", crate::sql_types::sql_name(other))));
+            }
         })
     }
 

@@ -38,15 +38,21 @@ impl NumericReader {
         })
     }
 
+    /// The coefficient and scale of a row, if the coefficient fits 64 bits.
+    #[inline(always)]
+    pub fn narrow(&self, row: usize) -> Option<(i64, u32)> {
+        match self {
+            NumericReader::Variable(values) => read_view(values.views()[row]),
+            NumericReader::Decimal(values, scale) => i64::try_from(values[row]).ok().zip(u32::try_from(*scale).ok()),
+            NumericReader::Integer(values) => Some((values[row], 0)),
+            NumericReader::Wide(..) => None,
+        }
+    }
+
     /// Adds a row to a sum in place. `false`, and no change, unless it fits 64 bits and has the sum's scale.
     #[inline(always)]
     pub fn add_narrow(&self, row: usize, sum: &mut Numeric) -> bool {
-        let term = match self {
-            NumericReader::Variable(values) => read_view(values.views()[row]),
-            NumericReader::Decimal(values, scale) => i64::try_from(values[row]).ok().zip(Some(*scale as u32)),
-            NumericReader::Integer(_) | NumericReader::Wide(..) => None,
-        };
-        match (sum, term) {
+        match (sum, self.narrow(row)) {
             (Numeric::Small(sum, scale), Some((term, own))) if *scale == own && matches!(*sum >> 126, -1 | 0) => {
                 *sum = sum.wrapping_add(term.into());
                 true

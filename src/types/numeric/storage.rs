@@ -103,6 +103,19 @@ impl Numeric {
     }
 }
 
+/// For 10^n: the inverse of 5^n modulo 2^64, and the largest quotient. Multiplying by the inverse and rotating by n bits divides a
+/// multiple of 10^n, and takes any other number above that quotient.
+const EXACT_DIVISORS: [(u64, u64); LIMB_DIGITS] = {
+    const INVERSE_OF_FIVE: u64 = 0xcccc_cccc_cccc_cccd;
+    let mut all = [(1, u64::MAX); LIMB_DIGITS];
+    let mut n = 1;
+    while n < LIMB_DIGITS {
+        all[n] = (INVERSE_OF_FIVE.wrapping_mul(all[n - 1].0), all[n - 1].1 / 10);
+        n += 1;
+    }
+    all
+};
+
 /// The coefficient and scale in a view, if the coefficient has at most 18 digits.
 #[inline(always)]
 pub(super) fn read_view(view: u128) -> Option<(i64, u32)> {
@@ -111,13 +124,12 @@ pub(super) fn read_view(view: u128) -> Option<(i64, u32)> {
     }
     let bits = view.swap_bytes();
     let (scale, (class, limb, is_negative)) = (bits as u16, split_head(bits >> 16 & HEAD_MASK));
-    if class == ZERO {
-        return Some((0, scale.into()));
-    }
     let padding = (LIMB_DIGITS as i64 + EXPONENT_BIAS).wrapping_sub(class).wrapping_sub(scale.into());
-    let unit = *POWERS_OF_TEN[..LIMB_DIGITS].get(padding as usize)? as u64;
-    let magnitude = (limb / unit) as i64;
-    limb.is_multiple_of(unit).then_some((if is_negative { magnitude.wrapping_neg() } else { magnitude }, scale.into()))
+    let padding = std::hint::select_unpredictable(class == ZERO, 0, padding);
+    let (inverse, largest) = *EXACT_DIVISORS.get(padding as usize)?;
+    let quotient = limb.wrapping_mul(inverse).rotate_right(padding as u32);
+    let magnitude = quotient as i64;
+    (quotient <= largest).then_some((if is_negative { magnitude.wrapping_neg() } else { magnitude }, scale.into()))
 }
 
 /// Builds a column of [`super::NUMERIC`].
@@ -135,17 +147,24 @@ impl NumericBuilder {
     #[inline(always)]
     pub fn push(&mut self, value: &Numeric) {
         match *value {
-            Numeric::Small(0, scale) => self.views.push(inline_view(head(ZERO, 0, false, false), scale)),
-            Numeric::Small(coefficient, scale) if coefficient.unsigned_abs() < u128::from(LIMB_BASE) => {
-                let magnitude = coefficient.unsigned_abs() as u64;
-                // 1233 / 4096 is just below the decimal logarithm of 2.
-                let fewest = ((u64::BITS - magnitude.leading_zeros()) as usize * 1233) >> 12;
-                let digits = fewest + usize::from(magnitude >= POWERS_OF_TEN[fewest] as u64);
-                let limb = magnitude.wrapping_mul(POWERS_OF_TEN[LIMB_DIGITS - digits] as u64);
-                self.views.push(inline_view(head(EXPONENT_BIAS + digits as i64 - i64::from(scale), limb, false, coefficient < 0), scale));
-            }
+            Numeric::Small(coefficient, scale) => self.push_small(coefficient, scale),
             _ => self.push_bytes(|out| value.encode(out)),
         }
+    }
+
+    /// Appends a [`Numeric::Small`].
+    #[inline(always)]
+    pub fn push_small(&mut self, coefficient: i128, scale: u32) {
+        if coefficient.unsigned_abs() >= u128::from(LIMB_BASE) {
+            return self.push_bytes(|out| Numeric::Small(coefficient, scale).encode(out));
+        }
+        let magnitude = coefficient.unsigned_abs() as u64;
+        // 1233 / 4096 is just below the decimal logarithm of 2.
+        let fewest = ((u64::BITS - magnitude.leading_zeros()) as usize * 1233) >> 12;
+        let digits = fewest + usize::from(magnitude >= POWERS_OF_TEN[fewest] as u64);
+        let limb = magnitude.wrapping_mul(POWERS_OF_TEN[LIMB_DIGITS - digits] as u64);
+        let class = std::hint::select_unpredictable(magnitude == 0, ZERO, EXPONENT_BIAS + digits as i64 - i64::from(scale));
+        self.views.push(inline_view(head(class, limb, false, coefficient < 0), scale));
     }
 
     #[inline(never)]

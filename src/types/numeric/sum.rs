@@ -17,6 +17,19 @@ pub struct NumericSum {
 }
 
 impl NumericSum {
+    /// Like [`NumericSum::add`], for a row of a column.
+    #[inline(always)]
+    pub fn add_row(&mut self, values: &super::NumericReader, row: usize, weight: i64) {
+        if let ([(class, count @ 1..)], Numeric::Small(_, scale), 1) = (&mut self.counts[..], &self.finite, weight)
+            && u32::from(*class) == *scale
+            && values.add_narrow(row, &mut self.finite)
+        {
+            *count += 1;
+        } else {
+            self.add(&values.get(row), weight);
+        }
+    }
+
     /// A negative weight retracts.
     #[inline]
     pub fn add(&mut self, value: &Numeric, weight: i64) {

@@ -65,6 +65,8 @@ pub enum SqlType {
     TimeTz(Option<u8>),
     /// By its element type.
     Range(Box<SqlType>),
+    /// An interval with a qualifier, and the digits of its seconds.
+    QualifiedInterval(super::IntervalFields, Option<u8>),
 }
 
 use SqlType as S;
@@ -170,7 +172,7 @@ impl SqlType {
             S::Time(_) => DataType::Time64(TimeUnit::Microsecond),
             S::Timestamp(_) => timestamp(),
             S::Timestamptz(_) => timestamptz(),
-            S::Interval(_) => DataType::Interval(IntervalUnit::MonthDayNano),
+            S::Interval(_) | S::QualifiedInterval(..) => DataType::Interval(IntervalUnit::MonthDayNano),
             S::Vector(_) => vector::data_type(),
             S::Array(element) => DataType::new_list(element.storage()?, true),
             S::Map(parts) => map::of(parts[0].storage()?, parts[1].storage()?)?,
@@ -220,7 +222,7 @@ impl SqlType {
             },
             S::Timestamp(_) => PG_TIMESTAMP,
             S::Timestamptz(_) => PG_TIMESTAMPTZ,
-            S::Interval(_) => PG_INTERVAL,
+            S::Interval(_) | S::QualifiedInterval(..) => PG_INTERVAL,
             S::Vector(_) => PG_VECTOR,
             S::Composite(None, _) => PG_RECORD,
             S::Composite(Some(of), _) => own(of, -1),
@@ -247,6 +249,7 @@ impl SqlType {
             S::Varchar(chars) | S::Char(chars) => chars.map_or(-1, |chars| chars as i32 + HEADER_BYTES),
             S::Time(digits) | S::TimeTz(digits) | S::Timestamp(digits) | S::Timestamptz(digits) => digits.map_or(-1, i32::from),
             S::Interval(digits) => digits.map_or(-1, |digits| ALL_INTERVAL_FIELDS | i32::from(digits)),
+            S::QualifiedInterval(fields, digits) => i32::from(fields.0) << 16 | digits.map_or(0xffff, i32::from),
             S::Vector(dimensions) => dimensions.map_or(-1, i32::from),
             S::Array(element) => element.modifier(),
             S::Unknown
@@ -264,12 +267,23 @@ impl SqlType {
         }
     }
 
+    /// A value's text as a constant in SQL. It has a cast unless it would be read as this type without one.
+    pub fn constant(&self, value: &str) -> String {
+        match self {
+            S::Boolean => (value == "t").to_string(),
+            S::Integer if !value.starts_with('-') => value.to_owned(),
+            S::Numeric(None) if !value.starts_with('-') && value.contains('.') => value.to_owned(),
+            _ => format!("'{}'::{self}", value.replace('\'', "''")),
+        }
+    }
+
     /// The type without its modifier, as the result of a function has it.
     pub fn unmodified(mut self) -> Self {
         match &mut self {
             S::Numeric(digits) => *digits = None,
             S::Varchar(chars) | S::Char(chars) => *chars = None,
             S::Time(digits) | S::TimeTz(digits) | S::Timestamp(digits) | S::Timestamptz(digits) | S::Interval(digits) => *digits = None,
+            S::QualifiedInterval(..) => return S::Interval(None),
             S::Vector(dimensions) => *dimensions = None,
             S::Array(element) => **element = element.clone().unmodified(),
             S::Unknown
@@ -317,6 +331,7 @@ impl fmt::Display for SqlType {
             S::Timestamp(digits) => write!(f, "timestamp{} without time zone", bracketed(*digits)),
             S::Timestamptz(digits) => write!(f, "timestamp{} with time zone", bracketed(*digits)),
             S::Interval(digits) => write!(f, "interval{}", bracketed(*digits)),
+            S::QualifiedInterval(fields, digits) => write!(f, "interval {}{}", fields.name(), bracketed(*digits)),
             S::Vector(dimensions) => write!(f, "vector{}", bracketed(*dimensions)),
             S::Array(element) => write!(f, "{}[]", element.element()),
             S::Map(parts) => write!(f, "map({}, {})", parts[0], parts[1]),

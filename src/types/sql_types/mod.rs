@@ -4,11 +4,13 @@
 //! type by its default SQL type, where no declaration is known.
 
 mod declaration;
+mod interval_fields;
 mod pg_types;
 
 pub use crate::numeric::{LEGACY_NUMERIC, NUMERIC};
 pub use crate::timetz::TIMETZ;
 pub use declaration::{FIRST_OID, SqlType, USER_ARRAY_OFFSET, UserType};
+pub use interval_fields::IntervalFields;
 pub use pg_types::*;
 
 use crate::nested::{has_leaf, map_leaf_types};

@@ -19,6 +19,8 @@ use std::sync::Arc;
 pub struct TableColumns {
     /// Names and types.
     pub columns: Vec<(String, String)>,
+    /// For each column, the type that clients see if that is another.
+    pub shown_types: Vec<Option<eddyline_types::SqlType>>,
     /// The primary key, if there is one.
     pub key: Vec<String>,
 }
@@ -147,13 +149,17 @@ impl UpstreamAdmin {
     /// The columns that are published and readable.
     pub async fn columns(&mut self, table: &ConnectorSpec) -> Result<TableColumns> {
         if table.has_cdc_events() {
-            return Ok(TableColumns { columns: event_columns().into(), key: vec![EVENT_COLUMNS[0].0.to_owned()] });
+            return Ok(TableColumns { columns: event_columns().into(), shown_types: Vec::new(), key: vec![EVENT_COLUMNS[0].0.to_owned()] });
         }
         let found = self.describe(&CdcTableOptions::parse(table)?).await?;
         // Without any privilege, the first read gives the server's error.
         let UpstreamTable { columns, key, .. } =
             found.project(|column| !column.is_private || found.columns.iter().all(|other| other.is_private));
-        Ok(TableColumns { columns: columns.into_iter().map(|column| (column.name, column.sql_type)).collect(), key })
+        Ok(TableColumns {
+            shown_types: columns.iter().map(|column| column.shown_type()).collect(),
+            columns: columns.into_iter().map(|column| (column.name, column.sql_type)).collect(),
+            key,
+        })
     }
 
     /// Enables a table's replication, and returns warnings. If `is_new`, its columns and its key must match the upstream table.

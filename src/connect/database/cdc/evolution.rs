@@ -158,7 +158,11 @@ impl<S> CdcTable<S> {
                 &Error::unavailable(format!("table {} has changed at the source, and the copy needs {}", self.name, rewrite.actions))
                     .with_hint("ALTER TABLE ... RESNAPSHOT does that, and copies it again."),
             ),
-            rewrite => self.migration = self.state.schema.column_migration(&self.relation).filter(|_| !self.mode.is_staged).or(rewrite),
+            rewrite if self.mode.is_staged => self.migration = rewrite,
+            rewrite => {
+                let schema = &self.state.schema;
+                self.migration = schema.column_migration(&self.relation).or(rewrite).or_else(|| schema.modifier_migration(&self.relation));
+            }
         }
     }
 

@@ -8,6 +8,7 @@ use arrow::datatypes::DataType;
 use eddyline_formats::quoted;
 use eddyline_protocol::database::split_schema;
 use eddyline_protocol::{ColumnDef, Relation};
+use eddyline_types::SqlType;
 use eddyline_types::numeric::{NUMERIC, NumberType};
 use eddyline_types::sql_types::{self, holds};
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,8 @@ pub struct TableMigration {
     pub statement: String,
     /// A variant of a rewrite that keeps the rows of the copy.
     pub conversion: Option<RowConversion>,
+    /// In place of a statement: columns by position, with the types that clients are to see.
+    pub shown_types: Vec<(usize, Option<SqlType>)>,
     pub(super) kind: MigrationKind,
     pub(super) changes: Vec<ColumnChange>,
     /// The statement without its table.
@@ -41,6 +44,8 @@ pub(super) enum MigrationKind {
     DropOrRename(usize),
     /// Types or the key change. The log cannot be applied without it.
     Rewrite,
+    /// Only what the catalog shows changes.
+    Modifiers,
 }
 
 /// What a statement does to one of our columns, by position.
@@ -59,7 +64,14 @@ pub(super) fn sql_name(relation: &Relation) -> String {
 }
 
 fn migration(table: &Relation, kind: MigrationKind, changes: Vec<ColumnChange>, actions: String) -> TableMigration {
-    TableMigration { statement: format!("ALTER TABLE {} {actions}", sql_name(table)), conversion: None, kind, changes, actions }
+    TableMigration {
+        statement: format!("ALTER TABLE {} {actions}", sql_name(table)),
+        shown_types: Vec::new(),
+        conversion: None,
+        kind,
+        changes,
+        actions,
+    }
 }
 
 fn addition(column: &SourceColumn) -> ColumnChange {
@@ -140,12 +152,16 @@ impl TrackedSchema {
             match (change, table.columns.get(position), self.bindings.iter_mut().find(|binding| binding.position == position)) {
                 (ColumnChange::Add(new), Some(ours), None) if has_type(ours, &new.sql_type) => {
                     lacks_values |= !self.blank.contains(&new.number);
+                    self.shown.insert(new.number);
                     self.bindings.push(ColumnBinding { position, ..new });
                 }
                 // A new upstream column of its name may have been bound to it meanwhile.
                 (ColumnChange::Drop(_), Some(ours), Some(binding)) if ours.hidden => self.added.extend([binding.number]),
                 (ColumnChange::Rename(_, name), Some(ours), Some(binding)) if ours.name == name => binding.name = name,
-                (ColumnChange::Retype(_, to), Some(ours), Some(binding)) if has_type(ours, &to) => binding.sql_type = to,
+                (ColumnChange::Retype(_, to), Some(ours), Some(binding)) if has_type(ours, &to) => {
+                    self.shown.insert(binding.number);
+                    binding.sql_type = to;
+                }
                 (ColumnChange::Add(_), Some(_), _) | (_, Some(ColumnDef { hidden: true, .. }), _) => {}
                 (change, ..) => self.planned.push(change),
             }
@@ -161,6 +177,7 @@ impl TrackedSchema {
             if !is_automatic || ours.name == theirs.name {
                 binding.name.clone_from(&theirs.name);
             }
+            self.shown.extend((ours.scalar_type.is_some() && ours.scalar_type == theirs.shown_type()).then_some(binding.number));
             // A type that the user has chosen stays for as long as it holds the values.
             let is_chosen = || !is_automatic || !has_type(ours, &binding.sql_type);
             if binding.sql_type != theirs.sql_type
@@ -190,6 +207,7 @@ impl TrackedSchema {
                 return name.is_empty();
             }
             MigrationKind::Rewrite => {}
+            MigrationKind::Modifiers => self.has_declined_modifiers = true,
         }
         false
     }
@@ -222,6 +240,25 @@ impl TrackedSchema {
         let added = definition.columns.iter().filter(|column| self.added.contains(&column.number) && !column.is_private);
         let (numbers, actions): (Vec<_>, Vec<_>) = added.clone().map(|column| (column.number, add_column(column))).unzip();
         (!numbers.is_empty()).then(|| migration(table, MigrationKind::Add(numbers), added.map(addition).collect(), actions.join(", ")))
+    }
+
+    /// The change that shows the upstream lengths and precisions, if those are not shown.
+    pub fn modifier_migration(&self, table: &Relation) -> Option<TableMigration> {
+        let definition = self.definition.as_ref().filter(|_| !self.has_declined_modifiers)?;
+        let outdated = |binding: &ColumnBinding| {
+            let (ours, theirs) = (table.columns.get(binding.position)?, definition.column(binding.number)?);
+            let is_plain = !ours.hidden
+                && ours.declared.is_none()
+                && ours.without_shown_type().scalar_type.is_none()
+                && has_type(ours, &theirs.sql_type);
+            (self.shown.contains(&binding.number) && is_plain && ours.scalar_type != theirs.shown_type())
+                .then(|| (binding.position, theirs.shown_type()))
+        };
+        let shown_types = Some(Vec::from_iter(self.bindings.iter().filter_map(outdated))).filter(|all| !all.is_empty())?;
+        Some(TableMigration {
+            shown_types,
+            ..migration(table, MigrationKind::Modifiers, Vec::new(), "a change of a length or precision".into())
+        })
     }
 
     /// The statement that gives the table the upstream types and key, if it needs one.

@@ -50,6 +50,11 @@ pub(super) struct TrackedSchema {
     pub added: BTreeSet<u32>,
     /// New upstream columns that are still NULL in all rows.
     pub blank: BTreeSet<u32>,
+    /// The upstream columns whose `shown_type` ours follow.
+    pub shown: BTreeSet<u32>,
+    /// Following those has failed. It is tried again after a restart.
+    #[serde(skip)]
+    pub has_declined_modifiers: bool,
     /// Earlier names of upstream columns, which the log may still use.
     pub former_names: BTreeMap<String, u32>,
     /// Rows were applied that had a column which the definition lacks.

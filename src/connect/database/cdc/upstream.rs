@@ -32,6 +32,29 @@ pub(crate) struct SourceColumn {
 }
 
 impl SourceColumn {
+    /// The type that clients see in place of `sql_type`: PostgreSQL's `varchar`, or a time with its precision. Nothing enforces its
+    /// modifier, because the source may widen that at any moment.
+    pub fn shown_type(&self) -> Option<eddyline_types::SqlType> {
+        use eddyline_types::SqlType as S;
+        let modifier = self.source_type.split(['(', ')']).nth(1).and_then(|digits| digits.parse::<u32>().ok());
+        let precision = modifier.and_then(|digits| u8::try_from(digits).ok());
+        match self.sql_type.trim_end_matches("[]") {
+            _ if self.sql_type.ends_with("[]") != self.source_type.ends_with("[]") => None,
+            "text" if self.source_type.starts_with("character varying") => Some(S::Varchar(modifier)),
+            "interval" if self.source_type.starts_with("interval(") => Some(S::Interval(precision)),
+            "interval" => {
+                let fields = self.source_type.strip_prefix("interval ")?.split(['(', '[']).next()?;
+                Some(S::QualifiedInterval(eddyline_types::sql_types::IntervalFields::named(fields)?, precision))
+            }
+            _ if precision.is_none() || !self.source_type.contains(" time zone") => None,
+            "time" => Some(S::Time(precision)),
+            "timetz" => Some(S::TimeTz(precision)),
+            "timestamp" => Some(S::Timestamp(precision)),
+            "timestamptz" => Some(S::Timestamptz(precision)),
+            _ => None,
+        }
+    }
+
     /// Whether it is a composite or has enums inside. Logged values are not checked against those.
     pub fn has_nested_types(&self) -> bool {
         self.labels.is_empty() && !self.type_versions.is_empty()

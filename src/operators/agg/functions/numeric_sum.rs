@@ -37,7 +37,7 @@ impl IncrementalAggregate for NumericSumAggregate {
         input.each(|row, slot, weight| rows.push((slot as u32, row as u32, weight)));
         rows.sort_unstable_by_key(|(slot, ..)| *slot);
         for group in rows.chunk_by(|a, b| a.0 == b.0) {
-            group.iter().for_each(|(_, row, weight)| self.change.add(&numbers.get(*row as usize), *weight));
+            group.iter().for_each(|(_, row, weight)| self.change.add_row(&numbers, *row as usize, *weight));
             self.apply_change(&mut records.of::<1>(group[0].0 as usize)[0])?;
         }
         Ok(())

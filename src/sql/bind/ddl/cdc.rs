@@ -126,6 +126,7 @@ pub(super) fn bind_table(
         add_row_key(&mut relation);
     }
     check_columns(&relation)?;
+    super::user_types::check_columns(binder, &relation)?;
     super::time::bind_time(binder, tree, &mut relation)?;
     relation.table = Some(stream::MAIN_TABLE);
     let graph = stream::table::plan_table(binder, &relation)?;

@@ -189,7 +189,7 @@ fn bind_source(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "webhooks require a table, because a source does not store rows")
             .with_hint("Use CREATE TABLE."));
     }
-    super::user_types::check_enum_columns(binder, &relation)?;
+    super::user_types::check_columns(binder, &relation)?;
     stream::table::check_generated(binder, &relation)?;
     Ok(created(relation, None, tree.if_not_exists, Vec::new()))
 }
@@ -205,9 +205,17 @@ pub(super) fn add_row_id(relation: &mut Relation) {
     relation.columns.push(ColumnDef { nullable: false, hidden: true, ..ColumnDef::new(ROW_ID, DataType::Int64) });
 }
 
-pub(super) fn refuse_append_only_key() -> Error {
-    Error::unsupported("APPEND ONLY with a PRIMARY KEY is not supported: a row with an existing key would replace it")
-        .with_hint("Leave one of them out.")
+/// An append-only table with a primary key keeps the first row of each key.
+pub(super) fn keep_first_rows(table: &mut Relation) -> Result<()> {
+    if !table.append_only || !table.has_primary_key() {
+        return Ok(());
+    }
+    let policy = *table.rules.on_duplicate.get_or_insert(OnDuplicate::Ignore);
+    crate::bind::query::refuse(&[
+        (!matches!(policy, OnDuplicate::Ignore | OnDuplicate::Error), "ON CONFLICT DO UPDATE in an APPEND ONLY table"),
+        (table.spec.as_ref().is_some_and(|spec| spec.format != "plain"), "a FORMAT that changes rows in an APPEND ONLY table"),
+        (table.time.retention_seconds.is_some(), "retention_seconds in a table with a PRIMARY KEY"),
+    ])
 }
 
 /// Finishes CREATE TABLE once the columns are bound.
@@ -226,17 +234,17 @@ pub(super) fn finish_table(binder: &Binder<'_>, tree: &CreateTree, mut relation:
     relation.spec = spec(binder, tree, &relation)?;
     if relation.key.is_empty() {
         add_row_id(&mut relation);
-    } else if relation.append_only {
-        return Err(refuse_append_only_key());
     }
     relation.rules.on_duplicate = tree.on_duplicate;
     if tree.on_duplicate.is_some() && !relation.has_primary_key() {
         return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "ON CONFLICT needs a PRIMARY KEY"));
     }
-    if tree.on_duplicate.is_some_and(|policy| policy != OnDuplicate::Overwrite) {
+    keep_first_rows(&mut relation)?;
+    let of_job = if relation.append_only { OnDuplicate::Ignore } else { OnDuplicate::Overwrite };
+    if tree.on_duplicate.is_some_and(|policy| policy != of_job) {
         constraints::check_enforceable(binder.context.catalog, &relation, "this ON CONFLICT policy")?;
     }
-    super::user_types::check_enum_columns(binder, &relation)?;
+    super::user_types::check_columns(binder, &relation)?;
     stream::table::check_generated(binder, &relation)?;
     // A foreign key may reference a UNIQUE constraint that is declared after it.
     let (keys, others): (Vec<_>, Vec<_>) = tree.constraints.iter().partition(|c| matches!(c.kind, ConstraintKind::ForeignKey(_)));
@@ -349,6 +357,7 @@ pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Bo
     relation.columns = stream.columns;
     for (column, of) in relation.columns.iter_mut().filter(|column| !column.hidden).zip(types) {
         (column.length, column.declared, column.scalar_type) = (of.length, of.declared, of.scalar_type);
+        column.domain = of.domain;
     }
     relation.key = stream.key;
     relation.time.derived = stream.watermarked;
@@ -443,8 +452,8 @@ pub(crate) fn column(binder: &Binder<'_>, tree: &ColumnTree) -> Result<ColumnDef
             let message = format!("both default and generation expression specified for column \"{}\"", tree.name.name);
             return Err(Error::user(SqlState::SYNTAX_ERROR, message));
         }
-        dml::default_expr(binder, default, &column)?;
-        column.default = Some(default.to_string());
+
+        column.default = Some(dml::default_text(binder, default, &column)?);
     }
     column.generated = tree.generated.as_ref().map(ToString::to_string);
     Ok(column)

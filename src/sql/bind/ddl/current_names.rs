@@ -222,7 +222,7 @@ impl DefinitionPrinter<'_> {
         let mut names = QueryNames::default();
         let _ = walk(&parse_query(self.text).ok()?, &mut names);
         let print = |style: ColumnStyle| {
-            let mut edits = Vec::new();
+            let mut edits = self.type_edits();
             for table in &names.tables {
                 let Some((_, id)) = mentions.iter().find(|(at, _)| *at == table.own_name().span.start) else { continue };
                 for edit in self.edits(&names, table, self.catalog.relations.get(id)?, style) {
@@ -237,9 +237,31 @@ impl DefinitionPrinter<'_> {
         print(ColumnStyle::Renamed).filter(is_equivalent).or_else(|| print(ColumnStyle::Subquery))
     }
 
+    /// Gives the types in casts their new names and schemas.
+    fn type_edits(&self) -> Vec<TextEdit> {
+        let tokens = super::deploy::tokens(self.text);
+        let text = |at: usize| match tokens.get(at) {
+            Some((sqlparser::tokenizer::Token::Word(word), _)) => crate::parse::fold(&word.value, word.quote_style.is_some()),
+            other => other.map(|(token, _)| token.to_string()).unwrap_or_default(),
+        };
+        let edit = |first: usize| {
+            let last = if text(first + 1) == "." { first + 2 } else { first };
+            let is_cast = text(first - 1) == "::" || text(first - 1) == "as" && matches!(&*text(last + 1), ")" | "[");
+            let input =
+                self.inputs.0.iter().find(|input| is_cast && input.name == text(last) && (first == last || input.schema == text(first)))?;
+            let now = self
+                .catalog
+                .relations
+                .get(&input.id)
+                .filter(|now| now.kind == eddyline_protocol::RelationKind::Type && (now.schema_name != input.schema || now.name != input.name))?;
+            Some((tokens[first].1.start..tokens[last].1.end, now.qualified_name()))
+        };
+        (1..tokens.len()).filter_map(edit).collect()
+    }
+
     /// The name that must stand for a written one; `None` if that is still right.
     fn new_name(&self, written: &[Ident], relation: &Relation, common_tables: &[String]) -> Option<String> {
-        let is_same = written.last().is_some_and(|name| folded(name) == relation.name);
+        let is_same = written.iter().rev().zip([&relation.name, &relation.schema_name]).all(|(part, now)| folded(part) == *now);
         match written.len() == 1 && self.is_on_path(relation) {
             true if is_same => None,
             true if !common_tables.contains(&relation.name) => Some(crate::bind::names::quoted(&relation.name)),
@@ -290,7 +312,8 @@ impl DefinitionPrinter<'_> {
         if is_wrapped {
             edits.extend([(start..start, format!("(SELECT {} FROM ", items.join(", "))), (end..end, ")".to_owned())]);
         }
-        if table.alias.is_none() && (is_wrapped || folded(table.own_name()) != relation.name) {
+        let then = self.inputs.0.iter().find(|input| input.id == relation.id).map_or(&relation.schema_name, |input| &input.schema);
+        if table.alias.is_none() && (is_wrapped || *then != relation.schema_name || folded(table.own_name()) != relation.name) {
             edits.push((end..end, format!(" AS {}", table.own_name())));
             // Neither `TABLE name` nor `schema.name.column` works with an alias.
             let keyword = super::deploy::tokens(&self.text[..start]).pop().map(|(_, bytes)| bytes);
@@ -299,7 +322,7 @@ impl DefinitionPrinter<'_> {
             );
             for reference in &names.references {
                 if let [.., schema, of, _] = reference.as_slice()
-                    && folded(schema) == relation.schema_name
+                    && folded(schema) == *then
                     && folded(of) == folded(table.own_name())
                     && !(start..end).contains(&positions.byte_of(of.span.start))
                 {

@@ -29,7 +29,11 @@ pub(super) fn type_of(binder: &Binder<'_>, column: &ColumnDef) -> Result<ast::Da
         (_, Some(precision)) => format!("{own}({precision})"),
         _ => own.clone(),
     };
-    match parse_expr(&format!("CAST(NULL AS {})", whole.replacen(&own, &modified, 1)))? {
+    let text = match column.domain.as_ref().and_then(|domain| binder.context.catalog.relations.get(&domain.of.id)) {
+        Some(domain) => domain.qualified_name() + if column.own_domain().is_some() { "" } else { "[]" },
+        None => whole.replacen(&own, &modified, 1),
+    };
+    match parse_expr(&format!("CAST(NULL AS {text})"))? {
         ast::Expr::Cast { data_type, .. } => Ok(data_type),
         other => Err(Error::internal(format!("{other} is no cast"))),
     }

@@ -17,6 +17,7 @@ pub(super) mod like;
 pub(super) mod objects;
 pub(crate) mod qualify;
 pub(crate) mod redaction;
+mod relocate;
 pub(super) mod rename;
 pub(super) mod replace;
 pub(super) mod roles;

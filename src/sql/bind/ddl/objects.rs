@@ -56,6 +56,9 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
         ObjectTree::CreateIndex(tree) => super::index::bind_index(binder, tree),
         ObjectTree::AlterTable(tree) => super::alter::bind_alter(binder, tree),
         ObjectTree::Rename { name, new, if_exists } => super::rename::bind_rename(binder, name, new, *if_exists),
+        ObjectTree::CreateDomain { name, column, constraints } => super::user_types::bind_domain(binder, name, column, constraints),
+        ObjectTree::SetSchema { name, schema, if_exists } => super::relocate::bind_set_schema(binder, name, schema, *if_exists),
+        ObjectTree::RenameSchema { name, new } => super::relocate::bind_rename_schema(binder, name, new),
         ObjectTree::Swap { name, other } => super::rename::bind_swap(binder, name, other),
         ObjectTree::Parallelism { kind, name, shards, if_exists } => set_parallelism(binder, *kind, name, *shards as u32, *if_exists),
         ObjectTree::BackfillRateLimit { name, rows_per_second } => {

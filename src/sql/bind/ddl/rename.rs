@@ -27,6 +27,10 @@ pub(crate) fn bind_rename(binder: &Binder<'_>, name: &ObjectName, new: &str, if_
     };
     let mut catalog = binder.context.catalog.clone();
     let mut steps = renaming(&mut catalog, relation.id, new)?;
+if relation.kind == eddyline_protocol::RelationKind::Type {
+steps.push(DdlStep::Change(super::relocate::following_type(binder, &relation, catalog)?));
+return Ok(DdlStatement::new("ALTER TYPE", steps).into());
+}
     if relation.sequence.is_some() {
         steps.extend(following_sequence(binder, &relation, new));
     }
@@ -97,20 +101,32 @@ fn following_sequence(binder: &Binder<'_>, sequence: &Relation, new: &str) -> Ve
     tables.map(follow).collect()
 }
 
-/// A relation's definition with its new name.
-fn with_own_name(definition: &str, new: &str) -> Result<String> {
-    // The CREATE statement, followed by any ALTER statements.
-    let parsed = parse(definition)?;
-    let names = parsed.iter().filter_map(|p| match &p.tree {
+/// The relation that a statement of a stored definition is about.
+pub(super) fn subject(statement: &StatementTree) -> Option<&ObjectName> {
+    match statement {
         StatementTree::Create(tree) => Some(&tree.name),
         StatementTree::CreateView(tree) => Some(&tree.name),
         StatementTree::Object(object) => match object.as_ref() {
             ObjectTree::AlterTable(tree) => Some(&tree.name),
-            ObjectTree::Configure { name, .. } | ObjectTree::CreateSequence { name, .. } => Some(name),
+            ObjectTree::CreateSubscription(tree) => Some(&tree.name),
+            ObjectTree::Configure { name, .. } | ObjectTree::CreateSequence { name, .. } | ObjectTree::CreateDomain { name, .. } => {
+                Some(name)
+            }
+            _ => None,
+        },
+        StatementTree::Sql(statement) => match statement.as_ref() {
+            ast::Statement::CreateType { name, .. } | ast::Statement::CreateFunction(ast::CreateFunction { name, .. }) => Some(name),
             _ => None,
         },
         _ => None,
-    });
+    }
+}
+
+/// A relation's definition with its new name.
+fn with_own_name(definition: &str, new: &str) -> Result<String> {
+    // The CREATE statement, followed by any ALTER statements.
+    let parsed = parse(definition)?;
+    let names = parsed.iter().filter_map(|statement| subject(&statement.tree));
     let places =
         names.filter_map(|name| Some(NameOccurrence { ident: name.0.last()?.as_ident()?.clone(), alias: OldAlias::None })).collect();
     let Some(statement) = parsed.first() else { return Ok(definition.to_owned()) };

@@ -18,10 +18,7 @@ pub(crate) fn bind_create(binder: &Binder<'_>, name: &SchemaName, if_not_exists:
         SchemaName::NamedAuthorization(name, owner) => (binder.qualified(name)?.name, Some(role_name(binder, &folded(owner)))),
         SchemaName::UnnamedAuthorization(owner) => (role_name(binder, &folded(owner)), Some(role_name(binder, &folded(owner)))),
     };
-    if name.starts_with("pg_") || SYSTEM_SCHEMAS.contains(&name.as_str()) {
-        return Err(Error::user(SqlState("42939"), format!("unacceptable schema name \"{name}\""))
-            .with_detail("The prefix \"pg_\" is reserved for system schemas."));
-    }
+    check_name(&name)?;
     let exists = format!("schema \"{name}\" already exists");
     match (binder.schema_exists(&name), if_not_exists) {
         (true, true) => {
@@ -33,6 +30,15 @@ pub(crate) fn bind_create(binder: &Binder<'_>, name: &SchemaName, if_not_exists:
             Ok(DdlStatement { is_lenient: if_not_exists, ..DdlStatement::new("CREATE SCHEMA", creation(binder, &name, owner)) }.into())
         }
     }
+}
+
+/// Refuses a name that is reserved for the system.
+pub(super) fn check_name(name: &str) -> Result<()> {
+    if name.starts_with("pg_") || SYSTEM_SCHEMAS.contains(&name) {
+        return Err(Error::user(SqlState("42939"), format!("unacceptable schema name \"{name}\""))
+            .with_detail("The prefix \"pg_\" is reserved for system schemas."));
+    }
+    Ok(())
 }
 
 /// The steps that create a schema. If its owner is not in the catalog, root owns it.

@@ -116,6 +116,8 @@ fn into_table(
     }
     planned.names = columns.iter().map(|at| table.columns[*at].name.clone()).collect();
     let key: Option<Vec<usize>> = table.key.iter().map(|of| columns.iter().position(|at| at == of)).collect();
+    // An append-only table takes no upserts.
+    let key = key.filter(|_| !table.append_only);
     let is_forced = spec.options.get("force_append_only").is_some_and(|value| value.eq_ignore_ascii_case("true"));
     match (spec.options.get("type").map(String::as_str), &key) {
         (None, Some(_)) if !is_forced => spec.format = "upsert".into(),

@@ -1,14 +1,19 @@
-//! CREATE TYPE and ALTER TYPE: enums and composite types.
+//! User-defined types: enums, composite types and domains.
 
 use crate::BoundStatement;
+use crate::bind::dml;
 use crate::bind::names::{folded, quoted};
 use crate::bind::query::{refuse, unsupported};
 use crate::bind::{Binder, declared_types};
+use crate::parse::{ColumnTree, ConstraintKind, ConstraintTree};
 use crate::statement::DdlStatement;
 use arrow::datatypes::DataType;
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
+use eddyline_protocol::constraint::CheckConstraint;
 use eddyline_protocol::declared_type::DeclaredType;
+use eddyline_protocol::domain_type::DomainType;
 use eddyline_protocol::{ColumnDef, Relation, RelationKind};
+use eddyline_types::sql_types::UserType;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, AlterTypeAddValuePosition as Position, UserDefinedTypeRepresentation as Representation};
 use std::collections::BTreeSet;
@@ -16,6 +21,8 @@ use std::sync::Arc;
 
 /// As in PostgreSQL.
 const MAX_LABEL_BYTES: usize = 63;
+/// Each column has a copy of all levels.
+const MAX_DOMAIN_DEPTH: usize = 32;
 
 fn checked(labels: Vec<String>) -> Result<Vec<String>> {
     let mut seen = BTreeSet::new();
@@ -31,7 +38,7 @@ fn checked(labels: Vec<String>) -> Result<Vec<String>> {
     Ok(labels)
 }
 
-fn display_name(relation: &Relation) -> String {
+pub(super) fn display_name(relation: &Relation) -> String {
     let is_plain =
         |name: &str| name.bytes().enumerate().all(|(at, b)| b.is_ascii_lowercase() || b == b'_' || (at > 0 && b.is_ascii_digit()));
     let [schema, name] = [&relation.schema_name, &relation.name].map(|name| if is_plain(name) { name.clone() } else { quoted(name) });
@@ -53,24 +60,74 @@ pub(crate) fn bind_create(binder: &Binder<'_>, name: &ast::ObjectName, represent
         Some(Representation::Range { .. }) => return Err(unsupported("a range type")),
         Some(Representation::SqlDefinition { .. }) | None => return Err(unsupported("a base type")),
     };
-    let mut relation = match binder.new_named(name, RelationKind::Type, false) {
-        Ok(Ok(relation)) => relation,
-        Err(error) if error.sqlstate() != SqlState::DUPLICATE_TABLE => return Err(error),
-        _ => return Err(Error::user(SqlState::DUPLICATE_OBJECT, format!("type \"{}\" already exists", binder.qualified(name)?.name))),
-    };
-    refuse(&[(relation.is_temporary(), "a temporary type")])?;
+    let mut relation = new_type(binder, name)?;
     Arc::make_mut(column.declared.get_or_insert_default()).name = display_name(&relation);
     relation.columns = vec![ColumnDef { hidden: true, ..column }];
     Ok(super::create::created(relation, None, false, Vec::new()))
+}
+
+fn new_type(binder: &Binder<'_>, name: &ast::ObjectName) -> Result<Relation> {
+    match binder.new_named(name, RelationKind::Type, false) {
+        Ok(Ok(relation)) => refuse(&[(relation.is_temporary(), "a temporary type")]).map(|()| relation),
+        Err(error) if error.sqlstate() != SqlState::DUPLICATE_TABLE => Err(error),
+        _ => Err(Error::user(SqlState::DUPLICATE_OBJECT, format!("type \"{}\" already exists", binder.qualified(name)?.name))),
+    }
+}
+
+pub(super) fn bind_domain(
+    binder: &Binder<'_>,
+    name: &ast::ObjectName,
+    tree: &ColumnTree,
+    constraints: &[ConstraintTree],
+) -> Result<BoundStatement> {
+    let invalid = || Error::user(SqlState::SYNTAX_ERROR, "a domain can have only DEFAULT, NOT NULL and CHECK");
+    if tree.generated.is_some() || tree.numbered.is_some() {
+        return Err(invalid());
+    }
+    let mut relation = new_type(binder, name)?;
+    let base = super::create::column(binder, tree)?;
+    if base.domain.iter().flat_map(|domain| domain.lineage()).count() >= MAX_DOMAIN_DEPTH {
+        return Err(Error::user(SqlState::LIMIT_EXCEEDED, format!("domains can be nested at most {MAX_DOMAIN_DEPTH} deep")));
+    }
+    relation.columns = vec![base.clone()];
+    binder.pin_column_expressions(&mut relation);
+    let mut checks: Vec<CheckConstraint> = Vec::new();
+    for constraint in constraints {
+        let ConstraintKind::Check(condition) = &constraint.kind else { return Err(invalid()) };
+        let is_taken = |name: &str| checks.iter().any(|check| check.name == name);
+        let name = constraint.name.clone().unwrap_or_else(|| super::sequences::free_name(&relation.name, "", "check", is_taken));
+        if is_taken(&name) {
+            return Err(Error::user(
+                SqlState::DUPLICATE_OBJECT,
+                format!("constraint \"{name}\" for domain \"{}\" already exists", relation.name),
+            ));
+        }
+        checks.push(CheckConstraint { name, condition: dml::row_condition(binder, &relation, condition, "CHECK")?, is_unvalidated: false });
+    }
+    checks.sort_by(|a, b| a.name.cmp(&b.name));
+    let domain = DomainType {
+        of: UserType { id: relation.id, name: display_name(&relation) },
+        parent: base.domain.clone(),
+        data_type: base.data_type.clone(),
+        // Tables of any schema use it.
+        default: relation.columns[0]
+            .effective_default()
+            .map(|text| super::qualify::qualified(text, binder.context.catalog, Some(&relation), &[])),
+        is_required: tree.not_null,
+        checks,
+    };
+    relation.columns = vec![ColumnDef { hidden: true, domain: Some(Arc::new(domain)), ..base.with_same_type("") }];
+    Ok(DdlStatement::new("CREATE DOMAIN", super::create::created(relation, None, false, Vec::new()).into_steps()).into())
 }
 
 pub(crate) fn bind_alter(binder: &Binder<'_>, alter: &ast::AlterType) -> Result<BoundStatement> {
     const TAG: &str = "ALTER TYPE";
     let ast::AlterType { name, operation } = alter;
     let ast::AlterTypeOperation::AddValue(ast::AlterTypeAddValue { if_not_exists, value, position }) = operation else {
-        return Err(unsupported("ALTER TYPE ... RENAME"));
+        return Err(unsupported("ALTER TYPE ... RENAME VALUE"));
     };
-    let found = binder.declared_type("", &ast::DataType::Custom(name.clone(), Vec::new()))?.declared;
+    let found = binder.declared_type("", &ast::DataType::Custom(name.clone(), Vec::new()))?;
+    let found = found.declared.filter(|_| found.domain.is_none());
     let not_an_enum = || Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{name} is not an enum"));
     let (relation, mut labels) = found.and_then(|found| found.id.zip(found.labels.clone())).ok_or_else(not_an_enum)?;
     binder.check_relation_owner(relation)?;
@@ -106,8 +163,11 @@ pub(super) fn check_unused(binder: &Binder<'_>, dropped: &[Arc<Relation>]) -> Re
     Ok(())
 }
 
-/// Rejects a generated column that reads an enum, because its plan would not see labels added later.
-pub(crate) fn check_enum_columns(binder: &Binder<'_>, relation: &Relation) -> Result<()> {
+/// Rejects domains that nothing would enforce. Also rejects a generated column that reads an enum, because its plan would not see labels added later.
+pub(crate) fn check_columns(binder: &Binder<'_>, relation: &Relation) -> Result<()> {
+    if relation.columns.iter().any(ColumnDef::has_domain_constraints) && relation.spec.as_ref().is_some_and(|spec| !spec.is_pushed()) {
+        return Err(unsupported("a domain with constraints in a relation with a connector").with_hint("Use its base type."));
+    }
     let has_enum = |column: &ColumnDef| column.declared.as_ref().is_some_and(|declared| declared.has_enum());
     if !relation.columns.iter().any(has_enum) {
         return Ok(());

@@ -5,10 +5,14 @@ use crate::bind::expr::{TypedExpr, null};
 use crate::bind::query::scope::{FromItem, NameScope, ScopeColumn};
 use crate::bind::query::{QueryBinder, RowOrder, plans, refuse};
 use crate::bind::{Binder, output};
+use crate::stream::table::evaluate_once;
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::{EmptyRelation, Expr, LogicalPlan};
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::{ColumnDef, Relation, RelationKind};
+use eddyline_types::nested::has_leaf;
+use eddyline_types::sql_types::TIMETZ;
+use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast::{self, ObjectName, SelectItem, SetExpr, Spanned};
 use std::collections::BTreeMap;
@@ -93,9 +97,30 @@ pub(crate) fn default_expr(binder: &Binder<'_>, default: &ast::Expr, column: &Co
     binder.standalone(default, &DFSchema::empty(), Some(column))
 }
 
+/// Checks a DEFAULT, and returns the text to store. A constant local time gets the offset of this session, and not that of each writer.
+pub(crate) fn default_text(binder: &Binder<'_>, default: &ast::Expr, column: &ColumnDef) -> Result<String> {
+    let expr = default_expr(binder, default, column)?;
+    let literal = match super::without_parentheses(default) {
+        ast::Expr::Cast { expr, .. } => {
+            if let ast::Expr::Value(value) = &**expr {
+                Some(value)
+            } else {
+                None
+            }
+        }
+        ast::Expr::TypedString(ast::TypedString { value, .. }) | ast::Expr::Value(value) => Some(value),
+        _ => None,
+    };
+    let has_zone = has_leaf(&column.data_type, &|leaf| matches!(*leaf, arrow::datatypes::DataType::Timestamp(_, Some(_)) | TIMETZ));
+    // Words such as `now` have no digits.
+    let is_fixed = has_zone && literal.is_some_and(|value| value.to_string().contains(|c: char| c.is_ascii_digit()));
+    let value = is_fixed.then(|| evaluate_once(&expr, datafusion::logical_expr::Volatility::Stable)).flatten();
+    Ok(value.map_or_else(|| default.to_string(), |value| format!("'{}'", TextColumn::new(&value).text(0).replace('\'', "''"))))
+}
+
 /// The default of a column of an existing table, NULL if it has none.
 pub(crate) fn stored_default(binder: &Binder<'_>, column: &ColumnDef) -> Result<Expr> {
-    match &column.default {
+    match column.effective_default() {
         Some(text) => default_expr(binder, &parse_expr(text)?, column),
         None => null(&column.data_type),
     }

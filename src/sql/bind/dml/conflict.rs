@@ -63,11 +63,25 @@ fn arbiters(binder: &Binder<'_>, relation: &Relation, on: &OnConflict) -> Result
         }
         Some(ConflictTarget::Columns(names)) => {
             let (parts, predicate) = inferred(binder, relation, names)?;
+            // An earlier release may have planned the same text in another way.
+            let replanned = |own: &eddyline_protocol::constraint::RowExpr| {
+                index_expr(binder, relation, &super::parse_expr(&own.sql).ok()?).ok().map(|again| again.expr.bytes)
+            };
+            let is_same = |own: &KeyPart, given: &KeyPart| match (own, given) {
+                (KeyPart::Expression(own), KeyPart::Expression(given)) => {
+                    own.expr.bytes == given.expr.bytes || replanned(own).as_ref() == Some(&given.expr.bytes)
+                }
+                _ => own == given,
+            };
             keys.retain(|(_, _, index)| {
                 let own: Vec<KeyPart> = index.keys().into_iter().map(|key| key.value).collect();
-                let has = |all: &[KeyPart], part: &KeyPart| all.iter().any(|other| is_same(other, part));
-                let is_implied = index.details.predicate.as_ref().is_none_or(|own| predicate.as_ref() == Some(&own.expr.bytes));
-                is_implied && own.iter().all(|part| has(&parts, part)) && parts.iter().all(|part| has(&own, part))
+                let is_implied =
+                    index.details.predicate.as_ref().is_none_or(|own| {
+                        predicate.as_ref() == Some(&own.expr.bytes) || predicate.is_some() && predicate == replanned(own)
+                    });
+                is_implied
+                    && own.iter().all(|own| parts.iter().any(|given| is_same(own, given)))
+                    && parts.iter().all(|given| own.iter().any(|own| is_same(own, given)))
             });
             keys.truncate(1);
             if keys.is_empty() {
@@ -93,10 +107,6 @@ fn arbiters(binder: &Binder<'_>, relation: &Relation, on: &OnConflict) -> Result
         ));
     }
     Ok(keys.into_iter().map(|(id, ..)| id).collect())
-}
-
-fn is_same(a: &KeyPart, b: &KeyPart) -> bool {
-    if let (KeyPart::Expression(a), KeyPart::Expression(b)) = (a, b) { a.expr.bytes == b.expr.bytes } else { a == b }
 }
 
 /// The keys of a conflict target, and its encoded predicate.

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 impl QueryBinder<'_> {
     /// Enters a level over all stored columns of a table.
-    fn enter_table(&mut self, table: &Relation, clause: &'static str) -> Result<FromItem> {
+    pub fn enter_table(&mut self, table: &Relation, clause: &'static str) -> Result<FromItem> {
         let mut item = self.stored(table, &table.name, true)?;
         for columns in [&mut item.scope.columns, &mut item.scope.tables[0].columns] {
             columns.iter_mut().zip(&table.columns).for_each(|(column, definition)| column.hidden = definition.hidden);
@@ -107,7 +107,7 @@ pub(crate) fn fill_new_columns(binder: &Binder<'_>, table: &Arc<Relation>, first
     let (plan, _) = binder.infer(|binder| Ok(binder.enter_table(table, "UPDATE")?.plan))?;
     let old = plans::columns(&plan);
     let mut new: BTreeMap<usize, Expr> = old.iter().cloned().enumerate().collect();
-    for (position, column) in table.columns.iter().enumerate().skip(first_new).filter(|(_, column)| column.default.is_some()) {
+    for (position, column) in table.columns.iter().enumerate().skip(first_new).filter(|(_, column)| column.effective_default().is_some()) {
         // A connector may have filled it meanwhile.
         let when = vec![(Box::new(old[position].clone().is_null()), Box::new(stored_default(binder, column)?))];
         new.insert(position, Expr::Case(Case::new(None, when, Some(Box::new(old[position].clone())))));

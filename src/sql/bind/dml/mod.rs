@@ -15,7 +15,7 @@ mod returning;
 mod update;
 
 pub(crate) use columns::{
-    add_generated, check_width, column_position, default_expr, insert_targets, parse_expr, stored_default, visible_column,
+    add_generated, check_width, column_position, default_text, insert_targets, parse_expr, stored_default, visible_column,
 };
 pub(crate) use maintenance::{converted_rows, delete_all, fill_new_columns, index_expr, row_condition, without_parentheses};
 

@@ -317,6 +317,12 @@ impl QueryBinder<'_> {
             return Ok(result);
         }
         let result = self.primitive(name, args.clone(), input)?;
+        if name == "corr" && !input.distinct {
+            // The engine returns NULL for any single pair; it is NaN for one that is not finite.
+            let zeros = TypedExpr::new(args[0].expr.clone() * lit(0f64) + args[1].expr.clone() * lit(0f64), DataType::Float64);
+            let is_nan = self.primitive("sum", vec![zeros], input).and_then(|sum| self.call("isnan", vec![sum]))?;
+            return Ok(TypedExpr::new(when(is_nan.expr, lit(f64::NAN), Some(result.expr)), result.ty));
+        }
         if !matches!(name, "var_pop" | "stddev_pop") || self.binder.for_view {
             return Ok(result);
         }
@@ -389,6 +395,7 @@ impl QueryBinder<'_> {
                 self.convert(sorted.remove(0), &DataType::Float64)
                     .and_then(|value| self.percentile("percentile_disc", direct.remove(0), value, input))
             }
+            ("sum" | "avg" | "min" | "max" | "count", [_, ..], _) => Err(unknown(name, &types_of(&[direct, sorted].concat()))),
             _ if registry::aggregate(name).is_some_and(|function| !function.supports_within_group_clause()) => Err(Error::user(
                 SqlState::WRONG_OBJECT_TYPE,
                 format!("{name} is not an ordered-set aggregate, so it cannot have WITHIN GROUP"),

@@ -48,6 +48,9 @@ impl QueryBinder<'_> {
             }
             ("openai_embedding", [_, _]) => self.embedding(args.remove(0), args.remove(0))?,
             ("make_array", _) => self.array(take(args))?,
+            ("pg_typeof", [TypedExpr { domain: Some(domain), ty, .. }]) => {
+                TypedExpr::literal(format!("{}{}", domain.of.name, if *ty == domain.data_type { "" } else { "[]" }))
+            }
             ("pg_typeof", [value]) => TypedExpr::literal(match value.flavor {
                 TypeDetail::Char(_) => "character".to_owned(),
                 TypeDetail::ObjectId(kind) => kind.to_owned(),
@@ -84,6 +87,18 @@ impl QueryBinder<'_> {
         };
         for (arg, to) in args.iter_mut().zip(types).filter(|(arg, _)| arg.is_untyped()) {
             *arg = self.convert(arg.clone(), &to.arrow())?;
+        }
+        match (name, args.first_mut()) {
+            ("json_extract_path" | "json_extract_path_text", Some(json)) if json.is_untyped() => {
+                *json = self.convert(json.clone(), &sql_types::JSON)?
+            }
+            ("array_to_string", Some(dates))
+                if !self.binder.date_style().is_iso()
+                    && matches!(dates.element_type(), Some(DataType::Date32 | DataType::Timestamp(..))) =>
+            {
+                *dates = self.convert(dates.clone(), &DataType::new_list(DataType::Utf8, true))?;
+            }
+            _ => {}
         }
         // These cast to text, which spells an address differently from its output.
         if matches!(name, "||" | "quote_literal" | "quote_nullable") && args.iter().all(|arg| arg.element_type().is_none()) {
@@ -122,7 +137,7 @@ impl QueryBinder<'_> {
             }
             _ => function.call(args.into_iter().map(|arg| arg.expr).collect()),
         };
-        Ok(TypedExpr { expr, ty, flavor })
+        Ok(TypedExpr { expr, ty, flavor, domain: None })
     }
 
     fn null_if(&mut self, value: TypedExpr, other: TypedExpr) -> Result<TypedExpr> {
@@ -182,7 +197,7 @@ impl QueryBinder<'_> {
             args[0] = self.convert(west, &DataType::Utf8)?;
         }
         if let ("timezone", [zone, time @ TypedExpr { ty: TIMETZ | DataType::Time64(_), .. }]) = (name, args.as_slice()) {
-            return self.at_present_offset("eddy_timetz_in_zone", time.clone(), zone.clone()).map(Some);
+            return self.at_present_offset("eddy_timetz_in_zone", vec![time.clone(), zone.clone()]).map(Some);
         }
         self.binder.zone.clone().map_or(Ok(None), |zone| self.zoned_function(name, args, TypedExpr::literal(&*zone)))
     }

@@ -274,6 +274,15 @@ impl QueryBinder<'_> {
     pub fn call(&mut self, name: &str, mut args: Vec<TypedExpr>) -> Result<TypedExpr> {
         let declared = args.iter().find_map(TypedExpr::declared).map(TypeDetail::Declared);
         let detail = declared.or_else(|| args.iter().find_map(TypedExpr::member_detail)).filter(|_| returns_its_input(name, &args));
+        let adds_no_element = matches!(name, "unnest" | "array_remove" | "trim_array");
+        let is_char = args.iter().any(|arg| matches!(arg.flavor, TypeDetail::Char(_)));
+        let detail = if matches!(name, "eddy_element" | "eddy_slice") {
+            args.first().and_then(TypedExpr::modified_detail)
+        } else if adds_no_element {
+            detail
+        } else {
+            detail.filter(|_| !is_char).map(TypeDetail::unmodified)
+        };
         let value = self.builtin(name, &mut args)?.map_or_else(|| self.registered(name, args), Ok)?;
         Ok(value.with_detail(detail))
     }

@@ -1,6 +1,7 @@
 //! Type conversion (chapter 10 of PostgreSQL's manual): untyped values, common types, and implicit, assignment and explicit casts.
 
 use super::containers::{field_values, row_of};
+use super::domains::{checked_fields, in_domain};
 use super::literals::{bits, parameter, parameter_index};
 use super::value::internal;
 use super::{TypeDetail, TypedExpr, constant, enums, null, when};
@@ -37,8 +38,9 @@ fn is_object_id(of: &ast::DataType) -> bool {
     matches!(of.to_string().to_lowercase().trim_start_matches("pg_catalog."), "regclass" | "regtype" | "regnamespace")
 }
 
-fn is_padded(column: &ColumnDef) -> bool {
-    matches!(TypeDetail::of(column), TypeDetail::Char(_)) || column.declared.as_ref().is_some_and(|row| row.fields.iter().any(is_padded))
+pub(super) fn is_padded(column: &ColumnDef) -> bool {
+    matches!(TypeDetail::of(column), TypeDetail::Char(_) | TypeDetail::Scalar(SqlType::Char(Some(_))))
+        || column.declared.as_ref().is_some_and(|row| row.fields.iter().any(is_padded))
 }
 
 fn may_differ_in_length(value: &TypedExpr, length: u32) -> bool {
@@ -91,15 +93,16 @@ impl QueryBinder<'_> {
             Expr::Literal(text, _) if value.is_untyped() => {
                 self.relative_time(&value, to)?.unwrap_or_else(|| TypedExpr::literal(text.clone()))
             }
-            _ if is_text(to) && is_composite(&value.ty) => self.padded(value)?,
+            _ if is_text(to) && value.has_padded_parts() => self.padded(value)?,
             _ if is_text(to) => self.displayed(value)?,
             _ => value,
         };
-        if *to == DataType::Utf8 && !self.binder.for_view && !self.inference.is_of_column {
+        let prints = *to == DataType::Utf8 || *leaf(to) == DataType::Utf8 && value.element_type().is_some();
+        if prints && !self.binder.for_view && !self.inference.is_of_column {
             let settings = text_style::SETTINGS.map(|name| self.binder.context.settings.get(name).map_or("", String::as_str));
             if TextStyle::parse(settings).changes(&value.ty) {
                 let args = [self.in_session_zone(value)?.expr].into_iter().chain(settings.map(|setting| TypedExpr::literal(setting).expr));
-                return Ok(TypedExpr::new(internal("eddy_styled", args.collect()), DataType::Utf8));
+                return self.convert(TypedExpr::new(internal("eddy_styled", args.collect()), DataType::Utf8), to);
             }
         }
         if let Some(parsed) = self.cast_in_date_style(&value, to)? {
@@ -109,6 +112,9 @@ impl QueryBinder<'_> {
         let shifted = |binder: &mut Self, value: TypedExpr| binder.call("timezone", vec![TypedExpr::literal(&*zone), value]);
         let value = match (&value.ty, to) {
             (DataType::Utf8 | DataType::Time64(_) | DataType::Timestamp(_, Some(_)), &TIMETZ) => self.zoned_time(value, &zone)?,
+            (from, DataType::List(_)) if *leaf(to) == TIMETZ && matches!(leaf(from), DataType::Utf8 | DataType::Time64(_)) => {
+                self.zoned_times(value, to, &zone)?
+            }
             (DataType::Utf8, _) => plain_cast(value, &labelled(to, &zone))?,
             (_, DataType::Utf8) => self.in_session_zone(value)?,
             (DataType::Timestamp(_, Some(_)), DataType::Timestamp(_, None) | DataType::Date32 | DataType::Time64(_)) => {
@@ -165,10 +171,15 @@ impl QueryBinder<'_> {
         }
     }
 
-    /// A `char(n)` value, or a row of some, with its padding.
-    pub(super) fn padded(&mut self, value: TypedExpr) -> Result<TypedExpr> {
+    /// A `char(n)` value, or an array or row of some, with its padding.
+    pub fn padded(&mut self, value: TypedExpr) -> Result<TypedExpr> {
         match value.flavor {
             TypeDetail::Char(length) if length > 0 => self.call("rpad", vec![value, TypedExpr::literal(length as i32)]),
+            TypeDetail::Scalar(SqlType::Char(Some(length)))
+                if value.element_type().is_some() && self.binder.context.catalog.codec >= eddyline_protocol::codec::DOMAINS =>
+            {
+                self.call("eddy_padded", vec![value, TypedExpr::literal(length as i32)])
+            }
             _ if is_composite(&value.ty) && value.declared().is_some_and(|row| row.fields.iter().any(is_padded)) => {
                 let fields =
                     field_values(&value)?.into_iter().map(|(name, field)| Ok((name, self.padded(field).and_then(|f| self.typed(f))?)));
@@ -247,14 +258,21 @@ impl QueryBinder<'_> {
             other if values.iter().any(|value| value.is_untyped() || matches!(value.expr, Expr::Placeholder(_))) => other.unmodified(),
             other => other,
         };
+        if to.is_null() && values.iter().any(|value| value.text().is_some()) {
+            let id = |value: &TypedExpr| if let Expr::Placeholder(of) = &value.expr { Some(of.id.clone()) } else { None };
+            self.inference.beside_text.extend(values.iter().filter_map(id));
+        }
         let one = |value: TypedExpr| {
             let value = match flavor {
                 _ if to.is_null() => return self.typed(value),
                 TypeDetail::Char(_) if value.is_untyped() => self.call("rtrim", vec![value]).and_then(folded)?,
+                TypeDetail::Scalar(SqlType::Char(_)) if to.is_nested() && *leaf(to) == DataType::Utf8 => {
+                    self.convert(value, to).and_then(|array| self.call("eddy_trimmed", vec![array])).and_then(folded)?
+                }
                 TypeDetail::ObjectId(kind) if value.is_untyped() => self.object_id(value, kind)?,
                 _ => value,
             };
-            let value = TypedExpr { flavor: flavor.clone(), ..self.convert(value, to)? };
+            let value = TypedExpr { flavor: flavor.clone(), domain: None, ..self.convert(value, to)? };
             enums::check_constant(&value).map(|()| value)
         };
         values.into_iter().map(one).collect()
@@ -297,7 +315,10 @@ impl QueryBinder<'_> {
             let message = format!("column \"{}\" is of type {to} but expression is of type {from}", column.name);
             return Err(Error::user(SqlState::DATATYPE_MISMATCH, message).with_hint("You will need to rewrite or cast the expression."));
         }
-        let value = self.convert(value, &column.data_type)?;
+        let value = match column.interval_fields().filter(|_| !column.data_type.is_nested()) {
+            Some(fields) => self.interval_with(value, fields.name(), None)?,
+            None => self.convert(value, &column.data_type)?,
+        };
         let value = self.fitted_number(value, column)?;
         if column.declared.is_some() {
             enums::check_constant(&value.clone().declared_as(column.declared.clone()))?;
@@ -333,9 +354,13 @@ impl QueryBinder<'_> {
     }
 
     pub fn cast(&mut self, value: TypedExpr, to: &ast::DataType) -> Result<TypedExpr> {
-        let value = self.cast_to_storage(value, to)?;
+        let is_text = matches!(&value.expr, Expr::Placeholder(of) if self.inference.beside_text.contains(&of.id)) && value.is_untyped();
+        let value = if is_text { self.convert(value, &DataType::Utf8)? } else { value };
+        let value = self.cast_to_storage(TypedExpr { domain: None, ..value }, to)?;
         let is_lost = |written: &SqlType| {
-            matches!(value.flavor, TypeDetail::Plain)
+            (self.binder.context.catalog.codec >= eddyline_protocol::codec::DOMAINS
+                || !matches!(written.element(), SqlType::QualifiedInterval(..)))
+                && matches!(value.flavor, TypeDetail::Plain)
                 && written.storage().is_ok_and(|stored| SqlType::of(&stored) != *written || leaf(&stored).is_decimal())
         };
         let lost = types::builtin_type(to).ok().filter(is_lost);
@@ -360,12 +385,22 @@ impl QueryBinder<'_> {
             _ => None,
         };
         let column = self.binder.declared_type("", to)?;
+        let Some(domain) = column.domain.clone() else {
+            return self.cast_to_column(value, column, precision).and_then(|value| checked_fields(&value));
+        };
+        let (flavor, precision) =
+            (TypeDetail::of(&column), column.declared.as_ref().and_then(|of| of.precision).filter(|_| !column.data_type.is_nested()));
+        let value = self.cast_to_column(value, column, precision.map(u64::from))?;
+        in_domain(checked_fields(&TypedExpr { flavor, ..value })?, domain)
+    }
+
+    fn cast_to_column(&mut self, value: TypedExpr, column: ColumnDef, precision: Option<u64>) -> Result<TypedExpr> {
         let target = with_dimensions_of(&value, column.data_type.clone());
         let mut value = self.convert(value, &target).and_then(|value| self.fitted_number(value, &column))?;
         if let Some(length) = column.dimensions() {
             value = self.call("eddy_vector_of", vec![value, TypedExpr::literal(i32::from(length))]).and_then(folded)?;
         }
-        let TypedExpr { expr, ty, flavor: _ } = value;
+        let TypedExpr { expr, ty, .. } = value;
         let value = enums::checked(TypedExpr::new(expr, ty).declared_as(column.declared.filter(|declared| declared.precision.is_none())))?;
         // A cast truncates text; only assignment refuses what is too long.
         let Some(length) = column.length else { return self.with_precision(value, precision) };

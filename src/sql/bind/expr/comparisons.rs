@@ -147,11 +147,18 @@ impl QueryBinder<'_> {
 
     /// `left symbol ANY (right)`, or ALL.
     pub(super) fn quantified(&mut self, left: &Sql, symbol: &str, right: &Sql, all: bool) -> Result<TypedExpr> {
-        let left = self.expr(left)?;
+        let mut left = self.expr(left)?;
         if let Sql::Subquery(query) = right {
             return self.quantified_subquery(left, symbol, query, all);
         }
         let mut array = self.expr(right)?;
+        if matches!(array.flavor, TypeDetail::Scalar(SqlType::Char(_)))
+            && is_compared_as_char(&left)
+            && !left.ty.is_nested()
+            && comparison(symbol).is_some()
+        {
+            left = TypedExpr { flavor: TypeDetail::Char(0), ..self.call("rtrim", vec![left])? };
+        }
         let is_trimmed = matches!(left.flavor, TypeDetail::Char(_)) && is_compared_as_char(&array) && comparison(symbol).is_some();
         if array.is_untyped() {
             let element = if left.ty.is_decimal() { NUMERIC } else { self.typed(left.clone())?.ty };

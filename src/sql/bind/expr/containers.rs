@@ -40,7 +40,12 @@ pub(super) fn field_values(row: &TypedExpr) -> Result<Vec<(String, TypedExpr)>> 
             TypeDetail::Declared(declared) => declared.fields.get(at).map_or(TypeDetail::Plain, TypeDetail::of),
             _ => TypeDetail::Plain,
         };
-        Ok(TypedExpr { expr: internal("eddy_field", vec![null(ty)?, row.expr.clone(), lit(at as i32)]), ty: ty.clone(), flavor })
+        Ok(TypedExpr {
+            expr: internal("eddy_field", vec![null(ty)?, row.expr.clone(), lit(at as i32)]),
+            ty: ty.clone(),
+            flavor,
+            domain: None,
+        })
     };
     fields.iter().enumerate().map(|(at, field)| Ok((field.name().clone(), value(at, field.data_type())?))).collect()
 }
@@ -105,7 +110,7 @@ impl QueryBinder<'_> {
             return Ok(TypedExpr::untyped(Some("{}")));
         }
         let elements = self.unify("ARRAY", elements)?;
-        let (ty, detail) = (DataType::new_list(elements[0].ty.clone(), true), elements[0].member_detail());
+        let (ty, detail) = (DataType::new_list(elements[0].ty.clone(), true), elements[0].modified_detail());
         Ok(TypedExpr::new(internal("eddy_array", elements.into_iter().map(|element| element.expr).collect()), ty).with_detail(detail))
     }
 

@@ -7,6 +7,8 @@ mod coercion;
 mod comparisons;
 mod containers;
 mod date_input;
+pub(crate) mod deparse;
+mod domains;
 pub(crate) mod embeddings;
 mod enums;
 mod frames;
@@ -205,9 +207,10 @@ impl QueryBinder<'_> {
         let results = self.exprs(branches.iter().map(|branch| &branch.result).chain(otherwise))?;
         let mut results = self.unify("CASE", results)?;
         let (ty, flavor) = (results[0].ty.clone(), results[0].flavor.clone());
+        let flavor = if otherwise.is_some() { flavor } else { flavor.unmodified() };
         let otherwise = results.pop_if(|_| otherwise.is_some()).map(|result| Box::new(result.expr));
         let branches = tests.into_iter().zip(results).map(|(test, result)| (Box::new(test), Box::new(result.expr))).collect();
-        Ok(TypedExpr { expr: Expr::Case(Case::new(operand, branches, otherwise)), ty, flavor })
+        Ok(TypedExpr { expr: Expr::Case(Case::new(operand, branches, otherwise)), ty, flavor, domain: None })
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) fn symbol(op: &BinaryOperator) -> String {
 }
 
 /// The type of an untyped operand next to one of type `other`.
-fn counterpart(op: Arithmetic, value: &TypedExpr, other: &DataType) -> DataType {
+pub(super) fn counterpart(op: Arithmetic, value: &TypedExpr, other: &DataType) -> DataType {
     match (op, other) {
         (Arithmetic::Add, DataType::Date32 | DataType::Timestamp(..) | DataType::Time64(_)) => ArgType::Interval.arrow(),
         (Arithmetic::Multiply | Arithmetic::Divide, DataType::Interval(_) | DataType::Time64(_)) => DataType::Float64,
@@ -37,6 +37,13 @@ fn counterpart(op: Arithmetic, value: &TypedExpr, other: &DataType) -> DataType 
         (_, DataType::Null) => DataType::Int32,
         _ => type_beside(value, other),
     }
+}
+
+/// A bitwise operator would read the digits of `B'101'` as a decimal number.
+fn refuse_bit_string(operand: &Sql) -> Result<()> {
+    let is_bits =
+        matches!(crate::bind::dml::without_parentheses(operand), Sql::Value(value) if super::literals::bits(&value.value).is_some());
+    crate::bind::query::refuse(&[(is_bits, "a bitwise operator on a bit string")]).map_err(|error| error.with_hint("Cast it to integer."))
 }
 
 impl QueryBinder<'_> {
@@ -59,7 +66,7 @@ impl QueryBinder<'_> {
             UnaryOperator::PGSquareRoot => "sqrt",
             UnaryOperator::PGCubeRoot => "cbrt",
             UnaryOperator::PGPrefixFactorial | UnaryOperator::PGPostfixFactorial => "factorial",
-            UnaryOperator::BitwiseNot => "~",
+            UnaryOperator::BitwiseNot => refuse_bit_string(operand).map(|()| "~")?,
             other => return Err(unknown(&other.to_string(), &[value.ty])),
         };
         self.call(function, vec![value])
@@ -78,6 +85,9 @@ impl QueryBinder<'_> {
         if matches!(symbol, "AND" | "OR") {
             let (left, right) = (self.condition(left, symbol)?, self.condition(right, symbol)?);
             return Ok(TypedExpr::boolean(if symbol == "AND" { left.and(right) } else { left.or(right) }));
+        }
+        if matches!(symbol, "&" | "|" | "#" | "<<" | ">>") {
+            [left, right].into_iter().try_for_each(refuse_bit_string)?;
         }
         let left = self.expr(left)?;
         let right = if matches!(left.flavor, TypeDetail::Row(_)) { self.row_operand(right)? } else { self.expr(right)? };

@@ -26,6 +26,8 @@ pub(crate) struct TypedExpr {
     /// `Null` for a string literal, NULL or parameter that takes its type from its context.
     pub ty: DataType,
     pub flavor: TypeDetail,
+    /// The domain of a column or a cast. Whatever computes with the value sees the base type.
+    pub domain: Option<Arc<eddyline_protocol::domain_type::DomainType>>,
 }
 
 /// What PostgreSQL knows about a value beyond its Arrow type.
@@ -64,7 +66,7 @@ impl TypeDetail {
 
 impl TypedExpr {
     pub fn new(expr: Expr, ty: DataType) -> Self {
-        TypedExpr { expr, ty, flavor: TypeDetail::Plain }
+        TypedExpr { expr, ty, flavor: TypeDetail::Plain, domain: None }
     }
 
     pub fn boolean(expr: Expr) -> Self {
@@ -73,7 +75,7 @@ impl TypedExpr {
 
     pub fn literal(value: impl Into<ScalarValue>) -> Self {
         let value = value.into();
-        TypedExpr { ty: value.data_type(), expr: lit(value), flavor: TypeDetail::Plain }
+        TypedExpr { ty: value.data_type(), expr: lit(value), flavor: TypeDetail::Plain, domain: None }
     }
 
     pub fn untyped(text: Option<&str>) -> Self {
@@ -111,7 +113,7 @@ impl TypedExpr {
             TypeDetail::Declared(declared) => Some(declared.clone()),
             TypeDetail::Row(values) if values.iter().any(|value| !matches!(value.flavor, TypeDetail::Plain | TypeDetail::Scalar(_))) => {
                 Some(Arc::new(DeclaredType {
-                    fields: values.iter().map(|value| ColumnDef { scalar_type: None, ..value.definition("") }).collect(),
+                    fields: values.iter().map(|value| ColumnDef { scalar_type: None, domain: None, ..value.definition("") }).collect(),
                     ..DeclaredType::default()
                 }))
             }
@@ -129,7 +131,7 @@ impl TypedExpr {
             _ if leaf(&self.ty).is_decimal() => Some(SqlType::Numeric(None)),
             _ => None,
         };
-        ColumnDef { length, declared: self.declared(), scalar_type, ..ColumnDef::new(name, self.ty.clone()) }
+        ColumnDef { length, declared: self.declared(), scalar_type, domain: self.domain.clone(), ..ColumnDef::new(name, self.ty.clone()) }
     }
 
     /// With the declared type of another value, or of its elements.
@@ -139,15 +141,34 @@ impl TypedExpr {
 
     /// What a function that returns this value, an element of it or an array of it passes on.
     pub fn member_detail(&self) -> Option<TypeDetail> {
-        if let TypeDetail::Scalar(_) = self.flavor {
-            Some(self.flavor.clone().unmodified())
-        } else {
-            self.declared().map(TypeDetail::Declared)
+        match self.flavor {
+            // The length says how far elements are padded.
+            TypeDetail::Char(length) | TypeDetail::Scalar(SqlType::Char(Some(length))) if length > 0 => {
+                Some(TypeDetail::Scalar(SqlType::Char(Some(length))))
+            }
+            TypeDetail::Scalar(_) => Some(self.flavor.clone().unmodified()),
+            _ => self.declared().map(TypeDetail::Declared),
         }
     }
 
+    /// The same where the modifier stays: in ARRAY and subscripts.
+    pub fn modified_detail(&self) -> Option<TypeDetail> {
+        if let TypeDetail::Scalar(_) = self.flavor { Some(self.flavor.clone()) } else { self.member_detail() }
+    }
+
     pub fn with_detail(self, detail: Option<TypeDetail>) -> Self {
-        TypedExpr { flavor: detail.unwrap_or(self.flavor), ..self }
+        match detail {
+            // An element of an array may have been stored with its padding.
+            Some(TypeDetail::Scalar(SqlType::Char(Some(length)))) if self.ty == DataType::Utf8 => {
+                TypedExpr { expr: internal("rtrim", vec![self.expr]), flavor: TypeDetail::Char(length), ..self }
+            }
+            _ => TypedExpr { flavor: detail.unwrap_or(self.flavor), ..self },
+        }
+    }
+
+    /// Whether it is an array or a row with `char(n)` inside.
+    pub fn has_padded_parts(&self) -> bool {
+        self.ty.is_nested() && super::coercion::is_padded(&self.definition(""))
     }
 
     /// A row constructor as an ordinary composite value.

@@ -208,7 +208,17 @@ impl QueryBinder<'_> {
         let step = self.term(term, &first.columns, &types, is_distinct)?;
         let (start, step) = if self.binder.for_view { (start, step) } else { (with_plain_fields(start)?, with_plain_fields(step)?) };
         let plan = RecursiveQuery::try_new(work_name, start, step, is_distinct).map_err(from_datafusion)?;
-        let columns = first.columns.into_iter().zip(types).map(|(column, ty)| ScopeColumn { ty, ..column }).collect();
+        let columns = first
+            .columns
+            .into_iter()
+            .zip(types)
+            .map(|(column, ty)| ScopeColumn {
+                flavor: if ty.is_nested() { column.flavor.unmodified() } else { column.flavor },
+                ty,
+                domain: None,
+                ..column
+            })
+            .collect();
         Ok(RowSet { plan: LogicalPlan::RecursiveQuery(plan), columns, order: RowOrder::default() })
     }
 
@@ -216,8 +226,8 @@ impl QueryBinder<'_> {
         let cells = rows.columns.iter().zip(names).zip(types);
         let exprs = cells.map(|((column, name), ty)| {
             let value = self.convert(column.as_written(), ty)?;
-            // Duplicates are found by their bytes, and a growing scale would never end a cycle.
-            let value = if is_distinct && *ty == NUMERIC { self.call("trim_scale", vec![value])? } else { value };
+            // A view finds duplicates by their bytes, and a growing scale would never end a cycle.
+            let value = if self.binder.for_view && is_distinct && *ty == NUMERIC { self.call("trim_scale", vec![value])? } else { value };
             Ok(value.expr.alias(&name.column.name))
         });
         plans::project(rows.plan, exprs.collect::<Result<_>>()?).map(Arc::new)
@@ -228,7 +238,11 @@ impl QueryBinder<'_> {
         let mut rows = super::from::scan(name, provider_as_source(Arc::new(CteWorkTable::new(name, Arc::new(Schema::new(fields))))))?;
         for (column, first) in rows.columns.iter_mut().zip(columns) {
             // The recursive term may return longer text.
-            let flavor = first.value().member_detail().unwrap_or(TypeDetail::Plain);
+            let flavor = first
+                .value()
+                .member_detail()
+                .filter(|_| !matches!(first.flavor, TypeDetail::Char(_)))
+                .map_or(TypeDetail::Plain, TypeDetail::unmodified);
             (column.name, column.flavor) = (first.name.clone(), flavor);
         }
         Ok(rows)

@@ -153,7 +153,9 @@ impl QueryBinder<'_> {
             RelationKind::Source if !binder.for_view => FromItem::named(self.messages(relation)?, &name.name),
             _ => self.stored(relation, &name.name, is_target)?,
         };
-        item.scope.tables[0].schema = Some(relation.schema_name.clone());
+        // A stored definition knows the relation by the schema that it had then.
+        let bound = binder.dependencies.0.iter().find(|input| input.id == relation.id);
+        item.scope.tables[0].schema = Some(bound.map_or(&relation.schema_name, |input| &input.schema).clone());
         Ok(item)
     }
 
@@ -174,7 +176,15 @@ impl QueryBinder<'_> {
         crate::bind::dml::add_generated(self.binder, source, &mut values)?;
         let item = |(name, at): (String, usize)| {
             let column = &source.columns[at];
-            Some((name, TypedExpr { expr: values.remove(&at)?, ty: column.data_type.clone(), flavor: TypeDetail::of(column) }))
+            Some((
+                name,
+                TypedExpr {
+                    expr: values.remove(&at)?,
+                    ty: column.data_type.clone(),
+                    flavor: TypeDetail::of(column),
+                    domain: column.domain.clone(),
+                },
+            ))
         };
         let items = self.binder.dependencies.columns_of(source).into_iter().filter_map(item).collect();
         self.project(read.plan, items, RowOrder::default())
@@ -186,7 +196,10 @@ impl QueryBinder<'_> {
             RelationSource { skips_locked: std::mem::take(&mut self.skips_locked), ..RelationSource::new(relation.id, relation.schema()) };
         let mut rows = scan(&self.fresh(&relation.name).name, Arc::new(source))?;
         let key = relation.key.iter().filter(|_| relation.kind == RelationKind::Table).map(|at| rows.columns[*at].column.clone()).collect();
-        rows.columns.iter_mut().zip(&relation.columns).for_each(|(column, definition)| column.flavor = TypeDetail::of(definition));
+        rows.columns
+            .iter_mut()
+            .zip(&relation.columns)
+            .for_each(|(column, definition)| (column.flavor, column.domain) = (TypeDetail::of(definition), definition.domain.clone()));
         if !shows_hidden {
             rows.columns = self.bound_columns(relation, &rows.columns);
         }
@@ -197,7 +210,7 @@ impl QueryBinder<'_> {
     }
 
     fn system_table(&mut self, name: &QualifiedName, source: Arc<dyn TableSource>) -> Result<FromItem> {
-        if self.binder.for_view {
+        if !self.binder.may_read_catalog() {
             return Err(Error::unsupported(format!("a materialized view or sink cannot read the system table \"{}\"", name.name)));
         }
         self.inference.reads_catalog = true;

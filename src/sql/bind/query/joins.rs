@@ -212,7 +212,7 @@ impl QueryBinder<'_> {
             }
             let mut both = self.unify("JOIN/USING", vec![left.clone(), right.clone()])?;
             conditions.push(self.operator("=", left, right)?.expr);
-            let TypedExpr { expr, ty, flavor } = match kind {
+            let TypedExpr { expr, ty, flavor, domain: _ } = match kind {
                 JoinType::Full => self.call("coalesce", both)?,
                 _ => both.remove(usize::from(kind == JoinType::Right)),
             };

@@ -49,6 +49,8 @@ pub(crate) struct StatementInference {
     pub parameters: Vec<Option<DataType>>,
     /// Parameters that were taken for text because nothing had determined their type.
     pub guessed: Vec<usize>,
+    /// Untyped parameters that were compared with a string. A later cast converts them from text.
+    pub beside_text: Vec<String>,
     /// Some expression refers to an enclosing query.
     pub correlated: bool,
     /// A system table is read. Its `oid`, `regproc` and `"char"` columns are numbers or text here, so they compare loosely.
@@ -236,10 +238,10 @@ impl<'b> QueryBinder<'b> {
         let (mut computed, mut columns) = (Vec::new(), Vec::new());
         for (name, value) in items {
             let untyped = value.is_untyped().then(|| Box::new(value.clone()));
-            let TypedExpr { expr, ty, flavor } = self.typed(value)?.into_whole();
+            let TypedExpr { expr, ty, flavor, domain } = self.typed(value)?.into_whole();
             let column = self.fresh(&name);
             computed.push((expr, column.clone()));
-            columns.push(ScopeColumn { name, column, ty, flavor, untyped, hidden: false });
+            columns.push(ScopeColumn { name, column, ty, flavor, untyped, domain, hidden: false });
         }
         for key in &mut order.keys {
             let at = computed.iter().position(|(expr, _)| *expr == key.expr).unwrap_or(computed.len());
@@ -264,12 +266,18 @@ impl<'b> QueryBinder<'b> {
         if source == OrderSource::Clause || (source == OrderSource::Inherited && !self.binder.for_view) {
             rows.plan = plans::sort(rows.plan, keys);
         }
+        let is_for_client = !self.binder.for_view;
+        let is_padded = |value: &TypedExpr| is_for_client && value.has_padded_parts();
         if rows.columns.iter().all(|column| {
-            matches!(column.flavor, TypeDetail::Plain | TypeDetail::Char(_) | TypeDetail::Scalar(_) | TypeDetail::Declared(_))
+            !is_padded(&column.value())
+                && matches!(column.flavor, TypeDetail::Plain | TypeDetail::Char(_) | TypeDetail::Scalar(_) | TypeDetail::Declared(_))
         }) {
             return Ok(rows);
         }
-        let items = rows.items().into_iter().map(|(name, value)| Ok((name, self.displayed(value)?))).collect::<Result<_>>()?;
+        let mut shown = |value: TypedExpr| {
+            if is_padded(&value) { Ok(TypedExpr { expr: self.padded(value.clone())?.expr, ..value }) } else { self.displayed(value) }
+        };
+        let items = rows.items().into_iter().map(|(name, value)| Ok((name, shown(value)?))).collect::<Result<_>>()?;
         self.project(rows.plan, items, RowOrder::default())
     }
 }

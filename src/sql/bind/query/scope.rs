@@ -19,6 +19,7 @@ pub(crate) struct ScopeColumn {
     pub column: Column,
     pub ty: DataType,
     pub flavor: TypeDetail,
+    pub domain: Option<Arc<eddyline_protocol::domain_type::DomainType>>,
     /// The untyped literal or parameter in a select list. It is text unless a set operation or INSERT gives it a type.
     pub untyped: Option<Box<TypedExpr>>,
     /// It can be named, but is not part of `*` or of the whole row.
@@ -27,7 +28,7 @@ pub(crate) struct ScopeColumn {
 
 impl ScopeColumn {
     pub fn new(name: &str, column: Column, ty: &DataType) -> Self {
-        ScopeColumn { name: name.to_owned(), column, ty: ty.clone(), flavor: TypeDetail::Plain, untyped: None, hidden: false }
+        ScopeColumn { name: name.to_owned(), column, ty: ty.clone(), domain: None, flavor: TypeDetail::Plain, untyped: None, hidden: false }
     }
 
     /// All columns of a schema under their own names.
@@ -40,7 +41,7 @@ impl ScopeColumn {
         if self.ty == DataType::Utf8View && matches!(self.flavor, TypeDetail::Scalar(eddyline_types::SqlType::Text)) {
             return TypedExpr::new(datafusion::logical_expr::cast(Expr::Column(self.column.clone()), DataType::Utf8), DataType::Utf8);
         }
-        TypedExpr { expr: Expr::Column(self.column.clone()), ty: self.ty.clone(), flavor: self.flavor.clone() }
+        TypedExpr { expr: Expr::Column(self.column.clone()), ty: self.ty.clone(), flavor: self.flavor.clone(), domain: self.domain.clone() }
     }
 
     pub fn as_written(&self) -> TypedExpr {
@@ -255,7 +256,7 @@ impl QueryBinder<'_> {
             }
             other => other,
         };
-        Ok(TypedExpr { expr: self.levels[depth].correlate(value.expr)?, ty: value.ty, flavor })
+        Ok(TypedExpr { expr: self.levels[depth].correlate(value.expr)?, ty: value.ty, flavor, domain: value.domain })
     }
 
     /// A plan as a subquery, with its references to the enclosing queries.

@@ -39,11 +39,11 @@ impl QueryBinder<'_> {
             // Two NULLs stay untyped for the next operation of a chain.
             let untyped = values.iter().all(|value| value.is_untyped() && value.is_null()).then(|| Box::new(TypedExpr::untyped(None)));
             let mut values = self.unify(&op.to_string(), values)?;
-            let (second, TypedExpr { expr, ty, flavor }) = (values.remove(1), values.remove(0));
+            let (second, TypedExpr { expr, ty, flavor, domain }) = (values.remove(1), values.remove(0));
             let column = expr.try_as_col().cloned().unwrap_or_else(|| self.fresh(&name));
             firsts.push(if expr.try_as_col().is_some() { expr } else { expr.alias(&column.name) });
             seconds.push(second.expr.alias(if op == SetOperator::Union { column.name.clone() } else { self.fresh(&name).name }));
-            columns.push(ScopeColumn { name, column, ty, flavor, untyped, hidden: false });
+            columns.push(ScopeColumn { name, column, ty, flavor, untyped, domain, hidden: false });
         }
         let (left, right) = (plans::project(left.plan, firsts)?, plans::project(right.plan, seconds)?);
         let plan = match op {

@@ -110,7 +110,7 @@ impl QueryBinder<'_> {
     fn provided_table(&mut self, name: &str, call: &ast::Function) -> Result<Option<RowSet>> {
         let function =
             self.binder.context.system.table_function(name).or_else(|| registry::session_state().table_functions().get(name).cloned());
-        let Some(function) = function.filter(|_| !self.binder.for_view) else { return Ok(None) };
+        let Some(function) = function.filter(|_| self.binder.may_read_catalog()) else { return Ok(None) };
         let written = plain_arguments(call)?;
         // Subqueries would be bound twice.
         if crate::parse::has_query(&written) {

@@ -1,6 +1,7 @@
 //! Comparisons with a bound that moves: with `now()`, with a scalar subquery, and with the watermark that closes windows.
 
 use super::bounds::{closing_bound, follows, watermarks};
+use super::clock_rewrites::solved_for_time;
 use super::inputs::marked_inputs;
 use super::monotone::{first_column, is_now, rises_with_now, shifted};
 use crate::stream::fragment::{GraphBuilder, OpenFragment, dispatch};
@@ -113,6 +114,9 @@ pub(crate) fn clock_filter(input: StreamPlan, schema: &DFSchema, condition: &Log
     if let ([timed], Some(plain)) = (&timed[..], disjunction(plain.into_iter().cloned())) {
         return clock_filter(input, schema, timed, Some(&or_bypass(plain)));
     }
+    if let Some(solved) = clock_comparison(condition).is_none().then(|| solved_for_time(condition, schema)).flatten() {
+        return clock_filter(input, schema, &solved, bypass);
+    }
     let (value, op, bound) = clock_comparison(condition).filter(|(_, op, _)| is_range(*op) || *op == Operator::Eq).ok_or_else(|| {
         let instead =
             "Compare a column with now() plus or minus a constant, as in ts > now() - INTERVAL '1 hour'. Only one side of an OR may do so.";
@@ -134,6 +138,21 @@ pub(crate) fn clock_filter(input: StreamPlan, schema: &DFSchema, condition: &Log
             None,
         )
     })
+}
+
+/// Below EMIT ON WINDOW CLOSE, a condition by which rows expire is tested once, when they arrive. Otherwise no window would be final.
+pub(crate) fn arrival_condition(input: &StreamPlan, schema: &DFSchema, condition: &Logical) -> Option<Expr> {
+    let (_, op, _) = clock_comparison(condition).or_else(|| clock_comparison(&solved_for_time(condition, schema)?))?;
+    if !matches!(op, Operator::Gt | Operator::GtEq) || !input.append_only || watermarks(input).iter().all(Option::is_none) {
+        return None;
+    }
+    let arrival = eddyline_expr::registry::callable(eddyline_expr::processing_time::PROCTIME)?.call(Vec::new());
+    let once = condition
+        .clone()
+        .map_up(|part| Ok(if is_now(&part) { Transformed::yes(arrival.clone()) } else { Transformed::no(part) }))
+        .ok()?
+        .data;
+    crate::stream::lower::check_generated(&once).and_then(|()| crate::encode::encode_expr(&once, schema)).ok()
 }
 
 fn has_one_row(plan: &LogicalPlan) -> bool {

@@ -4,6 +4,7 @@
 //! the state that it cleans. [`inputs`] plans where watermarks start, [`filter`] dynamic filters and EMIT ON WINDOW CLOSE, [`temporal`] temporal joins.
 
 pub(crate) mod bounds;
+pub(super) mod clock_rewrites;
 pub(crate) mod filter;
 pub(crate) mod frames;
 pub(crate) mod inputs;

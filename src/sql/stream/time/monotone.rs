@@ -105,6 +105,11 @@ pub(crate) fn rises_with_now(expr: &Logical) -> bool {
     is_now(expr) || variable(expr, &DFSchema::empty()).is_some_and(|(inner, _)| rises_with_now(inner))
 }
 
+/// The innermost part of an expression with which it rises.
+pub(crate) fn rising_core<'e>(expr: &'e Logical, schema: &DFSchema) -> &'e Logical {
+    variable(expr, schema).filter(|(_, slope)| *slope != Monotonicity::Calendar).map_or(expr, |(inner, _)| rising_core(inner, schema))
+}
+
 /// An expression as `base + constant`.
 pub(crate) fn shifted<'e>(expr: &'e Logical, schema: &DFSchema) -> (&'e Logical, i64) {
     match variable(expr, schema) {

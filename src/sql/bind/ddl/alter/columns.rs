@@ -36,13 +36,14 @@ impl AlterTableBinder<'_, '_> {
         let mut column = create::column(self.binder, tree)?;
         (column.nullable, column.required) = (true, !column.nullable || tree.numbered.is_some());
         column.history = vec![(NOW, None)];
-        let has_default = column.default.as_deref().is_some_and(|d| !d.eq_ignore_ascii_case("null"));
+        let has_default = column.effective_default().is_some_and(|d| !d.eq_ignore_ascii_case("null"));
         let is_computed = has_default || column.generated.is_some() || tree.numbered.is_some();
         if self.new.cdc_source().is_some() && is_computed {
             return Err(Error::unsupported("a new column of a captured table gets its values from the source, and has no default"));
         }
         column.initial_default = self.constant_default(&column, tree).map(initial_default::encode).transpose()?;
-        let fills = is_computed && column.initial_default.is_none();
+        // Writing the rows checks their NULLs against a domain.
+        let fills = (is_computed || column.own_domain().is_some() && column.has_domain_constraints()) && column.initial_default.is_none();
         if self.new.append_only && fills {
             return Err(Error::unsupported(
                 "a column with a value for each row cannot be added to an append-only table: its rows do not change",
@@ -52,7 +53,7 @@ impl AlterTableBinder<'_, '_> {
         let position = self.new.columns.len();
         self.fills |= fills;
         if fills && self.binder.context.catalog.codec >= eddyline_protocol::codec::INCREMENTAL_COMMITS {
-            column.missing_value = Some(column.default.clone().unwrap_or_default());
+            column.missing_value = Some(column.effective_default().unwrap_or_default().to_owned());
         }
         if column.required && !is_computed {
             self.validate(ValidationRule::NotNull(position));
@@ -64,6 +65,9 @@ impl AlterTableBinder<'_, '_> {
     /// A new column's default, if all rows get the same value. Otherwise the rows are written, which also reports any error.
     fn constant_default(&self, column: &ColumnDef, tree: &ColumnTree) -> Option<ArrayRef> {
         let mut text = column.default.clone().filter(|_| self.binder.context.catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES)?;
+        if column.domain.is_some() {
+            return None;
+        }
         if let Some(declared) = &column.declared {
             // A cast would cut the texts in a row's fields.
             text = declared.fields.is_empty().then_some(format!("CAST(({text}) AS {})", tree.data_type))?;
@@ -227,10 +231,8 @@ impl AlterTableBinder<'_, '_> {
 
     pub(super) fn set_default(&mut self, position: usize, default: Option<&ast::Expr>) -> Result<()> {
         self.check_plain(&self.new.columns[position])?;
-        if let Some(default) = default {
-            dml::default_expr(self.binder, default, &self.new.columns[position])?;
-        }
-        self.new.columns[position].default = default.map(ToString::to_string);
+        self.new.columns[position].default =
+            default.map(|default| dml::default_text(self.binder, default, &self.new.columns[position])).transpose()?;
         Ok(())
     }
 
@@ -271,18 +273,26 @@ impl AlterTableBinder<'_, '_> {
         if is_newer && using.is_none() && new.numeric_modifier().is_none() && !may_rebuild && is_pinned() {
             new = ColumnDef { scalar_type: Some(new.sql_type().element().clone()), data_type: old.data_type.clone(), ..new };
         }
+        let keeps_fields = new.interval_fields().is_none_or(|fields| old.interval_fields() == Some(fields));
         let keeps_numbers = new.numeric_modifier().is_none_or(|modifier| old.numeric_modifier() == Some(modifier));
-        let ColumnDef { length, declared, scalar_type, data_type: stored, has_canonical_keys, .. } = new;
+        let keeps_domain = !new.has_domain_constraints() || new.domain == old.domain;
+        let ColumnDef { length, declared, domain, scalar_type, data_type: stored, has_canonical_keys, .. } = new;
         let fits = match (old.length, length) {
             (old, None) => old.is_none_or(|old| !old.blanks_ignored),
             (None, Some(_)) => false,
             (Some(old), Some(new)) => old.chars <= new.chars && old.blanks_ignored == new.blanks_ignored,
         };
-        let keeps_values =
-            stored == old.data_type && fits && keeps_numbers && (declared.is_none() || declared == old.declared) && using.is_none();
+        let keeps_values = stored == old.data_type
+            && fits
+            && keeps_numbers
+            && keeps_fields
+            && keeps_domain
+            && (declared.is_none() || declared == old.declared)
+            && using.is_none();
         // Stored keys change their form only in a rewrite.
         let has_canonical_keys = if keeps_values { old.has_canonical_keys } else { has_canonical_keys };
-        self.new.columns[position] = ColumnDef { length, has_canonical_keys, declared, scalar_type, data_type: stored, ..old.clone() };
+        self.new.columns[position] =
+            ColumnDef { length, has_canonical_keys, domain, declared, scalar_type, data_type: stored, ..old.clone() };
         if keeps_values {
             return Ok(());
         }

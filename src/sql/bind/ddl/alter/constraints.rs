@@ -19,16 +19,28 @@ impl AlterTableBinder<'_, '_> {
             let message = format!("multiple primary keys for table \"{}\" are not allowed", self.new.name);
             return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, message));
         }
-        if self.new.append_only {
-            return Err(create::refuse_append_only_key());
-        }
         tree.name.iter().try_for_each(|name| constraints::check_name_free(self.binder.context.catalog, &self.new, name, &self.steps))?;
         let key = constraints::positions(&self.new, &tree.columns, "primary key")?;
         key.iter().for_each(|column| (self.new.columns[*column].nullable, self.new.columns[*column].required) = (false, false));
         // The row ID keeps its position, because constraints and indexes refer to columns by position.
         std::mem::replace(&mut self.new.key, key).into_iter().for_each(|row_id| self.new.columns[row_id].drop_as(row_id + 1));
         self.new.rules.key_name = tree.name.clone().filter(|name| *name != self.new.key_name());
+        create::keep_first_rows(&mut self.new)?;
         self.rewrite("adding a primary key")
+    }
+
+    /// As in PostgreSQL, this affects the foreign keys that exist, and only a superuser may change those.
+    pub(super) fn enable_foreign_keys(&mut self, are_enabled: bool) -> Result<()> {
+        let catalog = self.binder.context.catalog;
+        let has_keys = !self.new.rules.foreign_keys.is_empty() || catalog.referencing(self.old.id).next().is_some();
+        if has_keys && !catalog.is_superuser(self.binder.context.user) {
+            return Err(Error::user(
+                SqlState::INSUFFICIENT_PRIVILEGE,
+                "permission denied: only a superuser can enable or disable foreign keys",
+            ));
+        }
+        self.new.rules.skips_foreign_keys = has_keys && !are_enabled;
+        Ok(())
     }
 
     pub(super) fn drop_primary_key(&mut self) -> Result<()> {

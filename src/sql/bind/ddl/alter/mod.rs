@@ -123,7 +123,7 @@ fn finish_relation(binder: &Binder<'_>, new: &mut Relation) -> Result<()> {
         spec.columns = read;
     }
     new.cdc_source().map_or(Ok(()), |_| super::cdc::check_columns(new))?;
-    super::user_types::check_enum_columns(binder, new)?;
+    super::user_types::check_columns(binder, new)?;
     check_generated(binder, new)?;
     append_statement(binder, new);
     Ok(())
@@ -174,6 +174,7 @@ impl AlterTableBinder<'_, '_> {
             AlterAction::DropConstraint { name, if_exists, cascade } => self.drop_constraint(name, *if_exists, *cascade),
             AlterAction::RenameConstraint { name, new } => self.rename_constraint(name, new),
             AlterAction::ValidateConstraint(name) => self.validate_constraint(name),
+            AlterAction::EnableTriggers(state) => state.map_or(Ok(()), |are_enabled| self.enable_foreign_keys(are_enabled)),
             AlterAction::Defer { name, deferral } => self.defer(name, *deferral),
         }
     }
@@ -291,7 +292,14 @@ impl AlterTableBinder<'_, '_> {
     fn finish(mut self) -> Result<BoundStatement> {
         let mut own = Vec::new();
         if self.new != **self.old || self.is_rewritten {
-            finish_relation(self.binder, &mut self.new)?;
+            // Test frameworks switch foreign keys off and on all the time, which must not grow the definition.
+            let rules = eddyline_protocol::constraint::TableConstraints {
+                skips_foreign_keys: self.old.rules.skips_foreign_keys,
+                ..self.new.rules.clone()
+            };
+            if self.is_rewritten || **self.old != (Relation { rules, ..self.new.clone() }) {
+                finish_relation(self.binder, &mut self.new)?;
+            }
             own.extend(self.sequences.iter().map(|sequence| DdlStep::Create(Box::new(CreateRelation::new(sequence.clone(), None)))));
             own.extend(self.redefined_indexes()?);
             own.extend(if self.is_rewritten { self.rewritten()? } else { self.in_place()? });

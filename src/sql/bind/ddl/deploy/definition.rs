@@ -76,7 +76,12 @@ impl ObjectDefinition {
             Some(of) => format!("{}.{}{}", quote_ident(&relation.schema_name), quote_ident(&of.name), &relation.name[of.name.len()..]),
             None => relation.qualified_name(),
         };
-        ObjectDefinition { kind: relation.kind.name(), name, relation: Some(relation.clone()), ..Self::default() }
+        ObjectDefinition {
+            kind: relation.as_domain().map_or(relation.kind.name(), |_| "domain"),
+            name,
+            relation: Some(relation.clone()),
+            ..Self::default()
+        }
     }
 
     /// `TABLE public.t`.
@@ -137,8 +142,8 @@ impl DefinitionReader<'_> {
         while !open.is_empty() {
             let is_ready = |relation: &&Arc<Relation>| {
                 let is_waiting = |id: &ObjectId| *id != relation.id && waiting.contains(id);
-                let mut types = relation.columns.iter().flat_map(|column| &column.declared);
-                !relation.depends_on.iter().any(is_waiting) && !types.any(|declared| declared.has(&|inner| inner.id.iter().any(is_waiting)))
+                !relation.depends_on.iter().any(is_waiting)
+                    && !relation.columns.iter().any(|column| column.user_types().iter().any(is_waiting))
             };
             let next = open.remove(open.iter().position(is_ready).unwrap_or(0));
             waiting.remove(&next.id);
@@ -180,6 +185,13 @@ impl DefinitionReader<'_> {
         } else if let Some(subscription) = &relation.subscription {
             let seconds = subscription.retention_ms as f64 / 1000.0;
             object.body = format!(" FROM {} WITH (retention = '{seconds} seconds')", self.get(subscription.of)?.qualified_name());
+        } else if let Some((domain, base)) = relation.as_domain() {
+            object.body = format!(" AS {}{}", self.type_name(&base)?, if domain.is_required { " NOT NULL" } else { "" });
+            object.body.extend(domain.default.iter().map(|default| format!(" DEFAULT {default}")));
+            for check in &domain.checks {
+                object.body +=
+                    &format!("\n    CONSTRAINT {} CHECK ({})", quote_ident(&check.name), self.qualified(&check.condition.sql, relation));
+            }
         } else if let Some(declared) =
             relation.columns.first().and_then(|of| of.declared.as_ref()).filter(|_| relation.kind == RelationKind::Type)
         {

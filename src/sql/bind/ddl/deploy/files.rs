@@ -115,7 +115,7 @@ impl StatementRole {
                     StatementRole::Definition(DefinedName::Index { table: parts(&index.table), name: index.name.clone() })
                 }
                 ObjectTree::CreateSubscription(tree) => defines(&tree.name),
-                ObjectTree::CreateSequence { name, .. } => defines(name),
+                ObjectTree::CreateSequence { name, .. } | ObjectTree::CreateDomain { name, .. } => defines(name),
                 // It would look like a dropped column and a new one.
                 ObjectTree::AlterTable(tree)
                     if tree.actions.iter().any(|action| matches!(action, crate::parse::AlterAction::Rename { .. })) =>

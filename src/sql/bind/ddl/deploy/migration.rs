@@ -144,6 +144,7 @@ impl ObjectDefinition {
                 let cycle = if self.body.ends_with(" CYCLE") { "" } else { " NO CYCLE" };
                 vec![self.alter(MigrationPhase::Define, &format!("{}{cycle}", self.body.trim_start()))]
             }
+            "domain" => return Err(self.refuse("the type, default and constraints")),
             "type" => self.new_labels(old).ok_or_else(|| self.refuse("the fields and the existing labels"))?,
             "subscription" => return Err(self.refuse("the relation and the retention")),
             _ => replacement(),

@@ -62,7 +62,7 @@ impl DefinitionReader<'_> {
         let generated = column.generated.as_ref().map(|text| format!(" GENERATED ALWAYS AS ({}) STORED", self.qualified(text, table)));
         Ok(ColumnClause {
             name: quote_ident(&column.name).into(),
-            data_type: self.type_name(column)?,
+            data_type: self.type_name(&table.cdc_source().map_or_else(|| column.clone(), |_| column.without_shown_type()))?,
             default: default.map(|expr| format!(" DEFAULT {}", self.qualified(&expr.to_string(), table))).unwrap_or_default(),
             generation: identity.or(generated).unwrap_or_default(),
             is_required: column.is_required(),
