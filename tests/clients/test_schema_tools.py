@@ -90,6 +90,11 @@ def test_active_record(target, tmp_path):
     project = Project("active_record", tmp_path, target)
     tables = ["customers", "orders", "schema_migrations"]
     expected = (project.folder / "expected_schema.rb").read_text()
+    if "eddyline" in target.rows("SELECT version()")[0][0]:
+        # Its built-in extensions are always installed.
+        line = '  enable_extension "{}"\n'.format
+        expected = expected.replace(line("pgcrypto"), line("eddyline") + line("pgcrypto"))
+        expected = expected.replace(line("uuid-ossp"), line("uuid-ossp") + line("vector"))
     assert project.run("ruby", "application.rb", "write").count(": migrated") == 2
     assert (project.folder / "schema.rb").read_text() == expected
     before = contents(target, *tables)

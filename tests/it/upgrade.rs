@@ -162,7 +162,7 @@ async fn stored_strings_of_every_layout_are_text() {
 /// The plans of codec 20 keep their own arithmetic and JSON functions.
 #[tokio::test]
 async fn numbers_and_documents_are_stored() {
-    for (suite, release) in [("fixed-scale", "codec-20"), ("extended-types", "codec-21")] {
+    for (suite, release) in [("fixed-scale", "codec-20"), ("extended-types", "codec-21"), ("domains", "codec-22")] {
         let dir = copy_of(&format!("{suite}/{release}"));
         check(&TestServer::start(dir.path()), suite, release).await;
     }

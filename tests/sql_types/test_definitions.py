@@ -70,6 +70,8 @@ def test_char_is_padded_in_arrays_and_rows(postgres, server):
         """SELECT 'b' = ANY (a), 'a  ' = ANY (a), c = ANY (a), a = '{"a  ",b,NULL}', a @> '{b}' FROM t""",
         "SELECT array_agg(c ORDER BY c) FROM t",
         "SELECT unnest(a) FROM t",
+        "SELECT x, x = 'a', x || '|', concat(x, '|') FROM (SELECT CASE WHEN c = 'a' THEN c ELSE 'other' END AS x FROM t) s",
+        "SELECT count(*) FROM (SELECT DISTINCT coalesce(nullif(c, ''), 'a') FROM t) s",
     ]
     views_agree(postgres, server, queries, ["UPDATE t SET a = a || c"])
 

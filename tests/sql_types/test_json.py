@@ -44,3 +44,9 @@ def test_rest_takes_and_gives_documents(server):
     server.post("/v1/tables/t/rows", '[{"j": {"z":1,\n "a":2}}]').raise_for_status()
     server.expect("SELECT j FROM t", [('{"z":1,\n "a":2}',)])
     assert '[{"z":1, "a":2}]' in server.post("/v1/sql", json.dumps({"sql": "SELECT j FROM t"})).text
+
+
+def test_json_becomes_jsonb_under_a_view(server):
+    server.run("CREATE TABLE t (id int PRIMARY KEY, doc json)", "INSERT INTO t VALUES (1, '[1,2]')")
+    server.run("CREATE MATERIALIZED VIEW v AS SELECT id, doc FROM t", "ALTER TABLE t ALTER doc TYPE jsonb")
+    assert server.rows("SELECT doc FROM v") == [("[1, 2]",)]

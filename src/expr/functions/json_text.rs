@@ -58,12 +58,14 @@ fn at_path<'a, 'p>(json: &'a str, mut path: impl Iterator<Item = Option<&'p str>
 }
 
 /// As `->>` gives it.
-fn to_text(json: &str) -> Option<String> {
+fn to_text(json: &str) -> Option<Result<String>> {
     match JsonScanner::new(json).value(0).ok()? {
         RawJson::Null => None,
-        RawJson::Text(raw, true) => unescape(raw),
-        RawJson::Text(raw, false) => Some(raw.to_owned()),
-        _ => Some(json.to_owned()),
+        RawJson::Text(raw, true) => {
+            Some(unescape(raw).ok_or_else(|| Error::user(SqlState("22P05"), "unsupported Unicode escape sequence")))
+        }
+        RawJson::Text(raw, false) => Some(Ok(raw.to_owned())),
+        _ => Some(Ok(json.to_owned())),
     }
 }
 
@@ -140,7 +142,7 @@ fn without_nulls(json: &str, out: &mut Vec<u8>) {
         });
     } else if let Some(elements) = elements(json) {
         join(["[", ",", "]"], elements, out, without_nulls);
-    } else if let Some(text) = to_text(json).filter(|_| json.starts_with('"')) {
+    } else if let Some(Ok(text)) = to_text(json).filter(|_| json.starts_with('"')) {
         write_string(&text, out);
     } else {
         out.extend(json.bytes());
@@ -251,10 +253,10 @@ pub(super) fn all() -> Vec<Overload> {
         }
         "json_object"(keys: TextList, values: TextList) -> JsonText { object_of_lists(OBJECT, &keys, &values) }
         "eddy_json_array_elements"(json: JsonText) -> JsonTextList { all_elements(json) }
-        "eddy_json_array_elements_text"(json: JsonText) -> TextList { Vec::from_iter(all_elements(json)?.into_iter().map(to_text)) }
+        "eddy_json_array_elements_text"(json: JsonText) -> TextList { all_elements(json)?.into_iter().map(|value| to_text(value).transpose()).collect::<Result<Vec<_>>>()? }
         "eddy_json_object_keys"(json: JsonText) -> TextList { Vec::from_iter(all_fields(json)?.map(|(key, _)| Some(key.into_owned()))) }
         "eddy_json_object_values"(json: JsonText) -> JsonTextList { Vec::from_iter(all_fields(json)?.map(|(_, value)| value)) }
-        "eddy_json_object_values_text"(json: JsonText) -> TextList { Vec::from_iter(all_fields(json)?.map(|(_, value)| to_text(value))) }
+        "eddy_json_object_values_text"(json: JsonText) -> TextList { all_fields(json)?.map(|(_, value)| to_text(value).transpose()).collect::<Result<Vec<_>>>()? }
     };
     let new = |name, args, variadic, kernel| Overload { name, args, variadic, returns: ResultType::Type(ArgType::JsonText), kernel };
     let path: &[ArgType] = &[ArgType::JsonText, ArgType::Text];

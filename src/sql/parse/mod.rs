@@ -309,7 +309,7 @@ fn parse_extension(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     let name = c.identifier()?;
     let schema = match name.as_str() {
         "vector" | "pgcrypto" | "uuid-ossp" => "public",
-        "plpgsql" => "pg_catalog",
+        "plpgsql" | "eddyline" => "pg_catalog",
         _ => {
             return Err(Error::unsupported(format!("extension \"{name}\" is not supported"))
                 .with_hint("The extensions are vector, pgcrypto and uuid-ossp."));

@@ -140,7 +140,8 @@ fn tree(object: ObjectTree) -> Option<StatementTree> {
 }
 
 fn parse_rename(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
-    let kinds = [&["materialized", "view"][..], &["table"], &["view"], &["source"], &["sink"], &["index"], &["sequence"], &["type"], &["domain"]];
+    let kinds =
+        [&["materialized", "view"][..], &["table"], &["view"], &["source"], &["sink"], &["index"], &["sequence"], &["type"], &["domain"]];
     let mut ahead = c.clone();
     if !ahead.eat_words(&["alter"]) || !kinds.into_iter().any(|words| ahead.eat_words(words)) {
         return Ok(None);

@@ -7,6 +7,7 @@ use arrow::datatypes::{DataType, IntervalMonthDayNano};
 /// Postgres' own style (`1 year -2 mons +3 days -04:05:06.5`), verbose (`@ 1 day ago`), and ISO 8601 with designators (`P1Y2M3DT4H5M6S`).
 pub fn parse_interval(data_type: &DataType, text: &str) -> Result<IntervalMonthDayNano> {
     let wrong = || invalid(data_type, text);
+    let overflow = || Error::user(SqlState("22015"), format!("interval field value out of range: \"{text}\""));
     let mut sum = IntervalSum::default();
     let body = text.trim().trim_start_matches('@').trim_start();
     if body.is_empty() {
@@ -20,7 +21,8 @@ pub fn parse_interval(data_type: &DataType, text: &str) -> Result<IntervalMonthD
         let mut tokens = tokens(&body).into_iter().peekable();
         while let Some(token) = tokens.next() {
             if token.contains(':') {
-                sum.clock(token).ok_or_else(wrong)?;
+                let is_too_large = token.split(':').skip(1).any(|part| part.parse::<f64>().is_ok_and(|part| part >= 60.0));
+                sum.clock(token).ok_or_else(|| if is_too_large { overflow() } else { wrong() })?;
             } else if token.eq_ignore_ascii_case("ago") && tokens.peek().is_none() {
                 sum.negate();
             } else if let Some(months) = years_and_months(token) {
@@ -33,7 +35,7 @@ pub fn parse_interval(data_type: &DataType, text: &str) -> Result<IntervalMonthD
             }
         }
     }
-    sum.finish().ok_or_else(|| Error::user(SqlState("22015"), format!("interval field value out of range: \"{text}\"")))
+    sum.finish().ok_or_else(overflow)
 }
 
 /// Years and months of the SQL standard's `1-2`.

@@ -249,11 +249,9 @@ impl DefinitionPrinter<'_> {
             let is_cast = text(first - 1) == "::" || text(first - 1) == "as" && matches!(&*text(last + 1), ")" | "[");
             let input =
                 self.inputs.0.iter().find(|input| is_cast && input.name == text(last) && (first == last || input.schema == text(first)))?;
-            let now = self
-                .catalog
-                .relations
-                .get(&input.id)
-                .filter(|now| now.kind == eddyline_protocol::RelationKind::Type && (now.schema_name != input.schema || now.name != input.name))?;
+            let now = self.catalog.relations.get(&input.id).filter(|now| {
+                now.kind == eddyline_protocol::RelationKind::Type && (now.schema_name != input.schema || now.name != input.name)
+            })?;
             Some((tokens[first].1.start..tokens[last].1.end, now.qualified_name()))
         };
         (1..tokens.len()).filter_map(edit).collect()

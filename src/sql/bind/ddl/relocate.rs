@@ -70,13 +70,13 @@ fn relocation(binder: &Binder<'_>, old: &str, new: &str, moved: Option<Vec<Objec
     after.relations.update_where(is_moved, |relation| new.clone_into(&mut relation.schema_name));
     let plan = Relocation { before, after, moved: before.relations.values().filter(|relation| is_moved(relation)).collect(), new };
     plan.moved.iter().try_for_each(|relation| plan.check(binder, relation))?;
-Ok(CatalogChange::Relocate { rewritten: plan.all_rewritten()?, schemas: [old.to_owned(), new.to_owned()], moved })
+    Ok(CatalogChange::Relocate { rewritten: plan.all_rewritten()?, schemas: [old.to_owned(), new.to_owned()], moved })
 }
 
 /// Gives columns and expressions the name that a type has in `after`.
 pub(super) fn following_type(binder: &Binder<'_>, renamed: &Arc<Relation>, after: Catalog) -> Result<CatalogChange> {
-let plan = Relocation { before: binder.context.catalog, after, moved: vec![renamed], new: &renamed.schema_name };
-Ok(CatalogChange::Relocate { rewritten: plan.all_rewritten()?, schemas: [plan.new; 2].map(str::to_owned), moved: Some(Vec::new()) })
+    let plan = Relocation { before: binder.context.catalog, after, moved: vec![renamed], new: &renamed.schema_name };
+    Ok(CatalogChange::Relocate { rewritten: plan.all_rewritten()?, schemas: [plan.new; 2].map(str::to_owned), moved: Some(Vec::new()) })
 }
 
 struct Relocation<'a> {
@@ -126,7 +126,11 @@ impl Relocation<'_> {
                     moved.schema_name == name(schema) && *moved.function.as_ref().map_or(&moved.name, |of| &of.name) == name(object)
                 };
                 let now = self.after.relations.get(&self.moved.iter().copied().find(is_named)?.id)?;
-Some(if now.function.is_some() { (bytes.clone(), quote_ident(self.new).into_owned()) } else { (bytes.start..last.end, now.qualified_name()) })
+                Some(if now.function.is_some() {
+                    (bytes.clone(), quote_ident(self.new).into_owned())
+                } else {
+                    (bytes.start..last.end, now.qualified_name())
+                })
             }
             [(call, _), (Token::LParen, _), (Token::SingleQuotedString(sequence), bytes)]
                 if matches!(&*name(call), "nextval" | "currval") =>
@@ -165,14 +169,14 @@ Some(if now.function.is_some() { (bytes.clone(), quote_ident(self.new).into_owne
         }
     }
 
-/// The relations that change.
-fn all_rewritten(&self) -> Result<Vec<Relation>> {
-let mut rewritten = Vec::new();
-for (was, now) in self.before.relations.values().zip(self.after.relations.values()) {
-rewritten.extend(Some(self.rewritten(was, Relation::clone(now))?).filter(|now| *now != **was));
-}
-Ok(rewritten)
-}
+    /// The relations that change.
+    fn all_rewritten(&self) -> Result<Vec<Relation>> {
+        let mut rewritten = Vec::new();
+        for (was, now) in self.before.relations.values().zip(self.after.relations.values()) {
+            rewritten.extend(Some(self.rewritten(was, Relation::clone(now))?).filter(|now| *now != **was));
+        }
+        Ok(rewritten)
+    }
 
     fn rewritten(&self, was: &Relation, mut now: Relation) -> Result<Relation> {
         now.columns.iter_mut().for_each(|column| self.rewrite_column(column, was));

@@ -27,10 +27,10 @@ pub(crate) fn bind_rename(binder: &Binder<'_>, name: &ObjectName, new: &str, if_
     };
     let mut catalog = binder.context.catalog.clone();
     let mut steps = renaming(&mut catalog, relation.id, new)?;
-if relation.kind == eddyline_protocol::RelationKind::Type {
-steps.push(DdlStep::Change(super::relocate::following_type(binder, &relation, catalog)?));
-return Ok(DdlStatement::new("ALTER TYPE", steps).into());
-}
+    if relation.kind == eddyline_protocol::RelationKind::Type {
+        steps.push(DdlStep::Change(super::relocate::following_type(binder, &relation, catalog)?));
+        return Ok(DdlStatement::new("ALTER TYPE", steps).into());
+    }
     if relation.sequence.is_some() {
         steps.extend(following_sequence(binder, &relation, new));
     }

@@ -22,9 +22,11 @@ pub(crate) fn bind_rows(binder: &Binder<'_>, tree: &BulkInsertTree) -> Result<Bo
     let (mut fields, mut arrays) = (Vec::new(), Vec::new());
     for (column, target) in targets.iter().enumerate() {
         let of = &relation.columns[*target];
-// Their text depends on more than the storage type.
-let is_local = binder.zone.is_some() && matches!(of.sql_type().element(), eddyline_types::SqlType::TimeTz(_));
-if is_local || of.interval_fields().is_some() { return planned(binder, tree, 0); }
+        // Their text depends on more than the storage type.
+        let is_local = binder.zone.is_some() && matches!(of.sql_type().element(), eddyline_types::SqlType::TimeTz(_));
+        if is_local || of.interval_fields().is_some() {
+            return planned(binder, tree, 0);
+        }
         let read_as =
             binder.zone.as_ref().map_or_else(|| of.data_type.clone(), |zone| eddyline_types::time_zone::labelled(&of.data_type, zone));
         match binder.date_style().order.scope(|| tree.rows.column(column, &read_as)) {

@@ -124,17 +124,16 @@ impl QueryBinder<'_> {
     }
 
     fn choice(&mut self, name: &str, args: Vec<TypedExpr>) -> Result<TypedExpr> {
+        let function = registry::scalar(name).ok_or_else(|| Error::internal(format!("{name} is not registered")))?;
+        if name == "coalesce" && args.len() > 1 {
+            return self.one_of("COALESCE", args, |values| function.call(values));
+        }
         let mut args = self.unify(&name.to_uppercase(), args)?;
         let (ty, flavor) = (args[0].ty.clone(), args[0].flavor.clone());
-        let function = registry::scalar(name).ok_or_else(|| Error::internal(format!("{name} is not registered")))?;
         let expr = match args.len() {
             1 => args.remove(0).expr,
-            _ if name != "coalesce" && ty == NUMERIC => {
-                internal(&format!("eddy_numeric_{name}"), args.into_iter().map(|arg| arg.expr).collect())
-            }
-            _ if name != "coalesce" && ordering::needs_key(&ty) => {
-                unpack(function.call(args.into_iter().map(|arg| pack(arg.expr)).collect()), &ty)?
-            }
+            _ if ty == NUMERIC => internal(&format!("eddy_numeric_{name}"), args.into_iter().map(|arg| arg.expr).collect()),
+            _ if ordering::needs_key(&ty) => unpack(function.call(args.into_iter().map(|arg| pack(arg.expr)).collect()), &ty)?,
             _ => function.call(args.into_iter().map(|arg| arg.expr).collect()),
         };
         Ok(TypedExpr { expr, ty, flavor, domain: None })

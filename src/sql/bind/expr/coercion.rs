@@ -174,7 +174,8 @@ impl QueryBinder<'_> {
     /// A `char(n)` value, or an array or row of some, with its padding.
     pub fn padded(&mut self, value: TypedExpr) -> Result<TypedExpr> {
         match value.flavor {
-            TypeDetail::Char(length) if length > 0 => self.call("rpad", vec![value, TypedExpr::literal(length as i32)]),
+            TypeDetail::Char(0) => Ok(value.with_own_padding()),
+            TypeDetail::Char(length) => self.call("rpad", vec![value, TypedExpr::literal(length as i32)]),
             TypeDetail::Scalar(SqlType::Char(Some(length)))
                 if value.element_type().is_some() && self.binder.context.catalog.codec >= eddyline_protocol::codec::DOMAINS =>
             {
@@ -289,6 +290,18 @@ impl QueryBinder<'_> {
         self.converted(values, if is_real { &DataType::Float32 } else { &to })
     }
 
+    /// The same for CASE and COALESCE. `build` makes the expression that picks a value, which keeps its own padding.
+    pub(super) fn one_of(&mut self, construct: &str, values: Vec<TypedExpr>, build: impl FnOnce(Vec<Expr>) -> Expr) -> Result<TypedExpr> {
+        let written = values.iter().any(|value| matches!(value.flavor, TypeDetail::Char(_))).then(|| values.clone());
+        let unified = self.unify(construct, values)?;
+        let (ty, flavor) = (unified[0].ty.clone(), unified[0].flavor.clone());
+        let Some(written) = written.filter(|_| matches!(flavor, TypeDetail::Char(0))) else {
+            return Ok(TypedExpr { flavor, ..TypedExpr::new(build(unified.into_iter().map(|value| value.expr).collect()), ty) });
+        };
+        let padded = written.into_iter().map(|value| Ok(self.padded(value).and_then(|value| self.convert(value, &ty))?.expr));
+        Ok(TypedExpr::new(build(padded.collect::<Result<_>>()?), ty).without_own_padding())
+    }
+
     /// An untyped field of a row constructor takes its type from the other rows.
     fn with_fields_unified(&mut self, construct: &str, mut values: Vec<TypedExpr>) -> Result<Vec<TypedExpr>> {
         let has_open_field =
@@ -368,7 +381,11 @@ impl QueryBinder<'_> {
     }
 
     fn cast_to_storage(&mut self, value: TypedExpr, to: &ast::DataType) -> Result<TypedExpr> {
-        let value = if let TypeDetail::Scalar(_) = value.flavor { TypedExpr::new(value.expr, value.ty) } else { value };
+        let value = if matches!(value.flavor, TypeDetail::Scalar(_)) && !value.has_padded_parts() {
+            TypedExpr::new(value.expr, value.ty)
+        } else {
+            value
+        };
         let custom = if let ast::DataType::Custom(name, _) = to { path(name)?.pop().unwrap_or_default() } else { String::new() };
         let is_function = value.expr.try_as_col().is_some_and(|column| FUNCTION_COLUMNS.contains(&column.name.as_str()));
         let precision = match (to, custom.as_str()) {

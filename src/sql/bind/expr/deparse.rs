@@ -284,11 +284,9 @@ impl Deparser<'_, '_> {
             Sql::Extract { field, expr, .. } => {
                 Some(format!("EXTRACT({} FROM {})", field.to_string().to_lowercase(), self.print(expr, Precedence::Lowest)?))
             }
-            Sql::Trim { trim_where, trim_what: None, expr, trim_characters: None } => Some(format!(
-                "TRIM({} FROM {})",
-                trim_where.unwrap_or(ast::TrimWhereField::Both),
-                self.coerced(expr, &SqlType::Text, Precedence::Lowest)?
-            )),
+            Sql::Trim { trim_where, trim_what: None, expr, trim_characters: None } => {
+                Some(format!("TRIM({} FROM {})", trim_where.unwrap_or(ast::TrimWhereField::Both), self.print(expr, Precedence::Lowest)?))
+            }
             _ => None,
         }
     }

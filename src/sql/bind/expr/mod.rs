@@ -205,12 +205,11 @@ impl QueryBinder<'_> {
         };
         let operand = tests.pop_if(|_| operand.is_some()).map(Box::new);
         let results = self.exprs(branches.iter().map(|branch| &branch.result).chain(otherwise))?;
-        let mut results = self.unify("CASE", results)?;
-        let (ty, flavor) = (results[0].ty.clone(), results[0].flavor.clone());
-        let flavor = if otherwise.is_some() { flavor } else { flavor.unmodified() };
-        let otherwise = results.pop_if(|_| otherwise.is_some()).map(|result| Box::new(result.expr));
-        let branches = tests.into_iter().zip(results).map(|(test, result)| (Box::new(test), Box::new(result.expr))).collect();
-        Ok(TypedExpr { expr: Expr::Case(Case::new(operand, branches, otherwise)), ty, flavor, domain: None })
+        let value = self.one_of("CASE", results, |mut results| {
+            let otherwise = results.pop_if(|_| otherwise.is_some()).map(Box::new);
+            Expr::Case(Case::new(operand, tests.into_iter().map(Box::new).zip(results.into_iter().map(Box::new)).collect(), otherwise))
+        })?;
+        Ok(if otherwise.is_some() { value } else { TypedExpr { flavor: value.flavor.unmodified(), ..value } })
     }
 }
 

@@ -111,9 +111,24 @@ impl TypedExpr {
     pub fn declared(&self) -> Option<Arc<DeclaredType>> {
         match &self.flavor {
             TypeDetail::Declared(declared) => Some(declared.clone()),
-            TypeDetail::Row(values) if values.iter().any(|value| !matches!(value.flavor, TypeDetail::Plain | TypeDetail::Scalar(_))) => {
+            TypeDetail::Row(values)
+                if values
+                    .iter()
+                    .any(|value| !matches!(value.flavor, TypeDetail::Plain | TypeDetail::Scalar(_)) || value.has_padded_parts()) =>
+            {
                 Some(Arc::new(DeclaredType {
-                    fields: values.iter().map(|value| ColumnDef { scalar_type: None, domain: None, ..value.definition("") }).collect(),
+                    fields: values
+                        .iter()
+                        .map(|value| ColumnDef {
+                            scalar_type: if let TypeDetail::Scalar(of @ SqlType::Char(Some(_))) = &value.flavor {
+                                Some(of.clone())
+                            } else {
+                                None
+                            },
+                            domain: None,
+                            ..value.definition("")
+                        })
+                        .collect(),
                     ..DeclaredType::default()
                 }))
             }
@@ -166,9 +181,27 @@ impl TypedExpr {
         }
     }
 
+    /// A `bpchar` value, whose padding no length implies, as it is computed with.
+    pub fn without_own_padding(self) -> Self {
+        TypedExpr { expr: internal("rtrim", vec![self.expr]), flavor: TypeDetail::Char(0), ..self }
+    }
+
+    /// The inverse, for a column of a result.
+    pub fn with_own_padding(self) -> Self {
+        match (&self.flavor, &self.expr) {
+            (TypeDetail::Char(0), Expr::ScalarFunction(call)) if call.name() == "rtrim" => {
+                TypedExpr { expr: call.args[0].clone(), flavor: TypeDetail::Scalar(SqlType::Char(None)), ..self }
+            }
+            _ => self,
+        }
+    }
+
     /// Whether it is an array or a row with `char(n)` inside.
     pub fn has_padded_parts(&self) -> bool {
-        self.ty.is_nested() && super::coercion::is_padded(&self.definition(""))
+        match &self.flavor {
+            TypeDetail::Row(fields) => fields.iter().any(|field| matches!(field.flavor, TypeDetail::Char(_)) || field.has_padded_parts()),
+            _ => self.ty.is_nested() && super::coercion::is_padded(&self.definition("")),
+        }
     }
 
     /// A row constructor as an ordinary composite value.

@@ -41,7 +41,14 @@ impl ScopeColumn {
         if self.ty == DataType::Utf8View && matches!(self.flavor, TypeDetail::Scalar(eddyline_types::SqlType::Text)) {
             return TypedExpr::new(datafusion::logical_expr::cast(Expr::Column(self.column.clone()), DataType::Utf8), DataType::Utf8);
         }
-        TypedExpr { expr: Expr::Column(self.column.clone()), ty: self.ty.clone(), flavor: self.flavor.clone(), domain: self.domain.clone() }
+        let value = TypedExpr {
+            expr: Expr::Column(self.column.clone()),
+            ty: self.ty.clone(),
+            flavor: self.flavor.clone(),
+            domain: self.domain.clone(),
+        };
+        let is_bpchar = self.ty == DataType::Utf8 && matches!(self.flavor, TypeDetail::Scalar(eddyline_types::SqlType::Char(None)));
+        if is_bpchar { value.without_own_padding() } else { value }
     }
 
     pub fn as_written(&self) -> TypedExpr {

@@ -111,6 +111,10 @@ impl QueryBinder<'_> {
         if self.binder.for_view && matches!(select.distinct, Some(ast::Distinct::On(_))) && order.source == OrderSource::Clause {
             order.source = OrderSource::Inherited;
         }
+        let items = items
+            .into_iter()
+            .map(|(name, value)| (name, if select.distinct.is_none() { value.with_own_padding() } else { value }))
+            .collect();
         let mut rows = self.project(plan, items, order)?;
         if is_distinct {
             rows.plan = self.distinct(rows.plan)?;

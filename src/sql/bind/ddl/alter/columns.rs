@@ -265,6 +265,8 @@ impl AlterTableBinder<'_, '_> {
     pub(super) fn set_type(&mut self, position: usize, data_type: &ast::DataType, using: Option<&ast::Expr>) -> Result<()> {
         let old = self.new.columns[position].clone();
         let mut new = self.binder.declared_type("", data_type)?;
+        // Earlier releases had one type for both, and so allowed this under a view.
+        let is_json = [&old, &new].iter().all(|column| eddyline_types::sql_types::is_json(&column.data_type)) && using.is_none();
         let may_rebuild =
             self.new.cdc_source().is_some() || self.binder.context.settings.get("allow_state_loss").is_some_and(|setting| setting == "on");
         // Where a rewrite may be refused, `numeric` and `json` stay in the storage of earlier releases.
@@ -296,7 +298,7 @@ impl AlterTableBinder<'_, '_> {
         if keeps_values {
             return Ok(());
         }
-        if let Some(reader) = self.readers_of(position, self.without(position)).first().filter(|_| !may_rebuild) {
+        if let Some(reader) = self.readers_of(position, self.without(position)).first().filter(|_| !may_rebuild && !is_json) {
             let detail = format!("{} {} depends on column \"{}\"", reader.kind.name(), reader.name, old.name);
             return Err(Error::unsupported("cannot alter type of a column used by a view or rule")
                 .with_detail(detail)
