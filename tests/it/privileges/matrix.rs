@@ -95,7 +95,7 @@ const CHANGES: &[(&str, &str, Rule)] = &[
     ("CreateConnection", "CREATE CONNECTION made WITH (topic = 't')", CREATE),
     ("DropConnection", "DROP CONNECTION link", OWNER),
     ("Configure", "ALTER TABLE private.generated PAUSE", OWNER),
-    ("Relocate", "ALTER TABLE private.spare SET SCHEMA public", OWNER),
+    ("Relocate", "ALTER TABLE private.spare SET SCHEMA empty", OWNER),
     ("Rename", "ALTER TABLE private.spare RENAME TO renamed", OWNER),
     ("SetSequence", "ALTER SEQUENCE private.counter RESTART", OWNER),
     ("AlterTable", "ALTER TABLE private.renamed ADD COLUMN more int", OWNER),

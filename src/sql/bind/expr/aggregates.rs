@@ -320,8 +320,8 @@ impl QueryBinder<'_> {
         if name == "corr" && !input.distinct {
             // The engine returns NULL for any single pair; it is NaN for one that is not finite.
             let zeros = TypedExpr::new(args[0].expr.clone() * lit(0f64) + args[1].expr.clone() * lit(0f64), DataType::Float64);
-            let is_nan = self.primitive("sum", vec![zeros], input).and_then(|sum| self.call("isnan", vec![sum]))?;
-            return Ok(TypedExpr::new(when(is_nan.expr, lit(f64::NAN), Some(result.expr)), result.ty));
+            let is_nan = (self.primitive("sum", vec![zeros], input)?.expr + lit(1f64)).not_eq(lit(1f64));
+            return Ok(TypedExpr::new(when(is_nan, lit(f64::NAN), Some(result.expr)), result.ty));
         }
         if !matches!(name, "var_pop" | "stddev_pop") || self.binder.for_view {
             return Ok(result);
