@@ -10,6 +10,7 @@ use crate::shard_registry::ShardRegistry;
 use crate::stats::{add, get};
 use arrow::array::{AsArray, Int64Array};
 use arrow::compute;
+use arrow::datatypes::DataType;
 use arrow::datatypes::{Int16Type, Int64Type};
 use eddyline_connect::{OnError, SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, with_hint};
 use eddyline_env::clock;
@@ -329,11 +330,13 @@ impl SinkDelivery {
         if let Some(RelationFault::Diverged(reason)) = catalog.faults.get(&self.relation) {
             return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, reason));
         }
+        let mut spec = self.node.spec.clone();
+        self.text_views().into_iter().for_each(|at| spec.columns[at].data_type = DataType::Utf8);
         let opening = SinkWriterParams {
             timelines: catalog.timelines_of(self.relation),
             relation: self.relation,
             name: format!("eddyline-{}-{:x}", self.relation, progress.created_epoch),
-            spec: self.node.spec.clone(),
+            spec,
             key: self.node.key.clone(),
             mode: self.log.mode,
         };
@@ -409,6 +412,21 @@ impl SinkDelivery {
         self.note_failure(error);
         self.stats.stopped.store(true, Ordering::Relaxed);
         std::future::pending().await
+    }
+
+    /// The columns that hold text in the layout of `json`: see `Catalog::label_text_views`.
+    fn text_views(&self) -> Vec<usize> {
+        let catalog = self.shard_registry.config().catalog.borrow().clone();
+        let is_text = |at: usize| {
+            catalog.codec < eddyline_protocol::codec::EXTENDED_TYPES
+                || catalog
+                    .relations
+                    .get(&self.relation)
+                    .and_then(|sink| sink.columns.get(at))
+                    .is_some_and(|column| column.sql_type() == eddyline_types::SqlType::Text)
+        };
+        let columns = &self.node.spec.columns;
+        (0..columns.len()).filter(|at| columns[*at].data_type == DataType::Utf8View && is_text(*at)).collect()
     }
 
     /// Hands rejected rows to the log's writer as error records. The result has them marked as skipped.
@@ -503,7 +521,13 @@ impl SinkDelivery {
             return Err(Error::corruption(message));
         }
         let columns: Vec<usize> = (SinkLog::OWN_COLUMNS..all.num_columns()).collect();
-        let rows = all.project(&columns)?.slice(0, whole);
+        let mut rows = all.project(&columns)?.slice(0, whole);
+        for at in self.text_views() {
+            let (mut fields, mut columns) = (rows.schema().fields().to_vec(), rows.columns().to_vec());
+            fields[at] = Arc::new(fields[at].as_ref().clone().with_data_type(DataType::Utf8));
+            columns[at] = arrow::compute::cast(&columns[at], &DataType::Utf8)?;
+            rows = arrow::array::RecordBatch::try_new(Arc::new(arrow::datatypes::Schema::new(fields)), columns)?;
+        }
         Ok(SinkChanges { kinds: kinds.slice(0, whole), rows, end: from + whole as i64 })
     }
 }

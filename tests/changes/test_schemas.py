@@ -12,6 +12,7 @@ SETUP = """CREATE SCHEMA a; CREATE SCHEMA b
     CREATE TABLE a.t (id serial PRIMARY KEY, m a.mood DEFAULT 'ok'::a.mood, n a.size DEFAULT nextval('a.tickets') UNIQUE)
     CREATE TABLE other (n int DEFAULT nextval('a.tickets'), t int REFERENCES a.t)
     CREATE VIEW a.v AS SELECT a.t.id, m FROM a.t WHERE m > 'ok' OR m = 'ok'::a.mood
+    CREATE VIEW w AS SELECT a.v.*, x FROM a.v, json_to_record('{}') r(x a.mood)
     INSERT INTO a.t DEFAULT VALUES"""
 PLACES = "SELECT nspname, relname FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname IN ('a', 'b', 'c', 'public') AND relkind <> 'm'"
 

@@ -78,7 +78,7 @@ def test_resnapshot_passes_a_change_that_the_server_cannot_send(server):
 
 
 def test_a_value_that_we_cannot_hold_costs_only_that_value(database, server):
-    bad = {"JSON": r'"\u0000"', "INT[]": "{{1,2},{3,4}}"} if is_postgres(database) else {"DATE": "0000-00-00"}
+    bad = {"JSON": "[" * 200 + "]" * 200, "INT[]": "{{1,2},{3,4}}"} if is_postgres(database) else {"DATE": "0000-00-00"}
     columns = [f"c{at}" for at in range(len(bad))]
     database.run(
         f"CREATE TABLE t (id INT PRIMARY KEY, v INT, {', '.join(f'c{at} {name}' for at, name in enumerate(bad))})",

@@ -52,14 +52,15 @@ def test_an_interval_keeps_its_fields(postgres, server):
     agree(
         postgres,
         server,
-        """CREATE TABLE t (y interval year, m interval minute, s interval day to second(1), h interval hour[])
+        """CREATE TABLE t (y interval year, m interval minute DEFAULT '7', s interval day to second(1), h interval hour[])
         INSERT INTO t VALUES ('14 mon', '5', '1.26 s', '{1:30}')
         INSERT INTO t (y) VALUES ('3')
+        UPDATE t SET y = '9' WHERE s IS NULL
         UPDATE t SET m = m + '90 s'
         CREATE MATERIALIZED VIEW v AS SELECT * FROM t; CREATE TABLE u (LIKE t)
         SELECT * FROM v
         SELECT atttypmod, format_type(atttypid, atttypmod) FROM pg_attribute WHERE attrelid IN ('u'::regclass, 'v'::regclass) AND attnum > 0
-        SELECT data_type, interval_type, datetime_precision FROM information_schema.columns WHERE table_name = 't'""",
+        SELECT column_default, data_type, interval_type, datetime_precision FROM information_schema.columns WHERE table_name = 't'""",
     )
 
 
@@ -70,10 +71,12 @@ def test_char_is_padded_in_arrays_and_rows(postgres, server):
         """SELECT 'b' = ANY (a), 'a  ' = ANY (a), c = ANY (a), a = '{"a  ",b,NULL}', a @> '{b}' FROM t""",
         "SELECT array_agg(c ORDER BY c) FROM t",
         "SELECT unnest(a) FROM t",
+        """SELECT ARRAY(SELECT c FROM t ORDER BY 1), array_to_string(a, '|'), a @> '{"b "}', array_position(a, 'b ') FROM t""",
+        "SELECT 'a '::bpchar, 'a '::bpchar = 'a', length('a '::bpchar), c::bpchar, coalesce(c, 'z'::bpchar) <> 'a '::bpchar FROM t",
         "SELECT x, x = 'a', x || '|', concat(x, '|') FROM (SELECT CASE WHEN c = 'a' THEN c ELSE 'other' END AS x FROM t) s",
         "SELECT count(*) FROM (SELECT DISTINCT coalesce(nullif(c, ''), 'a') FROM t) s",
     ]
-    views_agree(postgres, server, queries, ["UPDATE t SET a = a || c"])
+    views_agree(postgres, server, queries, ["UPDATE t SET a = a || c RETURNING a"])
 
 
 def test_values_that_print_differently(postgres, server):
@@ -84,6 +87,8 @@ def test_values_that_print_differently(postgres, server):
         SELECT json_extract_path_text('{"a":1e2}', 'a'), '"\u0000"'::json, '["\ud800", 1e999999]'::json
         SELECT corr(x, y) FROM (VALUES ('NaN'::float8, 1), (1, 2), (3, 5)) t(x, y)
         WITH RECURSIVE r(n, i) AS (SELECT 1.50, interval '1 day' UNION SELECT n * 1.0, interval '24 hours' FROM r) SELECT * FROM r
+        SELECT n = ANY ('{1.254}'), n <> ALL (ARRAY[1.254]), n = ANY ('{100000}'), n IN (SELECT 1.254) FROM (VALUES (1.25::numeric(6,2))) t(n)
+        SELECT 0.1::real IN (0.1, 2), 1>-1, 1>=-1 + 3, 1<>-1, 1<=+1, 1<-1, 1=-1, 2*-1, json_typeof('"\u0000"'), json_array_length('["\u0000"]')
         SET datestyle = 'SQL, DMY'
         SELECT array_to_string(ARRAY[date '2020-02-01'], ','), ARRAY[date '2020-02-01']::text[]""",
     )

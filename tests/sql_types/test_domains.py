@@ -68,3 +68,18 @@ def test_a_failed_cast_in_a_view_is_an_error_record(server):
     assert server.rows("SELECT * FROM v ORDER BY 1") == [("1",), (None,)]
     server.expect("SELECT message FROM eddy_catalog.errors", [('value for domain size violates check constraint "size_check"',)])
     assert [server.refusal(sql)[0] for sql in ["UPDATE t SET b = '(0)'", "SELECT ROW(0)::box"]] == ["23514"] * 2
+
+
+def test_a_domain_depends_on_its_functions_and_sequence(postgres, server):
+    agree(
+        postgres,
+        server,
+        """CREATE FUNCTION ok(int) RETURNS bool LANGUAGE sql IMMUTABLE AS 'SELECT $1 > 0'; CREATE SEQUENCE s
+        CREATE DOMAIN d int DEFAULT nextval('s') CHECK (ok(VALUE)); CREATE TABLE t (n d)
+        ALTER SEQUENCE s RENAME TO numbers
+        INSERT INTO t DEFAULT VALUES RETURNING n
+        SELECT jsonb_populate_record(NULL::t, '{"n": -1}')
+        DROP FUNCTION ok
+        DROP SEQUENCE numbers""",
+    )
+    assert apply(server, {"a.sql": cli(server.url, "dump")}) == []

@@ -56,6 +56,7 @@ def test_an_append_only_table_keeps_the_first_row_of_a_key(server):
     server.restart()
     assert server.rows("INSERT INTO u VALUES (1, 60), (7, 7) RETURNING k") == [("7",)]
     server.expect("SELECT n FROM u ORDER BY k", [("-1",), ("1",), ("2",), ("7",)])
+    assert server.refusal("INSERT INTO u VALUES (1, 0) ON CONFLICT (k) DO UPDATE SET n = 0")[0] == "55000"
     assert server.refusal("CREATE TABLE w (k int PRIMARY KEY) APPEND ONLY ON CONFLICT OVERWRITE")[0] == "0A000"
 
 

@@ -57,6 +57,17 @@ fn at_path<'a, 'p>(json: &'a str, mut path: impl Iterator<Item = Option<&'p str>
     )
 }
 
+fn kind_name(json: &str) -> Result<&'static str> {
+    Ok(match JsonScanner::new(json).value(0)? {
+        RawJson::Null => "null",
+        RawJson::Boolean(_) => "boolean",
+        RawJson::Number(_) => "number",
+        RawJson::Text(..) => "string",
+        RawJson::Array(_) => "array",
+        RawJson::Object(_) => "object",
+    })
+}
+
 /// As `->>` gives it.
 fn to_text(json: &str) -> Option<Result<String>> {
     match JsonScanner::new(json).value(0).ok()? {
@@ -240,6 +251,8 @@ pub(super) fn all() -> Vec<Overload> {
     let mut all = functions! {
         "->"(json: JsonText, key: Text) -> JsonText { field(json, key) }
         "->"(json: JsonText, at: Int4) -> JsonText { element(json, at) }
+        "json_typeof"(json: JsonText) -> Text { kind_name(json)? }
+        "json_array_length"(json: JsonText) -> Int4 { all_elements(json)?.len() as i32 }
         "->>"(json: JsonText, key: Text) -> Text { field(json, key).and_then(to_text) }
         "->>"(json: JsonText, at: Int4) -> Text { element(json, at).and_then(to_text) }
         "#>"(json: JsonText, path: TextList) -> JsonText { at_path(json, strings(&path)) }

@@ -16,6 +16,7 @@ pub fn fit(relation: &Relation, kind: DmlKind, rows: RecordBatch) -> Result<Reco
             c.length.is_none()
                 && c.declared.is_none()
                 && c.domain.is_none()
+                && !is_bpchar(c)
                 && c.interval_fields().is_none()
                 && c.numeric_modifier().is_none()
         })
@@ -27,9 +28,17 @@ pub fn fit(relation: &Relation, kind: DmlKind, rows: RecordBatch) -> Result<Reco
     let mut columns = rows.columns().to_vec();
     for (column, definition) in columns.iter_mut().skip(first).zip(written) {
         *column = conforming(column, definition)?;
+        // Values that differ only in their padding are one key.
+        if is_bpchar(definition) && relation.key.iter().any(|at| relation.columns[*at].name == definition.name) {
+            *column = fitted(column, TextLength { chars: u32::MAX, blanks_ignored: true })?;
+        }
         check_domains(column, definition)?;
     }
     Ok(RecordBatch::try_new(rows.schema(), columns)?)
+}
+
+fn is_bpchar(column: &ColumnDef) -> bool {
+    matches!(column.scalar_type, Some(eddyline_types::SqlType::Char(None)))
 }
 
 fn check_domains(column: &ArrayRef, definition: &ColumnDef) -> Result<()> {

@@ -118,6 +118,15 @@ fn keyword_prefix(parser: &mut Parser<'_>) -> Result<Option<Expr>, ParserError> 
     Ok(None)
 }
 
+/// An operator that consists of `<`, `>`, `=` and `-` cannot end in a sign, but the tokenizer reads `>-1` and `->-1` that way.
+fn signed_operator(token: &Token) -> Option<(BinaryOperator, UnaryOperator)> {
+    use BinaryOperator as B;
+    let Token::CustomBinaryOperator(written) = token else { return None };
+    let unsigned = written.strip_suffix(['-', '+'])?;
+    let op = [B::Arrow, B::LongArrow, B::Gt, B::GtEq, B::Lt, B::LtEq, B::NotEq].into_iter().find(|op| op.to_string() == unsigned)?;
+    Some((op, if written.ends_with('-') { UnaryOperator::Minus } else { UnaryOperator::Plus }))
+}
+
 /// The right operand of an operator of some precedence, after its sign was consumed.
 fn signed_operand(parser: &mut Parser<'_>, op: UnaryOperator, precedence: u8) -> Result<Expr, ParserError> {
     let mut operand = Expr::UnaryOp { op, expr: Box::new(parser.parse_subexpr(ABOVE_SIGNS)?) };
@@ -189,12 +198,7 @@ impl Dialect for PostgresDialect {
             let (left, op) = (Box::new(left.clone()), BinaryOperator::Custom("<+>".into()));
             return Some(parser.parse_subexpr(precedence).map(|right| Expr::BinaryOp { left, op, right: Box::new(right) }));
         }
-        // An operator without one of ~!@#%^&|`? cannot end in a sign, but the tokenizer reads `->-1` that way.
-        if let Token::CustomBinaryOperator(written) = &parser.peek_token_ref().token
-            && let Some(arrow @ ("->" | "->>")) = written.strip_suffix(['-', '+'])
-        {
-            let sign = if written.ends_with('-') { UnaryOperator::Minus } else { UnaryOperator::Plus };
-            let op = if arrow == "->" { BinaryOperator::Arrow } else { BinaryOperator::LongArrow };
+        if let Some((op, sign)) = signed_operator(&parser.peek_token_ref().token) {
             parser.advance_token();
             return Some(signed_operand(parser, sign, precedence).map(|right| Expr::BinaryOp {
                 left: Box::new(left.clone()),
@@ -228,6 +232,11 @@ impl Dialect for PostgresDialect {
 
     /// Regular expressions and `OPERATOR(...)` are operators like all others, not comparisons.
     fn get_next_precedence(&self, parser: &Parser<'_>) -> Option<Result<u8, ParserError>> {
+        if signed_operator(&parser.peek_token_ref().token)
+            .is_some_and(|(op, _)| !matches!(op, BinaryOperator::Arrow | BinaryOperator::LongArrow))
+        {
+            return Some(Ok(STOCK.prec_value(Precedence::Eq)));
+        }
         match &parser.peek_token_ref().token {
             Token::Lt if is_l1_distance(parser) => Some(Ok(STOCK.prec_value(Precedence::PgOther))),
             Token::Tilde | Token::TildeAsterisk | Token::ExclamationMarkTilde | Token::ExclamationMarkTildeAsterisk | Token::Spaceship => {

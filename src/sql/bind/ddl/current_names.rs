@@ -140,6 +140,7 @@ impl QueryNames {
                     self.stars.extend(table.map(|table| (star.wildcard_token.0.span, table.qualifier().clone(), false)));
                 }
                 (SelectItem::QualifiedWildcard(ast::SelectItemQualifiedWildcardKind::ObjectName(table), star), _) => {
+                    self.references.push([idents(table), vec![Ident::with_span(star.wildcard_token.0.span, "*")]].concat());
                     self.stars.extend(idents(table).pop().map(|table| (star.wildcard_token.0.span, table, true)));
                 }
                 _ => {}
@@ -246,7 +247,12 @@ impl DefinitionPrinter<'_> {
         };
         let edit = |first: usize| {
             let last = if text(first + 1) == "." { first + 2 } else { first };
-            let is_cast = text(first - 1) == "::" || text(first - 1) == "as" && matches!(&*text(last + 1), ")" | "[");
+            let is_in_cast = text(first - 1) == "::" || text(first - 1) == "as" && matches!(&*text(last + 1), ")" | "[");
+            // A typed literal, or an item of a column definition list.
+            let follows_name = matches!(&tokens[first - 1].0, sqlparser::tokenizer::Token::Word(_))
+                && matches!(&*text(first.wrapping_sub(2)), "(" | ",")
+                && !matches!(&*text(first - 1), "select" | "distinct" | "not");
+            let is_cast = is_in_cast || text(last + 1).starts_with('\'') || follows_name && first != last;
             let input =
                 self.inputs.0.iter().find(|input| is_cast && input.name == text(last) && (first == last || input.schema == text(first)))?;
             let now = self.catalog.relations.get(&input.id).filter(|now| {
@@ -311,7 +317,7 @@ impl DefinitionPrinter<'_> {
             edits.extend([(start..start, format!("(SELECT {} FROM ", items.join(", "))), (end..end, ")".to_owned())]);
         }
         let then = self.inputs.0.iter().find(|input| input.id == relation.id).map_or(&relation.schema_name, |input| &input.schema);
-        if table.alias.is_none() && (is_wrapped || *then != relation.schema_name || folded(table.own_name()) != relation.name) {
+        if table.alias.is_none() && (is_wrapped || folded(table.own_name()) != relation.name) {
             edits.push((end..end, format!(" AS {}", table.own_name())));
             // Neither `TABLE name` nor `schema.name.column` works with an alias.
             let keyword = super::deploy::tokens(&self.text[..start]).pop().map(|(_, bytes)| bytes);
@@ -325,6 +331,16 @@ impl DefinitionPrinter<'_> {
                     && !(start..end).contains(&positions.byte_of(of.span.start))
                 {
                     edits.push((positions.byte_of(reference[0].span.start)..positions.byte_of(of.span.start), String::new()));
+                }
+            }
+        } else if *then != relation.schema_name {
+            for reference in &names.references {
+                if let [.., schema, of, _] = reference.as_slice()
+                    && folded(schema) == *then
+                    && folded(of) == relation.name
+                    && !(start..end).contains(&positions.byte_of(of.span.start))
+                {
+                    edits.push((bytes_of(&positions, std::slice::from_ref(schema)), quote_ident(&relation.schema_name).into()));
                 }
             }
         }

@@ -73,8 +73,8 @@ fn relocation(binder: &Binder<'_>, old: &str, new: &str, moved: Option<Vec<Objec
     Ok(CatalogChange::Relocate { rewritten: plan.all_rewritten()?, schemas: [old.to_owned(), new.to_owned()], moved })
 }
 
-/// Gives columns and expressions the name that a type has in `after`.
-pub(super) fn following_type(binder: &Binder<'_>, renamed: &Arc<Relation>, after: Catalog) -> Result<CatalogChange> {
+/// Gives columns and expressions the name that a type or sequence has in `after`.
+pub(super) fn following_rename(binder: &Binder<'_>, renamed: &Arc<Relation>, after: Catalog) -> Result<CatalogChange> {
     let plan = Relocation { before: binder.context.catalog, after, moved: vec![renamed], new: &renamed.schema_name };
     Ok(CatalogChange::Relocate { rewritten: plan.all_rewritten()?, schemas: [plan.new; 2].map(str::to_owned), moved: Some(Vec::new()) })
 }

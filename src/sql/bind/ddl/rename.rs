@@ -28,10 +28,12 @@ pub(crate) fn bind_rename(binder: &Binder<'_>, name: &ObjectName, new: &str, if_
     let mut catalog = binder.context.catalog.clone();
     let mut steps = renaming(&mut catalog, relation.id, new)?;
     if relation.kind == eddyline_protocol::RelationKind::Type {
-        steps.push(DdlStep::Change(super::relocate::following_type(binder, &relation, catalog)?));
+        steps.push(DdlStep::Change(super::relocate::following_rename(binder, &relation, catalog)?));
         return Ok(DdlStatement::new("ALTER TYPE", steps).into());
     }
-    if relation.sequence.is_some() {
+    if relation.sequence.is_some() && catalog.dependents(relation.id).any(|user| user.as_domain().is_some()) {
+        steps.push(DdlStep::Change(super::relocate::following_rename(binder, &relation, catalog)?));
+    } else if relation.sequence.is_some() {
         steps.extend(following_sequence(binder, &relation, new));
     }
     Ok(DdlStatement::new(

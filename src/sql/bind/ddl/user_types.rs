@@ -91,6 +91,7 @@ pub(super) fn bind_domain(
     }
     relation.columns = vec![base.clone()];
     binder.pin_column_expressions(&mut relation);
+    let schema = datafusion::common::DFSchema::try_from(relation.schema()).map_err(|e| binder.failure(e))?;
     let mut checks: Vec<CheckConstraint> = Vec::new();
     for constraint in constraints {
         let ConstraintKind::Check(condition) = &constraint.kind else { return Err(invalid()) };
@@ -103,8 +104,12 @@ pub(super) fn bind_domain(
             ));
         }
         checks.push(CheckConstraint { name, condition: dml::row_condition(binder, &relation, condition, "CHECK")?, is_unvalidated: false });
+        // Records the functions that it calls.
+        binder.standalone(condition, &schema, None)?;
     }
     checks.sort_by(|a, b| a.name.cmp(&b.name));
+    let sequence = super::sequences::of_default(binder, &base)?.map(|sequence| sequence.id);
+    relation.depends_on = binder.reads.borrow().iter().copied().chain(sequence).collect();
     let domain = DomainType {
         of: UserType { id: relation.id, name: display_name(&relation) },
         parent: base.domain.clone(),

@@ -113,7 +113,8 @@ pub(crate) fn default_text(binder: &Binder<'_>, default: &ast::Expr, column: &Co
     };
     let has_zone = has_leaf(&column.data_type, &|leaf| matches!(*leaf, arrow::datatypes::DataType::Timestamp(_, Some(_)) | TIMETZ));
     // Words such as `now` have no digits.
-    let is_fixed = has_zone && literal.is_some_and(|value| value.to_string().contains(|c: char| c.is_ascii_digit()));
+    let is_fixed = (has_zone || column.interval_fields().is_some())
+        && literal.is_some_and(|value| value.to_string().contains(|c: char| c.is_ascii_digit()));
     let value = is_fixed.then(|| evaluate_once(&expr, datafusion::logical_expr::Volatility::Stable)).flatten();
     Ok(value.map_or_else(|| default.to_string(), |value| format!("'{}'", TextColumn::new(&value).text(0).replace('\'', "''"))))
 }

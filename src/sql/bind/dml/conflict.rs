@@ -134,6 +134,7 @@ impl QueryBinder<'_> {
         let OnConflictAction::DoUpdate(DoUpdate { assignments, selection }) = &on.action else {
             return Ok(Some((arbiters, ConflictAction::Nothing)));
         };
+        refuse_append_only(relation, "ON CONFLICT DO UPDATE")?;
         let (stored, excluded) = (self.stored(relation, name, false)?, self.stored(relation, "excluded", false)?);
         let (old, scan) = (plans::columns(&stored.plan), Box::new(stored.plan.clone()));
         let both = self.join(stored, excluded, JoinType::Inner, &JoinConstraint::None, 0)?;

@@ -61,7 +61,7 @@ impl QueryBinder<'_> {
             return self.list_over(&both, list).and_then(|items| self.project(both.plan, items, RowOrder::default())).map(Some);
         }
         let items = own?;
-        if is_alone && items.iter().all(|(_, value)| is_of_row(&value.expr)) {
+        if is_alone && items.iter().all(|(_, value)| is_of_row(&value.expr) && !value.has_padded_parts()) {
             let items = items.into_iter().map(|(name, value)| Ok((name, self.typed(value)?))).collect::<Result<Vec<_>>>()?;
             change.returning = Some(encoded(&items, changed.plan.schema(), &relation)?);
             return Ok(None);

@@ -155,6 +155,7 @@ impl QueryBinder<'_> {
                 if assigned.insert(position, part.is_empty()).is_some_and(|was_whole| was_whole || part.is_empty()) {
                     return Err(Error::user(SqlState::SYNTAX_ERROR, format!("multiple assignments to same column \"{}\"", column.name)));
                 }
+                let value = if part.is_empty() { self.in_interval_fields(value, column)? } else { value };
                 let whole = TypedExpr::new(new[&position].clone(), column.data_type.clone());
                 new.insert(position, self.with_part(whole, part, value, &column.name).map_err(|e| self.locate(e, name))?.expr);
             }

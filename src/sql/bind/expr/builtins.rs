@@ -89,7 +89,7 @@ impl QueryBinder<'_> {
             *arg = self.convert(arg.clone(), &to.arrow())?;
         }
         match (name, args.first_mut()) {
-            ("json_extract_path" | "json_extract_path_text", Some(json)) if json.is_untyped() => {
+            ("json_extract_path" | "json_extract_path_text" | "json_typeof" | "json_array_length", Some(json)) if json.is_untyped() => {
                 *json = self.convert(json.clone(), &sql_types::JSON)?
             }
             ("array_to_string", Some(dates))
@@ -113,6 +113,20 @@ impl QueryBinder<'_> {
             for arg in args.iter_mut().filter(|arg| is_styled && matches!(arg.ty, DataType::Date32 | DataType::Timestamp(..))) {
                 *arg = self.convert(arg.clone(), &DataType::Utf8)?;
             }
+        }
+        let has_chars =
+            args.iter().any(|arg| arg.ty.is_nested() && matches!(arg.flavor, TypeDetail::Scalar(eddyline_types::SqlType::Char(_))));
+        match (name, &mut *args) {
+            ("@>" | "<@" | "&&", both) if has_chars => {
+                let trimmed = self.unify(name, both.to_vec())?;
+                both.clone_from_slice(&trimmed);
+            }
+            ("array_position" | "array_positions" | "array_remove" | "array_replace", [array, element, ..]) if has_chars => {
+                *array = self.unify(name, vec![array.clone()])?.remove(0);
+                *element = self.call("rtrim", vec![element.clone()])?;
+            }
+            ("array_to_string", [array, ..]) => *array = self.padded(array.clone())?,
+            _ => {}
         }
         let builds_json = name.contains("_build_") || name.ends_with("to_json") || name == "to_jsonb";
         if builds_json || matches!(name, "~" | "~*" | "!~" | "!~*" | "similar_to" | "octet_length" | "concat" | "concat_ws" | "format") {

@@ -328,10 +328,7 @@ impl QueryBinder<'_> {
             let message = format!("column \"{}\" is of type {to} but expression is of type {from}", column.name);
             return Err(Error::user(SqlState::DATATYPE_MISMATCH, message).with_hint("You will need to rewrite or cast the expression."));
         }
-        let value = match column.interval_fields().filter(|_| !column.data_type.is_nested()) {
-            Some(fields) => self.interval_with(value, fields.name(), None)?,
-            None => self.convert(value, &column.data_type)?,
-        };
+        let value = self.in_interval_fields(value, column).and_then(|value| self.convert(value, &column.data_type))?;
         let value = self.fitted_number(value, column)?;
         if column.declared.is_some() {
             enums::check_constant(&value.clone().declared_as(column.declared.clone()))?;
@@ -412,6 +409,10 @@ impl QueryBinder<'_> {
     }
 
     fn cast_to_column(&mut self, value: TypedExpr, column: ColumnDef, precision: Option<u64>) -> Result<TypedExpr> {
+        if column.sql_type() == SqlType::Char(None) {
+            return self.padded(value).and_then(|value| self.convert(value, &DataType::Utf8)).map(TypedExpr::without_own_padding);
+        }
+        let value = self.in_interval_fields(value, &column)?;
         let target = with_dimensions_of(&value, column.data_type.clone());
         let mut value = self.convert(value, &target).and_then(|value| self.fitted_number(value, &column))?;
         if let Some(length) = column.dimensions() {
@@ -428,6 +429,14 @@ impl QueryBinder<'_> {
         } else {
             cut
         })
+    }
+
+    /// Applies the qualifier of an interval column, which also gives a bare number its unit.
+    pub fn in_interval_fields(&mut self, value: TypedExpr, column: &ColumnDef) -> Result<TypedExpr> {
+        match column.interval_fields().filter(|_| !column.data_type.is_nested()) {
+            Some(fields) => self.interval_with(value, fields.name(), None),
+            None => Ok(value),
+        }
     }
 
     /// Applies a precision and scale that the Arrow type does not enforce.

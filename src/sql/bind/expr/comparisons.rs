@@ -128,6 +128,10 @@ impl QueryBinder<'_> {
             let terms = values.into_iter().map(|other| self.compare(Operator::Eq, row.clone(), other)).collect::<Result<_>>()?;
             return Ok(TypedExpr::boolean(combined(Operator::Or, terms)).negated_if(negated));
         }
+        // The items of a list take a common type with the value, and that of `real` and a decimal is `real`.
+        if values.len() > 2 && values[0].ty == DataType::Float32 && values.iter().all(|value| value.ty.is_numeric()) {
+            values = self.unify("IN", values)?;
+        }
         let mut keys = self.comparable("=", values)?;
         Ok(TypedExpr::boolean(keys.remove(0).in_list(keys, negated)))
     }
@@ -174,7 +178,8 @@ impl QueryBinder<'_> {
         let array = if left.element_type().is_some() { array } else { self.flattened(array)? };
         let not_an_array = || Error::user(SqlState::WRONG_OBJECT_TYPE, "op ANY/ALL (array) requires array on right side");
         let element = array.element_type().ok_or_else(not_an_array)?;
-        let pair = [left.clone(), TypedExpr::new(super::null(element)?, element.clone())];
+        // An element is no constant, which could take the precision of the other side.
+        let pair = [left.clone(), TypedExpr::new(datafusion::logical_expr::ident("element"), element.clone())];
         let to = self
             .comparison_type(&pair)
             .ok()

@@ -96,7 +96,9 @@ impl QueryBinder<'_> {
         }
         // Listing the keys fails for anything but an object.
         let is_null = self.call("eddy_jsonb_object_keys", vec![json])?.expr.is_null();
-        TypedExpr { expr: super::when(is_null, base.expr, Some(row_of(fields)?.expr)), ..base }.within_limits()
+        super::domains::checked_fields(
+            &TypedExpr { expr: super::when(is_null, base.expr, Some(row_of(fields)?.expr)), ..base }.within_limits()?,
+        )
     }
 
     pub fn field(&mut self, row: TypedExpr, name: &str) -> Result<TypedExpr> {

@@ -176,12 +176,13 @@ impl Deparser<'_, '_> {
             "coalesce" | "greatest" | "least" | "nullif" => Some(format!("{}({})", name.to_uppercase(), self.list(&args, None)?)),
             _ => {
                 let values = args.iter().map(|arg| self.bind(arg)).collect::<Option<Vec<_>>>().filter(|_| is_plain && name != "row")?;
-                let takes_any = name.starts_with("concat") || name.contains("_build_") || name.starts_with("num_n");
+                let takes_any = name.starts_with("concat") || name == "format" || name.contains("_build_") || name.starts_with("num_n");
                 let types = match self.binder.binder.called(&call.name, args.len()).ok()? {
                     Some(_) if !args.is_empty() => return None,
                     _ => self.parameters(&name, &values),
                 };
                 let arg = |((arg, value), to): ((&Sql, &TypedExpr), &SqlType)| match takes_any {
+                    true if name == "format" && value.is_untyped() => self.coerced(arg, &SqlType::Text, Precedence::Lowest),
                     true if value.is_untyped() => Some(arg.to_string()),
                     true => self.print(arg, Precedence::Lowest),
                     false => self.coerced(arg, to, Precedence::Lowest),

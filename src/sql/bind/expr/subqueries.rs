@@ -91,8 +91,8 @@ impl QueryBinder<'_> {
         }
         let column = self.fresh("array");
         let plan = plans::aggregate(rows.plan, Vec::new(), vec![call.alias(&column.name)])?;
-        let array = TypedExpr::new(Expr::Column(column), DataType::new_list(value.ty, true)).with_detail(detail);
-        let array = self.call("coalesce", vec![array, TypedExpr::untyped(Some("{}"))])?;
+        let array = TypedExpr::new(Expr::Column(column), DataType::new_list(value.ty, true));
+        let array = self.call("coalesce", vec![array, TypedExpr::untyped(Some("{}"))])?.with_detail(detail);
         self.project(plan, vec![("array".into(), array)], Default::default()).and_then(|rows| self.scalar(rows))
     }
 
