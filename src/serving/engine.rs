@@ -2,6 +2,7 @@
 
 use crate::feed::FeedRegistry;
 use crate::lookup::{self, PointRead};
+use crate::memory_pool::QueryMemoryPool;
 use crate::pin::{ClusterView, ReadFreshness, ReadPoint};
 use crate::query::{self, PlannerStates, QueryRows, QueryRun};
 use crate::system::{SystemSchemas, SystemState};
@@ -10,7 +11,7 @@ use crate::write::locks::RowLocks;
 use crate::write::rows::{DmlExecution, DmlRows};
 use crate::write::statement_rows::StatementRows;
 use arrow::array::RecordBatch;
-use datafusion::execution::memory_pool::{FairSpillPool, MemoryConsumer, MemoryReservation, TrackConsumersPool};
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation, TrackConsumersPool};
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::execution::session_state::SessionStateBuilder;
 use eddyline_store::Store;
@@ -152,7 +153,7 @@ impl ServingEngine {
 
 fn runtime(config: &ServingConfig) -> Result<Arc<RuntimeEnv>> {
     let consumers = NonZeroUsize::new(3).expect("3 is not zero");
-    let pool = TrackConsumersPool::new(FairSpillPool::new(config.memory_bytes), consumers);
+    let pool = TrackConsumersPool::new(QueryMemoryPool::new(config.memory_bytes), consumers);
     RuntimeEnvBuilder::new()
         .with_memory_pool(Arc::new(pool))
         .build_arc()

@@ -13,6 +13,7 @@ pub mod feed;
 mod interrupt;
 pub mod key_range;
 pub mod lookup;
+mod memory_pool;
 mod physical;
 pub mod pin;
 mod profile;

@@ -1,0 +1,80 @@
+//! The memory pool that all queries share.
+
+use datafusion::common::Result;
+use datafusion::execution::memory_pool::{FairSpillPool, MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
+
+/// A fair pool that the final merge of a sort may overdraw by half.
+///
+/// Each partition's merge of spilled runs reserves all that it can get, at twice its real size. The merge of the partitions needs a few batches
+/// more, cannot spill, and asks for them after it has returned rows, when the query can no longer restart.
+#[derive(Debug)]
+pub(crate) struct QueryMemoryPool {
+    fair: FairSpillPool,
+    ceiling: usize,
+}
+
+impl QueryMemoryPool {
+    pub(crate) fn new(bytes: usize) -> Self {
+        QueryMemoryPool { fair: FairSpillPool::new(bytes), ceiling: bytes.saturating_add(bytes / 2) }
+    }
+}
+
+impl std::fmt::Display for QueryMemoryPool {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.fair.fmt(f)
+    }
+}
+
+impl MemoryPool for QueryMemoryPool {
+    fn name(&self) -> &str {
+        self.fair.name()
+    }
+
+    fn register(&self, consumer: &MemoryConsumer) {
+        self.fair.register(consumer);
+    }
+
+    fn unregister(&self, consumer: &MemoryConsumer) {
+        self.fair.unregister(consumer);
+    }
+
+    fn grow(&self, reservation: &MemoryReservation, additional: usize) {
+        self.fair.grow(reservation, additional);
+    }
+
+    fn shrink(&self, reservation: &MemoryReservation, shrink: usize) {
+        self.fair.shrink(reservation, shrink);
+    }
+
+    fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
+        if reservation.consumer().name().starts_with("SortPreservingMergeExec") && self.reserved() + additional <= self.ceiling {
+            self.grow(reservation, additional);
+            return Ok(());
+        }
+        self.fair.try_grow(reservation, additional)
+    }
+
+    fn reserved(&self) -> usize {
+        self.fair.reserved()
+    }
+
+    fn memory_limit(&self) -> MemoryLimit {
+        self.fair.memory_limit()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Arc;
+
+    #[test]
+    fn only_the_final_merge_overdraws_a_full_pool() {
+        let pool: Arc<dyn MemoryPool> = Arc::new(QueryMemoryPool::new(100));
+        let [runs, last] = ["ExternalSorterMerge[0]", "SortPreservingMergeExec[0]"].map(|name| MemoryConsumer::new(name).register(&pool));
+        runs.try_grow(100).unwrap();
+        assert!(runs.try_grow(1).is_err());
+        last.try_grow(50).unwrap();
+        assert!(last.try_grow(1).is_err());
+    }
+}
