@@ -29,6 +29,7 @@ NIGHTLY_SIZES = {
         "HISTORY_SECONDS": "60",
         "LABELS": "1000000",
         "NUMERIC_EXPRESSIONS": "10000",
+        "READ_ROUNDS": "200",
         "SINK_OUTAGE_SECONDS": "60",
         "TIME_SEEDS": "0:40",
     }

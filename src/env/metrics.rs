@@ -67,6 +67,7 @@ const HELP: &[(&str, &str)] = &[
     ("eddyline_sink_failures_total", "Number of failed delivery attempts of a sink"),
     ("eddyline_sink_rows_total", "Number of row changes that a sink has delivered"),
     ("eddyline_source_lag_messages", "Number of Kafka messages that a job has not yet read"),
+    ("eddyline_direct_plan_fallbacks_total", "Number of direct plans that left their statement to the query engine"),
     ("eddyline_sql_errors_total", "Number of failed statements, by protocol and SQLSTATE class"),
     ("eddyline_sql_seconds", "Time from the start of a statement until its last row is sent, in seconds"),
     ("eddyline_statement_panics_total", "Number of statements that ended in a panic"),

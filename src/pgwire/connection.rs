@@ -392,6 +392,13 @@ impl<C: WireSession> WireConnection<'_, C> {
     async fn simple(&mut self, sql: &str) -> Result<(), Disconnect> {
         // As in Postgres, a simple query replaces the unnamed statement and ends the unnamed portal.
         self.extended.drop_unnamed();
+        if let Some(outcome) = self.wire.watch(self.client.execute_cached(sql)).await? {
+            match self.send_outcome(outcome).await? {
+                Ok(()) => self.report_variables(),
+                Err(e) => self.fail(&e),
+            }
+            return Ok(());
+        }
         let statements = match self.client.parse(sql) {
             Ok(statements) => statements,
             Err(e) => {
@@ -431,7 +438,13 @@ impl<C: WireSession> WireConnection<'_, C> {
         if !prepared.parameters().is_empty() {
             return Ok(Err(Error::user(SqlState::UNDEFINED_PARAMETER, "there is no parameter $1")));
         }
-        let outcome = match self.wire.watch(self.client.execute(&prepared, &[])).await? {
+        let outcome = self.wire.watch(self.client.execute(&prepared, &[])).await?;
+        self.send_outcome(outcome).await
+    }
+
+    /// Answers one statement of the simple protocol.
+    async fn send_outcome(&mut self, outcome: Result<StatementOutcome>) -> Result<Result<()>, Disconnect> {
+        let outcome = match outcome {
             Ok(outcome) => outcome,
             Err(e) => return Ok(Err(e)),
         };

@@ -94,6 +94,26 @@ fn no_portal(name: &str) -> Error {
 }
 
 impl<C: WireSession> WireConnection<'_, C> {
+    /// `None` for a text without a statement.
+    async fn prepare_text(
+        &mut self,
+        sql: &str,
+        hints: &[Option<arrow::datatypes::DataType>],
+    ) -> Result<Result<Option<Arc<C::Prepared>>>, Disconnect> {
+        let parsed = match self.client.parse(sql).map(|mut all| (all.pop(), all.is_empty())) {
+            Err(e) => return Ok(Err(e)),
+            Ok((_, false)) => {
+                return Ok(Err(Error::user(SqlState::SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement")));
+            }
+            Ok((None, true)) => return Ok(Ok(None)),
+            Ok((Some(parsed), true)) => parsed,
+        };
+        if let Err(e) = self.share_portal(&parsed).await? {
+            return Ok(Err(e));
+        }
+        Ok(self.wire.watch(self.client.prepare(&parsed, hints)).await?.map(Some))
+    }
+
     pub async fn parse(&mut self, name: String, sql: &str, types: Vec<u32>) -> Result<Result<()>, Disconnect> {
         if !name.is_empty() && self.extended.statements.contains_key(&name) {
             return Ok(Err(Error::user(SqlState::DUPLICATE_PREPARED, format!("prepared statement \"{name}\" already exists"))));
@@ -102,29 +122,16 @@ impl<C: WireSession> WireConnection<'_, C> {
             return Ok(Err(Error::user(SqlState::LIMIT_EXCEEDED, "too many prepared statements on one connection")
                 .with_hint("Use DEALLOCATE to release unused statements.")));
         }
-        let statement = match self.client.parse(sql).map(|mut all| (all.pop(), all.is_empty())) {
-            Err(e) => return Ok(Err(e)),
-            Ok((_, false)) => {
-                return Ok(Err(Error::user(SqlState::SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement")));
-            }
-            Ok((statement, true)) => statement,
+        let hints: Vec<_> = types.iter().map(|oid| sql_types::from_oid(*oid)).collect();
+        let prepared = match name.is_empty().then(|| self.client.cached_statement(sql, &hints)).flatten() {
+            None => match self.prepare_text(sql, &hints).await? {
+                Ok(prepared) => prepared,
+                Err(e) => return Ok(Err(e)),
+            },
+            cached => cached,
         };
-        let statement = match statement {
-            None => WireStatement { prepared: None, oids: Vec::new() },
-            Some(parsed) => {
-                if let Err(e) = self.share_portal(&parsed).await? {
-                    return Ok(Err(e));
-                }
-                let hints: Vec<_> = types.iter().map(|oid| sql_types::from_oid(*oid)).collect();
-                match self.wire.watch(self.client.prepare(&parsed, &hints)).await? {
-                    Err(e) => return Ok(Err(e)),
-                    Ok(prepared) => {
-                        let oids = parameters::wire_oids(&types, prepared.parameters());
-                        WireStatement { prepared: Some(prepared), oids }
-                    }
-                }
-            }
-        };
+        let oids = prepared.as_ref().map(|prepared| parameters::wire_oids(&types, prepared.parameters())).unwrap_or_default();
+        let statement = WireStatement { prepared, oids };
         if !name.is_empty() {
             self.client.note_wire_statement(&name, statement.prepared.clone());
         }

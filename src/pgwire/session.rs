@@ -85,6 +85,14 @@ pub trait WireSession: Send + 'static {
         hints: &[Option<DataType>],
     ) -> impl Future<Output = Result<Arc<Self::Prepared>>> + Send;
     fn execute(&mut self, prepared: &Self::Prepared, parameters: &[ArrayRef]) -> impl Future<Output = Result<StatementOutcome>> + Send;
+    /// Runs a simple query by a cached plan, if there is one.
+    fn execute_cached(&mut self, _sql: &str) -> impl Future<Output = Option<Result<StatementOutcome>>> + Send {
+        async { None }
+    }
+    /// The cached result of parsing and binding a text.
+    fn cached_statement(&mut self, _sql: &str, _hints: &[Option<DataType>]) -> Option<Arc<Self::Prepared>> {
+        None
+    }
     /// Columns of a cursor that DECLARE opened.
     fn cursor_schema(&self, name: &str) -> Option<SchemaRef>;
     /// The cursor that a statement names.
@@ -207,6 +215,15 @@ impl WireSession for Session {
 
     async fn execute(&mut self, prepared: &PreparedStatement, parameters: &[ArrayRef]) -> Result<StatementOutcome> {
         Session::execute(self, prepared, parameters).await
+    }
+
+    async fn execute_cached(&mut self, sql: &str) -> Option<Result<StatementOutcome>> {
+        let (prepared, parameters) = self.cached_query(sql)?;
+        Some(self.execute_text(sql.trim().trim_end_matches(';'), &prepared, &parameters).await)
+    }
+
+    fn cached_statement(&mut self, sql: &str, hints: &[Option<DataType>]) -> Option<Arc<PreparedStatement>> {
+        Session::cached_statement(self, sql, hints)
     }
 
     fn cursor_schema(&self, name: &str) -> Option<SchemaRef> {

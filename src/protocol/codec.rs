@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cell::Cell;
 
 /// The newest version. All from 1 on are read.
-pub const VERSION: u8 = 22;
+pub const VERSION: u8 = 23;
 /// From this version on, SSTs have packed blocks and plans may have partial and shared operators.
 pub const PACKED: u8 = 16;
 /// From this version on, each database has its own privileges and default privileges.
@@ -34,6 +34,8 @@ pub const SCALAR_TYPES: u8 = 20;
 pub const EXTENDED_TYPES: u8 = 21;
 /// From this version on, domains exist, objects move between schemas, and plans may pad arrays of `char(n)`.
 pub const DOMAINS: u8 = 22;
+/// From this version on, a table may be distributed by a prefix of its primary key.
+pub const PREFIX_DISTRIBUTION: u8 = 23;
 /// The oldest that is written: that of the previous release.
 pub const BASELINE: u8 = 10;
 /// Part of every error about an unknown, higher format version.

@@ -21,6 +21,9 @@ pub struct TableConstraints {
     /// DISABLE TRIGGER ALL: writes to the table neither check foreign keys nor run their actions.
     #[serde(deserialize_with = "crate::codec::since::<22, _, _>", serialize_with = "crate::codec::added_in::<22, _, _>")]
     pub skips_foreign_keys: bool,
+    /// DISTRIBUTED BY, as a number of the primary key's first columns.
+    #[serde(deserialize_with = "crate::codec::since::<23, _, _>", serialize_with = "crate::codec::added_in::<23, _, _>")]
+    pub distribution: Option<usize>,
 }
 
 /// What an INSERT does with an existing primary key.

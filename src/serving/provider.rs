@@ -90,7 +90,10 @@ impl TableProvider for RelationTable {
         if partitions.is_empty() {
             return Ok(Arc::new(datafusion::physical_plan::empty::EmptyExec::new(schema)));
         }
-        Ok(Arc::new(StreamingTableExec::try_new(schema, partitions, None, None, false, limit)?))
+        // Each key column is taken to have equally many values.
+        let open_share = 1.0 - key_range::fixed(reader.desc(), filters) as f64 / reader.desc().key.len().max(1) as f64;
+        let rows = (reader.row_versions().map_err(into_datafusion)? as f64).powf(open_share) as usize;
+        Ok(crate::physical::estimated(Arc::new(StreamingTableExec::try_new(schema, partitions, None, None, false, limit)?), rows))
     }
 }
 

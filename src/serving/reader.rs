@@ -11,7 +11,7 @@ use arrow::array::{Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, Record
 use arrow::compute::take;
 use arrow::datatypes::{FieldRef, SchemaRef};
 use eddyline_protocol::{ColumnDef, Relation, TableDesc};
-use eddyline_store::{ScanOptions, StoreSnapshot};
+use eddyline_store::{KeyWindow, ScanOptions, StoreSnapshot, WindowLimit, WindowPage};
 use eddyline_types::{Epoch, Error, ObjectId, Result};
 use futures::stream::{BoxStream, StreamExt};
 use std::collections::BTreeMap;
@@ -227,9 +227,16 @@ impl RelationReader {
         self.changes.is_none() && self.log.is_none()
     }
 
-    /// See [`StoreSnapshot::next_keys`].
-    pub(crate) async fn next_keys(&self, window: &eddyline_store::KeyWindow, count: usize) -> Result<Vec<Vec<u8>>> {
-        self.snapshot.next_keys(self.desc.id, self.epoch, window, count).await
+    /// See [`StoreSnapshot::read_window`]. Only for a reader that [has only stored rows](Self::has_only_stored_rows).
+    pub(crate) async fn read_window(&self, window: &KeyWindow, limit: WindowLimit, columns: &[usize]) -> Result<Option<WindowPage>> {
+        let mut page = self.snapshot.read_window(self.desc.id, self.epoch, window, limit, columns).await?;
+        page.iter_mut().try_for_each(|page| fill(&mut page.columns, columns, &self.missing))?;
+        Ok(page)
+    }
+
+    /// See [`StoreSnapshot::row_versions`].
+    pub(crate) fn row_versions(&self) -> Result<usize> {
+        self.snapshot.row_versions(self.desc.id, self.epoch)
     }
 
     /// The rows in memory that the transaction has written, with all columns; `None`: it has changed none.
@@ -254,13 +261,18 @@ fn filled(rows: RecordBatch, columns: &[usize], missing: &[MissingValue]) -> Res
     if missing.iter().all(|value| !columns.contains(&value.column)) {
         return Ok(rows);
     }
-    let (schema, mut arrays, count) = rows.into_parts();
+    let (schema, mut arrays, _) = rows.into_parts();
+    fill(&mut arrays, columns, missing)?;
+    Ok(RecordBatch::try_new(schema, arrays)?)
+}
+
+fn fill(arrays: &mut [ArrayRef], columns: &[usize], missing: &[MissingValue]) -> Result<()> {
     for (array, column) in arrays.iter_mut().zip(columns) {
         if let Some(missing) = missing.iter().find(|value| value.column == *column) {
-            *array = take(&missing.value, &UInt32Array::from_value(0, count), None)?;
+            *array = take(&missing.value, &UInt32Array::from_value(0, array.len()), None)?;
         }
     }
-    Ok(RecordBatch::try_new(schema, arrays)?)
+    Ok(())
 }
 
 /// Maps stored columns to output columns.

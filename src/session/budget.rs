@@ -79,6 +79,11 @@ impl ClientMemoryBudget {
     pub fn held(&self) -> usize {
         self.0.held.load(Ordering::Relaxed)
     }
+
+    /// Whether sessions may keep more plans, which must leave most of the budget to running statements.
+    pub(crate) fn has_room_for_caches(&self) -> bool {
+        self.held() < self.0.limit / 8
+    }
 }
 
 impl ClientMemoryAccount {

@@ -26,6 +26,8 @@ pub mod meta;
 pub mod meta_client;
 pub mod outcome;
 mod panic_guard;
+mod plan_cache;
+mod planning;
 pub mod prepared;
 mod registry;
 pub mod run;

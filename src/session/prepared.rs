@@ -13,6 +13,7 @@ use eddyline_serving::system::{CatalogReader, ScalarUDF, SessionFunctionContext,
 use eddyline_sql::statement::{BindContext, BoundStatement, DdlStep, DmlKind, FeedDestination, ParsedStatement, SystemTables};
 use eddyline_types::wire_column::WireColumn;
 use eddyline_types::{Error, Result, SqlState};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
@@ -29,7 +30,10 @@ pub struct PreparedStatement {
     plan: Arc<BoundStatement>,
     catalog_version: (u64, u64),
     settings: Arc<BTreeMap<String, String>>,
-    _held: Option<MemoryCharge>,
+    kind: &'static str,
+    /// The statement as it was last bound again.
+    successor: Mutex<Option<Box<PreparedStatement>>>,
+    held: Option<MemoryCharge>,
 }
 
 /// A statement that PREPARE has named.
@@ -46,12 +50,48 @@ impl PreparedStatement {
     }
 
     pub(crate) fn held(self, charge: MemoryCharge) -> Self {
-        PreparedStatement { _held: Some(charge), ..self }
+        PreparedStatement { held: Some(charge), ..self }
     }
 
     /// Statement kind, a label of the metrics.
     pub fn kind(&self) -> &'static str {
-        kind(&self.plan)
+        self.kind
+    }
+
+    /// The memory of its plan.
+    pub(crate) fn bytes(&self) -> usize {
+        self.held.as_ref().map_or(0, MemoryCharge::bytes)
+    }
+
+    /// How it reads without the query engine: the lines of its direct plan, or none for a point lookup.
+    pub(crate) fn access_paths(&self) -> Option<&[String]> {
+        let (is_lookup, direct) = match &*self.plan {
+            BoundStatement::Query(query) if query.embeddings.is_empty() => (query.lookup.is_some(), &query.direct),
+            BoundStatement::Dml(dml) if dml.kind != DmlKind::Insert => (dml.short.is_some(), &dml.direct),
+            _ => return None,
+        };
+        if is_lookup { Some(&[]) } else { Some(&direct.as_ref()?.lines) }
+    }
+
+    /// This statement, if it is as good as one that has literals for its parameters.
+    pub(crate) fn in_place_of(self, other: &Self) -> Option<Self> {
+        let reads_alike = match (self.access_paths()?, other.access_paths()?) {
+            // A parameter of a narrower integer type needs a cast.
+            ([only], []) => only.starts_with("Key lookup"),
+            (own, others) => own == others,
+        };
+        let columns = |of: &Self| {
+            Vec::from_iter(of.result.iter().flat_map(|schema| schema.fields()).map(|field| Field::clone(field).with_nullable(true)))
+        };
+        (reads_alike && columns(&self) == columns(other)).then_some(PreparedStatement { kind: other.kind, ..self })
+    }
+
+    fn is_current(&self, session: &Session) -> bool {
+        // Advancing a sequence does not change the catalog version.
+        let has_position = |step: &DdlStep| matches!(step, DdlStep::Change(CatalogChange::SetSequence { .. }));
+        session.view.version() == self.catalog_version
+            && *session.variables.all() == self.settings
+            && !matches!(&*self.plan, BoundStatement::Ddl(ddl) if ddl.steps.iter().any(has_position))
     }
 
     /// Whether it may run in a transaction that has failed.
@@ -67,14 +107,13 @@ impl PreparedStatement {
 
     /// The cached plan, or a new one if the catalog or the settings have changed.
     pub(crate) fn current_plan(&self, session: &Session) -> Result<Arc<BoundStatement>> {
-        let unchanged = session.view.version() == self.catalog_version && Arc::ptr_eq(session.variables.all(), &self.settings);
-        // Advancing a sequence does not change the catalog version.
-        let has_position = |step: &DdlStep| matches!(step, DdlStep::Change(CatalogChange::SetSequence { .. }));
-        if unchanged && !matches!(&*self.plan, BoundStatement::Ddl(ddl) if ddl.steps.iter().any(has_position)) {
+        if self.is_current(session) {
             return Ok(self.plan.clone());
         }
-        let binder = BindEnvironment::of(session);
-        let again = binder.prepare(&self.statement, &self.hints)?;
+        if let Some(successor) = self.successor.lock().as_ref().filter(|successor| successor.is_current(session)) {
+            return Ok(successor.plan.clone());
+        }
+        let again = session.bind(&self.statement, &self.hints)?;
         let format = |field: &arrow::datatypes::FieldRef| (field.data_type().clone(), WireColumn::binary_oids(field));
         let same_result = match (&self.result, &again.result) {
             (Some(a), Some(b)) => a.fields().iter().map(format).eq(b.fields().iter().map(format)),
@@ -84,7 +123,7 @@ impl PreparedStatement {
         if !same_result || again.parameters != self.parameters {
             return Err(changed_type());
         }
-        Ok(again.plan)
+        Ok(self.successor.lock().insert(Box::new(again)).plan.clone())
     }
 }
 
@@ -195,10 +234,12 @@ impl<'a> BindEnvironment<'a> {
             result,
             statement: statement.clone(),
             hints: hints.to_vec(),
+            kind: kind(&plan),
             plan,
             catalog_version: self.version,
             settings: self.settings.clone(),
-            _held: None,
+            successor: Mutex::default(),
+            held: None,
         })
     }
 

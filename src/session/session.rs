@@ -4,12 +4,13 @@
 //! Calls take `&mut self`: a session runs one statement at a time. The rows of an [`StatementOutcome`] do not borrow the session, so a portal may
 //! keep them while others run; dropping them ends the query.
 
-use crate::budget::{self, ClientMemoryAccount, MemoryCharge};
+use crate::budget::{ClientMemoryAccount, MemoryCharge};
 use crate::control::SessionControl;
 use crate::frontend::{ClientProtocol, DATABASE, Frontend, SessionOptions};
 use crate::outcome::{Notice, StatementOutcome};
-use crate::panic_guard::{contained, contained_future};
-use crate::prepared::{BindEnvironment, NamedStatement};
+use crate::panic_guard::contained_future;
+use crate::plan_cache::PlanCache;
+use crate::prepared::NamedStatement;
 use crate::registry::{SessionEntry, SessionInbox};
 use crate::run::cursor::QueryCursor;
 use crate::run::idempotency::{self, IdempotentInsert, IdempotentRequest};
@@ -22,8 +23,8 @@ use crate::transaction::SessionTransaction;
 use crate::variables::{NO_ROLE, SessionVariables};
 use crate::write::plan_validity::PlanDependencies;
 use arrow::array::{ArrayRef, RecordBatch};
-use arrow::datatypes::{DataType, SchemaRef};
-use eddyline_env::{clock, failpoint, spawn};
+use arrow::datatypes::SchemaRef;
+use eddyline_env::{clock, failpoint};
 use eddyline_protocol::frontier::Frontier;
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
@@ -42,12 +43,6 @@ pub use crate::prepared::PreparedStatement;
 
 /// Tools connect to it to create other databases. Unless it was created, it is another name for the default one.
 const MAINTENANCE_DATABASE: &str = "postgres";
-
-/// Longer SQL text is planned without blocking other sessions.
-const LONG_TEXT: usize = 250;
-
-/// Longer SQL text is planned with limited concurrency.
-const LARGE_TEXT: usize = 16 << 10;
 
 /// Identifies a session in a cancel request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +100,7 @@ impl SessionStatement {
         SessionStatement { parsed: Arc::new(parsed), _held: None }
     }
 
-    fn held(parsed: ParsedStatement, charge: &Arc<MemoryCharge>) -> Self {
+    pub(crate) fn held(parsed: ParsedStatement, charge: &Arc<MemoryCharge>) -> Self {
         SessionStatement { _held: Some(charge.clone()), ..SessionStatement::of(parsed) }
     }
 }
@@ -131,6 +126,7 @@ pub struct Session {
     pub(crate) notices: Vec<Notice>,
     /// PREPARE name AS ...
     pub(crate) named: BTreeMap<String, NamedStatement>,
+    pub(crate) plans: PlanCache,
     pub(crate) cursors: BTreeMap<String, QueryCursor>,
     /// Cursors over changes.
     pub(crate) feeds: BTreeMap<String, FeedCursor>,
@@ -189,6 +185,7 @@ impl Session {
             setting_changes: SettingChanges::default(),
             transaction: SessionTransaction::default(),
             named: BTreeMap::new(),
+            plans: PlanCache::default(),
             cursors: BTreeMap::new(),
             feeds: BTreeMap::new(),
             wire_statements: WireStatements::default(),
@@ -290,7 +287,7 @@ impl Session {
         Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied to set role \"{role}\"")))
     }
 
-    fn protocol(&self) -> &'static str {
+    pub(crate) fn protocol(&self) -> &'static str {
         self.entry.options().protocol.name()
     }
 
@@ -306,7 +303,7 @@ impl Session {
     }
 
     /// Records a failure by SQLSTATE class, which has low cardinality and separates user errors from server errors.
-    fn failed(&self, error: &Error) {
+    pub(crate) fn failed(&self, error: &Error) {
         self.transaction.fail();
         let class = error.sqlstate().0.get(..2).unwrap_or_default();
         metrics::counter!("eddyline_sql_errors_total", "protocol" => self.protocol(), "class" => class.to_owned()).increment(1);
@@ -349,55 +346,6 @@ impl Session {
         self.wire_statements.take_dropped()
     }
 
-    /// Splits a text into statements. A syntax error (42601, with the position in `sql`) refuses the whole text. Empty statements
-    /// between semicolons are left out; a text without any statement gives none. An error inside a transaction block fails the block.
-    pub fn parse(&self, sql: &str) -> Result<Vec<SessionStatement>> {
-        let mut room = self.account.charge();
-        let work = || eddyline_sql::parse_within(sql, |bytes| if sql.len() > LONG_TEXT { room.resize(bytes) } else { Ok(()) });
-        let parse = || budget::measured(|| contained(self.protocol(), work));
-        let (parsed, bytes) = if sql.len() > LONG_TEXT { spawn::heavy(sql.len() > LARGE_TEXT, parse) } else { parse() };
-        let held = room.resize(bytes.max(sql.len())).map(|()| Arc::new(room));
-        let statements = parsed.and_then(|parsed| {
-            let held = held?;
-            Ok(parsed.into_iter().map(|parsed| SessionStatement::held(parsed, &held)).collect())
-        });
-        if let Err(error) = &statements {
-            self.failed(error);
-        }
-        statements
-    }
-
-    /// Binds a statement: types of its parameters and of its result. `hints`: types that the client declared for `$1`, `$2`, ... (`None`: not told).
-    /// An error inside a transaction block fails the block.
-    pub async fn prepare(&mut self, statement: &SessionStatement, hints: &[Option<DataType>]) -> Result<Arc<PreparedStatement>> {
-        let is_long = statement.text().len() > LONG_TEXT;
-        let bind = || {
-            let mut room = self.account.charge();
-            room.resize(if is_long { eddyline_sql::weight(statement.parsed()) } else { 0 })?;
-            let (prepared, bytes) = budget::measured(|| contained(self.protocol(), || BindEnvironment::of(self).prepare(statement, hints)));
-            room.resize(bytes)?;
-            prepared.map(|prepared| prepared.held(room))
-        };
-        let bind = || if is_long { spawn::heavy(statement.text().len() > LARGE_TEXT, bind) } else { bind() };
-        let mut prepared = bind();
-        // Another frontend may have made it a moment ago.
-        if prepared.as_ref().is_err_and(|e| e.sqlstate() == SqlState::UNDEFINED_TABLE || e.sqlstate() == SqlState::UNDEFINED_COLUMN)
-            && self.frontend.coordinator().catch_up().await
-        {
-            prepared = bind();
-        }
-        if !prepared.as_ref().is_ok_and(PreparedStatement::ends_failure) {
-            self.transaction.check_alive()?;
-        }
-        if let Err(e) = &prepared {
-            self.failed(e);
-            if e.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE {
-                self.frontend.audit().statement(self.entry.options(), statement.text(), Some(e));
-            }
-        }
-        prepared.map(Arc::new)
-    }
-
     /// Runs a prepared statement. `parameters`: one array of one row for each of `prepared.parameters`, of that type (a NULL array for NULL).
     /// An error inside a transaction block puts it into the failed state.
     pub fn execute<'a>(
@@ -405,9 +353,19 @@ impl Session {
         prepared: &'a PreparedStatement,
         parameters: &'a [ArrayRef],
     ) -> BoxFuture<'a, Result<StatementOutcome>> {
+        self.execute_text(prepared.statement.text(), prepared, parameters)
+    }
+
+    /// The same for a plan that stands in for another text.
+    pub fn execute_text<'a>(
+        &'a mut self,
+        text: &'a str,
+        prepared: &'a PreparedStatement,
+        parameters: &'a [ArrayRef],
+    ) -> BoxFuture<'a, Result<StatementOutcome>> {
         Box::pin(async move {
             let timer = self.timer(prepared.kind());
-            let cancel = self.entry.start(prepared.statement.text());
+            let cancel = self.entry.start(text);
             let deadline = StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
             let outcome = match cancel.check() {
                 Ok(()) => {

@@ -3,7 +3,7 @@
 use crate::bind::{Binder, catalog_without};
 use crate::parse::{AlterAction, ColumnTree, ObjectTree, StatementTree, on_big_stack, parse};
 use crate::statement::{BindContext, BoundStatement, NoSystemTables};
-use crate::stream::table::{is_processing_time, plan_table, table_graph};
+use crate::stream::table::{is_processing_time, table_graph};
 use arrow::datatypes::{DataType, Field, Schema};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::{Catalog, Expr, FragmentGraph, FragmentHead, JobStatus, OperatorKind, Relation, RelationKind};
@@ -44,7 +44,7 @@ pub fn mark_processing_time(old: &Relation) -> Result<Option<CatalogChange>> {
     }
     let mut new = old.clone();
     new.time.watermark.iter_mut().for_each(|def| def.is_processing_time = true);
-    let graph = (new.kind == RelationKind::Table).then(|| table_graph(&new).map(Box::new)).transpose()?;
+    let graph = (new.kind == RelationKind::Table).then(|| table_graph(&new, new.key.len()).map(Box::new)).transpose()?;
     Ok(Some(CatalogChange::AlterTable { relation: Box::new(new), graph, from: old.columns.clone() }))
 }
 
@@ -128,7 +128,7 @@ fn retyped(catalog: &Catalog, old: &Relation) -> Result<(Relation, Option<Fragme
     if let (Some(spec), Some(declared)) = (&mut new.spec, &today.relation.spec) {
         spec.key = declared.key.clone();
     }
-    let graph = today.graph.is_some().then(|| plan_table(&binder, &new)).transpose()?;
+    let graph = today.graph.is_some().then(|| table_graph(&new, new.key.len())).transpose()?;
     Ok((new, graph))
 }
 

@@ -3,12 +3,14 @@
 use crate::buffer::{TableBuffer, TableBuffers};
 use crate::levels::{OpenVersion, TableRun};
 use crate::spill::rows::SpilledRows;
+use crate::window::{KeyWindow, WindowLimit, WindowPage};
 use arrow::array::{BinaryArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::persistent::PersistentMap;
 use eddyline_protocol::{StoreVersion, TableDesc};
 use eddyline_types::key::KeyRange;
 use eddyline_types::{Epoch, Error, Result, TableId};
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -97,9 +99,28 @@ impl StoreSnapshot {
         crate::prefixes::prefixes(self, table, epoch, prefixes, max_blocks).await
     }
 
-    /// The first table keys of a window, in its order across vnodes. A key may be that of a deleted row: [`StoreSnapshot::get`] tells.
-    pub async fn next_keys(&self, table: TableId, epoch: Epoch, window: &crate::KeyWindow, count: usize) -> Result<Vec<Vec<u8>>> {
-        crate::ordered_keys::next_keys(self, table, epoch, window, count).await
+    /// The first rows of a window, in its order. It ignores an overlay. `None`: they are too many or too large, and need a scan.
+    pub fn read_window<'a>(
+        &'a self,
+        table: TableId,
+        epoch: Epoch,
+        window: &'a KeyWindow,
+        limit: WindowLimit,
+        columns: &'a [usize],
+    ) -> BoxFuture<'a, Result<Option<WindowPage>>> {
+        Box::pin(crate::window::read(self, table, epoch, window, limit, columns))
+    }
+
+    /// An upper bound on a table's rows: the number of its row versions, deletions included.
+    pub fn row_versions(&self, table: TableId, epoch: Epoch) -> Result<usize> {
+        let mut rows = self.buffer(table).iter().flat_map(|buffer| buffer.newest_first(epoch)).map(|block| block.len()).sum();
+        for run in self.runs(table, epoch).into_iter().chain(self.overlay_runs()) {
+            rows += match run {
+                TableRun::Memtable(run) => run.block()?.len(),
+                TableRun::Files(parts) => parts.iter().map(|part| part.table().rows as usize).sum(),
+            };
+        }
+        Ok(rows)
     }
 
     /// The version that is pinned.

@@ -31,6 +31,8 @@ const BENCHMARKS: &[(&str, Driver)] = &[
     ("speed.large", Driver::Table("large", "Rows per side | Seconds | CPU-seconds | Peak RSS, MiB")),
     ("speed.nexmark", Driver::Table("nexmark", "Query | CPU-seconds | DBSP | Ratio | Peak RSS, MiB | DBSP")),
     ("speed.decimals", Driver::Script("speed.decimals", "tpch")),
+    ("reads.shapes", Driver::Script("reads.measure", "shapes")),
+    ("reads.sysbench", Driver::Script("reads.measure", "sysbench")),
     ("speed.profiles", Driver::Script("speed.profiles", "compare")),
     ("commits.rate", Driver::Script("speed.commits", "rate")),
     ("commits.bucket", Driver::Script("speed.commits", "bucket")),

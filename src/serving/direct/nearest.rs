@@ -1,10 +1,10 @@
 //! The rows nearest to a vector. The search widens until enough rows pass the conditions. If it cannot find enough, the query engine scans,
 //! so an index never changes the number of rows.
 
-use super::{DirectAbort, DirectResult, DirectRun, JoinedColumns};
+use super::{DirectAbort, DirectResult, DirectRows, DirectRun, ONE_ROW};
 use crate::vector_index_cache::VectorIndexCache;
 use arrow::array::{Array, BinaryArray};
-use eddyline_expr::direct::{DirectPlan, NearestRead};
+use eddyline_expr::direct::{DirectRead, DirectSelect, NearestRead};
 use eddyline_types::vector::VectorColumn;
 use eddyline_types::{KeyCodec, KeyField};
 use std::collections::HashSet;
@@ -24,14 +24,15 @@ impl DirectRun<'_> {
     /// Returns at least `wanted` rows, in any order.
     pub(super) async fn nearest(
         &mut self,
-        plan: &DirectPlan,
+        select: &DirectSelect,
+        table: &DirectRead,
         read: &NearestRead,
-        search: &VectorSearch,
         wanted: usize,
-    ) -> DirectResult<JoinedColumns> {
-        let (reader, columns) = self.reader(&plan.first)?;
-        let (desc, value) = (reader.desc(), self.value(&read.query)?);
-        let is_usable = reader.has_only_stored_rows() && self.point.is_index_current(read.index, plan.first.relation);
+    ) -> DirectResult<DirectRows> {
+        let search = self.search.ok_or(DirectAbort::FallBack)?;
+        let reader = self.reader(table, &select.joins[0].types)?;
+        let (desc, value) = (reader.desc(), self.column(&read.query, &ONE_ROW).await?);
+        let is_usable = reader.has_only_stored_rows() && self.point.is_index_current(read.index, table.relation);
         let query = VectorColumn::new(&value)
             .get(0)
             .filter(|_| is_usable && desc.key_columns() == reader.relation().key)
@@ -49,14 +50,14 @@ impl DirectRun<'_> {
             let mut fresh = nearest.into_iter().filter(|key| seen.insert(key.clone())).peekable();
             while found < wanted && fresh.peek().is_some() {
                 let keys = BinaryArray::from_iter_values(fresh.by_ref().take(step).collect::<Vec<_>>());
-                let batch = reader.get(&desc.key_codec()?.encode(&entry_keys.decode(&keys)?, keys.len())?, &columns).await?.1;
-                let rows = self.completed(plan, JoinedColumns::of(&batch)).await?;
-                self.spend(rows.rows, None)?;
-                (found, step) = (found + rows.rows, (2 * step).min(1024));
+                let batch = reader.get(&desc.key_codec()?.encode(&entry_keys.decode(&keys)?, keys.len())?, &table.columns).await?.1;
+                let rows = self.completed(select, batch.into()).await?;
+                self.spend(rows.count, 0)?;
+                (found, step) = (found + rows.count, (2 * step).min(1024));
                 parts.push(rows);
             }
             ef = if is_exhausted || ef >= search.max_rows { usize::MAX } else { (4 * ef).min(search.max_rows) };
         }
-        JoinedColumns::together(parts)
+        DirectRows::together(parts)
     }
 }

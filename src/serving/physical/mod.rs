@@ -13,7 +13,7 @@ pub(crate) mod recursion;
 mod sort_orders;
 mod unnest;
 
-pub(crate) use adapter::is_transparent;
+pub(crate) use adapter::{estimated, is_transparent};
 pub(crate) use batch_sizes::BatchSizes;
 
 use datafusion::physical_plan::ExecutionPlan;

@@ -41,6 +41,8 @@ pub struct DmlExecution<'a> {
     pub rows: &'a BoundQuery,
     /// Fast path for `rows`: a point read (`None`: one empty row), and expressions over its columns, the parameters and `now()`.
     pub short: Option<(Option<PointRead<'a>>, &'a [CompiledExpr])>,
+    /// The direct plan of `rows`.
+    pub direct: Option<&'a crate::direct::DirectPlan>,
     /// Values of `$1`, `$2`, ...
     pub parameters: &'a [ArrayRef],
     /// Expressions over all columns of the relation, and the schema of their result.

@@ -41,6 +41,15 @@ impl StatementRows {
             return Ok(StatementRows { rows, relation, rest: None, part_bytes });
         }
         let DmlExecution { rows: query, parameters, cancel, .. } = *request;
+        // The query engine reports a table that was altered, and splits large results.
+        let is_altered = request.kind == DmlKind::Delete && query.output.fields().len() != relation.columns.len();
+        if let Some(plan) = request.direct.filter(|_| !is_altered)
+            && let Some(rows) = crate::direct::run(point, None, plan, parameters, &query.output).await?
+            && super::spilled::working_bytes(&rows) <= part_bytes
+        {
+            let rows = completed(&relation, rows, request).await?;
+            return Ok(StatementRows { rows, relation, rest: None, part_bytes });
+        }
         let all =
             Box::pin(serving.query(point, QueryRun { query, parameters, cancel, optimize: true, without_rule: "", profile: None })).await?;
         let mut this = StatementRows { rows: RecordBatch::new_empty(all.schema), relation, rest: Some(all.rows), part_bytes };

@@ -84,7 +84,7 @@ async fn profiled(
         (session.variables.is_on("eddy_optimizer"), session.variables.get("eddy_disabled_rule").unwrap_or_default());
     if let Some(plan) = select.direct.as_ref().filter(|_| optimize && without_rule.is_empty() && profile.is_none())
         && let Some(batch) =
-            cancel.race(Box::pin(direct::run(&point, vectors::search(session, plan), plan, parameters, &select.query.output))).await?
+            cancel.race(direct::run(&point, vectors::search(session, plan), plan, parameters, &select.query.output)).await?
     {
         return Ok(StatementOutcome::batch(CommandTag::Rows(select.tag), batch).at(epoch).with_notices(warnings));
     }

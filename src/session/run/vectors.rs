@@ -4,7 +4,7 @@ use crate::session::Session;
 use arrow::array::{Array, ArrayRef, AsArray};
 use eddyline_connect::{EmbeddingEndpoint, EmbeddingOutcome};
 use eddyline_serving::CancelToken;
-use eddyline_serving::direct::{DirectAccess, DirectPlan, VectorSearch};
+use eddyline_serving::direct::{DirectPlan, VectorSearch};
 use eddyline_sql::statement::SelectQuery;
 use eddyline_types::{Result, vector};
 
@@ -17,7 +17,7 @@ pub(super) async fn with_embeddings(
 ) -> Result<Vec<ArrayRef>> {
     let mut parameters = given.to_vec();
     for call in &select.embeddings {
-        let texts = call.text.evaluate(&[], 1, &parameters)?;
+        let texts = call.text.evaluate(&[], 1, &parameters, &[])?;
         let mut found = None;
         if let Some(text) = texts.is_valid(0).then(|| texts.as_string::<i32>().value(0)).filter(|text| !text.is_empty()) {
             let endpoint = EmbeddingEndpoint::open(&call.endpoint, &session.with_secrets(&call.endpoint)?)?;
@@ -33,7 +33,7 @@ pub(super) async fn with_embeddings(
 
 /// `None`: the plan searches no vector index, or the session wants exact answers.
 pub(super) fn search(session: &Session, plan: &DirectPlan) -> Option<VectorSearch> {
-    if !matches!(plan.access, DirectAccess::Nearest(_)) || !session.variables.is_on("enable_indexscan") {
+    if !plan.uses_vector_index || !session.variables.is_on("enable_indexscan") {
         return None;
     }
     let number = |name: &str| session.variables.get(name).and_then(|value| value.parse().ok()).filter(|number| *number > 0);

@@ -302,8 +302,17 @@ pub(crate) async fn selected_rows(
         skipped.iter().try_for_each(|(table, rows)| point.skip(*table, rows))?;
         for (number, clause) in clauses.iter().enumerate() {
             let (relation, kind) = (clause.relation, DmlKind::Delete);
-            let request =
-                DmlExecution { relation, kind, rows: &clause.rows, short: None, parameters, returning: None, cancel, numbered: None };
+            let request = DmlExecution {
+                relation,
+                kind,
+                rows: &clause.rows,
+                short: None,
+                direct: clause.direct.as_deref(),
+                parameters,
+                returning: None,
+                cancel,
+                numbered: None,
+            };
             let found = cancel.race(serving.new_rows(&point, &request)).await?;
             let keys = table_keys(&point, relation, &found)?;
             let is_new = |key: &&[u8]| !own.contains(&(number, key.to_vec()));

@@ -49,7 +49,17 @@ pub(crate) fn request<'a>(
 ) -> DmlExecution<'a> {
     let returning = dml.returning.as_ref().map(|r| (r.exprs.as_slice(), &r.output));
     let numbered = Some((numbers, dml.numbered.as_slice()));
-    DmlExecution { relation: dml.relation, kind: dml.kind, rows: &dml.rows, short: None, parameters, returning, cancel, numbered }
+    DmlExecution {
+        relation: dml.relation,
+        kind: dml.kind,
+        rows: &dml.rows,
+        short: None,
+        direct: dml.direct.as_deref(),
+        parameters,
+        returning,
+        cancel,
+        numbered,
+    }
 }
 
 async fn run_once(session: &mut Session, dml: &DmlStatement, parameters: &[ArrayRef], cancel: &CancelToken) -> Result<StatementOutcome> {

@@ -76,6 +76,8 @@ pub(crate) enum AlterAction {
     ValidateConstraint(String),
     /// ENABLE or DISABLE TRIGGER ALL. `None` for USER, as there are no such triggers.
     EnableTriggers(Option<bool>),
+    /// SET DISTRIBUTED BY.
+    Distribute(Vec<LocatedName>),
     /// ALTER CONSTRAINT.
     Defer {
         name: String,
@@ -89,7 +91,10 @@ pub(super) fn parse_alter(c: &mut TokenCursor<'_>) -> Result<Option<AlterTree>> 
     let Some((_, kind)) = kinds.into_iter().find(|(word, _)| c.at_words(&["alter", word])) else { return Ok(None) };
     let mut ahead = c.clone();
     let (name, if_exists) = target(&mut ahead)?;
-    if !["add", "drop", "rename", "alter", "validate"].iter().any(|word| ahead.at_words(&[word])) && triggers(&mut ahead).is_none() {
+    if !["add", "drop", "rename", "alter", "validate"].iter().any(|word| ahead.at_words(&[word]))
+        && !ahead.at_words(&["set", "distributed"])
+        && triggers(&mut ahead).is_none()
+    {
         return Ok(None);
     }
     target(c)?;
@@ -121,6 +126,10 @@ fn triggers(c: &mut TokenCursor<'_>) -> Option<AlterAction> {
 fn action(c: &mut TokenCursor<'_>, kind: RelationKind) -> Result<AlterAction> {
     if let Some(action) = triggers(c) {
         return Ok(action);
+    }
+    if c.eat_words(&["set", "distributed"]) {
+        c.expect_words(&["by"])?;
+        return super::create::name_list(c).map(AlterAction::Distribute);
     }
     if c.eat_words(&["add"]) {
         if !c.eat_words(&["column"]) && constraints::is_at_constraint(c) {

@@ -39,6 +39,7 @@ pub(crate) struct CreateTree {
     pub has_no_data: bool,
     pub is_unlogged: bool,
     pub append_only: bool,
+    pub distributed_by: Vec<LocatedName>,
     /// `WATERMARK FOR column AS expr`.
     pub watermark: Option<(LocatedName, ast::Expr)>,
     /// The options of WITH that are about time, not about the connector.
@@ -285,6 +286,7 @@ fn parse_relation(c: &mut TokenCursor<'_>, kind: RelationKind, temporary: bool) 
         has_no_data: false,
         is_unlogged: false,
         append_only: false,
+        distributed_by: Vec::new(),
         watermark: None,
         time_options: BTreeMap::new(),
         emits_on_close: false,
@@ -313,6 +315,8 @@ fn parse_relation(c: &mut TokenCursor<'_>, kind: RelationKind, temporary: bool) 
     loop {
         if c.eat_words(&["append", "only"]) && kind == RelationKind::Table {
             tree.append_only = true;
+        } else if kind == RelationKind::Table && c.eat_words(&["distributed", "by"]) {
+            tree.distributed_by = name_list(c)?;
         } else if temporary && c.eat_words(&["on", "commit", "preserve", "rows"]) {
         } else if temporary && c.eat_words(&["on", "commit", "drop"]) {
             tree.is_dropped_at_commit = true;

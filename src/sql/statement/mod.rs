@@ -372,6 +372,8 @@ pub struct LockingClause {
     pub relation: ObjectId,
     /// The query for the stored rows, including hidden columns. It has the parameters of the SELECT.
     pub rows: BoundQuery,
+    /// Its direct plan, if there is one.
+    pub direct: Option<Arc<eddyline_expr::direct::DirectPlan>>,
     pub mode: RowLockMode,
     /// NOWAIT: fail if another transaction has locked a row.
     pub nowait: bool,
@@ -426,6 +428,8 @@ pub struct DmlStatement {
     pub locking: Vec<LockingClause>,
     /// A fast path that computes `rows` without the query engine.
     pub short: Option<FastPathRows>,
+    /// Otherwise the direct plan of `rows`, if there is one.
+    pub direct: Option<Arc<eddyline_expr::direct::DirectPlan>>,
     /// Columns of `rows` that hold NULL and are filled from sequences.
     pub numbered: Vec<(usize, ObjectId)>,
 }

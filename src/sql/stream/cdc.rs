@@ -19,7 +19,7 @@ pub(crate) fn plan_source(source: &Relation) -> Result<FragmentGraph> {
 }
 
 /// Packets of the source, and statements if the table has a key, go into the table.
-pub(crate) fn plan_table(table: &Relation, source: ObjectId) -> Result<FragmentGraph> {
+pub(crate) fn plan_table(table: &Relation, source: ObjectId, distribution: usize) -> Result<FragmentGraph> {
     let (mut builder, stored, spec) = (GraphBuilder::new(table), table.schema(), table.spec.clone().unwrap_or_default());
     let mut statements = None;
     if !spec.key.is_empty() && !table.append_only {
@@ -34,13 +34,7 @@ pub(crate) fn plan_table(table: &Relation, source: ObjectId) -> Result<FragmentG
         );
         Ok((FragmentHead::Cdc(Box::new(CdcNode { edges, spec, table: MAIN_TABLE, marks })), None))
     })?;
-    builder.push_table(
-        MAIN_TABLE,
-        table.name.clone(),
-        stored.clone(),
-        table.key.clone(),
-        super::keys::distribution(&table.columns, &table.key).len(),
-    );
+    builder.push_table(MAIN_TABLE, table.name.clone(), stored.clone(), table.key.clone(), distribution);
     builder.expiries.extend(super::time::inputs::retention(table));
     let mode = if table.append_only { MaterializeMode::Keyed } else { MaterializeMode::Overwrite };
     let node = MaterializeNode { relation: NEW_RELATION, table: MAIN_TABLE, mode };

@@ -27,14 +27,12 @@ pub(crate) fn bind_explain(inner: &ParsedStatement, context: &BindContext<'_>, j
                 lines.push(String::new());
                 lines.push(lookup(found, context.catalog));
             }
-            if let Some(direct) = &select.direct {
-                lines.extend([String::new(), "Direct plan:".to_owned()]);
-                lines.extend(direct.lines.iter().map(|line| format!("  {line}")));
-            }
+            direct(select.direct.as_deref(), &mut lines);
         }
         BoundStatement::Dml(dml) => {
             lines.push(format!("{:?} of {}", dml.kind, relation_name(context.catalog, dml.relation)));
             logical(&dml.rows.plan, 1, &mut lines);
+            direct(dml.direct.as_deref(), &mut lines);
         }
         BoundStatement::Ddl(ddl) if matches!(inner.tree, StatementTree::Create(_)) => {
             for step in &ddl.steps {
@@ -439,5 +437,12 @@ fn head(head: &FragmentHead, catalog: &Catalog) -> String {
         FragmentHead::Backfill { edge, upstream, columns, progress, .. } => {
             format!("Backfill {} over edge {edge}, columns {columns:?}  [progress table {progress}]", relation_name(catalog, *upstream))
         }
+    }
+}
+
+fn direct(plan: Option<&eddyline_expr::direct::DirectPlan>, lines: &mut Vec<String>) {
+    if let Some(plan) = plan {
+        lines.extend([String::new(), "Direct plan:".to_owned()]);
+        lines.extend(plan.lines.iter().map(|line| format!("  {line}")));
     }
 }

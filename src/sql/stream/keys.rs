@@ -3,13 +3,29 @@
 use super::MAIN_TABLE;
 use super::fragment::PlannedJob;
 use super::plan::{StreamOp, StreamPlan};
-use eddyline_protocol::{ColumnDef, FragmentGraph};
+use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Relation, RelationKind, codec};
 use eddyline_types::key::hashes_by_value;
 use eddyline_types::sql_types::NUMERIC;
 
 /// The leading key columns by which rows can be distributed, so that equal keys meet on one shard.
-pub(super) fn distribution(columns: &[ColumnDef], key: &[usize]) -> Vec<usize> {
+pub(crate) fn distribution(columns: &[ColumnDef], key: &[usize]) -> Vec<usize> {
     key.iter().copied().take_while(|at| !columns[*at].has_canonical_keys || hashes_by_value(&columns[*at].data_type)).collect()
+}
+
+/// How many columns of its key a table without DISTRIBUTED BY is distributed by. One keeps the rows of a key prefix together, and all of them rule out skew.
+///
+/// A table that is altered or replaced keeps its distribution, on which its dependents rely.
+pub(super) fn distributed_columns(catalog: &Catalog, table: &Relation) -> usize {
+    let namesake = || {
+        catalog.find_any(&table.schema_name, &table.name).filter(|old| old.kind == RelationKind::Table && old.key.len() == table.key.len())
+    };
+    // Statements and captured changes arrive through one shard anyway.
+    let has_parallel_ingestion = table.cdc_source().is_none() && (table.spec.is_some() || table.time != Default::default());
+    match catalog.relations.get(&table.id).or_else(namesake).and_then(|old| catalog.rows_table(old)) {
+        Some(stored) => stored.distribution.max(1),
+        None if has_parallel_ingestion || catalog.codec < codec::PREFIX_DISTRIBUTION => table.key.len(),
+        None => 1,
+    }
 }
 
 /// Gives the key of a job's table the equality that its columns ask for.

@@ -13,7 +13,7 @@ pub(crate) mod fragment;
 pub(crate) mod hash_agg;
 mod index_join;
 mod join;
-mod keys;
+pub(crate) mod keys;
 pub(crate) mod lower;
 mod models;
 pub(crate) mod optimize;

@@ -149,14 +149,16 @@ pub(crate) fn standalone(
 }
 
 /// The job of a table: what INSERT sends and what its connector reads, spread by the key, into the table.
-pub(crate) fn plan_table(_binder: &Binder<'_>, relation: &Relation) -> Result<FragmentGraph> {
-    table_graph(relation)
+pub(crate) fn plan_table(binder: &Binder<'_>, relation: &Relation) -> Result<FragmentGraph> {
+    table_graph(relation, relation.rules.distribution.unwrap_or_else(|| keys::distributed_columns(binder.context.catalog, relation)))
 }
 
-/// The same outside a statement.
-pub(crate) fn table_graph(relation: &Relation) -> Result<FragmentGraph> {
+/// The same, distributed by at most the first `distributed` columns of the key.
+pub(crate) fn table_graph(relation: &Relation, distributed: usize) -> Result<FragmentGraph> {
+    let mut distribution = keys::distribution(&relation.columns, &relation.key);
+    distribution.truncate(distributed);
     if let Some(source) = relation.cdc_source() {
-        return super::cdc::plan_table(relation, source);
+        return super::cdc::plan_table(relation, source, distribution.len());
     }
     let mut builder = GraphBuilder::new(relation);
     let stored = relation.schema();
@@ -178,7 +180,6 @@ pub(crate) fn table_graph(relation: &Relation) -> Result<FragmentGraph> {
         watermark.map_or(Ok(()), |(def, origin)| builder.push_watermark(&mut open, relation, def, origin))?;
         feeds.push(builder.close(open));
     }
-    let distribution = keys::distribution(&relation.columns, &relation.key);
     let mut open = builder.receive(&feeds, stored.clone(), distribution.clone())?;
     if let Some((def, origin)) = watermark {
         let column = LateColumn { column: def.column, position: def.column, origin, follows: Vec::new() };

@@ -82,6 +82,8 @@ pub(crate) struct SstSection {
     pub prefix: Option<(usize, BloomFilter)>,
     /// The start of each block's last key: a search follows no pointer.
     last_prefixes: Vec<u128>,
+    /// See [`crate::stripes`].
+    pub stripe_starts: OnceLock<Vec<u32>>,
 }
 
 impl SstSection {
@@ -349,7 +351,7 @@ impl SstFile {
         }
         let filter = full.ok_or_else(|| self.corrupt(format!("table {table} has no filter")))?;
         let last_prefixes = index.last_keys.iter().map(|key| key_prefix(key)).collect();
-        let section = Arc::new(SstSection { table, schema, index, filter, prefix, last_prefixes });
+        let section = Arc::new(SstSection { table, schema, index, filter, prefix, last_prefixes, stripe_starts: OnceLock::new() });
         if fills_cache {
             self.context.cache.insert_section(key, &section);
         }
@@ -359,6 +361,11 @@ impl SstFile {
     /// A whole block if it is in memory.
     pub(crate) fn cached_block(&self, section: &SstSection, number: usize) -> Option<Arc<SortedBlock>> {
         self.context.cache.block((self.id, section.index.blocks[number].part.offset))
+    }
+
+    /// The cache key of a stripe: the second byte of the block with its number, where nothing starts.
+    pub(crate) fn stripe_key(&self, section: &SstSection, number: usize) -> crate::cache::CacheKey {
+        (self.id, section.index.blocks[number].part.offset + 1)
     }
 
     pub(crate) fn is_block_cached(&self, section: &SstSection, number: usize) -> bool {

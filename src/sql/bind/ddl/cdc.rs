@@ -129,6 +129,7 @@ pub(super) fn bind_table(
     super::user_types::check_columns(binder, &relation)?;
     super::time::bind_time(binder, tree, &mut relation)?;
     relation.table = Some(stream::MAIN_TABLE);
+    super::constraints::distribute(binder, &mut relation, &tree.distributed_by)?;
     let graph = stream::table::plan_table(binder, &relation)?;
     Ok(created(relation, Some(graph), tree.if_not_exists, Vec::new()))
 }

@@ -223,3 +223,18 @@ pub(super) fn without_foreign_keys(
     }
     Ok(steps)
 }
+
+/// Applies DISTRIBUTED BY, if it names any columns.
+pub(super) fn distribute(binder: &Binder<'_>, table: &mut Relation, names: &[crate::parse::LocatedName]) -> Result<()> {
+    let Some(first) = names.first() else { return Ok(()) };
+    if binder.context.catalog.codec < eddyline_protocol::codec::PREFIX_DISTRIBUTION {
+        return Err(Error::unsupported("DISTRIBUTED BY is not supported until all nodes are upgraded"));
+    }
+    let columns = names.iter().map(|column| dml::visible_column(table, &column.name).map_err(|e| e.with_position(column.position)));
+    if !crate::stream::keys::distribution(&table.columns, &table.key).starts_with(&columns.collect::<Result<Vec<_>>>()?) {
+        let message = "DISTRIBUTED BY must name the first columns of the primary key, and no JSON column";
+        return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, message).with_position(first.position));
+    }
+    table.rules.distribution = Some(names.len());
+    Ok(())
+}

@@ -250,6 +250,7 @@ pub(super) fn finish_table(binder: &Binder<'_>, tree: &CreateTree, mut relation:
     let (keys, others): (Vec<_>, Vec<_>) = tree.constraints.iter().partition(|c| matches!(c.kind, ConstraintKind::ForeignKey(_)));
     let mut steps = Vec::new();
     others.into_iter().chain(keys).try_for_each(|constraint| constraints::add(binder, &mut relation, constraint, &mut steps))?;
+    constraints::distribute(binder, &mut relation, &tree.distributed_by)?;
     let graph = stream::table::plan_table(binder, &relation)?;
     relation.table = Some(stream::MAIN_TABLE);
     let create = Box::new(CreateRelation { if_not_exists: tree.if_not_exists, sequences, ..CreateRelation::new(relation, Some(graph)) });

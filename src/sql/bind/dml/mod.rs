@@ -73,11 +73,14 @@ impl TableModification {
         let fields: Vec<Field> =
             columns.take(values.len()).map(|column| Field::new(&column.name, column.data_type.clone(), true)).collect();
         let values = values.into_iter().enumerate().map(|(at, value)| value.alias(super::output::unique(&column_name(at), 0))).collect();
-        let plan = binder.decorrelated(plans::project(plan, values)?)?;
+        let nested = plans::project(plan, values)?;
+        let plan = binder.decorrelated(nested.clone())?;
+        let short = fast_path::recognise(&plan, parameters, binder.context.catalog);
         Ok(DmlStatement {
             relation: relation.id,
             kind,
-            short: fast_path::recognise(&plan, parameters, binder.context.catalog),
+            direct: short.is_none().then(|| super::query::direct::plan(&nested, binder.context.catalog, parameters)).flatten(),
+            short,
             rows: BoundQuery { plan, output: Arc::new(Schema::new(fields)) },
             parameters: parameters.to_vec(),
             returning,

@@ -274,7 +274,7 @@ impl QueryBinder<'_> {
                 _ => value,
             };
             let value = TypedExpr { flavor: flavor.clone(), domain: None, ..self.convert(value, to)? };
-            enums::check_constant(&value).map(|()| value)
+            if matches!(value.expr, Expr::Placeholder(_)) { enums::checked(value) } else { enums::check_constant(&value).map(|()| value) }
         };
         values.into_iter().map(one).collect()
     }

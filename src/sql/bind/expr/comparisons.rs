@@ -9,6 +9,7 @@ use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::operators::no_operator;
 use eddyline_expr::ordering::without_canonical;
 use eddyline_expr::pg_types::NUMERIC;
+use eddyline_types::numeric::NumberType;
 use eddyline_types::sql_types::is_composite;
 use eddyline_types::sql_types::is_text;
 use eddyline_types::{Error, Result, SqlState, SqlType};
@@ -129,7 +130,7 @@ impl QueryBinder<'_> {
             return Ok(TypedExpr::boolean(combined(Operator::Or, terms)).negated_if(negated));
         }
         // The items of a list take a common type with the value, and that of `real` and a decimal is `real`.
-        if values.len() > 2 && values[0].ty == DataType::Float32 && values.iter().all(|value| value.ty.is_numeric()) {
+        if values.len() > 2 && values[0].ty == DataType::Float32 && values.iter().all(|value| value.ty.is_number() || value.is_untyped()) {
             values = self.unify("IN", values)?;
         }
         let mut keys = self.comparable("=", values)?;

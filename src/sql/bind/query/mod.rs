@@ -8,8 +8,7 @@
 mod as_of;
 pub(super) mod client;
 mod ctes;
-mod direct;
-mod flat;
+pub(super) mod direct;
 mod from;
 mod grouping;
 mod history;

@@ -19,6 +19,8 @@ use std::sync::Arc;
 pub(crate) struct PlannedQuery {
     /// Decorrelated, not yet optimized.
     pub plan: LogicalPlan,
+    /// The same with its subqueries in place.
+    pub nested: LogicalPlan,
     /// Output names as Postgres gives them; may repeat.
     pub names: Vec<String>,
     /// The declared types of the output.
@@ -56,11 +58,12 @@ impl Binder<'_> {
         if self.for_view && !self.keeps_scalar_types() {
             types.iter_mut().for_each(|column| column.scalar_type = None);
         }
-        let plan = self.decorrelated(rows.into_plan()?)?;
+        let nested = rows.into_plan()?;
+        let plan = self.decorrelated(nested.clone())?;
         if self.for_view {
             super::plans::visit_plan(&plan, &mut |part| self.reads.borrow_mut().extend(crate::bind::expr::ranked_type(part)));
         }
-        Ok(PlannedQuery { plan, names, types, parameters })
+        Ok(PlannedQuery { plan, nested, names, types, parameters })
     }
 
     /// Turns subqueries into joins. The batch engine runs uncorrelated scalar subqueries itself.
@@ -93,7 +96,8 @@ pub(crate) fn bind_select(binder: &Binder<'_>, query: &Query) -> Result<SelectQu
     let (planned, all) = (PlannedQuery { plan, ..planned }, [parameters.clone(), vec![vector::data_type(); embeddings.len()]].concat());
     let locking = locked_rows(binder, &parameters)?;
     let lookup = lookup::recognise(&planned.plan, binder.context.catalog);
-    let direct = lookup.is_none().then(|| super::direct::plan(&planned.plan, binder.context.catalog, &all)).flatten().map(Arc::new);
+    let source = if embeddings.is_empty() { &planned.nested } else { &planned.plan };
+    let direct = lookup.is_none().then(|| super::direct::plan(source, binder.context.catalog, &all)).flatten();
     let reads = binder.reads.borrow().iter().copied().collect();
     let query = planned.returned(binder.context.catalog);
     Ok(SelectQuery { query, parameters, lookup, direct, reads, tag: "SELECT", locking, embeddings })
@@ -156,6 +160,7 @@ fn locking(binder: &Binder<'_>, query: &Query, parameters: &[DataType]) -> Resul
     planned.plan = super::plans::project(planned.plan, stored)?;
     Ok(LockingClause {
         relation: relation.id,
+        direct: super::direct::plan(&planned.plan, binder.context.catalog, parameters),
         rows: planned.bound(),
         mode: strongest_mode(&query.locks),
         nowait: has(ast::NonBlock::Nowait),

@@ -175,6 +175,10 @@ impl AlterTableBinder<'_, '_> {
             AlterAction::RenameConstraint { name, new } => self.rename_constraint(name, new),
             AlterAction::ValidateConstraint(name) => self.validate_constraint(name),
             AlterAction::EnableTriggers(state) => state.map_or(Ok(()), |are_enabled| self.enable_foreign_keys(are_enabled)),
+            AlterAction::Distribute(columns) => {
+                super::constraints::distribute(self.binder, &mut self.new, columns)?;
+                self.rewrite("SET DISTRIBUTED BY")
+            }
             AlterAction::Defer { name, deferral } => self.defer(name, *deferral),
         }
     }
@@ -291,6 +295,10 @@ impl AlterTableBinder<'_, '_> {
 
     fn finish(mut self) -> Result<BoundStatement> {
         let mut own = Vec::new();
+        // DISTRIBUTED BY goes with the primary key that it referred to.
+        if self.new.key != self.old.key && (self.new.rules.distribution == self.old.rules.distribution || !self.new.has_primary_key()) {
+            self.new.rules.distribution = None;
+        }
         if self.new != **self.old || self.is_rewritten {
             // Test frameworks switch foreign keys off and on all the time, which must not grow the definition.
             let rules = eddyline_protocol::constraint::TableConstraints {

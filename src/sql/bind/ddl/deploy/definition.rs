@@ -31,6 +31,8 @@ pub struct ObjectDefinition {
     /// They may form cycles, so they are added when all tables exist.
     pub(super) foreign_keys: BTreeMap<String, String>,
     pub(super) watermark: Option<String>,
+    /// The DISTRIBUTED BY clause, or empty.
+    pub(super) distribution: String,
     /// What follows the name and the columns. Of an index or a function, what follows CREATE. Of a secret, its value.
     pub(super) body: String,
     /// The part of the body that is a query.
@@ -102,7 +104,13 @@ impl ObjectDefinition {
         let [options, encode_options] = [(" WITH", &self.options), ("", &self.encode_options)].map(|(prefix, options)| {
             list(prefix, options.iter().map(|(name, text)| format!("{} = {}", option_name(name), value(name, text))).collect())
         });
-        format!("{verb} {}{}{}{options}{}{encode_options}", self.reference(), list("", items.collect()), self.body, self.format)
+        format!(
+            "{verb} {}{}{}{options}{}{encode_options}",
+            self.reference(),
+            list("", items.collect()) + &self.distribution,
+            self.body,
+            self.format
+        )
     }
 
     /// The statement that starts with `verb`, with its credentials.

@@ -122,6 +122,9 @@ impl ObjectDefinition {
             "table" => {
                 let constraints = self.constraint_changes(&old.constraints, &self.constraints, MigrationPhase::Define);
                 let mut steps = [self.column_changes(old)?, constraints, self.option_changes(old, is_alterable)?].concat();
+                if !self.distribution.is_empty() && self.distribution != old.distribution {
+                    steps.push(self.alter(MigrationPhase::Define, &format!("SET{}", self.distribution)));
+                }
                 // A column takes its constraints with it, and a key forbids NULL.
                 steps.sort_by_key(|step| {
                     step.sql.contains(" DROP COLUMN ") && step.phase == MigrationPhase::Prune || step.sql.ends_with(" DROP NOT NULL")

@@ -90,6 +90,9 @@ impl DefinitionReader<'_> {
             }
             object.watermark = Some(format!("WATERMARK FOR {} AS {text}", quote_ident(name)));
         }
+        if let Some(columns) = table.rules.distribution.and_then(|count| table.key.get(..count)) {
+            object.distribution = format!(" DISTRIBUTED BY ({})", table.column_list(columns));
+        }
         object.body += if table.append_only && table.kind == RelationKind::Table { " APPEND ONLY" } else { "" };
         object.body += match table.rules.on_duplicate {
             None => "",

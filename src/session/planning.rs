@@ -1,0 +1,70 @@
+//! Parses and binds a session's statements, within its memory budget.
+
+use crate::budget;
+use crate::panic_guard::contained;
+use crate::prepared::{BindEnvironment, PreparedStatement};
+use crate::session::{Session, SessionStatement};
+use arrow::datatypes::DataType;
+use eddyline_env::spawn;
+use eddyline_types::{Result, SqlState};
+use std::sync::Arc;
+
+/// Longer SQL text is planned without blocking other sessions.
+const LONG_TEXT: usize = 250;
+
+/// Longer SQL text is planned with limited concurrency.
+const LARGE_TEXT: usize = 16 << 10;
+
+impl Session {
+    /// Splits a text into statements. A syntax error (42601, with the position in `sql`) refuses the whole text. Empty statements
+    /// between semicolons are left out; a text without any statement gives none. An error inside a transaction block fails the block.
+    pub fn parse(&self, sql: &str) -> Result<Vec<SessionStatement>> {
+        self.parse_quietly(sql).inspect_err(|error| self.failed(error))
+    }
+
+    /// The same without any effect on the session.
+    pub(crate) fn parse_quietly(&self, sql: &str) -> Result<Vec<SessionStatement>> {
+        let mut room = self.account.charge();
+        let work = || eddyline_sql::parse_within(sql, |bytes| if sql.len() > LONG_TEXT { room.resize(bytes) } else { Ok(()) });
+        let parse = || budget::measured(|| contained(self.protocol(), work));
+        let (parsed, bytes) = if sql.len() > LONG_TEXT { spawn::heavy(sql.len() > LARGE_TEXT, parse) } else { parse() };
+        let held = room.resize(bytes.max(sql.len())).map(|()| Arc::new(room));
+        let (parsed, held) = (parsed?, held?);
+        Ok(parsed.into_iter().map(|parsed| SessionStatement::held(parsed, &held)).collect())
+    }
+
+    /// One attempt of [`Session::prepare`], without any effect on the session.
+    pub(crate) fn bind(&self, statement: &SessionStatement, hints: &[Option<DataType>]) -> Result<PreparedStatement> {
+        let is_long = statement.text().len() > LONG_TEXT;
+        let bind = || {
+            let mut room = self.account.charge();
+            room.resize(if is_long { eddyline_sql::weight(statement.parsed()) } else { 0 })?;
+            let (prepared, bytes) = budget::measured(|| contained(self.protocol(), || BindEnvironment::of(self).prepare(statement, hints)));
+            room.resize(bytes)?;
+            prepared.map(|prepared| prepared.held(room))
+        };
+        if is_long { spawn::heavy(statement.text().len() > LARGE_TEXT, bind) } else { bind() }
+    }
+
+    /// Binds a statement: types of its parameters and of its result. `hints`: types that the client declared for `$1`, `$2`, ... (`None`: not told).
+    /// An error inside a transaction block fails the block.
+    pub async fn prepare(&mut self, statement: &SessionStatement, hints: &[Option<DataType>]) -> Result<Arc<PreparedStatement>> {
+        let mut prepared = self.bind(statement, hints);
+        // Another frontend may have made it a moment ago.
+        if prepared.as_ref().is_err_and(|e| e.sqlstate() == SqlState::UNDEFINED_TABLE || e.sqlstate() == SqlState::UNDEFINED_COLUMN)
+            && self.frontend.coordinator().catch_up().await
+        {
+            prepared = self.bind(statement, hints);
+        }
+        if !prepared.as_ref().is_ok_and(PreparedStatement::ends_failure) {
+            self.transaction.check_alive()?;
+        }
+        if let Err(e) = &prepared {
+            self.failed(e);
+            if e.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE {
+                self.frontend.audit().statement(self.entry.options(), statement.text(), Some(e));
+            }
+        }
+        prepared.map(Arc::new)
+    }
+}
