@@ -94,7 +94,7 @@ fn balanced(op: Operator, mut chain: Vec<Expr>) -> Option<Expr> {
 }
 
 /// Whether the value of an ordinary row can be an error: divisions, [`PARTIAL`] functions, and casts that do not take every value.
-fn may_fail(expr: &Expr) -> bool {
+pub(crate) fn may_fail(expr: &Expr) -> bool {
     let fails = |e: &Expr| {
         let Expr::ScalarFunction(f) = e else { return false };
         match (Arithmetic::of(&f.func), f.args.as_slice()) {

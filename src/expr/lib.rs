@@ -6,6 +6,7 @@
 //! [`windows`], [`running`] and [`aggregates`] evaluate calls over a partition or group. [`guard`] short-circuits AND and OR,
 //! [`pg_types`] names types, [`errors`] assigns SQLSTATEs, and [`walk`] traverses expressions and plans.
 //! [`ordering`] has the sort keys of nested types, [`frames`] the window frames that DataFusion lacks, and [`rules`] the optimizer rules that may run.
+//! [`cost`] estimates rows and orders joins.
 //! [`memory`] bounds what one batch allocates, and [`unnest`] gives the rows of set-returning functions in parts.
 //! `legacy` has the arithmetic that stored plans of earlier releases call.
 //! This crate does no I/O and parses no SQL.
@@ -16,6 +17,7 @@ pub mod bands;
 pub mod bound;
 pub mod casts;
 pub mod compiled;
+pub mod cost;
 pub mod dates;
 pub mod direct;
 pub mod encode;

@@ -2,6 +2,7 @@
 //!
 //! `tests/it/conformance.rs` compares the results of queries with and without each optional rule.
 
+mod date_bounds;
 mod security_barrier;
 
 use crate::walk::WalkTree;
@@ -42,6 +43,14 @@ pub fn logical(is_chosen: &dyn Fn(&str) -> bool) -> Vec<Arc<dyn OptimizerRule + 
     let mut rules = Optimizer::new().rules;
     rules.retain(|rule| REQUIRED.contains(&rule.name()) || (LOGICAL.contains(&rule.name()) && is_chosen(rule.name())));
     rules.into_iter().map(|rule| Arc::new(GuardedRule(rule)) as _).collect()
+}
+
+/// Removes the columns that a cost-based rewrite has left unused.
+pub fn prune_columns(plan: Transformed<LogicalPlan>, config: &dyn OptimizerConfig) -> Result<LogicalPlan> {
+    if !plan.transformed {
+        return Ok(plan.data);
+    }
+    Optimizer::with_rules(logical(&|rule| rule == "optimize_projections")).optimize(plan.data, config, |_, _| {})
 }
 
 /// The same for physical rules. `enforcement` places sorts and exchanges instead of `EnsureRequirements`, which trusts unproven sort orders.
@@ -89,7 +98,7 @@ impl OptimizerRule for GuardedRule {
             ("common_sub_expression_eliminate", plan) if plan.has(may_repeat_window_call) => Ok(Transformed::no(plan)),
             ("simplify_expressions", plan) => {
                 let Transformed { data, transformed: is_shielded, .. } = with_expressions(plan, shielded)?;
-                let simplified = self.0.rewrite(data, config)?;
+                let simplified = self.0.rewrite(data, config)?.transform_data(date_bounds::without_casts)?;
                 if is_shielded { with_expressions(simplified.data, unshielded) } else { Ok(simplified) }
             }
             (_, plan) => self.0.rewrite(plan, config),

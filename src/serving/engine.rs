@@ -66,7 +66,7 @@ impl ServingEngine {
         let state = SessionStateBuilder::new_from_existing(base).with_config(options).with_runtime_env(runtime).build();
         let system = SystemSchemas::new(store.clone(), view.clone(), system);
         let feeds = FeedRegistry::new(store.clone(), view.clone());
-        let states = PlannerStates::new(state);
+        let states = PlannerStates::new(state, config.memory_bytes / 16);
         let replicas = Arc::new(VectorIndexCache::new(states.memory(), config.memory_bytes / 2));
         Ok(ServingEngine {
             inner: Arc::new(ServingEngineInner { store, view, states, locks: RowLocks::default(), feeds, replicas, config, system }),
@@ -113,6 +113,11 @@ impl ServingEngine {
                 .with_hint("Split it into statements that change fewer rows each."));
         }
         Ok(rows)
+    }
+
+    /// The statistics of relations.
+    pub fn statistics(&self) -> &crate::statistics::StatisticsCache {
+        &self.inner.states.statistics
     }
 
     /// The state store.

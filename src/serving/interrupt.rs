@@ -5,6 +5,7 @@
 
 use crate::cancel::CancelToken;
 use crate::failure::{from_datafusion, into_datafusion};
+use crate::physical::HybridHashJoinExec;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{FieldRef, Schema};
 use datafusion::common::Result;
@@ -44,6 +45,8 @@ pub fn interruptible(plan: Arc<dyn ExecutionPlan>, cancel: &CancelToken) -> Resu
             && let Some(filter) = join.filter()
         {
             Arc::new(join.builder().with_filter(Some(watched(filter))).build()?)
+        } else if let Some(HybridHashJoinExec { join, .. }) = node.downcast_ref() {
+            HybridHashJoinExec::plan(join.builder().with_filter(join.filter().map(watched)).build()?)
         } else if node.is::<CrossJoinExec>()
             || node.is::<NestedLoopJoinExec>()
             || node.is::<HashJoinExec>()

@@ -13,7 +13,7 @@ use eddyline_types::{Result, VNODE_COUNT, VNode, vnode};
 use std::ops::Bound;
 
 /// Combinations of IN lists that are looked up one by one; more than these are scanned.
-const MAX_POINTS: usize = 1024;
+pub(crate) const MAX_POINTS: usize = 1024;
 
 /// What the predicate says about one column.
 #[derive(Clone, Debug, Default)]
@@ -37,6 +37,17 @@ pub fn fixed(desc: &TableDesc, filters: &[Expr]) -> usize {
     let mut constraints: Vec<KeyColumnConstraint> = vec![KeyColumnConstraint::default(); desc.key.len()];
     filters.iter().for_each(|filter| collect(desc, filter, &mut constraints));
     constraints.iter().take_while(|c| c.values.is_some()).count()
+}
+
+/// Whether the predicate bounds the key column after the fixed prefix from both sides.
+pub(crate) fn is_bounded(desc: &TableDesc, filters: &[Expr]) -> bool {
+    let mut constraints = vec![KeyColumnConstraint::default(); desc.key.len()];
+    filters.iter().for_each(|filter| collect(desc, filter, &mut constraints));
+    constraints
+        .iter()
+        .zip(&desc.key)
+        .find(|(c, _)| c.values.is_none())
+        .is_some_and(|(c, key)| c.lower.is_some() && c.upper.is_some() && !key.descending)
 }
 
 /// The key ranges that hold all rows of `vnodes` that satisfy `filters`, in key order; an empty list: no row can satisfy them.

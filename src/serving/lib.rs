@@ -6,6 +6,7 @@
 //! Handling SQL text, sending writes to the actors and waiting for commits belong to the session crate.
 
 pub mod cancel;
+mod cost;
 pub mod direct;
 pub mod engine;
 pub mod failure;
@@ -21,6 +22,7 @@ pub mod provider;
 pub mod query;
 pub mod reader;
 pub mod sequences;
+pub mod statistics;
 pub mod system;
 #[cfg(test)]
 mod testing;

@@ -8,6 +8,7 @@ use crate::pin::ReadPoint;
 use crate::profile::QueryProfile;
 use crate::provider::RelationTable;
 use crate::reader::RelationReader;
+use crate::statistics::StatisticsCache;
 use crate::time_travel::AsOfResolver;
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::SchemaRef;
@@ -90,15 +91,16 @@ pub struct PlannerStates {
     all: SessionState,
     /// For plans that are planned many times a second.
     simple: SessionState,
+    pub(crate) statistics: Arc<StatisticsCache>,
 }
 
 impl PlannerStates {
     /// States with the settings of this one.
-    pub fn new(all: SessionState) -> Self {
+    pub fn new(all: SessionState, statistics_bytes: usize) -> Self {
         let mut simple = with_rules(&all, &|rule| SIMPLE_PLAN_RULES.contains(&rule));
         // As in PostgreSQL, the rows of a function or of VALUES keep their order.
         simple.config_mut().options_mut().optimizer.enable_round_robin_repartition = false;
-        PlannerStates { simple, all: with_rules(&all, &|_| true) }
+        PlannerStates { simple, statistics: Arc::new(StatisticsCache::new(statistics_bytes)), all: with_rules(&all, &|_| true) }
     }
 
     /// The memory pool of all queries.
@@ -197,9 +199,14 @@ pub async fn run(states: &PlannerStates, point: &ReadPoint, run: QueryRun<'_>) -
     let (planned, started) = oneshot::channel();
     let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
     let (cancel, profile) = (run.cancel.clone(), run.profile.cloned());
+    let statistics = (run.optimize && run.without_rule != "join_order").then(|| states.statistics.clone());
     let start = if is_deep(&plan) { spawn::deep_query } else { spawn::query };
     let task = start(StatementTime::current().scope(async move {
-        let plan = match state.optimize(&plan).and_then(guard_plan).and_then(physical::recursion::with_shared_work_tables) {
+        let plan = match (state.optimize(&plan), statistics) {
+            (Ok(plan), Some(statistics)) => crate::cost::optimize(plan, &state, &statistics).await,
+            (plan, _) => plan,
+        };
+        let plan = match plan.and_then(guard_plan).and_then(physical::recursion::with_shared_work_tables) {
             Ok(plan) => plan,
             Err(e) => return drop(planned.send(Err(from_datafusion(e)))),
         };

@@ -11,7 +11,7 @@ use arrow::array::{Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, Record
 use arrow::compute::take;
 use arrow::datatypes::{FieldRef, SchemaRef};
 use eddyline_protocol::{ColumnDef, Relation, TableDesc};
-use eddyline_store::{KeyWindow, ScanOptions, StoreSnapshot, WindowLimit, WindowPage};
+use eddyline_store::{KeyWindow, ScanCondition, ScanOptions, StoreSnapshot, WindowLimit, WindowPage};
 use eddyline_types::{Epoch, Error, ObjectId, Result};
 use futures::stream::{BoxStream, StreamExt};
 use std::collections::BTreeMap;
@@ -38,6 +38,7 @@ pub struct RelationReader {
     /// Where a serializable transaction records its reads.
     log: Option<Arc<ReadLog>>,
     missing: Vec<MissingValue>,
+    conditions: Vec<ScanCondition>,
 }
 
 impl std::fmt::Debug for RelationReader {
@@ -80,6 +81,7 @@ impl RelationReader {
             epoch,
             relation,
             missing,
+            conditions: Vec::new(),
             desc: Arc::new(desc),
             schema,
             weighted,
@@ -100,6 +102,7 @@ impl RelationReader {
             changes: None,
             log: None,
             missing: Vec::new(),
+            conditions: Vec::new(),
         }
     }
 
@@ -112,6 +115,13 @@ impl RelationReader {
             Some((snapshot, epoch)) => Ok(RelationReader { snapshot, epoch, missing, ..now }),
             None => Err(crate::time_travel::snapshot_too_old(&now.relation.name, epoch, now.snapshot.first_epoch(now.desc.id))),
         }
+    }
+
+    /// A reader whose scans may leave out the rows that fail a condition.
+    pub(crate) fn with_conditions(mut self, conditions: Vec<ScanCondition>) -> Self {
+        self.conditions = conditions;
+        self.conditions.retain(|condition| self.missing.iter().all(|value| value.column != condition.column));
+        self
     }
 
     /// All columns of the relation, hidden ones included.
@@ -158,6 +168,7 @@ impl RelationReader {
 
     fn scan_stored(&self, ranges: Vec<TableKeyRange>, options: ScanOptions) -> BoxStream<'static, Result<RecordBatch>> {
         let (columns, missing) = (options.columns.clone().unwrap_or_default(), self.missing.clone());
+        let options = ScanOptions { conditions: self.conditions.clone(), ..options };
         self.snapshot.scan_ranges(self.desc.id, self.epoch, ranges, options).map(move |batch| filled(batch?, &columns, &missing)).boxed()
     }
 
@@ -235,7 +246,7 @@ impl RelationReader {
     }
 
     /// See [`StoreSnapshot::row_versions`].
-    pub(crate) fn row_versions(&self) -> Result<usize> {
+    pub fn row_versions(&self) -> Result<usize> {
         self.snapshot.row_versions(self.desc.id, self.epoch)
     }
 

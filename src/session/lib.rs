@@ -37,6 +37,7 @@ mod sequences;
 pub mod session;
 mod session_catalog;
 mod source_preview;
+mod statistics;
 mod table_sink;
 mod temporary;
 #[cfg(test)]

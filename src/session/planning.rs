@@ -56,6 +56,10 @@ impl Session {
         {
             prepared = self.bind(statement, hints);
         }
+        if let Some(first) = prepared.as_ref().ok().filter(|first| !first.unsampled.is_empty()) {
+            Box::pin(self.sample(&first.unsampled)).await;
+            prepared = self.bind(statement, hints);
+        }
         if !prepared.as_ref().is_ok_and(PreparedStatement::ends_failure) {
             self.transaction.check_alive()?;
         }

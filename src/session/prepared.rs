@@ -12,9 +12,9 @@ use eddyline_protocol::{Catalog, Relation};
 use eddyline_serving::system::{CatalogReader, ScalarUDF, SessionFunctionContext, SystemSchemas, TableFunction, TableSource};
 use eddyline_sql::statement::{BindContext, BoundStatement, DdlStep, DmlKind, FeedDestination, ParsedStatement, SystemTables};
 use eddyline_types::wire_column::WireColumn;
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 /// A bound statement. It may be executed any number of times; when the catalog has changed since, `execute` binds it again.
@@ -34,6 +34,8 @@ pub struct PreparedStatement {
     /// The statement as it was last bound again.
     successor: Mutex<Option<Box<PreparedStatement>>>,
     held: Option<MemoryCharge>,
+    /// The relations whose statistics the binder missed.
+    pub(crate) unsampled: BTreeSet<ObjectId>,
 }
 
 /// A statement that PREPARE has named.
@@ -182,6 +184,7 @@ pub(crate) struct BindEnvironment<'a> {
     user: String,
     /// The relation whose definition is bound.
     rebuilt: Option<&'a Relation>,
+    unsampled: Mutex<BTreeSet<ObjectId>>,
 }
 
 impl<'a> BindEnvironment<'a> {
@@ -199,7 +202,7 @@ impl<'a> BindEnvironment<'a> {
             search_path.insert(0, session.temporary.clone());
         }
         let (settings, user) = (session.variables.all().clone(), session.user().to_owned());
-        BindEnvironment { session, frontend, settings, catalog, version, search_path, user, rebuilt: None }
+        BindEnvironment { session, frontend, settings, catalog, version, search_path, user, rebuilt: None, unsampled: Mutex::default() }
     }
 
     /// Like `of`, with a different catalog.
@@ -222,6 +225,12 @@ impl<'a> BindEnvironment<'a> {
         binder
     }
 
+    /// Plans joins as they are written, whatever the statistics say.
+    pub fn with_written_joins(mut self) -> Self {
+        Arc::make_mut(&mut self.settings).insert("join_collapse_limit".into(), "1".into());
+        self
+    }
+
     pub fn catalog(&self) -> &Catalog {
         &self.catalog
     }
@@ -240,6 +249,7 @@ impl<'a> BindEnvironment<'a> {
             settings: self.settings.clone(),
             successor: Mutex::default(),
             held: None,
+            unsampled: std::mem::take(&mut self.unsampled.lock()),
         })
     }
 
@@ -268,7 +278,7 @@ impl<'a> BindEnvironment<'a> {
             is_standard: self.session.variables.get("standard_catalog") == Some("on"),
         };
         let schemas = self.frontend.serving().system().seen_through(crate::connectors::RedactedView::of(&self.session.view), reader);
-        let system = SessionSystemTables { schemas, facts, session: self.session, functions: OnceLock::new() };
+        let system = SessionSystemTables { schemas, facts, session: self.session, functions: OnceLock::new(), unsampled: &self.unsampled };
         let context = BindContext {
             catalog: &self.catalog,
             search_path: &self.search_path,
@@ -372,9 +382,18 @@ struct SessionSystemTables<'a> {
     session: &'a Session,
     /// The session's functions, built on first use.
     functions: OnceLock<Vec<Arc<ScalarUDF>>>,
+    unsampled: &'a Mutex<BTreeSet<ObjectId>>,
 }
 
 impl SystemTables for SessionSystemTables<'_> {
+    fn is_large(&self, relation: ObjectId) -> bool {
+        self.session.is_large(relation)
+    }
+
+    fn statistics(&self, relation: ObjectId) -> Option<Arc<eddyline_expr::cost::RelationStatistics>> {
+        self.session.statistics(relation, &mut self.unsampled.lock())
+    }
+
     fn check_sink_connector(&self, name: &str) -> Result<()> {
         eddyline_connect::check_sink_connector(name)
     }
@@ -391,7 +410,7 @@ impl SystemTables for SessionSystemTables<'_> {
         self.schemas.table(schema, name)
     }
 
-    fn sequence(&self, sequence: eddyline_types::ObjectId) -> Option<Arc<dyn TableSource>> {
+    fn sequence(&self, sequence: ObjectId) -> Option<Arc<dyn TableSource>> {
         let (view, sequence_cache) = (self.session.view.clone(), self.session.frontend.sequence_cache().clone());
         Some(SystemSchemas::sequence(move || sequence_cache.position(&eddyline_serving::ClusterView::catalog(&*view), sequence)))
     }

@@ -199,7 +199,7 @@ const SPECS: &[VariableSpec] = &[
     spec("enable_sort", "on", VariableKind::Bool, NO_EFFECT),
     spec("from_collapse_limit", "8", VariableKind::Text, NO_EFFECT),
     spec("geqo", "on", VariableKind::Bool, NO_EFFECT),
-    spec("join_collapse_limit", "8", VariableKind::Text, NO_EFFECT),
+    spec("join_collapse_limit", "8", VariableKind::Text, "With 1, joins run in the order in which they are written."),
     spec("log_min_duration_statement", "-1", VariableKind::Text, NO_EFFECT),
     spec("log_min_messages", "warning", VariableKind::Text, NO_EFFECT),
     spec("log_statement", "none", VariableKind::Text, NO_EFFECT),

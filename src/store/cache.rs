@@ -2,7 +2,8 @@
 
 use crate::block::SortedBlock;
 use crate::sst::read::SstSection;
-use foyer::{Cache as Foyer, CacheBuilder};
+use arrow::array::ArrayRef;
+use foyer::{Cache as Foyer, CacheBuilder, CacheProperties, Hint};
 use metrics::{Counter, counter};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,6 +16,7 @@ pub(crate) type CacheKey = (u64, u64);
 enum BlockCacheEntry {
     Block(Arc<SortedBlock>),
     Section(Arc<SstSection>),
+    Column(ArrayRef),
 }
 
 /// Decoded blocks and sections. Cheap to clone.
@@ -41,6 +43,7 @@ impl BlockCache {
             .with_weighter(|_: &CacheKey, value: &BlockCacheEntry| match value {
                 BlockCacheEntry::Block(block) => block.memory_bytes(),
                 BlockCacheEntry::Section(section) => section.memory_bytes(),
+                BlockCacheEntry::Column(values) => values.get_array_memory_size(),
             })
             .build();
         let lookups = |kind: &'static str, outcome: &'static str| counter!("eddyline_store_cache_lookups_total", "kind" => kind, "outcome" => outcome);
@@ -57,7 +60,7 @@ impl BlockCache {
     pub(crate) fn block(&self, key: CacheKey) -> Option<Arc<SortedBlock>> {
         let found = self.foyer.get(&key).and_then(|entry| match entry.value() {
             BlockCacheEntry::Block(block) => Some(block.clone()),
-            BlockCacheEntry::Section(_) => None,
+            BlockCacheEntry::Section(_) | BlockCacheEntry::Column(_) => None,
         });
         let counter = if found.is_some() { &self.counters.block_hits } else { &self.counters.block_misses };
         self.counters.block_lookups[usize::from(found.is_some())].fetch_add(1, Ordering::Relaxed);
@@ -68,7 +71,7 @@ impl BlockCache {
     pub(crate) fn section(&self, key: CacheKey) -> Option<Arc<SstSection>> {
         let found = self.foyer.get(&key).and_then(|entry| match entry.value() {
             BlockCacheEntry::Section(section) => Some(section.clone()),
-            BlockCacheEntry::Block(_) => None,
+            BlockCacheEntry::Block(_) | BlockCacheEntry::Column(_) => None,
         });
         let counter = if found.is_some() { &self.counters.section_hits } else { &self.counters.section_misses };
         counter.increment(1);
@@ -81,6 +84,26 @@ impl BlockCache {
 
     pub(crate) fn insert_section(&self, key: CacheKey, section: &Arc<SstSection>) {
         self.foyer.insert(key, BlockCacheEntry::Section(section.clone()));
+    }
+
+    pub(crate) fn column(&self, key: CacheKey) -> Option<ArrayRef> {
+        match self.foyer.get(&key)?.value() {
+            BlockCacheEntry::Column(values) => Some(values.clone()),
+            BlockCacheEntry::Block(_) | BlockCacheEntry::Section(_) => None,
+        }
+    }
+
+    pub(crate) fn insert_column(&self, key: CacheKey, values: &ArrayRef) {
+        self.insert_scanned(key, BlockCacheEntry::Column(values.clone()));
+    }
+
+    pub(crate) fn insert_keys(&self, key: CacheKey, keys: &Arc<SortedBlock>) {
+        self.insert_scanned(key, BlockCacheEntry::Block(keys.clone()));
+    }
+
+    /// What scans cache is evicted first, so that it does not displace the blocks of key lookups.
+    fn insert_scanned(&self, key: CacheKey, entry: BlockCacheEntry) {
+        self.foyer.insert_with_properties(key, entry, CacheProperties::default().with_hint(Hint::Low));
     }
 
     /// Does not count as a lookup.

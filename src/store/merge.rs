@@ -91,6 +91,7 @@ pub(crate) struct BlockMerger {
     held: Vec<Arc<SortedBlock>>,
     stretches: Vec<RowSpan>,
     pending: usize,
+    held_rows: usize,
     last: LastKey,
     /// How often the same input won in a row.
     streak: (usize, u32),
@@ -100,6 +101,8 @@ pub(crate) struct BlockMerger {
 const STREAK: u32 = 3;
 /// Blocks held at most by pending output, beside the current one of each input.
 const HELD_BLOCKS: usize = 128;
+/// The same in rows, for large blocks.
+const HELD_ROWS: usize = 1 << 16;
 
 impl BlockMerger {
     /// No two inputs may have the same key at the same epoch.
@@ -123,6 +126,7 @@ impl BlockMerger {
             held: vec![],
             stretches: vec![],
             pending: 0,
+            held_rows: 0,
             last: LastKey::default(),
             streak: (usize::MAX, 0),
         }
@@ -148,7 +152,9 @@ impl BlockMerger {
     /// Advances until output is ready or an input needs a block.
     pub(crate) fn step(&mut self) -> Result<MergeStep> {
         loop {
-            let is_full = self.pending >= self.options.batch_rows || self.held.len() >= HELD_BLOCKS + self.inputs.len();
+            let is_full = self.pending >= self.options.batch_rows
+                || self.held.len() >= HELD_BLOCKS + self.inputs.len()
+                || self.held_rows >= HELD_ROWS && self.held.len() > 2 * self.inputs.len();
             if is_full && self.options.history.is_none() {
                 return self.flush();
             }
@@ -318,6 +324,7 @@ impl BlockMerger {
         let Some(block) = &slot.block else { return };
         let held = *slot.slot.get_or_insert_with(|| {
             self.held.push(block.clone());
+            self.held_rows += block.len();
             self.held.len() as u32 - 1
         });
         let (start, end_row) = match (self.options.reverse, rows) {
@@ -360,6 +367,7 @@ impl BlockMerger {
         }
         let out = self.gather()?;
         self.held.clear();
+        self.held_rows = 0;
         self.stretches.clear();
         self.pending = 0;
         for input in &mut self.inputs {

@@ -2,6 +2,7 @@
 //!
 //! It only saves time: a scan reads for itself whatever was not prefetched, and so also reports errors.
 
+use crate::row_groups::{MIN_SCAN_BLOCKS, RowGroup, ScanCondition};
 use crate::sst::encode::EncodedBlock;
 use crate::sst::read::{SstFile, SstSection};
 use eddyline_env::spawn;
@@ -55,6 +56,8 @@ pub(crate) struct PrefetchPlan {
     pub max_rows: usize,
     /// The runs that share the scan's memory.
     pub runs: usize,
+    /// As in [`crate::source::FileChain`].
+    pub row_groups: Option<Vec<ScanCondition>>,
 }
 
 /// Blocks of one file that are fetched together.
@@ -107,6 +110,22 @@ impl RunPrefetcher {
 }
 
 impl PrefetchPlan {
+    fn uncached_blocks(&self, file: &SstFile, section: &SstSection, (low, high): &KeyRange) -> Vec<usize> {
+        let mut left = section.blocks_in(low, high);
+        let (MIN_SCAN_BLOCKS.., Some(conditions), Some(columns)) = (left.len(), &self.row_groups, &self.columns) else {
+            return left.filter(|number| !file.is_block_cached(section, *number)).collect();
+        };
+        let mut numbers = Vec::new();
+        while !left.is_empty() {
+            let group = RowGroup::of(file, section, left.start);
+            if !group.is_cached(columns) {
+                numbers.extend(group.candidates(&left, conditions));
+            }
+            left.start = group.blocks.end;
+        }
+        numbers
+    }
+
     async fn run(self: Arc<Self>, files: Vec<Arc<SstFile>>, batches: mpsc::Sender<BlockBatch>) -> Option<()> {
         let table = self.table;
         let mut rows = 0;
@@ -121,7 +140,7 @@ impl PrefetchPlan {
             && let Some((position, opened)) = opened.next().await
         {
             let (section, file) = opened.ok()??;
-            let mut numbers: Vec<usize> = self.ranges.iter().flat_map(|(low, high)| section.blocks_in(low, high)).collect();
+            let mut numbers: Vec<usize> = self.ranges.iter().flat_map(|range| self.uncached_blocks(&file, &section, range)).collect();
             numbers.dedup();
             let is_within_limit = |number: &&usize| {
                 let block_rows = section.index.blocks[**number].rows as usize;
@@ -132,7 +151,6 @@ impl PrefetchPlan {
             numbers.truncate(numbers.iter().take_while(is_within_limit).count());
             // The block cache takes only whole blocks.
             let with_wide = section.has_wide(self.columns.as_deref()) || numbers.len() <= crate::source::KEEP_BLOCKS;
-            numbers.retain(|number| !file.is_block_cached(&section, *number));
             // Two scans fit into the budget.
             let limit = (file.context.prefetch.total_bytes / (2 * WINDOW_BATCHES * self.runs)).clamp(MIN_BATCH_BYTES, MAX_BATCH_BYTES);
             let mut first = 0;

@@ -4,6 +4,7 @@ use crate::block::SortedBlock;
 use crate::levels::TableRun;
 use crate::merge::MergeOptions;
 use crate::prefetch::{PrefetchPlan, RunPrefetcher};
+use crate::row_groups::{self, ScanCondition};
 use crate::snapshot::{ScanOptions, StoreSnapshot};
 use crate::source::{BlockSource, FileChain, KEEP_BLOCKS, MAX_REQUEST_BLOCKS, MergeReader, project_block};
 use arrow::array::RecordBatch;
@@ -20,6 +21,16 @@ use std::sync::Arc;
 const BATCH_ROWS: usize = 4096;
 /// Blocks that all local runs together read ahead.
 const AHEAD_BLOCKS: usize = 1024;
+
+/// Only the oldest runs, which are the largest, are read by row groups. That bounds a scan's memory.
+const GROUPED_RUNS: usize = 6;
+
+/// [`FileChain::row_groups`] for a run with this many older ones. Only the oldest skips blocks: a row of another may hide one that matches.
+fn row_groups(options: &ScanOptions, older_runs: usize) -> Option<Vec<ScanCondition>> {
+    let is_long = options.limit.is_none_or(|rows| rows > BATCH_ROWS) || options.read_ahead.is_some();
+    let is_grouped = is_long && !options.reverse && options.columns.is_some() && older_runs < GROUPED_RUNS;
+    is_grouped.then(|| if older_runs == 0 { options.conditions.clone() } else { Vec::new() })
+}
 
 /// See [`StoreSnapshot::scan`].
 pub(crate) fn scan(snapshot: StoreSnapshot, table: TableId, epoch: Epoch, options: ScanOptions) -> BoxStream<'static, Result<RecordBatch>> {
@@ -62,14 +73,25 @@ fn prefetch(snapshot: &StoreSnapshot, table: TableId, ranges: &[KeyRange], optio
     let files_of = |run: TableRun<'_>| -> Vec<_> {
         run.parts().iter().filter(|part| ranges.iter().any(|range| part.overlaps(range))).map(|part| part.file.clone()).collect()
     };
-    let mut runs: Vec<_> = snapshot.levels().runs(table).into_iter().map(files_of).collect();
-    runs.retain(|files| files.iter().any(|file| is_paged || !file.is_local()));
+    let mut runs: Vec<_> = snapshot.levels().runs(table).into_iter().map(files_of).rev().enumerate().collect();
+    runs.retain(|(_, files)| files.iter().any(|file| is_paged || !file.is_local()));
     let max_rows = options.limit.filter(|_| !is_paged && ranges.len() == 1).unwrap_or(usize::MAX);
-    let plan = Arc::new(PrefetchPlan { table, ranges: ranges.to_vec(), columns: options.columns.clone(), max_rows, runs: runs.len() });
+    let count = runs.len();
+    let plan = |older_runs| {
+        Arc::new(PrefetchPlan {
+            table,
+            row_groups: row_groups(options, older_runs),
+            ranges: ranges.to_vec(),
+            columns: options.columns.clone(),
+            max_rows,
+            runs: count,
+        })
+    };
     let read_ahead = options.read_ahead.clone().unwrap_or_default();
     let mut running = read_ahead.0.lock();
-    let resume =
-        |files: Vec<_>| running.iter().find(|known| known.ends_with(&files)).cloned().unwrap_or_else(|| RunPrefetcher::start(&plan, files));
+    let resume = |(older_runs, files): (usize, Vec<_>)| {
+        running.iter().find(|known| known.ends_with(&files)).cloned().unwrap_or_else(|| RunPrefetcher::start(&plan(older_runs), files))
+    };
     *running = runs.into_iter().map(resume).collect();
     running.clone()
 }
@@ -129,6 +151,7 @@ impl RangeScan {
         let mut sources = memory_sources(snapshot, table, &stored, epoch, &options)?;
         sources.extend(run_sources(snapshot, table, &stored, epoch, &options, prefetchers)?);
         let left = options.limit.unwrap_or(usize::MAX);
+        let slice_rows = if row_groups(&options, 0).is_some() { row_groups::MAX_ROWS } else { BATCH_ROWS };
         let merge = MergeOptions {
             // Later epochs of the buffer are not among the sources.
             visible: if snapshot.overlay.is_some() { Epoch::MAX } else { epoch },
@@ -137,7 +160,7 @@ impl RangeScan {
             reverse: options.reverse,
             keys: options.with_keys,
             batch_rows: BATCH_ROWS.min(left),
-            slice_rows: BATCH_ROWS.min(left),
+            slice_rows: slice_rows.min(left),
             epoch,
             history: None,
         };
@@ -215,10 +238,10 @@ fn run_sources(
 ) -> Result<Vec<BlockSource>> {
     let columns: Option<Arc<[usize]>> = options.columns.as_deref().map(Arc::from);
     let mut sources = vec![];
-    let mut runs = snapshot.runs(table, epoch);
-    runs.extend(snapshot.overlay_runs());
+    let mut runs = snapshot.overlay_runs();
+    runs.extend(snapshot.runs(table, epoch));
     let max_ahead = (AHEAD_BLOCKS / runs.len().max(1)).max(2);
-    for run in runs {
+    for (older_runs, run) in runs.into_iter().rev().enumerate() {
         let chain = match run {
             TableRun::Files(chain) => chain,
             TableRun::Memtable(run) => {
@@ -238,6 +261,7 @@ fn run_sources(
         }
         sources.push(BlockSource::Files(Box::new(FileChain {
             columns: columns.clone(),
+            row_groups: row_groups(options, older_runs),
             schema: Some(stored.clone()),
             max_ahead: if files[0].is_local() { max_ahead.min(MAX_REQUEST_BLOCKS) } else { MAX_REQUEST_BLOCKS },
             reverse: options.reverse,

@@ -29,6 +29,8 @@ pub struct ScanOptions {
     pub with_keys: bool,
     /// Set for a page of a longer scan.
     pub read_ahead: Option<crate::ReadAhead>,
+    /// Rows that fail one of these may be left out.
+    pub conditions: Vec<crate::ScanCondition>,
 }
 
 impl Default for ScanOptions {
@@ -40,6 +42,7 @@ impl Default for ScanOptions {
             limit: None,
             with_keys: false,
             read_ahead: None,
+            conditions: Vec::new(),
         }
     }
 }
@@ -121,6 +124,11 @@ impl StoreSnapshot {
             };
         }
         Ok(rows)
+    }
+
+    /// Evenly spaced blocks of a table's row versions.
+    pub fn sample(&self, table: TableId, epoch: Epoch) -> BoxFuture<'_, Result<crate::TableSample>> {
+        Box::pin(crate::sample::sample(self, table, epoch))
     }
 
     /// The version that is pinned.

@@ -3,6 +3,7 @@
 use crate::block::{self, SortedBlock};
 use crate::merge::{BlockMerger, MergeOptions, MergeStep};
 use crate::prefetch::RunPrefetcher;
+use crate::row_groups::{MIN_SCAN_BLOCKS, RowGroup, RowGroupRequest, ScanCondition};
 use crate::sst::encode::EncodedBlock;
 use crate::sst::read::{SstFile, SstSection};
 use arrow::array::RecordBatch;
@@ -54,6 +55,8 @@ pub(crate) struct FileChain {
     /// Number of blocks to cache. The rest of a long scan decodes only the wanted columns and bypasses the cache.
     pub keep: usize,
     pub prefetcher: Option<Arc<RunPrefetcher>>,
+    /// If long ranges are read by row groups: the conditions by which blocks may be skipped.
+    pub row_groups: Option<Vec<ScanCondition>>,
     pub current: Option<FileCursor>,
 }
 
@@ -67,6 +70,7 @@ pub(crate) struct FileCursor {
     fetched: VecDeque<EncodedBlock>,
     /// The file's position for the prefetcher.
     position: Option<usize>,
+    is_long: bool,
 }
 
 impl FileChain {
@@ -83,6 +87,7 @@ impl FileChain {
             ahead: 1,
             max_ahead: MAX_REQUEST_BLOCKS,
             keep: 0,
+            row_groups: None,
             prefetcher,
             current,
         }
@@ -91,9 +96,13 @@ impl FileChain {
     async fn next(&mut self) -> Result<Option<Arc<SortedBlock>>> {
         loop {
             if let Some(mut cursor) = self.current.take().filter(|cursor| !cursor.left.is_empty()) {
-                let block = self.read(&mut cursor).await;
+                let block = self.read(&mut cursor).await?;
                 self.current = Some(cursor);
-                return block.map(Some);
+                if block.is_some() {
+                    return Ok(block);
+                }
+                tokio::task::coop::consume_budget().await;
+                continue;
             }
             let Some(file) = self.files.pop_front() else { return Ok(None) };
             let Some(section) = file.scanned_section(self.table).await? else { continue };
@@ -102,11 +111,24 @@ impl FileChain {
             }
             let left = section.blocks_in(&self.range.0, &self.range.1);
             let position = self.prefetcher.as_ref().and_then(|prefetcher| prefetcher.position(&file));
-            self.current = Some(FileCursor { file, section, left, fetched: VecDeque::new(), position });
+            let is_long = left.len() >= MIN_SCAN_BLOCKS && !file.is_temporary();
+            self.current = Some(FileCursor { file, section, left, is_long, fetched: VecDeque::new(), position });
         }
     }
 
-    async fn read(&mut self, cursor: &mut FileCursor) -> Result<Arc<SortedBlock>> {
+    /// `None`: some blocks were skipped.
+    async fn read(&mut self, cursor: &mut FileCursor) -> Result<Option<Arc<SortedBlock>>> {
+        let (true, Some(conditions), Some(schema), Some(columns)) = (cursor.is_long, &self.row_groups, &self.schema, &self.columns) else {
+            return self.read_block(cursor).await.map(Some);
+        };
+        let request = RowGroupRequest { schema, columns, conditions, prefetcher: self.prefetcher.as_deref().zip(cursor.position) };
+        let group = RowGroup::of(&cursor.file, &cursor.section, cursor.left.start);
+        let rows = Box::pin(group.read(&cursor.left, &request)).await?;
+        cursor.left.start = group.blocks.end;
+        Ok(rows.map(Arc::new))
+    }
+
+    async fn read_block(&mut self, cursor: &mut FileCursor) -> Result<Arc<SortedBlock>> {
         let number = if self.reverse { cursor.left.end - 1 } else { cursor.left.start };
         let mut whole = cursor.fetched.is_empty().then(|| cursor.file.cached_block(&cursor.section, number)).flatten();
         if whole.is_none() && cursor.fetched.is_empty() {

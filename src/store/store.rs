@@ -501,7 +501,8 @@ impl StoreInner {
         let format = match self.levels().version.codec {
             ..codec::PACKED => 1,
             codec::PACKED..codec::COLUMN_GROUPS => 2,
-            codec::COLUMN_GROUPS.. => 3,
+            codec::COLUMN_GROUPS..codec::PREFIX_DISTRIBUTION => 3,
+            codec::PREFIX_DISTRIBUTION.. => 4,
         };
         SstOptions { block_bytes: self.config.block_size_bytes, file_bytes: self.config.file_size_bytes, format }
     }

@@ -30,8 +30,6 @@ enum AdapterMode {
     Claims(Option<LexOrdering>),
     /// Passes rows on with the input's claims.
     Wraps(ExecutePartition),
-    /// The same, and tells the optimizer about how many there are.
-    Estimates(usize),
     /// Does the work of this operator, and is shown as it.
     Replaces(Plan, FlatMap),
 }
@@ -57,7 +55,7 @@ impl AdapterExec {
                 let claims = EquivalenceProperties::new_with_orderings(input.schema(), order.clone());
                 only(claims, input.output_partitioning().clone())
             }
-            AdapterMode::Wraps(_) | AdapterMode::Estimates(_) => input.properties().clone(),
+            AdapterMode::Wraps(_) => input.properties().clone(),
             AdapterMode::Replaces(original, _) => {
                 let partitioning = Partitioning::UnknownPartitioning(input.output_partitioning().partition_count());
                 only(EquivalenceProperties::new(original.schema()), partitioning)
@@ -108,9 +106,16 @@ impl AdapterExec {
     }
 }
 
-/// A scan with an estimate of its rows, so that a hash join builds on its smaller input.
-pub(crate) fn estimated(scan: Plan, rows: usize) -> Plan {
-    AdapterExec::derived(scan, AdapterMode::Estimates(rows))
+/// The projection that a node stands in for, or else the node.
+pub(super) fn shown(plan: &Plan) -> &Plan {
+    match plan.downcast_ref() {
+        Some(AdapterExec { role: AdapterMode::Replaces(original, _), .. })
+            if original.is::<datafusion::physical_plan::projection::ProjectionExec>() =>
+        {
+            original
+        }
+        _ => plan,
+    }
 }
 
 /// Whether a node only passes the rows of its input on.
@@ -135,7 +140,7 @@ impl DisplayAs for AdapterExec {
     fn fmt_as(&self, format: DisplayFormatType, f: &mut Formatter<'_>) -> std::fmt::Result {
         match &self.role {
             AdapterMode::Replaces(original, _) => original.fmt_as(format, f),
-            AdapterMode::Claims(_) | AdapterMode::Estimates(_) | AdapterMode::Wraps(_) => f.write_str(self.name()),
+            AdapterMode::Claims(_) | AdapterMode::Wraps(_) => f.write_str(self.name()),
         }
     }
 }
@@ -175,7 +180,7 @@ impl ExecutionPlan for AdapterExec {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         match &self.role {
-            AdapterMode::Estimates(_) | AdapterMode::Claims(_) => self.input.execute(partition, context),
+            AdapterMode::Claims(_) => self.input.execute(partition, context),
             AdapterMode::Wraps(execute) => execute(&self.input, partition, context),
             AdapterMode::Replaces(_, flat_map) => Ok(self.flat_mapped(self.input.execute(partition, context)?, flat_map, partition)),
         }
@@ -192,10 +197,6 @@ impl ExecutionPlan for AdapterExec {
     /// Only the number of rows is passed on: a filter takes a column with equal bounds for a constant.
     fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
         let unknown = Statistics::new_unknown(&self.schema());
-        Ok(Arc::new(match self.role {
-            AdapterMode::Claims(_) | AdapterMode::Wraps(_) => unknown.with_num_rows(inputs[0].num_rows),
-            AdapterMode::Estimates(rows) => unknown.with_num_rows(datafusion::common::stats::Precision::Inexact(rows)),
-            AdapterMode::Replaces(..) => unknown,
-        }))
+        Ok(Arc::new(if is_transparent(self) { unknown.with_num_rows(inputs[0].num_rows) } else { unknown }))
     }
 }

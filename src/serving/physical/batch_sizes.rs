@@ -134,7 +134,11 @@ impl InputBuffering {
             || node.is::<InterleaveExec>();
         if passes {
             None
-        } else if node.is::<HashJoinExec>() || node.is::<NestedLoopJoinExec>() || node.is::<CrossJoinExec>() {
+        } else if node.is::<HashJoinExec>()
+            || node.is::<super::HybridHashJoinExec>()
+            || node.is::<NestedLoopJoinExec>()
+            || node.is::<CrossJoinExec>()
+        {
             Some(InputBuffering::Copies)
         } else if node.is::<WindowAggExec>() {
             Some(InputBuffering::Everything)

@@ -3,18 +3,23 @@
 //! `sort_orders` places sorts and exchanges without trusting operators' declared properties. `projection` and `unnest` replace the operators
 //! whose output can be far larger than their input, and `batch_sizes` shrinks the batches of the others where rows are wide.
 //! `pushdown` keeps computed columns above the operators that drop rows. `recursion` runs WITH RECURSIVE.
-//! All of them insert the node of `adapter`.
+//! All of them insert the node of `adapter`. `scan` and `hash_join` are operators of our own, which `runtime_filter` connects.
 
 mod adapter;
 mod batch_sizes;
+mod hash_join;
 mod projection;
 mod pushdown;
 pub(crate) mod recursion;
+mod runtime_filter;
+mod scan;
 mod sort_orders;
 mod unnest;
 
-pub(crate) use adapter::{estimated, is_transparent};
+pub(crate) use adapter::is_transparent;
 pub(crate) use batch_sizes::BatchSizes;
+pub(crate) use hash_join::HybridHashJoinExec;
+pub(crate) use scan::RelationScanExec;
 
 use datafusion::physical_plan::ExecutionPlan;
 use eddyline_expr::rules::{self, PhysicalRule};

@@ -39,7 +39,7 @@ pub(crate) struct ProvenOrders;
 
 impl PhysicalOptimizerRule for ProvenOrders {
     fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
-        let keys = PlanWithKeyRequirements::new_default(plan);
+        let keys = PlanWithKeyRequirements::new_default(super::hash_join::replace_all(plan)?);
         let plan = datafusion::common::tree_node::TreeNode::transform_down(keys, adjust_input_keys_ordering)?.data.plan;
         let plan = unnest::stream_all(plan)?.map_up(compute_volatile_keys)?.data.map_up(hide_claims)?.data;
         Ok(place_exchanges(plan, config)?.map_up(place_sorts)?.data)

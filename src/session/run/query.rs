@@ -88,6 +88,8 @@ async fn profiled(
     {
         return Ok(StatementOutcome::batch(CommandTag::Rows(select.tag), batch).at(epoch).with_notices(warnings));
     }
+    let keeps_order = without_rule.is_empty() && session.variables.get("join_collapse_limit") == Some("1");
+    let without_rule = if keeps_order { "join_order" } else { without_rule };
     let run = QueryRun { query: &select.query, parameters, cancel, optimize, without_rule, profile };
     let rows = Box::pin(session.frontend.serving().query(&point, run)).await?;
     Ok(StatementOutcome::rows(CommandTag::Rows(select.tag), rows.schema, rows.rows).at(epoch).with_notices(warnings))

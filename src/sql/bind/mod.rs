@@ -45,6 +45,11 @@ pub fn bind(parsed: &ParsedStatement, context: &BindContext<'_>, types: &[Option
 }
 
 impl BindContext<'_> {
+    /// Whether statistics may change the written order of joins.
+    pub(crate) fn orders_joins(&self) -> bool {
+        self.settings.get("join_collapse_limit").is_none_or(|limit| limit != "1")
+    }
+
     /// Binds the definition of a relation that is rebuilt. Its names mean its bound inputs.
     pub fn rebind(&self, definition: &ParsedStatement, relation: &eddyline_protocol::Relation) -> Result<BoundStatement> {
         on_big_stack(|| {
@@ -72,6 +77,8 @@ pub(crate) struct Binder<'a> {
     for_view: bool,
     /// Relations that were looked up.
     pub(crate) reads: RefCell<BTreeSet<eddyline_types::ObjectId>>,
+    /// The statement is planned for EXPLAIN.
+    pub is_explained: std::cell::Cell<bool>,
     /// The table whose hidden columns are visible: the one that FOR UPDATE locks.
     bare: std::cell::Cell<Option<eddyline_types::ObjectId>>,
     /// Queries with FOR UPDATE. Their rows are bound when the parameter types are final.
@@ -98,6 +105,7 @@ impl<'a> Binder<'a> {
             types: types.to_vec(),
             for_view,
             reads: RefCell::default(),
+            is_explained: false.into(),
             bare: std::cell::Cell::default(),
             locking: RefCell::default(),
             viewing: None,

@@ -86,6 +86,16 @@ pub trait SystemTables: Send + Sync {
     /// A table of `pg_catalog`, `information_schema` or `eddy_catalog`; `None`: no such table.
     fn table(&self, schema: &str, name: &str) -> Option<Arc<dyn TableSource>>;
 
+    /// Whether a relation has enough rows for statistics to matter.
+    fn is_large(&self, _relation: eddyline_types::ObjectId) -> bool {
+        false
+    }
+
+    /// The statistics of a relation, if they are at hand. The caller may sample the missing ones and bind again.
+    fn statistics(&self, _relation: eddyline_types::ObjectId) -> Option<Arc<eddyline_expr::cost::RelationStatistics>> {
+        None
+    }
+
     /// The one row of a sequence.
     fn sequence(&self, sequence: eddyline_types::ObjectId) -> Option<Arc<dyn TableSource>> {
         let _ = sequence;

@@ -1,6 +1,7 @@
 //! EXPLAIN: the logical plan, the stream plan with keys and distribution, the fragments with their state tables.
 
 use super::aggregate::call_name;
+use super::estimates::{job_estimates, query_estimates};
 use super::index_join::IndexJoinOp;
 use super::ordered::PartitionOrder;
 use super::plan::{HashJoinOp, RowDistribution, StreamOp, StreamPlan};
@@ -28,6 +29,9 @@ pub(crate) fn bind_explain(inner: &ParsedStatement, context: &BindContext<'_>, j
                 lines.push(lookup(found, context.catalog));
             }
             direct(select.direct.as_deref(), &mut lines);
+            if select.lookup.is_none() {
+                query_estimates(&select.query.plan, context, &mut lines);
+            }
         }
         BoundStatement::Dml(dml) => {
             lines.push(format!("{:?} of {}", dml.kind, relation_name(context.catalog, dml.relation)));
@@ -44,10 +48,13 @@ pub(crate) fn bind_explain(inner: &ParsedStatement, context: &BindContext<'_>, j
         BoundStatement::CreateRelation(created) => match &created.graph {
             None => lines.push(format!("{} {}: no streaming job", created.relation.kind.name(), created.relation.name)),
             Some(graph) => {
+                let binder = Binder::new(inner, context, &[], false);
+                binder.is_explained.set(true);
                 if matches!(inner.tree, StatementTree::CreateView(_) | StatementTree::Create(_))
-                    && let Some(job) = Binder::new(inner, context, &[], false).stream_job()?
+                    && let Some(job) = binder.stream_job()?
                 {
                     stream(&job, &mut lines);
+                    job_estimates(&job, context, &mut lines);
                     lines.push(String::new());
                 }
                 fragments(graph, context.catalog, &mut lines);

@@ -1,7 +1,7 @@
 //! Joins that read an existing index instead of keeping a copy of their input. See [`IndexJoinNode`] for how they run.
 //!
 //! An input qualifies if it is a table or view behind filters and projections, and an index has exactly the join columns. Where one input does, the other
-//! may be found by its primary key.
+//! may be found by its primary key. A table that is far larger than the other input is found by its primary key, or a prefix of it.
 
 use super::fragment::{GraphBuilder, OpenFragment, UpstreamFragment, dispatch};
 use super::lower::StreamPlanner;
@@ -14,6 +14,10 @@ use eddyline_protocol::plan::{IndexJoinNode, IndexJoinSide, IndexJoinTable, Join
 use eddyline_protocol::{Dispatch, EdgeFrom, FragmentHead, OperatorKind, Relation, TableDesc};
 use eddyline_types::{Error, Result};
 use std::sync::Arc;
+
+/// An input with this many rows, and so many times those of the other, is not copied if its table can be read by the join's keys.
+const DOMINANT_ROWS: f64 = 500_000.0;
+const DOMINANT_RATIO: f64 = 4.0;
 
 /// An input that is found in another job's table.
 #[derive(Clone, Debug)]
@@ -81,7 +85,13 @@ impl SharedInput {
 }
 
 impl StreamPlanner<'_> {
-    fn shared_input(&self, plan: &StreamPlan, join_keys: &[usize]) -> Option<SharedInput> {
+    pub(super) fn dominant_side(&self, join: &datafusion::logical_expr::Join) -> Option<usize> {
+        let estimator = self.estimator.filter(|_| self.is_cost_based)?;
+        let rows = [estimator.estimate(&join.left)?.rows, estimator.estimate(&join.right)?.rows];
+        (0..2).find(|side| rows[*side] >= DOMINANT_ROWS.max(rows[1 - side] * DOMINANT_RATIO))
+    }
+
+    fn shared_input(&self, plan: &StreamPlan, join_keys: &[usize], by_prefix: bool) -> Option<SharedInput> {
         let (scan, mut steps, keys) = scan_below(plan, join_keys)?;
         let StreamOp::Backfill { relation: base, columns: read } = &scan.op else { return None };
         // Rows that expire leave without a retraction, and equal floats may have different keys.
@@ -93,7 +103,8 @@ impl StreamPlanner<'_> {
         candidates.sort_by_key(|relation| relation.is_retired());
         let (relation, table, order) = candidates.into_iter().find_map(|relation| {
             let table = self.catalog.rows_table(relation)?;
-            let own = relation.index.as_ref().map_or(table.key.len(), |of| of.columns.len());
+            let primary = if by_prefix { keys.len().clamp(table.distribution, table.key.len()) } else { table.key.len() };
+            let own = relation.index.as_ref().map_or(primary, |of| of.columns.len());
             let order =
                 table.key[..own].iter().map(|key| keys.iter().position(|at| read[*at] == key.column)).collect::<Option<Vec<_>>>()?;
             let is_running = self.catalog.jobs.get(&relation.id.into())?.status == JobStatus::Running;
@@ -121,16 +132,20 @@ impl StreamPlanner<'_> {
     }
 
     /// A hash join as one over an index, if it can be.
-    pub(super) fn over_index(&mut self, plan: StreamPlan) -> StreamPlan {
+    pub(super) fn over_index(&mut self, plan: StreamPlan, dominant: Option<usize>) -> StreamPlan {
         let StreamOp::Join(join) = &plan.op else { return plan };
         let is_plain = matches!(join.kind, JoinKind::Inner | JoinKind::Left) && !join.null_equal;
         if !self.shares_indexes || !is_plain || !marked_inputs(&plan).is_empty() || is_recursive(&plan) {
             return plan;
         }
         let inputs = [0, 1].map(|side| &plan.inputs[side].inputs[0]);
-        let mut shared = [self.shared_input(inputs[0], &join.left_keys), self.shared_input(inputs[1], &join.right_keys)];
-        let uses_index = shared.iter().flatten().any(|input| input.relation.index.is_some());
-        let current_side = usize::from(shared[1].is_some());
+        let mut shared = [
+            self.shared_input(inputs[0], &join.left_keys, dominant == Some(0)),
+            self.shared_input(inputs[1], &join.right_keys, dominant == Some(1)),
+        ];
+        let dominant = dominant.filter(|side| shared[*side].is_some() && (join.kind == JoinKind::Inner || *side == 1));
+        let uses_index = dominant.is_some() || shared.iter().flatten().any(|input| input.relation.index.is_some());
+        let current_side = dominant.unwrap_or(usize::from(shared[1].is_some()));
         let (Some(current), streamed) = (shared[current_side].take(), shared[1 - current_side].take()) else { return plan };
         let is_linear = join.kind == JoinKind::Inner || current_side == 1 && current.is_unique();
         if !uses_index || !is_linear || streamed.is_none() && inputs[1 - current_side].key.is_none() {

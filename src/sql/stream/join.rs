@@ -100,13 +100,21 @@ impl StreamPlanner<'_> {
             schema.push(field.clone().with_name(name).with_nullable(field.is_nullable() || padded));
         }
         let null_equal = join.null_equality == NullEquality::NullEqualsNull;
-        Ok(self.over_index(join_plan(left, right, kind, null_equal, residual, output, schema, key)))
+        let plan = self.over_index(join_plan(left, right, kind, null_equal, residual, output, schema, key), self.dominant_side(join));
+        for (side, input) in [&join.left, &join.right].into_iter().enumerate() {
+            if !matches!(&plan.op, StreamOp::IndexJoin(op) if op.current_side == side || op.streamed.is_some()) {
+                self.count_state(input);
+            }
+        }
+        Ok(plan)
     }
 
     /// Semi, anti and mark joins. Without a residual, the right side is reduced to its distinct keys.
     fn one_sided(&mut self, join: &Join, kind: JoinKind, need_key: bool) -> Result<StreamPlan> {
         let join = &one_sided_conditions_below(join, kind)?;
         let (left, mut right) = self.sides(join, false)?;
+        self.count_state(&join.left);
+        self.count_state(&join.right);
         let width = left.plan.schema.len();
         let residual = join.filter.as_ref().map(|f| residual(f, join, left.visible, width)).transpose()?;
         if residual.is_none() {

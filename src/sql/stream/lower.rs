@@ -38,11 +38,17 @@ pub(crate) struct StreamPlanner<'a> {
     pub lookups: Vec<ObjectId>,
     /// Whether joins may read existing indexes.
     pub shares_indexes: bool,
+    /// Whether estimates may choose how to join.
+    pub is_cost_based: bool,
+    pub estimator: Option<&'a eddyline_expr::cost::CardinalityEstimator<'a>>,
+    /// Of the operators so far; `None`: unknown.
+    pub state: Option<super::estimates::StateEstimate>,
 }
 
 impl StreamPlanner<'_> {
     /// `need_key`: hidden key columns are to be carried along.
     pub(crate) fn lower(&mut self, plan: &LogicalPlan, need_key: bool) -> Result<StreamPlan> {
+        self.count_state_of(plan);
         match plan {
             LogicalPlan::TableScan(scan) => self.scan(scan, need_key),
             LogicalPlan::SubqueryAlias(alias) => self.lower(&alias.input, need_key),
@@ -67,6 +73,7 @@ impl StreamPlanner<'_> {
             }
             LogicalPlan::Filter(filter) => {
                 if let Some(ranked) = self.ranked(filter, need_key)? {
+                    self.count_state(&filter.input);
                     return Ok(ranked);
                 }
                 let input = self.lower(&filter.input, need_key)?;

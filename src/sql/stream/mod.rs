@@ -8,6 +8,7 @@
 
 pub(crate) mod aggregate;
 pub(crate) mod cdc;
+mod estimates;
 pub(crate) mod explain;
 pub(crate) mod fragment;
 pub(crate) mod hash_agg;
@@ -31,6 +32,8 @@ pub(crate) use lower::check_generated as check_immutable;
 
 use crate::bind::{Binder, PlannedQuery};
 use datafusion::logical_expr::LogicalPlan;
+use eddyline_expr::cost::CardinalityEstimator;
+use eddyline_expr::walk::WalkTree;
 use eddyline_protocol::{ColumnDef, FragmentGraph, Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState, TableId};
 
@@ -55,55 +58,101 @@ pub(crate) struct StreamJob {
     pub logical: LogicalPlan,
     /// For EXPLAIN.
     pub tree: plan::StreamPlan,
+    /// For EXPLAIN.
+    pub state: Option<estimates::StateEstimate>,
+}
+
+/// One way to run a query.
+struct LoweredQuery {
+    logical: LogicalPlan,
+    tree: plan::StreamPlan,
+    notices: Vec<String>,
+    lookups: Vec<eddyline_types::ObjectId>,
+    state: Option<estimates::StateEstimate>,
+}
+
+fn lowered(
+    binder: &Binder<'_>,
+    plan: &LogicalPlan,
+    need_key: bool,
+    estimator: Option<&CardinalityEstimator<'_>>,
+    is_cost_based: bool,
+) -> Result<LoweredQuery> {
+    let is_allowed = binder.context.settings.get("streaming_enable_delta_join").is_none_or(|setting| setting == "on");
+    let logical = optimize::with_join_order(plan.clone(), estimator.filter(|_| is_cost_based)).map_err(|e| binder.failure(e))?;
+    let mut notices = Vec::new();
+    let mut planner = lower::StreamPlanner {
+        catalog: binder.context.catalog,
+        notices: &mut notices,
+        closes: binder.parsed.tree.emits_on_close(),
+        origins: 0,
+        lookups: Vec::new(),
+        shares_indexes: is_allowed && binder.context.catalog.codec >= eddyline_protocol::codec::PACKED,
+        is_cost_based,
+        estimator,
+        state: Some(Default::default()),
+    };
+    let mut tree = planner.lower(&logical, need_key).and_then(|tree| planner.closed(tree))?;
+    planner.count_state(&logical);
+    time::inputs::group_inputs(&mut tree);
+    if tree.schema.len() < plan.schema().fields().len() {
+        return Err(Error::internal("the stream plan lost columns"));
+    }
+    Ok(LoweredQuery { logical, tree, lookups: planner.lookups, state: planner.state, notices })
+}
+
+/// The cost-based plan of a view, if its readers cannot tell it from the written one.
+fn cheapest(binder: &Binder<'_>, plan: &LogicalPlan, need_key: bool, relation: &Relation) -> Result<LoweredQuery> {
+    let context = &binder.context;
+    let has_choice =
+        relation.kind == RelationKind::MaterializedView && context.orders_joins() && plan.has(|node| matches!(node, LogicalPlan::Join(_)));
+    let statistics = (has_choice || binder.is_explained.get()).then(|| estimates::InputStatistics::of(plan, context)).flatten();
+    let Some(statistics) = statistics else { return lowered(binder, plan, need_key, None, false) };
+    statistics.with_estimator(|estimator| {
+        let written = lowered(binder, plan, need_key, Some(estimator), false)?;
+        let visible = |key: &Vec<usize>| Vec::from_iter(key.iter().map(|at| plan.schema().fields().len().min(*at)));
+        let outline = |query: &LoweredQuery| (query.tree.key.as_ref().map(visible), query.tree.append_only);
+        let is_movable = has_choice && !statistics.has_event_time(context);
+        let ordered = is_movable.then(|| lowered(binder, plan, need_key, Some(estimator), true).ok()).flatten();
+        Ok(ordered.filter(|ordered| outline(ordered) == outline(&written)).unwrap_or(written))
+    })
 }
 
 /// Plans the query of a materialised view or sink.
 pub(crate) fn plan_query(binder: &Binder<'_>, planned: PlannedQuery, relation: &Relation) -> Result<StreamJob> {
     let names = planned.names.clone();
-    let mut notices = Vec::new();
     let target = match &relation.spec {
         Some(spec) if relation.kind == RelationKind::Sink => Some(sink::SinkPlanner::of(spec, &names)?),
         _ => None,
     };
     let need_key = target.as_ref().is_none_or(|t| t.needs_key());
-    let closes = binder.parsed.tree.emits_on_close();
-    let is_allowed = binder.context.settings.get("streaming_enable_delta_join").is_none_or(|setting| setting == "on");
-    let shares_indexes = is_allowed && binder.context.catalog.codec >= eddyline_protocol::codec::PACKED;
-    let mut lower = |plan: LogicalPlan| {
-        let logical = optimize::optimize(plan).map_err(|e| binder.failure(e))?;
-        notices.clear();
-        let mut lower = lower::StreamPlanner {
-            catalog: binder.context.catalog,
-            notices: &mut notices,
-            closes,
-            origins: 0,
-            lookups: Vec::new(),
-            shares_indexes,
-        };
-        let mut tree = lower.lower(&logical, need_key).and_then(|tree| lower.closed(tree))?;
-        binder.reads.borrow_mut().extend(lower.lookups);
-        time::inputs::group_inputs(&mut tree);
-        if tree.schema.len() < names.len() {
-            return Err(Error::internal("the stream plan lost columns"));
-        }
-        Ok((logical, tree))
-    };
-    let (mut logical, mut tree) = lower(planned.plan.clone())?;
-    if closes {
-        time::filter::check_closed(&tree)?;
+    let mut query = cheapest(binder, &planned.plan, need_key, relation)?;
+    if binder.parsed.tree.emits_on_close() {
+        time::filter::check_closed(&query.tree)?;
     }
     let job = match target {
-        None => fragment::view_job(tree, &names, relation, binder.context.catalog.codec)?.with_canonical_numbers(),
+        None => fragment::view_job(query.tree, &names, relation, binder.context.catalog.codec)?.with_canonical_numbers(),
         Some(target) => {
-            if target.is_ambiguous(&tree)? {
-                (logical, tree) = lower(target.one_row_per_key(planned.plan)?)?;
+            if target.is_ambiguous(&query.tree)? {
+                query = cheapest(binder, &target.one_row_per_key(planned.plan)?, need_key, relation)?;
             }
-            target.job(&tree, relation, binder.context.catalog.codec)?
+            target.job(&query.tree, relation, binder.context.catalog.codec)?
         }
     };
     let fragment::PlannedJob { graph, columns, key, append_only, watermarked, tree } = job;
     if columns.len() > 1600 {
         return Err(Error::user(SqlState::LIMIT_EXCEEDED, "views can have at most 1600 columns"));
     }
-    Ok(StreamJob { graph, columns, key, append_only, watermarked, notices, logical, tree })
+    binder.reads.borrow_mut().extend(query.lookups);
+    Ok(StreamJob {
+        graph,
+        columns,
+        key,
+        append_only,
+        watermarked,
+        notices: query.notices,
+        logical: query.logical,
+        tree,
+        state: query.state,
+    })
 }

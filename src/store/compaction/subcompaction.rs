@@ -160,7 +160,14 @@ impl CompactionJob {
         output.start(table, &schema, prefix)?;
         let range =
             (merge.start.clone().map_or(Bound::Unbounded, Bound::Included), merge.end.clone().map_or(Bound::Unbounded, Bound::Excluded));
-        let plan = Arc::new(PrefetchPlan { table, ranges: vec![range.clone()], columns: None, max_rows: usize::MAX, runs: chains.len() });
+        let plan = Arc::new(PrefetchPlan {
+            table,
+            row_groups: None,
+            ranges: vec![range.clone()],
+            columns: None,
+            max_rows: usize::MAX,
+            runs: chains.len(),
+        });
         let ahead = (AHEAD_BLOCKS / chains.len()).max(2);
         let source = |files: Vec<Arc<SstFile>>| {
             let prefetcher = files.iter().any(|file| !file.is_local()).then(|| RunPrefetcher::start(&plan, files.clone()));

@@ -2,12 +2,13 @@
 //!
 //! Readers trust nothing: a length that leads outside is an error, never a panic nor a large allocation.
 
+use super::zone_map::ZoneMap;
 use eddyline_types::{Epoch, TableId};
 
 /// The last eight bytes of a file.
 pub(crate) const MAGIC: [u8; 8] = *b"EDDYSST\n";
-/// The newest version; a reader refuses higher ones by name. Version 2 added packed blocks, and version 3 column groups.
-pub(crate) const VERSION: u32 = 3;
+/// The newest version; a reader refuses higher ones by name. Version 2 added packed blocks, version 3 column groups, and version 4 zone maps.
+pub(crate) const VERSION: u32 = 4;
 /// Bytes of the tail: footer length, footer checksum, version, magic.
 pub(crate) const TAIL: usize = 4 + 4 + 4 + 8;
 
@@ -74,6 +75,7 @@ pub(crate) struct SectionIndex {
     pub wide_columns: Vec<usize>,
     /// Where each block has those columns. Empty if there are none.
     pub wide_parts: Vec<SstExtent>,
+    pub zone_maps: Vec<ZoneMap>,
 }
 
 /// Checksum of a part.
@@ -151,10 +153,14 @@ impl SectionIndex {
             put_bytes(&mut out, &self.first_keys[i]);
             put_bytes(&mut out, &self.last_keys[i]);
         }
-        if !self.wide_columns.is_empty() {
+        if !self.wide_columns.is_empty() || !self.zone_maps.is_empty() {
             put_u32(&mut out, self.wide_columns.len() as u32);
             self.wide_columns.iter().for_each(|column| put_u32(&mut out, *column as u32));
             self.wide_parts.iter().for_each(|part| put_part(&mut out, part));
+        }
+        for map in &self.zone_maps {
+            put_u32(&mut out, map.column as u32);
+            map.bounds.iter().flatten().for_each(|bound| put_u64(&mut out, *bound as u64));
         }
         out
     }
@@ -177,15 +183,24 @@ impl SectionIndex {
         }
         if !reader.bytes.is_empty() {
             index.wide_columns = (0..reader.count(4)?).map(|_| reader.u32().map(|column| column as usize)).collect::<Result<_, _>>()?;
+        }
+        if !index.wide_columns.is_empty() {
             index.wide_parts = index.blocks.iter().map(|_| reader.part()).collect::<Result<_, _>>()?;
         }
-        reader.end()?;
+        while !reader.bytes.is_empty() {
+            let column = reader.u32()? as usize;
+            let bounds = index.blocks.iter().map(|_| Ok([reader.u64()? as i64, reader.u64()? as i64])).collect::<Result<_, String>>()?;
+            index.zone_maps.push(ZoneMap { column, bounds });
+        }
         Ok(index)
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
         let keys = self.first_keys.iter().chain(&self.last_keys).map(|k| k.len() + 32).sum::<usize>();
-        self.schema.len() + self.blocks.len() * size_of::<BlockEntry>() + size_of_val(&self.wide_parts[..]) + keys
+        self.schema.len()
+            + self.blocks.len() * (size_of::<BlockEntry>() + self.zone_maps.len() * size_of::<[i64; 2]>())
+            + size_of_val(&self.wide_parts[..])
+            + keys
     }
 }
 
@@ -208,6 +223,7 @@ fn put_part(out: &mut Vec<u8>, part: &SstExtent) {
     put_u32(out, part.crc);
 }
 
+#[derive(Clone, Copy)]
 pub(crate) struct SstByteReader<'a> {
     pub bytes: &'a [u8],
 }

@@ -79,6 +79,13 @@ fn with_wide_columns() -> SortedBlock {
     }
 }
 
+/// Table 11, since version 4: only the second column has a zone map.
+fn ascending() -> SortedBlock {
+    let column = |period: i64| Arc::new(Int64Array::from_iter_values((0..2000).map(|row| row % period - 5))) as ArrayRef;
+    let rows = RecordBatch::try_from_iter([("a", column(7)), ("b", column(2000))]).unwrap();
+    SortedBlock { keys: BinaryArray::from_iter_values((0..2000u64).map(u64::to_be_bytes)), rows, ..flat() }
+}
+
 fn build(version: u32) -> (Bytes, SstInfo) {
     let sizes = crate::upload::SstOptions { block_bytes: if version == 1 { 64 } else { 4096 }, file_bytes: 1 << 20, format: version };
     let mut builder = SstBuilder::new(sizes).unwrap();
@@ -86,6 +93,7 @@ fn build(version: u32) -> (Bytes, SstInfo) {
         .into_iter()
         .chain((version > 1).then(|| (TableId(9), flat())))
         .chain((version > 2).then(|| (TableId(10), with_wide_columns())))
+        .chain((version > 3).then(|| (TableId(11), ascending())))
     {
         builder.start_table(table, &block.rows.schema(), None).unwrap();
         builder.add(block).unwrap();
@@ -115,6 +123,11 @@ async fn values_at(file: &Arc<SstFile>, epoch: u64, reverse: bool, keep_tombston
 }
 
 async fn check(file: Arc<SstFile>, version: u32) {
+    if version > 3 {
+        let index = &file.section(TableId(11)).await.unwrap().unwrap().index;
+        let maps = Vec::from_iter(index.zone_maps.iter().map(|map| (map.column, map.bounds[0], map.bounds.last().unwrap()[1])));
+        assert_eq!(maps, [(1, [-5, i64::from(index.blocks[0].rows) - 6], 1994)]);
+    }
     if version > 2 {
         let section = file.section(TableId(10)).await.unwrap().unwrap();
         assert_eq!(section.index.wide_columns, [0, 2]);
@@ -162,7 +175,7 @@ async fn check(file: Arc<SstFile>, version: u32) {
 
 #[tokio::test]
 async fn what_is_written_is_read() {
-    for (version, rows) in [(1, 8), (2, 128), (3, 248)] {
+    for (version, rows) in [(1, 8), (2, 128), (3, 248), (4, 2248)] {
         let (bytes, info) = build(version);
         assert_eq!((info.rows, info.tombstones, info.epochs), (rows, 1, (Epoch(2), Epoch(77))));
         assert_eq!(bytes[bytes.len() - 12], version as u8);

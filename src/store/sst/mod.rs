@@ -5,10 +5,11 @@
 
 pub(crate) mod encode;
 pub(crate) mod format;
-mod packed;
+pub(crate) mod packed;
 pub(crate) mod read;
 mod wide;
 pub(crate) mod write;
 
 #[cfg(test)]
 mod golden;
+pub(crate) mod zone_map;

@@ -5,11 +5,13 @@
 use super::format::{BlockEntry, HAS_EPOCHS, HAS_TOMBSTONES, SstByteReader, put_u32};
 use crate::block::{self, BlockEpochs, SortedBlock};
 use arrow::array::{
-    Array, ArrayData, ArrayRef, AsArray, BinaryArray, BinaryViewArray, BooleanArray, GenericByteArray, StringViewArray, make_array,
+    Array, ArrayData, ArrayRef, AsArray, BinaryArray, BinaryViewArray, BooleanArray, BooleanBufferBuilder, GenericByteArray,
+    NullBufferBuilder, StringViewArray, make_array,
 };
 use arrow::buffer::{BooleanBuffer, Buffer, MutableBuffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::{ArrowNativeType, BinaryType, ByteArrayType, DataType, LargeBinaryType, LargeUtf8Type, Schema, SchemaRef, Utf8Type};
 use eddyline_types::key::varying_bytes;
+use std::borrow::Cow;
 use std::sync::Arc;
 
 const RAW: u8 = 0;
@@ -179,97 +181,199 @@ pub(crate) fn decode(
     bytes: &[u8],
     wide: WideColumns<'_>,
 ) -> DecodeResult<SortedBlock> {
-    let (mut reader, rows) = (SstByteReader { bytes }, entry.rows as usize);
-    if rows == 0 || rows > bytes.len().saturating_mul(MAX_RATIO) {
-        return Err(format!("it cannot hold {rows} rows"));
-    }
+    let block = &mut [PackedPart::of_block(entry, bytes)?];
+    let rows = block[0].rows;
     let keys = match entry.key_len as usize {
-        0 => variable::<BinaryType>(&mut reader, rows, None)?,
+        0 => variable::<BinaryType>(block, None)?,
         width if width.saturating_mul(rows) > i32::MAX as usize => return Err("its keys are too long".into()),
-        width => BinaryArray::try_new(OffsetBuffer::from_repeated_length(width, rows), fixed(&mut reader, rows, width)?, None)
-            .map_err(|e| e.to_string())?,
+        width => {
+            BinaryArray::try_new(OffsetBuffer::from_repeated_length(width, rows), fixed(block, width)?, None).map_err(|e| e.to_string())?
+        }
     };
     let epochs = match entry.flags & HAS_EPOCHS {
         0 => BlockEpochs::Same(entry.epochs.0),
-        _ => BlockEpochs::Each(fixed(&mut reader, rows, size_of::<u64>())?.into()),
+        _ => BlockEpochs::Each(fixed(block, size_of::<u64>())?.into()),
     };
-    let tombstones = (entry.flags & HAS_TOMBSTONES != 0).then(|| bits(&mut reader, rows)).transpose()?;
-    let mut wide_reader = wide.bytes.map(|bytes| SstByteReader { bytes });
-    let next = |column| match wide.positions.binary_search(&column) {
-        Ok(_) => wide_reader.as_mut().map_or(Ok(&[][..]), SstByteReader::bytes),
-        Err(_) => reader.bytes(),
-    };
-    let stored: Vec<&[u8]> = (0..schema.fields().len()).map(next).collect::<DecodeResult<_>>()?;
-    reader.end()?;
+    let tombstones = (entry.flags & HAS_TOMBSTONES != 0).then(|| bits(block)).transpose()?;
+    let stored = block[0].columns(schema.fields().len(), wide)?;
     let shown = columns.map_or(Ok(schema.clone()), |columns| schema.project(columns).map(Arc::new)).map_err(|e| e.to_string())?;
-    let array = |at: usize| column(stored[columns.map_or(at, |columns| columns[at])], shown.field(at).data_type(), rows);
+    let array = |at: usize| column(&mut [stored[columns.map_or(at, |columns| columns[at])]], shown.field(at).data_type());
     let arrays = (0..shown.fields().len()).map(array).collect::<DecodeResult<_>>()?;
     Ok(SortedBlock { keys, epochs, tombstones, rows: block::batch(shown, arrays, rows).map_err(|e| e.to_string())? })
 }
 
-fn column(bytes: &[u8], of: &DataType, rows: usize) -> DecodeResult<ArrayRef> {
-    let reader = &mut SstByteReader { bytes };
-    let nulls = (reader.u8()? != 0).then(|| bits(reader, rows).map(NullBuffer::new)).transpose()?;
+/// The unread bytes of a block, or of one of its columns.
+#[derive(Clone, Copy)]
+pub(crate) struct PackedPart<'a> {
+    reader: SstByteReader<'a>,
+    rows: usize,
+}
+
+impl<'a> PackedPart<'a> {
+    fn of_block(entry: &BlockEntry, bytes: &'a [u8]) -> DecodeResult<Self> {
+        let rows = entry.rows as usize;
+        if rows == 0 || rows > bytes.len().saturating_mul(MAX_RATIO) {
+            return Err(format!("it cannot hold {rows} rows"));
+        }
+        Ok(PackedPart { reader: SstByteReader { bytes }, rows })
+    }
+
+    /// Finds the `count` columns of a block, and decodes nothing.
+    pub(crate) fn locate(entry: &BlockEntry, count: usize, bytes: &'a [u8], wide: WideColumns<'a>) -> DecodeResult<Vec<Self>> {
+        let mut block = Self::of_block(entry, bytes)?;
+        match entry.key_len as usize {
+            0 => block.skip_fixed(size_of::<u32>()).and_then(|()| block.skip_stream())?,
+            width => block.skip_fixed(width)?,
+        }
+        if entry.flags & HAS_EPOCHS != 0 {
+            block.skip_fixed(size_of::<u64>())?;
+        }
+        if entry.flags & HAS_TOMBSTONES != 0 {
+            block.bits()?;
+        }
+        block.columns(count, wide)
+    }
+
+    fn skip_fixed(&mut self, width: usize) -> DecodeResult<()> {
+        if self.reader.u8()? == PLANES {
+            self.reader.take(width + width.div_ceil(8))?;
+        }
+        self.skip_stream()
+    }
+
+    fn skip_stream(&mut self) -> DecodeResult<()> {
+        self.reader.u8().and_then(|_| self.reader.bytes()).map(drop)
+    }
+
+    fn columns(mut self, count: usize, wide: WideColumns<'a>) -> DecodeResult<Vec<Self>> {
+        let mut wide_reader = wide.bytes.map(|bytes| SstByteReader { bytes });
+        let mut columns = Vec::with_capacity(count);
+        for column in 0..count {
+            let bytes = match wide.positions.binary_search(&column) {
+                Ok(_) => wide_reader.as_mut().map_or(Ok(&[][..]), SstByteReader::bytes)?,
+                Err(_) => self.reader.bytes()?,
+            };
+            columns.push(PackedPart { reader: SstByteReader { bytes }, ..self });
+        }
+        self.reader.end().map(|()| columns)
+    }
+
+    fn bits(&mut self) -> DecodeResult<&'a [u8]> {
+        self.reader.take(self.rows.div_ceil(8))
+    }
+
+    /// The next `length` bytes, decompressed if need be.
+    fn stream(&mut self, length: usize) -> DecodeResult<Cow<'a, [u8]>> {
+        let bytes = match (self.reader.u8()?, self.reader.bytes()?) {
+            (RAW, stored) => Cow::Borrowed(stored),
+            (LZ4, stored) if length <= stored.len().saturating_mul(MAX_RATIO) => {
+                Cow::Owned(lz4_flex::block::decompress(stored, length).map_err(|e| e.to_string())?)
+            }
+            _ => return Err("a column cannot be decompressed".into()),
+        };
+        if bytes.len() == length { Ok(bytes) } else { Err("a column has another length than its rows".into()) }
+    }
+
+    fn append_planes(&mut self, width: usize, values: &mut MutableBuffer) -> DecodeResult<()> {
+        let (first, mask) = (self.reader.take(width)?, self.reader.take(width.div_ceil(8))?);
+        let positions = || (0..width).filter(|at| mask[at / 8] >> (at % 8) & 1 == 1);
+        let planes = self.stream(positions().count() * self.rows)?;
+        let start = values.len();
+        values.repeat_slice_n_times(first, self.rows);
+        for (at, plane) in positions().zip(planes.chunks_exact(self.rows)) {
+            values.as_slice_mut()[start..].chunks_exact_mut(width).zip(plane).for_each(|(value, byte)| value[at] = *byte);
+        }
+        Ok(())
+    }
+}
+
+fn total_rows(parts: &[PackedPart<'_>]) -> usize {
+    parts.iter().map(|part| part.rows).sum()
+}
+
+/// Decodes one column of some blocks into one array.
+pub(crate) fn column(parts: &mut [PackedPart<'_>], of: &DataType) -> DecodeResult<ArrayRef> {
+    let rows = total_rows(parts);
+    let mut nulls = NullBufferBuilder::new(rows);
+    for part in parts.iter_mut() {
+        match part.reader.u8()? {
+            0 => nulls.append_n_non_nulls(part.rows),
+            _ => nulls.append_buffer(&BooleanBuffer::new(part.bits()?.into(), 0, part.rows).into()),
+        }
+    }
+    let nulls = nulls.finish();
     let array: ArrayRef = match of {
-        DataType::Boolean => Arc::new(BooleanArray::new(bits(reader, rows)?, nulls)),
-        DataType::Utf8 => Arc::new(variable::<Utf8Type>(reader, rows, nulls)?),
-        DataType::LargeUtf8 => Arc::new(variable::<LargeUtf8Type>(reader, rows, nulls)?),
-        DataType::Binary => Arc::new(variable::<BinaryType>(reader, rows, nulls)?),
-        DataType::LargeBinary => Arc::new(variable::<LargeBinaryType>(reader, rows, nulls)?),
-        DataType::Utf8View => Arc::new(StringViewArray::from(&variable::<LargeUtf8Type>(reader, rows, nulls)?)),
-        DataType::BinaryView => Arc::new(match reader.u8()? {
-            0 => BinaryViewArray::from(&variable::<BinaryType>(reader, rows, nulls)?),
-            _ => BinaryViewArray::try_new(fixed(reader, rows, size_of::<u128>())?.into(), Vec::new(), nulls).map_err(|e| e.to_string())?,
-        }),
+        DataType::Boolean => Arc::new(BooleanArray::new(bits(parts)?, nulls)),
+        DataType::Utf8 => Arc::new(variable::<Utf8Type>(parts, nulls)?),
+        DataType::LargeUtf8 => Arc::new(variable::<LargeUtf8Type>(parts, nulls)?),
+        DataType::Binary => Arc::new(variable::<BinaryType>(parts, nulls)?),
+        DataType::LargeBinary => Arc::new(variable::<LargeBinaryType>(parts, nulls)?),
+        DataType::Utf8View => Arc::new(StringViewArray::from(&variable::<LargeUtf8Type>(parts, nulls)?)),
+        DataType::BinaryView => views(parts, nulls)?,
         other => {
-            let values = fixed(reader, rows, other.primitive_width().ok_or("a nested column is packed")?)?;
+            let values = fixed(parts, other.primitive_width().ok_or("a nested column is packed")?)?;
             make_array(ArrayData::builder(of.clone()).len(rows).add_buffer(values).nulls(nulls).build().map_err(|e| e.to_string())?)
         }
     };
-    reader.end().map(|()| array)
+    parts.iter().try_for_each(|part| part.reader.end()).map(|()| array)
 }
 
-fn bits(reader: &mut SstByteReader<'_>, rows: usize) -> DecodeResult<BooleanBuffer> {
-    Ok(BooleanBuffer::new(reader.take(rows.div_ceil(8))?.into(), 0, rows))
-}
-
-fn variable<T: ByteArrayType>(reader: &mut SstByteReader<'_>, rows: usize, nulls: Option<NullBuffer>) -> DecodeResult<GenericByteArray<T>> {
-    let lengths: ScalarBuffer<u32> = fixed(reader, rows, size_of::<u32>())?.into();
-    let lengths = || lengths.iter().map(|length| u32::from_le(*length) as usize);
-    let total = lengths().sum();
-    T::Offset::from_usize(total).ok_or("its values are too long")?;
-    let values = stream(reader, total)?;
-    GenericByteArray::try_new(OffsetBuffer::from_lengths(lengths()), values, nulls).map_err(|e| e.to_string())
-}
-
-fn fixed(reader: &mut SstByteReader<'_>, rows: usize, width: usize) -> DecodeResult<Buffer> {
-    match reader.u8()? {
-        VALUES => return stream(reader, rows * width),
-        PLANES => {}
-        other => return Err(format!("layout {other} is not known")),
+/// Each block chooses between inline views and variable values.
+fn views(parts: &mut [PackedPart<'_>], nulls: Option<NullBuffer>) -> DecodeResult<ArrayRef> {
+    let mut arrays = Vec::new();
+    let mut start = 0;
+    for alike in parts.chunk_by_mut(|a, b| a.reader.bytes.first() == b.reader.bytes.first()) {
+        let nulls = nulls.as_ref().map(|nulls| nulls.slice(start, total_rows(alike)));
+        start += total_rows(alike);
+        arrays.push(match alike.iter_mut().try_fold(0, |_, part| part.reader.u8())? {
+            0 => BinaryViewArray::from(&variable::<BinaryType>(alike, nulls)?),
+            _ => BinaryViewArray::try_new(fixed(alike, size_of::<u128>())?.into(), Vec::new(), nulls).map_err(|e| e.to_string())?,
+        });
     }
-    let (first, mask) = (reader.take(width)?, reader.take(width.div_ceil(8))?);
-    let positions = || (0..width).filter(|at| mask[at / 8] >> (at % 8) & 1 == 1);
-    let planes = stream(reader, positions().count() * rows)?;
-    let mut values = MutableBuffer::with_capacity(rows * width);
-    values.repeat_slice_n_times(first, rows);
-    for (at, plane) in positions().zip(planes.chunks_exact(rows)) {
-        values.as_slice_mut().chunks_exact_mut(width).zip(plane).for_each(|(value, byte)| value[at] = *byte);
+    arrow::compute::concat(&Vec::from_iter(arrays.iter().map(|array| array as &dyn Array))).map_err(|e| e.to_string())
+}
+
+fn bits(parts: &mut [PackedPart<'_>]) -> DecodeResult<BooleanBuffer> {
+    let mut bits = BooleanBufferBuilder::new(total_rows(parts));
+    for part in parts {
+        bits.append_packed_range(0..part.rows, part.bits()?);
+    }
+    Ok(bits.finish())
+}
+
+fn variable<T: ByteArrayType>(parts: &mut [PackedPart<'_>], nulls: Option<NullBuffer>) -> DecodeResult<GenericByteArray<T>> {
+    let lengths: ScalarBuffer<u32> = fixed(parts, size_of::<u32>())?.into();
+    let lengths = || lengths.iter().map(|length| u32::from_le(*length) as usize);
+    let total: usize = lengths().sum();
+    let stored: usize = parts.iter().map(|part| part.reader.bytes.len()).sum();
+    T::Offset::from_usize(total).filter(|_| total / MAX_RATIO <= stored).ok_or("its values are too long")?;
+    let offsets = OffsetBuffer::<T::Offset>::from_lengths(lengths());
+    let mut values = Vec::new();
+    let mut end = 0;
+    for part in parts {
+        end += part.rows;
+        match part.stream(offsets[end].as_usize() - values.len())? {
+            Cow::Owned(all) if all.len() == total => values = all,
+            some => {
+                values.reserve_exact(total - values.len());
+                values.extend_from_slice(&some);
+            }
+        }
+    }
+    GenericByteArray::try_new(offsets, Buffer::from_vec(values), nulls).map_err(|e| e.to_string())
+}
+
+/// The buffer is aligned for any type.
+fn fixed(parts: &mut [PackedPart<'_>], width: usize) -> DecodeResult<Buffer> {
+    let mut values = MutableBuffer::with_capacity(total_rows(parts) * width);
+    for part in parts {
+        match part.reader.u8()? {
+            VALUES => values.extend_from_slice(&part.stream(part.rows * width)?),
+            PLANES => part.append_planes(width, &mut values)?,
+            other => return Err(format!("layout {other} is not known")),
+        }
     }
     Ok(values.into())
-}
-
-/// The next `length` bytes, aligned for any type.
-fn stream(reader: &mut SstByteReader<'_>, length: usize) -> DecodeResult<Buffer> {
-    match (reader.u8()?, reader.bytes()?) {
-        (RAW, stored) if stored.len() == length => Ok(stored.into()),
-        (LZ4, stored) if length <= stored.len().saturating_mul(MAX_RATIO) => {
-            let mut bytes = MutableBuffer::from_len_zeroed(length);
-            let written = lz4_flex::block::decompress_into(stored, bytes.as_slice_mut()).map_err(|e| e.to_string())?;
-            if written == length { Ok(bytes.into()) } else { Err("a column is too short".into()) }
-        }
-        _ => Err("a column has another length than its rows".into()),
-    }
 }
 
 #[cfg(test)]
@@ -319,6 +423,10 @@ mod tests {
                 decode(&entry, &schema, Some(&[5, 0]), &bytes, WideColumns::default()).unwrap().rows,
                 block.rows.project(&[5, 0]).unwrap()
             );
+            let parts = PackedPart::locate(&entry, schema.fields().len(), &bytes, WideColumns::default()).unwrap();
+            for (part, values) in parts.into_iter().zip(block.rows.columns()) {
+                assert_eq!(&column(&mut [part; 2], values.data_type()).unwrap(), &arrow::compute::concat(&[values, values]).unwrap());
+            }
             for at in (0..bytes.len()).step_by(bytes.len() / 20 + 1) {
                 assert!(decode(&entry, &schema, None, &bytes[..at], WideColumns::default()).is_err());
                 bytes[at] ^= 0x55;

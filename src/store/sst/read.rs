@@ -84,6 +84,8 @@ pub(crate) struct SstSection {
     last_prefixes: Vec<u128>,
     /// See [`crate::stripes`].
     pub stripe_starts: OnceLock<Vec<u32>>,
+    /// See [`crate::row_groups`].
+    pub row_group_starts: OnceLock<Vec<usize>>,
 }
 
 impl SstSection {
@@ -188,7 +190,7 @@ impl SstFile {
         }
     }
 
-    fn corrupt(&self, what: impl std::fmt::Display) -> Error {
+    pub(crate) fn corrupt(&self, what: impl std::fmt::Display) -> Error {
         let error = eddyline_protocol::codec::unreadable(format_args!("object \"{}\"", self.info.object), what);
         if error.hint().is_some() {
             return error;
@@ -351,7 +353,16 @@ impl SstFile {
         }
         let filter = full.ok_or_else(|| self.corrupt(format!("table {table} has no filter")))?;
         let last_prefixes = index.last_keys.iter().map(|key| key_prefix(key)).collect();
-        let section = Arc::new(SstSection { table, schema, index, filter, prefix, last_prefixes, stripe_starts: OnceLock::new() });
+        let section = Arc::new(SstSection {
+            table,
+            schema,
+            index,
+            filter,
+            prefix,
+            last_prefixes,
+            stripe_starts: OnceLock::new(),
+            row_group_starts: OnceLock::new(),
+        });
         if fills_cache {
             self.context.cache.insert_section(key, &section);
         }
@@ -366,6 +377,15 @@ impl SstFile {
     /// The cache key of a stripe: the second byte of the block with its number, where nothing starts.
     pub(crate) fn stripe_key(&self, section: &SstSection, number: usize) -> crate::cache::CacheKey {
         (self.id, section.index.blocks[number].part.offset + 1)
+    }
+
+    /// The cache key of a row group's column, or of its keys: the offset of its first block, with a tag above all offsets.
+    pub(crate) fn row_group_key(&self, section: &SstSection, first: usize, column: Option<usize>) -> crate::cache::CacheKey {
+        (self.id, section.index.blocks[first].part.offset | (column.map_or(1, |column| column as u64 + 2) << 48))
+    }
+
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.spilled.is_some()
     }
 
     pub(crate) fn is_block_cached(&self, section: &SstSection, number: usize) -> bool {

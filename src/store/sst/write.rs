@@ -3,6 +3,7 @@
 use super::encode::{BlockEncoder, check_schema, encode_schema};
 use super::format::{FULL_KEY, IS_PACKED, SectionEntry, SectionIndex, SstExtent, crc, encode_footer};
 use super::wide::WideColumnWriter;
+use super::zone_map::ZoneMapWriter;
 use crate::block::{BlockEpochs, SortedBlock};
 use crate::filter::{self, BloomFilter};
 use crate::upload::SstOptions;
@@ -35,6 +36,7 @@ struct SectionBuilder {
     /// The file's size and tombstones before this section.
     start: SectionSize,
     wide: WideColumnWriter,
+    zone_maps: ZoneMapWriter,
     hashes: Vec<u64>,
     /// The prefix length and the hashes for the prefix filter.
     prefix: Option<(usize, Vec<u64>)>,
@@ -78,6 +80,7 @@ impl SstBuilder {
             hashes: vec![],
             start: SectionSize { bytes: self.out.len() as u64, tombstones: self.tombstones },
             wide: WideColumnWriter::default(),
+            zone_maps: if self.sizes.format >= 4 { ZoneMapWriter::new(schema) } else { ZoneMapWriter::default() },
             prefix: prefix.map(|bytes| (bytes, vec![])),
             rows: 0,
             pending: vec![],
@@ -158,6 +161,7 @@ impl SstBuilder {
             section.wide.choose(&entry, self.encoder.packed_columns());
         }
         section.wide.split(&mut entry, self.encoder.packed_columns(), &mut self.out);
+        section.zone_maps.add(&block.rows);
         section.index.first_keys.push(block.key(0).into());
         section.index.last_keys.push(block.key(last).into());
         section.hashes.extend((0..block.len()).map(|row| filter::hash(block.key(row))));
@@ -182,6 +186,7 @@ impl SstBuilder {
         }
         let Some(mut section) = self.current.take() else { return Ok(()) };
         section.wide.flush(&mut self.out);
+        section.index.zone_maps = section.zone_maps.finish();
         (section.index.wide_columns, section.index.wide_parts) = (section.wide.columns, section.wide.parts);
         let (Some(first), Some(last)) = (section.index.first_keys.first(), section.index.last_keys.last()) else { return Ok(()) };
         let mut filters = vec![(FULL_KEY, self.append(&BloomFilter::build(&section.hashes).to_bytes()))];

@@ -227,9 +227,14 @@ impl ReplacementCatalogs {
         let graph = match rewire(FragmentGraph::clone(&job.graph), &self.before) {
             // The plan is valid for NULLs if the planner makes the same one for them.
             Err(obstacle) if obstacle.is_nullability => {
-                let Ok(loosened) = plan(session, &self.loosened, old, false) else { return Err(obstacle) };
-                let graph = adopted(loosened.graph, job, &self.before).filter(|graph| is_same_plan(graph, &job.graph)).ok_or(obstacle)?;
-                (relation.columns, relation.spec) = (loosened.relation.columns, loosened.relation.spec);
+                // The view may be older than the rows that would now change its join order.
+                let plans = [
+                    plan(session, &self.loosened, old, false),
+                    plan_with(session, &self.loosened, old, false, |binder| binder.with_written_joins()),
+                ];
+                let mut plans = plans.into_iter().flatten().filter_map(|new| Some((adopted(new.graph, job, &self.before)?, new.relation)));
+                let (graph, loosened) = plans.find(|(graph, _)| is_same_plan(graph, &job.graph)).ok_or(obstacle)?;
+                (relation.columns, relation.spec) = (loosened.columns, loosened.spec);
                 rewire(graph, &self.loosened)?
             }
             rewired => rewired?,
@@ -254,11 +259,21 @@ fn visible_columns(relation: &Relation) -> Vec<ColumnDef> {
 
 /// Binds and plans a stored definition.
 fn plan(session: &Session, catalog: &Catalog, relation: &Relation, checks_privileges: bool) -> Result<CreateRelation> {
+    plan_with(session, catalog, relation, checks_privileges, |binder| binder)
+}
+
+fn plan_with(
+    session: &Session,
+    catalog: &Catalog,
+    relation: &Relation,
+    checks_privileges: bool,
+    adjust: fn(BindEnvironment<'_>) -> BindEnvironment<'_>,
+) -> Result<CreateRelation> {
     let statement = session.parse(&relation.definition)?.into_iter().next().ok_or_else(|| Error::internal("an empty definition"))?;
     let mut catalog = catalog.clone();
     catalog.relations.remove(&relation.id);
     catalog.roles.values_mut().for_each(|role| role.is_ordinary &= checks_privileges);
-    let mut create = created(&BindEnvironment::for_relation(session, catalog, relation), &statement)?;
+    let mut create = created(&adjust(BindEnvironment::for_relation(session, catalog, relation)), &statement)?;
     // The text of a sink lacks its credentials, and later ALTERs follow it.
     if let Some((spec, stored)) = create.relation.spec.as_mut().zip(relation.spec.as_ref()) {
         (spec.options, spec.encode_options) = (stored.options.clone(), stored.encode_options.clone());

@@ -111,6 +111,11 @@ pub(crate) async fn redefine_view(session: &mut Session, name: &str, sql: &str, 
 
 impl DdlRun<'_> {
     pub(super) async fn replace(&mut self, replace: &ReplaceRelations) -> Result<()> {
+        let catalog = self.session.catalog();
+        let inputs = replace.relations.iter().filter_map(|id| catalog.relations.get(id)).map(|view| &view.depends_on);
+        let joined =
+            inputs.filter(|inputs| inputs.len() > 1 && inputs.iter().any(|id| self.session.is_large(*id))).flatten().copied().collect();
+        self.session.sample(&joined).await;
         if !self.session.view.is_dry_run() {
             // What can be refused is refused before anything is built.
             let notices = std::mem::take(&mut self.notices);

@@ -79,7 +79,7 @@ impl TableModification {
         Ok(DmlStatement {
             relation: relation.id,
             kind,
-            direct: short.is_none().then(|| super::query::direct::plan(&nested, binder.context.catalog, parameters)).flatten(),
+            direct: short.is_none().then(|| super::query::direct::plan(&nested, &binder.context, parameters)).flatten(),
             short,
             rows: BoundQuery { plan, output: Arc::new(Schema::new(fields)) },
             parameters: parameters.to_vec(),

@@ -97,7 +97,7 @@ pub(crate) fn bind_select(binder: &Binder<'_>, query: &Query) -> Result<SelectQu
     let locking = locked_rows(binder, &parameters)?;
     let lookup = lookup::recognise(&planned.plan, binder.context.catalog);
     let source = if embeddings.is_empty() { &planned.nested } else { &planned.plan };
-    let direct = lookup.is_none().then(|| super::direct::plan(source, binder.context.catalog, &all)).flatten();
+    let direct = lookup.is_none().then(|| super::direct::plan(source, &binder.context, &all)).flatten();
     let reads = binder.reads.borrow().iter().copied().collect();
     let query = planned.returned(binder.context.catalog);
     Ok(SelectQuery { query, parameters, lookup, direct, reads, tag: "SELECT", locking, embeddings })
@@ -160,7 +160,7 @@ fn locking(binder: &Binder<'_>, query: &Query, parameters: &[DataType]) -> Resul
     planned.plan = super::plans::project(planned.plan, stored)?;
     Ok(LockingClause {
         relation: relation.id,
-        direct: super::direct::plan(&planned.plan, binder.context.catalog, parameters),
+        direct: super::direct::plan(&planned.plan, &binder.context, parameters),
         rows: planned.bound(),
         mode: strongest_mode(&query.locks),
         nowait: has(ast::NonBlock::Nowait),

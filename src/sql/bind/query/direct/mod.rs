@@ -9,6 +9,7 @@ mod paths;
 mod select;
 
 use super::plans;
+use crate::statement::{BindContext, SystemTables};
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::Column;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -25,12 +26,13 @@ const MAX_STEPS: usize = 500;
 const MAX_DEPTH: usize = 10;
 
 /// `None`: the query needs the query engine.
-pub(crate) fn plan(plan: &LogicalPlan, catalog: &Catalog, parameters: &[DataType]) -> Option<Arc<DirectPlan>> {
+pub(crate) fn plan(plan: &LogicalPlan, context: &BindContext<'_>, parameters: &[DataType]) -> Option<Arc<DirectPlan>> {
     let is_stored =
         |node: &LogicalPlan| matches!(node, LogicalPlan::TableScan(scan) if scan.source.downcast_ref::<RelationSource>().is_some());
     let search = plan.apply_with_subqueries(|node| Ok(if is_stored(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }));
     search.ok().filter(|end| *end == TreeNodeRecursion::Stop)?;
-    let mut planner = DirectPlanner { catalog, steps: 0..MAX_STEPS, summary: PlanSummary::default() };
+    let mut planner =
+        DirectPlanner { catalog: context.catalog, system: context.system, steps: 0..MAX_STEPS, summary: PlanSummary::default() };
     let scope = ParameterScope { types: parameters.to_vec(), outer: Vec::new(), depth: 0 };
     let root = planner.block(plan, &scope, &plans::columns(plan), &[])?;
     let PlanSummary { scanned, uses_vector_index, lines, cost: _ } = planner.summary;
@@ -39,6 +41,7 @@ pub(crate) fn plan(plan: &LogicalPlan, catalog: &Catalog, parameters: &[DataType
 
 struct DirectPlanner<'c> {
     catalog: &'c Catalog,
+    system: &'c dyn SystemTables,
     steps: std::ops::Range<usize>,
     summary: PlanSummary,
 }

@@ -4,6 +4,7 @@ use super::flat::{FlatQuery, FlatSubquery, SUBQUERIES, own_column, place_of, rew
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::utils::{split_binary, split_conjunction};
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
+use eddyline_expr::cost::RelationStatistics;
 use eddyline_expr::direct::SubqueryTest;
 use eddyline_expr::ordering::without_canonical;
 use eddyline_protocol::constraint::{IndexMethod, KeyPart, RowExpr};
@@ -17,6 +18,10 @@ pub(super) const NEAREST_COST: usize = 150;
 /// A LIMIT in key order, on a path without conditions.
 const FIRST_ROWS_COST: usize = 2000;
 pub(super) const SCAN_COST: usize = 10_000;
+/// Statistics rule out a path that reads so many times the rows of another.
+const MAX_ROWS_RATIO: f64 = 4.0;
+/// By the number of bounds, as PostgreSQL assumes for parameters.
+const RANGE_SELECTIVITY: [f64; 3] = [1.0, 0.33, 0.005];
 
 /// A condition on a key column.
 #[derive(Clone)]
@@ -48,6 +53,7 @@ pub(super) struct KeyPath<'q> {
 pub(super) struct PathFinder<'a, 'q> {
     pub query: &'q FlatQuery<'q>,
     pub catalog: &'q Catalog,
+    pub system: &'q dyn crate::statement::SystemTables,
     pub input: usize,
     pub placed: &'a [usize],
 }
@@ -162,7 +168,29 @@ impl<'q> PathFinder<'_, 'q> {
     /// The paths that read less than a scan.
     pub fn paths(&self, table: &'q Relation) -> Vec<KeyPath<'q>> {
         let indexes = self.catalog.all_indexes(table.id).map(|(index, _)| index.as_ref());
-        [table].into_iter().chain(indexes).filter_map(|relation| self.path(table, relation)).filter(|path| path.cost < SCAN_COST).collect()
+        let mut paths: Vec<_> = [table]
+            .into_iter()
+            .chain(indexes)
+            .filter_map(|relation| self.path(table, relation))
+            .filter(|path| path.cost < SCAN_COST)
+            .collect();
+        let is_open = paths.len() > 1 && paths.iter().all(|path| path.cost > UNIQUE_COST + 1);
+        if let Some(statistics) = (is_open && self.system.is_large(table.id)).then(|| self.system.statistics(table.id)).flatten() {
+            let rows = |path: &KeyPath<'q>| self.estimated_rows(table, path, &statistics);
+            let fewest = paths.iter().filter_map(rows).fold(f64::INFINITY, f64::min);
+            let stops_early =
+                |path: &KeyPath<'_>| path.is_reversed.is_some() && self.query.limit[1].is_some() && fewest > FIRST_ROWS_COST as f64;
+            paths.retain(|path| stops_early(path) || rows(path).is_none_or(|rows| rows <= fewest * MAX_ROWS_RATIO));
+        }
+        paths
+    }
+
+    /// For average values, since the plan serves any parameters. `None` for an index of expressions, or a partial one.
+    fn estimated_rows(&self, table: &Relation, path: &KeyPath<'q>, statistics: &RelationStatistics) -> Option<f64> {
+        path.relation.index.as_ref().is_none_or(|index| index.details.predicate.is_none()).then_some(())?;
+        let key = self.key(table, path.relation, path.desc)?;
+        let distinct = key[..path.fixed.len()].iter().map(|value| statistics.distinct.get(place_of(value.0.try_as_col()?)?.1));
+        Some((statistics.rows / distinct.product::<Option<f64>>()? * RANGE_SELECTIVITY[path.bounds.iter().flatten().count()]).max(1.0))
     }
 
     fn path(&self, table: &'q Relation, relation: &'q Relation) -> Option<KeyPath<'q>> {

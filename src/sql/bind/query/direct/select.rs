@@ -76,14 +76,19 @@ fn best_access<'q>(finder: &PathFinder<'_, 'q>) -> Option<InputAccess<'q>> {
 }
 
 /// Tries each input as the first, and adds the cheapest of the others each time.
-fn join_order<'q>(query: &'q FlatQuery<'q>, catalog: &'q Catalog) -> Option<Vec<(usize, InputAccess<'q>)>> {
+fn join_order<'q>(
+    query: &'q FlatQuery<'q>,
+    catalog: &'q Catalog,
+    system: &'q dyn crate::statement::SystemTables,
+) -> Option<Vec<(usize, InputAccess<'q>)>> {
     let count = query.inputs.len();
     let starting_with = |first: usize| {
         let mut order: Vec<(usize, InputAccess<'q>)> = Vec::with_capacity(count);
         while order.len() < count {
             let placed: Vec<usize> = order.iter().map(|(input, _)| *input).collect();
             let open = (0..count).filter(|input| if placed.is_empty() { *input == first } else { !placed.contains(input) });
-            let usable = open.filter_map(|input| Some((input, best_access(&PathFinder { query, catalog, input, placed: &placed })?)));
+            let usable =
+                open.filter_map(|input| Some((input, best_access(&PathFinder { query, catalog, system, input, placed: &placed })?)));
             order.push(usable.min_by_key(|(_, access)| access.cost())?);
         }
         Some(order)
@@ -95,7 +100,7 @@ fn join_order<'q>(query: &'q FlatQuery<'q>, catalog: &'q Catalog) -> Option<Vec<
 
 impl DirectPlanner<'_> {
     pub(super) fn select(&mut self, query: &FlatQuery<'_>, scope: &ParameterScope) -> Option<DirectSelect> {
-        let order = join_order(query, self.catalog)?;
+        let order = join_order(query, self.catalog, self.system)?;
         let is_sorted = matches!(order.first(), Some((_, InputAccess::Keys(_, path))) if path.is_reversed.is_some());
         let sort = if is_sorted { &[] } else { &query.order[..] };
         let needed = query.output.iter().chain(sort.iter().map(|key| &key.expr)).collect();
