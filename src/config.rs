@@ -104,7 +104,7 @@ pub struct Flags {
     #[arg(long, value_name = "TIME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     error_retention: Option<String>,
-    /// Rows per backfill batch; smaller batches delay running views less [default: 4096]
+    /// Rows per backfill batch; smaller batches delay running views less [default: 16384]
     #[arg(long, value_name = "N")]
     #[serde(skip_serializing_if = "Option::is_none")]
     backfill_rows: Option<String>,

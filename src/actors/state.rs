@@ -102,6 +102,7 @@ impl StateReader {
                 Ok(futures::stream::once(async { Ok(rows) }).boxed())
             }
             StateRequest::Prefixes { table, prefixes } => self.prefixes(table, prefixes),
+            StateRequest::Lookup { table, prefixes, are_keys, columns } => self.lookup(table, prefixes, are_keys, columns).await,
         }
     }
 
@@ -163,6 +164,30 @@ impl StateReader {
             spawn::task("state-get", read).await.map_err(|e| Error::internal(format!("a state read ended: {e}")))??
         };
         Ok(StateRows { table, rows, keys: Some(keys), last: true })
+    }
+
+    async fn lookup(
+        &self,
+        table: TableId,
+        keys: BinaryArray,
+        are_keys: bool,
+        columns: Vec<usize>,
+    ) -> Result<BoxStream<'static, Result<StateRows>>> {
+        if self.last_barrier > Epoch::ZERO
+            && let Some(rows) = self.store.snapshot().scan_dense(table, self.last_barrier, &keys, &columns)?
+        {
+            let end = StateRows {
+                table,
+                rows: RecordBatch::new_empty(Arc::new(self.table(table)?.schema.project(&columns)?)),
+                keys: None,
+                last: true,
+            };
+            let rows =
+                self.ahead("state-prefixes", rows).map(move |batch| batch.map(|rows| StateRows { table, rows, keys: None, last: false }));
+            return Ok(rows.chain(futures::stream::iter([Ok(end)])).boxed());
+        }
+        let parts = if are_keys { futures::stream::iter([self.get(table, keys).await]).boxed() } else { self.prefixes(table, keys)? };
+        Ok(parts.map(move |part| part.and_then(|part| Ok(StateRows { rows: part.rows.project(&columns)?, ..part }))).boxed())
     }
 
     fn prefixes(&self, table: TableId, prefixes: BinaryArray) -> Result<BoxStream<'static, Result<StateRows>>> {

@@ -69,7 +69,7 @@ impl Default for WorkerConfig {
             arbiters: std::thread::available_parallelism().map_or(2, |n| n.get()),
             budget: ChannelBudget::default(),
             source_rows: 4096,
-            backfill_rows: 4096,
+            backfill_rows: 16_384,
             backfill_bytes: u64::MAX,
             dml_queue_bytes: 16 << 20,
             dml_wait: Duration::from_secs(10),

@@ -120,7 +120,7 @@ pub(super) fn defaults() -> RawSettings {
         backup_retention: AUTO.into(),
         time_travel_retention: "0s".into(),
         error_retention: "30d".into(),
-        backfill_rows: Number::Plain(4096),
+        backfill_rows: Number::Plain(16_384),
         roles: String::new(),
         meta: String::new(),
         listen: "127.0.0.1:4568".into(),

@@ -361,11 +361,6 @@ pub(crate) fn trunc(field: &str, micros: i64) -> Result<i64, Error> {
     if matches!(micros, i64::MIN | i64::MAX) {
         return Ok(micros);
     }
-    let days = micros.div_euclid(DAY);
-    let (year, month, _) = civil_from_days(days);
-    // Centuries begin with the year 1, decades with the year 0.
-    let from_one = |size: i64| (year - 1).div_euclid(size) * size + 1;
-    let day = |year: i64, month: u32| days_from_civil(year, month, 1).unwrap_or(0);
     let unit = match field {
         "microsecond" => return Ok(micros),
         "millisecond" => 1000,
@@ -377,6 +372,11 @@ pub(crate) fn trunc(field: &str, micros: i64) -> Result<i64, Error> {
     if unit > 0 {
         return Ok(micros.div_euclid(unit) * unit);
     }
+    let days = micros.div_euclid(DAY);
+    let (year, month, _) = civil_from_days(days);
+    // Centuries begin with the year 1, decades with the year 0.
+    let from_one = |size: i64| (year - 1).div_euclid(size) * size + 1;
+    let day = |year: i64, month: u32| days_from_civil(year, month, 1).unwrap_or(0);
     let first = match field {
         "day" => days,
         "week" => days + 1 - iso_weekday(days),

@@ -23,6 +23,9 @@ pub(crate) fn parse_one(session: &Session, sql: &str) -> Result<SessionStatement
 
 /// Runs the one statement of a text.
 pub(crate) async fn one(session: &mut Session, sql: &str, parameters: &[Option<String>]) -> Result<StatementOutcome, HttpError> {
+    if let Some(prepared) = session.shared_statement(sql) {
+        return execute(session, &prepared, parameters).await;
+    }
     let statement = parse_one(session, sql)?;
     statement_with(session, &statement, parameters).await
 }
@@ -33,10 +36,22 @@ pub(crate) async fn statement_with(
     statement: &SessionStatement,
     parameters: &[Option<String>],
 ) -> Result<StatementOutcome, HttpError> {
-    let of = |e: Error| HttpError::of(e, statement.text());
-    let prepared = session.prepare(statement, &[]).await.map_err(of)?;
-    let arrays = bind(session, &prepared, parameters).map_err(of)?;
-    let outcome = session.execute(&prepared, &arrays).await.map_err(of)?;
+    if let Some(prepared) = session.shared_statement(statement.text()) {
+        return execute(session, &prepared, parameters).await;
+    }
+    let prepared = session.prepare(statement, &[]).await.map_err(|e| HttpError::of(e, statement.text()))?;
+    session.share_statement(&prepared);
+    execute(session, &prepared, parameters).await
+}
+
+async fn execute(
+    session: &mut Session,
+    prepared: &PreparedStatement,
+    parameters: &[Option<String>],
+) -> Result<StatementOutcome, HttpError> {
+    let of = |e: Error| HttpError::of(e, prepared.statement.text());
+    let arrays = bind(session, prepared, parameters).map_err(of)?;
+    let outcome = session.execute(prepared, &arrays).await.map_err(of)?;
     if outcome.copy_in.is_some() {
         let error = Error::unsupported("COPY FROM STDIN requires a PostgreSQL protocol connection");
         return Err(of(error.with_hint("POST the rows to /v1/tables/<name>/rows.")));

@@ -77,6 +77,17 @@ pub enum StateRequest {
         /// The first key columns, encoded; ascending, without duplicates.
         prefixes: BinaryArray,
     },
+    /// As `Prefixes`, for some columns of rows that the operator does not keep.
+    Lookup {
+        /// The table to read.
+        table: TableId,
+        /// Ascending, without duplicates.
+        prefixes: BinaryArray,
+        /// Whether they have all key columns.
+        are_keys: bool,
+        /// The columns of the answer.
+        columns: Vec<usize>,
+    },
 }
 
 /// The answer to a `StateRequest`.

@@ -34,7 +34,7 @@ pub const SCALAR_TYPES: u8 = 20;
 pub const EXTENDED_TYPES: u8 = 21;
 /// From this version on, domains exist, objects move between schemas, and plans may pad arrays of `char(n)`.
 pub const DOMAINS: u8 = 22;
-/// From this version on, a table may be distributed by a prefix of its primary key.
+/// From this version on, a table may be distributed by a prefix of its primary key, and SSTs have zone maps.
 pub const PREFIX_DISTRIBUTION: u8 = 23;
 /// The oldest that is written: that of the previous release.
 pub const BASELINE: u8 = 10;

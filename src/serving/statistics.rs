@@ -47,7 +47,9 @@ impl StatisticsCache {
             return Ok(statistics);
         }
         let sample = reader.snapshot().sample(reader.desc().id, reader.epoch()).await?;
-        let statistics = Arc::new(RelationStatistics::new(reader.schema(), sample.rows, &sample.clusters)?);
+        let leading_key = reader.desc().key.first().filter(|_| reader.desc().distribution == 1).map(|key| key.column);
+        let statistics =
+            Arc::new(RelationStatistics { leading_key, ..RelationStatistics::new(reader.schema(), sample.rows, &sample.clusters)? });
         let entry = CachedStatistics {
             statistics: statistics.clone(),
             row_versions: reader.row_versions()?,

@@ -5,6 +5,7 @@ use crate::budget::ClientMemoryBudget;
 use crate::control::NotificationRelay;
 use crate::login::LoginState;
 use crate::meta_client::MetaClient;
+use crate::plan_cache::shared::SharedPlans;
 use crate::registry::SessionRegistry;
 use crate::run::idempotency::IdempotencySweeps;
 use crate::sequences::SequenceCache;
@@ -165,6 +166,7 @@ struct FrontendInner {
     asynchronous_commits: AsynchronousCommits,
     projections: Arc<DatabaseCatalogs>,
     relay: NotificationRelay,
+    shared_plans: SharedPlans,
 }
 
 impl Frontend {
@@ -203,8 +205,13 @@ impl Frontend {
             asynchronous_commits: AsynchronousCommits::default(),
             projections: Arc::default(),
             relay: NotificationRelay::default(),
+            shared_plans: SharedPlans::default(),
         };
         Ok(Frontend { inner: Arc::new(inner) })
+    }
+
+    pub(crate) fn shared_plans(&self) -> &SharedPlans {
+        &self.inner.shared_plans
     }
 
     /// The TLS configuration for clients, if enabled.

@@ -15,6 +15,7 @@ use eddyline_types::wire_column::WireColumn;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// A bound statement. It may be executed any number of times; when the catalog has changed since, `execute` binds it again.
@@ -36,6 +37,8 @@ pub struct PreparedStatement {
     held: Option<MemoryCharge>,
     /// The relations whose statistics the binder missed.
     pub(crate) unsampled: BTreeSet<ObjectId>,
+    /// It may refer to a function or a temporary table of its session.
+    pub(crate) uses_session: bool,
 }
 
 /// A statement that PREPARE has named.
@@ -88,7 +91,7 @@ impl PreparedStatement {
         (reads_alike && columns(&self) == columns(other)).then_some(PreparedStatement { kind: other.kind, ..self })
     }
 
-    fn is_current(&self, session: &Session) -> bool {
+    pub(crate) fn is_current(&self, session: &Session) -> bool {
         // Advancing a sequence does not change the catalog version.
         let has_position = |step: &DdlStep| matches!(step, DdlStep::Change(CatalogChange::SetSequence { .. }));
         session.view.version() == self.catalog_version
@@ -185,6 +188,7 @@ pub(crate) struct BindEnvironment<'a> {
     /// The relation whose definition is bound.
     rebuilt: Option<&'a Relation>,
     unsampled: Mutex<BTreeSet<ObjectId>>,
+    uses_session: AtomicBool,
 }
 
 impl<'a> BindEnvironment<'a> {
@@ -202,7 +206,18 @@ impl<'a> BindEnvironment<'a> {
             search_path.insert(0, session.temporary.clone());
         }
         let (settings, user) = (session.variables.all().clone(), session.user().to_owned());
-        BindEnvironment { session, frontend, settings, catalog, version, search_path, user, rebuilt: None, unsampled: Mutex::default() }
+        BindEnvironment {
+            session,
+            frontend,
+            settings,
+            catalog,
+            version,
+            search_path,
+            user,
+            rebuilt: None,
+            unsampled: Mutex::default(),
+            uses_session: AtomicBool::new(false),
+        }
     }
 
     /// Like `of`, with a different catalog.
@@ -249,6 +264,7 @@ impl<'a> BindEnvironment<'a> {
             settings: self.settings.clone(),
             successor: Mutex::default(),
             held: None,
+            uses_session: self.uses_session.load(Ordering::Relaxed) || self.search_path.contains(&self.session.temporary),
             unsampled: std::mem::take(&mut self.unsampled.lock()),
         })
     }
@@ -278,7 +294,14 @@ impl<'a> BindEnvironment<'a> {
             is_standard: self.session.variables.get("standard_catalog") == Some("on"),
         };
         let schemas = self.frontend.serving().system().seen_through(crate::connectors::RedactedView::of(&self.session.view), reader);
-        let system = SessionSystemTables { schemas, facts, session: self.session, functions: OnceLock::new(), unsampled: &self.unsampled };
+        let system = SessionSystemTables {
+            schemas,
+            facts,
+            session: self.session,
+            functions: OnceLock::new(),
+            unsampled: &self.unsampled,
+            uses_session: &self.uses_session,
+        };
         let context = BindContext {
             catalog: &self.catalog,
             search_path: &self.search_path,
@@ -383,6 +406,7 @@ struct SessionSystemTables<'a> {
     /// The session's functions, built on first use.
     functions: OnceLock<Vec<Arc<ScalarUDF>>>,
     unsampled: &'a Mutex<BTreeSet<ObjectId>>,
+    uses_session: &'a AtomicBool,
 }
 
 impl SystemTables for SessionSystemTables<'_> {
@@ -435,7 +459,9 @@ impl SystemTables for SessionSystemTables<'_> {
             let own = crate::control::functions(&self.session.control, self.session.user());
             own.into_iter().chain(self.schemas.session_functions(&self.facts)).map(Arc::new).collect()
         });
-        of_session.iter().find(|f| f.name() == name).cloned().or_else(|| self.schemas.scalar_function(name))
+        let own = of_session.iter().find(|f| f.name() == name);
+        self.uses_session.fetch_or(own.is_some(), Ordering::Relaxed);
+        own.cloned().or_else(|| self.schemas.scalar_function(name))
     }
 
     fn table_function(&self, name: &str) -> Option<Arc<TableFunction>> {

@@ -14,6 +14,7 @@ mod block;
 mod buffer;
 mod cache;
 pub mod compaction;
+mod dense;
 pub mod difference;
 mod filter;
 mod flush;

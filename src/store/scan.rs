@@ -63,7 +63,7 @@ pub(crate) fn scan_ranges(
     scans.flatten_stream().boxed()
 }
 
-/// Starts or resumes the prefetching of ascending ranges: of all runs for a paged scan, and otherwise of those that need the network.
+/// Starts or resumes the prefetching of ascending ranges: of the runs that need the network, and those that a paged scan reads block by block.
 fn prefetch(snapshot: &StoreSnapshot, table: TableId, ranges: &[KeyRange], options: &ScanOptions) -> Vec<Arc<RunPrefetcher>> {
     let is_paged = options.read_ahead.is_some();
     let may_be_long = options.limit.is_none_or(|rows| rows > BATCH_ROWS) || ranges.len() > 1;
@@ -74,7 +74,7 @@ fn prefetch(snapshot: &StoreSnapshot, table: TableId, ranges: &[KeyRange], optio
         run.parts().iter().filter(|part| ranges.iter().any(|range| part.overlaps(range))).map(|part| part.file.clone()).collect()
     };
     let mut runs: Vec<_> = snapshot.levels().runs(table).into_iter().map(files_of).rev().enumerate().collect();
-    runs.retain(|(_, files)| files.iter().any(|file| is_paged || !file.is_local()));
+    runs.retain(|(older_runs, files)| files.iter().any(|file| is_paged && *older_runs >= GROUPED_RUNS || !file.is_local()));
     let max_rows = options.limit.filter(|_| !is_paged && ranges.len() == 1).unwrap_or(usize::MAX);
     let count = runs.len();
     let plan = |older_runs| {

@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// The average size of a stripe.
-const BLOCKS_PER_STRIPE: usize = 2;
+const BLOCKS_PER_STRIPE: usize = 8;
 /// Stored bytes of the blocks that are loaded together.
 const LOAD_BYTES: usize = 8 << 20;
 

@@ -169,6 +169,12 @@ async fn numbers_and_documents_are_stored() {
 }
 
 #[tokio::test]
+async fn distributions_and_zone_maps_are_stored() {
+    let dir = copy_of("distribution/codec-23");
+    check(&TestServer::start(dir.path()), "distribution", "codec-23").await;
+}
+
+#[tokio::test]
 async fn vector_indexes_embeddings_and_histories_are_stored() {
     let dir = copy_of("models/codec-16");
     check(&TestServer::start(dir.path()), "models", "codec-16").await;

@@ -23,6 +23,7 @@ pub(super) struct ColumnEstimate {
     /// The rows of the table that it comes from, which bound the combinations of several columns.
     pub table_rows: f64,
     bytes: f64,
+    pub is_leading_key: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -39,12 +40,17 @@ impl RowEstimate {
         self.rows * self.columns.iter().map(|column| column.bytes).sum::<f64>()
     }
 
+    /// Whether these are rows of one relation that a join can look up.
+    pub(super) fn is_keyed(&self) -> bool {
+        self.sample.is_some() && self.columns.iter().any(|column| column.is_leading_key)
+    }
+
     /// An expression is taken to have as many values as the most varied of its columns.
     pub(super) fn of_expr(&self, expr: &Expr, schema: &DFSchema) -> ColumnEstimate {
         let mut columns = Vec::from_iter(expr.column_refs().into_iter().filter_map(|column| schema.maybe_index_of_column(column)));
         columns.sort_unstable();
         let varied = columns.iter().filter_map(|at| self.columns.get(*at)).max_by(|a, b| a.domain.total_cmp(&b.domain));
-        varied.copied().unwrap_or(ColumnEstimate { domain: 1.0, table_rows: 1.0, bytes: DEFAULT_VALUE_BYTES })
+        varied.copied().unwrap_or(ColumnEstimate { domain: 1.0, table_rows: 1.0, is_leading_key: false, bytes: DEFAULT_VALUE_BYTES })
     }
 
     /// The distinct combinations of some expressions.
@@ -98,13 +104,19 @@ type StatisticsSource<'a> = dyn Fn(&TableScan) -> Option<Arc<RelationStatistics>
 /// Estimates and rewrites the plans of one statement.
 pub struct CardinalityEstimator<'a> {
     statistics: &'a StatisticsSource<'a>,
+    /// A view's join stores its inputs.
+    pub(super) is_for_view: bool,
     /// The estimates of filters, which cost an evaluation on the sample.
     filters: RefCell<Vec<(LogicalPlan, RowEstimate)>>,
 }
 
 impl<'a> CardinalityEstimator<'a> {
     pub fn new(statistics: &'a StatisticsSource<'a>) -> Self {
-        CardinalityEstimator { statistics, filters: RefCell::default() }
+        CardinalityEstimator { statistics, is_for_view: false, filters: RefCell::default() }
+    }
+
+    pub fn for_view(self) -> Self {
+        CardinalityEstimator { is_for_view: true, ..self }
     }
 
     /// `None` if some input has no statistics.
@@ -143,7 +155,7 @@ impl<'a> CardinalityEstimator<'a> {
             _ => return None,
         };
         estimate.rows = estimate.rows.max(1.0);
-        let unique = ColumnEstimate { domain: estimate.rows, table_rows: estimate.rows, bytes: DEFAULT_VALUE_BYTES };
+        let unique = ColumnEstimate { domain: estimate.rows, table_rows: estimate.rows, is_leading_key: false, bytes: DEFAULT_VALUE_BYTES };
         estimate.columns.resize(plan.schema().fields().len(), unique);
         Some(estimate)
     }
@@ -153,7 +165,7 @@ impl<'a> CardinalityEstimator<'a> {
         let read = scan.projection.clone().unwrap_or_else(|| (0..table.distinct.len()).collect());
         let column = |at: &usize| {
             let bytes = eddyline_types::chunk::column_bytes(table.sample.column(*at)) as f64 / table.sample.num_rows().max(1) as f64;
-            ColumnEstimate { domain: table.distinct[*at], table_rows: table.rows, bytes }
+            ColumnEstimate { domain: table.distinct[*at], table_rows: table.rows, is_leading_key: table.leading_key == Some(*at), bytes }
         };
         Some(RowEstimate { rows: table.rows, columns: read.iter().map(column).collect(), sample: table.sample.project(&read).ok() })
     }

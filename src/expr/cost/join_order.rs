@@ -3,7 +3,7 @@
 //! The cost is the sum of the intermediate results: what a query hashes or probes with, and what a view stores.
 
 use super::estimate::{ColumnEstimate, DEFAULT_SELECTIVITY, key_domain};
-use super::{CardinalityEstimator, MIN_ROWS, RowEstimate, with_schema};
+use super::{CardinalityEstimator, MIN_ROWS, RowEstimate, is_dominant, with_schema};
 use crate::guard::may_fail;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{JoinConstraint, JoinType, NullEquality, Result};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// Further joins are ordered on their own.
 const MAX_INPUTS: usize = 10;
 /// Estimates are rough, so the written order stays unless another costs less than this share of it.
-const MIN_GAIN: f64 = 0.7;
+const MIN_GAIN: f64 = 0.8;
 
 /// Bit `i` stands for input `i`.
 type InputSet = usize;
@@ -44,6 +44,8 @@ struct JoinGraph<'p> {
     /// Sets of expressions that must be equal, each over one input.
     classes: Vec<Vec<(InputSet, &'p Expr, ColumnEstimate)>>,
     filters: Vec<(InputSet, &'p Expr)>,
+    /// The inputs that a view stores in some orders, and reads by key in others.
+    keyed: InputSet,
 }
 
 /// The best way found to join a set of inputs.
@@ -119,7 +121,13 @@ impl<'p> JoinGraph<'p> {
         let keys = Vec::from_iter(self.keys(sides).map(|pair| pair.map(|(_, estimate)| estimate)));
         let pairs = left.rows * right.rows / key_domain(&keys);
         let rows = (pairs * DEFAULT_SELECTIVITY.powi(self.filters(sides).count() as i32)).max(1.0);
-        Some(JoinChoice { rows, cost: left.cost + right.cost + pairs, left: sides[0] })
+        let sizes = [left.rows, right.rows];
+        let is_looked_up = |at: usize| matches!(keys[..], [only] if only[at].is_leading_key) && is_dominant(sizes[at], sizes[1 - at]);
+        let stored: f64 = (0..2)
+            .filter(|at| sides[*at].is_power_of_two() && sides[*at] & self.keyed != 0 && !is_looked_up(*at))
+            .map(|at| sizes[at])
+            .sum();
+        Some(JoinChoice { rows, cost: left.cost + right.cost + pairs + stored, left: sides[0] })
     }
 
     /// The choice for each set of inputs; `None` if the written order is good enough.
@@ -171,6 +179,8 @@ impl CardinalityEstimator<'_> {
         let all = Some(graph.add(plan, &mut (MAX_INPUTS - 1))).filter(|all| all.count_ones() > 2)?;
         let estimates = graph.inputs.iter().map(|input| self.estimate(input)).collect::<Option<Vec<_>>>()?;
         graph.add_conditions(&estimates)?;
+        let is_keyed = |at: &usize| self.is_for_view && estimates[*at].is_keyed() && is_dominant(estimates[*at].rows, 0.0);
+        graph.keyed = (0..estimates.len()).filter(is_keyed).map(|at| 1 << at).sum();
         let best = graph.search(&estimates)?;
         let inputs = graph.inputs.iter().map(|input| Some(self.order_joins(LogicalPlan::clone(input)).ok()?.data));
         graph.build(&best, all, &inputs.collect::<Option<Vec<_>>>()?)

@@ -18,6 +18,13 @@ use std::sync::Arc;
 /// A plan that handles fewer rows stays as it was written.
 pub const MIN_ROWS: f64 = 5000.0;
 
+/// Whether an input of a view's join is so large that it is better read from its table than copied, if the join has that table's key.
+pub fn is_dominant(rows: f64, other_rows: f64) -> bool {
+    const DOMINANT_ROWS: f64 = 100_000.0;
+    const DOMINANT_RATIO: f64 = 3.0;
+    rows >= DOMINANT_ROWS.max(other_rows * DOMINANT_RATIO)
+}
+
 /// Restores the columns of the plan that this one replaces.
 fn with_schema(plan: LogicalPlan, schema: &DFSchemaRef) -> Result<LogicalPlan> {
     let columns = schema.columns().into_iter().map(Expr::Column).collect();

@@ -12,6 +12,8 @@ pub struct RelationStatistics {
     pub sample: RecordBatch,
     /// By column.
     pub distinct: Vec<f64>,
+    /// The column that it is distributed and first sorted by.
+    pub leading_key: Option<usize>,
 }
 
 impl RelationStatistics {
@@ -21,7 +23,7 @@ impl RelationStatistics {
         let cluster_of = Vec::from_iter(clusters.iter().enumerate().flat_map(|(at, rows)| std::iter::repeat_n(at, rows.num_rows())));
         let rows = rows.max(1) as f64;
         let distinct = sample.columns().iter().map(|values| distinct(values, &cluster_of, rows).unwrap_or(rows).clamp(1.0, rows)).collect();
-        Ok(RelationStatistics { rows, sample, distinct })
+        Ok(RelationStatistics { rows, sample, distinct, leading_key: None })
     }
 }
 

@@ -164,10 +164,11 @@ impl IndexJoin {
         let mut keys: Vec<&[u8]> = rest.iter().take(LOOKUP_ROWS).map(prefix).collect();
         keys.dedup();
         probes.requested += rest.partition_point(|row| Some(&prefix(row)) <= keys.last());
-        let (table, keys) = (self.table.desc.id, BinaryArray::from_iter_values(keys));
-        match self.node.sides[0].keys.len() == self.table.desc.key.len() {
-            true => StateRequest::Get { table, keys },
-            false => StateRequest::Prefixes { table, prefixes: keys },
+        StateRequest::Lookup {
+            table: self.table.desc.id,
+            prefixes: BinaryArray::from_iter_values(keys),
+            are_keys: self.node.sides[0].keys.len() == self.table.desc.key.len(),
+            columns: self.node.columns.clone(),
         }
     }
 
@@ -198,10 +199,15 @@ impl IndexJoin {
         // A wide row is copied into each of its pairs.
         let pair_bytes: usize = [&probes.rows, &found.rows].iter().map(|rows| rows.size_bytes() / rows.num_rows().max(1)).sum();
         let limit = (eddyline_expr::memory::batch_bytes() / pair_bytes.max(1)).clamp(1, PAIRS);
+        let mut first = 0;
         while found.cursor.0 < found.rows.num_rows() && pairs.len() < limit {
             let ((row, done), before) = (found.cursor, pairs.len());
             let (key, prefix) = (found.prefixes.value(row), |row: &u32| probes.prefixes.value(*row as usize));
-            let first = probes.order.partition_point(|own| prefix(own) < key);
+            // Rows mostly come in key order, so their probes are the last ones or the next.
+            let is_first = |at: &usize| {
+                probes.order.get(*at).is_some_and(|own| prefix(own) == key) && (*at == 0 || prefix(&probes.order[at - 1]) != key)
+            };
+            first = (first..first + 2).find(is_first).unwrap_or_else(|| probes.order.partition_point(|own| prefix(own) < key));
             pairs
                 .extend(probes.order[first + done..].iter().take(limit).take_while(|own| prefix(own) == key).map(|own| (*own, row as u32)));
             found.cursor = if pairs.len() - before == limit { (row, done + limit) } else { (row + 1, 0) };
@@ -288,8 +294,8 @@ impl Operator for IndexJoin {
                 streamed.load(&rows.rows);
                 return Ok(());
             }
-            LookupTable::Backfilled(streamed) => streamed.unchanged(&rows.rows.project(&self.node.columns)?)?,
-            LookupTable::Current | LookupTable::Private(_) => rows.rows.project(&self.node.columns)?,
+            LookupTable::Backfilled(streamed) => streamed.unchanged(&rows.rows)?,
+            LookupTable::Current | LookupTable::Private(_) => rows.rows,
         };
         self.add_found(found, cx)
     }

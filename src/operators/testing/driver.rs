@@ -172,6 +172,10 @@ impl OperatorDriver {
                 let rows = self.tables.get(table, &keys);
                 self.operator.supply(rows, cx).unwrap();
             }
+            StateRequest::Lookup { table, prefixes, columns, .. } => {
+                let rows = self.tables.with_prefixes(table, &prefixes).project(&columns).unwrap();
+                self.operator.supply(StateRows { table, rows, keys: None, last: true }, cx).unwrap();
+            }
             StateRequest::Prefixes { table, prefixes } => {
                 // In two parts, and an empty end.
                 let rows = self.tables.with_prefixes(table, &prefixes);

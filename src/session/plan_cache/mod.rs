@@ -4,6 +4,7 @@
 //! have changed. That plan is kept if it has the same result type and access paths as the statement's own.
 
 mod literals;
+pub(crate) mod shared;
 
 use crate::session::{PreparedStatement, Session, SessionStatement};
 use arrow::array::ArrayRef;
@@ -43,6 +44,10 @@ enum ShapePlan {
     Unshared,
 }
 
+fn current_minute() -> u64 {
+    clock::unix_millis() / 60_000
+}
+
 /// Whether a text may be a query, an UPDATE or a DELETE.
 fn is_candidate(sql: &str) -> bool {
     let starts_with = |word: &&str| sql.trim_start().get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word));
@@ -75,7 +80,7 @@ impl Session {
         literals: &[SqlLiteral<'_>],
     ) -> Option<(Arc<PreparedStatement>, Vec<ArrayRef>)> {
         self.transaction.check_alive().ok()?;
-        let (catalog_version, settings, minute) = (self.view.version(), self.variables.all(), clock::unix_millis() / 60_000);
+        let (catalog_version, settings, minute) = (self.view.version(), self.variables.all(), current_minute());
         let cache = &mut self.plans;
         let is_full = cache.shapes.len() > MAX_SHAPES || cache.bytes > MAX_BYTES;
         if is_full || (cache.catalog_version, cache.minute) != (catalog_version, minute) || cache.settings != *settings {

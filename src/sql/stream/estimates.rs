@@ -40,8 +40,8 @@ impl InputStatistics {
         self.0.keys().filter_map(|id| context.catalog.relations.get(id)).any(|input| input.time != Default::default())
     }
 
-    pub(super) fn with_estimator<T>(&self, work: impl FnOnce(&CardinalityEstimator<'_>) -> T) -> T {
-        work(&CardinalityEstimator::new(&|scan| self.0.get(&relation_of(scan)?).cloned()))
+    pub(super) fn with_estimator<T>(&self, work: impl FnOnce(CardinalityEstimator<'_>) -> T) -> T {
+        work(CardinalityEstimator::new(&|scan| self.0.get(&relation_of(scan)?).cloned()))
     }
 }
 
@@ -49,10 +49,10 @@ impl InputStatistics {
 pub(super) fn query_estimates(plan: &LogicalPlan, context: &BindContext<'_>, lines: &mut Vec<String>) {
     let Some(statistics) = InputStatistics::of(plan, context) else { return };
     statistics.with_estimator(|estimator| {
-        let ordered = super::optimize::with_join_order(plan.clone(), Some(estimator).filter(|_| context.orders_joins()));
+        let ordered = super::optimize::with_join_order(plan.clone(), Some(&estimator).filter(|_| context.orders_joins()));
         if let Ok(plan) = ordered {
             lines.extend([String::new(), "Estimates:".to_owned()]);
-            describe(&plan, estimator, 1, lines);
+            describe(&plan, &estimator, 1, lines);
         }
     });
 }
@@ -61,7 +61,7 @@ pub(super) fn query_estimates(plan: &LogicalPlan, context: &BindContext<'_>, lin
 pub(super) fn job_estimates(job: &super::StreamJob, context: &BindContext<'_>, lines: &mut Vec<String>) {
     let Some(statistics) = InputStatistics::of(&job.logical, context) else { return };
     lines.extend([String::new(), "Estimates:".to_owned()]);
-    statistics.with_estimator(|estimator| describe(&job.logical, estimator, 1, lines));
+    statistics.with_estimator(|estimator| describe(&job.logical, &estimator, 1, lines));
     lines.extend(job.state.map(|state| format!("  State: {:.0} rows, {:.1} MB uncompressed", state.rows, state.bytes / 1e6)));
 }
 

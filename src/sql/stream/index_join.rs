@@ -15,10 +15,6 @@ use eddyline_protocol::{Dispatch, EdgeFrom, FragmentHead, OperatorKind, Relation
 use eddyline_types::{Error, Result};
 use std::sync::Arc;
 
-/// An input with this many rows, and so many times those of the other, is not copied if its table can be read by the join's keys.
-const DOMINANT_ROWS: f64 = 500_000.0;
-const DOMINANT_RATIO: f64 = 4.0;
-
 /// An input that is found in another job's table.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedInput {
@@ -88,7 +84,7 @@ impl StreamPlanner<'_> {
     pub(super) fn dominant_side(&self, join: &datafusion::logical_expr::Join) -> Option<usize> {
         let estimator = self.estimator.filter(|_| self.is_cost_based)?;
         let rows = [estimator.estimate(&join.left)?.rows, estimator.estimate(&join.right)?.rows];
-        (0..2).find(|side| rows[*side] >= DOMINANT_ROWS.max(rows[1 - side] * DOMINANT_RATIO))
+        (0..2).find(|side| eddyline_expr::cost::is_dominant(rows[*side], rows[1 - side]))
     }
 
     fn shared_input(&self, plan: &StreamPlan, join_keys: &[usize], by_prefix: bool) -> Option<SharedInput> {

@@ -109,8 +109,9 @@ fn cheapest(binder: &Binder<'_>, plan: &LogicalPlan, need_key: bool, relation: &
     let statistics = (has_choice || binder.is_explained.get()).then(|| estimates::InputStatistics::of(plan, context)).flatten();
     let Some(statistics) = statistics else { return lowered(binder, plan, need_key, None, false) };
     statistics.with_estimator(|estimator| {
+        let estimator = &estimator.for_view();
         let written = lowered(binder, plan, need_key, Some(estimator), false)?;
-        let visible = |key: &Vec<usize>| Vec::from_iter(key.iter().map(|at| plan.schema().fields().len().min(*at)));
+        let visible = |key: &Vec<usize>| key.iter().all(|at| *at < plan.schema().fields().len()).then(|| key.clone());
         let outline = |query: &LoweredQuery| (query.tree.key.as_ref().map(visible), query.tree.append_only);
         let is_movable = has_choice && !statistics.has_event_time(context);
         let ordered = is_movable.then(|| lowered(binder, plan, need_key, Some(estimator), true).ok()).flatten();
