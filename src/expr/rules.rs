@@ -3,11 +3,12 @@
 //! `tests/it/conformance.rs` compares the results of queries with and without each optional rule.
 
 mod date_bounds;
+mod null_safe_joins;
 mod security_barrier;
 
 use crate::walk::WalkTree;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, FunctionalDependencies, Result};
+use datafusion::common::{DFSchema, FunctionalDependencies, NullEquality, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Aggregate, BinaryExpr, Distinct, Expr, LogicalPlan, Operator, Projection};
 use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
@@ -84,6 +85,13 @@ impl OptimizerRule for GuardedRule {
         match (self.name(), plan) {
             ("push_down_filter", plan) if security_barrier::is_filtered(&plan) => {
                 security_barrier::push_leakproof(plan, |plan| self.0.rewrite(plan, config))
+            }
+            ("eliminate_cross_join", plan) => self.0.rewrite(null_safe_joins::fenced(plan)?, config),
+            ("extract_equijoin_predicate", LogicalPlan::Join(join))
+                if join.null_equality == NullEquality::NullEqualsNull && !join.on.is_empty() =>
+            {
+                let known = join.on.len();
+                Ok(self.0.rewrite(LogicalPlan::Join(join), config)?.update_data(|plan| null_safe_joins::with_strict_keys(plan, known)))
             }
             // It would move a constant condition below the aggregate.
             ("push_down_filter", plan) if filters_total(&plan) => Ok(Transformed::no(plan)),

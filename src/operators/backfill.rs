@@ -100,7 +100,8 @@ impl BackfillOperator {
             progress_schema: spec.progress.schema.clone(),
             upstream: StateTable::new(spec.upstream)?,
             columns: spec.columns,
-            schema: spec.schema,
+            // A job that is being replaced still gets the epoch of the swap, in which its input may have become nullable.
+            schema: super::row_errors::nullable(&spec.schema),
             vnodes: spec.vnodes,
             page_rows: spec.page_rows.max(1),
             row_bytes: ASSUMED_ROW_BYTES,

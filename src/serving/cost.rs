@@ -42,5 +42,6 @@ pub(crate) async fn optimize(plan: LogicalPlan, state: &SessionState, cache: &St
     let statistics = |scan: &TableScan| tables.get(&reader_of(scan)?.desc().id)?.clone();
     let estimator = CardinalityEstimator::new(&statistics);
     let plan = estimator.order_joins(plan)?.transform_data(|plan| estimator.split_distinct_counts(plan))?;
+    let plan = plan.transform_data(|plan| estimator.reduce_subqueries(plan))?;
     estimator.choose_build_sides(rules::prune_columns(plan, state)?)
 }

@@ -8,10 +8,11 @@ use crate::failure::{from_datafusion, into_datafusion};
 use crate::physical::HybridHashJoinExec;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{FieldRef, Schema};
-use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
+use datafusion::common::{JoinType, Result};
 use datafusion::logical_expr::ColumnarValue;
 use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::lit;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::coop::CooperativeExec;
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
@@ -46,7 +47,10 @@ pub fn interruptible(plan: Arc<dyn ExecutionPlan>, cancel: &CancelToken) -> Resu
         {
             Arc::new(join.builder().with_filter(Some(watched(filter))).build()?)
         } else if let Some(HybridHashJoinExec { join, .. }) = node.downcast_ref() {
-            HybridHashJoinExec::plan(join.builder().with_filter(join.filter().map(watched)).build()?)
+            // Semi, anti and mark joins emit no pairs, so only a condition lets them stop.
+            let is_silent = join.join_type != JoinType::Inner && !join.join_type.is_outer();
+            let always = is_silent.then(|| JoinFilter::new(lit(true), Vec::new(), Arc::new(Schema::empty())));
+            HybridHashJoinExec::plan(join.builder().with_filter(join.filter().or(always.as_ref()).map(watched)).build()?)
         } else if node.is::<CrossJoinExec>()
             || node.is::<NestedLoopJoinExec>()
             || node.is::<HashJoinExec>()

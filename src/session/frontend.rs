@@ -167,6 +167,8 @@ struct FrontendInner {
     projections: Arc<DatabaseCatalogs>,
     relay: NotificationRelay,
     shared_plans: SharedPlans,
+    /// By user. Each REST request opens a session, and building its variables would take longer than a lookup.
+    default_variables: parking_lot::Mutex<std::collections::BTreeMap<String, SessionVariables>>,
 }
 
 impl Frontend {
@@ -206,8 +208,25 @@ impl Frontend {
             projections: Arc::default(),
             relay: NotificationRelay::default(),
             shared_plans: SharedPlans::default(),
+            default_variables: Default::default(),
         };
         Ok(Frontend { inner: Arc::new(inner) })
+    }
+
+    pub(crate) fn initial_variables(&self, options: &SessionOptions) -> Result<SessionVariables> {
+        const MAX_USERS: usize = 64;
+        let build = || SessionVariables::new(&options.user, &self.limits().session_defaults, &options.settings);
+        if !options.settings.is_empty() {
+            return build();
+        }
+        let mut by_user = self.inner.default_variables.lock();
+        if !by_user.contains_key(&options.user) {
+            if by_user.len() == MAX_USERS {
+                by_user.pop_first();
+            }
+            by_user.insert(options.user.clone(), build()?);
+        }
+        Ok(by_user[&options.user].clone())
     }
 
     pub(crate) fn shared_plans(&self) -> &SharedPlans {

@@ -163,7 +163,7 @@ impl Session {
             DATABASE.clone_into(&mut options.database);
         }
         frontend.check_login(&options.user, &options.database)?;
-        let variables = SessionVariables::new(&options.user, &frontend.limits().session_defaults, &options.settings)?;
+        let variables = frontend.initial_variables(&options)?;
         let of_user = frontend.catalog().roles.get(&options.user).and_then(|role| role.max_sessions);
         let entry = frontend.registry().open(options, frontend.limits().max_sessions, of_user)?;
         // Each HTTP request is a session, so only its failed logins are audited.

@@ -233,7 +233,7 @@ pub struct SessionVariables {
     /// Effective values by lower-case name; shared with statements that were bound with them.
     values: Arc<BTreeMap<String, String>>,
     /// A hash index of `values` with parsed durations. Every statement reads a dozen of them.
-    hashed: OnceLock<foldhash::HashMap<String, (String, u64)>>,
+    hashed: Arc<OnceLock<foldhash::HashMap<String, (String, u64)>>>,
     /// What RESET goes back to.
     initial: Arc<BTreeMap<String, String>>,
     /// Values before SET LOCAL in the running transaction.
@@ -253,7 +253,7 @@ impl SessionVariables {
         values.insert("session_authorization".into(), user.to_owned());
         let mut variables = SessionVariables {
             values: Arc::new(values),
-            hashed: OnceLock::new(),
+            hashed: Arc::default(),
             initial: Arc::default(),
             local: BTreeMap::new(),
             saved: None,
@@ -273,7 +273,7 @@ impl SessionVariables {
     }
 
     fn values_mut(&mut self) -> &mut Arc<BTreeMap<String, String>> {
-        self.hashed.take();
+        self.hashed = Arc::default();
         &mut self.values
     }
 

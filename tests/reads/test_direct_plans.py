@@ -1,5 +1,6 @@
 """Direct plans give PostgreSQL's rows, in order and without the query engine, while the tables change."""
 
+import json
 import os
 import random
 import re
@@ -7,6 +8,7 @@ import re
 import pytest
 
 from harness import connect, state, texts
+from reads import forum, tpcc
 from reads.application import QUERIES, TABLES, USER
 
 pytestmark = pytest.mark.cluster_sample
@@ -34,6 +36,12 @@ EDGE_CASES = [
     f"SELECT placed FROM orders WHERE user_id = {USER} AND placed > '2024-03-01' ORDER BY placed DESC NULLS LAST LIMIT 4",
     "SELECT at, amount FROM events WHERE at < timestamptz '2024-01-01 UTC' + :m * interval '1 minute' AND kind = 'k1' ORDER BY at DESC LIMIT 300",
     "SELECT count(*) FROM orders WHERE placed = date '2024-01-01' + :n AND id < 900",
+    f"SELECT status, total FROM orders WHERE id = :n OR user_id = {USER} OR status = 'open' AND id BETWEEN :n AND :n + 30 ORDER BY id",
+    "SELECT p.id, u.id FROM plans p LEFT JOIN users u ON plan = p.id AND (team = :n / 10 OR lower(email) = 'user' || :m || '@example.com') ORDER BY 1, 2",
+    "SELECT * FROM items WHERE (order_id, line) IN ((:n, 1), (:m, 2), (:n, 1)) ORDER BY 1, 2",
+    "SELECT o.id, line FROM orders o JOIN items ON order_id = o.id WHERE order_id < :n ORDER BY o.id DESC, line DESC LIMIT 9",
+    "WITH RECURSIVE r (id, depth) AS (SELECT :n::bigint, 0 UNION ALL SELECT id * 3 + line, depth + 1 FROM r JOIN items ON order_id = id WHERE depth < 3) SELECT * FROM r ORDER BY 1, 2",
+    "SELECT id, (WITH RECURSIVE r (k) AS (SELECT u.plan::bigint UNION SELECT (k * 7 + quantity) % 40 FROM r, items WHERE order_id = k) SELECT sum(k) FROM r) FROM users u WHERE team = :n / 10 ORDER BY 1",
 ]
 CHANGES = [
     "DELETE FROM events WHERE user_id IN ('u' || :n, 'u' || :m) AND amount < 700",
@@ -79,6 +87,32 @@ def test_rows_equal_those_of_postgres(server, postgres):
         postgres.run("COMMIT")
 
 
+@pytest.mark.parametrize("workload", [forum, tpcc], ids=["forum", "tpcc"])
+def test_the_queries_of_other_applications(server, postgres, workload):
+    for side in (server, postgres):
+        side.run(*workload.TABLES.format(users=USERS).split(";"))
+    for n in (3, 77, 150):
+        for query in re.sub(r"(?<!:):[nm]\b", str(n), ";".join(workload.QUERIES.values())).split(";"):
+            assert plan_of(server, query), query
+            assert server.rows(query) == postgres.rows(query), query
+            assert fallbacks(server) == 0, query
+
+
+def test_rest_requests_share_only_plans_that_are_still_right(server):
+    def row(sql, **settings):
+        return server.post("/v1/sql", json.dumps({"sql": f"{sql} FROM t WHERE id > 0", "settings": settings})).json()["results"][-1]["rows"][0]
+
+    server.run("CREATE SCHEMA s; CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE s.t (id int); INSERT INTO t VALUES (1); INSERT INTO s.t VALUES (2)")
+    for _ in range(2):
+        assert row("SELECT *") == [1]
+        assert row("SELECT *", search_path="s") == [2]
+        assert row("CREATE TEMP TABLE t AS SELECT 3 AS id; SELECT *") == [3]
+    assert len({row("SELECT pg_backend_pid()")[0] for _ in range(3)}) == 3
+    assert row("SELECT *") == [1]
+    server.run("ALTER TABLE t ADD v int DEFAULT 7")
+    assert row("SELECT *") == [1, 7]
+
+
 def test_a_parameter_that_selects_half_the_table_falls_back(server):
     server.run("CREATE TABLE t (a int, b int, PRIMARY KEY (a, b))", "INSERT INTO t SELECT greatest(n - 50000, 0), n FROM generate_series(1, 100000) n")
     server.run("PREPARE q (int) AS SELECT count(*), sum((SELECT count(*) FROM t u WHERE u.a = t.b)) FROM t WHERE a = $1")
@@ -98,8 +132,10 @@ def test_a_table_keeps_its_distribution_until_it_is_set(server):
     server.run("CREATE MATERIALIZED VIEW v AS SELECT a, count(*) FROM t GROUP BY a")
     assert distribution() == [("a",)]
     assert server.refusal("ALTER TABLE t SET DISTRIBUTED BY (b)")[0] == "42P16"
+    assert server.refusal("CREATE TABLE u DISTRIBUTED BY (a) AS SELECT 1 AS a")[0] == "42P16"
     for columns in ("a, b", "a"):
         server.run(f"ALTER TABLE t SET DISTRIBUTED BY ({columns})")
+        assert f"DISTRIBUTED BY ({columns})" in str(server.rows("SHOW DEFINITIONS"))
         for change in ("ALTER TABLE t ADD c int", "ALTER TABLE t ALTER c TYPE text", "TRUNCATE t", "ALTER TABLE t DROP c"):
             server.run(change, load, "DELETE FROM t WHERE a = 3 AND b < 500")
             assert distribution() == [(columns,)], change

@@ -102,6 +102,35 @@ def test_a_view_reads_a_large_table_by_its_key_instead_of_copying_it(server, pos
         server.restart()
 
 
+@pytest.mark.parametrize(
+    "joins",
+    [
+        "JOIN t y ON x.k = y.k JOIN t z ON z.id IS NOT DISTINCT FROM x.id",
+        "JOIN t y ON x.k IS NOT DISTINCT FROM y.k JOIN t z ON z.id = x.id",
+        "JOIN t y ON x.id IS NOT DISTINCT FROM y.id WHERE x.k = y.k",
+        "LEFT JOIN t y ON x.id IS NOT DISTINCT FROM y.id WHERE x.k = y.k",
+        "LEFT JOIN t y ON y.id = x.id * 2 JOIN t z ON z.k IS NOT DISTINCT FROM y.k",
+        "LEFT JOIN t w ON w.k = x.k * 2 JOIN t y ON x.k = y.k, LATERAL (SELECT count(*) c FROM t z WHERE z.id = w.k) l WHERE c = 0",
+    ],
+)
+def test_only_the_null_safe_condition_matches_nulls(server, postgres, joins):
+    query = f"SELECT count(*) FROM t x {joins}"
+    for side in (server, postgres):
+        side.run("CREATE TABLE t (id int PRIMARY KEY, k int)", "INSERT INTO t SELECT n, CASE WHEN n > 10 THEN n END FROM generate_series(1, 5000) n")
+    server.run(f"CREATE MATERIALIZED VIEW v AS {query}")
+    assert server.rows(query) == server.rows("TABLE v") == postgres.rows(query)
+
+
+def test_subqueries_with_repeated_keys_are_grouped(server, postgres):
+    for side in (server, postgres):
+        side.run("CREATE TABLE t AS SELECT nullif(n % 1000, 3) id, CASE WHEN n % 2 = 0 THEN 1 ELSE nullif(n / 3, 9) END k FROM generate_series(1, 5000) n")
+    for condition in ("true", "b.id <> a.id", "a.id + 1 < b.id", "b.id <= a.id"):
+        for test in ("EXISTS", "NOT EXISTS", "id = 5 OR EXISTS"):
+            query = f"SELECT count(*), sum(id) FROM t a WHERE {test} (SELECT FROM t b WHERE b.k = a.k AND {condition})"
+            assert server.rows(query) == postgres.rows(query), query
+            assert re.search(r"gby=\[\w", explained(server, f"ANALYZE {query}")), query
+
+
 def test_skipped_blocks_hide_no_row_and_revive_none(server, postgres):
     rng = random.Random(0)
     load(server, postgres)
@@ -137,6 +166,7 @@ def test_joins_and_distinct_counts_spill(tmp_path, postgres):
     queries = [f"SELECT count(*), count(a.s < b.s OR NULL), sum(a.id), sum(b.id) FROM t a {kind} JOIN t b ON a.k = b.id" for kind in ("INNER", "FULL")]
     assert re.search(r"HashJoinExec.*spill_count=[1-9]", explained(server, f"ANALYZE {queries[0]}"))
     queries += [f"SELECT count(*) FROM t a WHERE {test} (SELECT FROM t WHERE k = a.id AND s > a.s)" for test in ("EXISTS", "NOT EXISTS")]
+    queries += [f"SELECT count(*), max(a.s || b.s) FROM t a {kind} JOIN t b ON least(a.id, 9) = b.id" for kind in ("LEFT", "FULL")]
     counts = "count(DISTINCT s), avg(k), count(DISTINCT k) FILTER (WHERE id > 9)"
     for query in [*queries, f"SELECT {counts} FROM t", f"SELECT k % 2, {counts} FROM t GROUP BY 1 ORDER BY 1"]:
         assert server.rows(query) == postgres.rows(query), query

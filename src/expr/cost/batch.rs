@@ -2,20 +2,37 @@
 
 use super::{CardinalityEstimator, MIN_ROWS, with_schema};
 use crate::walk::{WalkPlan, WalkTree};
+use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, JoinConstraint, JoinType, NullEquality, Result};
-use datafusion::functions_aggregate::expr_fn::count;
-use datafusion::logical_expr::{Aggregate, Expr, Join, LogicalPlan, Projection, when};
+use datafusion::functions_aggregate::expr_fn::{count, max, min};
+use datafusion::logical_expr::{Aggregate, BinaryExpr, Expr, Join, LogicalPlan, Operator, Projection, binary_expr, when};
 use std::sync::Arc;
 
 /// With more values, the sets of `count(DISTINCT)` might not fit in memory.
 const MAX_DISTINCT_VALUES: f64 = 100_000.0;
+/// With more rows per key, grouping them costs less than pairing them.
+const MAX_REPETITIONS: f64 = 32.0;
 
 /// What `count(DISTINCT)` counts: NULL for a row that fails its FILTER.
 fn counted(call: &Expr) -> Option<Expr> {
     let Expr::AggregateFunction(call) = call.clone().unalias_nested().data else { return None };
     let ("count", true, [value]) = (call.func.name(), call.params.distinct, &call.params.args[..]) else { return None };
     call.params.filter.clone().map_or(Some(value.clone()), |filter| when(*filter, value.clone()).end().ok())
+}
+
+/// Some row of a group meets an inequality if its least or its greatest value does. Returns those calls, and the condition on them.
+fn by_extremes(test: &Expr, join: &Join) -> Option<(Vec<Expr>, Option<Expr>)> {
+    use Operator::{Gt, GtEq, Lt, LtEq, NotEq};
+    let Expr::BinaryExpr(BinaryExpr { left, op: op @ (NotEq | Lt | LtEq | Gt | GtEq), right }) = test else { return None };
+    let field = |side: &Expr| join.right.schema().qualified_field_from_column(side.try_as_col()?).ok();
+    let (own, op, outer) = if field(left).is_some() { (left, *op, right) } else { (right, op.swap()?, left) };
+    let of = field(own)?.1.data_type();
+    let is_ordered = of.is_integer() || matches!(of, DataType::Utf8 | DataType::Date32 | DataType::Timestamp(..));
+    (is_ordered && !outer.is_volatile() && outer.column_refs().iter().all(|column| join.left.schema().has_column(column))).then_some(())?;
+    let names = ["__least", "__greatest"];
+    let [least, greatest] = names.map(|name| binary_expr(Expr::Column(Column::new_unqualified(name)), op, Expr::clone(outer)));
+    Some((vec![min(Expr::clone(own)).alias(names[0]), max(Expr::clone(own)).alias(names[1])], Some(least.or(greatest))))
 }
 
 /// Whether a second run of a node may give other rows.
@@ -40,6 +57,31 @@ impl CardinalityEstimator<'_> {
             with_schema(LogicalPlan::Join(swapped), &schema).map(Transformed::yes)
         });
         Ok(swapped?.data)
+    }
+
+    /// Groups the subquery of a semi, anti or mark join whose keys repeat on both sides, since the join visits every pair.
+    pub fn reduce_subqueries(&self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+        plan.map_all_up(|node| match &node {
+            LogicalPlan::Join(join) => Ok(self.reduced(join).map_or(Transformed::no(node), Transformed::yes)),
+            _ => Ok(Transformed::no(node)),
+        })
+    }
+
+    fn reduced(&self, join: &Join) -> Option<LogicalPlan> {
+        matches!(join.join_type, JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark).then_some(())?;
+        let repeats = |side: &LogicalPlan, keys: Vec<&Expr>| {
+            self.estimate(side).filter(|rows| rows.repetitions(&keys, side.schema()) > MAX_REPETITIONS)
+        };
+        repeats(&join.left, join.on.iter().map(|key| &key.0).collect())?;
+        repeats(&join.right, join.on.iter().map(|key| &key.1).collect())?;
+        let schema = join.right.schema();
+        let is_key = |column: &Column| join.on.iter().any(|(_, key)| key.column_refs().contains(column));
+        let keys = Vec::from_iter(schema.columns().into_iter().filter(is_key).map(Expr::Column));
+        let (calls, filter) = join.filter.as_ref().map_or(Some((Vec::new(), None)), |test| by_extremes(test, join))?;
+        // Grouping takes -0 for 0, and an expression over the key might not.
+        let is_exact = schema.fields().iter().all(|field| !field.data_type().is_floating() && !field.data_type().is_nested());
+        let right = Aggregate::try_new(join.right.clone(), keys, calls).ok().filter(|_| is_exact && !join.on.is_empty())?;
+        Some(LogicalPlan::Join(Join { right: Arc::new(LogicalPlan::Aggregate(right)), filter, ..join.clone() }))
     }
 
     /// Computes each large `count(DISTINCT)` by a grouping of its own, which can spill, and joins the results.

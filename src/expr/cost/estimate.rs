@@ -58,6 +58,15 @@ impl RowEstimate {
         keys.into_iter().map(|key| self.of_expr(key, schema).domain).product::<f64>().min(self.rows)
     }
 
+    /// How many rows share a row's keys. A value that fills a tenth of the sample counts, however many others there are.
+    pub(super) fn repetitions(&self, keys: &[&Expr], schema: &DFSchema) -> f64 {
+        let sampled = keys.iter().map(|key| self.evaluate(key, schema)).collect::<Option<Vec<_>>>().filter(|keys| !keys.is_empty());
+        let mut groups = sampled.and_then(|keys| crate::direct::group_numbers(&keys).ok()).unwrap_or_default().0;
+        groups.sort_unstable();
+        let commonest = groups.chunk_by(usize::eq).map(<[usize]>::len).max().filter(|rows| *rows > 10.max(groups.len() / 10));
+        self.rows * commonest.map_or(1.0 / self.groups(keys.iter().copied(), schema), |rows| rows as f64 / groups.len() as f64)
+    }
+
     fn evaluate(&self, expr: &Expr, schema: &DFSchema) -> Option<ArrayRef> {
         let varies = |part: &Expr| matches!(part, Expr::ScalarFunction(call) if call.func.signature().volatility == Volatility::Volatile);
         let sample = self.sample.as_ref().filter(|sample| sample.num_rows() > 0 && !expr.has(varies))?;

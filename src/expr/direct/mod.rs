@@ -49,6 +49,15 @@ pub enum DirectNode {
     Unnest(Box<DirectNode>),
     /// UNION ALL.
     Union(Vec<DirectNode>),
+    /// WITH RECURSIVE.
+    Recursive {
+        name: String,
+        start: Box<DirectNode>,
+        step: Box<DirectNode>,
+        is_distinct: bool,
+    },
+    /// The rows of the previous round of the recursion with this name.
+    WorkTable(String),
 }
 
 /// A select-project-join block. It starts with one row without columns, and each join appends those of its source.
@@ -85,6 +94,8 @@ pub struct DirectJoin {
 #[derive(Debug)]
 pub enum DirectSource {
     Keys(DirectRead, KeyAccess),
+    /// The rows that any of several keys finds, once each. The positions are those of the relation's key among the columns.
+    AnyOf(Vec<(DirectRead, KeyAccess)>, Vec<usize>),
     Scan(DirectRead),
     Nearest(DirectRead, NearestRead),
     Subplan(DirectSubplan),

@@ -5,6 +5,7 @@
 
 mod keys;
 mod nearest;
+mod recursion;
 mod select;
 mod subqueries;
 
@@ -123,6 +124,8 @@ struct DirectRun<'a> {
     /// Those of the statement, then the arguments of the running subplans.
     parameters: Vec<ArrayRef>,
     readers: Vec<Arc<RelationReader>>,
+    /// Of the running recursions, innermost last.
+    work_tables: Vec<(String, DirectRows)>,
     /// Used so far.
     rows: usize,
     bytes: usize,
@@ -137,7 +140,15 @@ pub fn run<'a>(
     output: &'a SchemaRef,
 ) -> BoxFuture<'a, Result<Option<RecordBatch>>> {
     Box::pin(async move {
-        let run = DirectRun { point, search: search.as_ref(), parameters: parameters.to_vec(), readers: Vec::new(), rows: 0, bytes: 0 };
+        let run = DirectRun {
+            point,
+            search: search.as_ref(),
+            parameters: parameters.to_vec(),
+            readers: Vec::new(),
+            work_tables: Vec::new(),
+            rows: 0,
+            bytes: 0,
+        };
         match run.result(plan, output).await {
             Ok(batch) => Ok(Some(batch)),
             Err(DirectAbort::FallBack) => {
@@ -195,6 +206,10 @@ impl DirectRun<'_> {
                 let rows = self.node(input).await?;
                 self.unnested(rows)
             }),
+            DirectNode::Recursive { name, start, step, is_distinct } => Box::pin(self.recursion(name, [start, step], *is_distinct)),
+            DirectNode::WorkTable(name) => {
+                Box::pin(async move { Ok(self.work_tables.iter().rfind(|(own, _)| own == name).ok_or(DirectAbort::FallBack)?.1.clone()) })
+            }
             DirectNode::Union(inputs) => Box::pin(async move {
                 let mut parts = Vec::with_capacity(inputs.len());
                 for input in inputs {

@@ -104,6 +104,16 @@ impl DirectRun<'_> {
                 return matched(self.subplan(plan, left).await?.into_iter().enumerate().collect());
             }
             DirectSource::Subplan(plan) => self.subplan(plan, left).await?.remove(0),
+            DirectSource::AnyOf(reads, key) => {
+                let mut parts = Vec::with_capacity(reads.len());
+                for (read, access) in reads {
+                    parts.push(Box::pin(self.by_keys(read, &join.types, access, &ONE_ROW)).await?.1);
+                }
+                match DirectRows::together(parts)? {
+                    rows if rows.count <= 1 => rows,
+                    rows => rows.picked(&group_numbers(&Vec::from_iter(key.iter().map(|at| rows.columns[*at].clone())))?.1.into())?,
+                }
+            }
             DirectSource::Scan(read) => {
                 let reader = self.reader(read, &join.types)?;
                 self.scan(&reader, (Unbounded, Unbounded), &read.columns).await?

@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 
 const FAN_OUT: usize = 16;
-/// What is still too large after so many rounds of partitioning has one key, and gets all memory that it can.
+/// What is still too large after so many rounds of partitioning has one key on both sides, and gets all memory that it can.
 const MAX_DEPTH: u64 = 3;
 /// The hash table's bytes per row.
 const ENTRY_BYTES: usize = 40;
@@ -126,7 +126,7 @@ impl JoinPass {
                     let builds = self.partition(0, futures::stream::iter(batches).map(Ok).chain(rest).boxed()).await?;
                     drop(memory);
                     let probes = self.partition(1, execute_stream(probe, self.context.clone())?.boxed()).await?;
-                    return Ok(self.join_partitions(builds, probes, partitions));
+                    return self.join_partitions(builds, probes, partitions);
                 }
             }
             drop(rest);
@@ -168,37 +168,57 @@ impl JoinPass {
         Ok(())
     }
 
-    /// Writes the build side (0) or the probe side (1) to files, and returns their scans.
-    async fn partition(&self, side: usize, mut rows: BatchStream) -> Result<Vec<Plan>> {
+    /// Writes the build side (0) or the probe side (1) to files, and returns their scans and sizes.
+    async fn partition(&self, side: usize, mut rows: BatchStream) -> Result<Vec<(Plan, usize)>> {
         let schema = self.join.children()[side].schema();
         let spills = SpillManager::new(self.context.runtime_env(), self.spills.clone(), schema.clone());
-        let mut files = (0..FAN_OUT).map(|_| spills.create_in_progress_file("joining")).collect::<Result<Vec<_>>>()?;
+        let mut files =
+            (0..FAN_OUT).map(|_| spills.create_in_progress_file("joining").map(|file| (file, 0))).collect::<Result<Vec<_>>>()?;
         while let Some(batch) = rows.try_next().await? {
             let keys = self.join.on.iter().map(|(left, right)| evaluated([left, right][side], &batch)).collect::<Result<Vec<_>>>()?;
             let mut hashes = vec![0; batch.num_rows()];
             create_hashes(&keys, &QualityRandomState::with_seed(self.depth), &mut hashes)?;
             let mut positions = vec![Vec::new(); FAN_OUT];
             hashes.iter().zip(0u32..).for_each(|(hash, row)| positions[(hash >> 32) as usize % FAN_OUT].push(row));
-            for (file, positions) in files.iter_mut().zip(positions).filter(|(_, positions)| !positions.is_empty()) {
-                file.append_batch(&arrow::compute::take_record_batch(&batch, &UInt32Array::from(positions))?)?;
+            for ((file, bytes), positions) in files.iter_mut().zip(positions).filter(|(_, positions)| !positions.is_empty()) {
+                *bytes += file.append_batch(&arrow::compute::take_record_batch(&batch, &UInt32Array::from(positions))?)?;
             }
         }
-        let scans = files.into_iter().map(|mut file| {
+        let scans = files.into_iter().map(|(mut file, bytes)| {
             let spills = spills.clone();
             let rows = futures::stream::iter(file.finish()?).map(move |file| spills.read_spill_as_stream_unbuffered(file, None));
-            StreamInput::plan(schema.clone(), rows.try_flatten().boxed())
+            Ok((StreamInput::plan(schema.clone(), rows.try_flatten().boxed())?, bytes))
         });
         scans.collect()
     }
 
-    fn join_partitions(self, builds: Vec<Plan>, probes: Vec<Plan>, outputs: usize) -> Vec<BatchStream> {
+    /// The join of the same columns with its sides exchanged; `None` for a mark join.
+    fn swapped(&self) -> Result<Option<Arc<HashJoinExec>>> {
+        if matches!(self.join.join_type, JoinType::LeftMark | JoinType::RightMark) {
+            return Ok(None);
+        }
+        // With a projection of its own, it needs none above it.
+        let projected = self.join.with_projection(Some((0..self.join.schema().fields().len()).collect()))?;
+        projected
+            .swap_inputs(PartitionMode::CollectLeft)?
+            .downcast_ref::<HashJoinExec>()
+            .map(|join| join.builder().build().map(Arc::new))
+            .transpose()
+    }
+
+    /// Each pair builds on its smaller side, so a key that is frequent on one side only never has to fit in memory.
+    fn join_partitions(self, builds: Vec<(Plan, usize)>, probes: Vec<(Plan, usize)>, outputs: usize) -> Result<Vec<BatchStream>> {
+        let swapped = self.swapped()?;
         let next = JoinPass { depth: self.depth + 1, ..self };
         let mut joins = Vec::from_iter((0..outputs).map(|_| Vec::new()));
-        for (at, (build, probe)) in builds.into_iter().zip(probes).enumerate() {
-            joins[at % outputs]
-                .push(next.clone().start(build, probe).map_ok(|parts| futures::stream::iter(parts).flatten()).try_flatten_stream().boxed());
+        for (at, ((build, build_bytes), (probe, probe_bytes))) in builds.into_iter().zip(probes).enumerate() {
+            let parts = match swapped.clone().filter(|_| probe_bytes < build_bytes) {
+                Some(join) => JoinPass { join, ..next.clone() }.start(probe, build),
+                None => next.clone().start(build, probe),
+            };
+            joins[at % outputs].push(parts.map_ok(|parts| futures::stream::iter(parts).flatten()).try_flatten_stream().boxed());
         }
-        joins.into_iter().map(|joins| futures::stream::iter(joins).flatten().boxed()).collect()
+        Ok(joins.into_iter().map(|joins| futures::stream::iter(joins).flatten().boxed()).collect())
     }
 }
 

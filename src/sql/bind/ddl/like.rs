@@ -117,6 +117,9 @@ fn copy_definition(binder: &Binder<'_>, like: &LikeTree, other: &Relation, tree:
             return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "multiple primary keys are not allowed"));
         }
         tree.primary_key = other.key.iter().map(|column| named(&other.columns[*column])).collect();
+        if tree.distributed_by.is_empty() {
+            tree.distributed_by = tree.primary_key.iter().take(other.rules.distribution.unwrap_or(0)).cloned().collect();
+        }
     }
     Ok(())
 }

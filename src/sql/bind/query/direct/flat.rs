@@ -278,6 +278,8 @@ impl<'p, 'c: 'p> BlockFlattener<'_, 'c, 'p> {
                 self.require(&filter.predicate, filter.input.schema(), &input).map(|()| input)
             }
             P::Join(join) if join.null_equality == NullEquality::NullEqualsNothing => self.join(join),
+            P::RecursiveQuery(_) => self.derived(plan),
+            P::TableScan(scan) if super::operators::work_table(scan).is_some() => self.derived(plan),
             P::TableScan(scan) if scan.filters.is_empty() && scan.fetch.is_none() && scan.projection.is_none() => {
                 let source =
                     scan.source.downcast_ref::<RelationSource>().filter(|source| source.as_of.is_none() && !source.skips_locked)?;

@@ -5,7 +5,9 @@ use super::{DirectPlanner, ParameterScope, plans};
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{Column, DFSchema};
-use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, Unnest, Window, lit};
+use datafusion::datasource::cte_worktable::CteWorkTable;
+use datafusion::datasource::source_as_provider;
+use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, RecursiveQuery, TableScan, Unnest, Window, lit};
 use eddyline_expr::direct::{DirectAggregate, DirectNode, DirectSelect, DirectWindow};
 use eddyline_expr::encode::{column_name, positional_schema};
 
@@ -20,8 +22,15 @@ pub(super) fn label(plan: &LogicalPlan) -> &'static str {
         LogicalPlan::Unnest(_) => "Unnest",
         LogicalPlan::Union(_) => "Union",
         LogicalPlan::Values(_) => "Values",
+        LogicalPlan::RecursiveQuery(_) => "Recursion",
+        LogicalPlan::TableScan(scan) if work_table(scan).is_some() => "Work table",
         _ => "Subquery",
     }
+}
+
+/// The recursion whose previous round a scan reads.
+pub(super) fn work_table(scan: &TableScan) -> Option<String> {
+    Some(source_as_provider(&scan.source).ok()?.downcast_ref::<CteWorkTable>()?.name().to_owned())
 }
 
 fn column_at(plan: &LogicalPlan, at: usize) -> Expr {
@@ -68,12 +77,19 @@ impl DirectPlanner<'_> {
         wanted: &[usize],
         pushed: &[Expr],
     ) -> Option<PlannedOperator> {
+        let all = || (0..plan.schema().fields().len()).collect();
         let node = match plan {
             LogicalPlan::Aggregate(own) => return self.aggregate(plan, &own.group_expr, &own.aggr_expr, scope, pushed),
             LogicalPlan::Distinct(Distinct::All(input)) => return self.aggregate(plan, &plans::columns(input), &[], scope, pushed),
             LogicalPlan::Distinct(Distinct::On(_)) => return None,
             LogicalPlan::Window(window) => return self.window(window, scope, wanted, pushed),
             LogicalPlan::Unnest(unnest) => return self.unnest(unnest, scope, wanted, pushed),
+            LogicalPlan::TableScan(scan) if work_table(scan).is_some() => return Some((DirectNode::WorkTable(work_table(scan)?), all())),
+            LogicalPlan::RecursiveQuery(RecursiveQuery { name, static_term, recursive_term, is_distinct, .. }) => {
+                let [start, step] =
+                    [static_term, recursive_term].map(|term| self.block(term, scope, &plans::columns(term), &[]).map(Box::new));
+                return Some((DirectNode::Recursive { name: name.clone(), start: start?, step: step?, is_distinct: *is_distinct }, all()));
+            }
             LogicalPlan::Union(union) => {
                 let inputs = union.inputs.iter().map(|input| {
                     self.block(

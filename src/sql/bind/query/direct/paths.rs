@@ -18,6 +18,8 @@ pub(super) const NEAREST_COST: usize = 150;
 /// A LIMIT in key order, on a path without conditions.
 const FIRST_ROWS_COST: usize = 2000;
 pub(super) const SCAN_COST: usize = 10_000;
+/// Operands of an OR that are each read by their own key.
+const MAX_BRANCHES: usize = 32;
 /// Statistics rule out a path that reads so many times the rows of another.
 const MAX_ROWS_RATIO: f64 = 4.0;
 /// By the number of bounds, as PostgreSQL assumes for parameters.
@@ -56,6 +58,8 @@ pub(super) struct PathFinder<'a, 'q> {
     pub system: &'q dyn crate::statement::SystemTables,
     pub input: usize,
     pub placed: &'a [usize],
+    /// One operand of an OR, taken as a further condition.
+    pub branch: Option<&'q Expr>,
 }
 
 fn is_signed(of: &DataType) -> bool {
@@ -185,6 +189,23 @@ impl<'q> PathFinder<'_, 'q> {
         paths
     }
 
+    /// One path for each operand of an OR, if all have one that does not depend on other inputs.
+    pub fn alternatives(&self, table: &'q Relation, condition: &'q Expr) -> Option<Vec<KeyPath<'q>>> {
+        let branches =
+            Some(split_binary(condition, Operator::Or)).filter(|all| (2..=MAX_BRANCHES).contains(&all.len()) && !table.key.is_empty())?;
+        let best = |branch| PathFinder { placed: &[], branch: Some(branch), ..*self }.paths(table).into_iter().min_by_key(|path| path.cost);
+        branches.into_iter().map(best).collect()
+    }
+
+    /// Whether an expression is a key's value, or equals it in every row of the result.
+    fn sorts_like(&self, key: &KeyValue<'_>, expr: &Expr) -> bool {
+        let equates = |condition: &Expr| {
+            let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) = condition else { return false };
+            key.is(left) && **right == *expr || key.is(right) && **left == *expr
+        };
+        key.is(expr) || self.query.conditions.iter().any(equates)
+    }
+
     /// For average values, since the plan serves any parameters. `None` for an index of expressions, or a partial one.
     fn estimated_rows(&self, table: &Relation, path: &KeyPath<'q>, statistics: &RelationStatistics) -> Option<f64> {
         path.relation.index.as_ref().is_none_or(|index| index.details.predicate.is_none()).then_some(())?;
@@ -208,8 +229,12 @@ impl<'q> PathFinder<'_, 'q> {
         for (value, column) in key.iter().zip(&desc.key) {
             // Lists do not combine with values of the rows so far.
             let finder = PathFinder { placed: if has_list { &[] } else { self.placed }, ..*self };
-            let terms: Vec<_> =
-                self.conditions().iter().filter_map(|condition| Some((condition, finder.term(condition, value)?))).collect();
+            let terms: Vec<_> = self
+                .conditions()
+                .iter()
+                .chain(self.branch.into_iter().flat_map(split_conjunction))
+                .filter_map(|condition| Some((condition, finder.term(condition, value)?)))
+                .collect();
             let is_list = |term: &KeyCondition<'_>| !matches!(term, KeyCondition::Compared(..) | KeyCondition::Implied(..));
             let equal = terms.iter().find(|(_, term)| matches!(term, KeyCondition::Compared(Operator::Eq, _)));
             let Some((condition, term)) = equal.or_else(|| terms.iter().find(|(_, term)| is_list(term) && !has_list && !is_correlated))
@@ -245,7 +270,7 @@ impl<'q> PathFinder<'_, 'q> {
 
     /// Whether the input is read first, so that its order is that of the block's rows.
     fn is_driving(&self) -> bool {
-        self.placed.is_empty() && self.query.inputs[self.input].1.is_none()
+        self.placed.is_empty() && self.branch.is_none() && self.query.inputs[self.input].1.is_none()
     }
 
     /// Whether a key must be scanned backwards for the query's order; `None` if it cannot provide that order.
@@ -253,7 +278,7 @@ impl<'q> PathFinder<'_, 'q> {
         let wanted: Vec<_> = self.query.order.iter().filter(|wanted| !key[..fixed].iter().any(|value| value.is(&wanted.expr))).collect();
         let is_reversed = wanted.first()?.asc == columns[fixed].descending;
         let agrees = wanted.iter().zip(fixed..key.len()).all(|(wanted, at)| {
-            key[at].is(&wanted.expr)
+            self.sorts_like(&key[at], &wanted.expr)
                 && (wanted.asc == columns[at].descending) == is_reversed
                 && (!has_nulls(at) || (wanted.nulls_first != columns[at].nulls_first) == is_reversed)
         });

@@ -25,6 +25,7 @@ enum InputAccess<'q> {
     Keys(&'q Relation, KeyPath<'q>),
     /// The relation, its vector index and the vector.
     Nearest(&'q Relation, &'q Relation, &'q Expr),
+    AnyOf(&'q Relation, Vec<KeyPath<'q>>),
     Scan(&'q Relation),
     /// With the conditions that its own keys may use.
     Subplan(&'q LogicalPlan, &'q Correlation, Vec<&'q Expr>),
@@ -34,6 +35,7 @@ impl InputAccess<'_> {
     fn cost(&self) -> usize {
         match self {
             InputAccess::Keys(_, path) => path.cost,
+            InputAccess::AnyOf(_, paths) => paths.iter().map(|path| path.cost + 1).sum(),
             InputAccess::Nearest(..) => NEAREST_COST,
             InputAccess::Scan(_) => SCAN_COST,
             InputAccess::Subplan(_, _, pushed) => SUBPLAN_COST / (1 + usize::from(!pushed.is_empty())),
@@ -59,6 +61,12 @@ fn best_access<'q>(finder: &PathFinder<'_, 'q>) -> Option<InputAccess<'q>> {
                 .into_iter()
                 .map(|path| InputAccess::Keys(table, path))
                 .chain(nearest)
+                .chain(
+                    finder
+                        .conditions()
+                        .iter()
+                        .filter_map(|condition| Some(InputAccess::AnyOf(table, finder.alternatives(table, condition)?))),
+                )
                 .chain([InputAccess::Scan(table)])
                 .min_by_key(InputAccess::cost)
         }
@@ -87,8 +95,9 @@ fn join_order<'q>(
         while order.len() < count {
             let placed: Vec<usize> = order.iter().map(|(input, _)| *input).collect();
             let open = (0..count).filter(|input| if placed.is_empty() { *input == first } else { !placed.contains(input) });
-            let usable =
-                open.filter_map(|input| Some((input, best_access(&PathFinder { query, catalog, system, input, placed: &placed })?)));
+            let usable = open.filter_map(|input| {
+                Some((input, best_access(&PathFinder { query, catalog, system, input, placed: &placed, branch: None })?))
+            });
             order.push(usable.min_by_key(|(_, access)| access.cost())?);
         }
         Some(order)
@@ -222,6 +231,29 @@ impl<'q> BlockBuilder<'q> {
         })
     }
 
+    fn keyed_read(
+        &self,
+        planner: &mut DirectPlanner<'_>,
+        (table, path): (&Relation, &KeyPath<'q>),
+        columns: &[usize],
+        is_outer: bool,
+    ) -> Option<(DirectRead, KeyAccess)> {
+        let key = self.key_access(path)?;
+        let is_range = path.fixed.is_empty() || path.is_reversed.is_some() || path.bounds.iter().any(Option::is_some);
+        let how = match (key.is_correlated, is_outer, is_range) {
+            (true, true, _) => "Left lookup join",
+            (true, false, _) => "Lookup join",
+            (false, _, true) => "Range scan",
+            (false, _, false) => "Key lookup",
+        };
+        planner.explain(self.scope, &format!("{how}: {} by {}", path.relation.name, key_names(table, path, is_range)));
+        let read = |relation: &Relation| DirectRead { relation: relation.id, columns: columns.to_vec() };
+        Some(match path.relation.id == table.id || path.relation.index.as_ref()?.is_covering() {
+            true => (read(path.relation), key),
+            false => (read(table), KeyAccess { index: Some(path.relation.id), ..key }),
+        })
+    }
+
     fn join(&mut self, planner: &mut DirectPlanner<'_>, input: usize, access: &InputAccess<'q>) -> Option<DirectJoin> {
         let mut outer: Option<Vec<&Expr>> = self.query.inputs[input].1.as_ref().map(Vec::from_iter);
         if let InputAccess::Keys(_, path) = access {
@@ -232,19 +264,13 @@ impl<'q> BlockBuilder<'q> {
         planner.summary.cost += access.cost();
         let source = match access {
             InputAccess::Keys(table, path) => {
-                let key = self.key_access(path)?;
-                let is_range = path.fixed.is_empty() || path.is_reversed.is_some() || path.bounds.iter().any(Option::is_some);
-                let how = match (key.is_correlated, outer.is_some(), is_range) {
-                    (true, true, _) => "Left lookup join",
-                    (true, false, _) => "Lookup join",
-                    (false, _, true) => "Range scan",
-                    (false, _, false) => "Key lookup",
-                };
-                planner.explain(self.scope, &format!("{how}: {} by {}", path.relation.name, key_names(table, path, is_range)));
-                match path.relation.id == table.id || path.relation.index.as_ref()?.is_covering() {
-                    true => DirectSource::Keys(read(path.relation), key),
-                    false => DirectSource::Keys(read(table), KeyAccess { index: Some(path.relation.id), ..key }),
-                }
+                let (read, key) = self.keyed_read(planner, (table, path), &columns, outer.is_some())?;
+                DirectSource::Keys(read, key)
+            }
+            InputAccess::AnyOf(table, paths) => {
+                columns = Vec::from_iter(BTreeSet::from_iter(columns.iter().chain(&table.key).copied()));
+                let reads = paths.iter().map(|path| self.keyed_read(planner, (table, path), &columns, false)).collect::<Option<_>>()?;
+                DirectSource::AnyOf(reads, table.key.iter().map(|key| columns.partition_point(|column| column < key)).collect())
             }
             InputAccess::Nearest(table, index, vector) => {
                 planner.explain(self.scope, &format!("Vector index scan: {} by {}", table.name, index.name));
