@@ -11,6 +11,7 @@ use arrow::array::UInt32Array;
 use arrow::buffer::ScalarBuffer;
 use arrow::datatypes::SchemaRef;
 use eddyline_env::clock;
+use eddyline_operators::nullable;
 use eddyline_protocol::connector::action;
 use eddyline_protocol::watermark::Watermark;
 use eddyline_protocol::{BarrierMutation, Dispatch, Edge};
@@ -92,8 +93,8 @@ impl EdgeDispatcher {
         }
         let columns = (!edge.columns.iter().copied().eq(0..schema.fields().len())).then(|| edge.columns.clone());
         let schema = match &columns {
-            Some(columns) => Arc::new(schema.project(columns)?),
-            None => schema.clone(),
+            Some(columns) => nullable(&schema.project(columns)?),
+            None => nullable(schema),
         };
         let shards = channel_senders.len() as u32;
         let sender_of_vnode = (0..vnode::VNODE_COUNT).map(|v| vnode::shard_of(v as u16, shards) as u16).collect();

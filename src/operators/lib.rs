@@ -28,4 +28,5 @@ pub use eddyline_expr::memory::limit as process_memory_limit;
 pub use from_plan::{ShardSpec, chain_operator, head_operator};
 pub use models::embedding_queue::EmbeddingQueue;
 pub use operator::{IngestEvent, OpContext, Operator, OperatorStep, ScanCredit, StateRequest, StateRows};
+pub use row_errors::nullable;
 pub use sink::SinkLogProgress;

@@ -245,18 +245,20 @@ impl SstFile {
             let last = ranges.len() - 1;
             places.push((last, (part.offset - ranges[last].start) as usize));
         }
-        let read = self.read_all(ranges, false).await?;
+        let mut read = self.read_all(ranges.clone(), false).await?;
         let mut verified = Vec::with_capacity(parts.len());
         for (part, (range, at)) in parts.iter().zip(places) {
-            let mut bytes = read[range].slice(at..at + part.len as usize);
+            let own = at..at + part.len as usize;
             let mut reads = 1;
-            while crc(&bytes) != part.crc {
+            while crc(&read[range][own.clone()]) != part.crc {
                 if reads == READ_ATTEMPTS {
                     return Err(self.corrupt(format!("the checksum of {} is wrong", what(verified.len()))));
                 }
-                (bytes, reads) = (self.read(part.range(), true).await?, reads + 1);
+                // Its neighbours are probably damaged too.
+                read[range] = self.read(ranges[range].clone(), true).await?;
+                reads += 1;
             }
-            verified.push(bytes);
+            verified.push(read[range].slice(own));
         }
         Ok(verified)
     }

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A dependent as it is after the swap.
+#[derive(Clone)]
 pub(super) struct KeptRelation {
     relation: Relation,
     graph: Option<FragmentGraph>,
@@ -22,6 +23,7 @@ pub(super) struct KeptRelation {
 type KeepOutcome = std::result::Result<KeptRelation, RewireObstacle>;
 
 /// The catalog before a replacement, and as far as it has come.
+#[derive(Clone)]
 pub(super) struct ReplacementCatalogs {
     pub before: Arc<Catalog>,
     /// Has the relations that are decided, and none of those that are still to come.
@@ -239,7 +241,29 @@ impl ReplacementCatalogs {
             }
             rewired => rewired?,
         };
-        Ok(KeptRelation { relation, graph: Some(graph) })
+        let kept = KeptRelation { relation, graph: Some(graph) };
+        if kept.relation.columns != old.columns {
+            self.check_readers(session, &kept)?;
+        }
+        Ok(kept)
+    }
+
+    /// A reader that is rebuilt runs until the swap is complete, so it would get NULLs that its state cannot hold.
+    fn check_readers(&self, session: &Session, loosened: &KeptRelation) -> std::result::Result<(), RewireObstacle> {
+        let mut next = self.clone();
+        next.add_kept(loosened.clone());
+        for reader in self.before.dependents(loosened.relation.id) {
+            let job = self.before.jobs.get(&reader.id.into()).filter(|job| job.graph.fragments.len() > 1);
+            if job.is_some_and(|job| {
+                next.rewired(session, reader, next.redirected(reader), job).is_err_and(|obstacle| obstacle.is_nullability)
+            }) {
+                return Err(RewireObstacle {
+                    is_nullability: true,
+                    reason: format!("\"{}\" needs another plan for its NULLs", reader.name),
+                });
+            }
+        }
+        Ok(())
     }
 }
 

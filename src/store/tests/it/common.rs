@@ -168,6 +168,7 @@ pub fn random_scan(
         range = (Bound::Included(prefix.clone()), Bound::Excluded(vec![0, prefix[1] + 1]));
     }
     let options = ScanOptions {
+        conditions: Vec::new(),
         range,
         columns: [None, Some(vec![1]), Some(vec![1, 0]), Some(vec![]), Some(vec![0])][rng.random_range(0..5usize)].clone(),
         reverse: rng.random_range(0..2) == 0,
