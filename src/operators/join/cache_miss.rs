@@ -1,4 +1,7 @@
-//! Cache misses and eviction for joins. A key is resident with all rows of both sides, or not at all.
+//! Cache misses and eviction for joins. A key is resident with all stored rows of a side, or with none.
+//!
+//! An inner join needs only the other side to insert a row. Such a blind write stays in memory until the next checkpoint. Otherwise a large side
+//! would be read again and again just to add to it.
 //!
 //! Chunks with non-resident keys are deferred until enough rows accumulate or the barrier arrives, and their keys are then read in one
 //! batch. Changes since the last checkpoint are always resident, because the tables do not have them yet.
@@ -37,26 +40,66 @@ impl HashJoin {
         Ok(slots)
     }
 
-    /// Requests both sides' rows for the non-resident keys of deferred chunks.
+    /// The sides whose stored rows a chunk needs.
+    fn needed_sides(&self, port: usize, chunk: &Chunk) -> [bool; 2] {
+        let is_plain = self.sides.iter().all(|side| side.matched.is_none() && side.band.is_none());
+        let is_blind = is_plain && self.sides[port].has_stream_key && chunk.weights().is_none();
+        [0, 1].map(|side| side != port || !is_blind)
+    }
+
+    fn is_unread(&self, slot: u32, side: usize) -> bool {
+        self.unread.get(slot as usize).is_some_and(|sides| sides[side])
+    }
+
+    /// Whether a chunk can be joined without a read.
+    pub(super) fn is_resident(&self, port: usize, chunk: &Chunk, slots: &[u32]) -> bool {
+        let needed = self.needed_sides(port, chunk);
+        self.known.all()
+            || self.known.has(slots) && (0..2).all(|side| !needed[side] || !slots.iter().any(|slot| self.is_unread(*slot, side)))
+    }
+
+    /// Requests the rows that the deferred chunks need.
     pub(super) fn request_state(&mut self) -> Result<Vec<StateRequest>> {
         let chunks = self.waiting.take();
-        let mut unknown = Vec::new();
+        let mut wanted = [Vec::new(), Vec::new()];
         for (port, chunk) in &chunks {
             let slots = self.slots(*port, chunk)?;
-            unknown.extend(self.known.mark_resident(&slots));
+            self.unread.resize(self.keys.slots(), [false; 2]);
+            for slot in self.known.mark_resident(&slots) {
+                self.unread[slot as usize] = [true; 2];
+                // A key that gets no rows is removed at the next checkpoint.
+                self.vacant.push(slot);
+            }
+            let needed = self.needed_sides(*port, chunk);
+            for side in (0..2).filter(|side| needed[*side]) {
+                wanted[side].extend(slots.iter().copied().filter(|slot| std::mem::take(&mut self.unread[*slot as usize][side])));
+            }
         }
         self.ready.extend(chunks);
-        if unknown.is_empty() {
-            return Ok(Vec::new());
-        }
-        let columns = self.keys.key_columns(&unknown)?;
-        // A key that gets no rows is removed at the next checkpoint.
-        self.vacant.extend(&unknown);
-        let request = |side: &super::JoinSideState| {
-            let (prefixes, _) = sorted(&side.table().codec.encode(&columns, unknown.len())?)?;
+        let request = |(side, slots): (&super::JoinSideState, Vec<u32>)| {
+            let (prefixes, _) = sorted(&side.table().codec.encode(&self.keys.key_columns(&slots)?, slots.len())?)?;
             Ok(StateRequest::Prefixes { table: side.table().desc.id, prefixes })
         };
-        self.sides.iter().map(request).collect()
+        self.sides.iter().zip(wanted).filter(|(_, slots)| !slots.is_empty()).map(request).collect()
+    }
+
+    /// Remembers the keys that are about to get blind writes.
+    pub(super) fn note_blind_writes(&mut self, port: usize, slots: &[u32]) {
+        for slot in slots.iter().take(if self.unread.is_empty() { 0 } else { usize::MAX }) {
+            if self.is_unread(*slot, port) && self.sides[port].head(self.keys.record(*slot)) == NIL {
+                self.blind.push((*slot, port));
+            }
+        }
+    }
+
+    /// Evicts the blind writes that a checkpoint has stored: a later read would find them again.
+    pub(super) fn evict_blind_writes(&mut self) {
+        for (slot, port) in std::mem::take(&mut self.blind) {
+            if self.is_unread(slot, port) {
+                self.sides[port].evict_key(self.keys.record_mut(slot));
+                self.vacant.push(slot);
+            }
+        }
     }
 
     /// Removes keys without rows: at once if all state is resident, otherwise at the next checkpoint.
@@ -88,6 +131,7 @@ impl HashJoin {
     pub(super) fn keep(&mut self, room: usize) -> Result<()> {
         let used = (0..self.keys.slots() as u32).filter(|slot| self.keys.record(*slot)[HEADS] != 0);
         let kept = self.known.keep(used, room);
+        self.unread = kept.iter().map(|slot| [0, 1].map(|side| self.is_unread(*slot, side))).collect();
         let [left, right] = &mut self.sides;
         let heads = [left.keep(&self.keys, &kept)?, right.keep(&self.keys, &kept)?];
         self.keys.keep(&kept);

@@ -142,6 +142,10 @@ pub struct HashJoin {
     padded: VecDeque<Chunk>,
     pairs: CandidatePairs,
     known: ResidentKeys,
+    /// By resident key and side: its stored rows are not in memory.
+    unread: Vec<[bool; 2]>,
+    /// The keys and sides that have got rows in that state.
+    blind: Vec<(u32, usize)>,
     waiting: DeferredChunks,
     /// Chunks that waited, each with its port, to be joined next.
     ready: VecDeque<(usize, Chunk)>,
@@ -200,6 +204,8 @@ impl HashJoin {
             padded: VecDeque::new(),
             pairs: CandidatePairs::default(),
             known: ResidentKeys::default(),
+            unread: Vec::new(),
+            blind: Vec::new(),
             waiting: DeferredChunks::default(),
             ready: VecDeque::new(),
             loaded: Default::default(),
@@ -417,6 +423,7 @@ impl HashJoin {
     /// Starts joining a chunk whose keys are resident.
     fn begin(&mut self, port: usize, chunk: Chunk, slots: Vec<u32>, cx: &mut OpContext) -> Result<()> {
         self.known.mark_resident(&slots);
+        self.note_blind_writes(port, &slots);
         let mut numbers = Vec::new();
         self.sides[port].insert(&mut self.keys, chunk.batch().columns(), chunk.weights(), &slots, false, &mut numbers)?;
         self.note_added(port, chunk.batch(), &slots, &numbers, cx)?;
@@ -439,6 +446,7 @@ impl HashJoin {
                 for side in &mut self.sides {
                     cx.writes.extend(side.checkpoint()?);
                 }
+                self.evict_blind_writes();
                 self.drop_vacant_keys();
                 self.keys.compact(|record| record[HEADS] != 0);
             }
@@ -459,7 +467,7 @@ impl Operator for HashJoin {
     fn push(&mut self, port: usize, chunk: Chunk, cx: &mut OpContext) -> Result<()> {
         let chunk = self.split_null_keys(port, chunk)?;
         let slots = self.slots(port, &chunk)?;
-        if self.known.has(&slots) {
+        if self.is_resident(port, &chunk, &slots) {
             return self.begin(port, chunk, slots, cx);
         }
         self.waiting.push(port, chunk);
@@ -534,6 +542,6 @@ impl Operator for HashJoin {
 
     fn memory_bytes(&self) -> usize {
         let sides: usize = self.sides.iter().map(JoinSideState::memory_bytes).sum();
-        self.keys.memory_bytes() + sides + self.known.memory_bytes() + self.waiting.memory_bytes()
+        self.keys.memory_bytes() + sides + self.known.memory_bytes() + size_of_val(&self.unread[..]) + self.waiting.memory_bytes()
     }
 }

@@ -21,6 +21,8 @@ use eddyline_types::{Error, Result};
 pub struct JoinSideState {
     table: StateTable,
     key_columns: Vec<usize>,
+    /// No row occurs twice at a barrier.
+    pub has_stream_key: bool,
     pub rows: RowArena,
     /// The next row with the same join key.
     pub next: Vec<u32>,
@@ -57,6 +59,7 @@ impl JoinSideState {
             table: StateTable::new(table)?,
             key_columns: side.keys.clone(),
             next: Vec::new(),
+            has_stream_key: !side.stream_key.is_empty(),
             unique: if appends { None } else { Some(WholeRowIndex::default()) },
             matched: padded.then(Vec::new),
             band: None,
@@ -190,7 +193,7 @@ impl JoinSideState {
                 ProbeResult::Number(old) => {
                     let weight =
                         self.rows.weight(old).checked_add(self.rows.weight(new)).ok_or_else(|| Error::internal("weight overflow"))?;
-                    self.rows.forget(new);
+                    self.rows.forget_copy(new, old);
                     self.rows.set_weight(old, weight);
                     *number = old;
                     if weight == 0 {
@@ -217,6 +220,18 @@ impl JoinSideState {
         } else {
             self.next[previous as usize] = next;
         }
+    }
+
+    /// Evicts the rows of one key. Requires that nothing has changed since the last checkpoint.
+    pub fn evict_key(&mut self, record: &mut [u64]) {
+        let mut row = self.head(record);
+        while row != NIL {
+            self.unique.iter_mut().for_each(|unique| unique.index.remove(unique.hashes[row as usize], row));
+            self.rows.evict(row);
+            record[COUNTS] -= 1 << self.shift;
+            row = self.next[row as usize];
+        }
+        self.set_head(record, NIL);
     }
 
     /// Evicts all rows except those of the `kept` keys, which are renumbered 0, 1, ... in order. Returns the first row of each key.

@@ -108,6 +108,23 @@ impl RowArena {
         self.live -= 1;
     }
 
+    /// The same for a row that equals an earlier one, which stands for it from now on, also in the table.
+    pub fn forget_copy(&mut self, row: u32, earlier: u32) {
+        if self.flags[row as usize] & PERSISTED == 0 {
+            return self.forget(row);
+        }
+        self.flags[earlier as usize] |= PERSISTED;
+        self.evict(row);
+    }
+
+    /// Frees an unchanged row, which stays in the table.
+    pub fn evict(&mut self, row: u32) {
+        self.forget(row);
+        self.flags[row as usize] = 0;
+        self.columns.iter_mut().for_each(|column| column.clear(row));
+        self.free.push(row);
+    }
+
     /// Changes a row's weight; 0 removes the row (its values stay until the next checkpoint).
     pub fn set_weight(&mut self, row: u32, weight: i64) {
         let flags = &mut self.flags[row as usize];

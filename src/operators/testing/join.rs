@@ -169,6 +169,42 @@ fn all_kinds_by_one_integer_key() {
     }
 }
 
+/// An insert may come before the retraction of the row that it replaces, and may equal it.
+#[test]
+fn keyed_rows_are_inserted_without_reading_their_side() {
+    let columns = vec![("k", INT), ("v", DataType::Utf8), ("id", INT)];
+    let mut case = JoinCase::new(JoinKind::Inner, [columns.clone(), columns.clone()], [&[0], &[0]]);
+    (case.node.left.stream_key, case.node.right.stream_key) = (vec![2], vec![2]);
+    let one = |row: &ModelRow, weight| chunk(&schema(&columns), &[(row.clone(), weight)]);
+    let mut driver = case.driver();
+    for id in 0..5 {
+        driver.push(0, one(&vec![Some(1), Some(1), Some(id)], 1));
+        driver.barrier(BarrierKind::Plain);
+        assert_eq!(driver.state_rows(), 1);
+        driver.barrier(BarrierKind::Checkpoint);
+        driver.evict(0.0);
+    }
+    for seed in 0..200 {
+        let mut random = eddyline_env::random::seeded(seed);
+        let (mut driver, mut bags, mut output) = (case.driver(), [ModelBag::new(), ModelBag::new()], TextBag::new());
+        for _ in 0..60 {
+            let port = usize::from(random.random_bool(0.2));
+            let new: ModelRow = [2, 2, 6].map(|values| Some(random.random_range(0..values))).to_vec();
+            let old = bags[port].keys().find(|row| row[2] == new[2]).map(|row| (row.clone(), -1));
+            for (row, weight) in random.random_bool(0.6).then_some((new, 1)).into_iter().chain(old) {
+                driver.push(port, one(&row, weight)).iter().for_each(|rows| accumulate(&mut output, rows));
+                add(&mut bags[port], row, weight);
+            }
+            let kind = if random.random_bool(0.4) { BarrierKind::Checkpoint } else { BarrierKind::Plain };
+            driver.barrier(kind).iter().for_each(|rows| accumulate(&mut output, rows));
+            assert_eq!(output, case.model(&bags), "seed {seed}");
+            if kind == BarrierKind::Checkpoint && random.random_bool(0.6) {
+                driver.evict(random.random_range(0.0..1.0));
+            }
+        }
+    }
+}
+
 #[test]
 fn all_kinds_with_a_residual() {
     for kind in KINDS {
