@@ -12,6 +12,7 @@ use eddyline_protocol::{chunk_bytes, codec};
 use eddyline_raft_meta::MetaHandle;
 use eddyline_rpc::{RpcConnection, RpcStream};
 use eddyline_serving::LockOwner;
+use eddyline_serving::write::lock_guard::table_not_running;
 use eddyline_store::Store;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
@@ -55,7 +56,7 @@ impl DmlRouter {
     fn locks(&self, session: i32) -> RemoteLockClient {
         let number = self.inner.last.fetch_add(1, Ordering::Relaxed) + 1;
         let opening = LockStreamHeader { owner: LockOwner::from(self.inner.node.0) << 32 | LockOwner::from(session), number };
-        RemoteLockClient { queues: self.clone(), opening, stream: None, node: None, joined: BTreeSet::new() }
+        RemoteLockClient { queues: self.clone(), opening, stream: None, is_holding: false, node: None, joined: BTreeSet::new() }
     }
 
     /// A router on `node`, which looks up table locations in `meta` and connects through `nodes`.
@@ -119,8 +120,7 @@ impl RetryDeadline {
     /// Sleeps before the next attempt, or fails after the deadline.
     async fn pause(&self) -> Result<()> {
         if clock::now() >= self.deadline {
-            return Err(Error::unavailable("table is recovering and cannot accept writes; retry")
-                .with_hint("Its job is starting or failing: see eddy_catalog.jobs."));
+            return Err(table_not_running());
         }
         clock::sleep(RETRY_INTERVAL).await;
         Ok(())
@@ -158,6 +158,8 @@ struct RemoteLockClient {
     opening: LockStreamHeader,
     /// Open while any lock is held.
     stream: Option<RpcStream>,
+    /// Whether a lock was granted, which is lost with the stream.
+    is_holding: bool,
     /// The other end of the stream.
     node: Option<NodeId>,
     /// Other lock sets that were merged into this one.
@@ -190,15 +192,14 @@ impl RemoteLockClient {
     async fn request_lock(&mut self, job: JobId, request: Vec<u8>) -> Result<bool> {
         let deadline = RetryDeadline::new();
         let locked: RemoteLockResponse = loop {
-            let is_first = self.stream.is_none();
-            if is_first {
+            if self.stream.is_none() {
                 self.stream = self.open(job).await?;
             }
             if let Some(stream) = &mut self.stream {
                 match round_trip(stream, &[&request]).await {
                     Ok(locked) => break locked,
                     Err(error) if error.kind() != ErrorKind::Unavailable => return Err(error),
-                    Err(_) if !is_first => return Err(locks_lost()),
+                    Err(_) if self.is_holding => return Err(locks_lost()),
                     Err(_) => self.stream = None,
                 }
             }
@@ -206,6 +207,7 @@ impl RemoteLockClient {
             self.queues.inner.known.lock().remove(&job);
             deadline.pause().await?;
         };
+        self.is_holding |= locked.is_locked;
         self.queues.inner.store.wait_for(locked.version).await;
         Ok(locked.is_locked)
     }
@@ -231,6 +233,7 @@ impl RemoteLockClient {
         let request = codec::encode(&RemoteLockRequest::Write { others: others.clone() })?;
         match round_trip::<Result<WriteReceipt>>(stream, &[&request, changes]).await {
             Ok(answer) => {
+                self.is_holding = true;
                 self.joined.extend(others);
                 if answer.is_err() {
                     // The table may have moved.

@@ -6,7 +6,7 @@
 use super::services::WRONG_NODE;
 use arrow::array::BinaryArray;
 use eddyline_actors::StreamWorker;
-use eddyline_env::{clock, spawn};
+use eddyline_env::{clock, failpoint, spawn};
 use eddyline_protocol::control::{DmlChanges, DmlSink, LockTarget, WriteReceipt};
 use eddyline_protocol::{chunk_bytes, codec};
 use eddyline_raft_meta::MetaHandle;
@@ -156,7 +156,7 @@ impl LockService {
                     continue;
                 }
             };
-            if !self.worker.has_queues(&[table]) {
+            if !self.worker.has_queues(&[table]) || waits && failpoint::hit("locks.wait") {
                 return Err(Error::new(ErrorKind::Unavailable, WRONG_NODE, "the table is on another node"));
             }
             slot.lock().tenures.entry(table).or_insert_with(|| self.worker.write_tenure(table));

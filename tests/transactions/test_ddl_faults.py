@@ -9,7 +9,7 @@ import time
 import psycopg
 import pytest
 
-from harness import Server, connect, state, texts, until
+from harness import Cluster, Server, connect, state, texts, until
 
 pytestmark = pytest.mark.long
 
@@ -180,3 +180,11 @@ def test_a_lost_node_leaves_a_change_whole_or_absent(cluster):
         with connect(cluster.urls[0]) as connection:
             for name in (f"whole{number}", f"hit{number}"):
                 connection.execute(f"DROP DATABASE {name} WITH (FORCE)")
+
+
+def test_ddl_waits_for_a_writer_while_the_table_restarts(tmp_path):
+    cluster = Cluster(tmp_path, ("meta-0", "compute-0", "frontend-0"), EDDYLINE_FAILPOINTS="locks.wait=error(2)")
+    with connect(cluster.urls[0]) as writer, connect(cluster.urls[0], options="-c lock_timeout=1s") as other:
+        writer.execute("CREATE TABLE t (k int PRIMARY KEY)")
+        writer.execute("BEGIN; INSERT INTO t VALUES (1)")
+        assert state(other, "ALTER TABLE t RENAME TO old") == "55P03"

@@ -7,9 +7,10 @@ use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::control::{DEFINITION_LOCK, LockTarget};
 use eddyline_protocol::{Catalog, FragmentHead, JobStatus, Relation};
 use eddyline_serving::LockGuard;
+use eddyline_serving::write::lock_guard::table_not_running;
 use eddyline_serving::write::rows::altered;
 use eddyline_sql::statement::DdlStep;
-use eddyline_types::{ErrorKind, JobId, ObjectId, Result};
+use eddyline_types::{JobId, ObjectId, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -54,11 +55,14 @@ impl DdlRun<'_> {
             bound_in.relations.get(id).is_none_or(|of| of.cdc_source().is_none() || of.has_primary_key() && !of.append_only)
         };
         for table in Vec::from_iter(read.union(&changed).copied().filter(is_lockable)) {
-            let waited = match locks::take(self.session, &mut held, table, LockTarget::Exclusive(&name), self.cancel).await {
+            // A guard that holds nothing yet can outlast a restart of the table's job.
+            let mut guard = locks::none(self.session);
+            let waited = match locks::take(self.session, &mut guard, table, LockTarget::Exclusive(&name), self.cancel).await {
                 // Nobody can write a table that does not run, and DROP must work on it.
-                Err(error) if error.kind() == ErrorKind::Unavailable && !read.contains(&table) => continue,
+                Err(error) if error.message() == table_not_running().message() && !read.contains(&table) => continue,
                 waited => waited?,
             };
+            held.merge(guard);
             let seen = definition(&bound_in, table);
             if (waited || read.contains(&table)) && !seen.is_empty() && seen != definition(&self.session.catalog(), table) {
                 return Err(altered(&seen[0]));
