@@ -11,7 +11,7 @@ use arrow::array::{Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, Record
 use arrow::compute::take;
 use arrow::datatypes::{FieldRef, SchemaRef};
 use eddyline_protocol::{ColumnDef, Relation, TableDesc};
-use eddyline_store::{KeyWindow, ScanCondition, ScanOptions, StoreSnapshot, WindowLimit, WindowPage};
+use eddyline_store::{KeyWindow, PrefixRows, ScanCondition, ScanOptions, StoreSnapshot, WindowLimit, WindowPage};
 use eddyline_types::{Epoch, Error, ObjectId, Result};
 use futures::stream::{BoxStream, StreamExt};
 use std::collections::BTreeMap;
@@ -243,6 +243,13 @@ impl RelationReader {
         let mut page = self.snapshot.read_window(self.desc.id, self.epoch, window, limit, columns).await?;
         page.iter_mut().try_for_each(|page| fill(&mut page.columns, columns, &self.missing))?;
         Ok(page)
+    }
+
+    /// See [`StoreSnapshot::read_prefixes`]. Only for a reader that [has only stored rows](Self::has_only_stored_rows).
+    pub(crate) async fn read_prefixes(&self, prefixes: &[&[u8]], max_rows: usize, columns: &[usize]) -> Result<Option<PrefixRows>> {
+        let mut found = self.snapshot.read_prefixes(self.desc.id, self.epoch, prefixes, max_rows, columns).await?;
+        found.iter_mut().try_for_each(|(_, arrays)| fill(arrays, columns, &self.missing))?;
+        Ok(found)
     }
 
     /// See [`StoreSnapshot::row_versions`].

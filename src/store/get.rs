@@ -6,9 +6,9 @@ use crate::levels::{FilePart, TableRun};
 use crate::snapshot::StoreSnapshot;
 use crate::source::check_schema;
 use crate::sst::read::{SstFile, SstSection};
-use arrow::array::{Array, BinaryArray, RecordBatch};
+use arrow::array::{Array, ArrayAccessor, ArrayRef, AsArray, BinaryArray, BooleanArray, PrimitiveArray, RecordBatch, downcast_primitive};
 use arrow::compute::interleave;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_protocol::initial_default;
 use eddyline_types::{Epoch, Result, TableId};
 use futures::future::try_join_all;
@@ -130,7 +130,7 @@ pub(crate) fn gather(
         arrays.push(if sources.is_empty() {
             initial_default::column(stored.field(column), rows.len())?
         } else if sources.len() == blocks.len() {
-            interleave(&sources, rows)?
+            pick(&sources, rows)?
         } else {
             let default = initial_default::column(stored.field(column), 1)?;
             sources = blocks.iter().map(|block| block.rows.columns().get(column).unwrap_or(&default).as_ref()).collect();
@@ -139,6 +139,25 @@ pub(crate) fn gather(
         });
     }
     block::batch(shown, arrays, rows.len())
+}
+
+/// Arrow's `interleave` inspects every source first, which costs more than the copy when each gives a row or two.
+fn pick(sources: &[&dyn Array], rows: &[(usize, usize)]) -> Result<ArrayRef> {
+    fn values<A: ArrayAccessor>(sources: Vec<A>, rows: &[(usize, usize)]) -> impl Iterator<Item = Option<A::Item>> {
+        rows.iter().map(move |(source, row)| sources[*source].is_valid(*row).then(|| sources[*source].value(*row)))
+    }
+    let of = sources[0].data_type();
+    macro_rules! primitive {
+        ($native:ty) => {{
+            let sources = sources.iter().map(|source| source.as_primitive::<$native>()).collect();
+            Arc::new(values(sources, rows).collect::<PrimitiveArray<$native>>().with_data_type(of.clone()))
+        }};
+    }
+    Ok(match of {
+        DataType::Boolean => Arc::new(BooleanArray::from_iter(values(sources.iter().map(|source| source.as_boolean()).collect(), rows))),
+        _ if sources.len() < 8 || rows.len() > 2 * sources.len() => interleave(sources, rows)?,
+        _ => downcast_primitive! { of => (primitive), _ => interleave(sources, rows)? },
+    })
 }
 
 impl<'a> MultiGet<'a> {

@@ -44,6 +44,7 @@ mod window;
 
 pub use garbage::{DeletionAuthority, MAX_DELETES_PER_PASS};
 pub use prefetch::ReadAhead;
+pub use prefixes::PrefixRows;
 pub use row_groups::ScanCondition;
 pub use row_versions::{RowVersionBlocks, RowVersions};
 pub use sample::TableSample;

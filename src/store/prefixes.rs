@@ -7,17 +7,27 @@ use crate::levels::{FilePart, TableRun};
 use crate::snapshot::StoreSnapshot;
 use crate::source::check_schema;
 use crate::sst::read::{SstFile, SstSection};
-use arrow::array::{Array, BinaryArray, RecordBatch};
+use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use eddyline_types::{Epoch, Result, TableId};
 use futures::future::try_join_all;
 use std::ops::Range;
 use std::sync::Arc;
 
+/// For each row the position of its prefix, and the columns of the rows.
+pub type PrefixRows = (Vec<usize>, Vec<ArrayRef>);
+
+/// Blocks beyond the first of each prefix that a short read loads.
+const MAX_EXTRA_BLOCKS: usize = 16;
+/// What the copies for repeated prefixes may take.
+const MAX_REPEATED_BYTES: usize = 8 << 20;
+
 /// The versions of rows that were found, from the newest source to the oldest.
 struct PrefixMatches<'a> {
     prefixes: &'a BinaryArray,
     epoch: Epoch,
+    /// The search gives up beyond so many versions.
+    max_rows: usize,
     blocks: Vec<Arc<SortedBlock>>,
     /// Block and row.
     rows: Vec<(usize, usize)>,
@@ -45,14 +55,56 @@ pub(crate) async fn prefixes(
     max_blocks: usize,
 ) -> Result<Option<RecordBatch>> {
     let stored = snapshot.check(table, epoch)?;
-    let mut found = PrefixMatches { prefixes, epoch, blocks: vec![], rows: vec![] };
+    let mut found = PrefixMatches { prefixes, epoch, max_rows: usize::MAX, blocks: vec![], rows: vec![] };
+    let rows = locate(snapshot, table, &stored, &mut found, max_blocks).await?;
+    rows.map(|rows| gather(&found.blocks, &rows, &stored, None)).transpose()
+}
+
+/// See [`StoreSnapshot::read_prefixes`].
+pub(crate) async fn each_prefix(
+    snapshot: &StoreSnapshot,
+    table: TableId,
+    epoch: Epoch,
+    given: &[&[u8]],
+    max_rows: usize,
+    columns: &[usize],
+) -> Result<Option<PrefixRows>> {
+    let stored = snapshot.check(table, epoch)?;
+    let mut distinct = given.to_vec();
+    distinct.sort_unstable();
+    distinct.dedup();
+    let prefixes = &BinaryArray::from_iter_values(distinct);
+    let mut found = PrefixMatches { prefixes, epoch, max_rows, blocks: vec![], rows: vec![] };
+    let Some(rows) = locate(snapshot, table, &stored, &mut found, MAX_EXTRA_BLOCKS).await? else { return Ok(None) };
+    let key = |(block, row): &(usize, usize)| found.blocks[*block].key(*row);
+    let of_prefix = |(owner, prefix): (usize, &&[u8])| {
+        let later = &rows[rows.partition_point(|row| key(row) < *prefix)..];
+        later[..later.partition_point(|row| key(row).starts_with(prefix))].iter().map(move |row| (owner, *row))
+    };
+    let (owners, picked): (Vec<_>, Vec<_>) = given.iter().enumerate().flat_map(of_prefix).take(max_rows + 1).unzip();
+    let copies = picked.len().saturating_sub(rows.len());
+    if picked.len() > max_rows || copies > 0 && found.blocks.iter().any(|block| block.memory_bytes() * copies > MAX_REPEATED_BYTES) {
+        return Ok(None);
+    }
+    Ok(Some((owners, gather(&found.blocks, &picked, &stored, Some(columns))?.into_parts().1)))
+}
+
+/// The block and row of each match, in key order. `None`: a limit is exceeded.
+async fn locate(
+    snapshot: &StoreSnapshot,
+    table: TableId,
+    stored: &SchemaRef,
+    found: &mut PrefixMatches<'_>,
+    max_blocks: usize,
+) -> Result<Option<Vec<(usize, usize)>>> {
+    let (prefixes, epoch) = (found.prefixes, found.epoch);
     if let Some(buffer) = snapshot.buffer(table) {
         buffer.newest_first(epoch).for_each(|block| found.search(block, 0..prefixes.len()));
     }
     let runs = snapshot.runs(table, epoch);
     let mut planned = Vec::new();
     for (at, run) in runs.iter().enumerate() {
-        planned.extend(run.parts().iter().filter(|part| !found.within(part).is_empty()).map(|part| found.plan(at, part, &stored)));
+        planned.extend(run.parts().iter().filter(|part| !found.within(part).is_empty()).map(|part| found.plan(at, part, stored)));
     }
     let probes: Vec<FileProbe<'_>> = try_join_all(planned).await?.into_iter().flatten().collect();
     if probes.iter().map(|probe| probe.extra_blocks).sum::<usize>() > max_blocks {
@@ -68,8 +120,7 @@ pub(crate) async fn prefixes(
             blocks.iter().zip(probe.prefixes).for_each(|(block, prefixes)| found.search(block, prefixes));
         }
     }
-    let rows = found.newest();
-    gather(&found.blocks, &rows, &stored, None).map(Some)
+    Ok((found.rows.len() <= found.max_rows).then(|| found.newest()))
 }
 
 impl PrefixMatches<'_> {
@@ -80,7 +131,7 @@ impl PrefixMatches<'_> {
         for prefix in prefixes {
             let prefix = self.prefixes.value(prefix);
             row = block.gallop(if row == 0 { block.near(prefix) } else { row }, prefix);
-            while row < block.len() && block.key(row).starts_with(prefix) {
+            while row < block.len() && block.key(row).starts_with(prefix) && self.rows.len() <= self.max_rows {
                 if block.epoch(row) <= self.epoch {
                     self.rows.push((number, row));
                 }

@@ -102,6 +102,18 @@ impl StoreSnapshot {
         crate::prefixes::prefixes(self, table, epoch, prefixes, max_blocks).await
     }
 
+    /// The rows of each prefix in turn, in key order. Prefixes come in any order and may repeat. `None`: the rows are too many or too large.
+    pub fn read_prefixes<'a>(
+        &'a self,
+        table: TableId,
+        epoch: Epoch,
+        prefixes: &'a [&'a [u8]],
+        max_rows: usize,
+        columns: &'a [usize],
+    ) -> BoxFuture<'a, Result<Option<crate::PrefixRows>>> {
+        Box::pin(crate::prefixes::each_prefix(self, table, epoch, prefixes, max_rows, columns))
+    }
+
     /// The first rows of a window, in its order. It ignores an overlay. `None`: they are too many or too large, and need a scan.
     pub fn read_window<'a>(
         &'a self,

@@ -83,7 +83,7 @@ impl DirectExpr {
         self.operands.iter().all(|operand| matches!(operand, DirectOperand::Parameter(_) | DirectOperand::Now))
     }
 
-    /// One value for each row. `subqueries` has the values of [`Self::subqueries`].
+    /// One value for each row. A parameter has one value, or one for each row. `subqueries` has the values of [`Self::subqueries`].
     pub fn evaluate(&self, columns: &[ArrayRef], rows: usize, parameters: &[ArrayRef], subqueries: &[ArrayRef]) -> Result<ArrayRef> {
         let value = |operand: &DirectOperand| match *operand {
             DirectOperand::Column(at) => Ok(columns[at].clone()),
@@ -93,7 +93,7 @@ impl DirectExpr {
                     as _)
             }
             DirectOperand::Parameter(at) => match parameters.get(at) {
-                Some(given) if rows == 1 => Ok(given.clone()),
+                Some(given) if rows == given.len() => Ok(given.clone()),
                 Some(given) => {
                     crate::memory::reserve_copies(given, rows)?;
                     Ok(take(given, &UInt32Array::from_value(0, rows), None)?)

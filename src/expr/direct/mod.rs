@@ -69,6 +69,8 @@ pub struct DirectSelect {
     pub joins: Vec<DirectJoin>,
     /// Empty if the rows come in the wanted order.
     pub sort: Vec<(DirectExpr, SortOptions)>,
+    /// The number of joins that give all sort keys, unless that is all. With a LIMIT, the others run only for the first rows.
+    pub sorts_after: Option<usize>,
     /// OFFSET.
     pub skip: Option<DirectExpr>,
     /// LIMIT.

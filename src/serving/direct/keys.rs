@@ -1,12 +1,12 @@
 //! Reads by whole keys, key prefixes and ranges.
 
-use super::select::{SourceMatches, matched};
+use super::select::{SourceMatches, matched, page_size};
 use super::{DirectAbort, DirectResult, DirectRows, DirectRun, MAX_ROWS, ONE_ROW, STEP_ROWS, concatenated, require};
 use crate::reader::{RelationReader, TableKeyRange};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray};
 use arrow::compute::cast;
 use arrow::datatypes::DataType;
-use eddyline_expr::direct::{DirectKeyValues, DirectRead, DirectSelect, KeyAccess};
+use eddyline_expr::direct::{DirectKeyValues, DirectRead, DirectSelect, DirectSource, KeyAccess};
 use eddyline_store::{KeyWindow, WindowLimit, WindowPage};
 use eddyline_types::key::prefix_end;
 use futures::{StreamExt, TryStreamExt};
@@ -16,6 +16,16 @@ use std::sync::Arc;
 
 /// Prefixes that are read at once, so that they share rounds of requests to a remote store.
 const CONCURRENT_READS: usize = 256;
+
+/// Bounds memory: the blocks of all prefixes of one pass are held together.
+const MAX_PREFIXES: usize = 1024;
+/// With more rows for each run, a block with a LIMIT reads only its first ones instead.
+const PREFETCHED_ROWS: usize = 8;
+
+/// Whether all rows of a prefix, ascending, are what an access reads.
+fn is_plain_prefix(key: &KeyAccess) -> bool {
+    key.bounds.iter().all(Option::is_none) && key.is_reversed != Some(true)
+}
 
 /// The relation whose key is searched.
 struct KeyedRelation<'p> {
@@ -145,11 +155,53 @@ impl DirectRun<'_> {
                 if wanted.len() == probes.count { keys } else { BinaryArray::from_iter_values(wanted.iter().map(|at| keys.value(*at))) };
             let (found, rows) = self.get(reader, &keys, columns).await?;
             (found.into_iter().map(|at| wanted[at] as u32).collect(), rows)
+        } else if probes.count > 1
+            && let Some(found) = Box::pin(self.by_prefixes(&keyed, key, &probes, MAX_ROWS - self.rows)).await?
+        {
+            found
         } else {
             require(reader.has_only_stored_rows() || key.is_reversed.is_none())?;
             matched(self.whole_windows(reader, &probes.windows(reader, key.is_reversed == Some(true))?, columns).await?)?
         };
         Ok((owners, self.table_rows(&keyed, rows).await?))
+    }
+
+    /// Reads many short prefixes in one pass. `None`: they need one read each.
+    async fn by_prefixes(
+        &mut self,
+        keyed: &KeyedRelation<'_>,
+        key: &KeyAccess,
+        probes: &KeyProbes,
+        max_rows: usize,
+    ) -> DirectResult<Option<SourceMatches>> {
+        let (reader, codec) = (&keyed.reader, keyed.reader.desc().key_codec()?);
+        if !is_plain_prefix(key)
+            || probes.prefix.len() < codec.distribution().max(1)
+            || probes.count > MAX_PREFIXES
+            || !reader.has_only_stored_rows()
+        {
+            return Ok(None);
+        }
+        let prefixes = codec.encode(&probes.prefix, probes.count)?;
+        let wanted = probes.wanted(&prefixes);
+        let prefixes: Vec<&[u8]> = wanted.iter().map(|at| prefixes.value(*at)).collect();
+        let Some((owners, columns)) = reader.read_prefixes(&prefixes, max_rows, &keyed.columns).await? else { return Ok(None) };
+        let rows = DirectRows { columns, count: owners.len() };
+        self.spend(wanted.len() + rows.count, rows.bytes())?;
+        Ok(Some((owners.into_iter().map(|at| wanted[at] as u32).collect(), rows)))
+    }
+
+    /// Reads a correlated block's first source for `runs` outer rows at once, whose values the parameters have.
+    pub(super) async fn prefetch(&mut self, select: &DirectSelect, runs: usize) -> DirectResult<Option<SourceMatches>> {
+        let DirectSource::Keys(read, key) = &select.joins[0].source else { return Ok(None) };
+        if !is_plain_prefix(key) || !key.prefix.iter().all(|values| matches!(values, DirectKeyValues::One(value) if value.is_constant())) {
+            return Ok(None);
+        }
+        let keyed = self.keyed(read, &select.joins[0].types, key)?;
+        let probes = self.probes(&keyed.reader, key, &DirectRows { columns: Vec::new(), count: runs }).await?;
+        let max_rows = (MAX_ROWS - self.rows).min(if select.fetch.is_some() { runs * PREFETCHED_ROWS } else { MAX_ROWS });
+        let Some((owners, rows)) = self.by_prefixes(&keyed, key, &probes, max_rows).await? else { return Ok(None) };
+        Ok(Some((owners, self.table_rows(&keyed, rows).await?)))
     }
 
     async fn get(&mut self, reader: &RelationReader, keys: &BinaryArray, columns: &[usize]) -> DirectResult<(Vec<usize>, DirectRows)> {
@@ -236,15 +288,17 @@ impl DirectRun<'_> {
         }
         let mut rest =
             self.probes(reader, key, &ONE_ROW).await?.windows(reader, key.is_reversed == Some(true))?.pop().map(|(_, window)| window);
-        let (mut parts, mut found, mut step) = (Vec::new(), 0, wanted);
+        let (mut parts, mut found, mut read) = (Vec::new(), 0, 0);
+        let keeps_all = matches!(&select.joins[..], [only] if only.filters.is_empty());
         while let Some(window) = rest.filter(|_| found < wanted) {
+            let step = if keeps_all && read == 0 { wanted } else { page_size(wanted, found, read) };
             let entries;
             (entries, rest) = self.page(reader.read_window(&window, WindowLimit::First(step), &keyed.columns).await?)?;
             // Deleted rows count too.
             self.spend(if rest.is_some() { step - entries.count } else { 0 }, 0)?;
             let rows = self.table_rows(&keyed, entries).await?;
             let rows = self.completed(select, rows).await?;
-            (found, step) = (found + rows.count, (4 * step).min(MAX_ROWS / 8));
+            (found, read) = (found + rows.count, read + step);
             parts.push(rows);
         }
         DirectRows::together(parts)

@@ -92,6 +92,10 @@ impl DirectRows {
         self.columns.iter().map(|column| memory::value_bytes(column, 0..self.count)).sum()
     }
 
+    fn slice(&self, start: usize, count: usize) -> Self {
+        DirectRows { columns: self.columns.iter().map(|column| column.slice(start, count)).collect(), count }
+    }
+
     fn picked(&self, rows: &UInt32Array) -> DirectResult<Self> {
         Ok(DirectRows { columns: take_arrays(&self.columns, rows, None)?, count: rows.len() })
     }
@@ -126,6 +130,12 @@ struct DirectRun<'a> {
     readers: Vec<Arc<RelationReader>>,
     /// Of the running recursions, innermost last.
     work_tables: Vec<(String, DirectRows)>,
+    /// The address of a block that is about to run, and the rows of its first source.
+    prefetched: Option<(usize, DirectRows)>,
+    /// The running subplans.
+    depth: usize,
+    /// The results of the top block's uncorrelated subplans, which each page needs again.
+    constants: Vec<(Arc<DirectNode>, DirectRows)>,
     /// Used so far.
     rows: usize,
     bytes: usize,
@@ -146,6 +156,9 @@ pub fn run<'a>(
             parameters: parameters.to_vec(),
             readers: Vec::new(),
             work_tables: Vec::new(),
+            prefetched: None,
+            depth: 0,
+            constants: Vec::new(),
             rows: 0,
             bytes: 0,
         };

@@ -1,6 +1,6 @@
 //! Runs a select-project-join block.
 
-use super::{DirectAbort, DirectResult, DirectRows, DirectRun, ONE_ROW, concatenated};
+use super::{DirectAbort, DirectResult, DirectRows, DirectRun, MAX_ROWS, ONE_ROW, concatenated};
 use arrow::array::{Array, AsArray, UInt32Array, new_null_array};
 use arrow::compute::{FilterBuilder, SortColumn, lexsort_to_indices, take_arrays};
 use arrow::datatypes::{Int64Type, UInt32Type};
@@ -16,34 +16,70 @@ pub(super) fn matched(parts: Vec<(usize, DirectRows)>) -> DirectResult<SourceMat
     Ok((owners, DirectRows::together(parts.into_iter().map(|(_, part)| part).collect())?))
 }
 
+/// How many rows to read next for `wanted` results, after `read` rows have given `found`.
+pub(super) fn page_size(wanted: usize, found: usize, read: usize) -> usize {
+    let missing = (wanted - found).min(MAX_ROWS);
+    let expected = (missing * read).checked_div(found).unwrap_or(4 * read).clamp(read / 4, 4 * read).min(MAX_ROWS / 8).max(missing);
+    expected + expected / 8
+}
+
 impl DirectRun<'_> {
     pub(super) async fn select(&mut self, select: &DirectSelect) -> DirectResult<DirectRows> {
         let skip = self.count(select.skip.as_ref())?.unwrap_or(0);
         let end = self.count(select.fetch.as_ref())?.map(|fetch| fetch.saturating_add(skip));
         let start = self.filtered(ONE_ROW.clone(), &select.filters).await?;
+        let mut is_sorted = select.sort.is_empty();
+        let prefetched = self.prefetched.take_if(|(block, _)| *block == std::ptr::from_ref(select).addr());
         let mut rows = match (select.joins.first().filter(|first| first.outer.is_none()).map(|first| &first.source), end) {
             _ if start.count == 0 || end == Some(0) => DirectRows::default(),
+            _ if prefetched.is_some() => Box::pin(self.completed(select, prefetched.unwrap_or_default().1)).await?,
             (Some(DirectSource::Keys(read, key)), Some(end)) if select.sort.is_empty() => {
                 Box::pin(self.first_rows(select, read, key, end)).await?
             }
             (Some(DirectSource::Nearest(read, nearest)), Some(end)) => Box::pin(self.nearest(select, read, nearest, end)).await?,
+            (_, Some(end)) if select.sorts_after.is_some() => {
+                is_sorted = true;
+                Box::pin(self.top_rows(select, end)).await?
+            }
             _ => self.joined(start, &select.joins).await?,
         };
         let count = end.map_or(rows.count, |end| end.min(rows.count)).saturating_sub(skip);
         if count == 0 {
             return Ok(DirectRows::empty(select.output.iter().map(DirectExpr::data_type)));
         }
-        if !select.sort.is_empty() && rows.count > 1 {
-            let mut keys = Vec::with_capacity(select.sort.len());
-            for (key, options) in &select.sort {
-                keys.push(SortColumn { values: self.column(key, &rows).await?, options: Some(*options) });
-            }
-            rows = rows.picked(&lexsort_to_indices(&keys, Some(skip + count))?)?;
+        if !is_sorted && rows.count > 1 {
+            rows = rows.picked(&self.order(select, &rows, Some(skip + count)).await?)?;
         }
         if count < rows.count {
-            rows = DirectRows { columns: rows.columns.iter().map(|column| column.slice(skip, count)).collect(), count };
+            rows = rows.slice(skip, count);
         }
         Ok(DirectRows { columns: self.columns(&select.output, &rows).await?, count })
+    }
+
+    async fn order(&mut self, select: &DirectSelect, rows: &DirectRows, limit: Option<usize>) -> DirectResult<UInt32Array> {
+        let mut keys = Vec::with_capacity(select.sort.len());
+        for (key, options) in &select.sort {
+            keys.push(SortColumn { values: self.column(key, rows).await?, options: Some(*options) });
+        }
+        Ok(lexsort_to_indices(&keys, limit)?)
+    }
+
+    /// At least the first `wanted` rows, in order. See [`DirectSelect::sorts_after`].
+    async fn top_rows(&mut self, select: &DirectSelect, wanted: usize) -> DirectResult<DirectRows> {
+        let (early, late) = select.joins.split_at(select.sorts_after.ok_or(DirectAbort::FallBack)?);
+        let rows = self.joined(ONE_ROW.clone(), early).await?;
+        if rows.count <= 1 {
+            return self.joined(rows, late).await;
+        }
+        let order = self.order(select, &rows, None).await?;
+        let (mut parts, mut read, mut found) = (Vec::new(), 0, 0);
+        while found < wanted && read < rows.count {
+            let step = page_size(wanted, found, read).min(rows.count - read);
+            let part = self.joined(rows.picked(&order.slice(read, step))?, late).await?;
+            (read, found) = (read + step, found + part.count);
+            parts.push(part);
+        }
+        DirectRows::together(parts)
     }
 
     /// OFFSET or LIMIT.

@@ -5,18 +5,45 @@ use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, new_empty_array, new_
 use datafusion::logical_expr::{ColumnarValue, Operator};
 use datafusion::physical_expr_common::datum::apply_cmp;
 use datafusion::scalar::ScalarValue;
-use eddyline_expr::direct::{DirectExpr, DirectSubplan, DirectSubquery, SubqueryTest};
+use eddyline_expr::direct::{
+    DirectExpr, DirectNode, DirectSelect, DirectSource, DirectSubplan, DirectSubquery, SubqueryTest, group_numbers,
+};
 use eddyline_expr::memory;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
 /// So many comparisons count as one row.
 const COMPARISONS_PER_ROW: usize = 128;
+/// Fewer values are compared with each item of a list.
+const MIN_HASHED_VALUES: usize = 24;
 
 /// `value op ANY (list)`, which is NULL if no comparison is true and one is unknown.
 fn compares_with_any(value: ScalarValue, op: Operator, list: &ArrayRef) -> DirectResult<Option<bool>> {
     let results = apply_cmp(op, &ColumnarValue::Scalar(value), &ColumnarValue::Array(list.clone()))?.into_array(list.len())?;
     Ok(Some(results.as_boolean().true_count() > 0).filter(|is_found| *is_found || results.null_count() == 0))
+}
+
+/// `value = ANY (list)` for many values, by hashing.
+fn are_members(values: &ArrayRef, list: &ArrayRef) -> DirectResult<ArrayRef> {
+    let (groups, firsts) = group_numbers(&[concatenated(&[list.clone(), values.clone()])?])?;
+    let test = |(row, group): (usize, &usize)| {
+        Some((firsts[*group] as usize) < list.len()).filter(|is_found| values.is_valid(row) && (*is_found || list.null_count() == 0))
+    };
+    Ok(Arc::new(groups[list.len()..].iter().enumerate().map(test).collect::<BooleanArray>()))
+}
+
+/// The block that reads first in a subplan, if it has the subplan's own parameters.
+fn leading_block(node: &DirectNode) -> Option<&DirectSelect> {
+    match node {
+        DirectNode::Aggregate { input, .. } | DirectNode::Window { input, .. } => leading_block(input),
+        DirectNode::Select(select) => {
+            match &select.joins.first().filter(|first| first.outer.is_none() && select.filters.is_empty())?.source {
+                DirectSource::Subplan(plan) if plan.arguments.is_empty() => leading_block(&plan.node),
+                _ => Some(select),
+            }
+        }
+        _ => None,
+    }
 }
 
 impl DirectRun<'_> {
@@ -45,17 +72,45 @@ impl DirectRun<'_> {
 
     /// The result of a subplan for each row, or one result if it is the same for all.
     pub(super) async fn subplan(&mut self, plan: &DirectSubplan, rows: &DirectRows) -> DirectResult<Vec<DirectRows>> {
+        let is_constant = self.depth == 0 && self.work_tables.is_empty() && !plan.is_correlated();
+        if let Some((_, known)) = self.constants.iter().find(|(node, _)| is_constant && Arc::ptr_eq(node, &plan.node)) {
+            return Ok(vec![known.clone()]);
+        }
         let rows = if plan.is_correlated() { rows } else { &ONE_ROW };
         self.spend(rows.count * STEP_ROWS, 0)?;
         let (arguments, outer) = (self.columns(&plan.arguments, rows).await?, self.parameters.len());
         let mut results = Vec::with_capacity(rows.count);
+        let mut prefetched = None;
+        if let Some(block) = leading_block(&plan.node).filter(|_| rows.count > 1) {
+            self.parameters.extend_from_slice(&arguments);
+            prefetched = Box::pin(self.prefetch(block, rows.count)).await?.map(|found| (block, found));
+            self.parameters.truncate(outer);
+        }
+        let without_match = match (plan.node.as_ref(), &prefetched) {
+            (DirectNode::Select(own), Some((block, _))) if std::ptr::eq(own.as_ref(), *block) => {
+                Some(DirectRows::empty(own.output.iter().map(DirectExpr::data_type)))
+            }
+            _ => None,
+        };
+        self.depth += 1;
         for row in 0..rows.count {
+            if let Some((block, (owners, found))) = &prefetched {
+                let [start, end] = [row, row + 1].map(|row| owners.partition_point(|owner| (*owner as usize) < row));
+                if let Some(empty) = without_match.as_ref().filter(|_| start == end) {
+                    results.push(empty.clone());
+                    continue;
+                }
+                self.prefetched = Some((std::ptr::from_ref(*block).addr(), found.slice(start, end - start)));
+            }
             self.parameters.extend(arguments.iter().map(|values| values.slice(row, 1)));
             let result = self.node(&plan.node).await?;
             self.parameters.truncate(outer);
             self.spend(0, if rows.count > 1 { result.bytes() } else { 0 })?;
             results.push(result);
         }
+        self.depth -= 1;
+        self.prefetched = None;
+        self.constants.extend(is_constant.then(|| (plan.node.clone(), results[0].clone())));
         Ok(results)
     }
 
@@ -81,8 +136,16 @@ impl DirectRun<'_> {
                     }
                 }
                 SubqueryTest::Any(value, op) => {
-                    self.spend((0..rows.count).map(|row| 1 + of_row(row).count / COMPARISONS_PER_ROW).sum(), 0)?;
                     let values = self.column(value, rows).await?;
+                    let of = values.data_type();
+                    if let ([list], Operator::Eq, MIN_HASHED_VALUES..) = (&results[..], op, rows.count)
+                        && list.count > 0
+                        && of == list.columns[0].data_type()
+                        && !(of.is_floating() || of.is_nested() || of.is_null())
+                    {
+                        return are_members(&values, &list.columns[0]);
+                    }
+                    self.spend((0..rows.count).map(|row| 1 + of_row(row).count / COMPARISONS_PER_ROW).sum(), 0)?;
                     let test = |row| compares_with_any(ScalarValue::try_from_array(&values, row)?, *op, &of_row(row).columns[0]);
                     Ok(Arc::new((0..rows.count).map(test).collect::<DirectResult<BooleanArray>>()?) as ArrayRef)
                 }

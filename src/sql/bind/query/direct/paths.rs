@@ -178,13 +178,21 @@ impl<'q> PathFinder<'_, 'q> {
             .filter_map(|relation| self.path(table, relation))
             .filter(|path| path.cost < SCAN_COST)
             .collect();
-        let is_open = paths.len() > 1 && paths.iter().all(|path| path.cost > UNIQUE_COST + 1);
+        let has_choice = paths.len() > usize::from(self.branch.is_none() && self.query.inputs.len() == 1);
+        let is_open = has_choice && paths.iter().all(|path| path.cost > UNIQUE_COST + 1);
         if let Some(statistics) = (is_open && self.system.is_large(table.id)).then(|| self.system.statistics(table.id)).flatten() {
             let rows = |path: &KeyPath<'q>| self.estimated_rows(table, path, &statistics);
             let fewest = paths.iter().filter_map(rows).fold(f64::INFINITY, f64::min);
             let stops_early =
                 |path: &KeyPath<'_>| path.is_reversed.is_some() && self.query.limit[1].is_some() && fewest > FIRST_ROWS_COST as f64;
             paths.retain(|path| stops_early(path) || rows(path).is_none_or(|rows| rows <= fewest * MAX_ROWS_RATIO));
+            // A prefix with few distinct values, such as a flag.
+            for path in
+                paths.iter_mut().filter(|path| !path.fixed.is_empty() && (path.is_reversed.is_none() || self.query.limit[1].is_none()))
+            {
+                let excess = rows(path).map_or(0, |rows| (rows as usize).saturating_sub(PREFIX_COST));
+                path.cost = path.cost.saturating_add(excess).min(SCAN_COST - 1);
+            }
         }
         paths
     }

@@ -117,6 +117,9 @@ impl DirectPlanner<'_> {
             BlockBuilder { query, scope, needed, placed: Vec::new(), layout: Vec::new(), remaining: query.conditions.iter().collect() };
         let filters = block.ready_conditions()?;
         let joins = order.into_iter().map(|(input, access)| block.join(self, input, &access)).collect::<Option<_>>()?;
+        let can_sort =
+            |joins: &usize| sort.iter().all(|key| !reads_subquery(&key.expr) && query.is_known(&key.expr, &block.placed[..*joins]));
+        let sorts_after = (1..block.placed.len()).find(can_sort).filter(|_| !sort.is_empty());
         let sort =
             sort.iter().map(|key| Some((block.compile(&key.expr)?, SortOptions { descending: !key.asc, nulls_first: key.nulls_first })));
         let count = |count: &Option<Expr>| count.as_ref().map_or(Some(None), |count| block.compile(count).map(Some));
@@ -124,6 +127,7 @@ impl DirectPlanner<'_> {
             filters,
             joins,
             sort: sort.collect::<Option<_>>()?,
+            sorts_after,
             skip: count(&query.limit[0])?,
             fetch: count(&query.limit[1])?,
             output: block.compile_all(&query.output)?,
