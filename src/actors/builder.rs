@@ -173,6 +173,7 @@ impl ShardRegistry {
                     generation: *generation,
                     last_barrier: Epoch::ZERO,
                     awake_at: Epoch::ZERO,
+                    backfilling_at: Epoch::ZERO,
                     is_built: false,
                     dml: None,
                 },

@@ -221,6 +221,11 @@ impl OperatorChain {
         Ok(watermarks)
     }
 
+    /// See [`OpContext::is_backfilling`].
+    pub fn set_backfilling(&mut self, is_backfilling: bool) {
+        self.levels.iter_mut().for_each(|level| level.cx.is_backfilling = is_backfilling);
+    }
+
     /// Whether the passage of time has changed an operator since the last call.
     pub fn take_changed(&mut self) -> bool {
         self.levels.iter_mut().fold(false, |any, level| std::mem::take(&mut level.cx.is_changed) | any)

@@ -118,6 +118,8 @@ pub struct JobEntry {
     pub last_barrier: Epoch,
     /// The last barrier that one of its shards has acknowledged as awake.
     pub awake_at: Epoch,
+    /// The last barrier that has found one of its shards still reading a snapshot.
+    pub backfilling_at: Epoch,
     /// Whether `build` has returned.
     pub is_built: bool,
     /// The queue of a table's statements.
@@ -360,6 +362,17 @@ impl ShardRegistry {
         for shard in jobs.iter().flat_map(|job| registry.fragments_of(*job)).flat_map(|f| &f.shards) {
             shard.is_cancelled.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Records whether a barrier finds a shard reading its snapshot. Returns whether that is known of any shard of the job.
+    /// The job then becomes visible only with a checkpoint from this epoch on.
+    pub fn note_backfilling(&self, job: JobId, epoch: Epoch, is_reading: bool) -> bool {
+        self.registry.lock().jobs.get_mut(&job).is_some_and(|entry| {
+            if is_reading {
+                entry.backfilling_at = entry.backfilling_at.max(epoch);
+            }
+            entry.backfilling_at >= epoch
+        })
     }
 
     /// Records a shard's barrier acknowledgement.

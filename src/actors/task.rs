@@ -359,6 +359,8 @@ impl ShardTask {
         // What is upstream of the barrier is readable at its epoch: a backfill reads its first page in here.
         self.ctx.reader.last_barrier = barrier.epoch;
         self.apply_options(barrier);
+        let is_reading = self.started && self.throttle.is_some() && !self.chain.is_backfilled();
+        self.chain.set_backfilling(self.shard_registry.note_backfilling(self.identity.job, barrier.epoch, is_reading));
         let closed = self.chain.barrier(barrier, watermarks, &mut self.ctx).await;
         let watermarks = closed.or_else(|failure| self.isolate_failure(failure).map(|()| Vec::new()))?;
         if self.chain.take_changed() {

@@ -118,6 +118,8 @@ pub struct OpContext {
     pub exceeded_memory_limit: Option<u64>,
     /// When the last barrier reached the operator, in microseconds since 1970.
     pub now_micros: u64,
+    /// During a barrier: its job is still reading a snapshot, so nobody reads the output before the next checkpoint.
+    pub is_backfilling: bool,
     pub scan: ScanCredit,
 }
 

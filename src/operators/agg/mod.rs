@@ -411,6 +411,10 @@ impl Operator for HashAgg {
         if self.phase != AggPhase::Input {
             return Err(Error::internal("a barrier arrived before the previous one was processed"));
         }
+        // Intermediate results would only be retracted again.
+        if cx.is_backfilling && !barrier.writes_state() && cx.watermarks.is_empty() && self.closer.is_none() {
+            return Ok(());
+        }
         if self.is_global() && self.keys.record(0)[FLAGS] & EMITTED == 0 {
             self.save_old_records(&[0]);
         }

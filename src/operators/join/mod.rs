@@ -217,7 +217,9 @@ impl HashJoin {
     }
 
     /// Loads all state at the start, so no chunk is deferred. The caller must not call `evict`.
-    pub fn fully_resident(self) -> Self {
+    pub fn fully_resident(mut self) -> Self {
+        // The rounds of a recursion may repeat a row.
+        self.sides.iter_mut().for_each(|side| side.has_stream_key = false);
         HashJoin { is_fully_resident: true, ..self }
     }
 

@@ -1,7 +1,7 @@
 //! One side of a join: its rows in an arena, chained by join key, with match counts where unmatched rows are padded.
 //!
 //! A retractable side (and one whose rows may repeat) also has an index by the hash of the whole row, so that a retraction finds its row and equal
-//! rows are one row with a weight. An append-only side with a stream key needs none: rows are only added.
+//! rows are one row with a weight. With a stream key, the rows of a join key are indexed only once it gets a retraction, so a load builds no index.
 
 use super::band::BandIndex;
 use crate::state::arena::RowArena;
@@ -41,8 +41,22 @@ struct WholeRowIndex {
     index: HashIndex,
     hashes: Vec<u32>,
     previous: Vec<u32>,
+    /// `NIL` or missing for a row that is not indexed. The rows of a key are all indexed, or none is.
     slot: Vec<u32>,
     scratch: Vec<u64>,
+}
+
+impl WholeRowIndex {
+    fn has(&self, row: u32) -> bool {
+        self.slot.get(row as usize).is_some_and(|slot| *slot != NIL)
+    }
+
+    fn remove(&mut self, row: u32) {
+        if self.has(row) {
+            self.index.remove(self.hashes[row as usize], row);
+            self.slot[row as usize] = NIL;
+        }
+    }
 }
 
 /// Word of a key's record: the first row of the left side (plus 1) in the lower half, of the right side in the upper.
@@ -132,6 +146,7 @@ impl JoinSideState {
         self.next.resize(size, NIL);
         if let Some(matched) = &mut self.matched {
             matched.resize(size, 0);
+            numbers.iter().for_each(|row| matched[*row as usize] = 0);
         }
         let Some(mut unique) = self.unique.take() else {
             if weights.is_some() {
@@ -140,19 +155,53 @@ impl JoinSideState {
                     self.table.desc.name
                 )));
             }
-            for (number, slot) in numbers.iter().zip(slots) {
-                let record = keys.record_mut(*slot);
-                self.next[*number as usize] = self.head(record);
-                self.set_head(record, *number);
-                record[COUNTS] += 1 << self.shift;
-            }
+            numbers.iter().zip(slots).for_each(|(row, slot)| self.link(keys.record_mut(*slot), *row));
             return Ok(());
         };
-        let result = self.merge(&mut unique, keys, columns, slots, numbers);
+        let is_lazy = self.has_stream_key && weights.is_none();
+        let mut result = if is_lazy { Ok(()) } else { self.index_keys(&mut unique, keys, slots) };
+        if is_lazy && unique.index.len() == 0 {
+            numbers.iter().zip(slots).for_each(|(row, slot)| self.link(keys.record_mut(*slot), *row));
+        } else if result.is_ok() {
+            result = self.merge(&mut unique, keys, columns, slots, numbers, is_lazy);
+        }
         self.unique = Some(unique);
         result
     }
 
+    #[inline]
+    fn link(&mut self, record: &mut [u64], row: u32) {
+        self.next[row as usize] = self.head(record);
+        self.set_head(record, row);
+        record[COUNTS] += 1 << self.shift;
+    }
+
+    /// Indexes the rows that these keys already have.
+    fn index_keys(&mut self, unique: &mut WholeRowIndex, keys: &mut KeyTable, slots: &[u32]) -> Result<()> {
+        if unique.index.len() + slots.len() == self.rows.live() {
+            return Ok(());
+        }
+        let (mut rows, mut owners) = (Vec::new(), Vec::new());
+        for slot in slots {
+            let record = keys.record_mut(*slot);
+            if !unique.has(self.head(record)) {
+                rows.extend(self.chain(record));
+                owners.resize(rows.len(), *slot);
+                record[COUNTS] -= u64::from(self.count(record)) << self.shift;
+                self.set_head(record, NIL);
+            }
+        }
+        let row_bytes = self.rows.memory_bytes() / self.rows.capacity().max(1);
+        let step = (eddyline_expr::memory::batch_bytes() / row_bytes.max(1)).clamp(1, super::PAIRS);
+        for (rows, owners) in rows.chunks(step).zip(owners.chunks(step)) {
+            self.merge(unique, keys, &self.rows.gather_all(rows)?, owners, &mut rows.to_vec(), false)?;
+            let copies = rows.iter().filter(|row| !unique.has(**row));
+            copies.for_each(|row| self.band.iter_mut().for_each(|band| band.remove(*row)));
+        }
+        Ok(())
+    }
+
+    /// Links rows, and merges equal ones. `is_lazy`: keys that are not indexed stay so.
     fn merge(
         &mut self,
         unique: &mut WholeRowIndex,
@@ -160,11 +209,12 @@ impl JoinSideState {
         columns: &[ArrayRef],
         slots: &[u32],
         numbers: &mut [u32],
+        is_lazy: bool,
     ) -> Result<()> {
         let size = self.rows.capacity();
         unique.hashes.resize(size, 0);
         unique.previous.resize(size, NIL);
-        unique.slot.resize(size, 0);
+        unique.slot.resize(size, NIL);
         let mut hashes = std::mem::take(&mut unique.scratch);
         hash::rows(columns, slots.len(), &mut hashes)?;
         unique.index.reserve(slots.len());
@@ -172,6 +222,10 @@ impl JoinSideState {
         for (i, number) in numbers.iter_mut().enumerate() {
             let hash = (hashes[i] >> 32) as u32;
             let (new, slot) = (*number, slots[i]);
+            if is_lazy && !unique.has(self.head(keys.record(slot))) {
+                self.link(keys.record_mut(slot), new);
+                continue;
+            }
             match unique.index.find(hash, |old| self.rows.equal(old, new)) {
                 ProbeResult::Vacant(at) => {
                     unique.index.occupy(at, hash, new);
@@ -180,15 +234,10 @@ impl JoinSideState {
                     unique.previous[new as usize] = NIL;
                     let record = keys.record_mut(slot);
                     let head = self.head(record);
-                    self.next[new as usize] = head;
                     if head != NIL {
                         unique.previous[head as usize] = new;
                     }
-                    self.set_head(record, new);
-                    record[COUNTS] += 1 << self.shift;
-                    if let Some(matched) = &mut self.matched {
-                        matched[new as usize] = 0;
-                    }
+                    self.link(record, new);
                 }
                 ProbeResult::Number(old) => {
                     let weight =
@@ -197,8 +246,8 @@ impl JoinSideState {
                     self.rows.set_weight(old, weight);
                     *number = old;
                     if weight == 0 {
-                        unique.index.remove(hash, old);
                         self.unlink(unique, keys, old);
+                        unique.remove(old);
                         *number = NIL;
                     }
                 }
@@ -226,7 +275,7 @@ impl JoinSideState {
     pub fn evict_key(&mut self, record: &mut [u64]) {
         let mut row = self.head(record);
         while row != NIL {
-            self.unique.iter_mut().for_each(|unique| unique.index.remove(unique.hashes[row as usize], row));
+            self.unique.iter_mut().for_each(|unique| unique.remove(row));
             self.rows.evict(row);
             record[COUNTS] -= 1 << self.shift;
             row = self.next[row as usize];
@@ -254,10 +303,12 @@ impl JoinSideState {
             *matched = rows.iter().map(|row| matched[*row as usize]).collect();
         }
         if let Some(unique) = &mut self.unique {
-            let mut other = WholeRowIndex { slot: slots, previous: vec![NIL; rows.len()], ..WholeRowIndex::default() };
-            other.hashes = rows.iter().map(|row| unique.hashes[*row as usize]).collect();
-            other.index.reserve(rows.len());
-            for (row, next) in next.iter().enumerate() {
+            let indexed: Vec<usize> = (0..rows.len()).filter(|row| unique.has(rows[*row])).collect();
+            let unset = vec![NIL; indexed.last().map_or(0, |last| last + 1)];
+            let mut other = WholeRowIndex { slot: unset.clone(), previous: unset.clone(), hashes: unset, ..WholeRowIndex::default() };
+            other.index.reserve(indexed.len());
+            for (row, next) in indexed.into_iter().map(|row| (row, &next[row])) {
+                (other.slot[row], other.hashes[row]) = (slots[row], unique.hashes[rows[row] as usize]);
                 other.index.insert(other.hashes[row], row as u32);
                 if *next != NIL {
                     other.previous[*next as usize] = row as u32;
@@ -282,7 +333,7 @@ impl JoinSideState {
         slots.sort_unstable();
         slots.dedup();
         if let Some(unique) = &mut self.unique {
-            gone.iter().for_each(|row| unique.index.remove(unique.hashes[*row as usize], *row));
+            gone.iter().for_each(|row| unique.remove(*row));
         }
         gone.iter().for_each(|row| self.rows.set_weight(*row, 0));
         for slot in &slots {
@@ -290,7 +341,7 @@ impl JoinSideState {
             while row != NIL {
                 let next = self.next[row as usize];
                 if self.rows.is_live(row) {
-                    self.unique.iter_mut().for_each(|unique| unique.previous[row as usize] = previous);
+                    self.unique.iter_mut().filter(|unique| unique.has(row)).for_each(|unique| unique.previous[row as usize] = previous);
                     previous = row;
                 } else if previous == NIL {
                     self.set_head(keys.record_mut(*slot), next);
@@ -306,10 +357,7 @@ impl JoinSideState {
 
     /// What changed since the last checkpoint.
     pub fn checkpoint(&mut self) -> Result<Vec<TableWrite>> {
-        let changes = self.rows.changes();
-        let writes = self.table.write_rows(&changes.rows, &changes.deleted, &|column, rows| self.rows.gather_weighted(column, rows))?;
-        self.rows.checkpointed();
-        Ok(writes)
+        self.rows.checkpoint(&self.table)
     }
 
     /// Bytes of memory held.

@@ -274,9 +274,7 @@ impl OverwriteMaterializer {
     }
 
     fn write(&mut self, cx: &mut OpContext) -> Result<()> {
-        let changes = self.rows.changes();
-        cx.writes.extend(self.table.write_rows(&changes.rows, &changes.deleted, &|column, rows| self.rows.gather(column, rows))?);
-        self.rows.checkpointed();
+        cx.writes.extend(self.rows.checkpoint(&self.table)?);
         if !self.appended.is_empty() {
             let rows = Chunk::concat(&self.table.desc.schema, &std::mem::take(&mut self.appended))?;
             cx.writes.extend(self.table.write(rows.batch().columns().to_vec(), &vec![false; rows.num_rows()])?);

@@ -445,9 +445,7 @@ impl SortedPartitions {
 
     /// What changed since the last checkpoint.
     pub fn checkpoint(&mut self) -> Result<Vec<TableWrite>> {
-        let changes = self.rows.changes();
-        let writes = self.table.write_rows(&changes.rows, &changes.deleted, &|column, rows| self.rows.gather_weighted(column, rows))?;
-        self.rows.checkpointed();
+        let writes = self.rows.checkpoint(&self.table)?;
         for row in self.left.drain(..) {
             self.keys[row as usize] = None;
         }

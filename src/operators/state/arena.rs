@@ -3,8 +3,10 @@
 //! An arena knows which rows changed since the last checkpoint. A removed row keeps its values until then, because its table key is needed for the tombstone.
 
 use super::column::{ArenaColumn, NIL, keep_fixed};
+use super::write::StateTable;
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::datatypes::Schema;
+use eddyline_protocol::TableWrite;
 use eddyline_types::Result;
 use std::sync::Arc;
 
@@ -160,6 +162,17 @@ impl RowArena {
     /// All columns of the given rows.
     pub fn gather_all(&self, rows: &[u32]) -> Result<Vec<ArrayRef>> {
         self.columns.iter().map(|c| c.gather(rows)).collect()
+    }
+
+    /// The writes of all changes since the last checkpoint. Their strings replace the arena's own, so that memory holds them once.
+    pub fn checkpoint(&mut self, table: &StateTable) -> Result<Vec<TableWrite>> {
+        let changes = self.changes();
+        let writes = table.write_rows(&changes.rows, &changes.deleted, &|column, rows| self.gather_weighted(column, rows))?;
+        for (write, rows) in writes.iter().filter(|(write, _)| write.tombstones.is_none()) {
+            self.columns.iter_mut().zip(write.rows.columns()).for_each(|(column, written)| column.share(written, rows));
+        }
+        self.checkpointed();
+        Ok(writes.into_iter().map(|(write, _)| write).collect())
     }
 
     /// What changed since the last checkpoint: rows to put and rows to remove. Call `checkpointed` after writing them.

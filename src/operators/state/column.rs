@@ -5,7 +5,8 @@
 
 use super::byte_slabs::ByteSlabs;
 use arrow::array::{
-    Array, ArrayData, ArrayRef, AsArray, BinaryArray, BooleanArray, LargeBinaryArray, LargeStringArray, StringArray, make_array,
+    Array, ArrayData, ArrayRef, AsArray, BinaryArray, BooleanArray, LargeBinaryArray, LargeStringArray, OffsetSizeTrait, StringArray,
+    make_array,
 };
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer};
 use arrow::datatypes::DataType;
@@ -110,11 +111,10 @@ impl ArenaColumn {
                     v[*slot as usize] = array.value(i);
                 }
             }
-            ColumnStorage::Blob(blob) => {
-                for (i, slot) in slots.iter().enumerate().filter(|(_, s)| **s != NIL) {
-                    blob.set(*slot as usize, if array.is_valid(i) { bytes_at(array, i) } else { &[] })?;
-                }
-            }
+            ColumnStorage::Blob(blob) => match self.data_type {
+                DataType::Utf8 | DataType::Binary => store_bytes::<i32>(blob, slots, &data)?,
+                _ => store_bytes::<i64>(blob, slots, &data)?,
+            },
             ColumnStorage::Rows(blob, converter) => {
                 let encoded = converter.convert_columns(std::slice::from_ref(array))?;
                 for (i, slot) in slots.iter().enumerate().filter(|(_, s)| **s != NIL) {
@@ -123,6 +123,13 @@ impl ArenaColumn {
             }
         }
         Ok(())
+    }
+
+    /// Refers to the bytes of an array that [`ArenaColumn::gather`] has made of these slots, in place of its own copy.
+    pub fn share(&mut self, gathered: &ArrayRef, slots: &[u32]) {
+        if let ColumnStorage::Blob(blob) = &mut self.values {
+            blob.share(&gathered.to_data().buffers()[1], slots);
+        }
     }
 
     /// Frees a slot's value.
@@ -234,19 +241,18 @@ fn gather_fixed<T: Copy + Default + arrow::datatypes::ArrowNativeType>(values: &
 }
 
 fn gather_blob(data_type: &DataType, blob: &ByteSlabs, slots: &[u32], nulls: Option<NullBuffer>) -> Result<ArrayRef> {
-    let lengths = slots.iter().map(|s| if *s == NIL { 0 } else { blob.len(*s as usize) });
+    let values: Vec<&[u8]> = slots.iter().map(|s| if *s == NIL { &[] } else { blob.get(*s as usize) }).collect();
+    let lengths = values.iter().map(|value| value.len());
     let total: usize = lengths.clone().sum();
     // One wide value may be gathered for many rows.
     if total > memory::limit() {
         return Err(memory::exceeded());
     }
     let mut bytes = Vec::with_capacity(total);
-    for batch in slots.chunks(PREFETCHED) {
+    for values in values.chunks(PREFETCHED) {
         // Independent loads overlap their cache misses, which a copy's do not.
-        let mut values: [&[u8]; PREFETCHED] = [&[]; PREFETCHED];
-        values.iter_mut().zip(batch).filter(|(_, s)| **s != NIL).for_each(|(value, slot)| *value = blob.get(*slot as usize));
         std::hint::black_box(values.iter().fold(0, |sum, value| sum ^ value.first().unwrap_or(&0) ^ value.last().unwrap_or(&0)));
-        values[..batch.len()].iter().for_each(|value| bytes.extend_from_slice(value));
+        values.iter().for_each(|value| bytes.extend_from_slice(value));
     }
     let bytes = Buffer::from_vec(bytes);
     if matches!(data_type, DataType::LargeUtf8 | DataType::LargeBinary) {
@@ -282,14 +288,12 @@ fn gather_rows(blob: &ByteSlabs, converter: &RowConverter, slots: &[u32]) -> Res
     Ok(arrow::compute::take(&dense, &picks, None)?)
 }
 
-/// The bytes of a string or binary value.
-fn bytes_at(array: &ArrayRef, row: usize) -> &[u8] {
-    match array.data_type() {
-        DataType::Utf8 => array.as_string::<i32>().value(row).as_bytes(),
-        DataType::LargeUtf8 => array.as_string::<i64>().value(row).as_bytes(),
-        DataType::Binary => array.as_binary::<i32>().value(row),
-        _ => array.as_binary::<i64>().value(row),
+fn store_bytes<O: OffsetSizeTrait>(blob: &mut ByteSlabs, slots: &[u32], data: &ArrayData) -> Result<()> {
+    let (offsets, bytes) = (data.buffer::<O>(0), data.buffers()[1].as_slice());
+    for (i, slot) in slots.iter().enumerate().filter(|(_, s)| **s != NIL) {
+        blob.set(*slot as usize, if data.is_valid(i) { &bytes[offsets[i].as_usize()..offsets[i + 1].as_usize()] } else { &[] })?;
     }
+    Ok(())
 }
 
 #[cfg(test)]

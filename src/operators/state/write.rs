@@ -60,13 +60,13 @@ impl StateTable {
     }
 
     /// Writes rows given by number, in key order and in batches, copying each row once. `gather` returns one table column for some rows.
-    /// `deleted` is as in [`StateTable::write`].
+    /// `deleted` is as in [`StateTable::write`]. Each batch comes with the numbers of its rows.
     pub fn write_rows(
         &self,
         rows: &[u32],
         deleted: &[bool],
         gather: &dyn Fn(usize, &[u32]) -> Result<ArrayRef>,
-    ) -> Result<Vec<TableWrite>> {
+    ) -> Result<Vec<(TableWrite, Vec<u32>)>> {
         let key_columns: Vec<ArrayRef> = self.key_columns.iter().map(|c| gather(*c, rows)).collect::<Result<_>>()?;
         let keys = self.codec.encode(&key_columns, rows.len())?;
         let order = self.distinct_keys(key_order(&keys), deleted)?;
@@ -76,7 +76,7 @@ impl StateTable {
             let gone = |i: &u32| deleted[*i as usize];
             let tombstones = piece.iter().any(gone).then(|| piece.iter().map(|i| Some(gone(i))).collect::<BooleanArray>());
             let keys = take_keys(&keys, &UInt32Array::from(piece.to_vec()))?;
-            Ok(TableWrite { table: self.desc.id, keys, rows: self.batch(columns, piece.len())?, tombstones })
+            Ok((TableWrite { table: self.desc.id, keys, rows: self.batch(columns, piece.len())?, tombstones }, picked))
         };
         order.chunks(WRITE_BATCH_ROWS).map(write).collect()
     }

@@ -142,9 +142,20 @@ fn radix_passes<'a>(mut from: &'a mut [(u64, u32)], mut to: &'a mut [(u64, u32)]
 
 /// Keys at the given positions.
 pub fn take_keys(keys: &BinaryArray, rows: &UInt32Array) -> Result<BinaryArray> {
-    let lengths = || rows.values().iter().map(|r| keys.value_length(*r as usize) as usize);
-    let mut bytes = Vec::with_capacity(lengths().sum());
-    rows.values().iter().for_each(|r| bytes.extend_from_slice(keys.value(*r as usize)));
+    /// A copy of a constant size needs no call, so the cache misses of several overlap.
+    const SHORT_KEY: usize = 32;
+    let (offsets, all) = (keys.value_offsets(), keys.value_data());
+    let spans: Vec<_> = rows.values().iter().map(|row| (offsets[*row as usize] as u32, keys.value_length(*row as usize) as u32)).collect();
+    let lengths = || spans.iter().map(|(_, len)| *len as usize);
+    let mut bytes = Vec::with_capacity(lengths().sum::<usize>() + SHORT_KEY);
+    for (rest, len) in spans.iter().map(|(start, len)| (&all[*start as usize..], *len as usize)) {
+        let end = bytes.len() + len;
+        match rest.first_chunk::<SHORT_KEY>().filter(|_| len <= SHORT_KEY) {
+            Some(padded) => bytes.extend_from_slice(padded),
+            None => bytes.extend_from_slice(&rest[..len]),
+        }
+        bytes.truncate(end);
+    }
     Ok(BinaryArray::try_new(OffsetBuffer::from_lengths(lengths()), Buffer::from_vec(bytes), None)?)
 }
 
