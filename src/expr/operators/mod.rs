@@ -257,6 +257,7 @@ fn apply(op: Arithmetic, left: &Operand, right: &Operand, result: &DataType) -> 
             let moments = zip::<TimestampMicrosecondType, IntervalMonthDayNanoType, TimestampMicrosecondType>(left, right, moved)?;
             Ok(Arc::new(moments.with_data_type(result.clone())))
         }
+        (T::Timestamp(..), T::Interval(_)) => shifted(op, left, right).map_or_else(|| vectorised(op, left, right, result), Ok),
         (T::Timestamp(..), T::Timestamp(..)) => {
             Ok(Arc::new(zip::<TimestampMicrosecondType, TimestampMicrosecondType, IntervalMonthDayNanoType>(left, right, time::between)?))
         }
@@ -283,6 +284,20 @@ fn apply(op: Arithmetic, left: &Operand, right: &Operand, result: &DataType) -> 
         }
         _ => vectorised(op, left, right, result),
     }
+}
+
+/// Timestamps moved by a constant interval that needs no calendar. `None` for other intervals, and near the ends of the range.
+fn shifted(op: Arithmetic, moments: &Operand, by: &Operand) -> Option<ArrayRef> {
+    /// About 4,500 years.
+    const SAFE_MICROS: u64 = 1 << 57;
+    let moments = moments.array.as_primitive_opt::<TimestampMicrosecondType>()?;
+    let interval = by.array.as_primitive_opt::<IntervalMonthDayNanoType>().filter(|_| by.is_constant)?.iter().next()??;
+    let is_fixed = interval.months == 0 && (interval.days == 0 || moments.timezone().is_none()) && interval.nanoseconds % 1000 == 0;
+    let micros = time::move_moment(0, interval, op == Arithmetic::Add).ok().filter(|_| is_fixed)?;
+    let largest = moments.values().iter().fold(micros.unsigned_abs(), |bits, moment| bits | moment.unsigned_abs());
+    let moved =
+        || moments.unary::<_, TimestampMicrosecondType>(|moment| moment.wrapping_add(micros)).with_data_type(moments.data_type().clone());
+    (largest < SAFE_MICROS).then(|| Arc::new(moved()) as ArrayRef)
 }
 
 /// Whether any value is infinite, which Arrow's kernels do not support.

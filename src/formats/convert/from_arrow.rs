@@ -198,6 +198,19 @@ fn fits(array: &dyn Array, field: &Field, column: &ColumnDef) -> bool {
     }
 }
 
+/// Timestamps in microseconds, if the column has those and all are in range. Other arrays stay as they are.
+fn with_column_unit(array: &ArrayRef, column: &ColumnDef) -> ArrayRef {
+    let converted = || {
+        let (DataType::Timestamp(unit, _), DataType::Timestamp(TimeUnit::Microsecond, _)) = (array.data_type(), &column.data_type) else {
+            return None;
+        };
+        let counts = cast(Some(array).filter(|array| *array.data_type() != column.data_type)?, &DataType::Int64).ok()?;
+        let micros = counts.as_primitive::<Int64Type>().try_unary::<_, TimestampMicrosecondType, _>(|count| ticks(unit).timestamp(count));
+        Some(std::sync::Arc::new(micros.ok()?.with_data_type(column.data_type.clone())) as ArrayRef)
+    };
+    converted().unwrap_or_else(|| array.clone())
+}
+
 /// Converts batches of another program to the rows of a relation.
 pub struct BatchConverter {
     schema: SchemaRef,
@@ -227,9 +240,10 @@ impl BatchConverter {
         let all = FieldMapping::new(&names, &[], &self.definitions.iter().map(|of| Some(of.name.clone())).collect::<Vec<_>>());
         let is_direct = |(column, of): (usize, &ColumnDef)| {
             let (field, _) = all.source_of(column).filter(|(_, path)| path.is_empty())?;
-            fits(batch.column(field), &fields[field], of).then_some((column, field))
+            let array = with_column_unit(batch.column(field), of);
+            fits(&array, &fields[field], of).then_some(((column, field), array))
         };
-        let direct: Vec<(usize, usize)> = self.definitions.iter().enumerate().filter_map(is_direct).collect();
+        let (direct, taken): (Vec<(usize, usize)>, Vec<ArrayRef>) = self.definitions.iter().enumerate().filter_map(is_direct).collect();
         let others: Vec<usize> = (0..self.definitions.len()).filter(|at| direct.iter().all(|(column, _)| column != at)).collect();
         if direct != self.direct {
             self.rest = RowBatchBuilder::new(&others.iter().map(|at| self.definitions[*at].clone()).collect::<Vec<_>>(), &self.defaults);
@@ -253,8 +267,7 @@ impl BatchConverter {
         let mut keep = vec![true; batch.num_rows()];
         rejected.iter().for_each(|(at, _)| keep[*at] = false);
         let keep = arrow::array::BooleanArray::from(keep);
-        for (column, field) in &self.direct {
-            let array = batch.column(*field);
+        for ((column, _), array) in self.direct.iter().zip(&taken) {
             arrays.insert(*column, if rejected.is_empty() { array.clone() } else { arrow::compute::filter(array, &keep)? });
         }
         let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows() - rejected.len()));
