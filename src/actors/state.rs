@@ -161,7 +161,7 @@ impl StateReader {
         let (keys, rows) = if self.inline {
             read.await?
         } else {
-            spawn::task("state-get", read).await.map_err(|e| Error::internal(format!("a state read ended: {e}")))??
+            spawn::state_read(read).await.map_err(|e| Error::internal(format!("a state read ended: {e}")))??
         };
         Ok(StateRows { table, rows, keys: Some(keys), last: true })
     }
@@ -232,7 +232,7 @@ impl StateReader {
         self.ahead("state-scan", self.store.snapshot().scan(table, epoch, options))
     }
 
-    /// Reads on the shared runtime, a few batches ahead.
+    /// Reads on other threads, a few batches ahead.
     pub fn ahead<T: Send + 'static>(
         &self,
         what: &'static str,
@@ -243,7 +243,8 @@ impl StateReader {
         }
         let (tx, rx) = tokio::sync::mpsc::channel(SCAN_AHEAD);
         // Ends when the reads do, or when the task no longer listens.
-        spawn::task(what, async move {
+        tracing::trace!(task = what, "start");
+        spawn::state_read(async move {
             while let Some(batch) = batches.next().await {
                 if tx.send(batch).await.is_err() {
                     return;

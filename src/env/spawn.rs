@@ -43,6 +43,10 @@ static DEEP_QUERIES: DedicatedRuntime =
 static SOURCES: DedicatedRuntime =
     DedicatedRuntime { runtime: OnceLock::new(), name: "source", threads: None, priority: 37, stack_bytes: 8 << 20 };
 
+/// With the priority of the shards, which wait for them.
+static STATE_READS: DedicatedRuntime =
+    DedicatedRuntime { runtime: OnceLock::new(), name: "state-read", threads: None, priority: 50, stack_bytes: 8 << 20 };
+
 thread_local! {
     static IS_DEDICATED_THREAD: Cell<bool> = const { Cell::new(false) };
 }
@@ -155,6 +159,15 @@ where
     F::Output: Send + 'static,
 {
     SOURCES.spawn(future)
+}
+
+/// Starts a task that reads and decodes stored rows for a shard.
+pub fn state_read<F>(future: F) -> JoinHandle<F::Output>
+where
+    F: Future + Send + 'static,
+    F::Output: Send + 'static,
+{
+    STATE_READS.spawn(future)
 }
 
 /// Runs blocking work in place, after moving this thread's other tasks to another thread.

@@ -4,6 +4,7 @@
 //! Versions share the runs, and a run is decoded and merged only when it is first read.
 
 use crate::block::{BlockEpochs, SortedBlock};
+use crate::buffer::SealedTable;
 use crate::merge::{BlockMerger, MergeOptions, MergeStep};
 use crate::source::project_block;
 use crate::sst::encode::{BlockEncoder, EncodedBlock, check_schema, decode, decode_schema, encode_schema};
@@ -21,6 +22,8 @@ use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 
 const FAN_IN: usize = 4;
+/// More rows are encoded on another thread, because connections share this one.
+const MAX_INLINE_ROWS: usize = 512;
 
 /// The schema of each table's last logged block. Encoding it costs more than encoding a row.
 #[derive(Default)]
@@ -39,6 +42,18 @@ impl EncodedSchemas {
     pub(crate) fn clear(&self) {
         self.0.lock().clear();
     }
+}
+
+/// Encodes the tables of a checkpoint.
+pub(crate) async fn encode_all(tables: Vec<SealedTable>, epoch: Epoch, schemas: Arc<EncodedSchemas>) -> Result<Vec<Arc<LoggedBlock>>> {
+    let rows: usize = tables.iter().flat_map(|sealed| &sealed.blocks).map(|block| block.len()).sum();
+    let work = async move { tables.into_iter().map(|sealed| encode(sealed.table, epoch, sealed.blocks, &schemas)).collect() };
+    if rows <= MAX_INLINE_ROWS {
+        return work.await;
+    }
+    eddyline_env::spawn::computing(work)
+        .await
+        .unwrap_or_else(|error| Err(Error::internal(format!("the encoder of a checkpoint ended: {error}"))))
 }
 
 /// Encodes a table's buffered blocks as the rows of one checkpoint: the index of a section with one block, then that block.

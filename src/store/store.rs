@@ -114,7 +114,7 @@ pub(crate) struct StoreInner {
     /// Changes whenever the set of files does.
     pub level_0_files: watch::Sender<usize>,
     is_logging_suspended: AtomicBool,
-    logged_schemas: memtable::EncodedSchemas,
+    logged_schemas: Arc<memtable::EncodedSchemas>,
     buffer_gauge: metrics::Gauge,
     memtable_gauge: metrics::Gauge,
     /// Set at shutdown to cancel compactions.
@@ -174,7 +174,7 @@ impl Store {
             costs: Mutex::default(),
             level_0_files: watch::channel(level_0_files).0,
             is_logging_suspended: AtomicBool::new(false),
-            logged_schemas: memtable::EncodedSchemas::default(),
+            logged_schemas: Arc::default(),
             buffer_gauge: metrics::gauge!("eddyline_store_buffer_bytes"),
             memtable_gauge: metrics::gauge!("eddyline_store_memtable_bytes"),
             state: Mutex::new(state),
@@ -316,10 +316,7 @@ impl Store {
         let mut guard = UploadGuard { store: self, tickets: Some(&tickets) };
         let mut logged = Vec::new();
         if self.fits_in_log(&shares, &levels.version) {
-            logged = shares
-                .drain(..)
-                .map(|share| memtable::encode(share.table, epoch, share.blocks, &self.inner.logged_schemas))
-                .collect::<Result<_>>()?;
+            logged = memtable::encode_all(std::mem::take(&mut shares), epoch, self.inner.logged_schemas.clone()).await?;
         }
         let shares = shares.into_iter().map(|share| {
             let table = share.table;
