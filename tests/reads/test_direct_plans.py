@@ -195,3 +195,9 @@ def test_cached_plans_follow_the_catalog_and_the_clock(server):
         assert rows() == (1, "10", 5)
         server.run("REVOKE SELECT ON t FROM r")
         assert state(reader, "SELECT * FROM t WHERE id = 2") == "42501"
+
+
+def test_a_shifted_timestamp_stays_in_range(server):
+    server.run("CREATE TABLE t (at timestamp)", "INSERT INTO t VALUES ('4713-01-01 BC')")
+    assert server.rows("SELECT at - interval '1 day' FROM t") == [("4714-12-31 00:00:00 BC",)]
+    assert server.refusal("SELECT at - interval '400 days' FROM t")[0] == "22008"

@@ -257,7 +257,9 @@ fn apply(op: Arithmetic, left: &Operand, right: &Operand, result: &DataType) -> 
             let moments = zip::<TimestampMicrosecondType, IntervalMonthDayNanoType, TimestampMicrosecondType>(left, right, moved)?;
             Ok(Arc::new(moments.with_data_type(result.clone())))
         }
-        (T::Timestamp(..), T::Interval(_)) => shifted(op, left, right).map_or_else(|| vectorised(op, left, right, result), Ok),
+        (T::Timestamp(..), T::Interval(_)) => {
+            shifted(op, left, right).map_or_else(|| vectorised(op, left, right, result).and_then(refuse_early_timestamps), Ok)
+        }
         (T::Timestamp(..), T::Timestamp(..)) => {
             Ok(Arc::new(zip::<TimestampMicrosecondType, TimestampMicrosecondType, IntervalMonthDayNanoType>(left, right, time::between)?))
         }
@@ -288,8 +290,8 @@ fn apply(op: Arithmetic, left: &Operand, right: &Operand, result: &DataType) -> 
 
 /// Timestamps moved by a constant interval that needs no calendar. `None` for other intervals, and near the ends of the range.
 fn shifted(op: Arithmetic, moments: &Operand, by: &Operand) -> Option<ArrayRef> {
-    /// About 4,500 years.
-    const SAFE_MICROS: u64 = 1 << 57;
+    /// About 2,300 years.
+    const SAFE_MICROS: u64 = 1 << 56;
     let moments = moments.array.as_primitive_opt::<TimestampMicrosecondType>()?;
     let interval = by.array.as_primitive_opt::<IntervalMonthDayNanoType>().filter(|_| by.is_constant)?.iter().next()??;
     let is_fixed = interval.months == 0 && (interval.days == 0 || moments.timezone().is_none()) && interval.nanoseconds % 1000 == 0;
@@ -298,6 +300,15 @@ fn shifted(op: Arithmetic, moments: &Operand, by: &Operand) -> Option<ArrayRef> 
     let moved =
         || moments.unary::<_, TimestampMicrosecondType>(|moment| moment.wrapping_add(micros)).with_data_type(moments.data_type().clone());
     (largest < SAFE_MICROS).then(|| Arc::new(moved()) as ArrayRef)
+}
+
+/// Arrow's calendar begins long before PostgreSQL's.
+fn refuse_early_timestamps(moments: ArrayRef) -> Result<ArrayRef, ArrowError> {
+    let first = i64::from(*time::DAYS.start()) * 86_400_000_000;
+    if moments.as_primitive_opt::<TimestampMicrosecondType>().and_then(arrow::compute::min).is_some_and(|earliest| earliest < first) {
+        return Err(ArrowError::ExternalError(Box::new(Error::user(SqlState::DATETIME_OVERFLOW, "timestamp out of range"))));
+    }
+    Ok(moments)
 }
 
 /// Whether any value is infinite, which Arrow's kernels do not support.
