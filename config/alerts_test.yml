@@ -9,7 +9,7 @@ tests:
       - { eval_time: 1m, alertname: EddylineNodeDown, exp_alerts: [] }
       - eval_time: 3m
         alertname: EddylineNodeDown
-        exp_alerts: [{ exp_labels: { job: eddyline, instance: a }, exp_annotations: { summary: "a does not answer" } }]
+        exp_alerts: [{ exp_labels: { severity: critical, job: eddyline, instance: a }, exp_annotations: { summary: "a does not answer" } }]
 
   - name: a view that is behind, and one that is not
     interval: 30s
@@ -20,16 +20,16 @@ tests:
       - { eval_time: 4m, alertname: EddylineViewStale, exp_alerts: [] }
       - eval_time: 8m
         alertname: EddylineViewStale
-        exp_alerts: [{ exp_labels: { name: totals }, exp_annotations: { summary: "totals is 2m 0s behind" } }]
+        exp_alerts: [{ exp_labels: { severity: warning, name: totals }, exp_annotations: { summary: "totals is 2m 0s behind" } }]
 
   - name: a job that was given up
     interval: 30s
-    input_series: [{ series: "eddyline_domain_quarantines_total", values: "0 0 1x10" }]
+    input_series: [{ series: 'eddyline_health{name="top", at_fault="totals", reason="quarantined"}', values: "_ _ 3x10" }]
     alert_rule_test:
       - { eval_time: 30s, alertname: EddylineJobQuarantined, exp_alerts: [] }
       - eval_time: 2m
         alertname: EddylineJobQuarantined
-        exp_alerts: [{ exp_annotations: { summary: "a job was cut off after repeated failures; see eddy_catalog.jobs" } }]
+        exp_alerts: [{ exp_labels: { severity: critical, at_fault: totals }, exp_annotations: { summary: "totals is quarantined after repeated failures; see eddy_catalog.jobs" } }]
 
   - name: rows that are left out
     interval: 30s
@@ -38,7 +38,7 @@ tests:
     alert_rule_test:
       - eval_time: 12m
         alertname: EddylineRowsInError
-        exp_alerts: [{ exp_labels: { name: totals }, exp_annotations: { summary: "totals leaves rows out; see eddy_catalog.errors" } }]
+        exp_alerts: [{ exp_labels: { severity: warning, name: totals }, exp_annotations: { summary: "totals leaves rows out; see eddy_catalog.errors" } }]
 
   - name: a source that is read more slowly than it grows
     interval: 30s
@@ -49,7 +49,7 @@ tests:
       - { eval_time: 10m, alertname: EddylineSourceLagGrows, exp_alerts: [] }
       - eval_time: 25m
         alertname: EddylineSourceLagGrows
-        exp_alerts: [{ exp_labels: { name: totals }, exp_annotations: { summary: "totals reads its source more slowly than it grows" } }]
+        exp_alerts: [{ exp_labels: { severity: warning, name: totals }, exp_annotations: { summary: "totals reads its source more slowly than it grows" } }]
 
   - name: an object store that fails
     interval: 30s
@@ -59,7 +59,7 @@ tests:
     alert_rule_test:
       - eval_time: 12m
         alertname: EddylineObjectStoreFails
-        exp_alerts: [{ exp_annotations: { summary: "more than a tenth of the requests to the object store fail" } }]
+        exp_alerts: [{ exp_labels: { severity: critical }, exp_annotations: { summary: "more than a tenth of the requests to the object store fail" } }]
 
   - name: writers that have to wait
     interval: 30s
@@ -67,7 +67,7 @@ tests:
     alert_rule_test:
       - eval_time: 15m
         alertname: EddylineWritesStall
-        exp_alerts: [{ exp_annotations: { summary: "writers wait for compaction or for the object store" } }]
+        exp_alerts: [{ exp_labels: { severity: warning }, exp_annotations: { summary: "writers wait for compaction or for the object store" } }]
 
   - name: a bug
     interval: 30s
@@ -75,7 +75,7 @@ tests:
     alert_rule_test:
       - eval_time: 2m
         alertname: EddylineBug
-        exp_alerts: [{ exp_labels: { instance: a }, exp_annotations: { summary: "a has hit a bug; its log has the place" } }]
+        exp_alerts: [{ exp_labels: { severity: warning, instance: a }, exp_annotations: { summary: "a has hit a bug; its log has the place" } }]
 
   - name: memory that is all but used up
     interval: 30s
@@ -85,7 +85,7 @@ tests:
     alert_rule_test:
       - eval_time: 12m
         alertname: EddylineMemoryFull
-        exp_alerts: [{ exp_labels: { instance: a }, exp_annotations: { summary: "a uses 97% of its memory_limit" } }]
+        exp_alerts: [{ exp_labels: { severity: warning, instance: a }, exp_annotations: { summary: "a uses 97% of its memory_limit" } }]
 
   - name: leaders that come and go
     interval: 30s
@@ -93,7 +93,7 @@ tests:
     alert_rule_test:
       - eval_time: 4m
         alertname: EddylineLeaderChanges
-        exp_alerts: [{ exp_annotations: { summary: "the meta group keeps electing leaders: its disks or its network are too slow" } }]
+        exp_alerts: [{ exp_labels: { severity: warning }, exp_annotations: { summary: "the meta group keeps electing leaders: its disks or its network are too slow" } }]
 
   - name: a source whose log has a gap
     interval: 30s
@@ -104,13 +104,13 @@ tests:
     alert_rule_test:
       - eval_time: 10m
         alertname: EddylineCdcLags
-        exp_alerts: [{ exp_labels: { name: shop }, exp_annotations: { summary: "shop is more than a minute behind its database; see eddy_catalog.cdc_sources" } }]
+        exp_alerts: [{ exp_labels: { severity: warning, name: shop }, exp_annotations: { summary: "shop is more than a minute behind its database; see eddy_catalog.cdc_sources" } }]
       - eval_time: 10m
         alertname: EddylineCdcRetainsWal
-        exp_alerts: [{ exp_labels: { name: shop }, exp_annotations: { summary: "the replication slot of shop retains more than 10 GB of WAL" } }]
+        exp_alerts: [{ exp_labels: { severity: critical, name: shop }, exp_annotations: { summary: "the replication slot of shop retains more than 10 GB of WAL" } }]
       - eval_time: 2m
         alertname: EddylineCdcTableStale
-        exp_alerts: [{ exp_labels: { name: shop }, exp_annotations: { summary: "tables of shop have missed changes; see eddy_catalog.cdc_tables" } }]
+        exp_alerts: [{ exp_labels: { severity: critical, name: shop }, exp_annotations: { summary: "tables of shop have missed changes; see eddy_catalog.cdc_tables" } }]
 
   - name: an overloaded bucket
     interval: 1m
@@ -123,16 +123,16 @@ tests:
     alert_rule_test:
       - eval_time: 65m
         alertname: EddylineObjectStoreThrottles
-        exp_alerts: [{ exp_annotations: { summary: "the object store limits the request rate; see eddy_catalog.object_store" } }]
+        exp_alerts: [{ exp_labels: { severity: warning }, exp_annotations: { summary: "the object store limits the request rate; see eddy_catalog.object_store" } }]
       - eval_time: 65m
         alertname: EddylineObjectStoreCost
-        exp_alerts: [{ exp_annotations: { summary: "the object store is set to cost more than $500 a month; see eddy_catalog.object_store" } }]
+        exp_alerts: [{ exp_labels: { severity: info }, exp_annotations: { summary: "the object store is set to cost more than $500 a month; see eddy_catalog.object_store" } }]
       - eval_time: 65m
         alertname: EddylineCompactionBehind
-        exp_alerts: [{ exp_annotations: { summary: "level 0 keeps more than 64 files; add a compactor" } }]
+        exp_alerts: [{ exp_labels: { severity: warning }, exp_annotations: { summary: "level 0 keeps more than 64 files; add a compactor" } }]
       - eval_time: 65m
         alertname: EddylineBackupsFail
-        exp_alerts: [{ exp_annotations: { summary: "automatic backups fail, so a restore would miss recent commits" } }]
+        exp_alerts: [{ exp_labels: { severity: warning }, exp_annotations: { summary: "automatic backups fail, so a restore would miss recent commits" } }]
       - eval_time: 65m
         alertname: EddylineBackupsStale
-        exp_alerts: [{ exp_annotations: { summary: "there is no recent automatic backup; check that a compactor runs" } }]
+        exp_alerts: [{ exp_labels: { severity: warning }, exp_annotations: { summary: "there is no recent automatic backup; check that a compactor runs" } }]

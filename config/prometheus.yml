@@ -1,6 +1,7 @@
 # Scrapes every process of a cluster over its HTTP port. Here those of `cargo xtask dev 3`; of one server, 127.0.0.1:4567 is all there is.
 global:
   scrape_interval: 5s
+  evaluation_interval: 5s
 rule_files:
   - alerts.yml
 scrape_configs:

@@ -169,9 +169,12 @@ pub fn ctl(args: CtlArgs) -> ExitCode {
             });
         }
         CtlCommand::Compact => &["VACUUM FULL"],
-        CtlCommand::Status => {
-            &["SELECT * FROM eddy_catalog.nodes", "SELECT * FROM eddy_catalog.jobs", "SELECT * FROM eddy_catalog.freshness"]
-        }
+        CtlCommand::Status => &[
+            "SELECT * FROM eddy_catalog.nodes",
+            "SELECT * FROM eddy_catalog.jobs",
+            "SELECT * FROM eddy_catalog.freshness",
+            "SELECT * FROM eddy_catalog.health ORDER BY severity DESC, id",
+        ],
         CtlCommand::Members => &["SELECT * FROM eddy_catalog.nodes"],
         CtlCommand::Store(StoreCommand::List) => &["SELECT * FROM eddy_catalog.sst_files"],
     };

@@ -93,6 +93,7 @@ impl EmbeddingWorker {
         if self.queue.outage().as_ref() != Some(&reason) {
             tracing::warn!(job = %self.job, "{reason}");
         }
+        self.queue.note_failure(clock::unix_millis());
         self.queue.set_outage(Some(reason));
         (self.endpoint, self.not_before) = (None, self.not_before.max(clock::now() + self.pause));
         self.pause = BACKOFF_RANGE[1].min(2 * self.pause);

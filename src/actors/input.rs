@@ -138,6 +138,7 @@ pub struct SourceStats {
     /// The job's lag gauge, once the lag is known, and this shard's contribution.
     lag: Mutex<Option<(metrics::Gauge, f64)>>,
     outage: Mutex<Option<String>>,
+    pub(crate) times: Mutex<crate::delays::ReaderTimes>,
 }
 
 /// One split, as the system catalog shows it.
@@ -151,7 +152,7 @@ pub struct SplitDetail {
 
 impl SourceStats {
     fn new(job: JobId) -> Self {
-        SourceStats { job, splits: Mutex::default(), lag: Mutex::default(), outage: Mutex::default() }
+        SourceStats { job, splits: Mutex::default(), lag: Mutex::default(), outage: Mutex::default(), times: Mutex::default() }
     }
 
     fn advance(&self, offsets: &Offsets, ends: Offsets) {
@@ -172,6 +173,14 @@ impl SourceStats {
             gauge.increment(waiting as f64 - *reported);
             *reported = waiting as f64;
         }
+    }
+
+    /// Notes the state of the reader after a batch.
+    pub(crate) fn note_times(&self, unread_since: Option<u64>, is_blocked: bool) {
+        let mut times = self.times.lock();
+        times.unread_since = unread_since.or(times.unread_since.filter(|_| is_blocked));
+        times.blocked_since = is_blocked.then(|| times.blocked_since.unwrap_or_else(clock::unix_millis));
+        times.has_worked |= !is_blocked;
     }
 
     /// The error that currently blocks the reader.
@@ -276,6 +285,7 @@ impl SourceInput {
 
     /// Opens the reader.
     pub async fn start(&mut self) -> Result<()> {
+        self.stats.times.lock().blocked_since.get_or_insert_with(clock::unix_millis);
         let open = (self.open)(self.opening.clone());
         let max_rows = self.max_rows;
         if self.inline {

@@ -13,6 +13,7 @@ pub mod chain;
 pub mod collector;
 pub mod compaction;
 pub mod credit;
+mod delays;
 mod difference;
 pub mod dispatch;
 mod dml;

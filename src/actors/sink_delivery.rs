@@ -79,6 +79,9 @@ pub struct SinkStats {
     pub caught_up_ms: AtomicU64,
     /// The error that currently blocks delivery.
     pub last_error: Mutex<Option<Error>>,
+    pub(crate) failing_since_ms: Mutex<Option<u64>>,
+    /// See [`SinkBatching::linger`].
+    pub(crate) linger_ms: AtomicU64,
     /// Stopped until the user resumes or alters the sink.
     stopped: AtomicBool,
 }
@@ -107,6 +110,7 @@ impl SinkStats {
 
     fn clear_last_error(&self) {
         *self.last_error.lock() = None;
+        *self.failing_since_ms.lock() = None;
         self.stopped.store(false, Ordering::Relaxed);
     }
 
@@ -237,6 +241,7 @@ impl SinkDelivery {
     fn note_failure(&self, error: Error) {
         self.failures().increment(1);
         tracing::warn!(sink = %self.relation, %error, "delivery failed");
+        self.stats.failing_since_ms.lock().get_or_insert_with(clock::unix_millis);
         *self.stats.last_error.lock() = Some(error);
     }
 
@@ -264,6 +269,7 @@ impl SinkDelivery {
                 continue;
             }
             let batching = target.writer.batching();
+            self.stats.linger_ms.fetch_max(batching.linger.as_millis() as u64, Ordering::Relaxed);
             let waited = clock::now().duration_since(*lingering_since.get_or_insert_with(clock::now));
             match batching.exact_end {
                 _ if batching.is_transactional => self.send_transaction(&mut target, available, &rows).await?,

@@ -22,6 +22,8 @@ pub struct OperatorStats {
     pub state_bytes: AtomicU64,
     /// Its watermarks, at the last barrier.
     pub watermarks: parking_lot::Mutex<Vec<WatermarkStatus>>,
+    /// `rows_in` at the last barrier, and an entry for each watermark.
+    pub(crate) watermark_times: parking_lot::Mutex<(u64, Vec<crate::delays::WatermarkTimes>)>,
 }
 
 /// Counters of one shard since it was built. All durations in nanoseconds.
@@ -149,6 +151,10 @@ impl OperatorStats {
         let total = |all: &[WatermarkStatus]| all.iter().map(|status| status.late_rows).sum::<u64>();
         let mut reported = self.watermarks.lock();
         metrics::counter!("eddyline_late_rows_total", "job" => job.to_owned()).increment(total(&latest).saturating_sub(total(&reported)));
+        let (rows, times) = &mut *self.watermark_times.lock();
+        let has_rows = std::mem::replace(rows, get(&self.rows_in)) < *rows;
+        times.resize_with(latest.len(), Default::default);
+        times.iter_mut().zip(reported.iter().zip(&latest)).for_each(|(time, (before, now))| time.update(before, now, has_rows));
         *reported = latest;
     }
 

@@ -264,6 +264,9 @@ impl ShardTask {
             InputEvent::Ended => {
                 self.ctx.stats.backfill.lock().caught_up_readers = 1;
                 self.chain.observe(IngestEvent::Ended);
+                if let ShardInput::Source(source) = &self.input {
+                    source.stats.note_times(None, false);
+                }
             }
             InputEvent::Batch(mut batch, read_at) => {
                 let rows = batch.rows.num_rows();
@@ -286,6 +289,7 @@ impl ShardTask {
                     self.chain.push(0, 0, chunk, &mut self.ctx).await?;
                 }
                 if let ShardInput::Source(source) = &mut self.input {
+                    source.stats.note_times(batch.unread_since_ms, batch.outage.is_some());
                     source.advance(batch.offsets, batch.ends, batch.outage);
                     source.is_open = batch.is_open;
                     source.charge_backlog(rows, batch.is_caught_up);

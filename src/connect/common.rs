@@ -5,13 +5,14 @@ use crate::rate_limit::{RowRateLimiter, SharedPace};
 use crate::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SourceBatch, SourceReader};
 use async_trait::async_trait;
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::delay::FRESHNESS;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const SOURCE_LIMIT: &str = "source_rate_limit";
 const SINK_LIMIT: &str = "sink_rate_limit";
-const COMMON: [&str; 4] = [SOURCE_LIMIT, SINK_LIMIT, "paused", "on_error"];
+const COMMON: [&str; 5] = [FRESHNESS, SOURCE_LIMIT, SINK_LIMIT, "paused", "on_error"];
 
 /// How to handle a record that a source cannot decode, or a row that a sink's target rejects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +60,15 @@ pub(crate) fn of_sink(spec: &ConnectorSpec) -> Result<CommonOptions> {
             return Err(invalid("on_error", other, "'retry', 'stop', or 'record' to skip a rejected row and keep it as an error"));
         }
     };
+    if let Some(text) = own.options.remove(FRESHNESS).filter(|_| freshness_target(spec).is_none()) {
+        return Err(invalid(FRESHNESS, &text, "a positive duration, such as '5 seconds'"));
+    }
     Ok(CommonOptions { limit: take_limit(&mut own, SINK_LIMIT)?, on_error, own })
+}
+
+/// A sink's `freshness`.
+pub fn freshness_target(spec: &ConnectorSpec) -> Option<std::time::Duration> {
+    crate::options::duration(spec.options.get(FRESHNESS)?).filter(|target| target.as_millis() > 0)
 }
 
 fn take_limit(spec: &mut ConnectorSpec, name: &str) -> Result<Option<u64>> {

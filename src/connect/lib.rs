@@ -35,7 +35,7 @@ mod sink;
 mod sink_format;
 mod webhook;
 
-pub use common::{OnError, needs_connection_check, throttled};
+pub use common::{OnError, freshness_target, needs_connection_check, throttled};
 pub use connectors::{
     changed_immutable_option, check_connection, check_sink_connection, check_sink_connector, gives_rows_at_once, has_backlog,
     has_same_offsets, is_paused, open, open_sink, replay_records, validate, validate_sink,
@@ -132,6 +132,8 @@ pub struct SourceBatch {
     pub ends: Offsets,
     /// Why the reader is stalled. A batch is emitted whenever this changes.
     pub outage: Option<String>,
+    /// When the oldest data that is still unread arrived, in Unix milliseconds. A batch is emitted when none is left.
+    pub unread_since_ms: Option<u64>,
     /// Per-split progress, for a source with a watermark.
     pub progress: ReadProgress,
     /// The next batch belongs to the same epoch, and is available without waiting for an external system.
@@ -152,6 +154,7 @@ impl SourceBatch {
             weights: None,
             ends: Offsets::new(),
             outage: None,
+            unread_since_ms: None,
             progress: ReadProgress::default(),
             is_open: false,
             is_caught_up: false,

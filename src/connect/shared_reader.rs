@@ -43,6 +43,8 @@ struct BatchLink {
     offsets: Offsets,
     /// Bytes of the chain up to here.
     bytes: usize,
+    /// When it was read, in Unix milliseconds.
+    read_ms: u64,
     next: OnceLock<Arc<BatchLink>>,
 }
 
@@ -68,7 +70,7 @@ struct BatchChain {
 
 impl BatchChain {
     fn new(reader: Box<dyn BoundedReader>, offsets: Offsets) -> Arc<Self> {
-        let first = Arc::new(BatchLink { batch: None, offsets, bytes: 0, next: OnceLock::new() });
+        let first = Arc::new(BatchLink { batch: None, offsets, bytes: 0, read_ms: 0, next: OnceLock::new() });
         Arc::new(BatchChain { reader: tokio::sync::Mutex::new(Some(reader)), last: Mutex::new(first), cursors: Mutex::default() })
     }
 
@@ -85,7 +87,8 @@ impl BatchChain {
         let mut offsets = last.offsets.clone();
         offsets.extend(batch.offsets.iter().map(|(split, offset)| (split.clone(), offset.clone())));
         let bytes = last.bytes + batch.rows.get_array_memory_size() + LINK_BYTES;
-        let link = Arc::new(BatchLink { batch: Some(batch), offsets, bytes, next: OnceLock::new() });
+        let link =
+            Arc::new(BatchLink { batch: Some(batch), offsets, bytes, read_ms: eddyline_env::clock::unix_millis(), next: OnceLock::new() });
         // Only the holder of the reader lock appends, so the last link has no successor.
         let _ = last.next.set(link.clone());
         *last = link.clone();
@@ -223,7 +226,9 @@ impl SourceReader for SharedReader {
                     };
                     if let Some(next) = at.next.get() {
                         *cursor.lock() = Some(next.clone());
-                        let batch = next.batch.clone().ok_or_else(|| Error::internal("a link of a source's chain is empty"))?;
+                        let mut batch = next.batch.clone().ok_or_else(|| Error::internal("a link of a source's chain is empty"))?;
+                        // A slow member lags within the chain.
+                        batch.unread_since_ms = batch.unread_since_ms.or(next.next.get().map(|later| later.read_ms));
                         self.take(&batch);
                         return Ok(Some(batch));
                     }

@@ -33,6 +33,7 @@ use utoipa::{Modify, OpenApi, ToSchema};
         status::cluster,
         status::errors,
         status::freshness,
+        status::health,
         rows::get,
         rows::lookup,
         changes::get,

@@ -2,11 +2,11 @@
 
 use crate::app::HttpState;
 use actix_web::{HttpResponse, web};
-use eddyline_protocol::catalog::DEFAULT_SCHEMA;
-use eddyline_protocol::{Catalog, JobStatus};
+use eddyline_protocol::database::DEFAULT_DATABASE;
+use eddyline_protocol::{Catalog, JobStatus, RelationKind};
 use eddyline_session::WatermarkRow;
 use eddyline_types::JobId;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt::Write;
 use std::fs;
 
@@ -29,6 +29,7 @@ pub(crate) async fn metrics(app: web::Data<HttpState>) -> HttpResponse {
         samples: vec![(format!("version=\"{}\"", env!("CARGO_PKG_VERSION")), 1.0)],
     });
     families.extend(watermarks(&catalog, &app.frontend.watermarks()));
+    families.extend(health(&app.frontend).await);
     families.extend(process().unwrap_or_default());
     families.iter().for_each(|family| family.write(&mut text));
     HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(text)
@@ -87,11 +88,7 @@ fn quoted(text: &str) -> String {
 
 /// `totals`, `sales.totals`, as the value of a label.
 fn name(catalog: &Catalog, job: JobId) -> String {
-    match catalog.relations.get(&job.into()) {
-        Some(relation) if relation.schema_name == DEFAULT_SCHEMA => quoted(&relation.name),
-        Some(relation) => quoted(&format!("{}.{}", relation.schema_name, relation.name)),
-        None => job.to_string(),
-    }
+    catalog.relations.get(&job.into()).map_or_else(|| job.to_string(), |relation| quoted(&eddyline_session::relation_label(relation)))
 }
 
 /// Names of jobs for dashboards to join with, and which of them run.
@@ -111,6 +108,38 @@ fn jobs_of(catalog: &Catalog) -> Vec<MetricFamily> {
         family("eddyline_job_info", "Maps a job ID to its relation", names),
         family("eddyline_job_running", "1 if the job is running, 0 while it is being created or is quarantined", running),
     ]
+}
+
+/// The health model, for the relations of all databases.
+async fn health(frontend: &eddyline_session::Frontend) -> [MetricFamily; 4] {
+    let report = frontend.health().await;
+    let backlogs: HashMap<JobId, u64> = frontend.sinks().iter().map(|sink| (sink.job, sink.backlog)).collect();
+    let gauge = |name, help| MetricFamily { name, kind: "gauge", help, samples: Vec::new() };
+    let mut status = gauge("eddyline_health", "0: healthy, 1: lagging, 2: stalled, 3: failed");
+    let mut lag = gauge("eddyline_lag_seconds", "How far a relation, or a sink's target, is behind the outside world");
+    let mut target = gauge("eddyline_freshness_target_seconds", "The lag above which a relation is lagging");
+    let mut backlog = gauge("eddyline_sink_backlog_rows", "Number of changes that a sink has not delivered");
+    let all = frontend.catalog();
+    for database in BTreeSet::from_iter(all.databases.keys().map(String::as_str).chain([DEFAULT_DATABASE])) {
+        let catalog = all.projected(database);
+        for (relation, health) in catalog.relations.values().filter_map(|relation| Some((relation, report.get(&relation.id)?))) {
+            let labels = format!(
+                "database=\"{}\",name=\"{}\",kind=\"{}\"",
+                quoted(database),
+                name(&catalog, relation.id.into()),
+                relation.kind.name()
+            );
+            let (reason, object) =
+                health.problem().map(|problem| (problem.reason.code, name(&catalog, problem.object.into()))).unwrap_or_default();
+            status.samples.push((format!("{labels},reason=\"{reason}\",at_fault=\"{object}\""), f64::from(health.status() as u8)));
+            lag.samples.push((labels.clone(), health.lag_ms as f64 / 1e3));
+            target.samples.push((labels.clone(), health.target_ms as f64 / 1e3));
+            if relation.kind == RelationKind::Sink {
+                backlog.samples.push((labels, backlogs.get(&relation.id.into()).map_or(0.0, |rows| *rows as f64)));
+            }
+        }
+    }
+    [status, lag, target, backlog]
 }
 
 /// Computed for each scrape, because the lag of an idle job grows without a barrier.

@@ -13,6 +13,7 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
 use eddyline_protocol::visibility::HIDDEN;
 use eddyline_protocol::{Catalog, JobStatus, Relation, RelationKind};
+use eddyline_session::{HealthReport, ObjectHealth, relation_label};
 use eddyline_types::sql_types::parse_name;
 use eddyline_types::{Error, SqlState};
 use serde::{Deserialize, Serialize};
@@ -90,6 +91,39 @@ pub(crate) struct RelationResource {
     visible_epoch: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     durable_epoch: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    health: Option<HealthResource>,
+}
+
+/// As in `eddy_catalog.health`.
+#[derive(Serialize, ToSchema)]
+struct HealthResource {
+    /// `healthy`, `lagging`, `stalled` or `failed`.
+    status: &'static str,
+    lag_ms: u64,
+    target_ms: u64,
+    reason: Option<&'static str>,
+    at_fault: Option<String>,
+    /// Milliseconds since 1970.
+    since_ms: Option<u64>,
+    cause: Option<String>,
+    remedy: Option<&'static str>,
+}
+
+impl HealthResource {
+    fn of(health: &ObjectHealth, catalog: &Catalog, user: &str) -> Self {
+        let problem = health.problem();
+        HealthResource {
+            status: health.status().name(),
+            lag_ms: health.lag_ms,
+            target_ms: health.target_ms,
+            reason: problem.map(|problem| problem.reason.code),
+            at_fault: problem.and_then(|problem| catalog.relations.get(&problem.object)).map(|object| relation_label(object)),
+            since_ms: problem.map(|problem| problem.since_ms),
+            cause: problem.map(|problem| problem.cause(catalog, user)),
+            remedy: problem.map(|problem| problem.reason.remedy),
+        }
+    }
 }
 
 #[derive(Serialize, ToSchema)]
@@ -99,7 +133,7 @@ struct DescribedColumn {
     nullable: bool,
 }
 
-fn describe(app: &HttpState, request: &HttpRequest, catalog: &Catalog, relation: &Relation) -> RelationResource {
+fn describe(app: &HttpState, request: &HttpRequest, catalog: &Catalog, relation: &Relation, report: &HealthReport) -> RelationResource {
     let seen = relation.columns.iter().filter(|c| !c.hidden);
     let key = relation.key.iter().map(|&i| &relation.columns[i]).filter(|c| !c.hidden);
     let job = catalog.jobs.get(&relation.id.into());
@@ -128,6 +162,7 @@ fn describe(app: &HttpState, request: &HttpRequest, catalog: &Catalog, relation:
         reason,
         visible_epoch: frontier.map(|f| f.collected.0),
         durable_epoch: frontier.map(|f| f.committed.0),
+        health: report.get(&relation.id).map(|health| HealthResource::of(health, catalog, &user(request))),
     }
 }
 
@@ -136,8 +171,9 @@ fn describe(app: &HttpState, request: &HttpRequest, catalog: &Catalog, relation:
 pub(crate) async fn list(request: HttpRequest, path: web::Path<String>, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
     let family = ResourceKind::parse(&path)?;
     let catalog = app.frontend.default_catalog();
+    let report = app.frontend.health().await;
     let all: Vec<RelationResource> =
-        catalog.relations.values().filter(|r| family.holds(r.kind)).map(|r| describe(&app, &request, &catalog, r)).collect();
+        catalog.relations.values().filter(|r| family.holds(r.kind)).map(|r| describe(&app, &request, &catalog, r, &report)).collect();
     Ok(HttpResponse::Ok().json(json!({ path.as_str(): all })))
 }
 
@@ -170,7 +206,7 @@ pub(crate) async fn get(
         Some(relation) if family.holds(relation.kind) => relation.clone(),
         _ => find_in(&catalog, family, &path.1)?,
     };
-    Ok(HttpResponse::Ok().json(describe(&app, &request, &catalog, &relation)))
+    Ok(HttpResponse::Ok().json(describe(&app, &request, &catalog, &relation, &*app.frontend.health().await)))
 }
 
 /// `DELETE /v1/{family}/{name}?cascade=true`
@@ -354,7 +390,7 @@ pub(crate) async fn create(
     let is_short = prefer::has(&request, prefer::MINIMAL);
     let mut response = match find_any(&catalog, &creation.name) {
         _ if is_short => response.finish(),
-        Some(relation) => response.json(describe(&app, &request, &catalog, relation)),
+        Some(relation) => response.json(describe(&app, &request, &catalog, relation, &*app.frontend.health().await)),
         // Dropped concurrently.
         None => response.json(json!({ "name": creation.name })),
     };

@@ -30,6 +30,7 @@ pub(crate) fn configure(config: &mut web::ServiceConfig) {
         .service(read("/v1/cluster", status::cluster))
         .service(read("/v1/errors", status::errors))
         .service(read("/v1/freshness", status::freshness))
+        .service(read("/v1/health", status::health))
         .service(post("/v1/views/{name}/lookup", rows::lookup))
         .service(read("/v1/views/{name}/rows", rows::get))
         .service(read("/v1/views/{name}/changes", changes::get))

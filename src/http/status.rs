@@ -120,6 +120,12 @@ pub(crate) async fn freshness(request: HttpRequest, app: web::Data<HttpState>) -
     table(&app, &request, "freshness", "SELECT * FROM eddy_catalog.freshness ORDER BY job").await
 }
 
+/// `GET /v1/health`
+#[utoipa::path(get, path = "/v1/health", operation_id = "getHealth", summary = "Get the health of each relation, the worst first", description = "", responses((status = 200, description = "Rows of eddy_catalog.health", body = Object)))]
+pub(crate) async fn health(request: HttpRequest, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
+    table(&app, &request, "health", "SELECT * FROM eddy_catalog.health ORDER BY severity DESC, id").await
+}
+
 /// `GET /v1/cluster`
 #[utoipa::path(get, path = "/v1/cluster", operation_id = "listNodes", summary = "List cluster nodes", description = "", responses((status = 200, description = "Rows of eddy_catalog.nodes", body = Object)))]
 pub(crate) async fn cluster(request: HttpRequest, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {

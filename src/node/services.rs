@@ -21,6 +21,8 @@ use std::sync::{Arc, OnceLock};
 pub const WRITE: u32 = 0x201;
 /// RPC method that returns a node's shard statistics.
 pub const STATS: u32 = 0x203;
+/// RPC method that returns the delays in a node's shards. Earlier releases reject it.
+pub const DELAYS: u32 = 0x204;
 /// The table's queue has moved to another node. Internal: clients never see it.
 pub const WRONG_NODE: SqlState = SqlState("ED003");
 
@@ -78,6 +80,9 @@ impl RpcHandler for NodeServices {
         }
         if method == STORE_STATS {
             return Ok(codec::encode(&self.store()?.stats())?.into());
+        }
+        if method == DELAYS {
+            return Ok(codec::encode(&self.worker()?.delays())?.into());
         }
         if method == STATS {
             return Ok(codec::encode(&ComputeStats::of(self.worker()?))?.into());

@@ -1,6 +1,6 @@
 //! Collects runtime statistics from the compute nodes.
 
-use super::services::{PeerPool, STATS};
+use super::services::{DELAYS, PeerPool, STATS};
 use bytes::Bytes;
 use eddyline_actors::{PeerDirectory, ShardDetail, SinkDetail, SourceDetail, StreamWorker};
 use eddyline_protocol::codec;
@@ -23,12 +23,15 @@ pub struct ComputeStats {
     /// One entry per source split.
     pub sources: Vec<SourceDetail>,
     pub sinks: Vec<SinkDetail>,
+    /// They come from a call of their own.
+    #[serde(skip)]
+    pub delays: Vec<eddyline_protocol::delay::StageDelay>,
 }
 
 impl ComputeStats {
     /// The statistics of the local worker.
     pub fn of(worker: &StreamWorker) -> Self {
-        ComputeStats { jobs: worker.stats(), shards: worker.shards(), sources: worker.sources(), sinks: worker.sinks() }
+        ComputeStats { jobs: worker.stats(), shards: worker.shards(), sources: worker.sources(), sinks: worker.sinks(), delays: Vec::new() }
     }
 
     fn add(&mut self, other: ComputeStats) {
@@ -44,6 +47,7 @@ impl ComputeStats {
         self.shards.extend(other.shards);
         self.sources.extend(other.sources);
         self.sinks.extend(other.sinks);
+        self.delays.extend(other.delays);
     }
 
     /// Fetches and merges the statistics of all compute nodes.
@@ -52,7 +56,9 @@ impl ComputeStats {
             meta.nodes().into_iter().filter(|(_, node)| node.has_role(NodeRole::Compute)).map(|(id, _)| id).collect();
         let ask = async |node: NodeId| -> Result<Option<ComputeStats>> {
             let Some(peer) = nodes.peer(node) else { return Ok(None) };
-            codec::decode(&peer.call(STATS, Bytes::new(), FETCH_TIMEOUT).await?).map(Some)
+            let call = |method| peer.call(method, Bytes::new(), FETCH_TIMEOUT);
+            let (stats, delays) = futures::future::join(call(STATS), call(DELAYS)).await;
+            Ok(Some(ComputeStats { delays: delays.and_then(|bytes| codec::decode(&bytes)).unwrap_or_default(), ..codec::decode(&stats?)? }))
         };
         let mut all = ComputeStats::default();
         join_all(computes.into_iter().map(ask)).await.into_iter().flatten().flatten().for_each(|stats| all.add(stats));

@@ -31,6 +31,8 @@ const UNREACHABLE_AFTER_MS: u64 = 5_000;
 #[derive(Default)]
 struct StatusCache {
     status: Option<MetaStatus>,
+    /// When meta last gave one.
+    status_ms: u64,
     barriers: Vec<BarrierRecord>,
     /// Merged over all compute nodes.
     stats: ComputeStats,
@@ -113,6 +115,7 @@ async fn refresh(meta: MetaHandle, others: Option<Arc<PeerPool>>, cache: Arc<Mut
         let (status, barriers) = (meta.status().await, meta.barriers().await);
         {
             let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+            cache.status_ms = if status.is_ok() { clock::unix_millis() } else { cache.status_ms };
             cache.status = status.ok();
             cache.barriers = barriers.unwrap_or_default();
         }
@@ -154,6 +157,7 @@ impl SystemState for NodeSystemState {
             busy_us: s.busy_micros,
             blocked_us: s.blocked_micros,
             queued: s.queued,
+            epoch: s.epoch,
             state_bytes: s.state_bytes,
         };
         self.stats(StreamWorker::shards, |f| f.shards.clone()).into_iter().map(row).collect()
@@ -175,6 +179,14 @@ impl SystemState for NodeSystemState {
             is_stopped: s.is_stopped,
         };
         self.stats(StreamWorker::sinks, |f| f.sinks.clone()).into_iter().map(row).collect()
+    }
+
+    fn delays(&self) -> Vec<eddyline_protocol::delay::StageDelay> {
+        self.stats(StreamWorker::delays, |f| f.delays.clone())
+    }
+
+    fn meta_lost_at(&self) -> Option<u64> {
+        Some(self.with(|cache| cache.status_ms).max(self.started_ms)).filter(|last| last + UNREACHABLE_AFTER_MS < clock::unix_millis())
     }
 
     fn domains(&self) -> Vec<DomainRow> {

@@ -4,6 +4,7 @@
 //! [`agg`], [`join`], [`ordered`], [`recursion`], [`materialize`], [`sink`], [`backfill`], [`time`], [`models`]; below them [`state`] (hash tables, row arenas, table writes) and [`row_errors`].
 
 pub mod agg;
+mod arrivals;
 pub mod backfill;
 mod cdc;
 pub mod expand;

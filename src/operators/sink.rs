@@ -4,6 +4,7 @@
 //! committed changes, each logged once, and a slow target does not delay barriers. Delivered rows are deleted at the next checkpoint.
 //! The log is a singleton, so positions are totally ordered.
 
+use crate::arrivals::ArrivalTimes;
 use crate::state::consolidation::{ConsolidatedChunk, ConsolidatedRow};
 use crate::state::write::StateTable;
 use crate::time::derive::CompiledBound;
@@ -38,6 +39,7 @@ pub struct SinkLogProgress {
     /// All changes before this position are delivered.
     pub delivered: AtomicI64,
     rejected: Mutex<PendingRejections>,
+    arrivals: Mutex<ArrivalTimes>,
     /// By the position that the log had reached, ascending.
     event_times: Mutex<VecDeque<(i64, EventTimes)>>,
 }
@@ -54,6 +56,15 @@ struct PendingRejections {
 impl SinkLogProgress {
     fn rejected(&self) -> MutexGuard<'_, PendingRejections> {
         self.rejected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn arrivals(&self) -> MutexGuard<'_, ArrivalTimes> {
+        self.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// When the oldest undelivered change reached the sink, in Unix milliseconds.
+    pub fn waiting_since(&self) -> Option<u64> {
+        self.arrivals().oldest(self.delivered.load(Ordering::Relaxed), self.written.load(Ordering::Relaxed))
     }
 
     fn note_event_times(&self, position: i64, times: EventTimes) {
@@ -277,6 +288,15 @@ impl Operator for SinkLogWriter {
     }
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
+        let head = self.handover.delivered.load(Ordering::Relaxed);
+        // A backlog from before a restart counts from the first barrier.
+        for position in (head < self.next && self.handover.waiting_since().is_none())
+            .then_some(head)
+            .into_iter()
+            .chain(self.changes.first().map(|_| self.next))
+        {
+            self.handover.arrivals().note(position, cx.now_micros / 1000, head);
+        }
         let may_cancel_out = barrier.kind == BarrierKind::Spill && self.mode != SinkMode::Appends;
         if !barrier.writes_state() || may_cancel_out && ConsolidatedChunk::hold(&self.rows, &self.schema, &mut self.changes)? {
             return self.note_event_times(cx);
@@ -297,6 +317,8 @@ impl Operator for SinkLogWriter {
             self.append_net(&net, cx)?;
         }
         self.handover.written.store(self.next, Ordering::Relaxed);
+        // The changes may have cancelled out.
+        self.handover.arrivals().truncate(self.next);
         let first_epoch = *self.first_epoch.get_or_insert(barrier.epoch.0 as i64);
         if before != (self.next, self.first, Some(first_epoch)) {
             let row = [self.next, self.first, first_epoch].map(|n| Arc::new(Int64Array::from(vec![n])) as ArrayRef);

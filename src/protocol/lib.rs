@@ -18,6 +18,7 @@ pub mod control;
 pub mod database;
 pub mod declared_type;
 mod definitions;
+pub mod delay;
 pub mod domain_type;
 pub mod error_record;
 pub mod fault;

@@ -11,6 +11,7 @@ pub mod direct;
 pub mod engine;
 pub mod failure;
 pub mod feed;
+pub mod health;
 mod interrupt;
 pub mod key_range;
 pub mod lookup;

@@ -3,6 +3,7 @@
 use crate::audit::AuditLog;
 use crate::budget::ClientMemoryBudget;
 use crate::control::NotificationRelay;
+use crate::health::{FreshnessTargets, HealthCache};
 use crate::login::LoginState;
 use crate::meta_client::MetaClient;
 use crate::plan_cache::shared::SharedPlans;
@@ -158,6 +159,7 @@ struct FrontendInner {
     sequence_cache: Arc<SequenceCache>,
     logins: LoginState,
     audit: Arc<AuditLog>,
+    health: HealthCache,
     budget: ClientMemoryBudget,
     tls: Option<Arc<ServerTls>>,
     sweeps: IdempotencySweeps,
@@ -183,7 +185,12 @@ impl Frontend {
         let registry = Arc::new(SessionRegistry::default());
         let view = Arc::new(MetaClusterView(parts.coordinator.clone()));
         let audit = Arc::new(AuditLog::default());
-        let system = Arc::new(FrontendSystemState { system: parts.system, registry: registry.clone(), audit: audit.clone() });
+        let system = Arc::new(FrontendSystemState {
+            system: parts.system,
+            registry: registry.clone(),
+            audit: audit.clone(),
+            targets: FreshnessTargets::default(),
+        });
         let serving = ServingEngine::new(parts.store, view, system.clone(), config)?;
         let (limits, coordinator, dml, vault) = (parts.limits, parts.coordinator, parts.dml, parts.vault);
         let sequence_cache = Arc::new(SequenceCache::new(coordinator.clone()));
@@ -191,6 +198,7 @@ impl Frontend {
         let inner = FrontendInner {
             budget,
             audit,
+            health: HealthCache::default(),
             node: parts.node,
             system,
             limits,
@@ -362,6 +370,15 @@ impl Frontend {
         &self.inner.sequence_cache
     }
 
+    pub(crate) fn health_cache(&self) -> &HealthCache {
+        &self.inner.health
+    }
+
+    /// The delivery of all sinks.
+    pub fn sinks(&self) -> Vec<eddyline_serving::system::SinkRow> {
+        self.inner.system.sinks()
+    }
+
     pub(crate) fn audit(&self) -> &AuditLog {
         &self.inner.audit
     }
@@ -410,6 +427,7 @@ impl ClusterView for MetaClusterView {
 
 /// The node's state with this frontend's sessions.
 struct FrontendSystemState {
+    targets: FreshnessTargets,
     system: Arc<dyn SystemState>,
     registry: Arc<SessionRegistry>,
     audit: Arc<AuditLog>,
@@ -462,6 +480,18 @@ impl SystemState for FrontendSystemState {
 
     fn settings(&self) -> Vec<eddyline_serving::system::SettingRow> {
         self.system.settings()
+    }
+
+    fn delays(&self) -> Vec<eddyline_protocol::delay::StageDelay> {
+        self.system.delays()
+    }
+
+    fn meta_lost_at(&self) -> Option<u64> {
+        self.system.meta_lost_at()
+    }
+
+    fn freshness_target(&self, relation: &Arc<eddyline_protocol::Relation>) -> Option<std::time::Duration> {
+        self.targets.of(relation)
     }
 
     fn audit(&self) -> Vec<AuditRow> {

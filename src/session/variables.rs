@@ -106,6 +106,7 @@ const SPECS: &[VariableSpec] = &[
         "Leaves materialized views out of information_schema, and eddy_catalog out of the lists of tables.",
     ),
     spec("lock_timeout", "0", VariableKind::Millis, "Maximum wait for a lock; 0 disables."),
+    spec("max_staleness", "0", VariableKind::Millis, "A read fails if its relations lag by more; 0 disables."),
     spec("max_identifier_length", "63", VariableKind::ReadOnly, "Longest name in bytes."),
     spec("max_index_keys", "32", VariableKind::ReadOnly, "Most columns of a key that drivers may expect."),
     spec(

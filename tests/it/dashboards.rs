@@ -17,11 +17,14 @@ fn config(path: &str) -> String {
 /// Every query of every dashboard, with its panel.
 fn queries() -> Vec<(String, String)> {
     let mut all = Vec::new();
-    for name in ["overview", "streaming", "storage", "meta", "serving", "cdc"] {
+    for name in ["overview", "health", "streaming", "storage", "meta", "serving", "cdc"] {
         let dashboard: Value = serde_json::from_str(&config(&format!("grafana/{name}.json"))).expect("JSON");
         for panel in dashboard["panels"].as_array().expect("panels") {
             for target in panel["targets"].as_array().expect("targets") {
-                all.push((format!("{name}: {}", panel["title"]), target["expr"].as_str().expect("a query").to_owned()));
+                let query = target["expr"].as_str().expect("a query");
+                assert!(panel["description"].is_string() && query.contains("$instance") && !query.contains("vector(0)"), "{panel}");
+                let query = ["$job", "$instance", "$name"].iter().fold(query.to_owned(), |query, variable| query.replace(variable, ".*"));
+                all.push((format!("{name}: {}", panel["title"]), query));
             }
         }
     }
@@ -40,6 +43,7 @@ async fn busy_server(dir: &Path) -> TestServer {
     run(&client, "CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT)").await;
     run(&client, "CREATE MATERIALIZED VIEW s AS SELECT v, count(*) AS n FROM t GROUP BY v").await;
     run(&client, "CREATE TABLE e (ts TIMESTAMP, WATERMARK FOR ts AS ts) APPEND ONLY; INSERT INTO e VALUES (now())").await;
+    run(&client, "CREATE TABLE copy (k BIGINT PRIMARY KEY, v BIGINT); CREATE SINK out INTO copy FROM t").await;
     for round in 0..3 {
         run(&client, &format!("INSERT INTO t SELECT x, x % 10 FROM generate_series({}, {}) x", round * 100, round * 100 + 99)).await;
         run(&client, "SELECT * FROM s").await;
@@ -116,6 +120,8 @@ async fn every_panel_has_data() {
     let address = prometheus.address.as_str();
     let deadline = Instant::now() + TIMEOUT;
     let mut open = queries();
+    // They need a broker or a database.
+    open.retain(|(_, query)| !query.contains("eddyline_cdc_") && !query.contains("eddyline_source_lag_messages"));
     for round in 0.. {
         run(&client, &format!("INSERT INTO t VALUES ({}, 1)", 1000 + round)).await;
         request(&server, "GET", "/v1/jobs", None);

@@ -30,6 +30,10 @@ pub(crate) struct FileReader {
     defaults: ColumnDefaults,
     /// Whether the last batch reported an outage.
     has_outage: bool,
+    /// Whether it reported unread data.
+    had_unread: bool,
+    /// The time of the last listing, in Unix milliseconds.
+    listed_ms: u64,
     spec: Arc<FileSpec>,
     columns: Arc<Vec<ColumnDef>>,
     index: u32,
@@ -70,6 +74,8 @@ impl FileReader {
             store,
             defaults,
             has_outage: false,
+            had_unread: false,
+            listed_ms: 0,
             spec: Arc::new(spec),
             columns: Arc::new(source.columns.clone()),
             index,
@@ -206,6 +212,7 @@ impl FileReader {
         });
         let listing = self.listing.wait().await??;
         self.enqueue_listing(listing);
+        self.listed_ms = clock::unix_millis();
         let pause = if self.unsettled {
             self.spec.poll_interval.min(self.spec.settle.max(Duration::from_millis(1)))
         } else {
@@ -233,10 +240,13 @@ impl SourceReader for FileReader {
         loop {
             if let Some(batch) = clock::timeout(OUTAGE_CHECK, self.read(max_rows)).await {
                 self.has_outage = false;
-                return Ok(batch?.map(|batch| self.with_backlog(batch)));
+                self.had_unread = self.is_unfinished && self.current.is_some() || !self.queue.is_empty();
+                let unread_since_ms = self.had_unread.then_some(self.listed_ms);
+                return Ok(batch?.map(|batch| SourceBatch { unread_since_ms, ..self.with_backlog(batch) }));
             }
             let outage = self.store.outage.lock().clone();
-            if std::mem::replace(&mut self.has_outage, outage.is_some()) != self.has_outage {
+            let has_drained = self.current.is_none() && self.queue.is_empty() && std::mem::take(&mut self.had_unread);
+            if std::mem::replace(&mut self.has_outage, outage.is_some()) != self.has_outage || has_drained {
                 let nothing = SourceBatch::new(RecordBatch::new_empty(schema_of(&self.columns)), Vec::new(), Offsets::new());
                 return Ok(Some(SourceBatch { outage, ..nothing }));
             }

@@ -73,6 +73,9 @@ pub(crate) struct KafkaReader {
     share: Option<f64>,
     /// As reported in the last batch.
     was_caught_up: bool,
+    had_unread: bool,
+    /// When nothing was unread, in Unix milliseconds. It bounds the lag if producers set old timestamps.
+    drained_ms: u64,
 }
 
 impl KafkaReader {
@@ -111,6 +114,8 @@ impl KafkaReader {
             first_ends: BTreeMap::new(),
             share: None,
             was_caught_up: false,
+            had_unread: false,
+            drained_ms: 0,
         })
     }
 
@@ -341,6 +346,25 @@ impl KafkaReader {
         self.was_caught_up || self.has_discovered && self.first_ends.iter().all(has_reached)
     }
 
+    /// See [`SourceBatch::unread_since_ms`]. The last message read from a partition stands for the next one.
+    fn unread_since(&mut self, ends: &Offsets) -> Option<u64> {
+        let now = clock::unix_millis();
+        let time = |saved: &SavedOffset| u64::try_from(saved.fingerprints.last?.1).ok().filter(|time| *time > 0);
+        // The last offset may be a transaction marker.
+        let is_behind = |(partition, saved): &(&i32, &SavedOffset)| {
+            ends.get(&partition.to_string()).and_then(|end| end.parse::<i64>().ok()).is_some_and(|end| saved.offset + 1 < end)
+        };
+        let own = self.positions.iter().filter(|(partition, _)| self.assigned.contains_key(partition));
+        let behind = own.clone().filter(is_behind).map(|(_, saved)| time(saved).unwrap_or(now)).min();
+        // End offsets are a few seconds old, but the client's queue shows a burst at once.
+        let queued = || own.filter_map(|(_, saved)| time(saved)).max().filter(|_| self.undrained > Some(1));
+        let since = behind.or_else(queued);
+        if since.is_none() && self.was_caught_up && self.outage.is_none() {
+            self.drained_ms = now;
+        }
+        since.map(|since| since.max(self.drained_ms).min(now))
+    }
+
     fn emit(&mut self) -> Result<Option<SourceBatch>> {
         self.was_caught_up = self.is_caught_up();
         let (errors, offsets) = (self.rows.take_errors(), std::mem::take(&mut self.changed));
@@ -348,8 +372,11 @@ impl KafkaReader {
         metrics::counter!("eddyline_kafka_fetched_rows_total").increment((rows.num_rows() + errors.len()) as u64);
         self.reported = (self.ends(), self.outage.clone());
         let (progress, ends) = (self.progress(), self.reported.0.clone());
+        let unread_since_ms = self.unread_since(&ends);
+        self.had_unread = unread_since_ms.is_some();
         Ok(Some(SourceBatch {
             weights,
+            unread_since_ms,
             ends,
             progress,
             outage: self.outage.clone(),
@@ -421,7 +448,8 @@ impl SourceReader for KafkaReader {
                         continue;
                     }
                     // Repeat the outage for views that have joined a shared reader since.
-                    if self.ends() != self.reported.0 || self.outage.is_some() || self.runs.is_some() {
+                    let ends = self.ends();
+                    if self.unread_since(&ends).is_some() != self.had_unread || ends != self.reported.0 || self.outage.is_some() || self.runs.is_some() {
                         return self.emit();
                     }
                 }

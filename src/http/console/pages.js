@@ -7,26 +7,55 @@ import { jobs } from './rates.js';
 
 const total = [];
 
+/** @typedef {{id: number, schema: string, name: string, status: string, reason: ?string, at_fault: ?string, since: ?string, cause: ?string, remedy: ?string}} Health */
+
+const MAX_NAMED = 8;
+
+/** @param {Health} object */
+const link = object => make('a', { href: `#/relation/${encodeURIComponent(`${object.schema}.${object.name}`)}` }, object.name);
+
+/** One card for each cause, with the objects that it affects. @param {Health[]} unhealthy */
+function problemCards(unhealthy) {
+  const groups = new Map();
+  for (const object of unhealthy) {
+    const key = `${object.reason} ${object.at_fault}`;
+    groups.set(key, [...(groups.get(key) ?? []), object]);
+  }
+  return [...groups.values()].map(affected => {
+    const [{ status, cause, remedy, since }] = affected;
+    const links = affected.slice(0, MAX_NAMED).flatMap((object, at) => [at ? ', ' : '', link(object)]);
+    return make('section', { class: 'problem' },
+      make('p', {}, make('b', { class: 'bad' }, status), ' ', cause), make('p', {}, remedy),
+      make('p', { class: 'soft' }, `Since ${new Date(since).toLocaleString()}. Affects `, ...links, affected.length > MAX_NAMED ? ` and ${affected.length - MAX_NAMED} more.` : '.'));
+  });
+}
+
 export async function overviewPage(page, alive) {
   const [cards, flow, list] = [make('div', { class: 'cards' }), make('div'), make('div')];
-  page.append(make('h1', {}, 'Overview'), cards, flow, make('h2', {}, 'What runs'), list);
+  const problems = make('div');
+  page.append(make('h1', {}, 'Overview'), problems, cards, flow, make('h2', {}, 'Objects'), list);
   await alive(async () => {
-    const [running, sessions] = await Promise.all([jobs(), objects('SELECT count(*) AS n FROM eddy_catalog.sessions')]);
-    const rate = running.reduce((sum, job) => sum + job.rate, 0), bad = running.filter(job => job.status !== 'running');
+    const report = get('/v1/health');
+    const [{ health }, running, sessions] = await Promise.all([report, jobs(report), objects('SELECT count(*) AS n FROM eddy_catalog.sessions')]);
+    const rate = running.reduce((sum, job) => sum + job.rate, 0), bad = health.filter(object => object.severity > 0);
+    problems.replaceChildren(...problemCards(bad));
     total.push(rate);
     total.splice(0, total.length - 60);
     const card = (label, value, kind) => make('div', { class: 'card' }, make('span', { class: 'soft' }, label), make('b', { class: kind }, value));
     cards.replaceChildren(
-      card('Jobs', String(running.length)), card('Not running', String(bad.length), bad.length ? 'bad' : 'good'),
+      card('Jobs', String(running.length)), card('Unhealthy', String(bad.length), bad.length ? 'bad' : 'good'),
       card('Rows a second', count(rate)), card('Sessions', String(sessions[0].n)), card('Rows in error', count(running.reduce((sum, job) => sum + Number(job.errors ?? 0), 0))),
     );
     flow.replaceChildren(trace(total, 'rows a second'));
-    const link = job => make('a', { href: `#/relation/${encodeURIComponent(`${job.schema}.${job.name}`)}` }, job.name);
-    const state = job => make('span', { class: job.status === 'running' ? 'good' : 'bad' }, job.status);
+    const byId = new Map(running.map(job => [job.id, job]));
     const number = name => ({ name, type: 'bigint' });
-    const rows = running.map(job => [link(job), job.kind, state(job), count(job.rate), count(job.rows_in ?? 0), count(job.errors ?? 0), job.behind < 1 ? 'fresh' : `${job.behind.toFixed(1)} s`, job.reason ?? '']);
+    const rows = health.map(object => {
+      const job = byId.get(object.id);
+      const counts = [job?.rate, job?.rows_in, job?.errors].map(value => (job ? count(value ?? 0) : ''));
+      return [link(object), make('span', { class: object.severity ? 'bad' : 'good' }, object.status), `${(object.lag_ms / 1000).toFixed(1)} s`, object.kind, job?.status ?? '', ...counts];
+    });
     list.replaceChildren(rows.length
-      ? table(['name', 'kind', 'state', number('rows/s'), number('rows in'), number('errors'), 'rows wait for', 'reason'], rows, { label: 'Jobs' })
+      ? table(['name', 'health', number('lag'), 'kind', 'job', number('rows/s'), number('rows in'), number('errors')], rows, { label: 'Objects' })
       : make('p', { class: 'soft' }, 'Nothing yet. Create a table or a source, and a view over it.'));
   }, error => list.replaceChildren(failure(error)));
 }

@@ -44,10 +44,10 @@ class History {
 
 const growth = new Growth(), flow = new History(), age = new History();
 
-/** The jobs, each with `rate` and, in seconds, how long rows have waited to be seen. */
-export async function jobs() {
-  const [{ jobs: all }, { freshness }] = await Promise.all([get('/v1/jobs'), get('/v1/freshness')]);
-  const ages = new Map(freshness.map(f => [f.job, Number(f.behind_ms) / 1000]));
+/** The jobs, each with `rate` and, in seconds, its end-to-end lag. `report`: the response of `/v1/health`. */
+export async function jobs(report = get('/v1/health')) {
+  const [{ jobs: all }, { health }] = await Promise.all([get('/v1/jobs'), report]);
+  const ages = new Map(health.map(object => [object.id, Number(object.lag_ms) / 1000]));
   growth.look();
   for (const job of all) {
     const rate = growth.of(job.id, job.rows_in);

@@ -58,7 +58,7 @@ export async function relationPage(page, alive, full) {
     const card = (label, value) => make('div', { class: 'card' }, make('span', { class: 'soft' }, label), make('b', {}, value));
     if (job) {
       figures.replaceChildren(card('State', job.progress ? `${job.status}: ${job.progress}` : job.status), card('Rows a second', count(job.rate)), card('Rows in', count(job.rows_in ?? 0)), card('Errors', count(job.errors ?? 0)));
-      speed.replaceChildren(trace(rates(job.id), 'rows a second'), trace(ages(job.id), 'waiting to be seen', ' s'));
+      speed.replaceChildren(trace(rates(job.id), 'rows a second'), trace(ages(job.id), 'lag', ' s'));
       const fragments = (await fragmentBoxes(await get('/v1/graph'))).filter(b => b.job === job.id), number = name => ({ name, type: 'bigint' });
       const cells = fragments.map(b => [b.name, b.shards, count(b.rate), `${b.busy} %`, `${b.blocked} %`, size(b.size)]);
       const heads = ['operators', number('shards'), number('rows/s'), number('busy'), number('held up'), number('state')];

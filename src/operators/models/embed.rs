@@ -275,7 +275,7 @@ impl Operator for EmbedOperator {
             return Ok(());
         }
         self.touched.values_mut().for_each(|content| content.is_changed = content.rows != 0);
-        for (digest, answer) in self.queue.take_answers() {
+        for (digest, answer) in self.queue.take_answers(cx.now_micros / 1000) {
             self.requested_bytes -= self.requested.remove(&digest).unwrap_or(0);
             self.touched.entry(digest).or_default().answer = Some(answer);
             cx.is_changed = true;

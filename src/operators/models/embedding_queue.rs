@@ -1,5 +1,6 @@
 //! The queue between an [`super::embed::EmbedOperator`] operator and the task that calls the endpoint.
 
+use crate::arrivals::ArrivalTimes;
 use eddyline_types::Result;
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,7 +18,14 @@ struct EmbeddingQueueState {
     wanted: VecDeque<(TextDigest, String)>,
     answers: Vec<(TextDigest, Result<Vec<f32>>)>,
     outage: Option<String>,
+    failing_since_ms: Option<u64>,
     is_open: bool,
+    /// Counts of texts.
+    requested: i64,
+    answered: i64,
+    arrivals: ArrivalTimes,
+    /// The time of the last barrier.
+    now_ms: u64,
     waker: Option<Waker>,
 }
 
@@ -37,13 +45,28 @@ impl EmbeddingQueue {
 
     pub(super) fn request_embeddings(&self, texts: Vec<(TextDigest, String)>) {
         let mut shared = self.shared();
+        if !texts.is_empty() {
+            let EmbeddingQueueState { requested, answered, arrivals, now_ms, .. } = &mut *shared;
+            arrivals.note(*requested, *now_ms, *answered);
+            *requested += texts.len() as i64;
+        }
         shared.wanted.extend(texts);
         let is_empty = shared.wanted.is_empty();
         shared.waker.take_if(|_| !is_empty).into_iter().for_each(Waker::wake);
     }
 
-    pub(super) fn take_answers(&self) -> Vec<(TextDigest, Result<Vec<f32>>)> {
-        std::mem::take(&mut self.shared().answers)
+    /// Called at each barrier, with its time.
+    pub(super) fn take_answers(&self, now_ms: u64) -> Vec<(TextDigest, Result<Vec<f32>>)> {
+        let mut shared = self.shared();
+        shared.now_ms = now_ms;
+        shared.answered += shared.answers.len() as i64;
+        std::mem::take(&mut shared.answers)
+    }
+
+    /// When the oldest unanswered text was requested, in Unix milliseconds.
+    pub fn waiting_since(&self) -> Option<u64> {
+        let shared = self.shared();
+        shared.arrivals.oldest(shared.answered, shared.requested)
     }
 
     pub(super) fn has_answers(&self) -> bool {
@@ -74,6 +97,18 @@ impl EmbeddingQueue {
 
     /// Sets or clears that reason.
     pub fn set_outage(&self, reason: Option<String>) {
-        self.shared().outage = reason;
+        let mut shared = self.shared();
+        shared.failing_since_ms.take_if(|_| reason.is_none());
+        shared.outage = reason;
+    }
+
+    /// Notes that a request has failed, and was not only slow.
+    pub fn note_failure(&self, now_ms: u64) {
+        self.shared().failing_since_ms.get_or_insert(now_ms);
+    }
+
+    /// The first failure of the current outage, in Unix milliseconds.
+    pub fn failing_since(&self) -> Option<u64> {
+        self.shared().failing_since_ms
     }
 }

@@ -84,6 +84,7 @@ const COMMON: &[OptionDef] = &[
     option("source_rate_limit", Integer),
     option("sink_rate_limit", Integer),
     option("paused", Boolean),
+    option("freshness", Duration),
     option("on_error", Text),
     option("type", Text),
     option("primary_key", Text),

@@ -23,6 +23,7 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
     let system = ctx.system.clone();
     let ctx = ctx.clone();
     let table = match name {
+        "health" => super::health::table(ctx),
         "jobs" => jobs(ctx),
         "fragments" => fragments(ctx),
         "shards" => shards(ctx),
@@ -47,7 +48,8 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
         "tokens" => super::privileges::tokens(ctx),
         _ => return None,
     };
-    let is_live = matches!(name, "jobs" | "shards" | "operators" | "sources" | "sinks" | "cdc_sources" | "cdc_tables" | "watermarks");
+    let is_live =
+        matches!(name, "health" | "jobs" | "shards" | "operators" | "sources" | "sinks" | "cdc_sources" | "cdc_tables" | "watermarks");
     Some(if is_live { Arc::new(LiveTable { table, system }) } else { table })
 }
 
@@ -227,7 +229,7 @@ fn running_or_paused(relation: &Relation) -> &'static str {
     if is_paused(relation) { "paused" } else { "running" }
 }
 
-pub(super) fn is_paused(relation: &Relation) -> bool {
+pub(crate) fn is_paused(relation: &Relation) -> bool {
     let has = |name: &str, value: &str| relation.spec.as_ref().and_then(|spec| spec.options.get(name)).is_some_and(|own| own == value);
     has("paused", "true") || has("source_rate_limit", "0") || has("sink_rate_limit", "0")
 }

@@ -37,6 +37,36 @@ system_tables! {
         created_at: TimestampValue,
     }
 
+    /// One row per source, table, view, index and sink: whether it keeps up with the outside world, and why not.
+    health: HealthRow {
+        /// Relation ID.
+        id: i32,
+        /// Schema of the relation.
+        schema: String,
+        /// Name of the relation.
+        name: String,
+        /// Kind of relation.
+        kind: String,
+        /// `healthy`, `lagging`, `stalled` or `failed`.
+        status: String,
+        /// The status as a number from 0 to 3, for sorting.
+        severity: i32,
+        /// End-to-end lag, including that of its sources and, for a sink, delivery.
+        lag_ms: u64,
+        /// The lag above which it is `lagging`.
+        target_ms: u64,
+        /// A stable code for the cause, such as `source_unavailable`.
+        reason: Option<String>,
+        /// The relation where the problem starts.
+        at_fault: Option<String>,
+        /// When the problem began; for a backlog, when its oldest data arrived.
+        since: TimestampValue,
+        /// The problem, with the last error if the user may see it.
+        cause: Option<String>,
+        /// What to do about it.
+        remedy: Option<String>,
+    }
+
     /// One row per fragment: a chain of operators between two exchanges.
     fragments: FragmentsRow {
         /// Fragment ID.

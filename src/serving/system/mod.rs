@@ -14,7 +14,8 @@ mod eddy_rows;
 mod errors;
 mod format_type;
 pub mod functions;
-pub mod index_methods;
+pub mod health;
+mod index_methods;
 mod information;
 mod keys;
 mod pg_columns;
@@ -38,6 +39,7 @@ pub mod watermarks;
 pub use datafusion::catalog::TableFunction;
 pub use datafusion::logical_expr::{ScalarUDF, TableSource};
 pub use datafusion::scalar::ScalarValue;
+pub(crate) use eddy::is_paused;
 pub use functions::{SessionFunctionContext, SettingChanges};
 pub use state::{AuditRow, BarrierRow, DomainRow, NodeRow, OperatorRow, SessionRow, SettingRow, ShardRow, SinkRow, SourceRow, SystemState};
 

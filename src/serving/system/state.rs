@@ -35,6 +35,21 @@ pub trait SystemState: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// How long data waits in each shard.
+    fn delays(&self) -> Vec<eddyline_protocol::delay::StageDelay> {
+        Vec::new()
+    }
+
+    /// When meta last answered, in Unix milliseconds, if that is too long ago.
+    fn meta_lost_at(&self) -> Option<u64> {
+        None
+    }
+
+    /// The `freshness` option of a materialized view or sink; the frontend parses it.
+    fn freshness_target(&self, _relation: &Arc<eddyline_protocol::Relation>) -> Option<std::time::Duration> {
+        None
+    }
+
     /// Domains with their jobs.
     fn domains(&self) -> Vec<DomainRow> {
         Vec::new()
@@ -98,6 +113,8 @@ pub struct ShardRow {
     pub blocked_us: u64,
     /// Messages in its mailbox.
     pub queued: u64,
+    /// The last barrier that it passed.
+    pub epoch: Epoch,
     /// Bytes of its operators' state.
     pub state_bytes: u64,
     /// Its operators, in order.

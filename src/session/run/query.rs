@@ -149,6 +149,9 @@ pub(crate) fn freshness(session: &Session) -> ReadFreshness {
 
 /// Pins a read point. Fails if earlier reads were rolled back. Views in `reads` are already expanded.
 pub(crate) async fn pin(session: &mut Session, reads: &[ObjectId], cancel: &CancelToken) -> Result<ReadPoint> {
+    if let limit @ 1.. = session.variables.millis("max_staleness") {
+        cancel.race(Box::pin(crate::health::check_staleness(session, reads, limit))).await?;
+    }
     pin_at(session, reads, freshness(session), cancel).await
 }
 

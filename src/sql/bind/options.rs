@@ -2,8 +2,10 @@
 
 use crate::parse::{CreateViewTree, GrantTargets, ObjectTree, PrivilegeTree, StatementTree, parse};
 use crate::statement::ParsedStatement;
+use eddyline_protocol::delay::FRESHNESS;
 use eddyline_protocol::{Relation, RelationKind};
 use sqlparser::ast::{FunctionSecurity, Statement};
+use std::time::Duration;
 
 const SECURITY_BARRIER: &str = "security_barrier";
 const SECURITY_INVOKER: &str = "security_invoker";
@@ -19,6 +21,7 @@ pub(crate) struct ViewOptions {
     pub is_security_barrier: bool,
     /// See [`super::stored_names`].
     pub search_path: Option<String>,
+    pub freshness: Option<Duration>,
 }
 
 /// A boolean as PostgreSQL's options spell it.
@@ -44,6 +47,7 @@ impl ViewOptions {
             is_security_invoker: is_on(SECURITY_INVOKER),
             is_security_barrier: is_on(SECURITY_BARRIER),
             search_path: tree.options.get(SEARCH_PATH).cloned(),
+            freshness: tree.options.get(FRESHNESS).and_then(|text| super::utility::feed::duration(FRESHNESS, text).ok()),
         }
     }
 
@@ -53,7 +57,7 @@ impl ViewOptions {
             return ViewOptions::default();
         }
         let text = view.definition.to_lowercase();
-        if !text.contains("security_") && !text.contains(SEARCH_PATH) {
+        if !text.contains("security_") && !text.contains(SEARCH_PATH) && !text.contains(FRESHNESS) {
             return ViewOptions::default();
         }
         match parse(&view.definition).unwrap_or_default().first().map(|parsed| &parsed.tree) {
@@ -66,6 +70,10 @@ impl ViewOptions {
 fn ignored_of_view(tree: &CreateViewTree) -> Vec<String> {
     let warning = |(name, value): (&String, &String)| match name.as_str() {
         SEARCH_PATH => None,
+        FRESHNESS => ViewOptions::of_tree(tree)
+            .freshness
+            .is_none()
+            .then(|| format!("option \"{name}\" is ignored: its value is not a positive duration")),
         SECURITY_BARRIER | SECURITY_INVOKER if tree.materialized => {
             Some(format!("option \"{name}\" is ignored: a materialized view is computed with its owner's privileges"))
         }
@@ -84,6 +92,11 @@ impl ParsedStatement {
         let options = ViewOptions::of(view);
         let all = [(SECURITY_BARRIER, options.is_security_barrier), (SECURITY_INVOKER, options.is_security_invoker)];
         all.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| format!("{name}=true")).collect()
+    }
+
+    /// The `freshness` of a view.
+    pub fn freshness_target(view: &Relation) -> Option<Duration> {
+        ViewOptions::of(view).freshness
     }
 
     /// A warning for each option that the statement gives without effect. Earlier releases accepted them, so they are not refused.

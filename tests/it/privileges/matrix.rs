@@ -151,6 +151,7 @@ const ROUTES: &[(&str, &str, &str, Rule)] = &[
     ("/v1/cluster", "GET /v1/cluster", "", Anyone),
     ("/v1/errors", "GET /v1/errors", "", Anyone),
     ("/v1/freshness", "GET /v1/freshness", "", Anyone),
+    ("/v1/health", "GET /v1/health", "", Anyone),
     ("/v1/views/{name}/lookup", "POST /v1/views/private.copy/lookup", r#"{"keys": [[1]]}"#, Granted("GRANT SELECT ON private.copy TO u")),
     ("/v1/views/{name}/rows", "GET /v1/views/private.copy/rows", "", Granted("GRANT SELECT ON private.copy TO u")),
     ("/v1/views/{name}/changes", "HEAD /v1/views/private.copy/changes", "", Granted("GRANT SELECT ON private.copy TO u")),
@@ -183,6 +184,8 @@ enum Visible {
 
 const TABLES: &[(&str, Visible)] = &[
     ("jobs", Visible::Withheld(&["reason"])),
+    // Its `cause` leaves out the error, which the search for the marker checks.
+    ("health", Visible::All),
     ("fragments", Visible::All),
     ("shards", Visible::All),
     ("operators", Visible::All),

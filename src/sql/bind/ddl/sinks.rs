@@ -14,7 +14,7 @@ use sqlparser::ast::{ObjectName, Statement};
 use std::collections::BTreeSet;
 
 /// Options of a sink into a table.
-const INTO_OPTIONS: [&str; 5] = ["type", "force_append_only", "on_error", "sink_rate_limit", "paused"];
+const INTO_OPTIONS: [&str; 6] = ["type", "force_append_only", "on_error", "sink_rate_limit", "paused", "freshness"];
 
 /// Plans the query of a sink, and gives the relation its columns and its connector.
 pub(super) fn sink_planned(binder: &Binder<'_>, tree: &CreateTree, relation: &mut Relation) -> Result<PlannedQuery> {

@@ -1,0 +1,171 @@
+//! Turns runtime statistics into findings about single jobs.
+
+use super::reason::{self, HealthReason};
+use crate::system::cdc::cdc_source_row;
+use crate::system::{BarrierRow, DomainRow, ShardRow, SystemState, is_paused};
+use eddyline_protocol::delay::{DelayStage, StageDelay};
+use eddyline_protocol::fault::RelationFault;
+use eddyline_protocol::{Catalog, Frontiers, JobStatus};
+use eddyline_types::{DomainId, Epoch, JobId, ObjectId};
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
+
+/// A delay or a failure.
+#[derive(Clone, Debug)]
+pub struct HealthFinding {
+    pub reason: &'static HealthReason,
+    /// The object at fault.
+    pub object: ObjectId,
+    /// Unix milliseconds.
+    pub since_ms: u64,
+    pub(super) lag_ms: u64,
+    pub(super) is_lower_bound: bool,
+    /// An error's text, with the relations whose data it may quote.
+    pub(super) error: Option<(String, std::sync::Arc<[ObjectId]>)>,
+}
+
+impl HealthFinding {
+    pub(super) fn new(reason: &'static HealthReason, object: ObjectId, since_ms: u64, now_ms: u64) -> Self {
+        HealthFinding { reason, object, since_ms, lag_ms: now_ms.saturating_sub(since_ms), is_lower_bound: false, error: None }
+    }
+
+    fn with_error(self, error: Option<&String>) -> Self {
+        HealthFinding { error: error.map(|error| (error.clone(), [self.object].into())), ..self }
+    }
+}
+
+/// The findings of all relations, without what they inherit.
+#[derive(Default)]
+pub(super) struct OwnFindings {
+    pub by_relation: BTreeMap<ObjectId, Vec<HealthFinding>>,
+    /// See [`StageDelay::linger_ms`].
+    pub linger_ms: BTreeMap<ObjectId, u64>,
+}
+
+impl OwnFindings {
+    pub fn collect(catalog: &Catalog, frontiers: &Frontiers, system: &dyn SystemState, now: u64) -> Self {
+        let mut all = OwnFindings::default();
+        all.add_stages(catalog, system, now);
+        all.add_jobs(catalog, frontiers, system, now);
+        all
+    }
+
+    fn add(&mut self, relation: impl Into<ObjectId>, finding: HealthFinding) {
+        self.by_relation.entry(relation.into()).or_default().push(finding);
+    }
+
+    fn add_stages(&mut self, catalog: &Catalog, system: &dyn SystemState, now: u64) {
+        let splits = system.sources();
+        let outages: BTreeMap<_, _> = splits.iter().filter_map(|split| Some(((split.job, split.source), split.outage.as_ref()?))).collect();
+        let sinks: BTreeMap<_, _> = system.sinks().into_iter().map(|sink| (sink.job, sink)).collect();
+        let stats = LazyCell::new(|| system.job_stats());
+        // A node of an earlier release reports errors, but no times.
+        let untimed = outages.keys().map(|(job, source)| StageDelay::new(*job, DelayStage::Source, *source, now));
+        let untimed = untimed.chain(sinks.keys().map(|job| StageDelay::new(*job, DelayStage::Sink, (*job).into(), now)));
+        for delay in untimed.chain(system.delays()) {
+            let Some(relation) = catalog.relations.get(&delay.relation) else { continue };
+            let sink = sinks.get(&delay.job);
+            let (slow, down, error) = match delay.stage {
+                DelayStage::Source => (reason::SOURCE_BACKLOG, reason::SOURCE_DOWN, outages.get(&(delay.job, relation.id)).copied()),
+                DelayStage::Sink => {
+                    self.linger_ms.insert(relation.id, delay.linger_ms);
+                    let down = if sink.is_some_and(|sink| sink.is_stopped) { reason::SINK_STOPPED } else { reason::SINK_DOWN };
+                    (reason::SINK_BACKLOG, down, sink.and_then(|sink| sink.error.as_ref()))
+                }
+                DelayStage::Model => {
+                    (reason::MODEL_SLOW, reason::MODEL_DOWN, delay.blocked_since_ms.and_then(|_| stats.get(&delay.job)?.outage.as_ref()))
+                }
+                DelayStage::Watermark => (reason::WATERMARK, reason::WATERMARK, None),
+            };
+            let finding = |reason, since| HealthFinding::new(reason, relation.id, since, delay.measured_ms);
+            let blocked = if is_paused(relation) && slow != down { Some(reason::PAUSED) } else { error.map(|_| down) };
+            let blocked = blocked.map(|reason| {
+                let since = delay.blocked_since_ms.or(delay.waiting_since_ms).unwrap_or(now);
+                HealthFinding { is_lower_bound: delay.is_lower_bound, ..finding(reason, since).with_error(error) }
+            });
+            for found in blocked.into_iter().chain(delay.waiting_since_ms.map(|since| finding(slow, since))) {
+                // A source without a job is as healthy as its worst reader.
+                if delay.stage == DelayStage::Source && !relation.has_job() {
+                    self.add(relation.id, found.clone());
+                }
+                self.add(delay.job, found);
+            }
+        }
+        for source in catalog.relations.values().filter(|relation| relation.is_cdc()) {
+            let row = cdc_source_row(catalog, &splits, source);
+            let reason = if row.log.is_lost { reason::INCOMPLETE } else { reason::SOURCE_BACKLOG };
+            let since = now.saturating_sub((row.log.lag_seconds * 1e3) as u64);
+            self.add(source.id, HealthFinding::new(reason, source.id, since, now).with_error(row.error.as_ref()));
+        }
+    }
+
+    fn add_jobs(&mut self, catalog: &Catalog, frontiers: &Frontiers, system: &dyn SystemState, now: u64) {
+        let version = system.version();
+        let durable_ms = |job: JobId| {
+            let committed = catalog.jobs.get(&job).and_then(|job| version.committed.get(&job.graph.errors_table));
+            committed.map_or(0, |epoch| epoch.millis()).max(catalog.relations.get(&job.into()).map_or(now, |relation| relation.created_ms))
+        };
+        let meta_lost_at = system.meta_lost_at();
+        for (job, relation) in catalog.jobs.values().filter_map(|job| Some((job, catalog.relations.get(&job.id.into())?))) {
+            let (reason, since, error) = match (&job.status, catalog.faults.get(&relation.id), meta_lost_at) {
+                (JobStatus::Quarantined { reason }, ..) => (reason::QUARANTINED, durable_ms(job.id), Some(reason)),
+                (_, Some(RelationFault::Diverged(why)), _) => (reason::DIVERGED, durable_ms(job.id), Some(why)),
+                (_, Some(RelationFault::Stale | RelationFault::Degraded), _) => (reason::INCOMPLETE, durable_ms(job.id), None),
+                (.., Some(since)) => (reason::META_DOWN, since, None),
+                (JobStatus::Creating, ..) | (_, Some(RelationFault::Copying), _) => (reason::BACKFILL, relation.created_ms, None),
+                _ => continue,
+            };
+            let finding = HealthFinding::new(reason, relation.id, since, now).with_error(error);
+            self.add(job.id, HealthFinding { is_lower_bound: reason == reason::INCOMPLETE || reason == reason::BACKFILL, ..finding });
+        }
+        let shards = LazyCell::new(|| system.shards());
+        let uncommitted = LazyCell::new(|| oldest_uncommitted(system.barriers()));
+        for domain in system.domains() {
+            let error = domain.last_error.clone().map(|text| (text, domain.jobs.iter().map(|job| (*job).into()).collect()));
+            let slowest = LazyCell::new(|| slowest_job(&domain, &shards).filter(|job| catalog.relations.contains_key(job)));
+            for job in domain.jobs.iter().copied() {
+                let newest = *domain.skipped.get(&job).unwrap_or(&domain.epoch);
+                let behind = frontiers.jobs.get(&job).map_or(0, |frontier| frontier.behind_ms(Some(newest), now));
+                let blocked =
+                    |reason| HealthFinding { error: error.clone(), ..HealthFinding::new(reason, job.into(), durable_ms(job), now) };
+                match domain.phase.as_str() {
+                    "running" if behind == 0 => {}
+                    "running" => {
+                        // A frontend of a cluster sees only commits, which a barrier without rows never gets.
+                        let is_invisible =
+                            |epoch: &&Epoch| **epoch <= newest && frontiers.jobs.get(&job).is_some_and(|own| own.collected < **epoch);
+                        let oldest = uncommitted.get(&domain.id).filter(is_invisible).copied().or(slowest.map(|_| newest));
+                        if let Some(epoch) = oldest {
+                            self.add(job, HealthFinding::new(reason::PROCESSING, slowest.unwrap_or(job.into()), epoch.millis(), now));
+                        }
+                    }
+                    "stalled" => self.add(job, blocked(reason::STORE_DOWN)),
+                    // DDL builds shards too.
+                    "building" if error.is_none() => {}
+                    _ => self.add(job, blocked(reason::RECOVERING)),
+                }
+            }
+        }
+    }
+}
+
+/// Each domain's first barrier with rows since its last commit.
+fn oldest_uncommitted(mut barriers: Vec<BarrierRow>) -> BTreeMap<DomainId, Epoch> {
+    barriers.sort_by_key(|barrier| barrier.epoch);
+    let mut oldest = BTreeMap::new();
+    for barrier in barriers {
+        if barrier.commit_us.is_some() || barrier.kind == "initial" {
+            oldest.remove(&barrier.domain);
+        } else if barrier.rows > 0 {
+            oldest.entry(barrier.domain).or_insert(barrier.epoch);
+        }
+    }
+    oldest
+}
+
+/// Of the jobs that have not passed the newest barrier, the one with the fullest mailbox. Upstream jobs have smaller IDs.
+fn slowest_job(domain: &DomainRow, shards: &[ShardRow]) -> Option<ObjectId> {
+    let is_late =
+        |shard: &&ShardRow| shard.epoch < domain.epoch && !domain.skipped.contains_key(&shard.job) && domain.jobs.contains(&shard.job);
+    shards.iter().filter(is_late).max_by_key(|shard| (shard.queued, std::cmp::Reverse(shard.job))).map(|shard| shard.job.into())
+}

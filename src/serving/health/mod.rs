@@ -1,0 +1,149 @@
+//! The health model, which the catalog, REST, the metrics and `max_staleness` all read.
+//!
+//! `findings` says what delays or blocks each job, and this module passes that downstream. It keeps no state, so all frontends agree.
+
+mod findings;
+mod reason;
+
+pub use findings::HealthFinding;
+pub use reason::{HealthReason, HealthStatus};
+
+use crate::system::SystemState;
+use eddyline_protocol::{Catalog, Frontiers, RelationKind};
+use eddyline_types::ObjectId;
+use findings::OwnFindings;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The freshness target of an object that sets none.
+const DEFAULT_TARGET_MS: u64 = 60_000;
+
+/// The health of one relation.
+#[derive(Clone, Debug, Default)]
+pub struct ObjectHealth {
+    /// How far it is behind the outside world.
+    pub lag_ms: u64,
+    /// The true lag is unknown, and may be larger.
+    pub is_lower_bound: bool,
+    pub target_ms: u64,
+    /// The most severe finding here or upstream, also while it is healthy.
+    pub worst: Option<HealthFinding>,
+}
+
+impl ObjectHealth {
+    /// Why it is not healthy.
+    pub fn problem(&self) -> Option<&HealthFinding> {
+        self.worst.as_ref().filter(|worst| worst.reason.status > HealthStatus::Lagging || self.lag_ms > self.target_ms)
+    }
+
+    pub fn status(&self) -> HealthStatus {
+        self.problem().map_or(HealthStatus::Healthy, |problem| problem.reason.status)
+    }
+
+    /// Among equals the first finding stays, which is the one upstream. A pause hides no outage.
+    fn include(&mut self, finding: Option<&HealthFinding>, lag_ms: u64, is_lower_bound: bool) {
+        let rank = |finding: &HealthFinding| (finding.reason.status, finding.reason != reason::PAUSED, finding.lag_ms);
+        if finding.map(rank) > self.worst.as_ref().map(rank) {
+            self.worst = finding.cloned();
+        }
+        self.lag_ms = self.lag_ms.max(lag_ms);
+        self.is_lower_bound |= is_lower_bound;
+    }
+}
+
+impl HealthFinding {
+    /// A sentence that names the object at fault. It includes the error if the user may see that.
+    pub fn cause(&self, catalog: &Catalog, user: &str) -> String {
+        let object =
+            catalog.relations.get(&self.object).map_or("an input".to_owned(), |own| format!("{} \"{}\"", own.kind.name(), own.name));
+        match self.error.as_ref().filter(|(_, quoted)| quoted.iter().all(|id| catalog.may_see_failure(user, *id))) {
+            Some((error, _)) => format!("{object} {}: {error}", self.reason.problem),
+            None => format!("{object} {}", self.reason.problem),
+        }
+    }
+}
+
+/// A relation's name, with its schema unless that is `public`.
+pub fn label(relation: &eddyline_protocol::Relation) -> String {
+    match relation.schema_name.as_str() {
+        eddyline_protocol::catalog::DEFAULT_SCHEMA => relation.name.clone(),
+        schema => format!("{schema}.{}", relation.name),
+    }
+}
+
+/// The health of every source, table, view, index and sink.
+pub type HealthReport = BTreeMap<ObjectId, ObjectHealth>;
+
+/// Evaluates the statistics that the node has now.
+pub fn evaluate(catalog: &Catalog, frontiers: &Frontiers, system: &dyn SystemState) -> HealthReport {
+    let own = OwnFindings::collect(catalog, frontiers, system, eddyline_env::clock::unix_millis());
+    let mut report = propagate(&inputs(catalog), &own.by_relation);
+    for (id, health) in &mut report {
+        let target = catalog.relations.get(id).and_then(|relation| system.freshness_target(relation));
+        health.target_ms = target.map_or(DEFAULT_TARGET_MS + own.linger_ms.get(id).unwrap_or(&0), |target| target.as_millis() as u64);
+    }
+    report
+}
+
+/// Where each relation's rows come from. A source without a job is no input: each job has its own reader.
+fn inputs(catalog: &Catalog) -> BTreeMap<ObjectId, Vec<ObjectId>> {
+    let passes_rows = |id: &ObjectId| catalog.relations.get(id).is_some_and(|input| input.has_job() || input.kind == RelationKind::View);
+    let mut inputs: BTreeMap<ObjectId, Vec<ObjectId>> = BTreeMap::new();
+    for relation in catalog.relations.values().filter(|relation| passes_rows(&relation.id) || relation.kind == RelationKind::Source) {
+        let target = relation.target_table();
+        let own = inputs.entry(relation.id).or_default();
+        match relation.kind {
+            RelationKind::Table => own.extend(relation.cdc_source()),
+            _ => own.extend(relation.depends_on.iter().copied().filter(|id| passes_rows(id) && Some(*id) != target)),
+        }
+        target.into_iter().for_each(|table| inputs.entry(table).or_default().push(relation.id));
+    }
+    inputs
+}
+
+fn propagate(inputs: &BTreeMap<ObjectId, Vec<ObjectId>>, own: &BTreeMap<ObjectId, Vec<HealthFinding>>) -> HealthReport {
+    let mut report = HealthReport::new();
+    let mut visited = BTreeSet::new();
+    let mut open: Vec<(ObjectId, bool)> = inputs.keys().map(|id| (*id, false)).collect();
+    while let Some((id, has_inputs)) = open.pop() {
+        let upstream = inputs.get(&id).into_iter().flatten();
+        if !has_inputs {
+            if visited.insert(id) {
+                open.push((id, true));
+                open.extend(upstream.map(|input| (*input, false)));
+            }
+            continue;
+        }
+        let mut health = ObjectHealth::default();
+        upstream
+            .filter_map(|input| report.get(input))
+            .for_each(|input| health.include(input.worst.as_ref(), input.lag_ms, input.is_lower_bound));
+        // Rows join these queues after their other delays, which overlap.
+        let is_queue = |finding: &&HealthFinding| [reason::SINK_BACKLOG, reason::MODEL_SLOW].contains(&finding.reason);
+        let (queues, others): (Vec<_>, Vec<_>) = own.get(&id).into_iter().flatten().partition(is_queue);
+        others.into_iter().for_each(|finding| health.include(Some(finding), finding.lag_ms, finding.is_lower_bound));
+        let before = if health.status() > HealthStatus::Lagging { 0 } else { health.lag_ms };
+        queues.into_iter().for_each(|finding| health.include(Some(finding), before + finding.lag_ms, false));
+        report.insert(id, health);
+    }
+    report
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_worst_finding_flows_downstream_and_queues_add_up() {
+        let finding = |reason, id, lag| (ObjectId(id), vec![HealthFinding::new(reason, ObjectId(id), 0, lag)]);
+        let own = [
+            finding(reason::SOURCE_BACKLOG, 9, 700),
+            finding(reason::PROCESSING, 2, 50),
+            finding(reason::SINK_BACKLOG, 3, 200),
+            finding(reason::SOURCE_DOWN, 4, 10),
+        ];
+        let inputs = [(9, vec![]), (2, vec![9]), (3, vec![2]), (4, vec![]), (5, vec![2, 4]), (6, vec![])];
+        let report = propagate(&inputs.map(|(id, inputs)| (ObjectId(id), inputs.into_iter().map(ObjectId).collect())).into(), &own.into());
+        let of = |id| (report[&ObjectId(id)].lag_ms, report[&ObjectId(id)].problem().map(|problem| problem.object.0));
+        assert_eq!([2, 3, 5, 6].map(of), [(700, Some(9)), (900, Some(9)), (700, Some(4)), (0, None)]);
+    }
+}

@@ -1,0 +1,61 @@
+//! The states of the health model, and the reasons for them.
+
+/// In ascending severity.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HealthStatus {
+    #[default]
+    Healthy,
+    /// Further behind than its target.
+    Lagging,
+    /// Blocked until the cause goes away.
+    Stalled,
+    /// Stopped or incomplete until a user acts.
+    Failed,
+}
+
+impl HealthStatus {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Lagging => "lagging",
+            Self::Stalled => "stalled",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+/// A kind of problem. Its code is a stable label for alerts.
+#[derive(Debug, PartialEq, Eq)]
+pub struct HealthReason {
+    pub code: &'static str,
+    pub status: HealthStatus,
+    /// Completes a sentence that begins with the object at fault.
+    pub problem: &'static str,
+    pub remedy: &'static str,
+}
+
+macro_rules! reasons {
+    ($($name:ident, $code:literal, $status:ident, $problem:literal, $remedy:literal;)*) => {
+        $(pub(super) const $name: &HealthReason = &HealthReason { code: $code, status: HealthStatus::$status, problem: $problem, remedy: $remedy };)*
+    };
+}
+
+reasons! {
+    SOURCE_BACKLOG, "source_backlog", Lagging, "has a backlog", "Raise source_rate_limit, or the parallelism of the jobs that read it.";
+    SINK_BACKLOG, "sink_backlog", Lagging, "has undelivered changes", "Check the target's response time, and sink_rate_limit.";
+    MODEL_SLOW, "model_slow", Lagging, "waits for embeddings", "Check the endpoint's response time and rate limit.";
+    PROCESSING, "processing", Lagging, "is slow to process its input", "Find the busiest operator in eddy_catalog.operators.";
+    BACKFILL, "backfill", Lagging, "is loading existing rows", "Follow its progress in eddy_catalog.jobs or eddy_catalog.cdc_tables.";
+    WATERMARK, "watermark", Lagging, "holds the watermark back", "Find the split in eddy_catalog.watermarks; set watermark.idle_timeout.";
+    SOURCE_DOWN, "source_unavailable", Stalled, "cannot be read", "Check the upstream system and the connection options.";
+    SINK_DOWN, "sink_unavailable", Stalled, "cannot deliver", "Check the target and the connection options.";
+    MODEL_DOWN, "model_unavailable", Stalled, "cannot get embeddings", "Check the endpoint and its credentials.";
+    STORE_DOWN, "store_unavailable", Stalled, "cannot write a checkpoint", "Check the object store and its credentials.";
+    META_DOWN, "meta_unavailable", Stalled, "has no meta leader", "Start a majority of the meta nodes.";
+    RECOVERING, "recovering", Stalled, "is restarting", "Check eddy_catalog.nodes and the log.";
+    PAUSED, "paused", Stalled, "is paused", "Run ALTER ... RESUME, or raise its rate limit above 0.";
+    QUARANTINED, "quarantined", Failed, "is quarantined", "Fix the cause, then run RECOVER.";
+    SINK_STOPPED, "sink_stopped", Failed, "has stopped", "Fix the cause, then run ALTER SINK ... RESUME.";
+    DIVERGED, "sink_diverged", Failed, "no longer matches its target", "Create the sink again.";
+    INCOMPLETE, "incomplete", Failed, "has missed upstream data", "Check eddy_catalog.cdc_tables, then run ALTER ... RESNAPSHOT.";
+}

@@ -1,0 +1,80 @@
+//! A frontend's access to the health model, and `max_staleness`.
+
+use crate::frontend::Frontend;
+use crate::session::Session;
+use eddyline_env::clock;
+use eddyline_protocol::Relation;
+use eddyline_serving::health::{self, HealthReport};
+use eddyline_sql::statement::ParsedStatement;
+use eddyline_types::{Error, ObjectId, Result, SqlState};
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// How long a report serves further readers.
+const REPORT_LIFETIME: Duration = Duration::from_millis(100);
+const SNAPSHOT_TOO_OLD: SqlState = SqlState("72000");
+
+/// The last report, with its time and its catalog version.
+#[derive(Default)]
+pub(crate) struct HealthCache(tokio::sync::Mutex<Option<(clock::Instant, u64, Arc<HealthReport>)>>);
+
+/// A view's definition, and the target in it.
+type ParsedTarget = (Weak<Relation>, Option<Duration>);
+
+/// Freshness targets, so that a definition is parsed once.
+#[derive(Default)]
+pub(crate) struct FreshnessTargets(parking_lot::Mutex<HashMap<ObjectId, ParsedTarget>>);
+
+impl FreshnessTargets {
+    pub fn of(&self, relation: &Arc<Relation>) -> Option<Duration> {
+        if let Some(spec) = &relation.spec {
+            return eddyline_connect::freshness_target(spec);
+        }
+        let mut known = self.0.lock();
+        if let Some((_, target)) =
+            known.get(&relation.id).filter(|(parsed, _)| parsed.upgrade().is_some_and(|parsed| parsed.definition == relation.definition))
+        {
+            return *target;
+        }
+        if known.len() == known.capacity() {
+            known.retain(|_, (parsed, _)| parsed.strong_count() > 0);
+        }
+        let target = ParsedStatement::freshness_target(relation);
+        known.insert(relation.id, (Arc::downgrade(relation), target));
+        target
+    }
+}
+
+impl Frontend {
+    /// The health of the relations of all databases.
+    pub async fn health(&self) -> Arc<HealthReport> {
+        let mut last = self.health_cache().0.lock().await;
+        let catalog = self.catalog();
+        if let Some((.., report)) = last.as_ref().filter(|(at, version, _)| at.elapsed() < REPORT_LIFETIME && *version == catalog.version) {
+            return report.clone();
+        }
+        let system = self.refreshed_system().await;
+        let report = Arc::new(health::evaluate(&catalog, &self.frontiers(), system));
+        *last = Some((clock::now(), catalog.version, report.clone()));
+        report
+    }
+}
+
+/// Fails if a relation is, or may be, further behind than `limit_ms`.
+pub(crate) async fn check_staleness(session: &Session, reads: &[ObjectId], limit_ms: u64) -> Result<()> {
+    let report = session.frontend.health().await;
+    let catalog = session.frontend.catalog();
+    // A stale index is not used.
+    let relations = reads.iter().filter_map(|id| catalog.relations.get(id)).filter(|relation| relation.index.is_none());
+    for (relation, health) in relations.filter_map(|relation| Some((relation, report.get(&relation.id)?))) {
+        if let Some(worst) = health.worst.as_ref().filter(|_| health.lag_ms > limit_ms || health.is_lower_bound) {
+            let lag = if health.is_lower_bound { "an unknown time".to_owned() } else { format!("{} ms", health.lag_ms) };
+            let message = format!("{} \"{}\" is behind by {lag}, and max_staleness is {limit_ms} ms", relation.kind.name(), relation.name);
+            return Err(Error::user(SNAPSHOT_TOO_OLD, message)
+                .with_detail(worst.cause(&catalog, session.user()))
+                .with_hint(worst.reason.remedy));
+        }
+    }
+    Ok(())
+}
