@@ -170,3 +170,19 @@ def test_joins_and_distinct_counts_spill(tmp_path, postgres):
     counts = "count(DISTINCT s), avg(k), count(DISTINCT k) FILTER (WHERE id > 9)"
     for query in [*queries, f"SELECT {counts} FROM t", f"SELECT k % 2, {counts} FROM t GROUP BY 1 ORDER BY 1"]:
         assert server.rows(query) == postgres.rows(query), query
+
+
+def test_verify_of_a_wide_join_spills(tmp_path):
+    server = Server(tmp_path, EDDYLINE_MEMORY_LIMIT="256MiB")
+    server.run("CREATE TABLE a (id int PRIMARY KEY, k int, w text)")
+    for first in range(0, 200_000, 5000):
+        server.run(f"INSERT INTO a SELECT i, i * 13 % 60000, repeat(md5(i::text), 12) FROM generate_series({first}, {first + 4999}) i")
+    server.run("CREATE MATERIALIZED VIEW j AS SELECT a.id, a.w, b.w AS other FROM a JOIN a b ON b.id = a.k")
+    assert server.rows("VERIFY MATERIALIZED VIEW j") == []
+
+
+def test_verify_lists_each_differing_row(server):
+    """Rows that expire from a table stay in its views."""
+    server.run("CREATE TABLE t (n int) APPEND ONLY WITH (retention_seconds = 1)")
+    server.run("CREATE MATERIALIZED VIEW v AS SELECT n FROM t UNION ALL SELECT count(*) FROM t", "INSERT INTO t VALUES (2), (2)")
+    server.expect("VERIFY MATERIALIZED VIEW v", [("missing", "0"), *[("extra", "2")] * 3])

@@ -31,14 +31,20 @@ pub(crate) fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<Boun
     }
     let quoted = |name: &str| Ident::with_quote('"', name.replace('"', "\"\"")).to_string();
     let columns: Vec<String> = view.columns.iter().filter(|c| !c.hidden).map(|c| quoted(&c.name)).collect();
-    let rows = |suffix: &str| {
+    let listed = |item: fn(usize, &String) -> String| columns.iter().enumerate().map(|(at, name)| item(at, name)).collect::<String>();
+    let rows = |suffix: &str, weight: i32| {
         let name = quoted(&format!("{}{suffix}", view.name));
-        format!("SELECT {} FROM {}.{name}", columns.join(", "), quoted(&view.schema_name))
+        format!("SELECT {weight} AS weight{} FROM {}.{name}", listed(|at, name| format!(", {name} AS c{at}")), quoted(&view.schema_name))
     };
-    let (stored, computed) = (rows(""), rows(DEFINITION));
+    let (stored, computed) = (rows("", -1), rows(DEFINITION, 1));
+    let numbered = listed(|at, _| format!(", c{at}"));
+    // One aggregation computes the query once, and spills better than EXCEPT ALL in both directions.
     let text = format!(
-        "SELECT 'missing' AS difference, m.* FROM ({computed} EXCEPT ALL {stored}) m \
-         UNION ALL SELECT 'extra', e.* FROM ({stored} EXCEPT ALL {computed}) e"
+        "SELECT CASE WHEN d.excess > 0 THEN 'missing' ELSE 'extra' END AS difference{} \
+         FROM (SELECT sum(weight) AS excess{numbered} FROM ({computed} UNION ALL {stored}) u GROUP BY {} HAVING sum(weight) <> 0) d, \
+         generate_series(1, abs(d.excess)) ORDER BY d.excess < 0",
+        listed(|at, name| format!(", d.c{at} AS {name}")),
+        numbered.strip_prefix(',').unwrap_or("()"),
     );
     let parsed = crate::parse::parse(&text)?.pop().map(|p| p.tree);
     let Some(crate::parse::StatementTree::Sql(statement)) = parsed else { return Err(Error::internal("a query was expected")) };
