@@ -201,3 +201,15 @@ def test_a_shifted_timestamp_stays_in_range(server):
     server.run("CREATE TABLE t (at timestamp)", "INSERT INTO t VALUES ('4713-01-01 BC')")
     assert server.rows("SELECT at - interval '1 day' FROM t") == [("4714-12-31 00:00:00 BC",)]
     assert server.refusal("SELECT at - interval '400 days' FROM t")[0] == "22008"
+
+
+def test_case_and_or_guard_a_subquery(server, postgres):
+    """Only in a direct plan: see the differences in `docs/sql.md`."""
+    for side in (server, postgres):
+        side.run("CREATE TABLE orders (id int PRIMARY KEY)", "CREATE TABLE items (order_id int, line int, PRIMARY KEY (order_id, line))")
+        side.run("INSERT INTO orders SELECT generate_series(0, 99)", "INSERT INTO items SELECT id, generate_series(1, id % 7) FROM orders")
+    for query in (
+        "SELECT id, CASE WHEN id % 3 = 0 THEN -1 WHEN id % 4 > 0 THEN (SELECT max(line) FROM items WHERE order_id = 90 / (o.id % 3) / (o.id % 4)) END FROM orders o WHERE id < 40 ORDER BY id",
+        "SELECT id, id % 3 = 0 OR nullif(id % 4, 1) > 0 AND EXISTS (SELECT FROM items WHERE order_id = o.id AND line > 3 / (o.id % 3)) FROM orders o WHERE id < 40 ORDER BY id",
+    ):
+        assert server.rows(query) == postgres.rows(query), query

@@ -164,6 +164,8 @@ impl DirectSubplan {
 pub struct DirectSubquery {
     pub plan: DirectSubplan,
     pub test: SubqueryTest<DirectExpr>,
+    /// From CASE, AND and OR around it. It runs only for rows that meet them in order, and is NULL for the others.
+    pub guards: Vec<DirectExpr>,
     pub data_type: DataType,
 }
 

@@ -91,7 +91,7 @@ impl DirectRun<'_> {
     }
 
     /// Applies the conditions in order, each only to the surviving rows.
-    async fn filtered(&mut self, mut rows: DirectRows, conditions: &[DirectExpr]) -> DirectResult<DirectRows> {
+    pub(super) async fn filtered(&mut self, mut rows: DirectRows, conditions: &[DirectExpr]) -> DirectResult<DirectRows> {
         for condition in conditions {
             let holds = self.column(condition, &rows).await?;
             let holds = holds.as_boolean_opt().ok_or(DirectAbort::FallBack)?;

@@ -1,7 +1,8 @@
 //! Evaluates expressions, and runs the subplans in them.
 
 use super::{DirectAbort, DirectResult, DirectRows, DirectRun, MAX_BYTES, ONE_ROW, STEP_ROWS, concatenated, require};
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, new_empty_array, new_null_array};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, UInt32Array, new_empty_array, new_null_array};
+use arrow::datatypes::UInt32Type;
 use datafusion::logical_expr::{ColumnarValue, Operator};
 use datafusion::physical_expr_common::datum::apply_cmp;
 use datafusion::scalar::ScalarValue;
@@ -54,7 +55,7 @@ impl DirectRun<'_> {
         }
         let mut subqueries = Vec::with_capacity(expr.subqueries.len());
         for subquery in &expr.subqueries {
-            subqueries.push(self.subquery(subquery, rows).await?);
+            subqueries.push(if subquery.guards.is_empty() { self.subquery(subquery, rows) } else { self.guarded(subquery, rows) }.await?);
         }
         Ok(memory::within(MAX_BYTES, || expr.evaluate(&rows.columns, rows.count, &self.parameters, &subqueries))?)
     }
@@ -112,6 +113,21 @@ impl DirectRun<'_> {
         self.prefetched = None;
         self.constants.extend(is_constant.then(|| (plan.node.clone(), results[0].clone())));
         Ok(results)
+    }
+
+    /// See [`DirectSubquery::guards`].
+    fn guarded<'r>(&'r mut self, subquery: &'r DirectSubquery, rows: &'r DirectRows) -> BoxFuture<'r, DirectResult<ArrayRef>> {
+        Box::pin(async move {
+            let mut numbered = rows.clone();
+            numbered.columns.push(Arc::new(UInt32Array::from_iter_values(0..rows.count as u32)));
+            let mut kept = self.filtered(numbered, &subquery.guards).await?;
+            let Some(numbers) = kept.columns.pop().filter(|_| kept.count > 0) else {
+                return Ok(new_null_array(&subquery.data_type, rows.count));
+            };
+            let mut places = vec![None; rows.count];
+            numbers.as_primitive::<UInt32Type>().values().iter().zip(0u32..).for_each(|(row, at)| places[*row as usize] = Some(at));
+            Ok(arrow::compute::take(&self.subquery(subquery, &kept).await?, &UInt32Array::from(places), None)?)
+        })
     }
 
     fn subquery<'r>(&'r mut self, subquery: &'r DirectSubquery, rows: &'r DirectRows) -> BoxFuture<'r, DirectResult<ArrayRef>> {

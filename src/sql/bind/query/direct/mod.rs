@@ -4,6 +4,7 @@
 //! and `operators` plans what lies between blocks.
 
 mod flat;
+mod guards;
 mod operators;
 mod paths;
 mod select;

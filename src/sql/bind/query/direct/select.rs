@@ -178,13 +178,15 @@ impl<'q> BlockBuilder<'q> {
             Some((operand, self.query.type_of(place).clone()))
         };
         let mut compiled = DirectExpr::new(expr, &self.scope.types, &locate).ok()?;
-        for subquery in subqueries.iter().map(|place| &self.query.subqueries[place.1]) {
+        for place in &subqueries {
+            let subquery = &self.query.subqueries[place.1];
+            let guards = self.compile_all(&super::guards::guards_of(expr, &own_column(*place)))?;
             let test = match &subquery.test {
                 SubqueryTest::Scalar => SubqueryTest::Scalar,
                 SubqueryTest::Exists => SubqueryTest::Exists,
                 SubqueryTest::Any(value, op) => SubqueryTest::Any(self.compile(value)?, *op),
             };
-            compiled.subqueries.push(DirectSubquery { plan: self.subplan(subquery)?, test, data_type: subquery.data_type.clone() });
+            compiled.subqueries.push(DirectSubquery { plan: self.subplan(subquery)?, test, guards, data_type: subquery.data_type.clone() });
         }
         Some(compiled)
     }
