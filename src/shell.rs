@@ -169,6 +169,13 @@ pub fn ctl(args: CtlArgs) -> ExitCode {
             });
         }
         CtlCommand::Compact => &["VACUUM FULL"],
+        // Scripts expect three lines.
+        CtlCommand::Status if args.json => &[
+            "SELECT * FROM eddy_catalog.nodes",
+            "SELECT * FROM eddy_catalog.jobs",
+            "SELECT f.*, status AS health, lag_ms, target_ms, reason, at_fault, since, cause, remedy \
+             FROM eddy_catalog.freshness f LEFT JOIN eddy_catalog.health ON id = job ORDER BY job",
+        ],
         CtlCommand::Status => &[
             "SELECT * FROM eddy_catalog.nodes",
             "SELECT * FROM eddy_catalog.jobs",

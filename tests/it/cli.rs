@@ -154,6 +154,7 @@ async fn the_shell_runs_meta_commands() {
     assert!(is_well, "{errors}");
     let tables: Vec<serde_json::Value> = shown.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
     assert!(tables.len() == 3 && tables[1][0]["name"] == "orders" && tables[1][0]["id"].is_number(), "{shown}");
+    assert_eq!(tables[2][0]["health"], "healthy");
 }
 
 #[tokio::test]
