@@ -1,23 +1,25 @@
 //! `eddyline sql` and `eddyline ctl`: clients of a running server, for machines without psql.
 
 mod backslash;
+mod copy;
 pub mod deploy;
 mod diagnose;
+mod help;
+mod input;
 mod line_editor;
 mod output;
 
 use crate::trust::Trust;
-use backslash::{CommandOutcome, ShellState};
+use backslash::ShellState;
 use clap::{Parser, Subcommand};
-use line_editor::{InputLine, LineEditor};
+use input::ShellInput;
 use output::{answer, describe, json};
 use std::future::Future;
-use std::io::{BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_postgres::config::SslMode;
-use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
+use tokio_postgres::{AsyncMessage, Client, NoTls};
 
 // The public name in earlier releases.
 pub use self::SqlArgs as Args;
@@ -28,6 +30,9 @@ pub struct SqlArgs {
     /// Run these statements and exit; can be repeated
     #[arg(short, long = "command", value_name = "SQL")]
     command: Vec<String>,
+    /// Run this script, or standard input for -, and stop at the first error; can be repeated
+    #[arg(short, long, conflicts_with = "command")]
+    file: Vec<PathBuf>,
     /// Connection URL
     #[arg(long, default_value = "postgres://root@127.0.0.1:4566/dev", env = "EDDYLINE_URL")]
     url: String,
@@ -108,15 +113,15 @@ enum StoreCommand {
 /// Runs `eddyline sql`.
 pub fn run(args: SqlArgs) -> ExitCode {
     with_client(&args.url, async |client| {
-        if args.command.is_empty() {
-            return interactive(client).await;
+        let mut shell = ShellState::default();
+        let mut succeeded = !args.command.is_empty() || !args.file.is_empty() || shell.run(client, ShellInput::standard()).await;
+        for text in &args.command {
+            succeeded = succeeded && shell.execute(client, text, &mut ShellInput::piped()).await;
         }
-        for sql in &args.command {
-            if answer(client, sql).await.is_none() {
-                return ExitCode::FAILURE;
-            }
+        for file in &args.file {
+            succeeded = succeeded && shell.run_file(client, file).await;
         }
-        ExitCode::SUCCESS
+        if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     })
 }
 
@@ -270,71 +275,6 @@ where
             Err(error) => return Some(error),
         }
     }
-}
-
-/// Names for tab completion; empty if the query fails.
-async fn names(client: &Client) -> Vec<String> {
-    let sql = "SELECT relname FROM pg_class UNION SELECT attname FROM pg_attribute UNION SELECT nspname FROM pg_namespace ORDER BY 1";
-    let rows = client.simple_query(sql).await.unwrap_or_default();
-    let name = |message: &SimpleQueryMessage| if let SimpleQueryMessage::Row(row) = message { row.get(0).map(str::to_owned) } else { None };
-    rows.iter().filter_map(name).collect()
-}
-
-async fn interactive(client: &Client) -> ExitCode {
-    let is_interactive = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
-    let mut typing = if is_interactive { LineEditor::new().ok() } else { None };
-    if is_interactive {
-        println!("Type \\? for help, \\q to quit.");
-    }
-    let (mut shell, mut pending, mut all_succeeded) = (ShellState::new(is_interactive), String::new(), true);
-    loop {
-        let line = match &mut typing {
-            Some(typing) => {
-                if pending.is_empty() {
-                    typing.set_names(names(client).await);
-                }
-                typing.read(if pending.is_empty() { "eddyline=> " } else { "eddyline-> " })
-            }
-            None => {
-                let mut line = String::new();
-                match std::io::stdin().lock().read_line(&mut line) {
-                    Ok(0) | Err(_) => InputLine::End,
-                    Ok(_) => InputLine::Text(line),
-                }
-            }
-        };
-        let line = match line {
-            InputLine::Text(line) => line,
-            InputLine::Interrupted => {
-                pending.clear();
-                continue;
-            }
-            InputLine::End => break,
-        };
-        if pending.trim().is_empty() && matches!(line.trim(), "quit" | "exit") {
-            break;
-        }
-        // A backslash command runs at once and leaves an unfinished statement in the buffer.
-        if line.trim_start().starts_with('\\') {
-            typing.iter_mut().for_each(|typing| typing.remember(&line));
-            match shell.command(client, &line).await {
-                CommandOutcome::Ends => break,
-                CommandOutcome::Continue { succeeded } => all_succeeded &= succeeded,
-            }
-            continue;
-        }
-        pending.push_str(&line);
-        if pending.trim_end().ends_with(';') {
-            let text = std::mem::take(&mut pending);
-            typing.iter_mut().for_each(|typing| typing.remember(&text));
-            all_succeeded &= shell.statement(client, &text).await;
-        }
-    }
-    if !pending.trim().is_empty() {
-        all_succeeded &= shell.statement(client, &pending).await;
-    }
-    // As in psql, errors affect the exit code only for scripts.
-    if is_interactive || all_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Runs `work` to completion. In an interactive shell, Ctrl-C sends a cancel request.

@@ -1,9 +1,20 @@
-"""Lints the Python, the shell scripts and the console's JavaScript."""
+"""Lints the Python, the shell scripts and the JavaScript."""
 
+import json
 import shutil
 import subprocess
 
 from environments import IS_CI, ROOT, TESTS, Command, node_modules, python_environment
+
+
+def typescript() -> Command:
+    """Checks the files that have `// @ts-check`."""
+    modules = node_modules("lint")
+    options = {"allowJs": True, "noEmit": True, "strict": True, "skipLibCheck": True, "target": "es2024", "module": "preserve"}
+    options["paths"] = {"*": [f"{node_modules('console_libraries')}/*"]}
+    project = modules.with_name("tsconfig.json")
+    project.write_text(json.dumps({"compilerOptions": options, "include": [f"{ROOT}/src/http/console/*.js", f"{ROOT}/clients/javascript/*"]}))
+    return [modules / ".bin/tsc", "--project", project]
 
 
 def linters() -> dict[str, Command]:
@@ -13,14 +24,16 @@ def linters() -> dict[str, Command]:
     commands: dict[str, Command] = {
         "ruff": [home / "bin/ruff", "check", "--quiet", "--no-cache", "--config", "ruff.toml", "."],
         "shellcheck": [home / "bin/shellcheck", ".ci/run", *sorted(TESTS.rglob("*.sh"))],
-        "mypy": [*mypy, "clients/python/eddyline_feast", "tests/run.py"],
+        "mypy": [*mypy, "clients/python/eddyline_feast", "tests/run.py", "tests/bundle_console.py"],
         # The libraries of the example's model are large, and most have no annotations.
         "mypy on examples": [*mypy, "--ignore-missing-imports", "examples/retrieval"],
     }
     if shutil.which("npm") or IS_CI:
-        commands["oxlint"] = [node_modules("lint") / ".bin/oxlint", "--deny-warnings", "--config", ".oxlintrc.json", "src/http/console"]
+        folders = ["src/http/console", "clients/javascript", "tests/console", "tests/rest"]
+        commands["oxlint"] = [node_modules("lint") / ".bin/oxlint", "--deny-warnings", "--config", ".oxlintrc.json", *folders]
+        commands["tsc"] = typescript()
     else:
-        print("skipped: oxlint (npm is not installed)", flush=True)
+        print("skipped: oxlint and tsc (npm is not installed)", flush=True)
     return commands
 
 

@@ -89,7 +89,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter, allow_abbrev=False)
     task = parser.add_mutually_exclusive_group(required=True)
     task.add_argument("--binary", type=Path, help="the server to test")
-    task.add_argument("--lint", action="store_true", help="run ruff, mypy, shellcheck and oxlint")
+    task.add_argument("--lint", action="store_true", help="run ruff, mypy, shellcheck, oxlint and tsc")
     parser.add_argument("--nightly", action="store_true", help="add the nightly tests, with more seeds and longer runs")
     parser.add_argument("--phase", choices=PHASES, help="run only this phase")
     parser.add_argument("--cluster", dest="phase", action="store_const", const="cluster", help="the same as --phase cluster")

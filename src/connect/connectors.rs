@@ -154,7 +154,9 @@ static CONNECTORS: [Connector; 20] = [
         name: "http",
         sink: Some(SinkConnector {
             validate: |spec| http::HttpSinkSpec::parse(spec).map(drop),
-            check_connection: None,
+            check_connection: Some(|spec| {
+                Box::pin(async move { Ok(Vec::from_iter(http::HttpSinkSpec::parse(&spec)?.unreachable_warning().await)) })
+            }),
             open: Some(|opening| Box::pin(async move { Ok(Box::new(http::HttpWriter::open(opening)?) as _) })),
         }),
         alterable: &["http.", "signature."],

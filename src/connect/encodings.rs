@@ -4,10 +4,12 @@ use crate::file::{FileEncoding, FileOutput};
 use crate::options::{OptionReader, invalid};
 use crate::schema_registry::SchemaRegistry;
 use eddyline_formats::convert::TickUnit;
+use eddyline_formats::convert::locale::TextLocale;
 use eddyline_formats::csv::{CsvFormat, CsvOptions, CsvWriter};
 use eddyline_formats::decoder::MessageEncoding;
 use eddyline_formats::json::{BinaryMode, DecimalMode, JsonOptions};
 use eddyline_protocol::ConnectorSpec;
+use eddyline_types::date_style::DateOrder;
 use eddyline_types::{Error, Result, SqlState};
 
 type ParseOptionsFn<T> = Option<fn(&mut OptionReader<'_>) -> Result<T>>;
@@ -43,7 +45,9 @@ static ENCODINGS: [EncodingEntry; 6] = [
         read_files: Some(|options| {
             let (has_delimiter, without_header) = (options.text("delimiter").is_some(), !has_header(options)?);
             let skip_lines = options.number("skip_lines", 0, 0)? as usize;
-            Ok(FileEncoding::Csv(CsvOptions { format: csv_format(options)?, has_delimiter, without_header, skip_lines }))
+            let is_header_stated = options.text("header").or(options.text("without_header")).is_some();
+            let format = CsvFormat { skips_empty_rows: options.flag("skip_empty_rows", false)?, ..csv_format(options)? };
+            Ok(FileEncoding::Csv(CsvOptions { format, has_delimiter, without_header, is_header_stated, skip_lines }))
         }),
         write_files: Some(|options| {
             let writer = CsvWriter { delimiter: csv_delimiter(options, b'"')?, escapes_formulas: options.flag("escape_formulas", false)? };
@@ -137,7 +141,20 @@ fn csv_delimiter(options: &mut OptionReader<'_>, quote: u8) -> Result<u8> {
 fn csv_format(options: &mut OptionReader<'_>) -> Result<CsvFormat> {
     let quote = options.character("quote", b'"')?;
     let null = options.text("null").unwrap_or_default().into();
-    Ok(CsvFormat { delimiter: csv_delimiter(options, quote)?, quote, null, ..CsvFormat::default() })
+    Ok(CsvFormat { delimiter: csv_delimiter(options, quote)?, quote, null, locale: locale(options)?, ..CsvFormat::default() })
+}
+
+fn locale(options: &mut OptionReader<'_>) -> Result<TextLocale> {
+    let date_order = options.choice("date_order", &[("dmy", DateOrder::Dmy), ("mdy", DateOrder::Mdy), ("ymd", DateOrder::Ymd)])?;
+    let thousands = options.choice("thousands_separator", &[(",", ','), (".", '.'), (" ", ' '), ("'", '\'')])?;
+    let decimal = options.choice("decimal_separator", &[(".", '.'), (",", ',')])?.or((thousands == Some('.')).then_some(','));
+    if decimal.is_some() && decimal == thousands {
+        return Err(Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            "options \"decimal_separator\" and \"thousands_separator\" must be different",
+        ));
+    }
+    Ok(TextLocale { date_order, decimal, thousands })
 }
 
 pub(crate) fn json_options(options: &mut OptionReader<'_>) -> Result<JsonOptions> {
@@ -150,6 +167,7 @@ pub(crate) fn json_options(options: &mut OptionReader<'_>) -> Result<JsonOptions
     let decimals = [("precise", DecimalMode::Precise), ("string", DecimalMode::Digits), ("double", DecimalMode::Digits)];
     let binary = ["bytes", "base64", "base64-url-safe"].map(|name| (name, BinaryMode::Base64));
     Ok(JsonOptions {
+        locale: locale(options)?,
         timestamp_unit: options.choice("timestamp.unit", &units)?,
         time_unit: options.choice("time.unit", &units)?,
         decimals: options.choice("decimal.handling.mode", &decimals)?,

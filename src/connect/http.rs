@@ -71,6 +71,17 @@ impl HttpSinkSpec {
         options.finish("connector \"http\"")?;
         Ok(HttpSinkSpec { url, headers, secrets, batch_size, format })
     }
+
+    /// A warning if the receiver takes no connection. No request is sent: it could have an effect.
+    pub(crate) async fn unreachable_warning(&self) -> Option<String> {
+        let url = reqwest::Url::parse(&self.url).ok()?;
+        let address = format!("{}:{}", url.host_str()?, url.port_or_known_default()?);
+        let why = match clock::timeout(crate::discovery::PROBE_TIMEOUT, tokio::net::TcpStream::connect(address)).await {
+            Some(connected) => connected.err()?.to_string(),
+            None => "timed out".to_owned(),
+        };
+        Some(format!("cannot connect to the host of option \"url\": {why}; the sink keeps trying"))
+    }
 }
 
 /// Sends each batch as one request.

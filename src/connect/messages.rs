@@ -19,7 +19,7 @@ const MAX_IMPORTS: usize = 1000;
 /// How messages are read.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct MessageFormat {
-    settings: DecoderSettings,
+    pub(crate) settings: DecoderSettings,
     pub(crate) schemas: SchemaOrigin,
 }
 

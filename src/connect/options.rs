@@ -34,7 +34,13 @@ impl<'a> OptionReader<'a> {
 
     pub(crate) fn required(&mut self, name: &str, wanted: &str) -> Result<&'a str> {
         self.text(name).ok_or_else(|| {
-            Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("option \"{name}\" is missing")).with_hint(format!("Give {wanted}."))
+            let mut given = self.values.keys().map(String::as_str).filter(|given| find(given).is_none());
+            let similar = eddyline_formats::MissingColumns::similar_field(name, given.clone());
+            let hint = match similar.or_else(|| given.find(|given| name.ends_with(&format!(".{}", given.trim_end_matches('s'))))) {
+                Some(given) => format!("Write \"{name}\" instead of \"{given}\"."),
+                None => format!("Give {wanted}."),
+            };
+            Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("option \"{name}\" is missing")).with_hint(hint)
         })
     }
 

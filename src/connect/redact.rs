@@ -59,7 +59,8 @@ impl Redactor {
         IN_USE.lock().unwrap_or_else(PoisonError::into_inner).values.extend(self.values.iter().cloned());
     }
 
-    pub(crate) fn text(&self, text: &str) -> String {
+    /// A message without the credentials.
+    pub fn text(&self, text: &str) -> String {
         self.values.iter().fold(text.to_owned(), |text, (_, value)| text.replace(value, REDACTED))
     }
 

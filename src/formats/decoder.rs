@@ -34,7 +34,7 @@ impl ChangeFormat {
             "upsert" => Ok(ChangeFormat::Upsert),
             "debezium" => Ok(ChangeFormat::Debezium),
             other => Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("FORMAT {} is not known", other.to_uppercase()))
-                .with_hint("Use FORMAT PLAIN, UPSERT or DEBEZIUM.")),
+                .with_hint("Use FORMAT PLAIN, UPSERT or DEBEZIUM, and then ENCODE with an encoding such as JSON.")),
         }
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! Reading order: [`convert`], `logical` (logical types of Avro and Kafka Connect), the encodings [`json`], [`csv`], [`avro`] and [`protobuf`],
 //! [`decoder`] (messages with key and value) with `debezium` and `key`, [`transcode`] (compression and character sets of files),
-//! [`json_rows`] (JSON of rows), [`message`] (changes as messages), [`changes`] (change data capture).
+//! [`infer`] (columns from samples), [`json_rows`] (JSON of rows), [`message`] (changes as messages), [`changes`] (change data capture).
 
 pub mod avro;
 mod binary;
@@ -15,6 +15,7 @@ mod debezium;
 pub mod decoder;
 #[cfg(test)]
 mod decoder_test;
+pub mod infer;
 pub mod json;
 pub mod json_rows;
 mod key;

@@ -72,7 +72,7 @@ impl HttpState {
         let options = SessionOptions {
             protocol: ClientProtocol::Http,
             user: user(request),
-            database: database.unwrap_or_else(|| "dev".into()),
+            database: database.unwrap_or_else(|| crate::database::name(request)),
             peer: request.peer_addr().map_or_else(String::new, |a| a.to_string()),
             settings,
         };
@@ -134,6 +134,12 @@ impl HttpState {
 pub(crate) struct RequestBody {
     bytes: Bytes,
     _held: MemoryCharge,
+}
+
+impl RequestBody {
+    pub(crate) fn bytes(&self) -> Bytes {
+        self.bytes.clone()
+    }
 }
 
 impl Deref for RequestBody {

@@ -4,6 +4,7 @@ use crate::app::HttpState;
 use crate::failure::HttpError;
 use crate::origin::MONITORING_PATHS;
 use crate::rows::find;
+use crate::{database, tickets};
 use actix_web::body::MessageBody;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::StatusCode;
@@ -12,9 +13,9 @@ use actix_web::middleware::Next;
 use actix_web::{HttpMessage, HttpRequest, ResponseError, web};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use eddyline_protocol::database::DEFAULT_DATABASE;
 use eddyline_protocol::role::ROOT;
 use eddyline_session::LoginCredentials;
+use eddyline_types::{Error, SqlState};
 use std::net::{IpAddr, Ipv4Addr};
 
 /// The user of a request, among its extensions.
@@ -28,33 +29,41 @@ pub(crate) async fn guard(
 ) -> Result<ServiceResponse<impl MessageBody>, actix_web::Error> {
     let app = request.app_data::<web::Data<HttpState>>().cloned();
     if let Some(app) = app.filter(|_| !MONITORING_PATHS.contains(&request.path())) {
-        let header = request.headers().get(AUTHORIZATION).and_then(|v| v.to_str().ok());
-        let peer = request.peer_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.ip());
-        let user = match signed(&app, request.path()) {
-            Some(owner) => Ok(owner),
-            None => app.frontend.user_of(header.and_then(credentials), peer).await,
-        };
-        match user {
-            Ok(user) => {
-                // `/v1/sql` names its database, and its session checks that one. Some other routes open no session.
-                let is_default_database = request.match_info().as_str().starts_with("/v1/") && request.match_info().as_str() != "/v1/sql";
-                if is_default_database && let Err(error) = app.frontend.check_login(&user, DEFAULT_DATABASE) {
-                    return Ok(request.into_response(HttpError::from(error).error_response()));
-                }
-                request.extensions_mut().insert(AuthenticatedUser(user));
-            }
-            Err(error) => {
-                let failure = HttpError { status: Some(StatusCode::UNAUTHORIZED), ..error.into() };
-                return Ok(request.into_response(failure.error_response()));
-            }
+        match authenticate(&app, &request).await {
+            Ok(user) => drop(request.extensions_mut().insert(AuthenticatedUser(user))),
+            Err(failure) => return Ok(request.into_response(failure.error_response())),
         }
     }
     Ok(next.call(request).await?.map_into_boxed_body())
 }
 
+async fn authenticate(app: &HttpState, request: &ServiceRequest) -> Result<String, HttpError> {
+    database::select(app, request)?;
+    let (path, database) = (request.match_info().as_str(), database::name(request.request()));
+    let exists = app.frontend.catalog().has_database(&database);
+    let header = request.headers().get(AUTHORIZATION).and_then(|v| v.to_str().ok());
+    let peer = request.peer_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.ip());
+    let user = match exists.then(|| signed(app, request.request()).map(Ok).or_else(|| tickets::holder(app, request.request()))).flatten() {
+        Some(user) => user?,
+        None => {
+            let user = app.frontend.user_of(header.and_then(credentials), peer).await;
+            user.map_err(|error| HttpError { status: Some(StatusCode::UNAUTHORIZED), ..error.into() })?
+        }
+    };
+    // The body of `/v1/sql` may name a database, and its session checks that one. Some other routes open no session.
+    if path.starts_with("/v1/") && path != "/v1/sql" {
+        if !exists {
+            return Err(Error::user(SqlState::INVALID_CATALOG_NAME, format!("database \"{database}\" does not exist")).into());
+        }
+        app.frontend.check_login(&user, &database)?;
+    }
+    Ok(user)
+}
+
 /// The owner of the table, if the path is a signed webhook. Its sender authenticates by signature instead of a password.
-fn signed(app: &HttpState, path: &str) -> Option<String> {
-    let table = find(&app.frontend.default_catalog(), path.strip_prefix("/v1/webhooks/")?).ok()?;
+fn signed(app: &HttpState, request: &HttpRequest) -> Option<String> {
+    let name = request.path().strip_prefix("/v1/webhooks/")?;
+    let table = find(&app.catalog(request), name).ok()?;
     let has_secret = table.spec.as_ref().is_some_and(eddyline_connect::is_signed_webhook);
     has_secret.then(|| table.owner.clone())
 }

@@ -6,7 +6,7 @@ use crate::failure::HttpError;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field};
 use eddyline_formats::convert::from_arrow::{ArrayOrigin, BatchConverter};
-use eddyline_formats::convert::{RowBuilder, match_name, record_error};
+use eddyline_formats::convert::{RowBuilder, column_name, match_name, record_error};
 use eddyline_formats::csv::{CsvOptions, CsvSplit, CsvStart};
 use eddyline_formats::json::{self, each_item};
 use eddyline_formats::{ColumnDefaults, Datum, RecordError, RowBatchBuilder, transcode};
@@ -55,12 +55,14 @@ pub(crate) fn decode(kind: &str, body: &[u8], relation: &Relation, defaults: &Co
 enum JsonObjects<'a> {
     Array(&'a str),
     Lines(&'a str),
+    One(&'a str),
 }
 
 impl<'a> JsonObjects<'a> {
     /// Calls `take` with each object, after checking its syntax.
     fn each(self, mut take: impl FnMut(&'a str) -> Result<()>) -> Result<()> {
         match self {
+            JsonObjects::One(object) => take(object),
             JsonObjects::Array(text) => {
                 let mut scanner = JsonScanner::new(text);
                 each_item(&mut scanner, |value, _| match value {
@@ -111,7 +113,12 @@ impl<'a> BodyDecoder<'a> {
 
     /// The visible column that a field names.
     fn column(&self, field: &str) -> Result<usize> {
-        self.by_name.get(field).copied().or_else(|| match_name(&self.names, field)).ok_or_else(|| undefined(self.relation, field))
+        self.by_name
+            .get(field)
+            .copied()
+            .or_else(|| match_name(&self.names, field))
+            .or_else(|| self.by_name.get(column_name(field).as_str()).copied())
+            .ok_or_else(|| undefined(self.relation, field))
     }
 
     /// The columns of a header, in its order.
@@ -124,21 +131,23 @@ impl<'a> BodyDecoder<'a> {
         fields.into_iter().map(|field| self.column(field.as_ref())).collect::<Result<Vec<_>>>()?.into_iter().map(column).collect()
     }
 
-    /// Decodes `[{..}, ..]`, or the response format `{"columns":[..],"rows":[[..], ..]}`.
+    /// Decodes `{..}`, `[{..}, ..]`, or the response format `{"columns":[..],"rows":[[..], ..]}`.
     fn json(&self, text: &str) -> Result<RecordBatch> {
         let mut scanner = JsonScanner::new(text);
         if scanner.peek() == Some(b'[') {
             return self.objects(JsonObjects::Array(text));
         }
-        let expected = || malformed("expected an array of objects, or \"columns\" and \"rows\"");
-        let RawJson::Object(_) = scanner.value(0)? else { return Err(expected()) };
-        let [Some(names), Some(rows)] = json::raw_fields(text, ["columns", "rows"])? else { return Err(expected()) };
+        let expected = || malformed("expected an object with values, an array of them, or \"columns\" and \"rows\"");
+        let RawJson::Object(object) = scanner.value(0)? else { return Err(expected()) };
+        let [Some(names), Some(rows)] =
+            json::raw_fields(text, ["columns", "rows"])?.map(|value| value.filter(|value| value.starts_with('[')))
+        else {
+            scanner.end()?;
+            return if object[1..].trim_start() == "}" { Err(expected()) } else { self.objects(JsonObjects::One(object)) };
+        };
         let names: Vec<Named> = serde_json::from_str(names).map_err(|_| malformed("expected names in \"columns\""))?;
         let definitions = self.columns(names.into_iter().map(|(Named::Name(name) | Named::Column { name })| name))?;
         let mut columns = RowBatchBuilder::new(&definitions, self.defaults);
-        if !rows.starts_with('[') {
-            return Err(malformed("expected an array in \"rows\""));
-        }
         each_item(&mut JsonScanner::new(rows), |row, _| {
             let RawJson::Array(row) = row else { return Err(malformed("expected an array for each row")) };
             let mut values = Vec::with_capacity(definitions.len());

@@ -5,6 +5,7 @@
 
 use crate::app::HttpState;
 use crate::failure::HttpError;
+use crate::format::{epoch_members, with_epoch_strings};
 use crate::query;
 use crate::rows::find;
 use actix_web::http::header::{ACCEPT, CACHE_CONTROL, ContentEncoding, HeaderName, HeaderValue, SEC_WEBSOCKET_VERSION, UPGRADE};
@@ -35,6 +36,7 @@ const DATA_PREFIX: &[u8] = b"data: ";
 /// `GET /v1/views/{name}/changes?from=snapshot|now|<epoch>`.
 #[utoipa::path(get, path = "/v1/{views|tables|subscriptions}/{name}/changes", operation_id = "follow*", summary = "Stream a snapshot and later changes as server-sent events or WebSocket messages", description = "", params(
     ("from" = Option<String>, Query, description = "Start position: snapshot (default), now, or an epoch to resume after"),
+    ("ticket" = Option<String>, Query, description = "From POST /v1/tickets, in the place of an Authorization header"),
     ("last_event_id" = Option<String>, Query, description = "Alternative to the Last-Event-ID header"),
     ("Last-Event-ID" = Option<String>, Header, description = "Resume after the event with this ID")
 ), responses((status = 200, description = "Events", body = String, content_type = "text/event-stream"), (status = 101, description = "A WebSocket")))]
@@ -44,12 +46,13 @@ pub(crate) async fn get(
     payload: web::Payload,
     app: web::Data<HttpState>,
 ) -> Result<HttpResponse, HttpError> {
-    let mut pairs = query::pairs(request.query_string())?;
+    let mut pairs = query::pairs(&crate::database::other_parameters(&request))?;
     let asked = query::take(&mut pairs, "from")?;
     let last = query::take(&mut pairs, "last_event_id")?;
+    query::take(&mut pairs, "ticket")?;
     query::none_left(&pairs)?;
     let last = request.headers().get(LAST_EVENT_ID).and_then(|v| v.to_str().ok()).map(str::to_owned).or(last).filter(|id| !id.is_empty());
-    let relation = find(&app.frontend.default_catalog(), &path)?;
+    let relation = find(&app.catalog(&request), &path)?;
     let slot = app.admit().await?;
     let session = app.session(&request, None, vec![])?;
     let (mut from, mut begins_again) = (from(asked.as_deref())?, false);
@@ -126,7 +129,11 @@ async fn events(mut feed: ChangeFeed, from_rows: bool, client: mpsc::Sender<Byte
         return;
     }
     let mut told = clock::now();
-    let progress = |feed: &ChangeFeed| event("progress", Some(feed.position()), json!({ "epoch": feed.position().0 }));
+    let progress = |feed: &ChangeFeed| {
+        let mut fields = with_epoch_strings(json!({ "epoch": feed.position().0 }));
+        feed.warning().into_iter().for_each(|warning| fields["warning"] = warning.into());
+        event("progress", Some(feed.position()), fields)
+    };
     if !from_rows && !send(progress(&feed)).await {
         return;
     }
@@ -196,7 +203,7 @@ fn rows(batch: &RecordBatch) -> Bytes {
 fn changed(part: &ChangeBatch) -> Arc<[u8]> {
     let mut text = head("changes", part.is_last.then_some(part.epoch));
     let time = timestamp_ms_to_datetime(part.epoch.millis() as i64).map_or_else(String::new, |t| t.format("%FT%T%.3fZ").to_string());
-    text.extend_from_slice(format!(",\"epoch\":{},\"time\":\"{time}\",\"changes\":[", part.epoch).as_bytes());
+    text.extend_from_slice(format!("{},\"time\":\"{time}\",\"changes\":[", epoch_members(part.epoch)).as_bytes());
     let writer = JsonRows::new(&part.rows);
     for (row, kind) in part.kinds.iter().enumerate() {
         if row > 0 && *kind != change::AFTER {
@@ -292,7 +299,10 @@ mod tests {
         let row = |id: i32| json!({ "id": id, "name": format!("n\n{id}") });
         let changes =
             json!([{"op": "insert", "row": row(1)}, {"op": "update", "old": row(2), "row": row(3)}, {"op": "delete", "row": row(4)}]);
-        assert_eq!(json, json!({"event": "changes", "epoch": epoch.0, "time": "2025-12-17T19:33:20.123Z", "changes": changes}));
+        assert_eq!(
+            json,
+            json!({"event": "changes", "epoch": epoch.0, "epoch_str": epoch.to_string(), "time": "2025-12-17T19:33:20.123Z", "changes": changes})
+        );
         let text = changed(&ChangeBatch { is_last: false, text: Default::default(), ..part });
         assert!(text.starts_with(b"event: "), "the rest of the commit comes later");
     }

@@ -16,6 +16,7 @@ use utoipa::ToSchema;
 /// SQL files that say what a database should have.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"files": {"orders.sql": "CREATE TABLE orders (id int PRIMARY KEY)"}, "dry_run": true})))]
 pub(crate) struct ApplyBody {
     /// Their texts by name.
     files: BTreeMap<String, String>,
@@ -34,10 +35,10 @@ pub(crate) struct ApplyBody {
 
 /// Ignoring `?dry_run=true` would apply the files.
 fn refuse_parameters(request: &HttpRequest) -> Result<(), HttpError> {
-    if request.query_string().is_empty() {
+    if crate::database::other_parameters(request).is_empty() {
         Ok(())
     } else {
-        Err(HttpError::bad_request(format!("{} takes no query parameters", request.path())))
+        Err(HttpError::bad_request(format!("{} takes no query parameters but \"database\"", request.path())))
     }
 }
 

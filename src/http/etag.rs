@@ -14,8 +14,9 @@ pub(crate) struct RelationEtag {
 }
 
 impl RelationEtag {
-    pub(crate) fn of(app: &HttpState, relation: &Relation) -> Self {
-        RelationEtag { catalog: app.frontend.catalog().version, is_kept: relation.table.is_some() }
+    pub(crate) fn of(app: &HttpState, request: &HttpRequest, relation: &Relation) -> Self {
+        let is_past = request.query_string().split('&').any(|pair| pair.starts_with("as_of="));
+        RelationEtag { catalog: app.frontend.catalog().version, is_kept: relation.table.is_some() && !is_past }
     }
 
     fn tag(&self, epoch: Epoch) -> String {
@@ -41,7 +42,10 @@ impl RelationEtag {
         request: &HttpRequest,
         relation: &Relation,
     ) -> Result<Option<HttpResponse>, HttpError> {
-        let Some(known) = request.headers().get(IF_NONE_MATCH).and_then(|v| v.to_str().ok()).map(str::to_owned) else { return Ok(None) };
+        let Some(known) = request.headers().get(IF_NONE_MATCH).and_then(|v| v.to_str().ok()).filter(|_| self.is_kept).map(str::to_owned)
+        else {
+            return Ok(None);
+        };
         let slot = app.admit().await?;
         let mut session = app.session(request, None, vec![])?;
         let relation = relation.clone();

@@ -107,6 +107,7 @@ fn status(error: &Error) -> StatusCode {
         }
         // The requested history has expired.
         SqlState("72000") => StatusCode::GONE,
+        SqlState("58P01") if error.kind() == ErrorKind::User => StatusCode::NOT_FOUND,
         SqlState::DISK_FULL => StatusCode::INSUFFICIENT_STORAGE,
         _ => match error.kind() {
             ErrorKind::User => StatusCode::BAD_REQUEST,

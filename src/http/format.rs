@@ -158,11 +158,26 @@ pub(crate) async fn result_json(
         out.extend_from_slice(format!(",\"count\":{}", tag.count(sent)).as_bytes());
     }
     if let Some(epoch) = epoch {
-        out.extend_from_slice(format!(",\"epoch\":{epoch}").as_bytes());
+        out.extend_from_slice(epoch_members(epoch).as_bytes());
     }
     out.extend_from_slice(notices_member(&notices).as_bytes());
     out.push(b'}');
     Ok(())
+}
+
+/// The members `epoch` and `epoch_str`, with a leading comma. JavaScript rounds the number.
+pub(crate) fn epoch_members(epoch: Epoch) -> String {
+    format!(",\"epoch\":{epoch},\"epoch_str\":\"{epoch}\"")
+}
+
+/// Gives each epoch of an object a twin that is a string.
+pub(crate) fn with_epoch_strings(mut object: serde_json::Value) -> serde_json::Value {
+    if let Some(members) = object.as_object_mut() {
+        let epochs = members.iter().filter(|(name, value)| name.ends_with("epoch") && value.is_number());
+        let twins = Vec::from_iter(epochs.map(|(name, value)| (format!("{name}_str"), value.to_string().into())));
+        members.extend(twins);
+    }
+    object
 }
 
 /// The member `notices` of a JSON answer, with its leading comma; empty if there are none.

@@ -2,7 +2,7 @@
 
 use crate::app::HttpState;
 use crate::failure::HttpError;
-use crate::openapi::Inserted;
+use crate::openapi::{Inserted, JsonRowsBody};
 use crate::query::RelationName;
 use crate::rows::find;
 use actix_web::http::header::CONTENT_TYPE;
@@ -12,9 +12,9 @@ use eddyline_session::{IdempotentRequest, column_defaults};
 use eddyline_types::{Error, SqlState};
 use serde_json::json;
 
-/// Takes a JSON array of objects, NDJSON, CSV with a header, or an Arrow stream, by `Content-Type`.
+/// Takes a JSON object or an array of them, NDJSON, CSV with a header, or an Arrow stream, by `Content-Type`.
 #[utoipa::path(post, path = "/v1/tables/{name}/rows", operation_id = "insertRows", summary = "Insert rows atomically and wait until they are durable", description = "", params(("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key within 24 hours succeeds without inserting again")),
-    request_body(content((Vec<Object> = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (String = "application/vnd.apache.arrow.stream"))),
+    request_body(content((JsonRowsBody = "application/json", example = json!([{"id": 1, "shop": "north"}])), (String = "application/x-ndjson"), (String = "text/csv"), (String = "application/vnd.apache.arrow.stream"))),
     responses((status = 200, description = "The rows are durable", body = Inserted)))]
 pub(crate) async fn post(
     request: HttpRequest,
@@ -25,7 +25,7 @@ pub(crate) async fn post(
     let key = key(&request)?;
     let kind = request.headers().get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or("application/json");
     let kind = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    let relation = find(&app.frontend.default_catalog(), &path)?;
+    let relation = find(&app.catalog(&request), &path)?;
     if relation.kind != RelationKind::Table {
         let error = Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" is a {}, not a table", relation.name, relation.kind.name()));
         return Err(error.into());
@@ -56,7 +56,7 @@ pub(crate) async fn post(
     if again {
         response.insert_header(("idempotency-replayed", "true"));
     }
-    Ok(response.json(told))
+    Ok(response.json(crate::format::with_epoch_strings(told)))
 }
 
 /// The `Idempotency-Key` header. Some clients quote it, as the IETF draft does.

@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`server`] (threads, limits, start and stop), `app` (admission, deadlines), `routes`, `failure` (error responses),
 //! `format` (row responses), `sql`, `resources`, `rows`, `changes` (feeds), `ingest`, `body` and `arrow_stream` (request decoding),
-//! `etag`, `openapi`, `status`.
+//! `upload`, `tickets`, `etag`, `openapi`, `status`, `console`.
 //! Requests reach the engines through a session, as on the PostgreSQL protocol. Only this crate depends on actix-web.
 
 mod app;
@@ -12,6 +12,8 @@ mod arrow_stream;
 mod auth;
 mod body;
 mod changes;
+mod console;
+mod database;
 mod deploy;
 mod etag;
 mod failure;
@@ -23,6 +25,7 @@ mod page;
 mod prefer;
 mod prometheus;
 mod query;
+mod resource_sql;
 mod resources;
 mod routes;
 mod rows;
@@ -30,6 +33,8 @@ mod run;
 pub mod server;
 mod sql;
 mod status;
+mod tickets;
+mod upload;
 mod webhooks;
 
 pub use server::{HttpServerOptions, RestServer, serve, serve_with};

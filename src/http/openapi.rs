@@ -3,7 +3,7 @@
 //! A path such as `/v1/{views|tables}/{name}/rows` expands to one path per alternative. `*` in its operation ID becomes the resource kind:
 //! `getViewRows`, `getTableRows`.
 
-use crate::{changes, deploy, ingest, prometheus, resources, rows, sql, status, webhooks};
+use crate::{changes, deploy, ingest, prometheus, resources, rows, sql, status, tickets, upload, webhooks};
 use actix_web::HttpResponse;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -11,6 +11,7 @@ use std::sync::LazyLock;
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn, PathItem};
 use utoipa::openapi::response::ResponseBuilder;
 use utoipa::openapi::schema::{ObjectBuilder, Type};
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::openapi::{Content, Ref, RefOr, Required};
 use utoipa::{Modify, OpenApi, ToSchema};
 
@@ -39,12 +40,17 @@ use utoipa::{Modify, OpenApi, ToSchema};
         changes::get,
         ingest::post,
         webhooks::post,
+        upload::post,
+        tickets::post,
+        resources::replace,
+        resources::alter,
         resources::list,
         resources::create,
         resources::get,
         resources::delete
     ),
     components(schemas(ProblemDetails)),
+    security((), ("password" = []), ("token" = [])),
     modifiers(&ExpandResourcePaths, &AddCommonParts)
 )]
 struct OpenApiDocument;
@@ -95,6 +101,8 @@ pub(crate) struct StatementResult {
     count: Option<u64>,
     /// The epoch that was read or written.
     epoch: Option<u64>,
+    /// The same as a string, since JavaScript rounds the number.
+    epoch_str: Option<String>,
     /// Page token for `after`; present if there are more rows.
     next: Option<String>,
     notices: Option<Vec<NoticeOfResult>>,
@@ -107,11 +115,25 @@ struct ColumnOfResult {
     r#type: String,
 }
 
-#[derive(ToSchema)]
-#[expect(dead_code, reason = "only described: `format` writes it")]
-struct NoticeOfResult {
+#[derive(serde::Serialize, ToSchema)]
+pub(crate) struct NoticeOfResult {
     code: String,
     message: String,
+}
+
+impl From<eddyline_session::Notice> for NoticeOfResult {
+    fn from(notice: eddyline_session::Notice) -> Self {
+        NoticeOfResult { code: notice.sqlstate.to_owned(), message: notice.message }
+    }
+}
+
+/// Objects by column name, or a single one.
+#[derive(serde::Serialize, ToSchema)]
+#[serde(untagged)]
+#[expect(dead_code, reason = "only described: `body` reads it")]
+pub(crate) enum JsonRowsBody {
+    Many(Vec<BTreeMap<String, Value>>),
+    One(BTreeMap<String, Value>),
 }
 
 /// The result of an insert.
@@ -121,6 +143,7 @@ pub(crate) struct Inserted {
     rows: u64,
     /// The epoch at which the rows are durable.
     epoch: Option<u64>,
+    epoch_str: Option<String>,
 }
 
 /// Makes one path of each alternative.
@@ -149,31 +172,38 @@ impl Modify for ExpandResourcePaths {
 
 /// `getViewRows` for `get*Rows`.
 fn name(operation: &mut Operation, family: &str) {
-    let singular = family.trim_end_matches('s');
+    let singular = resources::ResourceKind::parse(family).map_or(family, |kind| kind.singular());
     let (first, rest) = singular.split_at(1);
     for (text, with) in
         [(&mut operation.operation_id, format!("{}{rest}", first.to_uppercase())), (&mut operation.summary, singular.to_owned())]
     {
         if let Some(text) = text {
-            *text = text.replace('*', &with);
+            *text = text.replace("*s", &format!("*{}", &family[singular.len()..])).replace('*', &with).replace(" a index", " an index");
         }
     }
 }
 
 fn operations(item: &mut PathItem) -> impl Iterator<Item = &mut Operation> {
-    [&mut item.get, &mut item.post, &mut item.delete].into_iter().flatten()
+    [&mut item.get, &mut item.post, &mut item.put, &mut item.patch, &mut item.delete].into_iter().flatten()
 }
 
-/// Adds path parameters and the error response to every operation.
+/// Adds the security schemes, and to every operation its common parameters and the error response.
 struct AddCommonParts;
 
 impl Modify for AddCommonParts {
     fn modify(&self, api: &mut utoipa::openapi::OpenApi) {
+        for (name, scheme) in [("password", HttpAuthScheme::Basic), ("token", HttpAuthScheme::Bearer)] {
+            api.components.get_or_insert_default().add_security_scheme(name, SecurityScheme::Http(Http::new(scheme)));
+        }
         for (path, item) in &mut api.paths.paths {
             for operation in operations(item) {
                 let parameters = operation.parameters.get_or_insert_default();
                 let places = path.split('{').skip(1).filter_map(|part| part.split('}').next());
                 parameters.extend(places.map(|name| RefOr::T(in_path(name))));
+                if path.starts_with("/v1/") {
+                    let database = ParameterBuilder::from(in_path("database")).parameter_in(ParameterIn::Query).required(Required::False);
+                    parameters.push(RefOr::T(database.description(Some("Default: dev")).build()));
+                }
                 let content = Content::new(Some(Ref::from_schema_name("Problem")));
                 let problem = ResponseBuilder::new().description("An error").content("application/problem+json", content).build();
                 operation.responses.responses.insert("default".into(), RefOr::T(problem));

@@ -48,7 +48,7 @@ pub(crate) async fn guard(
 
 /// Sent to allowed origins, which authenticate with a header like any other client.
 const CORS_HEADERS: [(HeaderName, &str); 5] = [
-    (ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, POST, DELETE"),
+    (ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, POST, PUT, PATCH, DELETE"),
     (ACCESS_CONTROL_ALLOW_HEADERS, "authorization, content-type, accept, idempotency-key, if-none-match, last-event-id, prefer"),
     (ACCESS_CONTROL_EXPOSE_HEADERS, "etag, idempotency-replayed, link, location, preference-applied, x-epoch, x-warning"),
     (ACCESS_CONTROL_MAX_AGE, "3600"),

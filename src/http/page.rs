@@ -42,6 +42,8 @@ pub(crate) struct PageRequest {
     /// Sorting is needed: the client asked for it, or the rows exceed one page.
     is_ordered: bool,
     after: Option<PageToken>,
+    /// An SQL constant.
+    as_of: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -84,9 +86,8 @@ impl PageRequest {
     /// `limited`: the response is buffered in memory.
     pub(crate) fn new(relation: &Relation, query: &str, limited: bool) -> Result<Self, HttpError> {
         let mut pairs = query::pairs(query)?;
-        if query::take(&mut pairs, "as_of")?.is_some() {
-            return Err(Error::unsupported("parameter \"as_of\" is not supported yet").into());
-        }
+        let as_of = query::take(&mut pairs, "as_of")?
+            .map(|text| text.parse::<u64>().map_or_else(|_| query::literal(&text), |epoch| epoch.to_string()));
         let names = |list: Option<String>| {
             let list = list.unwrap_or_default();
             list.split(',').map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()).collect::<Vec<_>>()
@@ -126,6 +127,7 @@ impl PageRequest {
             order,
             is_unique,
             after: None,
+            as_of,
         };
         pairs.into_iter().try_for_each(|(name, value)| page.filter(relation, &name, value))?;
         page.after = Some(after.unwrap_or(PageToken { order: asked, ..PageToken::default() }));
@@ -198,7 +200,8 @@ impl PageRequest {
             end += &format!(" OFFSET {}", place.same);
         }
         let conditions = if conditions.is_empty() { String::new() } else { format!(" WHERE {}", conditions.join(" AND ")) };
-        (format!("SELECT {} FROM {}{conditions}{end}", shown.join(", "), name.quoted()), parameters)
+        let version = self.as_of.as_ref().map(|time| format!(" FOR SYSTEM_TIME AS OF {time}")).unwrap_or_default();
+        (format!("SELECT {} FROM {}{version}{conditions}{end}", shown.join(", "), name.quoted()), parameters)
     }
 
     /// The predicate for rows after a token, including ties if the sort key is not unique. NULL sorts last, as in PostgreSQL.

@@ -68,6 +68,12 @@ pub(crate) fn unreadable(error: &serde_json::Error) -> HttpError {
     Error::user(state, format!("invalid JSON in request body: {error}")).into()
 }
 
+/// A text as a part of a URL.
+pub(crate) fn encoded(text: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+    text.bytes().map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
+}
+
 /// `"name"`, quoted for SQL.
 pub(crate) fn ident(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))

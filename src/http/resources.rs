@@ -1,23 +1,24 @@
-//! DDL as resources: list, describe, create and drop sources, tables, views and sinks.
+//! DDL as resources: list, describe, create, replace, alter and drop relations.
 //!
 //! A creation becomes one SQL statement, so whatever SQL refuses is refused here with the same code, message and hint.
 
 use crate::app::HttpState;
 use crate::auth::user;
 use crate::failure::HttpError;
+use crate::openapi::NoticeOfResult;
 use crate::prefer;
-use crate::query::{self, RelationName, ident, literal};
+use crate::query::{self, RelationName};
+use crate::resource_sql::{Alteration, Creation};
 use crate::rows::find;
 use crate::run;
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
 use eddyline_protocol::visibility::HIDDEN;
 use eddyline_protocol::{Catalog, JobStatus, Relation, RelationKind};
-use eddyline_session::{HealthReport, ObjectHealth, relation_label};
-use eddyline_types::sql_types::parse_name;
+use eddyline_session::{HealthReport, Notice, ObjectHealth, relation_label};
 use eddyline_types::{Error, SqlState};
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde::Serialize;
+use serde_json::json;
 use utoipa::ToSchema;
 
 /// The collection that a path segment under `/v1` names.
@@ -28,6 +29,8 @@ pub(crate) enum ResourceKind {
     /// Materialized views and plain views.
     Views,
     Sinks,
+    Indexes,
+    Subscriptions,
 }
 
 impl ResourceKind {
@@ -37,7 +40,8 @@ impl ResourceKind {
             "tables" => ResourceKind::Tables,
             "views" => ResourceKind::Views,
             "sinks" => ResourceKind::Sinks,
-            "indexes" | "subscriptions" => return Err(Error::unsupported(format!("{segment} are not supported yet")).into()),
+            "indexes" => ResourceKind::Indexes,
+            "subscriptions" => ResourceKind::Subscriptions,
             _ => return Err(HttpError::not_found(format!("there is no resource \"{segment}\""))),
         })
     }
@@ -49,15 +53,19 @@ impl ResourceKind {
                 | (ResourceKind::Tables, RelationKind::Table)
                 | (ResourceKind::Views, RelationKind::MaterializedView | RelationKind::View)
                 | (ResourceKind::Sinks, RelationKind::Sink)
+                | (ResourceKind::Indexes, RelationKind::Index)
+                | (ResourceKind::Subscriptions, RelationKind::Subscription)
         )
     }
 
-    fn singular(self) -> &'static str {
+    pub(crate) fn singular(self) -> &'static str {
         match self {
             ResourceKind::Sources => "source",
             ResourceKind::Tables => "table",
             ResourceKind::Views => "view",
             ResourceKind::Sinks => "sink",
+            ResourceKind::Indexes => "index",
+            ResourceKind::Subscriptions => "subscription",
         }
     }
 }
@@ -91,6 +99,14 @@ pub(crate) struct RelationResource {
     visible_epoch: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     durable_epoch: Option<u64>,
+    /// The same epochs as strings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    visible_epoch_str: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    durable_epoch_str: Option<String>,
+    /// Of the statement that has just created or changed it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    notices: Vec<NoticeOfResult>,
     #[serde(skip_serializing_if = "Option::is_none")]
     health: Option<HealthResource>,
 }
@@ -162,15 +178,18 @@ fn describe(app: &HttpState, request: &HttpRequest, catalog: &Catalog, relation:
         reason,
         visible_epoch: frontier.map(|f| f.collected.0),
         durable_epoch: frontier.map(|f| f.committed.0),
+        visible_epoch_str: frontier.map(|f| f.collected.to_string()),
+        durable_epoch_str: frontier.map(|f| f.committed.to_string()),
+        notices: Vec::new(),
         health: report.get(&relation.id).map(|health| HealthResource::of(health, catalog, &user(request))),
     }
 }
 
 /// `GET /v1/{family}`
-#[utoipa::path(get, path = "/v1/{views|tables|sources|sinks}", operation_id = "list*s", summary = "List *s", description = "", responses((status = 200, description = "The relations, keyed by the collection name", body = HashMap<String, Vec<RelationResource>>)))]
+#[utoipa::path(get, path = "/v1/{views|tables|sources|sinks|indexes|subscriptions}", operation_id = "list*s", summary = "List *s", description = "", responses((status = 200, description = "The relations, keyed by the collection name", body = HashMap<String, Vec<RelationResource>>)))]
 pub(crate) async fn list(request: HttpRequest, path: web::Path<String>, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
     let family = ResourceKind::parse(&path)?;
-    let catalog = app.frontend.default_catalog();
+    let catalog = app.catalog(&request);
     let report = app.frontend.health().await;
     let all: Vec<RelationResource> =
         catalog.relations.values().filter(|r| family.holds(r.kind)).map(|r| describe(&app, &request, &catalog, r, &report)).collect();
@@ -194,13 +213,13 @@ fn find_in(catalog: &Catalog, family: ResourceKind, name: &str) -> Result<std::s
 }
 
 /// `GET /v1/{family}/{name}`
-#[utoipa::path(get, path = "/v1/{views|tables|sources|sinks}/{name}", operation_id = "get*", summary = "Describe a *", description = "", responses((status = 200, description = "Definition and status", body = RelationResource)))]
+#[utoipa::path(get, path = "/v1/{views|tables|sources|sinks|indexes|subscriptions}/{name}", operation_id = "get*", summary = "Describe a *", description = "", responses((status = 200, description = "Definition and status", body = RelationResource)))]
 pub(crate) async fn get(
     request: HttpRequest,
     path: web::Path<(String, String)>,
     app: web::Data<HttpState>,
 ) -> Result<HttpResponse, HttpError> {
-    let catalog = app.frontend.default_catalog();
+    let catalog = app.catalog(&request);
     let family = ResourceKind::parse(&path.0)?;
     let relation = match find_any(&catalog, &path.1) {
         Some(relation) if family.holds(relation.kind) => relation.clone(),
@@ -210,166 +229,104 @@ pub(crate) async fn get(
 }
 
 /// `DELETE /v1/{family}/{name}?cascade=true`
-#[utoipa::path(delete, path = "/v1/{views|tables|sources|sinks}/{name}", operation_id = "drop*", summary = "Drop a *", description = "", params(("cascade" = Option<bool>, Query, description = "Also drop dependent objects")), responses((status = 204, description = "Dropped")))]
+#[utoipa::path(delete, path = "/v1/{views|tables|sources|sinks|indexes|subscriptions}/{name}", operation_id = "drop*", summary = "Drop a *", description = "", params(("cascade" = Option<bool>, Query, description = "Also drop dependent objects")), responses((status = 204, description = "Dropped")))]
 pub(crate) async fn delete(
     request: HttpRequest,
     path: web::Path<(String, String)>,
     app: web::Data<HttpState>,
 ) -> Result<HttpResponse, HttpError> {
     let family = ResourceKind::parse(&path.0)?;
-    let mut parameters = query::pairs(request.query_string())?;
+    let mut parameters = query::pairs(&crate::database::other_parameters(&request))?;
     let cascade = query::take_flag(&mut parameters, "cascade")?;
     query::none_left(&parameters)?;
-    let relation = find_in(&app.frontend.default_catalog(), family, &path.1)?;
-    // A definition has no `ETag`, so only `*` matches one that exists.
-    let is_any = |header| request.headers().get(header).map(|tags| tags == "*");
-    if is_any(actix_web::http::header::IF_MATCH) == Some(false) || is_any(actix_web::http::header::IF_NONE_MATCH) == Some(true) {
-        let refusal = HttpError::bad_request("the request's precondition does not hold");
-        return Err(HttpError { status: Some(actix_web::http::StatusCode::PRECONDITION_FAILED), ..refusal });
-    }
+    let relation = find_in(&app.catalog(&request), family, &path.1)?;
+    check_precondition(&request, true)?;
     let name = RelationName::parse(&path.1).quoted();
     let sql = format!("DROP {} {name}{}", relation.kind.name().to_uppercase(), if cascade { " CASCADE" } else { "" });
     execute(&app, &request, sql, 0, vec![]).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// The definition of a new relation. The required fields depend on its kind.
-#[derive(Debug, Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Creation {
-    name: String,
-    /// Views and sinks: the SELECT.
-    query: Option<String>,
-    /// Sinks: the relation to read, instead of a query.
-    from: Option<String>,
-    columns: Option<Vec<Column>>,
-    primary_key: Option<Vec<String>>,
-    /// `WITH (...)`
-    #[serde(default)]
-    with: Map<String, Value>,
-    format: Option<String>,
-    encode: Option<String>,
-    #[serde(default)]
-    encode_options: Map<String, Value>,
-    #[serde(default)]
-    options: CreationOptions,
+/// A definition has no `ETag`, so only `*` matches one that exists.
+fn check_precondition(request: &HttpRequest, exists: bool) -> Result<(), HttpError> {
+    let matches = |header| request.headers().get(header).map(|tags| tags == "*" && exists);
+    if matches(actix_web::http::header::IF_MATCH) == Some(false) || matches(actix_web::http::header::IF_NONE_MATCH) == Some(true) {
+        let refusal = HttpError::bad_request("the request's precondition does not hold");
+        return Err(HttpError { status: Some(StatusCode::PRECONDITION_FAILED), ..refusal });
+    }
+    Ok(())
 }
 
-#[derive(Debug, Default, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, default)]
-struct CreationOptions {
-    if_not_exists: bool,
-    /// Views: `false` makes a plain view.
-    materialized: Option<bool>,
-    /// Tables: rows are never changed or removed.
-    append_only: bool,
+/// A relation after a statement.
+async fn changed(app: &HttpState, request: &HttpRequest, name: &str, notices: Vec<Notice>) -> serde_json::Value {
+    let (catalog, notices) = (app.catalog(request), notices.into_iter().map(NoticeOfResult::from).collect());
+    match find_any(&catalog, name) {
+        Some(relation) => json!(RelationResource { notices, ..describe(app, request, &catalog, relation, &*app.frontend.health().await) }),
+        // Dropped concurrently.
+        None => json!({ "name": name }),
+    }
 }
 
-#[derive(Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct Column {
-    name: String,
-    #[serde(rename = "type")]
-    type_name: String,
-    nullable: Option<bool>,
-    default: Option<String>,
+/// `PUT /v1/{family}/{name}`
+#[utoipa::path(put, path = "/v1/{views|sources|sinks}/{name}", operation_id = "replace*", summary = "Create or replace a *", description = "", params(("allow_state_loss" = Option<bool>, Query, description = "Go on even if a dependent loses state that cannot be recomputed")), request_body = Creation, responses((status = 200, description = "Replaced", body = RelationResource), (status = 201, description = "Created", body = RelationResource)))]
+pub(crate) async fn replace(
+    request: HttpRequest,
+    path: web::Path<(String, String)>,
+    payload: web::Payload,
+    app: web::Data<HttpState>,
+) -> Result<HttpResponse, HttpError> {
+    let family = ResourceKind::parse(&path.0)?;
+    let mut creation: Creation = query::body(&app.body(&request, payload).await?)?;
+    if !matches!(family, ResourceKind::Views | ResourceKind::Sources | ResourceKind::Sinks) {
+        return Err(Error::unsupported(format!("{} cannot be replaced", path.0)).with_hint("Use PATCH, or DELETE and POST.").into());
+    }
+    if !creation.name.is_empty() && RelationName::parse(&creation.name) != RelationName::parse(&path.1) {
+        return Err(HttpError::bad_request("the body has another name than the path"));
+    }
+    creation.name.clone_from(&path.1);
+    let exists = find_any(&app.catalog(&request), &path.1).is_some();
+    check_precondition(&request, exists)?;
+    let (sql, begins) = creation.sql(family, true)?;
+    let notices = execute(&app, &request, sql, begins, change_settings(&request)?).await?;
+    Ok(HttpResponse::build(if exists { StatusCode::OK } else { StatusCode::CREATED }).json(changed(&app, &request, &path.1, notices).await))
 }
 
-impl Creation {
-    /// The statement, and where in it the user's query begins.
-    fn sql(&self, family: ResourceKind) -> Result<(String, usize), HttpError> {
-        let unwanted = match family {
-            ResourceKind::Views => self.columns.is_some() || self.from.is_some() || !self.with.is_empty(),
-            ResourceKind::Sinks => self.columns.is_some() || self.primary_key.is_some(),
-            ResourceKind::Sources | ResourceKind::Tables => self.query.is_some() || self.from.is_some(),
-        };
-        if unwanted {
-            return Err(HttpError::bad_request(format!("the body has fields that a {} does not have", family.singular())).with_hint(
-                "Views have name, query, options; sinks name, query or from, with; tables and sources name, columns, primary_key, with.",
-            ));
-        }
-        let kind = match (family, self.options.materialized) {
-            (ResourceKind::Views, None | Some(true)) => "MATERIALIZED VIEW",
-            (ResourceKind::Views, Some(false)) => "VIEW",
-            (ResourceKind::Tables, _) => "TABLE",
-            (ResourceKind::Sources, _) => "SOURCE",
-            (ResourceKind::Sinks, _) => "SINK",
-        };
-        let exists = if self.options.if_not_exists { "IF NOT EXISTS " } else { "" };
-        let mut sql = format!("CREATE {kind} {exists}{}", RelationName::parse(&self.name).quoted());
-        let mut begins = 0;
-        if matches!(family, ResourceKind::Sources | ResourceKind::Tables) {
-            sql += &self.column_list()?;
-            if self.options.append_only {
-                sql += " APPEND ONLY";
-            }
-        }
-        match (&self.query, &self.from) {
-            (Some(query), None) => {
-                sql += " AS ";
-                begins = sql.chars().count();
-                sql += query;
-            }
-            (None, Some(from)) => sql += &format!(" FROM {}", RelationName::parse(from).quoted()),
-            (None, None) if matches!(family, ResourceKind::Sources | ResourceKind::Tables) => {}
-            _ => return Err(HttpError::bad_request(format!("a {} needs \"query\"", family.singular()))),
-        }
-        sql += &self.connector()?;
-        Ok((sql, begins))
-    }
+fn change_settings(request: &HttpRequest) -> Result<Vec<(String, String)>, HttpError> {
+    const SETTING: &str = "allow_state_loss";
+    let mut parameters = query::pairs(&crate::database::other_parameters(request))?;
+    let setting = query::take_flag(&mut parameters, SETTING)?.then(|| (SETTING.to_owned(), "on".to_owned()));
+    query::none_left(&parameters).map(|()| Vec::from_iter(setting))
+}
 
-    fn column_list(&self) -> Result<String, HttpError> {
-        let mut parts = vec![];
-        for column in self.columns.as_deref().unwrap_or_default() {
-            if parse_name(&column.type_name).is_none() {
-                let error = Error::user(SqlState::UNDEFINED_OBJECT, format!("type \"{}\" does not exist", column.type_name));
-                return Err(HttpError { status: Some(StatusCode::BAD_REQUEST), ..error.into() });
-            }
-            let null = if column.nullable == Some(false) { " NOT NULL" } else { "" };
-            let default = column.default.as_ref().map_or(String::new(), |d| format!(" DEFAULT {d}"));
-            parts.push(format!("{} {}{null}{default}", ident(&column.name), column.type_name));
+/// `PATCH /v1/{family}/{name}`
+#[utoipa::path(patch, path = "/v1/{views|tables|sources|sinks|indexes|subscriptions}/{name}", operation_id = "alter*", summary = "Alter a * in one transaction", description = "", params(("allow_state_loss" = Option<bool>, Query, description = "Go on even if a dependent loses state that cannot be recomputed")), request_body = Alteration, responses((status = 200, description = "Altered", body = RelationResource)))]
+pub(crate) async fn alter(
+    request: HttpRequest,
+    path: web::Path<(String, String)>,
+    payload: web::Payload,
+    app: web::Data<HttpState>,
+) -> Result<HttpResponse, HttpError> {
+    let alteration: Alteration = query::body(&app.body(&request, payload).await?)?;
+    let relation = find_in(&app.catalog(&request), ResourceKind::parse(&path.0)?, &path.1)?;
+    check_precondition(&request, true)?;
+    let statements = alteration.statements(&relation)?;
+    let slot = app.admit().await?;
+    let mut session = app.session(&request, None, change_settings(&request)?)?;
+    let notices = app.work(async move {
+        let (_slot, mut notices) = (slot, Vec::new());
+        session.begin_text();
+        for statement in statements {
+            notices.extend(run::one(&mut session, &statement, &[]).await?.notices);
         }
-        if let Some(key) = &self.primary_key {
-            parts.push(format!("PRIMARY KEY ({})", key.iter().map(|c| ident(c)).collect::<Vec<_>>().join(", ")));
-        }
-        Ok(format!(" ({})", parts.join(", ")))
-    }
-
-    fn connector(&self) -> Result<String, HttpError> {
-        let options = |map: &Map<String, Value>| {
-            let pairs = map.iter().map(|(name, value)| {
-                // Option names are dotted words, not identifiers.
-                if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '.')) {
-                    return Err(HttpError::bad_request(format!("\"{name}\" is not a valid option name")));
-                }
-                Ok(format!("{name} = {}", literal(&query::scalar_text(value).unwrap_or_default())))
-            });
-            pairs.collect::<Result<Vec<_>, _>>().map(|p| p.join(", "))
-        };
-        let word = |what: &str, text: &str| {
-            if text.is_empty() || !text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
-                return Err(HttpError::bad_request(format!("\"{text}\" is no {what}")));
-            }
-            Ok(text.to_uppercase())
-        };
-        let mut sql = String::new();
-        if !self.with.is_empty() {
-            sql += &format!(" WITH ({})", options(&self.with)?);
-        }
-        if self.format.is_some() || self.encode.is_some() {
-            let format = word("format", self.format.as_deref().unwrap_or("plain"))?;
-            let encode = word("encoding", self.encode.as_deref().unwrap_or("json"))?;
-            sql += &format!(" FORMAT {format} ENCODE {encode}");
-        }
-        if !self.encode_options.is_empty() {
-            sql += &format!(" ({})", options(&self.encode_options)?);
-        }
-        Ok(sql)
-    }
+        session.end_text().await?;
+        Ok(notices)
+    });
+    let name = format!("{}.{}", relation.schema_name, alteration.name.as_ref().unwrap_or(&relation.name));
+    Ok(HttpResponse::Ok().json(changed(&app, &request, &name, notices.await?).await))
 }
 
 /// `POST /v1/{family}`
-#[utoipa::path(post, path = "/v1/{views|tables|sources|sinks}", operation_id = "create*", summary = "Create a *", description = "", params(("Prefer" = Option<String>, Header, description = "`return=minimal`: no body; for views `respond-async`: respond before the backfill ends")),
+#[utoipa::path(post, path = "/v1/{views|tables|sources|sinks|indexes|subscriptions}", operation_id = "create*", summary = "Create a *", description = "", params(("Prefer" = Option<String>, Header, description = "`return=minimal`: no body; for views `respond-async`: respond before the backfill ends")),
     request_body = Creation, responses((status = 201, description = "Created", body = RelationResource), (status = 202, description = "Backfill in progress", body = RelationResource)))]
 pub(crate) async fn create(
     request: HttpRequest,
@@ -379,21 +336,15 @@ pub(crate) async fn create(
 ) -> Result<HttpResponse, HttpError> {
     let family = ResourceKind::parse(&path)?;
     let creation: Creation = query::body(&app.body(&request, payload).await?)?;
-    let (sql, begins) = creation.sql(family)?;
+    let (sql, begins) = creation.sql(family, false)?;
     let in_background = family == ResourceKind::Views && prefer::has(&request, prefer::ASYNC);
     let settings = if in_background { vec![("background_ddl".to_owned(), "on".to_owned())] } else { vec![] };
-    execute(&app, &request, sql, begins, settings).await?;
-    let catalog = app.frontend.default_catalog();
-    let location = format!("/v1/{path}/{}", creation.name);
+    let notices = execute(&app, &request, sql, begins, settings).await?;
+    let location = crate::database::url(&request, &format!("/v1/{path}/{}", query::encoded(&creation.name)));
     let mut response = if in_background { HttpResponse::Accepted() } else { HttpResponse::Created() };
     response.insert_header(("location", location));
     let is_short = prefer::has(&request, prefer::MINIMAL);
-    let mut response = match find_any(&catalog, &creation.name) {
-        _ if is_short => response.finish(),
-        Some(relation) => response.json(describe(&app, &request, &catalog, relation, &*app.frontend.health().await)),
-        // Dropped concurrently.
-        None => response.json(json!({ "name": creation.name })),
-    };
+    let mut response = if is_short { response.finish() } else { response.json(changed(&app, &request, &creation.name, notices).await) };
     for (preference, is_followed) in [(prefer::ASYNC, in_background), (prefer::MINIMAL, is_short)] {
         if is_followed {
             prefer::applied(&mut response, preference);
@@ -409,13 +360,13 @@ async fn execute(
     sql: String,
     begins: usize,
     settings: Vec<(String, String)>,
-) -> Result<(), HttpError> {
+) -> Result<Vec<Notice>, HttpError> {
     let slot = app.admit().await?;
     let mut session = app.session(request, None, settings)?;
     let told = sql.clone();
     let done = app.work(async move {
         let _slot = slot;
-        run::one(&mut session, &sql, &[]).await.map(drop)
+        run::one(&mut session, &sql, &[]).await.map(|outcome| outcome.notices)
     });
     done.await.map_err(|failure| match failure.error.position() {
         Some(position) if begins > 0 && position as usize > begins => HttpError {
@@ -425,55 +376,4 @@ async fn execute(
         },
         _ => failure,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn sql(family: ResourceKind, body: Value) -> Result<String, String> {
-        let creation: Creation = query::body(body.to_string().as_bytes()).map_err(|e| e.to_string())?;
-        creation.sql(family).map(|(sql, _)| sql).map_err(|e| e.to_string())
-    }
-
-    #[test]
-    fn creations_become_statements() {
-        assert_eq!(
-            sql(ResourceKind::Views, json!({"name": "v", "query": "SELECT 1", "options": {"if_not_exists": true}})).unwrap(),
-            "CREATE MATERIALIZED VIEW IF NOT EXISTS \"public\".\"v\" AS SELECT 1"
-        );
-        let table = json!({"name": "t", "columns": [{"name": "id", "type": "bigint", "nullable": false}, {"name": "x y", "type": "numeric(10,2)"}],
-            "primary_key": ["id"]});
-        assert_eq!(
-            sql(ResourceKind::Tables, table).unwrap(),
-            "CREATE TABLE \"public\".\"t\" (\"id\" bigint NOT NULL, \"x y\" numeric(10,2), PRIMARY KEY (\"id\"))"
-        );
-        let source = json!({"name": "s", "columns": [{"name": "id", "type": "int"}], "with": {"connector": "datagen", "fields.id.max": 5},
-            "format": "plain", "encode": "json"});
-        assert_eq!(
-            sql(ResourceKind::Sources, source).unwrap(),
-            "CREATE SOURCE \"public\".\"s\" (\"id\" int) WITH (connector = 'datagen', fields.id.max = '5') FORMAT PLAIN ENCODE JSON"
-        );
-        assert_eq!(
-            sql(ResourceKind::Sinks, json!({"name": "k", "from": "v", "with": {"connector": "blackhole"}})).unwrap(),
-            "CREATE SINK \"public\".\"k\" FROM \"public\".\"v\" WITH (connector = 'blackhole')"
-        );
-    }
-
-    #[test]
-    fn wrong_bodies_are_refused() {
-        for (family, body, part) in [
-            (ResourceKind::Views, json!({"name": "v"}), "\"query\""),
-            (ResourceKind::Views, json!({"query": "SELECT 1"}), "name"),
-            (ResourceKind::Views, json!({"name": "v", "query": "SELECT 1", "columns": []}), "does not have"),
-            (ResourceKind::Tables, json!({"name": "t", "columns": [{"name": "a", "type": "int); DROP TABLE x"}]}), "does not exist"),
-            (ResourceKind::Sources, json!({"name": "s", "with": {"a = 'b') --": 1}}), "not a valid option name"),
-            (ResourceKind::Sources, json!({"name": "s", "encode": "json ()"}), "no encoding"),
-        ] {
-            let error = sql(family, body).unwrap_err();
-            assert!(error.contains(part), "{error}");
-        }
-        assert_eq!(ResourceKind::parse("indexes").unwrap_err().error.sqlstate(), SqlState::FEATURE_NOT_SUPPORTED);
-        assert_eq!(ResourceKind::parse("nothing").unwrap_err().status.unwrap(), StatusCode::NOT_FOUND);
-    }
 }

@@ -1,7 +1,7 @@
 //! The route table and request metrics.
 
 use crate::failure::HttpError;
-use crate::{changes, deploy, ingest, openapi, prometheus, resources, rows, sql, status, webhooks};
+use crate::{changes, console, deploy, ingest, openapi, prometheus, resources, rows, sql, status, tickets, upload, webhooks};
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{ALLOW, HeaderValue, UPGRADE, VARY};
@@ -14,9 +14,10 @@ use eddyline_types::Error;
 /// Registers all routes, the most specific first.
 pub(crate) fn configure(config: &mut web::ServiceConfig) {
     config
-        .service(read("/", status::console))
-        .service(read("/console/{file}", status::console_part))
-        .service(read("/cluster", status::cluster_page))
+        .service(read("/", console::index))
+        .service(read("/console/{file}", console::part))
+        .service(read("/console/vendor/{file}", console::library))
+        .service(read("/cluster", console::cluster_page))
         .service(read("/healthz", status::healthz))
         .service(read("/readyz", status::readyz))
         .service(read("/metrics", prometheus::metrics))
@@ -36,13 +37,17 @@ pub(crate) fn configure(config: &mut web::ServiceConfig) {
         .service(read("/v1/views/{name}/changes", changes::get))
         .service(read("/v1/tables/{name}/changes", changes::get))
         .service(read("/v1/subscriptions/{name}/changes", changes::get))
+        .service(post("/v1/tickets", tickets::post))
+        .service(post("/v1/tables/{name}/file", upload::post))
         .service(post("/v1/webhooks/{table}", webhooks::post))
         .service(read("/v1/tables/{name}/rows", rows::get).route(web::post().to(ingest::post)).default_service(others("GET, HEAD, POST")))
         .service(post("/v1/tables/{name}/lookup", rows::lookup))
         .service(
             read("/v1/{family}/{name}", resources::get)
+                .route(web::put().to(resources::replace))
+                .route(web::patch().to(resources::alter))
                 .route(web::delete().to(resources::delete))
-                .default_service(others("GET, HEAD, DELETE")),
+                .default_service(others("GET, HEAD, PUT, PATCH, DELETE")),
         )
         .service(read("/v1/{family}", resources::list).route(web::post().to(resources::create)).default_service(others("GET, HEAD, POST")));
 }

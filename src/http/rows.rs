@@ -4,7 +4,7 @@ use crate::app::HttpState;
 use crate::body::undefined;
 use crate::etag::RelationEtag;
 use crate::failure::HttpError;
-use crate::format::{JsonResponse, JsonRowLayout, ResponseFormat, notices_member, result_json, stream};
+use crate::format::{JsonResponse, JsonRowLayout, ResponseFormat, epoch_members, notices_member, result_json, stream};
 use crate::openapi::StatementResult;
 use crate::page::{NextPage, PageRequest};
 use crate::query::{self, RelationName, ident};
@@ -42,6 +42,7 @@ pub(crate) fn find(catalog: &Catalog, name: &str) -> Result<Arc<Relation>, HttpE
     ("order" = Option<String>, Query, description = "Comma-separated sort columns; -name sorts descending"),
     ("limit" = Option<u32>, Query, description = "Maximum rows; default: 1000 for JSON, unlimited for other formats"),
     ("after" = Option<String>, Query, description = "The `next` token of the previous page"),
+    ("as_of" = Option<String>, Query, description = "Read the rows as of an epoch or a timestamp"),
     ("shape" = Option<JsonRowLayout>, Query, description = "Layout of rows in JSON"),
     ("filter" = Option<HashMap<String, String>>, Query, description = "column=value, or column[comparison]=value with eq, ne, lt, lte, gt, gte, like, ilike, in (a,b), is (null, not_null, true, false)"),
     ("If-None-Match" = Option<String>, Header, description = "`ETag` of the rows that the client has")
@@ -49,8 +50,8 @@ pub(crate) fn find(catalog: &Catalog, name: &str) -> Result<Arc<Relation>, HttpE
 pub(crate) async fn get(request: HttpRequest, path: web::Path<String>, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
     let format = ResponseFormat::of(&request)?;
     let name = RelationName::parse(&path);
-    let relation = find(&app.frontend.default_catalog(), &path)?;
-    let versions = RelationEtag::of(&app, &relation);
+    let relation = find(&app.catalog(&request), &path)?;
+    let versions = RelationEtag::of(&app, &request, &relation);
     if let Some(answer) = versions.known(&app, &request, &relation).await? {
         return Ok(answer);
     }
@@ -59,7 +60,7 @@ pub(crate) async fn get(request: HttpRequest, path: web::Path<String>, app: web:
     {
         return Ok(answer);
     }
-    let mut page = PageRequest::new(&relation, request.query_string(), format == ResponseFormat::Json)?;
+    let mut page = PageRequest::new(&relation, &crate::database::other_parameters(&request), format == ResponseFormat::Json)?;
     let slot = app.admit().await?;
     let mut session = app.session(&request, None, vec![])?;
     if format == ResponseFormat::Json {
@@ -114,6 +115,7 @@ fn link(request: &HttpRequest, next: &str) -> Option<HeaderValue> {
 /// The body of a lookup.
 #[derive(Debug, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"keys": [[42], [43]]})))]
 pub(crate) struct LookupRequest {
     keys: Vec<Vec<Value>>,
     columns: Option<Vec<String>>,
@@ -128,7 +130,7 @@ pub(crate) async fn lookup(
     app: web::Data<HttpState>,
 ) -> Result<HttpResponse, HttpError> {
     let asked: LookupRequest = query::body(&app.body(&request, payload).await?)?;
-    let relation = find(&app.frontend.default_catalog(), &path)?;
+    let relation = find(&app.catalog(&request), &path)?;
     if has_lookup(&relation) {
         return find_all(&app, &request, relation, asked).await;
     }
@@ -163,7 +165,7 @@ pub(crate) async fn lookup(
             }
             out.extend_from_slice(found.get(key).map_or(&b"null"[..], Vec::as_slice));
         }
-        let epoch = outcome.epoch.map_or(String::new(), |e| format!(",\"epoch\":{e}"));
+        let epoch = outcome.epoch.map(epoch_members).unwrap_or_default();
         out.extend_from_slice(format!("]{epoch}{}}}", notices_member(&outcome.notices)).as_bytes());
         Ok(out)
     });
@@ -218,7 +220,7 @@ async fn find_all(
                 None => out.extend_from_slice(b"null"),
             }
         }
-        let epoch = found.epoch.map_or(String::new(), |e| format!(",\"epoch\":{e}"));
+        let epoch = found.epoch.map(epoch_members).unwrap_or_default();
         out.extend_from_slice(format!("]{epoch}{}}}", notices_member(&found.notices)).as_bytes());
         Ok(out)
     });
@@ -235,7 +237,7 @@ async fn find_one(
     if !has_lookup(relation) {
         return Ok(None);
     }
-    let mut pairs = query::pairs(request.query_string())?;
+    let mut pairs = query::pairs(&crate::database::other_parameters(request))?;
     let mut key = vec![];
     for (at, column) in relation.key.iter().enumerate() {
         match pairs.iter().position(|(name, _)| *name == relation.columns[*column].name) {
@@ -375,7 +377,7 @@ pub(crate) async fn objects(
     let mut value: Value =
         serde_json::from_slice(body.as_ref()).map_err(|e| Error::internal(format!("could not parse generated JSON: {e}")))?;
     match value["rows"].take() {
-        Value::Array(rows) => Ok(rows),
+        Value::Array(rows) => Ok(rows.into_iter().map(crate::format::with_epoch_strings).collect()),
         _ => Ok(vec![json!({})]),
     }
 }

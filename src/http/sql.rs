@@ -6,8 +6,9 @@ use crate::format::{JsonResponse, JsonRowLayout, ResponseFormat, result_json, st
 use crate::openapi::StatementResult;
 use crate::query;
 use crate::run;
-use actix_web::http::header::CONTENT_TYPE;
+use actix_web::http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse, web};
+use eddyline_session::{Notice, TransactionStatus};
 use eddyline_types::{Error, SqlState};
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -16,6 +17,7 @@ use utoipa::ToSchema;
 /// Statements to run, with their parameters and settings.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"sql": "SELECT $1::int + 1 AS next", "params": [41]})))]
 pub(crate) struct SqlRequest {
     sql: String,
     #[serde(default)]
@@ -56,6 +58,7 @@ pub(crate) async fn post(request: HttpRequest, payload: web::Payload, app: web::
                     answer.json.push(b',');
                 }
                 let outcome = run::statement_with(&mut session, statement, &parameters).await?;
+                let outcome = outcome.with_notices(uncommitted(&session).filter(|_| i + 1 == statements.len()));
                 let result = result_json(outcome, asked.shape, max_bytes, &mut answer).await;
                 result.map_err(|f| HttpError::of(f.error, statement.text()))?;
             }
@@ -74,10 +77,23 @@ pub(crate) async fn post(request: HttpRequest, payload: web::Payload, app: web::
             let outcome = run::statement_with(&mut session, statement, &parameters).await?;
             result_json(outcome, JsonRowLayout::Arrays, max_bytes, &mut JsonResponse::new(session.account())).await?;
         }
-        let outcome = run::statement_with(&mut session, last, &parameters).await?;
-        stream(format, outcome, session, slot).await.map_err(|f| HttpError::of(f.error, last.text()))
+        let outcome = run::statement_with(&mut session, last, &parameters).await?.with_notices(uncommitted(&session));
+        let is_feed = last.text().split_whitespace().any(|word| word.eq_ignore_ascii_case("subscribe"));
+        Ok((stream(format, outcome, session, slot).await.map_err(|f| HttpError::of(f.error, last.text()))?, is_feed))
     });
-    Ok(streamed.await?.response())
+    let (streamed, is_feed) = streamed.await?;
+    let mut response = streamed.response();
+    if is_feed {
+        // A compressor would hold changes back.
+        response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("identity"));
+    }
+    Ok(response)
+}
+
+/// The warning for a request that ends inside a transaction block.
+fn uncommitted(session: &eddyline_session::Session) -> Option<Notice> {
+    let message = "the transaction is rolled back: the request ends without COMMIT";
+    (session.transaction_status() != TransactionStatus::Idle).then(|| Notice::warning("25001", message))
 }
 
 fn statements(

@@ -1,4 +1,4 @@
-//! Status endpoints (jobs, graph, cluster, errors, freshness), health checks and the console's files.
+//! Status endpoints (jobs, graph, cluster, errors, freshness) and health checks.
 
 use crate::app::HttpState;
 use crate::failure::HttpError;
@@ -21,7 +21,7 @@ pub(crate) async fn healthz() -> HttpResponse {
 /// `GET /readyz`: statements can be run, and every job that should run does; if not, 503 and the reason.
 #[utoipa::path(get, path = "/readyz", operation_id = "isReady", summary = "Check readiness: statements are accepted and all jobs are running", description = "", responses((status = 200, description = "Ready", body = Object), (status = 503, description = "Not ready", body = Object)))]
 pub(crate) async fn readyz(request: HttpRequest, app: web::Data<HttpState>) -> HttpResponse {
-    let (catalog, frontiers) = (app.frontend.default_catalog(), app.frontend.frontiers());
+    let (catalog, frontiers) = (app.catalog(&request), app.frontend.frontiers());
     let name = |id: eddyline_types::JobId| catalog.relations.get(&id.into()).map_or_else(|| id.to_string(), |r| r.name.clone());
     let mut waiting: Vec<String> = vec![];
     let mut quarantined: Vec<String> = vec![];
@@ -44,52 +44,6 @@ pub(crate) async fn readyz(request: HttpRequest, app: web::Data<HttpState>) -> H
             HttpResponse::ServiceUnavailable().json(json!({ "status": "not ready", "reason": reason, "quarantined": quarantined }))
         }
     }
-}
-
-/// The console's static files, which need no build step.
-const CONSOLE: [(&str, &str); 11] = [
-    ("index.html", include_str!("console/index.html")),
-    ("style.css", include_str!("console/style.css")),
-    ("main.js", include_str!("console/main.js")),
-    ("api.js", include_str!("console/api.js")),
-    ("cluster.js", include_str!("console/cluster.js")),
-    ("dom.js", include_str!("console/dom.js")),
-    ("editor.js", include_str!("console/editor.js")),
-    ("graph.js", include_str!("console/graph.js")),
-    ("pages.js", include_str!("console/pages.js")),
-    ("rates.js", include_str!("console/rates.js")),
-    ("relation.js", include_str!("console/relation.js")),
-];
-
-/// `GET /`
-pub(crate) async fn console() -> Result<HttpResponse, HttpError> {
-    console_file("index.html")
-}
-
-/// `GET /console/{file}`
-pub(crate) async fn console_part(path: web::Path<String>) -> Result<HttpResponse, HttpError> {
-    console_file(&path)
-}
-
-fn console_file(name: &str) -> Result<HttpResponse, HttpError> {
-    let (_, text) =
-        CONSOLE.iter().find(|(known, _)| *known == name).ok_or_else(|| HttpError::not_found(format!("the console has no {name}")))?;
-    let kind = match name.rsplit('.').next() {
-        Some("js") => "text/javascript; charset=utf-8",
-        Some("css") => "text/css; charset=utf-8",
-        _ => "text/html; charset=utf-8",
-    };
-    let mut response = HttpResponse::Ok();
-    response
-        .content_type(kind)
-        .insert_header(("content-security-policy", "default-src 'self'; img-src 'self' data:; frame-ancestors 'none'"));
-    // File names are not versioned, so browsers must revalidate.
-    Ok(response.insert_header(("cache-control", "no-cache")).body(*text))
-}
-
-/// `GET /cluster`: redirects to the console.
-pub(crate) async fn cluster_page() -> HttpResponse {
-    HttpResponse::Found().insert_header(("location", "/#/cluster")).finish()
 }
 
 async fn table(app: &HttpState, request: &HttpRequest, key: &str, sql: &str) -> Result<HttpResponse, HttpError> {
@@ -135,11 +89,11 @@ pub(crate) async fn cluster(request: HttpRequest, app: web::Data<HttpState>) -> 
 /// `GET /v1/errors?job=..&limit=..`, the newest first.
 #[utoipa::path(get, path = "/v1/errors", operation_id = "listErrors", summary = "List row errors, newest first", description = "", params(("job" = Option<String>, Query, description = "Job ID or relation name"), ("limit" = Option<u32>, Query, description = "Maximum rows; default: 100")), responses((status = 200, description = "Rows of eddy_catalog.errors", body = Object)))]
 pub(crate) async fn errors(request: HttpRequest, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
-    let mut parameters = query::pairs(request.query_string())?;
+    let mut parameters = query::pairs(&crate::database::other_parameters(&request))?;
     let limit = query::take_number(&mut parameters, "limit")?.unwrap_or(DEFAULT_ERRORS);
     let job = match query::take(&mut parameters, "job")? {
         Some(text) if text.parse::<u32>().is_ok() => Some(text),
-        Some(name) => Some(find(&app.frontend.default_catalog(), &name)?.id.to_string()),
+        Some(name) => Some(find(&app.catalog(&request), &name)?.id.to_string()),
         None => None,
     };
     query::none_left(&parameters)?;
@@ -149,8 +103,8 @@ pub(crate) async fn errors(request: HttpRequest, app: web::Data<HttpState>) -> R
 
 /// `GET /v1/graph`: relations and what they read, jobs and their fragments.
 #[utoipa::path(get, path = "/v1/graph", operation_id = "getGraph", summary = "Get the dependency graph and each job's fragments", description = "", responses((status = 200, description = "The graph", body = Object)))]
-pub(crate) async fn graph(app: web::Data<HttpState>) -> HttpResponse {
-    let catalog = app.frontend.default_catalog();
+pub(crate) async fn graph(request: HttpRequest, app: web::Data<HttpState>) -> HttpResponse {
+    let catalog = app.catalog(&request);
     let relations: Vec<Value> = catalog
         .relations
         .values()

@@ -16,7 +16,7 @@ pub(crate) async fn post(
     payload: web::Payload,
     app: web::Data<HttpState>,
 ) -> Result<HttpResponse, HttpError> {
-    let relation = find(&app.frontend.default_catalog(), &path)?;
+    let relation = find(&app.catalog(&request), &path)?;
     let spec = relation.spec.as_ref().filter(|s| s.is_pushed()).ok_or_else(|| {
         Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" takes no webhooks", relation.name))
             .with_hint("Create it as a table WITH (connector = 'webhook').")
@@ -27,7 +27,7 @@ pub(crate) async fn post(
     }
     let spec = app.frontend.authorizer(&app.frontend.catalog()).connector(&relation, spec)?.spec;
     let body = app.body(&request, payload).await?;
-    let defaults = eddyline_session::column_defaults(&app.frontend.default_catalog(), &spec.columns);
+    let defaults = eddyline_session::column_defaults(&app.catalog(&request), &spec.columns);
     let mut warnings = Vec::new();
     let observe = |columns: &mut eddyline_formats::RowBatchBuilder| warnings = app.missing_columns(relation.id, columns);
     let rows = eddyline_connect::webhook_rows(&spec, &defaults, |name| request.headers().get(name)?.to_str().ok(), &body, observe)
@@ -46,5 +46,5 @@ pub(crate) async fn post(
         session.record_warnings(table, warnings).await;
         Ok(json!({ "rows": count, "epoch": epoch.0 }))
     });
-    Ok(HttpResponse::Ok().json(done.await?))
+    Ok(HttpResponse::Ok().json(crate::format::with_epoch_strings(done.await?)))
 }

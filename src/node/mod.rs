@@ -124,6 +124,7 @@ impl Node {
         require_authentication(&config, core.frontend(), &pg_listen.into_iter().chain([config.http_listen]).collect::<Vec<_>>()).await?;
         let mut pgwire = None;
         if let Some(address) = pg_listen {
+            spawn::task("health-monitor", core.stop.clone().run_until_cancelled_owned(core.frontend().clone().run_health_monitor()));
             let stopped = Box::pin(core.stop.clone().cancelled_owned());
             pgwire = Some(eddyline_pgwire::serve(&address.to_string(), core.frontend().clone(), stopped).await.map_err(plain)?);
         }

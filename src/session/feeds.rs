@@ -12,6 +12,7 @@ use eddyline_protocol::subscription::FEED_RETENTION_MS;
 use eddyline_protocol::{Relation, RelationKind};
 use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::feed::{FeedEvent, FeedMetaClient, FeedStart, FeedSubscriber};
+use eddyline_serving::health::HealthStatus;
 use eddyline_types::{Epoch, Error, JobId, ObjectId, Result, SqlState};
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -55,6 +56,8 @@ impl Session {
         // The client may resume from a position that another frontend gave it.
         self.frontend.coordinator().catch_up().await;
         let catalog = self.frontend.catalog();
+        // Its schema has another name in the catalog of all databases.
+        let relation = catalog.relations.get(&relation.id).map_or(relation, Arc::as_ref);
         if !catalog.has_privilege(self.user(), Privilege::Usage, &PrivilegeObject::Schema(relation.schema_name.clone())) {
             let message = format!("permission denied for schema {}", split_schema(&relation.schema_name).1);
             return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message));
@@ -103,6 +106,13 @@ impl ChangeFeed {
     /// The last epoch that was delivered completely.
     pub fn position(&self) -> Epoch {
         self.follower.position()
+    }
+
+    /// Why changes are missing, if the relation was stalled or had failed at the last health sample.
+    pub fn warning(&self) -> Option<String> {
+        let report = self.frontend.monitor().report();
+        let problem = report.get(&self.follower.relation())?.problem().filter(|problem| problem.reason.status > HealthStatus::Lagging)?;
+        Some(problem.cause(&self.frontend.catalog(), &self.user))
     }
 
     /// The newest commit.

@@ -19,16 +19,17 @@ use eddyline_connect::SecretVault;
 use eddyline_connect::access::AccessPolicy;
 use eddyline_protocol::control::{DmlSink, StatsByJob};
 use eddyline_protocol::{Catalog, Frontiers};
+use eddyline_serving::health::HealthMonitor;
 use eddyline_serving::system::cdc;
 use eddyline_serving::system::watermarks::{WatermarkRow, watermark_rows};
-use eddyline_serving::system::{AuditRow, SessionRow, SystemState};
+use eddyline_serving::system::{AuditRow, SessionRow, StatementStatistics, SystemState};
 use eddyline_serving::{CancelReason, ClusterView, LockGuard, ServingConfig, ServingEngine};
 use eddyline_store::Store;
 use eddyline_types::{JobId, NodeId, ObjectId, Result};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The database that always exists, and that REST serves.
+/// The database that always exists, and that REST serves by default.
 pub const DATABASE: &str = eddyline_protocol::database::DEFAULT_DATABASE;
 
 /// How a client is connected: a label of metrics and of `eddy_catalog.sessions`.
@@ -135,6 +136,8 @@ pub struct SessionInfo {
     pub peer: String,
     /// Milliseconds since the Unix epoch.
     pub started_ms: u64,
+    /// Its `application_name`.
+    pub application: String,
     /// `idle`, `active`, `idle in transaction`, `idle in transaction (aborted)`.
     pub state: &'static str,
     /// The statement that runs, or the last one.
@@ -152,7 +155,7 @@ struct FrontendInner {
     limits: FrontendLimits,
     coordinator: Arc<dyn MetaClient>,
     serving: ServingEngine,
-    system: Arc<dyn SystemState>,
+    system: Arc<FrontendSystemState>,
     dml: Arc<dyn DmlSink>,
     registry: Arc<SessionRegistry>,
     vault: Arc<SecretVault>,
@@ -190,6 +193,8 @@ impl Frontend {
             registry: registry.clone(),
             audit: audit.clone(),
             targets: FreshnessTargets::default(),
+            monitor: HealthMonitor::default(),
+            statements: StatementStatistics::default(),
         });
         let serving = ServingEngine::new(parts.store, view, system.clone(), config)?;
         let (limits, coordinator, dml, vault) = (parts.limits, parts.coordinator, parts.dml, parts.vault);
@@ -284,7 +289,12 @@ impl Frontend {
 
     /// The catalog of the default database.
     pub fn default_catalog(&self) -> Arc<Catalog> {
-        self.inner.projections.of(self.catalog(), DATABASE)
+        self.catalog_of(DATABASE)
+    }
+
+    /// The catalog of one database.
+    pub fn catalog_of(&self, database: &str) -> Arc<Catalog> {
+        self.inner.projections.of(self.catalog(), database)
     }
 
     pub(crate) fn projections(&self) -> &Arc<DatabaseCatalogs> {
@@ -374,6 +384,14 @@ impl Frontend {
         &self.inner.health
     }
 
+    pub(crate) fn monitor(&self) -> &HealthMonitor {
+        &self.inner.system.monitor
+    }
+
+    pub(crate) fn statements(&self) -> &StatementStatistics {
+        &self.inner.system.statements
+    }
+
     /// The delivery of all sinks.
     pub fn sinks(&self) -> Vec<eddyline_serving::system::SinkRow> {
         self.inner.system.sinks()
@@ -428,6 +446,8 @@ impl ClusterView for MetaClusterView {
 /// The node's state with this frontend's sessions.
 struct FrontendSystemState {
     targets: FreshnessTargets,
+    monitor: HealthMonitor,
+    statements: StatementStatistics,
     system: Arc<dyn SystemState>,
     registry: Arc<SessionRegistry>,
     audit: Arc<AuditLog>,
@@ -494,6 +514,14 @@ impl SystemState for FrontendSystemState {
         self.targets.of(relation)
     }
 
+    fn monitor(&self) -> Option<&HealthMonitor> {
+        Some(&self.monitor)
+    }
+
+    fn statements(&self) -> Option<&StatementStatistics> {
+        Some(&self.statements)
+    }
+
     fn audit(&self) -> Vec<AuditRow> {
         self.audit.list()
     }
@@ -506,6 +534,7 @@ impl SystemState for FrontendSystemState {
             database: s.database,
             peer: s.peer,
             started_ms: s.started_ms,
+            application: s.application,
             state: s.state.to_owned(),
             statement: s.statement,
         };

@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// How long a report serves further readers.
 const REPORT_LIFETIME: Duration = Duration::from_millis(100);
+/// The bounds of the time between two samples. Between them, sampling takes a five-hundredth of the time.
+const SAMPLE_INTERVALS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
 const SNAPSHOT_TOO_OLD: SqlState = SqlState("72000");
 
 /// The last report, with its time and its catalog version.
@@ -47,6 +49,19 @@ impl FreshnessTargets {
 }
 
 impl Frontend {
+    /// Samples health and usage until it is dropped.
+    pub async fn run_health_monitor(self) {
+        loop {
+            let system = self.refreshed_system().await;
+            let start = clock::now();
+            {
+                let catalog = self.catalog();
+                self.monitor().record(&catalog, system, health::evaluate(&catalog, &self.frontiers(), system));
+            }
+            clock::sleep((start.elapsed() * 500).clamp(SAMPLE_INTERVALS[0], SAMPLE_INTERVALS[1])).await;
+        }
+    }
+
     /// The health of the relations of all databases.
     pub async fn health(&self) -> Arc<HealthReport> {
         let mut last = self.health_cache().0.lock().await;

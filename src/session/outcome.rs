@@ -4,6 +4,7 @@ use crate::panic_guard::contained_rows;
 use arrow::array::{Int32Array, RecordBatch};
 use arrow::datatypes::{Field, SchemaRef};
 use eddyline_expr::functions;
+use eddyline_serving::system::StatementCall;
 use eddyline_sql::statement::{CopyIn, CopyOptions};
 use eddyline_types::wire_column::WireColumn;
 use eddyline_types::{Epoch, Result};
@@ -92,16 +93,18 @@ impl StatementOutcome {
         self
     }
 
-    /// Keeps something alive until the rows have ended.
-    pub(crate) fn guarded_by<T: Send + 'static>(mut self, guard: T) -> Self {
-        if self.schema.is_some() {
-            let rows = std::mem::replace(&mut self.rows, Box::pin(futures::stream::empty()));
-            self.rows = futures::stream::unfold((rows, guard), |(mut rows, guard)| async move {
-                let next = rows.next().await?;
-                Some((next, (rows, guard)))
-            })
-            .boxed();
+    /// Counts its rows for a call, and keeps that and a guard alive until they have ended.
+    pub(crate) fn guarded_by<T: Send + 'static>(mut self, guard: T, mut call: StatementCall) -> Self {
+        if self.schema.is_none() {
+            call.rows = Some(self.tag.count(0));
+            return self;
         }
+        let rows = futures::stream::unfold((self.rows, guard, call), |(mut rows, guard, mut call)| async move {
+            let next = rows.next().await?;
+            call.rows = call.rows.zip(next.as_ref().ok()).map(|(count, batch)| count + batch.num_rows() as u64);
+            Some((next, (rows, guard, call)))
+        });
+        self.rows = rows.boxed();
         self
     }
 }
@@ -190,7 +193,9 @@ mod tests {
     async fn a_guard_lives_as_long_as_the_rows() {
         let guard = std::sync::Arc::new(());
         let batch = RecordBatch::new_empty(std::sync::Arc::new(arrow::datatypes::Schema::empty()));
-        let outcome = StatementOutcome::batch(CommandTag::Rows("SELECT"), batch).guarded_by(guard.clone());
+        let shape = crate::plan_cache::shape::of("SELECT", false);
+        let call = eddyline_serving::system::StatementStatistics::default().call("", "", &shape, eddyline_env::clock::now());
+        let outcome = StatementOutcome::batch(CommandTag::Rows("SELECT"), batch).guarded_by(guard.clone(), call);
         assert_eq!(std::sync::Arc::strong_count(&guard), 2);
         let mut rows = outcome.rows;
         while rows.next().await.is_some() {}

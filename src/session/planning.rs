@@ -49,6 +49,7 @@ impl Session {
     /// Binds a statement: types of its parameters and of its result. `hints`: types that the client declared for `$1`, `$2`, ... (`None`: not told).
     /// An error inside a transaction block fails the block.
     pub async fn prepare(&mut self, statement: &SessionStatement, hints: &[Option<DataType>]) -> Result<Arc<PreparedStatement>> {
+        self.files.fresh = Some(0);
         let mut prepared = self.bind(statement, hints);
         // Another frontend may have made it a moment ago.
         if prepared.as_ref().is_err_and(|e| e.sqlstate() == SqlState::UNDEFINED_TABLE || e.sqlstate() == SqlState::UNDEFINED_COLUMN)
@@ -56,6 +57,10 @@ impl Session {
         {
             prepared = self.bind(statement, hints);
         }
+        while let Some(files) = self.files.take_missed() {
+            prepared = Box::pin(self.sample_files(files)).await.and_then(|()| self.bind(statement, hints));
+        }
+        self.files.fresh = None;
         if let Some(first) = prepared.as_ref().ok().filter(|first| !first.unsampled.is_empty()) {
             Box::pin(self.sample(&first.unsampled)).await;
             prepared = self.bind(statement, hints);

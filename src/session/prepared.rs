@@ -9,7 +9,9 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Catalog, Relation};
-use eddyline_serving::system::{CatalogReader, ScalarUDF, SessionFunctionContext, SystemSchemas, TableFunction, TableSource};
+use eddyline_serving::system::{
+    CatalogReader, ScalarUDF, SessionFunctionContext, StatementShape, SystemSchemas, TableFunction, TableSource,
+};
 use eddyline_sql::statement::{BindContext, BoundStatement, DdlStep, DmlKind, FeedDestination, ParsedStatement, SystemTables};
 use eddyline_types::wire_column::WireColumn;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
@@ -32,6 +34,7 @@ pub struct PreparedStatement {
     catalog_version: (u64, u64),
     settings: Arc<BTreeMap<String, String>>,
     kind: &'static str,
+    shape: OnceLock<StatementShape>,
     /// The statement as it was last bound again.
     successor: Mutex<Option<Box<PreparedStatement>>>,
     held: Option<MemoryCharge>,
@@ -61,6 +64,12 @@ impl PreparedStatement {
     /// Statement kind, a label of the metrics.
     pub fn kind(&self) -> &'static str {
         self.kind
+    }
+
+    /// For `pg_stat_statements`.
+    pub(crate) fn shape(&self) -> &StatementShape {
+        let has_options = !matches!(self.kind, "lookup" | "select" | "insert" | "update" | "delete" | "transaction");
+        self.shape.get_or_init(|| crate::plan_cache::shape::of(self.statement.text(), has_options))
     }
 
     /// The memory of its plan.
@@ -263,6 +272,7 @@ impl<'a> BindEnvironment<'a> {
             catalog_version: self.version,
             settings: self.settings.clone(),
             successor: Mutex::default(),
+            shape: OnceLock::new(),
             held: None,
             uses_session: self.uses_session.load(Ordering::Relaxed) || self.search_path.contains(&self.session.temporary),
             unsampled: std::mem::take(&mut self.unsampled.lock()),
@@ -448,6 +458,19 @@ impl SystemTables for SessionSystemTables<'_> {
             schema,
             Box::new(move || crate::source_preview::messages(&frontend, &catalog, &source)),
         )
+    }
+
+    fn file_columns(&self, files: &eddyline_protocol::ConnectorSpec) -> Result<Vec<(String, String)>> {
+        Ok(self.session.files.get(files)?.columns.clone())
+    }
+
+    fn file_rows(
+        &self,
+        files: &eddyline_protocol::ConnectorSpec,
+        columns: &[eddyline_protocol::ColumnDef],
+    ) -> Result<Arc<dyn TableSource>> {
+        self.uses_session.store(true, Ordering::Relaxed);
+        self.session.file_table(files, columns)
     }
 
     fn table_names(&self, schema: &str) -> Vec<String> {

@@ -106,6 +106,7 @@ struct SessionActivity {
     status: TransactionStatus,
     /// Not yet redacted.
     statement: String,
+    application: String,
 }
 
 impl SessionRegistry {
@@ -130,8 +131,13 @@ impl SessionRegistry {
             }
         };
         let key = CancelKey { process_id: id, secret: random::next_u64() as i32 };
-        let activity =
-            SessionActivity { cancel: CancelToken::default(), running: false, status: TransactionStatus::Idle, statement: String::new() };
+        let activity = SessionActivity {
+            cancel: CancelToken::default(),
+            running: false,
+            status: TransactionStatus::Idle,
+            statement: String::new(),
+            application: String::new(),
+        };
         let entry = Arc::new(SessionEntry {
             key,
             options,
@@ -222,6 +228,11 @@ impl SessionEntry {
         activity.cancel.clone()
     }
 
+    /// Publishes `application_name`.
+    pub(crate) fn set_application(&self, variables: &crate::variables::SessionVariables) {
+        variables.get("application_name").unwrap_or_default().clone_into(&mut self.activity.lock().application);
+    }
+
     /// The statement has ended.
     pub fn finish(&self, status: TransactionStatus) {
         let mut activity = self.activity.lock();
@@ -239,6 +250,7 @@ impl SessionEntry {
             database: self.options.database.clone(),
             peer: self.options.peer.clone(),
             started_ms: self.started_ms,
+            application: activity.application.clone(),
             state: match (activity.running, activity.status) {
                 (true, _) => "active",
                 (false, TransactionStatus::Idle) => "idle",

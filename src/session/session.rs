@@ -127,6 +127,7 @@ pub struct Session {
     /// PREPARE name AS ...
     pub(crate) named: BTreeMap<String, NamedStatement>,
     pub(crate) plans: PlanCache,
+    pub(crate) files: crate::file_functions::FileSchemas,
     pub(crate) cursors: BTreeMap<String, QueryCursor>,
     /// Cursors over changes.
     pub(crate) feeds: BTreeMap<String, FeedCursor>,
@@ -166,6 +167,7 @@ impl Session {
         let variables = frontend.initial_variables(&options)?;
         let of_user = frontend.catalog().roles.get(&options.user).and_then(|role| role.max_sessions);
         let entry = frontend.registry().open(options, frontend.limits().max_sessions, of_user)?;
+        entry.set_application(&variables);
         // Each HTTP request is a session, so only its failed logins are audited.
         if entry.options().protocol == ClientProtocol::Postgres {
             frontend.audit().login(&entry.options().user, &entry.options().peer, ClientProtocol::Postgres.name(), None);
@@ -186,6 +188,7 @@ impl Session {
             transaction: SessionTransaction::default(),
             named: BTreeMap::new(),
             plans: PlanCache::default(),
+            files: Default::default(),
             cursors: BTreeMap::new(),
             feeds: BTreeMap::new(),
             wire_statements: WireStatements::default(),
@@ -389,7 +392,12 @@ impl Session {
                 self.frontend.audit().statement(self.entry.options(), prepared.statement.text(), outcome.as_ref().err());
             }
             let notices = std::mem::take(&mut self.notices);
-            outcome.map(|outcome| self.for_client(outcome.with_notices(notices)).contained(self.protocol()).guarded_by((timer, deadline)))
+            if matches!(prepared.kind(), "set" | "transaction") {
+                self.entry.set_application(&self.variables);
+            }
+            let outcome = self.for_client(outcome?.with_notices(notices)).contained(self.protocol());
+            let call = self.frontend.statements().call(self.user(), self.database(), prepared.shape(), timer.start);
+            Ok(outcome.guarded_by((timer, deadline), call))
         })
     }
 

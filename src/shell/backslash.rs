@@ -1,7 +1,8 @@
 //! psql-style backslash commands.
 
-use super::output::answer;
-use super::until_interrupted;
+use super::input::ShellInput;
+use super::output::query;
+use super::{copy, help, until_interrupted};
 use eddyline_env::clock;
 use std::time::Duration;
 use tokio_postgres::Client;
@@ -12,6 +13,9 @@ const HELP: &str = "\\d [name]      relations, or the columns of one
 \\watch [s]     repeat the last statement every s seconds (default 2)
 \\timing        toggle timing of statements
 \\i file        run the statements in a file
+\\copy ...      COPY with a local file: \\copy t FROM 'rows.csv' CSV HEADER
+\\x [on|off]    toggle a line for each column
+\\h [statement] the syntax of a statement
 \\?             show this help
 \\q             quit
 Statements end with a semicolon.";
@@ -23,39 +27,59 @@ pub(super) struct ShellState {
     timing: bool,
     /// The last statements.
     last: String,
-    /// Input comes from a terminal.
-    is_interactive: bool,
+    /// Whether `\x` is on.
+    is_expanded: bool,
+    pub(super) has_quit: bool,
 }
 
-/// Whether the shell continues after a command.
-pub(super) enum CommandOutcome {
-    Continue { succeeded: bool },
-    Ends,
+/// Prints the error, and says whether there was none.
+fn reported(result: Result<(), String>) -> bool {
+    result.map_err(|error| eprintln!("{error}")).is_ok()
 }
 
 impl ShellState {
-    pub(super) fn new(is_interactive: bool) -> Self {
-        ShellState { is_interactive, ..ShellState::default() }
+    /// Runs a command or statements, and says whether they succeeded.
+    pub(super) async fn execute(&mut self, client: &Client, text: &str, input: &mut ShellInput) -> bool {
+        if text.trim_start().starts_with('\\') {
+            self.command(client, text, input).await
+        } else {
+            self.interruptible(client, text, input).await.0
+        }
     }
 
-    /// Runs statements.
-    pub(super) async fn statement(&mut self, client: &Client, sql: &str) -> bool {
-        self.interruptible(client, sql).await.0
+    async fn statements(&self, client: &Client, sql: &str, input: &mut ShellInput) -> bool {
+        // COPY has a protocol of its own. A text that does not parse is left to the server.
+        let statements =
+            if sql.to_ascii_lowercase().contains("copy") { eddyline_session::parse(sql).unwrap_or_default() } else { Vec::new() };
+        if statements.iter().all(|statement| statement.copies_out().is_none()) {
+            return query(client, sql, self.is_expanded).await.is_some();
+        }
+        for statement in statements {
+            let succeeded = match statement.copies_out() {
+                None => query(client, &statement.text, self.is_expanded).await.is_some(),
+                Some(true) => reported(copy::copy_out(client, &statement.text, || Ok(std::io::stdout())).await),
+                Some(false) => reported(copy::copy_lines(client, &statement.text, input).await),
+            };
+            if !succeeded {
+                return false;
+            }
+        }
+        true
     }
 
     /// Returns whether the statements succeeded, and whether Ctrl-C was pressed.
-    async fn interruptible(&mut self, client: &Client, sql: &str) -> (bool, bool) {
+    async fn interruptible(&mut self, client: &Client, sql: &str, input: &mut ShellInput) -> (bool, bool) {
         let start = clock::now();
-        let (rows, is_interrupted) = until_interrupted(client, self.is_interactive, answer(client, sql)).await;
+        let outcome = until_interrupted(client, input.is_terminal(), self.statements(client, sql, input)).await;
         if self.timing {
             println!("Time: {:.3} ms", start.elapsed().as_secs_f64() * 1e3);
         }
         sql.clone_into(&mut self.last);
-        (rows.is_some(), is_interrupted)
+        outcome
     }
 
     /// Runs a line that begins with a backslash.
-    pub(super) async fn command(&mut self, client: &Client, line: &str) -> CommandOutcome {
+    async fn command(&mut self, client: &Client, line: &str, input: &mut ShellInput) -> bool {
         let line = line.trim().trim_end_matches(';');
         let (name, argument) = line.split_once(char::is_whitespace).map_or((line, ""), |(name, rest)| (name, rest.trim()));
         let relations = |kinds: &str| {
@@ -68,22 +92,35 @@ impl ShellState {
             )
         };
         let sql = match name.trim_end_matches('+') {
-            "\\q" => return CommandOutcome::Ends,
-            "\\?" | "\\h" => {
+            "\\q" => {
+                self.has_quit = true;
+                return true;
+            }
+            "\\h" | "\\help" => return reported(help::help(argument).map(|text| print!("{text}"))),
+            "\\copy" | "\\COPY" => {
+                return reported(until_interrupted(client, input.is_terminal(), copy::command(client, argument, input)).await.0);
+            }
+            "\\x" if !["", "on", "off"].contains(&argument) => return reported(Err("\\x takes on or off".into())),
+            "\\x" => {
+                self.is_expanded = argument == "on" || argument.is_empty() && !self.is_expanded;
+                println!("Expanded display is {}.", if self.is_expanded { "on" } else { "off" });
+                return true;
+            }
+            "\\?" => {
                 println!("{HELP}");
-                return CommandOutcome::Continue { succeeded: true };
+                return true;
             }
             "\\timing" => {
                 self.timing = !self.timing;
                 println!("Timing is {}.", if self.timing { "on" } else { "off" });
-                return CommandOutcome::Continue { succeeded: true };
+                return true;
             }
-            "\\watch" => return self.watch(client, argument).await,
+            "\\watch" => return self.watch(client, argument, input).await,
             "\\i" => match std::fs::read_to_string(argument) {
                 Ok(text) => text,
                 Err(error) => {
                     eprintln!("{argument}: {error}");
-                    return CommandOutcome::Continue { succeeded: false };
+                    return false;
                 }
             },
             "\\d" if !argument.is_empty() => format!("DESCRIBE {argument}"),
@@ -98,31 +135,31 @@ impl ShellState {
             "\\l" => "SHOW DATABASES".to_owned(),
             other => {
                 eprintln!("Invalid command {other}. Try \\? for help.");
-                return CommandOutcome::Continue { succeeded: false };
+                return false;
             }
         };
-        CommandOutcome::Continue { succeeded: answer(client, &sql).await.is_some() }
+        self.statements(client, &sql, input).await
     }
 
     /// Repeats the last statement until it fails or Ctrl-C is pressed.
-    async fn watch(&mut self, client: &Client, seconds: &str) -> CommandOutcome {
+    async fn watch(&mut self, client: &Client, seconds: &str, input: &mut ShellInput) -> bool {
         let pause = match seconds {
             "" => Some(2.0),
             text => text.parse::<f64>().ok().filter(|s| *s >= 0.1 && *s < 1e6),
         };
         let (Some(pause), false) = (pause, self.last.is_empty()) else {
             eprintln!("\\watch needs a previous statement and an interval of at least 0.1 seconds, e.g. \\watch 5");
-            return CommandOutcome::Continue { succeeded: false };
+            return false;
         };
         let last = self.last.clone();
         loop {
-            let (succeeded, is_enough) = self.interruptible(client, &last).await;
+            let (succeeded, is_enough) = self.interruptible(client, &last, input).await;
             if !succeeded || is_enough {
-                return CommandOutcome::Continue { succeeded };
+                return succeeded;
             }
             let pause = clock::sleep(Duration::from_secs_f64(pause));
-            if until_interrupted(client, self.is_interactive, pause).await.1 {
-                return CommandOutcome::Continue { succeeded: true };
+            if until_interrupted(client, input.is_terminal(), pause).await.1 {
+                return true;
             }
         }
     }

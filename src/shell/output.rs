@@ -1,51 +1,20 @@
 //! Runs statements and prints their results as tables or JSON.
 
-use futures::StreamExt;
-use std::io::Write;
 use tokio_postgres::error::ErrorPosition;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 /// Runs statements and prints their results. Returns the number of rows, or `None` after an error.
 pub(super) async fn answer(client: &Client, sql: &str) -> Option<usize> {
-    // COPY has a protocol of its own. A text that does not parse is left to the server.
-    let statements = if sql.to_ascii_lowercase().contains("copy") { eddyline_session::parse(sql).unwrap_or_default() } else { Vec::new() };
-    if statements.iter().all(|statement| statement.copies_out().is_none()) {
-        return query(client, sql).await;
-    }
-    let mut rows = 0;
-    for statement in statements {
-        rows += match statement.copies_out() {
-            None => query(client, &statement.text).await?,
-            Some(true) => copy_out(client, &statement.text).await.map_err(|error| eprintln!("{error}")).ok()?,
-            Some(false) => {
-                eprintln!(
-                    "ERROR: COPY FROM STDIN is not supported in this shell\nHINT: Use psql, or POST the rows to /v1/tables/{{name}}/rows."
-                );
-                return None;
-            }
-        };
-    }
-    Some(rows)
+    query(client, sql, false).await
 }
 
-/// Streams the output of a COPY and returns the number of messages.
-async fn copy_out(client: &Client, sql: &str) -> Result<usize, String> {
-    let mut data =
-        std::pin::pin!(client.copy_out(sql).await.map_err(|error| describe(&error) + &error_position(&error, sql).unwrap_or_default())?);
-    let (mut out, mut messages) = (std::io::stdout(), 0);
-    while let Some(bytes) = data.next().await {
-        out.write_all(&bytes.map_err(|error| describe(&error))?).map_err(|error| error.to_string())?;
-        messages += 1;
-    }
-    out.flush().map(|()| messages).map_err(|error| error.to_string())
-}
-
-async fn query(client: &Client, sql: &str) -> Option<usize> {
+/// The same, with a line for each column if `is_expanded`.
+pub(super) async fn query(client: &Client, sql: &str, is_expanded: bool) -> Option<usize> {
     let messages = match client.simple_query(sql).await {
         Ok(messages) => messages,
         Err(error) => {
-            eprintln!("{}{}", describe(&error), error_position(&error, sql).unwrap_or_default());
+            eprintln!("{}", describe_in(&error, sql));
             return None;
         }
     };
@@ -59,12 +28,26 @@ async fn query(client: &Client, sql: &str) -> Option<usize> {
             SimpleQueryMessage::CommandComplete(count) if names.is_empty() => println!("OK {count}"),
             SimpleQueryMessage::CommandComplete(_) => {
                 printed += rows.len();
-                print!("{}", table(&std::mem::take(&mut names), &std::mem::take(&mut rows)));
+                let layout = if is_expanded { records } else { table };
+                print!("{}", layout(&std::mem::take(&mut names), &std::mem::take(&mut rows)));
             }
             _ => {}
         }
     }
     Some(printed)
+}
+
+/// Formats rows as psql's expanded display does.
+fn records(names: &[String], rows: &[Vec<String>]) -> String {
+    let width = names.iter().map(|name| name.chars().count()).max().unwrap_or(0);
+    let mut text = if rows.is_empty() { "(0 rows)\n".to_owned() } else { String::new() };
+    for (number, row) in (1..).zip(rows) {
+        text += &format!("-[ RECORD {number} ]\n");
+        for (name, value) in names.iter().zip(row) {
+            text += &format!("{name:<width$} | {}\n", value.replace('\n', &format!("+\n{:width$} | ", "")));
+        }
+    }
+    text + "\n"
 }
 
 /// Formats an aligned table. As in psql, `+` marks the continuation of a multi-line value.
@@ -135,12 +118,17 @@ fn error_position(error: &tokio_postgres::Error, sql: &str) -> Option<String> {
     Some(format!("\n{head}{}\n{}^", sql.lines().nth(number)?, " ".repeat(head.len() + column)))
 }
 
+/// Formats an error with its position in a statement.
+pub(super) fn describe_in(error: &tokio_postgres::Error, sql: &str) -> String {
+    describe(error) + &error_position(error, sql).unwrap_or_default()
+}
+
 /// Formats an error, preferring the server's message.
 pub(super) fn describe(error: &tokio_postgres::Error) -> String {
     match error.as_db_error() {
         Some(db) => {
             let mut text = format!("{}: {} (SQLSTATE {})", db.severity(), db.message(), db.code().code());
-            for (label, part) in [("DETAIL", db.detail()), ("HINT", db.hint())] {
+            for (label, part) in [("DETAIL", db.detail()), ("HINT", db.hint()), ("CONTEXT", db.where_())] {
                 if let Some(part) = part {
                     text.push_str(&format!("\n{label}: {part}"));
                 }

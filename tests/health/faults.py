@@ -3,12 +3,13 @@
 It yields the server first, and then the expected status, reason and object at fault.
 """
 
+import os
 import signal
 import threading
 import time
 from functools import partial
 
-from harness import Broker, Bucket, Model, Postgres, Server, Web, at_scope_exit
+from harness import Broker, Bucket, Model, Postgres, Redis, Server, Web, at_scope_exit, until
 
 TARGET = "freshness = '3 seconds'"
 VIEW = f"CREATE MATERIALIZED VIEW last WITH ({TARGET}) AS SELECT count(*) FROM origin"
@@ -51,7 +52,7 @@ def files(folder):
     server.run("ALTER TABLE origin SET source_rate_limit = DEFAULT")
 
 
-def database(folder):
+def database(fault, folder):
     server, postgres = Server(folder / "server"), Postgres()
     postgres.run(TABLE, "INSERT INTO origin VALUES (1)")
     server.run(postgres.source())
@@ -59,9 +60,65 @@ def database(folder):
     server.run(VIEW)
     server.expect("TABLE last", [("1",)])
     yield server
-    postgres.kill()
-    yield "stalled", "source_unavailable", "shop"
-    postgres.start()
+    if fault == "down":
+        postgres.kill()
+        yield "stalled", "source_unavailable", "shop"
+        postgres.start()
+    elif fault == "slow":
+        sender = int(postgres.value("SELECT pid FROM pg_stat_replication"))
+        os.kill(sender, signal.SIGSTOP)
+        try:
+            postgres.run("INSERT INTO origin VALUES (2)")
+            yield "lagging", "source_backlog", "shop"
+        finally:
+            os.kill(sender, signal.SIGCONT)
+    else:
+        postgres.run("DROP TABLE origin")
+        yield "failed", "incomplete", "origin"
+        postgres.run(TABLE)
+        server.run("ALTER TABLE origin RESNAPSHOT")
+
+
+def registry(folder):
+    server, broker, repaired = Server(folder / "server"), Broker(folder / "broker"), threading.Event()
+    schema = '{"type": "record", "name": "row", "fields": [{"name": "n", "type": "int"}]}'
+    topic, web = broker.topic(), Web(lambda *_: (200, {"schema": schema}) if repaired.is_set() else (503, {}))
+    server.run(f"CREATE SOURCE origin (n int) WITH ({broker.options(topic)}) FORMAT PLAIN ENCODE AVRO (schema.registry = '{web.url}')", VIEW)
+    yield server
+    broker.produce(topic, [b"\0\0\0\0\1\2"])
+    yield "stalled", "source_unavailable", "origin"
+    repaired.set()
+
+
+def source_bucket(folder):
+    server, bucket = Server(folder / "server"), Bucket()
+    server.run(f"CREATE SOURCE origin (n int) WITH (connector = 'file', path = '{bucket.url.replace('?', '/in/?')}') FORMAT PLAIN ENCODE JSON", VIEW)
+    yield server
+    bucket.is_down = True
+    yield "stalled", "source_unavailable", "origin"
+    bucket.is_down = False
+
+
+def target_database(fault, folder):
+    server, postgres = Server(folder / "server"), Postgres()
+    postgres.run(TABLE)
+    server.run(TABLE, f"CREATE SINK last FROM origin {postgres.sink('origin', type='upsert', primary_key='n', freshness='3s')}", "INSERT INTO origin VALUES (0)")
+    until(lambda: postgres.value("SELECT count(*) FROM origin"), "1")
+    yield server
+    postgres.kill() if fault == "down" else postgres.run("BEGIN", "LOCK origin")
+    server.run("INSERT INTO origin VALUES (1)")
+    yield ("stalled", "sink_unavailable", "last") if fault == "down" else ("lagging", "sink_backlog", "last")
+    postgres.start() if fault == "down" else postgres.run("COMMIT")
+
+
+def cache(folder):
+    server, redis = Server(folder / "server"), Redis()
+    server.run(TABLE, f"CREATE SINK last FROM origin WITH (connector = 'redis', redis.url = '{redis.url}', primary_key = 'n') FORMAT UPSERT ENCODE JSON")
+    yield server
+    redis.kill()
+    server.run("INSERT INTO origin VALUES (1)")
+    yield "stalled", "sink_unavailable", "last"
+    redis.start()
 
 
 def target(code, expected, folder):
@@ -102,6 +159,18 @@ def store(folder):
     bucket.is_down = False
 
 
+def slow_store(folder):
+    bucket, web = Bucket(), Web(lambda *_: (200, {}))
+    server = Server(folder / "server", EDDYLINE_STORE_URL=bucket.url)
+    server.run(f"CREATE TABLE origin (t text) APPEND ONLY WITH (connector = 'file', path = '{folder}/*.json') FORMAT PLAIN ENCODE JSON")
+    server.run(f"CREATE SINK last FROM origin WITH (connector = 'http', url = '{web.url}', batch.rows = 1000, {TARGET})")
+    yield server
+    bucket.has_latency, bucket.latency = True, lambda _: 25
+    (folder / "rows.json").write_text("".join(f'{{"t": "{os.urandom(2000).hex()}"}}\n' for _ in range(1000)))
+    yield "lagging", "store_slow", "origin"
+    bucket.has_latency = False
+
+
 def watermark(folder):
     server = Server(folder / "server")
     for table in ("origin", "busy"):
@@ -132,13 +201,21 @@ FAULTS = {
     "topic backlog": partial(kafka, "backlog"),
     "backlog behind a faster reader": partial(kafka, "shared"),
     "file backlog": files,
-    "database down": database,
+    "registry down": registry,
+    "source bucket down": source_bucket,
+    "database down": partial(database, "down"),
+    "database slow": partial(database, "slow"),
+    "captured table dropped": partial(database, "dropped"),
+    "target database down": partial(target_database, "down"),
+    "target database locked": partial(target_database, "locked"),
+    "cache down": cache,
     "target down": partial(target, 503, ("stalled", "sink_unavailable")),
     "target slow": partial(target, None, ("lagging", "sink_backlog")),
     "target rejects": partial(target, 422, ("failed", "sink_stopped")),
     "model down": partial(endpoint, "down"),
     "model slow": partial(endpoint, "slow"),
     "store down": store,
+    "store slow": slow_store,
     "stuck watermark": watermark,
     "quarantine": quarantine,
 }

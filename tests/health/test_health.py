@@ -49,7 +49,8 @@ def test_a_fault_is_named_and_clears(tmp_path, fault):
 @pytest.mark.parametrize("fault", FAULTS)
 def test_prometheus_raises_and_clears_the_alert(tmp_path, fault):
     steps = FAULTS[fault](tmp_path)
-    scrape = {"job_name": "eddyline", "static_configs": [{"targets": [next(steps).http.removeprefix("http://")]}]}
+    server = next(steps)
+    scrape = {"job_name": "eddyline", "static_configs": [{"targets": [server.http.removeprefix("http://")]}]}
     config = {"global": {"scrape_interval": "1s", "evaluation_interval": "1s"}, "rule_files": [str(ROOT / "config/alerts.yml")], "scrape_configs": [scrape]}
     (tmp_path / "prometheus.yml").write_text(json.dumps(config))
     address = f"127.0.0.1:{free_port()}"
@@ -67,8 +68,12 @@ def test_prometheus_raises_and_clears_the_alert(tmp_path, fault):
     until(lambda: labels("up == 1", "job"), ["eddyline"])
     assert firing() == []
     start = time.monotonic()
-    until(firing, [next(steps)[2]])
-    print(f"{fault}: the alert fired after {time.monotonic() - start:.0f} s")
+    expected = next(steps)
+    until(lambda: surfaces(server), {expected})
+    named = time.monotonic()
+    until(lambda: expected[2] in firing(), True)
+    assert set(firing()) <= {expected[2], None}
+    print(f"{fault}: named after {named - start:.0f} s, alert after {time.monotonic() - start:.0f} s")
     next(steps, None)
     until(firing, [])
 

@@ -12,6 +12,7 @@ CHECKS = "not_a_server_error,status_code_conformance,content_type_conformance,re
 CONFIG = """[parameters]
 "path.name" = ["t", "v", "public.t", "none"]
 "path.table" = "t"
+"query.database" = "dev"
 """
 
 
@@ -24,6 +25,6 @@ def test_responses_match_the_description(server, folder):
     (folder / "schemathesis.toml").write_text(CONFIG)
     command = [python_environment("schemathesis") / "bin/schemathesis", "run", f"{server.http}/openapi.json"]
     # Change feeds do not end.
-    command += ["--exclude-path-regex", "changes", "--phases", "coverage,fuzzing", "--checks", CHECKS, "--continue-on-failure"]
+    command += ["--exclude-path-regex", "changes", "--phases", "examples,coverage,fuzzing", "--checks", CHECKS, "--continue-on-failure"]
     command += ["--max-examples", 60, "--max-time", os.environ.get("SECONDS_TO_RUN", "120"), "--request-timeout", 15]
     run_program(*command, cwd=folder)

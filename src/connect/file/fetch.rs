@@ -21,12 +21,20 @@ pub(crate) struct SourceStore {
     pub(crate) outage: Arc<parking_lot::Mutex<Option<String>>>,
     /// The access policy, for the local filesystem.
     access: Option<Arc<AccessPolicy>>,
+    /// Whether requests wait for the end of an outage, as those of a job do.
+    pub(super) is_patient: bool,
+    /// The order that the dates of its last conclusive file had.
+    pub(super) date_order: Arc<parking_lot::Mutex<Option<eddyline_types::date_style::DateOrder>>>,
 }
 
 impl SourceStore {
     pub(crate) fn open(url: &str, access: &AccessPolicy) -> Result<Self> {
         let access = url.starts_with("fs:").then(|| Arc::new(access.clone()));
-        Ok(SourceStore { objects: ObjectStorage::open_to_read(url)?, outage: Default::default(), access })
+        Ok(SourceStore { access, ..SourceStore::of(ObjectStorage::open_to_read(url)?) })
+    }
+
+    pub(super) fn of(objects: ObjectStorage) -> Self {
+        SourceStore { objects, outage: Default::default(), access: None, is_patient: true, date_order: Default::default() }
     }
 
     /// Rejects a link to a file that sources may not read.
@@ -46,7 +54,7 @@ pub(crate) async fn retry_while_unavailable<T, F: Future<Output = Result<T>>>(
         let answer = request().await;
         *store.outage.lock() = answer.as_ref().err().map(|error| format!("{what}: {error}"));
         match answer {
-            Err(e) if e.kind() == ErrorKind::Unavailable => {
+            Err(e) if e.kind() == ErrorKind::Unavailable && store.is_patient => {
                 tracing::warn!(error = crate::redact::for_log(&e), "{what}: object store unavailable; retrying");
                 clock::sleep(pause).await;
                 pause = (pause * 2).min(MAX_BACKOFF);

@@ -2,10 +2,12 @@
 //!
 //! Reading order: [`spec`] (options), `location` (path and pattern), [`reader`] (file discovery), [`open`] (opening and resuming),
 //! [`content`] (decompression), [`text`], [`avro`] and [`parquet`] with the decoders of `eddyline_formats`, [`offset`] (saved state),
-//! [`fetch`] (store requests), `replay` (REPLAY ERRORS); for sinks [`sink`], [`partition`] and [`output`].
+//! [`fetch`] (store requests), `replay` (REPLAY ERRORS), `date_order`, `snapshot` (files that a statement reads);
+//! for sinks [`sink`], [`partition`] and [`output`].
 
 mod avro;
 mod content;
+mod date_order;
 mod fetch;
 mod location;
 pub(crate) mod offset;
@@ -18,6 +20,7 @@ mod reader;
 mod replay;
 mod sink;
 mod sink_spec;
+mod snapshot;
 mod spec;
 mod store_options;
 mod text;
@@ -36,5 +39,6 @@ pub(crate) use reader::FileReader;
 pub(crate) use replay::replay;
 pub(crate) use sink::FileSinkWriter;
 pub(crate) use sink_spec::FileSinkSpec;
+pub use snapshot::{FileSnapshot, encoding_of_name};
 pub(crate) use spec::{FileEncoding, FileSpec};
 pub(crate) use store_options::file_location;

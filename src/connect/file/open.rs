@@ -64,8 +64,8 @@ pub(crate) struct FileOpener {
 
 /// The start of a text, and its length.
 pub(super) struct TextHead {
-    bytes: Vec<u8>,
-    size: u64,
+    pub(super) bytes: Vec<u8>,
+    pub(super) size: u64,
 }
 
 /// Where the records of a text begin.
@@ -127,7 +127,7 @@ impl FileOpener {
             if !self.continues(saved, &info, &head).await? {
                 let error = Error::user(SqlState::DATA_EXCEPTION, "the file was rewritten after it was read; its new content is not read")
                     .with_detail(format!("size {} then, {} now; {} bytes or rows were read", saved.size, info.size_bytes, saved.at))
-                    .with_hint("Write new data to a file with a new name.");
+                    .with_hint("Write new data to a file with a new name, or load it again with a function such as read_csv().");
                 return Ok(FileOpenOutcome::Abandoned(saved.clone().seen(&info).abandon(), self.record(&error)));
             }
             (state.at, state.line) = (saved.at, saved.line);
@@ -174,7 +174,7 @@ impl FileOpener {
     }
 
     /// At least `wanted` bytes of text. A compressed file is read to its end, to detect corruption or a decompression bomb before any row.
-    async fn text_head(&self, size: u64, head: &Bytes, wanted: usize) -> Result<Result<TextHead>> {
+    pub(super) async fn text_head(&self, size: u64, head: &Bytes, wanted: usize) -> Result<Result<TextHead>> {
         let mut content = match self.content(size, head, 0) {
             Ok(content) => content,
             Err(error) => return Ok(Err(error)),
@@ -238,20 +238,24 @@ impl FileOpener {
             FileReadMode::Immutable => LastLinePolicy::Doubtful,
         };
         let columns = RowBatchBuilder::new(&self.columns, &self.defaults);
-        let (lines, at, line, known) = match self.text_start(info.size_bytes, &head, tail == LastLinePolicy::Final, &columns).await? {
+        let (mut lines, at, line, known) = match self.text_start(info.size_bytes, &head, tail == LastLinePolicy::Final, &columns).await? {
             TextStart::Found(lines, at, line, known) => (lines, at, line, known),
             TextStart::Bad(record) => return Ok(FileOpenOutcome::Abandoned(state.abandon(), *record)),
             TextStart::Incomplete => return Ok(FileOpenOutcome::Nothing),
         };
-        let mut errors = Vec::new();
+        let ambiguity = self.detect_date_order(&known.bytes, &mut lines).await?;
+        let mut errors = Vec::from_iter(ambiguity.filter(|_| state.at == 0));
         if state.at < at {
             (state.at, state.line) = (at, line);
             if let TextDecoder::Csv(decoder) = &lines
                 && !decoder.header().is_empty()
             {
                 let fields: Vec<&str> = decoder.header().iter().map(String::as_str).collect();
-                errors =
-                    self.missing_columns(|column| decoder.mapping().iter().any(|(filled, _)| *filled == column), &fields, Some(line - 1));
+                errors.extend(self.missing_columns(
+                    |column| decoder.mapping().iter().any(|(filled, _)| *filled == column),
+                    &fields,
+                    Some(line - 1),
+                ));
             }
         }
         let (size, known) = (known.size, known.bytes.get(state.at as usize..).unwrap_or_default().to_vec());

@@ -8,7 +8,7 @@ use super::open::FileOpener;
 use super::parquet_footer::reader_metadata;
 use crate::{Offsets, SourceBatch, decode_error, error_at};
 use arrow::array::RecordBatch;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 use bytes::Bytes;
 use eddyline_env::spawn;
 use eddyline_formats::convert::FieldMapping;
@@ -21,7 +21,7 @@ use eddyline_types::{Error, Result, SqlState};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use parquet::arrow::ProjectionMask;
-use parquet::arrow::arrow_reader::ArrowReaderOptions;
+use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 use parquet::arrow::async_reader::{AsyncFileReader, ParquetRecordBatchStream, ParquetRecordBatchStreamBuilder};
 use parquet::errors::ParquetError;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
@@ -68,6 +68,11 @@ impl AsyncFileReader for ObjectReader {
 }
 
 impl ObjectReader {
+    async fn footer(&mut self) -> Result<(ArrowReaderMetadata, Schema)> {
+        let footer = AssertUnwindSafe(async { reader_metadata(&*self.get_metadata(None).await?) }).catch_unwind().await;
+        footer.map_err(|_| unreadable("its footer is damaged"))?.map_err(unreadable)
+    }
+
     /// See [`super::thrift`].
     async fn repaired_footer(&mut self) -> Option<ParquetMetaData> {
         let end = self.size.checked_sub(8)?;
@@ -98,11 +103,15 @@ fn unreadable(why: impl std::fmt::Display) -> Error {
 }
 
 impl ParquetFile {
+    /// The fields of a file.
+    pub(super) async fn schema(opener: &FileOpener, size: u64) -> Result<Schema> {
+        Ok(ObjectReader { store: opener.store.clone(), name: opener.name.clone(), size }.footer().await?.1)
+    }
+
     /// Opens the file and skips `state.at` rows. Fails if it is not a Parquet file with these columns.
     pub(super) async fn open(opener: &FileOpener, state: FileOffset) -> Result<Self> {
         let mut reader = ObjectReader { store: opener.store.clone(), name: opener.name.clone(), size: state.size };
-        let footer = AssertUnwindSafe(async { reader_metadata(&*reader.get_metadata(None).await?) }).catch_unwind().await;
-        let (metadata, fields) = footer.map_err(|_| unreadable("its footer is damaged"))?.map_err(unreadable)?;
+        let (metadata, fields) = reader.footer().await?;
         let names: Vec<&str> = fields.fields().iter().map(|field| field.name().as_str()).collect();
         let binding = FieldMapping::new(&names, &[], &opener.columns.iter().map(|column| Some(column.name.clone())).collect::<Vec<_>>());
         if binding.matched() == 0 {

@@ -86,15 +86,22 @@ pub(super) fn folders<'a>(levels: &'a [PartitionLevel], rows: &'a RecordBatch) -
 /// Adds a file's partition values as defaults for the columns that it lacks.
 pub(super) fn with_folder_values(file: &str, columns: &[ColumnDef], defaults: &ColumnDefaults) -> ColumnDefaults {
     let mut all = defaults.clone();
-    for folder in file.rsplit_once('/').map_or("", |(folders, _)| folders).split('/').filter(|folder| folder.contains('=')) {
-        // A plus sign is literal in a path.
-        let folder = folder.replace('+', "%2B").replace('&', "%26");
-        for (name, value) in form_urlencoded::parse(folder.as_bytes()) {
-            if let Some(column) = columns.iter().find(|column| column.name.eq_ignore_ascii_case(&name)) {
-                let value = Some(value.into_owned()).filter(|value| value != NULL);
-                all.insert(column.name.clone(), Arc::new(move |rows| Ok(Arc::new(StringArray::from(vec![value.as_deref(); rows])))));
-            }
+    for (name, value) in folder_values(file) {
+        if let Some(column) = columns.iter().find(|column| column.name.eq_ignore_ascii_case(&name)) {
+            all.insert(column.name.clone(), Arc::new(move |rows| Ok(Arc::new(StringArray::from(vec![value.as_deref(); rows])))));
         }
     }
     all
+}
+
+/// The names and values of the partition folders in a file's path.
+pub(super) fn folder_values(file: &str) -> Vec<(String, Option<String>)> {
+    let mut values = Vec::new();
+    for folder in file.rsplit_once('/').map_or("", |(folders, _)| folders).split('/').filter(|folder| folder.contains('=')) {
+        // A plus sign is literal in a path.
+        let folder = folder.replace('+', "%2B").replace('&', "%26");
+        let pairs = form_urlencoded::parse(folder.as_bytes()).into_owned();
+        values.extend(pairs.map(|(name, value)| (name, Some(value).filter(|value| value != NULL))));
+    }
+    values
 }

@@ -224,7 +224,7 @@ impl FileReader {
 }
 
 /// The matching objects, sorted by name.
-async fn list(objects: &ObjectStorage, place: &FileLocation) -> Result<Vec<ObjectInfo>> {
+pub(super) async fn list(objects: &ObjectStorage, place: &FileLocation) -> Result<Vec<ObjectInfo>> {
     let pattern = &place.pattern;
     if let Some(name) = &pattern.exact {
         return Ok(objects.stat(name).await?.into_iter().collect());

@@ -69,22 +69,25 @@ fn append(lines: &mut TextDecoder, text: &[u8], columns: &mut RowBatchBuilder) -
     appended.map_err(|(error, _)| error)
 }
 
-/// The decoder for a file's records. The file is read only if it has a header.
+/// The decoder for a file's records. A file without a header may be gone.
 async fn lines(opener: &FileOpener, columns: &RowBatchBuilder) -> Result<TextDecoder> {
-    match &opener.spec.encoding {
-        FileEncoding::Json(options) => return Ok(TextDecoder::Json(JsonReader::new(*options), JsonLayout::Values)),
+    decoder_of_file(opener, columns).await.or_else(|error| match &opener.spec.encoding {
+        FileEncoding::Json(options) => Ok(TextDecoder::Json(JsonReader::new(*options), JsonLayout::Values)),
         FileEncoding::Csv(options) if options.without_header => {
-            return Ok(TextDecoder::Csv(CsvDecoder::new(options.format.clone(), columns.names())));
+            Ok(TextDecoder::Csv(CsvDecoder::new(options.format.clone(), columns.names())))
         }
-        FileEncoding::Csv(_) | FileEncoding::Avro | FileEncoding::Parquet => {}
-    }
+        FileEncoding::Csv(_) | FileEncoding::Avro | FileEncoding::Parquet => Err(error),
+    })
+}
+
+async fn decoder_of_file(opener: &FileOpener, columns: &RowBatchBuilder) -> Result<TextDecoder> {
     let gone = || Error::user(SqlState::IO_ERROR, "the file no longer exists, so its header cannot be read");
     if !opener.spec.place.pattern.matches(&opener.name) {
         return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, "the file does not belong to the source"));
     }
     let (info, head) = opener.find().await?.ok_or_else(gone)?;
     match opener.text_start(info.size_bytes, &head, true, columns).await? {
-        TextStart::Found(lines, ..) => Ok(lines),
+        TextStart::Found(mut lines, .., known) => opener.detect_date_order(&known.bytes, &mut lines).await.map(|_| lines),
         TextStart::Bad(record) => Err(Error::user(SqlState::BAD_COPY_FORMAT, record.message)),
         TextStart::Incomplete => Err(Error::user(SqlState::BAD_COPY_FORMAT, "the file's header cannot be read")),
     }

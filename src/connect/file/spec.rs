@@ -3,6 +3,7 @@
 use super::location::FileLocation;
 use crate::encodings;
 use crate::options::{OptionReader, invalid};
+use eddyline_formats::convert::locale::TextLocale;
 use eddyline_formats::csv::CsvOptions;
 use eddyline_formats::json::JsonOptions;
 use eddyline_formats::transcode::Charset;
@@ -22,6 +23,17 @@ pub(crate) enum FileEncoding {
     Json(JsonOptions),
     Avro,
     Parquet,
+}
+
+impl FileEncoding {
+    /// How dates and numbers are written.
+    pub(super) fn locale(&self) -> TextLocale {
+        match self {
+            FileEncoding::Csv(options) => options.format.locale,
+            FileEncoding::Json(options) => options.locale,
+            FileEncoding::Avro | FileEncoding::Parquet => TextLocale::default(),
+        }
+    }
 }
 
 /// Whether files change after they are listed.

@@ -33,6 +33,11 @@ pub(super) fn malformed(what: &str) -> Error {
 }
 
 impl AvroReader {
+    /// The writer's schema.
+    pub fn schema(&self) -> &AvroSchema {
+        &self.schema
+    }
+
     /// For columns of these names.
     pub fn new(schema: AvroSchema, columns: &[Option<String>]) -> Self {
         let bind = |record: &super::schema::RecordType| {

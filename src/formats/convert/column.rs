@@ -197,6 +197,10 @@ impl DatumColumn {
     }
 
     fn push_parsed(&mut self, text: &str) -> Result<()> {
+        self.call_input_function(text).map_err(|error| self.with_locale_hint(error, text))
+    }
+
+    fn call_input_function(&mut self, text: &str) -> Result<()> {
         let of = &self.data_type;
         match &mut self.values {
             ValueBuffer::Boolean(values) => values.append(input::parse_bool(text)?),

@@ -289,7 +289,7 @@ impl<'a> RowBuilder<'a> {
 
     /// Sets a column.
     pub fn set(&mut self, at: usize, datum: &Datum<'_>) -> Result<(), RecordError> {
-        if self.placeholder.as_ref().is_some_and(|placeholder| placeholder.is(datum)) {
+        if self.is_placeholder(datum) {
             return self.keep(at);
         }
         self.set_by(at, |column| column.push(datum))
@@ -310,7 +310,7 @@ impl<'a> RowBuilder<'a> {
             if !self.wants(*column) {
                 continue;
             }
-            if path.is_empty() || self.placeholder.as_ref().is_some_and(|placeholder| placeholder.is(datum)) {
+            if path.is_empty() || self.is_placeholder(datum) {
                 self.set(*column, datum)?;
             } else if let Some(below) = datum.at(path).map_err(|error| self.column(*column).problem(error))? {
                 self.set(*column, &below)?;
@@ -347,6 +347,11 @@ impl<'a> RowBuilder<'a> {
     /// Values equal to this one stand for "unchanged".
     pub(crate) fn expect_placeholder(&mut self, placeholder: ToastPlaceholder) {
         self.placeholder = Some(placeholder);
+    }
+
+    #[inline]
+    pub(crate) fn is_placeholder(&self, datum: &Datum<'_>) -> bool {
+        self.placeholder.as_ref().is_some_and(|placeholder| placeholder.is(datum))
     }
 
     /// Whether a placeholder is expected.

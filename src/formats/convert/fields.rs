@@ -1,9 +1,17 @@
-//! Which field of a record fills which column: by the exact name, then without regard to case, then by a path such as `place.city`.
+//! Which field of a record fills which column: by the exact name, then without regard to case and punctuation, then by a path such as `place.city`.
 
 /// The position of a name among others: exactly first, then without regard to case.
 pub fn match_name<S: AsRef<str>>(names: &[S], wanted: &str) -> Option<usize> {
     let exact = names.iter().position(|name| name.as_ref() == wanted);
     exact.or_else(|| names.iter().position(|name| is_same_folded(name.as_ref(), wanted)))
+}
+
+/// A heading as an SQL name: `Order ID` gives `order_id`.
+pub fn column_name(heading: &str) -> String {
+    const MAX_BYTES: usize = 63;
+    let words: Vec<&str> = heading.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty()).collect();
+    let name = if words.is_empty() { heading.to_owned() } else { words.join("_").to_lowercase() };
+    name[..name.floor_char_boundary(MAX_BYTES)].to_owned()
 }
 
 pub(super) fn is_same_folded(a: &str, b: &str) -> bool {
@@ -33,10 +41,15 @@ impl FieldMapping {
     /// `columns` has no name for those that records do not fill. `aliases` are other names of fields.
     pub fn new<S: AsRef<str>>(fields: &[S], aliases: &[(usize, &str)], columns: &[Option<String>]) -> Self {
         let is_claimed = |field: &str| columns.iter().flatten().any(|name| name == field);
+        let headings = std::cell::LazyCell::new(|| Vec::from_iter(fields.iter().map(|field| column_name(field.as_ref()))));
         let find = |name: &str| {
             let exact = fields.iter().position(|field| field.as_ref() == name);
             let folded = || fields.iter().position(|field| is_same_folded(field.as_ref(), name) && !is_claimed(field.as_ref()));
-            exact.or_else(folded).or_else(|| aliases.iter().find(|(_, alias)| is_same_folded(alias, name)).map(|(field, _)| *field))
+            let heading = || headings.iter().zip(fields).position(|(heading, field)| heading == name && !is_claimed(field.as_ref()));
+            exact
+                .or_else(folded)
+                .or_else(heading)
+                .or_else(|| aliases.iter().find(|(_, alias)| is_same_folded(alias, name)).map(|(field, _)| *field))
         };
         let mut uses = vec![Vec::new(); fields.len()];
         for (column, name) in columns.iter().enumerate() {

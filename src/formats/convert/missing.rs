@@ -129,9 +129,10 @@ impl MissingColumns {
         warnings
     }
 
-    /// Whether a record is one of these warnings, for which no row was rejected.
+    /// Whether a record is a warning, for which no row was rejected.
     pub fn is_warning(record: &ErrorRecord) -> bool {
-        record.payload.is_none() && record.message.starts_with(MESSAGE_START)
+        record.payload.is_none()
+            && [MESSAGE_START, super::locale::DateEvidence::MESSAGE_START].iter().any(|start| record.message.starts_with(start))
     }
 
     /// The field that was probably meant for a column.

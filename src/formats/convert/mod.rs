@@ -5,7 +5,7 @@
 //!
 //! Reading order: `datum` (outside values), `column` (the rules), `nested` (arrays, maps and structs), `document` (values as JSON),
 //! `columns` (rows), `fields` (which field fills which column), `missing` (columns that none fills),
-//! [`from_arrow`], `values` (buffers), `fast` (shortcuts for common text).
+//! [`locale`] (regional dates and numbers), [`from_arrow`], `values` (buffers), `fast` (shortcuts for common text).
 
 mod column;
 mod columns;
@@ -14,6 +14,7 @@ mod document;
 mod fast;
 mod fields;
 pub mod from_arrow;
+pub mod locale;
 mod missing;
 mod nested;
 #[cfg(test)]
@@ -23,7 +24,7 @@ mod values;
 pub use column::DatumColumn;
 pub use columns::{ColumnDefaults, DefaultValues, RowBatchBuilder, RowBuilder};
 pub use datum::{Datum, MICROS_PER_DAY, TickUnit};
-pub use fields::{FieldMapping, FieldUse, match_name};
+pub use fields::{FieldMapping, FieldUse, column_name, match_name};
 pub use missing::MissingColumns;
 pub use values::{of_micros, timestamps};
 

@@ -4,7 +4,7 @@ use super::{CsvDecoder, CsvFormat, CsvSplit, DELIMITERS, delimiter_hint};
 use eddyline_types::{Error, SqlState};
 
 /// Lines in which a header is looked for.
-const TITLE_LINES: usize = 20;
+pub(super) const TITLE_LINES: usize = 20;
 
 /// The user's CSV options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,6 +15,8 @@ pub struct CsvOptions {
     pub has_delimiter: bool,
     /// Whether the first record holds data.
     pub without_header: bool,
+    /// Whether the user said that it does, or that it does not.
+    pub is_header_stated: bool,
     /// Lines before the header or the first record.
     pub skip_lines: usize,
 }

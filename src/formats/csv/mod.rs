@@ -3,14 +3,16 @@
 //! A quote opens a quoted field only as a field's first character; inside, a doubled quote is one quote and line breaks are
 //! data. After a malformed record reading goes on at the next line, so one stray quote costs at most its own line.
 //!
-//! Reading order: this file, `header` (how a file starts), `write`.
+//! Reading order: this file, `header` (how a file starts), `sample` (files with unknown columns), `write`.
 
 mod header;
+mod sample;
 mod write;
 
 pub use header::{CsvOptions, CsvStart};
 pub use write::CsvWriter;
 
+use crate::convert::locale::TextLocale;
 use crate::convert::{FieldMapping, RecordError, RowBuilder, record_error};
 use eddyline_types::{Error, Result, SqlState};
 
@@ -28,11 +30,15 @@ pub struct CsvFormat {
     pub null: Vec<u8>,
     /// Ends a record: LF, which CR may precede, or CR.
     pub newline: u8,
+    /// How dates and numbers are written.
+    pub locale: TextLocale,
+    /// A record of empty fields is no row.
+    pub skips_empty_rows: bool,
 }
 
 impl Default for CsvFormat {
     fn default() -> Self {
-        CsvFormat { delimiter: b',', quote: b'"', null: Vec::new(), newline: b'\n' }
+        CsvFormat { delimiter: b',', quote: b'"', null: Vec::new(), newline: b'\n', locale: TextLocale::default(), skips_empty_rows: false }
     }
 }
 
@@ -73,6 +79,11 @@ impl CsvDecoder {
     pub fn new(format: CsvFormat, columns: &[Option<String>]) -> Self {
         let mapping: Vec<(usize, usize)> = (0..columns.len()).filter(|at| columns[*at].is_some()).zip(0..).collect();
         CsvDecoder { format, fields: vec![], width: mapping.len(), mapping, header: vec![], unescaped: vec![] }
+    }
+
+    /// How it reads dates and numbers.
+    pub fn locale_mut(&mut self) -> &mut TextLocale {
+        &mut self.format.locale
     }
 
     /// The byte that ends a line.
@@ -150,7 +161,8 @@ impl CsvDecoder {
 
     /// Whether the record holds no row: it has only white space, and rows have several fields.
     pub fn is_skipped(&self, text: &[u8], columns: usize) -> bool {
-        matches!(self.fields[..], [CsvField { start, end, quoted: false, .. }] if self.width.max(columns) > 1 && text[start..end].trim_ascii().is_empty())
+        self.format.skips_empty_rows && self.fields.iter().all(|field| text[field.start..field.end].trim_ascii().is_empty())
+            || matches!(self.fields[..], [CsvField { start, end, quoted: false, .. }] if self.width.max(columns) > 1 && text[start..end].trim_ascii().is_empty())
     }
 
     /// Takes the record split last as the header.
@@ -163,7 +175,7 @@ impl CsvDecoder {
 
     /// Matches the header with columns.
     pub fn bind(&mut self, columns: &[Option<String>]) {
-        let binding = FieldMapping::new(&self.header, &[], columns);
+        let binding = FieldMapping::new(&sample::distinct_names(&self.header), &[], columns);
         let field = |column: usize| binding.source_of(column).filter(|(_, path)| path.is_empty()).map(|(field, _)| (column, field));
         self.mapping = (0..columns.len()).filter_map(field).collect();
     }
@@ -183,13 +195,24 @@ impl CsvDecoder {
         if self.fields.len() != self.width {
             return Err(record_error(self.wrong_width(text)));
         }
+        let locale = Some(self.format.locale).filter(|locale| *locale != TextLocale::default());
         for (column, at) in &self.mapping {
             let field = self.fields[*at];
             let raw = &text[field.start..field.end];
             if !field.quoted && raw == self.format.null {
                 row.set_by(*column, |column| column.push_null())?;
             } else {
-                row.set_text(*column, if field.escaped { unescape(raw, self.format.quote, &mut self.unescaped) } else { raw })?;
+                let value = if field.escaped { unescape(raw, self.format.quote, &mut self.unescaped) } else { raw };
+                let set = match &locale {
+                    Some(locale) => row.set_by(*column, |column| column.push_localized(value, locale)),
+                    None => row.set_text(*column, value),
+                };
+                match set {
+                    Err(_) if value.trim_ascii().is_empty() && row.column(*column).rejects_blanks() => {
+                        row.set_by(*column, |column| column.push_null())?
+                    }
+                    other => other?,
+                }
             }
         }
         Ok(())

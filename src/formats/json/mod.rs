@@ -15,6 +15,7 @@ pub use schema::json_schema_columns;
 pub(crate) use untyped::JsonProducer;
 pub use untyped::{BinaryMode, DecimalMode, JsonOptions};
 
+use crate::convert::locale::TextLocale;
 use crate::convert::{Datum, RecordError, RowBuilder, record_error};
 use connect::ConnectType;
 use eddyline_types::json::scan::{JsonScanner, RawJson, syntax};
@@ -45,6 +46,11 @@ impl JsonReader {
     /// With the options after ENCODE JSON.
     pub fn new(options: JsonOptions) -> Self {
         JsonReader { options, schemas: Vec::new() }
+    }
+
+    /// How it reads dates and numbers in strings.
+    pub fn locale_mut(&mut self) -> &mut TextLocale {
+        &mut self.options.locale
     }
 
     /// A message without its byte order mark and Kafka Connect's envelope. `None`: the envelope holds a tombstone.
@@ -184,11 +190,35 @@ impl JsonRecord<'_> {
             None => self.options.interpret(datum, column, self.producer),
         });
         let datum = datum.map_err(|error| column.problem(error))?;
-        row.set(at, &datum)
+        match &datum {
+            Datum::Quoted(text)
+                if self.options.locale != TextLocale::default() && column.rejects_blanks() && !row.is_placeholder(&datum) =>
+            {
+                row.set_by(at, |column| column.push_localized(text.as_bytes(), &self.options.locale))
+            }
+            _ => row.set(at, &datum),
+        }
     }
 }
 
 impl<'a> JsonRecord<'a> {
+    /// The object's members, with the logical types of its schema.
+    pub(crate) fn members(&self) -> Result<Vec<(String, Datum<'a>)>> {
+        let (mut members, mut scanner) = (Vec::new(), JsonScanner::new(self.text));
+        if scanner.peek() != Some(b'{') {
+            return Err(syntax("a record must hold one JSON object"));
+        }
+        scanner.each_field(
+            |error| error,
+            |key, value, _| {
+                let declared = self.schema.as_ref().and_then(|schema| schema.field(&key, members.len()));
+                members.push((key.into_owned(), declared.into_iter().try_fold(Datum::of_json(value)?, |datum, of| of.apply(datum))?));
+                Ok(())
+            },
+        )?;
+        Ok(members)
+    }
+
     /// A value inside this one.
     pub(crate) fn member(&self, text: &'a str, schema: Option<Arc<ConnectType>>) -> Self {
         JsonRecord { text, schema, ..*self }

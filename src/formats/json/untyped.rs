@@ -27,6 +27,8 @@ pub struct JsonOptions {
     pub decimals: Option<DecimalMode>,
     /// The encoding of strings in BYTEA columns.
     pub binary: Option<BinaryMode>,
+    /// How dates and numbers are written in strings.
+    pub locale: crate::convert::locale::TextLocale,
 }
 
 /// Debezium's `decimal.handling.mode`.

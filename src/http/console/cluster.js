@@ -1,7 +1,8 @@
 // The nodes, and where shards of jobs run.
 
 import { get, objects } from './api.js';
-import { count, failure, make, size, table } from './dom.js';
+import { failure, make, table, update } from './dom.js';
+import { count, size } from './format.js';
 import { Growth } from './rates.js';
 
 const SHARDS = `SELECT s.node, j.name, count(*) AS shards, sum(s.rows_in) AS rows_in, sum(s.busy_us) AS busy, sum(s.blocked_us) AS blocked,
@@ -13,7 +14,7 @@ const growth = new Growth();
 function bar(busy, blocked) {
   const percent = share => `${Math.min(100, 100 * share).toFixed(1)}%`;
   const part = (from, share, kind) => make('svg:rect', { x: from, y: 0, width: percent(share), height: 6, class: kind });
-  const text = `busy ${percent(busy)}, held up ${percent(blocked)}`;
+  const text = `busy ${percent(busy)}, backpressure ${percent(blocked)}`;
   return make('svg:svg', { class: 'bar', width: '100%', height: 6, role: 'img', 'aria-label': text }, part(0, busy, 'busy'), part(percent(busy), blocked, 'held'));
 }
 
@@ -27,8 +28,8 @@ function card(node, load) {
 
 export async function clusterPage(page, alive) {
   const [summary, cards, where] = [make('span', { class: 'soft' }), make('div', { class: 'cards wide' }), make('div')];
-  const legend = 'The bars show how much of the last seconds the shards of a node were busy, and held up by what comes after them.';
-  page.append(make('h1', {}, 'Cluster ', summary), make('p', { class: 'soft' }, legend), cards, make('h2', {}, 'Where jobs run'), where);
+  const legend = 'The bars show the share of time that shards were busy (blue) or under backpressure (red).';
+  page.append(make('h1', {}, 'Cluster ', summary), make('p', { class: 'soft' }, legend), cards, make('h2', {}, 'Shard placement'), where);
   await alive(async () => {
     const [{ nodes }, shards] = await Promise.all([get('/v1/cluster'), objects(SHARDS)]);
     const place = node => ROLES.indexOf(node.roles.split(',')[0].trim()), loads = new Map(), byJob = new Map();
@@ -48,7 +49,7 @@ export async function clusterPage(page, alive) {
     cards.replaceChildren(...nodes.map(n => card(n, loads.get(n.id) ?? (nodes.length === 1 ? [...loads.values()][0] : undefined))));
     const columns = [...loads.keys()].sort((a, b) => a - b), number = name => ({ name, type: 'bigint' });
     const rows = [...byJob].map(([name, job]) => [name, ...columns.map(node => job.at.get(node) ?? ''), count(job.rows), size(job.state)]);
-    where.replaceChildren(rows.length
+    update(where, rows.length
       ? table(['job', ...columns.map(node => number(`node ${node}`)), number('rows/s'), number('state')], rows, { label: 'Shards of jobs by node' })
       : make('p', { class: 'soft' }, 'There are no jobs yet.'));
   }, error => cards.replaceChildren(failure(error)));

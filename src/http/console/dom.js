@@ -1,6 +1,11 @@
-// Elements, tables and small charts.
+// Elements, tables and form controls.
 
-/** An element with attributes; what begins with `on` is a listener. */
+/**
+ * An element with attributes; what begins with `on` is a listener.
+ * @template {string} T
+ * @param {T} tag
+ * @returns {T extends keyof HTMLElementTagNameMap ? HTMLElementTagNameMap[T] : SVGElement}
+ */
 export function make(tag, attributes = {}, ...children) {
   const element = tag.startsWith('svg:') ? document.createElementNS('http://www.w3.org/2000/svg', tag.slice(4)) : document.createElement(tag);
   for (const [name, value] of Object.entries(attributes)) {
@@ -12,7 +17,7 @@ export function make(tag, attributes = {}, ...children) {
 }
 
 const shown = value => (typeof value === 'object' ? JSON.stringify(value) : String(value));
-const NUMBERS = /^(smallint|integer|bigint|real|double precision|numeric)/;
+export const NUMBERS = /^(smallint|integer|bigint|real|double precision|numeric)[^[]*$/;
 
 function cell(value, isNumber) {
   if (value === null || value === undefined) return make('td', { class: 'null' }, 'NULL');
@@ -22,7 +27,12 @@ function cell(value, isNumber) {
 /** Rows at most that are drawn at once: a browser takes seconds for a hundred thousand. */
 const AT_ONCE = 500;
 
-/** A table. `columns`: names, or `{name, type}`; `changed` tells whether a row is to be marked. */
+/**
+ * A table. `changed` tells whether a row is to be marked.
+ * @param {(string | import('./api.js').Column)[]} columns
+ * @param {unknown[][]} rows
+ * @param {{changed?: (row: unknown[]) => boolean, label?: string}} [options]
+ */
 export function table(columns, rows, { changed, label } = {}) {
   const named = columns.map(column => (typeof column === 'string' ? { name: column, type: '' } : column));
   const isNumber = named.map(column => NUMBERS.test(column.type));
@@ -50,25 +60,33 @@ export function failure(error) {
   return make('pre', { class: 'bad', role: 'alert' }, lines.filter(Boolean).join('\n'));
 }
 
-export function count(number) {
-  const value = Number(number);
-  if (value >= 1e9) return `${(value / 1e9).toFixed(1)} G`;
-  if (value >= 1e6) return `${(value / 1e6).toFixed(1)} M`;
-  return value >= 1e4 ? `${Math.round(value / 1e3)} k` : String(Math.round(value));
+/** A column of numbers. @param {string} name */
+export const numeric = name => ({ name, type: 'bigint' });
+
+/** @param {string} label @param {string} value @param {string} [kind] */
+export const card = (label, value, kind) => make('div', { class: 'card' }, make('span', { class: 'soft' }, label), make('b', { class: kind }, value));
+
+/** @param {string} label @param {() => unknown} onclick @param {string} [kind] */
+export const button = (label, onclick, kind) => make('button', { type: 'button', class: kind, onclick }, label);
+
+/** A control with its label. @param {string} label @param {HTMLElement} control */
+export const field = (label, control) => make('label', { class: 'field' }, make('span', { class: 'soft' }, label), control);
+
+/** @param {string} name @param {string[][]} choices values, each with its label if that differs @param {string} [chosen] */
+export function select(name, choices, chosen) {
+  return make('select', { name }, ...choices.map(([value, label]) => make('option', { value, selected: value === chosen }, label ?? value)));
 }
 
-export function size(bytes) {
-  let [value, unit] = [Number(bytes), 0];
-  for (; value >= 1024 && unit < 4; unit++) value /= 1024;
-  return `${unit ? value.toFixed(1) : value} ${['B', 'KiB', 'MiB', 'GiB', 'TiB'][unit]}`;
-}
+/** @param {import('./api.js').Result} result */
+export const notices = result => (result.notices ?? []).map(({ code, message }) => make('p', { class: code === '00000' ? 'notice soft' : 'notice lagging' }, message));
 
-/** A line through the last values of something. */
-export function trace(values, label, unit = '') {
-  const [width, height, top] = [240, 48, Math.max(...values, 1e-9)];
-  const points = values.map((value, i) => `${((i / Math.max(1, values.length - 1)) * width).toFixed(1)},${(height - 2 - (value / top) * (height - 6)).toFixed(1)}`);
-  const told = unit ? value => `${value.toFixed(1)}${unit}` : count;
-  const text = `${label}: ${told(values.at(-1) ?? 0)}, at most ${told(Math.max(0, ...values))}`;
-  const line = make('svg:polyline', { class: 'trace', points: points.join(' ') });
-  return make('figure', {}, make('svg:svg', { viewBox: `0 0 ${width} ${height}`, width, height, role: 'img', 'aria-label': text }, line), make('figcaption', { class: 'soft' }, text));
+/** Replaces an element's content if it differs, and keeps scroll positions and focus. @param {Element} element @param {...Node} children */
+export function update(element, ...children) {
+  if (children.length === element.childNodes.length && children.every((child, at) => child.isEqualNode(element.childNodes[at]))) return;
+  const controls = () => [...element.querySelectorAll('a, button, summary, .scroll')];
+  const focused = controls().indexOf(document.activeElement);
+  const positions = [...element.querySelectorAll('.scroll')].map(box => [box.scrollLeft, box.scrollTop]);
+  element.replaceChildren(...children);
+  element.querySelectorAll('.scroll').forEach((box, at) => box.scrollTo(...(positions[at] ?? [0, 0])));
+  controls()[focused]?.focus({ preventScroll: true });
 }

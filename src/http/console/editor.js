@@ -1,94 +1,111 @@
-// SQL: run, cancel, explain; what was run before.
+// @ts-check
+// The SQL page: runs statements, and shows their results as tables, charts or a stream.
 
-import { csv, sql } from './api.js';
-import { failure, make, table } from './dom.js';
+import { csv, sql, stream } from './api.js';
+import { button, failure, make, notices, table, update } from './dom.js';
+import { shortened } from './format.js';
+import { chartBuilder } from './live-chart.js';
+import { StoredList } from './storage.js';
 
-const KEY = 'eddyline.history', KEPT = 100;
+const KEPT_STATEMENTS = 100;
+const SHOWN_CHANGES = 200;
+/** @type {StoredList<string>} */
+const history = new StoredList('eddyline.history');
 
-const history = () => { try { return JSON.parse(localStorage.getItem(KEY)) ?? []; } catch { return []; } };
-
-function remember(text) {
-  const all = [text, ...history().filter(other => other !== text)].slice(0, KEPT);
-  try { localStorage.setItem(KEY, JSON.stringify(all)); } catch { /* Without a place to keep it there is no history. */ }
-}
-
-/** What was typed last, while other pages are looked at. */
+/** The editor's text, which outlasts the page. */
 let draft = '';
 
-/** Puts a text into the editor of the next SQL page. */
+/** Opens the SQL page with a text. @param {string} text */
 export function edit(text) {
   draft = text;
   location.hash = '#/sql';
 }
 
-/** Runs a query again and saves all its rows. */
-function downloadButton(text) {
-  const button = make('button', { type: 'button', id: 'download', onclick: async () => {
-    button.disabled = true;
-    try {
-      const link = make('a', { href: URL.createObjectURL(await csv(text)), download: 'result.csv' });
-      link.click();
-      setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
-    } catch (error) {
-      button.after(failure(error));
-    }
-    button.disabled = false;
-  } }, 'Download CSV');
-  return button;
+/** Both run the query again. @param {string} text @param {import('./api.js').Column[]} columns */
+function queryActions(text, columns) {
+  const save = async () => {
+    const link = make('a', { href: URL.createObjectURL(await csv(text)), download: 'result.csv' });
+    link.click();
+    setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
+  };
+  const chart = button('Chart', () => {
+    chart.disabled = true;
+    actions.after(chartBuilder(shortened(text, 60), `(${text.replace(/;(?:[\s;]|--[^\n']*(?:\n|$))*$/, '')}\n)`, columns));
+  });
+  /** @type {HTMLElement} */
+  const actions = make('div', { class: 'row' }, chart, button('Download CSV', () => save().catch(error => actions.after(failure(error)))));
+  return actions;
 }
 
-export function sqlPage(page) {
-  const input = make('textarea', { id: 'sql', spellcheck: 'false', 'aria-describedby': 'keys', oninput: () => { draft = input.value; } });
-  const out = make('div', { id: 'out', 'aria-live': 'polite' });
-  const past = make('select', { 'aria-label': 'Statements run before', onchange: () => { if (past.value) { input.value = draft = past.value; past.value = ''; input.focus(); } } });
-  const fillPast = () => past.replaceChildren(make('option', { value: '' }, 'History'), ...history().map(text => make('option', { value: text }, text.slice(0, 80))));
+/** @param {string} text @param {AbortSignal} signal @param {Element} out */
+async function showResults(text, signal, out) {
+  const start = performance.now(), results = await sql(text, { signal });
+  const parts = results.flatMap(result => [
+    ...(result.columns ? [table(result.columns, result.rows, { label: 'Result' })] : []), ...notices(result), make('p', { class: 'soft' }, result.tag),
+  ]);
+  parts.at(-1)?.append(` · ${Math.round(performance.now() - start)} ms`);
+  out.replaceChildren(...parts);
+  if (results.length === 1 && results[0].tag.startsWith('SELECT') && results[0].columns) out.prepend(queryActions(text, results[0].columns));
+}
+
+/** @param {string} text @param {AbortSignal} signal @param {Element} out */
+async function showChanges(text, signal, out) {
+  /** @type {Record<string, unknown>[]} */
+  let latest = [];
+  let received = 0;
+  out.replaceChildren(make('p', { class: 'soft' }, 'Waiting for changes…'));
+  for await (const rows of stream(text, signal)) {
+    [latest, received] = [[...rows.reverse(), ...latest].slice(0, SHOWN_CHANGES), received + rows.length];
+    update(out, make('p', { class: 'soft' }, `Changes: ${received}, the latest first`), table(Object.keys(latest[0]), latest.map(Object.values), { label: 'Changes' }));
+  }
+}
+
+/** @type {import('./main.js').Page} */
+export async function sqlPage(page) {
+  const { codeEditor } = await import('./code-editor.js');
+  const host = make('div', { id: 'sql' }), out = make('div', { id: 'out', 'aria-live': 'polite' }), past = make('select', { 'aria-label': 'History' });
+  const fillPast = () => past.replaceChildren(make('option', { value: '' }, 'History'), ...history.read().map(text => make('option', { value: text }, shortened(text, 80))));
+  /** @type {AbortController | undefined} */
   let running;
 
-  const run = async prefix => {
-    const [from, to] = [input.selectionStart, input.selectionEnd];
-    const text = from < to ? input.value.slice(from, to) : input.value;
+  const run = async (prefix = '') => {
+    const { from, to, empty } = view.state.selection.main, text = empty ? draft : view.state.sliceDoc(from, to);
     if (!text.trim() || running) return;
-    running = new AbortController();
+    const controller = running = new AbortController(), isFeed = /^(?:\s|--.*\n)*subscribe\b/i.test(prefix + text);
+    if (isFeed) addEventListener('hashchange', () => controller.abort(), { once: true });
     [go.disabled, explain.disabled, stop.disabled] = [true, true, false];
     out.replaceChildren(make('p', { class: 'soft' }, 'Running…'));
-    const start = performance.now();
     try {
-      const results = await sql(prefix + text, { signal: running.signal });
-      if (!prefix) remember(text);
-      const answers = results.flatMap(result => [
-        result.columns && table(result.columns, result.rows, { label: 'Result' }),
-        ...(result.notices ?? []).map(notice => make('p', { class: 'soft' }, notice.message)),
-        make('p', { class: 'soft' }, result.tag),
-      ]);
-      if (!prefix && results.length === 1 && results[0].tag.startsWith('SELECT') && results[0].columns) answers.push(downloadButton(text));
-      out.replaceChildren(...answers.filter(Boolean), make('p', { class: 'soft' }, `${Math.round(performance.now() - start)} ms`));
-    } catch (error) {
-      out.replaceChildren(failure(error));
-      // Positions count characters, the first one is 1.
+      await (isFeed ? showChanges : showResults)(prefix + text, controller.signal, out);
+      // Credentials are not kept in the browser.
+      if (!prefix && !/password|secret|api_key|credential/i.test(text)) history.write([text, ...history.read().filter(other => other !== text)].slice(0, KEPT_STATEMENTS));
+    } catch (/** @type {any} */ error) {
+      out.firstElementChild?.replaceWith(failure(error));
       if (error.position && !prefix) {
-        const before = [...text].slice(0, error.position - 1).join(''), line = before.split('\n').length - 1, column = before.length - (before.lastIndexOf('\n') + 1);
-        out.prepend(make('pre', { class: 'exact' }, `${text.split('\n')[line]}\n${' '.repeat(column)}^`));
-        input.focus();
-        const at = (from < to ? from : 0) + before.length;
-        input.setSelectionRange(at, at);
+        // Positions count characters from 1.
+        const before = [...text].slice(0, error.position - 1).join(''), lines = before.split('\n');
+        out.prepend(make('pre', { class: 'exact' }, `${text.split('\n')[lines.length - 1]}\n${' '.repeat(lines.at(-1)?.length ?? 0)}^`));
+        view.dispatch({ selection: { anchor: Math.min(draft.length, (empty ? 0 : from) + before.length) }, scrollIntoView: true });
+        view.focus();
       }
     }
     running = undefined;
     [go.disabled, explain.disabled, stop.disabled] = [false, false, true];
     fillPast();
-    page.dispatchEvent(new CustomEvent('changed', { bubbles: true }));
+    if (/\b(create|alter|drop)\b/i.test(text)) {
+      refreshNames();
+      document.dispatchEvent(new CustomEvent('changed'));
+    }
   };
-  const go = make('button', { type: 'button', class: 'first', id: 'run', onclick: () => run('') }, 'Run');
-  const explain = make('button', { type: 'button', onclick: () => run('EXPLAIN ') }, 'Explain');
-  const stop = make('button', { type: 'button', id: 'stop', disabled: true, onclick: () => running?.abort() }, 'Cancel');
-  input.value = draft;
-  input.addEventListener('keydown', event => {
-    if (event.key === 'Enter' && (event.ctrlKey || event.metaKey)) { event.preventDefault(); run(''); }
+  const go = button('Run', () => run(), 'first'), explain = button('Explain', () => run('EXPLAIN ')), stop = button('Cancel', () => running?.abort());
+  stop.disabled = true;
+  past.addEventListener('change', () => {
+    view.dispatch({ changes: { from: 0, to: view.state.doc.length, insert: past.value } });
+    past.value = '';
+    view.focus();
   });
   fillPast();
-  page.append(
-    make('h1', {}, make('label', { for: 'sql' }, 'SQL')), input,
-    make('div', { class: 'row' }, go, explain, stop, past, make('span', { id: 'keys', class: 'soft' }, 'Ctrl-Enter runs the text, or what is selected of it')), out,
-  );
-  input.focus();
+  const keys = make('span', { class: 'soft' }, 'Ctrl-Enter runs the text or the selection');
+  page.append(make('h1', {}, 'SQL'), host, make('div', { class: 'row' }, go, explain, stop, past, keys), out);
+  const { view, refreshNames } = codeEditor(host, draft, { run, changed: text => { draft = text; } });
 }

@@ -1,12 +1,14 @@
 // The dataflow as boxes: what is read stands left of what reads it.
 //
-// A box is `{ id, name, told, state, href, reads }`, whether it stands for a relation or for a fragment of its job.
+// A box is `{ id, name, kind, told, state, href, reads }`, whether it stands for a relation or for a fragment of its job.
 
 import { get, objects } from './api.js';
-import { count, failure, make, size } from './dom.js';
-import { Growth, jobs } from './rates.js';
+import { failure, make, update } from './dom.js';
+import { count, duration, pageOf, shortened, size } from './format.js';
+import { readHealth } from './health.js';
+import { Growth } from './rates.js';
 
-const [WIDTH, HEIGHT, GAP_X, GAP_Y] = [180, 40, 60, 14];
+const [WIDTH, HEIGHT, GAP_X, GAP_Y] = [210, 60, 56, 14];
 /** More boxes than these are shown in parts. */
 const READABLE = 120;
 
@@ -35,7 +37,7 @@ function places(boxes) {
       return read.length ? read.reduce((a, b) => a + b) / read.length : 0;
     };
     const wishes = new Map(column.map(b => [b.id, wish(b)]));
-    column.sort((a, b) => wishes.get(a.id) - wishes.get(b.id) || a.name.localeCompare(b.name));
+    column.sort((a, b) => wishes.get(a.id) - wishes.get(b.id) || isUnhealthy(b) - isUnhealthy(a) || a.name.localeCompare(b.name));
     let free = 0;
     for (const b of column) {
       const y = Math.max(free, wishes.get(b.id));
@@ -46,7 +48,7 @@ function places(boxes) {
   return at;
 }
 
-const short = text => (text.length > 24 ? `${text.slice(0, 23)}…` : text);
+const short = text => shortened(text, 26);
 
 /** Draws boxes and what flows between them. */
 export function draw(boxes) {
@@ -58,9 +60,9 @@ export function draw(boxes) {
   };
   const box = b => {
     const { x, y } = at.get(b.id);
-    const lines = [make('svg:text', { x: x + 8, y: y + 17 }, `${short(b.name)} `), make('svg:text', { x: x + 8, y: y + 32, class: 'soft' }, b.told)];
-    const frame = make('svg:rect', { class: `box ${b.state ?? ''}`, x, y, width: WIDTH, height: HEIGHT, rx: 4 });
-    return make('svg:a', { href: b.href }, make('svg:title', {}, `${b.name}: ${b.told}`), frame, ...lines);
+    const lines = [short(b.name), shortened(b.kind, 32), b.told].map((text, line) => make('svg:text', { x: x + 10, y: y + 18 + 16 * line, class: line ? 'soft' : undefined }, `${text} `));
+    const frame = make('svg:rect', { class: `box ${b.state ?? ''}`, x, y, width: WIDTH, height: HEIGHT, rx: 6 });
+    return make('svg:a', { href: b.href }, make('svg:title', {}, `${b.name}: ${b.cause ?? b.kind}`), frame, ...lines);
   };
   const ends = [...at.values()], width = Math.max(...ends.map(p => p.x)) + WIDTH + 4, height = Math.max(...ends.map(p => p.y)) + HEIGHT + 4;
   const edges = boxes.flatMap(b => b.reads.filter(id => at.has(id)).map(id => edge(at.get(id), at.get(b.id))));
@@ -82,14 +84,12 @@ export function around(boxes, id) {
   return boxes.filter(b => kept.has(b.id));
 }
 
-const page = r => `#/relation/${encodeURIComponent(`${r.schema}.${r.name}`)}`;
-
-/** Relations as boxes; `running`: their jobs. */
-export function relationBoxes(relations, running) {
-  const jobOf = new Map(running.map(job => [job.id, job]));
-  return relations.filter(r => !['index', 'sequence', 'function'].includes(r.kind)).map(r => {
-    const job = jobOf.get(r.id);
-    return { id: r.id, name: r.name, told: job ? `${job.status} · ${count(job.rate)} rows/s` : r.kind, state: job?.status, href: page(r), reads: r.depends_on, rate: job?.rate ?? 0 };
+/** Relations as boxes, coloured by their health. */
+export function relationBoxes(relations, health) {
+  const byId = new Map(health.map(object => [object.id, object]));
+  return relations.filter(r => byId.has(r.id)).map(r => {
+    const { status, lag_ms, rate, cause } = byId.get(r.id), told = `${status} · ${duration(lag_ms)}${rate === null ? '' : ` · ${count(rate)} rows/s`}`;
+    return { id: r.id, name: r.name, kind: r.kind, told, cause, state: status, href: pageOf(r), reads: r.depends_on, rate: rate ?? 0 };
   });
 }
 
@@ -107,13 +107,15 @@ export async function fragmentBoxes({ relations, fragments, edges }) {
     const [rate, busy, blocked] = ['rows', 'busy', 'blocked'].map(what => growth.of(`${fragment.id} ${what}`, load[what]) ?? 0);
     const share = micros => Math.min(100, Math.round(micros / 1e4 / Math.max(1, shards)));
     const reads = edges.filter(e => e.to.fragment === fragment.id).map(e => e.from.fragment ?? outputs.get(e.from.relation)).filter(id => id !== undefined);
-    const state = share(blocked) > 50 ? 'blocked' : 'running';
+    const state = share(blocked) > 50 ? 'lagging' : undefined, operators = fragment.operators.join(' > ');
     const told = `${shards} × · ${count(rate)}/s · ${share(busy)} % · ${size(load.state ?? 0)}`;
-    return { id: fragment.id, job: fragment.job, name: fragment.operators.join(' > '), told, state, href: relation ? page(relation) : '#/graph', reads, rate, busy: share(busy), blocked: share(blocked), shards, size: load.state ?? 0 };
+    return { id: fragment.id, job: fragment.job, name: relation?.name ?? '', kind: operators, operators, told, state, href: relation ? pageOf(relation) : '#/graph', reads, rate, busy: share(busy), blocked: share(blocked), shards, size: load.state ?? 0 };
   });
 }
 
-/** Boxes that hang together, the most first. */
+const isUnhealthy = box => !['healthy', undefined].includes(box.state);
+
+/** Connected components: the unhealthy first, then the largest. */
 function parts(boxes) {
   const left = new Map(boxes.map(b => [b.id, b])), next = new Map(boxes.map(b => [b.id, []])), all = [];
   for (const b of boxes) for (const read of b.reads) if (next.has(read)) { next.get(read).push(b.id); next.get(b.id).push(read); }
@@ -129,44 +131,41 @@ function parts(boxes) {
     }
     all.push(own);
   }
-  return all.sort((a, b) => b.length - a.length);
+  return all.sort((a, b) => b.some(isUnhealthy) - a.some(isUnhealthy) || b.length - a.length);
 }
 
 /** All at once if that can be read; else a line for each part, which draws it when it is opened. */
 function picture(boxes, open) {
   if (boxes.length <= READABLE) return draw(boxes);
-  const part = own => {
-    const key = String(own[0].id), bad = own.filter(b => !['running', undefined].includes(b.state)).length;
+  const part = (own, at) => {
+    const key = String(own[0].id), bad = own.filter(isUnhealthy).length;
     const names = own.slice(0, 3).map(b => b.name).join(', '), rate = own.reduce((sum, b) => sum + b.rate, 0);
-    const told = `${short(names)} · ${own.length} boxes · ${count(rate)} rows/s${bad ? ` · ${bad} in trouble` : ''}`;
-    const box = make('details', { open: open.has(key) }, make('summary', { class: bad ? 'bad' : undefined }, told));
-    if (open.has(key)) box.append(draw(own));
+    const told = `${short(names)} · ${own.length} nodes · ${count(rate)} rows/s${bad ? ` · ${bad} unhealthy` : ''}`;
+    const isOpen = open.get(key) ?? (bad > 0 || at === 0), box = make('details', { open: isOpen }, make('summary', { class: bad ? 'bad' : undefined }, told));
+    if (isOpen) box.append(draw(own));
     box.addEventListener('toggle', () => {
-      if (box.open && !open.has(key)) { open.add(key); box.append(draw(own)); }
-      if (!box.open) open.delete(key);
+      open.set(key, box.open);
+      if (box.open && box.children.length === 1) box.append(draw(own));
     });
     return box;
   };
-  return make('div', {}, make('p', { class: 'soft' }, `${boxes.length} boxes: find one by its name, or open a part.`), ...parts(boxes).map(part));
+  return make('div', {}, make('p', { class: 'soft' }, `${boxes.length} nodes: search by name, or open a pipeline.`), ...parts(boxes).map(part));
 }
 
 export async function graphPage(page, alive) {
-  const box = make('div', { id: 'graph' }), open = new Set();
-  const level = make('select', { id: 'level', 'aria-label': 'What is shown' }, make('option', { value: 'relations' }, 'Relations'), make('option', { value: 'fragments' }, 'Fragments'));
-  const find = make('input', { type: 'search', placeholder: 'Name', 'aria-label': 'Show only what hangs together with this name', autocomplete: 'off' });
+  const box = make('div', { id: 'graph' }), open = new Map();
+  const level = make('select', { id: 'level', 'aria-label': 'Level' }, make('option', { value: 'relations' }, 'Relations'), make('option', { value: 'fragments' }, 'Fragments'));
+  const find = make('input', { type: 'search', placeholder: 'Name', 'aria-label': 'Filter by name', autocomplete: 'off' });
   const look = async () => {
     const graph = await get('/v1/graph');
-    const boxes = level.value === 'relations' ? relationBoxes(graph.relations, await jobs()) : await fragmentBoxes(graph);
-    const wanted = find.value.toLowerCase(), names = new Map(graph.relations.map(r => [r.id, r.name]));
-    const isFound = b => `${b.name} ${names.get(b.job) ?? ''}`.toLowerCase().includes(wanted);
+    const boxes = level.value === 'relations' ? relationBoxes(graph.relations, await readHealth()) : await fragmentBoxes(graph);
+    const wanted = find.value.toLowerCase();
+    const isFound = b => `${b.name} ${b.operators ?? ''}`.toLowerCase().includes(wanted);
     const kept = new Set(wanted ? boxes.filter(isFound).slice(0, 20).flatMap(b => around(boxes, b.id)) : boxes);
-    const focused = document.activeElement?.getAttribute?.('href');
-    box.replaceChildren(picture(boxes.filter(b => kept.has(b)), open));
-    // The boxes are new: who was on one with the keyboard stays there.
-    if (focused) [...box.querySelectorAll('a')].find(a => a.getAttribute('href') === focused)?.focus();
+    update(box, picture(boxes.filter(b => kept.has(b)), open));
   };
   const failed = error => box.replaceChildren(failure(error));
   for (const input of [level, find]) input.addEventListener('input', () => look().catch(failed));
-  page.append(make('h1', {}, 'Graph'), make('div', { class: 'row' }, level, find), box);
+  page.append(make('h1', {}, 'Lineage'), make('div', { class: 'row' }, level, find), box);
   await alive(look, failed);
 }

@@ -1,40 +1,50 @@
 // Which page is shown, the tree of what there is, and whether the server is ready.
 
+import { addPage } from './add.js';
 import { get } from './api.js';
 import { clusterPage } from './cluster.js';
-import { failure, make } from './dom.js';
+import { dashboardPage } from './dashboard.js';
+import { failure, make, update } from './dom.js';
 import { sqlPage } from './editor.js';
+import { errorsPage } from './errors.js';
+import { pageOf } from './format.js';
 import { graphPage } from './graph.js';
-import { errorsPage, overviewPage } from './pages.js';
+import { overviewPage } from './overview.js';
 import { relationPage } from './relation.js';
+
+/** @typedef {{id: number, schema: string, name: string, kind: string, depends_on: number[]}} Relation */
+/** @typedef {(work: () => Promise<unknown>, failed?: (error: Error) => void) => Promise<void>} Repeat */
+/** @typedef {(page: HTMLElement, alive: Repeat, argument: string) => Promise<void>} Page */
 
 const $ = id => document.getElementById(id);
 const INTERVAL = 2000;
-const PAGES = { '': overviewPage, sql: sqlPage, graph: graphPage, errors: errorsPage, cluster: clusterPage };
+const PAGES = { '': overviewPage, sql: sqlPage, graph: graphPage, errors: errorsPage, cluster: clusterPage, dashboard: dashboardPage, add: addPage, relation: relationPage };
 const KINDS = ['source', 'table', 'materialized view', 'view', 'sink', 'index', 'sequence', 'function'];
-let shown = 0, tree = '';
+let shown = 0;
 
 /** Does something now and again and again, while its page is shown and somebody can see it. */
 function repeat(page, work, failed) {
+  const alert = make('div');
+  $('page').prepend(alert);
   const step = async () => {
     if (page !== shown) return;
-    if (!document.hidden) await work().catch(error => { if (page === shown) failed(error); });
-    setTimeout(step, INTERVAL);
+    const start = performance.now();
+    if (!document.hidden) await work().then(() => alert.replaceChildren(), failed ?? (error => update(alert, failure(error))));
+    setTimeout(step, Math.max(INTERVAL, 2 * (performance.now() - start)));
   };
   return step();
 }
 
 async function show() {
-  const [name, argument] = location.hash.replace(/^#\/?/, '').split('/'), page = ++shown, box = $('page');
+  const [name, argument] = location.hash.replace(/^#\/?/, '').split('/'), page = ++shown, box = make('div');
   for (const link of document.querySelectorAll('nav a, #tree a')) {
     const isCurrent = link.getAttribute('href') === (location.hash || '#/');
     if (isCurrent) link.setAttribute('aria-current', 'page'); else link.removeAttribute('aria-current');
   }
-  box.replaceChildren();
+  $('page').replaceChildren(box);
   const alive = (work, failed) => repeat(page, work, failed);
   try {
-    if (name === 'relation') await relationPage(box, alive, decodeURIComponent(argument));
-    else await (PAGES[name] ?? overviewPage)(box, alive);
+    await (PAGES[name] ?? overviewPage)(box, alive, decodeURIComponent(argument ?? ''));
   } catch (error) {
     box.append(failure(error));
   }
@@ -43,8 +53,8 @@ async function show() {
 function drawTree(relations) {
   const wanted = $('find').value.toLowerCase(), found = relations.filter(r => r.name.toLowerCase().includes(wanted));
   const link = r => {
-    const href = `#/relation/${encodeURIComponent(`${r.schema}.${r.name}`)}`;
-    return make('li', {}, make('a', { href, 'aria-current': href === location.hash ? 'page' : undefined }, r.name));
+    const href = pageOf(r), problem = problems.get(r.id);
+    return make('li', {}, make('a', { href, 'aria-current': href === location.hash ? 'page' : undefined }, r.name, problem && make('span', { class: problem }, problem)));
   };
   const group = (schema, kind) => {
     const own = found.filter(r => r.schema === schema && r.kind === kind).sort((a, b) => a.name.localeCompare(b.name));
@@ -52,23 +62,21 @@ function drawTree(relations) {
   };
   const schemas = [...new Set(found.map(r => r.schema))].sort();
   const parts = schemas.flatMap(schema => [make('h2', {}, schema), ...KINDS.flatMap(kind => group(schema, kind))]);
-  $('tree').replaceChildren(...(parts.length ? parts : [make('p', { class: 'soft' }, 'nothing')]));
+  update($('tree'), ...(parts.length ? parts : [make('p', { class: 'soft' }, 'No relations')]));
 }
 
-let relations = [];
+let relations = [], problems = new Map();
 
 async function refresh() {
   try {
     const answer = await fetch('/readyz').then(response => response.json());
-    $('ready').textContent = answer.reason ? `${answer.status}: ${answer.reason}` : answer.status;
-    $('ready').className = answer.status === 'ready' ? 'good' : 'bad';
-    ({ relations } = await get('/v1/graph'));
-    const text = JSON.stringify(relations.map(r => [r.schema, r.name, r.kind]));
-    if (text !== tree) drawTree(relations);
-    tree = text;
+    const [graph, { health }] = await Promise.all([get('/v1/graph'), get('/v1/health')]);
+    [relations, problems] = [graph.relations, new Map(health.filter(object => object.severity).map(object => [object.id, object.status]))];
+    const status = answer.reason ? `${answer.status}: ${answer.reason}` : problems.size ? `${problems.size} unhealthy` : answer.status;
+    update($('ready'), make('a', { href: '#/', class: `badge ${answer.reason ? 'failed' : health[0]?.status ?? 'healthy'}` }, status));
+    drawTree(relations);
   } catch {
-    $('ready').textContent = 'not reachable';
-    $('ready').className = 'bad';
+    update($('ready'), make('span', { class: 'badge failed' }, 'not reachable'));
   }
 }
 
@@ -80,7 +88,7 @@ async function watch() {
 // On a phone the page comes first.
 $('schema').open = innerWidth > 700;
 $('find').addEventListener('input', () => drawTree(relations));
-addEventListener('hashchange', () => { show(); $('page').focus({ preventScroll: true }); });
+addEventListener('hashchange', () => { show(); scrollTo(0, 0); $('page').focus({ preventScroll: true }); });
 document.addEventListener('changed', refresh);
 watch();
 show();

@@ -5,10 +5,15 @@ use crate::system::cdc::cdc_source_row;
 use crate::system::{BarrierRow, DomainRow, ShardRow, SystemState, is_paused};
 use eddyline_protocol::delay::{DelayStage, StageDelay};
 use eddyline_protocol::fault::RelationFault;
-use eddyline_protocol::{Catalog, Frontiers, JobStatus};
+use eddyline_protocol::{Catalog, Frontiers, JobStatus, StoreVersion};
 use eddyline_types::{DomainId, Epoch, JobId, ObjectId};
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
+
+/// Well above the number at which the store throttles writes.
+const MAX_LEVEL_0_RUNS: usize = 64;
+
+const SLOW_UPLOAD_MS: u64 = 1000;
 
 /// A delay or a failure.
 #[derive(Clone, Debug)]
@@ -47,11 +52,32 @@ impl OwnFindings {
         let mut all = OwnFindings::default();
         all.add_stages(catalog, system, now);
         all.add_jobs(catalog, frontiers, system, now);
+        all.blame_slow_uploads(system, now);
         all
     }
 
     fn add(&mut self, relation: impl Into<ObjectId>, finding: HealthFinding) {
         self.by_relation.entry(relation.into()).or_default().push(finding);
+    }
+
+    /// Sinks, and readers on a cluster, wait for commits. The store is at fault if uploads explain most of that wait.
+    fn blame_slow_uploads(&mut self, system: &dyn SystemState, now: u64) {
+        let uploads = LazyCell::new(|| {
+            let times = upload_times(system.barriers(), now);
+            let domains =
+                system.domains().into_iter().filter_map(|domain| Some((*times.get(&domain.id)?, *domain.jobs.iter().min()?, domain.jobs)));
+            BTreeMap::from_iter(
+                domains.flat_map(|(time, first, jobs)| jobs.into_iter().map(move |job| (ObjectId::from(job), (time, first)))),
+            )
+        });
+        for (relation, findings) in &mut self.by_relation {
+            for finding in findings.iter_mut().filter(|finding| [reason::PROCESSING, reason::SINK_BACKLOG].contains(&finding.reason)) {
+                // A row waits for the upload in progress, and then for its own.
+                if let Some((_, first)) = uploads.get(relation).filter(|(time, _)| *time > SLOW_UPLOAD_MS && 3 * time > finding.lag_ms) {
+                    (finding.reason, finding.object) = (reason::STORE_SLOW, (*first).into());
+                }
+            }
+        }
     }
 
     fn add_stages(&mut self, catalog: &Catalog, system: &dyn SystemState, now: u64) {
@@ -147,6 +173,40 @@ impl OwnFindings {
             }
         }
     }
+}
+
+/// Jobs whose reads are slow, although their rows may be fresh.
+pub(super) fn uncompacted(catalog: &Catalog, version: &StoreVersion) -> BTreeMap<ObjectId, HealthFinding> {
+    let mut epochs: BTreeMap<_, Vec<Epoch>> = BTreeMap::new();
+    for file in version.levels.first().filter(|files| files.len() > MAX_LEVEL_0_RUNS).into_iter().flatten() {
+        file.tables.iter().for_each(|part| epochs.entry(part.table).or_default().push(file.epochs.1));
+    }
+    for runs in epochs.values_mut() {
+        runs.sort_unstable();
+        runs.dedup();
+    }
+    let findings = catalog.jobs.values().filter_map(|job| {
+        let since = job.graph.tables.iter().filter_map(|table| epochs.get(&table.id)?.get(MAX_LEVEL_0_RUNS)).min()?.millis();
+        Some((job.id.into(), HealthFinding::new(reason::COMPACTION, job.id.into(), since, since)))
+    });
+    findings.collect()
+}
+
+/// For each domain that is uploading: how long that has taken, or the upload before if that took longer.
+fn upload_times(mut barriers: Vec<BarrierRow>, now: u64) -> BTreeMap<DomainId, u64> {
+    barriers.sort_by_key(|barrier| barrier.epoch);
+    let (mut finished, mut running) = (BTreeMap::new(), BTreeMap::new());
+    for barrier in barriers.iter().filter(|barrier| barrier.kind != "plain") {
+        let Some(collected) = barrier.collect_us else { continue };
+        if barrier.upload_us.or(barrier.commit_us).is_some() || barrier.kind == "initial" {
+            finished.insert(barrier.domain, barrier.upload_us.unwrap_or(0).saturating_sub(collected) / 1000);
+            running.remove(&barrier.domain);
+        } else {
+            let time = now.saturating_sub(barrier.injected_ms + collected / 1000);
+            running.entry(barrier.domain).or_insert(time.max(finished.get(&barrier.domain).copied().unwrap_or(0)));
+        }
+    }
+    running
 }
 
 /// Each domain's first barrier with rows since its last commit.

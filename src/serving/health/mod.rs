@@ -1,11 +1,15 @@
 //! The health model, which the catalog, REST, the metrics and `max_staleness` all read.
 //!
-//! `findings` says what delays or blocks each job, and this module passes that downstream. It keeps no state, so all frontends agree.
+//! `findings` says what delays or blocks each job, and this module passes that downstream. `monitor` samples the result and `usage`.
 
 mod findings;
+mod monitor;
 mod reason;
+pub(crate) mod usage;
 
 pub use findings::HealthFinding;
+pub use monitor::HealthMonitor;
+pub(crate) use monitor::MinuteSummary;
 pub use reason::{HealthReason, HealthStatus};
 
 use crate::system::SystemState;
@@ -27,12 +31,17 @@ pub struct ObjectHealth {
     pub target_ms: u64,
     /// The most severe finding here or upstream, also while it is healthy.
     pub worst: Option<HealthFinding>,
+    /// The lag of rows that join its queue now, and the age of the oldest one there.
+    input_lag_ms: u64,
+    queue_ms: u64,
 }
 
 impl ObjectHealth {
     /// Why it is not healthy.
     pub fn problem(&self) -> Option<&HealthFinding> {
-        self.worst.as_ref().filter(|worst| worst.reason.status > HealthStatus::Lagging || self.lag_ms > self.target_ms)
+        self.worst.as_ref().filter(|worst| {
+            worst.reason.status > HealthStatus::Lagging || self.lag_ms > self.target_ms || worst.reason == reason::COMPACTION
+        })
     }
 
     pub fn status(&self) -> HealthStatus {
@@ -75,11 +84,17 @@ pub type HealthReport = BTreeMap<ObjectId, ObjectHealth>;
 
 /// Evaluates the statistics that the node has now.
 pub fn evaluate(catalog: &Catalog, frontiers: &Frontiers, system: &dyn SystemState) -> HealthReport {
-    let own = OwnFindings::collect(catalog, frontiers, system, eddyline_env::clock::unix_millis());
-    let mut report = propagate(&inputs(catalog), &own.by_relation);
+    let now = eddyline_env::clock::unix_millis();
+    let own = OwnFindings::collect(catalog, frontiers, system, now);
+    let lag_on_arrival = |id, age: u64, current| system.monitor()?.input_lag_at(id, now.saturating_sub(age), (now, current));
+    let mut report = propagate(&inputs(catalog), &own.by_relation, lag_on_arrival);
+    let mut uncompacted = findings::uncompacted(catalog, &system.version());
     for (id, health) in &mut report {
         let target = catalog.relations.get(id).and_then(|relation| system.freshness_target(relation));
         health.target_ms = target.map_or(DEFAULT_TARGET_MS + own.linger_ms.get(id).unwrap_or(&0), |target| target.as_millis() as u64);
+        if health.problem().is_none_or(|problem| problem.reason == reason::PROCESSING) {
+            health.worst = uncompacted.remove(id).or(health.worst.take());
+        }
     }
     report
 }
@@ -100,7 +115,12 @@ fn inputs(catalog: &Catalog) -> BTreeMap<ObjectId, Vec<ObjectId>> {
     inputs
 }
 
-fn propagate(inputs: &BTreeMap<ObjectId, Vec<ObjectId>>, own: &BTreeMap<ObjectId, Vec<HealthFinding>>) -> HealthReport {
+/// `lag_on_arrival` takes a relation, the age of a queued row, and the lag of rows that arrive now.
+fn propagate(
+    inputs: &BTreeMap<ObjectId, Vec<ObjectId>>,
+    own: &BTreeMap<ObjectId, Vec<HealthFinding>>,
+    lag_on_arrival: impl Fn(ObjectId, u64, u64) -> Option<u64>,
+) -> HealthReport {
     let mut report = HealthReport::new();
     let mut visited = BTreeSet::new();
     let mut open: Vec<(ObjectId, bool)> = inputs.keys().map(|id| (*id, false)).collect();
@@ -121,8 +141,12 @@ fn propagate(inputs: &BTreeMap<ObjectId, Vec<ObjectId>>, own: &BTreeMap<ObjectId
         let is_queue = |finding: &&HealthFinding| [reason::SINK_BACKLOG, reason::MODEL_SLOW].contains(&finding.reason);
         let (queues, others): (Vec<_>, Vec<_>) = own.get(&id).into_iter().flatten().partition(is_queue);
         others.into_iter().for_each(|finding| health.include(Some(finding), finding.lag_ms, finding.is_lower_bound));
-        let before = if health.status() > HealthStatus::Lagging { 0 } else { health.lag_ms };
-        queues.into_iter().for_each(|finding| health.include(Some(finding), before + finding.lag_ms, false));
+        health.input_lag_ms = if health.status() > HealthStatus::Lagging { 0 } else { health.lag_ms };
+        for finding in queues {
+            let before = lag_on_arrival(id, finding.lag_ms, health.input_lag_ms).unwrap_or(health.input_lag_ms);
+            health.queue_ms = health.queue_ms.max(finding.lag_ms);
+            health.include(Some(finding), before + finding.lag_ms, false);
+        }
         report.insert(id, health);
     }
     report
@@ -142,7 +166,11 @@ mod tests {
             finding(reason::SOURCE_DOWN, 4, 10),
         ];
         let inputs = [(9, vec![]), (2, vec![9]), (3, vec![2]), (4, vec![]), (5, vec![2, 4]), (6, vec![])];
-        let report = propagate(&inputs.map(|(id, inputs)| (ObjectId(id), inputs.into_iter().map(ObjectId).collect())).into(), &own.into());
+        let report = propagate(
+            &inputs.map(|(id, inputs)| (ObjectId(id), inputs.into_iter().map(ObjectId).collect())).into(),
+            &own.into(),
+            |_, _, _| None,
+        );
         let of = |id| (report[&ObjectId(id)].lag_ms, report[&ObjectId(id)].problem().map(|problem| problem.object.0));
         assert_eq!([2, 3, 5, 6].map(of), [(700, Some(9)), (900, Some(9)), (700, Some(4)), (0, None)]);
     }

@@ -44,9 +44,11 @@ reasons! {
     SOURCE_BACKLOG, "source_backlog", Lagging, "has a backlog", "Raise source_rate_limit, or the parallelism of the jobs that read it.";
     SINK_BACKLOG, "sink_backlog", Lagging, "has undelivered changes", "Check the target's response time, and sink_rate_limit.";
     MODEL_SLOW, "model_slow", Lagging, "waits for embeddings", "Check the endpoint's response time and rate limit.";
-    PROCESSING, "processing", Lagging, "is slow to process its input", "Find the busiest operator in eddy_catalog.operators.";
+    PROCESSING, "processing", Lagging, "is slow to process its input", "Find its bottleneck in eddy_catalog.usage.";
     BACKFILL, "backfill", Lagging, "is loading existing rows", "Follow its progress in eddy_catalog.jobs or eddy_catalog.cdc_tables.";
     WATERMARK, "watermark", Lagging, "holds the watermark back", "Find the split in eddy_catalog.watermarks; set watermark.idle_timeout.";
+    STORE_SLOW, "store_slow", Lagging, "waits for checkpoint uploads", "Check the object store's response time, and eddy_catalog.object_store.";
+    COMPACTION, "compaction", Lagging, "has too many uncompacted files", "Check that a compactor runs, or add one.";
     SOURCE_DOWN, "source_unavailable", Stalled, "cannot be read", "Check the upstream system and the connection options.";
     SINK_DOWN, "sink_unavailable", Stalled, "cannot deliver", "Check the target and the connection options.";
     MODEL_DOWN, "model_unavailable", Stalled, "cannot get embeddings", "Check the endpoint and its credentials.";

@@ -24,6 +24,8 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
     let ctx = ctx.clone();
     let table = match name {
         "health" => super::health::table(ctx),
+        "usage" => super::usage::usage(ctx),
+        "history" => super::usage::history(ctx).ok()?,
         "jobs" => jobs(ctx),
         "fragments" => fragments(ctx),
         "shards" => shards(ctx),
@@ -301,6 +303,7 @@ fn sinks(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
 fn state_tables(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::of_rows(move |rows| {
         let (catalog, version) = (ctx.view.catalog(), ctx.system.version());
+        let sizes = crate::health::usage::table_sizes(&*ctx.system);
         let mut in_files: std::collections::BTreeMap<TableId, u64> = Default::default();
         for (table, count) in version.stored_rows() {
             *in_files.entry(table).or_default() += count;
@@ -318,6 +321,7 @@ fn state_tables(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                     distribution: key[..table.distribution].join(", "),
                     columns: all.join(", "),
                     committed_epoch: version.committed.get(&table.id).map(|e| e.0),
+                    storage_bytes: sizes.get(&table.id).copied().unwrap_or(0),
                     rows_in_files: in_files.get(&table.id).copied().unwrap_or(0),
                 });
             }

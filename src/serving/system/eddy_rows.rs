@@ -67,6 +67,58 @@ system_tables! {
         remedy: Option<String>,
     }
 
+    /// One row per job: why it is slow, and why it is large. Rates cover the last few seconds.
+    usage: UsageRow {
+        /// Relation ID.
+        id: i32,
+        /// Schema of the relation.
+        schema: String,
+        /// Name of the relation.
+        name: String,
+        /// Rows received per second.
+        rows_in_per_second: f64,
+        /// Rows emitted per second.
+        rows_out_per_second: f64,
+        /// Seconds of processing per second, over all shards.
+        busy: f64,
+        /// Largest share of time that a shard waited for its consumers, from 0 to 1.
+        backpressure: f64,
+        /// The operator that took the largest share of a shard's time; NULL while idle.
+        bottleneck: Option<String>,
+        /// Fragment of that operator.
+        bottleneck_fragment: Option<i32>,
+        /// That share, from 0 to 1.
+        bottleneck_busy: Option<f64>,
+        /// Memory of its operator state.
+        state_bytes: u64,
+        /// Size of its rows and operator state in the store; `state_tables` has the parts.
+        storage_bytes: u64,
+    }
+
+    /// One row per relation and minute of the last day, kept in this frontend's memory.
+    history: HistoryRow {
+        /// Relation ID.
+        id: i32,
+        /// Name of the relation.
+        name: String,
+        /// Start of the minute.
+        time: TimestampValue,
+        /// Worst sampled health status.
+        status: String,
+        /// Largest sampled lag.
+        lag_ms: u64,
+        /// Mean rows received per second.
+        rows_in_per_second: f64,
+        /// Mean rows emitted per second.
+        rows_out_per_second: f64,
+        /// Mean seconds of processing per second.
+        busy: f64,
+        /// Memory of its operator state at the end.
+        state_bytes: u64,
+        /// Size in the store at the end.
+        storage_bytes: u64,
+    }
+
     /// One row per fragment: a chain of operators between two exchanges.
     fragments: FragmentsRow {
         /// Fragment ID.
@@ -275,6 +327,8 @@ system_tables! {
         committed_epoch: Option<u64>,
         /// Rows in SST files, including old versions and tombstones.
         rows_in_files: u64,
+        /// Estimated size in the store.
+        storage_bytes: u64,
     }
 
     /// One row per job, with its latest visible and durable epochs.

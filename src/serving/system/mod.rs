@@ -30,10 +30,12 @@ mod routines;
 mod row;
 mod sequences;
 pub mod state;
+mod statements;
 mod storage;
 pub mod stream_table;
 pub mod table;
 mod types;
+mod usage;
 pub mod watermarks;
 
 pub use datafusion::catalog::TableFunction;
@@ -42,6 +44,7 @@ pub use datafusion::scalar::ScalarValue;
 pub(crate) use eddy::is_paused;
 pub use functions::{SessionFunctionContext, SettingChanges};
 pub use state::{AuditRow, BarrierRow, DomainRow, NodeRow, OperatorRow, SessionRow, SettingRow, ShardRow, SinkRow, SourceRow, SystemState};
+pub use statements::{StatementCall, StatementShape, StatementStatistics};
 
 use crate::pin::ClusterView;
 use datafusion::catalog::TableProvider;
@@ -206,6 +209,7 @@ impl SystemSchemas {
         all.extend(definitions::functions(facts, &self.ctx));
         all.extend(sequences::functions(facts, &self.ctx));
         all.extend(privileges::functions(facts, &self.ctx));
+        all.push(statements::reset_function(self.ctx.clone()));
         all
     }
 }

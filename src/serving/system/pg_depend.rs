@@ -31,7 +31,7 @@ pub(super) fn extensions(_: &Catalog, rows: &mut SystemRows) -> Result<()> {
     rows.push(&[("oid", int(OWN_EXTENSION)), name, ("extowner", int(OWNER_OID)), ("extnamespace", int(11)), version])?;
     let (name, version) = (("extname", text("vector")), ("extversion", text(VECTOR_VERSION)));
     rows.push(&[("oid", int(VECTOR_EXTENSION)), name, ("extowner", int(OWNER_OID)), ("extnamespace", int(2200)), version])?;
-    let others = [("plpgsql", "1.0", 11), ("pgcrypto", "1.3", 2200), ("uuid-ossp", "1.1", 2200)];
+    let others = [("plpgsql", "1.0", 11), ("pgcrypto", "1.3", 2200), ("uuid-ossp", "1.1", 2200), ("pg_stat_statements", "1.9", 2200)];
     others.into_iter().zip(VECTOR_EXTENSION + 1..).try_for_each(|((name, version, schema), oid)| {
         rows.push(&[
             ("oid", int(oid)),

@@ -43,7 +43,7 @@ pub(super) fn activity(ctx: SystemTableContext, columns: SchemaRef) -> Arc<dyn T
                 ("pid", int(s.id)),
                 ("usesysid", int(role_oid(&catalog, &s.user))),
                 ("usename", text(s.user)),
-                ("application_name", text(s.protocol)),
+                ("application_name", text(s.application)),
                 ("client_addr", text(s.peer)),
                 ("backend_start", time(s.started_ms)),
                 ("state", text(s.state)),

@@ -169,7 +169,7 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
         |make: fn(&Catalog, &mut SystemRows) -> Result<()>| for_reader(Box::new(move |ctx, rows| make(&ctx.view.catalog(), rows)));
     Some(match name {
         "pg_class" => for_reader(Box::new(classes)),
-        "pg_attribute" => from_catalog(attributes),
+        "pg_attribute" => for_reader(Box::new(|ctx, rows| attributes(&ctx.view.catalog(), rows).and_then(|()| own_attributes(ctx, rows)))),
         "pg_namespace" => for_reader(Box::new(namespace_rows)),
         "pg_index" => from_catalog(keys::indexes),
         "pg_constraint" => {
@@ -194,6 +194,7 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
         "pg_opclass" => from_catalog(index_methods::classes),
         "pg_type" => from_catalog(types::rows),
         "pg_stat_gssapi" => for_reader(Box::new(gssapi)),
+        "pg_stat_statements" => for_reader(Box::new(super::statements::rows)),
         "pg_enum" => from_catalog(types::labels),
         "pg_rewrite" => from_catalog(pg_depend::rules),
         "pg_depend" => from_catalog(pg_depend::dependencies),
@@ -331,6 +332,17 @@ fn attributes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
         }
     }
     keys::attributes(catalog, rows)
+}
+
+/// The columns of `eddy_catalog`.
+fn own_attributes(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()> {
+    let own = system_relations().filter(|(_, schema, _)| *schema == "eddy_catalog" && !ctx.is_standard);
+    for (oid, table) in own.filter_map(|(oid, _, name)| Some((oid, super::eddy::table(ctx, name)?))) {
+        for (number, field) in table.schema().fields().iter().enumerate() {
+            attribute(oid, number, &ColumnDef::new(field.name(), field.data_type().clone()), false, rows)?;
+        }
+    }
+    Ok(())
 }
 
 /// A row of `pg_attribute`; `number` counts from 0.

@@ -50,6 +50,16 @@ pub trait SystemState: Send + Sync + 'static {
         None
     }
 
+    /// The frontend's samples of health and usage.
+    fn monitor(&self) -> Option<&crate::health::HealthMonitor> {
+        None
+    }
+
+    /// The frontend's statement statistics.
+    fn statements(&self) -> Option<&super::StatementStatistics> {
+        None
+    }
+
     /// Domains with their jobs.
     fn domains(&self) -> Vec<DomainRow> {
         Vec::new()
@@ -260,6 +270,7 @@ pub struct SessionRow {
     pub peer: String,
     /// Milliseconds since the Unix epoch.
     pub started_ms: u64,
+    pub application: String,
     /// As in `pg_stat_activity`.
     pub state: String,
     /// The statement that runs, or the last one.

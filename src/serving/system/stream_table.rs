@@ -40,6 +40,10 @@ impl PartitionStream for OpenedPartition {
 
 /// A table for the binder.
 pub fn stream_table(schema: SchemaRef, open: OpenRows) -> Result<Arc<dyn TableSource>> {
+    stream_provider(schema, open).map(provider_as_source)
+}
+
+pub(super) fn stream_provider(schema: SchemaRef, open: OpenRows) -> Result<Arc<dyn datafusion::catalog::TableProvider>> {
     let table = StreamingTable::try_new(schema.clone(), vec![Arc::new(OpenedPartition { schema, open })]).map_err(from_datafusion)?;
-    Ok(provider_as_source(Arc::new(table)))
+    Ok(Arc::new(table))
 }

@@ -1,7 +1,6 @@
 //! CREATE of a relation.
 
 use super::{DdlRun, staging};
-use crate::connectors::AuthorizedConnector;
 use crate::meta_client::MetaClient;
 use crate::outcome::{Notice, StatementOutcome};
 use crate::run::copy::quoted;
@@ -21,7 +20,7 @@ use eddyline_protocol::{ConnectorSpec, FragmentGraph, Relation, RelationKind};
 use eddyline_raft_meta::MetaRequest;
 use eddyline_raft_meta::command::NewRelation;
 use eddyline_serving::CancelToken;
-use eddyline_sql::statement::{CreateRelation, NEW_RELATION};
+use eddyline_sql::statement::{CreateRelation, CreateTemplate};
 use eddyline_types::{ObjectId, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -182,32 +181,33 @@ pub(super) async fn check_connector(
         if is_sink {
             eddyline_connect::check_sink_connection(&allowed).await
         } else {
-            eddyline_connect::check_connection(&allowed).await.map(|()| Vec::new())
+            eddyline_connect::check_connection(&allowed).await?;
+            Ok(Vec::from_iter(eddyline_connect::missing_files_warning(&allowed, &session.frontend.limits().access).await))
         }
     };
-    let warnings = Redactor::new(spec, &revealed).result(cancel.race(check).await)?;
+    let redactor = Redactor::new(spec, &revealed);
+    let warnings = redactor.result(cancel.race(check).await)?.into_iter().map(|warning| redactor.text(&warning));
     let ignored = eddyline_connect::ignored_options(&revealed, is_sink).into_iter();
     let new = ignored.filter(|(name, _)| before.is_none_or(|before| before.get(name) != spec.options.get(name)));
     Ok(new.map(|(_, warning)| warning).chain(warnings).map(|warning| Notice::warning("01000", warning)).collect())
 }
 
-/// Names and types of the columns that a connector's schema has.
-async fn schema_columns(connector: AuthorizedConnector, cancel: &CancelToken) -> Result<Vec<(String, String)>> {
-    connector.redactor.result(cancel.race(eddyline_connect::registered_columns(&connector.spec)).await)
-}
-
-/// A CREATE statement with the columns of its schema.
-pub(crate) async fn with_columns(
-    session: &Session,
+/// Runs a CREATE with `(*)`, and shows the columns that it found.
+pub(crate) async fn with_inferred_columns(
+    session: &mut Session,
     spec: &ConnectorSpec,
-    before: &str,
-    after: &str,
+    template: &CreateTemplate,
     cancel: &CancelToken,
-) -> Result<String> {
-    let connector = session.frontend.authorizer(&session.view.stored()).resolve(session.user(), NEW_RELATION, spec)?;
-    let columns = schema_columns(connector, cancel).await?;
-    let columns: Vec<String> = columns.iter().map(|(name, data_type)| format!("{} {data_type}", quoted(name))).collect();
-    Ok(format!("{before}{}{after}", columns.join(", ")))
+) -> Result<StatementOutcome> {
+    let (schema, encoding) = cancel.race(session.infer_schema(spec)).await?;
+    let columns = schema.column_list();
+    let outcome = crate::run::run_text(session, &template.fill(&columns, &encoding, &schema.option_list()), cancel).await;
+    // A position would be one in the completed text.
+    let outcome = outcome.map_err(|error| match error.sqlstate() {
+        SqlState::UNDEFINED_COLUMN => error.without_position().with_detail(format!("The inferred columns are {columns}.")),
+        _ => error.without_position(),
+    })?;
+    Ok(outcome.with_notices([Notice::notice(format!("inferred columns: {columns}"))]).with_notices(crate::inference_notices(&schema)))
 }
 
 /// REFRESH SCHEMA: adds a column for each field of the newest schema that none reads.
@@ -215,7 +215,7 @@ pub(crate) async fn refresh_schema(session: &mut Session, relation: &Relation, c
     let tag = if relation.kind == RelationKind::Source { "ALTER SOURCE" } else { "ALTER TABLE" };
     session.check_writable(tag)?;
     let connector = session.frontend.authorizer(&session.view.stored()).connector(relation, &relation.spec.clone().unwrap_or_default())?;
-    let fields = schema_columns(connector, cancel).await?;
+    let fields = connector.redactor.result(cancel.race(eddyline_connect::registered_columns(&connector.spec)).await)?;
     let is_field = |column: &str| fields.iter().any(|(name, _)| name == column);
     // A column reads the field of its exact name, else one in another case.
     let is_read =

@@ -69,7 +69,7 @@ fn is_among(token: &str, words: &[&str]) -> bool {
 }
 
 /// The token or comment that a text starts with; `None`: it takes the real lexer.
-fn token(text: &str) -> Option<&str> {
+pub(super) fn token(text: &str) -> Option<&str> {
     let run = |is_part: fn(u8) -> bool| text.bytes().take_while(|byte| is_part(*byte)).count();
     let length = match text.as_bytes() {
         [quote @ (b'\'' | b'"'), ..] => {

@@ -4,6 +4,7 @@
 //! have changed. That plan is kept if it has the same result type and access paths as the statement's own.
 
 mod literals;
+pub(crate) mod shape;
 pub(crate) mod shared;
 
 use crate::session::{PreparedStatement, Session, SessionStatement};

@@ -187,10 +187,7 @@ pub(crate) fn dispatch<'a>(
             BoundStatement::CreateRelation(create) => Box::pin(ddl::create_one(session, create, cancel)).await,
             BoundStatement::Ddl(statement) => Box::pin(ddl::run(session, statement, parameters, cancel)).await,
             BoundStatement::DropDatabase { name, is_forced } => ddl::database::drop_database(session, name, *is_forced, cancel).await,
-            BoundStatement::FindColumns { spec, before, after } => {
-                let text = ddl::create::with_columns(session, spec, before, after, cancel).await?;
-                run_text(session, &text, cancel).await
-            }
+            BoundStatement::FindColumns { spec, template } => ddl::create::with_inferred_columns(session, spec, template, cancel).await,
             BoundStatement::RefreshSchema(relation) => ddl::create::refresh_schema(session, relation, cancel).await,
             BoundStatement::Cdc(statement) => Box::pin(cdc::run(session, statement, cancel)).await,
             BoundStatement::SetRole(role) => roles::set(session, role, cancel).await,

@@ -2,7 +2,7 @@
 
 use crate::budget::MemoryCharge;
 use crate::feeds::ChangeFeed;
-use crate::outcome::{CommandTag, RowStream, StatementOutcome};
+use crate::outcome::{CommandTag, Notice, RowStream, StatementOutcome};
 use crate::run::cursor;
 use crate::session::Session;
 use arrow::array::{ArrayRef, BooleanArray, Int64Array, RecordBatch, StringArray, new_null_array};
@@ -161,6 +161,7 @@ pub(crate) async fn follow(session: &mut Session, follow: &SubscribeStatement, c
     };
     let feed = cancel.race(session.follow(relation, from)).await?;
     let shape = FeedRowLayout::of(follow, relation);
+    session.notices.extend(feed.warning().map(|cause| Notice::warning("01000", cause)));
     let tag = match &follow.to {
         FeedDestination::Rows => CommandTag::Rows("SELECT"),
         FeedDestination::Copy(_) => CommandTag::Rows("COPY"),
@@ -348,8 +349,9 @@ pub(crate) async fn fetch(
         cursor.fill(most, wait, session.account.charge()).await
     });
     let fetched = filled.await.and_then(|()| cursor.take(most));
+    let warning = cursor.feed.get_mut().warning().map(|cause| Notice::warning("01000", cause));
     session.feeds.insert(name.to_owned(), cursor);
-    Ok(StatementOutcome::batch(CommandTag::Rows("FETCH"), fetched?))
+    Ok(StatementOutcome::batch(CommandTag::Rows("FETCH"), fetched?).with_notices(warning))
 }
 
 /// CLOSE: acknowledges the fetched rows.

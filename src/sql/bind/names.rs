@@ -159,8 +159,8 @@ impl Binder<'_> {
     pub(super) fn system_table(&self, name: &QualifiedName) -> Option<Arc<dyn TableSource>> {
         match &name.schema {
             Some(schema) if SYSTEM_SCHEMAS.contains(&schema.as_str()) => self.context.system.table(schema, &name.name),
-            Some(_) => None,
-            None => self.context.system.table("pg_catalog", &name.name),
+            Some(schema) if (schema.as_str(), name.name.as_str()) != ("public", "pg_stat_statements") => None,
+            Some(_) | None => self.context.system.table("pg_catalog", &name.name),
         }
     }
 

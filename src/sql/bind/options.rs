@@ -105,6 +105,9 @@ impl ParsedStatement {
     pub fn ignored_options(&self) -> Vec<String> {
         match &self.tree {
             StatementTree::CreateView(tree) => ignored_of_view(tree),
+            StatementTree::Create(tree) if tree.has_star && tree.without_columns.is_none() && tree.captured.is_none() => {
+                vec!["* is ignored: it infers columns only from a connector, and only if none is declared".to_owned()]
+            }
             StatementTree::Create(tree) if tree.kind == RelationKind::Table && tree.captured.is_none() => {
                 let has_connector = ["connector", "connection"].iter().any(|name| tree.options.contains_key(*name));
                 let ignored = tree.options.keys().filter(|_| !has_connector);

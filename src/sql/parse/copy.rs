@@ -30,7 +30,9 @@ pub(crate) fn parse_copy(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
         c.expect_words(&["from"])?;
     }
     if !c.eat_words(&[if to { "stdout" } else { "stdin" }]) {
-        return Err(c.refuse("COPY with a file or program").with_hint("Use COPY ... FROM STDIN or TO STDOUT, or psql's \\copy."));
+        return Err(c
+            .refuse("COPY with a file or program")
+            .with_hint("Use COPY ... FROM STDIN or TO STDOUT, \\copy in psql or eddyline sql, or read_csv() for a file on the server."));
     }
     c.eat_words(&["with"]);
     let (mut raw, mut forced) = (BTreeMap::new(), BTreeMap::new());

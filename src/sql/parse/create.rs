@@ -60,8 +60,10 @@ pub(crate) struct CreateTree {
     pub into: Option<(ObjectName, Vec<LocatedName>)>,
     /// `CREATE SINK .. AS query`.
     pub query: Option<(Box<ast::Query>, String)>,
-    /// If the columns must be discovered from a schema: the statement's text before and after the column list.
+    /// If the columns must be discovered: the statement's text before and after the column list.
     pub without_columns: Option<(String, String)>,
+    /// The length of the text after the name of the encoding, if there is one.
+    pub after_encoding: Option<usize>,
 }
 
 /// `LIKE table [INCLUDING ..]` among the columns.
@@ -300,6 +302,7 @@ fn parse_relation(c: &mut TokenCursor<'_>, kind: RelationKind, temporary: bool) 
         into: None,
         query: None,
         without_columns: None,
+        after_encoding: None,
         zone: None,
         options_at: None,
     };
@@ -311,7 +314,7 @@ fn parse_relation(c: &mut TokenCursor<'_>, kind: RelationKind, temporary: bool) 
     // A watermark's days are those of a time zone, which its definition must name.
     tree.options_at = tree.watermark.as_ref().map(|_| c.byte().min(c.byte_range().1) - c.byte_range().0);
     let has_no_columns = tree.columns.is_empty() && tree.likes.is_empty();
-    let others = if tree.primary_key.is_empty() && tree.watermark.is_none() { "" } else { ", " };
+    let others = if tree.primary_key.is_empty() && tree.watermark.is_none() && tree.constraints.is_empty() { "" } else { ", " };
     loop {
         if c.eat_words(&["append", "only"]) && kind == RelationKind::Table {
             tree.append_only = true;
@@ -342,6 +345,7 @@ fn parse_relation(c: &mut TokenCursor<'_>, kind: RelationKind, temporary: bool) 
             tree.format = c.identifier()?.to_lowercase();
             if c.eat_words(&["encode"]) {
                 tree.encode = c.identifier()?.to_lowercase();
+                tree.after_encoding = Some(c.byte_range().1.saturating_sub(c.byte()));
                 if c.at(&Token::LParen) {
                     tree.encode_options = options(c)?;
                 }
@@ -362,7 +366,9 @@ fn parse_relation(c: &mut TokenCursor<'_>, kind: RelationKind, temporary: bool) 
             tree.has_no_data = has_no_data(c);
         } else {
             let has_schema = ["schema.registry", "schema.location"].iter().any(|name| tree.encode_options.contains_key(*name));
-            if has_no_columns && kind != RelationKind::Sink && (has_schema || tree.captured.is_some()) {
+            let has_connector = ["connector", "connection"].iter().any(|name| tree.options.contains_key(*name));
+            let may_sample = has_connector && (tree.has_star || tree.columns.is_empty());
+            if has_no_columns && kind != RelationKind::Sink && (has_schema || may_sample || tree.captured.is_some()) {
                 let (start, end) = c.byte_range();
                 let after = &c.text()[columns_at..end];
                 // `*` stands for the discovered columns.
@@ -430,7 +436,7 @@ fn parse_columns(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<()> {
     c.expect(&Token::LParen)?;
     while !c.eat(&Token::RParen) {
         if c.eat(&Token::Mul) {
-            // `(*, PRIMARY KEY (id))`: the columns are the registry's.
+            // `(*, PRIMARY KEY (id))`: the columns are discovered.
             tree.has_star = true;
             if c.eat(&Token::RParen) {
                 return Ok(());

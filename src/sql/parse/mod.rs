@@ -308,11 +308,11 @@ fn parse_extension(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     c.if_not_exists();
     let name = c.identifier()?;
     let schema = match name.as_str() {
-        "vector" | "pgcrypto" | "uuid-ossp" => "public",
+        "vector" | "pgcrypto" | "uuid-ossp" | "pg_stat_statements" => "public",
         "plpgsql" | "eddyline" => "pg_catalog",
         _ => {
             return Err(Error::unsupported(format!("extension \"{name}\" is not supported"))
-                .with_hint("The extensions are vector, pgcrypto and uuid-ossp."));
+                .with_hint("The extensions are vector, pg_stat_statements, pgcrypto and uuid-ossp."));
         }
     };
     c.eat_words(&["with"]);

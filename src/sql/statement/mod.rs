@@ -10,7 +10,7 @@ mod transaction;
 
 pub use admin::{AdminCommand, CommandDescription};
 pub use copy::{CopyColumns, CopyIn, CopyOptions};
-pub use ddl::{CreateRelation, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition, TableLoad, ValidationRule};
+pub use ddl::{CreateRelation, CreateTemplate, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition, TableLoad, ValidationRule};
 pub use eddyline_protocol::control::DmlKind;
 pub use transaction::{IsolationLevel, SavepointKind, TableLock, TransactionModes, TransactionStatement};
 
@@ -107,6 +107,16 @@ pub trait SystemTables: Send + Sync {
         Err(eddyline_types::Error::unsupported(format!("source \"{}\" cannot be read here", source.name)))
     }
 
+    /// Names and SQL types of the columns of some files. The caller may have to sample them and bind again.
+    fn file_columns(&self, _files: &ConnectorSpec) -> eddyline_types::Result<Vec<(String, String)>> {
+        Err(eddyline_types::Error::unsupported("files cannot be read here"))
+    }
+
+    /// The rows of those files.
+    fn file_rows(&self, _files: &ConnectorSpec, _columns: &[eddyline_protocol::ColumnDef]) -> eddyline_types::Result<Arc<dyn TableSource>> {
+        Err(eddyline_types::Error::unsupported("files cannot be read here"))
+    }
+
     /// Refuses a connector that cannot be a sink, before its query is planned for it.
     fn check_sink_connector(&self, name: &str) -> eddyline_types::Result<()> {
         let _ = name;
@@ -167,7 +177,7 @@ pub enum BoundStatement {
     /// CREATE SOURCE, TABLE, VIEW, MATERIALIZED VIEW, SINK.
     CreateRelation(Box<CreateRelation>),
     /// CREATE SOURCE or TABLE whose columns a schema registry knows: they belong between the two parts of the statement.
-    FindColumns { spec: Box<ConnectorSpec>, before: String, after: String },
+    FindColumns { spec: Box<ConnectorSpec>, template: CreateTemplate },
     /// REFRESH SCHEMA: the relation gets the columns of its schema that it lacks.
     RefreshSchema(Box<Relation>),
     /// A statement that queries the upstream database of a CDC source.

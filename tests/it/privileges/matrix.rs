@@ -137,6 +137,7 @@ const CHANGES: &[(&str, &str, Rule)] = &[
 const ROUTES: &[(&str, &str, &str, Rule)] = &[
     ("/", "GET /", "", Anyone),
     ("/console/{file}", "GET /console/main.js", "", Anyone),
+    ("/console/vendor/{file}", "GET /console/vendor/uplot.js", "", Anyone),
     ("/cluster", "GET /cluster", "", Anyone),
     ("/healthz", "GET /healthz", "", Open),
     ("/readyz", "GET /readyz", "", Open),
@@ -165,6 +166,11 @@ const ROUTES: &[(&str, &str, &str, Rule)] = &[
     ("/v1/tables/{name}/rows", "POST /v1/tables/private.secrets/rows", r#"[{"id": 8}]"#, INSERT),
     ("/v1/tables/{name}/rows", "POST /v1/tables/locked.open/rows", r#"[{"id": 8}]"#, Granted("GRANT USAGE ON SCHEMA locked TO u")),
     ("/v1/tables/{name}/rows", "POST /v1/tables/private.open/rows", r#"[{"id": 1}]"#, Granted("GRANT UPDATE ON private.open TO u")),
+    ("/v1/tables/{name}/file", "POST /v1/tables/private.secrets/file?mode=append", r#"[{"id": 9}]"#, INSERT),
+    // The feed checks the privileges of the ticket's user.
+    ("/v1/tickets", "POST /v1/tickets", r#"{"relation": "private.secrets"}"#, Anyone),
+    ("/v1/{family}/{name}", "PUT /v1/views/u.put", r#"{"query": "SELECT id FROM private.secrets"}"#, SELECT),
+    ("/v1/{family}/{name}", "PATCH /v1/tables/private.generated", r#"{"paused": true}"#, OWNER),
     ("/v1/tables/{name}/lookup", "POST /v1/tables/private.secrets/lookup", r#"{"keys": [[1]]}"#, SELECT),
     ("/v1/{family}/{name}", "GET /v1/views/private.copy", "", Anyone),
     ("/v1/{family}/{name}", "DELETE /v1/views/private.constant", "", OWNER),
@@ -186,6 +192,8 @@ const TABLES: &[(&str, Visible)] = &[
     ("jobs", Visible::Withheld(&["reason"])),
     // Its `cause` leaves out the error, which the search for the marker checks.
     ("health", Visible::All),
+    ("usage", Visible::All),
+    ("history", Visible::All),
     ("fragments", Visible::All),
     ("shards", Visible::All),
     ("operators", Visible::All),

@@ -7,7 +7,7 @@ use crate::bind::names::{QualifiedName, SYSTEM_SCHEMAS};
 use crate::bind::options::SEARCH_PATH;
 use crate::bind::{Binder, DependencyNames, PlannedQuery, dml, stored_names};
 use crate::parse::{ColumnTree, ConstraintKind, CreateTree, CreateViewTree, StatementTree};
-use crate::statement::{BindContext, BoundStatement, CreateRelation, DdlStatement, DdlStep, NEW_RELATION, ROW_ID};
+use crate::statement::{BindContext, BoundStatement, CreateRelation, CreateTemplate, DdlStatement, DdlStep, NEW_RELATION, ROW_ID};
 use crate::stream;
 use arrow::datatypes::{DataType, Field};
 use eddyline_protocol::cdc::CDC_TABLE;
@@ -152,7 +152,12 @@ pub(crate) fn bind_relation(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bo
     }
     if let Some((before, after)) = &tree.without_columns {
         let spec = connector(binder, tree)?.ok_or_else(no_connector)?;
-        return Ok(BoundStatement::FindColumns { spec: Box::new(spec), before: before.clone(), after: after.clone() });
+        if ["kafka", "file", "s3", "gcs", "azblob"].contains(&spec.connector.as_str())
+            || spec.encode_options.keys().any(|name| name.starts_with("schema."))
+        {
+            let template = CreateTemplate { before: before.clone(), after: after.clone(), after_encoding: tree.after_encoding };
+            return Ok(BoundStatement::FindColumns { spec: Box::new(spec), template });
+        }
     }
     let relation = binder.new_relation(place, tree.kind);
     if tree.kind != RelationKind::Sink
@@ -485,6 +490,11 @@ fn connector(binder: &Binder<'_>, tree: &CreateTree) -> Result<Option<ConnectorS
         return if tree.format.is_empty() { Ok(None) } else { Err(no_connector()) };
     };
     let format = if tree.format.is_empty() { "plain".to_string() } else { tree.format.clone() };
+    if ["json", "ndjson", "csv", "parquet", "avro", "protobuf", "bytes"].contains(&format.as_str()) && tree.primary_key.is_empty() {
+        let name = format.to_uppercase();
+        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("{name} is an encoding, not a format"))
+            .with_hint(format!("Write FORMAT PLAIN ENCODE {name}.")));
+    }
     let (encode, encode_options) = (tree.encode.clone(), tree.encode_options.clone());
     Ok(Some(ConnectorSpec { connector, options, format, encode, encode_options, ..ConnectorSpec::default() }))
 }

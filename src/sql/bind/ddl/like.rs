@@ -33,6 +33,11 @@ pub(super) fn type_of(binder: &Binder<'_>, column: &ColumnDef) -> Result<ast::Da
         Some(domain) => domain.qualified_name() + if column.own_domain().is_some() { "" } else { "[]" },
         None => whole.replacen(&own, &modified, 1),
     };
+    parse_type(&text)
+}
+
+/// The syntax of a type's name.
+pub(crate) fn parse_type(text: &str) -> Result<ast::DataType> {
     match parse_expr(&format!("CAST(NULL AS {text})"))? {
         ast::Expr::Cast { data_type, .. } => Ok(data_type),
         other => Err(Error::internal(format!("{other} is no cast"))),

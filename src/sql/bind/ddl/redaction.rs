@@ -153,6 +153,12 @@ pub fn mentions_embeddings(text: &str) -> bool {
     text.contains("api_") || text.as_bytes().windows(EMBEDDING.len()).any(|word| word.eq_ignore_ascii_case(EMBEDDING.as_bytes()))
 }
 
+/// A cheap test for the URL of a function that reads files.
+fn mentions_file_urls(text: &str) -> bool {
+    let has = |name: &&str| text.as_bytes().windows(name.len()).any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
+    text.contains("://") && crate::bind::query::files::FILE_FUNCTIONS.iter().any(has)
+}
+
 /// A text, its tokens, and what is to be replaced in it.
 struct Redaction<'a> {
     text: &'a str,
@@ -308,6 +314,13 @@ pub(super) fn redacted_with(text: &str, has_bodies: bool) -> Cow<'_, str> {
         redaction.options(statement);
         redaction.embeddings(statement, has_bodies);
     }
+    if mentions_file_urls(text) {
+        for (lexeme, url) in lexemes.iter().filter_map(|lexeme| Some((lexeme, lexeme.string()?))) {
+            if let Cow::Owned(shown) = options::redacted("path", url) {
+                redaction.hide(std::slice::from_ref(lexeme), &quoted(&shown));
+            }
+        }
+    }
     redaction.finish()
 }
 
@@ -320,7 +333,11 @@ fn beginning(text: &str) -> &str {
 pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let verb = SqlWords { text, at: 0 }.next();
     let has_options = verb.is_some_and(|(verb, _)| matches!(verb.as_str(), "create" | "alter" | "explain" | "prepare" | "set" | "apply"));
-    if has_options || text.contains(';') || mentions_embeddings(text) { redacted_with(beginning(text), true) } else { Cow::Borrowed(text) }
+    if has_options || text.contains(';') || mentions_embeddings(text) || mentions_file_urls(text) {
+        redacted_with(beginning(text), true)
+    } else {
+        Cow::Borrowed(text)
+    }
 }
 
 /// Whether a text that does not parse may hold credentials: it is anything but queries and DML without embeddings.
@@ -330,7 +347,7 @@ fn may_hold_credentials(text: &str) -> bool {
     let verb = SqlWords { text, at: 0 }.next();
     let is_query = verb.is_some_and(|(verb, _)| matches!(verb.as_str(), "select" | "insert" | "update" | "delete" | "with" | "values"));
     let marks = &marks[..if is_query { 2 } else { marks.len() }];
-    mentions_embeddings(text) || words.any(|word| marks.iter().any(|mark| word.eq_ignore_ascii_case(mark)))
+    mentions_embeddings(text) || mentions_file_urls(text) || words.any(|word| marks.iter().any(|mark| word.eq_ignore_ascii_case(mark)))
 }
 
 /// Where a credential could begin in a text without a known structure: at its first string or comment, or behind its first `=` or the like.
@@ -366,7 +383,7 @@ pub(crate) fn may_be_credential(text: &str, at: usize) -> bool {
     let words: Vec<String> = SqlWords { text: statement, at: 0 }.map(|(word, _)| word).collect();
     let has = |any: &[&str]| words.iter().any(|word| any.contains(&word.as_str()));
     let nouns = ["secret", "user", "role", "source", "sink", "connection", "connector", "password", "apply"];
-    let takes_credentials = has(&[EMBEDDING]) || may_hold_credentials(statement) && has(&nouns);
+    let takes_credentials = has(&[EMBEDDING]) || mentions_file_urls(statement) || may_hold_credentials(statement) && has(&nouns);
     takes_credentials && first_value(statement).is_some_and(|value| start + value <= at)
 }
 

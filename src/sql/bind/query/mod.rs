@@ -9,6 +9,7 @@ mod as_of;
 pub(super) mod client;
 mod ctes;
 pub(super) mod direct;
+pub(crate) mod files;
 mod from;
 mod grouping;
 mod history;

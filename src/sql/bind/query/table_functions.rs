@@ -36,6 +36,10 @@ impl QueryBinder<'_> {
             refuse(&[(numbered, "WITH ORDINALITY on history()")])?;
             return self.history(written, args)?.aliased(alias);
         }
+        if user_function.is_none() && super::files::FILE_FUNCTIONS.contains(&name.as_str()) {
+            refuse(&[(numbered, "WITH ORDINALITY on a function that reads files")])?;
+            return self.read_files(&name, args, alias);
+        }
         refuse(&[(user_function.is_none() && name == "gap_fill", "GAP_FILL")])?;
         self.enter(&FromItem::one_row(), "functions in FROM");
         let direct = match user_function {

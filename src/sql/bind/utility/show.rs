@@ -10,6 +10,7 @@ use eddyline_expr::bound::BoundQuery;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_protocol::Relation;
 use eddyline_protocol::database::DEFAULT_DATABASE;
+use eddyline_types::sql_types::sql_name;
 use eddyline_types::{Error, Result, SqlState};
 use regex::Regex;
 use std::sync::Arc;
@@ -68,8 +69,14 @@ pub(crate) fn bind_show(binder: &Binder<'_>, tree: &ShowTree) -> Result<BoundSta
             rows(&["Name", "Create Sql"], vec![vec![full, crate::redacted_definition(&relation)]])
         }
         ShowTree::Columns { name } => {
-            let relation = binder.relation(name)?;
-            rows(&["Name", "Type", "Is Hidden", "Description"], describe(binder, &relation))
+            let of_system = |field: &Arc<Field>| {
+                vec![field.name().clone(), sql_name(field.data_type()), (field.name() == "tableoid").to_string(), String::new()]
+            };
+            let columns = match binder.relation(name) {
+                Ok(relation) => describe(binder, &relation),
+                Err(error) => binder.system_table(&binder.qualified(name)?).ok_or(error)?.schema().fields().iter().map(of_system).collect(),
+            };
+            rows(&["Name", "Type", "Is Hidden", "Description"], columns)
         }
     }
 }

@@ -1,0 +1,85 @@
+//! Files for `read_csv()` and its like. The binder cannot wait for I/O: it notes the files that it needs, and runs again once they are sampled.
+
+use crate::connectors::AuthorizedConnector;
+use crate::outcome::Notice;
+use crate::session::Session;
+use eddyline_connect::{FileSnapshot, InferredSchema};
+use eddyline_protocol::{ColumnDef, ConnectorSpec};
+use eddyline_serving::system::TableSource;
+use eddyline_serving::system::stream_table::stream_table;
+use eddyline_sql::statement::NEW_RELATION;
+use eddyline_types::{Error, Result};
+use futures::{StreamExt, TryFutureExt};
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// Schemas that a session keeps for binding its prepared statements again.
+const MAX_SCHEMAS: usize = 128;
+
+#[derive(Default)]
+pub(crate) struct FileSchemas {
+    /// The newest first.
+    known: Vec<(ConnectorSpec, InferredSchema)>,
+    /// While a statement is prepared: how many of those are its own. It uses no others, since files change.
+    pub fresh: Option<usize>,
+    missed: Mutex<Option<ConnectorSpec>>,
+}
+
+impl FileSchemas {
+    pub fn get(&self, files: &ConnectorSpec) -> Result<&InferredSchema> {
+        let found = self.known.iter().take(self.fresh.unwrap_or(usize::MAX)).find(|(spec, _)| spec == files);
+        found.map(|(_, schema)| schema).ok_or_else(|| {
+            *self.missed.lock() = self.fresh.filter(|count| *count < MAX_SCHEMAS).map(|_| files.clone());
+            Error::unsupported("the columns of files cannot be inferred here").with_hint("Declare them: read_csv(...) AS t (id int, ...).")
+        })
+    }
+
+    /// The files for whose schema the last binding failed.
+    pub fn take_missed(&mut self) -> Option<ConnectorSpec> {
+        self.missed.get_mut().take()
+    }
+}
+
+impl Session {
+    /// Authorizes a connector that belongs to no relation yet.
+    fn own_connector(&self, spec: &ConnectorSpec) -> Result<AuthorizedConnector> {
+        self.frontend.authorizer(&self.view.stored()).resolve(self.user(), NEW_RELATION, spec)
+    }
+
+    /// A source's schema and the name of its encoding.
+    pub(crate) async fn infer_schema(&self, spec: &ConnectorSpec) -> Result<(InferredSchema, String)> {
+        let AuthorizedConnector { spec, redactor } = self.own_connector(spec)?;
+        redactor.result(Box::pin(eddyline_connect::infer_schema(&spec, &self.frontend.limits().access)).await)
+    }
+
+    pub(crate) async fn sample_files(&mut self, files: ConnectorSpec) -> Result<()> {
+        let (schema, _) = self.infer_schema(&files).await?;
+        self.notices.extend(inference_notices(&schema));
+        self.files.known.retain(|(spec, _)| *spec != files);
+        self.files.known.truncate(MAX_SCHEMAS - 1);
+        self.files.known.insert(0, (files, schema));
+        self.files.fresh = self.files.fresh.map(|count| count + 1);
+        Ok(())
+    }
+
+    /// A table that lists and reads the files for each scan.
+    pub(crate) fn file_table(&self, files: &ConnectorSpec, columns: &[ColumnDef]) -> Result<Arc<dyn TableSource>> {
+        let mut spec = ConnectorSpec { columns: columns.to_vec(), ..files.clone() };
+        if files.columns.is_empty() {
+            self.files.get(files)?.configure(&mut spec);
+        }
+        let (connector, frontend) = (Arc::new(self.own_connector(&spec)?), self.frontend.clone());
+        let open = move || {
+            let (connector, spec, frontend) = (connector.clone(), connector.spec.clone(), frontend.clone());
+            let rows = async move { FileSnapshot::list(&spec, &frontend.limits().access).await.map(FileSnapshot::rows) };
+            rows.try_flatten_stream().map(move |batch| connector.redactor.result(batch)).boxed()
+        };
+        stream_table(eddyline_protocol::catalog::schema_of(columns), Box::new(open))
+    }
+}
+
+/// What inference has decided besides the columns.
+pub fn inference_notices(schema: &InferredSchema) -> Vec<Notice> {
+    let options = (!schema.options.is_empty()).then(|| format!("detected {}", schema.option_list()));
+    options.iter().chain(&schema.notes).map(Notice::notice).collect()
+}

@@ -1,0 +1,141 @@
+"""`(*)`, the functions that read files, and uploads: each way of saving a file gives the same rows, or a message with the cause."""
+
+import datetime
+import decimal
+import gzip
+import json
+
+import fastavro
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from harness import free_port, state
+
+CLEAN = "Order ID,Day,Total (€),Zip\n1,2024-02-01,1234.50,01067\n2,2024-01-13,,80331\n"
+ROWS = [("1", "2024-02-01", "1234.50", "01067"), ("2", "2024-01-13", None, "80331")]
+SAVED = {
+    "clean": CLEAN.encode(),
+    "german": b"Orders;;;\r\n\r\nOrder ID;Day;Total;Zip\r\n1;01.02.2024;1.234,50;01067\r\n2;13.01.2024;;80331\r\n;;;\r\n",
+    "american": b'"order id","day","total","zip",""\n"1","2/1/24","1,234.50","01067",""\n"2","1/13/24","","80331",""\n',
+    "french": "sep=;\nORDER-ID;day;total;zip\n1;01/02/2024;1\u202f234,50;01067\n2;13/01/2024;;80331\n".encode("utf-8-sig"),
+    "unicode_text": CLEAN.replace(",", "\t").encode("utf-16"),
+    "compressed": gzip.compress(CLEAN.encode()),
+}
+
+
+def types(server, table):
+    return ", ".join(f"{row[0]} {row[1]}" for row in server.rows(f"DESCRIBE {table}"))
+
+
+def files(path):
+    return f"WITH (connector = 'file', path = '{path}')"
+
+
+@pytest.mark.cluster_sample
+def test_every_way_of_saving_and_loading_gives_the_same_rows(server, folder):
+    for name, content in SAVED.items():
+        path = folder / f"{name}.csv"
+        path.write_bytes(content)
+        assert server.rows(f"SELECT * FROM read_csv('{path}')") == ROWS, name
+        assert '"order_id" bigint, "day" date, "total" numeric, "zip" text' in server.notices(f"CREATE TABLE {name} (*, PRIMARY KEY (order_id)) {files(path)} -- a comment")
+        assert server.post(f"/v1/tables/{name}_upload/file", content, "text/csv").json()["count"] == 2
+    server.restart()
+    for name in SAVED:
+        server.expect(f"TABLE {name} ORDER BY 1", ROWS)
+        assert server.rows(f"TABLE {name}_upload ORDER BY 1") == ROWS
+    assert "date_order = 'dmy', decimal_separator = ','" in server.rows("SHOW CREATE TABLE german")[0][1]
+
+
+def test_what_is_ambiguous_is_named_and_an_option_settles_it(server, folder):
+    for content, option, value, expected in [
+        (b"d\n01/02/2024\n", "date_order", "dmy", ("2024-02-01",)),
+        (b'n\n"1,234"\n', "decimal_separator", ".", ("1234",)),
+        (b"n;t\n1.234;a\n", "decimal_separator", ",", ("1234", "a")),
+        (b"1;a\n2;b\n", "header", "false", ("1", "a")),
+        (b"t\nK\xf6ln\n", "encoding", "win1252", ("Köln",)),
+    ]:
+        (folder / "f").write_bytes(content)
+        assert option in server.refusal(f"CREATE TABLE t (*) {files(folder / 'f')} FORMAT PLAIN ENCODE CSV")[1]
+        assert server.rows(f"SELECT * FROM read_csv('{folder}/f', {option} => '{value}') LIMIT 1") == [expected]
+        server.run(f"CREATE OR REPLACE SOURCE s (*) {files(folder / 'f')} FORMAT PLAIN ENCODE CSV ({option} = '{value}')")
+        assert server.rows("TABLE s LIMIT 1") == [expected]
+    (folder / "f").write_text(",n,n\n0,1,x\n1,2,y\n2,NA,z\n")
+    assert 'because of the value "NA"' in server.notices(f"SELECT * FROM read_csv('{folder}/f')")
+    assert server.rows(f"SELECT sum(column_1), sum(n), max(n_2) FROM read_csv('{folder}/f', null => 'NA')") == [("3", "3", "z")]
+    assert "line 4" in server.refusal(f"SELECT * FROM read_csv('{folder}/f') AS t (n int)")[1]
+
+
+def test_declared_dates_are_never_half_swapped(server, folder):
+    days = [datetime.date(2023, 1, 1) + datetime.timedelta(n) for n in range(365)]
+    # The first conclusive date lies beyond the first read, or in another file.
+    (folder / "a.csv").write_text("Order Day,iso\n" + "".join(f"{day:%d/%m/%Y},{day}\n" for day in days[:12] * 1000 + days))
+    for day in days[:20]:
+        (folder / f"{day}.json").write_text(json.dumps({"order_day": f"{day:%d/%m/%Y}", "iso": str(day)}))
+    for encoding, count in (("csv", "12365"), ("json", "20")):
+        server.run(f"CREATE TABLE of_{encoding} (order_day date, iso date) {files(folder / f'*.{encoding}')} FORMAT PLAIN ENCODE {encoding}")
+        server.expect(f"SELECT count(*) FROM of_{encoding} WHERE order_day = iso", [(count,)])
+    server.run(f"CREATE TABLE one (order_day date) {files(folder / '2023-01-02.json')} WITH (on_error = 'stop') FORMAT PLAIN ENCODE JSON")
+    server.expect("TABLE one", [("2023-02-01",)])
+    server.expect("SELECT message LIKE '%ambiguous in \"02/01/2023\"%' FROM eddy_catalog.errors", [("t",)])
+
+
+def test_parquet_avro_and_json_files(server, folder):
+    for year, number in ((2023, pa.int32()), (2024, pa.int64())):
+        (folder / f"year={year}").mkdir()
+        pq.write_table(pa.table({"Order ID": pa.array([year], number), "total": [decimal.Decimal("1.50")], "tags": [["a"]], "place": [{"x": 1}]}), folder / f"year={year}/f.parquet")
+    server.run(f"CREATE TABLE p AS SELECT * FROM read_parquet('{folder}/**/*.parquet')")
+    assert types(server, "p") == "order_id bigint, total numeric(3,2), tags text[], place jsonb, year bigint"
+    assert server.rows("TABLE p ORDER BY 1 LIMIT 1") == [("2023", "1.50", "{a}", '{"x": 1}', "2023")]
+    with open(folder / "f.avro", "wb") as file:
+        fastavro.writer(file, {"type": "record", "name": "r", "fields": [{"name": "id", "type": "long"}]}, [{"id": 1}])
+    (folder / "f.json").write_text(json.dumps([{"Id": 1, "code": "12"}, {"id": 2, "more": [1]}], indent=2))
+    query = f"SELECT * FROM read_avro('{folder}/f.avro') RIGHT JOIN read_json('{folder}/f.json') USING (id) ORDER BY 1"
+    server.run(f"PREPARE q AS {query}", "CREATE TABLE other (n int)")
+    assert server.rows("EXECUTE q") == server.rows(query) == [("1", "12", None), ("2", None, "[1]")]
+
+
+@pytest.mark.cluster_sample
+def test_kafka_messages(server, broker):
+    topic = broker.topic(2)
+    create = f"CREATE TABLE t (*) INCLUDE OFFSET AS at_offset WITH ({broker.options(topic)}) FORMAT PLAIN ENCODE JSON"
+    assert "there is no record" in server.refusal(create)[1]
+    broker.produce(topic, ['{"id": 1, "at": "2024-01-31T10:00:00Z", "day": "13/01/2024"}', "garbage", '{"id": 2.5, "ok": true, "day": "01/02/2024"}'])
+    server.run(create)
+    server.expect("SELECT id + 1, at, day, NOT ok FROM t ORDER BY 1", [("2", "2024-01-31 10:00:00+00", "2024-01-13", None), ("3.5", None, "2024-02-01", "f")])
+
+
+@pytest.mark.cluster_sample
+def test_an_upload_is_one_transaction(server):
+    def upload(content, parameters=""):
+        return server.post(f"/v1/tables/t/file?{parameters}", content, "text/csv")
+
+    assert upload("n\n1\n", "dry_run=true").json()["rows"] == [[1]]
+    assert "line 3" in upload("a,b\n1,2\n3\n4,5\n").json()["detail"]
+    assert [upload("n\n1\n").status_code, upload("n\n1\n").status_code, upload("m\n1\n", "mode=append").status_code] == [200, 409, 400]
+    server.run("CREATE MATERIALIZED VIEW v AS SELECT sum(n) FROM t")
+    for content, parameters, total in [("2\n", "mode=append&header=false", "3"), ("N\n5\nx\n", "mode=replace", "3"), ("N\n5\n", "mode=replace", "5")]:
+        upload(content, parameters)
+        assert server.rows("TABLE v") == [(total,)]
+
+
+def test_functions_have_the_limits_of_sources_and_hide_credentials(server, folder, bucket):
+    (folder / "f.csv").write_text("n\n1\n")
+    (folder / "link.csv").symlink_to("/etc/passwd")
+    query = f"SELECT * FROM read_csv('{folder}/f.csv')"
+    assert state(server.connection, f"CREATE VIEW v AS {query}") == "0A000"
+    assert state(server.connection, query.replace("f.csv", "*.csv")) == "42501"
+    url = bucket.url.replace("?", "/f.csv?").replace("key=secret", "key=hunter")
+    response = server.post("/v1/sql", f"SELECT * FROM read_csv('{url}')", "text/plain")
+    assert response.json()["error"]["code"] == "58P01" and "hunter" not in response.text
+    server.run(f"PREPARE q AS {query}", "CREATE ROLE guest", "SET ROLE guest")
+    assert [state(server.connection, text) for text in (query, f"{query} AS t (n int)", "EXECUTE q")] == ["42501"] * 3
+
+
+def test_create_warns_and_errors_name_the_fix(server, folder):
+    assert "no file in" in server.notices(f"CREATE TABLE t (n int) APPEND ONLY {files(folder / '*.cvs')} FORMAT PLAIN ENCODE CSV")
+    assert "cannot connect" in server.notices(f"CREATE SINK s FROM t WITH (connector = 'http', url = 'http://127.0.0.1:{free_port()}')")
+    assert "* is ignored" in server.notices("CREATE TABLE u (*, n int)")
+    source = "CREATE SOURCE k (n int) WITH (connector = 'kafka', topic = 't', properties.bootstrap.servers = '127.0.0.1:1') FORMAT"
+    assert "FORMAT PLAIN ENCODE JSON" in server.refusal(f"{source} JSON")[1]
+    assert 'instead of "properties.bootstrap.servers"' in server.refusal(f"{source} PLAIN ENCODE JSON")[1]
