@@ -273,11 +273,17 @@ impl ShardRegistry {
         let (job, graph) = (&build.job, &build.job.graph);
         let (aligner, channels) = channels(plan, graph, fragment, shard.index, count)?;
         let is_root = channels.is_empty();
+        let head = format!("{} {}", fragment.head.name(), fragment.head_id);
+        let source = match &fragment.head {
+            FragmentHead::Source { relation, .. } => self.config().catalog.borrow().relations.get(relation).cloned(),
+            _ => None,
+        };
         let identity = ShardIdentity {
             job: job.id,
             shard,
             shards: count,
-            head: format!("{} {}", fragment.head.name(), fragment.head_id).into(),
+            head: head.as_str().into(),
+            head_label: source.map_or(head, |source| format!("{} \"{}\"", source.kind.name(), source.name)),
             is_backfill: matches!(fragment.head, FragmentHead::Backfill { .. }),
         };
         let (options, new_options) = watch::channel(connector(fragment).cloned().unwrap_or_default());

@@ -51,6 +51,8 @@ pub struct ShardIdentity {
     pub shards: u32,
     /// Name of the head, for attribution: `Source 3`.
     pub head: Arc<str>,
+    /// The same in a failure, where a source has its name.
+    pub head_label: String,
     /// Whether the head reads another job's table (its progress is reported).
     pub is_backfill: bool,
 }
@@ -127,7 +129,7 @@ impl ShardTask {
         if let ShardInput::Source(source) = &mut self.input {
             let mut rows = self.ctx.reader.scan_all(source.offsets_table());
             while let Some(batch) = rows.next().await {
-                batch.and_then(|b| source.restore(&b)).map_err(ShardFailure::of_shard(&self.identity.head))?;
+                batch.and_then(|b| source.restore(&b)).map_err(ShardFailure::of_shard(&self.identity.head_label))?;
             }
         }
         Ok(())
@@ -137,7 +139,7 @@ impl ShardTask {
     async fn next(&mut self) -> Result<ShardEvent, ShardFailure> {
         if self.input.is_open() {
             let input_event = self.input.wait(self.ctx.reader.gate()).await;
-            return input_event.map(ShardEvent::Input).map_err(ShardFailure::of_shard(&self.identity.head));
+            return input_event.map(ShardEvent::Input).map_err(ShardFailure::of_shard(&self.identity.head_label));
         }
         let mut has_yielded = false;
         loop {
@@ -159,7 +161,7 @@ impl ShardTask {
             let takes_input = self.started && !matches!(self.activity, SourceActivity::Holding(_));
             if takes_input {
                 let input_event = self.input.poll_now(self.ctx.reader.gate());
-                if let Some(input_event) = input_event.map_err(ShardFailure::of_shard(&self.identity.head))? {
+                if let Some(input_event) = input_event.map_err(ShardFailure::of_shard(&self.identity.head_label))? {
                     return Ok(ShardEvent::Input(input_event));
                 }
                 if self.chain.has_background_work() && !self.ctx.is_cancelled() {
@@ -181,7 +183,7 @@ impl ShardTask {
                     }
                 }
                 input_event = self.input.wait(&gate), if takes_input => {
-                    return input_event.map(ShardEvent::Input).map_err(ShardFailure::of_shard(&self.identity.head));
+                    return input_event.map(ShardEvent::Input).map_err(ShardFailure::of_shard(&self.identity.head_label));
                 }
                 () = sleep_until_wall_clock(next_timer) => return Ok(ShardEvent::Timer),
                 () = self.memory.idle_eviction(), if self.is_state_written && !self.ctx.is_cancelled() => return Ok(ShardEvent::Evict),
@@ -192,7 +194,7 @@ impl ShardTask {
     fn accept(&mut self, input: MailboxMessage) -> Result<Option<ShardEvent>, ShardFailure> {
         match input {
             MailboxMessage::Deliver { channel, message } => {
-                self.aligner.push(channel, message, clock::monotonic_nanos()).map_err(ShardFailure::of_shard(&self.identity.head))?;
+                self.aligner.push(channel, message, clock::monotonic_nanos()).map_err(ShardFailure::of_shard(&self.identity.head_label))?;
                 Ok(None)
             }
             MailboxMessage::Relay(injected, jobs) => Ok(Some(ShardEvent::Relay(injected, jobs))),
@@ -283,7 +285,9 @@ impl ShardTask {
                 }
                 if rows > 0 {
                     let chunk = match batch.weights.take() {
-                        Some(weights) => Chunk::new(batch.rows, weights.into()).map_err(ShardFailure::of_shard(&self.identity.head))?,
+                        Some(weights) => {
+                            Chunk::new(batch.rows, weights.into()).map_err(ShardFailure::of_shard(&self.identity.head_label))?
+                        }
                         None => Chunk::append_only(batch.rows),
                     };
                     self.chain.push(0, 0, chunk, &mut self.ctx).await?;
@@ -312,7 +316,7 @@ impl ShardTask {
             activity => self.activity = activity,
         }
         while self.input.is_open() {
-            let event = self.input.wait(self.ctx.reader.gate()).await.map_err(ShardFailure::of_shard(&self.identity.head))?;
+            let event = self.input.wait(self.ctx.reader.gate()).await.map_err(ShardFailure::of_shard(&self.identity.head_label))?;
             self.input_event(event).await?;
         }
         let statements = if let ShardInput::Dml(queue) = &self.input { queue.take(epoch) } else { Vec::new() };
@@ -382,7 +386,7 @@ impl ShardTask {
             self.ctx.outputs.detach(mutation);
         }
         let first = !std::mem::replace(&mut self.started, true);
-        self.begin_epoch(barrier, first).await.map_err(ShardFailure::of_shard(&self.identity.head))?;
+        self.begin_epoch(barrier, first).await.map_err(ShardFailure::of_shard(&self.identity.head_label))?;
         if !self.ctx.is_cancelled() {
             self.measure(barrier.writes_state()).or_else(|failure| self.isolate_failure(failure))?;
         }

@@ -46,7 +46,11 @@ static ENCODINGS: [EncodingEntry; 6] = [
             let (has_delimiter, without_header) = (options.text("delimiter").is_some(), !has_header(options)?);
             let skip_lines = options.number("skip_lines", 0, 0)? as usize;
             let is_header_stated = options.text("header").or(options.text("without_header")).is_some();
-            let format = CsvFormat { skips_empty_rows: options.flag("skip_empty_rows", false)?, ..csv_format(options)? };
+            let format = CsvFormat {
+                skips_initial_space: options.flag("skip_initial_space", false)?,
+                skips_empty_rows: options.flag("skip_empty_rows", false)?,
+                ..csv_format(options)?
+            };
             Ok(FileEncoding::Csv(CsvOptions { format, has_delimiter, without_header, is_header_stated, skip_lines }))
         }),
         write_files: Some(|options| {

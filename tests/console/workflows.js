@@ -5,10 +5,13 @@ const { inBrowser, press } = require('./browser.js');
 
 const MARKUP = '<img src=x onerror=alert(1)>';
 
+// Typing over coloured text makes Chromium itself try an inline style, which the policy blocks and reports.
+const clear = page => page.keyboard.press('Control+A').then(() => page.keyboard.press('Backspace'));
+
 async function start(page, sql) {
   await page.goto('/#/sql');
   await page.click('.cm-content');
-  if (sql) await page.keyboard.press('Control+A').then(() => page.keyboard.insertText(sql));
+  if (sql) await clear(page).then(() => page.keyboard.insertText(sql));
   await page.keyboard.press('Control+Enter');
 }
 
@@ -71,7 +74,7 @@ async function addSource(page) {
 async function editor(page) {
   assert.match(await run(page, 'SELECT 9007199254740993 AS n'), /9007199254740993/);
   assert.match(await run(page, 'SELECT 1;\nSELECT * FROM nowhere'), /SELECT \* FROM nowhere\n {14}\^/);
-  await page.keyboard.press('Control+A');
+  await clear(page);
   for (const [typed, offered] of [['SELECT * FROM visi', 'visits'], ['ts WHERE pag', 'page']]) {
     await page.keyboard.type(typed, { delay: 20 });
     await page.waitForSelector(`[role=option]:has-text("${offered}")`);

@@ -20,6 +20,7 @@ SAVED = {
     "american": b'"order id","day","total","zip",""\n"1","2/1/24","1,234.50","01067",""\n"2","1/13/24","","80331",""\n',
     "french": "sep=;\nORDER-ID;day;total;zip\n1;01/02/2024;1\u202f234,50;01067\n2;13/01/2024;;80331\n".encode("utf-8-sig"),
     "unicode_text": CLEAN.replace(",", "\t").encode("utf-16"),
+    "padded": CLEAN.replace(",", ", ").encode(),
     "compressed": gzip.compress(CLEAN.encode()),
 }
 

@@ -23,8 +23,7 @@ pub(crate) struct SourceStore {
     access: Option<Arc<AccessPolicy>>,
     /// Whether requests wait for the end of an outage, as those of a job do.
     pub(super) is_patient: bool,
-    /// The order that the dates of its last conclusive file had.
-    pub(super) date_order: Arc<parking_lot::Mutex<Option<eddyline_types::date_style::DateOrder>>>,
+    pub(super) date_orders: Arc<parking_lot::Mutex<super::date_order::KnownDateOrders>>,
 }
 
 impl SourceStore {
@@ -34,7 +33,7 @@ impl SourceStore {
     }
 
     pub(super) fn of(objects: ObjectStorage) -> Self {
-        SourceStore { objects, outage: Default::default(), access: None, is_patient: true, date_order: Default::default() }
+        SourceStore { objects, outage: Default::default(), access: None, is_patient: true, date_orders: Default::default() }
     }
 
     /// Rejects a link to a file that sources may not read.

@@ -34,11 +34,21 @@ pub struct CsvFormat {
     pub locale: TextLocale,
     /// A record of empty fields is no row.
     pub skips_empty_rows: bool,
+    /// Spaces before a field are no part of it.
+    pub skips_initial_space: bool,
 }
 
 impl Default for CsvFormat {
     fn default() -> Self {
-        CsvFormat { delimiter: b',', quote: b'"', null: Vec::new(), newline: b'\n', locale: TextLocale::default(), skips_empty_rows: false }
+        CsvFormat {
+            delimiter: b',',
+            quote: b'"',
+            null: Vec::new(),
+            newline: b'\n',
+            locale: TextLocale::default(),
+            skips_empty_rows: false,
+            skips_initial_space: false,
+        }
     }
 }
 
@@ -93,10 +103,13 @@ impl CsvDecoder {
 
     /// Finds the record at the start of `text`. `last`: nothing follows, so the text's end is the record's end.
     pub fn split(&mut self, text: &[u8], last: bool) -> CsvSplit {
-        let CsvFormat { delimiter, quote, newline, .. } = self.format;
+        let CsvFormat { delimiter, quote, newline, skips_initial_space, .. } = self.format;
         self.fields.clear();
         let (mut i, mut lines) = (0, 0);
         loop {
+            while skips_initial_space && text.get(i) == Some(&b' ') {
+                i += 1;
+            }
             let quoted = text.get(i) == Some(&quote);
             let mut field = CsvField { start: i, end: i, quoted, escaped: false };
             if quoted {

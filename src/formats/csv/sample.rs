@@ -46,6 +46,16 @@ fn usual_width(records: impl Iterator<Item = Vec<String>>) -> (usize, usize) {
     widths[titles..].iter().map(|width| (widths[titles..].iter().filter(|other| *other == width).count(), *width)).max().unwrap_or_default()
 }
 
+/// Whether a space follows every delimiter of the first line, and nearly every one after it.
+fn is_padded(text: &[u8], delimiter: u8) -> bool {
+    let counts = |part: &[u8]| {
+        let pairs = part.windows(2).filter(|pair| pair[0] == delimiter).take(10 * SNIFFED_RECORDS);
+        pairs.fold((0, 0), |(all, padded), pair| (all + 1, padded + usize::from(pair[1] == b' ')))
+    };
+    let (first, rest) = (counts(&text[..memchr::memchr2(b'\n', b'\r', text).unwrap_or(text.len())]), counts(text));
+    delimiter != b' ' && first.0 > 0 && first.0 == first.1 && 4 * rest.1 > 3 * rest.0
+}
+
 impl SchemaSampler {
     /// Adds a CSV file, or its start unless `is_whole`.
     pub fn add_csv(&mut self, text: &[u8], is_whole: bool, options: &CsvOptions) -> Result<()> {
@@ -53,11 +63,26 @@ impl SchemaSampler {
         else {
             return Ok(());
         };
-        let split = |delimiter| records(CsvFormat { delimiter, ..decoder.format.clone() }, &text[bytes..], is_whole);
+        let split = |delimiter| {
+            records(
+                CsvFormat {
+                    delimiter,
+                    skips_initial_space: options.format.skips_initial_space || is_padded(&text[bytes..], delimiter),
+                    ..decoder.format.clone()
+                },
+                &text[bytes..],
+                is_whole,
+            )
+        };
         let is_stated = options.has_delimiter || text.starts_with(b"sep=");
         let candidates = if is_stated { &[decoder.format.delimiter][..] } else { &DELIMITERS };
         let scored = candidates.iter().map(|delimiter| (usual_width(split(*delimiter)), *delimiter));
         let ((_, width), delimiter) = scored.filter(|((_, width), _)| *width > 1).max().unwrap_or(((0, 1), decoder.format.delimiter));
+        self.options.extend(is_padded(&text[bytes..], delimiter).then(|| ("skip_initial_space", "true".to_owned())));
+        let quote = options.format.quote;
+        if text.windows(4).any(|bytes| bytes[..3] == [delimiter, quote, quote] && bytes[3] != quote) {
+            self.notes.insert("in a text column, an empty field in quotes is an empty string, not NULL".to_owned());
+        }
         self.has_semicolons |= delimiter == b';';
         let mut records = split(delimiter).peekable();
         let mut header = vec![String::new(); width];

@@ -164,7 +164,7 @@ impl SchemaSampler {
             match of {
                 "text" => self.notes.extend(field.why_text()),
                 "date" | "timestamp" | "timestamptz" => dates.include(&field.dates),
-                _ => {}
+                _ => self.notes.extend(field.serial_date_note()),
             }
             columns.push((field.name.clone(), of.to_owned()));
         }

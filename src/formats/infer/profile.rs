@@ -30,6 +30,8 @@ pub(crate) struct FieldProfile {
     wide_styles: u8,
     /// The last number that ruled a style out.
     styled_example: String,
+    /// JSON strings that hold a number.
+    quoted_numbers: u64,
 }
 
 /// Zip codes and phone numbers would lose their zeros and their plus sign, and `12E4` is more often a code than a number.
@@ -107,7 +109,10 @@ impl FieldProfile {
         self.is_kept = true;
         let kind = match datum {
             Datum::Null => return,
-            Datum::Quoted(text) => return self.add_text(text, styles),
+            Datum::Quoted(text) => {
+                self.quoted_numbers += u64::from(styles.is_empty() && text.parse::<f64>().is_ok());
+                return self.add_text(text, styles);
+            }
             Datum::Boolean(_) => "boolean",
             Datum::Integer(_) => "numeric",
             Datum::Number(text) if text.parse::<i64>().is_ok() => "numeric",
@@ -172,10 +177,20 @@ impl FieldProfile {
 
     /// The value that makes a column text, if most have another type.
     pub fn why_text(&self) -> Option<String> {
+        if self.kinds.get("text").is_some_and(|(count, _)| *count == self.quoted_numbers) {
+            return Some(format!("column \"{}\" is text, because its numbers are in quotes", self.name));
+        }
         let (usual, _) = self.kinds.iter().rev().max_by_key(|(_, (count, _))| count).filter(|(kind, _)| **kind != "text")?;
         let odd =
             self.kinds.iter().find(|(kind, _)| wider(kind, usual).is_none()).map_or(&self.styled_example, |(_, (_, example))| example);
         Some(format!("column \"{}\" is text, not {usual}, because of the value \"{odd}\"", self.name))
+    }
+
+    /// A remark on numbers that may stand for dates.
+    pub fn serial_date_note(&self) -> Option<String> {
+        let is_about_time = self.name.split('_').any(|word| ["date", "day", "time", "timestamp", "at"].contains(&word));
+        self.kinds.get("numeric")?.1.parse::<f64>().ok().filter(|days| is_about_time && (20_000.0..60_000.0).contains(days))?;
+        Some(format!("column \"{}\" may hold spreadsheet dates, which count days from 1899-12-30", self.name))
     }
 
     pub fn ambiguous_number(&self) -> Error {

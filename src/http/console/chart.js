@@ -9,7 +9,7 @@ import uPlot from './vendor/uplot.js';
 /** @typedef {{axis: 'time' | 'utc' | 'number', x: number[], series: Series[]} | {axis: 'category', x: string[], series: Series[]}} ChartData Times are Unix seconds. */
 
 export const MAX_SERIES = 6;
-const FONT = '11px system-ui, sans-serif';
+const FONT = '11px Inter, system-ui, sans-serif';
 const CHARACTER_WIDTH = 6.5;
 const MAX_LABEL = 14;
 

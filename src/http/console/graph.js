@@ -140,8 +140,8 @@ function picture(boxes, open) {
   const part = (own, at) => {
     const key = String(own[0].id), bad = own.filter(isUnhealthy).length;
     const names = own.slice(0, 3).map(b => b.name).join(', '), rate = own.reduce((sum, b) => sum + b.rate, 0);
-    const told = `${short(names)} · ${own.length} nodes · ${count(rate)} rows/s${bad ? ` · ${bad} unhealthy` : ''}`;
-    const isOpen = open.get(key) ?? (bad > 0 || at === 0), box = make('details', { open: isOpen }, make('summary', { class: bad ? 'bad' : undefined }, told));
+    const told = `${shortened(names, 60)} · ${own.length} nodes · ${count(rate)} rows/s${bad ? ` · ${bad} unhealthy` : ''}`;
+    const isOpen = open.get(key) ?? (bad > 0 || at < 3), box = make('details', { open: isOpen }, make('summary', { class: bad ? 'bad' : undefined }, told));
     if (isOpen) box.append(draw(own));
     box.addEventListener('toggle', () => {
       open.set(key, box.open);

@@ -17,7 +17,8 @@ const HEALTH = `SELECT h.*, rows_in_per_second AS rate, state_bytes, storage_byt
   FROM eddy_catalog.health h LEFT JOIN eddy_catalog.usage USING (id) LEFT JOIN eddy_catalog.jobs USING (id) LEFT JOIN eddy_catalog.sinks USING (id)
   LEFT JOIN (SELECT id, max(lag) AS lag FROM (SELECT id, sum(lag)::bigint AS lag FROM eddy_catalog.sources GROUP BY id, job) r GROUP BY id) s USING (id)
   ORDER BY severity DESC, h.name`;
-const HISTORY = `SELECT extract(epoch FROM time)::float8 AS time, sum(rows_in_per_second) AS rate, max(lag_ms) AS lag
+// A minute is drawn at its end.
+const HISTORY = `SELECT extract(epoch FROM time)::float8 + 60 AS time, sum(rows_in_per_second) AS rate, max(lag_ms) AS lag
   FROM eddy_catalog.history WHERE $1 IN (0, id) GROUP BY 1 ORDER BY 1`;
 const MAX_NAMED = 8;
 const MAX_SAMPLES = 300;

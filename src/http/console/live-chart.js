@@ -25,6 +25,8 @@ const TIMES = /^(date|timestamp)[^[]*$/;
 const MAX_BARS = 20;
 const MAX_POINTS = 2000;
 const INTERVAL = 1000;
+/** @type {Map<string, any[][]>} The values that are followed over time, by query. They outlast their page. */
+const samples = new Map();
 
 /** @param {ChartSpec} spec */
 const measure = ({ y, aggregate }) => (y ? `${aggregate} of ${y}` : 'rows');
@@ -63,12 +65,12 @@ function shaped(spec, rows) {
 /** Refreshes itself for as long as it is on the page. @param {ChartSpec} spec */
 export function liveChart(spec) {
   const chart = new Chart(240), note = make('div', { class: 'soft' }), element = make('div', { class: 'live' }, chart.element, note);
-  /** @type {any[][]} */
-  let samples = [];
+  const text = query(spec), leaving = new AbortController();
+  addEventListener('hashchange', () => leaving.abort(), { once: true });
   const refresh = async () => {
-    const [{ rows, notices = [] }] = await sql(query(spec), { settings: READ_ONLY }), now = Date.now() / 1000;
-    samples = spec.x ? rows : [...rows.slice(0, MAX_SERIES + 1).map(row => row.with(0, now)), ...samples].slice(0, MAX_POINTS);
-    const [data, limits] = shaped(spec, samples);
+    const [{ rows, notices = [] }] = await sql(text, { settings: READ_ONLY, signal: leaving.signal }), now = Date.now() / 1000;
+    if (!spec.x) samples.set(text, [...rows.slice(0, MAX_SERIES + 1).map(row => row.with(0, now)), ...samples.get(text) ?? []].slice(0, MAX_POINTS));
+    const [data, limits] = shaped(spec, samples.get(text) ?? rows);
     chart.draw(data);
     note.textContent = [limits, ...notices.map(notice => notice.message)].join(' ');
   };

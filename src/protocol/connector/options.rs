@@ -106,6 +106,7 @@ const ENCODINGS: &[OptionDef] = &[
     option("null", Text),
     option("skip_lines", Integer),
     option("skip_empty_rows", Boolean),
+    option("skip_initial_space", Boolean),
     option("date_order", Text),
     option("decimal_separator", Text),
     option("thousands_separator", Text),
