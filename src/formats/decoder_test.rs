@@ -74,7 +74,13 @@ fn rows(batch: &RecordBatch) -> Vec<String> {
     (0..batch.num_rows()).map(|row| texts.iter().enumerate().map(|c| cell(c, row)).collect::<Vec<_>>().join("|")).collect()
 }
 
-const JSON: MessageEncoding = MessageEncoding::Json(JsonOptions { timestamp_unit: None, time_unit: None, decimals: None, binary: None });
+const JSON: MessageEncoding = MessageEncoding::Json(JsonOptions {
+    timestamp_unit: None,
+    time_unit: None,
+    decimals: None,
+    binary: None,
+    locale: crate::convert::locale::TextLocale::NUMBER_STYLES[0],
+});
 const SCHEMA: MessageEncoding = MessageEncoding::Schema { message: None };
 
 #[test]

@@ -173,6 +173,14 @@ impl Modify for ExpandResourcePaths {
 /// `getViewRows` for `get*Rows`.
 fn name(operation: &mut Operation, family: &str) {
     let singular = resources::ResourceKind::parse(family).map_or(family, |kind| kind.singular());
+    if operation.operation_id.as_deref() == Some("create*") {
+        let example = resources::ResourceKind::parse(family).ok().map(|kind| kind.example());
+        if let Some(RefOr::T(body)) = &mut operation.request_body
+            && let Some(RefOr::T(content)) = body.content.get_mut("application/json")
+        {
+            content.example = example;
+        }
+    }
     let (first, rest) = singular.split_at(1);
     for (text, with) in
         [(&mut operation.operation_id, format!("{}{rest}", first.to_uppercase())), (&mut operation.summary, singular.to_owned())]

@@ -62,6 +62,11 @@ pub(crate) fn body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, HttpError> {
     serde_json::from_slice(bytes).map_err(|e| unreadable(&e))
 }
 
+/// The same, but not from an array of the struct's fields.
+pub(crate) fn object_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, HttpError> {
+    serde_json::from_value(Value::Object(body(bytes)?)).map_err(|e| unreadable(&e))
+}
+
 /// The error for an invalid JSON body.
 pub(crate) fn unreadable(error: &serde_json::Error) -> HttpError {
     let state = if error.is_data() { SqlState::INVALID_PARAMETER_VALUE } else { SqlState::INVALID_TEXT };

@@ -14,7 +14,6 @@ use utoipa::ToSchema;
 /// The definition of a new relation. The required fields depend on its kind.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({"name": "totals", "query": "SELECT shop, sum(total) FROM orders GROUP BY shop"})))]
 pub(crate) struct Creation {
     /// Required, unless the path has it.
     #[serde(default)]
@@ -76,7 +75,7 @@ impl Creation {
             ResourceKind::Sources | ResourceKind::Tables => self.query.is_some() || self.from.is_some(),
         };
         if unwanted || family != ResourceKind::Indexes && (self.key.is_some() || self.options.unique) {
-            return Err(HttpError::bad_request(format!("the body has fields that a {} does not have", family.singular())).with_hint(
+            return Err(HttpError::bad_request(format!("the body has fields that {} does not have", family.with_article())).with_hint(
                 "Views have name, query, with, options; indexes name, from, key; subscriptions name, from, with; \
                  sinks name, query or from, with; tables and sources name, columns, primary_key, with.",
             ));

@@ -58,6 +58,24 @@ impl ResourceKind {
         )
     }
 
+    pub(crate) fn with_article(self) -> String {
+        format!("{} {}", if self == ResourceKind::Indexes { "an" } else { "a" }, self.singular())
+    }
+
+    /// A body that creates one.
+    pub(crate) fn example(self) -> serde_json::Value {
+        match self {
+            ResourceKind::Sources => json!({"name": "ticks", "columns": [{"name": "n", "type": "int"}], "with": {"connector": "datagen"}}),
+            ResourceKind::Tables => {
+                json!({"name": "orders", "columns": [{"name": "id", "type": "int"}, {"name": "shop", "type": "text"}], "primary_key": ["id"]})
+            }
+            ResourceKind::Views => json!({"name": "totals", "query": "SELECT shop, count(id) FROM orders GROUP BY shop"}),
+            ResourceKind::Sinks => json!({"name": "discarded", "from": "totals", "with": {"connector": "blackhole"}}),
+            ResourceKind::Indexes => json!({"name": "orders_by_shop", "from": "orders", "key": ["shop"]}),
+            ResourceKind::Subscriptions => json!({"name": "totals_feed", "from": "totals", "with": {"retention": "1 day"}}),
+        }
+    }
+
     pub(crate) fn singular(self) -> &'static str {
         match self {
             ResourceKind::Sources => "source",
@@ -208,7 +226,7 @@ fn find_in(catalog: &Catalog, family: ResourceKind, name: &str) -> Result<std::s
     if family.holds(relation.kind) {
         return Ok(relation);
     }
-    let error = Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{name}\" is not a {}", family.singular()));
+    let error = Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{name}\" is not {}", family.with_article()));
     Err(HttpError { status: Some(StatusCode::NOT_FOUND), ..error.with_detail(format!("It is a {}.", relation.kind.name())).into() })
 }
 
@@ -277,9 +295,6 @@ pub(crate) async fn replace(
 ) -> Result<HttpResponse, HttpError> {
     let family = ResourceKind::parse(&path.0)?;
     let mut creation: Creation = query::body(&app.body(&request, payload).await?)?;
-    if !matches!(family, ResourceKind::Views | ResourceKind::Sources | ResourceKind::Sinks) {
-        return Err(Error::unsupported(format!("{} cannot be replaced", path.0)).with_hint("Use PATCH, or DELETE and POST.").into());
-    }
     if !creation.name.is_empty() && RelationName::parse(&creation.name) != RelationName::parse(&path.1) {
         return Err(HttpError::bad_request("the body has another name than the path"));
     }
@@ -306,7 +321,7 @@ pub(crate) async fn alter(
     payload: web::Payload,
     app: web::Data<HttpState>,
 ) -> Result<HttpResponse, HttpError> {
-    let alteration: Alteration = query::body(&app.body(&request, payload).await?)?;
+    let alteration: Alteration = query::object_body(&app.body(&request, payload).await?)?;
     let relation = find_in(&app.catalog(&request), ResourceKind::parse(&path.0)?, &path.1)?;
     check_precondition(&request, true)?;
     let statements = alteration.statements(&relation)?;

@@ -7,7 +7,7 @@ use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{ALLOW, HeaderValue, UPGRADE, VARY};
 use actix_web::http::{ConnectionType, Method, StatusCode, Version};
 use actix_web::middleware::Next;
-use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, Resource, Responder, ResponseError, Route, web};
+use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, Resource, Responder, ResponseError, Route, guard, web};
 use eddyline_env::clock;
 use eddyline_types::Error;
 
@@ -43,13 +43,22 @@ pub(crate) fn configure(config: &mut web::ServiceConfig) {
         .service(read("/v1/tables/{name}/rows", rows::get).route(web::post().to(ingest::post)).default_service(others("GET, HEAD, POST")))
         .service(post("/v1/tables/{name}/lookup", rows::lookup))
         .service(
-            read("/v1/{family}/{name}", resources::get)
+            relation("/v1/{family}/{name}")
+                .guard(guard::fn_guard(is_replaceable))
                 .route(web::put().to(resources::replace))
-                .route(web::patch().to(resources::alter))
-                .route(web::delete().to(resources::delete))
                 .default_service(others("GET, HEAD, PUT, PATCH, DELETE")),
         )
+        .service(relation("/v1/{family}/{name}").default_service(others("GET, HEAD, PATCH, DELETE")))
         .service(read("/v1/{family}", resources::list).route(web::post().to(resources::create)).default_service(others("GET, HEAD, POST")));
+}
+
+/// The methods that every kind of relation has.
+fn relation(path: &'static str) -> Resource {
+    read(path, resources::get).route(web::patch().to(resources::alter)).route(web::delete().to(resources::delete))
+}
+
+fn is_replaceable(request: &guard::GuardContext<'_>) -> bool {
+    matches!(request.head().uri.path().split('/').nth(2), Some("views" | "sources" | "sinks"))
 }
 
 /// A GET route.

@@ -40,7 +40,7 @@ pub(crate) fn find(catalog: &Catalog, name: &str) -> Result<Arc<Relation>, HttpE
 #[utoipa::path(get, path = "/v1/{views|tables}/{name}/rows", operation_id = "get*Rows", summary = "Get rows of a *; other parameters are filters", description = "", params(
     ("columns" = Option<String>, Query, description = "Comma-separated columns to return; default: all"),
     ("order" = Option<String>, Query, description = "Comma-separated sort columns; -name sorts descending"),
-    ("limit" = Option<u32>, Query, description = "Maximum rows; default: 1000 for JSON, unlimited for other formats"),
+    ("limit" = Option<usize>, Query, description = "Maximum rows; default: 1000 for JSON, unlimited for other formats"),
     ("after" = Option<String>, Query, description = "The `next` token of the previous page"),
     ("as_of" = Option<String>, Query, description = "Read the rows as of an epoch or a timestamp"),
     ("shape" = Option<JsonRowLayout>, Query, description = "Layout of rows in JSON"),

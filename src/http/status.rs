@@ -87,7 +87,7 @@ pub(crate) async fn cluster(request: HttpRequest, app: web::Data<HttpState>) -> 
 }
 
 /// `GET /v1/errors?job=..&limit=..`, the newest first.
-#[utoipa::path(get, path = "/v1/errors", operation_id = "listErrors", summary = "List row errors, newest first", description = "", params(("job" = Option<String>, Query, description = "Job ID or relation name"), ("limit" = Option<u32>, Query, description = "Maximum rows; default: 100")), responses((status = 200, description = "Rows of eddy_catalog.errors", body = Object)))]
+#[utoipa::path(get, path = "/v1/errors", operation_id = "listErrors", summary = "List row errors, newest first", description = "", params(("job" = Option<String>, Query, description = "Job ID or relation name"), ("limit" = Option<usize>, Query, description = "Maximum rows; default: 100")), responses((status = 200, description = "Rows of eddy_catalog.errors", body = Object)))]
 pub(crate) async fn errors(request: HttpRequest, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
     let mut parameters = query::pairs(&crate::database::other_parameters(&request))?;
     let limit = query::take_number(&mut parameters, "limit")?.unwrap_or(DEFAULT_ERRORS);

@@ -36,7 +36,7 @@ struct Ticket {
 
 #[utoipa::path(post, path = "/v1/tickets", operation_id = "createTicket", summary = "Get a short-lived ticket that opens one change feed without a header", request_body = TicketRequest, responses((status = 200, description = "The ticket", body = Ticket)))]
 pub(crate) async fn post(request: HttpRequest, payload: web::Payload, app: web::Data<HttpState>) -> Result<HttpResponse, HttpError> {
-    let asked: TicketRequest = query::body(&app.body(&request, payload).await?)?;
+    let asked: TicketRequest = query::object_body(&app.body(&request, payload).await?)?;
     let expires_in = asked.expires_in.unwrap_or(DEFAULT_SECONDS);
     if !(1..=MAX_SECONDS).contains(&expires_in) {
         return Err(HttpError::bad_request(format!("\"expires_in\" must be between 1 and {MAX_SECONDS}")));

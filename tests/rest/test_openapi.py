@@ -8,23 +8,27 @@ from environments import python_environment
 from harness import run_program
 
 pytestmark = pytest.mark.nightly
-CHECKS = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"
+# No schema can say which strings are valid SQL, column names or page tokens.
+CHECKS = ["--checks", "all", "--exclude-checks", "positive_data_acceptance"]
 CONFIG = """[parameters]
-"path.name" = ["t", "v", "public.t", "none"]
+"path.name" = "{name}"
 "path.table" = "t"
 "query.database" = "dev"
 """
 
 
-def test_responses_match_the_description(server, folder):
+@pytest.mark.parametrize("name", ["t", "public.v"])
+def test_responses_match_the_description(server, folder, name):
     server.run(
         "CREATE TABLE t (id INT PRIMARY KEY, name TEXT, amount NUMERIC, at TIMESTAMPTZ DEFAULT now(), tags TEXT[])",
         "INSERT INTO t (id, name) VALUES (1, 'a'), (2, 'b')",
         "CREATE MATERIALIZED VIEW v AS SELECT name, count(*) AS n FROM t GROUP BY name",
     )
-    (folder / "schemathesis.toml").write_text(CONFIG)
+    (folder / "schemathesis.toml").write_text(CONFIG.format(name=name))
     command = [python_environment("schemathesis") / "bin/schemathesis", "run", f"{server.http}/openapi.json"]
     # Change feeds do not end.
-    command += ["--exclude-path-regex", "changes", "--phases", "examples,coverage,fuzzing", "--checks", CHECKS, "--continue-on-failure"]
-    command += ["--max-examples", 60, "--max-time", os.environ.get("SECONDS_TO_RUN", "120"), "--request-timeout", 15]
-    run_program(*command, cwd=folder)
+    command += ["--exclude-path-regex", "changes", "--phases", "examples,coverage,fuzzing", *CHECKS, "--continue-on-failure"]
+    command += ["--max-examples", 60, "--max-time", os.environ.get("SECONDS_TO_RUN", "30"), "--request-timeout", 15]
+    # These methods would remove or rename the relation that the others need.
+    for selection in ("--exclude-method-regex", "--include-method-regex"):
+        run_program(*command, selection, "DELETE|PATCH", cwd=folder)
