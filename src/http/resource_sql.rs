@@ -200,6 +200,9 @@ pub(crate) struct Alteration {
 
 impl Alteration {
     pub(crate) fn statements(&self, relation: &Relation) -> Result<Vec<String>, HttpError> {
+        if self.name.iter().chain(self.add_columns.iter().map(|column| &column.name)).any(String::is_empty) {
+            return Err(HttpError::bad_request("a name must not be empty"));
+        }
         let mut actions = Vec::from_iter(self.drop_columns.iter().map(|name| format!("DROP COLUMN {}", ident(name))));
         for column in &self.add_columns {
             actions.push(format!("ADD COLUMN {}", column.sql()?));
