@@ -28,7 +28,7 @@ pub async fn infer_schema(spec: &ConnectorSpec, access: &AccessPolicy) -> Result
             return Ok((sample_topic(spec).await?, spec.encode.clone()));
         }
         let files = FileSnapshot::list(spec, access).await?;
-        Ok((files.infer().await?, files.spec.encode))
+        Ok((files.infer(&[]).await?, files.spec.encode))
     };
     let inferred = clock::timeout(SAMPLING_TIMEOUT, sampled).await.unwrap_or_else(|| Err(Error::unavailable("reading a sample timed out")));
     inferred.map_err(|error| error.context("cannot infer the columns"))
@@ -59,7 +59,7 @@ async fn sample_topic(spec: &ConnectorSpec) -> Result<InferredSchema> {
         batch.outage.map_or(Ok(()), |outage| Err(Error::unavailable(outage)))?;
         for message in batch.rows.column(0).as_binary::<i32>().iter().flatten() {
             match &csv {
-                Some(format) => sampler.add_csv_message(message, format)?,
+                Some(format) => sampler.add_csv_message(message, format, spec.encode_options.contains_key("delimiter"))?,
                 None => sampler.add_json(message, spec.format == "debezium")?,
             }
         }

@@ -148,8 +148,12 @@ fn csv_format(options: &mut OptionReader<'_>) -> Result<CsvFormat> {
     Ok(CsvFormat { delimiter: csv_delimiter(options, quote)?, quote, null, locale: locale(options)?, ..CsvFormat::default() })
 }
 
+pub(crate) fn date_order(options: &mut OptionReader<'_>) -> Result<Option<DateOrder>> {
+    options.choice("date_order", &[("dmy", DateOrder::Dmy), ("mdy", DateOrder::Mdy), ("ymd", DateOrder::Ymd)])
+}
+
 fn locale(options: &mut OptionReader<'_>) -> Result<TextLocale> {
-    let date_order = options.choice("date_order", &[("dmy", DateOrder::Dmy), ("mdy", DateOrder::Mdy), ("ymd", DateOrder::Ymd)])?;
+    let date_order = date_order(options)?;
     let thousands = options.choice("thousands_separator", &[(",", ','), (".", '.'), (" ", ' '), ("'", '\'')])?;
     let decimal = options.choice("decimal_separator", &[(".", '.'), (",", ',')])?.or((thousands == Some('.')).then_some(','));
     if decimal.is_some() && decimal == thousands {

@@ -22,6 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Memory charged per byte of a body. It covers the decoded columns, which are larger than short values.
 const BODY_FACTOR: usize = 4;
+const CHARGE_STEP: usize = 1 << 20;
 
 /// Shared by all handlers.
 pub(crate) struct HttpState {
@@ -106,17 +107,20 @@ impl HttpState {
         let mut payload = actix_web::dev::Decompress::from_headers(payload, request.headers());
         let mut body = BytesMut::new();
         let mut held = self.frontend.budget().account(&user(request)).charge();
+        let too_large =
+            || Error::user(SqlState::LIMIT_EXCEEDED, format!("the request's body is larger than {} bytes", self.options.max_body_bytes));
+        let length = request.headers().get(actix_web::http::header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
         let read = async {
             while let Some(part) = payload.next().await {
                 let part =
                     part.map_err(|e| Error::user(SqlState::PROTOCOL_VIOLATION, format!("the request's body cannot be read: {e}")))?;
                 if body.len() + part.len() > self.options.max_body_bytes {
-                    let message = format!("the request's body is larger than {} bytes", self.options.max_body_bytes);
-                    return Err(HttpError::from(Error::user(SqlState::LIMIT_EXCEEDED, message)));
+                    return Err(HttpError::from(too_large()));
                 }
                 let bytes = BODY_FACTOR * (body.len() + part.len());
                 if bytes > held.bytes() {
-                    held.resize_or_wait(bytes.next_power_of_two()).await?;
+                    let charged = held.resize_or_wait(bytes.next_power_of_two().min(bytes + CHARGE_STEP)).await;
+                    charged.map_err(|error| if length > Some(self.options.max_body_bytes) { too_large() } else { error })?;
                 }
                 body.extend_from_slice(&part);
             }

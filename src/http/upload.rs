@@ -11,6 +11,7 @@ use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
 use arrow::array::RecordBatch;
 use eddyline_connect::{FileSnapshot, InferredSchema, encoding_of_name};
 use eddyline_formats::convert::{column_name, match_name};
+use eddyline_formats::transcode::{BYTE_ORDER_MARK, Transcoder};
 use eddyline_protocol::catalog::schema_of;
 use eddyline_protocol::{ColumnDef, Relation};
 use eddyline_session::{CommandTag, Notice, Session, StatementOutcome, inference_notices};
@@ -19,6 +20,7 @@ use futures::{StreamExt, TryStreamExt};
 use serde::Deserialize;
 
 const PREVIEW_ROWS: usize = 20;
+const SNIFFED_BYTES: usize = 4096;
 
 /// `create` makes the table, `append` adds rows to it, and `replace` deletes its rows first.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, utoipa::ToSchema)]
@@ -42,6 +44,11 @@ pub(crate) async fn post(
     app: web::Data<HttpState>,
 ) -> Result<HttpResponse, HttpError> {
     let body = app.body(&request, payload).await?;
+    if request.content_type().starts_with("multipart/") {
+        let refusal =
+            HttpError::bad_request("a multipart body is not supported").with_hint("Send the file as the body: curl --data-binary @file.");
+        return Err(HttpError { status: Some(actix_web::http::StatusCode::UNSUPPORTED_MEDIA_TYPE), ..refusal });
+    }
     let mut options = query::pairs(&database::other_parameters(&request))?;
     let mode = query::take(&mut options, "mode")?.map(|mode| serde_json::from_value(mode.into())).transpose();
     let mode = mode.map_err(|_| HttpError::bad_request("parameter \"mode\" must be create, append or replace"))?.unwrap_or_default();
@@ -69,10 +76,24 @@ pub(crate) async fn post(
 }
 
 fn format_of_content(content: &[u8]) -> &'static str {
-    match content.strip_prefix(eddyline_formats::transcode::BYTE_ORDER_MARK).unwrap_or(content).trim_ascii_start() {
+    let (mut decoded, mut rest) = (Vec::new(), content);
+    if let Ok(Some(mut transcoder)) = Transcoder::new(content, None) {
+        while decoded.is_empty()
+            && let Ok(used @ 1..) = transcoder.step(&rest[..rest.len().min(SNIFFED_BYTES)], &mut decoded)
+        {
+            rest = &rest[used..];
+        }
+        if rest.is_empty() {
+            // Reading reports the error.
+            let _ = transcoder.finish(&mut decoded);
+        }
+    }
+    let content = if decoded.is_empty() { content } else { &decoded };
+    match content.strip_prefix(BYTE_ORDER_MARK).unwrap_or(content).trim_ascii_start() {
         [b'P', b'A', b'R', b'1', ..] => "parquet",
         [b'O', b'b', b'j', 1, ..] => "avro",
-        [b'{' | b'[', ..] => "json",
+        [b'{', ..] => "json",
+        [b'[', rest @ ..] if matches!(rest.trim_ascii_start(), [b'{' | b'[' | b']', ..]) => "json",
         _ => "csv",
     }
 }
@@ -84,7 +105,15 @@ async fn load(
     mode: UploadMode,
     is_dry_run: bool,
 ) -> Result<StatementOutcome, HttpError> {
-    let (schema, table) = (file.infer().await?, RelationName::parse(name).quoted());
+    let existing = find(&session.catalog(), name).ok();
+    let texts = Vec::from_iter(
+        existing
+            .iter()
+            .flat_map(|table| &table.columns)
+            .filter(|column| column.data_type == arrow::datatypes::DataType::Utf8)
+            .map(|column| column.name.clone()),
+    );
+    let (schema, table) = (file.infer(&texts).await?, RelationName::parse(name).quoted());
     schema.configure(&mut file.spec);
     let mut notices = inference_notices(&schema);
     run::one(session, "BEGIN", &[]).await?;
@@ -100,6 +129,7 @@ async fn load(
     let copy = format!("COPY {table} ({}) FROM STDIN", Vec::from_iter(targets.iter().map(|column| ident(&column.name))).join(", "));
     let copy = session.run(&run::parse_one(session, &copy)?).await?.copy_in.ok_or_else(|| Error::internal("COPY asked for no rows"))?;
     file.spec.columns = targets.into_iter().zip(schema.columns).map(|(target, (name, _))| ColumnDef { name, ..target }).collect();
+    file.defaults = eddyline_session::column_defaults(&session.catalog(), &file.spec.columns);
     let empty = RecordBatch::new_empty(schema_of(&file.spec.columns));
     let mut rows = file.rows();
     if is_dry_run {

@@ -15,6 +15,7 @@ const HELP: &str = "\\d [name]      relations, or the columns of one
 \\i file        run the statements in a file
 \\copy ...      COPY with a local file: \\copy t FROM 'rows.csv' CSV HEADER
 \\x [on|off]    toggle a line for each column
+\\set ON_ERROR_STOP on|off   stop a script at its first error
 \\h [statement] the syntax of a statement
 \\?             show this help
 \\q             quit
@@ -30,6 +31,8 @@ pub(super) struct ShellState {
     /// Whether `\x` is on.
     is_expanded: bool,
     pub(super) has_quit: bool,
+    /// `ON_ERROR_STOP`. By default, only scripts stop.
+    pub(super) stops_on_error: Option<bool>,
 }
 
 /// Prints the error, and says whether there was none.
@@ -104,6 +107,14 @@ impl ShellState {
             "\\x" => {
                 self.is_expanded = argument == "on" || argument.is_empty() && !self.is_expanded;
                 println!("Expanded display is {}.", if self.is_expanded { "on" } else { "off" });
+                return true;
+            }
+            "\\set" => {
+                self.stops_on_error = match argument.strip_prefix("ON_ERROR_STOP").map(str::trim) {
+                    Some("" | "on" | "1" | "true") => Some(true),
+                    Some("off" | "0" | "false") => Some(false),
+                    _ => return reported(Err("\\set supports only ON_ERROR_STOP on or off".into())),
+                };
                 return true;
             }
             "\\?" => {

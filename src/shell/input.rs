@@ -15,7 +15,7 @@ enum LineSource {
 /// Lines of statements, and of the rows after COPY FROM STDIN.
 pub(super) struct ShellInput {
     source: LineSource,
-    /// The name of a script, which stops at its first error.
+    /// The name of a script, for messages.
     script: Option<String>,
     line: usize,
 }
@@ -74,6 +74,7 @@ impl ShellInput {
         loop {
             let line = self.read_line(if pending.last.is_none() { "eddyline=> " } else { "eddyline-> " })?;
             let line = String::from_utf8(line).map_err(|_| io::Error::other(format!("line {} is not UTF-8", self.line)))?;
+            let line = if self.line == 1 { line.trim_start_matches('\u{feff}').to_owned() } else { line };
             if line.is_empty() || pending.last.is_none() && pending.open.is_empty() && matches!(line.trim(), "quit" | "exit") {
                 let rest = std::mem::take(pending);
                 return Ok((rest.last.is_some() || !rest.open.is_empty()).then_some(rest.text));
@@ -164,13 +165,15 @@ impl ShellState {
             if let LineSource::Terminal(editor) = &mut input.source {
                 editor.set_names(names(client).await);
             }
+            let mut has_failed = false;
             match input.next(&mut pending) {
                 Ok(None) => break,
                 Ok(Some(text)) => {
                     if let LineSource::Terminal(editor) = &mut input.source {
                         editor.remember(&text);
                     }
-                    all_succeeded &= self.execute(client, &text, &mut input).await;
+                    has_failed = !self.execute(client, &text, &mut input).await;
+                    all_succeeded &= !has_failed;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => pending = PendingStatement::default(),
                 Err(error) => {
@@ -178,7 +181,8 @@ impl ShellState {
                     return false;
                 }
             }
-            if let Some(script) = input.script.as_ref().filter(|_| !all_succeeded) {
+            if has_failed && !input.is_terminal() && self.stops_on_error.unwrap_or(input.script.is_some()) {
+                let script = input.script.as_deref().unwrap_or("-");
                 eprintln!("eddyline: stopped at {script}:{}", input.line);
                 break;
             }

@@ -362,6 +362,7 @@ async fn an_option_without_effect_raises_a_warning() {
         }
     });
     let folder = dir.path().join("files").display().to_string();
+    std::fs::create_dir(&folder).and_then(|()| std::fs::write(format!("{folder}/rows.csv"), "n\n")).expect("a file");
     for (sql, ignored) in [
         ("CREATE TABLE a (n int) APPEND ONLY WITH (connector = 'webhook') FORMAT PLAIN ENCODE JSON (time.unit = 'seconds')", vec![]),
         (

@@ -53,6 +53,9 @@ def test_what_is_ambiguous_is_named_and_an_option_settles_it(server, folder):
         (b"d\n01/02/2024\n", "date_order", "dmy", ("2024-02-01",)),
         (b'n\n"1,234"\n', "decimal_separator", ".", ("1234",)),
         (b"n;t\n1.234;a\n", "decimal_separator", ",", ("1234", "a")),
+        (b'ids,n\n"1,2",1.250\n', "decimal_separator", ".", ("1,2", "1.250")),
+        (b"d\n24-01-15\n", "date_order", "ymd", ("2024-01-15",)),
+        (b"column_2,\n1,2\n", "header", "true", ("1", "2")),
         (b"1;a\n2;b\n", "header", "false", ("1", "a")),
         (b"t\nK\xf6ln\n", "encoding", "win1252", ("Köln",)),
     ]:
@@ -81,6 +84,51 @@ def test_declared_dates_are_never_half_swapped(server, folder):
     server.expect("SELECT message LIKE '%ambiguous in \"02/01/2023\"%' FROM eddy_catalog.errors", [("t",)])
 
 
+def test_the_date_order_is_found_late_in_a_file_and_in_binary_files(server, folder):
+    days = ["01/02/2024", "13/02/2024"]
+    (folder / "csv").write_text("n,d\n" + "1,\n" * 50_000 + "".join(f"1,{day}\n" for day in days))
+    pq.write_table(pa.table({"d": days}), folder / "parquet")
+    with open(folder / "avro", "wb") as file:
+        fastavro.writer(file, {"type": "record", "name": "r", "fields": [{"name": "d", "type": "string"}]}, [{"d": day} for day in days])
+    for encoding in ("csv", "parquet", "avro"):
+        for option in ("", ", date_order => 'dmy'"):
+            assert server.rows(f"SELECT min(d), max(d) FROM read_{encoding}('{folder}/{encoding}'{option}) t (d date)") == [("2024-02-01", "2024-02-13")]
+
+
+def test_the_date_order_outlasts_its_file_and_a_restart(server, folder):
+    (folder / "first.csv").write_text("d\n13/02/2024\n")
+    server.run(f"CREATE TABLE t (d date) {files(folder / '*.csv')} FORMAT PLAIN ENCODE CSV")
+    server.expect("SELECT count(*) FROM t", [("1",)])
+    (folder / "first.csv").unlink()
+    server.run("FLUSH")
+    server.restart()
+    for number in range(12):
+        (folder / f"{number}.csv").write_text("d\n01/03/2024\n")
+    server.expect("SELECT count(*) FROM t WHERE d = '2024-03-01'", [("12",)])
+
+
+def test_no_value_is_lost_or_changed_silently(server, folder):
+    (folder / "f").write_text("a,a,a_2,ชื่อ\n192.168.100.200,1.250,3,4\n")
+    assert server.rows(f"SELECT *, ชื่อ FROM read_csv('{folder}/f')") == [("192.168.100.200", "1.250", "3", "4", "4")]
+    assert 'no column "b"' in server.refusal(f"SELECT * FROM read_csv('{folder}/f') t (a_2 int, b int)")[1]
+    (folder / "f").write_text('[{"a": 1}, {"a": 2}')
+    assert "truncated" in server.refusal(f"SELECT * FROM read_json('{folder}/f')")[1]
+    with open(folder / "f", "wb") as file:
+        fastavro.writer(file, {"type": "record", "name": "r", "fields": [{"name": "u", "type": ["int", "string"]}]}, [{"u": 1}, {"u": "a"}])
+    assert server.rows(f"SELECT * FROM read_avro('{folder}/f')") == [("1",), ('"a"',)]
+
+
+def test_an_upload_fits_its_table(server):
+    server.run("CREATE TABLE t (note text, n numeric DEFAULT 7)")
+    lines = '{"note": "01/02/2024"}\n{"n": 1}\n'
+    late_field = (json.dumps({"note": "x" * (1 << 20)}) + "\n") * 17 + lines
+    for content, total in [(gzip.compress(lines.encode()), "8"), (lines.encode("utf-16"), "8"), ('[note],n\n"1,2",1.250\n', "1.250"), (late_field, "127")]:
+        response = server.post("/v1/tables/t/file?mode=replace", content, "application/octet-stream")
+        assert response.ok, response.text
+        assert server.rows("SELECT sum(n) FROM t") == [(total,)]
+    assert server.post("/v1/tables/u/file", "--x", "multipart/form-data; boundary=x").status_code == 415
+
+
 def test_parquet_avro_and_json_files(server, folder):
     for year, number in ((2023, pa.int32()), (2024, pa.int64())):
         (folder / f"year={year}").mkdir()
@@ -101,6 +149,8 @@ def test_kafka_messages(server, broker):
     topic = broker.topic(2)
     create = f"CREATE TABLE t (*) INCLUDE OFFSET AS at_offset WITH ({broker.options(topic)}) FORMAT PLAIN ENCODE JSON"
     assert "there is no record" in server.refusal(create)[1]
+    broker.produce(topic, ["1;2,5"])
+    assert "delimiter" in server.refusal(create.replace("JSON", "CSV"))[1]
     broker.produce(topic, ['{"id": 1, "at": "2024-01-31T10:00:00Z", "day": "13/01/2024"}', "garbage", '{"id": 2.5, "ok": true, "day": "01/02/2024"}'])
     server.run(create)
     server.expect("SELECT id + 1, at, day, NOT ok FROM t ORDER BY 1", [("2", "2024-01-31 10:00:00+00", "2024-01-13", None), ("3.5", None, "2024-02-01", "f")])

@@ -33,6 +33,7 @@ def test_a_script_copies_and_stops_at_its_first_error(server, folder):
     assert shell(server, folder, "-c", r"\copy missing TO out.csv").returncode == 1 and (folder / "out.csv").read_text()
     done = shell(server, folder, text="COPY missing FROM STDIN;\nDROP TABLE t;\n\\.\n\\x\nSELECT count(*) FROM t;")
     assert done.returncode == 1 and "-[ RECORD 1 ]\ncount | 3\n" in done.stdout
+    assert "stopped at -:2" in shell(server, folder, text="\ufeff\\set ON_ERROR_STOP on\nSELECT 1 / 0;\nDROP TABLE t;\n").stderr
 
 
 def test_help_shows_the_syntax(server, folder):

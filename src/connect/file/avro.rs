@@ -61,12 +61,15 @@ impl AvroFile {
             }
         };
         let mut errors = Vec::new();
+        if opener.has_dates_as_text(&container.reader.schema().columns()) {
+            errors.extend(opener.detect_date_order(&mut state).await?);
+        }
         if state.at == 0 {
             let is_filled = |column: usize| container.reader.fills(column) || opener.columns.len() == 1 && !container.reader.has_records();
             if !(0..opener.columns.len()).any(is_filled) {
                 return Ok(Err(Error::user(SqlState::DATA_EXCEPTION, "the file has none of the columns")));
             }
-            errors = opener.missing_columns(is_filled, &container.reader.field_names(), None);
+            errors.extend(opener.missing_columns(is_filled, &container.reader.field_names(), None));
             (state.at, state.line) = (container.header_bytes as u64, 1);
         }
         let (buffer, budget) = (head.slice((state.at as usize).min(head.len())..), opener.spec.decompression_limit(state.size));
@@ -165,8 +168,9 @@ impl AvroFile {
             return Ok(());
         }
         let (reader, mut left) = (&self.container.reader, None);
+        let order = self.opener.spec.date_order.or(self.state.date_order()).unwrap_or_default();
         let decoded = reader.record(&block.records).map_err(record_error).and_then(|record| match record {
-            Some(record) => self.columns.append(|row| record.fill(row).map(|rest| left = Some(rest))),
+            Some(record) => self.columns.append(|row| order.scope(|| record.fill(row)).map(|rest| left = Some(rest))),
             None => Ok(()),
         });
         // Without its length the later records cannot be found.

@@ -227,9 +227,10 @@ async fn headers_nulls_and_limits() {
         let (batches, _) = read_all(&spec(path.to_str().unwrap(), "csv", &options, encode), Offsets::new()).await;
         (rows(&batches), errors(&batches).into_iter().map(|e| e.message).collect::<Vec<_>>())
     };
-    let (rows, errors) = read("1;NA;1;NA\n\n2;\"NA\";NA;\n", &[], &[("header", "false"), ("delimiter", ";"), ("null", "NA")]).await;
-    assert_eq!(rows, ["1|NULL|1.00|NULL"]);
-    assert!(errors[0].contains("invalid input syntax for type timestamp: \"\""), "{errors:?}");
+    let (rows, errors) =
+        read("1;NA;1;NA\n\n2;\"NA\";NA;\n3;a;1;\"NA\"\n", &[], &[("header", "false"), ("delimiter", ";"), ("null", "NA")]).await;
+    assert_eq!(rows, ["1|NULL|1.00|NULL", "2|NA|NULL|NULL"]);
+    assert!(errors[0].contains("invalid input syntax for type timestamp: \"NA\""), "{errors:?}");
     let (rows, errors) = read("1,a,,\n", &[], &[]).await;
     assert!(rows.is_empty() && errors.len() == 1 && errors[0].contains("header"), "{errors:?}");
     let (rows, errors) = read("ID,Name,other\n1,a,x\n2,b,y\n", &[], &[]).await;

@@ -1,6 +1,7 @@
 //! A file's offset: the read position, and a fingerprint that detects when the file is replaced.
 
 use eddyline_objects::ObjectInfo;
+use eddyline_types::date_style::DateOrder;
 use eddyline_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -36,6 +37,9 @@ pub(crate) struct FileOffset {
     /// The file was rewritten, deleted or unreadable, which is recorded once. It is retried only if it changes and none of it was read.
     #[serde(default)]
     pub(crate) abandoned: bool,
+    /// The detected order of its dates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) day_first: Option<bool>,
 }
 
 impl FileOffset {
@@ -49,6 +53,10 @@ impl FileOffset {
     pub(crate) fn seen(mut self, info: &ObjectInfo) -> Self {
         (self.size, self.modified) = (info.size_bytes, info.modified_ms);
         self
+    }
+
+    pub(crate) fn date_order(&self) -> Option<DateOrder> {
+        self.day_first.map(|is_first| if is_first { DateOrder::Dmy } else { DateOrder::Mdy })
     }
 
     /// Whether the listed file is unchanged.

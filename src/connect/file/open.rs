@@ -22,6 +22,9 @@ use std::sync::Arc;
 /// Bytes read first: identity, header and, for small files, everything.
 const FIRST_BYTES: u64 = 64 << 10;
 
+/// The end of a source's warning about a missing column.
+pub(super) const NULL_IN_ALL_ROWS: &str = "; it is NULL in all rows of the file";
+
 /// A file being read.
 pub(crate) enum OpenFile {
     Text(Box<TextFile>),
@@ -91,8 +94,7 @@ impl FileOpener {
     pub(super) fn missing_columns(&self, is_filled: impl Fn(usize) -> bool, fields: &[&str], line: Option<u64>) -> Vec<ErrorRecord> {
         let missing = self.columns.iter().enumerate().filter(|(at, column)| !is_filled(*at) && !self.defaults.contains_key(&column.name));
         let note = |(_, ColumnDef { name, .. }): (usize, &ColumnDef)| {
-            let error =
-                Error::user(SqlState::UNDEFINED_COLUMN, format!("the file has no column \"{name}\"; it is NULL in all rows of the file"));
+            let error = Error::user(SqlState::UNDEFINED_COLUMN, format!("the file has no column \"{name}\"{NULL_IN_ALL_ROWS}"));
             let unused = fields.iter().copied().filter(|field| !self.columns.iter().any(|column| column.name.eq_ignore_ascii_case(field)));
             let error = match eddyline_formats::MissingColumns::similar_field(name, unused) {
                 Some(field) => error.with_hint(format!("Perhaps you meant the field \"{field}\".")),
@@ -130,7 +132,7 @@ impl FileOpener {
                     .with_hint("Write new data to a file with a new name, or load it again with a function such as read_csv().");
                 return Ok(FileOpenOutcome::Abandoned(saved.clone().seen(&info).abandon(), self.record(&error)));
             }
-            (state.at, state.line) = (saved.at, saved.line);
+            (state.at, state.line, state.day_first) = (saved.at, saved.line, saved.day_first);
         }
         if self.spec.mode == FileReadMode::Immutable && self.spec.encoding != FileEncoding::Parquet {
             state.tail = self.tail(info.size_bytes, &head).await?.map(|tail| hash(&tail)).unwrap_or_default();
@@ -243,8 +245,7 @@ impl FileOpener {
             TextStart::Bad(record) => return Ok(FileOpenOutcome::Abandoned(state.abandon(), *record)),
             TextStart::Incomplete => return Ok(FileOpenOutcome::Nothing),
         };
-        let ambiguity = self.detect_date_order(&known.bytes, &mut lines).await?;
-        let mut errors = Vec::from_iter(ambiguity.filter(|_| state.at == 0));
+        let mut errors = Vec::from_iter(self.set_date_order(&known, &mut lines, &mut state).await?);
         if state.at < at {
             (state.at, state.line) = (at, line);
             if let TextDecoder::Csv(decoder) = &lines

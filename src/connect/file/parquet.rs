@@ -17,6 +17,7 @@ use eddyline_formats::transcode::too_large;
 use eddyline_protocol::ErrorRecord;
 use eddyline_protocol::catalog::schema_of;
 use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
+use eddyline_types::date_style::DateOrder;
 use eddyline_types::{Error, Result, SqlState};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
@@ -24,13 +25,14 @@ use parquet::arrow::ProjectionMask;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 use parquet::arrow::async_reader::{AsyncFileReader, ParquetRecordBatchStream, ParquetRecordBatchStreamBuilder};
 use parquet::errors::ParquetError;
-use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
+use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader, RowGroupMetaData};
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 /// Rows decoded at a time; batches are slices of them.
 const DECODE_ROWS: usize = 8192;
+const DECODE_BYTES: usize = 8 << 20;
 
 /// Ranges of one object for the Parquet reader. Requests run on the shared runtime.
 #[derive(Clone)]
@@ -91,6 +93,7 @@ pub(crate) struct ParquetFile {
     fields: SchemaRef,
     schema: SchemaRef,
     converter: BatchConverter,
+    date_order: DateOrder,
     /// Decoded rows not yet returned.
     rest: Option<RecordBatch>,
     errors: Vec<ErrorRecord>,
@@ -109,7 +112,7 @@ impl ParquetFile {
     }
 
     /// Opens the file and skips `state.at` rows. Fails if it is not a Parquet file with these columns.
-    pub(super) async fn open(opener: &FileOpener, state: FileOffset) -> Result<Self> {
+    pub(super) async fn open(opener: &FileOpener, mut state: FileOffset) -> Result<Self> {
         let mut reader = ObjectReader { store: opener.store.clone(), name: opener.name.clone(), size: state.size };
         let (metadata, fields) = reader.footer().await?;
         let names: Vec<&str> = fields.fields().iter().map(|field| field.name().as_str()).collect();
@@ -128,15 +131,20 @@ impl ParquetFile {
         }
         let has_path =
             |column: usize| binding.source_of(column).is_some_and(|(field, path)| has_path(fields.field(field).data_type(), path));
-        let errors = if state.at == 0 { opener.missing_columns(has_path, &names, None) } else { Vec::new() };
+        let mut errors = if state.at == 0 { opener.missing_columns(has_path, &names, None) } else { Vec::new() };
+        if opener.has_dates_as_text(&eddyline_formats::infer::arrow_columns(&fields)) {
+            errors.extend(opener.detect_date_order(&mut state).await?);
+        }
+        let batch_rows = groups.iter().map(|group| DECODE_BYTES / row_bytes(group, &mask).max(1)).fold(DECODE_ROWS, usize::min).max(1);
         let total_rows = metadata.metadata().file_metadata().num_rows().max(0) as u64;
         let builder = ParquetRecordBatchStreamBuilder::new_with_metadata(reader, metadata).with_projection(mask);
         Ok(ParquetFile {
             split: opener.split(),
-            stream: builder.with_offset(state.at as usize).with_batch_size(DECODE_ROWS).build().map_err(unreadable)?,
+            stream: builder.with_offset(state.at as usize).with_batch_size(batch_rows).build().map_err(unreadable)?,
             fields: Arc::new(fields.project(&read)?),
             schema: schema_of(&opener.columns),
             converter: BatchConverter::new(&opener.columns, &opener.defaults),
+            date_order: opener.spec.date_order.or(state.date_order()).unwrap_or_default(),
             rest: None,
             errors,
             state: FileOffset { line: 0, done: false, ..state },
@@ -176,7 +184,8 @@ impl ParquetFile {
             };
         };
         let mut count = batch.num_rows().min(max_rows);
-        let (mut rows, mut rejected) = self.converter.convert(&self.fields, &batch.slice(0, count), |_| ArrayOrigin::Foreign)?;
+        let (mut rows, mut rejected) =
+            self.date_order.scope(|| self.converter.convert(&self.fields, &batch.slice(0, count), |_| ArrayOrigin::Foreign))?;
         if let Some((first_left, _)) = rejected.get(MAX_RECORDS_PER_EPOCH) {
             (count, rows) = (*first_left, rows.slice(0, first_left - MAX_RECORDS_PER_EPOCH));
             rejected.truncate(MAX_RECORDS_PER_EPOCH);
@@ -190,6 +199,13 @@ impl ParquetFile {
         self.state.done = self.state.at >= self.total_rows;
         Ok(rows)
     }
+}
+
+/// The mean decoded size of a row. Older writers do not record the size of strings that a dictionary repeats.
+fn row_bytes(group: &RowGroupMetaData, mask: &ProjectionMask) -> usize {
+    let chunks = group.columns().iter().enumerate().filter(|(leaf, _)| mask.leaf_included(*leaf));
+    let sizes = chunks.map(|(_, chunk)| chunk.unencoded_byte_array_data_bytes().unwrap_or(chunk.uncompressed_size()).max(0));
+    (sizes.fold(0, i64::saturating_add) / group.num_rows().max(1)) as usize
 }
 
 /// Whether a type can contain a path of field names.

@@ -66,6 +66,7 @@ impl FileReader {
     pub(crate) fn new(source: &ConnectorSpec, ReaderStart { index, count, offsets, defaults, access, .. }: ReaderStart) -> Result<Self> {
         let spec = FileSpec::parse(source)?;
         let store = SourceStore::open(&spec.place.store_url, &access)?;
+        *store.date_orders.lock() = super::date_order::KnownDateOrders::of_source(source, &offsets);
         let mut states = BTreeMap::new();
         for (split, text) in offsets.iter().filter(|(split, _)| is_split_of(split, index, count)) {
             states.insert(split.clone(), FileOffset::parse(split, text)?);

@@ -87,7 +87,7 @@ async fn decoder_of_file(opener: &FileOpener, columns: &RowBatchBuilder) -> Resu
     }
     let (info, head) = opener.find().await?.ok_or_else(gone)?;
     match opener.text_start(info.size_bytes, &head, true, columns).await? {
-        TextStart::Found(mut lines, .., known) => opener.detect_date_order(&known.bytes, &mut lines).await.map(|_| lines),
+        TextStart::Found(mut lines, .., known) => opener.set_date_order(&known, &mut lines, &mut Default::default()).await.map(|_| lines),
         TextStart::Bad(record) => Err(Error::user(SqlState::BAD_COPY_FORMAT, record.message)),
         TextStart::Incomplete => Err(Error::user(SqlState::BAD_COPY_FORMAT, "the file's header cannot be read")),
     }

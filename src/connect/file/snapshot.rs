@@ -50,6 +50,8 @@ pub fn encoding_of_name(name: &str) -> Option<&'static str> {
 pub struct FileSnapshot {
     /// The connector, which may still lack its columns and its encoding.
     pub spec: ConnectorSpec,
+    /// For fields that a record omits.
+    pub defaults: ColumnDefaults,
     store: SourceStore,
     files: Vec<ObjectInfo>,
 }
@@ -68,12 +70,12 @@ impl FileSnapshot {
                 Some(name) => format!("file \"{}\" does not exist on the server", place.shown(name)),
                 None => format!("no file in \"{}\" matches the path", place.shown(&place.pattern.folder)),
             };
-            return Err(Error::user(UNDEFINED_FILE, message));
+            return Err(Error::user(UNDEFINED_FILE, message).with_hint("A folder's path ends with a slash."));
         };
         if spec.encode.is_empty() {
             encoding_of_name(&first.name).unwrap_or_default().clone_into(&mut spec.encode);
         }
-        Ok(FileSnapshot { spec, store, files })
+        Ok(FileSnapshot { spec, defaults: ColumnDefaults::new(), store, files })
     }
 
     /// A file that a client has sent, with the name and the options of its encoding.
@@ -84,7 +86,12 @@ impl FileSnapshot {
         let place = FileSpec::parse(&spec)?.place;
         let objects = ObjectStorage::open("memory://")?;
         objects.put(place.pattern.exact.as_deref().unwrap_or_default(), content).await?;
-        Ok(FileSnapshot { spec, files: super::reader::list(&objects, &place).await?, store: SourceStore::of(objects) })
+        Ok(FileSnapshot {
+            spec,
+            defaults: ColumnDefaults::new(),
+            files: super::reader::list(&objects, &place).await?,
+            store: SourceStore::of(objects),
+        })
     }
 
     fn opener(&self, file: &ObjectInfo) -> Result<FileOpener> {
@@ -93,38 +100,43 @@ impl FileSnapshot {
             store: self.store.clone(),
             spec: Arc::new(FileSpec::parse(&self.spec)?),
             columns: Arc::new(self.spec.columns.clone()),
-            defaults: partition::with_folder_values(&file.name, &self.spec.columns, &ColumnDefaults::new()),
+            defaults: partition::with_folder_values(&file.name, &self.spec.columns, &self.defaults),
             name: file.name.clone(),
             saved: None,
             quiet: Some(file.clone()),
         })
     }
 
-    /// Infers the columns from a sample of the files.
-    pub async fn infer(&self) -> Result<InferredSchema> {
+    /// Infers the columns from a sample of the files. Fields named as one of `text_columns` are text.
+    pub async fn infer(&self, text_columns: &[String]) -> Result<InferredSchema> {
         let spec = FileSpec::parse(&self.spec)?;
         let mut sampler = SchemaSampler::new(spec.encoding.locale());
         let files = Vec::from_iter(self.files.iter().filter(|file| file.size_bytes > 0));
         let sampled = spread(&files, SAMPLED_FILES);
         for file in &sampled {
             let opener = self.opener(file)?;
-            sample(&opener, SAMPLED_BYTES / sampled.len(), &mut sampler).await.map_err(|error| in_file(error, &opener.split()))?;
+            let max_bytes = (SAMPLED_BYTES / sampled.len()).max(if opener.split() == UPLOAD_PATH { file.size_bytes as usize } else { 0 });
+            sample(&opener, max_bytes, &mut sampler).await.map_err(|error| in_file(error, &opener.split()))?;
         }
         for file in files {
             for (name, value) in partition::folder_values(file.name.strip_prefix(&spec.place.pattern.folder).unwrap_or_default()) {
                 sampler.add_partition(name, value.as_deref())?;
             }
         }
+        text_columns.iter().for_each(|name| sampler.keep_as_text(name));
         sampler.finish(&self.spec.encode_options)
     }
 
     /// All rows, with the connector's columns.
     pub fn rows(mut self) -> BoxStream<'static, Result<RecordBatch>> {
+        let is_only_file = self.files.len() == 1;
         let openers = stream::iter(std::mem::take(&mut self.files)).map(move |file| self.opener(&file));
-        let files = openers.and_then(FileOpener::open).try_filter_map(async |opened| match opened {
-            FileOpenOutcome::File(file) => Ok(Some(stream::try_unfold(file, next_rows))),
-            FileOpenOutcome::Abandoned(_, record) => Err(failure(&record)),
-            FileOpenOutcome::Nothing => Ok(None),
+        let files = openers.and_then(FileOpener::open).try_filter_map(move |opened| {
+            std::future::ready(match opened {
+                FileOpenOutcome::File(file) => Ok(Some(stream::try_unfold(file, move |file| next_rows(file, is_only_file)))),
+                FileOpenOutcome::Abandoned(_, record) => Err(failure(&record)),
+                FileOpenOutcome::Nothing => Ok(None),
+            })
         });
         files.try_flatten().boxed()
     }
@@ -157,11 +169,14 @@ async fn sample(opener: &FileOpener, max_bytes: usize, sampler: &mut SchemaSampl
     })
 }
 
-async fn next_rows(mut file: OpenFile) -> Result<Option<(RecordBatch, OpenFile)>> {
+async fn next_rows(mut file: OpenFile, is_only_file: bool) -> Result<Option<(RecordBatch, OpenFile)>> {
     tokio::task::yield_now().await;
-    let Some(batch) = file.next(BATCH_ROWS).await? else { return Ok(None) };
+    let Some(batch) = file.next(BATCH_ROWS).await? else {
+        let OpenFile::Text(file) = file else { return Ok(None) };
+        return file.unclosed_array().map_or(Ok(None), |record| Err(failure(&record)));
+    };
     // A column that only other files have is NULL.
-    let is_harmless = |record: &ErrorRecord| record.sqlstate == SqlState::UNDEFINED_COLUMN.0 && record.payload.is_none();
+    let is_harmless = |record: &ErrorRecord| !is_only_file && record.sqlstate == SqlState::UNDEFINED_COLUMN.0 && record.payload.is_none();
     match batch.errors.iter().find(|record| !is_harmless(record)) {
         Some(record) => Err(failure(record)),
         None => Ok(Some((batch.rows, file))),
@@ -175,6 +190,7 @@ fn in_file(error: Error, file: &str) -> Error {
 fn failure(record: &ErrorRecord) -> Error {
     let position: serde_json::Value = serde_json::from_str(record.source_position.as_deref().unwrap_or_default()).unwrap_or_default();
     let place = ["line", "row"].into_iter().find_map(|unit| Some(format!("{unit} {}: ", position.get(unit)?))).unwrap_or_default();
-    let error = Error::user(SqlState::of_code(&record.sqlstate), format!("{place}{}", record.message));
+    let error =
+        Error::user(SqlState::of_code(&record.sqlstate), format!("{place}{}", record.message.replace(super::open::NULL_IN_ALL_ROWS, "")));
     in_file(error, position["file"].as_str().unwrap_or_default())
 }

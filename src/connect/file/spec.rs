@@ -8,6 +8,7 @@ use eddyline_formats::csv::CsvOptions;
 use eddyline_formats::json::JsonOptions;
 use eddyline_formats::transcode::Charset;
 use eddyline_protocol::ConnectorSpec;
+use eddyline_types::date_style::DateOrder;
 use eddyline_types::{Error, Result, SqlState};
 use std::time::Duration;
 
@@ -52,6 +53,8 @@ pub(crate) struct FileSpec {
     pub(crate) encoding: FileEncoding,
     /// The character set of text files without a byte order mark.
     pub(crate) charset: Option<&'static Charset>,
+    /// Of dates that are text, in any encoding.
+    pub(crate) date_order: Option<DateOrder>,
     pub(crate) mode: FileReadMode,
     /// Time between two listings.
     pub(crate) poll_interval: Duration,
@@ -78,6 +81,7 @@ impl FileSpec {
         let (_, encoding) = encodings::parse(spec, &mut encode, "read", |encoding| encoding.read_files)?;
         let is_text = matches!(encoding, FileEncoding::Csv(_) | FileEncoding::Json(_));
         let charset = if is_text { encodings::charset(&mut encode)? } else { None };
+        let date_order = if is_text { encoding.locale().date_order } else { encodings::date_order(&mut encode)? };
         encodings::finish(spec, encode)?;
         let mut options = OptionReader::new(&spec.options);
         let place = FileLocation::parse(&super::store_options::path(spec, &mut options, true)?)?;
@@ -99,7 +103,18 @@ impl FileSpec {
         let max_record_bytes = options.number("max_record_bytes", 1, 16 << 20)? as usize;
         let max_decompressed_bytes = options.parse("max_decompressed_bytes", "a number of bytes")?;
         options.finish(&format!("connector \"{}\"", spec.connector))?;
-        Ok(FileSpec { place, encoding, charset, mode, poll_interval, settle, bounded, max_record_bytes, max_decompressed_bytes })
+        Ok(FileSpec {
+            place,
+            encoding,
+            charset,
+            date_order,
+            mode,
+            poll_interval,
+            settle,
+            bounded,
+            max_record_bytes,
+            max_decompressed_bytes,
+        })
     }
 
     /// The maximum decompressed size for a compressed size.

@@ -59,6 +59,8 @@ pub(crate) struct TextFile {
     pending: InFlightRequest<(FileContent, Result<Result<Bytes>>)>,
     /// The first bytes of an oversized record that is being skipped.
     skipping: Option<Vec<u8>>,
+    /// The last bracket between JSON records was an opening one.
+    is_in_array: bool,
 }
 
 /// Why decoding stopped.
@@ -115,6 +117,7 @@ impl TextFile {
             position: 0,
             pending: InFlightRequest::idle(),
             skipping: None,
+            is_in_array: false,
         };
         file.fetch_ahead();
         file
@@ -156,6 +159,12 @@ impl TextFile {
             TextDecoder::Json(..) => missing.observe(&mut self.columns, || Some(serde_json::json!({ "file": self.split }).to_string())),
             TextDecoder::Csv(_) => Vec::new(),
         }
+    }
+
+    /// The error of a file that was read from start to end, if it is cut off between two records.
+    pub(super) fn unclosed_array(&self) -> Option<ErrorRecord> {
+        let error = Error::user(SqlState::INVALID_TEXT, "the file is truncated: its array has no closing bracket");
+        self.is_in_array.then(|| decode_error("decode", &error, None, &self.split, Some(self.state.line), None))
     }
 
     fn fetch_ahead(&mut self) {
@@ -252,7 +261,10 @@ impl TextFile {
                     0 => value_end(text)
                         .or(last.then_some(window))
                         .map(|len| (len, lines(len), append_json(reader, &text[..len], &mut self.columns))),
-                    len => Some((len, lines(len), Ok(()))),
+                    len => {
+                        self.is_in_array = memchr::memrchr2(b'[', b']', &text[..len]).map_or(self.is_in_array, |at| text[at] == b'[');
+                        Some((len, lines(len), Ok(())))
+                    }
                 }
             }
         };

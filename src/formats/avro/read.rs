@@ -255,8 +255,15 @@ impl<'a> AvroCursor<'a> {
     /// Decodes the next value into a column. The most common types bypass [`Datum`].
     #[inline]
     fn set(&mut self, of: &'a AvroType, at: usize, row: &mut RowBuilder<'_>) -> Result<(), RecordError> {
+        let is_value = |branch: &&AvroType| !matches!(branch.kind, AvroKind::Null);
+        let is_mixed = || matches!(&of.kind, AvroKind::Union(branches) if branches.iter().filter(is_value).count() > 1);
         let of = self.branch(of).map_err(record_error)?;
         match (&of.kind, of.logical) {
+            // Such a union is `jsonb`, and its strings need not be JSON.
+            (AvroKind::Text, LogicalAnnotation::Plain) if is_mixed() => row.set_by(at, |column| {
+                let text = bytes(&mut self.rest)?;
+                column.push_text(text).or_else(|error| column.push(&Datum::Quoted(str::from_utf8(text).map_err(|_| error)?.into())))
+            }),
             (AvroKind::Int | AvroKind::Long, LogicalAnnotation::Plain) => {
                 row.set_by(at, |column| column.push_integer(integer(&mut self.rest)?))
             }

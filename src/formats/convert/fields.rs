@@ -9,7 +9,10 @@ pub fn match_name<S: AsRef<str>>(names: &[S], wanted: &str) -> Option<usize> {
 /// A heading as an SQL name: `Order ID` gives `order_id`.
 pub fn column_name(heading: &str) -> String {
     const MAX_BYTES: usize = 63;
-    let words: Vec<&str> = heading.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty()).collect();
+    // Combining accents, and the marks of South Asian scripts and kana, belong to their letters.
+    let is_mark = |c: char| matches!(c, '\u{300}'..='\u{36f}' | '\u{900}'..='\u{e3a}' | '\u{e40}'..='\u{eff}' | '\u{3099}' | '\u{309a}');
+    let words: Vec<&str> =
+        heading.split(|c: char| !c.is_alphanumeric() && !is_mark(c) && c != '_').filter(|word| !word.is_empty()).collect();
     let name = if words.is_empty() { heading.to_owned() } else { words.join("_").to_lowercase() };
     name[..name.floor_char_boundary(MAX_BYTES)].to_owned()
 }

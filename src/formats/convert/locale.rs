@@ -140,7 +140,12 @@ impl DateEvidence {
 
     /// Takes a value of a date or timestamp column into account.
     pub fn observe(&mut self, text: &str) {
+        let may_start_with_year = matches!(
+            text.trim().as_bytes(),
+            [_, _, b'-', _, _, b'-', b'0'..=b'3', _] | [_, _, b'-', _, _, b'-', b'0'..=b'3', _, b' ' | b'T', ..]
+        );
         let example = match day_and_month(text.trim().as_bytes()) {
+            Some((13.., _)) if may_start_with_year => &mut self.ambiguous,
             Some((13.., _)) => &mut self.day_first,
             Some((_, 13..)) => &mut self.month_first,
             Some((first, second)) if first != second => &mut self.ambiguous,
@@ -168,7 +173,7 @@ impl DateEvidence {
             (None, None, Some(either)) => format!(" in \"{either}\""),
         };
         Err(Error::user(SqlState("22007"), format!("{}{examples}", Self::MESSAGE_START))
-            .with_hint("Set the option date_order to 'dmy' or 'mdy'."))
+            .with_hint("Set the option date_order to 'dmy', 'mdy' or 'ymd'."))
     }
 }
 

@@ -5,18 +5,25 @@ use super::{CsvDecoder, CsvFormat, CsvOptions, CsvSplit, CsvStart, DELIMITERS};
 use crate::convert::{column_name, shown};
 use crate::infer::SchemaSampler;
 use eddyline_types::{Error, Result, SqlState};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Records that decide the delimiter.
 const SNIFFED_RECORDS: usize = 200;
 
 /// Numbers the empty and the repeated names of a header.
 pub(super) fn distinct_names(header: &[String]) -> Vec<String> {
+    let mut taken = BTreeSet::from_iter(header.iter().cloned());
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    let names = header.iter().enumerate().map(|(at, name)| match *counts.entry(name).and_modify(|count| *count += 1).or_insert(1) {
-        _ if name.is_empty() => format!("column_{}", at + 1),
-        1 => name.clone(),
-        count => format!("{name}_{count}"),
+    let names = header.iter().enumerate().map(|(at, name)| {
+        let mut numbered = match *counts.entry(name).and_modify(|count| *count += 1).or_insert(1) {
+            _ if name.is_empty() => format!("column_{}", at + 1),
+            1 => return name.clone(),
+            count => format!("{name}_{count}"),
+        };
+        while !taken.insert(numbered.clone()) {
+            numbered.push_str("_2");
+        }
+        numbered
     });
     names.collect()
 }
@@ -84,13 +91,21 @@ impl SchemaSampler {
             self.notes.insert("in a text column, an empty field in quotes is an empty string, not NULL".to_owned());
         }
         self.has_semicolons |= delimiter == b';';
+        self.has_other_delimiters |= delimiter != b';';
         let mut records = split(delimiter).peekable();
         let mut header = vec![String::new(); width];
         if options.without_header {
             self.options.extend((!is_stated && delimiter != b',').then(|| ("delimiter", delimiter.escape_ascii().to_string())));
         } else {
-            let is_title = |record: &Vec<String>| width > 1 && (record[1..].iter().all(String::is_empty) || 2 * record.len() <= width);
+            let has_titles = width > 2 || width == 2 && !options.is_header_stated;
+            let is_title = |record: &Vec<String>| has_titles && (record[1..].iter().all(String::is_empty) || 2 * record.len() <= width);
             for title in std::iter::from_fn(|| records.next_if(is_title)).take(TITLE_LINES - 1).filter(|title| !title[0].is_empty()) {
+                if width == 2 {
+                    let message = format!("the line \"{}\" may be a title or the header", shown(title[0].as_bytes()));
+                    return Err(
+                        Error::user(SqlState::BAD_COPY_FORMAT, message).with_hint("Set the option skip_lines, or header to 'true'.")
+                    );
+                }
                 self.notes.insert(format!("the line \"{}\" above the header is skipped", shown(title[0].as_bytes())));
             }
             let Some(found) = records.next() else { return Ok(()) };
@@ -118,7 +133,13 @@ impl SchemaSampler {
     }
 
     /// Adds a message that holds one record.
-    pub fn add_csv_message(&mut self, message: &[u8], format: &CsvFormat) -> Result<()> {
+    pub fn add_csv_message(&mut self, message: &[u8], format: &CsvFormat, has_delimiter: bool) -> Result<()> {
+        let width = |delimiter| records(CsvFormat { delimiter, ..format.clone() }, message, true).next().map_or(0, |record| record.len());
+        let is_likelier = |other: &u8| *other != format.delimiter && width(*other) >= width(format.delimiter).max(2);
+        if !has_delimiter && self.fields.is_empty() && DELIMITERS.iter().any(is_likelier) {
+            let message = format!("the fields may not be separated by commas: \"{}\"", shown(message));
+            return Err(Error::user(SqlState::BAD_COPY_FORMAT, message).with_hint("Set the option delimiter."));
+        }
         let options =
             CsvOptions { format: format.clone(), has_delimiter: true, without_header: true, is_header_stated: true, skip_lines: 0 };
         self.add_csv(message, true, &options)?;

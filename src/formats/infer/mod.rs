@@ -59,6 +59,7 @@ pub struct SchemaSampler {
     pub(crate) notes: BTreeSet<String>,
     /// Spreadsheets delimit by semicolons where the comma is the decimal separator.
     pub(crate) has_semicolons: bool,
+    pub(crate) has_other_delimiters: bool,
     json: JsonReader,
     first_error: Option<Error>,
 }
@@ -93,6 +94,9 @@ impl SchemaSampler {
 
     /// Adds a JSON file, or its start unless `is_whole`.
     pub fn add_json_file(&mut self, mut text: &[u8], is_whole: bool) -> Result<()> {
+        self.notes.extend(
+            (!is_whole).then(|| "only the start of a large file is sampled; a field that first appears later is not read".to_owned()),
+        );
         loop {
             text = &text[separators(text)..];
             // An unclosed brace costs only its line.
@@ -136,6 +140,15 @@ impl SchemaSampler {
         Ok(())
     }
 
+    /// Discards the values of a field that is known to be text, so that they decide no option.
+    pub fn keep_as_text(&mut self, name: &str) {
+        let name = column_name(name);
+        for field in self.fields.iter_mut().filter(|field| field.is_kept && column_name(&field.name) == name) {
+            *field = FieldProfile::new(&field.name);
+            field.is_kept = true;
+        }
+    }
+
     /// The position of the style under which most columns are numbers. One that would spoil a column of the preferred style is out.
     fn number_style(&self) -> Result<usize> {
         let types = |style: usize| Vec::from_iter(self.fields.iter().map(|field| field.number_type(style)));
@@ -148,7 +161,9 @@ impl SchemaSampler {
         let mut rivals = (best..all.len()).filter(|style| score(style) == score(&best) && (best > 0 || self.has_semicolons));
         let differs =
             |rival: usize| all[best].iter().zip(&all[rival]).position(|(own, other)| own.zip(*other).is_some_and(|(a, b)| a != b));
-        rivals.find_map(differs).map_or(Ok(best), |at| Err(self.fields[at].ambiguous_number()))
+        // Elsewhere, one column's `1,2` is too little to turn another's `1.250` into 1250.
+        let overruled = differs(0).filter(|_| !self.has_semicolons || self.has_other_delimiters);
+        rivals.find_map(differs).or(overruled).map_or(Ok(best), |at| Err(self.fields[at].ambiguous_number()))
     }
 
     /// The schema. `stated` are the encoding's options, which it does not repeat.

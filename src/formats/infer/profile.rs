@@ -37,7 +37,10 @@ pub(crate) struct FieldProfile {
 /// Zip codes and phone numbers would lose their zeros and their plus sign, and `12E4` is more often a code than a number.
 fn is_code(text: &str) -> bool {
     let is_phone = text.strip_prefix('+').is_some_and(|rest| rest.len() > 7 && !rest.contains(['.', ',']));
-    matches!(text.as_bytes(), [b'0', b'0'..=b'9', ..]) || is_phone || text.contains(['e', 'E']) && !text.contains(['.', ',', '+', '-'])
+    matches!(text.as_bytes(), [b'0', b'0'..=b'9', ..])
+        || is_phone
+        || text.parse::<std::net::Ipv4Addr>().is_ok()
+        || text.contains(['e', 'E']) && !text.contains(['.', ',', '+', '-'])
 }
 
 fn temporal_type(text: &str) -> Option<&'static str> {
