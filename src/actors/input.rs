@@ -286,6 +286,10 @@ impl SourceInput {
     /// Opens the reader.
     pub async fn start(&mut self) -> Result<()> {
         self.stats.times.lock().blocked_since.get_or_insert_with(clock::unix_millis);
+        if eddyline_connect::has_backlog(&self.opening.spec) || self.is_cdc() {
+            // Only the first batch tells how much is unread.
+            self.stats.times.lock().unread_since.get_or_insert_with(clock::unix_millis);
+        }
         let open = (self.open)(self.opening.clone());
         let max_rows = self.max_rows;
         if self.inline {

@@ -38,7 +38,7 @@ def kafka(fault, folder):
                 broker.produce(topic, ['{"n": 1}'] * 100)
                 server.expect("SELECT count(*) FROM fast", [(str(1 + count * 100),)])
         else:
-            broker.produce(topic, ['{"n": 1}'] * 20_000)
+            broker.produce(topic, ['{"n": 1}'] * 20_000, timestamp=int(1000 * time.time()) + 3_600_000 * (fault == "future"))
         yield "lagging", "source_backlog", "origin"
         server.run("ALTER SOURCE origin SET source_rate_limit = DEFAULT")
 
@@ -214,6 +214,7 @@ FAULTS = {
     "target rejects": partial(target, 422, ("failed", "sink_stopped")),
     "model down": partial(endpoint, "down"),
     "model slow": partial(endpoint, "slow"),
+    "future timestamps": partial(kafka, "future"),
     "store down": store,
     "store slow": slow_store,
     "stuck watermark": watermark,

@@ -10,7 +10,7 @@ import pytest
 import requests
 
 from harness import ROOT, TIMEOUT, at_scope_exit, free_port, require, spawn, until
-from health.faults import FAULTS
+from health.faults import FAULTS, kafka
 
 HEALTHY = ("healthy", None, None)
 STATUSES = ["healthy", "lagging", "stalled", "failed"]
@@ -88,10 +88,33 @@ def test_max_staleness_refuses_old_rows_also_after_a_restart(server):
     server.run("TABLE v", "SET max_staleness = '1s'", "TABLE other")
     code, message = server.refusal("TABLE v")
     assert code == "72000" and 'table "t" is paused' in message
+    assert server.refusal("DELETE FROM other WHERE (TABLE v)")[0] == "72000"
     server.restart()
     server.expect("SELECT reason FROM eddy_catalog.health WHERE name = 'v'", [("paused",)])
     server.run("SET max_staleness = '1h'")
     assert "an unknown time" in server.refusal("TABLE v")[1]
+
+
+def test_a_source_that_has_not_answered_yet_is_not_fresh(tmp_path):
+    steps = kafka("frozen", tmp_path)
+    server = next(steps)
+    next(steps)
+    server.restart()
+    server.run("SET max_staleness = '1h'")
+    assert "an unknown time" in server.refusal("TABLE last")[1]
+    next(steps, None)
+
+
+def test_a_stuck_watermark_delays_only_what_waits_for_it(server):
+    server.run("CREATE TABLE t (at timestamp, WATERMARK FOR at AS at) APPEND ONLY")
+    for name, emit in (("last", ""), ("closed", "EMIT ON WINDOW CLOSE")):
+        server.run(f"CREATE MATERIALIZED VIEW {name} WITH (freshness = '1s') AS SELECT date_trunc('day', at), count(*) FROM t GROUP BY 1 {emit}")
+
+    def delayed():
+        server.run("INSERT INTO t VALUES ('2020-01-01')")
+        return server.rows("SELECT name FROM eddy_catalog.health WHERE reason = 'watermark'")
+
+    until(delayed, [("closed",)])
 
 
 def test_an_open_window_is_no_lag(server):

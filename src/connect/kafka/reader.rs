@@ -76,6 +76,8 @@ pub(crate) struct KafkaReader {
     had_unread: bool,
     /// When nothing was unread, in Unix milliseconds. It bounds the lag if producers set old timestamps.
     drained_ms: u64,
+    /// Since when something has been unread. It is the lag if timestamps are missing or in the future.
+    behind_since_ms: Option<u64>,
 }
 
 impl KafkaReader {
@@ -116,6 +118,7 @@ impl KafkaReader {
             was_caught_up: false,
             had_unread: false,
             drained_ms: 0,
+            behind_since_ms: None,
         })
     }
 
@@ -348,17 +351,21 @@ impl KafkaReader {
 
     /// See [`SourceBatch::unread_since_ms`]. The last message read from a partition stands for the next one.
     fn unread_since(&mut self, ends: &Offsets) -> Option<u64> {
+        const MAX_CLOCK_SKEW_MS: u64 = 1000;
         let now = clock::unix_millis();
-        let time = |saved: &SavedOffset| u64::try_from(saved.fingerprints.last?.1).ok().filter(|time| *time > 0);
+        let behind_since = self.behind_since_ms.unwrap_or(now);
+        let is_plausible = |time: &u64| (1..now + MAX_CLOCK_SKEW_MS).contains(time);
+        let time = |saved: &SavedOffset| Some(u64::try_from(saved.fingerprints.last?.1).ok().filter(is_plausible).unwrap_or(behind_since));
         // The last offset may be a transaction marker.
         let is_behind = |(partition, saved): &(&i32, &SavedOffset)| {
             ends.get(&partition.to_string()).and_then(|end| end.parse::<i64>().ok()).is_some_and(|end| saved.offset + 1 < end)
         };
         let own = self.positions.iter().filter(|(partition, _)| self.assigned.contains_key(partition));
-        let behind = own.clone().filter(is_behind).map(|(_, saved)| time(saved).unwrap_or(now)).min();
+        let behind = own.clone().filter(is_behind).map(|(_, saved)| time(saved).unwrap_or(behind_since)).min();
         // End offsets are a few seconds old, but the client's queue shows a burst at once.
         let queued = || own.filter_map(|(_, saved)| time(saved)).max().filter(|_| self.undrained > Some(1));
         let since = behind.or_else(queued);
+        self.behind_since_ms = since.map(|_| behind_since);
         if since.is_none() && self.was_caught_up && self.outage.is_none() {
             self.drained_ms = now;
         }

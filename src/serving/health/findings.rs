@@ -51,6 +51,7 @@ impl OwnFindings {
     pub fn collect(catalog: &Catalog, frontiers: &Frontiers, system: &dyn SystemState, now: u64) -> Self {
         let mut all = OwnFindings::default();
         all.add_stages(catalog, system, now);
+        all.move_watermark_delays(catalog);
         all.add_jobs(catalog, frontiers, system, now);
         all.blame_slow_uploads(system, now);
         all
@@ -58,6 +59,21 @@ impl OwnFindings {
 
     fn add(&mut self, relation: impl Into<ObjectId>, finding: HealthFinding) {
         self.by_relation.entry(relation.into()).or_default().push(finding);
+    }
+
+    /// A stuck watermark delays only the jobs whose output waits for it, however far downstream they are.
+    fn move_watermark_delays(&mut self, catalog: &Catalog) {
+        let stuck = self.by_relation.iter_mut().filter_map(|(id, findings)| {
+            Some((*id, findings.extract_if(.., |finding| finding.reason == reason::WATERMARK).max_by_key(|finding| finding.lag_ms)?))
+        });
+        let stuck = BTreeMap::from_iter(stuck);
+        for job in catalog.jobs.values().filter(|job| !stuck.is_empty() && job.graph.closing_bounds().next().is_some()) {
+            catalog
+                .with_inputs(&[job.id.into()])
+                .iter()
+                .filter_map(|id| stuck.get(id))
+                .for_each(|finding| self.add(job.id, finding.clone()));
+        }
     }
 
     /// Sinks, and readers on a cluster, wait for commits. The store is at fault if uploads explain most of that wait.
@@ -103,11 +119,14 @@ impl OwnFindings {
                 }
                 DelayStage::Watermark => (reason::WATERMARK, reason::WATERMARK, None),
             };
-            let finding = |reason, since| HealthFinding::new(reason, relation.id, since, delay.measured_ms);
+            let finding = |reason, since| HealthFinding {
+                is_lower_bound: delay.is_lower_bound,
+                ..HealthFinding::new(reason, relation.id, since, delay.measured_ms)
+            };
             let blocked = if is_paused(relation) && slow != down { Some(reason::PAUSED) } else { error.map(|_| down) };
             let blocked = blocked.map(|reason| {
                 let since = delay.blocked_since_ms.or(delay.waiting_since_ms).unwrap_or(now);
-                HealthFinding { is_lower_bound: delay.is_lower_bound, ..finding(reason, since).with_error(error) }
+                finding(reason, since).with_error(error)
             });
             for found in blocked.into_iter().chain(delay.waiting_since_ms.map(|since| finding(slow, since))) {
                 // A source without a job is as healthy as its worst reader.

@@ -149,9 +149,6 @@ pub(crate) fn freshness(session: &Session) -> ReadFreshness {
 
 /// Pins a read point. Fails if earlier reads were rolled back. Views in `reads` are already expanded.
 pub(crate) async fn pin(session: &mut Session, reads: &[ObjectId], cancel: &CancelToken) -> Result<ReadPoint> {
-    if let limit @ 1.. = session.variables.millis("max_staleness") {
-        cancel.race(Box::pin(crate::health::check_staleness(session, reads, limit))).await?;
-    }
     pin_at(session, reads, freshness(session), cancel).await
 }
 
@@ -167,6 +164,9 @@ pub(crate) fn latest(session: &Session, reads: &[ObjectId]) -> Result<ReadPoint>
 }
 
 async fn pin_at(session: &mut Session, reads: &[ObjectId], freshness: ReadFreshness, cancel: &CancelToken) -> Result<ReadPoint> {
+    if let limit @ 1.. = session.variables.millis("max_staleness") {
+        cancel.race(Box::pin(crate::health::check_staleness(session, reads, limit))).await?;
+    }
     if session.transaction.is_implicit() && reads_changed_view(session, reads) {
         // An implicit transaction must see its own writes in materialized views, which are updated only by a commit.
         commit::commit_so_far(session, cancel).await?;
