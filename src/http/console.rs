@@ -27,6 +27,7 @@ const FILES: &[(&str, &str)] = files![
     "overview.js",
     "rates.js",
     "relation.js",
+    "statements.js",
     "storage.js",
     "vendor/codemirror.js",
     "vendor/uplot.js",

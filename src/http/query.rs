@@ -98,7 +98,9 @@ pub(crate) struct RelationName {
 
 impl RelationName {
     pub(crate) fn parse(text: &str) -> Self {
-        let (schema, name) = text.split_once('.').unwrap_or((eddyline_protocol::catalog::DEFAULT_SCHEMA, text));
+        // A schema with a dot in its name is quoted.
+        let quoted = text.strip_prefix('"').and_then(|rest| rest.split_once("\".")).filter(|(schema, _)| schema.contains('.'));
+        let (schema, name) = quoted.or(text.split_once('.')).unwrap_or((eddyline_protocol::catalog::DEFAULT_SCHEMA, text));
         RelationName { schema: schema.to_owned(), name: name.to_owned() }
     }
 

@@ -84,12 +84,22 @@ async function editor(page) {
   assert.equal(fs.readFileSync(await download.path(), 'utf8'), '\ufefft,u\n"\'=1+1",é\n');
   await press(page, 'Chart');
   await page.waitForSelector('.chart[aria-label="=1+1: 1"]');
+  await run(page, "SELECT d::date, sum(1), sum(2) FROM (VALUES ('infinity'), ('2024-01-01')) v (d) GROUP BY 1; -- it's");
+  await press(page, 'Chart');
+  await page.waitForSelector('.live canvas');
+  assert.match(await run(page, "SET application_name = 'http://u:hush@host'"), /only for one run/);
+  assert.doesNotMatch(await page.evaluate(() => JSON.stringify(localStorage)), /hush/);
+  await clear(page);
+  await page.keyboard.insertText("SELECT $a$'$a$ /* /* */ ' */, E'\\';'; DELETE FROM sales_2024");
+  await press(page, 'Explain');
+  await page.locator('#out table').nth(1).waitFor();
+  assert.match(await run(page, 'SELECT count(*) AS n FROM sales_2024'), /n4/);
 
   const asked = Date.now();
   assert.match(await run(page, 'SELECT n FROM generate_series(1, 100000) n'), /99500 left/);
   assert(Date.now() - asked < 5000, `100,000 rows take ${Date.now() - asked} ms`);
 
-  await start(page, 'SUBSCRIBE TO sales_2024');
+  await start(page, '/* live */ SUBSCRIBE TO sales_2024');
   await elsewhere(page, "INSERT INTO sales_2024 VALUES ('west')");
   await page.waitForSelector('#out td:text("west")');
   await press(page, 'Cancel');

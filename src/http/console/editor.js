@@ -3,11 +3,13 @@
 
 import { csv, sql, stream } from './api.js';
 import { button, failure, make, notices, table, update } from './dom.js';
-import { shortened } from './format.js';
+import { identifier, shortened } from './format.js';
 import { chartBuilder } from './live-chart.js';
+import { statements } from './statements.js';
 import { StoredList } from './storage.js';
 
 const KEPT_STATEMENTS = 100;
+const MAY_HAVE_CREDENTIALS = /password|secret|token|credential|authorization|header\.|[._]key\b|:\/\//i;
 const SHOWN_CHANGES = 200;
 /** @type {StoredList<string>} */
 const history = new StoredList('eddyline.history');
@@ -30,7 +32,9 @@ function queryActions(text, columns) {
   };
   const chart = button('Chart', () => {
     chart.disabled = true;
-    actions.after(chartBuilder(shortened(text, 60), `(${text.replace(/;(?:[\s;]|--[^\n']*(?:\n|$))*$/, '')}\n)`, columns));
+    const named = columns.map((column, at) => (columns.findIndex(({ name }) => name === column.name) < at ? { ...column, name: `${column.name} (${at + 1})` } : column));
+    const from = `(SELECT * FROM (${statements(text)[0]}) q (${named.map(({ name }) => identifier(name)).join(', ')}))`;
+    actions.after(chartBuilder(shortened(text, 60), from, named));
   });
   /** @type {HTMLElement} */
   const actions = make('div', { class: 'row' }, chart, button('Download CSV', () => save().catch(error => actions.after(failure(error)))));
@@ -45,6 +49,7 @@ async function showResults(text, signal, out) {
   ]);
   parts.at(-1)?.append(` · ${Math.round(performance.now() - start)} ms`);
   out.replaceChildren(...parts);
+  if (/^(SET|PREPARE|DECLARE)/.test(results.at(-1)?.tag ?? '')) out.append(make('p', { class: 'notice' }, 'This lasts only for one run. Run it together with the statements that need it.'));
   if (results.length === 1 && results[0].tag.startsWith('SELECT') && results[0].columns) out.prepend(queryActions(text, results[0].columns));
 }
 
@@ -71,14 +76,14 @@ export async function sqlPage(page) {
   const run = async (prefix = '') => {
     const { from, to, empty } = view.state.selection.main, text = empty ? draft : view.state.sliceDoc(from, to);
     if (!text.trim() || running) return;
-    const controller = running = new AbortController(), isFeed = /^(?:\s|--.*\n)*subscribe\b/i.test(prefix + text);
+    const controller = running = new AbortController(), isFeed = /^subscribe\b/i.test(prefix + statements(text).at(-1));
     if (isFeed) addEventListener('hashchange', () => controller.abort(), { once: true });
     [go.disabled, explain.disabled, stop.disabled] = [true, true, false];
     out.replaceChildren(make('p', { class: 'soft' }, 'Running…'));
     try {
-      await (isFeed ? showChanges : showResults)(prefix + text, controller.signal, out);
+      await (isFeed ? showChanges : showResults)(prefix ? statements(text).map(statement => prefix + statement).join(';\n') : text, controller.signal, out);
       // Credentials are not kept in the browser.
-      if (!prefix && !/password|secret|api_key|credential/i.test(text)) history.write([text, ...history.read().filter(other => other !== text)].slice(0, KEPT_STATEMENTS));
+      if (!prefix && !MAY_HAVE_CREDENTIALS.test(text)) history.write([text, ...history.read().filter(other => other !== text)].slice(0, KEPT_STATEMENTS));
     } catch (/** @type {any} */ error) {
       out.firstElementChild?.replaceWith(failure(error));
       if (error.position && !prefix) {

@@ -4,7 +4,7 @@
 import { get, objects } from './api.js';
 import { button, failure, make, table } from './dom.js';
 import { edit } from './editor.js';
-import { count, identifier, literal, qualified, shortened } from './format.js';
+import { count, identifier, literal, pathOf, qualified, shortened } from './format.js';
 import { link } from './health.js';
 
 /** @typedef {{job: number, kind: string, sqlstate: string, expression: ?string, rows: number, payloads: number, last: string, message: string}} ErrorGroup */
@@ -46,12 +46,12 @@ function sourcesOf(reader, all) {
 async function replayStatement(group, job, origin) {
   const isLate = group.kind === 'late', where = `\nWHERE ${condition(group)};`;
   const replay = isLate ? `REPLAY LATE ROWS OF ${qualified(job)}` : `REPLAY ERRORS OF ${qualified(origin)}`;
-  if (origin.kind === 'table' && !isLate) return `-- First alter the table so that the records fit, or add INTO another table.\n${replay}${where}`;
+  if (origin.kind === 'table' && !isLate) return `-- First alter the table so that the records fit, or add INTO another table. Each run inserts them again.\n${replay}${where}`;
   /** @type {{columns: import('./api.js').Column[]}} */
-  const { columns } = await get(`/v1/${origin.kind}s/${encodeURIComponent(`${origin.schema}.${origin.name}`)}`);
+  const { columns } = await get(`/v1/${origin.kind}s/${pathOf(origin)}`);
   const list = columns.map(({ name, type }) => `${identifier(name)} ${name === group.expression && !isLate ? 'text' : type}`).join(', ');
   const target = qualified({ ...origin, name: `${origin.name}_replayed` });
-  return `CREATE TABLE IF NOT EXISTS ${target} (${list});\n${replay} INTO ${target}${where}`;
+  return `-- Each run inserts the records again.\nCREATE TABLE IF NOT EXISTS ${target} (${list});\n${replay} INTO ${target}${where}`;
 }
 
 /** A group's panel, and the line in it that changes. @param {ErrorGroup} group @param {Relation} job @param {Map<number, Relation>} all */
@@ -75,7 +75,7 @@ export async function errorsPage(page, alive) {
     /** @type {[ErrorGroup[], {relations: Relation[]}]} */
     const [groups, { relations }] = await Promise.all([objects(GROUPS), get('/v1/graph')]);
     const all = new Map(relations.map(relation => [relation.id, relation])), current = new Set(groups.map(condition));
-    summary.textContent = groups.length ? `Rejected rows by cause${groups.length === MAX_GROUPS ? `: the latest ${MAX_GROUPS}` : ''}.` : 'No row has been rejected.';
+    summary.textContent = groups.length ? `Rejected rows by cause${groups.length === MAX_GROUPS ? `: the latest ${MAX_GROUPS}` : ''}.` : 'No row has been rejected in the jobs whose errors you may see.';
     for (const group of groups) {
       const job = all.get(group.job);
       if (!job) continue;

@@ -40,3 +40,6 @@ export const qualified = ({ schema, name }) => `${identifier(schema)}.${identifi
 
 /** @param {Named} relation */
 export const pageOf = ({ schema, name }) => `#/relation/${encodeURIComponent(`${schema}.${name}`)}`;
+
+/** Its name in a path of the REST API. @param {Named} relation */
+export const pathOf = ({ schema, name }) => encodeURIComponent(`${schema.includes('.') ? `"${schema}"` : schema}.${name}`);

@@ -40,7 +40,8 @@ function query({ from, x, y, aggregate, split, isBars }) {
   if (x && isBars) return `SELECT ${identifier(x.name)}::text, NULL, ${value} FROM ${from} q GROUP BY 1 ORDER BY 3 DESC NULLS LAST, 1 LIMIT ${MAX_BARS + 1}`;
   const place = x ? (TIMES.test(x.type) ? `extract(epoch FROM ${identifier(x.name)})` : identifier(x.name)) : '0';
   const line = split ? identifier(split) : "''";
-  return `SELECT ${place}::float8, ${line}::text, ${value} FROM ${from} q GROUP BY 1, 2 ORDER BY 1 DESC NULLS LAST, 3 DESC NULLS LAST LIMIT ${MAX_POINTS}`;
+  const filter = x && TIMES.test(x.type) ? ` WHERE isfinite(${identifier(x.name)})` : '';
+  return `SELECT ${place}::float8, ${line}::text, ${value} FROM ${from} q${filter} GROUP BY 1, 2 ORDER BY 1 DESC NULLS LAST, 3 DESC NULLS LAST LIMIT ${MAX_POINTS}`;
 }
 
 /** @param {unknown} value */

@@ -4,7 +4,7 @@
 import { get, objects, sql } from './api.js';
 import { button, card, failure, make, NUMBERS, numeric, table, update } from './dom.js';
 import { edit } from './editor.js';
-import { count, duration, identifier, qualified, size } from './format.js';
+import { count, duration, identifier, pathOf, qualified, size } from './format.js';
 import { around, draw, fragmentBoxes, relationBoxes } from './graph.js';
 import { badge, problemCards, readHealth, Trends } from './health.js';
 import { chartBuilder } from './live-chart.js';
@@ -83,7 +83,7 @@ export async function relationPage(page, alive, full) {
   const find = graph => graph.relations.find(({ schema, name }) => `${schema}.${name}` === full);
   const relation = find(await get('/v1/graph'));
   if (!relation) return page.append(make('h1', {}, full), make('p', {}, 'This relation does not exist.'));
-  const path = `/v1/${FAMILIES[relation.kind]}/${encodeURIComponent(full)}`, status = make('span');
+  const path = `/v1/${FAMILIES[relation.kind]}/${pathOf(relation)}`, status = make('span');
   const heading = make('div', { class: 'heading' }, make('h1', {}, `${relation.name} `, status, make('span', { class: 'soft' }, ` ${relation.kind} in ${relation.schema}`)));
   page.append(heading);
   if (!FAMILIES[relation.kind]) return;
