@@ -2,7 +2,7 @@
 // A client of the REST API. eddyline.d.ts describes it.
 
 /** @import { ConnectOptions, LiveOptions, Row } from './eddyline.js' */
-/** @typedef {{event: string, epoch_str: string, warning?: string, rows?: Row[], changes?: {op: string, row: Row, old?: Row}[], error?: any}} FeedEvent */
+/** @typedef {{event: string, epoch_str: string, warning?: string, definition?: string, rows?: Row[], changes?: {op: string, row: Row, old?: Row}[], error?: any}} FeedEvent */
 
 /** The server sends an event every 10 s. */
 const SILENCE_MS = 35_000;
@@ -10,6 +10,7 @@ const MIN_BACKOFF_MS = 250;
 const MAX_BACKOFF_MS = 10_000;
 /** SQLSTATE classes that a retry does not cure. */
 const PERMANENT = /^(0A|08P01|2[1258]|3[DF]|42|54)/;
+const UNCOMMITTED = '25001';
 const STRING_OR_LONG = /"(?:[^"\\]|\\.)*"|(?<![\d.eE+-])-?\d{16,}(?![\d.eE])/g;
 
 export class EddylineError extends Error {
@@ -24,6 +25,14 @@ export class EddylineError extends Error {
 
 /** @param {string} text */
 const parse = text => JSON.parse(text.replace(STRING_OR_LONG, part => (part[0] === '"' || Number.isSafeInteger(Number(part)) ? part : `"${part}"`)));
+
+/** Writes as text what JSON has no value for. @this {any} @param {string} key @param {unknown} value */
+function lossless(key, value) {
+  const own = this[key] instanceof ArrayBuffer ? new Uint8Array(this[key]) : this[key];
+  if (own instanceof Uint8Array) return `\\x${Array.from(own, byte => byte.toString(16).padStart(2, '0')).join('')}`;
+  if (ArrayBuffer.isView(own)) return Object.values(own);
+  return typeof own === 'bigint' || ((typeof own === 'number' || own instanceof Date) && !Number.isFinite(Number(own))) ? String(own) : value;
+}
 
 /** @param {number} millis @param {AbortSignal} signal @returns {Promise<void>} */
 function sleep(millis, signal) {
@@ -54,9 +63,13 @@ class Transport {
 
   /** @param {{sql: string, params?: unknown[], settings?: object}} statement @param {AbortSignal} [signal] @returns {Promise<any[]>} */
   async query(statement, signal) {
-    const body = JSON.stringify({ ...statement, shape: 'objects' }, (_, value) => (typeof value === 'bigint' ? String(value) : value));
+    const body = JSON.stringify({ ...statement, shape: 'objects' }, lossless);
     const response = await this.send('sql', {}, { method: 'POST', headers: { 'content-type': 'application/json' }, body, signal });
-    return parse(await response.text()).results.at(-1)?.rows ?? [];
+    /** @type {{rows?: any[], notices?: {code: string, message: string}[]}} */
+    const { rows = [], notices } = parse(await response.text()).results.at(-1) ?? {};
+    const rollback = notices?.find(({ code }) => code === UNCOMMITTED);
+    if (rollback) throw new EddylineError(rollback);
+    return rows;
   }
 
   /**
@@ -150,6 +163,8 @@ class RowSet {
   #rows = new Map();
   /** @type {string | undefined} */
   #columns;
+  /** @type {string | undefined} */
+  #definition;
 
   /** @param {Row} row */
   #insert(row) {
@@ -166,8 +181,9 @@ class RowSet {
   }
 
   /** @param {FeedEvent} event */
-  apply({ event, rows = [], changes = [] }) {
-    if (event === 'reset') [this.#rows, this.#columns] = [new Map(), undefined];
+  apply({ event, definition, rows = [], changes = [] }) {
+    if (event === 'reset') [this.#rows, this.#columns, this.#definition] = [new Map(), undefined, undefined];
+    if (definition && definition !== (this.#definition ??= definition)) throw new Error('the definition has changed');
     rows.forEach(row => this.#insert(row));
     for (const { op, row, old = row } of changes) {
       if (op !== 'insert') this.#delete(old);
@@ -208,7 +224,10 @@ function liveQuery(transport, sql, options) {
     const warnings = new Map();
     let isStale = false, wake = () => {};
     const feeds = options.relations.map(async relation => {
+      let first;
       for await (const events of transport.commits(relation, { from: 'now' }, signal)) {
+        const definition = events.at(-1)?.definition;
+        if (definition && definition !== (first ??= definition)) throw new Error('the definition has changed');
         isStale ||= !warnings.has(relation) || hasChanges(events);
         warnings.set(relation, events.at(-1)?.warning);
         wake();

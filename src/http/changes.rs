@@ -28,6 +28,7 @@ const EVENT_QUEUE_LEN: usize = 4;
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time between two events.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+const DEFINITION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ROWS_PER_EVENT: usize = 1000;
 /// Sent by a browser when it reconnects.
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -128,9 +129,9 @@ async fn events(mut feed: ChangeFeed, from_rows: bool, client: mpsc::Sender<Byte
     if from_rows && !send(event("reset", None, json!({ "columns": json_rows::columns(feed.schema()) }))).await {
         return;
     }
-    let mut told = clock::now();
+    let (mut told, mut checked) = (clock::now(), clock::now());
     let progress = |feed: &ChangeFeed| {
-        let mut fields = with_epoch_strings(json!({ "epoch": feed.position().0 }));
+        let mut fields = with_epoch_strings(json!({ "epoch": feed.position().0, "definition": feed.definition() }));
         feed.warning().into_iter().for_each(|warning| fields["warning"] = warning.into());
         event("progress", Some(feed.position()), fields)
     };
@@ -138,7 +139,15 @@ async fn events(mut feed: ChangeFeed, from_rows: bool, client: mpsc::Sender<Byte
         return;
     }
     loop {
-        let next = match clock::timeout(PROGRESS_INTERVAL.saturating_sub(told.elapsed()), feed.next()).await {
+        if checked.elapsed() >= DEFINITION_CHECK_INTERVAL && feed.has_delivered(feed.position()) {
+            checked = clock::now();
+            if feed.refresh_definition() && !send(progress(&feed)).await {
+                return;
+            }
+        }
+        let wait = PROGRESS_INTERVAL.saturating_sub(told.elapsed()).min(DEFINITION_CHECK_INTERVAL);
+        let next = match clock::timeout(wait, feed.next()).await {
+            None if told.elapsed() < PROGRESS_INTERVAL => continue,
             // Its id would make a client that reconnects skip the rest of the snapshot.
             None if !feed.has_delivered(feed.position()) => {
                 told = clock::now();

@@ -260,7 +260,9 @@ impl PageRequest {
     pub(crate) fn take(&self, outcome: StatementOutcome) -> Result<(StatementOutcome, impl FnOnce() -> NextPage + use<>), Error> {
         let place = self.after.clone().unwrap_or_default();
         let end = Arc::new(Mutex::new(PageEnd { place, ..PageEnd::default() }));
-        let outcome = self.cut(outcome, &end)?;
+        let mut outcome = self.cut(outcome, &end)?;
+        // The statement's epoch is not that of older rows.
+        outcome.epoch.take_if(|_| self.as_of.is_some());
         let (is_ordered, is_empty) = (self.is_ordered, self.limit == Some(0));
         let next = move || {
             let end = std::mem::take(&mut *end.lock());

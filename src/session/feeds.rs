@@ -15,6 +15,7 @@ use eddyline_serving::feed::{FeedEvent, FeedMetaClient, FeedStart, FeedSubscribe
 use eddyline_serving::health::HealthStatus;
 use eddyline_types::{Epoch, Error, JobId, ObjectId, Result, SqlState};
 use futures::future::BoxFuture;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +28,8 @@ pub struct ChangeFeed {
     user: String,
     /// The catalog version of the last privilege check.
     checked: u64,
+    /// The relation that last had the name under which the feed was opened.
+    named: Box<Relation>,
 }
 
 struct FeedMetaAdapter(Arc<dyn MetaClient>);
@@ -72,7 +75,7 @@ impl Session {
         check(&self.frontend, &user, relation.id, &relation.name)?;
         let keeper = Arc::new(FeedMetaAdapter(self.frontend.coordinator().clone()));
         let follower = self.frontend.serving().feeds().follow(relation.id, from, keeper).await?;
-        Ok(ChangeFeed { follower, frontend: self.frontend.clone(), user, checked: catalog.version })
+        Ok(ChangeFeed { follower, frontend: self.frontend.clone(), user, checked: catalog.version, named: Box::new(relation.clone()) })
     }
 
     /// The name under which a subscription keeps this user's cursor. A role that does not own the subscription has cursors of its own.
@@ -97,6 +100,12 @@ fn check(frontend: &Frontend, user: &str, relation: ObjectId, name: &str) -> Res
     Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for relation {name}")))
 }
 
+fn definition_tag(relation: &Relation) -> String {
+    let mut hasher = DefaultHasher::new();
+    relation.columns.iter().for_each(|column| (&column.name, &column.data_type, column.hidden).hash(&mut hasher));
+    format!("{}-{:x}", relation.id, hasher.finish())
+}
+
 impl ChangeFeed {
     /// Visible columns of the relation when the feed began.
     pub fn schema(&self) -> &SchemaRef {
@@ -113,6 +122,21 @@ impl ChangeFeed {
         let report = self.frontend.monitor().report();
         let problem = report.get(&self.follower.relation())?.problem().filter(|problem| problem.reason.status > HealthStatus::Lagging)?;
         Some(problem.cause(&self.frontend.catalog(), &self.user))
+    }
+
+    /// An opaque tag of the relation that has the feed's name, and of its columns, as of [`Self::refresh_definition`].
+    pub fn definition(&self) -> String {
+        definition_tag(&self.named)
+    }
+
+    /// Returns whether the tag has changed.
+    pub fn refresh_definition(&mut self) -> bool {
+        let catalog = self.frontend.catalog();
+        let mut relations = catalog.relations.get(&self.named.id).into_iter().chain(catalog.relations.values());
+        let current = relations.find(|other| other.name == self.named.name && other.schema_name == self.named.schema_name);
+        let Some(changed) = current.filter(|current| definition_tag(current) != self.definition()) else { return false };
+        *self.named = Relation::clone(changed);
+        true
     }
 
     /// The newest commit.

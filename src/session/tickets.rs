@@ -10,12 +10,13 @@ use eddyline_types::ObjectId;
 use subtle::ConstantTimeEq;
 
 impl Frontend {
-    /// A ticket that is valid until a time in Unix milliseconds, or until the user's password changes.
+    /// A ticket that is valid until a time in Unix milliseconds, or until the user's password changes or expires.
     pub fn feed_ticket(&self, user: &str, relation: ObjectId, expires_ms: u64) -> String {
         let catalog = self.catalog();
         let claims = format!("{}.{expires_ms}", BASE64.encode(user));
         let (oid, verifier) = catalog.roles.get(user).map_or((0, ""), |role| (role.oid, role.verifier.as_deref().unwrap_or_default()));
-        format!("{claims}.{}", BASE64.encode(self.vault().sign(&format!("feed ticket {claims} {relation} {oid} {verifier}"))))
+        let has_expired = catalog.roles.get(user).and_then(|role| role.valid_until_ms).is_some_and(|end| end <= clock::unix_millis());
+        format!("{claims}.{}", BASE64.encode(self.vault().sign(&format!("feed ticket {claims} {relation} {oid} {verifier} {has_expired}"))))
     }
 
     /// The user of a ticket that is valid for a relation.

@@ -67,8 +67,9 @@ def test_a_ticket_opens_one_feed_for_a_short_time(server):
     misused = [url.replace("changes", "rows"), url.replace("a%20%2Bb", "t"), url.replace("=dQ.", "=cm9vdA.")]
     assert [status(other) for other in misused] == [401, 403, 403]
     until(lambda: status(brief), 403)
-    server.run("ALTER USER u PASSWORD 'new'")
-    assert status(url) == 403
+    for change in ("VALID UNTIL '2020-01-01'", "PASSWORD 'new' VALID UNTIL '2100-01-01'"):
+        server.run(f"ALTER USER u {change}")
+        assert status(url) == 403
 
 
 def test_the_javascript_client_keeps_rows_live(server):
