@@ -28,7 +28,7 @@ def test_responses_match_the_description(server, folder, name):
     command = [python_environment("schemathesis") / "bin/schemathesis", "run", f"{server.http}/openapi.json"]
     # Change feeds do not end.
     command += ["--exclude-path-regex", "changes", "--phases", "examples,coverage,fuzzing", *CHECKS, "--continue-on-failure"]
-    command += ["--max-examples", 60, "--max-time", os.environ.get("SECONDS_TO_RUN", "30"), "--request-timeout", 15]
-    # These methods would remove or rename the relation that the others need.
-    for selection in ("--exclude-method-regex", "--include-method-regex"):
-        run_program(*command, selection, "DELETE|PATCH", cwd=folder)
+    command += ["--max-examples", 60, "--max-time", os.environ.get("SECONDS_TO_RUN", "45"), "--request-timeout", 15]
+    # The second run removes or renames the relation that the first one needs.
+    for methods in ("GET|POST|PUT", "DELETE|PATCH"):
+        run_program(*command, "--include-method-regex", methods, cwd=folder)
