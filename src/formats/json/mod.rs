@@ -150,12 +150,17 @@ impl JsonRecord<'_> {
         let is_plain =
             schema.is_none() && self.producer == JsonProducer::Any && self.options == JsonOptions::default() && !row.has_placeholder();
         let (mut hint, mut position) = (0, 0);
+        // A key with a dot wins over a path of the same spelling, in either order.
+        let mut dotted = Vec::new();
         scanner.each_field(record_error, |key, value, _| {
             let declared = schema.and_then(|schema| schema.field(&key, position)).map(Arc::as_ref);
             position += 1;
             let found = if prefix.is_empty() { row.find(&key, hint) } else { row.find(&format!("{prefix}{key}"), hint) };
             if let Some((at, is_exact)) = found {
                 hint = at + 1;
+                if row.has_paths() && is_exact && key.contains('.') && row.wants(at) {
+                    dotted.push((at, value, declared));
+                }
                 match value {
                     _ if !row.wants(at) || !is_exact && row.has(at) => {}
                     RawJson::Number(text) if is_plain => row.set_by(at, |column| column.push_number(text))?,
@@ -168,7 +173,8 @@ impl JsonRecord<'_> {
                 row.note_unused(prefix, &key);
             }
             if row.has_paths() { self.below(row, &format!("{prefix}{key}."), value, declared) } else { Ok(()) }
-        })
+        })?;
+        dotted.into_iter().try_for_each(|(at, value, declared)| self.set(row, at, value, declared))
     }
 
     /// Fills the columns whose names are paths into a value.
@@ -308,6 +314,15 @@ mod tests {
         let batch = columns.finish().unwrap();
         let (id, name) = (batch.column(0).as_primitive::<Int32Type>(), batch.column(1).as_string::<i32>());
         Ok((id.iter().next().unwrap(), name.iter().next().unwrap().map(str::to_owned)))
+    }
+
+    #[test]
+    fn a_dotted_key_wins_over_a_path() {
+        let mut columns = RowBatchBuilder::new(&[ColumnDef::new("a.b", DataType::Int32)], &Default::default());
+        for line in [r#"{"a.b":1,"a":{"b":2}}"#, r#"{"a":{"b":2},"a.b":1}"#, r#"{"a":{"b":2}}"#] {
+            decode_line(line.as_bytes(), &mut columns).unwrap();
+        }
+        assert_eq!(columns.finish().unwrap().column(0).as_primitive::<Int32Type>().values(), &[1, 1, 2]);
     }
 
     #[test]
