@@ -31,12 +31,34 @@ fn constant(text: &str) -> Option<usize> {
     }
 }
 
+/// Finds the places where a number is a column's position: the items of ORDER BY and GROUP BY.
+#[derive(Default)]
+struct OrdinalTracker {
+    depth: usize,
+    /// The depths of the open lists.
+    lists: Vec<usize>,
+    starts_item: bool,
+}
+
+impl OrdinalTracker {
+    fn advance(&mut self, word: &str) {
+        let is_by = word.eq_ignore_ascii_case("by");
+        if word == ")" || ["select", "values", "set", "returning"].iter().any(|keyword| word.eq_ignore_ascii_case(keyword)) {
+            self.lists.retain(|depth| *depth < self.depth);
+        }
+        self.depth = (self.depth + usize::from(word == "(" || word == "[")).saturating_sub(usize::from(word == ")" || word == "]"));
+        self.lists.extend(is_by.then_some(self.depth));
+        self.starts_item = is_by || word == "," && self.lists.last() == Some(&self.depth);
+    }
+}
+
 /// `has_options`: it may hold a credential that is no string.
 pub(crate) fn of(sql: &str, has_options: bool) -> StatementShape {
     let sql = if has_options { eddyline_sql::without_secrets(sql) } else { sql.into() };
     let (mut rest, mut text, mut hasher, mut constants) = (sql.trim(), String::new(), DefaultHasher::new(), 0);
+    let mut ordinals = OrdinalTracker::default();
     while text.len() < MAX_BYTES {
-        if let Some(length) = constant(rest) {
+        if let Some(length) = constant(rest).filter(|length| !ordinals.starts_item || rest[..*length].parse::<u16>().is_err()) {
             constants += 1;
             // Writing to a `String` cannot fail.
             let _ = write!(text, "${constants}");
@@ -50,6 +72,7 @@ pub(crate) fn of(sql: &str, has_options: bool) -> StatementShape {
             text.extend((!text.ends_with(' ')).then_some(' '));
             continue;
         }
+        ordinals.advance(word);
         text.push_str(&word[..word.floor_char_boundary(MAX_BYTES)]);
         word.bytes().chain([0]).for_each(|byte| hasher.write_u8(if word.starts_with('"') { byte } else { byte.to_ascii_lowercase() }));
     }
@@ -59,6 +82,12 @@ pub(crate) fn of(sql: &str, has_options: bool) -> StatementShape {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn positions_of_columns_are_kept() {
+        let shape = of("SELECT (SELECT a GROUP BY 1), 5 ORDER BY f(a, 7), 2 LIMIT 3", false);
+        assert_eq!(shape.text, "SELECT (SELECT a GROUP BY 1), $1 ORDER BY f(a, $2), 2 LIMIT $3");
+    }
 
     #[test]
     fn no_constant_is_kept() {
