@@ -40,7 +40,7 @@ const DATA_PREFIX: &[u8] = b"data: ";
     ("ticket" = Option<String>, Query, description = "From POST /v1/tickets, in the place of an Authorization header"),
     ("last_event_id" = Option<String>, Query, description = "Alternative to the Last-Event-ID header"),
     ("Last-Event-ID" = Option<String>, Header, description = "Resume after the event with this ID")
-), responses((status = 200, description = "Events", body = String, content_type = "text/event-stream"), (status = 101, description = "A WebSocket")))]
+), responses((status = 200, description = "Events, each with the fields event, data and id", body = Object, content_type = "text/event-stream"), (status = 101, description = "A WebSocket")))]
 pub(crate) async fn get(
     request: HttpRequest,
     path: web::Path<String>,

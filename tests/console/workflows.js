@@ -124,6 +124,24 @@ async function replay(page) {
   assert.match(await run(page), /REPLAY 2/);
 }
 
+async function thousandFragments(page) {
+  await page.goto('/#/graph');
+  await page.waitForSelector('#graph a');
+  const many = { relations: [], fragments: [], edges: [] };
+  for (let job = 1; job <= 250; job++) {
+    many.relations.push({ id: job, schema: 'public', name: `view_${job}`, kind: 'materialized view', depends_on: [], output: job * 4 });
+    for (let n = 1; n <= 4; n++) many.fragments.push({ id: job * 4 - 4 + n, job, operators: ['Receive', 'HashAgg', 'Materialize'].slice(0, n) });
+    for (let n = 1; n < 4; n++) many.edges.push({ from: { fragment: job * 4 - 4 + n }, to: { fragment: job * 4 - 3 + n } });
+  }
+  await page.route('**/v1/graph', route => route.fulfill({ json: many }));
+  const began = Date.now();
+  await page.selectOption('#level', 'fragments');
+  await page.locator('#graph summary').nth(249).waitFor();
+  assert(Date.now() - began < 3000, `a thousand fragments take ${Date.now() - began} ms`);
+  await page.fill('main input[type=search]', 'view_77');
+  await page.waitForFunction(() => document.querySelectorAll('#graph svg a').length === 4);
+}
+
 inBrowser(async page => {
-  for (const workflow of [uploadAndChart, addSource, editor, replay]) await workflow(page);
+  for (const workflow of [uploadAndChart, addSource, editor, replay, thousandFragments]) await workflow(page);
 });

@@ -75,6 +75,7 @@ def database(fault, folder):
     else:
         postgres.run("DROP TABLE origin")
         yield "failed", "incomplete", "origin"
+        server.expect("SELECT now() - since > interval '3 s' FROM eddy_catalog.health WHERE name = 'origin'", [("t",)])
         postgres.run(TABLE)
         server.run("ALTER TABLE origin RESNAPSHOT")
 

@@ -11,6 +11,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from harness import free_port, state
+from harness.bucket import StoredObject
 
 CLEAN = "Order ID,Day,Total (€),Zip\n1,2024-02-01,1234.50,01067\n2,2024-01-13,,80331\n"
 ROWS = [("1", "2024-02-01", "1234.50", "01067"), ("2", "2024-01-13", None, "80331")]
@@ -181,6 +182,16 @@ def test_functions_have_the_limits_of_sources_and_hide_credentials(server, folde
     assert response.json()["error"]["code"] == "58P01" and "hunter" not in response.text
     server.run(f"PREPARE q AS {query}", "CREATE ROLE guest", "SET ROLE guest")
     assert [state(server.connection, text) for text in (query, f"{query} AS t (n int)", "EXECUTE q")] == ["42501"] * 3
+
+
+def test_files_in_a_bucket_with_latency(server, bucket):
+    bucket.has_latency = True
+    for number in range(20):
+        bucket.objects[f"in/{number}.csv"] = StoredObject(SAVED["german"], 0)
+    url = bucket.url.replace("?", "/in/*.csv?")
+    assert server.rows(f"SELECT * FROM read_csv('{url}')") == ROWS * 20
+    server.run(f"CREATE TABLE t (*) {files(url)}")
+    server.expect("SELECT * FROM t ORDER BY 1", sorted(ROWS * 20))
 
 
 def test_create_warns_and_errors_name_the_fix(server, folder):

@@ -6,9 +6,9 @@ use crate::system::{BarrierRow, DomainRow, ShardRow, SystemState, is_paused};
 use eddyline_protocol::delay::{DelayStage, StageDelay};
 use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, Frontiers, JobStatus, StoreVersion};
-use eddyline_types::{DomainId, Epoch, JobId, ObjectId};
+use eddyline_types::{DomainId, Epoch, JobId, ObjectId, TableId};
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Well above the number at which the store throttles writes.
 const MAX_LEVEL_0_RUNS: usize = 64;
@@ -150,12 +150,19 @@ impl OwnFindings {
             let committed = catalog.jobs.get(&job).and_then(|job| version.committed.get(&job.graph.errors_table));
             committed.map_or(0, |epoch| epoch.millis()).max(catalog.relations.get(&job.into()).map_or(now, |relation| relation.created_ms))
         };
+        // Such a table goes on committing, so only an earlier report knows when its fault began.
+        let incomplete_since = |id: ObjectId| {
+            let report = system.monitor()?.report();
+            report.get(&id)?.worst.as_ref().filter(|worst| worst.reason == reason::INCOMPLETE).map(|worst| worst.since_ms)
+        };
         let meta_lost_at = system.meta_lost_at();
         for (job, relation) in catalog.jobs.values().filter_map(|job| Some((job, catalog.relations.get(&job.id.into())?))) {
             let (reason, since, error) = match (&job.status, catalog.faults.get(&relation.id), meta_lost_at) {
                 (JobStatus::Quarantined { reason }, ..) => (reason::QUARANTINED, durable_ms(job.id), Some(reason)),
                 (_, Some(RelationFault::Diverged(why)), _) => (reason::DIVERGED, durable_ms(job.id), Some(why)),
-                (_, Some(RelationFault::Stale | RelationFault::Degraded), _) => (reason::INCOMPLETE, durable_ms(job.id), None),
+                (_, Some(RelationFault::Stale | RelationFault::Degraded), _) => {
+                    (reason::INCOMPLETE, incomplete_since(relation.id).unwrap_or(now), None)
+                }
                 (.., Some(since)) => (reason::META_DOWN, since, None),
                 (JobStatus::Creating, ..) | (_, Some(RelationFault::Copying), _) => (reason::BACKFILL, relation.created_ms, None),
                 _ => continue,
@@ -196,19 +203,21 @@ impl OwnFindings {
 
 /// Jobs whose reads are slow, although their rows may be fresh.
 pub(super) fn uncompacted(catalog: &Catalog, version: &StoreVersion) -> BTreeMap<ObjectId, HealthFinding> {
-    let mut epochs: BTreeMap<_, Vec<Epoch>> = BTreeMap::new();
-    for file in version.levels.first().filter(|files| files.len() > MAX_LEVEL_0_RUNS).into_iter().flatten() {
-        file.tables.iter().for_each(|part| epochs.entry(part.table).or_default().push(file.epochs.1));
-    }
-    for runs in epochs.values_mut() {
-        runs.sort_unstable();
-        runs.dedup();
-    }
+    let tables = uncompacted_tables(version);
     let findings = catalog.jobs.values().filter_map(|job| {
-        let since = job.graph.tables.iter().filter_map(|table| epochs.get(&table.id)?.get(MAX_LEVEL_0_RUNS)).min()?.millis();
+        let since = job.graph.tables.iter().filter_map(|table| tables.get(&table.id)).min()?.millis();
         Some((job.id.into(), HealthFinding::new(reason::COMPACTION, job.id.into(), since, since)))
     });
     findings.collect()
+}
+
+/// The epoch of each table's first run above the limit.
+fn uncompacted_tables(version: &StoreVersion) -> BTreeMap<TableId, Epoch> {
+    let mut epochs: BTreeMap<_, BTreeSet<Epoch>> = BTreeMap::new();
+    for file in version.levels.first().filter(|files| files.len() > MAX_LEVEL_0_RUNS).into_iter().flatten() {
+        file.tables.iter().for_each(|part| epochs.entry(part.table).or_default().extend([file.epochs.1]));
+    }
+    epochs.into_iter().filter_map(|(table, runs)| Some((table, runs.into_iter().nth(MAX_LEVEL_0_RUNS)?))).collect()
 }
 
 /// For each domain that is uploading: how long that has taken, or the upload before if that took longer.
@@ -247,4 +256,22 @@ fn slowest_job(domain: &DomainRow, shards: &[ShardRow]) -> Option<ObjectId> {
     let is_late =
         |shard: &&ShardRow| shard.epoch < domain.epoch && !domain.skipped.contains_key(&shard.job) && domain.jobs.contains(&shard.job);
     shards.iter().filter(is_late).max_by_key(|shard| (shard.queued, std::cmp::Reverse(shard.job))).map(|shard| shard.job.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use eddyline_protocol::version::{SstInfo, SstTable};
+    use std::sync::Arc;
+
+    #[test]
+    fn files_of_one_checkpoint_are_one_run() {
+        let file = |table, epoch| {
+            let tables = vec![SstTable { table: TableId(table), ..SstTable::default() }];
+            Arc::new(SstInfo { object: String::new(), size_bytes: 1, rows: 1, tombstones: 0, tables, epochs: (Epoch(epoch), Epoch(epoch)) })
+        };
+        let files = (1..=100).flat_map(|epoch| [file(1, epoch), file(2, epoch / 2)]).collect();
+        let version = StoreVersion { levels: Arc::new(vec![files]), ..StoreVersion::default() };
+        assert_eq!(uncompacted_tables(&version), [(TableId(1), Epoch(65))].into());
+    }
 }

@@ -88,6 +88,9 @@ pub fn evaluate(catalog: &Catalog, frontiers: &Frontiers, system: &dyn SystemSta
     let own = OwnFindings::collect(catalog, frontiers, system, now);
     let lag_on_arrival = |id, age: u64, current| system.monitor()?.input_lag_at(id, now.saturating_sub(age), (now, current));
     let mut report = propagate(&inputs(catalog), &own.by_relation, lag_on_arrival);
+    report.retain(|id, _| {
+        catalog.relations.get(id).is_none_or(|relation| relation.schema_name != eddyline_protocol::catalog::REQUESTS_SCHEMA)
+    });
     let mut uncompacted = findings::uncompacted(catalog, &system.version());
     for (id, health) in &mut report {
         let target = catalog.relations.get(id).and_then(|relation| system.freshness_target(relation));

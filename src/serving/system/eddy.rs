@@ -332,7 +332,7 @@ fn state_tables(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
 fn freshness(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::of_rows(move |rows| {
         let (catalog, frontiers, domains) = (ctx.view.catalog(), ctx.view.frontiers(), ctx.system.domains());
-        for (job, frontier) in &frontiers.jobs {
+        for (job, frontier) in frontiers.jobs.iter().filter(|(job, _)| catalog.relations.contains_key(&(**job).into())) {
             let domain = domains.iter().find(|d| d.jobs.contains(job) && d.phase == "running");
             let name = catalog.relations.get(&(*job).into()).map(|r| r.name.clone());
             rows.push(FreshnessRow {
