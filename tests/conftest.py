@@ -1,5 +1,7 @@
 """The fixtures of all Python tests. `run.py` runs the tests, and `selection.py` applies their markers."""
 
+import importlib
+
 import pytest
 
 from harness import (
@@ -45,6 +47,12 @@ def bucket():
 @pytest.fixture
 def broker(tmp_path):
     return Broker(tmp_path / "broker")
+
+
+@pytest.fixture
+def lake_catalog(folder):
+    # PyIceberg takes a second to import.
+    return importlib.import_module("harness.lake_catalog").LakeCatalog(folder)
 
 
 @pytest.fixture

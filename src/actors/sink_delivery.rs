@@ -7,6 +7,7 @@
 //! the row can no longer be sent again.
 
 use crate::shard_registry::ShardRegistry;
+pub use crate::sink_stats::{SinkDetail, SinkStats};
 use crate::stats::{add, get};
 use arrow::array::{AsArray, Int64Array};
 use arrow::compute;
@@ -14,23 +15,20 @@ use arrow::datatypes::DataType;
 use arrow::datatypes::{Int16Type, Int64Type};
 use eddyline_connect::{OnError, SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, with_hint};
 use eddyline_env::clock;
-use eddyline_operators::SinkLogProgress;
 use eddyline_protocol::cdc::AUTO_SCHEMA_CHANGE;
-use eddyline_protocol::codec::{ONLINE_CHANGES, added_in, since};
+use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_protocol::fault::{RelationFault, TARGET_DIVERGED};
 use eddyline_protocol::plan::{SinkLog, SinkNode, change};
 use eddyline_protocol::watermark::UNKNOWN;
 use eddyline_protocol::{ConnectorSpec, ErrorRecord, FragmentGraph, OperatorKind, TableDesc};
 use eddyline_store::{ScanOptions, Store};
 use eddyline_types::chunk::slice_bytes;
-use eddyline_types::{Error, JobId, ObjectId, Result, SqlState, TableId};
+use eddyline_types::{Epoch, Error, ObjectId, Result, SqlState, TableId};
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use std::ops::{Bound, Range};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -45,6 +43,7 @@ const MAX_UNRECORDED: usize = 1000;
 /// Doubles after each failure.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 const SKIP_HINT: &str = "ALTER SINK ... SET on_error = 'record' skips such rows and keeps them in eddy_catalog.errors.";
 
 /// Opens writers; `eddyline_connect::open_sink` unless a test brings its own.
@@ -66,65 +65,6 @@ pub type AlterSink = Arc<dyn Fn(ObjectId, SinkRequest) -> BoxFuture<'static, Res
 /// Opens writers with the connectors of `eddyline_connect`.
 pub fn default_sink_opener() -> OpenSink {
     Arc::new(|opening| Box::pin(eddyline_connect::open_sink(opening)))
-}
-
-/// Progress and status of a sink's delivery.
-#[derive(Debug, Default)]
-pub struct SinkStats {
-    /// Progress shared with the sink operator.
-    pub handover: Arc<SinkLogProgress>,
-    /// Changes that the target accepted since the node started.
-    pub delivered: AtomicU64,
-    /// When the backlog was last empty, in Unix milliseconds.
-    pub caught_up_ms: AtomicU64,
-    /// The error that currently blocks delivery.
-    pub last_error: Mutex<Option<Error>>,
-    pub(crate) failing_since_ms: Mutex<Option<u64>>,
-    /// See [`SinkBatching::linger`].
-    pub(crate) linger_ms: AtomicU64,
-    /// Stopped until the user resumes or alters the sink.
-    stopped: AtomicBool,
-}
-
-/// One sink, as the system catalog shows it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SinkDetail {
-    pub job: JobId,
-    /// Changes that the target accepted since the node started.
-    pub delivered: u64,
-    /// Changes not yet delivered.
-    pub backlog: u64,
-    /// When the backlog was last empty, in Unix milliseconds; 0: not since the node started.
-    pub caught_up_ms: u64,
-    /// The error that currently blocks delivery.
-    pub error: Option<String>,
-    /// Stopped until the user resumes or alters the sink.
-    #[serde(deserialize_with = "since::<12, _, _>", serialize_with = "added_in::<12, _, _>")]
-    pub is_stopped: bool,
-}
-
-impl SinkStats {
-    pub(crate) fn is_stopped(&self) -> bool {
-        self.stopped.load(Ordering::Relaxed)
-    }
-
-    fn clear_last_error(&self) {
-        *self.last_error.lock() = None;
-        *self.failing_since_ms.lock() = None;
-        self.stopped.store(false, Ordering::Relaxed);
-    }
-
-    pub(crate) fn detail(&self, job: JobId) -> SinkDetail {
-        let (written, taken) = (self.handover.written.load(Ordering::Relaxed), self.handover.delivered.load(Ordering::Relaxed));
-        SinkDetail {
-            job,
-            delivered: get(&self.delivered),
-            backlog: (written - taken).max(0) as u64,
-            caught_up_ms: get(&self.caught_up_ms),
-            error: self.last_error.lock().as_ref().map(with_hint),
-            is_stopped: self.is_stopped(),
-        }
-    }
 }
 
 /// The delivery task of one sink.
@@ -157,6 +97,8 @@ struct SinkProgressRow {
     first: i64,
     /// The epoch in which the sink began.
     created_epoch: i64,
+    /// The epoch at which it was read.
+    epoch: Epoch,
 }
 
 impl SinkProgressRow {
@@ -165,7 +107,7 @@ impl SinkProgressRow {
         let mut rows = snapshot.scan(table, snapshot.committed(table), ScanOptions::default());
         let Some(batch) = rows.next().await.transpose()?.filter(|b| b.num_rows() > 0) else { return Ok(None) };
         let value = |column: usize| batch.column(column).as_primitive::<Int64Type>().value(0);
-        Ok(Some(SinkProgressRow { next: value(0), first: value(1), created_epoch: value(2) }))
+        Ok(Some(SinkProgressRow { next: value(0), first: value(1), created_epoch: value(2), epoch: snapshot.committed(table) }))
     }
 }
 
@@ -250,15 +192,18 @@ impl SinkDelivery {
         let mut versions = self.shard_registry.store().commits(self.progress.id);
         let mut target = self.open(&mut versions).await?;
         let rows = metrics::counter!("eddyline_sink_rows_total", "relation" => self.relation.to_string());
+        if target.writer.batching().commits_snapshots {
+            return self.deliver_snapshots(target, versions, &rows).await;
+        }
         let mut lingering_since = None;
         loop {
             versions.borrow_and_update();
-            let available = self.whole_progress().await?.map_or(0, |progress| progress.next - target.next);
+            let (available, epoch) = self.available(target.next).await?;
             if !self.log.watermarks.is_empty() {
                 let unknown = || self.log.watermarks.iter().map(|(column, _)| (*column, UNKNOWN)).collect();
                 target.writer.set_event_times(&self.stats.handover.event_times(target.next + available.max(0)).unwrap_or_else(unknown));
                 if available <= 0 {
-                    target.writer.commit(target.next).await?;
+                    target.writer.commit(target.next, epoch).await?;
                 }
             }
             if available <= 0 {
@@ -272,7 +217,7 @@ impl SinkDelivery {
             self.stats.linger_ms.fetch_max(batching.linger.as_millis() as u64, Ordering::Relaxed);
             let waited = clock::now().duration_since(*lingering_since.get_or_insert_with(clock::now));
             match batching.exact_end {
-                _ if batching.is_transactional => self.send_transaction(&mut target, available, &rows).await?,
+                _ if batching.is_transactional => self.send_transaction(&mut target, available, epoch, &rows).await?,
                 Some(end) if available < end - target.next => self.next_version(&mut versions).await?,
                 None if available < batching.rows as i64 && waited < batching.linger => {
                     clock::timeout(batching.linger - waited, self.next_version(&mut versions)).await.transpose()?;
@@ -293,8 +238,42 @@ impl SinkDelivery {
         }
     }
 
+    /// The number of committed changes from a position on, and the epoch that they end in.
+    async fn available(&self, from: i64) -> Result<(i64, Epoch)> {
+        Ok(self.whole_progress().await?.map(|progress| (progress.next - from, progress.epoch)).unwrap_or_default())
+    }
+
+    /// See [`SinkBatching::commits_snapshots`].
+    async fn deliver_snapshots(
+        &self,
+        mut target: ActiveSinkWriter,
+        mut versions: watch::Receiver<u64>,
+        rows: &metrics::Counter,
+    ) -> Result<std::convert::Infallible> {
+        let interval = target.writer.batching().linger;
+        self.stats.linger_ms.store(interval.as_millis() as u64, Ordering::Relaxed);
+        let mut due = clock::now();
+        loop {
+            versions.borrow_and_update();
+            let catalog = self.shard_registry.config().catalog.borrow().clone();
+            let (available, epoch) = self.available(target.next).await?;
+            if available <= 0 {
+                self.stats.caught_up_ms.store(clock::unix_millis(), Ordering::Relaxed);
+                self.stats.clear_last_error();
+            } else if clock::now() >= due && catalog.is_visible(self.relation) {
+                due = clock::now() + interval;
+                self.send_transaction(&mut target, available, epoch, rows).await?;
+            }
+            target.writer.maintain().await?;
+            match due.checked_duration_since(clock::now()) {
+                Some(left) => clock::sleep(left.min(MAINTENANCE_INTERVAL)).await,
+                None => clock::timeout(MAINTENANCE_INTERVAL, self.next_version(&mut versions)).await.unwrap_or(Ok(()))?,
+            }
+        }
+    }
+
     /// Writes `count` changes, which end at a checkpoint, and commits them together.
-    async fn send_transaction(&self, target: &mut ActiveSinkWriter, count: i64, rows: &metrics::Counter) -> Result<()> {
+    async fn send_transaction(&self, target: &mut ActiveSinkWriter, count: i64, epoch: Epoch, rows: &metrics::Counter) -> Result<()> {
         let end = target.next + count;
         while target.next < end {
             let batching = target.writer.batching();
@@ -308,7 +287,7 @@ impl SinkDelivery {
                 self.send(target, part, rows).await?;
             }
         }
-        target.writer.commit(end).await?;
+        target.writer.commit(end, epoch).await?;
         self.note_delivered(target, rows);
         Ok(())
     }
@@ -345,6 +324,8 @@ impl SinkDelivery {
             spec,
             key: self.node.key.clone(),
             mode: self.log.mode,
+            access: Default::default(),
+            resources: Default::default(),
         };
         let mut writer = (config.open_sink)(opening).await?;
         let delivered = &self.stats.handover.delivered;

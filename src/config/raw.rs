@@ -195,6 +195,7 @@ impl RawSettings {
                 file_roots: list(&self.file_roots).into_iter().map(PathBuf::from).collect(),
                 store_endpoints: list(&self.store_endpoints),
                 cloud_identity: self.cloud_identity,
+                is_for_superuser: false,
             },
             tls: self.client_tls()?,
             root_password: password("root_password", &self.root_password)?,

@@ -26,6 +26,8 @@ pub struct AccessPolicy {
     pub store_endpoints: Vec<String>,
     /// Whether a URL without credentials may use the machine's cloud identity.
     pub cloud_identity: bool,
+    /// The connector's owner is a superuser. Only [`AccessPolicy::for_owner`] sets it.
+    pub is_for_superuser: bool,
 }
 
 impl AccessPolicy {
@@ -57,16 +59,34 @@ impl AccessPolicy {
         }
     }
 
+    /// The policy for the locations that a connector learns of only while it runs.
+    pub fn for_owner(&self, owner: ConnectorOwner<'_>) -> Self {
+        AccessPolicy { is_for_superuser: owner.is_superuser(), ..self.clone() }
+    }
+
+    /// Checks such a location: an absolute path, or the URL of a store.
+    pub(crate) fn check_location(&self, location: &str) -> Result<()> {
+        match location.starts_with('/') {
+            is_local if !self.is_for_superuser && (is_local || !has_own_credentials(location)?) => Err(own_access_denied()),
+            true => self.check_file(Path::new(location)),
+            false => self.check_store(location, self.is_for_superuser),
+        }
+    }
+
     /// Rejects a source or sink whose path is not allowed.
     fn check(&self, spec: &ConnectorSpec, is_superuser: bool) -> Result<()> {
         let Some(place) = crate::connectors::place(spec)? else { return Ok(()) };
         if place.store_url.starts_with("fs:") {
             return self.check_files(&place);
         }
-        check_store_host(&place.store_url)?;
-        let options = url_options(&place.store_url)?;
+        self.check_store(&place.store_url, is_superuser)
+    }
+
+    fn check_store(&self, url: &str, is_superuser: bool) -> Result<()> {
+        check_store_host(url)?;
+        let options = url_options(url)?;
         let option = |name: &str| options.get(name).filter(|value| !value.is_empty());
-        if let Some(service) = CloudService::of(&place.store_url)
+        if let Some(service) = CloudService::of(url)
             && !service.has_credentials(&options)
             && !self.cloud_identity
         {
@@ -171,17 +191,18 @@ fn named_files(spec: &ConnectorSpec) -> Vec<(&str, PathBuf)> {
 /// Requires explicit credentials: only superusers may use local files or the server's cloud identity.
 fn check_own_credentials(spec: &ConnectorSpec) -> Result<()> {
     match crate::connectors::place(spec)? {
-        Some(place) if !has_own_credentials(&place)? => {
-            Err(permission_denied("permission denied to read or write files with the server's own access")
-                .with_hint("This requires a superuser."))
-        }
+        Some(place) if !has_own_credentials(&place.store_url)? => Err(own_access_denied()),
         _ => Ok(()),
     }
 }
 
-fn has_own_credentials(place: &FileLocation) -> Result<bool> {
-    let options = url_options(&place.store_url)?;
-    Ok(CloudService::of(&place.store_url).is_some_and(|service| service.has_credentials(&options)))
+fn own_access_denied() -> Error {
+    permission_denied("permission denied to read or write files with the server's own access").with_hint("This requires a superuser.")
+}
+
+fn has_own_credentials(url: &str) -> Result<bool> {
+    let options = url_options(url)?;
+    Ok(CloudService::of(url).is_some_and(|service| service.has_credentials(&options)))
 }
 
 pub(crate) fn permission_denied(message: &str) -> Error {

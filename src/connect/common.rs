@@ -207,8 +207,12 @@ impl SinkWriter for ThrottledWriter {
         self.writer.set_event_times(times);
     }
 
-    async fn commit(&mut self, end: i64) -> Result<()> {
-        self.writer.commit(end).await
+    async fn commit(&mut self, end: i64, epoch: eddyline_types::Epoch) -> Result<()> {
+        self.writer.commit(end, epoch).await
+    }
+
+    async fn maintain(&mut self) -> Result<()> {
+        if self.limit == 0 { Ok(()) } else { self.writer.maintain().await }
     }
 
     async fn rollback(&mut self) {

@@ -7,11 +7,11 @@ use crate::file::FileLocation;
 use crate::messages::{self, UndecodedRecord};
 use crate::options::OptionReader;
 use crate::sink::{SinkWriter, SinkWriterParams, planner_options};
-use crate::{ColumnDefaults, ReaderStart, SourceReader, datagen, file, http, kafka, nexmark, preload, redis, webhook};
+use crate::{ColumnDefaults, ReaderStart, SourceReader, datagen, file, http, iceberg, kafka, nexmark, preload, redis, webhook};
 use arrow::array::RecordBatch;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::cdc::{AUTO_SCHEMA_CHANGE, CDC_TABLE, MYSQL_CDC, POSTGRES_CDC};
-use eddyline_protocol::connector::TABLE_SINK;
+use eddyline_protocol::connector::{ICEBERG, TABLE_SINK};
 use eddyline_types::{Error, Result, SqlState};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 /// Checks options and columns; its errors name option and value, with SQLSTATE 22023.
 type ValidateFn = fn(&ConnectorSpec) -> Result<()>;
 /// Checks that the external system is reachable. Takes a few seconds at most.
-type CheckConnectionFn<T = ()> = fn(ConnectorSpec) -> BoxFuture<'static, Result<T>>;
+type CheckConnectionFn<T = ()> = fn(ConnectorSpec, AccessPolicy) -> BoxFuture<'static, Result<T>>;
 /// Decodes error records again. Returns the decoded rows and the remaining errors.
 type ReplayFn = for<'a> fn(
     &'a ConnectorSpec,
@@ -71,7 +71,7 @@ const INTERNAL_SINK: SinkConnector = SinkConnector { validate: |_| Ok(()), check
 const FILE_SINK: Connector = Connector {
     sink: Some(SinkConnector {
         validate: |spec| file::FileSinkSpec::parse(spec).map(drop),
-        check_connection: Some(|spec| {
+        check_connection: Some(|spec, _| {
             Box::pin(async move { file::FileSinkSpec::parse(&spec)?.check_connection().await.map(|()| Vec::new()) })
         }),
         open: Some(|opening| Box::pin(async move { Ok(Box::new(file::FileSinkWriter::open(opening)?) as _) })),
@@ -100,7 +100,7 @@ const CDC_SOURCE: SourceConnector = SourceConnector {
 };
 
 const CDC: Connector = Connector {
-    source: Some(SourceConnector { validate: cdc::validate, check_connection: Some(|spec| Box::pin(cdc::set_up(spec))), ..CDC_SOURCE }),
+    source: Some(SourceConnector { validate: cdc::validate, check_connection: Some(|spec, _| Box::pin(cdc::set_up(spec))), ..CDC_SOURCE }),
     alterable: &[
         "hostname",
         "port",
@@ -119,14 +119,14 @@ const CDC: Connector = Connector {
 const DATABASE_SINK: Connector = Connector {
     sink: Some(SinkConnector {
         validate: database_sink::validate,
-        check_connection: Some(|spec| Box::pin(database_sink::check_connection(spec))),
+        check_connection: Some(|spec, _| Box::pin(database_sink::check_connection(spec))),
         open: Some(|opening| Box::pin(async move { Ok(Box::new(database_sink::DatabaseWriter::open(opening).await?) as _) })),
     }),
     alterable: &["host", "port", "user", "password", "ssl.", "ssl_mode", "timeout", "jdbc.url", AUTO_SCHEMA_CHANGE],
     ..EMPTY_CONNECTOR
 };
 
-static CONNECTORS: [Connector; 20] = [
+static CONNECTORS: [Connector; 21] = [
     Connector {
         name: CDC_TABLE,
         source: Some(CDC_SOURCE),
@@ -154,7 +154,7 @@ static CONNECTORS: [Connector; 20] = [
         name: "http",
         sink: Some(SinkConnector {
             validate: |spec| http::HttpSinkSpec::parse(spec).map(drop),
-            check_connection: Some(|spec| {
+            check_connection: Some(|spec, _| {
                 Box::pin(async move { Ok(Vec::from_iter(http::HttpSinkSpec::parse(&spec)?.unreachable_warning().await)) })
             }),
             open: Some(|opening| Box::pin(async move { Ok(Box::new(http::HttpWriter::open(opening)?) as _) })),
@@ -162,18 +162,50 @@ static CONNECTORS: [Connector; 20] = [
         alterable: &["http.", "signature."],
         ..EMPTY_CONNECTOR
     },
+    Connector {
+        name: ICEBERG,
+        source: Some(SourceConnector {
+            validate: iceberg::source::validate,
+            check_connection: Some(|spec, access| Box::pin(iceberg::source::check_connection(spec, access))),
+            open: Some(|spec, at| Ok(Box::new(iceberg::source::IcebergReader::open(spec, at)?))),
+            replay: |_, _, _, _| Box::pin(async { Err(Error::unsupported("REPLAY ERRORS is not supported for Iceberg tables")) }),
+            ..SOURCE
+        }),
+        sink: Some(SinkConnector {
+            validate: iceberg::sink::validate,
+            check_connection: Some(|spec, access| Box::pin(iceberg::sink::check_connection(spec, access))),
+            open: Some(|opening| Box::pin(async move { Ok(Box::new(iceberg::sink::IcebergWriter::open(opening).await?) as _) })),
+        }),
+        alterable: &[
+            "catalog.",
+            "s3.",
+            "gcs.",
+            "azblob.",
+            "vended_credentials",
+            "timeout",
+            "poll_interval",
+            "commit_checkpoint_interval",
+            "enable_compaction",
+            "enable_snapshot_expiration",
+            "snapshot_expiration_max_age_millis",
+            "snapshot_expiration_retain_last",
+            "orphan_file_min_age",
+            AUTO_SCHEMA_CHANGE,
+        ],
+        place: None,
+    },
     Connector { name: "jdbc", ..DATABASE_SINK },
     Connector {
         name: "kafka",
         source: Some(SourceConnector {
             validate: |spec| kafka::KafkaSpec::parse(spec).map(drop),
-            check_connection: Some(|spec| Box::pin(kafka::check_connection(spec))),
+            check_connection: Some(|spec, _| Box::pin(kafka::check_connection(spec))),
             open: Some(kafka::shared),
             ..SOURCE
         }),
         sink: Some(SinkConnector {
             validate: |spec| kafka::KafkaSinkSpec::parse(spec).map(drop),
-            check_connection: Some(|spec| Box::pin(async move { kafka::check_sink_connection(spec).await.map(|()| Vec::new()) })),
+            check_connection: Some(|spec, _| Box::pin(async move { kafka::check_sink_connection(spec).await.map(|()| Vec::new()) })),
             open: Some(|opening| Box::pin(async move { Ok(Box::new(kafka::KafkaWriter::open(opening).await?) as _) })),
         }),
         alterable: &["properties."],
@@ -207,7 +239,7 @@ static CONNECTORS: [Connector; 20] = [
         name: "redis",
         sink: Some(SinkConnector {
             validate: |spec| redis::RedisSpec::parse(spec).map(drop),
-            check_connection: Some(|spec| Box::pin(async move { redis::RedisWriter::open(&spec, "").await.map(|_| Vec::new()) })),
+            check_connection: Some(|spec, _| Box::pin(async move { redis::RedisWriter::open(&spec, "").await.map(|_| Vec::new()) })),
             open: Some(|opening| Box::pin(async move { Ok(Box::new(redis::RedisWriter::open(&opening.spec, &opening.name).await?) as _) })),
         }),
         alterable: &["redis.url", "redis.password", "timeout", "ttl"],
@@ -273,13 +305,13 @@ pub fn validate(spec: &ConnectorSpec) -> Result<()> {
 }
 
 /// Checks that a source's external system is reachable. Takes a few seconds at most.
-pub async fn check_connection(spec: &ConnectorSpec) -> Result<()> {
+pub async fn check_connection(spec: &ConnectorSpec, access: &AccessPolicy) -> Result<()> {
     let Some(check_connection) = source(spec)?.check_connection else { return Ok(()) };
-    check_connection(common::of_source(spec)?.own).await
+    check_connection(common::of_source(spec)?.own, access.clone()).await
 }
 
 /// Opens the reader of one shard.
-pub fn open(spec: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn SourceReader>> {
+pub fn open(spec: &ConnectorSpec, mut start: ReaderStart) -> Result<Box<dyn SourceReader>> {
     let (common, count) = (common::of_source(spec)?, start.count);
     if spec.is_cdc() {
         return cdc::open(&common.own, start, common.limit);
@@ -288,6 +320,10 @@ pub fn open(spec: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn SourceRe
     if common.limit == Some(0) {
         // A paused reader holds no shared connection: on resume, the saved offsets are validated again.
         return Ok(Box::new(PausedReader));
+    }
+    if common.limit.is_some() {
+        // Barriers would wait for the pace.
+        start.resources.epoch_bytes = 0;
     }
     let pace = start.pace.clone();
     let reader = open(&common.own, start)?;
@@ -315,7 +351,7 @@ pub fn gives_rows_at_once(spec: &ConnectorSpec) -> bool {
 
 /// Whether a source has stored messages to catch up with. A generator has none.
 pub fn has_backlog(spec: &ConnectorSpec) -> bool {
-    spec.connector == "kafka" || find(spec).is_some_and(|connector| connector.place.is_some())
+    spec.connector == "kafka" || spec.has_snapshots() || find(spec).is_some_and(|connector| connector.place.is_some())
 }
 
 /// Whether a reader of a replaced source can continue at its offsets.
@@ -326,6 +362,7 @@ pub fn has_same_offsets(old: &ConnectorSpec, new: &ConnectorSpec) -> bool {
     new.options.retain(|name, _| !is_irrelevant(name));
     new.options.extend(old.options.clone().into_iter().filter(|(name, _)| is_irrelevant(name)));
     old.connector == new.connector
+        && old.retracts() == new.retracts()
         && (old.encode == new.encode || old.connector == "kafka")
         && changed_immutable_option(old, &new.options).is_none()
 }
@@ -347,11 +384,11 @@ pub fn validate_sink(spec: &ConnectorSpec) -> Result<()> {
 
 /// Checks that a sink's target is reachable and accepts its rows. Takes a few seconds at most.
 /// Returns warnings.
-pub async fn check_sink_connection(spec: &ConnectorSpec) -> Result<Vec<String>> {
+pub async fn check_sink_connection(spec: &ConnectorSpec, access: &AccessPolicy) -> Result<Vec<String>> {
     let connector = sink(spec)?;
     let own = common::of_sink(spec)?.own;
     match connector.check_connection {
-        Some(check_connection) => check_connection(own).await,
+        Some(check_connection) => check_connection(own, access.clone()).await,
         None => Ok(Vec::new()),
     }
 }

@@ -24,6 +24,9 @@ pub async fn infer_schema(spec: &ConnectorSpec, access: &AccessPolicy) -> Result
         return Ok((InferredSchema { columns: registered_columns(spec).await?, ..InferredSchema::default() }, spec.encode.clone()));
     }
     let sampled = async {
+        if spec.has_snapshots() {
+            return Ok((crate::IcebergQuery::open(spec, access).await?.schema(), String::new()));
+        }
         if connectors::place(spec)?.is_none() {
             return Ok((sample_topic(spec).await?, spec.encode.clone()));
         }

@@ -104,6 +104,7 @@ pub fn ignored_options(spec: &ConnectorSpec, is_sink: bool) -> Vec<(String, Stri
         "webhook" => ignored.webhook(),
         "datagen" => ignored.datagen(),
         "file" | "s3" | "azblob" | "gcs" if !is_sink => ignored.file_source(),
+        "iceberg" => ignored.when(true, &["catalog.name"], "warehouse.path selects the catalog"),
         "nexmark" => ignored.encoding("events are generated, not decoded"),
         _ => {}
     }

@@ -5,7 +5,7 @@
 //!
 //! Reading order: this file (the source contract), `sink` (the sink contract), `connectors` and `encodings` (the registries), `options`
 //! (`WITH` parsing), [`access`] (file access), `grants` (privileges on secrets and connections), then any connector: [`datagen`],
-//! [`nexmark`], [`preload`], `file`, [`kafka`], `http`, `webhook`, `database`, `redis`. `embeddings` is the embedding model client.
+//! [`nexmark`], [`preload`], `file`, [`kafka`], `http`, `webhook`, `database`, `redis`, `iceberg`. `embeddings` is the embedding model client.
 
 pub mod access;
 mod common;
@@ -19,6 +19,7 @@ mod encodings;
 mod file;
 mod grants;
 mod http;
+mod iceberg;
 mod ignored;
 mod in_flight;
 pub mod kafka;
@@ -48,8 +49,9 @@ pub use eddyline_formats::ColumnDefaults;
 pub use eddyline_formats::convert::DefaultValues;
 pub use eddyline_formats::infer::InferredSchema;
 pub use embeddings::{EmbeddingEndpoint, EmbeddingOutcome};
-pub use file::{FileSnapshot, encoding_of_name};
+pub use file::{FileSnapshot, encoding_of_name, export_parquet};
 pub use grants::ConnectorOwner;
+pub use iceberg::query::{IcebergQuery, metadata_columns};
 pub use ignored::ignored_options;
 pub use messages::UndecodedRecord;
 pub use rate_limit::{SharedPace, SharedPaces};
@@ -80,6 +82,16 @@ pub fn offset_position(offset: &str) -> Option<u64> {
     offset.parse().ok().or_else(|| file::offset::FileOffset::parse("", offset).ok().map(|offset| offset.at))
 }
 
+/// What a node lends to its connectors.
+#[derive(Clone, Debug, Default)]
+pub struct ConnectorResources {
+    pub writers: eddyline_formats::writer_pool::WriterPool,
+    /// For temporary files.
+    pub spill_folder: std::path::PathBuf,
+    /// Up to this size, a source's commit is applied in one epoch.
+    pub epoch_bytes: usize,
+}
+
 /// The parameters for opening one shard's reader.
 #[derive(Clone, Default)]
 pub struct ReaderStart {
@@ -99,6 +111,7 @@ pub struct ReaderStart {
     pub pace: std::sync::Arc<SharedPace>,
     /// It does not share its fetches with other readers.
     pub is_private: bool,
+    pub resources: ConnectorResources,
 }
 
 impl ReaderStart {
@@ -114,6 +127,7 @@ impl ReaderStart {
             access,
             pace: Default::default(),
             is_private: false,
+            resources: ConnectorResources::default(),
         }
     }
 }

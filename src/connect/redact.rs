@@ -139,8 +139,12 @@ impl SinkWriter for Redacted<Box<dyn SinkWriter>> {
         Ok(written)
     }
 
-    async fn commit(&mut self, end: i64) -> Result<()> {
-        self.redactor.result(self.inner.commit(end).await)
+    async fn commit(&mut self, end: i64, epoch: eddyline_types::Epoch) -> Result<()> {
+        self.redactor.result(self.inner.commit(end, epoch).await)
+    }
+
+    async fn maintain(&mut self) -> Result<()> {
+        self.redactor.result(self.inner.maintain().await)
     }
 
     async fn rollback(&mut self) {

@@ -25,6 +25,9 @@ pub struct SinkWriterParams {
     pub key: Vec<usize>,
     /// Which kinds of changes are emitted.
     pub mode: SinkMode,
+    /// The files that it may use.
+    pub access: crate::access::AccessPolicy,
+    pub resources: crate::ConnectorResources,
 }
 
 /// Changes in the order of the log.
@@ -70,11 +73,20 @@ pub struct SinkBatching {
     pub is_transactional: bool,
     /// A transaction is one batch, because the writer reorders its changes.
     pub is_whole: bool,
+    /// Each commit is a snapshot of the query: none comes before the backfill ends, or sooner than `linger` after the last one.
+    pub commits_snapshots: bool,
 }
 
 impl Default for SinkBatching {
     fn default() -> Self {
-        SinkBatching { rows: 100_000, linger: Duration::ZERO, exact_end: None, is_transactional: false, is_whole: false }
+        SinkBatching {
+            rows: 100_000,
+            linger: Duration::ZERO,
+            exact_end: None,
+            is_transactional: false,
+            is_whole: false,
+            commits_snapshots: false,
+        }
     }
 }
 
@@ -112,8 +124,13 @@ pub trait SinkWriter: Send {
     /// For a sink into a table: the watermarks of some columns as of the next commit, which may have no changes.
     fn set_event_times(&mut self, _times: &[(usize, i64)]) {}
 
-    /// For a transactional writer: commits all that was written, which ends at this position. After an error the outcome is unknown.
-    async fn commit(&mut self, _end: i64) -> Result<()> {
+    /// For a transactional writer: commits all that was written, which ends at this position and epoch. After an error the outcome is unknown.
+    async fn commit(&mut self, _end: i64, _epoch: eddyline_types::Epoch) -> Result<()> {
+        Ok(())
+    }
+
+    /// For a writer that commits snapshots: called after each commit, and about once a second between commits.
+    async fn maintain(&mut self) -> Result<()> {
         Ok(())
     }
 

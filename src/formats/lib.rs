@@ -4,7 +4,8 @@
 //!
 //! Reading order: [`convert`], `logical` (logical types of Avro and Kafka Connect), the encodings [`json`], [`csv`], [`avro`] and [`protobuf`],
 //! [`decoder`] (messages with key and value) with `debezium` and `key`, [`transcode`] (compression and character sets of files),
-//! [`infer`] (columns from samples), [`json_rows`] (JSON of rows), [`message`] (changes as messages), [`changes`] (change data capture).
+//! [`infer`] (columns from samples), [`json_rows`] (JSON of rows), [`message`] (changes as messages), [`changes`] (change data capture),
+//! [`mod@parquet`] and [`writer_pool`] (parallel encoding of files).
 
 pub mod avro;
 mod binary;
@@ -21,9 +22,11 @@ pub mod json_rows;
 mod key;
 mod logical;
 pub mod message;
+pub mod parquet;
 pub mod protobuf;
 pub mod testing;
 pub mod transcode;
+pub mod writer_pool;
 
 pub use binary::{base64, hexadecimal, to_base64};
 pub use convert::{ColumnDefaults, Datum, MissingColumns, RecordError, RowBatchBuilder};

@@ -4,7 +4,7 @@ use crate::config::Config;
 use eddyline_actors::{AlterSink, OpenEndpoint, OpenSink, OpenSource, SinkRequest, SourceOpenParams, StreamWorker};
 use eddyline_connect::access::AccessPolicy;
 use eddyline_connect::cdc::CdcContext;
-use eddyline_connect::{ReaderStart, SecretVault, SinkWriterParams, open_when_allowed};
+use eddyline_connect::{ConnectorResources, ReaderStart, SecretVault, SinkWriterParams, open_when_allowed};
 use eddyline_env::clock;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::fault::RelationFault;
@@ -19,6 +19,8 @@ use tokio::sync::watch;
 /// A source transaction is applied in one epoch only up to the memory limit divided by this. Each operator holds the old
 /// and the new rows until the barrier, and the store their copies until the checkpoint.
 const TRANSACTION_SHARE: u64 = 64;
+/// The files that sinks are writing get the memory limit divided by this.
+const FILE_BUFFER_SHARE: u64 = 8;
 
 /// How long a connector waits for this node's catalog to have its relation.
 const CATALOG_WAIT: Duration = Duration::from_secs(5);
@@ -34,6 +36,14 @@ async fn wait_for_relation(meta: &MetaHandle, id: ObjectId) {
     clock::timeout(CATALOG_WAIT, is_there).await;
 }
 
+fn resources(config: &Config) -> ConnectorResources {
+    ConnectorResources {
+        writers: eddyline_formats::writer_pool::WriterPool::new((config.memory_limit_bytes / FILE_BUFFER_SHARE) as usize),
+        spill_folder: config.data_dir.clone(),
+        epoch_bytes: (config.memory_limit_bytes / TRANSACTION_SHARE) as usize,
+    }
+}
+
 /// Opens readers once they are authorized.
 pub(super) fn open_source(
     vault: &Arc<SecretVault>,
@@ -44,6 +54,7 @@ pub(super) fn open_source(
     let (vault, meta) = (vault.clone(), meta.clone());
     let (spool_dir, limit) = (config.data_dir.clone(), config.memory_limit_bytes);
     let access = config.access.clone();
+    let resources = resources(config);
     let paces = eddyline_connect::SharedPaces::default();
     Arc::new(move |opening: SourceOpenParams| {
         let SourceOpenParams { relation, fragment, spec, index, count, offsets } = opening;
@@ -56,8 +67,17 @@ pub(super) fn open_source(
             host: cdc_host(frontend.clone(), relation),
         });
         let defaults = column_defaults(&meta.catalog(), &spec.columns);
-        let start =
-            ReaderStart { index, count, offsets, defaults, capture, access: access.clone(), pace: paces.of(fragment), is_private: false };
+        let start = ReaderStart {
+            index,
+            count,
+            offsets,
+            defaults,
+            capture,
+            access: access.clone(),
+            pace: paces.of(fragment),
+            is_private: false,
+            resources: resources.clone(),
+        };
         let vault = vault.clone();
         let meta = meta.clone();
         Box::pin(async move {
@@ -65,17 +85,24 @@ pub(super) fn open_source(
             open_when_allowed(&spec.clone(), move || {
                 let catalog = meta.catalog();
                 let authorizer = ConnectorAuthorizer { vault: &vault, access: &start.access, catalog: &catalog };
-                let AuthorizedConnector { spec, redactor } = authorizer.connector(relation_of(&catalog, relation)?, &spec)?;
-                Ok(redactor.reader(eddyline_connect::open(&spec, start.clone())))
+                let AuthorizedConnector { spec, redactor, access } = authorizer.connector(relation_of(&catalog, relation)?, &spec)?;
+                Ok(redactor.reader(eddyline_connect::open(&spec, ReaderStart { access, ..start.clone() })))
             })
         })
     })
 }
 
 /// Opens writers that are authorized. That needs the node's frontend, which starts later.
-pub(super) fn open_sink(vault: &Arc<SecretVault>, meta: &MetaHandle, frontend: watch::Receiver<Option<Frontend>>) -> OpenSink {
+pub(super) fn open_sink(
+    vault: &Arc<SecretVault>,
+    meta: &MetaHandle,
+    config: &Config,
+    frontend: watch::Receiver<Option<Frontend>>,
+) -> OpenSink {
     let (vault, meta) = (vault.clone(), meta.clone());
+    let resources = resources(config);
     Arc::new(move |opening: SinkWriterParams| {
+        let resources = resources.clone();
         let vault = vault.clone();
         let meta = meta.clone();
         let mut frontend = frontend.clone();
@@ -88,8 +115,9 @@ pub(super) fn open_sink(vault: &Arc<SecretVault>, meta: &MetaHandle, frontend: w
             wait_for_relation(&meta, opening.relation).await;
             let catalog = meta.catalog();
             let authorizer = ConnectorAuthorizer { vault: &vault, access: &frontend.limits().access, catalog: &catalog };
-            let AuthorizedConnector { spec, redactor } = authorizer.connector(relation_of(&catalog, opening.relation)?, &opening.spec)?;
-            redactor.writer(eddyline_connect::open_sink(SinkWriterParams { spec, ..opening }).await)
+            let AuthorizedConnector { spec, redactor, access } =
+                authorizer.connector(relation_of(&catalog, opening.relation)?, &opening.spec)?;
+            redactor.writer(eddyline_connect::open_sink(SinkWriterParams { spec, access, resources, ..opening }).await)
         })
     })
 }

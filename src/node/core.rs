@@ -143,7 +143,7 @@ impl CoreBuilder<'_> {
             state_bytes: memory::state_share(config.memory_limit_bytes),
             catalog: meta.watch_catalog(),
             open_source: open_source(vault, meta, config, frontend.clone()),
-            open_sink: open_sink(vault, meta, frontend.clone()),
+            open_sink: open_sink(vault, meta, config, frontend.clone()),
             alter_sink: alter_sink(meta, frontend),
             open_endpoint: open_endpoint(vault, meta),
             ..WorkerConfig::default()

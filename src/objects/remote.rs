@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 /// Larger objects are written in parts of this size, so that a broken connection costs one part and not all.
-const PART_BYTES: usize = 8 << 20;
+pub(crate) const PART_BYTES: usize = 8 << 20;
 /// Parts of one object in flight.
 const CONCURRENT_PARTS: usize = 4;
 /// The bandwidth that the timeout of an upload assumes: 1 Mbit/s.

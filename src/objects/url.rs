@@ -79,7 +79,7 @@ pub(crate) fn with_retries(operator: Operator, timeout: Duration) -> Operator {
 }
 
 /// opendal's HTTP transport is installed by whoever uses it, and asks for a process-wide TLS provider. A program that has one keeps it.
-fn install_transport() {
+pub(crate) fn install_transport() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         install_tls();

@@ -1,6 +1,7 @@
 //! What the planner and the operators need to know of connectors. Everything else is in the registry of `eddyline_connect`.
 
 pub mod options;
+pub mod scan;
 mod urls;
 
 use crate::{ColumnDef, ConnectorSpec, Relation};
@@ -57,6 +58,8 @@ pub mod action {
     }
 }
 
+/// The connector of Apache Iceberg tables.
+pub const ICEBERG: &str = "iceberg";
 /// The connector of `CREATE SINK .. INTO`.
 pub const TABLE_SINK: &str = "table";
 /// Its options: the ID of the table, and the positions of the columns that the sink's columns go to, with commas between them.
@@ -78,7 +81,17 @@ impl ConnectorSpec {
 
     /// Whether a sink writes into a table, here or in another database.
     pub fn writes_table(&self) -> bool {
-        ["postgres", "mysql", "jdbc", TABLE_SINK].contains(&self.connector.as_str())
+        ["postgres", "mysql", "jdbc", ICEBERG, TABLE_SINK].contains(&self.connector.as_str())
+    }
+
+    /// Whether a source is a table with snapshots, which a query reads directly.
+    pub fn has_snapshots(&self) -> bool {
+        self.connector == ICEBERG
+    }
+
+    /// Whether a source deletes by repeating whole rows with the weight -1, which needs no key.
+    pub fn retracts(&self) -> bool {
+        self.has_snapshots() && !self.has_watermark && self.options.get("type").is_none_or(|of| of != "append-only")
     }
 
     /// Whether rows arrive as requests, so that no shard reads them.

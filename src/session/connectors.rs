@@ -20,6 +20,8 @@ pub struct AuthorizedConnector {
     pub spec: ConnectorSpec,
     /// Keeps its credentials out of errors.
     pub redactor: Redactor,
+    /// For the files that it learns of while it runs.
+    pub access: AccessPolicy,
 }
 
 /// Resolves a connector's secrets and checks its owner's privileges.
@@ -61,7 +63,7 @@ impl ConnectorAuthorizer<'_> {
         let revealed = self.vault.reveal(spec, &self.catalog.secrets_of(relation))?;
         let redactor = Redactor::new(spec, &revealed);
         redactor.result(self.access.authorize(spec, &revealed, ConnectorOwner::new(self.catalog, owner)))?;
-        Ok(AuthorizedConnector { spec: revealed, redactor })
+        Ok(AuthorizedConnector { spec: revealed, redactor, access: self.access.for_owner(ConnectorOwner::new(self.catalog, owner)) })
     }
 
     /// An endpoint for the embeddings of a view or sink. The call may stand in a view that it reads, which has its own owner's privileges.

@@ -3,7 +3,7 @@
 use crate::connectors::AuthorizedConnector;
 use crate::outcome::Notice;
 use crate::session::Session;
-use eddyline_connect::{FileSnapshot, InferredSchema};
+use eddyline_connect::{FileSnapshot, IcebergQuery, InferredSchema};
 use eddyline_protocol::{ColumnDef, ConnectorSpec};
 use eddyline_serving::system::TableSource;
 use eddyline_serving::system::stream_table::stream_table;
@@ -23,11 +23,16 @@ pub(crate) struct FileSchemas {
     /// While a statement is prepared: how many of those are its own. It uses no others, since files change.
     pub fresh: Option<usize>,
     missed: Mutex<Option<ConnectorSpec>>,
+    /// By the time of the statement that reads them, so that its scans of one table see one snapshot.
+    snapshots: Arc<tokio::sync::Mutex<Vec<(u64, ConnectorSpec, Arc<IcebergQuery>)>>>,
 }
 
 impl FileSchemas {
     pub fn get(&self, files: &ConnectorSpec) -> Result<&InferredSchema> {
-        let found = self.known.iter().take(self.fresh.unwrap_or(usize::MAX)).find(|(spec, _)| spec == files);
+        // A time may differ in each binding, so it selects rows but not columns.
+        let mut files = files.clone();
+        files.options.remove("as_of");
+        let found = self.known.iter().take(self.fresh.unwrap_or(usize::MAX)).find(|(spec, _)| *spec == files);
         found.map(|(_, schema)| schema).ok_or_else(|| {
             *self.missed.lock() = self.fresh.filter(|count| *count < MAX_SCHEMAS).map(|_| files.clone());
             Error::unsupported("the columns of files cannot be inferred here").with_hint("Declare them: read_csv(...) AS t (id int, ...).")
@@ -42,14 +47,14 @@ impl FileSchemas {
 
 impl Session {
     /// Authorizes a connector that belongs to no relation yet.
-    fn own_connector(&self, spec: &ConnectorSpec) -> Result<AuthorizedConnector> {
+    pub(crate) fn own_connector(&self, spec: &ConnectorSpec) -> Result<AuthorizedConnector> {
         self.frontend.authorizer(&self.view.stored()).resolve(self.user(), NEW_RELATION, spec)
     }
 
     /// A source's schema and the name of its encoding.
     pub(crate) async fn infer_schema(&self, spec: &ConnectorSpec) -> Result<(InferredSchema, String)> {
-        let AuthorizedConnector { spec, redactor } = self.own_connector(spec)?;
-        redactor.result(Box::pin(eddyline_connect::infer_schema(&spec, &self.frontend.limits().access)).await)
+        let AuthorizedConnector { spec, redactor, access } = self.own_connector(spec)?;
+        redactor.result(Box::pin(eddyline_connect::infer_schema(&spec, &access)).await)
     }
 
     pub(crate) async fn sample_files(&mut self, files: ConnectorSpec) -> Result<()> {
@@ -62,11 +67,40 @@ impl Session {
         Ok(())
     }
 
+    /// For the buffers of one scan or export.
+    pub(crate) fn file_memory_bytes(&self) -> usize {
+        self.frontend.limits().query_memory_bytes / 4
+    }
+
+    pub(crate) fn iceberg_table(&self, connector: AuthorizedConnector) -> Arc<dyn TableSource> {
+        let schema = eddyline_protocol::catalog::schema_of(&connector.spec.columns);
+        let (shared, memory_bytes) = (Arc::new((connector, self.files.snapshots.clone())), self.file_memory_bytes());
+        let open = move |scan, time: eddyline_env::clock::StatementTime| {
+            let (redactor, shared) = (shared.0.redactor.clone(), shared.clone());
+            let rows = async move {
+                let (AuthorizedConnector { spec, access, .. }, snapshots) = &*shared;
+                let mut loaded = snapshots.lock().await;
+                loaded.retain(|(statement, ..)| *statement == time.statement);
+                let table = match loaded.iter().find(|(_, known, _)| known.options == spec.options) {
+                    Some((.., table)) => table.clone(),
+                    None => Arc::new(IcebergQuery::open(spec, access).await?),
+                };
+                loaded.push((time.statement, spec.clone(), table.clone()));
+                Ok(table.rows(spec.columns.clone(), scan, memory_bytes))
+            };
+            rows.try_flatten_stream().map(move |batch| redactor.result(batch)).boxed()
+        };
+        eddyline_serving::system::external_table::external_table(schema, Arc::new(open))
+    }
+
     /// A table that lists and reads the files for each scan.
     pub(crate) fn file_table(&self, files: &ConnectorSpec, columns: &[ColumnDef]) -> Result<Arc<dyn TableSource>> {
         let mut spec = ConnectorSpec { columns: columns.to_vec(), ..files.clone() };
         if files.columns.is_empty() {
             self.files.get(files)?.configure(&mut spec);
+        }
+        if spec.has_snapshots() {
+            return Ok(self.iceberg_table(self.own_connector(&spec)?));
         }
         let (connector, frontend) = (Arc::new(self.own_connector(&spec)?), self.frontend.clone());
         let open = move || {

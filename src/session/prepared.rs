@@ -42,6 +42,8 @@ pub struct PreparedStatement {
     pub(crate) unsampled: BTreeSet<ObjectId>,
     /// It may refer to a function or a temporary table of its session.
     pub(crate) uses_session: bool,
+    /// Its plan holds a time that may have come from `now()`.
+    has_time: bool,
 }
 
 /// A statement that PREPARE has named.
@@ -104,6 +106,7 @@ impl PreparedStatement {
         // Advancing a sequence does not change the catalog version.
         let has_position = |step: &DdlStep| matches!(step, DdlStep::Change(CatalogChange::SetSequence { .. }));
         session.view.version() == self.catalog_version
+            && !self.has_time
             && *session.variables.all() == self.settings
             && !matches!(&*self.plan, BoundStatement::Ddl(ddl) if ddl.steps.iter().any(has_position))
     }
@@ -198,6 +201,7 @@ pub(crate) struct BindEnvironment<'a> {
     rebuilt: Option<&'a Relation>,
     unsampled: Mutex<BTreeSet<ObjectId>>,
     uses_session: AtomicBool,
+    has_time: AtomicBool,
 }
 
 impl<'a> BindEnvironment<'a> {
@@ -226,6 +230,7 @@ impl<'a> BindEnvironment<'a> {
             rebuilt: None,
             unsampled: Mutex::default(),
             uses_session: AtomicBool::new(false),
+            has_time: AtomicBool::new(false),
         }
     }
 
@@ -275,6 +280,7 @@ impl<'a> BindEnvironment<'a> {
             shape: OnceLock::new(),
             held: None,
             uses_session: self.uses_session.load(Ordering::Relaxed) || self.search_path.contains(&self.session.temporary),
+            has_time: self.has_time.load(Ordering::Relaxed),
             unsampled: std::mem::take(&mut self.unsampled.lock()),
         })
     }
@@ -311,6 +317,7 @@ impl<'a> BindEnvironment<'a> {
             functions: OnceLock::new(),
             unsampled: &self.unsampled,
             uses_session: &self.uses_session,
+            has_time: &self.has_time,
         };
         let context = BindContext {
             catalog: &self.catalog,
@@ -335,7 +342,11 @@ impl<'a> BindEnvironment<'a> {
 
     /// Binds a statement that has no parameters.
     pub fn bind(&self, statement: &SessionStatement) -> Result<Arc<BoundStatement>> {
-        Ok(self.bound(statement.parsed(), &[])?.0)
+        self.bind_parsed(statement.parsed())
+    }
+
+    pub fn bind_parsed(&self, statement: &eddyline_sql::statement::ParsedStatement) -> Result<Arc<BoundStatement>> {
+        Ok(self.bound(statement, &[])?.0)
     }
 
     /// Types of the parameters and columns of the result.
@@ -417,6 +428,7 @@ struct SessionSystemTables<'a> {
     functions: OnceLock<Vec<Arc<ScalarUDF>>>,
     unsampled: &'a Mutex<BTreeSet<ObjectId>>,
     uses_session: &'a AtomicBool,
+    has_time: &'a AtomicBool,
 }
 
 impl SystemTables for SessionSystemTables<'_> {
@@ -449,7 +461,16 @@ impl SystemTables for SessionSystemTables<'_> {
         Some(SystemSchemas::sequence(move || sequence_cache.position(&eddyline_serving::ClusterView::catalog(&*view), sequence)))
     }
 
+    fn metadata_columns(&self, table: &str) -> Option<Vec<eddyline_protocol::ColumnDef>> {
+        eddyline_connect::metadata_columns(table)
+    }
+
     fn source(&self, source: &Relation) -> Result<Arc<dyn TableSource>> {
+        if let Some(spec) = source.spec.as_ref().filter(|spec| spec.has_snapshots()) {
+            self.uses_session.store(true, Ordering::Relaxed);
+            self.has_time.fetch_or(spec.options.contains_key("as_of"), Ordering::Relaxed);
+            return Ok(self.session.iceberg_table(self.session.frontend.authorizer(&self.session.view.stored()).connector(source, spec)?));
+        }
         let schema = eddyline_protocol::catalog::schema_of(source.spec.as_ref().map_or(&[], |spec| &spec.columns));
         let frontend = self.session.frontend.clone();
         let catalog = self.session.view.stored();
@@ -470,6 +491,7 @@ impl SystemTables for SessionSystemTables<'_> {
         columns: &[eddyline_protocol::ColumnDef],
     ) -> Result<Arc<dyn TableSource>> {
         self.uses_session.store(true, Ordering::Relaxed);
+        self.has_time.fetch_or(files.options.contains_key("as_of"), Ordering::Relaxed);
         self.session.file_table(files, columns)
     }
 

@@ -287,7 +287,7 @@ impl SinkWriter for TableSinkWriter {
         self.progress.event_time = own.map_or(ENDED, |(_, time)| *time);
     }
 
-    async fn commit(&mut self, _end: i64) -> Result<()> {
+    async fn commit(&mut self, _end: i64, _epoch: eddyline_types::Epoch) -> Result<()> {
         let WatermarkProgress { event_time, highest, released, .. } = self.progress;
         let catalog = self.frontend.catalog();
         let sinks = catalog.relations.values().filter(|sink| sink.target_table() == Some(self.table)).map(|sink| sink.id).collect();

@@ -101,7 +101,7 @@ def test_the_examples_are_dumped_and_applied(server, broker, tmp_path, folder):
     for example in ROOT.glob("examples/*/*.sql"):
         (folder / example.name).write_text(example.read_text().replace("{{kafka}}", f"127.0.0.1:{broker.port}"))
     variables = [f"-v{prefix}{pair}" for prefix in ["", "shop_", "reporting_"] for pair in ["host=127.0.0.1", f"port={postgres.port}"]]
-    variables += ["-vuser=root", "-vpassword=hush", f"-vbrokers=127.0.0.1:{broker.port}", f"-vmodel_url={Model(384).url}"]
+    variables += ["-vuser=root", "-vpassword=hush", f"-vbrokers=127.0.0.1:{broker.port}", f"-vmodel_url={Model(384).url}", f"-vwarehouse={tmp_path}/lake"]
     cli(server.url, "apply", folder, *variables)
     assert cli(server.url, "apply", folder, *variables).endswith("No changes.\n")
     assert_round_trip(server, tmp_path).expect("SELECT count(embedding) FROM passages", [("3",)])

@@ -3,18 +3,18 @@
 //! Reading order: [`spec`] (options), `location` (path and pattern), [`reader`] (file discovery), [`open`] (opening and resuming),
 //! [`content`] (decompression), [`text`], [`avro`] and [`parquet`] with the decoders of `eddyline_formats`, [`offset`] (saved state),
 //! [`fetch`] (store requests), `replay` (REPLAY ERRORS), `date_order`, `snapshot` (files that a statement reads);
-//! for sinks [`sink`], [`partition`] and [`output`].
+//! for sinks [`sink`], [`partition`] and [`output`]; `export` for COPY.
 
 mod avro;
 mod content;
 mod date_order;
+mod export;
 mod fetch;
 mod location;
 pub(crate) mod offset;
 mod open;
 mod output;
 mod parquet;
-mod parquet_footer;
 mod partition;
 mod reader;
 mod replay;
@@ -33,6 +33,7 @@ mod resume_test;
 #[cfg(test)]
 mod sink_test;
 
+pub use export::export_parquet;
 pub(crate) use location::FileLocation;
 pub(crate) use output::FileOutput;
 pub(crate) use reader::FileReader;

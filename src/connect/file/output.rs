@@ -1,19 +1,22 @@
 //! Rows as the bytes of one file.
 
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, RecordBatch, StructArray};
-use arrow::datatypes::{DataType, Field, Fields, Schema};
+use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use eddyline_formats::convert::from_arrow::EXTENSION;
 use eddyline_formats::csv::CsvWriter;
 use eddyline_formats::json_rows::JsonRows;
+use eddyline_formats::parquet::ParquetEncoder;
+use eddyline_formats::writer_pool::WriterPool;
 use eddyline_types::conversion::{exported_numbers, is_exported_as_text, texts};
 use eddyline_types::nested::{has_leaf, map_leaves};
 use eddyline_types::numeric::NumberType;
 use eddyline_types::sql_types::UUID;
 use eddyline_types::{Error, Result, map};
-use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 use std::sync::Arc;
+
+const TEXT_PART_ROWS: usize = 1 << 15;
 
 /// How files are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,33 +46,58 @@ impl FileOutput {
         (0..rows.num_rows()).filter_map(|row| Some((row, unfit.iter().find_map(|values| problem(&values.slice(row, 1)))?))).collect()
     }
 
-    pub(super) fn encode(self, rows: &RecordBatch) -> Result<Vec<u8>> {
+    /// The pool's writers encode parts of the file in parallel.
+    pub(super) async fn encode(self, rows: &RecordBatch, pool: &WriterPool) -> Result<Vec<u8>> {
         let mut out = Vec::new();
-        match self {
+        let csv = match self {
+            FileOutput::Parquet => {
+                let rows = eddyline_env::spawn::waiting(|| portable_rows(rows))?;
+                let mut encoder = parquet_encoder(rows.schema(), pool.clone())?;
+                encoder.write(&rows).await?;
+                return Ok(encoder.finish().await?.0);
+            }
             FileOutput::Csv(writer, has_header) => {
                 if has_header {
                     writer.header(rows.schema_ref().fields().iter().map(|field| field.name()), &mut out);
                 }
-                writer.rows(rows, &mut out);
+                Some(writer)
             }
-            FileOutput::Json => {
-                let writer = JsonRows::new(rows);
-                for row in 0..rows.num_rows() {
-                    writer.write_object(row, &mut out);
-                    out.push(b'\n');
-                }
-            }
-            FileOutput::Parquet => {
-                let (fields, arrays) = portable_fields(rows.schema_ref().fields(), rows.columns())?;
-                let rows = RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)?;
-                let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
-                let written = ArrowWriter::try_new(&mut out, rows.schema(), Some(properties))
-                    .and_then(|mut w| w.write(&rows).and_then(|()| w.close()));
-                written.map_err(|error| Error::internal(format!("a Parquet file cannot be written: {error}")))?;
-            }
+            FileOutput::Json => None,
+        };
+        let mut parts = Vec::new();
+        for start in (0..rows.num_rows()).step_by(TEXT_PART_ROWS) {
+            let part = rows.slice(start, TEXT_PART_ROWS.min(rows.num_rows() - start));
+            parts.push(pool.start(move || Ok(lines(&part, csv))).await);
+        }
+        for part in parts {
+            out.extend(part.join().await?);
         }
         Ok(out)
     }
+}
+
+/// In CSV, or else in JSON.
+fn lines(rows: &RecordBatch, csv: Option<CsvWriter>) -> Vec<u8> {
+    let mut out = Vec::new();
+    if let Some(writer) = csv {
+        writer.rows(rows, &mut out);
+        return out;
+    }
+    let writer = JsonRows::new(rows);
+    for row in 0..rows.num_rows() {
+        writer.write_object(row, &mut out);
+        out.push(b'\n');
+    }
+    out
+}
+
+pub(super) fn parquet_encoder(schema: SchemaRef, pool: WriterPool) -> Result<ParquetEncoder> {
+    ParquetEncoder::new(schema, WriterProperties::builder().set_compression(Compression::SNAPPY).build(), true, pool)
+}
+
+pub(super) fn portable_rows(rows: &RecordBatch) -> Result<RecordBatch> {
+    let (fields, arrays) = portable_fields(rows.schema_ref().fields(), rows.columns())?;
+    Ok(RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)?)
 }
 
 fn portable_fields(fields: &Fields, arrays: &[ArrayRef]) -> Result<(Fields, Vec<ArrayRef>)> {

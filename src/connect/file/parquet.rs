@@ -5,7 +5,6 @@
 use super::fetch::{FetchedRange, SourceStore, fetch};
 use super::offset::FileOffset;
 use super::open::FileOpener;
-use super::parquet_footer::reader_metadata;
 use crate::{Offsets, SourceBatch, decode_error, error_at};
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
@@ -13,6 +12,7 @@ use bytes::Bytes;
 use eddyline_env::spawn;
 use eddyline_formats::convert::FieldMapping;
 use eddyline_formats::convert::from_arrow::{ArrayOrigin, BatchConverter};
+use eddyline_formats::parquet::{reader_metadata, row_bytes};
 use eddyline_formats::transcode::too_large;
 use eddyline_protocol::ErrorRecord;
 use eddyline_protocol::catalog::schema_of;
@@ -25,7 +25,7 @@ use parquet::arrow::ProjectionMask;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 use parquet::arrow::async_reader::{AsyncFileReader, ParquetRecordBatchStream, ParquetRecordBatchStreamBuilder};
 use parquet::errors::ParquetError;
-use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader, RowGroupMetaData};
+use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -199,13 +199,6 @@ impl ParquetFile {
         self.state.done = self.state.at >= self.total_rows;
         Ok(rows)
     }
-}
-
-/// The mean decoded size of a row. Older writers do not record the size of strings that a dictionary repeats.
-fn row_bytes(group: &RowGroupMetaData, mask: &ProjectionMask) -> usize {
-    let chunks = group.columns().iter().enumerate().filter(|(leaf, _)| mask.leaf_included(*leaf));
-    let sizes = chunks.map(|(_, chunk)| chunk.unencoded_byte_array_data_bytes().unwrap_or(chunk.uncompressed_size()).max(0));
-    (sizes.fold(0, i64::saturating_add) / group.num_rows().max(1)) as usize
 }
 
 /// Whether a type can contain a path of field names.

@@ -10,8 +10,9 @@ use crate::access::{MAX_WHOLE_BYTES, too_large};
 use crate::sink::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams};
 use arrow::array::{RecordBatch, UInt32Array};
 use async_trait::async_trait;
-use eddyline_env::{clock, failpoint, spawn};
+use eddyline_env::{clock, failpoint};
 use eddyline_formats::json_rows::JsonRows;
+use eddyline_formats::writer_pool::WriterPool;
 use eddyline_objects::ObjectStorage;
 use eddyline_protocol::plan::change;
 use eddyline_types::{Error, Result, SqlState};
@@ -42,6 +43,7 @@ pub(crate) struct FileSinkWriter {
     spec: FileSinkSpec,
     name: String,
     objects: ObjectStorage,
+    writers: WriterPool,
     /// The newest batch, if it has to be repeated, and whether it is complete.
     repeated: Option<(BatchManifest, bool)>,
 }
@@ -53,7 +55,13 @@ fn fenced_error() -> Error {
 impl FileSinkWriter {
     pub(crate) fn open(opening: SinkWriterParams) -> Result<Self> {
         let spec = FileSinkSpec::parse(&opening.spec)?;
-        Ok(FileSinkWriter { objects: ObjectStorage::open(&spec.url)?, spec, name: opening.name, repeated: None })
+        Ok(FileSinkWriter {
+            objects: ObjectStorage::open(&spec.url)?,
+            spec,
+            name: opening.name,
+            writers: opening.resources.writers,
+            repeated: None,
+        })
     }
 
     fn folder(&self) -> String {
@@ -99,8 +107,14 @@ impl FileSinkWriter {
                 if is_repeated && objects.stat(&name).await?.is_some() {
                     return Ok(());
                 }
-                let encoded = spawn::blocking(move || output.encode(&arrow::compute::take_record_batch(&rows, &UInt32Array::from(picks))?));
-                let bytes = encoded.await.map_err(|error| Error::internal(format!("could not encode a file: {error}")))??;
+                let take = move || {
+                    Ok(if picks.len() == rows.num_rows() {
+                        rows
+                    } else {
+                        arrow::compute::take_record_batch(&rows, &UInt32Array::from(picks))?
+                    })
+                };
+                let bytes = output.encode(&self.writers.start(take).await.join().await?, &self.writers).await?;
                 objects.put(&name, bytes.into()).await?;
                 if failpoint::hit("file_sink.written") { Err(Error::unavailable("fail point file_sink.written")) } else { Ok(()) }
             }
@@ -140,8 +154,7 @@ impl SinkWriter for FileSinkWriter {
             rows: self.spec.max_rows,
             linger: self.spec.rollover,
             exact_end: self.repeated.as_ref().map(|(manifest, _)| manifest.end),
-            is_whole: false,
-            is_transactional: false,
+            ..SinkBatching::default()
         }
     }
 

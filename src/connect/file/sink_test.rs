@@ -14,8 +14,16 @@ async fn writer(folder: &Path, first: i64) -> (FileSinkWriter, Option<i64>) {
     let options = [("path", folder.to_str().unwrap()), ("partition_by", "part")].map(|(name, value)| (name.to_owned(), value.to_owned()));
     let columns = ["n", "part"].map(|name| ColumnDef::new(name, DataType::Int64)).into();
     let spec = ConnectorSpec { connector: "file".into(), options: options.into(), encode: "json".into(), columns, ..Default::default() };
-    let opening =
-        SinkWriterParams { relation: Default::default(), name: "s".into(), timelines: vec![], spec, key: vec![], mode: SinkMode::Appends };
+    let opening = SinkWriterParams {
+        relation: Default::default(),
+        name: "s".into(),
+        timelines: vec![],
+        spec,
+        key: vec![],
+        mode: SinkMode::Appends,
+        access: Default::default(),
+        resources: Default::default(),
+    };
     let mut writer = FileSinkWriter::open(opening).unwrap();
     let position = writer.position(first).await.unwrap();
     (writer, position)

@@ -7,7 +7,7 @@ use crate::transcode::{check_is_text, too_large};
 use eddyline_types::{Error, Result, SqlState};
 use std::io::Read;
 
-const MAGIC: &[u8] = b"Obj\x01";
+pub(super) const MAGIC: &[u8] = b"Obj\x01";
 const MARKER_BYTES: usize = 16;
 /// The maximum size of a block header: its count and its size.
 pub const BLOCK_HEAD_BYTES: usize = 20;

@@ -1,9 +1,10 @@
 //! Avro.
 //!
-//! Reading order: `schema`, `read` (the binary encoding to rows), [`container`] (files), `columns` (a schema's SQL types), `write`.
+//! Reading order: `schema`, `read` (the binary encoding to rows), [`container`] (files), `columns` (a schema's SQL types), `write`, [`physical`].
 
 mod columns;
 pub mod container;
+pub mod physical;
 mod read;
 mod schema;
 mod write;

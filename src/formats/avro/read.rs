@@ -197,6 +197,16 @@ struct AvroCursor<'a> {
     budget: usize,
 }
 
+impl AvroSchema {
+    /// Consumes one value.
+    pub fn read<'a>(&'a self, rest: &mut &'a [u8]) -> Result<Datum<'a>> {
+        let mut cursor = AvroCursor::new(self, rest);
+        let value = cursor.datum(&self.root, 0)?;
+        *rest = cursor.rest;
+        Ok(value)
+    }
+}
+
 impl<'a> AvroCursor<'a> {
     #[inline]
     fn new(schema: &'a AvroSchema, rest: &'a [u8]) -> Self {

@@ -64,11 +64,11 @@ fn avro_type(name: &str, of: &DataType) -> Result<Value> {
     })
 }
 
-fn put_integer(value: i64, out: &mut Vec<u8>) {
+pub(super) fn put_integer(value: i64, out: &mut Vec<u8>) {
     prost::encoding::encode_varint((value << 1 ^ value >> 63) as u64, out);
 }
 
-fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+pub(super) fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     put_integer(bytes.len() as i64, out);
     out.extend_from_slice(bytes);
 }

@@ -1,6 +1,6 @@
 //! Multiset: a relation without a key. The whole row is the key, its multiplicity is the last column of the table.
 //!
-//! All rows are resident with their counts (the row's bytes are the hash key), loaded when the shard starts.
+//! A small table is resident with its counts (the row's bytes are the hash key). Of any other, each epoch reads the rows that it changes.
 
 use crate::state::arena::split_weights;
 use crate::state::keys::KeyTable;
@@ -22,6 +22,8 @@ const DIRTY: u64 = 1;
 const PERSISTED: u64 = 2;
 /// The record is in use.
 const USED: u64 = 4;
+/// Rows read when the shard starts.
+const FIRST_ROWS: usize = 1 << 16;
 
 /// Materializes a stream that may have duplicate rows.
 pub struct MultisetMaterializer {
@@ -31,6 +33,11 @@ pub struct MultisetMaterializer {
     slots: Vec<u32>,
     pending: Option<Chunk>,
     loaded: bool,
+    types: Vec<DataType>,
+    /// All rows are in memory.
+    resident: bool,
+    /// Rows whose stored counts must be added.
+    unknown: Vec<u32>,
 }
 
 impl MultisetMaterializer {
@@ -39,7 +46,17 @@ impl MultisetMaterializer {
         let fields = desc.schema.fields();
         let types: Vec<DataType> = fields[..fields.len().saturating_sub(1)].iter().map(|f| f.data_type().clone()).collect();
         let rows = KeyTable::new(&types, 2)?;
-        Ok(MultisetMaterializer { table: StateTable::new(desc)?, rows, dirty: Vec::new(), slots: Vec::new(), pending: None, loaded: false })
+        Ok(MultisetMaterializer {
+            table: StateTable::new(desc)?,
+            rows,
+            dirty: Vec::new(),
+            slots: Vec::new(),
+            pending: None,
+            loaded: false,
+            types,
+            resident: true,
+            unknown: Vec::new(),
+        })
     }
 
     fn add(&mut self, columns: &[ArrayRef], count: usize, weight: impl Fn(usize) -> i64, load: bool) -> Result<()> {
@@ -47,6 +64,9 @@ impl MultisetMaterializer {
         for (i, slot) in self.slots.iter().enumerate() {
             let record = self.rows.record_mut(*slot);
             record[COUNT] = (record[COUNT] as i64).checked_add(weight(i)).ok_or_else(|| Error::internal("weight overflow"))? as u64;
+            if record[FLAGS] == 0 && !load && !self.resident {
+                self.unknown.push(*slot);
+            }
             record[FLAGS] |= USED;
             if load {
                 record[FLAGS] |= PERSISTED;
@@ -93,7 +113,15 @@ impl Operator for MultisetMaterializer {
 
     fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
         if !std::mem::replace(&mut self.loaded, true) {
-            return Ok(OperatorStep::Need(vec![StateRequest::Load(self.table.desc.id)]));
+            return Ok(OperatorStep::Need(vec![StateRequest::Read { table: self.table.desc.id, position: None, limit: FIRST_ROWS }]));
+        }
+        if !self.unknown.is_empty() {
+            let unknown = std::mem::take(&mut self.unknown);
+            let keys = self.table.keys(&self.rows.key_columns(&unknown)?, unknown.len())?;
+            return Ok(OperatorStep::Need(vec![StateRequest::Get {
+                table: self.table.desc.id,
+                keys: eddyline_types::key::sorted(&keys)?.0,
+            }]));
         }
         Ok(match self.pending.take() {
             Some(chunk) if !chunk.is_empty() => OperatorStep::Emit(chunk),
@@ -102,12 +130,21 @@ impl Operator for MultisetMaterializer {
     }
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
+        self.resident &= rows.last;
         let (columns, weights) = split_weights(&rows.rows)?;
         self.add(&columns, weights.len(), |i| weights[i], true)
     }
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         if barrier.kind == BarrierKind::Initial { Ok(()) } else { self.write(cx) }
+    }
+
+    fn evict(&mut self, bytes: usize) -> Result<()> {
+        if self.memory_bytes() > bytes && self.dirty.is_empty() {
+            self.rows = KeyTable::new(&self.types, 2)?;
+            self.resident = false;
+        }
+        Ok(())
     }
 
     fn state_rows(&self) -> usize {

@@ -183,6 +183,7 @@ fn multiset_stores_multiplicities() {
             assert_eq!(output, model(bag.clone()), "seed {seed}, epoch {epoch}");
             if kind == BarrierKind::Checkpoint {
                 saved = (bag.clone(), output.clone());
+                driver.evict(random.random_range(0.0..2.0));
             } else if random.random_range(0..4) == 0 {
                 driver.recover();
                 (bag, output) = saved.clone();

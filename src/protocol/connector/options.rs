@@ -162,6 +162,45 @@ const FILES: &[OptionDef] = &[
     option("match_pattern", Text),
 ];
 
+const ICEBERG: &[OptionDef] = &[
+    option("warehouse.path", Location),
+    option("catalog.type", Text),
+    option("catalog.name", Text),
+    address("catalog.uri", PLAIN_URL),
+    option("catalog.credential", Secret),
+    option("catalog.token", Secret),
+    address("catalog.oauth2_server_uri", PLAIN_URL),
+    option("catalog.scope", Text),
+    trust("catalog.header", Secret),
+    option("catalog.rest.sigv4_enabled", Boolean),
+    option("catalog.rest.signing_name", Text),
+    option("catalog.rest.signing_region", Text),
+    option("vended_credentials", Boolean),
+    address("s3.endpoint", PLAIN_URL),
+    option("s3.region", Text),
+    option("s3.access.key", Secret),
+    option("s3.secret.key", Secret),
+    option("s3.session.token", Secret),
+    option("s3.iam_role_arn", Text),
+    option("s3.path.style.access", Boolean),
+    address("azblob.account_name", Text),
+    option("azblob.account_key", Secret),
+    option("table.location", Location),
+    option("format_version", Integer),
+    option("write_mode", Text),
+    option("is_exactly_once", Boolean),
+    option("enable_pk_index", Boolean),
+    option("commit_checkpoint_interval", Integer),
+    option("enable_compaction", Boolean),
+    option("enable_snapshot_expiration", Boolean),
+    option("snapshot_expiration_max_age_millis", Integer),
+    option("snapshot_expiration_retain_last", Integer),
+    option("orphan_file_min_age", Duration),
+    option("snapshot_id", Text),
+    option("as_of", Text),
+    option("metadata_table", Text),
+];
+
 const KAFKA: &[OptionDef] = &[
     option("topic", Text),
     option("topic.create", Boolean),
@@ -269,7 +308,7 @@ const EMBEDDINGS: &[OptionDef] = &[
 
 /// All declarations.
 pub fn all() -> impl Iterator<Item = &'static OptionDef> {
-    [COMMON, ENCODINGS, FILES, KAFKA, DATABASES, HTTP, REDIS, GENERATORS, EMBEDDINGS].into_iter().flatten()
+    [COMMON, ENCODINGS, FILES, ICEBERG, KAFKA, DATABASES, HTTP, REDIS, GENERATORS, EMBEDDINGS].into_iter().flatten()
 }
 
 /// The declaration of an option.

@@ -12,6 +12,7 @@ mod domains;
 pub mod eddy;
 mod eddy_rows;
 mod errors;
+pub mod external_table;
 mod format_type;
 pub mod functions;
 pub mod health;

@@ -20,7 +20,7 @@ use eddyline_protocol::{ConnectorSpec, FragmentGraph, Relation, RelationKind};
 use eddyline_raft_meta::MetaRequest;
 use eddyline_raft_meta::command::NewRelation;
 use eddyline_serving::CancelToken;
-use eddyline_sql::statement::{CreateRelation, CreateTemplate};
+use eddyline_sql::statement::{CreateRelation, DiscoveredSchema, ParsedStatement};
 use eddyline_types::{ObjectId, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -177,12 +177,12 @@ pub(super) async fn check_connector(
         if before.is_some_and(|before| !eddyline_connect::needs_connection_check(before, &spec.options)) {
             return Ok(Vec::new());
         }
-        let allowed = session.frontend.authorizer(&session.view.stored()).altered(relation, spec, before)?.spec;
+        let allowed = session.frontend.authorizer(&session.view.stored()).altered(relation, spec, before)?;
         if is_sink {
-            eddyline_connect::check_sink_connection(&allowed).await
+            eddyline_connect::check_sink_connection(&allowed.spec, &allowed.access).await
         } else {
-            eddyline_connect::check_connection(&allowed).await?;
-            Ok(Vec::from_iter(eddyline_connect::missing_files_warning(&allowed, &session.frontend.limits().access).await))
+            eddyline_connect::check_connection(&allowed.spec, &allowed.access).await?;
+            Ok(Vec::from_iter(eddyline_connect::missing_files_warning(&allowed.spec, &allowed.access).await))
         }
     };
     let redactor = Redactor::new(spec, &revealed);
@@ -196,16 +196,17 @@ pub(super) async fn check_connector(
 pub(crate) async fn with_inferred_columns(
     session: &mut Session,
     spec: &ConnectorSpec,
-    template: &CreateTemplate,
+    create: &ParsedStatement,
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
     let (schema, encoding) = cancel.race(session.infer_schema(spec)).await?;
     let columns = schema.column_list();
-    let outcome = crate::run::run_text(session, &template.fill(&columns, &encoding, &schema.option_list()), cancel).await;
-    // A position would be one in the completed text.
+    let encode_options = schema.options.iter().map(|(name, value)| (name.to_string(), value.clone())).collect();
+    let found = DiscoveredSchema { columns: schema.columns.clone(), encoding, encode_options, ..DiscoveredSchema::default() };
+    let outcome = crate::run::run_parsed(session, &create.completed(found)?, cancel).await;
     let outcome = outcome.map_err(|error| match error.sqlstate() {
-        SqlState::UNDEFINED_COLUMN => error.without_position().with_detail(format!("The inferred columns are {columns}.")),
-        _ => error.without_position(),
+        SqlState::UNDEFINED_COLUMN => error.with_detail(format!("The inferred columns are {columns}.")),
+        _ => error,
     })?;
     Ok(outcome.with_notices([Notice::notice(format!("inferred columns: {columns}"))]).with_notices(crate::inference_notices(&schema)))
 }

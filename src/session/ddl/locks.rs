@@ -52,7 +52,8 @@ impl DdlRun<'_> {
         let mut locked = Vec::new();
         // A captured table without a key has no writers, and no node that holds its locks.
         let is_lockable = |id: &ObjectId| {
-            bound_in.relations.get(id).is_none_or(|of| of.cdc_source().is_none() || of.has_primary_key() && !of.append_only)
+            let is_copy = |of: &eddyline_protocol::Relation| of.cdc_source().is_some() || of.key.is_empty() && of.spec.is_some();
+            bound_in.relations.get(id).is_none_or(|of| !is_copy(of) || of.has_primary_key() && !of.append_only)
         };
         for table in Vec::from_iter(read.union(&changed).copied().filter(is_lockable)) {
             // A guard that holds nothing yet can outlast a restart of the table's job.

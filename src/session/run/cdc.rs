@@ -1,6 +1,5 @@
 //! CDC statements, and the effects of CREATE and DROP on the source database.
 
-use super::copy::quoted;
 use super::settings;
 use crate::connectors::AuthorizedConnector;
 use crate::ddl;
@@ -51,7 +50,7 @@ struct ResolvedCdcSource {
 
 impl ResolvedCdcSource {
     fn of(frontend: &Frontend, catalog: &Catalog, source: &Relation) -> Result<Self> {
-        let AuthorizedConnector { spec, redactor } = frontend.authorizer(catalog).connector(source, &spec_of(source))?;
+        let AuthorizedConnector { spec, redactor, .. } = frontend.authorizer(catalog).connector(source, &spec_of(source))?;
         Ok(ResolvedCdcSource { spec, redactor })
     }
 
@@ -128,19 +127,21 @@ async fn resolve(
     statement: &CdcStatement,
     cancel: &CancelToken,
 ) -> Result<CreateRelation> {
-    let CdcStatement::FindColumns { source, table, before, after, has_key } = statement else {
+    let CdcStatement::FindColumns { source, table, create, options } = statement else {
         return Err(Error::internal("no table is created"));
     };
     let (revealed, admin) = upstream.of(session, source, cancel).await?;
     let found = revealed.ask(cancel, admin.columns(table)).await?;
-    let mut items: Vec<String> = found.columns.iter().map(|(name, data_type)| format!("{} {data_type}", quoted(name))).collect();
-    if items.is_empty() {
+    if found.columns.is_empty() {
         return Err(Error::unsupported("a table without columns cannot be captured"));
     }
-    if !has_key && !found.key.is_empty() {
-        items.push(format!("PRIMARY KEY ({})", found.key.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(", ")));
-    }
-    match bind(session, &format!("{before}{}{after}", items.join(", ")))?.as_ref() {
+    let schema = eddyline_sql::statement::DiscoveredSchema {
+        columns: found.columns,
+        key: found.key,
+        options: options.clone(),
+        ..Default::default()
+    };
+    match BindEnvironment::of(session).bind_parsed(&create.completed(schema)?)?.as_ref() {
         BoundStatement::CreateRelation(create) => {
             let mut create = create.as_ref().clone();
             if session.catalog().codec >= eddyline_protocol::codec::DOMAINS {

@@ -42,6 +42,16 @@ pub(crate) async fn out(
     Ok(StatementOutcome { tag: CommandTag::Rows("COPY"), copy_out: Some(options.clone()), ..outcome })
 }
 
+/// COPY TO a Parquet file.
+pub(crate) async fn to_file(session: &mut Session, select: &SelectQuery, path: &str, cancel: &CancelToken) -> Result<StatementOutcome> {
+    let file =
+        eddyline_protocol::ConnectorSpec { connector: "file".into(), options: [("path".into(), path.into())].into(), ..Default::default() };
+    let AuthorizedConnector { spec, redactor, .. } = session.own_connector(&file)?;
+    let rows = query::select(session, select, &[], cancel).await?.rows;
+    let export = eddyline_connect::export_parquet(&spec.options["path"], select.query.output.clone(), rows, session.file_memory_bytes());
+    Ok(StatementOutcome::done(CommandTag::Affected("COPY", redactor.result(cancel.race(export).await)?)))
+}
+
 /// A long INSERT of constants.
 pub(crate) async fn insert_rows(
     session: &mut Session,
@@ -222,7 +232,7 @@ pub(crate) async fn replay(
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
     session.check_writable("REPLAY ERRORS")?;
-    let AuthorizedConnector { spec, redactor } =
+    let AuthorizedConnector { spec, redactor, .. } =
         session.frontend.authorizer(&session.view.stored()).connector(&spec.from, &spec.connector)?;
     let mut found = query::select(session, errors, &[], cancel).await?;
     let mut messages = Vec::new();

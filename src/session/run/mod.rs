@@ -187,7 +187,7 @@ pub(crate) fn dispatch<'a>(
             BoundStatement::CreateRelation(create) => Box::pin(ddl::create_one(session, create, cancel)).await,
             BoundStatement::Ddl(statement) => Box::pin(ddl::run(session, statement, parameters, cancel)).await,
             BoundStatement::DropDatabase { name, is_forced } => ddl::database::drop_database(session, name, *is_forced, cancel).await,
-            BoundStatement::FindColumns { spec, template } => ddl::create::with_inferred_columns(session, spec, template, cancel).await,
+            BoundStatement::FindColumns { spec, create } => ddl::create::with_inferred_columns(session, spec, create, cancel).await,
             BoundStatement::RefreshSchema(relation) => ddl::create::refresh_schema(session, relation, cancel).await,
             BoundStatement::Cdc(statement) => Box::pin(cdc::run(session, statement, cancel)).await,
             BoundStatement::SetRole(role) => roles::set(session, role, cancel).await,
@@ -198,7 +198,8 @@ pub(crate) fn dispatch<'a>(
             }
             BoundStatement::CopyIn(copy) => copy::start_in(session, copy),
             BoundStatement::InsertRows { into, rows } => copy::insert_rows(session, into, rows, cancel).await,
-            BoundStatement::CopyOut { query, options } => copy::out(session, query, options, cancel).await,
+            BoundStatement::CopyOut { query, file: Some(path), .. } => copy::to_file(session, query, path, cancel).await,
+            BoundStatement::CopyOut { query, options, file: None } => copy::out(session, query, options, cancel).await,
             BoundStatement::Explain { lines, json } => settings::explain(lines, *json),
             BoundStatement::ExplainExecute { name, json } => {
                 let statement = named_statements::explained(session, name, *json)?;
@@ -243,7 +244,15 @@ pub(crate) fn dispatch<'a>(
 /// Runs a statement that was completed with columns which only a connector knows.
 pub(crate) async fn run_text(session: &mut Session, text: &str, cancel: &CancelToken) -> Result<StatementOutcome> {
     let statement = session.parse(text)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
-    let bound = BindEnvironment::of(session).bind(&statement)?;
+    run_parsed(session, statement.parsed(), cancel).await
+}
+
+pub(crate) async fn run_parsed(
+    session: &mut Session,
+    statement: &eddyline_sql::statement::ParsedStatement,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
+    let bound = BindEnvironment::of(session).bind_parsed(statement)?;
     dispatch(session, &bound, &[], cancel).await
 }
 

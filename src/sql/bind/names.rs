@@ -135,6 +135,7 @@ impl Binder<'_> {
                 return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("source \"{}\" has no rows of its own", relation.name))
                     .with_hint(format!("Read one of its tables: CREATE TABLE t (*) FROM {} TABLE 'schema.table'.", relation.name)));
             }
+            RelationKind::Source if relation.spec.as_ref().is_some_and(|spec| spec.has_snapshots()) => {}
             RelationKind::Source if !self.for_view && !self.parsed.tree.has_limit() => {
                 return Err(Error::user(SqlState::FEATURE_NOT_SUPPORTED, format!("\"{}\" is a source: it keeps no rows", relation.name))
                     .with_hint(format!(

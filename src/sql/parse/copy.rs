@@ -29,11 +29,13 @@ pub(crate) fn parse_copy(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     if !to {
         c.expect_words(&["from"])?;
     }
-    if !c.eat_words(&[if to { "stdout" } else { "stdin" }]) {
-        return Err(c
-            .refuse("COPY with a file or program")
-            .with_hint("Use COPY ... FROM STDIN or TO STDOUT, \\copy in psql or eddyline sql, or read_csv() for a file on the server."));
-    }
+    let refused = c.refuse("COPY with a file or program").with_hint(
+        "Use COPY ... FROM STDIN or TO STDOUT, \\copy in psql or eddyline sql, read_csv() for a file on the server, or COPY ... TO 'file' (FORMAT parquet).",
+    );
+    let file = match c.eat_words(&[if to { "stdout" } else { "stdin" }]) {
+        true => None,
+        false => Some(c.string().ok().filter(|_| to && !matches!(source, CopySource::Feed(_))).ok_or_else(|| refused.clone())?),
+    };
     c.eat_words(&["with"]);
     let (mut raw, mut forced) = (BTreeMap::new(), BTreeMap::new());
     let parentheses = c.eat(&Token::LParen);
@@ -70,7 +72,13 @@ pub(crate) fn parse_copy(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     if parentheses {
         c.expect(&Token::RParen)?;
     }
-    Ok(StatementTree::Copy(Box::new(CopyTree { source, to, options: copy_options(raw, forced, to)? })))
+    if file.is_some() {
+        raw.remove("format").filter(|format| format.eq_ignore_ascii_case("parquet")).ok_or(refused)?;
+        if let Some(name) = raw.keys().chain(forced.keys()).next() {
+            return Err(Error::user(SqlState::SYNTAX_ERROR, format!("cannot specify {} in PARQUET mode", name.to_uppercase())));
+        }
+    }
+    Ok(StatementTree::Copy(Box::new(CopyTree { source, to, file, options: copy_options(raw, forced, to)? })))
 }
 
 fn copy_options(raw: BTreeMap<String, String>, mut forced: BTreeMap<String, CopyColumns>, to: bool) -> Result<CopyOptions> {

@@ -121,6 +121,8 @@ pub(crate) struct CreateViewTree {
 pub(crate) struct CopyTree {
     pub source: CopySource,
     pub to: bool,
+    /// The path or URL of a Parquet file to write.
+    pub file: Option<String>,
     pub options: CopyOptions,
 }
 

@@ -149,28 +149,3 @@ impl BoundStatement {
         }
     }
 }
-
-/// The text of a CREATE statement whose columns must be discovered. Its stored definition names them.
-#[derive(Clone, Debug)]
-pub struct CreateTemplate {
-    pub(crate) before: String,
-    pub(crate) after: String,
-    /// The length of the text after the name of the encoding, if there is one.
-    pub(crate) after_encoding: Option<usize>,
-}
-
-impl CreateTemplate {
-    /// The statement with a list of columns, and a list of further options for its encoding.
-    pub fn fill(&self, columns: &str, encoding: &str, options: &str) -> String {
-        let (middle, end) = self.after.split_at(self.after.len() - self.after_encoding.unwrap_or(0));
-        // The text may end in a comment.
-        let gap = if middle.contains("--") { "\n" } else { " " };
-        let clause = self.after_encoding.map_or(format!("{gap}FORMAT PLAIN ENCODE {}", encoding.to_uppercase()), |_| String::new());
-        let end = match end.strip_prefix('(') {
-            _ if options.is_empty() => end.to_owned(),
-            Some(stated) => format!("({options}, {stated}"),
-            None => format!("{gap}({options}) {end}"),
-        };
-        format!("{}{columns}{middle}{clause}{}", self.before, end.trim_end())
-    }
-}

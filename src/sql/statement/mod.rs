@@ -6,11 +6,13 @@
 mod admin;
 mod copy;
 mod ddl;
+mod discovery;
 mod transaction;
 
 pub use admin::{AdminCommand, CommandDescription};
 pub use copy::{CopyColumns, CopyIn, CopyOptions};
-pub use ddl::{CreateRelation, CreateTemplate, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition, TableLoad, ValidationRule};
+pub use ddl::{CreateRelation, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition, TableLoad, ValidationRule};
+pub use discovery::DiscoveredSchema;
 pub use eddyline_protocol::control::DmlKind;
 pub use transaction::{IsolationLevel, SavepointKind, TableLock, TransactionModes, TransactionStatement};
 
@@ -58,7 +60,7 @@ impl ParsedStatement {
 
     /// For a COPY, whether its rows go to the client.
     pub fn copies_out(&self) -> Option<bool> {
-        if let crate::parse::StatementTree::Copy(copy) = &self.tree { Some(copy.to) } else { None }
+        if let crate::parse::StatementTree::Copy(copy) = &self.tree { copy.file.is_none().then_some(copy.to) } else { None }
     }
 }
 
@@ -112,7 +114,12 @@ pub trait SystemTables: Send + Sync {
         Err(eddyline_types::Error::unsupported("files cannot be read here"))
     }
 
-    /// The rows of those files.
+    /// The columns of `"source$table"`, for a source with snapshots.
+    fn metadata_columns(&self, _table: &str) -> Option<Vec<eddyline_protocol::ColumnDef>> {
+        None
+    }
+
+    /// The rows of some files.
     fn file_rows(&self, _files: &ConnectorSpec, _columns: &[eddyline_protocol::ColumnDef]) -> eddyline_types::Result<Arc<dyn TableSource>> {
         Err(eddyline_types::Error::unsupported("files cannot be read here"))
     }
@@ -162,7 +169,7 @@ impl SystemTables for NoSystemTables {
 #[allow(missing_docs)]
 pub enum CdcStatement {
     /// `CREATE TABLE .. (*) FROM`: the source's columns, and its key unless `has_key`, belong between the two parts of the statement.
-    FindColumns { source: Arc<Relation>, table: ConnectorSpec, before: String, after: String, has_key: bool },
+    FindColumns { source: Arc<Relation>, table: ConnectorSpec, create: Box<ParsedStatement>, options: Vec<(String, String)> },
     /// IMPORT FOREIGN SCHEMA: the tables that are listed, or all others.
     Import { source: Arc<Relation>, schema: String, listed: Vec<String>, are_excluded: bool, into: String },
     /// RESNAPSHOT.
@@ -177,7 +184,7 @@ pub enum BoundStatement {
     /// CREATE SOURCE, TABLE, VIEW, MATERIALIZED VIEW, SINK.
     CreateRelation(Box<CreateRelation>),
     /// CREATE SOURCE or TABLE whose columns a schema registry knows: they belong between the two parts of the statement.
-    FindColumns { spec: Box<ConnectorSpec>, template: CreateTemplate },
+    FindColumns { spec: Box<ConnectorSpec>, create: Box<ParsedStatement> },
     /// REFRESH SCHEMA: the relation gets the columns of its schema that it lacks.
     RefreshSchema(Box<Relation>),
     /// A statement that queries the upstream database of a CDC source.
@@ -205,7 +212,7 @@ pub enum BoundStatement {
     /// A long INSERT of constants: all its rows, a column for each that is given.
     InsertRows { into: Box<CopyIn>, rows: RecordBatch },
     /// `COPY (query) TO STDOUT`.
-    CopyOut { query: Box<SelectQuery>, options: CopyOptions },
+    CopyOut { query: Box<SelectQuery>, options: CopyOptions, file: Option<String> },
     /// EXPLAIN: the answer, one line each, in a column `QUERY PLAN`; `json`: as one value, for programs.
     Explain { lines: Vec<String>, json: bool },
     /// EXPLAIN EXECUTE name: of the statement that was prepared.

@@ -32,6 +32,11 @@ pub(crate) fn check_generated(binder: &Binder<'_>, relation: &Relation) -> Resul
         let Some(text) = &column.generated else { continue };
         let expr = binder.standalone(&parse_stored_expr(text)?, &base, Some(column))?;
         lower::check_generated(&expr)?;
+        let is_volatile = expr.has(|part| matches!(part, Logical::ScalarFunction(call) if call.name() == PROCTIME));
+        if is_volatile && relation.spec.as_ref().is_some_and(|spec| spec.retracts() && spec.key.is_empty()) {
+            return Err(Error::unsupported("proctime() is not supported in a source that deletes rows without a key")
+                .with_hint("Use a table with a PRIMARY KEY, or type = 'append-only'."));
+        }
         for used in expr.column_refs() {
             let refers = relation.columns.iter().find(|c| c.name == used.name).is_some_and(|c| c.generated.is_some());
             if refers {
@@ -49,6 +54,7 @@ pub(crate) fn check_generated(binder: &Binder<'_>, relation: &Relation) -> Resul
 /// The rows of a connector with all visible columns, and a row id if `need_key`.
 pub(crate) fn source_plan(relation: &Arc<Relation>, need_key: bool) -> Result<StreamPlan> {
     let spec = relation.spec.as_ref().ok_or_else(|| Error::internal(format!("{} has no connector", relation.name)))?;
+    let need_key = need_key && !spec.retracts();
     let mut schema: Vec<Field> = spec.columns.iter().map(|c| Field::new(&c.name, c.data_type.clone(), c.nullable)).collect();
     // Columns that a table got by ALTER TABLE come after its row id.
     let row_id = relation.columns.iter().take_while(|c| !c.is_row_id()).filter(|c| c.generated.is_none()).count().min(schema.len());
@@ -60,7 +66,7 @@ pub(crate) fn source_plan(relation: &Arc<Relation>, need_key: bool) -> Result<St
         inputs: Vec::new(),
         schema,
         key: need_key.then(|| vec![row_id]),
-        append_only: true,
+        append_only: !spec.retracts(),
         dist: RowDistribution::Any,
     };
     if relation.columns.iter().all(|c| c.generated.is_none()) {
@@ -155,6 +161,10 @@ pub(crate) fn plan_table(binder: &Binder<'_>, relation: &Relation) -> Result<Fra
 
 /// The same, distributed by at most the first `distributed` columns of the key.
 pub(crate) fn table_graph(relation: &Relation, distributed: usize) -> Result<FragmentGraph> {
+    if relation.key.is_empty() {
+        let rows = source_plan(&Arc::new(relation.clone()), false)?;
+        return Ok(view_job(rows, &Vec::from_iter(relation.columns.iter().map(|column| column.name.clone())), relation, 0)?.graph);
+    }
     let mut distribution = keys::distribution(&relation.columns, &relation.key);
     distribution.truncate(distributed);
     if let Some(source) = relation.cdc_source() {

@@ -236,7 +236,7 @@ impl SinkWriter for DatabaseWriter {
         Ok(if rejected.is_empty() { SinkWriteOutcome::All } else { SinkWriteOutcome::RejectedRows(rejected) })
     }
 
-    async fn commit(&mut self, end: i64) -> Result<()> {
+    async fn commit(&mut self, end: i64, _epoch: eddyline_types::Epoch) -> Result<()> {
         self.query(&self.statements.write_position(&self.name, end)).await?;
         self.store_identity().await?;
         self.query("COMMIT").await?;

@@ -89,22 +89,12 @@ fn table_spec(tree: &CreateTree, table: &str) -> Result<ConnectorSpec> {
 }
 
 /// `CREATE TABLE name (*) FROM ..`: columns are discovered from the source. Such a table follows schema changes by default.
-pub(super) fn bind_star(
-    binder: &Binder<'_>,
-    tree: &CreateTree,
-    (from, table): &(ObjectName, String),
-    (before, after): &(String, String),
-) -> Result<BoundStatement> {
+pub(super) fn bind_star(binder: &Binder<'_>, tree: &CreateTree, (from, table): &(ObjectName, String)) -> Result<BoundStatement> {
     let (source, spec) = (source(binder, from)?, table_spec(tree, table)?);
     let is_specified = |spec: &ConnectorSpec| spec.options.contains_key(AUTO_SCHEMA_CHANGE);
-    // On a line of its own: the statement may end in a comment.
-    let option = if spec.has_cdc_events() || is_specified(&spec) || source.spec.as_ref().is_some_and(is_specified) {
-        String::new()
-    } else {
-        format!("\nWITH ({AUTO_SCHEMA_CHANGE} = 'true')")
-    };
-    let (before, after, has_key) = (before.clone(), format!("{after}{option}"), !tree.primary_key.is_empty());
-    Ok(BoundStatement::Cdc(Box::new(CdcStatement::FindColumns { source, table: spec, before, after, has_key })))
+    let is_decided = spec.has_cdc_events() || is_specified(&spec) || source.spec.as_ref().is_some_and(is_specified);
+    let options = Vec::from_iter((!is_decided).then(|| (AUTO_SCHEMA_CHANGE.to_owned(), "true".to_owned())));
+    Ok(BoundStatement::Cdc(Box::new(CdcStatement::FindColumns { source, table: spec, create: Box::new(binder.parsed.clone()), options })))
 }
 
 /// Finishes a table that has its columns and its key.

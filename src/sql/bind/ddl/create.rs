@@ -7,7 +7,7 @@ use crate::bind::names::{QualifiedName, SYSTEM_SCHEMAS};
 use crate::bind::options::SEARCH_PATH;
 use crate::bind::{Binder, DependencyNames, PlannedQuery, dml, stored_names};
 use crate::parse::{ColumnTree, ConstraintKind, CreateTree, CreateViewTree, StatementTree};
-use crate::statement::{BindContext, BoundStatement, CreateRelation, CreateTemplate, DdlStatement, DdlStep, NEW_RELATION, ROW_ID};
+use crate::statement::{BindContext, BoundStatement, CreateRelation, DdlStatement, DdlStep, NEW_RELATION, ROW_ID};
 use crate::stream;
 use arrow::datatypes::{DataType, Field};
 use eddyline_protocol::cdc::CDC_TABLE;
@@ -147,16 +147,15 @@ pub(crate) fn bind_relation(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bo
     if (tree.kind != RelationKind::Table || tree.captured.is_some()) && (!tree.constraints.is_empty() || tree.on_duplicate.is_some()) {
         return Err(Error::unsupported("constraints and ON CONFLICT are not supported on a source or a captured table"));
     }
-    if let Some((from, parts)) = tree.captured.as_ref().zip(tree.without_columns.as_ref()) {
-        return cdc::bind_star(binder, tree, from, parts);
+    if let Some(from) = tree.captured.as_ref().filter(|_| tree.without_columns.is_some()) {
+        return cdc::bind_star(binder, tree, from);
     }
-    if let Some((before, after)) = &tree.without_columns {
+    if tree.without_columns.is_some() {
         let spec = connector(binder, tree)?.ok_or_else(no_connector)?;
-        if ["kafka", "file", "s3", "gcs", "azblob"].contains(&spec.connector.as_str())
+        if ["kafka", "file", "s3", "gcs", "azblob", "iceberg"].contains(&spec.connector.as_str())
             || spec.encode_options.keys().any(|name| name.starts_with("schema."))
         {
-            let template = CreateTemplate { before: before.clone(), after: after.clone(), after_encoding: tree.after_encoding };
-            return Ok(BoundStatement::FindColumns { spec: Box::new(spec), template });
+            return Ok(BoundStatement::FindColumns { spec: Box::new(spec), create: Box::new(binder.parsed.clone()) });
         }
     }
     let relation = binder.new_relation(place, tree.kind);
@@ -190,6 +189,7 @@ fn bind_source(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -
         Error::user(SqlState::INVALID_PARAMETER_VALUE, "a source needs a connector")
             .with_hint("Add WITH (connector = 'datagen' | 'nexmark' | 'file', ...), or use CREATE TABLE.")
     })?);
+    relation.append_only = !relation.spec.as_ref().is_some_and(ConnectorSpec::retracts);
     if relation.spec.as_ref().is_some_and(ConnectorSpec::is_pushed) {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "webhooks require a table, because a source does not store rows")
             .with_hint("Use CREATE TABLE."));
@@ -237,7 +237,8 @@ pub(super) fn finish_table(binder: &Binder<'_>, tree: &CreateTree, mut relation:
     }
     super::time::bind_time(binder, tree, &mut relation)?;
     relation.spec = spec(binder, tree, &relation)?;
-    if relation.key.is_empty() {
+    // A table whose source retracts whole rows is a multiset.
+    if relation.key.is_empty() && !relation.spec.as_ref().is_some_and(ConnectorSpec::retracts) {
         add_row_id(&mut relation);
     }
     relation.rules.on_duplicate = tree.on_duplicate;
@@ -501,7 +502,10 @@ fn connector(binder: &Binder<'_>, tree: &CreateTree) -> Result<Option<ConnectorS
 
 /// The connector of a source or table; `None`: a table without one.
 fn spec(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation) -> Result<Option<ConnectorSpec>> {
-    let Some(spec) = connector(binder, tree)? else { return Ok(None) };
+    let Some(mut spec) = connector(binder, tree)? else { return Ok(None) };
+    if spec.has_snapshots() && tree.append_only {
+        spec.options.entry("type".into()).or_insert("append-only".into());
+    }
     let columns = read_columns(relation);
     let place = |k: &usize| columns.iter().position(|c| c.name == relation.columns[*k].name);
     let key: Option<Vec<usize>> = relation.key.iter().map(place).collect();

@@ -13,7 +13,7 @@ pub(super) mod drop;
 pub(super) mod functions;
 pub(super) mod index;
 pub(crate) mod index_methods;
-pub(super) mod like;
+pub(crate) mod like;
 pub(super) mod objects;
 pub(crate) mod qualify;
 pub(crate) mod redaction;

@@ -156,7 +156,7 @@ pub fn mentions_embeddings(text: &str) -> bool {
 /// A cheap test for the URL of a function that reads files.
 fn mentions_file_urls(text: &str) -> bool {
     let has = |name: &&str| text.as_bytes().windows(name.len()).any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-    text.contains("://") && crate::bind::query::files::FILE_FUNCTIONS.iter().any(has)
+    text.contains("://") && crate::bind::query::files::FILE_FUNCTIONS.iter().chain(&["copy"]).any(has)
 }
 
 /// A text, its tokens, and what is to be replaced in it.

@@ -36,6 +36,9 @@ pub(super) fn sink_planned(binder: &Binder<'_>, tree: &CreateTree, relation: &mu
         into_table(binder, table, columns, &mut planned, &mut spec)?;
     }
     apply_type(&mut spec)?;
+    if spec.has_snapshots() && spec.format.is_empty() && spec.options.contains_key("primary_key") {
+        spec.format = "upsert".into();
+    }
     relation.columns = query_columns(&planned);
     // They become part of the plan, which must equal that of an earlier release.
     relation.columns.iter_mut().for_each(|column| column.scalar_type = None);

@@ -29,6 +29,9 @@ impl Binder<'_> {
             RelationKind::Table if relation.cdc_source().is_some() && relation.append_only => {
                 "A table of change events is filled only by its source."
             }
+            RelationKind::Table if relation.key.is_empty() => {
+                "A copy of an Iceberg table without a PRIMARY KEY is changed only at its source."
+            }
             RelationKind::Table => return Ok(self.with_qualified_defaults(relation)),
             RelationKind::Source => "A source is filled by its connector. Use a table to insert rows.",
             RelationKind::View | RelationKind::MaterializedView => "Change the tables that it reads.",

@@ -15,6 +15,7 @@ use sqlparser::ast;
 use std::collections::BTreeMap;
 
 pub(crate) fn bind_copy(binder: &Binder<'_>, tree: &CopyTree) -> Result<BoundStatement> {
+    crate::bind::ddl::objects::check_secrets(binder, &tree.file.iter().map(|path| ("path".to_owned(), path.clone())).collect())?;
     match (&tree.source, tree.to) {
         (CopySource::Query(_), false) => Err(Error::user(SqlState::SYNTAX_ERROR, "COPY query FROM is not possible")),
         (CopySource::Feed(_), false) => Err(Error::user(SqlState::SYNTAX_ERROR, "COPY query FROM is not possible")),
@@ -22,9 +23,11 @@ pub(crate) fn bind_copy(binder: &Binder<'_>, tree: &CopyTree) -> Result<BoundSta
             let feed = crate::parse::FeedTree { to: FeedDestination::Copy(tree.options.clone()), ..feed.as_ref().clone() };
             crate::bind::utility::feed::bind_subscribe(binder, &feed)
         }
-        (CopySource::Query(query), true) => {
-            Ok(BoundStatement::CopyOut { query: Box::new(query::bind_select(binder, query)?), options: tree.options.clone() })
-        }
+        (CopySource::Query(query), true) => Ok(BoundStatement::CopyOut {
+            query: Box::new(query::bind_select(binder, query)?),
+            options: tree.options.clone(),
+            file: tree.file.clone(),
+        }),
         (CopySource::Table { name, columns }, true) => {
             binder.relation(name)?;
             let list =
@@ -34,7 +37,11 @@ pub(crate) fn bind_copy(binder: &Binder<'_>, tree: &CopyTree) -> Result<BoundSta
             let crate::parse::StatementTree::Sql(statement) = &parsed.tree else { return Err(Error::internal("a query was expected")) };
             let ast::Statement::Query(select) = statement.as_ref() else { return Err(Error::internal("a query was expected")) };
             let inner = Binder::new(&parsed, &binder.context, &[], false);
-            Ok(BoundStatement::CopyOut { query: Box::new(query::bind_select(&inner, select)?), options: tree.options.clone() })
+            Ok(BoundStatement::CopyOut {
+                query: Box::new(query::bind_select(&inner, select)?),
+                options: tree.options.clone(),
+                file: tree.file.clone(),
+            })
         }
         (CopySource::Table { name, columns }, false) => {
             let relation = binder.target(name, "copy to")?;

@@ -1,4 +1,4 @@
-//! `read_csv()`, `read_json()`, `read_parquet()` and `read_avro()`.
+//! `read_csv()`, `read_json()`, `read_parquet()`, `read_avro()` and `read_iceberg()`.
 
 use super::from::scan;
 use super::scope::FromItem;
@@ -7,18 +7,20 @@ use crate::bind::expr::{TypeDetail, constant};
 use crate::bind::names::folded;
 use arrow::datatypes::DataType;
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::connector::ICEBERG;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, TableAlias};
 
-/// Each ends in the name of its encoding.
-pub(crate) const FILE_FUNCTIONS: [&str; 4] = ["read_csv", "read_json", "read_parquet", "read_avro"];
+/// Each ends in the name of its encoding or connector.
+pub(crate) const FILE_FUNCTIONS: [&str; 5] = ["read_csv", "read_json", "read_parquet", "read_avro", "read_iceberg"];
 
 impl QueryBinder<'_> {
     /// The columns are those of the alias if it has types, else inferred.
     pub(super) fn read_files(&mut self, name: &str, args: &[FunctionArg], alias: Option<&TableAlias>) -> Result<FromItem> {
         if self.binder.for_view {
+            let connector = if name.ends_with(ICEBERG) { ICEBERG } else { "file" };
             return Err(Error::unsupported(format!("{name}() is not supported in a view or sink"))
-                .with_hint("Use CREATE TABLE name (*) WITH (connector = 'file', path = '...')."));
+                .with_hint(format!("Use CREATE TABLE name (*) WITH (connector = '{connector}', path = '...').")));
         }
         let mut spec = self.file_connector(name, args)?;
         let mut alias = alias.cloned();
@@ -45,6 +47,9 @@ impl QueryBinder<'_> {
         };
         let encode = function.trim_start_matches("read_").to_owned();
         let mut spec = ConnectorSpec { connector: "file".into(), format: "plain".into(), encode, ..ConnectorSpec::default() };
+        if spec.encode == ICEBERG {
+            spec.connector = std::mem::take(&mut spec.encode);
+        }
         for arg in args {
             let (name, value) = match arg {
                 FunctionArg::Unnamed(value) => ("path".to_owned(), value),
@@ -58,9 +63,22 @@ impl QueryBinder<'_> {
             if matches!(value, ast::Expr::BinaryOp { op: ast::BinaryOperator::Eq, .. }) {
                 return Err(usage());
             }
+            if spec.has_snapshots() && name == "as_of" {
+                spec.options.extend([self.snapshot_option(value)?]);
+                continue;
+            }
+            if spec.has_snapshots() && !["path", "snapshot_id", "metadata_table"].contains(&name.as_str()) {
+                return Err(
+                    usage().with_hint("Its options are snapshot_id, as_of and metadata_table. For a REST catalog, use CREATE SOURCE.")
+                );
+            }
             let value = constant(&self.detached(value, "functions in FROM")?.expr)?.and_then(|value| value.cast_to(&DataType::Utf8).ok());
             let value = value.as_ref().and_then(|value| value.try_as_str()?).ok_or_else(usage)?;
-            let options = if name == "path" || name.starts_with("max_") { &mut spec.options } else { &mut spec.encode_options };
+            let options = if spec.has_snapshots() || name == "path" || name.starts_with("max_") {
+                &mut spec.options
+            } else {
+                &mut spec.encode_options
+            };
             if options.insert(name, value.to_owned()).is_some() {
                 return Err(usage());
             }

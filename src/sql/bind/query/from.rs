@@ -83,6 +83,9 @@ impl QueryBinder<'_> {
                     (*with_ordinality && args.is_none(), "WITH ORDINALITY on a table"),
                     (args.as_ref().is_some_and(|args| args.settings.is_some()), "SETTINGS"),
                 ])?;
+                if let Some(item) = self.older_snapshot(name, version.as_ref().filter(|_| args.is_none()))? {
+                    return self.sampled(item.aliased(alias.as_ref())?, sample.as_ref());
+                }
                 let mut item = match args {
                     Some(args) => self.table_function(name, &args.args, *with_ordinality, alias.as_ref())?,
                     None => self.table(name)?.aliased(alias.as_ref())?,
@@ -132,6 +135,9 @@ impl QueryBinder<'_> {
             return Ok(FromItem::named(self.view(view)?, &view.name));
         }
         let Some(relation) = binder.find(&name) else {
+            if let Some(item) = self.metadata_table(&name)? {
+                return Ok(item);
+            }
             // RisingWave's catalog tables do not shadow user relations.
             let is_its = name.schema.as_deref().is_none_or(|schema| schema == "rw_catalog");
             let source = is_its.then(|| binder.context.system.table("rw_catalog", &name.name)).flatten();
@@ -170,7 +176,7 @@ impl QueryBinder<'_> {
     }
 
     /// A source's messages, read for this query.
-    fn messages(&mut self, source: &Relation) -> Result<RowSet> {
+    pub(super) fn messages(&mut self, source: &Relation) -> Result<RowSet> {
         let read = scan(&self.fresh(&source.name).name, self.binder.context.system.source(source)?)?;
         let mut values = read.columns.iter().filter_map(|column| Some((source.position_of(&column.name)?, column.value().expr))).collect();
         crate::bind::dml::add_generated(self.binder, source, &mut values)?;
@@ -275,6 +281,22 @@ impl QueryBinder<'_> {
             let hint = "Put it in the query that reads the view. For a temporal join, write FOR SYSTEM_TIME AS OF PROCTIME().";
             return Err(unsupported("FOR SYSTEM_TIME in a view or sink").with_hint(hint));
         }
+        let moment = self.moment(written)?;
+        let past = plan.map_all_up(|node| {
+            let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
+            let Some(source) = scan.source.downcast_ref::<RelationSource>() else { return Ok(Transformed::no(node)) };
+            let source = Arc::new(RelationSource { as_of: source.as_of.clone().or_else(|| Some(moment.expr.clone())), ..source.clone() });
+            Ok(Transformed::yes(LogicalPlan::TableScan(TableScan { source, ..scan.clone() })))
+        });
+        match past.map_err(from_datafusion)? {
+            past if past.transformed => Ok(past.data),
+            _ => Err(Error::unsupported(format!("\"{name}\" has no history to read"))
+                .with_hint("FOR SYSTEM_TIME is for tables, materialized views, and views over them.")),
+        }
+    }
+
+    /// The operand of FOR SYSTEM_TIME AS OF, as an integer or a `timestamptz`.
+    pub(super) fn moment(&mut self, written: &ast::Expr) -> Result<TypedExpr> {
         let mut moment = self.detached(written, "FOR SYSTEM_TIME")?;
         if moment.expr.has(|part| matches!(part, Expr::Placeholder(_) | Expr::OuterReferenceColumn(..)))
             || plans::has_subquery(&moment.expr)
@@ -287,17 +309,7 @@ impl QueryBinder<'_> {
         if !moment.ty.is_integer() {
             moment = self.convert(moment, &pg_types::timestamptz())?;
         }
-        let past = plan.map_all_up(|node| {
-            let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
-            let Some(source) = scan.source.downcast_ref::<RelationSource>() else { return Ok(Transformed::no(node)) };
-            let source = Arc::new(RelationSource { as_of: source.as_of.clone().or_else(|| Some(moment.expr.clone())), ..source.clone() });
-            Ok(Transformed::yes(LogicalPlan::TableScan(TableScan { source, ..scan.clone() })))
-        });
-        match past.map_err(from_datafusion)? {
-            past if past.transformed => Ok(past.data),
-            _ => Err(Error::unsupported(format!("\"{name}\" has no history to read"))
-                .with_hint("FOR SYSTEM_TIME is for tables, materialized views, and views over them.")),
-        }
+        Ok(moment)
     }
 
     /// The right side of a temporal join. To a SELECT it is the table as it is now.

@@ -21,6 +21,7 @@ pub(crate) mod plans;
 pub(super) mod scope;
 mod select;
 mod set_operations;
+mod snapshots;
 mod statement;
 mod table_functions;
 pub(crate) mod time_windows;

@@ -52,6 +52,10 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, tree: &AlterTree) -> Result<BoundS
             "Drop it and create it again."
         }));
     }
+    if old.spec.as_ref().is_some_and(|spec| spec.has_snapshots()) {
+        return Err(Error::unsupported("changing the columns or constraints of a copy of an Iceberg table is not supported")
+            .with_hint("Create the table again, or use a source, which CREATE OR REPLACE can change."));
+    }
     if old.cdc_source().is_some() && old.append_only {
         return Err(Error::unsupported("the columns of a table of change events cannot be altered"));
     }

@@ -1,7 +1,7 @@
 //! Normalizes a Parquet footer: repairs known writer bugs and selects lossless types.
 
+use crate::convert::from_arrow::{EXTENSION, EXTENSIONS};
 use arrow::datatypes::{DataType, FieldRef, Schema, TimeUnit};
-use eddyline_formats::convert::from_arrow::{EXTENSION, EXTENSIONS};
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 use parquet::basic::{ConvertedType, LogicalType, Type as Physical};
 use parquet::errors::Result;
@@ -10,7 +10,7 @@ use parquet::schema::types::{ColumnDescPtr, SchemaDescriptor, Type, TypePtr};
 use std::sync::Arc;
 
 /// What the reader is built from, and the Arrow schema of its batches with their extension types.
-pub(super) fn reader_metadata(footer: &ParquetMetaData) -> Result<(ArrowReaderMetadata, Schema)> {
+pub fn reader_metadata(footer: &ParquetMetaData) -> Result<(ArrowReaderMetadata, Schema)> {
     let file = footer.file_metadata();
     let groups = footer.row_groups().iter().map(without_false_dictionaries).collect::<Result<Vec<_>>>()?;
     // Some writers leave the total at 0.
@@ -83,4 +83,11 @@ fn retyped(field: &FieldRef, leaves: &mut std::slice::Iter<'_, ColumnDescPtr>) -
         }
     };
     Arc::new(field.as_ref().clone().with_data_type(of).with_metadata(metadata))
+}
+
+/// The mean decoded size of a row. Older writers do not record the size of strings that a dictionary repeats.
+pub fn row_bytes(group: &RowGroupMetaData, mask: &parquet::arrow::ProjectionMask) -> usize {
+    let chunks = group.columns().iter().enumerate().filter(|(leaf, _)| mask.leaf_included(*leaf));
+    let sizes = chunks.map(|(_, chunk)| chunk.unencoded_byte_array_data_bytes().unwrap_or(chunk.uncompressed_size()).max(0));
+    (sizes.fold(0, i64::saturating_add) / group.num_rows().max(1)) as usize
 }

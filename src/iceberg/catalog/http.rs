@@ -1,0 +1,131 @@
+//! Authenticated requests to a REST catalog.
+
+use super::{RestSettings, conflict};
+use crate::invalid;
+use crate::io::MAX_METADATA_BYTES;
+use eddyline_env::clock::{self, Instant};
+use eddyline_types::{Error, Result, SqlState};
+use parking_lot::Mutex;
+use reqwest::{Client, Request};
+use serde_json::Value;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+const UNAUTHORIZED: SqlState = SqlState("28000");
+const MAX_TOKEN_SECONDS: u64 = 3600;
+const MAX_QUOTED_CHARACTERS: usize = 300;
+
+fn client() -> Result<&'static Client> {
+    static CLIENT: LazyLock<reqwest::Result<Client>> = LazyLock::new(|| {
+        eddyline_objects::install_tls();
+        Client::builder().redirect(reqwest::redirect::Policy::none()).build()
+    });
+    CLIENT.as_ref().map_err(|error| Error::internal(format!("no HTTP client: {error}")))
+}
+
+pub(super) struct CatalogClient {
+    pub settings: RestSettings,
+    /// With the time to renew it.
+    token: Mutex<Option<(String, Instant)>>,
+}
+
+impl CatalogClient {
+    pub fn new(settings: RestSettings) -> Self {
+        CatalogClient { settings, token: Mutex::default() }
+    }
+
+    /// GET, or POST with a body. After an error of kind `Unavailable` the outcome is unknown.
+    pub async fn call(&self, path: &str, body: Option<&Value>) -> Result<Value> {
+        let mut may_log_in = true;
+        loop {
+            match self.send(self.request(path, body).await?, "the Iceberg catalog").await {
+                Err(error) if error.sqlstate() == UNAUTHORIZED && self.token.lock().take().is_some() && may_log_in => may_log_in = false,
+                result => return result,
+            }
+        }
+    }
+
+    async fn request(&self, path: &str, body: Option<&Value>) -> Result<Request> {
+        let url = format!("{}/v1/{path}", self.settings.uri);
+        let body = body.map(Value::to_string);
+        let mut request = match &body {
+            Some(body) => client()?.post(url).header("content-type", "application/json").body(body.clone()),
+            None => client()?.get(url),
+        };
+        request = self.settings.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+        if self.settings.vended_credentials {
+            request = request.header("x-iceberg-access-delegation", "vended-credentials");
+        }
+        if let Some(token) = self.token().await? {
+            request = request.bearer_auth(token.trim());
+        }
+        let mut request = request.build().map_err(|_| invalid("the catalog's URI, token or headers are not valid in HTTP"))?;
+        if let Some(signer) = &self.settings.signer {
+            let signature = signer.sign(request.method().as_str(), request.url().as_str(), body.unwrap_or_default().as_bytes()).await?;
+            request.headers_mut().extend(signature);
+        }
+        Ok(request)
+    }
+
+    /// The client credentials flow of OAuth 2.
+    async fn token(&self) -> Result<Option<String>> {
+        let Some(credential) = &self.settings.credential else { return Ok(self.settings.token.clone()) };
+        let known = self.token.lock().clone();
+        if let Some((token, _)) = known.as_ref().filter(|(_, renewal)| clock::now() < *renewal) {
+            return Ok(Some(token.clone()));
+        }
+        let (id, secret) = credential.split_once(':').unwrap_or(("", credential));
+        let scope = self.settings.scope.as_deref().unwrap_or("catalog");
+        let fields = [("grant_type", "client_credentials"), ("client_id", id), ("client_secret", secret), ("scope", scope)];
+        let form =
+            form_urlencoded::Serializer::new(String::new()).extend_pairs(fields.iter().filter(|(_, value)| !value.is_empty())).finish();
+        let url = self.settings.token_uri.clone().unwrap_or_else(|| format!("{}/v1/oauth/tokens", self.settings.uri));
+        let request = client()?.post(url).header("content-type", "application/x-www-form-urlencoded").body(form).build();
+        let answer = match (self.send(request.map_err(|_| invalid("the token endpoint is not a URL"))?, "the token endpoint").await, known)
+        {
+            (Ok(answer), _) => answer,
+            // It is renewed early, so it may still be valid.
+            (Err(_), Some((token, _))) => return Ok(Some(token)),
+            (Err(error), None) => return Err(Error::new(error.kind(), UNAUTHORIZED, error.message().replace(secret, "***"))),
+        };
+        let token = answer["access_token"].as_str().ok_or_else(|| Error::unavailable("the token endpoint has returned no access_token"))?;
+        let lifetime = Duration::from_secs(answer["expires_in"].as_u64().unwrap_or(u64::MAX).min(MAX_TOKEN_SECONDS));
+        *self.token.lock() = Some((token.to_owned(), clock::now() + lifetime / 2));
+        Ok(Some(token.to_owned()))
+    }
+
+    async fn send(&self, mut request: Request, server: &str) -> Result<Value> {
+        let lost = |error: reqwest::Error| {
+            let error = error.without_url();
+            let cause = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source()).last();
+            Error::unavailable(format!("cannot reach {server}: {}", cause.map(ToString::to_string).unwrap_or_default()))
+        };
+        *request.timeout_mut() = Some(self.settings.timeout);
+        let mut response = client()?.execute(request).await.map_err(lost)?;
+        let mut bytes = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(lost)? {
+            bytes.extend_from_slice(&chunk);
+            if bytes.len() as u64 > MAX_METADATA_BYTES {
+                return Err(Error::unavailable(format!("the response of {server} is larger than {} MiB", MAX_METADATA_BYTES >> 20)));
+            }
+        }
+        let json: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        let reason =
+            [&json["error"]["message"], &json["message"], &json["error_description"], &json["error"]].into_iter().find_map(Value::as_str);
+        let mut message = format!("{server} has answered {}", response.status());
+        message.extend(reason.into_iter().flat_map(|reason| ": ".chars().chain(reason.chars().take(MAX_QUOTED_CHARACTERS))));
+        if let Some((token, _)) = &*self.token.lock() {
+            message = message.replace(token, "***");
+        }
+        Err(match response.status().as_u16() {
+            200..300 if json.is_object() => return Ok(json),
+            200..300 => Error::unavailable(format!("{message}, but not in JSON")),
+            401 | 419 => Error::user(UNAUTHORIZED, message),
+            403 => Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message),
+            404 => Error::user(SqlState::UNDEFINED_TABLE, message),
+            409 => conflict(message),
+            408 | 429 | 499.. => Error::unavailable(message),
+            _ => invalid(message),
+        })
+    }
+}
