@@ -259,7 +259,10 @@ impl SinkDelivery {
             let (available, epoch) = self.available(target.next).await?;
             if available <= 0 {
                 self.stats.caught_up_ms.store(clock::unix_millis(), Ordering::Relaxed);
-                self.stats.clear_last_error();
+                // The error of `follow_columns` stays.
+                if self.stats.failing_since_ms.lock().is_some() {
+                    self.stats.clear_last_error();
+                }
             } else if clock::now() >= due && catalog.is_visible(self.relation) {
                 due = clock::now() + interval;
                 self.send_transaction(&mut target, available, epoch, rows).await?;

@@ -90,6 +90,7 @@ impl<'a> IgnoredOptions<'a> {
                 self.encoding("rows are discarded");
             }
             "file" | "fs" | "s3" | "azblob" | "gcs" => self.when(true, &["primary_key"], "rows are only appended to files"),
+            "iceberg" => self.when(is_plain, &["primary_key"], "rows are only appended"),
             "http" => self.when(is_plain, &["primary_key"], "a request has no key"),
             _ => {}
         }

@@ -64,10 +64,7 @@ const HELP: &[(&str, &str)] = &[
     ("eddyline_raft_snapshot_bytes", "Size of the latest Raft snapshot, in bytes"),
     ("eddyline_raft_term", "Current Raft term number, which increases with every election"),
     ("eddyline_sessions", "Number of open sessions"),
-    (
-        "eddyline_iceberg_maintenance_total",
-        "Number of compactions, snapshot expiries and orphan removals of Iceberg tables, by task and result",
-    ),
+    ("eddyline_iceberg_maintenance_total", "Number of maintenance runs on Iceberg tables, by task and result"),
     ("eddyline_sink_failures_total", "Number of failed delivery attempts of a sink"),
     ("eddyline_sink_rows_total", "Number of row changes that a sink has delivered"),
     ("eddyline_source_lag_messages", "Number of Kafka messages that a job has not yet read"),

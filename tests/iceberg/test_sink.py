@@ -22,7 +22,7 @@ TYPES = [
     ("9007199254740993", "long", 9007199254740993),
     ("1.5::real", "float", 1.5),
     ("'-inf'::float8", "double", float("-inf")),
-    ("-12.34::numeric(5,2)", "decimal(5, 2)", decimal.Decimal("-12.34")),
+    ("(-12.34)::numeric(5,2)", "decimal(5, 2)", decimal.Decimal("-12.34")),
     ("2::numeric / 3", "decimal(38, 10)", decimal.Decimal("0.6666666667")),
     ("'é'::varchar(3)", "string", "é"),
     ("'\\x00ff'::bytea", "binary", b"\0\xff"),
@@ -49,9 +49,10 @@ def test_every_type(server, folder):
     server.run("CREATE TYPE level AS ENUM ('low', 'high')", "CREATE TYPE pair AS (n int, s text)", f"CREATE TABLE t AS SELECT 1 AS id, {columns}")
     server.run("INSERT INTO t VALUES (2)", f"CREATE SINK s FROM t {sink(path=folder, primary_key='id')}")
     deliver(server)
-    full, empty = sorted(pyiceberg(folder).scan().to_arrow().to_pylist(), key=lambda row: row["id"])
+    [full] = pyiceberg(folder).scan("id = 1").to_arrow().to_pylist()
     for field, (_, name, value) in zip(pyiceberg(folder).schema().fields[1:], TYPES, strict=True):
-        assert str(field.field_type).startswith(name) and (full[field.name], empty[field.name]) == (value, None)
+        assert str(field.field_type).startswith(name) and full[field.name] == value
+    assert set(duck().execute(f"FROM iceberg_scan('{folder}') WHERE id = 2").fetchone()) == {2, None}
     assert duck().execute(f"FROM iceberg_scan('{folder}') WHERE id = 1").fetchone()[1:-1] == tuple(value for _, _, value in TYPES[:-1])
     server.run(f"CREATE TABLE back (*) {source(path=folder)}")
     same = ", ".join(f"c{at}::text" for at, (value, _, _) in enumerate(TYPES) if "vector" not in value and "/ 3" not in value)
@@ -122,7 +123,7 @@ def test_added_and_widened_columns(server, folder):
 def test_values_that_iceberg_lacks_are_rejected(server, folder):
     server.run("CREATE TABLE t (id numeric PRIMARY KEY, n numeric[], d date)", f"CREATE SINK s FROM t {sink(path=folder, type='upsert')}")
     server.run("INSERT INTO t VALUES (1, '{NaN}', NULL), (2, NULL, 'infinity'), (3.00000000001, NULL, NULL), (3, '{1}', NULL)")
-    server.expect(ERROR, lambda rows: "round the key" in rows[0][0])
+    server.expect(ERROR, lambda rows: "NaN" in rows[0][0])
     server.run("ALTER SINK s SET on_error = 'record'")
     server.expect(f"SELECT id::int FROM read_iceberg('{folder}')", [("3",)])
     server.expect(server.errors("s", "count(*)"), [("3",)])

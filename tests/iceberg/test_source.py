@@ -10,6 +10,7 @@ import duckdb
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from pyiceberg.exceptions import ValidationError
 from pyiceberg.table import StaticTable
 from pyiceberg.types import LongType
 
@@ -148,7 +149,7 @@ def test_public_tables(server, folder):
                 try:
                     duck().register("scanned", StaticTable.from_metadata(str(file)).scan().to_arrow())
                     duck().execute("CREATE OR REPLACE TABLE theirs AS FROM scanned")
-                except (ValueError, OSError):
+                except (ValueError, OSError, ValidationError):
                     print("neither reads", file, answer.text)
                     continue
             compared += 1

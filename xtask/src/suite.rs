@@ -23,6 +23,7 @@ const UNOPTIMISED: &[&str] = &[
     "eddyline_connect",
     "eddyline_expr",
     "eddyline_http",
+    "eddyline_iceberg",
     "eddyline_objects",
     "eddyline_pgwire",
     "eddyline_protocol",

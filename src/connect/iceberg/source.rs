@@ -85,6 +85,7 @@ struct SnapshotFollower {
     held: Vec<SourceBatch>,
     room: usize,
     epoch_bytes: usize,
+    is_stalled: bool,
 }
 
 impl SnapshotFollower {
@@ -101,6 +102,7 @@ impl SnapshotFollower {
 
     /// Sends a batch in one epoch with those that are held.
     async fn send(&mut self, last: SourceBatch) {
+        self.is_stalled = last.outage.is_some();
         for batch in std::mem::take(&mut self.held).into_iter().map(|batch| SourceBatch { is_open: true, ..batch }).chain([last]) {
             self.offsets.extend(batch.offsets.clone());
             // Without a receiver, this task is about to be aborted.
@@ -174,6 +176,9 @@ impl SnapshotFollower {
     async fn read_snapshot(&mut self, table: &IcebergTable, snapshot: &TableSnapshot, fields: &[NestedField]) -> Result<()> {
         let mut position = ReadPosition { reading: Some(snapshot.snapshot_id), ..self.note(POSITION)?.unwrap_or_default() };
         let unread_since_ms = Some(position.read.map_or_else(clock::unix_millis, |_| snapshot.timestamp_ms));
+        if !self.is_stalled {
+            self.send(SourceBatch { unread_since_ms, ..self.empty() }.with_backlog([SPLIT].iter())).await;
+        }
         let changes = self.planner.plan(table, position.read.map(|(id, _)| id), snapshot, fields).await?;
         if !changes.removed.is_empty() && !self.spec.retracts() {
             return Err(stopped(format_args!(
@@ -273,6 +278,7 @@ impl IcebergReader {
             out,
             held: Vec::new(),
             room: 0,
+            is_stalled: false,
             epoch_bytes: start.resources.epoch_bytes,
         };
         let task = spawn::source(async move {
@@ -294,5 +300,15 @@ impl SourceReader for IcebergReader {
         self.max_rows.send_replace(max_rows);
         let batch = self.batches.recv().await.ok_or_else(|| Error::internal("the reader of an Iceberg table has ended"))?;
         Ok(Some(SourceBatch { share: Some(self.share), ..batch }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_position_of_format_1_is_continued() {
+        let mut position: super::ReadPosition = serde_json::from_str(include_str!("../../../tests/upgrade/iceberg/source.json")).unwrap();
+        position.advance(1, 20, |_| Some(30));
+        assert_eq!((position.read, position.reading, position.complete), (Some((9_007_199_254_740_993, 4)), Some(77), 3));
     }
 }

@@ -3,7 +3,7 @@
 use super::literal::SingleValue;
 use super::manifest_schemas::{self, avro_name};
 use super::metadata::TableMetadata;
-use super::metrics::{ColumnBounds, FileMetrics};
+use super::metrics::{FileMetrics, StoredBounds};
 use super::partition::PartitionTuple;
 use super::schema::{IcebergType, position_delete_fields};
 use crate::malformed;
@@ -76,7 +76,7 @@ pub(crate) struct ManifestFile {
     pub snapshot_id: i64,
     pub first_row_id: Option<i64>,
     /// For each partition field, if known.
-    pub partitions: Vec<ColumnBounds>,
+    pub partitions: Vec<StoredBounds>,
     /// The number of entries, or 0 if the list does not say.
     pub listed_entries: i64,
     /// Empty until the manifest is read.
@@ -120,7 +120,7 @@ pub(crate) fn read_list(bytes: &[u8], table: &TableMetadata) -> Result<Vec<Manif
         let number = |name| integer(member(entry, name));
         let spec_id = number("partition_spec_id").unwrap_or(0) as i32;
         let summaries = items(member(entry, "partitions")).iter().zip(table.partition_types(table.spec(spec_id)?));
-        let partitions = summaries.map(|(summary, of)| ColumnBounds {
+        let partitions = summaries.map(|(summary, of)| StoredBounds {
             lower: bound(member(summary, "lower_bound"), &of),
             upper: bound(member(summary, "upper_bound"), &of),
             has_no_nulls: *member(summary, "contains_null") == Datum::Boolean(false),

@@ -76,8 +76,18 @@ pub enum TableLineage<'a> {
     Diverged,
 }
 
+/// Some writers print snapshot IDs as unsigned numbers.
+fn sign_snapshot_ids(json: &mut Value, is_id: bool) {
+    match json {
+        Value::Object(fields) => fields.iter_mut().for_each(|(name, value)| sign_snapshot_ids(value, name.ends_with("snapshot-id"))),
+        Value::Array(items) => items.iter_mut().for_each(|item| sign_snapshot_ids(item, false)),
+        _ => json.as_u64().filter(|_| is_id).into_iter().for_each(|id| *json = id.cast_signed().into()),
+    }
+}
+
 impl TableMetadata {
-    pub(crate) fn parse(json: Value) -> Result<Self> {
+    pub(crate) fn parse(mut json: Value) -> Result<Self> {
+        sign_snapshot_ids(&mut json, false);
         let Value::Object(mut json) = json else { return Err(malformed("its metadata is not a JSON object")) };
         json.retain(|_, value| !value.is_null());
         match json.get("format-version").and_then(Value::as_u64).ok_or_else(|| malformed("its metadata has no format version"))? {
@@ -206,15 +216,13 @@ impl TableMetadata {
             Some(parent) if parent == id => TableLineage::Descends(later),
             _ if oldest.sequence_number <= sequence_number && self.format_version > 1 => TableLineage::Diverged,
             Some(_) => TableLineage::Expired,
-            // PyIceberg removes the link to an expired parent. A first snapshot has added all its files.
-            None if self.snapshot(id).is_none()
-                && (oldest.operation() == "replace" || oldest.summary["total-data-files"] != oldest.summary["added-data-files"]) =>
-            {
-                if oldest.sequence_number - 1 == sequence_number {
-                    TableLineage::Descends(later)
-                } else {
-                    TableLineage::Expired
-                }
+            // PyIceberg removes the link to an expired parent.
+            None if self.snapshot(id).is_none() => {
+                let may_be_first =
+                    oldest.operation() == "append" && oldest.summary["total-data-files"] == oldest.summary["added-data-files"];
+                let is_child =
+                    oldest.sequence_number - 1 == sequence_number && ["append", "replace"].contains(&oldest.operation()) && !may_be_first;
+                if is_child { TableLineage::Descends(later) } else { TableLineage::Expired }
             }
             None => TableLineage::Diverged,
         }

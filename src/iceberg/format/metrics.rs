@@ -18,23 +18,23 @@ static SCHEMA: LazyLock<AvroSchema> =
 
 /// What is known of a column's values. NaN is outside the bounds.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ColumnBounds {
+pub(crate) struct StoredBounds {
     pub lower: Option<SingleValue>,
     pub upper: Option<SingleValue>,
     pub has_no_nulls: bool,
     pub has_only_nulls: bool,
 }
 
-impl ColumnBounds {
+impl StoredBounds {
     pub fn of_value(value: &Option<SingleValue>) -> Self {
-        ColumnBounds { lower: value.clone(), upper: value.clone(), has_no_nulls: value.is_some(), has_only_nulls: value.is_none() }
+        StoredBounds { lower: value.clone(), upper: value.clone(), has_no_nulls: value.is_some(), has_only_nulls: value.is_none() }
     }
 
     pub fn of_chunk(chunk: &ColumnChunkMetaData, of: &IcebergType) -> Self {
         let Some(statistics) = chunk.statistics().filter(|statistics| !statistics.is_min_max_deprecated()) else { return Self::default() };
         let stored = if matches!(statistics, Statistics::Int32(_) | Statistics::Int64(_)) { &IcebergType::Long } else { of };
         let value = |bytes| SingleValue::from_bytes(bytes, stored).filter(|value| value.compare(value).is_some());
-        ColumnBounds {
+        StoredBounds {
             lower: statistics.min_bytes_opt().and_then(value),
             upper: statistics.max_bytes_opt().and_then(value),
             has_no_nulls: statistics.null_count_opt() == Some(0),
@@ -58,14 +58,14 @@ impl FileMetrics {
         SCHEMA.read(&mut &self.0[..]).unwrap_or(Datum::Null)
     }
 
-    pub fn bounds(&self, field: &NestedField) -> ColumnBounds {
+    pub fn bounds(&self, field: &NestedField) -> StoredBounds {
         let all = self.to_record();
         let of = |name| {
             let pair = items(member(&all, name)).iter().find(|pair| integer(member(pair, "key")) == Some(field.id.into()));
             pair.map_or(&Datum::Null, |pair| member(pair, "value"))
         };
         let nulls = integer(of("null_value_counts"));
-        ColumnBounds {
+        StoredBounds {
             lower: bound(of("lower_bounds"), &field.of),
             upper: bound(of("upper_bounds"), &field.of),
             has_no_nulls: nulls == Some(0),
@@ -82,8 +82,8 @@ impl FileMetrics {
             let Some(field) = field_by_id(fields, column.self_type().get_basic_info().id()) else { continue };
             let chunks = footer.row_groups().iter().map(|group| group.column(at));
             let nans = nan_counts.get(&field.id).copied();
-            let extreme = |side: fn(ColumnBounds) -> Option<SingleValue>, order: Ordering| {
-                let bounds = chunks.clone().map(|chunk| ColumnBounds::of_chunk(chunk, &field.of)).filter(|bounds| !bounds.has_only_nulls);
+            let extreme = |side: fn(StoredBounds) -> Option<SingleValue>, order: Ordering| {
+                let bounds = chunks.clone().map(|chunk| StoredBounds::of_chunk(chunk, &field.of)).filter(|bounds| !bounds.has_only_nulls);
                 let value = bounds
                     .map(side)
                     .collect::<Option<Vec<_>>>()?

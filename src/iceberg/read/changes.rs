@@ -67,10 +67,10 @@ impl ChangePlanner {
         fields: &'a [NestedField],
     ) -> BoxFuture<'a, Result<SnapshotChanges>> {
         Box::pin(async move {
-            if to.operation() == "replace" && from.is_some() && from == to.parent_snapshot_id {
+            let kept = from.and_then(|id| table.metadata.snapshot(id));
+            if to.operation() == "replace" && from.is_some() && (kept.is_none() || from == to.parent_snapshot_id) {
                 return Ok(SnapshotChanges::default());
             }
-            let kept = from.and_then(|id| table.metadata.snapshot(id));
             self.files.load(table, kept).await?;
             let mut before = self.files.tasks(&table.metadata);
             self.files.load(table, Some(to)).await?;

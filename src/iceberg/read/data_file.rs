@@ -4,7 +4,7 @@ use super::projection::{FileProjection, position_of, stored_id};
 use super::pruning::FilePredicate;
 use super::scan::{FileSelection, ScannedRows};
 use crate::format::manifest::ContentFile;
-use crate::format::metrics::ColumnBounds;
+use crate::format::metrics::StoredBounds;
 use crate::format::partition::PartitionTransform;
 use crate::format::schema::{LAST_UPDATED, ROW_ID, arrow_fields};
 use crate::io::TableIo;
@@ -175,10 +175,10 @@ impl DataFileReader {
 }
 
 /// `None` unless the file stores the field in the table's type.
-fn group_bounds(footer: &ArrowReaderMetadata, group: &RowGroupMetaData, field: &NestedField) -> Option<ColumnBounds> {
+fn group_bounds(footer: &ArrowReaderMetadata, group: &RowGroupMetaData, field: &NestedField) -> Option<StoredBounds> {
     let root = position_of(footer.schema().fields(), field.id, &Value::Null)?;
     let leaf = (0..group.num_columns()).find(|leaf| footer.parquet_schema().get_column_root_idx(*leaf) == root)?;
-    (*footer.schema().field(root).data_type() == field.of.to_arrow().ok()?).then(|| ColumnBounds::of_chunk(group.column(leaf), &field.of))
+    (*footer.schema().field(root).data_type() == field.of.to_arrow().ok()?).then(|| StoredBounds::of_chunk(group.column(leaf), &field.of))
 }
 
 /// A row that stores no lineage inherits it from its file.

@@ -2,7 +2,7 @@
 
 use crate::format::literal::SingleValue;
 use crate::format::manifest::ContentFile;
-use crate::format::metrics::ColumnBounds;
+use crate::format::metrics::StoredBounds;
 use crate::format::partition::{PartitionSpec, PartitionTransform};
 use crate::{IcebergType, NestedField};
 use arrow::array::ArrayRef;
@@ -41,7 +41,7 @@ fn limit(bound: &Bound<ArrayRef>, of: &IcebergType, inward: i128) -> Option<Sing
     }
 }
 
-fn overlaps(wanted: &WantedValues, bounds: &ColumnBounds) -> bool {
+fn overlaps(wanted: &WantedValues, bounds: &StoredBounds) -> bool {
     let Some([low, high]) = wanted else { return !bounds.has_no_nulls };
     let is_above = |a: &Option<SingleValue>, b: &Option<SingleValue>| {
         a.as_ref().zip(b.as_ref()).and_then(|(a, b)| a.compare(b)) == Some(Ordering::Greater)
@@ -96,11 +96,11 @@ impl FilePredicate {
         }
     }
 
-    pub fn may_match(&self, bounds: &dyn Fn(&NestedField) -> ColumnBounds) -> bool {
+    pub fn may_match(&self, bounds: &dyn Fn(&NestedField) -> StoredBounds) -> bool {
         self.holds(&|field, wanted| overlaps(wanted, &bounds(field)))
     }
 
-    pub fn may_match_partitions(&self, spec: &PartitionSpec, bounds: &[ColumnBounds]) -> bool {
+    pub fn may_match_partitions(&self, spec: &PartitionSpec, bounds: &[StoredBounds]) -> bool {
         self.holds(&|field, wanted| {
             spec.fields.iter().zip(bounds).filter(|(part, _)| part.source_id == field.id).all(|(part, bounds)| match part.transform() {
                 PartitionTransform::Void | PartitionTransform::Unknown => true,
@@ -110,7 +110,7 @@ impl FilePredicate {
     }
 
     pub fn may_match_file(&self, spec: &PartitionSpec, file: &ContentFile) -> bool {
-        self.may_match_partitions(spec, &Vec::from_iter(file.partition.iter().map(ColumnBounds::of_value)))
+        self.may_match_partitions(spec, &Vec::from_iter(file.partition.iter().map(StoredBounds::of_value)))
             && self.may_match(&|field| file.metrics.bounds(field))
     }
 }

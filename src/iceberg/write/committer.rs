@@ -251,3 +251,12 @@ fn keep_last_changes(changes: &mut Vec<(crate::key_index::KeyDigest, u32)>, kind
     changes.iter().for_each(|(_, row)| is_written[*row as usize] = kinds[*row as usize] == change::PUT);
     (0..kinds.len() as u32).filter(|row| is_written[*row as usize]).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn progress_of_format_1_is_read() {
+        let stored: super::SinkProgress = serde_json::from_str(include_str!("../../../tests/upgrade/iceberg/sink.json")).unwrap();
+        assert_eq!(stored, super::SinkProgress { position: 120, timeline: 0, snapshot_id: 9_007_199_254_740_993, sequence_number: 4 });
+    }
+}

@@ -76,7 +76,11 @@ pub(super) async fn run(table: &mut IcebergTable, files: &mut SnapshotFiles, poo
     let mut writer = DataFileWriter::new(table, fields, pool)?;
     let live = DeleteLoader::new(memory_bytes).live_rows(table, &inputs).await?;
     let mut batches = TableScanner::new(table, &writer.fields, memory_bytes).with_required(&writer.fields).read(live, true);
+    let mut partition = &inputs[0].file.partition;
     while let Some(batch) = batches.try_next().await? {
+        if std::mem::replace(&mut partition, &inputs[batch.index].file.partition) != partition {
+            writer.close_all().await?;
+        }
         writer.write(&batch.rows).await?;
     }
     let added = writer.finish().await?;

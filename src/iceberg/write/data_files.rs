@@ -196,11 +196,16 @@ impl DataFileWriter {
         Ok(())
     }
 
-    /// The files, by their numbers.
-    pub async fn finish(mut self) -> Result<Vec<ContentFile>> {
+    pub async fn close_all(&mut self) -> Result<()> {
         for (partition, file) in std::mem::take(&mut self.open) {
             self.close(partition, file).await?;
         }
+        Ok(())
+    }
+
+    /// The files, by their numbers.
+    pub async fn finish(mut self) -> Result<Vec<ContentFile>> {
+        self.close_all().await?;
         for (_, task) in self.closing {
             self.written.push(task.join().await?);
         }

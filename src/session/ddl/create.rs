@@ -170,6 +170,9 @@ pub(super) async fn check_connector(
     cancel: &CancelToken,
 ) -> Result<Vec<Notice>> {
     let Some(spec) = &relation.spec else { return Ok(Vec::new()) };
+    if spec.has_snapshots() && session.catalog().codec < eddyline_protocol::codec::PREFIX_DISTRIBUTION {
+        return Err(eddyline_types::Error::unsupported("Iceberg is not supported until all nodes are upgraded"));
+    }
     let revealed = session.with_secrets(spec)?;
     let is_sink = relation.kind == RelationKind::Sink;
     let check = async {
