@@ -25,7 +25,7 @@ fn failed(error: ParquetError) -> Error {
 pub struct ParquetEncoder {
     pool: WriterPool,
     file: SerializedFileWriter<Vec<u8>>,
-    factory: ArrowRowGroupWriterFactory,
+    factory: Arc<ArrowRowGroupWriterFactory>,
     buffered: Vec<RecordBatch>,
     buffered_bytes: usize,
     running: VecDeque<WriterTask<Vec<ArrowColumnChunk>>>,
@@ -41,7 +41,7 @@ impl ParquetEncoder {
             add_encoded_arrow_schema_to_metadata(&schema, &mut properties);
         }
         let file = root.and_then(|root| SerializedFileWriter::new(Vec::new(), root, Arc::new(properties))).map_err(failed)?;
-        let factory = ArrowRowGroupWriterFactory::new(&file, schema.clone());
+        let factory = Arc::new(ArrowRowGroupWriterFactory::new(&file, schema.clone()));
         Ok(ParquetEncoder { pool, file, factory, buffered: Vec::new(), buffered_bytes: 0, running: VecDeque::new() })
     }
 
@@ -73,10 +73,15 @@ impl ParquetEncoder {
     /// Hands the buffered rows to a writer.
     pub async fn end_row_group(&mut self) -> Result<()> {
         if !self.buffered.is_empty() {
-            let writers = self.factory.create_column_writers(self.file.flushed_row_groups().len() + self.running.len()).map_err(failed)?;
+            let factory = self.factory.clone();
+            let number = self.file.flushed_row_groups().len() + self.running.len();
             let batches = std::mem::take(&mut self.buffered);
             self.buffered_bytes = 0;
-            self.running.push_back(self.pool.start(move || encode(writers, batches).map_err(failed)).await);
+            self.running.push_back(
+                self.pool
+                    .start(move || factory.create_column_writers(number).and_then(|writers| encode(writers, &batches)).map_err(failed))
+                    .await,
+            );
         }
         Ok(())
     }
@@ -112,14 +117,22 @@ impl ParquetEncoder {
     }
 }
 
-fn encode(mut writers: Vec<ArrowColumnWriter>, batches: Vec<RecordBatch>) -> Result<Vec<ArrowColumnChunk>, ParquetError> {
-    for batch in batches {
-        let mut next = writers.iter_mut();
-        for (field, column) in batch.schema_ref().fields().iter().zip(batch.columns()) {
-            compute_leaves(field, column)?.iter().zip(&mut next).try_for_each(|(leaf, writer)| writer.write(leaf))?;
+/// One column at a time, because each open one holds a dictionary and a compressor.
+fn encode(writers: Vec<ArrowColumnWriter>, batches: &[RecordBatch]) -> Result<Vec<ArrowColumnChunk>, ParquetError> {
+    let mut writers = writers.into_iter();
+    let mut chunks = Vec::new();
+    for (at, field) in batches[0].schema_ref().fields().iter().enumerate() {
+        let mut open = Vec::new();
+        for batch in batches {
+            let leaves = compute_leaves(field, batch.column(at))?;
+            open.extend(writers.by_ref().take(leaves.len() - open.len()));
+            leaves.iter().zip(&mut open).try_for_each(|(leaf, writer)| ArrowColumnWriter::write(writer, leaf))?;
+        }
+        for writer in open {
+            chunks.push(writer.close()?);
         }
     }
-    writers.into_iter().map(ArrowColumnWriter::close).collect()
+    Ok(chunks)
 }
 
 /// Annotates the leaves that are UUIDs.
