@@ -257,13 +257,19 @@ impl SinkDelivery {
             versions.borrow_and_update();
             let catalog = self.shard_registry.config().catalog.borrow().clone();
             let (available, epoch) = self.available(target.next).await?;
+            // A replacement waits for the last commit.
+            let is_replaced =
+                catalog.staged.values().any(|owner| owner.replaces.as_ref().is_some_and(|pending| pending.old == self.relation));
             if available <= 0 {
+                if target.next == 0 && catalog.is_visible(self.relation) {
+                    target.writer.commit(0, epoch).await?;
+                }
                 self.stats.caught_up_ms.store(clock::unix_millis(), Ordering::Relaxed);
                 // The error of `follow_columns` stays.
                 if self.stats.failing_since_ms.lock().is_some() {
                     self.stats.clear_last_error();
                 }
-            } else if clock::now() >= due && catalog.is_visible(self.relation) {
+            } else if (clock::now() >= due || is_replaced) && catalog.is_visible(self.relation) {
                 due = clock::now() + interval;
                 self.send_transaction(&mut target, available, epoch, rows).await?;
             }

@@ -281,7 +281,9 @@ impl ShardTask {
                 if matches!(&self.input, ShardInput::Source(source) if source.has_watermark()) {
                     let progress = batch.complete_progress();
                     self.chain.observe(IngestEvent::Batch(progress.read_at.unwrap_or(read_at), progress));
-                    batch.outage.iter().for_each(|_| self.chain.observe(IngestEvent::Interrupted));
+                    if batch.outage.is_some() || batch.holds_watermark {
+                        self.chain.observe(IngestEvent::Interrupted);
+                    }
                 }
                 if rows > 0 {
                     let chunk = match batch.weights.take() {

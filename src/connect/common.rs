@@ -208,7 +208,7 @@ impl SinkWriter for ThrottledWriter {
     }
 
     async fn commit(&mut self, end: i64, epoch: eddyline_types::Epoch) -> Result<()> {
-        self.writer.commit(end, epoch).await
+        if self.limit == 0 && self.batching().commits_snapshots { Ok(()) } else { self.writer.commit(end, epoch).await }
     }
 
     async fn maintain(&mut self) -> Result<()> {

@@ -362,7 +362,7 @@ pub fn has_same_offsets(old: &ConnectorSpec, new: &ConnectorSpec) -> bool {
     new.options.retain(|name, _| !is_irrelevant(name));
     new.options.extend(old.options.clone().into_iter().filter(|(name, _)| is_irrelevant(name)));
     old.connector == new.connector
-        && old.retracts() == new.retracts()
+        && (!old.has_snapshots() || old.retracts() == new.retracts() && old.columns == new.columns)
         && (old.encode == new.encode || old.connector == "kafka")
         && changed_immutable_option(old, &new.options).is_none()
 }

@@ -52,6 +52,7 @@ pub use embeddings::{EmbeddingEndpoint, EmbeddingOutcome};
 pub use file::{FileSnapshot, encoding_of_name, export_parquet};
 pub use grants::ConnectorOwner;
 pub use iceberg::query::{IcebergQuery, metadata_columns};
+pub use iceberg::sink::REPEATED_COLUMNS;
 pub use ignored::ignored_options;
 pub use messages::UndecodedRecord;
 pub use rate_limit::{SharedPace, SharedPaces};
@@ -156,6 +157,8 @@ pub struct SourceBatch {
     pub progress: ReadProgress,
     /// The next batch belongs to the same epoch, and is available without waiting for an external system.
     pub is_open: bool,
+    /// The next rows are in no order with these, so the watermark waits.
+    pub holds_watermark: bool,
     /// All that existed when the reader started has been read. Kafka and file readers emit a batch when this becomes true.
     pub is_caught_up: bool,
     /// The fraction of the source's splits that this reader has, if it knows.
@@ -175,6 +178,7 @@ impl SourceBatch {
             unread_since_ms: None,
             progress: ReadProgress::default(),
             is_open: false,
+            holds_watermark: false,
             is_caught_up: false,
             share: None,
         }

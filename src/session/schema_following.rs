@@ -51,7 +51,10 @@ impl Frontend {
     /// Replaces a sink by one that has the new columns of its relation.
     pub async fn add_sink_columns(&self, sink: ObjectId) -> Result<()> {
         self.alter_detached(sink, |mut session| async move {
-            let Some(entry) = session.catalog().sink_with_new_columns(sink) else { return Ok(()) };
+            let Some(mut entry) = session.catalog().sink_with_new_columns(sink) else { return Ok(()) };
+            if let Some(spec) = entry.spec.as_mut().filter(|spec| spec.has_snapshots()) {
+                spec.options.insert(eddyline_connect::REPEATED_COLUMNS.into(), spec.columns.len().to_string());
+            }
             let replace = ReplaceRelations { relations: vec![sink], successor: ReplacementDefinition::Rebound(Box::new(entry)) };
             let statement =
                 DdlStatement { resends_upserts: true, ..DdlStatement::new("ALTER SINK", vec![DdlStep::Replace(Box::new(replace))]) };

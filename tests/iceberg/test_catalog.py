@@ -86,6 +86,13 @@ def test_columns_are_matched_by_name(server, lake_catalog):
     assert "has type long" in server.refusal(f"CREATE SINK u AS SELECT id, 'a' AS n FROM t {sink(type='upsert', **lake_catalog.options())}")[1]
 
 
+def test_a_dropped_column_is_not_added_again(server, lake_catalog):
+    start(server, lake_catalog)
+    lake_catalog.table().update_schema().delete_column("n").commit()
+    server.run("INSERT INTO t VALUES (0, 0)")
+    expect_health(server, "s", "stalled", 'no column "n"')
+
+
 @pytest.mark.parametrize(("change", "status"), [("does not exist", "stalled"), ("replaced", "failed"), ("rolled back", "failed")])
 def test_a_table_that_loses_our_commits_stops_sink_and_source(server, lake_catalog, change, status):
     start(server, lake_catalog)

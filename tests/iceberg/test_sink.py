@@ -120,6 +120,29 @@ def test_added_and_widened_columns(server, folder):
     assert_readers_agree(server, folder, "SELECT * FROM t")
 
 
+def test_an_append_only_sink_takes_up_a_column_without_duplicates(server, folder):
+    server.run("CREATE TABLE t (n int) APPEND ONLY", "INSERT INTO t VALUES (1), (1), (NULL)")
+    server.run(f"CREATE SINK s FROM t {sink(path=folder, auto__schema__change='true', commit_checkpoint_interval=600)}")
+    deliver(server)
+    server.run("INSERT INTO t VALUES (1)", "ALTER TABLE t ADD COLUMN s text DEFAULT 'x'")
+    for more in ["ALTER SINK s SET commit_checkpoint_interval = 1", "INSERT INTO t VALUES (1)", "FLUSH"]:
+        server.expect(f"SELECT * FROM read_iceberg('{folder}') ORDER BY 1", server.rows("TABLE t ORDER BY 1"))
+        server.run(more)
+
+
+def test_a_new_sink_overwrites_on_request(server, folder):
+    server.run("CREATE TABLE t (k float8 PRIMARY KEY)", "INSERT INTO t VALUES (1), (2), ('NaN')", f"CREATE SINK s FROM t {sink(path=folder, type='upsert')}")
+    deliver(server)
+    assert "has rows" in server.notices(f"CREATE OR REPLACE SINK s FROM t {sink(path=folder, type='upsert')}")
+    create = f"CREATE SINK s FROM t {sink(path=folder, type='upsert', mode='overwrite')}"
+    for change in [["DROP SINK s", "DELETE FROM t WHERE k = 1", create], ["UPDATE t SET k = -k"], ["DROP SINK s", "DELETE FROM t", create], ["INSERT INTO t VALUES (3)"]]:
+        server.run(*change)
+        server.expect(f"SELECT * FROM read_iceberg('{folder}') ORDER BY 1", server.rows("TABLE t ORDER BY 1"))
+    server.run("ALTER SINK s PAUSE")
+    folder.rename(folder.with_name("moved"))
+    assert "does not exist" in server.refusal("ALTER SINK s SET commit_checkpoint_interval = 2")[1]
+
+
 def test_values_that_iceberg_lacks_are_rejected(server, folder):
     server.run("CREATE TABLE t (id numeric PRIMARY KEY, n numeric[], d date)", f"CREATE SINK s FROM t {sink(path=folder, type='upsert')}")
     server.run("INSERT INTO t VALUES (1, '{NaN}', NULL), (2, NULL, 'infinity'), (3.00000000001, NULL, NULL), (3, '{1}', NULL)")

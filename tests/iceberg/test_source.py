@@ -84,6 +84,47 @@ def test_append_only_readers_stop_at_a_delete(server, lake_catalog, table):
     server.expect("SELECT cause FROM eddy_catalog.health WHERE name = 'events'", lambda rows: "deletes rows" in str(rows))
 
 
+def test_an_overwrite_of_two_snapshots_is_one_change(server, lake_catalog, table):
+    table.append(batch(range(20_000)))
+    server.run(f"CREATE SOURCE lake (*) {source(**lake_catalog.options())}", "CREATE MATERIALIZED VIEW v AS SELECT count(*), max(id) FROM lake")
+    expect(server, "TABLE v", [[20_000, 19_999]])
+    table.overwrite(batch(range(1, 20_001)))
+    while (rows := server.rows("TABLE v")) != [("20000", "20000")]:
+        assert rows == [("20000", "19999")]
+
+
+def test_a_repeated_key_keeps_its_other_row(server, lake_catalog, table):
+    table.append(batch([1, 2, 3]))
+    server.run(f"CREATE TABLE keyed (*, PRIMARY KEY (g)) {source(**lake_catalog.options())}")
+    table.append(batch([4, 5]))
+    expect(server, "SELECT id FROM keyed", [[3], [4], [5]])
+    table.delete("id IN (1, 3, 5)")
+    expect(server, "SELECT id FROM keyed", [[2], [4]])
+
+
+def test_a_widened_column_stalls_until_the_source_is_replaced(server, lake_catalog, table):
+    create = f"CREATE OR REPLACE SOURCE lake (*) {source(**lake_catalog.options())}"
+    server.run(create, "CREATE MATERIALIZED VIEW v AS SELECT id FROM lake")
+    table.update_schema().update_column("g", LongType()).commit()
+    table.append(pa.table({"id": [1, 2], "g": [2**40, 0]}))
+    server.expect("SELECT status FROM eddy_catalog.health WHERE name = 'v'", [("stalled",)])
+    server.run(create)
+    expect(server, "TABLE v", [[1], [2]])
+    table.delete("id = 1")
+    expect(server, "TABLE v", [[2]])
+
+
+def test_renamed_fields_and_unordered_files_under_a_watermark(server, lake_catalog, table):
+    days = [pa.table({"at": pa.array([day * 86_400 * 10**6] * 300, pa.timestamp("us")), "s": [{"x": 1}] * 300}) for day in (9, 1, 7, 2)]
+    events = lake_catalog.client().create_table("db.events", days[0].schema)
+    for rows in days:
+        events.append(rows)
+    server.run(f"CREATE SOURCE lake (*, WATERMARK FOR at AS at) {source(source_rate_limit=500, **lake_catalog.options('events'))}")
+    events.update_schema().rename_column("s.x", "y").commit()
+    server.run("CREATE MATERIALIZED VIEW v AS SELECT window_start, sum((s).x) FROM TUMBLE(lake, at, INTERVAL '1 day') GROUP BY 1 EMIT ON WINDOW CLOSE")
+    expect(server, "SELECT sum FROM v", [[300]] * 3)
+
+
 def test_a_large_copy_without_a_key_reads_its_counts_after_a_restart(server, lake_catalog, table):
     table.append(batch(range(70_000)))
     server.run("SET streaming_parallelism = 1", f"CREATE TABLE copy (*) {source(**lake_catalog.options())}")

@@ -114,6 +114,9 @@ fn rest_settings(options: &mut OptionReader<'_>, store: &BTreeMap<String, String
     };
     // The options of the other ways to log in stay unread, and are refused.
     if options.flag("catalog.rest.sigv4_enabled", false)? {
+        if store.contains_key("role_arn") {
+            return Err(Error::unsupported("s3.iam_role_arn is not supported with catalog.rest.sigv4_enabled"));
+        }
         let service = options.required("catalog.rest.signing_name", "'glue' or 's3tables'")?;
         let region =
             options.text("catalog.rest.signing_region").map_or_else(|| options.required("s3.region", "the catalog's region"), Ok)?;

@@ -65,6 +65,9 @@ impl IcebergQuery {
         }
         for field in self.table.metadata.columns(self.older.as_ref()) {
             match field.of.sql_name() {
+                _ if field.name == eddyline_protocol::catalog::ROW_ID => {
+                    schema.notes.extend([format!("column \"{}\" is left out: its name is reserved", field.name)])
+                }
                 Some(of) => schema.columns.push((field.name.clone(), of)),
                 None => schema.notes.extend([format!("column \"{}\" is left out: its type {} cannot be read", field.name, field.of)]),
             }
@@ -73,11 +76,15 @@ impl IcebergQuery {
     }
 
     /// The field that a column reads.
-    pub(super) fn field(&self, column: &ColumnDef) -> Result<NestedField> {
-        let field = self.table.metadata.column(&column.name, self.older.as_ref())?;
+    pub(super) fn field(&self, column: &ColumnDef, all: &[ColumnDef]) -> Result<NestedField> {
+        // A name may have passed to another field. A relation with names that the snapshot lacks means today's.
+        let has_all = |older: &&TableSnapshot| {
+            all.iter().all(|own| self.table.metadata.columns(Some(older)).iter().any(|field| field.name == own.name))
+        };
+        let field = self.table.metadata.column(&column.name, self.older.as_ref().filter(has_all))?;
         let unreadable =
             || Error::unsupported(format!("column \"{}\" has the Iceberg type {}, which cannot be read", field.name, field.of));
-        field.of.sql_name().map(|_| field.clone()).ok_or_else(unreadable)
+        field.of.sql_name().map(|_| self.table.metadata.named_as(field, &column.data_type)).ok_or_else(unreadable)
     }
 
     /// The rows of a scan of a relation with these columns.
@@ -98,11 +105,11 @@ impl IcebergQuery {
                 let converted = BatchConverter::new(&read, &ColumnDefaults::new()).convert(rows.schema_ref(), &rows, |_| ArrayOrigin::Own);
                 return Ok(stream::iter([converted.and_then(strict)]).boxed());
             }
-            let fields: Vec<_> = read.iter().map(|column| self.field(column)).collect::<Result<_>>()?;
+            let fields: Vec<_> = read.iter().map(|column| self.field(column, &columns)).collect::<Result<_>>()?;
             let unchanged = |at: usize| {
                 // Text can convert to NULL, and a length or precision changes values.
                 let is_plain = columns[at].length.is_none() && columns[at].declared.is_none();
-                self.field(&columns[at]).ok().filter(|field| {
+                self.field(&columns[at], &columns).ok().filter(|field| {
                     is_plain
                         && (field.of != eddyline_iceberg::IcebergType::String || columns[at].data_type == arrow::datatypes::DataType::Utf8)
                 })

@@ -12,6 +12,8 @@ use eddyline_protocol::plan::SinkMode;
 use eddyline_types::{Epoch, Error, Result, SqlState};
 use std::time::Duration;
 
+/// Set when `auto.schema.change` replaces a sink: the number of its predecessor's columns.
+pub const REPEATED_COLUMNS: &str = "table.columns";
 const DAY: Duration = Duration::from_secs(86_400);
 /// A table that the sink creates keeps its snapshots for so many commit intervals, which bounds its metadata.
 const KEPT_COMMITS: u32 = 1000;
@@ -55,6 +57,8 @@ impl IcebergSinkSpec {
                 .flatten()
                 .map(str::to_owned),
             properties: properties.map(|(name, value)| (name.to_owned(), value)).collect(),
+            overwrites: options.choice("mode", &[("keep", false), ("overwrite", true)])?.unwrap_or(false),
+            repeated_columns: options.number(REPEATED_COLUMNS, 0, 0)? as usize,
             may_evolve: options.flag(AUTO_SCHEMA_CHANGE, creates)?,
         };
         options.finish("connector \"iceberg\"")?;

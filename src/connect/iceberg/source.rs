@@ -52,7 +52,7 @@ pub(crate) fn validate(spec: &ConnectorSpec) -> Result<()> {
 
 pub(crate) async fn check_connection(spec: ConnectorSpec, access: AccessPolicy) -> Result<()> {
     let table = IcebergQuery::open(&spec, &access).await?;
-    spec.columns.iter().try_for_each(|column| table.field(column).map(drop))
+    spec.columns.iter().try_for_each(|column| table.field(column, &spec.columns).map(drop))
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -69,7 +69,7 @@ struct ReadPosition {
 
 fn stopped(why: impl std::fmt::Display) -> Error {
     Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, format!("the source has stopped: {why}"))
-        .with_hint("Create the views or the table that read it again.")
+        .with_hint("CREATE OR REPLACE SOURCE takes up changed columns. Otherwise, create the views or the table that read it again.")
 }
 
 struct SnapshotFollower {
@@ -94,10 +94,8 @@ impl SnapshotFollower {
     }
 
     fn note<T: for<'a> Deserialize<'a>>(&self, name: &str) -> Result<Option<T>> {
-        self.offsets
-            .get(name)
-            .map(|text| serde_json::from_str(text).map_err(|error| Error::corruption(format!("offset {name}: {error}"))))
-            .transpose()
+        let newest = self.held.last().and_then(|batch| batch.offsets.get(name)).or(self.offsets.get(name));
+        newest.map(|text| serde_json::from_str(text).map_err(|error| Error::corruption(format!("offset {name}: {error}")))).transpose()
     }
 
     /// Sends a batch in one epoch with those that are held.
@@ -147,7 +145,8 @@ impl SnapshotFollower {
         }
         let (count, mut fields) = (known.len(), Vec::new());
         for column in &self.spec.columns {
-            let field = known.get(&column.name).map_or_else(|| metadata.column(&column.name, None), Ok)?.clone();
+            let by_name = || metadata.column(&column.name, None).map(|field| metadata.named_as(field, &column.data_type));
+            let field = known.get(&column.name).cloned().map_or_else(by_name, Ok)?;
             fields.push(metadata.evolved(&field).map_err(stopped)?);
             known.insert(column.name.clone(), field);
         }
@@ -176,24 +175,34 @@ impl SnapshotFollower {
     async fn read_snapshot(&mut self, table: &IcebergTable, snapshot: &TableSnapshot, fields: &[NestedField]) -> Result<()> {
         let mut position = ReadPosition { reading: Some(snapshot.snapshot_id), ..self.note(POSITION)?.unwrap_or_default() };
         let unread_since_ms = Some(position.read.map_or_else(clock::unix_millis, |_| snapshot.timestamp_ms));
-        if !self.is_stalled {
-            self.send(SourceBatch { unread_since_ms, ..self.empty() }.with_backlog([SPLIT].iter())).await;
+        if !self.is_stalled && self.held.is_empty() {
+            self.send(SourceBatch { unread_since_ms, holds_watermark: true, ..self.empty() }.with_backlog([SPLIT].iter())).await;
         }
-        let changes = self.planner.plan(table, position.read.map(|(id, _)| id), snapshot, fields).await?;
+        let changes = self.planner.plan(table, position.read.map(|(id, _)| id), snapshot, fields, &self.spec.key).await?;
         if !changes.removed.is_empty() && !self.spec.retracts() {
             return Err(stopped(format_args!(
                 "snapshot {} deletes rows, but the source is append-only or has a watermark",
                 snapshot.snapshot_id
             )));
         }
-        self.room = position.read.map_or(0, |_| self.epoch_bytes);
+        if self.held.is_empty() {
+            self.room = position.read.map_or(0, |_| self.epoch_bytes);
+        }
+        // PyIceberg commits an overwrite as two snapshots, a delete and an append.
+        let joins_next =
+            !changes.removed.is_empty() && table.metadata.current().is_some_and(|last| last.snapshot_id != snapshot.snapshot_id);
         let ends = Offsets::from_iter(table.metadata.current().map(|current| (SPLIT.to_owned(), current.sequence_number.to_string())));
-        let template = SourceBatch { unread_since_ms, ends, ..self.empty() }.with_backlog([SPLIT].iter());
+        let template = SourceBatch { unread_since_ms, ends, holds_watermark: true, ..self.empty() }.with_backlog([SPLIT].iter());
         for (selections, weight) in [(changes.removed, action::DELETE), (changes.added, action::PUT)] {
             self.read_rows(TableScanner::new(table, fields, self.memory_bytes), selections, weight, &mut position, &template).await?;
         }
         let done = ReadPosition { read: Some((snapshot.snapshot_id, snapshot.sequence_number)), ..ReadPosition::default() };
-        self.send(SourceBatch { offsets: done.offsets(), ..template }).await;
+        let end = SourceBatch { offsets: done.offsets(), holds_watermark: false, ..template };
+        if joins_next && self.room > 0 {
+            self.held.push(end)
+        } else {
+            self.send(end).await
+        }
         Ok(())
     }
 
@@ -209,14 +218,18 @@ impl SnapshotFollower {
         let files =
             BTreeMap::from_iter(selections.iter().map(|selection| (selection.index, (selection.len(), selection.path().to_owned()))));
         selections.iter_mut().for_each(|selection| selection.skip(position.partial.get(&selection.index).copied().unwrap_or(0)));
-        // With a key the newer row must win, and a watermark needs the order too.
-        let mut batches = scanner.read(selections, self.spec.has_watermark || !self.spec.key.is_empty());
+        // Of the rows of one key, that of the newest file wins.
+        let mut batches = scanner.read(selections, !self.spec.key.is_empty());
         let mut convert = converter(self.spec.columns.clone());
         while let Some(scanned) = batches.try_next().await? {
             let mut start = 0;
             while start < scanned.positions.len() {
                 let count = (*self.max_rows.borrow()).clamp(1, scanned.positions.len() - start);
                 let (rows, rejected) = convert(&scanned.rows.slice(start, count))?;
+                // The column was widened, and all later rows may be lost.
+                if let Some((_, (error, _))) = rejected.iter().find(|(_, (error, _))| error.sqlstate() == SqlState::NUMERIC_OUT_OF_RANGE) {
+                    return Err(stopped(error));
+                }
                 let errors = rejected.into_iter().filter(|_| weight == action::PUT).map(|(row, (error, column))| {
                     error_at(
                         &json!({"file": files[&scanned.index].1, "row": scanned.positions[start + row] + 1}),

@@ -60,7 +60,13 @@ impl FolderVersion {
             Some((is_hinted, own_number(name), foreign)).filter(|rank| *rank != (false, None, None))
         };
         let files = io.list(&format!("{location}/metadata")).await?;
+        let is_repeated = |number| files.iter().filter(|file| rank(&file.name) == Some((false, None, number))).count() > 1;
         match files.iter().filter_map(|file| Some((rank(&file.name)?, file.modified_ms, &file.name))).max() {
+            // A failed commit, or a dropped table, has left files behind.
+            Some(((false, None, last), ..)) if [Some(0), last].into_iter().any(is_repeated) => {
+                Err(crate::invalid(format!("only its catalog knows the current metadata of Iceberg table \"{location}\""))
+                    .with_hint("Name the metadata file, or use the catalog."))
+            }
             Some((.., name)) => Self::read(io, location, name).await,
             None => Err(Error::user(SqlState::UNDEFINED_TABLE, format!("Iceberg table \"{location}\" does not exist"))),
         }

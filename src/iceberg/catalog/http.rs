@@ -13,12 +13,14 @@ use std::time::Duration;
 
 const UNAUTHORIZED: SqlState = SqlState("28000");
 const MAX_TOKEN_SECONDS: u64 = 3600;
+/// A shorter header value would match ordinary words.
+const MIN_SECRET_BYTES: usize = 6;
 const MAX_QUOTED_CHARACTERS: usize = 300;
 
 fn client() -> Result<&'static Client> {
     static CLIENT: LazyLock<reqwest::Result<Client>> = LazyLock::new(|| {
         eddyline_objects::install_tls();
-        Client::builder().redirect(reqwest::redirect::Policy::none()).build()
+        Client::builder().user_agent("Eddyline").redirect(reqwest::redirect::Policy::none()).build()
     });
     CLIENT.as_ref().map_err(|error| Error::internal(format!("no HTTP client: {error}")))
 }
@@ -80,7 +82,13 @@ impl CatalogClient {
         let form =
             form_urlencoded::Serializer::new(String::new()).extend_pairs(fields.iter().filter(|(_, value)| !value.is_empty())).finish();
         let url = self.settings.token_uri.clone().unwrap_or_else(|| format!("{}/v1/oauth/tokens", self.settings.uri));
-        let request = client()?.post(url).header("content-type", "application/x-www-form-urlencoded").body(form).build();
+        let is_catalog = url.starts_with(&format!("{}/", self.settings.uri));
+        let headers = self.settings.headers.iter().filter(|_| is_catalog);
+        let request = headers
+            .fold(client()?.post(url), |request, (name, value)| request.header(name, value))
+            .header("content-type", "application/x-www-form-urlencoded")
+            .body(form)
+            .build();
         let answer = match (self.send(request.map_err(|_| invalid("the token endpoint is not a URL"))?, "the token endpoint").await, known)
         {
             (Ok(answer), _) => answer,
@@ -117,6 +125,8 @@ impl CatalogClient {
         if let Some((token, _)) = &*self.token.lock() {
             message = message.replace(token, "***");
         }
+        let secrets = self.settings.headers.iter().map(|(_, value)| value).filter(|value| value.len() >= MIN_SECRET_BYTES);
+        let message = secrets.fold(message, |message, secret| message.replace(secret, "***"));
         Err(match response.status().as_u16() {
             200..300 if json.is_object() => return Ok(json),
             200..300 => Error::unavailable(format!("{message}, but not in JSON")),

@@ -110,6 +110,11 @@ impl RestCatalog {
         let existing =
             |result: Result<Value>| result.map(drop).or_else(|error| if error.kind() == ErrorKind::Conflict { Ok(()) } else { Err(error) });
         let found = self.client.call(self.tables_path.strip_suffix("/tables").unwrap_or_default(), None).await;
+        // Glue chooses no location.
+        let folder = found.as_ref().ok().and_then(|found| found["properties"]["location"].as_str());
+        if let Some(folder) = folder.filter(|_| self.client.settings.signer.is_some() && request["location"].is_null()) {
+            request["location"] = format!("{}/{table}", folder.trim_end_matches('/')).into();
+        }
         if found.is_err_and(|error| error.sqlstate() == SqlState::UNDEFINED_TABLE) {
             for levels in 1..=namespace.len() {
                 let created =
@@ -129,6 +134,11 @@ impl RestCatalog {
         ];
         if updates.iter().any(|update| update["action"] == "add-schema") {
             requirements.push(json!({"type": "assert-last-assigned-field-id", "last-assigned-field-id": base.last_column_id}));
+        }
+        if updates.iter().any(|update| update["action"] == "remove-snapshots") {
+            let others = base.refs.iter().filter(|(name, _)| *name != "main");
+            requirements
+                .extend(others.map(|(name, at)| json!({"type": "assert-ref-snapshot-id", "ref": name, "snapshot-id": at["snapshot-id"]})));
         }
         let identifier = json!({"namespace": self.client.settings.namespace, "name": self.client.settings.table});
         let mut answer =

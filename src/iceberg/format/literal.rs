@@ -92,7 +92,7 @@ impl SingleValue {
         match (self, of) {
             (Self::Integer(value), IcebergType::Boolean) => Datum::Boolean(*value != 0),
             (Self::Integer(value), IcebergType::Decimal(precision, _)) => {
-                Datum::Bytes(value.to_be_bytes()[16 - decimal_bytes(*precision)..].to_vec().into())
+                Datum::Bytes(value.to_be_bytes()[16 - decimal_bytes(*precision).max(minimal_bytes(*value).len())..].to_vec().into())
             }
             (Self::Integer(value), _) => Datum::Integer(*value as i64),
             (Self::Float(bits), IcebergType::Float) => Datum::Real(f64::from_bits(*bits) as f32),

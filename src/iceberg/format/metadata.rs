@@ -3,6 +3,7 @@
 use super::partition::PartitionSpec;
 use super::schema::{IcebergSchema, IcebergType, NestedField, field_by_id, position_by_name};
 use crate::{invalid, malformed};
+use arrow::datatypes::DataType;
 use eddyline_types::{Error, Result, SqlState};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -138,6 +139,33 @@ impl TableMetadata {
         })
     }
 
+    /// A field whose renamed parts have the earlier names by which an SQL type knows them.
+    pub fn named_as(&self, field: &NestedField, declared: &DataType) -> NestedField {
+        let mut field = field.clone();
+        match (&mut field.of, declared) {
+            (IcebergType::Struct(parts), DataType::Struct(known)) => {
+                for own in known {
+                    let had_name = |part: &NestedField| {
+                        known.find(&part.name).is_none()
+                            && self
+                                .schemas
+                                .iter()
+                                .filter_map(|schema| field_by_id(&schema.fields, part.id))
+                                .any(|old| old.name == *own.name())
+                    };
+                    let Some(at) = position_by_name(parts, own.name()).or_else(|| parts.iter().position(had_name)) else { continue };
+                    parts[at] = NestedField { name: own.name().clone(), ..self.named_as(&parts[at], own.data_type()) };
+                }
+            }
+            (IcebergType::List(item), DataType::List(known)) => item[0] = self.named_as(&item[0], known.data_type()),
+            (IcebergType::Map(pair), _) => {
+                eddyline_types::map::parts(declared).into_iter().for_each(|[_, value]| pair[1] = self.named_as(&pair[1], value))
+            }
+            _ => {}
+        }
+        field
+    }
+
     /// A field that a reader began with, in today's types. Fails if rows would no longer be read as they were then.
     pub fn evolved(&self, field: &NestedField) -> Result<NestedField> {
         let changed = |how: String| field.blame(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, format!("the Iceberg table has {how}")));
@@ -217,13 +245,7 @@ impl TableMetadata {
             _ if oldest.sequence_number <= sequence_number && self.format_version > 1 => TableLineage::Diverged,
             Some(_) => TableLineage::Expired,
             // PyIceberg removes the link to an expired parent.
-            None if self.snapshot(id).is_none() => {
-                let may_be_first =
-                    oldest.operation() == "append" && oldest.summary["total-data-files"] == oldest.summary["added-data-files"];
-                let is_child =
-                    oldest.sequence_number - 1 == sequence_number && ["append", "replace"].contains(&oldest.operation()) && !may_be_first;
-                if is_child { TableLineage::Descends(later) } else { TableLineage::Expired }
-            }
+            None if self.snapshot(id).is_none() => TableLineage::Expired,
             None => TableLineage::Diverged,
         }
     }

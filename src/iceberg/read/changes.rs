@@ -58,13 +58,14 @@ impl ChangePlanner {
         ChangePlanner { files: SnapshotFiles::default(), deletes: DeleteLoader::new(memory_bytes), spill_folder, memory_bytes }
     }
 
-    /// Without `from`, all rows are added. If it has expired, it must be the parent of `to`.
+    /// Without `from`, all rows are added. If it has expired, it must be the parent of `to`. `key` has the positions of the fields by which the reader deletes, if any.
     pub fn plan<'a>(
         &'a mut self,
         table: &'a IcebergTable,
         from: Option<i64>,
         to: &'a TableSnapshot,
         fields: &'a [NestedField],
+        key: &'a [usize],
     ) -> BoxFuture<'a, Result<SnapshotChanges>> {
         Box::pin(async move {
             let kept = from.and_then(|id| table.metadata.snapshot(id));
@@ -89,10 +90,40 @@ impl ChangePlanner {
             if removed.iter().any(|old| !by_path.contains_key(&old.file.path)) && added.iter().any(|new| new.len() > 0) {
                 self.cancel_copies(table, fields, &mut removed, &mut added).await?;
             }
+            if !key.is_empty() && removed.iter().any(|old| old.len() > 0) {
+                self.add_survivors(table, &Vec::from_iter(key.iter().map(|at| fields[*at].clone())), &after, removed.clone(), &mut added)
+                    .await?;
+            }
             [&mut removed, &mut added].into_iter().for_each(|selections| selections.retain(|selection| selection.len() > 0));
             removed.iter_mut().chain(&mut added).enumerate().for_each(|(index, selection)| selection.index = index);
             Ok(SnapshotChanges { removed, added })
         })
+    }
+
+    /// Iceberg enforces no key. A deleted key that is not added again may have another row, which must take its place.
+    async fn add_survivors(
+        &mut self,
+        table: &IcebergTable,
+        key: &[NestedField],
+        after: &[FileScanTask],
+        mut removed: Vec<FileSelection>,
+        added: &mut Vec<FileSelection>,
+    ) -> Result<()> {
+        self.cancel_copies(table, key, &mut removed, &mut added.clone()).await?;
+        removed.retain(|old| old.len() > 0);
+        let ranges = Vec::from_iter(removed.iter().map(|old| old.file.metrics.bounds(&key[0])));
+        let mut candidates = after.to_vec();
+        candidates.retain(|task| {
+            let bounds = std::cell::LazyCell::new(|| task.file.metrics.bounds(&key[0]));
+            ranges.iter().any(|range| super::pruning::overlaps(&Some([range.lower.clone(), range.upper.clone()]), &bounds))
+        });
+        let mut survivors = self.deletes.live_rows(table, &candidates).await?;
+        let mut others = survivors.clone();
+        removed.iter_mut().enumerate().for_each(|(index, old)| old.index = index);
+        self.cancel_copies(table, key, &mut removed, &mut others).await?;
+        survivors.iter_mut().zip(others).for_each(|(all, others)| all.rows -= others.rows);
+        added.splice(..0, survivors);
+        Ok(())
     }
 
     /// A copy-on-write engine rewrites a file to change one row. Equal rows cancel in pairs, the first ones on each side.

@@ -41,7 +41,7 @@ fn limit(bound: &Bound<ArrayRef>, of: &IcebergType, inward: i128) -> Option<Sing
     }
 }
 
-fn overlaps(wanted: &WantedValues, bounds: &StoredBounds) -> bool {
+pub(super) fn overlaps(wanted: &WantedValues, bounds: &StoredBounds) -> bool {
     let Some([low, high]) = wanted else { return !bounds.has_no_nulls };
     let is_above = |a: &Option<SingleValue>, b: &Option<SingleValue>| {
         a.as_ref().zip(b.as_ref()).and_then(|(a, b)| a.compare(b)) == Some(Ordering::Greater)

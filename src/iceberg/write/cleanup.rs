@@ -49,8 +49,14 @@ fn expired(table: &TableMetadata, policy: &MaintenancePolicy) -> Vec<TableSnapsh
 }
 
 pub(super) async fn expire_snapshots(table: &mut IcebergTable, policy: &MaintenancePolicy) -> Result<bool> {
+    if expired(&table.metadata, policy).len() * EXPIRED_SHARE <= table.metadata.snapshots.len() {
+        return Ok(false);
+    }
+    // A commit cannot require that there is no new tag, so the last look must be recent.
+    let mark = table.file_mark();
+    table.refresh().await?;
     let expired = expired(&table.metadata, policy);
-    if expired.len() * EXPIRED_SHARE <= table.metadata.snapshots.len() {
+    if expired.is_empty() || table.file_mark() != mark {
         return Ok(false);
     }
     // Some catalogs take one snapshot in each update.

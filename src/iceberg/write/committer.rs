@@ -7,7 +7,7 @@ use super::snapshot::SnapshotUpdate;
 use super::values::{self, convert_rows};
 use crate::key_index::digests;
 use crate::read::files::SnapshotFiles;
-use crate::{IcebergTable, MaintenancePolicy, TableDeclaration, TableLineage, malformed};
+use crate::{IcebergTable, MaintenancePolicy, NestedField, TableDeclaration, TableLineage, malformed};
 use arrow::array::RecordBatch;
 use eddyline_env::{clock, random, spawn};
 use eddyline_formats::writer_pool::WriterPool;
@@ -84,7 +84,8 @@ impl TableCommitter {
 
     /// The error for a table that no longer has what the sink has committed.
     pub fn diverged(how: &str) -> Error {
-        Error::user(TARGET_DIVERGED, format!("the Iceberg table was {how}")).with_hint("Create the sink again to deliver all rows.")
+        Error::user(TARGET_DIVERGED, format!("the Iceberg table was {how}"))
+            .with_hint("Create the sink again, with mode = 'overwrite' to replace all rows.")
     }
 
     /// Reads the sink's last commit. Call it first.
@@ -121,9 +122,17 @@ impl TableCommitter {
         self.files.load(&self.table, self.table.metadata.current()).await.map(|()| has_landed)
     }
 
+    fn is_overwriting(&self) -> bool {
+        self.declared.overwrites && self.progress.is_none()
+    }
+
     async fn begin(&mut self) -> Result<OpenTransaction> {
         let started = clock::now();
         self.refresh(None).await?;
+        self.table.check_writable()?;
+        // A column that someone has dropped since would come back without its values.
+        self.declared.may_evolve &= self.progress.is_none();
+        let is_overwriting = self.is_overwriting();
         let updates = self.declared.schema_updates(&self.table.metadata)?;
         if !updates.is_empty() {
             self.table.commit(&updates).await?;
@@ -131,12 +140,17 @@ impl TableCommitter {
         let metadata = &*self.table.metadata;
         let targets: Vec<_> =
             self.declared.columns.iter().map(|column| metadata.column(&column.name, None).cloned()).collect::<Result<_>>()?;
-        let key = Vec::from_iter(self.declared.key.iter().map(|at| targets[*at].relaxed()));
+        let mut key = Vec::from_iter(self.declared.key.iter().map(|at| targets[*at].relaxed()));
+        if key.is_empty() && self.progress.is_none() && !is_overwriting {
+            key.extend(targets.iter().take(self.declared.repeated_columns).map(NestedField::relaxed));
+        }
         if !key.is_empty() {
             // Digests depend on the types.
             self.locator.take_if(|locator| locator.key != key);
             let locator = self.locator.get_or_insert_with(|| RowLocator::new(key, self.spill_folder.clone(), self.pool.clone()));
-            locator.follow(&self.table, &self.files).await?;
+            if !is_overwriting {
+                locator.follow(&self.table, &self.files).await?;
+            }
             locator.begin();
         }
         let all = metadata.columns(None).iter().map(|field| (field.clone(), targets.iter().position(|target| target.id == field.id)));
@@ -155,7 +169,7 @@ impl TableCommitter {
             let OpenTransaction { data, sources, .. } = self.transaction.insert(open);
             let mut picks = Vec::from_iter((0..kinds.len() as u32).filter(|row| kinds[*row as usize] != change::SKIPPED));
             let mut latest = Vec::new();
-            if let Some(locator) = self.locator.as_ref().filter(|_| !picks.is_empty()) {
+            if let Some(locator) = self.locator.as_ref().filter(|_| !picks.is_empty() && !self.declared.key.is_empty()) {
                 let keys = |rows: &RecordBatch| {
                     let columns = self.declared.key.iter().zip(&locator.key).map(|(at, field)| values::key_column(rows.column(*at), field));
                     digests(&columns.collect::<Result<Vec<_>>>()?)
@@ -169,20 +183,23 @@ impl TableCommitter {
             let mut addresses = vec![None; if latest.is_empty() { 0 } else { kinds.len() }];
             if !picks.is_empty() {
                 let convert = |rows: &RecordBatch| {
-                    let columns = sources
-                        .iter()
-                        .zip(data.fields.iter())
-                        .map(|(at, field)| values::column(at.map(|at| rows.column(at)), field, rows.num_rows()));
+                    let columns = sources.iter().zip(data.fields.iter()).map(|(at, field)| match at {
+                        Some(at) if self.declared.key.contains(at) => values::key_column(rows.column(*at), field),
+                        _ => values::column(at.map(|at| rows.column(at)), field, rows.num_rows()),
+                    });
                     Ok(RecordBatch::try_new(data.schema.clone(), columns.collect::<Result<_>>()?)?)
                 };
                 let converted = match spawn::waiting(|| convert_rows(rows, &picks, &convert)) {
                     Ok(converted) => converted,
                     Err(rejected) => return Ok(rejected),
                 };
+                if let Some(locator) = self.locator.as_mut().filter(|_| self.declared.key.is_empty()) {
+                    spawn::waiting(|| locator.delete_equal(&converted, &data.fields))?;
+                }
                 let written = data.write(&converted).await?;
                 picks.iter().zip(written).take(addresses.len()).for_each(|(row, address)| addresses[*row as usize] = Some(address));
             }
-            if let Some(locator) = &mut self.locator {
+            if let Some(locator) = self.locator.as_mut().filter(|_| !latest.is_empty()) {
                 spawn::waiting(|| locator.replace(latest.into_iter().map(|(key, row)| (key, addresses[row as usize])).collect()))?;
             }
             Ok(Vec::new())
@@ -192,15 +209,23 @@ impl TableCommitter {
     /// Publishes the open transaction as one snapshot, which has the rows of `epoch`.
     pub fn commit(&mut self, position: i64, timeline: u64, epoch: Epoch) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
+            let is_overwriting = self.is_overwriting();
+            if is_overwriting && self.transaction.is_none() {
+                self.transaction = Some(self.begin().await?);
+            }
             let Some(OpenTransaction { data, started, .. }) = self.transaction.take() else { return Ok(()) };
             let mut update = SnapshotUpdate::new(data.finish().await?);
             update.summary.extend([("eddyline.sink".into(), self.name.clone()), ("eddyline.epoch".into(), epoch.0.to_string())]);
-            self.locator.iter_mut().for_each(|locator| locator.set_written(&update.added));
+            self.locator.iter_mut().filter(|_| !self.declared.key.is_empty()).for_each(|locator| locator.set_written(&update.added));
             let (mut conflicts, mut unknown) = (0, 0);
             loop {
                 let mut attempt = update.clone();
-                if let Some(locator) = &mut self.locator {
+                if is_overwriting {
+                    attempt.removed.extend(self.files.live().map(|file| file.id()));
+                } else if let Some(locator) = &mut self.locator {
                     locator.follow(&self.table, &self.files).await?;
+                }
+                if let Some(locator) = &mut self.locator {
                     locator.write_deletes(&self.table, &mut attempt).await?;
                 }
                 let progress = SinkProgress {
@@ -225,6 +250,7 @@ impl TableCommitter {
                 }
             }
             self.progress = self.stored_progress()?;
+            self.locator.take_if(|_| self.declared.key.is_empty());
             self.locator.iter_mut().for_each(RowLocator::end);
             self.maintenance.note_commit(started.elapsed());
             Ok(())

@@ -179,6 +179,15 @@ impl DataFileWriter {
         Ok(())
     }
 
+    /// The columns whose values may appear in manifests.
+    fn measured_fields(&self) -> Vec<NestedField> {
+        let mode = |name: &str| self.table.metadata.property::<String>(&format!("write.metadata.metrics.{name}"));
+        let has_bounds = |field: &&NestedField| {
+            !matches!(mode(&format!("column.{}", field.name)).or_else(|| mode("default")).as_deref(), Some("none" | "counts"))
+        };
+        self.fields.iter().filter(has_bounds).cloned().collect()
+    }
+
     async fn close(&mut self, partition: PartitionTuple, file: OpenDataFile) -> Result<()> {
         let bytes = file.memory_bytes();
         while (self.closing.len() >= CONCURRENT_REQUESTS
@@ -187,7 +196,7 @@ impl DataFileWriter {
         {
             self.written.push(task.join().await?);
         }
-        let (table, fields) = (self.table.clone(), self.fields.clone());
+        let (table, fields) = (self.table.clone(), self.measured_fields());
         let upload = async move {
             let stored = upload(&table, file.encoder, &fields, &file.nan_counts, ".parquet").await?;
             Ok((file.next.file, ContentFile { spec_id: table.metadata.default_spec_id, partition, ..stored }))

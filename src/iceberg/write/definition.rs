@@ -28,6 +28,10 @@ pub struct TableDeclaration {
     pub properties: BTreeMap<String, String>,
     /// Columns may be added and widened.
     pub may_evolve: bool,
+    /// The first commit replaces all rows.
+    pub overwrites: bool,
+    /// An append-only sink repeats the rows of its predecessor, which had so many of its columns. Its first commit replaces those rows.
+    pub repeated_columns: usize,
 }
 
 /// Its fields have no IDs yet.
@@ -121,6 +125,11 @@ impl TableDeclaration {
             }
             let field = PartitionField { name, transform, source_id: source.id, field_id };
             field.transform().result_type(&source.of).ok_or_else(|| wrong(&format!("is not a transform of type {}", source.of)))?;
+            if let (PartitionTransform::Truncate(width), IcebergType::Decimal(precision, _)) = (field.transform(), &source.of)
+                && i128::from(width) > 10i128.pow((*precision).into())
+            {
+                return Err(wrong("is wider than its column"));
+            }
             let is_time = |field: &PartitionField| ["year", "month", "day", "hour"].contains(&field.transform.as_str());
             if fields.iter().any(|other| other.name == field.name || other.source_id == source.id && is_time(other) && is_time(&field)) {
                 return Err(wrong("is redundant"));
@@ -149,11 +158,11 @@ impl TableDeclaration {
             ("format_version", self.format_version.is_some_and(|version| version != table.format_version)),
             ("table.location", self.location.as_ref().is_some_and(|location| location.trim_end_matches('/') != table.location)),
         ];
-        Ok(differences
-            .iter()
-            .filter(|(_, differs)| *differs)
-            .map(|(name, _)| format!("option \"{name}\" has no effect: the Iceberg table has another"))
-            .collect())
+        let has_rows = table.current().is_some_and(|current| current.summary["total-data-files"] != "0");
+        let kept = (has_rows && !self.overwrites)
+            .then(|| "the Iceberg table has rows, which a new sink keeps unless it has mode = 'overwrite'".to_owned());
+        let differing = differences.iter().filter(|(_, differs)| *differs);
+        Ok(differing.map(|(name, _)| format!("option \"{name}\" has no effect: the Iceberg table has another")).chain(kept).collect())
     }
 
     /// The updates that add and widen columns; empty if the table needs none.
@@ -190,7 +199,7 @@ impl TableDeclaration {
                 None if self.may_evolve => stored.push(field.clone()),
                 None => {
                     let error = Error::user(SqlState::UNDEFINED_COLUMN, format!("the Iceberg table has no column \"{}\"", field.name));
-                    return Err(error.with_hint("auto.schema.change = 'true' adds it."));
+                    return Err(error.with_hint("A new sink with auto.schema.change = 'true' adds it."));
                 }
             }
         }

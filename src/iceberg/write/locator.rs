@@ -140,6 +140,16 @@ impl RowLocator {
         self.index.insert(entries, &|row| is_live(&self.files, row))
     }
 
+    /// Deletes the committed rows that have the key of one of these, which are not indexed themselves.
+    pub fn delete_equal(&mut self, rows: &arrow::array::RecordBatch, fields: &[NestedField]) -> Result<()> {
+        let columns =
+            self.key.iter().filter_map(|key| fields.iter().position(|field| field.id == key.id)).map(|at| rows.column(at).clone());
+        let mut keys = crate::key_index::digests(&Vec::from_iter(columns))?;
+        keys.sort_unstable();
+        keys.dedup();
+        self.replace(keys.into_iter().map(|key| (key, None)).collect())
+    }
+
     /// Takes the data writer's files.
     pub fn set_written(&mut self, written: &[ContentFile]) {
         for (file, id) in written.iter().zip(self.tombstones + 1..) {

@@ -5,7 +5,7 @@ use crate::read::projection::{collection, default_values};
 use crate::{IcebergType, NestedField};
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StructArray, UInt32Array, make_array};
 use arrow::compute::{max, min, take_record_batch};
-use arrow::datatypes::{DataType, Int64Type};
+use arrow::datatypes::{DataType, Float64Type, Int64Type};
 use eddyline_types::conversion::{cast, exported_numbers, texts};
 use eddyline_types::{Error, Result, SqlState};
 use std::ops::Range;
@@ -78,7 +78,11 @@ pub(super) fn key_column(values: &ArrayRef, field: &NestedField) -> Result<Array
             return Err(field.blame(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("type {} would round the key", field.of))));
         }
     }
-    Ok(stored)
+    // SQL has one NaN and one zero.
+    let Some(numbers) = stored.data_type().is_floating().then(|| cast(&stored, &DataType::Float64)).transpose()? else { return Ok(stored) };
+    let canonical =
+        numbers.as_primitive::<Float64Type>().unary::<_, Float64Type>(|value| if value.is_nan() { f64::NAN } else { value + 0.0 });
+    Ok(arrow::compute::cast(&canonical, stored.data_type())?)
 }
 
 /// Converts one or more rows, in ascending order, or else finds by bisection those that fail.

@@ -180,8 +180,12 @@ pub(super) async fn check_connector(
         if before.is_some_and(|before| !eddyline_connect::needs_connection_check(before, &spec.options)) {
             return Ok(Vec::new());
         }
-        let allowed = session.frontend.authorizer(&session.view.stored()).altered(relation, spec, before)?;
-        if is_sink {
+        let mut allowed = session.frontend.authorizer(&session.view.stored()).altered(relation, spec, before)?;
+        if is_sink && spec.has_snapshots() && before.is_some() {
+            // An ALTER must not put an empty table in the place of a missing one.
+            allowed.spec.options.remove("create_table_if_not_exists");
+            eddyline_connect::check_sink_connection(&allowed.spec, &allowed.access).await.map(|_| Vec::new())
+        } else if is_sink {
             eddyline_connect::check_sink_connection(&allowed.spec, &allowed.access).await
         } else {
             eddyline_connect::check_connection(&allowed.spec, &allowed.access).await?;
@@ -218,6 +222,11 @@ pub(crate) async fn with_inferred_columns(
 pub(crate) async fn refresh_schema(session: &mut Session, relation: &Relation, cancel: &CancelToken) -> Result<StatementOutcome> {
     let tag = if relation.kind == RelationKind::Source { "ALTER SOURCE" } else { "ALTER TABLE" };
     session.check_writable(tag)?;
+    if relation.spec.as_ref().is_some_and(ConnectorSpec::has_snapshots) {
+        return Err(
+            eddyline_types::Error::unsupported("REFRESH SCHEMA is not supported for Iceberg").with_hint("Use CREATE OR REPLACE SOURCE.")
+        );
+    }
     let connector = session.frontend.authorizer(&session.view.stored()).connector(relation, &relation.spec.clone().unwrap_or_default())?;
     let fields = connector.redactor.result(cancel.race(eddyline_connect::registered_columns(&connector.spec)).await)?;
     let is_field = |column: &str| fields.iter().any(|(name, _)| name == column);

@@ -252,6 +252,7 @@ pub fn irrecoverable_state(catalog: &Catalog, relation: &Relation) -> Vec<String
         return Vec::new();
     };
     let of_head = |fragment: &Fragment| match &fragment.head {
+        FragmentHead::Source { spec, .. } if spec.retracts() => None,
         FragmentHead::Source { relation, .. } => {
             Some(format!("what it has read from source \"{}\"", catalog.relations.get(relation)?.name))
         }

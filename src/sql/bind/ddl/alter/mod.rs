@@ -83,6 +83,11 @@ fn bind_source(binder: &Binder<'_>, tree: &AlterTree, old: &Relation) -> Result<
     if old.is_cdc() {
         return Err(Error::unsupported("a source of change data capture has no columns").with_hint("Alter its table."));
     }
+    if old.spec.as_ref().is_some_and(|spec| spec.has_snapshots()) {
+        return Err(
+            Error::unsupported("altering the columns of an Iceberg source is not supported").with_hint("Use CREATE OR REPLACE SOURCE.")
+        );
+    }
     let mut new = old.clone();
     for action in &tree.actions {
         let AlterAction::Add { column, if_not_exists, constraints } = action else {
