@@ -60,6 +60,8 @@ const BENCHMARKS: &[(&str, Driver)] = &[
     ("databases.snapshot", Driver::Script("databases.measure", "snapshot")),
     ("databases.changes", Driver::Script("databases.measure", "changes")),
     ("databases.latency", Driver::Script("databases.measure", "latency")),
+    ("iceberg.append", Driver::Script("iceberg.measure", "append")),
+    ("iceberg.upsert", Driver::Script("iceberg.measure", "upsert")),
     ("models.clustered", Driver::Script("models.measure", "clustered")),
     ("models.texts", Driver::Script("models.measure", "texts")),
     ("models.training", Driver::Test("standalone", "tests/models/test_history.py")),
