@@ -201,8 +201,12 @@ fn is_compatible(declared: &DataType, actual: &DataType) -> bool {
 
 /// The byte positions in which values of one width differ. There is at least one value, and it is not empty.
 pub fn varying_bytes(values: &[u8], width: usize) -> Vec<usize> {
+    if let (words @ [first, ..], 8) = (values.as_chunks::<8>().0, width) {
+        let differences = words.iter().fold(0, |all, word| all | u64::from_le_bytes(*word) ^ u64::from_le_bytes(*first));
+        return (0..width).filter(|at| differences.to_le_bytes()[*at] != 0).collect();
+    }
     // Whole tiles compile to vector instructions, whatever the width is.
-    let tile = values[..width].repeat(512usize.div_ceil(width).min(values.len() / width));
+    let tile = values[..width].repeat(128usize.div_ceil(width).min(values.len() / width));
     let mut differences = vec![0u8; tile.len()];
     for part in values.chunks(tile.len()) {
         differences.iter_mut().zip(part).zip(&tile).for_each(|((difference, a), b)| *difference |= a ^ b);
