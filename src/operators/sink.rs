@@ -1,7 +1,7 @@
 //! The sink log: buffers changes durably until they are delivered.
 //!
 //! Each checkpoint consolidates the changes since the last one by key and appends them in its own epoch. The target thus gets only
-//! committed changes, each logged once, and a slow target does not delay barriers. Delivered rows are deleted at the next checkpoint.
+//! committed changes, each logged once, and a slow target does not delay barriers. Delivered rows are deleted at the next checkpoints.
 //! The log is a singleton, so positions are totally ordered.
 
 use crate::arrivals::ArrivalTimes;
@@ -25,6 +25,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Rows of one write.
 const WRITE_BATCH_ROWS: usize = 1 << 15;
+/// Values of delivered rows that a checkpoint deletes beyond its new ones. A tombstone takes memory for every column.
+const TRUNCATED_VALUES: usize = 4 << 20;
+/// How soon a truncation that is unfinished asks for a barrier.
+const TRUNCATION_PAUSE_MICROS: u64 = 250_000;
 /// Positions whose event times are kept while the target is behind.
 const MAX_EVENT_TIMES: usize = 1024;
 
@@ -130,6 +134,8 @@ pub struct SinkLogWriter {
     first: i64,
     first_epoch: Option<i64>,
     loaded: bool,
+    /// When to go on, if delivered rows are left after the last checkpoint.
+    truncates_at: Option<u64>,
 }
 
 impl SinkLogWriter {
@@ -159,6 +165,7 @@ impl SinkLogWriter {
             first: 0,
             first_epoch: None,
             loaded: false,
+            truncates_at: None,
         })
     }
 
@@ -297,6 +304,8 @@ impl Operator for SinkLogWriter {
         {
             self.handover.arrivals().note(position, cx.now_micros / 1000, head);
         }
+        cx.is_changed |= self.truncates_at.is_some();
+        self.truncates_at = self.truncates_at.map(|_| cx.now_micros + TRUNCATION_PAUSE_MICROS);
         let may_cancel_out = barrier.kind == BarrierKind::Spill && self.mode != SinkMode::Appends;
         if !barrier.writes_state() || may_cancel_out && ConsolidatedChunk::hold(&self.rows, &self.schema, &mut self.changes)? {
             return self.note_event_times(cx);
@@ -304,10 +313,12 @@ impl Operator for SinkLogWriter {
         // Delivered rows are committed, so they precede this checkpoint's rows in the log.
         let delivered = self.handover.take_records(barrier.epoch, &mut cx.errors).min(self.next);
         let before = (self.next, self.first, self.first_epoch);
-        if delivered > self.first {
-            self.drop_positions(self.first..delivered, cx)?;
-        }
         let changes = std::mem::take(&mut self.changes);
+        if delivered > self.first {
+            let most = TRUNCATED_VALUES / self.log.desc.schema.fields().len() + changes.iter().map(Chunk::num_rows).sum::<usize>();
+            self.drop_positions(self.first..delivered.min(self.first + most as i64), cx)?;
+        }
+        self.truncates_at = (delivered > self.first).then_some(cx.now_micros + TRUNCATION_PAUSE_MICROS);
         if self.mode == SinkMode::Appends {
             for chunk in &changes {
                 self.append_new_rows(chunk, cx)?;
@@ -325,6 +336,10 @@ impl Operator for SinkLogWriter {
             cx.writes.extend(self.progress.write(row.into(), &[false])?);
         }
         self.note_event_times(cx)
+    }
+
+    fn next_timer(&self) -> Option<u64> {
+        self.truncates_at
     }
 
     fn is_sink(&self) -> bool {

@@ -12,4 +12,5 @@ mod ordered;
 mod recursion;
 pub(crate) mod rows;
 mod scripts;
+mod sink;
 mod speed;
