@@ -9,7 +9,7 @@
 use crate::shard_registry::ShardRegistry;
 pub use crate::sink_stats::{SinkDetail, SinkStats};
 use crate::stats::{add, get};
-use arrow::array::{AsArray, Int64Array};
+use arrow::array::{AsArray, Int64Array, RecordBatch};
 use arrow::compute;
 use arrow::datatypes::DataType;
 use arrow::datatypes::{Int16Type, Int64Type};
@@ -286,14 +286,22 @@ impl SinkDelivery {
         let end = target.next + count;
         while target.next < end {
             let batching = target.writer.batching();
-            let changes = self
-                .read(target.next, SinkBatching { linger: Duration::ZERO, exact_end: batching.is_whole.then_some(end), ..batching })
-                .await?;
-            let (mut given, wanted) = (0, changes.kinds.len().min((end - target.next) as usize));
-            while given < wanted {
-                let part = changes.part(given, if batching.is_whole { wanted } else { batching.rows.min(wanted - given) });
-                given += part.kinds.len();
-                self.send(target, part, rows).await?;
+            let limits = SinkBatching { linger: Duration::ZERO, exact_end: batching.is_whole.then_some(end), ..batching };
+            let mut batches = self.scan_log(target.next, limits).await?;
+            if !batching.takes_small_batches || batches.is_empty() {
+                batches = vec![compute::concat_batches(&self.changes.schema, &batches)?];
+            }
+            for batch in batches {
+                if target.next == end {
+                    break;
+                }
+                let changes = self.changes_of(&batch, target.next)?;
+                let (mut given, wanted) = (0, changes.kinds.len().min((end - target.next) as usize));
+                while given < wanted {
+                    let part = changes.part(given, if batching.is_whole { wanted } else { batching.rows.min(wanted - given) });
+                    given += part.kinds.len();
+                    self.send(target, part, rows).await?;
+                }
             }
         }
         target.writer.commit(end, epoch).await?;
@@ -488,6 +496,11 @@ impl SinkDelivery {
 
     /// Committed changes from a position on, of which there is at least one.
     async fn read(&self, from: i64, batching: SinkBatching) -> Result<SinkChanges> {
+        self.changes_of(&compute::concat_batches(&self.changes.schema, &self.scan_log(from, batching).await?)?, from)
+    }
+
+    /// The log's rows from a position on. No batch is empty.
+    async fn scan_log(&self, from: i64, batching: SinkBatching) -> Result<Vec<RecordBatch>> {
         let (limit, max_bytes) = match batching.exact_end {
             Some(end) => ((end - from) as usize, usize::MAX),
             None if batching.linger.is_zero() => (READ_BATCH_CHANGES, READ_BATCH_BYTES),
@@ -502,12 +515,16 @@ impl SinkDelivery {
         while let Some(batch) = scan.next().await {
             let batch = batch?;
             bytes += slice_bytes(&batch);
-            batches.push(batch);
-            if bytes > max_bytes && batches.iter().map(|b| b.num_rows()).sum::<usize>() > 1 {
+            batches.extend((batch.num_rows() > 0).then_some(batch));
+            if bytes > max_bytes && batches.iter().map(RecordBatch::num_rows).sum::<usize>() > 1 {
                 break;
             }
         }
-        let all = compute::concat_batches(&self.changes.schema, &batches)?;
+        Ok(batches)
+    }
+
+    /// The changes in rows of the log, which must begin at a position.
+    fn changes_of(&self, all: &RecordBatch, from: i64) -> Result<SinkChanges> {
         let kinds = all.column(1).as_primitive::<Int16Type>();
         // The old and new version of a row are sent in the same batch.
         let whole = if kinds.values().last() == Some(&change::BEFORE) { all.num_rows() - 1 } else { all.num_rows() };
@@ -522,7 +539,7 @@ impl SinkDelivery {
             let (mut fields, mut columns) = (rows.schema().fields().to_vec(), rows.columns().to_vec());
             fields[at] = Arc::new(fields[at].as_ref().clone().with_data_type(DataType::Utf8));
             columns[at] = arrow::compute::cast(&columns[at], &DataType::Utf8)?;
-            rows = arrow::array::RecordBatch::try_new(Arc::new(arrow::datatypes::Schema::new(fields)), columns)?;
+            rows = RecordBatch::try_new(Arc::new(arrow::datatypes::Schema::new(fields)), columns)?;
         }
         Ok(SinkChanges { kinds: kinds.slice(0, whole), rows, end: from + whole as i64 })
     }

@@ -52,7 +52,7 @@ pub use embeddings::{EmbeddingEndpoint, EmbeddingOutcome};
 pub use file::{FileSnapshot, encoding_of_name, export_parquet};
 pub use grants::ConnectorOwner;
 pub use iceberg::query::{IcebergQuery, metadata_columns};
-pub use iceberg::sink::REPEATED_COLUMNS;
+pub use iceberg::sink::{FIRST_SINK, REPEATED_COLUMNS};
 pub use ignored::ignored_options;
 pub use messages::UndecodedRecord;
 pub use rate_limit::{SharedPace, SharedPaces};

@@ -107,7 +107,8 @@ impl<'a> OptionReader<'a> {
         match first {
             None => Ok(()),
             Some(name) => {
-                let known: Vec<&str> = self.known.iter().map(String::as_str).filter(|n| *n != "connector").collect();
+                let is_shown = |name: &&str| *name != "connector" && !eddyline_protocol::connector::TABLE_OPTIONS.contains(name);
+                let known: Vec<&str> = self.known.iter().map(String::as_str).filter(is_shown).collect();
                 let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("unknown option \"{name}\" of {of}"));
                 Err(if known.is_empty() { error } else { error.with_hint(format!("Known options: {}.", known.join(", "))) })
             }

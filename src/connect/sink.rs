@@ -75,6 +75,8 @@ pub struct SinkBatching {
     pub is_whole: bool,
     /// Each commit is a snapshot of the query: none comes before the backfill ends, or sooner than `linger` after the last one.
     pub commits_snapshots: bool,
+    /// A transaction gains nothing from large batches, and has no pairs of versions. It takes the log as it is scanned, which saves a copy.
+    pub takes_small_batches: bool,
 }
 
 impl Default for SinkBatching {
@@ -86,6 +88,7 @@ impl Default for SinkBatching {
             is_transactional: false,
             is_whole: false,
             commits_snapshots: false,
+            takes_small_batches: false,
         }
     }
 }

@@ -54,6 +54,7 @@ impl Frontend {
             let Some(mut entry) = session.catalog().sink_with_new_columns(sink) else { return Ok(()) };
             if let Some(spec) = entry.spec.as_mut().filter(|spec| spec.has_snapshots()) {
                 spec.options.insert(eddyline_connect::REPEATED_COLUMNS.into(), spec.columns.len().to_string());
+                spec.options.entry(eddyline_connect::FIRST_SINK.into()).or_insert(sink.to_string());
             }
             let replace = ReplaceRelations { relations: vec![sink], successor: ReplacementDefinition::Rebound(Box::new(entry)) };
             let statement =

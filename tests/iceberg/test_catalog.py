@@ -146,6 +146,12 @@ def test_oauth_vended_credentials_and_outages(server, lake_catalog, bucket):
     assert "hush" not in str(server.rows("SHOW CREATE SOURCE back"))
 
 
+def test_a_long_token_that_the_catalog_repeats_is_redacted(server, lake_catalog):
+    lake_catalog.guard = lambda _method, _path, headers, _body: (403, {"error": {"message": f"{headers['authorization']} is unknown"}})
+    options = source(**lake_catalog.options(), catalog__token="hush" * 200)
+    assert "Bearer *** is unknown" in server.refusal(f"CREATE SOURCE lake (*) {options}")[1]
+
+
 def test_signatures_are_those_of_botocore(server, lake_catalog):
     def guard(method, path, headers, body):
         names = headers["authorization"].split("SignedHeaders=")[1].split(",")[0].split(";")

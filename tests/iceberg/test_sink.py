@@ -12,7 +12,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from harness import until
-from harness.lake import assert_readers_agree, deliver, duck, metadata_file, pyiceberg, sink, source
+from harness.lake import assert_readers_agree, deliver, duck, metadata_file, ordered, pyiceberg, sink, source
 
 pytestmark = pytest.mark.cluster_nightly
 ERROR = "SELECT coalesce(last_error, '') FROM eddy_catalog.sinks"
@@ -128,6 +128,24 @@ def test_an_append_only_sink_takes_up_a_column_without_duplicates(server, folder
     for more in ["ALTER SINK s SET commit_checkpoint_interval = 1", "INSERT INTO t VALUES (1)", "FLUSH"]:
         server.expect(f"SELECT * FROM read_iceberg('{folder}') ORDER BY 1", server.rows("TABLE t ORDER BY 1"))
         server.run(more)
+
+
+@pytest.mark.parametrize("mode", ["keep", "overwrite"])
+def test_a_new_column_leaves_the_rows_of_other_writers(server, folder, mode):
+    server.run("CREATE TABLE t (n int) APPEND ONLY", "INSERT INTO t VALUES (1), (1)")
+    server.run(f"CREATE SINK s FROM t {sink(path=folder, auto__schema__change='true', mode=mode)}")
+    deliver(server)
+    server.run(f"CREATE SINK other AS SELECT n FROM t {sink(path=folder)}")
+    deliver(server)
+    server.run("ALTER TABLE t ADD COLUMN s text DEFAULT 'x'")
+    server.expect(f"SELECT * FROM read_iceberg('{folder}')", lambda rows: ordered(rows) == [("1", "x")] * 2 + [("1", None)] * 2)
+
+
+def test_a_new_column_before_the_first_commit_still_overwrites(server, folder):
+    server.run("CREATE TABLE t (n int) APPEND ONLY", "INSERT INTO t VALUES (1)", f"CREATE SINK old AS SELECT -n AS n FROM t {sink(path=folder)}")
+    deliver(server)
+    server.run("DROP SINK old", f"CREATE SINK s FROM t {sink(path=folder, auto__schema__change='true', mode='overwrite')}", "ALTER TABLE t ADD s text")
+    server.expect(f"SELECT * FROM read_iceberg('{folder}')", [("1", None)])
 
 
 def test_a_new_sink_overwrites_on_request(server, folder):

@@ -15,7 +15,7 @@ from pyiceberg.table import StaticTable
 from pyiceberg.types import LongType
 
 from harness import SHARED
-from harness.lake import Spark, deliver, duck, ordered, sink, source, tuples
+from harness.lake import Spark, deliver, duck, iceberg, ordered, sink, source, tuples
 
 pytestmark = pytest.mark.cluster_nightly
 PUBLIC = SHARED / "data/formats/iceberg"
@@ -100,6 +100,26 @@ def test_a_repeated_key_keeps_its_other_row(server, lake_catalog, table):
     expect(server, "SELECT id FROM keyed", [[3], [4], [5]])
     table.delete("id IN (1, 3, 5)")
     expect(server, "SELECT id FROM keyed", [[2], [4]])
+
+
+def test_a_key_that_merges_values_of_the_lake_is_refused(server, lake_catalog):
+    lake_catalog.namespaces.add("db")
+    lake_catalog.client().create_table("db.t", pa.schema({"at": pa.timestamp("us"), "x": pa.float64(), "n": pa.int64(), "d": pa.decimal128(9, 2)}))
+    options = source(**lake_catalog.options())
+    for columns in ["at date PRIMARY KEY", "at timestamp(0) PRIMARY KEY", "x float8 PRIMARY KEY", "d int PRIMARY KEY", "n bigint, k bigint AS n / 2, PRIMARY KEY (k)"]:
+        assert "key" in server.refusal(f"CREATE TABLE t ({columns}) {options}")[1]
+    server.run(f"CREATE TABLE t (at timestamp, n int, d numeric(9, 2), PRIMARY KEY (at, n, d)) {options}")
+
+
+def test_a_view_follows_when_pyiceberg_expires_the_snapshot_that_it_has_read(server, lake_catalog, table):
+    table.append(batch([0]))
+    server.run(f"CREATE SOURCE lake (*) {iceberg(poll_interval='2s', **lake_catalog.options())}", "CREATE MATERIALIZED VIEW v AS SELECT count(*) FROM lake")
+    for count in (1, 2):
+        expect(server, "TABLE v", [[count]])
+        read = table.current_snapshot().snapshot_id
+        table.append(batch([count]))
+        table.maintenance.expire_snapshots().by_id(read).commit()
+    expect(server, "TABLE v", [[3]])
 
 
 def test_a_widened_column_stalls_until_the_source_is_replaced(server, lake_catalog, table):

@@ -14,6 +14,8 @@ use std::time::Duration;
 
 /// Set when `auto.schema.change` replaces a sink: the number of its predecessor's columns.
 pub const REPEATED_COLUMNS: &str = "table.columns";
+/// Likewise: the ID of the first of its predecessors.
+pub const FIRST_SINK: &str = "table.id";
 const DAY: Duration = Duration::from_secs(86_400);
 /// A table that the sink creates keeps its snapshots for so many commit intervals, which bounds its metadata.
 const KEPT_COMMITS: u32 = 1000;
@@ -59,6 +61,7 @@ impl IcebergSinkSpec {
             properties: properties.map(|(name, value)| (name.to_owned(), value)).collect(),
             overwrites: options.choice("mode", &[("keep", false), ("overwrite", true)])?.unwrap_or(false),
             repeated_columns: options.number(REPEATED_COLUMNS, 0, 0)? as usize,
+            first_sink: options.text(FIRST_SINK).map(str::to_owned),
             may_evolve: options.flag(AUTO_SCHEMA_CHANGE, creates)?,
         };
         options.finish("connector \"iceberg\"")?;
@@ -95,6 +98,7 @@ impl IcebergWriter {
         let IcebergSinkSpec { settings, mut declared, policy, commit_interval, .. } =
             IcebergSinkSpec::parse(&opening.spec, Some(&opening.access))?;
         declared.key = if opening.mode == SinkMode::Upserts { opening.key } else { Vec::new() };
+        declared.first_sink.get_or_insert_with(|| opening.relation.to_string());
         let table = IcebergTable::open(settings, None)
             .await
             .map_err(if_missing("It was dropped or renamed. Bring it back, or create the sink again."))?;
@@ -123,7 +127,13 @@ impl SinkWriter for IcebergWriter {
     }
 
     fn batching(&self) -> SinkBatching {
-        SinkBatching { linger: self.commit_interval, is_transactional: true, commits_snapshots: true, ..SinkBatching::default() }
+        SinkBatching {
+            linger: self.commit_interval,
+            is_transactional: true,
+            commits_snapshots: true,
+            takes_small_batches: self.committer.only_encodes(),
+            ..SinkBatching::default()
+        }
     }
 
     async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {

@@ -8,14 +8,17 @@ use crate::access::AccessPolicy;
 use crate::options::OptionReader;
 use crate::{Offsets, ReaderStart, SourceBatch, SourceReader, error_at, with_hint};
 use arrow::array::RecordBatch;
+use arrow::datatypes::TimeUnit;
 use async_trait::async_trait;
 use eddyline_env::{clock, spawn};
-use eddyline_iceberg::{ChangePlanner, FileSelection, IcebergTable, NestedField, TableLineage, TableScanner, TableSettings, TableSnapshot};
-use eddyline_protocol::ConnectorSpec;
+use eddyline_iceberg::{
+    ChangePlanner, FileSelection, IcebergTable, IcebergType, NestedField, TableLineage, TableScanner, TableSettings, TableSnapshot,
+};
 use eddyline_protocol::catalog::schema_of;
 use eddyline_protocol::connector::action;
+use eddyline_protocol::{ColumnDef, ConnectorSpec};
 use eddyline_types::chunk::slice_bytes;
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_types::{Error, Result, SqlState, sql_types};
 use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -52,7 +55,22 @@ pub(crate) fn validate(spec: &ConnectorSpec) -> Result<()> {
 
 pub(crate) async fn check_connection(spec: ConnectorSpec, access: AccessPolicy) -> Result<()> {
     let table = IcebergQuery::open(&spec, &access).await?;
-    spec.columns.iter().try_for_each(|column| table.field(column, &spec.columns).map(drop))
+    let fields: Vec<_> = spec.columns.iter().map(|column| table.field(column, &spec.columns)).collect::<Result<_>>()?;
+    spec.key.iter().filter(|_| spec.retracts()).try_for_each(|at| check_key(&spec.columns[*at], &fields[*at]))
+}
+
+/// Deletes are matched by the field's values, so two of those must not be one key.
+fn check_key(column: &ColumnDef, field: &NestedField) -> Result<()> {
+    let own = &column.data_type;
+    let inferred = field.of.sql_name().and_then(|name| sql_types::parse_name(&name));
+    let is_kept = inferred.is_none_or(|of| !of.is_floating() && (sql_types::holds(own, &of) || own.is_integer() && of.is_integer()));
+    let is_rounded = column.length.is_some() || own.is_temporal() && column.declared.is_some();
+    if is_kept && !is_rounded && !matches!(field.of, IcebergType::Timestamp(TimeUnit::Nanosecond, _)) {
+        return Ok(());
+    }
+    let message =
+        format!("column \"{}\" cannot be a key: different values of the Iceberg type {} may be equal in it", column.name, field.of);
+    Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, message).with_hint("Leave out the PRIMARY KEY, or use the column's inferred type."))
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -123,9 +141,10 @@ impl SnapshotFollower {
         let mut is_shown = false;
         loop {
             let fields = self.bind(&table).await?;
-            while let Some(snapshot) = self.next_snapshot(&table)? {
+            while let Some(snapshot) = self.next_snapshot(&table).await? {
                 self.read_snapshot(&table, snapshot, &fields).await?;
             }
+            self.planner.remember_current(&table).await?;
             let offsets =
                 self.offsets.get(SPLIT).filter(|_| !is_shown).map(|offset| (SPLIT.to_owned(), offset.clone())).into_iter().collect();
             is_shown = true;
@@ -158,13 +177,14 @@ impl SnapshotFollower {
         Ok(fields)
     }
 
-    fn next_snapshot<'a>(&self, table: &'a IcebergTable) -> Result<Option<&'a TableSnapshot>> {
+    async fn next_snapshot<'a>(&mut self, table: &'a IcebergTable) -> Result<Option<&'a TableSnapshot>> {
         let (metadata, position) = (&table.metadata, self.note::<ReadPosition>(POSITION)?.unwrap_or_default());
         let expired = |id| stopped(format_args!("snapshot {id} of the Iceberg table expired before its changes were read"));
         let next = match position.read.map(|(id, sequence_number)| (id, metadata.lineage(id, sequence_number))) {
             None => metadata.current(),
             Some((_, TableLineage::Descends(later))) => later.first().copied(),
-            Some((id, TableLineage::Expired)) => metadata.snapshot(id).map(|_| metadata.current()).ok_or_else(|| expired(id))?,
+            Some((id, TableLineage::Expired)) if metadata.snapshot(id).is_some() || position.reading.is_some() => metadata.current(),
+            Some((id, TableLineage::Expired)) => Some(self.planner.child_of(table, id).await?.ok_or_else(|| expired(id))?),
             Some((id, TableLineage::Diverged)) => {
                 return Err(stopped(format_args!("the Iceberg table was rolled back or replaced, and no longer follows snapshot {id}")));
             }

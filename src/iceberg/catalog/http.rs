@@ -94,12 +94,22 @@ impl CatalogClient {
             (Ok(answer), _) => answer,
             // It is renewed early, so it may still be valid.
             (Err(_), Some((token, _))) => return Ok(Some(token)),
-            (Err(error), None) => return Err(Error::new(error.kind(), UNAUTHORIZED, error.message().replace(secret, "***"))),
+            (Err(error), None) => return Err(Error::new(error.kind(), UNAUTHORIZED, error.message())),
         };
         let token = answer["access_token"].as_str().ok_or_else(|| Error::unavailable("the token endpoint has returned no access_token"))?;
         let lifetime = Duration::from_secs(answer["expires_in"].as_u64().unwrap_or(u64::MAX).min(MAX_TOKEN_SECONDS));
         *self.token.lock() = Some((token.to_owned(), clock::now() + lifetime / 2));
         Ok(Some(token.to_owned()))
+    }
+
+    /// A server's text without the secrets that it was sent.
+    fn redacted(&self, text: &str) -> String {
+        let RestSettings { headers, token, credential, .. } = &self.settings;
+        let issued = self.token.lock().as_ref().map(|(token, _)| token.clone());
+        let secret = credential.as_deref().map(|credential| credential.split_once(':').map_or(credential, |(_, secret)| secret));
+        let headers = headers.iter().map(|(_, value)| value.as_str()).filter(|value| value.len() >= MIN_SECRET_BYTES);
+        let secrets = [issued.as_deref(), token.as_deref(), secret].into_iter().flatten().chain(headers).map(str::trim);
+        secrets.filter(|secret| !secret.is_empty()).fold(text.to_owned(), |text, secret| text.replace(secret, "***"))
     }
 
     async fn send(&self, mut request: Request, server: &str) -> Result<Value> {
@@ -121,12 +131,9 @@ impl CatalogClient {
         let reason =
             [&json["error"]["message"], &json["message"], &json["error_description"], &json["error"]].into_iter().find_map(Value::as_str);
         let mut message = format!("{server} has answered {}", response.status());
-        message.extend(reason.into_iter().flat_map(|reason| ": ".chars().chain(reason.chars().take(MAX_QUOTED_CHARACTERS))));
-        if let Some((token, _)) = &*self.token.lock() {
-            message = message.replace(token, "***");
+        if let Some(reason) = reason {
+            message.extend(": ".chars().chain(self.redacted(reason).chars().take(MAX_QUOTED_CHARACTERS)));
         }
-        let secrets = self.settings.headers.iter().map(|(_, value)| value).filter(|value| value.len() >= MIN_SECRET_BYTES);
-        let message = secrets.fold(message, |message, secret| message.replace(secret, "***"));
         Err(match response.status().as_u16() {
             200..300 if json.is_object() => return Ok(json),
             200..300 => Error::unavailable(format!("{message}, but not in JSON")),

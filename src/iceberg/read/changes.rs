@@ -23,6 +23,8 @@ pub struct SnapshotChanges {
 /// Keeps the manifests and deletes that consecutive snapshots share.
 pub struct ChangePlanner {
     files: SnapshotFiles,
+    /// The last snapshot that was current when it had been read, and its tasks.
+    remembered: Option<(i64, Vec<FileScanTask>)>,
     deletes: DeleteLoader,
     spill_folder: PathBuf,
     memory_bytes: usize,
@@ -55,7 +57,32 @@ fn differing(tasks: &[FileScanTask], others: &[FileScanTask]) -> Vec<FileScanTas
 
 impl ChangePlanner {
     pub fn new(spill_folder: PathBuf, memory_bytes: usize) -> Self {
-        ChangePlanner { files: SnapshotFiles::default(), deletes: DeleteLoader::new(memory_bytes), spill_folder, memory_bytes }
+        ChangePlanner {
+            files: SnapshotFiles::default(),
+            remembered: None,
+            deletes: DeleteLoader::new(memory_bytes),
+            spill_folder,
+            memory_bytes,
+        }
+    }
+
+    /// Keeps the files of the current snapshot for [`Self::child_of`].
+    pub async fn remember_current(&mut self, table: &IcebergTable) -> Result<()> {
+        let Some(current) = table.metadata.current() else { return Ok(()) };
+        if self.remembered.as_ref().is_none_or(|(id, _)| *id != current.snapshot_id) {
+            self.files.load(table, Some(current)).await?;
+            self.remembered = Some((current.snapshot_id, self.files.tasks(&table.metadata)));
+        }
+        Ok(())
+    }
+
+    /// The table's oldest snapshot, if it has changed exactly the files of an expired one. PyIceberg removes the link between the two.
+    pub async fn child_of<'a>(&mut self, table: &'a IcebergTable, expired: i64) -> Result<Option<&'a TableSnapshot>> {
+        let Some((_, known)) = self.remembered.as_ref().filter(|(id, _)| *id == expired) else { return Ok(None) };
+        let oldest = table.metadata.ancestors(table.metadata.current()).last();
+        self.files.load(table, oldest).await?;
+        let before = self.files.tasks_of_parent(&table.metadata);
+        Ok(oldest.filter(|_| before.len() == known.len() && differing(&before, known).is_empty()))
     }
 
     /// Without `from`, all rows are added. If it has expired, it must be the parent of `to`. `key` has the positions of the fields by which the reader deletes, if any.

@@ -23,6 +23,8 @@ use std::time::Duration;
 const MAX_CONFLICTS: u32 = 20;
 /// After these the sink reports the outage, and writes its rows again later.
 const MAX_UNKNOWN_OUTCOMES: u32 = 3;
+/// The table property with the [`TableDeclaration::first_sink`] of the last overwrite.
+const OVERWRITTEN_BY: &str = "eddyline.overwritten-by";
 
 /// A sink's last commit, as JSON in the table property that has the sink's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,6 +90,14 @@ impl TableCommitter {
             .with_hint("Create the sink again, with mode = 'overwrite' to replace all rows.")
     }
 
+    /// Whether a write neither looks up keys nor splits rows by partition, which both want large batches.
+    pub fn only_encodes(&self) -> bool {
+        let metadata = &self.table.metadata;
+        self.declared.key.is_empty()
+            && self.locator.is_none()
+            && metadata.spec(metadata.default_spec_id).is_ok_and(|spec| spec.fields.is_empty())
+    }
+
     /// Reads the sink's last commit. Call it first.
     pub fn recover(&mut self) -> BoxFuture<'_, Result<Option<SinkProgress>>> {
         Box::pin(async move {
@@ -123,7 +133,9 @@ impl TableCommitter {
     }
 
     fn is_overwriting(&self) -> bool {
-        self.declared.overwrites && self.progress.is_none()
+        let TableDeclaration { overwrites, repeated_columns, first_sink, .. } = &self.declared;
+        let is_done = *repeated_columns > 0 && self.table.metadata.properties.get(OVERWRITTEN_BY) == first_sink.as_ref();
+        *overwrites && self.progress.is_none() && !is_done
     }
 
     async fn begin(&mut self) -> Result<OpenTransaction> {
@@ -223,7 +235,12 @@ impl TableCommitter {
                 if is_overwriting {
                     attempt.removed.extend(self.files.live().map(|file| file.id()));
                 } else if let Some(locator) = &mut self.locator {
+                    let deleted = locator.deleted_rows();
                     locator.follow(&self.table, &self.files).await?;
+                    // Without a key, the copies of deleted rows cannot be told from equal ones.
+                    if self.declared.key.is_empty() && locator.deleted_rows() < deleted {
+                        return Err(Error::unavailable("another writer has rewritten files whose rows the sink replaces"));
+                    }
                 }
                 if let Some(locator) = &mut self.locator {
                     locator.write_deletes(&self.table, &mut attempt).await?;
@@ -236,6 +253,8 @@ impl TableCommitter {
                 };
                 let mut updates = attempt.stage(&self.table, &self.files).await?;
                 updates.push(json!({"action": "set-properties", "updates": {&self.name: json!(progress).to_string()}}));
+                let overwriter = self.declared.first_sink.as_ref().filter(|_| is_overwriting);
+                updates.extend(overwriter.map(|sink| json!({"action": "set-properties", "updates": {OVERWRITTEN_BY: sink}})));
                 // No failure proves that the commit has not landed, so files are left to orphan removal.
                 match self.table.commit(&updates).await {
                     Ok(()) => break,

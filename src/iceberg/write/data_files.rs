@@ -26,6 +26,8 @@ const MIN_ROW_GROUP_BYTES: usize = 1 << 20;
 const BOUND_BYTES: usize = 32;
 /// A column with more distinct values than fit gains little from a dictionary.
 const DICTIONARY_BYTES: usize = 256 << 10;
+/// What an open file keeps of each column's schema and footer, about.
+const COLUMN_BYTES: usize = 1 << 10;
 
 /// A file is in memory until it is complete.
 pub(super) fn target_file_bytes(table: &TableMetadata, pool: &WriterPool) -> usize {
@@ -68,11 +70,12 @@ struct OpenDataFile {
     next: RowAddress,
     encoder: ParquetEncoder,
     nan_counts: BTreeMap<i32, i64>,
+    columns: usize,
 }
 
 impl OpenDataFile {
     fn memory_bytes(&self) -> usize {
-        self.encoder.encoded_bytes() + self.encoder.buffered_bytes()
+        self.encoder.encoded_bytes() + self.encoder.buffered_bytes() + self.columns * COLUMN_BYTES
     }
 }
 
@@ -129,6 +132,9 @@ impl DataFileWriter {
     pub async fn write(&mut self, rows: &RecordBatch) -> Result<Vec<RowAddress>> {
         let mut addresses = vec![RowAddress { file: 0, position: 0 }; rows.num_rows()];
         for (partition, picks) in spawn::waiting(|| self.split(rows))? {
+            if self.open.len() * self.fields.len() * COLUMN_BYTES > self.lease.memory_bytes() / 2 {
+                self.free_memory().await?;
+            }
             let mut file = self.open.remove(&partition).map_or_else(|| self.open_file(), Ok)?;
             for row in &picks {
                 addresses[*row as usize] = file.next;
@@ -154,7 +160,8 @@ impl DataFileWriter {
         let properties = parquet_properties(&self.table.metadata)?.set_statistics_truncate_length(Some(BOUND_BYTES)).build();
         let encoder = ParquetEncoder::new(self.schema.clone(), properties, false, self.lease.pool.clone())?;
         self.opened += 1;
-        Ok(OpenDataFile { next: RowAddress { file: self.opened - 1, position: 0 }, encoder, nan_counts: BTreeMap::new() })
+        let next = RowAddress { file: self.opened - 1, position: 0 };
+        Ok(OpenDataFile { next, encoder, nan_counts: BTreeMap::new(), columns: self.fields.len() })
     }
 
     async fn free_memory(&mut self) -> Result<()> {

@@ -32,6 +32,8 @@ pub struct TableDeclaration {
     pub overwrites: bool,
     /// An append-only sink repeats the rows of its predecessor, which had so many of its columns. Its first commit replaces those rows.
     pub repeated_columns: usize,
+    /// What the sink has in common with the predecessors whose rows it repeats. Only one of them overwrites.
+    pub first_sink: Option<String>,
 }
 
 /// Its fields have no IDs yet.

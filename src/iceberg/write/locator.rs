@@ -140,14 +140,24 @@ impl RowLocator {
         self.index.insert(entries, &|row| is_live(&self.files, row))
     }
 
-    /// Deletes the committed rows that have the key of one of these, which are not indexed themselves.
+    /// For each of these rows, which are not indexed themselves, deletes one committed row with its key.
     pub fn delete_equal(&mut self, rows: &arrow::array::RecordBatch, fields: &[NestedField]) -> Result<()> {
         let columns =
             self.key.iter().filter_map(|key| fields.iter().position(|field| field.id == key.id)).map(|at| rows.column(at).clone());
         let mut keys = crate::key_index::digests(&Vec::from_iter(columns))?;
         keys.sort_unstable();
-        keys.dedup();
-        self.replace(keys.into_iter().map(|key| (key, None)).collect())
+        let (keys, mut wanted): (Vec<_>, Vec<_>) = keys.chunk_by(|a, b| a == b).map(|equal| (equal[0], equal.len())).unzip();
+        self.index.find(&keys, &mut |at, row| {
+            if wanted[at] > 0 && is_live(&self.files, row) {
+                wanted[at] -= 1;
+                self.files.entry(row.file).or_default().deleted.insert(row.position);
+            }
+        })
+    }
+
+    /// By the open transaction.
+    pub fn deleted_rows(&self) -> u64 {
+        self.files.values().map(|file| file.deleted.len()).sum()
     }
 
     /// Takes the data writer's files.

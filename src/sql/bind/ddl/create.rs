@@ -509,6 +509,14 @@ fn spec(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation) -> Result<O
     let columns = read_columns(relation);
     let place = |k: &usize| columns.iter().position(|c| c.name == relation.columns[*k].name);
     let key: Option<Vec<usize>> = relation.key.iter().map(place).collect();
+    spec.has_watermark = relation.time.watermark.is_some();
+    if spec.retracts() && relation.key.iter().any(|k| !relation.columns[*k].hidden && relation.columns[*k].generated.is_some()) {
+        return Err(Error::user(
+            SqlState::INVALID_TABLE_DEFINITION,
+            "a generated column cannot be the key of a table that follows deletes",
+        )
+        .with_hint("Leave out the PRIMARY KEY, or use columns that are read."));
+    }
     let key = key.unwrap_or_default();
     if spec.format != "plain" && key.is_empty() {
         let message =
@@ -516,7 +524,7 @@ fn spec(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation) -> Result<O
         return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, message)
             .with_hint("Use CREATE TABLE name (..., PRIMARY KEY (column)) WITH (...)."));
     }
-    Ok(Some(ConnectorSpec { columns, key, has_watermark: relation.time.watermark.is_some(), ..spec }))
+    Ok(Some(ConnectorSpec { columns, key, ..spec }))
 }
 
 pub(crate) fn is_key_type(data_type: &DataType) -> bool {
