@@ -10,9 +10,9 @@ use crate::collector::BarrierCollector;
 use crate::difference::ShardDifference;
 use crate::dispatch::{ShardOutputs, is_connected};
 use crate::dml::DmlQueue;
-use crate::embedder::EmbeddingWorker;
 use crate::error_log::ErrorLog;
 use crate::exchange::RemoteShardId;
+use crate::external_calls::CallWorker;
 use crate::input::{ShardInput, SourceInput, SourceOpenParams};
 use crate::shard_registry::{DomainEntry, FragmentEntry, JobEntry, ShardEntry, ShardRegistry, ShardRoute};
 use crate::sink_delivery::{SinkDelivery, SinkStats};
@@ -288,10 +288,10 @@ impl ShardRegistry {
         };
         let (options, new_options) = watch::channel(connector(fragment).cloned().unwrap_or_default());
         let (sink, handover) = self.sink(graph, fragment, &new_options)?;
-        let (embeddings, embedders) = EmbeddingWorker::of_fragment(self, job.id, fragment);
+        let (call_queues, callers) = CallWorker::of_fragment(self, job.id, fragment);
         let upstream = fragment.head.upstream_table().and_then(|table| plan.upstream.get(&table)).map(Arc::as_ref);
         let (backfill_rows, segment_bytes) = (plan.backfill_rows, self.config().state_bytes / SEGMENT_SHARE);
-        let spec = ShardSpec { graph, shard, shards: count, upstream, backfill_rows, handover, embeddings: &embeddings, segment_bytes };
+        let spec = ShardSpec { graph, shard, shards: count, upstream, backfill_rows, handover, call_queues: &call_queues, segment_bytes };
         let (chain, changes_level) = chain(&spec, fragment, job.id)?;
         let (input, dml) = self.input(job.id, fragment, shard.index, count, build.generation, new_options);
         let source = match (&input, &fragment.head) {
@@ -312,8 +312,8 @@ impl ShardRegistry {
         if let Some(table) = fragment.head.upstream_table() {
             tables.extend(plan.upstream.get(&table).map(|t| (table, t.clone())));
         }
-        let embeddings = embeddings.into_values().collect();
-        let stats = Arc::new(ShardStats { operators: chain.stats(), embeddings, ..ShardStats::default() });
+        let call_queues = call_queues.into_values().collect();
+        let stats = Arc::new(ShardStats { operators: chain.stats(), call_queues, ..ShardStats::default() });
         let vnodes = vnode::range_of_shard(shard.index, count);
         let is_cancelled = Arc::new(AtomicBool::new(false));
         let ctx = ShardContext {
@@ -363,7 +363,7 @@ impl ShardRegistry {
         let post = self.host().start(arbiter, inbox, Box::pin(run_guarded(task, ready, stop.clone(), guard)));
         let (sink, delivery) = sink.unzip();
         let delivery = delivery.map(|delivery| ("delivery", delivery.run().boxed()));
-        for (name, work) in embedders.into_iter().map(|embedder| ("embedder", embedder.run().boxed())).chain(delivery) {
+        for (name, work) in callers.into_iter().map(|caller| ("external calls", caller.run().boxed())).chain(delivery) {
             let ended = ended.clone();
             self.host().io(name, Box::pin(async move { ended.run_until_cancelled(work).await.unwrap_or_default() }));
         }

@@ -82,7 +82,7 @@ impl StreamWorker {
                     ..delay
                 });
             }
-            for queue in &shard.stats.embeddings {
+            for queue in &shard.stats.call_queues {
                 delays.push(StageDelay {
                     blocked_since_ms: queue.failing_since(),
                     ..waiting(DelayStage::Model, job.into(), queue.waiting_since())

@@ -50,8 +50,8 @@ pub struct ShardStats {
     pub state_bytes: AtomicU64,
     /// The last barrier that it passed.
     pub epoch: AtomicU64,
-    /// The queues of its operators that need embeddings.
-    pub embeddings: Vec<Arc<eddyline_operators::EmbeddingQueue>>,
+    /// The queues of its operators that make external calls.
+    pub call_queues: Vec<Arc<eddyline_operators::CallQueue>>,
 }
 
 /// Adds a shard's statistics to its job's metrics at every barrier.
@@ -182,7 +182,7 @@ pub(crate) fn get(counter: &AtomicU64) -> u64 {
 /// Adds a shard's statistics to its job's. Rows exchanged between fragments of the job are not counted.
 pub(crate) fn add_to_job(job: &mut JobStats, shard: &ShardStats, is_entry: bool, is_output: bool) {
     job.shards += 1;
-    job.outage = job.outage.take().or_else(|| shard.embeddings.iter().find_map(|queue| queue.outage()));
+    job.outage = job.outage.take().or_else(|| shard.call_queues.iter().find_map(|queue| queue.outage()));
     job.errors += get(&shard.errors);
     if is_entry {
         job.rows_in += get(&shard.rows_in);

@@ -1,9 +1,12 @@
 //! A client of OpenAI's `POST /embeddings`, which most model servers also speak.
 
+use crate::external::{CallOutcome, ExternalFunction};
 use crate::http::{LONGEST_PAUSE, retry_after};
 use crate::options::{OptionReader, invalid};
 use crate::redact::Redactor;
 use crate::schema_registry::root_cause;
+use arrow::array::{ArrayRef, AsArray, StringArray};
+use async_trait::async_trait;
 use eddyline_env::clock;
 use eddyline_formats::convert::shown;
 use eddyline_protocol::ConnectorSpec;
@@ -12,26 +15,15 @@ use reqwest::Url;
 use reqwest::header::{HeaderMap, HeaderValue};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 const DEFAULT_BASE: &str = "https://api.openai.com/v1";
-const DEFAULT_BATCH: u64 = 64;
+const DEFAULT_BATCH: usize = 64;
 /// OpenAI's limit.
 const MAX_BATCH: u64 = 2048;
 /// The response size limit per text: the longest vector with one line per element.
 const BYTES_PER_TEXT: usize = 48 * vector::MAX_DIMENSIONS;
-
-/// The result of an embedding request.
-#[derive(Debug)]
-pub enum EmbeddingOutcome {
-    /// One vector per text, in order.
-    Vectors(Vec<Vec<f32>>),
-    /// The request was rejected permanently.
-    Rejected(Error),
-    /// Retry after at least this long.
-    RetryAfter(Duration, Error),
-}
 
 /// An embedding model and the URL that serves it.
 pub struct EmbeddingEndpoint {
@@ -40,6 +32,7 @@ pub struct EmbeddingEndpoint {
     /// The request body without the texts.
     body: Value,
     dimensions: Option<usize>,
+    batch_size: usize,
     interval: Duration,
     timeout: Duration,
     redactor: Redactor,
@@ -97,26 +90,17 @@ impl EmbeddingEndpoint {
             number => Ok(Some(number as usize).filter(|number| *number > 0)),
         };
         let dimensions = bounded("dimensions", vector::MAX_DIMENSIONS as u64)?;
-        bounded("batch_size", MAX_BATCH)?;
+        let batch_size = bounded("batch_size", MAX_BATCH)?.unwrap_or(DEFAULT_BATCH);
         let interval =
             bounded("requests_per_minute", u32::MAX.into())?.map_or(Duration::ZERO, |count| Duration::from_secs(60) / count as u32);
-        let mut body = json!({ "model": options.required("model", "the name of the model")?, "encoding_format": "float" });
+        // Numbers are the default encoding everywhere, and some services refuse `encoding_format`.
+        let mut body = json!({ "model": options.required("model", "the name of the model")? });
         for (name, value) in [("dimensions", dimensions.map(Value::from)), ("user", options.text("user").map(Value::from))] {
             value.into_iter().for_each(|value| body[name] = value);
         }
         let (headers, timeout) = (headers(&mut options)?, options.duration("timeout", Duration::from_secs(60))?);
         options.finish("openai_embedding()")?;
-        Ok(EmbeddingEndpoint { url, headers, body, dimensions, interval, timeout, redactor })
-    }
-
-    /// Texts per request, given options that [`EmbeddingEndpoint::open`] has accepted.
-    pub fn batch_size(spec: &ConnectorSpec) -> usize {
-        OptionReader::new(&spec.options).number("batch_size", 1, DEFAULT_BATCH).unwrap_or(DEFAULT_BATCH) as usize
-    }
-
-    /// The minimum interval between requests.
-    pub fn interval(&self) -> Duration {
-        self.interval
+        Ok(EmbeddingEndpoint { url, headers, body, dimensions, batch_size, interval, timeout, redactor })
     }
 
     fn failure(&self, kind: ErrorKind, sqlstate: SqlState, why: &str) -> Error {
@@ -129,8 +113,7 @@ impl EmbeddingEndpoint {
         self.failure(ErrorKind::Unavailable, SqlState("08001"), why)
     }
 
-    /// Sends one request. `Err` means a failure unrelated to the texts.
-    pub async fn embed(&self, texts: &[&str]) -> Result<EmbeddingOutcome> {
+    async fn embed(&self, texts: &[&str]) -> Result<CallOutcome> {
         let mut body = self.body.clone();
         body["input"] = json!(texts);
         let lost = |error: reqwest::Error| self.unavailable(&format!("does not answer: {}", root_cause(&error.without_url())));
@@ -144,18 +127,23 @@ impl EmbeddingEndpoint {
             }
         }
         if response.status().is_success() {
-            return self.vectors(&bytes, texts.len()).map(EmbeddingOutcome::Vectors);
+            return self.vectors(&bytes, texts.len()).map(|vectors| CallOutcome::Results(vector::column(vectors.into_iter().map(Some))));
         }
         let explained = serde_json::from_slice::<Value>(&bytes).ok().and_then(|body| Some(body["error"]["message"].as_str()?.to_owned()));
         // Redact before truncating, which could leave part of a secret.
         let said = self.redactor.text(&explained.unwrap_or_else(|| String::from_utf8_lossy(&bytes).into_owned()));
         let why = format!("answers {}: {}", response.status(), shown(said.trim().as_bytes()));
+        let rejected = || Ok(CallOutcome::Rejected(self.failure(ErrorKind::User, SqlState::DATA_EXCEPTION, &why)));
         match (
             response.status().as_u16(),
             response.headers().get("retry-after").and_then(|v| retry_after(v.to_str().ok()?, clock::unix_millis())),
         ) {
-            (400 | 413 | 422, _) => Ok(EmbeddingOutcome::Rejected(self.failure(ErrorKind::User, SqlState::DATA_EXCEPTION, &why))),
-            (_, Some(pause)) => Ok(EmbeddingOutcome::RetryAfter(pause.min(LONGEST_PAUSE), self.unavailable(&why))),
+            (400 | 413 | 422, _) => rejected(),
+            // OpenAI's answer to a request that alone exceeds the tokens of a minute.
+            (429, _) if said.contains("Request too large") => rejected(),
+            (_, Some(pause)) => Ok(CallOutcome::RetryAfter(pause.min(LONGEST_PAUSE), self.unavailable(&why))),
+            // How Ollama, llama.cpp and TEI answer a text that their model cannot take.
+            (424 | 500, None) => Ok(CallOutcome::Failed(self.unavailable(&why))),
             (_, None) => Err(self.unavailable(&why)),
         }
     }
@@ -174,5 +162,24 @@ impl EmbeddingEndpoint {
             Err(error) => Err(self.unavailable(&format!("sends a wrong embedding: {}", error.message()))),
         };
         data.into_iter().map(checked).collect()
+    }
+}
+
+#[async_trait]
+impl ExternalFunction for EmbeddingEndpoint {
+    fn batch_size(&self) -> usize {
+        self.batch_size
+    }
+
+    fn interval(&self) -> Duration {
+        self.interval
+    }
+
+    fn probe(&self) -> Vec<ArrayRef> {
+        vec![Arc::new(StringArray::from(vec!["test"]))]
+    }
+
+    async fn call(&self, arguments: &[ArrayRef]) -> Result<CallOutcome> {
+        self.embed(&Vec::from_iter(arguments[0].as_string::<i32>().iter().map(Option::unwrap_or_default))).await
     }
 }

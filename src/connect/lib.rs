@@ -5,7 +5,8 @@
 //!
 //! Reading order: this file (the source contract), `sink` (the sink contract), `connectors` and `encodings` (the registries), `options`
 //! (`WITH` parsing), [`access`] (file access), `grants` (privileges on secrets and connections), then any connector: [`datagen`],
-//! [`nexmark`], [`preload`], `file`, [`kafka`], `http`, `webhook`, `database`, `redis`, `iceberg`. `embeddings` is the embedding model client.
+//! [`nexmark`], [`preload`], `file`, [`kafka`], `http`, `webhook`, `database`, `redis`, `iceberg`. `external` is the contract of a function
+//! in another process, and `embeddings` the client of embedding models.
 
 pub mod access;
 mod common;
@@ -16,6 +17,7 @@ mod deferred_open;
 mod discovery;
 mod embeddings;
 mod encodings;
+mod external;
 mod file;
 mod grants;
 mod http;
@@ -48,7 +50,8 @@ pub use discovery::{infer_schema, missing_files_warning};
 pub use eddyline_formats::ColumnDefaults;
 pub use eddyline_formats::convert::DefaultValues;
 pub use eddyline_formats::infer::InferredSchema;
-pub use embeddings::{EmbeddingEndpoint, EmbeddingOutcome};
+pub use embeddings::EmbeddingEndpoint;
+pub use external::{CallOutcome, ExternalFunction};
 pub use file::{FileSnapshot, encoding_of_name, export_parquet};
 pub use grants::ConnectorOwner;
 pub use iceberg::query::{IcebergQuery, metadata_columns};

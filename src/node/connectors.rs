@@ -144,8 +144,8 @@ pub(super) fn open_endpoint(vault: &Arc<SecretVault>, meta: &MetaHandle) -> Open
     let (vault, meta) = (vault.clone(), meta.clone());
     Arc::new(move |relation, spec| {
         let catalog = meta.catalog();
-        ConnectorAuthorizer { vault: &vault, access: &AccessPolicy::default(), catalog: &catalog }
-            .endpoint(relation_of(&catalog, relation)?, spec)
+        let authorizer = ConnectorAuthorizer { vault: &vault, access: &AccessPolicy::default(), catalog: &catalog };
+        Ok(Arc::new(authorizer.endpoint(relation_of(&catalog, relation)?, spec)?))
     })
 }
 

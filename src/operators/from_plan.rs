@@ -4,11 +4,11 @@ use super::Operator;
 use super::agg::{HashAgg, PartialAgg};
 use super::backfill::{BackfillOperator, BackfillSpec};
 use super::expand::{ExpandOperator, UnnestOperator};
+use super::external::deferred::DeferredCallOperator;
+use super::external::queue::CallQueue;
 use super::join::{HashJoin, IndexJoin};
 use super::linear::{BlackholeOperator, FilterOperator, ProjectOperator, RowIdGenerator};
 use super::materialize::{KeyedMaterializer, MultisetMaterializer, OverwriteMaterializer, PartialRows};
-use super::models::embed::EmbedOperator;
-use super::models::embedding_queue::EmbeddingQueue;
 use super::models::history::HistoryOperator;
 use super::models::vector_index::VectorIndexWriter;
 use super::ordered::OrderedOperator;
@@ -41,8 +41,8 @@ pub struct ShardSpec<'a> {
     pub backfill_rows: usize,
     /// For a sink: state shared with the delivery task.
     pub handover: Arc<SinkLogProgress>,
-    /// For each embedding operator: the queue shared with the task that calls the endpoint.
-    pub embeddings: &'a BTreeMap<OperatorId, Arc<EmbeddingQueue>>,
+    /// For each operator with external calls: the queue shared with the task that makes them.
+    pub call_queues: &'a BTreeMap<OperatorId, Arc<CallQueue>>,
     /// The size of a full segment of a vector index.
     pub segment_bytes: u64,
 }
@@ -108,8 +108,8 @@ pub fn chain_operator(spec: &ShardSpec<'_>, node: &OperatorNode, input: &SchemaR
             Box::new(VectorIndexWriter::new(index, input, heads, &|id| spec.table(id), spec.segment_bytes)?)
         }
         OperatorKind::Embed(embed) => {
-            let queue = spec.embeddings.get(&node.id).cloned().ok_or_else(|| Error::internal("an embedding operator has no queue"))?;
-            Box::new(EmbedOperator::new(embed, [input, &node.schema], &|id| spec.table(id), queue)?)
+            let queue = spec.call_queues.get(&node.id).cloned().ok_or_else(|| Error::internal("an embedding operator has no queue"))?;
+            Box::new(DeferredCallOperator::new(embed, [input, &node.schema], &|id| spec.table(id), queue)?)
         }
         OperatorKind::History(history) => Box::new(HistoryOperator::new(history, input, &node.schema, spec.table(history.state)?)?),
     };

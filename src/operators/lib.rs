@@ -1,13 +1,14 @@
 //! Streaming operators: synchronous and push-based, with no access to actors, clocks or I/O.
 //!
 //! Reading order: [`operator`] (the contract), [`from_plan`] (from plan to operator), [`linear`] (filter, project, row id, blackhole), [`expand`] (several rows of one),
-//! [`agg`], [`join`], [`ordered`], [`recursion`], [`materialize`], [`sink`], [`backfill`], [`time`], [`models`]; below them [`state`] (hash tables, row arenas, table writes) and [`row_errors`].
+//! [`agg`], [`join`], [`ordered`], [`recursion`], [`materialize`], [`sink`], [`backfill`], [`time`], [`models`], [`external`]; below them [`state`] (hash tables, row arenas, table writes) and [`row_errors`].
 
 pub mod agg;
 mod arrivals;
 pub mod backfill;
 mod cdc;
 pub mod expand;
+pub mod external;
 
 pub mod equality;
 pub mod from_plan;
@@ -26,8 +27,8 @@ mod testing;
 pub mod time;
 
 pub use eddyline_expr::memory::limit as process_memory_limit;
+pub use external::queue::CallQueue;
 pub use from_plan::{ShardSpec, chain_operator, head_operator};
-pub use models::embedding_queue::EmbeddingQueue;
 pub use operator::{IngestEvent, OpContext, Operator, OperatorStep, ScanCredit, StateRequest, StateRows};
 pub use row_errors::nullable;
 pub use sink::SinkLogProgress;

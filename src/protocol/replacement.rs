@@ -1,7 +1,7 @@
 //! Replacement of a relation under running readers: which columns correspond, and what a reader receives at the swap.
 
 use crate::catalog::{Catalog, ColumnDef, Relation, RelationKind};
-use crate::plan::{Dispatch, EdgeFrom, FilterBound, Fragment, FragmentGraph, FragmentHead, OperatorKind, SinkMode};
+use crate::plan::{Dispatch, EdgeFrom, FilterBound, Fragment, FragmentGraph, FragmentHead, OperatorKind};
 use crate::table::TableDesc;
 use eddyline_types::{Epoch, FragmentId, ObjectId, TableId};
 use serde::{Deserialize, Serialize};
@@ -115,14 +115,9 @@ impl FragmentGraph {
 
     /// Whether it works without relying on append-only inputs.
     pub fn takes_retractions(&self, relation: &Relation) -> bool {
-        use OperatorKind as K;
         let is_general = |kind: &OperatorKind| match kind {
-            K::Sink(sink) => sink.log.as_ref().is_none_or(|log| log.mode != SinkMode::Appends),
-            K::Materialize(_) => !relation.append_only,
-            K::Filter { .. } | K::Project { .. } | K::Expand(_) | K::Unnest(_) | K::DeriveWatermarks(_) | K::Embed(_) | K::History(_) => {
-                true
-            }
-            _ => false,
+            OperatorKind::Materialize(_) => !relation.append_only,
+            other => other.description().takes_retractions(),
         };
         let is_plain = |fragment: &Fragment| matches!(fragment.head, FragmentHead::Backfill { .. } | FragmentHead::Receive { .. });
         self.fragments.iter().all(is_plain) && self.operators().all(is_general)

@@ -162,7 +162,8 @@ impl MetaState {
         let uses = |options: &BTreeMap<String, String>| options.values().any(|v| *v == reference);
         let mut published = catalog.relations.values().filter(|r| !catalog.staged.contains_key(&r.id));
         let relation = published.find(|r| {
-            let endpoints = catalog.jobs.get(&r.id.into()).into_iter().flat_map(|job| job.graph.endpoints());
+            let endpoints =
+                catalog.jobs.get(&r.id.into()).into_iter().flat_map(|job| job.graph.external_calls().map(|calls| calls.endpoint));
             r.spec.iter().chain(endpoints).any(|s| uses(&s.options) || uses(&s.encode_options))
         });
         let connection = || catalog.connections.iter().find(|(_, c)| uses(&c.options)).map(|(name, _)| format!("connection {name}"));

@@ -81,6 +81,7 @@ class Model(http.server.ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), ModelHandler)
         self.dimensions, self.url = dimensions, f"http://127.0.0.1:{self.server_port}/v1"
         self.requests, self.fault, self.is_open = [], None, threading.Event()
+        self.faults_by_text = {}
         self.is_open.set()
         serve(self)
         at_scope_exit(self.is_open.set)
@@ -111,6 +112,8 @@ class ModelHandler(http.server.BaseHTTPRequestHandler):
         status, headers, body = self.server.fault or (200, {}, {"data": data})
         if any("poison" in text for text in request["input"]):
             status, body = 400, {"error": {"message": "This model's maximum context length is 8192 tokens"}}
+        for text in self.server.faults_by_text.keys() & set(request["input"]):
+            status, body = self.server.faults_by_text[text]
         self.send_response(status)
         for name, value in headers.items():
             self.send_header(name, value)

@@ -49,6 +49,7 @@ def test_a_failing_endpoint_shows_in_the_status_and_stalls_nobody(server, model)
     faults = {
         "401 Unauthorized: Incorrect API key ***": (401, {}, {"error": {"message": "Incorrect API key sk-hidden"}}),
         "400 Bad Request: no such model": (400, {}, {"error": {"message": "no such model"}}),
+        "500 Internal Server Error: out of memory": (500, {}, {"error": {"message": "out of memory"}}),
         "429 Too Many Requests": (429, {"retry-after": "1"}, {}),
         "sends no embeddings": (200, {}, "<html>"),
         "sends 0 embeddings for 1 texts": (200, {}, {"data": []}),
@@ -79,6 +80,18 @@ def test_waiting_rows_survive_changes_and_a_kill(server, model):
     server.expect(WAITING, [("1",)])
     rows = server.connection.execute("SELECT body, v::real[], d.likes IS NOT DISTINCT FROM e.likes FROM docs d FULL JOIN embedded e USING (id) WHERE id > 0").fetchall()
     assert len(rows) == 2000 and all(is_current and vector[:-1] == model.vector(body)[:-1] for body, vector, is_current in rows)
+
+
+def test_a_text_that_fails_the_endpoint_stalls_no_other(server, model):
+    failures = {"text 7": (500, "input length"), "text 30": (424, "inference failed"), "text 31": (429, "Request too large for words"), "text 90": (500, "once")}
+    model.faults_by_text = {text: (status, {"error": {"message": message}}) for text, (status, message) in failures.items()}
+    create(server, model.options())
+    server.run("INSERT INTO docs SELECT n, 'text ' || n FROM generate_series(1, 100) n")
+    until(lambda: any(request["input"] == ["text 90"] for request in model.requests), True)
+    del model.faults_by_text["text 90"]
+    server.expect("SELECT id FROM embedded WHERE v IS NULL ORDER BY id", [("7",), ("30",), ("31",)])
+    server.expect(server.errors("embedded", "message"), lambda rows: len(rows) == 3 and "once" not in str(rows))
+    assert server.rows(REASON) == [("",)] and not any("encoding_format" in request for request in model.requests)
 
 
 def test_requests_keep_the_rate_limit(server, model):

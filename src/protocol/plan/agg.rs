@@ -1,5 +1,6 @@
 //! Hash aggregate: groups, calls and the layout of their state.
 
+use super::OperatorDescription;
 use super::ids::PlanIdMut;
 use crate::codec::{added_in, needs, since};
 use arrow::datatypes::{DataType, Field, SchemaRef};
@@ -165,9 +166,30 @@ impl AggNode {
         let values: std::collections::BTreeSet<TableId> = self.calls.iter().filter_map(|c| c.multiset).collect();
         std::iter::once(("state table", self.state)).chain(values.into_iter().map(|t| ("values table", t))).collect()
     }
+}
 
-    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+impl OperatorDescription for AggNode {
+    fn name(&self) -> &'static str {
+        "HashAgg"
+    }
+
+    fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
         visit(PlanIdMut::Table(&mut self.state));
         self.calls.iter_mut().filter_map(|c| c.multiset.as_mut()).for_each(|t| visit(PlanIdMut::Table(t)));
+    }
+
+    fn state_text(&self) -> Option<String> {
+        let tables = Vec::from_iter(self.state_tables().iter().map(|(what, id)| format!("{what} {id}")));
+        Some(format!("{}{}", tables.join(", "), if self.append_only { "; append only" } else { "" }))
+    }
+
+    fn state_bound(&self) -> Option<&'static str> {
+        self.closes.as_ref().map(|_| "bounded by the watermark")
+    }
+}
+
+impl OperatorDescription for PartialAggNode {
+    fn name(&self) -> &'static str {
+        "PartialAgg"
     }
 }

@@ -1,11 +1,11 @@
 //! IDs in a fragment graph: the planner counts from 1, and meta replaces them with cluster-wide IDs.
 
-use super::{EdgeFrom, FragmentGraph, FragmentHead, OperatorKind, Parallelism};
+use super::{EdgeFrom, FragmentGraph, FragmentHead, OperatorDescription, OperatorKind, Parallelism};
 use eddyline_types::{EdgeId, FragmentId, JobId, ObjectId, OperatorId, TableId};
 use serde::{Deserialize, Serialize};
 
 /// An ID that renumbering replaces. IDs of other jobs are final and are not visited.
-pub(super) enum PlanIdMut<'a> {
+pub enum PlanIdMut<'a> {
     Edge(&'a mut EdgeId),
     Table(&'a mut TableId),
     Relation(&'a mut ObjectId),
@@ -75,43 +75,6 @@ impl OperatorKind {
     /// Its state tables.
     pub fn tables(&self) -> Vec<TableId> {
         tables_of(|visit| self.clone().ids_mut(visit))
-    }
-
-    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
-        match self {
-            OperatorKind::HashAgg(agg) => agg.ids_mut(visit),
-            OperatorKind::GroupAgg(agg) => agg.ids_mut(visit),
-            OperatorKind::Top(top) => top.rows.ids_mut(visit),
-            OperatorKind::Window(window) => window.rows.ids_mut(visit),
-            OperatorKind::Materialize(m) => m.ids_mut(visit),
-            OperatorKind::Sink(sink) => sink.ids_mut(visit),
-            OperatorKind::Watermark(node) => {
-                visit(PlanIdMut::Relation(&mut node.relation));
-                node.splits.iter_mut().for_each(|table| visit(PlanIdMut::Table(table)));
-            }
-            OperatorKind::LateRows(node) => {
-                visit(PlanIdMut::Relation(&mut node.relation));
-                visit(PlanIdMut::Table(&mut node.state));
-            }
-            OperatorKind::DeriveWatermarks(all) => {
-                all.iter_mut().flat_map(|derived| &mut derived.label).for_each(|label| visit(PlanIdMut::Relation(&mut label.relation)));
-            }
-            OperatorKind::DynamicFilter(filter) => filter.ids_mut(visit),
-            OperatorKind::AsOfJoin(join) => join.rows.ids_mut(visit),
-            OperatorKind::VectorIndex(node) => {
-                [&mut node.pages, &mut node.entries].into_iter().for_each(|table| visit(PlanIdMut::Table(table)))
-            }
-            OperatorKind::Embed(node) => {
-                [&mut node.contents, &mut node.waiting].into_iter().for_each(|table| visit(PlanIdMut::Table(table)))
-            }
-            OperatorKind::History(node) => visit(PlanIdMut::Table(&mut node.state)),
-            OperatorKind::PartialAgg(_) => {}
-            OperatorKind::RowId
-            | OperatorKind::Filter { .. }
-            | OperatorKind::Project { .. }
-            | OperatorKind::Expand(_)
-            | OperatorKind::Unnest(_) => {}
-        }
     }
 }
 

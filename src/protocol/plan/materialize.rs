@@ -1,5 +1,6 @@
 //! Writers of tables.
 
+use super::OperatorDescription;
 use super::ids::PlanIdMut;
 use eddyline_types::{ObjectId, TableId};
 use serde::{Deserialize, Serialize};
@@ -30,9 +31,17 @@ pub enum MaterializeMode {
     KeepFirst,
 }
 
-impl MaterializeNode {
-    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+impl OperatorDescription for MaterializeNode {
+    fn name(&self) -> &'static str {
+        "Materialize"
+    }
+
+    fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
         visit(PlanIdMut::Relation(&mut self.relation));
         visit(PlanIdMut::Table(&mut self.table));
+    }
+
+    fn state_text(&self) -> Option<String> {
+        Some(format!("table {}; {:?}", self.table, self.mode))
     }
 }

@@ -7,6 +7,7 @@
 
 mod agg;
 mod cdc;
+mod description;
 mod ids;
 mod join;
 mod materialize;
@@ -19,14 +20,15 @@ mod time;
 
 pub use agg::{AggCall, AggFunction, AggNode, OrderedSetCall, OrderedSetKind, PartialAggNode};
 pub use cdc::CdcNode;
-pub use ids::NextIds;
+pub use description::{ExternalCalls, OperatorDescription};
+pub use ids::{NextIds, PlanIdMut};
 pub use join::{IndexJoinNode, IndexJoinSide, IndexJoinTable, JoinKind, JoinNode, JoinSide};
 pub use materialize::{MaterializeMode, MaterializeNode};
 pub use models::{EmbedNode, HistoryNode, SegmentHead, VectorIndexNode};
 pub use ordered::{GroupAggNode, OrderedRows, RankFunction, TopNNode, WindowNode};
 pub use recursion::{RecursionNode, RecursionStep, RecursionStepKind};
 pub use rows::{ExpandNode, UnnestNode};
-pub use sink::{SinkLog, SinkMode, SinkNode, change};
+pub use sink::{SINK_POSITION, SinkLog, SinkMode, SinkNode, change};
 pub use time::{
     AsOfNode, DerivedWatermark, DynamicFilterNode, EVENT_TIME_CODEC, EventTime, ExpiryBound, FilterBound, INGESTED_AT, LateColumn,
     LateRowsNode, RetainedRows, StateExpiry, TemporalJoinNode, TimeBound, TimeStep, TimeTerm, WatermarkDef, WatermarkLabel, WatermarkNode,
@@ -192,29 +194,7 @@ pub enum OperatorKind {
 impl OperatorKind {
     /// The operator's name in plans, metrics and error records.
     pub fn name(&self) -> &'static str {
-        match self {
-            OperatorKind::RowId => "RowId",
-            OperatorKind::Filter { .. } => "Filter",
-            OperatorKind::Project { .. } => "Project",
-            OperatorKind::HashAgg(_) => "HashAgg",
-            OperatorKind::Expand(_) => "Expand",
-            OperatorKind::Unnest(_) => "Unnest",
-            OperatorKind::GroupAgg(_) => "GroupAgg",
-            OperatorKind::Top(_) => "TopN",
-            OperatorKind::Window(_) => "Window",
-            OperatorKind::Materialize(_) => "Materialize",
-            OperatorKind::Sink(_) => "Sink",
-            OperatorKind::Watermark(_) => "Watermark",
-            OperatorKind::LateRows(_) => "LateRows",
-            OperatorKind::DeriveWatermarks(_) => "DeriveWatermarks",
-            OperatorKind::DynamicFilter(node) if matches!(node.bound, FilterBound::Watermark(_)) => "EmitOnClose",
-            OperatorKind::DynamicFilter(_) => "DynamicFilter",
-            OperatorKind::AsOfJoin(_) => "AsOfJoin",
-            OperatorKind::PartialAgg(_) => "PartialAgg",
-            OperatorKind::VectorIndex(_) => "VectorIndex",
-            OperatorKind::Embed(_) => "Embed",
-            OperatorKind::History(_) => "History",
-        }
+        self.description().name()
     }
 }
 

@@ -1,5 +1,6 @@
 //! Operators that serve models: vector indexes, embeddings, and the history of a relation. Each has one shard, and writes its tables at every barrier.
 
+use super::{ExternalCalls, OperatorDescription, PlanIdMut};
 use crate::catalog::ConnectorSpec;
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::datatypes::{DataType, Field, Int64Type};
@@ -122,11 +123,60 @@ impl HistoryNode {
     }
 }
 
+impl OperatorDescription for VectorIndexNode {
+    fn name(&self) -> &'static str {
+        "VectorIndex"
+    }
+
+    fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        [&mut self.pages, &mut self.entries].into_iter().for_each(|table| visit(PlanIdMut::Table(table)));
+    }
+}
+
+impl OperatorDescription for EmbedNode {
+    fn name(&self) -> &'static str {
+        "Embed"
+    }
+
+    fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        [&mut self.contents, &mut self.waiting].into_iter().for_each(|table| visit(PlanIdMut::Table(table)));
+    }
+
+    fn irrecoverable_state(&self) -> Option<&'static str> {
+        Some("its embeddings")
+    }
+
+    fn takes_retractions(&self) -> bool {
+        true
+    }
+
+    fn external_calls(&self) -> Option<ExternalCalls<'_>> {
+        Some(ExternalCalls { endpoint: &self.endpoint, waiting: self.waiting })
+    }
+}
+
+impl OperatorDescription for HistoryNode {
+    fn name(&self) -> &'static str {
+        "History"
+    }
+
+    fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        visit(PlanIdMut::Table(&mut self.state));
+    }
+
+    fn irrecoverable_state(&self) -> Option<&'static str> {
+        Some("the earlier versions in its history()")
+    }
+
+    fn takes_retractions(&self) -> bool {
+        true
+    }
+}
+
 impl super::FragmentGraph {
-    /// The endpoints that it asks for embeddings.
-    pub fn endpoints(&self) -> impl Iterator<Item = &ConnectorSpec> {
-        let nodes = self.fragments.iter().flat_map(|fragment| &fragment.chain);
-        nodes.filter_map(|node| if let super::OperatorKind::Embed(embed) = &node.kind { Some(&embed.endpoint) } else { None })
+    /// The functions that other processes compute for it.
+    pub fn external_calls(&self) -> impl Iterator<Item = ExternalCalls<'_>> {
+        self.operators().filter_map(|kind| kind.description().external_calls())
     }
 
     /// Its operator, if it is the job of an HNSW index.

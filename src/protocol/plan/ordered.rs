@@ -1,6 +1,7 @@
 //! Rows in order within partitions: top-N and window functions.
 
 use super::Expr;
+use super::OperatorDescription;
 use super::ids::PlanIdMut;
 use eddyline_types::TableId;
 use serde::{Deserialize, Serialize};
@@ -66,15 +67,56 @@ pub struct GroupAggNode {
     pub global: Option<TableId>,
 }
 
-impl GroupAggNode {
-    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
-        self.rows.ids_mut(visit);
-        self.global.iter_mut().for_each(|t| visit(PlanIdMut::Table(t)));
-    }
-}
-
 impl OrderedRows {
     pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
         visit(PlanIdMut::Table(&mut self.state));
+    }
+}
+
+impl OperatorDescription for GroupAggNode {
+    fn name(&self) -> &'static str {
+        "GroupAgg"
+    }
+
+    fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        self.rows.ids_mut(visit);
+        self.global.iter_mut().for_each(|t| visit(PlanIdMut::Table(t)));
+    }
+
+    fn state_text(&self) -> Option<String> {
+        Some(format!("rows table {}", self.rows.state))
+    }
+}
+
+impl OperatorDescription for TopNNode {
+    fn name(&self) -> &'static str {
+        "TopN"
+    }
+
+    fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        self.rows.ids_mut(visit);
+    }
+
+    fn state_text(&self) -> Option<String> {
+        Some(format!("rows table {}{}", self.rows.state, if self.append_only { "; append only" } else { "" }))
+    }
+
+    fn state_bound(&self) -> Option<&'static str> {
+        (self.append_only && self.rows.partition.is_empty() && self.limit.is_some() && self.rank == RankFunction::RowNumber)
+            .then_some("bounded")
+    }
+}
+
+impl OperatorDescription for WindowNode {
+    fn name(&self) -> &'static str {
+        "Window"
+    }
+
+    fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        self.rows.ids_mut(visit);
+    }
+
+    fn state_text(&self) -> Option<String> {
+        Some(format!("rows table {}", self.rows.state))
     }
 }

@@ -1,6 +1,7 @@
 //! Operators that emit several rows per input row.
 
 use super::Expr;
+use super::OperatorDescription;
 use serde::{Deserialize, Serialize};
 
 /// Emits each row once for every list of expressions.
@@ -17,4 +18,24 @@ pub struct UnnestNode {
     pub columns: Vec<(usize, bool)>,
     /// A last column has the element's number in its list, from 0.
     pub numbered: bool,
+}
+
+impl OperatorDescription for ExpandNode {
+    fn name(&self) -> &'static str {
+        "Expand"
+    }
+
+    fn takes_retractions(&self) -> bool {
+        true
+    }
+}
+
+impl OperatorDescription for UnnestNode {
+    fn name(&self) -> &'static str {
+        "Unnest"
+    }
+
+    fn takes_retractions(&self) -> bool {
+        true
+    }
 }

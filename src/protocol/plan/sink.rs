@@ -1,5 +1,6 @@
 //! Sinks: where the changes of a query leave the engine.
 
+use super::OperatorDescription;
 use super::TimeBound;
 use super::ids::PlanIdMut;
 use crate::catalog::ConnectorSpec;
@@ -79,12 +80,35 @@ impl SinkLog {
     }
 }
 
-impl SinkNode {
-    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+/// The state of a sink that a rebuild loses, in words.
+pub const SINK_POSITION: &str = "its record of what it has delivered";
+
+impl OperatorDescription for SinkNode {
+    fn name(&self) -> &'static str {
+        "Sink"
+    }
+
+    fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
         visit(PlanIdMut::Relation(&mut self.relation));
         if let Some(log) = &mut self.log {
             visit(PlanIdMut::Table(&mut log.changes));
             visit(PlanIdMut::Table(&mut log.progress));
         }
+    }
+
+    fn state_text(&self) -> Option<String> {
+        self.log.as_ref().map(|log| format!("log {}; {:?}", log.changes, log.mode))
+    }
+
+    fn state_bound(&self) -> Option<&'static str> {
+        Some("bounded by delivery")
+    }
+
+    fn irrecoverable_state(&self) -> Option<&'static str> {
+        self.log.as_ref().map(|_| SINK_POSITION)
+    }
+
+    fn takes_retractions(&self) -> bool {
+        self.log.as_ref().is_none_or(|log| log.mode != SinkMode::Appends)
     }
 }

@@ -3,6 +3,7 @@
 //! A watermark belongs to an *origin*, a number that is unique within a job, and travels with the barriers. An operator that needs the watermark of one
 //! of its columns holds a [`TimeBound`], the formula that derives it from the origins. At a job's output the origins are the positions of its columns.
 
+use super::OperatorDescription;
 use super::ids::PlanIdMut;
 use super::{Expr, FragmentGraph, OperatorKind, OrderedRows};
 use crate::codec::{added_in, since};
@@ -314,14 +315,6 @@ impl Catalog {
 }
 
 impl DynamicFilterNode {
-    pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
-        visit(PlanIdMut::Table(&mut self.state));
-        if let FilterBound::Input { edges, state } = &mut self.bound {
-            edges.iter_mut().for_each(|edge| visit(PlanIdMut::Edge(edge)));
-            visit(PlanIdMut::Table(state));
-        }
-    }
-
     /// Its input edges, if it is the head of a fragment.
     pub fn edges(&self) -> &[EdgeId] {
         match &self.bound {
@@ -345,5 +338,77 @@ impl crate::FragmentGraph {
             OperatorKind::DynamicFilter(filter) => matches!(filter.bound, FilterBound::Clock(_)),
             _ => false,
         })
+    }
+}
+
+impl OperatorDescription for WatermarkNode {
+    fn name(&self) -> &'static str {
+        "Watermark"
+    }
+
+    fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        visit(PlanIdMut::Relation(&mut self.relation));
+        self.splits.iter_mut().for_each(|table| visit(PlanIdMut::Table(table)));
+    }
+
+    fn state_bound(&self) -> Option<&'static str> {
+        Some("bounded by the splits")
+    }
+}
+
+impl OperatorDescription for LateRowsNode {
+    fn name(&self) -> &'static str {
+        "LateRows"
+    }
+
+    fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        visit(PlanIdMut::Relation(&mut self.relation));
+        visit(PlanIdMut::Table(&mut self.state));
+    }
+
+    fn state_bound(&self) -> Option<&'static str> {
+        Some("bounded")
+    }
+}
+
+impl OperatorDescription for Vec<DerivedWatermark> {
+    fn name(&self) -> &'static str {
+        "DeriveWatermarks"
+    }
+
+    fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        self.iter_mut().flat_map(|derived| &mut derived.label).for_each(|label| visit(PlanIdMut::Relation(&mut label.relation)));
+    }
+
+    fn takes_retractions(&self) -> bool {
+        true
+    }
+}
+
+impl OperatorDescription for DynamicFilterNode {
+    fn name(&self) -> &'static str {
+        if matches!(self.bound, FilterBound::Watermark(_)) { "EmitOnClose" } else { "DynamicFilter" }
+    }
+
+    fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        visit(PlanIdMut::Table(&mut self.state));
+        if let FilterBound::Input { edges, state } = &mut self.bound {
+            edges.iter_mut().for_each(|edge| visit(PlanIdMut::Edge(edge)));
+            visit(PlanIdMut::Table(state));
+        }
+    }
+
+    fn state_bound(&self) -> Option<&'static str> {
+        Some(if matches!(self.bound, FilterBound::Clock(_)) { "bounded by the clock" } else { "bounded by the watermark" })
+    }
+}
+
+impl OperatorDescription for AsOfNode {
+    fn name(&self) -> &'static str {
+        "AsOfJoin"
+    }
+
+    fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
+        self.rows.ids_mut(visit);
     }
 }

@@ -1,8 +1,8 @@
 //! What a query needs for vectors: the embeddings of its texts, and the settings of an index search.
 
 use crate::session::Session;
-use arrow::array::{Array, ArrayRef, AsArray};
-use eddyline_connect::{EmbeddingEndpoint, EmbeddingOutcome};
+use arrow::array::{Array, ArrayRef, AsArray, new_null_array};
+use eddyline_connect::{CallOutcome, EmbeddingEndpoint, ExternalFunction};
 use eddyline_serving::CancelToken;
 use eddyline_serving::direct::{DirectPlan, VectorSearch};
 use eddyline_sql::statement::SelectQuery;
@@ -18,15 +18,15 @@ pub(super) async fn with_embeddings(
     let mut parameters = given.to_vec();
     for call in &select.embeddings {
         let texts = call.text.evaluate(&[], 1, &parameters, &[])?;
-        let mut found = None;
-        if let Some(text) = texts.is_valid(0).then(|| texts.as_string::<i32>().value(0)).filter(|text| !text.is_empty()) {
-            let endpoint = EmbeddingEndpoint::open(&call.endpoint, &session.with_secrets(&call.endpoint)?)?;
-            match cancel.race(endpoint.embed(&[text])).await? {
-                EmbeddingOutcome::Vectors(mut vectors) => found = vectors.pop(),
-                EmbeddingOutcome::Rejected(error) | EmbeddingOutcome::RetryAfter(_, error) => return Err(error),
-            }
+        if texts.is_null(0) || texts.as_string::<i32>().value(0).is_empty() {
+            parameters.push(new_null_array(&vector::data_type(), 1));
+            continue;
         }
-        parameters.push(vector::column([found]));
+        let endpoint = EmbeddingEndpoint::open(&call.endpoint, &session.with_secrets(&call.endpoint)?)?;
+        match cancel.race(endpoint.call(&[texts])).await? {
+            CallOutcome::Results(vectors) => parameters.push(vectors),
+            CallOutcome::Rejected(error) | CallOutcome::Failed(error) | CallOutcome::RetryAfter(_, error) => return Err(error),
+        }
     }
     Ok(parameters)
 }

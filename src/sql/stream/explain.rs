@@ -2,18 +2,16 @@
 
 use super::aggregate::call_name;
 use super::estimates::{job_estimates, query_estimates};
-use super::index_join::IndexJoinOp;
 use super::ordered::PartitionOrder;
-use super::plan::{HashJoinOp, RowDistribution, StreamOp, StreamPlan};
+use super::plan::{RowDistribution, StreamOp, StreamPlan};
 use super::recursion::{RecursiveStep, RecursiveStepOp};
 use super::time::bounds::watermarks;
-use super::time::filter::{FilterKind, FilterOp};
 use super::{MAIN_TABLE, StreamJob};
 use crate::bind::{Binder, bind};
 use crate::parse::StatementTree;
 use crate::statement::{BindContext, BoundStatement, KeyLookup, LookupValue, ParsedStatement};
 use eddyline_expr::pg_types;
-use eddyline_protocol::plan::{ExpiryBound, FilterBound, JoinKind, Parallelism, RankFunction, RetainedRows};
+use eddyline_protocol::plan::{ExpiryBound, Parallelism, RetainedRows};
 use eddyline_protocol::{Catalog, Dispatch, EdgeFrom, Fragment, FragmentGraph, FragmentHead, OperatorKind, TableDesc};
 use eddyline_types::{Error, Result};
 
@@ -133,11 +131,11 @@ fn stream(job: &StreamJob, lines: &mut Vec<String>) {
     node(&job.tree, 2, lines);
 }
 
-fn names(plan: &StreamPlan, columns: &[usize]) -> String {
+pub(super) fn names(plan: &StreamPlan, columns: &[usize]) -> String {
     columns.iter().map(|c| name(plan, *c)).collect::<Vec<_>>().join(", ")
 }
 
-fn name(plan: &StreamPlan, column: usize) -> String {
+pub(super) fn name(plan: &StreamPlan, column: usize) -> String {
     plan.schema.get(column).map_or_else(|| format!("?{column}"), |f| crate::bind_output_name(f.name()).to_string())
 }
 
@@ -165,8 +163,6 @@ fn node(plan: &StreamPlan, depth: usize, lines: &mut Vec<String>) {
             let closes = closes.map_or(String::new(), |at| format!(", emit on close by {}", name(plan, at)));
             format!("HashAgg {}{group}{closes}", if calls.is_empty() { "distinct".to_string() } else { calls.join(", ") })
         }
-        StreamOp::Join(j) => join(j, plan),
-        StreamOp::IndexJoin(op) => index_join(op, plan),
         StreamOp::Recursive { name } => format!("Recursive {name}"),
         StreamOp::Recursion { distinct, steps } => recursion(*distinct, steps),
         StreamOp::GroupAgg { group, calls } => {
@@ -179,37 +175,14 @@ fn node(plan: &StreamPlan, depth: usize, lines: &mut Vec<String>) {
             let lists: Vec<usize> = unnest.columns.iter().filter(|(_, is_list)| *is_list).map(|(c, _)| *c).collect();
             format!("Unnest {}", names(&plan.inputs[0], &lists))
         }
-        StreamOp::Top(top) => {
-            let rank = match top.rank {
-                RankFunction::RowNumber => "row",
-                RankFunction::Rank => "rank",
-                RankFunction::DenseRank => "dense rank",
-            };
-            let upto = top.limit.map_or("on".to_string(), |l| format!("to {l}"));
-            format!("TopN {rank} {} {upto}{}", top.offset + 1, order(&plan.inputs[0], &top.rows))
-        }
         StreamOp::Window { rows, functions, .. } => {
             let calls: Vec<&str> = functions.iter().map(|f| f.text.as_str()).collect();
             format!("Window {}{}", calls.join(", "), order(&plan.inputs[0], rows))
         }
-        StreamOp::AsOf(join) => format!("AsOfJoin {}{}", names(&plan.inputs[0], &join.values), order(&plan.inputs[0], &join.rows)),
-        StreamOp::TemporalJoin(join) => {
-            let residual = join.residual.as_ref().map_or(String::new(), |r| format!(" and {}", r.text));
-            format!(
-                "TemporalJoin {} {} by {}{residual}",
-                if join.is_outer { "left" } else { "inner" },
-                join.relation.name,
-                names(&plan.inputs[0], &join.keys)
-            )
-        }
-        StreamOp::Watermarks(own) => {
-            format!("Watermarks of {}{}", own.relation.name, if own.is_checked { ", late rows set aside" } else { "" })
-        }
-        StreamOp::DynamicFilter(filter) => dynamic_filter(filter, plan),
-        StreamOp::Model(op) => op.describe(),
         StreamOp::Union => "Union".to_string(),
         StreamOp::Exchange { hash } if hash.is_empty() => "Exchange to one shard".to_string(),
         StreamOp::Exchange { hash } => format!("Exchange by {}", names(plan, hash)),
+        other => other.description().map(|own| own.explain(plan)).unwrap_or_default(),
     };
     let mut notes = vec![match &plan.key {
         None => "no key".to_string(),
@@ -234,16 +207,6 @@ fn node(plan: &StreamPlan, depth: usize, lines: &mut Vec<String>) {
     }
 }
 
-fn dynamic_filter(filter: &FilterOp, plan: &StreamPlan) -> String {
-    let bound = match &filter.kind {
-        FilterKind::Close => return format!("EmitOnClose by {}", name(plan, filter.column)),
-        FilterKind::Clock(expr) => expr.text.clone(),
-        FilterKind::Subquery => name(&plan.inputs[1], 0),
-    };
-    let bypass = filter.bypass.as_ref().map_or(String::new(), |bypass| format!(" OR {}", bypass.text));
-    format!("DynamicFilter {} {} {bound}{bypass}", name(plan, filter.column), filter.op)
-}
-
 /// Whether a state table can grow for ever.
 fn growth(table: &TableDesc, graph: &FragmentGraph) -> String {
     if let Some(expiry) = graph.expiries.iter().find(|expiry| expiry.table == table.id) {
@@ -254,30 +217,18 @@ fn growth(table: &TableDesc, graph: &FragmentGraph) -> String {
             _ => format!("bounded by the watermark of {column}"),
         };
     }
-    let of_node = |kind: &OperatorKind| match kind {
-        OperatorKind::DynamicFilter(filter) if matches!(filter.bound, FilterBound::Clock(_)) => Some("bounded by the clock"),
-        OperatorKind::DynamicFilter(_) => Some("bounded by the watermark"),
-        OperatorKind::HashAgg(agg) if agg.closes.is_some() => Some("bounded by the watermark"),
-        OperatorKind::Sink(_) => Some("bounded by delivery"),
-        OperatorKind::Watermark(_) => Some("bounded by the splits"),
-        OperatorKind::LateRows(_) => Some("bounded"),
-        OperatorKind::Top(top)
-            if top.append_only && top.rows.partition.is_empty() && top.limit.is_some() && top.rank == RankFunction::RowNumber =>
-        {
-            Some("bounded")
-        }
-        _ => None,
-    };
     let of_fragment = |fragment: &Fragment| match &fragment.head {
         FragmentHead::Source { offsets, .. } if *offsets == table.id => Some("bounded by the splits"),
         FragmentHead::Backfill { progress, .. } if *progress == table.id => Some("bounded"),
         FragmentHead::IndexJoin(join) if join.shared_table().is_some() && fragment.head.tables() == [table.id] => Some("bounded"),
-        _ => fragment.chain.iter().find(|node| node.kind.tables().contains(&table.id)).and_then(|node| of_node(&node.kind)),
+        _ => {
+            fragment.chain.iter().find(|node| node.kind.tables().contains(&table.id)).and_then(|node| node.kind.description().state_bound())
+        }
     };
     if table.key.is_empty() { "bounded" } else { graph.fragments.iter().find_map(of_fragment).unwrap_or("unbounded") }.to_owned()
 }
 
-fn order(input: &StreamPlan, rows: &PartitionOrder) -> String {
+pub(super) fn order(input: &StreamPlan, rows: &PartitionOrder) -> String {
     let within = if rows.partition.is_empty() { String::new() } else { format!(" within {}", names(input, &rows.partition)) };
     let by = rows.order.iter().map(|k| {
         // NULLs are the largest values, as in Postgres.
@@ -290,33 +241,6 @@ fn order(input: &StreamPlan, rows: &PartitionOrder) -> String {
     });
     let by: Vec<String> = by.collect();
     if by.is_empty() { within } else { format!("{within} by {}", by.join(", ")) }
-}
-
-fn join(join: &HashJoinOp, plan: &StreamPlan) -> String {
-    let kind = match join.kind {
-        JoinKind::Inner => "inner",
-        JoinKind::Left => "left",
-        JoinKind::Right => "right",
-        JoinKind::Full => "full",
-        JoinKind::LeftSemi => "semi",
-        JoinKind::LeftAnti => "anti",
-        JoinKind::LeftMark => "mark",
-    };
-    let (left, right) = (&plan.inputs[0], &plan.inputs[1]);
-    let op = if join.null_equal { "IS NOT DISTINCT FROM" } else { "=" };
-    let keys: Vec<String> =
-        join.left_keys.iter().zip(&join.right_keys).map(|(l, r)| format!("{} {op} {}", name(left, *l), name(right, *r))).collect();
-    let residual = join.residual.as_ref().map_or(String::new(), |r| format!(" and {}", r.text));
-    let output: Vec<String> = (0..plan.schema.len()).map(|c| name(plan, c)).collect();
-    format!("HashJoin {kind} on {}{residual} -> {}", keys.join(" and "), output.join(", "))
-}
-
-fn index_join(op: &IndexJoinOp, plan: &StreamPlan) -> String {
-    let shared: Vec<String> =
-        op.streamed.iter().chain([&op.current]).map(|input| format!("{} {}", input.relation.kind.name(), input.relation.name)).collect();
-    let residual = op.join.residual.as_ref().map_or(String::new(), |r| format!(" where {}", r.text));
-    let kind = if op.join.kind == JoinKind::Left { "left" } else { "inner" };
-    format!("IndexJoin {kind}, shares {}{residual} -> {}", shared.join(" and "), names(plan, &Vec::from_iter(0..plan.schema.len())))
 }
 
 fn recursion(distinct: bool, steps: &[RecursiveStep]) -> String {
@@ -340,33 +264,12 @@ fn fragments(graph: &FragmentGraph, catalog: &Catalog, lines: &mut Vec<String>) 
         lines.push(format!("  Fragment {} ({parallelism}{output})", fragment.id));
         lines.push(format!("    {}", head(&fragment.head, catalog)));
         for node in &fragment.chain {
-            let state = match &node.kind {
-                OperatorKind::HashAgg(agg) => {
-                    let tables: Vec<String> = agg.state_tables().iter().map(|(what, id)| format!("{what} {id}")).collect();
-                    let readers = graph.edges.iter().filter(|edge| edge.from == EdgeFrom::Fragment(fragment.id)).count();
-                    let shared = if readers > 1 { format!("; shared by {readers} readers") } else { String::new() };
-                    format!("  [{}{}{shared}]", tables.join(", "), if agg.append_only { "; append only" } else { "" })
-                }
-                OperatorKind::GroupAgg(agg) => format!("  [rows table {}]", agg.rows.state),
-                OperatorKind::Top(top) => {
-                    format!("  [rows table {}{}]", top.rows.state, if top.append_only { "; append only" } else { "" })
-                }
-                OperatorKind::Window(window) => format!("  [rows table {}]", window.rows.state),
-                OperatorKind::Sink(sink) => {
-                    sink.log.as_ref().map_or_else(String::new, |log| format!("  [log {}; {:?}]", log.changes, log.mode))
-                }
-                OperatorKind::Materialize(m) => format!("  [table {}; {:?}]", m.table, m.mode),
-                OperatorKind::RowId | OperatorKind::Filter { .. } | OperatorKind::Project { .. } => String::new(),
-                OperatorKind::Expand(_) | OperatorKind::Unnest(_) | OperatorKind::DeriveWatermarks(_) | OperatorKind::PartialAgg(_) => {
-                    String::new()
-                }
-                OperatorKind::Watermark(_)
-                | OperatorKind::LateRows(_)
-                | OperatorKind::DynamicFilter(_)
-                | OperatorKind::AsOfJoin(_)
-                | OperatorKind::VectorIndex(_)
-                | OperatorKind::Embed(_)
-                | OperatorKind::History(_) => node.kind.tables().iter().map(|table| format!("  [state table {table}]")).collect(),
+            let readers = graph.edges.iter().filter(|edge| edge.from == EdgeFrom::Fragment(fragment.id)).count();
+            let is_shared = readers > 1 && matches!(node.kind, OperatorKind::HashAgg(_));
+            let shared = if is_shared { format!("; shared by {readers} readers") } else { String::new() };
+            let state: String = match node.kind.description().state_text() {
+                Some(state) => format!("  [{state}{shared}]"),
+                None => node.kind.tables().iter().map(|table| format!("  [state table {table}]")).collect(),
             };
             lines.push(format!("    {}{state}", node.kind.name()));
         }

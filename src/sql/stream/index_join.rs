@@ -3,6 +3,8 @@
 //! An input qualifies if it is a table or view behind filters and projections, and an index has exactly the join columns. Where one input does, the other
 //! may be found by its primary key. A table that is far larger than the other input is found by its primary key, or a prefix of it.
 
+use super::description::StreamOpDescription;
+use super::explain::names;
 use super::fragment::{GraphBuilder, OpenFragment, UpstreamFragment, dispatch};
 use super::lower::StreamPlanner;
 use super::plan::{HashJoinOp, RowDistribution, StreamOp, StreamPlan, column_expr};
@@ -224,5 +226,19 @@ impl GraphBuilder {
             Ok((FragmentHead::IndexJoin(Box::new(IndexJoinNode { edges, ..node })), parallelism))
         })?;
         Ok(UpstreamFragment { from: self.close(open), columns: (0..plan.schema.len()).collect() })
+    }
+}
+
+impl StreamOpDescription for IndexJoinOp {
+    fn explain(&self, plan: &StreamPlan) -> String {
+        let shared: Vec<String> = self
+            .streamed
+            .iter()
+            .chain([&self.current])
+            .map(|input| format!("{} {}", input.relation.kind.name(), input.relation.name))
+            .collect();
+        let residual = self.join.residual.as_ref().map_or(String::new(), |r| format!(" where {}", r.text));
+        let kind = if self.join.kind == JoinKind::Left { "left" } else { "inner" };
+        format!("IndexJoin {kind}, shares {}{residual} -> {}", shared.join(" and "), names(plan, &Vec::from_iter(0..plan.schema.len())))
     }
 }

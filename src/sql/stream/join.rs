@@ -1,9 +1,13 @@
 //! Joins: equality on keys, with further conditions; without an equality all rows have one key, and so one shard.
 
 use super::aggregate::{AggStrategy, agg_plan};
+use super::description::StreamOpDescription;
+use super::explain::name;
 use super::lower::{StreamPlanner, check, expression, plain_column, project_plan};
 use super::plan::{HashJoinOp, RowDistribution, StreamOp, StreamPlan, column_expr};
+use super::time::bounds::{ColumnBounds, StateBound};
 use super::time::filter::{clock_filter, has_now};
+use super::time::join_bounds::{join_state, joined};
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, JoinType, NullEquality};
@@ -280,4 +284,33 @@ fn join_plan(
     let inputs = vec![spread(left.plan, &left.keys), spread(right.plan, &right.keys)];
     let op = HashJoinOp { kind, left_keys: left.keys, right_keys: right.keys, null_equal, residual, output };
     StreamPlan { op: StreamOp::Join(Box::new(op)), inputs, schema, key, append_only, dist }
+}
+
+impl StreamOpDescription for super::plan::HashJoinOp {
+    fn explain(&self, plan: &StreamPlan) -> String {
+        let kind = match self.kind {
+            JoinKind::Inner => "inner",
+            JoinKind::Left => "left",
+            JoinKind::Right => "right",
+            JoinKind::Full => "full",
+            JoinKind::LeftSemi => "semi",
+            JoinKind::LeftAnti => "anti",
+            JoinKind::LeftMark => "mark",
+        };
+        let (left, right) = (&plan.inputs[0], &plan.inputs[1]);
+        let op = if self.null_equal { "IS NOT DISTINCT FROM" } else { "=" };
+        let keys: Vec<String> =
+            self.left_keys.iter().zip(&self.right_keys).map(|(l, r)| format!("{} {op} {}", name(left, *l), name(right, *r))).collect();
+        let residual = self.residual.as_ref().map_or(String::new(), |r| format!(" and {}", r.text));
+        let output: Vec<String> = (0..plan.schema.len()).map(|c| name(plan, c)).collect();
+        format!("HashJoin {kind} on {}{residual} -> {}", keys.join(" and "), output.join(", "))
+    }
+
+    fn watermarks(&self, plan: &StreamPlan, inputs: &[ColumnBounds]) -> ColumnBounds {
+        joined(plan, self, inputs)
+    }
+
+    fn state_bounds(&self, plan: &StreamPlan, inputs: &[ColumnBounds]) -> Vec<StateBound> {
+        join_state(plan, self, inputs)
+    }
 }

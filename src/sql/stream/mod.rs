@@ -8,6 +8,7 @@
 
 pub(crate) mod aggregate;
 pub(crate) mod cdc;
+mod description;
 mod estimates;
 pub(crate) mod explain;
 pub(crate) mod fragment;

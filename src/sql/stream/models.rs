@@ -1,5 +1,6 @@
 //! Plans of the operators that serve models: vector indexes, embeddings and the history of a relation.
 
+use super::description::StreamOpDescription;
 use super::fragment::{GraphBuilder, OpenFragment, PlannedJob, view_job};
 use super::lower::{expression, filter_plan, project_plan};
 use super::plan::{RowDistribution, StreamOp, StreamPlan, column_expr};
@@ -34,9 +35,10 @@ impl ModelOp {
         plan.schema.extend(appended);
         plan
     }
+}
 
-    /// For EXPLAIN.
-    pub fn describe(&self) -> String {
+impl StreamOpDescription for ModelOp {
+    fn explain(&self, _plan: &StreamPlan) -> String {
         match self {
             ModelOp::VectorIndex(shape) => format!("VectorIndex {}", shape.distance.names()[3]),
             ModelOp::Embed { endpoint, .. } => format!("Embed by {}", endpoint.options.get("model").map_or("", String::as_str)),

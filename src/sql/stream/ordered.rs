@@ -2,10 +2,12 @@
 //!
 //! `row_number() OVER (...) <= n` (also rank and dense_rank) becomes a partitioned top-N, the operator that also implements LIMIT.
 
+use super::description::StreamOpDescription;
+use super::explain::{names, order};
 use super::join::{KeyedInput, side};
 use super::lower::{StreamPlanner, expression, filter_plan, plain_column, refused};
 use super::plan::{RowDistribution, StreamOp, StreamPlan};
-use super::time::bounds::{time_column, watermarks};
+use super::time::bounds::{ColumnBounds, StateBound, by_partition, oldest, time_column, watermarks, within_partitions};
 use super::time::frames::FrameReach;
 use crate::unnest::below_projection;
 use arrow::datatypes::Field;
@@ -16,6 +18,7 @@ use datafusion::logical_expr::{BinaryExpr, Expr as Logical, Filter, Limit, Logic
 use eddyline_expr::encode::{column_name, encode_positional, positional, positional_schema};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::{casts, registry, time_frames};
+use eddyline_protocol::plan::RetainedRows;
 use eddyline_protocol::plan::{Expr, RankFunction};
 use eddyline_protocol::table::KeyColumn;
 use eddyline_types::{Error, Result, SqlState};
@@ -368,5 +371,41 @@ fn count(expr: Option<&Logical>, clause: &str) -> Result<Option<u64>> {
             u64::try_from(n).map(Some).map_err(|_| Error::user(state, format!("{clause} must not be negative")))
         }
         other => Err(Error::internal(format!("{clause} is {other}"))),
+    }
+}
+
+impl StreamOpDescription for TopOp {
+    fn explain(&self, plan: &StreamPlan) -> String {
+        let rank = match self.rank {
+            RankFunction::RowNumber => "row",
+            RankFunction::Rank => "rank",
+            RankFunction::DenseRank => "dense rank",
+        };
+        let upto = self.limit.map_or("on".to_string(), |l| format!("to {l}"));
+        format!("TopN {rank} {} {upto}{}", self.offset + 1, order(&plan.inputs[0], &self.rows))
+    }
+
+    fn watermarks(&self, plan: &StreamPlan, inputs: &[ColumnBounds]) -> ColumnBounds {
+        within_partitions(plan, &inputs[0], &self.rows, time_column(&self.rows, &plan.inputs[0]))
+    }
+
+    fn state_bounds(&self, _plan: &StreamPlan, inputs: &[ColumnBounds]) -> Vec<StateBound> {
+        Vec::from_iter(by_partition(&inputs[0], &self.rows.partition))
+    }
+}
+
+impl StreamOpDescription for AsOfOp {
+    fn explain(&self, plan: &StreamPlan) -> String {
+        format!("AsOfJoin {}{}", names(&plan.inputs[0], &self.values), order(&plan.inputs[0], &self.rows))
+    }
+
+    fn watermarks(&self, plan: &StreamPlan, inputs: &[ColumnBounds]) -> ColumnBounds {
+        within_partitions(plan, &inputs[0], &self.rows, self.time_column())
+    }
+
+    fn state_bounds(&self, _plan: &StreamPlan, inputs: &[ColumnBounds]) -> Vec<StateBound> {
+        let sides = || self.rows.partition.iter().copied().chain([self.rows.order[0].column]).collect();
+        let latest = || oldest(&inputs[0], self.time_column()?, sides(), (0, RetainedRows::Last(1)));
+        Vec::from_iter(by_partition(&inputs[0], &self.rows.partition).or_else(latest))
     }
 }

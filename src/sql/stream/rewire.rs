@@ -242,9 +242,6 @@ pub fn has_same_state(running: &FragmentGraph, new: &FragmentGraph) -> bool {
     layout(running) == layout(new)
 }
 
-/// What [`irrecoverable_state`] says of a sink.
-pub const SINK_POSITION: &str = "its record of what it has delivered";
-
 /// The state of a relation's job that a rebuild cannot compute again, in words.
 pub fn irrecoverable_state(catalog: &Catalog, relation: &Relation) -> Vec<String> {
     let is_derived = matches!(relation.kind, RelationKind::MaterializedView | RelationKind::Sink);
@@ -263,11 +260,6 @@ pub fn irrecoverable_state(catalog: &Catalog, relation: &Relation) -> Vec<String
         FragmentHead::TemporalJoin(_) => Some("the values that its temporal join has looked up".to_owned()),
         _ => None,
     };
-    let of_operator = |kind: &OperatorKind| match kind {
-        OperatorKind::History(_) => Some("the earlier versions in its history()".to_owned()),
-        OperatorKind::Embed(_) => Some("its embeddings".to_owned()),
-        OperatorKind::Sink(sink) => sink.log.as_ref().map(|_| SINK_POSITION.to_owned()),
-        _ => None,
-    };
+    let of_operator = |kind: &OperatorKind| kind.description().irrecoverable_state().map(str::to_owned);
     Vec::from_iter(BTreeSet::from_iter(job.graph.fragments.iter().filter_map(of_head).chain(job.graph.operators().filter_map(of_operator))))
 }

@@ -239,9 +239,7 @@ async fn changes_hidden_keys(session: &Session, difference: &InputDifference, ca
 /// Waits for the embeddings of a new view while fewer and fewer are missing. Warns if some remain.
 pub(super) async fn embed_backlog(session: &Session, id: ObjectId, cancel: &CancelToken) -> Result<Option<Notice>> {
     let Some(graph) = session.frontend.catalog().jobs.get(&id.into()).map(|job| job.graph.clone()) else { return Ok(None) };
-    let waiting: Vec<_> =
-        graph.operators().filter_map(|kind| if let OperatorKind::Embed(node) = kind { Some(node.waiting) } else { None }).collect();
-    for table in waiting {
+    for table in Vec::from_iter(graph.external_calls().map(|calls| calls.waiting)) {
         let mut fewest = (usize::MAX, clock::now());
         while fewest.0 > 0 {
             let start = clock::now();

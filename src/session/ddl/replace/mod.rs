@@ -16,10 +16,11 @@ use crate::write::constraints;
 use dependents::{ReplacementCatalogs, created};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::codec::ONLINE_CHANGES;
+use eddyline_protocol::plan::SINK_POSITION;
 use eddyline_protocol::replacement::PendingReplacement;
 use eddyline_protocol::{Relation, RelationKind};
 use eddyline_serving::CancelToken;
-use eddyline_sql::rewire::{RewireObstacle, SINK_POSITION, irrecoverable_state};
+use eddyline_sql::rewire::{RewireObstacle, irrecoverable_state};
 use eddyline_sql::statement::{CreateRelation, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 

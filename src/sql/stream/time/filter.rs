@@ -1,9 +1,12 @@
 //! Comparisons with a bound that moves: with `now()`, with a scalar subquery, and with the watermark that closes windows.
 
+use super::bounds::{ColumnBounds, held};
 use super::bounds::{closing_bound, follows, watermarks};
 use super::clock_rewrites::solved_for_time;
 use super::inputs::marked_inputs;
 use super::monotone::{first_column, is_now, rises_with_now, shifted};
+use crate::stream::description::StreamOpDescription;
+use crate::stream::explain::name;
 use crate::stream::fragment::{GraphBuilder, OpenFragment, dispatch};
 use crate::stream::join::{same_type, side};
 use crate::stream::lower::{StreamPlanner, expression, filter_plan, project_plan, refused};
@@ -286,5 +289,21 @@ impl GraphBuilder {
             }
         };
         self.chain(plan, OperatorKind::DynamicFilter(node(bound)))
+    }
+}
+
+impl StreamOpDescription for FilterOp {
+    fn explain(&self, plan: &StreamPlan) -> String {
+        let bound = match &self.kind {
+            FilterKind::Close => return format!("EmitOnClose by {}", name(plan, self.column)),
+            FilterKind::Clock(expr) => expr.text.clone(),
+            FilterKind::Subquery => name(&plan.inputs[1], 0),
+        };
+        let bypass = self.bypass.as_ref().map_or(String::new(), |bypass| format!(" OR {}", bypass.text));
+        format!("DynamicFilter {} {} {bound}{bypass}", name(plan, self.column), self.op)
+    }
+
+    fn watermarks(&self, _plan: &StreamPlan, inputs: &[ColumnBounds]) -> ColumnBounds {
+        if matches!(self.kind, FilterKind::Close) { held(&inputs[0], self.column) } else { Vec::new() }
     }
 }

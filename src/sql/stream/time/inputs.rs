@@ -3,10 +3,12 @@
 //! An idle input follows those that it shares a closing window with, and sets aside what it gets for a closed one.
 //! Inputs that only meet in a union, or in state that is cleaned, stay apart: nothing there would justify a late row.
 
+use super::bounds::ColumnBounds;
 use super::bounds::{closing_bound, state_bounds, time_bounds};
 use crate::bind::parse_stored_expr;
 use crate::encode::encode_expr;
 use crate::statement::NEW_RELATION;
+use crate::stream::description::StreamOpDescription;
 use crate::stream::fragment::{GraphBuilder, OpenFragment};
 use crate::stream::plan::{StreamOp, StreamPlan};
 use crate::stream::table::standalone;
@@ -232,4 +234,17 @@ impl GraphBuilder {
 pub(crate) fn retention(table: &Relation) -> Option<StateExpiry> {
     let column = table.columns.iter().position(|column| column.hidden && column.name == INGESTED_AT)?;
     Some(StateExpiry { table: crate::stream::MAIN_TABLE, column, bound: ExpiryBound::Age(table.time.retention_seconds?), spared: None })
+}
+
+impl StreamOpDescription for InputWatermarks {
+    fn explain(&self, _plan: &StreamPlan) -> String {
+        format!("Watermarks of {}{}", self.relation.name, if self.is_checked { ", late rows set aside" } else { "" })
+    }
+
+    fn watermarks(&self, plan: &StreamPlan, _inputs: &[ColumnBounds]) -> ColumnBounds {
+        let of = |at: usize| {
+            self.columns.iter().find(|column| column.column == at).map(|column| eddyline_protocol::plan::TimeBound::of(column.origin))
+        };
+        (0..plan.schema.len()).map(of).collect()
+    }
 }

@@ -8,5 +8,6 @@ pub(super) mod clock_rewrites;
 pub(crate) mod filter;
 pub(crate) mod frames;
 pub(crate) mod inputs;
+pub(crate) mod join_bounds;
 pub(crate) mod monotone;
 pub(crate) mod temporal;

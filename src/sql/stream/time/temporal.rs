@@ -1,5 +1,8 @@
 //! `JOIN table FOR SYSTEM_TIME AS OF PROCTIME()`: lookups by the key of the table or of one of its indexes.
 
+use super::bounds::{ColumnBounds, picked};
+use crate::stream::description::StreamOpDescription;
+use crate::stream::explain::names;
 use crate::stream::fragment::{GraphBuilder, OpenFragment, dispatch};
 use crate::stream::join::side;
 use crate::stream::lower::{StreamPlanner, check, plain_column};
@@ -196,5 +199,17 @@ impl GraphBuilder {
             let node = TemporalJoinNode { edges, schema, upstream, table, keys, is_outer, residual, output, emitted };
             Ok((FragmentHead::TemporalJoin(Box::new(node)), Some(Parallelism::SameAs(barriers))))
         })
+    }
+}
+
+impl StreamOpDescription for TemporalOp {
+    fn explain(&self, plan: &StreamPlan) -> String {
+        let residual = self.residual.as_ref().map_or(String::new(), |r| format!(" and {}", r.text));
+        let kind = if self.is_outer { "left" } else { "inner" };
+        format!("TemporalJoin {kind} {} by {}{residual}", self.relation.name, names(&plan.inputs[0], &self.keys))
+    }
+
+    fn watermarks(&self, _plan: &StreamPlan, inputs: &[ColumnBounds]) -> ColumnBounds {
+        picked(&inputs[0], &self.output)
     }
 }

@@ -1,19 +1,18 @@
-//! `openai_embedding()` in a view. No barrier waits for the endpoint: a row is emitted with NULL, and again when its vector has come.
+//! An external function of a text, such as `openai_embedding()`. No barrier waits for it: a row is emitted with NULL, and again with its result.
 //!
-//! A vector is stored by the digest of its text while any row has that text. So a retraction takes back what was emitted, even if the
+//! A result is stored by the digest of its text while any row has that text. So a retraction takes back what was emitted, even if the
 //! endpoint would answer differently now, and only a text that no row had before the epoch costs a request.
 
-use super::embedding_queue::{EmbeddingQueue, TextDigest};
-use super::{emit, numbers};
+use super::queue::{CallDigest, CallQueue, PendingCall};
+use crate::models::{emit, numbers};
 use crate::state::write::StateTable;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_errors};
-use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, RecordBatch, UInt32Array};
-use arrow::compute::take_arrays;
+use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, RecordBatch, StringArray, UInt32Array, new_null_array};
+use arrow::compute::{interleave, take_arrays};
 use arrow::datatypes::{Int64Type, SchemaRef};
 use eddyline_expr::RowError;
 use eddyline_protocol::plan::EmbedNode;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
-use eddyline_types::vector::{self, VectorColumn};
 use eddyline_types::{Chunk, Error, Result, TableId};
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -30,40 +29,41 @@ struct TextState {
     /// How many rows have it.
     rows: i64,
     is_answered: bool,
-    vector: Option<Vec<f32>>,
+    /// Of one row.
+    result: Option<ArrayRef>,
     /// Its stored row is out of date.
     is_changed: bool,
     /// Changes of earlier epochs wait for it.
     has_waiting: bool,
     /// The answer that this epoch brings.
-    answer: Option<Result<Vec<f32>>>,
+    answer: Option<Result<ArrayRef>>,
 }
 
 /// What the closing of an epoch does next.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum EmbedPhase {
+enum CallPhase {
     ReadContents,
     ReadAnswered,
     ReadBacklog,
     Done,
 }
 
-/// Appends the embedding of a text column, computed asynchronously.
-pub struct EmbedOperator {
+/// Appends the result for a text column, computed asynchronously.
+pub struct DeferredCallOperator {
     text: usize,
     contents: StateTable,
     waiting: StateTable,
-    queue: Arc<EmbeddingQueue>,
+    queue: Arc<CallQueue>,
     /// The input and output schemas.
     schemas: [SchemaRef; 2],
     input: Vec<Chunk>,
     epoch: i64,
     /// The digest of each input row; `None` for NULL and the empty text.
-    digests: Vec<Option<TextDigest>>,
-    touched: BTreeMap<TextDigest, TextState>,
-    phase: EmbedPhase,
+    digests: Vec<Option<CallDigest>>,
+    touched: BTreeMap<CallDigest, TextState>,
+    phase: CallPhase,
     /// Texts in flight, with their sizes.
-    requested: HashMap<TextDigest, usize>,
+    requested: HashMap<CallDigest, usize>,
     requested_bytes: usize,
     /// The position of the running backlog scan.
     backlog: Option<Bound<Vec<u8>>>,
@@ -72,23 +72,34 @@ pub struct EmbedOperator {
     output: VecDeque<Chunk>,
 }
 
-fn digest_at(rows: &RecordBatch, row: usize) -> Result<TextDigest> {
+fn digest_at(rows: &RecordBatch, row: usize) -> Result<CallDigest> {
     rows.column(0).as_binary::<i32>().value(row).try_into().map_err(|_| Error::corruption("the digest of a text is damaged"))
 }
 
-fn digest_column<'a>(digests: impl Iterator<Item = &'a TextDigest>) -> ArrayRef {
+fn digest_column<'a>(digests: impl Iterator<Item = &'a CallDigest>) -> ArrayRef {
     Arc::new(BinaryArray::from_iter_values(digests))
 }
 
-impl EmbedOperator {
+/// The last column of the output.
+fn result_column<'a>(output: &SchemaRef, results: impl Iterator<Item = Option<&'a ArrayRef>>) -> Result<ArrayRef> {
+    let null = new_null_array(output.field(output.fields().len() - 1).data_type(), 1);
+    let mut arrays = vec![null.as_ref()];
+    let rows = Vec::from_iter(results.map(|result| {
+        arrays.extend(result.map(AsRef::as_ref));
+        (result.map_or(0, |_| arrays.len() - 1), 0)
+    }));
+    Ok(interleave(&arrays, &rows)?)
+}
+
+impl DeferredCallOperator {
     /// An operator with the given input and output schemas.
     pub fn new(
         node: &EmbedNode,
         schemas: [&SchemaRef; 2],
         tables: &dyn Fn(TableId) -> Result<TableDesc>,
-        queue: Arc<EmbeddingQueue>,
+        queue: Arc<CallQueue>,
     ) -> Result<Self> {
-        Ok(EmbedOperator {
+        Ok(DeferredCallOperator {
             text: node.text,
             contents: StateTable::new(tables(node.contents)?)?,
             waiting: StateTable::new(tables(node.waiting)?)?,
@@ -98,7 +109,7 @@ impl EmbedOperator {
             epoch: 0,
             digests: Vec::new(),
             touched: BTreeMap::new(),
-            phase: EmbedPhase::Done,
+            phase: CallPhase::Done,
             requested: HashMap::new(),
             requested_bytes: 0,
             backlog: None,
@@ -114,7 +125,7 @@ impl EmbedOperator {
             && self.requested_bytes < MAX_REQUESTED_BYTES / 2
     }
 
-    fn request_embeddings<'t>(&mut self, texts: impl IntoIterator<Item = (TextDigest, &'t str)>) {
+    fn request_calls<'t>(&mut self, texts: impl IntoIterator<Item = (CallDigest, &'t str)>) {
         let mut new = Vec::new();
         let is_open = self.queue.is_open();
         for (digest, text) in texts {
@@ -127,9 +138,9 @@ impl EmbedOperator {
             }
             self.requested.insert(digest, text.len());
             self.requested_bytes += text.len();
-            new.push((digest, text.to_owned()));
+            new.push(PendingCall { digest, arguments: vec![Arc::new(StringArray::from(vec![text]))] });
         }
-        self.queue.request_embeddings(new);
+        self.queue.request(new);
     }
 
     /// Merges the epoch's changes and responses into the stored state of their texts.
@@ -139,18 +150,18 @@ impl EmbedOperator {
             content.rows += stored.column(1).as_primitive::<Int64Type>().value(row);
             content.is_answered = stored.column(2).as_boolean().value(row);
             content.has_waiting = !content.is_answered;
-            content.vector = VectorColumn::new(stored.column(3)).get(row).map(<[f32]>::to_vec);
+            content.result = Some(stored.column(3).slice(row, 1));
         }
         for content in self.touched.values_mut().filter(|content| content.answer.is_some() && !content.is_answered) {
             (content.is_answered, content.is_changed) = (true, true);
-            content.vector = content.answer.as_ref().and_then(|answer| answer.as_ref().ok()).cloned();
+            content.result = content.answer.as_ref().and_then(|answer| answer.as_ref().ok()).cloned();
         }
-        let (digests, changed): (Vec<&TextDigest>, Vec<&TextState>) = self.touched.iter().filter(|(_, content)| content.is_changed).unzip();
+        let (digests, changed): (Vec<&CallDigest>, Vec<&TextState>) = self.touched.iter().filter(|(_, content)| content.is_changed).unzip();
         let columns = vec![
             digest_column(digests.into_iter()),
             numbers(changed.iter().map(|content| content.rows)),
             Arc::new(BooleanArray::from(changed.iter().map(|content| content.is_answered).collect::<Vec<_>>())),
-            vector::column(changed.iter().map(|content| content.vector.as_ref().filter(|_| content.rows != 0))),
+            result_column(&self.schemas[1], changed.iter().map(|content| content.result.as_ref().filter(|_| content.rows != 0)))?,
         ];
         cx.writes.extend(self.contents.write(columns, &changed.iter().map(|content| content.rows == 0).collect::<Vec<_>>())?);
         Ok(())
@@ -159,11 +170,11 @@ impl EmbedOperator {
     /// Emits the epoch's changes, and stores those that have to wait.
     fn pass_input(&mut self, cx: &mut OpContext) -> Result<()> {
         let (input, digests) = (Chunk::concat(&self.schemas[0], &std::mem::take(&mut self.input))?, std::mem::take(&mut self.digests));
-        let vectors = vector::column(digests.iter().map(|digest| self.touched.get(digest.as_ref()?)?.vector.as_ref()));
+        let results = result_column(&self.schemas[1], digests.iter().map(|digest| self.touched.get(digest.as_ref()?)?.result.as_ref()))?;
         let weights = (0..input.num_rows()).map(|row| input.weight(row)).collect();
-        emit(&mut self.output, &self.schemas[1], [input.batch().columns(), &[vectors]].concat(), weights)?;
-        let waits = |digest: &TextDigest| self.touched.get(digest).is_some_and(|content| !content.is_answered && content.rows != 0);
-        let waiting: Vec<(TextDigest, usize)> =
+        emit(&mut self.output, &self.schemas[1], [input.batch().columns(), &[results]].concat(), weights)?;
+        let waits = |digest: &CallDigest| self.touched.get(digest).is_some_and(|content| !content.is_answered && content.rows != 0);
+        let waiting: Vec<(CallDigest, usize)> =
             digests.iter().zip(0..).filter_map(|(digest, row)| Some((digest.filter(waits)?, row))).collect();
         let mut columns = vec![
             digest_column(waiting.iter().map(|(digest, _)| digest)),
@@ -174,19 +185,19 @@ impl EmbedOperator {
         columns.extend(take_arrays(input.batch().columns(), &waiting.iter().map(|(_, row)| *row as u32).collect::<UInt32Array>(), None)?);
         cx.writes.extend(self.waiting.write(columns, &vec![false; waiting.len()])?);
         let texts = input.column(self.text).as_string::<i32>();
-        self.request_embeddings(waiting.into_iter().map(|(digest, row)| (digest, texts.value(row))));
+        self.request_calls(waiting.into_iter().map(|(digest, row)| (digest, texts.value(row))));
         Ok(())
     }
 
-    /// Emits waiting changes again with their vectors, and deletes them.
+    /// Emits waiting changes again with their results, and deletes them.
     fn release(&mut self, stored: &RecordBatch, cx: &mut OpContext) -> Result<()> {
         cx.writes.extend(self.waiting.write(stored.columns().to_vec(), &vec![true; stored.num_rows()])?);
         let (row_columns, weights) = (&stored.columns()[EmbedNode::WAITING_COLUMNS..], stored.column(3).as_primitive::<Int64Type>());
         let (mut changes, mut errors) = (Vec::new(), Vec::new());
         for row in 0..stored.num_rows() {
             match self.touched.get(&digest_at(stored, row)?).and_then(|content| content.answer.as_ref()) {
-                Some(Ok(vector)) => {
-                    changes.extend([(row as u32, -weights.value(row), None), (row as u32, weights.value(row), Some(vector))])
+                Some(Ok(result)) => {
+                    changes.extend([(row as u32, -weights.value(row), None), (row as u32, weights.value(row), Some(result))])
                 }
                 Some(Err(error)) => errors.push(RowError { row, sqlstate: error.sqlstate().0.into(), message: error.message().into() }),
                 None => {}
@@ -195,7 +206,7 @@ impl EmbedOperator {
         let rows = Chunk::new(RecordBatch::try_new(self.schemas[0].clone(), row_columns.to_vec())?, weights.clone())?;
         row_errors::record(cx, "openai_embedding()", &rows, &errors);
         let mut columns = take_arrays(row_columns, &changes.iter().map(|change| change.0).collect::<UInt32Array>(), None)?;
-        columns.push(vector::column(changes.iter().map(|change| change.2)));
+        columns.push(result_column(&self.schemas[1], changes.iter().map(|change| change.2))?);
         emit(&mut self.output, &self.schemas[1], columns, changes.iter().map(|change| change.1).collect())
     }
 
@@ -209,26 +220,26 @@ impl EmbedOperator {
             let is_settled = self.touched.get(&digest).is_some_and(|content| content.is_answered || content.rows == 0);
             open.extend((!is_settled).then(|| (digest, texts.value(row))));
         }
-        self.request_embeddings(open);
+        self.request_calls(open);
         Ok(())
     }
 
     fn next_request(&mut self) -> Result<Option<StateRequest>> {
         let keys = |table: &StateTable, digests: ArrayRef| table.codec.encode(std::slice::from_ref(&digests), digests.len());
-        if self.phase == EmbedPhase::ReadContents {
-            self.phase = EmbedPhase::ReadAnswered;
+        if self.phase == CallPhase::ReadContents {
+            self.phase = CallPhase::ReadAnswered;
             return Ok(Some(StateRequest::Get {
                 table: self.contents.desc.id,
                 keys: keys(&self.contents, digest_column(self.touched.keys()))?,
             }));
         }
-        if self.phase == EmbedPhase::ReadAnswered {
-            self.phase = EmbedPhase::ReadBacklog;
+        if self.phase == CallPhase::ReadAnswered {
+            self.phase = CallPhase::ReadBacklog;
             let settled = self.touched.iter().filter(|(_, content)| content.has_waiting && (content.is_answered || content.rows == 0));
             let prefixes = keys(&self.waiting, digest_column(settled.map(|(digest, _)| digest)))?;
             return Ok(Some(StateRequest::Prefixes { table: self.waiting.desc.id, prefixes }));
         }
-        if std::mem::replace(&mut self.phase, EmbedPhase::Done) == EmbedPhase::Done || !self.reads_backlog() {
+        if std::mem::replace(&mut self.phase, CallPhase::Done) == CallPhase::Done || !self.reads_backlog() {
             self.touched.clear();
             return Ok(None);
         }
@@ -238,15 +249,15 @@ impl EmbedOperator {
         Ok(Some(StateRequest::Range { table: self.waiting.desc.id, range, limit: MAX_REQUESTED_TEXTS / 2, reverse: false }))
     }
 
-    fn is_left_out(&self, digest: &TextDigest, content: &TextState) -> bool {
+    fn is_left_out(&self, digest: &CallDigest, content: &TextState) -> bool {
         !content.is_answered && content.rows != 0 && !self.requested.contains_key(digest)
     }
 }
 
-impl Operator for EmbedOperator {
+impl Operator for DeferredCallOperator {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
         for (row, text) in chunk.column(self.text).as_string::<i32>().iter().enumerate() {
-            let digest: Option<TextDigest> = text.filter(|text| !text.is_empty()).map(|text| Sha256::digest(text).into());
+            let digest: Option<CallDigest> = text.filter(|text| !text.is_empty()).map(|text| Sha256::digest(text).into());
             digest.iter().for_each(|digest| self.touched.entry(*digest).or_default().rows += chunk.weight(row));
             self.digests.push(digest);
         }
@@ -257,16 +268,16 @@ impl Operator for EmbedOperator {
     fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
         Ok(match self.output.pop_front() {
             Some(chunk) => OperatorStep::Emit(chunk),
-            None if !self.input.is_empty() && self.phase == EmbedPhase::Done => OperatorStep::Done,
+            None if !self.input.is_empty() && self.phase == CallPhase::Done => OperatorStep::Done,
             None => self.next_request()?.map_or(OperatorStep::Done, |request| OperatorStep::Need(vec![request])),
         })
     }
 
     fn supply(&mut self, stored: StateRows, cx: &mut OpContext) -> Result<()> {
         match self.phase {
-            EmbedPhase::ReadAnswered => self.update_contents(&stored.rows, cx).and_then(|()| self.pass_input(cx)),
-            EmbedPhase::ReadBacklog => self.release(&stored.rows, cx),
-            EmbedPhase::ReadContents | EmbedPhase::Done => self.request_backlog(&stored),
+            CallPhase::ReadAnswered => self.update_contents(&stored.rows, cx).and_then(|()| self.pass_input(cx)),
+            CallPhase::ReadBacklog => self.release(&stored.rows, cx),
+            CallPhase::ReadContents | CallPhase::Done => self.request_backlog(&stored),
         }
     }
 
@@ -281,7 +292,7 @@ impl Operator for EmbedOperator {
             cx.is_changed = true;
         }
         self.epoch = barrier.epoch.0 as i64;
-        self.phase = if self.input.is_empty() && self.touched.is_empty() { EmbedPhase::ReadBacklog } else { EmbedPhase::ReadContents };
+        self.phase = if self.input.is_empty() && self.touched.is_empty() { CallPhase::ReadBacklog } else { CallPhase::ReadContents };
         Ok(())
     }
 

@@ -1,26 +1,34 @@
-//! The queue between an [`super::embed::EmbedOperator`] operator and the task that calls the endpoint.
+//! The queue between an operator and the task that makes its external calls.
 
 use crate::arrivals::ArrivalTimes;
+use arrow::array::ArrayRef;
 use eddyline_types::Result;
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-/// The SHA-256 of a text.
-pub type TextDigest = [u8; 32];
+/// The SHA-256 of a call's arguments.
+pub type CallDigest = [u8; 32];
 
-/// Pending embedding requests and their responses.
+#[derive(Debug)]
+pub struct PendingCall {
+    pub digest: CallDigest,
+    /// Each has one row.
+    pub arguments: Vec<ArrayRef>,
+}
+
+/// Pending calls and their results.
 #[derive(Debug, Default)]
-pub struct EmbeddingQueue(Mutex<EmbeddingQueueState>);
+pub struct CallQueue(Mutex<CallQueueState>);
 
 #[derive(Debug, Default)]
-struct EmbeddingQueueState {
-    wanted: VecDeque<(TextDigest, String)>,
-    answers: Vec<(TextDigest, Result<Vec<f32>>)>,
+struct CallQueueState {
+    wanted: VecDeque<PendingCall>,
+    answers: Vec<(CallDigest, Result<ArrayRef>)>,
     outage: Option<String>,
     failing_since_ms: Option<u64>,
     is_open: bool,
-    /// Counts of texts.
+    /// Counts of calls.
     requested: i64,
     answered: i64,
     arrivals: ArrivalTimes,
@@ -29,8 +37,8 @@ struct EmbeddingQueueState {
     waker: Option<Waker>,
 }
 
-impl EmbeddingQueue {
-    fn shared(&self) -> MutexGuard<'_, EmbeddingQueueState> {
+impl CallQueue {
+    fn shared(&self) -> MutexGuard<'_, CallQueueState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -43,27 +51,27 @@ impl EmbeddingQueue {
         self.shared().is_open
     }
 
-    pub(super) fn request_embeddings(&self, texts: Vec<(TextDigest, String)>) {
+    pub(super) fn request(&self, calls: Vec<PendingCall>) {
         let mut shared = self.shared();
-        if !texts.is_empty() {
-            let EmbeddingQueueState { requested, answered, arrivals, now_ms, .. } = &mut *shared;
+        if !calls.is_empty() {
+            let CallQueueState { requested, answered, arrivals, now_ms, .. } = &mut *shared;
             arrivals.note(*requested, *now_ms, *answered);
-            *requested += texts.len() as i64;
+            *requested += calls.len() as i64;
         }
-        shared.wanted.extend(texts);
+        shared.wanted.extend(calls);
         let is_empty = shared.wanted.is_empty();
         shared.waker.take_if(|_| !is_empty).into_iter().for_each(Waker::wake);
     }
 
     /// Called at each barrier, with its time.
-    pub(super) fn take_answers(&self, now_ms: u64) -> Vec<(TextDigest, Result<Vec<f32>>)> {
+    pub(super) fn take_answers(&self, now_ms: u64) -> Vec<(CallDigest, Result<ArrayRef>)> {
         let mut shared = self.shared();
         shared.now_ms = now_ms;
         shared.answered += shared.answers.len() as i64;
         std::mem::take(&mut shared.answers)
     }
 
-    /// When the oldest unanswered text was requested, in Unix milliseconds.
+    /// When the oldest unanswered call was requested, in Unix milliseconds.
     pub fn waiting_since(&self) -> Option<u64> {
         let shared = self.shared();
         shared.arrivals.oldest(shared.answered, shared.requested)
@@ -73,8 +81,8 @@ impl EmbeddingQueue {
         !self.shared().answers.is_empty()
     }
 
-    /// Takes up to `count` texts, once there is one. Each must be answered.
-    pub fn poll_texts(&self, count: usize, cx: &mut Context<'_>) -> Poll<Vec<(TextDigest, String)>> {
+    /// Takes up to `count` calls, once there is one. Each must be answered.
+    pub fn poll_calls(&self, count: usize, cx: &mut Context<'_>) -> Poll<Vec<PendingCall>> {
         let mut shared = self.shared();
         match shared.wanted.len().min(count) {
             0 => {
@@ -85,8 +93,8 @@ impl EmbeddingQueue {
         }
     }
 
-    /// Delivers vectors or permanent errors. The operator applies them at the next barrier.
-    pub fn answer(&self, answers: impl IntoIterator<Item = (TextDigest, Result<Vec<f32>>)>) {
+    /// Delivers results of one row each, or permanent errors. The operator applies them at the next barrier.
+    pub fn answer(&self, answers: impl IntoIterator<Item = (CallDigest, Result<ArrayRef>)>) {
         self.shared().answers.extend(answers);
     }
 

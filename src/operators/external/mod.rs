@@ -1,0 +1,5 @@
+//! Functions that another process computes. An operator puts its calls into a [`queue`], which a task of the shard serves.
+//! [`deferred`] is the operator that does not wait for the results.
+
+pub mod deferred;
+pub mod queue;
