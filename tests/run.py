@@ -30,6 +30,7 @@ NIGHTLY_SIZES = {
         "LABELS": "1000000",
         "NUMERIC_EXPRESSIONS": "10000",
         "READ_ROUNDS": "200",
+        "SEARCH_TEXTS": "30000",
         "SINK_OUTAGE_SECONDS": "60",
         "TIME_SEEDS": "0:40",
     }

@@ -15,7 +15,7 @@ use datafusion::logical_expr::{
     Cast, ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use datafusion::scalar::ScalarValue;
-use eddyline_types::range::is_range;
+use eddyline_types::sql_types::is_scalar_struct;
 use eddyline_types::sql_types::{NUMERIC, SqlType, is_text};
 use eddyline_types::vector::is_vector;
 use eddyline_types::{Error, SqlState};
@@ -65,7 +65,7 @@ fn is_castable(from: &DataType, to: &DataType) -> bool {
     if let (DataType::List(from), DataType::List(to)) = (from, to) {
         return is_castable(from.data_type(), to.data_type());
     }
-    if is_range(from) || is_range(to) {
+    if is_scalar_struct(from) || is_scalar_struct(to) {
         return SqlType::of(from) == SqlType::of(to) || from.is_null() || is_text(from) || is_text(to);
     }
     if let (DataType::Struct(from), DataType::Struct(to)) = (from, to) {

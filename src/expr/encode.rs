@@ -5,6 +5,8 @@
 //! A version that cannot be read is an error of kind `Corruption`: the job must then be planned again from its SQL text.
 
 use crate::errors::from_datafusion;
+use crate::functions::is_text_search_function;
+use crate::index_terms::INDEX_TERMS;
 use crate::registry;
 use crate::walk::WalkTree;
 use arrow::datatypes::{Field, Schema};
@@ -12,10 +14,12 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema};
 use datafusion::logical_expr::Expr;
 use datafusion_proto::bytes::Serializeable;
+use eddyline_types::nested::has_leaf;
+use eddyline_types::text_search::is_text_search;
 use eddyline_types::{Error, Result, SqlState};
 
-/// The newest version of the encoding. It has more types and functions than the first, which is written where it suffices.
-const VERSION: u8 = 2;
+/// The newest version of the encoding. Each has more types and functions than the one before, which is written where it suffices.
+const VERSION: u8 = 3;
 /// Parts of the names of the functions that came with version 2.
 const NEWER_FUNCTIONS: [&str; 7] =
     [crate::functions::REVISED, "eddy_numeric_", "eddy_canonical", "eddy_try_cast", "eddy_json_", "timetz", "range"];
@@ -26,7 +30,12 @@ fn version_of(expr: &Expr) -> u8 {
         Expr::ScalarFunction(call) => NEWER_FUNCTIONS.iter().any(|name| call.name().contains(name)),
         _ => false,
     };
-    if expr.has(is_newer) { VERSION } else { 1 }
+    let needs_text_search = |part: &Expr| match part {
+        Expr::Literal(value, _) => has_leaf(&value.data_type(), &is_text_search),
+        Expr::ScalarFunction(call) => is_text_search_function(call.name()) || ["eddy_ts_config", INDEX_TERMS].contains(&call.name()),
+        _ => false,
+    };
+    if expr.has(needs_text_search) { VERSION } else { 1 + u8::from(expr.has(is_newer)) }
 }
 
 /// The name of the column at a position in an encoded expression.

@@ -6,7 +6,7 @@
 //! [`windows`], [`running`] and [`aggregates`] evaluate calls over a partition or group. [`guard`] short-circuits AND and OR,
 //! [`pg_types`] names types, [`errors`] assigns SQLSTATEs, and [`walk`] traverses expressions and plans.
 //! [`ordering`] has the sort keys of nested types, [`frames`] the window frames that DataFusion lacks, and [`rules`] the optimizer rules that may run.
-//! [`cost`] estimates rows and orders joins.
+//! [`cost`] estimates rows and orders joins. [`text_search`] is full-text search, and [`index_terms`] what GIN indexes store.
 //! [`memory`] bounds what one batch allocates, and [`unnest`] gives the rows of set-returning functions in parts.
 //! `legacy` has the arithmetic that stored plans of earlier releases call.
 //! This crate does no I/O and parses no SQL.
@@ -26,6 +26,7 @@ pub mod extremes;
 pub mod frames;
 pub mod functions;
 pub mod guard;
+pub mod index_terms;
 pub mod intervals;
 mod legacy;
 pub mod like_escape;
@@ -44,6 +45,7 @@ pub mod scalar_subquery;
 pub mod statement_time;
 pub mod statistics;
 mod sums;
+pub mod text_search;
 pub mod time_frames;
 pub mod time_windows;
 pub mod unnest;

@@ -9,6 +9,7 @@ use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::network::{self, InetValue};
 use eddyline_types::numeric::NumberType;
 use eddyline_types::range;
+use eddyline_types::text_search::{self, TextSearchType};
 use eddyline_types::text_style::TextStyle;
 use eddyline_types::timetz::{TIMETZ, ZonedTime};
 use eddyline_types::value_text::TextColumn;
@@ -192,6 +193,9 @@ fn write_binary(array: &dyn Array, row: usize, oids: &[u32], text_settings: Text
             write_list(array, row, oids.get(1..).unwrap_or_default(), text_settings, out)?
         }
         of if vector::is_vector(of) => vector::write_wire(VectorColumn::new(array).value(row), out),
+        of if text_search::is_text_search(of) => {
+            TextSearchType::of(of).into_iter().for_each(|kind| kind.write_wire(text_search::encoded(array).value(row), out))
+        }
         of if range::is_range(of) => {
             let flags = range::wire_flags(array.as_struct(), row);
             out.push(flags);

@@ -12,6 +12,7 @@ use eddyline_types::network::{self, InetValue};
 use eddyline_types::numeric::{MAX_SCALE, Numeric, Rounding, collect};
 use eddyline_types::range;
 use eddyline_types::sql_types::{self, *};
+use eddyline_types::text_search::TextSearchType;
 use eddyline_types::timetz::{self, ZonedTime};
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::{Error, Result, SqlState, vector};
@@ -174,6 +175,10 @@ pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result
         PG_TIMETZ => timetz::column([Some(ZonedTime::from_wire(value).ok_or(BinaryDecodeError::Format)?)])?,
         PG_INT4RANGE | PG_INT8RANGE | PG_NUMRANGE | PG_DATERANGE | PG_TSRANGE | PG_TSTZRANGE => {
             range_of(value, sql_types::from_oid(oid).as_ref().and_then(range::element).ok_or(BinaryDecodeError::Format)?, encoding)?
+        }
+        PG_TSVECTOR | PG_TSQUERY => {
+            let kind = if *known == PG_TSVECTOR { TextSearchType::Vector } else { TextSearchType::Query };
+            kind.column([Some(kind.read_wire(value).ok_or(BinaryDecodeError::Format)?)].into_iter().collect())
         }
         PG_INET | PG_CIDR => {
             let of = if *known == PG_INET { network::INET } else { network::CIDR };

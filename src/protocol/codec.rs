@@ -7,13 +7,15 @@
 //! bincode 2 is no longer maintained: it is used in this one module only, so that it can be replaced by a version bump.
 
 use arrow::datatypes::DataType;
+use eddyline_types::nested::has_leaf;
+use eddyline_types::text_search::is_text_search;
 use eddyline_types::{Error, Result, sql_types};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cell::Cell;
 
 /// The newest version. All from 1 on are read.
-pub const VERSION: u8 = 23;
+pub const VERSION: u8 = 24;
 /// From this version on, SSTs have packed blocks and plans may have partial and shared operators.
 pub const PACKED: u8 = 16;
 /// From this version on, each database has its own privileges and default privileges.
@@ -36,6 +38,8 @@ pub const EXTENDED_TYPES: u8 = 21;
 pub const DOMAINS: u8 = 22;
 /// From this version on, a table may be distributed by a prefix of its primary key, and SSTs have zone maps.
 pub const PREFIX_DISTRIBUTION: u8 = 23;
+/// From this version on, `tsvector`, `tsquery` and GIN indexes exist.
+pub const TEXT_SEARCH: u8 = 24;
 /// The oldest that is written: that of the previous release.
 pub const BASELINE: u8 = 10;
 /// Part of every error about an unknown, higher format version.
@@ -77,23 +81,31 @@ pub fn variant<const FIRST: u8, S: Serializer>(serializer: S) -> std::result::Re
     needs::<FIRST, _, _>(&(), serializer)
 }
 
-/// For `#[serde(serialize_with = "...")]`: a type, which may need [`EXTENDED_TYPES`].
+fn require_type(of: &DataType) {
+    if sql_types::is_extended(of) {
+        WRITING.set(WRITING.get().max(if has_leaf(of, &is_text_search) { TEXT_SEARCH } else { EXTENDED_TYPES }));
+    }
+}
+
+/// For `#[serde(serialize_with = "...")]`: a type, which may need [`EXTENDED_TYPES`] or [`TEXT_SEARCH`].
 pub fn data_type<S: Serializer>(of: &DataType, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-    if sql_types::is_extended(of) { needs::<EXTENDED_TYPES, _, _>(of, serializer) } else { of.serialize(serializer) }
+    require_type(of);
+    of.serialize(serializer)
 }
 
 /// The same for several types.
 pub fn named_types<S: Serializer>(all: &[(String, DataType)], serializer: S) -> std::result::Result<S::Ok, S::Error> {
-    if all.iter().any(|(_, of)| sql_types::is_extended(of)) {
-        needs::<EXTENDED_TYPES, _, _>(&all, serializer)
-    } else {
-        all.serialize(serializer)
-    }
+    all.iter().for_each(|(_, of)| require_type(of));
+    all.serialize(serializer)
 }
 
 /// The same for an encoded expression, whose first byte is its own version.
 pub fn expression<S: Serializer>(bytes: &[u8], serializer: S) -> std::result::Result<S::Ok, S::Error> {
-    if bytes.first() > Some(&1) { needs::<EXTENDED_TYPES, _, _>(&bytes, serializer) } else { bytes.serialize(serializer) }
+    match bytes.first() {
+        None | Some(..2) => bytes.serialize(serializer),
+        Some(2) => needs::<EXTENDED_TYPES, _, _>(&bytes, serializer),
+        Some(3..) => needs::<TEXT_SEARCH, _, _>(&bytes, serializer),
+    }
 }
 
 /// The error for a file that cannot be decoded: it is damaged, unless the reason says that it is [`NEWER`].

@@ -136,6 +136,9 @@ pub enum IndexMethod {
     Hnsw { distance: DistanceMetric, m: usize, ef_construction: usize },
     /// A method of this name whose queries are answered by a scan. The index has no rows.
     Scan(String),
+    /// An inverted index: a row for each term of its keys, and the key of the row that has it.
+    #[serde(serialize_with = "crate::codec::variant::<24, _>")]
+    Gin,
 }
 
 impl IndexMethod {
@@ -145,6 +148,7 @@ impl IndexMethod {
             IndexMethod::Btree => "btree",
             IndexMethod::Hnsw { .. } => "hnsw",
             IndexMethod::Scan(name) => name,
+            IndexMethod::Gin => "gin",
         }
     }
 }
@@ -178,6 +182,13 @@ impl IndexKey {
 }
 
 impl KeyPart {
+    pub fn data_type<'a>(&'a self, table: &'a crate::Relation) -> &'a arrow::datatypes::DataType {
+        match self {
+            KeyPart::Column(column) => &table.columns[*column].data_type,
+            KeyPart::Expression(value) => &value.expr.data_type,
+        }
+    }
+
     /// The column, if it is no expression.
     pub fn column(&self) -> Option<usize> {
         if let KeyPart::Column(column) = self { Some(*column) } else { None }

@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`engine`] (the handle), [`pin`] (read points), [`reader`] (one relation at one epoch), [`key_range`] (scan pruning),
 //! [`provider`] and [`query`] (DataFusion execution), `physical` (plan rewrites), [`lookup`] (point reads), [`write`](mod@write) (DML and
-//! constraints), [`feed`] (change feeds), `vector_index_cache`, [`cancel`], [`failure`], [`system`] (system catalogs).
+//! constraints), [`feed`] (change feeds), `vector_index_cache`, `term_index`, [`cancel`], [`failure`], [`system`] (system catalogs).
 //! Handling SQL text, sending writes to the actors and waiting for commits belong to the session crate.
 
 pub mod cancel;
@@ -25,6 +25,7 @@ pub mod reader;
 pub mod sequences;
 pub mod statistics;
 pub mod system;
+mod term_index;
 #[cfg(test)]
 mod testing;
 mod time_travel;

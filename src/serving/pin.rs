@@ -6,6 +6,7 @@
 
 use crate::write::changes::WriteSet;
 use crate::write::reads::ReadLog;
+use eddyline_protocol::constraint::IndexMethod;
 use eddyline_protocol::{Catalog, Frontier, Frontiers, Relation, TableDesc};
 use eddyline_store::{Store, StoreSnapshot};
 use eddyline_types::{Epoch, Error, JobId, ObjectId, Result};
@@ -198,7 +199,8 @@ impl ReadPoint {
 
     /// The usable indexes of a relation: those that are up to date, and none if the transaction has changed it.
     pub fn indexes(&self, of: ObjectId) -> impl Iterator<Item = ObjectId> {
-        self.catalog.indexes(of).map(|r| r.id).filter(move |index| self.changes.of(of).is_none() && self.is_index_current(*index, of))
+        let readable = self.catalog.all_indexes(of).filter(|(_, index)| index.is_covering() || index.details.method == IndexMethod::Gin);
+        readable.map(|(index, _)| index.id).filter(move |index| self.changes.of(of).is_none() && self.is_index_current(*index, of))
     }
 
     /// Whether an index has the stored rows of its table.

@@ -1,7 +1,7 @@
 //! A relation as a DataFusion table: projection, key ranges and limit are pushed into the scan; partitions are ranges of vnodes.
 
 use crate::key_range;
-use crate::physical::RelationScanExec;
+use crate::physical::{RelationScanExec, TermScan};
 use crate::reader::RelationReader;
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
@@ -18,12 +18,20 @@ pub struct RelationTable {
     reader: RelationReader,
     /// The same rows in other orders.
     indexes: Vec<RelationReader>,
+    term_indexes: Vec<RelationReader>,
 }
 
 impl RelationTable {
     /// A table over a reader, and those of its indexes.
     pub fn new(reader: RelationReader, indexes: Vec<RelationReader>) -> Self {
-        RelationTable { reader, indexes }
+        let (indexes, term_indexes) =
+            indexes.into_iter().partition(|index| index.relation().index.as_ref().is_none_or(|of| of.is_covering()));
+        RelationTable { reader, indexes, term_indexes }
+    }
+
+    /// The search of the first GIN index that can answer one of the filters.
+    pub(crate) fn term_scan(&self, filters: &[Expr]) -> Option<TermScan> {
+        self.term_indexes.iter().find_map(|index| TermScan::new(&self.reader, index, filters))
     }
 
     pub(crate) fn reader(&self) -> &RelationReader {

@@ -59,6 +59,7 @@ const SPECS: &[VariableSpec] = &[
     reported("client_encoding", "UTF8", VariableKind::Text, "Encoding of the client."),
     spec("client_min_messages", "notice", VariableKind::Text, "Accepted; all notices are sent."),
     reported("datestyle", "ISO, MDY", VariableKind::Text, "Text form of dates, and the order of their fields."),
+    spec("default_text_search_config", "pg_catalog.english", VariableKind::Text, "Text search configuration of calls that name none."),
     spec("default_transaction_isolation", "read committed", ISOLATION, "The isolation level that transactions start with."),
     reported("default_transaction_read_only", "off", VariableKind::Bool, "Transactions start read only."),
     spec("enable_share_plan", "on", VariableKind::Bool, NO_EFFECT),
@@ -454,6 +455,9 @@ pub(crate) fn checked(name: &str, value: &str) -> Result<String> {
     let invalid = || Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("invalid value for parameter \"{name}\": \"{value}\""));
     match spec.kind {
         VariableKind::Text if name == "timezone" => eddyline_types::time_zone::setting(value).ok_or_else(invalid),
+        VariableKind::Text if name == "default_text_search_config" => eddyline_expr::text_search::TextSearchConfig::named(value)
+            .map(|config| format!("pg_catalog.{}", config.name))
+            .map_err(|_| invalid()),
         VariableKind::Text if name == "client_encoding" => {
             Ok(eddyline_types::client_encoding::ClientEncoding::named(value)?.name().to_owned())
         }

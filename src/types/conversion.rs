@@ -2,8 +2,7 @@
 
 use crate::network::is_network;
 use crate::numeric::{self, DECIMAL_NAN, LEGACY_NUMERIC, NUMERIC, NumberType};
-use crate::range::is_range;
-use crate::sql_types::{TIMETZ, is_extended, is_json};
+use crate::sql_types::{TIMETZ, is_extended, is_json, is_scalar_struct};
 use crate::value_parse::parse_column;
 use crate::value_text::TextColumn;
 use crate::{Error, Result, SqlState};
@@ -47,7 +46,7 @@ pub fn cast_or_null(values: &ArrayRef, to: &DataType, cast: fn(&ArrayRef, &DataT
 
 /// Whether other programs get values of a type as text, because its encoding is ours.
 pub fn is_exported_as_text(of: &DataType) -> bool {
-    is_json(of) || *of == TIMETZ || is_network(of) || is_range(of)
+    is_json(of) || *of == TIMETZ || is_network(of) || is_scalar_struct(of)
 }
 
 /// A `numeric` as a decimal of Arrow or Parquet, which has one scale and no NaN. Other columns stay as they are.

@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`chunk`] (the unit of data) and its text form [`chunk_text`], [`epoch`] (the unit of time),
 //! [`ids`], [`vnode`] (the unit of ownership), [`key`] (order-preserving bytes on disk), [`sql_types`] (names and numbers of types),
-//! [`numeric`], [`json`], [`range`], [`timetz`], [`vector`], [`value_text`], [`value_parse`] and
+//! [`numeric`], [`json`], [`range`], [`text_search`], [`timetz`], [`vector`], [`value_text`], [`value_parse`] and
 //! [`time_parse`] (Postgres' text form of values), [`error`].
 //! This crate does no I/O, reads no clock and starts no task.
 
@@ -23,6 +23,7 @@ pub mod network;
 pub mod numeric;
 pub mod range;
 pub mod sql_types;
+pub mod text_search;
 pub mod text_style;
 pub mod time_parse;
 pub mod time_zone;

@@ -6,6 +6,7 @@ use crate::map;
 use crate::network::{self, InetValue};
 use crate::numeric::{self, Numeric};
 use crate::range;
+use crate::text_search::TextSearchType;
 use crate::time_parse::{parse_date, parse_interval, parse_time, parse_timestamp, parse_timetz};
 use crate::timetz::{self, TIMETZ};
 use crate::{Error, Result, SqlState, sql_types, vector};
@@ -94,9 +95,11 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
         _ if vector::is_vector(data_type) => {
             vector::column(texts.iter().map(|t| t.map(vector::parse).transpose()).collect::<Result<Vec<_>>>()?)
         }
-        T::Struct(fields) => {
-            range::element(data_type).map_or_else(|| parse_structs(fields, texts), |element| range::parse(element, texts))?
-        }
+        T::Struct(fields) => match (range::element(data_type), TextSearchType::of(data_type)) {
+            (Some(element), _) => range::parse(element, texts)?,
+            (_, Some(kind)) => kind.column(texts.iter().map(|t| t.map(|t| kind.parse(t)).transpose()).collect::<Result<_>>()?),
+            (None, None) => parse_structs(fields, texts)?,
+        },
         _ => {
             let options = CastOptions { safe: false, ..CastOptions::default() };
             cast_with_options(&StringArray::from_iter(texts.iter().copied()), data_type, &options)?

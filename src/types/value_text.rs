@@ -6,6 +6,7 @@
 use crate::network::{CIDR_BYTES, INET_BYTES, InetValue};
 use crate::numeric::{DECIMAL_NAN, LEGACY_NUMERIC, NumericReader};
 use crate::range;
+use crate::text_search::{self, TextSearchType};
 use crate::time_zone::{Zone, offset_text};
 use crate::timetz::{TIMETZ_BYTES, ZonedTime};
 use crate::vector::{self, VectorColumn};
@@ -63,6 +64,8 @@ pub enum TextColumn<'a> {
     TimeTz(&'a FixedSizeBinaryArray),
     /// `[1,5)`: the lower and the upper bounds.
     Range(&'a StructArray, Vec<TextColumn<'a>>),
+    /// `'cat':2` or `'cat' & 'dog'`.
+    TextSearch(&'a BinaryArray, TextSearchType),
     /// `(1,a,)`.
     Struct(&'a StructArray, Vec<TextColumn<'a>>),
     /// In another style than the default one.
@@ -224,6 +227,9 @@ impl<'a> TextColumn<'a> {
                 range::bounds(column.as_struct()).map(|bounds| TextColumn::new(bounds.as_ref())).into(),
             ),
             T::Struct(_) => {
+                if let Some(kind) = TextSearchType::of(column.data_type()) {
+                    return TextColumn::TextSearch(text_search::encoded(column), kind);
+                }
                 let array = column.as_struct();
                 TextColumn::Struct(array, array.columns().iter().map(|c| TextColumn::new(c.as_ref())).collect())
             }
@@ -243,6 +249,7 @@ impl<'a> TextColumn<'a> {
             TextColumn::Numeric(a) => a.get(row).write(out),
             TextColumn::TimeTz(a) => ZonedTime::decode(a.value(row)).write(out),
             TextColumn::Range(a, bounds) => range::write(a, bounds, row, out),
+            TextColumn::TextSearch(a, kind) => kind.write(a.value(row), out),
             TextColumn::Utf8(a) => out.extend_from_slice(a.value(row).as_bytes()),
             TextColumn::LargeUtf8(a) => out.extend_from_slice(a.value(row).as_bytes()),
             TextColumn::JsonText(a) => out.extend_from_slice(a.value(row).as_bytes()),

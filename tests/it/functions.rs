@@ -170,6 +170,7 @@ fn samples(of: ArgType) -> &'static [&'static str] {
         ArgType::List(ArgType::Text) => &["array['a', 'b']", "'{}'::text[]", "array['b', NULL, 'c']", "array['0', '-1']", "array['a']"],
         ArgType::List(_) => &["array[1, 2]", "array[3]", "'{}'::int[]"],
         ArgType::Vector => unreachable!("tests/models compares vectors with pgvector"),
+        ArgType::TsVector | ArgType::TsQuery => unreachable!("tests/text_search compares these"),
         ArgType::AnyArray => &["array[1, 2, 3]", "array[2, NULL]", "'{}'::int[]", "array[3, 3]"],
         ArgType::AnyElement => &["1", "2", "3", "NULL::int"],
         ArgType::AnyNonArray => &["1", "true", "1.5", "date '2024-02-29'"],
@@ -372,8 +373,8 @@ async fn functions_are_those_of_postgres() {
     let mut random = SmallRng::seed_from_u64(seed);
     let count = if nightly() { CALLS } else { CALLS / 4 };
     let mut all: Vec<(String, BTreeSet<String>)> = Vec::new();
-    // `tests/models` compares those of vectors with pgvector.
-    for overload in chapters().into_iter().filter(|(name, _)| *name != "Vectors").flat_map(|(_, all)| all) {
+    // `tests/models` compares those of vectors with pgvector, and `tests/text_search` its own with PostgreSQL.
+    for overload in chapters().into_iter().filter(|(name, _)| !matches!(*name, "Vectors" | "Text search")).flat_map(|(_, all)| all) {
         // Without an origin `date_bin` is ours.
         let is_ours = OURS.contains(&overload.name)
             || overload.name.starts_with("eddy_")

@@ -175,6 +175,12 @@ async fn distributions_and_zone_maps_are_stored() {
 }
 
 #[tokio::test]
+async fn text_search_values_and_gin_indexes_are_stored() {
+    let dir = copy_of("text-search/codec-24");
+    check(&TestServer::start(dir.path()), "text-search", "codec-24").await;
+}
+
+#[tokio::test]
 async fn vector_indexes_embeddings_and_histories_are_stored() {
     let dir = copy_of("models/codec-16");
     check(&TestServer::start(dir.path()), "models", "codec-16").await;

@@ -9,6 +9,7 @@ mod expr;
 pub use calls::{DirectAggregate, DirectWindow, group_numbers};
 pub use expr::{DirectExpr, DirectOperand};
 
+use crate::index_terms::TermOperator;
 use arrow::compute::SortOptions;
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::Operator;
@@ -100,6 +101,7 @@ pub enum DirectSource {
     AnyOf(Vec<(DirectRead, KeyAccess)>, Vec<usize>),
     Scan(DirectRead),
     Nearest(DirectRead, NearestRead),
+    Terms(DirectRead, TermRead),
     Subplan(DirectSubplan),
 }
 
@@ -143,6 +145,21 @@ pub struct NearestRead {
     pub index: ObjectId,
     /// The vector.
     pub query: DirectExpr,
+}
+
+/// The rows that a GIN index finds for some conditions.
+#[derive(Debug)]
+pub struct TermRead {
+    pub index: ObjectId,
+    /// The number of a key, and what it is compared with.
+    pub conditions: Vec<(u8, TermOperator, DirectExpr)>,
+    /// Whether an operand depends on the rows so far.
+    pub is_correlated: bool,
+    /// The conditions themselves, for a search that is not exact. They read the columns of `checked`, and then those of the rows so far.
+    pub checks: Vec<DirectExpr>,
+    /// The wanted columns, and those that only the checks need.
+    pub checked: DirectRead,
+    pub checked_types: Vec<DataType>,
 }
 
 /// A plan with the values of its further parameters.

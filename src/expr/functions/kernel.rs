@@ -393,6 +393,7 @@ lists! {
     TextList of Text: Option<String>;
     JsonTextList of JsonText: &str;
     Int4List of Int4: i32;
+    Float4List of Float4: f32;
     JsonbList of Jsonb: Json<'_>;
 }
 

@@ -35,6 +35,7 @@ mod reference;
 mod regexes;
 mod series;
 mod text;
+mod text_search;
 mod time_template;
 mod timetz;
 mod type_of;
@@ -46,6 +47,7 @@ pub use jsonpath::check as check_path;
 pub(crate) use math::logarithm;
 pub use numerics::fit_numbers;
 pub use series::{SERIES, SeriesRows};
+pub use text_search::is_text_search_function;
 pub use vectors::EMBEDDING;
 
 use crate::assignment::assign;
@@ -144,6 +146,7 @@ pub fn chapters() -> Vec<(&'static str, Vec<Overload>)> {
             [arrays::all(), containers::all(), finalizers::all(), series::all(), maps::all(), enums::all(), domains::all()].concat(),
         ),
         ("Network addresses", networks::all()),
+        ("Text search", text_search::all()),
         ("Vectors", vectors::all()),
     ]
 }

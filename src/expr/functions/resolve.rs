@@ -19,7 +19,12 @@ pub struct ResolvedCall<'a> {
 /// Chooses an overload. An argument of type `Null` is untyped: a string literal, NULL or a parameter.
 pub fn resolve<'a>(name: &str, overloads: &'a [Overload], args: &[DataType]) -> Result<ResolvedCall<'a>> {
     let is_operator = !name.starts_with(|c: char| c.is_alphabetic());
-    let candidates: Vec<&Overload> = overloads.iter().filter(|o| o.accepts(args)).collect();
+    let mut candidates: Vec<&Overload> = overloads.iter().filter(|o| o.accepts(args)).collect();
+    // Untyped operands keep the meaning that they had in releases without text search.
+    let is_of_text_search = |o: &Overload| o.args.iter().any(|of| matches!(of, ArgType::TsVector | ArgType::TsQuery));
+    if args.iter().all(is_untyped) && !candidates.iter().all(|o| is_of_text_search(o)) {
+        candidates.retain(|o| !is_of_text_search(o));
+    }
     let found = match candidates.as_slice() {
         [] => return Err(unknown(name, args)),
         [one] => Some(*one),

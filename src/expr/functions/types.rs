@@ -6,6 +6,7 @@ use arrow::datatypes::{DataType, Field, Fields, IntervalUnit, TimeUnit};
 use eddyline_types::network::{CIDR, INET};
 use eddyline_types::numeric::NumberType;
 use eddyline_types::sql_types::{JSON, JSONB, LEGACY_NUMERIC, TIMETZ, UUID};
+use eddyline_types::text_search::TextSearchType;
 use eddyline_types::{range, vector};
 use std::sync::Arc;
 
@@ -39,6 +40,8 @@ pub enum ArgType {
     JsonText,
     Jsonb,
     Vector,
+    TsVector,
+    TsQuery,
     List(&'static ArgType),
     /// `anyrange`.
     AnyRange,
@@ -91,7 +94,10 @@ impl ArgType {
             t if *t == UUID => ArgType::Uuid,
             t if *t == JSONB => ArgType::Jsonb,
             t if vector::is_vector(t) => ArgType::Vector,
-            _ => return None,
+            other => match TextSearchType::of(other)? {
+                TextSearchType::Vector => ArgType::TsVector,
+                TextSearchType::Query => ArgType::TsQuery,
+            },
         })
     }
 
@@ -120,6 +126,8 @@ impl ArgType {
             ArgType::TimeTz => TIMETZ,
             ArgType::LegacyNumeric => LEGACY_NUMERIC,
             ArgType::Vector => vector::data_type(),
+            ArgType::TsVector => TextSearchType::Vector.data_type(),
+            ArgType::TsQuery => TextSearchType::Query.data_type(),
             ArgType::List(element) => list_of(element.arrow()),
             ArgType::AnyRange | ArgType::AnyArray | ArgType::AnyElement | ArgType::AnyNonArray | ArgType::Any => DataType::Null,
         }
@@ -159,6 +167,8 @@ impl ArgType {
             | ArgType::JsonText
             | ArgType::AnyRange
             | ArgType::Vector
+            | ArgType::TsVector
+            | ArgType::TsQuery
             | ArgType::AnyElement
             | ArgType::AnyNonArray
             | ArgType::Any => TypeCategory::Other,

@@ -4,8 +4,8 @@ use super::Arithmetic;
 use crate::pg_types::{NUMERIC, TIMESTAMP};
 use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
 use eddyline_types::numeric::{LEGACY_NUMERIC, NumberType, Numeric};
-use eddyline_types::sql_types::{JSON, JSONB, TIMETZ};
-use eddyline_types::{map, network, range};
+use eddyline_types::sql_types::{JSON, JSONB, TIMETZ, is_scalar_struct};
+use eddyline_types::{map, network};
 
 const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 const TIME: DataType = DataType::Time64(TimeUnit::Microsecond);
@@ -84,7 +84,7 @@ pub fn common_type(left: &DataType, right: &DataType) -> Option<DataType> {
         },
         (&JSON | &JSONB, &JSON | &JSONB) => JSONB,
         (&TIMETZ, T::Time64(_)) | (T::Time64(_), &TIMETZ) => TIMETZ,
-        (l, r) if range::is_range(l) || range::is_range(r) => return None,
+        (l, r) if is_scalar_struct(l) || is_scalar_struct(r) => return None,
         (T::Date32, T::Timestamp(..)) => right.clone(),
         (T::Timestamp(..), T::Date32) => left.clone(),
         (T::Timestamp(unit, l), T::Timestamp(_, r)) => T::Timestamp(*unit, l.clone().or(r.clone())),

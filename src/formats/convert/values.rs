@@ -15,6 +15,7 @@ use eddyline_protocol::ColumnDef;
 use eddyline_types::network::{self, InetValue};
 use eddyline_types::numeric::{NUMERIC, Numeric, NumericBuilder};
 use eddyline_types::range::is_range;
+use eddyline_types::sql_types::is_scalar_struct;
 use eddyline_types::sql_types::{JSON, JSONB, UUID};
 use eddyline_types::timetz::{TIMETZ, TIMETZ_BYTES, ZonedTime};
 use eddyline_types::value_parse::parse_column;
@@ -103,7 +104,7 @@ impl ValueBuffer {
             &NUMERIC => ValueBuffer::Numeric(NumericBuilder::default(), definition.numeric_modifier()),
             &JSON => ValueBuffer::JsonText(VarLenBuffer::new()),
             &TIMETZ => ValueBuffer::TimeTz(vec![]),
-            t if is_range(t) => ValueBuffer::Other(vec![]),
+            t if is_scalar_struct(t) => ValueBuffer::Other(vec![]),
             t if *t == JSONB => ValueBuffer::Json(VarLenBuffer::new()),
             t if network::is_network(t) => ValueBuffer::Network(vec![]),
             t if vector::is_vector(t) => ValueBuffer::Vector(VectorBuilder::default()),
@@ -278,8 +279,8 @@ impl ValueBuffer {
                 Arc::new(arrow::array::LargeListArray::try_new(field, ends, elements, valid)?)
             }
             (ValueBuffer::Other(v), _) => {
-                let filler =
-                    |row: usize| (is_range(data_type) && valid.as_ref().is_none_or(|valid| valid.is_valid(row))).then_some("empty");
+                let empty = is_scalar_struct(data_type).then(|| if is_range(data_type) { "empty" } else { "" });
+                let filler = |row: usize| empty.filter(|_| valid.as_ref().is_none_or(|valid| valid.is_valid(row)));
                 parse_column(
                     data_type,
                     &Vec::from_iter(std::mem::take(v).iter().enumerate().map(|(row, text)| text.as_deref().or_else(|| filler(row)))),

@@ -204,7 +204,12 @@ impl DirectRun<'_> {
         Ok(Some((owners, self.table_rows(&keyed, rows).await?)))
     }
 
-    async fn get(&mut self, reader: &RelationReader, keys: &BinaryArray, columns: &[usize]) -> DirectResult<(Vec<usize>, DirectRows)> {
+    pub(super) async fn get(
+        &mut self,
+        reader: &RelationReader,
+        keys: &BinaryArray,
+        columns: &[usize],
+    ) -> DirectResult<(Vec<usize>, DirectRows)> {
         /// Keys of the first read. The store copies a row for each key, so the next reads are as large as the rows so far allow.
         const FIRST_KEYS: usize = 128;
         let (mut positions, mut parts, mut next) = (Vec::new(), Vec::new(), 0);

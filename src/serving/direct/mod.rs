@@ -1,6 +1,6 @@
 //! Runs direct plans on the session's own thread.
 //!
-//! `select` runs a block and its joins, `keys` and `nearest` read relations, and `subqueries` evaluates expressions.
+//! `select` runs a block and its joins, `keys`, `terms` and `nearest` read relations, and `subqueries` evaluates expressions.
 //! A run falls back to the query engine when it exceeds its limits or hits an unsupported case. The engine also produces the proper errors.
 
 mod keys;
@@ -8,6 +8,7 @@ mod nearest;
 mod recursion;
 mod select;
 mod subqueries;
+mod terms;
 
 pub use eddyline_expr::direct::DirectPlan;
 pub use nearest::VectorSearch;

@@ -136,6 +136,13 @@ impl DirectRun<'_> {
                 }
                 found.1
             }
+            DirectSource::Terms(read, terms) => {
+                let found = Box::pin(self.by_terms(read, &join.types, terms, left)).await?;
+                if terms.is_correlated {
+                    return Ok(found);
+                }
+                found.1
+            }
             DirectSource::Subplan(plan) if plan.is_correlated() => {
                 return matched(self.subplan(plan, left).await?.into_iter().enumerate().collect());
             }

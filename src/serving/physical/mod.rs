@@ -4,6 +4,7 @@
 //! whose output can be far larger than their input, and `batch_sizes` shrinks the batches of the others where rows are wide.
 //! `pushdown` keeps computed columns above the operators that drop rows. `recursion` runs WITH RECURSIVE.
 //! All of them insert the node of `adapter`. `scan` and `hash_join` are operators of our own, which `runtime_filter` connects.
+//! `term_scan` lets a scan use a GIN index.
 
 mod adapter;
 mod batch_sizes;
@@ -14,12 +15,14 @@ pub(crate) mod recursion;
 mod runtime_filter;
 mod scan;
 mod sort_orders;
+mod term_scan;
 mod unnest;
 
 pub(crate) use adapter::is_transparent;
 pub(crate) use batch_sizes::BatchSizes;
 pub(crate) use hash_join::HybridHashJoinExec;
 pub(crate) use scan::RelationScanExec;
+pub(crate) use term_scan::TermScan;
 
 use datafusion::physical_plan::ExecutionPlan;
 use eddyline_expr::rules::{self, PhysicalRule};

@@ -1,7 +1,7 @@
 //! The scan of a stored relation. Its partitions are ranges of vnodes.
 
-use super::Plan;
 use super::runtime_filter::PushedFilter;
+use super::{Plan, TermScan};
 use crate::failure::into_datafusion;
 use crate::key_range;
 use crate::provider::RelationTable;
@@ -41,6 +41,7 @@ pub(crate) struct RelationScanExec {
     runtime_filters: Arc<Mutex<Vec<(usize, PushedFilter)>>>,
     /// The table or index that all partitions read, and the filters on it. It is chosen when the first row is wanted.
     access: Arc<OnceLock<(RelationReader, Vec<Expr>)>>,
+    terms: Option<Arc<TermScan>>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -88,7 +89,8 @@ impl RelationScanExec {
             PlanProperties::new(EquivalenceProperties::new(schema), partitioning, EmissionType::Incremental, Boundedness::Bounded);
         let properties = Arc::new(properties.with_scheduling_type(SchedulingType::Cooperative));
         let (runtime_filters, access, metrics) = Default::default();
-        Ok(Arc::new(RelationScanExec { table, columns, filters, limit, partitions, runtime_filters, access, properties, metrics }))
+        let terms = (key_range::fixed(desc, &filters) < desc.key.len()).then(|| table.term_scan(&filters)).flatten().map(Arc::new);
+        Ok(Arc::new(RelationScanExec { table, columns, filters, limit, partitions, runtime_filters, access, terms, properties, metrics }))
     }
 
     /// It applies to the partitions that have not started.
@@ -114,13 +116,20 @@ impl RelationScanExec {
         (self.table.nearest(&filters, &self.columns).clone().with_conditions(conditions), filters)
     }
 
-    fn rows(&self, partition: usize) -> eddyline_types::Result<impl Stream<Item = Result<RecordBatch>> + use<>> {
-        let (reader, filters) = self.access.get_or_init(|| self.choose_access());
-        let ranges = key_range::ranges(reader.desc(), filters, self.partitions[partition].clone())?;
+    async fn rows(&self, partition: usize) -> eddyline_types::Result<impl Stream<Item = Result<RecordBatch>> + use<>> {
+        let vnodes = self.partitions[partition].clone();
+        let found = match &self.terms {
+            Some(terms) => terms.rows(self.table.reader(), vnodes.clone(), &self.columns).await?,
+            None => None,
+        };
+        let scan = || {
+            let (reader, filters) = self.access.get_or_init(|| self.choose_access());
+            reader.scan(key_range::ranges(reader.desc(), filters, vnodes)?, self.columns.clone(), self.limit)
+        };
         let mut runtime_filters = Vec::from_iter(self.runtime_filters.lock().iter().map(|(column, filter)| (*column, filter.clone(), 0)));
         let scanned = MetricBuilder::new(&self.metrics).counter("scanned_rows", partition);
         let output = MetricBuilder::new(&self.metrics).output_rows(partition);
-        Ok(reader.scan(ranges, self.columns.clone(), self.limit)?.map(move |batch| {
+        Ok(found.map_or_else(scan, Ok)?.map(move |batch| {
             let mut batch = batch.map_err(into_datafusion)?;
             scanned.add(batch.num_rows());
             for (column, filter, pause) in &mut runtime_filters {
@@ -145,7 +154,8 @@ impl DisplayAs for RelationScanExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let reader = self.access.get().map_or(self.table.reader(), |(reader, _)| reader);
         let columns = Vec::from_iter(self.schema().fields().iter().map(|field| field.name().clone()));
-        write!(f, "{}: {}, projection=[{}]", self.name(), reader.relation().name, columns.join(", "))
+        let index = self.terms.as_ref().map(|terms| format!(" by {}", terms.index.relation().name)).unwrap_or_default();
+        write!(f, "{}: {}{index}, projection=[{}]", self.name(), reader.relation().name, columns.join(", "))
     }
 }
 
@@ -172,7 +182,7 @@ impl ExecutionPlan for RelationScanExec {
 
     fn execute(&self, partition: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let scan = self.clone();
-        let rows = futures::stream::once(async move { scan.rows(partition).map_err(into_datafusion) }).try_flatten();
+        let rows = futures::stream::once(async move { scan.rows(partition).await.map_err(into_datafusion) }).try_flatten();
         Ok(datafusion::physical_plan::coop::make_cooperative(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows))))
     }
 

@@ -191,7 +191,15 @@ pub(super) fn type_columns(catalog: &Catalog, column: &ColumnDef) -> Vec<(&'stat
             vec![("datetime_precision", int(digits.map_or(6, i32::from)))]
         }
         S::Unknown | S::Boolean | S::Oid | S::Bytea | S::Json | S::Jsonb | S::Uuid | S::Inet | S::Cidr => Vec::new(),
-        S::Range(_) | S::InternalChar | S::Vector(_) | S::Array(_) | S::Map(_) | S::Enum(_) | S::Composite(..) => Vec::new(),
+        S::TsVector
+        | S::TsQuery
+        | S::Range(_)
+        | S::InternalChar
+        | S::Vector(_)
+        | S::Array(_)
+        | S::Map(_)
+        | S::Enum(_)
+        | S::Composite(..) => Vec::new(),
     };
     let user_type = super::types::of_column(catalog, column);
     let (name, udt_name) = match (user_type, sql_type.element()) {

@@ -381,6 +381,7 @@ pub(super) fn collation(of: &SqlType) -> i32 {
 pub(super) fn storage(type_oid: i32, length: i32) -> &'static str {
     match type_oid {
         1700 | 869 | 650 => "m",
+        3615 => "p",
         _ if length > 0 => "p",
         _ => "x",
     }

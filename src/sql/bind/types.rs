@@ -33,6 +33,8 @@ pub(crate) fn builtin_type(sql: &Sql) -> Result<SqlType> {
         Sql::JSON => SqlType::Json,
         Sql::JSONB => SqlType::Jsonb,
         Sql::Uuid => SqlType::Uuid,
+        Sql::TsVector => SqlType::TsVector,
+        Sql::TsQuery => SqlType::TsQuery,
         Sql::Date => SqlType::Date,
         Sql::Time(precision, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => SqlType::Time(digits(precision)),
         Sql::Time(precision, TimezoneInfo::Tz | TimezoneInfo::WithTimeZone) => SqlType::TimeTz(digits(precision)),
@@ -87,7 +89,7 @@ pub(crate) fn dimensions(modifiers: &[String]) -> Result<Option<u16>> {
 /// Names that the parser does not know as types: those of the system catalog.
 fn custom(name: &str) -> Result<SqlType> {
     Ok(match name.strip_prefix("pg_catalog.").unwrap_or(name) {
-        "name" | "char" | "\"char\"" | "text" => SqlType::Text,
+        "name" | "char" | "\"char\"" | "text" | "regconfig" => SqlType::Text,
         "bpchar" => SqlType::Char(None),
         "varchar" => SqlType::Varchar(None),
         "oid" => SqlType::Oid,
@@ -112,6 +114,8 @@ fn custom(name: &str) -> Result<SqlType> {
         "json" => SqlType::Json,
         "jsonb" => SqlType::Jsonb,
         "uuid" => SqlType::Uuid,
+        "tsvector" => SqlType::TsVector,
+        "tsquery" => SqlType::TsQuery,
         "vector" | "public.vector" => SqlType::Vector(None),
         "inet" => SqlType::Inet,
         "cidr" => SqlType::Cidr,

@@ -27,6 +27,7 @@ pub mod rewire;
 mod sharing;
 pub(crate) mod sink;
 pub(crate) mod table;
+mod term_index;
 pub(crate) mod time;
 
 pub(crate) use lower::check_generated as check_immutable;

@@ -222,8 +222,10 @@ pub(crate) fn plan_index(index: &Relation, table: &Arc<Relation>, of: &IndexDef)
     let schema: Vec<Field> = table.columns.iter().map(|c| Field::new(&c.name, c.data_type.clone(), true)).collect();
     let op = StreamOp::Backfill { relation: table.clone(), columns: (0..table.columns.len()).collect() };
     let mut rows = StreamPlan { op, inputs: Vec::new(), schema, key: None, append_only: table.append_only, dist: RowDistribution::Any };
-    if of.details.method != IndexMethod::Btree {
-        return super::models::plan_index(index, table, of, rows);
+    match of.details.method {
+        IndexMethod::Btree => {}
+        IndexMethod::Gin => return super::term_index::plan_index(index, table, of, rows),
+        IndexMethod::Hnsw { .. } | IndexMethod::Scan(_) => return super::models::plan_index(index, table, of, rows),
     }
     let mut key: Vec<usize> = of.columns.iter().chain(table.key.iter().filter(|k| !of.columns.contains(k))).copied().collect();
     let mut columns = table.columns.clone();

@@ -3,6 +3,7 @@
 use super::pg_types::*;
 use super::{JSON, JSONB, LEGACY_NUMERIC, NUMERIC, TIMETZ, UUID, parse_name, split_arguments, timestamp, timestamptz};
 use crate::network::{CIDR, CIDR_BYTES, INET, INET_BYTES};
+use crate::text_search::TextSearchType;
 use crate::{Error, ObjectId, Result, map, range, vector};
 use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use serde::{Deserialize, Serialize};
@@ -67,6 +68,8 @@ pub enum SqlType {
     Range(Box<SqlType>),
     /// An interval with a qualifier, and the digits of its seconds.
     QualifiedInterval(super::IntervalFields, Option<u8>),
+    TsVector,
+    TsQuery,
 }
 
 use SqlType as S;
@@ -114,9 +117,11 @@ impl SqlType {
                     None => S::of(of.data_type()).array(),
                 }
             }
-            T::Struct(fields) => match range::element(data_type) {
-                Some(element) => S::Range(Box::new(S::of(element))),
-                None => S::Composite(None, fields.iter().map(|field| (field.name().clone(), S::of(field.data_type()))).collect()),
+            T::Struct(fields) => match (range::element(data_type), TextSearchType::of(data_type)) {
+                (Some(element), _) => S::Range(Box::new(S::of(element))),
+                (_, Some(TextSearchType::Vector)) => S::TsVector,
+                (_, Some(TextSearchType::Query)) => S::TsQuery,
+                (None, None) => S::Composite(None, fields.iter().map(|field| (field.name().clone(), S::of(field.data_type()))).collect()),
             },
             T::Dictionary(_, value) => S::of(value),
             T::RunEndEncoded(_, value) => S::of(value.data_type()),
@@ -165,6 +170,8 @@ impl SqlType {
             S::Jsonb => JSONB,
             S::TimeTz(_) => TIMETZ,
             S::Range(element) => range::of(&element.storage()?).ok_or_else(|| Error::internal(format!("a range of {element}")))?,
+            S::TsVector => TextSearchType::Vector.data_type(),
+            S::TsQuery => TextSearchType::Query.data_type(),
             S::Uuid => UUID,
             S::Inet => INET,
             S::Cidr => CIDR,
@@ -206,6 +213,8 @@ impl SqlType {
             S::InternalChar => PG_CHAR,
             S::Json => PG_JSON,
             S::Jsonb => PG_JSONB,
+            S::TsVector => PG_TSVECTOR,
+            S::TsQuery => PG_TSQUERY,
             S::Uuid => PG_UUID,
             S::Inet => PG_INET,
             S::Cidr => PG_CIDR,
@@ -262,6 +271,8 @@ impl SqlType {
             | S::Double
             | S::Text
             | S::Bytea
+            | S::TsVector
+            | S::TsQuery
             | S::Range(_) => -1,
             S::Json | S::Jsonb | S::Uuid | S::Inet | S::Cidr | S::Date | S::Map(_) | S::Enum(_) | S::Composite(..) | S::InternalChar => -1,
         }
@@ -296,6 +307,8 @@ impl SqlType {
             | S::Double
             | S::Text
             | S::Bytea
+            | S::TsVector
+            | S::TsQuery
             | S::Range(_) => {}
             S::Json | S::Jsonb | S::Uuid | S::Inet | S::Cidr | S::Date | S::Map(_) | S::Enum(_) | S::Composite(..) | S::InternalChar => {}
         }
@@ -327,7 +340,7 @@ impl fmt::Display for SqlType {
             S::Char(Some(chars)) => write!(f, "character({chars})"),
             S::Time(digits) => write!(f, "time{} without time zone", bracketed(*digits)),
             S::TimeTz(digits) => write!(f, "time{} with time zone", bracketed(*digits)),
-            S::Range(_) => f.write_str(self.pg_type().name),
+            S::Range(_) | S::TsVector | S::TsQuery => f.write_str(self.pg_type().name),
             S::Timestamp(digits) => write!(f, "timestamp{} without time zone", bracketed(*digits)),
             S::Timestamptz(digits) => write!(f, "timestamp{} with time zone", bracketed(*digits)),
             S::Interval(digits) => write!(f, "interval{}", bracketed(*digits)),

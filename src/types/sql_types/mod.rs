@@ -15,6 +15,7 @@ pub use pg_types::*;
 
 use crate::nested::{has_leaf, map_leaf_types};
 use crate::network::{CIDR, INET};
+use crate::text_search::{TextSearchType, is_text_search};
 use crate::vector::{self, is_vector};
 use crate::{map, range};
 use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
@@ -51,12 +52,17 @@ pub fn is_json(of: &DataType) -> bool {
 
 /// Whether a type is a row, a STRUCT or a composite type.
 pub fn is_composite(of: &DataType) -> bool {
-    matches!(of, DataType::Struct(_)) && !range::is_range(of)
+    matches!(of, DataType::Struct(_)) && !is_scalar_struct(of)
+}
+
+/// Whether a type is a struct only in Arrow, and one value in SQL.
+pub fn is_scalar_struct(of: &DataType) -> bool {
+    range::is_range(of) || is_text_search(of)
 }
 
 /// Whether a type is or contains one that releases up to cabf067 cannot read.
 pub fn is_extended(of: &DataType) -> bool {
-    has_leaf(of, &|part| matches!(*part, NUMERIC | JSON | TIMETZ) || range::is_range(part))
+    has_leaf(of, &|part| matches!(*part, NUMERIC | JSON | TIMETZ) || is_scalar_struct(part))
 }
 
 /// The Arrow type in which releases up to cabf067 stored a type.
@@ -78,7 +84,7 @@ pub fn sql_name(data_type: &DataType) -> String {
 pub fn short_name(data_type: &DataType) -> String {
     use DataType as T;
     match data_type {
-        _ if map::parts(data_type).is_some() || is_vector(data_type) || range::is_range(data_type) => sql_name(data_type),
+        _ if map::parts(data_type).is_some() || is_vector(data_type) || is_scalar_struct(data_type) => sql_name(data_type),
         &TIMETZ => "timetz".into(),
         T::Boolean => "bool".into(),
         T::Int8 => "int1".into(),
@@ -182,6 +188,8 @@ pub fn parse_name(name: &str) -> Option<DataType> {
         "daterange" => range::of(&DataType::Date32),
         "tsrange" => range::of(&timestamp()),
         "tstzrange" => range::of(&timestamptz()),
+        "tsvector" => plain(TextSearchType::Vector.data_type()),
+        "tsquery" => plain(TextSearchType::Query.data_type()),
         "uuid" => plain(UUID),
         "vector" => (arguments.len() <= 1).then(vector::data_type),
         "inet" => plain(INET),

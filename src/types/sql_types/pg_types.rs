@@ -74,6 +74,10 @@ pg_types! {
     PG_RECORD = 2249, 2287, -1, "record";
     /// `uuid`
     PG_UUID = 2950, 2951, 16, "uuid";
+    /// `tsvector`
+    PG_TSVECTOR = 3614, 3643, -1, "tsvector";
+    /// `tsquery`
+    PG_TSQUERY = 3615, 3645, -1, "tsquery";
     /// `jsonb`
     PG_JSONB = 3802, 3807, -1, "jsonb";
     /// `int4range`

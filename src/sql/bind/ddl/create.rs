@@ -528,6 +528,6 @@ fn spec(binder: &Binder<'_>, tree: &CreateTree, relation: &Relation) -> Result<O
 }
 
 pub(crate) fn is_key_type(data_type: &DataType) -> bool {
-    eddyline_types::range::is_range(data_type)
+    eddyline_types::sql_types::is_scalar_struct(data_type)
         || !matches!(data_type, DataType::Map(..) | DataType::Struct(_) | DataType::List(_) | DataType::LargeList(_) | DataType::Null)
 }

@@ -226,7 +226,8 @@ impl Binder<'_> {
         let Some((relation, function)) = fitting.next() else { return Ok(None) };
         let name = &qualified.name;
         let is_builtin = self.scalar_function(name).is_some() || registry::aggregate(name).is_some() || registry::window(name).is_some();
-        if qualified.schema.is_none() && is_builtin && !eddyline_expr::functions::extensions::has_function(name) {
+        let yields = eddyline_expr::functions::extensions::has_function(name) || eddyline_expr::functions::is_text_search_function(name);
+        if qualified.schema.is_none() && is_builtin && !yields {
             return Ok(None);
         }
         self.check_privilege(Privilege::Usage, &PrivilegeObject::Schema(relation.schema_name.clone()))?;

@@ -37,7 +37,7 @@ pub(crate) fn bind_index(binder: &Binder<'_>, tree: &IndexTree) -> Result<BoundS
     if tree.is_unique {
         return Ok(DdlStatement::new("CREATE INDEX", vec![DdlStep::Lock(table.id), DdlStep::CreateIndex(Box::new(index))]).into());
     }
-    let notices = index_methods::notice(tree).into_iter().collect();
+    let notices = index_methods::notice(tree, &index).into_iter().collect();
     Ok(BoundStatement::CreateRelation(Box::new(CreateRelation {
         if_not_exists: tree.if_not_exists,
         notices,
@@ -61,7 +61,7 @@ pub(super) fn declared(binder: &Binder<'_>, table: &Relation, tree: &IndexTree, 
     }
     let bind = |key: &IndexKeyTree| bind_key(binder, table, key, tree.method.is_none()).map_err(|e| e.with_position(key.position));
     let mut keys = tree.keys.iter().map(bind).collect::<Result<Vec<_>>>()?;
-    let method = index_methods::bind(table, tree, &mut keys)?;
+    let method = index_methods::bind(catalog, table, tree, &mut keys)?;
     let predicate = tree.predicate.as_ref().map(|condition| dml::row_condition(binder, table, condition, "WHERE")).transpose()?;
     let included = tree.included.iter().map(|column| dml::visible_column(table, &column.name)).collect::<Result<_>>()?;
     let mut columns: Vec<usize> = Vec::new();
@@ -131,7 +131,11 @@ pub(super) fn mirrored(columns: &[ColumnDef]) -> Vec<ColumnDef> {
 
 /// Plans an index, new or existing, for its table as it is now.
 pub fn plan_index(index: &Relation, table: &Arc<Relation>) -> Result<CreateRelation> {
-    let of = IndexDef { table: table.id, ..index.index.clone().ok_or_else(|| Error::internal("an index was expected"))? };
+    let mut of = IndexDef { table: table.id, ..index.index.clone().ok_or_else(|| Error::internal("an index was expected"))? };
+    // ALTER TABLE may have given a key a type without terms.
+    if of.details.method == IndexMethod::Gin && !index_methods::is_inverted(table, &of.keys()) {
+        of.details.method = IndexMethod::Scan("gin".into());
+    }
     let job = stream::table::plan_index(index, table, &of)?;
     let relation = Relation {
         id: crate::statement::NEW_RELATION,

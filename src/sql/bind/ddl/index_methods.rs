@@ -2,12 +2,17 @@
 
 use crate::bind::query::refuse;
 use crate::parse::IndexTree;
-use eddyline_protocol::Relation;
+use eddyline_expr::index_terms::has_terms;
+use eddyline_protocol::codec::TEXT_SEARCH;
 use eddyline_protocol::constraint::{IndexKey, IndexMethod};
+use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::vector::{DistanceMetric, is_vector};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+
+/// PostgreSQL's limit for any index.
+const MAX_GIN_KEYS: usize = 32;
 
 fn invalid(message: String) -> Error {
     Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
@@ -57,12 +62,22 @@ pub(crate) fn dimensions(table: &Relation, column: usize) -> Result<usize> {
     column.dimensions().map(usize::from).ok_or_else(undeclared)
 }
 
-pub(super) fn bind(table: &Relation, tree: &IndexTree, keys: &mut [IndexKey]) -> Result<IndexMethod> {
+/// Other GIN indexes, such as those of `pg_trgm`, are accepted and store nothing.
+pub(super) fn is_inverted(table: &Relation, keys: &[IndexKey]) -> bool {
+    let is_known = |key: &IndexKey| {
+        let has_class = matches!(key.class.as_deref(), None | Some("tsvector_ops" | "jsonb_ops" | "jsonb_path_ops" | "array_ops"));
+        has_class && has_terms(key.value.data_type(table))
+    };
+    keys.len() <= MAX_GIN_KEYS && keys.iter().all(is_known) && table.time == Default::default()
+}
+
+pub(super) fn bind(catalog: &Catalog, table: &Relation, tree: &IndexTree, keys: &mut [IndexKey]) -> Result<IndexMethod> {
     let Some((name, mut options)) = tree.method.clone() else { return Ok(IndexMethod::Btree) };
     let lacks = |what: &str| Error::unsupported(format!("access method \"{name}\" does not support {what}"));
     let method = match keys {
         _ if tree.is_unique => return Err(lacks("unique indexes")),
         _ if keys.iter().any(|key| key.is_descending || key.are_nulls_first) => return Err(lacks("ASC/DESC options")),
+        _ if name == "gin" && catalog.codec >= TEXT_SEARCH && is_inverted(table, keys) => IndexMethod::Gin,
         _ if name == "gin" => IndexMethod::Scan(name),
         [key] if name == "flat" => distance(&name, key, options.remove("distance_type")).map(|_| IndexMethod::Scan(name))?,
         [key] => {
@@ -85,10 +100,11 @@ pub(super) fn bind(table: &Relation, tree: &IndexTree, keys: &mut [IndexKey]) ->
 }
 
 /// The notice for an index that is built differently from its declaration.
-pub(super) fn notice(tree: &IndexTree) -> Option<String> {
+pub(super) fn notice(tree: &IndexTree, index: &Relation) -> Option<String> {
     match tree.method.as_ref()?.0.as_str() {
         "hnsw" => None,
+        _ if index.index.as_ref()?.details.method == IndexMethod::Gin => None,
         "ivfflat" => Some("an ivfflat index is built as hnsw; \"lists\" and ivfflat.probes have no effect".into()),
-        other => Some(format!("a {other} index stores nothing; queries scan the table")),
+        other => Some(format!("this {other} index stores nothing; queries scan the table")),
     }
 }

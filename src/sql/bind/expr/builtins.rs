@@ -29,6 +29,9 @@ impl QueryBinder<'_> {
         if let Some(value) = self.enum_function(name, args)? {
             return Ok(Some(value));
         }
+        if let Some(value) = self.text_search_call(name, args)? {
+            return Ok(Some(value));
+        }
         if let Some(value) = self.expand_function_alias(name, args)? {
             return Ok(Some(value));
         }

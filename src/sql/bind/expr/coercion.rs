@@ -391,6 +391,7 @@ impl QueryBinder<'_> {
             (_, "regnamespace") => return self.object_id(value, "regnamespace"),
             (_, "regproc" | "regprocedure") => return if value.is_untyped() { self.call("to_regproc", vec![value]) } else { Ok(value) },
             (_, "oid") if is_function && self.inference.reads_catalog => return Ok(TypedExpr::literal(0u32)),
+            (_, "regconfig") => return self.text_search_config(value),
             (_, "jsonpath") => return value.text().map_or(Ok(()), check_path).and_then(|()| self.convert(value, &DataType::Utf8)),
             (ast::DataType::Interval { fields, precision }, _) => {
                 return self.interval_with(value, &fields.map(|fields| fields.to_string()).unwrap_or_default(), *precision);

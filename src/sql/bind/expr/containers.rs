@@ -9,8 +9,8 @@ use datafusion::logical_expr::lit;
 use eddyline_expr::{pg_types, registry};
 use eddyline_protocol::ColumnDef;
 use eddyline_types::numeric::NumberType;
-use eddyline_types::range::is_range;
 use eddyline_types::sql_types::is_json;
+use eddyline_types::sql_types::is_scalar_struct;
 use eddyline_types::sql_types::is_text;
 use eddyline_types::{Error, Result, SqlState, map};
 use sqlparser::ast::{AccessExpr, Expr as Sql, Subscript};
@@ -31,7 +31,7 @@ pub(super) fn row_of(items: Vec<(String, TypedExpr)>) -> Result<TypedExpr> {
 }
 
 pub(super) fn field_values(row: &TypedExpr) -> Result<Vec<(String, TypedExpr)>> {
-    let (DataType::Struct(fields), false) = (&row.ty, is_range(&row.ty)) else {
+    let (DataType::Struct(fields), false) = (&row.ty, is_scalar_struct(&row.ty)) else {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, format!("type {} is not composite", pg_types::name(&row.ty))));
     };
     let value = |at: usize, ty: &DataType| {
@@ -69,7 +69,7 @@ impl QueryBinder<'_> {
     /// A field of a JSON object as a value of a type.
     pub fn json_field(&mut self, object: TypedExpr, name: &str, to: &DataType) -> Result<TypedExpr> {
         let key = vec![object, TypedExpr::literal(name)];
-        if !is_json(to) && !to.is_nested() || is_range(to) {
+        if !is_json(to) && !to.is_nested() || is_scalar_struct(to) {
             return self.call("->>", key).and_then(|text| self.convert(text, to));
         }
         let json = self.call("->", key).and_then(|json| self.call("nullif", vec![json, TypedExpr::untyped(Some("null"))]))?;

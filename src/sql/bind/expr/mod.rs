@@ -20,6 +20,7 @@ mod operators;
 mod set_functions;
 mod sql_functions;
 mod subqueries;
+mod text_search;
 mod timetz;
 mod value;
 mod windows;

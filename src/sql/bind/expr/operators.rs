@@ -65,6 +65,7 @@ impl QueryBinder<'_> {
             }
             UnaryOperator::PGSquareRoot => "sqrt",
             UnaryOperator::PGCubeRoot => "cbrt",
+            UnaryOperator::PGPrefixFactorial if eddyline_types::text_search::is_text_search(&value.ty) => "!!",
             UnaryOperator::PGPrefixFactorial | UnaryOperator::PGPostfixFactorial => "factorial",
             UnaryOperator::BitwiseNot => refuse_bit_string(operand).map(|()| "~")?,
             other => return Err(unknown(&other.to_string(), &[value.ty])),

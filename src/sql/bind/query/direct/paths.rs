@@ -6,14 +6,18 @@ use datafusion::logical_expr::utils::{split_binary, split_conjunction};
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
 use eddyline_expr::cost::RelationStatistics;
 use eddyline_expr::direct::SubqueryTest;
+use eddyline_expr::index_terms::TermOperator;
 use eddyline_expr::ordering::without_canonical;
-use eddyline_protocol::constraint::{IndexMethod, KeyPart, RowExpr};
+use eddyline_protocol::catalog::IndexDef;
+use eddyline_protocol::constraint::{IndexKey, IndexMethod, KeyPart, RowExpr};
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{Catalog, Relation, TableDesc};
 
 /// Costs are guesses at the number of rows read.
 pub(super) const UNIQUE_COST: usize = 1;
 const PREFIX_COST: usize = 120;
+/// A search is taken to be narrower than a prefix, such as a tenant.
+pub(super) const TERMS_COST: usize = 60;
 pub(super) const NEAREST_COST: usize = 150;
 /// A LIMIT in key order, on a path without conditions.
 const FIRST_ROWS_COST: usize = 2000;
@@ -49,6 +53,20 @@ pub(super) struct KeyPath<'q> {
     /// If it gives the query's order: whether that is descending.
     pub is_reversed: Option<bool>,
     pub cost: usize,
+}
+
+/// A GIN index, with the conditions that it can answer.
+pub(super) struct TermPath<'q> {
+    pub index: &'q Relation,
+    pub conditions: Vec<TermCondition<'q>>,
+}
+
+pub(super) struct TermCondition<'q> {
+    pub whole: &'q Expr,
+    /// The number of the index's key.
+    pub key: u8,
+    pub operator: TermOperator,
+    pub operand: &'q Expr,
 }
 
 /// Finds the ways to read one input after some others.
@@ -146,6 +164,32 @@ impl<'q> PathFinder<'_, 'q> {
         })
     }
 
+    /// The declared keys of an index; `None` if it may lack rows that the query needs.
+    fn index_keys(&self, index: &IndexDef) -> Option<Vec<Expr>> {
+        if let Some(predicate) = &index.details.predicate {
+            self.of_index(predicate).filter(|all| split_conjunction(all).into_iter().all(|term| self.conditions().contains(term)))?;
+        }
+        let value = |key: IndexKey| match key.value {
+            KeyPart::Column(at) => Some(own_column((self.input, at))),
+            KeyPart::Expression(expr) => self.of_index(&expr),
+        };
+        index.keys().into_iter().map(value).collect()
+    }
+
+    /// The GIN indexes that can answer some conditions.
+    pub fn term_paths(&self, table: &'q Relation) -> impl Iterator<Item = TermPath<'q>> {
+        self.catalog.all_indexes(table.id).filter(|(_, of)| of.details.method == IndexMethod::Gin).filter_map(|(index, of)| {
+            let mut conditions = Vec::new();
+            for ((value, declared), key) in self.index_keys(of)?.iter().zip(of.keys()).zip(0u8..) {
+                conditions.extend(self.conditions().iter().filter_map(|whole| {
+                    let (operator, operand) = TermOperator::of_condition(whole, declared.value.data_type(table), &|own| own == value)?;
+                    self.query.is_known(operand, self.placed).then_some(TermCondition { whole, key, operator, operand })
+                }));
+            }
+            (!conditions.is_empty()).then_some(TermPath { index, conditions })
+        })
+    }
+
     /// The key of the relation or of an index; `None` if the index may lack rows that the query needs.
     fn key(&self, table: &Relation, relation: &Relation, desc: &'q TableDesc) -> Option<Vec<KeyValue<'q>>> {
         let column = |at: usize| own_column((self.input, at));
@@ -155,15 +199,7 @@ impl<'q> PathFinder<'_, 'q> {
                 self.catalog
                     .rows_table(table)
                     .filter(|own| index.details.method == IndexMethod::Btree && own.key_columns() == table.key)?;
-                if let Some(predicate) = &index.details.predicate {
-                    self.of_index(predicate)
-                        .filter(|all| split_conjunction(all).into_iter().all(|term| self.conditions().contains(term)))?;
-                }
-                let own = index.keys().into_iter().map(|key| match key.value {
-                    KeyPart::Column(at) => Some(column(at)),
-                    KeyPart::Expression(expr) => self.of_index(&expr),
-                });
-                own.chain(table.key.iter().map(|at| Some(column(*at)))).collect::<Option<_>>()?
+                self.index_keys(index)?.into_iter().chain(table.key.iter().copied().map(column)).collect()
             }
         };
         Some(values.into_iter().zip(&desc.key).map(|(value, key)| KeyValue(value, desc.schema.field(key.column).data_type())).collect())

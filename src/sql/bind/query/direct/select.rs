@@ -3,14 +3,14 @@
 use super::flat::{
     ColumnPlace, Correlation, FlatInput, FlatQuery, FlatSubquery, SUBQUERIES, own_column, place_of, reads_subquery, rewritten,
 };
-use super::paths::{KeyCondition, KeyPath, KeyValue, NEAREST_COST, PathFinder, SCAN_COST};
+use super::paths::{KeyCondition, KeyPath, KeyValue, NEAREST_COST, PathFinder, SCAN_COST, TERMS_COST, TermPath};
 use super::{DirectPlanner, ParameterScope};
 use arrow::compute::SortOptions;
 use datafusion::common::Column;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 use eddyline_expr::direct::{
     DirectExpr, DirectJoin, DirectKeyValues, DirectOperand, DirectRead, DirectSelect, DirectSource, DirectSubplan, DirectSubquery,
-    KeyAccess, MAX_SCANNED_ROWS, NearestRead, SubqueryTest,
+    KeyAccess, MAX_SCANNED_ROWS, NearestRead, SubqueryTest, TermRead,
 };
 use eddyline_protocol::constraint::KeyPart;
 use eddyline_protocol::{Catalog, Relation};
@@ -25,6 +25,7 @@ enum InputAccess<'q> {
     Keys(&'q Relation, KeyPath<'q>),
     /// The relation, its vector index and the vector.
     Nearest(&'q Relation, &'q Relation, &'q Expr),
+    Terms(&'q Relation, TermPath<'q>),
     AnyOf(&'q Relation, Vec<KeyPath<'q>>),
     Scan(&'q Relation),
     /// With the conditions that its own keys may use.
@@ -37,6 +38,7 @@ impl InputAccess<'_> {
             InputAccess::Keys(_, path) => path.cost,
             InputAccess::AnyOf(_, paths) => paths.iter().map(|path| path.cost + 1).sum(),
             InputAccess::Nearest(..) => NEAREST_COST,
+            InputAccess::Terms(..) => TERMS_COST,
             InputAccess::Scan(_) => SCAN_COST,
             InputAccess::Subplan(_, _, pushed) => SUBPLAN_COST / (1 + usize::from(!pushed.is_empty())),
         }
@@ -61,6 +63,7 @@ fn best_access<'q>(finder: &PathFinder<'_, 'q>) -> Option<InputAccess<'q>> {
                 .into_iter()
                 .map(|path| InputAccess::Keys(table, path))
                 .chain(nearest)
+                .chain(finder.term_paths(table).map(|path| InputAccess::Terms(table, path)))
                 .chain(
                     finder
                         .conditions()
@@ -260,10 +263,33 @@ impl<'q> BlockBuilder<'q> {
         })
     }
 
+    fn term_read(&self, (input, table): (usize, &Relation), path: &TermPath<'q>, columns: &[usize]) -> Option<TermRead> {
+        let read = path.conditions.iter().flat_map(|own| self.query.places(own.whole));
+        let further = BTreeSet::from_iter(read.filter(|place| place.0 == input && !columns.contains(&place.1)).map(|place| place.1));
+        let checked = Vec::from_iter(columns.iter().copied().chain(further));
+        let layout = Vec::from_iter(checked.iter().map(|column| (input, *column)).chain(self.layout.iter().copied()));
+        let checker = BlockBuilder { layout, needed: Vec::new(), placed: Vec::new(), remaining: Vec::new(), ..*self };
+        Some(TermRead {
+            index: path.index.id,
+            conditions: path
+                .conditions
+                .iter()
+                .map(|own| Some((own.key, own.operator, self.compile(own.operand)?)))
+                .collect::<Option<_>>()?,
+            is_correlated: path.conditions.iter().any(|own| !self.query.is_known(own.operand, &[])),
+            checks: checker.compile_all(path.conditions.iter().map(|own| own.whole))?,
+            checked_types: checked.iter().map(|column| self.query.type_of((input, *column)).clone()).collect(),
+            checked: DirectRead { relation: table.id, columns: checked },
+        })
+    }
+
     fn join(&mut self, planner: &mut DirectPlanner<'_>, input: usize, access: &InputAccess<'q>) -> Option<DirectJoin> {
         let mut outer: Option<Vec<&Expr>> = self.query.inputs[input].1.as_ref().map(Vec::from_iter);
         if let InputAccess::Keys(_, path) = access {
             outer.as_mut().unwrap_or(&mut self.remaining).retain(|condition| !path.answered.contains(condition));
+        }
+        if let InputAccess::Terms(_, path) = access {
+            outer.as_mut().unwrap_or(&mut self.remaining).retain(|condition| path.conditions.iter().all(|own| own.whole != *condition));
         }
         let mut columns = self.used_columns(input);
         let read = |relation: &Relation| DirectRead { relation: relation.id, columns: columns.clone() };
@@ -282,6 +308,10 @@ impl<'q> BlockBuilder<'q> {
                 planner.explain(self.scope, &format!("Vector index scan: {} by {}", table.name, index.name));
                 planner.summary.uses_vector_index = true;
                 DirectSource::Nearest(read(table), NearestRead { index: index.id, query: self.compile(vector)? })
+            }
+            InputAccess::Terms(table, path) => {
+                planner.explain(self.scope, &format!("GIN index scan: {} by {}", table.name, path.index.name));
+                DirectSource::Terms(read(table), self.term_read((input, table), path, &columns)?)
             }
             InputAccess::Scan(table) => {
                 planner.explain(self.scope, &format!("Scan: {}, if it has at most {MAX_SCANNED_ROWS} rows", table.name));
