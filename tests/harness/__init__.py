@@ -8,7 +8,7 @@ from harness.files import ROOT, SHARED, sql_blocks
 from harness.kafka import Broker
 from harness.mocks import Model, Registry, Web, serve
 from harness.processes import at_scope_exit, cpu_seconds, free_port, run_program, server_scope, spawn
-from harness.programs import debezium_classpath, program_folder, require, unavailable
+from harness.programs import debezium_classpath, debian_files, program_folder, require, unavailable
 from harness.server import IS_CLUSTER, Server
 from harness.sql import connect, new_database, state, texts, unique_name
 from harness.waiting import TIMEOUT, until
@@ -35,6 +35,7 @@ __all__ = [
     "connect",
     "cpu_seconds",
     "debezium_classpath",
+    "debian_files",
     "free_port",
     "new_database",
     "program_folder",

@@ -36,11 +36,9 @@ def program_folder(variable, program, *packages):
     return home / "bin"
 
 
-def debian_program(program, *packages):
-    """A program of this machine, or one from Debian's packages, which are unpacked and not installed. Returns its path and its environment."""
-    if found := shutil.which(program):
-        return Path(found), dict(os.environ)
-    home = Path(tempfile.gettempdir()) / f"eddyline-test-{program}"
+def debian_files(name, *packages):
+    """The folder with the files of Debian's packages, which are unpacked and not installed."""
+    home = Path(tempfile.gettempdir()) / f"eddyline-test-{name}"
     apt = ["apt-get", "-qq", "-o", f"Dir::State::Lists={home}/lists", "-o", f"Dir::Cache={home}", "-o", "Debug::NoLocking=1"]
     commands = [
         ["mkdir", "-p", home / "lists/partial", home / "archives/partial"],
@@ -53,6 +51,14 @@ def debian_program(program, *packages):
         install(home, " ".join(packages), commands)
     except InstallError as error:
         unavailable(str(error))
+    return home
+
+
+def debian_program(program, *packages):
+    """A program of this machine, or one from Debian's packages. Returns its path and its environment."""
+    if found := shutil.which(program):
+        return Path(found), dict(os.environ)
+    home = debian_files(program, *packages)
     return home / "usr/sbin" / program, os.environ | {"LD_LIBRARY_PATH": ":".join(map(str, home.glob("**/lib/*-linux-gnu")))}
 
 

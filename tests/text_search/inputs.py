@@ -1,9 +1,10 @@
 """Seeded texts, documents and queries, and real texts from the documentation of installed packages."""
 
+import gzip
 import importlib.metadata
 import re
 
-from harness import ROOT
+from harness import ROOT, debian_files
 
 PIECES = [
     *"aeEx0157_ .-/:@+&;#<>~'\"\\=!,\n",
@@ -53,7 +54,8 @@ def headline_options(chance):
 def paragraphs(files):
     seen = set()
     for file in files:
-        for paragraph in re.split(r'\n\s*\n|"""', file.read_text(errors="ignore").replace("\0", "")):
+        text = gzip.decompress(file.read_bytes()).decode(errors="ignore") if file.suffix == ".dz" else file.read_text(errors="ignore")
+        for paragraph in re.split(r'\n\s*\n|"""', text.replace("\0", "")):
             if 80 <= len(paragraph) <= 4000 and len(re.findall(r"\b(?:the|of|is|a|to|and)\b", paragraph)) > 2 and paragraph not in seen:
                 seen.add(paragraph)
                 yield paragraph
@@ -64,3 +66,9 @@ def real_texts():
     yield from paragraphs(sorted((ROOT / "docs").glob("**/*.md")))
     files = sorted(file.locate() for package in importlib.metadata.distributions() for file in package.files or [] if file.suffix in (".py", ".pyi", ".json", ""))
     yield from paragraphs(file for file in files if file.is_file() and (file.suffix or file.name == "METADATA"))
+
+
+def many_real_texts():
+    """Paragraphs of the manuals of Linux and Python, and then of the GNU Collaborative International Dictionary of English."""
+    shared = debian_files("texts", "linux-doc", "python3-doc", "dict-gcide") / "usr/share"
+    return paragraphs([*sorted(shared.glob("doc/**/_sources/**/*.txt")), shared / "dictd/gcide.dict.dz"])
