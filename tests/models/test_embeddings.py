@@ -6,7 +6,6 @@ import subprocess
 import sys
 import time
 
-import psycopg
 import pytest
 
 from harness import ROOT, Model, Postgres, at_scope_exit, free_port, spawn, sql_blocks, until
@@ -129,21 +128,34 @@ def test_the_retrieval_example_finds_an_edit(server):
         command = [sys.executable, ROOT / "examples/retrieval/model_server.py", "0"]
         endpoint = spawn(command, stdout=subprocess.PIPE, text=True)
         at_scope_exit(endpoint.kill)
-        url = endpoint.stdout.readline().strip()
+        model, url = None, endpoint.stdout.readline().strip()
     else:
-        url = Model(384).url
+        model = Model(384)
+        url = model.url
     variables = {"user": "root", "password": "unused", "host": "127.0.0.1", "port": library.port, "model_url": url, "ON_ERROR_STOP": 1}
     subprocess.run(["psql", server.url, "-f", ROOT / "examples/retrieval/retrieval.sql", *(f"-v{name}={value}" for name, value in variables.items())], check=True)
     server.expect("SELECT count(embedding) FROM passages", [("3",)])
-    assert server.rows(search) == [("Refunds",)] and "Vector index scan" in str(server.rows(f"EXPLAIN {search}"))
-    question = search.replace("'How do I get my money back?'", "%s")
-    with psycopg.connect(server.url, autocommit=True) as client:
-        for (key, title), topic in zip(itertools.cycle([(2, "Shipping"), (3, "Accounts")]), ["green parrots", "chess openings", "volcanic ash", "violin strings"]):
-            start = time.monotonic()
-            library.run(f"UPDATE documents SET body = 'All about {topic}' WHERE id = {key}")
-            until(lambda topic=topic: client.execute("SELECT count(embedding) FROM passages JOIN documents USING (id) WHERE body LIKE %s", [f"%{topic}"]).fetchone(), (1,))
-            assert client.execute(question, [topic]).fetchone() == (title,)
-            print(f"found after {time.monotonic() - start:.3f} s")
+    server.run(search)
+    plan = str(server.rows("EXPLAIN EXECUTE search('money')"))
+    assert "Vector index scan" in plan and "GIN index scan" in plan
+
+    def best(question):
+        title, score = server.rows(f"EXECUTE search('{question}')")[0]
+        return title, float(score)
+
+    first_in_one, first_in_both = round(1 / 61, 4), round(2 / 61, 4)
+    assert best("How do I get my money back?") == ("Refunds", first_in_one)
+    assert best("E417")[0] == "Shipping" and best("E417")[1] > first_in_one
+    for (key, title), topic in zip(itertools.cycle([(2, "Shipping"), (3, "Accounts")]), ["green parrots", "chess openings", "volcanic ash", "violin strings"]):
+        start = time.monotonic()
+        library.run(f"UPDATE documents SET body = 'All about {topic}' WHERE id = {key}")
+        until(lambda topic=topic: best(topic), (title, first_in_both))
+        print(f"found after {time.monotonic() - start:.3f} s")
+    assert best("E417")[1] == first_in_one
+    if model:
+        model.faults_by_text["Pets. Hamsters"] = (503, {})
+        library.run("INSERT INTO documents VALUES (4, 'Pets', 'Hamsters')")
+        server.expect("EXECUTE search('hamster')", lambda rows: ("Pets", str(first_in_one)) in rows)
 
 
 def create_notes(server):
