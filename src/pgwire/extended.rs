@@ -6,9 +6,9 @@
 use crate::connection::WireConnection;
 use crate::encode::{WireFormat, format_of};
 use crate::message::{BindMessage, StatementOrPortal, violation};
-use crate::parameters;
 use crate::session::{StatementSignature, WireSession};
 use crate::wire::{Disconnect, PortalRows};
+use crate::{array_dimensions, parameters};
 use arrow::array::ArrayRef;
 use eddyline_session::{CommandTag, MemoryCharge, StatementOutcome, TransactionStatus};
 use eddyline_types::identifier::quote_ident;
@@ -145,7 +145,9 @@ impl<C: WireSession> WireConnection<'_, C> {
         let wanted = statement.prepared.as_ref().map_or(&[][..], |p| p.parameters());
         let wanted: Vec<_> = wanted.iter().map(|data_type| self.client.client_type(data_type)).collect();
         let settings = self.wire.replies.text_settings;
-        let values = settings.style.dates.order.scope(|| parameters::decode(&bind, &statement.oids, &wanted, settings.encoding))?;
+        let is_ignored = |number| statement.prepared.as_ref().is_some_and(|p| p.ignores_dimensions(number));
+        let decode = || array_dimensions::decode(&bind, &statement.oids, &wanted, settings.encoding, is_ignored);
+        let values = settings.style.dates.order.scope(decode)?;
         let columns = statement.prepared.as_ref().and_then(|p| p.result()).map_or(0, |s| s.fields().len());
         if bind.result_formats.len() > 1 && bind.result_formats.len() != columns {
             let message = format!("bind message has {} result formats but query has {columns} columns", bind.result_formats.len());

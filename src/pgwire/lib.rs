@@ -6,6 +6,7 @@
 //! This crate knows bytes and message order; what a statement means is the session's. Bytes from a client never panic: every
 //! message is parsed inside its own length (docs/decisions/0006-own-wire-messages.md).
 
+mod array_dimensions;
 mod connection;
 mod copy;
 mod copy_binary;

@@ -127,6 +127,10 @@ pub trait StatementSignature: Send + Sync + 'static {
     fn parameters(&self) -> &[DataType];
     /// Columns of the result, if any.
     fn result(&self) -> Option<&SchemaRef>;
+    /// Whether the dimensions of an array in `$number` make no difference.
+    fn ignores_dimensions(&self, _number: usize) -> bool {
+        false
+    }
 }
 
 impl SessionFactory for Frontend {
@@ -278,5 +282,9 @@ impl StatementSignature for PreparedStatement {
 
     fn result(&self) -> Option<&SchemaRef> {
         self.result.as_ref()
+    }
+
+    fn ignores_dimensions(&self, number: usize) -> bool {
+        self.statement.ignores_dimensions(number)
     }
 }

@@ -92,6 +92,11 @@ impl SessionStatement {
         self.parsed.cursor()
     }
 
+    /// Whether the dimensions of an array in `$number` make no difference, as in `x = ANY($1)`.
+    pub fn ignores_dimensions(&self, number: usize) -> bool {
+        self.parsed.ignores_dimensions(number)
+    }
+
     pub(crate) fn parsed(&self) -> &ParsedStatement {
         &self.parsed
     }

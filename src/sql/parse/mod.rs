@@ -4,6 +4,7 @@
 //! deep, overflows a stack: it gets SQLSTATE 54001. Syntax errors have Postgres' wording and a position in the whole text.
 
 mod alter;
+mod array_parameters;
 mod balance;
 mod bulk_insert;
 mod cdc;

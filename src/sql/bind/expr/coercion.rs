@@ -466,7 +466,7 @@ impl QueryBinder<'_> {
 }
 
 /// In PostgreSQL `int[]` has any number of dimensions; here they are part of the type.
-fn with_dimensions_of(value: &TypedExpr, mut to: DataType) -> DataType {
+pub(super) fn with_dimensions_of(value: &TypedExpr, mut to: DataType) -> DataType {
     fn dimensions(ty: &DataType) -> usize {
         if let DataType::List(element) = ty { 1 + dimensions(element.data_type()) } else { 0 }
     }

@@ -167,7 +167,8 @@ impl QueryBinder<'_> {
         let is_trimmed = matches!(left.flavor, TypeDetail::Char(_)) && is_compared_as_char(&array) && comparison(symbol).is_some();
         if array.is_untyped() {
             let element = if left.ty.is_decimal() { NUMERIC } else { self.typed(left.clone())?.ty };
-            array = self.convert(array, &DataType::new_list(element, true))?;
+            let to = super::coercion::with_dimensions_of(&array, DataType::new_list(element, true));
+            array = self.convert(array, &to)?;
         }
         if is_trimmed && array.element_type().is_some() {
             array = self.flattened(array).and_then(|array| self.call("eddy_trimmed", vec![array])).and_then(super::coercion::folded)?;
