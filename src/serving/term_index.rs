@@ -5,7 +5,7 @@ use arrow::array::{Array, BinaryArray};
 use eddyline_expr::index_terms::{TermQuery, TermSearch};
 use eddyline_store::{KeyWindow, WindowLimit};
 use eddyline_types::Result;
-use eddyline_types::key::prefix_end;
+use eddyline_types::key::{KeyOrder, key_order, prefix_end, take_keys};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
@@ -25,20 +25,25 @@ pub(crate) struct TermCandidates {
     pub is_exact: bool,
 }
 
-fn sorted(mut keys: Vec<&[u8]>) -> BinaryArray {
-    keys.sort_unstable();
-    keys.dedup();
-    BinaryArray::from_iter_values(keys)
+/// Without duplicates.
+fn sorted(keys: &BinaryArray) -> Result<BinaryArray> {
+    let KeyOrder { mut rows, repeats } = key_order(keys);
+    if let Some(repeats) = repeats {
+        rows = rows.into_iter().zip(repeats).filter(|(_, is_repeated)| !is_repeated).map(|(row, _)| row).collect();
+    }
+    take_keys(keys, &rows.into())
 }
 
 impl TermCandidates {
     fn intersection(&self, other: &Self) -> Self {
-        let mut others = other.keys.iter().flatten().peekable();
-        let is_shared = |key: &&[u8]| {
-            while others.next_if(|other| other < key).is_some() {}
-            others.peek() == Some(key)
-        };
-        let shared = Vec::from_iter(self.keys.iter().flatten().filter(is_shared));
+        let (mut shared, mut own, mut theirs) = (Vec::new(), 0, 0);
+        while own < self.keys.len() && theirs < other.keys.len() {
+            // Keys mostly differ in their first bytes, so a call of `memcmp` would cost more than this loop.
+            let order = self.keys.value(own).iter().cmp(other.keys.value(theirs));
+            shared.extend(order.is_eq().then(|| self.keys.value(own)));
+            own += usize::from(order.is_le());
+            theirs += usize::from(order.is_ge());
+        }
         TermCandidates { keys: BinaryArray::from_iter_values(shared), is_exact: self.is_exact && other.is_exact }
     }
 }
@@ -74,7 +79,8 @@ impl TermIndex<'_> {
                         left = left.saturating_sub(found.keys.len()).max(1);
                         all.push(found);
                     }
-                    let keys = sorted(all.iter().flat_map(|found| found.keys.iter().flatten()).collect());
+                    let keys = Vec::from_iter(all.iter().flat_map(|found| found.keys.iter().flatten()));
+                    let keys = sorted(&BinaryArray::from_iter_values(keys))?;
                     Ok(Some(TermCandidates { keys, is_exact: all.iter().all(|found| found.is_exact) }))
                 }
             }
@@ -121,8 +127,8 @@ impl TermIndex<'_> {
         let columns = Vec::from_iter(1..self.index.schema().fields().len());
         let Some(page) = self.index.read_window(&window, WindowLimit::All(limit), &columns).await? else { return Ok(None) };
         let keys = match page.rows {
-            0 => sorted(Vec::new()),
-            rows => sorted(self.table.desc().key_codec()?.encode(&page.columns, rows)?.iter().flatten().collect()),
+            0 => BinaryArray::new_null(0),
+            rows => sorted(&self.table.desc().key_codec()?.encode(&page.columns, rows)?)?,
         };
         Ok(Some(TermCandidates { keys, is_exact: true }))
     }

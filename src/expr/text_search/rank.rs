@@ -61,7 +61,9 @@ fn proximity(document: TsVector<'_>, operands: &[&QueryOperand], weights: &[f32;
     // Of a prefix, only the last lexeme pairs with later operands.
     let mut earlier: Vec<Lexeme<'_>> = Vec::new();
     for operand in operands {
+        let mut last = None;
         for lexeme in find(document, operand) {
+            last = Some(lexeme);
             for other in &earlier {
                 let is_stripped = lexeme.positions().len() == 0 || other.positions().len() == 0;
                 for (a, b) in positions(&lexeme).flat_map(|a| positions(other).map(move |b| (a, b))) {
@@ -74,7 +76,7 @@ fn proximity(document: TsVector<'_>, operands: &[&QueryOperand], weights: &[f32;
                 }
             }
         }
-        earlier.extend(find(document, operand).last());
+        earlier.extend(last);
     }
     total.unwrap_or(NO_PAIR)
 }

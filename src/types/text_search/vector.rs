@@ -134,7 +134,12 @@ impl<'a> TsVector<'a> {
     /// The lexemes that equal a text, or begin with it.
     pub fn find(self, text: &[u8], is_prefix: bool) -> impl Iterator<Item = Lexeme<'a>> {
         let offsets = self.offsets();
-        let later = offsets[offsets.partition_point(|offset| self.entry(offset).text < text)..].iter();
+        // Reads a lexeme only as far as it equals the text.
+        let is_less = |offset: &[u8; 4]| {
+            let terminated = self.0.get(u32::from_be_bytes(*offset) as usize + 1..).unwrap_or_default();
+            terminated.iter().take_while(|byte| **byte != 0).lt(text)
+        };
+        let later = offsets[offsets.partition_point(is_less)..].iter();
         later
             .map(move |offset| self.entry(offset))
             .take_while(move |own| if is_prefix { own.text.starts_with(text) } else { own.text == text })
