@@ -6,8 +6,8 @@ import pytest
 
 from environments import ROOT, TESTS
 
-# Feast's pins conflict with those of the other tests, so only the phase `models` can import this file.
-MODEL_CLIENTS = TESTS / "models/test_clients.py"
+# Feast's pins conflict with those of the other tests, so only the phase `models` can import these files.
+MODEL_CLIENTS = [TESTS / "models/test_clients.py", TESTS / "models/test_hybrid_search.py"]
 
 pytest.register_assert_rewrite("harness")
 
@@ -30,7 +30,7 @@ def pytest_pycollect_makemodule(module_path, parent):
     if parent.config.option.phase == "models":
         is_importable = "mark.model_clients" in module_path.read_text()
     else:
-        is_importable = module_path != MODEL_CLIENTS
+        is_importable = module_path not in MODEL_CLIENTS
     return None if is_importable else OtherPhaseModule.from_parent(parent, path=module_path)
 
 
