@@ -182,7 +182,9 @@ pub(crate) fn get(counter: &AtomicU64) -> u64 {
 /// Adds a shard's statistics to its job's. Rows exchanged between fragments of the job are not counted.
 pub(crate) fn add_to_job(job: &mut JobStats, shard: &ShardStats, is_entry: bool, is_output: bool) {
     job.shards += 1;
-    job.outage = job.outage.take().or_else(|| shard.call_queues.iter().find_map(|queue| queue.outage()));
+    // A stalled call explains more than a slow one.
+    let stalled = shard.call_queues.iter().find_map(|queue| queue.failing_since().and_then(|_| queue.outage()));
+    job.outage = stalled.or(job.outage.take()).or_else(|| shard.call_queues.iter().find_map(|queue| queue.outage()));
     job.errors += get(&shard.errors);
     if is_entry {
         job.rows_in += get(&shard.rows_in);

@@ -80,7 +80,7 @@ impl Default for WorkerConfig {
             open_source: default_source_opener(),
             open_sink: default_sink_opener(),
             alter_sink: Arc::new(|_, _| Box::pin(async { Ok(()) })),
-            open_endpoint: Arc::new(|_, spec| Ok(Arc::new(eddyline_connect::EmbeddingEndpoint::open(spec, spec)?))),
+            open_endpoint: Arc::new(|_, spec| eddyline_connect::open_model(spec, spec)),
         }
     }
 }

@@ -129,7 +129,7 @@ impl<'a> ConnectorOwner<'a> {
         Ok(())
     }
 
-    /// The options of `openai_embedding()`. Only a superuser or a connection sets `api_base`.
+    /// The options of a model call. Only a superuser or a connection sets `api_base`.
     pub fn check_endpoint(&self, spec: &ConnectorSpec) -> Result<()> {
         if spec.options.contains_key("api_base") && !self.is_superuser() && self.granting_connections(spec, "api_base").next().is_none() {
             return Err(permission_denied("permission denied to set api_base")

@@ -6,7 +6,7 @@
 //! Reading order: this file (the source contract), `sink` (the sink contract), `connectors` and `encodings` (the registries), `options`
 //! (`WITH` parsing), [`access`] (file access), `grants` (privileges on secrets and connections), then any connector: [`datagen`],
 //! [`nexmark`], [`preload`], `file`, [`kafka`], `http`, `webhook`, `database`, `redis`, `iceberg`. `external` is the contract of a function
-//! in another process, and `embeddings` the client of embedding models.
+//! in another process, and `models` has the clients of embedding and chat models.
 
 pub mod access;
 mod common;
@@ -15,7 +15,6 @@ mod database;
 pub mod datagen;
 mod deferred_open;
 mod discovery;
-mod embeddings;
 mod encodings;
 mod external;
 mod file;
@@ -26,6 +25,7 @@ mod ignored;
 mod in_flight;
 pub mod kafka;
 mod messages;
+mod models;
 pub mod nexmark;
 mod options;
 pub mod preload;
@@ -50,14 +50,14 @@ pub use discovery::{infer_schema, missing_files_warning};
 pub use eddyline_formats::ColumnDefaults;
 pub use eddyline_formats::convert::DefaultValues;
 pub use eddyline_formats::infer::InferredSchema;
-pub use embeddings::EmbeddingEndpoint;
-pub use external::{CallOutcome, ExternalFunction};
+pub use external::{CallBudget, CallOutcome, ExternalFunction};
 pub use file::{FileSnapshot, encoding_of_name, export_parquet};
 pub use grants::ConnectorOwner;
 pub use iceberg::query::{IcebergQuery, metadata_columns};
 pub use iceberg::sink::{FIRST_SINK, REPEATED_COLUMNS};
 pub use ignored::ignored_options;
 pub use messages::UndecodedRecord;
+pub use models::open_model;
 pub use rate_limit::{SharedPace, SharedPaces};
 pub use redact::Redactor;
 pub use schema_registry::registered_columns;

@@ -139,13 +139,13 @@ pub(super) fn alter_sink(meta: &MetaHandle, frontend: watch::Receiver<Option<Fro
     })
 }
 
-/// Opens endpoints for embeddings that are authorized. They name no files.
+/// Opens endpoints for model calls that are authorized. They name no files.
 pub(super) fn open_endpoint(vault: &Arc<SecretVault>, meta: &MetaHandle) -> OpenEndpoint {
     let (vault, meta) = (vault.clone(), meta.clone());
     Arc::new(move |relation, spec| {
         let catalog = meta.catalog();
         let authorizer = ConnectorAuthorizer { vault: &vault, access: &AccessPolicy::default(), catalog: &catalog };
-        Ok(Arc::new(authorizer.endpoint(relation_of(&catalog, relation)?, spec)?))
+        authorizer.endpoint(relation_of(&catalog, relation)?, spec)
     })
 }
 

@@ -5,7 +5,7 @@
 use crate::frontend::Frontend;
 use crate::session_catalog::SessionCatalog;
 use eddyline_connect::access::AccessPolicy;
-use eddyline_connect::{ConnectorOwner, EmbeddingEndpoint, Redactor, SecretVault};
+use eddyline_connect::{ConnectorOwner, ExternalFunction, Redactor, SecretVault};
 use eddyline_protocol::{Catalog, ConnectorSpec, Frontiers, Relation, RelationKind};
 use eddyline_protocol::{Job, JobStatus};
 use eddyline_serving::ClusterView;
@@ -66,16 +66,16 @@ impl ConnectorAuthorizer<'_> {
         Ok(AuthorizedConnector { spec: revealed, redactor, access: self.access.for_owner(ConnectorOwner::new(self.catalog, owner)) })
     }
 
-    /// An endpoint for the embeddings of a view or sink. The call may stand in a view that it reads, which has its own owner's privileges.
-    pub fn endpoint(&self, relation: &Relation, spec: &ConnectorSpec) -> Result<EmbeddingEndpoint> {
+    /// An endpoint for the model calls of a view or sink. The call may stand in a view that it reads, which has its own owner's privileges.
+    pub fn endpoint(&self, relation: &Relation, spec: &ConnectorSpec) -> Result<Arc<dyn ExternalFunction>> {
         let check = |of: &Relation| ConnectorOwner::new(self.catalog, &of.owner).check_endpoint(spec);
         if !self.catalog.staged.contains_key(&relation.id) && !self.calling_views(relation).into_iter().any(|view| check(view).is_ok()) {
             check(relation)?;
         }
-        EmbeddingEndpoint::open(spec, &self.vault.reveal(spec, &self.catalog.secrets_of(relation.id))?)
+        eddyline_connect::open_model(spec, &self.vault.reveal(spec, &self.catalog.secrets_of(relation.id))?)
     }
 
-    /// The views in a relation's query that may call `openai_embedding()`, themselves or through a function.
+    /// The views in a relation's query that may call a model, themselves or through a function.
     fn calling_views(&self, relation: &Relation) -> Vec<&Relation> {
         let inputs =
             |of: &Relation| of.depends_on.iter().filter_map(|id| self.catalog.relations.get(id)).map(Arc::as_ref).collect::<Vec<_>>();
@@ -86,7 +86,7 @@ impl ConnectorAuthorizer<'_> {
                 open.extend(inputs(input));
             }
         }
-        let calls = |of: &Relation| eddyline_sql::mentions_embeddings(&of.definition);
+        let calls = |of: &Relation| eddyline_sql::mentions_models(&of.definition);
         views
             .into_values()
             .filter(|view| calls(view) || inputs(view).into_iter().any(|input| input.function.is_some() && calls(input)))

@@ -445,7 +445,7 @@ impl SystemTables for SessionSystemTables<'_> {
     }
 
     fn check_endpoint(&self, spec: &eddyline_protocol::ConnectorSpec) -> Result<()> {
-        eddyline_connect::EmbeddingEndpoint::open(spec, &self.session.with_secrets(spec)?).map(drop)
+        eddyline_connect::open_model(spec, &self.session.with_secrets(spec)?).map(drop)
     }
 
     fn table(&self, schema: &str, name: &str) -> Option<Arc<dyn TableSource>> {

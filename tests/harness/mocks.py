@@ -1,4 +1,4 @@
-"""HTTP mocks: a webhook receiver, a schema registry and an embedding model."""
+"""HTTP mocks: a webhook receiver, a schema registry and an endpoint with an embedding and a chat model."""
 
 import hashlib
 import http.server
@@ -74,14 +74,34 @@ class Registry(Web):
         return self.schemas[number - 1] | {"id": number, "subject": subject, "version": self.subjects[subject].index(number) + 1}
 
 
+def sample(schema):
+    """A value of a JSON schema."""
+    match schema:
+        case {"anyOf": [first, *_]}:
+            return sample(first)
+        case {"enum": [first, *_]}:
+            return first
+        case {"properties": fields}:
+            return {name: sample(field) for name, field in fields.items()}
+        case {"items": element}:
+            return [sample(element)]
+    return {"boolean": True, "integer": 1, "number": 0.5, "string": "text"}[schema["type"]]
+
+
 class Model(http.server.ThreadingHTTPServer):
-    """An endpoint whose vectors count words. The last element differs in every response, as the low bits of a real model's do."""
+    """An endpoint whose vectors count words. The last element differs in every response, as the low bits of a real model's do.
+
+    Its chat model answers with the prompt in capitals, or with a sample of the requested schema, unless `replies` has the prompt.
+    """
+
+    request_queue_size = 64
 
     def __init__(self, dimensions=8):
         super().__init__(("127.0.0.1", 0), ModelHandler)
         self.dimensions, self.url = dimensions, f"http://127.0.0.1:{self.server_port}/v1"
         self.requests, self.fault, self.is_open = [], None, threading.Event()
-        self.faults_by_text = {}
+        self.faults_by_text, self.replies, self.gates_by_text = {}, {}, {}
+        self.usage = {"total_tokens": 10}
         self.is_open.set()
         serve(self)
         at_scope_exit(self.is_open.set)
@@ -91,6 +111,14 @@ class Model(http.server.ThreadingHTTPServer):
         for word in re.findall(r"\w+", text.lower()):
             counts[int(hashlib.sha256(word.encode()).hexdigest(), 16) % len(counts)] += 1
         return [*counts, len(self.requests) / 4096]
+
+    def completion(self, request):
+        """A reply is the content, or a dictionary of `content`, `refusal` and `finish_reason`."""
+        [prompt] = request["input"]
+        schema = request.get("response_format", {}).get("json_schema", {}).get("schema")
+        reply = self.replies.get(prompt, json.dumps(sample(schema)) if schema else prompt.upper())
+        message = {"role": "assistant", "content": None, "refusal": None} | (reply if isinstance(reply, dict) else {"content": reply})
+        return {"choices": [{"index": 0, "finish_reason": message.pop("finish_reason", "stop"), "message": message}], "usage": self.usage}
 
     def texts(self):
         return [text for request in self.requests for text in request["input"]]
@@ -105,11 +133,16 @@ class Model(http.server.ThreadingHTTPServer):
 class ModelHandler(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         request = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        is_chat = self.path.endswith("/chat/completions")
+        if is_chat:
+            request["input"] = [request["messages"][-1]["content"]]
         self.server.requests.append(request | {"path": self.path, "key": self.headers["authorization"], "at": time.monotonic()})
         self.server.is_open.wait()
+        for text in self.server.gates_by_text.keys() & set(request["input"]):
+            self.server.gates_by_text[text].wait(60)
         # The index says which text an embedding is for, not the order.
         data = [{"index": at, "embedding": self.server.vector(text)} for at, text in enumerate(request["input"])][::-1]
-        status, headers, body = self.server.fault or (200, {}, {"data": data})
+        status, headers, body = self.server.fault or (200, {}, self.server.completion(request) if is_chat else {"data": data})
         if any("poison" in text for text in request["input"]):
             status, body = 400, {"error": {"message": "This model's maximum context length is 8192 tokens"}}
         for text in self.server.faults_by_text.keys() & set(request["input"]):

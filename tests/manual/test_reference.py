@@ -32,7 +32,7 @@ def test_every_function_has_a_description_and_an_example():
 
 @pytest.mark.parametrize("chapter", CHAPTERS, ids=lambda chapter: chapter.name)
 def test_function_examples_give_their_results(server, chapter):
-    if "openai_embedding" in chapter.functions():
+    if {"openai_embedding", "openai_chat"} & chapter.functions():
         server.run(f"CREATE CONNECTION model WITH (api_base = '{Model(384).url}', model = 'words')")
     server.run(*chapter.setup)
     failures = []

@@ -26,6 +26,7 @@ mod jsonpath;
 mod maps;
 mod matcher;
 mod math;
+mod models;
 mod networks;
 mod numerics;
 mod parse_times;
@@ -45,6 +46,7 @@ mod vectors;
 pub(crate) use format_numbers::to_number;
 pub use jsonpath::check as check_path;
 pub(crate) use math::logarithm;
+pub use models::{BOUND_CHAT, CHAT};
 pub use numerics::fit_numbers;
 pub use series::{SERIES, SeriesRows};
 pub use text_search::is_text_search_function;
@@ -145,6 +147,7 @@ pub fn chapters() -> Vec<(&'static str, Vec<Overload>)> {
             "Arrays",
             [arrays::all(), containers::all(), finalizers::all(), series::all(), maps::all(), enums::all(), domains::all()].concat(),
         ),
+        ("Models", models::all()),
         ("Network addresses", networks::all()),
         ("Text search", text_search::all()),
         ("Vectors", vectors::all()),
@@ -230,7 +233,7 @@ impl Hash for OverloadedFunction {
 }
 
 /// Functions whose result can differ between calls.
-const VOLATILE: [&str; 9] = [
+const VOLATILE: [&str; 10] = [
     "random",
     "gen_random_uuid",
     "gen_random_bytes",
@@ -240,6 +243,7 @@ const VOLATILE: [&str; 9] = [
     "clock_timestamp",
     "timeofday",
     EMBEDDING,
+    BOUND_CHAT,
 ];
 
 fn external(error: Error) -> DataFusionError {

@@ -1,9 +1,11 @@
-//! An external function of a text, such as `openai_embedding()`. No barrier waits for it: a row is emitted with NULL, and again with its result.
+//! An external function of a text, `openai_embedding()` or `openai_chat()`. No barrier waits for it: a row is emitted with NULL, and again
+//! with its result.
 //!
 //! A result is stored by the digest of its text while any row has that text. So a retraction takes back what was emitted, even if the
 //! endpoint would answer differently now, and only a text that no row had before the epoch costs a request.
 
 use super::queue::{CallDigest, CallQueue, PendingCall};
+use super::usage::UsageTable;
 use crate::models::{emit, numbers};
 use crate::state::write::StateTable;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_errors};
@@ -50,9 +52,12 @@ enum CallPhase {
 
 /// Appends the result for a text column, computed asynchronously.
 pub struct DeferredCallOperator {
+    /// The function, for error records.
+    function: &'static str,
     text: usize,
     contents: StateTable,
     waiting: StateTable,
+    usage: Option<UsageTable>,
     queue: Arc<CallQueue>,
     /// The input and output schemas.
     schemas: [SchemaRef; 2],
@@ -100,9 +105,11 @@ impl DeferredCallOperator {
         queue: Arc<CallQueue>,
     ) -> Result<Self> {
         Ok(DeferredCallOperator {
+            function: node.endpoint.model_function(),
             text: node.text,
             contents: StateTable::new(tables(node.contents)?)?,
             waiting: StateTable::new(tables(node.waiting)?)?,
+            usage: node.usage.map(|id| UsageTable::new(tables(id)?)).transpose()?,
             queue,
             schemas: schemas.map(|schema| row_errors::nullable(schema)),
             input: Vec::new(),
@@ -143,6 +150,16 @@ impl DeferredCallOperator {
         self.queue.request(new);
     }
 
+    /// Avoids paying for texts whose rows were deleted while they waited.
+    fn withdraw_calls(&mut self) {
+        let is_obsolete = |digest: &CallDigest| self.touched.get(digest).is_some_and(|content| content.rows == 0);
+        if self.touched.iter().any(|(digest, content)| content.rows == 0 && self.requested.contains_key(digest)) {
+            for digest in self.queue.withdraw(is_obsolete) {
+                self.requested_bytes -= self.requested.remove(&digest).unwrap_or(0);
+            }
+        }
+    }
+
     /// Merges the epoch's changes and responses into the stored state of their texts.
     fn update_contents(&mut self, stored: &RecordBatch, cx: &mut OpContext) -> Result<()> {
         for row in 0..stored.num_rows() {
@@ -156,6 +173,7 @@ impl DeferredCallOperator {
             (content.is_answered, content.is_changed) = (true, true);
             content.result = content.answer.as_ref().and_then(|answer| answer.as_ref().ok()).cloned();
         }
+        self.withdraw_calls();
         let (digests, changed): (Vec<&CallDigest>, Vec<&TextState>) = self.touched.iter().filter(|(_, content)| content.is_changed).unzip();
         let columns = vec![
             digest_column(digests.into_iter()),
@@ -204,7 +222,7 @@ impl DeferredCallOperator {
             }
         }
         let rows = Chunk::new(RecordBatch::try_new(self.schemas[0].clone(), row_columns.to_vec())?, weights.clone())?;
-        row_errors::record(cx, "openai_embedding()", &rows, &errors);
+        row_errors::record(cx, self.function, &rows, &errors);
         let mut columns = take_arrays(row_columns, &changes.iter().map(|change| change.0).collect::<UInt32Array>(), None)?;
         columns.push(result_column(&self.schemas[1], changes.iter().map(|change| change.2))?);
         emit(&mut self.output, &self.schemas[1], columns, changes.iter().map(|change| change.1).collect())
@@ -226,6 +244,9 @@ impl DeferredCallOperator {
 
     fn next_request(&mut self) -> Result<Option<StateRequest>> {
         let keys = |table: &StateTable, digests: ArrayRef| table.codec.encode(std::slice::from_ref(&digests), digests.len());
+        if let Some(usage) = self.usage.as_ref().filter(|usage| !usage.is_loaded() && self.phase != CallPhase::Done) {
+            return usage.request().map(Some);
+        }
         if self.phase == CallPhase::ReadContents {
             self.phase = CallPhase::ReadAnswered;
             return Ok(Some(StateRequest::Get {
@@ -274,6 +295,10 @@ impl Operator for DeferredCallOperator {
     }
 
     fn supply(&mut self, stored: StateRows, cx: &mut OpContext) -> Result<()> {
+        if let Some(usage) = self.usage.as_mut().filter(|usage| !usage.is_loaded()) {
+            usage.load(&stored.rows, &self.queue);
+            return Ok(());
+        }
         match self.phase {
             CallPhase::ReadAnswered => self.update_contents(&stored.rows, cx).and_then(|()| self.pass_input(cx)),
             CallPhase::ReadBacklog => self.release(&stored.rows, cx),
@@ -291,6 +316,7 @@ impl Operator for DeferredCallOperator {
             self.touched.entry(digest).or_default().answer = Some(answer);
             cx.is_changed = true;
         }
+        self.usage.iter_mut().try_for_each(|usage| usage.save(self.queue.usage(), cx))?;
         self.epoch = barrier.epoch.0 as i64;
         self.phase = if self.input.is_empty() && self.touched.is_empty() { CallPhase::ReadBacklog } else { CallPhase::ReadContents };
         Ok(())

@@ -1,5 +1,6 @@
 //! The queue between an operator and the task that makes its external calls.
 
+use super::usage::BudgetUsage;
 use crate::arrivals::ArrivalTimes;
 use arrow::array::ArrayRef;
 use eddyline_types::Result;
@@ -35,6 +36,7 @@ struct CallQueueState {
     /// The time of the last barrier.
     now_ms: u64,
     waker: Option<Waker>,
+    usage: BudgetUsage,
 }
 
 impl CallQueue {
@@ -61,6 +63,15 @@ impl CallQueue {
         shared.wanted.extend(calls);
         let is_empty = shared.wanted.is_empty();
         shared.waker.take_if(|_| !is_empty).into_iter().for_each(Waker::wake);
+    }
+
+    /// Removes calls that the task has not taken yet, and returns their digests. They get no answer.
+    pub(super) fn withdraw(&self, is_obsolete: impl Fn(&CallDigest) -> bool) -> Vec<CallDigest> {
+        let mut shared = self.shared();
+        let withdrawn = Vec::from_iter(shared.wanted.iter().map(|call| call.digest).filter(&is_obsolete));
+        shared.wanted.retain(|call| !is_obsolete(&call.digest));
+        shared.answered += withdrawn.len() as i64;
+        withdrawn
     }
 
     /// Called at each barrier, with its time.
@@ -91,6 +102,43 @@ impl CallQueue {
             }
             count => Poll::Ready(shared.wanted.drain(..count).collect()),
         }
+    }
+
+    /// Whether a call waits to be taken.
+    pub fn has_calls(&self) -> bool {
+        !self.shared().wanted.is_empty()
+    }
+
+    /// Ready once a call waits to be taken.
+    pub fn poll_has_calls(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut shared = self.shared();
+        if !shared.wanted.is_empty() {
+            return Poll::Ready(());
+        }
+        shared.waker = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
+    /// Takes up to `count` calls. Each must be answered.
+    pub fn take_calls(&self, count: usize) -> Vec<PendingCall> {
+        let wanted = &mut self.shared().wanted;
+        wanted.drain(..count.min(wanted.len())).collect()
+    }
+
+    /// What the calls have used in the last period in which any was charged. The operator restores it before its first request.
+    pub fn usage(&self) -> BudgetUsage {
+        self.shared().usage
+    }
+
+    pub(super) fn restore_usage(&self, usage: BudgetUsage) {
+        self.shared().usage = usage;
+    }
+
+    /// Adds a request to the usage of a period.
+    pub fn charge(&self, period_start_ms: u64, tokens: u64) {
+        let usage = &mut self.shared().usage;
+        *usage = usage.in_period(period_start_ms);
+        (usage.requests, usage.tokens) = (usage.requests + 1, usage.tokens.saturating_add(tokens));
     }
 
     /// Delivers results of one row each, or permanent errors. The operator applies them at the next barrier.

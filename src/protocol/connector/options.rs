@@ -293,8 +293,8 @@ const REDIS: &[OptionDef] = &[
 const GENERATORS: &[OptionDef] =
     &[option("datagen.", Integer), option("fields.", Text), option("nexmark.", Text), option("preload.", Text)];
 
-/// Of `openai_embedding()`, besides `connection`, `user` and `timeout`.
-const EMBEDDINGS: &[OptionDef] = &[
+/// Of `openai_embedding()` and `openai_chat()`, besides `connection`, `user` and `timeout`.
+const MODELS: &[OptionDef] = &[
     address("api_base", PLAIN_URL),
     option("api_key", Secret),
     option("api_key_secret", Text),
@@ -304,11 +304,19 @@ const EMBEDDINGS: &[OptionDef] = &[
     option("project_id", Text),
     option("batch_size", Integer),
     option("requests_per_minute", Integer),
+    option("system_prompt", Text),
+    option("temperature", Text),
+    option("max_tokens", Integer),
+    option("max_completion_tokens", Integer),
+    option("concurrency", Integer),
+    option("budget_requests", Integer),
+    option("budget_tokens", Integer),
+    option("budget_period", Duration),
 ];
 
 /// All declarations.
 pub fn all() -> impl Iterator<Item = &'static OptionDef> {
-    [COMMON, ENCODINGS, FILES, ICEBERG, KAFKA, DATABASES, HTTP, REDIS, GENERATORS, EMBEDDINGS].into_iter().flatten()
+    [COMMON, ENCODINGS, FILES, ICEBERG, KAFKA, DATABASES, HTTP, REDIS, GENERATORS, MODELS].into_iter().flatten()
 }
 
 /// The declaration of an option.

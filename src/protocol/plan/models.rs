@@ -1,7 +1,8 @@
-//! Operators that serve models: vector indexes, embeddings, and the history of a relation. Each has one shard, and writes its tables at every barrier.
+//! Operators that serve models: vector indexes, model calls, and the history of a relation. Each has one shard, and writes its tables at every barrier.
 
 use super::{ExternalCalls, OperatorDescription, PlanIdMut};
-use crate::catalog::ConnectorSpec;
+use crate::catalog::{ColumnDef, ConnectorSpec};
+use crate::codec::{PROCEDURAL_FUNCTIONS, added_in, since};
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::datatypes::{DataType, Field, Int64Type};
 use eddyline_hnsw::HnswParams;
@@ -76,7 +77,25 @@ impl SegmentHead {
     }
 }
 
-/// Appends the embedding of a text column: NULL until the endpoint has answered.
+/// The spec of a model call has the options of its endpoint. That of `openai_chat()` also has one column, for its result.
+impl ConnectorSpec {
+    /// The result type, if this is a call of `openai_chat()`.
+    pub fn chat_result(&self) -> Option<&ColumnDef> {
+        self.columns.first()
+    }
+
+    /// The function of a model call, for messages.
+    pub fn model_function(&self) -> &'static str {
+        if self.chat_result().is_some() { "openai_chat()" } else { "openai_embedding()" }
+    }
+
+    /// The type that a model call returns.
+    pub fn model_result_type(&self) -> DataType {
+        self.chat_result().map_or_else(vector::data_type, |result| result.data_type.clone())
+    }
+}
+
+/// Appends a model's result for a text column, which is an embedding or the answer to a prompt: NULL until the endpoint has answered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EmbedNode {
     /// Position of the text column.
@@ -87,16 +106,25 @@ pub struct EmbedNode {
     pub contents: TableId,
     /// The changes that were emitted with NULL: [`EmbedNode::waiting_fields`].
     pub waiting: TableId,
+    /// What the calls have used of their budget: [`EmbedNode::usage_fields`]. Every chat call has it, so that no earlier release reads its plan.
+    #[serde(deserialize_with = "since::<PROCEDURAL_FUNCTIONS, _, _>", serialize_with = "added_in::<PROCEDURAL_FUNCTIONS, _, _>")]
+    pub usage: Option<TableId>,
 }
 
 impl EmbedNode {
     /// Columns of a waiting change before those of its row.
     pub const WAITING_COLUMNS: usize = 4;
 
-    /// The key is the SHA-256 of the text. A text that the endpoint has rejected is answered and has no vector.
-    pub fn content_fields() -> Vec<Field> {
+    /// The key is the SHA-256 of the text. A text that the endpoint has rejected is answered and has no result.
+    pub fn content_fields(endpoint: &ConnectorSpec) -> Vec<Field> {
         let (digest, rows) = (required("digest", DataType::Binary), required("rows", DataType::Int64));
-        vec![digest, rows, required("is_answered", DataType::Boolean), Field::new("vector", vector::data_type(), true)]
+        let result = Field::new(if endpoint.chat_result().is_some() { "answer" } else { "vector" }, endpoint.model_result_type(), true);
+        vec![digest, rows, required("is_answered", DataType::Boolean), result]
+    }
+
+    /// The first one is the key, and is 0.
+    pub fn usage_fields() -> Vec<Field> {
+        ["id", "period_start_ms", "requests", "tokens"].map(|name| required(name, DataType::Int64)).into()
     }
 
     /// The first three are the key.
@@ -135,15 +163,15 @@ impl OperatorDescription for VectorIndexNode {
 
 impl OperatorDescription for EmbedNode {
     fn name(&self) -> &'static str {
-        "Embed"
+        if self.endpoint.chat_result().is_some() { "Chat" } else { "Embed" }
     }
 
     fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
-        [&mut self.contents, &mut self.waiting].into_iter().for_each(|table| visit(PlanIdMut::Table(table)));
+        [&mut self.contents, &mut self.waiting].into_iter().chain(&mut self.usage).for_each(|table| visit(PlanIdMut::Table(table)));
     }
 
     fn irrecoverable_state(&self) -> Option<&'static str> {
-        Some("its embeddings")
+        Some(if self.endpoint.chat_result().is_some() { "the answers of its chat model" } else { "its embeddings" })
     }
 
     fn takes_retractions(&self) -> bool {

@@ -3,7 +3,7 @@
 use super::reason::{self, HealthReason};
 use crate::system::cdc::cdc_source_row;
 use crate::system::{BarrierRow, DomainRow, ShardRow, SystemState, is_paused};
-use eddyline_protocol::delay::{DelayStage, StageDelay};
+use eddyline_protocol::delay::{BUDGET_EXHAUSTED, DelayStage, StageDelay};
 use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, Frontiers, JobStatus, StoreVersion};
 use eddyline_types::{DomainId, Epoch, JobId, ObjectId, TableId};
@@ -115,7 +115,9 @@ impl OwnFindings {
                     (reason::SINK_BACKLOG, down, sink.and_then(|sink| sink.error.as_ref()))
                 }
                 DelayStage::Model => {
-                    (reason::MODEL_SLOW, reason::MODEL_DOWN, delay.blocked_since_ms.and_then(|_| stats.get(&delay.job)?.outage.as_ref()))
+                    let outage = delay.blocked_since_ms.and_then(|_| stats.get(&delay.job)?.outage.as_ref());
+                    let is_budget = outage.is_some_and(|outage| outage.starts_with(BUDGET_EXHAUSTED));
+                    (reason::MODEL_SLOW, if is_budget { reason::MODEL_BUDGET } else { reason::MODEL_DOWN }, outage)
                 }
                 DelayStage::Watermark => (reason::WATERMARK, reason::WATERMARK, None),
             };

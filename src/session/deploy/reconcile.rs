@@ -321,7 +321,7 @@ fn has_same_attributes(a: &Catalog, b: &Catalog) -> bool {
 fn check_unused(catalog: &Catalog, connection: &str) -> Result<()> {
     let uses = |relation: &&Arc<Relation>| {
         eddyline_sql::connection_of(&relation.definition).is_some_and(|(name, _)| name == connection)
-            || eddyline_sql::mentions_embeddings(&relation.definition) && relation.definition.contains(&format!("\"{connection}\""))
+            || eddyline_sql::mentions_models(&relation.definition) && relation.definition.contains(&format!("\"{connection}\""))
     };
     let Some(user) = catalog.relations.values().find(uses) else { return Ok(()) };
     Err(Error::user(

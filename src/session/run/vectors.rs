@@ -1,14 +1,14 @@
-//! What a query needs for vectors: the embeddings of its texts, and the settings of an index search.
+//! What a query needs for models and vectors: the results of its model calls, and the settings of an index search.
 
 use crate::session::Session;
 use arrow::array::{Array, ArrayRef, AsArray, new_null_array};
-use eddyline_connect::{CallOutcome, EmbeddingEndpoint, ExternalFunction};
+use eddyline_connect::{CallOutcome, open_model};
 use eddyline_serving::CancelToken;
 use eddyline_serving::direct::{DirectPlan, VectorSearch};
 use eddyline_sql::statement::SelectQuery;
-use eddyline_types::{Result, vector};
+use eddyline_types::Result;
 
-/// The parameters of a query, then its embeddings.
+/// The parameters of a query, then the results of its model calls.
 pub(super) async fn with_embeddings(
     session: &mut Session,
     select: &SelectQuery,
@@ -19,12 +19,13 @@ pub(super) async fn with_embeddings(
     for call in &select.embeddings {
         let texts = call.text.evaluate(&[], 1, &parameters, &[])?;
         if texts.is_null(0) || texts.as_string::<i32>().value(0).is_empty() {
-            parameters.push(new_null_array(&vector::data_type(), 1));
+            parameters.push(new_null_array(&call.endpoint.model_result_type(), 1));
             continue;
         }
-        let endpoint = EmbeddingEndpoint::open(&call.endpoint, &session.with_secrets(&call.endpoint)?)?;
+        let endpoint = open_model(&call.endpoint, &session.with_secrets(&call.endpoint)?)?;
         match cancel.race(endpoint.call(&[texts])).await? {
             CallOutcome::Results(vectors) => parameters.push(vectors),
+            CallOutcome::Metered { result, .. } => parameters.push(result?),
             CallOutcome::Rejected(error) | CallOutcome::Failed(error) | CallOutcome::RetryAfter(_, error) => return Err(error),
         }
     }

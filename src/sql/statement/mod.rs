@@ -130,7 +130,7 @@ pub trait SystemTables: Send + Sync {
         Ok(())
     }
 
-    /// Refuses wrong options of `openai_embedding()`.
+    /// Refuses wrong options of a model call.
     fn check_endpoint(&self, spec: &eddyline_protocol::ConnectorSpec) -> eddyline_types::Result<()> {
         let _ = spec;
         Ok(())
@@ -374,12 +374,12 @@ pub struct SelectQuery {
     pub embeddings: Vec<QueryEmbedding>,
 }
 
-/// A call of `openai_embedding()` that has one value for a whole query.
+/// A model call that has one value for a whole query.
 #[derive(Clone, Debug)]
 pub struct QueryEmbedding {
     /// The endpoint to call.
     pub endpoint: eddyline_protocol::ConnectorSpec,
-    /// The text to embed, computed from the query's parameters.
+    /// The text or prompt, computed from the query's parameters.
     pub text: Arc<eddyline_expr::direct::DirectExpr>,
 }
 

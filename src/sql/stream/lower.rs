@@ -350,8 +350,9 @@ fn check_except(expr: &Logical, allowed: &str) -> Result<()> {
                 if of_time {
                     let instead = "A view can compare a column with it in WHERE or HAVING, as in ts > now() - INTERVAL '1 hour'.";
                     Some(refused(&format!("{name}() outside a filter"), instead))
-                } else if name == eddyline_expr::functions::EMBEDDING {
-                    Some(refused("openai_embedding() outside a select list", "Compute it in the select list of a subquery."))
+                } else if embeddings::as_call(e).is_some() {
+                    let call = format!("{}() outside a select list", name.trim_start_matches("eddy_"));
+                    Some(refused(&call, "Compute it in the select list of a subquery."))
                 } else if name == PROCTIME {
                     Some(refused("proctime()", "Give the source or table a generated column: seen_at timestamptz AS proctime()."))
                 } else if f.func.signature().volatility == Volatility::Volatile {

@@ -1,11 +1,11 @@
-//! Plans of the operators that serve models: vector indexes, embeddings and the history of a relation.
+//! Plans of the operators that serve models: vector indexes, model calls and the history of a relation.
 
 use super::description::StreamOpDescription;
 use super::fragment::{GraphBuilder, OpenFragment, PlannedJob, view_job};
 use super::lower::{expression, filter_plan, project_plan};
 use super::plan::{RowDistribution, StreamOp, StreamPlan, column_expr};
 use crate::bind::ddl::index_methods::dimensions;
-use crate::bind::expr::embeddings::{EmbeddingCalls, endpoint_of, replace_calls};
+use crate::bind::expr::embeddings::{ModelCalls, as_call, endpoint_of, replace_calls};
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::{Column, DFSchema};
 use datafusion::logical_expr::{Expr as Logical, lit};
@@ -16,7 +16,7 @@ use eddyline_protocol::catalog::IndexDef;
 use eddyline_protocol::constraint::IndexMethod;
 use eddyline_protocol::plan::{EmbedNode, HistoryNode, SegmentHead, VectorIndexNode};
 use eddyline_protocol::{ConnectorSpec, OperatorKind, Relation};
-use eddyline_types::{Error, Result, vector};
+use eddyline_types::{Error, Result};
 use std::collections::BTreeMap;
 
 /// The planner's counterparts of the plan nodes with the same names.
@@ -41,7 +41,10 @@ impl StreamOpDescription for ModelOp {
     fn explain(&self, _plan: &StreamPlan) -> String {
         match self {
             ModelOp::VectorIndex(shape) => format!("VectorIndex {}", shape.distance.names()[3]),
-            ModelOp::Embed { endpoint, .. } => format!("Embed by {}", endpoint.options.get("model").map_or("", String::as_str)),
+            ModelOp::Embed { endpoint, .. } => {
+                let action = if endpoint.chat_result().is_some() { "Chat with" } else { "Embed by" };
+                format!("{action} {}", endpoint.options.get("model").map_or("", String::as_str))
+            }
             ModelOp::History => "History".into(),
         }
     }
@@ -77,26 +80,33 @@ pub(super) fn history(rows: StreamPlan, mut wanted: Vec<usize>) -> Result<Stream
     Ok(StreamPlan { key: Some(key), ..ModelOp::History.above(rows, HistoryNode::period_fields()) }.select(wanted))
 }
 
-/// Computes the calls of `openai_embedding()` in some expressions below them, and makes the expressions read those columns.
+/// Computes the model calls in some expressions below them, and makes the expressions read those columns.
 /// Returns the plan with the names of its columns.
 pub(super) fn embed(mut input: StreamPlan, schema: &DFSchema, exprs: &mut [Logical]) -> Result<(StreamPlan, DFSchema)> {
     let name = |at: usize| format!("eddy_column_{at}");
     let column = |at: usize| Logical::Column(Column::new_unqualified(name(at)));
     let width = input.schema.len();
-    let mut calls = EmbeddingCalls::default();
-    // Each call adds a column for its text and one for its vector.
-    let mut added: BTreeMap<usize, [Logical; 2]> = BTreeMap::new();
+    let mut calls = ModelCalls::default();
+    // Each call adds a column for its text and one for its result.
+    let result = |at: usize| column(width + 2 * at + 1);
+    // The conditions under which a call's result is final: its own, and those of the calls that it reads.
+    let mut arrivals: BTreeMap<usize, Vec<Logical>> = BTreeMap::new();
     let mut replace = |call: Logical, conditions: &[Logical]| {
-        let mut settled = Vec::new();
-        for condition in conditions {
-            // A pending vector is NULL, which must not decide the condition.
-            let read = added.values().filter(|[_, vector]| condition.has(|part| part == vector)).cloned();
-            settled.extend(read.map(|[text, vector]| vector.is_not_null().or(text.not_eq(lit("")).is_not_true())));
-            settled.push(condition.clone());
+        let (mut awaited, mut settled) = (Vec::new(), Vec::new());
+        // A pending result is NULL, which must neither decide a condition nor become part of a text.
+        for (position, expr) in conditions.iter().chain(as_call(&call).map(|[_, text]| text)).enumerate() {
+            for arrival in arrivals.iter().filter(|(at, _)| expr.has(|part| *part == result(**at))).flat_map(|(_, all)| all) {
+                if !awaited.contains(arrival) {
+                    awaited.push(arrival.clone());
+                    settled.push(arrival.clone());
+                }
+            }
+            settled.extend(conditions.get(position).cloned());
         }
-        let reads_results = settled.len() > conditions.len();
-        let at = calls.add(call, settled, reads_results);
-        Ok(added.entry(at).or_insert_with(|| [column(width + 2 * at), column(width + 2 * at + 1)])[1].clone())
+        let at = calls.add(call, settled, !awaited.is_empty());
+        awaited.push(result(at).is_not_null().or(column(width + 2 * at).not_eq(lit("")).is_not_true()));
+        arrivals.entry(at).or_insert(awaited);
+        Ok(result(at))
     };
     for expr in exprs {
         *expr = replace_calls(std::mem::take(expr), &[], &mut replace).map_err(from_datafusion)?;
@@ -107,14 +117,16 @@ pub(super) fn embed(mut input: StreamPlan, schema: &DFSchema, exprs: &mut [Logic
             .and_then(|added| schema.join(&added))
             .map_err(from_datafusion)
     };
-    for (options, text) in calls.texts() {
+    for (call, text) in calls.texts() {
         let (count, mut fields) = (input.schema.len(), input.schema.clone());
         let own = fields.iter().enumerate().map(|(at, field)| column_expr(at, field));
         let exprs = own.chain([expression(&text, &extended(&input)?)]).collect::<Result<_>>()?;
         fields.push(Field::new("_text", DataType::Utf8, true));
         let texts = project_plan(input, exprs, (0..count).map(Some).chain([None]).collect(), fields, false)?;
-        input = ModelOp::Embed { text: count, endpoint: endpoint_of(options)? }
-            .above(texts, [Field::new("_embedding", vector::data_type(), true)]);
+        let endpoint = endpoint_of(call)?;
+        let name = if endpoint.chat_result().is_some() { "_answer" } else { "_embedding" };
+        let result = Field::new(name, endpoint.model_result_type(), true);
+        input = ModelOp::Embed { text: count, endpoint }.above(texts, [result]);
     }
     let schema = extended(&input)?;
     Ok((input, schema))
@@ -132,8 +144,14 @@ impl GraphBuilder {
             ModelOp::Embed { text, endpoint } => OperatorKind::Embed(Box::new(EmbedNode {
                 text: *text,
                 endpoint: endpoint.clone(),
-                contents: self.table("embeddings", EmbedNode::content_fields(), vec![0], 0),
+                contents: self.table(
+                    endpoint.chat_result().map_or("embeddings", |_| "answers"),
+                    EmbedNode::content_fields(endpoint),
+                    vec![0],
+                    0,
+                ),
                 waiting: self.table("waiting", EmbedNode::waiting_fields(&input.schema), vec![0, 1, 2], 0),
+                usage: endpoint.chat_result().map(|_| self.table("usage", EmbedNode::usage_fields(), vec![0], 0)),
             })),
             ModelOp::History => {
                 let (key, [valid_from, _]) = (input.key.clone().unwrap_or_default(), HistoryNode::period_fields());

@@ -1,13 +1,13 @@
 //! Redacts credentials in SQL text, by the statement's structure and the declared types of options.
 //!
-//! A credential is the value of an option of a connector, a part of one, an option of `openai_embedding()`, or what follows the name of a
+//! A credential is the value of an option of a connector, a part of one, an option of a model call, or what follows the name of a
 //! secret or a role. The work is done on tokens, so it also covers a statement that is cut off, and a definition that an earlier release damaged.
 
 use crate::bind::expr::embeddings::{as_call, endpoint_of};
 use crate::parse::{ObjectTree, SqlWords, StatementTree, TextPositions, parse};
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{Expr, LogicalPlan, lit};
-use eddyline_expr::functions::EMBEDDING;
+use eddyline_expr::functions::{CHAT, EMBEDDING};
 use eddyline_expr::walk::{WalkPlan, WalkTree};
 use eddyline_protocol::connector::options::{self, OptionType, REDACTED};
 use eddyline_protocol::{Catalog, Relation, RelationKind};
@@ -20,6 +20,9 @@ use std::ops::Range;
 
 /// Maximum bytes shown of a statement that may hold credentials, because tokenizing it is not charged to a memory budget.
 const MAX_SHOWN: usize = 64 << 10;
+
+/// The functions whose first argument has the options of an endpoint.
+const MODEL_FUNCTIONS: [&str; 2] = [EMBEDDING, CHAT];
 
 /// A token and its bytes.
 struct Lexeme {
@@ -124,8 +127,8 @@ fn from_noun(statement: &[Lexeme]) -> Option<&[Lexeme]> {
     Some(&rest[rest.iter().position(|lexeme| !lexeme.is_any(&modifiers))?..])
 }
 
-/// The options of `openai_embedding()` as they may be shown; `None`: the text is no JSON object. `is_argument`: it is known to be such options.
-fn embedding_options(text: &str, is_argument: bool) -> Option<Cow<'_, str>> {
+/// The options of a model call as they may be shown; `None`: the text is no JSON object. `is_argument`: it is known to be such options.
+fn model_options(text: &str, is_argument: bool) -> Option<Cow<'_, str>> {
     let bytes = json::build::parse(text).ok().filter(|bytes| Json(bytes).kind() == JsonKind::Object)?;
     let object = Json(&bytes);
     let names_model = ["model", "connection", "api_base"].iter().any(|name| object.get(name).is_some());
@@ -148,9 +151,10 @@ fn embedding_options(text: &str, is_argument: bool) -> Option<Cow<'_, str>> {
     Some(if is_options && is_changed { Cow::Owned(format!("{}}}", String::from_utf8_lossy(&shown))) } else { Cow::Borrowed(text) })
 }
 
-/// A cheap test for options of `openai_embedding()`, to avoid tokenizing other statements.
-pub fn mentions_embeddings(text: &str) -> bool {
-    text.contains("api_") || text.as_bytes().windows(EMBEDDING.len()).any(|word| word.eq_ignore_ascii_case(EMBEDDING.as_bytes()))
+/// A cheap test for options of a model call, to avoid tokenizing other statements.
+pub fn mentions_models(text: &str) -> bool {
+    let has = |name: &&str| text.as_bytes().windows(name.len()).any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
+    text.contains("api_") || MODEL_FUNCTIONS.iter().any(has)
 }
 
 /// A cheap test for the URL of a function that reads files.
@@ -251,20 +255,20 @@ impl<'a> Redaction<'a> {
         }
     }
 
-    /// The options of `openai_embedding()`: in a call, in a constant that a function passes on, and in the body of a new function.
-    fn embeddings(&mut self, statement: &[Lexeme], has_bodies: bool) {
+    /// The options of a model call: in a call, in a constant that a function passes on, and in the body of a new function.
+    fn model_calls(&mut self, statement: &[Lexeme], has_bodies: bool) {
         let is_function = has_bodies && from_noun(statement).is_some_and(|object| object[0].is("function"));
         let mut at = 0;
         while let Some(lexeme) = statement.get(at) {
             at += 1;
-            if lexeme.name().is_some_and(|name| name.eq_ignore_ascii_case(EMBEDDING))
+            if lexeme.name().is_some_and(|name| MODEL_FUNCTIONS.iter().any(|function| name.eq_ignore_ascii_case(function)))
                 && statement.get(at).is_some_and(|next| next.token == Token::LParen)
             {
                 let argument = element(&statement[at + 1..]);
-                self.embedding_argument(argument);
+                self.model_argument(argument);
                 at += argument.len() + 1;
-            } else if let Some(text) = lexeme.string().filter(|text| mentions_embeddings(text)) {
-                let shown = embedding_options(text, false).or_else(|| is_function.then(|| redacted_with(text, false)));
+            } else if let Some(text) = lexeme.string().filter(|text| mentions_models(text)) {
+                let shown = model_options(text, false).or_else(|| is_function.then(|| redacted_with(text, false)));
                 if let Some(Cow::Owned(shown)) = shown {
                     self.hide(std::slice::from_ref(lexeme), &quoted(&shown));
                 }
@@ -272,13 +276,13 @@ impl<'a> Redaction<'a> {
         }
     }
 
-    fn embedding_argument(&mut self, argument: &[Lexeme]) {
+    fn model_argument(&mut self, argument: &[Lexeme]) {
         let strings = || argument.iter().filter_map(|lexeme| Some((std::slice::from_ref(lexeme), lexeme.string()?)));
         // Options that an expression puts together cannot be told from their names.
         let has_credentials =
             strings().any(|(_, text)| text.replace("api_key_secret", "").contains("api_key") || text.contains(['@', '?']));
         for (lexeme, text) in strings() {
-            match embedding_options(text, true) {
+            match model_options(text, true) {
                 Some(Cow::Owned(shown)) => self.hide(lexeme, &quoted(&shown)),
                 None if has_credentials => self.hide(lexeme, &quoted(REDACTED)),
                 Some(Cow::Borrowed(_)) | None => {}
@@ -312,7 +316,7 @@ pub(super) fn redacted_with(text: &str, has_bodies: bool) -> Cow<'_, str> {
     let (mut redaction, lexemes) = Redaction::of(text);
     for statement in statements(&lexemes) {
         redaction.options(statement);
-        redaction.embeddings(statement, has_bodies);
+        redaction.model_calls(statement, has_bodies);
     }
     if mentions_file_urls(text) {
         for (lexeme, url) in lexemes.iter().filter_map(|lexeme| Some((lexeme, lexeme.string()?))) {
@@ -333,21 +337,21 @@ fn beginning(text: &str) -> &str {
 pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let verb = SqlWords { text, at: 0 }.next();
     let has_options = verb.is_some_and(|(verb, _)| matches!(verb.as_str(), "create" | "alter" | "explain" | "prepare" | "set" | "apply"));
-    if has_options || text.contains(';') || mentions_embeddings(text) || mentions_file_urls(text) {
+    if has_options || text.contains(';') || mentions_models(text) || mentions_file_urls(text) {
         redacted_with(beginning(text), true)
     } else {
         Cow::Borrowed(text)
     }
 }
 
-/// Whether a text that does not parse may hold credentials: it is anything but queries and DML without embeddings.
+/// Whether a text that does not parse may hold credentials: it is anything but queries and DML without model calls.
 fn may_hold_credentials(text: &str) -> bool {
     let mut words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
     let marks = ["create", "alter", "secret", "password", "connector", "connection", "source", "sink", "user", "role", "apply"];
     let verb = SqlWords { text, at: 0 }.next();
     let is_query = verb.is_some_and(|(verb, _)| matches!(verb.as_str(), "select" | "insert" | "update" | "delete" | "with" | "values"));
     let marks = &marks[..if is_query { 2 } else { marks.len() }];
-    mentions_embeddings(text) || mentions_file_urls(text) || words.any(|word| marks.iter().any(|mark| word.eq_ignore_ascii_case(mark)))
+    mentions_models(text) || mentions_file_urls(text) || words.any(|word| marks.iter().any(|mark| word.eq_ignore_ascii_case(mark)))
 }
 
 /// Where a credential could begin in a text without a known structure: at its first string or comment, or behind its first `=` or the like.
@@ -383,7 +387,7 @@ pub(crate) fn may_be_credential(text: &str, at: usize) -> bool {
     let words: Vec<String> = SqlWords { text: statement, at: 0 }.map(|(word, _)| word).collect();
     let has = |any: &[&str]| words.iter().any(|word| any.contains(&word.as_str()));
     let nouns = ["secret", "user", "role", "source", "sink", "connection", "connector", "password", "apply"];
-    let takes_credentials = has(&[EMBEDDING]) || mentions_file_urls(statement) || may_hold_credentials(statement) && has(&nouns);
+    let takes_credentials = has(&MODEL_FUNCTIONS) || mentions_file_urls(statement) || may_hold_credentials(statement) && has(&nouns);
     takes_credentials && first_value(statement).is_some_and(|value| start + value <= at)
 }
 
@@ -406,14 +410,14 @@ pub fn redacted_definition(relation: &Relation) -> String {
 pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
     let mut shown = catalog.clone();
     let may_have_credentials =
-        |relation: &Relation| relation.spec.is_some() || relation.function.is_some() || mentions_embeddings(&relation.definition);
+        |relation: &Relation| relation.spec.is_some() || relation.function.is_some() || mentions_models(&relation.definition);
     shown.relations.update_where(may_have_credentials, |relation| {
         relation.definition = redacted_definition(relation);
         let of_function = relation.function.iter_mut().flat_map(|function| {
             function.arguments.iter_mut().filter_map(|argument| argument.default.as_mut()).chain([&mut function.body])
         });
         let of_columns = relation.columns.iter_mut().flat_map(|column| column.default.iter_mut().chain(&mut column.generated));
-        for text in relation.query.iter_mut().chain(of_function).chain(of_columns).filter(|text| mentions_embeddings(text)) {
+        for text in relation.query.iter_mut().chain(of_function).chain(of_columns).filter(|text| mentions_models(text)) {
             *text = redacted_with(text, false).into_owned();
         }
         let given = relation.spec.iter_mut().flat_map(|spec| spec.options.iter_mut().chain(&mut spec.encode_options));
@@ -425,12 +429,13 @@ pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
     shown
 }
 
-/// A plan as EXPLAIN may show it. A call of `openai_embedding()` has the options of its connection, so only the model is left of them.
+/// A plan as EXPLAIN may show it. A model call has the options of its connection, so only the model is left of them.
 pub(crate) fn redacted_plan(plan: &LogicalPlan) -> Option<LogicalPlan> {
     let redact = |mut part: Expr| {
-        let model = as_call(&part).map(|[options, _]| endpoint_of(options).ok().and_then(|mut endpoint| endpoint.options.remove("model")));
+        let model = as_call(&part).map(|_| endpoint_of(&part).ok().and_then(|mut endpoint| endpoint.options.remove("model")));
         let (Some(model), Expr::ScalarFunction(call)) = (model, &mut part) else { return Ok(Transformed::no(part)) };
-        call.args[0] = lit(model.unwrap_or_default());
+        let options = call.args.len() - 2;
+        call.args[options] = lit(model.unwrap_or_default());
         Ok(Transformed::yes(part))
     };
     plan.clone().map_all_up(|node| node.map_own(|expr| expr.map_up(redact))).ok().map(|plan| plan.data)

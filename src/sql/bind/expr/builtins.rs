@@ -50,6 +50,7 @@ impl QueryBinder<'_> {
                 self.registered("eddy_type_name", vec![oid, modifier]).and_then(|own| self.choice("coalesce", vec![own, stock]))?
             }
             ("openai_embedding", [_, _]) => self.embedding(args.remove(0), args.remove(0))?,
+            ("openai_chat", [_, _] | [_, _, _]) => self.chat(take(args))?,
             ("make_array", _) => self.array(take(args))?,
             ("pg_typeof", [TypedExpr { domain: Some(domain), ty, .. }]) => {
                 TypedExpr::literal(format!("{}{}", domain.of.name, if *ty == domain.data_type { "" } else { "[]" }))

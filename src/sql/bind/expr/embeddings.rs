@@ -1,13 +1,15 @@
-//! `openai_embedding(options, text)`. A view computes it in an operator of its own. In a query it becomes a parameter, which the session
-//! fills before the query runs.
+//! Model calls: `openai_embedding(options, text)` and `openai_chat(options, prompt [, type])`. A view computes each in an operator of its
+//! own. In a query it becomes a parameter, which the session fills before the query runs.
 
 mod conditions;
 mod subqueries;
 
-pub(crate) use conditions::{EmbeddingCalls, replace_calls};
+pub(crate) use conditions::{ModelCalls, replace_calls};
 pub(crate) use subqueries::lift_calls;
 
+use super::calls::types_of;
 use super::literals::parameter;
+use super::value::{internal, null};
 use super::{TypedExpr, constant};
 use crate::bind::ddl::objects::with_connection;
 use crate::bind::query::QueryBinder;
@@ -20,27 +22,39 @@ use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Expr, LogicalPlan, Volatility, lit};
 use eddyline_expr::direct::DirectExpr;
 use eddyline_expr::errors::from_datafusion;
-use eddyline_expr::functions::EMBEDDING;
+use eddyline_expr::functions::resolve::unknown;
+use eddyline_expr::functions::{BOUND_CHAT, CHAT, EMBEDDING};
 use eddyline_expr::walk::{WalkPlan, WalkTree};
-use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::catalog::secret_reference;
 use eddyline_protocol::declared_type::DeclaredType;
+use eddyline_protocol::{ConnectorSpec, codec};
 use eddyline_types::json::{self, Json, JsonKind, ObjectBuilder};
 use eddyline_types::sql_types::JSONB;
-use eddyline_types::{Error, Result, SqlState, vector};
+use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
 /// The options and the text of a call.
 pub(crate) fn as_call(expr: &Expr) -> Option<&[Expr; 2]> {
     match expr {
-        Expr::ScalarFunction(call) if call.name() == EMBEDDING => call.args.as_slice().try_into().ok(),
+        Expr::ScalarFunction(call) if [EMBEDDING, BOUND_CHAT].contains(&call.name()) => call.args.last_chunk(),
         _ => None,
     }
 }
 
-/// The options in a constant object.
-pub(crate) fn endpoint_of(options: &Expr) -> Result<ConnectorSpec> {
-    let wrong = |what: &str| Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("the options of openai_embedding() {what}"));
+/// The options of a bound call, and its result type.
+pub(crate) fn endpoint_of(call: &Expr) -> Result<ConnectorSpec> {
+    let (columns, options) = match if let Expr::ScalarFunction(call) = call { call.args.as_slice() } else { &[] } {
+        [options, _] => (Vec::new(), options),
+        [_, Expr::Literal(ScalarValue::Binary(Some(result)), _), options, _] => (vec![codec::decode(result)?], options),
+        _ => return Err(Error::internal("a model call has lost its arguments")),
+    };
+    with_options(ConnectorSpec { columns, ..ConnectorSpec::default() }, options)
+}
+
+/// Adds the options in a constant object.
+fn with_options(endpoint: ConnectorSpec, options: &Expr) -> Result<ConnectorSpec> {
+    let function = endpoint.model_function();
+    let wrong = |what: &str| Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("the options of {function} {what}"));
     let bytes = match constant(options)? {
         Some(ScalarValue::LargeBinary(Some(bytes))) if Json(&bytes).kind() == JsonKind::Object => bytes,
         _ => return Err(wrong("must be a constant JSON object")),
@@ -49,13 +63,13 @@ pub(crate) fn endpoint_of(options: &Expr) -> Result<ConnectorSpec> {
         JsonKind::String | JsonKind::Number => Ok((name.to_owned(), value.text().to_owned())),
         _ => Err(wrong(&format!("must be strings or numbers, and \"{name}\" is not"))),
     });
-    Ok(ConnectorSpec { options: options.collect::<Result<_>>()?, ..ConnectorSpec::default() })
+    Ok(ConnectorSpec { options: options.collect::<Result<_>>()?, ..endpoint })
 }
 
 impl QueryBinder<'_> {
-    /// A call whose options are checked, and complete with those of their connection.
-    pub(super) fn embedding(&mut self, options: TypedExpr, text: TypedExpr) -> Result<TypedExpr> {
-        let (mut endpoint, context) = (endpoint_of(&self.convert(options, &JSONB)?.expr)?, self.binder.context);
+    /// Checks the options of a call and completes them with those of their connection. Returns them also as an argument.
+    fn model_options(&mut self, endpoint: ConnectorSpec, options: TypedExpr) -> Result<(ConnectorSpec, TypedExpr)> {
+        let (mut endpoint, context) = (with_options(endpoint, &self.convert(options, &JSONB)?.expr)?, self.binder.context);
         if let Some(secret) = endpoint.options.remove("api_key_secret") {
             endpoint.options.insert("api_key".into(), secret_reference(&secret));
         }
@@ -68,9 +82,31 @@ impl QueryBinder<'_> {
         let mut object = ObjectBuilder::default();
         endpoint.options.iter().for_each(|(name, value)| json::build::string(value, object.value(name.as_str())));
         let options = TypedExpr::new(lit(ScalarValue::LargeBinary(Some(object.finish()?))), JSONB);
+        Ok((endpoint, options))
+    }
+
+    pub(super) fn embedding(&mut self, options: TypedExpr, text: TypedExpr) -> Result<TypedExpr> {
+        let (endpoint, options) = self.model_options(ConnectorSpec::default(), options)?;
         let dimensions = endpoint.options.get("dimensions").and_then(|length| length.trim().parse().ok());
         let declared = dimensions.map(|_| Arc::new(DeclaredType { dimensions, ..DeclaredType::default() }));
         Ok(self.registered(EMBEDDING, vec![options, text])?.declared_as(declared))
+    }
+
+    /// As in `jsonb_populate_record`, an argument gives the result type. Its value is not used.
+    pub(super) fn chat(&mut self, mut args: Vec<TypedExpr>) -> Result<TypedExpr> {
+        if !args[1].is_untyped() && args[1].ty != DataType::Utf8 {
+            return Err(unknown(CHAT, &types_of(&args)));
+        }
+        let result = args.split_off(2).pop().map_or_else(|| TypedExpr::literal(""), TypedExpr::into_whole);
+        if result.is_untyped() {
+            let error = Error::user(SqlState::DATATYPE_MISMATCH, "could not determine the result type of openai_chat()");
+            return Err(error.with_hint("Give a NULL of that type as the third argument, such as NULL::boolean."));
+        }
+        let column = result.definition("answer");
+        let definition = lit(ScalarValue::Binary(Some(codec::encode(&column)?)));
+        let (_, options) = self.model_options(ConnectorSpec { columns: vec![column], ..ConnectorSpec::default() }, args.remove(0))?;
+        let prompt = self.convert(args.remove(0), &DataType::Utf8)?;
+        Ok(TypedExpr { expr: internal(BOUND_CHAT, vec![null(&result.ty)?, definition, options.expr, prompt.expr]), ..result })
     }
 }
 
@@ -79,22 +115,22 @@ pub(crate) fn as_parameters(plan: LogicalPlan, parameters: &[DataType]) -> Resul
     if !conditions::plan_has_call(&plan) {
         return Ok((plan, Vec::new()));
     }
-    let mut replacer = QueryCalls { calls: EmbeddingCalls::default(), given: parameters.len(), types: parameters.to_vec() };
+    let mut replacer = QueryCalls { calls: ModelCalls::default(), given: parameters.len(), types: parameters.to_vec() };
     let plan = replacer.replace_in_plan(plan, &[]).map_err(from_datafusion)?;
-    let per_row =
-        |_| Error::unsupported("openai_embedding() of a column in a query is not supported").with_hint("Use a materialized view.");
-    let embedding = |(options, text): (&Expr, Expr)| {
-        Ok(QueryEmbedding {
-            endpoint: endpoint_of(options)?,
-            text: Arc::new(DirectExpr::new(&text, &replacer.types, &|_| None).map_err(per_row)?),
-        })
+    let embedding = |(call, text): (&Expr, Expr)| {
+        let endpoint = endpoint_of(call)?;
+        let per_row = |_| {
+            Error::unsupported(format!("{} of a column in a query is not supported", endpoint.model_function()))
+                .with_hint("Use a materialized view.")
+        };
+        Ok(QueryEmbedding { text: Arc::new(DirectExpr::new(&text, &replacer.types, &|_| None).map_err(per_row)?), endpoint })
     };
     Ok((plan, replacer.calls.texts().map(embedding).collect::<Result<_>>()?))
 }
 
 /// The calls of a query so far.
 struct QueryCalls {
-    calls: EmbeddingCalls,
+    calls: ModelCalls,
     /// How many parameters the statement has.
     given: usize,
     /// The types of those parameters, then one for each call.
@@ -136,8 +172,9 @@ impl QueryCalls {
         let is_result =
             |part: &Expr| matches!(part, Expr::Placeholder(p) if p.id[1..].parse().is_ok_and(|number: usize| number > self.given));
         let reads_results = known.iter().any(|condition| condition.has(is_result));
+        let result = endpoint_of(&part).map_err(|error| DataFusionError::External(Box::new(error)))?.model_result_type();
         let number = self.given + self.calls.add(part, known, reads_results) + 1;
-        self.types.resize(self.types.len().max(number), vector::data_type());
-        Ok(parameter(&format!("${number}"), Some(vector::data_type())).expr)
+        self.types.resize(self.types.len().max(number), result.clone());
+        Ok(parameter(&format!("${number}"), Some(result)).expr)
     }
 }

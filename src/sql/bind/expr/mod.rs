@@ -18,6 +18,7 @@ mod literals;
 mod maps;
 mod operators;
 mod set_functions;
+pub(crate) mod short_circuits;
 mod sql_functions;
 mod subqueries;
 mod text_search;

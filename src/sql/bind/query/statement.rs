@@ -11,7 +11,7 @@ use datafusion::logical_expr::LogicalPlan;
 use eddyline_expr::bound::BoundQuery;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_protocol::Catalog;
-use eddyline_types::{Error, Result, vector};
+use eddyline_types::{Error, Result};
 use sqlparser::ast::{self, Query, SetExpr, Statement};
 use std::sync::Arc;
 
@@ -93,7 +93,8 @@ pub(crate) fn bind_select(binder: &Binder<'_>, query: &Query) -> Result<SelectQu
     let planned = binder.plan_query(query)?;
     let parameters = planned.parameters.clone();
     let (plan, embeddings) = crate::bind::expr::embeddings::as_parameters(planned.plan, &parameters)?;
-    let (planned, all) = (PlannedQuery { plan, ..planned }, [parameters.clone(), vec![vector::data_type(); embeddings.len()]].concat());
+    let all = Vec::from_iter(parameters.iter().cloned().chain(embeddings.iter().map(|call| call.endpoint.model_result_type())));
+    let planned = PlannedQuery { plan, ..planned };
     let locking = locked_rows(binder, &parameters)?;
     let lookup = lookup::recognise(&planned.plan, binder.context.catalog);
     let source = if embeddings.is_empty() { &planned.nested } else { &planned.plan };

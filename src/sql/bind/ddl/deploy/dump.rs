@@ -3,7 +3,7 @@
 use super::definition::option_value;
 use super::{DefinitionReader, MigrationPhase, ObjectDefinition, literal, tokens};
 use crate::bind::ddl::current_names::edited;
-use crate::bind::ddl::redaction::{mentions_embeddings, redacted_with};
+use crate::bind::ddl::redaction::{mentions_models, redacted_with};
 use eddyline_protocol::catalog::{DEFAULT_SCHEMA, REQUESTS_SCHEMA, TEMPORARY, secret_name};
 use eddyline_protocol::connector::options;
 use eddyline_protocol::privileges::{Acl, DefaultPrivilegeKind, PUBLIC_ROLE, Privilege, PrivilegeObject};
@@ -88,7 +88,7 @@ impl DumpWriter<'_> {
     }
 
     fn add(&mut self, mut object: ObjectDefinition, id: &PrivilegeObject) {
-        if mentions_embeddings(&object.body) {
+        if mentions_models(&object.body) {
             object.body = self.without_api_keys(&object);
         }
         for text in object.columns.iter_mut().flat_map(|column| [&mut column.default, &mut column.generation]) {

@@ -1,4 +1,5 @@
-//! `(SELECT openai_embedding(options, text) FROM ...)` becomes `openai_embedding(options, (SELECT text FROM ...))` in a view's select list.
+//! `(SELECT openai_embedding(options, text) FROM ...)` becomes `openai_embedding(options, (SELECT text FROM ...))` in a view's select list,
+//! and likewise `openai_chat()`.
 //!
 //! A subquery becomes a join, whose input has all rows. Above the join, the call sees only the rows that the subquery returns.
 
@@ -17,7 +18,7 @@ fn text_of(expr: &mut Expr) -> Option<&mut Expr> {
     match expr {
         Expr::Alias(alias) => text_of(&mut alias.expr),
         Expr::ScalarFunction(function) => match is_call {
-            true => function.args.get_mut(1),
+            true => function.args.last_mut(),
             false if is_cast || function.name() == "eddy_vector_of" => text_of(function.args.first_mut()?),
             false => None,
         },
