@@ -19,6 +19,7 @@ use crate::sink_delivery::{SinkDelivery, SinkStats};
 use crate::state::StateReader;
 use crate::stats::{JobMetrics, ShardStats};
 use crate::task::{ShardIdentity, ShardTask, SourceActivity};
+use eddyline_operators::models::vector_index;
 use eddyline_operators::{ShardSpec, SinkLogProgress, chain_operator, head_operator};
 use eddyline_protocol::control::{BuildJob, BuildRequest, ShardPlacement};
 use eddyline_protocol::plan::OperatorKind;
@@ -290,8 +291,17 @@ impl ShardRegistry {
         let (sink, handover) = self.sink(graph, fragment, &new_options)?;
         let (call_queues, callers) = CallWorker::of_fragment(self, job.id, fragment);
         let upstream = fragment.head.upstream_table().and_then(|table| plan.upstream.get(&table)).map(Arc::as_ref);
-        let (backfill_rows, segment_bytes) = (plan.backfill_rows, self.config().state_bytes / SEGMENT_SHARE);
-        let spec = ShardSpec { graph, shard, shards: count, upstream, backfill_rows, handover, call_queues: &call_queues, segment_bytes };
+        let spec = ShardSpec {
+            graph,
+            shard,
+            shards: count,
+            upstream,
+            backfill_rows: graph.vector_index().map_or(plan.backfill_rows, |_| plan.backfill_rows.min(vector_index::BUILD_ROWS)),
+            handover,
+            call_queues: &call_queues,
+            segment_bytes: self.config().state_bytes / SEGMENT_SHARE,
+            shared_segments: &self.config().shared_segments,
+        };
         let (chain, changes_level) = chain(&spec, fragment, job.id)?;
         let (input, dml) = self.input(job.id, fragment, shard.index, count, build.generation, new_options);
         let source = match (&input, &fragment.head) {

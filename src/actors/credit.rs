@@ -62,6 +62,10 @@ impl ChannelCredits {
         Arc::new(ChannelCredits { budget, rows: AtomicUsize::new(0), bytes: AtomicUsize::new(0), sender: AtomicWaker::new() })
     }
 
+    pub fn budget(&self) -> ChannelBudget {
+        self.budget
+    }
+
     /// A permit, if less than the budget is in flight. Only the channel's sender may call it.
     pub fn try_take(self: &Arc<Self>, rows: usize, bytes: usize) -> Option<CreditPermit> {
         if self.rows.load(Ordering::Acquire) >= self.budget.rows || self.bytes.load(Ordering::Acquire) >= self.budget.bytes {

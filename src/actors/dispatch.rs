@@ -223,6 +223,7 @@ impl ShardOutputs {
     async fn post_pending(&mut self, at_least: usize) -> Result<()> {
         for edge in &mut self.edges {
             for channel_sender in &mut edge.channel_senders {
+                let at_least = at_least.min(channel_sender.credits.budget().rows);
                 if channel_sender.pending_rows < at_least.max(1) && channel_sender.pending_bytes < TARGET_BYTES {
                     continue;
                 }

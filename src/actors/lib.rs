@@ -37,6 +37,7 @@ pub mod worker;
 
 pub use compaction::{CompactionConfig, CompactorLease};
 pub use credit::ChannelBudget;
+pub use eddyline_operators::SharedSegments;
 pub use exchange::{EXCHANGE, PeerDirectory};
 pub use external_calls::OpenEndpoint;
 pub use input::{OpenSource, SourceOpenParams};

@@ -285,13 +285,17 @@ impl ShardRegistry {
             registry.fragments.get(&from.fragment).ok_or_else(|| Error::internal(format!("fragment {} is gone", from.fragment)))?;
         let Some(receiver) = registry.fragments.get(&edge.to) else { return Ok(None) };
         let receivers = receiver.routes.len() as u32;
+        let mut budget = self.config.budget;
+        if sender.job == receiver.job && registry.jobs.get(&receiver.job).is_some_and(|entry| entry.job.graph.vector_index().is_some()) {
+            budget.rows = budget.rows.min(eddyline_operators::models::vector_index::BUILD_ROWS);
+        }
         let mut channel_senders = Vec::new();
         for route in receiver.routes.iter().filter(|s| is_connected(&edge.dispatch, from.index, senders, s.index, receivers)) {
             let channel = route
                 .channels
                 .get(&(edge.id, from.index))
                 .ok_or_else(|| Error::internal(format!("shard {}/{} does not know edge {} from {from}", edge.to, route.index, edge.id)))?;
-            channel_senders.push(ChannelSender::new(route.index, *channel, route.post.clone(), ChannelCredits::new(self.config.budget)));
+            channel_senders.push(ChannelSender::new(route.index, *channel, route.post.clone(), ChannelCredits::new(budget)));
         }
         EdgeDispatcher::new(edge.clone(), receiver.job, &sender.schema, channel_senders, from.index, receivers).map(Some)
     }

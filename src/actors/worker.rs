@@ -46,6 +46,8 @@ pub struct WorkerConfig {
     pub dml_wait: Duration,
     /// Memory for the cached state of all operators; the rest is read from state tables on demand.
     pub state_bytes: u64,
+    /// Where vector indexes offer their graphs to this node's searches.
+    pub shared_segments: eddyline_operators::SharedSegments,
     /// Whether time travel is enabled.
     pub keeps_past: bool,
     /// Tells sinks when their input has only part of a transaction.
@@ -74,6 +76,7 @@ impl Default for WorkerConfig {
             dml_queue_bytes: 16 << 20,
             dml_wait: Duration::from_secs(10),
             state_bytes: u64::MAX,
+            shared_segments: Default::default(),
             keeps_past: false,
             catalog: tokio::sync::watch::channel(Arc::default()).1,
             uploads_in_flight: 4,

@@ -4,6 +4,7 @@
 
 use crate::{clock, simulation};
 use parking_lot::{Condvar, Mutex};
+use rayon::iter::{IndexedParallelIterator, IntoParallelRefIterator, ParallelIterator};
 use rayon::{ThreadPool, ThreadPoolBuilder};
 use std::cell::Cell;
 use std::future::Future;
@@ -253,6 +254,29 @@ pub fn heavy<T: Send>(large: bool, work: impl FnOnce() -> T + Send) -> T {
             tokio::task::block_in_place(|| if large { LARGE_WORK_POOL.run(work) } else { LONG_WORK_POOL.run(work) })
         }
         _ => work(),
+    }
+}
+
+/// One thread per core, with the priority of the shards that wait for them. `None` in a simulation and on a single core.
+fn parallel_pool() -> Option<&'static ThreadPool> {
+    static POOL: OnceLock<Option<ThreadPool>> = OnceLock::new();
+    let build = || {
+        let cores = std::thread::available_parallelism().ok().map(usize::from).filter(|cores| *cores > 1)?;
+        ThreadPoolBuilder::new().num_threads(cores).thread_name(|_| "parallel".to_owned()).build().ok()
+    };
+    if simulation::is_on() { None } else { POOL.get_or_init(build).as_ref() }
+}
+
+/// The number of threads that [`parallel_map`] uses.
+pub fn parallelism() -> usize {
+    parallel_pool().map_or(1, ThreadPool::current_num_threads)
+}
+
+/// Maps items on all cores, and blocks until all are done. `grain` items are worth handing to another thread.
+pub fn parallel_map<T: Sync, R: Send>(items: &[T], grain: usize, work: impl Fn(&T) -> R + Send + Sync) -> Vec<R> {
+    match (items.len() > 2 * grain).then(parallel_pool).flatten() {
+        Some(pool) => pool.install(|| items.par_iter().with_min_len(grain).with_max_len(grain).map(work).collect()),
+        None => items.iter().map(work).collect(),
     }
 }
 

@@ -1,15 +1,17 @@
-//! Adds and removes entries. A node's level follows from its vector, so equal input gives an equal log.
+//! Adds and removes entries. A node's level follows from its vector, so equal batches give an equal log.
 
+use crate::links::{LinkList, LinkPlanner, NewNode};
 use crate::log::{RedoLog, RedoRecord};
-use crate::search::SearchCandidate;
 use crate::segment::HnswSegment;
+use crate::shared::SharedSegment;
 use hashbrown::HashMap;
+use std::ops::Range;
 
 const MAX_LEVEL: u8 = 15;
 
 /// A segment with the extra state that inserts need.
 pub struct SegmentWriter {
-    segment: HnswSegment,
+    segment: SharedSegment,
     /// Equal vectors share a node. Many nodes in one place would link only to each other.
     by_hash: HashMap<u64, u32>,
     /// The length of each link, laid out as [`HnswSegment::links`]; NaN until it is needed.
@@ -25,112 +27,91 @@ pub fn vector_hash(vector: &[f32]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(bytes_of(vector).as_flattened())
 }
 
+fn change(segment: &mut HnswSegment, record: RedoRecord<'_>, log: &mut RedoLog) {
+    log.push(record);
+    segment.apply(record).expect("the writer's own records fit its graph");
+}
+
+/// Logs the links that a list has gained.
+fn set_links(segment: &mut HnswSegment, LinkList { node, layer, links }: &LinkList, log: &mut RedoLog) {
+    let (node, layer) = (*node, *layer);
+    if segment.neighbours(node, layer).is_empty() && !links.is_empty() {
+        let targets = Vec::from_iter(links.iter().map(|link| link.node().to_le_bytes()));
+        return change(segment, RedoRecord::Links { node, layer, targets: &targets }, log);
+    }
+    for (slot, link) in links.iter().enumerate() {
+        if segment.neighbours(node, layer).get(slot) != Some(&link.node()) {
+            change(segment, RedoRecord::Link { node, layer, slot: slot as u8, target: link.node() }, log);
+        }
+    }
+}
+
 impl SegmentWriter {
     /// Continues a segment whose whole log was replayed.
     pub fn new(segment: HnswSegment) -> Self {
-        SegmentWriter { segment, by_hash: HashMap::new(), lengths: Default::default() }
+        SegmentWriter { segment: SharedSegment::new(segment), by_hash: HashMap::new(), lengths: Default::default() }
     }
 
-    pub fn segment(&self) -> &HnswSegment {
+    pub fn segment(&self) -> &SharedSegment {
         &self.segment
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.segment.memory_bytes() + self.by_hash.allocation_size() + 4 * (self.lengths[0].len() + self.lengths[1].len())
+        self.segment.read().memory_bytes() + self.by_hash.allocation_size() + 4 * (self.lengths[0].len() + self.lengths[1].len())
     }
 
-    fn change(&mut self, record: RedoRecord<'_>, log: &mut RedoLog) {
-        log.push(record);
-        self.segment.apply(record).expect("the writer's own records fit its graph");
+    /// Closes an epoch, with the stamps of its pages. Searches for those pages see its changes from now on.
+    pub fn seal(&mut self, stamps: impl IntoIterator<Item = u64>) {
+        self.segment.write().stamps.extend(stamps);
     }
 
     /// Removes an entry that [`SegmentWriter::insert`] has returned.
     pub fn remove(&mut self, entry: u32, log: &mut RedoLog) {
-        self.change(RedoRecord::Remove { entry }, log);
+        change(&mut self.segment.write(), RedoRecord::Remove { entry }, log);
     }
 
-    /// Adds a row's key under a prepared vector, and returns the entry's number.
-    pub fn insert(&mut self, key: &[u8], vector: &[f32], log: &mut RedoLog) -> u32 {
-        if self.by_hash.is_empty() {
-            self.by_hash.extend((0..self.segment.node_count() as u32).map(|node| (vector_hash(self.segment.vector(node)), node)));
+    /// Adds the keys of rows under their prepared vectors, and returns the numbers of the entries.
+    /// The rows are compared with each other, so a batch should have a few hundred at most.
+    pub fn insert(&mut self, rows: &[(&[u8], &[f32])], log: &mut RedoLog) -> Range<u32> {
+        let SegmentWriter { segment: shared, by_hash, lengths } = self;
+        let segment = shared.read();
+        let first = segment.node_count();
+        if by_hash.is_empty() {
+            by_hash.extend((0..first as u32).map(|node| (vector_hash(segment.vector(node)), node)));
+            cover(lengths, &segment);
         }
-        let hash = vector_hash(vector);
-        let known = self.by_hash.get(&hash).copied().filter(|node| self.segment.vector(*node) == vector);
-        let node = known.unwrap_or_else(|| self.add_node(vector, hash, log));
-        self.change(RedoRecord::Entry { node, key }, log);
-        self.segment.entry_count() - 1
-    }
-
-    fn add_node(&mut self, vector: &[f32], hash: u64, log: &mut RedoLog) -> u32 {
-        let (shape, node) = (self.segment.shape, self.segment.node_count() as u32);
-        // Each layer has one in `m` of the nodes below it.
-        let level = (u64::MAX / hash.max(1)).ilog(shape.m as u64).min(MAX_LEVEL.into()) as u8;
-        let layers = self.segment.start.map_or(0, |(_, top)| top.min(level) + 1);
-        let mut found: Vec<SearchCandidate> = self.segment.descend(vector, level).into_iter().collect();
-        self.change(RedoRecord::Node { level, vector: &bytes_of(vector) }, log);
-        self.by_hash.insert(hash, node);
-        self.lengths.iter_mut().zip(&self.segment.links).for_each(|(lengths, links)| lengths.resize(links.len(), f32::NAN));
-        for layer in (0..layers).rev() {
-            found = self.segment.search_layer(vector, &found, layer, shape.ef_construction, |_| true);
-            let chosen = self.select(&found, shape.links_on(layer));
-            let targets: Vec<[u8; 4]> = chosen.iter().map(|other| other.node().to_le_bytes()).collect();
-            self.change(RedoRecord::Links { node, layer, targets: &targets }, log);
-            let (kind, at) = self.segment.list_of(node, layer);
-            for (slot, other) in chosen.into_iter().enumerate() {
-                self.lengths[kind][at + 1 + slot] = other.distance();
-                self.link_back(other.node(), layer, SearchCandidate::new(other.distance(), node), log);
-            }
+        let (mut new, mut nodes) = (Vec::new(), Vec::new());
+        for (_, vector) in rows {
+            let (hash, planner) = (vector_hash(vector), LinkPlanner { segment: &segment, lengths, new: &new });
+            let known = by_hash.get(&hash).copied().filter(|node| planner.vector(*node) == *vector);
+            nodes.push(known.unwrap_or_else(|| {
+                // Each layer has one in `m` of the nodes below it.
+                let level = (u64::MAX / hash.max(1)).ilog(segment.shape.m as u64).min(MAX_LEVEL.into()) as u8;
+                let node = (first + new.len()) as u32;
+                by_hash.insert(hash, node);
+                new.push(NewNode { node, level, vector });
+                node
+            }));
         }
-        node
-    }
+        let lists = LinkPlanner { segment: &segment, lengths, new: &new }.plan();
+        drop(segment);
 
-    /// Whether a node in `by` is closer to the candidate than the length of the candidate's link.
-    fn is_covered(&self, candidate: SearchCandidate, by: &[SearchCandidate]) -> bool {
-        let vector = self.segment.vector(candidate.node());
-        by.iter().any(|other| self.segment.candidate(vector, other.node()).distance() <= candidate.distance())
-    }
-
-    /// Links in different directions first, then the nearest of the others.
-    fn select(&self, found: &[SearchCandidate], count: usize) -> Vec<SearchCandidate> {
-        let (mut chosen, mut covered) = (Vec::with_capacity(count), Vec::new());
-        for candidate in found {
-            match chosen.len() < count && !self.is_covered(*candidate, &chosen) {
-                true => chosen.push(*candidate),
-                false => covered.push(*candidate),
-            }
+        // A search must not meet a node without its links: it may be the start.
+        let segment = &mut *shared.write();
+        new.iter().for_each(|new| change(segment, RedoRecord::Node { level: new.level, vector: &bytes_of(new.vector) }, log));
+        cover(lengths, segment);
+        for list in &lists {
+            set_links(segment, list, log);
+            let (kind, at) = segment.list_of(list.node, list.layer);
+            lengths[kind][at + 1..].iter_mut().zip(&list.links).for_each(|(length, link)| *length = link.distance());
         }
-        chosen.into_iter().chain(covered).take(count).collect()
+        let first_entry = segment.entry_count();
+        rows.iter().zip(nodes).for_each(|((key, _), node)| change(segment, RedoRecord::Entry { node, key }, log));
+        first_entry..segment.entry_count()
     }
+}
 
-    /// Whether no selected candidate before this one covers it. Candidates are looked at only as far as the answer needs.
-    fn is_selected(&self, sorted: &[SearchCandidate], at: usize, known: &mut [Option<bool>]) -> bool {
-        let is_selected = known[at].unwrap_or_else(|| {
-            !(0..at)
-                .any(|by| known[by] != Some(false) && self.is_covered(sorted[at], &sorted[by..=by]) && self.is_selected(sorted, by, known))
-        });
-        *known[at].insert(is_selected)
-    }
-
-    /// Gives a node a link. A full list loses its longest covered link, or else its longest one; that may be the new one.
-    fn link_back(&mut self, node: u32, layer: u8, new: SearchCandidate, log: &mut RedoLog) {
-        let ((kind, at), neighbours) = (self.segment.list_of(node, layer), self.segment.neighbours(node, layer));
-        let mut slot = neighbours.len();
-        if slot == self.segment.shape.links_on(layer) {
-            let mut all = Vec::with_capacity(slot + 1);
-            for (other, length) in neighbours.iter().zip(&mut self.lengths[kind][at + 1..]) {
-                if length.is_nan() {
-                    *length = self.segment.candidate(self.segment.vector(node), *other).distance();
-                }
-                all.push(SearchCandidate::new(*length, *other));
-            }
-            all.push(new);
-            all.sort_unstable();
-            let mut known = vec![None; all.len()];
-            let lost = all[(1..=slot).rev().find(|at| !self.is_selected(&all, *at, &mut known)).unwrap_or(slot)];
-            let Some(freed) = neighbours.iter().position(|other| *other == lost.node()) else { return };
-            slot = freed;
-        }
-        self.lengths[kind][at + 1 + slot] = new.distance();
-        self.change(RedoRecord::Link { node, layer, slot: slot as u8, target: new.node() }, log);
-    }
+/// Makes room for the length of every link.
+fn cover(lengths: &mut [Vec<f32>; 2], segment: &HnswSegment) {
+    lengths.iter_mut().zip(&segment.links).for_each(|(lengths, links)| lengths.resize(links.len(), f32::NAN));
 }

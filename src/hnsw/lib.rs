@@ -3,18 +3,22 @@
 //! A [`HnswSegment`] is one graph. Its writer logs every change, and a reader that replays the log has the same graph without computing a
 //! distance. Nodes are never removed: a node whose entries are gone still connects others, until its segment is rebuilt.
 //!
-//! Reading order: `log` (the stored form), `segment` (the graph in memory), `search`, `insert`. This crate does no I/O.
+//! Reading order: `log` (the stored form), `segment` (the graph in memory), `search`, `links`, `insert`, `shared`.
+//! This crate does no I/O.
 
 mod insert;
+mod links;
 mod log;
 mod search;
 mod segment;
+mod shared;
 #[cfg(test)]
 mod tests;
 
 pub use insert::{SegmentWriter, vector_hash};
 pub use log::{RedoLog, stamp};
 pub use segment::{HnswSegment, LATEST};
+pub use shared::{SharedSegment, SharedSegments};
 
 use eddyline_types::vector::DistanceMetric;
 use serde::{Deserialize, Serialize};

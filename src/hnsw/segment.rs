@@ -3,7 +3,7 @@
 //! An entry knows the pages that added and removed it, so a newer graph answers for an older epoch.
 
 use crate::HnswParams;
-use crate::log::{RedoRecord, damaged};
+use crate::log::{RedoRecord, damaged, stamp};
 use eddyline_types::Result;
 
 /// A page count that selects the latest state.
@@ -41,22 +41,48 @@ pub struct HnswSegment {
     keys: Vec<u8>,
     /// The node where searches start, and its level.
     pub(crate) start: Option<(u32, u8)>,
-    pages: u32,
+    /// One for each page of the log.
+    pub(crate) stamps: Vec<u64>,
 }
 
 impl HnswSegment {
     /// An empty graph.
     pub fn new(shape: HnswParams) -> Self {
         let (vectors, nodes, links, entries, keys) = Default::default();
-        HnswSegment { shape, vectors, nodes, links, entries, keys, start: None, pages: 0 }
+        HnswSegment { shape, vectors, nodes, links, entries, keys, start: None, stamps: Vec::new() }
     }
 
     /// Applies the next page of the log. After an error the segment must be dropped.
-    pub fn replay(&mut self, mut page: &[u8]) -> Result<()> {
+    pub fn replay(&mut self, page: &[u8]) -> Result<()> {
+        self.replay_unstored(page)?;
+        self.stamps.push(self.next_stamp(page));
+        Ok(())
+    }
+
+    /// The stamp that a page has if it continues the log.
+    pub fn next_stamp(&self, page: &[u8]) -> u64 {
+        stamp(self.stamps.last().copied().unwrap_or(0), page)
+    }
+
+    pub fn shape(&self) -> HnswParams {
+        self.shape
+    }
+
+    /// The length of its log.
+    pub fn pages(&self) -> u32 {
+        self.stamps.len() as u32
+    }
+
+    /// Whether its first `pages` pages are those that end with a stamp.
+    pub fn has(&self, pages: u32, stamp: u64) -> bool {
+        pages.checked_sub(1).and_then(|last| self.stamps.get(last as usize)) == Some(&stamp)
+    }
+
+    /// Applies records of the writer's open epoch, which no search sees yet.
+    pub fn replay_unstored(&mut self, mut page: &[u8]) -> Result<()> {
         while !page.is_empty() {
             RedoRecord::take(&mut page, self.shape.dimensions).and_then(|record| self.apply(record)).ok_or_else(damaged)?;
         }
-        self.pages += 1;
         Ok(())
     }
 
@@ -71,9 +97,9 @@ impl HnswSegment {
             RedoRecord::Entry { node, key } => {
                 let older = std::mem::replace(&mut self.nodes.get_mut(node as usize)?.newest_entry, self.entries.len() as u32);
                 self.keys.extend_from_slice(key);
-                self.entries.push(HnswEntry { node, older, added: self.pages, removed: NONE, key_end: self.keys.len() });
+                self.entries.push(HnswEntry { node, older, added: self.pages(), removed: NONE, key_end: self.keys.len() });
             }
-            RedoRecord::Remove { entry } => self.entries.get_mut(entry as usize)?.removed = self.pages,
+            RedoRecord::Remove { entry } => self.entries.get_mut(entry as usize)?.removed = self.stamps.len() as u32,
         }
         Some(())
     }

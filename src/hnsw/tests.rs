@@ -18,8 +18,13 @@ fn clustered(distance: DistanceMetric, seed: u64, count: u32) -> Vec<Vec<f32>> {
 
 fn built(distance: DistanceMetric, rows: &[Vec<f32>]) -> (SegmentWriter, RedoLog) {
     let (mut writer, mut log) = (SegmentWriter::new(HnswSegment::new(shape(distance))), RedoLog::default());
-    for (row, vector) in (0u32..).zip(rows) {
-        assert_eq!(writer.insert(&row.to_le_bytes(), vector, &mut log), row);
+    let keys = Vec::from_iter((0..rows.len() as u32).map(u32::to_le_bytes));
+    let all = Vec::from_iter(keys.iter().zip(rows).map(|(key, vector)| (key.as_slice(), vector.as_slice())));
+    let mut sizes = [128, 1, 1, 7, 32].into_iter().cycle();
+    let mut done = 0;
+    while let Some(end) = sizes.next().map(|size| all.len().min(done + size)).filter(|end| *end > done) {
+        assert_eq!(writer.insert(&all[done..end], &mut log), done as u32..end as u32);
+        done = end;
     }
     (writer, log)
 }
@@ -42,7 +47,7 @@ fn a_replica_finds_the_nearest_rows_of_each_epoch() {
                 let mut exact: Vec<u32> = (0..ROWS).step_by(step).collect();
                 exact.sort_by(|a, b| distance.between(&query, &rows[*a as usize]).total_cmp(&distance.between(&query, &rows[*b as usize])));
                 hits += found(&replica, &query, pages).iter().filter(|row| exact[..10].contains(row)).count();
-                assert_eq!(found(&replica, &query, LATEST), found(writer.segment(), &query, LATEST));
+                assert_eq!(found(&replica, &query, LATEST), found(&writer.segment().read(), &query, LATEST));
             }
             assert!(hits >= 470, "{distance:?}, every {step}: {hits} of 500");
         }
@@ -50,11 +55,30 @@ fn a_replica_finds_the_nearest_rows_of_each_epoch() {
 }
 
 #[test]
+fn a_shared_graph_answers_for_sealed_epochs_only() {
+    let (shape, name) = (shape(DistanceMetric::L2), (eddyline_types::TableId(1), 0));
+    let rows = clustered(shape.distance, 1, 21);
+    let ((mut writer, mut log), shared) = (built(shape.distance, &rows[..20]), SharedSegments::default());
+    shared.publish(name, writer.segment());
+    assert!(shared.find(name, shape, 1, 7).is_none());
+    writer.seal([7]);
+    writer.remove(3, &mut log);
+    writer.insert(&[(&20u32.to_le_bytes(), &rows[20])], &mut log);
+    let nearest = |pages, stamp, row: usize| shared.find(name, shape, pages, stamp).map(|graph| found(&graph.read(), &rows[row], pages)[0]);
+    assert!(nearest(1, 7, 3) == Some(3) && nearest(1, 7, 20) != Some(20) && nearest(1, 8, 3).is_none());
+    writer.seal([9]);
+    assert!(nearest(1, 7, 3) == Some(3) && nearest(2, 9, 3) != Some(3) && nearest(2, 9, 20) == Some(20));
+    drop(writer);
+    assert_eq!(nearest(1, 7, 3), None);
+}
+
+#[test]
 fn equal_vectors_share_a_node() {
     let rows: Vec<Vec<f32>> = clustered(DistanceMetric::L2, 1, 3).into_iter().cycle().take(3000).collect();
     let (writer, _) = built(DistanceMetric::L2, &rows);
-    assert_eq!(writer.segment().node_count(), 3);
-    assert_eq!(writer.segment().nearest(&rows[0], 1500, LATEST).iter().filter(|(distance, _)| *distance == 0.0).count(), 1000);
+    assert_eq!(writer.segment().read().node_count(), 3);
+    let segment = writer.segment().read();
+    assert_eq!(segment.nearest(&rows[0], 1500, LATEST).iter().filter(|(distance, _)| *distance == 0.0).count(), 1000);
 }
 
 #[test]

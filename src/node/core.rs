@@ -15,7 +15,7 @@ use super::system::NodeSystemState;
 use super::{COMMIT_WAIT, memory, plain, retention};
 use crate::config::Config;
 use anyhow::{Context, Result};
-use eddyline_actors::{CompactionConfig, StreamWorker, WorkerConfig};
+use eddyline_actors::{CompactionConfig, SharedSegments, StreamWorker, WorkerConfig};
 use eddyline_env::spawn;
 use eddyline_objects::ObjectStorage;
 use eddyline_protocol::StoreVersion;
@@ -85,6 +85,7 @@ struct CoreBuilder<'a> {
     base: NodeContext,
     store: Store,
     stores: Arc<StorePool>,
+    shared_segments: SharedSegments,
     stop: CancellationToken,
 }
 
@@ -141,6 +142,7 @@ impl CoreBuilder<'_> {
             backfill_bytes: config.memory_limit_bytes / memory::BACKFILL_SHARE,
             keeps_past: !config.time_travel_retention.is_zero(),
             state_bytes: memory::state_share(config.memory_limit_bytes),
+            shared_segments: self.shared_segments.clone(),
             catalog: meta.watch_catalog(),
             open_source: open_source(vault, meta, config, frontend.clone()),
             open_sink: open_sink(vault, meta, config, frontend.clone()),
@@ -204,6 +206,7 @@ impl CoreBuilder<'_> {
             ..FrontendLimits::default()
         };
         let parts = FrontendParts {
+            shared_segments: self.shared_segments.clone(),
             node: *node,
             limits,
             coordinator: Arc::new(RaftMetaClient::new(meta.clone(), COMMIT_WAIT)),
@@ -271,7 +274,8 @@ impl Core {
         let reader_grace = if base.peers.is_some() { infrastructure.reader_grace } else { Duration::ZERO };
         let store = Store::open(objects, StoreConfig { reader_grace, ..store_config(config) }, base.meta.version()).await.map_err(plain)?;
         let stores = StorePool::new(base.node, store.clone(), base.meta.clone(), base.peers.as_ref().map(|peers| peers.nodes.clone()));
-        let assembly = CoreBuilder { config, base, store, stores, stop: CancellationToken::new() };
+        let assembly =
+            CoreBuilder { shared_segments: SharedSegments::default(), config, base, store, stores, stop: CancellationToken::new() };
         assembly.follow_meta();
         let compacts = assembly.has(NodeRole::Compactor);
         let (lent, for_sinks) = watch::channel(None);

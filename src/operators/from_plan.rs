@@ -45,6 +45,8 @@ pub struct ShardSpec<'a> {
     pub call_queues: &'a BTreeMap<OperatorId, Arc<CallQueue>>,
     /// The size of a full segment of a vector index.
     pub segment_bytes: u64,
+    /// Where a vector index offers its graphs to this node's searches.
+    pub shared_segments: &'a crate::SharedSegments,
 }
 
 impl ShardSpec<'_> {
@@ -105,7 +107,7 @@ pub fn chain_operator(spec: &ShardSpec<'_>, node: &OperatorNode, input: &SchemaR
         OperatorKind::AsOfJoin(join) => Box::new(OrderedOperator::as_of(join, input, &node.schema, spec.table(join.rows.state)?)?),
         OperatorKind::VectorIndex(index) => {
             let heads = spec.table(spec.graph.materialized().ok_or_else(|| Error::internal("a vector index without a table"))?)?;
-            Box::new(VectorIndexWriter::new(index, input, heads, &|id| spec.table(id), spec.segment_bytes)?)
+            Box::new(VectorIndexWriter::new(index, input, heads, &|id| spec.table(id), spec.segment_bytes, spec.shared_segments.clone())?)
         }
         OperatorKind::Embed(embed) => {
             let queue = spec.call_queues.get(&node.id).cloned().ok_or_else(|| Error::internal("an embedding operator has no queue"))?;

@@ -28,11 +28,13 @@ pub struct ServingConfig {
     pub threads: usize,
     /// Bytes of rows that one DML statement may change.
     pub dml_bytes: usize,
+    /// The graphs of this node's vector index writers.
+    pub shared_segments: crate::SharedSegments,
 }
 
 impl Default for ServingConfig {
     fn default() -> Self {
-        ServingConfig { memory_bytes: 512 << 20, threads: 2, dml_bytes: 256 << 20 }
+        ServingConfig { memory_bytes: 512 << 20, threads: 2, dml_bytes: 256 << 20, shared_segments: Default::default() }
     }
 }
 
@@ -69,7 +71,7 @@ impl ServingEngine {
         let system = SystemSchemas::new(store.clone(), view.clone(), system);
         let feeds = FeedRegistry::new(store.clone(), view.clone());
         let states = PlannerStates::new(state, config.memory_bytes / 16);
-        let replicas = Arc::new(VectorIndexCache::new(states.memory(), config.memory_bytes / 2));
+        let replicas = Arc::new(VectorIndexCache::new(states.memory(), config.memory_bytes / 2, config.shared_segments.clone()));
         Ok(ServingEngine {
             inner: Arc::new(ServingEngineInner { store, view, states, locks: RowLocks::default(), feeds, replicas, config, system }),
         })

@@ -33,6 +33,7 @@ pub mod vector_index_cache;
 pub mod write;
 
 pub use cancel::{CancelReason, CancelToken};
+pub use eddyline_hnsw::SharedSegments;
 pub use engine::{ServingConfig, ServingEngine};
 pub use lookup::PointRead;
 pub use pin::{ClusterView, ReadFreshness, ReadPoint};

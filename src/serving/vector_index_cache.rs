@@ -1,5 +1,6 @@
 //! This frontend's copies of the graphs of vector indexes. A search first replays the pages that its epoch has and the copy lacks.
 //!
+//! A segment that a writer of this node has in memory is searched there, and gets no copy.
 //! The copies take their memory from the pool of queries. An index that does not fit is not used.
 
 use crate::pin::ReadPoint;
@@ -7,8 +8,8 @@ use crate::reader::RelationReader;
 use arrow::array::{ArrayRef, AsArray, Int64Array};
 use arrow::datatypes::Int64Type;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool, MemoryReservation};
-use eddyline_hnsw::{HnswParams, HnswSegment, stamp};
-use eddyline_protocol::plan::SegmentHead;
+use eddyline_hnsw::{HnswParams, HnswSegment, SharedSegment, SharedSegments};
+use eddyline_protocol::plan::{SegmentHead, VectorIndexNode};
 use eddyline_protocol::{Catalog, TableDesc};
 use eddyline_store::ScanOptions;
 use eddyline_types::{Epoch, Error, ObjectId, Result};
@@ -22,15 +23,16 @@ use tokio::sync::RwLock;
 /// One segment.
 struct SegmentReplica {
     graph: HnswSegment,
-    /// One stamp per replayed page.
-    stamps: Vec<i64>,
 }
+
+/// The segments of an index, each with its copy unless the writer's graph is used.
+type IndexSegments = Arc<[(SegmentHead, Option<Arc<RwLock<SegmentReplica>>>)]>;
 
 /// One index at an epoch.
 struct VectorIndexReplica {
     /// The job's generation, and the epoch.
     version: (u64, Epoch),
-    segments: Arc<[(SegmentHead, Arc<RwLock<SegmentReplica>>)]>,
+    segments: IndexSegments,
     memory: MemoryReservation,
 }
 
@@ -40,20 +42,21 @@ pub struct VectorIndexCache {
     pool: Arc<dyn MemoryPool>,
     /// Bytes of all copies at most.
     limit: usize,
+    shared: SharedSegments,
 }
 
 impl SegmentReplica {
     fn new(shape: HnswParams) -> Self {
-        SegmentReplica { graph: HnswSegment::new(shape), stamps: Vec::new() }
+        SegmentReplica { graph: HnswSegment::new(shape) }
     }
 
     fn has(&self, head: &SegmentHead) -> bool {
-        self.stamps.get(head.pages as usize - 1) == Some(&head.stamp)
+        self.graph.has(head.pages as u32, head.stamp as u64)
     }
 
     /// Replays the missing pages, until one does not continue those before it.
     async fn catch_up(&mut self, head: &SegmentHead, pages: &TableDesc, reader: &RelationReader) -> Result<()> {
-        let first = self.stamps.len() as i64;
+        let first = i64::from(self.graph.pages());
         if first >= head.pages {
             return Ok(());
         }
@@ -66,11 +69,10 @@ impl SegmentReplica {
             for (stored, page) in
                 batch.column(2).as_primitive::<Int64Type>().values().iter().zip(batch.column(3).as_binary::<i32>().iter().flatten())
             {
-                if stamp(self.stamps.last().map_or(0, |last| *last as u64), page) as i64 != *stored {
+                if self.graph.next_stamp(page) as i64 != *stored {
                     return Ok(());
                 }
-                self.graph.replay(page).inspect_err(|_| self.stamps.push(0))?;
-                self.stamps.push(*stored);
+                self.graph.replay(page).inspect_err(|_| *self = SegmentReplica::new(self.graph.shape()))?;
             }
         }
         Ok(())
@@ -78,8 +80,12 @@ impl SegmentReplica {
 }
 
 impl VectorIndexCache {
-    pub(crate) fn new(pool: Arc<dyn MemoryPool>, limit: usize) -> Self {
-        VectorIndexCache { indexes: Mutex::default(), pool, limit }
+    pub(crate) fn new(pool: Arc<dyn MemoryPool>, limit: usize, shared: SharedSegments) -> Self {
+        VectorIndexCache { indexes: Mutex::default(), pool, limit, shared }
+    }
+
+    fn writer_graph(&self, node: &VectorIndexNode, head: &SegmentHead) -> Option<SharedSegment> {
+        self.shared.find((node.pages, head.segment), node.shape, head.pages as u32, head.stamp as u64)
     }
 
     /// Frees the copies of dropped indexes.
@@ -88,32 +94,29 @@ impl VectorIndexCache {
     }
 
     /// The segments of an index at a point; `None` if there is no memory for them.
-    async fn segments(
-        &self,
-        point: &ReadPoint,
-        index: ObjectId,
-        shape: HnswParams,
-    ) -> Result<Option<Arc<[(SegmentHead, Arc<RwLock<SegmentReplica>>)]>>> {
+    async fn segments(&self, point: &ReadPoint, index: ObjectId, node: &VectorIndexNode) -> Result<Option<IndexSegments>> {
         let version = (point.frontier(index).map_or(0, |frontier| frontier.generation), point.epoch(index)?);
-        if let Some(copy) = self.indexes.lock().get(&index).filter(|copy| copy.version == version) {
-            return Ok(Some(copy.segments.clone()));
+        let is_shared = |head: &SegmentHead| self.writer_graph(node, head).is_some();
+        let cached = self.indexes.lock().get(&index).filter(|copy| copy.version == version).map(|copy| copy.segments.clone());
+        if let Some(segments) = cached.filter(|segments| segments.iter().all(|(head, copy)| copy.is_some() || is_shared(head))) {
+            return Ok(Some(segments));
         }
         let all = (Bound::Unbounded, Bound::Unbounded);
         let rows: Vec<_> =
             RelationReader::new(point, index)?.scan(vec![all], (0..SegmentHead::fields().len()).collect(), None)?.try_collect().await?;
-        let heads: Vec<SegmentHead> = rows.iter().flat_map(SegmentHead::of_rows).collect();
+        let heads = Vec::from_iter(rows.iter().flat_map(SegmentHead::of_rows).map(|head| (head, !is_shared(&head))));
         self.sweep(point.catalog());
         let mut indexes = self.indexes.lock();
-        let known = |head: &SegmentHead| Some(indexes.get(&index)?.segments.iter().find(|(own, _)| own.segment == head.segment)?.1.clone());
+        let known = |head: &SegmentHead| indexes.get(&index)?.segments.iter().find(|(own, _)| own.segment == head.segment)?.1.clone();
         if indexes.get(&index).is_some_and(|copy| copy.version > version) {
             // An older snapshot can use the newer graphs, unless one of its segments was rebuilt since.
-            return Ok(heads.iter().map(|head| Some((*head, known(head)?))).collect());
+            return Ok(heads.iter().map(|(head, is_copied)| Some((*head, if *is_copied { Some(known(head)?) } else { None }))).collect());
         }
-        let segments: Arc<[_]> =
-            heads.iter().map(|head| (*head, known(head).unwrap_or_else(|| Arc::new(RwLock::new(SegmentReplica::new(shape)))))).collect();
+        let copy = |head: &SegmentHead| known(head).unwrap_or_else(|| Arc::new(RwLock::new(SegmentReplica::new(node.shape))));
+        let segments: IndexSegments = heads.iter().map(|(head, is_copied)| (*head, is_copied.then(|| copy(head)))).collect();
         indexes.remove(&index);
-        let (bytes, others) =
-            (heads.iter().map(|head| head.bytes as usize).sum::<usize>(), indexes.values().map(|copy| copy.memory.size()).sum::<usize>());
+        let bytes: usize = heads.iter().filter(|(_, is_copied)| *is_copied).map(|(head, _)| head.bytes as usize).sum();
+        let others: usize = indexes.values().map(|copy| copy.memory.size()).sum();
         let memory = MemoryConsumer::new("vector index").register(&self.pool);
         if bytes + others > self.limit || memory.try_grow(bytes).is_err() {
             metrics::counter!("eddyline_vector_index_unused_total").increment(1);
@@ -131,9 +134,17 @@ impl VectorIndexCache {
             return Ok(None);
         };
         let Some(query) = node.shape.distance.prepared(query).filter(|query| query.len() == node.shape.dimensions) else { return Ok(None) };
-        let Some(segments) = self.segments(point, index, node.shape).await? else { return Ok(None) };
+        let Some(segments) = self.segments(point, index, node).await? else { return Ok(None) };
         let mut found = Vec::new();
         for (head, replica) in segments.iter() {
+            let mut search = |graph: &HnswSegment| {
+                found.extend(graph.nearest(&query, ef, head.pages as u32).into_iter().map(|(rank, key)| (rank, key.to_vec())));
+            };
+            let Some(replica) = replica else {
+                let Some(graph) = self.writer_graph(node, head) else { return Ok(None) };
+                search(&graph.read());
+                continue;
+            };
             let mut readable = replica.read().await;
             if !readable.has(head) {
                 drop(readable);
@@ -149,7 +160,7 @@ impl VectorIndexCache {
             if !readable.has(head) {
                 return Err(Error::corruption("pages of a vector index are missing").with_hint("Drop the index and create it again."));
             }
-            found.extend(readable.graph.nearest(&query, ef, head.pages as u32).into_iter().map(|(rank, key)| (rank, key.to_vec())));
+            search(&readable.graph);
         }
         found.sort_by(|a, b| a.0.total_cmp(&b.0));
         Ok(Some(found.into_iter().take(ef).map(|(_, key)| key).collect()))

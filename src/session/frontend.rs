@@ -88,6 +88,8 @@ impl Default for FrontendLimits {
 
 /// The dependencies of a frontend, assembled by `Node`.
 pub struct FrontendParts {
+    /// The graphs of this node's vector index writers.
+    pub shared_segments: eddyline_serving::SharedSegments,
     /// The node ID; 0 on a single node.
     pub node: NodeId,
     /// Resource limits.
@@ -183,6 +185,7 @@ impl Frontend {
         let config = ServingConfig {
             memory_bytes: parts.limits.query_memory_bytes,
             threads: parts.limits.query_threads,
+            shared_segments: parts.shared_segments,
             ..ServingConfig::default()
         };
         let registry = Arc::new(SessionRegistry::default());

@@ -184,6 +184,7 @@ async fn frontend() -> (Frontend, Arc<FakeCluster>) {
     let store = Store::open(objects, config, Arc::default()).await.expect("a store");
     let cluster = Arc::new(FakeCluster { store: store.clone(), state: Mutex::default() });
     let parts = FrontendParts {
+        shared_segments: Default::default(),
         node: NodeId::default(),
         limits: FrontendLimits { max_sessions: 3, ..FrontendLimits::default() },
         coordinator: cluster.clone(),

@@ -1,4 +1,4 @@
-"""HNSW beside pgvector, for `docs/benchmarks.md`. Usage: tests/run.py --binary PATH --module models.measure clustered [rows] | texts [FOLDER [rows]]."""
+"""HNSW beside pgvector, for `docs/benchmarks.md`. Usage: tests/run.py --binary PATH --module models.measure clustered [rows] | texts [FOLDER [rows]] | build [rows]."""
 
 import os
 import re
@@ -7,9 +7,11 @@ import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import numpy as np
+import psycopg
 
 from harness import Server, server_scope, start_pgvector
 
@@ -47,6 +49,10 @@ def cpu_seconds(process):
     return sum(int(ticks) for own in fields for ticks in own) / os.sysconf("SC_CLK_TCK")
 
 
+def resident_bytes(process):
+    return int(Path(f"/proc/{process.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+
 def settle(database):
     before = -1.0
     while cpu_seconds(database.process) - before > 0.15:
@@ -78,7 +84,39 @@ def search(database, name, operator, queries, vectors):
         print(f"| {name} | ef_search {ef} | recall {np.mean([len(a & b) for a, b in zip(found, exact, strict=True)]) / 10:.3f} | {rate:,.0f} queries per CPU-second |", flush=True)
 
 
+def build(rows="100000"):
+    """Eddyline alone: a build without and with a writer, and the memory that the first search adds."""
+    vectors, operator, operator_class = clustered(rows)
+    queries, (first, second) = vectors[:QUERIES], np.split(vectors[QUERIES:], 2)
+    create = f"CREATE INDEX near ON items USING hnsw (v {operator_class})"
+    with tempfile.TemporaryDirectory() as folder, server_scope():
+        server = Server(Path(folder) / "server")
+        server.run(f"CREATE TABLE items (id int PRIMARY KEY, v vector({vectors.shape[1]}))")
+        for at in range(0, len(first), 50_000):
+            load(server, "items", first[at : at + 50_000], at)
+        settle(server)
+        start, cpu = time.monotonic(), cpu_seconds(server.process)
+        server.run(create)
+        print(f"| built in {time.monotonic() - start:.1f} s | {cpu_seconds(server.process) - cpu:.1f} CPU-seconds |", flush=True)
+        settle(server)
+        before = resident_bytes(server.process)
+        server.run(f"SELECT id FROM items ORDER BY v {operator} '{queries[0].tolist()}' LIMIT 10")
+        print(f"| the first search adds {(resident_bytes(server.process) - before) >> 20} MiB |", flush=True)
+        search(server, "Eddyline", operator, queries, first)
+        server.run("DROP INDEX near")
+        with ThreadPoolExecutor() as pool, psycopg.connect(server.url, autocommit=True) as other:
+            times, running = [time.monotonic()], pool.submit(other.execute, create)
+            while not running.done():
+                server.run(f"INSERT INTO items VALUES ({-len(times)}, '{second[len(times) % len(second)].tolist()}')")
+                times.append(time.monotonic())
+            running.result()
+        median, slowest = np.percentile(np.diff(times) * 1000, [50, 100])
+        print(f"| built in {times[-1] - times[0]:.1f} s beside {len(times) - 1} inserts | latency p50 {median:.0f} ms | max {slowest:.0f} ms |", flush=True)
+
+
 def main(kind, *arguments):
+    if kind == "build":
+        return build(*arguments)
     vectors, operator, operator_class = {"clustered": clustered, "texts": texts}[kind](*arguments)
     queries, (first, second) = vectors[:QUERIES], np.split(vectors[QUERIES:], 2)
     with tempfile.TemporaryDirectory() as folder, server_scope():

@@ -77,6 +77,7 @@ pub fn config(open_source: OpenSource) -> WorkerConfig {
         uploads_in_flight: 2,
         backfill_rows: 4,
         backfill_bytes: u64::MAX,
+        shared_segments: Default::default(),
         keeps_past: false,
         catalog: WorkerConfig::default().catalog,
         open_sink: crate::sink_delivery::default_sink_opener(),

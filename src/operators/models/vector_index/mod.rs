@@ -1,6 +1,8 @@
-//! The writer of an HNSW index. Its graphs and their logs are in `eddyline_hnsw`; frontends replay the logs and search their own copies.
+//! The writer of an HNSW index. Its graphs and their logs are in `eddyline_hnsw`; searches use the graphs that it has in memory, or
+//! replay the logs.
 //!
-//! New rows are inserted on arrival, which applies backpressure. Removals wait for the barrier, so a row that is reinserted with the same
+//! New rows are inserted on arrival, in batches that use all cores, which applies backpressure.
+//! Removals wait for the barrier, so a row that is reinserted with the same
 //! key and vector leaves the graph unchanged. A segment with many removed entries is rebuilt incrementally: each barrier moves some of
 //! its live entries to the open segment.
 
@@ -12,7 +14,7 @@ use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_erro
 use arrow::array::{AsArray, BinaryArray};
 use arrow::datatypes::{Int64Type, SchemaRef};
 use eddyline_expr::RowError;
-use eddyline_hnsw::{HnswParams, vector_hash};
+use eddyline_hnsw::{HnswParams, SharedSegments, vector_hash};
 use eddyline_protocol::plan::{SegmentHead, VectorIndexNode};
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
 use eddyline_types::key::sorted;
@@ -22,8 +24,10 @@ use segments::{EntryLocation, WriterSegments};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Insertions of one step.
-const STEP_ROWS: usize = 8;
+/// Rows that a backfill reads at a time, and that may be in flight on a channel to the writer. A barrier waits behind all of them.
+pub const BUILD_ROWS: usize = 128;
+/// Insertions of one step, for each core.
+const STEP_ROWS: usize = 16;
 /// Entries that a rebuild moves at a barrier, besides one for each new row. Writers of the table wait for them.
 const MOVES: usize = 128;
 
@@ -36,6 +40,10 @@ struct VectorRowDelta {
     weight: i64,
     /// The entry that this epoch has added for it.
     place: Option<EntryLocation>,
+}
+
+fn step_rows() -> usize {
+    BUILD_ROWS.min(STEP_ROWS * eddyline_env::spawn::parallelism())
 }
 
 /// What is to be done before the next message.
@@ -70,12 +78,13 @@ impl VectorIndexWriter {
         heads: TableDesc,
         tables: &dyn Fn(TableId) -> Result<TableDesc>,
         segment_bytes: u64,
+        shared: SharedSegments,
     ) -> Result<Self> {
         Ok(VectorIndexWriter {
             shape: node.shape,
             heads: heads.id,
             entries: StateTable::new(tables(node.entries)?)?,
-            segments: WriterSegments::new(node.shape, StateTable::new(tables(node.pages)?)?, segment_bytes),
+            segments: WriterSegments::new(node.shape, StateTable::new(tables(node.pages)?)?, segment_bytes, shared),
             key: KeyCodec::new(input.fields()[1..].iter().map(|field| KeyField::ascending(field.data_type().clone())).collect())?,
             schema: heads.schema,
             phase: IndexWriterPhase::LoadHeads,
@@ -85,15 +94,23 @@ impl VectorIndexWriter {
         })
     }
 
+    fn insert(&mut self, segment: i64, rows: Vec<(VectorRowKey, Vec<f32>)>) -> Result<()> {
+        let entries = Vec::from_iter(rows.iter().map(|((key, _), vector)| (key.as_slice(), vector.as_slice())));
+        let places = self.segments.insert(segment, &entries)?;
+        for ((identity, _), place) in rows.into_iter().zip(places) {
+            self.changes.entry(identity).or_default().place = Some(place);
+        }
+        Ok(())
+    }
+
     fn insert_some(&mut self) -> Result<OperatorStep> {
-        for _ in 0..STEP_ROWS.min(self.new.len()) {
+        if !self.new.is_empty() {
             let segment = self.segments.open();
             if let Some(request) = self.segments.load(segment)? {
                 return Ok(OperatorStep::Need(vec![request]));
             }
-            let Some((identity, vector)) = self.new.pop_front() else { break };
-            let place = self.segments.insert(segment, &identity.0, &vector)?;
-            self.changes.entry(identity).or_default().place = Some(place);
+            let rows = self.new.drain(..step_rows().min(self.new.len())).collect();
+            self.insert(segment, rows)?;
         }
         Ok(if self.new.is_empty() { OperatorStep::Done } else { OperatorStep::Again })
     }
@@ -112,17 +129,20 @@ impl VectorIndexWriter {
         Ok(OperatorStep::Need(vec![StateRequest::Get { table: self.entries.desc.id, keys: sorted(&keys)?.0 }]))
     }
 
-    fn move_one(&mut self, stale: i64, moves: usize, cx: &mut OpContext) -> Result<OperatorStep> {
+    fn move_some(&mut self, stale: i64, moves: usize, cx: &mut OpContext) -> Result<OperatorStep> {
         let open = self.segments.open();
         for segment in [stale, open] {
             if let Some(request) = self.segments.load(segment)? {
                 return Ok(OperatorStep::Need(vec![request]));
             }
         }
-        let (key, vector) = self.segments.take_next(stale)?;
-        let place = self.segments.insert(open, &key, &vector)?;
-        self.changes.entry((key, vector_hash(&vector) as i64)).or_default().place = Some(place);
-        (self.phase, cx.is_changed) = (IndexWriterPhase::Rebuild { moves: moves - 1 }, true);
+        let mut rows = Vec::new();
+        while rows.len() < step_rows().min(moves) && self.segments.stale() == Some(stale) {
+            let (key, vector) = self.segments.take_next(stale)?;
+            rows.push(((key, vector_hash(&vector) as i64), vector));
+        }
+        (self.phase, cx.is_changed) = (IndexWriterPhase::Rebuild { moves: moves - rows.len() }, true);
+        self.insert(open, rows)?;
         Ok(OperatorStep::Again)
     }
 
@@ -175,7 +195,7 @@ impl Operator for VectorIndexWriter {
             IndexWriterPhase::Insert => self.insert_some(),
             IndexWriterPhase::FindRemoved => self.find_removed(),
             IndexWriterPhase::Rebuild { moves } => match self.segments.stale().filter(|_| moves > 0) {
-                Some(stale) => self.move_one(stale, moves, cx),
+                Some(stale) => self.move_some(stale, moves, cx),
                 None => {
                     self.phase = IndexWriterPhase::Insert;
                     self.write(cx).map(|()| OperatorStep::Again)

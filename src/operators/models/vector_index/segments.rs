@@ -5,7 +5,7 @@ use crate::state::write::StateTable;
 use crate::{OpContext, StateRequest};
 use arrow::array::{AsArray, BinaryArray, RecordBatch};
 use arrow::datatypes::Int64Type;
-use eddyline_hnsw::{HnswParams, HnswSegment, RedoLog, SegmentWriter, stamp};
+use eddyline_hnsw::{HnswParams, HnswSegment, RedoLog, SegmentWriter, SharedSegments, stamp};
 use eddyline_protocol::plan::SegmentHead;
 use eddyline_types::{Error, Result};
 use std::collections::BTreeMap;
@@ -53,6 +53,8 @@ pub(super) struct WriterSegments {
     next: i64,
     /// A segment that is being read: its number, its graph so far, and the pages in it.
     loading: Option<(i64, HnswSegment, i64)>,
+    /// Where this node's searches find the resident graphs.
+    shared: SharedSegments,
 }
 
 fn missing() -> Error {
@@ -60,8 +62,14 @@ fn missing() -> Error {
 }
 
 impl WriterSegments {
-    pub fn new(shape: HnswParams, pages: StateTable, limit: u64) -> Self {
-        WriterSegments { shape, pages, limit: limit.min(i64::MAX as u64) as i64, parts: BTreeMap::new(), next: 0, loading: None }
+    pub fn new(shape: HnswParams, pages: StateTable, limit: u64, shared: SharedSegments) -> Self {
+        WriterSegments { shape, pages, limit: limit.min(i64::MAX as u64) as i64, parts: BTreeMap::new(), next: 0, loading: None, shared }
+    }
+
+    fn published(&self, segment: i64, graph: HnswSegment) -> SegmentWriter {
+        let writer = SegmentWriter::new(graph);
+        self.shared.publish((self.pages.desc.id, segment), writer.segment());
+        writer
     }
 
     pub fn restore(&mut self, head: SegmentHead) {
@@ -81,7 +89,7 @@ impl WriterSegments {
     pub fn open(&mut self) -> i64 {
         self.newest_open().unwrap_or_else(|| {
             let (head, graph) =
-                (SegmentHead { segment: self.next, ..SegmentHead::default() }, SegmentWriter::new(HnswSegment::new(self.shape)));
+                (SegmentHead { segment: self.next, ..SegmentHead::default() }, self.published(self.next, HnswSegment::new(self.shape)));
             self.parts.insert(head.segment, SegmentState { head, graph: Some(graph), ..SegmentState::default() });
             self.next += 1;
             self.release_graphs();
@@ -111,8 +119,8 @@ impl WriterSegments {
         let part = self.part(segment)?;
         let total = part.head.pages;
         if read == total {
-            part.log.pages.iter().try_for_each(|page| graph.replay(page))?;
-            part.graph = Some(SegmentWriter::new(graph));
+            part.log.pages.iter().try_for_each(|page| graph.replay_unstored(page))?;
+            self.part(segment)?.graph = Some(self.published(segment, graph));
             return Ok(None);
         }
         self.loading = Some((segment, graph, read));
@@ -131,13 +139,13 @@ impl WriterSegments {
         Ok(())
     }
 
-    /// Adds an entry to a segment that is in memory.
-    pub fn insert(&mut self, segment: i64, key: &[u8], vector: &[f32]) -> Result<EntryLocation> {
+    /// Adds keys with their vectors to a segment that is in memory.
+    pub fn insert(&mut self, segment: i64, rows: &[(&[u8], &[f32])]) -> Result<Vec<EntryLocation>> {
         let SegmentState { head, log, graph, .. } = self.part(segment)?;
         let graph = graph.as_mut().ok_or_else(missing)?;
-        let entry = graph.insert(key, vector, log);
-        (head.entries, head.bytes) = (head.entries + 1, graph.segment().memory_bytes() as i64);
-        Ok((segment, entry))
+        let entries = graph.insert(rows, log);
+        (head.entries, head.bytes) = (head.entries + rows.len() as i64, graph.segment().read().memory_bytes() as i64);
+        Ok(entries.map(|entry| (segment, entry)).collect())
     }
 
     pub fn remove(&mut self, (segment, entry): EntryLocation) -> Result<()> {
@@ -153,9 +161,10 @@ impl WriterSegments {
     /// Takes the next entry out of a stale segment that is in memory: its key and its vector.
     pub fn take_next(&mut self, segment: i64) -> Result<(Vec<u8>, Vec<f32>)> {
         let SegmentState { graph, moved, .. } = self.part(segment)?;
-        let graph = graph.as_ref().ok_or_else(missing)?.segment();
+        let graph = graph.as_ref().ok_or_else(missing)?.segment().read();
         let (entry, (key, vector)) = (*moved..graph.entry_count()).find_map(|at| Some((at, graph.entry(at)?))).ok_or_else(missing)?;
         let taken = (key.to_vec(), vector.to_vec());
+        drop(graph);
         *moved = entry + 1;
         self.remove((segment, entry)).map(|()| taken)
     }
@@ -170,11 +179,13 @@ impl WriterSegments {
                 pages.extend((0..part.head.pages).map(|page| ([part.head.segment, page, 0], Vec::new())));
                 continue;
             }
+            let first = pages.len();
             for records in part.log.pages.drain(..) {
                 part.head.stamp = stamp(part.head.stamp as u64, &records) as i64;
                 pages.push(([part.head.segment, part.head.pages, part.head.stamp], records));
                 part.head.pages += 1;
             }
+            part.graph.iter_mut().for_each(|graph| graph.seal(pages[first..].iter().map(|page| page.0[2] as u64)));
             heads.push((*part.stored.insert(part.head), 1));
         }
         self.parts.retain(|_, part| !part.is_empty());
