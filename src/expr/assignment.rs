@@ -98,7 +98,8 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
         (&TIMETZ, DataType::Time64(_)) => Ok(Arc::new(
             array.as_fixed_size_binary().iter().map(|bytes| Some(ZonedTime::decode(bytes?).micros)).collect::<Time64MicrosecondArray>(),
         )),
-        (DataType::List(_), _) if vector::is_vector(to) => vector::from_arrays(array),
+        (DataType::List(_), _) if vector::is_vector(to) => vector::precision(to).cast_arrays(array),
+        _ if vector::is_vector(from) && vector::is_halfvec(to) => vector::VectorType::Half.cast_vectors(array),
         (DataType::List(_), DataType::List(element)) => {
             // A slice shares its elements with other rows, whose values must not fail the cast.
             let own = arrow::compute::take(array, &arrow::array::UInt32Array::from_iter_values(0..array.len() as u32), None)?;

@@ -85,6 +85,8 @@ fn is_castable(from: &DataType, to: &DataType) -> bool {
         _ if a == b || a == ArgType::Text || b == ArgType::Text => true,
         (ArgType::Int4, ArgType::Bool)
         | (ArgType::Bool, ArgType::Int4)
+        | (ArgType::Vector, ArgType::HalfVector)
+        | (ArgType::HalfVector, ArgType::Vector)
         | (ArgType::Inet, ArgType::Cidr)
         | (ArgType::Cidr, ArgType::Inet) => true,
         (ArgType::Jsonb | ArgType::JsonText, to) => is_number(to) || matches!(to, ArgType::Bool | ArgType::Jsonb | ArgType::JsonText),

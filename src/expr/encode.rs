@@ -16,10 +16,11 @@ use datafusion::logical_expr::Expr;
 use datafusion_proto::bytes::Serializeable;
 use eddyline_types::nested::has_leaf;
 use eddyline_types::text_search::is_text_search;
+use eddyline_types::vector::is_halfvec;
 use eddyline_types::{Error, Result, SqlState};
 
 /// The newest version of the encoding. Each has more types and functions than the one before, which is written where it suffices.
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
 /// Parts of the names of the functions that came with version 2.
 const NEWER_FUNCTIONS: [&str; 7] =
     [crate::functions::REVISED, "eddy_numeric_", "eddy_canonical", "eddy_try_cast", "eddy_json_", "timetz", "range"];
@@ -35,7 +36,11 @@ fn version_of(expr: &Expr) -> u8 {
         Expr::ScalarFunction(call) => is_text_search_function(call.name()) || ["eddy_ts_config", INDEX_TERMS].contains(&call.name()),
         _ => false,
     };
-    if expr.has(needs_text_search) { VERSION } else { 1 + u8::from(expr.has(is_newer)) }
+    let needs_halfvec = |part: &Expr| matches!(part, Expr::Literal(value, _) if has_leaf(&value.data_type(), &is_halfvec));
+    if expr.has(needs_halfvec) {
+        return 4;
+    }
+    if expr.has(needs_text_search) { 3 } else { 1 + u8::from(expr.has(is_newer)) }
 }
 
 /// The name of the column at a position in an encoded expression.

@@ -192,7 +192,7 @@ fn write_binary(array: &dyn Array, row: usize, oids: &[u32], text_settings: Text
         T::List(_) if eddyline_types::map::parts(array.data_type()).is_none() => {
             write_list(array, row, oids.get(1..).unwrap_or_default(), text_settings, out)?
         }
-        of if vector::is_vector(of) => vector::write_wire(VectorColumn::new(array).value(row), out),
+        of if vector::is_vector(of) => vector::precision(of).write_wire(VectorColumn::new(array).value(row), out),
         of if text_search::is_text_search(of) => {
             TextSearchType::of(of).into_iter().for_each(|kind| kind.write_wire(text_search::encoded(array).value(row), out))
         }

@@ -15,7 +15,8 @@ use eddyline_types::sql_types::{self, *};
 use eddyline_types::text_search::TextSearchType;
 use eddyline_types::timetz::{self, ZonedTime};
 use eddyline_types::value_parse::parse_column;
-use eddyline_types::{Error, Result, SqlState, vector};
+use eddyline_types::vector::{VectorType, is_vector};
+use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
 /// The type of each parameter on the wire: what the client has declared (0: not), else what the statement wants.
@@ -84,8 +85,10 @@ pub(crate) fn convert(array: ArrayRef, wanted: &DataType) -> Result<ArrayRef> {
     if let Some(texts) = array.as_string_opt::<i32>().filter(|_| wanted.is_nested() || network::is_network(wanted)) {
         return parse_column(wanted, &texts.iter().collect::<Vec<_>>());
     }
-    if vector::is_vector(wanted) && matches!(array.data_type(), DataType::List(_)) {
-        return vector::from_arrays(&array);
+    match VectorType::of(wanted) {
+        Some(of) if matches!(array.data_type(), DataType::List(_)) => return of.cast_arrays(&array),
+        Some(of) if is_vector(array.data_type()) => return of.cast_vectors(&array),
+        _ => {}
     }
     if is_extended(array.data_type()) || is_extended(wanted) {
         return eddyline_types::conversion::cast(&array, wanted);
@@ -193,9 +196,10 @@ pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result
             let text = value.strip_prefix(&[1]).unwrap_or(value);
             parse_column(if *known == PG_JSON { &JSON } else { &JSONB }, &[Some(&encoding.decode(text)?)])?
         }
-        PG_VECTOR => {
-            let elements = vector::from_wire(value).ok_or(BinaryDecodeError::Format)?;
-            vector::check(&elements).map(|()| vector::column([Some(elements)]))?
+        PG_VECTOR | PG_HALFVEC => {
+            let of = if *known == PG_VECTOR { VectorType::Single } else { VectorType::Half };
+            let elements = of.read_wire(value).ok_or(BinaryDecodeError::Format)?;
+            of.check(&elements).map(|()| of.column([Some(elements)]))?
         }
         PG_RECORD => return Err(Error::unsupported("input of anonymous composite types is not implemented").into()),
         _ => string(value, encoding)?,
@@ -324,6 +328,7 @@ mod tests {
             ("timestamptz", "2024-02-29 00:00:00+00"),
             ("interval", "1 year 2 mons -3 days +04:05:06.000007"),
             ("vector", "[1,-2.5,1e-05]"),
+            ("halfvec", "[1,-2.5,0.099975586]"),
             ("int4[]", "{1,NULL,3}"),
             ("text[]", "{a,\"b c\"}"),
             ("int8[]", "{}"),

@@ -84,12 +84,15 @@ pub fn variant<const FIRST: u8, S: Serializer>(serializer: S) -> std::result::Re
 }
 
 fn require_type(of: &DataType) {
+    if has_leaf(of, &eddyline_types::vector::is_halfvec) {
+        WRITING.set(WRITING.get().max(PROCEDURAL_FUNCTIONS));
+    }
     if sql_types::is_extended(of) {
         WRITING.set(WRITING.get().max(if has_leaf(of, &is_text_search) { TEXT_SEARCH } else { EXTENDED_TYPES }));
     }
 }
 
-/// For `#[serde(serialize_with = "...")]`: a type, which may need [`EXTENDED_TYPES`] or [`TEXT_SEARCH`].
+/// For `#[serde(serialize_with = "...")]`: a type, which may need [`EXTENDED_TYPES`] or a later version.
 pub fn data_type<S: Serializer>(of: &DataType, serializer: S) -> std::result::Result<S::Ok, S::Error> {
     require_type(of);
     of.serialize(serializer)
@@ -106,7 +109,8 @@ pub fn expression<S: Serializer>(bytes: &[u8], serializer: S) -> std::result::Re
     match bytes.first() {
         None | Some(..2) => bytes.serialize(serializer),
         Some(2) => needs::<EXTENDED_TYPES, _, _>(&bytes, serializer),
-        Some(3..) => needs::<TEXT_SEARCH, _, _>(&bytes, serializer),
+        Some(3) => needs::<TEXT_SEARCH, _, _>(&bytes, serializer),
+        Some(4..) => needs::<PROCEDURAL_FUNCTIONS, _, _>(&bytes, serializer),
     }
 }
 

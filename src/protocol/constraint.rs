@@ -131,7 +131,7 @@ pub enum IndexMethod {
     /// In the order of its keys.
     #[default]
     Btree,
-    /// A graph of the vectors in one column.
+    /// A graph of the vectors of one column or expression.
     #[allow(missing_docs)]
     Hnsw { distance: DistanceMetric, m: usize, ef_construction: usize },
     /// A method of this name whose queries are answered by a scan. The index has no rows.

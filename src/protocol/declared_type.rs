@@ -24,7 +24,7 @@ pub struct DeclaredType {
     pub fields: Vec<ColumnDef>,
     /// Fractional digits of the seconds, if fewer than 6.
     pub precision: Option<u8>,
-    /// The length of a `vector(n)`.
+    /// The length of a `vector(n)` or `halfvec(n)`.
     #[serde(deserialize_with = "since::<16, _, _>", serialize_with = "added_in::<16, _, _>")]
     pub dimensions: Option<u16>,
 }
@@ -98,6 +98,7 @@ impl ColumnDef {
             (SqlType::Timestamptz(_), Some(of), _) => SqlType::Timestamptz(of.precision),
             (SqlType::Interval(_), Some(of), _) => SqlType::Interval(of.precision),
             (SqlType::Vector(_), Some(of), _) => SqlType::Vector(of.dimensions),
+            (SqlType::HalfVector(_), Some(of), _) => SqlType::HalfVector(of.dimensions),
             (SqlType::Composite(_, fields), Some(of), _) if fields.len() == of.fields.len() => {
                 // A union with a row may have widened a field.
                 let is_same = fields.iter().zip(&of.fields).all(|((_, stored), field)| stored.oid() == sql_types::oid(&field.data_type));
@@ -113,7 +114,7 @@ impl ColumnDef {
         match self.declared.as_ref().filter(|declared| declared.id.is_some()) {
             Some(named) => format!("{}{}", named.name, if matches!(self.data_type, DataType::List(_)) { "[]" } else { "" }),
             None => match self.dimensions() {
-                Some(length) => sql_types::sql_name(&self.data_type).replacen("vector", &format!("vector({length})"), 1),
+                Some(_) => self.sql_type().to_string(),
                 None => sql_types::sql_name(&self.data_type),
             },
         }

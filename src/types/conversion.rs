@@ -5,6 +5,7 @@ use crate::numeric::{self, DECIMAL_NAN, LEGACY_NUMERIC, NUMERIC, NumberType};
 use crate::sql_types::{TIMETZ, is_extended, is_json, is_scalar_struct};
 use crate::value_parse::parse_column;
 use crate::value_text::TextColumn;
+use crate::vector::{VectorType, is_halfvec, is_vector};
 use crate::{Error, Result, SqlState};
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::compute::{CastOptions, cast_with_options};
@@ -15,6 +16,8 @@ pub fn cast(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     match values.data_type() {
         from if from == to => Ok(values.clone()),
         from if from.is_number() && to.is_number() && (from.is_sql_numeric() || to.is_sql_numeric()) => numeric::cast(values, to),
+        from if is_vector(from) && is_halfvec(to) => VectorType::Half.cast_vectors(values),
+        DataType::List(_) if is_halfvec(to) => VectorType::Half.cast_arrays(values),
         from if is_extended(from) || is_extended(to) => through_text(values, to),
         _ => Ok(cast_with_options(values, to, &CastOptions { safe: false, ..CastOptions::default() })?),
     }

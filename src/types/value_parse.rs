@@ -93,7 +93,8 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
             gather_lists(field, lists)?
         }
         _ if vector::is_vector(data_type) => {
-            vector::column(texts.iter().map(|t| t.map(vector::parse).transpose()).collect::<Result<Vec<_>>>()?)
+            let of = vector::precision(data_type);
+            of.column(texts.iter().map(|t| t.map(|text| of.parse(text)).transpose()).collect::<Result<Vec<_>>>()?)
         }
         T::Struct(fields) => match (range::element(data_type), TextSearchType::of(data_type)) {
             (Some(element), _) => range::parse(element, texts)?,

@@ -169,7 +169,7 @@ fn samples(of: ArgType) -> &'static [&'static str] {
         ArgType::AnyRange => &["'[1,3)'::int4range", "'[3,)'::int4range", "'(,2]'::int4range", "'empty'::int4range"],
         ArgType::List(ArgType::Text) => &["array['a', 'b']", "'{}'::text[]", "array['b', NULL, 'c']", "array['0', '-1']", "array['a']"],
         ArgType::List(_) => &["array[1, 2]", "array[3]", "'{}'::int[]"],
-        ArgType::Vector => unreachable!("tests/models compares vectors with pgvector"),
+        ArgType::Vector | ArgType::HalfVector => unreachable!("tests/models compares vectors with pgvector"),
         ArgType::TsVector | ArgType::TsQuery => unreachable!("tests/text_search compares these"),
         ArgType::AnyArray => &["array[1, 2, 3]", "array[2, NULL]", "'{}'::int[]", "array[3, 3]"],
         ArgType::AnyElement => &["1", "2", "3", "NULL::int"],

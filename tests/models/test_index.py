@@ -1,6 +1,7 @@
 """HNSW indexes against exact search."""
 
 import random
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
@@ -58,6 +59,37 @@ def test_every_distance_and_spelling_finds_the_nearest_rows(items):
     assert recall(items.connection, "SELECT id FROM items ORDER BY v <-> '{}' LIMIT 1") < 1, "the index is not used"
     definition = "CREATE INDEX near ON public.items USING hnsw (v vector_l2_ops) WITH (m='16', ef_construction='64')"
     assert items.rows("SELECT indexdef FROM pg_indexes WHERE indexname = 'near'") == [(definition,)]
+
+
+def test_halfvec_columns_and_expressions_are_indexed(server):
+    server.run("CREATE TABLE items (id int PRIMARY KEY, g int, v vector)", "CREATE MATERIALIZED VIEW halves AS SELECT id, v::halfvec(12) AS h FROM items")
+    put(server.connection, range(300))
+    server.run("CREATE INDEX near ON items USING hnsw ((v::halfvec(12)) halfvec_cosine_ops)", "CREATE INDEX ON items USING hnsw ((v::vector(12)) vector_l2_ops)")
+    server.run("CREATE INDEX ON halves USING hnsw (h halfvec_ip_ops)", "CREATE INDEX ON halves USING hnsw (h) WITH (distance_type = 'l1')")
+    put(server.connection, range(200, 500))
+    server.run("DELETE FROM items WHERE id % 10 = 0", "ALTER TABLE items ADD COLUMN note text")
+    server.restart()
+    for source, order in [("items", "v::halfvec(12) <=> '{}'"), ("items", "v::vector(12) <-> '{}'"), ("halves", "h <#> '{}'::vector"), ("halves", "l1_distance(h, '{}')")]:
+        assert recall(server.connection, f"SELECT id FROM {source} ORDER BY {order} LIMIT 10") >= 0.95, order
+    assert "Vector index" not in str(server.rows(f"EXPLAIN SELECT id FROM items ORDER BY v <=> '{point()}' LIMIT 1"))
+    [(definition,)] = server.rows("SELECT indexdef FROM pg_indexes WHERE indexname = 'near'")
+    server.run("DROP INDEX near", definition)
+    assert server.rows("SELECT opcname FROM pg_index JOIN pg_opclass c ON c.oid = indclass[0] WHERE indexrelid = 'near'::regclass") == [("halfvec_cosine_ops",)]
+
+
+def test_writes_commit_while_an_index_is_built(server):
+    server.run("CREATE TABLE items (id int PRIMARY KEY, g int, v vector(12))")
+    put(server.connection, range(6000))
+    indexed = set()
+    with ThreadPoolExecutor() as pool, psycopg.connect(server.url, autocommit=True) as other:
+        build = pool.submit(other.execute, "CREATE INDEX ON items USING hnsw (v vector_l2_ops) WITH (ef_construction = 500)")
+        while not build.done():
+            put(server.connection, [DRAW.randrange(7000)])
+            indexed.add(int(server.rows(SEGMENTS)[0][0] or 0))
+        build.result()
+    assert len([rows for rows in indexed if 100 < rows < 5900]) >= 3, indexed
+    server.expect(SEGMENTS, server.rows("SELECT count(*) FROM items"))
+    assert recall(server.connection) >= 0.97
 
 
 def test_an_index_never_changes_the_number_of_rows(items):
@@ -131,14 +163,17 @@ def test_a_large_index_has_segments_and_one_beyond_memory_is_not_used(tmp_path):
         server.run(f"INSERT INTO items SELECT n, 0, ARRAY[n]::vector || {tail} FROM generate_series({first}, {first + 49}) n")
         if first == 250:
             assert server.rows(query) == [("200",), ("201",)] and not unused(server)
+        if first == 500:
+            assert server.rows(query) == [("200",), ("201",)] and not unused(server), "the writer's segment was copied"
     assert server.rows(query) == [("200",), ("201",)] and unused(server)
     assert int(server.rows(SEGMENTS.replace("state_rows", "state_bytes"))[0][0]) < 1000 * 64_000 * 0.6
 
 
 def test_wrong_definitions_get_the_errors_of_pgvector(server, pgvector):
     for database in (server, pgvector):
-        database.run("CREATE TABLE t (id int PRIMARY KEY, v vector(3), free vector)")
-    for wrong in ["(v)", "(free vector_l2_ops)", "(v other_ops)", "(v vector_l2_ops, v vector_ip_ops)", "(v vector_l2_ops DESC)"] + [
+        database.run("CREATE TABLE t (id int PRIMARY KEY, v vector(3), free vector, h halfvec(3))")
+    halves = ["(h)", "(h vector_l2_ops)", "(v halfvec_l2_ops)", "((free::halfvec) halfvec_l2_ops)", "((v::halfvec(3)) vector_l2_ops)"]
+    for wrong in [*halves, "(v)", "(free vector_l2_ops)", "(v other_ops)", "(v vector_l2_ops, v vector_ip_ops)", "(v vector_l2_ops DESC)"] + [
         f"(v vector_l2_ops) WITH ({option})" for option in ("m = 1", "m = 101", "ef_construction = 3", "m = 16, ef_construction = 31", "lists = 4")
     ]:
         with pytest.raises(psycopg.Error) as theirs:

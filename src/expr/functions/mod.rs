@@ -50,7 +50,7 @@ pub use models::{BOUND_CHAT, CHAT};
 pub use numerics::fit_numbers;
 pub use series::{SERIES, SeriesRows};
 pub use text_search::is_text_search_function;
-pub use vectors::EMBEDDING;
+pub use vectors::{EMBEDDING, VECTOR_OF};
 
 use crate::assignment::assign;
 use crate::{memory, pg_types};

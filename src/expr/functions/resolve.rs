@@ -25,6 +25,11 @@ pub fn resolve<'a>(name: &str, overloads: &'a [Overload], args: &[DataType]) -> 
     if args.iter().all(is_untyped) && !candidates.iter().all(|o| is_of_text_search(o)) {
         candidates.retain(|o| !is_of_text_search(o));
     }
+    // The same for `halfvec`, which in pgvector makes such calls ambiguous.
+    let is_of_halfvec = |o: &Overload| o.args.contains(&ArgType::HalfVector);
+    if !args.iter().any(eddyline_types::vector::is_halfvec) && !candidates.iter().all(|o| is_of_halfvec(o)) {
+        candidates.retain(|o| !is_of_halfvec(o));
+    }
     let found = match candidates.as_slice() {
         [] => return Err(unknown(name, args)),
         [one] => Some(*one),

@@ -40,6 +40,7 @@ pub enum ArgType {
     JsonText,
     Jsonb,
     Vector,
+    HalfVector,
     TsVector,
     TsQuery,
     List(&'static ArgType),
@@ -93,6 +94,7 @@ impl ArgType {
             t if *t == CIDR => ArgType::Cidr,
             t if *t == UUID => ArgType::Uuid,
             t if *t == JSONB => ArgType::Jsonb,
+            t if vector::is_halfvec(t) => ArgType::HalfVector,
             t if vector::is_vector(t) => ArgType::Vector,
             other => match TextSearchType::of(other)? {
                 TextSearchType::Vector => ArgType::TsVector,
@@ -126,6 +128,7 @@ impl ArgType {
             ArgType::TimeTz => TIMETZ,
             ArgType::LegacyNumeric => LEGACY_NUMERIC,
             ArgType::Vector => vector::data_type(),
+            ArgType::HalfVector => vector::VectorType::Half.data_type(),
             ArgType::TsVector => TextSearchType::Vector.data_type(),
             ArgType::TsQuery => TextSearchType::Query.data_type(),
             ArgType::List(element) => list_of(element.arrow()),
@@ -167,6 +170,7 @@ impl ArgType {
             | ArgType::JsonText
             | ArgType::AnyRange
             | ArgType::Vector
+            | ArgType::HalfVector
             | ArgType::TsVector
             | ArgType::TsQuery
             | ArgType::AnyElement
@@ -207,6 +211,7 @@ impl ArgType {
                 T::Date => matches!(self, T::Timestamp | T::Timestamptz),
                 T::Timestamp => self == T::Timestamptz,
                 T::Cidr => self == T::Inet,
+                T::Vector => self == T::HalfVector,
                 T::Time => matches!(self, T::Interval | T::TimeTz),
                 // Earlier releases had one type for both.
                 T::JsonText | T::Jsonb => matches!(self, T::JsonText | T::Jsonb),

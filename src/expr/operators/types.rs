@@ -5,6 +5,7 @@ use crate::pg_types::{NUMERIC, TIMESTAMP};
 use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
 use eddyline_types::numeric::{LEGACY_NUMERIC, NumberType, Numeric};
 use eddyline_types::sql_types::{JSON, JSONB, TIMETZ, is_scalar_struct};
+use eddyline_types::vector::is_halfvec;
 use eddyline_types::{map, network};
 
 const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
@@ -90,6 +91,8 @@ pub fn common_type(left: &DataType, right: &DataType) -> Option<DataType> {
         (T::Timestamp(unit, l), T::Timestamp(_, r)) => T::Timestamp(*unit, l.clone().or(r.clone())),
         (T::Utf8 | T::LargeUtf8, T::Utf8 | T::LargeUtf8) => T::Utf8,
         (l, r) if network::is_network(l) && network::is_network(r) => network::INET,
+        (T::LargeList(_), T::LargeList(_)) if is_halfvec(left) => left.clone(),
+        (T::LargeList(_), T::LargeList(_)) if is_halfvec(right) => right.clone(),
         (T::List(l), T::List(r)) if map::parts(left).is_some() == map::parts(right).is_some() => {
             let element = common_type(l.data_type(), r.data_type())?;
             T::List(std::sync::Arc::new(arrow::datatypes::Field::new_list_field(element, true)))

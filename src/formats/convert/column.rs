@@ -238,7 +238,7 @@ impl DatumColumn {
             }
             ValueBuffer::Interval(values) => values.push(parse_interval(of, text)?),
             ValueBuffer::List(..) | ValueBuffer::Struct(_) => return self.push_nested_text(text),
-            ValueBuffer::Vector(_) => return self.push_vector(&vector::parse(text)?),
+            ValueBuffer::Vector(_) => return self.push_vector(&vector::precision(&self.data_type).parse(text)?),
             ValueBuffer::Other(values) => {
                 input::parse_column(of, &[Some(text)])?;
                 values.push(Some(text.to_owned()));
@@ -247,7 +247,7 @@ impl DatumColumn {
         self.pushed()
     }
 
-    /// Appends a value that has passed [`vector::check`].
+    /// Appends a value that is rounded for the type and has passed its check.
     pub(super) fn push_vector(&mut self, elements: &[f32]) -> Result<()> {
         self.declared
             .iter()

@@ -25,7 +25,7 @@ impl DatumColumn {
         if vector::is_vector(&self.data_type) {
             let Datum::List(items) = datum.clone().expanded()? else { return Err(self.mismatch(datum)) };
             let elements = items.iter().map(vector_element).collect::<Result<Vec<_>>>()?;
-            return vector::check(&elements).and_then(|()| self.push_vector(&elements));
+            return self.push_vector(&vector::precision(&self.data_type).fit(&elements)?);
         }
         let rows = self.len();
         let members = match datum {

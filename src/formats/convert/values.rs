@@ -275,7 +275,8 @@ impl ValueBuffer {
                 Arc::new(StructArray::try_new(fields.clone(), columns.iter_mut().map(DatumColumn::finish).collect::<Result<_>>()?, valid)?)
             }
             (ValueBuffer::Vector(v), _) => {
-                let (field, ends, elements, _) = std::mem::take(v).finish().into_parts();
+                let of = vector::precision(data_type);
+                let (field, ends, elements, _) = std::mem::take(v).finish_as(of).into_parts();
                 Arc::new(arrow::array::LargeListArray::try_new(field, ends, elements, valid)?)
             }
             (ValueBuffer::Other(v), _) => {

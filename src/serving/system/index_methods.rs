@@ -7,8 +7,7 @@ use arrow::datatypes::{DataType, UInt32Type};
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::constraint::{IndexKey, IndexMethod, KeyPart};
 use eddyline_protocol::{Catalog, Relation};
-use eddyline_types::sql_types::PG_VECTOR;
-use eddyline_types::vector::DistanceMetric;
+use eddyline_types::vector::{DistanceMetric, VectorType};
 use eddyline_types::{Result, SqlType};
 
 pub(super) const BTREE: i32 = 403;
@@ -19,8 +18,8 @@ const METHODS: [(&str, i32); 2] = [("hnsw", 14_010), ("flat", 14_011)];
 const CLASSES: [(&str, i32); 4] =
     [("text_ops", 3126), ("text_pattern_ops", 4217), ("varchar_pattern_ops", 4218), ("bpchar_pattern_ops", 4219)];
 
-fn vector_classes() -> impl Iterator<Item = (&'static str, i32)> {
-    DistanceMetric::ALL.map(|distance| distance.names()[2]).into_iter().zip(14_020..)
+fn vector_classes() -> impl Iterator<Item = ((VectorType, String), i32)> {
+    VectorType::ALL.into_iter().flat_map(|of| DistanceMetric::ALL.map(|distance| (of, of.operator_class(distance)))).zip(14_020..)
 }
 
 /// `relam`.
@@ -43,8 +42,9 @@ pub(super) fn class(key: &IndexKey, table: &Relation) -> i32 {
         KeyPart::Column(column) => table.columns[*column].sql_type(),
         KeyPart::Expression(expr) => SqlType::of(&expr.expr.data_type),
     };
-    let named = CLASSES.into_iter().chain(vector_classes()).find(|(name, _)| key.class.as_deref() == Some(name));
-    named.map(|(_, oid)| oid).or_else(|| default_class(&of)).unwrap_or(CLASSES[0].1)
+    let named = CLASSES.into_iter().find(|(name, _)| key.class.as_deref() == Some(name)).map(|(_, oid)| oid);
+    let named = named.or_else(|| vector_classes().find(|((_, name), _)| key.class.as_ref() == Some(name)).map(|(_, oid)| oid));
+    named.or_else(|| default_class(&of)).unwrap_or(CLASSES[0].1)
 }
 
 /// The default B-tree class of a type.
@@ -73,8 +73,8 @@ pub(super) fn methods(_: &Catalog, rows: &mut SystemRows) -> Result<()> {
 
 /// Our rows of `pg_opclass`.
 pub(super) fn classes(_: &Catalog, rows: &mut SystemRows) -> Result<()> {
-    vector_classes().try_for_each(|(name, oid)| {
-        let (method, of) = (("opcmethod", int(METHODS[0].1)), ("opcintype", int(PG_VECTOR.oid as i32)));
+    vector_classes().try_for_each(|((of, name), oid)| {
+        let (method, of) = (("opcmethod", int(METHODS[0].1)), ("opcintype", int(SqlType::of(&of.data_type()).oid() as i32)));
         rows.push(&[("oid", int(oid)), ("opcname", text(name)), ("opcnamespace", int(11)), ("opcowner", int(OWNER_OID)), method, of])
     })
 }

@@ -196,6 +196,7 @@ pub(super) fn type_columns(catalog: &Catalog, column: &ColumnDef) -> Vec<(&'stat
         | S::Range(_)
         | S::InternalChar
         | S::Vector(_)
+        | S::HalfVector(_)
         | S::Array(_)
         | S::Map(_)
         | S::Enum(_)

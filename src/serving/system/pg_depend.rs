@@ -80,7 +80,9 @@ pub(super) fn dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<(
     let schemas = namespaces(catalog);
     let own = system_relations().filter(|(_, schema, _)| *schema == OWN_SCHEMA).map(|(oid, ..)| (CLASS, oid));
     let own = own.chain([(NAMESPACE, namespace_oid(&schemas, OWN_SCHEMA))]).map(|(class, object)| (class, object, OWN_EXTENSION));
-    for (class, object, extension) in own.chain(super::types::VECTOR_OIDS.map(|oid| (TYPE, oid, VECTOR_EXTENSION))) {
+    for (class, object, extension) in
+        own.chain(super::types::VECTOR_TYPES.into_iter().flat_map(super::types::oids).map(|oid| (TYPE, oid, VECTOR_EXTENSION)))
+    {
         rows.push(&[
             ("classid", int(class)),
             ("objid", int(object)),

@@ -6,15 +6,20 @@ use super::table::{SystemRows, flag, int, text};
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
-use eddyline_types::sql_types::PG_VECTOR;
+use eddyline_types::sql_types::{PG_HALFVEC, PG_VECTOR, PgType};
 use eddyline_types::{Result, SqlType, sql_types};
 
 const ARRAY_OFFSET: i32 = sql_types::USER_ARRAY_OFFSET as i32;
 
-/// Those of `vector` and `vector[]`.
-pub(super) const VECTOR_OIDS: [i32; 2] = [PG_VECTOR.oid as i32, PG_VECTOR.array_oid as i32];
+/// The types of the extension `vector`.
+pub(super) const VECTOR_TYPES: [PgType; 2] = [PG_VECTOR, PG_HALFVEC];
 /// No value has the type `bit`, but pgvector's clients look it up.
 const BIT_OID: i32 = 1560;
+
+/// The OIDs of a type and of its array type.
+pub(super) fn oids(of: PgType) -> [i32; 2] {
+    [of.oid as i32, of.array_oid as i32]
+}
 
 fn user_types(catalog: &Catalog) -> impl Iterator<Item = &Relation> {
     catalog.relations.values().map(AsRef::as_ref).filter(|relation| relation.kind == RelationKind::Type)
@@ -45,8 +50,8 @@ pub(super) fn rows(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
             super::domains::type_row(relation),
         )
     });
-    let vector = (VECTOR_OIDS, [DEFAULT_SCHEMA, PG_VECTOR.name, ROOT], ("b", "U", 0), Vec::new());
-    for ([oid, array_oid], [schema, name, owner], (kind, category, class), mut of_domain) in own.chain([vector]) {
+    let vectors = VECTOR_TYPES.map(|of| (oids(of), [DEFAULT_SCHEMA, of.name, ROOT], ("b", "U", 0), Vec::new()));
+    for ([oid, array_oid], [schema, name, owner], (kind, category, class), mut of_domain) in own.chain(vectors) {
         let common = [
             ("typnamespace", int(postgres::namespace_oid(&namespaces, schema))),
             ("typowner", int(role_oid(catalog, owner))),
@@ -82,12 +87,12 @@ pub(super) fn with_oid(catalog: &Catalog, oid: i32) -> Option<&Relation> {
     postgres::relation_of(catalog, oid % ARRAY_OFFSET).map(AsRef::as_ref).filter(|of| of.kind == RelationKind::Type)
 }
 
-/// The name of `vector`, of a user-defined type, or of an array of them.
+/// The name of a vector type, of a user-defined type, or of an array of them.
 pub(super) fn name(catalog: &Catalog, oid: i32, modifier: Option<i32>, search_path: &[String]) -> Option<String> {
-    if let Some(at) = VECTOR_OIDS.iter().position(|own| *own == oid) {
+    if let Some(of) = VECTOR_TYPES.into_iter().find(|of| oids(*of).contains(&oid)) {
         let schema = if search_path.iter().any(|schema| schema == DEFAULT_SCHEMA) { "" } else { "public." };
         let length = modifier.filter(|length| *length > 0).map(|length| format!("({length})")).unwrap_or_default();
-        return Some(format!("{schema}vector{length}{}", ["", "[]"][at]));
+        return Some(format!("{schema}{}{length}{}", of.name, if oid == of.oid as i32 { "" } else { "[]" }));
     }
     let name = postgres::name_of(catalog, postgres::oid(with_oid(catalog, oid)?), search_path)?;
     Some(format!("{name}{}", if oid > ARRAY_OFFSET { "[]" } else { "" }))
@@ -105,7 +110,7 @@ pub(super) fn oid(catalog: &Catalog, name: &str, search_path: &[String]) -> Opti
 fn oid_as_written(catalog: &Catalog, name: &str, search_path: &[String]) -> Option<i32> {
     let builtin = SqlType::named(name.replace('"', "").trim_start_matches("pg_catalog.")).map(|of| of.oid() as i32);
     let (element, offset) = name.strip_suffix("[]").map_or((name, 0), |element| (element, ARRAY_OFFSET));
-    let for_pgvector = [("public.vector", VECTOR_OIDS[0]), ("bit", BIT_OID)];
+    let for_pgvector = [("public.vector", PG_VECTOR.oid as i32), ("public.halfvec", PG_HALFVEC.oid as i32), ("bit", BIT_OID)];
     let builtin = builtin.or_else(|| for_pgvector.iter().find(|(known, _)| *known == name).map(|(_, oid)| *oid));
     builtin.or_else(|| catalog.named(element, search_path).filter(|of| of.kind == RelationKind::Type).map(|of| postgres::oid(of) + offset))
 }

@@ -82,7 +82,8 @@ impl Binder<'_> {
                 let length = element.length.map(|length| TextLength { blanks_ignored: false, ..length });
                 Ok(ColumnDef { data_type: DataType::new_list(element.data_type, true), length, ..element })
             }
-            (Sql::Custom(name, modifiers), Ok(of)) if vector::is_vector(&of) => match types::dimensions(modifiers)? {
+            (Sql::Custom(name, modifiers), Ok(of)) if vector::is_vector(&of) => match types::dimensions(vector::precision(&of), modifiers)?
+            {
                 // A user's type of this name comes first.
                 None => Ok(self.user_type(name)?.unwrap_or_else(|| ColumnDef::new("", of))),
                 dimensions => Ok(ColumnDef {

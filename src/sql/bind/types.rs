@@ -74,14 +74,15 @@ pub(crate) fn text_length(sql: &Sql) -> Result<Option<TextLength>> {
     }
 }
 
-/// The `n` of `vector(n)`.
-pub(crate) fn dimensions(modifiers: &[String]) -> Result<Option<u16>> {
+/// The `n` of `vector(n)` or `halfvec(n)`.
+pub(crate) fn dimensions(of: vector::VectorType, modifiers: &[String]) -> Result<Option<u16>> {
+    let name = of.name();
     let wrong = |message: String| Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message));
     match modifiers.iter().map(|given| given.parse::<u64>().ok()).collect::<Vec<_>>()[..] {
         [] => Ok(None),
-        [Some(0)] => wrong("dimensions for type vector must be at least 1".into()),
+        [Some(0)] => wrong(format!("dimensions for type {name} must be at least 1")),
         [Some(length)] if length <= vector::MAX_DIMENSIONS as u64 => Ok(Some(length as u16)),
-        [Some(_)] => wrong(format!("dimensions for type vector cannot exceed {}", vector::MAX_DIMENSIONS)),
+        [Some(_)] => wrong(format!("dimensions for type {name} cannot exceed {}", vector::MAX_DIMENSIONS)),
         _ => wrong("invalid type modifier".into()),
     }
 }
@@ -117,6 +118,7 @@ fn custom(name: &str) -> Result<SqlType> {
         "tsvector" => SqlType::TsVector,
         "tsquery" => SqlType::TsQuery,
         "vector" | "public.vector" => SqlType::Vector(None),
+        "halfvec" | "public.halfvec" => SqlType::HalfVector(None),
         "inet" => SqlType::Inet,
         "cidr" => SqlType::Cidr,
         other => match other.strip_prefix('_').filter(|element| !element.starts_with('_')).map(custom) {
@@ -134,7 +136,7 @@ fn unknown(name: &str) -> Error {
         _ if name.ends_with("multirange") => {
             Error::unsupported(format!("type {name} is not supported")).with_hint("Use an array of ranges.")
         }
-        "halfvec" | "sparsevec" => Error::unsupported(format!("type {name} is not supported")).with_hint("Use vector."),
+        "sparsevec" => Error::unsupported(format!("type {name} is not supported")).with_hint("Use vector."),
         _ if name.starts_with(crate::parse::nested_types::SEPARATOR) => Error::unsupported("STRUCT and MAP are not supported here"),
         _ => Error::user(SqlState::UNDEFINED_OBJECT, format!("type \"{name}\" does not exist")),
     }

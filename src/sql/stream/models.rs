@@ -13,7 +13,7 @@ use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::walk::WalkTree;
 use eddyline_hnsw::HnswParams;
 use eddyline_protocol::catalog::IndexDef;
-use eddyline_protocol::constraint::IndexMethod;
+use eddyline_protocol::constraint::{IndexMethod, KeyPart};
 use eddyline_protocol::plan::{EmbedNode, HistoryNode, SegmentHead, VectorIndexNode};
 use eddyline_protocol::{ConnectorSpec, OperatorKind, Relation};
 use eddyline_types::{Error, Result};
@@ -52,10 +52,18 @@ impl StreamOpDescription for ModelOp {
 
 /// The job of an index that is no B-tree, over all rows and columns of its table.
 pub(super) fn plan_index(index: &Relation, table: &Relation, of: &IndexDef, rows: StreamPlan) -> Result<PlannedJob> {
-    let tree = match (&of.details.method, of.keys()[0].value.column()) {
-        (&IndexMethod::Hnsw { distance, m, ef_construction }, Some(column)) => {
-            let op = ModelOp::VectorIndex(HnswParams { distance, dimensions: dimensions(table, column)?, m, ef_construction });
-            let graph = op.above(rows.select([&[column], table.key.as_slice()].concat()), []);
+    let tree = match (&of.details.method, of.keys().swap_remove(0)) {
+        (&IndexMethod::Hnsw { distance, m, ef_construction }, key) => {
+            let op = ModelOp::VectorIndex(HnswParams { distance, dimensions: dimensions(table, &key)?, m, ef_construction });
+            let vectors = match key.value {
+                KeyPart::Column(column) => rows.select([&[column], table.key.as_slice()].concat()),
+                KeyPart::Expression(value) => {
+                    let row_key = table.key.iter().map(|at| column_expr(*at, &rows.schema[*at]));
+                    let values = [Ok(value.expr)].into_iter().chain(row_key).collect::<Result<_>>()?;
+                    super::term_index::numbered_projection(rows, values)?
+                }
+            };
+            let graph = op.above(vectors, []);
             StreamPlan { schema: SegmentHead::fields(), key: Some(vec![0]), ..graph }
         }
         _ => {

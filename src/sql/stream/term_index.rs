@@ -48,7 +48,7 @@ pub(super) fn plan_index(index: &Relation, table: &Relation, of: &IndexDef, mut 
     Ok(job)
 }
 
-fn numbered_projection(rows: StreamPlan, values: Vec<eddyline_protocol::plan::Expr>) -> Result<StreamPlan> {
+pub(super) fn numbered_projection(rows: StreamPlan, values: Vec<eddyline_protocol::plan::Expr>) -> Result<StreamPlan> {
     let fields = values.iter().zip(1..).map(|(value, number)| Field::new(format!("key{number}"), value.data_type.clone(), true)).collect();
     let plain = vec![None; values.len()];
     project_plan(rows, values, plain, fields, false)

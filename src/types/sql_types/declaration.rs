@@ -70,6 +70,7 @@ pub enum SqlType {
     QualifiedInterval(super::IntervalFields, Option<u8>),
     TsVector,
     TsQuery,
+    HalfVector(Option<u16>),
 }
 
 use SqlType as S;
@@ -110,6 +111,7 @@ impl SqlType {
             T::Timestamp(unit, None) => S::Timestamp(digits(unit)),
             T::Timestamp(unit, Some(_)) => S::Timestamptz(digits(unit)),
             T::Interval(_) | T::Duration(_) => S::Interval(None),
+            _ if vector::is_halfvec(data_type) => S::HalfVector(None),
             _ if vector::is_vector(data_type) => S::Vector(None),
             T::List(of) | T::LargeList(of) | T::ListView(of) | T::LargeListView(of) | T::FixedSizeList(of, _) => {
                 match map::parts(data_type) {
@@ -181,6 +183,7 @@ impl SqlType {
             S::Timestamptz(_) => timestamptz(),
             S::Interval(_) | S::QualifiedInterval(..) => DataType::Interval(IntervalUnit::MonthDayNano),
             S::Vector(_) => vector::data_type(),
+            S::HalfVector(_) => vector::VectorType::Half.data_type(),
             S::Array(element) => DataType::new_list(element.storage()?, true),
             S::Map(parts) => map::of(parts[0].storage()?, parts[1].storage()?)?,
             S::Composite(_, fields) => {
@@ -233,6 +236,7 @@ impl SqlType {
             S::Timestamptz(_) => PG_TIMESTAMPTZ,
             S::Interval(_) | S::QualifiedInterval(..) => PG_INTERVAL,
             S::Vector(_) => PG_VECTOR,
+            S::HalfVector(_) => PG_HALFVEC,
             S::Composite(None, _) => PG_RECORD,
             S::Composite(Some(of), _) => own(of, -1),
             S::Enum(of) => own(of, 4),
@@ -259,7 +263,7 @@ impl SqlType {
             S::Time(digits) | S::TimeTz(digits) | S::Timestamp(digits) | S::Timestamptz(digits) => digits.map_or(-1, i32::from),
             S::Interval(digits) => digits.map_or(-1, |digits| ALL_INTERVAL_FIELDS | i32::from(digits)),
             S::QualifiedInterval(fields, digits) => i32::from(fields.0) << 16 | digits.map_or(0xffff, i32::from),
-            S::Vector(dimensions) => dimensions.map_or(-1, i32::from),
+            S::Vector(dimensions) | S::HalfVector(dimensions) => dimensions.map_or(-1, i32::from),
             S::Array(element) => element.modifier(),
             S::Unknown
             | S::Boolean
@@ -295,7 +299,7 @@ impl SqlType {
             S::Varchar(chars) | S::Char(chars) => *chars = None,
             S::Time(digits) | S::TimeTz(digits) | S::Timestamp(digits) | S::Timestamptz(digits) | S::Interval(digits) => *digits = None,
             S::QualifiedInterval(..) => return S::Interval(None),
-            S::Vector(dimensions) => *dimensions = None,
+            S::Vector(dimensions) | S::HalfVector(dimensions) => *dimensions = None,
             S::Array(element) => **element = element.clone().unmodified(),
             S::Unknown
             | S::Boolean
@@ -345,7 +349,7 @@ impl fmt::Display for SqlType {
             S::Timestamptz(digits) => write!(f, "timestamp{} with time zone", bracketed(*digits)),
             S::Interval(digits) => write!(f, "interval{}", bracketed(*digits)),
             S::QualifiedInterval(fields, digits) => write!(f, "interval {}{}", fields.name(), bracketed(*digits)),
-            S::Vector(dimensions) => write!(f, "vector{}", bracketed(*dimensions)),
+            S::Vector(dimensions) | S::HalfVector(dimensions) => write!(f, "{}{}", self.pg_type().name, bracketed(*dimensions)),
             S::Array(element) => write!(f, "{}[]", element.element()),
             S::Map(parts) => write!(f, "map({}, {})", parts[0], parts[1]),
             S::Enum(of) | S::Composite(Some(of), _) => f.write_str(&of.name),

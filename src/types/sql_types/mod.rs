@@ -192,6 +192,7 @@ pub fn parse_name(name: &str) -> Option<DataType> {
         "tsquery" => plain(TextSearchType::Query.data_type()),
         "uuid" => plain(UUID),
         "vector" => (arguments.len() <= 1).then(vector::data_type),
+        "halfvec" => (arguments.len() <= 1).then(|| vector::VectorType::Half.data_type()),
         "inet" => plain(INET),
         "cidr" => plain(CIDR),
         "bytea" | "bytes" => plain(DataType::Binary),

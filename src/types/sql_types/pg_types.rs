@@ -94,4 +94,6 @@ pg_types! {
     PG_INT8RANGE = 3926, 3927, -1, "int8range";
     /// `vector`. In PostgreSQL an extension's type has no fixed number, so clients look it up by name.
     PG_VECTOR = 14_500, 14_501, -1, "vector";
+    /// `halfvec`
+    PG_HALFVEC = 14_502, 14_503, -1, "halfvec";
 }

@@ -1,11 +1,13 @@
-//! `vector`, with pgvector's text form, wire form and errors: a list of finite 32-bit floats, without negative zero.
+//! `vector` and `halfvec`, with pgvector's text form, wire form and errors: lists of finite floats, without negative zero.
 //!
-//! Its Arrow type is the large list, which SQL arrays never use. The length is not part of that type; a column declares it.
+//! Their Arrow type is the large list, which SQL arrays never use. The length is not part of that type; a column declares it.
 
 mod distance;
+mod half;
 mod simd_unsafe;
 
 pub use distance::{DistanceMetric, inner_product, norm, squared_l2};
+pub use half::{is_halfvec, precision};
 pub use simd_unsafe::prefetch;
 
 use crate::value_text::{put, write_float};
@@ -19,16 +21,21 @@ use std::sync::Arc;
 /// As in pgvector.
 pub const MAX_DIMENSIONS: usize = 16_000;
 
-fn element() -> FieldRef {
-    Arc::new(Field::new_list_field(DataType::Float32, true))
+/// The precision of a vector's elements.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VectorType {
+    /// `vector`.
+    Single,
+    /// `halfvec`.
+    Half,
 }
 
-/// The Arrow type.
+/// The Arrow type of `vector`.
 pub fn data_type() -> DataType {
-    DataType::LargeList(element())
+    VectorType::Single.data_type()
 }
 
-/// Whether a type is `vector`.
+/// Whether a type is `vector` or `halfvec`.
 pub fn is_vector(of: &DataType) -> bool {
     matches!(of, DataType::LargeList(element) if *element.data_type() == DataType::Float32)
 }
@@ -37,7 +44,7 @@ pub fn is_vector(of: &DataType) -> bool {
 pub fn as_arrays(of: &DataType) -> Option<DataType> {
     let field = |field: &FieldRef| Some(Arc::new(Field::clone(field).with_data_type(as_arrays(field.data_type())?)));
     match of {
-        DataType::LargeList(element) if is_vector(of) => Some(DataType::List(element.clone())),
+        DataType::LargeList(_) if is_vector(of) => Some(DataType::List(VectorType::Single.element())),
         DataType::List(element) => field(element).map(DataType::List),
         DataType::Struct(fields) if fields.iter().any(|part| field(part).is_some()) => {
             Some(DataType::Struct(fields.iter().map(|part| field(part).unwrap_or_else(|| part.clone())).collect()))
@@ -54,7 +61,7 @@ pub struct VectorColumn<'a> {
 }
 
 impl<'a> VectorColumn<'a> {
-    /// The column must have the type `vector`.
+    /// The column must have the type `vector` or `halfvec`.
     pub fn new(column: &'a dyn Array) -> Self {
         let lists = column.as_list::<i64>();
         VectorColumn { lists, values: lists.values().as_primitive::<Float32Type>().values() }
@@ -104,33 +111,30 @@ impl VectorBuilder {
         self.valid.truncate(rows);
     }
 
-    pub fn finish(mut self) -> LargeListArray {
-        LargeListArray::new(element(), OffsetBuffer::new(self.ends.into()), Arc::new(Float32Array::from(self.values)), self.valid.finish())
+    /// A column of type `vector`.
+    pub fn finish(self) -> LargeListArray {
+        self.finish_as(VectorType::Single)
+    }
+
+    /// The elements must be rounded for the type.
+    pub fn finish_as(mut self, of: VectorType) -> LargeListArray {
+        let values = Arc::new(Float32Array::from(self.values));
+        LargeListArray::new(of.element(), OffsetBuffer::new(self.ends.into()), values, self.valid.finish())
     }
 }
 
-/// A column of values that have passed [`check`].
+/// [`VectorType::column`] for `vector`.
 pub fn column(vectors: impl IntoIterator<Item = Option<impl AsRef<[f32]>>>) -> ArrayRef {
-    let mut builder = VectorBuilder::default();
-    vectors.into_iter().for_each(|vector| builder.push(vector.as_ref().map(AsRef::as_ref)));
-    Arc::new(builder.finish())
+    VectorType::Single.column(vectors)
 }
 
 fn wrong(message: impl Into<String>) -> Error {
     Error::user(SqlState::DATA_EXCEPTION, message)
 }
 
-/// Rejects empty, oversized and non-finite vectors.
+/// [`VectorType::check`] for `vector`.
 pub fn check(values: &[f32]) -> Result<()> {
-    match values.iter().find(|value| !value.is_finite()) {
-        _ if values.is_empty() => Err(wrong("vector must have at least 1 dimension")),
-        _ if values.len() > MAX_DIMENSIONS => {
-            Err(Error::user(SqlState::LIMIT_EXCEEDED, format!("vector cannot have more than {MAX_DIMENSIONS} dimensions")))
-        }
-        Some(value) if value.is_nan() => Err(wrong("NaN not allowed in vector")),
-        Some(_) => Err(wrong("infinite value not allowed in vector")),
-        None => Ok(()),
-    }
+    VectorType::Single.check(values)
 }
 
 /// Refuses a value for a column or a cast with another length.
@@ -138,30 +142,9 @@ pub fn check_length(values: &[f32], dimensions: usize) -> Result<()> {
     if values.len() == dimensions { Ok(()) } else { Err(wrong(format!("expected {dimensions} dimensions, not {}", values.len()))) }
 }
 
-/// Refuses operands of different lengths.
-pub fn check_operands(a: &[f32], b: &[f32]) -> Result<()> {
-    if a.len() == b.len() { Ok(()) } else { Err(wrong(format!("different vector dimensions {} and {}", a.len(), b.len()))) }
-}
-
 /// The error for an array with a NULL.
 pub fn null_element() -> Error {
     Error::user(SqlState::NULL_NOT_ALLOWED, "array must not contain nulls")
-}
-
-/// Reads `[1, 2.5, 3e2]`.
-pub fn parse(text: &str) -> Result<Vec<f32>> {
-    let invalid = || Error::user(SqlState::INVALID_TEXT, format!("invalid input syntax for type vector: \"{text}\""));
-    let inner = text.trim_ascii().strip_prefix('[').ok_or_else(|| invalid().with_detail("Vector contents must start with \"[\"."))?;
-    let inner = inner.strip_suffix(']').ok_or_else(invalid)?.trim_ascii();
-    let number = |digits: &str| match digits.parse::<f32>() {
-        Ok(value) if value.is_infinite() && digits.bytes().any(|byte| byte.is_ascii_digit()) => {
-            Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("\"{digits}\" is out of range for type vector")))
-        }
-        parsed => parsed.map_err(|_| invalid()),
-    };
-    let parts = inner.split(',').take(if inner.is_empty() { 0 } else { MAX_DIMENSIONS + 1 });
-    let values = parts.map(|digits| number(digits.trim_ascii())).collect::<Result<Vec<_>>>()?;
-    check(&values).map(|()| values)
 }
 
 /// Appends `[1,2.5,300]`, which is JSON too.
@@ -177,28 +160,88 @@ pub fn write_text(values: &[f32], out: &mut Vec<u8>) {
     out.push(b']');
 }
 
-/// Appends the binary form of the wire: the length in 16 bits, 16 unused bits, and the elements.
-pub fn write_wire(values: &[f32], out: &mut Vec<u8>) {
-    out.extend(((values.len() as u32) << 16).to_be_bytes());
-    out.extend(values.iter().flat_map(|value| value.to_be_bytes()));
-}
+impl VectorType {
+    pub const ALL: [VectorType; 2] = [VectorType::Single, VectorType::Half];
 
-/// Reads that form, without [`check`]; `None` if it is malformed.
-pub fn from_wire(bytes: &[u8]) -> Option<Vec<f32>> {
-    let ([header, elements @ ..], []) = bytes.as_chunks::<4>() else { return None };
-    (u32::from_be_bytes(*header) as usize == elements.len() << 16)
-        .then(|| elements.iter().map(|bytes| f32::from_be_bytes(*bytes)).collect())
-}
+    /// `None` for other types.
+    pub fn of(data_type: &DataType) -> Option<Self> {
+        let DataType::LargeList(element) = data_type else { return None };
+        is_vector(data_type).then(|| if element.name() == half::ELEMENT { VectorType::Half } else { VectorType::Single })
+    }
 
-/// Arrays of numbers as vectors.
-pub fn from_arrays(arrays: &dyn Array) -> Result<ArrayRef> {
-    let one = |elements: ArrayRef| {
-        if elements.data_type().is_nested() {
-            return Err(wrong("array must be 1-D"));
+    /// Its name in SQL.
+    pub fn name(self) -> &'static str {
+        match self {
+            VectorType::Single => "vector",
+            VectorType::Half => "halfvec",
         }
-        let reals = cast(&crate::conversion::cast(&elements, &DataType::Float64)?, &DataType::Float32)?;
-        let reals = Some(reals.as_primitive::<Float32Type>()).filter(|reals| reals.null_count() == 0).ok_or_else(null_element)?;
-        check(reals.values()).map(|()| reals.values().clone())
-    };
-    Ok(column(arrays.as_list::<i32>().iter().map(|elements| elements.map(one).transpose()).collect::<Result<Vec<_>>>()?))
+    }
+
+    /// pgvector's operator class for a distance.
+    pub fn operator_class(self, distance: DistanceMetric) -> String {
+        distance.names()[2].replacen("vector", self.name(), 1)
+    }
+
+    fn element(self) -> FieldRef {
+        let name = if self == VectorType::Half { half::ELEMENT } else { Field::LIST_FIELD_DEFAULT_NAME };
+        Arc::new(Field::new(name, DataType::Float32, true))
+    }
+
+    /// The Arrow type.
+    pub fn data_type(self) -> DataType {
+        DataType::LargeList(self.element())
+    }
+
+    /// A column of values that are rounded and have passed [`VectorType::check`].
+    pub fn column(self, vectors: impl IntoIterator<Item = Option<impl AsRef<[f32]>>>) -> ArrayRef {
+        let mut builder = VectorBuilder::default();
+        vectors.into_iter().for_each(|vector| builder.push(vector.as_ref().map(AsRef::as_ref)));
+        Arc::new(builder.finish_as(self))
+    }
+
+    /// Rejects empty, oversized and non-finite vectors.
+    pub fn check(self, values: &[f32]) -> Result<()> {
+        let name = self.name();
+        match values.iter().find(|value| !value.is_finite()) {
+            _ if values.is_empty() => Err(wrong(format!("{name} must have at least 1 dimension"))),
+            _ if values.len() > MAX_DIMENSIONS => {
+                Err(Error::user(SqlState::LIMIT_EXCEEDED, format!("{name} cannot have more than {MAX_DIMENSIONS} dimensions")))
+            }
+            Some(value) if value.is_nan() => Err(wrong(format!("NaN not allowed in {name}"))),
+            Some(_) => Err(wrong(format!("infinite value not allowed in {name}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses operands of different lengths.
+    pub fn check_operands(self, a: &[f32], b: &[f32]) -> Result<()> {
+        if a.len() == b.len() { Ok(()) } else { Err(wrong(format!("different {} dimensions {} and {}", self.name(), a.len(), b.len()))) }
+    }
+
+    /// Reads `[1, 2.5, 3e2]`.
+    pub fn parse(self, text: &str) -> Result<Vec<f32>> {
+        let invalid = || Error::user(SqlState::INVALID_TEXT, format!("invalid input syntax for type {}: \"{text}\"", self.name()));
+        let inner = text.trim_ascii().strip_prefix('[').ok_or_else(|| invalid().with_detail("Vector contents must start with \"[\"."))?;
+        let inner = inner.strip_suffix(']').ok_or_else(invalid)?.trim_ascii();
+        let number = |digits: &str| match digits.parse().map(|value| self.round(value)) {
+            Ok(value) if value.is_infinite() && digits.bytes().any(|byte| byte.is_ascii_digit()) => Err(self.out_of_range(digits)),
+            parsed => parsed.map_err(|_| invalid()),
+        };
+        let parts = inner.split(',').take(if inner.is_empty() { 0 } else { MAX_DIMENSIONS + 1 });
+        let values = parts.map(|digits| number(digits.trim_ascii())).collect::<Result<Vec<_>>>()?;
+        self.check(&values).map(|()| values)
+    }
+
+    /// Arrays of numbers as vectors.
+    pub fn cast_arrays(self, arrays: &dyn Array) -> Result<ArrayRef> {
+        let one = |elements: ArrayRef| {
+            if elements.data_type().is_nested() {
+                return Err(wrong("array must be 1-D"));
+            }
+            let reals = cast(&crate::conversion::cast(&elements, &DataType::Float64)?, &DataType::Float32)?;
+            let reals = Some(reals.as_primitive::<Float32Type>()).filter(|reals| reals.null_count() == 0).ok_or_else(null_element)?;
+            self.fit(reals.values())
+        };
+        Ok(self.column(arrays.as_list::<i32>().iter().map(|elements| elements.map(one).transpose()).collect::<Result<Vec<_>>>()?))
+    }
 }

@@ -2,11 +2,14 @@
 
 use crate::bind::query::refuse;
 use crate::parse::IndexTree;
+use datafusion::logical_expr::Expr;
+use datafusion::scalar::ScalarValue;
+use eddyline_expr::functions::VECTOR_OF;
 use eddyline_expr::index_terms::has_terms;
-use eddyline_protocol::codec::TEXT_SEARCH;
-use eddyline_protocol::constraint::{IndexKey, IndexMethod};
+use eddyline_protocol::codec::{PROCEDURAL_FUNCTIONS, TEXT_SEARCH};
+use eddyline_protocol::constraint::{IndexKey, IndexMethod, KeyPart};
 use eddyline_protocol::{Catalog, Relation};
-use eddyline_types::vector::{DistanceMetric, is_vector};
+use eddyline_types::vector::{DistanceMetric, VectorType, precision};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -29,37 +32,61 @@ fn take_number(options: &mut BTreeMap<String, String>, name: &str, valid: RangeI
     })
 }
 
+fn vector_class(name: &str) -> Option<(VectorType, DistanceMetric)> {
+    let mut all = VectorType::ALL.into_iter().flat_map(|of| DistanceMetric::ALL.map(|distance| (of, distance)));
+    all.find(|(of, distance)| of.operator_class(*distance) == name)
+}
+
+/// Refuses the operator class of the other vector type.
+fn check_class(key: &IndexKey, of: VectorType) -> Result<()> {
+    let Some(class) = key.class.as_deref().filter(|class| vector_class(class).is_some_and(|(own, _)| own != of)) else { return Ok(()) };
+    Err(Error::user(SqlState::DATATYPE_MISMATCH, format!("operator class \"{class}\" does not accept data type {}", of.name())))
+}
+
 /// The distance that the operator class or `distance_type` names. The key gets the class, for the index's definition.
-fn distance(method: &str, key: &mut IndexKey, distance_type: Option<String>) -> Result<DistanceMetric> {
-    let named = |at: usize, name: &str| DistanceMetric::ALL.into_iter().find(|distance| distance.names()[at] == name);
+fn distance(method: &str, table: &Relation, key: &mut IndexKey, distance_type: Option<String>) -> Result<DistanceMetric> {
+    let of = precision(key.value.data_type(table));
+    let name = of.name();
     let undefined = |message: String| {
-        Error::user(SqlState::UNDEFINED_OBJECT, message).with_hint("Use vector_l2_ops, vector_cosine_ops, vector_ip_ops or vector_l1_ops.")
+        let hint = format!("Use {name}_l2_ops, {name}_cosine_ops, {name}_ip_ops or {name}_l1_ops.");
+        Error::user(SqlState::UNDEFINED_OBJECT, message).with_hint(hint)
     };
     let unknown_class = |class: &str| undefined(format!("operator class \"{class}\" does not exist for access method \"{method}\""));
-    let by_class = key.class.as_deref().map(|class| named(2, class).ok_or_else(|| unknown_class(class))).transpose()?;
+    let by_class = key.class.as_deref().map(|class| vector_class(class).ok_or_else(|| unknown_class(class))).transpose()?;
+    check_class(key, of)?;
+    let by_class = by_class.map(|(_, distance)| distance);
+    let named = |name: &str| DistanceMetric::ALL.into_iter().find(|distance| distance.names()[3] == name);
     let unknown_type = |name: &str| invalid(format!("invalid distance_type \"{name}\"")).with_hint("Use l2, cosine, inner_product or l1.");
-    let distance = match (by_class, distance_type.map(|name| named(3, &name).ok_or_else(|| unknown_type(&name))).transpose()?) {
+    let distance = match (by_class, distance_type.map(|name| named(&name).ok_or_else(|| unknown_type(&name))).transpose()?) {
         (Some(one), Some(other)) if one != other => return Err(invalid("distance_type contradicts the operator class".into())),
         (Some(distance), _) | (_, Some(distance)) => distance,
         (None, None) if method == "ivfflat" => DistanceMetric::L2,
-        (None, None) => return Err(undefined(format!("data type vector has no default operator class for access method \"{method}\""))),
+        (None, None) => return Err(undefined(format!("data type {name} has no default operator class for access method \"{method}\""))),
     };
-    key.class = Some(distance.names()[2].to_owned());
+    key.class = Some(of.operator_class(distance));
     Ok(distance)
 }
 
-/// The length of the vectors in a column that is to be indexed.
-pub(crate) fn dimensions(table: &Relation, column: usize) -> Result<usize> {
-    let column = &table.columns[column];
-    if !is_vector(&column.data_type) {
-        return Err(Error::user(
-            SqlState::DATATYPE_MISMATCH,
-            format!("column \"{}\" of a vector index is not of type vector", column.name),
-        ));
-    }
-    let undeclared =
-        || invalid("column does not have dimensions".into()).with_hint("Declare it as vector(n), or cast it to that in the view.");
-    column.dimensions().map(usize::from).ok_or_else(undeclared)
+/// The `n` of an expression that ends with a cast to `vector(n)` or `halfvec(n)`.
+fn cast_dimensions(expr: &Expr) -> Option<usize> {
+    let Expr::ScalarFunction(call) = expr else { return None };
+    let ScalarValue::Int32(length) = call.args.get(1).filter(|_| call.name() == VECTOR_OF)?.as_literal()? else { return None };
+    usize::try_from((*length)?).ok()
+}
+
+/// The length of the vectors of a key that is to be indexed.
+pub(crate) fn dimensions(table: &Relation, key: &IndexKey) -> Result<usize> {
+    let (what, length) = match &key.value {
+        KeyPart::Column(at) => (format!("column \"{}\"", table.columns[*at].name), table.columns[*at].dimensions().map(usize::from)),
+        KeyPart::Expression(value) => {
+            (format!("expression {}", value.sql), cast_dimensions(&eddyline_expr::encode::decode(&value.expr.bytes)?))
+        }
+    };
+    let mismatch = || Error::user(SqlState::DATATYPE_MISMATCH, format!("{what} of a vector index is not of type vector or halfvec"));
+    let of = VectorType::of(key.value.data_type(table)).ok_or_else(mismatch)?;
+    check_class(key, of)?;
+    let hint = format!("Declare it as {}(n), or index a cast to that type.", of.name());
+    length.ok_or_else(|| invalid("column does not have dimensions".into()).with_hint(hint))
 }
 
 /// Other GIN indexes, such as those of `pg_trgm`, are accepted and store nothing.
@@ -79,11 +106,14 @@ pub(super) fn bind(catalog: &Catalog, table: &Relation, tree: &IndexTree, keys: 
         _ if keys.iter().any(|key| key.is_descending || key.are_nulls_first) => return Err(lacks("ASC/DESC options")),
         _ if name == "gin" && catalog.codec >= TEXT_SEARCH && is_inverted(table, keys) => IndexMethod::Gin,
         _ if name == "gin" => IndexMethod::Scan(name),
-        [key] if name == "flat" => distance(&name, key, options.remove("distance_type")).map(|_| IndexMethod::Scan(name))?,
+        [key] if name == "flat" => distance(&name, table, key, options.remove("distance_type")).map(|_| IndexMethod::Scan(name))?,
         [key] => {
             refuse(&[(tree.predicate.is_some(), "a partial vector index")])
                 .map_err(|error| error.with_hint("Index a materialized view."))?;
-            dimensions(table, key.value.column().ok_or_else(|| lacks("expressions").with_hint("Index a materialized view."))?)?;
+            if key.value.column().is_none() && catalog.codec < PROCEDURAL_FUNCTIONS {
+                return Err(lacks("expressions").with_hint("Upgrade all nodes first."));
+            }
+            dimensions(table, key)?;
             if name == "ivfflat" {
                 take_number(&mut options, "lists", 1..=32_768, 0)?;
             }
@@ -92,7 +122,7 @@ pub(super) fn bind(catalog: &Catalog, table: &Relation, tree: &IndexTree, keys: 
             if ef_construction < 2 * m {
                 return Err(invalid("ef_construction must be greater than or equal to 2 * m".into()));
             }
-            IndexMethod::Hnsw { distance: distance(&name, key, options.remove("distance_type"))?, m, ef_construction }
+            IndexMethod::Hnsw { distance: distance(&name, table, key, options.remove("distance_type"))?, m, ef_construction }
         }
         _ => return Err(lacks("multicolumn indexes")),
     };

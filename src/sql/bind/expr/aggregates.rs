@@ -234,7 +234,10 @@ impl QueryBinder<'_> {
             DataType::LargeList(_) => {
                 refuse(&[(input.distinct, "DISTINCT in a sum or average of vectors")])?;
                 let (function, declared) = (if name == "sum" { vector_totals::SUM } else { vector_totals::AVG }, value.declared());
-                return Ok(self.primitive(function, vec![value], input)?.declared_as(declared));
+                // A `halfvec` is rounded once, at the end.
+                let (own, value) = (value.ty.clone(), self.convert(value, &eddyline_types::vector::data_type())?);
+                let total = self.primitive(function, vec![value], input)?;
+                return Ok(self.convert(total, &own)?.declared_as(declared));
             }
             DataType::Float32 if name == "sum" => {
                 return self.primitive(name, vec![value], input).and_then(|sum| self.convert(sum, &DataType::Float32));

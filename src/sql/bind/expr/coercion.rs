@@ -417,7 +417,7 @@ impl QueryBinder<'_> {
         let target = with_dimensions_of(&value, column.data_type.clone());
         let mut value = self.convert(value, &target).and_then(|value| self.fitted_number(value, &column))?;
         if let Some(length) = column.dimensions() {
-            value = self.call("eddy_vector_of", vec![value, TypedExpr::literal(i32::from(length))]).and_then(folded)?;
+            value = self.call(eddyline_expr::functions::VECTOR_OF, vec![value, TypedExpr::literal(i32::from(length))]).and_then(folded)?;
         }
         let TypedExpr { expr, ty, .. } = value;
         let value = enums::checked(TypedExpr::new(expr, ty).declared_as(column.declared.filter(|declared| declared.precision.is_none())))?;

@@ -338,8 +338,8 @@ impl<'q> PathFinder<'_, 'q> {
         let [left, right] = call.args.as_slice() else { return None };
         self.catalog.all_indexes(table.id).find_map(|(index, of)| {
             let IndexMethod::Hnsw { distance, .. } = of.details.method else { return None };
-            let column =
-                own_column((self.input, of.keys().first()?.value.column().filter(|_| distance.names()[..2].contains(&call.name()))?));
+            let name = call.name().replacen("halfvec_", "vector_", 1);
+            let column = self.index_keys(of)?.pop().filter(|_| distance.names()[..2].contains(&name.as_str()))?;
             let (_, vector) =
                 [(left, right), (right, left)].into_iter().find(|(own, other)| **own == column && self.query.is_known(other, &[]))?;
             Some((index.as_ref(), vector))
