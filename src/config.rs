@@ -60,6 +60,10 @@ pub struct Flags {
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     cloud_identity: bool,
+    /// The interpreter of Python functions; its environment must have pyarrow
+    #[arg(long, value_name = "PROGRAM")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    python: Option<String>,
     /// Default session variables, separated by semicolons, e.g. "statement_timeout=1min;lock_timeout=10s"
     #[arg(long, value_name = "SETTINGS")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -207,6 +211,8 @@ pub struct Config {
     pub secret_key: Option<Vec<u8>>,
     /// Allows non-loopback listeners without authentication.
     pub allow_anybody: bool,
+    /// The interpreter of Python functions.
+    pub python: String,
     /// Default values of session variables, by name.
     pub session_defaults: Vec<(String, String)>,
     /// Shards of a parallel fragment.
@@ -294,6 +300,7 @@ impl Config {
             ("file_roots", self.access.file_roots.iter().map(|root| root.display().to_string()).collect::<Vec<_>>().join(",")),
             ("store_endpoints", self.access.store_endpoints.join(",")),
             ("cloud_identity", self.access.cloud_identity.to_string()),
+            ("python", self.python.clone()),
             ("session_defaults", self.session_defaults.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(";")),
             ("parallelism", self.parallelism.to_string()),
             ("memory_limit", self.memory_limit_bytes.to_string()),

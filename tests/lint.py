@@ -26,10 +26,10 @@ def linters() -> dict[str, Command]:
         "shellcheck": [home / "bin/shellcheck", ".ci/run", *sorted(TESTS.rglob("*.sh"))],
         "mypy": [*mypy, "clients/python/eddyline_feast", "tests/run.py", "tests/bundle_console.py"],
         # The libraries of the example's model are large, and most have no annotations.
-        "mypy on examples": [*mypy, "--ignore-missing-imports", "examples/retrieval"],
+        "mypy on examples": [*mypy, "--ignore-missing-imports", "examples/retrieval", "examples/fraud", "src/udf/python"],
     }
     if shutil.which("npm") or IS_CI:
-        folders = ["src/http/console", "clients/javascript", "tests/console", "tests/rest"]
+        folders = ["src/http/console", "src/udf/javascript", "clients/javascript", "tests/console", "tests/rest"]
         commands["oxlint"] = [node_modules("lint") / ".bin/oxlint", "--deny-warnings", "--config", ".oxlintrc.json", *folders]
         commands["tsc"] = typescript()
     else:

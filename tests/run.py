@@ -26,6 +26,7 @@ NIGHTLY_SIZES = {
         "BANK_SCALE": "5",
         "BANK_SECONDS": "600",
         "DDL_SEEDS": "0:1000",
+        "FUNCTION_SEEDS": "1000",
         "HISTORY_SECONDS": "60",
         "LABELS": "1000000",
         "NUMERIC_EXPRESSIONS": "10000",

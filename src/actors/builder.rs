@@ -13,6 +13,7 @@ use crate::dml::DmlQueue;
 use crate::error_log::ErrorLog;
 use crate::exchange::RemoteShardId;
 use crate::external_calls::CallWorker;
+use crate::function_calls::FunctionCaller;
 use crate::input::{ShardInput, SourceInput, SourceOpenParams};
 use crate::shard_registry::{DomainEntry, FragmentEntry, JobEntry, ShardEntry, ShardRegistry, ShardRoute};
 use crate::sink_delivery::{SinkDelivery, SinkStats};
@@ -290,6 +291,7 @@ impl ShardRegistry {
         let (options, new_options) = watch::channel(connector(fragment).cloned().unwrap_or_default());
         let (sink, handover) = self.sink(graph, fragment, &new_options)?;
         let (call_queues, callers) = CallWorker::of_fragment(self, job.id, fragment);
+        let (function_channels, function_callers) = FunctionCaller::of_fragment(self, job.id, fragment);
         let upstream = fragment.head.upstream_table().and_then(|table| plan.upstream.get(&table)).map(Arc::as_ref);
         let spec = ShardSpec {
             graph,
@@ -299,6 +301,7 @@ impl ShardRegistry {
             backfill_rows: graph.vector_index().map_or(plan.backfill_rows, |_| plan.backfill_rows.min(vector_index::BUILD_ROWS)),
             handover,
             call_queues: &call_queues,
+            function_channels: &function_channels,
             segment_bytes: self.config().state_bytes / SEGMENT_SHARE,
             shared_segments: &self.config().shared_segments,
         };
@@ -322,8 +325,8 @@ impl ShardRegistry {
         if let Some(table) = fragment.head.upstream_table() {
             tables.extend(plan.upstream.get(&table).map(|t| (table, t.clone())));
         }
-        let call_queues = call_queues.into_values().collect();
-        let stats = Arc::new(ShardStats { operators: chain.stats(), call_queues, ..ShardStats::default() });
+        let (call_queues, function_channels) = (call_queues.into_values().collect(), function_channels.into_values().collect());
+        let stats = Arc::new(ShardStats { operators: chain.stats(), call_queues, function_channels, ..ShardStats::default() });
         let vnodes = vnode::range_of_shard(shard.index, count);
         let is_cancelled = Arc::new(AtomicBool::new(false));
         let ctx = ShardContext {
@@ -373,7 +376,10 @@ impl ShardRegistry {
         let post = self.host().start(arbiter, inbox, Box::pin(run_guarded(task, ready, stop.clone(), guard)));
         let (sink, delivery) = sink.unzip();
         let delivery = delivery.map(|delivery| ("delivery", delivery.run().boxed()));
-        for (name, work) in callers.into_iter().map(|caller| ("external calls", caller.run().boxed())).chain(delivery) {
+        let function_callers = function_callers.into_iter().map(|caller| ("function calls", caller.run().boxed()));
+        for (name, work) in
+            callers.into_iter().map(|caller| ("external calls", caller.run().boxed())).chain(function_callers).chain(delivery)
+        {
             let ended = ended.clone();
             self.host().io(name, Box::pin(async move { ended.run_until_cancelled(work).await.unwrap_or_default() }));
         }

@@ -88,6 +88,12 @@ impl StreamWorker {
                     ..waiting(DelayStage::Model, job.into(), queue.waiting_since())
                 });
             }
+            for channel in &shard.stats.function_channels {
+                delays.push(StageDelay {
+                    blocked_since_ms: channel.current_stall().map(|stall| stall.since_ms),
+                    ..waiting(DelayStage::Function, job.into(), channel.backlog_since())
+                });
+            }
             for operator in &shard.stats.operators {
                 for (status, times) in operator.watermarks.lock().iter().zip(&operator.watermark_times.lock().1) {
                     watermarks.entry(job).or_default().push((status.clone(), *times));

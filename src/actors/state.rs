@@ -24,6 +24,8 @@ const KEYS_PER_READ: usize = 1 << 11;
 const BLOCKS_PER_READ: usize = 1 << 10;
 /// A page of wide rows ends early.
 const PAGE_BYTES: usize = 16 << 20;
+/// A shard that waits for a function checks this often whether its job was dropped.
+const FUNCTION_WAIT: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// Applies the store's write backpressure to a job's input.
 #[derive(Clone)]
@@ -103,6 +105,10 @@ impl StateReader {
             }
             StateRequest::Prefixes { table, prefixes } => self.prefixes(table, prefixes),
             StateRequest::Lookup { table, prefixes, are_keys, columns } => self.lookup(table, prefixes, are_keys, columns).await,
+            StateRequest::Function(channel) => {
+                clock::timeout(FUNCTION_WAIT, std::future::poll_fn(|cx| channel.poll_settled(cx))).await;
+                Ok(futures::stream::empty().boxed())
+            }
         }
     }
 

@@ -52,6 +52,8 @@ pub struct ShardStats {
     pub epoch: AtomicU64,
     /// The queues of its operators that make external calls.
     pub call_queues: Vec<Arc<eddyline_operators::CallQueue>>,
+    /// The channels of those that call user-defined functions.
+    pub function_channels: Vec<Arc<eddyline_operators::functions::channel::FunctionChannel>>,
 }
 
 /// Adds a shard's statistics to its job's metrics at every barrier.
@@ -184,6 +186,7 @@ pub(crate) fn add_to_job(job: &mut JobStats, shard: &ShardStats, is_entry: bool,
     job.shards += 1;
     // A stalled call explains more than a slow one.
     let stalled = shard.call_queues.iter().find_map(|queue| queue.failing_since().and_then(|_| queue.outage()));
+    let stalled = stalled.or_else(|| shard.function_channels.iter().find_map(|channel| Some(channel.current_stall()?.reason)));
     job.outage = stalled.or(job.outage.take()).or_else(|| shard.call_queues.iter().find_map(|queue| queue.outage()));
     job.errors += get(&shard.errors);
     if is_entry {

@@ -333,3 +333,8 @@ pub fn dedicated(name: &'static str, future: impl Future<Output = ()> + Send + '
 pub fn thread<T: Send + 'static>(name: &str, work: impl FnOnce() -> T + Send + 'static) -> std::io::Result<std::thread::JoinHandle<T>> {
     std::thread::Builder::new().name(name.to_owned()).spawn(work)
 }
+
+/// The same with a stack of a given size.
+pub fn thread_with_stack(name: &str, bytes: usize, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+    std::thread::Builder::new().name(name.to_owned()).stack_size(bytes).spawn(work).map(drop)
+}

@@ -14,6 +14,9 @@ use datafusion::logical_expr::utils::split_binary_owned;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 use datafusion::scalar::ScalarValue;
 
+/// Starts the name of a user's function in another language, which may reject any value.
+pub const ROUTINE_PREFIX: &str = "udf.";
+
 /// [`guarded`] for all expressions of an optimised plan.
 pub fn guard_plan(plan: LogicalPlan) -> Result<LogicalPlan> {
     guard_plan_except(plan, |_| false)
@@ -104,6 +107,7 @@ pub(crate) fn may_fail(expr: &Expr) -> bool {
             (Some(Arithmetic::Divide | Arithmetic::Modulo | Arithmetic::Power), _) => true,
             _ => {
                 as_cast(e).is_some_and(|(_, to)| to != DataType::Utf8)
+                    || f.name().starts_with(ROUTINE_PREFIX)
                     || PARTIAL.split(' ').any(|name| name == f.name().trim_start_matches(crate::functions::REVISED))
             }
         }

@@ -99,6 +99,7 @@ impl Node {
     pub async fn start(config: Config) -> Result<Node> {
         eddyline_env::metrics::install();
         eddyline_session::budget::set_process_limit(config.memory_limit_bytes as usize);
+        eddyline_udf::set_python_interpreter(&config.python);
         create_data_dir(&config.data_dir)?;
         let tls = config.cluster.as_ref().and_then(|cluster| cluster.tls.as_ref());
         let tls = tls.map(|files| ClusterTls::load(&files.certificate, &files.key, &files.authority)).transpose().map_err(plain)?;

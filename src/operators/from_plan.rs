@@ -6,6 +6,8 @@ use super::backfill::{BackfillOperator, BackfillSpec};
 use super::expand::{ExpandOperator, UnnestOperator};
 use super::external::deferred::DeferredCallOperator;
 use super::external::queue::CallQueue;
+use super::functions::FunctionCallOperator;
+use super::functions::channel::FunctionChannel;
 use super::join::{HashJoin, IndexJoin};
 use super::linear::{BlackholeOperator, FilterOperator, ProjectOperator, RowIdGenerator};
 use super::materialize::{KeyedMaterializer, MultisetMaterializer, OverwriteMaterializer, PartialRows};
@@ -43,6 +45,8 @@ pub struct ShardSpec<'a> {
     pub handover: Arc<SinkLogProgress>,
     /// For each operator with external calls: the queue shared with the task that makes them.
     pub call_queues: &'a BTreeMap<OperatorId, Arc<CallQueue>>,
+    /// The same for each operator that calls a user-defined function.
+    pub function_channels: &'a BTreeMap<OperatorId, Arc<FunctionChannel>>,
     /// The size of a full segment of a vector index.
     pub segment_bytes: u64,
     /// Where a vector index offers its graphs to this node's searches.
@@ -50,7 +54,7 @@ pub struct ShardSpec<'a> {
 }
 
 impl ShardSpec<'_> {
-    fn table(&self, id: TableId) -> Result<TableDesc> {
+    pub(crate) fn table(&self, id: TableId) -> Result<TableDesc> {
         self.graph.table(id).cloned().ok_or_else(|| Error::internal(format!("the plan has no state table {id}")))
     }
 
@@ -112,6 +116,10 @@ pub fn chain_operator(spec: &ShardSpec<'_>, node: &OperatorNode, input: &SchemaR
         OperatorKind::Embed(embed) => {
             let queue = spec.call_queues.get(&node.id).cloned().ok_or_else(|| Error::internal("an embedding operator has no queue"))?;
             Box::new(DeferredCallOperator::new(embed, [input, &node.schema], &|id| spec.table(id), queue)?)
+        }
+        OperatorKind::FunctionCall(call) => {
+            let channel = spec.function_channels.get(&node.id).cloned().ok_or_else(|| Error::internal("a function call has no channel"))?;
+            Box::new(FunctionCallOperator::new(spec, call, [input, &node.schema], channel)?)
         }
         OperatorKind::History(history) => Box::new(HistoryOperator::new(history, input, &node.schema, spec.table(history.state)?)?),
     };

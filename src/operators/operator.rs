@@ -88,6 +88,8 @@ pub enum StateRequest {
         /// The columns of the answer.
         columns: Vec<usize>,
     },
+    /// Waits a short while for a function's results. Answered by no `supply`.
+    Function(std::sync::Arc<crate::functions::channel::FunctionChannel>),
 }
 
 /// The answer to a `StateRequest`.

@@ -17,6 +17,8 @@ pub enum DelayStage {
     /// For a model's endpoint.
     Model,
     Watermark,
+    /// For a user-defined function.
+    Function,
 }
 
 /// One stage of one shard. Times are Unix milliseconds on its node's clock.

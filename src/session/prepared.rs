@@ -448,6 +448,12 @@ impl SystemTables for SessionSystemTables<'_> {
         eddyline_connect::open_model(spec, &self.session.with_secrets(spec)?).map(drop)
     }
 
+    fn routine_runner(&self) -> Option<eddyline_sql::statement::RoutineRunner> {
+        self.uses_session.store(true, Ordering::Relaxed);
+        let control = self.session.control.clone();
+        Some(Arc::new(move |routine, arguments, rows| control.call_routine(routine, arguments, rows)))
+    }
+
     fn table(&self, schema: &str, name: &str) -> Option<Arc<dyn TableSource>> {
         if (schema, name) == ("pg_catalog", "pg_settings") {
             let all = self.session.variables.show_all().into_iter();

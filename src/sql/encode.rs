@@ -17,6 +17,7 @@ use eddyline_types::value_text::TextColumn;
 
 /// An expression over the columns of `schema`, for a plan.
 pub(crate) fn encode_expr(expr: &Expr, schema: &DFSchema) -> Result<plan::Expr> {
+    crate::routines::check_absent(expr)?;
     let field = expr.to_field(schema).map_err(from_datafusion)?.1;
     Ok(plan::Expr {
         bytes: encode::encode(expr, schema)?,
@@ -94,7 +95,14 @@ fn write(expr: &Expr, strength: u8) -> String {
                 return wrap(format!("{} {} {}", write(left, own), op.symbol(), write(right, own + 1)), own < strength);
             }
             let args: Vec<String> = f.args.iter().map(|e| write(e, 0)).collect();
-            format!("{}({})", f.name().trim_start_matches(REVISED).trim_start_matches("eddy_numeric_"), args.join(", "))
+            format!(
+                "{}({})",
+                f.name()
+                    .trim_start_matches(eddyline_expr::guard::ROUTINE_PREFIX)
+                    .trim_start_matches(REVISED)
+                    .trim_start_matches("eddy_numeric_"),
+                args.join(", ")
+            )
         }
         Expr::Case(Case { expr, when_then_expr, else_expr }) => {
             let mut out = String::from("CASE");

@@ -8,6 +8,7 @@ mod bind;
 mod encode;
 pub mod parse;
 mod ranks;
+mod routines;
 pub mod statement;
 mod stream;
 mod unnest;

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from harness import TIMEOUT, Server, at_scope_exit, require, spawn
+from harness.functions import function_python
 from manual.pages import Block
 from manual.services import Services
 
@@ -42,7 +43,7 @@ class PageRunner:
         self.background: list[tuple[subprocess.Popen[bytes], Path]] = []
         (folder / "bin").mkdir()
         (folder / "bin/eddyline").symlink_to(os.environ["TESTED_PROGRAM"])
-        self.server = Server(folder / "eddyline-data", **SERVER_VARIABLES)
+        self.server = Server(folder / "eddyline-data", **SERVER_VARIABLES, EDDYLINE_PYTHON=function_python())
 
     def run(self, block: Block) -> str:
         """Returns what the block prints. A block that fails unexpectedly raises an error, so it cannot be blessed."""

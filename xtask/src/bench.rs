@@ -62,6 +62,7 @@ const BENCHMARKS: &[(&str, Driver)] = &[
     ("databases.latency", Driver::Script("databases.measure", "latency")),
     ("iceberg.append", Driver::Script("iceberg.measure", "append")),
     ("iceberg.upsert", Driver::Script("iceberg.measure", "upsert")),
+    ("functions", Driver::Script("functions.measure", "addition")),
     ("search", Driver::Script("text_search.measure", "searches")),
     ("models.clustered", Driver::Script("models.measure", "clustered")),
     ("models.texts", Driver::Script("models.measure", "texts")),

@@ -92,18 +92,6 @@ impl CallQueue {
         !self.shared().answers.is_empty()
     }
 
-    /// Takes up to `count` calls, once there is one. Each must be answered.
-    pub fn poll_calls(&self, count: usize, cx: &mut Context<'_>) -> Poll<Vec<PendingCall>> {
-        let mut shared = self.shared();
-        match shared.wanted.len().min(count) {
-            0 => {
-                shared.waker = Some(cx.waker().clone());
-                Poll::Pending
-            }
-            count => Poll::Ready(shared.wanted.drain(..count).collect()),
-        }
-    }
-
     /// Whether a call waits to be taken.
     pub fn has_calls(&self) -> bool {
         !self.shared().wanted.is_empty()

@@ -172,6 +172,7 @@ impl OperatorDriver {
                 let rows = self.tables.get(table, &keys);
                 self.operator.supply(rows, cx).unwrap();
             }
+            StateRequest::Function(_) => panic!("no task calls functions here"),
             StateRequest::Lookup { table, prefixes, columns, .. } => {
                 let rows = self.tables.with_prefixes(table, &prefixes).project(&columns).unwrap();
                 self.operator.supply(StateRows { table, rows, keys: None, last: true }, cx).unwrap();

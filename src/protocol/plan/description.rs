@@ -45,6 +45,11 @@ pub trait OperatorDescription {
     fn external_calls(&self) -> Option<ExternalCalls<'_>> {
         None
     }
+
+    /// The table of the changes that wait for a function's results.
+    fn waiting_table(&self) -> Option<TableId> {
+        self.external_calls().map(|calls| calls.waiting)
+    }
 }
 
 /// An operator without a node, by its name and whether it takes retractions.
@@ -102,5 +107,6 @@ described_by_nodes!(
     PartialAgg,
     VectorIndex,
     Embed,
+    FunctionCall,
     History
 );

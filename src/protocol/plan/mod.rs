@@ -8,6 +8,7 @@
 mod agg;
 mod cdc;
 mod description;
+mod functions;
 mod ids;
 mod join;
 mod materialize;
@@ -21,6 +22,7 @@ mod time;
 pub use agg::{AggCall, AggFunction, AggNode, OrderedSetCall, OrderedSetKind, PartialAggNode};
 pub use cdc::CdcNode;
 pub use description::{ExternalCalls, OperatorDescription};
+pub use functions::{FunctionCallNode, StoredResultsNode};
 pub use ids::{NextIds, PlanIdMut};
 pub use join::{IndexJoinNode, IndexJoinSide, IndexJoinTable, JoinKind, JoinNode, JoinSide};
 pub use materialize::{MaterializeMode, MaterializeNode};
@@ -189,6 +191,8 @@ pub enum OperatorKind {
     Embed(#[serde(serialize_with = "needs::<16, _, _>")] Box<EmbedNode>),
     /// `history()`.
     History(#[serde(serialize_with = "needs::<16, _, _>")] Box<HistoryNode>),
+    /// A function in another language.
+    FunctionCall(#[serde(serialize_with = "needs::<25, _, _>")] Box<FunctionCallNode>),
 }
 
 impl OperatorKind {

@@ -119,6 +119,10 @@ impl OwnFindings {
                     let is_budget = outage.is_some_and(|outage| outage.starts_with(BUDGET_EXHAUSTED));
                     (reason::MODEL_SLOW, if is_budget { reason::MODEL_BUDGET } else { reason::MODEL_DOWN }, outage)
                 }
+                DelayStage::Function => {
+                    let stall = delay.blocked_since_ms.and_then(|_| stats.get(&delay.job)?.outage.as_ref());
+                    (reason::FUNCTION_BACKLOG, reason::FUNCTION_STALLED, stall)
+                }
                 DelayStage::Watermark => (reason::WATERMARK, reason::WATERMARK, None),
             };
             let finding = |reason, since| HealthFinding {

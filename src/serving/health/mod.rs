@@ -141,7 +141,8 @@ fn propagate(
             .filter_map(|input| report.get(input))
             .for_each(|input| health.include(input.worst.as_ref(), input.lag_ms, input.is_lower_bound));
         // Rows join these queues after their other delays, which overlap.
-        let is_queue = |finding: &&HealthFinding| [reason::SINK_BACKLOG, reason::MODEL_SLOW].contains(&finding.reason);
+        let is_queue =
+            |finding: &&HealthFinding| [reason::SINK_BACKLOG, reason::MODEL_SLOW, reason::FUNCTION_BACKLOG].contains(&finding.reason);
         let (queues, others): (Vec<_>, Vec<_>) = own.get(&id).into_iter().flatten().partition(is_queue);
         others.into_iter().for_each(|finding| health.include(Some(finding), finding.lag_ms, finding.is_lower_bound));
         health.input_lag_ms = if health.status() > HealthStatus::Lagging { 0 } else { health.lag_ms };

@@ -44,6 +44,7 @@ reasons! {
     SOURCE_BACKLOG, "source_backlog", Lagging, "has a backlog", "Raise source_rate_limit, or the parallelism of the jobs that read it.";
     SINK_BACKLOG, "sink_backlog", Lagging, "has undelivered changes", "Check the target's response time, and sink_rate_limit.";
     MODEL_SLOW, "model_slow", Lagging, "waits for a model", "Check the endpoint's response time and rate limit.";
+    FUNCTION_BACKLOG, "function_backlog", Lagging, "has rows that waited for a function", "Wait until it has caught up, or make the function faster.";
     PROCESSING, "processing", Lagging, "is slow to process its input", "Find its bottleneck in eddy_catalog.usage.";
     BACKFILL, "backfill", Lagging, "is loading existing rows", "Follow its progress in eddy_catalog.jobs or eddy_catalog.cdc_tables.";
     WATERMARK, "watermark", Lagging, "holds the watermark back", "Find the split in eddy_catalog.watermarks; set watermark.idle_timeout.";
@@ -53,6 +54,7 @@ reasons! {
     SINK_DOWN, "sink_unavailable", Stalled, "cannot deliver", "Check the target and the connection options.";
     MODEL_DOWN, "model_unavailable", Stalled, "cannot reach its model", "Check the endpoint and its credentials.";
     MODEL_BUDGET, "model_budget", Stalled, "has used up its model budget", "Wait for the next period, or replace it with a higher budget.";
+    FUNCTION_STALLED, "function_stalled", Stalled, "gets no results from a function", "Check its server or interpreter, or replace the function.";
     STORE_DOWN, "store_unavailable", Stalled, "cannot write a checkpoint", "Check the object store and its credentials.";
     META_DOWN, "meta_unavailable", Stalled, "has no meta leader", "Start a majority of the meta nodes.";
     RECOVERING, "recovering", Stalled, "is restarting", "Check eddy_catalog.nodes and the log.";

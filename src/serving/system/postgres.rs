@@ -190,6 +190,7 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
         "pg_auth_members" => from_catalog(members),
         "pg_default_acl" => from_catalog(default_privileges),
         "pg_proc" => from_catalog(routines::routines),
+        "pg_language" => from_catalog(routines::languages),
         "pg_am" => from_catalog(index_methods::methods),
         "pg_opclass" => from_catalog(index_methods::classes),
         "pg_type" => from_catalog(types::rows),

@@ -5,7 +5,7 @@ use super::privileges::{acl, role_oid};
 use super::table::{SystemRows, flag, int, text};
 use arrow::datatypes::DataType;
 use datafusion::scalar::ScalarValue;
-use eddyline_protocol::function::{ArgumentDef, FunctionDef, FunctionReturns};
+use eddyline_protocol::function::{ArgumentDef, FunctionDef, FunctionLanguage, FunctionReturns, FunctionVolatility};
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::{Result, sql_types};
@@ -16,6 +16,31 @@ const RECORD: u32 = 2249;
 
 fn functions(catalog: &Catalog) -> impl Iterator<Item = (&Relation, &FunctionDef)> {
     catalog.relations.values().filter_map(|r| Some((r.as_ref(), r.function.as_ref()?)))
+}
+
+/// The OID and the name.
+fn language(function: &FunctionDef) -> (i32, &'static str) {
+    match function.procedural.as_ref().map(|own| &own.language) {
+        None => (SQL, "sql"),
+        Some(FunctionLanguage::JavaScript) => (13570, "javascript"),
+        Some(FunctionLanguage::Python) => (13571, "python"),
+        Some(FunctionLanguage::Link(_)) => (13572, "link"),
+    }
+}
+
+/// The languages in use that PostgreSQL lacks.
+pub(super) fn languages(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
+    let used = std::collections::BTreeSet::from_iter(functions(catalog).map(|(_, function)| language(function)));
+    used.into_iter().filter(|(oid, _)| *oid != SQL).try_for_each(|(oid, name)| {
+        let is_trusted = flag(name == "javascript");
+        rows.push(&[
+            ("oid", int(oid)),
+            ("lanname", text(name)),
+            ("lanowner", int(10)),
+            ("lanispl", flag(true)),
+            ("lanpltrusted", is_trusted),
+        ])
+    })
 }
 
 pub(super) fn routines(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
@@ -29,18 +54,23 @@ pub(super) fn routines(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
         };
         let names: Vec<ScalarValue> = function.arguments.iter().map(|a| text(a.name.clone().unwrap_or_default())).collect();
         let names = if function.arguments.iter().any(|a| a.name.is_some()) { list(&names, &DataType::Utf8) } else { ScalarValue::Null };
+        let volatility = match function.procedural.as_ref().map(|own| own.volatility) {
+            Some(FunctionVolatility::Immutable) => "i",
+            Some(FunctionVolatility::Volatile) => "v",
+            Some(FunctionVolatility::Stable) | None => "s",
+        };
         rows.push(&[
             ("oid", int(postgres::oid(relation))),
             ("proname", text(&function.name)),
             ("pronamespace", int(postgres::namespace_oid(&namespaces, &relation.schema_name))),
             ("proowner", int(role_oid(catalog, &relation.owner))),
             ("proacl", acl(catalog, &PrivilegeObject::Relation(relation.id))),
-            ("prolang", int(SQL)),
-            ("prokind", text("f")),
+            ("prolang", int(language(function).0)),
+            ("prokind", text(if function.procedural.as_ref().is_some_and(|own| own.is_aggregate) { "a" } else { "f" })),
             ("proisstrict", flag(function.strict)),
             ("proretset", flag(matches!(function.returns, FunctionReturns::Rows(_)))),
             ("prosupport", text("-")),
-            ("provolatile", text("s")),
+            ("provolatile", text(volatility)),
             ("proparallel", text("s")),
             ("pronargs", int(function.arguments.len() as i32)),
             ("pronargdefaults", int(function.arguments.iter().filter(|a| a.default.is_some()).count() as i32)),
@@ -99,6 +129,9 @@ pub(super) fn result(catalog: &Catalog, oid: i32) -> Option<String> {
 /// The statement that creates a function.
 pub(super) fn definition(catalog: &Catalog, oid: i32) -> Option<String> {
     let (relation, function) = of(catalog, oid)?;
+    if function.procedural.is_some() {
+        return Some(format!("{}\n", relation.definition));
+    }
     Some(format!(
         "CREATE OR REPLACE FUNCTION {}.{}({})\n RETURNS {}\n LANGUAGE sql\n{}AS $function${}$function$\n",
         relation.schema_name,

@@ -9,8 +9,10 @@ use crate::budget::ClientMemoryAccount;
 use crate::frontend::Frontend;
 use crate::outcome::Notice;
 use crate::registry::SessionEntry;
+use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use eddyline_env::{clock, spawn};
+use eddyline_protocol::function::Routine;
 use eddyline_serving::system::functions::{number, string, volatile};
 use eddyline_serving::system::{ScalarUDF, ScalarValue};
 use eddyline_serving::{CancelReason, LockGuard};
@@ -103,6 +105,14 @@ impl SessionControl {
     /// Blocks inside a SQL function. This is safe because queries run on dedicated threads.
     fn block_on<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         spawn::waiting(|| spawn::handle().block_on(self.entry.cancel().race(work)))
+    }
+
+    /// Calls a function in another language, until it returns or the statement is cancelled. The optimizer may do so on any thread.
+    pub fn call_routine(&self, routine: &Arc<Routine>, arguments: Vec<ArrayRef>, rows: usize) -> Result<ArrayRef> {
+        let (cancel, (reply, answer)) = (self.entry.cancel(), std::sync::mpsc::channel());
+        let call = eddyline_udf::call(routine.clone(), arguments, rows, eddyline_udf::FailurePolicy::Abort, Arc::default());
+        spawn::task("function call", async move { reply.send(cancel.race(call).await).is_ok() });
+        Ok(spawn::waiting(|| answer.recv()).map_err(|_| Error::internal("a function call has ended without a result"))??.values)
     }
 
     /// `pg_cancel_backend` and `pg_terminate_backend`, for the sessions of this frontend.

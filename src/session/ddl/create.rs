@@ -80,6 +80,11 @@ impl DdlRun<'_> {
             return session.view.simulate(&NewRelation { staging, ..new });
         }
         self.notices.extend(check_connector(session, relation, None, cancel).await?);
+        if let Some(routine) = relation.function.as_ref().and_then(eddyline_protocol::function::Routine::of)
+            && session.variables.is_on("check_function_bodies")
+        {
+            cancel.race(eddyline_udf::check(&Arc::new(routine))).await?;
+        }
         if relation.cdc_source().is_some() {
             self.notices.extend(self.upstream.attach(session, relation, replaces.is_none(), cancel).await?);
         }

@@ -68,6 +68,9 @@ pub(crate) enum ObjectTree {
     },
     /// ALTER TABLE of columns and constraints.
     AlterTable(AlterTree),
+    /// CREATE FUNCTION in a language other than SQL, and CREATE AGGREGATE.
+    CreateFunction(Box<super::FunctionTree>),
+    DropAggregate(sqlparser::ast::DropFunction),
     /// CREATE INDEX.
     CreateIndex(IndexTree),
     CreateSubscription(SubscriptionTree),
@@ -226,6 +229,9 @@ fn parse_parallelism(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
 pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTree>> {
     if let Some(capture) = super::cdc::parse_cdc(c)? {
         return Ok(tree(ObjectTree::Cdc(capture)));
+    }
+    if let Some(function) = super::functions::parse(c)? {
+        return Ok(Some(function));
     }
     if let Some(renamed) = parse_rename(c)?.or_else(|| parse_relocation(c)) {
         return Ok(tree(renamed));

@@ -136,6 +136,11 @@ pub trait SystemTables: Send + Sync {
         Ok(())
     }
 
+    /// What a statement calls functions in other languages with.
+    fn routine_runner(&self) -> Option<RoutineRunner> {
+        None
+    }
+
     /// Names of all tables of a system schema, for hints; may be empty.
     fn table_names(&self, schema: &str) -> Vec<String> {
         let _ = schema;
@@ -154,6 +159,13 @@ pub trait SystemTables: Send + Sync {
         None
     }
 }
+
+/// Calls a function with columns of arguments and their number of rows, and waits for it.
+pub type RoutineRunner = Arc<
+    dyn Fn(&Arc<eddyline_protocol::function::Routine>, Vec<arrow::array::ArrayRef>, usize) -> eddyline_types::Result<arrow::array::ArrayRef>
+        + Send
+        + Sync,
+>;
 
 /// A [`SystemTables`] without any, for tests and for planning views.
 pub struct NoSystemTables;

@@ -31,6 +31,7 @@ impl StreamOp {
             StreamOp::Watermarks(op) => op.as_ref(),
             StreamOp::DynamicFilter(op) => op.as_ref(),
             StreamOp::Model(op) => op.as_ref(),
+            StreamOp::FunctionCall(op) => op.as_ref(),
             _ => return None,
         })
     }

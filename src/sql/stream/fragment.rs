@@ -250,6 +250,7 @@ impl GraphBuilder {
             }
             StreamOp::TemporalJoin(join) => self.open_temporal_join(plan, join),
             StreamOp::Model(op) => self.open_model(plan, op),
+            StreamOp::FunctionCall(op) => self.open_function_call(plan, op),
             StreamOp::Watermarks(own) => self.open_watermarks(plan, own),
             StreamOp::DynamicFilter(filter) => self.open_dynamic_filter(plan, filter),
             StreamOp::Recursion { distinct, steps } => self.open_recursion(plan, *distinct, steps),

@@ -43,12 +43,17 @@ pub(crate) struct StreamPlanner<'a> {
     pub estimator: Option<&'a eddyline_expr::cost::CardinalityEstimator<'a>>,
     /// Of the operators so far; `None`: unknown.
     pub state: Option<super::estimates::StateEstimate>,
+    /// The nodes that call functions in other languages, with their plans. One that occurs again gets the same plan.
+    pub shared: Vec<(LogicalPlan, StreamPlan)>,
 }
 
 impl StreamPlanner<'_> {
     /// `need_key`: hidden key columns are to be carried along.
     pub(crate) fn lower(&mut self, plan: &LogicalPlan, need_key: bool) -> Result<StreamPlan> {
         self.count_state_of(plan);
+        if let Some(lowered) = self.function_node(plan, need_key)? {
+            return Ok(lowered);
+        }
         match plan {
             LogicalPlan::TableScan(scan) => self.scan(scan, need_key),
             LogicalPlan::SubqueryAlias(alias) => self.lower(&alias.input, need_key),
@@ -341,6 +346,7 @@ pub(crate) fn check_generated(expr: &Logical) -> Result<()> {
 }
 
 fn check_except(expr: &Logical, allowed: &str) -> Result<()> {
+    crate::routines::check_absent(expr)?;
     let mut found = None;
     expr.for_each(|e| {
         found = match e {

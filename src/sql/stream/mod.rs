@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`optimize`] (DataFusion's rules that we want), [`plan`] (our operators as a tree, with keys and distribution),
 //! [`lower`], [`aggregate`], [`ordered`], [`join`] and [`recursion`] (from logical plans to that tree), [`fragment`] (from the tree to fragments, edges and state
-//! tables), [`table`] (the job of a base table), [`sink`] (that of a sink), [`time`] (watermarks and what uses them), `models` (vector indexes, embeddings, history), [`explain`].
+//! tables), [`table`] (the job of a base table), [`sink`] (that of a sink), [`time`] (watermarks and what uses them), `models` (vector indexes, embeddings, history), `functions` (those in other languages), [`explain`].
 //!
 //! Invariant of the tree: a node's columns begin with those of the logical plan that it stands for, in order; hidden key columns follow.
 
@@ -12,6 +12,7 @@ mod description;
 mod estimates;
 pub(crate) mod explain;
 pub(crate) mod fragment;
+mod functions;
 pub(crate) mod hash_agg;
 mod index_join;
 mod join;
@@ -93,8 +94,10 @@ fn lowered(
         is_cost_based,
         estimator,
         state: Some(Default::default()),
+        shared: Vec::new(),
     };
-    let mut tree = planner.lower(&logical, need_key).and_then(|tree| planner.closed(tree))?;
+    let lifted = functions::lift::lift_calls(logical.clone(), planner.catalog, planner.closes).map_err(|e| binder.failure(e))?;
+    let mut tree = planner.lower(&lifted, need_key).and_then(|tree| planner.closed(tree))?;
     planner.count_state(&logical);
     time::inputs::group_inputs(&mut tree);
     if tree.schema.len() < plan.schema().fields().len() {

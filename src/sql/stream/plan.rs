@@ -106,6 +106,7 @@ pub(crate) enum StreamOp {
         steps: Vec<RecursiveStep>,
     },
     Model(Box<super::models::ModelOp>),
+    FunctionCall(Box<super::functions::FunctionCallOp>),
     /// All rows of all inputs.
     Union,
     /// Spreads rows by these columns; none: all to one shard.

@@ -231,6 +231,7 @@ pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
                 }
                 OperatorKind::PartialAgg(agg) => assert!(agg.calls.iter().all(|call| call.multiset.is_none())),
                 OperatorKind::Embed(_) => assert_eq!(node.schema.fields().len(), schema.fields().len() + 1),
+                OperatorKind::FunctionCall(call) => assert!(call.arguments.iter().all(|column| *column < schema.fields().len())),
                 OperatorKind::History(_) => assert_eq!(node.schema.fields().len(), schema.fields().len() + 2),
                 OperatorKind::RowId | OperatorKind::Sink { .. } | OperatorKind::VectorIndex(_) => {}
             }

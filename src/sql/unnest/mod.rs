@@ -11,6 +11,7 @@ mod detach;
 mod pull;
 mod push;
 mod ranked;
+mod shared;
 mod values;
 
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
@@ -25,16 +26,34 @@ use eddyline_types::{Error, SqlState};
 use std::sync::Arc;
 
 pub(crate) use ranked::below_projection;
+pub(crate) use shared::SharedSubplan;
 
 /// Removes all subqueries from a plan. With `keep_constants`, uncorrelated scalar subqueries remain and are executed first.
 pub(crate) fn unnest(plan: LogicalPlan, keep_constants: bool) -> DfResult<LogicalPlan> {
-    Decorrelator { keep_constants, made: 0, copied: 0 }.plan(plan)
+    let decorrelator = |shares_volatile| Decorrelator { keep_constants, shares_volatile, has_copied_volatile: false, made: 0, copied: 0 };
+    if keep_constants || !shared::is_volatile(&plan) {
+        return decorrelator(false).plan(plan);
+    }
+    // A shared part is optimized on its own, so it is the second choice.
+    for mut attempt in [false, true].map(decorrelator) {
+        let decorrelated = attempt.plan(plan.clone())?;
+        if !attempt.has_copied_volatile {
+            return Ok(decorrelated);
+        }
+    }
+    let error = Error::unsupported("a volatile function in these correlated subqueries of a materialized view or sink is not supported");
+    Err(DataFusionError::External(Box::new(
+        error.with_hint("Declare it IMMUTABLE or STABLE, or call it in a materialized view of its own."),
+    )))
 }
 
 const GENERATED_PREFIX: &str = "__sub";
 
 struct Decorrelator {
     keep_constants: bool,
+    /// An outer query that calls a volatile function becomes a [`SharedSubplan`].
+    shares_volatile: bool,
+    has_copied_volatile: bool,
     /// Names made so far.
     made: usize,
     /// Nodes of subqueries that were joined so far, each as often as it is needed.
@@ -111,6 +130,11 @@ impl Decorrelator {
         Ok(())
     }
 
+    fn outer(&self, plan: LogicalPlan) -> DfResult<OuterQuery> {
+        let is_shared = self.shares_volatile && shared::is_volatile(&plan) && !any_expression(&plan, &mut |e| e.contains_outer())?;
+        Ok(OuterQuery::from(if is_shared { shared::shared(plan) } else { plan }))
+    }
+
     fn name(&mut self) -> String {
         self.made += 1;
         format!("{GENERATED_PREFIX}{}", self.made)
@@ -153,7 +177,7 @@ impl Decorrelator {
             }
             return if stays { Ok(plan.clone()) } else { Err(unsupported("a subquery in VALUES")) };
         };
-        let mut input = OuterQuery::from(input.clone());
+        let mut input = self.outer(input.clone())?;
         let names = NamePreserver::new(plan);
         let exprs = plan.expressions().into_iter().map(|e| {
             let name = names.save(&e);
@@ -179,7 +203,7 @@ impl Decorrelator {
     fn filter(&mut self, filter: Filter) -> DfResult<LogicalPlan> {
         let shown = filter.input.schema().columns();
         let (with, plain): (Vec<_>, Vec<_>) = split_conjunction_owned(filter.predicate).into_iter().partition(has_subquery);
-        let mut input = OuterQuery::from(filtered(Arc::unwrap_or_clone(filter.input), plain)?);
+        let mut input = self.outer(filtered(Arc::unwrap_or_clone(filter.input), plain)?)?;
         let mut rest = Vec::new();
         for condition in with {
             rest.extend(self.condition(condition, false, &mut input)?);
@@ -193,7 +217,7 @@ impl Decorrelator {
         let equalities = join.on.into_iter().map(|(l, r)| l.eq(r));
         let (with, mut plain): (Vec<_>, Vec<_>) =
             equalities.chain(join.filter.into_iter().flat_map(split_conjunction_owned)).partition(has_subquery);
-        let (mut left, mut right) = (OuterQuery::from(Arc::unwrap_or_clone(join.left)), OuterQuery::from(Arc::unwrap_or_clone(join.right)));
+        let (mut left, mut right) = (self.outer(Arc::unwrap_or_clone(join.left))?, self.outer(Arc::unwrap_or_clone(join.right))?);
         if join.join_type == JoinType::Inner {
             let joined = join_on(left.plan, right.plan, JoinType::Inner, plain)?;
             let predicate = conjunction(with).ok_or_else(|| DataFusionError::Internal("a join lost its conditions".into()))?;
@@ -227,7 +251,7 @@ impl Decorrelator {
     /// A subquery in FROM that refers to the tables before it.
     fn lateral(&mut self, join: Join, right: LogicalPlan) -> DfResult<LogicalPlan> {
         let shown = join.schema.columns();
-        let left = OuterQuery::from(Arc::unwrap_or_clone(join.left));
+        let left = self.outer(Arc::unwrap_or_clone(join.left))?;
         let columns = right.schema().columns();
         let detached = self.detach(right, Vec::new(), &left, false)?;
         let mut conditions: Vec<Expr> = join.on.into_iter().map(|(l, r)| l.eq(r)).chain(join.filter).collect();

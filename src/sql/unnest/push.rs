@@ -67,6 +67,7 @@ impl Decorrelator {
         any_expression(plan, &mut |e| note(e).unwrap_or(false))?;
         let first = outer.first.schema();
         let outer = if columns.iter().all(|c| first.has_column(c)) { &outer.first } else { &outer.plan };
+        self.has_copied_volatile |= super::shared::is_volatile(outer);
         let domain = CorrelationDomain { outer: outer.clone(), columns };
         let pushed = self.push(plan, &domain)?;
         let exprs = exprs.into_iter().map(|e| domain.placed(e, &pushed.values)).collect::<DfResult<_>>()?;

@@ -236,10 +236,10 @@ async fn changes_hidden_keys(session: &Session, difference: &InputDifference, ca
     Ok(keys > 0 && rows > values)
 }
 
-/// Waits for the model results of a new view while fewer and fewer are missing. Warns if some remain.
+/// Waits for the model and function results of a new view while fewer and fewer are missing. Warns if some remain.
 pub(super) async fn embed_backlog(session: &Session, id: ObjectId, cancel: &CancelToken) -> Result<Option<Notice>> {
     let Some(graph) = session.frontend.catalog().jobs.get(&id.into()).map(|job| job.graph.clone()) else { return Ok(None) };
-    for table in Vec::from_iter(graph.external_calls().map(|calls| calls.waiting)) {
+    for table in Vec::from_iter(graph.operators().filter_map(|kind| kind.description().waiting_table())) {
         let mut fewest = (usize::MAX, clock::now());
         while fewest.0 > 0 {
             let start = clock::now();
@@ -250,7 +250,10 @@ pub(super) async fn embed_backlog(session: &Session, id: ObjectId, cancel: &Canc
             if missing < fewest.0 {
                 fewest = (missing, clock::now());
             } else if fewest.1.elapsed() > STALL_TIMEOUT {
-                return Ok(Some(Notice::warning("01000", format!("{missing} rows of the replacement still wait for a model"))));
+                return Ok(Some(Notice::warning(
+                    "01000",
+                    format!("{missing} rows of the replacement still wait for a model or a function"),
+                )));
             }
             clock::sleep(POLL_INTERVAL + start.elapsed() * 4).await;
         }

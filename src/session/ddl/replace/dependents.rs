@@ -184,7 +184,8 @@ impl ReplacementCatalogs {
             (None, _) => Ok(KeptRelation { relation: Relation { columns: replanned.relation.columns, ..relation }, graph: None }),
             (Some(job), Some(sources)) if sources.0.kind == RelationKind::Source => self.over_source(sources, relation, replanned, job),
             (Some(_), Some((view, _))) if !self.has_same_query(session, old, &replanned) => {
-                Err(RewireObstacle::new(format!("the query of view \"{}\" is part of its plan", view.name)))
+                let part = if view.function.is_some() { "function" } else { "the query of view" };
+                Err(RewireObstacle::new(format!("{part} \"{}\" is part of its plan", view.name)))
             }
             (Some(job), _) => self.rewired(session, old, relation, job),
         })

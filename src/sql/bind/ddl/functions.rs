@@ -1,4 +1,4 @@
-//! CREATE and DROP FUNCTION .. LANGUAGE SQL, and the resolution of calls.
+//! CREATE and DROP FUNCTION, the definition of a function in SQL, and the resolution of calls.
 
 use super::drop;
 use crate::bind::Binder;
@@ -16,7 +16,7 @@ use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, Expr, Ident, ObjectName, Query, Statement};
 use std::sync::Arc;
 
-fn wrong(message: impl Into<String>) -> Error {
+pub(super) fn invalid_definition(message: impl Into<String>) -> Error {
     Error::user(SqlState::INVALID_FUNCTION_DEFINITION, message)
 }
 
@@ -28,12 +28,19 @@ fn signature(name: &str, arguments: &[ArgumentDef]) -> String {
 
 pub(crate) fn bind_create(binder: &Binder<'_>, create: &ast::CreateFunction) -> Result<BoundStatement> {
     let name = binder.qualified(&create.name)?.name;
-    let function = defined(name, create).map_err(|error| match error.sqlstate() {
-        SqlState::UNDEFINED_OBJECT => error.with_hint("User-defined types are not supported as arguments and results."),
-        _ => error,
-    })?;
+    self::create(binder, &create.name, defined(binder, name, create)?, create.or_replace, false)
+}
+
+/// Creates a function in any language, or replaces it together with the plans that call it.
+pub(super) fn create(
+    binder: &Binder<'_>,
+    name: &ObjectName,
+    function: FunctionDef,
+    or_replace: bool,
+    if_not_exists: bool,
+) -> Result<BoundStatement> {
     let name_with = |arguments: &[ArgumentDef]| {
-        let mut place = create.name.clone();
+        let mut place = name.clone();
         place.0.pop();
         place.0.push(ast::ObjectNamePart::Identifier(Ident::with_quote('"', signature(&function.name, arguments))));
         place
@@ -45,15 +52,18 @@ pub(crate) fn bind_create(binder: &Binder<'_>, create: &ast::CreateFunction) -> 
         binder.relation(&place).or_else(|_| binder.relation(&name_with(&Vec::from_iter(earlier)))).ok().filter(|r| r.function.is_some());
     let planned = checked(binder, &function)?;
     if let Some(existing) = &existing
-        && create.or_replace
+        && or_replace
     {
+        if binder.context.catalog.dependents(existing.id).next().is_some() {
+            return super::replace::bind_replace(binder, RelationKind::Function, existing);
+        }
         let mut steps =
             super::drop::with_dependents(binder, RelationKind::Function, std::slice::from_ref(existing), Vec::new(), false)?.into_steps();
         let catalog = super::replace::catalog_without(binder.context.catalog, &[existing.id]);
-        steps.extend(bind_create(&binder.in_catalog(&catalog), create)?.into_steps());
+        steps.extend(create(&binder.in_catalog(&catalog), name, function, false, false)?.into_steps());
         return Ok(DdlStatement::new("CREATE FUNCTION", steps).into());
     }
-    let mut relation = match binder.new_named(&place, RelationKind::Function, false) {
+    let mut relation = match binder.new_named(&place, RelationKind::Function, if_not_exists) {
         Ok(Ok(relation)) => relation,
         Ok(Err(bound)) => return Ok(bound),
         Err(e) if e.sqlstate() == SqlState::DUPLICATE_TABLE => {
@@ -80,66 +90,93 @@ pub(crate) fn bind_create(binder: &Binder<'_>, create: &ast::CreateFunction) -> 
     Ok(BoundStatement::CreateRelation(Box::new(create)))
 }
 
+/// The type of an argument or a result: any that has no name in the catalog.
+fn type_of(binder: &Binder<'_>, written: &ast::DataType) -> Result<arrow::datatypes::DataType> {
+    const HINT: &str = "User-defined types are not supported as arguments and results.";
+    if written.to_string().contains(crate::parse::nested_types::SEPARATOR) {
+        let nested = binder.declared_type("", written)?;
+        let has_enum = nested.declared.is_some_and(|declared| declared.has_enum());
+        return if has_enum {
+            Err(Error::unsupported("an enum inside a STRUCT or MAP is not supported here").with_hint(HINT))
+        } else {
+            Ok(nested.data_type)
+        };
+    }
+    crate::bind::types::arrow_type(written)
+        .map_err(|error| if error.sqlstate() == SqlState::UNDEFINED_OBJECT { error.with_hint(HINT) } else { error })
+}
+
+pub(super) fn declared_signature(
+    binder: &Binder<'_>,
+    name: &str,
+    written: &[ast::OperateFunctionArg],
+    returns: Option<&ast::FunctionReturnType>,
+) -> Result<(Vec<ArgumentDef>, FunctionReturns)> {
+    let mut arguments = Vec::new();
+    for argument in written {
+        if matches!(argument.mode, Some(ast::ArgMode::Out | ast::ArgMode::InOut)) {
+            return Err(Error::unsupported("OUT arguments are not supported").with_hint("Use RETURNS TABLE (column type, ...)."));
+        }
+        let data_type = type_of(binder, &argument.data_type)?;
+        if argument.default_expr.is_none() && arguments.last().is_some_and(|a: &ArgumentDef| a.default.is_some()) {
+            return Err(invalid_definition("input parameters after one with a default value must also have defaults"));
+        }
+        let argument_name = argument.name.as_ref().map(|n| fold(&n.value, n.quote_style.is_some()));
+        if argument_name.is_some() && arguments.iter().any(|a| a.name == argument_name) {
+            return Err(invalid_definition(format!("parameter name \"{}\" used more than once", argument_name.unwrap_or_default())));
+        }
+        let default = argument.default_expr.as_ref().map(ToString::to_string);
+        arguments.push(ArgumentDef { name: argument_name, data_type, default });
+    }
+    let returns = match returns {
+        None => return Err(invalid_definition("function result type must be specified")),
+        Some(ast::FunctionReturnType::DataType(ast::DataType::Table(Some(columns)))) => {
+            let column = |c: &ast::ColumnDef| Ok((fold(&c.name.value, c.name.quote_style.is_some()), type_of(binder, &c.data_type)?));
+            FunctionReturns::Rows(columns.iter().map(column).collect::<Result<_>>()?)
+        }
+        Some(ast::FunctionReturnType::DataType(of)) => FunctionReturns::Value(type_of(binder, of)?),
+        Some(ast::FunctionReturnType::SetOf(of)) => FunctionReturns::Rows(vec![(name.to_owned(), type_of(binder, of)?)]),
+    };
+    Ok((arguments, returns))
+}
+
 /// Converts CREATE FUNCTION to a catalog entry.
-fn defined(name: String, create: &ast::CreateFunction) -> Result<FunctionDef> {
+fn defined(binder: &Binder<'_>, name: String, create: &ast::CreateFunction) -> Result<FunctionDef> {
     let is_return = matches!(create.function_body, Some(ast::CreateFunctionBody::Return(_)));
     match &create.language {
         Some(language) if language.value.eq_ignore_ascii_case("sql") => {}
         None if is_return => {}
-        None => return Err(wrong("no language specified")),
+        None => return Err(invalid_definition("no language specified")),
         Some(language) => {
-            return Err(
-                Error::unsupported(format!("functions in language {} are not supported", language.value)).with_hint("Use LANGUAGE SQL.")
-            );
+            return Err(Error::unsupported(format!("functions in language {} are not supported", language.value))
+                .with_hint("The languages are sql, javascript and python."));
         }
     }
     if create.temporary || !create.set_params.is_empty() {
         return Err(Error::unsupported("temporary functions and functions with SET clauses are not supported"));
     }
-    let mut arguments = Vec::new();
-    for argument in create.args.iter().flatten() {
-        if matches!(argument.mode, Some(ast::ArgMode::Out | ast::ArgMode::InOut)) {
-            return Err(Error::unsupported("OUT arguments are not supported").with_hint("Use RETURNS TABLE (column type, ...)."));
-        }
-        let data_type = crate::bind::types::arrow_type(&argument.data_type)?;
-        if argument.default_expr.is_none() && arguments.last().is_some_and(|a: &ArgumentDef| a.default.is_some()) {
-            return Err(wrong("input parameters after one with a default value must also have defaults"));
-        }
-        let argument_name = argument.name.as_ref().map(|n| fold(&n.value, n.quote_style.is_some()));
-        if argument_name.is_some() && arguments.iter().any(|a| a.name == argument_name) {
-            return Err(wrong(format!("parameter name \"{}\" used more than once", argument_name.unwrap_or_default())));
-        }
-        let default = argument.default_expr.as_ref().map(ToString::to_string);
-        arguments.push(ArgumentDef { name: argument_name, data_type, default });
-    }
-    let returns = match &create.return_type {
-        None => return Err(wrong("function result type must be specified")),
-        Some(ast::FunctionReturnType::DataType(ast::DataType::Table(Some(columns)))) => {
-            let column =
-                |c: &ast::ColumnDef| Ok((fold(&c.name.value, c.name.quote_style.is_some()), crate::bind::types::arrow_type(&c.data_type)?));
-            FunctionReturns::Rows(columns.iter().map(column).collect::<Result<_>>()?)
-        }
-        Some(ast::FunctionReturnType::DataType(of)) => FunctionReturns::Value(crate::bind::types::arrow_type(of)?),
-        Some(ast::FunctionReturnType::SetOf(of)) => FunctionReturns::Rows(vec![(name.clone(), crate::bind::types::arrow_type(of)?)]),
-    };
+    let (arguments, returns) = declared_signature(binder, &name, create.args.as_deref().unwrap_or_default(), create.return_type.as_ref())?;
     let body = match &create.function_body {
         Some(ast::CreateFunctionBody::Return(expr)) => format!("SELECT {expr}"),
         Some(ast::CreateFunctionBody::AsBeforeOptions { body: Expr::Value(text), link_symbol: None }) => match &text.value {
             ast::Value::SingleQuotedString(text) => text.clone(),
             ast::Value::DollarQuotedString(text) => text.value.clone(),
-            _ => return Err(wrong("function body must be a string constant")),
+            _ => return Err(invalid_definition("function body must be a string constant")),
         },
-        _ => return Err(wrong("no function body specified")),
+        _ => return Err(invalid_definition("no function body specified")),
     };
     let strict =
         matches!(create.called_on_null, Some(ast::FunctionCalledOnNull::Strict | ast::FunctionCalledOnNull::ReturnsNullOnNullInput));
-    let function = FunctionDef { name, arguments, returns, body, strict };
+    let function = FunctionDef { name, arguments, returns, body, strict, procedural: None };
     body_of(&function)?;
     Ok(function)
 }
 
 /// Binds a function's body and checks its return type. Returns its dependencies.
 fn checked(binder: &Binder<'_>, function: &FunctionDef) -> Result<Vec<eddyline_types::ObjectId>> {
+    if function.procedural.is_some() {
+        return Ok(Vec::new());
+    }
     let inner = Binder { dependencies: binder.dependencies.clone(), ..Binder::new(binder.parsed, &binder.context, &[], false) };
     let any = function.arguments.iter().map(|a| Ok(TypedExpr::new(null(&a.data_type)?, a.data_type.clone())));
     let any = any.collect::<Result<Vec<_>>>()?;
@@ -154,7 +191,7 @@ fn checked(binder: &Binder<'_>, function: &FunctionDef) -> Result<Vec<eddyline_t
     let given = body.map_err(|e| e.context(format!("in function \"{}\"", function.name)))?.0.columns;
     let mismatch = |detail: String| {
         let of = if let [one] = declared.as_slice() { pg_types::name(one) } else { "record".into() };
-        wrong(format!("return type mismatch in function declared to return {of}")).with_detail(detail)
+        invalid_definition(format!("return type mismatch in function declared to return {of}")).with_detail(detail)
     };
     if given.len() != declared.len() {
         return Err(mismatch(format!("Final statement returns {} columns, not {}.", given.len(), declared.len())));
@@ -177,7 +214,7 @@ pub(crate) fn still_binds(binder: &Binder<'_>, function: &FunctionDef) -> bool {
 /// Finds a function by name, and by argument types if they are given.
 pub(crate) fn named(binder: &Binder<'_>, name: &ObjectName, types: Option<&[ast::DataType]>) -> Result<Arc<Relation>> {
     let qualified = binder.qualified(name)?;
-    let types = types.map(|types| types.iter().map(crate::bind::types::arrow_type).collect::<Result<Vec<_>>>()).transpose()?;
+    let types = types.map(|types| types.iter().map(|of| type_of(binder, of)).collect::<Result<Vec<_>>>()).transpose()?;
     let has_types = |f: &FunctionDef| {
         types.as_ref().is_none_or(|types| f.arguments.iter().map(|a| legacy_storage(&a.data_type)).eq(types.iter().map(legacy_storage)))
     };
@@ -240,7 +277,8 @@ impl Binder<'_> {
 /// The body of a function as a query.
 pub(crate) fn body_of(function: &FunctionDef) -> Result<Box<Query>> {
     let mut parsed = parse(&function.body).map_err(|e| e.context(format!("in function \"{}\"", function.name)))?;
-    let refused = || wrong("function body must be a single query").with_hint("Functions that change tables are not supported.");
+    let refused =
+        || invalid_definition("function body must be a single query").with_hint("Functions that change tables are not supported.");
     let (Some(StatementTree::Sql(statement)), None) = (parsed.pop().map(|p| p.tree), parsed.pop()) else { return Err(refused()) };
     if let Statement::Query(query) = *statement { Ok(query) } else { Err(refused()) }
 }

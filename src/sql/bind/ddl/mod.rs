@@ -15,6 +15,7 @@ pub(super) mod index;
 pub(crate) mod index_methods;
 pub(crate) mod like;
 pub(super) mod objects;
+mod procedural;
 pub(crate) mod qualify;
 pub(crate) mod redaction;
 mod relocate;

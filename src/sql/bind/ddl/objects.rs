@@ -35,6 +35,8 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
             super::comments::on_constraint(binder, table, constraint, text.as_deref())
         }
         ObjectTree::Comment { kind, name, text } => super::comments::bind_comment(binder, *kind, name, text.as_deref()),
+        ObjectTree::CreateFunction(function) => super::procedural::bind_create(binder, function),
+        ObjectTree::DropAggregate(drop) => super::functions::bind_drop(binder, drop),
         ObjectTree::CreateSequence { name, options, if_not_exists } => super::sequences::bind_create(binder, name, options, *if_not_exists),
         ObjectTree::AlterSequence { name, options, if_exists } => super::sequences::bind_alter(binder, name, options, *if_exists),
         ObjectTree::Refresh { name } => match binder.relation(name)?.as_ref() {

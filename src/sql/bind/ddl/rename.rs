@@ -111,6 +111,7 @@ pub(super) fn subject(statement: &StatementTree) -> Option<&ObjectName> {
         StatementTree::Object(object) => match object.as_ref() {
             ObjectTree::AlterTable(tree) => Some(&tree.name),
             ObjectTree::CreateSubscription(tree) => Some(&tree.name),
+            ObjectTree::CreateFunction(tree) => Some(&tree.name),
             ObjectTree::Configure { name, .. } | ObjectTree::CreateSequence { name, .. } | ObjectTree::CreateDomain { name, .. } => {
                 Some(name)
             }

@@ -75,8 +75,8 @@ fn without_scale(number: &TypedExpr) -> TypedExpr {
 }
 
 impl QueryBinder<'_> {
-    pub(super) fn aggregate_function(&mut self, written: &str, args: Vec<TypedExpr>, syntax: &CallSyntax<'_>) -> Result<TypedExpr> {
-        let name = canonical(written);
+    /// The values that a call's rows are ordered by, and the rows.
+    pub(super) fn aggregate_input(&mut self, args: &[TypedExpr], syntax: &CallSyntax<'_>) -> Result<(Vec<TypedExpr>, AggregateInput)> {
         let items = if syntax.within_group.is_empty() { syntax.order_by } else { syntax.within_group };
         refuse(&[(syntax.over.is_some() && !items.is_empty(), "aggregate ORDER BY in a window function")])?;
         let sorted = items.iter().map(|item| self.expr(&item.expr).and_then(|value| self.typed(value))).collect::<Result<Vec<_>>>()?;
@@ -84,7 +84,13 @@ impl QueryBinder<'_> {
         let filter = syntax.filter.map(|filter| self.condition(filter, "FILTER")).transpose()?;
         let window = syntax.over.map(|over| self.window(over)).transpose()?;
         let depth = self.owner(args.iter().chain(&sorted).map(|value| &value.expr).chain(&filter).collect());
-        let mut input = AggregateInput { depth, distinct: syntax.distinct, filter, ignores_nulls: syntax.ignores_nulls, order, window };
+        Ok((sorted, AggregateInput { depth, distinct: syntax.distinct, filter, ignores_nulls: syntax.ignores_nulls, order, window }))
+    }
+
+    pub(super) fn aggregate_function(&mut self, written: &str, args: Vec<TypedExpr>, syntax: &CallSyntax<'_>) -> Result<TypedExpr> {
+        let name = canonical(written);
+        let items = if syntax.within_group.is_empty() { syntax.order_by } else { syntax.within_group };
+        let (sorted, mut input) = self.aggregate_input(&args, syntax)?;
         if !syntax.within_group.is_empty() {
             refuse(&[(syntax.distinct || !syntax.order_by.is_empty(), "DISTINCT or ORDER BY together with WITHIN GROUP")])?;
             if let Some(of) = sorted[0].enum_type().filter(|_| matches!(name, "mode" | "percentile_disc")) {
@@ -104,7 +110,7 @@ impl QueryBinder<'_> {
         if !name.ends_with("_agg") && !name.ends_with("_value") {
             input.order.clear();
         } else if input.order.is_empty() && !input.distinct && input.window.is_none() {
-            input.order = self.rely_on(&self.levels[depth].order.clone());
+            input.order = self.rely_on(&self.levels[input.depth].order.clone());
         }
         let keeps_values = matches!(name, "array_agg" | "max_by" | "min_by" | "first_value" | "last_value");
         let detail = args.first().and_then(TypedExpr::member_detail).filter(|_| keeps_values);
@@ -335,7 +341,7 @@ impl QueryBinder<'_> {
     }
 
     /// The values in one array. Distinct ones are sorted, as in PostgreSQL.
-    fn collected(&mut self, value: TypedExpr, input: &AggregateInput) -> Result<TypedExpr> {
+    pub(super) fn collected(&mut self, value: TypedExpr, input: &AggregateInput) -> Result<TypedExpr> {
         let value = self.displayed(value)?;
         if input.distinct { self.sorted(value, input) } else { self.primitive("array_agg", vec![value], input) }
     }

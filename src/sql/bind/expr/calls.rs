@@ -71,7 +71,7 @@ impl<'a> CallSyntax<'a> {
         parts.into_iter().find(|(present, _)| *present).map(|(_, part)| part)
     }
 
-    fn check_scalar(&self, name: &str) -> Result<()> {
+    pub fn check_scalar(&self, name: &str) -> Result<()> {
         match self.aggregate_part().or(self.over.map(|_| "OVER")).or(self.ignores_nulls.then_some("IGNORE NULLS")) {
             Some(part) => Err(not_an_aggregate(part, name)),
             None => Ok(()),
@@ -182,6 +182,9 @@ impl QueryBinder<'_> {
         }
         let syntax = CallSyntax::of(call)?;
         if let Some(function) = self.binder.called(&call.name, syntax.args.len())? {
+            if let Some(routine) = eddyline_protocol::function::Routine::of(&function) {
+                return self.procedural_call(routine, &syntax);
+            }
             return syntax.check_scalar(name).and_then(|()| self.function_value(&function, syntax.args));
         }
         if let [fixed @ .., FunctionArg::Unnamed(FunctionArgExpr::Expr(Sql::Prefixed { prefix, value }))] = syntax.args

@@ -17,6 +17,7 @@ mod incremental;
 mod literals;
 mod maps;
 mod operators;
+mod procedural;
 mod set_functions;
 pub(crate) mod short_circuits;
 mod sql_functions;
@@ -31,8 +32,8 @@ pub(super) use calls::{call_syntax, plain_arguments};
 pub(super) use enums::{order_key, ranked_type};
 pub(super) use sql_functions::FunctionFrame;
 pub(crate) use subqueries::opaque;
-pub(super) use value::{TypeDetail, TypedExpr, constant, equality_key, null, sort_key, when};
-pub(crate) use value::{pack, unpack};
+pub(super) use value::{TypeDetail, TypedExpr, constant, equality_key, sort_key};
+pub(crate) use value::{null, pack, unpack, when};
 
 use super::names::path;
 use super::query::{QueryBinder, refuse, unsupported};

@@ -48,7 +48,7 @@ fn is_copyable(arg: &TypedExpr) -> bool {
 }
 
 impl QueryBinder<'_> {
-    fn function_arguments(&mut self, function: &FunctionDef, args: &[FunctionArg]) -> Result<Vec<TypedExpr>> {
+    pub(super) fn function_arguments(&mut self, function: &FunctionDef, args: &[FunctionArg]) -> Result<Vec<TypedExpr>> {
         let parameters: Vec<_> = function.arguments.iter().map(|a| (a.name.as_deref().unwrap_or_default(), a.default.as_deref())).collect();
         let values = self.arguments(&function.name, args, &parameters)?;
         values.into_iter().zip(&function.arguments).map(|(value, parameter)| self.convert(value, &parameter.data_type)).collect()
@@ -110,9 +110,9 @@ impl QueryBinder<'_> {
         self.project(joined.plan, items, order)
     }
 
-    /// A call in FROM; `None`: the function returns one value.
+    /// A call in FROM; `None`: the function returns one value, or is not written in SQL.
     pub fn function_table(&mut self, function: &FunctionDef, args: &[FunctionArg]) -> Result<Option<RowSet>> {
-        let FunctionReturns::Rows(_) = function.returns else { return Ok(None) };
+        let (FunctionReturns::Rows(_), None) = (&function.returns, &function.procedural) else { return Ok(None) };
         self.level().clause = "arguments of a table function";
         self.function_arguments(function, args).and_then(|args| self.function_rows(function, args)).map(Some)
     }

@@ -46,7 +46,7 @@ const MAX_NAMES: usize = 1_000_000;
 #[derive(Default)]
 pub(crate) struct StatementInference {
     /// Plan names given so far.
-    names: usize,
+    pub names: usize,
     pub parameters: Vec<Option<DataType>>,
     /// Parameters that were taken for text because nothing had determined their type.
     pub guessed: Vec<usize>,

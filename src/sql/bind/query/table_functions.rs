@@ -14,6 +14,7 @@ use datafusion::logical_expr::{Expr, lit};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::functions::resolve::unknown;
 use eddyline_expr::registry;
+use eddyline_protocol::function::FunctionReturns;
 use eddyline_types::sql_types::is_composite;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, FunctionArg, ObjectName, TableAlias};
@@ -42,9 +43,9 @@ impl QueryBinder<'_> {
         }
         refuse(&[(user_function.is_none() && name == "gap_fill", "GAP_FILL")])?;
         self.enter(&FromItem::one_row(), "functions in FROM");
-        let direct = match user_function {
+        let direct = match &user_function {
             _ if numbered => None,
-            Some(function) => self.function_table(&function, args)?,
+            Some(function) => self.function_table(function, args)?,
             None => self.provided_table(&name, &call)?,
         };
         let mut alias = alias.cloned();
@@ -52,6 +53,11 @@ impl QueryBinder<'_> {
             Some(rows) => rows,
             None => {
                 let mut items = self.function_columns(&name, call, alias.as_mut())?;
+                if let Some(FunctionReturns::Rows(columns)) = user_function.as_ref().map(|function| &function.returns)
+                    && let ([(declared, _)], [(name, _)]) = (&columns[..], &mut items[..])
+                {
+                    name.clone_from(declared);
+                }
                 if numbered {
                     items.push(("ordinality".into(), self.ordinality()?));
                 }

@@ -246,6 +246,13 @@ impl DefinitionReader<'_> {
                     _ => self.read_table(relation, tree, object)?,
                 }
             }
+            StatementTree::Object(tree) => {
+                let (ObjectTree::CreateFunction(tree), Some(function)) = (tree.as_ref(), &relation.function) else {
+                    return Err(unexpected());
+                };
+                let kind = if tree.is_aggregate { "AGGREGATE" } else { "FUNCTION" };
+                object.body = format!("{kind} {}.{}{}", quote_ident(&relation.schema_name), quote_ident(&function.name), after(&tree.name));
+            }
             StatementTree::Sql(statement) => {
                 let (Statement::CreateFunction(tree), Some(function)) = (statement.as_ref(), &relation.function) else {
                     return Err(unexpected());

@@ -109,6 +109,7 @@ impl StatementRole {
                 _ => return None,
             },
             StatementTree::Object(tree) => match tree.as_ref() {
+                ObjectTree::CreateFunction(create) => StatementRole::Definition(DefinedName::Function(parts(&create.name))),
                 ObjectTree::SetSecret { name, replace: false, .. } => StatementRole::Definition(DefinedName::Secret(name.clone())),
                 ObjectTree::CreateConnection { name, .. } => StatementRole::Definition(DefinedName::Connection(name.clone())),
                 ObjectTree::CreateIndex(index) => {

@@ -32,6 +32,8 @@ pub(crate) fn plan(plan: &LogicalPlan, context: &BindContext<'_>, parameters: &[
         |node: &LogicalPlan| matches!(node, LogicalPlan::TableScan(scan) if scan.source.downcast_ref::<RelationSource>().is_some());
     let search = plan.apply_with_subqueries(|node| Ok(if is_stored(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }));
     search.ok().filter(|end| *end == TreeNodeRecursion::Stop)?;
+    // A call may wait for long, and a direct plan runs on its connection's thread.
+    (!crate::routines::plan_calls(plan, |_| true)).then_some(())?;
     let mut planner =
         DirectPlanner { catalog: context.catalog, system: context.system, steps: 0..MAX_STEPS, summary: PlanSummary::default() };
     let scope = ParameterScope { types: parameters.to_vec(), outer: Vec::new(), depth: 0 };

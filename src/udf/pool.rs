@@ -1,0 +1,109 @@
+//! Loaded functions, shared by the views and statements of this process.
+
+use crate::flight::FlightClient;
+use crate::javascript::JavaScriptThread;
+use crate::python::PythonWorker;
+use crate::runtime::{Batch, BatchOutcome, CallProgress, FunctionRuntime};
+use eddyline_env::{clock, spawn};
+use eddyline_protocol::function::{FunctionLanguage, Routine};
+use eddyline_types::{Error, Result};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// An unused runtime ends after this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// Concurrent calls of one function, if there are fewer cores.
+const MIN_CONCURRENCY: usize = 4;
+
+struct RoutinePool {
+    permits: Arc<Semaphore>,
+    /// With the time of their last use, oldest first.
+    idle: Mutex<Vec<(Box<dyn FunctionRuntime>, clock::Instant)>>,
+}
+
+static POOLS: LazyLock<Mutex<HashMap<Arc<Routine>, Arc<RoutinePool>>>> = LazyLock::new(Mutex::default);
+
+fn pool_of(routine: &Arc<Routine>) -> Arc<RoutinePool> {
+    let new = || {
+        spawn::task("idle functions", expire(routine.clone()));
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Arc::new(RoutinePool { permits: Arc::new(Semaphore::new(cores.max(MIN_CONCURRENCY))), idle: Mutex::default() })
+    };
+    POOLS.lock().entry(routine.clone()).or_insert_with(new).clone()
+}
+
+/// Ends the idle runtimes of a pool, and then the pool.
+async fn expire(routine: Arc<Routine>) {
+    loop {
+        clock::sleep(IDLE_TIMEOUT / 5).await;
+        let mut pools = POOLS.lock();
+        let Some(pool) = pools.get(&routine) else { return };
+        pool.idle.lock().retain(|(_, used)| clock::now() < *used + IDLE_TIMEOUT);
+        if Arc::strong_count(pool) == 1 && pool.idle.lock().is_empty() {
+            pools.remove(&routine);
+            return;
+        }
+    }
+}
+
+/// A runtime in use. Unless it is released, it ends.
+pub(crate) struct RuntimeLease {
+    runtime: Box<dyn FunctionRuntime>,
+    pool: Arc<RoutinePool>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl RuntimeLease {
+    async fn acquire(pool: &RoutinePool) -> Result<OwnedSemaphorePermit> {
+        pool.permits.clone().acquire_owned().await.map_err(|_| Error::internal("a function's pool is closed"))
+    }
+
+    async fn idle(routine: &Arc<Routine>) -> Result<Option<Self>> {
+        let pool = pool_of(routine);
+        let _permit = Self::acquire(&pool).await?;
+        let found = pool.idle.lock().pop();
+        Ok(found.map(|(runtime, _)| RuntimeLease { runtime, pool, _permit }))
+    }
+
+    pub async fn fresh(routine: &Arc<Routine>, progress: &CallProgress) -> Result<Self> {
+        let pool = pool_of(routine);
+        let _permit = Self::acquire(&pool).await?;
+        let runtime: Box<dyn FunctionRuntime> = match &routine.definition.language {
+            FunctionLanguage::JavaScript => Box::new(JavaScriptThread::start(routine).await?),
+            FunctionLanguage::Link(url) => Box::new(FlightClient::connect(routine, url).await?),
+            FunctionLanguage::Python => {
+                progress.set_loading(true);
+                let worker = PythonWorker::start(routine).await;
+                progress.set_loading(false);
+                Box::new(worker?)
+            }
+        };
+        Ok(RuntimeLease { runtime, pool, _permit })
+    }
+
+    pub fn release(self) {
+        self.pool.idle.lock().push((self.runtime, clock::now()));
+    }
+
+    async fn call(mut self, batch: Batch<'_>) -> Result<BatchOutcome> {
+        let outcome = self.runtime.call(batch).await?;
+        if outcome.is_reusable() {
+            self.release();
+        }
+        Ok(outcome)
+    }
+}
+
+/// Sends one request.
+pub(crate) async fn call(routine: &Arc<Routine>, batch: Batch<'_>) -> Result<BatchOutcome> {
+    // The process or connection of an idle runtime may have ended.
+    while let Some(lease) = RuntimeLease::idle(routine).await? {
+        if let Ok(outcome) = lease.call(batch).await {
+            return Ok(outcome);
+        }
+    }
+    RuntimeLease::fresh(routine, batch.progress).await?.call(batch).await
+}
