@@ -181,6 +181,12 @@ async fn text_search_values_and_gin_indexes_are_stored() {
 }
 
 #[tokio::test]
+async fn functions_their_results_and_half_vectors_are_stored() {
+    let dir = copy_of("functions/codec-25");
+    check(&TestServer::start(dir.path()), "functions", "codec-25").await;
+}
+
+#[tokio::test]
 async fn vector_indexes_embeddings_and_histories_are_stored() {
     let dir = copy_of("models/codec-16");
     check(&TestServer::start(dir.path()), "models", "codec-16").await;

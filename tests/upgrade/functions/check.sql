@@ -1,0 +1,13 @@
+SELECT id, h FROM t ORDER BY h <-> '[0,2]' LIMIT 1;
+SELECT id FROM t ORDER BY v::halfvec(2) <=> '[0,2]' LIMIT 1;
+SELECT * FROM mean;
+SELECT proname, provolatile, prokind FROM pg_proc WHERE prolang > 13563 ORDER BY 1;
+SELECT count(*) FROM chances;
+INSERT INTO t (id, k, body) VALUES (3, 1, 'a'), (4, 2, 'new');
+DELETE FROM t WHERE id = 1;
+SELECT * FROM answered ORDER BY id;
+SELECT * FROM totals ORDER BY k;
+DELETE FROM t;
+SELECT count(*) FROM chances;
+INSERT INTO u VALUES (3);
+SELECT * FROM late ORDER BY x;
