@@ -188,6 +188,8 @@ pub(crate) fn add_to_job(job: &mut JobStats, shard: &ShardStats, is_entry: bool,
     let stalled = shard.call_queues.iter().find_map(|queue| queue.failing_since().and_then(|_| queue.outage()));
     let stalled = stalled.or_else(|| shard.function_channels.iter().find_map(|channel| Some(channel.current_stall()?.reason)));
     job.outage = stalled.or(job.outage.take()).or_else(|| shard.call_queues.iter().find_map(|queue| queue.outage()));
+    let has_backlog = shard.function_channels.iter().any(|channel| channel.backlog_since().is_some());
+    job.outage = job.outage.take().or_else(|| has_backlog.then(|| "it is catching up on rows that waited for a function".to_owned()));
     job.errors += get(&shard.errors);
     if is_entry {
         job.rows_in += get(&shard.rows_in);

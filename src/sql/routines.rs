@@ -3,15 +3,16 @@
 use crate::statement::RoutineRunner;
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Result, internal_err};
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, Expr, LogicalPlan, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
-    TypeSignature, Volatility,
+    Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, Expr, Limit, LogicalPlan, Projection, ScalarFunctionArgs, ScalarUDF,
+    ScalarUDFImpl, Signature, Sort, TypeSignature, Volatility,
 };
 use eddyline_expr::guard::ROUTINE_PREFIX;
-use eddyline_expr::walk::WalkTree;
+use eddyline_expr::walk::{WalkPlan, WalkTree};
 use eddyline_protocol::function::{FunctionVolatility, Routine};
 use eddyline_types::Error;
 use std::hash::{Hash, Hasher};
@@ -135,6 +136,38 @@ pub(crate) fn plan_calls(plan: &LogicalPlan, test: impl Fn(&Routine) -> bool) ->
         is_found |= as_call(part).map(|call| call.0).or(as_aggregate(part).map(|call| call.0)).is_some_and(|routine| test(routine));
     });
     is_found
+}
+
+/// Moves the calls of a select list above its ORDER BY and LIMIT, unless the order reads them. Only the rows that pass then cost a call.
+pub(crate) fn after_limits(plan: LogicalPlan) -> Result<LogicalPlan> {
+    if !plan_calls(&plan, |_| true) {
+        return Ok(plan);
+    }
+    Ok(plan.map_all_up(|node| Ok(after_limit(&node)?.map_or(Transformed::no(node), Transformed::yes)))?.data)
+}
+
+fn after_limit(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
+    let LogicalPlan::Limit(limit) = plan else { return Ok(None) };
+    if let Some(LogicalPlan::Projection(above)) = crate::unnest::below_projection(limit)? {
+        let with_input = |input| Projection::try_new_with_schema(above.expr.clone(), Arc::new(input), above.schema.clone());
+        return after_limit(&above.input)?.map(|input| with_input(input).map(LogicalPlan::Projection)).transpose();
+    }
+    let LogicalPlan::Sort(sort) = limit.input.as_ref() else { return Ok(None) };
+    let LogicalPlan::Projection(list) = sort.input.as_ref() else { return Ok(None) };
+    let (mut early, mut late) = (list.input.schema().columns().into_iter().map(Expr::Column).collect::<Vec<_>>(), Vec::new());
+    for (expr, column) in list.expr.iter().zip(list.schema.columns()) {
+        if sort.expr.iter().any(|key| key.expr.column_refs().contains(&column)) && !matches!(expr, Expr::Column(_)) {
+            early.push(expr.clone());
+            late.push(Expr::Column(column));
+        } else {
+            late.push(expr.clone());
+        }
+    }
+    // A name of the list may also be one of its input.
+    let (true, Ok(early)) = (late.iter().any(has_call), Projection::try_new(early, list.input.clone())) else { return Ok(None) };
+    let sorted = LogicalPlan::Sort(Sort { input: Arc::new(LogicalPlan::Projection(early)), ..sort.clone() });
+    let limited = LogicalPlan::Limit(Limit { input: Arc::new(sorted), ..limit.clone() });
+    Ok(Some(LogicalPlan::Projection(Projection::try_new_with_schema(late, Arc::new(limited), list.schema.clone())?)))
 }
 
 fn misplaced(routine: &Routine) -> Error {

@@ -9,7 +9,7 @@ use eddyline_protocol::function::{FunctionLanguage, Routine};
 use eddyline_types::{Error, Result};
 use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -17,9 +17,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Concurrent calls of one function, if there are fewer cores.
 const MIN_CONCURRENCY: usize = 4;
+const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 
 struct RoutinePool {
     permits: Arc<Semaphore>,
+    /// The calls that have had a permit, and may still have it.
+    holders: Mutex<Vec<Weak<CallProgress>>>,
     /// With the time of their last use, oldest first.
     idle: Mutex<Vec<(Box<dyn FunctionRuntime>, clock::Instant)>>,
 }
@@ -30,7 +33,11 @@ fn pool_of(routine: &Arc<Routine>) -> Arc<RoutinePool> {
     let new = || {
         spawn::task("idle functions", expire(routine.clone()));
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        Arc::new(RoutinePool { permits: Arc::new(Semaphore::new(cores.max(MIN_CONCURRENCY))), idle: Mutex::default() })
+        Arc::new(RoutinePool {
+            permits: Arc::new(Semaphore::new(cores.max(MIN_CONCURRENCY))),
+            holders: Mutex::default(),
+            idle: Mutex::default(),
+        })
     };
     POOLS.lock().entry(routine.clone()).or_insert_with(new).clone()
 }
@@ -57,20 +64,35 @@ pub(crate) struct RuntimeLease {
 }
 
 impl RuntimeLease {
-    async fn acquire(pool: &RoutinePool) -> Result<OwnedSemaphorePermit> {
-        pool.permits.clone().acquire_owned().await.map_err(|_| Error::internal("a function's pool is closed"))
+    /// While it waits, the progress of the calls ahead counts as its own.
+    async fn acquire(pool: &RoutinePool, progress: &Arc<CallProgress>) -> Result<OwnedSemaphorePermit> {
+        let (mut permit, mut seen) = (std::pin::pin!(pool.permits.clone().acquire_owned()), 0);
+        loop {
+            let acquired = clock::timeout(WATCH_INTERVAL, &mut permit).await;
+            let mut holders = pool.holders.lock();
+            holders.retain(|holder| holder.strong_count() > 0 && holder.as_ptr() != Arc::as_ptr(progress));
+            if let Some(permit) = acquired {
+                holders.push(Arc::downgrade(progress));
+                return permit.map_err(|_| Error::internal("a function's pool is closed"));
+            }
+            let ahead = Vec::from_iter(holders.iter().filter_map(Weak::upgrade));
+            let steps = ahead.iter().map(|holder| holder.steps()).sum::<u64>();
+            if std::mem::replace(&mut seen, steps) != steps || ahead.iter().any(|holder| holder.is_loading()) {
+                progress.advance();
+            }
+        }
     }
 
-    async fn idle(routine: &Arc<Routine>) -> Result<Option<Self>> {
+    async fn idle(routine: &Arc<Routine>, progress: &Arc<CallProgress>) -> Result<Option<Self>> {
         let pool = pool_of(routine);
-        let _permit = Self::acquire(&pool).await?;
+        let _permit = Self::acquire(&pool, progress).await?;
         let found = pool.idle.lock().pop();
         Ok(found.map(|(runtime, _)| RuntimeLease { runtime, pool, _permit }))
     }
 
-    pub async fn fresh(routine: &Arc<Routine>, progress: &CallProgress) -> Result<Self> {
+    pub async fn fresh(routine: &Arc<Routine>, progress: &Arc<CallProgress>) -> Result<Self> {
         let pool = pool_of(routine);
-        let _permit = Self::acquire(&pool).await?;
+        let _permit = Self::acquire(&pool, progress).await?;
         let runtime: Box<dyn FunctionRuntime> = match &routine.definition.language {
             FunctionLanguage::JavaScript => Box::new(JavaScriptThread::start(routine).await?),
             FunctionLanguage::Link(url) => Box::new(FlightClient::connect(routine, url).await?),
@@ -100,7 +122,7 @@ impl RuntimeLease {
 /// Sends one request.
 pub(crate) async fn call(routine: &Arc<Routine>, batch: Batch<'_>) -> Result<BatchOutcome> {
     // The process or connection of an idle runtime may have ended.
-    while let Some(lease) = RuntimeLease::idle(routine).await? {
+    while let Some(lease) = RuntimeLease::idle(routine, batch.progress).await? {
         if let Ok(outcome) = lease.call(batch).await {
             return Ok(outcome);
         }

@@ -4,16 +4,17 @@ use crate::runtime::failure;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, ListArray, RecordBatch, RecordBatchOptions, StructArray, new_null_array};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::{concat, concat_batches, nullif};
-use arrow::datatypes::{DataType, Field, Schema};
+use arrow::datatypes::{DataType, Field, Schema, Time64MicrosecondType};
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
-use eddyline_protocol::function::{CallResults, Routine};
+use eddyline_protocol::function::{CallResults, FunctionReturns, Routine};
 use eddyline_types::numeric::NumberType;
 use eddyline_types::sql_types::{is_composite, is_json, sql_name};
 use eddyline_types::{Error, Result, SqlState, conversion, map, vector};
 use std::sync::Arc;
 
 const EXTENSION: &str = "ARROW:extension:name";
+const MICROS_PER_DAY: i64 = 86_400_000_000;
 
 fn is_native(of: &DataType) -> bool {
     use DataType as T;
@@ -40,12 +41,23 @@ pub(crate) fn field(name: &str, of: &DataType) -> Field {
     }
 }
 
+/// The name of a table function's only column, unless its values are objects themselves. A row may then be such a value, or an object.
+pub(crate) fn scalar_column(routine: &Routine) -> Option<&str> {
+    let FunctionReturns::Rows(columns) = &routine.function.returns else { return None };
+    let [(name, of)] = &columns[..] else { return None };
+    (!is_json(of) && !is_composite(of)).then_some(name)
+}
+
 /// Whether a server's type can stand for an SQL type.
 pub(crate) fn is_compatible(theirs: &DataType, ours: &DataType) -> bool {
     match (theirs, ours) {
         _ if element(ours).is_some() => element(theirs).zip(element(ours)).is_some_and(|(theirs, ours)| is_compatible(theirs, ours)),
         (DataType::Struct(theirs), DataType::Struct(fields)) if is_composite(ours) => {
-            theirs.len() == fields.len() && theirs.iter().zip(fields).all(|(a, b)| is_compatible(a.data_type(), b.data_type()))
+            // Fields are matched by position, which must not contradict their names.
+            let is_moved = |(at, field): (usize, &Arc<Field>)| theirs.find(field.name()).is_some_and(|(found, _)| found != at);
+            theirs.len() == fields.len()
+                && !fields.iter().enumerate().any(is_moved)
+                && theirs.iter().zip(fields).all(|(a, b)| is_compatible(a.data_type(), b.data_type()))
         }
         (DataType::Timestamp(..), DataType::Timestamp(..)) | (DataType::LargeBinary, DataType::Binary) => true,
         (DataType::Decimal128(..), _) => ours.is_sql_numeric() || ours.is_decimal(),
@@ -80,6 +92,10 @@ fn export(values: &ArrayRef) -> Result<ArrayRef> {
         DataType::Struct(fields) => {
             let columns = values.as_struct().columns().iter().map(export).collect::<Result<_>>()?;
             Arc::new(StructArray::try_new_with_length(fields, columns, nulls, values.len())?)
+        }
+        // Python would take it for the start of the day.
+        _ if values.as_primitive_opt::<Time64MicrosecondType>().and_then(arrow::compute::max) == Some(MICROS_PER_DAY) => {
+            return Err(Error::user(SqlState::DATA_EXCEPTION, "cannot take the time 24:00:00"));
         }
         _ if is_native(values.data_type()) => values.clone(),
         _ => Arc::new(conversion::texts(values)),
@@ -139,7 +155,7 @@ pub(crate) fn results(routine: &Routine, values: &ArrayRef, mut errors: Vec<(usi
     Ok(CallResults { values: concat(&parts.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>())?, errors })
 }
 
-/// An IPC stream of columns in SQL types.
+/// An IPC stream of columns in SQL types. An error is due to some row.
 pub(crate) fn encode(columns: &[ArrayRef], rows: usize) -> Result<Vec<u8>> {
     let fields = columns.iter().enumerate().map(|(at, column)| field(&format!("c{at}"), column.data_type()));
     let schema = Arc::new(Schema::new(Vec::from_iter(fields)));

@@ -31,6 +31,8 @@ QUERIES = [
     "SELECT a.id, b.id AS other FROM a FULL JOIN b ON a.k = b.k AND f(a, b) > 1",
     "SELECT id FROM a WHERE NOT EXISTS (SELECT FROM b WHERE a.k = b.k AND f(a, b) > 1)",
     "SELECT id, EXISTS (SELECT FROM b WHERE a.k = b.k AND f(a, b) > 1) AS found FROM a",
+    "SELECT id FROM a WHERE k NOT IN (SELECT k FROM b WHERE f(a, b) = 1) OR EXISTS (SELECT FROM b WHERE f(a, b) = 3 AND b.k = 0)",
+    "SELECT id, f(a) FROM a WHERE f(a) > 0 ORDER BY id LIMIT 30",
     "SELECT id, i FROM (SELECT id, f(a) AS r FROM a) s, generate_series(1, r) i",
     "SELECT f(a) AS r FROM (SELECT version, generation FROM a UNION ALL SELECT version, generation FROM a) a",
 ]
@@ -150,7 +152,4 @@ def test_views_equal_their_queries_over_the_stored_results(server, postgres, tmp
             server.expect(invariant, [("t",)])
         if is_empty:
             assert [server.rows(f"SELECT * FROM {view}") for view in randoms] == [[]] * 7 + [[(None, "0")]], seed
-        if is_outage:
-            # A backlog may have rows that change no view.
-            server.expect("SELECT name FROM eddy_catalog.health WHERE reason LIKE 'function%'", [])
         workload.advance()

@@ -177,6 +177,9 @@ def test_a_function_server(server):
     server.run("UPDATE t SET x = x + 1", "INSERT INTO t SELECT i, 1 FROM generate_series(4, 30003) i", "DELETE FROM t WHERE id = 3")
     server.expect(HEALTH, STALLED)
     assert flight.url in server.refusal("SELECT f(1)")[1]
+    server.run("SET statement_timeout = '500ms'")
+    assert server.refusal("CREATE MATERIALIZED VIEW w AS SELECT f(x) FROM t WHERE id = 1")[0] == "57014"
+    server.run("RESET statement_timeout", "DROP MATERIALIZED VIEW IF EXISTS w")
     server.restart()
     server.run("ALTER MATERIALIZED VIEW v SET PARALLELISM = 3", "UPDATE t SET x = 12 WHERE id = 2")
     flight.start(SERVED.replace("inverse", "renamed"))

@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from harness import Server, connect, run_program, state
+from harness import Server, connect, new_database, run_program, state, texts
 from harness.functions import FunctionServer
 
 VALUES = {
@@ -15,7 +15,7 @@ VALUES = {
     "bigint": "-9223372036854775807",
     "real": "1.5",
     "float8": "-Infinity",
-    "numeric": "12345678901234567890.1000",
+    "numeric": "1234567890.125",
     "numeric(10,2)": "1.50",
     "text": "ä\U0001f600'",
     "bytea": "\\x00ff",
@@ -29,7 +29,7 @@ VALUES = {
     "inet": "10.0.0.0/8",
     "int4range": "[1,5)",
     "int[]": "{1,NULL,3}",
-    "numeric[]": "{1.10,NULL}",
+    "numeric[]": "{1.1,NULL}",
     "text[][]": "{{a,b},{c,NULL}}",
     "vector": "[1,0.5]",
     "struct<a int, b jsonb>": '(1,"[2]")',
@@ -51,6 +51,44 @@ def test_values_come_back_unchanged(server):
         assert server.rows(f"SELECT * FROM of_{language} ORDER BY id") == server.rows("SELECT * FROM t ORDER BY id")
     server.run("DELETE FROM t")
     assert server.rows("SELECT id FROM of_python UNION ALL SELECT id FROM of_javascript") == []
+
+
+@pytest.mark.parametrize(
+    ("language", "cases"),
+    {
+        "javascript": [
+            ("boolean", "return x == 1 && x.toFixed(1) === '1.0'", "t"),
+            ("numeric", "return '12345678901234567890.10'", "12345678901234567890.10"),
+            ("real", "return 1e300", "range of its type"),
+            ("date", "return -Infinity", "-infinity"),
+            ("struct<a int>", "return new Map([['a', 1]])", "plain object"),
+            ("TABLE (a int)", "yield { a: 1 }; yield 2", "1 2"),
+            ("TABLE (a int, b int)", "const row = { a: 0, b: 0 }; yield row; row.a++; yield row", "(0,0) (1,0)"),
+        ],
+        "python": [
+            ("numeric", "return x * Decimal('1234567890123456789.0')", "1234567890123456789.000"),
+            ("real", "return 1e300", "out of range"),
+            ("interval", "import datetime; return datetime.timedelta(hours=-1)", "-01:00:00"),
+            ("struct<a int>", "import types; return types.SimpleNamespace(a=1)", "(1)"),
+            ("TABLE (a int)", "yield {'a': 1}; yield (2,)", "1 2"),
+            ("SETOF int[]", "row = [0]; yield row; row[0] = 1; yield row", "{0} {1}"),
+        ],
+    }.items(),
+)
+def test_conversions(server, language, cases):
+    for returns, body, expected in cases:
+        source = f"def f(x): {body}" if language == "python" else body
+        server.run(f"CREATE FUNCTION f(x numeric) RETURNS {returns} LANGUAGE {language} AS $${source}$$")
+        if state(server.connection, "SELECT f(1.00)"):
+            assert expected in server.refusal("SELECT f(1.00)")[1]
+        else:
+            assert " ".join(value for (value,) in server.rows("SELECT f(1.00)")) == expected
+        server.run("DROP FUNCTION f")
+
+
+def test_a_reused_result_keeps_its_value(server):
+    server.run("CREATE FUNCTION f(x int) RETURNS int[] LANGUAGE python AS $$\nrow = [0]\ndef f(x):\n    row[0] = x\n    return row$$")
+    assert server.rows("SELECT f(i) FROM generate_series(1, 2) i") == [("{1}",), ("{2}",)]
 
 
 ADDITIONS = {
@@ -83,6 +121,7 @@ def test_statements_call_functions(server):
     )
     assert server.rows("UPDATE t SET x = inverse(x) WHERE x <> 0 AND inverse(x) = 6 RETURNING x, twice(x)") == [("6", "4")]
     assert server.rows("SELECT CASE WHEN x > 0 THEN inverse(x) END FROM t GROUP BY 1 ORDER BY 1") == [("2",), (None,)]
+    assert server.rows("SELECT inverse(x) FROM t ORDER BY id DESC LIMIT 1") == server.rows("SELECT inverse(6)") == [("2",)]
     assert server.connection.execute("SELECT inverse(%s), inverse(x) FROM t WHERE id = %s", [4, 1], prepare=True).fetchall() == [(3, 2)]
     assert server.post("/v1/sql", "SELECT twice(1) AS n", "text/plain").text.count("24") >= 1
     query = "SELECT chance() AS a, chance() AS b FROM generate_series(1, 50)"
@@ -200,8 +239,52 @@ def test_aggregates(server, language):
         server.expect(server.errors(view, "message"), lambda rows: rows and "negative" in rows[0][0])
     server.run("DELETE FROM t WHERE id = 2")
     assert server.rows("SELECT * FROM incremental0 ORDER BY k") == server.rows("SELECT * FROM recomputed0 ORDER BY k") == [("1", "5"), ("2", "1")]
+    small = "WITH (memory_limit = '4MB')" if language == "javascript" else ""
+    server.run(f"CREATE AGGREGATE small(int) RETURNS bigint LANGUAGE {language} AS $${body}$$ {small}")
+    assert server.rows("SELECT small(i % 2) FROM generate_series(1, 100000) i") == [("50000",)]
     server.run("DROP AGGREGATE recomputed(int), incremental(int) CASCADE")
     assert server.rows("SELECT name FROM eddy_catalog.jobs") == [("t",)]
+
+
+FRAGILE = {
+    "javascript": """
+        export function create_state() { const counter = { n: 0 }; return { counter, all: [counter], days: new Float64Array(1) } }
+        export function accumulate(s, day) { s.counter.n++; if (day === Infinity) throw Error(); return s }
+        export function retract(s, day) { if (day === null) throw Error(); s.counter.n--; return s }
+        export function finish(s) { return s.all[0].n + s.days[0] }""",
+    "python": """
+        def create_state(): return [0]
+        def accumulate(s, day):
+            s[0] += 1
+            assert day is None or day.year > 1
+            return s
+        def retract(s, day): return [s[0] - (day.year > 0)]
+        def finish(s): return s[0]""",
+}
+
+
+@pytest.mark.parametrize("language", FRAGILE)
+def test_the_state_of_an_aggregate_outlasts_failures(server, language):
+    without_retraction = "\n".join(line for line in FRAGILE[language].splitlines() if "retract" not in line)
+    server.run(
+        f"CREATE AGGREGATE counted(date) RETURNS int LANGUAGE {language} AS $${FRAGILE[language]}$$",
+        f"CREATE AGGREGATE appended(date) RETURNS int LANGUAGE {language} APPEND ONLY AS $${without_retraction}$$",
+        "CREATE TABLE t (id int PRIMARY KEY, day date)",
+        "CREATE TABLE log (day date) APPEND ONLY",
+        "CREATE MATERIALIZED VIEW v AS SELECT counted(day) FROM t",
+        "CREATE MATERIALIZED VIEW w AS SELECT appended(day) FROM log",
+        "INSERT INTO log VALUES (NULL), (NULL)",
+    )
+    assert server.rows("SELECT * FROM w") == [("2",)]
+    for change, expected in [
+        ("INSERT INTO t VALUES (1, '2026-01-01'), (2, 'infinity'), (3, '0001-01-01'), (4, NULL)", None),
+        ("DELETE FROM t WHERE id IN (2, 3)", "2"),
+        ("DELETE FROM t WHERE id = 4", None),
+        ("DELETE FROM t", "0"),
+        ("INSERT INTO t VALUES (1, '2026-01-01')", "1"),
+    ]:
+        server.run(change)
+        assert server.rows("SELECT * FROM v") == [(expected,)], change
 
 
 @pytest.mark.cluster_sample
@@ -241,7 +324,7 @@ def test_definitions(server, tmp_path):
         "CREATE MATERIALIZED VIEW v AS SELECT total(f(x)) FROM t",
     )
     listed = "SELECT proname, lanname, prokind, provolatile FROM pg_proc p JOIN pg_language l ON l.oid = prolang WHERE p.oid > 16000 ORDER BY 1"
-    assert server.rows(listed) == [("f", "python", "f", "i"), ("total", "javascript", "a", "v")]
+    assert server.rows(listed) == [("f", "python", "f", "i"), ("total", "javascript", "f", "v")]
     dump, program = tmp_path / "schema.sql", os.environ["TESTED_PROGRAM"]
     dump.write_bytes(subprocess.check_output([program, "dump", "--url", server.url]))
     copy = Server(tmp_path / "copy", **server.variables)
@@ -251,6 +334,19 @@ def test_definitions(server, tmp_path):
     dump.write_text(dump.read_text().replace("x + 1", "x + 2"))
     run_program(program, "apply", "--url", copy.url, dump)
     assert copy.rows("SELECT * FROM v") == [("7",)]
+
+    server.run(
+        "CREATE FUNCTION lengths(x int) RETURNS int LANGUAGE javascript AS 'return x.map(() => x.length)' WITH (batch = true)",
+        "SET check_function_bodies = off",
+        "CREATE FUNCTION remote(int) RETURNS int AS other USING LINK 'http://functions.invalid:8815'",
+        "RESET check_function_bodies",
+        "INSERT INTO t VALUES (1)",
+    )
+    restored = new_database(server)
+    subprocess.run(["psql", "-qvON_ERROR_STOP=1", restored], input=subprocess.check_output(["pg_dump", server.url]), check=True)
+    settings = "SELECT proname, proconfig, prosrc, provolatile FROM pg_proc WHERE prolang > 13563 ORDER BY 1"
+    with connect(restored) as other:
+        assert (texts(other, settings), texts(other, "SELECT *, lengths(7) FROM v")) == (server.rows(settings), [("2", "1")])
 
     head = "CREATE FUNCTION g(x int) RETURNS int"
     for rest, sqlstate, message in [

@@ -22,6 +22,8 @@ pub(super) struct Evaluation {
     pub identities: Identities,
     /// The identities in the request.
     called: Vec<u32>,
+    /// The request has all of `rows`, whose identities are not computed.
+    is_direct: bool,
 }
 
 /// The output of a chunk, and the errors of its input rows.
@@ -59,8 +61,10 @@ impl ChunkEvaluator {
         let condition = self.node.condition.map(|column| chunk.column(column).as_boolean());
         let is_called = |row: &u32| condition.is_none_or(|mask| mask.is_valid(*row as usize) && mask.value(*row as usize));
         let rows = Vec::from_iter((0..chunk.num_rows() as u32).filter(is_called));
-        let (identities, read) = self.stored.as_ref().map(|stored| stored.identify(&chunk, &rows)).transpose()?.unwrap_or_default();
-        Ok((Evaluation { chunk, rows, identities, called: Vec::new() }, read))
+        let only_inserts = || chunk.weights().is_none_or(|weights| weights.iter().all(|weight| *weight > 0));
+        let stored = self.stored.as_ref().filter(|stored| !(stored.has_no_failures() && only_inserts()));
+        let (identities, read) = stored.map(|stored| stored.identify(&chunk, &rows)).transpose()?.unwrap_or_default();
+        Ok((Evaluation { chunk, rows, identities, called: Vec::new(), is_direct: stored.is_none() }, read))
     }
 
     fn arguments(&self, chunk: &Chunk, rows: &[u32]) -> Result<Vec<ArrayRef>> {
@@ -72,7 +76,7 @@ impl ChunkEvaluator {
     }
 
     pub fn request(&self, of: &mut Evaluation) -> Result<FunctionRequest> {
-        let Some(stored) = &self.stored else {
+        let Some(stored) = self.stored.as_ref().filter(|_| !of.is_direct) else {
             return Ok(FunctionRequest { arguments: self.arguments(&of.chunk, &of.rows)?, rows: of.rows.len(), retractions: Vec::new() });
         };
         if self.node.routine.is_incremental {
@@ -85,26 +89,44 @@ impl ChunkEvaluator {
         Ok(FunctionRequest { arguments: self.arguments(&of.chunk, &rows)?, rows: rows.len(), retractions })
     }
 
-    /// For each group, its state and its weighted rows, insertions first. A group that has lost its state is not called.
+    /// For each group, its state and its weighted rows, insertions first. A group that has lost its state starts anew when it is empty.
     fn aggregate_request(&self, stored: &StoredResults, of: &mut Evaluation) -> Result<FunctionRequest> {
         let (found, before) = (&of.identities, stored.results(&of.identities)?);
-        let is_called = |slot: u32| before.is_valid(slot as usize) || !stored.has_result(found, slot as usize);
-        of.called = (0..found.firsts.len() as u32).filter(|slot| is_called(*slot)).collect();
-        let mut rows = Vec::from_iter(found.slots.iter().copied().zip(of.rows.iter().copied()).filter(|(slot, _)| is_called(*slot)));
+        // Without GROUP BY, the plan adds a row that is never retracted.
+        let (empty, count) = (i64::from(self.output.fields().len() == 1), |slot: usize| found.stored[slot].map_or(0, |known| known.rows));
+        let takes_rows = |slot: u32| before.is_valid(slot as usize) || count(slot as usize) <= empty;
+        let becomes_empty = |slot: u32| empty == 1 && count(slot as usize) + found.weights[slot as usize] == empty;
+        of.called = (0..found.firsts.len() as u32).filter(|slot| takes_rows(*slot) || becomes_empty(*slot)).collect();
+        let mut rows = Vec::from_iter(found.slots.iter().copied().zip(of.rows.iter().copied()).filter(|(slot, _)| takes_rows(*slot)));
         rows.sort_by_key(|(slot, row)| (*slot, of.chunk.weight(*row as usize) < 0));
         let values = taken(of.chunk.column(self.node.arguments[0]), rows.iter().map(|(_, row)| *row))?;
         let (fields, mut columns, nulls) = values.as_struct().clone().into_parts();
         columns[fields.len() - 1] = numbers(rows.iter().map(|(_, row)| of.chunk.weight(*row as usize)));
         let values = Arc::new(StructArray::try_new(fields, columns, nulls)?);
-        let offsets = OffsetBuffer::from_lengths(rows.chunk_by(|a, b| a.0 == b.0).map(<[_]>::len));
+        let offsets = OffsetBuffer::from_lengths(
+            of.called.iter().map(|slot| rows.partition_point(|row| row.0 <= *slot) - rows.partition_point(|row| row.0 < *slot)),
+        );
         let groups = ListArray::try_new(Arc::new(Field::new_list_field(values.data_type().clone(), true)), offsets, values, None)?;
         let states = taken(&field(&before, 0)?, of.called.iter().copied())?;
         Ok(FunctionRequest { arguments: vec![states, Arc::new(groups)], rows: of.called.len(), retractions: Vec::new() })
     }
 
-    pub fn finish(&mut self, of: Evaluation, results: CallResults) -> Result<EvaluatedChunk> {
-        let Evaluation { chunk, rows, identities: found, called } = of;
-        let Some(stored) = &mut self.stored else {
+    /// Gives a direct evaluation its identities, each with the result of its first row.
+    fn identify_late(stored: &StoredResults, of: &mut Evaluation, results: CallResults) -> Result<CallResults> {
+        (of.identities, of.is_direct) = (stored.identify(&of.chunk, &of.rows)?.0, false);
+        let Identities { firsts, slots, .. } = &of.identities;
+        of.called = (0..firsts.len() as u32).collect();
+        let is_first = |at: usize| firsts[slots[at] as usize] == of.rows[at];
+        let errors = results.errors.into_iter().filter(|(at, _)| is_first(*at)).map(|(at, error)| (slots[at] as usize, error)).collect();
+        Ok(CallResults { values: taken(&results.values, (0..slots.len() as u32).filter(|at| is_first(*at as usize)))?, errors })
+    }
+
+    pub fn finish(&mut self, mut of: Evaluation, mut results: CallResults) -> Result<EvaluatedChunk> {
+        if let Some(stored) = self.stored.as_ref().filter(|_| of.is_direct && !results.errors.is_empty()) {
+            results = Self::identify_late(stored, &mut of, results)?;
+        }
+        let Evaluation { chunk, rows, identities: found, called, is_direct } = of;
+        let Some(stored) = self.stored.as_mut().filter(|_| !is_direct) else {
             let errors = results.errors.iter().map(|(at, error)| row_error(rows[*at], error)).collect();
             let is_whole = rows.len() == chunk.num_rows();
             let values = if is_whole { results.values } else { spread(&results.values, rows.into_iter().zip(0..), chunk.num_rows())? };

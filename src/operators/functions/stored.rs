@@ -82,6 +82,11 @@ impl StoredResults {
         self.table.desc.id
     }
 
+    /// Whether insertions need their identities only if some of them fail.
+    pub fn has_no_failures(&self) -> bool {
+        self.has_only_failures && self.is_table_empty && self.committed.is_empty() && self.open.is_empty()
+    }
+
     fn key_columns(&self, chunk: &Chunk, rows: Vec<u32>) -> Result<Vec<ArrayRef>> {
         let rows = UInt32Array::from(rows);
         self.key.iter().map(|column| Ok(take(chunk.column(*column), &rows, None)?)).collect()

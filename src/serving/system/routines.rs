@@ -5,7 +5,7 @@ use super::privileges::{acl, role_oid};
 use super::table::{SystemRows, flag, int, text};
 use arrow::datatypes::DataType;
 use datafusion::scalar::ScalarValue;
-use eddyline_protocol::function::{ArgumentDef, FunctionDef, FunctionLanguage, FunctionReturns, FunctionVolatility};
+use eddyline_protocol::function::{ArgumentDef, FunctionDef, FunctionLanguage, FunctionReturns, FunctionVolatility, ProceduralDef};
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::{Result, sql_types};
@@ -26,6 +26,17 @@ fn language(function: &FunctionDef) -> (i32, &'static str) {
         Some(FunctionLanguage::Python) => (13571, "python"),
         Some(FunctionLanguage::Link(_)) => (13572, "link"),
     }
+}
+
+/// What PostgreSQL has no column for, so that pg_dump prints it.
+fn settings(of: &ProceduralDef) -> ScalarValue {
+    let place = match &of.language {
+        FunctionLanguage::Link(url) => format!("link={url}"),
+        _ => format!("memory_limit={}MB", of.memory_bytes >> 20),
+    };
+    let flags = [(of.is_aggregate, "aggregate=true"), (of.is_batched, "batch=true")].into_iter().filter(|(is_set, _)| *is_set);
+    let all = flags.map(|(_, flag)| flag.to_owned()).chain([place, format!("timeout={}ms", of.timeout_ms)]);
+    list(&Vec::from_iter(all.map(|setting| text(format!("eddyline.{setting}")))), &DataType::Utf8)
 }
 
 /// The languages in use that PostgreSQL lacks.
@@ -66,7 +77,9 @@ pub(super) fn routines(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
             ("proowner", int(role_oid(catalog, &relation.owner))),
             ("proacl", acl(catalog, &PrivilegeObject::Relation(relation.id))),
             ("prolang", int(language(function).0)),
-            ("prokind", text(if function.procedural.as_ref().is_some_and(|own| own.is_aggregate) { "a" } else { "f" })),
+            // pg_dump would look for an aggregate's state function.
+            ("prokind", text("f")),
+            ("proconfig", function.procedural.as_ref().map_or(ScalarValue::Null, settings)),
             ("proisstrict", flag(function.strict)),
             ("proretset", flag(matches!(function.returns, FunctionReturns::Rows(_)))),
             ("prosupport", text("-")),

@@ -60,6 +60,9 @@ impl DdlRun<'_> {
         }
         let named = cdc::with_generated_names(&self.session.view.stored(), create)?;
         let (id, relation) = (self.build(named.as_ref().unwrap_or(create), None).await?, &create.relation);
+        if !self.session.view.is_dry_run() {
+            self.notices.extend(super::replace::catch_up::wait_for_calls(self.session, id, false, self.cancel).await?);
+        }
         if self.session.transaction.is_open() {
             self.session.view.push(CatalogChange::Publish((id.0..=id.0 + create.sequences.len() as u32).map(ObjectId).collect()))?;
         }

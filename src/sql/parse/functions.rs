@@ -34,7 +34,7 @@ fn is_word(token: &TokenWithSpan, word: &str) -> bool {
 fn is_procedural(c: &TokenCursor<'_>) -> bool {
     let is_language = |token: &TokenWithSpan| {
         let name = if let Token::SingleQuotedString(name) = &token.token { name.clone() } else { token.token.to_string() };
-        ["javascript", "python"].iter().any(|known| name.eq_ignore_ascii_case(known))
+        ["javascript", "python", "link"].iter().any(|known| name.eq_ignore_ascii_case(known))
     };
     c.rest()
         .windows(2)
@@ -122,14 +122,35 @@ fn clause(c: &mut TokenCursor<'_>, tree: &mut FunctionTree) -> Result<bool> {
         tree.link.replace(c.string()?).is_none()
     } else if c.eat_words(&["with"]) {
         tree.options.replace(options(c)?).is_none()
-    } else if c.eat_words(&["parallel", "safe"]) || c.eat_words(&["security", "invoker"]) {
-        // Both say what always holds.
+    } else if let Some((name, value)) = dumped_setting(c)? {
+        match name.as_str() {
+            "link" => tree.link.replace(value).is_none(),
+            "aggregate" => {
+                tree.is_aggregate |= eddyline_types::value_parse::parse_bool(&value)?;
+                true
+            }
+            _ => tree.options.get_or_insert_default().insert(name, value).is_none(),
+        }
+    } else if [["parallel", "safe"], ["security", "invoker"], ["runtime", "quickjs"]].iter().any(|words| c.eat_words(words))
+        || tree.is_aggregate && c.eat_words(&["append", "only"])
+    {
+        // These say what always holds, or what an aggregate without retract() shows by itself.
         true
     } else {
         let known = ["parallel", "security", "leakproof", "cost", "rows", "set", "window", "support", "transform", "runtime", "using"];
         let word = c.peek_word().filter(|word| known.contains(&word.as_str())).ok_or_else(|| c.syntax_error())?;
         return Err(c.refuse(&format!("{} in a function that is not written in SQL", word.to_uppercase())));
     })
+}
+
+/// `SET "eddyline.name" TO 'value'`, as pg_dump prints what PostgreSQL has no clause for.
+fn dumped_setting(c: &mut TokenCursor<'_>) -> Result<Option<(String, String)>> {
+    let mut ahead = c.clone();
+    let name = ahead.eat_words(&["set"]).then(|| ahead.identifier().ok()).flatten();
+    let Some(name) = name.as_deref().and_then(|name| name.strip_prefix("eddyline.")) else { return Ok(None) };
+    ahead.expect_words(&["to"])?;
+    *c = ahead;
+    Ok(Some((name.to_owned(), c.string()?)))
 }
 
 /// A word keeps its case, since it may be a name in another language.

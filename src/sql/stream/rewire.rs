@@ -228,7 +228,12 @@ pub fn is_same_plan(a: &FragmentGraph, b: &FragmentGraph) -> bool {
         graph.edges.iter_mut().filter(|edge| scans.contains(&edge.to)).for_each(|edge| edge.columns.clear());
         LABELS.replace_all(&format!("{graph:?}"), "").into_owned()
     };
-    shape(a) == shape(b)
+    // A function's source may look like a label.
+    let routines = |graph: &FragmentGraph| {
+        let calls = graph.operators().filter_map(|kind| if let OperatorKind::FunctionCall(call) = kind { Some(call) } else { None });
+        Vec::from_iter(calls.map(|call| call.routine.clone()))
+    };
+    shape(a) == shape(b) && routines(a) == routines(b)
 }
 
 /// Whether a plan of the same query can continue with the state of a running one.

@@ -196,7 +196,10 @@ impl FlightClient {
     }
 
     async fn exchange(&self, batch: Batch<'_>) -> Result<BatchOutcome> {
-        let request = split(wire::encode(batch.arguments, batch.rows)?.into(), &self.descriptor())?;
+        let request = match wire::encode(batch.arguments, batch.rows) {
+            Ok(stream) => split(stream.into(), &self.descriptor())?,
+            Err(error) => return Ok(BatchOutcome::Thrown(runtime::failure(&self.routine, error.message()))),
+        };
         match self.channel.call::<FlightData>(&format!("{SERVICE}/DoExchange"), &request).await {
             Ok(replies) => {
                 let invalid = |error: Error| self.differs(&format!("sends an invalid answer: {}", error.message()));

@@ -31,6 +31,7 @@ const RESULT_BYTES: usize = 64 << 20;
 const GRACE: Duration = Duration::from_secs(2);
 /// A function is not started again while it has so many abandoned threads.
 const MAX_ABANDONED: usize = 2;
+const GROUP_PART_ROWS: usize = 1024;
 const LOWEST_PRIORITY: i32 = 19;
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -205,8 +206,13 @@ impl<'js> Script<'_, 'js> {
         let control = self.control.clone();
         let step = Function::new(self.ctx.clone(), move || control.step())?;
         let exports: Object<'js> = module.get("eddyline_exports")?;
-        let function =
-            prelude.get::<_, Function<'js>>("callable")?.call((exports, self.routine.kind(), &*self.routine.function.name, step))?;
+        let function = prelude.get::<_, Function<'js>>("callable")?.call((
+            exports,
+            self.routine.kind(),
+            &*self.routine.function.name,
+            step,
+            wire::scalar_column(self.routine),
+        ))?;
         Ok((function, intrinsics))
     }
 
@@ -284,6 +290,18 @@ impl<'js> Script<'_, 'js> {
         columns: &[ArgumentColumn],
         row: usize,
     ) -> Result<Value<'js>, ConversionError> {
+        if let Some((elements, rows)) = columns.first().filter(|_| self.routine.kind() == "aggregate").and_then(|group| group.elements(row))
+        {
+            let mut start = rows.start;
+            loop {
+                let end = rows.end.min(start + GROUP_PART_ROWS);
+                let value = function.call((elements.array(&self.ctx, intrinsics, start..end)?, start == rows.start, end == rows.end))?;
+                if end == rows.end {
+                    return Ok(value);
+                }
+                start = end;
+            }
+        }
         let mut arguments = Args::new(self.ctx.clone(), columns.len());
         for column in columns {
             arguments.push_arg(column.value(&self.ctx, intrinsics, row)?)?;

@@ -2,15 +2,6 @@
 (() => {
   "use strict";
 
-  // A `numeric`: a number in arithmetic, and exact as text or when it is returned.
-  class Decimal {
-    #text;
-    constructor(text) { this.#text = String(text); }
-    valueOf() { return Number(this.#text); }
-    toString() { return this.#text; }
-    toJSON() { return Number(this.#text); }
-  }
-  globalThis.Decimal = Decimal;
   // A queued job would never run.
   delete globalThis.queueMicrotask;
 
@@ -23,45 +14,71 @@
     };
   }
 
+  const isPlain = (value) => [Object.prototype, null].includes(Object.getPrototypeOf(value));
+
   // An aggregate's state as JSON. Every value that JSON would change is an array that starts with a tag.
-  function pack(value) {
-    switch (typeof value) {
-      case "undefined": return ["u"];
-      case "bigint": return ["b", String(value)];
-      case "number": return Number.isFinite(value) ? value : ["n", String(value)];
-      case "string": case "boolean": return value;
+  // Objects are numbered as they are met, and "r" refers to an earlier one.
+  function serialize(root) {
+    const numbers = new Map();
+    function pack(value) {
+      switch (typeof value) {
+        case "undefined": return ["u"];
+        case "bigint": return ["b", String(value)];
+        case "number": return Number.isFinite(value) ? value : ["n", String(value)];
+        case "string": case "boolean": return value;
+      }
+      if (value === null) return null;
+      if (numbers.has(value)) return ["r", numbers.get(value)];
+      numbers.set(value, numbers.size);
+      if (Array.isArray(value)) return ["a", Array.from(value, pack)];
+      if (value instanceof Map) return ["m", Array.from(value, (entry) => entry.map(pack))];
+      if (value instanceof Set) return ["s", Array.from(value, pack)];
+      if (value instanceof Date) return ["t", value.getTime()];
+      if (value.BYTES_PER_ELEMENT) return ["y", Array.from(value, pack), value[Symbol.toStringTag]];
+      if (typeof value === "object" && isPlain(value)) return ["o", Object.entries(value).map((entry) => entry.map(pack))];
+      throw new TypeError("the state of an aggregate must be plain data, without functions or classes");
     }
-    if (value === null) return null;
-    if (Array.isArray(value)) return ["a", Array.from(value, pack)];
-    if (value instanceof Map) return ["m", Array.from(value, (entry) => entry.map(pack))];
-    if (value instanceof Set) return ["s", Array.from(value, pack)];
-    if (value instanceof Date) return ["t", value.getTime()];
-    if (value instanceof Decimal) return ["d", value.toString()];
-    if (value instanceof Uint8Array) return ["y", Array.from(value)];
-    if (typeof value === "object" && [Object.prototype, null].includes(Object.getPrototypeOf(value))) {
-      return ["o", Object.entries(value).map((entry) => entry.map(pack))];
-    }
-    throw new TypeError("the state of an aggregate must be plain data, without functions or classes");
+    return JSON.stringify(pack(root));
   }
 
-  function unpack(packed) {
-    if (!Array.isArray(packed)) return packed;
-    const [tag, data] = packed;
-    switch (tag) {
-      case "b": return BigInt(data);
-      case "n": return Number(data);
-      case "a": return data.map(unpack);
-      case "m": return new Map(data.map((entry) => entry.map(unpack)));
-      case "s": return new Set(data.map(unpack));
-      case "t": return new Date(data);
-      case "d": return new Decimal(data);
-      case "y": return Uint8Array.from(data);
-      case "o": return Object.fromEntries(data.map((entry) => entry.map(unpack)));
+  function deserialize(text) {
+    const objects = [];
+    function made(object, parts = [], add = undefined) {
+      objects.push(object);
+      for (const part of parts) add(object, part);
+      return object;
     }
+    const property = { writable: true, enumerable: true, configurable: true };
+    function unpack(packed) {
+      if (!Array.isArray(packed)) return packed;
+      const [tag, data, type] = packed;
+      switch (tag) {
+        case "b": return BigInt(data);
+        case "n": return Number(data);
+        case "r": return objects[data];
+        case "a": return made([], data, (array, element) => array.push(unpack(element)));
+        case "m": return made(new Map(), data, (map, [key, value]) => map.set(unpack(key), unpack(value)));
+        case "s": return made(new Set(), data, (set, element) => set.add(unpack(element)));
+        case "t": return made(new Date(data));
+        case "y": return made(globalThis[type].from(data.map(unpack)));
+        case "o": return made({}, data, (object, [key, value]) => Object.defineProperty(object, key, { ...property, value: unpack(value) }));
+      }
+    }
+    return unpack(JSON.parse(text));
   }
 
-  // `step` tells the server that another call begins.
-  function callable(exports, kind, name, step) {
+  // A generator may change what it has yielded.
+  function copied(value) {
+    if (typeof value !== "object" || value === null) return value;
+    if (Array.isArray(value)) return value.map(copied);
+    if (value instanceof Date) return new Date(value);
+    if (value.BYTES_PER_ELEMENT) return value.slice();
+    if (value.toJSON || Object.prototype.toString.call(value) !== "[object Object]") return value;
+    return Object.fromEntries(Object.entries(value).map(([key, field]) => [key, copied(field)]));
+  }
+
+  // `step` tells the server that another call begins. `column` names the only column of a table function, if that cannot hold an object.
+  function callable(exports, kind, name, step, column) {
     const { main, create_state, accumulate, retract, finish = (state) => state } = exports;
     const needed = kind === "aggregate" || kind === "fold" ? { create_state, accumulate } : { [name]: main };
     for (const missing of Object.keys(needed).filter((key) => !needed[key])) throw new TypeError(`the body must define function ${missing}`);
@@ -69,47 +86,51 @@
     function table(...values) {
       const rows = main(...values) ?? [];
       if (typeof rows !== "object" || !rows[Symbol.iterator]) throw new TypeError("a table function must yield its rows");
-      return Array.from(rows);
+      return Array.from(rows, (row) => copied(column && typeof row === "object" && row !== null && column in row && isPlain(row) ? row[column] : row));
     }
 
-    function aggregate(rows) {
-      let state = create_state();
-      for (const row of rows ?? []) {
+    // Takes the rows of a group in parts.
+    let running;
+    function aggregate(rows, isFirst, isLast) {
+      if (isFirst) running = create_state();
+      for (const row of rows) {
         step();
-        state = accumulate(state, ...Object.values(row).slice(0, -1));
+        running = accumulate(running, ...Object.values(row).slice(0, -1));
       }
-      return finish(state);
+      return isLast ? finish(running) : null;
     }
 
     // Applies weighted rows to a state. The result is null while the group has a row on which accumulate() failed.
-    function fold(stored, rows) {
-      let [state, failed] = stored === null ? [create_state(), new Map()] : unpack(JSON.parse(stored));
+    // A call that throws may have changed the state, so the rows are then applied again, with a copy before each.
+    function fold(stored, rows, isCareful = false) {
+      let [state, failed] = stored === null ? [create_state(), new Map()] : deserialize(stored);
       let value = null, error = null;
-      const describe = (thrown) => `failed: ${thrown}`;
       for (const row of rows.filter((row) => row !== null)) {
         const values = Object.values(row), weight = values.pop();
-        const key = () => JSON.stringify(pack(values));
+        const key = isCareful || failed.size > 0 ? serialize(values) : null;
         for (let count = Math.abs(weight); count > 0; count--) {
           step();
           if (weight > 0) {
+            const before = isCareful && serialize(state);
             try {
               state = accumulate(state, ...values);
             } catch (thrown) {
-              failed.set(key(), (failed.get(key()) ?? 0) + 1);
-              error = describe(thrown);
+              if (!isCareful) return fold(stored, rows, true);
+              [state, error] = [deserialize(before), `failed: ${thrown}`];
+              failed.set(key, (failed.get(key) ?? 0) + 1);
             }
-          } else if (failed.size === 0 || !failed.has(key())) {
+          } else if (!failed.has(key)) {
             state = retract(state, ...values);
-          } else if (failed.set(key(), failed.get(key()) - 1).get(key()) === 0) {
-            failed.delete(key());
+          } else if (failed.set(key, failed.get(key) - 1).get(key) === 0) {
+            failed.delete(key);
           }
         }
       }
-      const packed = JSON.stringify(pack([state, failed]));
+      const packed = serialize([state, failed]);
       try {
         if (failed.size === 0) value = finish(state);
       } catch (thrown) {
-        error = describe(thrown);
+        error = `failed: ${thrown}`;
       }
       return { state: packed, value, error };
     }
@@ -119,10 +140,8 @@
 
   return {
     callable,
-    decimal: (text) => new Decimal(text),
-    date: (millis) => new Date(millis),
-    // The text of the objects that stand for one value.
-    text: (value) => (value instanceof Date ? value.toISOString() : value instanceof Decimal ? value.toString() : undefined),
+    date: (millis) => (Math.abs(millis) <= 8.64e15 ? new Date(millis) : millis * Infinity),
+    timeText: (value) => (value instanceof Date ? value.toISOString() : Math.abs(value) === Infinity ? String(value) : undefined),
     // The elements of a typed array.
     elements: (value) => (ArrayBuffer.isView(value) ? Array.from(value) : undefined),
   };

@@ -33,7 +33,8 @@ impl From<rquickjs::Error> for ConversionError {
 }
 
 pub(super) fn mismatch(value: &Value<'_>, expected: &str) -> ConversionError {
-    let found = value.as_number().map_or_else(|| value.type_name().replace('_', ""), |number| number.to_string());
+    let found =
+        value.as_number().map_or_else(|| value.type_name().replace('_', ""), |number| format!("{number:?}").trim_end_matches(".0").into());
     ConversionError::Mismatch(format!("returned {found} where {expected} is expected"))
 }
 
@@ -44,16 +45,15 @@ pub(super) fn length(array: &Array<'_>) -> rquickjs::Result<usize> {
 
 /// Functions of the prelude.
 pub(super) struct Intrinsics<'js> {
-    decimal: Function<'js>,
     date: Function<'js>,
-    text: Function<'js>,
+    time_text: Function<'js>,
     elements: Function<'js>,
 }
 
 impl<'js> Intrinsics<'js> {
     pub fn of(prelude: &Object<'js>) -> rquickjs::Result<Self> {
-        let [decimal, date, text, elements] = ["decimal", "date", "text", "elements"].map(|name| prelude.get(name));
-        Ok(Intrinsics { decimal: decimal?, date: date?, text: text?, elements: elements? })
+        let [date, time_text, elements] = ["date", "timeText", "elements"].map(|name| prelude.get(name));
+        Ok(Intrinsics { date: date?, time_text: time_text?, elements: elements? })
     }
 }
 
@@ -67,7 +67,6 @@ enum ArgumentValues {
     Floats(Float64Array),
     /// With the microseconds of one unit.
     Times(Int64Array, f64),
-    Decimals(StringArray),
     Json(StringArray),
     Texts(StringArray),
     Bytes(BinaryArray),
@@ -94,7 +93,7 @@ impl ArgumentColumn {
                 ArgumentValues::Rows(columns.map(|(field, column)| Ok((field.name().clone(), Self::new(column)?))).collect::<Result<_>>()?)
             }
             of if is_json(of) => ArgumentValues::Json(conversion::texts(column)),
-            of if is_decimal(of) => ArgumentValues::Decimals(conversion::texts(column)),
+            of if is_decimal(of) => ArgumentValues::Floats(conversion::texts(column).iter().map(|text| text?.parse().ok()).collect()),
             of if conversion::is_exported_as_text(of) => ArgumentValues::Texts(conversion::texts(column)),
             of if of.is_integer() => ArgumentValues::Integers(integers(column)?),
             of if of.is_floating() => ArgumentValues::Floats(cast(column, &DataType::Float64)?.as_primitive().clone()),
@@ -108,6 +107,13 @@ impl ArgumentColumn {
             _ => ArgumentValues::Texts(conversion::texts(column)),
         };
         Ok(ArgumentColumn { values, nulls: column.logical_nulls() })
+    }
+
+    /// The elements of one array; none if it is NULL.
+    pub fn elements(&self, row: usize) -> Option<(&ArgumentColumn, Range<usize>)> {
+        let ArgumentValues::Lists(offsets, elements) = &self.values else { return None };
+        let is_null = self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row));
+        Some((elements, if is_null { 0..0 } else { offsets[row] as usize..offsets[row + 1] as usize }))
     }
 
     pub fn array<'js>(&self, ctx: &Ctx<'js>, intrinsics: &Intrinsics<'js>, rows: Range<usize>) -> rquickjs::Result<Value<'js>> {
@@ -129,7 +135,6 @@ impl ArgumentColumn {
             },
             ArgumentValues::Floats(values) => Value::new_float(ctx.clone(), values.value(row)),
             ArgumentValues::Times(values, unit) => intrinsics.date.call(((values.value(row) as f64 * unit / 1000.0).floor(),))?,
-            ArgumentValues::Decimals(texts) => intrinsics.decimal.call((texts.value(row),))?,
             ArgumentValues::Json(texts) => ctx.json_parse(texts.value(row))?,
             ArgumentValues::Texts(texts) => rquickjs::String::from_str(ctx.clone(), texts.value(row))?.into_value(),
             ArgumentValues::Bytes(values) => TypedArray::<u8>::new_copy(ctx.clone(), values.value(row))?.into_value(),
@@ -277,6 +282,10 @@ impl<'js> ResultValueReader<'_, 'js> {
             };
         }
         let object = value.as_object().filter(|_| !value.is_promise()).ok_or_else(|| mismatch(value, "an object"))?;
+        // A Map or a Date would be a row of NULLs.
+        if object.is_empty() && value.get::<Coerced<String>>()?.0 != "[object Object]" {
+            return Err(mismatch(value, "a plain object"));
+        }
         for key in object.keys::<String>() {
             let key = key?;
             if fields.iter().all(|(name, _)| *name != key) {
@@ -293,10 +302,9 @@ impl<'js> ResultValueReader<'_, 'js> {
         match shape {
             ResultShape::Boolean => value.as_bool().map(ResultValue::Boolean).ok_or_else(|| mismatch(value, "a boolean")),
             ResultShape::Integer(to) => Self::integer(value, to),
-            ResultShape::Float(_) if value.is_number() => Ok(ResultValue::Float(value.get()?)),
-            ResultShape::Float(_) => {
-                let text: Option<String> = self.intrinsics.text.call((value.clone(),))?;
-                text.and_then(|text| text.parse().ok()).map(ResultValue::Float).ok_or_else(|| mismatch(value, "a number"))
+            ResultShape::Float(to) => {
+                let fits = |number: &f64| *to == DataType::Float64 || (*number as f32).is_finite() == number.is_finite();
+                value.as_number().filter(fits).map(ResultValue::Float).ok_or_else(|| mismatch(value, "a number in the range of its type"))
             }
             ResultShape::Json => {
                 let text = value.ctx().json_stringify(value.clone())?.filter(|_| !value.is_promise());
@@ -304,10 +312,10 @@ impl<'js> ResultValueReader<'_, 'js> {
             }
             ResultShape::Decimal if value.is_number() || value.is_big_int() => self.text(value.get::<Coerced<String>>()?.0),
             ResultShape::Decimal | ResultShape::Time | ResultShape::Text if value.is_string() => self.text(value.get()?),
-            ResultShape::Decimal | ResultShape::Time => {
-                let expected = if matches!(shape, ResultShape::Time) { "a Date" } else { "a number" };
-                let text: Option<String> = self.intrinsics.text.call((value.clone(),))?;
-                self.text(text.ok_or_else(|| mismatch(value, expected))?)
+            ResultShape::Decimal => Err(mismatch(value, "a number")),
+            ResultShape::Time => {
+                let text: Option<String> = self.intrinsics.time_text.call((value.clone(),))?;
+                self.text(text.ok_or_else(|| mismatch(value, "a Date"))?)
             }
             ResultShape::Text => Err(mismatch(value, "a string")),
             ResultShape::Bytes => {

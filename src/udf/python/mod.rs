@@ -76,6 +76,7 @@ impl PythonWorker {
             "name": function.name,
             "source": function.body,
             "kind": self.routine.kind(),
+            "column": wire::scalar_column(&self.routine),
             "arguments": function.arguments.len(),
             "timeout": self.routine.timeout().as_secs_f64(),
             "memory": definition.memory_bytes,
@@ -125,7 +126,11 @@ impl FunctionRuntime for PythonWorker {
     async fn call(&mut self, batch: Batch<'_>) -> Result<BatchOutcome> {
         let kind = if batch.policy == FailurePolicy::Abort { b'A' } else { b'I' };
         let limit = self.routine.timeout() + GRACE;
-        if !matches!(clock::timeout(limit, self.send(kind, &wire::encode(batch.arguments, batch.rows)?)).await, Some(Ok(()))) {
+        let request = match wire::encode(batch.arguments, batch.rows) {
+            Ok(request) => request,
+            Err(error) => return Ok(BatchOutcome::Thrown(runtime::failure(&self.routine, error.message()))),
+        };
+        if !matches!(clock::timeout(limit, self.send(kind, &request)).await, Some(Ok(()))) {
             return Err(runtime::unavailable(&self.routine, "its worker takes no input"));
         }
         loop {

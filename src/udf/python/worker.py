@@ -16,6 +16,7 @@ import inspect
 import itertools
 import json
 import linecache
+import math
 import numbers
 import operator
 import os
@@ -38,6 +39,7 @@ MODULE = "eddyline_function"
 # Separates an error's message from its traceback.
 SEPARATOR = "\x1f"
 WATCH_SECONDS = 0.1
+GROUP_PART_ROWS = 4096
 
 # What a function prints goes to the server's log.
 requests, responses = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
@@ -125,6 +127,31 @@ def to_list(column: pa.Array, field: pa.Field) -> list[Any]:
     return list(map(convert, column.to_pylist())) if convert else list(column.to_pylist())
 
 
+def to_list_or_errors(column: pa.Array, field: pa.Field) -> list[Any]:
+    """A value that Python cannot hold, such as an infinite date, is an exception."""
+    try:
+        return to_list(column, field)
+    except Exception as error:
+        if len(column) == 1:
+            return [error]
+        return [to_list_or_errors(column.slice(at, 1), field)[0] for at in range(len(column))]
+
+
+def to_interval(value: Any) -> Any:
+    """Days and time get the same sign, which a negative timedelta does not give them."""
+    if not isinstance(value, datetime.timedelta):
+        return value
+    sign, length = -1 if value.days < 0 else 1, abs(value)
+    return pa.MonthDayNano([0, sign * length.days, sign * (length.seconds * 10**6 + length.microseconds) * 1000])
+
+
+def to_real(value: Any) -> float:
+    number = float(value)
+    if math.isinf(array.array("f", [number])[0]) and not math.isinf(number):
+        raise WrongResult(f"returned {number}, which is out of range for real")
+    return number
+
+
 def plain(value: Any) -> Any:
     """NumPy's and Arrow's scalars as Python's."""
     if isinstance(value, pa.Scalar):
@@ -174,11 +201,16 @@ def encoder(field: pa.Field) -> Converter:
                 raise WrongResult(f"returned {len(values)} fields where {len(fields)} are expected")
             return {name: fields[name](values[at]) for at, name in enumerate(fields)}
 
-        return only((Mapping, tuple, list), "a dict or tuple", row)
+        checked = only((Mapping, tuple, list), "a dict or tuple", row)
+
+        def is_object(value: Any) -> bool:
+            return not isinstance(value, (Mapping, tuple, list)) and all(hasattr(value, name) for name in fields)
+
+        return lambda value: checked([getattr(value, name) for name in fields] if is_object(value) else value)
     if pa.types.is_integer(of):
         return only(int, "an int", operator.index)
     if pa.types.is_floating(of):
-        return only((numbers.Real, decimal.Decimal), "a float", float)
+        return only((numbers.Real, decimal.Decimal), "a float", to_real if of == pa.float32() else float)
     if pa.types.is_string(of):
         return only((str, uuid.UUID), "a str", str)
     if pa.types.is_binary(of):
@@ -189,7 +221,7 @@ def encoder(field: pa.Field) -> Converter:
         return only(datetime.datetime, "a datetime")
     if pa.types.is_date(of):
         return only(datetime.date, "a date")
-    return only(datetime.time, "a time") if pa.types.is_time(of) else only((datetime.timedelta, tuple), "a timedelta")
+    return only(datetime.time, "a time") if pa.types.is_time(of) else only((datetime.timedelta, tuple), "a timedelta", to_interval)
 
 
 class Worker:
@@ -197,13 +229,20 @@ class Worker:
         self.definition = definition
         self.result = result
         self.encode = encoder(result)
+        self.encode_row: Converter | None = None
         # The results of the running batch, and other signs of progress.
         self.values: list[Any] = []
         self.steps = 0
         self.is_calling = False
         self.is_busy = False
         self.module = types.ModuleType(MODULE)
+        self.module.__dict__["Decimal"] = decimal.Decimal
         self.function: Callable[..., Any] = self.load()
+        # A function may change what it has returned, so such results are copied at once.
+        if definition["kind"] != "batch" and (result.type.num_fields or extension(result) or pa.types.is_binary(result.type)):
+            function, encode, self.encode = self.function, self.encode, lambda value: value
+            if definition["kind"] != "table":
+                self.function = lambda *arguments: encode(function(*arguments))
 
     def load(self) -> Callable[..., Any]:
         name, kind, count = self.definition["name"], self.definition["kind"], self.definition["arguments"]
@@ -233,40 +272,57 @@ class Worker:
     def table(self, rows: Iterable[Any] | None) -> list[Any]:
         if isinstance(rows, (str, bytes, Mapping)) or not isinstance(rows, (Iterable, type(None))):
             raise WrongResult(f"returned {type(rows).__name__} where it must yield rows")
-        if rows is None:
-            return []
-        if self.result.type.value_type.num_fields:
-            return list(rows)
-        return [row[0] if isinstance(row, tuple) and len(row) == 1 else row for row in rows]
+        field, column = self.result.type.value_field, self.definition["column"]
+
+        def only_value(row: Any) -> Any:
+            if isinstance(row, Mapping) and column in row:
+                return row[column]
+            return row[0] if isinstance(row, tuple) and len(row) == 1 and not field.type.num_fields else row
+
+        if self.encode_row is None:
+            self.encode_row = encoder(field)
+        return [self.encode_row(only_value(row) if column else row) for row in (() if rows is None else rows)]
 
     def finish(self, state: Any) -> Any:
         return self.module.finish(state) if hasattr(self.module, "finish") else state
 
-    def aggregate(self, rows: list[dict[str, Any]] | None) -> Any:
+    def aggregate(self, group: pa.ListScalar) -> Any:
         state = self.module.create_state()
-        for row in rows or ():
-            state = self.module.accumulate(state, *list(row.values())[:-1])
-            self.steps += 1
+        for start in range(0, len(group) if group.is_valid else 0, GROUP_PART_ROWS):
+            rows = group.values.slice(start, GROUP_PART_ROWS)
+            for *arguments, _ in zip(*map(to_list, rows.flatten(), rows.type), strict=True):
+                state = self.module.accumulate(state, *arguments)
+                self.steps += 1
         return self.finish(state)
 
-    def fold(self, stored: bytes | None, rows: list[dict[str, Any] | None]) -> tuple[bytes, Any, str | None]:
-        """Applies weighted rows to a state. The result is NULL while the group has a row on which accumulate() failed."""
-        state, failed = pickle.loads(stored) if stored else (self.module.create_state(), collections.Counter[str]())
+    def fold(self, before: pa.BinaryScalar, group: pa.ListScalar, is_careful: bool = False) -> tuple[bytes, Any, str | None]:
+        """Applies weighted rows to a state. The result is NULL while the group has a row on which accumulate() failed.
+
+        A call that throws may have changed the state, so the rows are then applied again, with a copy before each.
+        """
+        state, failed = pickle.loads(before.as_py()) if before.is_valid else (self.module.create_state(), collections.Counter[str]())
         value, problem = None, None
-        for row in filter(None, rows):
-            *arguments, weight = row.values()
-            for _ in range(abs(weight)):
+        for *arguments, weight in zip(*map(to_list_or_errors, group.values.flatten(), group.values.type), strict=True):
+            key = repr(arguments) if is_careful or failed else ""
+            # A row that is NULL has no weight.
+            for _ in range(abs(weight or 0)):
                 self.steps += 1
-                if weight < 0 and failed and failed[repr(arguments)]:
-                    failed -= collections.Counter([repr(arguments)])
+                if weight < 0 and failed[key]:
+                    failed -= collections.Counter([key])
                 elif weight < 0:
                     state = self.module.retract(state, *arguments)
                 else:
+                    copy = pickle.dumps(state) if is_careful else b""
                     try:
+                        for argument in arguments:
+                            if isinstance(argument, Exception):
+                                raise argument
                         state = self.module.accumulate(state, *arguments)
                     except Exception as error:
-                        failed[repr(arguments)] += 1
-                        problem = describe(error)
+                        if not is_careful:
+                            return self.fold(before, group, is_careful=True)
+                        state, problem = pickle.loads(copy), describe(error)
+                        failed[key] += 1
         stored = pickle.dumps((state, failed), protocol=4)
         try:
             if not failed:
@@ -296,7 +352,7 @@ class Worker:
             raise CallTimeout
 
     def by_row(self, batch: pa.RecordBatch, errors: dict[int, str], is_isolated: bool) -> bytes:
-        columns = [to_list(batch.column(at), field) for at, field in enumerate(batch.schema)]
+        columns = batch.columns if self.definition["kind"] in ("aggregate", "fold") else list(map(to_list, batch.columns, batch.schema))
         calls = map(self.function, *columns) if columns else itertools.starmap(self.function, itertools.repeat((), batch.num_rows))
         while len(self.values) < batch.num_rows and (is_isolated or not errors):
             try:
@@ -316,7 +372,8 @@ class Worker:
     def to_array(self, values: list[Any], errors: dict[int, str]) -> pa.Array:
         of = self.result.type
         with contextlib.suppress(KeyError, TypeError, OverflowError):
-            return pa.Array.from_buffers(of, len(values), [None, pa.py_buffer(array.array(TYPE_CODES[of], values))])
+            if of != pa.float32():
+                return pa.Array.from_buffers(of, len(values), [None, pa.py_buffer(array.array(TYPE_CODES[of], values))])
         with contextlib.suppress(Exception):
             return pa.array(list(map(self.encode, values)), of)
         parts = []
@@ -345,7 +402,7 @@ class Worker:
             of = self.result.type
             if column.type == of:
                 return column
-            if column.type in TYPE_CODES and of in TYPE_CODES:
+            if column.type in TYPE_CODES and of in TYPE_CODES and of != pa.float32():
                 with contextlib.suppress(pa.ArrowInvalid):
                     return column.cast(of)
             column = column.to_pylist()

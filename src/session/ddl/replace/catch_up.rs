@@ -237,9 +237,15 @@ async fn changes_hidden_keys(session: &Session, difference: &InputDifference, ca
 }
 
 /// Waits for the model and function results of a new view while fewer and fewer are missing. Warns if some remain.
-pub(super) async fn embed_backlog(session: &Session, id: ObjectId, cancel: &CancelToken) -> Result<Option<Notice>> {
+pub(crate) async fn wait_for_calls(session: &Session, id: ObjectId, with_models: bool, cancel: &CancelToken) -> Result<Option<Notice>> {
     let Some(graph) = session.frontend.catalog().jobs.get(&id.into()).map(|job| job.graph.clone()) else { return Ok(None) };
-    for table in Vec::from_iter(graph.operators().filter_map(|kind| kind.description().waiting_table())) {
+    for table in Vec::from_iter(
+        graph
+            .operators()
+            .map(|kind| kind.description())
+            .filter(|of| with_models || of.external_calls().is_none())
+            .filter_map(|of| of.waiting_table()),
+    ) {
         let mut fewest = (usize::MAX, clock::now());
         while fewest.0 > 0 {
             let start = clock::now();
@@ -250,10 +256,7 @@ pub(super) async fn embed_backlog(session: &Session, id: ObjectId, cancel: &Canc
             if missing < fewest.0 {
                 fewest = (missing, clock::now());
             } else if fewest.1.elapsed() > STALL_TIMEOUT {
-                return Ok(Some(Notice::warning(
-                    "01000",
-                    format!("{missing} rows of the replacement still wait for a model or a function"),
-                )));
+                return Ok(Some(Notice::warning("01000", format!("{missing} rows still wait for a model or a function"))));
             }
             clock::sleep(POLL_INTERVAL + start.elapsed() * 4).await;
         }

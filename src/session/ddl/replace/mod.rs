@@ -282,7 +282,7 @@ impl DdlRun<'_> {
             self.session.transaction.forget(old.id);
         }
         catch_up::read_backlog(&self.session.frontend, id, self.cancel).await?;
-        self.notices.extend(catch_up::embed_backlog(self.session, id, self.cancel).await?);
+        self.notices.extend(catch_up::wait_for_calls(self.session, id, true, self.cancel).await?);
         let undelivered = catch_up::drain_sink(self.session, old, self.cancel).await?;
         if self.resends_upserts && undelivered.is_some() {
             return Err(Error::unavailable(format!("sink \"{}\" must first deliver its changes", old.name)));

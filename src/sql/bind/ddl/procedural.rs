@@ -48,9 +48,10 @@ fn language(tree: &FunctionTree) -> Result<FunctionLanguage> {
     match (&tree.link, tree.language.as_deref()) {
         (Some(_), _) if tree.is_aggregate => Err(Error::unsupported("an aggregate with USING LINK is not supported")),
         // The language of a server makes no difference.
-        (Some(link), None | Some("python" | "java")) => server_url(link).map(FunctionLanguage::Link),
+        (Some(link), None | Some("python" | "java" | "link")) => server_url(link).map(FunctionLanguage::Link),
         (None, Some("javascript")) => Ok(FunctionLanguage::JavaScript),
         (None, Some("python")) => Ok(FunctionLanguage::Python),
+        (None, Some("link")) => Err(invalid_definition("no server specified")),
         (None, None) => Err(invalid_definition("no language specified")),
         (Some(_), Some(other)) => Err(Error::unsupported(format!("USING LINK in language {other} is not supported"))),
         (None, Some(other)) => Err(Error::unsupported(format!("aggregates in language {other} are not supported"))

@@ -5,13 +5,15 @@ use crate::bind::expr::short_circuits::{ConditionalRewrite, all_in_order};
 use crate::bind::expr::when;
 use crate::bind::plans::columns;
 use crate::routines::{as_aggregate, as_call, has_call, plan_calls};
+use crate::stream::lower::refused;
 use crate::stream::time::filter::has_now;
 use crate::unnest::below_projection;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{Column, DFSchema, DFSchemaRef, JoinConstraint, JoinType, NullEquality, Result};
+use datafusion::error::DataFusionError;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
-use datafusion::logical_expr::{Aggregate, Expr, Filter, Join, Limit, LogicalPlan, Projection, Sort, Window, ident, lit};
+use datafusion::logical_expr::{Aggregate, Expr, Filter, Join, Limit, LogicalPlan, Projection, Sort, SubqueryAlias, Window, ident, lit};
 use eddyline_expr::bound::RelationSource;
 use eddyline_expr::walk::WalkTree;
 use eddyline_protocol::Catalog;
@@ -174,6 +176,9 @@ impl CallLifter<'_> {
         };
         let whole = if join_type == JoinType::Inner || above.is_empty() {
             self.filter(joined([left, right], join_type, on, conjunction(conditions))?, above)?
+        } else if right.has(is_lookup) {
+            let error = refused("a function of the table's columns in the condition of an outer temporal join", "Call it after the join.");
+            return Err(DataFusionError::External(Box::new(error)));
         } else {
             let exprs = Vec::from_iter(on.iter().flat_map(|(a, b)| [a, b]).chain(&conditions).chain(&above));
             let [own, other] = [&left, &right].map(|side| read_columns(&exprs, side.schema()));
@@ -202,6 +207,8 @@ impl CallLifter<'_> {
         let [own, other] = read.map(|columns| Vec::from_iter(columns.into_iter().map(|column| (column, self.name()))));
         let renamed = own.iter().chain(&other).map(|(column, name)| column.clone().alias(name));
         let pairs = project(pairs, renamed.chain([lit(true).alias(&is_match)]).collect())?;
+        // A mark is named after the right side, and must differ from other marks.
+        let pairs = Arc::new(LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(pairs, self.name())?));
         let own = own.into_iter().map(|(column, name)| (column, ident(name))).collect();
         let first = match kind {
             JoinType::Left | JoinType::Full => JoinType::Left,

@@ -7,7 +7,7 @@ use super::description::StreamOpDescription;
 use super::explain::names;
 use super::fragment::{GraphBuilder, OpenFragment};
 use super::join::side;
-use super::lower::{StreamPlanner, refused};
+use super::lower::StreamPlanner;
 use super::optimize;
 use super::plan::{RowDistribution, StreamOp, StreamPlan};
 use super::time::bounds::ColumnBounds;
@@ -113,9 +113,6 @@ impl StreamPlanner<'_> {
     fn incremental_aggregate(&mut self, aggregate: &Aggregate, routine: &Routine) -> Result<StreamPlan> {
         let group = Vec::from_iter(0..aggregate.group_expr.len());
         let input = self.lower(&aggregate.input, false)?.select((0..=group.len()).collect());
-        if !input.append_only && !routine.has_retraction() {
-            return Err(refused(&format!("the aggregate {} over this input", routine.function.name), "Define retract() in it."));
-        }
         let (input, key) = placed(input, &group);
         let op = FunctionCallOp {
             number: self.shared.len(),
