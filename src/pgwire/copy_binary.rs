@@ -160,7 +160,9 @@ fn simple_column(of: &DataType, fields: &[Option<&[u8]>], encoding: ClientEncodi
     match of {
         DataType::Int32 => all::<_, Int32Array>(fields, |field| field.try_into().ok().map(i32::from_be_bytes)),
         DataType::Int64 => all::<_, Int64Array>(fields, |field| field.try_into().ok().map(i64::from_be_bytes)),
-        DataType::Float64 => all::<_, Float64Array>(fields, |field| Some(f64::from_be_bytes(field.try_into().ok()?) + 0.0)),
+        DataType::Float64 => all::<_, Float64Array>(fields, |field| {
+            Some(eddyline_types::value_parse::canonical_float(f64::from_be_bytes(field.try_into().ok()?)))
+        }),
         DataType::Utf8 => all::<_, StringArray>(fields, |field| encoding.decode(field).ok()),
         _ => None,
     }

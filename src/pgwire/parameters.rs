@@ -147,8 +147,8 @@ pub(crate) fn binary(value: &[u8], oid: u32, encoding: ClientEncoding) -> Result
         PG_INT4 => array!(Int32Array, i32::from_be_bytes(fixed(value)?)),
         PG_INT8 => array!(Int64Array, i64::from_be_bytes(fixed(value)?)),
         PG_OID => array!(UInt32Array, u32::from_be_bytes(fixed(value)?)),
-        PG_FLOAT4 => array!(Float32Array, f32::from_be_bytes(fixed(value)?) + 0.0),
-        PG_FLOAT8 => array!(Float64Array, f64::from_be_bytes(fixed(value)?) + 0.0),
+        PG_FLOAT4 => array!(Float32Array, eddyline_types::value_parse::canonical_real(f32::from_be_bytes(fixed(value)?))),
+        PG_FLOAT8 => array!(Float64Array, eddyline_types::value_parse::canonical_float(f64::from_be_bytes(fixed(value)?))),
         PG_BYTEA => Arc::new(BinaryArray::from(vec![value])),
         PG_DATE => {
             let days = match i32::from_be_bytes(fixed(value)?) {

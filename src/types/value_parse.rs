@@ -168,8 +168,19 @@ pub fn parse_float(data_type: &DataType, text: &str) -> Result<f64> {
     if value.is_infinite() && digits.bytes().any(|b| b.is_ascii_digit()) {
         return Err(out_of_range(data_type, text));
     }
-    // There is no negative zero: two equal numbers would be two values to most operators.
-    Ok(value + 0.0)
+    Ok(canonical_float(value))
+}
+
+/// There is one NaN and no negative zero: two equal numbers would be two values to most operators.
+#[inline]
+pub fn canonical_float(value: f64) -> f64 {
+    if value.is_nan() { f64::NAN } else { value + 0.0 }
+}
+
+/// The same for `real`.
+#[inline]
+pub fn canonical_real(value: f32) -> f32 {
+    if value.is_nan() { f32::NAN } else { value + 0.0 }
 }
 
 /// An integer that decimals are kept in.

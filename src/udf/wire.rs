@@ -4,12 +4,13 @@ use crate::runtime::failure;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, ListArray, RecordBatch, RecordBatchOptions, StructArray, new_null_array};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::{concat, concat_batches, nullif};
-use arrow::datatypes::{DataType, Field, Schema, Time64MicrosecondType};
+use arrow::datatypes::{DataType, Field, Float32Type, Float64Type, Schema, Time64MicrosecondType};
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
 use eddyline_protocol::function::{CallResults, FunctionReturns, Routine};
 use eddyline_types::numeric::NumberType;
 use eddyline_types::sql_types::{is_composite, is_json, sql_name};
+use eddyline_types::value_parse::{canonical_float, canonical_real};
 use eddyline_types::{Error, Result, SqlState, conversion, map, vector};
 use std::sync::Arc;
 
@@ -124,6 +125,12 @@ fn import(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
         (_, DataType::LargeUtf8) => import(&arrow::compute::cast(values, &DataType::Utf8)?, to),
         (_, DataType::Utf8) if values.as_string::<i32>().iter().flatten().any(|text| text.contains('\0')) => {
             Err(Error::user(SqlState::DATA_EXCEPTION, "a text cannot contain the character 0x00"))
+        }
+        (DataType::Float64, DataType::Float64) => {
+            Ok(Arc::new(values.as_primitive::<Float64Type>().unary::<_, Float64Type>(canonical_float)))
+        }
+        (DataType::Float32, DataType::Float32) => {
+            Ok(Arc::new(values.as_primitive::<Float32Type>().unary::<_, Float32Type>(canonical_real)))
         }
         (_, from) if from == to => Ok(values.clone()),
         (_, DataType::Utf8) => conversion::through_text(values, to),

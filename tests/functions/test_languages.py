@@ -60,6 +60,7 @@ def test_values_come_back_unchanged(server):
             ("boolean", "return x == 1 && x.toFixed(1) === '1.0'", "t"),
             ("numeric", "return '12345678901234567890.10'", "12345678901234567890.10"),
             ("real", "return 1e300", "range of its type"),
+            ("float8", "return -0", "0"),
             ("date", "return -Infinity", "-infinity"),
             ("struct<a int>", "return new Map([['a', 1]])", "plain object"),
             ("TABLE (a int)", "yield { a: 1 }; yield 2", "1 2"),

@@ -57,6 +57,7 @@ def test_typed_answers_are_checked_and_bad_ones_stall_no_other(server, model):
     bad = {
         "refused: No.": {"refusal": "No."},
         "truncated": {"content": json.dumps(good), "finish_reason": "length"},
+        "incomplete": {"content": json.dumps(good), "finish_reason": "model_length"},
         "content filter": {"finish_reason": "content_filter"},
         "no content": {},
         "expected JSON": "Sure!",
@@ -207,3 +208,12 @@ def test_a_prompt_that_always_fails_or_times_out_gets_an_error_record(server, mo
     server.expect(server.errors("answered", "message"), lambda rows: len(rows) == 2 and "timed out" in str(rows) and "has died" in str(rows), 60)
     assert all(model.texts().count(prompt) == 1 for prompt in "abcdefghij")
     gate.set()
+
+
+def test_content_in_parts_is_joined_and_constraints_show_no_key(server, model):
+    call = "openai_chat('" + json.dumps({"model": "m", "api_base": model.url, "api_key": "hush"}) + "', {})"
+    model.replies["parts"] = {"content": [{"type": "thinking", "thinking": "no"}, {"type": "text", "text": "a"}, {"type": "text", "text": "b"}]}
+    assert server.rows("SELECT " + call.replace("{})", "'parts')")) == [("ab",)]
+    server.run(f"CREATE TABLE t (a text CHECK ({call.replace('{})', 'a)')} = 'OK'))", f"CREATE DOMAIN d AS text CHECK ({call.replace('{})', 'VALUE)')} = 'OK')")
+    shown = server.rows("SELECT pg_get_constraintdef(oid), c::text FROM pg_constraint c WHERE contype = 'c'")
+    assert (len(shown), "hush" in str(shown + server.rows("SELECT * FROM information_schema.check_constraints"))) == (2, False)

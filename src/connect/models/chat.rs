@@ -41,8 +41,24 @@ struct ChatChoice {
     finish_reason: Option<String>,
 }
 
+/// The finish reasons of a whole answer. Services have names of their own for one that is cut off.
+const COMPLETE: [&str; 6] = ["", "stop", "eos", "eos_token", "end_turn", "stop_sequence"];
+
+/// Some services send a list of parts.
+fn joined_text<'de, D: serde::Deserializer<'de>>(deserializer: D) -> std::result::Result<Option<String>, D::Error> {
+    Ok(match serde_json::Value::deserialize(deserializer)? {
+        serde_json::Value::String(text) => Some(text),
+        serde_json::Value::Array(parts) => {
+            let texts = Vec::from_iter(parts.iter().filter(|part| part["type"] == "text").filter_map(|part| part["text"].as_str()));
+            (!texts.is_empty()).then(|| texts.concat())
+        }
+        _ => None,
+    })
+}
+
 #[derive(Deserialize)]
 struct ChatMessage {
+    #[serde(default, deserialize_with = "joined_text")]
     content: Option<String>,
     refusal: Option<String>,
 }
@@ -103,6 +119,9 @@ impl ChatModel {
             (_, Some(refusal), _) => unusable(&format!("the model refused: {}", self.endpoint.quoted(&refusal))),
             (Some("length"), ..) => unusable("the model's answer was truncated at its token limit"),
             (Some("content_filter"), ..) => unusable("the model's answer was withheld by a content filter"),
+            (Some(reason), ..) if !COMPLETE.contains(&reason) => {
+                unusable(&format!("the model's answer is incomplete: it ends with {}", self.endpoint.quoted(reason)))
+            }
             (.., None) => unusable("the model's answer has no content"),
             (.., Some(content)) => self.answer_type.value(&content).or_else(|error| {
                 unusable(&format!(

@@ -14,8 +14,7 @@ fn finite(value: f64, from: f64) -> Result<f64> {
     if value.is_infinite() && from.is_finite() {
         return Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "value out of range: overflow"));
     }
-    // Normalizes negative zero.
-    Ok(value + 0.0)
+    Ok(eddyline_types::value_parse::canonical_float(value))
 }
 
 fn within(value: f64, is_within: bool) -> Result<()> {

@@ -258,7 +258,7 @@ fn apply(op: Arithmetic, left: &Operand, right: &Operand, result: &DataType) -> 
             Ok(Arc::new(moments.with_data_type(result.clone())))
         }
         (T::Timestamp(..), T::Interval(_)) => {
-            shifted(op, left, right).map_or_else(|| vectorised(op, left, right, result).and_then(refuse_early_timestamps), Ok)
+            shifted(op, left, right).map_or_else(|| vectorised(op, left, right).and_then(refuse_early_timestamps), Ok)
         }
         (T::Timestamp(..), T::Timestamp(..)) => {
             Ok(Arc::new(zip::<TimestampMicrosecondType, TimestampMicrosecondType, IntervalMonthDayNanoType>(left, right, time::between)?))
@@ -284,7 +284,7 @@ fn apply(op: Arithmetic, left: &Operand, right: &Operand, result: &DataType) -> 
         (T::Float64, T::Float64) if op == Arithmetic::Power => {
             Ok(Arc::new(zip::<Float64Type, Float64Type, Float64Type>(left, right, |a, b| Ok(a.powf(b)))?))
         }
-        _ => vectorised(op, left, right, result),
+        _ => vectorised(op, left, right),
     }
 }
 
@@ -317,7 +317,7 @@ fn has_infinite(moments: &Operand) -> bool {
     moments.values().iter().any(|t| matches!(*t, i64::MIN | i64::MAX))
 }
 
-fn vectorised(op: Arithmetic, left: &Operand, right: &Operand, result: &DataType) -> Result<ArrayRef, ArrowError> {
+fn vectorised(op: Arithmetic, left: &Operand, right: &Operand) -> Result<ArrayRef, ArrowError> {
     if matches!(op, Arithmetic::Divide | Arithmetic::Modulo) {
         refuse_float_zero(left, right)?;
     }
@@ -332,13 +332,18 @@ fn vectorised(op: Arithmetic, left: &Operand, right: &Operand, result: &DataType
     }?;
     refuse_float_overflow::<Float32Type>(left, right, &array)?;
     refuse_float_overflow::<Float64Type>(left, right, &array)?;
-    if *result == DataType::Float64 && matches!(op, Arithmetic::Multiply | Arithmetic::Divide | Arithmetic::Modulo) {
-        // Normalizes negative zero.
-        let values = array.as_primitive::<Float64Type>().clone();
-        drop(array);
-        return Ok(Arc::new(values.unary_mut(|v| v + 0.0).unwrap_or_else(|shared| shared.unary(|v| v + 0.0))));
-    }
-    Ok(array)
+    Ok(match array.data_type() {
+        DataType::Float64 => mapped::<Float64Type>(array, eddyline_types::value_parse::canonical_float),
+        DataType::Float32 => mapped::<Float32Type>(array, eddyline_types::value_parse::canonical_real),
+        _ => array,
+    })
+}
+
+/// In place, unless the values are shared.
+fn mapped<T: ArrowPrimitiveType>(array: ArrayRef, change: impl Fn(T::Native) -> T::Native + Copy) -> ArrayRef {
+    let values = array.as_primitive::<T>().clone();
+    drop(array);
+    Arc::new(values.unary_mut(change).unwrap_or_else(|shared| shared.unary(change)))
 }
 
 /// Row by row; NULL on either side gives NULL.

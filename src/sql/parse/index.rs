@@ -24,7 +24,7 @@ pub(crate) struct IndexTree {
     pub constraint: Option<Deferral>,
     /// USING and WITH, unless it is a B-tree.
     pub method: Option<(String, BTreeMap<String, String>)>,
-    /// The names of a B-tree's storage parameters.
+    /// The names of the storage parameters that tune only PostgreSQL's B-tree or GIN.
     pub ignored: Vec<String>,
 }
 
@@ -66,11 +66,13 @@ pub(super) fn parse_index(c: &mut TokenCursor<'_>) -> Result<Option<IndexTree>> 
     let keys = keys(c)?;
     let included = if c.eat_words(&["include"]) { name_list(c)? } else { Vec::new() };
     let are_nulls_equal = constraints::are_nulls_equal(c);
-    let options = if c.eat_words(&["with"]) { options(c)? } else { BTreeMap::new() };
+    let mut options = if c.eat_words(&["with"]) { options(c)? } else { BTreeMap::new() };
     if method.is_none() && options.keys().any(|name| !matches!(name.as_str(), "fillfactor" | "deduplicate_items")) {
         return Err(c.refuse("this storage parameter of an index"));
     }
-    let ignored = options.keys().filter(|_| method.is_none()).cloned().collect();
+    let is_ignored =
+        |name: &str| method.as_ref().is_none_or(|method| method == "gin" && ["fastupdate", "gin_pending_list_limit"].contains(&name));
+    let ignored = options.extract_if(.., |name, _| is_ignored(name)).map(|(name, _)| name).collect();
     let method = method.map(|method| (method, options));
     let mut predicate = if c.eat_words(&["where"]) { Some(c.sqlparser(|p| p.parse_expr())?) } else { None };
     predicate.iter_mut().try_for_each(check_depth)?;

@@ -41,6 +41,7 @@ pub fn config(dir: &Path) -> Config {
         tls: None,
         root_password: None,
         allow_anybody: false,
+        python: "python3".into(),
         session_defaults: Vec::new(),
         parallelism: 3,
         memory_limit_bytes: 512 << 20,

@@ -423,6 +423,24 @@ pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
         let given = relation.spec.iter_mut().flat_map(|spec| spec.options.iter_mut().chain(&mut spec.encode_options));
         given.for_each(|(name, value)| *value = options::redacted(name, value).into_owned());
     });
+    let has_checks = |relation: &Relation| {
+        let domains =
+            relation.columns.iter().flat_map(|column| std::iter::successors(column.domain.as_ref(), |domain| domain.parent.as_ref()));
+        let mut checks = relation.rules.checks.iter().chain(domains.clone().flat_map(|domain| &domain.checks));
+        checks.any(|check| mentions_models(&check.condition.sql))
+            || domains.flat_map(|domain| &domain.default).any(|text| mentions_models(text))
+    };
+    shown.relations.update_where(has_checks, |relation| {
+        let redact = |text: &mut String| *text = redacted_with(text, false).into_owned();
+        relation.rules.checks.iter_mut().for_each(|check| redact(&mut check.condition.sql));
+        for column in &mut relation.columns {
+            let mut next = column.domain.as_mut();
+            while let Some(domain) = next.map(std::sync::Arc::make_mut) {
+                domain.checks.iter_mut().map(|check| &mut check.condition.sql).chain(&mut domain.default).for_each(redact);
+                next = domain.parent.as_mut();
+            }
+        }
+    });
     for (name, value) in shown.connections.values_mut().flat_map(|connection| &mut connection.options) {
         *value = options::redacted(name, value).into_owned();
     }
