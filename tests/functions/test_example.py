@@ -12,7 +12,7 @@ from harness.functions import function_python
 def test_the_fraud_example_flags_a_card_for_an_hour(server, tmp_path):
     model = tmp_path / "model.pickle"
     subprocess.run([function_python(), ROOT / "examples/fraud/train.py", model], check=True)
-    subprocess.run(["psql", server.url, "-f", ROOT / "examples/fraud/fraud.sql", f"-vmodel={model}", "-vON_ERROR_STOP=1"], check=True)
+    subprocess.run(["psql", server.url, "-f", ROOT / "examples/fraud/fraud.psql", f"-vmodel={model}", "-vON_ERROR_STOP=1"], check=True)
     server.run(*sql_blocks("examples/fraud/README.md"))
     server.expect("SELECT card FROM suspicious_cards", [("2",)])
     assert server.rows("SELECT count(*), count(risk), min(risk) < 0.1 FROM scored_payments") == [("5", "5", "t")]
