@@ -62,7 +62,7 @@ pub(crate) fn encode(table: TableId, epoch: Epoch, blocks: Vec<Arc<SortedBlock>>
     let mut body = Vec::new();
     let index = SectionIndex {
         schema: schemas.get(table, block.rows.schema_ref())?,
-        blocks: vec![BlockEncoder::new(true)?.encode(&block, &mut body)?],
+        blocks: vec![BlockEncoder::new(2)?.encode(&block, &mut body)?],
         first_keys: vec![block.key(0).into()],
         last_keys: vec![block.key(block.len() - 1).into()],
         ..SectionIndex::default()

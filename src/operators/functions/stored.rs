@@ -10,7 +10,8 @@ use eddyline_protocol::plan::{FunctionCallNode, StoredResultsNode};
 use eddyline_protocol::{TableDesc, TableWrite};
 use eddyline_types::key::{KeyCodec, KeyField, sorted};
 use eddyline_types::{Chunk, Error, Result, TableId};
-use hashbrown::HashMap;
+use hashbrown::hash_table::Entry;
+use hashbrown::{HashMap, HashTable};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -24,6 +25,74 @@ pub(super) struct StoredResult {
     is_in_table: bool,
 }
 
+/// Numbers digests in the order of their arrival, which is often that of their keys. A digest is its own hash.
+#[derive(Default)]
+struct DigestSet {
+    digests: Vec<u128>,
+    /// Each number with 32 bits of its digest, so that the table grows without reading `digests`.
+    index: HashTable<(u32, u32)>,
+}
+
+fn table_hash(bits: u32) -> u64 {
+    u64::from(bits) << 32 | u64::from(bits)
+}
+
+impl DigestSet {
+    fn reserve(&mut self, count: usize) {
+        self.digests.reserve(count);
+        self.index.reserve(count, |(_, bits)| table_hash(*bits));
+    }
+
+    fn find(&self, digest: u128) -> Option<usize> {
+        let is_same = |(at, bits): &(u32, u32)| *bits == digest as u32 && self.digests[*at as usize] == digest;
+        self.index.find(table_hash(digest as u32), is_same).map(|(at, _)| *at as usize)
+    }
+
+    fn insert(&mut self, digest: u128) -> usize {
+        let is_same = |(at, bits): &(u32, u32)| *bits == digest as u32 && self.digests[*at as usize] == digest;
+        match self.index.entry(table_hash(digest as u32), is_same, |(_, bits)| table_hash(*bits)) {
+            Entry::Occupied(entry) => entry.get().0 as usize,
+            Entry::Vacant(entry) => {
+                entry.insert((self.digests.len() as u32, digest as u32));
+                self.digests.push(digest);
+                self.digests.len() - 1
+            }
+        }
+    }
+}
+
+/// Results by digest.
+#[derive(Default)]
+struct ResultMap {
+    keys: DigestSet,
+    values: Vec<StoredResult>,
+}
+
+impl ResultMap {
+    fn is_empty(&self) -> bool {
+        self.values.is_empty()
+    }
+
+    fn get(&self, digest: u128) -> Option<StoredResult> {
+        self.keys.find(digest).map(|at| self.values[at])
+    }
+
+    fn insert(&mut self, digest: u128, result: StoredResult) {
+        match self.values.get_mut(self.keys.insert(digest)) {
+            Some(known) => *known = result,
+            None => self.values.push(result),
+        }
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (&u128, &StoredResult)> {
+        self.keys.digests.iter().zip(&self.values)
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.values.capacity() * (size_of::<u128>() + size_of::<StoredResult>()) + self.keys.index.allocation_size()
+    }
+}
+
 /// The distinct identities among some rows of a chunk.
 #[derive(Default)]
 pub(super) struct Identities {
@@ -35,8 +104,7 @@ pub(super) struct Identities {
     pub weights: Vec<i64>,
     /// What was stored before the chunk.
     pub stored: Vec<Option<StoredResult>>,
-    digests: Vec<u128>,
-    by_digest: HashMap<u128, u32>,
+    keys: DigestSet,
 }
 
 pub(super) struct StoredResults {
@@ -52,12 +120,12 @@ pub(super) struct StoredResults {
     /// The key columns and the result, of rows that were read or changed in this epoch.
     batches: Vec<Vec<ArrayRef>>,
     /// Changes whose output was emitted, and those whose output is held back.
-    committed: HashMap<u128, StoredResult>,
-    open: HashMap<u128, StoredResult>,
+    committed: ResultMap,
+    open: ResultMap,
 }
 
 fn digest_column(digests: impl Iterator<Item = u128>) -> Result<ArrayRef> {
-    let bytes = Vec::from_iter(digests.flat_map(u128::to_be_bytes));
+    let bytes = Vec::from_iter(digests.map(u128::to_be_bytes)).into_flattened();
     Ok(Arc::new(FixedSizeBinaryArray::try_new(16, bytes.into(), None)?))
 }
 
@@ -73,8 +141,8 @@ impl StoredResults {
             outlives_rows: !node.has_only_failures && !call.routine.is_incremental,
             is_table_empty: false,
             batches: Vec::new(),
-            committed: HashMap::new(),
-            open: HashMap::new(),
+            committed: ResultMap::default(),
+            open: ResultMap::default(),
         })
     }
 
@@ -96,25 +164,25 @@ impl StoredResults {
     pub fn identify(&self, chunk: &Chunk, rows: &[u32]) -> Result<(Identities, Option<StateRequest>)> {
         let columns = Vec::from_iter(self.identity.iter().map(|column| chunk.column(*column).clone()));
         let encoded = self.codec.encode(&columns, chunk.num_rows())?;
-        let mut found = Identities { by_digest: HashMap::with_capacity(rows.len()), ..Identities::default() };
+        let mut found = Identities::default();
+        found.keys.reserve(rows.len());
         for row in rows {
             let digest = xxh3_128(encoded.value(*row as usize));
-            let slot = *found.by_digest.entry(digest).or_insert(found.firsts.len() as u32);
+            let slot = found.keys.insert(digest) as u32;
             if slot as usize == found.firsts.len() {
                 found.firsts.push(*row);
                 found.weights.push(0);
-                found.digests.push(digest);
-                found.stored.push(self.open.get(&digest).or_else(|| self.committed.get(&digest)).copied());
             }
             found.weights[slot as usize] += chunk.weight(*row as usize);
             found.slots.push(slot);
         }
+        found.stored = found.keys.digests.iter().map(|digest| self.open.get(*digest).or_else(|| self.committed.get(*digest))).collect();
         let unknown = Vec::from_iter((0..found.firsts.len()).filter(|slot| !self.is_table_empty && found.stored[*slot].is_none()));
         if unknown.is_empty() {
             return Ok((found, None));
         }
         let mut columns = self.key_columns(chunk, unknown.iter().map(|slot| found.firsts[*slot]).collect())?;
-        columns.push(digest_column(unknown.iter().map(|slot| found.digests[*slot]))?);
+        columns.push(digest_column(unknown.iter().map(|slot| found.keys.digests[*slot]))?);
         let keys = sorted(&self.table.keys(&columns, unknown.len())?)?.0;
         Ok((found, Some(StateRequest::Get { table: self.table(), keys })))
     }
@@ -125,9 +193,9 @@ impl StoredResults {
             return Err(Error::corruption("stored results have other columns"));
         };
         for (row, digest) in digests.as_fixed_size_binary().iter().flatten().enumerate() {
-            let Some(slot) = digest.try_into().ok().and_then(|digest| found.by_digest.get(&u128::from_be_bytes(digest))) else { continue };
+            let Some(slot) = digest.try_into().ok().and_then(|digest| found.keys.find(u128::from_be_bytes(digest))) else { continue };
             let (rows, place) = (counts.as_primitive::<Int64Type>().value(row), (self.batches.len() as u32, row as u32));
-            found.stored[*slot as usize] = Some(StoredResult { rows, place, is_in_table: true });
+            found.stored[slot] = Some(StoredResult { rows, place, is_in_table: true });
         }
         self.batches.push([key, std::slice::from_ref(results)].concat());
         Ok(())
@@ -164,11 +232,11 @@ impl StoredResults {
         if kept.is_empty() {
             return Ok(());
         }
-        self.open.reserve(kept.len());
+        self.open.keys.reserve(kept.len());
         for slot in kept {
             let (rows, is_in_table) = found.stored[slot].map_or((0, false), |stored| (stored.rows, stored.is_in_table));
             let place = (self.batches.len() as u32, slot as u32);
-            self.open.insert(found.digests[slot], StoredResult { rows: rows + found.weights[slot], place, is_in_table });
+            self.open.insert(found.keys.digests[slot], StoredResult { rows: rows + found.weights[slot], place, is_in_table });
         }
         self.batches.push([self.key_columns(chunk, found.firsts.clone())?, vec![results]].concat());
         Ok(())
@@ -178,19 +246,17 @@ impl StoredResults {
         if self.committed.is_empty() {
             self.committed = std::mem::take(&mut self.open);
         }
-        self.committed.extend(self.open.drain());
+        std::mem::take(&mut self.open).iter().for_each(|(digest, result)| self.committed.insert(*digest, *result));
     }
 
     pub fn roll_back(&mut self) {
-        self.open = HashMap::new();
+        self.open = ResultMap::default();
     }
 
     /// The epoch's write. `in_use` are of a chunk that is being evaluated, and still refer to the batches.
     pub fn close_epoch(&mut self, in_use: Option<&mut Identities>) -> Result<Option<TableWrite>> {
         let committed = std::mem::take(&mut self.committed);
-        let mut changes = Vec::from_iter(committed.iter().filter(|(_, stored)| stored.rows != 0 || stored.is_in_table));
-        // In the order of their arrival, which is often that of their keys.
-        changes.sort_unstable_by_key(|(_, stored)| stored.place);
+        let changes = Vec::from_iter(committed.iter().filter(|(_, stored)| stored.rows != 0 || stored.is_in_table));
         let places = || changes.iter().map(|(_, stored)| Some(stored.place));
         let mut columns = (0..self.key.len()).map(|column| self.gather(column, column, places())).collect::<Result<Vec<_>>>()?;
         columns.push(digest_column(changes.iter().map(|(digest, _)| **digest))?);
@@ -200,7 +266,7 @@ impl StoredResults {
         self.is_table_empty &= changes.is_empty();
         match in_use {
             Some(found) => {
-                let written = found.stored.iter_mut().zip(&found.digests).filter(|(_, digest)| committed.contains_key(*digest));
+                let written = found.stored.iter_mut().zip(&found.keys.digests).filter(|(_, digest)| committed.get(**digest).is_some());
                 written.flat_map(|(stored, _)| stored).for_each(|stored| stored.is_in_table = stored.rows != 0);
             }
             None => self.batches.clear(),
@@ -210,6 +276,6 @@ impl StoredResults {
 
     pub fn memory_bytes(&self) -> usize {
         let arrays = self.batches.iter().flatten().map(|array| array.get_array_memory_size()).sum::<usize>();
-        arrays + (self.committed.capacity() + self.open.capacity()) * size_of::<(u128, StoredResult)>()
+        arrays + self.committed.memory_bytes() + self.open.memory_bytes()
     }
 }

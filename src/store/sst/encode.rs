@@ -29,17 +29,20 @@ pub(crate) struct BlockEncoder {
     options: IpcWriteOptions,
     generator: IpcDataGenerator,
     context: IpcWriteContext,
-    packer: Option<BlockPacker>,
+    packer: BlockPacker,
+    /// The SST format.
+    format: u32,
 }
 
 impl BlockEncoder {
-    pub(crate) fn new(packs: bool) -> Result<Self> {
+    pub(crate) fn new(format: u32) -> Result<Self> {
         let options = IpcWriteOptions::try_new(8, false, MetadataVersion::V5)?.try_with_compression(Some(CompressionType::LZ4_FRAME))?;
         Ok(BlockEncoder {
             options,
             generator: IpcDataGenerator::default(),
             context: Default::default(),
-            packer: packs.then(BlockPacker::default),
+            packer: BlockPacker::default(),
+            format,
         })
     }
 
@@ -49,13 +52,13 @@ impl BlockEncoder {
         let key_len = common_key_length(&block.keys);
         let mut flags = if matches!(block.epochs, BlockEpochs::Each(_)) { HAS_EPOCHS } else { 0 };
         flags |= if block.tombstones.is_some() { HAS_TOMBSTONES } else { 0 };
-        let metadata_len = match self.packer.as_mut().filter(|_| packed::is_flat(block.rows.schema_ref())) {
-            Some(packer) => {
+        let metadata_len = match packed::is_packed(block.rows.schema_ref(), self.format) {
+            true => {
                 flags |= IS_PACKED;
-                packer.encode(block, key_len as usize, out);
+                self.packer.encode(block, key_len as usize, out);
                 0
             }
-            None => self.message(block, key_len, flags, out)?,
+            false => self.message(block, key_len, flags, out)?,
         };
         let bytes = &out[start..];
         Ok(BlockEntry {
@@ -70,7 +73,7 @@ impl BlockEncoder {
 
     /// Where the columns of the last packed block are in the output.
     pub(crate) fn packed_columns(&self) -> &[std::ops::Range<usize>] {
-        self.packer.as_ref().map_or(&[], |packer| &packer.columns)
+        &self.packer.columns
     }
 
     /// Appends an IPC message; returns the length of its metadata.

@@ -29,14 +29,19 @@ const MAX_RATIO: usize = 255;
 
 type DecodeResult<T> = Result<T, String>;
 
-/// Whether a table's blocks can be packed. Those with nested columns are Arrow IPC messages.
-pub(crate) fn is_flat(schema: &Schema) -> bool {
-    use DataType::{Binary, BinaryView, Boolean, LargeBinary, LargeUtf8, Utf8, Utf8View};
-    schema
-        .fields()
-        .iter()
-        .map(|field| field.data_type())
-        .all(|of| of.is_primitive() || matches!(of, Boolean | Utf8 | LargeUtf8 | Binary | LargeBinary | BinaryView | Utf8View))
+/// Whether an SST format packs a table's blocks. Those with nested columns are Arrow IPC messages.
+pub(crate) fn is_packed(schema: &Schema, format: u32) -> bool {
+    use DataType::{Binary, BinaryView, Boolean, FixedSizeBinary, LargeBinary, LargeUtf8, Utf8, Utf8View};
+    let is_flat = |of: &DataType| match of {
+        Boolean | Utf8 | LargeUtf8 | Binary | LargeBinary | BinaryView | Utf8View => true,
+        FixedSizeBinary(1..) => format >= 4,
+        other => other.is_primitive(),
+    };
+    format >= 2 && schema.fields().iter().all(|field| is_flat(field.data_type()))
+}
+
+fn fixed_width(of: &DataType) -> Option<usize> {
+    if let DataType::FixedSizeBinary(width @ 1..) = of { Some(*width as usize) } else { of.primitive_width() }
 }
 
 /// Encodes the blocks of one table.
@@ -108,7 +113,7 @@ impl BlockPacker {
                 }
             }
             primitive => {
-                let (data, width) = (column.to_data(), primitive.primitive_width().expect("the schema is flat"));
+                let (data, width) = (column.to_data(), fixed_width(primitive).expect("the schema is flat"));
                 self.fixed(&data.buffers()[0][data.offset() * width..][..data.len() * width], width, number, out);
             }
         }
@@ -311,7 +316,7 @@ pub(crate) fn column(parts: &mut [PackedPart<'_>], of: &DataType) -> DecodeResul
         DataType::Utf8View => Arc::new(StringViewArray::from(&variable::<LargeUtf8Type>(parts, nulls)?)),
         DataType::BinaryView => views(parts, nulls)?,
         other => {
-            let values = fixed(parts, other.primitive_width().ok_or("a nested column is packed")?)?;
+            let values = fixed(parts, fixed_width(other).ok_or("a nested column is packed")?)?;
             make_array(ArrayData::builder(of.clone()).len(rows).add_buffer(values).nulls(nulls).build().map_err(|e| e.to_string())?)
         }
     };
@@ -380,7 +385,9 @@ fn fixed(parts: &mut [PackedPart<'_>], width: usize) -> DecodeResult<Buffer> {
 mod tests {
     use super::*;
     use crate::sst::encode::BlockEncoder;
-    use arrow::array::{Decimal256Array, Float64Array, Int16Array, Int64Array, LargeBinaryArray, RecordBatch, StringArray};
+    use arrow::array::{
+        Decimal256Array, FixedSizeBinaryArray, Float64Array, Int16Array, Int64Array, LargeBinaryArray, RecordBatch, StringArray,
+    };
     use arrow::datatypes::i256;
     use rand::RngExt;
 
@@ -390,7 +397,7 @@ mod tests {
         let numbers: Vec<Option<i64>> =
             (0..rows).map(|_| Some(random.random::<i64>() >> shift).filter(|n| !has_nulls || n % 5 != 0)).collect();
         let numbers = || numbers.iter().copied();
-        let columns: [ArrayRef; 7] = [
+        let columns: [ArrayRef; 8] = [
             Arc::new(numbers().map(|n| n.map(i64::saturating_abs)).collect::<Int64Array>()),
             Arc::new(numbers().map(|n| n.map(|n| n as i16)).collect::<Int16Array>()),
             Arc::new(numbers().map(|n| n.map(|n| n as f64)).collect::<Float64Array>()),
@@ -398,6 +405,10 @@ mod tests {
             Arc::new(numbers().map(|n| n.map(|n| n % 2 == 0)).collect::<BooleanArray>()),
             Arc::new(numbers().map(|n| n.map(|n| "äb".repeat(n.rem_euclid(200) as usize))).collect::<StringArray>()),
             Arc::new(numbers().map(|n| n.map(i64::to_le_bytes)).collect::<LargeBinaryArray>()),
+            Arc::new(
+                FixedSizeBinaryArray::try_from_sparse_iter_with_size(numbers().map(|n| n.map(|n| i128::from(n).to_be_bytes())), 16)
+                    .unwrap(),
+            ),
         ];
         let digits = random.random_range(0..30);
         let block = SortedBlock {
@@ -412,7 +423,7 @@ mod tests {
 
     #[test]
     fn slices_come_back_and_damage_is_an_error_or_other_rows() {
-        let mut encoder = BlockEncoder::new(true).unwrap();
+        let mut encoder = BlockEncoder::new(4).unwrap();
         for seed in 0..300 {
             let (block, mut bytes) = (random_block(seed), Vec::new());
             let (entry, schema) = (encoder.encode(&block, &mut bytes).unwrap(), block.rows.schema());

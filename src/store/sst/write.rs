@@ -57,7 +57,7 @@ impl SstBuilder {
     pub(crate) fn with_room(sizes: SstOptions, room: usize) -> Result<Self> {
         Ok(SstBuilder {
             sizes,
-            encoder: BlockEncoder::new(sizes.format >= 2)?,
+            encoder: BlockEncoder::new(sizes.format)?,
             out: Vec::with_capacity(room),
             sections: vec![],
             tables: vec![],

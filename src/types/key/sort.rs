@@ -19,6 +19,12 @@ impl KeyOrder {
         self.repeats.as_ref().is_some_and(|r| r[i])
     }
 
+    /// From numbers whose low 32 bits are the row.
+    fn of_packed(sorted: &[u128], same: impl Fn(&[u128]) -> bool) -> Self {
+        let repeats = sorted.windows(2).any(&same).then(|| std::iter::once(false).chain(sorted.windows(2).map(&same)).collect());
+        KeyOrder { rows: sorted.iter().map(|packed| *packed as u32).collect(), repeats }
+    }
+
     fn new<T>(sorted: Vec<(T, u32)>, same: impl Fn(&(T, u32), &(T, u32)) -> bool) -> Self {
         let any = sorted.windows(2).any(|w| same(&w[0], &w[1]));
         let repeats = any.then(|| (0..sorted.len()).map(|i| i > 0 && same(&sorted[i - 1], &sorted[i])).collect());
@@ -41,7 +47,7 @@ fn varying_bytes(keys: &BinaryArray) -> Option<Vec<usize>> {
 }
 
 /// Sorts keys. Equal-length keys are compared only on the bytes that vary, which are few for numbers: up to 8 bytes by radix sort, up
-/// to 16 as one integer. Other keys are compared by a 16-byte prefix, then in full.
+/// to 16 as one integer. Other keys are compared by a prefix, then in full.
 pub fn key_order(keys: &BinaryArray) -> KeyOrder {
     let varying = varying_bytes(keys);
     let word = |key: &[u8], at: &[usize]| at.iter().fold(0u64, |packed, i| packed << 8 | u64::from(key[*i]));
@@ -53,17 +59,21 @@ pub fn key_order(keys: &BinaryArray) -> KeyOrder {
         }
         Some(at) if at.len() <= 12 => {
             let packed = (0..keys.len()).map(|i| pack(keys.value(i), &at) << 32 | i as u128).collect();
-            let sorted = bucket_sort(packed, 8 * at.len() as u32 + 24);
-            let same = |pair: &[u128]| pair[0] >> 32 == pair[1] >> 32;
-            let repeats = sorted.windows(2).any(same).then(|| std::iter::once(false).chain(sorted.windows(2).map(same)).collect());
-            KeyOrder { rows: sorted.iter().map(|packed| *packed as u32).collect(), repeats }
+            KeyOrder::of_packed(&bucket_sort(packed, 8 * at.len() as u32 + 24), |pair| pair[0] >> 32 == pair[1] >> 32)
         }
         Some(at) if at.len() <= 16 => {
             let mut packed: Vec<(u128, u32)> = (0..keys.len()).map(|i| (pack(keys.value(i), &at), i as u32)).collect();
             packed.sort_unstable();
             KeyOrder::new(packed, |a, b| a.0 == b.0)
         }
-        Some(_) | None => {
+        Some(at) => {
+            let packed = (0..keys.len()).map(|i| pack(keys.value(i), &at[..12]) << 32 | i as u128).collect();
+            let mut sorted = bucket_sort(packed, 120);
+            let whole = |packed: &u128| keys.value(*packed as u32 as usize);
+            sorted.chunk_by_mut(|a, b| a >> 32 == b >> 32).for_each(|ties| ties.sort_by_key(whole));
+            KeyOrder::of_packed(&sorted, |pair| pair[0] >> 32 == pair[1] >> 32 && whole(&pair[0]) == whole(&pair[1]))
+        }
+        None => {
             let prefix = |key: &[u8]| {
                 let mut bytes = [0; 16];
                 let n = key.len().min(16);
@@ -184,6 +194,7 @@ mod tests {
             (300, 12, 255),
             (2000, 40, 255),
             (500, 40, 2),
+            (20_000, 26, 1),
             (10, 80, 255),
             (0, 1, 1),
         ] {
