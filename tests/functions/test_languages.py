@@ -373,3 +373,45 @@ def test_definitions(server, tmp_path):
         assert state(analyst, "CREATE OR REPLACE FUNCTION f(x int) RETURNS int LANGUAGE javascript AS 'return 0'") == "42501"
         analyst.execute(f"{head} LANGUAGE javascript AS 'return [typeof fetch, typeof std, typeof os].filter(t => t == `undefined`).length'")
         assert analyst.execute("SELECT f(g(1))").fetchall() == [(4,)]
+
+
+@pytest.mark.parametrize("called", ["f", "g"])
+@pytest.mark.parametrize(
+    "definition",
+    [
+        "CREATE TABLE t (a int, b int GENERATED ALWAYS AS ({}(a)) STORED)",
+        "CREATE TABLE t (a int CHECK ({}(a) > 0))",
+        "CREATE DOMAIN d AS int CHECK ({}(VALUE) > 0)",
+        "CREATE TABLE t (a int); CREATE INDEX ON t ({}(a))",
+        "CREATE TABLE t (a int); CREATE INDEX ON t (a) WHERE public.{}(a) > 0",
+    ],
+)
+def test_a_function_that_a_table_calls_stays_in_sql(server, definition, called):
+    server.run(
+        "CREATE FUNCTION f(x int) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT x'",
+        "CREATE FUNCTION f(x int, y int) RETURNS int LANGUAGE sql AS 'SELECT x'",
+        "CREATE FUNCTION g(x int) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT f(x)'",
+        definition.format(called),
+        "CREATE OR REPLACE FUNCTION f(x int, y int) RETURNS int LANGUAGE javascript AS 'return x'",
+    )
+    for body in ["javascript AS 'return x'", "sql AS 'SELECT f(x, x)'"]:
+        state, message = server.refusal(f"CREATE OR REPLACE FUNCTION f(x int) RETURNS int LANGUAGE {body}")
+        assert state == "2BP01" and "written in SQL" in message
+
+
+def test_constraints_follow_a_replaced_function(server):
+    replace = "CREATE OR REPLACE FUNCTION f(x int) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT {}'".format
+    server.run(
+        replace("x"),
+        "CREATE DOMAIN d AS int CHECK (f(VALUE) > 0)",
+        "CREATE TABLE t (a int CHECK (f(a) > 0), b d)",
+        "CREATE INDEX by_f ON t (f(a))",
+        "CREATE MATERIALIZED VIEW v AS SELECT f(a) FROM t",
+    )
+    server.run("BEGIN", replace("-x"), "ROLLBACK", "INSERT INTO t VALUES (1, 1)")
+    assert 'index "by_f" keeps the previous definition' in server.notices(replace("-x"))
+    server.run("INSERT INTO t VALUES (-2, -2)")
+    for statement in ["INSERT INTO t VALUES (1, -1)", "INSERT INTO t VALUES (-1, 1)", "SELECT 1::d"]:
+        assert server.refusal(statement)[0] == "23514"
+    assert server.rows("SELECT a FROM t WHERE f(a) = 2") == [("-2",)]
+    assert server.rows("SELECT * FROM v ORDER BY 1") == [("-1",), ("2",)]

@@ -5,7 +5,7 @@ use crate::bind::Binder;
 use crate::bind::expr::{TypedExpr, null};
 use crate::bind::query::scope::FromItem;
 use crate::parse::{StatementTree, fold, parse};
-use crate::statement::{BoundStatement, CreateRelation, DdlStatement};
+use crate::statement::{BoundStatement, CreateRelation};
 use eddyline_expr::assignment::is_assignable;
 use eddyline_expr::{pg_types, registry};
 use eddyline_protocol::function::{ArgumentDef, FunctionDef, FunctionReturns};
@@ -54,14 +54,16 @@ pub(super) fn create(
     if let Some(existing) = &existing
         && or_replace
     {
+        let mut ddl = super::function_callers::follow_replacement(binder, existing, &function, &planned)?;
         if binder.context.catalog.dependents(existing.id).next().is_some() {
-            return super::replace::bind_replace(binder, RelationKind::Function, existing);
+            ddl.steps.extend(super::replace::bind_replace(binder, RelationKind::Function, existing)?.into_steps());
+            return Ok(ddl.into());
         }
-        let mut steps =
-            super::drop::with_dependents(binder, RelationKind::Function, std::slice::from_ref(existing), Vec::new(), false)?.into_steps();
+        let dropped = drop::with_dependents(binder, RelationKind::Function, std::slice::from_ref(existing), Vec::new(), false)?;
         let catalog = super::replace::catalog_without(binder.context.catalog, &[existing.id]);
-        steps.extend(create(&binder.in_catalog(&catalog), name, function, false, false)?.into_steps());
-        return Ok(DdlStatement::new("CREATE FUNCTION", steps).into());
+        ddl.steps.extend(dropped.into_steps());
+        ddl.steps.extend(create(&binder.in_catalog(&catalog), name, function, false, false)?.into_steps());
+        return Ok(ddl.into());
     }
     let mut relation = match binder.new_named(&place, RelationKind::Function, if_not_exists) {
         Ok(Ok(relation)) => relation,

@@ -10,6 +10,7 @@ pub(crate) mod current_names;
 pub(super) mod databases;
 pub mod deploy;
 pub(super) mod drop;
+mod function_callers;
 pub(super) mod functions;
 pub(super) mod index;
 pub(crate) mod index_methods;

@@ -1,0 +1,140 @@
+//! What CREATE OR REPLACE FUNCTION does to constraints, generated columns and indexes. They record no dependency on a function, so their
+//! text is searched for its calls.
+
+use super::{deploy, qualify};
+use crate::bind::{Binder, dml, stored_names};
+use crate::parse::fold;
+use crate::statement::{BindContext, DdlStatement, DdlStep};
+use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::constraint::{CheckConstraint, KeyPart};
+use eddyline_protocol::domain_type::DomainType;
+use eddyline_protocol::function::FunctionDef;
+use eddyline_protocol::role::ROOT;
+use eddyline_protocol::{Catalog, ColumnDef, Relation};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
+use sqlparser::tokenizer::Token;
+use std::sync::Arc;
+
+/// The steps and notices that go before the replacement of `old`. `reads` are the dependencies of `new`.
+pub(super) fn follow_replacement(binder: &Binder<'_>, old: &Relation, new: &FunctionDef, reads: &[ObjectId]) -> Result<DdlStatement> {
+    let before = binder.context.catalog;
+    let is_procedural = |function: &FunctionDef| function.procedural.is_some();
+    let functions = |ids: &[ObjectId]| {
+        Vec::from_iter(
+            ids.iter().filter_map(|id| before.relations.get(id)).filter_map(|of| Some((&*of.schema_name, of.function.as_ref()?))),
+        )
+    };
+    let mut after = before.clone();
+    after.relations.insert(old.id, Arc::new(Relation { function: Some(new.clone()), ..old.clone() }));
+    let mut callers = FunctionCallers {
+        binder,
+        replaced: old,
+        after,
+        changed: functions(&before.with_dependents([old.id])),
+        is_inlined: !is_procedural(new) && !functions(reads).iter().any(|(_, function)| is_procedural(function)),
+        notices: Vec::new(),
+    };
+    let mut rewritten = Vec::new();
+    for relation in before.relations.values() {
+        rewritten.extend(Some(callers.follow(relation)?).filter(|now| *now != **relation));
+    }
+    let schemas = [&old.schema_name; 2].map(String::clone);
+    let step = (!rewritten.is_empty()).then(|| DdlStep::Change(CatalogChange::Relocate { rewritten, schemas, moved: Some(Vec::new()) }));
+    Ok(DdlStatement { notices: callers.notices, ..DdlStatement::new("CREATE FUNCTION", Vec::from_iter(step)) })
+}
+
+struct FunctionCallers<'a> {
+    binder: &'a Binder<'a>,
+    replaced: &'a Relation,
+    /// With the new definition.
+    after: Catalog,
+    /// The replaced function and those that call it, with their schemas.
+    changed: Vec<(&'a str, &'a FunctionDef)>,
+    /// The new definition is SQL throughout.
+    is_inlined: bool,
+    notices: Vec<String>,
+}
+
+/// The number of arguments of a call, given the tokens after its opening parenthesis.
+fn argument_count<'t>(tokens: impl Iterator<Item = &'t Token>) -> usize {
+    let mut depth = 0;
+    let mut count = 0;
+    for token in tokens {
+        match token {
+            Token::RParen | Token::RBracket if depth == 0 => break,
+            Token::RParen | Token::RBracket => depth -= 1,
+            Token::LParen | Token::LBracket => depth += 1,
+            Token::Comma if depth == 0 => count += 1,
+            _ => {}
+        }
+        count = count.max(1);
+    }
+    count
+}
+
+impl FunctionCallers<'_> {
+    /// Whether an expression calls a changed function. Fails if it no longer could.
+    fn is_affected(&self, text: &str, of: &Relation, what: std::fmt::Arguments<'_>) -> Result<bool> {
+        let tokens = deploy::tokens(&qualify::qualified(text, &self.after, Some(of), &[]));
+        let is_named =
+            |token: &Token, name: &str| matches!(token, Token::Word(word) if fold(&word.value, word.quote_style.is_some()) == name);
+        let is_affected = (0..tokens.len()).any(|at| {
+            let [(schema, _), (Token::Period, _), (name, _), (Token::LParen, _), rest @ ..] = &tokens[at..] else { return false };
+            let count = argument_count(rest.iter().map(|(token, _)| token));
+            self.changed.iter().any(|(own, function)| is_named(schema, own) && is_named(name, &function.name) && function.takes(count))
+        });
+        if is_affected && !self.is_inlined {
+            let message = format!("cannot replace function {} because other objects depend on it", self.replaced.name);
+            return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
+                .with_detail(format!("{what} calls it, and can only call functions that are written in SQL.")));
+        }
+        Ok(is_affected)
+    }
+
+    fn follow(&mut self, was: &Relation) -> Result<Relation> {
+        let mut now = was.clone();
+        self.recompile(&mut now.rules.checks, was)?;
+        for column in &mut now.columns {
+            if let Some(text) = &column.generated {
+                self.is_affected(text, was, format_args!("Column {} of {}", column.name, was.name))?;
+            }
+            column.domain.iter_mut().try_for_each(|domain| self.follow_domain(domain, was))?;
+        }
+        let Some(index) = &was.index else { return Ok(now) };
+        let keys = index.details.keys.iter().filter_map(|key| if let KeyPart::Expression(expr) = &key.value { Some(expr) } else { None });
+        for expr in keys.chain(&index.details.predicate) {
+            if self.is_affected(&expr.sql, was, format_args!("Index {}", was.name))? {
+                self.notices.push(format!("index \"{}\" keeps the previous definition until it is created again", was.name));
+                break;
+            }
+        }
+        Ok(now)
+    }
+
+    /// Each column has its own copy of its domain.
+    fn follow_domain(&mut self, domain: &mut Arc<DomainType>, of: &Relation) -> Result<()> {
+        let domain = Arc::make_mut(domain);
+        let mut own = self.after.relations.get(&domain.of.id).map_or(of, AsRef::as_ref).clone();
+        own.columns = Vec::from_iter(own.as_domain().map(|(_, base)| ColumnDef { name: "value".into(), hidden: false, ..base }));
+        self.recompile(&mut domain.checks, &own)?;
+        domain.parent.iter_mut().try_for_each(|parent| self.follow_domain(parent, of))
+    }
+
+    /// As in PostgreSQL, existing rows are not checked again.
+    fn recompile(&mut self, checks: &mut [CheckConstraint], of: &Relation) -> Result<()> {
+        for CheckConstraint { name, condition, .. } in checks {
+            if !self.is_affected(&condition.sql, of, format_args!("Constraint {name} on {}", of.name))? {
+                continue;
+            }
+            // The constraint's privileges were checked when it was created, and it cannot read a relation.
+            let path = stored_names::search_path(&of.schema_name, None);
+            let context = BindContext { catalog: &self.after, search_path: &path, user: ROOT, ..self.binder.context };
+            let binder = Binder::new(self.binder.parsed, &context, &[], false);
+            match dml::parse_expr(&condition.sql).and_then(|written| dml::row_condition(&binder, of, &written, "CHECK")) {
+                Ok(new) => (condition.expr, condition.columns) = (new.expr, new.columns),
+                Err(error) => self.notices.push(format!("constraint \"{name}\" keeps the previous definition: {}", error.message())),
+            }
+        }
+        Ok(())
+    }
+}
