@@ -72,6 +72,8 @@ fn copy_of(path: &str) -> tempfile::TempDir {
 async fn check(server: &TestServer, suite: &str, release: &str) {
     let read = |file: &str| std::fs::read_to_string(golden(suite).join(file)).expect("a file of the suite");
     let (client, mut output) = (server.connect().await, String::new());
+    // Until its reader has reported, a captured table shows as waiting for its snapshot.
+    until(&client, "SELECT name FROM eddy_catalog.cdc_sources WHERE position IS NULL", |rows| rows.is_empty()).await;
     for sql in read("check.sql").lines().chain(["VERIFY STORE"]) {
         output.extend(rows(&client, sql).await.iter().map(|row| row.join("|").replace("NULL", "") + "\n"));
     }
