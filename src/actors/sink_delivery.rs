@@ -336,6 +336,7 @@ impl SinkDelivery {
         self.text_views().into_iter().for_each(|at| spec.columns[at].data_type = DataType::Utf8);
         let opening = SinkWriterParams {
             timelines: catalog.timelines_of(self.relation),
+            created: Epoch(progress.created_epoch as u64),
             relation: self.relation,
             name: format!("eddyline-{}-{:x}", self.relation, progress.created_epoch),
             spec,
@@ -350,7 +351,7 @@ impl SinkDelivery {
         let taken = writer.position(first).await?;
         let restored_end = catalog.unconfirmed_log_end(self.relation);
         let written = restored_end.unwrap_or(progress.next);
-        if let Some(taken) = taken.filter(|taken| *taken > written) {
+        if let Some(taken) = taken.max(writer.batching().exact_end).filter(|taken| *taken > written) {
             let message = format!("the target has {taken} changes of this sink, which has written only {written}");
             let hint = "After a restore the target is ahead, and new changes would be skipped. Create the sink again.";
             return Err(Error::user(TARGET_DIVERGED, message).with_hint(hint));

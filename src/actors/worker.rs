@@ -202,6 +202,21 @@ impl StreamWorker {
         }
     }
 
+    /// Reopens the readers and writers whose secrets have new values.
+    pub fn reopen_for_secrets(&self, catalog: &Catalog, earlier: &Catalog) {
+        if catalog.secrets == earlier.secrets {
+            return;
+        }
+        let is_changed =
+            |name: &str| earlier.secrets.get(name).zip(catalog.secrets.get(name)).is_some_and(|(old, new)| old.sealed != new.sealed);
+        for shard in self.shard_registry.entries().fragments.values().flat_map(|fragment| &fragment.shards) {
+            shard.options.send_if_modified(|spec| {
+                let values = spec.options.values().chain(spec.encode_options.values());
+                values.filter_map(|value| eddyline_protocol::catalog::secret_name(value)).any(is_changed)
+            });
+        }
+    }
+
     /// Progress of every job in its source splits.
     pub fn sources(&self) -> Vec<SourceDetail> {
         let registry = self.shard_registry.entries();

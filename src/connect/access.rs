@@ -36,6 +36,12 @@ impl AccessPolicy {
         if !owner.is_superuser() {
             check_own_credentials(revealed)?;
         }
+        if crate::aws::uses_machine_identity(revealed) && !(owner.is_superuser() && self.cloud_identity) {
+            return Err(permission_denied("a connector without AWS credentials would use the server's own identity in the cloud")
+                .with_hint(
+                    "Give aws.credentials.access_key_id and aws.credentials.secret_access_key; --cloud-identity allows it for superusers.",
+                ));
+        }
         self.check(revealed, owner.is_superuser())?;
         for (option, path) in named_files(revealed) {
             let is_authority = options::find(option).is_some_and(|declared| declared.routing != options::CredentialRouting::None);

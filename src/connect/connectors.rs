@@ -7,11 +7,14 @@ use crate::file::FileLocation;
 use crate::messages::{self, UndecodedRecord};
 use crate::options::OptionReader;
 use crate::sink::{SinkWriter, SinkWriterParams, planner_options};
-use crate::{ColumnDefaults, ReaderStart, SourceReader, datagen, file, http, iceberg, kafka, nexmark, preload, redis, webhook};
+use crate::{
+    ColumnDefaults, ReaderStart, SourceReader, clickhouse, datagen, file, http, iceberg, kafka, kinesis, mqtt, nats, nexmark, preload,
+    redis, search_engine, webhook,
+};
 use arrow::array::RecordBatch;
 use eddyline_protocol::ConnectorSpec;
-use eddyline_protocol::cdc::{AUTO_SCHEMA_CHANGE, CDC_TABLE, MYSQL_CDC, POSTGRES_CDC};
-use eddyline_protocol::connector::{ICEBERG, TABLE_SINK};
+use eddyline_protocol::cdc::{AUTO_SCHEMA_CHANGE, CDC_TABLE, MONGODB_CDC, MYSQL_CDC, POSTGRES_CDC};
+use eddyline_protocol::connector::{ICEBERG, TABLE_SINK, options};
 use eddyline_types::{Error, Result, SqlState};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -71,9 +74,7 @@ const INTERNAL_SINK: SinkConnector = SinkConnector { validate: |_| Ok(()), check
 const FILE_SINK: Connector = Connector {
     sink: Some(SinkConnector {
         validate: |spec| file::FileSinkSpec::parse(spec).map(drop),
-        check_connection: Some(|spec, _| {
-            Box::pin(async move { file::FileSinkSpec::parse(&spec)?.check_connection().await.map(|()| Vec::new()) })
-        }),
+        check_connection: Some(|spec, _| Box::pin(async move { file::FileSinkSpec::parse(&spec)?.check_connection().await })),
         open: Some(|opening| Box::pin(async move { Ok(Box::new(file::FileSinkWriter::open(opening)?) as _) })),
     }),
     alterable: &["s3.credentials.", "azblob.credentials.account_key", "azblob.credentials.sas_token", "gcs.credential", "rollover_seconds"],
@@ -102,6 +103,7 @@ const CDC_SOURCE: SourceConnector = SourceConnector {
 const CDC: Connector = Connector {
     source: Some(SourceConnector { validate: cdc::validate, check_connection: Some(|spec, _| Box::pin(cdc::set_up(spec))), ..CDC_SOURCE }),
     alterable: &[
+        "mongodb.url",
         "hostname",
         "port",
         "username",
@@ -126,7 +128,17 @@ const DATABASE_SINK: Connector = Connector {
     ..EMPTY_CONNECTOR
 };
 
-static CONNECTORS: [Connector; 21] = [
+const SEARCH_ENGINE: Connector = Connector {
+    sink: Some(SinkConnector {
+        validate: |spec| search_engine::SearchSinkSpec::parse(spec).map(drop),
+        check_connection: Some(|spec, _| Box::pin(search_engine::check_connection(spec))),
+        open: Some(|opening| Box::pin(async move { Ok(Box::new(search_engine::SearchWriter::open(opening).await?) as _) })),
+    }),
+    alterable: &["url", "username", "password", "api_key", "ssl.", "timeout", "batch_num_messages", "batch_size_kb"],
+    ..EMPTY_CONNECTOR
+};
+
+static CONNECTORS: [Connector; 28] = [
     Connector {
         name: CDC_TABLE,
         source: Some(CDC_SOURCE),
@@ -135,6 +147,16 @@ static CONNECTORS: [Connector; 21] = [
     },
     Connector { name: "azblob", ..FILES },
     Connector { name: "blackhole", sink: Some(SinkConnector { validate: validate_blackhole, ..INTERNAL_SINK }), ..EMPTY_CONNECTOR },
+    Connector {
+        name: "clickhouse",
+        sink: Some(SinkConnector {
+            validate: |spec| clickhouse::ClickHouseSpec::parse(spec).map(drop),
+            check_connection: Some(|spec, _| Box::pin(clickhouse::check_connection(spec))),
+            open: Some(|opening| Box::pin(async move { Ok(Box::new(clickhouse::ClickHouseWriter::open(opening).await?) as _) })),
+        }),
+        alterable: &["clickhouse.url", "clickhouse.user", "clickhouse.password", "ssl.", "timeout", "batch."],
+        ..EMPTY_CONNECTOR
+    },
     Connector {
         name: "datagen",
         source: Some(SourceConnector {
@@ -147,6 +169,7 @@ static CONNECTORS: [Connector; 21] = [
         }),
         ..EMPTY_CONNECTOR
     },
+    Connector { name: "elasticsearch", ..SEARCH_ENGINE },
     Connector { name: "file", ..FILES },
     Connector { name: "fs", ..FILE_SINK },
     Connector { name: "gcs", ..FILES },
@@ -199,7 +222,7 @@ static CONNECTORS: [Connector; 21] = [
         name: "kafka",
         source: Some(SourceConnector {
             validate: |spec| kafka::KafkaSpec::parse(spec).map(drop),
-            check_connection: Some(|spec, _| Box::pin(kafka::check_connection(spec))),
+            check_connection: Some(|spec, _| Box::pin(async move { kafka::count_topics(spec).await.map(drop) })),
             open: Some(kafka::shared),
             ..SOURCE
         }),
@@ -208,11 +231,60 @@ static CONNECTORS: [Connector; 21] = [
             check_connection: Some(|spec, _| Box::pin(async move { kafka::check_sink_connection(spec).await.map(|()| Vec::new()) })),
             open: Some(|opening| Box::pin(async move { Ok(Box::new(kafka::KafkaWriter::open(opening).await?) as _) })),
         }),
-        alterable: &["properties."],
+        alterable: &["properties.", "aws."],
+        place: None,
+    },
+    Connector {
+        name: "kinesis",
+        source: Some(SourceConnector {
+            validate: |spec| kinesis::source::KinesisSourceSpec::parse(spec).map(drop),
+            check_connection: Some(|spec, _| Box::pin(kinesis::source::check_connection(spec))),
+            open: Some(kinesis::source::open),
+            ..SOURCE
+        }),
+        sink: Some(SinkConnector {
+            validate: |spec| kinesis::sink::KinesisSinkSpec::parse(spec).map(drop),
+            check_connection: Some(|spec, _| Box::pin(kinesis::sink::check_connection(spec))),
+            open: Some(|opening| Box::pin(async move { Ok(Box::new(kinesis::sink::KinesisWriter::open(opening).await?) as _) })),
+        }),
+        alterable: &["aws.credentials.", "aws.sts.endpoint_url", "endpoint", "timeout", "poll_interval"],
+        place: None,
+    },
+    Connector { name: MONGODB_CDC, ..CDC },
+    Connector {
+        name: "mqtt",
+        source: Some(SourceConnector {
+            validate: |spec| mqtt::source::MqttSourceSpec::parse(spec).map(drop),
+            check_connection: Some(|spec, _| Box::pin(mqtt::source::check_connection(spec))),
+            open: Some(mqtt::source::open),
+            ..SOURCE
+        }),
+        sink: Some(SinkConnector {
+            validate: |spec| mqtt::sink::MqttSinkSpec::parse(spec).map(drop),
+            check_connection: Some(|spec, _| Box::pin(mqtt::sink::check_connection(spec))),
+            open: Some(|opening| Box::pin(async move { Ok(Box::new(mqtt::sink::MqttWriter::open(opening).await?) as _) })),
+        }),
+        alterable: &["url", "username", "password", "ssl.", "timeout", "max_packet_size", "inflight_messages", "session_expiry"],
         place: None,
     },
     Connector { name: "mysql", ..DATABASE_SINK },
     Connector { name: MYSQL_CDC, ..CDC },
+    Connector {
+        name: "nats",
+        source: Some(SourceConnector {
+            validate: |spec| nats::source::NatsSourceSpec::parse(spec).map(drop),
+            check_connection: Some(|spec, _| Box::pin(nats::source::check_connection(spec))),
+            open: Some(nats::source::open),
+            ..SOURCE
+        }),
+        sink: Some(SinkConnector {
+            validate: |spec| nats::sink::NatsSinkSpec::parse(spec).map(drop),
+            check_connection: Some(|spec, _| Box::pin(nats::sink::check_connection(spec))),
+            open: Some(|opening| Box::pin(async move { Ok(Box::new(nats::sink::NatsWriter::open(opening).await?) as _) })),
+        }),
+        alterable: &["server_url", "connect_mode", "username", "password", "token", "jwt", "nkey", "ssl.", "timeout"],
+        place: None,
+    },
     Connector {
         name: "nexmark",
         source: Some(SourceConnector {
@@ -224,6 +296,7 @@ static CONNECTORS: [Connector; 21] = [
         }),
         ..EMPTY_CONNECTOR
     },
+    Connector { name: "opensearch", ..SEARCH_ENGINE },
     Connector { name: "postgres", ..DATABASE_SINK },
     Connector { name: POSTGRES_CDC, ..CDC },
     Connector {
@@ -242,7 +315,7 @@ static CONNECTORS: [Connector; 21] = [
             check_connection: Some(|spec, _| Box::pin(async move { redis::RedisWriter::open(&spec, "").await.map(|_| Vec::new()) })),
             open: Some(|opening| Box::pin(async move { Ok(Box::new(redis::RedisWriter::open(&opening.spec, &opening.name).await?) as _) })),
         }),
-        alterable: &["redis.url", "redis.password", "timeout", "ttl"],
+        alterable: &["redis.url", "redis.password", "ssl.", "timeout", "ttl"],
         ..EMPTY_CONNECTOR
     },
     Connector { name: "s3", ..FILES },
@@ -257,6 +330,8 @@ static CONNECTORS: [Connector; 21] = [
 ];
 
 const PRELOAD: &str = "preload";
+/// Brokers that keep their messages at offsets.
+const MESSAGE_LOGS: [&str; 3] = ["kafka", "kinesis", "nats"];
 
 fn validate_blackhole(spec: &ConnectorSpec) -> Result<()> {
     let mut options = OptionReader::new(&spec.options);
@@ -349,9 +424,14 @@ pub fn gives_rows_at_once(spec: &ConnectorSpec) -> bool {
     source(spec).is_ok_and(|source| source.gives_rows_at_once)
 }
 
+/// Whether a source misses the messages that are published before its reader has started.
+pub fn starts_at_subscription(spec: &ConnectorSpec) -> bool {
+    !is_paused(spec) && (spec.acknowledges() || spec.options.get("scan.startup.mode").is_some_and(|mode| mode == "latest"))
+}
+
 /// Whether a source has stored messages to catch up with. A generator has none.
 pub fn has_backlog(spec: &ConnectorSpec) -> bool {
-    spec.connector == "kafka" || spec.has_snapshots() || find(spec).is_some_and(|connector| connector.place.is_some())
+    MESSAGE_LOGS.contains(&spec.connector.as_str()) || spec.has_snapshots() || find(spec).is_some_and(|connector| connector.place.is_some())
 }
 
 /// Whether a reader of a replaced source can continue at its offsets.
@@ -363,7 +443,7 @@ pub fn has_same_offsets(old: &ConnectorSpec, new: &ConnectorSpec) -> bool {
     new.options.extend(old.options.clone().into_iter().filter(|(name, _)| is_irrelevant(name)));
     old.connector == new.connector
         && (!old.has_snapshots() || old.retracts() == new.retracts() && old.columns == new.columns)
-        && (old.encode == new.encode || old.connector == "kafka")
+        && (old.encode == new.encode || MESSAGE_LOGS.contains(&old.connector.as_str()))
         && changed_immutable_option(old, &new.options).is_none()
 }
 
@@ -404,8 +484,19 @@ pub async fn open_sink(opening: SinkWriterParams) -> Result<Box<dyn SinkWriter>>
 pub fn changed_immutable_option<'a>(spec: &'a ConnectorSpec, new: &'a BTreeMap<String, String>) -> Option<&'a str> {
     let alterable = find(spec).map_or(&[][..], |connector| connector.alterable);
     let is_listed = |name: &str| alterable.iter().any(|free| name == *free || free.ends_with('.') && name.starts_with(free));
-    let is_free = |name: &str| is_listed(name) || name == eddyline_protocol::cdc::SNAPSHOT_REQUEST;
+    let has_new_keys = |name: &str| {
+        let is_location = options::find(name).is_some_and(|option| option.value == options::OptionType::Location);
+        is_location
+            && spec.options.get(name).zip(new.get(name)).is_some_and(|(old, new)| store_address(name, old) == store_address(name, new))
+    };
+    let is_free = |name: &str| is_listed(name) || has_new_keys(name) || name == eddyline_protocol::cdc::SNAPSHOT_REQUEST;
     common::changed(&spec.options, new).find(|name| !is_free(name))
+}
+
+/// The parts of a store's URL that are no credentials.
+fn store_address(option: &str, url: &str) -> Vec<String> {
+    let shown = options::redacted(option, url);
+    shown.split(['?', '&']).filter(|part| !part.ends_with(&format!("={}", options::REDACTED))).map(str::to_owned).collect()
 }
 
 /// The location of a source's or sink's files.

@@ -3,7 +3,7 @@
 use crate::access::AccessPolicy;
 use crate::file::FileSnapshot;
 use crate::messages::MessageFormat;
-use crate::{ReaderStart, common, connectors, kafka, registered_columns};
+use crate::{ReaderStart, common, connectors, registered_columns};
 use arrow::array::AsArray;
 use arrow::datatypes::DataType;
 use eddyline_env::clock;
@@ -20,7 +20,7 @@ pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The columns of an authorized source, from its schema or from a sample, and the name of its encoding.
 pub async fn infer_schema(spec: &ConnectorSpec, access: &AccessPolicy) -> Result<(InferredSchema, String)> {
-    if ["schema.registry", "schema.location"].iter().any(|name| spec.encode_options.contains_key(*name)) {
+    if ["schema.registry", "schema.location", crate::aws::glue::SCHEMA_ARN].iter().any(|name| spec.encode_options.contains_key(*name)) {
         return Ok((InferredSchema { columns: registered_columns(spec).await?, ..InferredSchema::default() }, spec.encode.clone()));
     }
     let sampled = async {
@@ -28,7 +28,7 @@ pub async fn infer_schema(spec: &ConnectorSpec, access: &AccessPolicy) -> Result
             return Ok((crate::IcebergQuery::open(spec, access).await?.schema(), String::new()));
         }
         if connectors::place(spec)?.is_none() {
-            return Ok((sample_topic(spec).await?, spec.encode.clone()));
+            return Ok((sample_topic(spec, access).await?, spec.encode.clone()));
         }
         let files = FileSnapshot::list(spec, access).await?;
         Ok((files.infer(&[]).await?, files.spec.encode))
@@ -38,7 +38,7 @@ pub async fn infer_schema(spec: &ConnectorSpec, access: &AccessPolicy) -> Result
 }
 
 /// Reads the oldest messages, wherever the source itself starts.
-async fn sample_topic(spec: &ConnectorSpec) -> Result<InferredSchema> {
+async fn sample_topic(spec: &ConnectorSpec, access: &AccessPolicy) -> Result<InferredSchema> {
     let (csv, locale) = match MessageFormat::parse(spec, 1)?.settings.encoding {
         MessageEncoding::Json(options) => (None, options.locale),
         MessageEncoding::Csv(format) => (Some(format.clone()), format.locale),
@@ -55,8 +55,8 @@ async fn sample_topic(spec: &ConnectorSpec) -> Result<InferredSchema> {
         encode_options: Default::default(),
         ..spec.clone()
     };
-    kafka::check_connection(raw.clone()).await?;
-    let mut reader = kafka::shared(&raw, ReaderStart { count: 1, is_private: true, ..ReaderStart::default() })?;
+    connectors::check_connection(&raw, access).await?;
+    let mut reader = connectors::open(&raw, ReaderStart { count: 1, is_private: true, ..ReaderStart::default() })?;
     let (mut sampler, mut count) = (SchemaSampler::new(locale), 0);
     while let Some(batch) = reader.next(1024).await? {
         batch.outage.map_or(Ok(()), |outage| Err(Error::unavailable(outage)))?;
@@ -74,8 +74,16 @@ async fn sample_topic(spec: &ConnectorSpec) -> Result<InferredSchema> {
     sampler.finish(&spec.encode_options)
 }
 
-/// A warning if an authorized source reads files and finds none. They may still come.
-pub async fn missing_files_warning(spec: &ConnectorSpec, access: &AccessPolicy) -> Option<String> {
+/// A warning if an authorized source finds no files or topics, or does not reach its schema registry. They may still come.
+pub async fn source_warning(spec: &ConnectorSpec, access: &AccessPolicy) -> Option<String> {
+    if let Some(registry) = MessageFormat::parse(spec, 1).ok().and_then(|format| format.schemas.registry)
+        && let Some(Err(error)) = clock::timeout(PROBE_TIMEOUT, registry.schema(i32::MAX as u32, None)).await
+    {
+        return Some(format!("{error}; the source keeps trying"));
+    }
+    if spec.options.contains_key("topic.pattern") && crate::kafka::count_topics(common::of_source(spec).ok()?.own).await.ok()? == 0 {
+        return Some("no topic matches option \"topic.pattern\"; the source waits for topics".to_owned());
+    }
     connectors::place(spec).ok()??;
     match clock::timeout(PROBE_TIMEOUT, FileSnapshot::list(spec, access)).await {
         Some(listed) => listed.err().map(|error| format!("{}; the source waits for files", error.message())),

@@ -1,5 +1,6 @@
 //! The registry of encodings: for each name after ENCODE, how its options are read and what it can be used for.
 
+use crate::aws::glue::{self, GlueRegistry};
 use crate::file::{FileEncoding, FileOutput};
 use crate::options::{OptionReader, invalid};
 use crate::schema_registry::SchemaRegistry;
@@ -107,26 +108,32 @@ pub(crate) fn finish(spec: &ConnectorSpec, options: OptionReader<'_>) -> Result<
 }
 
 /// Where the schemas of messages are.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct SchemaOrigin {
     pub(crate) kind: Option<&'static str>,
     pub(crate) registry: Option<SchemaRegistry>,
+    pub(crate) glue: Option<GlueRegistry>,
     /// The file with the only schema.
     pub(crate) location: Option<String>,
 }
 
 impl SchemaOrigin {
-    /// Reads `schema.registry` and `schema.location`.
+    /// Reads `schema.registry`, `aws.glue.schema_arn` and `schema.location`.
     pub(crate) fn parse(spec: &ConnectorSpec, encoding: &EncodingEntry, options: &mut OptionReader<'_>) -> Result<Self> {
         let (registry, location) = (SchemaRegistry::parse(options)?, options.text("schema.location").map(str::to_owned));
         let name = spec.encode.to_uppercase();
+        let glue = GlueRegistry::parse(options)?;
         let (message, hint) = match (encoding.schema_kind, &registry, &location) {
-            (Some(_), None, None) => (
+            _ if glue.is_some() && !matches!(encoding.names[0], "avro" | "json") => return Err(glue::unsupported()),
+            (_, Some(_), _) | (_, _, Some(_)) if glue.is_some() => {
+                (format!("{} excludes schema.registry and schema.location", glue::SCHEMA_ARN), "Give one of them.".to_owned())
+            }
+            (Some(_), None, None) if glue.is_none() => (
                 format!("ENCODE {name} needs a schema"),
                 format!("Add schema.registry = 'http://...' or schema.location = '/path' after ENCODE {name}."),
             ),
             (None, _, Some(_)) | (_, Some(_), Some(_)) => (format!("ENCODE {name} takes no schema.location here"), "Remove it.".to_owned()),
-            _ => return Ok(SchemaOrigin { kind: encoding.schema_kind, registry, location }),
+            _ => return Ok(SchemaOrigin { kind: encoding.schema_kind, registry, glue, location }),
         };
         Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message).with_hint(hint))
     }

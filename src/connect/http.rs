@@ -89,7 +89,7 @@ pub(crate) struct HttpWriter {
     spec: HttpSinkSpec,
     encoder: MessageEncoder,
     client: reqwest::Client,
-    timelines: Vec<(i64, eddyline_types::Epoch)>,
+    sink: SinkWriterParams,
 }
 
 impl HttpWriter {
@@ -102,9 +102,14 @@ impl HttpWriter {
             .build()
             .map_err(|e| Error::internal(format!("no HTTP client: {e}")))?;
         let spec = HttpSinkSpec::parse(&opening.spec)?;
-        let encoder =
-            MessageEncoder { format: spec.format, value: RowEncoder::Json, key: RowEncoder::Json, key_columns: vec![], sink: opening.name };
-        Ok(HttpWriter { spec, encoder, client, timelines: opening.timelines })
+        let encoder = MessageEncoder {
+            format: spec.format,
+            value: RowEncoder::Json,
+            key: RowEncoder::Json,
+            key_columns: vec![],
+            sink: opening.name.clone(),
+        };
+        Ok(HttpWriter { spec, encoder, client, sink: opening })
     }
 
     async fn post(&self, id: String, body: Vec<u8>) -> Result<SinkWriteOutcome> {
@@ -123,7 +128,7 @@ impl HttpWriter {
         request = request.header("webhook-timestamp", seconds).header("idempotency-key", &id).header("webhook-id", id);
         let url = redacted("url", &self.spec.url);
         let failed = |why: String| Error::new(ErrorKind::Unavailable, SqlState("08001"), format!("{url} takes no request: {why}"));
-        let answer = request.body(body).send().await.map_err(|e| failed(crate::schema_registry::root_cause(&e.without_url())))?;
+        let answer = request.body(body).send().await.map_err(|e| failed(crate::http_client::root_cause(&e.without_url())))?;
         let error = failed(format!("it answers {}", answer.status()));
         let pause = answer.headers().get("retry-after").and_then(|value| retry_after(value.to_str().ok()?, clock::unix_millis()));
         match (answer.status().as_u16(), pause) {
@@ -167,10 +172,7 @@ impl SinkWriter for HttpWriter {
             [one] if self.spec.batch_size == 1 => one.clone(),
             many => [b"[", many.join(&b","[..]).as_slice(), b"]"].concat(),
         };
-        let name = match self.timelines.iter().rfind(|(start, _)| *start < changes.end) {
-            Some((_, epoch)) => format!("{}.{:x}", self.encoder.sink, epoch.0),
-            None => self.encoder.sink.clone(),
-        };
+        let name = self.sink.name_at(changes.end - 1);
         let id = if self.spec.batch_size == 1 { format!("{name}-{first}") } else { format!("{name}-{first}-{}", changes.end) };
         self.post(id, body).await
     }

@@ -3,6 +3,7 @@
 use crate::encodings::json_options;
 use crate::options::OptionReader;
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::connector::options::{KAFKA_CONSUMER, KAFKA_PRODUCER, OptionDef};
 
 /// The options of a connector that have no effect, each with the reason.
 struct IgnoredOptions<'a> {
@@ -40,17 +41,35 @@ impl<'a> IgnoredOptions<'a> {
         self.when(!self.has("schema.registry.username"), &["schema.registry.password"], "there is no schema.registry.username");
     }
 
-    fn kafka(&mut self) {
-        let protocol = self.get("properties.security.protocol").unwrap_or_default().to_lowercase();
+    fn kafka(&mut self, is_sink: bool) {
+        let names = |list: &[OptionDef]| Vec::from_iter(list.iter().map(|option| option.name));
+        self.when(is_sink, &names(KAFKA_CONSUMER), "it is a setting of sources");
+        self.when(!is_sink, &[names(KAFKA_PRODUCER), vec!["transactional.id.prefix"]].concat(), "it is a setting of sinks");
+        self.when(self.flag("exactly_once") == Some(false), &["transactional.id.prefix", "group.id.prefix"], "exactly_once is false");
+        self.when(self.has("properties.group.id"), &["group.id.prefix"], "properties.group.id is given");
+        let has_iam = self.spec.options.contains_key("aws.region");
+        let has_tokens = has_iam || self.has("properties.sasl.oauthbearer.client.id");
+        self.when(has_tokens, &["properties.sasl.username", "properties.sasl.password"], "the mechanism uses tokens");
+        let protocol = self.get("properties.security.protocol").unwrap_or(if has_iam { "sasl_ssl" } else { "" }).to_lowercase();
         self.when(
             !protocol.starts_with("sasl"),
             &["properties.sasl."],
             "properties.security.protocol is neither sasl_plaintext nor sasl_ssl",
         );
         self.when(!protocol.ends_with("ssl"), &["properties.ssl."], "properties.security.protocol is neither ssl nor sasl_ssl");
-        self.when(!self.has("properties.ssl.key.location"), &["properties.ssl.key.password"], "there is no properties.ssl.key.location");
+        self.when(
+            !self.has("properties.ssl.key.location") && !self.has("properties.ssl.key.pem"),
+            &["properties.ssl.key.password"],
+            "there is no properties.ssl.key.location",
+        );
         self.when(self.flag("topic.create") != Some(true), &["topic.partitions", "topic.replication.factor"], "topic.create is not true");
         self.when(self.flag("without_header") == Some(false), &["without_header"], "a message has no header line");
+        self.schemas();
+    }
+
+    fn broker(&mut self, is_sink: bool) {
+        self.when(!is_sink && !self.spec.acknowledges(), &["consumer.durable_name"], "the position is kept in checkpoints");
+        self.when(self.flag("clean_start") == Some(true), &["session_expiry"], "clean_start is true");
         self.schemas();
     }
 
@@ -90,7 +109,8 @@ impl<'a> IgnoredOptions<'a> {
                 self.encoding("rows are discarded");
             }
             "file" | "fs" | "s3" | "azblob" | "gcs" => self.when(true, &["primary_key"], "rows are only appended to files"),
-            "iceberg" => self.when(is_plain, &["primary_key"], "rows are only appended"),
+            "iceberg" | "clickhouse" => self.when(is_plain, &["primary_key"], "rows are only appended"),
+            "nats" | "mqtt" => self.when(is_plain, &["primary_key"], "a message has no key"),
             "http" => self.when(is_plain, &["primary_key"], "a request has no key"),
             _ => {}
         }
@@ -101,7 +121,8 @@ impl<'a> IgnoredOptions<'a> {
 pub fn ignored_options(spec: &ConnectorSpec, is_sink: bool) -> Vec<(String, String)> {
     let mut ignored = IgnoredOptions { spec, found: Vec::new() };
     match spec.connector.as_str() {
-        "kafka" => ignored.kafka(),
+        "kafka" => ignored.kafka(is_sink),
+        "nats" | "mqtt" | "kinesis" => ignored.broker(is_sink),
         "webhook" => ignored.webhook(),
         "datagen" => ignored.datagen(),
         "file" | "s3" | "azblob" | "gcs" if !is_sink => ignored.file_source(),

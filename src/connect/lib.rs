@@ -5,10 +5,14 @@
 //!
 //! Reading order: this file (the source contract), `sink` (the sink contract), `connectors` and `encodings` (the registries), `options`
 //! (`WITH` parsing), [`access`] (file access), `grants` (privileges on secrets and connections), then any connector: [`datagen`],
-//! [`nexmark`], [`preload`], `file`, [`kafka`], `http`, `webhook`, `database`, `redis`, `iceberg`. `external` is the contract of a function
+//! [`nexmark`], [`preload`], `file`, [`kafka`], `http`, `webhook`, `database`, `redis`, `iceberg`, `search_engine`, `clickhouse`, and
+//! `nats`, `mqtt` and `kinesis`, whose readers are a `feed`. `tls`, `http_client` and `aws` reach servers. `external` is the contract of a function
 //! in another process, and `models` has the clients of embedding and chat models.
 
 pub mod access;
+mod aws;
+mod buffered_socket;
+mod clickhouse;
 mod common;
 mod connectors;
 mod database;
@@ -16,16 +20,23 @@ pub mod datagen;
 mod deferred_open;
 mod discovery;
 mod encodings;
+mod expiring;
 mod external;
+mod feed;
 mod file;
 mod grants;
 mod http;
+mod http_client;
 mod iceberg;
 mod ignored;
 mod in_flight;
 pub mod kafka;
+mod kinesis;
+mod message_rows;
 mod messages;
 mod models;
+mod mqtt;
+mod nats;
 pub mod nexmark;
 mod options;
 pub mod preload;
@@ -33,20 +44,22 @@ mod rate_limit;
 mod redact;
 mod redis;
 mod schema_registry;
+mod search_engine;
 mod secrets;
 mod shared_reader;
 mod sink;
 mod sink_format;
+mod tls;
 mod webhook;
 
 pub use common::{OnError, freshness_target, needs_connection_check, throttled};
 pub use connectors::{
     changed_immutable_option, check_connection, check_sink_connection, check_sink_connector, gives_rows_at_once, has_backlog,
-    has_same_offsets, is_paused, open, open_sink, replay_records, validate, validate_sink,
+    has_same_offsets, is_paused, open, open_sink, replay_records, starts_at_subscription, validate, validate_sink,
 };
 pub use database::cdc;
 pub use deferred_open::open_when_allowed;
-pub use discovery::{infer_schema, missing_files_warning};
+pub use discovery::{infer_schema, source_warning};
 pub use eddyline_formats::ColumnDefaults;
 pub use eddyline_formats::convert::DefaultValues;
 pub use eddyline_formats::infer::InferredSchema;
@@ -96,6 +109,16 @@ pub struct ConnectorResources {
     pub epoch_bytes: usize,
 }
 
+/// The checkpoints of a source that has a job of its own.
+#[async_trait]
+pub trait SourceCheckpoints: Send + Sync {
+    /// The source's offsets as of the last durable checkpoint.
+    async fn durable_offsets(&self) -> Result<Offsets>;
+
+    /// Starts the next checkpoint immediately.
+    async fn request_checkpoint(&self) -> Result<()>;
+}
+
 /// The parameters for opening one shard's reader.
 #[derive(Clone, Default)]
 pub struct ReaderStart {
@@ -109,6 +132,10 @@ pub struct ReaderStart {
     pub defaults: ColumnDefaults,
     /// For change data capture.
     pub capture: Option<cdc::CdcContext>,
+    /// For a reader that acknowledges messages.
+    pub checkpoints: Option<std::sync::Arc<dyn SourceCheckpoints>>,
+    /// The source's name at its broker. It survives restarts and renames.
+    pub name: String,
     /// The files that it may read.
     pub access: access::AccessPolicy,
     /// Shared with the fragment's other readers on this node.
@@ -122,17 +149,7 @@ impl ReaderStart {
     /// Without defaults, and with access to all files: for tests and benchmarks.
     pub fn new(index: u32, count: u32, offsets: Offsets) -> Self {
         let access = access::AccessPolicy { file_roots: vec!["/".into()], ..access::AccessPolicy::default() };
-        ReaderStart {
-            index,
-            count,
-            offsets,
-            defaults: ColumnDefaults::new(),
-            capture: None,
-            access,
-            pace: Default::default(),
-            is_private: false,
-            resources: ConnectorResources::default(),
-        }
+        ReaderStart { index, count, offsets, access, ..ReaderStart::default() }
     }
 }
 

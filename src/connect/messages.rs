@@ -2,6 +2,7 @@
 
 use crate::ColumnDefaults;
 use crate::access::{MAX_WHOLE_BYTES, too_large};
+use crate::aws::glue::GlueVersions;
 use crate::encodings::{self, SchemaOrigin};
 use crate::options::OptionReader;
 use arrow::array::{BooleanArray, RecordBatch};
@@ -10,6 +11,7 @@ use eddyline_formats::{RowBatchBuilder, SchemaSource};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::connector::action;
 use eddyline_types::{Error, Result, SqlState};
+use futures::future::BoxFuture;
 use std::io::Read;
 use std::path::Path;
 
@@ -34,7 +36,10 @@ impl MessageFormat {
         if encoding == MessageEncoding::Bytes && filled != 1 {
             return refuse(format!("ENCODE {name} fills one column, not {filled}"), "Give one column of type BYTEA or VARCHAR.");
         }
-        let mut settings = DecoderSettings { has_registry: schemas.registry.is_some(), ..DecoderSettings::new(format, encoding) };
+        let mut settings = DecoderSettings {
+            has_registry: schemas.registry.is_some() || schemas.glue.is_some(),
+            ..DecoderSettings::new(format, encoding)
+        };
         if format != ChangeFormat::Plain {
             let formats = [("auto", KeyFormat::Auto), ("text", KeyFormat::Text), ("integer", KeyFormat::Integer)];
             settings.key = options.choice("key.format", &formats)?.unwrap_or_default();
@@ -50,12 +55,65 @@ impl MessageFormat {
     }
 
     /// A decoder into these columns.
-    pub(crate) fn decoder(&self, columns: RowBatchBuilder) -> Result<MessageDecoder> {
+    pub(crate) fn decoder(&self, columns: RowBatchBuilder) -> Result<RegistryDecoder> {
         let mut decoder = MessageDecoder::new(self.settings.clone(), columns);
         if let Some(schema) = self.schemas.read_location()? {
             decoder.set_schema(&schema)?;
         }
-        Ok(decoder)
+        Ok(RegistryDecoder { decoder, schemas: self.schemas.clone(), glue_versions: GlueVersions::default() })
+    }
+}
+
+/// A decoder with the registry that its schemas come from.
+pub(crate) struct RegistryDecoder {
+    decoder: MessageDecoder,
+    schemas: SchemaOrigin,
+    glue_versions: GlueVersions,
+}
+
+impl RegistryDecoder {
+    /// The rows so far.
+    pub(crate) fn columns(&mut self) -> &mut RowBatchBuilder {
+        &mut self.decoder.columns
+    }
+
+    /// Calls `decode` with a key and a value in Confluent's wire format, if they are in Glue's.
+    pub(crate) fn with_wire_format(
+        &mut self,
+        [key, value]: [Option<&[u8]>; 2],
+        decode: impl FnOnce(&mut MessageDecoder, [Option<&[u8]>; 2]) -> Result<bool, DecodeFailure>,
+    ) -> Result<bool, DecodeFailure> {
+        let mut reframed = [None, None];
+        if self.schemas.glue.is_some() {
+            let lacks_header =
+                || Error::user(SqlState::INVALID_TEXT, "the message does not begin with the header of Glue's schema registry");
+            reframed[0] = key.and_then(|key| self.glue_versions.reframe(key).ok()?);
+            reframed[1] = value.map(|value| self.glue_versions.reframe(value)?.ok_or_else(lacks_header)).transpose()?;
+        }
+        decode(&mut self.decoder, [reframed[0].as_deref().or(key), reframed[1].as_deref().or(value)])
+    }
+
+    /// The inner error means that the schema does not exist.
+    pub(crate) fn request_schema(&self, id: u32) -> BoxFuture<'static, Result<Result<SchemaSource>>> {
+        let schemas = self.schemas.clone();
+        let version = self.glue_versions.id(id);
+        Box::pin(async move {
+            match (schemas.registry, schemas.glue.zip(version)) {
+                (Some(registry), _) => registry.schema(id, schemas.kind).await,
+                (_, Some((glue, version))) => glue.schema(version).await,
+                (None, None) => Ok(Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("no registry has schema {id}")))),
+            }
+        })
+    }
+
+    pub(crate) fn load_schema(&mut self, id: u32, schema: Result<SchemaSource>) {
+        self.decoder.load_schema(id, schema);
+    }
+
+    /// Drops a cached miss.
+    pub(crate) fn forget(&mut self, id: u32) {
+        self.decoder.forget(id);
+        self.glue_versions.forget(id);
     }
 }
 
@@ -128,20 +186,22 @@ pub(crate) async fn replay(
     let (mut decoder, mut refused) = (format.decoder(RowBatchBuilder::of_source(spec, defaults, &[]))?, Vec::new());
     for record in records {
         loop {
-            let decoded = record.whole().map_err(DecodeFailure::from);
-            match (
-                decoded.and_then(|value| decoder.decode(&SourceMessage { value: Some(value), ..SourceMessage::default() })),
-                &format.schemas.registry,
-            ) {
-                (Err(DecodeFailure::UnknownSchema(id)), Some(registry)) => {
-                    decoder.load_schema(id, registry.schema(id, format.schemas.kind).await?)
+            let decoded = record.whole().map_err(DecodeFailure::from).and_then(|value| {
+                decoder.with_wire_format([None, Some(value)], |decoder, [_, value]| {
+                    decoder.decode(&SourceMessage { value, ..SourceMessage::default() })
+                })
+            });
+            match decoded {
+                Err(DecodeFailure::UnknownSchema(id)) => {
+                    let schema = decoder.request_schema(id).await?;
+                    decoder.load_schema(id, schema);
                 }
-                (Err(DecodeFailure::Rejected((error, _))), _) => break refused.push(error),
-                (Ok(_) | Err(DecodeFailure::UnknownSchema(_)), _) => break,
+                Err(DecodeFailure::Rejected((error, _))) => break refused.push(error),
+                Ok(_) => break,
             }
         }
     }
-    let (rows, actions) = decoder.columns.finish_changes()?;
+    let (rows, actions) = decoder.columns().finish_changes()?;
     let Some(actions) = actions else { return Ok((rows, refused)) };
     let is_insert: BooleanArray = actions.iter().map(|one| Some(*one == action::PUT)).collect();
     let partial = || Error::unsupported("a delete, or an update without all its values, cannot be replayed");

@@ -19,6 +19,34 @@ pub(crate) fn invalid(name: &str, value: &str, wanted: &str) -> Error {
         .with_hint(format!("Use {wanted}."))
 }
 
+/// An error about options that do not fit together, or do not fit the target.
+pub(crate) fn refused(message: impl Into<String>) -> Error {
+    Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
+}
+
+pub(crate) fn percent_decoded(text: &str) -> String {
+    let escaped = text.replace('+', "%2B").replace('&', "%26").replace('=', "%3D");
+    form_urlencoded::parse(escaped.as_bytes()).map(|(text, _)| text).collect()
+}
+
+/// A URL with a host and one of some schemes.
+pub(crate) fn url(name: &str, text: &str, schemes: &[&str]) -> Result<reqwest::Url> {
+    let url = reqwest::Url::parse(text.trim()).ok().filter(|url| schemes.contains(&url.scheme()) && url.has_host());
+    url.ok_or_else(|| invalid(name, text, &format!("a URL that starts with {}://", schemes.join(":// or "))))
+}
+
+/// The items of a list of URLs. A comma inside a password separates nothing.
+pub(crate) fn url_list(text: &str) -> Vec<String> {
+    let mut items: Vec<String> = Vec::new();
+    for part in text.split(',') {
+        match items.last_mut().filter(|_| !part.contains("://") && text.contains('@')) {
+            Some(last) => *last = format!("{last},{part}"),
+            None => items.push(part.trim().to_owned()),
+        }
+    }
+    items
+}
+
 impl<'a> OptionReader<'a> {
     /// Reads from a clause; `connector` is always known.
     pub(crate) fn new(values: &'a BTreeMap<String, String>) -> Self {
@@ -82,6 +110,19 @@ impl<'a> OptionReader<'a> {
             None => Ok(default),
             Some(text) => duration(text).ok_or_else(|| invalid(name, text, "a duration such as '500ms', '10s', '2h 37min' or '1 day'")),
         }
+    }
+
+    /// A timeout, of at most a day.
+    pub(crate) fn timeout(&mut self, name: &str, default_seconds: u64) -> Result<Duration> {
+        let timeout =
+            Some(self.duration(name, Duration::from_secs(default_seconds))?).filter(|time| (1..=86_400).contains(&time.as_secs()));
+        timeout.ok_or_else(|| invalid(name, self.text(name).unwrap_or_default(), "between '1s' and '1 day'"))
+    }
+
+    /// The position of the column that an option names.
+    pub(crate) fn column(&mut self, name: &str, spec: &eddyline_protocol::ConnectorSpec) -> Result<Option<usize>> {
+        let position = |given: &str| spec.columns.iter().position(|column| column.name == given);
+        self.text(name).map(|given| position(given).ok_or_else(|| invalid(name, given, "a column of the sink"))).transpose()
     }
 
     /// A single character.

@@ -19,7 +19,7 @@ const MIN_REDACTED_BYTES: usize = 6;
 
 /// The forms in which another system may repeat a credential: as given, percent-decoded, or without a scheme such as `Bearer`.
 fn credential_forms(credential: &str) -> Vec<String> {
-    let decoded = crate::redis::percent_decoded(credential);
+    let decoded = crate::options::percent_decoded(credential);
     let mut forms = vec![credential.trim().to_owned(), credential.split_whitespace().last().unwrap_or_default().to_owned()];
     forms.extend(credentials("url", &decoded).into_iter().map(|range| decoded[range].to_owned()));
     forms.push(decoded);

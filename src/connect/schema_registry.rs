@@ -1,7 +1,9 @@
 //! Schema registries that speak Confluent's HTTP protocol.
 
 use crate::access::{MAX_WHOLE_BYTES, too_large};
-use crate::options::{OptionReader, invalid};
+use crate::http_client::root_cause;
+use crate::options::{OptionReader, invalid, url_list};
+use crate::tls::{TlsCertificates, TlsMode};
 use eddyline_formats::SchemaSource;
 use eddyline_formats::avro::AvroSchema;
 use eddyline_formats::protobuf::ProtobufSchema;
@@ -16,20 +18,13 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The limit on a schema's transitive references.
 const MAX_REFERENCES: usize = 1000;
 
-/// A registry's URL and credentials.
+/// A registry's URLs and credentials.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SchemaRegistry {
-    url: String,
+    /// Tried in order.
+    urls: Vec<String>,
+    certificates: TlsCertificates,
     user: Option<(String, Option<String>)>,
-}
-
-/// The message of the innermost error.
-pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut cause = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    cause.to_string()
 }
 
 fn missing(what: impl std::fmt::Display) -> Error {
@@ -41,25 +36,42 @@ impl SchemaRegistry {
     pub(crate) fn parse(options: &mut OptionReader<'_>) -> Result<Option<Self>> {
         let (user, password) = (options.text("schema.registry.username"), options.text("schema.registry.password"));
         let Some(url) = options.text("schema.registry") else { return Ok(None) };
-        if !url.starts_with("http://") && !url.starts_with("https://") {
+        let urls = Vec::from_iter(url_list(url).iter().map(|url| url.trim_end_matches('/').to_owned()).filter(|url| !url.is_empty()));
+        if !urls.first().is_some_and(|url| url.starts_with("http://") || url.starts_with("https://")) {
             return Err(invalid("schema.registry", url, "a URL such as 'http://registry:8081'"));
         }
         let user = user.map(|u| (u.to_owned(), password.map(str::to_owned)));
-        Ok(Some(SchemaRegistry { url: url.trim_end_matches('/').to_owned(), user }))
+        Ok(Some(SchemaRegistry { urls, certificates: TlsCertificates::parse_for(options, url.contains("https://"))?, user }))
     }
 
     fn unavailable(&self, why: impl std::fmt::Display) -> Error {
-        let url = redacted("schema.registry", &self.url);
+        let url = Vec::from_iter(self.urls.iter().map(|url| redacted("schema.registry", url))).join(", ");
         Error::new(ErrorKind::Unavailable, SqlState("08001"), format!("the schema registry {url} cannot be reached: {why}"))
     }
 
-    /// A GET, or with a body a POST. `None`: 404.
+    /// A GET, or with a body a POST. `None`: the registry does not have it. One replica may lag, so the others are asked too.
     async fn request(&self, path: &[&str], body: Option<Value>) -> Result<Option<Value>> {
+        let mut outcome = Err(self.unavailable("it has no URL"));
+        for url in &self.urls {
+            match self.request_at(url, path, body.as_ref()).await {
+                Err(error) if error.kind() == ErrorKind::Unavailable => outcome = outcome.or(Err(error)),
+                Ok(None) => outcome = Ok(None),
+                answered => return answered,
+            }
+        }
+        outcome
+    }
+
+    async fn request_at(&self, url: &str, path: &[&str], body: Option<&Value>) -> Result<Option<Value>> {
         eddyline_objects::install_tls();
-        let mut url = reqwest::Url::parse(&self.url).map_err(|e| self.unavailable(e))?;
+        let mut url = reqwest::Url::parse(url).map_err(|e| self.unavailable(e))?;
         // A subject may hold slashes.
         url.path_segments_mut().map_err(|()| self.unavailable("its URL has no path"))?.pop_if_empty().extend(path);
-        let client = reqwest::Client::builder().timeout(TIMEOUT).build().map_err(|e| self.unavailable(e))?;
+        let mut builder = reqwest::Client::builder().timeout(TIMEOUT);
+        if self.certificates != TlsCertificates::default() {
+            builder = builder.tls_backend_preconfigured(self.certificates.config(TlsMode::VerifyFull)?);
+        }
+        let client = builder.build().map_err(|e| self.unavailable(e))?;
         let mut request = match &body {
             Some(body) => client.post(url).header("content-type", "application/vnd.schemaregistry.v1+json").body(body.to_string()),
             None => client.get(url),
@@ -80,7 +92,9 @@ impl SchemaRegistry {
         let found: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         let why = found["message"].as_str().unwrap_or(status.canonical_reason().unwrap_or("an error"));
         match status.as_u16() {
-            404 => Ok(None),
+            // The 404 of a proxy has no such code, and must not turn messages into error records.
+            404 if matches!(found["error_code"].as_u64(), Some(40400..40500)) || path.last() == Some(&"latest") => Ok(None),
+            200..300 if found.is_null() => Err(self.unavailable("the response is not JSON")),
             200..300 => Ok(Some(found)),
             409 | 422 if body.is_some() => {
                 Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("the schema registry refuses the schema: {why}")))
@@ -153,10 +167,14 @@ impl SchemaRegistry {
 /// Names and SQL types of the columns that hold the messages of a topic, by the newest schema of its subject.
 pub async fn registered_columns(spec: &ConnectorSpec) -> Result<Vec<(String, String)>> {
     let schemas = crate::messages::MessageFormat::parse(spec, 1)?.schemas;
-    let schema = match (schemas.read_location()?, &schemas.registry) {
+    let named = if let Some(glue) = &schemas.glue { Some(glue.latest().await?.1) } else { schemas.read_location()? };
+    let schema = match (named, &schemas.registry) {
         (Some(schema), _) => schema,
         (None, Some(registry)) => {
-            let subject = format!("{}-value", OptionReader::new(&spec.options).required("topic", "the topic's name")?);
+            let mut options = OptionReader::new(&spec.options);
+            let topics =
+                options.text("stream").map_or_else(|| options.required("topic", "the columns, or a topic that has their schema"), Ok)?;
+            let subject = format!("{}-value", topics.split(',').next().unwrap_or_default().trim());
             let found = registry.latest(&subject, schemas.kind).await?;
             let hint = "Give the columns of the relation, or register a schema.";
             found.ok_or_else(|| missing(format_args!("subject \"{subject}\"")).with_hint(hint))?.1

@@ -19,6 +19,8 @@ pub struct SinkWriterParams {
     pub name: String,
     /// See [`eddyline_protocol::Catalog::timelines_of`].
     pub timelines: Vec<(i64, eddyline_types::Epoch)>,
+    /// The epoch in which the sink began.
+    pub created: eddyline_types::Epoch,
     /// Connector, format and columns.
     pub spec: ConnectorSpec,
     /// The key columns.
@@ -28,6 +30,23 @@ pub struct SinkWriterParams {
     /// The files that it may use.
     pub access: crate::access::AccessPolicy,
     pub resources: crate::ConnectorResources,
+}
+
+impl SinkWriterParams {
+    /// The restore that the change at a position follows.
+    fn timeline(&self, position: i64) -> Option<eddyline_types::Epoch> {
+        self.timelines.iter().rfind(|(start, _)| *start <= position).map(|(_, epoch)| *epoch)
+    }
+
+    /// The name that makes a position an ID for deduplication. A restore reuses positions for other changes.
+    pub(crate) fn name_at(&self, position: i64) -> String {
+        self.timeline(position).map_or_else(|| self.name.clone(), |epoch| format!("{}.{:x}", self.name, epoch.0))
+    }
+
+    /// A version that rises with the position, after a restore, and from a sink to its successor: Unix nanoseconds plus the position.
+    pub(crate) fn version_at(&self, position: i64) -> u64 {
+        self.timeline(position).unwrap_or(self.created).millis() * 1_000_000 + position as u64
+    }
 }
 
 /// Changes in the order of the log.
@@ -42,6 +61,17 @@ pub struct SinkChanges {
 }
 
 impl SinkChanges {
+    /// The position of the first change.
+    pub(crate) fn start(&self) -> i64 {
+        self.end - self.kinds.len() as i64
+    }
+
+    /// The rows to apply to a keyed target, each with whether it is deleted.
+    pub(crate) fn upserts(&self) -> impl Iterator<Item = (usize, bool)> {
+        let applied = self.kinds.values().iter().enumerate().filter(|(_, kind)| !matches!(**kind, change::SKIPPED | change::BEFORE));
+        applied.map(|(row, kind)| (row, *kind == change::DELETE))
+    }
+
     /// A row as a JSON object.
     pub fn row_json(&self, row: usize) -> String {
         let mut json = Vec::new();
@@ -106,6 +136,30 @@ pub enum SinkWriteOutcome {
     RetryAfter(Duration, Error),
     /// Delivery must stop until the user intervenes.
     Stopped(Error),
+}
+
+impl SinkWriteOutcome {
+    /// `All`, unless there are rejected rows. They may be in any order.
+    pub(crate) fn rejecting(mut rows: Vec<(usize, Error)>) -> Self {
+        rows.sort_by_key(|(row, _)| *row);
+        rows.dedup_by_key(|(row, _)| *row);
+        if rows.is_empty() { SinkWriteOutcome::All } else { SinkWriteOutcome::RejectedRows(rows) }
+    }
+}
+
+/// The error of a row that its target cannot hold.
+pub(crate) fn rejection(message: impl Into<String>) -> Error {
+    Error::user(eddyline_types::SqlState::DATA_EXCEPTION, message)
+}
+
+/// Whether a sink whose target has rows, and no messages, applies updates and deletes.
+pub(crate) fn is_upsert(spec: &ConnectorSpec) -> Result<bool> {
+    let is_native = matches!(spec.encode.as_str(), "" | "json") && spec.encode_options.keys().all(|name| name == "force_append_only");
+    match spec.format.as_str() {
+        format @ ("" | "plain" | "upsert") if is_native => Ok(format == "upsert"),
+        _ => Err(crate::options::refused(format!("connector \"{}\" writes the target's own format", spec.connector))
+            .with_hint("Use type = 'append-only' or 'upsert', without FORMAT and ENCODE.")),
+    }
 }
 
 /// Delivers one sink's changes to its target.

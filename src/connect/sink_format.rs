@@ -45,7 +45,7 @@ impl SinkFormat {
         let (entry, message) = encodings::parse(spec, &mut options, "write", |encoding| encoding.write_messages)?;
         let (schemas, auto_register) = match entry.schema_kind {
             Some(_) => (SchemaOrigin::parse(spec, entry, &mut options)?, options.flag("auto.register.schemas", true)?),
-            None => (SchemaOrigin { kind: None, registry: None, location: None }, false),
+            None => (SchemaOrigin::default(), false),
         };
         encodings::finish(spec, options)?;
         if format == ChangeFormat::Debezium && schemas.kind == Some("PROTOBUF") {
@@ -53,6 +53,13 @@ impl SinkFormat {
                 .with_hint("Use ENCODE JSON or AVRO."));
         }
         Ok(SinkFormat { format, schemas, message, auto_register, fields: schema_of(&spec.columns).fields().clone() })
+    }
+
+    /// For a broker whose messages have no key.
+    pub(crate) fn parse_keyless(spec: &ConnectorSpec) -> Result<Self> {
+        let message = format!("connector \"{}\" cannot write FORMAT UPSERT: its messages have no key", spec.connector);
+        let refusal = crate::options::refused(message).with_hint("Use FORMAT PLAIN for new rows, or DEBEZIUM for changes.");
+        Some(Self::parse(spec)?).filter(|parsed| parsed.format != ChangeFormat::Upsert).ok_or(refusal)
     }
 
     /// The encoder for a topic. Registers the schemas that are missing.
@@ -73,6 +80,10 @@ impl SinkFormat {
     }
 
     async fn part(&self, part: MessagePart<'_>) -> Result<RowEncoder> {
+        if let Some(glue) = &self.schemas.glue {
+            let (header, schema) = glue.latest().await?;
+            return part.avro_encoder(&schema, header);
+        }
         let (Some(kind), Some(registry)) = (self.schemas.kind, &self.schemas.registry) else {
             return self.schemas.read_location()?.map_or(Ok(RowEncoder::Json), |schema| part.encoder(&schema, None));
         };
@@ -97,19 +108,50 @@ impl SinkFormat {
 }
 
 impl MessagePart<'_> {
+    fn columns(&self) -> Vec<&str> {
+        self.fields.iter().map(|field| field.name().as_str()).collect()
+    }
+
+    fn avro_encoder(&self, source: &SchemaSource, prefix: Vec<u8>) -> Result<RowEncoder> {
+        let schema = AvroSchema::parse(source)?;
+        schema.check_fields(&self.columns(), self.is_event).map(|()| RowEncoder::Avro(schema, prefix))
+    }
+
     fn encoder(&self, source: &SchemaSource, id: Option<u32>) -> Result<RowEncoder> {
-        let columns: Vec<&str> = self.fields.iter().map(|field| field.name().as_str()).collect();
         let mut prefix = id.map(schema_prefix).unwrap_or_default();
         if source.kind != "PROTOBUF" {
-            let schema = AvroSchema::parse(source)?;
-            return schema.check_fields(&columns, self.is_event).map(|()| RowEncoder::Avro(schema, prefix));
+            return self.avro_encoder(source, prefix);
         }
         let schema = ProtobufSchema::parse(source)?;
         let message = schema.find(self.message)?;
-        schema.check_fields(message, &columns)?;
+        schema.check_fields(message, &self.columns())?;
         if id.is_some() {
             prefix.extend(schema.indexes(message)?);
         }
         Ok(RowEncoder::Protobuf(schema, message, prefix))
     }
+}
+
+/// Calls `add` with the row and the value of each change's message, and returns the rows that it or the encoder rejects.
+/// The value of a tombstone is empty. A change event needs none.
+pub(crate) fn encode_values(
+    encoder: &MessageEncoder,
+    changes: &crate::SinkChanges,
+    add: &mut dyn FnMut(usize, &[u8]) -> Result<()>,
+) -> Result<Vec<(usize, Error)>> {
+    let mut rejected = Vec::new();
+    let unfit = encoder.each(&changes.kinds, &changes.rows, eddyline_env::clock::unix_millis(), |message| {
+        if message.value.is_some() || encoder.format == ChangeFormat::Upsert {
+            rejected.extend(add(message.row, message.value.unwrap_or_default()).err().map(|error| (message.row, error)));
+        }
+        Ok(())
+    })?;
+    rejected.extend(unfit);
+    Ok(rejected)
+}
+
+/// Rejects a message above a limit.
+pub(crate) fn check_size(bytes: usize, limit: usize) -> Result<()> {
+    let error = || Error::user(SqlState::LIMIT_EXCEEDED, format!("the message has {bytes} bytes, but the limit is {limit}"));
+    if bytes > limit { Err(error()) } else { Ok(()) }
 }

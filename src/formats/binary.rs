@@ -2,27 +2,32 @@
 
 use eddyline_types::numeric::{Numeric, Rounding};
 
+const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+
 /// Decodes Base64, with padding.
 pub fn base64(text: &str) -> Option<Vec<u8>> {
-    let digits = text.trim_end_matches('=');
-    let mut out = Vec::with_capacity(digits.len() * 3 / 4);
-    let (mut bits, mut count) = (0u32, 0);
-    for b in digits.bytes() {
-        let value = match b {
-            b'A'..=b'Z' => b - b'A',
-            b'a'..=b'z' => b - b'a' + 26,
-            b'0'..=b'9' => b - b'0' + 52,
-            b'+' | b'-' => 62,
-            b'/' | b'_' => 63,
-            _ => return None,
-        };
-        bits = bits << 6 | u32::from(value);
-        count += 6;
-        if count >= 8 {
-            count -= 8;
-            out.push((bits >> count) as u8);
+    const INVALID: u8 = 0xff;
+    const VALUES: [u8; 256] = {
+        let mut values = [INVALID; 256];
+        let mut at = 0;
+        while at < DIGITS.len() {
+            values[DIGITS[at] as usize] = at as u8;
+            at += 1;
         }
+        (values[b'-' as usize], values[b'_' as usize]) = (62, 63);
+        values
+    };
+    let decode = |group: &[u8; 4]| {
+        let values = group.map(|digit| VALUES[usize::from(digit)]);
+        (!values.contains(&INVALID)).then(|| values.iter().fold(0, |bits, value| bits << 6 | u32::from(*value)).to_be_bytes())
+    };
+    let (groups, rest) = text.trim_end_matches('=').as_bytes().as_chunks::<4>();
+    let mut out = Vec::with_capacity(groups.len() * 3 + rest.len() * 3 / 4);
+    for group in groups {
+        out.extend_from_slice(&decode(group)?[1..]);
     }
+    let last = decode(&std::array::from_fn(|at| rest.get(at).copied().unwrap_or(DIGITS[0])))?;
+    out.extend_from_slice(&last[1..1 + rest.len() * 3 / 4]);
     Some(out)
 }
 
@@ -32,9 +37,20 @@ pub fn hexadecimal(text: &str) -> Option<Vec<u8>> {
     digits.filter(|d| d.len().is_multiple_of(2)).map(|d| d.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect())
 }
 
+/// Encodes pairs of hexadecimal digits, in lower case.
+pub fn to_hex(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(2 * bytes.len());
+    text.extend(bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]).map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])));
+    text
+}
+
+/// Encodes URL-safe Base64, without padding.
+pub fn to_base64_url(bytes: &[u8]) -> String {
+    to_base64(bytes).trim_end_matches('=').replace('+', "-").replace('/', "_")
+}
+
 /// Encodes Base64, with padding.
 pub fn to_base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
     for group in bytes.chunks(3) {
         let bits = group.iter().enumerate().fold(0u32, |bits, (i, b)| bits | u32::from(*b) << (16 - 8 * i));

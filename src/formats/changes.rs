@@ -10,7 +10,7 @@ use arrow::array::RecordBatch;
 use eddyline_protocol::connector::action;
 use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_protocol::{ConnectorSpec, ErrorRecord};
-use eddyline_types::{Error, Result};
+use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 
 /// The kinds of records.
@@ -26,6 +26,9 @@ pub mod record {
     /// The table was truncated.
     pub const TRUNCATE: u8 = b'T';
 }
+
+/// Starts a text that says why the upstream value has none for its column. Since it is not UTF-8, no type reads it.
+pub const INVALID: &[u8] = b"\\\xff";
 
 const NULL: i32 = -1;
 const UNCHANGED: i32 = -2;
@@ -117,6 +120,10 @@ pub fn next_value<'a>(bytes: &mut &'a [u8]) -> Result<CdcValue<'a>> {
 /// The index of a column among the upstream columns. An exact match wins over a case-insensitive one.
 pub fn find_column<'a>(names: impl Iterator<Item = &'a str> + Clone, ours: &str) -> Option<usize> {
     names.clone().position(|name| name == ours).or_else(|| names.clone().position(|name| name.to_lowercase() == ours.to_lowercase()))
+}
+
+fn with_reason((error, column): RecordError, text: &[u8]) -> RecordError {
+    (text.strip_prefix(INVALID).map_or(error, |reason| Error::user(SqlState::INVALID_TEXT, String::from_utf8_lossy(reason))), column)
 }
 
 /// Turns packets into the rows of one table, each with its [`action`].
@@ -219,7 +226,7 @@ impl ChangeDecoder {
             for (at, source) in self.sources.iter().enumerate() {
                 match source.and_then(|source| values.get(source)) {
                     Some(_) if what == action::DELETE && !self.key.is_empty() && !self.key.contains(&at) => {}
-                    Some(CdcValue::Text(text)) => match row.set_text(at, text) {
+                    Some(CdcValue::Text(text)) => match row.set_text(at, text).map_err(|error| with_reason(error, text)) {
                         Err(error) if row.set(at, &Datum::Null).is_ok() => rejected.push(error),
                         set => set?,
                     },

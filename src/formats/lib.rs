@@ -28,7 +28,7 @@ pub mod testing;
 pub mod transcode;
 pub mod writer_pool;
 
-pub use binary::{base64, hexadecimal, to_base64};
+pub use binary::{base64, hexadecimal, to_base64, to_base64_url, to_hex};
 pub use convert::{ColumnDefaults, Datum, MissingColumns, RecordError, RowBatchBuilder};
 
 /// A schema as a registry or a file has it.

@@ -169,7 +169,7 @@ fn event(values: &PreparedEncoder<'_>, row: usize, kind: i16, source: &str, mill
 }
 
 /// `1.0` and `1.00` are one key, so they must have one partition and replace each other in a compacted topic.
-fn with_trimmed_numbers(keys: &RecordBatch) -> Result<RecordBatch> {
+pub fn with_trimmed_numbers(keys: &RecordBatch) -> Result<RecordBatch> {
     let trimmed = |column: &arrow::array::ArrayRef| {
         if *column.data_type() == eddyline_types::numeric::NUMERIC { eddyline_types::key::canonical(column) } else { Ok(column.clone()) }
     };

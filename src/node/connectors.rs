@@ -73,6 +73,8 @@ pub(super) fn open_source(
             offsets,
             defaults,
             capture,
+            checkpoints: spec.acknowledges().then(|| cdc_host(frontend.clone(), relation) as _),
+            name: String::new(),
             access: access.clone(),
             pace: paces.of(fragment),
             is_private: false,
@@ -85,8 +87,10 @@ pub(super) fn open_source(
             open_when_allowed(&spec.clone(), move || {
                 let catalog = meta.catalog();
                 let authorizer = ConnectorAuthorizer { vault: &vault, access: &start.access, catalog: &catalog };
-                let AuthorizedConnector { spec, redactor, access } = authorizer.connector(relation_of(&catalog, relation)?, &spec)?;
-                Ok(redactor.reader(eddyline_connect::open(&spec, ReaderStart { access, ..start.clone() })))
+                let source = relation_of(&catalog, relation)?;
+                let AuthorizedConnector { spec, redactor, access } = authorizer.connector(source, &spec)?;
+                let name = format!("eddyline-{relation}-{:x}", source.created_ms);
+                Ok(redactor.reader(eddyline_connect::open(&spec, ReaderStart { access, name, ..start.clone() })))
             })
         })
     })
@@ -170,13 +174,14 @@ impl Drop for FrontendGuard {
     }
 }
 
-/// Passes options changed by ALTER .. SET to running connectors.
+/// Passes options changed by ALTER .. SET and ALTER SECRET to running connectors.
 pub(super) async fn propagate_options(worker: StreamWorker, meta: MetaHandle) {
     let mut catalog = meta.watch_catalog();
     let mut earlier = Arc::default();
     while catalog.changed().await.is_ok() {
         let now = catalog.borrow_and_update().clone();
         worker.configure(&now, &earlier);
+        worker.reopen_for_secrets(&now, &earlier);
         earlier = now;
     }
 }

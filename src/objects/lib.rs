@@ -24,7 +24,7 @@ mod url;
 pub use disk_cache::DiskCacheStats;
 pub use local::{LocalFile, raise_open_file_limit};
 pub use service::CloudService;
-pub use signer::AwsSigner;
+pub use signer::{AwsKeys, AwsSigner};
 pub use temporary::TemporaryFile;
 pub use transport::RequestStats;
 pub use url::{check_store_host, install_tls, url_options};

@@ -2,8 +2,40 @@
 
 use eddyline_types::{Error, Result};
 use reqsign_aws_v4::{Credential, DefaultCredentialProvider, RequestSigner, StaticCredentialProvider};
-use reqsign_core::{Context, OsEnv, Signer};
+use reqsign_core::{Context, OsEnv, ProvideCredential, Signer};
 use std::collections::BTreeMap;
+
+/// The keys of an AWS identity.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AwsKeys {
+    pub access_key_id: String,
+    pub secret_access_key: String,
+    pub session_token: Option<String>,
+    /// In Unix milliseconds.
+    pub expires_ms: Option<u64>,
+}
+
+fn machine_context() -> Context {
+    crate::url::install_transport();
+    let context = Context::new().with_file_read(reqsign_file_read_tokio::TokioFileRead).with_env(OsEnv);
+    context.with_http_send(opendal::HttpTransporter::default())
+}
+
+impl AwsKeys {
+    /// From the environment, a profile, a web identity or the instance, as AWS's SDKs look them up.
+    pub async fn of_machine() -> Result<Self> {
+        let found = DefaultCredentialProvider::new().provide_credential(&machine_context()).await;
+        let found = found.map_err(|error| Error::unavailable(format!("could not load the machine's AWS credentials: {error}")))?;
+        let Credential { access_key_id, secret_access_key, session_token, expires_in } =
+            found.ok_or_else(|| Error::unavailable("the machine has no AWS credentials"))?;
+        Ok(AwsKeys {
+            access_key_id,
+            secret_access_key,
+            session_token,
+            expires_ms: expires_in.map(|at| at.as_second().max(0) as u64 * 1000),
+        })
+    }
+}
 
 /// Signs requests to one service.
 #[derive(Clone)]
@@ -14,13 +46,7 @@ impl AwsSigner {
     pub fn new(service: &str, region: &str, parameters: &BTreeMap<String, String>) -> Self {
         let signer = RequestSigner::new(service, region);
         let Some((id, secret)) = parameters.get("access_key_id").zip(parameters.get("secret_access_key")) else {
-            crate::url::install_transport();
-            let context = Context::new().with_file_read(reqsign_file_read_tokio::TokioFileRead).with_env(OsEnv);
-            return AwsSigner(Signer::new(
-                context.with_http_send(opendal::HttpTransporter::default()),
-                DefaultCredentialProvider::new(),
-                signer,
-            ));
+            return AwsSigner(Signer::new(machine_context(), DefaultCredentialProvider::new(), signer));
         };
         let keys = parameters
             .get("session_token")

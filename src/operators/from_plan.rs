@@ -98,9 +98,13 @@ pub fn chain_operator(spec: &ShardSpec<'_>, node: &OperatorNode, input: &SchemaR
         },
         OperatorKind::Sink(sink) => match &sink.log {
             None => Box::new(BlackholeOperator::new(sink.relation)),
-            Some(log) => {
-                Box::new(SinkLogWriter::new(log, sink.spec.writes_table(), input.clone(), &|id| spec.table(id), spec.handover.clone())?)
-            }
+            Some(log) => Box::new(SinkLogWriter::new(
+                log,
+                sink.spec.writes_table() || sink.spec.writes_documents(),
+                input.clone(),
+                &|id| spec.table(id),
+                spec.handover.clone(),
+            )?),
         },
         OperatorKind::Watermark(node) => Box::new(SplitWatermarks::new(node, input, &|id| spec.table(id))?),
         OperatorKind::LateRows(node) => {

@@ -14,6 +14,8 @@ use std::sync::{Arc, LazyLock};
 pub const POSTGRES_CDC: &str = "postgres-cdc";
 /// The connector of MySQL sources.
 pub const MYSQL_CDC: &str = "mysql-cdc";
+/// The connector of MongoDB sources.
+pub const MONGODB_CDC: &str = "mongodb-cdc";
 /// The connector of `CREATE TABLE .. FROM source`. The source is the only relation that such a table depends on.
 pub const CDC_TABLE: &str = "cdc-table";
 /// Its option with the name of the table at the source.
@@ -61,7 +63,7 @@ impl ConnectorSpec {
 
     /// Whether it reads the log of a database.
     pub fn is_cdc(&self) -> bool {
-        [POSTGRES_CDC, MYSQL_CDC].contains(&self.connector.as_str())
+        [POSTGRES_CDC, MYSQL_CDC, MONGODB_CDC].contains(&self.connector.as_str())
     }
 }
 

@@ -81,7 +81,34 @@ impl ConnectorSpec {
 
     /// Whether a sink writes into a table, here or in another database.
     pub fn writes_table(&self) -> bool {
-        ["postgres", "mysql", "jdbc", ICEBERG, TABLE_SINK].contains(&self.connector.as_str())
+        ["postgres", "mysql", "jdbc", "clickhouse", ICEBERG, TABLE_SINK].contains(&self.connector.as_str())
+    }
+
+    /// Whether a sink takes `type` in place of FORMAT, and upserts by default if it has a `primary_key`.
+    pub fn has_native_format(&self) -> bool {
+        [ICEBERG, "clickhouse"].contains(&self.connector.as_str()) || self.writes_documents()
+    }
+
+    /// Whether a sink writes documents into a search engine.
+    pub fn writes_documents(&self) -> bool {
+        ["opensearch", "elasticsearch"].contains(&self.connector.as_str())
+    }
+
+    /// Whether a source acknowledges its messages, after which the broker cannot deliver them again.
+    pub fn acknowledges(&self) -> bool {
+        let has_policy = self.options.get("consumer.ack_policy").is_some_and(|policy| !policy.eq_ignore_ascii_case("none"));
+        self.connector == "mqtt" || self.connector == "nats" && has_policy
+    }
+
+    /// The codec that all nodes must know before they can run this connector.
+    pub fn required_codec(&self) -> u8 {
+        match self.connector.as_str() {
+            ICEBERG => crate::codec::PREFIX_DISTRIBUTION,
+            crate::cdc::MONGODB_CDC | "nats" | "mqtt" | "kinesis" | "clickhouse" | "opensearch" | "elasticsearch" => {
+                crate::codec::PROCEDURAL_FUNCTIONS
+            }
+            _ => 0,
+        }
     }
 
     /// Whether a source is a table with snapshots, which a query reads directly.

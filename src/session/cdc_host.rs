@@ -3,8 +3,8 @@
 use crate::frontend::{ClientProtocol, Frontend, SessionOptions};
 use arrow::array::{AsArray, BinaryArray};
 use async_trait::async_trait;
-use eddyline_connect::Offsets;
 use eddyline_connect::cdc::{CdcHost, TableMigration};
+use eddyline_connect::{Offsets, SourceCheckpoints};
 use eddyline_env::spawn;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::cdc::REJECTED_VALUE_MARK;
@@ -38,9 +38,11 @@ impl FrontendCdcHost {
 /// The offsets of a source that has a job of its own, at the last commit of a snapshot.
 pub(crate) async fn committed_offsets(mut snapshot: StoreSnapshot, catalog: &Catalog, source: ObjectId) -> Result<Offsets> {
     let graph = catalog.jobs.get(&source.into()).map(|job| &job.graph);
-    let table = graph.and_then(|graph| match graph.fragments.first()?.head {
-        FragmentHead::Source { offsets, .. } => graph.table(offsets),
-        _ => None,
+    let table = graph.and_then(|graph| {
+        graph.fragments.iter().find_map(|fragment| match fragment.head {
+            FragmentHead::Source { offsets, .. } => graph.table(offsets),
+            _ => None,
+        })
     });
     let table = table.ok_or_else(|| Error::unavailable("the source is not in the catalog"))?;
     snapshot.register(table);
@@ -53,16 +55,24 @@ pub(crate) async fn committed_offsets(mut snapshot: StoreSnapshot, catalog: &Cat
 }
 
 #[async_trait]
-impl CdcHost for FrontendCdcHost {
+impl SourceCheckpoints for FrontendCdcHost {
     async fn durable_offsets(&self) -> Result<Offsets> {
         let point = self.frontend().await?.serving().pin(&[], ReadFreshness::Committed)?;
+        let is_table = point.catalog().relations.get(&self.source).is_some_and(|source| !source.is_cdc());
+        if is_table && point.catalog().staged.contains_key(&self.source) {
+            // A rollback would take its rows away.
+            return Ok(Offsets::new());
+        }
         committed_offsets(point.snapshot().clone(), point.catalog(), self.source).await
     }
 
     async fn request_checkpoint(&self) -> Result<()> {
         self.frontend().await?.coordinator().request(MetaRequest::RequestCheckpoint { job: self.source.into() }).await.map(drop)
     }
+}
 
+#[async_trait]
+impl CdcHost for FrontendCdcHost {
     async fn migrate(&self, table: Arc<Relation>, migration: TableMigration) -> Result<()> {
         self.frontend().await?.migrate_cdc_table(table, migration).await
     }

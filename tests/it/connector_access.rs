@@ -194,6 +194,11 @@ async fn every_file_that_an_option_names_follows_the_file_rules() {
                  {inline} = '-----BEGIN', {option} = '{path}')"
             )]
         }
+        "properties.https.ca.location" => vec![format!(
+            "CREATE SOURCE u.s (a int) WITH ({kafka}, properties.security.protocol = 'sasl_ssl', properties.sasl.mechanism = 'OAUTHBEARER', \
+             properties.sasl.oauthbearer.token.endpoint.url = 'https://{host}:{port}', properties.sasl.oauthbearer.client.id = 'a', \
+             properties.sasl.oauthbearer.client.secret = 'b', {option} = '{path}') FORMAT PLAIN ENCODE JSON"
+        )],
         _ => vec![format!("CREATE SOURCE u.s (a int) WITH ({kafka}, {option} = '{path}') FORMAT PLAIN ENCODE JSON")],
     };
     for option in options::all().filter(|option| option.value == OptionType::File) {

@@ -63,7 +63,7 @@ def test_wrong_redis_sinks_are_refused_and_lost_data_is_reported(server, redis):
         (sink("s", redis, "AVRO"), "JSON or TEMPLATE"),
         (sink("s", redis, "JSON", ttl="0s"), "ttl"),
         (sink("s", redis, "JSON").replace("p%40ss", "wrong"), "WRONGPASS"),
-        (sink("s", redis, "JSON").replace(redis.url, '["redis://a"]'), "Redis Cluster is not supported"),
+        (sink("s", redis, "JSON").replace(redis.url, f'["{redis.url[:-2]}"]'), "cluster support disabled"),
     ]:
         assert message in server.refusal(statement)[1]
     redis.call("SET", "f:1", "taken")

@@ -1,10 +1,11 @@
-//! CDC sources and sinks for PostgreSQL and MySQL.
+//! CDC sources and sinks for PostgreSQL and MySQL, and the source for MongoDB.
 //!
-//! Reading order: `login` (how a server is reached), [`cdc`] (what both sources share), `sink` (what both sinks share), then `postgres`
-//! and `mysql`.
+//! Reading order: `login` (how a server is reached), [`cdc`] (what all sources share), `sink` (what both sinks share), then `postgres`,
+//! `mysql` and `mongodb`.
 
 pub mod cdc;
 mod login;
+mod mongodb;
 mod mysql;
 mod postgres;
 pub(crate) mod sink;

@@ -52,6 +52,11 @@ fn escape(text: &str, out: &mut String) {
     }
 }
 
+/// The same, but letters of all scripts stay as they are, in a third of the bytes.
+fn escape_sparingly(text: &str, out: &mut String) {
+    text.chars().for_each(|c| if c.is_alphanumeric() { out.push(c) } else { escape(c.encode_utf8(&mut [0; 4]), out) });
+}
+
 /// Returns a function from a row to its partition path, with a trailing slash.
 pub(super) fn folders<'a>(levels: &'a [PartitionLevel], rows: &'a RecordBatch) -> impl Fn(usize) -> Result<String> + 'a {
     let texts: Vec<TextColumn<'a>> = levels.iter().map(|level| TextColumn::new(rows.column(level.column).as_ref())).collect();
@@ -69,7 +74,14 @@ pub(super) fn folders<'a>(levels: &'a [PartitionLevel], rows: &'a RecordBatch) -
                     let hour = format!("{day}-{}", &clock[..2]);
                     path += &hour[..hour.len() - dropped];
                 }
-                (Some(text), _) => escape(&text, &mut path),
+                (Some(text), _) => {
+                    let value_start = path.len();
+                    escape(&text, &mut path);
+                    if path.len() - start > NAME_BYTES {
+                        path.truncate(value_start);
+                        escape_sparingly(&text, &mut path);
+                    }
+                }
             }
             if path.len() - start > NAME_BYTES {
                 return Err(Error::user(

@@ -46,6 +46,8 @@ pub(crate) struct FileSinkWriter {
     writers: WriterPool,
     /// The newest batch, if it has to be repeated, and whether it is complete.
     repeated: Option<(BatchManifest, bool)>,
+    /// The store refuses deletes. Every manifest then stays, and fences without a listing.
+    keeps_manifests: bool,
 }
 
 fn fenced_error() -> Error {
@@ -61,6 +63,7 @@ impl FileSinkWriter {
             name: opening.name,
             writers: opening.resources.writers,
             repeated: None,
+            keeps_manifests: false,
         })
     }
 
@@ -84,6 +87,9 @@ impl FileSinkWriter {
         if !self.objects.put_if_absent(&name, text.into()).await? {
             return Err(fenced_error());
         }
+        if self.keeps_manifests {
+            return Ok(Vec::new());
+        }
         // Old manifests are deleted, so one can be created again by a writer that is far behind.
         let mut others = self.list().await?;
         others.retain(|other| *other != name);
@@ -101,7 +107,9 @@ impl FileSinkWriter {
         let rows = rows.project(&(0..rows.num_columns()).filter(is_stored).collect::<Vec<_>>())?;
         let prefix = chrono::DateTime::from_timestamp_millis(manifest.created_ms).unwrap_or_default().format(&self.spec.prefix).to_string();
         let put = |(folder, picks): (String, Vec<u32>)| {
-            let name = format!("{prefix}{folder}{}-{:020}.{}", self.name, manifest.start, self.spec.output.extension());
+            // A batch without a manifest may be repeated with other rows.
+            let attempt = if self.spec.exactly_once { String::new() } else { format!("-{:x}", manifest.created_ms) };
+            let name = format!("{prefix}{folder}{}-{:020}{attempt}.{}", self.name, manifest.start, self.spec.output.extension());
             let (rows, output, objects) = (rows.clone(), self.spec.output, self.objects.clone());
             async move {
                 if is_repeated && objects.stat(&name).await?.is_some() {
@@ -133,6 +141,9 @@ fn digest(rows: &RecordBatch) -> u64 {
 #[async_trait]
 impl SinkWriter for FileSinkWriter {
     async fn position(&mut self, first: i64) -> Result<Option<i64>> {
+        if !self.spec.exactly_once {
+            return Ok(None);
+        }
         let names = self.list().await?;
         let Some(newest) = names.iter().rfind(|name| !name.ends_with(DONE)) else { return Ok(Some(first)) };
         if self.objects.stat(newest).await?.is_some_and(|info| info.size_bytes > MAX_WHOLE_BYTES) {
@@ -189,12 +200,18 @@ impl SinkWriter for FileSinkWriter {
         }
         let repeated = self.repeated.take().map(|(manifest, _)| manifest);
         let new = BatchManifest { start, end: changes.end, created_ms: clock::unix_millis() as i64, digest };
+        if !self.spec.exactly_once {
+            return self.put_files(&new, &changes.rows, folders, false).await.map(|()| SinkWriteOutcome::All);
+        }
         let older = if repeated.is_some() { Vec::new() } else { self.claim(&new).await? };
         self.put_files(repeated.as_ref().unwrap_or(&new), &changes.rows, folders, repeated.is_some()).await?;
         self.objects.put(&format!("{}{DONE}", self.manifest_name(start)), "done".into()).await?;
         for name in older {
             // A failure only wastes space, and the next batch retries.
-            self.objects.delete(&name).await.ok();
+            if let Err(error) = self.objects.delete(&name).await {
+                self.keeps_manifests = error.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE;
+                break;
+            }
         }
         Ok(SinkWriteOutcome::All)
     }

@@ -23,6 +23,8 @@ pub(crate) struct FileSinkSpec {
     pub(super) prefix: String,
     pub(super) max_rows: usize,
     pub(super) rollover: Duration,
+    /// Without it there are no manifests, and the store only has to allow puts.
+    pub(super) exactly_once: bool,
 }
 
 impl FileSinkSpec {
@@ -51,17 +53,30 @@ impl FileSinkSpec {
         let prefix = time_folders(options.text("path_partition_prefix").unwrap_or_default())?;
         let max_rows = options.number("max_row_count", 1, 1_000_000)? as usize;
         let rollover = Duration::from_secs(options.number("rollover_seconds", 0, 10)?.min(86_400));
+        let exactly_once = options.flag("exactly_once", true)?;
         options.finish(&format!("connector \"{}\"", spec.connector))?;
-        Ok(FileSinkSpec { url, output, levels, prefix, max_rows, rollover })
+        Ok(FileSinkSpec { url, output, levels, prefix, max_rows, rollover, exactly_once })
     }
 
-    /// Checks that the directory is writable.
-    pub(crate) async fn check_connection(&self) -> Result<()> {
+    /// Checks that the directory is writable. Returns warnings.
+    pub(crate) async fn check_connection(&self) -> Result<Vec<String>> {
         let (objects, name) =
             (ObjectStorage::open(&self.url)?, format!("{}probe-{:016x}", super::sink::MANIFESTS, eddyline_env::random::next_u64()));
+        if !self.exactly_once {
+            objects.put(&name, "eddyline".into()).await?;
+            objects.delete(&name).await.ok();
+            return Ok(Vec::new());
+        }
         objects.put_if_absent(&name, "eddyline".into()).await?;
+        let readable = async { objects.get(&name).await.and(objects.list_folder(super::sink::MANIFESTS).await) };
+        readable.await.map_err(|error| error.with_hint("With exactly_once = 'false', the sink only needs to put objects."))?;
         objects.probe_conditional_write(&name, "eddyline".into()).await;
-        objects.delete(&name).await
+        match objects.delete(&name).await {
+            Err(error) if error.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE => {
+                Ok(vec![format!("the sink may not delete objects, so its manifests in {} accumulate", super::sink::MANIFESTS)])
+            }
+            deleted => deleted.map(|()| Vec::new()),
+        }
     }
 }
 

@@ -18,6 +18,7 @@ async fn writer(folder: &Path, first: i64) -> (FileSinkWriter, Option<i64>) {
         relation: Default::default(),
         name: "s".into(),
         timelines: vec![],
+        created: Default::default(),
         spec,
         key: vec![],
         mode: SinkMode::Appends,

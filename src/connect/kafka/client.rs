@@ -1,16 +1,17 @@
 //! librdkafka clients and their settings. They reconnect indefinitely and report errors to a context.
 
-use super::KafkaConnection;
+use super::tokens::KafkaHandle;
+use super::{KafkaConnection, TopicSelection};
 use crate::Offsets;
 use eddyline_env::clock::{self, Instant};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use parking_lot::Mutex;
 use rdkafka::Statistics;
-use rdkafka::client::ClientContext;
-use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
-use rdkafka::consumer::{ConsumerContext, StreamConsumer};
+use rdkafka::client::{Client, ClientContext};
+use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel};
+use rdkafka::consumer::{BaseConsumer, ConsumerContext, StreamConsumer};
 use rdkafka::error::KafkaError;
-use rdkafka::producer::{DeliveryResult, ProducerContext};
+use rdkafka::producer::{BaseProducer, DeliveryResult, ProducerContext};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,12 +23,14 @@ pub(crate) struct KafkaClientContext(Arc<Mutex<ClientStatus>>);
 #[derive(Debug, Default)]
 struct ClientStatus {
     reason: Option<String>,
+    /// Why there is no valid token. It is the cause of any other error.
+    token_error: Option<String>,
     /// The number of errors so far.
     count: u64,
     /// When an error was last logged.
     logged: Option<Instant>,
-    /// End offsets by partition.
-    ends: BTreeMap<i32, i64>,
+    /// End offsets by topic and partition.
+    ends: BTreeMap<(String, i32), i64>,
     /// The first delivery failure.
     undelivered: Option<KafkaError>,
 }
@@ -41,8 +44,9 @@ impl ClientContext for KafkaClientContext {
     }
 
     fn stats(&self, statistics: Statistics) {
-        let partitions = statistics.topics.values().flat_map(|t| t.partitions.values());
-        let ends = partitions.filter(|p| p.partition >= 0 && p.ls_offset >= 0).map(|p| (p.partition, p.ls_offset));
+        let partitions = statistics.topics.values().flat_map(|t| t.partitions.values().map(|p| (&t.topic, p)));
+        let ends =
+            partitions.filter(|(_, p)| p.partition >= 0 && p.ls_offset >= 0).map(|(topic, p)| ((topic.clone(), p.partition), p.ls_offset));
         self.0.lock().ends.extend(ends);
     }
 
@@ -63,7 +67,12 @@ impl ClientContext for KafkaClientContext {
 impl KafkaClientContext {
     /// The last error.
     pub(crate) fn last(&self) -> Option<String> {
-        self.0.lock().reason.clone()
+        let status = self.0.lock();
+        status.token_error.as_ref().or(status.reason.as_ref()).cloned()
+    }
+
+    pub(super) fn set_token_error(&self, error: Option<String>) {
+        self.0.lock().token_error = error;
     }
 
     /// The number of errors so far.
@@ -72,8 +81,8 @@ impl KafkaClientContext {
     }
 
     /// The known end offsets.
-    pub(crate) fn ends(&self) -> Offsets {
-        self.0.lock().ends.iter().map(|(partition, end)| (partition.to_string(), end.to_string())).collect()
+    pub(crate) fn ends(&self, topics: &TopicSelection) -> Offsets {
+        self.0.lock().ends.iter().map(|((topic, partition), end)| (topics.split(topic, *partition), end.to_string())).collect()
     }
 
     /// The first delivery failure since the last call.
@@ -122,12 +131,13 @@ pub(crate) async fn wait_for_persistent_error(consumer: &Consumer, grace_period:
 pub(crate) fn settings(connection: &KafkaConnection, ours: &[(&str, &str)]) -> Result<ClientConfig> {
     // Without this, OpenSSL frees its state at exit, and a client thread that is still running crashes the process.
     openssl_sys::init();
+    let first_backoff: u64 = connection.settings.get("reconnect.backoff.ms").and_then(|ms| ms.parse().ok()).unwrap_or(0);
     let mut config = ClientConfig::new();
     config
         .set("socket.connection.setup.timeout.ms", "5000")
-        .set("reconnect.backoff.max.ms", "1000")
+        .set("reconnect.backoff.max.ms", first_backoff.max(1000).to_string())
         .set("allow.auto.create.topics", "false");
-    for (name, value) in ours.iter().copied().chain(connection.0.iter().map(|(n, v)| (n.as_str(), v.as_str()))) {
+    for (name, value) in ours.iter().copied().chain(connection.settings.iter().map(|(n, v)| (n.as_str(), v.as_str()))) {
         config.set(name, value);
     }
     config.create_native_config().map_err(|e| {
@@ -141,9 +151,7 @@ pub(crate) fn settings(connection: &KafkaConnection, ours: &[(&str, &str)]) -> R
 }
 
 /// Settings of a consumer.
-pub(crate) const CONSUMER: [(&str, &str); 8] = [
-    // Names the client in the brokers' logs; nothing is committed to the group.
-    ("group.id", "eddyline"),
+pub(crate) const CONSUMER: [(&str, &str); 7] = [
     ("enable.auto.commit", "false"),
     ("enable.auto.offset.store", "false"),
     // The reader handles out-of-range offsets itself, so nothing is skipped silently.
@@ -155,17 +163,51 @@ pub(crate) const CONSUMER: [(&str, &str); 8] = [
     ("receive.message.max.bytes", "2000000000"),
 ];
 
-/// The error for a client that cannot be created.
-pub(crate) fn refused(error: KafkaError) -> Error {
-    Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("could not create a Kafka client: {error}"))
+/// A client that is supplied with tokens, if it needs any.
+pub(super) fn create<C: KafkaHandle + FromClientConfigAndContext<KafkaClientContext>>(
+    connection: &KafkaConnection,
+    config: &ClientConfig,
+) -> Result<Arc<C>> {
+    let created = config.create_with_context(KafkaClientContext::default());
+    let client = Arc::new(created.map_err(|error| crate::options::refused(format!("could not create a Kafka client: {error}")))?);
+    if let Some(issuer) = connection.issuer.clone() {
+        issuer.supply(Arc::<C>::downgrade(&client));
+    }
+    Ok(client)
+}
+
+/// Without a `group`, the default only names the client in the brokers' logs, and nothing is committed to it.
+pub(super) fn consumer_settings(connection: &KafkaConnection, group: Option<&str>) -> Result<ClientConfig> {
+    let mut config = settings(connection, &CONSUMER)?;
+    config.set("group.id", group.map_or_else(|| format!("{}eddyline", connection.group_prefix), str::to_owned));
+    Ok(config)
 }
 
 /// A consumer without partitions. Requires a Tokio runtime.
-pub(crate) fn consumer(connection: &KafkaConnection, group: Option<&str>) -> Result<Consumer> {
-    let mut config = settings(connection, &CONSUMER)?;
-    config.set("statistics.interval.ms", "2000");
-    if let Some(group) = group {
-        config.set("group.id", group);
+pub(crate) fn consumer(connection: &KafkaConnection, group: Option<&str>) -> Result<Arc<Consumer>> {
+    create(connection, consumer_settings(connection, group)?.set("statistics.interval.ms", "2000"))
+}
+
+impl KafkaHandle for Consumer {
+    fn native(&self) -> &Client<KafkaClientContext> {
+        rdkafka::consumer::Consumer::client(self)
     }
-    config.create_with_context(KafkaClientContext::default()).map_err(refused)
+}
+
+impl KafkaHandle for BaseConsumer<KafkaClientContext> {
+    fn native(&self) -> &Client<KafkaClientContext> {
+        rdkafka::consumer::Consumer::client(self)
+    }
+}
+
+impl KafkaHandle for BaseProducer<KafkaClientContext> {
+    fn native(&self) -> &Client<KafkaClientContext> {
+        rdkafka::producer::Producer::client(self)
+    }
+}
+
+impl KafkaHandle for rdkafka::admin::AdminClient<KafkaClientContext> {
+    fn native(&self) -> &Client<KafkaClientContext> {
+        self.inner()
+    }
 }

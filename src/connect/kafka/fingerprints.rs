@@ -1,6 +1,6 @@
 //! Fingerprints of consumed messages, which identify a partition's log. Offsets alone cannot detect a recreated topic.
 //!
-//! They are stored among the offsets as notes with negative numeric names and numeric values, which release b363a0d ignores.
+//! They are stored among the offsets as notes. With one topic their names and values are numbers, which release b363a0d ignores.
 
 use crate::{Offsets, is_split_of};
 use rdkafka::Message;
@@ -42,34 +42,34 @@ pub(super) struct LogFingerprint {
     pub(super) last: Option<(MessageFingerprint, i64)>,
 }
 
-fn name(partition: i32, note: i64) -> String {
-    (-1 - i64::from(partition) * NOTES - note).to_string()
+fn name(split: &str, note: i64) -> String {
+    split.parse::<i64>().map_or_else(|_| format!("-{note} {split}"), |partition| (-1 - partition * NOTES - note).to_string())
 }
 
 /// The note written by a shard without partitions, so that it recognizes later partitions as new.
 pub(super) fn started_note(shard: u32) -> (String, String) {
-    (name(shard as i32, 3), "0".to_owned())
+    (name(&shard.to_string(), 3), "0".to_owned())
 }
 
 /// Whether an offset or a note belongs to a shard.
 pub(super) fn is_own(split: &str, index: u32, count: u32) -> bool {
     match split.parse::<i64>() {
         Ok(note @ ..0) => is_split_of(&((-1 - note) / NOTES).to_string(), index, count),
-        _ => is_split_of(split, index, count),
+        _ => is_split_of(split.split_once(' ').map_or(split, |(_, noted)| noted), index, count),
     }
 }
 
 impl LogFingerprint {
-    pub(super) fn read(offsets: &Offsets, partition: i32) -> Self {
-        let number = |note: i64| offsets.get(&name(partition, note))?.parse::<i64>().ok();
+    pub(super) fn read(offsets: &Offsets, split: &str) -> Self {
+        let number = |note: i64| offsets.get(&name(split, note))?.parse::<i64>().ok();
         let mark = |note: i64| number(note).filter(|n| *n != 0).map(|n| MessageFingerprint { offset: (n >> 32) as u32, hash: n as u32 });
         LogFingerprint { first: mark(0), last: mark(1).zip(number(2)) }
     }
 
-    pub(super) fn write(self, partition: i32, offsets: &mut Offsets) {
+    pub(super) fn write(self, split: &str, offsets: &mut Offsets) {
         let (last, millis) = self.last.map_or((0, 0), |(mark, millis)| (mark.number(), millis));
         let numbers = [self.first.map_or(0, MessageFingerprint::number), last, millis];
-        offsets.extend((0..).zip(numbers).map(|(note, number)| (name(partition, note), number.to_string())));
+        offsets.extend((0..).zip(numbers).map(|(note, number)| (name(split, note), number.to_string())));
     }
 }
 
@@ -81,8 +81,8 @@ mod tests {
     fn marks_stay_with_their_partition() {
         let mark = MessageFingerprint { offset: u32::MAX, hash: 7 };
         let (fingerprints, mut offsets) = (LogFingerprint { first: None, last: Some((mark, 9)) }, Offsets::new());
-        fingerprints.write(5, &mut offsets);
-        assert_eq!((LogFingerprint::read(&offsets, 5), LogFingerprint::read(&offsets, 4)), (fingerprints, LogFingerprint::default()));
+        fingerprints.write("5", &mut offsets);
+        assert_eq!((LogFingerprint::read(&offsets, "5"), LogFingerprint::read(&offsets, "4")), (fingerprints, LogFingerprint::default()));
         assert!(offsets.keys().all(|note| crate::is_note(note) && is_own(note, 2, 3) && note.parse::<i32>().is_ok()));
         assert_eq!(mark.offset((3 << 32) + 5), (3 << 32) - 1);
     }

@@ -3,20 +3,26 @@
 //! Each partition is a split. Its offset is source state, committed in the same epoch as its rows, so each message is read exactly
 //! once without a consumer group.
 //!
-//! Reading order: this file (options), [`client`] (librdkafka), `fingerprints` (log identity), [`partitions`] (start offsets),
-//! [`rows`] (decoding), [`reader`], [`sink`].
+//! Reading order: this file and `connection` (options), [`client`] (librdkafka), `tokens` (OAuth and IAM), `topics`, `fingerprints`
+//! (log identity), [`partitions`] (start offsets), [`reader`], [`sink`].
 
 mod client;
+mod connection;
 mod fingerprints;
+mod message;
 mod partitions;
 mod reader;
-mod rows;
 mod sink;
+mod token_unsafe;
+mod tokens;
+mod topics;
 
+use connection::KafkaConnection;
 use reader::KafkaReader;
 pub(crate) use sink::{KafkaSinkSpec, KafkaWriter, check_sink_connection};
+use topics::TopicSelection;
 
-use crate::messages::MessageFormat;
+use crate::message_rows::MessageColumns;
 use crate::options::{OptionReader, invalid};
 use crate::shared_reader::{BoundedReader, SharedReader};
 use crate::{Offsets, ReaderStart};
@@ -54,89 +60,31 @@ pub(crate) enum StartupMode {
     Offsets(BTreeMap<i32, i64>),
 }
 
-/// What a message carries besides its value.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum MessageMetadata {
-    Key,
-    /// The value, as a JSON document.
-    Payload,
-    Partition,
-    Offset,
-    Timestamp,
-    /// The value of the first header with this name.
-    Header(String),
-}
-
 /// The connector's settings.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub(crate) struct KafkaSpec {
-    pub(crate) topic: String,
-    pub(crate) start: StartupMode,
-    /// The INCLUDE columns.
-    pub(crate) include: Vec<(usize, MessageMetadata)>,
-    pub(crate) format: MessageFormat,
+    topics: TopicSelection,
+    start: StartupMode,
+    columns: MessageColumns,
     /// The consumer group that offsets are committed to, for monitoring.
-    pub(crate) group: Option<String>,
-    pub(crate) connection: KafkaConnection,
-}
-
-/// Broker connection settings, by librdkafka's names.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct KafkaConnection(BTreeMap<String, String>);
-
-/// Settings that are passed on as they are.
-const CLIENT_SETTINGS: [&str; 10] = [
-    "security.protocol",
-    "sasl.mechanism",
-    "sasl.username",
-    "sasl.password",
-    "ssl.ca.location",
-    "ssl.certificate.location",
-    "ssl.key.location",
-    "ssl.key.password",
-    "ssl.endpoint.identification.algorithm",
-    "client.id",
-];
-
-impl KafkaConnection {
-    fn parse(options: &mut OptionReader<'_>) -> Result<Self> {
-        let servers = options.required("properties.bootstrap.server", "addresses such as 'host:9092,other:9092'")?;
-        let mut client = BTreeMap::from([("bootstrap.servers".to_owned(), servers.to_owned())]);
-        for name in CLIENT_SETTINGS {
-            if let Some(value) = options.text(&format!("properties.{name}")) {
-                client.insert(name.to_owned(), value.to_owned());
-            }
-        }
-        Ok(KafkaConnection(client))
-    }
+    group: Option<String>,
+    connection: KafkaConnection,
 }
 
 impl KafkaSpec {
     /// Reads and checks the options.
     pub(crate) fn parse(spec: &ConnectorSpec) -> Result<Self> {
         let mut options = OptionReader::new(&spec.options);
-        let topic = options.required("topic", "the topic's name")?.to_owned();
-        let connection = KafkaConnection::parse(&mut options)?;
+        let topics = TopicSelection::parse(&mut options)?;
+        let connection = KafkaConnection::parse(&mut options, false)?;
         let group = options.text("properties.group.id").map(str::to_owned);
         let start = start(&mut options)?;
-        let mut include = Vec::new();
-        for (name, column) in spec.options.iter().filter_map(|(n, column)| Some((n.strip_prefix("include.")?, column))) {
-            options.text(&format!("include.{name}"));
-            let part = match name {
-                "key" => MessageMetadata::Key,
-                "payload" if spec.format == "plain" && matches!(spec.encode.as_str(), "json" | "") => MessageMetadata::Payload,
-                "payload" => return Err(Error::unsupported("INCLUDE PAYLOAD needs FORMAT PLAIN ENCODE JSON")),
-                "partition" => MessageMetadata::Partition,
-                "offset" => MessageMetadata::Offset,
-                "timestamp" => MessageMetadata::Timestamp,
-                other => MessageMetadata::Header(other.strip_prefix("header.").unwrap_or(other).to_owned()),
-            };
-            let place = spec.columns.iter().position(|c| c.name == *column);
-            include.push((place.ok_or_else(|| Error::internal(format!("column \"{column}\" of INCLUDE is not there")))?, part));
+        if matches!(start, StartupMode::Offsets(_)) && !matches!(topics, TopicSelection::One(_)) {
+            return Err(crate::options::refused("option \"scan.startup.offsets\" needs a source with one topic"));
         }
+        let columns = MessageColumns::parse(spec, &mut options, &["subject"])?;
         options.finish("connector \"kafka\"")?;
-        let format = MessageFormat::parse(spec, spec.columns.len() - include.len())?;
-        let spec = KafkaSpec { topic, start, include, format, group, connection };
+        let spec = KafkaSpec { topics, start, columns, group, connection };
         // librdkafka validates values and their combinations.
         client::settings(&spec.connection, &client::CONSUMER)?;
         Ok(spec)
@@ -169,17 +117,18 @@ fn start(options: &mut OptionReader<'_>) -> Result<StartupMode> {
     }
 }
 
-/// Checks that the brokers respond and the topic exists.
-pub(crate) async fn check_connection(source: ConnectorSpec) -> Result<()> {
+/// Checks that the brokers respond and have the named topics.
+pub(crate) async fn count_topics(source: ConnectorSpec) -> Result<usize> {
     let spec = KafkaSpec::parse(&source)?;
-    // An invalid schema file must fail the statement.
-    spec.format.decoder(eddyline_formats::RowBatchBuilder::new(&source.columns, &Default::default()))?;
-    let consumer = Arc::new(client::consumer(&spec.connection, None)?);
+    spec.columns.check_schema(&source).await?;
+    spec.connection.check_token().await?;
+    let consumer = client::consumer(&spec.connection, None)?;
     let asking = consumer.clone();
-    let asked = spawn::blocking(move || partitions::list(&asking, &spec.topic).map(drop));
+    let grace_period = spec.connection.timeout(CONNECT_TIMEOUT);
+    let asked = spawn::blocking(move || Ok(spec.topics.partitions(&asking, spec.connection.timeout(partitions::TIMEOUT))?.len()));
     tokio::select! {
         answer = asked => answer.map_err(|e| Error::internal(format!("a question to Kafka ended: {e}")))?,
-        error = client::wait_for_persistent_error(&consumer, CONNECT_TIMEOUT) => Err(error),
+        error = client::wait_for_persistent_error(&consumer, grace_period) => Err(error),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Partition discovery and start offsets. These calls block.
 
-use super::client::{CONSUMER, Consumer, KafkaClientContext, refused, settings};
+use super::client::{Consumer, KafkaClientContext, consumer_settings, create};
 use super::fingerprints::{LogFingerprint, MessageFingerprint};
 use super::{KafkaSpec, StartupMode};
 use eddyline_types::{Error, Result, SqlState};
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long brokers may take to answer.
-const TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A fetch can be slow under a quota or from tiered storage. This is librdkafka's `socket.timeout.ms`, which bounds the reader's own
 /// fetches: with less, a topic that can be read could never be resumed.
@@ -33,9 +33,9 @@ pub(crate) struct StartOffset {
 }
 
 /// The partitions of a topic.
-pub(crate) fn list(consumer: &Consumer, topic: &str) -> Result<Vec<i32>> {
+pub(crate) fn list(consumer: &Consumer, topic: &str, timeout: Duration) -> Result<Vec<i32>> {
     let answer =
-        consumer.fetch_metadata(Some(topic), TIMEOUT).map_err(|e| consumer.context().unavailable("Kafka cannot be reached", &e))?;
+        consumer.fetch_metadata(Some(topic), timeout).map_err(|e| consumer.context().unavailable("Kafka cannot be reached", &e))?;
     let found = answer.topics().iter().find(|t| t.name() == topic);
     let partitions: Vec<i32> = found.iter().flat_map(|t| t.partitions()).map(|p| p.id()).collect();
     if partitions.is_empty() {
@@ -89,25 +89,27 @@ fn verdict(saved: i64, PartitionProbe { low, high, first, last }: PartitionProbe
 pub(super) fn start_offsets(
     consumer: &Consumer,
     spec: &KafkaSpec,
+    topic: &str,
     wanted: &[(i32, Option<SavedOffset>)],
     start: &StartupMode,
 ) -> Result<Vec<StartOffset>> {
+    let timeout = spec.connection.timeout(TIMEOUT);
     let failed = |e| consumer.context().unavailable("could not fetch offsets from Kafka", &e);
-    let ends =
-        wanted.iter().map(|(partition, _)| Ok((*partition, consumer.fetch_watermarks(&spec.topic, *partition, TIMEOUT).map_err(failed)?)));
+    let ends = wanted.iter().map(|(partition, _)| Ok((*partition, consumer.fetch_watermarks(topic, *partition, timeout).map_err(failed)?)));
     let ends: BTreeMap<i32, (i64, i64)> = ends.collect::<Result<_>>()?;
     let saved = || wanted.iter().filter_map(|(partition, saved)| Some((*partition, (*saved)?)));
-    let last = compare(spec, &ends, saved().filter_map(|(partition, at)| Some((partition, at.offset, at.fingerprints.last?.0))))?;
+    let last = compare(spec, topic, &ends, saved().filter_map(|(partition, at)| Some((partition, at.offset, at.fingerprints.last?.0))))?;
     let is_suspect = |(partition, at): &(i32, SavedOffset)| at.offset > ends[partition].1 || last.get(partition) == Some(&false);
     let first = compare(
         spec,
+        topic,
         &ends,
         saved().filter(is_suspect).filter_map(|(partition, at)| Some((partition, at.offset, at.fingerprints.first?))),
     )?;
     let from_time = |partition: i32, millis: i64| {
         let mut asked = TopicPartitionList::new();
-        asked.add_partition_offset(&spec.topic, partition, Offset::Offset(millis)).map_err(failed)?;
-        let found = consumer.offsets_for_times(asked, TIMEOUT).map_err(failed)?.find_partition(&spec.topic, partition).map(|p| p.offset());
+        asked.add_partition_offset(topic, partition, Offset::Offset(millis)).map_err(failed)?;
+        let found = consumer.offsets_for_times(asked, timeout).map_err(failed)?.find_partition(topic, partition).map(|p| p.offset());
         Ok::<_, Error>(if let Some(Offset::Offset(offset)) = found { offset } else { ends[&partition].1 })
     };
     let mut start_offsets = Vec::new();
@@ -154,6 +156,7 @@ pub(super) fn start_offsets(
 /// Whether the fingerprinted messages are unchanged, by partition. Omits messages removed by retention or compaction.
 fn compare(
     spec: &KafkaSpec,
+    topic: &str,
     ends: &BTreeMap<i32, (i64, i64)>,
     fingerprints: impl Iterator<Item = (i32, i64, MessageFingerprint)>,
 ) -> Result<BTreeMap<i32, bool>> {
@@ -164,30 +167,31 @@ fn compare(
     if open.is_empty() {
         return Ok(found);
     }
-    let mut config = settings(&spec.connection, &CONSUMER)?;
+    let mut config = consumer_settings(&spec.connection, None)?;
     config
         .set("enable.partition.eof", "true")
         .set("fetch.wait.max.ms", "10")
         .set("queued.min.messages", "1")
         .set("fetch.queue.backoff.ms", "10");
-    let probe: BaseConsumer<KafkaClientContext> =
-        config.set("max.partition.fetch.bytes", "65536").create_with_context(KafkaClientContext::default()).map_err(refused)?;
+    let probe = create::<BaseConsumer<KafkaClientContext>>(&spec.connection, config.set("max.partition.fetch.bytes", "65536"))?;
     let failed = |e| probe.context().unavailable("could not fetch a previously read message from Kafka", &e);
     let mut list = TopicPartitionList::new();
     for (partition, (offset, _)) in &open {
-        list.add_partition_offset(&spec.topic, *partition, Offset::Offset(*offset)).map_err(failed)?;
+        list.add_partition_offset(topic, *partition, Offset::Offset(*offset)).map_err(failed)?;
     }
     probe.assign(&list).map_err(failed)?;
     while !open.is_empty() {
         let (partition, seen) = match probe.poll(FETCH_TIMEOUT).ok_or(KafkaError::NoMessageReceived).map_err(failed)? {
             Ok(message) => (message.partition(), Some((message.offset(), MessageFingerprint::of(&message)))),
             Err(KafkaError::PartitionEOF(partition)) => (partition, None),
+            // Reading needs no access to the consumer group.
+            Err(error) if error.rdkafka_error_code() == Some(rdkafka::types::RDKafkaErrorCode::GroupAuthorizationFailed) => continue,
             Err(error) => return Err(failed(error)),
         };
         if let Some((offset, mark)) = open.remove(&partition) {
             found.extend(seen.filter(|(at, _)| *at == offset).map(|(_, seen)| (partition, seen == mark)));
             let mut done = TopicPartitionList::new();
-            done.add_partition(&spec.topic, partition);
+            done.add_partition(topic, partition);
             probe.pause(&done).map_err(failed)?;
         }
     }
@@ -196,6 +200,7 @@ fn compare(
 
 #[cfg(test)]
 mod tests {
+    use super::super::client::settings;
     use super::*;
     use eddyline_protocol::ConnectorSpec;
     use rdkafka::message::{OwnedMessage, Timestamp};
@@ -218,7 +223,7 @@ mod tests {
         // The client backs off for 500 ms after each error.
         cluster.request_errors(RDKafkaApiKey::Fetch, &[RDKafkaRespErr::RD_KAFKA_RESP_ERR_REPLICA_NOT_AVAILABLE; 20]);
         let start = eddyline_env::clock::now();
-        let found = compare(&spec, &[(0, (0, 1))].into(), [(0, 1, MessageFingerprint::of(&message))].into_iter());
+        let found = compare(&spec, "t", &[(0, (0, 1))].into(), [(0, 1, MessageFingerprint::of(&message))].into_iter());
         assert_eq!(found.expect("the fetch succeeds"), [(0, true)].into());
         assert!(start.elapsed() > TIMEOUT, "the fetch was not delayed");
     }

@@ -5,10 +5,12 @@
 
 use super::client::{Consumer, consumer};
 use super::fingerprints::{self, LogFingerprint, MessageFingerprint};
-use super::partitions::{SavedOffset, StartOffset, list, start_offsets};
-use super::rows::{MessageOutcome, MessageRows, position};
+use super::message::{KafkaMessage, position};
+use super::partitions::{SavedOffset, StartOffset, TIMEOUT, start_offsets};
+use super::topics::{PartitionKey, TopicNumbers, TopicSelection};
 use super::{KafkaSpec, StartupMode};
 use crate::in_flight::InFlightRequest;
+use crate::message_rows::{MessageOutcome, MessageRows};
 use crate::shared_reader::BoundedReader;
 use crate::{Offsets, ReaderStart, SourceBatch, SourceReader, error_at, is_note, is_split_of};
 use async_trait::async_trait;
@@ -37,38 +39,45 @@ const BATCH_BYTES: usize = 8 << 20;
 /// Exceeds the client's prefetch queue: after this many messages, its end offsets are newer than any pause.
 const TURNOVER_ROWS: usize = 1_000_000;
 
+struct PartitionDiscovery {
+    /// The partitions of all shards, by topic.
+    all: BTreeMap<String, Vec<i32>>,
+    /// Those to assign, with their topics.
+    found: Vec<(String, StartOffset)>,
+}
+
 /// One shard's Kafka consumer and its offsets.
 pub(crate) struct KafkaReader {
     spec: Arc<KafkaSpec>,
     index: u32,
     count: u32,
+    topics: TopicNumbers,
     rows: MessageRows,
     consumer: Option<Arc<Consumer>>,
     /// The next offset of each partition.
-    positions: BTreeMap<i32, SavedOffset>,
+    positions: BTreeMap<PartitionKey, SavedOffset>,
     /// The assigned partitions, with their last emitted offsets.
-    assigned: BTreeMap<i32, i64>,
+    assigned: BTreeMap<PartitionKey, i64>,
     changed: Offsets,
-    /// Returns the topic's partition count and the start offsets.
-    discovery: InFlightRequest<Result<(usize, Vec<StartOffset>)>>,
+    discovery: InFlightRequest<Result<PartitionDiscovery>>,
     is_discovering: bool,
     has_discovered: bool,
     discover_at: Instant,
     /// The source has run before: a partition without an offset is new and is read from its beginning.
     has_begun: bool,
     /// Exclusive stop offsets.
-    bound: BTreeMap<i32, i64>,
+    bound: BTreeMap<PartitionKey, i64>,
     /// A message that waits for its schema.
     held: Option<(OwnedMessage, u32)>,
     outage: Option<String>,
     /// The end offsets and outage reported in the last batch.
     reported: (Offsets, Option<String>),
     /// For a source with a watermark: the partitions of the buffered rows.
-    runs: Option<Vec<(i32, usize)>>,
+    runs: Option<Vec<(PartitionKey, usize)>>,
     /// Rows since the client's queue was last empty; `None` if it was just drained.
     undrained: Option<usize>,
     /// The end offsets when the partitions were assigned.
-    first_ends: BTreeMap<i32, i64>,
+    first_ends: BTreeMap<PartitionKey, i64>,
     /// See [`SourceBatch::share`].
     share: Option<f64>,
     /// As reported in the last batch.
@@ -85,16 +94,15 @@ impl KafkaReader {
     pub(crate) fn new(source: &ConnectorSpec, start: &ReaderStart, has_begun: bool) -> Result<Self> {
         let spec = Arc::new(KafkaSpec::parse(source)?);
         let mut positions = BTreeMap::new();
+        let mut topics = TopicNumbers::new(&spec.topics);
         for (split, offset) in start.offsets.iter().filter(|(split, _)| !is_note(split)) {
-            let bad = |_| Error::corruption(format!("the saved offset \"{offset}\" of partition \"{split}\" is no number"));
-            let partition = split.parse::<i32>().map_err(bad)?;
-            positions.insert(
-                partition,
-                SavedOffset { offset: offset.parse().map_err(bad)?, fingerprints: LogFingerprint::read(&start.offsets, partition) },
-            );
+            let bad = || Error::corruption(format!("the saved offset \"{offset}\" of partition \"{split}\" is no number"));
+            let (partition, offset) = topics.of_split(split).zip(offset.parse().ok()).ok_or_else(bad)?;
+            positions.insert(partition, SavedOffset { offset, fingerprints: LogFingerprint::read(&start.offsets, split) });
         }
         Ok(KafkaReader {
-            rows: MessageRows::new(source, spec.clone(), &start.defaults)?,
+            rows: MessageRows::new(source, &spec.columns, &start.defaults)?,
+            topics,
             spec,
             index: start.index,
             count: start.count,
@@ -126,7 +134,7 @@ impl KafkaReader {
         if let Some(consumer) = &self.consumer {
             return Ok(consumer.clone());
         }
-        let made = Arc::new(consumer(&self.spec.connection, self.spec.group.as_deref())?);
+        let made = consumer(&self.spec.connection, self.spec.group.as_deref())?;
         self.consumer = Some(made.clone());
         Ok(made)
     }
@@ -136,13 +144,20 @@ impl KafkaReader {
         let (consumer, spec, index, count) = (self.consumer()?, self.spec.clone(), self.index, self.count);
         let (positions, assigned) = (self.positions.clone(), self.assigned.clone());
         let start = if self.has_begun { StartupMode::Earliest } else { spec.start.clone() };
+        let mut topics = self.topics.clone();
         let ask = move || {
             if spec.group.is_some() {
-                commit_group_offsets(&consumer, &spec.topic, &positions);
+                commit_group_offsets(&consumer, &topics, &positions);
             }
-            let all = list(&consumer, &spec.topic)?;
-            let own = all.iter().filter(|p| is_split_of(&p.to_string(), index, count) && !assigned.contains_key(p));
-            Ok((all.len(), start_offsets(&consumer, &spec, &own.map(|p| (*p, positions.get(p).copied())).collect::<Vec<_>>(), &start)?))
+            let all = spec.topics.partitions(&consumer, spec.connection.timeout(TIMEOUT))?;
+            let mut found = Vec::new();
+            for (topic, partitions) in &all {
+                let own = partitions.iter().filter(|partition| is_split_of(&spec.topics.split(topic, **partition), index, count));
+                let new = own.map(|partition| topics.key(|| topic, *partition)).filter(|key| !assigned.contains_key(key));
+                let wanted = Vec::from_iter(new.map(|key| (key.1, positions.get(&key).copied())));
+                found.extend(start_offsets(&consumer, &spec, topic, &wanted, &start)?.into_iter().map(|start| (topic.clone(), start)));
+            }
+            Ok(PartitionDiscovery { all, found })
         };
         self.is_discovering = true;
         self.discovery.start("look for partitions", || async move {
@@ -152,27 +167,37 @@ impl KafkaReader {
     }
 
     /// Assigns discovered partitions. Their offsets are emitted in a batch, so that a restart does not choose them again.
-    fn assign_partitions(&mut self, found: Result<(usize, Vec<StartOffset>)>) -> Result<()> {
+    fn assign_partitions(&mut self, found: Result<PartitionDiscovery>) -> Result<()> {
         self.is_discovering = false;
         self.outage = found.as_ref().err().map(Error::to_string);
         self.discover_at = clock::now() + if found.is_ok() { DISCOVERY_INTERVAL } else { RETRY_AFTER };
-        let Ok((partitions, found)) = found else {
-            tracing::warn!(topic = self.spec.topic, error = self.outage.as_ref().map(|e| crate::redact::for_log(e)), "kafka: trying again");
+        let Ok(PartitionDiscovery { all, found }) = found else {
+            tracing::warn!(topics = ?self.spec.topics, error = self.outage.as_ref().map(|e| crate::redact::for_log(e)), "kafka: trying again");
             // A deleted topic may be recreated with a different log.
             return self.reset_assignment();
         };
-        (self.rows.is_ordered, self.has_discovered) = (partitions == 1, true);
+        if self.assigned.keys().any(|key| !all.contains_key(self.topics.topic(key))) {
+            return self.reset_assignment();
+        }
+        self.forget_deleted_topics(&all);
+        let partitions: usize = all.values().map(Vec::len).sum();
+        (self.rows.is_ordered, self.has_discovered) = (partitions == 1 && matches!(self.spec.topics, TopicSelection::One(_)), true);
         let failed = |e| Error::internal(format!("could not assign a Kafka partition: {e}"));
         let mut list = TopicPartitionList::new();
-        for StartOffset { partition, offset, end, gap, fingerprints } in found {
-            self.first_ends.insert(partition, end);
-            list.add_partition_offset(&self.spec.topic, partition, Offset::Offset(offset)).map_err(failed)?;
+        for (topic, StartOffset { partition, offset, end, gap, fingerprints }) in found {
+            let key = self.topics.key(|| &topic, partition);
+            if !self.bound.is_empty() && !self.bound.contains_key(&key) {
+                // The shared reader that takes over at the bound finds it too.
+                continue;
+            }
+            self.first_ends.insert(key, end);
+            list.add_partition_offset(&topic, partition, Offset::Offset(offset)).map_err(failed)?;
             if let Some(gap) = gap {
                 let error = Error::user(SqlState::IO_ERROR, gap);
-                self.rows.errors.push(error_at(&position(&self.spec.topic, partition, offset), "source", &error, None, None));
+                self.rows.errors.push(error_at(&position(&topic, partition, offset), "source", &error, None, None));
             }
-            self.positions.insert(partition, SavedOffset { offset, fingerprints });
-            self.assigned.insert(partition, -1);
+            self.positions.insert(key, SavedOffset { offset, fingerprints });
+            self.assigned.insert(key, -1);
         }
         if list.count() > 0 {
             self.consumer()?.incremental_assign(&list).map_err(failed)?;
@@ -185,13 +210,22 @@ impl KafkaReader {
         Ok(())
     }
 
+    /// A topic of a pattern that is deleted holds nothing back. Its offsets stay, since it may only be hidden by an ACL.
+    fn forget_deleted_topics(&mut self, all: &BTreeMap<String, Vec<i32>>) {
+        for (key, _) in self.first_ends.extract_if(.., |key, _| !all.contains_key(self.topics.topic(key))) {
+            let error = Error::user(SqlState::IO_ERROR, "the topic was deleted, or may no longer be read");
+            let at = position(self.topics.topic(&key), key.1, self.positions[&key].offset);
+            self.rows.errors.push(error_at(&at, "source", &error, None, None));
+        }
+    }
+
     /// Unassigns all partitions, so that their start offsets are chosen again.
     fn reset_assignment(&mut self) -> Result<()> {
         // Keep the progress so far, wherever reading resumes.
         self.note_progress();
         let mut list = TopicPartitionList::new();
         for partition in std::mem::take(&mut self.assigned).into_keys() {
-            list.add_partition(&self.spec.topic, partition);
+            list.add_partition(self.topics.topic(&partition), partition.1);
         }
         let failed = |e| Error::internal(format!("could not unassign a Kafka partition: {e}"));
         if list.count() > 0 {
@@ -203,13 +237,14 @@ impl KafkaReader {
 
     /// Decodes a message and records the partition of its rows.
     fn take(&mut self, message: &impl Message) -> MessageOutcome {
-        let before = self.rows.decoder.columns.rows();
-        let taken = self.rows.take(message);
-        let rows = self.rows.decoder.columns.rows() - before;
+        let before = self.rows.decoder.columns().rows();
+        let taken = self.rows.take(&KafkaMessage(message));
+        let rows = self.rows.decoder.columns().rows() - before;
         if let Some(runs) = &mut self.runs {
-            match runs.last_mut().filter(|(partition, _)| *partition == message.partition()) {
+            let key = self.topics.of_message(message);
+            match runs.last_mut().filter(|(partition, _)| *partition == key) {
                 Some((_, count)) => *count += rows,
-                None => runs.push((message.partition(), rows)),
+                None => runs.push((key, rows)),
             }
         }
         taken
@@ -218,21 +253,22 @@ impl KafkaReader {
     /// A partition is caught up if it is at its end, and that end is recent: a client whose queue is full does not fetch.
     fn progress(&mut self) -> ReadProgress {
         let Some(runs) = &mut self.runs else { return ReadProgress::default() };
-        let runs = runs.drain(..).map(|(partition, rows)| (partition.to_string(), rows)).collect();
+        let runs = runs.drain(..).map(|(partition, rows)| (self.topics.split(&partition), rows)).collect();
         let is_recent = self.undrained.is_none_or(|rows| rows >= TURNOVER_ROWS);
         self.undrained = self.undrained.map(|rows| if is_recent { 0 } else { rows });
-        let is_caught_up = |partition: &i32| {
-            let end = self.reported.0.get(&partition.to_string()).and_then(|end| end.parse::<i64>().ok());
+        let is_caught_up = |partition: &PartitionKey| {
+            let end = self.reported.0.get(&self.topics.split(partition)).and_then(|end| end.parse::<i64>().ok());
             is_recent && self.positions.get(partition).zip(end).is_some_and(|(saved, end)| saved.offset >= end)
         };
-        let own = self.positions.keys().filter(|partition| is_split_of(&partition.to_string(), self.index, self.count));
-        let backlog = own.filter(|partition| !is_caught_up(partition)).map(ToString::to_string).collect();
+        let own = self.positions.keys().filter(|partition| is_split_of(&self.topics.split(partition), self.index, self.count));
+        let own = own.filter(|partition| !self.has_discovered || self.first_ends.contains_key(partition));
+        let backlog = own.filter(|partition| !is_caught_up(partition)).map(|partition| self.topics.split(partition)).collect();
         ReadProgress { runs, backlog, read_at: Some(clock::unix_micros()) }
     }
 
     /// Advances a partition past a consumed message.
     fn pass(&mut self, message: &impl Message) {
-        if let Some(saved) = self.positions.get_mut(&message.partition()) {
+        if let Some(saved) = self.positions.get_mut(&self.topics.of_message(message)) {
             let mark = MessageFingerprint::of(message);
             saved.offset = message.offset() + 1;
             saved.fingerprints = LogFingerprint {
@@ -252,11 +288,12 @@ impl KafkaReader {
         self.rows.forget_missing();
         // Messages arrive in runs per partition. Only the first and last of each run are fingerprinted.
         let (mut next, mut bytes, mut newest, mut failure) = (Some(first), 0, None::<BorrowedMessage<'c>>, None);
+        let mut run = None;
         while let Some(message) = next {
             let mut is_full = false;
-            match message {
-                Ok(message) if self.bound.get(&message.partition()).is_some_and(|end| message.offset() >= *end) => {}
-                Ok(message) => {
+            match message.map(|message| (self.topics.of_message(&message), message)) {
+                Ok((key, message)) if self.bound.get(&key).is_some_and(|end| message.offset() >= *end) => {}
+                Ok((key, message)) => {
                     let taken = self.take(&message);
                     if let MessageOutcome::NeedsSchema(id) = taken {
                         self.held = Some((message.detach(), id));
@@ -264,7 +301,7 @@ impl KafkaReader {
                     }
                     (self.outage, is_full, bytes) =
                         (None, taken == MessageOutcome::Last, bytes + message.payload_len() + message.key_len());
-                    if newest.as_ref().is_none_or(|newest| newest.partition() != message.partition()) {
+                    if run.replace(key) != Some(key) {
                         newest.iter().chain([&message]).for_each(|message| self.pass(message));
                     }
                     newest = Some(message);
@@ -274,14 +311,14 @@ impl KafkaReader {
                 Err(error) => (failure, is_full) = (Some(error), true),
             }
             is_full |=
-                self.rows.decoder.columns.rows() >= max_rows || bytes >= BATCH_BYTES || self.rows.errors.len() >= MAX_RECORDS_PER_EPOCH;
+                self.rows.decoder.columns().rows() >= max_rows || bytes >= BATCH_BYTES || self.rows.errors.len() >= MAX_RECORDS_PER_EPOCH;
             next = if is_full { None } else { messages.next().now_or_never().flatten() };
             self.undrained = (is_full || next.is_some()).then(|| self.undrained.unwrap_or(0) + 1);
         }
         newest.iter().for_each(|message| self.pass(message));
         self.note_progress();
         let Some(error) = failure else { return Ok(()) };
-        tracing::warn!(topic = self.spec.topic, error = crate::redact::for_log(&error), "kafka: reading starts over");
+        tracing::warn!(topics = ?self.spec.topics, error = crate::redact::for_log(&error), "kafka: reading starts over");
         self.outage = Some(format!("Kafka cannot be read: {error}"));
         self.reset_assignment()
     }
@@ -298,7 +335,7 @@ impl KafkaReader {
     /// Fetches the schema of the held message, then decodes it.
     async fn load_schema(&mut self, id: u32) {
         if let Err(error) = self.rows.load_schema(id, self.outage.is_some()).await {
-            tracing::warn!(topic = self.spec.topic, error = crate::redact::for_log(&error), "kafka: could not fetch a schema; retrying");
+            tracing::warn!(topics = ?self.spec.topics, error = crate::redact::for_log(&error), "kafka: could not fetch a schema; retrying");
             self.outage = Some(error.to_string());
             return;
         }
@@ -314,13 +351,11 @@ impl KafkaReader {
     /// Advances past transaction markers, which the client skips silently. All delivered messages must have been consumed.
     fn skip_transaction_markers(&mut self, consumer: &Consumer) {
         for found in consumer.position().iter().flat_map(TopicPartitionList::elements) {
-            let partition = found.partition();
-            let is_known = self.assigned.contains_key(&partition) && self.reported.0.contains_key(&partition.to_string());
+            let partition = self.topics.key(|| found.topic(), found.partition());
+            let split = self.topics.split(&partition);
+            let is_known = self.assigned.contains_key(&partition) && self.reported.0.contains_key(&split);
             if let (Offset::Offset(offset), Some(saved)) = (found.offset(), self.positions.get_mut(&partition).filter(|_| is_known)) {
-                let end = self.reported.0[&partition.to_string()]
-                    .parse()
-                    .unwrap_or(0)
-                    .min(self.bound.get(&partition).copied().unwrap_or(i64::MAX));
+                let end = self.reported.0[&split].parse().unwrap_or(0).min(self.bound.get(&partition).copied().unwrap_or(i64::MAX));
                 // Only up to the end offset: a position from before a reassignment may be stale.
                 if offset == end || self.bound.get(&partition) == Some(&end) && offset > end {
                     saved.offset = saved.offset.max(end);
@@ -334,18 +369,18 @@ impl KafkaReader {
         for (partition, saved) in &self.positions {
             if let Some(given) = self.assigned.get_mut(partition).filter(|given| **given != saved.offset) {
                 *given = saved.offset;
-                self.changed.insert(partition.to_string(), saved.offset.to_string());
-                saved.fingerprints.write(*partition, &mut self.changed);
+                self.changed.insert(self.topics.split(partition), saved.offset.to_string());
+                saved.fingerprints.write(&self.topics.split(partition), &mut self.changed);
             }
         }
     }
 
     fn ends(&self) -> Offsets {
-        self.consumer.as_ref().map(|consumer| consumer.context().ends()).unwrap_or_default()
+        self.consumer.as_ref().map(|consumer| consumer.context().ends(&self.spec.topics)).unwrap_or_default()
     }
 
     fn is_caught_up(&self) -> bool {
-        let has_reached = |(partition, end): (&i32, &i64)| self.positions.get(partition).is_some_and(|saved| saved.offset >= *end);
+        let has_reached = |(partition, end): (&PartitionKey, &i64)| self.positions.get(partition).is_some_and(|saved| saved.offset >= *end);
         self.was_caught_up || self.has_discovered && self.first_ends.iter().all(has_reached)
     }
 
@@ -357,8 +392,8 @@ impl KafkaReader {
         let is_plausible = |time: &u64| (1..now + MAX_CLOCK_SKEW_MS).contains(time);
         let time = |saved: &SavedOffset| Some(u64::try_from(saved.fingerprints.last?.1).ok().filter(is_plausible).unwrap_or(behind_since));
         // The last offset may be a transaction marker.
-        let is_behind = |(partition, saved): &(&i32, &SavedOffset)| {
-            ends.get(&partition.to_string()).and_then(|end| end.parse::<i64>().ok()).is_some_and(|end| saved.offset + 1 < end)
+        let is_behind = |(partition, saved): &(&PartitionKey, &SavedOffset)| {
+            ends.get(&self.topics.split(partition)).and_then(|end| end.parse::<i64>().ok()).is_some_and(|end| saved.offset + 1 < end)
         };
         let own = self.positions.iter().filter(|(partition, _)| self.assigned.contains_key(partition));
         let behind = own.clone().filter(is_behind).map(|(_, saved)| time(saved).unwrap_or(behind_since)).min();
@@ -375,7 +410,7 @@ impl KafkaReader {
     fn emit(&mut self) -> Result<Option<SourceBatch>> {
         self.was_caught_up = self.is_caught_up();
         let (errors, offsets) = (self.rows.take_errors(), std::mem::take(&mut self.changed));
-        let (rows, weights) = self.rows.decoder.columns.finish_changes()?;
+        let (rows, weights) = self.rows.decoder.columns().finish_changes()?;
         metrics::counter!("eddyline_kafka_fetched_rows_total").increment((rows.num_rows() + errors.len()) as u64);
         self.reported = (self.ends(), self.outage.clone());
         let (progress, ends) = (self.progress(), self.reported.0.clone());
@@ -394,24 +429,24 @@ impl KafkaReader {
     }
 }
 
-/// Whether an error concerns the connection rather than the data.
+/// Whether an error concerns the connection or the consumer group, rather than the data.
 fn is_transient(error: &KafkaError) -> bool {
     use RDKafkaErrorCode::{AllBrokersDown, BrokerTransportFailure, NetworkException, OperationTimedOut, RequestTimedOut, Resolve};
     let passing = [AllBrokersDown, BrokerTransportFailure, NetworkException, OperationTimedOut, RequestTimedOut, Resolve];
-    error.rdkafka_error_code().is_some_and(|code| passing.contains(&code))
+    error.rdkafka_error_code().is_some_and(|code| passing.contains(&code) || code == RDKafkaErrorCode::GroupAuthorizationFailed)
 }
 
 impl BoundedReader for KafkaReader {
     fn stop_at(&mut self, bound: &Offsets) {
-        self.bound = bound.iter().filter_map(|(split, end)| Some((split.parse().ok()?, end.parse().ok()?))).collect();
+        self.bound = bound.iter().filter_map(|(split, end)| Some((self.topics.of_split(split)?, end.parse().ok()?))).collect();
     }
 }
 
 /// Commits offsets to the consumer group for monitoring tools. They are never read back.
-fn commit_group_offsets(consumer: &Consumer, topic: &str, positions: &BTreeMap<i32, SavedOffset>) {
+fn commit_group_offsets(consumer: &Consumer, topics: &TopicNumbers, positions: &BTreeMap<PartitionKey, SavedOffset>) {
     let mut list = TopicPartitionList::new();
     for (partition, saved) in positions {
-        if let Err(error) = list.add_partition_offset(topic, *partition, Offset::Offset(saved.offset)) {
+        if let Err(error) = list.add_partition_offset(topics.topic(partition), partition.1, Offset::Offset(saved.offset)) {
             tracing::debug!(%error, "kafka: could not commit an offset");
         }
     }

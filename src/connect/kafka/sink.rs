@@ -3,7 +3,7 @@
 //! Changes and the sink's position are committed in one transaction. The position is stored as the offset of a consumer group private
 //! to the sink. A new writer aborts its predecessor's open transaction, fences it, and reads the position.
 
-use super::client::{CONSUMER, KafkaClientContext, refused, settings, wait_for_persistent_error};
+use super::client::{KafkaClientContext, consumer_settings, create, settings, wait_for_persistent_error};
 use super::{CONNECT_TIMEOUT, KafkaConnection, partitions};
 use crate::options::OptionReader;
 use crate::sink::{SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options};
@@ -61,7 +61,7 @@ impl KafkaSinkSpec {
         planner_options(&mut options);
         let max_message_bytes = options.parse("properties.message.max.bytes", "a number of bytes")?;
         let topic = options.required("topic", "the topic's name")?.to_owned();
-        let connection = KafkaConnection::parse(&mut options)?;
+        let connection = KafkaConnection::parse(&mut options, true)?;
         let exactly_once = options.flag("exactly_once", true)?;
         let create = options.flag("topic.create", false)?;
         let partitions = options.number("topic.partitions", 1, 1)?;
@@ -74,23 +74,35 @@ impl KafkaSinkSpec {
         Ok(spec)
     }
 
+    fn admin(&self) -> Result<Arc<AdminClient<KafkaClientContext>>> {
+        create(&self.connection, &settings(&self.connection, &[])?)
+    }
+
+    fn timeout(&self) -> Duration {
+        self.connection.timeout(TIMEOUT)
+    }
+
+    fn delivery_timeout(&self) -> Duration {
+        let millis = self.connection.settings.get("delivery.timeout.ms").and_then(|millis| millis.parse().ok());
+        self.timeout().max(Duration::from_millis(millis.unwrap_or(0)))
+    }
+
     /// The topic's `max.message.bytes`; `None` if the brokers do not tell.
     async fn topic_limit(&self) -> Option<usize> {
-        let admin: AdminClient<KafkaClientContext> =
-            settings(&self.connection, &[]).ok()?.create_with_context(KafkaClientContext::default()).ok()?;
+        let admin = self.admin().ok()?;
         let options = AdminOptions::new().request_timeout(Some(CONNECT_TIMEOUT));
         let described = admin.describe_configs([&ResourceSpecifier::Topic(&self.topic)], &options).await.ok()?.pop()?.ok()?;
         described.get("max.message.bytes")?.value.as_ref()?.parse().ok()
     }
 
     /// Without a known limit the brokers decide what is too large.
-    fn producer(&self, name: &str, limit: Option<usize>) -> Result<BaseProducer<KafkaClientContext>> {
+    fn producer(&self, name: &str, limit: Option<usize>) -> Result<Arc<BaseProducer<KafkaClientContext>>> {
         let mut config = settings(&self.connection, &PRODUCER)?;
         config.set("message.max.bytes", limit.unwrap_or(QUEUE_BYTES).clamp(1000, QUEUE_BYTES).to_string());
         if self.exactly_once {
-            config.set("transactional.id", name);
+            config.set("transactional.id", format!("{}{name}", self.connection.transaction_prefix));
         }
-        config.create_with_context(KafkaClientContext::default()).map_err(refused)
+        create(&self.connection, &config)
     }
 }
 
@@ -98,17 +110,19 @@ impl KafkaSinkSpec {
 pub(crate) async fn check_sink_connection(sink: ConnectorSpec) -> Result<()> {
     let spec = KafkaSinkSpec::parse(&sink)?;
     let (format, topic) = (spec.format.clone(), spec.topic.clone());
-    let consumer = Arc::new(super::client::consumer(&spec.connection, None)?);
+    spec.connection.check_token().await?;
+    let grace_period = spec.connection.timeout(CONNECT_TIMEOUT);
+    let consumer = super::client::consumer(&spec.connection, None)?;
     let asking = consumer.clone();
     let ask = async {
         if let Some((partitions, copies)) = spec.create {
             create_topic(&spec, partitions, copies).await?;
         }
         let asked = spawn::blocking(move || {
-            partitions::list(&asking, &spec.topic)?;
+            partitions::list(&asking, &spec.topic, spec.connection.timeout(partitions::TIMEOUT))?;
+            let producer = spec.producer("eddyline-check", None)?;
             if spec.exactly_once {
-                let producer = spec.producer("eddyline-check", None)?;
-                let answer = producer.init_transactions(CONNECT_TIMEOUT);
+                let answer = producer.init_transactions(spec.connection.timeout(partitions::TIMEOUT));
                 answer.map_err(|e| producer.context().unavailable("could not initialize Kafka transactions", &e))?;
             }
             Ok::<_, Error>(())
@@ -117,17 +131,16 @@ pub(crate) async fn check_sink_connection(sink: ConnectorSpec) -> Result<()> {
     };
     tokio::select! {
         answer = ask => answer?,
-        error = wait_for_persistent_error(&consumer, CONNECT_TIMEOUT) => return Err(error),
+        error = wait_for_persistent_error(&consumer, grace_period) => return Err(error),
     }
     format.encoder(&topic, &[], "").await.map(drop)
 }
 
 async fn create_topic(spec: &KafkaSinkSpec, partitions: i32, copies: i32) -> Result<()> {
     let failed = |why: String| Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("topic \"{}\" cannot be created: {why}", spec.topic));
-    let admin: AdminClient<KafkaClientContext> =
-        settings(&spec.connection, &[])?.create_with_context(KafkaClientContext::default()).map_err(refused)?;
+    let admin = spec.admin()?;
     let topic = NewTopic::new(&spec.topic, partitions, TopicReplication::Fixed(copies));
-    let options = AdminOptions::new().request_timeout(Some(TIMEOUT));
+    let options = AdminOptions::new().request_timeout(Some(spec.timeout()));
     let answers = admin.create_topics([&topic], &options).await.map_err(|e| failed(e.to_string()))?;
     match answers.into_iter().find_map(|answer| answer.err()) {
         None | Some((_, RDKafkaErrorCode::TopicAlreadyExists)) => Ok(()),
@@ -143,15 +156,16 @@ struct BlockingKafkaWriter {
     encoder: MessageEncoder,
     /// Bytes of the largest message.
     limit: usize,
-    producer: BaseProducer<KafkaClientContext>,
+    producer: Arc<BaseProducer<KafkaClientContext>>,
     /// Only reads the group's offset; `None` if positions are not stored.
-    group: Option<BaseConsumer<KafkaClientContext>>,
+    group: Option<Arc<BaseConsumer<KafkaClientContext>>>,
 }
 
 impl KafkaWriter {
     /// Connects and fences earlier writers of the sink.
     pub(crate) async fn open(opening: SinkWriterParams) -> Result<Self> {
         let spec = KafkaSinkSpec::parse(&opening.spec)?;
+        spec.connection.check_token().await?;
         let encoder = spec.format.encoder(&spec.topic, &opening.key, &opening.name).await?;
         let limit = if spec.max_message_bytes.is_some() { spec.max_message_bytes } else { spec.topic_limit().await };
         blocking(move || {
@@ -159,11 +173,10 @@ impl KafkaWriter {
             let producer = spec.producer(&opening.name, limit)?;
             let mut group = None;
             if spec.exactly_once {
-                let answer = producer.init_transactions(TIMEOUT);
+                let answer = producer.init_transactions(spec.timeout());
                 answer.map_err(|e| producer.context().unavailable("could not initialize Kafka transactions", &e))?;
-                let mut config = settings(&spec.connection, &CONSUMER)?;
-                let consumer = config.set("group.id", &opening.name).create_with_context(KafkaClientContext::default());
-                group = Some(consumer.map_err(refused)?);
+                let name = format!("{}{}", spec.connection.group_prefix, opening.name);
+                group = Some(create(&spec.connection, &consumer_settings(&spec.connection, Some(&name))?)?);
             }
             Ok(KafkaWriter(Arc::new(BlockingKafkaWriter {
                 spec,
@@ -192,7 +205,8 @@ impl BlockingKafkaWriter {
         let Some(group) = &self.group else { return Ok(None) };
         let mut asked = TopicPartitionList::new();
         asked.add_partition(&self.spec.topic, 0);
-        let answer = group.committed_offsets(asked, TIMEOUT).map_err(self.failed("could not read the sink's position from Kafka"))?;
+        let answer =
+            group.committed_offsets(asked, self.spec.timeout()).map_err(self.failed("could not read the sink's position from Kafka"))?;
         let found = answer.find_partition(&self.spec.topic, 0).map(|p| p.offset());
         Ok(match found {
             Some(Offset::Offset(position)) => Some(position),
@@ -218,14 +232,14 @@ impl BlockingKafkaWriter {
         let failed = self.failed("could not commit a Kafka transaction");
         let done = self.send(changes).and_then(|written| {
             if !matches!(written, SinkWriteOutcome::All) {
-                return self.producer.abort_transaction(TIMEOUT).map(|()| written).map_err(&failed);
+                return self.producer.abort_transaction(self.spec.timeout()).map(|()| written).map_err(&failed);
             }
             let mut position = TopicPartitionList::new();
             position.add_partition_offset(&self.spec.topic, 0, Offset::Offset(changes.end)).map_err(&failed)?;
             let group = group.group_metadata().ok_or_else(|| Error::internal("a consumer without a group"))?;
-            self.producer.send_offsets_to_transaction(&position, &group, TIMEOUT).map_err(&failed)?;
+            self.producer.send_offsets_to_transaction(&position, &group, self.spec.timeout()).map_err(&failed)?;
             self.check_connection()?;
-            self.producer.commit_transaction(TIMEOUT).map(|()| written).map_err(&failed)
+            self.producer.commit_transaction(self.spec.timeout()).map(|()| written).map_err(&failed)
         });
         if done.is_err() {
             // If the abort fails, the next writer aborts the transaction when it starts.
@@ -255,7 +269,7 @@ impl BlockingKafkaWriter {
             rejected.sort_by_key(|(row, _)| *row);
             return Ok(SinkWriteOutcome::RejectedRows(rejected));
         }
-        let deadline = clock::now() + TIMEOUT;
+        let deadline = clock::now() + self.spec.delivery_timeout();
         let failed = self.failed("could not send messages to Kafka");
         let sent = messages.into_iter().try_for_each(|parts| {
             let [key, payload] = parts.map(|part| part.map(|range| &bytes[range]));
@@ -269,7 +283,7 @@ impl BlockingKafkaWriter {
             }
             Ok(())
         });
-        self.producer.flush(TIMEOUT).map_err(&failed)?;
+        self.producer.flush(self.spec.delivery_timeout()).map_err(&failed)?;
         // After the first message that fails, the producer refuses the others for that reason.
         let Some(error) = self.producer.context().undelivered().or(sent.err()) else { return Ok(SinkWriteOutcome::All) };
         use RDKafkaErrorCode::{InvalidRecord, MessageBatchTooLarge, MessageSizeTooLarge};

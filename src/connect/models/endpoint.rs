@@ -2,9 +2,9 @@
 
 use crate::external::CallOutcome;
 use crate::http::{LONGEST_PAUSE, retry_after};
+use crate::http_client::root_cause;
 use crate::options::{OptionReader, invalid};
 use crate::redact::Redactor;
-use crate::schema_registry::root_cause;
 use eddyline_env::clock;
 use eddyline_formats::convert::shown;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};

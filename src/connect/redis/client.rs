@@ -1,164 +1,171 @@
-//! A connection to one Redis server: pipelined commands in RESP2.
+//! A connection to a Redis server or to a Redis Cluster.
 
-use crate::options::{OptionReader, invalid};
+use crate::options::{OptionReader, invalid, percent_decoded, url_list};
+use crate::tls::{TlsCertificates, host_of};
 use eddyline_env::clock;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
-use std::io;
-use std::sync::Arc;
+use futures::{StreamExt, TryStreamExt};
+use redis::aio::MultiplexedConnection;
+use redis::cluster::ClusterClient;
+use redis::cluster_async::ClusterConnection;
+use redis::cluster_routing::{Route, RoutingInfo, SingleNodeRoutingInfo, SlotAddr};
+use redis::{Cmd, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, Pipeline, RedisConnectionInfo, RedisResult, Value};
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
-use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// No reply to our commands is longer.
-const MAX_REPLY_BYTES: u64 = 64 << 10;
+/// Redirections and retries of one command in a cluster.
+const CLUSTER_RETRIES: u32 = 4;
 
-/// The server address and credentials.
+/// The servers and credentials.
 #[derive(Clone)]
 pub(super) struct RedisAddress {
-    host: String,
-    port: u16,
-    has_tls: bool,
-    user: String,
-    password: Option<String>,
-    database: u32,
+    nodes: Vec<ConnectionInfo>,
+    /// The URLs are a list. One URL may turn out to be of a cluster too.
+    is_list: bool,
+    certificates: TlsCertificates,
     timeout: Duration,
 }
 
-pub(crate) fn percent_decoded(text: &str) -> String {
-    let escaped = text.replace('+', "%2B").replace('&', "%26").replace('=', "%3D");
-    form_urlencoded::parse(escaped.as_bytes()).map(|(text, _)| text).collect()
+fn node(url: &str, password: Option<&str>) -> Option<ConnectionInfo> {
+    let url = crate::options::url("redis.url", url, &["redis", "rediss"]).ok().filter(|url| url.query().is_none())?;
+    let host = host_of(&url).to_owned();
+    let port = url.port().unwrap_or(6379);
+    let database: u32 = Some(url.path().trim_matches('/')).filter(|path| !path.is_empty()).map_or(Ok(0), str::parse).ok()?;
+    let mut login = RedisConnectionInfo::default().set_db(database.into()).set_skip_set_lib_name();
+    if let Some(password) = password.map(str::to_owned).or(url.password().map(percent_decoded)) {
+        login = login.set_password(password);
+    }
+    if !url.username().is_empty() {
+        login = login.set_username(percent_decoded(url.username()));
+    }
+    let address = match url.scheme() {
+        "rediss" => ConnectionAddr::TcpTls { host, port, insecure: false, tls_params: None },
+        _ => ConnectionAddr::Tcp(host, port),
+    };
+    Some(address.into_connection_info().ok()?.set_redis_settings(login).set_tcp_settings(tcp_settings()))
+}
+
+fn tcp_settings() -> redis::io::tcp::TcpSettings {
+    redis::io::tcp::TcpSettings::default().set_nodelay(true)
 }
 
 impl RedisAddress {
     pub fn parse(options: &mut OptionReader<'_>) -> Result<Self> {
-        let wanted = "a URL such as 'redis://user:password@host:6379/0', or 'rediss://...' for TLS";
+        let wanted = "a URL such as 'redis://user:password@host:6379/0', 'rediss://...' for TLS, or a JSON array of a cluster's URLs";
         let given = options.required("redis.url", wanted)?;
-        if given.trim_start().starts_with('[') {
-            return Err(Error::unsupported("Redis Cluster is not supported").with_hint("Give the URL of one server."));
-        }
-        // The URL may hold a password.
-        let wrong = || invalid("redis.url", "...", wanted);
-        let url = reqwest::Url::parse(given)
-            .ok()
-            .filter(|url| matches!(url.scheme(), "redis" | "rediss") && url.query().is_none())
-            .ok_or_else(wrong)?;
+        let listed: Option<Vec<String>> = serde_json::from_str(given).ok();
+        let urls = listed.clone().unwrap_or_else(|| url_list(given));
+        let password = options.text("redis.password");
+        let nodes = urls.iter().map(|url| node(url, password)).collect::<Option<Vec<_>>>().filter(|nodes| !nodes.is_empty());
         Ok(RedisAddress {
-            host: url.host_str().ok_or_else(wrong)?.trim_matches(['[', ']']).to_owned(),
-            port: url.port().unwrap_or(6379),
-            has_tls: url.scheme() == "rediss",
-            user: percent_decoded(url.username()),
-            password: options.text("redis.password").map(str::to_owned).or(url.password().map(percent_decoded)),
-            database: Some(url.path().trim_matches('/')).filter(|path| !path.is_empty()).map_or(Ok(0), str::parse).map_err(|_| wrong())?,
+            // The URL may hold a password.
+            nodes: nodes.ok_or_else(|| invalid("redis.url", "...", wanted))?,
+            is_list: listed.is_some() || urls.len() > 1,
+            certificates: TlsCertificates::parse_for(options, given.contains("rediss://"))?,
             timeout: options.duration("timeout", Duration::from_secs(30))?,
         })
     }
 
     fn failure(&self, reason: impl std::fmt::Display) -> Error {
-        Error::new(ErrorKind::Unavailable, SqlState("08006"), format!("Redis at {}:{}: {reason}", self.host, self.port))
+        Error::new(ErrorKind::Unavailable, SqlState("08006"), format!("Redis at {}: {reason}", self.nodes[0].addr()))
     }
 
-    async fn connect(&self) -> io::Result<Box<dyn RedisSocket>> {
-        let socket = TcpStream::connect((self.host.as_str(), self.port)).await?;
-        socket.set_nodelay(true)?;
-        if !self.has_tls {
-            return Ok(Box::new(socket));
+    async fn reply<T>(&self, request: impl Future<Output = RedisResult<T>>) -> Result<T> {
+        let reply = clock::timeout(self.timeout, request).await.ok_or_else(|| self.failure("timeout while waiting for a reply"))?;
+        // A pipeline has an error for each command.
+        reply.map_err(|error| match error.clone().into_server_errors().as_deref() {
+            Some([(_, first), ..]) => self.failure(format_args!("{} {}", first.code(), first.details().unwrap_or_default())),
+            _ => self.failure(error),
+        })
+    }
+
+    async fn connect(&self, certificates: Option<redis::TlsCertificates>) -> RedisResult<RedisConnection> {
+        if !self.is_list {
+            let client = match certificates.clone() {
+                Some(certificates) => redis::Client::build_with_tls(self.nodes[0].clone(), certificates)?,
+                None => redis::Client::open(self.nodes[0].clone())?,
+            };
+            let config = redis::AsyncConnectionConfig::new().set_connection_timeout(Some(CONNECT_TIMEOUT)).set_response_timeout(None);
+            let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
+            command(&[b"PING"]).exec_async(&mut connection).await?;
+            // A cluster refuses keys from two slots. INFO would tell too, but an ACL may deny it.
+            let probe = command(&[b"WATCH", b"eddyline:sink:a", b"eddyline:sink:b"]).exec_async(&mut connection).await;
+            if !probe.is_err_and(|error| matches!(error.code(), Some("CROSSSLOT" | "CLUSTERDOWN"))) {
+                return Ok(RedisConnection::Server(connection));
+            }
         }
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        let builder = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider())).with_safe_default_protocol_versions();
-        let config = builder.map_err(io::Error::other)?.with_root_certificates(roots).with_no_client_auth();
-        let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
-        Ok(Box::new(tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, socket).await?))
+        let builder = ClusterClient::builder(self.nodes.clone()).connection_timeout(CONNECT_TIMEOUT).response_timeout(self.timeout);
+        let builder = builder.retries(CLUSTER_RETRIES).min_retry_wait(50).max_retry_wait(1000).tcp_settings(tcp_settings());
+        let builder = certificates.into_iter().fold(builder, |builder, certificates| builder.certs(certificates));
+        builder.build()?.get_async_connection().await.map(RedisConnection::Cluster)
     }
 }
 
-/// Commands that are sent together.
-#[derive(Default)]
-pub(super) struct RedisPipeline {
-    bytes: Vec<u8>,
-    count: usize,
+pub(super) fn command(words: &[&[u8]]) -> Cmd {
+    let mut command = Cmd::new();
+    command.arg(words);
+    command
 }
 
-impl RedisPipeline {
-    pub fn push(&mut self, words: &[&[u8]]) {
-        self.bytes.extend(format!("*{}\r\n", words.len()).bytes());
-        for word in words {
-            self.bytes.extend(format!("${}\r\n", word.len()).bytes().chain(word.iter().copied()).chain(*b"\r\n"));
-        }
-        self.count += 1;
-    }
+fn text(reply: Value) -> Option<String> {
+    redis::from_redis_value(reply).ok()
 }
 
-trait RedisSocket: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+#[derive(Clone)]
+enum RedisConnection {
+    Server(MultiplexedConnection),
+    Cluster(ClusterConnection),
+}
 
-impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> RedisSocket for T {}
-
-/// A Redis connection. It must be dropped after an error.
+/// It must be dropped after an error.
 pub(super) struct RedisClient {
     address: RedisAddress,
-    stream: BufReader<Box<dyn RedisSocket>>,
+    connection: RedisConnection,
 }
 
 impl RedisClient {
     pub async fn connect(address: &RedisAddress) -> Result<Self> {
-        let stream = clock::timeout(CONNECT_TIMEOUT, address.connect()).await.ok_or_else(|| address.failure("timeout while connecting"))?;
-        let mut client = RedisClient { address: address.clone(), stream: BufReader::new(stream.map_err(|error| address.failure(error))?) };
-        let mut login = RedisPipeline::default();
-        match address.password.as_deref() {
-            Some(password) if address.user.is_empty() => login.push(&[b"AUTH", password.as_bytes()]),
-            Some(password) => login.push(&[b"AUTH", address.user.as_bytes(), password.as_bytes()]),
-            None => {}
-        }
-        if address.database != 0 {
-            login.push(&[b"SELECT", address.database.to_string().as_bytes()]);
-        }
-        login.push(&[b"PING"]);
-        client.send(&login).await.map(|_| client)
+        eddyline_objects::install_tls();
+        let client_tls =
+            address.certificates.identity()?.map(|[client_cert, client_key]| redis::ClientTlsConfig { client_cert, client_key });
+        let certificates = redis::TlsCertificates { client_tls, root_cert: address.certificates.root_certificates()? };
+        let certificates = (address.certificates != TlsCertificates::default()).then_some(certificates);
+        Ok(RedisClient { connection: address.reply(address.connect(certificates)).await?, address: address.clone() })
     }
 
-    /// The text of each reply, or `None` for nil. An array yields its length. Any error reply fails the whole pipeline.
-    pub async fn send(&mut self, commands: &RedisPipeline) -> Result<Vec<Option<String>>> {
-        let replies = clock::timeout(self.address.timeout, self.exchange(commands)).await;
-        replies.ok_or_else(|| self.address.failure("timeout while waiting for a reply"))?.map_err(|error| self.address.failure(error))
+    pub fn is_cluster(&self) -> bool {
+        matches!(self.connection, RedisConnection::Cluster(_))
     }
 
-    async fn exchange(&mut self, commands: &RedisPipeline) -> io::Result<Vec<Option<String>>> {
-        self.stream.write_all(&commands.bytes).await?;
-        self.stream.flush().await?;
-        let mut replies = Vec::with_capacity(commands.count);
-        for _ in 0..commands.count {
-            let (reply, mut elements) = self.item().await?;
-            while elements > 0 {
-                elements += self.item().await?.1;
-                elements -= 1;
+    /// Sends pipelines concurrently, and returns their replies in order. In a cluster, the keys of each must be in one slot.
+    pub async fn send(&self, pipelines: Vec<Pipeline>) -> Result<Vec<Value>> {
+        let send = |pipeline: Pipeline| async move {
+            match self.connection.clone() {
+                RedisConnection::Server(mut connection) => pipeline.query_async(&mut connection).await,
+                RedisConnection::Cluster(mut connection) => pipeline.query_async(&mut connection).await,
             }
-            replies.push(reply);
-        }
-        Ok(replies)
+        };
+        self.address.reply(futures::stream::iter(pipelines).map(send).buffered(super::BATCH_ROWS).try_collect()).await
     }
 
-    /// Reads one RESP value. Returns it with the number of nested values that follow.
-    async fn item(&mut self) -> io::Result<(Option<String>, u64)> {
-        let mut line = String::new();
-        if (&mut self.stream).take(MAX_REPLY_BYTES).read_line(&mut line).await? == 0 {
-            return Err(io::Error::other("the connection was closed"));
+    /// The text of each reply, or `None` for nil. Only a single server runs the commands in order.
+    pub async fn texts(&self, commands: Vec<Cmd>) -> Result<Vec<Option<String>>> {
+        let mut pipelines = Vec::new();
+        for command in commands {
+            pipelines.extend((pipelines.is_empty() || self.is_cluster()).then(Pipeline::new));
+            pipelines.last_mut().map(|pipeline| pipeline.add_command(command));
         }
-        let foreign = || io::Error::other("the server does not speak Redis' protocol");
-        let (kind, text) = line.strip_suffix("\r\n").and_then(|line| line.split_at_checked(1)).ok_or_else(foreign)?;
-        match (kind, text.parse::<u32>().map(u64::from)) {
-            ("-", _) => Err(io::Error::other(text)),
-            ("+" | ":", _) => Ok((Some(text.to_owned()), 0)),
-            ("$" | "*", _) if text == "-1" => Ok((None, 0)),
-            ("*", Ok(length)) => Ok((Some(text.to_owned()), length)),
-            ("$", Ok(length @ ..MAX_REPLY_BYTES)) => {
-                let mut bytes = vec![0; length as usize + 2];
-                self.stream.read_exact(&mut bytes).await?;
-                Ok((Some(String::from_utf8_lossy(&bytes[..length as usize]).into_owned()), 0))
-            }
-            _ => Err(foreign()),
-        }
+        Ok(self.send(pipelines).await?.into_iter().flat_map(|replies| replies.into_sequence().unwrap_or_default()).map(text).collect())
+    }
+
+    /// Whether the server of a key may evict it although it has no expiry.
+    pub async fn evicts(&self, key: &[u8]) -> bool {
+        let request = command(&[b"INFO", b"memory"]);
+        let primary = RoutingInfo::SingleNode(SingleNodeRoutingInfo::SpecificNode(Route::with_key(key, SlotAddr::Master)));
+        let reply = match self.connection.clone() {
+            RedisConnection::Server(mut connection) => self.address.reply(request.query_async(&mut connection)).await,
+            RedisConnection::Cluster(mut connection) => self.address.reply(connection.route_command(request, primary)).await,
+        };
+        reply.ok().and_then(text).is_some_and(|info| info.contains("maxmemory_policy:allkeys"))
     }
 }

@@ -2,22 +2,24 @@
 //!
 //! Each batch is one MULTI, which also stores the sink's position in a separate key. WATCH on that key fences replaced writers.
 //! After an EXEC with an unknown outcome, the position is read back before anything is sent.
+//!
+//! A cluster has no transaction across slots. There each key has its own MULTI, and the position follows the batch.
 
 mod client;
 mod layout;
-
-pub(crate) use client::percent_decoded;
 
 use crate::options::{OptionReader, invalid};
 use crate::sink::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, planner_options};
 use arrow::array::Array;
 use async_trait::async_trait;
-use client::{RedisAddress, RedisClient, RedisPipeline};
+use client::{RedisAddress, RedisClient, command};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::plan::change;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState};
 use layout::{RedisTemplate, RedisValueLayout};
+use redis::{Pipeline, Value};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Batches are small because MULTI blocks all other clients.
@@ -52,8 +54,8 @@ impl RedisSpec {
         Ok(RedisSpec { address, key, value, ttl, columns: spec.columns.iter().map(|column| column.name.clone()).collect() })
     }
 
-    /// Appends the commands for some changes, whose keys are given.
-    fn push_changes(&self, changes: &SinkChanges, keys: &[Vec<u8>], commands: &mut RedisPipeline) -> Result<()> {
+    /// Calls `push` with the commands for some changes, whose keys are given.
+    fn push_changes(&self, changes: &SinkChanges, keys: &[Vec<u8>], push: &mut dyn FnMut(&[&[u8]])) -> Result<()> {
         let (rows, ttl) = (&changes.rows, self.ttl.as_ref().map(String::as_bytes));
         let (fields, values) = match &self.value {
             RedisValueLayout::String(value) => (Vec::new(), value.render(rows)?),
@@ -64,20 +66,20 @@ impl RedisSpec {
         for (row, (kind, key)) in changes.kinds.values().iter().zip(keys).enumerate() {
             match (&self.value, *kind) {
                 (_, change::SKIPPED | change::BEFORE) => continue,
-                (RedisValueLayout::Field(..), change::DELETE) => commands.push(&[b"HDEL", key, &fields[row]]),
-                (_, change::DELETE) => commands.push(&[b"DEL", key]),
-                (RedisValueLayout::String(_), _) => commands.push(&[b"SET", key, &values[row]]),
-                (RedisValueLayout::Field(..), _) => commands.push(&[b"HSET", key, &fields[row], &values[row]]),
+                (RedisValueLayout::Field(..), change::DELETE) => push(&[b"HDEL", key, &fields[row]]),
+                (_, change::DELETE) => push(&[b"DEL", key]),
+                (RedisValueLayout::String(_), _) => push(&[b"SET", key, &values[row]]),
+                (RedisValueLayout::Field(..), _) => push(&[b"HSET", key, &fields[row], &values[row]]),
                 (RedisValueLayout::Hash, _) => {
                     let present = (0..texts.len()).filter(|column| rows.column(*column).is_valid(row));
                     let pairs: Vec<String> = present.flat_map(|column| [self.columns[column].clone(), texts[column].text(row)]).collect();
-                    commands.push(&[b"DEL", key]);
+                    push(&[b"DEL", key]);
                     if !pairs.is_empty() {
-                        commands.push(&[&b"HSET"[..], key].into_iter().chain(pairs.iter().map(String::as_bytes)).collect::<Vec<_>>());
+                        push(&[&b"HSET"[..], key].into_iter().chain(pairs.iter().map(String::as_bytes)).collect::<Vec<_>>());
                     }
                 }
             }
-            ttl.iter().filter(|_| *kind != change::DELETE).for_each(|ttl| commands.push(&[b"PEXPIRE", key, ttl]));
+            ttl.iter().filter(|_| *kind != change::DELETE).for_each(|ttl| push(&[b"PEXPIRE", key, ttl]));
         }
         Ok(())
     }
@@ -92,10 +94,6 @@ pub(crate) struct RedisWriter {
     position: i64,
 }
 
-fn position_of(reply: Option<&Option<String>>) -> i64 {
-    reply.and_then(|text| text.as_ref()?.parse().ok()).unwrap_or(0)
-}
-
 impl RedisWriter {
     /// Connects and authenticates. `name` is the sink's unique name.
     pub async fn open(spec: &ConnectorSpec, name: &str) -> Result<Self> {
@@ -107,14 +105,36 @@ impl RedisWriter {
             position: 0,
         })
     }
+
+    /// The position in a reply. A cache may have evicted it like any other key, and then continues at `known`.
+    async fn position_of(&self, reply: Option<&Option<String>>, known: i64) -> i64 {
+        match reply.and_then(|text| text.as_ref()?.parse().ok()) {
+            None if known > 0 && self.client.evicts(&self.position_key).await => known,
+            stored => stored.unwrap_or(0),
+        }
+    }
+
+    /// Returns whether the position was still unchanged.
+    async fn apply(&self, changes: &SinkChanges, keys: &[Vec<u8>]) -> Result<bool> {
+        let mut by_key: BTreeMap<Vec<u8>, Pipeline> = BTreeMap::new();
+        let mut last = Pipeline::new();
+        self.spec.push_changes(changes, keys, &mut |words| {
+            let pipeline = if self.client.is_cluster() { by_key.entry(words[1].to_vec()).or_default() } else { &mut last };
+            if pipeline.add_command(command(words)).len() > 1 {
+                pipeline.atomic();
+            }
+        })?;
+        self.client.send(by_key.into_values().collect()).await?;
+        last.atomic().add_command(command(&[b"SET", &self.position_key, changes.end.to_string().as_bytes()]));
+        Ok(self.client.send(vec![last]).await? != [Value::Nil])
+    }
 }
 
 #[async_trait]
 impl SinkWriter for RedisWriter {
     async fn position(&mut self, first: i64) -> Result<Option<i64>> {
-        let mut commands = RedisPipeline::default();
-        commands.push(&[b"GET", &self.position_key]);
-        self.position = position_of(self.client.send(&commands).await?.first());
+        let replies = self.client.texts(vec![command(&[b"GET", &self.position_key])]).await?;
+        self.position = self.position_of(replies.first(), first).await;
         if self.position < first {
             let message = format!("Redis has {} changes of this sink, but {first} were delivered", self.position);
             return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message)
@@ -128,28 +148,24 @@ impl SinkWriter for RedisWriter {
     }
 
     async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
-        let (keys, mut checks) = (self.spec.key.render(&changes.rows)?, RedisPipeline::default());
-        checks.push(&[b"WATCH", &self.position_key]);
-        checks.push(&[b"GET", &self.position_key]);
+        let keys = self.spec.key.render(&changes.rows)?;
+        let mut checks = Vec::from_iter((!self.client.is_cluster()).then(|| command(&[b"WATCH", &self.position_key])));
+        let position_at = checks.len();
+        checks.push(command(&[b"GET", &self.position_key]));
         // MULTI does not roll back on errors. Only field commands can fail, when the key is not a hash.
-        keys.iter().filter(|_| matches!(self.spec.value, RedisValueLayout::Field(..))).for_each(|key| checks.push(&[b"TYPE", key]));
-        let (replies, replaced) = (self.client.send(&checks).await?, || Error::unavailable("the sink's position in Redis has changed"));
-        if position_of(replies.get(1)) != self.position {
+        checks.extend(keys.iter().filter(|_| matches!(self.spec.value, RedisValueLayout::Field(..))).map(|key| command(&[b"TYPE", key])));
+        let (replies, replaced) = (self.client.texts(checks).await?, || Error::unavailable("the sink's position in Redis has changed"));
+        if self.position_of(replies.get(position_at), self.position).await != self.position {
             return Err(replaced());
         }
-        let types = replies.iter().skip(2).flatten().enumerate();
+        let types = replies.iter().skip(position_at + 1).flatten().enumerate();
         let taken = types.filter(|(row, of)| !matches!(of.as_str(), "hash" | "none") && changes.kinds.value(*row) != change::SKIPPED);
         let refusal = |row: usize, of: &str| format!("the key \"{}\" holds a {of}, not a hash", String::from_utf8_lossy(&keys[row]));
         let rejected: Vec<_> = taken.map(|(row, of)| (row, Error::user(SqlState::DATA_EXCEPTION, refusal(row, of)))).collect();
         if !rejected.is_empty() {
             return Ok(SinkWriteOutcome::RejectedRows(rejected));
         }
-        let mut commands = RedisPipeline::default();
-        commands.push(&[b"MULTI"]);
-        self.spec.push_changes(&changes, &keys, &mut commands)?;
-        commands.push(&[b"SET", &self.position_key, changes.end.to_string().as_bytes()]);
-        commands.push(&[b"EXEC"]);
-        self.client.send(&commands).await?.pop().flatten().ok_or_else(replaced)?;
+        self.apply(&changes, &keys).await?.then_some(()).ok_or_else(replaced)?;
         self.position = changes.end;
         Ok(SinkWriteOutcome::All)
     }

@@ -203,6 +203,7 @@ const ICEBERG: &[OptionDef] = &[
 
 const KAFKA: &[OptionDef] = &[
     option("topic", Text),
+    option("topic.pattern", Text),
     option("topic.create", Boolean),
     option("topic.partitions", Integer),
     option("topic.replication.factor", Integer),
@@ -213,17 +214,151 @@ const KAFKA: &[OptionDef] = &[
     option("scan.startup.offsets", Text),
     address("properties.bootstrap.server", PLAIN_URL),
     option("properties.group.id", Text),
-    option("properties.client.id", Text),
     option("properties.message.max.bytes", Integer),
+    option("properties.sync.call.timeout", Duration),
+    option("group.id.prefix", Text),
+    option("transactional.id.prefix", Text),
+    option("properties.sasl.oauthbearer.method", Text),
+    address("properties.sasl.oauthbearer.token.endpoint.url", PLAIN_URL),
+    option("properties.sasl.oauthbearer.client.id", Text),
+    option("properties.sasl.oauthbearer.client.secret", Secret),
+    trust("properties.sasl.oauthbearer.scope", Text),
+    trust("properties.sasl.oauthbearer.extensions", Text),
+    trust("properties.https.ca.location", File),
+    trust("properties.https.ca.pem", Text),
+];
+
+/// The settings that librdkafka gets as they are. Those that run code, or that a delivery guarantee rests on, are not among them.
+pub const KAFKA_CLIENT: &[OptionDef] = &[
     transport("properties.security.protocol"),
     transport("properties.sasl.mechanism"),
     option("properties.sasl.username", Text),
     option("properties.sasl.password", Secret),
     trust("properties.ssl.ca.location", File),
+    trust("properties.ssl.ca.pem", Text),
+    trust("properties.ssl.crl.location", File),
+    trust("properties.ssl.cipher.suites", Text),
     trust("properties.ssl.endpoint.identification.algorithm", Text),
+    trust("properties.enable.ssl.certificate.verification", Boolean),
     option("properties.ssl.certificate.location", File),
+    // A bundle may hold the key too.
+    option("properties.ssl.certificate.pem", Secret),
     option("properties.ssl.key.location", File),
+    option("properties.ssl.key.pem", Secret),
     option("properties.ssl.key.password", Secret),
+    option("properties.ssl.keystore.location", File),
+    option("properties.ssl.keystore.password", Secret),
+    option("properties.client.id", Text),
+    option("properties.client.rack", Text),
+    option("properties.client.dns.lookup", Text),
+    option("properties.broker.address.family", Text),
+    option("properties.socket.keepalive.enable", Boolean),
+    option("properties.socket.nagle.disable", Boolean),
+    option("properties.broker.address.ttl", Integer),
+    option("properties.socket.timeout.ms", Integer),
+    option("properties.socket.connection.setup.timeout.ms", Integer),
+    option("properties.socket.send.buffer.bytes", Integer),
+    option("properties.socket.receive.buffer.bytes", Integer),
+    option("properties.connections.max.idle.ms", Integer),
+    option("properties.reconnect.backoff.ms", Integer),
+    option("properties.reconnect.backoff.max.ms", Integer),
+    option("properties.retry.backoff.ms", Integer),
+    option("properties.retry.backoff.max.ms", Integer),
+    option("properties.metadata.max.age.ms", Integer),
+    option("properties.topic.metadata.refresh.interval.ms", Integer),
+    option("properties.receive.message.max.bytes", Integer),
+];
+
+/// The same for sources only.
+pub const KAFKA_CONSUMER: &[OptionDef] = &[
+    option("properties.isolation.level", Text),
+    option("properties.check.crcs", Boolean),
+    option("properties.fetch.min.bytes", Integer),
+    option("properties.fetch.max.bytes", Integer),
+    option("properties.fetch.wait.max.ms", Integer),
+    option("properties.fetch.queue.backoff.ms", Integer),
+    option("properties.fetch.error.backoff.ms", Integer),
+    option("properties.max.partition.fetch.bytes", Integer),
+    option("properties.queued.min.messages", Integer),
+    option("properties.queued.max.messages.kbytes", Integer),
+];
+
+/// The same for sinks only.
+pub const KAFKA_PRODUCER: &[OptionDef] = &[
+    option("properties.compression.type", Text),
+    option("properties.compression.codec", Text),
+    option("properties.partitioner", Text),
+    option("properties.acks", Text),
+    option("properties.request.required.acks", Text),
+    option("properties.enable.idempotence", Boolean),
+    option("properties.compression.level", Integer),
+    option("properties.linger.ms", Integer),
+    option("properties.queue.buffering.max.ms", Integer),
+    option("properties.queue.buffering.max.messages", Integer),
+    option("properties.queue.buffering.max.kbytes", Integer),
+    option("properties.batch.size", Integer),
+    option("properties.batch.num.messages", Integer),
+    option("properties.retries", Integer),
+    option("properties.message.send.max.retries", Integer),
+    option("properties.max.in.flight.requests.per.connection", Integer),
+    option("properties.request.timeout.ms", Integer),
+    option("properties.delivery.timeout.ms", Integer),
+    option("properties.message.timeout.ms", Integer),
+    option("properties.transaction.timeout.ms", Integer),
+];
+
+const AWS: &[OptionDef] = &[
+    address("aws.region", Text),
+    address("aws.endpoint_url", PLAIN_URL),
+    address("endpoint", PLAIN_URL),
+    address("aws.sts.endpoint_url", PLAIN_URL),
+    option("aws.credentials.access_key_id", Secret),
+    option("aws.credentials.secret_access_key", Secret),
+    option("aws.credentials.session_token", Secret),
+    trust("aws.credentials.role.arn", Text),
+    option("aws.credentials.role.external_id", Secret),
+    option("aws.glue.schema_arn", Text),
+];
+
+/// Of NATS, MQTT and Kinesis.
+const BROKERS: &[OptionDef] = &[
+    address("server_url", PLAIN_URL),
+    option("stream", Text),
+    option("subject", Text),
+    option("connect_mode", Text),
+    option("token", Secret),
+    option("jwt", Secret),
+    option("nkey", Secret),
+    option("allow_create_stream", Boolean),
+    option("consumer.durable_name", Text),
+    option("consumer.ack_policy", Text),
+    option("qos", Text),
+    option("client_id", Text),
+    option("clean_start", Boolean),
+    option("session_expiry", Duration),
+    option("max_packet_size", Integer),
+    option("inflight_messages", Integer),
+    option("retain", Boolean),
+    option("topic.field", Text),
+];
+
+/// Of OpenSearch and Elasticsearch.
+const SEARCH_ENGINES: &[OptionDef] = &[
+    option("index", Text),
+    option("index_column", Text),
+    option("routing_column", Text),
+    option("batch_num_messages", Integer),
+    option("batch_size_kb", Integer),
+];
+
+const CLICKHOUSE: &[OptionDef] = &[
+    address("clickhouse.url", PLAIN_URL),
+    option("clickhouse.user", Text),
+    option("clickhouse.password", Secret),
+    option("clickhouse.database", Text),
+    option("clickhouse.table", Text),
+    option("clickhouse.delete.column", Text),
+    option("batch.interval", Duration),
 ];
 
 const DATABASES: &[OptionDef] = &[
@@ -233,6 +368,10 @@ const DATABASES: &[OptionDef] = &[
     address(
         "jdbc.url",
         Url(&["user", "sslmode", "sslrootcert", "currentschema", "ssl", "usessl", "requiressl", "verifyservercertificate"]),
+    ),
+    address(
+        "mongodb.url",
+        Url(&["replicaset", "authsource", "authmechanism", "directconnection", "tls", "ssl", "appname", "retrywrites", "w"]),
     ),
     option("user", Text),
     option("username", Text),
@@ -316,7 +455,9 @@ const MODELS: &[OptionDef] = &[
 
 /// All declarations.
 pub fn all() -> impl Iterator<Item = &'static OptionDef> {
-    [COMMON, ENCODINGS, FILES, ICEBERG, KAFKA, DATABASES, HTTP, REDIS, GENERATORS, MODELS].into_iter().flatten()
+    let streams = [KAFKA, KAFKA_CLIENT, KAFKA_CONSUMER, KAFKA_PRODUCER, AWS, BROKERS];
+    let others = [COMMON, ENCODINGS, FILES, ICEBERG, DATABASES, HTTP, REDIS, SEARCH_ENGINES, CLICKHOUSE, GENERATORS, MODELS];
+    others.into_iter().chain(streams).flatten()
 }
 
 /// The declaration of an option.

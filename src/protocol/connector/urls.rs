@@ -1,10 +1,22 @@
-//! Finds the credentials in a URL. The URL may be invalid, as when a password has an unescaped `/` or `@`: in doubt, more is a credential.
+//! Finds the credentials in a URL or a list of URLs. A URL may be invalid, as when a password has an unescaped `/` or `@`: in doubt, more is a credential.
 
 use std::ops::Range;
 
 /// The byte ranges of the password, and of the values of all parameters but the `public` ones. Ascending.
 pub(super) fn credentials(url: &str, public: &[&str]) -> Vec<Range<usize>> {
     let query = query_start(url);
+    let is_next = |at: &usize| {
+        let scheme = url[*at..].trim_start().trim_start_matches('"').split_once("://").map(|(scheme, _)| scheme);
+        scheme.is_some_and(|scheme| ["http", "https", "redis", "rediss", "nats", "tls"].contains(&scheme))
+    };
+    let commas = Vec::from_iter(url[..query].match_indices(',').map(|(at, _)| at + 1).filter(is_next));
+    if !commas.is_empty() {
+        let bounds = [&[0], &commas[..], &[url.len()]].concat();
+        let of_item = |item: &[usize]| {
+            Vec::from_iter(credentials(&url[item[0]..item[1]], public).into_iter().map(|range| range.start + item[0]..range.end + item[0]))
+        };
+        return bounds.windows(2).flat_map(of_item).collect();
+    }
     // A connection string of the form `host=h password=p`.
     if url[..query].split([':', '/']).next().is_some_and(|start| start.contains('=')) {
         return vec![0..url.len()];

@@ -237,7 +237,7 @@ system_tables! {
         last_error: Option<String>,
     }
 
-    /// One row per PostgreSQL or MySQL change data capture source.
+    /// One row per change data capture source.
     cdc_sources: CdcSourcesRow {
         /// Source ID.
         id: i32,

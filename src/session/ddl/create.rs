@@ -104,6 +104,11 @@ impl DdlRun<'_> {
                 self.notices.extend(flushed.is_err().then(|| Notice::notice("the view gets its rows with the next checkpoint")));
             }
             Some(graph) if reads_generator(graph) => jobs::first_rows(session, id).await,
+            Some(_)
+                if relation.kind == RelationKind::Table && relation.spec.as_ref().is_some_and(eddyline_connect::starts_at_subscription) =>
+            {
+                jobs::first_offsets(session, id).await;
+            }
             Some(_) | None => {}
         }
         Ok(id)
@@ -178,8 +183,9 @@ pub(super) async fn check_connector(
     cancel: &CancelToken,
 ) -> Result<Vec<Notice>> {
     let Some(spec) = &relation.spec else { return Ok(Vec::new()) };
-    if spec.has_snapshots() && session.catalog().codec < eddyline_protocol::codec::PREFIX_DISTRIBUTION {
-        return Err(eddyline_types::Error::unsupported("Iceberg is not supported until all nodes are upgraded"));
+    if session.catalog().codec < spec.required_codec() {
+        let message = format!("connector \"{}\" is not supported until all nodes are upgraded", spec.connector);
+        return Err(eddyline_types::Error::unsupported(message));
     }
     let revealed = session.with_secrets(spec)?;
     let is_sink = relation.kind == RelationKind::Sink;
@@ -197,7 +203,7 @@ pub(super) async fn check_connector(
             eddyline_connect::check_sink_connection(&allowed.spec, &allowed.access).await
         } else {
             eddyline_connect::check_connection(&allowed.spec, &allowed.access).await?;
-            Ok(Vec::from_iter(eddyline_connect::missing_files_warning(&allowed.spec, &allowed.access).await))
+            Ok(Vec::from_iter(eddyline_connect::source_warning(&allowed.spec, &allowed.access).await))
         }
     };
     let redactor = Redactor::new(spec, &revealed);

@@ -97,6 +97,16 @@ pub(crate) async fn first_rows(session: &Session, id: ObjectId) {
     let _ = clock::timeout(FIRST_ROWS_TIMEOUT, shown).await;
 }
 
+/// Waits a little until a new job's reader has a position, so that it gets the messages that are published after its CREATE.
+pub(crate) async fn first_offsets(session: &Session, id: ObjectId) {
+    let started = async {
+        while !session.frontend.refreshed_system().await.sources().iter().any(|split| split.job == JobId::from(id)) {
+            clock::sleep(POLL_INTERVAL).await;
+        }
+    };
+    clock::timeout(Duration::from_secs(5), started).await;
+}
+
 /// WAIT: for backfills, and for the snapshots of captured tables.
 pub(crate) async fn wait(session: &mut Session, cancel: &CancelToken) -> Result<()> {
     if session.frontend.limits().is_read_only {

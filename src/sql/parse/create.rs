@@ -400,13 +400,14 @@ fn include(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<()> {
             }
         }
         "key" => ast::DataType::Bytea,
+        "topic" | "subject" => ast::DataType::Text,
         "payload" => ast::DataType::JSONB,
         "partition" => ast::DataType::Int(None),
         "offset" => ast::DataType::BigInt(None),
         "timestamp" => ast::DataType::Timestamp(None, ast::TimezoneInfo::WithTimeZone),
         _ => {
             return Err(Error::unsupported(format!("INCLUDE {} is not supported", what.to_uppercase()))
-                .with_hint("Known are KEY, PAYLOAD, PARTITION, OFFSET, TIMESTAMP and HEADER 'name'.")
+                .with_hint("Known are KEY, PAYLOAD, TOPIC, SUBJECT, PARTITION, OFFSET, TIMESTAMP and HEADER 'name'.")
                 .with_position(position));
         }
     };

@@ -121,7 +121,7 @@ impl<'a> SinkPlanner<'a> {
                     "Give it all columns of the table's PRIMARY KEY, or add force_append_only = 'true' to insert every new version.",
                 ));
             }
-            (_, false) if self.spec.has_snapshots() => {
+            (_, false) if self.spec.has_native_format() => {
                 let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, "the sink can only append, and rows of this query change");
                 return Err(error.with_hint("Use type = 'upsert', or force_append_only = 'true' to append every new version."));
             }

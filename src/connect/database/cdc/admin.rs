@@ -2,13 +2,12 @@
 
 use super::contract::{CdcAdmin, CdcDatabase, UpstreamTable};
 use super::migration::{TableMigration, rounds, sql_name};
-use super::options::{CdcSourceOptions, CdcTableOptions, PUBLICATION, SERVER_ID, SLOT};
+use super::options::{CdcProduct, CdcSourceOptions, CdcTableOptions, PUBLICATION, SERVER_ID, SLOT};
 use super::table::CdcTableState;
-use crate::database::login::DatabaseDialect;
-use crate::database::{mysql, postgres};
+use crate::database::{mongodb, mysql, postgres};
 use crate::{Offsets, common};
 use eddyline_formats::quoted;
-use eddyline_protocol::cdc::{EVENT_COLUMNS, POSTGRES_CDC};
+use eddyline_protocol::cdc::{EVENT_COLUMNS, MONGODB_CDC, MYSQL_CDC, POSTGRES_CDC};
 use eddyline_protocol::{ConnectorSpec, Relation};
 use eddyline_types::{Error, Result, SqlState, sql_types};
 use std::collections::BTreeSet;
@@ -31,9 +30,10 @@ pub(super) fn source_options(spec: &ConnectorSpec) -> Result<Arc<CdcSourceOption
 }
 
 async fn connect(options: &Arc<CdcSourceOptions>) -> Result<Box<dyn CdcAdmin>> {
-    Ok(match options.dialect {
-        DatabaseDialect::Postgres => Box::new(postgres::PostgresSource::connect(options).await?),
-        DatabaseDialect::MySql => Box::new(mysql::MySqlSource::connect(options).await?),
+    Ok(match options.product {
+        CdcProduct::Postgres => Box::new(postgres::PostgresSource::connect(options).await?),
+        CdcProduct::MySql => Box::new(mysql::MySqlSource::connect(options).await?),
+        CdcProduct::MongoDb(_) => Box::new(mongodb::MongoSource::connect(options).await?),
     })
 }
 
@@ -44,7 +44,7 @@ pub fn with_generated_names(spec: &ConnectorSpec, source: &str) -> ConnectorSpec
         let plain: String = source.chars().filter(char::is_ascii_alphanumeric).take(40).collect();
         let slot = spec.options.entry(SLOT.to_owned()).or_insert_with(|| format!("eddyline_{}_{random:08x}", plain.to_lowercase())).clone();
         spec.options.entry(PUBLICATION.to_owned()).or_insert(slot);
-    } else {
+    } else if spec.connector == MYSQL_CDC {
         spec.options.entry(SERVER_ID.to_owned()).or_insert_with(|| (random | 1 << 30).to_string());
     }
     spec
@@ -53,6 +53,7 @@ pub fn with_generated_names(spec: &ConnectorSpec, source: &str) -> ConnectorSpec
 /// Whether two sources use the same replication slot or server ID.
 pub fn share_replication_identity(one: &ConnectorSpec, other: &ConnectorSpec) -> bool {
     one.connector == other.connector
+        && one.connector != MONGODB_CDC
         && ["hostname", "port", SLOT, SERVER_ID].iter().all(|name| one.options.get(*name) == other.options.get(*name))
 }
 
@@ -87,10 +88,10 @@ pub(crate) async fn set_up(spec: ConnectorSpec) -> Result<()> {
     admin.set_up().await
 }
 
-/// Removes the slot and the publication of a source that is dropped. MySQL keeps nothing for a replica.
+/// Removes the slot and the publication of a source that is dropped. Only PostgreSQL keeps anything for a reader.
 pub async fn tear_down(source: &ConnectorSpec) -> Result<()> {
     let options = source_options(source)?;
-    if options.dialect == DatabaseDialect::MySql {
+    if !matches!(options.product, CdcProduct::Postgres) {
         return Ok(());
     }
     postgres::PostgresSource::connect(&options).await?.tear_down().await
@@ -166,6 +167,12 @@ impl UpstreamAdmin {
     pub async fn attach(&mut self, table: &ConnectorSpec, is_new: bool) -> Result<Vec<String>> {
         let options = CdcTableOptions::parse(table)?;
         let definition = self.describe(&options).await?;
+        if definition.is_schemaless {
+            if !options.has_events && (is_new || options.rewrite_of.is_some()) {
+                mongodb::documents::check_columns(table)?;
+            }
+            return self.connection.attach(&definition).await;
+        }
         let mut numbers = Vec::new();
         let mut warnings = Vec::new();
         for ours in table.columns.iter().filter(|_| is_new || options.rewrite_of.is_some()) {
@@ -207,7 +214,7 @@ pub async fn detach(source: &ConnectorSpec, table: &ConnectorSpec, others: &[&Co
     let options = source_options(source)?;
     let name_of = |spec: &ConnectorSpec| CdcTableOptions::parse(spec)?.table(&options);
     let name = name_of(table)?;
-    if options.dialect == DatabaseDialect::MySql || others.iter().any(|other| name_of(other).is_ok_and(|other| other == name)) {
+    if !matches!(options.product, CdcProduct::Postgres) || others.iter().any(|other| name_of(other).is_ok_and(|other| other == name)) {
         return Ok(());
     }
     postgres::PostgresSource::connect(&options).await?.detach(&name).await

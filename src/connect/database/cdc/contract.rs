@@ -50,6 +50,7 @@ pub(crate) enum SnapshotRows<'a> {
 }
 
 /// Rows in the format of [`eddyline_formats::changes`].
+#[derive(Clone)]
 pub(crate) struct CdcPacket {
     pub bytes: Vec<u8>,
     pub rows: usize,

@@ -46,6 +46,9 @@ impl<S> CdcTable<S> {
         if let Some(old) = old.filter(|_| self.state.phase != SnapshotPhase::Pending) {
             new.estimated_rows = old.estimated_rows;
         }
+        if let Some(old) = old.filter(|_| new.is_schemaless) {
+            new.columns.clone_from(&old.columns);
+        }
         let is_same = old == Some(&new) && self.state.schema.unknown_labels.is_empty();
         if is_same && self.is_described && !self.is_stale() {
             return;
@@ -140,6 +143,9 @@ impl<S> CdcTable<S> {
         }
         if self.state.schema.bind(&self.relation) && self.state.follows {
             self.copy_again("a column was added");
+        }
+        if self.state.schema.is_schemaless() {
+            return;
         }
         self.state.schema.settle(&self.relation, is_automatic);
         for orphan in Vec::from_iter(self.state.schema.orphans().filter(|_| !is_automatic)) {

@@ -263,7 +263,7 @@ impl TrackedSchema {
 
     /// The statement that gives the table the upstream types and key, if it needs one.
     pub fn rewrite(&self, table: &Relation) -> Option<TableMigration> {
-        let definition = self.definition.as_ref().filter(|_| !table.append_only)?;
+        let definition = self.definition.as_ref().filter(|of| !table.append_only && !of.is_schemaless)?;
         let new_type = |of: &ColumnBinding| {
             let theirs = definition.column(of.number).filter(|theirs| theirs.sql_type != of.sql_type)?;
             Some((table.columns.get(of.position)?, theirs.sql_type.clone()))

@@ -31,14 +31,13 @@ pub(crate) use admin::{set_up, validate, validate_table};
 pub use migration::{RowConversion, TableMigration};
 pub use verify::{RowDifference, StoredCopy, TableComparison, verify};
 
-use super::login::DatabaseDialect;
-use super::{mysql, postgres};
-use crate::{Offsets, ReaderStart, SourceReader};
+use super::{mongodb, mysql, postgres};
+use crate::{ReaderStart, SourceCheckpoints, SourceReader};
 use async_trait::async_trait;
 use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
 use eddyline_types::{Error, ObjectId, Result};
-use options::CdcSourceOptions;
+use options::{CdcProduct, CdcSourceOptions};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -62,13 +61,7 @@ pub struct CdcContext {
 
 /// The engine operations that a CDC reader calls.
 #[async_trait]
-pub trait CdcHost: Send + Sync {
-    /// The source's offsets as of the last durable checkpoint.
-    async fn durable_offsets(&self) -> Result<Offsets>;
-
-    /// Starts the next checkpoint immediately.
-    async fn request_checkpoint(&self) -> Result<()>;
-
+pub trait CdcHost: SourceCheckpoints {
     /// Alters a table, unless it has changed. The statement completes even if the future is dropped.
     async fn migrate(&self, table: Arc<Relation>, migration: TableMigration) -> Result<()>;
 
@@ -92,8 +85,9 @@ pub trait CdcHost: Send + Sync {
 pub(crate) fn open(spec: &ConnectorSpec, start: ReaderStart, rate_limit: Option<u64>) -> Result<Box<dyn SourceReader>> {
     let options = Arc::new(CdcSourceOptions::parse(spec)?);
     let context = start.capture.ok_or_else(|| Error::internal("change data capture is opened without its context"))?;
-    match options.dialect {
-        DatabaseDialect::Postgres => reader::open::<postgres::PostgresSource>(options, context, start.offsets, rate_limit),
-        DatabaseDialect::MySql => reader::open::<mysql::MySqlSource>(options, context, start.offsets, rate_limit),
+    match options.product {
+        CdcProduct::Postgres => reader::open::<postgres::PostgresSource>(options, context, start.offsets, rate_limit),
+        CdcProduct::MySql => reader::open::<mysql::MySqlSource>(options, context, start.offsets, rate_limit),
+        CdcProduct::MongoDb(_) => reader::open::<mongodb::MongoSource>(options, context, start.offsets, rate_limit),
     }
 }

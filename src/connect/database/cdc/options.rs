@@ -2,10 +2,11 @@
 
 use crate::database::TableName;
 use crate::database::login::{DatabaseDialect, DatabaseLogin};
+use crate::database::mongodb::MongoAddress;
 use crate::options::{OptionReader, invalid};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::cdc::{
-    AUTO_SCHEMA_CHANGE, EVENTS, INCLUDE_TIMESTAMP, POSTGRES_CDC, REWRITE_CONVERTED, REWRITE_OF, SNAPSHOT_REQUEST, SOURCE_TABLE,
+    AUTO_SCHEMA_CHANGE, EVENTS, INCLUDE_TIMESTAMP, MONGODB_CDC, POSTGRES_CDC, REWRITE_CONVERTED, REWRITE_OF, SNAPSHOT_REQUEST, SOURCE_TABLE,
 };
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 
@@ -14,9 +15,15 @@ pub(super) const SLOT: &str = "slot.name";
 pub(super) const PUBLICATION: &str = "publication.name";
 pub(super) const SERVER_ID: &str = "server.id";
 
+pub(crate) enum CdcProduct {
+    Postgres,
+    MySql,
+    MongoDb(MongoAddress),
+}
+
 /// `CREATE SOURCE .. WITH`.
 pub(crate) struct CdcSourceOptions {
-    pub dialect: DatabaseDialect,
+    pub product: CdcProduct,
     pub login: DatabaseLogin,
     /// The schema of unqualified table names.
     pub schema: String,
@@ -50,7 +57,6 @@ impl AutoImport {
 
 impl CdcSourceOptions {
     pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
-        let dialect = if spec.connector == POSTGRES_CDC { DatabaseDialect::Postgres } else { DatabaseDialect::MySql };
         if !matches!((spec.format.as_str(), spec.encode.as_str()), ("" | "plain" | "debezium", "" | "json"))
             || !spec.encode_options.is_empty()
         {
@@ -62,12 +68,17 @@ impl CdcSourceOptions {
                 .with_hint("Remove it. To skip the initial snapshot, create the table WITH (snapshot = 'false')."));
         }
         let mut options = OptionReader::new(&spec.options);
-        let login = DatabaseLogin::parse(&mut options, dialect, ["hostname", "username", "database.name"])?;
+        let names = ["hostname", "username", "database.name"];
+        let (product, login) = match spec.connector.as_str() {
+            MONGODB_CDC => MongoAddress::parse(&mut options).map(|(address, login)| (CdcProduct::MongoDb(address), login))?,
+            POSTGRES_CDC => (CdcProduct::Postgres, DatabaseLogin::parse(&mut options, DatabaseDialect::Postgres, names)?),
+            _ => (CdcProduct::MySql, DatabaseLogin::parse(&mut options, DatabaseDialect::MySql, names)?),
+        };
         if !options.flag("transactional", true)? {
             return Err(invalid("transactional", "false", "'true': source transactions are always applied whole"));
         }
         let mut parsed = CdcSourceOptions {
-            dialect,
+            product,
             schema: login.database.clone(),
             login,
             slot: String::new(),
@@ -77,7 +88,7 @@ impl CdcSourceOptions {
             import: AutoImport::parse(&mut options)?,
             changes_schema: options.flag(AUTO_SCHEMA_CHANGE, false)?,
         };
-        if dialect == DatabaseDialect::Postgres {
+        if let CdcProduct::Postgres = parsed.product {
             parsed.schema = options.text("schema.name").unwrap_or("public").to_owned();
             parsed.slot = options.required(SLOT, "the name of the replication slot")?.to_owned();
             let is_allowed = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'_';
@@ -89,7 +100,7 @@ impl CdcSourceOptions {
                 return Err(invalid(PUBLICATION, &parsed.publication, "a name of up to 63 bytes"));
             }
             parsed.manages_publication = options.flag("publication.create.enable", true)?;
-        } else {
+        } else if let CdcProduct::MySql = parsed.product {
             parsed.server_id = options.parse::<std::num::NonZeroU32>(SERVER_ID, "a number from 1 to 4294967295")?.map_or(0, u32::from);
         }
         options.finish(&format!("connector \"{}\"", spec.connector))?;

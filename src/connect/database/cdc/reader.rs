@@ -13,6 +13,7 @@ use super::outbox::CdcOutbox;
 use super::snapshot::SnapshotReader;
 use super::spool::TablePacket;
 use super::table::{CdcTable, CdcTableState, SchemaMode, SnapshotPhase};
+use crate::database::mongodb::documents;
 use crate::database::{OwnedTask, TableName};
 use crate::{Offsets, SourceBatch, SourceReader};
 use async_trait::async_trait;
@@ -438,7 +439,7 @@ impl<D: CdcDatabase> CdcReader<D> {
             let state = &mut table.state;
             match &state.schema.definition {
                 Some(definition) if table.options.has_events => {
-                    let events = events(&packet, &layout, definition, &commit(), &mut state.last_event)?;
+                    let events = events(&*definition.rows_of(&packet)?, &layout, definition, &commit(), &mut state.last_event)?;
                     table.is_dirty = true;
                     self.outbox.push(table.envelope(), &events).await?;
                 }
@@ -454,7 +455,11 @@ impl<D: CdcDatabase> CdcReader<D> {
                         table.is_dirty = true;
                     }
                     let stamped = table.options.timestamp.as_ref().map(|_| table.header(numbers.iter().copied(), Some(&commit().time)));
-                    self.outbox.push_as(table.envelope(), stamped.as_ref().unwrap_or(header), &packet).await?;
+                    let header = stamped.as_ref().unwrap_or(header);
+                    match table.state.schema.definition.as_ref().filter(|definition| definition.is_schemaless) {
+                        Some(paths) => self.outbox.push(table.envelope(), &documents::project(&packet, &paths.columns, header)?).await?,
+                        None => self.outbox.push_as(table.envelope(), header, &packet).await?,
+                    }
                 }
             }
             self.changes.increment(packet.rows as u64);

@@ -6,6 +6,7 @@ use super::contract::{CdcPacket, SourceColumn, UpstreamTable};
 use super::events::ImageKind;
 use super::migration::ColumnChange;
 use super::spool::PacketLayout;
+use crate::database::mongodb::documents;
 use eddyline_formats::changes::for_each_record;
 use eddyline_protocol::cdc::INCLUDE_TIMESTAMP;
 use eddyline_protocol::{ColumnDef, Relation};
@@ -91,6 +92,9 @@ impl TrackedSchema {
 
     /// Binds our columns that have no upstream column by their names. Returns whether one of them lacks values.
     pub fn bind(&mut self, table: &Relation) -> bool {
+        if self.is_schemaless() {
+            return self.bind_paths(table);
+        }
         let mut lacks_values = self.take_committed(table);
         self.bindings.retain(|binding| table.columns.get(binding.position).is_none_or(|column| !column.hidden));
         for (position, ours) in captured_columns(table) {
@@ -113,9 +117,32 @@ impl TrackedSchema {
         lacks_values
     }
 
+    pub fn is_schemaless(&self) -> bool {
+        self.definition.as_ref().is_some_and(|definition| definition.is_schemaless)
+    }
+
+    /// A column's name is its path, so a renamed column lacks values like a new one.
+    fn bind_paths(&mut self, table: &Relation) -> bool {
+        let Some(definition) = self.definition.as_mut().filter(|_| !table.append_only) else { return false };
+        let paths = captured_columns(table).map(|(at, ours)| documents::path_column(at, ours, table.key == [at]));
+        let old = std::mem::replace(&mut definition.columns, paths.collect());
+        let binding = |of: &SourceColumn| ColumnBinding {
+            position: of.number as usize - 1,
+            number: of.number,
+            name: of.name.clone(),
+            sql_type: of.sql_type.clone(),
+        };
+        self.bindings = definition.columns.iter().map(binding).collect();
+        !definition.columns.iter().all(|column| old.contains(column))
+    }
+
     /// Takes a definition from the upstream catalog.
     pub fn observe(&mut self, new: UpstreamTable) -> RowImpact {
         let old = match self.definition.take() {
+            Some(old) if new.is_schemaless => {
+                self.definition = Some(UpstreamTable { columns: old.columns, ..new });
+                return RowImpact::None;
+            }
             Some(old) if old.oid.is_some() && old.oid == new.oid => return self.advance(&old, new),
             old => old.unwrap_or_else(|| new.clone()),
         };
@@ -199,6 +226,9 @@ impl TrackedSchema {
     /// PostgreSQL's log has only names, and those may be from any moment between two definitions.
     pub fn resolve(&mut self, layout: &PacketLayout) -> Option<Vec<u32>> {
         let definition = self.definition.as_ref()?;
+        if definition.is_schemaless {
+            return Some(definition.columns.iter().map(|column| column.number).collect());
+        }
         let current = |name: &String| definition.columns.iter().find(|column| column.name == *name).map(|column| &column.number);
         let numbers = Vec::from_iter(
             layout.columns.iter().map(|logged| *current(&logged.name).or(self.former_names.get(&logged.name)).unwrap_or(&0)),

@@ -1,7 +1,10 @@
 //! The definition of an upstream table. It is stored as JSON among the source's offsets.
 
+use super::contract::CdcPacket;
 use crate::database::TableName;
+use crate::database::mongodb::documents;
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An upstream column.
@@ -86,6 +89,9 @@ pub(crate) struct UpstreamTable {
     /// The replica identity, in index order. Empty means all columns.
     pub key: Vec<String>,
     pub is_partitioned: bool,
+    /// It is a collection of documents. Its columns are the paths that our table names.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_schemaless: bool,
     /// The tables that inherit from it. The log has their rows under their own names.
     pub children: Vec<TableName>,
     /// By OID.
@@ -127,6 +133,14 @@ impl UpstreamTable {
         std::iter::once(&self.name).chain(&self.children)
     }
 
+    /// A packet of the log as rows with named columns.
+    pub fn rows_of<'a>(&self, packet: &'a CdcPacket) -> eddyline_types::Result<Cow<'a, CdcPacket>> {
+        match self.is_schemaless {
+            true => documents::project(packet, &self.columns, &documents::named_header(&self.columns)).map(Cow::Owned),
+            false => Ok(Cow::Borrowed(packet)),
+        }
+    }
+
     /// With only the key and the selected columns.
     pub fn project(&self, is_selected: impl Fn(&SourceColumn) -> bool) -> UpstreamTable {
         let mut table = self.clone();
@@ -138,6 +152,6 @@ impl UpstreamTable {
     pub fn decodes_like(&self, other: &UpstreamTable) -> bool {
         let format = |of: &SourceColumn| (of.name.clone(), of.type_id.clone(), of.sql_type.clone(), of.charset.clone(), of.labels.clone());
         (&self.name, self.has_hidden_columns) == (&other.name, other.has_hidden_columns)
-            && self.columns.iter().map(format).eq(other.columns.iter().map(format))
+            && (self.is_schemaless || self.columns.iter().map(format).eq(other.columns.iter().map(format)))
     }
 }

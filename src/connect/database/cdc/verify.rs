@@ -9,14 +9,13 @@
 use super::admin::source_options;
 use super::canonical::Notation;
 use super::contract::{CdcDatabase, CdcPacket, LogPosition, LogStart, OpenLog, SnapshotRows, TransactionEffects, UpstreamTable};
-use super::options::{CdcSourceOptions, CdcTableOptions};
+use super::options::{CdcProduct, CdcSourceOptions, CdcTableOptions};
 use super::reader::{PARTIAL_NOTE, stored_position};
 use super::schema::{RowImpact, TrackedSchema, captured_columns};
 use super::snapshot::read;
 use super::table::{CdcTableState, SnapshotPhase};
 use crate::Offsets;
-use crate::database::login::DatabaseDialect;
-use crate::database::{mysql, postgres};
+use crate::database::{mongodb, mysql, postgres};
 use arrow::array::{Array, RecordBatch};
 use async_trait::async_trait;
 use eddyline_env::clock;
@@ -79,9 +78,10 @@ pub async fn verify(source: &ConnectorSpec, table: &Relation, copy: &mut dyn Sto
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "a table of change events has no counterpart to be verified against"));
     }
     let options = source_options(source)?;
-    match options.dialect {
-        DatabaseDialect::Postgres => compare::<postgres::PostgresSource>(&options, table, copy, is_running).await,
-        DatabaseDialect::MySql => compare::<mysql::MySqlSource>(&options, table, copy, is_running).await,
+    match options.product {
+        CdcProduct::Postgres => compare::<postgres::PostgresSource>(&options, table, copy, is_running).await,
+        CdcProduct::MySql => compare::<mysql::MySqlSource>(&options, table, copy, is_running).await,
+        CdcProduct::MongoDb(_) => compare::<mongodb::MongoSource>(&options, table, copy, is_running).await,
     }
 }
 
@@ -222,6 +222,7 @@ async fn compare<D: CdcDatabase>(
     let mut schema = CdcTableState::load(&copy.pin().await?, table)?.unwrap_or_default().schema;
     schema.observe(definition.clone());
     schema.bind(table);
+    let definition = schema.definition.clone().filter(|paths| paths.is_schemaless).unwrap_or(definition);
     let encoder = &RowDigester::new(table, &schema, &definition.key);
     let mut sides = TableVerifier { database, definition, table, encoder, overlay: ChangeOverlay::default(), copy };
     let mut comparison = TableComparison::default();
@@ -278,7 +279,8 @@ impl<D: CdcDatabase> TableVerifier<'_, D> {
             let opening = self.database.open_log(LogStart::WithSnapshot, vec![self.definition.clone()], std::env::temp_dir());
             let OpenLog { mut log, mut position, uncertain_until } = opening.await?;
             self.overlay = ChangeOverlay::default();
-            if self.database.describe(&self.definition.name, false, options.inherits).await??.columns != self.definition.columns {
+            let now = self.database.describe(&self.definition.name, false, options.inherits).await??;
+            if now.columns != self.definition.columns && !now.is_schemaless {
                 return Err(changing());
             }
             let mut goal: Option<D::Position> = None;
@@ -310,7 +312,7 @@ impl<D: CdcDatabase> TableVerifier<'_, D> {
                         if packet.truncates && !self.definition.children.is_empty() {
                             return Err(changing());
                         }
-                        self.collect(&packet.packet)?;
+                        self.collect(&*self.definition.rows_of(&packet.packet)?)?;
                     }
                 }
             }

@@ -64,9 +64,9 @@ impl MySqlClient {
     pub async fn connect(login: &DatabaseLogin) -> Result<Self> {
         // The library uses the process's default TLS provider, which may already be installed.
         let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-        let roots = login.root_certificates()?;
+        let roots = login.certificates.root_certificates()?;
         let tls = SslOpts::default()
-            .with_client_identity(login.identity()?.map(|[chain, key]| ClientIdentity::new(chain.into(), key.into())))
+            .with_client_identity(login.certificates.identity()?.map(|[chain, key]| ClientIdentity::new(chain.into(), key.into())))
             .with_disable_built_in_roots(roots.is_some())
             .with_root_certs(roots.into_iter().map(Into::into).collect())
             .with_danger_accept_invalid_certs(login.tls < TlsMode::VerifyFull);

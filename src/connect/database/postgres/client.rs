@@ -183,7 +183,10 @@ impl PostgresClient {
         }
         socket.write_all(&SSL_REQUEST).await.map_err(failed)?;
         match socket.read_u8().await.map_err(failed)? {
-            b'S' => Ok(Box::new(super::tls::start(login, socket).await?)),
+            b'S' => {
+                let secured = crate::tls::handshake(login.certificates.config(login.tls)?, &login.host, socket).await;
+                Ok(Box::new(secured.map_err(|e| login.unreachable(e))?))
+            }
             b'N' if login.tls == TlsMode::Preferred => Ok(Box::new(socket)),
             b'N' => Err(login.unreachable("the server does not support TLS, and ssl.mode requires it")),
             _ => Err(malformed("an unknown answer to the request for TLS")),

@@ -8,7 +8,6 @@ mod pgoutput;
 mod position;
 mod publication;
 mod replication;
-mod tls;
 
 pub(super) use client::PostgresClient;
 

@@ -24,7 +24,7 @@ fn wrong_kind(message: String, hint: &str) -> Error {
 fn source(binder: &Binder<'_>, name: &ObjectName) -> Result<Arc<Relation>> {
     let source = binder.relation(name)?;
     if !source.is_cdc() {
-        let hint = "Create one WITH (connector = 'postgres-cdc' | 'mysql-cdc', ...).";
+        let hint = "Create one WITH (connector = 'postgres-cdc' | 'mysql-cdc' | 'mongodb-cdc', ...).";
         return Err(wrong_kind(format!("\"{}\" is not a source of change data capture", source.name), hint));
     }
     binder.check_privilege(Privilege::Select, &PrivilegeObject::Relation(source.id))?;

@@ -152,7 +152,7 @@ pub(crate) fn bind_relation(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bo
     }
     if tree.without_columns.is_some() {
         let spec = connector(binder, tree)?.ok_or_else(no_connector)?;
-        if ["kafka", "file", "s3", "gcs", "azblob", "iceberg"].contains(&spec.connector.as_str())
+        if ["kafka", "nats", "kinesis", "file", "s3", "gcs", "azblob", "iceberg"].contains(&spec.connector.as_str())
             || spec.encode_options.keys().any(|name| name.starts_with("schema."))
         {
             return Ok(BoundStatement::FindColumns { spec: Box::new(spec), create: Box::new(binder.parsed.clone()) });
@@ -192,6 +192,10 @@ fn bind_source(binder: &Binder<'_>, tree: &CreateTree, mut relation: Relation) -
     relation.append_only = !relation.spec.as_ref().is_some_and(ConnectorSpec::retracts);
     if relation.spec.as_ref().is_some_and(ConnectorSpec::is_pushed) {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "webhooks require a table, because a source does not store rows")
+            .with_hint("Use CREATE TABLE."));
+    }
+    if relation.spec.as_ref().is_some_and(ConnectorSpec::acknowledges) {
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "acknowledged messages require a table, because they cannot be read again")
             .with_hint("Use CREATE TABLE."));
     }
     super::user_types::check_columns(binder, &relation)?;

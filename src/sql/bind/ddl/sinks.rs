@@ -36,7 +36,7 @@ pub(super) fn sink_planned(binder: &Binder<'_>, tree: &CreateTree, relation: &mu
         into_table(binder, table, columns, &mut planned, &mut spec)?;
     }
     apply_type(&mut spec)?;
-    if spec.has_snapshots() && spec.format.is_empty() && spec.options.contains_key("primary_key") {
+    if spec.has_native_format() && spec.format.is_empty() && spec.options.contains_key("primary_key") {
         spec.format = "upsert".into();
     }
     relation.columns = query_columns(&planned);

@@ -1,0 +1,75 @@
+//! NATS JetStream as a source and a sink. `login` has the options, `client` the protocol, and this file the JetStream API.
+
+mod client;
+mod login;
+pub(crate) mod sink;
+pub(crate) mod source;
+
+use crate::options::{OptionReader, invalid};
+use client::NatsClient;
+use eddyline_types::{Error, Result, SqlState};
+use serde_json::{Value, json};
+
+/// A stream's or consumer's name, which becomes a token of a subject.
+fn name_option(options: &mut OptionReader<'_>, option: &str) -> Result<Option<String>> {
+    match options.text(option) {
+        Some(name) if !is_subject(name, false) || name.contains(['.', '*', '>', '/', '\\']) => {
+            Err(invalid(option, name, "a name without white space, dots, slashes and wildcards"))
+        }
+        name => Ok(name.map(str::to_owned)),
+    }
+}
+
+fn is_subject(subject: &str, has_wildcards: bool) -> bool {
+    let is_token = |token: &str| !token.is_empty() && (has_wildcards || !matches!(token, "*" | ">"));
+    subject.len() < 1024 && subject.split('.').all(is_token) && !subject.contains(|c: char| c.is_whitespace() || c.is_control())
+}
+
+/// Whether some subject matches both patterns.
+fn overlap(one: &str, other: &str) -> bool {
+    let mut tokens = [one, other].map(|pattern| pattern.split('.'));
+    loop {
+        match tokens.each_mut().map(Iterator::next) {
+            [None, None] | [Some(">"), Some(_)] | [Some(_), Some(">")] => return true,
+            [Some(one), Some(other)] if one == other || one == "*" || other == "*" => {}
+            _ => return false,
+        }
+    }
+}
+
+impl NatsClient {
+    /// Calls the JetStream API. `None`: the stream, consumer or message does not exist.
+    async fn api(&mut self, operation: &str, body: Value) -> Result<Option<Value>> {
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let reply = self.request(&format!("$JS.API.{operation}"), body.as_bytes()).await?;
+        let found: Value = serde_json::from_slice(&reply.payload).map_err(|_| self.error("JetStream is not enabled, or not ready"))?;
+        match found["error"]["code"].as_u64() {
+            None => Ok(Some(found)),
+            Some(404) => Ok(None),
+            Some(_) => Err(self.error(found["error"]["description"].as_str().unwrap_or_default())),
+        }
+    }
+
+    async fn stream_info(&mut self, stream: &str) -> Result<Value> {
+        self.api(&format!("STREAM.INFO.{stream}"), Value::Null).await?.ok_or_else(|| missing_stream(stream))
+    }
+
+    /// Checks that a stream stores some subjects.
+    async fn check_stream(&mut self, stream: &str, subjects: &[String], creates: bool) -> Result<Value> {
+        if creates && self.api(&format!("STREAM.INFO.{stream}"), Value::Null).await?.is_none() {
+            self.api(&format!("STREAM.CREATE.{stream}"), json!({ "name": stream, "subjects": subjects, "storage": "file" })).await?;
+        }
+        let info = self.stream_info(stream).await?;
+        let config = &info["config"];
+        let stored = Vec::from_iter(config["subjects"].as_array().into_iter().flatten().filter_map(Value::as_str));
+        let has_others = ["sources", "mirror", "subject_transform"].iter().any(|name| !config[name].is_null());
+        match subjects.iter().find(|subject| !has_others && !stored.iter().any(|own| overlap(own, subject))) {
+            Some(subject) => Err(invalid("subject", subject, &format!("a subject of stream \"{stream}\": {}", stored.join(", ")))),
+            None => Ok(info),
+        }
+    }
+}
+
+fn missing_stream(stream: &str) -> Error {
+    Error::user(SqlState::UNDEFINED_OBJECT, format!("stream \"{stream}\" does not exist"))
+}

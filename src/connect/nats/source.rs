@@ -1,0 +1,351 @@
+//! The NATS source. Its offset is the stream sequence of the last message, so redeliveries and the server's timers do not matter.
+//!
+//! Each connection has a new pull consumer, which delivers in order. A work-queue or interest stream is acknowledged after the checkpoint.
+
+use super::client::{NatsClient, NatsMessage, number};
+use super::login::NatsLogin;
+use super::{is_subject, missing_stream, name_option, overlap};
+use crate::feed::{self, FeedBatch, FeedMessage, FeedSender, FeedStartup, MessageFeed, PendingAcks, stored_number};
+use crate::message_rows::MessageColumns;
+use crate::options::{OptionReader, invalid, refused};
+use crate::{ReaderStart, SourceReader};
+use async_trait::async_trait;
+use eddyline_env::{clock, random};
+use eddyline_protocol::ConnectorSpec;
+use eddyline_types::Result;
+use futures::FutureExt;
+use serde_json::{Value, json};
+use std::convert::Infallible;
+use std::time::Duration;
+
+const PULL_MESSAGES: usize = 8192;
+const PULL_BYTES: usize = 4 << 20;
+const SECOND_NANOS: u64 = 1_000_000_000;
+/// How long the server keeps a consumer that nobody pulls from.
+const EPHEMERAL_NANOS: u64 = 300 * SECOND_NANOS;
+const DURABLE_NANOS: u64 = 30 * 86_400 * SECOND_NANOS;
+/// How often a reader with a filter notes how far the stream has nothing for it.
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+const TIME_NOTE: &str = "-time";
+const SCANNED_NOTE: &str = "-scanned";
+
+pub(crate) struct NatsSourceSpec {
+    login: NatsLogin,
+    stream: String,
+    subjects: Vec<String>,
+    creates_stream: bool,
+    start: FeedStartup,
+    acknowledges: bool,
+    durable_name: Option<String>,
+    columns: MessageColumns,
+}
+
+impl NatsSourceSpec {
+    pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
+        let mut options = OptionReader::new(&spec.options);
+        options.required("stream", "the stream's name")?;
+        let parsed = NatsSourceSpec {
+            login: NatsLogin::parse(&mut options)?,
+            stream: name_option(&mut options, "stream")?.unwrap_or_default(),
+            subjects: options.text("subject").into_iter().flat_map(|list| list.split(',')).map(|one| one.trim().to_owned()).collect(),
+            creates_stream: options.flag("allow_create_stream", false)?,
+            start: FeedStartup::parse(&mut options)?,
+            acknowledges: options.choice("consumer.ack_policy", &[("none", false), ("explicit", true)])?.unwrap_or(false),
+            durable_name: name_option(&mut options, "consumer.durable_name")?,
+            columns: MessageColumns::parse(spec, &mut options, &["key", "partition"])?,
+        };
+        if let Some(subject) = parsed.subjects.iter().find(|subject| !is_subject(subject, true)) {
+            return Err(invalid("subject", subject, "subjects such as 'orders.*,returns.>'"));
+        }
+        if parsed.acknowledges {
+            options.required("consumer.durable_name", "a name for the consumer that no other table has")?;
+            if parsed.start != FeedStartup::Earliest || parsed.subjects.len() > 1 {
+                return Err(refused("a source that acknowledges messages starts at the earliest one, and has at most one subject"));
+            }
+        }
+        options.finish("connector \"nats\"").map(|()| parsed)
+    }
+
+    fn check_retention(&self, info: &Value) -> Result<()> {
+        match info["config"]["retention"].as_str() {
+            Some(policy @ ("workqueue" | "interest")) if !self.acknowledges => {
+                Err(refused(format!("stream \"{}\" has {policy} retention, which needs acknowledgements", self.stream))
+                    .with_hint("Create a table with consumer.ack_policy = 'explicit' and consumer.durable_name."))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+pub(crate) async fn check_connection(source: ConnectorSpec) -> Result<()> {
+    let spec = NatsSourceSpec::parse(&source)?;
+    spec.columns.check_schema(&source).await?;
+    let mut client = NatsClient::connect(&spec.login).await?;
+    spec.check_retention(&client.check_stream(&spec.stream, &spec.subjects, spec.creates_stream).await?)
+}
+
+pub(crate) fn open(source: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn SourceReader>> {
+    let spec = NatsSourceSpec::parse(source)?;
+    let time = stored_number(&start.offsets, TIME_NOTE)?.unwrap_or(0);
+    let scanned = stored_number(&start.offsets, SCANNED_NOTE)?.unwrap_or(0);
+    let position = stored_number(&start.offsets, &spec.stream)?.map(|sequence| StreamPosition { sequence, time, scanned });
+    let acks = spec.acknowledges.then(|| PendingAcks::new(&start)).transpose()?;
+    feed::open(source, &spec.columns.clone(), &start, Box::new(NatsFeed { spec, position, acks }))
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct StreamPosition {
+    sequence: u64,
+    /// No message up to `sequence` is newer. In Unix nanoseconds; 0 if unknown.
+    time: u64,
+    /// The filter has no further message up to this sequence, so their removal is no gap.
+    scanned: u64,
+}
+
+fn nanos(time: &Value) -> u64 {
+    let parsed = time.as_str().and_then(|text| chrono::DateTime::parse_from_rfc3339(text).ok()?.timestamp_nanos_opt());
+    parsed.unwrap_or(0).max(0) as u64
+}
+
+fn from_time(nanos: u64) -> Value {
+    json!({ "deliver_policy": "by_start_time", "opt_start_time": chrono::DateTime::from_timestamp_nanos(nanos as i64).to_rfc3339() })
+}
+
+/// The first and last sequence of a stream.
+fn bounds(info: &Value) -> [u64; 2] {
+    ["first_seq", "last_seq"].map(|name| info["state"][name].as_u64().unwrap_or(0))
+}
+
+/// The stream sequence, consumer sequence, time and pending count in a reply subject. Its longer form also has a domain and an account.
+fn delivery_of(message: &NatsMessage) -> Option<[u64; 4]> {
+    let count = memchr::memchr_iter(b'.', &message.reply).count() + 1;
+    let mut numbers = message.reply.rsplit(|byte| *byte == b'.').skip(count.saturating_sub(11)).map(number);
+    let [pending, time, delivered, sequence] = std::array::from_fn(|_| numbers.next().flatten());
+    Some([sequence?, delivered?, time?, pending?])
+}
+
+struct PullConsumer {
+    client: NatsClient,
+    /// The subject of pull requests.
+    subject: String,
+    delivered: u64,
+    pending: u64,
+    is_filtered: bool,
+}
+
+impl PullConsumer {
+    /// The messages that are there, or else the next one within half a second.
+    async fn pull(&mut self, waits: bool) -> Result<Vec<NatsMessage>> {
+        let request = match waits {
+            true => json!({ "batch": 1, "expires": SECOND_NANOS / 2 }),
+            false => json!({ "batch": PULL_MESSAGES, "no_wait": true, "max_bytes": PULL_BYTES + self.client.max_payload }),
+        };
+        let own = self.client.publish(&self.subject, "", request.to_string().as_bytes());
+        let mut messages = Vec::new();
+        while messages.len() < if waits { 1 } else { PULL_MESSAGES } {
+            let message = self.client.next().await?;
+            if !message.reply.is_empty() {
+                messages.push(message);
+            } else if message.request_number() == Some(own) {
+                let status = message.status();
+                if ["404", "408", "409 Message Size", "409 Batch Completed"].iter().any(|end| status.starts_with(end)) {
+                    break;
+                }
+                return Err(self.client.error(format_args!("the consumer does not deliver: status {status}")));
+            }
+        }
+        Ok(messages)
+    }
+}
+
+struct NatsFeed {
+    spec: NatsSourceSpec,
+    /// After the last batch that was sent.
+    position: Option<StreamPosition>,
+    acks: Option<PendingAcks>,
+}
+
+impl NatsFeed {
+    /// Whether the stream has given our sequences to other messages, or will.
+    async fn has_diverged(&self, client: &mut NatsClient, info: &Value, at: StreamPosition) -> Result<bool> {
+        let [first, last] = bounds(info);
+        if last < at.sequence || at.time == 0 || first > at.sequence {
+            return Ok(last < at.sequence);
+        }
+        let found = client.api(&format!("STREAM.MSG.GET.{}", self.spec.stream), json!({ "seq": at.sequence })).await?.unwrap_or_default();
+        Ok(nanos(&found["message"]["time"]).max(nanos(&info["state"]["first_ts"])) > at.time)
+    }
+
+    /// Returns the consumer's description.
+    async fn create_consumer(&self, client: &mut NatsClient, info: &Value, mut config: Value) -> Result<Value> {
+        let stream = &self.spec.stream;
+        let mut name = format!("eddyline-{:016x}", random::next_u64());
+        let mut previous = None;
+        if let Some(durable) = self.spec.durable_name.as_ref().filter(|_| self.spec.acknowledges) {
+            name.clone_from(durable);
+            // An interest stream drops its messages with its last consumer, so two names take turns.
+            if info["config"]["retention"] == "interest" {
+                let other = previous.insert(format!("{durable}-next"));
+                if client.api(&format!("CONSUMER.INFO.{stream}.{name}"), Value::Null).await?.is_some() {
+                    std::mem::swap(&mut name, other);
+                }
+            }
+            client.api(&format!("CONSUMER.DELETE.{stream}.{name}"), Value::Null).await?;
+            if info["config"]["retention"] != "limits" {
+                config = json!({ "deliver_policy": "all" });
+            }
+            config["durable_name"] = name.clone().into();
+            config["ack_wait"] = DURABLE_NANOS.into();
+            config["max_ack_pending"] = (-1).into();
+        } else {
+            config["mem_storage"] = true.into();
+            config["num_replicas"] = 1.into();
+        }
+        config["ack_policy"] = if self.spec.acknowledges { "explicit" } else { "none" }.into();
+        config["inactive_threshold"] = if self.spec.acknowledges { DURABLE_NANOS } else { EPHEMERAL_NANOS }.into();
+        let mut operation = format!("CONSUMER.CREATE.{stream}.{name}");
+        // Servers before 2.10 take one filter, so `take` applies a list.
+        if let [subject] = self.spec.subjects.as_slice() {
+            config["filter_subject"] = subject.as_str().into();
+            operation = format!("{operation}.{subject}");
+        }
+        config["name"] = name.into();
+        let created = client.api(&operation, json!({ "stream_name": stream, "config": config })).await?;
+        if let Some(previous) = previous {
+            client.api(&format!("CONSUMER.DELETE.{stream}.{previous}"), Value::Null).await?;
+        }
+        created.ok_or_else(|| missing_stream(stream))
+    }
+
+    /// Connects, and sends the position at which reading continues.
+    async fn subscribe(&mut self, out: &FeedSender) -> Result<PullConsumer> {
+        let mut client = NatsClient::connect(&self.spec.login).await?;
+        let info = client.stream_info(&self.spec.stream).await?;
+        self.spec.check_retention(&info)?;
+        let mut batch = FeedBatch::of(&self.spec.stream);
+        let (kept, config) = match (self.position, self.spec.start) {
+            (Some(at), _) if self.has_diverged(&mut client, &info, at).await? => {
+                batch.note_gap(format!(
+                    "the stream was recreated, or has lost messages up to sequence {}: newer ones are read",
+                    at.sequence
+                ));
+                (None, from_time(at.time + 1))
+            }
+            (Some(at), _) => (Some(at), json!({ "deliver_policy": "by_start_sequence", "opt_start_seq": at.sequence + 1 })),
+            (None, FeedStartup::Earliest) => (None, json!({ "deliver_policy": "all" })),
+            (None, FeedStartup::Latest) => (None, json!({ "deliver_policy": "new" })),
+            (None, FeedStartup::Time(millis)) => (None, from_time(millis as u64 * 1_000_000)),
+        };
+        let created = self.create_consumer(&mut client, &info, config).await?;
+        let consumer = PullConsumer {
+            client,
+            subject: format!("$JS.API.CONSUMER.MSG.NEXT.{}.{}", self.spec.stream, created["name"].as_str().unwrap_or_default()),
+            delivered: 0,
+            pending: created["num_pending"].as_u64().unwrap_or(0),
+            is_filtered: self.spec.subjects.len() == 1 && info["config"]["subjects"] != json!(self.spec.subjects),
+        };
+        let sequence = created["delivered"]["stream_seq"].as_u64().unwrap_or(0);
+        let mut at = kept.unwrap_or(StreamPosition {
+            sequence,
+            time: nanos(&info["state"]["last_ts"]).max(nanos(&created["created"])),
+            scanned: bounds(&info)[0].saturating_sub(1),
+        });
+        let since = if kept.is_some() { at.time } else { nanos(&info["state"]["first_ts"]) };
+        at.scanned = self.note_removed(&consumer, &mut batch, at, bounds(&info)[0]);
+        batch.before.insert(batch.split.clone(), at.sequence.to_string());
+        batch.backlog.extend((consumer.pending > 0).then(|| (batch.split.clone(), since / 1_000_000)));
+        self.acks.iter_mut().for_each(PendingAcks::clear);
+        self.send(out, batch, at, &consumer).await.map(|()| consumer)
+    }
+
+    /// Records the unread messages before `first` as lost. Returns the new [`StreamPosition::scanned`].
+    fn note_removed(&self, consumer: &PullConsumer, batch: &mut FeedBatch, at: StreamPosition, first: u64) -> u64 {
+        let next = at.sequence.max(at.scanned) + 1;
+        // Other consumers of a work queue remove their own messages.
+        if first <= next || consumer.is_filtered && self.spec.acknowledges {
+            return at.scanned;
+        }
+        let doubt = if consumer.is_filtered { "; their subjects are unknown" } else { "" };
+        batch.note_gap(format!("messages {next} to {} are no longer kept{doubt}", first - 1));
+        first - 1
+    }
+
+    async fn send(&mut self, out: &FeedSender, mut batch: FeedBatch, at: StreamPosition, consumer: &PullConsumer) -> Result<()> {
+        if self.position.replace(at) != Some(at) {
+            batch.before.insert(TIME_NOTE.to_owned(), at.time.to_string());
+            batch.after.extend([(batch.split.clone(), at.sequence.to_string()), (SCANNED_NOTE.to_owned(), at.scanned.to_string())]);
+        }
+        batch.ends.insert(batch.split.clone(), (at.sequence + consumer.pending).to_string());
+        feed::send(out, batch).await
+    }
+
+    async fn take(&mut self, consumer: &mut PullConsumer, messages: Vec<NatsMessage>, at: &mut StreamPosition) -> Result<FeedBatch> {
+        let mut batch = FeedBatch::of(&self.spec.stream);
+        let mut acks = Vec::new();
+        let mut first_kept = None;
+        batch.messages.reserve(messages.len());
+        consumer.pending = 0;
+        for message in messages {
+            let delivery = delivery_of(&message).filter(|[_, delivered, ..]| *delivered == consumer.delivered + 1);
+            let [sequence, delivered, time, pending] = delivery.ok_or_else(|| consumer.client.error("a delivery was missed"))?;
+            (consumer.delivered, consumer.pending) = (delivered, pending);
+            if self.spec.acknowledges {
+                acks.extend([b"PUB ", &message.reply[..], b" 0\r\n\r\n"].concat());
+            }
+            if sequence <= at.sequence {
+                continue;
+            }
+            // The server skips removed messages in silence.
+            if sequence > at.sequence + 1 {
+                if first_kept.is_none() {
+                    first_kept = Some(bounds(&consumer.client.stream_info(&self.spec.stream).await?)[0]);
+                }
+                at.scanned = self.note_removed(consumer, &mut batch, *at, sequence.min(first_kept.unwrap_or(0)));
+            }
+            (at.sequence, at.time) = (sequence, time);
+            let subjects = &self.spec.subjects;
+            if subjects.len() < 2 || subjects.iter().any(|own| overlap(own, &String::from_utf8_lossy(&message.subject))) {
+                batch.messages.push_back(FeedMessage {
+                    headers: message.header_pairs(),
+                    topic: message.subject,
+                    value: Some(message.payload),
+                    millis: Some((time / 1_000_000) as i64),
+                    sequence,
+                    ..FeedMessage::default()
+                });
+            }
+        }
+        batch.backlog.extend((consumer.pending > 0).then(|| (batch.split.clone(), at.time / 1_000_000)));
+        if let Some(pending) = &mut self.acks {
+            pending.hold(&mut batch, acks);
+        }
+        Ok(batch)
+    }
+}
+
+#[async_trait]
+impl MessageFeed for NatsFeed {
+    async fn run(&mut self, out: &FeedSender) -> Result<Infallible> {
+        let mut consumer = self.subscribe(out).await?;
+        let mut scanned_at = clock::now();
+        let mut waits = false;
+        loop {
+            while let Some(acks) = self.acks.as_mut().and_then(|pending| pending.released().now_or_never()) {
+                consumer.client.socket.output.extend_from_slice(&acks);
+            }
+            let mut at = self.position.unwrap_or_default();
+            let mut stream_bounds = None;
+            if scanned_at.elapsed() > SCAN_INTERVAL && waits {
+                stream_bounds = Some(bounds(&consumer.client.stream_info(&self.spec.stream).await?));
+                scanned_at = clock::now();
+            }
+            let messages = consumer.pull(waits).await?;
+            waits = messages.is_empty();
+            let mut batch = self.take(&mut consumer, messages, &mut at).await?;
+            if let Some([first, last]) = stream_bounds.filter(|_| waits) {
+                at.scanned = if consumer.is_filtered { last } else { self.note_removed(&consumer, &mut batch, at, first) };
+            }
+            self.send(out, batch, at, &consumer).await?;
+        }
+    }
+}
