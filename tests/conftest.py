@@ -16,6 +16,7 @@ from harness import (
     Registry,
     Server,
     server_scope,
+    start_for_fixture,
     start_pgvector,
     unique_name,
     until,
@@ -74,14 +75,6 @@ def redis():
 def folder(tmp_path):
     (tmp_path / "files").mkdir()
     return tmp_path / "files"
-
-
-def start_for_fixture(request, start, **settings):
-    """Starts a server that ends with the fixture, not with the test that first asks for it."""
-    with server_scope() as scope:
-        started = start(**settings)
-        request.addfinalizer(scope.pop_all().close)
-    return started
 
 
 @pytest.fixture(scope="module")

@@ -34,6 +34,7 @@ NIGHTLY_SIZES = {
         "SEARCH_TEXTS": "30000",
         "SINK_OUTAGE_SECONDS": "60",
         "TIME_SEEDS": "0:40",
+        "TOKEN_SECONDS": "300",
     }
 }
 NIGHTLY_TIMEOUT_SECONDS = 7200

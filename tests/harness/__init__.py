@@ -7,7 +7,7 @@ from harness.databases import POSTGRES_USER, MariaDb, MySql, Postgres, Redis, st
 from harness.files import ROOT, SHARED, sql_blocks
 from harness.kafka import Broker
 from harness.mocks import Model, Registry, Web, serve
-from harness.processes import at_scope_exit, cpu_seconds, free_port, run_program, server_scope, spawn
+from harness.processes import at_scope_exit, cpu_seconds, free_port, run_program, server_scope, spawn, start_for_fixture
 from harness.programs import debezium_classpath, debian_files, program_folder, require, unavailable
 from harness.server import IS_CLUSTER, Server
 from harness.sql import connect, new_database, state, texts, unique_name
@@ -45,6 +45,7 @@ __all__ = [
     "server_scope",
     "spawn",
     "sql_blocks",
+    "start_for_fixture",
     "start_pgbouncer",
     "start_pgvector",
     "state",

@@ -74,7 +74,7 @@ class Rounds:
 class Bucket(http.server.ThreadingHTTPServer):
     """Keeps objects in memory and checks no signature. `url` is for `--store-url`. While `is_down` is set, every request gets 503.
 
-    Requests beyond `quota` a second get `throttle_status`.
+    Requests beyond `quota` a second get `throttle_status`. Those of a kind in `denied`, or with another key than `key_id`, get 403.
     """
 
     request_queue_size = 1024
@@ -83,6 +83,7 @@ class Bucket(http.server.ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), BucketHandler)
         self.url = f"s3://bucket?region=us-east-1&endpoint=http://127.0.0.1:{self.server_port}&access_key_id=key&secret_access_key=secret"
         self.has_latency, self.is_down = has_latency, False
+        self.denied, self.key_id = set(), None
         self.objects, self.uploads, self.requests = {}, {}, []
         self.has_conditional_writes = self.has_batch_deletes = True
         self.quota, self.throttle_status, self.admitted = None, 429, collections.deque()
@@ -127,6 +128,8 @@ class Bucket(http.server.ThreadingHTTPServer):
         key = urllib.parse.unquote(path).removeprefix("/bucket").removeprefix("/")
         query = dict(urllib.parse.parse_qsl(parameters, keep_blank_values=True))
         kind = request_kind(method, query)
+        if kind in self.denied or (self.key_id and f"Credential={self.key_id}/" not in headers.get("authorization", "")):
+            return failure(403, "AccessDenied")
         with self.lock:
             self.requests.append((kind, key))
             response = self.refusal() or self.execute(method, key, query, headers, body)

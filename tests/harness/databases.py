@@ -200,19 +200,20 @@ def start_pgbouncer(postgres):
 class Redis:
     """A real server with a password, which syncs every write."""
 
-    def __init__(self):
+    def __init__(self, *settings, database="2"):
         self.programs, self.folder, self.port = program_folder("TESTED_REDIS", "redis-server", "redis-server"), new_folder(), free_port()
         self.url = f"redis://:p%40ss+word@127.0.0.1:{self.port}/2"
+        self.password, self.settings, self.database = "p@ss+word", settings, database
         self.start()
         at_scope_exit(self.kill)
 
     def start(self):
-        options = ["--port", str(self.port), "--bind", "127.0.0.1", "--requirepass", "p@ss+word", "--appendonly", "yes", "--appendfsync", "always"]
-        self.process = spawn([self.programs / "redis-server", *options], cwd=self.folder, stdout=subprocess.DEVNULL)
+        options = ["--port", str(self.port), "--bind", "127.0.0.1", "--requirepass", self.password, "--appendonly", "yes", "--appendfsync", "always"]
+        self.process = spawn([self.programs / "redis-server", *options, *self.settings], cwd=self.folder, stdout=subprocess.DEVNULL)
         until(lambda: self.text("PING").strip(), '"PONG"')
 
     def text(self, *words):
-        command = [self.programs / "redis-cli", "-p", str(self.port), "--no-auth-warning", "-a", "p@ss+word", "-n", "2", "--json", *words]
+        command = [self.programs / "redis-cli", "-p", str(self.port), "--no-auth-warning", "-a", self.password, "-n", self.database, "--json", *words]
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
     def call(self, *words):
@@ -228,3 +229,22 @@ class Redis:
     def kill(self):
         self.process.kill()
         self.process.wait()
+
+
+class RedisCluster:
+    """Two primaries with half of the slots each."""
+
+    def __init__(self):
+        buses = [str(free_port()) for _ in range(2)]
+        self.nodes = first, second = [Redis("--cluster-enabled", "yes", "--cluster-port", bus, database="0") for bus in buses]
+        first.call("CLUSTER", "ADDSLOTSRANGE", "0", "8191")
+        second.call("CLUSTER", "ADDSLOTSRANGE", "8192", "16383")
+        first.call("CLUSTER", "MEET", "127.0.0.1", str(second.port), buses[1])
+        self.wait()
+
+    def wait(self):
+        until(lambda: all("cluster_state:ok" in node.text("CLUSTER", "INFO") for node in self.nodes), True)
+
+    def all(self, pattern):
+        self.wait()
+        return {key: value for node in self.nodes for key, value in node.all(pattern).items()}

@@ -19,21 +19,29 @@ def serve(server):
 
 
 class Web:
-    """An HTTP server that answers with `handle(method, path, headers, body)`: status, JSON, and headers."""
+    """An HTTP server that answers with `handle(method, path, headers, body)`: status, JSON or bytes, and headers.
+
+    It closes the connection without an answer if that returns `None`, and between `stop` and `start`.
+    """
 
     def __init__(self, handle):
+        self.is_down, web = False, self
+
         class Handler(http.server.BaseHTTPRequestHandler):
             def answer(self):
                 body = self.rfile.read(int(self.headers.get("content-length", 0)))
-                status, answer, *headers = handle(self.command, self.path, self.headers, body)
-                answer = json.dumps(answer).encode()
+                is_whole = len(body) == int(self.headers.get("content-length", 0))
+                if web.is_down or not is_whole or not (response := handle(self.command, self.path, self.headers, body)):
+                    return
+                status, answer, *headers = response
+                answer = answer if isinstance(answer, bytes) else json.dumps(answer).encode()
                 self.send_response(status)
                 for header in [("content-type", "application/json"), ("content-length", len(answer)), *headers]:
                     self.send_header(*header)
                 self.end_headers()
                 self.wfile.write(answer)
 
-            do_GET = do_POST = answer
+            do_GET = do_POST = do_PUT = answer
 
             def log_message(self, *_):
                 pass
@@ -41,6 +49,12 @@ class Web:
         self.server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self.url = f"http://127.0.0.1:{self.server.server_port}"
         serve(self.server)
+
+    def stop(self):
+        self.is_down = True
+
+    def start(self):
+        self.is_down = False
 
 
 class Registry(Web):

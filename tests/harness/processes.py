@@ -55,6 +55,14 @@ def server_scope():
             SCOPES.remove(scope)
 
 
+def start_for_fixture(request, start, **settings):
+    """Starts a server that ends with the fixture, not with the test that first asks for it."""
+    with server_scope() as scope:
+        started = start(**settings)
+        request.addfinalizer(scope.pop_all().close)
+    return started
+
+
 def at_scope_exit(stop):
     if SCOPES:
         SCOPES[-1].callback(stop)
@@ -64,6 +72,11 @@ def run_program(*command, cwd=None, **variables):
     """Runs a program that must succeed. pytest shows its output if it does not."""
     variables = {name: str(value) for name, value in variables.items()}
     subprocess.run([str(word) for word in command], cwd=cwd, env=os.environ | variables, stdin=subprocess.DEVNULL, check=True)
+
+
+def is_listening(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 def is_running(pid):

@@ -10,6 +10,8 @@ from pathlib import Path
 import requests
 
 from harness import TIMEOUT, Broker, Cluster, Model, Postgres, Redis, Server, Web, at_scope_exit, free_port, program_folder, spawn, until
+from harness.brokers import Mosquitto, Nats
+from harness.mongodb import MongoDb
 
 S3_URL = "s3://my-bucket/prod?region=eu-west-1"
 # The origin of a web page: it is sent as a header, and nothing connects to it.
@@ -43,6 +45,9 @@ class Services:
             "hostname = 'db.example.com', port = '5432'": lambda: f"hostname = '127.0.0.1', port = '{self.postgres.port}'",
             "host = 'bi.example.com', port = '5432'": lambda: f"host = '127.0.0.1', port = '{self.postgres.port}'",
             "redis://cache.example.com:6379/0": lambda: Redis().url,
+            "mongodb://db.example.com:27017": lambda: f"mongodb://{self.mongodb.address}",
+            "nats://nats.example.com:4222": lambda: self.nats.url.replace("//", "//ann:first@"),
+            "mqtt://mqtt.example.com:1883": lambda: Mosquitto("allow_anonymous true").url,
             "https://example.com/alerts": lambda: Web(lambda *_: (200, {})).url,
             "http://127.0.0.1:8080/v1": lambda: Model(dimensions=384).url,
             S3_URL: lambda: f"{S3_URL}&endpoint={self.s3_endpoint}",
@@ -68,6 +73,18 @@ class Services:
         broker = Broker(self.folder / "broker")
         broker.topic(name="orders")
         return broker
+
+    @cached_property
+    def mongodb(self) -> MongoDb:
+        mongodb = MongoDb()
+        mongodb.shop.orders.insert_one({"total": 12.5, "address": {"city": "Porto"}})
+        return mongodb
+
+    @cached_property
+    def nats(self) -> Nats:
+        nats = Nats()
+        nats.stream("shop")
+        return nats
 
     @cached_property
     def postgres(self) -> Postgres:

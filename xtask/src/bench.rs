@@ -60,6 +60,7 @@ const BENCHMARKS: &[(&str, Driver)] = &[
     ("databases.snapshot", Driver::Script("databases.measure", "snapshot")),
     ("databases.changes", Driver::Script("databases.measure", "changes")),
     ("databases.latency", Driver::Script("databases.measure", "latency")),
+    ("connectors", Driver::Script("connectors.measure", "all")),
     ("iceberg.append", Driver::Script("iceberg.measure", "append")),
     ("iceberg.upsert", Driver::Script("iceberg.measure", "upsert")),
     ("functions", Driver::Script("functions.measure", "addition")),

@@ -1,0 +1,178 @@
+"""Kafka as it is hosted: tokens, certificates, settings, several topics and registries. `TOKEN_SECONDS` is the length of the renewal test."""
+
+import base64
+import datetime
+import io
+import json
+import os
+import ssl
+import threading
+import time
+import urllib.parse
+import zlib
+from unittest import mock
+
+import fastavro
+import pytest
+from aws_msk_iam_sasl_signer import MSKAuthTokenProvider
+from botocore.credentials import Credentials
+
+from harness import Web, free_port, until
+from harness.aws import REGION, Glue, Sts, keys
+from harness.sasl import PASSWORD, SaslProxy
+
+JSON = "FORMAT PLAIN ENCODE JSON"
+SECONDS = int(os.environ.get("TOKEN_SECONDS", "12"))
+LIFETIME = 10
+SIGNER_LOCK = threading.Lock()
+SCHEMA = {"type": "record", "name": "r", "fields": [{"name": "id", "type": "int"}]}
+
+
+class TokenEndpoint(Web):
+    def __init__(self):
+        self.issued = {}
+        super().__init__(self.handle)
+        given = {"method": "oidc", "token.endpoint.url": self.url, "client.id": "ann", "client.secret": "s3cret", "scope": "a b", "extensions": "logicalCluster=lkc-1"}
+        self.options = ", ".join(f"properties.sasl.oauthbearer.{name} = '{value}'" for name, value in given.items())
+
+    def handle(self, _method, _path, headers, body):
+        if base64.b64decode(headers["authorization"][6:]) != b"ann:s3cret" or body != b"grant_type=client_credentials&scope=a+b":
+            return 401, {"error": "invalid_client"}
+        token = f"opaque-{len(self.issued)}"
+        self.issued[token] = time.time() + LIFETIME
+        return 200, {"access_token": token, "expires_in": LIFETIME}
+
+
+def msk_expiry(token, issued):
+    """A token is valid only if AWS's signer makes the same from its keys and time."""
+    query = dict(urllib.parse.parse_qsl(base64.urlsafe_b64decode(token + "==").decode().partition("?")[2]))
+    credentials, expiry = issued[query["X-Amz-Credential"].partition("/")[0]]
+    signed = datetime.datetime.fromisoformat(query["X-Amz-Date"])
+    with SIGNER_LOCK, mock.patch("botocore.auth.datetime") as clock, mock.patch.object(MSKAuthTokenProvider, "__get_user_agent__", lambda: "eddyline"):
+        clock.datetime.utcnow.return_value = signed
+        theirs, _ = vars(MSKAuthTokenProvider)["__construct_auth_token"](REGION, credentials)
+    return expiry if token == theirs else 0
+
+
+def ids(broker, topic):
+    return [json.loads(value)["id"] for _, value in broker.read(topic)]
+
+
+def avro(schema, **record):
+    fastavro.schemaless_writer(out := io.BytesIO(), schema, record)
+    return out.getvalue()
+
+
+@pytest.mark.cluster_nightly
+def test_expiring_tokens_lose_nothing(server, broker, folder):
+    endpoint, sts, source = TokenEndpoint(), Sts(LIFETIME), broker.topic()
+    proxy = SaslProxy(broker, folder, lambda token: endpoint.issued.get(token) or msk_expiry(token, sts.issued))
+    targets = []
+    for mechanism, issuer in [("AWS_MSK_IAM", sts), ("OAUTHBEARER", endpoint)]:
+        for name in (f"busy_{mechanism}", f"idle_{mechanism}"):
+            targets.append(broker.topic())
+            server.run(f"CREATE TABLE {name} (id INT) APPEND ONLY WITH ({proxy.options(source, mechanism)}, {issuer.options}) {JSON}")
+            server.run(f"CREATE SINK {name}_out FROM {name} WITH ({proxy.options(targets[-1], mechanism)}, {issuer.options}) {JSON}")
+        server.run(f"ALTER TABLE idle_{mechanism} PAUSE")
+    count, end = 0, time.monotonic() + SECONDS
+    while time.monotonic() < end:
+        broker.produce(source, [json.dumps({"id": number}) for number in range(count, count + 20)])
+        count += 20
+        time.sleep(0.3)
+    server.run("ALTER TABLE idle_aws_msk_iam RESUME", "ALTER TABLE idle_oauthbearer RESUME")
+    until(lambda: [sorted(ids(broker, target)) == list(range(count)) for target in targets], all)
+    assert min(len(endpoint.issued), len(sts.issued)) > SECONDS / LIFETIME
+
+
+def test_a_failed_login_names_its_cause(server, broker, folder):
+    endpoint, sts, topic = TokenEndpoint(), Sts(900), broker.topic()
+    permanent = {"AKID": (Credentials("AKID", "first"), time.time() + 900)}
+    proxy = SaslProxy(broker, folder, lambda token: endpoint.issued.get(token) or msk_expiry(token, permanent))
+    create = "CREATE SOURCE {} (id INT) WITH ({}, {}) " + JSON
+    server.run(create.format("a", proxy.options(topic, "AWS_MSK_IAM"), keys()), create.format("b", proxy.options(topic, "OAUTHBEARER"), endpoint.options))
+    assert proxy.extensions == {"logicalCluster": "lkc-1"}
+    shown = str(server.rows("SHOW CREATE SOURCE a") + server.rows("SHOW CREATE SOURCE b"))
+    assert "s3cret" not in shown
+    assert "'first'" not in shown
+    for mechanism, options, cause in [
+        ("OAUTHBEARER", endpoint.options.replace("s3cret", "wrong"), "invalid_client"),
+        ("OAUTHBEARER", endpoint.options.replace(endpoint.url, f"http://127.0.0.1:{free_port()}"), "token endpoint"),
+        ("OAUTHBEARER", endpoint.options + ", properties.enable.sasl.oauthbearer.unsecure.jwt = 'true'", "unsecure"),
+        ("AWS_MSK_IAM", sts.options.replace("outside", "wrong"), "sts:AssumeRole"),
+        ("AWS_MSK_IAM", keys("'wrong'"), "uthentication"),
+        ("AWS_MSK_IAM", f"aws.region = '{REGION}'", "cloud-identity"),
+        ("PLAIN", keys(), "needs a SASL mechanism with tokens"),
+    ]:
+        assert cause in server.refusal(create.format("c", proxy.options(topic, mechanism), options))[1]
+
+
+@pytest.mark.nightly
+def test_an_issuer_that_hangs_times_out(server, broker, folder):
+    endpoint = TokenEndpoint()
+    options = endpoint.options.replace(endpoint.url, Web(lambda *_: time.sleep(15)).url)
+    _, message = server.refusal(f"CREATE SOURCE s (id INT) WITH ({SaslProxy(broker, folder).options('t', 'OAUTHBEARER')}, {options}) {JSON}")
+    assert "token endpoint" in message
+    assert "time" in message
+
+
+def test_certificates_as_secrets_compression_and_prefixes(server, broker, folder):
+    proxy, topic = SaslProxy(broker, folder), broker.topic()
+    proxy.context.verify_mode = ssl.CERT_REQUIRED
+    certificate, key = proxy.certificates.issue("client")
+    server.run(f"CREATE SECRET certificate AS '{certificate}'", f"CREATE SECRET key AS '{key}'", "CREATE TABLE t (id INT) APPEND ONLY")
+    options = f"""{proxy.options(topic, "PLAIN")}, properties.sasl.username = 'ann', properties.sasl.password = '{PASSWORD}',
+        properties.ssl.certificate.pem = SECRET certificate, properties.ssl.key.pem = SECRET key, group.id.prefix = 'team', properties.sync.call.timeout = '20s'"""
+    for codec in ("gzip", "snappy", "lz4", "zstd"):
+        server.run(f"CREATE SINK {codec} FROM t WITH ({options}, transactional.id.prefix = 'tx', properties.compression.type = '{codec}') {JSON}")
+    server.run("INSERT INTO t SELECT generate_series(1, 100)", f"CREATE TABLE back (id INT) WITH ({options}, properties.fetch.wait.max.ms = 20) {JSON}")
+    server.expect("SELECT count(*) FROM back", [("400",)])
+    assert all(any(name in request for request in list(proxy.requests)) for name in (b"team-eddyline-", b"tx-eddyline-"))
+    for option in ("plugin.library.paths", "sasl.kerberos.kinit.cmd", "transactional.id", "compression.type", "acks"):
+        assert option.partition(".")[0] in server.refusal(f"CREATE SINK s FROM t WITH ({options}, properties.{option} = '0') {JSON}")[1]
+
+
+@pytest.mark.cluster_sample
+def test_topic_lists_and_patterns(server, broker):
+    def produce(*topics):
+        for topic in topics:
+            broker.produce(topic, [(str(number), json.dumps({"id": number})) for number in range(10)])
+
+    produce(*(broker.topic(2, name) for name in ("orders-a", "orders-b", "old-orders-a")))
+    server.run(f"CREATE TABLE listed (id INT) INCLUDE TOPIC AS t WITH ({broker.options('orders-a, old-orders-a')}) {JSON}")
+    server.run(f"CREATE SOURCE s (id INT) INCLUDE TOPIC AS t WITH ({broker.options('orders-.*').replace('topic', 'topic.pattern')}) {JSON}")
+    server.run("CREATE MATERIALIZED VIEW matched AS SELECT * FROM s")
+    produce(broker.topic(3, "orders-c"))
+    server.expect("SELECT count(*) FROM matched", [("30",)])
+    server.restart()
+    produce("orders-a")
+    server.expect("SELECT t, count(*) FROM matched GROUP BY t ORDER BY t", [("orders-a", "20"), ("orders-b", "10"), ("orders-c", "10")])
+    server.expect("SELECT t, count(*) FROM listed GROUP BY t ORDER BY t", [("old-orders-a", "10"), ("orders-a", "20")])
+    assert server.rows("SELECT message FROM eddy_catalog.errors") == []
+    assert "nothing" in server.refusal(f"CREATE SOURCE u (id INT) WITH ({broker.options('orders-a,nothing')}) {JSON}")[1]
+
+
+def test_a_registry_is_a_list_and_the_404_of_a_proxy_is_an_outage(server, broker, registry):
+    topic, proxy = broker.topic(), Web(lambda *_: (404, b"<html>Not Found</html>"))
+    registry.handle("POST", f"/subjects/{topic}-value/versions", {}, json.dumps({"schema": json.dumps(SCHEMA)}))
+    urls = f"http://127.0.0.1:{free_port()}, {registry.url},{proxy.url}"
+    server.run(f"CREATE TABLE t (*) WITH ({broker.options(topic)}) FORMAT PLAIN ENCODE AVRO (schema.registry = '{urls}')")
+    registry.stop()
+    broker.produce(topic, [b"\0\0\0\0\1" + avro(SCHEMA, id=7)])
+    server.expect("SELECT DISTINCT status FROM eddy_catalog.sources", [("retrying",)])
+    registry.start()
+    server.expect("SELECT * FROM t", [("7",)])
+
+
+@pytest.mark.cluster_nightly
+def test_glue(server, broker):
+    glue, source, target = Glue(), broker.topic(), broker.topic()
+    clause = f"FORMAT PLAIN ENCODE AVRO ({glue.options})"
+    assert "has no schema" in server.refusal(f"CREATE TABLE t (*) WITH ({broker.options(source)}) {clause}")[1]
+    wider = SCHEMA | {"fields": [*SCHEMA["fields"], {"name": "note", "type": ["null", "string"], "default": None}]}
+    old, new = glue.register(SCHEMA), glue.register(wider)
+    broker.produce(source, [b"\3\0" + old + avro(SCHEMA, id=1), b"no header", b"\3\5" + new + zlib.compress(avro(wider, id=2, note="b"))])
+    server.run(f"CREATE TABLE t (*) APPEND ONLY WITH ({broker.options(source)}) {clause}")
+    server.expect("SELECT * FROM t ORDER BY id", [("1", None), ("2", "b")])
+    server.expect(server.errors("t", "kind"), [("decode",)])
+    server.run(f"CREATE SINK s AS SELECT * FROM t WHERE id = 2 WITH ({broker.options(target)}) {clause}")
+    until(lambda: [value for _, value in broker.read(target)], [b"\3\0" + new + avro(wider, id=2, note="b")])

@@ -1,0 +1,61 @@
+"""Redis and S3 as they are operated: eviction, moving slots, restricted and rotated keys."""
+
+import pytest
+
+from harness import until
+from harness.databases import RedisCluster
+
+pytestmark = pytest.mark.cluster_nightly
+
+TEMPLATE = "FORMAT UPSERT ENCODE TEMPLATE (key_format = 'row:{id}', value_format = '{n}')"
+
+
+def test_redis_may_evict_the_position(server, redis):
+    redis.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+    server.run("CREATE TABLE t (id INT PRIMARY KEY, n INT)", f"CREATE SINK s FROM t WITH (connector = 'redis', redis.url = '{redis.url}', primary_key = 'id') {TEMPLATE}")
+    server.run("INSERT INTO t VALUES (1, 1)")
+    redis.call("DEL", *until(lambda: redis.all("eddyline:*"), lambda found: "1" in found.values()))
+    server.run("UPDATE t SET n = 2")
+    until(lambda: redis.all("row:*"), {"row:1": "2"})
+
+
+def test_a_slot_of_redis_cluster_moves(server):
+    cluster = RedisCluster()
+    urls = ", ".join(f'"{node.url[:-2]}"' for node in cluster.nodes)
+    server.run("CREATE TABLE t (id INT PRIMARY KEY, n INT)", f"CREATE SINK s FROM t WITH (connector = 'redis', redis.url = '[{urls}]', primary_key = 'id') {TEMPLATE}")
+    assert "p%40ss" not in str(server.rows("SHOW CREATE SINK s"))
+    slot = cluster.nodes[0].call("CLUSTER", "KEYSLOT", "row:1")
+    old, new = cluster.nodes[:: 1 if slot < 8192 else -1]
+    new.call("CLUSTER", "SETSLOT", str(slot), "IMPORTING", old.call("CLUSTER", "MYID"))
+    old.call("CLUSTER", "SETSLOT", str(slot), "MIGRATING", new.call("CLUSTER", "MYID"))
+    server.run("INSERT INTO t VALUES (1, 1)")
+    until(lambda: new.call("CLUSTER", "COUNTKEYSINSLOT", str(slot)), 1)
+    for node in (new, old):
+        node.call("CLUSTER", "SETSLOT", str(slot), "NODE", new.call("CLUSTER", "MYID"))
+    server.run("UPDATE t SET n = 2")
+    until(lambda: new.all("row:*"), {"row:1": "2"})
+
+
+def test_a_file_sink_with_restricted_and_rotated_keys(server, bucket):
+    def path(name):
+        return "path = '" + bucket.url.replace("bucket?", f"bucket/{name}/?") + "'"
+
+    def sink(name, more=""):
+        return f"CREATE SINK {name} FROM t WITH (connector = 'file', {path(name)}, rollover_seconds = 1, partition_by = 'place'{more}) FORMAT PLAIN ENCODE JSON"
+
+    def files(name):
+        return sum(key.startswith(f"{name}/place=") for key in list(bucket.objects))
+
+    server.run("CREATE TABLE t (place TEXT, n INT) APPEND ONLY", f"INSERT INTO t VALUES ('{'東' * 30}', 1)")
+    bucket.denied = {"DELETE"}
+    assert "may not delete" in server.notices(sink("kept"))
+    until(lambda: files("kept"), 1)
+    bucket.key_id = "next"
+    bucket.url = bucket.url.replace("id=key", "id=next")
+    assert "path" in server.refusal(f"ALTER SINK kept SET ({path('elsewhere')})")[1]
+    server.run(f"ALTER SINK kept SET ({path('kept')})", "INSERT INTO t VALUES ('b', 2)")
+    until(lambda: files("kept"), 2)
+    bucket.denied = {"DELETE", "GET", "HEAD", "LIST"}
+    assert "exactly_once = 'false'" in server.refusal(sink("blind"))[1]
+    server.run(sink("blind", ", exactly_once = 'false'"))
+    until(lambda: files("blind"), 2)

@@ -1,0 +1,125 @@
+"""NATS JetStream."""
+
+import base64
+import binascii
+import subprocess
+import time
+
+import pytest
+
+from harness import free_port, until
+from harness.brokers import Nats
+from harness.certificates import Certificates
+
+pytestmark = pytest.mark.cluster_nightly
+
+JSON = "FORMAT PLAIN ENCODE JSON"
+IDS = "SELECT string_agg(id::text, ' ' ORDER BY id) FROM t"
+
+
+@pytest.fixture
+def nats():
+    started = Nats()
+    started.stream("events")
+    return started
+
+
+def table(nats, more="", name="t", stream="events"):
+    return f"CREATE TABLE {name} (id INT) WITH ({nats.options()}, stream = '{stream}'{more}) {JSON}"
+
+
+def publish(nats, *ids, subject="events.a", **options):
+    nats.publish(subject, [{"id": number} for number in ids], **options)
+
+
+def test_subjects_metadata_and_starting_points(server, nats):
+    publish(nats, 1, headers={"trace": "abc"})
+    publish(nats, 2, subject="events.b")
+    time.sleep(0.01)
+    since = int(time.time() * 1000)
+    publish(nats, 3, subject="events.c.d")
+    included = "INCLUDE SUBJECT AS s INCLUDE OFFSET AS o INCLUDE HEADER 'trace' VARCHAR AS h"
+    server.run(f"CREATE SOURCE s (id INT) {included} WITH ({nats.options()}, stream = 'events', subject = 'events.a,events.c.>') {JSON}")
+    assert server.rows("SELECT id FROM s LIMIT 1") == [("1",)]
+    server.run("CREATE MATERIALIZED VIEW v AS SELECT * FROM s", table(nats, ", scan.startup.mode = 'latest'"))
+    server.run(table(nats, f", scan.startup.timestamp.millis = {since}", "timed"), table(nats, ", subject = 'events.b'", "filtered"))
+    publish(nats, 4, subject="events.b")
+    server.expect("SELECT * FROM v ORDER BY id", [("1", "events.a", "1", "abc"), ("3", "events.c.d", "3", None)])
+    server.expect(f"SELECT ({IDS}), (SELECT sum(id) FROM timed), (SELECT sum(id) FROM filtered)", [("4", "7", "6")])
+    server.expect("SELECT DISTINCT lag FROM eddy_catalog.sources", [("0",)])
+    assert server.rows("SELECT message FROM eddy_catalog.errors") == []
+
+
+def test_a_purge_and_a_new_stream_are_recorded(server, nats):
+    publish(nats, 1)
+    server.run(table(nats))
+    server.expect(IDS, [("1",)])
+    server.run("FLUSH")
+    server.kill()
+    publish(nats, 2, 3, 4)
+    nats.api("STREAM.PURGE.events", keep=1)
+    server.start()
+    server.expect(IDS, [("1 4",)])
+    server.expect(server.errors("t", "message"), [("messages 2 to 3 are no longer kept",)])
+    nats.api("STREAM.DELETE.events")
+    nats.stream("events")
+    publish(nats, 5, 6, 7, 8, 9)
+    server.expect(IDS, [("1 4 5 6 7 8 9",)])
+    server.expect(server.errors("t", "message"), lambda rows: len(rows) == 2 and "recreated" in rows[1][0])
+
+
+@pytest.mark.nightly
+def test_a_quiet_period(server):
+    nats = Nats('ping_interval: "1s"')
+    nats.stream("events")
+    server.run(table(nats), "CREATE TABLE u (id INT) APPEND ONLY", f"CREATE SINK s FROM u WITH ({nats.options()}, subject = 'events.a') {JSON}")
+    server.run("INSERT INTO u VALUES (1)")
+    time.sleep(35)
+    server.run("INSERT INTO u VALUES (2)")
+    server.expect(IDS, [("1 2",)])
+
+
+@pytest.mark.parametrize("retention", ["workqueue", "interest"])
+def test_a_queue_is_acknowledged(server, nats, retention):
+    nats.stream("jobs", retention=retention)
+    assert "needs acknowledgements" in server.refusal(table(nats, stream="jobs"))[1]
+    server.run(table(nats, ", consumer.ack_policy = 'explicit', consumer.durable_name = 'copy'", stream="jobs"))
+    for first in (1, 3):
+        publish(nats, first, subject="jobs.a")
+        server.kill()
+        publish(nats, first + 1, subject="jobs.a")
+        server.start()
+    server.expect(IDS, [("1 2 3 4",)])
+    until(lambda: nats.api("STREAM.INFO.jobs")["state"]["messages"], 0)
+
+
+def test_create_names_the_cause(server, nats):
+    server.run("CREATE TABLE u (id INT PRIMARY KEY)")
+    for statement, cause in [
+        (table(nats, stream="evnets"), 'stream "evnets" does not exist'),
+        (table(nats, ", subject = 'other'"), "events.>"),
+        (table(nats, ", subject = 'events.a b'"), "subject"),
+        (table(nats).replace("first", "wrong"), "Authorization Violation"),
+        (table(nats).replace(str(nats.port), str(free_port())), "refused"),
+        (f"CREATE SINK s FROM u WITH ({nats.options()}, subject = 'other') FORMAT DEBEZIUM ENCODE JSON", "no stream stores"),
+        (f"CREATE SINK s FROM u WITH ({nats.options()}, subject = 'events.a') FORMAT UPSERT ENCODE JSON", "DEBEZIUM"),
+    ]:
+        assert cause in server.refusal(statement)[1]
+    assert nats.api("STREAM.NAMES")["streams"] == ["events"]
+
+
+def nkey(prefixed):
+    return base64.b32encode(prefixed + binascii.crc_hqx(prefixed, 0).to_bytes(2, "little")).decode().rstrip("=")
+
+
+def test_change_events_over_tls_with_an_nkey(server, folder):
+    private = subprocess.check_output(["openssl", "genpkey", "-algorithm", "ed25519", "-outform", "DER"])
+    public = subprocess.check_output(["openssl", "pkey", "-inform", "DER", "-pubout", "-outform", "DER"], input=private)
+    user, seed, certificates = nkey(b"\xa0" + public[-32:]), nkey(b"\x95\0" + private[-32:]), Certificates(folder)
+    bundle = certificates.bundle("server")
+    nats = Nats(f'authorization {{users: [{{nkey: {user}}}]}}\ntls {{cert_file: "{bundle}", key_file: "{bundle}", ca_file: "{certificates.authority}", verify: true}}')
+    options = f"""connector = 'nats', server_url = 'tls://127.0.0.1:{free_port()},tls://127.0.0.1:{nats.port}', nkey = '{seed}', {certificates.client_options()},
+        stream = 'new', subject = 'changes', allow_create_stream = 'true'"""
+    server.run("CREATE TABLE u (id INT PRIMARY KEY)", f"CREATE SINK s FROM u WITH ({options}) FORMAT DEBEZIUM ENCODE JSON", "INSERT INTO u VALUES (1), (2)")
+    server.run(f"CREATE TABLE t (id INT PRIMARY KEY) WITH ({options}) FORMAT DEBEZIUM ENCODE JSON", "UPDATE u SET id = 3 WHERE id = 1")
+    server.expect(IDS, [("2 3",)])

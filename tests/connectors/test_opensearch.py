@@ -1,0 +1,77 @@
+"""The sink for OpenSearch and Elasticsearch, against OpenSearch."""
+
+import pytest
+
+from harness import start_for_fixture, until
+from harness.engines import OpenSearch, PasswordProxy
+
+pytestmark = [pytest.mark.nightly, pytest.mark.cluster_nightly]
+
+
+@pytest.fixture(scope="module")
+def search(request):
+    return start_for_fixture(request, OpenSearch)
+
+
+@pytest.fixture
+def proxy(search):
+    search.call("DELETE", "t*")
+    return PasswordProxy(search.url)
+
+
+def sink(proxy, more="index = 't'"):
+    return f"CREATE SINK s FROM t WITH (connector = 'opensearch', type = 'upsert', url = '{proxy.url}', username = 'ann', password = 'first', on_error = 'record', {more})"
+
+
+def test_the_mapping_follows_the_columns(server, search, proxy):
+    server.run("CREATE TABLE t (id INT PRIMARY KEY, x FLOAT8, p NUMERIC, at TIMESTAMPTZ, local TIMESTAMP, day DATE, hour TIME, j JSONB, note TEXT)", sink(proxy))
+    server.run("""INSERT INTO t (id, x, p, j, note) VALUES (1, 1, 1, '{"a": 1}', '2024-01-01'), (3, 1, 1, '7', '')""", "FLUSH")
+    server.run("""INSERT INTO t VALUES (2, 1.9, 1.9, '2024-01-02 03:04:05.678901+01', '2024-01-02 03:04', '2024-01-02', '03:04', '{"a": {}}', E'two\\nwords')""")
+    assert until(lambda: search.documents("t"), lambda found: len(found) == 3)["2"]["j"] == {"a": {}}
+    condition = "x:>1.5 AND p:>1.5 AND at:>2024-01-01 AND local:>2024-01-01 AND day:>2024-01-01 AND note:words"
+    assert list(search.documents("t", query={"query_string": {"query": condition}})) == ["2"]
+
+
+def test_bad_rows_are_rejected_one_by_one(server, search, proxy):
+    search.call("PUT", "t", mappings={"properties": {"n": {"type": "byte"}}})
+    proxy.intercept = lambda body, forward: (413, b"") if len(body) > 5000 else forward()
+    server.run("CREATE TABLE t (_id TEXT PRIMARY KEY, n FLOAT8, v TEXT)", sink(proxy, "index = 't', primary_key = '_id'"))
+    bad = "('', 1, ''), (repeat('k', 513), 1, ''), ('wide', 300, ''), ('fraction', 1.9, ''), ('large', 1, repeat('x', 6000))"
+    server.run(f"INSERT INTO t VALUES {bad} UNION ALL SELECT n::text, 1, '' FROM generate_series(1, 200) n", "FLUSH")
+    server.run("DELETE FROM t WHERE _id IN ('wide', '1')")
+    until(lambda: sorted(map(int, search.documents("t"))), list(range(2, 201)))
+    server.expect(server.errors("s", "count(*)"), [("5",)])
+
+
+def test_a_replay_changes_nothing(server, search, proxy):
+    search.call("PUT", "t", settings={"gc_deletes": "0s"})
+    server.run("CREATE TABLE t (a TEXT, b TEXT, PRIMARY KEY (a, b))", sink(proxy), "ALTER SINK s PAUSE")
+    server.run("INSERT INTO t VALUES ('a_b', 'c'), ('a', 'b_c'), ('x', 'y')", "FLUSH", "DELETE FROM t WHERE a = 'x'", "FLUSH")
+    answers = [(429, {}), None]
+    proxy.intercept = lambda body, forward: forward() and answers.pop() if b"external" in body and answers else forward()
+    server.run("ALTER SINK s RESUME")
+    until(lambda: answers, [])
+    server.expect("SELECT backlog, last_error FROM eddy_catalog.sinks", [("0", None)])
+    assert sorted(search.documents("t")) == ["a\\_b_c", "a_b\\_c"]
+
+
+def test_columns_choose_the_index_and_the_shard(server, search, proxy):
+    server.run("CREATE TABLE t (id INT PRIMARY KEY, place TEXT)")
+    assert "part of primary_key" in server.refusal(sink(proxy, "index_column = 'place'"))[1]
+    assert "401" in server.refusal(sink(proxy).replace("first", "wrong"))[1]
+    server.run(sink(proxy, "index_column = 'place', routing_column = 'id', primary_key = 'id,place'"))
+    server.run("INSERT INTO t VALUES (1, 'ta'), (2, '../_all')", "FLUSH", "UPDATE t SET place = 'tb' WHERE id = 1", "FLUSH")
+    server.expect(server.errors("s", "count(*)"), [("1",)])
+    until(lambda: len(search.call("GET", "t*")), 2)
+    until(lambda: list(search.documents("t*")), ["1_tb"])
+
+
+def test_appends_into_a_data_stream(server, search, proxy):
+    search.call("PUT", "_index_template/logs", index_patterns=["logs"], data_stream={})
+    search.call("PUT", "_data_stream/logs")
+    answers = [None]
+    proxy.intercept = lambda body, forward: forward() and answers.pop() if b'"create"' in body and answers else forward()
+    server.run('CREATE TABLE t ("@timestamp" TIMESTAMPTZ) APPEND ONLY', sink(proxy, "index = 'logs'").replace("upsert", "append-only"))
+    server.run("INSERT INTO t VALUES ('2024-01-01'), ('2024-01-01')")
+    server.expect("SELECT delivered FROM eddy_catalog.sinks", [("2",)])
+    assert (answers, len(search.documents("logs"))) == ([], 2)
