@@ -80,6 +80,8 @@ pub(crate) struct FeedBatch {
     pub errors: Vec<ErrorRecord>,
     /// The splits of the source that have more messages, with the time of the oldest in Unix milliseconds.
     pub backlog: BTreeMap<String, u64>,
+    /// Splits that have no more messages. Their successors must be in the backlog.
+    pub ended: Vec<String>,
 }
 
 impl FeedBatch {
@@ -234,7 +236,7 @@ impl FeedReader {
     fn emit(&mut self, offsets: Offsets) -> Result<SourceBatch> {
         let errors = self.rows.take_errors();
         let (rows, weights) = self.rows.decoder.columns().finish_changes()?;
-        let FeedBatch { split, messages, backlog, ends, .. } = &self.current;
+        let FeedBatch { split, messages, backlog, ends, ended, .. } = &self.current;
         let rest = messages.front().map(|next| (split, next.millis.map_or(self.started_ms, |millis| millis.max(0) as u64)));
         let unread = || backlog.iter().map(|(split, since)| (split, *since)).chain(rest);
         let oldest = unread().map(|(_, since)| since).min();
@@ -246,7 +248,12 @@ impl FeedReader {
             ends: ends.clone(),
             outage: self.outage.clone(),
             unread_since_ms: oldest.map(|since| since.min(clock::unix_millis())),
-            progress: ReadProgress { runs, backlog: unread().map(|(split, _)| split.clone()).collect(), read_at: None },
+            progress: ReadProgress {
+                runs,
+                backlog: unread().map(|(split, _)| split.clone()).collect(),
+                ended: ended.clone(),
+                read_at: None,
+            },
             is_caught_up: self.is_caught_up,
             share: Some(u8::from(self.is_active).into()),
             ..SourceBatch::new(rows, errors, offsets)

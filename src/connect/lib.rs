@@ -49,6 +49,7 @@ mod secrets;
 mod shared_reader;
 mod sink;
 mod sink_format;
+pub mod subscriptions;
 mod tls;
 mod webhook;
 

@@ -43,9 +43,9 @@ impl SinkWriterParams {
         self.timeline(position).map_or_else(|| self.name.clone(), |epoch| format!("{}.{:x}", self.name, epoch.0))
     }
 
-    /// A version that rises with the position, after a restore, and from a sink to its successor: Unix nanoseconds plus the position.
-    pub(crate) fn version_at(&self, position: i64) -> u64 {
-        self.timeline(position).unwrap_or(self.created).millis() * 1_000_000 + position as u64
+    /// A version that rises with the position, after a restore, and from a sink to its successor: Unix nanoseconds, plus `step` for each change.
+    pub(crate) fn version_at(&self, position: i64, step: u64) -> u64 {
+        self.timeline(position).unwrap_or(self.created).millis() * 1_000_000 + position as u64 * step
     }
 }
 

@@ -150,6 +150,18 @@ pub(crate) fn encode_values(
     Ok(rejected)
 }
 
+/// Each row of key columns as a JSON object.
+pub(crate) fn json_keys(keys: &arrow::array::RecordBatch) -> Result<Vec<String>> {
+    let trimmed = eddyline_formats::message::with_trimmed_numbers(keys)?;
+    let rows = eddyline_formats::json_rows::JsonRows::new(&trimmed);
+    let text = |row: usize| {
+        let mut json = Vec::new();
+        rows.write_object(row, &mut json);
+        String::from_utf8_lossy(&json).into_owned()
+    };
+    Ok((0..keys.num_rows()).map(text).collect())
+}
+
 /// Rejects a message above a limit.
 pub(crate) fn check_size(bytes: usize, limit: usize) -> Result<()> {
     let error = || Error::user(SqlState::LIMIT_EXCEEDED, format!("the message has {bytes} bytes, but the limit is {limit}"));

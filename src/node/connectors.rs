@@ -89,7 +89,7 @@ pub(super) fn open_source(
                 let authorizer = ConnectorAuthorizer { vault: &vault, access: &start.access, catalog: &catalog };
                 let source = relation_of(&catalog, relation)?;
                 let AuthorizedConnector { spec, redactor, access } = authorizer.connector(source, &spec)?;
-                let name = format!("eddyline-{relation}-{:x}", source.created_ms);
+                let name = eddyline_connect::subscriptions::reader_name(source);
                 Ok(redactor.reader(eddyline_connect::open(&spec, ReaderStart { access, name, ..start.clone() })))
             })
         })

@@ -104,6 +104,8 @@ pub struct ReadProgress {
     pub runs: Vec<(String, usize)>,
     /// Splits that are not known to be caught up, unread ones included.
     pub backlog: Vec<String>,
+    /// Splits that will have no more rows.
+    pub ended: Vec<String>,
     /// When it was read, in microseconds since 1970, if that may be long before the reader gives it.
     pub read_at: Option<u64>,
 }

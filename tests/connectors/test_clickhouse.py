@@ -28,7 +28,7 @@ TYPES = [
     ("IPv4", "INET", "'10.0.0.1'", "10.0.0.1", ["'10.0.0.0/8'"]),
     ("Array(Int16)", "INT[]", "'{1,-2}'", "[1,-2]", ["'{NULL}'", "'{40000}'"]),
     ("Tuple(b String, a Int32)", "STRUCT<a INT, b TEXT>", "ROW(1, 'x')", "('x',1)", []),
-    ("JSON", "JSONB", """'{"a": "b"}'""", '{"a":"b"}', ["'[1]'"]),
+    ("JSON", "JSONB", """'{"a": "2024-01-01T10:00:00+02:00", "b": 0.1}'""", '{"a":"2024-01-01T10:00:00+02:00","b":0.1}', ["'[1]'", """'{"a": [0.12345678901234567890123]}'"""]),
 ]
 
 
@@ -103,6 +103,7 @@ def test_create_names_the_cause(server, clickhouse, proxy):
         ("(id Int32) ENGINE = MergeTree ORDER BY id", append, "non_replicated_deduplication_window"),
         (f"(other Int32) {APPENDED}", append, 'no column "id"'),
         (f"(other Int32, id Int32 MATERIALIZED 1) {APPENDED}", append, "is computed"),
+        (f"(id JSON(a UInt8)) {APPENDED}", append, "not supported"),
         (f"(id Date) {APPENDED}", append, "cannot hold integer"),
         (f"(id Int32) {APPENDED}", upsert, "ReplacingMergeTree"),
         ("(id Int32) ENGINE = ReplacingMergeTree ORDER BY id", upsert, "marks deleted rows"),
@@ -111,3 +112,12 @@ def test_create_names_the_cause(server, clickhouse, proxy):
         clickhouse.run("DROP TABLE IF EXISTS t SYNC")
         clickhouse.run(f"CREATE TABLE t {definition}")
         assert cause in server.refusal(statement)[1]
+
+
+def test_equal_keys_computed_columns_and_partitions(server, clickhouse, proxy):
+    columns = "id String, x String, n Int32 MATERIALIZED toInt32(x), v UInt64, gone UInt8"
+    clickhouse.run(f"CREATE TABLE t ({columns}) ENGINE = ReplacingMergeTree(v, gone) ORDER BY id PARTITION BY length(x)")
+    server.run("CREATE TABLE t (id NUMERIC PRIMARY KEY, x TEXT)")
+    assert 'partitioned by column "x"' in server.notices(sink(proxy, "primary_key = 'id'"))
+    server.run("INSERT INTO t VALUES (1.0, '1'), (2, 'x')", "FLUSH", "UPDATE t SET id = 1.00, x = '3' WHERE id = 1")
+    until(lambda: clickhouse.rows("SELECT id, n FROM t FINAL"), [("1", 3)])

@@ -176,3 +176,14 @@ def test_glue(server, broker):
     server.expect(server.errors("t", "kind"), [("decode",)])
     server.run(f"CREATE SINK s AS SELECT * FROM t WHERE id = 2 WITH ({broker.options(target)}) {clause}")
     until(lambda: [value for _, value in broker.read(target)], [b"\3\0" + new + avro(wider, id=2, note="b")])
+
+
+def test_a_topic_that_is_recreated_before_the_first_message_is_read(server, broker):
+    topic = broker.topic()
+    broker.produce(topic, ['{"id": 0}'] * 2)
+    server.run(f"CREATE TABLE t (id INT) WITH ({broker.options(topic)}, scan.startup.mode = 'latest') {JSON}", "FLUSH")
+    server.kill()
+    broker.admin.delete_topics([topic])[topic].result()
+    broker.produce(broker.topic(name=topic), ['{"id": 1}'] * 3)
+    server.start()
+    server.expect("SELECT sum(id) FROM t", [("3",)])

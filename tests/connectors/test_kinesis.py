@@ -93,3 +93,15 @@ def test_a_table_is_copied_through_the_emulator_while_it_reshards(server):
     server.run("DELETE FROM u WHERE id > 100")
     server.expect("SELECT count(*), sum(n) FROM t", [("100", "100")])
     assert server.rows("SELECT message FROM eddy_catalog.errors") == []
+
+
+def test_a_closed_shard_does_not_hold_the_watermark(server):
+    kinesis = Kinesis(1)
+    server.run(f"CREATE SOURCE s (n BIGINT, WATERMARK FOR n AS n) WITH ({kinesis.options()}, watermark.idle_timeout = 'off') {JSON}")
+    server.run("CREATE MATERIALIZED VIEW v AS SELECT n, count(*) FROM s GROUP BY n EMIT ON WINDOW CLOSE")
+    for first in (1, 4):
+        kinesis.publish([{"n": first}])
+        kinesis.reshard(1)
+        kinesis.publish([{"n": first + 1}, {"n": first + 2}])
+        server.expect("SELECT count(*) FROM v", [(str(first + 1),)])
+        server.restart()

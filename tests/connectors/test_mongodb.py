@@ -4,6 +4,7 @@ import datetime
 import json
 import math
 import random
+import shutil
 import threading
 import time
 import uuid
@@ -41,7 +42,7 @@ def follows(server, mongo):
 
 
 def test_keys_of_all_types(server, mongo):
-    keys = [bson.MinKey(), None, -1.5, 7, bson.Int64(1 << 60), "", "7", {"a": 1}, b"bytes", uuid.uuid4(), bson.ObjectId(), False, NOON, bson.MaxKey()]
+    keys = [bson.MinKey(), None, 0.1, bson.Decimal128("0.1"), 7, bson.Int64(1 << 60), "", "7", {"a": 1}, b"bytes", uuid.uuid4(), bson.ObjectId(), False, NOON, bson.MaxKey()]
     mongo.shop.t.insert_many({"_id": key, "low": -math.inf, "rule": bson.Regex("a", "i"), "exact": bson.Decimal128("1.10")} for key in keys)
     server.run(mongo.source())
     server.capture("t", options="WITH (snapshot.batch_size = 2)")
@@ -74,6 +75,9 @@ def test_typed_paths(server, mongo):
     mongo.shop.t.insert_many([{"_id": "y", "userId": 1.5}, document | {"_id": "z"}])
     server.expect("SELECT * FROM t ORDER BY _id", [(str(key), *row), ("y", *[None] * 10), ("z", *row)])
     server.expect(server.errors("t", "expression"), [("userid",)])
+    assert "its name is its path" in server.refusal("ALTER TABLE t RENAME price TO cost")[1]
+    server.run("CREATE TABLE rounded (_id TEXT PRIMARY KEY, price NUMERIC(5, 0)) FROM shop TABLE 't'")
+    assert [kind for kind, _ in server.verified("rounded")] == ["different"] * 2
 
 
 @pytest.mark.cluster_sample
@@ -154,6 +158,7 @@ def test_create_names_the_cause(server, mongo):
         (mongo.source(parameters="?readPreference=secondary"), "readpreference"),
         ("CREATE TABLE x (*) FROM shop TABLE 'missing'", "does not exist"),
         ("CREATE TABLE x (*) FROM shop TABLE 'v'", "is a view"),
+        ("CREATE TABLE x (_id DATE PRIMARY KEY) FROM shop TABLE 't'", "could merge"),
         ("CREATE TABLE x (id INT PRIMARY KEY) FROM shop TABLE 't'", "_id"),
     ]:
         assert cause in server.refusal(statement.replace("SOURCE shop", "SOURCE other"))[1]
@@ -211,3 +216,20 @@ def test_the_oplog_rolls_over(server):
     server.source_status("lost")
     server.run("ALTER SOURCE shop RESNAPSHOT")
     follows(server, mongo)
+
+
+@pytest.mark.nightly
+def test_a_restore_loses_what_only_the_snapshot_has_read(server, tmp_path):
+    mongo = MongoDb()
+    mongo.shop.create_collection("t", changeStreamPreAndPostImages={"enabled": True})
+    mongo.kill()
+    saved = shutil.copytree(mongo.folder, tmp_path / "saved")
+    mongo.start()
+    mongo.shop.t.insert_one({"_id": 1})
+    server.run(mongo.source())
+    server.capture("t")
+    follows(server, mongo)
+    mongo.kill()
+    mongo.folder = saved
+    mongo.start()
+    server.source_status("lost")

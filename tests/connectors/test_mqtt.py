@@ -60,3 +60,14 @@ def test_create_names_the_cause(server):
         (table(mqtt, ", qos = 'exactly_once'"), "at_least_once"),
     ]:
         assert cause in server.refusal(statement)[1]
+
+
+def test_a_session_has_one_table_and_ends_with_it(server):
+    mqtt = Mosquitto()
+    create = table(mqtt, ", client_id = 'own'")
+    server.run(create)
+    assert "same client_id" in server.refusal(create.replace("TABLE t", "TABLE u"))[1]
+    server.run("DROP TABLE t", create.replace("b/#", "new"))
+    for topic in ("b", "new"):
+        mqtt.publish(topic, [{"id": 1}])
+    server.expect("SELECT topic FROM t", [("new",)])

@@ -14,6 +14,7 @@ from harness.certificates import Certificates
 pytestmark = pytest.mark.cluster_nightly
 
 JSON = "FORMAT PLAIN ENCODE JSON"
+ACKNOWLEDGED = ", consumer.ack_policy = 'explicit', consumer.durable_name = 'copy'"
 IDS = "SELECT string_agg(id::text, ' ' ORDER BY id) FROM t"
 
 
@@ -42,7 +43,7 @@ def test_subjects_metadata_and_starting_points(server, nats):
     server.run(f"CREATE SOURCE s (id INT) {included} WITH ({nats.options()}, stream = 'events', subject = 'events.a,events.c.>') {JSON}")
     assert server.rows("SELECT id FROM s LIMIT 1") == [("1",)]
     server.run("CREATE MATERIALIZED VIEW v AS SELECT * FROM s", table(nats, ", scan.startup.mode = 'latest'"))
-    server.run(table(nats, f", scan.startup.timestamp.millis = {since}", "timed"), table(nats, ", subject = 'events.b'", "filtered"))
+    server.run(table(nats, f", scan.startup.timestamp.millis = {since}", "timed"), table(nats, ", subject = '*.b'", "filtered"))
     publish(nats, 4, subject="events.b")
     server.expect("SELECT * FROM v ORDER BY id", [("1", "events.a", "1", "abc"), ("3", "events.c.d", "3", None)])
     server.expect(f"SELECT ({IDS}), (SELECT sum(id) FROM timed), (SELECT sum(id) FROM filtered)", [("4", "7", "6")])
@@ -83,7 +84,7 @@ def test_a_quiet_period(server):
 def test_a_queue_is_acknowledged(server, nats, retention):
     nats.stream("jobs", retention=retention)
     assert "needs acknowledgements" in server.refusal(table(nats, stream="jobs"))[1]
-    server.run(table(nats, ", consumer.ack_policy = 'explicit', consumer.durable_name = 'copy'", stream="jobs"))
+    server.run(table(nats, ACKNOWLEDGED, stream="jobs"))
     for first in (1, 3):
         publish(nats, first, subject="jobs.a")
         server.kill()
@@ -91,6 +92,46 @@ def test_a_queue_is_acknowledged(server, nats, retention):
         server.start()
     server.expect(IDS, [("1 2 3 4",)])
     until(lambda: nats.api("STREAM.INFO.jobs")["state"]["messages"], 0)
+    assert "same consumer.durable_name" in server.refusal(table(nats, ACKNOWLEDGED, "u", "jobs"))[1]
+    server.run("DROP TABLE t", "BEGIN", table(nats, ACKNOWLEDGED, stream="jobs"), "ROLLBACK")
+    until(lambda: nats.api("CONSUMER.NAMES.jobs")["consumers"], [])
+    nats.api("CONSUMER.DURABLE.CREATE.jobs.copy", stream_name="jobs", config={"durable_name": "copy", "ack_policy": "explicit"})
+    assert "another application" in server.refusal(table(nats, ACKNOWLEDGED, stream="jobs"))[1]
+
+
+@pytest.mark.parametrize(("limit", "options"), [("max_msgs_per_subject", ""), ("max_msgs", f", subject = 'small.*'{ACKNOWLEDGED}")])
+def test_messages_beyond_a_limit_are_a_gap(server, nats, limit, options):
+    nats.stream("small", **{limit: 2})
+    publish(nats, 1, subject="small.a")
+    server.run(table(nats, options, stream="small"))
+    server.expect(IDS, [("1",)])
+    server.run("FLUSH")
+    server.kill()
+    publish(nats, 2, 3, 4, 5, subject="small.b")
+    server.start()
+    server.expect(IDS, [("1 4 5",)])
+    server.expect(server.errors("t", "kind"), [("source",)])
+
+
+def test_another_server_is_noticed(server, nats):
+    other = Nats()
+    other.stream("events")
+    publish(other, 7, 8)
+    publish(nats, 1)
+    server.run(table(nats))
+    server.expect(IDS, [("1",)])
+    server.run(f"ALTER TABLE t SET (server_url = '{other.url}')")
+    server.expect(server.errors("t", "kind"), [("source",)])
+
+
+def test_a_full_stream_does_not_reorder_a_key(server, nats):
+    nats.stream("small", max_bytes=1500, discard="new")
+    server.run("CREATE TABLE u (id INT PRIMARY KEY, v TEXT)", f"CREATE SINK s FROM u WITH ({nats.options()}, subject = 'small.a') FORMAT DEBEZIUM ENCODE JSON")
+    server.run("ALTER SINK s PAUSE", "INSERT INTO u VALUES (1, repeat('x', 2000))", "FLUSH", "DELETE FROM u", "FLUSH", "INSERT INTO u VALUES (1, '')", "FLUSH")
+    server.run("ALTER SINK s RESUME")
+    server.expect("SELECT status FROM eddy_catalog.sinks", [("retrying",)])
+    nats.api("STREAM.UPDATE.small", name="small", subjects=["small.>"], max_consumers=-1)
+    until(lambda: [event["op"] for event in nats.read("small")], ["c", "d", "c"])
 
 
 def test_create_names_the_cause(server, nats):

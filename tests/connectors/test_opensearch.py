@@ -75,3 +75,16 @@ def test_appends_into_a_data_stream(server, search, proxy):
     server.run("INSERT INTO t VALUES ('2024-01-01'), ('2024-01-01')")
     server.expect("SELECT delivered FROM eddy_catalog.sinks", [("2",)])
     assert (answers, len(search.documents("logs"))) == ([], 2)
+
+
+def test_an_update_from_outside_and_a_rollover(server, search, proxy):
+    search.call("PUT", "t-1", aliases={"parsed": {"is_write_index": True}})
+    server.run("CREATE TABLE t (id INT PRIMARY KEY)", sink(proxy, "index = 'parsed'"), "INSERT INTO t VALUES (1)")
+    until(lambda: len(search.documents("parsed")), 1)
+    search.call("POST", "parsed/_update_by_query")
+    server.run("DELETE FROM t")
+    until(lambda: search.documents("parsed"), {})
+    search.call("POST", "parsed/_rollover")
+    server.restart()
+    server.run("INSERT INTO t VALUES (2)")
+    server.expect("SELECT last_error LIKE '%several indexes%' FROM eddy_catalog.sinks", [("t",)])

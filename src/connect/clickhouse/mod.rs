@@ -18,9 +18,8 @@ use std::time::Duration;
 use table::ClickHouseTable;
 
 const TOO_MANY_PARTS: u32 = 252;
-/// Exceptions about a row: it violates a constraint, or its JSON is invalid.
-const VIOLATED_CONSTRAINT: u32 = 469;
-const INCORRECT_DATA: u32 = 117;
+/// Exceptions about a row: it violates a constraint, its JSON is invalid, or a computed column cannot parse, convert or divide its values.
+const ROW_EXCEPTIONS: [u32; 21] = [469, 117, 6, 26, 27, 32, 38, 41, 69, 70, 72, 131, 153, 349, 376, 395, 407, 467, 675, 676, 691];
 /// Merges need time to catch up.
 const MERGE_PAUSE: Duration = Duration::from_secs(3);
 
@@ -148,6 +147,16 @@ pub(crate) async fn check_connection(sink: ConnectorSpec) -> Result<Vec<String>>
         return Err(client.failure(&response));
     }
     let mut warnings = Vec::new();
+    if client.spec.is_upsert {
+        let [database, name] = [&client.spec.database, &client.spec.table].map(|name| quoted(name, '\''));
+        let moving = format!(
+            "SELECT name FROM system.columns WHERE database = {database} AND table = {name} AND is_in_partition_key AND NOT is_in_sorting_key"
+        );
+        for [column] in client.query(moving).await? {
+            warnings
+                .push(format!("the table is partitioned by column \"{column}\": if its value changes, merges keep the row's old version"));
+        }
+    }
     if let Some(progress) = &client.spec.progress_table
         && client.progress(progress, "").await.is_err()
     {
@@ -227,8 +236,11 @@ impl SinkWriter for ClickHouseWriter {
                 Ok(SinkWriteOutcome::RejectedBatch(rejection(error.message())))
             }
             Some(TOO_MANY_PARTS) => Ok(SinkWriteOutcome::RetryAfter(MERGE_PAUSE, error)),
-            Some(VIOLATED_CONSTRAINT | INCORRECT_DATA)
-                if ClickHouseTable::describe(&self.client, &self.sink.spec).await?.header == self.table.header =>
+            // When a materialized view fails, the table may have the rows.
+            Some(code)
+                if ROW_EXCEPTIONS.contains(&code)
+                    && !String::from_utf8_lossy(&response.body).contains("while pushing to view")
+                    && ClickHouseTable::describe(&self.client, &self.sink.spec).await?.header == self.table.header =>
             {
                 Ok(SinkWriteOutcome::RejectedBatch(rejection(error.message())))
             }

@@ -50,6 +50,16 @@ fn float<F: std::str::FromStr + ToString + Into<f64> + Copy>(value: &Datum<'_>) 
     (is_same || parsed.to_string() == text).then_some(parsed)
 }
 
+/// The type JSON holds integers and floats of 64 bits.
+fn check_numbers(value: Datum<'_>) -> Option<()> {
+    match value.expanded().ok()? {
+        Datum::List(items) => items.into_iter().try_for_each(check_numbers),
+        Datum::Record(members) => members.into_iter().try_for_each(|(_, member)| check_numbers(member)),
+        Datum::Number(text) if text.parse::<u64>().is_err() && !text.contains(['e', 'E']) => float::<f64>(&Datum::Number(text)).map(drop),
+        _ => Some(()),
+    }
+}
+
 fn string<'a>(value: &'a Datum<'_>) -> Option<Cow<'a, [u8]>> {
     Some(match value {
         Datum::Bytes(bytes) | Datum::Text(bytes) | Datum::Document(bytes) => Cow::Borrowed(bytes),
@@ -103,7 +113,10 @@ impl ClickHouseType {
             (Self::Float64, Datum::Real(_) | Datum::Double(_)) => out.extend(value.to_double()?.to_le_bytes()),
             (Self::Float64, _) => out.extend(float::<f64>(value)?.to_le_bytes()),
             (Self::String, _) => put_string(&string(value)?, out),
-            (Self::Json, _) => put_string(&string(value).filter(|json| json.trim_ascii_start().starts_with(b"{"))?, out),
+            (Self::Json, _) => {
+                let json = text().filter(|json| json.trim_start().starts_with('{'))?;
+                check_numbers(Datum::parse_json(&json).ok()?).map(|()| put_string(json.as_bytes(), out))?;
+            }
             (Self::FixedString(length), _) => {
                 let bytes = string(value)?;
                 out.extend(bytes.iter().copied().chain(std::iter::repeat_n(0, length.checked_sub(bytes.len())?)));

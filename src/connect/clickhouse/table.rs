@@ -143,21 +143,29 @@ impl ClickHouseTable {
             .chain(columns.iter().map(|of| &of.type_name))
             .for_each(|text| put_string(text.as_bytes(), &mut header));
         let mut settings = vec![("insert_deduplicate", "1"), ("insert_distributed_sync", "1"), ("input_format_with_types_use_header", "1")];
-        settings.extend(columns.iter().any(|of| of.type_name.contains("JSON")).then_some(("input_format_binary_read_json_as_string", "1")));
+        if columns.iter().any(|of| of.type_name.contains("JSON")) {
+            settings.extend([
+                ("input_format_binary_read_json_as_string", "1"),
+                ("input_format_try_infer_dates", "0"),
+                ("input_format_try_infer_datetimes", "0"),
+            ]);
+        }
         Ok(ClickHouseTable { columns, header, settings, is_replicated: engine.starts_with("Replicated") })
     }
 
     /// The body of an insert, which is valid only if no row is rejected.
     pub fn encode(&self, changes: &SinkChanges, sink: &SinkWriterParams) -> Result<(Vec<u8>, Vec<(usize, Error)>)> {
-        let values =
-            changes.rows.columns().iter().map(|column| from_arrow::reader(column, ArrayOrigin::Own)).collect::<Result<Vec<_>>>()?;
+        // 1.0 and 1.00 are one key, also as strings.
+        let trimmed = eddyline_formats::message::with_trimmed_numbers(&changes.rows)?;
+        let columns = (0..trimmed.num_columns()).map(|at| if sink.key.contains(&at) { &trimmed } else { &changes.rows }.column(at));
+        let values = columns.map(|column| from_arrow::reader(column, ArrayOrigin::Own)).collect::<Result<Vec<_>>>()?;
         let mut body = self.header.clone();
         let mut rejected = Vec::new();
         for (row, is_delete) in changes.upserts() {
             for FilledColumn { name, type_name, of, content } in &self.columns {
                 let value = match content {
                     ColumnContent::Column(at) => values[*at](row),
-                    ColumnContent::Version => Datum::Integer(sink.version_at(changes.start() + row as i64) as i64),
+                    ColumnContent::Version => Datum::Integer(sink.version_at(changes.start() + row as i64, 1) as i64),
                     ColumnContent::IsDeleted => Datum::Boolean(is_delete),
                 };
                 let start = body.len();

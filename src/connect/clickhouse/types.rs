@@ -97,7 +97,8 @@ impl ClickHouseType {
             ("Float64", _) => Self::Float64,
             ("String", _) => Self::String,
             ("FixedString", [length]) => Self::FixedString(length.parse().ok().filter(|length| *length < 1 << 24)?),
-            ("JSON", _) => Self::Json,
+            // A typed path converts its values in silence.
+            ("JSON", _) if given.iter().all(|part| part.starts_with("max_dynamic_") || part.starts_with("SKIP ")) => Self::Json,
             ("UUID", _) => Self::Uuid,
             ("IPv4", _) => Self::Ipv4,
             ("IPv6", _) => Self::Ipv6,

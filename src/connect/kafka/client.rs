@@ -92,8 +92,9 @@ impl KafkaClientContext {
 
     /// An error of the client, with the reason that it gave.
     pub(crate) fn unavailable(&self, what: &str, error: &KafkaError) -> Error {
-        let error = Error::new(ErrorKind::Unavailable, SqlState("08001"), format!("{what}: {error}"));
-        match self.last() {
+        let cause = self.0.lock().token_error.clone().unwrap_or_else(|| error.to_string());
+        let error = Error::new(ErrorKind::Unavailable, SqlState("08001"), format!("{what}: {cause}"));
+        match self.last().filter(|reason| *reason != cause) {
             Some(reason) => error.with_detail(reason),
             None => error,
         }

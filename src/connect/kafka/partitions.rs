@@ -150,6 +150,14 @@ pub(super) fn start_offsets(
             (None, StartupMode::Time(time)) => place(from_time(partition, *time)?, None),
         });
     }
+    // Until a message is read, the one before the start identifies the log. It is no reason to start later.
+    let unmarked = start_offsets.iter().zip(wanted).filter(|(_, (_, saved))| saved.is_none());
+    let skipped = fetch(spec, topic, &ends, unmarked.map(|(start, _)| (start.partition, start.offset - 1)), timeout).unwrap_or_default();
+    for start in &mut start_offsets {
+        if let Some(last) = skipped.get(&start.partition) {
+            start.fingerprints = LogFingerprint { first: Some(last.0), last: Some(*last) };
+        }
+    }
     Ok(start_offsets)
 }
 
@@ -160,9 +168,20 @@ fn compare(
     ends: &BTreeMap<i32, (i64, i64)>,
     fingerprints: impl Iterator<Item = (i32, i64, MessageFingerprint)>,
 ) -> Result<BTreeMap<i32, bool>> {
-    let fingerprints = fingerprints.map(|(partition, position, mark)| (partition, (mark.offset(position), mark)));
-    let mut open: BTreeMap<i32, (i64, MessageFingerprint)> =
-        fingerprints.filter(|(partition, (at, _))| (ends[partition].0..ends[partition].1).contains(at)).collect();
+    let known = BTreeMap::from_iter(fingerprints.map(|(partition, position, mark)| (partition, (mark.offset(position), mark))));
+    let found = fetch(spec, topic, ends, known.iter().map(|(partition, (offset, _))| (*partition, *offset)), FETCH_TIMEOUT)?;
+    Ok(found.into_iter().map(|(partition, (mark, _))| (partition, mark == known[&partition].1)).collect())
+}
+
+/// The fingerprint and time of the message at each partition's offset, if there is one.
+fn fetch(
+    spec: &KafkaSpec,
+    topic: &str,
+    ends: &BTreeMap<i32, (i64, i64)>,
+    offsets: impl Iterator<Item = (i32, i64)>,
+    timeout: Duration,
+) -> Result<BTreeMap<i32, (MessageFingerprint, i64)>> {
+    let mut open = BTreeMap::from_iter(offsets.filter(|(partition, at)| (ends[partition].0..ends[partition].1).contains(at)));
     let mut found = BTreeMap::new();
     if open.is_empty() {
         return Ok(found);
@@ -176,20 +195,23 @@ fn compare(
     let probe = create::<BaseConsumer<KafkaClientContext>>(&spec.connection, config.set("max.partition.fetch.bytes", "65536"))?;
     let failed = |e| probe.context().unavailable("could not fetch a previously read message from Kafka", &e);
     let mut list = TopicPartitionList::new();
-    for (partition, (offset, _)) in &open {
+    for (partition, offset) in &open {
         list.add_partition_offset(topic, *partition, Offset::Offset(*offset)).map_err(failed)?;
     }
     probe.assign(&list).map_err(failed)?;
     while !open.is_empty() {
-        let (partition, seen) = match probe.poll(FETCH_TIMEOUT).ok_or(KafkaError::NoMessageReceived).map_err(failed)? {
-            Ok(message) => (message.partition(), Some((message.offset(), MessageFingerprint::of(&message)))),
+        let (partition, seen) = match probe.poll(timeout).ok_or(KafkaError::NoMessageReceived).map_err(failed)? {
+            Ok(message) => (
+                message.partition(),
+                Some((message.offset(), (MessageFingerprint::of(&message), message.timestamp().to_millis().unwrap_or(0)))),
+            ),
             Err(KafkaError::PartitionEOF(partition)) => (partition, None),
             // Reading needs no access to the consumer group.
             Err(error) if error.rdkafka_error_code() == Some(rdkafka::types::RDKafkaErrorCode::GroupAuthorizationFailed) => continue,
             Err(error) => return Err(failed(error)),
         };
-        if let Some((offset, mark)) = open.remove(&partition) {
-            found.extend(seen.filter(|(at, _)| *at == offset).map(|(_, seen)| (partition, seen == mark)));
+        if let Some(offset) = open.remove(&partition) {
+            found.extend(seen.filter(|(at, _)| *at == offset).map(|(_, seen)| (partition, seen)));
             let mut done = TopicPartitionList::new();
             done.add_partition(topic, partition);
             probe.pause(&done).map_err(failed)?;

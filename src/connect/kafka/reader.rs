@@ -98,6 +98,11 @@ impl KafkaReader {
         for (split, offset) in start.offsets.iter().filter(|(split, _)| !is_note(split)) {
             let bad = || Error::corruption(format!("the saved offset \"{offset}\" of partition \"{split}\" is no number"));
             let (partition, offset) = topics.of_split(split).zip(offset.parse().ok()).ok_or_else(bad)?;
+            if topics.split(&partition) != *split {
+                return Err(crate::options::refused(
+                    "option \"topic\" has changed between one topic and a list, so the saved offsets do not apply",
+                ));
+            }
             positions.insert(partition, SavedOffset { offset, fingerprints: LogFingerprint::read(&start.offsets, split) });
         }
         Ok(KafkaReader {
@@ -263,7 +268,7 @@ impl KafkaReader {
         let own = self.positions.keys().filter(|partition| is_split_of(&self.topics.split(partition), self.index, self.count));
         let own = own.filter(|partition| !self.has_discovered || self.first_ends.contains_key(partition));
         let backlog = own.filter(|partition| !is_caught_up(partition)).map(|partition| self.topics.split(partition)).collect();
-        ReadProgress { runs, backlog, read_at: Some(clock::unix_micros()) }
+        ReadProgress { runs, backlog, ended: Vec::new(), read_at: Some(clock::unix_micros()) }
     }
 
     /// Advances a partition past a consumed message.
@@ -319,7 +324,7 @@ impl KafkaReader {
         self.note_progress();
         let Some(error) = failure else { return Ok(()) };
         tracing::warn!(topics = ?self.spec.topics, error = crate::redact::for_log(&error), "kafka: reading starts over");
-        self.outage = Some(format!("Kafka cannot be read: {error}"));
+        self.outage = Some(self.consumer()?.context().unavailable("Kafka cannot be read", &error).message().to_owned());
         self.reset_assignment()
     }
 

@@ -3,10 +3,9 @@
 use super::{ATTEMPTS, KinesisAddress, KinesisClient, back_off};
 use crate::options::OptionReader;
 use crate::sink::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options, rejection};
-use crate::sink_format::{SinkFormat, check_size, encode_values};
+use crate::sink_format::{SinkFormat, check_size, encode_values, json_keys};
 use async_trait::async_trait;
-use eddyline_formats::json_rows::JsonRows;
-use eddyline_formats::message::{MessageEncoder, with_trimmed_numbers};
+use eddyline_formats::message::MessageEncoder;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result};
 use serde_json::{Value, json};
@@ -63,13 +62,9 @@ impl KinesisWriter {
 
     /// Returns the rejected rows.
     fn queue(&mut self, changes: &SinkChanges) -> Result<Vec<(usize, Error)>> {
-        let key_rows = with_trimmed_numbers(&changes.rows.project(&self.key)?)?;
-        let keys = JsonRows::new(&key_rows);
+        let keys = json_keys(&changes.rows.project(&self.key)?)?;
         encode_values(&self.encoder, changes, &mut |row, data| {
-            let mut json = Vec::new();
-            keys.write_object(row, &mut json);
-            let key =
-                if self.key.is_empty() { (changes.start() + row as i64).to_string() } else { String::from_utf8_lossy(&json).into_owned() };
+            let key = if self.key.is_empty() { (changes.start() + row as i64).to_string() } else { keys[row].clone() };
             if key.encode_utf16().count() > MAX_KEY_CHARS {
                 return Err(rejection(format!("the partition key has more than {MAX_KEY_CHARS} characters")));
             }

@@ -248,6 +248,8 @@ impl KinesisFeed {
             };
             self.shards.entry(id.clone()).or_insert_with(new).parents = parents;
         }
+        let gone = batch.after.iter().filter(|(_, offset)| *offset == GONE).map(|(id, _)| id);
+        batch.ended = self.shards.iter().filter(|(_, shard)| shard.offset == END).map(|(id, _)| id).chain(gone).cloned().collect();
         Ok(batch)
     }
 

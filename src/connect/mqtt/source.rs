@@ -80,6 +80,10 @@ pub(crate) async fn check_connection(source: ConnectorSpec) -> Result<()> {
     }
 }
 
+pub(crate) async fn end_session(source: &ConnectorSpec, name: &str) -> Result<()> {
+    MqttSourceSpec::parse(source)?.login.connect(name, 0).await.map(drop)
+}
+
 pub(crate) fn open(source: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn SourceReader>> {
     let spec = MqttSourceSpec::parse(source)?;
     let columns = spec.columns.clone();

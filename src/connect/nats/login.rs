@@ -73,8 +73,7 @@ impl NatsLogin {
 
     /// The argument of CONNECT, for a server's nonce.
     pub fn connect_options(&self, server: &Url, nonce: &str) -> Value {
-        let mut all =
-            json!({ "verbose": false, "headers": true, "no_responders": true, "protocol": 1, "name": "eddyline", "lang": "rust" });
+        let mut all = json!({ "verbose": false, "pedantic": false, "headers": true, "no_responders": true, "protocol": 1, "name": "eddyline", "lang": "rust" });
         match (percent_decoded(server.username()), server.password()) {
             (user, Some(password)) => (all["user"], all["pass"]) = (user.into(), percent_decoded(password).into()),
             (token, None) if !token.is_empty() => all["auth_token"] = token.into(),

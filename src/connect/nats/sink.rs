@@ -5,14 +5,15 @@ use super::login::NatsLogin;
 use super::{is_subject, name_option};
 use crate::options::{OptionReader, invalid};
 use crate::sink::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options, rejection};
-use crate::sink_format::{SinkFormat, check_size, encode_values};
+use crate::sink_format::{SinkFormat, check_size, encode_values, json_keys};
 use async_trait::async_trait;
 use eddyline_env::clock;
 use eddyline_formats::message::MessageEncoder;
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::plan::SinkMode;
 use eddyline_types::{Error, Result, SqlState};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Below the number of messages that a stream queues.
@@ -86,35 +87,20 @@ impl NatsWriter {
         let (client, stream) = spec.connect(false).await?;
         Ok(NatsWriter { encoder: spec.format.encoder(&stream, &[], &sink.name).await?, spec, sink, client, used_at: clock::now() })
     }
-}
 
-#[async_trait]
-impl SinkWriter for NatsWriter {
-    async fn position(&mut self, _first: i64) -> Result<Option<i64>> {
-        Ok(None)
+    /// The key of each row, if their order matters.
+    fn keys(&self, changes: &SinkChanges) -> Result<Vec<String>> {
+        let rows = match self.sink.key.as_slice() {
+            [] if self.sink.mode == SinkMode::Appends => return Ok(Vec::new()),
+            [] => changes.rows.clone(),
+            key => changes.rows.project(key)?,
+        };
+        json_keys(&rows)
     }
 
-    fn batching(&self) -> SinkBatching {
-        SinkBatching { rows: BATCH_ROWS, ..SinkBatching::default() }
-    }
-
-    async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
-        if std::mem::replace(&mut self.used_at, clock::now()).elapsed() > MAX_IDLE {
-            self.client = self.spec.connect(false).await?.0;
-        }
-        let queued = self.client.socket.output.len();
-        let mut unanswered = BTreeMap::new();
-        let mut rejected = encode_values(&self.encoder, &changes, &mut |row, value| {
-            let position = changes.start() + row as i64;
-            let headers = format!("NATS/1.0\r\nNats-Msg-Id: {}-{position}\r\n\r\n", self.sink.name_at(position));
-            check_size(headers.len() + value.len(), self.client.max_payload)?;
-            unanswered.insert(self.client.publish(&self.spec.subject, &headers, value), row);
-            Ok(())
-        })?;
-        if !rejected.is_empty() {
-            self.client.socket.output.truncate(queued);
-            unanswered.clear();
-        }
+    /// Takes the rows by their requests, and returns the rejected ones.
+    async fn wait_until_stored(&mut self, mut unanswered: BTreeMap<u64, usize>) -> Result<Vec<(usize, Error)>> {
+        let mut rejected = Vec::new();
         while !unanswered.is_empty() {
             let reply = self.client.next().await?;
             let found: Value = serde_json::from_slice(&reply.payload).unwrap_or_default();
@@ -135,6 +121,41 @@ impl SinkWriter for NatsWriter {
                 // Another subscriber has replied.
                 None => {}
             }
+        }
+        Ok(rejected)
+    }
+}
+
+#[async_trait]
+impl SinkWriter for NatsWriter {
+    async fn position(&mut self, _first: i64) -> Result<Option<i64>> {
+        Ok(None)
+    }
+
+    fn batching(&self) -> SinkBatching {
+        SinkBatching { rows: BATCH_ROWS, ..SinkBatching::default() }
+    }
+
+    async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
+        if std::mem::replace(&mut self.used_at, clock::now()).elapsed() > MAX_IDLE {
+            self.client = self.spec.connect(false).await?.0;
+        }
+        let mut messages = Vec::new();
+        let mut rejected = encode_values(&self.encoder, &changes, &mut |row, value| {
+            let position = changes.start() + row as i64;
+            let headers = format!("NATS/1.0\r\nNats-Msg-Id: {}-{position}\r\n\r\n", self.sink.name_at(position));
+            check_size(headers.len() + value.len(), self.client.max_payload).map(|()| messages.push((row, headers, value.to_vec())))
+        })?;
+        let mut unsent = messages.iter().peekable();
+        let keys = self.keys(&changes)?;
+        // The stream may refuse a message and store the next, so a key has one change in flight.
+        while rejected.is_empty() && unsent.peek().is_some() {
+            let mut in_flight = BTreeSet::new();
+            let mut unanswered = BTreeMap::new();
+            while let Some((row, headers, value)) = unsent.next_if(|(row, ..)| keys.get(*row).is_none_or(|key| in_flight.insert(key))) {
+                unanswered.insert(self.client.publish(&self.spec.subject, headers, value), *row);
+            }
+            rejected = self.wait_until_stored(unanswered).await?;
         }
         Ok(SinkWriteOutcome::rejecting(rejected))
     }

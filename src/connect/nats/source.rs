@@ -12,7 +12,7 @@ use crate::{ReaderStart, SourceReader};
 use async_trait::async_trait;
 use eddyline_env::{clock, random};
 use eddyline_protocol::ConnectorSpec;
-use eddyline_types::Result;
+use eddyline_types::{Error, Result, SqlState};
 use futures::FutureExt;
 use serde_json::{Value, json};
 use std::convert::Infallible;
@@ -27,6 +27,9 @@ const DURABLE_NANOS: u64 = 30 * 86_400 * SECOND_NANOS;
 /// How often a reader with a filter notes how far the stream has nothing for it.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 const TIME_NOTE: &str = "-time";
+const TIMED_NOTE: &str = "-timed";
+/// Marks a consumer as one of ours.
+const DESCRIPTION: &str = "Eddyline";
 const SCANNED_NOTE: &str = "-scanned";
 
 pub(crate) struct NatsSourceSpec {
@@ -66,6 +69,11 @@ impl NatsSourceSpec {
         options.finish("connector \"nats\"").map(|()| parsed)
     }
 
+    /// An interest stream drops its messages with its last consumer, so there two names take turns.
+    fn consumer_names(&self) -> Option<[String; 2]> {
+        self.durable_name.as_ref().filter(|_| self.acknowledges).map(|name| [name.clone(), format!("{name}-next")])
+    }
+
     fn check_retention(&self, info: &Value) -> Result<()> {
         match info["config"]["retention"].as_str() {
             Some(policy @ ("workqueue" | "interest")) if !self.acknowledges => {
@@ -81,14 +89,40 @@ pub(crate) async fn check_connection(source: ConnectorSpec) -> Result<()> {
     let spec = NatsSourceSpec::parse(&source)?;
     spec.columns.check_schema(&source).await?;
     let mut client = NatsClient::connect(&spec.login).await?;
-    spec.check_retention(&client.check_stream(&spec.stream, &spec.subjects, spec.creates_stream).await?)
+    let info = client.check_stream(&spec.stream, &spec.subjects, spec.creates_stream).await?;
+    spec.check_retention(&info)?;
+    let Some(names) = spec.consumer_names() else { return Ok(()) };
+    let listed = client.api(&format!("CONSUMER.LIST.{}", spec.stream), Value::Null).await?.unwrap_or_default();
+    for other in listed["consumers"].as_array().into_iter().flatten() {
+        let filters =
+            other["config"]["filter_subjects"].as_array().map_or(std::slice::from_ref(&other["config"]["filter_subject"]), Vec::as_slice);
+        let competes =
+            filters.iter().any(|filter| overlap(filter.as_str().unwrap_or(">"), spec.subjects.first().map_or(">", String::as_str)));
+        let reason = match names.iter().any(|name| other["name"] == **name) {
+            true if other["config"]["description"] != DESCRIPTION => "belongs to another application",
+            false if competes && info["config"]["retention"] == "workqueue" => "already takes these messages",
+            _ => continue,
+        };
+        return Err(Error::user(SqlState::OBJECT_IN_USE, format!("consumer {} of stream \"{}\" {reason}", other["name"], spec.stream)));
+    }
+    Ok(())
+}
+
+pub(crate) async fn delete_consumers(source: &ConnectorSpec) -> Result<()> {
+    let spec = NatsSourceSpec::parse(source)?;
+    let mut client = NatsClient::connect(&spec.login).await?;
+    for name in spec.consumer_names().into_iter().flatten() {
+        client.api(&format!("CONSUMER.DELETE.{}.{name}", spec.stream), Value::Null).await?;
+    }
+    Ok(())
 }
 
 pub(crate) fn open(source: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn SourceReader>> {
     let spec = NatsSourceSpec::parse(source)?;
     let time = stored_number(&start.offsets, TIME_NOTE)?.unwrap_or(0);
     let scanned = stored_number(&start.offsets, SCANNED_NOTE)?.unwrap_or(0);
-    let position = stored_number(&start.offsets, &spec.stream)?.map(|sequence| StreamPosition { sequence, time, scanned });
+    let timed = stored_number(&start.offsets, TIMED_NOTE)?.unwrap_or(0);
+    let position = stored_number(&start.offsets, &spec.stream)?.map(|sequence| StreamPosition { sequence, time, timed, scanned });
     let acks = spec.acknowledges.then(|| PendingAcks::new(&start)).transpose()?;
     feed::open(source, &spec.columns.clone(), &start, Box::new(NatsFeed { spec, position, acks }))
 }
@@ -98,6 +132,8 @@ struct StreamPosition {
     sequence: u64,
     /// No message up to `sequence` is newer. In Unix nanoseconds; 0 if unknown.
     time: u64,
+    /// The sequence of the message with exactly that time, or 0.
+    timed: u64,
     /// The filter has no further message up to this sequence, so their removal is no gap.
     scanned: u64,
 }
@@ -131,9 +167,23 @@ struct PullConsumer {
     delivered: u64,
     pending: u64,
     is_filtered: bool,
+    /// The stream removes the messages that are acknowledged.
+    is_queue: bool,
 }
 
 impl PullConsumer {
+    /// Records the unread messages before `first` as lost. Returns the new [`StreamPosition::scanned`].
+    fn note_removed(&self, batch: &mut FeedBatch, at: StreamPosition, first: u64) -> u64 {
+        let next = at.sequence.max(at.scanned) + 1;
+        // Other consumers of a work queue remove their own messages.
+        if first <= next || self.is_filtered && self.is_queue {
+            return at.scanned;
+        }
+        let doubt = if self.is_filtered { "; their subjects are unknown" } else { "" };
+        batch.note_gap(format!("messages {next} to {} are no longer kept{doubt}", first - 1));
+        first - 1
+    }
+
     /// The messages that are there, or else the next one within half a second.
     async fn pull(&mut self, waits: bool) -> Result<Vec<NatsMessage>> {
         let request = match waits {
@@ -169,11 +219,13 @@ impl NatsFeed {
     /// Whether the stream has given our sequences to other messages, or will.
     async fn has_diverged(&self, client: &mut NatsClient, info: &Value, at: StreamPosition) -> Result<bool> {
         let [first, last] = bounds(info);
-        if last < at.sequence || at.time == 0 || first > at.sequence {
+        if last < at.sequence || at.time == 0 || at.sequence == 0 || first > at.sequence {
             return Ok(last < at.sequence);
         }
-        let found = client.api(&format!("STREAM.MSG.GET.{}", self.spec.stream), json!({ "seq": at.sequence })).await?.unwrap_or_default();
-        Ok(nanos(&found["message"]["time"]).max(nanos(&info["state"]["first_ts"])) > at.time)
+        let found = client.api(&format!("STREAM.MSG.GET.{}", self.spec.stream), json!({ "seq": at.sequence.max(at.timed) })).await?;
+        let time = found.map(|found| nanos(&found["message"]["time"]));
+        Ok(time.is_some_and(|time| time > at.time || time < at.time && at.timed >= at.sequence)
+            || nanos(&info["state"]["first_ts"]) > at.time)
     }
 
     /// Returns the consumer's description.
@@ -181,11 +233,10 @@ impl NatsFeed {
         let stream = &self.spec.stream;
         let mut name = format!("eddyline-{:016x}", random::next_u64());
         let mut previous = None;
-        if let Some(durable) = self.spec.durable_name.as_ref().filter(|_| self.spec.acknowledges) {
-            name.clone_from(durable);
-            // An interest stream drops its messages with its last consumer, so two names take turns.
+        if let Some([first, second]) = self.spec.consumer_names() {
+            name = first;
             if info["config"]["retention"] == "interest" {
-                let other = previous.insert(format!("{durable}-next"));
+                let other = previous.insert(second);
                 if client.api(&format!("CONSUMER.INFO.{stream}.{name}"), Value::Null).await?.is_some() {
                     std::mem::swap(&mut name, other);
                 }
@@ -209,6 +260,7 @@ impl NatsFeed {
             config["filter_subject"] = subject.as_str().into();
             operation = format!("{operation}.{subject}");
         }
+        config["description"] = DESCRIPTION.into();
         config["name"] = name.into();
         let created = client.api(&operation, json!({ "stream_name": stream, "config": config })).await?;
         if let Some(previous) = previous {
@@ -242,37 +294,27 @@ impl NatsFeed {
             subject: format!("$JS.API.CONSUMER.MSG.NEXT.{}.{}", self.spec.stream, created["name"].as_str().unwrap_or_default()),
             delivered: 0,
             pending: created["num_pending"].as_u64().unwrap_or(0),
+            is_queue: info["config"]["retention"] != "limits",
             is_filtered: self.spec.subjects.len() == 1 && info["config"]["subjects"] != json!(self.spec.subjects),
         };
         let sequence = created["delivered"]["stream_seq"].as_u64().unwrap_or(0);
         let mut at = kept.unwrap_or(StreamPosition {
             sequence,
             time: nanos(&info["state"]["last_ts"]).max(nanos(&created["created"])),
+            timed: 0,
             scanned: bounds(&info)[0].saturating_sub(1),
         });
         let since = if kept.is_some() { at.time } else { nanos(&info["state"]["first_ts"]) };
-        at.scanned = self.note_removed(&consumer, &mut batch, at, bounds(&info)[0]);
+        at.scanned = consumer.note_removed(&mut batch, at, bounds(&info)[0]);
         batch.before.insert(batch.split.clone(), at.sequence.to_string());
         batch.backlog.extend((consumer.pending > 0).then(|| (batch.split.clone(), since / 1_000_000)));
         self.acks.iter_mut().for_each(PendingAcks::clear);
         self.send(out, batch, at, &consumer).await.map(|()| consumer)
     }
 
-    /// Records the unread messages before `first` as lost. Returns the new [`StreamPosition::scanned`].
-    fn note_removed(&self, consumer: &PullConsumer, batch: &mut FeedBatch, at: StreamPosition, first: u64) -> u64 {
-        let next = at.sequence.max(at.scanned) + 1;
-        // Other consumers of a work queue remove their own messages.
-        if first <= next || consumer.is_filtered && self.spec.acknowledges {
-            return at.scanned;
-        }
-        let doubt = if consumer.is_filtered { "; their subjects are unknown" } else { "" };
-        batch.note_gap(format!("messages {next} to {} are no longer kept{doubt}", first - 1));
-        first - 1
-    }
-
     async fn send(&mut self, out: &FeedSender, mut batch: FeedBatch, at: StreamPosition, consumer: &PullConsumer) -> Result<()> {
         if self.position.replace(at) != Some(at) {
-            batch.before.insert(TIME_NOTE.to_owned(), at.time.to_string());
+            batch.before.extend([(TIME_NOTE, at.time), (TIMED_NOTE, at.timed)].map(|(note, value)| (note.to_owned(), value.to_string())));
             batch.after.extend([(batch.split.clone(), at.sequence.to_string()), (SCANNED_NOTE.to_owned(), at.scanned.to_string())]);
         }
         batch.ends.insert(batch.split.clone(), (at.sequence + consumer.pending).to_string());
@@ -283,6 +325,7 @@ impl NatsFeed {
         let mut batch = FeedBatch::of(&self.spec.stream);
         let mut acks = Vec::new();
         let mut first_kept = None;
+        let mut removed = 0;
         batch.messages.reserve(messages.len());
         consumer.pending = 0;
         for message in messages {
@@ -300,9 +343,10 @@ impl NatsFeed {
                 if first_kept.is_none() {
                     first_kept = Some(bounds(&consumer.client.stream_info(&self.spec.stream).await?)[0]);
                 }
-                at.scanned = self.note_removed(consumer, &mut batch, *at, sequence.min(first_kept.unwrap_or(0)));
+                at.scanned = consumer.note_removed(&mut batch, *at, sequence.min(first_kept.unwrap_or(0)));
+                removed += (sequence - 1).saturating_sub(at.sequence.max(at.scanned));
             }
-            (at.sequence, at.time) = (sequence, time);
+            (at.sequence, at.timed, at.time) = (sequence, sequence, time);
             let subjects = &self.spec.subjects;
             if subjects.len() < 2 || subjects.iter().any(|own| overlap(own, &String::from_utf8_lossy(&message.subject))) {
                 batch.messages.push_back(FeedMessage {
@@ -314,6 +358,9 @@ impl NatsFeed {
                     ..FeedMessage::default()
                 });
             }
+        }
+        if removed > 0 && !consumer.is_filtered {
+            batch.note_gap(format!("{removed} messages before {} were deleted, or replaced under a limit per subject", at.sequence));
         }
         batch.backlog.extend((consumer.pending > 0).then(|| (batch.split.clone(), at.time / 1_000_000)));
         if let Some(pending) = &mut self.acks {
@@ -343,7 +390,7 @@ impl MessageFeed for NatsFeed {
             waits = messages.is_empty();
             let mut batch = self.take(&mut consumer, messages, &mut at).await?;
             if let Some([first, last]) = stream_bounds.filter(|_| waits) {
-                at.scanned = if consumer.is_filtered { last } else { self.note_removed(&consumer, &mut batch, at, first) };
+                at.scanned = if consumer.is_filtered { last } else { consumer.note_removed(&mut batch, at, first) };
             }
             self.send(out, batch, at, &consumer).await?;
         }

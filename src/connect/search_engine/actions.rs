@@ -13,6 +13,8 @@ use std::collections::BTreeSet;
 
 /// A longer ID fails the whole request.
 const MAX_ID_BYTES: usize = 512;
+/// Each write from outside, such as `_update_by_query`, adds one to a version. The next change must still outrank it.
+const VERSION_STEP: u64 = 1000;
 pub(super) const INDEX_NAMES: &str = "up to 255 bytes in lower case, without spaces or \\/*?\"<>|,#: and not starting with ._+-";
 
 pub(super) struct BulkAction {
@@ -73,7 +75,7 @@ impl SearchWriter {
                 [] => ("create", json!({ "_id": format!("{}-{position}", self.sink.name_at(position)) })),
                 key => (
                     if is_delete { "delete" } else { "index" },
-                    json!({ "_id": document_id(key, row, &spec.delimiter)?, "version": self.sink.version_at(position), "version_type": "external" }),
+                    json!({ "_id": document_id(key, row, &spec.delimiter)?, "version": self.sink.version_at(position, VERSION_STEP), "version_type": "external" }),
                 ),
             };
             target["_index"] = index.as_str().into();

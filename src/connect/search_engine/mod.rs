@@ -28,6 +28,7 @@ pub(crate) struct SearchSinkSpec {
     certificates: TlsCertificates,
     authorization: Option<String>,
     timeout: Duration,
+    is_upsert: bool,
     index: Option<String>,
     index_column: Option<usize>,
     routing_column: Option<usize>,
@@ -56,6 +57,7 @@ impl SearchSinkSpec {
             url,
             authorization,
             timeout: options.timeout("timeout", 60)?,
+            is_upsert: is_upsert(spec)?,
             index: options.text("index").map(str::to_owned),
             index_column: options.column("index_column", spec)?,
             routing_column: options.column("routing_column", spec)?,
@@ -76,7 +78,7 @@ impl SearchSinkSpec {
         let key = Vec::from_iter(options.text("primary_key").unwrap_or_default().split(',').map(str::trim));
         let moving =
             parsed.index_column.into_iter().chain(parsed.routing_column).find(|at| !key.contains(&spec.columns[*at].name.as_str()));
-        if let (true, Some(at)) = (is_upsert(spec)?, moving) {
+        if let (true, Some(at)) = (parsed.is_upsert, moving) {
             return Err(refused(format!("column \"{}\" places a document, so it must be part of primary_key", spec.columns[at].name))
                 .with_detail("A change of its value would otherwise leave the old document behind."));
         }
@@ -88,6 +90,12 @@ impl SearchSinkSpec {
 fn reason(error: &Value) -> String {
     Vec::from_iter([error, &error["type"], &error["reason"], &error["caused_by"]["reason"]].into_iter().filter_map(Value::as_str))
         .join(": ")
+}
+
+/// A closed index, or an alias without a write index, also answers 400.
+fn is_about_row(error: &Value) -> bool {
+    let has = |member: &str, words: &[&str]| words.iter().any(|word| error[member].as_str().is_some_and(|text| text.contains(word)));
+    has("type", &["pars", "mapp"]) || has("reason", &["mapper [", "object mapping", "immense term", "Limit of "])
 }
 
 struct SearchClient {
@@ -119,6 +127,9 @@ impl SearchClient {
     async fn fields(&self, index: &str) -> Result<Option<Value>> {
         let response = self.request(Method::GET, &[index, "_mapping"], Vec::new()).await?;
         let found = response.json();
+        if self.spec.is_upsert && response.is_success() && found.as_object().is_some_and(|indexes| indexes.len() > 1) {
+            return Err(refused(format!("\"{index}\" stands for several indexes, so upserts would leave old documents behind")));
+        }
         match found.as_object().and_then(|indexes| indexes.values().next_back()?.get("mappings")) {
             None if found["error"]["type"] == "index_not_found_exception" => Ok(None),
             mappings => mappings.cloned().map(Some).ok_or_else(|| self.failure(&response)),
@@ -181,12 +192,10 @@ impl SearchWriter {
         for (action, item) in actions.iter().zip(items) {
             let item = item.as_object().and_then(|item| item.values().next()).unwrap_or(item);
             let error = &item["error"];
-            // A closed index, or an alias without a write index, also answers 400.
-            let is_about_row = || ["pars", "mapp", "immense term", "Limit of total fields"].iter().any(|word| reason(error).contains(word));
             match item["status"].as_u64() {
                 Some(200..300 | 409) => {}
                 Some(404) if error.is_null() => {}
-                Some(400) if is_about_row() => rejected.push((action.row, rejection(reason(error)))),
+                Some(400) if is_about_row(error) => rejected.push((action.row, rejection(reason(error)))),
                 Some(429) => return Ok(SinkWriteOutcome::RetryAfter(OVERLOAD_PAUSE, self.client.http.error(reason(error)))),
                 _ => return Err(self.client.http.error(reason(error))),
             }

@@ -114,6 +114,9 @@ impl SplitWatermarks {
             }
         }
         progress.backlog.iter().for_each(|split| self.note_busy(split, at));
+        for split in &progress.ended {
+            self.active.remove(split);
+        }
         self.drop_idle(at);
         self.runs.clone_from(&progress.runs);
         self.read_at = at;

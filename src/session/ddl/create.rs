@@ -187,6 +187,7 @@ pub(super) async fn check_connector(
         let message = format!("connector \"{}\" is not supported until all nodes are upgraded", spec.connector);
         return Err(eddyline_types::Error::unsupported(message));
     }
+    super::subscriptions::check_unused(&session.catalog(), relation, spec)?;
     let revealed = session.with_secrets(spec)?;
     let is_sink = relation.kind == RelationKind::Sink;
     let check = async {

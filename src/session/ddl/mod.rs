@@ -9,6 +9,7 @@ mod locks;
 pub(crate) mod replace;
 mod rows;
 pub(crate) mod staging;
+mod subscriptions;
 
 use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::run::cdc;

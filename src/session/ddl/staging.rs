@@ -204,7 +204,7 @@ pub(crate) async fn clean_up(frontend: &Frontend, before: &Catalog, transaction:
         }
     }
     idempotency::forget_dropped(frontend);
-    cdc::release(frontend, before).await
+    [cdc::release(frontend, before).await, super::subscriptions::release(frontend, before).await].concat()
 }
 
 impl Frontend {

@@ -3,6 +3,7 @@
 //! It removes differences of notation only. It does not convert to our column's type, which would hide what that type has lost.
 
 use super::contract::SourceColumn;
+use crate::database::mongodb::documents;
 use arrow::datatypes::DataType;
 use eddyline_formats::convert::DatumColumn;
 use eddyline_protocol::ColumnDef;
@@ -38,7 +39,7 @@ fn without_fraction_zeros(text: &str) -> &str {
 fn number(text: &str, is_real: bool) -> String {
     match text.parse::<f64>() {
         Ok(value) if is_real => (value as f32 + 0.0).to_string(),
-        Ok(value) if text.contains('e') || text == "-0" => (value + 0.0).to_string(),
+        Ok(value) if text.contains(['e', 'E']) || text == "-0" => (value + 0.0).to_string(),
         _ => without_fraction_zeros(text).to_owned(),
     }
 }
@@ -74,6 +75,7 @@ impl Notation {
             (DataType::Utf8, DataType::Utf8) if ours.length.is_some_and(|length| length.blanks_ignored) => Notation::Padded,
             (DataType::Utf8, DataType::Utf8) => Notation::Verbatim,
             (DataType::List(_), _) if ours.length.is_some() => Notation::Padded,
+            (DataType::Decimal128(..), _) if theirs.type_id == documents::NUMBER => Notation::Number { is_real: false },
             (own, DataType::Utf8) if is_mixed => Notation::Parsed(own.clone()),
             _ if theirs.source_type.starts_with("jsonb") => Notation::Verbatim,
             (own @ DataType::List(_), DataType::LargeBinary) => Notation::Parsed(own.clone()),

@@ -121,7 +121,7 @@ impl TrackedSchema {
         self.definition.as_ref().is_some_and(|definition| definition.is_schemaless)
     }
 
-    /// A column's name is its path, so a renamed column lacks values like a new one.
+    /// A column's name is its path.
     fn bind_paths(&mut self, table: &Relation) -> bool {
         let Some(definition) = self.definition.as_mut().filter(|_| !table.append_only) else { return false };
         let paths = captured_columns(table).map(|(at, ours)| documents::path_column(at, ours, table.key == [at]));

@@ -83,7 +83,8 @@ impl ChangeStream {
         stream.watch(rawdoc! { "startAtOperationTime": start.timestamp() }).await.map(|()| stream)
     }
 
-    /// `updateLookup` would give a later document than the event's. Without the description of an update, any event fits a reply.
+    /// `updateLookup` would give a later document than the event's. Without the description of an update, an event fits a reply,
+    /// unless a document at the size limit has a key of several kilobytes.
     async fn watch(&mut self, mut start: RawDocumentBuf) -> Result<()> {
         start.append(cstr!("fullDocument"), "whenAvailable");
         let names = RawArrayBuf::from_iter(self.layouts.iter().map(|(name, _)| name));

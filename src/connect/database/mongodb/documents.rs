@@ -20,8 +20,9 @@ const PAYLOAD: &str = "payload";
 const JSON: &str = "json";
 const JSON_ARRAY: &str = "json[]";
 const ARRAY: &str = "array";
+const BYTES_ARRAY: &str = "bytes[]";
 const BYTES: &str = "bytes";
-const NUMBER: &str = "number";
+pub(crate) const NUMBER: &str = "number";
 const SCALAR: &str = "scalar";
 
 /// The columns of `(*)`, and of the images in a table of change events.
@@ -41,6 +42,7 @@ pub(crate) fn path_column(position: usize, ours: &ColumnDef, is_key: bool) -> So
     let type_id = match ours.sql_type() {
         SqlType::Json | SqlType::Jsonb => JSON,
         SqlType::Array(element) if matches!(*element, SqlType::Json | SqlType::Jsonb) => JSON_ARRAY,
+        SqlType::Array(element) if *element == SqlType::Bytea => BYTES_ARRAY,
         SqlType::Array(_) => ARRAY,
         SqlType::Bytea => BYTES,
         SqlType::SmallInt | SqlType::Integer | SqlType::BigInt | SqlType::Real | SqlType::Double | SqlType::Numeric(_) => NUMBER,
@@ -61,6 +63,15 @@ pub(crate) fn check_columns(table: &eddyline_protocol::ConnectorSpec) -> Result<
     if !matches!(table.key[..], [key] if table.columns[key].name == ID) {
         return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, "the key of a collection is (_id)")
             .with_hint("Create the table with _id JSONB PRIMARY KEY, or with (*)."));
+    }
+    match table.columns[table.key[0]].sql_type() {
+        SqlType::Jsonb | SqlType::Text | SqlType::Varchar(_) | SqlType::Uuid | SqlType::Bytea => {}
+        SqlType::SmallInt | SqlType::Integer | SqlType::BigInt | SqlType::Numeric(None) => {}
+        SqlType::Timestamp(None | Some(3..)) | SqlType::Timestamptz(None | Some(3..)) => {}
+        other => {
+            return Err(Error::user(SqlState::INVALID_TABLE_DEFINITION, format!("type {other} could merge the keys of a collection"))
+                .with_hint("Give _id the type JSONB, TEXT, BIGINT, NUMERIC, UUID or TIMESTAMPTZ."));
+        }
     }
     let element = |of: SqlType| if let SqlType::Array(element) = of { *element } else { of };
     match table.columns.iter().find(|column| matches!(element(column.sql_type()), SqlType::Composite(..) | SqlType::Map(_))) {
@@ -126,7 +137,9 @@ fn write_value(out: &mut Vec<u8>, document: &RawDocument, column: &SourceColumn)
     match (value, kind) {
         (Some(value), JSON) => write_json(out, value, is_key, 0)?,
         (None | Some(RawBsonRef::Null | RawBsonRef::Undefined), _) => return Ok(false),
-        (Some(RawBsonRef::Array(items)), ARRAY | JSON_ARRAY) => write_array(out, items, kind == JSON_ARRAY, 0)?,
+        (Some(RawBsonRef::Array(items)), ARRAY | JSON_ARRAY | BYTES_ARRAY) => {
+            write_array(out, items, kind == JSON_ARRAY, kind == BYTES_ARRAY, 0)?
+        }
         // 7 and "7" are two documents, and would be one row.
         (Some(value), _) if is_key && is_number(value) != (kind == NUMBER) => {
             out.extend_from_slice(INVALID);

@@ -70,10 +70,36 @@ impl MongoSource {
         both.map(Into::into).ok_or_else(|| self.options.login.unreachable("the replica set has no majority yet"))
     }
 
+    /// The time and term of the oplog's first entry from a time on. `None` also without the privilege.
+    async fn oplog_entry(&mut self, from: ClusterTime) -> Result<Option<(ClusterTime, i64)>> {
+        let find =
+            rawdoc! { "find": "oplog.rs", "filter": { "ts": { "$gte": from.timestamp() } }, "projection": { "ts": 1, "t": 1 }, "limit": 1 };
+        let reply = match self.client.command("local", find).await {
+            Err(error) if error.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE => return Ok(None),
+            reply => reply?,
+        };
+        Ok(batch(&reply)?
+            .next()
+            .transpose()?
+            .and_then(|entry| Some((entry.get_timestamp("ts").ok()?.into(), entry.get_i64("t").unwrap_or(0)))))
+    }
+
+    /// Whether the oplog has an election or a long silence in the place of a time. An idle primary writes every 10 seconds.
+    async fn skips(&mut self, time: ClusterTime) -> Result<bool> {
+        let Some((_, term)) = self.oplog_entry(time).await?.filter(|(next, _)| *next > time) else { return Ok(false) };
+        let earlier = self.oplog_entry(ClusterTime(time.0.saturating_sub(30 << 32))).await?;
+        let is_kept = self.oplog_entry(ClusterTime(1)).await?.is_some_and(|(oldest, _)| oldest < time);
+        Ok(is_kept && earlier.is_some_and(|(at, own)| at > time || own != term))
+    }
+
     /// A restored server soon passes our time, but lacks our last event. If that has left the oplog, nothing can be told.
     async fn check_history(&mut self, position: &OplogPosition) -> Result<()> {
         if self.last_writes().await?[1] < position.time {
             return Err(self.options.login.unreachable("the server has not reached the source's position"));
+        }
+        // Rows that only a snapshot has read have no event.
+        if self.skips(position.time).await? {
+            return Err(diverged());
         }
         let Some(time) = position.last_event else { return Ok(()) };
         let start = rawdoc! { "startAtOperationTime": time.timestamp() };

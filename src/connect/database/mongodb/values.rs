@@ -42,7 +42,12 @@ fn whole(number: f64) -> Option<i64> {
     (number.fract() == 0.0 && number.abs() < i64::MAX as f64).then_some(number as i64)
 }
 
-/// In a key, numbers that MongoDB takes for equal are written alike.
+fn is_whole(decimal: &str) -> bool {
+    let (integer, fraction) = decimal.split_once('.').unwrap_or((decimal, ""));
+    integer.parse::<i64>().is_ok() && fraction.bytes().all(|digit| digit == b'0')
+}
+
+/// In a key, whole numbers of all types are written alike, since MongoDB takes them for equal.
 pub(super) fn write_json(out: &mut Vec<u8>, value: RawBsonRef<'_>, is_key: bool, depth: usize) -> Result<()> {
     use RawBsonRef as B;
     match value {
@@ -69,7 +74,7 @@ pub(super) fn write_json(out: &mut Vec<u8>, value: RawBsonRef<'_>, is_key: bool,
             (_, Some(whole)) => put_json(out, &whole),
             _ => put_json(out, &number),
         },
-        B::Decimal128(number) if is_key && number.to_string().ends_with(|c: char| c.is_ascii_digit()) => put(out, number),
+        B::Decimal128(number) if is_key && is_whole(&number.to_string()) => put(out, number),
         B::Decimal128(number) => put(out, format_args!(r#"{{"$numberDecimal":"{number}"}}"#)),
         B::Boolean(flag) => put(out, flag),
         B::Null => put(out, "null"),
@@ -129,16 +134,16 @@ pub(super) fn write_text(out: &mut Vec<u8>, value: RawBsonRef<'_>, is_bytea: boo
 }
 
 /// In the syntax of PostgreSQL's arrays.
-pub(super) fn write_array(out: &mut Vec<u8>, items: &RawArray, is_json: bool, depth: usize) -> Result<()> {
+pub(super) fn write_array(out: &mut Vec<u8>, items: &RawArray, is_json: bool, is_bytea: bool, depth: usize) -> Result<()> {
     out.push(b'{');
     for (at, item) in items.into_iter().enumerate() {
         out.extend((at > 0).then_some(b','));
         match item? {
             RawBsonRef::Null | RawBsonRef::Undefined => put(out, "NULL"),
-            RawBsonRef::Array(inner) if !is_json && depth < MAX_DEPTH => write_array(out, inner, false, depth + 1)?,
+            RawBsonRef::Array(inner) if !is_json && depth < MAX_DEPTH => write_array(out, inner, false, is_bytea, depth + 1)?,
             item => {
                 let mut text = Vec::new();
-                if is_json { write_json(&mut text, item, false, 0) } else { write_text(&mut text, item, false) }?;
+                if is_json { write_json(&mut text, item, false, 0) } else { write_text(&mut text, item, is_bytea) }?;
                 out.push(b'"');
                 out.extend(text.into_iter().flat_map(|byte| matches!(byte, b'"' | b'\\').then_some(b'\\').into_iter().chain([byte])));
                 out.push(b'"');

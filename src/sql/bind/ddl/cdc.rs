@@ -7,7 +7,7 @@ use crate::statement::{BoundStatement, CdcStatement};
 use crate::stream;
 use arrow::datatypes::DataType;
 use eddyline_protocol::cdc::{
-    AUTO_SCHEMA_CHANGE, CDC_TABLE, INCLUDE_TIMESTAMP, REWRITE_CONVERTED, REWRITE_OF, ROW_KEY, SNAPSHOT_REQUEST, SOURCE_TABLE,
+    AUTO_SCHEMA_CHANGE, CDC_TABLE, INCLUDE_TIMESTAMP, MONGODB_CDC, REWRITE_CONVERTED, REWRITE_OF, ROW_KEY, SNAPSHOT_REQUEST, SOURCE_TABLE,
     stream_columns,
 };
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
@@ -143,6 +143,24 @@ pub(super) fn check_upgraded(binder: &Binder<'_>) -> Result<()> {
         true => Ok(()),
         false => Err(Error::unsupported("this is not supported in a captured table until all nodes are upgraded")),
     }
+}
+
+/// Whether the columns of a source's tables may be renamed.
+pub(super) fn check_rename(binder: &Binder<'_>, source: eddyline_types::ObjectId) -> Result<()> {
+    if binder
+        .context
+        .catalog
+        .relations
+        .get(&source)
+        .and_then(|source| source.spec.as_ref())
+        .is_some_and(|spec| spec.connector == MONGODB_CDC)
+    {
+        return Err(Error::unsupported(
+            "a column of a captured collection cannot be renamed, because its name is its path in the document",
+        )
+        .with_hint("Rename it in a view."));
+    }
+    check_upgraded(binder)
 }
 
 /// Prepares the successor of a table that gets other types or another key.

@@ -191,7 +191,7 @@ impl AlterTableBinder<'_, '_> {
 
     pub(super) fn rename(&mut self, position: usize, new: &str) -> Result<()> {
         self.check_unread_by_name(position, "renaming")?;
-        self.new.cdc_source().map_or(Ok(()), |_| cdc::check_upgraded(self.binder))?;
+        self.new.cdc_source().map_or(Ok(()), |source| cdc::check_rename(self.binder, source))?;
         if self.has(new) {
             let message = format!("column \"{new}\" of relation \"{}\" already exists", self.new.name);
             return Err(Error::user(SqlState::DUPLICATE_COLUMN, message));
