@@ -101,6 +101,8 @@ impl KafkaSinkSpec {
         config.set("message.max.bytes", limit.unwrap_or(QUEUE_BYTES).clamp(1000, QUEUE_BYTES).to_string());
         if self.exactly_once {
             config.set("transactional.id", format!("{}{name}", self.connection.transaction_prefix));
+            // A client that has bootstrapped again can hang when it sends offsets. It is replaced after a lost connection anyway.
+            config.set("metadata.recovery.strategy", "none");
         }
         create(&self.connection, &config)
     }
@@ -237,6 +239,7 @@ impl BlockingKafkaWriter {
             let mut position = TopicPartitionList::new();
             position.add_partition_offset(&self.spec.topic, 0, Offset::Offset(changes.end)).map_err(&failed)?;
             let group = group.group_metadata().ok_or_else(|| Error::internal("a consumer without a group"))?;
+            self.check_connection()?;
             self.producer.send_offsets_to_transaction(&position, &group, self.spec.timeout()).map_err(&failed)?;
             self.check_connection()?;
             self.producer.commit_transaction(self.spec.timeout()).map(|()| written).map_err(&failed)
