@@ -36,7 +36,8 @@ pub(crate) async fn post(
     let name = RelationName::parse(&path);
     let done = app.work(async move {
         let _slot = slot;
-        let rows = crate::body::decode(&kind, &body, &relation, &column_defaults(&session.frontend().catalog(), &relation.columns))?;
+        let rows =
+            crate::body::decode(&kind, &body, &relation, &column_defaults(&session.catalog(), &relation.schema_name, &relation.columns))?;
         let columns: Vec<String> = rows.schema().fields().iter().map(|f| f.name().clone()).collect();
         if rows.num_rows() == 0 {
             return Ok((json!({ "rows": 0 }), false));

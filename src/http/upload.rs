@@ -125,11 +125,12 @@ async fn load(
         UploadMode::Replace if !is_dry_run => drop(run::one(session, &format!("DELETE FROM {table}"), &[]).await?),
         UploadMode::Replace | UploadMode::Append => {}
     }
-    let targets = target_columns(&*find(&session.catalog(), name)?, &schema)?;
+    let relation = find(&session.catalog(), name)?;
+    let targets = target_columns(&relation, &schema)?;
     let copy = format!("COPY {table} ({}) FROM STDIN", Vec::from_iter(targets.iter().map(|column| ident(&column.name))).join(", "));
     let copy = session.run(&run::parse_one(session, &copy)?).await?.copy_in.ok_or_else(|| Error::internal("COPY asked for no rows"))?;
     file.spec.columns = targets.into_iter().zip(schema.columns).map(|(target, (name, _))| ColumnDef { name, ..target }).collect();
-    file.defaults = eddyline_session::column_defaults(&session.catalog(), &file.spec.columns);
+    file.defaults = eddyline_session::column_defaults(&session.catalog(), &relation.schema_name, &file.spec.columns);
     let empty = RecordBatch::new_empty(schema_of(&file.spec.columns));
     let mut rows = file.rows();
     if is_dry_run {

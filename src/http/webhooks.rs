@@ -27,7 +27,7 @@ pub(crate) async fn post(
     }
     let spec = app.frontend.authorizer(&app.frontend.catalog()).connector(&relation, spec)?.spec;
     let body = app.body(&request, payload).await?;
-    let defaults = eddyline_session::column_defaults(&app.catalog(&request), &spec.columns);
+    let defaults = eddyline_session::column_defaults(&app.catalog(&request), &relation.schema_name, &spec.columns);
     let mut warnings = Vec::new();
     let observe = |columns: &mut eddyline_formats::RowBatchBuilder| warnings = app.missing_columns(relation.id, columns);
     let rows = eddyline_connect::webhook_rows(&spec, &defaults, |name| request.headers().get(name)?.to_str().ok(), &body, observe)

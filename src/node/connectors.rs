@@ -10,7 +10,7 @@ use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_raft_meta::MetaHandle;
-use eddyline_session::{AuthorizedConnector, ConnectorAuthorizer, Frontend, cdc_host, column_defaults, open_table_sink};
+use eddyline_session::{AuthorizedConnector, ConnectorAuthorizer, Frontend, cdc_host, current_defaults, open_table_sink};
 use eddyline_types::{Error, ObjectId, Result};
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,12 +66,11 @@ pub(super) fn open_source(
             spool_dir: spool_dir.clone(),
             host: cdc_host(frontend.clone(), relation),
         });
-        let defaults = column_defaults(&meta.catalog(), &spec.columns);
         let start = ReaderStart {
             index,
             count,
             offsets,
-            defaults,
+            defaults: Default::default(),
             capture,
             checkpoints: spec.acknowledges().then(|| cdc_host(frontend.clone(), relation) as _),
             name: String::new(),
@@ -90,7 +89,9 @@ pub(super) fn open_source(
                 let source = relation_of(&catalog, relation)?;
                 let AuthorizedConnector { spec, redactor, access } = authorizer.connector(source, &spec)?;
                 let name = eddyline_connect::subscriptions::reader_name(source);
-                Ok(redactor.reader(eddyline_connect::open(&spec, ReaderStart { access, name, ..start.clone() })))
+                let latest = meta.watch_catalog();
+                let defaults = current_defaults(Arc::new(move || latest.borrow().clone()), &source.schema_name, &spec.columns);
+                Ok(redactor.reader(eddyline_connect::open(&spec, ReaderStart { access, name, defaults, ..start.clone() })))
             })
         })
     })

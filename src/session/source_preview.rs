@@ -19,7 +19,7 @@ fn open(frontend: &Frontend, catalog: &Arc<Catalog>, source: &Relation) -> Resul
     // A query commits no offsets, and also reads a paused source.
     spec.options.retain(|name, _| !["properties.group.id", "paused", "source_rate_limit"].contains(&name.as_str()));
     let start = ReaderStart {
-        defaults: column_defaults(catalog, &spec.columns),
+        defaults: column_defaults(catalog, &source.schema_name, &spec.columns),
         access: frontend.limits().access.clone(),
         is_private: true,
         ..ReaderStart::new(0, 1, Offsets::new())

@@ -43,10 +43,10 @@ def test_subjects_metadata_and_starting_points(server, nats):
     server.run(f"CREATE SOURCE s (id INT) {included} WITH ({nats.options()}, stream = 'events', subject = 'events.a,events.c.>') {JSON}")
     assert server.rows("SELECT id FROM s LIMIT 1") == [("1",)]
     server.run("CREATE MATERIALIZED VIEW v AS SELECT * FROM s", table(nats, ", scan.startup.mode = 'latest'"))
-    server.run(table(nats, f", scan.startup.timestamp.millis = {since}", "timed"), table(nats, ", subject = '*.b'", "filtered"))
+    server.run(table(nats, f", scan.startup.timestamp.millis = {since}", "timed"), table(nats, ", subject = 'events.*'", "filtered"))
     publish(nats, 4, subject="events.b")
     server.expect("SELECT * FROM v ORDER BY id", [("1", "events.a", "1", "abc"), ("3", "events.c.d", "3", None)])
-    server.expect(f"SELECT ({IDS}), (SELECT sum(id) FROM timed), (SELECT sum(id) FROM filtered)", [("4", "7", "6")])
+    server.expect(f"SELECT ({IDS}), (SELECT sum(id) FROM timed), (SELECT sum(id) FROM filtered)", [("4", "7", "7")])
     server.expect("SELECT DISTINCT lag FROM eddy_catalog.sources", [("0",)])
     assert server.rows("SELECT message FROM eddy_catalog.errors") == []
 

@@ -245,7 +245,9 @@ pub(crate) async fn replay(
             }),
         );
     }
-    let defaults = column_defaults(&session.catalog(), &spec.columns);
+    let catalog = session.catalog();
+    let schema = catalog.named(into, &[]).map_or(eddyline_protocol::catalog::DEFAULT_SCHEMA, |table| &table.schema_name);
+    let defaults = column_defaults(&catalog, schema, &spec.columns);
     let decoded = cancel.race(eddyline_connect::replay_records(&spec, &defaults, &messages, &session.frontend.limits().access)).await;
     let (rows, refused) = redactor.result(decoded)?;
     let mut notices = Vec::new();

@@ -86,7 +86,7 @@ impl ForeignKeyAction {
                 (ReferentialAction::Cascade, None) => return from_delete(&rows),
                 (ReferentialAction::Cascade, Some((old, new))) => assign(&self.successor(&rows, old, new, part)?, &definition.data_type)?,
                 (ReferentialAction::SetDefault, _) => {
-                    let default = eddyline_sql::column_default(&session.catalog(), definition)?;
+                    let default = eddyline_sql::column_default(&session.catalog(), &child.schema_name, definition)?;
                     CompiledExpr::compile(&default.bytes, rows.schema_ref())?.evaluate_strict(&rows)?
                 }
                 _ => new_null_array(&definition.data_type, rows.num_rows()),

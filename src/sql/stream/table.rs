@@ -85,7 +85,13 @@ pub(crate) fn source_plan(relation: &Arc<Relation>, need_key: bool) -> Result<St
                 plain.push(Some(position));
             }
             Some(text) => {
-                let expr = stored_expr(text, &base, column, &catalog, true)?;
+                let expr = stored_expr(text, &base, column, &catalog, true).map_err(|error| {
+                    match error.sqlstate() == SqlState::UNDEFINED_FUNCTION {
+                        true => Error::unsupported("a generated column of a relation with a connector cannot call a user-defined function")
+                            .with_hint("Call it in a view."),
+                        false => error,
+                    }
+                })?;
                 exprs.push(encode_expr(&expr, &base)?);
                 plain.push(None);
             }
@@ -96,12 +102,13 @@ pub(crate) fn source_plan(relation: &Arc<Relation>, need_key: bool) -> Result<St
 }
 
 /// The DEFAULT of a column, for rows that a connector reads. `now()` is the time of the call.
-pub fn column_default(catalog: &Catalog, column: &ColumnDef) -> Result<eddyline_protocol::Expr> {
+pub fn column_default(catalog: &Catalog, schema: &str, column: &ColumnDef) -> Result<eddyline_protocol::Expr> {
     let text = column.effective_default().unwrap_or("NULL");
     if text.contains("nextval") {
         return Err(Error::unsupported("the record has no value, and a DEFAULT from a sequence cannot fill in single values")
             .with_hint("Give the column a value in every record."));
     }
+    let text = if schema == DEFAULT_SCHEMA { text } else { &crate::bind::ddl::qualify::qualified_in(text, catalog, schema) };
     encode_expr(&stored_expr(text, &DFSchema::empty(), column, catalog, false)?, &DFSchema::empty())
 }
 

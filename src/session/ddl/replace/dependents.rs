@@ -147,6 +147,9 @@ impl ReplacementCatalogs {
         if self.before.codec < ONLINE_CHANGES && old.function.is_none() {
             return Ok(Err(RewireObstacle::new("not all nodes are upgraded")));
         }
+        if let Some(domain) = self.changed_domain(old) {
+            return Ok(Err(RewireObstacle::new(format!("domain \"{}\" is part of its plan", domain.name))));
+        }
         if !is_affected {
             return Ok(Ok(KeptRelation { relation: old.clone(), graph: None }));
         }
@@ -189,6 +192,13 @@ impl ReplacementCatalogs {
             }
             (Some(job), _) => self.rewired(session, old, relation, job),
         })
+    }
+
+    /// A domain that a job casts to, and whose constraints call the replaced function.
+    fn changed_domain(&self, old: &Relation) -> Option<&Arc<Relation>> {
+        self.before.relations.get(&self.root)?.function.as_ref().and(old.query.as_ref()).and(self.before.jobs.get(&old.id.into()))?;
+        let mut inputs = old.depends_on.iter().filter_map(|id| self.before.relations.get(id));
+        inputs.find(|input| input.as_domain().is_some() && self.before.with_dependents([self.root]).contains(&input.id))
     }
 
     fn has_same_query(&self, session: &Session, old: &Relation, new: &CreateRelation) -> bool {

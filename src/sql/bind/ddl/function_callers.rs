@@ -26,14 +26,23 @@ pub(super) fn follow_replacement(binder: &Binder<'_>, old: &Relation, new: &Func
     };
     let mut after = before.clone();
     after.relations.insert(old.id, Arc::new(Relation { function: Some(new.clone()), ..old.clone() }));
+    let dependents = before.with_dependents([old.id]);
+    let domains = Vec::from_iter(dependents.iter().filter_map(|id| before.relations.get(id)).filter(|of| of.as_domain().is_some()));
     let mut callers = FunctionCallers {
         binder,
         replaced: old,
         after,
-        changed: functions(&before.with_dependents([old.id])),
+        changed: functions(&dependents),
+        domains: domains.clone(),
         is_inlined: !is_procedural(new) && !functions(reads).iter().any(|(_, function)| is_procedural(function)),
         notices: Vec::new(),
     };
+    // A cast has the constraints of its domain.
+    for domain in domains {
+        let now = callers.follow(domain)?;
+        callers.after.relations.insert(domain.id, Arc::new(now));
+    }
+    callers.notices.clear();
     let mut rewritten = Vec::new();
     for relation in before.relations.values() {
         rewritten.extend(Some(callers.follow(relation)?).filter(|now| *now != **relation));
@@ -50,6 +59,8 @@ struct FunctionCallers<'a> {
     after: Catalog,
     /// The replaced function and those that call it, with their schemas.
     changed: Vec<(&'a str, &'a FunctionDef)>,
+    /// The domains that call them.
+    domains: Vec<&'a Arc<Relation>>,
     /// The new definition is SQL throughout.
     is_inlined: bool,
     notices: Vec<String>,
@@ -79,7 +90,10 @@ impl FunctionCallers<'_> {
         let is_named =
             |token: &Token, name: &str| matches!(token, Token::Word(word) if fold(&word.value, word.quote_style.is_some()) == name);
         let is_affected = (0..tokens.len()).any(|at| {
-            let [(schema, _), (Token::Period, _), (name, _), (Token::LParen, _), rest @ ..] = &tokens[at..] else { return false };
+            let [(schema, _), (Token::Period, _), (name, _), rest @ ..] = &tokens[at..] else { return false };
+            let [(Token::LParen, _), rest @ ..] = rest else {
+                return self.domains.iter().any(|domain| is_named(schema, &domain.schema_name) && is_named(name, &domain.name));
+            };
             let count = argument_count(rest.iter().map(|(token, _)| token));
             self.changed.iter().any(|(own, function)| is_named(schema, own) && is_named(name, &function.name) && function.takes(count))
         });
@@ -95,8 +109,15 @@ impl FunctionCallers<'_> {
         let mut now = was.clone();
         self.recompile(&mut now.rules.checks, was)?;
         for column in &mut now.columns {
-            if let Some(text) = &column.generated {
-                self.is_affected(text, was, format_args!("Column {} of {}", column.name, was.name))?;
+            if let Some(text) = &column.generated
+                && self.is_affected(text, was, format_args!("Column {} of {}", column.name, was.name))?
+                && let Err(error) = self.bind_for(was, |binder| crate::stream::table::check_generated(binder, was))
+            {
+                let (column, table) = (&column.name, &was.name);
+                self.notices.push(format!(
+                    "generated column \"{column}\" of \"{table}\" is no longer valid, so writes or a restore of its dump will fail: {}",
+                    error.message()
+                ));
             }
             column.domain.iter_mut().try_for_each(|domain| self.follow_domain(domain, was))?;
         }
@@ -120,17 +141,20 @@ impl FunctionCallers<'_> {
         domain.parent.iter_mut().try_for_each(|parent| self.follow_domain(parent, of))
     }
 
+    /// An expression's privileges were checked when it was created, and it cannot read a relation.
+    fn bind_for<T>(&self, of: &Relation, bind: impl FnOnce(&Binder<'_>) -> Result<T>) -> Result<T> {
+        let path = stored_names::search_path(&of.schema_name, None);
+        let context = BindContext { catalog: &self.after, search_path: &path, user: ROOT, ..self.binder.context };
+        bind(&Binder::new(self.binder.parsed, &context, &[], false))
+    }
+
     /// As in PostgreSQL, existing rows are not checked again.
     fn recompile(&mut self, checks: &mut [CheckConstraint], of: &Relation) -> Result<()> {
         for CheckConstraint { name, condition, .. } in checks {
             if !self.is_affected(&condition.sql, of, format_args!("Constraint {name} on {}", of.name))? {
                 continue;
             }
-            // The constraint's privileges were checked when it was created, and it cannot read a relation.
-            let path = stored_names::search_path(&of.schema_name, None);
-            let context = BindContext { catalog: &self.after, search_path: &path, user: ROOT, ..self.binder.context };
-            let binder = Binder::new(self.binder.parsed, &context, &[], false);
-            match dml::parse_expr(&condition.sql).and_then(|written| dml::row_condition(&binder, of, &written, "CHECK")) {
+            match self.bind_for(of, |binder| dml::row_condition(binder, of, &dml::parse_expr(&condition.sql)?, "CHECK")) {
                 Ok(new) => (condition.expr, condition.columns) = (new.expr, new.columns),
                 Err(error) => self.notices.push(format!("constraint \"{name}\" keeps the previous definition: {}", error.message())),
             }

@@ -55,7 +55,13 @@ pub(super) fn create(
         && or_replace
     {
         let mut ddl = super::function_callers::follow_replacement(binder, existing, &function, &planned)?;
-        if binder.context.catalog.dependents(existing.id).next().is_some() {
+        // A replacement keeps the owner, the privileges and the name. Only one of an earlier release may need a new name.
+        let is_shared =
+            existing.owner != binder.context.user || binder.context.catalog.grants.contains_key(&PrivilegeObject::Relation(existing.id));
+        if is_shared
+            || existing.name == signature(&function.name, &function.arguments)
+            || binder.context.catalog.dependents(existing.id).next().is_some()
+        {
             ddl.steps.extend(super::replace::bind_replace(binder, RelationKind::Function, existing)?.into_steps());
             return Ok(ddl.into());
         }

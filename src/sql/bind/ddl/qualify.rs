@@ -57,15 +57,38 @@ pub fn qualified(text: &str, catalog: &Catalog, of: Option<&Relation>, path: &[S
     qualified_as_written(text, catalog, &written, &dependencies, path)
 }
 
+/// An expression of a table in some schema, with all names qualified.
+pub(crate) fn qualified_in(text: &str, catalog: &Catalog, schema: &str) -> String {
+    qualified_as_written(text, catalog, &stored_names::search_path(schema, None), &DependencyNames::default(), &[])
+}
+
 impl Binder<'_> {
-    /// Qualifies the names in a table's new expressions if the session's search path gives them another meaning than the table's.
+    /// Qualifies the names in a table's new expression if the session's search path gives them another meaning than the table's, or if a
+    /// later function in the table's schema could.
+    pub(crate) fn pinned(&self, text: &str, schema: &str) -> String {
+        let catalog = self.context.catalog;
+        if !text.contains('(') || schema == DEFAULT_SCHEMA && self.context.search_path == [DEFAULT_SCHEMA] {
+            return text.to_owned();
+        }
+        let meant = qualified_as_written(text, catalog, self.context.search_path, &DependencyNames::default(), &[]);
+        let folded = meant.to_lowercase();
+        let mut public = catalog
+            .relations
+            .values()
+            .filter(|of| of.schema_name == DEFAULT_SCHEMA && schema != DEFAULT_SCHEMA)
+            .filter_map(|of| of.function.as_ref());
+        let may_be_hidden =
+            public.any(|function| folded.contains(&format!("{DEFAULT_SCHEMA}.{}(", quote_ident(&function.name).to_lowercase())));
+        if may_be_hidden || meant != qualified_in(text, catalog, schema) { meant } else { text.to_owned() }
+    }
+
+    /// Pins the defaults and generated columns that the table in the catalog lacks.
     pub(super) fn pin_column_expressions(&self, table: &mut Relation) {
-        let stored = stored_names::search_path(&table.schema_name, None);
-        let on =
-            |text: &str, written: &[String]| qualified_as_written(text, self.context.catalog, written, &DependencyNames::default(), &[]);
-        for text in table.columns.iter_mut().flat_map(|column| column.default.iter_mut().chain(&mut column.generated)) {
-            if text.contains('(') && on(text, self.context.search_path) != on(text, &stored) {
-                *text = on(text, self.context.search_path);
+        let known = self.context.catalog.relations.get(&table.id).map_or(&[][..], |old| &old.columns);
+        for (at, column) in table.columns.iter_mut().enumerate() {
+            let default = column.default.iter_mut().filter(|text| known.get(at).is_none_or(|old| old.default.as_ref() != Some(text)));
+            for text in default.chain(column.generated.iter_mut().filter(|_| at >= known.len())) {
+                *text = self.pinned(text, &table.schema_name);
             }
         }
     }

@@ -76,7 +76,7 @@ fn row_expr(binder: &Binder<'_>, table: &Relation, written: &ast::Expr, conditio
     }
     let mut columns: Vec<usize> = expr.column_refs().iter().filter_map(|column| schema.maybe_index_of_column(column)).collect();
     columns.sort_unstable();
-    Ok(RowExpr { sql: unqualified(written), expr: encode_expr(&expr, &schema)?, columns })
+    Ok(RowExpr { sql: binder.pinned(&unqualified(written), &table.schema_name), expr: encode_expr(&expr, &schema)?, columns })
 }
 
 /// The condition of a CHECK, or the WHERE of an index.

@@ -124,6 +124,7 @@ fn is_new_column(relation: &Relation, name: &str, if_not_exists: bool) -> Result
 
 /// Checks the new columns, and brings the connector and the definition in line with them.
 fn finish_relation(binder: &Binder<'_>, new: &mut Relation) -> Result<()> {
+    binder.pin_column_expressions(new);
     let read = create::read_columns(new);
     if let Some(spec) = &mut new.spec {
         // Dropping a column shifts the later ones.
@@ -269,7 +270,9 @@ impl AlterTableBinder<'_, '_> {
         let is_converted = |columns: &[usize]| columns.iter().any(|column| self.conversions.contains_key(column));
         let (mut table, mut names) = (self.new.clone(), Vec::new());
         for check in table.rules.checks.iter_mut().filter(|check| is_converted(&check.condition.columns)) {
-            check.condition = dml::row_condition(self.binder, &self.new, &dml::parse_expr(&check.condition.sql)?, "CHECK")?;
+            let text = super::qualify::qualified_in(&check.condition.sql, self.binder.context.catalog, &self.new.schema_name);
+            let bound = dml::row_condition(self.binder, &self.new, &dml::parse_expr(&text)?, "CHECK")?;
+            (check.condition.expr, check.condition.columns) = (bound.expr, bound.columns);
             names.extend((!check.is_unvalidated).then(|| check.name.clone()));
         }
         for key in table.rules.foreign_keys.iter().filter(|key| is_converted(&key.columns) || key.parent == table.id) {
