@@ -35,7 +35,7 @@ def pause(server, relation):
 
 def prepare_nats(server):
     async def read(client):
-        consumer = await client.jetstream().pull_subscribe("", stream="events", config=nats.js.api.ConsumerConfig(ack_policy="none"))
+        consumer = await client.jetstream().pull_subscribe("", stream="events", config=nats.js.api.ConsumerConfig(ack_policy="none", inactive_threshold=600))
         total = 0
         while total < TOTAL:
             total += sum(json.loads(message.data)["n"] for message in await consumer.fetch(5000))

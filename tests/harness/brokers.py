@@ -90,7 +90,7 @@ class Nats(ConfiguredBroker):
     def read(self, stream):
         async def read(client):
             found, count = [], (await client.jetstream().stream_info(stream)).state.messages
-            consumer = await client.jetstream().pull_subscribe("", stream=stream, config=nats.js.api.ConsumerConfig(ack_policy="none"))
+            consumer = await client.jetstream().pull_subscribe("", stream=stream, config=nats.js.api.ConsumerConfig(ack_policy="none", inactive_threshold=10 * TIMEOUT))
             while len(found) < count:
                 found += [json.loads(message.data) for message in await consumer.fetch(min(count - len(found), 5000), TIMEOUT)]
             return found

@@ -7,7 +7,7 @@ import pymongo
 from harness.databases import new_folder
 from harness.processes import at_scope_exit, free_port, is_listening, spawn
 from harness.programs import program_folder
-from harness.waiting import until
+from harness.waiting import TIMEOUT, until
 
 
 class MongoDb:
@@ -29,7 +29,8 @@ class MongoDb:
     def launch(self):
         options = ["--replSet=rs0", "--bind_ip=127.0.0.1", f"--port={self.port}", f"--dbpath={self.folder}", "--nounixsocket", "--wiredTigerCacheSizeGB=0.5"]
         self.process = spawn([self.programs / "mongod", *options, *self.settings], stdout=subprocess.DEVNULL)
-        until(lambda: is_listening(self.port), True)
+        # After a kill it first applies its oplog.
+        until(lambda: is_listening(self.port), True, 5 * TIMEOUT)
         self.client = pymongo.MongoClient(self.address, directConnection=True)
 
     def wait(self, role):
