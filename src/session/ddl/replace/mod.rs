@@ -113,6 +113,9 @@ pub(crate) async fn redefine_view(session: &mut Session, name: &str, sql: &str, 
 impl DdlRun<'_> {
     pub(super) async fn replace(&mut self, replace: &ReplaceRelations) -> Result<()> {
         let catalog = self.session.catalog();
+        if replace.relations.len() == 1 && self.relation(replace.relations[0])?.function.is_some() {
+            background::check_unread(self.session, &replace.relations)?;
+        }
         let inputs = replace.relations.iter().filter_map(|id| catalog.relations.get(id)).map(|view| &view.depends_on);
         let joined =
             inputs.filter(|inputs| inputs.len() > 1 && inputs.iter().any(|id| self.session.is_large(*id))).flatten().copied().collect();
