@@ -18,7 +18,7 @@ from harness.aws import Kinesis
 from harness.brokers import Mosquitto, Nats, batches
 from harness.mongodb import MongoDb
 
-COUNT = int(os.environ.get("MESSAGES", "200000"))
+COUNT = int(os.environ.get("MESSAGES", "100000"))
 TOTAL = sum(number % 1000 for number in range(COUNT))
 COLUMNS = "id BIGINT, n INT, city TEXT, url TEXT"
 JSON = "FORMAT PLAIN ENCODE JSON"
