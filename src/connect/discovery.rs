@@ -39,6 +39,11 @@ pub async fn infer_schema(spec: &ConnectorSpec, access: &AccessPolicy) -> Result
 
 /// Reads the oldest messages, wherever the source itself starts.
 async fn sample_topic(spec: &ConnectorSpec, access: &AccessPolicy) -> Result<InferredSchema> {
+    if spec.acknowledges() {
+        return Err(
+            Error::unsupported("a sample would consume messages that the broker does not deliver again").with_hint("Declare the columns.")
+        );
+    }
     let (csv, locale) = match MessageFormat::parse(spec, 1)?.settings.encoding {
         MessageEncoding::Json(options) => (None, options.locale),
         MessageEncoding::Csv(format) => (Some(format.clone()), format.locale),

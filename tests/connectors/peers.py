@@ -197,7 +197,13 @@ class MongoSource(CapturedPeer):
         server.run("CREATE TABLE copy (_id TEXT PRIMARY KEY, id BIGINT, n INT) FROM shop TABLE 't'")
 
     def send(self, rows):
-        self.service.shop.t.insert_many(rows)
+        """A tenth of the rows get their value by an update, and have a twin that is deleted again."""
+        collection, changed = self.service.shop.t, rows[1::10]
+        collection.insert_many([row for at, row in enumerate(rows) if at % 10 != 1])
+        if changed:
+            keys = collection.insert_many([row | {"n": row["n"] - 1} for row in changed * 2]).inserted_ids
+            collection.update_many({"_id": {"$in": keys}}, {"$inc": {"n": 1}})
+            collection.delete_many({"_id": {"$in": keys[len(changed) :]}})
 
     def set_password(self, password):
         self.service.shop.command("updateUser", "ann", pwd=password, writeConcern={"w": "majority"})

@@ -1,13 +1,21 @@
-"""A server with one connector and its peer."""
+"""A server with one connector and its peer. With `SLOW_BUCKET=1`, the server's store is a bucket with S3's latency."""
+
+import functools
+import os
 
 from connectors.peers import CapturedPeer, SourcePeer
-from harness import TIMEOUT, Server, until
+from harness import TIMEOUT, Bucket, Server, until
 from harness.brokers import batches
+
+
+@functools.cache
+def store_url(folder):
+    return Bucket(has_latency=True).url if os.environ.get("SLOW_BUCKET") else str(folder / "store")
 
 
 def start_server(folder, name="first", **variables):
     """Servers of one folder share their store."""
-    return Server(folder / name, EDDYLINE_STORE_URL=str(folder / "store"), EDDYLINE_SECRET_KEY="7" * 64, **variables)
+    return Server(folder / name, EDDYLINE_STORE_URL=store_url(folder), EDDYLINE_SECRET_KEY="7" * 64, **variables)
 
 
 class SourcePipeline:

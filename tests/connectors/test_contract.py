@@ -132,3 +132,38 @@ def test_webhook(folder):
     server = start_server(folder, "restored", EDDYLINE_RESTORE="old")
     assert post(4, "second") == 200
     server.expect("SELECT n FROM copy ORDER BY n", [("1",), ("4",)])
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        pytest.param("connector = 'datagen', fields.id.kind = 'sequence', fields.id.start = 0, datagen.rows.per.second = 1000", id="datagen"),
+        pytest.param("connector = 'nexmark', nexmark.table.type = 'person', source_rate_limit = 1000", id="nexmark"),
+    ],
+)
+def test_generator_into_a_table_and_a_blackhole(options, folder):
+    """They have no peer, so only a kill, a pause and a restore apply."""
+
+    def grow():
+        before = server.rows("SELECT count(*) FROM made")
+        server.expect("SELECT count(*) FROM made", before.__ne__)
+
+    def pause_and_compare():
+        server.run("ALTER TABLE made PAUSE", "FLUSH")
+        [(count,)] = server.rows("SELECT count(*) FROM made")
+        server.expect("SELECT count(*), count(DISTINCT id), (SELECT count(*) FROM made) FROM copy", [(count,) * 3])
+        server.run("ALTER TABLE made RESUME")
+
+    server = start_server(folder)
+    server.run(f"CREATE TABLE made (id BIGINT) APPEND ONLY WITH ({options})", "CREATE TABLE copy (id BIGINT)")
+    server.run("CREATE SINK out INTO copy FROM made", "CREATE SINK nowhere FROM made WITH (connector = 'blackhole')")
+    grow()
+    server.restart()
+    grow()
+    pause_and_compare()
+    server.run("ALTER SYSTEM BACKUP 'old'")
+    grow()
+    server.kill()
+    server = start_server(folder, "restored", EDDYLINE_RESTORE="old")
+    grow()
+    pause_and_compare()

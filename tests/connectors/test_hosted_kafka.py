@@ -178,6 +178,18 @@ def test_glue(server, broker):
     until(lambda: [value for _, value in broker.read(target)], [b"\3\0" + new + avro(wider, id=2, note="b")])
 
 
+@pytest.mark.parametrize("kind", ["confluent", "glue"])
+def test_dead_letters_are_replayed_with_their_schemas(server, broker, registry, kind):
+    glue, topic = Glue(), broker.topic()
+    registry.handle("POST", f"/subjects/{topic}-value/versions", {}, json.dumps({"schema": json.dumps(SCHEMA)}))
+    header, options = (b"\3\0" + glue.register(SCHEMA), glue.options) if kind == "glue" else (b"\0\0\0\0\1", f"schema.registry = '{registry.url}'")
+    broker.produce(topic, [header + avro(SCHEMA, id=70_000)])
+    server.run(f"CREATE TABLE t (id SMALLINT) WITH ({broker.options(topic)}) FORMAT PLAIN ENCODE AVRO ({options})", "CREATE TABLE wide (id INT)")
+    server.expect(server.errors("t", "kind"), [("decode",)])
+    server.run("REPLAY ERRORS OF t INTO wide")
+    assert server.rows("SELECT * FROM wide") == [("70000",)]
+
+
 def test_a_topic_that_is_recreated_before_the_first_message_is_read(server, broker):
     topic = broker.topic()
     broker.produce(topic, ['{"id": 0}'] * 2)

@@ -36,6 +36,17 @@ def test_a_slot_of_redis_cluster_moves(server):
     until(lambda: new.all("row:*"), {"row:1": "2"})
 
 
+@pytest.mark.parametrize("node", [0, 1])
+def test_any_node_of_redis_cluster_loses_writes(server, node):
+    cluster = RedisCluster()
+    server.run("CREATE TABLE t (id INT PRIMARY KEY, n INT)", "INSERT INTO t SELECT generate_series(1, 50), 0")
+    server.run(f"CREATE SINK s FROM t WITH (connector = 'redis', redis.url = '{cluster.nodes[0].url[:-2]}', primary_key = 'id') {TEMPLATE}")
+    server.expect("SELECT delivered FROM eddy_catalog.sinks", [("50",)])
+    cluster.nodes[node].call("FLUSHALL")
+    server.run("INSERT INTO t VALUES (0, 0)")
+    until(lambda: len(cluster.all("row:*")) == 51 or "were delivered" in str(server.rows("SELECT last_error FROM eddy_catalog.sinks")), True)
+
+
 def test_a_file_sink_with_restricted_and_rotated_keys(server, bucket):
     def path(name):
         return "path = '" + bucket.url.replace("bucket?", f"bucket/{name}/?") + "'"

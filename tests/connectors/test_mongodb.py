@@ -131,6 +131,16 @@ def test_an_event_above_16_mb(server, mongo):
     server.expect("SELECT length(v) FROM t", [(str((16 << 20) - 100),)])
 
 
+def test_a_large_document_with_a_long_key(server, mongo):
+    server.run(mongo.source(), "CREATE TABLE t (_id TEXT PRIMARY KEY, w TEXT) FROM shop TABLE 't'", "WAIT")
+    length = (16 << 20) - 9100
+    mongo.shop.t.insert_one({"_id": "k" * 9000})
+    mongo.shop.t.update_one({}, {"$set": {"v": "x" * (length // 2)}})
+    mongo.shop.t.update_one({}, [{"$set": {"w": "$v"}}])
+    mongo.shop.t.insert_one({"_id": "later", "w": ""})
+    server.expect("SELECT length(w) FROM t ORDER BY _id", [(str(length // 2),), ("0",)])
+
+
 @pytest.mark.parametrize("removal", ["drop", "rename", "drop_database"])
 def test_a_collection_that_is_replaced(server, mongo, removal):
     mongo.shop.t.insert_one({"_id": 1})

@@ -57,6 +57,7 @@ def test_create_names_the_cause(server):
         (table(mqtt).replace(str(mqtt.port), str(free_port())), "refused"),
         (table(mqtt).replace("b/#", "#/b"), "topic filters"),
         (table(mqtt).replace("TABLE", "SOURCE"), "CREATE TABLE"),
+        (f"CREATE TABLE t (*) WITH ({mqtt.options()}, topic = 'a') FORMAT PLAIN ENCODE JSON", "Declare the columns"),
         (table(mqtt, ", qos = 'exactly_once'"), "at_least_once"),
     ]:
         assert cause in server.refusal(statement)[1]

@@ -51,6 +51,15 @@ def test_subjects_metadata_and_starting_points(server, nats):
     assert server.rows("SELECT message FROM eddy_catalog.errors") == []
 
 
+def test_a_subject_that_partly_overlaps_the_stream(server, nats):
+    nats.stream("jobs", retention="workqueue")
+    assert "jobs.>" in server.refusal(table(nats, f", subject = '*.b'{ACKNOWLEDGED}", stream="jobs"))[1]
+    for number, subject in enumerate(["events.a", "events.b", "events.b.c", "events.b"]):
+        publish(nats, number, subject=subject)
+    server.run(table(nats, ", subject = '*.b'"), table(nats, ", subject = '>'", "every"))
+    server.expect(f"SELECT ({IDS}), count(*) FROM every", [("1 3", "4")])
+
+
 def test_a_purge_and_a_new_stream_are_recorded(server, nats):
     publish(nats, 1)
     server.run(table(nats))

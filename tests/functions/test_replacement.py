@@ -87,3 +87,10 @@ def test_the_default_of_a_connector_follows_in_any_database(server, folder):
         (folder / f"{number}.json").write_text(f'{{"a": {number}}}\n')
         server.expect(f"SELECT b FROM t WHERE a = {number}", [(expected,)])
         server.run(replace("-x"))
+
+
+def test_drop_names_the_relations_that_still_call_the_function(server):
+    callers = {"checked": "a int CHECK (f(a) > 0)", "filled": "a int DEFAULT f(1)", "computed": "a int, b int GENERATED ALWAYS AS (f(a)) STORED"}
+    server.run(replace("x"), *(f"CREATE TABLE {name} ({columns})" for name, columns in callers.items()))
+    server.run("CREATE TABLE other (f int CHECK (f > 0))", "CREATE INDEX by_f ON other (f(f))")
+    assert set(server.notices("DROP FUNCTION f").split('"')[1::2]) == {*callers, "by_f"}

@@ -1,5 +1,7 @@
 """Domains, against PostgreSQL."""
 
+import json
+
 import pytest
 
 from changes.test_apply import apply, cli
@@ -83,3 +85,10 @@ def test_a_domain_depends_on_its_functions_and_sequence(postgres, server):
         DROP SEQUENCE numbers""",
     )
     assert apply(server, {"a.sql": cli(server.url, "dump")}) == []
+
+
+def test_a_plan_lists_a_kept_domain_once(server):
+    script = "CREATE FUNCTION ok(int) RETURNS bool LANGUAGE sql IMMUTABLE AS 'SELECT $1 > 0'; CREATE DOMAIN d int CHECK (ok(VALUE));"
+    apply(server, {"a.sql": script})
+    plan = server.post("/v1/apply", json.dumps({"files": {"a.sql": script.replace("> 0", "> 1")}})).json()["rows"]
+    assert [row["kind"] for row in plan] == ["function", "domain"]

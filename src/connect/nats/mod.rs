@@ -37,6 +37,25 @@ fn overlap(one: &str, other: &str) -> bool {
     }
 }
 
+/// Whether every subject that matches `inner` also matches `outer`.
+fn covers(outer: &str, inner: &str) -> bool {
+    let mut tokens = [outer, inner].map(|pattern| pattern.split('.'));
+    loop {
+        match tokens.each_mut().map(Iterator::next) {
+            [None, None] | [Some(">"), Some(_)] => return true,
+            [Some(outer), Some(inner)] if outer == inner || outer == "*" && inner != ">" => {}
+            _ => return false,
+        }
+    }
+}
+
+/// The subjects of a stream's messages. `None` if it also gets messages in other ways.
+fn stored_subjects(info: &Value) -> Option<Vec<&str>> {
+    let config = &info["config"];
+    let has_others = ["sources", "mirror", "subject_transform"].iter().any(|name| !config[name].is_null());
+    (!has_others).then(|| config["subjects"].as_array().into_iter().flatten().filter_map(Value::as_str).collect())
+}
+
 impl NatsClient {
     /// Calls the JetStream API. `None`: the stream, consumer or message does not exist.
     async fn api(&mut self, operation: &str, body: Value) -> Result<Option<Value>> {
@@ -60,10 +79,8 @@ impl NatsClient {
             self.api(&format!("STREAM.CREATE.{stream}"), json!({ "name": stream, "subjects": subjects, "storage": "file" })).await?;
         }
         let info = self.stream_info(stream).await?;
-        let config = &info["config"];
-        let stored = Vec::from_iter(config["subjects"].as_array().into_iter().flatten().filter_map(Value::as_str));
-        let has_others = ["sources", "mirror", "subject_transform"].iter().any(|name| !config[name].is_null());
-        match subjects.iter().find(|subject| !has_others && !stored.iter().any(|own| overlap(own, subject))) {
+        let Some(stored) = stored_subjects(&info) else { return Ok(info) };
+        match subjects.iter().find(|subject| !stored.iter().any(|own| overlap(own, subject))) {
             Some(subject) => Err(invalid("subject", subject, &format!("a subject of stream \"{stream}\": {}", stored.join(", ")))),
             None => Ok(info),
         }

@@ -4,7 +4,7 @@
 
 use super::client::{NatsClient, NatsMessage, number};
 use super::login::NatsLogin;
-use super::{is_subject, missing_stream, name_option, overlap};
+use super::{covers, is_subject, missing_stream, name_option, overlap, stored_subjects};
 use crate::feed::{self, FeedBatch, FeedMessage, FeedSender, FeedStartup, MessageFeed, PendingAcks, stored_number};
 use crate::message_rows::MessageColumns;
 use crate::options::{OptionReader, invalid, refused};
@@ -74,11 +74,22 @@ impl NatsSourceSpec {
         self.durable_name.as_ref().filter(|_| self.acknowledges).map(|name| [name.clone(), format!("{name}-next")])
     }
 
+    /// The subject by which the server filters. Before 2.10 it takes only one, which must not partly overlap the stream's.
+    fn server_filter(&self, info: &Value) -> Option<&str> {
+        let [subject] = self.subjects.as_slice() else { return None };
+        stored_subjects(info).is_none_or(|stored| stored.iter().any(|own| covers(own, subject) || covers(subject, own))).then_some(subject)
+    }
+
     fn check_retention(&self, info: &Value) -> Result<()> {
         match info["config"]["retention"].as_str() {
             Some(policy @ ("workqueue" | "interest")) if !self.acknowledges => {
                 Err(refused(format!("stream \"{}\" has {policy} retention, which needs acknowledgements", self.stream))
                     .with_hint("Create a table with consumer.ack_policy = 'explicit' and consumer.durable_name."))
+            }
+            // Without the server's filter, it would take the messages of other workers.
+            Some("workqueue") if !self.subjects.is_empty() && self.server_filter(info).is_none() => {
+                let stored = stored_subjects(info).unwrap_or_default().join(", ");
+                Err(invalid("subject", &self.subjects[0], &format!("a subject within those of the work queue: {stored}")))
             }
             _ => Ok(()),
         }
@@ -167,6 +178,8 @@ struct PullConsumer {
     delivered: u64,
     pending: u64,
     is_filtered: bool,
+    /// The server delivers other subjects too.
+    needs_filter: bool,
     /// The stream removes the messages that are acknowledged.
     is_queue: bool,
 }
@@ -255,9 +268,8 @@ impl NatsFeed {
         config["ack_policy"] = if self.spec.acknowledges { "explicit" } else { "none" }.into();
         config["inactive_threshold"] = if self.spec.acknowledges { DURABLE_NANOS } else { EPHEMERAL_NANOS }.into();
         let mut operation = format!("CONSUMER.CREATE.{stream}.{name}");
-        // Servers before 2.10 take one filter, so `take` applies a list.
-        if let [subject] = self.spec.subjects.as_slice() {
-            config["filter_subject"] = subject.as_str().into();
+        if let Some(subject) = self.spec.server_filter(info) {
+            config["filter_subject"] = subject.into();
             operation = format!("{operation}.{subject}");
         }
         config["description"] = DESCRIPTION.into();
@@ -289,13 +301,15 @@ impl NatsFeed {
             (None, FeedStartup::Time(millis)) => (None, from_time(millis as u64 * 1_000_000)),
         };
         let created = self.create_consumer(&mut client, &info, config).await?;
+        let filter = self.spec.server_filter(&info);
         let consumer = PullConsumer {
             client,
             subject: format!("$JS.API.CONSUMER.MSG.NEXT.{}.{}", self.spec.stream, created["name"].as_str().unwrap_or_default()),
             delivered: 0,
             pending: created["num_pending"].as_u64().unwrap_or(0),
             is_queue: info["config"]["retention"] != "limits",
-            is_filtered: self.spec.subjects.len() == 1 && info["config"]["subjects"] != json!(self.spec.subjects),
+            is_filtered: filter.is_some_and(|filter| info["config"]["subjects"] != json!([filter])),
+            needs_filter: filter.is_none() && !self.spec.subjects.is_empty(),
         };
         let sequence = created["delivered"]["stream_seq"].as_u64().unwrap_or(0);
         let mut at = kept.unwrap_or(StreamPosition {
@@ -347,8 +361,7 @@ impl NatsFeed {
                 removed += (sequence - 1).saturating_sub(at.sequence.max(at.scanned));
             }
             (at.sequence, at.timed, at.time) = (sequence, sequence, time);
-            let subjects = &self.spec.subjects;
-            if subjects.len() < 2 || subjects.iter().any(|own| overlap(own, &String::from_utf8_lossy(&message.subject))) {
+            if !consumer.needs_filter || self.spec.subjects.iter().any(|own| overlap(own, &String::from_utf8_lossy(&message.subject))) {
                 batch.messages.push_back(FeedMessage {
                     headers: message.header_pairs(),
                     topic: message.subject,

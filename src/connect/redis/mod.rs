@@ -4,6 +4,7 @@
 //! After an EXEC with an unknown outcome, the position is read back before anything is sent.
 //!
 //! A cluster has no transaction across slots. There each key has its own MULTI, and the position follows the batch.
+//! It is stored in many slots, because each node may lose writes by itself. The lowest copy counts.
 
 mod client;
 mod layout;
@@ -24,6 +25,8 @@ use std::time::Duration;
 
 /// Batches are small because MULTI blocks all other clients.
 const BATCH_ROWS: usize = 1000;
+/// Enough for each of ten primaries to have one, in 99 % of sinks.
+const CLUSTER_POSITION_COPIES: usize = 64;
 /// A century. Redis fails on an expiry beyond 64 bits, in the middle of a batch.
 const MAX_TTL: Duration = Duration::from_secs(100 * 366 * 86_400);
 
@@ -89,8 +92,8 @@ impl RedisSpec {
 pub(crate) struct RedisWriter {
     spec: RedisSpec,
     client: RedisClient,
-    position_key: Vec<u8>,
-    /// The value of `position_key`.
+    position_keys: Vec<Vec<u8>>,
+    /// The lowest value of `position_keys`.
     position: i64,
 }
 
@@ -98,20 +101,28 @@ impl RedisWriter {
     /// Connects and authenticates. `name` is the sink's unique name.
     pub async fn open(spec: &ConnectorSpec, name: &str) -> Result<Self> {
         let spec = RedisSpec::parse(spec)?;
-        Ok(RedisWriter {
-            client: RedisClient::connect(&spec.address).await?,
-            spec,
-            position_key: format!("eddyline:sink:{name}").into(),
-            position: 0,
-        })
+        let client = RedisClient::connect(&spec.address).await?;
+        let position_keys = match client.is_cluster() {
+            true => (0..CLUSTER_POSITION_COPIES).map(|copy| format!("eddyline:sink:{name}:{copy}").into()).collect(),
+            false => vec![format!("eddyline:sink:{name}").into()],
+        };
+        Ok(RedisWriter { client, spec, position_keys, position: 0 })
     }
 
-    /// The position in a reply. A cache may have evicted it like any other key, and then continues at `known`.
-    async fn position_of(&self, reply: Option<&Option<String>>, known: i64) -> i64 {
-        match reply.and_then(|text| text.as_ref()?.parse().ok()) {
-            None if known > 0 && self.client.evicts(&self.position_key).await => known,
-            stored => stored.unwrap_or(0),
+    fn position_reads(&self) -> Vec<redis::Cmd> {
+        self.position_keys.iter().map(|key| command(&[b"GET", key])).collect()
+    }
+
+    /// The position in the replies to [`Self::position_reads`]. A cache may evict it like any other key, and then continues at `known`.
+    async fn position_of(&self, replies: &[Option<String>], known: i64) -> i64 {
+        let mut copies = Vec::new();
+        for (key, reply) in self.position_keys.iter().zip(replies) {
+            copies.push(match reply.as_ref().and_then(|text| text.parse().ok()) {
+                None if known > 0 && self.client.evicts(key).await => known,
+                stored => stored.unwrap_or(0),
+            });
         }
+        copies.into_iter().min().unwrap_or(0)
     }
 
     /// Returns whether the position was still unchanged.
@@ -125,16 +136,20 @@ impl RedisWriter {
             }
         })?;
         self.client.send(by_key.into_values().collect()).await?;
-        last.atomic().add_command(command(&[b"SET", &self.position_key, changes.end.to_string().as_bytes()]));
-        Ok(self.client.send(vec![last]).await? != [Value::Nil])
+        let store = |key: &Vec<u8>| {
+            last.atomic().add_command(command(&[b"SET", key, changes.end.to_string().as_bytes()]));
+            std::mem::take(&mut last)
+        };
+        let stores = Vec::from_iter(self.position_keys.iter().map(store));
+        Ok(self.client.send(stores).await? != [Value::Nil])
     }
 }
 
 #[async_trait]
 impl SinkWriter for RedisWriter {
     async fn position(&mut self, first: i64) -> Result<Option<i64>> {
-        let replies = self.client.texts(vec![command(&[b"GET", &self.position_key])]).await?;
-        self.position = self.position_of(replies.first(), first).await;
+        let replies = self.client.texts(self.position_reads()).await?;
+        self.position = self.position_of(&replies, first).await;
         if self.position < first {
             let message = format!("Redis has {} changes of this sink, but {first} were delivered", self.position);
             return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message)
@@ -149,16 +164,16 @@ impl SinkWriter for RedisWriter {
 
     async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
         let keys = self.spec.key.render(&changes.rows)?;
-        let mut checks = Vec::from_iter((!self.client.is_cluster()).then(|| command(&[b"WATCH", &self.position_key])));
+        let mut checks = Vec::from_iter((!self.client.is_cluster()).then(|| command(&[b"WATCH", &self.position_keys[0]])));
         let position_at = checks.len();
-        checks.push(command(&[b"GET", &self.position_key]));
+        checks.extend(self.position_reads());
         // MULTI does not roll back on errors. Only field commands can fail, when the key is not a hash.
         checks.extend(keys.iter().filter(|_| matches!(self.spec.value, RedisValueLayout::Field(..))).map(|key| command(&[b"TYPE", key])));
         let (replies, replaced) = (self.client.texts(checks).await?, || Error::unavailable("the sink's position in Redis has changed"));
-        if self.position_of(replies.get(position_at), self.position).await != self.position {
+        if self.position_of(replies.get(position_at..).unwrap_or_default(), self.position).await != self.position {
             return Err(replaced());
         }
-        let types = replies.iter().skip(position_at + 1).flatten().enumerate();
+        let types = replies.iter().skip(position_at + self.position_keys.len()).flatten().enumerate();
         let taken = types.filter(|(row, of)| !matches!(of.as_str(), "hash" | "none") && changes.kinds.value(*row) != change::SKIPPED);
         let refusal = |row: usize, of: &str| format!("the key \"{}\" holds a {of}, not a hash", String::from_utf8_lossy(&keys[row]));
         let rejected: Vec<_> = taken.map(|(row, of)| (row, Error::user(SqlState::DATA_EXCEPTION, refusal(row, of)))).collect();

@@ -221,13 +221,14 @@ impl<'a> Reconciliation<'a> {
         );
         row.lost.extend(effects.first().into_iter().flat_map(|own| own.lost.clone()));
         self.plan.rows.push(row);
-        for ObjectEffect { action, kind, qualified_name: name, reason, lost, .. } in effects.iter().skip(1).cloned() {
+        for ObjectEffect { action, kind, is_domain, qualified_name: name, reason, lost, .. } in effects.iter().skip(1).cloned() {
             let (action, statement) = match action {
                 ObjectAction::Keep => (KEEP, None),
                 ObjectAction::Rebuild => ("rebuild", None),
                 ObjectAction::Replace => ("replace", self.session.transaction.redefinitions.remove(&name).map(|new| new.sql)),
             };
-            self.plan.rows.push(PlanRow { action, kind: kind.name(), name, lost, reason, statement: statement.unwrap_or_default() });
+            let kind = if is_domain { "domain" } else { kind.name() };
+            self.plan.rows.push(PlanRow { action, kind, name, lost, reason, statement: statement.unwrap_or_default() });
         }
         Ok(())
     }

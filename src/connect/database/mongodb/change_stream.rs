@@ -15,6 +15,17 @@ use std::sync::Arc;
 
 /// Progress past other collections' changes shows only after this wait, and a snapshot's chunk waits for that.
 const WAIT_MS: i32 = 100;
+/// The server's limit on a reply is 16 KiB above that on a document. This leaves 4 KiB for an event's small members.
+const MAX_EVENT_BYTES: i32 = (16 << 20) + (12 << 10);
+/// A reply has an event's key as it is, and in two resume tokens with up to four digits per byte.
+const KEY_COPIES: i32 = 9;
+
+/// The stage that leaves out what would make an event too large for a reply. Such an event would end the stream each time it is read.
+fn size_limit() -> RawDocumentBuf {
+    let bytes = rawdoc! { "$add": [{ "$bsonSize": "$fullDocument" }, { "$multiply": [KEY_COPIES, { "$bsonSize": "$documentKey" }] }] };
+    let document = rawdoc! { "$cond": [{ "$gt": [bytes, MAX_EVENT_BYTES] }, "$$REMOVE", "$fullDocument"] };
+    rawdoc! { "$set": { "updateDescription": "$$REMOVE", "fullDocument": document } }
+}
 
 impl MongoClient {
     /// Opens a stream on a database, or on all if its name is empty. `start` has the options of the first stage.
@@ -83,14 +94,13 @@ impl ChangeStream {
         stream.watch(rawdoc! { "startAtOperationTime": start.timestamp() }).await.map(|()| stream)
     }
 
-    /// `updateLookup` would give a later document than the event's. Without the description of an update, an event fits a reply,
-    /// unless a document at the size limit has a key of several kilobytes.
+    /// `updateLookup` would give a later document than the event's.
     async fn watch(&mut self, mut start: RawDocumentBuf) -> Result<()> {
         start.append(cstr!("fullDocument"), "whenAvailable");
         let names = RawArrayBuf::from_iter(self.layouts.iter().map(|(name, _)| name));
         let filter =
             rawdoc! { "$match": { "$or": [{ "ns": { "$in": names } }, { "operationType": { "$in": ["rename", "invalidate"] } }] } };
-        self.reply = self.client.watch(&self.database, start, &[filter, rawdoc! { "$project": { "updateDescription": 0 } }], 1).await?;
+        self.reply = self.client.watch(&self.database, start, &[filter, size_limit()], 1).await?;
         Ok(())
     }
 
@@ -101,7 +111,9 @@ impl ChangeStream {
                 ("insert", Some(document), _) => rows.push(layout, |out| push_document(out, record::PUT, document))?,
                 ("update" | "replace", Some(document), _) => rows.push(layout, |out| push_document(out, record::UPDATE, document))?,
                 ("delete", _, Some(key)) => rows.push(layout, |out| push_document(out, record::DELETE, key))?,
-                ("update", None, _) => effects.invalidate(&layout.table, "an update whose post-image is missing or has expired"),
+                ("insert" | "update" | "replace", None, _) => {
+                    effects.invalidate(&layout.table, "a change whose post-image is missing, expired or too large")
+                }
                 _ => effects.invalidate(&layout.table, "the collection was dropped or renamed"),
             }
         }

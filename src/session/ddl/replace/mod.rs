@@ -38,6 +38,7 @@ pub(crate) enum ObjectAction {
 pub(crate) struct ObjectEffect {
     pub action: ObjectAction,
     pub kind: RelationKind,
+    pub is_domain: bool,
     pub qualified_name: String,
     pub name: String,
     /// Why it is rebuilt.
@@ -51,6 +52,7 @@ impl ObjectEffect {
         ObjectEffect {
             action,
             kind: relation.kind,
+            is_domain: relation.as_domain().is_some(),
             qualified_name: relation.qualified_name(),
             name: relation.name.clone(),
             reason: String::new(),

@@ -117,6 +117,7 @@ fn dropping(
         [one] => notices.push(format!("drop cascades to {} {}", one.kind.name(), one.name)),
         many => notices.push(format!("drop cascades to {} other objects", many.len())),
     }
+    notices.extend(super::function_callers::remaining_callers(binder.context.catalog, &order));
     Ok(DdlStatement { notices, ..DdlStatement::new(format!("DROP {}", kind.name().to_uppercase()), drop_steps(binder, &order, cascade)?) })
 }
 

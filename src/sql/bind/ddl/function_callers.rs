@@ -1,4 +1,4 @@
-//! What CREATE OR REPLACE FUNCTION does to constraints, generated columns and indexes. They record no dependency on a function, so their
+//! What replacing or dropping a function does to constraints, generated columns and indexes. They record no dependency on it, so their
 //! text is searched for its calls.
 
 use super::{deploy, qualify};
@@ -83,20 +83,47 @@ fn argument_count<'t>(tokens: impl Iterator<Item = &'t Token>) -> usize {
     count
 }
 
+/// Whether an expression of a relation calls one of some functions, which come with their schemas, or casts to one of some domains.
+fn uses(text: &str, of: &Relation, catalog: &Catalog, functions: &[(&str, &FunctionDef)], domains: &[&Arc<Relation>]) -> bool {
+    let tokens = deploy::tokens(&qualify::qualified(text, catalog, Some(of), &[]));
+    let is_named = |token: &Token, name: &str| matches!(token, Token::Word(word) if fold(&word.value, word.quote_style.is_some()) == name);
+    (0..tokens.len()).any(|at| {
+        let [(schema, _), (Token::Period, _), (name, _), rest @ ..] = &tokens[at..] else { return false };
+        let [(Token::LParen, _), rest @ ..] = rest else {
+            return domains.iter().any(|domain| is_named(schema, &domain.schema_name) && is_named(name, &domain.name));
+        };
+        let count = argument_count(rest.iter().map(|(token, _)| token));
+        functions.iter().any(|(own, function)| is_named(schema, own) && is_named(name, &function.name) && function.takes(count))
+    })
+}
+
+fn index_expressions(of: &Relation) -> impl Iterator<Item = &String> {
+    of.index.iter().flat_map(|index| {
+        let keys = index.details.keys.iter().filter_map(|key| if let KeyPart::Expression(expr) = &key.value { Some(expr) } else { None });
+        keys.chain(&index.details.predicate).map(|expr| &expr.sql)
+    })
+}
+
+/// A notice for each relation that stays although it calls a dropped function. PostgreSQL refuses such a DROP, but our releases did not.
+pub(super) fn remaining_callers(catalog: &Catalog, dropped: &[Arc<Relation>]) -> Vec<String> {
+    let functions = Vec::from_iter(dropped.iter().filter_map(|of| Some((&*of.schema_name, of.function.as_ref()?))));
+    if functions.is_empty() {
+        return Vec::new();
+    }
+    let calls = |of: &Relation| {
+        let columns = of.columns.iter().flat_map(|column| column.generated.iter().chain(&column.default));
+        let checks = of.rules.checks.iter().map(|check| &check.condition.sql);
+        columns.chain(checks).chain(index_expressions(of)).any(|text| uses(text, of, catalog, &functions, &[]))
+    };
+    let callers = catalog.relations.values().filter(|of| calls(of) && dropped.iter().all(|other| other.id != of.id));
+    let consequence = "writes or a restore of its dump will fail until that exists again";
+    callers.map(|of| format!("{} \"{}\" calls a dropped function: {consequence}", of.kind.name(), of.name)).collect()
+}
+
 impl FunctionCallers<'_> {
     /// Whether an expression calls a changed function. Fails if it no longer could.
     fn is_affected(&self, text: &str, of: &Relation, what: std::fmt::Arguments<'_>) -> Result<bool> {
-        let tokens = deploy::tokens(&qualify::qualified(text, &self.after, Some(of), &[]));
-        let is_named =
-            |token: &Token, name: &str| matches!(token, Token::Word(word) if fold(&word.value, word.quote_style.is_some()) == name);
-        let is_affected = (0..tokens.len()).any(|at| {
-            let [(schema, _), (Token::Period, _), (name, _), rest @ ..] = &tokens[at..] else { return false };
-            let [(Token::LParen, _), rest @ ..] = rest else {
-                return self.domains.iter().any(|domain| is_named(schema, &domain.schema_name) && is_named(name, &domain.name));
-            };
-            let count = argument_count(rest.iter().map(|(token, _)| token));
-            self.changed.iter().any(|(own, function)| is_named(schema, own) && is_named(name, &function.name) && function.takes(count))
-        });
+        let is_affected = uses(text, of, &self.after, &self.changed, &self.domains);
         if is_affected && !self.is_inlined {
             let message = format!("cannot replace function {} because other objects depend on it", self.replaced.name);
             return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
@@ -121,10 +148,8 @@ impl FunctionCallers<'_> {
             }
             column.domain.iter_mut().try_for_each(|domain| self.follow_domain(domain, was))?;
         }
-        let Some(index) = &was.index else { return Ok(now) };
-        let keys = index.details.keys.iter().filter_map(|key| if let KeyPart::Expression(expr) = &key.value { Some(expr) } else { None });
-        for expr in keys.chain(&index.details.predicate) {
-            if self.is_affected(&expr.sql, was, format_args!("Index {}", was.name))? {
+        for text in index_expressions(was) {
+            if self.is_affected(text, was, format_args!("Index {}", was.name))? {
                 self.notices.push(format!("index \"{}\" keeps the previous definition until it is created again", was.name));
                 break;
             }
