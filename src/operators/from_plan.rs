@@ -65,6 +65,21 @@ impl ShardSpec<'_> {
         Ok(if expiries.is_empty() { operator } else { Box::new(ExpiringOperator::new(operator, expiries, self.backfill_rows)?) })
     }
 
+    /// A table with a connector has two generators for one key. Its statements take the odd IDs, and its connector the even ones.
+    fn row_id_generator(&self, schema: &SchemaRef) -> RowIdGenerator {
+        let dml = self.graph.fragments.iter().find(|fragment| matches!(fragment.head, FragmentHead::Dml { .. }));
+        match dml.filter(|_| self.row_id_generators() > 1) {
+            Some(dml) => {
+                RowIdGenerator::new(schema.clone(), 2 * self.shard.index + u32::from(dml.id == self.shard.fragment), 2 * self.shards)
+            }
+            None => RowIdGenerator::new(schema.clone(), self.shard.index, self.shards),
+        }
+    }
+
+    fn row_id_generators(&self) -> usize {
+        self.graph.operators().filter(|kind| matches!(kind, OperatorKind::RowId)).count()
+    }
+
     fn dynamic_filter(&self, node: &DynamicFilterNode, schema: &SchemaRef) -> Result<Box<dyn Operator>> {
         let vnodes = vnode::range_of_shard(self.shard.index, self.shards);
         Ok(Box::new(DynamicFilter::new(node, schema, vnodes, self.backfill_rows, &|id| self.table(id))?))
@@ -74,7 +89,7 @@ impl ShardSpec<'_> {
 /// The operator of a chain node; `input` is the schema of the chunks that enter it (on port 0).
 pub fn chain_operator(spec: &ShardSpec<'_>, node: &OperatorNode, input: &SchemaRef) -> Result<Box<dyn Operator>> {
     let operator: Box<dyn Operator> = match &node.kind {
-        OperatorKind::RowId => Box::new(RowIdGenerator::new(node.schema.clone(), spec.shard.index, spec.shards)),
+        OperatorKind::RowId => Box::new(spec.row_id_generator(&node.schema)),
         OperatorKind::Filter { predicate } => Box::new(FilterOperator::new(predicate, input)?),
         OperatorKind::Project { exprs } => Box::new(ProjectOperator::new(exprs, input, node.schema.clone())?),
         OperatorKind::HashAgg(agg) => Box::new(HashAgg::new(agg, input, node.schema.clone(), &|id| spec.table(id))?),
@@ -89,8 +104,7 @@ pub fn chain_operator(spec: &ShardSpec<'_>, node: &OperatorNode, input: &SchemaR
             MaterializeMode::Overwrite => {
                 let table = spec.table(m.table)?;
                 let partial = PartialRows::of(spec.graph, &table)?;
-                let has_row_ids =
-                    partial.is_none() && spec.graph.operators().filter(|kind| matches!(kind, OperatorKind::RowId)).count() == 1;
+                let has_row_ids = partial.is_none() && spec.row_id_generators() == 1;
                 Box::new(OverwriteMaterializer::new(table)?.completing(partial).with_row_ids(has_row_ids))
             }
             MaterializeMode::KeepFirst => Box::new(OverwriteMaterializer::new(spec.table(m.table)?)?.keeping_first()),

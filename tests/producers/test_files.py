@@ -62,3 +62,15 @@ def test_a_slow_writer_gives_no_cut_value(server, folder):
             time.sleep(1.5)
     server.expect("SELECT id FROM t ORDER BY id", [("1",), ("12345",)])
     assert server.rows(server.errors("t")) == []
+
+
+@pytest.mark.cluster_sample
+@pytest.mark.parametrize("kind", ["", "APPEND ONLY"])
+def test_statements_and_a_connector_share_a_table_without_a_key(server, folder, kind):
+    server.run(f"CREATE TABLE t (n INT) {kind} WITH (connector = 'file', path = '{folder}/*.json', poll_interval = '100ms') FORMAT PLAIN ENCODE JSON")
+    server.run("CREATE TABLE feed (n INT) APPEND ONLY", "CREATE SINK s INTO t FROM feed", "CREATE MATERIALIZED VIEW v AS SELECT count(*) FROM t")
+    for step, change in enumerate([lambda: None, server.restart, lambda: server.run("ALTER TABLE t SET PARALLELISM = 3")], 1):
+        change()
+        (folder / f"{step}.json").write_text('{"n": 0}\n' * 100)
+        server.run("INSERT INTO t SELECT generate_series(1, 100)", "INSERT INTO feed SELECT generate_series(1, 100)")
+        server.expect("SELECT count(*), (SELECT count FROM v) FROM t", [(str(300 * step),) * 2])
