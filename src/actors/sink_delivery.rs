@@ -336,6 +336,7 @@ impl SinkDelivery {
         self.text_views().into_iter().for_each(|at| spec.columns[at].data_type = DataType::Utf8);
         let opening = SinkWriterParams {
             timelines: catalog.timelines_of(self.relation),
+            log_end: progress.next,
             created: Epoch(progress.created_epoch as u64),
             relation: self.relation,
             name: format!("eddyline-{}-{:x}", self.relation, progress.created_epoch),

@@ -51,15 +51,19 @@ impl SchemaRegistry {
 
     /// A GET, or with a body a POST. `None`: the registry does not have it. One replica may lag, so the others are asked too.
     async fn request(&self, path: &[&str], body: Option<Value>) -> Result<Option<Value>> {
-        let mut outcome = Err(self.unavailable("it has no URL"));
+        let mut failures = Vec::new();
         for url in &self.urls {
             match self.request_at(url, path, body.as_ref()).await {
-                Err(error) if error.kind() == ErrorKind::Unavailable => outcome = outcome.or(Err(error)),
-                Ok(None) => outcome = Ok(None),
+                Err(error) if error.kind() == ErrorKind::Unavailable => failures.push(error),
+                Ok(None) => {}
                 answered => return answered,
             }
         }
-        outcome
+        // A replica that is down may have a message's schema. A missing subject rejects no message.
+        if failures.len() < self.urls.len() && path.last() == Some(&"latest") {
+            return Ok(None);
+        }
+        failures.into_iter().next().map_or(Ok(None), Err)
     }
 
     async fn request_at(&self, url: &str, path: &[&str], body: Option<&Value>) -> Result<Option<Value>> {

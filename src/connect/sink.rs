@@ -21,6 +21,8 @@ pub struct SinkWriterParams {
     pub timelines: Vec<(i64, eddyline_types::Epoch)>,
     /// The epoch in which the sink began.
     pub created: eddyline_types::Epoch,
+    /// The end of the log when the writer is opened. No earlier writer has sent a change beyond it.
+    pub log_end: i64,
     /// Connector, format and columns.
     pub spec: ConnectorSpec,
     /// The key columns.

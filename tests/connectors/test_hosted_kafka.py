@@ -163,6 +163,13 @@ def test_a_registry_is_a_list_and_the_404_of_a_proxy_is_an_outage(server, broker
     server.expect("SELECT * FROM t", [("7",)])
 
 
+def test_a_lagging_registry_does_not_speak_for_one_that_is_down(server, broker, registry):
+    topic = broker.topic()
+    broker.produce(topic, [b"\0\0\0\0\1" + avro(SCHEMA, id=7)])
+    server.run(f"CREATE TABLE t (id INT) WITH ({broker.options(topic)}) FORMAT PLAIN ENCODE AVRO (schema.registry = 'http://127.0.0.1:{free_port()},{registry.url}')")
+    server.expect("SELECT cause LIKE '%cannot be reached%' FROM eddy_catalog.health WHERE name = 't'", [("t",)])
+
+
 @pytest.mark.cluster_nightly
 def test_glue(server, broker):
     glue, source, target = Glue(), broker.topic(), broker.topic()

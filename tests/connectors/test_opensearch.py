@@ -53,6 +53,7 @@ def test_a_replay_changes_nothing(server, search, proxy):
     until(lambda: answers, [])
     server.expect("SELECT backlog, last_error FROM eddy_catalog.sinks", [("0", None)])
     assert sorted(search.documents("t")) == ["a\\_b_c", "a_b\\_c"]
+    assert server.rows(server.errors("s")) == []
 
 
 def test_columns_choose_the_index_and_the_shard(server, search, proxy):
@@ -68,13 +69,13 @@ def test_columns_choose_the_index_and_the_shard(server, search, proxy):
 
 def test_appends_into_a_data_stream(server, search, proxy):
     search.call("PUT", "_index_template/logs", index_patterns=["logs"], data_stream={})
-    search.call("PUT", "_data_stream/logs")
     answers = [None]
     proxy.intercept = lambda body, forward: forward() and answers.pop() if b'"create"' in body and answers else forward()
     server.run('CREATE TABLE t ("@timestamp" TIMESTAMPTZ) APPEND ONLY', sink(proxy, "index = 'logs'").replace("upsert", "append-only"))
     server.run("INSERT INTO t VALUES ('2024-01-01'), ('2024-01-01')")
     server.expect("SELECT delivered FROM eddy_catalog.sinks", [("2",)])
     assert (answers, len(search.documents("logs"))) == ([], 2)
+    assert "data stream" in server.refusal(sink(proxy, "index = 'logs', primary_key = '@timestamp'").replace("SINK s", "SINK keyed"))[1]
 
 
 def test_an_update_from_outside_and_a_rollover(server, search, proxy):
@@ -88,3 +89,42 @@ def test_an_update_from_outside_and_a_rollover(server, search, proxy):
     server.restart()
     server.run("INSERT INTO t VALUES (2)")
     server.expect("SELECT last_error LIKE '%several indexes%' FROM eddy_catalog.sinks", [("t",)])
+
+
+def test_a_document_of_a_newer_sink_is_not_skipped_in_silence(server, proxy):
+    server.run("CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)", sink(proxy))
+    server.expect("SELECT delivered FROM eddy_catalog.sinks", [("1",)])
+    server.run(sink(proxy).replace("SINK s", "SINK newer"))
+    server.expect("SELECT delivered FROM eddy_catalog.sinks", [("1",)] * 2)
+    server.run("DROP SINK newer", "DELETE FROM t")
+    server.expect(server.errors("s", "message LIKE '%newer sink%'"), [("t",)])
+
+
+@pytest.mark.parametrize(
+    ("mapping", "of", "good", "bad"),
+    [
+        ({"type": "scaled_float", "scaling_factor": 100}, "NUMERIC", "1.15", ["1.239", "1e30"]),
+        ({"type": "half_float"}, "INT", "-2048", ["2049"]),
+        ({"type": "float"}, "INT", "16777218", ["16777217"]),
+        ({"type": "double"}, "BIGINT", "0", ["9007199254740993"]),
+        ({"type": "boolean"}, "TEXT", "true", [""]),
+        ({"type": "keyword", "fields": {"n": {"type": "long"}}}, "TEXT", "1.0", ["9007199254740993.5", "1.55e1"]),
+        ({"type": "integer_range"}, "JSONB", '{"gte": 1}', ['{"gte": 1.5}']),
+    ],
+)
+def test_a_value_that_a_field_would_coerce(server, search, proxy, mapping, of, good, bad):
+    search.call("PUT", "t", mappings={"properties": {"v": mapping}})
+    server.run(f"CREATE TABLE t (id INT PRIMARY KEY, v {of})", sink(proxy), "INSERT INTO t VALUES " + ", ".join(map(str, enumerate([good, *bad]))))
+    server.expect(server.errors("s", "count(*)"), [(str(len(bad)),)])
+    until(lambda: list(search.documents("t")), ["0"])
+
+
+def test_a_pipeline_rejects_rows_and_a_deleted_index_gets_its_mapping(server, search, proxy):
+    search.call("PUT", "_ingest/pipeline/p", processors=[{"convert": {"field": "v", "type": "integer"}}])
+    search.call("PUT", "t", settings={"default_pipeline": "p"})
+    server.run("CREATE TABLE t (id INT PRIMARY KEY, v TEXT)", sink(proxy), "INSERT INTO t VALUES (1, 'x'), (2, '2')")
+    server.expect(server.errors("s", "count(*)"), [("1",)])
+    server.expect("SELECT backlog FROM eddy_catalog.sinks", [("0",)])
+    search.call("DELETE", "t")
+    server.run("INSERT INTO t VALUES (3, '2024-01-01')", "FLUSH", "INSERT INTO t VALUES (4, 'word')")
+    until(lambda: sorted(search.documents("t*")) if search.call("GET", "t*") else [], ["3", "4"])

@@ -18,6 +18,7 @@ async fn writer(folder: &Path, first: i64) -> (FileSinkWriter, Option<i64>) {
         relation: Default::default(),
         name: "s".into(),
         timelines: vec![],
+        log_end: 0,
         created: Default::default(),
         spec,
         key: vec![],

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 /// A longer ID fails the whole request.
 const MAX_ID_BYTES: usize = 512;
 /// Each write from outside, such as `_update_by_query`, adds one to a version. The next change must still outrank it.
-const VERSION_STEP: u64 = 1000;
+pub(super) const VERSION_STEP: u64 = 1000;
 pub(super) const INDEX_NAMES: &str = "up to 255 bytes in lower case, without spaces or \\/*?\"<>|,#: and not starting with ._+-";
 
 pub(super) struct BulkAction {

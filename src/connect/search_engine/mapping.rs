@@ -69,23 +69,53 @@ pub(super) fn missing(wanted: &Value, object: &Value) -> Result<Option<Value>> {
     Ok((!lacking.is_empty()).then(|| lacking.into()))
 }
 
-/// Rejects a value that an integer field would index without its fraction. The server rejects other misfits itself.
-pub(super) fn check(name: &str, value: Datum<'_>, mapping: &Value) -> Result<()> {
-    let kind = mapping["type"].as_str().unwrap_or_default();
-    let is_integer = matches!(kind, "long" | "integer" | "short" | "byte" | "unsigned_long");
-    let has_fraction = match value {
-        _ if !is_integer && mapping["properties"].is_null() => false,
-        Datum::Document(_) => return check(name, Datum::parse_json(&value.to_text()?)?, mapping),
-        Datum::Json(_) => return check(name, value.expanded()?, mapping),
-        Datum::List(items) => return items.into_iter().try_for_each(|item| check(name, item, mapping)),
-        Datum::Record(members) => return members.into_iter().try_for_each(|(name, value)| check(&name, value, field(mapping, &name))),
-        Datum::Null | Datum::Integer(_) => false,
-        Datum::Decimal(digits) => digits.split_once('.').is_some_and(|(_, fraction)| fraction.bytes().any(|digit| digit != b'0')),
-        other => other.to_text()?.trim().parse::<f64>().is_ok_and(|number| number.fract() != 0.0),
+fn has_fraction(number: &str) -> bool {
+    match number.split_once('.').filter(|(_, fraction)| fraction.bytes().all(|digit| digit.is_ascii_digit())) {
+        Some((_, fraction)) => fraction.bytes().any(|digit| digit != b'0'),
+        None => number.parse::<f64>().is_ok_and(|number| number.fract() != 0.0),
+    }
+}
+
+/// Whether a field would index another value. A floating-point field may round any number but one of an integer type.
+fn is_coerced(value: &Datum<'_>, mapping: &Value) -> Result<bool> {
+    let exceeds = |bits: u32| match value {
+        Datum::Integer(number) if *number != 0 => number.unsigned_abs() >> number.trailing_zeros() >> bits != 0,
+        _ => false,
     };
-    if is_integer && has_fraction {
-        Err(rejection(format!("field \"{name}\" has type {kind}, which would drop the value's fraction")))
-    } else {
-        Ok(())
+    Ok(match mapping["type"].as_str().unwrap_or_default() {
+        "long" | "integer" | "short" | "byte" | "unsigned_long" | "integer_range" | "long_range" => {
+            !matches!(value, Datum::Integer(_)) && has_fraction(value.to_text()?.trim())
+        }
+        "half_float" => exceeds(11),
+        "float" => exceeds(f32::MANTISSA_DIGITS),
+        "double" => exceeds(f64::MANTISSA_DIGITS),
+        "scaled_float" => value.to_text()?.trim().parse::<f64>().is_ok_and(|number| {
+            let scaled = number * mapping["scaling_factor"].as_f64().unwrap_or(1.0);
+            (scaled.round() as i64 as f64 - scaled).abs() > scaled.abs() * 4.0 * f64::EPSILON
+        }),
+        "boolean" => value.to_text()?.is_empty(),
+        _ => false,
+    })
+}
+
+/// Rejects a value that a field or one of its subfields would coerce. The server rejects other misfits itself.
+pub(super) fn check(name: &str, value: Datum<'_>, mapping: &Value) -> Result<()> {
+    let is_range = mapping["type"].as_str().is_some_and(|kind| kind.ends_with("_range"));
+    match value {
+        _ if mapping.is_null() || mapping["enabled"] == false => Ok(()),
+        Datum::Null => Ok(()),
+        Datum::Document(_) => check(name, Datum::parse_json(&value.to_text()?)?, mapping),
+        Datum::Json(_) => check(name, value.expanded()?, mapping),
+        Datum::List(items) => items.into_iter().try_for_each(|item| check(name, item, mapping)),
+        Datum::Record(bounds) if is_range => bounds.into_iter().try_for_each(|(_, bound)| check(name, bound, mapping)),
+        Datum::Record(members) => members.into_iter().try_for_each(|(name, value)| check(&name, value, field(mapping, &name))),
+        scalar => {
+            for indexed in mapping["fields"].as_object().into_iter().flat_map(Map::values).chain([mapping]) {
+                if is_coerced(&scalar, indexed)? {
+                    return Err(rejection(format!("field \"{name}\" has type {}, which cannot index the value exactly", indexed["type"])));
+                }
+            }
+            Ok(())
+        }
     }
 }

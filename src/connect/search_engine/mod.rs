@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const OVERLOAD_PAUSE: Duration = Duration::from_secs(2);
-/// How long a mapping is trusted. An index may be rolled over, or deleted.
+/// How long the mappings of an `index_column` are trusted. An index may be rolled over or deleted, so a single one is read for each batch.
 const MAPPING_LIFETIME: Duration = Duration::from_secs(5);
 
 pub(crate) struct SearchSinkSpec {
@@ -29,6 +29,7 @@ pub(crate) struct SearchSinkSpec {
     authorization: Option<String>,
     timeout: Duration,
     is_upsert: bool,
+    has_key: bool,
     index: Option<String>,
     index_column: Option<usize>,
     routing_column: Option<usize>,
@@ -58,6 +59,7 @@ impl SearchSinkSpec {
             authorization,
             timeout: options.timeout("timeout", 60)?,
             is_upsert: is_upsert(spec)?,
+            has_key: is_upsert(spec)? || spec.options.contains_key("primary_key"),
             index: options.text("index").map(str::to_owned),
             index_column: options.column("index_column", spec)?,
             routing_column: options.column("routing_column", spec)?,
@@ -95,7 +97,12 @@ fn reason(error: &Value) -> String {
 /// A closed index, or an alias without a write index, also answers 400.
 fn is_about_row(error: &Value) -> bool {
     let has = |member: &str, words: &[&str]| words.iter().any(|word| error[member].as_str().is_some_and(|text| text.contains(word)));
-    has("type", &["pars", "mapp"]) || has("reason", &["mapper [", "object mapping", "immense term", "Limit of "])
+    has("type", &["pars", "mapp", "routing_missing"]) || has("reason", &["mapper [", "object mapping", "immense term", "Limit of "])
+}
+
+/// The version that a document has, from the error of a conflict.
+fn stored_version(error: &Value) -> Option<u64> {
+    error["reason"].as_str()?.rsplit_once("current version [")?.1.split_once(']')?.0.parse().ok()
 }
 
 struct SearchClient {
@@ -141,10 +148,16 @@ impl SearchClient {
         let known = match self.fields(index).await? {
             Some(known) => known,
             None => {
-                let created = self.request(Method::PUT, &[index], b"{}".to_vec()).await?;
+                let mut created = self.request(Method::PUT, &[index], b"{}".to_vec()).await?;
+                if !self.spec.has_key && reason(&created.json()["error"]).contains("data stream") {
+                    created = self.request(Method::PUT, &["_data_stream", index], Vec::new()).await?;
+                }
                 self.fields(index).await?.ok_or_else(|| self.failure(&created))?
             }
         };
+        if self.spec.has_key && known["_data_stream_timestamp"]["enabled"] == true {
+            return Err(refused(format!("\"{index}\" is a data stream, which needs type = 'append-only' without primary_key")));
+        }
         let Some(missing) = mapping::missing(&self.spec.properties, &known)? else { return Ok(known) };
         let added = self.request(Method::PUT, &[index, "_mapping"], json!({ "properties": missing }).to_string().into()).await?;
         self.fields(index).await?.filter(|_| added.is_success()).ok_or_else(|| self.failure(&added))
@@ -169,13 +182,15 @@ pub(crate) async fn check_connection(sink: ConnectorSpec) -> Result<Vec<String>>
 pub(crate) struct SearchWriter {
     client: SearchClient,
     sink: SinkWriterParams,
+    /// This sink has sent no change from this position on.
+    sent_end: i64,
     /// By index, with the time at which it was read.
     mappings: BTreeMap<String, (Value, clock::Instant)>,
 }
 
 impl SearchWriter {
     pub async fn open(sink: SinkWriterParams) -> Result<Self> {
-        Ok(SearchWriter { client: SearchClient::new(&sink.spec)?, sink, mappings: BTreeMap::new() })
+        Ok(SearchWriter { client: SearchClient::new(&sink.spec)?, sent_end: sink.log_end, sink, mappings: BTreeMap::new() })
     }
 
     /// Status 200 says nothing of the items.
@@ -188,14 +203,23 @@ impl SearchWriter {
             let error = self.client.failure(response);
             return if response.status == 429 { Ok(SinkWriteOutcome::RetryAfter(pause, error)) } else { Err(error) };
         };
+        // The error of an ingest pipeline has no type of its own. It is about the row if the index takes other documents.
+        let is_taken = |item: &Value| ["index", "create"].iter().any(|name| matches!(item[name]["status"].as_u64(), Some(200..300 | 409)));
+        let takes_others = self.client.spec.index.is_some() && items.iter().any(is_taken);
         let mut rejected = Vec::new();
         for (action, item) in actions.iter().zip(items) {
             let item = item.as_object().and_then(|item| item.values().next()).unwrap_or(item);
             let error = &item["error"];
             match item["status"].as_u64() {
+                Some(409) if stored_version(error) > Some(self.sink.version_at(self.sent_end, actions::VERSION_STEP)) => {
+                    rejected.push((action.row, rejection("another writer, such as a newer sink, has given the document a higher version")));
+                }
                 Some(200..300 | 409) => {}
+                Some(500) if error["type"] == "fail_processor_exception" => rejected.push((action.row, rejection(reason(error)))),
                 Some(404) if error.is_null() => {}
-                Some(400) if is_about_row(error) => rejected.push((action.row, rejection(reason(error)))),
+                Some(400) if is_about_row(error) || takes_others && error["type"] == "illegal_argument_exception" => {
+                    rejected.push((action.row, rejection(reason(error))))
+                }
                 Some(429) => return Ok(SinkWriteOutcome::RetryAfter(OVERLOAD_PAUSE, self.client.http.error(reason(error)))),
                 _ => return Err(self.client.http.error(reason(error))),
             }
@@ -215,7 +239,8 @@ impl SinkWriter for SearchWriter {
     }
 
     async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
-        self.mappings.retain(|_, (_, read_at)| read_at.elapsed() < MAPPING_LIFETIME);
+        self.sent_end = self.sent_end.max(changes.end);
+        self.mappings.retain(|_, (_, read_at)| self.client.spec.index.is_none() && read_at.elapsed() < MAPPING_LIFETIME);
         for index in self.indexes(&changes) {
             if !self.mappings.contains_key(&index) {
                 let mapping = self.client.prepare(&index).await?;

@@ -152,7 +152,7 @@ pub(crate) fn bind_relation(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bo
     }
     if tree.without_columns.is_some() {
         let spec = connector(binder, tree)?.ok_or_else(no_connector)?;
-        if ["kafka", "nats", "kinesis", "file", "s3", "gcs", "azblob", "iceberg"].contains(&spec.connector.as_str())
+        if ["kafka", "nats", "mqtt", "kinesis", "file", "s3", "gcs", "azblob", "iceberg"].contains(&spec.connector.as_str())
             || spec.encode_options.keys().any(|name| name.starts_with("schema."))
         {
             return Ok(BoundStatement::FindColumns { spec: Box::new(spec), create: Box::new(binder.parsed.clone()) });
