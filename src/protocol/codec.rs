@@ -15,7 +15,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cell::Cell;
 
 /// The newest version. All from 1 on are read.
-pub const VERSION: u8 = 25;
+pub const VERSION: u8 = 26;
 /// From this version on, SSTs have packed blocks and plans may have partial and shared operators.
 pub const PACKED: u8 = 16;
 /// From this version on, each database has its own privileges and default privileges.
@@ -42,6 +42,8 @@ pub const PREFIX_DISTRIBUTION: u8 = 23;
 pub const TEXT_SEARCH: u8 = 24;
 /// From this version on, functions in other languages, chat models and `halfvec` exist.
 pub const PROCEDURAL_FUNCTIONS: u8 = 25;
+/// From this version on, each definition of such a function has a revision.
+pub const FUNCTION_REVISIONS: u8 = 26;
 /// The oldest that is written: that of the previous release.
 pub const BASELINE: u8 = 10;
 /// Part of every error about an unknown, higher format version.

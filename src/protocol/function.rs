@@ -49,6 +49,9 @@ pub struct ProceduralDef {
     /// For one call, or one request to a server.
     pub timeout_ms: u64,
     pub memory_bytes: u64,
+    /// Random for each CREATE. Definitions with equal text must not share runtimes, which have global state such as a loaded model.
+    #[serde(deserialize_with = "since::<26, _, _>", serialize_with = "added_in::<26, _, _>")]
+    pub revision: u64,
 }
 
 /// A function in another language as it is called: with columns of arguments, for one result per row.

@@ -16,7 +16,7 @@ pub const PROTOCOL_VERSION: u32 = 1;
 /// The oldest version that is understood: that of the release before this one.
 pub const OLDEST_VERSION: u32 = 1;
 /// The newest version of the payload codec that this program reads.
-pub const CODEC_VERSION: u8 = 25;
+pub const CODEC_VERSION: u8 = 26;
 /// What release b363a0d reads. Its handshake names no codec version.
 const UNANNOUNCED_CODEC: u8 = 10;
 const MAGIC: u32 = 0xEDD1_11E5;

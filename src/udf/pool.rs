@@ -39,7 +39,13 @@ fn pool_of(routine: &Arc<Routine>) -> Arc<RoutinePool> {
             idle: Mutex::default(),
         })
     };
-    POOLS.lock().entry(routine.clone()).or_insert_with(new).clone()
+    let mut pools = POOLS.lock();
+    if !pools.contains_key(routine) {
+        // Otherwise each edit of a function would hold its workers until they expire.
+        let is_earlier = |other: &Routine| other.function.name == routine.function.name && other.definition != routine.definition;
+        pools.iter().filter(|(other, _)| is_earlier(other)).for_each(|(_, pool)| pool.idle.lock().clear());
+    }
+    pools.entry(routine.clone()).or_insert_with(new).clone()
 }
 
 /// Ends the idle runtimes of a pool, and then the pool.

@@ -82,6 +82,12 @@ class Workload:
         self.path.with_suffix(".new").write_text(str(self.generation))
         self.path.with_suffix(".new").replace(self.path)
 
+    def wait_for_calls(self):
+        """A backlog may not show in its view, and must end in its generation. A restarted shard reports it from its first barrier on."""
+        for _ in range(2):
+            self.server.run("FLUSH")
+            self.server.expect("SELECT name FROM eddy_catalog.jobs WHERE reason IS NOT NULL", [])
+
     def run(self, *statements):
         self.server.run("BEGIN", *statements, "COMMIT")
         self.postgres.run(*statements)
@@ -144,7 +150,7 @@ def test_views_equal_their_queries_over_the_stored_results(server, postgres, tmp
             workload.run("DELETE FROM a", "DELETE FROM b")
         if is_outage:
             flight.start()
-            server.expect("SELECT name FROM eddy_catalog.jobs WHERE reason IS NOT NULL", [])
+        workload.wait_for_calls()
         for view, query in views.items():
             expected = sorted(postgres.rows(with_calls(query, lambda x, generation: f"f({x}, {generation})")), key=repr)
             server.expect(f"SELECT * FROM {view}", lambda rows, expected=expected: sorted(rows, key=repr) == expected)

@@ -1,8 +1,11 @@
 """CREATE OR REPLACE FUNCTION, and the definitions that call the function."""
 
+import subprocess
+
 import pytest
 
-from harness import connect
+from harness import connect, until
+from harness.processes import is_running
 
 pytestmark = pytest.mark.cluster_nightly
 
@@ -94,3 +97,55 @@ def test_drop_names_the_relations_that_still_call_the_function(server):
     server.run(replace("x"), *(f"CREATE TABLE {name} ({columns})" for name, columns in callers.items()))
     server.run("CREATE TABLE other (f int CHECK (f > 0))", "CREATE INDEX by_f ON other (f(f))")
     assert set(server.notices("DROP FUNCTION f").split('"')[1::2]) == {*callers, "by_f"}
+
+
+def test_a_function_that_is_created_again_is_like_a_replacement(server):
+    server.run(replace("x"), "CREATE TABLE t (a int CHECK (f(a) > 0))", "DROP FUNCTION f")
+    assert server.refusal("CREATE FUNCTION f(x int) RETURNS int LANGUAGE javascript AS 'return x'")[0] == "2BP01"
+    server.run(replace("-x"), "INSERT INTO t VALUES (-1)")
+    assert server.refusal("INSERT INTO t VALUES (1)")[0] == "23514"
+
+
+@pytest.mark.cluster_sample
+def test_unchanged_text_loads_a_new_model(server, tmp_path):
+    (model := tmp_path / "model").write_text("1")
+    source = f"import os\nM = int(open('{model}').read())\ndef f(x): return [M, os.getpid()]"
+    function, view = f"CREATE OR REPLACE FUNCTION f(x int) RETURNS int[] LANGUAGE python AS $${source}$$", "CREATE MATERIALIZED VIEW v AS SELECT f(n) FROM t"
+    server.run("CREATE TABLE t (n int PRIMARY KEY)", "INSERT INTO t SELECT generate_series(1, 300)", function, view)
+    for version, statements in [("2", [function]), ("3", ["DROP FUNCTION f CASCADE", function, view])]:
+        [(worker,)] = server.rows("SELECT (f(0))[2]")
+        model.write_text(version)
+        server.run(*statements)
+        assert server.rows("SELECT f[1], count(*) FROM v GROUP BY 1") == [(version, "300")]
+        until(lambda worker=worker: is_running(worker), False)
+
+
+def test_equal_functions_share_no_state(server):
+    definition = "previous(x int) RETURNS int LANGUAGE javascript AS 'let last; export function previous(x) { [x, last] = [last, x]; return x }'"
+    server.run("CREATE SCHEMA s", f"CREATE FUNCTION {definition}", f"CREATE FUNCTION s.{definition}", "SELECT previous(1)")
+    assert server.rows("SELECT s.previous(2)") == [(None,)]
+    assert server.refusal(f"CREATE OR REPLACE AGGREGATE {definition}")[0] == "42809"
+
+
+def test_a_domain_inside_a_composite_type_follows(server):
+    server.run(replace("x"), "CREATE DOMAIN d AS int CHECK (f(VALUE) > 0)", "CREATE TYPE pair AS (x d)", "CREATE TABLE t (a int, p pair)")
+    server.run("CREATE MATERIALIZED VIEW v AS SELECT ROW(a)::pair AS p FROM t", replace("-x"), "INSERT INTO t VALUES (-1, ROW(-1))")
+    assert [server.refusal(sql)[0] for sql in ["INSERT INTO t VALUES (-1, ROW(1))", "SELECT ROW(1)::pair"]] == ["23514"] * 2
+    assert server.rows("SELECT * FROM v") == [("(-1)",)]
+
+
+def test_a_rewrite_keeps_generated_values_whose_inputs_stay(server):
+    server.run(replace("x"), "CREATE TABLE t (a int, z int, g int GENERATED ALWAYS AS (f(a)) STORED)", "INSERT INTO t VALUES (1)", replace("x * 10"))
+    server.run("ALTER TABLE t ALTER z TYPE bigint")
+    assert server.rows("SELECT g FROM t") == [("1",)]
+    server.run("ALTER TABLE t ALTER a TYPE int USING 2")
+    assert server.rows("SELECT g FROM t") == [("20",)]
+
+
+def test_pg_dump_restores_bodies_with_unqualified_names(server):
+    server.run(replace("x"), replace("f(x) + 1", "g"), "CREATE TABLE t (a int CHECK (g(a) > 0), b int GENERATED ALWAYS AS (g(a)) STORED)", "INSERT INTO t VALUES (1)")
+    server.run("CREATE FUNCTION total() RETURNS bigint LANGUAGE sql AS 'SELECT sum(b) FROM t'", "CREATE MATERIALIZED VIEW v AS SELECT g(b) FROM t", "CREATE DATABASE other")
+    restored = server.url.replace("/dev", "/other")
+    subprocess.run(["psql", "-qvON_ERROR_STOP=1", restored], input=subprocess.check_output(["pg_dump", server.url]), check=True)
+    server.connection = connect(restored)
+    assert server.rows("SELECT total(), g FROM v") == [("2", "3")]

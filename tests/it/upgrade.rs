@@ -184,8 +184,10 @@ async fn text_search_values_and_gin_indexes_are_stored() {
 
 #[tokio::test]
 async fn functions_their_results_and_half_vectors_are_stored() {
-    let dir = copy_of("functions/codec-25");
-    check(&TestServer::start(dir.path()), "functions", "codec-25").await;
+    for release in ["codec-25", "codec-26"] {
+        let dir = copy_of(&format!("functions/{release}"));
+        check(&TestServer::start(dir.path()), "functions", release).await;
+    }
 }
 
 #[tokio::test]

@@ -217,3 +217,25 @@ def test_content_in_parts_is_joined_and_constraints_show_no_key(server, model):
     server.run(f"CREATE TABLE t (a text CHECK ({call.replace('{})', 'a)')} = 'OK'))", f"CREATE DOMAIN d AS text CHECK ({call.replace('{})', 'VALUE)')} = 'OK')")
     shown = server.rows("SELECT pg_get_constraintdef(oid), c::text FROM pg_constraint c WHERE contype = 'c'")
     assert (len(shown), "hush" in str(shown + server.rows("SELECT * FROM information_schema.check_constraints"))) == (2, False)
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("SELECT marked({chat}) FROM docs", ["A!", "B!"]),
+        ("SELECT marked(a) FROM (SELECT {chat} AS a FROM docs) s", ["A!", "B!"]),
+        ("SELECT coalesce({chat}, marked(body)) FROM docs", ["A", "B"]),
+        ("SELECT CASE WHEN {chat} = 'A' THEN marked({chat}) ELSE 'b' END FROM docs", ["A!", "b"]),
+        ("SELECT CASE WHEN id = 1 THEN marked({chat}) ELSE '' END FROM docs", ["", "A!"]),
+    ],
+)
+def test_a_function_takes_an_answer(server, model, query, expected):
+    server.run("CREATE TABLE docs (id int PRIMARY KEY, body text)", "CREATE FUNCTION marked(x text) RETURNS text STRICT LANGUAGE javascript AS $$return x + '!'$$")
+    server.run("CREATE MATERIALIZED VIEW v AS " + query.format(chat=f"openai_chat({model.options()}, body)"))
+    chain = f"openai_chat({model.options()}, marked(openai_chat({model.options()}, body)))"
+    assert "chain of model calls" in server.refusal(f"CREATE MATERIALIZED VIEW w AS SELECT {chain} FROM docs")[1]
+    insert(server, "ab")
+    server.expect("SELECT * FROM v ORDER BY 1", [(text,) for text in expected])
+    until(lambda: sorted(model.texts()), [text[0].lower() for text in expected if text])
+    server.run("DELETE FROM docs")
+    server.expect("SELECT * FROM v", [])

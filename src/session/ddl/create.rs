@@ -11,7 +11,7 @@ use eddyline_connect::Redactor;
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::backfill::JobOptions;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::codec::ONLINE_CHANGES;
+use eddyline_protocol::codec::{FUNCTION_REVISIONS, ONLINE_CHANGES};
 use eddyline_protocol::database::stored_schema;
 use eddyline_protocol::plan::FragmentHead;
 use eddyline_protocol::replacement::PendingReplacement;
@@ -38,7 +38,13 @@ pub(crate) fn new_relation(session: &Session, create: &CreateRelation) -> Result
         created_ms: clock::unix_millis(),
         ..relation.clone()
     };
-    let new = NewRelation::new(stored(&create.relation), create.graph.clone(), session.variables.shards()?);
+    let mut relation = stored(&create.relation);
+    if let Some(definition) = relation.function.as_mut().and_then(|function| function.procedural.as_mut())
+        && session.frontend.catalog().codec >= FUNCTION_REVISIONS
+    {
+        definition.revision = eddyline_env::random::next_u64();
+    }
+    let new = NewRelation::new(relation, create.graph.clone(), session.variables.shards()?);
     let options = JobOptions { backfill_rate_limit: session.variables.backfill_rate_limit(), ..JobOptions::default() };
     let options = Some(options).filter(|_| session.frontend.catalog().codec >= ONLINE_CHANGES).unwrap_or_default();
     Ok(NewRelation { options, sequences: create.sequences.iter().map(stored).collect(), ..new })
@@ -83,15 +89,15 @@ impl DdlRun<'_> {
             return session.view.simulate(&NewRelation { staging, ..new });
         }
         self.notices.extend(check_connector(session, relation, None, cancel).await?);
-        if let Some(routine) = relation.function.as_ref().and_then(eddyline_protocol::function::Routine::of)
-            && session.variables.is_on("check_function_bodies")
-        {
-            cancel.race(eddyline_udf::check(&Arc::new(routine))).await?;
-        }
         if relation.cdc_source().is_some() {
             self.notices.extend(self.upstream.attach(session, relation, replaces.is_none(), cancel).await?);
         }
         let mut new = new_relation(session, create)?;
+        if let Some(routine) = new.relation.function.as_ref().and_then(eddyline_protocol::function::Routine::of)
+            && session.variables.is_on("check_function_bodies")
+        {
+            cancel.race(eddyline_udf::check(&Arc::new(routine))).await?;
+        }
         if session.transaction.is_open() {
             new.staging = Some(StagingOwner { replaces, ..staging::begin(session, &new, cancel).await? });
         }

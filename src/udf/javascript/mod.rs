@@ -233,7 +233,8 @@ impl<'js> Script<'_, 'js> {
         };
         // Without memory for an error object, the engine throws null.
         if message.ends_with("out of memory") || thrown.is_null() {
-            return (runtime::memory_limit(self.routine), true);
+            let error = runtime::memory_limit(self.routine);
+            return (if thrown.is_null() { error.with_detail("A function that throws null gets this error too.") } else { error }, true);
         }
         let frames = stack.iter().flat_map(|stack| stack.lines()).filter(|frame| !frame.contains("eval_script"));
         (

@@ -194,11 +194,11 @@ impl ReplacementCatalogs {
         })
     }
 
-    /// A domain that a job casts to, and whose constraints call the replaced function.
+    /// A domain or composite type that a job casts to, and whose constraints call the replaced function.
     fn changed_domain(&self, old: &Relation) -> Option<&Arc<Relation>> {
         self.before.relations.get(&self.root)?.function.as_ref().and(old.query.as_ref()).and(self.before.jobs.get(&old.id.into()))?;
         let mut inputs = old.depends_on.iter().filter_map(|id| self.before.relations.get(id));
-        inputs.find(|input| input.as_domain().is_some() && self.before.with_dependents([self.root]).contains(&input.id))
+        inputs.find(|input| input.kind == RelationKind::Type && self.before.with_dependents([self.root]).contains(&input.id))
     }
 
     fn has_same_query(&self, session: &Session, old: &Relation, new: &CreateRelation) -> bool {

@@ -10,12 +10,12 @@ use eddyline_protocol::constraint::{CheckConstraint, KeyPart};
 use eddyline_protocol::domain_type::DomainType;
 use eddyline_protocol::function::FunctionDef;
 use eddyline_protocol::role::ROOT;
-use eddyline_protocol::{Catalog, ColumnDef, Relation};
+use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::tokenizer::Token;
 use std::sync::Arc;
 
-/// The steps and notices that go before the replacement of `old`. `reads` are the dependencies of `new`.
+/// The steps and notices that go before the replacement or creation of `old`. `reads` are the dependencies of `new`.
 pub(super) fn follow_replacement(binder: &Binder<'_>, old: &Relation, new: &FunctionDef, reads: &[ObjectId]) -> Result<DdlStatement> {
     let before = binder.context.catalog;
     let is_procedural = |function: &FunctionDef| function.procedural.is_some();
@@ -27,12 +27,12 @@ pub(super) fn follow_replacement(binder: &Binder<'_>, old: &Relation, new: &Func
     let mut after = before.clone();
     after.relations.insert(old.id, Arc::new(Relation { function: Some(new.clone()), ..old.clone() }));
     let dependents = before.with_dependents([old.id]);
-    let domains = Vec::from_iter(dependents.iter().filter_map(|id| before.relations.get(id)).filter(|of| of.as_domain().is_some()));
+    let domains = Vec::from_iter(dependents.iter().filter_map(|id| before.relations.get(id)).filter(|of| of.kind == RelationKind::Type));
     let mut callers = FunctionCallers {
         binder,
         replaced: old,
         after,
-        changed: functions(&dependents),
+        changed: [functions(&dependents), vec![(&*old.schema_name, new)]].concat(),
         domains: domains.clone(),
         is_inlined: !is_procedural(new) && !functions(reads).iter().any(|(_, function)| is_procedural(function)),
         notices: Vec::new(),
@@ -59,7 +59,7 @@ struct FunctionCallers<'a> {
     after: Catalog,
     /// The replaced function and those that call it, with their schemas.
     changed: Vec<(&'a str, &'a FunctionDef)>,
-    /// The domains that call them.
+    /// The domains that call them, and the composite types with such fields.
     domains: Vec<&'a Arc<Relation>>,
     /// The new definition is SQL throughout.
     is_inlined: bool,
@@ -97,6 +97,11 @@ fn uses(text: &str, of: &Relation, catalog: &Catalog, functions: &[(&str, &Funct
     })
 }
 
+/// A test that is far cheaper than [`uses`].
+fn may_name(text: &str, name: &str) -> bool {
+    text.to_lowercase().contains(&name.to_lowercase().replace('"', "\"\""))
+}
+
 fn index_expressions(of: &Relation) -> impl Iterator<Item = &String> {
     of.index.iter().flat_map(|index| {
         let keys = index.details.keys.iter().filter_map(|key| if let KeyPart::Expression(expr) = &key.value { Some(expr) } else { None });
@@ -123,6 +128,11 @@ pub(super) fn remaining_callers(catalog: &Catalog, dropped: &[Arc<Relation>]) ->
 impl FunctionCallers<'_> {
     /// Whether an expression calls a changed function. Fails if it no longer could.
     fn is_affected(&self, text: &str, of: &Relation, what: std::fmt::Arguments<'_>) -> Result<bool> {
+        if self.domains.is_empty() && !self.changed.iter().any(|(_, function)| may_name(text, &function.name)) {
+            return Ok(false);
+        }
+        // A new function must not capture the calls of another.
+        let text = &qualify::qualified(text, self.binder.context.catalog, Some(of), &[]);
         let is_affected = uses(text, of, &self.after, &self.changed, &self.domains);
         if is_affected && !self.is_inlined {
             let message = format!("cannot replace function {} because other objects depend on it", self.replaced.name);
@@ -146,7 +156,7 @@ impl FunctionCallers<'_> {
                     error.message()
                 ));
             }
-            column.domain.iter_mut().try_for_each(|domain| self.follow_domain(domain, was))?;
+            self.follow_type(column, was)?;
         }
         for text in index_expressions(was) {
             if self.is_affected(text, was, format_args!("Index {}", was.name))? {
@@ -157,10 +167,20 @@ impl FunctionCallers<'_> {
         Ok(now)
     }
 
+    fn follow_type(&mut self, column: &mut ColumnDef, of: &Relation) -> Result<()> {
+        column.domain.iter_mut().try_for_each(|domain| self.follow_domain(domain, of))?;
+        let mut fields = column.declared.iter_mut().flat_map(|declared| &mut Arc::make_mut(declared).fields);
+        fields.try_for_each(|field| self.follow_type(field, of))
+    }
+
     /// Each column has its own copy of its domain.
     fn follow_domain(&mut self, domain: &mut Arc<DomainType>, of: &Relation) -> Result<()> {
-        let domain = Arc::make_mut(domain);
+        // A domain's own copy has no ID. A replacement binds its function a second time, in a catalog without the domain.
         let mut own = self.after.relations.get(&domain.of.id).map_or(of, AsRef::as_ref).clone();
+        if own.as_domain().is_none() {
+            return Ok(());
+        }
+        let domain = Arc::make_mut(domain);
         own.columns = Vec::from_iter(own.as_domain().map(|(_, base)| ColumnDef { name: "value".into(), hidden: false, ..base }));
         self.recompile(&mut domain.checks, &own)?;
         domain.parent.iter_mut().try_for_each(|parent| self.follow_domain(parent, of))

@@ -5,9 +5,10 @@ use crate::bind::Binder;
 use crate::bind::expr::{TypedExpr, null};
 use crate::bind::query::scope::FromItem;
 use crate::parse::{StatementTree, fold, parse};
-use crate::statement::{BoundStatement, CreateRelation};
+use crate::statement::{BoundStatement, CreateRelation, DdlStep};
 use eddyline_expr::assignment::is_assignable;
 use eddyline_expr::{pg_types, registry};
+use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::function::{ArgumentDef, FunctionDef, FunctionReturns};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Relation, RelationKind};
@@ -50,10 +51,15 @@ pub(super) fn create(
     let earlier = function.arguments.iter().map(|a| ArgumentDef { data_type: legacy_storage(&a.data_type), ..a.clone() });
     let existing =
         binder.relation(&place).or_else(|_| binder.relation(&name_with(&Vec::from_iter(earlier)))).ok().filter(|r| r.function.is_some());
-    let planned = checked(binder, &function)?;
+    let schema = binder.qualified(name)?.schema;
+    let planned = checked(binder, &binder.resolvable(&function, schema.as_deref().unwrap_or(DEFAULT_SCHEMA)))?;
     if let Some(existing) = &existing
         && or_replace
     {
+        let is_aggregate = |of: &FunctionDef| of.procedural.as_ref().is_some_and(|definition| definition.is_aggregate);
+        if existing.function.as_ref().is_some_and(is_aggregate) != is_aggregate(&function) {
+            return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "cannot change routine kind").with_hint("Drop it first."));
+        }
         let mut ddl = super::function_callers::follow_replacement(binder, existing, &function, &planned)?;
         // A replacement keeps the owner, the privileges and the name. Only one of an earlier release may need a new name.
         let is_shared =
@@ -92,10 +98,16 @@ pub(super) fn create(
     if planned.iter().any(|id| binder.context.catalog.relations.get(id).is_some_and(|r| r.is_temporary())) {
         return Err(Error::unsupported("functions must not use temporary tables"));
     }
+    // Tables may still call a dropped function of this name.
+    let mut callers = super::function_callers::follow_replacement(binder, &relation, &function, &planned)?;
     relation.depends_on = planned;
     relation.function = Some(function);
     let create = CreateRelation { relation, graph: None, exists: false, if_not_exists: false, notices: Vec::new(), sequences: Vec::new() };
-    Ok(BoundStatement::CreateRelation(Box::new(create)))
+    if callers.steps.is_empty() {
+        return Ok(BoundStatement::CreateRelation(Box::new(create)));
+    }
+    callers.steps.push(DdlStep::Create(Box::new(create)));
+    Ok(callers.into())
 }
 
 /// The type of an argument or a result: any that has no name in the catalog.
@@ -264,6 +276,15 @@ impl Binder<'_> {
         schemas.into_iter().flat_map(move |s| named().filter(move |(r, _)| r.schema_name == s))
     }
 
+    /// A script of pg_dump has no search path, and expects that no body is bound. There, names mean what they do in the function's schema.
+    fn resolvable(&self, function: &FunctionDef, schema: &str) -> FunctionDef {
+        let mut function = function.clone();
+        if function.procedural.is_none() && self.context.search_path.is_empty() {
+            function.body = super::qualify::qualified_in(&function.body, self.context.catalog, schema);
+        }
+        function
+    }
+
     /// Resolves a call to a user-defined function, if one matches.
     pub(crate) fn called(&self, name: &ObjectName, arguments: usize) -> Result<Option<FunctionDef>> {
         let Ok(qualified) = self.qualified(name) else { return Ok(None) };
@@ -278,7 +299,7 @@ impl Binder<'_> {
         self.check_privilege(Privilege::Usage, &PrivilegeObject::Schema(relation.schema_name.clone()))?;
         self.check_privilege(Privilege::Execute, &PrivilegeObject::Relation(relation.id))?;
         self.reads.borrow_mut().insert(relation.id);
-        Ok(Some(function.clone()))
+        Ok(Some(self.resolvable(function, &relation.schema_name)))
     }
 }
 

@@ -117,6 +117,7 @@ pub(crate) fn bind_create(binder: &Binder<'_>, tree: &FunctionTree) -> Result<Bo
         is_batched: false,
         timeout_ms: DEFAULT_TIMEOUT_MS,
         memory_bytes: 0,
+        revision: 0,
     };
     apply_options(&mut definition, &tree.options.clone().unwrap_or_default(), is_scalar && !tree.is_aggregate && !arguments.is_empty())?;
     check_privileges(binder, &definition)?;

@@ -71,7 +71,9 @@ pub(crate) fn bind_drop(binder: &Binder<'_>, names: &[ObjectName], if_exists: bo
             .with_detail(format!("{} {name}.{} depends on schema {name}", first.kind.name(), first.name))
             .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
     }
-    let mut steps = drop_steps(binder, &dependents_first(binder, &inside), cascade)?;
+    let dropped = dependents_first(binder, &inside);
+    notices.extend(super::function_callers::remaining_callers(binder.context.catalog, &dropped));
+    let mut steps = drop_steps(binder, &dropped, cascade)?;
     steps.extend(schemas.into_iter().map(|name| DdlStep::Change(CatalogChange::DropSchema(name))));
     Ok(DdlStatement { notices, ..DdlStatement::new("DROP SCHEMA", steps) }.into())
 }

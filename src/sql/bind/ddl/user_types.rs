@@ -63,6 +63,15 @@ pub(crate) fn bind_create(binder: &Binder<'_>, name: &ast::ObjectName, represent
     let mut relation = new_type(binder, name)?;
     Arc::make_mut(column.declared.get_or_insert_default()).name = display_name(&relation);
     relation.columns = vec![ColumnDef { hidden: true, ..column }];
+    // The replacement of a function that a field's domain calls must reach the views that cast to this type.
+    let is_dependent_type = |of: &Arc<Relation>| of.kind == RelationKind::Type && !of.depends_on.is_empty();
+    relation.depends_on = binder
+        .reads
+        .borrow()
+        .iter()
+        .copied()
+        .filter(|id| binder.context.catalog.relations.get(id).is_some_and(is_dependent_type))
+        .collect();
     Ok(super::create::created(relation, None, false, Vec::new()))
 }
 

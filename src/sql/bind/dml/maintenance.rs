@@ -144,7 +144,12 @@ pub(crate) fn converted_rows(
     for (position, column) in new.columns.iter().enumerate().take(old.columns.len()) {
         // Neither can be computed again, and dependents know rows by their IDs.
         let is_processing_time = |expr: &Expr| expr.has(|part| matches!(part, Expr::ScalarFunction(call) if call.name() == PROCTIME));
-        if column.is_row_id() || column.generated.is_some() && values.get(&position).is_some_and(is_processing_time) {
+        // Its function may have been replaced since the row was written.
+        let is_unaffected = |expr: &Expr| {
+            conversions.keys().all(|at| *at != position && values.get(at).is_none_or(|input| !expr.has(|part| part == input)))
+        };
+        let stays = |expr: &Expr| is_processing_time(expr) || !column.hidden && is_unaffected(expr);
+        if column.is_row_id() || column.generated.is_some() && values.get(&position).is_some_and(stays) {
             values.insert(position, datafusion::logical_expr::cast(stored[position].clone(), column.data_type.clone()));
         }
     }

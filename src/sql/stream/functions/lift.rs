@@ -2,7 +2,7 @@
 
 use super::aggregates::AggregatePlanner;
 use crate::bind::expr::short_circuits::{ConditionalRewrite, all_in_order};
-use crate::bind::expr::when;
+use crate::bind::expr::{embeddings, when};
 use crate::bind::plans::columns;
 use crate::routines::{as_aggregate, as_call, has_call, plan_calls};
 use crate::stream::lower::refused;
@@ -45,6 +45,12 @@ struct ExtendedInput<'l, 'a> {
     lifter: &'l mut CallLifter<'a>,
     plan: Arc<LogicalPlan>,
     calls: Vec<(Expr, Vec<Expr>, Expr)>,
+    /// Model calls get projections too.
+    lifts_models: bool,
+}
+
+fn is_model_call(expr: &Expr) -> bool {
+    embeddings::as_call(expr).is_some()
 }
 
 fn reads_only(expr: &Expr, schema: &DFSchema) -> bool {
@@ -55,8 +61,24 @@ impl ExtendedInput<'_, '_> {
     /// Replaces the calls that read only this input.
     fn lift(&mut self, expr: Expr, conditions: &[Expr]) -> Result<Expr> {
         let schema = self.plan.schema().clone();
-        let is_target = |part: &Expr| as_call(part).is_some() && reads_only(part, &schema);
+        let lifts_models = self.lifts_models;
+        let is_target = |part: &Expr| (as_call(part).is_some() || lifts_models && is_model_call(part)) && reads_only(part, &schema);
         ConditionalRewrite { is_target: &is_target, replace: &mut |call, conditions| self.add(call, conditions) }.apply(expr, conditions)
+    }
+
+    /// A pending result is NULL. Across projections, nothing would keep that from deciding what another model is sent.
+    fn check_models_are_independent(&self) -> Result<()> {
+        let mut pending = Vec::new();
+        for (call, conditions, column) in &self.calls {
+            let reads_pending = conditions.iter().chain([call]).any(|expr| expr.has(|part| pending.contains(&part)));
+            if reads_pending && is_model_call(call) {
+                let error =
+                    refused("a chain of model calls beside a function of their results", "Put the first call into a materialized view.");
+                return Err(DataFusionError::External(Box::new(error)));
+            }
+            pending.extend((reads_pending || is_model_call(call)).then_some(column));
+        }
+        Ok(())
     }
 
     fn add(&mut self, call: Expr, conditions: &[Expr]) -> Result<Expr> {
@@ -105,11 +127,19 @@ impl CallLifter<'_> {
     }
 
     fn extend<'e>(&mut self, input: Arc<LogicalPlan>, exprs: impl IntoIterator<Item = &'e mut Expr>) -> Result<Arc<LogicalPlan>> {
-        let mut input = ExtendedInput { lifter: self, plan: input, calls: Vec::new() };
-        for expr in exprs {
-            *expr = input.lift(std::mem::take(expr), &[])?;
+        let exprs = Vec::from_iter(exprs);
+        let lift_all =
+            |input: &mut ExtendedInput<'_, '_>| exprs.iter().map(|expr| input.lift(Expr::clone(expr), &[])).collect::<Result<Vec<_>>>();
+        let mut extended = ExtendedInput { lifter: self, plan: input.clone(), calls: Vec::new(), lifts_models: false };
+        let mut lifted = lift_all(&mut extended)?;
+        // A model's result that a function needs is computed below it, once for all its uses.
+        if extended.calls.iter().any(|(call, conditions, _)| conditions.iter().chain([call]).any(|expr| expr.has(is_model_call))) {
+            extended = ExtendedInput { lifter: extended.lifter, plan: input, calls: Vec::new(), lifts_models: true };
+            lifted = lift_all(&mut extended)?;
+            extended.check_models_are_independent()?;
         }
-        Ok(input.plan)
+        exprs.into_iter().zip(lifted).for_each(|(expr, lifted)| *expr = lifted);
+        Ok(extended.plan)
     }
 
     pub(super) fn node(&mut self, plan: LogicalPlan) -> Result<LogicalPlan> {
