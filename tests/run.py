@@ -20,7 +20,7 @@ from lint import lint
 
 PHASES = {"standalone": {}, "cluster": {"TESTED_CLUSTER": "1"}, "models": {"REAL_MODEL": "1"}}
 # The sizes of tests, by phase, where they are not the tests' defaults. The caller's variables override them.
-QUICK_SIZES = {"cluster": {"TIME_SEEDS": "0:1"}}
+QUICK_SIZES = {"standalone": {"DDL_SEEDS": "0:33", "TIME_SEEDS": "1:2"}, "cluster": {"TIME_SEEDS": "0:1"}}
 NIGHTLY_SIZES = {
     "standalone": {
         "BANK_SCALE": "5",
@@ -54,7 +54,7 @@ def run_phase(phase: str, binary: Path, nightly: bool, arguments: list[str]) -> 
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     command = [str(python), "-m", "pytest", "-c", str(TESTS / "pytest.ini"), f"--phase={phase}", "-q", "--durations=10"]
     # By file, since the tests of a file share database servers and seeded generators.
-    command += [f"--numprocesses={cores + 1}", "--dist=loadfile", "--no-loadscope-reorder"]
+    command += [f"--numprocesses={cores + 2}", "--dist=loadfile", "--no-loadscope-reorder"]
     if nightly:
         command += ["--nightly", f"--timeout={NIGHTLY_TIMEOUT_SECONDS}"]
     sizes = (NIGHTLY_SIZES if nightly else QUICK_SIZES).get(phase, {})

@@ -36,7 +36,8 @@ def pytest_pycollect_makemodule(module_path, parent):
 
 def is_selected(item, options):
     if options.phase == "cluster":
-        return item.get_closest_marker("cluster_sample") or (options.nightly and item.get_closest_marker("cluster_nightly"))
+        closest = next((marker.name for marker in item.iter_markers() if marker.name.startswith("cluster_")), None)
+        return closest == "cluster_sample" or (options.nightly and closest)
     return options.phase == "standalone" or item.get_closest_marker("model_clients")
 
 

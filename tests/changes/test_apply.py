@@ -88,6 +88,7 @@ def test_every_kind_of_object_is_dumped_and_applied(server, tmp_path):
     empty.expect('SELECT * FROM "Raw".copy', [("1", "A")])
 
 
+@pytest.mark.cluster_nightly
 def test_the_examples_are_dumped_and_applied(server, broker, tmp_path, folder):
     postgres = Postgres()
     for database, setup in [
@@ -181,6 +182,7 @@ def test_an_ordinary_user_applies_files_as_editors_save_them(server, folder):
     assert "must be owner" in cli(url, "apply", folder, "--dry-run", succeeds=False)
 
 
+@pytest.mark.cluster_nightly
 def test_pg_dump_runs_beside_sources(server):
     server.run(EVERYTHING, "CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM numbers")
     # A new sink creates the table for its position, which a snapshot from before cannot read.

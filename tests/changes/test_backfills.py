@@ -90,6 +90,7 @@ def test_other_changes_do_not_undermine_a_pending_replacement(server):
 
 
 @pytest.mark.parametrize("in_background", ["on", "off"])
+@pytest.mark.nightly
 def test_twelve_backfills_stay_within_the_memory_limit(tmp_path, in_background):
     server = Server(tmp_path, EDDYLINE_MEMORY_LIMIT="512MiB")
     server.run("CREATE TABLE t AS SELECT repeat(md5(n::text), 8) AS x FROM generate_series(1, 100000) n")

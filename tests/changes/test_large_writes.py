@@ -88,6 +88,7 @@ def random_statement(rng, template):
 
 
 @pytest.mark.parametrize("seed", range(FIRST_SEED, LAST_SEED + 1))
+@pytest.mark.cluster_nightly
 def test_random_transactions_equal_postgres(tmp_path, postgres, seed):
     rng = random.Random(seed)
     server = spilling(tmp_path)
@@ -141,6 +142,7 @@ def test_nothing_sees_a_part_of_a_commit(tmp_path):
     until(lambda: received, [{"v": 0, "n": ROWS}, {"v": 1, "n": ROWS}])
 
 
+@pytest.mark.cluster_nightly
 def test_a_sink_with_another_key_keeps_moved_rows(tmp_path):
     server = Server(tmp_path, EDDYLINE_MEMORY_LIMIT="256MiB")
     server.run(
@@ -243,6 +245,7 @@ def test_a_constant_default_writes_no_rows(server, postgres):
     assert server.refusal("ALTER TABLE events ADD r float DEFAULT random()")[0] == "0A000"
 
 
+@pytest.mark.cluster_nightly
 def test_a_table_larger_than_memory_is_loaded_and_changed(tmp_path):
     server = Server(tmp_path, EDDYLINE_MEMORY_LIMIT="512MiB")
     server.run("CREATE TABLE t (id int PRIMARY KEY, v int, body text)")

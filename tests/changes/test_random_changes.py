@@ -117,6 +117,7 @@ class Pipeline:
 @pytest.mark.timeout(7200)
 @pytest.mark.parametrize("seeds", ["0-8", pytest.param("0-2000", marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("fail_points", ["", "store.spill_early=error"], ids=["whole", "parts"])
+@pytest.mark.cluster_nightly
 def test_views_equal_their_models_and_keep_their_state(tmp_path, seeds, fail_points):
     server = Server(tmp_path, EDDYLINE_FAILPOINTS=fail_points)
     for seed in range(*map(int, os.environ.get("SEEDS", seeds).split("-"))):

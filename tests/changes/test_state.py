@@ -224,6 +224,7 @@ def test_indexes_have_the_rows_of_a_rewrite_before_its_commit(server):
     assert server.rows("SELECT id FROM t WHERE n = 2") == [("1",)]
 
 
+@pytest.mark.nightly
 def test_a_table_beyond_the_limit_of_a_statement_is_truncated(server):
     server.run(
         "CREATE TABLE t (id serial PRIMARY KEY, body text)", "CREATE TABLE child (id int REFERENCES t)", "CREATE UNIQUE INDEX ON t ((-id))"

@@ -64,7 +64,7 @@ def transfer(database, stop, seed):
                         INSERT INTO pgbench_history VALUES ({teller}, {branch}, {account}, {delta}, now(6)); COMMIT""")
 
 
-@pytest.mark.parametrize("kind", [Postgres, MySql, pytest.param(MariaDb, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("kind", [Postgres, pytest.param(MySql, marks=pytest.mark.nightly), pytest.param(MariaDb, marks=pytest.mark.nightly)])
 def test_balances_agree_at_every_read(kind, server):
     database = kind()
     database.use("bank")

@@ -157,6 +157,7 @@ def test_without_a_snapshot_only_later_changes_arrive(database, server):
     assert [kind for kind, _ in server.verified("t")] == ["unreadable", "unreadable"]
 
 
+@pytest.mark.nightly
 def test_a_transaction_larger_than_memory_is_seen_whole(database, tmp_path):
     limit = 256 << 20
     server = Server(tmp_path, EDDYLINE_MEMORY_LIMIT=f"{limit >> 20}MiB")

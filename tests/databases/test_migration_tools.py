@@ -13,7 +13,7 @@ from harness import spawn, until
 pytestmark = [pytest.mark.cluster_nightly, pytest.mark.long]
 
 
-@pytest.mark.parametrize("tool", ["django", "alembic"])
+@pytest.mark.parametrize("tool", [pytest.param("django", marks=pytest.mark.nightly), "alembic"])
 def test_a_shop_is_migrated_under_a_view_and_a_sink(database, server, tool):
     url = f"{'postgresql+psycopg' if is_postgres(database) else 'mysql+pymysql'}://root@127.0.0.1:{database.port}/{database.database}"
     command = [sys.executable, Path(__file__).with_name("shop_migrations.py"), tool, url]

@@ -203,6 +203,7 @@ def run_seeds(kind, folder, seeds, faults):
 
 
 @pytest.mark.parametrize("kind", [Postgres, MySql])
+@pytest.mark.nightly
 def test_a_few_seeds(kind, tmp_path):
     run_seeds(kind, tmp_path, range(4), ["kills", "down", "restore"])
 

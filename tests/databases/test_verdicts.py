@@ -14,7 +14,7 @@ from harness import IS_CLUSTER, MariaDb, MySql, Postgres, Server, program_folder
 pytestmark = [pytest.mark.cluster_nightly, pytest.mark.long]
 
 
-@pytest.mark.parametrize("kind", [Postgres, MySql, pytest.param(MariaDb, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("kind", [Postgres, pytest.param(MySql, marks=pytest.mark.nightly), pytest.param(MariaDb, marks=pytest.mark.nightly)])
 def test_a_restored_source_is_lost_until_resnapshot(kind, server):
     database = kind()
     database.use("shop")

@@ -67,6 +67,7 @@ def plan_of(server, query):
     return "\n".join(line for (line,) in server.rows(f"EXPLAIN {query}")).partition("Direct plan:")[2]
 
 
+@pytest.mark.cluster_nightly
 def test_rows_equal_those_of_postgres(server, postgres):
     rng = random.Random(0)
     server.run(*TABLES.format(users=USERS).split(";"))

@@ -172,6 +172,7 @@ def test_joins_and_distinct_counts_spill(tmp_path, postgres):
         assert server.rows(query) == postgres.rows(query), query
 
 
+@pytest.mark.nightly
 def test_verify_of_a_wide_join_spills(tmp_path):
     server = Server(tmp_path, EDDYLINE_MEMORY_LIMIT="256MiB")
     server.run("CREATE TABLE a (id int PRIMARY KEY, k int, w text)")

@@ -109,7 +109,7 @@ def test_the_disk_cache_survives_a_kill_and_damage_is_a_miss(start, bucket):
         assert 0 < reads(bucket) - before < 100
 
 
-@pytest.mark.parametrize("status", [429, 503])
+@pytest.mark.parametrize("status", [pytest.param(429, marks=pytest.mark.nightly), 503])
 def test_throttling_fails_no_lookup(start, bucket, status):
     server = start(EDDYLINE_DISK_CACHE="0")
     server.restart_cold()

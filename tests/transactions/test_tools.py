@@ -65,6 +65,7 @@ class Committed(Rules, TransactionTestCase):
 """
 
 
+@pytest.mark.nightly
 def test_django(server, tmp_path):
     tool(sys.executable, "-m", "django", "startproject", "site1", tmp_path)
 

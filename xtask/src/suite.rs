@@ -20,8 +20,10 @@ pub(crate) const VARIABLE: &str = "XTASK_TEST_BUILD";
 /// Crates whose unit tests take far longer to optimise than to run. Integration tests still exercise their optimised build.
 const UNOPTIMISED: &[&str] = &[
     "eddyline",
+    "eddyline_actors",
     "eddyline_connect",
     "eddyline_expr",
+    "eddyline_formats",
     "eddyline_http",
     "eddyline_iceberg",
     "eddyline_objects",
@@ -30,6 +32,7 @@ const UNOPTIMISED: &[&str] = &[
     "eddyline_serving",
     "eddyline_session",
     "eddyline_sql",
+    "eddyline_udf",
 ];
 
 /// A command that must succeed, and what provides it.
