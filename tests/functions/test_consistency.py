@@ -83,10 +83,10 @@ class Workload:
         self.path.with_suffix(".new").replace(self.path)
 
     def wait_for_calls(self):
-        """A backlog may not show in its view, and must end in its generation. A restarted shard reports it from its first barrier on."""
+        """A backlog may not show in its view, and must end in its generation. A restarted job reports it once it runs and has had a barrier."""
         for _ in range(2):
             self.server.run("FLUSH")
-            self.server.expect("SELECT name FROM eddy_catalog.jobs WHERE reason IS NOT NULL", [])
+            self.server.expect("SELECT name FROM eddy_catalog.jobs WHERE status <> 'running' OR reason IS NOT NULL", [])
 
     def run(self, *statements):
         self.server.run("BEGIN", *statements, "COMMIT")
