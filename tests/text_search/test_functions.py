@@ -30,7 +30,9 @@ def searches(chance):
 def test_real_texts(server, oracle):
     load([oracle, server], "t", "body text, query text, options text", searches(random.Random(1)))
     both = "FROM (SELECT id, to_tsvector('english', body) AS d, to_tsquery('english', query) AS q FROM t) t"
-    agree(oracle, server, [f"SELECT id, d, q, d @@ q, ts_rank(d, q), ts_rank_cd(d, q, 32) {both}", "SELECT id, to_tsvector('simple', body), websearch_to_tsquery(body) FROM t"])
+    agree(oracle, server, [f"SELECT id, d, q, d @@ q, ts_rank(d, q), ts_rank_cd(d, q, 32) {both}", "SELECT id, to_tsvector('simple', body) FROM t"])
+    # Each hyphen of an underline is a negation, and PostgreSQL's stack for those has 32 entries.
+    agree(oracle, server, ["SELECT id, websearch_to_tsquery(body) FROM t WHERE body !~ '(-[^[:alnum:]-]*){30}'"])
 
 
 def test_headlines(server, oracle):
