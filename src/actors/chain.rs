@@ -391,7 +391,7 @@ impl OperatorChain {
         call: impl FnOnce(&mut dyn Operator, &mut OpContext) -> Result<T>,
     ) -> Result<T, ShardFailure> {
         let slot = &mut self.levels[level];
-        slot.cx.exceeded_memory_limit = ctx.memory.exceeded();
+        slot.cx.exceeded_memory_limit = ctx.memory.exceeded().or_else(|| self.expansion.as_ref()?.exceeded());
         let start = clock::monotonic_nanos();
         let result = catch_unwind(AssertUnwindSafe(|| call(slot.operator.as_mut(), &mut slot.cx)));
         add(&slot.stats.busy_nanos, clock::monotonic_nanos() - start);

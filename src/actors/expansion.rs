@@ -24,6 +24,8 @@ pub struct JobExpansion {
     expanding: AtomicU64,
     /// Those among them where an operator other than a join did.
     generating: AtomicU64,
+    /// Shards where a join has made many narrow rows of one chunk. The join itself fails then, so that it can name the key.
+    multiplying: AtomicU64,
     /// By how many bytes the operators of all shards have grown in their current epochs.
     grown: AtomicU64,
 }
@@ -34,6 +36,9 @@ pub struct ShardExpansion {
     limit: u64,
     /// Bytes produced from the current input chunk.
     made: u64,
+    /// The same for the narrow rows of joins.
+    joined: u64,
+    is_multiplying: bool,
     is_expanding: bool,
     is_generating: bool,
     unmeasured: u64,
@@ -43,18 +48,32 @@ pub struct ShardExpansion {
 impl ShardExpansion {
     /// For a shard of a process with that memory limit.
     pub fn new(job: Arc<JobExpansion>, limit: u64) -> Self {
-        ShardExpansion { job, limit, made: 0, is_expanding: false, is_generating: false, unmeasured: 0, grown: 0 }
+        ShardExpansion {
+            job,
+            limit,
+            made: 0,
+            joined: 0,
+            is_multiplying: false,
+            is_expanding: false,
+            is_generating: false,
+            unmeasured: 0,
+            grown: 0,
+        }
     }
 
     /// The shard takes its next input chunk.
     pub fn begin_chunk(&mut self) {
         self.made = 0;
+        self.joined = 0;
     }
 
     /// An operator has emitted a further chunk for the same input.
     pub fn note_output(&mut self, bytes: usize, rows: usize, is_join: bool) {
-        // A join limits the number of its rows itself.
         if is_join && bytes < WIDE_ROW_BYTES * rows {
+            self.joined += bytes as u64;
+            if self.joined > self.limit / WATCHED_SHARE && !std::mem::replace(&mut self.is_multiplying, true) {
+                self.job.multiplying.fetch_add(1, Ordering::Relaxed);
+            }
             return;
         }
         self.made += bytes as u64;
@@ -69,7 +88,17 @@ impl ShardExpansion {
 
     /// Whether some shard of the job has expanded a chunk in this epoch.
     pub fn is_watched(&self) -> bool {
-        self.job.expanding.load(Ordering::Relaxed) > 0
+        self.job.expanding.load(Ordering::Relaxed) > 0 || self.job.multiplying.load(Ordering::Relaxed) > 0
+    }
+
+    /// The memory limit, if writing the epoch's changes would exceed it. The resident size shows that only while they are sorted.
+    pub fn exceeded(&self) -> Option<u64> {
+        (self.job.grown.load(Ordering::Relaxed) > self.join_limit()).then_some(self.limit)
+    }
+
+    /// Updating a row with many matches is ordinary use, so a join fails only when it endangers the process.
+    fn join_limit(&self) -> u64 {
+        self.limit / 3 * 2
     }
 
     /// A chunk has entered an operator of a watched job. `growth` measures what the shard's operators hold beyond what they did at the last barrier.
@@ -80,12 +109,11 @@ impl ShardExpansion {
         }
         self.unmeasured = 0;
         let most = match self.job.generating.load(Ordering::Relaxed) {
-            // Updating a row with many matches is ordinary use, so a join fails only when it endangers the process.
-            0 => self.limit / 3 * 2,
+            0 => self.join_limit(),
             _ if bytes >= WIDE_ROW_BYTES * rows => self.limit / HELD_SHARE_OF_WIDE_ROWS,
             _ => self.limit / HELD_SHARE,
         };
-        if self.set_grown(growth()) <= most {
+        if self.set_grown(growth()) <= most || self.job.expanding.load(Ordering::Relaxed) == 0 {
             return Ok(());
         }
         let message = format!("out of memory: a batch of input rows expands to more than {} MiB of changes", most >> 20);
@@ -101,8 +129,11 @@ impl ShardExpansion {
 
     /// The shard's operators have written the epoch's changes.
     pub fn close_epoch(&mut self) {
-        self.made = 0;
+        self.begin_chunk();
         self.set_grown(0);
+        if std::mem::take(&mut self.is_multiplying) {
+            self.job.multiplying.fetch_sub(1, Ordering::Relaxed);
+        }
         if std::mem::take(&mut self.is_generating) {
             self.job.generating.fetch_sub(1, Ordering::Relaxed);
         }
@@ -115,5 +146,27 @@ impl ShardExpansion {
 impl Drop for ShardExpansion {
     fn drop(&mut self) {
         self.close_epoch();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_join_learns_that_another_shard_holds_too_much_of_its_output() {
+        let limit = 300 << 20;
+        let job = Arc::<JobExpansion>::default();
+        let mut join = ShardExpansion::new(job.clone(), limit);
+        let mut writer = ShardExpansion::new(job, limit);
+        join.note_output(16 << 20, 2 << 20, true);
+        assert!(writer.is_watched());
+        for (held, exceeded) in [(199 << 20, None), (201 << 20, Some(limit))] {
+            writer.note_input(1 << 20, 1 << 17, || held).unwrap();
+            assert_eq!(join.exceeded(), exceeded);
+        }
+        join.close_epoch();
+        writer.close_epoch();
+        assert_eq!((writer.is_watched(), join.exceeded()), (false, None));
     }
 }
