@@ -53,3 +53,8 @@ def test_privileges_move_and_functions_stay_whole(server):
     server.run("SET ROLE reader")
     assert server.rows("SELECT * FROM b.t") == []
     assert server.refusal("ALTER SCHEMA b RENAME TO c")[0] == "42501"
+
+
+def test_a_role_is_assumed_in_the_transaction_that_creates_it(postgres, server):
+    agree(postgres, server, ["BEGIN", "CREATE ROLE fresh", "SET ROLE fresh", "SELECT current_user", "ROLLBACK", "SELECT current_user = session_user", "SET ROLE fresh"])
+    agree(postgres, server, ["CREATE ROLE fresh; SET ROLE fresh", "SELECT current_user", "CREATE ROLE other", "RESET ROLE", "DROP ROLE fresh"])

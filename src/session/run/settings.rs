@@ -15,7 +15,7 @@ use std::sync::Arc;
 pub(crate) fn set(session: &mut Session, name: &str, value: Option<&str>, local: bool) -> Result<StatementOutcome> {
     let done = StatementOutcome::done(CommandTag::Plain("SET".into()));
     if let (true, Some(role)) = (name.eq_ignore_ascii_case("role"), value) {
-        session.check_role(&session.frontend.catalog(), role)?;
+        session.check_role(&session.catalog(), role)?;
     }
     if name.eq_ignore_ascii_case(transaction_modes::READ_ONLY) {
         session.variables.set(name, value.unwrap_or("off"))?;
