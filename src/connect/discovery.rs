@@ -82,7 +82,7 @@ async fn sample_topic(spec: &ConnectorSpec, access: &AccessPolicy) -> Result<Inf
 /// A warning if an authorized source finds no files or topics, or does not reach its schema registry. They may still come.
 pub async fn source_warning(spec: &ConnectorSpec, access: &AccessPolicy) -> Option<String> {
     if let Some(registry) = MessageFormat::parse(spec, 1).ok().and_then(|format| format.schemas.registry)
-        && let Some(Err(error)) = clock::timeout(PROBE_TIMEOUT, registry.schema(i32::MAX as u32, None)).await
+        && let Err(error) = registry.probe(PROBE_TIMEOUT).await
     {
         return Some(format!("{error}; the source keeps trying"));
     }

@@ -4,17 +4,22 @@ use crate::access::{MAX_WHOLE_BYTES, too_large};
 use crate::http_client::root_cause;
 use crate::options::{OptionReader, invalid, url_list};
 use crate::tls::{TlsCertificates, TlsMode};
+use eddyline_env::clock;
 use eddyline_formats::SchemaSource;
 use eddyline_formats::avro::AvroSchema;
 use eddyline_formats::protobuf::ProtobufSchema;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::connector::options::redacted;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use serde_json::{Value, json};
 use std::time::Duration;
 
 /// How long a registry may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a replica may take before the next one is asked as well.
+const HEDGE_DELAY: Duration = Duration::from_millis(500);
 /// The limit on a schema's transitive references.
 const MAX_REFERENCES: usize = 1000;
 
@@ -52,11 +57,18 @@ impl SchemaRegistry {
     /// A GET, or with a body a POST. `None`: the registry does not have it. One replica may lag, so the others are asked too.
     async fn request(&self, path: &[&str], body: Option<Value>) -> Result<Option<Value>> {
         let mut failures = Vec::new();
-        for url in &self.urls {
-            match self.request_at(url, path, body.as_ref()).await {
-                Err(error) if error.kind() == ErrorKind::Unavailable => failures.push(error),
-                Ok(None) => {}
-                answered => return answered,
+        let mut urls = self.urls.iter();
+        let mut running = FuturesUnordered::new();
+        loop {
+            if let Some(url) = urls.next() {
+                running.push(self.request_at(url, path, body.as_ref()));
+            }
+            let Some(finished) = clock::timeout(HEDGE_DELAY, running.next()).await else { continue };
+            match finished {
+                Some(Err(error)) if error.kind() == ErrorKind::Unavailable => failures.push(error),
+                Some(Ok(None)) => {}
+                Some(answered) => return answered,
+                None => break,
             }
         }
         // A replica that is down may have a message's schema. A missing subject rejects no message.
@@ -64,6 +76,16 @@ impl SchemaRegistry {
             return Ok(None);
         }
         failures.into_iter().next().map_or(Ok(None), Err)
+    }
+
+    /// Fails with the first URL that does not answer like a registry within `limit`.
+    pub(crate) async fn probe(&self, limit: Duration) -> Result<()> {
+        let probes = self.urls.iter().map(|url| async move {
+            let replica = SchemaRegistry { urls: vec![url.clone()], ..self.clone() };
+            let answer = clock::timeout(limit, replica.schema(i32::MAX as u32, None)).await;
+            answer.unwrap_or_else(|| Err(replica.unavailable(format_args!("no answer within {} s", limit.as_secs()))))
+        });
+        futures::future::try_join_all(probes).await.map(drop)
     }
 
     async fn request_at(&self, url: &str, path: &[&str], body: Option<&Value>) -> Result<Option<Value>> {
@@ -187,8 +209,18 @@ pub async fn registered_columns(spec: &ConnectorSpec) -> Result<Vec<(String, Str
             return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "the connector has neither schema.registry nor schema.location"));
         }
     };
+    let wrong_kind = || {
+        Error::user(SqlState::WRONG_OBJECT_TYPE, format!("the schema is of type {}, not {}", schema.kind, spec.encode.to_uppercase()))
+            .with_hint(format!("Use ENCODE {}, or declare the columns.", schema.kind))
+    };
     let columns = match schemas.kind {
-        None => eddyline_formats::json::json_schema_columns(&schema.bytes)?,
+        // A registry may omit a schema's type, so the text decides.
+        None => match eddyline_formats::json::json_schema_columns(&schema.bytes) {
+            Ok(columns) if !columns.is_empty() => columns,
+            _ if schema.kind != "JSON" => return Err(wrong_kind()),
+            other => other?,
+        },
+        Some(_) if schema.kind == "JSON" => return Err(wrong_kind()),
         Some(_) if schema.kind == "PROTOBUF" => {
             let schema = ProtobufSchema::parse(&schema)?;
             schema.columns(schema.find(spec.encode_options.get("message").map(String::as_str))?)

@@ -5,6 +5,7 @@ import datetime
 import io
 import json
 import os
+import socket
 import ssl
 import threading
 import time
@@ -168,6 +169,30 @@ def test_a_lagging_registry_does_not_speak_for_one_that_is_down(server, broker, 
     broker.produce(topic, [b"\0\0\0\0\1" + avro(SCHEMA, id=7)])
     server.run(f"CREATE TABLE t (id INT) WITH ({broker.options(topic)}) FORMAT PLAIN ENCODE AVRO (schema.registry = 'http://127.0.0.1:{free_port()},{registry.url}')")
     server.expect("SELECT cause LIKE '%cannot be reached%' FROM eddy_catalog.health WHERE name = 't'", [("t",)])
+
+
+def test_a_registry_that_hangs_does_not_hold_up_the_next(server, broker, registry):
+    topic = broker.topic()
+    registry.handle("POST", f"/subjects/{topic}-value/versions", {}, json.dumps({"schema": json.dumps(SCHEMA)}))
+    registry.schemas *= 20
+    # Twenty time-outs in a row would outlast the wait below.
+    broker.produce(topic, [number.to_bytes(5) + avro(SCHEMA, id=number) for number in range(1, 21)])
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        url = f"http://127.0.0.1:{silent.getsockname()[1]}"
+        warning = server.notices(f"CREATE TABLE t (*) WITH ({broker.options(topic)}) FORMAT PLAIN ENCODE AVRO (schema.registry = '{url},{registry.url}')")
+        assert f"{url} cannot be reached: no answer" in warning
+        server.expect("SELECT count(*) FROM t", [("20",)], 60)
+
+
+def test_create_names_what_is_wrong_with_a_registry(server, broker, registry):
+    topic, locked = broker.topic(), Web(lambda *_: (401, {}))
+    options = f"WITH ({broker.options(topic)}) FORMAT PLAIN"
+    for name, url, cause in [("a", locked.url, "401"), ("b", "http://127.0.0.1:port", "invalid port")]:
+        warning = server.notices(f"CREATE SOURCE {name} (id INT) {options} ENCODE AVRO (schema.registry = '{registry.url},{url}')")
+        assert cause in warning and registry.url not in warning
+    for kind, schema, other in [("AVRO", SCHEMA, "JSON"), ("JSON", {"type": "object", "properties": {"id": {}}}, "AVRO")]:
+        registry.handle("POST", f"/subjects/{topic}-value/versions", {}, json.dumps({"schema": json.dumps(schema), "schemaType": kind}))
+        assert f"of type {kind}, not {other}" in server.refusal(f"CREATE SOURCE c (*) {options} ENCODE {other} ({registry.option})")[1]
 
 
 @pytest.mark.cluster_nightly
