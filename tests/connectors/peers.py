@@ -357,8 +357,14 @@ class IcebergSource(IcebergPeer, SourcePeer):
 
 
 class IcebergSink(IcebergPeer, SinkPeer):
-    more = "type = 'upsert', primary_key = 'id', create_table_if_not_exists = 'true', commit_checkpoint_interval = 1"
-    keeps_position, bad_value = True, None
+    more = "type = 'upsert', primary_key = 'id', commit_checkpoint_interval = 1"
+    keeps_position, bad_value = True, "NULL"
+
+    def __init__(self, folder):
+        super().__init__(folder)
+        columns = [("id", pyarrow.int64(), False), ("n", pyarrow.int32()), ("v", pyarrow.string(), False)]
+        self.service.client().create_namespace("db")
+        self.service.client().create_table("db.t", pyarrow.schema(columns))
 
     def read(self):
         return pairs(self.service.table().scan().to_arrow().to_pylist())
