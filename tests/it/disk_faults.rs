@@ -31,7 +31,8 @@ impl Disk {
     }
 
     fn set(&self, fault: &str, number: i32, path: &str) {
-        std::fs::write(self.path(fault), format!("{number} {path}")).expect("written");
+        std::fs::write(self.path("next"), format!("{number} {path}")).expect("written");
+        std::fs::rename(self.path("next"), self.path(fault)).expect("renamed");
     }
 
     fn clear(&self, fault: &str) {
@@ -91,11 +92,11 @@ async fn a_blocked_fsync_does_not_block_queries() {
 
 #[tokio::test]
 #[ignore = "nightly"]
-async fn a_compaction_that_commits_after_its_timeout_keeps_its_files() {
+async fn vacuum_full_waits_for_a_slow_log() {
     let disk = Disk::new();
     let (server, client) = disk.server().await;
     let other = server.connect().await;
-    // The commit waits behind another write, well past the 30 s of its caller.
+    // The request waits behind another write, well past the 30 s that most requests get.
     disk.set("slow", 26_000, "meta/raft.");
     let vacuum = async {
         sleep(Duration::from_millis(200)).await;
@@ -107,20 +108,41 @@ async fn a_compaction_that_commits_after_its_timeout_keeps_its_files() {
     assert_whole(&client, "200").await;
 }
 
+/// Blocks the commit of a compaction whose files are written for so many seconds, and steps the clock meanwhile.
+async fn delay_compaction_commit(seconds: u64, clock_step: i32) {
+    let disk = Disk::new();
+    let (_server, client) = disk.server().await;
+    disk.set("slow", i32::MAX, "store/.tmp/");
+    let faults = async {
+        // VACUUM FULL first logs its request, which must get through.
+        while std::fs::read_dir(disk.path("data/store/.tmp")).expect("a directory").next().is_none() {
+            sleep(Duration::from_millis(50)).await;
+        }
+        disk.set("slow", i32::MAX, "meta/raft.");
+        sleep(Duration::from_secs(3)).await;
+        disk.set("clock", clock_step, "");
+        sleep(Duration::from_secs(seconds - 3)).await;
+        disk.clear("slow");
+    };
+    let vacuum = async {
+        run(&client, "VACUUM FULL").await;
+        assert!(!disk.path("slow").exists(), "the commit was not delayed");
+    };
+    timeout(3 * TIMEOUT, async { tokio::join!(vacuum, faults) }).await.expect("the compaction ends");
+    sleep(Duration::from_secs(5)).await;
+    assert_whole(&client, "200").await;
+}
+
+#[tokio::test]
+#[ignore = "nightly"]
+async fn a_compaction_that_commits_after_its_timeout_keeps_its_files() {
+    delay_compaction_commit(52, 0).await;
+}
+
 #[tokio::test]
 #[ignore = "nightly"]
 async fn a_clock_step_during_a_compaction_deletes_nothing() {
-    let disk = Disk::new();
-    let (_server, client) = disk.server().await;
-    disk.set("slow", 25_000, "meta/raft.");
-    let step = async {
-        sleep(Duration::from_secs(3)).await;
-        disk.set("clock", 11 * 60, "");
-    };
-    tokio::join!(run(&client, "VACUUM FULL"), step);
-    disk.clear("slow");
-    sleep(Duration::from_secs(5)).await;
-    assert_whole(&client, "200").await;
+    delay_compaction_commit(25, 11 * 60).await;
 }
 
 #[tokio::test]

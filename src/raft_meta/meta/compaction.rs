@@ -46,6 +46,6 @@ impl MetaHandle {
         }
         // If meta has stopped, the request says so.
         self.inner.state.clone().wait_for(|state| state.codec >= codec::DISTRIBUTED_COMPACTION).await.ok();
-        self.ask(MetaRequest::Vacuum, Some(REQUEST_TIMEOUT)).await.map(drop)
+        self.ask(MetaRequest::Vacuum, None).await.map(drop)
     }
 }
