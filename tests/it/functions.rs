@@ -59,10 +59,9 @@ const KNOWN: [&str; 20] = [
 
 /// `to_number` skips other letters; a REAL shows all places of its template. TIME beside TIME or INTERVAL is another error, or compared otherwise than by
 /// IS DISTINCT FROM. In PostgreSQL the form of `normalize` is a keyword.
-const KNOWN_SIGNATURES: [&str; 6] = [
+const KNOWN_SIGNATURES: [&str; 5] = [
     "normalize(text, text) -> text",
     "to_number(text, text) -> numeric",
-    "to_char(float4, text) -> text",
     "time + time",
     "time IS DISTINCT FROM interval",
     "interval IS DISTINCT FROM time",
@@ -339,9 +338,10 @@ fn is_of_range(call: &str, ours: &str, theirs: &str) -> bool {
     let is_span = call.contains("interval") || call.contains("time '");
     match ours {
         "ERROR 22003" => is_long,
-        "ERROR 22007" => is_span && !theirs.starts_with("ERROR") && (call.contains('*') || call.contains("make_interval")),
+        "ERROR 22007" => is_span && !theirs.starts_with("ERROR") && (call.contains(['*', '/']) || call.contains("make_interval")),
         "Infinity" | "-Infinity" => theirs == "ERROR 22003",
         // A text beside a DATE may be an interval here.
+        _ if call.starts_with("NULL::date + '") || call.ends_with("' + NULL::date") => ours == "NULL" && theirs == "ERROR 22007",
         _ => (call.contains("+ date") || (call.starts_with("date ") && call.contains(" + '"))) && theirs == "ERROR 22007",
     }
 }

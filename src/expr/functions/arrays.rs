@@ -150,6 +150,9 @@ fn position(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let same = comparator(&elements(call, 0), &call.args[1])?;
     let first = |row: usize| -> Result<Option<i32>> {
         let Some(list) = range(call, 0, row) else { return Ok(None) };
+        if call.is_null(1, row) && positions(call, row, &same).is_some_and(|mut all| all.next().is_none()) {
+            return Ok(None);
+        }
         if call.args.len() > 2 && call.is_null(2, row) && !list.is_empty() {
             return Err(Error::user(SqlState::NULL_NOT_ALLOWED, "initial position must not be null"));
         }

@@ -136,16 +136,39 @@ fn roman(value: i64, large: bool, plain: bool) -> String {
 
 /// Formats a number. `number` returns its text at a given scale.
 fn format(pattern: &str, number: &dyn Fn(usize) -> String, as_double: f64) -> Result<String> {
-    let t = parse(pattern)?;
+    Ok(fill(&parse(pattern)?, number, as_double))
+}
+
+/// Leaves out the fractional digits beyond the `certain` significant ones, as PostgreSQL does.
+fn format_float(pattern: &str, value: f64, certain: usize) -> Result<String> {
+    let mut t = parse(pattern)?;
+    let before = format!("{:.0}", value.abs()).len();
+    while value.is_finite() && !t.scientific && t.after > certain.saturating_sub(before) {
+        let Some(last) = t.items.iter().rposition(|item| matches!(item, NumberToken::Digit { .. })) else { break };
+        // A removed `0` still keeps the zeros before it under FM.
+        if t.items.remove(last) == (NumberToken::Digit { zero: true })
+            && let Some(NumberToken::Digit { zero }) = t.items[..last].last_mut()
+        {
+            *zero = true;
+        }
+        t.after -= 1;
+        if t.after == 0 && before <= t.before {
+            t.items.retain(|item| *item != NumberToken::Point);
+        }
+    }
+    Ok(fill(&t, &|digits| double(value, digits), value))
+}
+
+fn fill(t: &NumberTemplate, number: &dyn Fn(usize) -> String, as_double: f64) -> String {
     if let Some(large) = t.roman {
-        return Ok(roman(number(0).parse().unwrap_or(0), large, t.plain));
+        return roman(number(0).parse().unwrap_or(0), large, t.plain);
     }
     if t.scientific {
         let text = format!("{as_double:.*e}", t.after);
         let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
         let exponent: i32 = exponent.parse().unwrap_or(0);
         let sign = if as_double < 0.0 { "" } else { " " };
-        return Ok(format!("{sign}{mantissa}e{}{:02}", if exponent < 0 { '-' } else { '+' }, exponent.abs()));
+        return format!("{sign}{mantissa}e{}{:02}", if exponent < 0 { '-' } else { '+' }, exponent.abs());
     }
     let text = match t.shift {
         // The digits after V come from the fraction.
@@ -156,7 +179,7 @@ fn format(pattern: &str, number: &dyn Fn(usize) -> String, as_double: f64) -> Re
     let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
     let whole = whole.trim_start_matches('0');
     let negative = negative && (!whole.is_empty() || fraction.bytes().any(|d| d != b'0'));
-    Ok(NumberWriter { t: &t, negative, whole, fraction }.write())
+    NumberWriter { t, negative, whole, fraction }.write()
 }
 
 struct NumberWriter<'a> {
@@ -285,7 +308,7 @@ impl NumberWriter<'_> {
 fn decimal(value: &Numeric, digits: usize) -> String {
     match value.round(digits as i64, Rounding::HalfAwayFromZero) {
         Ok(rounded) if rounded.is_finite() || rounded.is_nan() => rounded.to_string(),
-        _ => double(value.to_double(), digits, 0),
+        _ => double(value.to_double(), digits),
     }
 }
 
@@ -293,17 +316,12 @@ fn whole(value: i64, digits: usize) -> String {
     if digits == 0 { value.to_string() } else { format!("{value}.{}", "0".repeat(digits)) }
 }
 
-/// The text of a float, limited to `certain` significant digits: 15, or 6 for REAL.
-fn double(value: f64, digits: usize, certain: usize) -> String {
+fn double(value: f64, digits: usize) -> String {
     if !value.is_finite() {
         // More digits than any template has.
         return format!("{}{}", if value < 0.0 { "-" } else { "" }, "9".repeat(400));
     }
-    let before = if value.abs() < 1.0 { 1 } else { value.abs().log10().floor() as usize + 1 };
-    let digits_shown = digits.min(certain.saturating_sub(before));
-    let text = format!("{value:.digits_shown$}");
-    let point = if digits_shown == 0 && digits > 0 { "." } else { "" };
-    format!("{text}{point}{}", "0".repeat(digits - digits_shown))
+    format!("{value:.digits$}")
 }
 
 pub(crate) fn to_number(text: &str, pattern: &str) -> Result<Numeric> {
@@ -370,8 +388,8 @@ pub(super) fn all() -> Vec<Overload> {
     functions! {
         "to_char"(value: Int4, pattern: Text) -> Text { format(pattern, &|digits| whole(value.into(), digits), value.into()) }
         "to_char"(value: Int8, pattern: Text) -> Text { format(pattern, &|digits| whole(value, digits), value as f64) }
-        "to_char"(value: Float4, pattern: Text) -> Text { format(pattern, &|digits| double(value.into(), digits, 6), value.into()) }
-        "to_char"(value: Float8, pattern: Text) -> Text { format(pattern, &|digits| double(value, digits, 15), value) }
+        "to_char"(value: Float4, pattern: Text) -> Text { format_float(pattern, value.into(), 6) }
+        "to_char"(value: Float8, pattern: Text) -> Text { format_float(pattern, value, 15) }
         "to_char"(value: NumericKind, pattern: Text) -> Text {
             format(pattern, &|digits| decimal(&value, digits), value.to_double())
         }

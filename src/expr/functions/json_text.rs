@@ -51,10 +51,9 @@ fn element(json: &str, at: i32) -> Option<&str> {
 }
 
 fn at_path<'a, 'p>(json: &'a str, mut path: impl Iterator<Item = Option<&'p str>>) -> Option<&'a str> {
-    path.try_fold(
-        json.trim(),
-        |json, step| if json.starts_with('[') { element(json, step?.trim().parse().ok()?) } else { field(json, step?) },
-    )
+    // PostgreSQL keeps the white space before a scalar that is the whole document.
+    let root = if json.trim_start().starts_with(['[', '{']) { json.trim() } else { json.trim_end() };
+    path.try_fold(root, |json, step| if json.starts_with('[') { element(json, step?.trim().parse().ok()?) } else { field(json, step?) })
 }
 
 fn kind_name(json: &str) -> Result<&'static str> {

@@ -363,8 +363,9 @@ fn check_group(number: i32) -> Result<()> {
     }
 }
 
+/// A pattern without groups is its own first group.
 fn group<'t>(found: &Captures<'t>, number: i32) -> Option<fancy_regex::Match<'t>> {
-    found.get(number as usize)
+    found.get(if found.len() == 1 && number == 1 { 0 } else { number as usize })
 }
 
 fn place(text: &str, pattern: &str, start: i32, number: i32, end: i32, letters: &str, sub: i32) -> Result<i32> {
