@@ -79,6 +79,9 @@ async function editor(page) {
     await page.keyboard.type(typed, { delay: 20 });
     await page.waitForSelector(`[role=option]:has-text("${offered}")`);
   }
+  await page.keyboard.press('Control+Enter');
+  await page.waitForSelector('[role=listbox]', { state: 'detached' });
+  await page.waitForSelector('button.first:enabled');
   await run(page, "SELECT '=1+1' AS t, 'é' AS u;");
   const [download] = await Promise.all([page.waitForEvent('download'), press(page, 'Download CSV')]);
   assert.equal(fs.readFileSync(await download.path(), 'utf8'), '\ufefft,u\n"\'=1+1",é\n');

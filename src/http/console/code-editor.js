@@ -45,7 +45,7 @@ export function codeEditor(host, doc, { run, changed }) {
   // In a shadow root CodeMirror needs no inline style sheet, which the content security policy forbids.
   const root = host.attachShadow({ mode: 'open' });
   const view = new cm.EditorView({ doc, root, parent: root, extensions: [
-    cm.keymap.of([{ key: 'Mod-Enter', run: () => { run(); return true; } }, ...cm.defaultKeymap, ...cm.historyKeymap]),
+    cm.keymap.of([{ key: 'Mod-Enter', run: editor => { cm.closeCompletion(editor); run(); return true; } }, ...cm.defaultKeymap, ...cm.historyKeymap]),
     cm.history(), cm.lineNumbers(), cm.bracketMatching(), cm.autocompletion({ icons: false }), cm.syntaxHighlighting(highlighting), theme,
     cm.placeholder('SELECT …'), cm.EditorView.lineWrapping, cm.EditorView.contentAttributes.of({ 'aria-label': 'SQL' }), names.of(language([])),
     cm.EditorView.updateListener.of(update => update.docChanged && changed(update.state.doc.toString())),
