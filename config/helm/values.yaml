@@ -25,9 +25,8 @@ tls:
   clusterSecret: ""
 
 # Settings of config/eddyline.toml for all roles, e.g. `checkpoint_interval: 5s`. A role's own settings take precedence.
-settings:
-  # The cache is in an emptyDir, whose free space all pods of a node share.
-  disk_cache: 10GiB
+# With a bucket, `disk_cache` defaults to 10GiB: it is in an emptyDir, whose free space all pods of a node share.
+settings: {}
 
 # Host names of an ingress or load balancer. The Service's own names are always allowed.
 httpHosts: []

@@ -31,7 +31,7 @@ full=("${basic[@]}" --set 'tls.serverSecret=a,tls.clusterSecret=b,store.existing
     --set 'compute.nodeSelector.disk=ssd,compute.tolerations[0].operator=Exists,frontend.podAnnotations.a=b,image.pullSecrets[0].name=e')
 dry_run() { helm template eddyline "$chart" "$@" | kubectl apply --dry-run=server --validate=strict --warnings-as-errors -o json -f -; }
 helm lint --strict "$chart" "${full[@]}" --set serviceMonitor.enabled=true
-dry_run "${full[@]}" > /dev/null
+dry_run "${full[@]}" --set store.url=s3://bucket | grep -c EDDYLINE_DISK_CACHE
 dry_run "${basic[@]}" > rendered.json
 helm install eddyline "$chart" "${basic[@]}"
 helm upgrade eddyline "$chart" "${basic[@]}" --set compute.replicas=3

@@ -40,6 +40,9 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- $fixed = merge $fixed (dict "tls_cert" "/etc/eddyline/server/tls.crt" "tls_key" "/etc/eddyline/server/tls.key") }}
 {{- end }}
 {{- $all := deepCopy $fixed }}
+{{- if not (has (regexFind "^[a-z0-9]+://" $values.store.url) (list "" "fs://" "file://" "memory://")) }}
+{{- $_ := set $all "disk_cache" "10GiB" }}
+{{- end }}
 {{- range list $values.settings (index $values $role).settings }}
 {{- range $key, $value := . }}
 {{- if hasKey $fixed $key }}
