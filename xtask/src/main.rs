@@ -29,6 +29,7 @@ const HELP: &str = "usage: cargo xtask <command>
   test --nightly            also run all seeds, corpora and tests with external servers
   quick TARGET [ARGS]       test on an unoptimised, incremental build; TARGET is a crate's folder, it, py or build
   dist                      build a tarball, a .deb and a wheel in target/packages
+  package BINARY            the same packages of a server that is already built
   last-release              build the last release, for the rolling upgrade test, and print its path
   bench [NAME ..]           run the benchmarks and print their tables
   fuzz SECONDS [TARGET ..]  run each fuzz target for this long
@@ -57,6 +58,7 @@ fn main() {
         ["test"] => reported(|report| test(report, &[])),
         ["test", "--nightly"] => reported(|report| test(report, &[("EDDYLINE_NIGHTLY", "1")])),
         ["dist"] => dist(),
+        ["package", binary] => target_directory().and_then(|target| dist::run(&root(), binary.as_ref(), &target.join("packages"))),
         ["last-release"] => target_directory().and_then(|target| previous::server(&target)).map(|path| println!("{}", path.display())),
         ["bench", names @ ..] => server().and_then(|binary| bench::run(&binary, names)),
         ["fuzz", seconds, targets @ ..] if seconds.parse::<u32>().is_ok() => fuzz(seconds.parse().unwrap_or(60), targets),

@@ -7,6 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const LAST_RELEASE: &str = "cabf067";
+/// The test needs the release's behaviour, not its speed, and optimising it takes most of an hour.
+const UNOPTIMISED: &[(&str, &str)] =
+    &[("CARGO_PROFILE_DEV_DEBUG", "false"), ("CARGO_PROFILE_DEV_DEBUG_ASSERTIONS", "false"), ("CARGO_INCREMENTAL", "0")];
 
 /// The release's server, which is kept in `target` after the first build.
 pub(crate) fn server(target: &Path) -> Result<PathBuf> {
@@ -21,8 +24,8 @@ pub(crate) fn server(target: &Path) -> Result<PathBuf> {
     output(Command::new("git").args(["checkout", "--force", LAST_RELEASE]).current_dir(&checkout)).context("the full history is needed")?;
     // In a shared target directory, the two workspaces would overwrite each other's crates.
     let [manifest, build] = ["Cargo.toml", "target"].map(|name| checkout.join(name).display().to_string());
-    cargo(&["build", "--release", "--locked", "--bin", "eddyline", "--manifest-path", &manifest, "--target-dir", &build], &[])?;
-    fs::rename(checkout.join("target/release/eddyline"), &binary)?;
+    cargo(&["build", "--locked", "--bin", "eddyline", "--manifest-path", &manifest, "--target-dir", &build], UNOPTIMISED)?;
+    fs::rename(checkout.join("target/debug/eddyline"), &binary)?;
     fs::remove_dir_all(checkout)?;
     Ok(binary)
 }
