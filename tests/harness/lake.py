@@ -76,6 +76,8 @@ class Spark:
         variables = os.environ | {"SPARK_LOCAL_IP": "127.0.0.1"}
         self.process = spawn(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=warehouse, env=variables)
         at_scope_exit(self.process.kill)
+        # Starting can take longer than a test keeps its snapshots.
+        self.sql("SELECT 1")
 
     def sql(self, statement):
         print(json.dumps(statement), file=self.process.stdin, flush=True)
