@@ -56,5 +56,6 @@ def test_privileges_move_and_functions_stay_whole(server):
 
 
 def test_a_role_is_assumed_in_the_transaction_that_creates_it(postgres, server):
-    agree(postgres, server, ["BEGIN", "CREATE ROLE fresh", "SET ROLE fresh", "SELECT current_user", "ROLLBACK", "SELECT current_user = session_user", "SET ROLE fresh"])
+    agree(postgres, server, ["BEGIN", "CREATE ROLE fresh", "SET ROLE fresh", "SELECT current_user", "ROLLBACK", "SELECT current_user = session_user"])
+    assert server.refusal("SET ROLE fresh")[0] == "42704"
     agree(postgres, server, ["CREATE ROLE fresh; SET ROLE fresh", "SELECT current_user", "CREATE ROLE other", "RESET ROLE", "DROP ROLE fresh"])

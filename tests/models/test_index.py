@@ -7,7 +7,7 @@ import psycopg
 import pytest
 import requests
 
-from harness import Cluster, Server, texts, until
+from harness import IS_CLUSTER, Cluster, Server, texts, until
 
 pytestmark = pytest.mark.cluster_nightly
 
@@ -164,7 +164,7 @@ def test_a_large_index_has_segments_and_one_beyond_memory_is_not_used(tmp_path):
         if first == 250:
             assert server.rows(query) == [("200",), ("201",)] and not unused(server)
         if first == 500:
-            assert server.rows(query) == [("200",), ("201",)] and not unused(server), "the writer's segment was copied"
+            assert server.rows(query) == [("200",), ("201",)] and unused(server) == IS_CLUSTER, "only a separate frontend copies the segment"
     assert server.rows(query) == [("200",), ("201",)] and unused(server)
     assert int(server.rows(SEGMENTS.replace("state_rows", "state_bytes"))[0][0]) < 1000 * 64_000 * 0.6
 
