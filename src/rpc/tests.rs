@@ -99,6 +99,16 @@ async fn a_peer_reconnects_after_the_server_was_away() {
 }
 
 #[tokio::test]
+async fn a_connection_outlives_a_timeout_but_not_its_peer() {
+    let (_server, peer) = server().await;
+    let connection = peer.connection().await.unwrap();
+    peer.call(SLEEP, Bytes::new(), Duration::from_millis(10)).await.unwrap_err();
+    connection.call(ECHO, Bytes::new(), WAIT).await.unwrap();
+    drop(peer);
+    ended(&connection).await;
+}
+
+#[tokio::test]
 async fn streams_move_more_than_their_window_in_both_directions() {
     let (_server, peer) = server().await;
     let connection = peer.connection().await.unwrap();

@@ -5,7 +5,7 @@ use crate::cluster::leader::ClientOnlyHandler;
 use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_protocol::codec;
-use eddyline_rpc::{LocalEndpoint, RpcHandler};
+use eddyline_rpc::{LocalEndpoint, RpcHandler, RpcPeer};
 use eddyline_types::{Error, Result};
 use openraft::error::{InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable};
 use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
@@ -15,6 +15,7 @@ use openraft::raft::{
 use openraft::{BasicNode, Raft};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,31 +33,33 @@ pub mod method {
     pub const ELECT: u32 = 0x103;
 }
 
-/// Makes a peer per member.
-#[derive(Clone)]
+/// Keeps one peer per member, because openraft asks for a new client for every vote and leadership check.
 pub(super) struct RaftPeerFactory {
     own: LocalEndpoint,
+    peers: BTreeMap<u64, RpcPeer>,
 }
 
 impl RaftPeerFactory {
     pub fn new(own: LocalEndpoint) -> Self {
-        RaftPeerFactory { own }
+        RaftPeerFactory { own, peers: BTreeMap::new() }
     }
 }
 
 /// RPC client for one member.
 pub(super) struct RaftPeer {
     target: u64,
-    peer: eddyline_rpc::RpcPeer,
+    peer: RpcPeer,
 }
 
 impl RaftNetworkFactory<TypeConfig> for RaftPeerFactory {
     type Network = RaftPeer;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> RaftPeer {
+        let known = self.peers.remove(&target).filter(|peer| peer.address() == node.addr);
         // Pin the node id, so that another node at that address cannot vote in its place.
-        let own = self.own.clone().to(target);
-        RaftPeer { target, peer: eddyline_rpc::RpcPeer::new(&node.addr, own, Arc::new(ClientOnlyHandler)) }
+        let peer = known.unwrap_or_else(|| RpcPeer::new(&node.addr, self.own.clone().to(target), Arc::new(ClientOnlyHandler)));
+        self.peers.insert(target, peer.clone());
+        RaftPeer { target, peer }
     }
 }
 

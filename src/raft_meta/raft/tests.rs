@@ -2,7 +2,8 @@
 
 use super::{RaftNode, RaftSettings};
 use crate::command::{ChangeOutcome, MetaChange, MetaCommand};
-use eddyline_rpc::{Hello, RpcServer};
+use eddyline_rpc::transport::{Socket, SocketFactory, SocketListener};
+use eddyline_rpc::{Hello, RpcServer, RpcTransport};
 use eddyline_types::{Epoch, Result};
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -23,7 +24,12 @@ fn free_addresses(count: usize) -> Vec<String> {
 }
 
 async fn start(dir: &Path, node: u64, voters: &BTreeMap<u64, String>) -> TestRaftMember {
-    let settings = RaftSettings { node, founds: Some(voters.clone()), has_others: true, snapshot_after: 50, ..RaftSettings::default() };
+    start_over(RpcTransport::tcp(None), dir, node, voters).await
+}
+
+async fn start_over(transport: RpcTransport, dir: &Path, node: u64, voters: &BTreeMap<u64, String>) -> TestRaftMember {
+    let founds = Some(voters.clone());
+    let settings = RaftSettings { node, founds, transport, has_others: true, snapshot_after: 50, ..RaftSettings::default() };
     let raft = RaftNode::open(&dir.join(node.to_string()), settings).await.unwrap();
     let server = RpcServer::start(&voters[&node], Hello::new("eddyline", node), Arc::new(raft.service())).await.unwrap();
     TestRaftMember { node: raft, _server: server }
@@ -84,6 +90,40 @@ async fn three_members_replicate_and_survive_the_loss_of_their_leader() {
     caught_up(&members[&leader], 399).await;
     let states: Vec<_> = members.values().map(|m| m.node.state().borrow().encode().unwrap()).collect();
     assert!(states.windows(2).all(|w| w[0] == w[1]), "replicas are equal byte by byte");
+    for member in members.values() {
+        member.node.shutdown().await;
+    }
+}
+
+/// Connecting takes longer than a vote may.
+struct SlowSockets;
+
+#[async_trait::async_trait]
+impl SocketFactory for SlowSockets {
+    async fn connect(&self, address: &str) -> std::io::Result<Socket> {
+        eddyline_env::clock::sleep(Duration::from_millis(super::ELECTION_MAX_MS)).await;
+        let socket = tokio::net::TcpStream::connect(address).await?;
+        socket.set_nodelay(true)?;
+        Ok(Box::new(socket))
+    }
+
+    async fn listen(&self, address: &str) -> std::io::Result<Box<dyn SocketListener>> {
+        Ok(Box::new(tokio::net::TcpListener::bind(address).await?))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_handshakes_do_not_prevent_an_election() {
+    let dir = tempfile::tempdir().unwrap();
+    let voters: BTreeMap<u64, String> = (1..).zip(free_addresses(3)).collect();
+    let mut members = BTreeMap::new();
+    for id in 1..=3 {
+        members.insert(id, start_over(RpcTransport::over(Arc::new(SlowSockets)), dir.path(), id, &voters).await);
+    }
+    write(&members, 1).await;
+    for member in members.values() {
+        caught_up(member, 1).await;
+    }
     for member in members.values() {
         member.node.shutdown().await;
     }
