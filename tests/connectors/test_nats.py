@@ -2,7 +2,11 @@
 
 import base64
 import binascii
+import contextlib
+import socket
+import socketserver
 import subprocess
+import threading
 import time
 
 import pytest
@@ -106,6 +110,40 @@ def test_a_queue_is_acknowledged(server, nats, retention):
     until(lambda: nats.api("CONSUMER.NAMES.jobs")["consumers"], [])
     nats.api("CONSUMER.DURABLE.CREATE.jobs.copy", stream_name="jobs", config={"durable_name": "copy", "ack_policy": "explicit"})
     assert "another application" in server.refusal(table(nats, ACKNOWLEDGED, stream="jobs"))[1]
+
+
+class DropFirstAck(socketserver.StreamRequestHandler):
+    def handle(self):
+        with socket.create_connection(("127.0.0.1", self.server.target)) as upstream, contextlib.suppress(OSError):
+            threading.Thread(target=self.respond, args=[upstream], daemon=True).start()
+            for line in self.rfile:
+                if line.startswith(b"PUB $JS.ACK.") and not self.server.dropped:
+                    self.server.dropped = line + self.rfile.readline()
+                else:
+                    upstream.sendall(line)
+
+    def respond(self, upstream):
+        with contextlib.suppress(OSError):
+            while data := upstream.recv(65536):
+                self.request.sendall(data)
+
+
+@pytest.mark.parametrize("retention", ["workqueue", pytest.param("interest", marks=pytest.mark.nightly)])
+def test_a_lost_acknowledgement_is_sent_again(server, nats, retention):
+    nats.stream("jobs", retention=retention)
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), DropFirstAck) as proxy:
+        proxy.target, proxy.dropped, proxy.daemon_threads = nats.port, None, True
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        try:
+            server.run(table(nats, ACKNOWLEDGED, stream="jobs").replace(str(nats.port), str(proxy.server_address[1])))
+            publish(nats, 1, 2, 3, subject="jobs.a")
+            until(lambda: nats.api("STREAM.INFO.jobs")["state"]["messages"], 0)
+            assert proxy.dropped
+            publish(nats, 4, subject="jobs.a")
+            server.expect(IDS, [("1 2 3 4",)])
+            server.expect(server.errors("t", "kind"), [])
+        finally:
+            proxy.shutdown()
 
 
 @pytest.mark.parametrize(("limit", "options"), [("max_msgs_per_subject", ""), ("max_msgs", f", subject = 'small.*'{ACKNOWLEDGED}")])

@@ -26,6 +26,9 @@ const EPHEMERAL_NANOS: u64 = 300 * SECOND_NANOS;
 const DURABLE_NANOS: u64 = 30 * 86_400 * SECOND_NANOS;
 /// How often a reader with a filter notes how far the stream has nothing for it.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+const ACK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Ends the `PUB` command of an acknowledgement.
+const EMPTY_PAYLOAD: &[u8] = b" 0\r\n\r\n";
 const TIME_NOTE: &str = "-time";
 const TIMED_NOTE: &str = "-timed";
 /// Marks a consumer as one of ours.
@@ -182,9 +185,22 @@ struct PullConsumer {
     needs_filter: bool,
     /// The stream removes the messages that are acknowledged.
     is_queue: bool,
+    /// The API operation that describes the consumer.
+    info_operation: String,
+    /// The number of acknowledgements sent.
+    acked: u64,
+    /// The server's acknowledgement floor, if it was below `acked` at the last check.
+    lagging_floor: Option<u64>,
 }
 
 impl PullConsumer {
+    /// The server does not confirm acknowledgements, and can lose them in a failover. Its floor then stops advancing.
+    async fn has_lost_acks(&mut self) -> Result<bool> {
+        let info = self.client.api(&self.info_operation, Value::Null).await?.unwrap_or_default();
+        let floor = info["ack_floor"]["consumer_seq"].as_u64().filter(|floor| *floor < self.acked && info["num_ack_pending"] != 0);
+        Ok(std::mem::replace(&mut self.lagging_floor, floor) == floor && floor.is_some())
+    }
+
     /// Records the unread messages before `first` as lost. Returns the new [`StreamPosition::scanned`].
     fn note_removed(&self, batch: &mut FeedBatch, at: StreamPosition, first: u64) -> u64 {
         let next = at.sequence.max(at.scanned) + 1;
@@ -302,9 +318,13 @@ impl NatsFeed {
         };
         let created = self.create_consumer(&mut client, &info, config).await?;
         let filter = self.spec.server_filter(&info);
+        let name = format!("{}.{}", self.spec.stream, created["name"].as_str().unwrap_or_default());
         let consumer = PullConsumer {
             client,
-            subject: format!("$JS.API.CONSUMER.MSG.NEXT.{}.{}", self.spec.stream, created["name"].as_str().unwrap_or_default()),
+            subject: format!("$JS.API.CONSUMER.MSG.NEXT.{name}"),
+            info_operation: format!("CONSUMER.INFO.{name}"),
+            acked: 0,
+            lagging_floor: None,
             delivered: 0,
             pending: created["num_pending"].as_u64().unwrap_or(0),
             is_queue: info["config"]["retention"] != "limits",
@@ -347,7 +367,7 @@ impl NatsFeed {
             let [sequence, delivered, time, pending] = delivery.ok_or_else(|| consumer.client.error("a delivery was missed"))?;
             (consumer.delivered, consumer.pending) = (delivered, pending);
             if self.spec.acknowledges {
-                acks.extend([b"PUB ", &message.reply[..], b" 0\r\n\r\n"].concat());
+                acks.extend([b"PUB ", &message.reply[..], EMPTY_PAYLOAD].concat());
             }
             if sequence <= at.sequence {
                 continue;
@@ -388,10 +408,18 @@ impl MessageFeed for NatsFeed {
     async fn run(&mut self, out: &FeedSender) -> Result<Infallible> {
         let mut consumer = self.subscribe(out).await?;
         let mut scanned_at = clock::now();
+        let mut acks_checked_at = clock::now();
         let mut waits = false;
         loop {
             while let Some(acks) = self.acks.as_mut().and_then(|pending| pending.released().now_or_never()) {
                 consumer.client.socket.output.extend_from_slice(&acks);
+                consumer.acked += memchr::memmem::find_iter(&acks, EMPTY_PAYLOAD).count() as u64;
+            }
+            if consumer.acked > 0 && acks_checked_at.elapsed() > ACK_CHECK_INTERVAL {
+                if consumer.has_lost_acks().await? {
+                    consumer = self.subscribe(out).await?;
+                }
+                acks_checked_at = clock::now();
             }
             let mut at = self.position.unwrap_or_default();
             let mut stream_bounds = None;
