@@ -143,8 +143,10 @@ fn format(pattern: &str, number: &dyn Fn(usize) -> String, as_double: f64) -> Re
 fn format_float(pattern: &str, value: f64, certain: usize) -> Result<String> {
     let mut t = parse(pattern)?;
     let before = format!("{:.0}", value.abs()).len();
+    let mut suffix = Vec::new();
     while value.is_finite() && !t.scientific && t.after > certain.saturating_sub(before) {
         let Some(last) = t.items.iter().rposition(|item| matches!(item, NumberToken::Digit { .. })) else { break };
+        suffix.extend(t.items.drain(last + 1..).rev());
         // A removed `0` still keeps the zeros before it under FM.
         if t.items.remove(last) == (NumberToken::Digit { zero: true })
             && let Some(NumberToken::Digit { zero }) = t.items[..last].last_mut()
@@ -156,6 +158,7 @@ fn format_float(pattern: &str, value: f64, certain: usize) -> Result<String> {
             t.items.retain(|item| *item != NumberToken::Point);
         }
     }
+    t.items.extend(suffix.into_iter().rev());
     Ok(fill(&t, &|digits| double(value, digits), value))
 }
 
