@@ -52,10 +52,10 @@ def limited(mebibytes, bucket):
     return Server(new_folder(), EDDYLINE_MEMORY_LIMIT=f"{mebibytes}MiB", **store)
 
 
-def large(rows=(1_000_000, 10_000_000, 50_000_000), shapes=tuple(SHAPES), mebibytes=512, bucket=0):
-    """Seconds of each statement, and the peak resident size so far in MiB."""
+def large(rows=(1_000_000, 10_000_000, 50_000_000), others=5_000_000, shapes=tuple(SHAPES), mebibytes=512, bucket=0):
+    """Seconds of each statement, and the peak resident size so far in MiB. Shapes other than `key` have `others` rows."""
     print_header("Table", "Rows", "COPY", "UPDATE", "ADD COLUMN", "TRUNCATE")
-    for shape, count in ((shape, count) for shape in shapes for count in rows):
+    for shape, count in ((name, size) for name in shapes for size in (rows if name == "key" else [others])):
         with server_scope():
             server = limited(mebibytes, bucket)
             server.run(*SHAPES[shape])
