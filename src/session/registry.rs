@@ -9,6 +9,7 @@ use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, Ordering};
 use tokio::sync::Notify;
 
 /// Bytes of a statement that are kept for `eddy_catalog.sessions`.
@@ -24,13 +25,23 @@ pub struct SessionRegistry(Mutex<SessionRegistryState>);
 #[derive(Default)]
 struct SessionRegistryState {
     last_id: i32,
+    last_lock_owner: Option<i32>,
     by_id: BTreeMap<i32, Arc<SessionEntry>>,
     closed: bool,
+}
+
+impl SessionRegistryState {
+    /// Starts at random, because another node may still hold the locks of a write from before this node's restart.
+    fn next_lock_owner(&mut self) -> i32 {
+        let last = self.last_lock_owner.unwrap_or_else(|| (random::next_u64() >> 33) as i32);
+        *self.last_lock_owner.insert(last.checked_add(1).unwrap_or(1))
+    }
 }
 
 /// The part of a session that other sessions can access.
 pub struct SessionEntry {
     key: CancelKey,
+    lock_owner: AtomicI32,
     options: SessionOptions,
     started_ms: u64,
     activity: Mutex<SessionActivity>,
@@ -110,6 +121,11 @@ struct SessionActivity {
 }
 
 impl SessionRegistry {
+    /// Makes a session wait for the locks that it has left behind, instead of reentering them.
+    pub(crate) fn renew_lock_owner(&self, entry: &SessionEntry) {
+        entry.lock_owner.store(self.0.lock().next_lock_owner(), Ordering::Relaxed);
+    }
+
     /// Registers a session, subject to the server's and the user's connection limits.
     pub fn open(&self, options: SessionOptions, limit: usize, of_user: Option<u32>) -> Result<Arc<SessionEntry>> {
         let mut sessions = self.0.lock();
@@ -140,6 +156,7 @@ impl SessionRegistry {
         };
         let entry = Arc::new(SessionEntry {
             key,
+            lock_owner: sessions.next_lock_owner().into(),
             options,
             started_ms: clock::unix_millis(),
             activity: Mutex::new(activity),
@@ -191,6 +208,10 @@ impl SessionRegistry {
 }
 
 impl SessionEntry {
+    pub(crate) fn lock_owner(&self) -> i32 {
+        self.lock_owner.load(Ordering::Relaxed)
+    }
+
     pub fn key(&self) -> CancelKey {
         self.key
     }

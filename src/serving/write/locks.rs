@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 /// The threshold for lock escalation.
 pub const MAX_ROWS: usize = 10_000;
 
-/// A session ID. In a cluster the upper half holds the node ID.
+/// Identifies a session. In a cluster the upper half holds the node ID.
 pub type LockOwner = i64;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -56,6 +56,10 @@ pub struct LocalLockGuard {
     pub(super) locks: RowLocks,
     owner: LockOwner,
     claims: Vec<LockClaim>,
+}
+
+fn is_writer_lock(claim: &LockClaim) -> bool {
+    matches!(claim, ((_, LockResource::Named(name)), false) if **name == *DEFINITION_LOCK)
 }
 
 /// Whether a load includes a row.
@@ -238,11 +242,16 @@ impl LocalLockGuard {
 
     /// A second guard for the locks that keep DDL off the written tables. A commit holds it until it knows its outcome.
     pub fn writer_locks(&self) -> LocalLockGuard {
-        let is_writer = |claim: &&LockClaim| matches!(claim, ((_, LockResource::Named(name)), false) if **name == *DEFINITION_LOCK);
-        let claims: Vec<LockClaim> = self.claims.iter().filter(is_writer).cloned().collect();
+        let claims: Vec<LockClaim> = self.claims.iter().filter(|claim| is_writer_lock(claim)).cloned().collect();
         let mut state = self.locks.state.lock();
         claims.iter().for_each(|claim| state.take(self.owner, claim));
         LocalLockGuard { locks: self.locks.clone(), owner: self.owner, claims }
+    }
+
+    /// Releases the locks that keep DDL off the written tables.
+    pub fn release_writer_locks(&mut self) {
+        let claims = self.claims.extract_if(.., |claim| is_writer_lock(claim)).collect();
+        drop(LocalLockGuard { locks: self.locks.clone(), owner: self.owner, claims });
     }
 
     /// Takes over the locks of another guard with the same owner.

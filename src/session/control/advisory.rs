@@ -30,8 +30,17 @@ impl SessionControl {
         Ok(key.map(|key| format!("{key:?}{}", self.entry.options().database).into_bytes()))
     }
 
+    /// Session-level locks stay reentrant when the session's lock owner is renewed.
+    fn advisory_owner(&self) -> i32 {
+        let mut state = self.state.lock();
+        if state.advisory.is_empty() {
+            state.advisory_owner = self.entry.lock_owner();
+        }
+        state.advisory_owner
+    }
+
     async fn lock(&self, name: Vec<u8>, request: AdvisoryLockMode) -> Result<bool> {
-        let mut held = self.frontend.no_locks(self.entry.key().process_id);
+        let mut held = self.frontend.no_locks(self.advisory_owner());
         let home = if matches!(held, LockGuard::Local(_)) {
             ObjectId(0)
         } else {

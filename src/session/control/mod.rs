@@ -38,6 +38,7 @@ struct ControlState {
     lock_timeout_ms: u64,
     /// Advisory locks of the session, by name and exclusive mode: one for each time that it was taken.
     advisory: HashMap<(Vec<u8>, bool), Vec<LockGuard>>,
+    advisory_owner: i32,
     /// Actions to finish at the end of the transaction, in order.
     pending: Vec<PendingAction>,
     /// The notifications among them.

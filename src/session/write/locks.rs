@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 pub(crate) fn none(session: &Session) -> LockGuard {
-    session.frontend.no_locks(session.entry.key().process_id)
+    session.frontend.no_locks(session.entry.lock_owner())
 }
 
 /// Waits for a lock, for at most `millis` unless that is 0.

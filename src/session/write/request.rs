@@ -11,12 +11,13 @@ use eddyline_protocol::control::{DmlChanges, WriteReceipt};
 use eddyline_raft_meta::{MetaReply, MetaRequest};
 use eddyline_serving::write::spilled::SpilledChanges;
 use eddyline_serving::write::versions::WrittenRows;
-use eddyline_serving::{CancelToken, LockGuard};
+use eddyline_serving::{CancelToken, LocalLockGuard, LockGuard};
 use eddyline_types::chunk::slice_bytes;
-use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result};
+use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState};
 use futures::TryStreamExt;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use tokio::time::Instant;
 
 /// Well within the time after which meta aborts a gate.
 const GATE_HEARTBEAT: std::time::Duration = std::time::Duration::from_secs(3);
@@ -125,6 +126,8 @@ impl CommitRequest {
         self.rows
             .iter_mut()
             .for_each(|(_, changes)| changes.is_asynchronous = self.level == CommitLevel::Visible && self.spilled.is_empty());
+        let first_table = self.rows.first().map(|(table, _)| *table);
+        let started = clock::now();
         let mut submission =
             CommitSubmission { frontend: &session.frontend, request: self, jobs: &jobs, gate: None, is_indivisible: memory.is_some() };
         let committed = async {
@@ -134,8 +137,35 @@ impl CommitRequest {
             }
             submission.wait(&receipt, cancel).await.map(|()| (!receipt.jobs.is_empty()).then_some(receipt.epoch))
         };
-        committed.await.map_err(|error| with_cause(session, &jobs, error))
+        let result = committed.await;
+        if let Err(error) = &result
+            && error.kind() != ErrorKind::User
+            && error.sqlstate() != SqlState::SERIALIZATION_FAILURE
+            && let Some(locks) = submission.request.locks.take()
+        {
+            // The rows may still be committed, and their locks are held until then.
+            session.frontend.registry().renew_lock_owner(&session.entry);
+            if let (LockGuard::Local(held), Some(table), None) = (locks, first_table, submission.gate) {
+                spawn::task("locks of a write", hold_until_visible(session.frontend.clone(), held, table, started));
+            }
+        }
+        result.map_err(|error| with_cause(session, &jobs, error))
     }
+}
+
+/// Keeps the locks of an abandoned write. It may have no receipt, so an empty write that follows it shows when it has ended.
+async fn hold_until_visible(frontend: Frontend, mut held: LocalLockGuard, table: ObjectId, started: Instant) -> Result<()> {
+    let mut visible = std::pin::pin!(async {
+        let receipt = frontend.dml().write(vec![(table, DmlChanges::default())]).await?;
+        let Some((job, generation)) = receipt.jobs.first().copied() else { return Ok(()) };
+        frontend.coordinator().wait_collected(job, generation, receipt.epoch).await
+    });
+    if let Some(result) = clock::timeout(frontend.limits().commit_timeout.saturating_sub(started.elapsed()), &mut visible).await {
+        return result;
+    }
+    // A table that is stuck can still be dropped.
+    held.release_writer_locks();
+    visible.await
 }
 
 fn rewires(changes: &[CatalogChange]) -> bool {
@@ -271,19 +301,8 @@ impl CommitSubmission<'_> {
         if self.request.level == CommitLevel::Visible {
             frontend.asynchronous_commits().add(receipt);
         }
-        let (owner, locks) = (frontend.clone(), self.request.locks.take());
-        let mut visible = Box::pin(async move {
-            within_commit_timeout(&owner, owner.coordinator().wait_collected(job, generation, epoch)).await?;
-            Ok::<_, Error>(locks.map(LockGuard::without_row_locks))
-        });
-        tokio::select! {
-            biased;
-            result = &mut visible => self.request.locks = result?,
-            reason = cancel.cancelled() => {
-                spawn::task("locks of a write", visible);
-                return Err(reason.error());
-            }
-        }
+        cancel.race(within_commit_timeout(frontend, frontend.coordinator().wait_collected(job, generation, epoch))).await?;
+        self.request.locks = self.request.locks.take().map(LockGuard::without_row_locks);
         match self.request.level {
             CommitLevel::Visible => Ok(()),
             CommitLevel::Durable => {
