@@ -5,7 +5,7 @@
 
 use crate::harness::cluster::{NodeProcess, TestCluster, connect};
 use crate::harness::{
-    TIMEOUT, TestServer, UPLOAD_EVERY_COMMIT, exit_code, free_address, program, rows, run, run_with_retries, standalone, value,
+    TIMEOUT, TestServer, UPLOAD_EVERY_COMMIT, exit_code, free_address, program, refused, rows, run, run_with_retries, standalone, value,
 };
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -106,6 +106,46 @@ async fn vacuum_full_waits_for_a_slow_log() {
     disk.clear("slow");
     sleep(Duration::from_secs(5)).await;
     assert_whole(&client, "200").await;
+}
+
+/// Blocks the meta log until a transaction's commit has timed out, and starts a statement before unblocking it.
+/// Checks the rows of `c`, which starts as (1, 0), on one server and on a cluster.
+async fn follow_timed_out_commit(transaction: &str, next: &str, if_committed: &str, if_rolled_back: &str) {
+    let check = async |disk: &Disk, client: Client, other: Client| {
+        run_with_retries(&client, "CREATE TABLE IF NOT EXISTS c (id int PRIMARY KEY, v int)").await;
+        run(&client, "INSERT INTO c VALUES (1, 0)").await;
+        run(&client, &format!("BEGIN; CREATE SCHEMA s; {transaction}")).await;
+        disk.set("slow", i32::MAX, "meta/raft.");
+        refused(&client, "COMMIT").await;
+        let unblock = async {
+            sleep(Duration::from_secs(2)).await;
+            disk.clear("slow");
+        };
+        let (result, ()) = tokio::join!(other.batch_execute(next), unblock);
+        if result.is_err_and(|error| error.code().is_none_or(|code| code.code() != "23514")) {
+            run_with_retries(&other, next).await;
+        }
+        let is_committed = value(&other, "SELECT count(*) FROM pg_namespace WHERE nspname = 's'").await == "1";
+        assert_eq!(value(&other, "SELECT v FROM c").await, if is_committed { if_committed } else { if_rolled_back });
+    };
+    let (disk, meta_disk) = (Disk::new(), Disk::new());
+    let (server, client) = disk.server().await;
+    let cluster = TestCluster::new(meta_disk.0.path(), 1);
+    let _meta = meta_disk.node(&cluster, "meta", &cluster.meta[0]);
+    let node = cluster.start("worker", "compute,frontend");
+    tokio::join!(check(&disk, client, server.connect().await), check(&meta_disk, connect(&node).await, connect(&node).await));
+}
+
+#[tokio::test]
+#[ignore = "nightly"]
+async fn a_timed_out_commit_with_ddl_causes_no_lost_update() {
+    follow_timed_out_commit("UPDATE c SET v = v + 1; CREATE TABLE u (id int)", "UPDATE c SET v = v + 10", "11", "10").await;
+}
+
+#[tokio::test]
+#[ignore = "nightly"]
+async fn a_constraint_whose_commit_timed_out_is_not_violated() {
+    follow_timed_out_commit("ALTER TABLE c ADD CHECK (v >= 0)", "UPDATE c SET v = -1", "0", "-1").await;
 }
 
 /// Blocks the commit of a compaction whose files are written for so many seconds, and steps the clock meanwhile.

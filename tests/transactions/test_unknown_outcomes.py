@@ -1,7 +1,8 @@
-"""A commit that is cancelled may still take effect, so it must keep its row locks."""
+"""A commit that is cancelled or times out may still take effect, so it must keep its locks."""
 
 import contextlib
 import random
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
@@ -33,3 +34,28 @@ def test_a_cancelled_commit_causes_no_lost_update(tmp_path, clients):
         assert sum(pool.map(transfer, range(clients))) > 0
     server.run("FLUSH")
     assert server.rows("SELECT sum(balance), max(balance) FROM accounts") == [("0", "1")]
+
+
+def test_a_cancelled_commit_keeps_its_advisory_locks(tmp_path):
+    server = Server(tmp_path, EDDYLINE_FAILPOINTS="actors_operator@1=sleep(2000)")
+    server.run("CREATE TABLE tickets (number int)")
+    issue = "BEGIN; SELECT pg_advisory_xact_lock(1); INSERT INTO tickets SELECT count(*) FROM tickets"
+    with connect(server.url) as first, connect(server.url) as second:
+        first.execute(issue)
+        threading.Timer(0.3, first.cancel).start()
+        with pytest.raises(psycopg.errors.QueryCanceled):
+            first.execute("COMMIT")
+        second.execute(f"{issue}; COMMIT")
+    assert server.rows("SELECT count(*) - count(DISTINCT number) FROM tickets") == [("0",)]
+
+
+@pytest.mark.nightly
+def test_a_new_constraint_sees_a_write_that_timed_out(tmp_path):
+    server = Server(tmp_path, EDDYLINE_FAILPOINTS="actors_operator@2=sleep(65000)")
+    server.run("CREATE TABLE t (v int)", "CREATE MATERIALIZED VIEW slow AS SELECT * FROM t")
+    with connect(server.url) as connection:
+        connection.execute("SET statement_timeout = 0")
+        with pytest.raises(psycopg.errors.QueryCanceled):
+            connection.execute("INSERT INTO t VALUES (-1)")
+        with pytest.raises(psycopg.errors.CheckViolation):
+            connection.execute("ALTER TABLE t ADD CHECK (v >= 0)")

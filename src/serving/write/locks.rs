@@ -15,6 +15,9 @@ use tokio::sync::Notify;
 /// The threshold for lock escalation.
 pub const MAX_ROWS: usize = 10_000;
 
+/// A named lock that a write holds in shared mode after its commit has timed out. DDL that reads the table's rows waits for it.
+pub const STUCK_WRITE_LOCK: &[u8] = b"stuck write";
+
 /// Identifies a session. In a cluster the upper half holds the node ID.
 pub type LockOwner = i64;
 
@@ -248,10 +251,15 @@ impl LocalLockGuard {
         LocalLockGuard { locks: self.locks.clone(), owner: self.owner, claims }
     }
 
-    /// Releases the locks that keep DDL off the written tables.
-    pub fn release_writer_locks(&mut self) {
-        let claims = self.claims.extract_if(.., |claim| is_writer_lock(claim)).collect();
-        drop(LocalLockGuard { locks: self.locks.clone(), owner: self.owner, claims });
+    /// Replaces the locks that keep DDL off the written tables with [`STUCK_WRITE_LOCK`], so that the tables can be dropped.
+    pub fn mark_stuck(&mut self) {
+        let mut state = self.locks.state.lock();
+        for claim in self.claims.iter_mut().filter(|claim| is_writer_lock(claim)) {
+            let stuck = ((claim.0.0, LockResource::Named(STUCK_WRITE_LOCK.into())), false);
+            state.take(self.owner, &stuck);
+            state.release(self.owner, std::mem::replace(claim, stuck));
+        }
+        state.wake_waiters_of(self.owner);
     }
 
     /// Takes over the locks of another guard with the same owner.

@@ -46,7 +46,7 @@ struct ControlState {
 }
 
 enum PendingAction {
-    Lock(#[allow(dead_code, reason = "it is held")] LockGuard),
+    Lock(LockGuard),
     Listen(Option<String>, bool),
     Notify(QueuedNotification, crate::budget::MemoryCharge),
 }
@@ -75,6 +75,13 @@ impl SessionControl {
                 queued.remove(&notification);
             }
         }
+    }
+
+    /// Takes the transaction-level advisory locks, so that they can outlast the transaction.
+    pub(crate) fn take_transaction_locks(&self) -> Vec<LockGuard> {
+        let mut state = self.state.lock();
+        let locks = state.pending.extract_if(.., |action| matches!(action, PendingAction::Lock(_)));
+        locks.filter_map(|action| if let PendingAction::Lock(held) = action { Some(held) } else { None }).collect()
     }
 
     /// DISCARD ALL, and the end of the session.

@@ -8,6 +8,7 @@ use eddyline_protocol::control::{DEFINITION_LOCK, LockTarget};
 use eddyline_protocol::{Catalog, FragmentHead, JobStatus, Relation};
 use eddyline_serving::LockGuard;
 use eddyline_serving::write::lock_guard::table_not_running;
+use eddyline_serving::write::locks::STUCK_WRITE_LOCK;
 use eddyline_serving::write::rows::altered;
 use eddyline_sql::statement::DdlStep;
 use eddyline_types::{JobId, ObjectId, Result};
@@ -47,7 +48,8 @@ impl DdlRun<'_> {
             steps.iter().filter_map(|step| if let DdlStep::Lock(table) = step { Some(*table) } else { None }).collect();
         let changed: BTreeSet<ObjectId> =
             steps.iter().flat_map(|step| changed_by(&bound_in, step)).filter(|table| takes_writes(&bound_in, *table)).collect();
-        let name = BinaryArray::from_iter_values([DEFINITION_LOCK]);
+        let reads_rows = steps.iter().any(|step| matches!(step, DdlStep::Lock(_) | DdlStep::Validate { .. } | DdlStep::Fill(_)));
+        let names = BinaryArray::from_iter_values([DEFINITION_LOCK].into_iter().chain(reads_rows.then_some(STUCK_WRITE_LOCK)));
         let mut held = locks::none(self.session);
         let mut locked = Vec::new();
         // A captured table without a key has no writers, and no node that holds its locks.
@@ -58,7 +60,7 @@ impl DdlRun<'_> {
         for table in Vec::from_iter(read.union(&changed).copied().filter(is_lockable)) {
             // A guard that holds nothing yet can outlast a restart of the table's job.
             let mut guard = locks::none(self.session);
-            let waited = match locks::take(self.session, &mut guard, table, LockTarget::Exclusive(&name), self.cancel).await {
+            let waited = match locks::take(self.session, &mut guard, table, LockTarget::Exclusive(&names), self.cancel).await {
                 // Nobody can write a table that does not run, and DROP must work on it.
                 Err(error) if error.message() == table_not_running().message() && !read.contains(&table) => continue,
                 waited => waited?,

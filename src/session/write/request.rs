@@ -1,5 +1,6 @@
 //! The one way to commit: rows go to their tables' shards in one epoch, and catalog changes to meta in the same Raft command.
 
+use super::abandoned::AbandonedCommit;
 use super::commit::fail_point;
 use super::retry::{RetryReason, Retryable, with_retries};
 use crate::budget::MemoryCharge;
@@ -11,13 +12,12 @@ use eddyline_protocol::control::{DmlChanges, WriteReceipt};
 use eddyline_raft_meta::{MetaReply, MetaRequest};
 use eddyline_serving::write::spilled::SpilledChanges;
 use eddyline_serving::write::versions::WrittenRows;
-use eddyline_serving::{CancelToken, LocalLockGuard, LockGuard};
+use eddyline_serving::{CancelToken, LockGuard};
 use eddyline_types::chunk::slice_bytes;
-use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState};
+use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result};
 use futures::TryStreamExt;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use tokio::time::Instant;
 
 /// Well within the time after which meta aborts a gate.
 const GATE_HEARTBEAT: std::time::Duration = std::time::Duration::from_secs(3);
@@ -115,7 +115,8 @@ impl CommitRequest {
         }
         if jobs.is_empty() {
             if !self.catalog_changes.is_empty() {
-                session.frontend.coordinator().change_catalog(CatalogChange::Batch(self.catalog_changes)).await?;
+                let changed = session.frontend.coordinator().change_catalog(CatalogChange::Batch(self.catalog_changes)).await;
+                changed.inspect_err(|error| AbandonedCommit::Catalog.hold_locks(session, self.locks, error))?;
             }
             return Ok(None);
         }
@@ -126,8 +127,7 @@ impl CommitRequest {
         self.rows
             .iter_mut()
             .for_each(|(_, changes)| changes.is_asynchronous = self.level == CommitLevel::Visible && self.spilled.is_empty());
-        let first_table = self.rows.first().map(|(table, _)| *table);
-        let started = clock::now();
+        let sent_rows = self.rows.first().map(|(table, _)| AbandonedCommit::Rows { table: *table, started: clock::now() });
         let mut submission =
             CommitSubmission { frontend: &session.frontend, request: self, jobs: &jobs, gate: None, is_indivisible: memory.is_some() };
         let committed = async {
@@ -139,33 +139,12 @@ impl CommitRequest {
         };
         let result = committed.await;
         if let Err(error) = &result
-            && error.kind() != ErrorKind::User
-            && error.sqlstate() != SqlState::SERIALIZATION_FAILURE
-            && let Some(locks) = submission.request.locks.take()
+            && let Some(abandoned) = submission.gate.map(AbandonedCommit::Gated).or(sent_rows)
         {
-            // The rows may still be committed, and their locks are held until then.
-            session.frontend.registry().renew_lock_owner(&session.entry);
-            if let (LockGuard::Local(held), Some(table), None) = (locks, first_table, submission.gate) {
-                spawn::task("locks of a write", hold_until_visible(session.frontend.clone(), held, table, started));
-            }
+            abandoned.hold_locks(session, submission.request.locks.take(), error);
         }
         result.map_err(|error| with_cause(session, &jobs, error))
     }
-}
-
-/// Keeps the locks of an abandoned write. It may have no receipt, so an empty write that follows it shows when it has ended.
-async fn hold_until_visible(frontend: Frontend, mut held: LocalLockGuard, table: ObjectId, started: Instant) -> Result<()> {
-    let mut visible = std::pin::pin!(async {
-        let receipt = frontend.dml().write(vec![(table, DmlChanges::default())]).await?;
-        let Some((job, generation)) = receipt.jobs.first().copied() else { return Ok(()) };
-        frontend.coordinator().wait_collected(job, generation, receipt.epoch).await
-    });
-    if let Some(result) = clock::timeout(frontend.limits().commit_timeout.saturating_sub(started.elapsed()), &mut visible).await {
-        return result;
-    }
-    // A table that is stuck can still be dropped.
-    held.release_writer_locks();
-    visible.await
 }
 
 fn rewires(changes: &[CatalogChange]) -> bool {
