@@ -3,6 +3,7 @@
 import base64
 import binascii
 import contextlib
+import json
 import socket
 import socketserver
 import subprocess
@@ -112,12 +113,33 @@ def test_a_queue_is_acknowledged(server, nats, retention):
     assert "another application" in server.refusal(table(nats, ACKNOWLEDGED, stream="jobs"))[1]
 
 
+def test_create_names_a_missing_permission(server):
+    operations = ["STREAM.INFO.jobs", "STREAM.MSG.GET.jobs", "CONSUMER.LIST.jobs"]
+    operations += [f"CONSUMER.{operation}.jobs.{name}" for operation in ("CREATE", "INFO", "DELETE", "MSG.NEXT") for name in ("copy", "copy-next")]
+    needed = [f"$JS.API.{operation}" for operation in operations] + ["$JS.ACK.jobs.>"]
+    grants = {f"u{at}": needed[:at] + needed[at + 1 :] for at in range(len(needed))} | {"enough": needed, "ann": [">"]}
+    users = [{"user": user, "password": "first", "permissions": {"publish": subjects, "subscribe": "_INBOX.>"}} for user, subjects in grants.items()]
+    nats = Nats(f"authorization {json.dumps({'users': users})}")
+    nats.stream("jobs", retention="interest")
+    create = table(nats, ACKNOWLEDGED, stream="jobs")
+    for at, subject in enumerate(needed):
+        assert subject.removesuffix(">") in server.refusal(create.replace("'ann'", f"'u{at}'"))[1]
+    server.run(create.replace("'ann'", "'enough'"))
+    consumer = until(lambda: nats.api("CONSUMER.LIST.jobs")["consumers"], bool)[0]
+    # The same checks leave a running table's consumer alone.
+    server.refusal(table(nats, ACKNOWLEDGED, "u", "jobs").replace("'ann'", f"'u{len(needed) - 1}'"))
+    publish(nats, 1, subject="jobs.a")
+    server.expect(IDS, [("1",)])
+    until(lambda: nats.api("STREAM.INFO.jobs")["state"]["messages"], 0)
+    assert nats.api(f"CONSUMER.INFO.jobs.{consumer['name']}")["created"] == consumer["created"]
+
+
 class DropFirstAck(socketserver.StreamRequestHandler):
     def handle(self):
         with socket.create_connection(("127.0.0.1", self.server.target)) as upstream, contextlib.suppress(OSError):
             threading.Thread(target=self.respond, args=[upstream], daemon=True).start()
             for line in self.rfile:
-                if line.startswith(b"PUB $JS.ACK.") and not self.server.dropped:
+                if line.startswith(b"PUB $JS.ACK.") and line.endswith(b" 0\r\n") and not self.server.dropped:
                     self.server.dropped = line + self.rfile.readline()
                 else:
                     upstream.sendall(line)

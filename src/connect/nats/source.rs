@@ -83,6 +83,26 @@ impl NatsSourceSpec {
         stored_subjects(info).is_none_or(|stored| stored.iter().any(|own| covers(own, subject) || covers(subject, own))).then_some(subject)
     }
 
+    /// Sends a malformed request to each subject that reading needs. The server checks the permission first, and then does nothing.
+    async fn check_permissions(&self, client: &mut NatsClient, info: &Value) -> Result<()> {
+        let stream = &self.stream;
+        let filter = self.server_filter(info).map(|subject| format!(".{subject}")).unwrap_or_default();
+        let names = self.consumer_names().map_or_else(|| vec![ephemeral_name()], Vec::from);
+        let mut subjects = vec![format!("API.STREAM.MSG.GET.{stream}")];
+        for name in names.iter().take(if info["config"]["retention"] == "interest" { 2 } else { 1 }) {
+            subjects.extend([format!("API.CONSUMER.CREATE.{stream}.{name}{filter}"), format!("API.CONSUMER.MSG.NEXT.{stream}.{name}")]);
+            if self.acknowledges {
+                subjects.extend(["INFO", "DELETE"].map(|operation| format!("API.CONSUMER.{operation}.{stream}.{name}")));
+                subjects.push(format!("ACK.{stream}.{name}.0.0.0.0.0"));
+            }
+        }
+        for subject in subjects {
+            client.publish(&format!("$JS.{subject}"), "", b"{");
+        }
+        // A violation arrives before this reply.
+        client.stream_info(stream).await.map(drop)
+    }
+
     fn check_retention(&self, info: &Value) -> Result<()> {
         match info["config"]["retention"].as_str() {
             Some(policy @ ("workqueue" | "interest")) if !self.acknowledges => {
@@ -99,12 +119,21 @@ impl NatsSourceSpec {
     }
 }
 
+fn ephemeral_name() -> String {
+    format!("eddyline-{:016x}", random::next_u64())
+}
+
 pub(crate) async fn check_connection(source: ConnectorSpec) -> Result<()> {
     let spec = NatsSourceSpec::parse(&source)?;
     spec.columns.check_schema(&source).await?;
     let mut client = NatsClient::connect(&spec.login).await?;
     let info = client.check_stream(&spec.stream, &spec.subjects, spec.creates_stream).await?;
     spec.check_retention(&info)?;
+    check_other_consumers(&spec, &mut client, &info).await?;
+    spec.check_permissions(&mut client, &info).await
+}
+
+async fn check_other_consumers(spec: &NatsSourceSpec, client: &mut NatsClient, info: &Value) -> Result<()> {
     let Some(names) = spec.consumer_names() else { return Ok(()) };
     let listed = client.api(&format!("CONSUMER.LIST.{}", spec.stream), Value::Null).await?.unwrap_or_default();
     for other in listed["consumers"].as_array().into_iter().flatten() {
@@ -260,7 +289,7 @@ impl NatsFeed {
     /// Returns the consumer's description.
     async fn create_consumer(&self, client: &mut NatsClient, info: &Value, mut config: Value) -> Result<Value> {
         let stream = &self.spec.stream;
-        let mut name = format!("eddyline-{:016x}", random::next_u64());
+        let mut name = ephemeral_name();
         let mut previous = None;
         if let Some([first, second]) = self.spec.consumer_names() {
             name = first;
